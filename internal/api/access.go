@@ -6,33 +6,35 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// Access keeps who may do what.
+// Access stores users, credentials and permissions.
 type Access interface {
 	Sessions
-	// Book is what this node knows of it, also without a quorum. The caller does not change it.
+	// AccessDB returns this node's copy of the access database, even without quorum. The caller must not modify it.
 	Book() (*access.Book, error)
-	// ChangeBook has f change the newest book and keeps it as a whole if f returns nil. f is called again when somebody else was faster.
+	// UpdateAccessDB applies f to the latest access database and commits the result atomically if f returns nil. It
+	// calls f again after a concurrent update.
 	ChangeBook(ctx context.Context, f func(*access.Book) error) error
-	// HostPassword returns nil if this node's operating system takes the password of its user.
+	// HostPassword returns nil if this node's operating system accepts the user's password.
 	HostPassword(ctx context.Context, name, password string) error
 }
 
-// OpenID asks the providers of realms of the type openid.
+// OpenID is the client for the providers of OpenID Connect realms.
 type OpenID interface {
-	// AuthURL is where a browser goes to log in, to come back to the address back.
+	// AuthURL returns the provider's login URL, which redirects the browser to back afterwards.
 	AuthURL(ctx context.Context, r access.Realm, back string, l access.OpenIDLogin) (string, error)
-	// Claims is what the provider says of whom it gave the code; nothing of it is checked against users.
+	// Claims exchanges an authorization code for the provider's claims. It does not check them against the cluster's
+	// users.
 	Claims(ctx context.Context, r access.Realm, back, code string, l access.OpenIDLogin) (map[string]any, error)
 }
 
 type userKey struct{}
 
-// WithUser says for which user or token something is done. The server does so for every request; tasks carry the name.
+// WithUser attaches the calling user or token to ctx. The server does so for every request; tasks record the name.
 func WithUser(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, userKey{}, id)
 }
 
-// UserOf is for whom something is done: root@pam where the agent does it of its own accord.
+// UserOf returns the user or token attached to ctx, or root@pam for work that the agent initiates itself.
 func UserOf(ctx context.Context) string {
 	if id, _ := ctx.Value(userKey{}).(string); id != "" {
 		return id

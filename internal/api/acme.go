@@ -35,7 +35,7 @@ type ACMERegistration struct {
 	EABKeyID, EABKey string
 }
 
-// ACMEMeta is what a certificate authority says about itself.
+// ACMEMeta is a certificate authority's metadata.
 type ACMEMeta struct {
 	TermsOfService          string   `json:"termsOfService,omitempty"`
 	Website                 string   `json:"website,omitempty"`

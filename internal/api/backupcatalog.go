@@ -26,7 +26,7 @@ type BackupCatalog interface {
 	Annotate(ctx context.Context, volid string, a backup.Annotation) error
 	// StartDelete returns model.ErrBusy for a protected backup.
 	StartDelete(ctx context.Context, volid string) (upid string, err error)
-	// PlanPrune says what StartPrune would do.
+	// PlanPrune reports what StartPrune would do.
 	PlanPrune(ctx context.Context, r PruneRequest) ([]MarkedBackup, error)
 	StartPrune(ctx context.Context, r PruneRequest) (upid string, err error)
 }
@@ -80,25 +80,25 @@ func MarkBackups(
 	return marked
 }
 
-// MayUseBackup returns model.ErrForbidden unless who may see, restore, annotate and delete a backup on a storage. As in
-// Proxmox VE, that takes Datastore.Allocate, or Datastore.AllocateSpace and VM.Backup for the guest. Privileges on a
-// later guest with the same ID do not count. A backup of the cluster's configuration contains all secrets, and is only
-// for root.
-func MayUseBackup(who *access.Rights, storage string, b backup.Info) error {
+// MayUseBackup returns model.ErrForbidden unless the caller may see, restore, annotate and delete a backup on a
+// storage. As in Proxmox VE, that requires Datastore.Allocate, or Datastore.AllocateSpace and VM.Backup for the guest.
+// Privileges on a later guest with the same ID do not count. A backup of the cluster's configuration contains all
+// secrets, and is only for root.
+func MayUseBackup(caller *access.Rights, storage string, b backup.Info) error {
 	path := "/storage/" + storage
 	switch {
 	case b.Type == backup.Cluster:
-		return access.Allow(access.RootOnly{}, who, nil)
-	case b.VMID == 0 || who.Has(path, "Datastore.Allocate"):
-		return who.Need(path, "Datastore.Allocate")
+		return access.Allow(access.RootOnly{}, caller, nil)
+	case b.VMID == 0 || caller.Has(path, "Datastore.Allocate"):
+		return caller.Need(path, "Datastore.Allocate")
 	}
-	if err := who.Need(path, "Datastore.AllocateSpace"); err != nil {
+	if err := caller.Need(path, "Datastore.AllocateSpace"); err != nil {
 		return err
 	}
 	switch {
 	case b.Relation == backup.Present:
-		return who.Need("/vms/"+b.VMID.String(), "VM.Backup")
-	case who.MayUseFormerBackups(b.VMID, b.Owners):
+		return caller.Need("/vms/"+b.VMID.String(), "VM.Backup")
+	case caller.MayUseFormerBackups(b.VMID, b.Owners):
 		return nil
 	}
 	return model.Errorf(model.ErrForbidden, "Permission check failed (/vms, VM.Backup); the backup is not known to "+

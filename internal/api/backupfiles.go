@@ -11,7 +11,7 @@ import (
 // it also returns model.ErrBusy if too many backups are being read.
 type BackupFiles interface {
 	Stat(ctx context.Context, volid, path string) (backup.Entry, error)
-	// List continues after ctx has ended, so that a retry gets the result. The caller must not change it.
+	// List continues after ctx is cancelled, so that a retry gets the result. The caller must not modify the result.
 	List(ctx context.Context, volid, path string) ([]backup.Entry, error)
 	Download(ctx context.Context, volid, path string, format backup.Packing, w io.Writer) error
 }

@@ -7,49 +7,55 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 )
 
-// Ceph is the cluster of Ceph that this node is a client of.
+// Ceph manages the Ceph cluster that this node is a client of.
 type Ceph interface {
 	CephMaintenance
 
-	// AskCeph is what `ceph` says to a question such as "osd", "tree", in its own JSON. ErrUnavailable.
+	// QueryCeph returns the JSON output of a `ceph` query such as "osd", "tree". Errors: ErrUnavailable.
 	AskCeph(ctx context.Context, question ...string) (json.RawMessage, error)
-	// CephSpread says on which OSDs the objects of a volume lie. ErrNotFound, ErrInvalid if it is not in Ceph.
+	// CephDistribution reports which OSDs hold a volume's objects. Errors: ErrNotFound, and ErrInvalid for a volume
+	// outside Ceph.
 	CephSpread(ctx context.Context, volid string) ([]ceph.Share, error)
-	// CephConf is the cluster's ceph.conf. ErrNotFound if the cluster has no Ceph of its own.
+	// CephConf returns the cluster's ceph.conf, or ErrNotFound if Sauh does not manage a Ceph cluster.
 	CephConf(ctx context.Context) (string, error)
-	// SetCephConf changes it; daemons read it when they start. ErrInvalid.
+	// SetCephConf replaces ceph.conf, which daemons read when they start. Errors: ErrInvalid.
 	SetCephConf(ctx context.Context, text string) error
-	// SetCephOSD has an OSD take data again, or give all that it has to the others. ErrNotFound.
+	// SetCephOSD marks an OSD in or out. Errors: ErrNotFound.
 	SetCephOSD(ctx context.Context, id int, in bool) error
-	// SetCephRack says in which rack a node is, "" for none, and has copies lie in different racks as soon as there are enough.
+	// SetCephRack assigns a node to a rack, or to none for "". Replicas are spread across racks once there are enough
+	// racks.
 	SetCephRack(ctx context.Context, node, rack string) error
-	// ForgetCephNode takes the OSDs, the manager and the monitor of a node out of Ceph that is lost for good. It refuses one of which something runs, and, without
-	// force, one that has data which is nowhere else.
+	// ForgetCephNode removes the OSDs, manager and monitor of a permanently lost node from Ceph. It refuses if one of
+	// them is running or, without force, if the node holds the only replica of some data.
 	ForgetCephNode(ctx context.Context, node string, force bool) (upid string, err error)
 	CreateCephPool(ctx context.Context, p CephPool) (upid string, err error)
 	// SetCephPool changes the settings of a pool that are not zero in p.
 	SetCephPool(ctx context.Context, p CephPool) (upid string, err error)
-	// DestroyCephPool removes a pool with its data, and with storages those on it. ErrBusy while a storage is on it, and, without force, while it has images.
+	// DestroyCephPool removes a pool and its data and, if storages is set, the storages that use it. It returns ErrBusy
+	// while a storage uses the pool or, without force, while the pool has images.
 	DestroyCephPool(ctx context.Context, name string, storages, force bool) (upid string, err error)
 }
 
-// CephNode is this node's part in a cluster of Ceph that Sauh keeps. What ends with a task's id goes on in the background.
+// CephNode manages this node's part of a Sauh-managed Ceph cluster. Methods that return a UPID have started a task.
 type CephNode interface {
 	CephDaemons
 
-	// InitCeph begins a cluster: its configuration and its first keys. ErrExists, ErrInvalid, ErrUnavailable if programs are missing.
+	// InitCeph creates the configuration and the initial keys of a Ceph cluster. Errors: ErrExists, ErrInvalid, and
+	// ErrUnavailable if Ceph is not installed.
 	InitCeph(ctx context.Context, r CephInit) error
-	// CreateCephDaemon makes this node's monitor ("mon") or manager ("mgr"), of which it can have one each.
+	// CreateCephDaemon creates this node's monitor ("mon") or manager ("mgr"). A node has at most one of each.
 	CreateCephDaemon(ctx context.Context, kind string) (upid string, err error)
-	// DestroyCephDaemon removes it, but no monitor without which the others would have no majority.
+	// DestroyCephDaemon removes the monitor or manager. It refuses if the remaining monitors would lose quorum.
 	DestroyCephDaemon(ctx context.Context, kind string) (upid string, err error)
-	// CheckCephOSD says what speaks against CreateCephOSD, and makes nothing.
+	// CheckCephOSD runs the checks of CreateCephOSD without creating anything.
 	CheckCephOSD(ctx context.Context, path string, size int64) error
-	// CreateCephOSD takes a device, or makes a file of size bytes; a size of 0 is for devices.
+	// CreateCephOSD creates an OSD on a device if size is 0, and otherwise on a new file of size bytes.
 	CreateCephOSD(ctx context.Context, path string, size int64) (upid string, err error)
-	// DestroyCephOSD removes one of this node, and with wipe what is on its device. force does so even if the data has no other copies.
+	// DestroyCephOSD removes one of this node's OSDs; wipe also erases its device. force proceeds even if the data has
+	// no other replicas.
 	DestroyCephOSD(ctx context.Context, id int, wipe, force bool) (upid string, err error)
-	// PurgeCeph removes the cluster's configuration and keys, and all of Ceph that this node has, data included. ErrBusy while a storage is on it.
+	// PurgeCeph removes the Ceph configuration and keys, and this node's Ceph daemons and data. It returns ErrBusy
+	// while a storage uses the cluster.
 	PurgeCeph(ctx context.Context) (upid string, err error)
 }
 
@@ -114,21 +120,21 @@ type CephDaemon struct {
 	Device      string `json:"device,omitempty"` // of an OSD
 }
 
-// CephInit describes a new cluster of Ceph.
+// CephInit describes a new Ceph cluster.
 type CephInit struct {
-	Network        string // of monitors and clients, such as 10.0.2.0/24; "" is the nodes' cluster network
-	ClusterNetwork string // of the copies between OSDs; "" is Network
+	Network        string // public network, such as 10.0.2.0/24; "" is the nodes' cluster network
+	ClusterNetwork string // for replication between OSDs; "" is Network
 	Size, MinSize  int    // see CephPool
-	Small          bool   // managers and OSDs with little memory
+	Small          bool   // limit the memory of managers and OSDs
 }
 
 // CephPool is a pool for guests' disks.
 type CephPool struct {
 	Name    string
-	Size    int  // copies, each on another node
-	MinSize int  // copies without which nothing is written
-	PGs     int  // parts that it is spread by, a power of 2
-	Storage bool // make it a storage of the same name as well
+	Size    int  // number of replicas, each on a different node
+	MinSize int  // replicas required to accept writes
+	PGs     int  // number of placement groups, a power of 2
+	Storage bool // also add a storage of the same name
 	// Autoscale is the mode of the placement group autoscaler: "on", "off" or "warn". "" leaves it as it is.
 	Autoscale string
 }

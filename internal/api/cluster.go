@@ -12,20 +12,20 @@ import (
 type ClusterStatus struct {
 	Name          string       `json:"name"`
 	UUID          string       `json:"uuid"`
-	Local         string       `json:"local"` // the node that answers
+	Local         string       `json:"local"` // the responding node
 	Quorate       bool         `json:"quorate"`
 	ExpectedVotes int          `json:"expected_votes"`
 	TotalVotes    int          `json:"total_votes"` // votes of the nodes that are online
 	Quorum        int          `json:"quorum"`
 	Leader        string       `json:"leader"`  // node of the store's leader, "" without one
-	Manager       string       `json:"manager"` // node that decides about HA
+	Manager       string       `json:"manager"` // node that runs the HA manager
 	ConfigVersion int64        `json:"config_version"`
 	Nodes         []NodeStatus `json:"nodes"`
 	// Departing are the nodes that are no longer in Nodes but still have a vote, which ExpectedVotes includes.
 	Departing []string `json:"departing,omitempty"`
 }
 
-// NodeStatus is one row of it.
+// NodeStatus is a node's row in [ClusterStatus].
 type NodeStatus struct {
 	model.Node
 	Online      bool   `json:"online"`
@@ -34,17 +34,17 @@ type NodeStatus struct {
 	Fenced      bool   `json:"fenced,omitempty"`
 }
 
-// CreateClusterRequest makes a cluster of this one node.
+// CreateClusterRequest describes a new cluster with this node as its only member.
 type CreateClusterRequest struct {
 	Name     string `json:"clustername"`
-	NodeName string `json:"nodename"` // "" takes the host's name
-	Mgmt     string `json:"mgmt"`     // addresses; "" takes those of agent.json
+	NodeName string `json:"nodename"` // "" is the host name
+	Mgmt     string `json:"mgmt"`     // addresses; "" uses those of agent.json
 	Cluster  string `json:"cluster"`
-	// HAProfile names the times of the lease, for good: "default" (or ""), "fast" or "slow".
+	// HAProfile selects the lease timings, which cannot be changed later: "default" (or ""), "fast" or "slow".
 	HAProfile string `json:"ha_profile"`
 }
 
-// JoinKey is what `cluster key` prints, readable and encoded.
+// JoinKey is what `cluster key` prints: the encoded key and its readable parts.
 type JoinKey struct {
 	Key         string   `json:"key"`
 	Fingerprint string   `json:"fingerprint"` // SHA-256 of the cluster CA
@@ -61,22 +61,23 @@ type PasswordJoin struct {
 	Mgmt, Cluster string
 }
 
-// Cluster makes, shows and changes the membership.
+// Cluster creates a cluster and manages its membership.
 type Cluster interface {
 	Version() model.Version
 	Status(ctx context.Context) (ClusterStatus, error)
 	Create(ctx context.Context, r CreateClusterRequest) error
-	// Key makes a one-time join secret.
+	// Key creates a one-time join key.
 	Key(ctx context.Context, valid time.Duration) (JoinKey, error)
-	// Join makes this node a member of the cluster that made key.
+	// Join adds this node to the cluster that issued key.
 	Join(ctx context.Context, key, nodeName string) error
 	// JoinAsWitness is Join for a node that only votes.
 	JoinAsWitness(ctx context.Context, key, nodeName string) error
 	// JoinWithPassword starts a task that gets a key from a member and joins with it. The password is sent only after
 	// the member's certificate has matched the fingerprint.
 	JoinWithPassword(ctx context.Context, r PasswordJoin) (upid string, err error)
-	// Leave takes this node out; once it has begun it goes on when ctx ends. The last node leaves only if destroy is the
-	// cluster's name, which ends the cluster; for other nodes it is "". Remove takes another node out, which must be off.
+	// Leave removes this node from the cluster. Once started, it continues even if ctx is cancelled. For the last node,
+	// destroy must be the cluster's name, and the cluster is destroyed; for other nodes it is "". Remove removes
+	// another node, which must be powered off.
 	Leave(ctx context.Context, destroy string) error
 	Remove(ctx context.Context, node string) error
 	// Nodes lists the members from this node's copy of the store.
@@ -86,11 +87,11 @@ type Cluster interface {
 
 // Peers reaches the other nodes of the cluster.
 type Peers interface {
-	// LocalNode is this node's name, "" before it is a member.
+	// LocalNode returns this node's name, or "" before it has joined a cluster.
 	LocalNode() string
-	// RoundTripper returns a transport to the API of another member that tries both
-	// of its addresses, with mutual TLS. model.ErrNotFound for a node that is no member.
+	// RoundTripper returns a mutual TLS transport to another member's API that tries both of its addresses. It returns
+	// model.ErrNotFound for a node that is not a member.
 	RoundTripper(node string) (http.RoundTripper, error)
-	// Handler serves what only members and joining nodes may call, under /api2/json/sauh/peer/ and /api2/json/sauh/join.
+	// Handler serves the routes reserved for members and joining nodes: /api2/json/sauh/peer/ and /api2/json/sauh/join.
 	Handler() http.Handler
 }

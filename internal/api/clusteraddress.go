@@ -12,7 +12,7 @@ type ClusterAddressStatus struct {
 	Holder string `json:"holder,omitempty"`
 	// Fingerprint is the SHA-256 of the certificate from the cluster's CA.
 	Fingerprint string `json:"fingerprint,omitempty"`
-	// Problems say, by node, why it is not the first choice.
+	// Problems maps a node to the reason why it is not preferred.
 	Problems map[string]string `json:"problems,omitempty"`
 }
 

@@ -7,33 +7,30 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// What the server needs of high availability, one interface a noun. All of it concerns the whole cluster, except
-// HANodes.EndNode and what HAFencing asks of a BMC, which this node does itself.
-
-// Section is one entry of a configuration file such as ha/rules.cfg, as it stands there.
+// Section is one unparsed entry of a configuration file such as ha/rules.cfg.
 type Section struct {
 	Type   string            `json:"type"`
 	ID     string            `json:"id"`
 	Values map[string]string `json:"values"`
 }
 
-// Sections are a file of them.
+// Sections are the entries of one configuration file.
 type Sections struct {
 	List   []Section `json:"list"`
 	Digest string    `json:"digest"` // SHA-1 of the file, hexadecimal
-	// Dropped says of rules by their ID why they have no effect.
+	// Dropped maps the ID of each rule that has no effect to the reason.
 	Dropped map[string]string `json:"dropped,omitempty"`
 }
 
-// Edit changes one entry, or a file of lines "key: value".
+// Edit is a change to one section, or to a file of "key: value" lines.
 type Edit struct {
 	Set    map[string]string
 	Delete []string
-	// Digest is that of the file which the change is meant for; "" skips the check. Another one is ErrConflict.
+	// Digest is the expected digest of the file; "" skips the check. A mismatch is ErrConflict.
 	Digest string
 }
 
-// DatacenterOptions are the lines of datacenter.cfg that work.
+// DatacenterOptions reads and edits the supported options of datacenter.cfg.
 type DatacenterOptions interface {
 	Options(ctx context.Context) (values map[string]string, digest string, err error)
 	SetOptions(ctx context.Context, e Edit) error
@@ -41,5 +38,5 @@ type DatacenterOptions interface {
 	GuestTags() map[model.VMID][]string
 }
 
-// OptionKeys are the keys of datacenter.cfg that work.
+// OptionKeys returns the supported keys of datacenter.cfg.
 func OptionKeys() []string { return pveconf.DatacenterKeys() }

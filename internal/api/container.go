@@ -24,7 +24,8 @@ type ContainerSource struct {
 
 // Containers works inside the running containers of this node.
 type Containers interface {
-	// Exec runs a command as the container's root and returns its exit status. It kills the command when ctx ends.
+	// Exec runs a command as the container's root and returns its exit status. It kills the command when ctx is
+	// cancelled.
 	Exec(ctx context.Context, id model.VMID, r ExecRequest) (status int, err error)
 	// Push writes a file.
 	Push(ctx context.Context, id model.VMID, file ContainerFile, content io.Reader) error

@@ -6,11 +6,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// ContainerVolumes works on the file systems of this node's containers, whether they run or not.
+// ContainerVolumes works on the file systems of this node's containers, running or stopped.
 type ContainerVolumes interface {
 	// Mount mounts a container's file tree on the node, locks the container, and returns the directory.
 	Mount(ctx context.Context, id model.VMID) (path string, err error)
-	// Unmount ends a mount. The task succeeds when all writes have reached the storage and the container is unlocked.
+	// Unmount reverses Mount. The task succeeds when all writes have reached the storage and the container is unlocked.
 	Unmount(ctx context.Context, id model.VMID) (upid string, err error)
 	// Trim discards the unused blocks of the writable volumes, or only of the root volume.
 	Trim(ctx context.Context, id model.VMID, rootOnly bool) (upid string, err error)

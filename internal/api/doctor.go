@@ -6,15 +6,15 @@ import (
 	"sauh.dev/sauh/internal/core/doctor"
 )
 
-// Doctor looks at this node.
+// Doctor diagnoses this node.
 type Doctor interface {
-	// Examine returns within some seconds, whatever hangs.
+	// Examine returns within a few seconds, even if a check hangs.
 	Examine(ctx context.Context) doctor.Node
 }
 
-// Examination is what is wrong with a node or the cluster.
+// Examination lists the problems found on a node or in the cluster.
 type Examination struct {
-	Findings []doctor.Finding `json:"findings"` // the worst first
-	// Nodes is what the nodes saw that were looked at.
+	Findings []doctor.Finding `json:"findings"` // most severe first
+	// Nodes are the observations of each examined node.
 	Nodes []doctor.Node `json:"nodes"`
 }

@@ -13,10 +13,10 @@ const KindHeader = "Sauh-Error"
 // WarningHeader carries a warning about a successful request, percent-encoded except for spaces. It can be repeated.
 const WarningHeader = "Sauh-Warning"
 
-// StatusUnreachable is the status of a request whose node does not answer, as in Proxmox VE.
+// StatusUnreachable is the HTTP status for a request whose target node does not respond, as in Proxmox VE.
 const StatusUnreachable = 595
 
-// KindOf names the sentinel of core/model that err is, for the header; "" if it is none.
+// KindOf returns the KindHeader value for the core/model sentinel that err wraps, or "" if it wraps none.
 func KindOf(err error) string {
 	for _, k := range kinds() {
 		if errors.Is(err, k.err) {

@@ -2,34 +2,36 @@ package api
 
 // The kinds of an Event.
 const (
-	EventGuest       = "guest"       // ID is its number
-	EventNode        = "node"        // ID is its name
-	EventHA          = "ha"          // ID is manager, or mode
-	EventConfig      = "config"      // ID is the path of a file of the cluster's configuration
-	EventReplication = "replication" // ID is the job's
-	EventTask        = "task"        // ID is its UPID
-	// EventLost: what changed before Revision is not remembered any more. Whoever keeps a picture has to ask for all of it.
+	EventGuest       = "guest"       // ID is the VMID
+	EventNode        = "node"        // ID is the node name
+	EventHA          = "ha"          // ID is "manager" or "mode"
+	EventConfig      = "config"      // ID is the path of a cluster configuration file
+	EventReplication = "replication" // ID is the job ID
+	EventTask        = "task"        // ID is the UPID
+	// EventLost means that events before Revision are no longer available. Clients must reload any cached state.
 	EventLost = "lost"
 )
 
-// Event says that something changed. What it is like now, its route tells.
+// Event reports that an object changed. Clients read the new state from the object's own route.
 type Event struct {
-	Revision int64  `json:"revision"` // the same on every node; several events can have one
-	Time     int64  `json:"time"`     // Unix seconds, when this node heard of it
+	Revision int64  `json:"revision"` // the same on every node; several events can share one
+	Time     int64  `json:"time"`     // when this node received it, in Unix seconds
 	Kind     string `json:"kind"`
 	ID       string `json:"id,omitempty"`
-	Change   string `json:"change,omitempty"` // created, changed, deleted, moved (to Node), or state: what it does, and not how it is configured; of a task started or ended
-	Node     string `json:"node,omitempty"`   // of a guest or a task
-	Type     string `json:"type,omitempty"`   // "lxc" if the guest is a container
-	Status   string `json:"status,omitempty"` // of a task that ended: OK, or what went wrong
+	// created, changed, deleted, moved (to Node) or state (runtime state); for a task, started or ended
+	Change string `json:"change,omitempty"`
+	Node   string `json:"node,omitempty"`   // of a guest or a task
+	Type   string `json:"type,omitempty"`   // "lxc" if the guest is a container
+	Status string `json:"status,omitempty"` // result of a finished task: OK, or the error
 }
 
-// Events remembers what changed last in the cluster.
+// Events buffers the most recent changes in the cluster.
 type Events interface {
-	// Since gives what changed after a revision, the oldest first, and up to which revision that is. lost: there was more, which is not remembered.
+	// Since returns the events after a revision, oldest first, and the revision that they reach. lost reports that some
+	// events are no longer buffered.
 	Since(revision int64) (events []Event, now int64, lost bool)
-	// Next is closed when there is more than Since gave before.
+	// Next returns a channel that is closed when new events arrive.
 	Next() <-chan struct{}
-	// Done is closed when there will be no more.
+	// Done returns a channel that is closed when no more events will arrive.
 	Done() <-chan struct{}
 }

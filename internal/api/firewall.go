@@ -9,10 +9,11 @@ import (
 
 // Firewalls are the firewall files of the cluster, its nodes and its guests.
 type Firewalls interface {
-	// Firewall is what a file says, which nobody changes.
+	// Firewall returns a parsed firewall file. The caller must not modify it.
 	Firewall(owner firewall.Owner) (f *firewall.File, digest string, err error)
-	// EditFirewall has change, which may be called several times, change what a file says. Errors: model.ErrConflict if it has another digest, "" for
-	// any, model.ErrInvalid, and model.ErrBusy for what another file names.
+	// EditFirewall applies change to a firewall file, and may call it more than once. Errors: model.ErrConflict if
+	// digest is neither "" nor the file's, model.ErrInvalid, and model.ErrBusy for an object that another file refers
+	// to.
 	EditFirewall(ctx context.Context, owner firewall.Owner, digest string, change func(*firewall.File) error) error
 }
 

@@ -16,7 +16,7 @@ type CreateGuestRequest struct {
 	VMID   model.VMID
 	Params map[string]string
 	Start  bool
-	Pool   string // that it gets into, "" for none
+	Pool   string // the guest's pool; "" for none
 	// HAManaged adds the guest's HA resource once the guest exists.
 	HAManaged bool
 	// Container makes the guest a container. Params then has a container's keys ("rootfs": "nas:4" allocates 4 GiB).
@@ -28,11 +28,12 @@ type CreateGuestRequest struct {
 // FormatAuto requests the format that supports snapshots, unless the storage's configuration names a format.
 const FormatAuto = "auto"
 
-// DestroyRequest says what goes with a guest beside its volumes.
+// DestroyRequest holds the options for destroying a guest and its volumes.
 type DestroyRequest struct {
-	// Purge takes it out of high availability first, if nothing else speaks against its end. Otherwise an HA resource is refused.
+	// Purge first removes the guest from HA, if nothing else prevents its destruction. Without it, an HA resource is
+	// refused.
 	Purge bool
-	// Lost deletes volumes that were made for it and that its configuration does not name.
+	// Unreferenced also deletes volumes that belong to the guest but are missing from its configuration.
 	Lost bool
 	// SkipLock destroys a guest whose configuration has a lock. It does not interrupt a running operation.
 	SkipLock bool
@@ -42,16 +43,17 @@ type DestroyRequest struct {
 
 // Guests acts on guests of this node. Methods that return a UPID have started a task.
 type Guests interface {
-	// List returns all guests of the cluster; those of nodes that do not answer have status "unknown".
+	// List returns all guests of the cluster. Guests of unresponsive nodes have the status "unknown".
 	List(ctx context.Context) ([]model.Guest, error)
-	// Hear asks all nodes what runs. The function that it returns is List for who asks again and again: guests are configured as they are when it is called, and
-	// run as was heard. It asks only those nodes anew on which guests' files changed since.
+	// PollRunState queries all nodes for their guests' run state, and returns a cheaper List for frequent callers. That
+	// function combines the current configuration with the polled state, and polls a node again only if one of its
+	// guests' configurations has changed since.
 	Hear(ctx context.Context) func(context.Context) []*GuestRows
-	// Changed is another number after each change of what is configured.
+	// Changed returns a number that changes with every configuration change.
 	Changed() int64
 	// ListLocal returns this node's guests.
 	ListLocal(ctx context.Context) ([]model.Guest, error)
-	// Owner says which node has the guest's file, also without quorum.
+	// Owner returns the node that owns the guest's configuration, even without quorum.
 	Owner(ctx context.Context, id model.VMID) (string, error)
 	// Kind returns the kind of any node's guest, also without quorum. It is model.VM for an ID that no guest has.
 	Kind(id model.VMID) model.GuestKind
@@ -64,71 +66,74 @@ type Guests interface {
 	Create(ctx context.Context, r CreateGuestRequest) (upid string, err error)
 	Destroy(ctx context.Context, id model.VMID, r DestroyRequest) (upid string, err error)
 	Migrate(ctx context.Context, id model.VMID, r MigrateRequest) (upid string, err error)
-	// Console connects to port, which is "display" or "serial0" to "serial3", or a container's "tty"; the caller closes it. The display speaks RFB and asks for no password.
+	// Console connects to port, which is "display", "serial0" to "serial3", or a container's "tty". The caller closes
+	// the connection. The display uses RFB without authentication.
 	Console(ctx context.Context, id model.VMID, port string) (io.ReadWriteCloser, error)
 }
 
-// PowerRequest says how a guest is switched. The zero value is the usual way.
+// PowerRequest holds the options of a power operation. The zero value selects the defaults.
 type PowerRequest struct {
-	// Timeout is how long the guest has to shut down, or with Stop its QEMU to end by itself; 0 is what its configuration says, or else a minute.
+	// Timeout is how long the guest has to shut down or, for Stop, how long QEMU has to exit. 0 selects the configured
+	// value, or else one minute.
 	Timeout time.Duration
-	// Force has Shutdown stop the guest when the time is over, or at once if it is paused.
+	// Force makes Shutdown stop the guest after the timeout, or immediately if it is paused.
 	Force bool
-	// Overrule has Stop end the shutdowns of the guest that are under way.
+	// Overrule makes Stop abort the guest's shutdowns in progress.
 	Overrule bool
-	// SkipLock goes past the lock in the guest's configuration.
+	// SkipLock ignores the lock in the guest's configuration.
 	SkipLock bool
-	// Debug has Start copy LXC's whole log of a container's start to the task.
+	// Debug makes Start copy LXC's full start log to the task log.
 	Debug bool
 }
 
-// Power switches guests of this node. Each method returns the id of the task that does it.
+// Power controls the power state of this node's guests. Each method starts a task and returns its ID.
 type Power interface {
 	Start(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Shutdown asks the guest to end, by its agent if it has one, or else by its power button.
+	// Shutdown requests a clean shutdown through the guest agent if there is one, and otherwise with the power button.
 	Shutdown(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Stop ends the guest as if its power was cut.
+	// Stop powers the guest off immediately.
 	Stop(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Reboot is a shutdown and a start, so that what was configured meanwhile takes effect.
+	// Reboot shuts the guest down and starts it again, so that pending changes take effect.
 	Reboot(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Reset presses the reset button: the guest boots anew in the same process.
+	// Reset presses the reset button: the guest reboots in the same process.
 	Reset(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Suspend holds the guest with all that is in its memory; Resume has it go on.
+	// Suspend pauses the guest and keeps it in memory; Resume continues it.
 	Suspend(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
 	Resume(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
 }
 
-// GuestImport takes over guests whose files and disks are there already.
+// GuestImport adopts guests whose configuration files and disks already exist.
 type GuestImport interface {
-	// CheckImport says what would become of a guest on this node that has this file. It changes nothing.
+	// CheckImport reports the effect of importing a configuration file on this node. It changes nothing.
 	CheckImport(ctx context.Context, id model.VMID, file []byte) (ImportCheck, error)
-	// ImportGuest makes the file this node's, with the changes that CheckImport reports. It refuses what CheckImport
-	// has a problem with.
+	// ImportGuest stores the configuration under this node, with the changes that CheckImport reports. It refuses if
+	// CheckImport finds a problem.
 	ImportGuest(ctx context.Context, id model.VMID, file []byte) error
 }
 
-// ImportCheck is what speaks against a guest, and what it would not have.
+// ImportCheck lists what prevents a guest's import, and which settings it would lose.
 type ImportCheck struct {
-	Problems []string       `json:"problems"` // sentences; with one the guest cannot be imported
+	Problems []string       `json:"problems"` // messages for users; any problem prevents the import
 	Losses   []pveconf.Loss `json:"losses"`
 	Notes    []string       `json:"notes,omitempty"` // changes that lose nothing, and what could not be checked
 }
 
-// Monitor speaks with the QEMU of a guest of this node, in a person's place.
+// Monitor gives users access to the QEMU monitor of this node's guests.
 type Monitor interface {
-	// SendKeys presses keys together and lets them go, "ctrl", "alt", "delete", by QEMU's names.
+	// SendKeys presses and releases a combination of QEMU key names, such as "ctrl", "alt", "delete".
 	SendKeys(ctx context.Context, id model.VMID, keys []string) error
-	// Screenshot is what the guest's first display shows, as a PNG.
+	// Screenshot captures the guest's first display as a PNG.
 	Screenshot(ctx context.Context, id model.VMID) ([]byte, error)
-	// Monitor carries out a line of QEMU's own command language and returns what that prints.
+	// Monitor runs a human monitor (HMP) command and returns its output.
 	Monitor(ctx context.Context, id model.VMID, line string) (string, error)
 	// CommandLine returns the QEMU command for the guest's current configuration, or for that of a snapshot.
 	CommandLine(ctx context.Context, id model.VMID, snapshot string) ([]string, error)
 }
 
-// GuestRows are the guests of one node. Where nothing differs a list has the same value as the list before, so that what was made of it once stays with it.
+// GuestRows are the guests of one node. Successive lists return the same value while nothing has changed, so that data
+// derived from it can be cached in it.
 type GuestRows struct {
-	Guests []model.Guest // nobody changes them
+	Guests []model.Guest // read-only
 	// Encoded is reserved for the server, which caches the JSON encoding of Guests here.
 	Encoded atomic.Value
 }

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// GuestConfig is a guest's file, parsed.
+// GuestConfig is a guest's parsed configuration.
 type GuestConfig struct {
 	Values map[string]string // keys in the file, Proxmox VE form
 	Keys   []string          // in the order of the file
@@ -18,7 +18,7 @@ type GuestConfig struct {
 	Kind   model.GuestKind
 	// Raw are a container's lxc.* lines, in the order of the file.
 	Raw []pveconf.Prop
-	// Rows are all keys, with what waits for the guest's next start.
+	// Rows are all keys, including the changes pending until the next start.
 	Rows []pending.Row
 }
 
@@ -32,29 +32,29 @@ func AddRawKeys(values map[string]string, raw []pveconf.Prop) {
 	}
 }
 
-// GuestEdit is what somebody wants changed of a guest's configuration.
+// GuestEdit is a requested change to a guest's configuration.
 type GuestEdit struct {
 	pending.Edit
-	Digest   string // of the file that was looked at; "" skips the check
-	SkipLock bool   // also while an operation has the guest locked
-	Reassign bool   // the volume in Set is being taken from the guest that has it now
+	Digest   string // expected digest of the configuration; "" skips the check
+	SkipLock bool   // edit even if the guest is locked
+	Reassign bool   // the volume in Set is being reassigned from another guest
 }
 
 // GuestEdits changes the configurations of this node's guests.
 type GuestEdits interface {
-	// EditGuest changes what can be changed at once, also in a machine that runs, and notes the rest for the next start. An error
-	// that concerns one key leaves the others changed.
+	// EditGuest applies the changes that can take effect immediately, hot-plugging them if the guest is running, and
+	// records the rest as pending. An error for one key does not undo the other keys.
 	EditGuest(ctx context.Context, id model.VMID, e GuestEdit) error
 	// BeginEdit does the same as a task.
 	BeginEdit(ctx context.Context, id model.VMID, e GuestEdit) (upid string, err error)
 }
 
-// CloudInit shows what guests of this node are told by the drive that their cloud-init reads.
+// CloudInit inspects the cloud-init drives of this node's guests.
 type CloudInit interface {
-	// CloudInitRows compares what a guest that runs was told with its configuration, by key.
+	// CloudInitRows compares a running guest's cloud-init drive with its configuration, by key.
 	CloudInitRows(ctx context.Context, id model.VMID) ([]cloudinit.Row, error)
-	// CloudInitText is one of the texts made from the configuration: "user", "network" or "meta".
+	// CloudInitText returns the generated "user", "network" or "meta" data.
 	CloudInitText(ctx context.Context, id model.VMID, kind string) (string, error)
-	// RemakeCloudInit has the drive say what the configuration says. Each start does that, so a guest that runs is refused.
+	// RegenerateCloudInit rebuilds the drive from the configuration, as every start does. It refuses a running guest.
 	RemakeCloudInit(ctx context.Context, id model.VMID) error
 }

@@ -24,7 +24,7 @@ type AddressBook interface {
 	GuestAddresses(ctx context.Context) []GuestAddresses
 }
 
-// GuestFeature says whether a guest's disks support an operation.
+// GuestFeature reports whether a guest's disks support an operation.
 type GuestFeature struct {
 	// Reason is why they do not; "" if they do.
 	Reason string
@@ -32,7 +32,7 @@ type GuestFeature struct {
 	Nodes []string
 }
 
-// GuestFeatures checks what the disks of this node's guests support. Locks and other passing states do not count.
+// GuestFeatures checks what the disks of this node's guests support. Locks and other transient states are ignored.
 type GuestFeatures interface {
 	// Feature checks "snapshot", "clone" (a linked clone) or "copy" (a full clone), for a snapshot if that is not "".
 	Feature(ctx context.Context, id model.VMID, feature, snapshot string) (GuestFeature, error)

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// HAResource is a guest that is protected.
+// HAResource is an HA-managed guest.
 type HAResource struct {
 	SID     string `json:"sid"`   // "vm:100"
 	State   string `json:"state"` // requested: started, stopped, disabled, ignored
@@ -17,14 +17,14 @@ type HAResource struct {
 	Values map[string]string `json:"values,omitempty"`
 	// Digest is that of ha/resources.cfg.
 	Digest string `json:"digest,omitempty"`
-	// What is: filled in by HAStatus.
+	// The actual state, filled in by HAStatus.
 	Node   string `json:"node,omitempty"`
 	Status string `json:"status,omitempty"` // started, stopped, starting, fence, recovery, migrate, error …
 	Reason string `json:"reason,omitempty"`
 	Target string `json:"target,omitempty"` // of migrate and relocate
 	// Protection is the verdict. It is missing without quorum, and if the guest does not exist.
 	Protection *HAProtection `json:"protection,omitempty"`
-	// The settings in effect: filled in by HAStatus, and by the client of what is configured.
+	// The effective settings, filled in by HAStatus, or by the client from the configuration.
 	MaxRestart  int  `json:"max_restart"`
 	MaxRelocate int  `json:"max_relocate"`
 	Failback    bool `json:"failback"`
@@ -33,22 +33,23 @@ type HAResource struct {
 
 // HAStatus is what `ha status` prints.
 type HAStatus struct {
-	// Alarms are what nobody may overlook: a guest that runs twice. The server collects them from all nodes that answer.
+	// Alarms report guests that run on two nodes at once. The server collects them from all responding nodes.
 	Alarms []HAAlarm `json:"alarms"`
-	// Problems are configuration files that cannot be read, by which nothing is decided, rules without effect, and nodes of which no beacons are heard.
+	// Problems are unreadable configuration files, on which HA bases no decisions, rules without effect, and nodes
+	// whose heartbeats are not received.
 	Problems []doctor.Complaint `json:"problems,omitempty"`
-	// Local is the node that answers. Without a majority its own state is suspect, too, because it can tell nobody that it is there.
+	// Local is the responding node. Without quorum, its own state is also suspect, because it cannot renew its lease.
 	Local   string `json:"local,omitempty"`
 	Manager string `json:"manager"`
 	Quorate bool   `json:"quorate"`
 	// Voters is set without quorum, and tells for each node with a vote, witnesses included, whether it is online.
 	Voters map[string]bool `json:"voters,omitempty"`
-	// Disarm is "freeze" or "ignore" while the cluster is disarmed, until Until (Unix seconds; 0 is for good).
+	// Disarm is "freeze" or "ignore" while the cluster is disarmed. Until is the end, in Unix seconds; 0 is indefinite.
 	Disarm   string         `json:"disarm,omitempty"`
 	Until    int64          `json:"until,omitempty"`
 	Nodes    []HANodeStatus `json:"nodes"`
 	Services []HAResource   `json:"services"`
-	// Tolerance is missing where nobody can say it now.
+	// Tolerance is nil if it cannot currently be computed.
 	Tolerance *HATolerance `json:"tolerance,omitempty"`
 	// Failovers are the most recent ones, newest first. The server sends them only on request.
 	Failovers []HAFailover `json:"failovers,omitempty"`
@@ -96,60 +97,65 @@ type HARecovery struct {
 	LostSeconds float64 `json:"lost_seconds,omitempty"`
 }
 
-// HAAlarm is something that must never happen and was seen.
+// HAAlarm reports an observed violation of an HA safety invariant.
 type HAAlarm struct {
 	SID  string `json:"sid"`
-	Unix int64  `json:"unix"` // when it was seen first
-	Text string `json:"text"` // a sentence: what was seen, and what to do
-	// SeenBy are the nodes that saw it, the first of which says Text.
+	Unix int64  `json:"unix"` // when it was first observed
+	Text string `json:"text"` // the observation and the remedy
+	// SeenBy are the nodes that observed it. Text comes from the first.
 	SeenBy []string `json:"seen_by,omitempty"`
 }
 
-// HANodeStatus is a node as the node that answers sees it.
+// HANodeStatus is a node's HA state as seen by the responding node.
 type HANodeStatus struct {
 	Node      string `json:"node"`
 	State     string `json:"state"` // online, suspect, fenced, left
 	Epoch     uint64 `json:"epoch"`
 	SilenceMS int64  `json:"silence_ms"` // since the last renewal arrived here
-	// Unseen is set if the node is not online and has not renewed since the answering agent started. SilenceMS then does
-	// not tell when it was last seen.
+	// Unseen is set if the node is not online and has not renewed since the responding agent started. SilenceMS then
+	// does not tell when it was last seen.
 	Unseen bool `json:"unseen,omitempty"`
 	// MustJoin is set if the cluster was recovered or restored without the node.
 	MustJoin bool `json:"must_join,omitempty"`
-	// Mode is maintenance, restart, reboot or shutdown while the node is in that, or ends so; "" else.
+	// Mode is maintenance, restart, reboot or shutdown while the node is in or is entering that state, and otherwise
+	// "".
 	Mode string `json:"mode,omitempty"`
 	// Disarm is "freeze" or "ignore" while this one node is disarmed, until Until.
 	Disarm string `json:"disarm,omitempty"`
 	Until  int64  `json:"until,omitempty"`
-	// Quarantine is why the node is no target although it is there, Lost what it lost (storages, the guests' network); "" for nothing.
+	// Quarantine is why the node receives no guests although it is online. Lost is what it can no longer reach
+	// (storages, the guest network). Both are "" if there is no problem.
 	Quarantine string `json:"quarantine,omitempty"`
 	Lost       string `json:"lost,omitempty"`
 	Rack       string `json:"rack,omitempty"`
 	Site       string `json:"site,omitempty"`
-	// Load is missing where guests are not placed by measured load, and of a node that is not online.
+	// Load is nil if placement does not use measured load, or if the node is not online.
 	Load *HALoad `json:"load,omitempty"`
-	// Fencing are the methods of ha/fence.cfg for this node; the lease is always there besides.
+	// Fencing are the node's methods in ha/fence.cfg. Lease expiry always applies in addition.
 	Fencing []HAFenceMethod `json:"fencing,omitempty"`
 }
 
-// HALoad is what is used of a node, its guests included, as an average of about the last minute.
+// HALoad is a node's resource usage, including its guests, averaged over about the last minute.
 type HALoad struct {
-	// Measured: the node has told what still counts. While one node online has not, guests are placed by what is configured.
+	// Measured is set if the node has a recent measurement. While any online node has none, placement uses the
+	// configured sizes.
 	Measured     bool    `json:"measured"`
-	CPU          float64 `json:"cpu"` // processors: 1.5 is one and a half
+	CPU          float64 `json:"cpu"` // in CPUs: 1.5 is one and a half
 	CPUs         int     `json:"cpus"`
 	MemoryMiB    int64   `json:"memory_mib"`
 	MaxMemoryMiB int64   `json:"max_memory_mib"`
 }
 
-// HAFenceMethod is a way to prove a node dead sooner than the lease does.
+// HAFenceMethod is a method that fences a node sooner than lease expiry.
 type HAFenceMethod struct {
 	Method string `json:"method"` // "redfish: n2-bmc"
 	Node   string `json:"node"`
-	// Grade is rehearsed, untried, unidentified or worthless; Reason says why it is worthless.
+	// Grade is "rehearsed" (test passed), "untried" (not tested), "unidentified" or "worthless" (unusable). Reason
+	// explains "worthless".
 	Grade  string `json:"grade"`
 	Reason string `json:"reason,omitempty"`
-	// Tried is when it was rehearsed last, Unix seconds, 0 for never; Failed why that failed; Switched whether the node was switched off by it.
+	// TestedAt is the time of the last fence test in Unix seconds, or 0. TestError is why that test failed. PoweredOff
+	// reports whether it powered the node off.
 	Tried    int64  `json:"tried,omitempty"`
 	Failed   string `json:"failed,omitempty"`
 	Switched bool   `json:"switched,omitempty"`
@@ -158,20 +164,22 @@ type HAFenceMethod struct {
 
 // HATolerance is how many nodes may fail.
 type HATolerance struct {
-	// Nodes may fail, whichever they are, and every protected guest comes back. If not Exact, more were not tried.
+	// Nodes is the number of arbitrary node failures after which every HA guest is still recovered. Unless Exact is
+	// set, larger numbers were not checked.
 	Nodes int  `json:"nodes"`
 	Exact bool `json:"exact"`
-	// Failed are the first nodes found whose loss is too much, Lost the guests that would not come back then.
+	// Failed is the first set of nodes found whose failure is not tolerated, and Lost the guests that would then stay
+	// down.
 	Failed []string      `json:"failed,omitempty"`
 	Lost   []HAPlacement `json:"lost,omitempty"`
 	// Quorum is set if the loss of one more node would break quorum, which freezes the HA guests of the others.
 	Quorum bool `json:"quorum,omitempty"`
-	// Wanted is failures-to-tolerate of datacenter.cfg; Warn: a start that breaks it is allowed with a word.
+	// Wanted is failures-to-tolerate of datacenter.cfg. With Warn, a start that violates it only causes a warning.
 	Wanted int  `json:"wanted,omitempty"`
 	Warn   bool `json:"warn,omitempty"`
 }
 
-// HAPlacement is where a guest would go, To "" for nowhere, and why.
+// HAPlacement is the node chosen for a guest, with the reason. To is "" if no node fits.
 type HAPlacement struct {
 	SID    string `json:"sid"`
 	From   string `json:"from"`
@@ -193,7 +201,7 @@ type HAPlan struct {
 	Moves []HAPlacement `json:"moves"`
 	// Down are the other guests of those nodes: they are not HA resources, are not requested to run, or cannot leave.
 	Down []HAPlacement `json:"down"`
-	// Quorate: the nodes that are left are enough to decide anything.
+	// Quorate reports whether the remaining nodes have quorum.
 	Quorate bool `json:"quorate"`
 	// Frozen are the HA guests of the remaining nodes, if those would lose quorum.
 	Frozen []HAPlacement `json:"frozen,omitempty"`
@@ -201,28 +209,29 @@ type HAPlan struct {
 	Unmanaged []HAPlacement `json:"unmanaged,omitempty"`
 }
 
-// HAExplanation is all that is known of why a guest is where and as it is.
+// HAExplanation explains a guest's current placement and state.
 type HAExplanation struct {
 	HAResource
 	Since int64 `json:"since,omitempty"` // of Status, Unix seconds
-	// Hold says why it may not start, "" if it may. Failures, Tried, MoveFailures and Away are counted since it last ran or stayed.
+	// Hold is why the guest must not start, or "". Failures and Tried record failed starts since it last ran, and
+	// MoveFailures counts consecutive failed moves.
 	Hold         string   `json:"hold,omitempty"`
 	Failures     int      `json:"failures,omitempty"`
 	Tried        []string `json:"tried,omitempty"`
 	MoveFailures int      `json:"move_failures,omitempty"`
 	Away         string   `json:"away,omitempty"` // the node in maintenance to which it returns
-	// Protected: it would be recovered if its node failed. Command is one that waits to be carried out.
+	// Protected reports whether the guest would be recovered if its node failed. Command is a queued command.
 	Protected bool   `json:"protected"`
 	Command   string `json:"command,omitempty"`
-	// Rules are those that name it, as sentences.
+	// Rules describe the rules that name the guest.
 	Rules []string `json:"rules,omitempty"`
-	// Nodes says of each node whether it could take the guest, as if its own were lost.
+	// Nodes reports for each node whether it could take the guest if its current node failed.
 	Nodes []HAVerdict `json:"nodes"`
-	// Log are the last decisions, the newest last.
+	// Log has the most recent decisions, oldest first.
 	Log []HADecision `json:"log"`
 }
 
-// HAVerdict is what the placement thinks of a node.
+// HAVerdict is the placement result for one candidate node.
 type HAVerdict struct {
 	Node   string `json:"node"`
 	OK     bool   `json:"ok"`
@@ -240,34 +249,36 @@ type HADecision struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// HA is what is protected.
+// HA manages the HA resources and reports their state. Like the other HA interfaces, it concerns the whole cluster. The
+// exceptions are HANodes.ShutdownNode and the BMC requests of HAFencing, which this node carries out itself.
 type HA interface {
 	HAResources(ctx context.Context) ([]HAResource, error)
-	// HAAdd protects a guest: SID, State, Comment and Values count. ErrExists if it is.
+	// HAAdd adds an HA resource from r's SID, State, Comment and Values. Errors: ErrExists.
 	HAAdd(ctx context.Context, r HAResource) error
 	HASet(ctx context.Context, sid string, e Edit) error
-	// HARemove protects it no longer; with purge the rules forget it too, and one that is left empty goes.
+	// HARemove removes an HA resource. purge also removes it from the rules, and deletes rules that become empty.
 	HARemove(ctx context.Context, sid string, purge bool) error
 	HAStatus(ctx context.Context) (HAStatus, error)
 	// HANodeStates returns the nodes' State and Mode, which costs far less than HAStatus.
 	HANodeStates(ctx context.Context) ([]HANodeStatus, error)
 	HAExplain(ctx context.Context, sid string) (HAExplanation, error)
-	// HACheck returns the verdict on each resource. With fresh, all nodes first rehearse the starts again.
+	// HACheck returns the verdict on each resource. With fresh, all nodes first repeat their start checks.
 	HACheck(ctx context.Context, fresh bool) (HACheck, error)
-	// HAWhatIf plans the loss of nodes with the planner that would be used.
+	// HAWhatIf simulates the failure of nodes with the planner that a real recovery would use.
 	HAWhatIf(ctx context.Context, nodes []string) (HAPlan, error)
 	// HAMaintenancePlan plans maintenance mode for nodes. Moves are their HA resources that are to run.
 	HAMaintenancePlan(ctx context.Context, nodes []string) (HAPlan, error)
 }
 
-// HAAlarms are those that this node's double-run detector raised. They stay until a person acknowledges them.
+// HAAlarms manages the alarms of this node's double-run detector. They remain until an operator acknowledges them.
 type HAAlarms interface {
 	Alarms(ctx context.Context) ([]HAAlarm, error)
-	// AcknowledgeAlarms ends this node's alarms about a guest. A guest that goes on running twice raises another.
+	// AcknowledgeAlarms clears this node's alarms for a guest. A guest that still runs twice raises a new one.
 	AcknowledgeAlarms(ctx context.Context, sid string) error
 }
 
-// HARules are ha/rules.cfg, and ha/groups.cfg to read. A file that would contradict itself is refused with ErrInvalid.
+// HARules edits ha/rules.cfg and reads ha/groups.cfg. A change that would make the rules contradictory fails with
+// ErrInvalid.
 type HARules interface {
 	Rules(ctx context.Context) (Sections, error)
 	AddRule(ctx context.Context, rule Section) error
@@ -276,50 +287,51 @@ type HARules interface {
 	Groups(ctx context.Context) (Sections, error)
 }
 
-// HAMove is the answer to the wish that a guest move.
+// HAMove is the response to a request to migrate or relocate an HA resource.
 type HAMove struct {
 	SID  string `json:"sid"`
 	Node string `json:"node"`
-	// With go along, because a rule keeps them together.
+	// With are the resources that move too, because of an affinity rule.
 	With []string `json:"with,omitempty"`
-	// Waits says why it goes only later, "" if it does not wait.
+	// WaitReason is why the move is delayed, or "".
 	Waits string `json:"waits,omitempty"`
-	// Blocking are why it cannot be; then nothing was asked for.
+	// Blocking are the resources that prevent the move. If there are any, no request was queued.
 	Blocking []HABlocking `json:"blocking,omitempty"`
 }
 
-// HABlocking is a resource that keeps another from going somewhere.
+// HABlocking is a resource that prevents another from moving to a node.
 type HABlocking struct {
 	SID   string `json:"sid"`
 	Cause string `json:"cause"` // node-affinity or resource-affinity
 }
 
-// HADisarm takes guests out of HA for a time.
+// HADisarm temporarily suspends HA.
 type HADisarm struct {
 	Mode string        // freeze or ignore
 	Node string        // "" for the whole cluster
-	For  time.Duration // whole seconds; 0 is until it is armed again
+	For  time.Duration // whole seconds; 0 lasts until HA is armed again
 }
 
-// HAServices is what a person wants done with guests.
+// HAServices queues operator commands for HA resources.
 type HAServices interface {
-	// Move asks that a guest go to node: while it runs (kind "migrate") or by a stop and a start ("relocate").
+	// Move requests a move to node: live (kind "migrate"), or by a stop and a start ("relocate").
 	Move(ctx context.Context, sid, kind, node string) (HAMove, error)
-	// StopService asks that a guest be stopped and stay so; after timeout it is stopped hard.
+	// StopService requests that a guest shut down and stay stopped. After timeout, it is powered off.
 	StopService(ctx context.Context, sid string, timeout time.Duration) error
 }
 
-// HANodes is what a person wants of nodes, and of the cluster.
+// HANodes carries out operator commands for nodes and for the cluster.
 type HANodes interface {
 	Maintenance(ctx context.Context, node string, on bool) error
 	Disarm(ctx context.Context, d HADisarm) error
-	// Arm ends it, of one node or, with "", of the cluster.
+	// Arm reverses Disarm for a node, or for the cluster if node is "".
 	Arm(ctx context.Context, node string) error
-	// Label says in which rack and site a node stands; nil leaves it.
+	// Label sets a node's rack and site; nil leaves a value unchanged.
 	Label(ctx context.Context, node string, rack, site *string) error
-	// EndNode ends this node in order: its guests leave by the policy of datacenter.cfg, then it goes down. It returns when that has begun.
+	// ShutdownNode starts a graceful shutdown or reboot of this node, and does not wait for it. The guests are first
+	// handled according to the shutdown policy of datacenter.cfg.
 	EndNode(ctx context.Context, reboot bool) error
-	// DrainNode ends this node as EndNode does, but leaves the machine to the caller: it returns when that may go down.
+	// DrainNode is like ShutdownNode, but returns when the machine may be powered off, and leaves that to the caller.
 	DrainNode(ctx context.Context, reboot bool) error
 }
 
@@ -338,32 +350,33 @@ type HAFenceDevice struct {
 	Values map[string]string `json:"values"`
 }
 
-// HAFencing is ha/fence.cfg and what is behind it.
+// HAFencing manages ha/fence.cfg and the fence devices.
 type HAFencing interface {
 	FenceFile(ctx context.Context) (HAFenceFile, error)
 	// SetFenceFile replaces the file; digest as in Edit.
 	SetFenceFile(ctx context.Context, text, digest string) error
-	// SetFenceMethod changes one section, or makes it where Section.Type is set and there is none. A secret that is not "" becomes its password
-	// and its password-file in the same step; without one the password-file that is set must be there.
+	// SetFenceMethod changes a section, or creates it if it is missing and Section.Type is set. A non-empty secret is
+	// stored as its password-file in the same transaction. Without one, the configured password-file must exist.
 	SetFenceMethod(ctx context.Context, s Section, e Edit, secret string) error
 	RemoveFenceMethod(ctx context.Context, id string) error
-	// SetFenceSecret writes a password to priv/fence/<name>; "" deletes it. Nobody can read it back.
+	// SetFenceSecret writes a password to priv/fence/<name>; "" deletes it. The API cannot read it back.
 	SetFenceSecret(ctx context.Context, name, secret string) error
 	FenceMethods(ctx context.Context) ([]HAFenceMethod, error)
-	// FenceTest tries the methods of a node that is there and notes how it went. With switching the node, which must be empty, is really switched off.
+	// FenceTest tests the fence methods of an online node and records the result. With switching, it really powers off
+	// the node, which must be empty.
 	FenceTest(ctx context.Context, node string, switching bool) ([]HAFenceMethod, error)
 }
 
-// EmptyOptions bound what the guests that leave a node take together.
+// DrainOptions limit the total resources that the migrations of a drain use.
 type EmptyOptions struct {
-	Parallel     int   // moves at once
-	MemoryMiB    int64 // of guests that move at once; 0 is no bound
-	BandwidthMiB int64 // a second; 0 is no bound
+	Parallel     int   // concurrent migrations
+	MemoryMiB    int64 // total of the guests that migrate concurrently; 0 is unlimited
+	BandwidthMiB int64 // per second; 0 is unlimited
 }
 
-// Emptying has the guests of a node leave while they run.
+// Drainer live-migrates all guests off this node.
 type Emptying interface {
-	// Empty puts this node into maintenance and moves all that runs here to others. The task ends when nothing runs here any more, or
-	// names what stays.
+	// DrainGuests puts this node into maintenance mode and migrates its running guests to other nodes. The task
+	// finishes when no guest runs here, or fails with the guests that remain.
 	Empty(ctx context.Context, o EmptyOptions) (upid string, err error)
 }

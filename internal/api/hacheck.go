@@ -42,7 +42,7 @@ type HAProtection struct {
 // Fails reports whether the guest is down, or would stay down after a failure of its node.
 func (p HAProtection) Fails() bool { return p.Verdict == HAUnprotected || p.Verdict == HADown }
 
-// Finding is a verdict that fails, as doctor and the notifications take it.
+// Finding converts a failing verdict to the form that doctor and the notifications use.
 func (p HAProtection) Finding() doctor.Verdict {
 	return doctor.Verdict{SID: p.SID, VMID: p.VMID, Node: p.Node, Down: p.Verdict == HADown, Reason: p.Reason}
 }

@@ -8,8 +8,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// MigrateRequest is a person's wish for one migration. What has its zero value is left to the guest's file, to datacenter.cfg, and to
-// what is usual.
+// MigrateRequest holds the options of one migration. Zero values fall back to the guest's configuration, then to
+// datacenter.cfg, then to the defaults.
 type MigrateRequest struct {
 	Target string
 	Online bool
@@ -17,18 +17,20 @@ type MigrateRequest struct {
 	Restart bool
 	// ShutdownTimeout is how long the container has to shut down before it is stopped.
 	ShutdownTimeout time.Duration
-	// BandwidthKiB is the most that the copy may take a second; NoLimit ends a limit that is configured.
+	// BandwidthKiB limits the transfer rate, in KiB/s. NoLimit overrides a configured limit.
 	BandwidthKiB int64
 	// Type is secure or insecure, Network a network in CIDR form.
 	Type, Network string
-	// Downtime is how long the guest may stand still at first.
+	// Downtime is the initial downtime limit.
 	Downtime time.Duration
-	// Channels is the number of further connections, none in post-copy; Compression what is done to what they carry: zstd or none, "" for what is usual.
+	// Channels is the number of additional (multifd) connections; post-copy uses none. Compression applies to them:
+	// zstd, none, or "" for the default.
 	Channels    int
 	Compression string
 	// Multipath is "1" to use both networks at once, "0" to use one.
 	Multipath string
-	// Convergence is migrate.Policy: what may be done for a guest that writes faster than it is copied.
+	// Convergence is a migrate.Policy, which selects the measures against a guest that dirties memory faster than it is
+	// transferred.
 	Convergence string
 	// TargetStorage maps the storages of the local disks (see pveconf.ParseStorageMap); "" keeps the storages' names.
 	TargetStorage string
@@ -36,7 +38,7 @@ type MigrateRequest struct {
 	Requester pveconf.Privileges
 }
 
-// NoLimit is a BandwidthKiB.
+// NoLimit is the BandwidthKiB of a migration without a bandwidth limit.
 const NoLimit = -1
 
 // Bandwidth returns the request's limit.
@@ -44,7 +46,7 @@ func (r MigrateRequest) Bandwidth() pveconf.BandwidthRequest {
 	return pveconf.BandwidthRequest{KiB: r.BandwidthKiB, By: r.Requester}
 }
 
-// Values are the parameters that r is made of.
+// Values encodes r as API parameters.
 func (r MigrateRequest) Values() url.Values {
 	v := url.Values{}
 	set := func(name, value string, given bool) {

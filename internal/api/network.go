@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/netconf"
 )
 
-// NetworkStatus says whether a node's network can be changed, and which changes are staged.
+// NetworkStatus reports whether a node's network can be changed, and which changes are staged.
 type NetworkStatus struct {
 	// Manager is the program that owns the interfaces, such as "ifupdown2" or "NetworkManager".
 	Manager string `json:"manager"`
@@ -29,7 +29,7 @@ type NetworkConfig struct {
 // NodeNetwork edits this node's network configuration. Edits are staged until ApplyNetwork.
 type NodeNetwork interface {
 	NetworkConfig() (NetworkConfig, error)
-	// EditNetwork stages what edit makes of the staged configuration. It changes nothing if edit fails.
+	// EditNetwork applies edit to the staged configuration and stages the result. It changes nothing if edit fails.
 	EditNetwork(ctx context.Context, edit func(*netconf.Config, netconf.Host) (*netconf.Config, error)) error
 	// ApplyNetwork starts a task that activates the staged changes, and rolls them back if they cut the node off. wait
 	// is how long the network may take to work again; 0 is the default.

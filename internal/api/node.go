@@ -9,31 +9,31 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// GuardStatus is what a node knows of its own fencing guard.
+// GuardStatus is the state of a node's guard.
 type GuardStatus struct {
 	Connected   bool     `json:"connected"`
 	Epoch       uint64   `json:"epoch"`
-	LeaseMS     int64    `json:"lease_ms"` // until the deadline; negative when it passed
+	LeaseMS     int64    `json:"lease_ms"` // until the deadline; negative once it has passed
 	Frozen      []string `json:"frozen,omitempty"`
 	Watchdog    string   `json:"watchdog"`
 	WatchdogSec int      `json:"watchdog_timeout_s,omitempty"`
 }
 
-// Merging is what a node's kernel tells of equal pages that guests have and that it keeps once (KSM).
+// KSMStatus has a node's kernel same-page merging (KSM) counters.
 type Merging struct {
 	Active bool  `json:"active"`
-	Saved  int64 `json:"saved"` // bytes that would be needed more
-	Kept   int64 `json:"kept"`  // bytes that stand for them
+	Saved  int64 `json:"saved"` // bytes saved by sharing
+	Kept   int64 `json:"kept"`  // bytes in shared pages
 	Passes int64 `json:"passes"`
 }
 
-// Machine is what a node runs on.
+// Machine describes a node's hardware and kernel.
 type Machine struct {
-	Processor string           `json:"processor"` // its model
+	Processor string           `json:"processor"`
 	MHz       string           `json:"mhz"`
 	Sockets   int              `json:"sockets"`
-	Cores     int              `json:"cores"` // of each socket
-	Load      []string         `json:"load"`  // processes that run or wait, averages of 1, 5 and 15 minutes
+	Cores     int              `json:"cores"` // per socket
+	Load      []string         `json:"load"`  // load averages over 1, 5 and 15 minutes
 	Kernel    string           `json:"kernel"`
 	KernelOf  string           `json:"kernel_of"` // when and how the kernel was built
 	EFI       bool             `json:"efi"`
@@ -41,11 +41,11 @@ type Machine struct {
 	Swap      storage.Capacity `json:"swap"`
 }
 
-// NodeInfo is what a node measures of itself.
+// NodeInfo is a node's self-reported status.
 type NodeInfo struct {
 	Node          string      `json:"node"`
 	UptimeSec     int64       `json:"uptime"`
-	CPU           float64     `json:"cpu"`               // fraction of all cores busy since the last question
+	CPU           float64     `json:"cpu"`               // busy fraction of all cores since the previous request
 	IOWait        float64     `json:"io_wait,omitempty"` // fraction of the same time that the cores waited for I/O
 	CPUs          int         `json:"cpus"`
 	MemoryTotal   int64       `json:"memory_total"` // bytes
@@ -59,8 +59,9 @@ type NodeInfo struct {
 	AgentPID      int         `json:"agent_pid"`
 	Guard         GuardStatus `json:"guard"`
 	ClusterMember bool        `json:"cluster_member"`
-	// CPUFeatures are what guests can have here of those that nodes compare, CommonCPU what they can have on every node. A level is the
-	// highest model of Proxmox VE's with which they have all of it, "x86-64-v3" say; "" for less than the least.
+	// CPUFeatures are the compared CPU features that this node offers to guests, and CommonCPU those that every node
+	// offers. A level is the highest Proxmox VE CPU model that these features cover, such as "x86-64-v3"; it is ""
+	// below the lowest model.
 	CPUFeatures []string `json:"cpu_features"`
 	CPULevel    string   `json:"cpu_level"`
 	CommonCPU   []string `json:"common_cpu,omitempty"`
@@ -92,26 +93,27 @@ type Interface struct {
 	Leased    bool // by a DHCP server
 	Gateways  []netip.Addr
 	Ports     []string // of a bridge or a bond
-	Filters   bool     // a bridge that keeps VLANs apart
+	Filters   bool     // a VLAN-aware bridge
 	Tag       int      // of a VLAN
 	Parent    string
 	Mode      string // of a bond
 }
 
-// Surroundings are what a node finds around it and Sauh does not change by itself.
+// HostSettings gives access to this node's host configuration, which Sauh changes only on request.
 type Surroundings interface {
 	// Interfaces are sorted by name.
 	Interfaces(ctx context.Context) ([]Interface, error)
-	// Resolver is whom the node asks for names, and the domain that it looks in first.
+	// Resolver returns the node's DNS servers and search domain.
 	Resolver() (servers []string, search string, err error)
-	// SetResolver changes both at once; "" is no domain.
+	// SetResolver sets both atomically; an empty search means no domain.
 	SetResolver(servers []string, search string) error
 	// BlockDevices are the node's disks, sorted by path, each with its partitions.
 	BlockDevices(ctx context.Context) ([]BlockDevice, error)
-	// Certificate is what the node shows at port 8006, and OwnCertificate what it shows there to who asks for it by a name that stands in that; nil for none.
+	// Certificate returns the certificate that the node serves on port 8006. OwnCertificate returns the custom
+	// certificate, which is served to clients that request one of its names, or nil.
 	Certificate() (*x509.Certificate, error)
 	OwnCertificate() *x509.Certificate
-	// SetOwnCertificate takes a chain and a key as PEM; "" is the key that is there.
+	// SetOwnCertificate takes a PEM chain and key. An empty key keeps the current one.
 	SetOwnCertificate(chain, key string) error
 	RemoveOwnCertificate() error
 }
@@ -122,7 +124,7 @@ type BlockDevice struct {
 	Size                       int64  // bytes
 	Model, Vendor, Serial, WWN string // "" is unknown
 	Rotates, GPT               bool
-	Mounted                    bool   // itself, and not a partition of it
+	Mounted                    bool   // the device itself, not one of its partitions
 	Use                        string // what is on it, such as "LVM", "ext4" or "partitions"; "" for nothing
 	Partitions                 []BlockDevice
 }
@@ -135,9 +137,9 @@ type NodeConfig interface {
 	EditNodeConfig(ctx context.Context, e Edit) error
 }
 
-// Terminal is a login at a node.
+// Terminal is a login session on a node.
 type Terminal interface {
 	io.ReadWriteCloser
-	// Resize tells the size of the window, in characters.
+	// Resize sets the window size, in characters.
 	Resize(columns, rows uint16) error
 }

@@ -10,7 +10,7 @@ type NodeDisks interface {
 	StorageScans
 }
 
-// DiskActions work on one disk, named by the path that Surroundings.BlockDevices reports.
+// DiskActions work on one disk, named by the path that HostSettings.BlockDevices reports.
 type DiskActions interface {
 	DiskHealth(ctx context.Context, disk string) (DiskHealth, error)
 	// WipeDisk erases the signatures and the partition table of a disk or partition.

@@ -88,7 +88,7 @@ func (s NotificationStatus) Complaints() (out []doctor.Complaint) {
 		out = append(out, doctor.Complaint{Code: doctor.NotificationsFail, Text: text})
 	}
 	for _, t := range s.Targets {
-		// With nothing queued, no retry follows that could end the failure.
+		// With nothing queued, no retry follows that could clear the failure.
 		if t.State == TargetFailing && (t.Failures >= notify.FailingAfter || t.Failures > 0 && t.Queued == 0) {
 			out = append(out, doctor.Complaint{Code: doctor.NotificationsFail, Text: "target " + t.Name + ": " + t.Error})
 		}

@@ -1,8 +1,8 @@
 package api
 
-// Coverage says what of Proxmox VE's API there is.
+// Coverage reports which parts of Proxmox VE's API are implemented.
 type Coverage struct {
-	Version string          `json:"version"` // of the Proxmox VE whose API is compared with
+	Version string          `json:"version"` // the Proxmox VE version compared with
 	Built   []CoveredMethod `json:"built"`
 	Missing []CoveredMethod `json:"missing"`
 }
@@ -11,17 +11,18 @@ type Coverage struct {
 type CoveredMethod struct {
 	Method string `json:"method"`
 	Path   string `json:"path"`
-	// Lacks are parameters of Proxmox VE that only their default is accepted of, More those that Sauh has beyond it. Both are for what is built.
+	// Unsupported are the Proxmox VE parameters for which only the default is accepted, and Extra those that only Sauh
+	// has. Both are set only for implemented methods.
 	Lacks []string `json:"lacks,omitempty"`
 	More  []string `json:"more,omitempty"`
 }
 
-// Level is the level of the Proxmox VE API that this server speaks. Clients switch
-// features by it, so it is not Sauh's own version, which stands beside it.
+// The Proxmox VE API level that this server implements. Clients select features by it, so Sauh's own version is
+// reported separately.
 const (
 	LevelRelease = "9.2"
 	LevelVersion = "9.2.0"
 )
 
-// Prefix stands before every path of the API.
+// Prefix starts every API path.
 const Prefix = "/api2/json"

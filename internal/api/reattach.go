@@ -8,7 +8,7 @@ import (
 
 // GuestReattach gives this node's guests back what recoveries have left behind.
 type GuestReattach interface {
-	// LeftBehind says what Reattach would do with each line.
+	// LeftBehind reports what Reattach would do with each line.
 	LeftBehind(ctx context.Context, id model.VMID) ([]Reattachment, error)
 	// Reattach attaches the lines that can be attached now, and returns all that were selected. It fails if none can.
 	Reattach(ctx context.Context, id model.VMID, r ReattachRequest) ([]Reattachment, error)
@@ -18,7 +18,7 @@ type GuestReattach interface {
 type ReattachRequest struct {
 	// Only is a key or a volume; "" selects all lines.
 	Only string
-	// Discard ends the report instead. No volume is deleted.
+	// Discard drops the lines from the report instead. No volume is deleted.
 	Discard bool
 	// Allow refuses the equivalent edit of the configuration. A discarded disk has the value "".
 	Allow func(set map[string]string) error

@@ -63,7 +63,7 @@ type RestoreRequest struct {
 	DryRun    bool // only return the plan
 }
 
-// Recovery backs up the cluster's configuration, and rebuilds the cluster when its majority is lost for good. All
+// Recovery backs up the cluster's configuration, and rebuilds the cluster when its majority is permanently lost. All
 // methods work without quorum.
 type Recovery interface {
 	// ConfigSnapshots lists this node's snapshots, the newest first. It also works on a node that is not a member.

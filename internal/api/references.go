@@ -24,7 +24,7 @@ const (
 	RefHADependents ReferenceType = "ha-dependents"    // none
 )
 
-// GuestReference is a setting outside a guest's configuration that ends with the guest.
+// GuestReference is a setting outside a guest's configuration that is removed with the guest.
 type GuestReference struct {
 	Type ReferenceType `json:"type"`
 	ID   string        `json:"id,omitempty"`

@@ -9,7 +9,7 @@ import (
 
 // Removal removes lost nodes that still own guests, and manages the orphaned guests that this leaves.
 type Removal interface {
-	// PlanRemoval says what the removal of a node gives up. It changes nothing.
+	// PlanRemoval reports what the removal of a node would affect. It changes nothing.
 	PlanRemoval(ctx context.Context, node string) (NodeRemoval, error)
 	// ForceRemove starts a task that orphans an offline node's guests and removes the node. It can be repeated after an
 	// interruption.
@@ -42,7 +42,7 @@ type OrphanedGuest struct {
 	Name string     `json:"name,omitempty"`
 	Node string     `json:"node"`         // its last owner
 	At   int64      `json:"at,omitempty"` // when it was orphaned, in Unix seconds
-	// Stopped is set if the guest is known to run on Node no longer.
+	// Stopped is set if the guest is known not to be running on Node.
 	Stopped bool `json:"stopped"`
 	// LocalDisks and SharedDisks are its volumes that only Node had, and those that other nodes can reach.
 	LocalDisks  []string `json:"local_disks"`

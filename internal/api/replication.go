@@ -6,21 +6,21 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Replication is a job that keeps copies of a guest's disks on another node, and how it goes.
+// Replication is a job that replicates a guest's disks to another node, with its state.
 type Replication struct {
 	ID     string            `json:"id"` // "100-0"
 	Guest  model.VMID        `json:"guest"`
 	Number int               `json:"jobnum"`
-	Source string            `json:"source"` // the node that has the guest, "" if there is none
+	Source string            `json:"source"` // the guest's node, or "" if it has none
 	Target string            `json:"target"`
 	Values map[string]string `json:"values"` // the other keys of its section
-	// Rests says why it does not run, "" if it does.
+	// IdleReason is why the job does not run, or "".
 	Rests string `json:"rests,omitempty"`
-	// Needless: it has nothing to copy any more, and rests.
+	// Obsolete is set if the job is idle because it has nothing left to replicate.
 	Needless bool `json:"needless,omitempty"`
-	// Next is when it runs next, in Unix seconds; 0 for never.
+	// Next is the time of the next run, in Unix seconds; 0 for never.
 	Next int64 `json:"next_sync,omitempty"`
-	// Running: it does now.
+	// Running is set during a run.
 	Running bool                   `json:"running,omitempty"`
 	State   model.ReplicationState `json:"state"`
 }
@@ -37,14 +37,15 @@ type Replications interface {
 	// synchronous. ErrExists.
 	AddReplication(ctx context.Context, id string, values map[string]string) error
 	SetReplication(ctx context.Context, id string, e Edit) error
-	// RemoveReplication has the guest's node end a job, with its snapshots and, unless keep is set, the copies. With force only the entry goes, at once.
+	// RemoveReplication makes the guest's node remove a job, its snapshots and, unless keep is set, its replicas. force
+	// removes only the entry, immediately.
 	RemoveReplication(ctx context.Context, id string, keep, force bool) error
-	// RunReplication runs a job of this node's now.
+	// RunReplication starts one of this node's jobs now.
 	RunReplication(ctx context.Context, id string) (upid string, err error)
-	// VerifyReplication compares the disks of a synchronous job of this node's with their replicas. The task fails if
-	// blocks differ, and the job then resyncs.
+	// VerifyReplication compares the disks of one of this node's synchronous jobs with their replicas. The task fails
+	// if blocks differ, and the job then resyncs.
 	VerifyReplication(ctx context.Context, id string) (upid string, err error)
-	// ReplicationLog is what the last cycle of a job of this node's said.
+	// ReplicationLog returns the log of the last run of one of this node's jobs.
 	ReplicationLog(ctx context.Context, id string) ([]string, error)
 }
 
@@ -87,27 +88,29 @@ type ReplicationSetups interface {
 	SetUpReplication(ctx context.Context, s ReplicationSetup) (NewReplication, error)
 }
 
-// FailoverRequest is what a person says when a guest is to be taken from a node that is lost.
+// FailoverRequest holds the operator's options for taking over a guest from a failed node.
 type FailoverRequest struct {
-	// AcceptLoss: also if more is lost than its replication job allows, and without the disks that have no copy.
+	// AcceptLoss allows more data loss than the replication job permits, and drops disks that have no replica.
 	AcceptLoss bool
-	// NodeIsOff: the person has seen that the lost node has no power.
+	// NodeIsOff confirms that the failed node is powered off.
 	NodeIsOff bool
-	// Start the guest when it is here. HA starts its resources in any case.
+	// Start starts the guest after the failover. HA starts its resources in any case.
 	Start bool
 }
 
-// Failover is a guest that went on from copies of its disks.
+// Failover describes a guest that was recovered from replicas.
 type Failover struct {
 	Guest model.VMID `json:"guest"`
-	From  string     `json:"from"` // the node that was lost
+	From  string     `json:"from"` // the failed node
 	model.Failover
 }
 
-// Failovers bring guests back whose node is lost.
+// Failovers recovers the guests of failed nodes.
 type Failovers interface {
-	// Failover takes a guest of another node to this one. The task fails, and nothing is changed, while the other node may still run it.
+	// Failover reassigns another node's guest to this node. The task fails without changing anything while the other
+	// node may still be running the guest.
 	Failover(ctx context.Context, id model.VMID, r FailoverRequest) (upid string, err error)
-	// Failovers lists the guests that went on from copies, as long as what they had at the end on the lost node is there, or not looked for yet.
+	// Failovers lists the guests that were recovered from replicas, while their last data on the failed node still
+	// exists or has not been checked.
 	Failovers(ctx context.Context) ([]Failover, error)
 }

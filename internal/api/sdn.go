@@ -13,12 +13,12 @@ import (
 // change needs the lock's token.
 type SDN interface {
 	SDNState() (sdn.State, error)
-	// SDNProblems says why the pending changes cannot be applied, as far as this node knows without asking the others.
+	// SDNProblems reports why the pending changes cannot be applied, as far as this node knows without asking the others.
 	SDNProblems() ([]sdn.Problem, error)
 	// EditSDN stages a change of the object id of kind k, or of a new one if id is "". It refuses a change
 	// that could not be applied.
 	EditSDN(ctx context.Context, token string, k sdn.Kind, id string, edit func(*sdn.Files) error) error
-	// ApplySDN puts the pending changes in force, and starts a task that waits for the nodes.
+	// ApplySDN activates the pending changes, and starts a task that waits for the nodes.
 	ApplySDN(ctx context.Context, token string, unlock bool) (upid string, err error)
 	// RollBackSDN discards the pending changes.
 	RollBackSDN(ctx context.Context, token string, unlock bool) error
@@ -26,13 +26,13 @@ type SDN interface {
 	UnlockSDN(ctx context.Context, token string, force bool) error
 }
 
-// GuestNetworks are the VNets that are in force.
+// GuestNetworks manages the applied VNets.
 type GuestNetworks interface {
 	Applied() sdn.Applied
 	// Networks are sorted by name.
 	Networks() []GuestNetwork
-	// CreateNetwork creates a private network and puts it in force, without waiting for the nodes. Other pending
-	// changes stay pending. Errors: model.ErrExists, model.ErrInvalid, and model.ErrBusy while the SDN lock is held.
+	// CreateNetwork creates and applies a private network, without waiting for the nodes. Other pending changes stay
+	// pending. Errors: model.ErrExists, model.ErrInvalid, and model.ErrBusy while the SDN lock is held.
 	CreateNetwork(ctx context.Context, r NetworkRequest) (GuestNetwork, error)
 	// DeleteNetwork removes a network and the permissions on it. Errors: model.ErrNotFound, model.ErrBusy.
 	DeleteNetwork(ctx context.Context, name string) error
@@ -155,7 +155,7 @@ type PortForward struct {
 type NetworkLeases interface {
 	// Reserve gives an address to a MAC address, instead of the one that it has. Errors: model.ErrExists.
 	Reserve(ctx context.Context, l sdn.Lease) error
-	// Release ends a reservation. Errors: model.ErrNotFound, model.ErrBusy.
+	// Release deletes a reservation. Errors: model.ErrNotFound, model.ErrBusy.
 	Release(ctx context.Context, network string, address netip.Addr) error
 }
 

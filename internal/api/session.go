@@ -6,9 +6,10 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// Sessions ends sessions. Without quorum, a change takes effect on this node, and reaches the others with the quorum.
+// Sessions revokes sessions. Without quorum, a change takes effect on this node, and reaches the others when quorum
+// returns.
 type Sessions interface {
-	// Revocations returns what this node knows. The caller does not change it.
+	// Revocations returns the revocations known to this node. The caller must not modify them.
 	Revocations() *access.Revocations
 	EndSession(ctx context.Context, s access.Session) error
 	// SetDirectoryAccounts records what a directory says about users, by their IDs.

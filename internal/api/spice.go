@@ -13,8 +13,8 @@ import (
 
 // SPICE reaches the SPICE displays of this node's running guests.
 type SPICE interface {
-	// SetSPICEPassword replaces the display's password by one that expires after life. Open sessions continue.
-	SetSPICEPassword(ctx context.Context, id model.VMID, password string, life time.Duration) (SPICEDisplay, error)
+	// SetSPICEPassword replaces the display's password by one that expires after ttl. Open sessions continue.
+	SetSPICEPassword(ctx context.Context, id model.VMID, password string, ttl time.Duration) (SPICEDisplay, error)
 	// DialSPICE opens one unencrypted channel, on which QEMU asks for the password. The caller closes it.
 	DialSPICE(ctx context.Context, id model.VMID) (io.ReadWriteCloser, error)
 }

@@ -16,13 +16,14 @@ type StorageInfo struct {
 	Path    string `json:"path,omitempty"`
 	Content string `json:"content"`
 	Shared  bool   `json:"shared"`
-	// LateWrites: what a node that was cut off had begun to write may still arrive, so its guard has to stop that.
+	// LateWrites is set if the writes of a partitioned node may still arrive later, so its guard must block them.
 	LateWrites bool   `json:"late_writes"`
 	Active     bool   `json:"active"`
 	Reason     string `json:"reason,omitempty"` // why it is not active
-	// Skipped: this node does not even try to use it, because it is disabled, for other nodes, or such that Sauh cannot.
+	// Skipped is set if this node does not try to use the storage: it is disabled, restricted to other nodes, or
+	// unsupported.
 	Skipped bool `json:"-"`
-	// Witness: the node is a witness, which uses no storage.
+	// Witness is set if the node is a witness, which uses no storage.
 	Witness bool `json:"witness,omitempty"`
 	storage.Capacity
 	// Keys are those of its section in storage.cfg, and Digest is that file's.
@@ -30,11 +31,11 @@ type StorageInfo struct {
 	Digest string            `json:"digest,omitempty"`
 }
 
-// StorageChange is what somebody wants changed of a storage's section.
+// StorageChange is a requested change to a storage's section.
 type StorageChange struct {
 	Set    map[string]string
 	Delete []string
-	Digest string // of the file that was looked at; "" skips the check
+	Digest string // expected digest of storage.cfg; "" skips the check
 }
 
 // Storages configures storages and handles volumes.
@@ -46,12 +47,12 @@ type Storages interface {
 	ChangeStorage(ctx context.Context, name string, c StorageChange) error
 	RemoveStorage(ctx context.Context, name string) error
 	Content(ctx context.Context, name string) ([]storage.Volume, error)
-	// VolumePath is what programs on this node open.
+	// VolumePath returns the path by which programs on this node open a volume.
 	VolumePath(ctx context.Context, volid string) (string, error)
 	AllocateVolume(ctx context.Context, name string, a storage.Allocation) (storage.Volume, error)
 	// FileUsers lists the guests whose configuration, pending changes or snapshots name an ISO image or a snippet.
 	FileUsers(ctx context.Context, volid string) ([]FileUser, error)
-	// DeleteVolume begins a task.
+	// DeleteVolume starts a task.
 	DeleteVolume(ctx context.Context, volid string) (upid string, err error)
 }
 
@@ -68,19 +69,18 @@ type FileUse struct {
 	Hidden int `json:"hidden"`
 }
 
-// StorageFiles brings files to storages that this node reaches: images of CDs, and of disks to import.
+// StorageFiles transfers files, such as ISO images and disk images to import, to this node's storages.
 type StorageFiles interface {
-	// CheckFile says what speaks against a file before any of it is sent. Errors as [storage.Keeper].
+	// CheckFile validates an upload before any data is sent. Its errors are those of [storage.Keeper].
 	CheckFile(ctx context.Context, name string, f storage.File) error
-	// Upload begins a task that writes what r gives into a storage. It returns when r is at its end, or when nobody reads it any more.
+	// Upload starts a task that writes r to a storage. It returns when r is exhausted or the task stops reading.
 	// Without f.Replace, an existing file must have the same content.
 	Upload(ctx context.Context, name string, f storage.File, sum Checksum, r io.Reader) (upid string, err error)
-	// Download begins a task that fetches a file.
+	// Download starts a task that fetches a file.
 	Download(ctx context.Context, name string, f storage.File, sum Checksum, from Source) (upid string, err error)
-	// AskSource says what a server tells of a file.
+	// QuerySource returns the metadata that a server reports for a file.
 	AskSource(ctx context.Context, from Source) (SourceInfo, error)
-	// CopyVolume begins a task that copies a disk volume. ErrNotFound,
-	// ErrExists, ErrInvalid.
+	// CopyVolume starts a task that copies a disk volume. Errors: ErrNotFound, ErrExists, ErrInvalid.
 	CopyVolume(ctx context.Context, c VolumeCopy) (upid string, err error)
 }
 
@@ -90,11 +90,11 @@ type VolumeCopy struct {
 	TargetNode     string // "" is the node of the source
 }
 
-// Checksum is what a file must have; the zero value asks for none.
+// Checksum is a file's expected checksum; the zero value skips the check.
 type Checksum = fetch.Checksum
 
 // Source is where a file is fetched from.
 type Source = fetch.Source
 
-// SourceInfo is what a server tells of a file.
+// SourceInfo is the metadata that a server reports for a file.
 type SourceInfo = fetch.Info

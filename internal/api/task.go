@@ -20,7 +20,7 @@ type Tasks interface {
 	CancelTask(ctx context.Context, upid string) error
 }
 
-// TaskList has the tasks of all nodes but the silent ones, the newest first.
+// TaskList has the tasks of all responsive nodes, newest first.
 type TaskList struct {
 	Tasks  []model.Task `json:"tasks"`
 	Silent []string     `json:"silent,omitempty"`

@@ -14,7 +14,7 @@ type User struct {
 	ID      string `json:"userid"`
 	Enabled int    `json:"enable"`
 	Expire  int64  `json:"expire"` // Unix seconds, 0 for never
-	Groups  string `json:"groups"` // with commas
+	Groups  string `json:"groups"` // comma-separated
 	Email   string `json:"email,omitempty"`
 	Comment string `json:"comment,omitempty"`
 }
@@ -24,7 +24,7 @@ func (c *Client) Users(ctx context.Context) (list []User, err error) {
 	return list, c.get(ctx, "/access/users", url.Values{"full": {"1"}}, &list)
 }
 
-// AddUser makes a user. settings are parameters of Proxmox VE's API; password is "" for a user of the nodes' operating system.
+// AddUser creates a user. settings are Proxmox VE API parameters; password is "" for a PAM user.
 func (c *Client) AddUser(ctx context.Context, id, password string, settings map[string]string) error {
 	v := values("userid", id, "password", password)
 	for k, s := range settings {
@@ -42,12 +42,13 @@ func (c *Client) SetUser(ctx context.Context, id string, settings map[string]str
 	return c.put(ctx, "/access/users/"+esc(id), v, nil)
 }
 
-// SetPassword gives a user of the realm pve a new password.
+// SetPassword changes the password of a user in the pve realm.
 func (c *Client) SetPassword(ctx context.Context, id, password string) error {
 	return c.put(ctx, "/access/password", url.Values{"userid": {id}, "password": {password}}, nil)
 }
 
-// RemoveUser deletes a user with all tokens and rights. The API finds nothing wrong with a user who is not there, but a person may have mistyped the name.
+// RemoveUser deletes a user with all tokens and permissions. It first checks that the user exists, because the API
+// would silently accept a mistyped name.
 func (c *Client) RemoveUser(ctx context.Context, id string) error {
 	if err := c.get(ctx, "/access/users/"+esc(id), nil, nil); err != nil {
 		return err
@@ -74,18 +75,18 @@ func (c *Client) Tokens(ctx context.Context, user string) (list []Token, err err
 	return list, c.get(ctx, "/access/users/"+esc(user)+"/token", nil, &list)
 }
 
-// AddToken makes a token, "name@realm!token", and returns its secret, which nobody can ask for again.
+// AddToken creates the token "name@realm!token" and returns its secret, which cannot be retrieved again.
 func (c *Client) AddToken(ctx context.Context, id string, settings map[string]string) (secret string, err error) {
 	v := url.Values{}
 	for k, s := range settings {
 		v.Set(k, s)
 	}
-	var answer struct{ Value string }
-	err = c.post(ctx, tokenPath(id), v, &answer)
-	return answer.Value, err
+	var result struct{ Value string }
+	err = c.post(ctx, tokenPath(id), v, &result)
+	return result.Value, err
 }
 
-// SetToken changes settings of a token; its secret stays.
+// SetToken changes a token's settings and keeps its secret.
 func (c *Client) SetToken(ctx context.Context, id string, settings map[string]string) error {
 	v := url.Values{}
 	for k, s := range settings {
@@ -108,24 +109,24 @@ type ACLEntry struct {
 	Propagate int    `json:"propagate"`
 }
 
-// ACL lists who has which role where.
+// ACL lists the access control entries.
 func (c *Client) ACL(ctx context.Context) (list []ACLEntry, err error) {
 	return list, c.get(ctx, "/access/acl", nil, &list)
 }
 
-// Grant gives a role on a path to "name@realm", "name@realm!token" or "@group", or with remove takes it away.
-func (c *Client) Grant(ctx context.Context, path, who, role string, propagate, remove bool) error {
+// Grant grants a role on a path to "name@realm", "name@realm!token" or "@group". With remove, it revokes the role.
+func (c *Client) Grant(ctx context.Context, path, subject, role string, propagate, remove bool) error {
 	v := values("path", path, "roles", role, "delete", b01(remove))
 	if !propagate {
 		v.Set("propagate", "0")
 	}
 	switch {
-	case strings.HasPrefix(who, "@"):
-		v.Set("groups", who[1:])
-	case strings.Contains(who, "!"):
-		v.Set("tokens", who)
+	case strings.HasPrefix(subject, "@"):
+		v.Set("groups", subject[1:])
+	case strings.Contains(subject, "!"):
+		v.Set("tokens", subject)
 	default:
-		v.Set("users", who)
+		v.Set("users", subject)
 	}
 	return c.put(ctx, "/access/acl", v, nil)
 }
@@ -133,26 +134,26 @@ func (c *Client) Grant(ctx context.Context, path, who, role string, propagate, r
 // Role is a row of `role list`.
 type Role struct {
 	Name       string `json:"roleid"`
-	Privileges string `json:"privs"` // with commas
+	Privileges string `json:"privs"` // comma-separated
 	Builtin    int    `json:"special"`
 }
 
-// Roles lists the roles, the built-in ones among them.
+// Roles lists the roles, including the built-in ones.
 func (c *Client) Roles(ctx context.Context) (list []Role, err error) {
 	return list, c.get(ctx, "/access/roles", nil, &list)
 }
 
-// AddRole makes a role with these privileges, separated by commas.
+// AddRole creates a role with comma-separated privileges.
 func (c *Client) AddRole(ctx context.Context, name, privileges string) error {
 	return c.post(ctx, "/access/roles", url.Values{"roleid": {name}, "privs": {privileges}}, nil)
 }
 
-// SetRole gives a role these privileges, separated by commas, in place of its old ones or, with add, besides them.
+// SetRole replaces a role's privileges or, with add, extends them. They are comma-separated.
 func (c *Client) SetRole(ctx context.Context, name, privileges string, add bool) error {
 	return c.put(ctx, "/access/roles/"+esc(name), values("privs", privileges, "append", b01(add)), nil)
 }
 
-// RemoveRole deletes a role, and takes it from everybody who has it.
+// RemoveRole deletes a role and its ACL entries.
 func (c *Client) RemoveRole(ctx context.Context, name string) error {
 	return c.del(ctx, "/access/roles/"+esc(name), nil, nil)
 }
@@ -160,7 +161,7 @@ func (c *Client) RemoveRole(ctx context.Context, name string) error {
 // Group is a row of `group list`.
 type Group struct {
 	Name    string `json:"groupid"`
-	Users   string `json:"users"` // with commas
+	Users   string `json:"users"` // comma-separated
 	Comment string `json:"comment,omitempty"`
 }
 
@@ -169,17 +170,17 @@ func (c *Client) Groups(ctx context.Context) (list []Group, err error) {
 	return list, c.get(ctx, "/access/groups", nil, &list)
 }
 
-// AddGroup makes an empty group.
+// AddGroup creates an empty group.
 func (c *Client) AddGroup(ctx context.Context, name, comment string) error {
 	return c.post(ctx, "/access/groups", values("groupid", name, "comment", comment), nil)
 }
 
-// SetGroup gives a group another comment.
+// SetGroup changes a group's comment.
 func (c *Client) SetGroup(ctx context.Context, name, comment string) error {
 	return c.put(ctx, "/access/groups/"+esc(name), url.Values{"comment": {comment}}, nil)
 }
 
-// RemoveGroup deletes a group and its rights; its members stay.
+// RemoveGroup deletes a group and its permissions, but not its members.
 func (c *Client) RemoveGroup(ctx context.Context, name string) error {
 	return c.del(ctx, "/access/groups/"+esc(name), nil, nil)
 }
@@ -203,7 +204,7 @@ func (c *Client) Pools(ctx context.Context) (list []Pool, err error) {
 	return list, c.get(ctx, "/pools", nil, &list)
 }
 
-// Pool is one pool with its members.
+// Pool returns a pool with its members.
 func (c *Client) Pool(ctx context.Context, name string) (p Pool, err error) {
 	list := []Pool{}
 	if err := c.get(ctx, "/pools", url.Values{"poolid": {name}}, &list); err != nil || len(list) == 0 {
@@ -212,7 +213,7 @@ func (c *Client) Pool(ctx context.Context, name string) (p Pool, err error) {
 	return list[0], nil
 }
 
-// AddPool makes an empty pool.
+// AddPool creates an empty pool.
 func (c *Client) AddPool(ctx context.Context, name, comment string) error {
 	return c.post(ctx, "/pools", values("poolid", name, "comment", comment), nil)
 }
@@ -222,8 +223,8 @@ func (c *Client) RemovePool(ctx context.Context, name string) error {
 	return c.del(ctx, "/pools", url.Values{"poolid": {name}}, nil)
 }
 
-// ChangePool puts guests and storages, separated by commas, into a pool, or with remove takes them out.
-// With move, a guest may come from another pool.
+// ChangePool adds comma-separated guests and storages to a pool or, with remove, removes them. move allows taking a
+// guest from another pool.
 func (c *Client) ChangePool(ctx context.Context, name, guests, storages string, remove, move bool) error {
 	form := values("poolid", name, "vms", guests, "storage", storages, "delete", b01(remove), "allow-move", b01(move))
 	return c.put(ctx, "/pools", form, nil)
@@ -253,5 +254,5 @@ func (c *Client) OnlyPool(ctx context.Context, id model.VMID) (string, error) {
 	return pools[0], nil
 }
 
-// GiveUpToken deletes the token that this client shows.
+// RevokeOwnToken deletes the token that this client authenticates with.
 func (c *Client) GiveUpToken(ctx context.Context) error { return c.del(ctx, "/sauh/token", nil, nil) }

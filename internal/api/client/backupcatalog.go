@@ -47,8 +47,8 @@ type BackupFilter struct {
 	VMID          model.VMID
 }
 
-// BackupPlaces lists where backups can be: each shared storage once, and the others for each node. skipped has an error
-// for each node that did not answer. It is an error if f names a storage that no node can use for backups.
+// BackupPlaces lists the backup locations: each shared storage once, and the others for each node. skipped has an error
+// for each node that did not respond. It is an error if f names a storage that no node can use for backups.
 func (c *Client) BackupPlaces(ctx context.Context, f BackupFilter) (places []BackupPlace, skipped []error, err error) {
 	type nodeRow struct{ Node, Status string }
 	nodes := []nodeRow{{Node: f.Node}}
@@ -219,7 +219,7 @@ type PruneMark struct {
 	Mark string     `json:"mark"`
 }
 
-// PlanPrune says what StartPrune would do.
+// PlanPrune reports what StartPrune would do.
 func (c *Client) PlanPrune(ctx context.Context, at BackupPlace, p Prune) (marks []PruneMark, err error) {
 	path, params := p.request(at)
 	err = c.get(ctx, path, params, &marks)

@@ -57,12 +57,12 @@ func (c *Client) DownloadFromBackup(ctx context.Context, b Backup, file string, 
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return Download{}, c.broken(ctx, err)
+		return Download{}, c.connError(ctx, err)
 	}
 	if resp.StatusCode >= http.StatusBadRequest {
 		defer resp.Body.Close()
-		body, _ := io.ReadAll(resp.Body) // the phrase of the status line is enough without it
-		return Download{}, refusal(resp, body)
+		body, _ := io.ReadAll(resp.Body) // on error, the status line suffices
+		return Download{}, responseError(resp, body)
 	}
 	_, disposition, _ := mime.ParseMediaType(resp.Header.Get("Content-Disposition")) // the name is only a hint
 	return Download{ReadCloser: resp.Body, Name: disposition["filename"], Size: resp.ContentLength}, nil

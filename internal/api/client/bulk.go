@@ -23,7 +23,7 @@ func (c *Client) BulkAction(
 	return upid, c.post(ctx, "/cluster/bulk-action/guest/"+action, v, &upid)
 }
 
-// GuestAddresses lists the MAC and IP addresses of the guests of the whole cluster.
+// GuestAddresses lists the MAC and IP addresses of all guests in the cluster.
 func (c *Client) GuestAddresses(ctx context.Context) (list []api.GuestAddresses, err error) {
 	return list, c.get(ctx, "/sauh/guests/addresses", nil, &list)
 }

@@ -9,21 +9,21 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 )
 
-// CephStatus is what Ceph says of itself to the local node, as JSON.
+// CephStatus returns Ceph's status as JSON, as seen by the local node.
 func (c *Client) CephStatus(ctx context.Context) (status json.RawMessage, err error) {
 	return status, c.get(ctx, "/cluster/ceph/status", nil, &status)
 }
 
 func cephPath(node, what string) string { return "/nodes/" + esc(node) + "/ceph/" + what }
 
-// InitCeph begins a cluster of Ceph on a node.
+// InitCeph initializes a Ceph cluster on a node.
 func (c *Client) InitCeph(ctx context.Context, node string, r api.CephInit) error {
 	return c.post(ctx, cephPath(node, "init"), values(
 		"network", r.Network, "cluster-network", r.ClusterNetwork, "size", strconv.Itoa(r.Size), "min_size", strconv.Itoa(r.MinSize), "small", b01(r.Small),
 	), nil)
 }
 
-// CreateCephDaemon makes a node's monitor ("mon") or manager ("mgr").
+// CreateCephDaemon creates a node's monitor ("mon") or manager ("mgr").
 func (c *Client) CreateCephDaemon(ctx context.Context, node, kind string) (upid string, err error) {
 	return upid, c.post(ctx, cephPath(node, kind+"/"+esc(node)), nil, &upid)
 }
@@ -33,12 +33,12 @@ func (c *Client) DestroyCephDaemon(ctx context.Context, node, kind string) (upid
 	return upid, c.del(ctx, cephPath(node, kind+"/"+esc(node)), nil, &upid)
 }
 
-// CheckCephOSD says what speaks against CreateCephOSD, and makes nothing.
+// CheckCephOSD runs the checks of CreateCephOSD without creating anything.
 func (c *Client) CheckCephOSD(ctx context.Context, node, path string, size int64) error {
 	return c.get(ctx, "/sauh"+cephPath(node, "place"), values("dev", path, "size", strconv.FormatInt(size, 10)), nil)
 }
 
-// CreateCephOSD makes an OSD on a node's device, or in a new file of size bytes there.
+// CreateCephOSD creates an OSD on a node's device, or in a new file of size bytes.
 func (c *Client) CreateCephOSD(ctx context.Context, node, path string, size int64) (upid string, err error) {
 	return upid, c.post(ctx, cephPath(node, "osd"), values("dev", path, "size", strconv.FormatInt(size, 10)), &upid)
 }
@@ -48,31 +48,31 @@ func (c *Client) DestroyCephOSD(ctx context.Context, node string, id int, wipe, 
 	return upid, c.del(ctx, cephPath(node, "osd/"+strconv.Itoa(id)), values("cleanup", b01(wipe), "force", b01(force)), &upid)
 }
 
-// CreateCephPool makes a pool.
+// CreateCephPool creates a pool.
 func (c *Client) CreateCephPool(ctx context.Context, node string, p api.CephPool) (upid string, err error) {
 	return upid, c.post(ctx, cephPath(node, "pool"), values(
 		"name", p.Name, "size", strconv.Itoa(p.Size), "min_size", strconv.Itoa(p.MinSize), "pg_num", strconv.Itoa(p.PGs), "add_storages", b01(p.Storage),
 	), &upid)
 }
 
-// PurgeCeph removes all of Ceph that a node has; see api.Ceph.
+// PurgeCeph removes Ceph's daemons and data from a node; see api.CephNode.
 func (c *Client) PurgeCeph(ctx context.Context, node string) (upid string, err error) {
 	return upid, c.del(ctx, "/sauh"+cephPath(node, ""), nil, &upid)
 }
 
-// CephAnswer is what Ceph says of its "health", its "tree" of places or its "pools", as JSON.
-func (c *Client) CephAnswer(ctx context.Context, about string) (answer json.RawMessage, err error) {
-	return answer, c.get(ctx, "/sauh/ceph/"+about, nil, &answer)
+// QueryCeph returns Ceph's "health", CRUSH "tree" or "pools" as JSON.
+func (c *Client) CephAnswer(ctx context.Context, topic string) (result json.RawMessage, err error) {
+	return result, c.get(ctx, "/sauh/ceph/"+topic, nil, &result)
 }
 
-// CephHosts are the nodes that have a monitor ("mon"), a manager ("mgr") or an OSD ("osd").
+// CephHosts returns the nodes that have a monitor ("mon"), a manager ("mgr") or an OSD ("osd").
 func (c *Client) CephHosts(ctx context.Context, kind string) (nodes []string, err error) {
 	if kind == "osd" {
-		answer, err := c.CephAnswer(ctx, "tree")
+		result, err := c.CephAnswer(ctx, "tree")
 		if err != nil {
 			return nil, err
 		}
-		tree, err := ceph.ParseTree(answer)
+		tree, err := ceph.ParseTree(result)
 		return tree.Hosts(), err
 	}
 	var rows []struct{ Host string }
@@ -83,32 +83,32 @@ func (c *Client) CephHosts(ctx context.Context, kind string) (nodes []string, er
 	return nodes, err
 }
 
-// CephWhere says on which OSDs the objects of a volume lie.
+// CephDistribution reports which OSDs hold a volume's objects.
 func (c *Client) CephWhere(ctx context.Context, volid string) (shares []ceph.Share, err error) {
 	return shares, c.get(ctx, "/sauh/ceph/where", values("volume", volid), &shares)
 }
 
-// CephConf is the cluster's ceph.conf.
+// CephConf returns the cluster's ceph.conf.
 func (c *Client) CephConf(ctx context.Context) (text string, err error) {
 	return text, c.get(ctx, cephPath(LocalNode, "cfg/raw"), nil, &text)
 }
 
-// SetCephConf changes it.
+// SetCephConf replaces ceph.conf.
 func (c *Client) SetCephConf(ctx context.Context, text string) error {
 	return c.put(ctx, "/sauh/ceph/conf", values("text", text), nil)
 }
 
-// SetCephRack says in which rack a node is, "" for none.
+// SetCephRack assigns a node to a rack, or to none for "".
 func (c *Client) SetCephRack(ctx context.Context, node, rack string) error {
 	return c.put(ctx, "/sauh/ceph/rack", values("node", node, "rack", rack), nil)
 }
 
-// ForgetCephNode takes what a node that is lost for good had of Ceph out of it.
+// ForgetCephNode removes the daemons of a permanently lost node from Ceph.
 func (c *Client) ForgetCephNode(ctx context.Context, node string, force bool) (upid string, err error) {
 	return upid, c.post(ctx, "/sauh/ceph/forget", values("node", node, "force", b01(force)), &upid)
 }
 
-// SetCephOSD has an OSD take data, or give it to the others.
+// SetCephOSD marks an OSD in or out.
 func (c *Client) SetCephOSD(ctx context.Context, id int, in bool) error {
 	word := "out"
 	if in {

@@ -5,7 +5,8 @@ import (
 	"net/http"
 )
 
-// SetCertificate gives a node a certificate of its own, in place of one that it has. Both are PEM; without a key it is the present one's.
+// SetCertificate installs or replaces a node's custom certificate. chain and key are PEM; an empty key keeps the
+// current one.
 func (c *Client) SetCertificate(ctx context.Context, node, chain, key string) error {
 	v := values("certificates", chain, "force", "1")
 	if key != "" {
@@ -14,7 +15,7 @@ func (c *Client) SetCertificate(ctx context.Context, node, chain, key string) er
 	return c.post(ctx, "/nodes/"+esc(node)+"/certificates/custom", v, nil)
 }
 
-// RemoveCertificate has a node show the cluster's certificate to everybody again.
+// RemoveCertificate removes a node's custom certificate, so that it serves only its cluster certificate.
 func (c *Client) RemoveCertificate(ctx context.Context, node string) error {
 	return c.do(ctx, http.MethodDelete, "/nodes/"+esc(node)+"/certificates/custom", nil, nil)
 }

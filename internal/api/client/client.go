@@ -1,9 +1,8 @@
-// Package client is the typed client of Sauh's API: what the CLI, the lab and tests
-// speak to an agent with, over its unix socket or over HTTPS.
+// Package client is the typed client of Sauh's API. The CLI, the lab and tests use it to talk to an agent, over its
+// Unix socket or over HTTPS.
 //
-// It knows the wire format and nothing of how things are done or printed; one file per
-// noun has the methods. Invariant: every refusal of the server arrives as an [*Error] with the
-// server's own sentence. Start reading with [New].
+// It implements only the wire format, with one file per resource. Every error response is returned as an [*Error] with
+// the server's message. Start reading with [New].
 package client
 
 import (
@@ -30,24 +29,25 @@ import (
 // DefaultSocket is where an agent listens for the CLI.
 const DefaultSocket = "/run/sauh/api.sock"
 
-// dialTimeout bounds the connection; an answer may take as long as the caller's context.
+// dialTimeout bounds connecting. Only the caller's context bounds the response.
 const dialTimeout = 5 * time.Second
 
-// continueTimeout bounds the wait for a word about a file before it is sent all the same: a storage may take so long.
+// continueTimeout bounds the wait for 100 Continue, after which a file is sent anyway. A storage check can take that
+// long.
 const continueTimeout = 15 * time.Second
 
-// Options say which agent to speak to: Socket, or else URL with TLS.
+// Options select the agent: Socket, or else URL with TLS.
 type Options struct {
 	Socket string // path of the unix socket
 	// URL is "https://host:8006"; paths are added to it.
 	URL string
 	// TLS has the client certificate and the cluster's CA.
 	TLS *tls.Config
-	// Fingerprint, instead of TLS, is that of the one certificate to trust, as Client.Fingerprint returns it.
+	// Fingerprint pins the server's certificate instead of TLS. Its format is that of Client.Fingerprint.
 	Fingerprint string
-	// Header is sent with every request: who asks.
+	// Header is sent with every request, and carries the credentials.
 	Header http.Header
-	// Transport replaces the connection altogether, for peers and tests; URL is still used.
+	// Transport overrides the connection, for peers and tests. URL is still used.
 	Transport http.RoundTripper
 	// Warn receives the warnings of successful requests; nil discards them.
 	Warn func(text string)
@@ -57,16 +57,16 @@ type Options struct {
 type Client struct {
 	http    *http.Client
 	base    string
-	address string // for sentences
+	address string // for error messages
 	warn    func(text string)
 	kind    model.GuestKind // see For
 }
 
-// New returns a client; it does not connect yet. The zero Options speak to DefaultSocket.
+// New returns a client without connecting. The zero Options select DefaultSocket.
 func New(o Options) *Client {
 	c := &Client{base: strings.TrimRight(o.URL, "/"), address: o.URL, warn: o.Warn}
 	if o.Fingerprint != "" {
-		o.TLS = trusting(o.Fingerprint)
+		o.TLS = pinnedTLS(o.Fingerprint)
 	}
 	if o.Transport == nil {
 		o.Transport = transport(o)
@@ -110,16 +110,15 @@ func transport(o Options) *http.Transport {
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Error is a refusal by the server. errors.Is recognises it as the sentinel of core/model
-// that it stands for.
+// Error is an error response from the server. errors.Is matches it with the corresponding core/model sentinel.
 type Error struct {
-	Status  int               // of HTTP
-	Message string            // a sentence, without a newline at its end
-	Errors  map[string]string // parameter → what is wrong with it
+	Status  int               // HTTP status
+	Message string            // without a trailing newline
+	Errors  map[string]string // by parameter name
 	kind    error
 }
 
-// Error prints what is wrong with the parameters, or else the message.
+// Error returns the parameter errors, or else the message.
 func (e *Error) Error() string {
 	if len(e.Errors) == 0 {
 		return e.Message
@@ -136,10 +135,10 @@ func (e *Error) Error() string {
 	return strings.Join(parts, "; ")
 }
 
-// Is makes errors.Is(err, model.ErrNotFound) and its like true.
+// Is reports whether target is e's sentinel, such as model.ErrNotFound.
 func (e *Error) Is(target error) bool { return e.kind != nil && e.kind == target }
 
-// UnreachableError means that no answer came: nothing listens there, or the connection broke.
+// UnreachableError means that no response arrived: nothing listens at the address, or the connection broke.
 type UnreachableError struct {
 	Address string
 	Err     error
@@ -161,7 +160,7 @@ func (e *UnreachableError) Error() string {
 		return fmt.Sprintf("the Sauh agent on %s is not responding; check that it is running and reachable from this machine (%v)", e.Address, innermost(e.Err))
 	}
 	where := ""
-	if errors.Is(e.Err, fs.ErrNotExist) { // perhaps there never was one
+	if errors.Is(e.Err, fs.ErrNotExist) { // the agent may never have been set up
 		where = ", or run 'sauh init' on a new node; if this machine is not a node, log in to one with 'sauh login https://NODE:8006'"
 	}
 	return fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent'%s (%v)",
@@ -171,7 +170,7 @@ func (e *UnreachableError) Error() string {
 // Unwrap returns the cause.
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
-// innermost is the part of a network error that says something: "no such file or directory".
+// innermost returns the root cause of a network error, such as "no such file or directory".
 func innermost(err error) error {
 	for {
 		next := errors.Unwrap(err)
@@ -182,7 +181,7 @@ func innermost(err error) error {
 	}
 }
 
-// get, post, put and del send params and decode the data of the answer into into, which may be nil.
+// get, post, put and del send params and decode the response's data into into, which may be nil.
 func (c *Client) get(ctx context.Context, path string, params url.Values, into any) error {
 	return c.do(ctx, http.MethodGet, path, params, into)
 }
@@ -211,15 +210,15 @@ func (c *Client) send(req *http.Request, into any) error {
 	ctx := req.Context()
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return c.broken(ctx, err)
+		return c.connError(ctx, err)
 	}
 	defer resp.Body.Close()
 	b, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return c.broken(ctx, err)
+		return c.connError(ctx, err)
 	}
 	if resp.StatusCode >= http.StatusBadRequest {
-		return refusal(resp, b)
+		return responseError(resp, b)
 	}
 	for _, encoded := range resp.Header.Values(api.WarningHeader) {
 		if text, err := url.PathUnescape(encoded); err == nil && c.warn != nil {
@@ -261,16 +260,16 @@ func (c *Client) request(ctx context.Context, method, path string, params url.Va
 	return req, nil
 }
 
-// broken prefers the caller's own reason to what the connection says of it.
-func (c *Client) broken(ctx context.Context, err error) error {
+// connError wraps a transport error, unless the caller's context caused it.
+func (c *Client) connError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	return &UnreachableError{Address: c.address, Err: err}
 }
 
-// refusal reads the error's sentence from the body, or else from the status line.
-func refusal(resp *http.Response, b []byte) *Error {
+// responseError builds an Error from the response body, or else from the status line.
+func responseError(resp *http.Response, b []byte) *Error {
 	_, phrase, _ := strings.Cut(resp.Status, " ")
 	e := &Error{Status: resp.StatusCode, Message: phrase, kind: api.ErrorOfKind(resp.Header.Get(api.KindHeader))}
 	var body struct {
@@ -287,7 +286,7 @@ func refusal(resp *http.Response, b []byte) *Error {
 	return e
 }
 
-// esc makes a name one segment of a path.
+// esc escapes a name for use as a path segment.
 func esc(s string) string { return url.PathEscape(s) }
 
 // values builds parameters from pairs; a pair with an empty value is left out.

@@ -45,8 +45,8 @@ func agent(t *testing.T, n *demotest.Node) *client.Client {
 	return dial(t, server.New(n.Backend, server.Options{}))
 }
 
-// same compares what a client receives with what the backend returns.
-func same[T any](t *testing.T, client, backend func(context.Context) (T, error)) {
+// assertSame compares what a client receives with what the backend returns.
+func assertSame[T any](t *testing.T, client, backend func(context.Context) (T, error)) {
 	t.Helper()
 	got, want := testutil.Value(client(t.Context()))(t), testutil.Value(backend(t.Context()))(t)
 	if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
@@ -59,16 +59,16 @@ func TestWhatTheBackendSaysArrivesUnchanged(t *testing.T) {
 	n.ShowHAHistory()
 	n.AddFile("nas/images/100/vm-100-disk-0.raw", 1<<20)
 	c, b := agent(t, n), n.Backend
-	same(t, c.ClusterStatus, b.Cluster.Status)
-	same(t, c.Guests, b.Guests.List)
-	same(t, c.HAResources, b.HA.HAResources)
-	same(t, c.HAStatus, b.HA.HAStatus)
-	same(t, func(ctx context.Context) (api.NodeInfo, error) { return c.NodeInfo(ctx, "n1") }, b.Cluster.Info)
-	same(t, func(ctx context.Context) (api.HAExplanation, error) { return c.HAExplain(ctx, "vm:100") },
+	assertSame(t, c.ClusterStatus, b.Cluster.Status)
+	assertSame(t, c.Guests, b.Guests.List)
+	assertSame(t, c.HAResources, b.HA.HAResources)
+	assertSame(t, c.HAStatus, b.HA.HAStatus)
+	assertSame(t, func(ctx context.Context) (api.NodeInfo, error) { return c.NodeInfo(ctx, "n1") }, b.Cluster.Info)
+	assertSame(t, func(ctx context.Context) (api.HAExplanation, error) { return c.HAExplain(ctx, "vm:100") },
 		func(ctx context.Context) (api.HAExplanation, error) { return b.HA.HAExplain(ctx, "vm:100") })
-	same(t, func(ctx context.Context) ([]storage.Volume, error) { return c.Content(ctx, client.LocalNode, "nas") },
+	assertSame(t, func(ctx context.Context) ([]storage.Volume, error) { return c.Content(ctx, client.LocalNode, "nas") },
 		func(ctx context.Context) ([]storage.Volume, error) { return b.Storages.Content(ctx, "nas") })
-	same(t, c.Version, func(context.Context) (client.Version, error) {
+	assertSame(t, c.Version, func(context.Context) (client.Version, error) {
 		return client.Version{Release: "9.2", Version: "9.2.0", Commit: "0123456789abcdef", Sauh: "0.1.0", Go: "go1.27"}, nil
 	})
 }
@@ -199,7 +199,7 @@ func TestWaitTaskOutlastsAShortSilence(t *testing.T) {
 	n := demotest.New(t)
 	n.PlanOnly = true
 	inner := server.New(n.Backend, server.Options{})
-	var asked atomic.Int32 // the client repeats what broke off, on another connection
+	var asked atomic.Int32 // the client retries a broken request on another connection
 	c := dial(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.Contains(r.URL.Path, "/tasks/") && asked.Add(1) <= 3 {
 			panic(http.ErrAbortHandler)
@@ -211,7 +211,7 @@ func TestWaitTaskOutlastsAShortSilence(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := c.WaitTask(t.Context(), upid, nil, nil); err != nil || asked.Load() <= 3 {
-		t.Errorf("got %v after %d questions", err, asked.Load())
+		t.Errorf("got %v after %d requests", err, asked.Load())
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// CloudInitRows compares what a guest's cloud-init was told with its configuration.
+// CloudInitRows compares a guest's cloud-init drive with its configuration.
 func (c *Client) CloudInitRows(ctx context.Context, node string, id model.VMID) ([]cloudinit.Row, error) {
 	var raw []struct {
 		Key     string `json:"key"`
@@ -23,7 +23,7 @@ func (c *Client) CloudInitRows(ctx context.Context, node string, id model.VMID) 
 	return rows, err
 }
 
-// CloudInitText returns a text that a guest's cloud-init reads: "user", "network" or "meta".
+// CloudInitText returns a guest's generated "user", "network" or "meta" data.
 func (c *Client) CloudInitText(ctx context.Context, node string, id model.VMID, kind string) (text string, err error) {
 	return text, c.get(ctx, c.guestPath(node, id)+"/cloudinit/dump", values("type", kind), &text)
 }

@@ -23,8 +23,8 @@ func (c *Client) containerURL(node string, id model.VMID, path string) string {
 	return c.base + api.Prefix + c.For(model.CT).ownGuestPath(node, id) + path
 }
 
-// Exec runs a command in a container and returns its exit status. The command is killed when ctx ends. Nil writers
-// discard the output. A read of r.Stdin may still be in progress when Exec returns; what it reads is discarded.
+// Exec runs a command in a container and returns its exit status. The command is killed when ctx is cancelled. Nil
+// writers discard the output. A read of r.Stdin may still be in progress when Exec returns; what it reads is discarded.
 func (c *Client) Exec(ctx context.Context, node string, id model.VMID, r api.ExecRequest) (int, error) {
 	ws, err := c.dial(ctx, c.containerURL(node, id, "/exec"))
 	if err != nil {
@@ -64,7 +64,7 @@ func wireSize(s api.TerminalSize) execstream.Size {
 	return execstream.Size{Columns: clamp(s.Columns), Rows: clamp(s.Rows)}
 }
 
-// sendSizes returns when ctx ends.
+// sendSizes forwards terminal sizes until ctx is cancelled.
 func sendSizes(ctx context.Context, conn *execstream.Conn, sizes <-chan api.TerminalSize) {
 	for {
 		select {
@@ -168,12 +168,12 @@ func (c *Client) Pull(ctx context.Context, node string, id model.VMID, path stri
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.broken(ctx, err)
+		return nil, c.connError(ctx, err)
 	}
 	if resp.StatusCode >= http.StatusBadRequest {
 		defer resp.Body.Close()
-		b, _ := io.ReadAll(resp.Body) // the phrase of the status line is enough without it
-		return nil, refusal(resp, b)
+		b, _ := io.ReadAll(resp.Body) // on error, the status line suffices
+		return nil, responseError(resp, b)
 	}
 	return resp.Body, nil
 }

@@ -14,8 +14,9 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// Events calls f with each change in the cluster that this user may hear of, from now on, or with after those that came after that revision.
-// It returns when ctx is done, or when the agent ends the connection, and then an [*UnreachableError]. last is the revision to go on from.
+// Events calls f for each change in the cluster that the user may see, starting now or, if after is positive, after
+// that revision. It returns when ctx is done, or with an [*UnreachableError] when the agent closes the connection. last
+// is the revision to resume from.
 func (c *Client) Events(ctx context.Context, after int64, f func(api.Event)) (last int64, err error) {
 	params := values()
 	if after > 0 {
@@ -27,15 +28,15 @@ func (c *Client) Events(ctx context.Context, after int64, f func(api.Event)) (la
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return after, c.broken(ctx, err)
+		return after, c.connError(ctx, err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode >= http.StatusBadRequest {
 		b, err := io.ReadAll(resp.Body)
 		if err != nil {
-			return after, c.broken(ctx, err)
+			return after, c.connError(ctx, err)
 		}
-		return after, refusal(resp, b)
+		return after, responseError(resp, b)
 	}
 	lines := bufio.NewScanner(resp.Body)
 	for lines.Scan() {
@@ -55,9 +56,9 @@ func (c *Client) Events(ctx context.Context, after int64, f func(api.Event)) (la
 	}
 	err = lines.Err()
 	if err == nil {
-		err = errEnded
+		err = errStreamClosed
 	}
-	return after, c.broken(ctx, err)
+	return after, c.connError(ctx, err)
 }
 
-var errEnded = errors.New("the agent closed the connection")
+var errStreamClosed = errors.New("the agent closed the connection")

@@ -15,7 +15,7 @@ type Factor struct {
 	Enable      int    `json:"enable"`  // 0 while an app is disabled
 }
 
-// UserFactors are those of one user.
+// UserFactors are the second factors of one user.
 type UserFactors struct {
 	User    string   `json:"userid"`
 	Entries []Factor `json:"entries"`
@@ -28,21 +28,23 @@ func (c *Client) AllFactors(ctx context.Context) (list []UserFactors, err error)
 	return list, c.get(ctx, "/access/tfa", nil, &list)
 }
 
-// Factors lists those of one user.
+// Factors lists a user's second factors.
 func (c *Client) Factors(ctx context.Context, user string) (list []Factor, err error) {
 	return list, c.get(ctx, factorPath(user), nil, &list)
 }
 
-// AddTOTP adds an authenticator app, which has the secret in uri and shows code now. password is that of who asks; root needs none.
+// AddTOTP adds an authenticator app with the secret in uri, verified by its current code. password is the caller's;
+// root needs none.
 func (c *Client) AddTOTP(ctx context.Context, user, description, uri, code, password string) error {
 	return c.post(ctx, factorPath(user), values("type", "totp", "description", description, "totp", uri, "value", code, "password", password), nil)
 }
 
-// AddRecovery replaces a user's recovery keys and returns the new ones, for which nobody can ask again; password is as for AddTOTP.
+// AddRecovery replaces a user's recovery keys and returns the new ones, which cannot be retrieved again. password is as
+// for AddTOTP.
 func (c *Client) AddRecovery(ctx context.Context, user, password string) (keys []string, err error) {
-	var answer struct{ Recovery []string }
-	err = c.post(ctx, factorPath(user), values("type", "recovery", "password", password), &answer)
-	return answer.Recovery, err
+	var result struct{ Recovery []string }
+	err = c.post(ctx, factorPath(user), values("type", "recovery", "password", password), &result)
+	return result.Recovery, err
 }
 
 // RemoveFactor deletes one second factor; password is as for AddTOTP.
@@ -50,8 +52,8 @@ func (c *Client) RemoveFactor(ctx context.Context, user, id, password string) er
 	return c.del(ctx, factorPath(user)+"/"+esc(id), values("password", password), nil)
 }
 
-// UnlockFactors lets a user's codes be tried again after too many wrong ones. was says whether that was needed.
-func (c *Client) UnlockFactors(ctx context.Context, user string) (was bool, err error) {
+// UnlockFactors lifts the lockout after too many wrong codes, and reports whether the user was locked out.
+func (c *Client) UnlockFactors(ctx context.Context, user string) (wasLocked bool, err error) {
 	var n int
 	err = c.put(ctx, "/access/users/"+esc(user)+"/unlock-tfa", url.Values{}, &n)
 	return n != 0, err

@@ -18,26 +18,27 @@ func propString(v map[string]string) string {
 	return strings.Join(parts, ",")
 }
 
-// FenceFile is ha/fence.cfg.
+// FenceFile returns ha/fence.cfg.
 func (c *Client) FenceFile(ctx context.Context) (f api.HAFenceFile, err error) {
 	return f, c.get(ctx, "/sauh/ha/fence", nil, &f)
 }
 
-// SetFenceFile replaces it; digest "" skips the check.
+// SetFenceFile replaces ha/fence.cfg. An empty digest skips the check.
 func (c *Client) SetFenceFile(ctx context.Context, text, digest string) error {
 	v := values("digest", digest)
 	v.Set("config", text)
 	return c.put(ctx, "/sauh/ha/fence", v, nil)
 }
 
-// FenceMethods lists each node's methods and what they are worth.
+// FenceMethods lists each node's fence methods with their grades.
 func (c *Client) FenceMethods(ctx context.Context) (list []api.HAFenceMethod, err error) {
 	return list, c.get(ctx, "/sauh/ha/fence/methods", nil, &list)
 }
 
-// SetFenceMethod changes a method, or makes it where typ is given and there is none; secret is its new password, "" leaves that.
+// SetFenceMethod changes a method, or creates it if it is missing and typ is set. A non-empty secret replaces its
+// password.
 func (c *Client) SetFenceMethod(ctx context.Context, typ, id string, e api.Edit, secret string) error {
-	v := edited(e)
+	v := editParams(e)
 	if secret != "" {
 		v["secret"] = []string{secret}
 	}
@@ -61,7 +62,7 @@ func (c *Client) SetFenceSecret(ctx context.Context, name, secret string) error 
 	return c.put(ctx, path, values("secret", secret), nil)
 }
 
-// FenceTest tries a node's methods; with switching it is really switched off.
+// FenceTest tests a node's fence methods. With switching, it really powers the node off.
 func (c *Client) FenceTest(ctx context.Context, node string, switching bool) (list []api.HAFenceMethod, err error) {
 	return list, c.post(ctx, "/sauh/ha/fence-test/"+esc(node), values("switch", b01(switching)), &list)
 }

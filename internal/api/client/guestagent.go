@@ -15,7 +15,7 @@ func (c *Client) agentPath(node string, id model.VMID) string {
 	return c.guestPath(node, id) + "/agent"
 }
 
-// AgentCommand has the guest agent carry out a command that has no arguments, "get-osinfo", and returns its answer.
+// AgentCommand runs a guest agent command without arguments, such as "get-osinfo", and returns its result.
 func (c *Client) AgentCommand(ctx context.Context, node string, id model.VMID, command string) (json.RawMessage, error) {
 	var out struct {
 		Result json.RawMessage `json:"result"`
@@ -34,7 +34,7 @@ func (c *Client) AgentCommand(ctx context.Context, node string, id model.VMID, c
 	return out.Result, nil
 }
 
-// AgentExec starts a program inside a guest and returns its number there.
+// AgentExec starts a program in a guest and returns its PID.
 func (c *Client) AgentExec(ctx context.Context, node string, id model.VMID, argv []string, input []byte) (int, error) {
 	v := url.Values{"command": argv}
 	if input != nil {
@@ -46,7 +46,7 @@ func (c *Client) AgentExec(ctx context.Context, node string, id model.VMID, argv
 	return out.PID, c.post(ctx, c.agentPath(node, id)+"/exec", v, &out)
 }
 
-// AgentExecStatus says what became of it.
+// AgentExecStatus returns the status of a program started by AgentExec.
 func (c *Client) AgentExecStatus(ctx context.Context, node string, id model.VMID, pid int) (st api.ExecStatus, err error) {
 	return st, c.get(ctx, "/sauh"+c.agentPath(node, id)+"/exec-status", values("pid", strconv.Itoa(pid)), &st)
 }
@@ -61,7 +61,8 @@ func (c *Client) AgentReadFile(ctx context.Context, node string, id model.VMID, 
 	return out.Content, out.Truncated == 1, err
 }
 
-// AgentWriteFile makes or replaces a file inside a guest, or adds to its end. It takes 120 KiB at once, whatever they are.
+// AgentWriteFile creates or replaces a file in a guest or, with add, appends to it. One call can carry 120 KiB of
+// arbitrary data.
 func (c *Client) AgentWriteFile(ctx context.Context, node string, id model.VMID, path string, data []byte, add bool) error {
 	v := values("file", path, "append", b01(add))
 	v.Set("content", base64.StdEncoding.EncodeToString(data))

@@ -13,13 +13,12 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// GuestConfig returns a guest's configuration as text, and its digest: as it is from the next start on, or with current as
-// the machine that runs has it.
+// GuestConfig returns a guest's configuration and digest. It includes pending changes unless current is set.
 func (c *Client) GuestConfig(ctx context.Context, node string, id model.VMID, current bool) (api.GuestConfig, error) {
 	return c.config(ctx, c.guestPath(node, id)+"/config", values("current", b01(current)), node, id)
 }
 
-// StoredConfig is GuestConfig from the asked node's copy of the store, which needs no other node and may be stale.
+// StoredConfig is GuestConfig from the responding node's store cache, which needs no other node and may be stale.
 func (c *Client) StoredConfig(ctx context.Context, node string, id model.VMID) (api.GuestConfig, error) {
 	return c.config(ctx, "/sauh/guests/"+id.String()+"/config", nil, node, id)
 }
@@ -54,7 +53,7 @@ func (c *Client) config(ctx context.Context, path string, params url.Values, nod
 	return cfg, nil
 }
 
-// valueText is a value as a file has it: a text without its quotes, a number as it is.
+// valueText converts a JSON string or number to its form in a configuration file.
 func valueText(v json.RawMessage) (s string, err error) {
 	if !strings.HasPrefix(string(v), `"`) {
 		return string(v), nil
@@ -62,7 +61,7 @@ func valueText(v json.RawMessage) (s string, err error) {
 	return s, json.Unmarshal(v, &s)
 }
 
-// PendingConfig lists a guest's keys with what waits for its next start, by name.
+// PendingConfig lists a guest's keys by name, with their pending changes.
 func (c *Client) PendingConfig(ctx context.Context, node string, id model.VMID) ([]pending.Row, error) {
 	var raw []struct {
 		Key     string          `json:"key"`
@@ -92,7 +91,7 @@ func (c *Client) PendingConfig(ctx context.Context, node string, id model.VMID) 
 	return rows, nil
 }
 
-// EditGuest changes a guest's configuration, and the machine as far as it can while it runs.
+// EditGuest changes a guest's configuration, and hot-plugs what it can if the guest is running.
 func (c *Client) EditGuest(ctx context.Context, node string, id model.VMID, e api.GuestEdit) error {
 	return c.put(ctx, c.guestPath(node, id)+"/config", editValues(e), nil)
 }
@@ -111,7 +110,7 @@ func editValues(e api.GuestEdit) url.Values {
 	return v
 }
 
-// SetGuestConfig is EditGuest for keys to be changed and deleted; digest "" skips the check.
+// SetGuestConfig is a shorthand for EditGuest that sets and deletes keys. An empty digest skips the check.
 func (c *Client) SetGuestConfig(ctx context.Context, node string, id model.VMID, set map[string]string, del []string, digest string) error {
 	return c.EditGuest(ctx, node, id, api.GuestEdit{Edit: pending.Edit{Set: set, Delete: del}, Digest: digest})
 }

@@ -11,12 +11,12 @@ func importPath(node string, id model.VMID) string {
 	return "/sauh/nodes/" + esc(node) + "/import/" + id.String()
 }
 
-// CheckImport says what would become of a guest on node that has this file.
+// CheckImport reports the effect of importing a configuration file on node.
 func (c *Client) CheckImport(ctx context.Context, node string, id model.VMID, file []byte) (check api.ImportCheck, err error) {
 	return check, c.post(ctx, importPath(node, id)+"/check", values("config", string(file)), &check)
 }
 
-// ImportGuest gives node a guest whose file and disks are there already.
+// ImportGuest adds a guest to node from its configuration file. Its disks must already exist.
 func (c *Client) ImportGuest(ctx context.Context, node string, id model.VMID, file []byte) error {
 	return c.post(ctx, importPath(node, id), values("config", string(file)), nil)
 }

@@ -15,12 +15,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Guests lists the guests of the whole cluster.
+// Guests lists all guests in the cluster.
 func (c *Client) Guests(ctx context.Context) (list []model.Guest, err error) {
 	return list, c.get(ctx, "/sauh/guests", nil, &list)
 }
 
-// Guest finds one guest, wherever it is. model.ErrNotFound if there is none.
+// Guest finds a guest on any node, or returns model.ErrNotFound.
 func (c *Client) Guest(ctx context.Context, id model.VMID) (model.Guest, error) {
 	list, err := c.Guests(ctx)
 	if err != nil {
@@ -50,17 +50,18 @@ type GuestStatus struct {
 	PID       int        `json:"pid,omitempty"`
 	CPUs      int        `json:"cpus"`
 	MaxMemory int64      `json:"maxmem"`            // bytes
-	Balloon   int64      `json:"balloon,omitempty"` // of them, what its balloon leaves it; 0 if it does not say
+	Balloon   int64      `json:"balloon,omitempty"` // bytes that the balloon leaves to the guest; 0 if not reported
 	Uptime    int64      `json:"uptime"`            // seconds
 	Tags      string     `json:"tags,omitempty"`
-	// What it uses: a part of its processors, 0 to 1, and bytes; what went over disks and network cards since its process began.
+	// Usage: the busy fraction of the vCPUs (0 to 1), memory in bytes, and disk and network bytes since the process
+	// started.
 	CPU       float64 `json:"cpu"`
 	Memory    int64   `json:"mem"`
 	DiskRead  int64   `json:"diskread"`
 	DiskWrite int64   `json:"diskwrite"`
 	NetIn     int64   `json:"netin"`
 	NetOut    int64   `json:"netout"`
-	Frozen    int     `json:"frozen,omitempty"` // 1 while the guard keeps it from running
+	Frozen    int     `json:"frozen,omitempty"` // 1 while the guard has frozen it
 	// A container's root file system and swap, in bytes.
 	Disk    int64 `json:"disk,omitempty"`
 	Swap    int64 `json:"swap,omitempty"`
@@ -97,7 +98,7 @@ func (c *Client) byKind(vm, ct string) string {
 	return vm
 }
 
-// CreateGuest starts a task on node that makes a guest of keys in the Proxmox VE form.
+// CreateGuest starts a task on node that creates a guest from Proxmox VE configuration keys.
 func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuestRequest) (upid string, err error) {
 	v := url.Values{"vmid": {r.VMID.String()}}
 	for k, val := range r.Params {
@@ -121,25 +122,25 @@ func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuest
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/"+kind.Type(), v, &upid)
 }
 
-// DestroyGuest deletes a guest and its volumes; purge also takes it out of high availability, and lost deletes volumes that were made for
-// it and that its configuration does not name.
-func (c *Client) DestroyGuest(ctx context.Context, node string, id model.VMID, purge, lost bool) (upid string, err error) {
-	return c.Destroy(ctx, node, id, api.DestroyRequest{Purge: purge, Lost: lost})
+// DestroyGuest deletes a guest and its volumes. purge also removes it from HA, and unreferenced deletes its volumes
+// that are missing from its configuration.
+func (c *Client) DestroyGuest(ctx context.Context, node string, id model.VMID, purge, unreferenced bool) (upid string, err error) {
+	return c.Destroy(ctx, node, id, api.DestroyRequest{Purge: purge, Lost: unreferenced})
 }
 
-// Destroy deletes a guest as r says. Only containers have Force.
+// Destroy deletes a guest with the options in r. Only containers support Force.
 func (c *Client) Destroy(ctx context.Context, node string, id model.VMID, r api.DestroyRequest) (upid string, err error) {
 	v := values("purge", b01(r.Purge), "destroy-unreferenced-disks", b01(r.Lost), "skiplock", b01(r.SkipLock),
 		"force", b01(r.Force))
 	return upid, c.del(ctx, c.guestPath(node, id), v, &upid)
 }
 
-// MigrateGuest moves a guest to target, while it runs if online.
+// MigrateGuest migrates a guest to target, live if online is set.
 func (c *Client) MigrateGuest(ctx context.Context, node string, id model.VMID, target string, online bool) (upid string, err error) {
 	return c.Migrate(ctx, node, id, api.MigrateRequest{Target: target, Online: online})
 }
 
-// Migrate moves a guest as r says.
+// Migrate migrates a guest with the options in r.
 func (c *Client) Migrate(ctx context.Context, node string, id model.VMID, r api.MigrateRequest) (upid string, err error) {
 	v := r.Values()
 	if c.kind == model.CT && r.TargetStorage != "" {
@@ -149,9 +150,8 @@ func (c *Client) Migrate(ctx context.Context, node string, id model.VMID, r api.
 	return upid, c.post(ctx, c.guestPath(node, id)+"/migrate", v, &upid)
 }
 
-// Console connects to a VM's serial port or a container's console;
-// ctx bounds the connecting alone, and the caller
-// closes the port, which ends a read that waits. Reads return io.EOF when the guest's end was closed.
+// Console connects to a VM's serial port or a container's console. ctx bounds only the connection attempt. The caller
+// closes the port, which unblocks a pending read. Reads return io.EOF once the guest's side is closed.
 func (c *Client) Console(ctx context.Context, node string, id model.VMID) (io.ReadWriteCloser, error) {
 	return c.SerialPort(ctx, node, id, "serial0")
 }
@@ -175,22 +175,22 @@ func (c *Client) dial(ctx context.Context, target string) (*websocket.Conn, erro
 		&websocket.DialOptions{HTTPClient: c.http, Subprotocols: []string{"binary"}})
 	if err != nil {
 		if resp != nil && resp.StatusCode >= http.StatusBadRequest {
-			b, _ := io.ReadAll(resp.Body) // the phrase of the status line is enough without it
-			return nil, refusal(resp, b)
+			b, _ := io.ReadAll(resp.Body) // on error, the status line suffices
+			return nil, responseError(resp, b)
 		}
-		return nil, c.broken(ctx, err)
+		return nil, c.connError(ctx, err)
 	}
 	return ws, nil
 }
 
-// console makes every end that the far side announces an end of file, and announces its own.
-// NetConn's own Close cancels the pending read first, and that may break the connection before anything is announced.
+// console maps any close frame from the peer to io.EOF, and sends its own on Close. NetConn's Close cancels the pending
+// read first, which can break the connection before the frame is sent.
 type console struct {
 	io.ReadWriter
 	ws *websocket.Conn
 }
 
-// Close waits some seconds at most for the far side.
+// Close waits at most a few seconds for the peer.
 func (c console) Close() error { return c.ws.Close(websocket.StatusNormalClosure, "") }
 
 func (c console) Read(p []byte) (int, error) {

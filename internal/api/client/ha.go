@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// HAResources lists what is protected, as it is configured.
+// HAResources lists the configured HA resources.
 func (c *Client) HAResources(ctx context.Context) ([]api.HAResource, error) {
 	var rows []map[string]any
 	if err := c.get(ctx, "/cluster/ha/resources", nil, &rows); err != nil {
@@ -17,17 +17,17 @@ func (c *Client) HAResources(ctx context.Context) ([]api.HAResource, error) {
 	}
 	out := make([]api.HAResource, 0, len(rows))
 	for _, row := range rows {
-		v := plain(row)
+		v := stringValues(row)
 		r := api.HAResource{SID: v["sid"], State: v["state"], Comment: v["comment"], Digest: v["digest"]}
 		r.MaxRestart, r.MaxRelocate = orDefault(v["max_restart"]), orDefault(v["max_relocate"])
 		r.Failback, r.Rebalance = v["failback"] != "0", v["auto-rebalance"] != "0"
-		r.Values = rest(v, "sid", "state", "comment", "digest", "type")
+		r.Values = withoutKeys(v, "sid", "state", "comment", "digest", "type")
 		out = append(out, r)
 	}
 	return out, nil
 }
 
-// orDefault is a limit as it is in effect: 1 unless the file says otherwise.
+// orDefault parses a restart or relocation limit, which defaults to 1.
 func orDefault(text string) int {
 	n, err := strconv.Atoi(text)
 	if err != nil {
@@ -36,8 +36,8 @@ func orDefault(text string) int {
 	return n
 }
 
-// plain prints a row's values as they stand in the file.
-func plain(row map[string]any) map[string]string {
+// stringValues converts a row's values to their form in the configuration file.
+func stringValues(row map[string]any) map[string]string {
 	out := map[string]string{}
 	for k, v := range row {
 		switch v := v.(type) {
@@ -50,8 +50,8 @@ func plain(row map[string]any) map[string]string {
 	return out
 }
 
-// rest is v without the keys named; nil if nothing is left.
-func rest(v map[string]string, not ...string) map[string]string {
+// withoutKeys deletes the named keys from v and returns it, or nil if it is then empty.
+func withoutKeys(v map[string]string, not ...string) map[string]string {
 	for _, k := range not {
 		delete(v, k)
 	}
@@ -61,7 +61,7 @@ func rest(v map[string]string, not ...string) map[string]string {
 	return v
 }
 
-// HAAdd protects a guest: SID, State, Comment and Values count.
+// HAAdd adds an HA resource from r's SID, State, Comment and Values.
 func (c *Client) HAAdd(ctx context.Context, r api.HAResource) error {
 	_, err := c.HAAddTask(ctx, r)
 	return err
@@ -76,8 +76,8 @@ func (c *Client) HAAddTask(ctx context.Context, r api.HAResource) (upid string, 
 	return upid, c.post(ctx, "/cluster/ha/resources", v, &upid)
 }
 
-// edited are the parameters of a change.
-func edited(e api.Edit) map[string][]string {
+// editParams encodes an edit as request parameters.
+func editParams(e api.Edit) map[string][]string {
 	v := values("delete", strings.Join(e.Delete, ","), "digest", e.Digest)
 	for key, value := range e.Set {
 		v.Set(key, value)
@@ -85,12 +85,12 @@ func edited(e api.Edit) map[string][]string {
 	return v
 }
 
-// HASet changes a protected guest's settings.
+// HASet changes an HA resource's settings.
 func (c *Client) HASet(ctx context.Context, sid string, e api.Edit) error {
-	return c.put(ctx, "/cluster/ha/resources/"+esc(sid), edited(e), nil)
+	return c.put(ctx, "/cluster/ha/resources/"+esc(sid), editParams(e), nil)
 }
 
-// HARemove takes a guest out of high availability; it goes on running. Rules forget it, unless keepRules.
+// HARemove removes a guest from HA without stopping it. It is also removed from the rules unless keepRules is set.
 func (c *Client) HARemove(ctx context.Context, sid string, keepRules bool) error {
 	v := values()
 	if keepRules {
@@ -99,22 +99,22 @@ func (c *Client) HARemove(ctx context.Context, sid string, keepRules bool) error
 	return c.del(ctx, "/cluster/ha/resources/"+esc(sid), v, nil)
 }
 
-// HAStatus is the view of the manager.
+// HAStatus returns the HA status of the cluster.
 func (c *Client) HAStatus(ctx context.Context) (st api.HAStatus, err error) {
 	return st, c.get(ctx, "/sauh/ha/status", nil, &st)
 }
 
-// AcknowledgeAlarms ends a node's alarms about a guest.
+// AcknowledgeAlarms clears a node's alarms for a guest.
 func (c *Client) AcknowledgeAlarms(ctx context.Context, node, sid string) error {
 	return c.del(ctx, "/sauh/nodes/"+esc(node)+"/ha/alarms/"+esc(sid), nil, nil)
 }
 
-// HAExplain says why a guest is where and as it is.
+// HAExplain explains a guest's placement and state.
 func (c *Client) HAExplain(ctx context.Context, sid string) (e api.HAExplanation, err error) {
 	return e, c.get(ctx, "/sauh/ha/explain/"+esc(sid), nil, &e)
 }
 
-// HACheck returns the verdict on each HA resource. With fresh, all nodes first rehearse the starts again.
+// HACheck returns the verdict on each HA resource. With fresh, all nodes first repeat their start checks.
 func (c *Client) HACheck(ctx context.Context, fresh bool) (check api.HACheck, err error) {
 	if fresh {
 		return check, c.post(ctx, "/sauh/ha/check", nil, &check)
@@ -122,33 +122,34 @@ func (c *Client) HACheck(ctx context.Context, fresh bool) (check api.HACheck, er
 	return check, c.get(ctx, "/sauh/ha/check", nil, &check)
 }
 
-// HAWhatIf plans the loss of nodes.
+// HAWhatIf simulates the failure of nodes.
 func (c *Client) HAWhatIf(ctx context.Context, nodes []string) (p api.HAPlan, err error) {
 	return p, c.get(ctx, "/sauh/ha/what-if", values("nodes", strings.Join(nodes, ",")), &p)
 }
 
-// HAMove asks that a guest go to node; kind is migrate or relocate. An answer with Blocking was not carried out.
+// HAMove requests that a guest move to node; kind is migrate or relocate. If the result has Blocking, nothing was
+// queued.
 func (c *Client) HAMove(ctx context.Context, sid, kind, node string) (m api.HAMove, err error) {
-	var answer struct {
+	var result struct {
 		SID      string           `json:"sid"`
 		Node     string           `json:"requested-node"`
 		With     []string         `json:"comigrated-resources"`
 		Waits    string           `json:"waits"`
 		Blocking []api.HABlocking `json:"blocking-resources"`
 	}
-	err = c.post(ctx, "/cluster/ha/resources/"+esc(sid)+"/"+kind, values("node", node), &answer)
-	return api.HAMove{SID: answer.SID, Node: answer.Node, With: answer.With, Waits: answer.Waits, Blocking: answer.Blocking}, err
+	err = c.post(ctx, "/cluster/ha/resources/"+esc(sid)+"/"+kind, values("node", node), &result)
+	return api.HAMove{SID: result.SID, Node: result.Node, With: result.With, Waits: result.Waits, Blocking: result.Blocking}, err
 }
 
-// wholeSeconds prints a time; 0 is "0".
+// wholeSeconds formats a duration in seconds; 0 is "0".
 func wholeSeconds(d time.Duration) string { return strconv.FormatInt(int64(d/time.Second), 10) }
 
-// HAStop asks that a guest be stopped, hard after timeout.
+// HAStop requests that a guest shut down. After timeout, it is powered off.
 func (c *Client) HAStop(ctx context.Context, sid string, timeout time.Duration) error {
 	return c.post(ctx, "/sauh/ha/resources/"+esc(sid)+"/stop", values("timeout", wholeSeconds(timeout)), nil)
 }
 
-// HAMaintenance has a node's guests leave, or come back.
+// HAMaintenance turns a node's maintenance mode on or off.
 func (c *Client) HAMaintenance(ctx context.Context, node string, on bool) error {
 	path := "/sauh/ha/nodes/" + esc(node) + "/maintenance"
 	if on {
@@ -157,7 +158,7 @@ func (c *Client) HAMaintenance(ctx context.Context, node string, on bool) error 
 	return c.del(ctx, path, nil, nil)
 }
 
-// HADisarm takes the cluster or a node out of HA.
+// HADisarm suspends HA for the cluster or for one node.
 func (c *Client) HADisarm(ctx context.Context, d api.HADisarm) error {
 	v := values("resource-mode", d.Mode)
 	if d.For > 0 {
@@ -169,7 +170,7 @@ func (c *Client) HADisarm(ctx context.Context, d api.HADisarm) error {
 	return c.post(ctx, "/cluster/ha/status/disarm-ha", v, nil)
 }
 
-// HAArm ends that; node "" is the cluster.
+// HAArm reverses HADisarm; an empty node means the cluster.
 func (c *Client) HAArm(ctx context.Context, node string) error {
 	if node != "" {
 		return c.del(ctx, "/sauh/ha/nodes/"+esc(node)+"/disarm", nil, nil)
@@ -177,7 +178,7 @@ func (c *Client) HAArm(ctx context.Context, node string) error {
 	return c.post(ctx, "/cluster/ha/status/arm-ha", nil, nil)
 }
 
-// NodeLabel says in which rack and site a node stands; nil leaves it.
+// NodeLabel sets a node's rack and site; nil leaves a value unchanged.
 func (c *Client) NodeLabel(ctx context.Context, node string, rack, site *string) error {
 	v := values()
 	if rack != nil {
@@ -189,12 +190,12 @@ func (c *Client) NodeLabel(ctx context.Context, node string, rack, site *string)
 	return c.put(ctx, "/sauh/ha/nodes/"+esc(node)+"/labels", v, nil)
 }
 
-// NodeCommand ends a node in order; command is reboot or shutdown.
+// NodeCommand gracefully reboots or shuts down a node; command is reboot or shutdown.
 func (c *Client) NodeCommand(ctx context.Context, node, command string) error {
 	return c.post(ctx, "/nodes/"+esc(node)+"/status", values("command", command), nil)
 }
 
-// Drain ends the agent's node in order and returns when its machine may go down, which the caller sees to.
+// Drain prepares the agent's node for a shutdown or reboot, and returns when the caller may power the machine off.
 func (c *Client) Drain(ctx context.Context, reboot bool) error {
 	return c.post(ctx, "/sauh/drain", values("reboot", b01(reboot)), nil)
 }

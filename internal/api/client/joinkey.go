@@ -47,7 +47,7 @@ func FetchJoinKey(ctx context.Context, r api.PasswordJoin, valid time.Duration) 
 	defer root.Close()
 	key, err := root.ClusterKey(ctx, valid)
 	if err != nil {
-		// The advice of such a node is meant for its own user.
+		// A standalone node's own advice is meant for its local user.
 		if info, infoErr := root.NodeInfo(ctx, LocalNode); infoErr == nil && info.Standalone != nil {
 			return api.JoinKey{}, fmt.Errorf("%s is not a cluster member; use a member's address", r.Host)
 		}

@@ -23,7 +23,7 @@ func withLimits(v url.Values, limits map[quota.Resource]string) url.Values {
 // PoolSetup gives users a pool with storages, a network and limits.
 type PoolSetup struct {
 	Pool string
-	// Users are users and @groups. With Each, every user gets an own pool inside Pool.
+	// Users are users and @groups. With Each, every user gets a separate pool inside Pool.
 	Users    []string
 	Each     bool
 	Storages []string

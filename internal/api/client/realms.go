@@ -64,17 +64,17 @@ func (c *Client) RemoveSyncJob(ctx context.Context, id string) error {
 	return c.del(ctx, syncJobs+"/"+esc(id), nil, nil)
 }
 
-// OpenIDAddress is where a browser logs in to a realm, to come back to the address back with a code and a state.
+// OpenIDAddress returns a realm's login URL, which redirects the browser to back with a code and a state.
 func (c *Client) OpenIDAddress(ctx context.Context, realm, back string) (address string, err error) {
 	return address, c.post(ctx, "/access/openid/auth-url", values("realm", realm, "redirect-url", back), &address)
 }
 
-// OpenIDLogin exchanges these for a header that is valid for two hours.
+// OpenIDLogin exchanges the code and state for an authentication header that is valid for two hours.
 func (c *Client) OpenIDLogin(ctx context.Context, code, state, back string) (user string, header http.Header, err error) {
-	var answer struct {
+	var result struct {
 		User string `json:"username"`
 		ticket
 	}
-	err = c.post(ctx, "/access/openid/login", values("code", code, "state", state, "redirect-url", back), &answer)
-	return answer.User, answer.header(), err
+	err = c.post(ctx, "/access/openid/login", values("code", code, "state", state, "redirect-url", back), &result)
+	return result.User, result.header(), err
 }

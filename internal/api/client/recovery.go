@@ -19,7 +19,7 @@ func (c *Client) Backup(ctx context.Context, snapshot string) (b api.ConfigBacku
 	return b, c.post(ctx, "/sauh/cluster/backup", values("snapshot", snapshot), &b)
 }
 
-// PlanRecovery says what Recover would do.
+// PlanRecovery reports what Recover would do.
 func (c *Client) PlanRecovery(ctx context.Context, survivors []string) (p api.RecoveryPlan, err error) {
 	return p, c.get(ctx, "/sauh/cluster/recover", values("survivors", strings.Join(survivors, ",")), &p)
 }

@@ -14,39 +14,39 @@ import (
 	"strings"
 )
 
-// CertificateError means that a server shows another certificate than the one that was trusted.
+// CertificateError means that a server presented a certificate other than the trusted one.
 type CertificateError struct{ Trusted, Shown string }
 
 func (e *CertificateError) Error() string {
 	return fmt.Sprintf("the server presented certificate %s instead of the trusted certificate %s", e.Shown, e.Trusted)
 }
 
-// errSeen ends a handshake after which nothing is said.
+// errSeen aborts a handshake once the certificate has been received.
 var errSeen = errors.New("certificate received")
 
-// Fingerprint asks a server for its certificate and returns the SHA-256 of it, "AB:CD:…". It sends nothing else.
+// Fingerprint fetches a server's certificate and returns its SHA-256, "AB:CD:…". It sends nothing else.
 //
-// A node shows a custom or ACME certificate to a client that asks by name, and replaces that every few weeks. So the
-// result is that of the cluster's own certificate, unless the other one is expected, or the server is a proxy.
-// expected may be nil.
+// A node presents its custom or ACME certificate to clients that connect by name, and replaces it every few weeks. The
+// result is therefore the fingerprint of the cluster certificate, unless expected accepts the other one or the server
+// is a proxy. expected may be nil.
 func (c *Client) Fingerprint(ctx context.Context, expected func(fingerprint string) bool) (string, error) {
 	u, err := url.Parse(c.base)
 	if err != nil {
 		return "", err
 	}
 	var seen []tls.ConnectionState
-	look := &tls.Config{
-		InsecureSkipVerify: true, //nolint:gosec // a person looks at it
+	probeConfig := &tls.Config{
+		InsecureSkipVerify: true, //nolint:gosec // the user verifies the fingerprint
 		VerifyConnection: func(s tls.ConnectionState) error {
 			seen = append(seen, s)
 			return errSeen
 		},
 	}
 	address := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))
-	if _, err := dialTLS(ctx, address, u.Hostname(), look); len(seen) == 0 {
-		return "", c.broken(ctx, err)
+	if _, err := dialTLS(ctx, address, u.Hostname(), probeConfig); len(seen) == 0 {
+		return "", c.connError(ctx, err)
 	}
-	_, _ = dialTLS(ctx, address, "", look) // a proxy may refuse it
+	_, _ = dialTLS(ctx, address, "", probeConfig) // a proxy may refuse it
 	named, plain := seen[0], seen[len(seen)-1]
 	if expected != nil && expected(fingerprint(named)) || !slices.Contains(plain.PeerCertificates[0].Issuer.Organization, "Sauh") {
 		return fingerprint(named), nil
@@ -72,7 +72,8 @@ func dialTLS(ctx context.Context, address, name string, config *tls.Config) (net
 	return conn, nil
 }
 
-// dialPinned returns a dialer that finds the trusted certificate also after the server has got another one for its name.
+// dialPinned returns a dialer that still finds the trusted certificate after the server has obtained another one for
+// its name.
 func dialPinned(config *tls.Config) func(ctx context.Context, _, address string) (net.Conn, error) {
 	return func(ctx context.Context, _, address string) (net.Conn, error) {
 		host, _, _ := net.SplitHostPort(address) // net/http has joined them
@@ -94,8 +95,8 @@ func fingerprint(s tls.ConnectionState) string {
 	return strings.ReplaceAll(fmt.Sprintf("% X", sum), " ", ":")
 }
 
-// trusting accepts the one certificate with this fingerprint, whoever signed it.
-func trusting(trusted string) *tls.Config {
+// pinnedTLS accepts only the certificate with this fingerprint, regardless of its issuer.
+func pinnedTLS(trusted string) *tls.Config {
 	return &tls.Config{
 		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection is stricter
 		VerifyConnection: func(s tls.ConnectionState) error {
@@ -121,34 +122,35 @@ func (t withHeader) RoundTrip(r *http.Request) (*http.Response, error) {
 	return t.next.RoundTrip(r)
 }
 
-// CloseIdleConnections is what http.Client.CloseIdleConnections looks for.
+// CloseIdleConnections is called by http.Client.CloseIdleConnections.
 func (t withHeader) CloseIdleConnections() {
 	if c, ok := t.next.(interface{ CloseIdleConnections() }); ok {
 		c.CloseIdleConnections()
 	}
 }
 
-// TokenHeader is how whoever has a token shows it.
+// TokenHeader returns the header that authenticates with an API token.
 func TokenHeader(id, secret string) http.Header {
 	return http.Header{"Authorization": {"PVEAPIToken=" + id + "=" + secret}}
 }
 
-// Login exchanges a password for a header that is valid for two hours. Where a second factor is asked for and code is "", missing is true.
+// Login exchanges a password for an authentication header that is valid for two hours. missing is true if a second
+// factor is required and code is "".
 func (c *Client) Login(ctx context.Context, user, password, code string) (header http.Header, missing bool, err error) {
-	var answer struct {
+	var result struct {
 		ticket
 		NeedTFA int `json:"NeedTFA"`
 	}
-	if err := c.post(ctx, "/access/ticket", values("username", user, "password", password, "otp", code), &answer); err != nil {
+	if err := c.post(ctx, "/access/ticket", values("username", user, "password", password, "otp", code), &result); err != nil {
 		return nil, false, err
 	}
-	if answer.NeedTFA != 0 {
+	if result.NeedTFA != 0 {
 		return nil, true, nil
 	}
-	return answer.header(), false, nil
+	return result.header(), false, nil
 }
 
-// ticket is what a login gives.
+// ticket is the response to a login.
 type ticket struct {
 	Ticket string `json:"ticket"`
 	CSRF   string `json:"CSRFPreventionToken"`

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// PlanRemoval says what the removal of a node gives up.
+// PlanRemoval reports what the removal of a node would affect.
 func (c *Client) PlanRemoval(ctx context.Context, node string) (plan api.NodeRemoval, err error) {
 	return plan, c.get(ctx, "/sauh/cluster/nodes/"+esc(node)+"/removal", nil, &plan)
 }

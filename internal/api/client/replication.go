@@ -7,12 +7,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Replications lists all replication jobs, and how they go.
+// Replications lists all replication jobs with their state.
 func (c *Client) Replications(ctx context.Context) (all []api.Replication, err error) {
 	return all, c.get(ctx, "/sauh/replication", nil, &all)
 }
 
-// AddReplication makes a job; set are the keys of replication.cfg, target among them.
+// AddReplication creates a job. set has the keys of replication.cfg, including target.
 func (c *Client) AddReplication(ctx context.Context, id string, set map[string]string) error {
 	v := values("id", id, "type", "local")
 	for key, value := range set {
@@ -34,26 +34,26 @@ func (c *Client) SetUpReplication(
 
 // SetReplication changes a job.
 func (c *Client) SetReplication(ctx context.Context, id string, e api.Edit) error {
-	return c.put(ctx, "/cluster/replication/"+esc(id), edited(e), nil)
+	return c.put(ctx, "/cluster/replication/"+esc(id), editParams(e), nil)
 }
 
-// RemoveReplication ends a job; see api.Replications.
+// RemoveReplication removes a job; see api.Replications.
 func (c *Client) RemoveReplication(ctx context.Context, id string, keep, force bool) error {
 	return c.del(ctx, "/cluster/replication/"+esc(id), values("keep", b01(keep), "force", b01(force)), nil)
 }
 
-// FailOver takes a guest from a node that is lost to another; see api.Failovers.
+// FailOver reassigns a failed node's guest to node; see api.Failovers.
 func (c *Client) FailOver(ctx context.Context, node string, id model.VMID, r api.FailoverRequest) (upid string, err error) {
 	v := values("accept-loss", b01(r.AcceptLoss), "node-is-off", b01(r.NodeIsOff), "start", b01(r.Start))
 	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/failover", v, &upid)
 }
 
-// Failovers lists the guests that went on from copies.
+// Failovers lists the guests that were recovered from replicas.
 func (c *Client) Failovers(ctx context.Context) (all []api.Failover, err error) {
 	return all, c.get(ctx, "/sauh/failovers", nil, &all)
 }
 
-// RunReplication runs a job now; node has the guest.
+// RunReplication runs a job now. node is the guest's node.
 func (c *Client) RunReplication(ctx context.Context, node, id string) (upid string, err error) {
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/replication/"+esc(id)+"/schedule_now", nil, &upid)
 }

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// Rules are those of ha/rules.cfg.
+// Rules returns the rules in ha/rules.cfg.
 func (c *Client) Rules(ctx context.Context) (api.Sections, error) {
 	var rows []map[string]any
 	out := api.Sections{List: []api.Section{}}
@@ -15,16 +15,16 @@ func (c *Client) Rules(ctx context.Context) (api.Sections, error) {
 		return out, err
 	}
 	for _, row := range rows {
-		v := plain(row)
+		v := stringValues(row)
 		r := api.Section{Type: v["type"], ID: v["rule"]}
 		out.Digest = v["digest"]
-		r.Values = rest(v, "type", "rule", "digest", "order")
+		r.Values = withoutKeys(v, "type", "rule", "digest", "order")
 		out.List = append(out.List, r)
 	}
 	return out, nil
 }
 
-// AddRule makes a rule.
+// AddRule creates a rule.
 func (c *Client) AddRule(ctx context.Context, r api.Section) error {
 	v := values("rule", r.ID, "type", r.Type)
 	for key, value := range r.Values {
@@ -35,7 +35,7 @@ func (c *Client) AddRule(ctx context.Context, r api.Section) error {
 
 // SetRule changes a rule.
 func (c *Client) SetRule(ctx context.Context, id string, e api.Edit) error {
-	return c.put(ctx, "/cluster/ha/rules/"+esc(id), edited(e), nil)
+	return c.put(ctx, "/cluster/ha/rules/"+esc(id), editParams(e), nil)
 }
 
 // RemoveRule deletes a rule.
@@ -43,7 +43,7 @@ func (c *Client) RemoveRule(ctx context.Context, id string) error {
 	return c.del(ctx, "/cluster/ha/rules/"+esc(id), nil, nil)
 }
 
-// Options are the lines of datacenter.cfg; of those that the API takes apart the pairs come in the order of their keys.
+// Options returns the lines of datacenter.cfg. Property strings are reassembled with their keys sorted.
 func (c *Client) Options(ctx context.Context) (values map[string]string, err error) {
 	var row map[string]any
 	if err := c.get(ctx, "/cluster/options", nil, &row); err != nil {
@@ -51,10 +51,10 @@ func (c *Client) Options(ctx context.Context) (values map[string]string, err err
 	}
 	delete(row, "digest")
 	delete(row, "allowed-tags") // derived from the options
-	out := plain(joinLists(row))
+	out := stringValues(joinLists(row))
 	for key, v := range row {
 		if parts, ok := v.(map[string]any); ok {
-			out[key] = propString(plain(joinLists(parts)))
+			out[key] = propString(stringValues(joinLists(parts)))
 		}
 	}
 	return out, nil
@@ -74,7 +74,7 @@ func joinLists(o map[string]any) map[string]any {
 	return o
 }
 
-// SetOptions changes them.
+// SetOptions edits datacenter.cfg.
 func (c *Client) SetOptions(ctx context.Context, e api.Edit) error {
-	return c.put(ctx, "/cluster/options", edited(e), nil)
+	return c.put(ctx, "/cluster/options", editParams(e), nil)
 }

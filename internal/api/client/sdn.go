@@ -46,7 +46,7 @@ func (c *Client) NetworkChanges(ctx context.Context) (changes api.NetworkChanges
 	return changes, err
 }
 
-// ApplySDN puts the pending changes in force, and returns the task that waits for the nodes.
+// ApplySDN activates the pending changes, and returns the task that waits for the nodes.
 func (c *Client) ApplySDN(ctx context.Context) (upid string, err error) {
 	err = c.put(ctx, sdnPath, nil, &upid)
 	return upid, err
@@ -97,7 +97,7 @@ func (c *Client) ReserveAddress(ctx context.Context, n api.GuestNetwork, address
 	return c.post(ctx, sdnPath+"/vnets/"+esc(n.Name)+"/ips", params, nil)
 }
 
-// ReleaseAddress ends a reservation.
+// ReleaseAddress deletes a reservation.
 func (c *Client) ReleaseAddress(ctx context.Context, n api.GuestNetwork, address string) error {
 	return c.del(ctx, sdnPath+"/vnets/"+esc(n.Name)+"/ips", url.Values{"zone": {n.Zone}, "ip": {address}}, nil)
 }

@@ -19,7 +19,7 @@ func (c *Client) Storages(ctx context.Context, node string) (list []api.StorageI
 	return list, c.get(ctx, "/sauh/nodes/"+esc(node)+"/storage", nil, &list)
 }
 
-// AddStorage configures a storage for all nodes; params are the keys of storage.cfg, type among them.
+// AddStorage configures a storage for all nodes. params are the keys of storage.cfg, including type.
 func (c *Client) AddStorage(ctx context.Context, name string, params map[string]string) error {
 	v := url.Values{"storage": {name}}
 	for k, val := range params {
@@ -30,10 +30,10 @@ func (c *Client) AddStorage(ctx context.Context, name string, params map[string]
 
 // SetStorage changes keys of a storage.
 func (c *Client) SetStorage(ctx context.Context, name string, e api.Edit) error {
-	return c.put(ctx, "/storage/"+esc(name), edited(e), nil)
+	return c.put(ctx, "/storage/"+esc(name), editParams(e), nil)
 }
 
-// RemoveStorage forgets a storage; its volumes stay where they are.
+// RemoveStorage removes a storage from the configuration and keeps its volumes.
 func (c *Client) RemoveStorage(ctx context.Context, name string) error {
 	return c.del(ctx, "/storage/"+esc(name), nil, nil)
 }
@@ -47,7 +47,7 @@ func (c *Client) Content(ctx context.Context, node, name string) (list []storage
 	return list, c.get(ctx, contentPath(node, name), nil, &list)
 }
 
-// AllocateVolume makes a volume of a whole number of KiB (a.Size is rounded up) and returns its id.
+// AllocateVolume creates a volume and returns its ID. a.Size is rounded up to whole KiB.
 func (c *Client) AllocateVolume(ctx context.Context, node, name string, a storage.Allocation) (volid string, err error) {
 	kib := strconv.FormatInt((a.Size+1023)/1024, 10)
 	v := values("vmid", a.VMID.String(), "filename", a.Name, "format", string(a.Format), "size", kib)
@@ -70,7 +70,7 @@ func (c *Client) DeleteVolume(ctx context.Context, node, volid string) error {
 	return c.WaitTask(ctx, upid, nil, nil)
 }
 
-// CopyVolume begins a task on a node that copies a volume.
+// CopyVolume starts a task on a node that copies a volume.
 func (c *Client) CopyVolume(ctx context.Context, node string, r api.VolumeCopy) (upid string, err error) {
 	name, _, _ := strings.Cut(r.Volume, ":")
 	v := values("target", r.Target, "target_node", r.TargetNode)
@@ -81,7 +81,8 @@ func fileValues(f storage.File, sum api.Checksum) url.Values {
 	return values("content", f.Content, "filename", f.Name, "checksum-algorithm", sum.Algorithm, "checksum", sum.Value)
 }
 
-// Upload sends f.Size bytes of r to a storage as a file, and returns when they are there, with the id of the task that finishes it.
+// Upload sends f.Size bytes of r to a storage. After the transfer, it returns the ID of the task that finishes the
+// upload.
 func (c *Client) Upload(ctx context.Context, node, name string, f storage.File, sum api.Checksum, r io.Reader) (upid string, err error) {
 	var head bytes.Buffer
 	form := multipart.NewWriter(&head)
@@ -94,7 +95,7 @@ func (c *Client) Upload(ctx context.Context, node, name string, f storage.File, 
 	}
 	end := bytes.Clone(head.Bytes()[begin:])
 	head.Truncate(begin)
-	// The parameters stand in the address: so the server can refuse the file before it is sent.
+	// The parameters go in the URL, so that the server can refuse the file before it is sent.
 	v := fileValues(f, sum)
 	if f.Replace {
 		v.Set("overwrite", "1")

@@ -13,17 +13,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// AllTasks lists the tasks of all nodes that answer, the newest first.
+// AllTasks lists the tasks of all responsive nodes, newest first.
 func (c *Client) AllTasks(ctx context.Context) (list api.TaskList, err error) {
 	return list, c.get(ctx, "/sauh/tasks", nil, &list)
 }
 
-// Tasks lists the tasks that a node remembers.
+// Tasks lists a node's tasks.
 func (c *Client) Tasks(ctx context.Context, node string) (list []model.Task, err error) {
 	return list, c.get(ctx, "/sauh/nodes/"+esc(node)+"/tasks", nil, &list)
 }
 
-// TaskNode is the node that a task id names. model.ErrInvalid if upid is none.
+// TaskNode returns the node in a task ID, or model.ErrInvalid if upid is malformed.
 func TaskNode(upid string) (string, error) {
 	parts := strings.Split(upid, ":")
 	if len(parts) != 9 || parts[0] != "UPID" || parts[1] == "" {
@@ -41,7 +41,7 @@ func (c *Client) Task(ctx context.Context, upid string) (t model.Task, err error
 	return t, c.get(ctx, "/sauh/nodes/"+esc(node)+"/tasks/"+esc(upid), nil, &t)
 }
 
-// TaskLog returns the lines of a task's log from line start, counted from 0, limit of them at most (0: all).
+// TaskLog returns at most limit lines of a task's log, from the zero-based line start. A limit of 0 returns all.
 func (c *Client) TaskLog(ctx context.Context, upid string, start, limit int) (lines []api.LogLine, err error) {
 	node, err := TaskNode(upid)
 	if err != nil {
@@ -51,7 +51,7 @@ func (c *Client) TaskLog(ctx context.Context, upid string, start, limit int) (li
 	return lines, c.get(ctx, "/nodes/"+esc(node)+"/tasks/"+esc(upid)+"/log", v, &lines)
 }
 
-// CancelTask asks a running task to stop; it undoes what it can and then ends.
+// CancelTask asks a running task to stop. The task undoes what it can before it exits.
 func (c *Client) CancelTask(ctx context.Context, upid string) error {
 	node, err := TaskNode(upid)
 	if err != nil {
@@ -60,60 +60,60 @@ func (c *Client) CancelTask(ctx context.Context, upid string) error {
 	return c.del(ctx, "/nodes/"+esc(node)+"/tasks/"+esc(upid), nil, nil)
 }
 
-// TaskError is a task that ended otherwise than well.
+// TaskError reports a failed task.
 type TaskError struct {
 	Task model.Task
 }
 
 func (e *TaskError) Error() string { return e.Task.ExitStatus }
 
-// pollPause is how long a running task is left alone. Many are over within a second, and nobody wants to wait for the next question then; a migration's
-// progress is worth seeing.
-func pollPause(running time.Duration) time.Duration {
+// pollInterval grows with the task's age. Many tasks finish within a second and should be noticed promptly; the cap
+// keeps a migration's progress current.
+func pollInterval(running time.Duration) time.Duration {
 	return min(20*time.Millisecond+running/10, 200*time.Millisecond)
 }
 
-// patience is how long a task's node may be silent before the wait is given up: as long as a store's leader takes to be replaced, twice.
-const patience = 5 * time.Second
+// unreachableTimeout is how long WaitTask tolerates an unreachable node: the time of two leader elections in the store.
+const unreachableTimeout = 5 * time.Second
 
-// WaitTask waits until a task ended. It calls onLog with each line of the task's log and
-// onProgress with each change of its progress; both may be nil. It returns a *TaskError if the task did not end well,
-// and the context's error when that is done; the task then goes on.
+// WaitTask waits until a task has finished. It calls onLog for each log line and onProgress for each change of
+// progress; both may be nil. It returns a *TaskError if the task failed. If ctx is done first, it returns the context's
+// error and the task continues.
 func (c *Client) WaitTask(ctx context.Context, upid string, onLog func(line string), onProgress func(model.MigrationProgress)) error {
 	w := waiter{c: c, upid: upid, onLog: onLog, onProgress: onProgress}
-	return w.wait(ctx, patience)
+	return w.wait(ctx, unreachableTimeout)
 }
 
 // wait gives up when the task's node has been unreachable for the timeout.
 func (w *waiter) wait(ctx context.Context, timeout time.Duration) error {
-	begun := time.Now()
-	lastAnswer := begun
+	start := time.Now()
+	lastResponse := start
 	for {
 		ended, err := w.poll(ctx)
 		switch {
 		case err == nil && ended:
 			return TaskResult(w.task)
 		case err == nil:
-			lastAnswer = time.Now()
-		case !IsUnreachable(err) || time.Since(lastAnswer) > timeout:
+			lastResponse = time.Now()
+		case !IsUnreachable(err) || time.Since(lastResponse) > timeout:
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(pollPause(time.Since(begun))):
+		case <-time.After(pollInterval(time.Since(start))):
 		}
 	}
 }
 
-// IsUnreachable reports whether err says that a node did not answer.
+// IsUnreachable reports whether err means that a node did not respond.
 func IsUnreachable(err error) bool {
 	var lost *UnreachableError
 	var refused *Error
 	return errors.As(err, &lost) || errors.As(err, &refused) && refused.Status == api.StatusUnreachable
 }
 
-// waiter remembers what was reported already.
+// waiter tracks what has already been reported.
 type waiter struct {
 	c          *Client
 	upid       string
@@ -124,7 +124,7 @@ type waiter struct {
 	last       model.MigrationProgress
 }
 
-// poll asks for the state before the log, so that the log of an ended task is complete.
+// poll reads the state before the log, so that the log of a finished task is complete.
 func (w *waiter) poll(ctx context.Context) (bool, error) {
 	t, err := w.c.Task(ctx, w.upid)
 	if err != nil {
@@ -149,7 +149,7 @@ func (w *waiter) log(ctx context.Context) error {
 		return err
 	}
 	for _, l := range lines {
-		if l.N <= w.lines { // the line that stands for an empty log comes again and again
+		if l.N <= w.lines { // the placeholder line of an empty log is returned every time
 			continue
 		}
 		w.lines = l.N

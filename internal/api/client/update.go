@@ -44,7 +44,7 @@ func (c *Client) ResumeUpdate(ctx context.Context, shutdown bool) (u rollout.Upd
 	return u, c.post(ctx, clusterUpdate+"/resume", updateParams(rollout.UpdateOptions{Shutdown: shutdown}), &u)
 }
 
-// CancelUpdate ends a cluster update early, or abandons a failed one.
+// CancelUpdate stops a cluster update early, or abandons a failed one.
 func (c *Client) CancelUpdate(ctx context.Context) (u rollout.Update, err error) {
 	return u, c.del(ctx, clusterUpdate, nil, &u)
 }

@@ -13,15 +13,17 @@ import (
 	"testing/iotest"
 )
 
-// talk is a peer of which all that it says is known before.
-type talk struct {
+// scriptedPeer sends fixed input and records what it receives.
+type scriptedPeer struct {
 	io.Reader
-	heard bytes.Buffer
+	received bytes.Buffer
 }
 
-func (t *talk) Write(p []byte) (int, error) { return t.heard.Write(p) }
+func (t *scriptedPeer) Write(p []byte) (int, error) { return t.received.Write(p) }
 
-func says(parts ...string) *talk { return &talk{Reader: strings.NewReader(strings.Join(parts, ""))} }
+func scripted(parts ...string) *scriptedPeer {
+	return &scriptedPeer{Reader: strings.NewReader(strings.Join(parts, ""))}
+}
 
 // OpenSSL gives the same for DES with the key 0e86ceceeef64e26.
 func TestAPasswordIsShownAsClientsDo(t *testing.T) {
@@ -37,7 +39,7 @@ func TestAPasswordIsShownAsClientsDo(t *testing.T) {
 	}
 }
 
-// view logs in as a viewer of version 3.x does, and gives what it is told of the login.
+// view logs in as an RFB 3.x viewer, and returns the security result.
 func view(conn net.Conn, version byte, password string) (result []byte, err error) {
 	defer conn.Close()
 	if _, err := read(conn, len(greeting)); err != nil {
@@ -47,14 +49,14 @@ func view(conn net.Conn, version byte, password string) (result []byte, err erro
 		return nil, err
 	}
 	if version == '3' {
-		if kind, err := read(conn, 4); err != nil || kind[3] != byPassword {
+		if kind, err := read(conn, 4); err != nil || kind[3] != securityVNCAuth {
 			return nil, fmt.Errorf("offered %v, %w", kind, err)
 		}
 	} else {
-		if kinds, err := read(conn, 2); err != nil || kinds[0] != 1 || kinds[1] != byPassword {
+		if kinds, err := read(conn, 2); err != nil || kinds[0] != 1 || kinds[1] != securityVNCAuth {
 			return nil, fmt.Errorf("offered %v, %w", kinds, err)
 		}
-		if _, err := conn.Write([]byte{byPassword}); err != nil {
+		if _, err := conn.Write([]byte{securityVNCAuth}); err != nil {
 			return nil, err
 		}
 	}
@@ -88,7 +90,7 @@ func TestAViewerOfEachVersionLogsInByItsPassword(t *testing.T) {
 		}()
 		heard, err := view(far, tc.version, tc.password)
 		if string(heard) != tc.heard || err != nil {
-			t.Errorf("version 3.%c with %s hears %q, %v; want %q", tc.version, tc.password, heard, err, tc.heard)
+			t.Errorf("version 3.%c with %s receives %q, %v; want %q", tc.version, tc.password, heard, err, tc.heard)
 		}
 		if err := <-served; !errors.Is(err, tc.end) {
 			t.Errorf("version 3.%c with %s ends with %v, want %v", tc.version, tc.password, err, tc.end)
@@ -97,7 +99,7 @@ func TestAViewerOfEachVersionLogsInByItsPassword(t *testing.T) {
 }
 
 func TestAViewerThatDoesNotKeepToTheProtocolIsRefused(t *testing.T) {
-	for said, want := range map[string]string{
+	for data, want := range map[string]string{
 		"":                                   "EOF",
 		"GET / HTTP/1.1\r\n":                 `the client sent "GET / HTTP/1", which is not an RFB protocol version`,
 		"RFB 003.008\n\x01":                  "the client chose security type 1, which was not offered",
@@ -105,31 +107,31 @@ func TestAViewerThatDoesNotKeepToTheProtocolIsRefused(t *testing.T) {
 		"RFB 003.008\n\x02short of an answe": "wrong password",
 		"RFB 003.008\n\x02short":             "unexpected EOF",
 	} {
-		if err := ServeDisplay(says(said), "s3cret.."); err == nil || err.Error() != want {
-			t.Errorf("%q: got %v, want %s", said, err, want)
+		if err := ServeDisplay(scripted(data), "s3cret.."); err == nil || err.Error() != want {
+			t.Errorf("%q: got %v, want %s", data, err, want)
 		}
 	}
 }
 
 func TestADisplayIsAskedWithoutAPassword(t *testing.T) {
-	display := says(greeting, "\x02\x13\x01", "\x00\x00\x00\x00", "what it shows")
+	display := scripted(greeting, "\x02\x13\x01", "\x00\x00\x00\x00", "what it shows")
 	if err := AskDisplay(display); err != nil {
 		t.Fatal(err)
 	}
 	if rest, err := io.ReadAll(display); string(rest) != "what it shows" || err != nil {
 		t.Errorf("then there is %q, %v", rest, err)
 	}
-	if got := display.heard.String(); got != greeting+"\x01" {
-		t.Errorf("it heard %q", got)
+	if got := display.received.String(); got != greeting+"\x01" {
+		t.Errorf("it received %q", got)
 	}
-	for said, want := range map[string]string{
+	for data, want := range map[string]string{
 		greeting:                              "EOF",
 		greeting + "\x01\x02":                 `unsupported display server (version "RFB 003.008\n", security types [2])`,
 		"RFB 004.000\n\x01\x01":               `unsupported display server (version "RFB 004.000\n", security types [1])`,
 		greeting + "\x01\x01\x00\x00\x00\x01": "the server requires a password",
 	} {
-		if err := AskDisplay(says(said)); err == nil || err.Error() != want {
-			t.Errorf("%q: got %v, want %s", said, err, want)
+		if err := AskDisplay(scripted(data)); err == nil || err.Error() != want {
+			t.Errorf("%q: got %v, want %s", data, err, want)
 		}
 	}
 }
@@ -137,8 +139,8 @@ func TestADisplayIsAskedWithoutAPassword(t *testing.T) {
 const login = "joe@pve:s3cret..:PVEVNC:12345678::c2ln"
 
 func TestATerminalGetsWhatIsTyped(t *testing.T) {
-	client := says(login+"\n", "1:80:24:", "1:-1:-1:", "0:3:ls\r", "2", "0:0:", "0:5:0:1:2", "2", "0:2:é", "0:4:rest")
-	client.Reader = iotest.OneByteReader(client.Reader) // as if it came in the smallest of parts
+	client := scripted(login+"\n", "1:80:24:", "1:-1:-1:", "0:3:ls\r", "2", "0:0:", "0:5:0:1:2", "2", "0:2:é", "0:4:rest")
+	client.Reader = iotest.OneByteReader(client.Reader) // simulate maximal fragmentation
 	var sizes [][2]uint16
 	keys, err := ServeTerminal(client, login, func(columns, rows uint16) { sizes = append(sizes, [2]uint16{columns, rows}) })
 	if err != nil {
@@ -150,22 +152,22 @@ func TestATerminalGetsWhatIsTyped(t *testing.T) {
 	if want := [][2]uint16{{80, 24}}; !slices.Equal(sizes, want) {
 		t.Errorf("the window's sizes are %v, want %v", sizes, want)
 	}
-	if got := client.heard.String(); got != "OK" {
-		t.Errorf("the client hears %q", got)
+	if got := client.received.String(); got != "OK" {
+		t.Errorf("the client received %q", got)
 	}
 }
 
 func TestATerminalOpensToNobodyElse(t *testing.T) {
-	for _, said := range []string{"\n", login[:len(login)-1] + "\n", "x" + login + "\n", login + "\r\n", strings.Repeat("x", 1<<20)} {
-		client := says(said)
-		if _, err := ServeTerminal(client, login, nil); !errors.Is(err, ErrLogin) || client.heard.Len() > 0 {
-			t.Errorf("%.50q: %v, heard %q", said, err, client.heard.String())
+	for _, data := range []string{"\n", login[:len(login)-1] + "\n", "x" + login + "\n", login + "\r\n", strings.Repeat("x", 1<<20)} {
+		client := scripted(data)
+		if _, err := ServeTerminal(client, login, nil); !errors.Is(err, ErrLogin) || client.received.Len() > 0 {
+			t.Errorf("%.50q: %v, heard %q", data, err, client.received.String())
 		}
 	}
 }
 
 func TestATerminalEndsAtAMessageThatMeansNothing(t *testing.T) {
-	for said, want := range map[string]string{
+	for data, want := range map[string]string{
 		"ls\r":              `invalid terminal message prefix "ls"`,
 		"3:1:x":             `unknown terminal message type '3'`,
 		"0:-1:x":            `invalid number in terminal message: strconv.ParseUint: parsing "-1": invalid syntax`,
@@ -174,12 +176,12 @@ func TestATerminalEndsAtAMessageThatMeansNothing(t *testing.T) {
 		"1:80:":             "truncated terminal message: EOF",
 		"0:" + zeros + ":x": `invalid number in terminal message: bufio: buffer full`,
 	} {
-		keys, err := ServeTerminal(says(login+"\n", said), login, nil)
+		keys, err := ServeTerminal(scripted(login+"\n", data), login, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(keys); len(got) > 0 || err == nil || err.Error() != want {
-			t.Errorf("%.20q: got %q, %v; want %s", said, got, err, want)
+			t.Errorf("%.20q: got %q, %v; want %s", data, got, err, want)
 		}
 	}
 }
@@ -190,12 +192,12 @@ func FuzzTerminal(f *testing.F) {
 	for _, s := range []string{"0:3:ls\r", "1:80:24:", "2", "0:0:", "0:2147483647:x", "0:2147483648:", "22220:1:x1:1:1:", ":", "0::"} {
 		f.Add([]byte(s))
 	}
-	f.Fuzz(func(t *testing.T, said []byte) {
-		whole, err := ServeTerminal(says(login, "\n", string(said)), login, nil)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		whole, err := ServeTerminal(scripted(login, "\n", string(data)), login, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		client := says(login, "\n", string(said))
+		client := scripted(login, "\n", string(data))
 		client.Reader = iotest.OneByteReader(client.Reader)
 		parts, err := ServeTerminal(client, login, nil)
 		if err != nil {
@@ -203,15 +205,15 @@ func FuzzTerminal(f *testing.F) {
 		}
 		typed, err1 := io.ReadAll(whole)
 		again, err2 := io.ReadAll(parts)
-		if !bytes.Equal(typed, again) || (err1 == nil) != (err2 == nil) || len(typed) > len(said) {
-			t.Errorf("%q is %q, %v, and in parts %q, %v", said, typed, err1, again, err2)
+		if !bytes.Equal(typed, again) || (err1 == nil) != (err2 == nil) || len(typed) > len(data) {
+			t.Errorf("%q is %q, %v, and in parts %q, %v", data, typed, err1, again, err2)
 		}
-		// What is typed arrives as it is, whatever is in it.
-		sent := fmt.Sprintf("%s\n20:%d:%s1:1:1:", login, len(said), said)
-		if keys, err := ServeTerminal(says(sent), login, nil); err != nil {
+		// Arbitrary input arrives unchanged.
+		sent := fmt.Sprintf("%s\n20:%d:%s1:1:1:", login, len(data), data)
+		if keys, err := ServeTerminal(scripted(sent), login, nil); err != nil {
 			t.Fatal(err)
-		} else if got, err := io.ReadAll(keys); !bytes.Equal(got, said) || err != nil {
-			t.Errorf("typed %q, got %q, %v", said, got, err)
+		} else if got, err := io.ReadAll(keys); !bytes.Equal(got, data) || err != nil {
+			t.Errorf("typed %q, got %q, %v", data, got, err)
 		}
 	})
 }
@@ -220,10 +222,10 @@ func FuzzDisplay(f *testing.F) {
 	f.Add([]byte(greeting + "\x020123456789abcdef"))
 	f.Add([]byte("RFB 003.003\n0123456789abcdef"))
 	f.Add([]byte(greeting + "\x01\x01\x00\x00\x00\x00"))
-	f.Fuzz(func(t *testing.T, said []byte) {
-		if err := ServeDisplay(says(string(said)), "s3cret.."); err == nil {
-			t.Errorf("%q is let in", said) // a guess is right once in 2^128
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if err := ServeDisplay(scripted(string(data)), "s3cret.."); err == nil {
+			t.Errorf("%q was accepted", data) // a guess is right once in 2^128
 		}
-		_ = AskDisplay(says(string(said)))
+		_ = AskDisplay(scripted(string(data)))
 	})
 }

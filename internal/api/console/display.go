@@ -12,10 +12,10 @@ import (
 	"math/bits"
 )
 
-// ErrPassword is the end of a client that does not know the password.
+// ErrPassword is returned when an RFB client presents a wrong password.
 var ErrPassword = errors.New("wrong password")
 
-// PasswordSize is how many characters of a password count in RFB.
+// PasswordSize is the number of significant characters in an RFB password.
 const PasswordSize = 8
 
 const (
@@ -23,13 +23,14 @@ const (
 	challengeSize = 16
 )
 
-// Kinds of login.
+// RFB security types.
 const (
-	byNothing  = 1
-	byPassword = 2
+	securityNone    = 1
+	securityVNCAuth = 2
 )
 
-// ServeDisplay has an RFB client log in with the password. After that it expects what a display says after [AskDisplay].
+// ServeDisplay performs the server side of the RFB handshake with password authentication. Afterwards, the client can
+// be joined to a display that has completed [ConnectDisplay].
 func ServeDisplay(client io.ReadWriter, password string) error {
 	version, err := greet(client)
 	if err != nil {
@@ -43,11 +44,11 @@ func ServeDisplay(client io.ReadWriter, password string) error {
 	if _, err := client.Write(challenge); err != nil {
 		return err
 	}
-	answer, err := read(client, challengeSize)
+	response, err := read(client, challengeSize)
 	if err != nil {
 		return err
 	}
-	if subtle.ConstantTimeCompare(answer, encrypt(password, challenge)) == 0 {
+	if subtle.ConstantTimeCompare(response, encrypt(password, challenge)) == 0 {
 		return errors.Join(ErrPassword, refuse(client, version))
 	}
 	_, err = client.Write(make([]byte, 4))
@@ -60,32 +61,32 @@ func read(from io.Reader, n int) ([]byte, error) {
 	return b, err
 }
 
-// greet gives the last digit of the version that the client chooses, which is 3, 7 or 8.
+// greet negotiates the protocol version and returns its last digit: 3, 7 or 8.
 func greet(client io.ReadWriter) (version byte, err error) {
 	if _, err := io.WriteString(client, greeting); err != nil {
 		return 0, err
 	}
-	said, err := read(client, len(greeting))
+	data, err := read(client, len(greeting))
 	if err != nil {
 		return 0, err
 	}
-	if !bytes.HasPrefix(said, []byte("RFB 003.")) {
-		return 0, fmt.Errorf("the client sent %q, which is not an RFB protocol version", said)
+	if !bytes.HasPrefix(data, []byte("RFB 003.")) {
+		return 0, fmt.Errorf("the client sent %q, which is not an RFB protocol version", data)
 	}
-	return said[len(said)-2] - '0', nil
+	return data[len(data)-2] - '0', nil
 }
 
-// offer has the client choose the password, the one kind of login there is. Before version 3.7 it had no choice.
+// offer negotiates VNC authentication, the only supported security type. Before version 3.7, the server dictates it.
 func offer(client io.ReadWriter, version byte) error {
 	if version < 7 {
-		_, err := client.Write([]byte{0, 0, 0, byPassword})
+		_, err := client.Write([]byte{0, 0, 0, securityVNCAuth})
 		return err
 	}
-	if _, err := client.Write([]byte{1, byPassword}); err != nil {
+	if _, err := client.Write([]byte{1, securityVNCAuth}); err != nil {
 		return err
 	}
 	chosen, err := read(client, 1)
-	if err == nil && chosen[0] != byPassword {
+	if err == nil && chosen[0] != securityVNCAuth {
 		err = fmt.Errorf("the client chose security type %d, which was not offered", chosen[0])
 	}
 	return err
@@ -101,7 +102,8 @@ func refuse(client io.Writer, version byte) error {
 	return err
 }
 
-// encrypt is how a client shows that it knows the password: by DES, with a key of its first characters, the bits of each in reverse.
+// encrypt computes the VNC authentication response: the challenge under DES, keyed with the first characters of the
+// password, each with its bits reversed.
 func encrypt(password string, challenge []byte) []byte {
 	key := make([]byte, PasswordSize)
 	for i := range copy(key, password) {
@@ -118,9 +120,9 @@ func encrypt(password string, challenge []byte) []byte {
 	return out
 }
 
-// AskDisplay begins with a display that asks for no password, as QEMU's does.
+// ConnectDisplay performs the client side of the RFB handshake with a display that needs no password, such as QEMU's.
 func AskDisplay(display io.ReadWriter) error {
-	said, err := read(display, len(greeting))
+	data, err := read(display, len(greeting))
 	if err != nil {
 		return err
 	}
@@ -135,10 +137,10 @@ func AskDisplay(display io.ReadWriter) error {
 	if err != nil {
 		return err
 	}
-	if string(said) != greeting || !bytes.Contains(kinds, []byte{byNothing}) {
-		return fmt.Errorf("unsupported display server (version %q, security types %v)", said, kinds)
+	if string(data) != greeting || !bytes.Contains(kinds, []byte{securityNone}) {
+		return fmt.Errorf("unsupported display server (version %q, security types %v)", data, kinds)
 	}
-	if _, err := display.Write([]byte{byNothing}); err != nil {
+	if _, err := display.Write([]byte{securityNone}); err != nil {
 		return err
 	}
 	result, err := read(display, 4)

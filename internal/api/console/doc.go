@@ -1,9 +1,8 @@
-// Package console has the words with which Proxmox VE's clients begin a guest's console, and in which they send what is typed: RFB's login by
-// a password, and the messages of a terminal.
+// Package console implements the console handshakes of Proxmox VE's clients: RFB password authentication, and the
+// terminal login and input messages.
 //
-// It reads and writes streams and knows neither web sockets nor guests; who may see a console is decided elsewhere. Whoever calls it
-// bounds the time, by closing the stream. Invariant: nothing of a guest is shown before the client has shown the password or the line that was
-// asked for.
+// It works on plain streams, and knows nothing of WebSockets, guests or permissions. The caller enforces timeouts by
+// closing the stream. Invariant: no guest output is sent before the client has presented the password or login line.
 //
 // Start reading with [ServeDisplay] and [ServeTerminal].
 package console

@@ -9,15 +9,15 @@ import (
 	"strconv"
 )
 
-// ErrLogin is the end of a client of a terminal that does not begin with the line that it was given.
+// ErrLogin is returned when a terminal client does not begin with the expected login line.
 var ErrLogin = errors.New("the terminal client did not present a valid ticket")
 
-// ServeTerminal reads the line that a client has to begin with and says OK. From then on the client reads what the guest prints as it is. keys has
-// what is typed, out of the client's messages:
+// ServeTerminal checks the client's login line and replies OK. After that, guest output goes to the client unframed,
+// and keys yields the input decoded from the client's messages:
 //
-//	0:<length>:<what is typed>
-//	1:<columns>:<rows>:   the window's size, which resize hears while keys is read; nil if nobody asks for it
-//	2                     a sign of life
+//	0:<length>:<input>
+//	1:<columns>:<rows>:   window size, passed to resize (if not nil) while keys is read
+//	2                     keepalive
 func ServeTerminal(client io.ReadWriter, line string, resize func(columns, rows uint16)) (keys io.Reader, err error) {
 	r := bufio.NewReader(client) // a line longer than its buffer is an error
 	got, err := r.ReadSlice('\n')
@@ -30,17 +30,17 @@ func ServeTerminal(client io.ReadWriter, line string, resize func(columns, rows 
 	if _, err := io.WriteString(client, "OK"); err != nil {
 		return nil, err
 	}
-	return &typed{r: r, resize: resize}, nil
+	return &inputDecoder{r: r, resize: resize}, nil
 }
 
-// typed takes the messages apart.
-type typed struct {
+// inputDecoder extracts the input from a terminal client's messages.
+type inputDecoder struct {
 	r      *bufio.Reader
 	resize func(columns, rows uint16)
-	left   int // of the message that is being read
+	left   int // unread bytes of the current message
 }
 
-func (t *typed) Read(p []byte) (int, error) {
+func (t *inputDecoder) Read(p []byte) (int, error) {
 	for t.left == 0 {
 		if err := t.next(); err != nil {
 			return 0, err
@@ -51,7 +51,7 @@ func (t *typed) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (t *typed) next() error {
+func (t *inputDecoder) next() error {
 	kind, err := t.r.ReadByte()
 	if err != nil || kind == '2' {
 		return err
@@ -70,8 +70,8 @@ func (t *typed) next() error {
 	return err
 }
 
-// window passes a size on. Clients without a window say -1.
-func (t *typed) window() error {
+// window reads a size and passes it to resize. Clients without a window send -1.
+func (t *inputDecoder) window() error {
 	var size [2]uint16
 	sized := t.resize != nil
 	for i := range size {
@@ -88,8 +88,8 @@ func (t *typed) window() error {
 	return nil
 }
 
-// number reads one with the colon behind it.
-func (t *typed) number() (int, error) {
+// number reads a number and the colon after it.
+func (t *inputDecoder) number() (int, error) {
 	text, err := t.r.ReadSlice(':')
 	if err != nil {
 		return 0, fmt.Errorf("invalid number in terminal message: %w", err)

@@ -94,7 +94,7 @@ func New(ws *websocket.Conn) *Conn {
 }
 
 func (c *Conn) read() error {
-	_, m, err := c.ws.Read(context.Background()) // closing ws ends it
+	_, m, err := c.ws.Read(context.Background()) // closing ws unblocks it
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (c *Conn) Sizes() <-chan api.TerminalSize { return c.sizes }
 // Done is closed when the connection has ended.
 func (c *Conn) Done() <-chan struct{} { return c.done }
 
-// Send waits until the window has room, and sends a message.
+// Send waits for space in the window, and sends a message.
 func (c *Conn) Send(t Type, content []byte) error {
 	if t != Resize && t != Ack {
 		select {
@@ -183,8 +183,8 @@ func (w writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Close ends the connection, and waits a few seconds at most for the other side to confirm.
+// Close closes the connection, and waits at most a few seconds for the other side to confirm.
 func (c *Conn) Close() {
-	_ = c.ws.Close(websocket.StatusNormalClosure, "") // fails if it has ended already
+	_ = c.ws.Close(websocket.StatusNormalClosure, "") // fails if it is already closed
 	c.reading.Wait()
 }

@@ -1,8 +1,9 @@
-// Package openid asks OpenID Connect providers who somebody is: it finds out where a provider wants to be asked, and exchanges the code that
-// comes back for claims that the provider has signed.
+// Package openid is the OpenID Connect client. It discovers a provider's endpoints, and exchanges authorization codes
+// for signed claims.
 //
-// It decides nothing about users and keeps nothing but what providers say of themselves. Invariant: claims are returned only if their signature, issuer,
-// audience, time and nonce are right, and the code was exchanged with the verifier of the same login (PKCE). Start reading with [Client.Claims].
+// It makes no decisions about users and caches only discovery results. Invariant: claims are returned only if their
+// signature, issuer, audience, time and nonce are valid, and the code was exchanged with the verifier of the same login
+// (PKCE). Start reading with [Client.Claims].
 package openid
 
 import (
@@ -24,16 +25,16 @@ import (
 )
 
 const (
-	// patience bounds each question to a provider; somebody waits.
-	patience = 10 * time.Second
-	// maxAnswer bounds each answer, in bytes.
-	maxAnswer = 1 << 20
-	// known is how long a provider is not asked again where it wants to be asked: anybody can begin a login.
-	known = 10 * time.Minute
-	// skew is how far the clocks may be apart.
+	// requestTimeout bounds each request to a provider; a user is waiting.
+	requestTimeout = 10 * time.Second
+	// maxResponse bounds each response, in bytes.
+	maxResponse = 1 << 20
+	// discoveryTTL is how long a discovery result is cached, because anybody can start a login.
+	discoveryTTL = 10 * time.Minute
+	// skew is the tolerated clock difference.
 	skew = time.Minute
-	// failed is how long one that did not answer is left alone.
-	failed = 10 * time.Second
+	// failureTTL is how long a failed discovery is cached.
+	failureTTL = 10 * time.Second
 )
 
 // Client is safe for concurrent use.
@@ -42,72 +43,73 @@ type Client struct {
 
 	mu        sync.Mutex
 	providers map[string]provider // by realm; guarded by mu
-	// turns are had by whoever asks a realm's provider where it wants to be asked: strangers make it no more than one at a time. Guarded by mu.
-	turns map[string]chan struct{}
+	// discovering has a semaphore for each realm, so that unauthenticated clients cause at most one discovery at a
+	// time. Guarded by mu.
+	discovering map[string]chan struct{}
 }
 
 type provider struct {
 	rp.RelyingParty
-	err     error // it did not answer
+	err     error // discovery failed
 	options map[string]string
 	since   time.Time
 }
 
-// New returns a client that has asked nobody yet.
+// New returns a client with an empty cache.
 func New() *Client {
-	return &Client{http: &http.Client{Timeout: patience, Transport: bounded{http.DefaultTransport}}, providers: map[string]provider{}, turns: map[string]chan struct{}{}}
+	return &Client{http: &http.Client{Timeout: requestTimeout, Transport: limitedTransport{http.DefaultTransport}}, providers: map[string]provider{}, discovering: map[string]chan struct{}{}}
 }
 
-// bounded cuts answers off.
-type bounded struct{ next http.RoundTripper }
+// limitedTransport truncates responses at maxResponse.
+type limitedTransport struct{ next http.RoundTripper }
 
-func (b bounded) RoundTrip(r *http.Request) (*http.Response, error) {
+func (b limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := b.next.RoundTrip(r)
 	if err == nil {
 		resp.Body = struct {
 			io.Reader
 			io.Closer
-		}{io.LimitReader(resp.Body, maxAnswer), resp.Body}
+		}{io.LimitReader(resp.Body, maxResponse), resp.Body}
 	}
 	return resp, err
 }
 
 type nonceKey struct{}
 
-// known is what came of asking a provider not long ago; ok is false if nobody did.
-func (c *Client) known(r access.Realm) (p provider, ok bool) {
+// cached returns a realm's discovery result; ok is false if it is missing or outdated.
+func (c *Client) cached(r access.Realm) (p provider, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p, ok = c.providers[r.Name]
-	counts := known
+	ttl := discoveryTTL
 	if p.err != nil {
-		counts = failed
+		ttl = failureTTL
 	}
-	return p, ok && maps.Equal(p.options, r.Options) && time.Since(p.since) < counts
+	return p, ok && maps.Equal(p.options, r.Options) && time.Since(p.since) < ttl
 }
 
-func (c *Client) turn(realm string) chan struct{} {
+func (c *Client) semaphore(realm string) chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.turns[realm] == nil {
-		c.turns[realm] = make(chan struct{}, 1)
+	if c.discovering[realm] == nil {
+		c.discovering[realm] = make(chan struct{}, 1)
 	}
-	return c.turns[realm]
+	return c.discovering[realm]
 }
 
-// provider asks a provider where it wants to be asked, unless that is known. model.ErrUnavailable.
+// provider returns the cached discovery result, or runs discovery. Errors: model.ErrUnavailable.
 func (c *Client) provider(ctx context.Context, r access.Realm) (rp.RelyingParty, error) {
-	if p, ok := c.known(r); ok {
+	if p, ok := c.cached(r); ok {
 		return p.RelyingParty, p.err
 	}
-	turn := c.turn(r.Name)
+	sem := c.semaphore(r.Name)
 	select {
-	case turn <- struct{}{}:
-		defer func() { <-turn }()
+	case sem <- struct{}{}:
+		defer func() { <-sem }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if p, ok := c.known(r); ok { // somebody else has asked
+	if p, ok := c.cached(r); ok { // another caller has run discovery meanwhile
 		return p.RelyingParty, p.err
 	}
 	scopes := append([]string{oidc.ScopeOpenID}, strings.Fields(cmp.Or(r.Options["scopes"], "email profile"))...)
@@ -115,7 +117,7 @@ func (c *Client) provider(ctx context.Context, r access.Realm) (rp.RelyingParty,
 	party, err := rp.NewRelyingPartyOIDC(ctx, r.Options["issuer-url"], r.Options["client-id"], r.Options["client-key"], "", scopes,
 		rp.WithHTTPClient(c.http), rp.WithSigningAlgsFromDiscovery(), rp.WithVerifierOpts(rp.WithNonce(nonce), rp.WithIssuedAtOffset(skew)))
 	if ctx.Err() != nil {
-		return nil, ctx.Err() // that says nothing of the provider
+		return nil, ctx.Err() // not the provider's failure, so not cached
 	}
 	if err != nil {
 		err = model.Errorf(model.ErrUnavailable, "query the provider of realm '%s' at %s: %v", r.Name, r.Options["issuer-url"], err)
@@ -126,7 +128,7 @@ func (c *Client) provider(ctx context.Context, r access.Realm) (rp.RelyingParty,
 	return party, err
 }
 
-// AuthURL is where a browser goes to log in. It comes back to the address back. model.ErrUnavailable.
+// AuthURL returns the provider's login URL, which redirects the browser to back. Errors: model.ErrUnavailable.
 func (c *Client) AuthURL(ctx context.Context, r access.Realm, back string, l access.OpenIDLogin) (string, error) {
 	party, err := c.provider(ctx, r)
 	if err != nil {
@@ -143,7 +145,7 @@ func (c *Client) AuthURL(ctx context.Context, r access.Realm, back string, l acc
 	return rp.AuthURL(l.State, party, options...), nil
 }
 
-// Claims exchanges the code with which a browser came back to the address back. model.ErrUnavailable, model.ErrForbidden.
+// Claims exchanges the code that the browser delivered to back. Errors: model.ErrUnavailable, model.ErrForbidden.
 func (c *Client) Claims(ctx context.Context, r access.Realm, back, code string, l access.OpenIDLogin) (map[string]any, error) {
 	party, err := c.provider(ctx, r)
 	if err != nil {

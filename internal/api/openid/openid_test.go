@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// Logins are tried in internal/api/server, with a provider that runs there.
+// Logins are tested in internal/api/server, against an in-process provider.
 
 func TestAProviderThatDoesNotAnswerIsNamed(t *testing.T) {
 	r := access.Realm{Name: "corp", Type: access.OpenID, Options: map[string]string{"issuer-url": "http://127.0.0.1:1", "client-id": "sauh"}}

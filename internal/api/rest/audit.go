@@ -12,11 +12,11 @@ import (
 	"sauh.dev/sauh/internal/core/limits"
 )
 
-// longestTold is how much the log has of one parameter.
-const longestTold = 200
+// maxLoggedValue bounds a parameter's value in the audit log, in bytes.
+const maxLoggedValue = 200
 
-// LogsValue reports whether the audit log may contain the value of the parameter. It has neither those marked [Secret]
-// nor free text, in which users may have noted a password.
+// LogsValue reports whether the audit log may contain the parameter's value. It omits [Secret] parameters and free
+// text, where users may have written a password.
 func (rt *Route) LogsValue(name string) bool {
 	p, _ := rt.Params.find(name)
 	return !p.secret && !slices.Contains([]string{"comment", "description", "notes"}, name)
@@ -28,24 +28,25 @@ func (c *Call) Audit(r *http.Request, err error) {
 	if err != nil {
 		result = AsError(err).Phrase()
 	}
-	c.server.log.Info("audit", "user", c.asker(err), "from", c.From, "method", r.Method, "path", limits.Shorten(r.URL.Path), "result", result, slog.GroupAttrs("with", c.LogAttrs...))
+	c.server.log.Info("audit", "user", c.auditUser(err), "from", c.From, "method", r.Method, "path", limits.Shorten(r.URL.Path), "result", result, slog.GroupAttrs("with", c.LogAttrs...))
 }
 
-// asker is "" for who has shown nothing that is valid.
-func (c *Call) asker(err error) string {
+// auditUser returns the user to log, or "" if the client presented no valid credentials.
+func (c *Call) auditUser(err error) string {
 	var e *Error
 	switch {
 	case c.Who != nil:
 		return c.Who.ID()
 	case errors.As(err, &e):
-		return e.by
+		return e.user
 	}
 	return c.LoggedIn
 }
 
-// tell is what the log has of a request's parameters besides those of its path: their values, and the names of those whose values it must not have. Who need not
-// log in may have put a secret anywhere, and so may who misspells a name.
-func (rt *Route) tell(a Args, vars map[string]string) []slog.Attr {
+// auditAttrs returns a request's parameters for the audit log, except for those in its path. Sensitive parameters are
+// only named. Unknown parameters, and all parameters of routes that need no login, are omitted because they may contain
+// a misplaced secret.
+func (rt *Route) auditAttrs(a Args, vars map[string]string) []slog.Attr {
 	if (rt.Permission.Check == access.Anybody{}) {
 		return nil
 	}
@@ -61,8 +62,8 @@ func (rt *Route) tell(a Args, vars map[string]string) []slog.Attr {
 		case !rt.LogsValue(name):
 			hidden = append(hidden, name)
 			continue
-		case len(value) > longestTold:
-			value = strings.ToValidUTF8(value[:longestTold], "") + "…"
+		case len(value) > maxLoggedValue:
+			value = strings.ToValidUTF8(value[:maxLoggedValue], "") + "…"
 		}
 		out = append(out, slog.String(name, value))
 	}

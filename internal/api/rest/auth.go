@@ -16,54 +16,55 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Headers by which a member that passes a request on says for whom, and from where it came. They count only with a member's certificate.
+// Headers in which a forwarding member passes on the user, the client address and the session. They are trusted only
+// with a member's certificate.
 const (
 	userHeader    = "Sauh-User"
 	fromHeader    = "Sauh-From"
 	sessionHeader = "Sauh-Session"
 )
 
-// csrfHeader has the token without which a ticket changes nothing.
+// csrfHeader carries the token that a ticket needs for changes.
 const csrfHeader = "CSRFPreventionToken"
 
-// notLoggedIn is an answer whose whole content is its phrase, as clients expect.
+// notLoggedIn returns a 401 error without a body, as clients expect.
 func notLoggedIn(why string) error {
 	return &Error{status: http.StatusUnauthorized, message: why, noBody: true}
 }
 
-// isMember says that a request came over the socket that root alone can open, or from somebody with a certificate of the cluster's CA.
+// isMember reports whether a request came over the root-only socket or with a certificate from the cluster's CA.
 func (s *Server) isMember(r *http.Request) bool {
 	return s.cfg.Local(r) || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// asker gives the rights of who sent a request. Whoever shows nothing, or what is not valid, gets an error. session is
+// authenticate returns the privileges of a request's sender, or an error for missing or invalid credentials. session is
 // the result of [Server.sessionOf].
-func (s *Server) asker(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
+func (s *Server) authenticate(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
 	if s.isMember(r) {
 		named := r.Header.Values(userHeader)
 		if s.cfg.Local(r) || len(named) == 0 || named[0] == access.Root {
-			return s.root.Rights(access.Root), nil // also when the files of users cannot be read
+			return s.root.Rights(access.Root), nil // works even if the user files cannot be read
 		}
-		book, err := LoadBook(s.cfg.Access)
+		db, err := LoadBook(s.cfg.Access)
 		if err != nil {
 			return nil, err
 		}
-		return book.Rights(named[0]), nil
+		return db.Rights(named[0]), nil
 	}
 	if r.TLS == nil {
 		return nil, notLoggedIn("No ticket")
 	}
-	kind, credentials := s.shown(r)
+	kind, credentials := s.credentials(r)
 	switch kind {
 	case ticketCookie:
-		return s.byTicket(r, path, session)
+		return s.authenticateTicket(r, path, session)
 	case tokenKey:
-		return s.byToken(credentials)
+		return s.authenticateToken(credentials)
 	}
 	return nil, notLoggedIn("No ticket")
 }
 
-// LoadBook returns the users and permissions, or a 401 error if accounts is nil because the node is not a member.
+// LoadAccessDB returns the users and permissions, or a 401 error if accounts is nil because the node is not a member.
 func LoadBook(accounts api.Access) (*access.Book, error) {
 	if accounts == nil {
 		return nil, notLoggedIn("No ticket")
@@ -76,8 +77,9 @@ const (
 	tokenKey     = "PVEAPIToken"
 )
 
-// shown finds a ticket in the cookie, or else a ticket or token in the header Authorization. Clients differ in whether they encode them.
-func (s *Server) shown(r *http.Request) (kind, credentials string) {
+// credentials finds a ticket in the cookie, or else a ticket or token in the Authorization header. Only some clients
+// percent-encode them.
+func (s *Server) credentials(r *http.Request) (kind, credentials string) {
 	for _, name := range []string{s.cfg.SessionCookie, ticketCookie} {
 		if c, err := r.Cookie(name); err == nil && c.Value != "" {
 			return ticketCookie, decoded(c.Value)
@@ -102,56 +104,58 @@ func decoded(s string) string {
 	return s
 }
 
-func (s *Server) byTicket(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
-	book, err := LoadBook(s.cfg.Access)
+func (s *Server) authenticateTicket(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
+	db, err := LoadBook(s.cfg.Access)
 	if err != nil {
 		return nil, err
 	}
-	if session == nil || checkSession(s.cfg.Access, book, *session) != nil {
+	if session == nil || checkSession(s.cfg.Access, db, *session) != nil {
 		return nil, notLoggedIn("permission denied - invalid PVE ticket")
 	}
 	user, now := session.User, time.Now()
-	if r.Method == http.MethodGet && r.Header.Get("Upgrade") == "" || book.Keys.VerifyCSRF(r.Header.Get(csrfHeader), user, now) {
-		return book.Rights(user), nil
+	if r.Method == http.MethodGet && r.Header.Get("Upgrade") == "" || db.Keys.VerifyCSRF(r.Header.Get(csrfHeader), user, now) {
+		return db.Rights(user), nil
 	}
-	// Clients upload, and open consoles, without the token. What a browser sends for another site's page says so.
-	free := r.Method == http.MethodGet || r.Method == http.MethodPost && isUpload(path)
+	// Clients upload files and open consoles without the CSRF token. Browsers mark cross-origin requests, which are
+	// refused.
+	exempt := r.Method == http.MethodGet || r.Method == http.MethodPost && isUpload(path)
 	if r.Method == http.MethodGet && len(path) > 0 && path[len(path)-1] == "vncwebsocket" {
-		return book.Rights(user), nil // it asks for a ticket of its own, which another site's page does not know
+		return db.Rights(user), nil // it requires a console ticket, which another site cannot know
 	}
-	if !free || http.NewCrossOriginProtection().Check(asPost(r)) != nil {
-		return nil, &Error{status: http.StatusUnauthorized, message: "Permission denied - invalid csrf token", noBody: true, by: user}
+	if !exempt || http.NewCrossOriginProtection().Check(asPost(r)) != nil {
+		return nil, &Error{status: http.StatusUnauthorized, message: "Permission denied - invalid csrf token", noBody: true, user: user}
 	}
-	return book.Rights(user), nil
+	return db.Rights(user), nil
 }
 
-// isUpload tells /nodes/n1/storage/nas/upload from a token or anything else that somebody called so.
+// isUpload tells /nodes/n1/storage/nas/upload from a token or another object named "upload".
 func isUpload(path []string) bool {
 	return len(path) == 5 && path[0] == "nodes" && path[2] == "storage" && path[4] == "upload"
 }
 
-// asPost is r with a method that is not taken for harmless.
+// asPost returns r as a POST, because the cross-origin check skips safe methods.
 func asPost(r *http.Request) *http.Request {
 	post := r.WithContext(r.Context())
 	post.Method = http.MethodPost
 	return post
 }
 
-func (s *Server) byToken(credentials string) (*access.Rights, error) {
-	book, err := LoadBook(s.cfg.Access)
+func (s *Server) authenticateToken(credentials string) (*access.Rights, error) {
+	db, err := LoadBook(s.cfg.Access)
 	if err != nil {
 		return nil, err
 	}
 	id, secret, _ := strings.Cut(credentials, "=")
-	if _, _, ok := access.SplitToken(id); !ok || !access.VerifyToken(book.Secrets[id], secret) ||
-		book.MayLogIn(id, time.Now()) != nil || s.cfg.Access.Revocations().Disabled(id) {
+	if _, _, ok := access.SplitToken(id); !ok || !access.VerifyToken(db.Secrets[id], secret) ||
+		db.MayLogIn(id, time.Now()) != nil || s.cfg.Access.Revocations().Disabled(id) {
 		return nil, notLoggedIn("invalid token value!")
 	}
-	return book.Rights(id), nil
+	return db.Rights(id), nil
 }
 
-// cameFrom is the address that a request comes from in the end. Of IPv6 it is the network, whose addresses one customer has all.
-func (s *Server) cameFrom(r *http.Request) string {
+// clientAddress returns a request's original source address. For IPv6 it is the /64, which one customer controls
+// entirely.
+func (s *Server) clientAddress(r *http.Request) string {
 	if s.cfg.Local(r) {
 		return "local"
 	}
@@ -173,9 +177,9 @@ func (s *Server) cameFrom(r *http.Request) string {
 
 // SigningKeys returns the ticket signing keys and rotates them when due. Without quorum the old keys stay in use.
 func SigningKeys(ctx context.Context, accounts api.Access) (access.Keys, error) {
-	book, err := LoadBook(accounts)
-	if err != nil || !book.Keys.Due(time.Now()) {
-		return keysOf(book), err
+	db, err := LoadBook(accounts)
+	if err != nil || !db.Keys.Due(time.Now()) {
+		return keysOf(db), err
 	}
 	var keys access.Keys
 	err = accounts.ChangeBook(ctx, func(b *access.Book) error {
@@ -187,8 +191,8 @@ func SigningKeys(ctx context.Context, accounts api.Access) (access.Keys, error) 
 		keys = b.Keys
 		return nil
 	})
-	if errors.Is(err, model.ErrNoQuorum) && len(book.Keys) > 0 {
-		return book.Keys, nil
+	if errors.Is(err, model.ErrNoQuorum) && len(db.Keys) > 0 {
+		return db.Keys, nil
 	}
 	return keys, err
 }

@@ -37,11 +37,11 @@ func coverage(all *schema.API, routes []Route) api.Coverage {
 }
 
 // differences names the parameters that only one of Proxmox VE and Sauh has.
-func (sp Spec) differences() (lacks, more []string) {
+func (sp Spec) differences() (unsupported, more []string) {
 	for _, p := range sp.Method.Params {
-		// The first of a family of devices stands for all of them.
-		if own, ok := sp.find(strings.Replace(p.Name, "[n]", "0", 1)); !ok || own.refused {
-			lacks = append(lacks, p.Name)
+		// The first key of a numbered family represents all of them.
+		if own, ok := sp.find(strings.Replace(p.Name, "[n]", "0", 1)); !ok || own.unsupported {
+			unsupported = append(unsupported, p.Name)
 		}
 	}
 	own := map[string]bool{}
@@ -50,10 +50,10 @@ func (sp Spec) differences() (lacks, more []string) {
 			own[p.Name] = true
 		}
 	}
-	return lacks, slices.Sorted(maps.Keys(own))
+	return unsupported, slices.Sorted(maps.Keys(own))
 }
 
-// notImplemented begins with Proxmox VE's words, and names the method if there it is one.
+// notImplemented starts with Proxmox VE's message, and names the method if Proxmox VE has it.
 func (s *Server) notImplemented(method string, path []string) error {
 	e := Errorf(http.StatusNotImplemented, "Method '%s /%s' not implemented", method, joinPath(path))
 	switch m := s.table.schema.Find(method, path); {

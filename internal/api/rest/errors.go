@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// noQuorumText begins with the words known from Proxmox VE.
+// noQuorumText starts with Proxmox VE's message.
 const noQuorumText = "cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; see 'sauh cluster status', or 'sauh cluster recover --help' if most nodes are lost for good"
 
 // badParams is the message of every error that has its details in `errors`.
@@ -25,16 +25,16 @@ const badParams = "Parameter verification failed."
 type Error struct {
 	status  int
 	message string
-	line    string            // what the status line has instead of the message, where clients look for Proxmox VE's words
-	errors  map[string]string // parameter → what is wrong with it
+	line    string            // overrides message in the status line, where clients look for Proxmox VE's wording
+	errors  map[string]string // by parameter name
 	Kind    string            // see KindOf
-	noBody  bool              // only the phrase, as Proxmox VE does for tickets
-	by      string            // for the log: whose ticket it was that did not suffice
+	noBody  bool              // send only the status line, as Proxmox VE does for ticket errors
+	user    string            // for the audit log: the user whose ticket was refused
 }
 
 func (e *Error) Error() string { return e.message }
 
-// Is lets callers inside the package ask for the sentinel that e stands for.
+// Is reports whether target is e's sentinel.
 func (e *Error) Is(target error) bool { return e.Kind != "" && api.ErrorOfKind(e.Kind) == target }
 
 // Phrase returns the reason phrase for the status line: one line without control characters.
@@ -50,7 +50,8 @@ func (e *Error) Phrase() string {
 	return strings.TrimSpace(clean)
 }
 
-// body is empty for a node that does not answer, as in Proxmox VE: some libraries take any JSON with such a status for an answer without data.
+// body is empty for an unreachable node, as in Proxmox VE: some libraries treat any JSON with that status as a response
+// without data.
 func (e *Error) body() []byte {
 	if e.noBody || e.status == api.StatusUnreachable {
 		return nil
@@ -58,7 +59,7 @@ func (e *Error) body() []byte {
 	return e.bodyWith(map[string]any{})
 }
 
-// extjsBody is the body below /api2/extjs, whose status line says nothing.
+// extjsBody returns the body for /api2/extjs, where the status line is always 200.
 func (e *Error) extjsBody() []byte {
 	return e.bodyWith(map[string]any{"success": 0, "status": e.status})
 }

@@ -10,12 +10,13 @@ import (
 	"strings"
 )
 
-// The web interface of Proxmox VE and what was copied from it ask below /api2/extjs. The paths, parameters and rights are those of /api2/json; the answers say
-// in their body whether it went well, and have the status 200 where it did not, too. Whoever has not logged in gets his 401 all the same, by which it knows.
+// extjsKey marks a request below /api2/extjs, which Proxmox VE's web interface and its derivatives use. Paths,
+// parameters and permissions are those of /api2/json, but the body reports success or failure and the status is 200
+// either way. Only an unauthenticated request still gets 401.
 
 type extjsKey struct{}
 
-// extjsAsJSON is a request below /api2/extjs as one below [Prefix], marked for its answer.
+// extjsAsJSON rewrites a request below /api2/extjs to [api.Prefix], and marks it for an ExtJS response.
 func extjsAsJSON(r *http.Request) *http.Request {
 	out, u := r.WithContext(context.WithValue(r.Context(), extjsKey{}, true)), *r.URL
 	u.Path, u.RawPath = strings.Replace(u.Path, "extjs", "json", 1), strings.Replace(u.RawPath, "extjs", "json", 1)
@@ -28,12 +29,12 @@ func wantsExtjs(r *http.Request) bool {
 	return wants
 }
 
-// succeeded is an answer below Prefix in the other form; b stays as it is.
-func succeeded(b []byte) []byte {
+// extjsSuccess converts a JSON response to the ExtJS form without modifying b.
+func extjsSuccess(b []byte) []byte {
 	return slices.Concat(bytes.TrimSuffix(b, []byte("}")), []byte(`,"success":1}`))
 }
 
-// upstreamExtjs gives another node's answer that form: nodes are always asked below api.Prefix.
+// upstreamExtjs converts another node's response to the ExtJS form, because forwarded requests always use api.Prefix.
 func upstreamExtjs(resp *http.Response) error {
 	if resp.StatusCode != http.StatusOK || !strings.HasPrefix(resp.Header.Get("Content-Type"), "application/json") {
 		return nil
@@ -43,7 +44,7 @@ func upstreamExtjs(resp *http.Response) error {
 	if err != nil {
 		return err
 	}
-	b = succeeded(b)
+	b = extjsSuccess(b)
 	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(b)), int64(len(b))
 	resp.Header.Set("Content-Length", strconv.Itoa(len(b)))
 	return nil

@@ -17,23 +17,23 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Localhost stands for the node that answers, as in Proxmox VE.
+// Localhost is the node name that refers to the responding node, as in Proxmox VE.
 const Localhost = "localhost"
 
-// forwardedHeader names the node that sent a request on. A request that has it is
-// never sent on again, so two nodes that disagree about their names cannot play ping-pong.
+// forwardedHeader names the node that forwarded a request. Such a request is never forwarded again, so two nodes that
+// disagree about their names cannot form a loop.
 const forwardedHeader = "Sauh-Forwarded"
 
-// forwardTimeout is how long a node may take to answer for another, as long as Proxmox VE waits.
+// forwardTimeout bounds a forwarded request, with the same value as in Proxmox VE.
 const forwardTimeout = 30 * time.Second
 
-// remote says whether node is another node than this one.
+// remote reports whether a request for node must be forwarded.
 func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
 	if node == Localhost || s.cfg.Peers == nil && s.cfg.Absent == nil || s.cfg.Peers != nil && node == s.cfg.Peers.LocalNode() {
 		return "", false, nil
 	}
 	if model.ValidateNodeName(node) != nil {
-		return "", false, nil // refused with the other parameters
+		return "", false, nil // parameter validation rejects it
 	}
 	if s.cfg.Peers == nil {
 		// Clients follow the task of a join under the node name that is in its ID.
@@ -50,19 +50,19 @@ func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
 	return node, true, nil
 }
 
-// forward lets another node answer, websockets included. That node decides what who may do.
-func (s *Server) forward(w http.ResponseWriter, r *http.Request, c *Call, node string, patience time.Duration) error {
+// forward proxies a request to another node, including WebSockets. That node checks the permissions.
+func (s *Server) forward(w http.ResponseWriter, r *http.Request, c *Call, node string, timeout time.Duration) error {
 	rt, err := s.members.transport(node)
 	if err != nil {
 		return err
 	}
-	if r.Header.Get("Upgrade") == "" && patience != NoTimeout {
-		ctx, cancel := context.WithTimeout(r.Context(), cmp.Or(patience, forwardTimeout))
+	if r.Header.Get("Upgrade") == "" && timeout != NoTimeout {
+		ctx, cancel := context.WithTimeout(r.Context(), cmp.Or(timeout, forwardTimeout))
 		defer cancel()
 		r = r.WithContext(ctx)
 	}
 	w = WithWriteTimeout(w, s.cfg.WriteTimeout)
-	body := &lentBody{body: r.Body}
+	body := &proxiedBody{body: r.Body}
 	proxy := &httputil.ReverseProxy{
 		Transport: rt,
 		Rewrite: func(p *httputil.ProxyRequest) {
@@ -70,12 +70,12 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, c *Call, node s
 			if p.Out.Body != nil {
 				p.Out.Body = body
 			}
-			p.Out.URL.RawQuery = p.In.URL.RawQuery // the other node judges it
+			p.Out.URL.RawQuery = p.In.URL.RawQuery // the other node validates it
 			p.Out.Header.Set(forwardedHeader, s.cfg.Peers.LocalNode())
 			p.Out.Header.Set(userHeader, c.Who.ID())
-			p.Out.Header.Set(fromHeader, s.cameFrom(r))
+			p.Out.Header.Set(fromHeader, s.clientAddress(r))
 			p.Out.Header.Del(sessionHeader)
-			if c.session != nil { // so that the other node ends a console with it
+			if c.session != nil { // so that the other node closes a console when the session ends
 				p.Out.Header.Set(sessionHeader, c.session.Encode())
 			}
 			for _, secret := range []string{"Authorization", "Cookie", csrfHeader} {
@@ -105,7 +105,8 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, c *Call, node s
 	return nil
 }
 
-// unreachable says whether a node that does not answer r is known to be off, and what then becomes of the guest that r is about.
+// unreachable returns the error for a node that did not respond to r. If the node is known to be offline, the error
+// says so and explains how to recover the guest that r concerns.
 func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
 	e := Errorf(api.StatusUnreachable, "node '%s' is not responding: %s", node,
 		strings.ReplaceAll(err.Error(), "\n", "; "))
@@ -130,8 +131,7 @@ func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
 	return e
 }
 
-// upstreamError turns another node's refusal into an error of ours, because the
-// proxy would drop the phrase of its status line.
+// upstreamError converts another node's error response to an *Error, because the proxy would drop its reason phrase.
 func upstreamError(resp *http.Response) error {
 	if resp.StatusCode < http.StatusBadRequest {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Parameters are read from an address and a body, and whatever is in them, what comes out is what a route can look at.
+// Any URL and body must yield either an error or arguments that a route can safely read.
 func FuzzParameters(f *testing.F) {
 	f.Add("vmid=0100&node=n1", "cores=2;memory=512&delete=args", false)
 	f.Add("a=%zz", `{"vmid":1e2,"cores":[1,2],"x":{"y":null}}`, true)

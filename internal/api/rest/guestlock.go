@@ -52,8 +52,8 @@ func WaitForGuestLock(rt Route, locks api.GuestLocks) Route {
 			case <-timeout.C:
 				return nil, withLockPhrase(err, "can't lock file '"+fmt.Sprintf(lockFile, id)+"' - got timeout")
 			}
-			if follow := c.server.cfg.Follow; follow != nil {
-				follow(ctx)
+			if await := c.server.cfg.Follow; await != nil {
+				await(ctx)
 			}
 		}
 	}
@@ -80,7 +80,7 @@ func blockingOperation(err error, before, after *api.GuestOperation) *api.GuestO
 	return after
 }
 
-// withLockPhrase puts the words that clients of Proxmox VE retry on into the status line of a lock conflict.
+// withLockPhrase puts the phrase on which Proxmox VE's clients retry into the status line of a lock conflict.
 func withLockPhrase(err error, phrase string) error {
 	if !errors.As(err, new(*api.GuestBusyError)) {
 		return err

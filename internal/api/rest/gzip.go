@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// smallest is from how many bytes on an answer is worth compressing: a packet.
-const smallest = 1400
+// minCompressSize is the smallest response worth compressing: about one packet.
+const minCompressSize = 1400
 
-// packed is plain, or what compress makes of it for a client that takes that. Answers to changes stay as they are: they may have a secret beside something
-// that another chose, which its compressed length would tell of.
-func packed(h http.Header, r *http.Request, length int, plain, compress func() []byte) []byte {
-	if r.Method != http.MethodGet || length < smallest {
+// maybeCompress returns the compressed body if the client accepts gzip, and otherwise the plain one. Only GET responses
+// are compressed: others may have a secret next to attacker-chosen text, which the compressed length would leak.
+func maybeCompress(h http.Header, r *http.Request, length int, plain, compress func() []byte) []byte {
+	if r.Method != http.MethodGet || length < minCompressSize {
 		return plain()
 	}
 	h.Set("Vary", "Accept-Encoding")
-	if !takesGzip(r.Header) {
+	if !acceptsGzip(r.Header) {
 		return plain()
 	}
 	h.Set("Content-Encoding", "gzip")
@@ -26,13 +26,13 @@ func packed(h http.Header, r *http.Request, length int, plain, compress func() [
 
 func gzipped(b []byte) []byte {
 	var out bytes.Buffer
-	z, _ := gzip.NewWriterLevel(&out, gzip.BestSpeed) // there is such a level
-	_, _ = z.Write(b)                                 // into memory
+	z, _ := gzip.NewWriterLevel(&out, gzip.BestSpeed) // the level is valid
+	_, _ = z.Write(b)                                 // writes to memory cannot fail
 	_ = z.Close()
 	return out.Bytes()
 }
 
-func takesGzip(h http.Header) bool {
+func acceptsGzip(h http.Header) bool {
 	for word := range strings.SplitSeq(strings.Join(h.Values("Accept-Encoding"), ","), ",") {
 		name, quality, _ := strings.Cut(strings.ReplaceAll(word, " ", ""), ";q=")
 		if name == "gzip" {

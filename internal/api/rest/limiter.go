@@ -9,58 +9,59 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Who is inside a guest decides how long some answers are. Each is in memory several times, with up to some hundred megabytes, until the client has read it.
+// A guest controls the size of some responses. Each can take several hundred megabytes, in several copies, until the
+// client has read it.
 const (
-	longAnswers    = 4 // at once on a node
-	longAnswersOne = 2 // of them for one user, his tokens included: who reads slowly keeps nobody else waiting
-	turnPatience   = 10 * time.Second
-	holdPatience   = 100 * time.Millisecond
+	maxLargeResponses = 4 // concurrent, per node
+	maxLargePerUser   = 2 // per user, including tokens, so that a slow reader cannot block others
+	acquireTimeout    = 10 * time.Second
+	holdTimeout       = 100 * time.Millisecond
 )
 
 // Limiter bounds the number of large responses in progress, for the node and for each user. Use [NewLimiter].
 type Limiter struct {
-	all chan struct{}
-	own sync.Map // by user, a channel with longAnswersOne places
+	all     chan struct{}
+	perUser sync.Map // user → semaphore with maxLargePerUser slots
 }
 
 // NewLimiter returns a Limiter with no responses in progress.
-func NewLimiter() *Limiter { return &Limiter{all: make(chan struct{}, longAnswers)} }
+func NewLimiter() *Limiter { return &Limiter{all: make(chan struct{}, maxLargeResponses)} }
 
-// enter waits for a turn, and returns how to give it back. Errors: model.ErrBusy.
-func (t *Limiter) enter(ctx context.Context, id string) (leave func(), err error) {
-	return t.enterWithin(ctx, id, turnPatience)
+// acquire waits for a slot, and returns a function that releases it. Errors: model.ErrBusy.
+func (t *Limiter) acquire(ctx context.Context, id string) (release func(), err error) {
+	return t.acquireWithin(ctx, id, acquireTimeout)
 }
 
-// Hold takes a turn until the response of c is written, for a handler that finds it large. It hardly waits, because the
-// response is in memory already. Errors: model.ErrBusy.
+// Hold takes a slot until c's response is written, for a handler that finds its response to be large. It waits only
+// briefly, because the response is already in memory. Errors: model.ErrBusy.
 func (t *Limiter) Hold(ctx context.Context, c *Call) (err error) {
-	c.leave, err = t.enterWithin(ctx, c.Who.ID(), holdPatience)
+	c.release, err = t.acquireWithin(ctx, c.Who.ID(), holdTimeout)
 	return err
 }
 
-func (t *Limiter) enterWithin(ctx context.Context, id string, timeout time.Duration) (leave func(), err error) {
+func (t *Limiter) acquireWithin(ctx context.Context, id string, timeout time.Duration) (release func(), err error) {
 	if owner, _, isToken := access.SplitToken(id); isToken {
 		id = owner
 	}
-	own, _ := t.own.LoadOrStore(id, make(chan struct{}, longAnswersOne))
-	late := time.After(timeout)
+	own, _ := t.perUser.LoadOrStore(id, make(chan struct{}, maxLargePerUser))
+	expired := time.After(timeout)
 	var taken []chan struct{}
-	leave = func() {
-		for _, places := range taken {
-			<-places
+	release = func() {
+		for _, sem := range taken {
+			<-sem
 		}
 	}
-	for _, places := range []chan struct{}{own.(chan struct{}), t.all} {
+	for _, sem := range []chan struct{}{own.(chan struct{}), t.all} {
 		select {
-		case places <- struct{}{}:
-			taken = append(taken, places)
+		case sem <- struct{}{}:
+			taken = append(taken, sem)
 		case <-ctx.Done():
-			leave()
+			release()
 			return nil, ctx.Err()
-		case <-late:
-			leave()
+		case <-expired:
+			release()
 			return nil, model.Errorf(model.ErrBusy, "this node is sending too many large guest responses; finish reading your pending responses, or retry later")
 		}
 	}
-	return leave, nil
+	return release, nil
 }

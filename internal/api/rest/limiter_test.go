@@ -23,17 +23,17 @@ func TestOneUsersLongAnswersKeepNobodyElseWaiting(t *testing.T) {
 			{"ada@pve", nil},
 			{"ben@pve", model.ErrBusy},
 		} {
-			leave, err := all.enter(t.Context(), c.who)
+			release, err := all.acquire(t.Context(), c.who)
 			if !errors.Is(err, c.want) {
 				t.Errorf("%s: %v, want %v", c.who, err, c.want)
 			}
 			if err == nil {
-				last = leave
+				last = release
 			}
 		}
 		last()
-		if _, err := all.enter(t.Context(), "ben@pve"); err != nil {
-			t.Errorf("when there is a turn again: %v", err)
+		if _, err := all.acquire(t.Context(), "ben@pve"); err != nil {
+			t.Errorf("when a slot is free again: %v", err)
 		}
 	})
 }

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// askTimeout is how long a list waits for each of the other nodes.
-const askTimeout = time.Second
+// queryTimeout is how long a list waits for each of the other nodes.
+const queryTimeout = time.Second
 
 // Members sends requests to the nodes of the cluster.
 type Members struct{ peers api.Peers }
@@ -34,8 +34,9 @@ func (m *Members) transport(node string) (http.RoundTripper, error) {
 	return rt, err
 }
 
-// ask gets path, which begins with a slash, from another node within limit and decodes its data. Its errors are for nobody to read.
-func (m *Members) ask(ctx context.Context, limit time.Duration, node, path string, into any) error {
+// get requests path, which begins with a slash, from another node within limit, and decodes its data. Its errors are
+// not meant for users.
+func (m *Members) get(ctx context.Context, limit time.Duration, node, path string, into any) error {
 	rt, err := m.transport(node)
 	if err != nil {
 		return err
@@ -68,14 +69,14 @@ func (m *Members) ask(ctx context.Context, limit time.Duration, node, path strin
 	return nil
 }
 
-// AskAll queries nodes concurrently, this one through local. A node that does not answer within a second is omitted.
+// QueryAll queries nodes concurrently, this one through local. A node that does not respond within a second is omitted.
 func AskAll[T any](ctx context.Context, m *Members, nodes []string, path func(node string) string,
 	local func(context.Context) (T, error),
 ) map[string]T {
-	return AskAllWithin(ctx, askTimeout, m, nodes, path, local)
+	return AskAllWithin(ctx, queryTimeout, m, nodes, path, local)
 }
 
-// AskAllWithin is [AskAll] with a different timeout.
+// QueryAllWithin is [QueryAll] with a different timeout.
 func AskAllWithin[T any](ctx context.Context, limit time.Duration, m *Members, nodes []string, path func(node string) string,
 	local func(context.Context) (T, error),
 ) map[string]T {
@@ -89,7 +90,7 @@ func AskAllWithin[T any](ctx context.Context, limit time.Duration, m *Members, n
 			if m.peers == nil || node == m.peers.LocalNode() {
 				v, err = local(ctx)
 			} else {
-				err = m.ask(ctx, limit, node, path(node), &v)
+				err = m.get(ctx, limit, node, path(node), &v)
 			}
 			if err != nil {
 				return

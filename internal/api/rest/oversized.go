@@ -18,7 +18,7 @@ const (
 	maxParamErrors = 50
 	// maxPhrase bounds an error in the status line: proxies commonly allow 4 KiB for the whole head of a response.
 	maxPhrase = 1 << 10
-	// drainTime is how long an authenticated client may go on sending a body that was refused.
+	// drainTime is how long an authenticated client may keep sending a refused body.
 	drainTime = 10 * time.Minute
 )
 
@@ -56,13 +56,13 @@ func drain(conn net.Conn, from io.Reader, limit time.Duration) {
 	}
 }
 
-// lentBody is a request body that the proxy's transport reads in a goroutine of its own, which can outlive the response.
-type lentBody struct {
+// proxiedBody is a request body that the proxy's transport reads in its own goroutine, which can outlive the response.
+type proxiedBody struct {
 	mu   sync.Mutex
 	body io.Reader // nil after Close; guarded by mu
 }
 
-func (b *lentBody) Read(p []byte) (int, error) {
+func (b *proxiedBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.body == nil {
@@ -72,7 +72,7 @@ func (b *lentBody) Read(p []byte) (int, error) {
 }
 
 // Close waits for a read in progress. The body itself stays open, so that the rest of it can be drained.
-func (b *lentBody) Close() error {
+func (b *proxiedBody) Close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.body = nil

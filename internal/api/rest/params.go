@@ -36,22 +36,22 @@ const (
 
 // Param describes one parameter of a route. Validation errors use the wording of Proxmox VE.
 type Param struct {
-	Name     string
-	Kind     Kind
-	required bool
-	enum     []string
-	min, max int64 // of integers
-	most     int   // characters of a text; 0 for any number
-	ours     bool
-	refused  bool // see Unsupported
-	secret   bool // see Secret
+	Name        string
+	Kind        Kind
+	required    bool
+	enum        []string
+	min, max    int64 // for integers
+	maxLen      int   // in characters; 0 is unlimited
+	noSchema    bool
+	unsupported bool // see Unsupported
+	secret      bool // see Secret
 }
 
 // Spec lists the parameters that a route accepts; others are rejected. The Proxmox VE schema applies in addition.
 type Spec struct {
 	Params    []Param
-	guestKeys model.GuestKind // whose configuration keys are parameters too; "" for none
-	Method    *schema.Method  // nil for what is beyond Proxmox VE
+	guestKeys model.GuestKind // the kind whose configuration keys are also parameters; "" for none
+	Method    *schema.Method  // nil for Sauh's own routes
 }
 
 // Text is a string parameter.
@@ -72,7 +72,7 @@ func OneOf(name string, enum ...string) Param {
 func List(name string) Param { return Param{Name: name, Kind: KindList} }
 
 // MaxText is a string parameter of limited length, counted in characters.
-func MaxText(name string, most int) Param { return Param{Name: name, most: most} }
+func MaxText(name string, maxLen int) Param { return Param{Name: name, maxLen: maxLen} }
 
 // Integer is an integer parameter from min to max, inclusive.
 func Integer(name string, min, max int64) Param {
@@ -90,13 +90,13 @@ func VMID() Param {
 // NoSchema exempts a parameter from the Proxmox VE schema, because Sauh accepts other values or the backend validates
 // it.
 func NoSchema(p Param) Param {
-	p.ours = true
+	p.noSchema = true
 	return p
 }
 
 // Unsupported marks a Proxmox VE parameter that the handler rejects itself. The coverage report lists it as missing.
 func Unsupported(p Param) Param {
-	p.refused = true
+	p.unsupported = true
 	return p
 }
 
@@ -142,12 +142,12 @@ func (a Args) VMID() model.VMID { return model.VMID(a.Int("vmid", 0)) }
 // List returns the elements of a [List] parameter.
 func (a Args) List(name string) []string {
 	var out []string
-	_ = json.Unmarshal([]byte(a[name]), &out) // joined made it
+	_ = json.Unmarshal([]byte(a[name]), &out) // produced by joinValues
 	return out
 }
 
-// readArgs collects the parameters of the path, the query and the body; they are not checked yet. A parameter that stands in two of
-// them must have one value.
+// readArgs collects the parameters of the path, the query and the body, without validating them. A parameter that
+// appears in two of them must have the same value.
 func readArgs(r *http.Request, vars map[string]string, sp Spec) (Args, error) {
 	a := Args{}
 	for k, v := range vars {
@@ -157,14 +157,14 @@ func readArgs(r *http.Request, vars map[string]string, sp Spec) (Args, error) {
 	if err != nil {
 		return nil, err
 	}
-	delete(query, "_dc") // against caches of old browsers; means nothing
+	delete(query, "_dc") // a cache buster for old browsers
 	body, err := readBody(r)
 	if err != nil {
 		return nil, err
 	}
 	for _, more := range []map[string][]string{query, body} {
 		for k, values := range more {
-			v, err := sp.joined(k, values)
+			v, err := sp.joinValues(k, values)
 			if err != nil {
 				return nil, err
 			}
@@ -175,7 +175,7 @@ func readArgs(r *http.Request, vars map[string]string, sp Spec) (Args, error) {
 		}
 	}
 	for name, value := range a {
-		// Rights are looked up by the text, so a number must have one alone: 100, and not +100 or 0100.
+		// ACL paths are looked up by text, so a number must be canonical: 100, not +100 or 0100.
 		if p, _ := sp.find(name); p.Kind == KindInt {
 			if n, err := strconv.ParseInt(value, 10, 64); err == nil {
 				a[name] = strconv.FormatInt(n, 10)
@@ -185,10 +185,11 @@ func readArgs(r *http.Request, vars map[string]string, sp Spec) (Args, error) {
 	return a, nil
 }
 
-// joined is a parameter that may have been given as several values: a list of them, or one text with commas where that is a list, too.
-func (sp Spec) joined(name string, values []string) (string, error) {
+// joinValues encodes a parameter's repeated values: as a JSON array for KindList, and otherwise comma-separated if the
+// schema allows a list.
+func (sp Spec) joinValues(name string, values []string) (string, error) {
 	if p, _ := sp.find(name); p.Kind != KindList {
-		if known := sp.known(name); known != nil && len(values) != 1 && !known.List && !known.TextList() {
+		if known := sp.schemaParam(name); known != nil && len(values) != 1 && !known.List && !known.TextList() {
 			return "", InvalidParam(name, "%s", known.WrongType())
 		}
 		return strings.Join(values, ","), nil
@@ -200,13 +201,13 @@ func (sp Spec) joined(name string, values []string) (string, error) {
 	return string(b), nil
 }
 
-// known is what Proxmox VE says of a parameter, nil if that is nothing or does not hold here.
-func (sp Spec) known(name string) *schema.Param {
-	if p, _ := sp.find(name); p.ours || sp.Method == nil {
+// schemaParam returns a parameter's definition in the Proxmox VE schema, or nil if there is none or it does not apply.
+func (sp Spec) schemaParam(name string) *schema.Param {
+	if p, _ := sp.find(name); p.noSchema || sp.Method == nil {
 		return nil
 	}
 	if _, _, numbered := pveconf.SplitIndex(name); numbered && sp.guestKeys != "" && !sp.isGuestKey(name) {
-		return nil // net99: the schema does not say how many there can be
+		return nil // such as net99: the schema does not limit the index
 	}
 	return sp.Method.Param(name)
 }
@@ -316,9 +317,9 @@ func (sp Spec) Check(a Args) map[string]string {
 	errs := map[string]string{}
 	sp.checkMissing(a, errs)
 	for name, value := range a {
-		known := sp.known(name)
+		known := sp.schemaParam(name)
 		if known != nil {
-			sp.checkKnown(known, name, a, errs)
+			sp.checkSchema(known, name, a, errs)
 		}
 		p, built := sp.find(name)
 		switch {
@@ -336,9 +337,9 @@ func (sp Spec) Check(a Args) map[string]string {
 	return errs
 }
 
-func set(errs map[string]string, name, wrong string) {
-	if wrong != "" {
-		errs[name] = wrong
+func set(errs map[string]string, name, problem string) {
+	if problem != "" {
+		errs[name] = problem
 	}
 }
 
@@ -353,14 +354,14 @@ func (sp Spec) checkMissing(a Args, errs map[string]string) {
 		return
 	}
 	for _, p := range sp.Method.Params {
-		if !p.Optional && !a.Has(p.Name) && sp.known(p.Name) != nil {
+		if !p.Optional && !a.Has(p.Name) && sp.schemaParam(p.Name) != nil {
 			errs[p.Name] = missing
 		}
 	}
 }
 
-// checkKnown asks Proxmox VE's schema about a parameter that is given.
-func (sp Spec) checkKnown(known *schema.Param, name string, a Args, errs map[string]string) {
+// checkSchema validates a given parameter against the Proxmox VE schema.
+func (sp Spec) checkSchema(known *schema.Param, name string, a Args, errs map[string]string) {
 	if other := known.Requires; other != "" && !a.Has(other) {
 		errs[other] = fmt.Sprintf("missing property - '%s' requires this property", name)
 	}
@@ -380,7 +381,7 @@ func (sp Spec) find(name string) (Param, bool) {
 		}
 	}
 	if sp.isGuestKey(name) {
-		p := Text(name) // what it must be, the schema says
+		p := Text(name) // the schema validates it
 		p.secret = slices.Contains([]string{"cipassword", "sshkeys", "env", "entrypoint"}, name)
 		return p, true
 	}
@@ -422,8 +423,8 @@ func (p Param) checkText(value string) string {
 	if p.Name == "node" && value != Localhost && model.ValidateNodeName(value) != nil {
 		return "invalid format - value does not look like a valid node name"
 	}
-	if p.most > 0 && utf8.RuneCountInString(value) > p.most {
-		return fmt.Sprintf("value may only be %d characters long", p.most)
+	if p.maxLen > 0 && utf8.RuneCountInString(value) > p.maxLen {
+		return fmt.Sprintf("value may only be %d characters long", p.maxLen)
 	}
 	if len(p.enum) == 0 {
 		return ""

@@ -22,11 +22,12 @@ func (rt Route) Pattern() string {
 // Permission is what a route requires of the user.
 type Permission struct {
 	Check access.Check
-	// noToken: tokens may not do this, whatever their rights are.
+	// noToken refuses API tokens, regardless of their privileges.
 	noToken bool
 }
 
-// permissionOf is what Proxmox VE asks for a method, unless own has a check for the route. m is nil for what is beyond Proxmox VE.
+// permissionOf returns Proxmox VE's permission check for a method, unless own overrides it. m is nil for Sauh's own
+// routes.
 func permissionOf(m *schema.Method, own access.Check) Permission {
 	p := Permission{Check: own, noToken: m != nil && m.NoToken}
 	switch {
@@ -36,27 +37,27 @@ func permissionOf(m *schema.Method, own access.Check) Permission {
 	default:
 		var err error
 		if p.Check, err = access.ParseCheck([]byte(m.Permissions)); err != nil {
-			panic(m.Name + ": " + err.Error()) // the schema is generated, and a test makes all routes
+			panic(m.Name + ": " + err.Error()) // the schema is generated, and a test builds all routes
 		}
 	}
 	return p
 }
 
-// allow returns nil if the asker may send this request.
+// allow returns nil if the caller may send this request.
 func (rt *Route) allow(c *Call) error {
 	if c.Who == nil {
 		return access.Allow(rt.Permission.Check, nil, c.Args)
 	}
 	check := rt.Permission.Check
 	_, _, isToken := access.SplitToken(c.Who.ID())
-	// Who could give root a token or another password would be root.
-	overRoot := c.Args["userid"] == access.Root && rt.Method != http.MethodGet
-	if isToken && rt.Permission.noToken || c.Args.Bool("skiplock") || overRoot {
+	// Anybody who could create a token or set a password for root would be root.
+	modifiesRoot := c.Args["userid"] == access.Root && rt.Method != http.MethodGet
+	if isToken && rt.Permission.noToken || c.Args.Bool("skiplock") || modifiesRoot {
 		check = access.RootOnly{}
 	}
 	params := maps.Clone(c.Args)
 	if _, onNode := params["node"]; onNode {
-		params["node"] = c.Node // it may have been called localhost
+		params["node"] = c.Node // the request may have said localhost
 	}
 	if err := access.Allow(check, c.Who, params); err != nil || rt.Condition == nil || c.Who.ID() == access.Root {
 		return err
@@ -64,7 +65,7 @@ func (rt *Route) allow(c *Call) error {
 	return rt.Condition(c)
 }
 
-// noConfig is the text by which clients know that a guest is not there (any more).
+// noConfig returns the message by which clients recognize a missing guest.
 func noConfig(c *Call) error {
 	return NotFoundf("Configuration file '%s' does not exist", c.Kind.ConfigPath(c.Node, c.Args.VMID()))
 }
@@ -93,10 +94,10 @@ func NewOwnerCheck(guests api.Guests, peers api.Peers) OwnerCheck {
 
 // StartedTask reports whether the user, or one of the user's tokens, started the task. A deleted user of the
 // same name does not count.
-func StartedTask(who *access.Rights, upid string) bool {
+func StartedTask(caller *access.Rights, upid string) bool {
 	by := model.UserOfTask(upid)
 	owner, _, _ := access.SplitToken(by)
-	return by != "" && (by == who.ID() || owner == who.ID()) && model.TimeOfTask(upid) >= who.Since()
+	return by != "" && (by == caller.ID() || owner == caller.ID()) && model.TimeOfTask(upid) >= caller.Since()
 }
 
 // GuestPath returns the ACL path of the guest that the request names.

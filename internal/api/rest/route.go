@@ -17,46 +17,46 @@ import (
 // Call is one request. A handler receives it after permissions and parameters were checked.
 type Call struct {
 	Args Args
-	Node string // this node's name, as answers and error texts print it
+	Node string // this node's name, for responses and error messages
 	// Kind is the kind of guest that the path is about: below /nodes/{node}/qemu or /nodes/{node}/lxc. Otherwise it is "".
 	Kind     model.GuestKind
-	From     string // the address that the request came from
+	From     string // the client's address
 	Who      *access.Rights
 	LogAttrs []slog.Attr // the parameters as they appear in the audit log
 	// LoggedIn is the user whom this request has just logged in, for the audit log; "" for none.
 	LoggedIn string
-	// credential of who, when a request that lasts was first looked at; nil before.
+	// credential is the caller's credential at the first check of a long-running request, and nil before.
 	credential *string
 	session    *access.Session // nil unless the client has sent a ticket
 	server     *Server
-	leave      func() // returns the turn that Limiter.Hold took; nil for none
+	release    func() // releases the slot that Limiter.Hold took; nil for none
 	warnings   []string
 }
 
 // Route is one method of one path.
 type Route struct {
-	Method     string
-	segments   []string // "{name}" matches one segment, "{name...}" the rest
-	onNode     bool     // {node} says where the request is carried out
-	always     bool     // also while nothing may be changed
-	memberOnly bool     // see MemberOnly
-	allParams  bool     // see WithSchemaParams
-	Params     Spec
-	Permission Permission
+	Method        string
+	segments      []string // "{name}" matches one segment, "{name...}" the rest
+	onNode        bool     // {node} selects the node that handles the request
+	allowReadOnly bool     // see AllowReadOnly
+	memberOnly    bool     // see MemberOnly
+	allParams     bool     // see WithSchemaParams
+	Params        Spec
+	Permission    Permission
 	// Condition is a further permission check that depends on parameter values; nil for none.
 	Condition func(c *Call) error
 	// FileBody means that the body is a file, which Stream reads. Parameters then come from the URL only.
 	FileBody bool
-	// patience is how long another node may take to answer, 0 for forwardTimeout.
-	patience time.Duration
-	// turns: a guest decides how long the answer is, so there are only a few at once. nil for all others.
-	turns *Limiter
-	do    func(ctx context.Context, c *Call) (any, error)
+	// timeout bounds the request when it is forwarded; 0 is forwardTimeout.
+	timeout time.Duration
+	// limiter is nil unless a guest controls the size of the response; see WithLimiter.
+	limiter *Limiter
+	do      func(ctx context.Context, c *Call) (any, error)
 	// Stream, if set, replaces the handler and writes the response itself. It returns an error only if it wrote nothing.
 	Stream func(w http.ResponseWriter, r *http.Request, c *Call) error
 }
 
-// splitPath cuts a path at its slashes; empty segments do not count.
+// splitPath splits a path at its slashes, and drops empty segments.
 func splitPath(p string) []string {
 	return strings.FieldsFunc(p, func(r rune) bool { return r == '/' })
 }
@@ -118,22 +118,22 @@ func OnNode(pattern string, do Handler, params ...Param) Route {
 
 // AllowReadOnly marks a route as available while the node refuses changes.
 func AllowReadOnly(rt Route) Route {
-	rt.always = true
+	rt.allowReadOnly = true
 	return rt
 }
 
-// NoTimeout is for [WithTimeout], if the answering node ends a response that makes no progress.
+// NoTimeout is for [WithTimeout] on routes whose handler aborts a stalled response itself.
 const NoTimeout time.Duration = -1
 
 // WithTimeout sets how long another node may take to answer the forwarded route.
 func WithTimeout(limit time.Duration, rt Route) Route {
-	rt.patience = limit
+	rt.timeout = limit
 	return rt
 }
 
 // WithLimiter limits concurrent requests of a route whose response size is controlled by a guest.
 func WithLimiter(t *Limiter, rt Route) Route {
-	rt.turns = t
+	rt.limiter = t
 	return rt
 }
 
@@ -183,7 +183,7 @@ func pathParams(segments []string) []Param {
 	return out
 }
 
-// MemberOnly marks a route that fails with [Config.Absent] on a node that is not a cluster member.
+// MemberOnly marks a route that fails with [Config.NotMember] on a node that is not a cluster member.
 func MemberOnly(rt Route) Route {
 	rt.memberOnly = true
 	return rt

@@ -20,16 +20,16 @@ import (
 // forwarded and audited like one from a client. A Sender is safe for concurrent use.
 type Sender func(ctx context.Context, method, path string, params url.Values, into any) error
 
-// Sender returns a [Sender] that acts as the user of c, also after c has been answered. Each request has the user's
-// permissions of that moment, and fails once the user can no longer log in with the same credentials. A logout does
-// not end the tasks that use it.
+// Sender returns a [Sender] that acts as c's user, even after c has been answered. Each request uses the user's current
+// permissions, and fails once the user can no longer log in with the same credentials. A logout does not stop the tasks
+// that use it.
 func (c *Call) Sender() (Sender, error) {
 	user := &Call{Who: c.Who, From: c.From, server: c.server}
 	if _, err := user.CurrentRights(); err != nil { // records the credential, so that later calls only read
 		return nil, err
 	}
 	return func(ctx context.Context, method, path string, params url.Values, into any) error {
-		who, err := user.CurrentRights()
+		caller, err := user.CurrentRights()
 		if err != nil {
 			return err
 		}
@@ -44,7 +44,7 @@ func (c *Call) Sender() (Sender, error) {
 		if err != nil {
 			return err
 		}
-		body, err := user.server.sendAs(r, splitPath(path), who, user.From)
+		body, err := user.server.sendAs(r, splitPath(path), caller, user.From)
 		if err != nil {
 			return err
 		}
@@ -55,12 +55,12 @@ func (c *Call) Sender() (Sender, error) {
 }
 
 // sendAs returns the body of the response to r.
-func (s *Server) sendAs(r *http.Request, path []string, who *access.Rights, from string) ([]byte, error) {
+func (s *Server) sendAs(r *http.Request, path []string, caller *access.Rights, from string) ([]byte, error) {
 	rt, vars := s.match(r.Method, path)
 	if rt == nil || rt.Stream != nil {
 		return nil, s.notImplemented(r.Method, path)
 	}
-	if r.Method != http.MethodGet && !rt.always && s.cfg.ReadOnly != nil {
+	if r.Method != http.MethodGet && !rt.allowReadOnly && s.cfg.ReadOnly != nil {
 		if err := s.cfg.ReadOnly(); err != nil {
 			return nil, err
 		}
@@ -71,7 +71,7 @@ func (s *Server) sendAs(r *http.Request, path []string, who *access.Rights, from
 			return nil, err
 		}
 		if remote {
-			return s.sendTo(r, node, who, from)
+			return s.sendTo(r, node, caller, from)
 		}
 	}
 	a, err := readArgs(r, vars, rt.Params)
@@ -79,26 +79,26 @@ func (s *Server) sendAs(r *http.Request, path []string, who *access.Rights, from
 		return nil, err
 	}
 	c := &Call{
-		Args: a, Node: s.members.LocalName(vars["node"]), From: from, Who: who, LogAttrs: rt.tell(a, vars), server: s,
+		Args: a, Node: s.members.LocalName(vars["node"]), From: from, Who: caller, LogAttrs: rt.auditAttrs(a, vars), server: s,
 	}
 	c.Kind, _ = guestKind(rt.segments)
 	w := &responseBuffer{header: http.Header{}}
-	err = s.carryOut(w, r, rt, c)
+	err = s.execute(w, r, rt, c)
 	if r.Method != http.MethodGet {
 		c.Audit(r, err)
 	}
 	return w.Bytes(), err
 }
 
-// sendTo has another node answer r. That node checks the permissions.
-func (s *Server) sendTo(r *http.Request, node string, who *access.Rights, from string) ([]byte, error) {
+// sendTo forwards r to another node, which checks the permissions.
+func (s *Server) sendTo(r *http.Request, node string, caller *access.Rights, from string) ([]byte, error) {
 	transport, err := s.members.transport(node)
 	if err != nil {
 		return nil, err
 	}
 	r.URL.Host, r.Host = node, node
 	r.Header.Set(forwardedHeader, s.cfg.Peers.LocalNode())
-	r.Header.Set(userHeader, who.ID())
+	r.Header.Set(userHeader, caller.ID())
 	r.Header.Set(fromHeader, from)
 	resp, err := transport.RoundTrip(r)
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/core/limits"
 )
 
-// MaxBody bounds what is read of one request, as in Proxmox VE: a guest's
-// configuration is a few kilobytes. A file that is uploaded has no bound.
+// MaxBody bounds a request body, as in Proxmox VE; a guest's configuration has a few kilobytes. File uploads are
+// exempt.
 const MaxBody = 512 << 10
 
 type localKey struct{}
@@ -38,19 +38,19 @@ type Config struct {
 	Peers  api.Peers
 	// Networks tells VNets from bridges. It may be nil.
 	Networks api.GuestNetworks
-	// Owned is used by [Index] for paths below a guest.
+	// CheckOwner is used by [Index] for paths below a guest.
 	Owned OwnerCheck
 	// Cluster tells whether an unreachable node is known to be offline, and the name of a node that is not a member.
 	Cluster api.Cluster
 	// ReadOnly returns the reason why changes are refused, or nil. It may be nil.
 	ReadOnly func() error
-	// Absent returns the error for [MemberOnly] routes. It is nil on a cluster member.
+	// NotMember returns the error for [MemberOnly] routes. It is nil on a cluster member.
 	Absent func() error
 	// NoRoute returns the error for a request that matches no route. If nil, that is "not implemented".
 	NoRoute func() error
 	// SessionCookie is the name of the web UI's ticket cookie. "" means PVEAuthCookie, which is always accepted too.
 	SessionCookie string
-	// Follow waits until this node's reads reflect its writes. It may be nil.
+	// AwaitWrites waits until this node's reads reflect its writes. It may be nil.
 	Follow func(ctx context.Context)
 	// Logger receives the audit log and server errors.
 	Logger *slog.Logger
@@ -85,8 +85,7 @@ func NewServer(cfg Config, table *Table) *Server {
 	return s
 }
 
-// ServeHTTP answers one request: who asks, which route, here or on another node, with
-// which parameters.
+// ServeHTTP authenticates and routes a request, and then forwards or handles it.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err := checkHead(r); err != nil {
 		s.fail(w, r, err)
@@ -104,7 +103,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	path = path[2:]
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{}) // that of the connection's last answer
+	// clear the deadline of the connection's previous response
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	if isPeerPath(path) {
 		if !s.isMember(r) && !(r.TLS != nil && isJoinPath(path)) {
 			s.fail(w, r, notLoggedIn("No ticket"))
@@ -112,18 +112,18 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		if s.cfg.Peers != nil {
 			if !s.isMember(r) {
-				r.Body = http.MaxBytesReader(w, r.Body, strangersBody)
-				readSoon(w, r)
+				r.Body = http.MaxBytesReader(w, r.Body, maxAnonymousBody)
+				bufferBody(w, r)
 			}
 			s.cfg.Peers.Handler().ServeHTTP(w, r)
 			return
 		}
-		if path[1] == "standing" { // the caller takes 401 for a release without this path
+		if path[1] == "standing" { // the caller would take 401 for an older release without this path
 			s.fail(w, r, Errorf(http.StatusServiceUnavailable, "this node is not ready"))
 			return
 		}
 	}
-	c := &Call{From: s.cameFrom(r), server: s}
+	c := &Call{From: s.clientAddress(r), server: s}
 	if err := s.dispatch(w, r, path, c); err != nil {
 		s.failFor(w, r, c.Who, err)
 	}
@@ -144,44 +144,45 @@ func (s *Server) dispatch(w http.ResponseWriter, r *http.Request, path []string,
 	default:
 		return Errorf(http.StatusNotImplemented, "method '%s' not available", r.Method)
 	}
-	err := s.answer(w, r, path, c)
-	// Another node notes what it carries out; strangers are not to fill the log.
-	if r.Method != http.MethodGet && (c.Args != nil || err != nil && c.asker(err) != "") {
+	err := s.handle(w, r, path, c)
+	// A forwarded request is logged by the node that handles it. Unauthenticated clients must not be able to fill the
+	// log.
+	if r.Method != http.MethodGet && (c.Args != nil || err != nil && c.auditUser(err) != "") {
 		c.Audit(r, err)
 	}
 	return err
 }
 
-// answer fills c as far as it comes; the parameters are there from when this node carries it out.
-func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c *Call) error {
+// handle serves a request, filling in c as it proceeds. c.Args is set only if this node handles the request itself.
+func (s *Server) handle(w http.ResponseWriter, r *http.Request, path []string, c *Call) error {
 	rt, vars := s.match(r.Method, path)
 	c.session = s.sessionOf(r)
-	who, err := s.asker(r, path, c.session)
+	caller, err := s.authenticate(r, path, c.session)
 	if err != nil && !(rt != nil && rt.Permission.Check == access.Anybody{}) {
 		return err
 	}
 	if err != nil {
-		r.Body = http.MaxBytesReader(w, r.Body, strangersBody)
+		r.Body = http.MaxBytesReader(w, r.Body, maxAnonymousBody)
 	}
-	c.Who = who
-	r.Body = &steady{r.Body, http.NewResponseController(w)}
+	c.Who = caller
+	r.Body = &idleTimeoutBody{r.Body, http.NewResponseController(w)}
 	if rt == nil && s.cfg.NoRoute != nil {
 		return s.cfg.NoRoute()
 	}
 	if rt == nil {
 		return s.notImplemented(r.Method, path)
 	}
-	if r.Method != http.MethodGet && !rt.always && s.cfg.ReadOnly != nil {
+	if r.Method != http.MethodGet && !rt.allowReadOnly && s.cfg.ReadOnly != nil {
 		if err := s.cfg.ReadOnly(); err != nil {
 			return err
 		}
 	}
-	if !rt.FileBody && (r.ContentLength > MaxBody || readSoon(w, r) > MaxBody) { // before it is forwarded
+	if !rt.FileBody && (r.ContentLength > MaxBody || bufferBody(w, r) > MaxBody) { // before it is forwarded
 		return bodyTooLarge()
 	}
 	if rt.onNode {
 		if target, remote, err := s.remote(r, vars["node"]); err != nil || remote {
-			return s.forwardOr(w, r, c, target, rt.patience, err)
+			return s.forwardOr(w, r, c, target, rt.timeout, err)
 		}
 	}
 	plain := r
@@ -193,17 +194,17 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 	if err != nil {
 		return err
 	}
-	c.Args, c.Node, c.LogAttrs = a, s.members.LocalName(vars["node"]), rt.tell(a, vars)
+	c.Args, c.Node, c.LogAttrs = a, s.members.LocalName(vars["node"]), rt.auditAttrs(a, vars)
 	c.Kind, _ = guestKind(rt.segments)
-	return s.carryOut(w, r, rt, c)
+	return s.execute(w, r, rt, c)
 }
 
-// carryOut asks whether c is allowed, and does it.
-func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *Call) error {
+// execute authorizes and validates c, and runs its handler.
+func (s *Server) execute(w http.ResponseWriter, r *http.Request, rt *Route, c *Call) error {
 	if err := rt.allow(c); err != nil {
 		return err
 	}
-	if c.Who != nil { // in place: who refuses a file marks r.Body as read
+	if c.Who != nil { // in place, because a handler that refuses a file marks r.Body as read
 		*r = *r.WithContext(api.WithUser(r.Context(), c.Who.ID()))
 	}
 	if errs := rt.Params.Check(c.Args); len(errs) > 0 {
@@ -215,16 +216,16 @@ func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *
 	if rt.Stream != nil {
 		return rt.Stream(w, r, c)
 	}
-	if rt.turns != nil {
-		leave, err := rt.turns.enter(r.Context(), c.Who.ID())
+	if rt.limiter != nil {
+		release, err := rt.limiter.acquire(r.Context(), c.Who.ID())
 		if err != nil {
 			return err
 		}
-		defer leave()
+		defer release()
 	}
 	data, err := rt.do(r.Context(), c)
-	if c.leave != nil {
-		defer c.leave()
+	if c.release != nil {
+		defer c.release()
 	}
 	if r.Method != http.MethodGet && s.cfg.Follow != nil {
 		s.cfg.Follow(r.Context())
@@ -236,14 +237,14 @@ func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *
 	return Reply(w, r, data)
 }
 
-func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, c *Call, target string, patience time.Duration, err error) error {
+func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, c *Call, target string, timeout time.Duration, err error) error {
 	if err != nil {
 		return err
 	}
-	return s.forward(w, r, c, target, patience)
+	return s.forward(w, r, c, target, timeout)
 }
 
-// withField is data with another top-level field beside it.
+// withField is response data with an additional top-level field.
 type withField struct {
 	data  any
 	name  string
@@ -259,7 +260,7 @@ func WithTotal(data any, total int) any { return WithField(data, "total", total)
 // Reply writes a successful response. Only streaming routes call it; for others the server does.
 func Reply(w http.ResponseWriter, r *http.Request, data any) error {
 	if a, ok := data.(*Listing); ok && !wantsExtjs(r) {
-		send(w, packed(w.Header(), r, a.length, a.plain, a.packed))
+		send(w, maybeCompress(w.Header(), r, a.length, a.plain, a.compressed))
 		return nil
 	}
 	b, err := encoded(data)
@@ -267,9 +268,9 @@ func Reply(w http.ResponseWriter, r *http.Request, data any) error {
 		return err
 	}
 	if wantsExtjs(r) {
-		b = succeeded(b)
+		b = extjsSuccess(b)
 	}
-	send(w, packed(w.Header(), r, len(b), func() []byte { return b }, func() []byte { return gzipped(b) }))
+	send(w, maybeCompress(w.Header(), r, len(b), func() []byte { return b }, func() []byte { return gzipped(b) }))
 	return nil
 }
 
@@ -286,8 +287,8 @@ func encoded(data any) ([]byte, error) {
 
 func send(w http.ResponseWriter, b []byte) {
 	setHeaders(w.Header(), len(b))
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(answerTime)) // a recorder has none
-	_, _ = w.Write(b)                                                              // an error here means that the client has gone
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(responseTimeout)) // unsupported by test recorders
+	_, _ = w.Write(b)                                                                   // an error here means that the client has gone
 }
 
 // Marshal encodes v as JSON without escaping < and >, as Proxmox VE does.
@@ -308,11 +309,11 @@ func setHeaders(h http.Header, length int) {
 	h.Set("Server", "pve-api-daemon/3.0")
 }
 
-// fail answers with an error. Nothing may have been written before.
+// fail sends an error response. Nothing may have been written before.
 func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) { s.failFor(w, r, nil, err) }
 
-// failFor is fail for a client that may have authenticated. who is nil if it has not.
-func (s *Server) failFor(w http.ResponseWriter, r *http.Request, who *access.Rights, err error) {
+// failFor is fail for a client that may have authenticated. caller is nil if it has not.
+func (s *Server) failFor(w http.ResponseWriter, r *http.Request, caller *access.Rights, err error) {
 	if errors.Is(err, context.Canceled) && r.Context().Err() != nil {
 		return // the client has gone
 	}
@@ -322,22 +323,23 @@ func (s *Server) failFor(w http.ResponseWriter, r *http.Request, who *access.Rig
 			"status", e.status, "err", limits.Shorten(e.message))
 	}
 	limit := errorWriteTimeout
-	if who != nil {
+	if caller != nil {
 		limit = drainTime
 	}
 	writeError(w, r, e, limit)
 }
 
-// writeError sends e with its text in the status line, where many clients look for
-// it and nowhere else. net/http cannot do that, so the connection is taken over,
-// written by hand and closed; where it cannot be taken over (HTTP/2, a test's
-// recorder) the phrase is the standard one. The client may go on sending for drainLimit.
+// writeError sends e with its text in the status line, the only place where many clients look. net/http cannot do that,
+// so the connection is hijacked, written directly and closed. If it cannot be hijacked (HTTP/2, test recorders), the
+// standard phrase is used. The client may keep sending for drainLimit.
 func writeError(w http.ResponseWriter, r *http.Request, e *Error, drainLimit time.Duration) {
-	// A connection closed with unread bytes is reset, and a reset may overtake the answer.
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(errorWriteTimeout)) // a recorder has none
-	unread := r.ContentLength > MaxBody                                                  // then the error is sent first: the client may be waiting for it
+	// Closing a connection with unread data resets it, and the reset can overtake the response.
+	// unsupported by test recorders
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(errorWriteTimeout))
+	// then send the error first: the client may be waiting for it
+	unread := r.ContentLength > MaxBody
 	if !unread {
-		_, err := io.CopyN(io.Discard, bare(r.Body), MaxBody)
+		_, err := io.CopyN(io.Discard, unwrapBody(r.Body), MaxBody)
 		unread = !errors.Is(err, io.EOF)
 	}
 	status, phrase, body := e.status, e.Phrase(), e.body()
@@ -383,5 +385,5 @@ func writeError(w http.ResponseWriter, r *http.Request, e *Error, drainLimit tim
 // errorWriteTimeout bounds the writing of an error to a client that does not read.
 const errorWriteTimeout = 10 * time.Second
 
-// MetricsPath is where Prometheus looks, outside of the API.
+// MetricsPath is the Prometheus endpoint, outside the API prefix.
 const MetricsPath = "metrics"

@@ -11,20 +11,20 @@ import (
 
 // VerifyTicket returns the session of a ticket, unless the ticket is invalid or the session has ended.
 func VerifyTicket(accounts api.Access, ticket string) (access.Session, error) {
-	book, err := LoadBook(accounts)
+	db, err := LoadBook(accounts)
 	if err != nil {
 		return access.Session{}, err
 	}
-	s, err := book.Keys.Verify(ticket, book.Password, time.Now())
+	s, err := db.Keys.Verify(ticket, db.Password, time.Now())
 	if err != nil {
 		return s, err
 	}
-	return s, checkSession(accounts, book, s)
+	return s, checkSession(accounts, db, s)
 }
 
-func checkSession(accounts api.Access, book *access.Book, s access.Session) error {
+func checkSession(accounts api.Access, db *access.Book, s access.Session) error {
 	now := time.Now()
-	return cmp.Or(book.CheckSession(accounts.Revocations(), s, now), book.MayLogIn(s.User, now))
+	return cmp.Or(db.CheckSession(accounts.Revocations(), s, now), db.MayLogIn(s.User, now))
 }
 
 // sessionOf returns the session in which a request was sent, or nil if it has no correctly signed ticket. The session
@@ -34,9 +34,9 @@ func (s *Server) sessionOf(r *http.Request) *access.Session {
 	err := access.ErrTicket
 	if s.isMember(r) {
 		session, err = access.DecodeSession(r.Header.Get(sessionHeader))
-	} else if kind, ticket := s.shown(r); kind == ticketCookie {
-		if book, unreadable := LoadBook(s.cfg.Access); unreadable == nil {
-			session, err = book.Keys.Verify(ticket, book.Password, time.Now())
+	} else if kind, ticket := s.credentials(r); kind == ticketCookie {
+		if db, unreadable := LoadBook(s.cfg.Access); unreadable == nil {
+			session, err = db.Keys.Verify(ticket, db.Password, time.Now())
 		}
 	}
 	if err != nil {
@@ -47,36 +47,36 @@ func (s *Server) sessionOf(r *http.Request) *access.Session {
 
 // Session returns the session of the request's ticket, unless it has ended. It needs no CSRF token.
 func (c *Call) Session() (s access.Session, ok bool) {
-	book, err := LoadBook(c.server.cfg.Access)
-	if err != nil || c.session == nil || checkSession(c.server.cfg.Access, book, *c.session) != nil {
+	db, err := LoadBook(c.server.cfg.Access)
+	if err != nil || c.session == nil || checkSession(c.server.cfg.Access, db, *c.session) != nil {
 		return s, false
 	}
 	return *c.session, true
 }
 
-// CurrentRights authenticates the user of a long-running request again and returns the user's current permissions.
+// CurrentPrivileges authenticates the user of a long-running request again, and returns the user's current privileges.
 func (c *Call) CurrentRights() (*access.Rights, error) {
 	id, accounts := c.Who.ID(), c.server.cfg.Access
 	if id == access.Root && c.session == nil { // on the local socket, or a member
 		return c.Who, nil
 	}
-	book, err := LoadBook(accounts)
+	db, err := LoadBook(accounts)
 	if err != nil {
 		return nil, err
 	}
-	if err := book.MayLogIn(id, time.Now()); err != nil {
+	if err := db.MayLogIn(id, time.Now()); err != nil {
 		return nil, err
 	}
 	revoked := accounts.Revocations()
-	if revoked.Disabled(id) || c.session != nil && book.CheckSession(revoked, *c.session, time.Now()) != nil {
+	if revoked.Disabled(id) || c.session != nil && db.CheckSession(revoked, *c.session, time.Now()) != nil {
 		return nil, notLoggedIn(access.ErrSessionEnded.Error())
 	}
-	now := book.Credential(id)
+	now := db.Credential(id)
 	if c.credential == nil {
 		c.credential = &now
 	}
-	if *c.credential != now { // whoever began with a stolen one is to end with it
+	if *c.credential != now { // changing a stolen credential must end the requests that use it
 		return nil, notLoggedIn("the password or token secret has changed; log in again")
 	}
-	return book.Rights(id), nil
+	return db.Rights(id), nil
 }

@@ -15,12 +15,12 @@ func AwaitTask(ctx context.Context, tasks api.Tasks, c *Call, upid, delay, faile
 	if !c.Args.Has(delay) {
 		return upid, nil
 	}
-	late, cancel := context.WithTimeout(ctx, time.Duration(c.Args.Int(delay, 1))*time.Second)
+	waitCtx, cancel := context.WithTimeout(ctx, time.Duration(c.Args.Int(delay, 1))*time.Second)
 	defer cancel()
-	t, err := endOf(late, tasks, upid)
+	t, err := pollTask(waitCtx, tasks, upid)
 	switch {
 	case err != nil || t.End == 0:
-		return upid, nil //nolint:nilerr // it goes on, and who looks the task up will see
+		return upid, nil //nolint:nilerr // the task continues, and the client can look it up
 	case model.TaskFailed(t.ExitStatus):
 		return nil, Errorf(http.StatusInternalServerError, "%s%s", failed, t.ExitStatus)
 	}
@@ -29,7 +29,7 @@ func AwaitTask(ctx context.Context, tasks api.Tasks, c *Call, upid, delay, faile
 
 // FinishTask waits until a task has ended, and returns its failure as an error.
 func FinishTask(ctx context.Context, tasks api.Tasks, upid string) error {
-	t, err := endOf(ctx, tasks, upid)
+	t, err := pollTask(ctx, tasks, upid)
 	switch {
 	case err != nil:
 		return err
@@ -41,17 +41,17 @@ func FinishTask(ctx context.Context, tasks api.Tasks, upid string) error {
 	return nil
 }
 
-// endOf looks at a task until it ended or ctx is done.
-func endOf(ctx context.Context, tasks api.Tasks, upid string) (model.Task, error) {
-	again := time.NewTicker(100 * time.Millisecond)
-	defer again.Stop()
+// pollTask polls a task until it has finished or ctx is done.
+func pollTask(ctx context.Context, tasks api.Tasks, upid string) (model.Task, error) {
+	ticker := time.NewTicker(100 * time.Millisecond)
+	defer ticker.Stop()
 	for {
 		t, err := tasks.Task(ctx, upid)
 		if err != nil || t.End != 0 {
 			return t, err
 		}
 		select {
-		case <-again.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return t, nil
 		}

@@ -9,34 +9,35 @@ import (
 	"time"
 )
 
-// Whoever sends or reads slowly holds a connection, and what stands behind it.
+// These limits keep slow clients from tying up connections and the resources behind them.
 const (
-	// bodyTime is how long a request's parameters may be on their way: at most 512 KiB.
-	bodyTime = 30 * time.Second
-	// strangersBody is what of a body is kept for who has not logged in: a login has a ticket at most, and who joins a request for a certificate.
-	strangersBody = 16 << 10
-	// silence is how long a client may send nothing of a file.
-	silence = time.Minute
-	// answerTime is how long a client may take to read an answer. The longest, a task's log, has some megabytes.
-	answerTime = 2 * time.Minute
+	// bodyTimeout bounds the transfer of a request's parameters, which are at most 512 KiB.
+	bodyTimeout = 30 * time.Second
+	// maxAnonymousBody bounds the body of an unauthenticated request: a login has at most a ticket, and a join a
+	// certificate request.
+	maxAnonymousBody = 16 << 10
+	// uploadIdleTimeout is how long an upload may stall.
+	uploadIdleTimeout = time.Minute
+	// responseTimeout is how long a client may take to read a response. The largest, a task log, has a few megabytes.
+	responseTimeout = 2 * time.Minute
 )
 
-// readSoon reads a body that is no file now, or as much of it as comes in time; then reading it goes on with the error.
-// It returns the length of what it has read, at most MaxBody+1.
-func readSoon(w http.ResponseWriter, r *http.Request) int {
+// bufferBody reads a non-file body into memory within bodyTimeout. Later reads of r.Body return the buffered data and
+// then any error. It returns the number of bytes read, at most MaxBody+1.
+func bufferBody(w http.ResponseWriter, r *http.Request) int {
 	if r.ContentLength == 0 {
 		return 0
 	}
 	conn := http.NewResponseController(w)
-	_ = conn.SetReadDeadline(time.Now().Add(bodyTime)) // a recorder has none
-	body := bare(r.Body)
+	_ = conn.SetReadDeadline(time.Now().Add(bodyTimeout)) // unsupported by test recorders
+	body := unwrapBody(r.Body)
 	b, err := io.ReadAll(io.LimitReader(body, MaxBody+1))
 	if err == nil {
-		_ = conn.SetReadDeadline(time.Time{}) // or the request would end then
+		_ = conn.SetReadDeadline(time.Time{}) // otherwise the deadline would cancel the request
 	}
 	rest := io.Reader(body)
 	if err != nil {
-		rest = broken{err}
+		rest = errReader{err}
 	}
 	r.Body = struct {
 		io.Reader
@@ -45,64 +46,65 @@ func readSoon(w http.ResponseWriter, r *http.Request) int {
 	return len(b)
 }
 
-// broken is a body that gives nothing more.
-type broken struct{ err error }
+// errReader always returns err.
+type errReader struct{ err error }
 
-func (b broken) Read([]byte) (int, error) { return 0, b.err }
+func (b errReader) Read([]byte) (int, error) { return 0, b.err }
 
-// steady is a body of any length, whose client has to go on sending.
-type steady struct {
+// idleTimeoutBody is a body of any length whose reads fail after uploadIdleTimeout without data.
+type idleTimeoutBody struct {
 	io.ReadCloser
 	conn *http.ResponseController
 }
 
-// bare is a body whose deadline is the caller's business.
-func bare(body io.ReadCloser) io.ReadCloser {
-	if s, ok := body.(*steady); ok {
+// unwrapBody removes the idle timeout, so that the caller can set its own deadline.
+func unwrapBody(body io.ReadCloser) io.ReadCloser {
+	if s, ok := body.(*idleTimeoutBody); ok {
 		return s.ReadCloser
 	}
 	return body
 }
 
-func (s *steady) Read(p []byte) (int, error) {
-	_ = s.conn.SetReadDeadline(time.Now().Add(silence)) // a recorder has none
+func (s *idleTimeoutBody) Read(p []byte) (int, error) {
+	_ = s.conn.SetReadDeadline(time.Now().Add(uploadIdleTimeout)) // unsupported by test recorders
 	n, err := s.ReadCloser.Read(p)
 	_ = s.conn.SetReadDeadline(time.Time{})
 	return n, err
 }
 
-// bounded passes a connection on whose client must read within patience.
-type bounded struct {
+// timeoutWriter sets a deadline for each write, also on a hijacked connection.
+type timeoutWriter struct {
 	http.ResponseWriter
-	patience time.Duration
+	timeout time.Duration
 }
 
 // WithWriteTimeout returns a writer on which each write fails if the client does not read within timeout.
 func WithWriteTimeout(w http.ResponseWriter, timeout time.Duration) http.ResponseWriter {
-	return bounded{w, timeout}
+	return timeoutWriter{w, timeout}
 }
 
 // Unwrap is for http.ResponseController.
-func (w bounded) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w timeoutWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-func (w bounded) Write(p []byte) (int, error) {
-	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(w.patience)) // a recorder has none
+func (w timeoutWriter) Write(p []byte) (int, error) {
+	// unsupported by test recorders
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(w.timeout))
 	return w.ResponseWriter.Write(p)
 }
 
 // Hijack is for httputil.ReverseProxy.
-func (w bounded) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+func (w timeoutWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffered, err := http.NewResponseController(w.ResponseWriter).Hijack()
-	return boundedConn{conn, w.patience}, buffered, err
+	return timeoutConn{conn, w.timeout}, buffered, err
 }
 
-type boundedConn struct {
+type timeoutConn struct {
 	net.Conn
-	patience time.Duration
+	timeout time.Duration
 }
 
-func (c boundedConn) Write(p []byte) (int, error) {
-	if err := c.SetWriteDeadline(time.Now().Add(c.patience)); err != nil {
+func (c timeoutConn) Write(p []byte) (int, error) {
+	if err := c.SetWriteDeadline(time.Now().Add(c.timeout)); err != nil {
 		return 0, err
 	}
 	return c.Conn.Write(p)

@@ -1,9 +1,9 @@
-// Package resultcache keeps the newest answer to a question that is dear to ask and that many ask.
+// Package resultcache caches the latest result of an expensive query that many clients request.
 //
-// However many ask, one at a time is carried to who knows the answer, and not more often than once a [Fresh]. It is no cache for what somebody
-// decides by: an answer can be as old as [Old].
+// At most one query runs at a time, and at most one per [FreshFor]. A result can be as old as [MaxAge], so do not base
+// decisions on it.
 //
-// Start reading with [Answer.Get].
+// Start reading with [Cache.Get].
 package resultcache
 
 import (
@@ -13,55 +13,56 @@ import (
 )
 
 const (
-	// Fresh is up to which age an answer is given without asking anew.
+	// FreshFor is the age up to which a result is returned without a new query.
 	Fresh = time.Second
-	// Old is the age at which one is given to nobody any more.
+	// MaxAge is the age at which a result is no longer returned.
 	Old = 10 * time.Second
-	// Patience is how long a newer answer is waited for while there is one that is not old: what nobody notices.
+	// RefreshWait is how long Get waits for a newer result while it has a usable one: too short to notice.
 	Patience = 10 * time.Millisecond
-	// Rest is how long a question that takes more than that waits when nobody waits for it: whoever was given the last answer has yet to do something with it.
+	// RefreshDelay postpones a background query that is slower than RefreshWait, so that the caller can first process
+	// the previous result.
 	Rest = 100 * time.Millisecond
 )
 
-// Answer is the newest one to a question. The zero value is ready. It is safe for concurrent use.
+// Cache holds the latest result of one query. The zero value is ready to use. It is safe for concurrent use.
 type Answer[T any] struct {
-	mu    sync.Mutex
-	last  T
-	asked time.Time // when last was asked for, zero for never
-	took  time.Duration
-	next  *asking[T]
+	mu      sync.Mutex
+	last    T
+	queried time.Time // when the query for last started; zero for never
+	took    time.Duration
+	next    *flight[T]
 }
 
-// asking is a question that is under way.
-type asking[T any] struct {
+// flight is a query in progress.
+type flight[T any] struct {
 	done   chan struct{}
-	answer T
+	result T
 	err    error
 }
 
-// Get gives an answer for which holds is true: the last one, or else what ask says. ask goes on when ctx ends, for whoever asks next; it ends by
-// itself. What it returned is shared, so nobody changes it.
-func (a *Answer[T]) Get(ctx context.Context, holds func(T) bool, ask func(context.Context) (T, error)) (T, error) {
+// Get returns the cached result if valid accepts it, and otherwise the result of query. query continues after ctx is
+// cancelled, for later callers, so it must time out on its own. The result is shared and must not be modified.
+func (a *Answer[T]) Get(ctx context.Context, valid func(T) bool, query func(context.Context) (T, error)) (T, error) {
 	for {
 		a.mu.Lock()
-		last, age, slow := a.last, time.Since(a.asked), a.took > Patience
-		there := !a.asked.IsZero() && age < Old && holds(last)
-		if there && age < Fresh {
+		last, age, slow := a.last, time.Since(a.queried), a.took > Patience
+		usable := !a.queried.IsZero() && age < Old && valid(last)
+		if usable && age < Fresh {
 			a.mu.Unlock()
 			return last, nil
 		}
 		next, mine := a.next, a.next == nil
 		if mine {
-			next = &asking[T]{done: make(chan struct{})}
+			next = &flight[T]{done: make(chan struct{})}
 			a.next = next
-			rest := time.Duration(0)
-			if there && slow {
-				rest = Rest
+			delay := time.Duration(0)
+			if usable && slow {
+				delay = Rest
 			}
-			go a.ask(context.WithoutCancel(ctx), next, ask, rest)
+			go a.refresh(context.WithoutCancel(ctx), next, query, delay)
 		}
 		a.mu.Unlock()
-		if there && (slow || !within(next.done, Patience)) { // what was slow is so again
+		if usable && (slow || !within(next.done, Patience)) { // assume that a slow query stays slow
 			return last, nil
 		}
 		select {
@@ -69,27 +70,27 @@ func (a *Answer[T]) Get(ctx context.Context, holds func(T) bool, ask func(contex
 		case <-ctx.Done():
 			return last, ctx.Err()
 		}
-		if next.err != nil || mine || holds(next.answer) {
-			return next.answer, next.err
+		if next.err != nil || mine || valid(next.result) {
+			return next.result, next.err
 		}
 	}
 }
 
-func (a *Answer[T]) ask(ctx context.Context, next *asking[T], ask func(context.Context) (T, error), rest time.Duration) {
-	time.Sleep(rest)
-	begun := time.Now()
-	next.answer, next.err = ask(ctx)
+func (a *Answer[T]) refresh(ctx context.Context, next *flight[T], query func(context.Context) (T, error), delay time.Duration) {
+	time.Sleep(delay)
+	start := time.Now()
+	next.result, next.err = query(ctx)
 	a.mu.Lock()
 	if a.next = nil; next.err == nil {
-		a.last, a.asked, a.took = next.answer, begun, time.Since(begun)
+		a.last, a.queried, a.took = next.result, start, time.Since(start)
 	}
 	a.mu.Unlock()
 	close(next.done)
 }
 
-// within says whether done was closed before so much time was over.
-func within(done <-chan struct{}, patience time.Duration) bool {
-	timer := time.NewTimer(patience)
+// within reports whether done was closed before the timeout.
+func within(done <-chan struct{}, timeout time.Duration) bool {
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-done:

@@ -11,18 +11,18 @@ import (
 
 func always(int) bool { return true }
 
-// counter answers how often it was asked, after a time.
+// counter returns its call count after a delay.
 type counter struct {
 	mu    sync.Mutex
-	asked int
+	calls int
 	takes time.Duration
 	err   error
 }
 
-func (c *counter) ask(context.Context) (int, error) {
+func (c *counter) query(context.Context) (int, error) {
 	c.mu.Lock()
-	c.asked++
-	n, takes, err := c.asked, c.takes, c.err
+	c.calls++
+	n, takes, err := c.calls, c.takes, c.err
 	c.mu.Unlock()
 	time.Sleep(takes)
 	return n, err
@@ -31,7 +31,7 @@ func (c *counter) ask(context.Context) (int, error) {
 func (c *counter) times() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.asked
+	return c.calls
 }
 
 func (c *counter) take(d time.Duration) {
@@ -47,7 +47,7 @@ func TestManyWhoAskGetOneAnswer(t *testing.T) {
 		var all sync.WaitGroup
 		for range 100 {
 			all.Go(func() {
-				if got, err := a.Get(t.Context(), always, c.ask); got != 1 || err != nil {
+				if got, err := a.Get(t.Context(), always, c.query); got != 1 || err != nil {
 					t.Errorf("got %d, %v", got, err)
 				}
 			})
@@ -66,18 +66,18 @@ func TestAnAnswerIsAskedForAnewWhenItAges(t *testing.T) {
 		}{
 			{0, 0, 1},
 			{Fresh / 2, 0, 1},
-			{Fresh, 0, 2},                     // at once, so it is worth waiting for
-			{2 * Fresh, 4 * time.Second, 2},   // nobody waits for the third
-			{4*time.Second + Fresh/2, 0, 3},   // that took long, so nobody waits for the fourth
-			{Old + Rest, 4 * time.Second, 5},  // the fourth is old
-			{4 * time.Second, time.Second, 5}, // the fifth is not yet
+			{Fresh, 0, 2},                     // fast, so Get waits for it
+			{2 * Fresh, 4 * time.Second, 2},   // Get does not wait for the third query
+			{4*time.Second + Fresh/2, 0, 3},   // that was slow, so Get does not wait for the fourth
+			{Old + Rest, 4 * time.Second, 5},  // the fourth has expired
+			{4 * time.Second, time.Second, 5}, // the fifth has not
 		} {
 			time.Sleep(step.rests)
 			c.take(step.takes)
-			if got, _ := a.Get(t.Context(), always, c.ask); got != step.want {
+			if got, _ := a.Get(t.Context(), always, c.query); got != step.want {
 				t.Errorf("step %d: got %d, want %d", i, got, step.want)
 			}
-			synctest.Wait() // what was asked for without waiting is under way
+			synctest.Wait() // let the background query start
 		}
 		time.Sleep(time.Minute)
 	})
@@ -87,15 +87,15 @@ func TestTheNextQuestionLeavesTheOldAnswerTimeToGoOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a Answer[int]
 		c := counter{takes: Fresh}
-		_, _ = a.Get(t.Context(), always, c.ask)
+		_, _ = a.Get(t.Context(), always, c.query)
 		time.Sleep(Fresh)
-		got, _ := a.Get(t.Context(), always, c.ask)
+		got, _ := a.Get(t.Context(), always, c.query)
 		if synctest.Wait(); got != 1 || c.times() != 1 {
-			t.Errorf("got %d, asked %d times at once", got, c.times())
+			t.Errorf("got %d after %d concurrent queries", got, c.times())
 		}
 		time.Sleep(Rest)
 		if synctest.Wait(); c.times() != 2 {
-			t.Errorf("asked %d times a moment later", c.times())
+			t.Errorf("queried %d times shortly afterwards", c.times())
 		}
 		time.Sleep(time.Minute)
 	})
@@ -105,13 +105,13 @@ func TestAnAnswerThatDoesNotHoldIsGivenToNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a Answer[int]
 		c := counter{takes: 3 * time.Second}
-		go func() { _, _ = a.Get(t.Context(), always, c.ask) }()
+		go func() { _, _ = a.Get(t.Context(), always, c.query) }()
 		time.Sleep(time.Second)
-		if got, _ := a.Get(t.Context(), func(n int) bool { return n > 1 }, c.ask); got != 2 {
+		if got, _ := a.Get(t.Context(), func(n int) bool { return n > 1 }, c.query); got != 2 {
 			t.Errorf("got %d", got)
 		}
-		if got, _ := a.Get(t.Context(), func(int) bool { return false }, c.ask); got != 3 {
-			t.Errorf("what was asked for after the question counts, got %d", got)
+		if got, _ := a.Get(t.Context(), func(int) bool { return false }, c.query); got != 3 {
+			t.Errorf("want the result of a query that started after the call, got %d", got)
 		}
 	})
 }
@@ -120,13 +120,13 @@ func TestAnErrorIsNotKeptAndWhoGoesGetsHisOwn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a Answer[int]
 		c := counter{err: errors.New("no answer")}
-		if _, err := a.Get(t.Context(), always, c.ask); err == nil {
+		if _, err := a.Get(t.Context(), always, c.query); err == nil {
 			t.Error("no error")
 		}
 		c.err, c.takes = nil, time.Hour
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := a.Get(ctx, always, c.ask); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := a.Get(ctx, always, c.query); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v", err)
 		}
 		time.Sleep(2 * time.Hour)

@@ -25,13 +25,13 @@ import (
 
 const tokenSecret = "00000000-0000-4000-8000-000000000000"
 
-// office is a server for strangers, over TLS, with a log, and a node that has these lines in its user.cfg. The
-// node only plans changes of guests.
-func office(t *testing.T, lines string) (*httptest.Server, *demotest.Node, *strings.Builder) {
+// newAuthServer returns a TLS server that requires authentication, its node with these lines in user.cfg, and its log.
+// The node only plans changes to guests.
+func newAuthServer(t *testing.T, lines string) (*httptest.Server, *demotest.Node, *strings.Builder) {
 	t.Helper()
 	n, log := demotest.New(t), &strings.Builder{}
-	book := bookOf(t, lines)
-	n.ChangeUsers(func(b *access.Book) { b.Config, b.Passwords, b.Secrets = book.Config, book.Passwords, book.Secrets })
+	db := newAccessDB(t, lines)
+	n.ChangeUsers(func(b *access.Book) { b.Config, b.Passwords, b.Secrets = db.Config, db.Passwords, db.Secrets })
 	n.PlanOnly = true
 	n.EndEvents()
 	opts := server.StopLoginClock(server.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
@@ -40,33 +40,33 @@ func office(t *testing.T, lines string) (*httptest.Server, *demotest.Node, *stri
 	return srv, n, log
 }
 
-// bookOf has these lines in its user.cfg, joe's password, and the same secret for each token.
-func bookOf(t *testing.T, lines string) *access.Book {
+// newAccessDB returns a database with these lines in user.cfg, joe's password, and the same secret for each token.
+func newAccessDB(t *testing.T, lines string) *access.Book {
 	t.Helper()
 	c, warnings := access.Parse([]byte(lines))
 	if len(warnings) > 0 {
 		t.Fatal(warnings)
 	}
-	book := &access.Book{Config: c, Passwords: access.Secrets{"joe": joesHash()}, Secrets: access.Secrets{}}
+	db := &access.Book{Config: c, Passwords: access.Secrets{"joe": joesHash()}, Secrets: access.Secrets{}}
 	for id, u := range c.Users {
 		for name := range u.Tokens {
-			book.Secrets[id+"!"+name] = access.HashToken(tokenSecret)
+			db.Secrets[id+"!"+name] = access.HashToken(tokenSecret)
 		}
 	}
-	return book
+	return db
 }
 
 var joesHash = sync.OnceValue(func() string { return access.HashPassword("joes password", make([]byte, access.SaltSize)) })
 
-// reply is what came back.
+// reply is an HTTP response.
 type reply struct {
 	status string
-	data   map[string]any // of an object
+	data   map[string]any // if it is an object
 	body   string
 }
 
-// ask sends METHOD PATH [FORM] with headers, given as "Name: value".
-func ask(t *testing.T, srv *httptest.Server, line string, headers ...string) reply {
+// doRequest sends METHOD PATH [FORM] with headers, given as "Name: value".
+func doRequest(t *testing.T, srv *httptest.Server, line string, headers ...string) reply {
 	t.Helper()
 	method, rest, _ := strings.Cut(line, " ")
 	path, form, _ := strings.Cut(rest, " ")
@@ -95,7 +95,7 @@ func ask(t *testing.T, srv *httptest.Server, line string, headers ...string) rep
 
 func login(t *testing.T, srv *httptest.Server, user, password string) (cookie, csrf string) {
 	t.Helper()
-	r := ask(t, srv, "POST /access/ticket username="+user+"&password="+url.QueryEscape(password))
+	r := doRequest(t, srv, "POST /access/ticket username="+user+"&password="+url.QueryEscape(password))
 	if r.status != "200 OK" {
 		t.Fatalf("login of %s: %s", user, r.status)
 	}
@@ -107,9 +107,9 @@ func login(t *testing.T, srv *httptest.Server, user, password string) (cookie, c
 const joe = "user:joe@pve:1:\ntoken:joe@pve!ci:0:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms:joe@pve:PVEVMUser:\nacl:1:/vms/100:joe@pve!ci:PVEVMAdmin:\n"
 
 func TestUsersOfBothRealmsLogIn(t *testing.T) {
-	srv, _, log := office(t, joe)
+	srv, _, log := newAuthServer(t, joe)
 	for user, password := range map[string]string{"joe@pve": "joes password", "root@pam": demotest.HostPassword, "root&realm=pam": demotest.HostPassword} {
-		r := ask(t, srv, "POST /access/ticket username="+user+"&password="+url.QueryEscape(password))
+		r := doRequest(t, srv, "POST /access/ticket username="+user+"&password="+url.QueryEscape(password))
 		if r.status != "200 OK" || r.data["NeedTFA"] != nil {
 			t.Fatalf("%s: %s %s", user, r.status, r.body)
 		}
@@ -121,7 +121,7 @@ func TestUsersOfBothRealmsLogIn(t *testing.T) {
 		"username=joe@pve&password=x", "username=joe@pam&password=of the host", "username=nobody@pve&password=x", "username=joe&password=joes password",
 		"username=joe@pve&password=PVE:root@pam:00000000::x",
 	} {
-		r := ask(t, srv, "POST /access/ticket "+strings.ReplaceAll(wrong, " ", "%20"))
+		r := doRequest(t, srv, "POST /access/ticket "+strings.ReplaceAll(wrong, " ", "%20"))
 		if r.status != "401 authentication failure" || r.body != `{"data":null,"message":"authentication failure\n"}` {
 			t.Errorf("%s: %s %s", wrong, r.status, r.body)
 		}
@@ -132,7 +132,7 @@ func TestUsersOfBothRealmsLogIn(t *testing.T) {
 }
 
 func TestATicketOpensWhatItsUserMay(t *testing.T) {
-	srv, n, log := office(t, joe)
+	srv, n, log := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	header := "Authorization: " + strings.TrimPrefix(cookie, "Cookie: ")
 	for _, tc := range []struct {
@@ -153,7 +153,7 @@ func TestATicketOpensWhatItsUserMay(t *testing.T) {
 		{"GET /version", "401 No ticket", []string{"Sauh-User: root@pam"}},
 		{"GET /nodes/n1/status", "403 Permission check failed", []string{cookie, "Sauh-User: root@pam"}},
 	} {
-		if r := ask(t, srv, tc.line, tc.headers...); !strings.HasPrefix(r.status, tc.want) {
+		if r := doRequest(t, srv, tc.line, tc.headers...); !strings.HasPrefix(r.status, tc.want) {
 			t.Errorf("%s with %q: got %s, want %s", tc.line, tc.headers, r.status, tc.want)
 		}
 	}
@@ -161,25 +161,25 @@ func TestATicketOpensWhatItsUserMay(t *testing.T) {
 		t.Errorf("no %q in\n%s", want, log)
 	}
 	n.ChangeUsers(func(b *access.Book) { b.Users["joe@pve"].Enabled = false })
-	if r := ask(t, srv, "GET /version", cookie); !strings.HasPrefix(r.status, "401") {
-		t.Errorf("a user who was disabled is still in: %s", r.status)
+	if r := doRequest(t, srv, "GET /version", cookie); !strings.HasPrefix(r.status, "401") {
+		t.Errorf("a disabled user still has access: %s", r.status)
 	}
 }
 
 func TestAnotherSitesPageCannotUpload(t *testing.T) {
-	srv, _, _ := office(t, joe+"acl:1:/storage:joe@pve:Administrator:\n")
+	srv, _, _ := newAuthServer(t, joe+"acl:1:/storage:joe@pve:Administrator:\n")
 	cookie, _ := login(t, srv, "joe@pve", "joes password")
 	const upload = "POST /nodes/n1/storage/nas/upload x"
-	if r := ask(t, srv, upload, cookie); strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, upload, cookie); strings.HasPrefix(r.status, "401") {
 		t.Errorf("a program cannot upload without the token: %s", r.status)
 	}
-	if r := ask(t, srv, upload, cookie, "Origin: https://elsewhere.example"); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, upload, cookie, "Origin: https://elsewhere.example"); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("another site's page uploads: %s", r.status)
 	}
 }
 
 func TestATokenOpensWhatItMay(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	for _, tc := range []struct{ token, line, want string }{
 		{"joe@pve!ci=" + tokenSecret, "GET /nodes/n1/qemu/100/config", "200 OK"},
 		{"joe@pve!ci=" + tokenSecret, "POST /nodes/n1/qemu/100/config cores=2", "403 "}, // joe himself may not
@@ -193,7 +193,7 @@ func TestATokenOpensWhatItMay(t *testing.T) {
 		{"joe@pve=" + tokenSecret, "GET /version", "401 invalid token value!"},
 	} {
 		for _, between := range []string{"=", " "} {
-			if r := ask(t, srv, tc.line, "Authorization: PVEAPIToken"+between+tc.token); !strings.HasPrefix(r.status, tc.want) {
+			if r := doRequest(t, srv, tc.line, "Authorization: PVEAPIToken"+between+tc.token); !strings.HasPrefix(r.status, tc.want) {
 				t.Errorf("%s with %s: got %s, want %s", tc.line, tc.token, r.status, tc.want)
 			}
 		}
@@ -204,66 +204,66 @@ func TestATokenOpensWhatItMay(t *testing.T) {
 }
 
 func TestASecondFactorIsAskedFor(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
 	n.ChangeUsers(func(b *access.Book) {
 		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "a", URI: app.URI("Sauh", "joe@pve")}}}}
 	})
-	r := ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password")
+	r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password")
 	challenge, _ := r.data["ticket"].(string)
 	if r.data["NeedTFA"] != 1.0 || r.data["cap"] != nil {
 		t.Fatalf("got %s", r.body)
 	}
-	if r := ask(t, srv, "GET /version", "Authorization: PVEAuthCookie="+challenge); !strings.HasPrefix(r.status, "401") {
-		t.Errorf("the password alone opens: %s", r.status)
+	if r := doRequest(t, srv, "GET /version", "Authorization: PVEAuthCookie="+challenge); !strings.HasPrefix(r.status, "401") {
+		t.Errorf("the password without a second factor grants access: %s", r.status)
 	}
 	second := "POST /access/ticket username=joe@pve&tfa-challenge=" + url.QueryEscape(challenge) + "&password=totp:"
-	if r := ask(t, srv, second+"000000"); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, second+"000000"); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("a wrong code: %s", r.status)
 	}
 	code := app.Code(time.Now().Unix() / 30)
-	if r := ask(t, srv, second+code); r.status != "200 OK" || r.data["cap"] == nil {
+	if r := doRequest(t, srv, second+code); r.status != "200 OK" || r.data["cap"] == nil {
 		t.Errorf("the right code: %s %s", r.status, r.body)
 	}
-	if r := ask(t, srv, second+code); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, second+code); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("the same code again: %s", r.status)
 	}
 }
 
 func TestSecondFactorsAreAddedWithTheOldPassword(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
 	add := "POST /access/tfa/joe@pve type=totp&description=phone&totp=" + url.QueryEscape(app.URI("Sauh", "joe@pve")) + "&value=" + app.Code(time.Now().Unix()/30)
-	if r := ask(t, srv, add, cookie, csrf); !strings.HasPrefix(r.status, "400") {
+	if r := doRequest(t, srv, add, cookie, csrf); !strings.HasPrefix(r.status, "400") {
 		t.Errorf("without the password: %s", r.status)
 	}
-	r := ask(t, srv, add+"&password=joes%20password", cookie, csrf)
+	r := doRequest(t, srv, add+"&password=joes%20password", cookie, csrf)
 	id, _ := r.data["id"].(string)
-	if id == "" || !strings.Contains(ask(t, srv, "GET /access/tfa/joe@pve", cookie).body, id) {
+	if id == "" || !strings.Contains(doRequest(t, srv, "GET /access/tfa/joe@pve", cookie).body, id) {
 		t.Fatalf("not added: %s %s", r.status, r.body)
 	}
-	r = ask(t, srv, "POST /access/tfa/joe@pve type=recovery&password=joes%20password", cookie, csrf)
+	r = doRequest(t, srv, "POST /access/tfa/joe@pve type=recovery&password=joes%20password", cookie, csrf)
 	if keys, _ := r.data["recovery"].([]any); len(keys) != 10 {
 		t.Errorf("recovery keys: %s %s", r.status, r.body)
 	}
-	if r := ask(t, srv, "DELETE /access/tfa/joe@pve/"+id+"?password=joes%20password", cookie, csrf); r.status != "200 OK" || len(n.Users().Factors["joe@pve"].TOTP) > 0 {
+	if r := doRequest(t, srv, "DELETE /access/tfa/joe@pve/"+id+"?password=joes%20password", cookie, csrf); r.status != "200 OK" || len(n.Users().Factors["joe@pve"].TOTP) > 0 {
 		t.Errorf("not removed: %s", r.status)
 	}
 }
 
 func TestWhoGuessesHasToWait(t *testing.T) {
-	srv, _, _ := office(t, joe)
+	srv, _, _ := newAuthServer(t, joe)
 	for range 5 {
-		ask(t, srv, "POST /access/ticket username=joe@pve&password=PVE:guess")
+		doRequest(t, srv, "POST /access/ticket username=joe@pve&password=PVE:guess")
 	}
-	if r := ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("the sixth guess at once: %s", r.status)
 	}
 }
 
 func TestARightSecondFactorWithoutAQuorumIsNoGuess(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	login(t, srv, "joe@pve", "joes password")
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
 	n.ChangeUsers(func(b *access.Book) {
@@ -271,7 +271,7 @@ func TestARightSecondFactorWithoutAQuorumIsNoGuess(t *testing.T) {
 	})
 	n.Store.SetQuorate(false)
 	logIn := func() string {
-		return ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password&otp="+app.Code(time.Now().Unix()/30)).status
+		return doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password&otp="+app.Code(time.Now().Unix()/30)).status
 	}
 	for range 6 {
 		if status := logIn(); !strings.HasPrefix(status, "401") {
@@ -284,7 +284,7 @@ func TestARightSecondFactorWithoutAQuorumIsNoGuess(t *testing.T) {
 	}
 }
 
-// slowHost takes until free is closed to look at a password of the host.
+// slowHost blocks host password checks until free is closed.
 type slowHost struct {
 	api.Access
 	busy, free chan struct{}
@@ -297,7 +297,7 @@ func (h slowHost) HostPassword(ctx context.Context, name, password string) error
 }
 
 func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
-	_, n, _ := office(t, joe)
+	_, n, _ := newAuthServer(t, joe)
 	b := n.Backend
 	host := slowHost{b.Access, make(chan struct{}), make(chan struct{})}
 	b.Access = host
@@ -309,7 +309,7 @@ func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
 		return w.Code
 	}
 	var others sync.WaitGroup
-	for range 2 { // as many as are looked at at once
+	for range 2 { // the number of concurrent checks
 		others.Go(func() { logIn(t.Context(), "root@pam", demotest.HostPassword) })
 		<-host.busy
 	}
@@ -326,38 +326,38 @@ func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
 }
 
 func TestAnothersLoginForgivesNoGuesses(t *testing.T) {
-	srv, _, _ := office(t, joe)
+	srv, _, _ := newAuthServer(t, joe)
 	for range 5 {
-		ask(t, srv, "POST /access/ticket username=root@pam&password=PVE:guess")
-		if r := ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "200 OK" {
+		doRequest(t, srv, "POST /access/ticket username=root@pam&password=PVE:guess")
+		if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "200 OK" {
 			t.Fatalf("joe: %s", r.status)
 		}
 	}
-	if r := ask(t, srv, "POST /access/ticket username=root@pam&password="+url.QueryEscape(demotest.HostPassword)); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, "POST /access/ticket username=root@pam&password="+url.QueryEscape(demotest.HostPassword)); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("the sixth guess at once: %s", r.status)
 	}
 }
 
 func TestGuessesThatComeTogetherAreNotAllTried(t *testing.T) {
-	srv, _, log := office(t, joe)
+	srv, _, log := newAuthServer(t, joe)
 	var all sync.WaitGroup
 	for range 30 {
-		all.Go(func() { ask(t, srv, "POST /access/ticket username=joe@pve&password=guess") })
+		all.Go(func() { doRequest(t, srv, "POST /access/ticket username=joe@pve&password=guess") })
 	}
 	all.Wait()
 	if tried := strings.Count(log.String(), `why="wrong password"`); tried > 10 {
-		t.Errorf("%d of 30 were tried", tried)
+		t.Errorf("%d of 30 attempts were checked", tried)
 	}
 }
 
 func TestWhoMigratesDecidesNeitherForTheNetworkNorForOthersStorages(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	for more, ok := range map[string]bool{
 		"": true, "&targetstorage=1": true, "&targetstorage=nas": true, "&targetstorage=ssd": false,
 		"&targetstorage=ssd:nas": true, "&targetstorage=ssd:nas,nas:ssd": false, "&targetstorage=ssd:nas,ssd": false,
 		"&migration_type=insecure": false, "&migration_network=10.0.0.0/8": false,
 	} {
-		r := ask(t, srv, "POST /nodes/n1/qemu/101/migrate target=n2"+more, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "POST /nodes/n1/qemu/101/migrate target=n2"+more, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if strings.HasPrefix(r.status, "403") == ok {
 			t.Errorf("%s: %s", more, r.status)
 		}
@@ -365,7 +365,7 @@ func TestWhoMigratesDecidesNeitherForTheNetworkNorForOthersStorages(t *testing.T
 }
 
 func TestWhatARequestDoesBesidesTakesItsOwnRight(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\nrole:Keeper:VM.Allocate,VM.Migrate,VM.Snapshot.Rollback:\n"+
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\nrole:Keeper:VM.Allocate,VM.Migrate,VM.Snapshot.Rollback:\n"+
 		"acl:1:/vms/100:joe@pve:Keeper:\nacl:1:/vms/101:joe@pve:Keeper,PVEVMAdmin:\nacl:1:/vms/200:joe@pve:Keeper:\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	for line, want := range map[string]string{
 		"POST /nodes/n1/qemu/100/snapshot/one/rollback start=0":         "200 OK",
@@ -377,14 +377,14 @@ func TestWhatARequestDoesBesidesTakesItsOwnRight(t *testing.T) {
 		"POST /nodes/n1/qemu/100/migrate target=n2&targetstorage=nas":   "403 Permission check failed (/vms/100, VM.Config.Disk)",
 		"POST /nodes/n1/qemu/101/migrate target=n2&targetstorage=local": "403 Permission check failed (/storage/local, Datastore.AllocateSpace)",
 	} {
-		if r := ask(t, srv, line, hostileToken); !strings.HasPrefix(r.status, want) {
+		if r := doRequest(t, srv, line, hostileToken); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
 }
 
 func TestWhereTheFilesOfAStorageAreIsRootsToSay(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/:joe@pve:PVEAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreAdmin:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/:joe@pve:PVEAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreAdmin:\n")
 	for line, want := range map[string]string{
 		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x&path=/root/.ssh": "403 Permission check failed (only root can set 'path' of a storage)",
 		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x":                 "403 Permission check failed (only root can set 'server' of a storage)",
@@ -395,7 +395,7 @@ func TestWhereTheFilesOfAStorageAreIsRootsToSay(t *testing.T) {
 		"POST /storage storage=fast&type=zfspool&pool=tank&nodes=n2":                     "200 OK",
 		"PUT /storage/nas content=images,iso":                                            "200 OK",
 	} {
-		if r := ask(t, srv, line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, want) {
+		if r := doRequest(t, srv, line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
@@ -405,7 +405,7 @@ func TestWhereTheFilesOfAStorageAreIsRootsToSay(t *testing.T) {
 }
 
 func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs:::\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs:::\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
 		"acl:1:/vms/250:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	n.Storage("old", "\tdisable 1\n")
 	n.AddFile("nas/images/500/vm-500-disk-0.raw", 1<<20)
@@ -417,13 +417,14 @@ func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
 		{" vmid=202&pool=mine&scsi0=nas:202/vm-202-disk-0.raw", "403 Permission check failed (/vms/202, VM.Config.Disk)"}, // an earlier guest's
 		{" vmid=202&pool=mine&args=-x", "403 Permission check failed (only root can set 'args' config)"},
 		{" vmid=202&pool=mine&scsi0=ssd:1", "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"},
-		{" vmid=500&pool=mine", "403 storage 'nas' has volumes of a previous guest 500; choose another ID"}, // they would be his with the guest
+		// the caller would get them with the guest
+		{" vmid=500&pool=mine", "403 storage 'nas' has volumes of a previous guest 500; choose another ID"},
 		{"/100/clone newid=500&pool=mine", "403 storage 'nas' has volumes"},
 		{"/100/clone newid=300", "403 Permission check failed"},
 		{"/100/clone newid=300&pool=mine", "200 OK"}, // on the storage and the bridge that the original has
 		{"/100/clone newid=301&pool=mine&full=1&storage=ssd", "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"},
 	} {
-		if r := ask(t, srv, "POST /nodes/n1/qemu"+tc.line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
+		if r := doRequest(t, srv, "POST /nodes/n1/qemu"+tc.line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
 			t.Errorf("%s: got %s, want %s", tc.line, r.status, tc.want)
 		}
 	}
@@ -433,7 +434,7 @@ func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
 }
 
 func TestAPoolTakesInWhatOneMayGiveAway(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs::102::\nacl:1:/pool/mine:joe@pve:PVEPoolAdmin:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs::102::\nacl:1:/pool/mine:joe@pve:PVEPoolAdmin:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\n")
 	for _, tc := range []struct{ form, want string }{
 		{"vms=100", "200 OK"},
 		{"vms=101", "403 Permission check failed (/vms/101, "},
@@ -441,7 +442,7 @@ func TestAPoolTakesInWhatOneMayGiveAway(t *testing.T) {
 		{"vms=102", "403 Permission check failed (/pool/theirs, "},
 		{"vms=102&allow-move=1", "403 Permission check failed (/pool/theirs, "},
 	} {
-		if r := ask(t, srv, "PUT /pools poolid=mine&"+tc.form, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
+		if r := doRequest(t, srv, "PUT /pools poolid=mine&"+tc.form, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, tc.want) {
 			t.Errorf("%s: got %s, want %s", tc.form, r.status, tc.want)
 		}
 	}
@@ -451,7 +452,7 @@ func TestAPoolTakesInWhatOneMayGiveAway(t *testing.T) {
 }
 
 func TestListsShowWhatOneMaySee(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n")
 	header := "Authorization: PVEAPIToken=joe@pve!tk=" + tokenSecret
 	for line, want := range map[string]string{
 		"GET /nodes/n1/qemu":             `"vmid":100`,
@@ -464,7 +465,7 @@ func TestListsShowWhatOneMaySee(t *testing.T) {
 		"GET /access/groups":             `"data":[]`,
 		"GET /access/permissions":        `"/vms/100"`,
 	} {
-		r := ask(t, srv, line, header)
+		r := doRequest(t, srv, line, header)
 		if r.status != "200 OK" || !strings.Contains(r.body, want) {
 			t.Errorf("%s: %s %s, want %s", line, r.status, r.body, want)
 		}
@@ -476,9 +477,9 @@ func TestListsShowWhatOneMaySee(t *testing.T) {
 	}
 }
 
-// Each of these lists has something of joe's and something that is not his to see.
+// Each of these lists has an entry that joe may see and one that he may not.
 func TestListsShowNothingOfOthers(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
 		"acl:1:/pool/mine:joe@pve:PVEPoolUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	joe, _ := login(t, srv, "joe@pve", "joes password")
 	n.ChangeUsers(func(b *access.Book) {
@@ -497,37 +498,37 @@ func TestListsShowNothingOfOthers(t *testing.T) {
 		"GET /cluster/tasks":    {"100:joe@pve:", "100:ann@pve:"},
 		"GET /access/users":     {`"joe@pve"`, `"ann@pve"`},
 	} {
-		r := ask(t, srv, line, joe)
+		r := doRequest(t, srv, line, joe)
 		if r.status != "200 OK" || !strings.Contains(r.body, want[0]) || strings.Contains(r.body, want[1]) {
 			t.Errorf("%s: %s %s, want %s and not %s", line, r.status, r.body, want[0], want[1])
 		}
-		if r := ask(t, srv, line, "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret); r.status != "200 OK" || strings.Contains(r.body, want[0]) {
+		if r := doRequest(t, srv, line, "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret); r.status != "200 OK" || strings.Contains(r.body, want[0]) {
 			t.Errorf("%s shows ann %s: %s %s", line, want[0], r.status, r.body)
 		}
 	}
 }
 
 func TestATaskIsSeenByWhoBeganIt(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms:ann@pve,joe@pve:PVEVMUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms:ann@pve,joe@pve:PVEVMUser:\n")
 	of := func(user string) string { return "Authorization: PVEAPIToken=" + user + "@pve!tk=" + tokenSecret }
-	r := ask(t, srv, "POST /nodes/n1/qemu/101/status/start", of("joe"))
+	r := doRequest(t, srv, "POST /nodes/n1/qemu/101/status/start", of("joe"))
 	upid := regexp.MustCompile(`UPID:[^"]*`).FindString(r.body)
 	if !strings.HasSuffix(upid, ":joe@pve!tk:") {
 		t.Errorf("joe's task is %s", upid)
 	}
-	if got := ask(t, srv, "GET /nodes/n1/tasks/"+strings.Replace(upid, "joe", "ann", 1)+"/status", of("ann")).status; !strings.HasPrefix(got, "400") {
+	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+strings.Replace(upid, "joe", "ann", 1)+"/status", of("ann")).status; !strings.HasPrefix(got, "400") {
 		t.Errorf("ann, who puts her own name into the id: %s", got)
 	}
-	if got := ask(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("joe")).status; got != "200 OK" {
+	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("joe")).status; got != "200 OK" {
 		t.Errorf("joe: %s", got)
 	}
-	if got := ask(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("ann")).status; !strings.HasPrefix(got, "403") {
+	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("ann")).status; !strings.HasPrefix(got, "403") {
 		t.Errorf("ann: %s", got)
 	}
 }
 
 func TestAGuestsConfigurationReachesNothingElse(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	for value, ok := range map[string]bool{
 		"cores=2": true, "scsi1=nas:5": true, "scsi1=nas:100/vm-100-disk-1.qcow2": true, "scsi1=nas:vm-100-disk-1": true,
 		"scsi1=ssd:vm-100-disk-1,discard=on": true, "scsi1=nas:9000/base-9000-disk-0.raw/100/vm-100-disk-0.qcow2": true, "scsi1=ssd:base-9000-disk-0/vm-100-disk-0": true,
@@ -545,7 +546,7 @@ func TestAGuestsConfigurationReachesNothingElse(t *testing.T) {
 	} {
 		key, v, _ := strings.Cut(value, "=")
 		v, more, _ := strings.Cut(v, "&")
-		r := ask(t, srv, "PUT /nodes/n1/qemu/100/config "+key+"="+url.QueryEscape(v)+"&"+more, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "PUT /nodes/n1/qemu/100/config "+key+"="+url.QueryEscape(v)+"&"+more, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if strings.HasPrefix(r.status, "403") == ok {
 			t.Errorf("%s: %s", value, r.status)
 		}
@@ -553,11 +554,11 @@ func TestAGuestsConfigurationReachesNothingElse(t *testing.T) {
 }
 
 func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
-	srv, n, log := office(t, joe)
+	srv, n, log := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "root@pam", demotest.HostPassword)
 	do := func(line, want string) reply {
 		t.Helper()
-		r := ask(t, srv, line, cookie, csrf)
+		r := doRequest(t, srv, line, cookie, csrf)
 		if !strings.Contains(r.status+r.body, want) {
 			t.Errorf("%s: %s %s, want %s", line, r.status, r.body, want)
 		}
@@ -577,24 +578,24 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 	r := do("POST /access/users/ann@pve/token/ci privsep=0&comment=x", `"full-tokenid":"ann@pve!ci"`)
 	do("POST /access/users/ann@pve/token/ci", "Token already exists.")
 	token := "Authorization: PVEAPIToken=ann@pve!ci=" + r.data["value"].(string)
-	if r := ask(t, srv, "GET /nodes/n1/qemu/100/config", token); r.status != "200 OK" {
+	if r := doRequest(t, srv, "GET /nodes/n1/qemu/100/config", token); r.status != "200 OK" {
 		t.Errorf("the new token: %s", r.status)
 	}
 	ann, annCSRF := login(t, srv, "ann@pve", "anns-password")
 	change := "PUT /access/password userid=ann@pve&password=another-one"
-	if r := ask(t, srv, change, ann, annCSRF); !strings.HasPrefix(r.status, "400") {
+	if r := doRequest(t, srv, change, ann, annCSRF); !strings.HasPrefix(r.status, "400") {
 		t.Errorf("a password was changed without the old one: %s", r.status)
 	}
-	if r := ask(t, srv, change+"&confirmation-password=anns-password", ann, annCSRF); r.status != "200 OK" {
+	if r := doRequest(t, srv, change+"&confirmation-password=anns-password", ann, annCSRF); r.status != "200 OK" {
 		t.Errorf("ann cannot change her password: %s", r.status)
 	}
-	if r := ask(t, srv, "GET /version", ann); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, "GET /version", ann); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("her old ticket outlives her old password: %s", r.status)
 	}
 	login(t, srv, "ann@pve", "another-one")
 	do("PUT /access/password userid=root@pam&password=123456789", "passwords in realm pam are managed by the node's operating system")
 	do("DELETE /access/users/ann@pve", "200")
-	if r := ask(t, srv, "GET /version", token); !strings.HasPrefix(r.status, "401") {
+	if r := doRequest(t, srv, "GET /version", token); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("a token outlives its user: %s", r.status)
 	}
 	if _, left := n.Users().Passwords["ann"]; left || len(n.Users().Secrets) != 2 {

@@ -10,7 +10,7 @@ import (
 )
 
 func TestTheLogOfChangesSaysWhatWasChangedAndNoSecret(t *testing.T) {
-	srv, _, log := office(t, "user:joe@pve:1:0::::::\nuser:ann@pve:1:0::::::\nacl:1:/:joe@pve:Administrator:\n")
+	srv, _, log := newAuthServer(t, "user:joe@pve:1:0::::::\nuser:ann@pve:1:0::::::\nacl:1:/:joe@pve:Administrator:\n")
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	for _, tc := range []struct{ line, want string }{
 		{
@@ -28,7 +28,7 @@ func TestTheLogOfChangesSaysWhatWasChangedAndNoSecret(t *testing.T) {
 		{"POST /nodes/n1/qemu/101/agent/file-write file=/x&content=geheim", "path=/api2/json/nodes/n1/qemu/101/agent/file-write result="},
 		{"POST /pools poolid=" + strings.Repeat("x", 900), "with.poolid=" + strings.Repeat("x", 200) + "…\n"},
 	} {
-		ask(t, srv, tc.line, cookie, csrf)
+		doRequest(t, srv, tc.line, cookie, csrf)
 		if !strings.Contains(log.String(), tc.want) {
 			t.Errorf("%s: no %q in\n%s", tc.line, tc.want, log)
 		}
@@ -39,13 +39,13 @@ func TestTheLogOfChangesSaysWhatWasChangedAndNoSecret(t *testing.T) {
 }
 
 func TestTheLogOfChangesSaysWhoLoggedIn(t *testing.T) {
-	srv, _, log := office(t, joe)
+	srv, _, log := newAuthServer(t, joe)
 	login(t, srv, "joe@pve", "joes password")
 	if want := "msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/access/ticket result=OK\n"; !strings.Contains(log.String(), want) {
 		t.Errorf("no %q in\n%s", want, log)
 	}
 	log.Reset()
-	ask(t, srv, "POST /access/ticket username=joe@pve&password=wrong")
+	doRequest(t, srv, "POST /access/ticket username=joe@pve&password=wrong")
 	if want := `msg=audit user="" from=127.0.0.1 method=POST path=/api2/json/access/ticket result="authentication failure"`; !strings.Contains(log.String(), want) {
 		t.Errorf("no %q in\n%s", want, log)
 	}
@@ -57,13 +57,13 @@ func TestTheParametersThatTheLogHasAreKnown(t *testing.T) {
 }
 
 func TestTheLogOfChangesHasWhatWasRefused(t *testing.T) {
-	srv, n, log := office(t, joe)
+	srv, n, log := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	const start = "POST /nodes/n1/qemu/101/status/start"
-	ask(t, srv, start)
-	ask(t, srv, start, cookie+"x")
+	doRequest(t, srv, start)
+	doRequest(t, srv, start, cookie+"x")
 	if strings.Contains(log.String(), "status/start") {
-		t.Errorf("strangers can fill the log:\n%s", log)
+		t.Errorf("unauthenticated clients can fill the log:\n%s", log)
 	}
 	for _, tc := range []struct {
 		line, want string
@@ -77,7 +77,7 @@ func TestTheLogOfChangesHasWhatWasRefused(t *testing.T) {
 		{"POST /nodes/n1/qemu/101/status/reset a=1", `status/reset result="Parameter verification failed."`, []string{cookie, csrf}, nil},
 	} {
 		n.Fail("Power.Start", tc.fails)
-		ask(t, srv, tc.line, tc.headers...)
+		doRequest(t, srv, tc.line, tc.headers...)
 		if want := "msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/"; !strings.Contains(log.String(), want) || !strings.Contains(log.String(), tc.want) {
 			t.Errorf("%s: no %q in\n%s", tc.line, tc.want, log)
 		}

@@ -6,13 +6,16 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// Backend is the agent as the server sees it: one field a role, so that a test fakes only what it needs.
+// Backend is the agent as the server sees it. It has one field per role, so that a test fakes only what it needs.
 type Backend struct {
-	// ReadOnly says why nothing may be changed through this node, and returns nil while it may. nil always allows it.
+	// ReadOnly returns the reason why this node refuses changes, or nil. If the field is nil, changes are always
+	// allowed.
 	ReadOnly func() error
-	// Absent says why all but Cluster, Recovery, Tasks and Doctor are nil: this node is no member. It is nil on a member.
+	// NotMember returns the error for a node without a cluster, on which all roles except Cluster, Recovery, Tasks and
+	// Doctor are nil. The field is nil on a member.
 	Absent func() error
-	// Follow returns when what this node answers shows what it has written: whoever changed something looks there at once. nil: it always does.
+	// AwaitWrites waits until this node's reads reflect its writes, because clients read back their changes
+	// immediately. It is nil if they always do.
 	Follow        func(ctx context.Context)
 	Cluster       api.Cluster
 	Recovery      api.Recovery
@@ -41,26 +44,25 @@ type Backend struct {
 	// Images and ImageSources are the image catalog.
 	Images       api.Images
 	ImageSources api.ImageSources
-	// Snapshots and Disks concern all disks of a guest.
-	Snapshots api.GuestSnapshots
-	Disks     api.GuestDisks
-	HA        api.HA
-	Alarms    api.HAAlarms
-	Rules     api.HARules
-	Services  api.HAServices
-	Nodes     api.HANodes
-	Emptying  api.Emptying
-	Fencing   api.HAFencing
-	Options   api.DatacenterOptions
-	Peers     api.Peers
-	// Replications are the jobs that copy guests' disks to other nodes.
+	Snapshots    api.GuestSnapshots
+	Disks        api.GuestDisks
+	HA           api.HA
+	Alarms       api.HAAlarms
+	Rules        api.HARules
+	Services     api.HAServices
+	Nodes        api.HANodes
+	Emptying     api.Emptying
+	Fencing      api.HAFencing
+	Options      api.DatacenterOptions
+	Peers        api.Peers
+	// Replications are the jobs that replicate guests' disks to other nodes.
 	Replications api.Replications
 	Ceph         api.Ceph
 	CephNode     api.CephNode
 	Failovers    api.Failovers
 	Removal      api.Removal
 	Certificates api.NodeCertificates
-	// Access is nil on a node that is no member: root alone can use it, over its socket.
+	// Access is nil on a node without a cluster, which then serves only root, over its socket.
 	Access         api.Access
 	Quotas         api.Quotas
 	OpenID         api.OpenID
@@ -99,6 +101,6 @@ type Backend struct {
 	BackupJobs api.BackupJobs
 	// Notifications also reports failing targets to doctor.
 	Notifications api.Notifications
-	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".
+	// Login opens a terminal on this node: as user without a password or, if user is "", at a login prompt.
 	Login func(user string) (api.Terminal, error)
 }

@@ -96,7 +96,7 @@ pool:web::100::
 		{"ann", run + "storage=nas&job-id=own", "only root@pam"},
 	} {
 		n.Put(backupjobs.JobsKey, stored)
-		r := ask(t, srv, c[1], as(c[0]))
+		r := doRequest(t, srv, c[1], as(c[0]))
 		if !strings.Contains(r.status, c[2]) || c[2] != "200" && n.Get(backupjobs.JobsKey) != stored {
 			t.Errorf("%s as %s: got %s, want %s", c[1], c[0], r.status, c[2])
 		}

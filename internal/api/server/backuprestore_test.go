@@ -94,7 +94,7 @@ acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:
 		verify:                                                  "200 OK",
 		verify + "&boot=1":                                      "(/vms/100, VM.Allocate",
 	} {
-		r := ask(t, srv, line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		n.Settle()
 		if !strings.Contains(r.status, want) || strings.HasPrefix(r.status, "403") == (want == "200 OK") {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
@@ -113,14 +113,14 @@ acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:
 		conf := testutil.Value(pveconf.ParseGuest([]byte(saved)))(t)
 		testutil.Must(t, conf.Set(tc.key, tc.value))
 		n.Put(model.GuestConfigKey("n1", 100), string(conf.Bytes()))
-		r := ask(t, srv, vm+"vmid=100&force=1"+tc.overrides, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, vm+"vmid=100&force=1"+tc.overrides, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		n.Settle()
 		if !strings.Contains(r.status, tc.want) {
 			t.Errorf("%+v: got %s", tc, r.status)
 		}
 	}
 	for _, line := range []string{vm + "vmid=200", verify, extract + volume} {
-		r := ask(t, srv, line, "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, line, "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret)
 		if !strings.Contains(r.status, "(/vms/100, VM.Backup)") {
 			t.Errorf("%s, for another guest's backup: got %s", line, r.status)
 		}

@@ -13,10 +13,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// meetingNode answers like a node on which every task succeeds, but only once enough tasks were requested at once.
-type meetingNode struct{ arrivals sync.WaitGroup }
+// barrierNode responds like a node on which every task succeeds, but only once enough tasks were requested
+// concurrently.
+type barrierNode struct{ arrivals sync.WaitGroup }
 
-func (n *meetingNode) RoundTrip(r *http.Request) (*http.Response, error) {
+func (n *barrierNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	body := `{"data":{"status":"stopped","exitstatus":"OK"}}`
 	if strings.HasSuffix(r.URL.Path, "/status/shutdown") {
 		body = `{"data":"UPID:n2:1"}`
@@ -28,7 +29,7 @@ func (n *meetingNode) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestMaxWorkersOfTheClusterAppliesToBulkActions(t *testing.T) {
 	const workers = 6 // more than the default
-	n, n2 := demotest.New(t), &meetingNode{}
+	n, n2 := demotest.New(t), &barrierNode{}
 	n.SetOnline("n2")
 	n.Connect("n2", n2)
 	n.Put(state.DatacenterKey, "max_workers: 6\n")

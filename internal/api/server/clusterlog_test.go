@@ -67,10 +67,10 @@ func TestTheClustersLogTellsWhenTasksBeganAndEnded(t *testing.T) {
 }
 
 func TestWhoMayAuditNothingListsHisOwnTasks(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\n")
 	his, others := startTask(t, n, "joe@pve!tk", "qmstart", 100, nil), startTask(t, n, "root@pam", "qmstop", 101, nil)
 	for _, path := range []string{"/sauh/tasks", "/sauh/nodes/n1/tasks"} {
-		r := ask(t, srv, "GET "+path, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "GET "+path, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if !strings.Contains(r.body, his) || strings.Contains(r.body, others) {
 			t.Errorf("%s: %s %s", path, r.status, r.body)
 		}

@@ -35,16 +35,16 @@ type containerBench struct {
 
 // bench is a server whose user joe@pve has the privileges that a test grants.
 type bench struct {
-	srv  http.Handler
-	book *access.Book
+	srv http.Handler
+	db  *access.Book
 	// changes returns a value that differs after each change.
 	changes func() string
 }
 
 func newBench(backend server.Backend, changes func() string) *bench {
-	book := &access.Book{}
-	backend.Access = settled{backend.Access, book}
-	return &bench{srv: server.New(backend, server.Options{}), book: book, changes: changes}
+	db := &access.Book{}
+	backend.Access = readOnlyAccess{backend.Access, db}
+	return &bench{srv: server.New(backend, server.Options{}), db: db, changes: changes}
 }
 
 func newContainerBench(t *testing.T) *containerBench {
@@ -92,7 +92,7 @@ func (b *bench) grant(t *testing.T, grants []string) {
 	if len(warnings) > 0 {
 		t.Fatal(warnings)
 	}
-	b.book.Config = config
+	b.db.Config = config
 }
 
 // want sends "METHOD PATH FORM". A request must succeed, or be forbidden with the refusal and change nothing.

@@ -38,7 +38,7 @@ func containerOnN2(t *testing.T, role string, opts server.Options) (*consoles, *
 
 // setRole changes eve's role.
 func (c *consoles) setRole(role string) {
-	config, _ := access.Parse([]byte(mayLook + "acl:1:/:eve@pve:" + role + ":\n"))
+	config, _ := access.Parse([]byte(consoleUsers + "acl:1:/:eve@pve:" + role + ":\n"))
 	c.n1.ChangeUsers(func(b *access.Book) { b.ACL = config.ACL })
 }
 
@@ -187,7 +187,7 @@ func TestAContainersSecretsAreNotLogged(t *testing.T) {
 func TestAContainersConsoleIsATerminalOrADisplay(t *testing.T) {
 	c, api1 := containerOnN2(t, "PVEVMUser", server.Options{})
 	open := func(proxy string) (io.ReadWriter, map[string]any) {
-		r := ask(t, c.front, "POST /nodes/n2/lxc/200/"+proxy, as("eve"))
+		r := doRequest(t, c.front, "POST /nodes/n2/lxc/200/"+proxy, as("eve"))
 		if r.status != "200 OK" {
 			t.Fatal(r.status)
 		}
@@ -199,25 +199,25 @@ func TestAContainersConsoleIsATerminalOrADisplay(t *testing.T) {
 	}
 	conn, data := open("termproxy")
 	_, _ = io.WriteString(conn, "eve@pve!all:"+data["ticket"].(string)+"\n1:100:30:0:2:hi")
-	hears(t, conn, "OKhi")
+	expectRead(t, conn, "OKhi")
 	if calls := c.n2.Calls(); !slices.Equal(calls, []string{"Resize 100 30"}) {
 		t.Errorf("got %q", calls)
 	}
 
 	conn, data = open("vncproxy websocket=1&width=320&height=160")
 	logIn(t, conn, data["password"].(string))
-	hears(t, conn, "\x00\x00\x00\x00")
+	expectRead(t, conn, "\x00\x00\x00\x00")
 	_, _ = io.WriteString(conn, "\x01")
-	hears(t, conn, "\x01\x40\x00\xa0")
+	expectRead(t, conn, "\x01\x40\x00\xa0")
 
 	raw, err := api1.For(model.CT).Console(t.Context(), "n2", 200)
 	testutil.Must(t, err)
 	defer raw.Close()
 	_, _ = io.WriteString(raw, "hello")
-	hears(t, raw, "hello")
+	expectRead(t, raw, "hello")
 
 	c.n2.Stop(200)
-	r := ask(t, c.front, "POST /nodes/n2/lxc/200/termproxy", as("eve"))
+	r := doRequest(t, c.front, "POST /nodes/n2/lxc/200/termproxy", as("eve"))
 	if !strings.Contains(r.status, "CT 200 not running") {
 		t.Errorf("a stopped container: %s", r.status)
 	}

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// n2 answers, n3 does not.
+// n2 responds, n3 does not.
 func TestDoctorEndpoints(t *testing.T) {
 	n1, n2, _ := pair(t)
 	n1.SetOnline("n3")

@@ -15,7 +15,7 @@ import (
 )
 
 func TestEventsTellWhatOneMaySee(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/:ann@pve:PVEAuditor:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/:ann@pve:PVEAuditor:\n")
 	upid, after := startTask(t, n, "joe@pve!tk", "qmstart", 100, nil), fmt.Sprint(n.Member.Mirror.Snapshot().Revision())
 	for _, key := range []string{
 		model.GuestConfigKey("n1", 100), model.GuestConfigKey("n1", 101), state.StorageCfgKey, model.NodePrefix + "n3",
@@ -34,7 +34,7 @@ func TestEventsTellWhatOneMaySee(t *testing.T) {
 			if header == "X: " {
 				path += "?after=" + after
 			}
-			r := ask(t, srv, path, "Authorization: PVEAPIToken="+user+"!tk="+tokenSecret, header)
+			r := doRequest(t, srv, path, "Authorization: PVEAPIToken="+user+"!tk="+tokenSecret, header)
 			var got []string
 			for line := range strings.Lines(r.body) {
 				if data, ok := strings.CutPrefix(line, "data: "); ok {
@@ -45,14 +45,14 @@ func TestEventsTellWhatOneMaySee(t *testing.T) {
 				}
 			}
 			if diff := cmp.Diff(want, got); diff != "" || !strings.HasSuffix(r.body, fmt.Sprintf("\n\nid: %d\n\n", end)) {
-				t.Errorf("%s is told %s\n%s", user, r.body, diff)
+				t.Errorf("%s got %s\n%s", user, r.body, diff)
 			}
 		}
 	}
-	if r := ask(t, srv, "GET /sauh/events"); r.status != "401 No ticket" {
+	if r := doRequest(t, srv, "GET /sauh/events"); r.status != "401 No ticket" {
 		t.Errorf("strangers: %s", r.status)
 	}
-	if r := ask(t, srv, "GET /sauh/events?after=x", "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, "400") {
+	if r := doRequest(t, srv, "GET /sauh/events?after=x", "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, "400") {
 		t.Errorf("after x: %s", r.status)
 	}
 }

@@ -32,7 +32,7 @@ func allRoutes() []rest.Route {
 	return routes.Routes
 }
 
-// ToldParameters has all parameters of what changes something by whether the log has their values.
+// AuditedParameters lists the parameters of all changing routes, by whether the audit log has their values.
 func ToldParameters() string {
 	told, hidden := map[string]bool{}, map[string]bool{}
 	for _, rt := range allRoutes() {
@@ -50,20 +50,20 @@ func ToldParameters() string {
 	return "logged with their values, like all guest options except cipassword and description:\n\n" + list(told) + "\n\nlogged by name only:\n\n" + list(hidden) + "\n"
 }
 
-// Asked is what a route asks of who sends a request.
+// Requirement is what a route requires of its caller.
 type Asked struct {
-	Schema  string   // the JSON of Proxmox VE's schema, "" for what is beyond it
-	Own     []string // privileges that Sauh asks for instead, or RootOnly or LoggedIn
-	Further bool     // more hangs on the parameters
+	Schema  string   // the check in Proxmox VE's schema as JSON; "" for Sauh's own routes
+	Own     []string // privileges that Sauh requires instead, or RootOnly or LoggedIn
+	Further bool     // a further check depends on the parameters
 }
 
-// What there is in Own besides privileges.
+// The values of Own that are not privileges.
 const (
 	RootOnly = "root"
 	LoggedIn = "all"
 )
 
-// AskedByRoute has all routes by their patterns.
+// RequirementsByRoute returns the requirements of all routes by pattern.
 func AskedByRoute() map[string]Asked {
 	own, out := ownChecks(), map[string]Asked{}
 	for _, rt := range allRoutes() {
@@ -74,7 +74,7 @@ func AskedByRoute() map[string]Asked {
 		switch c := own[rt.Pattern()].(type) {
 		case access.Needs:
 			a.Own = c.Privileges
-		case access.AnyOf: // the others hang on a parameter
+		case access.AnyOf: // the other alternatives depend on a parameter
 			a.Own = c[0].(access.Needs).Privileges
 		case access.Anybody:
 			a.Schema = `{"user":"world"}`

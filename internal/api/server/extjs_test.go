@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/api/server"
 )
 
-// extjs sends METHOD PATH [BODY] below /api2/extjs and gives status and body.
+// extjs sends METHOD PATH [BODY] below /api2/extjs, and returns the status and body.
 func extjs(t *testing.T, srv *httptest.Server, line string) string {
 	t.Helper()
 	method, rest, _ := strings.Cut(line, " ")
@@ -35,7 +35,7 @@ func TestBelowExtjsTheBodySaysWhetherItWentWell(t *testing.T) {
 		{"PUT /nodes/n1/qemu/100/config cores=x", `200 OK {"data":null,"errors":{"cores":"`},
 		{"PUT /nodes/n1/qemu/100/config cores=x", `"message":"Parameter verification failed.\n","status":400,"success":0}`},
 		{"GET /nonsense", `"status":501,"success":0}`},
-		// another node answers
+		// forwarded to another node
 		{"PUT /nodes/n2/qemu/102/config cores=2", `200 OK {"data":null,"success":1}`},
 		{"GET /nodes/n2/status", `,"success":1}`},
 		{
@@ -53,7 +53,7 @@ func TestBelowExtjsTheBodySaysWhetherItWentWell(t *testing.T) {
 	}
 }
 
-// By this status a web interface knows that it has to ask for a password.
+// This status tells a web interface to prompt for a password.
 func TestBelowExtjsWhoHasNotLoggedInGets401(t *testing.T) {
 	srv := httptest.NewServer(server.New(demotest.New(t).Backend, server.Options{}))
 	t.Cleanup(srv.Close)

@@ -24,29 +24,30 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// consoles are n1, which strangers ask, and n2, which has guest 102 and hears of them by n1's certificate. joe and his token may see consoles.
+// consoles has two nodes: n1, which clients connect to, and n2, which has guest 102 and trusts n1's certificate. joe
+// and his token may open consoles.
 type consoles struct {
 	t      *testing.T
 	front  *httptest.Server
 	n1, n2 *demotest.Node
-	log    lines // of n2
+	log    logLines // of n2
 }
 
-// lines are a log that can be read while the server writes.
-type lines chan string
+// logLines is a log that can be read while the server writes it.
+type logLines chan string
 
-func (l lines) Write(p []byte) (int, error) {
+func (l logLines) Write(p []byte) (int, error) {
 	l <- string(p)
 	return len(p), nil
 }
 
-const mayLook = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/102:eve@pve:PVEVMUser:\nuser:max@pve:1:\ntoken:max@pve!all:0:0:\nacl:1:/vms/102:max@pve:PVEAuditor:\n" +
+const consoleUsers = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/102:eve@pve:PVEVMUser:\nuser:max@pve:1:\ntoken:max@pve!all:0:0:\nacl:1:/vms/102:max@pve:PVEAuditor:\n" +
 	"user:sam@pve:1:\ntoken:sam@pve!all:0:0:\nacl:1:/nodes/n2:sam@pve:PVESysAdmin:\n"
 
 func openConsoles(t *testing.T, opts server.Options) *consoles {
 	t.Helper()
-	front, n1, _ := office(t, mayLook)
-	c := &consoles{t: t, front: front, n1: n1, log: make(lines, 100)}
+	front, n1, _ := newAuthServer(t, consoleUsers)
+	c := &consoles{t: t, front: front, n1: n1, log: make(logLines, 100)}
 	opts.Logger = slog.New(slog.NewTextHandler(c.log, nil))
 	c.n2 = n1.StartMember("n2", opts)
 	return c
@@ -63,10 +64,10 @@ func bootConsoles(t *testing.T, opts server.Options) *consoles {
 
 func as(user string) string { return "Authorization: PVEAPIToken=" + user + "@pve!all=" + tokenSecret }
 
-// proxy asks for a ticket: POST …/<what>.
+// proxy requests a ticket: POST …/<what>.
 func (c *consoles) proxy(what string, headers ...string) map[string]any {
 	c.t.Helper()
-	r := ask(c.t, c.front, "POST /nodes/n2/qemu/102/"+what, headers...)
+	r := doRequest(c.t, c.front, "POST /nodes/n2/qemu/102/"+what, headers...)
 	if r.status != "200 OK" {
 		c.t.Fatalf("%s: %s", what, r.status)
 	}
@@ -95,8 +96,8 @@ func (c *consoles) dial(path string, headers ...string) (*websocket.Conn, string
 	return ws, resp.Status
 }
 
-// hears reads exactly want.
-func hears(t *testing.T, conn io.Reader, want string) {
+// expectRead reads exactly want.
+func expectRead(t *testing.T, conn io.Reader, want string) {
 	t.Helper()
 	got := make([]byte, len(want))
 	if n, err := io.ReadFull(conn, got); err != nil || string(got) != want {
@@ -104,12 +105,12 @@ func hears(t *testing.T, conn io.Reader, want string) {
 	}
 }
 
-// logIn does what noVNC does with a password.
+// logIn authenticates with a password, as noVNC does.
 func logIn(t *testing.T, conn io.ReadWriter, password string) {
 	t.Helper()
-	hears(t, conn, "RFB 003.008\n")
+	expectRead(t, conn, "RFB 003.008\n")
 	_, _ = io.WriteString(conn, "RFB 003.008\n")
-	hears(t, conn, "\x01\x02")
+	expectRead(t, conn, "\x01\x02")
 	_, _ = io.WriteString(conn, "\x02")
 	key, challenge := make([]byte, 8), make([]byte, 16)
 	for i := range copy(key, password) {
@@ -141,7 +142,7 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 		if data["user"] != "joe@pve" || data["port"] != "5900" {
 			t.Errorf("got %v", data)
 		}
-		// A page of another site, too, may show it to whom it has given the ticket.
+		// Another site's page can also open the display if it was given the ticket.
 		ws, status := c.dial(address("102", data), cookie, "Origin: https://panel.example.org")
 		if ws == nil {
 			t.Fatal(status)
@@ -151,7 +152,7 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 		}
 		conn := websocket.NetConn(t.Context(), ws, websocket.MessageBinary)
 		logIn(t, conn, data[tc.password].(string))
-		hears(t, conn, "\x00\x00\x00\x00")
+		expectRead(t, conn, "\x00\x00\x00\x00")
 		_, _ = io.WriteString(conn, "a click\n")
 		if b, err := io.ReadAll(conn); string(b) != "a picture after a click\n" || err != nil {
 			t.Errorf("got %q, %v; want the picture, and an orderly end with the guest's", b, err)
@@ -173,7 +174,7 @@ func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
 	}
 	conn := websocket.NetConn(t.Context(), ws, websocket.MessageBinary)
 	logIn(t, conn, "PVEVNC:6")
-	hears(t, conn, "\x00\x00\x00\x01\x00\x00\x00\x0ewrong password")
+	expectRead(t, conn, "\x00\x00\x00\x01\x00\x00\x00\x0ewrong password")
 	if _, err := conn.Read(make([]byte, 1)); websocket.CloseStatus(err) != websocket.StatusPolicyViolation {
 		t.Errorf("it ends with %v", err)
 	}
@@ -201,8 +202,9 @@ func TestATerminalTalksToTheSerialPort(t *testing.T) {
 		if i > 0 {
 			continue
 		}
-		if _, said, err := ws.Read(t.Context()); string(said) != "OK" || err != nil { // alone in its message, as clients expect
-			t.Fatalf("got %q, %v", said, err)
+		// in a message of its own, as clients expect
+		if _, text, err := ws.Read(t.Context()); string(text) != "OK" || err != nil {
+			t.Fatalf("got %q, %v", text, err)
 		}
 	}
 	conn := websocket.NetConn(t.Context(), ws, websocket.MessageBinary)
@@ -220,7 +222,7 @@ func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
 		t.Fatal(status)
 	}
 	_ = ws.Write(t.Context(), websocket.MessageText, []byte(data["user"].(string)+":"+data["ticket"].(string)+"\nls\r"))
-	if err := ends(t, ws); !strings.Contains(err.Error(), `invalid terminal message prefix \"ls\"`) {
+	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), `invalid terminal message prefix \"ls\"`) {
 		t.Errorf("it ends with %v", err)
 	}
 	c.n2.WaitForConsoles()
@@ -234,20 +236,20 @@ func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
 		"102/termproxy serial=":      "400 Parameter verification failed.",
 		"102/vncproxy websocket=yes": "400 Parameter verification failed.",
 	} {
-		if r := ask(t, c.front, "POST /nodes/n2/qemu/"+line, as("joe")); r.status != want {
+		if r := doRequest(t, c.front, "POST /nodes/n2/qemu/"+line, as("joe")); r.status != want {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
 	c.n2.Stop(102)
-	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("joe")); !strings.HasPrefix(r.status, "500 guest 102 is stopped") {
+	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("joe")); !strings.HasPrefix(r.status, "500 guest 102 is stopped") {
 		t.Errorf("a stopped guest: %s", r.status)
 	}
 }
 
 func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
-	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
-		t.Errorf("who may not asks for a ticket: %s", r.status)
+	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
+		t.Errorf("a user without the privilege requests a ticket: %s", r.status)
 	}
 	data := c.proxy("vncproxy", as("joe"))
 	serial := address("102", map[string]any{"port": "5901", "ticket": data["ticket"]})
@@ -265,16 +267,16 @@ func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.why, got, tc.want)
 		}
 	}
-	if r := ask(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
+	if r := doRequest(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
 	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms") })
 	if ws, got := c.dial(address("102", data), as("joe")); ws != nil || !strings.HasPrefix(got, "403 ") {
-		t.Errorf("who has lost the right since: %s", got)
+		t.Errorf("a user who has since lost the privilege: %s", got)
 	}
 }
 
-// frozen guests take connections and say nothing.
+// frozen guests accept connections and never send anything.
 type frozen struct{ api.Guests }
 
 func (frozen) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, error) {
@@ -287,13 +289,13 @@ func TestADisplayThatSaysNothingIsNotWaitedFor(t *testing.T) {
 	b.Guests = frozen{b.Guests}
 	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }, ConsolePatience: 10 * time.Millisecond}))
 	defer srv.Close()
-	if r := ask(t, srv, "POST /nodes/n1/qemu/100/vncproxy"); r.status != "500 cannot open the display of VM 100: no response within 10ms" {
+	if r := doRequest(t, srv, "POST /nodes/n1/qemu/100/vncproxy"); r.status != "500 cannot open the display of VM 100: no response within 10ms" {
 		t.Errorf("got %s", r.status)
 	}
 }
 
-// ends reads until the console ends.
-func ends(t *testing.T, ws *websocket.Conn) error {
+// readUntilClosed reads until the console is closed.
+func readUntilClosed(t *testing.T, ws *websocket.Conn) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -314,7 +316,7 @@ func TestAConsoleEndsWithTheRightToIt(t *testing.T) {
 		t.Fatal(status)
 	}
 	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms") })
-	if err := ends(t, ws); !strings.Contains(err.Error(), "Permission check failed (/vms/102, VM.Console)") {
+	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), "Permission check failed (/vms/102, VM.Console)") {
 		t.Errorf("it ends with %v", err)
 	}
 	c.n2.WaitForConsoles()
@@ -327,7 +329,7 @@ func TestAConsoleEndsWithWhatItWasOpenedWith(t *testing.T) {
 		t.Fatal(status)
 	}
 	c.n1.ChangeUsers(func(b *access.Book) { b.Secrets["joe@pve!all"] = access.HashToken("another") })
-	if err := ends(t, ws); !strings.Contains(err.Error(), "log in again") {
+	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), "log in again") {
 		t.Errorf("it ends with %v", err)
 	}
 	c.n2.WaitForConsoles()
@@ -340,7 +342,7 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 		if ws == nil {
 			t.Fatal(status)
 		}
-		if err := ends(t, ws); !strings.Contains(err.Error(), "login timed out") {
+		if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), "login timed out") {
 			t.Errorf("%s ends with %v", what, err)
 		}
 	}
@@ -349,7 +351,7 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 	if _, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe")); status != "101 Switching Protocols" {
 		t.Fatal(status)
 	}
-	c.n2.WaitForConsoles() // the client reads nothing, so it never answers whether it is there
+	c.n2.WaitForConsoles() // the client does not read, so it never answers pings
 }
 
 func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) {
@@ -374,7 +376,7 @@ func TestAConsoleTakesNoOversizedMessages(t *testing.T) {
 		t.Fatal(status)
 	}
 	_ = ws.Write(t.Context(), websocket.MessageBinary, make([]byte, 128<<10+1)) // it may be refused before it is sent
-	if err := ends(t, ws); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
+	if err := readUntilClosed(t, ws); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 		t.Errorf("it ends with %v", err)
 	}
 	c.n2.WaitForConsoles()

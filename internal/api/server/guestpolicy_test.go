@@ -18,7 +18,7 @@ acl:0:/:joe@pve:PVEAuditor:
 `
 
 func TestTagRulesLimitUsersWithoutSysModify(t *testing.T) {
-	srv, n, _ := office(t, tagUsers)
+	srv, n, _ := newAuthServer(t, tagUsers)
 	auth := "Authorization: PVEAPIToken=joe@pve!ci=" + tokenSecret
 	n.Put(model.GuestConfigKey("n1", 100), "tags: seen\n")
 	for _, c := range []struct{ access, allowed, refused string }{
@@ -29,14 +29,14 @@ func TestTagRulesLimitUsersWithoutSysModify(t *testing.T) {
 	} {
 		n.Put(state.DatacenterKey, "registered-tags: prod\nuser-tag-access: "+c.access+"\n")
 		for _, request := range []string{"PUT /nodes/n1/qemu/101/config tags=", "POST /nodes/n1/qemu vmid=500&tags="} {
-			if got := ask(t, srv, request+c.refused, auth); !strings.Contains(got.body, "Sys.Modify for modifying tag") {
+			if got := doRequest(t, srv, request+c.refused, auth); !strings.Contains(got.body, "Sys.Modify for modifying tag") {
 				t.Errorf("%q, %s%s: %s", c.access, request, c.refused, got.status)
 			}
 		}
-		if got := ask(t, srv, "POST /nodes/n1/qemu vmid=500&tags="+c.allowed, auth); strings.HasPrefix(got.status, "403") {
+		if got := doRequest(t, srv, "POST /nodes/n1/qemu vmid=500&tags="+c.allowed, auth); strings.HasPrefix(got.status, "403") {
 			t.Errorf("%q, tag %s: %s", c.access, c.allowed, got.status)
 		}
-		offered, _ := ask(t, srv, "GET /cluster/options", auth).data["allowed-tags"].([]any)
+		offered, _ := doRequest(t, srv, "GET /cluster/options", auth).data["allowed-tags"].([]any)
 		if slices.Contains(offered, any(strings.ToLower(c.refused))) || (len(offered) == 0) != (c.allowed == "") {
 			t.Errorf("%q: allowed-tags are %v", c.access, offered)
 		}
@@ -44,10 +44,10 @@ func TestTagRulesLimitUsersWithoutSysModify(t *testing.T) {
 }
 
 func TestAPrivateKeyIsInNoResponseAndNoLog(t *testing.T) {
-	srv, _, log := office(t, tagUsers)
+	srv, _, log := newAuthServer(t, tagUsers)
 	const key = "-----BEGIN EC PRIVATE KEY-----\nSECRET\n"
 	for _, value := range []string{key, "SECRET SECRET\n", sshkeys.Encode(key)} {
-		got := ask(t, srv, "PUT /nodes/n1/qemu/101/config sshkeys="+url.QueryEscape(value), "Authorization: PVEAPIToken=joe@pve!ci="+tokenSecret)
+		got := doRequest(t, srv, "PUT /nodes/n1/qemu/101/config sshkeys="+url.QueryEscape(value), "Authorization: PVEAPIToken=joe@pve!ci="+tokenSecret)
 		if strings.Contains(got.status+got.body+log.String(), "SECRET") {
 			t.Errorf("%s %s\n%s", got.status, got.body, log)
 		}

@@ -10,12 +10,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// What follows is tried by somebody who may do a little, and wants more.
+// These tests try to escalate from a user with few privileges.
 
 const hostileToken = "Authorization: PVEAPIToken=joe@pve!tk=" + tokenSecret
 
 func TestWhoMayChangeCDsTakesNoDiskAway(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	n.Put(model.GuestConfigKey("n1", 100), "ide0: nas:100/vm-100-disk-0.qcow2\nide2: none,media=cdrom\n")
 	const disk = "403 Permission check failed (/vms/100, VM.Config.Disk)"
 	for form, want := range map[string]string{
@@ -49,7 +49,7 @@ func TestWhoMayChangeCDsTakesNoDiskAway(t *testing.T) {
 		"virtio0=nas:100/vm-100-disk-0.qcow2,media=disk,size=1G": disk,
 	} {
 		for _, method := range []string{"PUT", "POST"} {
-			if r := ask(t, srv, method+" /nodes/n1/qemu/100/config "+form, hostileToken); !strings.HasPrefix(r.status, want) {
+			if r := doRequest(t, srv, method+" /nodes/n1/qemu/100/config "+form, hostileToken); !strings.HasPrefix(r.status, want) {
 				t.Errorf("%s %s: got %s, want %s", method, form, r.status, want)
 			}
 		}
@@ -57,7 +57,7 @@ func TestWhoMayChangeCDsTakesNoDiskAway(t *testing.T) {
 }
 
 func TestWhoConfiguresAGuestHoldsUpNoOthers(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\n")
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\n")
 	const start = "403 Permission check failed (/, Sys.Modify)"
 	for line, want := range map[string]string{
 		"PUT /nodes/n1/qemu/100/config startup=order=1,up=86400":      start,
@@ -67,21 +67,21 @@ func TestWhoConfiguresAGuestHoldsUpNoOthers(t *testing.T) {
 		"PUT /nodes/n1/qemu/100/config hugepages=2":                   "403 Permission check failed (only root can set 'hugepages' config)",
 		"PUT /nodes/n1/qemu/100/config keephugepages=1":               "403 Permission check failed (only root can set 'keephugepages' config)",
 	} {
-		if r := ask(t, srv, line, hostileToken); !strings.HasPrefix(r.status, want) {
+		if r := doRequest(t, srv, line, hostileToken); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
 }
 
 func TestACloneIsOnNoBridgeThatOneMayNotUse(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n"+
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n"+
 		"acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	for card, want := range map[string]string{
 		"virtio=BC:24:11:00:00:01,bridge=vmbr0": "200 OK",
 		"virtio=BC:24:11:00:00:01,bridge=vmbr9": "403 Permission check failed (/sdn/zones/localnetwork/vmbr9, SDN.Use)",
 	} {
 		n.Put(model.GuestConfigKey("n1", 100), "net0: "+card+"\n")
-		if r := ask(t, srv, "POST /nodes/n1/qemu/100/clone newid=300", hostileToken); r.status != want {
+		if r := doRequest(t, srv, "POST /nodes/n1/qemu/100/clone newid=300", hostileToken); r.status != want {
 			t.Errorf("%s: got %s, want %s", card, r.status, want)
 		}
 	}
@@ -89,7 +89,7 @@ func TestACloneIsOnNoBridgeThatOneMayNotUse(t *testing.T) {
 
 func TestACardIsInNoVLANThatOneMayNotUse(t *testing.T) {
 	const on = "acl:1:/sdn/zones/localnetwork/"
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\n"+
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\n"+
 		on+"vmbr0:joe@pve:PVESDNUser:\n"+on+"vmbr0/66:joe@pve:NoAccess:\n"+on+"vmbr1/5:joe@pve:PVESDNUser:\n")
 	for card, want := range map[string]string{
 		"virtio,bridge=vmbr0":                     "200 OK",
@@ -104,16 +104,16 @@ func TestACardIsInNoVLANThatOneMayNotUse(t *testing.T) {
 		"virtio":                                  "403 Permission check failed (/sdn/zones/localnetwork, SDN.Use)",
 		"virtio,bridge=vmbr0,bridge=vmbr9":        "400 ",
 	} {
-		if r := ask(t, srv, "PUT /nodes/n1/qemu/100/config net0="+url.QueryEscape(card), hostileToken); !strings.HasPrefix(r.status, want) {
+		if r := doRequest(t, srv, "PUT /nodes/n1/qemu/100/config net0="+url.QueryEscape(card), hostileToken); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: got %s, want %s", card, r.status, want)
 		}
 	}
 }
 
 func TestAPoolThatIsNotFilledGivesNoRightOnANewGuest(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\nacl:1:/pool:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\nacl:1:/pool:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n")
 	for _, pool := range []string{"", "&pool=", "&pool=0", "&pool=mine"} {
-		if r := ask(t, srv, "POST /nodes/n1/qemu/100/clone newid=300"+pool, hostileToken); strings.HasPrefix(r.status, "200") {
+		if r := doRequest(t, srv, "POST /nodes/n1/qemu/100/clone newid=300"+pool, hostileToken); strings.HasPrefix(r.status, "200") {
 			t.Errorf("%q: %s", pool, r.status)
 		}
 	}
@@ -122,26 +122,26 @@ func TestAPoolThatIsNotFilledGivesNoRightOnANewGuest(t *testing.T) {
 	}
 }
 
-// The command line finds guests by this list, and waits for tasks.
+// The CLI uses this list to find guests, and waits for tasks.
 func TestWhoMayUseOneGuestSeesThatOneAndHisTasks(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n")
-	if r := ask(t, srv, "GET /sauh/guests", hostileToken); r.status != "200 OK" || !strings.Contains(r.body, `"vmid":100`) || strings.Count(r.body, `"vmid"`) != 1 {
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n")
+	if r := doRequest(t, srv, "GET /sauh/guests", hostileToken); r.status != "200 OK" || !strings.Contains(r.body, `"vmid":100`) || strings.Count(r.body, `"vmid"`) != 1 {
 		t.Errorf("%s: %s", r.status, r.body)
 	}
 }
 
 func TestADiskGrowsWhereOneMayTakeSpace(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	n.Put(model.GuestConfigKey("n1", 100), "scsi0: nas:100/vm-100-disk-0.qcow2,size=1G\nscsi1: ssd:vm-100-disk-1,size=1G\n")
 	for disk, want := range map[string]string{"scsi0": "200 OK", "scsi1": "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"} {
-		if r := ask(t, srv, "PUT /nodes/n1/qemu/100/resize size=%2B1G&disk="+disk, hostileToken); r.status != want {
+		if r := doRequest(t, srv, "PUT /nodes/n1/qemu/100/resize size=%2B1G&disk="+disk, hostileToken); r.status != want {
 			t.Errorf("%s: got %s, want %s", disk, r.status, want)
 		}
 	}
 }
 
 func TestWhoHasThePowerButtonAloneFillsNoStorage(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n"+
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n"+
 		"user:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:ann@pve:PVEVMAdmin:\nacl:1:/storage/nas:ann@pve:PVEDatastoreUser:\n")
 	for _, tc := range []struct{ who, form, want string }{
 		{"joe", "", "200 OK"},
@@ -150,7 +150,7 @@ func TestWhoHasThePowerButtonAloneFillsNoStorage(t *testing.T) {
 		{"ann", "todisk=1&statestorage=nas", "200 OK"},
 		{"ann", "todisk=1&statestorage=ssd", "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"},
 	} {
-		r := ask(t, srv, "POST /nodes/n1/qemu/100/status/suspend "+tc.form, "Authorization: PVEAPIToken="+tc.who+"@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "POST /nodes/n1/qemu/100/status/suspend "+tc.form, "Authorization: PVEAPIToken="+tc.who+"@pve!tk="+tokenSecret)
 		if r.status != tc.want {
 			t.Errorf("%s, %s: got %s, want %s", tc.who, tc.form, r.status, tc.want)
 		}
@@ -158,18 +158,18 @@ func TestWhoHasThePowerButtonAloneFillsNoStorage(t *testing.T) {
 }
 
 func TestATokenCalledUploadIsMadeByNoOtherSitesPage(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	const line = "POST /access/users/joe@pve/token/upload"
-	if r := ask(t, srv, line, cookie); r.status != "401 Permission denied - invalid csrf token" {
-		t.Errorf("without the token against such pages: %s", r.status)
+	if r := doRequest(t, srv, line, cookie); r.status != "401 Permission denied - invalid csrf token" {
+		t.Errorf("without the CSRF token: %s", r.status)
 	}
-	if r := ask(t, srv, line, cookie, csrf); r.status != "200 OK" || n.Users().Users["joe@pve"].Tokens["upload"] == nil {
+	if r := doRequest(t, srv, line, cookie, csrf); r.status != "200 OK" || n.Users().Users["joe@pve"].Tokens["upload"] == nil {
 		t.Errorf("with it: %s", r.status)
 	}
 }
 
-// Names come back in status lines and in headers of requests that are passed on.
+// Names appear in status lines and in the headers of forwarded requests.
 func TestNoNameReachesTheHeaders(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	const evil = "x%0d%0aSet-Cookie:%20PVEAuthCookie=stolen%0d%0a%0d%0a<script>"
@@ -188,11 +188,11 @@ func TestNoNameReachesTheHeaders(t *testing.T) {
 }
 
 func TestStrangersFillNoMemory(t *testing.T) {
-	srv, _, _ := office(t, joe)
-	if r := ask(t, srv, "POST /access/ticket username=joe@pve&password="+strings.Repeat("x", 100<<10)); !strings.HasPrefix(r.status, "400 read the request body: http: request body too large") {
+	srv, _, _ := newAuthServer(t, joe)
+	if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password="+strings.Repeat("x", 100<<10)); !strings.HasPrefix(r.status, "400 read the request body: http: request body too large") {
 		t.Errorf("a long login: %s", r.status)
 	}
-	if r := ask(t, srv, "PUT /access/users/joe@pve comment="+strings.Repeat("x", 100<<10)); r.status != "401 No ticket" {
+	if r := doRequest(t, srv, "PUT /access/users/joe@pve comment="+strings.Repeat("x", 100<<10)); r.status != "401 No ticket" {
 		t.Errorf("anything else: %s", r.status)
 	}
 }

@@ -47,11 +47,11 @@ func TestImagesRequirePrivileges(t *testing.T) {
 		{"/ Datastore.AllocateTemplate", "POST /nodes/n1/storage/nas/oci-registry-pull reference=a:1", "403", ""},
 	} {
 		path, privilege, _ := strings.Cut(c.grant, " ")
-		srv, n, _ := office(t,
+		srv, n, _ := newAuthServer(t,
 			"user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nrole:One:"+privilege+":\nacl:1:"+path+":joe@pve:One:\n")
 		n.AddImageSources()
 		testutil.Value(n.Member.Images.Ensure(t.Context(), images.Request{Name: "debian:13", Kind: model.VM}, t.Logf))(t)
-		r := ask(t, srv, c.request, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, c.request, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if !strings.HasPrefix(r.status, c.status) || !strings.Contains(string(r.body), c.body) {
 			t.Errorf("%s with %s: got %s %s", c.request, c.grant, r.status, r.body)
 		}

@@ -47,8 +47,8 @@ const (
 	formerVM              = "888000021" // A has handed it over to B
 )
 
-// TestATenantSeesAndChangesNothingOfAnothers has B send requests to every route of the table. Their parameters come
-// from the route's declaration, so a new route needs no change here.
+// TestTenantIsolation has B send requests to every route of the table. Their parameters come from the route's
+// declaration, so a new route needs no change here.
 func TestATenantSeesAndChangesNothingOfAnothers(t *testing.T) {
 	for name, prepare := range map[string]func(*tenants){
 		"the guest exists": func(w *tenants) {
@@ -187,9 +187,9 @@ func (w *tenants) createOwnVM(id string) {
 // checkNetworks looks for NICs, leases and forwards that a tenant's guests have in the other's network.
 func (w *tenants) checkNetworks(request string) {
 	w.t.Helper()
-	book, networks := testutil.Value(w.Backend.Access.Book())(w.t), w.Member.GuestNetworks
+	db, networks := testutil.Value(w.Backend.Access.Book())(w.t), w.Member.GuestNetworks
 	for _, g := range state.GuestsIn(w.Member.Mirror.Snapshot()) {
-		other := map[string]string{poolA: netB, poolB: netA}[book.PoolOf(g.ID)]
+		other := map[string]string{poolA: netB, poolB: netA}[db.PoolOf(g.ID)]
 		if other == "" || g.Err != nil {
 			continue
 		}
@@ -278,7 +278,7 @@ func (w *tenants) checkStateOfA(request string) {
 	w.state = now
 }
 
-// resetGuests takes back what a request has changed in B's guests, so that the next one meets no lock and no quota.
+// resetGuests reverts a request's changes to B's guests, so that the next one meets no lock and no quota.
 func (w *tenants) resetGuests(before storecache.Snapshot) {
 	now := w.Member.Mirror.Snapshot()
 	for _, g := range state.GuestsIn(now) {

@@ -11,7 +11,7 @@ import (
 )
 
 func TestAPoolUserCannotReuseAnIDWithVolumesOnAnotherNode(t *testing.T) {
-	srv, n1, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\n"+
+	srv, n1, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\n"+
 		"acl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
 		"acl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	n2 := n1.StartMember("n2", server.Options{})
@@ -23,7 +23,7 @@ func TestAPoolUserCannotReuseAnIDWithVolumesOnAnotherNode(t *testing.T) {
 	n2.Sync()
 	want := func(line, status string) {
 		t.Helper()
-		r := ask(t, srv, "POST /nodes/n1/qemu"+line+"&pool=mine", "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "POST /nodes/n1/qemu"+line+"&pool=mine", "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if !strings.HasPrefix(r.status, status) {
 			t.Errorf("%s: got %s, want %s", line, r.status, status)
 		}

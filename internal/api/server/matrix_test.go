@@ -23,39 +23,40 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// settled is a book that nobody changes.
-type settled struct {
+// readOnlyAccess serves an access database that cannot be changed.
+type readOnlyAccess struct {
 	api.Access
-	book *access.Book
+	db *access.Book
 }
 
-func (s settled) Book() (*access.Book, error) { return s.book, nil }
-func (settled) ChangeBook(context.Context, func(*access.Book) error) error {
+func (s readOnlyAccess) Book() (*access.Book, error) { return s.db, nil }
+func (readOnlyAccess) ChangeBook(context.Context, func(*access.Book) error) error {
 	return errors.New("nothing is changed here")
 }
 
-// person has these privileges on everything.
-type person struct {
+// testUser has these privileges on everything.
+type testUser struct {
 	name string
 	has  []string
-	// privilege is the one that this person has alone or lacks alone; "" for the others.
+	// privilege is the only one that the user has, or the only one that it lacks; "" for the other users.
 	privilege string
 }
 
 // concerns reports whether the route's checks name the privilege that sets p apart.
-func (p person) concerns(asked server.Asked) bool {
+func (p testUser) concerns(asked server.Asked) bool {
 	return strings.Contains(asked.Schema, p.privilege) || slices.Contains(asked.Own, p.privilege)
 }
 
-// crowd has a person for each single privilege, one for each that has all others, one without any, and one who has everything on things that no request is about.
-func crowd(t *testing.T) ([]person, *access.Book) {
+// matrixUsers returns two users for each privilege, one with only it and one with all others, a user without any, and
+// one with all privileges on unrelated objects.
+func matrixUsers(t *testing.T) ([]testUser, *access.Book) {
 	t.Helper()
-	people := []person{{name: "nothing@pve"}, {name: "elsewhere@pve"}}
+	people := []testUser{{name: "nothing@pve"}, {name: "elsewhere@pve"}}
 	empty, _ := access.Parse(nil)
 	all := slices.Sorted(maps.Keys(empty.Roles[access.Administrator]))
 	for i, p := range all {
-		people = append(people, person{"only" + strconv.Itoa(i) + "@pve", []string{p}, p},
-			person{"without" + strconv.Itoa(i) + "@pve", slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p }), p})
+		people = append(people, testUser{"only" + strconv.Itoa(i) + "@pve", []string{p}, p},
+			testUser{"without" + strconv.Itoa(i) + "@pve", slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p }), p})
 	}
 	lines := "user:joe@pve:1:\ngroup:others:elsewhere@pve:\n"
 	for _, path := range strings.Fields("/vms/999 /storage/other /nodes/n9 /pool/other /access/groups/others /access/realm/pam /sdn/zones/other") {
@@ -77,7 +78,7 @@ func crowd(t *testing.T) ([]person, *access.Book) {
 
 var placeholder = regexp.MustCompile(`\{[^}]*\}`)
 
-// request fills a pattern with things that the node has.
+// request fills a pattern with objects that exist on the node.
 func request(pattern string) (method, path string, form map[string]string) {
 	method, path, _ = strings.Cut(pattern, " ")
 	for name, value := range map[string]string{"node": "n1", "vmid": "100", "storage": "nas", "userid": "joe@pve", "tokenid": "ci", "sid": "vm:100"} {
@@ -91,7 +92,7 @@ func request(pattern string) (method, path string, form map[string]string) {
 	return method, placeholder.ReplaceAllString(path, "x1"), form
 }
 
-// grants says what a check of the schema means. It knows nothing of core/access, so that one finds the other's mistakes.
+// grants evaluates a check of the schema. It is independent of core/access, so that each finds the other's mistakes.
 func grants(t *testing.T, check []any, form map[string]string, has func(any) bool) bool {
 	t.Helper()
 	each := func(part any) bool { return grants(t, part.([]any), form, has) }
@@ -109,19 +110,19 @@ func grants(t *testing.T, check []any, form map[string]string, has func(any) boo
 			return slices.ContainsFunc(privileges, has)
 		}
 		return !slices.ContainsFunc(privileges, func(p any) bool { return !has(p) })
-	case "userid-param": // "self" is nobody here
+	case "userid-param": // no test user is "self"
 		return has(check[1])
 	case "userid-group":
 		return slices.ContainsFunc(check[1].([]any), has)
 	case "perm-modify": // of a guest
 		return has("Permissions.Modify") || has("VM.Allocate")
 	}
-	t.Fatalf("nobody knows the check %v", check)
+	t.Fatalf("unknown check %v", check)
 	return false
 }
 
-// mayAsk says who may send a request, by the schema and by what Sauh says of itself.
-func mayAsk(t *testing.T, asked server.Asked, form map[string]string, p person) bool {
+// isAllowed reports whether p may send a request, according to the schema and to Sauh's own checks.
+func isAllowed(t *testing.T, asked server.Asked, form map[string]string, p testUser) bool {
 	t.Helper()
 	has := func(privilege any) bool {
 		return slices.ContainsFunc(p.has, func(h string) bool { return any(h) == privilege })
@@ -150,8 +151,8 @@ func mayAsk(t *testing.T, asked server.Asked, form map[string]string, p person) 
 	return grants(t, schema.Check, form, has)
 }
 
-// knock sends a request for a route as the user whom a member names, or as a stranger for "".
-func knock(srv http.Handler, user, pattern string) *httptest.ResponseRecorder {
+// callRoute sends a request for a route as a user named by a member, or unauthenticated for "".
+func callRoute(srv http.Handler, user, pattern string) *httptest.ResponseRecorder {
 	method, path, form := request(pattern)
 	body := ""
 	for name, value := range form {
@@ -172,12 +173,12 @@ func knock(srv http.Handler, user, pattern string) *httptest.ResponseRecorder {
 	return w
 }
 
-// Every route is asked by a stranger and by everybody of the crowd.
+// Every route is called without authentication and as each of matrixUsers.
 func TestNoRouteAnswersWithoutTheRightThatItNeeds(t *testing.T) {
-	t.Run("privileges that the route names", func(t *testing.T) { askEveryRoute(t, true) })
+	t.Run("privileges that the route names", func(t *testing.T) { callEveryRoute(t, true) })
 	t.Run("other privileges", func(t *testing.T) {
 		testutil.Slow(t, "sends a request for every pair of route and privilege")
-		askEveryRoute(t, false)
+		callEveryRoute(t, false)
 	})
 }
 
@@ -196,31 +197,31 @@ func newMatrixNode(t *testing.T) *demotest.Node {
 	return n
 }
 
-// askEveryRoute sends each route's request as the people whom it concerns, or as all others. The permitted requests
+// callEveryRoute sends each route's request as the users whom it concerns, or as all others. The permitted requests
 // come last, so that none of their tasks runs while the others must change nothing.
-func askEveryRoute(t *testing.T, concerned bool) {
+func callEveryRoute(t *testing.T, concerned bool) {
 	n := newMatrixNode(t)
-	people, book := crowd(t)
+	people, db := matrixUsers(t)
 	backend := n.Backend
-	backend.Access = settled{backend.Access, book}
+	backend.Access = readOnlyAccess{backend.Access, db}
 	srv, before := server.New(backend, server.Options{}), n.Fingerprint()
 	var permitted []func()
 	for pattern, asked := range server.AskedByRoute() {
-		if got := knock(srv, "", pattern).Code; got != http.StatusUnauthorized && asked.Schema != `{"user":"world"}` {
-			t.Errorf("%s answers a stranger with %d", pattern, got)
+		if got := callRoute(srv, "", pattern).Code; got != http.StatusUnauthorized && asked.Schema != `{"user":"world"}` {
+			t.Errorf("%s returns %d without authentication", pattern, got)
 		}
 		_, _, form := request(pattern)
 		for _, p := range people {
 			switch {
 			case p.concerns(asked) != concerned:
-			case mayAsk(t, asked, form, p):
+			case isAllowed(t, asked, form, p):
 				permitted = append(permitted, func() {
-					if got := knock(srv, p.name, pattern); got.Code == http.StatusForbidden && !asked.Further {
+					if got := callRoute(srv, p.name, pattern); got.Code == http.StatusForbidden && !asked.Further {
 						t.Errorf("%s refuses %s, who has %q: %s", pattern, p.name, p.has, got.Body)
 					}
 				})
 			default:
-				if got := knock(srv, p.name, pattern); got.Code != http.StatusForbidden {
+				if got := callRoute(srv, p.name, pattern); got.Code != http.StatusForbidden {
 					t.Errorf("%s answers %s with %d, who has %q", pattern, p.name, got.Code, p.has)
 				}
 			}

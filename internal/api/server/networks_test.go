@@ -69,7 +69,7 @@ func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
 		"POST /sauh/sdn/networks name=admin",
 		"POST /sauh/sdn/forwards vmid=102&guest-port=22&port=2222",
 	} {
-		if r := ask(t, srv, line, ann); r.status != "200 OK" {
+		if r := doRequest(t, srv, line, ann); r.status != "200 OK" {
 			t.Fatalf("%s: %s", line, r.status)
 		}
 	}
@@ -94,7 +94,7 @@ func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
 		{"DELETE " + subnets + "theirs-10.100.1.0-24", "500 sdn subnet 'theirs-10.100.1.0-24' does not exist"},
 		{"POST /cluster/sdn/vnets/theirs/ips zone=admin&ip=10.100.1.9", "500 sdn vnet 'theirs' does not exist in zone"},
 	} {
-		if r := ask(t, srv, c[0], hostileToken); !strings.HasPrefix(r.status, c[1]) {
+		if r := doRequest(t, srv, c[0], hostileToken); !strings.HasPrefix(r.status, c[1]) {
 			t.Errorf("%s: got %s, want %s", c[0], r.status, c[1])
 		}
 	}
@@ -102,7 +102,7 @@ func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
 		"/sauh/sdn/networks", "/sauh/sdn/forwards", "/cluster/sdn/vnets", "/cluster/sdn/ipams/pve/status",
 		"/nodes/n1/network?type=any_bridge",
 	} {
-		r := ask(t, srv, "GET "+path, hostileToken)
+		r := doRequest(t, srv, "GET "+path, hostileToken)
 		if !strings.Contains(r.body, "mine") || strings.Contains(r.body, "theirs") {
 			t.Errorf("%s: %s", path, r.body)
 		}

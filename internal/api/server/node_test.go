@@ -25,7 +25,7 @@ var (
 	last = map[string]*regexp.Regexp{
 		"$UUID": regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`), "$DIGEST": regexp.MustCompile(`\b[0-9a-f]{40}\b`),
 	}
-	// varying are the fields that depend on the moment, on chance or on the host's file system.
+	// varying matches the fields that depend on the time, on randomness or on the host's file system.
 	varying = regexp.MustCompile(`"(pid|pstart|timestamp|next-run|silence_ms|used_fraction|pem|key)":` +
 		`("[^"]{100,}"|[1-9][\d.e-]*|0\.[\d.e-]+)|"(total|used|avail|available|maxdisk|disk)":\d{5,}|"(uptime)":\d+`)
 	uptime = regexp.MustCompile(`("cpus":\d+,)"uptime":\d+,`) // omitted in a guest's first second
@@ -116,10 +116,10 @@ func startEndlessTask(t *testing.T, n *demotest.Node, user string) string {
 		func(ctx context.Context, _ *task.Task) error { <-ctx.Done(); return ctx.Err() }))(t)
 }
 
-// nodeWithUsers is [office] on a node that carries out the changes of guests.
+// nodeWithUsers is [newAuthServer] on a node that applies the changes to guests.
 func nodeWithUsers(t *testing.T, lines string) (*httptest.Server, *demotest.Node) {
 	t.Helper()
-	srv, n, _ := office(t, lines)
+	srv, n, _ := newAuthServer(t, lines)
 	n.PlanOnly = false
 	return srv, n
 }

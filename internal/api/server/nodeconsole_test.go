@@ -20,7 +20,7 @@ func nodeAddress(node string, of map[string]any) string {
 	return "/nodes/" + node + "/vncwebsocket?port=" + of["port"].(string) + "&vncticket=" + url.QueryEscape(of["ticket"].(string))
 }
 
-// root is logged in at once; whoever else may open a node's console is asked who he is there.
+// root is logged in directly; other permitted users get the node's login prompt.
 func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 	c := openConsoles(t, server.Options{})
 	cookie, csrf := login(t, c.front, "root@pam", demotest.HostPassword)
@@ -36,7 +36,7 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 		{[]string{as("sam")}, []string{"Login", "Resize 80 24"}},
 	} {
 		before := len(c.n2.Calls())
-		r := ask(t, c.front, "POST /nodes/n2/termproxy cmd=login", who.headers...)
+		r := doRequest(t, c.front, "POST /nodes/n2/termproxy cmd=login", who.headers...)
 		if r.status != "200 OK" {
 			t.Fatal(r.status, r.body)
 		}
@@ -61,13 +61,13 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 
 func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
-	if r := ask(t, c.front, "POST /nodes/n2/termproxy", as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
-		t.Errorf("who may not asks for a ticket: %s", r.status)
+	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy", as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
+		t.Errorf("a user without the privilege requests a ticket: %s", r.status)
 	}
-	if r := ask(t, c.front, "POST /nodes/n2/termproxy cmd=upgrade", as("sam")); !strings.HasPrefix(r.status, "400 ") {
+	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy cmd=upgrade", as("sam")); !strings.HasPrefix(r.status, "400 ") {
 		t.Errorf("another program than a login: %s", r.status)
 	}
-	data, guest := ask(t, c.front, "POST /nodes/n2/termproxy", as("sam")).data, c.proxy("termproxy", as("joe"))
+	data, guest := doRequest(t, c.front, "POST /nodes/n2/termproxy", as("sam")).data, c.proxy("termproxy", as("joe"))
 	const refused = "401 permission denied - invalid PVEVNC ticket"
 	for _, tc := range []struct{ why, address, who, want string }{
 		{"nobody", nodeAddress("n2", data), "X: y", "401 No ticket"},
@@ -79,14 +79,14 @@ func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.why, got, tc.want)
 		}
 	}
-	if r := ask(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {
+	if r := doRequest(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
 	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/nodes/n2") })
 	if ws, got := c.dial(nodeAddress("n2", data), as("sam")); ws != nil || !strings.HasPrefix(got, "403 ") {
-		t.Errorf("who has lost the right since: %s", got)
+		t.Errorf("a user who has since lost the privilege: %s", got)
 	}
 	if calls := c.n2.Calls(); len(calls) > 0 {
-		t.Errorf("somebody logged in: %q", calls)
+		t.Errorf("a login was opened: %q", calls)
 	}
 }

@@ -22,11 +22,11 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// back is where the browser comes back to, and where a web interface would read the code and the state.
+// back is the redirect URL, at which a web interface would read the code and the state.
 const back = "http://localhost:8006/"
 
-// world has a provider that is certified for OpenID Connect, and the API of a node.
-type world struct {
+// openIDEnv has a certified OpenID Connect provider and a node's API.
+type openIDEnv struct {
 	t              *testing.T
 	provider, node *httptest.Server
 	n              *demotest.Node
@@ -35,8 +35,8 @@ type world struct {
 	browser bool
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{t: t, n: demotest.New(t)}
+func newOpenIDEnv(t *testing.T) *openIDEnv {
+	w := &openIDEnv{t: t, n: demotest.New(t)}
 	var handler http.Handler
 	w.provider = httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { handler.ServeHTTP(rw, r) }))
 	t.Cleanup(w.provider.Close)
@@ -49,7 +49,7 @@ func newWorld(t *testing.T) *world {
 }
 
 // realm configures the provider.
-func (w *world) realm(options map[string]string) {
+func (w *openIDEnv) realm(options map[string]string) {
 	w.t.Helper()
 	options["issuer-url"], options["client-id"], options["client-key"] = w.provider.URL, "sauh", "of the cluster"
 	w.n.ChangeUsers(func(b *access.Book) {
@@ -59,8 +59,8 @@ func (w *world) realm(options map[string]string) {
 	})
 }
 
-// ask sends a request without any login.
-func (w *world) ask(path string, pairs ...string) (status int, data json.RawMessage) {
+// send sends an unauthenticated request.
+func (w *openIDEnv) send(path string, pairs ...string) (status int, data json.RawMessage) {
 	w.t.Helper()
 	form := url.Values{}
 	for i := 0; i < len(pairs); i += 2 {
@@ -82,10 +82,10 @@ func (w *world) ask(path string, pairs ...string) (status int, data json.RawMess
 	return resp.StatusCode, answer.Data
 }
 
-// begin returns where the node sends the browser.
-func (w *world) begin() string {
+// begin returns the provider URL to which the node redirects the browser.
+func (w *openIDEnv) begin() string {
 	w.t.Helper()
-	status, data := w.ask("/access/openid/auth-url", "realm", "corp", "redirect-url", back)
+	status, data := w.send("/access/openid/auth-url", "realm", "corp", "redirect-url", back)
 	var to string
 	if err := json.Unmarshal(data, &to); status != http.StatusOK || err != nil {
 		w.t.Fatalf("auth-url: %d %s", status, data)
@@ -93,14 +93,14 @@ func (w *world) begin() string {
 	return to
 }
 
-// browse logs in at the provider as a person does, and returns with what the browser comes back.
-func (w *world) browse(to string) url.Values {
+// browse logs in at the provider like a user, and returns the parameters of the redirect.
+func (w *openIDEnv) browse(to string) url.Values {
 	w.t.Helper()
 	jar, _ := cookiejar.New(nil)
-	var came url.Values
+	var redirect url.Values
 	browser := &http.Client{Jar: jar, CheckRedirect: func(r *http.Request, _ []*http.Request) error {
 		if strings.HasPrefix(r.URL.String(), back) {
-			came = r.URL.Query()
+			redirect = r.URL.Query()
 			return http.ErrUseLastResponse
 		}
 		return nil
@@ -118,24 +118,24 @@ func (w *world) browse(to string) url.Values {
 		w.t.Fatal(err)
 	}
 	_ = done.Body.Close()
-	if came.Get("code") == "" {
-		w.t.Fatalf("the provider sends nobody back: %s\n%s", done.Status, text)
+	if redirect.Get("code") == "" {
+		w.t.Fatalf("the provider does not redirect: %s\n%s", done.Status, text)
 	}
-	return came
+	return redirect
 }
 
-func (w *world) login(came url.Values) (status int, user, ticket string) {
-	status, data := w.ask("/access/openid/login", "code", came.Get("code"), "state", came.Get("state"), "redirect-url", back)
+func (w *openIDEnv) login(redirect url.Values) (status int, user, ticket string) {
+	status, data := w.send("/access/openid/login", "code", redirect.Get("code"), "state", redirect.Get("state"), "redirect-url", back)
 	var answer struct{ Username, Ticket string }
 	_ = json.Unmarshal(data, &answer)
 	return status, answer.Username, answer.Ticket
 }
 
 func TestWhoTheProviderKnowsGetsATicketWithWhichHeIsKnown(t *testing.T) {
-	w := newWorld(t)
+	w := newOpenIDEnv(t)
 	w.realm(map[string]string{"username-claim": "username", "autocreate": "1"})
-	came := w.browse(w.begin())
-	status, user, ticket := w.login(came)
+	redirect := w.browse(w.begin())
+	status, user, ticket := w.login(redirect)
 	if status != http.StatusOK || user != "test-user2@corp" {
 		t.Fatalf("%d %q", status, user)
 	}
@@ -154,30 +154,30 @@ func TestWhoTheProviderKnowsGetsATicketWithWhichHeIsKnown(t *testing.T) {
 		t.Errorf("the ticket opens nothing: %s", resp.Status)
 	}
 	// A code works once.
-	if status, _, _ := w.login(came); status != http.StatusUnauthorized {
+	if status, _, _ := w.login(redirect); status != http.StatusUnauthorized {
 		t.Errorf("the same code again: %d", status)
 	}
 }
 
 func TestNobodyLogsInWithWhatBelongsToAnotherLogin(t *testing.T) {
-	w := newWorld(t)
+	w := newOpenIDEnv(t)
 	w.realm(map[string]string{"username-claim": "username", "autocreate": "1"})
 	mine, other := w.browse(w.begin()), w.begin()
 	u, _ := url.Parse(other)
-	// The code is right and the state is one of this cluster's, but the verifier that belongs to it is another.
+	// The code is correct and the state is from this cluster, but it implies a different verifier.
 	mine.Set("state", u.Query().Get("state"))
 	if status, _, _ := w.login(mine); status != http.StatusUnauthorized {
 		t.Errorf("a code with the state of another login: %d", status)
 	}
 	for _, forged := range []string{"", "x", "corp:x:00000000::x"} {
-		came := w.browse(w.begin())
-		came.Set("state", forged)
-		if status, _, _ := w.login(came); status == http.StatusOK {
-			t.Errorf("the state %q is taken", forged)
+		redirect := w.browse(w.begin())
+		redirect.Set("state", forged)
+		if status, _, _ := w.login(redirect); status == http.StatusOK {
+			t.Errorf("the state %q is accepted", forged)
 		}
 	}
 	if len(w.n.Users().Users) != 1 {
-		t.Errorf("these users were made: %v", w.n.Users().Users)
+		t.Errorf("these users were created: %v", w.n.Users().Users)
 	}
 }
 
@@ -205,13 +205,13 @@ func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
 		"a program that has a browser's result": {browser, program, api, http.StatusUnauthorized},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newOpenIDEnv(t)
 			w.realm(map[string]string{"username-claim": "username", "autocreate": "1"})
 			jars := map[string]http.CookieJar{}
 			jars["a"], _ = cookiejar.New(nil)
 			jars["b"], _ = cookiejar.New(nil)
 			w.jar, w.browser = jars[c.begins.jar], c.begins.browser
-			came := w.browse(w.begin())
+			redirect := w.browse(w.begin())
 			w.jar, w.browser = jars[c.finishes.jar], c.finishes.browser
 			w.begin() // in another tab
 
@@ -220,7 +220,7 @@ func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
 			b.OpenID = openid.New()
 			w.node = httptest.NewTLSServer(server.New(b, server.Options{}))
 			defer w.node.Close()
-			status, _ := w.ask(c.route, "code", came.Get("code"), "state", came.Get("state"), "redirect-url", back)
+			status, _ := w.send(c.route, "code", redirect.Get("code"), "state", redirect.Get("state"), "redirect-url", back)
 			if status != c.want {
 				t.Errorf("got status %d, want %d", status, c.want)
 			}
@@ -229,7 +229,7 @@ func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
 }
 
 func TestWhoIsNoUserStaysOutsideUnlessTheRealmMakesUsers(t *testing.T) {
-	w := newWorld(t)
+	w := newOpenIDEnv(t)
 	w.realm(map[string]string{"username-claim": "username"})
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusUnauthorized {
 		t.Errorf("a stranger: %d", status)
@@ -240,6 +240,6 @@ func TestWhoIsNoUserStaysOutsideUnlessTheRealmMakesUsers(t *testing.T) {
 	}
 	w.n.ChangeUsers(func(b *access.Book) { _ = b.ChangeUser("test-user2@corp", func(u *access.User) { u.Enabled = false }) })
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusUnauthorized {
-		t.Errorf("one who is disabled: %d", status)
+		t.Errorf("a disabled user: %d", status)
 	}
 }

@@ -20,13 +20,13 @@ func needs(path string, privileges ...string) access.Check {
 	return access.Needs{Path: path, Privileges: privileges}
 }
 
-// inPool is for new guests: who has the privilege on the pool that one gets into has it on the guest.
+// inPool is for new guests: the privilege on the target pool counts as the privilege on the guest.
 func inPool(privilege string) access.Check {
 	return access.Needs{Path: "/pool/{pool}", Privileges: []string{privilege}, Param: "pool"}
 }
 
-// rootsOwn reach the machines themselves, or all of the cluster.
-const rootsOwn = `POST /sauh/cluster/key
+// rootOnlyRoutes give access to the hosts themselves or affect the whole cluster.
+const rootOnlyRoutes = `POST /sauh/cluster/key
 POST /sauh/cluster/join
 POST /sauh/cluster/leave
 POST /sauh/cluster/destroy
@@ -69,8 +69,8 @@ POST /sauh/ceph/forget
 GET /sauh/nodes/{node}/ceph/place
 DELETE /sauh/nodes/{node}/ceph`
 
-// ownChecks are for what Sauh has beyond Proxmox VE, and for requests of which the schema says that everybody may send them because the code
-// decides: these are decided here, or by the handler where a comment says so.
+// ownChecks returns the permission checks of Sauh's own routes, and of routes that the schema opens to all users
+// because Proxmox VE checks them in code. A trailing comment names any additional check.
 func ownChecks() map[string]access.Check {
 	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"), needs("/vms", "VM.Replicate")
 	create := access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate"), needs("/vms/{vmid}", "VM.Backup")}
@@ -109,8 +109,8 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/orphans":                                    audit,
 		"PUT /sauh/nodes/{node}/addresses":                     needs("/", "Sys.Modify"), // it changes every node's firewall
 		"PUT /sauh/cluster/addresses":                          needs("/", "Sys.Modify"),
-		"GET /sauh/tasks":                                      access.LoggedIn{}, // and seenTasks
-		"GET /sauh/nodes/{node}/tasks":                         access.LoggedIn{}, // and seenTasks
+		"GET /sauh/tasks":                                      access.LoggedIn{}, // and visibleTasks
+		"GET /sauh/nodes/{node}/tasks":                         access.LoggedIn{}, // and visibleTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}":                  access.LoggedIn{}, // and checkUPID
 	}
 	const ct = "/nodes/{node}/lxc/{vmid}"
@@ -139,16 +139,16 @@ func ownChecks() map[string]access.Check {
 	checks["POST /sauh/ha/check"] = audit // it changes no guest and no setting
 	for _, pattern := range strings.Split("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
 		"PUT /sauh/ha/nodes/{node}/disarm,DELETE /sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}", ",") {
-		checks[pattern] = needs("/", "Sys.Console") // as the rest of high availability
+		checks[pattern] = needs("/", "Sys.Console") // like the other HA routes
 	}
 	for _, pattern := range []string{"GET /sauh/ha/fence/methods", "POST /sauh/ha/fence-test/{node}", "POST /sauh/nodes/{node}/drain"} {
-		checks[pattern] = needs("/", "Sys.Console") // and further
+		checks[pattern] = needs("/", "Sys.Console") // and conditions
 	}
 	checks["GET /nodes/{node}/vzdump/extractconfig"] = access.LoggedIn{} // and access to the backup
 	checks["POST /sauh/nodes/{node}/storage/{storage}/verify"] = access.LoggedIn{}
 	const st, stPath = " /nodes/{node}/storage/{storage}/", "/storage/{storage}"
 	allocate := access.AnyOf{needs(stPath, "Datastore.Allocate"), needs(stPath, "Datastore.AllocateSpace")}
-	maps.Copy(checks, map[string]access.Check{ // and storage.MayUseVolume, seenVolumes and api.MayUseBackup
+	maps.Copy(checks, map[string]access.Check{ // and storage.MayUseVolume, visibleVolumes and api.MayUseBackup
 		"GET" + st + "content/{volume}":    append(access.AnyOf{needs(stPath, "Datastore.Audit")}, allocate...),
 		"PUT" + st + "content/{volume}":    allocate,
 		"DELETE" + st + "content/{volume}": allocate,
@@ -159,7 +159,7 @@ func ownChecks() map[string]access.Check {
 		checks["GET"+st+"file-restore/"+action] = access.LoggedIn{}
 	}
 	for _, pattern := range []string{"PUT /sauh/pools/quota", "POST /sauh/pools/setup", "DELETE /sauh/pools/setup"} {
-		checks[pattern] = access.LoggedIn{} // and Rights.MayLimit
+		checks[pattern] = access.LoggedIn{} // and Privileges.MayLimit
 	}
 	for _, pattern := range []string{"POST /sauh/launch", "POST /sauh/nodes/{node}/launch"} {
 		checks[pattern] = access.LoggedIn{} // and all checks of the create routes
@@ -178,14 +178,14 @@ func ownChecks() map[string]access.Check {
 	maps.Copy(checks, cluster.Checks())
 	maps.Copy(checks, acme.Checks())
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
-	for _, pattern := range strings.Split(rootsOwn, "\n") {
+	for _, pattern := range strings.Split(rootOnlyRoutes, "\n") {
 		checks[pattern] = access.RootOnly{}
 	}
 	return checks
 }
 
-// further are conditions that hang on what exactly is asked for.
-func further() map[string]func(*rest.Call) error {
+// conditions returns the permission checks that depend on parameter values.
+func conditions() map[string]func(*rest.Call) error {
 	const vm, ct = " /nodes/{node}/qemu/{vmid}/", " /nodes/{node}/lxc/{vmid}/"
 	return map[string]func(*rest.Call) error{
 		"POST /sauh/replication":                    storage.MayMoveDisks,
@@ -260,7 +260,7 @@ func mayJoin(c *rest.Call) error {
 	return c.Who.MayJoin(c.Args["userid"], pveconf.SplitList(c.Args["groups"]))
 }
 
-// mayMigrateAll requires VM.Migrate on every guest, since a drain moves whatever runs on the node.
+// mayMigrateAll requires VM.Migrate on every guest, because a drain migrates whatever runs on the node.
 func mayMigrateAll(c *rest.Call) error {
 	if !c.Who.On("/vms")["VM.Migrate"] {
 		return model.Errorf(model.ErrForbidden, "Permission check failed (/vms, VM.Migrate with propagate)")
@@ -268,7 +268,7 @@ func mayMigrateAll(c *rest.Call) error {
 	return nil
 }
 
-// mayTestFencing leaves the test that cuts the node's power to root.
+// mayTestFencing allows only root to run the test that powers the node off.
 func mayTestFencing(c *rest.Call) error {
 	if c.Args.Bool("switch") {
 		return model.Errorf(model.ErrForbidden, "only root@pam can run a fence device test that turns the node off")

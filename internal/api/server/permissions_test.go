@@ -7,7 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// decidedByHandlers may be asked by everybody who is logged in: they show nothing that needs a right, or look at the rights themselves.
+// decidedByHandlers are open to all authenticated users: they reveal nothing privileged, or check privileges
+// themselves.
 const decidedByHandlers = `GET /version
 GET /cluster
 GET /cluster/tasks
@@ -138,16 +139,16 @@ func TestNoRouteIsOpenByMistake(t *testing.T) {
 		switch {
 		case rt.Params.Method != nil:
 		case !strings.Contains(rt.Pattern(), " /sauh/"):
-			t.Errorf("%s is no method of Proxmox VE: what is Sauh's own stands below /sauh", rt.Pattern())
+			t.Errorf("%s is not a Proxmox VE method: Sauh's own routes belong below /sauh", rt.Pattern())
 		case own[rt.Pattern()] == nil:
-			t.Errorf("%s is Sauh's own: say in ownChecks what it needs", rt.Pattern())
+			t.Errorf("%s is a Sauh route: add its check to ownChecks", rt.Pattern())
 		}
 		_, anybody := p.Check.(access.Anybody)
 		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST /access/openid/auth-url POST /access/openid/login POST /sauh/session DELETE /sauh/session", rt.Pattern()) {
 			t.Errorf("%s is open to everybody", rt.Pattern())
 		}
 		if _, all := p.Check.(access.LoggedIn); all && !strings.Contains(decidedByHandlers, rt.Pattern()+"\n") {
-			t.Errorf("%s is open to everybody who is logged in, and nobody has looked whether it may be", rt.Pattern())
+			t.Errorf("%s is open to all authenticated users, but is not listed in decidedByHandlers", rt.Pattern())
 		}
 	}
 }

@@ -49,19 +49,19 @@ POST /sauh/nodes/n1/replication/110-0/verify`)
 }
 
 func TestAReplicationIsSeenByWhoSeesItsGuest(t *testing.T) {
-	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nuser:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
+	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nuser:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
 	n.AddReplication()
 	for _, path := range []string{"/cluster/replication", "/nodes/n1/replication"} {
-		if r := ask(t, srv, "GET "+path, as("joe")); !strings.Contains(r.body, `"id":"100-0"`) {
+		if r := doRequest(t, srv, "GET "+path, as("joe")); !strings.Contains(r.body, `"id":"100-0"`) {
 			t.Errorf("%s shows joe %s %s", path, r.status, r.body)
 		}
-		if r := ask(t, srv, "GET "+path, as("ann")); r.body != `{"data":[]}` {
+		if r := doRequest(t, srv, "GET "+path, as("ann")); r.body != `{"data":[]}` {
 			t.Errorf("%s shows ann %s %s", path, r.status, r.body)
 		}
-		if r := ask(t, srv, "GET "+path+"/100-0", as("joe")); r.status != "200 OK" {
+		if r := doRequest(t, srv, "GET "+path+"/100-0", as("joe")); r.status != "200 OK" {
 			t.Errorf("%s/100-0 answers joe with %s", path, r.status)
 		}
-		if r := ask(t, srv, "GET "+path+"/100-0", as("ann")); r.status != "403 Permission check failed (/vms/100, VM.Audit)" {
+		if r := doRequest(t, srv, "GET "+path+"/100-0", as("ann")); r.status != "403 Permission check failed (/vms/100, VM.Audit)" {
 			t.Errorf("%s/100-0 answers ann with %s", path, r.status)
 		}
 	}

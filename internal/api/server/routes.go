@@ -34,7 +34,7 @@ import (
 func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	var (
 		members     = rest.NewMembers(b.Peers)
-		owned       = rest.NewOwnerCheck(b.Guests, b.Peers)
+		checkOwner  = rest.NewOwnerCheck(b.Guests, b.Peers)
 		policy      = guest.NewPolicy(b.Guests, b.Options)
 		restore     = guest.NewRestore(b.Restores, b.BackupCatalog, b.Guests, b.Access, b.Storages, policy)
 		sdnStatus   = networks.NewStatus(b.SDN, b.Networks, b.Cluster)
@@ -49,7 +49,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 			Check: cmp.Or(opts.consoleCheckInterval, time.Second),
 			Ping:  cmp.Or(opts.consoleCheckInterval, opts.ConsolePatience),
 		}
-		spice = console.NewSPICE(b.Access, b.SPICE, b.Peers, owned, consoleTimeouts)
+		spice = console.NewSPICE(b.Access, b.SPICE, b.Peers, checkOwner, consoleTimeouts)
 	)
 
 	// These groups also serve a node that is not a cluster member, except for the routes they mark as rest.MemberOnly.
@@ -64,26 +64,26 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	)
 
 	memberOnly := slices.Concat(
-		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find, restore).Routes()),
+		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, checkOwner, haResources.Find, restore).Routes()),
 		restore.Routes(),
 		backup.NewRuns(b.BackupRuns, b.BackupJobs).Routes(),
-		guest.NewPower(b.Disks, b.Power, owned).Routes(),
-		guest.NewMonitor(b.Monitor, reads, owned).Routes(),
-		guest.NewAgent(b.Agent, polls, reads, owned).Routes(),
-		guest.NewCloudInit(b.CloudInit, owned).Routes(),
-		policy.Apply(guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, owned).Routes()),
-		guest.NewPreflight(b.Preflight, owned).Routes(),
-		guest.NewReattach(b.Reattach, b.Guests, owned).Routes(),
+		guest.NewPower(b.Disks, b.Power, checkOwner).Routes(),
+		guest.NewMonitor(b.Monitor, reads, checkOwner).Routes(),
+		guest.NewAgent(b.Agent, polls, reads, checkOwner).Routes(),
+		guest.NewCloudInit(b.CloudInit, checkOwner).Routes(),
+		policy.Apply(guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, checkOwner).Routes()),
+		guest.NewPreflight(b.Preflight, checkOwner).Routes(),
+		guest.NewReattach(b.Reattach, b.Guests, checkOwner).Routes(),
 		guest.NewReferences(b.Guests, b.References).Routes(),
-		guest.NewFeatures(b.Features, owned).Routes(),
+		guest.NewFeatures(b.Features, checkOwner).Routes(),
 		guest.NewHardware(b.Hardware).Routes(),
 		bulk.New(b.Guests, b.Cluster, b.TaskRunner, b.Options).Routes(),
 		inventory.NewAddresses(b.Addresses).Routes(),
 		guest.NewImport(b.Import, b.Firewalls).Routes(),
-		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, b.Tasks, owned).Routes(),
-		guest.NewContainerVolumes(b.ContainerVolumes, owned).Routes(),
-		guest.NewContainers(b.Containers, b.Guests, owned).Routes(),
-		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, owned, consoleTimeouts).Routes(),
+		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, b.Tasks, checkOwner).Routes(),
+		guest.NewContainerVolumes(b.ContainerVolumes, checkOwner).Routes(),
+		guest.NewContainers(b.Containers, b.Guests, checkOwner).Routes(),
+		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, checkOwner, consoleTimeouts).Routes(),
 		spice.Routes(),
 
 		storage.NewStorages(b.Storages, b.BackupCatalog, b.Tasks).Routes(),
@@ -126,14 +126,14 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		node.NewDisks(b.NodeDisks).Routes(),
 		node.ConfigRoutes(b.NodeConfig),
 		acme.New(b.ACME).Routes(),
-		metrics.New(b.Measurements, owned).Routes(),
+		metrics.New(b.Measurements, checkOwner).Routes(),
 		networks.NewConfig(b.SDN).Routes(),
 		networks.NewPrivate(b.Networks).Routes(),
 		networks.NewAddresses(b.Networks, b.Leases).Routes(),
 		networks.NewForwards(b.Networks, b.Forwards).Routes(),
 		sdnStatus.Routes(),
-		firewall.New(b.Firewalls, owned).Routes(),
-		firewall.NewLog(b.FirewallLog, owned).Routes(),
+		firewall.New(b.Firewalls, checkOwner).Routes(),
+		firewall.NewLog(b.FirewallLog, checkOwner).Routes(),
 		backup.NewJobs(b.BackupJobs).Routes(),
 		notify.New(b.Notifications, b.Cluster, b.Replications, b.BackupJobs).Routes(),
 		unsupported.Routes(),
@@ -141,5 +141,5 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	for _, rt := range memberOnly {
 		routes = append(routes, rest.MemberOnly(rest.WaitForGuestLock(rt, b.Locks)))
 	}
-	return rest.NewTable(routes, ownChecks(), further()), spice
+	return rest.NewTable(routes, ownChecks(), conditions()), spice
 }

@@ -35,7 +35,7 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 	n.NeedQEMU()
 	want := func(who, line, answer string) {
 		t.Helper()
-		r := ask(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
 		n.Settle()
 		if !strings.Contains(r.status+" "+r.body, answer) {
 			t.Errorf("%s, %s: got %s %s, want %s", who, line, r.status, r.body, answer)
@@ -108,7 +108,7 @@ func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
 		"pool: class/ada\n\tnetwork-grant /sdn/zones/students/students ada@pve\n\n"+
 		"pool: class/bob\n\tnetwork-grant /sdn/zones/students/students bob@pve\n")
 	as := func(who, line string) string {
-		r := ask(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
 		if n.Settle(); r.status != "200 OK" {
 			t.Fatalf("%s, %s: %s", who, line, r.status)
 		}
@@ -135,8 +135,8 @@ func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
 }
 
 func TestPoolsAreListedForWhoMayCreateGuestsInThem(t *testing.T) {
-	srv, _, _ := office(t, school+"pool:mine:secret:::\npool:theirs::::\nacl:1:/pool/mine:ada@pve:PVEVMAdmin:\n")
-	r := ask(t, srv, "GET /pools", "Authorization: PVEAPIToken=ada@pve!tk="+tokenSecret)
+	srv, _, _ := newAuthServer(t, school+"pool:mine:secret:::\npool:theirs::::\nacl:1:/pool/mine:ada@pve:PVEVMAdmin:\n")
+	r := doRequest(t, srv, "GET /pools", "Authorization: PVEAPIToken=ada@pve!tk="+tokenSecret)
 	if !strings.Contains(r.body, `[{"poolid":"mine"}]`) {
 		t.Errorf("got %s", r.body)
 	}

@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/api/webui"
 )
 
-// defaultConsolePatience is the default of Options.ConsolePatience.
-const defaultConsolePatience = 30 * time.Second
+// defaultStreamTimeout is the default of Options.StreamTimeout.
+const defaultStreamTimeout = 30 * time.Second
 
 // Options configures a server. The zero value is usable.
 type Options struct {
@@ -24,7 +24,7 @@ type Options struct {
 	// Local reports whether a request came over the Unix socket that only root can open, and so needs no certificate.
 	// If nil, the mark that [LocalConnContext] leaves decides.
 	Local func(*http.Request) bool
-	// ConsolePatience is how long the client of a console or another stream may be unresponsive; 0 means 30 s.
+	// StreamTimeout is how long the client of a console or another stream may be unresponsive; 0 means 30 s.
 	ConsolePatience time.Duration
 
 	// Tests shorten these without shortening every other console timeout; 0 is the default.
@@ -38,7 +38,7 @@ func (o Options) withDefaults() Options {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	if o.ConsolePatience <= 0 {
-		o.ConsolePatience = defaultConsolePatience
+		o.ConsolePatience = defaultStreamTimeout
 	}
 	if o.loginClock == nil {
 		o.loginClock = time.Now

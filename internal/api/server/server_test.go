@@ -194,7 +194,7 @@ func TestDestroyTakesAProtectedGuestOutOfHAOnlyWithPurge(t *testing.T) {
 	}
 }
 
-// deadlines notes how long a node has to answer for another one.
+// deadlines records the deadline of a forwarded request.
 type deadlines struct{ end time.Time }
 
 func (d *deadlines) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -221,7 +221,7 @@ func TestANodeHasTheTimeToSayThatOneOfItsStoragesHangs(t *testing.T) {
 	n.Connect("n2", d)
 	start := time.Now()
 	exchange(t, serve(t, n), "GET /cluster/resources?type=storage")
-	if left := d.end.Sub(start); left < 2500*time.Millisecond { // a storage has two seconds to answer
+	if left := d.end.Sub(start); left < 2500*time.Millisecond { // a storage has two seconds to respond
 		t.Errorf("it has %s, and without an answer none of its storages is shown", left)
 	}
 }
@@ -249,7 +249,7 @@ func TestAnEmptyLogHasALine(t *testing.T) {
 	}
 }
 
-// pair is n1 and n2, each a server of its own; n2 has guest 102.
+// pair returns n1 and n2, each with its own server; n2 has guest 102.
 func pair(t *testing.T) (n1, n2 *demotest.Node, front *httptest.Server) {
 	t.Helper()
 	n1 = demotest.New(t)
@@ -313,7 +313,7 @@ func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
 	if got := exchange(t, front, "POST /nodes/n3/qemu/103/status/start"); !strings.Contains(got, "cluster recover") || strings.Contains(got, "failover") {
 		t.Errorf("without quorum: got %s", got)
 	}
-	// What is in the store needs no node but this one.
+	// Data in the store needs no other node.
 	if got := exchange(t, front, "GET /sauh/guests/100/config"); !strings.Contains(got, `"name":"web"`) {
 		t.Errorf("got %s", got)
 	}
@@ -339,8 +339,6 @@ func TestNodesShowsTheLoadOfThoseThatAnswer(t *testing.T) {
 		}
 	}
 }
-
-// The console.
 
 func dialConsole(t *testing.T, srv *httptest.Server, path string) (*websocket.Conn, *http.Response, error) {
 	t.Helper()
@@ -383,7 +381,7 @@ func TestAConsoleThatCannotBeOpenedIsAnOrdinaryError(t *testing.T) {
 	}
 }
 
-// Who may ask.
+// ca is a test certificate authority.
 
 type ca struct {
 	cert *x509.Certificate
@@ -516,7 +514,7 @@ func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
 	}
 }
 
-// A node that is no member has none of the roles behind these paths; its answer says why, whatever is asked.
+// A node without a cluster has none of the roles behind these paths; every request gets an error that says so.
 func TestANodeThatIsNoMemberSaysSo(t *testing.T) {
 	n := demotest.New(t)
 	b := server.Backend{

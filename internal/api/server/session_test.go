@@ -37,13 +37,13 @@ func changeSession(t *testing.T, srv *httptest.Server, method, form string, head
 const joesLogin = "username=joe@pve&password=joes+password"
 
 func TestASessionKeepsItsTicketInAnHttpOnlyCookie(t *testing.T) {
-	srv, _, log := office(t, joe)
+	srv, _, log := newAuthServer(t, joe)
 	cookie, body := changeSession(t, srv, "POST", joesLogin)
 	if cookie == nil || !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode {
 		t.Fatalf("cookie %v, body %s", cookie, body)
 	}
 	sent := "Cookie: PVEAuthCookie=" + cookie.Value
-	session := ask(t, srv, "GET /sauh/session", sent)
+	session := doRequest(t, srv, "GET /sauh/session", sent)
 	if session.data["username"] != "joe@pve" || session.data["quorate"] != true || !strings.Contains(session.body, `"url":"https://`) {
 		t.Errorf("a user without Sys.Audit sees the session %s", session.body)
 	}
@@ -53,7 +53,7 @@ func TestASessionKeepsItsTicketInAnHttpOnlyCookie(t *testing.T) {
 
 	csrf := "CSRFPreventionToken: " + session.data["CSRFPreventionToken"].(string)
 	const start = "POST /nodes/n1/qemu/100/status/start"
-	if without, with := ask(t, srv, start, sent), ask(t, srv, start, sent, csrf); !strings.HasPrefix(without.status, "401") || with.status != "200 OK" {
+	if without, with := doRequest(t, srv, start, sent), doRequest(t, srv, start, sent, csrf); !strings.HasPrefix(without.status, "401") || with.status != "200 OK" {
 		t.Errorf("a write without the CSRF token: %s; with it: %s", without.status, with.status)
 	}
 	if renewed, body := changeSession(t, srv, "POST", "", sent, csrf); renewed == nil {
@@ -65,7 +65,7 @@ func TestASessionKeepsItsTicketInAnHttpOnlyCookie(t *testing.T) {
 }
 
 func TestNoSessionIsOpenedWithoutALogin(t *testing.T) {
-	srv, _, _ := office(t, joe)
+	srv, _, _ := newAuthServer(t, joe)
 	valid, _ := login(t, srv, "joe@pve", "joes password")
 	token := "Authorization: PVEAPIToken=joe@pve!all=" + tokenSecret
 	for name, c := range map[string]struct {
@@ -87,17 +87,17 @@ func TestNoSessionIsOpenedWithoutALogin(t *testing.T) {
 }
 
 func TestSessionPermissionsListWhereInheritanceEnds(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\nuser:ann@pve:1:\nrole:Viewer:VM.Audit:\n"+
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\nuser:ann@pve:1:\nrole:Viewer:VM.Audit:\n"+
 		"acl:1:/vms:joe@pve:Viewer:\nacl:1:/vms/101:joe@pve:NoAccess:\nacl:1:/storage/secret:ann@pve:Viewer:\n")
 	cookie, _ := login(t, srv, "joe@pve", "joes password")
 	want := map[string]any{"/vms": map[string]any{"VM.Audit": 1.0}, "/vms/101": map[string]any{}}
-	if diff := cmp.Diff(want, ask(t, srv, "GET /sauh/session/permissions", cookie).data); diff != "" {
+	if diff := cmp.Diff(want, doRequest(t, srv, "GET /sauh/session/permissions", cookie).data); diff != "" {
 		t.Error(diff)
 	}
 }
 
 func TestAdministratorsDrainAndTestFencingButDoNotCutPower(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\ntoken:joe@pve!ha:0:1:\nrole:HA:Sys.Console:\n"+
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\ntoken:joe@pve!ha:0:1:\nrole:HA:Sys.Console:\n"+
 		"acl:1:/:joe@pve:Administrator:\nacl:1:/:joe@pve!ha:HA:\n")
 	for _, c := range []struct {
 		token, line string
@@ -109,7 +109,7 @@ func TestAdministratorsDrainAndTestFencingButDoNotCutPower(t *testing.T) {
 		{"all", "POST /sauh/ha/fence-test/n1 switch=1", true},
 		{"all", "GET /sauh/ha/fence", true},
 	} {
-		r := ask(t, srv, c.line, "Authorization: PVEAPIToken=joe@pve!"+c.token+"="+tokenSecret)
+		r := doRequest(t, srv, c.line, "Authorization: PVEAPIToken=joe@pve!"+c.token+"="+tokenSecret)
 		if strings.HasPrefix(r.status, "403") != c.refused {
 			t.Errorf("%s with token %s: %s", c.line, c.token, r.status)
 		}
@@ -117,7 +117,7 @@ func TestAdministratorsDrainAndTestFencingButDoNotCutPower(t *testing.T) {
 }
 
 func TestASecondFactorIsAskedForUntilItIsDisabled(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	n.ChangeUsers(func(b *access.Book) {
 		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "app", Description: "phone"}}}}
@@ -134,12 +134,12 @@ func TestASecondFactorIsAskedForUntilItIsDisabled(t *testing.T) {
 		"PUT /access/tfa/joe@pve/recovery enable=0&password=joes+password": "400",
 		"GET /access/tfa/joe@pve/other":                                    "500 no such tfa entry",
 	} {
-		if r := ask(t, srv, line, cookie, csrf); !strings.HasPrefix(r.status, want) {
+		if r := doRequest(t, srv, line, cookie, csrf); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: %s, want %s", line, r.status, want)
 		}
 	}
-	ask(t, srv, "PUT"+entry+" enable=0&description=lost&password=joes+password", cookie, csrf)
-	if r := ask(t, srv, "GET"+entry, cookie); r.data["enable"] != 0.0 || r.data["description"] != "lost" {
+	doRequest(t, srv, "PUT"+entry+" enable=0&description=lost&password=joes+password", cookie, csrf)
+	if r := doRequest(t, srv, "GET"+entry, cookie); r.data["enable"] != 0.0 || r.data["description"] != "lost" {
 		t.Errorf("after the change: %s", r.body)
 	}
 	if set, body := changeSession(t, srv, "POST", joesLogin); set == nil {

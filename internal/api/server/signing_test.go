@@ -13,8 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// aged is a login, and then a key that has signed for a day. It gives the login's headers and the key.
-func aged(t *testing.T, n *demotest.Node, logIn func() (string, string)) (cookie string, old access.Key) {
+// loginWithOldKey logs in, and then ages the signing key by a day. It returns the login's cookie and the key.
+func loginWithOldKey(t *testing.T, n *demotest.Node, logIn func() (string, string)) (cookie string, old access.Key) {
 	t.Helper()
 	cookie, _ = logIn()
 	n.ChangeUsers(func(b *access.Book) {
@@ -28,11 +28,11 @@ func aged(t *testing.T, n *demotest.Node, logIn func() (string, string)) (cookie
 }
 
 func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	logIn := func() (string, string) { return login(t, srv, "joe@pve", "joes password") }
-	before, old := aged(t, n, logIn)
+	before, old := loginWithOldKey(t, n, logIn)
 	after, _ := logIn()
-	_, _ = logIn() // which needs no other
+	_, _ = logIn() // which needs no further rotation
 	keys := n.Users().Keys
 	if len(keys) != 2 || slices.Equal(keys[0].Secret, old.Secret) || !slices.Equal(keys[1].Secret, old.Secret) {
 		t.Errorf("%d keys, want a new one before the old", len(keys))
@@ -41,19 +41,19 @@ func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
 		t.Errorf("the new key is of %s and has %d bytes", time.Unix(keys[0].Created, 0), len(keys[0].Secret))
 	}
 	for name, cookie := range map[string]string{"of the old key": before, "of the new one": after} {
-		if r := ask(t, srv, "GET /version", cookie); r.status != "200 OK" {
+		if r := doRequest(t, srv, "GET /version", cookie); r.status != "200 OK" {
 			t.Errorf("the ticket %s: %s", name, r.status)
 		}
 	}
 }
 
 func TestWithoutAQuorumTheOldKeySignsOn(t *testing.T) {
-	srv, n, _ := office(t, joe)
+	srv, n, _ := newAuthServer(t, joe)
 	logIn := func() (string, string) { return login(t, srv, "joe@pve", "joes password") }
-	_, old := aged(t, n, logIn)
+	_, old := loginWithOldKey(t, n, logIn)
 	n.Store.SetQuorate(false)
 	cookie, _ := logIn()
-	if r := ask(t, srv, "GET /version", cookie); r.status != "200 OK" {
+	if r := doRequest(t, srv, "GET /version", cookie); r.status != "200 OK" {
 		t.Errorf("its ticket: %s", r.status)
 	}
 	ticket, err := url.QueryUnescape(strings.TrimPrefix(cookie, "Cookie: PVEAuthCookie="))
@@ -65,7 +65,7 @@ func TestWithoutAQuorumTheOldKeySignsOn(t *testing.T) {
 	}
 	n.Store.SetQuorate(true)
 	n.Store.OnTxn(func(store.Txn) error { return errors.New("the disk is full") })
-	if r := ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "401 authentication failure" {
-		t.Errorf("the old key signed on although the cluster can write: %s", r.status)
+	if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "401 authentication failure" {
+		t.Errorf("the old key still signs although the cluster has quorum: %s", r.status)
 	}
 }

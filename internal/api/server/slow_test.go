@@ -18,20 +18,20 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// pipes is a listener without a network, which time in a bubble can pass by.
-type pipes chan net.Conn
+// pipeListener is a listener without a network, so that time can advance in a synctest bubble.
+type pipeListener chan net.Conn
 
-func (p pipes) Accept() (net.Conn, error) {
+func (p pipeListener) Accept() (net.Conn, error) {
 	if c, ok := <-p; ok {
 		return c, nil
 	}
 	return nil, net.ErrClosed
 }
-func (p pipes) Close() error   { return nil }
-func (p pipes) Addr() net.Addr { return &net.UnixAddr{} }
+func (p pipeListener) Close() error   { return nil }
+func (p pipeListener) Addr() net.Addr { return &net.UnixAddr{} }
 
-// client connects to a server that ends with the bubble.
-func (p pipes) client(t *testing.T, n *demotest.Node) net.Conn {
+// client connects to a server that stops with the bubble.
+func (p pipeListener) client(t *testing.T, n *demotest.Node) net.Conn {
 	srv := &http.Server{Handler: server.New(n.Backend, server.Options{Local: func(*http.Request) bool { return true }})}
 	go srv.Serve(p)
 	near, far := net.Pipe()
@@ -46,7 +46,7 @@ func TestWhoSendsSlowlyIsAnsweredAllTheSame(t *testing.T) {
 		{"POST /api2/json/nodes/n1/storage/nas/upload", "--border\r\n", "HTTP/1.1 400 the upload was interrupted: "},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			conn, begun := make(pipes).client(t, demotest.New(t)), time.Now()
+			conn, begun := make(pipeListener).client(t, demotest.New(t)), time.Now()
 			fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/form-data; boundary=border\r\nContent-Length: 1000\r\n\r\n%s", tc.head, tc.body)
 			line, err := bufio.NewReader(conn).ReadString('\n')
 			if err != nil || !strings.HasPrefix(line, tc.want) {
@@ -70,7 +70,7 @@ func TestWhoReadsNoFilesOfGuestsGetsNoMoreOfThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := demotest.New(t)
 		n.Backend.Agent = zeroFiles{}
-		p := make(pipes)
+		p := make(pipeListener)
 		conn := p.client(t, n)
 		ask := func() {
 			fmt.Fprint(conn, "GET /api2/json/nodes/n1/qemu/100/agent/file-read?file=/dev/zero HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -101,7 +101,7 @@ func TestWhoReadsNothingLosesTheConnection(t *testing.T) {
 		for i := range 1000 {
 			n.Put(model.GuestConfigKey("n1", model.VMID(1000+i)), "memory: 64\n")
 		}
-		conn := make(pipes).client(t, n)
+		conn := make(pipeListener).client(t, n)
 		fmt.Fprint(conn, "GET /api2/json/nodes/n1/qemu HTTP/1.1\r\nHost: x\r\n\r\n")
 		time.Sleep(5 * time.Minute)
 		if n, err := io.Copy(io.Discard, conn); err != nil || n > 10_000 {

@@ -56,7 +56,7 @@ func (c *consoles) spiceChannel(config map[string]any) net.Conn {
 	if n, err := channel.Read(record); err != nil || string(record[:n]) != "RED" {
 		c.t.Fatalf("the first record is %q, %v", record[:n], err)
 	}
-	hears(c.t, channel, "Q")
+	expectRead(c.t, channel, "Q")
 	return channel
 }
 
@@ -72,7 +72,7 @@ POST /nodes/n1/qemu/999/spiceproxy
 func TestASPICEViewerReachesOnlyItsGuestThroughAnotherNode(t *testing.T) {
 	c := openSPICE(t, server.Options{})
 	const forbidden = "403 Permission check failed (/vms/102, VM.Console)"
-	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/spiceproxy", as("max")); r.status != forbidden {
+	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/spiceproxy", as("max")); r.status != forbidden {
 		t.Errorf("a user without the privilege: %s", r.status)
 	}
 	config := c.proxy("spiceproxy?proxy=n1.example.org", as("joe"))

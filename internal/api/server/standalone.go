@@ -27,7 +27,7 @@ type Standalone struct {
 	Cluster api.Cluster
 	// Access must have no user except root@pam.
 	Access api.Access
-	// Absent is the error for every request that is not served.
+	// NotMember returns the error for every request that is not served.
 	Absent func() error
 }
 

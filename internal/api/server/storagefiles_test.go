@@ -80,7 +80,7 @@ func TestAFileIsUploadedAsItComes(t *testing.T) {
 	}
 }
 
-// unread fails the test if anybody wants the file.
+// unread fails the test if the file is read.
 type unread struct{ t *testing.T }
 
 func (u unread) Read([]byte) (int, error) {

@@ -34,7 +34,7 @@ func TestATargetNodeLeavesTheStoragesSharedWithIt(t *testing.T) {
 	}
 	srv := serve(t, n)
 	for target, want := range map[string]string{"n1": "all local pair there", "n2": "all pair", "n3": "all"} {
-		body := ask(t, srv, "GET /nodes/n1/storage?target="+target).body
+		body := doRequest(t, srv, "GET /nodes/n1/storage?target="+target).body
 		var got []string
 		for _, s := range storages {
 			if strings.Contains(body, `"storage":"`+s[0]+`"`) {
@@ -67,7 +67,7 @@ func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
 	} {
 		n := demotest.New(t)
 		n.Backend.Files = copies{n.Backend.Files, n}
-		r := ask(t, serve(t, n), content+request)
+		r := doRequest(t, serve(t, n), content+request)
 		if got := strings.Join(n.Calls(), "\n"); got != "Files.CopyVolume "+want || !strings.Contains(r.body, "UPID:") {
 			t.Errorf("%s: got %s and the calls %s", request, r.body, got)
 		}
@@ -75,7 +75,7 @@ func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
 }
 
 func TestUploadingASnippetRequiresDatastoreAllocate(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nrole:Uploader:Datastore.AllocateTemplate:\n"+
+	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nrole:Uploader:Datastore.AllocateTemplate:\n"+
 		"acl:1:/storage/nas:joe@pve:Uploader:\n"+
 		"user:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/storage/nas:ann@pve:PVEDatastoreAdmin:\n")
 	const refused = "403 Permission check failed (/storage/nas, Datastore.Allocate)"
@@ -106,7 +106,7 @@ func TestUploadingASnippetRequiresDatastoreAllocate(t *testing.T) {
 
 // The transcript hides times.
 func TestEachRunOfAScheduleFollowsThePreviousOne(t *testing.T) {
-	got := ask(t, serve(t, demotest.New(t)), "GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=2")
+	got := doRequest(t, serve(t, demotest.New(t)), "GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=2")
 	const want = `{"data":[{"timestamp":1500,"utc":"Thu Jan  1 00:25:00 1970"},` +
 		`{"timestamp":1800,"utc":"Thu Jan  1 00:30:00 1970"}]}`
 	if got.body != want {

@@ -37,7 +37,7 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 				}
 			}
 		}
-		if err := json.Unmarshal([]byte(ask(t, srv, "GET "+path).body), &answer); err != nil {
+		if err := json.Unmarshal([]byte(doRequest(t, srv, "GET "+path).body), &answer); err != nil {
 			t.Fatal(err)
 		}
 		var got []string
@@ -56,15 +56,15 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 			t.Errorf("%s (-want +got):\n%s", path, diff)
 		}
 	}
-	if r := ask(t, srv, "GET /storage/off"); r.data["disable"] != 1.0 {
+	if r := doRequest(t, srv, "GET /storage/off"); r.data["disable"] != 1.0 {
 		t.Errorf("a disabled storage: %s", r.body)
 	}
 }
 
-// Libraries for Python send a list as a parameter that comes again and again.
+// Python libraries send a list as a repeated parameter.
 func TestListsOfANewStorageMayComeInPieces(t *testing.T) {
 	n := demotest.New(t)
-	r := ask(t, serve(t, n), "POST /storage storage=s1&type=dir&nodes=n3&nodes=n2&content=images&content=iso&path=/x")
+	r := doRequest(t, serve(t, n), "POST /storage storage=s1&type=dir&nodes=n3&nodes=n2&content=images&content=iso&path=/x")
 	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "\tcontent images,iso\n\tnodes n3,n2\n") {
 		t.Errorf("%s:\n%s", r.body, file)
 	}

@@ -17,7 +17,7 @@ import (
 // vncShell requests a ticket for n2 through n1, and connects.
 func (c *consoles) vncShell(form string, headers ...string) (net.Conn, map[string]any) {
 	c.t.Helper()
-	r := ask(c.t, c.front, "POST /nodes/n2/vncshell "+form, headers...)
+	r := doRequest(c.t, c.front, "POST /nodes/n2/vncshell "+form, headers...)
 	if r.status != "200 OK" {
 		c.t.Fatal(r.status, r.body)
 	}
@@ -42,9 +42,9 @@ func TestAUserOpensAVNCShellThroughAnotherNode(t *testing.T) {
 		before := len(c.n2.Calls())
 		conn, data := c.vncShell(tc.form, as("sam"))
 		logIn(t, conn, data[tc.secret].(string))
-		hears(t, conn, "\x00\x00\x00\x00")
+		expectRead(t, conn, "\x00\x00\x00\x00")
 		_, _ = io.WriteString(conn, "\x01"+"\x04\x01\x00\x00\x00\x00\x00w"+"\x04\x01\x00\x00\x00\x00\xff\x0d")
-		hears(t, conn, tc.size)
+		expectRead(t, conn, tc.size)
 		if rest := testutil.Value(io.ReadAll(conn))(t); !strings.HasSuffix(string(rest), "Shell of n2") {
 			t.Errorf("ServerInit ends with %q", rest)
 		}
@@ -64,7 +64,7 @@ func TestAVNCShellEndsWithTheReason(t *testing.T) {
 
 	conn, _ := c.vncShell("websocket=1", as("sam"))
 	logIn(t, conn, "a guess")
-	hears(t, conn, "\x00\x00\x00\x01")
+	expectRead(t, conn, "\x00\x00\x00\x01")
 	if _, err := io.ReadAll(conn); err == nil || !strings.Contains(err.Error(), "wrong password") {
 		t.Errorf("with a wrong password: %v", err)
 	}
@@ -88,12 +88,12 @@ func TestAVNCShellRefusesInvalidRequests(t *testing.T) {
 		{"spiceshell", "sam", "501 Method 'POST /nodes/n2/spiceshell' not implemented: Sauh has no SPICE server for a " +
 			"node's shell; use termproxy or vncshell instead"},
 	} {
-		if r := ask(t, c.front, "POST /nodes/n2/"+tc.line, as(tc.user)); !strings.Contains(r.status+r.body, tc.want) {
+		if r := doRequest(t, c.front, "POST /nodes/n2/"+tc.line, as(tc.user)); !strings.Contains(r.status+r.body, tc.want) {
 			t.Errorf("%s: got %s %s, want %q", tc.line, r.status, r.body, tc.want)
 		}
 	}
-	shell := nodeAddress("n2", ask(t, c.front, "POST /nodes/n2/vncshell", as("sam")).data)
-	terminal := nodeAddress("n2", ask(t, c.front, "POST /nodes/n2/termproxy", as("sam")).data)
+	shell := nodeAddress("n2", doRequest(t, c.front, "POST /nodes/n2/vncshell", as("sam")).data)
+	terminal := nodeAddress("n2", doRequest(t, c.front, "POST /nodes/n2/termproxy", as("sam")).data)
 	for why, address := range map[string]string{
 		"another size":       strings.Replace(shell, "-900x510", "-9000x5100", 1),
 		"a termproxy ticket": strings.Replace(terminal, "port=5900", "port=5901", 1),

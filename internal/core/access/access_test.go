@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/schema"
 )
 
-// town is a file with every kind of line and every way in which rights come about.
-const town = `user:ada@pve:1:0:Ada:L%C3%B6f:ada@example.org:one%3A two%25::
+// sampleConfig has every kind of line and every way to obtain privileges.
+const sampleConfig = `user:ada@pve:1:0:Ada:L%C3%B6f:ada@example.org:one%3A two%25::
 token:ada@pve!all:0:0::
 token:ada@pve!ci:0:1::
 user:ben@pve:1:0::::::
@@ -55,37 +55,38 @@ func parse(t *testing.T, text string) *access.Config {
 }
 
 func TestAFileIsPrintedAsItWasRead(t *testing.T) {
-	got := string(parse(t, town).Print())
-	want := strings.ReplaceAll(town, "acl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@ops:Power:\n",
-		"acl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:@ops:Power:\n") // in the order of the roles
+	got := string(parse(t, sampleConfig).Print())
+	want := strings.ReplaceAll(sampleConfig, "acl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@ops:Power:\n",
+		// sorted by role
+		"acl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:@ops:Power:\n")
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	c := parse(t, town)
+	c := parse(t, sampleConfig)
 	if u := c.Users["ada@pve"]; u.LastName != "Löf" || u.Comment != "one: two%" {
 		t.Errorf("got %+v", u)
 	}
 }
 
 func TestPrivilegesOnAPathAreThoseOfProxmoxVE(t *testing.T) {
-	c := parse(t, town)
+	c := parse(t, sampleConfig)
 	for _, tc := range []struct{ who, path, want string }{
 		{"ben@pve", "/", ""},
 		{"ben@pve", "/vms/999", "user"},
 		{"ada@pve", "/vms/100", "VM.Audit"}, // her own entry replaces the group's
-		{"ada@pve", "/vms/100/x", "user"},   // which it does on that path alone, without propagation
+		{"ada@pve", "/vms/100/x", "user"},   // but only on that path, because it does not propagate
 		{"ada@pve", "/vms/200", "VM.Audit,VM.PowerMgmt"},
 		{"ben@pve", "/vms/200", ""}, // one of his groups has NoAccess
 		{"ben@pve", "/vms/300", "VM.Audit,VM.PowerMgmt"},
 		{"ben@pve", "//vms//300/", "VM.Audit,VM.PowerMgmt"},
 		{"ben@pve", "/vms/30 0", ""},
 		{"cyd@pam", "/vms/100", "VM.Audit,VM.PowerMgmt"}, // from the pool
-		{"cyd@pam", "/vms/102", "VM.Audit,VM.PowerMgmt"}, // from the pool around the pool
+		{"cyd@pam", "/vms/102", "VM.Audit,VM.PowerMgmt"}, // from the parent pool
 		{"cyd@pam", "/vms/103", ""},
 		{"cyd@pam", "/storage/nas", "Datastore.AllocateSpace,Datastore.Audit,VM.Audit,VM.PowerMgmt"},
 		{"ada@pve!all", "/vms/100", "VM.Audit"},
 		{"ada@pve!ci", "/vms/100", ""},
-		{"ada@pve!ci", "/vms/200", "VM.Audit,VM.PowerMgmt"}, // what both have
+		{"ada@pve!ci", "/vms/200", "VM.Audit,VM.PowerMgmt"}, // the intersection
 		{"ada@pve!gone", "/vms/200", ""},
 		{"root@pam!gone", "/vms/200", ""},
 		{"nobody@pve", "/vms/200", ""},
@@ -104,9 +105,9 @@ func TestPrivilegesOnAPathAreThoseOfProxmoxVE(t *testing.T) {
 	}
 }
 
-// Rights remember what they worked out for neighbours of a path.
+// Privileges caches results for the siblings of a path.
 func TestRightsOnAPathDoNotHangOnWhatWasAskedBefore(t *testing.T) {
-	c := parse(t, town)
+	c := parse(t, sampleConfig)
 	paths := strings.Fields("/ /vms /vms/999 /vms/100 /vms/101 /vms/102 /vms/200 /vms/201 /vms/300 /vms/301 /storage /storage/x /storage/nas /storage/ssd /storage/y /pool/shop /pool/shop/web /pool/x /nodes/n1")
 	for _, id := range strings.Fields("ada@pve ada@pve!all ada@pve!ci ben@pve cyd@pam eve@pve root@pam nobody@pve") {
 		for _, backwards := range []bool{false, true} {
@@ -128,7 +129,7 @@ func TestNoAccessOfAPoolCountsMoreThanARoleOnItsMember(t *testing.T) {
 	c := parse(t, "user:u@pve:1:\npool:p::100:\nacl:1:/pool/p:u@pve:NoAccess:\nacl:1:/vms/100:u@pve:PVEAdmin:\nacl:1:/vms/101:u@pve:PVEAdmin:\n")
 	r := c.Rights("u@pve")
 	if r.Has("/vms/100", "VM.Audit") || !r.Has("/vms/101", "VM.Audit") {
-		t.Error("the pool's NoAccess does not hold for its member alone")
+		t.Error("the pool's NoAccess does not apply to exactly its members")
 	}
 }
 
@@ -139,7 +140,7 @@ func TestRootsTokens(t *testing.T) {
 		t.Error("wrong rights")
 	}
 	if err := access.Allow(access.RootOnly{}, all, nil); !errors.Is(err, model.ErrForbidden) {
-		t.Errorf("a token does what root alone may: %v", err)
+		t.Errorf("a token passes a root-only check: %v", err)
 	}
 }
 
@@ -150,7 +151,7 @@ func TestBuiltInRoles(t *testing.T) {
 		"PVEMappingUser": 2, "PVEPoolAdmin": 2, "PVEPoolUser": 1, "PVESDNAdmin": 3, "PVESDNUser": 2, "PVESysAdmin": 3, "PVETemplateUser": 2,
 		"PVEUserAdmin": 3, "PVEVMAdmin": 23, "PVEVMUser": 10,
 	}
-	// All but Sys' four, Realm.Allocate, Permissions.Modify and Mapping.Modify.
+	// All except the four root-only Sys privileges, Realm.Allocate, Permissions.Modify and Mapping.Modify.
 	want["PVEAdmin"] = want["Administrator"] - 7
 	got := map[string]int{}
 	for name, privs := range c.Roles {
@@ -176,7 +177,7 @@ func TestWhatMakesNoSenseIsNamedAndPassedOver(t *testing.T) {
 }
 
 func TestWhoMayLogIn(t *testing.T) {
-	c := parse(t, town+"token:ada@pve!old:5:0::\ntoken:dan@pve!t1:0:0::\n")
+	c := parse(t, sampleConfig+"token:ada@pve!old:5:0::\ntoken:dan@pve!t1:0:0::\n")
 	for id, want := range map[string]string{
 		"ada@pve": "", "ada@pve!ci": "", "dan@pve": "disabled", "dan@pve!t1": "disabled", "eve@pve": "expired", "ada@pve!old": "expired", "x@pve": "no such user", "ada@pve!xx": "no such token",
 	} {
@@ -187,7 +188,7 @@ func TestWhoMayLogIn(t *testing.T) {
 	}
 }
 
-// Names, paths and privileges of the schema that clients know: with it, each of its checks has to be read.
+// Every permission check in the Proxmox VE schema must parse.
 func TestEveryCheckOfTheSchemaIsKnown(t *testing.T) {
 	for _, m := range schema.Load().Methods {
 		if _, err := access.ParseCheck([]byte(m.Permissions)); err != nil {
@@ -196,17 +197,17 @@ func TestEveryCheckOfTheSchemaIsKnown(t *testing.T) {
 	}
 }
 
-// The file separates things with these, and reading it trims blanks: such a name would come back as another user's.
+// These characters are separators or are trimmed, so such a name would be read back as another user's.
 func TestNoUsersNameIsReadAsAnothers(t *testing.T) {
 	for _, name := range []string{
 		"x,ada@pve", "x;ada@pve", "x ada@pve", "\u00a0ada@pve", "\u0085ada@pve", "\u2028ada@pve", "\vada@pve", "x\nada@pve", "x:ada@pve", "\xffada@pve",
 	} {
-		c := parse(t, town)
+		c := parse(t, sampleConfig)
 		if err := c.AddUser(name, access.User{Enabled: true}, []string{"night"}); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
-	c := parse(t, town)
+	c := parse(t, sampleConfig)
 	if err := c.AddUser("jürgen+x@pve", access.User{}, nil); err != nil || parse(t, string(c.Print())).Users["jürgen+x@pve"] == nil {
 		t.Errorf("a good name: %v", err)
 	}

@@ -10,47 +10,47 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Check is what a request needs. Its forms are those of Proxmox VE's schema: [Anybody], [LoggedIn], [RootOnly], [All], [AnyOf],
-// [Needs], [Self], [AllocateUser], [UserGroup] and [Grant].
+// Check is the permission requirement of a request. Its forms are those of Proxmox VE's schema: [Anybody], [LoggedIn],
+// [RootOnly], [All], [AnyOf], [Needs], [Self], [AllocateUser], [UserGroup] and [Grant].
 type Check interface {
-	// allows returns nil, or why not: model.ErrForbidden, and model.ErrNotFound for a user that the request names and that does not exist.
+	// allows returns nil, model.ErrForbidden, or model.ErrNotFound if the request names a user that does not exist.
 	allows(r *Rights, params map[string]string) error
 }
 
 type (
-	// Anybody is allowed, also without a login.
+	// Anybody allows all requests, even without a login.
 	Anybody struct{}
-	// LoggedIn allows every user and token. What the answer then shows is the business of the request.
+	// LoggedIn allows every user and token. The handler must filter its response.
 	LoggedIn struct{}
-	// RootOnly allows Root, which is also allowed by every other check, and not Root's tokens.
+	// RootOnly allows only Root, and not Root's tokens. Every other check also allows Root.
 	RootOnly struct{}
-	// All of the checks must allow.
+	// All requires every check to pass.
 	All []Check
-	// AnyOf the checks must allow.
+	// AnyOf requires at least one check to pass.
 	AnyOf []Check
-	// Needs asks for privileges on a path, in which "{name}" stands for a parameter.
+	// Needs requires privileges on a path, in which "{name}" is replaced by a parameter.
 	Needs struct {
 		Path       string
 		Privileges []string
 		Any        bool   // one of them suffices
-		Param      string // must be given, or nobody is allowed
+		Param      string // a parameter without which the check fails
 	}
-	// Self allows who asks about himself: the parameter userid. A token is not its user.
+	// Self requires the parameter userid to be the caller. A token does not count as its user.
 	Self struct{}
-	// AllocateUser asks for Realm.AllocateUser on the realm of the parameter userid.
+	// AllocateUser requires Realm.AllocateUser on the realm of the parameter userid.
 	AllocateUser struct{}
-	// UserGroup asks for one of the privileges on all groups, or on one in which the user of the parameter userid is.
+	// UserGroup requires one of the privileges on all groups, or on a group of the user in the parameter userid.
 	UserGroup struct {
 		Privileges []string
-		// Groups is "create" or "update" where the parameter groups says where the user will be: the privilege is needed on each of them.
-		// With "create" there is no user yet.
+		// Groups is "create" or "update" if the parameter groups lists the user's future groups, each of which requires
+		// the privilege. With "create", the user does not exist yet.
 		Groups string
 	}
-	// Grant asks for the right to grant others something on a path.
+	// Grant requires the privilege to change the permissions on a path.
 	Grant struct{ Path string }
 )
 
-// Allow returns nil if the request with these parameters is allowed. r is nil for who did not log in.
+// Allow returns nil if a request with these parameters is allowed. r is nil for an unauthenticated client.
 func Allow(c Check, r *Rights, params map[string]string) error {
 	if _, open := c.(Anybody); open || r != nil && r.id == Root {
 		return nil
@@ -61,13 +61,15 @@ func Allow(c Check, r *Rights, params map[string]string) error {
 	return c.allows(r, params)
 }
 
-// refusal begins with the words of Proxmox VE, which clients match.
-const refusal = "Permission check failed"
+// permissionDenied is Proxmox VE's message, which clients match.
+const permissionDenied = "Permission check failed"
 
-// forbidden names what is missing.
-func forbidden(what string) error { return model.Errorf(model.ErrForbidden, "%s (%s)", refusal, what) }
+// forbidden returns an ErrForbidden that names the missing permission.
+func forbidden(what string) error {
+	return model.Errorf(model.ErrForbidden, "%s (%s)", permissionDenied, what)
+}
 
-// missing says what would satisfy a check that has failed with err. It depends only on the request and on the caller's
+// missing describes what would satisfy a check that has failed with err. It depends only on the request and on the caller's
 // privileges, so it does not reveal which objects exist.
 func missing(c Check, r *Rights, params map[string]string, err error) string {
 	switch c := c.(type) {
@@ -82,7 +84,7 @@ func missing(c Check, r *Rights, params map[string]string, err error) string {
 			}
 		}
 	}
-	if what, ok := strings.CutPrefix(err.Error(), refusal+" ("); ok {
+	if what, ok := strings.CutPrefix(err.Error(), permissionDenied+" ("); ok {
 		return strings.TrimSuffix(what, ")")
 	}
 	return err.Error()
@@ -205,7 +207,7 @@ func (c UserGroup) allows(r *Rights, params map[string]string) error {
 	return forbidden(missing(c, r, params, nil))
 }
 
-// UsersWith lists the members of all groups on which one of the privileges is granted, in order.
+// UsersWith returns the sorted members of all groups on which one of the privileges is granted.
 func (r *Rights) UsersWith(privileges ...string) []string {
 	members := map[string]bool{}
 	for name, g := range r.cfg.Groups {
@@ -220,7 +222,7 @@ func (c Grant) allows(r *Rights, params map[string]string) error {
 	return r.MayGrant(fill(c.Path, params))
 }
 
-// MayGrant says whether rights on path may be given to others at all; which ones, [Config.Grant] decides.
+// MayGrant returns nil if the caller may change the permissions on path. [Config.Grant] decides which roles.
 func (r *Rights) MayGrant(path string) error {
 	path, ok := NormalizePath(path)
 	if !ok {

@@ -100,9 +100,9 @@ func TestAnUnknownCheckIsAnError(t *testing.T) {
 }
 
 func TestNobodyGrantsMoreThanHeHas(t *testing.T) {
-	grant := func(who, path, role string, propagate, remove bool) (*access.Config, error) {
+	grant := func(subject, path, role string, propagate, remove bool) (*access.Config, error) {
 		c := parse(t, office)
-		return c, c.Grant(c.Rights(who), access.Granting{Path: path, Users: []string{"guest@pve"}, Roles: []string{role}, Propagate: propagate, Remove: remove})
+		return c, c.Grant(c.Rights(subject), access.Granting{Path: path, Users: []string{"guest@pve"}, Roles: []string{role}, Propagate: propagate, Remove: remove})
 	}
 	for _, tc := range []struct {
 		who, path, role string
@@ -132,7 +132,7 @@ func TestNobodyGrantsMoreThanHeHas(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(before), string(c.Print())); diff != "" {
-		t.Errorf("taking back leaves something:\n%s", diff)
+		t.Errorf("revoking leaves an entry:\n%s", diff)
 	}
 }
 

@@ -9,18 +9,18 @@ import (
 	"sauh.dev/sauh/internal/core/quota"
 )
 
-// Config is what user.cfg says. Its maps are never nil after [Parse]. Whoever shares one with others does not change it.
+// Config is the content of user.cfg. Its maps are never nil after [Parse]. A shared Config must not be modified.
 type Config struct {
-	Users  map[string]*User // by "name@realm"; Root is always there
+	Users  map[string]*User // by "name@realm"; always includes Root
 	Groups map[string]*Group
-	Pools  map[string]*Pool           // "a/b" is inside "a"
-	Roles  map[string]map[string]bool // the privileges of each role, the built-in ones among them
+	Pools  map[string]*Pool           // "a/b" is nested in "a"
+	Roles  map[string]map[string]bool // privileges by role, including the built-in roles
 	ACL    map[string]*Entry          // by path
 
 	identities map[string]int64 // by user; see [IdentitiesFile]
 }
 
-// User is a person or a program with a name.
+// User is an account.
 type User struct {
 	Enabled                             bool
 	Expire                              int64 // Unix seconds, 0 for never
@@ -33,7 +33,8 @@ type User struct {
 type Token struct {
 	Expire  int64 // Unix seconds, 0 for never
 	Comment string
-	// Separate: it may do what both the user and its own entries of the access control list allow. Otherwise it may do what the user may.
+	// Separate enables privilege separation: the token has only the privileges that both its user and its own ACL
+	// entries grant. Otherwise it has all of its user's.
 	Separate bool
 }
 
@@ -43,10 +44,10 @@ type Group struct {
 	Comment string
 }
 
-// Pool is a set of guests and storages. Who has rights on "/pool/<name>" has them on its members.
+// Pool is a set of guests and storages. Privileges on "/pool/<name>" apply to its members.
 type Pool struct {
 	Comment  string
-	Guests   map[model.VMID]bool // a guest is in one pool at most
+	Guests   map[model.VMID]bool // a guest is in at most one pool
 	Storages map[string]bool
 
 	// The other fields are kept in [PoolsFile].
@@ -58,10 +59,10 @@ type Pool struct {
 	NetworkGrants  []NetworkGrant
 }
 
-// Grants are roles or privileges, each with whether it also holds below the path.
+// Grants maps roles or privileges to whether they propagate to subpaths.
 type Grants map[string]bool
 
-// Entry is what an access control list grants on one path: roles by user, group and token.
+// Entry has the roles granted on one ACL path, by user, group and token.
 type Entry struct {
 	Users, Groups, Tokens map[string]Grants
 }
@@ -72,7 +73,7 @@ func newEntry() *Entry {
 
 func newPool() *Pool { return &Pool{Guests: map[model.VMID]bool{}, Storages: map[string]bool{}} }
 
-// PoolOf names the pool of a guest, "" for none.
+// PoolOf returns a guest's pool, or "".
 func (c *Config) PoolOf(id model.VMID) string {
 	for name, p := range c.Pools {
 		if p.Guests[id] {
@@ -82,7 +83,7 @@ func (c *Config) PoolOf(id model.VMID) string {
 	return ""
 }
 
-// GroupsOf lists the groups of a user, in order.
+// GroupsOf returns a user's groups, sorted.
 func (c *Config) GroupsOf(user string) []string {
 	var out []string
 	for name, g := range c.Groups {
@@ -94,7 +95,7 @@ func (c *Config) GroupsOf(user string) []string {
 	return out
 }
 
-// User returns model.ErrNotFound with the words of Proxmox VE, which clients look for.
+// User returns a user, or model.ErrNotFound with the Proxmox VE message that clients match.
 func (c *Config) User(id string) (*User, error) {
 	if u := c.Users[id]; u != nil {
 		return u, nil
@@ -118,8 +119,8 @@ func (c *Config) Token(id string) (*Token, error) {
 	return nil, model.Errorf(model.ErrNotFound, "no such token '%s' for user '%s'", name, owner)
 }
 
-// MayLogIn says why the user or token cannot be used at now: it does not exist, is disabled or expired. The reason is for the log, not
-// for who asks.
+// MayLogIn returns an error if the user or token does not exist, is disabled, or has expired at now. The reason is for
+// the log and must not reach the client.
 func (c *Config) MayLogIn(id string, now time.Time) error {
 	owner := id
 	if user, _, isToken := SplitToken(id); isToken {
@@ -128,7 +129,7 @@ func (c *Config) MayLogIn(id string, now time.Time) error {
 		if err != nil {
 			return err
 		}
-		if over(t.Expire, now) {
+		if isExpired(t.Expire, now) {
 			return fmt.Errorf("token '%s' expired", id)
 		}
 	}
@@ -138,10 +139,10 @@ func (c *Config) MayLogIn(id string, now time.Time) error {
 		return err
 	case !u.Enabled:
 		return fmt.Errorf("user '%s' is disabled", owner)
-	case over(u.Expire, now):
+	case isExpired(u.Expire, now):
 		return fmt.Errorf("user '%s' access expired", owner)
 	}
 	return nil
 }
 
-func over(expire int64, now time.Time) bool { return expire != 0 && expire < now.Unix() }
+func isExpired(expire int64, now time.Time) bool { return expire != 0 && expire < now.Unix() }

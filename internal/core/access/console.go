@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// ConsoleLife is how long a ticket for a console is valid, as in Proxmox VE. A client asks for it and opens the console at once.
+// ConsoleLifetime is how long a console ticket is valid, as in Proxmox VE. Clients open the console immediately.
 const ConsoleLife = 40 * time.Second
 
 const (
@@ -14,15 +14,16 @@ const (
 	consolePrefix = ":PVEVNC:"
 )
 
-// Console is what a ticket opens, and for whom.
+// Console identifies the console that a ticket opens, and its user.
 type Console struct {
 	User string // or token
-	Path string // of the guest, as in access control lists
+	Path string // the guest's ACL path
 	Port int
 }
 
-// ConsoleTicket proves for ConsoleLife that the user may open the console. There must be a key. It is "<password>:PVEVNC:<time>::<signature>", as clients
-// expect: who logs in to a display with the whole ticket shows its first eight characters alone. password has no colon.
+// ConsoleTicket returns a ticket that lets the user open the console for ConsoleLifetime. k must not be empty. The
+// format is "<password>:PVEVNC:<time>::<signature>", as clients expect: one that uses the whole ticket as the VNC
+// password sends only its first eight characters. password must not contain a colon.
 func (k Keys) ConsoleTicket(c Console, password string, now time.Time) string {
 	text := fmt.Sprintf("%s%s%08X", password, consolePrefix, now.Unix())
 	return text + "::" + k[0].sign(forConsole, c.bound(text))
@@ -32,7 +33,8 @@ func (c Console) bound(text string) string {
 	return fmt.Sprintf("%s\x00%s\x00%s\x00%d", text, c.User, c.Path, c.Port)
 }
 
-// VerifyConsole returns the password in a ticket, or ErrTicket if it does not open this console for this user now.
+// VerifyConsole returns the password in a ticket, or ErrTicket if the ticket is not currently valid for this console
+// and user.
 func (k Keys) VerifyConsole(ticket string, c Console, now time.Time) (password string, err error) {
 	text, signature, _ := strings.Cut(ticket, "::")
 	password, at, ok := strings.Cut(text, consolePrefix)

@@ -1,10 +1,11 @@
-// Package access says who may do what: users, groups, roles, pools and access control lists as Proxmox VE has them in
-// user.cfg, and how a person or a program proves who it is: passwords, tickets, tokens and second factors.
+// Package access implements authorization and authentication: users, groups, roles, pools and access control lists in
+// the format of Proxmox VE's user.cfg, and passwords, tickets, tokens and second factors.
 //
-// It decides and computes; random numbers, the time and files come from its callers, and it logs nothing. It is not the API's
-// table of which request needs which right.
+// It is pure: callers supply random numbers, the time and file contents, and it logs nothing. The table of which
+// request needs which privilege is in the API server.
 //
-// Invariant: what is not granted is refused. [Config.Rights] gives the same answer as Proxmox VE for the same file.
+// Invariant: whatever is not granted is denied. [Config.Privileges] gives the same result as Proxmox VE for the same
+// file.
 //
-// Start reading with [Parse] and [Config.Rights]; DESIGN.md has the whole.
+// Start reading with [Parse] and [Config.Privileges]; DESIGN.md describes the design.
 package access

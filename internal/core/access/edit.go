@@ -7,10 +7,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The methods below change a configuration that was parsed for that. After an error it is to be thrown away. Their errors have the
-// words of Proxmox VE where clients look for them.
+// The methods below modify a private copy of the configuration, which must be discarded after an error. Their errors
+// use Proxmox VE's messages where clients match them.
 
-// AddUser makes a user who is a member of groups.
+// AddUser creates a user and adds it to groups.
 func (c *Config) AddUser(id string, u User, groups []string) error {
 	if _, _, ok := SplitUser(id); !ok {
 		return model.Invalidf("userid", "value '%s' does not look like a valid user name", id)
@@ -26,7 +26,7 @@ func (c *Config) AddUser(id string, u User, groups []string) error {
 	return c.Join(id, groups, true)
 }
 
-// ChangeUser sets what f changes of a user; it does not change Tokens.
+// ChangeUser applies f to a user and validates the result. f must not change Tokens.
 func (c *Config) ChangeUser(id string, f func(*User)) error {
 	u, err := c.User(id)
 	if err != nil {
@@ -43,7 +43,7 @@ func (u *User) check() error {
 	return checkPlain("keys", u.Keys)
 }
 
-// Join makes a user a member of groups, and with keep leaves those that he is in already.
+// Join adds a user to groups. Unless keep is set, it removes the user from all other groups.
 func (c *Config) Join(id string, groups []string, keep bool) error {
 	if !keep {
 		for _, g := range c.Groups {
@@ -60,7 +60,8 @@ func (c *Config) Join(id string, groups []string, keep bool) error {
 	return nil
 }
 
-// RemoveUser takes a user out with his tokens, memberships and rights, so that another one of that name begins with nothing.
+// RemoveUser deletes a user with its tokens, memberships and permissions, so that a later user of that name inherits
+// nothing.
 func (c *Config) RemoveUser(id string) error {
 	if id == Root {
 		return model.Invalidf("userid", "%s cannot be deleted; disable the user instead", Root)
@@ -70,17 +71,17 @@ func (c *Config) RemoveUser(id string) error {
 		return err
 	}
 	for name := range u.Tokens {
-		c.forget(func(e *Entry) { delete(e.Tokens, id+"!"+name) })
+		c.pruneACL(func(e *Entry) { delete(e.Tokens, id+"!"+name) })
 	}
-	c.forget(func(e *Entry) { delete(e.Users, id) })
+	c.pruneACL(func(e *Entry) { delete(e.Users, id) })
 	delete(c.Users, id)
 	return c.Join(id, nil, false)
 }
 
-// maxTokens of a user: whoever can log in can make his own, and the file that they stand in must not grow for ever.
+// maxTokens is the limit per user. Any user can create tokens, and user.cfg must not grow without bound.
 const maxTokens = 100
 
-// AddToken makes a token; id is "name@realm!token".
+// AddToken creates a token; id is "name@realm!token".
 func (c *Config) AddToken(id string, t Token) error {
 	owner, name, ok := SplitToken(id)
 	if !ok {
@@ -103,7 +104,7 @@ func (c *Config) AddToken(id string, t Token) error {
 	return u.checkComments(before)
 }
 
-// CommentToken changes what is said of a token.
+// CommentToken changes a token's comment.
 func (c *Config) CommentToken(id, comment string) error {
 	t, err := c.Token(id)
 	if err != nil {
@@ -115,7 +116,8 @@ func (c *Config) CommentToken(id, comment string) error {
 	return c.Users[owner].checkComments(before)
 }
 
-// maxComments is how many bytes the comments of all tokens of a user may have in the file, which is full for everybody with some ten thousand lines.
+// maxComments bounds the encoded size of all of a user's token comments, in bytes. All users share user.cfg, which is
+// full at some ten thousand lines.
 const maxComments = 8 << 10
 
 func (u *User) commentBytes() (sum int) {
@@ -134,18 +136,18 @@ func (u *User) checkComments(before int) error {
 	return nil
 }
 
-// RemoveToken takes a token out with its rights.
+// RemoveToken deletes a token and its permissions.
 func (c *Config) RemoveToken(id string) error {
 	if _, err := c.Token(id); err != nil {
 		return err
 	}
 	owner, name, _ := SplitToken(id)
 	delete(c.Users[owner].Tokens, name)
-	c.forget(func(e *Entry) { delete(e.Tokens, id) })
+	c.pruneACL(func(e *Entry) { delete(e.Tokens, id) })
 	return nil
 }
 
-// AddGroup makes an empty group.
+// AddGroup creates an empty group.
 func (c *Config) AddGroup(name, comment string) error {
 	if !plainID.MatchString(name) {
 		return model.Invalidf("groupid", "group name '%s' contains invalid characters", name)
@@ -157,17 +159,18 @@ func (c *Config) AddGroup(name, comment string) error {
 	return nil
 }
 
-// RemoveGroup takes a group out with its rights.
+// RemoveGroup deletes a group and its permissions.
 func (c *Config) RemoveGroup(name string) error {
 	if c.Groups[name] == nil {
 		return model.Errorf(model.ErrNotFound, "delete group failed: group '%s' does not exist", name)
 	}
 	delete(c.Groups, name)
-	c.forget(func(e *Entry) { delete(e.Groups, name) })
+	c.pruneACL(func(e *Entry) { delete(e.Groups, name) })
 	return nil
 }
 
-// SetRole gives a role exactly these privileges, or with add these besides those that it has. With create it must be new, and otherwise be there.
+// SetRole replaces a role's privileges or, with add, extends them. With create, the role must be new; otherwise it must
+// exist.
 func (c *Config) SetRole(name string, privileges []string, create, add bool) error {
 	switch {
 	case !plainID.MatchString(name):
@@ -197,7 +200,7 @@ func (c *Config) SetRole(name string, privileges []string, create, add bool) err
 	return nil
 }
 
-// RemoveRole takes a role out, and from everybody who has it.
+// RemoveRole deletes a role and its ACL entries.
 func (c *Config) RemoveRole(name string) error {
 	if IsBuiltin(name) {
 		return model.Invalidf("roleid", "auto-generated role '%s' can not be deleted", name)
@@ -206,9 +209,9 @@ func (c *Config) RemoveRole(name string) error {
 		return model.Errorf(model.ErrNotFound, "role '%s' does not exist", name)
 	}
 	delete(c.Roles, name)
-	c.forget(func(e *Entry) {
-		for _, who := range []map[string]Grants{e.Users, e.Groups, e.Tokens} {
-			for _, roles := range who {
+	c.pruneACL(func(e *Entry) {
+		for _, subject := range []map[string]Grants{e.Users, e.Groups, e.Tokens} {
+			for _, roles := range subject {
 				delete(roles, name)
 			}
 		}
@@ -216,12 +219,12 @@ func (c *Config) RemoveRole(name string) error {
 	return nil
 }
 
-// forget takes something out of every entry, and then the entries that say nothing any more.
-func (c *Config) forget(f func(*Entry)) {
+// pruneACL applies f to every ACL entry, and then deletes the empty entries.
+func (c *Config) pruneACL(f func(*Entry)) {
 	for path, e := range c.ACL {
 		f(e)
-		for _, who := range []map[string]Grants{e.Users, e.Groups, e.Tokens} {
-			maps.DeleteFunc(who, func(_ string, roles Grants) bool { return len(roles) == 0 })
+		for _, subject := range []map[string]Grants{e.Users, e.Groups, e.Tokens} {
+			maps.DeleteFunc(subject, func(_ string, roles Grants) bool { return len(roles) == 0 })
 		}
 		if len(e.Users)+len(e.Groups)+len(e.Tokens) == 0 {
 			delete(c.ACL, path)
@@ -229,7 +232,7 @@ func (c *Config) forget(f func(*Entry)) {
 	}
 }
 
-// Granting is a change of the access control list on one path: all of Roles for all of the others.
+// ACLChange grants or revokes all of Roles for all listed users, groups and tokens on one path.
 type Granting struct {
 	Path                  string
 	Users, Groups, Tokens []string
@@ -238,13 +241,14 @@ type Granting struct {
 	Remove                bool
 }
 
-// Grant changes the access control list for who has the rights by. Without Permissions.Modify on the path one can give and take what one has oneself, and no more.
+// Grant applies an ACL change on behalf of by. Without Permissions.Modify on the path, a caller can grant and revoke
+// only its own privileges.
 func (c *Config) Grant(by *Rights, g Granting) error {
 	path, ok := NormalizePath(g.Path)
 	if !ok || !g.Remove && !grantable.MatchString(path) {
 		return model.Invalidf("path", "invalid ACL path '%s'", g.Path)
 	}
-	who, err := c.grantees(g)
+	subject, err := c.grantees(g)
 	if err != nil {
 		return err
 	}
@@ -252,10 +256,10 @@ func (c *Config) Grant(by *Rights, g Granting) error {
 		if c.Roles[role] == nil {
 			return model.Errorf(model.ErrNotFound, "role '%s' does not exist", role)
 		}
-		if err := c.mayHandOut(by.On(path), role, g); err != nil {
+		if err := c.mayGrantRole(by.On(path), role, g); err != nil {
 			return err
 		}
-		for _, id := range who {
+		for _, id := range subject {
 			if !g.Remove {
 				c.grant(path, id, role, g.Propagate)
 			}
@@ -293,7 +297,7 @@ func (c *Config) grantees(g Granting) ([]string, error) {
 	return out, nil
 }
 
-func (c *Config) mayHandOut(own Grants, role string, g Granting) error {
+func (c *Config) mayGrantRole(own Grants, role string, g Granting) error {
 	if _, all := own[permissionsModify]; all {
 		return nil
 	}
@@ -329,5 +333,5 @@ func (c *Config) revoke(path string, g Granting) {
 			maps.DeleteFunc(from.grants[id], func(role string, _ bool) bool { return slices.Contains(g.Roles, role) })
 		}
 	}
-	c.forget(func(*Entry) {})
+	c.pruneACL(func(*Entry) {})
 }

@@ -12,23 +12,23 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// maxWrongCodes in a row lock a user's TOTP, as in Proxmox VE: a guess is right once in 300,000.
+// maxWrongCodes consecutive failures lock a user's TOTP, as in Proxmox VE: a guess succeeds once in 300,000.
 const maxWrongCodes = 8
 
-// maxApps of a user: each code is compared with all of them.
+// maxApps is the limit per user, because each code is checked against all of them.
 const maxApps = 10
 
-// recoveryKeys is how many a user gets; each works once.
+// recoveryKeys is the number of keys in a set; each works once.
 const recoveryKeys = 10
 
 // Factors are the second factors by user, the content of priv/tfa.cfg.
 type Factors map[string]*UserFactors
 
-// UserFactors are those of one user.
+// UserFactors are the second factors of one user.
 type UserFactors struct {
 	TOTP     []TOTPEntry `json:"totp,omitempty"`
 	Recovery *Recovery   `json:"recovery,omitempty"`
-	// Wrong counts wrong codes since the last right one.
+	// Failures counts the wrong codes since the last correct one.
 	Wrong int `json:"wrong,omitempty"`
 }
 
@@ -39,29 +39,29 @@ type TOTPEntry struct {
 	Created     int64  `json:"created"` // Unix seconds
 	Disabled    bool   `json:"disabled,omitempty"`
 	URI         string `json:"uri"`
-	// Used is the period of the last code that was taken: none works twice.
+	// Used is the period of the last accepted code, which prevents replays.
 	Used int64 `json:"used,omitempty"`
 }
 
-// Recovery are keys for the day on which the app is lost.
+// Recovery is a set of one-time keys for a user who has lost the app.
 type Recovery struct {
 	Created int64    `json:"created"`
-	Hashes  []string `json:"hashes"` // "" for a key that was used
+	Hashes  []string `json:"hashes"` // "" for a used key
 }
 
-// ParseFactors reads priv/tfa.cfg; an empty file has nobody's.
+// ParseFactors reads priv/tfa.cfg, which may be empty.
 func ParseFactors(text []byte) (Factors, error) {
 	f := Factors{}
 	if len(text) == 0 {
 		return f, nil
 	}
 	if json.Unmarshal(text, &f) != nil || f == nil {
-		return nil, errors.New("cannot parse priv/tfa.cfg") // without the reason, which may have a part of a secret
+		return nil, errors.New("cannot parse priv/tfa.cfg") // omit the cause, which may quote a secret
 	}
 	return f, nil
 }
 
-// Print is the other side of [ParseFactors].
+// Print is the inverse of [ParseFactors].
 func (f Factors) Print() []byte {
 	if f == nil {
 		f = Factors{}
@@ -78,7 +78,7 @@ func (f Factors) Print() []byte {
 	return append(b, '\n')
 }
 
-// Challenge says what user has; needed is false if the password alone suffices.
+// Challenge returns the factors that user can present. needed is false if the password suffices.
 func (f Factors) Challenge(user string) (c Challenge, needed bool) {
 	u := f[user]
 	if u == nil {
@@ -92,18 +92,18 @@ func (f Factors) Challenge(user string) (c Challenge, needed bool) {
 			}
 		}
 	}
-	// Somebody whose keys are all used must not get in with the password alone.
+	// A user who has used all keys must not get in with only the password.
 	return c, c.TOTP || u.Recovery != nil
 }
 
-// Answer checks "totp:<code>", "recovery:<key>" or a code alone. f changes in any case and is to be stored before the login goes on: what worked
-// does not work again, and what did not is counted. The error is for the log, not for who asks.
-func (f Factors) Answer(user, answer string, now time.Time) error {
+// Verify checks "totp:<code>", "recovery:<key>" or a bare code. It modifies f either way, to consume the code or count
+// the failure, so f must be stored before the login continues. The error is for the log and must not reach the client.
+func (f Factors) Answer(user, response string, now time.Time) error {
 	u := f[user]
 	if u == nil {
 		return errors.New("no second factor is configured")
 	}
-	if key, isKey := strings.CutPrefix(answer, "recovery:"); isKey {
+	if key, isKey := strings.CutPrefix(response, "recovery:"); isKey {
 		return u.recover(strings.TrimSpace(key))
 	}
 	if u.Wrong >= maxWrongCodes {
@@ -116,7 +116,7 @@ func (f Factors) Answer(user, answer string, now time.Time) error {
 		if err != nil || e.Disabled {
 			continue
 		}
-		if period, ok := t.Check(strings.TrimPrefix(answer, "totp:"), now, e.Used); ok {
+		if period, ok := t.Check(strings.TrimPrefix(response, "totp:"), now, e.Used); ok {
 			e.Used, u.Wrong = period, 0
 			return nil
 		}
@@ -137,7 +137,7 @@ func (u *UserFactors) recover(key string) error {
 	return errors.New("incorrect recovery key")
 }
 
-// AddTOTP adds an app whose address is uri. code proves that the app has the secret.
+// AddTOTP adds the app with the secret in e.URI. code proves that the app has the secret.
 func (f Factors) AddTOTP(user string, e TOTPEntry, code string, now time.Time) error {
 	t, err := ParseTOTP(e.URI)
 	if err != nil {
@@ -157,7 +157,8 @@ func (f Factors) AddTOTP(user string, e TOTPEntry, code string, now time.Time) e
 	return nil
 }
 
-// AddRecovery replaces the recovery keys by new ones, made of 10 random bytes each, and returns them: they are not kept.
+// AddRecovery replaces the recovery keys by new ones of 10 random bytes each, and returns them. Only their hashes are
+// stored.
 func (f Factors) AddRecovery(user string, random [recoveryKeys][10]byte, now time.Time) []string {
 	r := &Recovery{Created: now.Unix()}
 	var keys []string
@@ -171,7 +172,7 @@ func (f Factors) AddRecovery(user string, random [recoveryKeys][10]byte, now tim
 	return keys
 }
 
-// Remove takes one factor out: that app, or all recovery keys for the id "recovery".
+// Remove deletes an app, or all recovery keys for the ID "recovery".
 func (f Factors) Remove(user, id string) error {
 	u := f[user]
 	switch {
@@ -185,7 +186,7 @@ func (f Factors) Remove(user, id string) error {
 	return model.Errorf(model.ErrNotFound, "no such tfa entry '%s' of user '%s'", id, user)
 }
 
-// Unlock lets codes be tried again, and reports whether that was needed.
+// Unlock lifts a user's TOTP lockout, and reports whether there was one.
 func (f Factors) Unlock(user string) bool {
 	u := f[user]
 	if u == nil || u.Wrong < maxWrongCodes {

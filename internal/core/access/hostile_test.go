@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// No ticket is right but the one that was made, and what is made of it by changes is none.
+// Only the issued ticket verifies; no mutation of it does.
 func FuzzTickets(f *testing.F) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	c := access.Console{User: "ada@pve", Path: "/vms/100", Port: 5900}
@@ -29,17 +29,17 @@ func FuzzTickets(f *testing.F) {
 		_, console := k.VerifyConsole(ticket, c, noon)
 		_, challenge := k.VerifyChallenge(ticket, none, noon)
 		if l, err := k.ContinueOpenID(ticket, "https://n1/", noon); (err == nil) != (ticket == state) || err == nil && l.Realm != "corp" {
-			t.Errorf("%q is taken for a login at a provider: %+v", ticket, l)
+			t.Errorf("%q is accepted as an OpenID state: %+v", ticket, l)
 		}
 		for i, ok := range []bool{login == nil, console == nil, k.VerifyCSRF(ticket, "ada@pve", noon), challenge == nil} {
 			if ok != (ticket == good[i]) {
-				t.Errorf("%q is taken for %q: %v", ticket, good[i], ok)
+				t.Errorf("%q is accepted as %q: %v", ticket, good[i], ok)
 			}
 		}
 	})
 }
 
-// What a provider claims makes a user of its own realm, or none, and the file with the realms stays one.
+// Claims yield a user in the provider's own realm or an error, and the realm file stays parseable.
 func FuzzRealms(f *testing.F) {
 	f.Add([]byte(domains), "joe", "groups")
 	f.Add([]byte("openid: a\n\tclient-id x\n# end"), "root@pam\nopenid: evil", "a\tb")
@@ -79,7 +79,7 @@ func FuzzRealms(f *testing.F) {
 	})
 }
 
-// A name or a comment makes no line of its own in the file that everybody's rights stand in.
+// A name or comment cannot inject a line into user.cfg.
 func FuzzUserFile(f *testing.F) {
 	f.Add([]byte(office), "a:1:b\nuser:eve@pve:1:\nacl:1:/:eve@pve:Administrator:")
 	f.Add([]byte("role:R:VM.Audit:\npool:p:x:100,101:nas:\n"), "%0Aacl:1")
@@ -97,10 +97,10 @@ func FuzzUserFile(f *testing.F) {
 				slices.ContainsFunc(known, func(k string) bool { return strings.HasSuffix(k, w) })
 		})
 		if len(warnings) > 0 {
-			t.Fatalf("%q is printed as %q, of which is not understood: %q", text, c.Print(), warnings)
+			t.Fatalf("%q is printed as %q, which has the warnings %q", text, c.Print(), warnings)
 		}
 		if len(again.Users) > before+2 || err == nil && again.Users["new@pve"] == nil {
-			t.Errorf("%q made these users: %q", said, c.Print())
+			t.Errorf("%q created these users: %q", said, c.Print())
 		}
 		if diff := cmp.Diff(string(c.Print()), string(again.Print())); diff != "" {
 			t.Errorf("it is read as another:\n%s", diff)
@@ -121,6 +121,6 @@ func TestWhoCanLogInFillsNoFile(t *testing.T) {
 	}
 	c = parse(t, office)
 	if err := c.CommentToken("boss@pve!t1", strings.Repeat("x", 9000)); err == nil {
-		t.Error("a comment of 9000 characters is taken")
+		t.Error("a comment of 9000 characters is accepted")
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// IdentitiesFile tells a user from the earlier users of the same name, for which user.cfg has no place. Each line is
-// a time in Unix seconds and a name. The time grows whenever a user of that name is created or deleted.
+// IdentitiesFile distinguishes a user from earlier users of the same name, which user.cfg cannot express. Each line is
+// a time in Unix seconds and a name. The time increases whenever a user of that name is created or deleted.
 const IdentitiesFile = "user-identities.cfg"
 
 // ReadIdentities reads [IdentitiesFile]. It skips invalid lines.
@@ -33,7 +33,7 @@ func (c *Config) printIdentities() (out []byte) {
 // name belongs to someone else. It is 0 for a user of an earlier release.
 func (c *Config) Since(id string) int64 { return c.identities[userOf(id)] }
 
-// Since is [Config.Since] for the holder of the rights.
+// Since is [Config.Since] for the holder of the privileges.
 func (r *Rights) Since() int64 { return r.cfg.Since(r.id) }
 
 func userOf(id string) string {
@@ -57,8 +57,8 @@ func (c *Config) RenewIdentities(before map[string]*User, now time.Time) {
 	}
 }
 
-// AddUser is [Config.AddUser] without the secrets and permissions that a namesake has left, which happens if it was
-// removed by editing user.cfg.
+// AddUser is [Config.AddUser], but first deletes the secrets and permissions of an earlier user of that name, which
+// remain if that user was removed by editing user.cfg.
 func (b *Book) AddUser(id string, u User, groups []string) error {
 	if b.Users[id] == nil && b.Config.AddUser(id, User{}, nil) == nil {
 		if err := b.RemoveUser(id); err != nil {

@@ -8,8 +8,8 @@ import (
 )
 
 // MayActAs allows changing a user's password, tokens or second factors, with which the caller could log in as that
-// user. The user must have no privilege that the caller lacks, apart from what [Rights.MayJoin] lets the caller have
-// through the user's groups.
+// user. The user must have no privilege that the caller lacks, apart from what [Privileges.MayJoin] lets the caller
+// have through the user's groups.
 func (r *Rights) MayActAs(user string) error {
 	if r.id == Root || r.id == user {
 		return nil
@@ -19,13 +19,13 @@ func (r *Rights) MayActAs(user string) error {
 	})
 	if !r.covers(r.cfg.Rights(user), r.cfg.memberOf(managed)) {
 		return model.Errorf(model.ErrForbidden, "%s (%s has privileges that you lack); ask an administrator who has them",
-			refusal, user)
+			permissionDenied, user)
 	}
 	return nil
 }
 
-// MayJoin allows adding a user to groups that the caller manages. That hands out a group's privileges, so those that
-// even PVEAdmin lacks, such as Permissions.Modify, must be the caller's own.
+// MayJoin allows adding a user to groups that the caller manages. That grants the group's privileges, so the caller
+// must have those that even PVEAdmin lacks, such as Permissions.Modify.
 func (r *Rights) MayJoin(user string, groups []string) error {
 	for _, group := range groups {
 		if g := r.cfg.Groups[group]; r.id == Root || g == nil || g.Members[user] {
@@ -33,15 +33,15 @@ func (r *Rights) MayJoin(user string, groups []string) error {
 		}
 		if member := r.cfg.memberOf([]string{group}); !r.covers(member, member) {
 			return model.Errorf(model.ErrForbidden, "%s (group %s has administrative privileges that you lack); ask an "+
-				"administrator who has them", refusal, group)
+				"administrator who has them", permissionDenied, group)
 		}
 	}
 	return nil
 }
 
-// memberOf returns the rights of a user who has only those of some groups.
+// memberOf returns the privileges of a user who has only those of the given groups.
 func (c *Config) memberOf(groups []string) *Rights {
-	const nobody = "member" // no user's name, because it has no realm
+	const nobody = "member" // cannot be a real user, because it has no realm
 	with := &Config{Groups: map[string]*Group{}, Pools: c.Pools, Roles: c.Roles, ACL: c.ACL}
 	for _, group := range groups {
 		with.Groups[group] = &Group{Members: map[string]bool{nobody: true}}
@@ -57,8 +57,8 @@ func (r *Rights) covers(other, delegated *Rights) bool {
 	for path, grants := range other.Everywhere() {
 		isLeaf := strings.HasPrefix(path, "/vms/") || strings.HasPrefix(path, "/storage/")
 		for privilege := range grants {
-			has := func(who *Rights, name string) bool {
-				propagates, ok := who.On(path)[name]
+			has := func(subject *Rights, name string) bool {
+				propagates, ok := subject.On(path)[name]
 				return ok && (propagates || isLeaf || !grants[privilege])
 			}
 			if !has(r, privilege) && !has(r, permissionsModify) &&

@@ -13,7 +13,7 @@ import (
 
 func secret(b byte) []byte { return bytes.Repeat([]byte{b}, access.KeySize) }
 
-// none stands for users whose passwords are the host's.
+// none is the password lookup for PAM users, who have no stored hash.
 func none(string) string { return "" }
 
 var ada = access.Session{User: "ada@pve", ID: "first", Start: noon.Unix()}
@@ -54,13 +54,13 @@ func TestATicketIsValidForTwoHoursAndForItsUserAlone(t *testing.T) {
 		}
 	}
 	if k.VerifyCSRF(csrf, "ben@pve", noon) || k.VerifyCSRF("", "ada@pve", noon) {
-		t.Error("a CSRF prevention token holds for somebody else")
+		t.Error("a CSRF prevention token is valid for another user")
 	}
 	if s, err := k.VerifyChallenge(challenge, none, noon); err != nil || s != ada {
 		t.Errorf("the challenge has the session %v: %v", s, err)
 	}
 	if _, err := k.VerifyChallenge(ticket, none, noon); err == nil {
-		t.Error("a ticket is taken for a challenge")
+		t.Error("a ticket is accepted as a challenge")
 	}
 	if _, err := k.VerifyChallenge(challenge, func(string) string { return "new" }, noon); err == nil {
 		t.Error("a challenge outlives its password")
@@ -127,11 +127,11 @@ func TestAPasswordIsKeptAsItsHashAlone(t *testing.T) {
 	}
 	for _, h := range []string{hash[:len(hash)-1] + "!", "", "$5$salt$abc", strings.Replace(hash, "m=19456", "m=4294967295", 1), strings.Replace(hash, "t=2", "t=0", 1)} {
 		if access.VerifyPassword(h, "correct horse") {
-			t.Errorf("%q was taken", h)
+			t.Errorf("%q was accepted", h)
 		}
 	}
 	if access.VerifyPassword(hash, "wrong horse") || access.VerifyPassword("", "") {
-		t.Error("a wrong password was taken")
+		t.Error("a wrong password was accepted")
 	}
 }
 
@@ -224,10 +224,10 @@ func TestACodeWorksOnce(t *testing.T) {
 		t.Error("a code worked twice")
 	}
 	if code, now := at(7); f.Answer("ada@pve", strings.TrimPrefix(code, "totp:"), now) != nil {
-		t.Error("a code alone was refused")
+		t.Error("a bare code was refused")
 	}
 	if code, now := at(9); f.Answer("ada@pve", code, now.Add(61*time.Second)) == nil || f.Answer("ben@pve", code, now) == nil {
-		t.Error("an old code worked, or that of somebody else")
+		t.Error("an old code or another user's code worked")
 	}
 }
 
@@ -285,14 +285,14 @@ func TestGuessingGetsSlower(t *testing.T) {
 		t.Errorf("%d guesses a day", guesses)
 	}
 	if b.Wait("10.0.0.2", now) > 0 {
-		t.Error("somebody else has to wait")
+		t.Error("another source is throttled")
 	}
 	if b.Wait("10.0.0.1", now.Add(15*time.Minute)) > 0 {
-		t.Error("nothing is ever forgiven")
+		t.Error("the failure count is never reset")
 	}
 	b.Right("10.0.0.1")
 	if b.Wait("10.0.0.1", now) > 0 {
-		t.Error("who logs in has to wait")
+		t.Error("a successful login is throttled")
 	}
 }
 
@@ -305,6 +305,6 @@ func TestStrangersCannotFillTheMemoryNorHaveTheirGuessesForgotten(t *testing.T) 
 		b.Wrong(fmt.Sprint(i), noon)
 	}
 	if b.Wait("guesser", noon) == 0 {
-		t.Error("forgotten among many others")
+		t.Error("a throttled source was evicted")
 	}
 }

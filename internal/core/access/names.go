@@ -5,11 +5,11 @@ import (
 	"strings"
 )
 
-// Root may do everything, and nobody can take that away.
+// Root has all privileges, which cannot be revoked.
 const Root = "root@pam"
 
-// nameChars are those that a user's name may have. What separates things in user.cfg, and blanks of any script, which reading it trims, would let
-// one name be read as another's.
+// nameChars are the characters allowed in a user name. They exclude the separators of user.cfg and all Unicode
+// whitespace, which the parser trims; either would let one name be read as another.
 const nameChars = `[^\s:/,;\pZ\pC\x{FFFD}]+`
 
 var (
@@ -20,7 +20,7 @@ var (
 	storageID = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9._-]*[A-Za-z0-9]$`)
 	aclPath   = regexp.MustCompile(`^[A-Za-z0-9._/-]+$`)
 	slashes   = regexp.MustCompile(`/+`)
-	// grantable are the paths that a new entry of an access control list may have.
+	// grantable matches the paths that a new ACL entry may have.
 	grantable = regexp.MustCompile(`^(/` +
 		`|/access(/groups(/[A-Za-z0-9._-]+)?|/realm(/[A-Za-z0-9._-]+)?)?` +
 		`|/(nodes|storage)(/[A-Za-z0-9._-]+)?` +
@@ -32,7 +32,7 @@ var (
 		`)$`)
 )
 
-// SplitUser cuts "name@realm"; ok is false if id is no user's.
+// SplitUser splits "name@realm"; ok is false if id is not a valid user ID.
 func SplitUser(id string) (name, realm string, ok bool) {
 	m := userID.FindStringSubmatch(id)
 	if m == nil || len(id) > 64 {
@@ -41,7 +41,7 @@ func SplitUser(id string) (name, realm string, ok bool) {
 	return m[1], m[2], true
 }
 
-// SplitToken cuts "name@realm!token"; ok is false if id is no token's.
+// SplitToken splits "name@realm!token"; ok is false if id is not a valid token ID.
 func SplitToken(id string) (user, token string, ok bool) {
 	m := tokenID.FindStringSubmatch(id)
 	if m == nil {
@@ -50,7 +50,7 @@ func SplitToken(id string) (user, token string, ok bool) {
 	return m[1], m[2], true
 }
 
-// NormalizePath gives a path of an access control list its one form; ok is false if it cannot be one.
+// NormalizePath returns the canonical form of an ACL path; ok is false if the path is invalid.
 func NormalizePath(path string) (normal string, ok bool) {
 	if isNormal(path) {
 		return path, true
@@ -61,7 +61,7 @@ func NormalizePath(path string) (normal string, ok bool) {
 	return "/" + strings.Trim(slashes.ReplaceAllString(path, "/"), "/"), true
 }
 
-// isNormal says whether a path has its one form already, as nearly all have that are asked for: lists ask for one a guest.
+// isNormal reports whether a path is already canonical. It is the fast path for lists, which check one path per guest.
 func isNormal(path string) bool {
 	if path == "" || path[0] != '/' || len(path) > 1 && path[len(path)-1] == '/' {
 		return false

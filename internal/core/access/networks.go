@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// NetworkOf returns the network that was created for a pool or, failing that, for the nearest pool around it, or "".
+// NetworkOf returns the network that was created for a pool or, failing that, for its nearest ancestor, or "".
 func (c *Config) NetworkOf(pool string) string {
 	for ; c.Pools[pool] != nil; pool = path.Dir(pool) {
 		if network := c.Pools[pool].CreatedNetwork; network != "" {
@@ -20,8 +20,8 @@ func (c *Config) NetworkOf(pool string) string {
 	return ""
 }
 
-// isForeignNetwork reports whether a network was created for a pool other than this one and those around it, and no
-// setup shares it with this one. To a guest without a pool, no network is foreign.
+// isForeignNetwork reports whether a network was created for a pool other than this one and its ancestors, and no setup
+// shares it with this one. To a guest without a pool, no network is foreign.
 func (c *Config) isForeignNetwork(pool, network string) bool {
 	p, owner := c.Pools[pool], c.PoolOfNetwork(network)
 	if p == nil || owner == "" || strings.HasPrefix(pool+"/", owner+"/") {

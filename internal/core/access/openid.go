@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// OpenIDLife is how long somebody may take to log in at a provider.
+// OpenIDLifetime is how long a user may take to log in at a provider.
 const OpenIDLife = 10 * time.Minute
 
 const (
@@ -16,17 +16,18 @@ const (
 	forVerifier = "openid verifier"
 )
 
-// OpenIDLogin is a login at an OpenID Connect provider that has begun. Every node can go on with it: the secrets follow from the state and the key that
-// signed it.
+// OpenIDLogin is an OpenID Connect login in progress. Any node can continue it, because its secrets are derived from
+// the state and the key that signed it.
 type OpenIDLogin struct {
 	Realm string
-	// State goes to the provider and comes back through the browser. It proves that this cluster has begun the login, for that realm and that address.
+	// State goes to the provider and returns through the browser. It proves that this cluster started the login, for
+	// that realm and redirect URL.
 	State string
-	// Nonce has to stand in what the provider signs, and Verifier (PKCE) is told to it alone, when the code is exchanged.
+	// Nonce must appear in the provider's signed token. Verifier (PKCE) is sent only to the provider, with the code.
 	Nonce, Verifier string
 }
 
-// Binding ties a login to the client that begins it, through a secret in a cookie.
+// Binding ties a login to the client that starts it, through a secret in a cookie.
 type Binding struct {
 	// Secret is the value of the cookie, or "" if the client sent none.
 	Secret string
@@ -34,13 +35,13 @@ type Binding struct {
 	Browser bool
 }
 
-// The marks that separate the random word of a state from the hash of the binding's secret.
+// The markers that separate the random part of a state from the hash of the binding's secret.
 const (
 	byBrowser = ".b"
 	byProgram = ".p"
 )
 
-// Word returns the argument random of [Keys.BeginOpenID] for a login that is bound to b. random must have no dots.
+// Bind returns the argument random of [Keys.BeginOpenID] for a login that is bound to b. random must have no dots.
 func (b Binding) Word(random string) string {
 	mark := byProgram
 	if b.Browser {
@@ -66,7 +67,8 @@ func (b Binding) MayFinish(l OpenIDLogin) bool {
 	return rest == byBrowser+b.hash(random) || rest == byProgram+b.hash(random)
 }
 
-// BeginOpenID begins a login that comes back to the address. There must be a key. random is one that nobody can guess, without colons.
+// BeginOpenID starts a login that redirects to address. k must not be empty. random must be unguessable and contain no
+// colons.
 func (k Keys) BeginOpenID(realm, address, random string, now time.Time) OpenIDLogin {
 	text := fmt.Sprintf("%s:%s:%08X", realm, random, now.Unix())
 	return k[0].openID(realm, text+"::"+k[0].sign(forState, text+"\x00"+address))

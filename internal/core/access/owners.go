@@ -9,11 +9,11 @@ import (
 
 const (
 	vmBackup = "VM.Backup"
-	// anyGuest is the path of no guest, so it has only the privileges that all guests inherit.
+	// anyGuest is a path that no guest has, so only the privileges that all guests inherit apply to it.
 	anyGuest = "/vms/0"
 )
 
-// FormerOwners says who could use a guest's backups when the guest was destroyed.
+// FormerOwners records who could use a guest's backups when the guest was destroyed.
 type FormerOwners struct {
 	Pool string `json:"pool,omitempty"`
 	// Grants were on the guest's own path.
@@ -39,7 +39,7 @@ func (c *Config) OwnersOf(id model.VMID) FormerOwners {
 func (c *Config) withGuest(id model.VMID, o FormerOwners) *Config {
 	with := &Config{Users: c.Users, Groups: c.Groups, Roles: c.Roles}
 	with.ACL = map[string]*Entry{"/vms": c.ACL["/vms"], "/vms/" + id.String(): o.Grants}
-	for _, path := range steps("/pool/" + o.Pool) {
+	for _, path := range pathPrefixes("/pool/" + o.Pool) {
 		with.ACL[path] = c.ACL[path]
 	}
 	if c.Pools[o.Pool] != nil {
@@ -49,7 +49,7 @@ func (c *Config) withGuest(id model.VMID, o FormerOwners) *Config {
 }
 
 // MayUseFormerBackups reports whether r covers the backups of a destroyed guest. A former owner must still have the
-// permissions that the guest had. Without o, which is for a guest that is not known, it takes VM.Backup on all guests.
+// permissions that the guest had. o is nil for an unknown guest, which requires VM.Backup on all guests.
 func (r *Rights) MayUseFormerBackups(id model.VMID, o *FormerOwners) bool {
 	path, everywhere := "/vms/"+id.String(), r.Has(anyGuest, vmBackup)
 	if o == nil {
@@ -59,9 +59,9 @@ func (r *Rights) MayUseFormerBackups(id model.VMID, o *FormerOwners) bool {
 	return (everywhere || owned && since == r.Since()) && r.cfg.withGuest(id, *o).Rights(r.id).Has(path, vmBackup)
 }
 
-// Disown removes the roles on a guest that has left its pool, because the pool's users can have granted them. It keeps
-// those that give nothing beyond the privileges on all guests, such as NoAccess. It returns who has lost a role.
-func (c *Config) Disown(id model.VMID) (losers []string) {
+// Disown removes the roles on a guest that has left its pool, because the pool's users may have granted them. It keeps
+// those that add nothing to the privileges on all guests, such as NoAccess. It returns the subjects that lost a role.
+func (c *Config) Disown(id model.VMID) (affected []string) {
 	e := c.ACL["/vms/"+id.String()]
 	if e == nil {
 		return nil
@@ -70,12 +70,12 @@ func (c *Config) Disown(id model.VMID) (losers []string) {
 		before := len(roles)
 		maps.DeleteFunc(roles, func(role string, _ bool) bool { return !c.inheritsAll(holders, role) })
 		if len(roles) < before {
-			losers = append(losers, name)
+			affected = append(affected, name)
 		}
 	}
 	for _, grants := range []map[string]Grants{e.Users, e.Tokens} {
-		for who, roles := range grants {
-			strip(who, roles, who)
+		for subject, roles := range grants {
+			strip(subject, roles, subject)
 		}
 	}
 	for name, roles := range e.Groups {
@@ -85,15 +85,15 @@ func (c *Config) Disown(id model.VMID) (losers []string) {
 		}
 		strip("@"+name, roles, members...)
 	}
-	c.forget(func(*Entry) {})
-	slices.Sort(losers)
-	return losers
+	c.pruneACL(func(*Entry) {})
+	slices.Sort(affected)
+	return affected
 }
 
 // inheritsAll reports whether there are holders, and each has the privileges of a role on all guests.
 func (c *Config) inheritsAll(holders []string, role string) bool {
-	lacks := func(who string) bool {
-		r := c.withGuest(0, FormerOwners{}).Rights(who)
+	lacks := func(subject string) bool {
+		r := c.withGuest(0, FormerOwners{}).Rights(subject)
 		return slices.ContainsFunc(slices.Collect(maps.Keys(c.Roles[role])), func(p string) bool {
 			return !r.Has(anyGuest, p)
 		})

@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Parse reads user.cfg. Like Proxmox VE it passes over what makes no sense, and names it in warnings: nobody could log in any more
-// if one wrong line spoiled the file.
+// Parse reads user.cfg. Like Proxmox VE, it skips invalid lines and reports them as warnings, so that one bad line
+// cannot lock everybody out.
 func Parse(text []byte) (c *Config, warnings []string) {
 	p := parse(text)
 	return p.Config, p.warnings
@@ -43,14 +43,14 @@ func parse(text []byte) *parser {
 		}
 	}
 	for _, m := range p.mentions {
-		group, isGroup := strings.CutPrefix(m.who, "@")
+		group, isGroup := strings.CutPrefix(m.subject, "@")
 		isGroup = isGroup && plainID.MatchString(group) // a user's name can begin with @ too
-		_, _, isUser := SplitUser(m.who)
+		_, _, isUser := SplitUser(m.subject)
 		switch p.line = m.line; {
 		case isGroup && p.Groups[group] == nil:
 			p.warn("group '%s' does not exist; a new group of that name would get these rights", group)
-		case !isGroup && isUser && p.Users[m.who] == nil:
-			p.warn("user '%s' does not exist; a new user of that name would get these rights", m.who)
+		case !isGroup && isUser && p.Users[m.subject] == nil:
+			p.warn("user '%s' does not exist; a new user of that name would get these rights", m.subject)
 		}
 	}
 	return p
@@ -61,21 +61,21 @@ func newUser() *User { return &User{Enabled: true, Tokens: map[string]*Token{}} 
 type parser struct {
 	*Config
 	line       int
-	text       string // of that line
+	text       string // the current line
 	warnings   []string
 	unreadable []unreadableLine
 	pooled     map[model.VMID]bool
 	mentions   []mention
 }
 
-// mention is a user, token or @group that a line gives rights to. A later line may define it.
+// mention is a user, token or @group that a line grants something to. A later line may define it.
 type mention struct {
-	line int
-	who  string
+	line    int
+	subject string
 }
 
-func (p *parser) mention(who string) {
-	if m := (mention{p.line, who}); len(p.mentions) == 0 || p.mentions[len(p.mentions)-1] != m {
+func (p *parser) mention(subject string) {
+	if m := (mention{p.line, subject}); len(p.mentions) == 0 || p.mentions[len(p.mentions)-1] != m {
 		p.mentions = append(p.mentions, m)
 	}
 }
@@ -128,7 +128,7 @@ func (p *parser) read(line string) {
 	}
 }
 
-// expiry reads Unix seconds; ok is false if it is no number.
+// expiry parses Unix seconds; ok is false if s is not a non-negative number.
 func expiry(s string) (n int64, ok bool) {
 	if s == "" {
 		return 0, true
@@ -251,30 +251,30 @@ func (p *parser) acl(f []string) {
 			p.warn("ignoring role '%s' on '%s': the role does not exist", role, path)
 			continue
 		}
-		for _, who := range pveconf.SplitList(f[2]) {
-			if !p.grant(path, who, role, propagate) {
-				p.warn("ignoring '%s' on '%s': no such user, @group or token", who, path)
+		for _, subject := range pveconf.SplitList(f[2]) {
+			if !p.grant(path, subject, role, propagate) {
+				p.warn("ignoring '%s' on '%s': no such user, @group or token", subject, path)
 			} else {
-				p.mention(who)
+				p.mention(subject)
 			}
 		}
 	}
 }
 
-// grant adds one role for "name@realm", "@group" or "name@realm!token". Users and groups need not exist: who makes them anew has the
-// rights of those before, as in Proxmox VE.
-func (c *Config) grant(path, who, role string, propagate bool) bool {
+// grant adds one role for "name@realm", "@group" or "name@realm!token". Users and groups need not exist: as in Proxmox
+// VE, one created later under that name gets the role.
+func (c *Config) grant(path, subject, role string, propagate bool) bool {
 	e := c.ACL[path]
 	if e == nil {
 		e = newEntry()
 	}
 	var in map[string]Grants
-	group, isGroup := strings.CutPrefix(who, "@")
-	_, _, isUser := SplitUser(who)
-	_, err := c.Token(who)
+	group, isGroup := strings.CutPrefix(subject, "@")
+	_, _, isUser := SplitUser(subject)
+	_, err := c.Token(subject)
 	switch {
 	case isGroup && plainID.MatchString(group):
-		in, who = e.Groups, group
+		in, subject = e.Groups, group
 	case isUser:
 		in = e.Users
 	case err == nil:
@@ -282,15 +282,15 @@ func (c *Config) grant(path, who, role string, propagate bool) bool {
 	default:
 		return false
 	}
-	if in[who] == nil {
-		in[who] = Grants{}
+	if in[subject] == nil {
+		in[subject] = Grants{}
 	}
-	in[who][role] = propagate
+	in[subject][role] = propagate
 	c.ACL[path] = e
 	return true
 }
 
-// decode reads a text in which encode wrote what the file's form cannot hold.
+// decode is the inverse of encode.
 func decode(s string) string {
 	if plain, err := url.PathUnescape(s); err == nil {
 		return strings.ToValidUTF8(plain, "�")

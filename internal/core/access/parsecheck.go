@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// ParseCheck reads the "permissions" of a method in Proxmox VE's schema. "null", or nothing that it knows, is [RootOnly].
+// ParseCheck reads the "permissions" of a method in Proxmox VE's schema. "null", or an object without a check, is
+// [RootOnly].
 func ParseCheck(text []byte) (Check, error) {
 	var top struct {
 		User  string          `json:"user"`
@@ -32,7 +33,7 @@ func parseTest(text []byte) (Check, error) {
 		return nil, fmt.Errorf("%s is not a permission check", text)
 	}
 	var name string
-	_ = json.Unmarshal(parts[0], &name) // what is no text has no case below
+	_ = json.Unmarshal(parts[0], &name) // a non-string matches no case below
 	switch name {
 	case "and", "or":
 		return parseSeveral(name, parts[1:])
@@ -91,7 +92,7 @@ func readAll(parts []json.RawMessage, into ...any) error {
 	return nil
 }
 
-// parseOptions reads names and values that follow one another.
+// parseOptions reads alternating names and values.
 func parseOptions(parts []json.RawMessage) (map[string]string, error) {
 	out := map[string]string{}
 	for ; len(parts) >= 2; parts = parts[2:] {

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// AddPool makes an empty pool. The pool around it must be there.
+// AddPool creates an empty pool. Its parent must exist.
 func (c *Config) AddPool(name, comment string) error {
 	if !poolID.MatchString(name) {
 		return model.Invalidf("poolid", "pool name '%s' contains invalid characters or more than two slashes", name)
@@ -26,7 +26,7 @@ func (c *Config) AddPool(name, comment string) error {
 	return nil
 }
 
-// RemovePool takes an empty pool out with the rights on it.
+// RemovePool deletes an empty pool and the permissions on it.
 func (c *Config) RemovePool(name string) error {
 	p, err := c.Pool(name)
 	if err != nil {
@@ -52,7 +52,7 @@ func (c *Config) RemovePool(name string) error {
 	return nil
 }
 
-// Pool returns model.ErrNotFound for a pool that is not there.
+// Pool returns a pool, or model.ErrNotFound.
 func (c *Config) Pool(name string) (*Pool, error) {
 	if p := c.Pools[name]; p != nil {
 		return p, nil
@@ -60,7 +60,7 @@ func (c *Config) Pool(name string) (*Pool, error) {
 	return nil, model.Errorf(model.ErrNotFound, "pool '%s' does not exist", name)
 }
 
-// AddToPool puts guests and storages into a pool. A guest in another pool is refused, or with move taken out of that.
+// AddToPool adds guests and storages to a pool. A guest in another pool is refused unless move is set.
 func (c *Config) AddToPool(name string, guests []model.VMID, storages []string, move bool) error {
 	p, err := c.Pool(name)
 	if err != nil {
@@ -89,7 +89,7 @@ func (c *Config) AddToPool(name string, guests []model.VMID, storages []string, 
 	return nil
 }
 
-// RemoveFromPool is the other side of [Config.AddToPool].
+// RemoveFromPool is the inverse of [Config.AddToPool].
 func (c *Config) RemoveFromPool(name string, guests []model.VMID, storages []string) error {
 	p, err := c.Pool(name)
 	if err != nil {
@@ -110,8 +110,8 @@ func (c *Config) RemoveFromPool(name string, guests []model.VMID, storages []str
 	return nil
 }
 
-// ForgetGuest takes a guest that is gone out of its pool and its access control list, so that the next one of that number begins with
-// neither. It reports whether anything was there.
+// ForgetGuest removes a destroyed guest's pool membership and ACL entry, so that the next guest with that ID inherits
+// neither. It reports whether anything changed.
 func (c *Config) ForgetGuest(id model.VMID) bool {
 	path := "/vms/" + id.String()
 	pool := c.PoolOf(id)
@@ -135,7 +135,7 @@ func (c *Config) ForgetStorage(name string) bool {
 	return known
 }
 
-// PoolsByGuest is [Config.PoolOf] of all guests that are in one.
+// PoolsByGuest maps each guest that is in a pool to that pool.
 func (c *Config) PoolsByGuest() map[model.VMID]string {
 	out := map[model.VMID]string{}
 	for name, p := range c.Pools {

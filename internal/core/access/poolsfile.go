@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/quota"
 )
 
-// PoolsFile has what Proxmox VE's user.cfg has no place for: the pools' limits, and what [Config.SetUp] must undo.
+// PoolsFile holds what Proxmox VE's user.cfg cannot express: the pools' limits, and what [Config.TearDown] must undo.
 const PoolsFile = "pools.cfg"
 
 const (

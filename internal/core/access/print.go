@@ -43,38 +43,38 @@ func (c *Config) Print() []byte {
 	return []byte(b.String())
 }
 
-// print writes one line for each set of roles, with everybody who has exactly these.
+// print writes one line for each set of roles, with all subjects that have exactly that set.
 func (e *Entry) print(b *strings.Builder, path string) {
 	for _, propagate := range []bool{false, true} {
-		having := map[string]map[string]bool{} // list of roles → who
+		having := map[string]map[string]bool{} // role list → subjects
 		collect := func(prefix string, grants map[string]Grants) {
-			for who, roles := range grants {
+			for subject, roles := range grants {
 				these := map[string]bool{}
 				for role, p := range roles {
 					these[role] = p == propagate
 				}
 				list := join(these)
-				if list == "" || prefix+who == Root {
+				if list == "" || prefix+subject == Root {
 					continue
 				}
 				if having[list] == nil {
 					having[list] = map[string]bool{}
 				}
-				having[list][prefix+who] = true
+				having[list][prefix+subject] = true
 			}
 		}
 		collect("@", e.Groups)
 		collect("", e.Users)
 		collect("", e.Tokens)
-		for roles, who := range sorted(having) {
-			line(b, "acl", flag(propagate), path, join(who), roles)
+		for roles, subject := range sorted(having) {
+			line(b, "acl", flag(propagate), path, join(subject), roles)
 		}
 	}
 }
 
 func line(b *strings.Builder, fields ...string) { b.WriteString(strings.Join(fields, ":") + ":\n") }
 
-// sorted goes through a map in the order of its keys.
+// sorted iterates over a map in key order.
 func sorted[V any](m map[string]V) func(func(string, V) bool) {
 	return func(yield func(string, V) bool) {
 		for _, k := range slices.Sorted(maps.Keys(m)) {
@@ -85,7 +85,7 @@ func sorted[V any](m map[string]V) func(func(string, V) bool) {
 	}
 }
 
-// join lists the keys whose value is true, with commas.
+// join returns the keys whose value is true, comma-separated.
 func join(set map[string]bool) string {
 	var out []string
 	for k, in := range sorted(set) {
@@ -103,10 +103,10 @@ func flag(b bool) string {
 	return "0"
 }
 
-// encode percent-encodes bytes that would end a field or a line, and all that is not ASCII.
+// encode percent-encodes non-ASCII bytes and those that would end a field or a line.
 func encode(s string) string {
 	var b strings.Builder
-	for _, c := range []byte(strings.ToValidUTF8(s, "�")) { // as it is read
+	for _, c := range []byte(strings.ToValidUTF8(s, "�")) { // as decode does
 		if c < ' ' || c > '~' || c == ':' || c == '%' {
 			fmt.Fprintf(&b, "%%%02X", c)
 		} else {
@@ -116,7 +116,7 @@ func encode(s string) string {
 	return b.String()
 }
 
-// checkPlain refuses what cannot stand in a field as it is.
+// checkPlain rejects a value that cannot be stored in a field without encoding.
 func checkPlain(param, value string) error {
 	if strings.ContainsAny(value, ":\r\n") || strings.TrimSpace(value) != value {
 		return model.Invalidf(param, "must not contain colons, line breaks, or leading or trailing whitespace")

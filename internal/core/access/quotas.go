@@ -39,12 +39,12 @@ func (c *Config) IsLimited(pool string, r quota.Resource) bool {
 	return slices.ContainsFunc(c.LimitedPools(pool), func(name string) bool { return c.Pools[name].Limits.Has(r) })
 }
 
-// MayLimit allows changing a pool's limits. It takes Pool.Allocate on the parent path, so that no privilege on a pool
-// lets its users raise their own quota.
+// MayLimit allows changing a pool's limits. It requires Pool.Allocate on the parent path, so that no privilege on a
+// pool lets its users raise their own quota.
 func (r *Rights) MayLimit(pool string) error { return r.Need(path.Dir("/pool/"+pool), "Pool.Allocate") }
 
-// MayLeave allows taking a guest out of a pool, into the pool to or into none. To free it from a quota takes the
-// privilege to change that quota.
+// MayLeave allows moving a guest out of the pool from, into the pool to or into none. Removing it from a quota requires
+// the privilege to change that quota.
 func (r *Rights) MayLeave(c *Config, from, to string) error {
 	for _, name := range c.LimitedPools(from) {
 		if err := r.MayLimit(name); err != nil && !slices.Contains(c.LimitedPools(to), name) {

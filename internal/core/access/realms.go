@@ -11,25 +11,25 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// OpenID is the type of a realm whose users an OpenID Connect provider knows.
+// OpenID is the type of a realm whose users log in at an OpenID Connect provider.
 const OpenID = "openid"
 
-// Realm is a set of users with one way to log in. Its options have the names that they have in domains.cfg and in the API.
+// Realm is a set of users with one authentication method. Its options are named as in domains.cfg and in the API.
 type Realm struct {
-	Name, Type string // two realms are always there, pam and pve
+	Name, Type string // the realms pam and pve always exist
 	Options    map[string]string
 }
 
 // realmID is the format pve-realm of the Proxmox VE API.
 var realmID = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9._-]+$`)
 
-// clientKey is the option that is a secret: by it the provider knows the cluster.
+// clientKey is the option that holds the OAuth client secret.
 const clientKey = "client-key"
 
-// Realms is what domains.cfg says, and the secrets of its realms. Realms of types that Sauh does not have are kept.
+// Realms is the content of domains.cfg, with the realms' secrets. Realms of unsupported types are preserved.
 type Realms struct {
 	file pveconf.SectionFile
-	keys pveconf.SectionFile // priv/realm/openid.cfg: of each realm the client-key alone
+	keys pveconf.SectionFile // priv/realm/openid.cfg: only each realm's client-key
 	// passwords has the bind passwords of directories, by realm.
 	passwords map[string]string
 }
@@ -40,7 +40,7 @@ func ParseRealms(text []byte) (Realms, error) {
 	return Realms{file: f}, err
 }
 
-// Print is the other side of [ParseRealms].
+// Print is the inverse of [ParseRealms].
 func (r Realms) Print() []byte { return printed(r.file) }
 
 // PrintKeys writes priv/realm/openid.cfg.
@@ -49,12 +49,12 @@ func (r Realms) PrintKeys() []byte { return printed(r.keys) }
 func printed(f pveconf.SectionFile) []byte {
 	text, err := f.Print()
 	if err != nil {
-		panic("serialize realms: " + err.Error()) // Set has tried it
+		panic("serialize realms: " + err.Error()) // Set has validated it
 	}
 	return text
 }
 
-// HideKeys takes the secrets out of domains.cfg, where Proxmox VE has them.
+// HideKeys moves the secrets out of domains.cfg, where Proxmox VE keeps them.
 func (r *Realms) HideKeys() {
 	r.file.Sections = slices.Clone(r.file.Sections)
 	for i, s := range r.file.Sections {
@@ -76,7 +76,7 @@ func (r *Realms) setPassword(realm, password string) {
 	r.passwords = next
 }
 
-// withKey is the file of secrets with that of a realm, or without it if that is "".
+// withKey returns the secrets file with a realm's key set, or removed if key is "".
 func withKey(f pveconf.SectionFile, kind, name, key string) pveconf.SectionFile {
 	f.Sections = slices.DeleteFunc(slices.Clone(f.Sections), func(s pveconf.Section) bool { return s.ID == name })
 	if key != "" {
@@ -85,7 +85,7 @@ func withKey(f pveconf.SectionFile, kind, name, key string) pveconf.SectionFile 
 	return f
 }
 
-// All lists the realms: pam, pve, and the others in the order of their names.
+// All lists the realms: pam, pve, and the others sorted by name.
 func (r Realms) All() []Realm {
 	all := []Realm{
 		{Name: "pam", Type: "pam", Options: map[string]string{"comment": "Linux PAM standard authentication"}},
@@ -124,7 +124,7 @@ func optionValue(o pveconf.Option) string {
 	return flag(o.Value == "" || isTrue(o.Value))
 }
 
-// Realm returns model.ErrNotFound with the words of Proxmox VE.
+// Realm returns a realm, or model.ErrNotFound with Proxmox VE's message.
 func (r Realms) Realm(name string) (Realm, error) {
 	for _, x := range r.All() {
 		if x.Name == name {
@@ -134,7 +134,7 @@ func (r Realms) Realm(name string) (Realm, error) {
 	return Realm{}, model.Errorf(model.ErrNotFound, "domain '%s' does not exist", name)
 }
 
-// Set puts a realm in place of the one of its name, or adds it. Only one is the default that login pages offer first.
+// Set adds or replaces a realm. Making it the default, which login pages preselect, clears the previous default.
 func (r *Realms) Set(x Realm) error {
 	if !realmID.MatchString(x.Name) {
 		return model.Invalidf("realm",
@@ -202,7 +202,7 @@ func (r *Realms) Set(x Realm) error {
 	return nil
 }
 
-// Remove takes a realm out.
+// Remove deletes a realm.
 func (r *Realms) Remove(name string) error {
 	if name == "pam" || name == "pve" {
 		return model.Invalidf("realm", "unable to delete built-in realm '%s'", name)
@@ -219,14 +219,15 @@ func (r *Realms) Remove(name string) error {
 	return nil
 }
 
-// Person is who an OpenID Connect provider says has logged in.
+// OpenIDUser is the user that an OpenID Connect provider has authenticated.
 type Person struct {
-	ID                         string // in Sauh: "joe@corp"
+	ID                         string // the Sauh user ID: "joe@corp"
 	FirstName, LastName, Email string
-	Groups                     []string // as Sauh calls them; nil if the realm asks for none
+	Groups                     []string // Sauh group names; nil if the realm has no groups-claim
 }
 
-// Person reads what a provider claims. What has no form that a name can have is refused, and groups that have none are left out.
+// UserFromClaims extracts the user from a provider's claims. It rejects an invalid user name, and skips invalid group
+// names.
 func (x Realm) Person(claims map[string]any) (Person, error) {
 	text := func(name string) string { s, _ := claims[name].(string); return s }
 	claim := x.Options["username-claim"]
@@ -253,7 +254,7 @@ func (x Realm) Person(claims map[string]any) (Person, error) {
 		p.Groups = []string{}
 		list, _ := claims[name].([]any)
 		for _, g := range list {
-			// The name of the realm keeps a provider from putting somebody into a group that is not its own.
+			// The realm suffix keeps a provider from adding users to groups that are not its own.
 			if s, _ := g.(string); plainID.MatchString(s) {
 				p.Groups = append(p.Groups, s+"-"+x.Name)
 			}
@@ -262,8 +263,8 @@ func (x Realm) Person(claims map[string]any) (Person, error) {
 	return p, nil
 }
 
-// Welcome makes a user of a person who logs in for the first time, if the realm says so, and keeps him in those of the provider's groups that he is in there. From the
-// cluster's own groups he is taken only if the realm says that.
+// ProvisionUser creates the user at the first login if the realm has autocreate, and syncs its membership in the
+// provider's groups. It removes the user from the cluster's own groups only if the realm has groups-overwrite.
 func (b *Book) Welcome(x Realm, p Person) error {
 	yes := func(key string) bool { return x.Options[key] == "1" }
 	if b.Users[p.ID] == nil {

@@ -41,13 +41,14 @@ func TestRealmsArePrintedAsTheyWereRead(t *testing.T) {
 		t.Error(diff)
 	}
 	if err := r.Set(access.Realm{Name: "x2", Type: "pve", Options: map[string]string{"comment": "a\nopenid: evil"}}); err == nil {
-		t.Error("a comment makes a realm of its own")
+		t.Error("a comment injects a realm")
 	}
 }
 
 func TestTheSecretOfARealmStandsInAFileOfItsOwn(t *testing.T) {
 	files := map[string][]byte{}
-	files[access.RealmsFile] = []byte("openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n") // of an earlier version
+	// written by an earlier version
+	files[access.RealmsFile] = []byte("openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n")
 	b, err := access.ReadBook(files)
 	if err != nil {
 		t.Fatal(err)
@@ -83,7 +84,7 @@ func TestTheSecretOfARealmStandsInAFileOfItsOwn(t *testing.T) {
 	corp = key("new")
 	corp.Options["client-key"] = "a\nopenid: evil"
 	if b.Realms.Set(corp) == nil {
-		t.Error("a secret makes a realm of its own")
+		t.Error("a secret injects a realm")
 	}
 	delete(corp.Options, "client-key")
 	if err := b.Realms.Set(corp); err != nil {
@@ -111,7 +112,7 @@ func TestWhatAProviderClaimsBecomesAPerson(t *testing.T) {
 	}
 	claims["email_verified"] = false
 	if _, err := (access.Realm{Name: "corp", Options: map[string]string{"username-claim": "email"}}).Person(claims); !errors.Is(err, model.ErrForbidden) {
-		t.Errorf("an address that anybody can write down: %v", err)
+		t.Errorf("an unverified email address: %v", err)
 	}
 	for _, evil := range []string{"root@pam:1:", "joe@corp!token", "a/b", "", "x\ny", strings.Repeat("x", 70)} {
 		claims["sub"] = evil
@@ -141,7 +142,7 @@ func TestTheProvidersGroupsAreKeptAsTheRealmSays(t *testing.T) {
 		{map[string]string{"groups-claim": "groups", "groups-autocreate": "1"}, "new-corp,ops-corp"},
 		{map[string]string{"groups-claim": "groups"}, "new-corp,ops-corp,staff"},
 		{map[string]string{"groups-claim": "groups", "groups-overwrite": "1"}, "new-corp,ops-corp"},
-		{map[string]string{"groups-claim": "nothing"}, "staff"}, // he has left the provider's
+		{map[string]string{"groups-claim": "nothing"}, "staff"}, // the user has left the provider's groups
 		{map[string]string{"groups-claim": "nothing", "groups-overwrite": "1"}, ""},
 	} {
 		r := access.Realm{Name: "corp", Options: step.options}
@@ -174,7 +175,7 @@ func TestNobodyOfARealmThatIsGoneCanBeUsed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b.MayLogIn("joe@corp", noon) == nil || b.MayLogIn("joe@corp!t1", noon) == nil {
-		t.Error("a user outlives the provider who knows him")
+		t.Error("a user can log in after the realm was deleted")
 	}
 }
 
@@ -185,14 +186,14 @@ func TestALoginAtAProviderIsForOneAddressAndTenMinutes(t *testing.T) {
 		t.Errorf("another key signs by now: %+v, %v", got, err)
 	}
 	if len(l.Verifier) != 43 || l.Verifier == l.Nonce {
-		t.Errorf("the verifier %q is none that providers take", l.Verifier)
+		t.Errorf("the verifier %q is not a valid PKCE verifier", l.Verifier)
 	}
 	for _, wrong := range []struct {
 		state, back string
 		later       int
 	}{{l.State, "https://evil/", 0}, {l.State, "https://n1/", 600}, {strings.Replace(l.State, "corp", "pve1", 1), "https://n1/", 0}, {"", "https://n1/", 0}} {
 		if _, err := k.ContinueOpenID(wrong.state, wrong.back, noon.Add(time.Duration(wrong.later)*time.Second)); !errors.Is(err, access.ErrTicket) {
-			t.Errorf("%+v is taken: %v", wrong, err)
+			t.Errorf("%+v is accepted: %v", wrong, err)
 		}
 	}
 }

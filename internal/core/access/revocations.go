@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// The limits of [Revocations], which is one record in the store. Beyond them, more sessions end than were asked to.
+// The limits of [Revocations], which is one record in the store. Beyond them, more sessions are revoked than requested.
 const (
 	maxLogoutsOfUser = 64
 	maxLogouts       = 4096
 	maxRevokedUsers  = 4096
 )
 
-// Revocations records which sessions have ended before their lifetime. The zero value has none. The methods that change
-// it are idempotent, except for [Revocations.EndUser] and [Revocations.EndChanged].
+// Revocations records the sessions that have ended before their expiry. The zero value has none. The methods that
+// change it are idempotent, except for [Revocations.EndUser] and [Revocations.EndChanged].
 type Revocations struct {
 	// Serial orders logins and revocations without comparing the clocks of nodes. It never decreases.
 	Serial int64 `json:"serial,omitzero"`
@@ -26,7 +26,7 @@ type Revocations struct {
 	Hosts map[string]map[string]string `json:"hosts,omitempty"`
 }
 
-// Revoked says which sessions of a user have ended.
+// Revoked records which sessions of a user have ended.
 type Revoked struct {
 	// Serial ends the sessions with a lower one.
 	Serial int64 `json:"serial,omitzero"`
@@ -36,7 +36,7 @@ type Revoked struct {
 	Time int64 `json:"time"`
 }
 
-// DirectoryAccount is what a directory says about a user.
+// DirectoryAccount is a user's state in a directory.
 type DirectoryAccount struct {
 	// Disabled is also set if the account has expired or does not exist.
 	Disabled bool `json:"disabled,omitzero"`
@@ -128,7 +128,7 @@ func (r *Revocations) LogOut(s Session, now time.Time) {
 }
 
 // EndChanged ends the sessions of the users who were deleted, disabled, enabled or given another password between two
-// books. Enabling counts because an account can expire without any change.
+// versions of the database. Enabling counts because an account can expire without any change.
 func (r *Revocations) EndChanged(before, after *Book, now time.Time) {
 	wasUsable, isUsable := usableIn(before, now), usableIn(after, now)
 	for id := range before.Users {
@@ -139,7 +139,7 @@ func (r *Revocations) EndChanged(before, after *Book, now time.Time) {
 	}
 }
 
-// usableIn returns a faster [Book.MayLogIn] for the users that a book has.
+// usableIn returns a faster [Database.MayLogIn] for the users in b.
 func usableIn(b *Book, now time.Time) func(user string) bool {
 	realms := map[string]bool{}
 	for _, x := range b.Realms.All() {
@@ -147,7 +147,7 @@ func usableIn(b *Book, now time.Time) func(user string) bool {
 	}
 	return func(id string) bool {
 		u := b.Users[id]
-		return u.Enabled && !over(u.Expire, now) && realms[realmKey(id)]
+		return u.Enabled && !isExpired(u.Expire, now) && realms[realmKey(id)]
 	}
 }
 

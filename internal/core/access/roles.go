@@ -4,23 +4,23 @@ import (
 	"strings"
 )
 
-// Roles that mean more than their privileges.
+// Roles with special meaning.
 const (
-	// NoAccess has no privileges and takes away those of other roles on the same path.
+	// NoAccess has no privileges and cancels those of other roles on the same path.
 	NoAccess = "NoAccess"
 	// Administrator has all privileges.
 	Administrator = "Administrator"
 )
 
-// kind is one family of privileges, in four steps: what only an administrator of everything has, what the family's own administrator
-// has besides, what its user has, and what who only looks on has.
-type kind struct {
+// privilegeFamily is a group of privileges in four tiers: those only for a global administrator, and those for the
+// family's administrator, user and auditor.
+type privilegeFamily struct {
 	name                     string
 	root, admin, user, audit string
 }
 
-func kinds() []kind {
-	return []kind{
+func privilegeFamilies() []privilegeFamily {
+	return []privilegeFamily{
 		{
 			name: "VM",
 			admin: "VM.Config.Disk VM.Config.CPU VM.Config.Memory VM.Config.Network VM.Config.HWType VM.Config.Options VM.Allocate VM.Clone " +
@@ -38,10 +38,10 @@ func kinds() []kind {
 	}
 }
 
-// permissionsModify belongs to no family: who has it may grant every right on the path.
+// permissionsModify belongs to no family. It allows granting any privilege on the path.
 const permissionsModify = "Permissions.Modify"
 
-// builtin gives the roles that every cluster has and that cannot be changed, with their privileges.
+// builtin returns the immutable built-in roles with their privileges.
 func builtin() map[string]map[string]bool {
 	roles := map[string]map[string]bool{NoAccess: {}}
 	add := func(role string, lists ...string) {
@@ -53,7 +53,7 @@ func builtin() map[string]map[string]bool {
 		}
 	}
 	add(Administrator, permissionsModify)
-	for _, k := range kinds() {
+	for _, k := range privilegeFamilies() {
 		add(Administrator, k.root, k.admin, k.user, k.audit)
 		add("PVE"+k.name+"Admin", k.admin, k.user, k.audit)
 		add("PVEAdmin", k.admin, k.user, k.audit)
@@ -67,5 +67,5 @@ func builtin() map[string]map[string]bool {
 	return roles
 }
 
-// IsBuiltin reports whether a role is one that every cluster has.
+// IsBuiltin reports whether a role is built in.
 func IsBuiltin(role string) bool { return builtin()[role] != nil }

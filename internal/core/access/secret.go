@@ -18,32 +18,33 @@ const (
 	MinPassword, MaxPassword = 8, 64
 )
 
-// argon is how much work a guess costs.
+// argon holds the Argon2 cost parameters.
 type argon struct {
 	memory, time uint32 // KiB, passes
 	lanes        uint8
 }
 
-// work is what OWASP recommends for machines that have other things to do: 19 MiB and two passes. Each hash says what it was made with, so this
-// can be raised.
-func work() argon { return argon{memory: 19 << 10, time: 2, lanes: 1} }
+// defaultCost is OWASP's recommendation for shared machines: 19 MiB and two passes. Each hash records its parameters,
+// so they can be raised.
+func defaultCost() argon { return argon{memory: 19 << 10, time: 2, lanes: 1} }
 
 func (a argon) hash(password string, salt []byte) []byte {
 	return argon2.IDKey([]byte(password), salt, a.time, a.memory, a.lanes, 32)
 }
 
-// HashPassword gives the hash of a password by argon2id, with all that verifying it needs. salt is SaltSize random bytes.
+// HashPassword returns the argon2id hash of a password, including its salt and parameters. salt is SaltSize random
+// bytes.
 func HashPassword(password string, salt []byte) string {
-	a, b64 := work(), base64.RawStdEncoding
+	a, b64 := defaultCost(), base64.RawStdEncoding
 	return fmt.Sprintf("$argon2id$v=%d$m=%d,t=%d,p=%d$%s$%s", argon2.Version, a.memory, a.time, a.lanes, b64.EncodeToString(salt), b64.EncodeToString(a.hash(password, salt)))
 }
 
-// VerifyPassword reports whether hash is that of the password. A hash of another kind, such as one that Proxmox VE made, never is.
-// It takes as long for "", which stands for a user without a password, as for a real one.
+// VerifyPassword reports whether hash matches the password. Hashes of other kinds, such as Proxmox VE's, never match.
+// An empty hash, for a user without a password, takes as long as a real one.
 func VerifyPassword(hash, password string) bool {
 	a, salt, want, ok := parseHash(hash)
 	if !ok {
-		a, salt, want = work(), make([]byte, SaltSize), nil
+		a, salt, want = defaultCost(), make([]byte, SaltSize), nil
 	}
 	return subtle.ConstantTimeCompare(a.hash(password, salt), want) == 1
 }
@@ -62,38 +63,39 @@ func parseHash(hash string) (a argon, salt, sum []byte, ok bool) {
 	}
 	salt, err := base64.RawStdEncoding.DecodeString(parts[4])
 	sum, err2 := base64.RawStdEncoding.DecodeString(parts[5])
-	// A file from elsewhere must not make the agent take all memory.
+	// An imported file must not make the agent exhaust its memory.
 	sane := a.time > 0 && a.time <= 16 && a.lanes > 0 && a.memory <= 1<<20
 	return a, salt, sum, err == nil && err2 == nil && len(sum) == 32 && sane
 }
 
-// TokenSecret spells 16 random bytes as a UUID, the form that clients accept.
+// TokenSecret formats 16 random bytes as a UUID, the form that clients accept.
 func TokenSecret(random [16]byte) string {
 	random[6], random[8] = random[6]&0x0f|0x40, random[8]&0x3f|0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", random[:4], random[4:6], random[6:8], random[8:10], random[10:])
 }
 
-const hashed = "sha256:"
+const hashPrefix = "sha256:"
 
-// HashToken gives what is kept of a token's secret. Its 122 random bits cannot be guessed, so the hash need not be slow.
+// HashToken returns the stored form of a token's secret. Its 122 random bits cannot be guessed, so a fast hash
+// suffices.
 func HashToken(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
-	return hashed + hex.EncodeToString(sum[:])
+	return hashPrefix + hex.EncodeToString(sum[:])
 }
 
-// VerifyToken reports whether kept stands for secret. A file of Proxmox VE has the secret itself.
-func VerifyToken(kept, secret string) bool {
-	if kept == "" {
+// VerifyToken reports whether stored matches secret. Files from Proxmox VE store the plain secret.
+func VerifyToken(stored, secret string) bool {
+	if stored == "" {
 		return false
 	}
-	if !strings.HasPrefix(kept, hashed) {
-		kept = HashToken(kept)
+	if !strings.HasPrefix(stored, hashPrefix) {
+		stored = HashToken(stored)
 	}
-	return subtle.ConstantTimeCompare([]byte(kept), []byte(HashToken(secret))) == 1
+	return subtle.ConstantTimeCompare([]byte(stored), []byte(HashToken(secret))) == 1
 }
 
-// Secrets are hashes by the name that they belong to: those of passwords in priv/shadow.cfg ("name:hash:" by names without the realm pve), and of
-// tokens in priv/token.cfg ("name@realm!token hash").
+// Secrets maps names to hashes: passwords in priv/shadow.cfg ("name:hash:", without the realm pve), or tokens in
+// priv/token.cfg ("name@realm!token hash").
 type Secrets map[string]string
 
 // ParseSecrets reads either file; separator is ":" or " ".
@@ -108,7 +110,7 @@ func ParseSecrets(text []byte, separator string) Secrets {
 	return out
 }
 
-// Print writes the file in the order of the names.
+// Print writes the file, sorted by name.
 func (s Secrets) Print(separator string) []byte {
 	var b strings.Builder
 	for name, hash := range sorted(s) {

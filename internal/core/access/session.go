@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// SessionLife is how long after a login its tickets can be used and renewed.
+// SessionLifetime is how long after a login its tickets can be used and renewed.
 const SessionLife = 24 * time.Hour
 
-// ShortSessionLife replaces SessionLife where only a new login shows that a user is still enabled. Clients count on a
-// ticket for as long.
+// ShortSessionLifetime replaces SessionLifetime where only a new login shows that a user is still enabled. Clients rely
+// on a ticket for that long.
 const ShortSessionLife = TicketLife
 
 // HasShortSessions reports whether a user's realm cannot be asked which users it has disabled.

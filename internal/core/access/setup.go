@@ -24,9 +24,9 @@ type NetworkGrant struct{ Path, Who string }
 // Setup gives users a pool in which they manage their own guests.
 type Setup struct {
 	Pool string
-	// Who are users and @groups.
+	// Subjects are users and @groups.
 	Who []string
-	// Each gives every user, and every member of the groups, an own pool inside Pool, with its own limits.
+	// Each gives every user, and every member of the groups, a separate pool inside Pool, with its own limits.
 	Each     bool
 	Storages []string
 	// NetworkPath is the ACL path of an existing network or bridge that all users get, or "".
@@ -92,16 +92,16 @@ func (c *Config) ownersByPool(s Setup) (map[string][]string, error) {
 	if len(s.Who) == 0 {
 		return nil, model.Invalidf("users", "specify at least one user or group")
 	}
-	if _, err := c.grantees(granting("", s.Who)); err != nil {
+	if _, err := c.grantees(aclChange("", s.Who)); err != nil {
 		return nil, model.Invalidf("users", "%v; create it first", err)
 	}
 	if !s.Each {
 		return map[string][]string{s.Pool: s.Who}, nil
 	}
 	owners := map[string][]string{}
-	for _, who := range s.Who {
-		users := []string{who}
-		if group, ok := strings.CutPrefix(who, "@"); ok {
+	for _, subject := range s.Who {
+		users := []string{subject}
+		if group, ok := strings.CutPrefix(subject, "@"); ok {
 			users = slices.Sorted(maps.Keys(c.Groups[group].Members))
 		}
 		for _, user := range users {
@@ -139,21 +139,21 @@ func (c *Config) setUpPool(by *Rights, name string, owners []string, s Setup) er
 	missing := slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(s.Storages))),
 		func(storage string) bool { return p.Storages[storage] })
 	err := cmp.Or(by.MayLimit(name), by.MayGrant("/pool/"+name), p.SetLimits(s.Limits),
-		c.AddToPool(name, nil, missing, false), c.Grant(by, granting("/pool/"+name, owners, poolRoleNames()...)))
+		c.AddToPool(name, nil, missing, false), c.Grant(by, aclChange("/pool/"+name, owners, poolRoleNames()...)))
 	if own, ok := s.OwnNetworks[name]; ok && err == nil {
 		s.NetworkPath, err = own.Path, c.giveNetwork(name, own.Name, s)
 	}
 	if err != nil || s.NetworkPath == "" {
 		return err
 	}
-	for _, who := range owners {
+	for _, subject := range owners {
 		// A grant that an administrator has made is not recorded, so that TearDown leaves it.
-		g := NetworkGrant{Path: s.NetworkPath, Who: who}
+		g := NetworkGrant{Path: s.NetworkPath, Who: subject}
 		if !slices.Contains(p.NetworkGrants, g) && (!c.isGranted(g) || c.isRecorded(g)) {
 			p.NetworkGrants = append(p.NetworkGrants, g)
 		}
 	}
-	return c.Grant(by, granting(s.NetworkPath, owners, networkRole))
+	return c.Grant(by, aclChange(s.NetworkPath, owners, networkRole))
 }
 
 // giveNetwork records a pool's own network, which replaces one that all pools of the setup share.
@@ -183,7 +183,7 @@ func (c *Config) giveNetwork(pool, network string, s Setup) error {
 func (c *Config) revokeUnrecorded(grants []NetworkGrant) {
 	for _, g := range grants {
 		if !c.isRecorded(g) {
-			c.revoke(g.Path, granting(g.Path, []string{g.Who}, networkRole))
+			c.revoke(g.Path, aclChange(g.Path, []string{g.Who}, networkRole))
 		}
 	}
 }
@@ -198,12 +198,12 @@ func (c *Config) PoolOfNetwork(network string) string {
 	return ""
 }
 
-// Delegated reports whether permissions were granted on a guest itself, on its pool or on a pool around that. Its users
-// may then be others than those of the remaining guests.
+// Delegated reports whether permissions were granted on a guest itself, on its pool or on an ancestor of that pool. Its
+// users may then differ from those of other guests.
 func (c *Config) Delegated(id model.VMID) bool {
 	paths := []string{"/vms/" + id.String()}
 	if pool := c.PoolOf(id); pool != "" {
-		paths = append(paths, steps("/pool/" + pool)[2:]...)
+		paths = append(paths, pathPrefixes("/pool/" + pool)[2:]...)
 	}
 	return slices.ContainsFunc(paths, func(path string) bool {
 		e := c.ACL[path]
@@ -211,9 +211,9 @@ func (c *Config) Delegated(id model.VMID) bool {
 	})
 }
 
-func granting(path string, who []string, roles ...string) Granting {
+func aclChange(path string, subject []string, roles ...string) Granting {
 	g := Granting{Path: path, Roles: roles, Propagate: true}
-	for _, id := range who {
+	for _, id := range subject {
 		if group, ok := strings.CutPrefix(id, "@"); ok {
 			g.Groups = append(g.Groups, group)
 		} else {

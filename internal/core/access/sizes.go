@@ -40,7 +40,7 @@ func Sizes(file []byte) (out []limits.Size) {
 
 // FactorSizes measures the items of priv/tfa.cfg that have a limit.
 func FactorSizes(file []byte) (out []limits.Size) {
-	factors, _ := ParseFactors(file) // an unreadable file has nobody's
+	factors, _ := ParseFactors(file) // an unreadable file has no entries
 	for _, id := range slices.Sorted(maps.Keys(factors)) {
 		if u := factors[id]; u != nil {
 			out = append(out, limits.Size{Item: "user " + id, N: len(u.TOTP), Limit: maxApps, Unit: "authenticator apps"})

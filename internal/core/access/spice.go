@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// SPICELife is how long a SPICE ticket and its password are valid, as in Proxmox VE.
+// SPICELifetime is how long a SPICE ticket and its password are valid, as in Proxmox VE.
 const SPICELife = 30 * time.Second
 
 const (
@@ -26,7 +26,7 @@ type SPICETarget struct {
 	Session string
 }
 
-// SPICETicket returns a ticket that is valid for SPICELife. There must be a key. Viewers treat the ticket as a host
+// SPICETicket returns a ticket that is valid for SPICELifetime. k must not be empty. Viewers treat the ticket as a host
 // name and convert it to lower case, so it has only lower-case letters, digits and dots.
 func (k Keys) SPICETicket(t SPICETarget, now time.Time) string {
 	text := fmt.Sprintf("%s.%08x.%d.%x.%s", spicePrefix, now.Unix(), t.VMID, t.Node, t.Session)

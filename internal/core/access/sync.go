@@ -37,7 +37,7 @@ func userProperties() []string {
 	return []string{"firstname", "lastname", "email", "comment", "keys", "enable", "expire"}
 }
 
-// SyncOptions say what [Book.Sync] changes.
+// SyncOptions select what [Database.Sync] changes.
 type SyncOptions struct {
 	Users, Groups bool
 	EnableNew     bool
@@ -87,7 +87,7 @@ func isTrue(value string) bool {
 	return slices.Contains([]string{"1", "yes", "on", "true"}, strings.ToLower(value))
 }
 
-// syncRun is the state of one [Book.Sync].
+// syncRun is the state of one [Database.Sync].
 type syncRun struct {
 	*Book
 	dir     Directory
@@ -98,7 +98,7 @@ type syncRun struct {
 }
 
 // Sync updates the users and groups of a realm from its directory, and returns a line for each change and for each
-// entry that it skips. The directory's group ops becomes ops-REALM. After an error, the book must be discarded.
+// entry that it skips. The directory's group ops becomes ops-REALM. After an error, the database must be discarded.
 func (b *Book) Sync(d Directory, l Listing, o SyncOptions) ([]string, error) {
 	s := &syncRun{Book: b, dir: d, options: o, existing: map[string]string{}}
 	for _, id := range slices.Sorted(maps.Keys(b.Users)) {
@@ -242,7 +242,7 @@ func (s *syncRun) userVanished(id string) error {
 		return s.RemoveUser(id)
 	case s.options.RemoveACL:
 		s.logf("user '%s' is not in the directory; it keeps no permissions of its own", id)
-		s.forget(func(e *Entry) {
+		s.pruneACL(func(e *Entry) {
 			delete(e.Users, id)
 			for name := range s.Users[id].Tokens {
 				delete(e.Tokens, id+"!"+name)
@@ -273,7 +273,7 @@ func (s *syncRun) syncGroups(l Listing) error {
 		case !plainID.MatchString(name):
 			s.logf("skipped group %q: a name has only letters, digits, '.', '-' and '_'", g.Name)
 			continue
-		case count[name] > 1: // or whoever can create a group anywhere in the directory could join this one
+		case count[name] > 1: // otherwise anyone who can create a group in the directory could join this one
 			s.logf("WARN: group '%s' gets no new members: several entries have that name", name)
 			if s.Groups[name] == nil {
 				continue
@@ -297,7 +297,7 @@ func (s *syncRun) syncGroups(l Listing) error {
 			}
 		case s.options.RemoveACL:
 			s.logf("group '%s' is not in the directory; it keeps no permissions", name)
-			s.forget(func(e *Entry) { delete(e.Groups, name) })
+			s.pruneACL(func(e *Entry) { delete(e.Groups, name) })
 		default:
 			s.logf("group '%s' is not in the directory, but keeps its members and permissions; see remove-vanished", name)
 		}

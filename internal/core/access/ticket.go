@@ -13,19 +13,19 @@ import (
 	"time"
 )
 
-// The times are those of Proxmox VE, which clients count on.
+// The durations are those of Proxmox VE, which clients rely on.
 const (
-	// TicketLife is how long a ticket is valid.
+	// TicketLifetime is how long a ticket is valid.
 	TicketLife = 2 * time.Hour
-	// KeyLife is how long a key signs.
+	// KeyLifetime is how long a key is used for signing.
 	KeyLife = 24 * time.Hour
-	// skew is how far the clocks of two nodes may be apart.
+	// skew is the tolerated clock difference between nodes.
 	skew = 5 * time.Minute
-	// KeySize is the length of a key's secret in bytes, that of the hash.
+	// KeySize is the length of a key's secret in bytes, equal to the hash size.
 	KeySize = sha256.Size
 )
 
-// ErrTicket is the answer to every ticket that is not valid, whatever is wrong with it.
+// ErrTicket is returned for every invalid ticket, whatever the cause.
 var ErrTicket = errors.New("invalid ticket")
 
 // Key signs tickets and CSRF prevention tokens.
@@ -34,14 +34,14 @@ type Key struct {
 	Created int64  `json:"created"` // Unix seconds
 }
 
-// Keys are the keys of a cluster, the newest first: that one signs, all of them verify.
+// Keys are a cluster's signing keys, newest first. The first one signs, and all of them verify.
 type Keys []Key
 
 // ParseKeys reads what [Keys.Print] wrote.
 func ParseKeys(text []byte) (Keys, error) {
 	var k Keys
 	if err := json.Unmarshal(text, &k); err != nil {
-		return nil, errors.New("cannot parse the ticket signing keys") // without the text of err, which may have a part of them
+		return nil, errors.New("cannot parse the ticket signing keys") // omit the cause, which may quote a key
 	}
 	for _, key := range k {
 		if len(key.Secret) != KeySize {
@@ -60,15 +60,16 @@ func (k Keys) Print() []byte {
 	return append(b, '\n')
 }
 
-// Due says that it is time for a new key.
+// Due reports whether the keys need rotation.
 func (k Keys) Due(now time.Time) bool {
 	return len(k) == 0 || now.Sub(time.Unix(k[0].Created, 0)) >= KeyLife || now.Add(skew).Before(time.Unix(k[0].Created, 0))
 }
 
-// Rotate gives the keys with a new one of KeySize random bytes, and without those of which no ticket is valid any more.
+// Rotate returns the keys with a new one, whose secret is KeySize random bytes, and without those whose tickets have
+// all expired.
 func (k Keys) Rotate(now time.Time, secret []byte) Keys {
 	out := Keys{{Secret: secret, Created: now.Unix()}}
-	replaced := now // when the key after this one began to sign
+	replaced := now // when the next newer key began to sign
 	for _, old := range k {
 		if now.Sub(replaced) < TicketLife+skew {
 			out = append(out, old)
@@ -78,7 +79,7 @@ func (k Keys) Rotate(now time.Time, secret []byte) Keys {
 	return out
 }
 
-// sign gives the signature of text in base64. purpose keeps what is signed for one thing from being taken for another.
+// sign returns the base64 signature of text. purpose provides domain separation.
 func (k Key) sign(purpose, text string) string {
 	h := hmac.New(sha256.New, k.Secret)
 	fmt.Fprintf(h, "%s\x00%s", purpose, text)
@@ -95,27 +96,28 @@ func (k Keys) signedBy(purpose, text, signature string) bool {
 }
 
 const (
-	forLogin     = "login"
-	forChallenge = "challenge"
-	forCSRF      = "csrf"
-	prefix       = "PVE:"
-	unfinished   = "!tfa!"
+	forLogin        = "login"
+	forChallenge    = "challenge"
+	forCSRF         = "csrf"
+	prefix          = "PVE:"
+	challengePrefix = "!tfa!"
 )
 
-// Ticket proves for TicketLife that the session's user has logged in. There must be a key. password is the stored hash
-// of the user's password, with which the ticket ends.
+// Ticket returns proof, valid for TicketLifetime, that the session's user has logged in. k must not be empty. password
+// is the user's stored password hash; changing it invalidates the ticket.
 func (k Keys) Ticket(s Session, password string, now time.Time) string {
 	return k.ticket(forLogin, s.User, s, password, now)
 }
 
-// ticket is "PVE:<data>:<time>::<signature>.<session>". Clients read the parts before "::". password is only signed.
+// ticket returns "PVE:<data>:<time>::<signature>.<session>". Clients read the parts before "::". password is signed but
+// not included.
 func (k Keys) ticket(purpose, data string, s Session, password string, now time.Time) string {
 	text, session := fmt.Sprintf("%s%s:%08X", prefix, data, now.Unix()), s.Encode()
 	return text + "::" + k[0].sign(purpose, text+"\x00"+session+"\x00"+password) + "." + session
 }
 
 // Verify returns the session of a ticket, or ErrTicket. password returns a user's current hash. The caller must also
-// ask [Book.MayLogIn] and [Revocations.Check].
+// call [Database.MayLogIn] and [Revocations.Check].
 func (k Keys) Verify(ticket string, password func(user string) string, now time.Time) (Session, error) {
 	return k.verify(forLogin, ticket, password, now)
 }
@@ -131,17 +133,17 @@ func (k Keys) verify(purpose, ticket string, password func(user string) string, 
 	return s, nil
 }
 
-// fresh says that the time in hexadecimal is not longer ago than life.
-func fresh(hex string, life time.Duration, now time.Time) bool {
+// fresh reports whether the hexadecimal timestamp is younger than lifetime.
+func fresh(hex string, lifetime time.Duration, now time.Time) bool {
 	at, err := strconv.ParseInt(hex, 16, 64)
 	age := now.Sub(time.Unix(at, 0))
-	return err == nil && len(hex) == 8 && age >= -skew && age < life
+	return err == nil && len(hex) == 8 && age >= -skew && age < lifetime
 }
 
-// Challenge says which second factors a user has, so one of them is missing for a login.
+// Challenge lists a user's second factors, one of which must complete the login.
 type Challenge struct {
 	TOTP     bool  `json:"totp,omitempty"`
-	Recovery []int `json:"recovery,omitempty"` // numbers of the keys that were not used yet
+	Recovery []int `json:"recovery,omitempty"` // indexes of the unused keys
 }
 
 // ChallengeTicket is a [Keys.Ticket] which proves only that the user gave the right password.
@@ -150,7 +152,7 @@ func (k Keys) ChallengeTicket(s Session, password string, c Challenge, now time.
 	if err != nil {
 		panic(err) // numbers always marshal
 	}
-	return k.ticket(forChallenge, unfinished+url.QueryEscape(string(b)), s, password, now)
+	return k.ticket(forChallenge, challengePrefix+url.QueryEscape(string(b)), s, password, now)
 }
 
 // VerifyChallenge is [Keys.Verify] for a [Keys.ChallengeTicket].
@@ -158,14 +160,14 @@ func (k Keys) VerifyChallenge(ticket string, password func(user string) string, 
 	return k.verify(forChallenge, ticket, password, now)
 }
 
-// CSRF gives the token that a browser sends with each change besides the cookie that has the ticket. Another site's page can have the
-// browser send the cookie, and does not know the token.
+// CSRF returns the token that a browser sends with each change, in addition to the ticket cookie. Another site can make
+// the browser send the cookie, but does not know the token.
 func (k Keys) CSRF(user string, now time.Time) string {
 	at := fmt.Sprintf("%08X", now.Unix())
 	return at + ":" + k[0].sign(forCSRF, at+":"+user)
 }
 
-// VerifyCSRF reports whether token is one of user's and still valid.
+// VerifyCSRF reports whether token belongs to user and is still valid.
 func (k Keys) VerifyCSRF(token, user string, now time.Time) bool {
 	at, signature, _ := strings.Cut(token, ":")
 	return k.signedBy(forCSRF, at+":"+user, signature) && fresh(at, TicketLife, now)

@@ -12,21 +12,21 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Param says what a parameter must be. Of a list, everything but Optional and Requires is said of each element.
+// Param is the definition of a parameter. For a list, all fields except Optional and Requires apply to each element.
 type Param struct {
 	Name       string // "net[n]" stands for net0, net1 and so on
 	Optional   bool
-	List       bool // an array in JSON, or a parameter that may be given several times
+	List       bool // a JSON array, or a repeated parameter
 	Requires   string
 	Default    string
 	HasDefault bool
 
 	kind       string // string, integer, number or boolean
 	format     string
-	formatList bool // the text is a list of what has the format
+	formatList bool // the string is a list of values in that format
 	enum       []string
-	pattern    func() *regexp.Regexp // compiled when it is needed first
-	length     int                   // characters at most, 0 for any number
+	pattern    func() *regexp.Regexp // compiled on first use
+	length     int                   // maximum, in characters; 0 is unlimited
 	min, max   *limit
 }
 
@@ -40,18 +40,18 @@ func bound(text string) (*limit, error) {
 	return &limit{text, f}, err
 }
 
-// TextList reports whether the value is one text with several words in it, such as "scsi1,net0".
+// TextList reports whether the value is a list in one string, such as "scsi1,net0".
 func (p *Param) TextList() bool { return p.formatList }
 
-// Switch reports whether the value is 0 or 1.
+// IsBool reports whether the value is 0 or 1.
 func (p *Param) Switch() bool { return p.kind == "boolean" }
 
-// WrongType is the refusal of a value that is an array, and should be none.
+// WrongType returns the error message for an array given for a scalar parameter.
 func (p *Param) WrongType() string {
 	return fmt.Sprintf("type check ('%s') failed - got ARRAY", p.kind)
 }
 
-// Describe says in a few words what the value must be.
+// Describe summarizes the parameter's type and constraints.
 func (p *Param) Describe() string {
 	out := p.kind
 	if p.enum != nil {
@@ -78,11 +78,11 @@ func (p *Param) Describe() string {
 	return out
 }
 
-// Check says what is wrong with a value, "" if nothing is. Booleans are 0 and 1.
+// Check validates a value and returns the error message, or "" if it is valid. Booleans are 0 and 1.
 func (p *Param) Check(value string) string {
 	for _, check := range []func(string) string{p.checkType, p.checkFormat, p.checkText, p.checkRange, p.checkEnum} {
-		if wrong := check(value); wrong != "" {
-			return wrong
+		if problem := check(value); problem != "" {
+			return problem
 		}
 	}
 	return ""
@@ -129,8 +129,8 @@ func (p *Param) checkFormat(value string) string {
 		values = pveconf.SplitList(value)
 	}
 	for _, v := range values {
-		if wrong := checkFormat(p.format, v); wrong != "" {
-			return "invalid format - " + wrong
+		if problem := checkFormat(p.format, v); problem != "" {
+			return "invalid format - " + problem
 		}
 	}
 	return ""
@@ -150,7 +150,7 @@ func (p *Param) checkRange(value string) string {
 	if p.kind != "integer" && p.kind != "number" {
 		return ""
 	}
-	n, _ := strconv.ParseFloat(value, 64) // an integer of any length is a number
+	n, _ := strconv.ParseFloat(value, 64) // an integer of any length parses as a float
 	switch {
 	case p.max != nil && n > p.max.value:
 		return "value must have a maximum value of " + p.max.text

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/sshkeys"
 )
 
-// checkFormat knows the formats that several methods share. Of any other it says nothing.
+// checkFormat validates the formats that several methods share, and accepts any value for other formats.
 func checkFormat(format, value string) string {
 	var ok bool
 	var what string
@@ -47,7 +47,7 @@ func checkFormat(format, value string) string {
 	return "value does not look like a valid " + what
 }
 
-// checkID is for names that files and processes are called by.
+// checkID validates the identifiers that end up in the names of files and processes.
 func checkID(format, value string) string {
 	switch format {
 	case "pve-configid":
@@ -93,14 +93,14 @@ func isDNSName(s string) bool {
 	return true
 }
 
-// isIP takes the versions that are allowed: "4", "6" or "46".
+// isIP reports whether s is an address of one of the allowed versions: "4", "6" or "46".
 func isIP(s, versions string) bool {
 	addr, err := netip.ParseAddr(s)
 	return err == nil && addr.Zone() == "" && strings.Contains(versions, version(addr))
 }
 
 func isNetwork(s, versions string) bool {
-	const widest = 8 // what is wider is no network that anybody has
+	const widest = 8 // no real network is larger
 	p, err := netip.ParsePrefix(s)
 	return err == nil && p.Bits() >= widest && strings.Contains(versions, version(p.Addr()))
 }

@@ -45,8 +45,8 @@ type sourceParam struct {
 	Items                   *sourceParam
 }
 
-// With the schema's file in SAUH_PVE_SCHEMA this compares methods.txt.gz with it; `go generate` writes it.
-func TestTheFactsAreThoseOfTheSchema(t *testing.T) {
+// This compares methods.txt.gz with the schema file in SAUH_PVE_SCHEMA. `go generate` rewrites it.
+func TestEmbeddedSchemaMatchesSource(t *testing.T) {
 	path := os.Getenv(schemaVariable)
 	if path == "" {
 		t.Skip("needs the Proxmox VE API schema, which is not distributed with Sauh: set " + schemaVariable)
@@ -55,7 +55,7 @@ func TestTheFactsAreThoseOfTheSchema(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := facts(t, file)
+	want := render(t, file)
 	if golden.Updating() {
 		packed = pack(t, want)
 		if err := os.WriteFile("methods.txt.gz", packed, 0o644); err != nil {
@@ -96,8 +96,8 @@ func unpack(t *testing.T) string {
 	return string(text)
 }
 
-// facts writes the schema in the form that parse reads.
-func facts(t *testing.T, file []byte) string {
+// render writes the schema in the form that parse reads.
+func render(t *testing.T, file []byte) string {
 	t.Helper()
 	var methods []source
 	for lines := bufio.NewReader(bytes.NewReader(file)); ; {
@@ -146,7 +146,7 @@ func (p sourceParam) line(name string) string {
 			fields = append(fields, key+"="+text)
 		}
 	}
-	if named, ok := p.Format.(string); ok { // what is no name is a property string
+	if named, ok := p.Format.(string); ok { // otherwise it is a property string
 		add("format", named)
 	}
 	add("enum", strings.Join(p.Enum, " "))
@@ -155,14 +155,14 @@ func (p sourceParam) line(name string) string {
 	add("min", number(p.Minimum))
 	add("max", number(p.Maximum))
 	add("requires", p.Requires)
-	if value := given(p); p.Default != nil && isValue(fields, value) {
+	if value := defaultValue(p); p.Default != nil && isValue(fields, value) {
 		add("default", value)
 	}
 	return strings.Join(fields, "\t")
 }
 
-// given is a parameter's default as a client would send it.
-func given(p sourceParam) string {
+// defaultValue returns a parameter's default as a client would send it.
+func defaultValue(p sourceParam) string {
 	value := fmt.Sprint(number(p.Default))
 	if flag, ok := map[string]string{"yes": "1", "true": "1", "no": "0", "false": "0"}[value]; ok && p.Type == "boolean" {
 		return flag
@@ -170,7 +170,7 @@ func given(p sourceParam) string {
 	return value
 }
 
-// isValue says whether a default is one that could be sent; some are sentences.
+// isValue reports whether a default is a valid value; some are prose.
 func isValue(param []string, value string) bool {
 	p, err := parser{params: map[string]*Param{}, patterns: map[string]func() *regexp.Regexp{}}.param(strings.Join(param, "\t"))
 	return err == nil && p.Check(value) == ""
@@ -184,7 +184,7 @@ func number(v any) any {
 	return v
 }
 
-// pattern translates an expression of Perl into one of Go, which repeats a thousand times at most.
+// pattern translates a Perl regular expression to Go, which limits repetition counts to 1000.
 func pattern(perl string) string {
 	return strings.NewReplacer("(?^:", "(?:", "(?^u:", "(?:", "(?^i:", "(?i:", `\0`, `\x00`, "{0,4096}", "*").Replace(perl)
 }

@@ -3,7 +3,7 @@ package schema
 import (
 	"bytes"
 	"compress/gzip"
-	_ "embed" // the facts
+	_ "embed" // for methods.txt.gz
 	"fmt"
 	"io"
 	"regexp"
@@ -13,13 +13,13 @@ import (
 	"sync"
 )
 
-// Version is the release of Proxmox VE whose API this is.
+// Version is the Proxmox VE release that the schema is from.
 const Version = "9.2"
 
 //go:embed methods.txt.gz
 var packed []byte
 
-// API has every method. It does not change, and may be used by several goroutines.
+// API holds all methods. It is immutable and safe for concurrent use.
 type API struct {
 	Methods []*Method // sorted by path
 	byName  map[string]*Method
@@ -29,14 +29,14 @@ type API struct {
 type Method struct {
 	// Name is the method and its path: "GET /nodes/{node}/qemu".
 	Name string
-	// Permissions is the JSON of what it takes, "null" for root alone.
+	// Permissions is the permission check as JSON; "null" allows only root.
 	Permissions string
-	// NoToken: API tokens may not do this, whatever their rights are.
+	// NoToken refuses API tokens, regardless of their privileges.
 	NoToken bool
 	Params  []*Param
 }
 
-// Load unpacks the facts, which takes some 3 ms of a processor: do it once.
+// Load decompresses and parses the schema. That takes about 3 ms of CPU time, so call it once.
 func Load() *API {
 	zip, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {
@@ -53,10 +53,10 @@ func Load() *API {
 	return api
 }
 
-// Method returns the method of that name, nil if Proxmox VE has none.
+// Method returns the named method, or nil if Proxmox VE has none.
 func (a *API) Method(name string) *Method { return a.byName[name] }
 
-// Find returns the method that a request is for, nil if Proxmox VE has none. It looks through all of them.
+// Find returns the method that matches a request, or nil if Proxmox VE has none. It is a linear search.
 func (a *API) Find(method string, path []string) *Method {
 	var best *Method
 	fewest := len(path) + 1
@@ -72,7 +72,7 @@ func (a *API) Find(method string, path []string) *Method {
 	return best
 }
 
-// matches counts the segments that stand for anything; {volume} stands for all the rest.
+// matches matches path against pattern and counts the variable segments. A final {volume} matches the rest of the path.
 func matches(pattern, path []string) (variables int, ok bool) {
 	for i, segment := range pattern {
 		switch {
@@ -89,7 +89,7 @@ func matches(pattern, path []string) (variables int, ok bool) {
 	return variables, len(path) == len(pattern)
 }
 
-// Param returns what a parameter must be, nil if the method has none of that name. net0 is described by net[n].
+// Param returns a parameter's definition, or nil if the method has none of that name. net0 is described by net[n].
 func (m *Method) Param(name string) *Param {
 	for _, p := range m.Params {
 		if p.Name == name {
@@ -109,13 +109,13 @@ func (m *Method) Param(name string) *Param {
 	return nil
 }
 
-// parser shares what is equal: a third of the parameters are different.
+// parser interns equal definitions: only a third of the parameters are distinct.
 type parser struct {
 	params   map[string]*Param
 	patterns map[string]func() *regexp.Regexp
 }
 
-// parse reads a line for each method, and below it one for each parameter that begins with a tab.
+// parse reads one line for each method, followed by a tab-indented line for each parameter.
 func parse(text string) (*API, error) {
 	api := &API{byName: map[string]*Method{}}
 	p := parser{params: map[string]*Param{}, patterns: map[string]func() *regexp.Regexp{}}
@@ -142,7 +142,7 @@ func parse(text string) (*API, error) {
 	return api, nil
 }
 
-// param reads "name?", type and facts, with tabs between them. The question mark says that it may be left out.
+// param reads a tab-separated name, type and attributes. A "?" after the name marks the parameter as optional.
 func (p parser) param(line string) (*Param, error) {
 	if known := p.params[line]; known != nil {
 		return known, nil
@@ -158,8 +158,8 @@ func (p parser) param(line string) (*Param, error) {
 	if !slices.Contains([]string{"string", "integer", "number", "boolean"}, kind) {
 		return nil, fmt.Errorf("unknown type in line %q", line)
 	}
-	for _, fact := range fields[2:] {
-		if err := p.fact(out, fact); err != nil {
+	for _, attr := range fields[2:] {
+		if err := p.attribute(out, attr); err != nil {
 			return nil, fmt.Errorf("%q: %w", line, err)
 		}
 	}
@@ -167,8 +167,8 @@ func (p parser) param(line string) (*Param, error) {
 	return out, nil
 }
 
-func (p parser) fact(to *Param, fact string) error {
-	key, value, _ := strings.Cut(fact, "=")
+func (p parser) attribute(to *Param, attr string) error {
+	key, value, _ := strings.Cut(attr, "=")
 	var err error
 	switch key {
 	case "default":

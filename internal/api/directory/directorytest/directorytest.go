@@ -38,7 +38,7 @@ type Server struct {
 	CAFile string
 	// Admin may change everything.
 	Admin string
-	// Stop ends the server. It is also called when the test ends.
+	// Stop stops the server. It is also called when the test ends.
 	Stop func()
 }
 

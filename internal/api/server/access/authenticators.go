@@ -11,23 +11,23 @@ import (
 // Limits of concurrent password checks. A hash costs memory and CPU time. Directories have their own limit, so that an
 // unresponsive server cannot keep root from logging in.
 const (
-	hashesAtOnce          = 2
-	directoryLoginsAtOnce = 8
+	maxConcurrentHashes = 2
+	maxDirectoryLogins  = 8
 )
 
 // authenticator checks the passwords of one type of realm.
 type authenticator struct {
 	// slots have an element for each check in progress. A source always uses the same channel.
 	slots []chan struct{}
-	check func(ctx context.Context, book *access.Book, realm access.Realm, name, password string) error
+	check func(ctx context.Context, db *access.Book, realm access.Realm, name, password string) error
 }
 
-// authenticators returns the authenticators by realm type. That of "" refuses everybody, but does the work of a hash,
-// so that the response time does not show which users exist.
+// authenticators returns the authenticators by realm type. The one for "" refuses everybody but still computes a hash,
+// so that the response time does not reveal which users exist.
 func (h *Login) authenticators() map[string]authenticator {
-	hashes := []chan struct{}{make(chan struct{}, hashesAtOnce)}
+	hashes := []chan struct{}{make(chan struct{}, maxConcurrentHashes)}
 	directory := authenticator{check: h.checkDirectory}
-	for range directoryLoginsAtOnce { // one check per source, so that parallel guesses cannot lock an account
+	for range maxDirectoryLogins { // one check per source, so that parallel guesses cannot lock an account
 		directory.slots = append(directory.slots, make(chan struct{}, 1))
 	}
 	return map[string]authenticator{
@@ -37,11 +37,11 @@ func (h *Login) authenticators() map[string]authenticator {
 }
 
 // password returns nil if the user's realm accepts the password.
-func (h *Login) password(ctx context.Context, from string, book *access.Book, user, password string) error {
+func (h *Login) password(ctx context.Context, from string, db *access.Book, user, password string) error {
 	name, realmName, _ := access.SplitUser(user)
-	realm, _ := book.Realms.Realm(realmName) // an unknown realm has the type ""
+	realm, _ := db.Realms.Realm(realmName) // an unknown realm has the type ""
 	a, ok := h.byType[realm.Type]
-	if !ok || book.Users[user] == nil {
+	if !ok || db.Users[user] == nil {
 		a, realm = h.byType[""], access.Realm{}
 	}
 	slots := a.slots[int(crc32.ChecksumIEEE([]byte(from))>>1)%len(a.slots)]
@@ -51,14 +51,14 @@ func (h *Login) password(ctx context.Context, from string, book *access.Book, us
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := h.logins.wait(from, user); err != nil { // other attempts from there may have failed meanwhile
+	if err := h.logins.wait(from, user); err != nil { // other attempts from that address may have failed meanwhile
 		return err
 	}
-	return a.check(ctx, book, realm, name, password)
+	return a.check(ctx, db, realm, name, password)
 }
 
-func checkStored(_ context.Context, book *access.Book, realm access.Realm, name, password string) error {
-	if !access.VerifyPassword(book.Password(name+"@"+realm.Name), password) {
+func checkStored(_ context.Context, db *access.Book, realm access.Realm, name, password string) error {
+	if !access.VerifyPassword(db.Password(name+"@"+realm.Name), password) {
 		return errors.New("wrong password")
 	}
 	return nil

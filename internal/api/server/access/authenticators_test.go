@@ -28,15 +28,15 @@ func (d *heldDirectory) Authenticate(context.Context, access.Directory, string, 
 
 func TestOnlyOneDirectoryLoginOfASourceRunsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		book := &access.Book{}
-		book.Config, _ = access.Parse([]byte("user:a@corp:1:0::::::\nuser:b@corp:1:0::::::\n"))
+		db := &access.Book{}
+		db.Config, _ = access.Parse([]byte("user:a@corp:1:0::::::\nuser:b@corp:1:0::::::\n"))
 		realm := "ad: corp\n\tdomain example.com\n\tserver1 127.0.0.1\n"
-		book.Realms = testutil.Value(access.ParseRealms([]byte(realm)))(t)
+		db.Realms = testutil.Value(access.ParseRealms([]byte(realm)))(t)
 		d := &heldDirectory{release: make(chan struct{})}
 		defer close(d.release)
 		h := NewLogin(nil, nil, nil, d, time.Now, slog.New(slog.DiscardHandler))
 		login := func(from, user string) {
-			if err := h.password(t.Context(), from, book, user, "secret"); err != nil {
+			if err := h.password(t.Context(), from, db, user, "secret"); err != nil {
 				t.Error(err)
 			}
 		}

@@ -27,13 +27,13 @@ func NewFactors(accounts api.Access, confirm ConfirmFunc) *Factors {
 func (h *Factors) Routes() []rest.Route {
 	password := rest.Secret(rest.MaxText("password", 64))
 	return []rest.Route{
-		rest.Handle("GET /access/tfa", h.factorsOfAll),
+		rest.Handle("GET /access/tfa", h.factorList),
 		rest.Handle("GET /access/tfa/{userid}", func(_ context.Context, c *rest.Call) (any, error) {
-			book, _, err := asked(h.accounts, c)
+			db, _, err := pathUser(h.accounts, c)
 			if err != nil {
 				return nil, err
 			}
-			return factorRows(book.Factors[c.Args["userid"]]), nil
+			return factorRows(db.Factors[c.Args["userid"]]), nil
 		}),
 		rest.Handle("POST /access/tfa/{userid}", h.factorAdd, rest.Required(rest.OneOf("type", "totp", "recovery")),
 			rest.MaxText("description", 255), rest.Secret(rest.MaxText("totp", 2048)), rest.Secret(rest.MaxText("value", 64)), password),
@@ -45,7 +45,7 @@ func (h *Factors) Routes() []rest.Route {
 	}
 }
 
-// factorRows say what there is, without any secret.
+// factorRows lists a user's factors without their secrets.
 func factorRows(u *access.UserFactors) []rest.Object {
 	out := []rest.Object{}
 	if u == nil {
@@ -66,28 +66,28 @@ func factorRows(u *access.UserFactors) []rest.Object {
 	return out
 }
 
-func (h *Factors) factorsOfAll(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+func (h *Factors) factorList(_ context.Context, c *rest.Call) (any, error) {
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	all, some := c.Who.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.Who.UsersWith("User.Modify", "Sys.Audit")
+	all, visible := c.Who.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.Who.UsersWith("User.Modify", "Sys.Audit")
 	out := []rest.Object{}
-	for _, id := range slices.Sorted(maps.Keys(book.Factors)) {
-		if all || id == c.Who.ID() || slices.Contains(some, id) {
-			out = append(out, rest.Object{"userid": id, "entries": factorRows(book.Factors[id])})
+	for _, id := range slices.Sorted(maps.Keys(db.Factors)) {
+		if all || id == c.Who.ID() || slices.Contains(visible, id) {
+			out = append(out, rest.Object{"userid": id, "entries": factorRows(db.Factors[id])})
 		}
 	}
 	return out, nil
 }
 
-// factorAdd tells recovery keys once.
+// factorAdd adds a factor. Its response is the only one that contains the recovery keys.
 func (h *Factors) factorAdd(ctx context.Context, c *rest.Call) (any, error) {
 	if err := h.confirm(ctx, c, "password"); err != nil {
 		return nil, err
 	}
-	user, now, answer := c.Args["userid"], time.Now(), rest.Object{}
-	return answer, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	user, now, response := c.Args["userid"], time.Now(), rest.Object{}
+	return response, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		if _, err := b.User(user); err != nil {
 			return err
 		}
@@ -96,11 +96,11 @@ func (h *Factors) factorAdd(ctx context.Context, c *rest.Call) (any, error) {
 			for i := range random {
 				_, _ = rand.Read(random[i][:]) // never fails
 			}
-			answer["id"], answer["recovery"] = "recovery", b.Factors.AddRecovery(user, random, now)
+			response["id"], response["recovery"] = "recovery", b.Factors.AddRecovery(user, random, now)
 			return nil
 		}
 		e := access.TOTPEntry{ID: newSecret(), Description: c.Args["description"], Created: now.Unix(), URI: c.Args["totp"]}
-		answer["id"] = e.ID
+		response["id"] = e.ID
 		return b.Factors.AddTOTP(user, e, c.Args["value"], now)
 	})
 }
@@ -113,12 +113,12 @@ func (h *Factors) factorRemove(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Factors) factorUnlock(ctx context.Context, c *rest.Call) (any, error) {
-	was := false
+	wasLocked := false
 	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
-		was = b.Factors.Unlock(c.Args["userid"])
+		wasLocked = b.Factors.Unlock(c.Args["userid"])
 		return nil
 	})
-	return rest.Bit(was), err
+	return rest.Bit(wasLocked), err
 }
 
 func noFactor(c *rest.Call) error {
@@ -126,11 +126,11 @@ func noFactor(c *rest.Call) error {
 }
 
 func (h *Factors) factorGet(_ context.Context, c *rest.Call) (any, error) {
-	book, _, err := asked(h.accounts, c)
+	db, _, err := pathUser(h.accounts, c)
 	if err != nil {
 		return nil, err
 	}
-	for _, row := range factorRows(book.Factors[c.Args["userid"]]) {
+	for _, row := range factorRows(db.Factors[c.Args["userid"]]) {
 		if row["id"] == c.Args["id"] {
 			return row, nil
 		}

@@ -17,46 +17,47 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// logins slows down who guesses.
-type logins struct {
-	mu    sync.Mutex
-	brake access.Brake
-	now   func() time.Time
+// loginLimiter throttles password guessing. It is safe for concurrent use.
+type loginLimiter struct {
+	mu       sync.Mutex
+	throttle access.Brake
+	now      func() time.Time
 }
 
-func newLogins(now func() time.Time) *logins {
-	return &logins{now: now}
+func newLoginLimiter(now func() time.Time) *loginLimiter {
+	return &loginLimiter{now: now}
 }
 
-// sources are what wrong logins are counted by: the address, and what it tries of one user, which another user's login from there does not forgive.
-func sources(from, user string) [2]string { return [2]string{from, from + " " + user} }
+// throttleKeys returns the keys by which failures are counted: the address, and the address with the user. Another
+// user's login from that address does not reset the latter.
+func throttleKeys(from, user string) [2]string { return [2]string{from, from + " " + user} }
 
-// wait returns an error while nothing from there counts.
-func (l *logins) wait(from, user string) error {
+// wait returns an error while attempts from that address are throttled.
+func (l *loginLimiter) wait(from, user string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, source := range sources(from, user) {
-		if wait := l.brake.Wait(source, l.now()); wait > 0 {
+	for _, source := range throttleKeys(from, user) {
+		if wait := l.throttle.Wait(source, l.now()); wait > 0 {
 			return model.Errorf(model.ErrForbidden, "too many failed login attempts; wait %d seconds", int(wait.Seconds())+1)
 		}
 	}
 	return nil
 }
 
-// ended counts a login by how it ended. One that failed for a reason that says nothing of who tried counts neither for nor against him.
-func (l *logins) ended(from, user string, err error) {
-	for _, nobodysFault := range []error{model.ErrNoQuorum, model.ErrUnavailable, context.Canceled, context.DeadlineExceeded} {
-		if errors.Is(err, nobodysFault) {
+// record counts the result of a login. It ignores failures that the client did not cause.
+func (l *loginLimiter) record(from, user string, err error) {
+	for _, transient := range []error{model.ErrNoQuorum, model.ErrUnavailable, context.Canceled, context.DeadlineExceeded} {
+		if errors.Is(err, transient) {
 			return
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, source := range sources(from, user) {
+	for _, source := range throttleKeys(from, user) {
 		if err == nil {
-			l.brake.Right(source)
+			l.throttle.Right(source)
 		} else {
-			l.brake.Wrong(source, l.now())
+			l.throttle.Wrong(source, l.now())
 		}
 	}
 }
@@ -68,7 +69,7 @@ type Login struct {
 	openID    api.OpenID
 	directory api.Directory
 	byType    map[string]authenticator
-	logins    *logins
+	logins    *loginLimiter
 	log       *slog.Logger
 }
 
@@ -81,7 +82,7 @@ func NewLogin(
 	now func() time.Time,
 	log *slog.Logger,
 ) *Login {
-	h := &Login{accounts: accounts, cluster: cluster, openID: openID, directory: directory, logins: newLogins(now), log: log}
+	h := &Login{accounts: accounts, cluster: cluster, openID: openID, directory: directory, logins: newLoginLimiter(now), log: log}
 	h.byType = h.authenticators()
 	return h
 }
@@ -94,32 +95,32 @@ func (h *Login) Routes() []rest.Route {
 			rest.MaxText("realm", 32), rest.Required(rest.Secret(rest.Text("password"))), rest.Secret(rest.Text("otp")),
 			rest.Secret(rest.Text("tfa-challenge")),
 			rest.MaxText("path", 64), rest.MaxText("privs", 64), rest.Flag("new-format")),
-		rest.Handle("DELETE /sauh/token", h.giveUpToken),
+		rest.Handle("DELETE /sauh/token", h.revokeOwnToken),
 		rest.Handle("GET /access/openid", rest.Index("/access/openid")),
 		h.openIDBeginRoute(), h.openIDLoginRoute(),
 	)
 }
 
-// login answers every failure alike, so that nobody learns which users there are. The reason is in the log.
+// login returns the same error for every failure, so that it does not reveal which users exist. The reason is logged.
 func (h *Login) login(ctx context.Context, c *rest.Call) (any, error) {
 	user := c.Args["username"]
 	if realm := c.Args["realm"]; realm != "" {
 		user += "@" + realm
 	}
-	answer, err := h.tryLogin(ctx, c, user)
+	response, err := h.tryLogin(ctx, c, user)
 	if err != nil {
 		h.log.Warn("login refused", "user", user, "from", c.From, "why", err)
 		return nil, rest.Errorf(http.StatusUnauthorized, "authentication failure")
 	}
-	return answer, nil
+	return response, nil
 }
 
 func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, error) {
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return nil, err
 	}
-	user = book.LoginName(user)
+	user = db.LoginName(user)
 	if err := h.logins.wait(c.From, user); err != nil {
 		return nil, err
 	}
@@ -127,14 +128,14 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 	if err != nil {
 		return nil, err
 	}
-	if book, err = rest.LoadBook(h.accounts); err != nil { // the keys may be new
+	if db, err = rest.LoadBook(h.accounts); err != nil { // the keys may be new
 		return nil, err
 	}
 	now, challenge := time.Now(), access.Challenge{}
 	var session access.Session
 	missing := false
-	if again := c.Args["tfa-challenge"]; again != "" {
-		session, err = keys.VerifyChallenge(again, book.Password, now)
+	if challengeTicket := c.Args["tfa-challenge"]; challengeTicket != "" {
+		session, err = keys.VerifyChallenge(challengeTicket, db.Password, now)
 		if err != nil || session.User != user {
 			err = access.ErrTicket
 		} else if err = h.accounts.Revocations().Check(session, now); err == nil {
@@ -142,18 +143,18 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 		}
 	} else if password := c.Args["password"]; isTicket(password) {
 		session, err = h.renew(user, password)
-	} else if session, err = h.firstFactor(ctx, c.From, book, user, password); err == nil {
-		challenge, missing = book.Factors.Challenge(user)
+	} else if session, err = h.firstFactor(ctx, c.From, db, user, password); err == nil {
+		challenge, missing = db.Factors.Challenge(user)
 		if otp := c.Args["otp"]; missing && otp != "" {
 			missing, err = false, h.secondFactor(ctx, user, otp)
-		} else if !missing && book.RequiresFactor(user) {
+		} else if !missing && db.RequiresFactor(user) {
 			err = errors.New("the realm has the option tfa, but the user has no second factor in Sauh")
 		}
 	}
 	if err == nil {
-		err = book.MayLogIn(user, now)
+		err = db.MayLogIn(user, now)
 	}
-	h.logins.ended(c.From, user, err)
+	h.logins.record(c.From, user, err)
 	if err != nil {
 		return nil, err
 	}
@@ -161,19 +162,19 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 	if missing {
 		c.LogAttrs = append(c.LogAttrs, slog.Bool("second-factor-missing", true))
 		return rest.Object{
-			"username": user, "ticket": keys.ChallengeTicket(session, book.Password(user), challenge, now),
+			"username": user, "ticket": keys.ChallengeTicket(session, db.Password(user), challenge, now),
 			"CSRFPreventionToken": keys.CSRF(user, now), "NeedTFA": 1,
 		}, nil
 	}
-	rights := book.Rights(user)
+	privs := db.Rights(user)
 	if path := c.Args["path"]; path != "" {
-		return rest.Object{"username": user}, rights.Need(path, pveconf.SplitList(c.Args["privs"])...)
+		return rest.Object{"username": user}, privs.Need(path, pveconf.SplitList(c.Args["privs"])...)
 	}
-	return h.ticket(ctx, rights, keys.Ticket(session, book.Password(user), now), keys.CSRF(user, now)), nil
+	return h.ticket(ctx, privs, keys.Ticket(session, db.Password(user), now), keys.CSRF(user, now)), nil
 }
 
-// giveUpToken deletes the token that asks for it. Proxmox VE lets no token do that.
-func (h *Login) giveUpToken(ctx context.Context, c *rest.Call) (any, error) {
+// revokeOwnToken deletes the calling token. Proxmox VE does not allow that.
+func (h *Login) revokeOwnToken(ctx context.Context, c *rest.Call) (any, error) {
 	id := c.Who.ID()
 	if _, _, isToken := access.SplitToken(id); !isToken {
 		return nil, rest.Errorf(http.StatusBadRequest, "%s did not log in with a token", id)
@@ -181,20 +182,20 @@ func (h *Login) giveUpToken(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(id) })
 }
 
-func (h *Login) ticket(ctx context.Context, rights *access.Rights, ticket, csrf string) rest.Object {
+func (h *Login) ticket(ctx context.Context, privs *access.Rights, ticket, csrf string) rest.Object {
 	caps := rest.Object{}
-	for part, privileges := range rights.Capabilities() {
-		caps[part] = ones(privileges)
+	for part, privileges := range privs.Capabilities() {
+		caps[part] = setObject(privileges)
 	}
-	answer := rest.Object{"username": rights.ID(), "ticket": ticket, "CSRFPreventionToken": csrf, "cap": caps}
-	if st, err := h.cluster.Status(ctx); err == nil && rights.Has("/", "Sys.Audit") {
-		answer["clustername"] = st.Name
+	response := rest.Object{"username": privs.ID(), "ticket": ticket, "CSRFPreventionToken": csrf, "cap": caps}
+	if st, err := h.cluster.Status(ctx); err == nil && privs.Has("/", "Sys.Audit") {
+		response["clustername"] = st.Name
 	}
-	return answer
+	return response
 }
 
-// ones prints a set as Proxmox VE does.
-func ones(set map[string]bool) rest.Object {
+// setObject encodes a set as Proxmox VE does, with 1 for each member.
+func setObject(set map[string]bool) rest.Object {
 	out := rest.Object{}
 	for k := range set {
 		out[k] = 1
@@ -222,16 +223,16 @@ func (h *Login) renew(user, ticket string) (access.Session, error) {
 	return s, nil
 }
 
-// firstFactor begins a session if the password is that of the user.
+// firstFactor starts a session if the password is correct.
 func (h *Login) firstFactor(
-	ctx context.Context, from string, book *access.Book, user, password string,
+	ctx context.Context, from string, db *access.Book, user, password string,
 ) (access.Session, error) {
 	revoked := h.accounts.Revocations() // first, so that a password change during the check ends the session
-	if err := h.password(ctx, from, book, user, password); err != nil {
+	if err := h.password(ctx, from, db, user, password); err != nil {
 		return access.Session{}, err
 	}
 	name, realmName, _ := access.SplitUser(user)
-	if realm, _ := book.Realms.Realm(realmName); realm.IsDirectory() { // password has found it
+	if realm, _ := db.Realms.Realm(realmName); realm.IsDirectory() { // the password check has found it
 		if err := h.refreshAccount(ctx, realm, name); err != nil {
 			return access.Session{}, err
 		}
@@ -258,15 +259,15 @@ func (h *Login) refreshAccount(ctx context.Context, realm access.Realm, name str
 	return errors.New("the account is disabled in the directory")
 }
 
-// secondFactor takes the answer only once it is written down that it was used.
-func (h *Login) secondFactor(ctx context.Context, user, answer string) error {
-	var wrong error
+// secondFactor accepts a code only once its use has been stored.
+func (h *Login) secondFactor(ctx context.Context, user, response string) error {
+	var codeErr error
 	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
-		wrong = b.Factors.Answer(user, answer, time.Now())
+		codeErr = b.Factors.Answer(user, response, time.Now())
 		return nil
 	})
-	if wrong != nil { // also where that could not be written down
-		return wrong
+	if codeErr != nil { // even if the failure could not be stored
+		return codeErr
 	}
 	return err
 }
@@ -287,12 +288,12 @@ func (h *Login) Confirm(ctx context.Context, c *rest.Call, param string) error {
 	if err := h.logins.wait(c.From, user); err != nil {
 		return err
 	}
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return err
 	}
-	err = h.password(ctx, c.From, book, user, c.Args[param])
-	h.logins.ended(c.From, user, err)
+	err = h.password(ctx, c.From, db, user, c.Args[param])
+	h.logins.record(c.From, user, err)
 	if errors.Is(err, model.ErrUnavailable) {
 		return model.Errorf(model.ErrUnavailable, "your password cannot be checked now; try again later")
 	}

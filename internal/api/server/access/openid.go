@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// openIDRealm finds one whose users log in elsewhere.
+// openIDRealm returns the named realm if it is of type openid.
 func openIDRealm(b *access.Book, name string) (access.Realm, error) {
 	r, err := b.Realms.Realm(name)
 	if err == nil && r.Type != access.OpenID {
@@ -23,7 +23,7 @@ func openIDRealm(b *access.Book, name string) (access.Realm, error) {
 	return r, err
 }
 
-func checkReturn(address string) error {
+func checkRedirectURL(address string) error {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" {
 		return rest.InvalidParam("redirect-url", "'%s' is not a valid redirect URL", address)
@@ -66,68 +66,69 @@ func (h *Login) openIDLoginRoute() rest.Route {
 	route := rest.Handle("POST /access/openid/login", nil, rest.Required(rest.Secret(rest.MaxText("code", 4096))),
 		rest.Required(rest.MaxText("redirect-url", 255)), rest.Required(rest.MaxText("state", 1024)))
 	route.Stream = func(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
-		answer, err := h.openIDLogin(r.Context(), c, bindingOf(r))
+		response, err := h.openIDLogin(r.Context(), c, bindingOf(r))
 		if err != nil {
 			return err
 		}
-		return rest.Reply(w, r, answer)
+		return rest.Reply(w, r, response)
 	}
 	return route
 }
 
-// openIDBegin says where a browser goes to log in.
+// openIDBegin returns the provider's login URL.
 func (h *Login) openIDBegin(ctx context.Context, c *rest.Call, client access.Binding) (any, error) {
 	back := c.Args["redirect-url"]
-	if err := checkReturn(back); err != nil {
+	if err := checkRedirectURL(back); err != nil {
 		return nil, err
 	}
 	keys, err := rest.SigningKeys(ctx, h.accounts)
 	if err != nil {
 		return nil, err
 	}
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return nil, err
 	}
-	realm, err := openIDRealm(book, c.Args["realm"])
+	realm, err := openIDRealm(db, c.Args["realm"])
 	if err != nil {
 		return nil, err
 	}
 	return h.openID.AuthURL(ctx, realm, back, keys.BeginOpenID(realm.Name, back, client.Word(rand.Text()), time.Now()))
 }
 
-// openIDLogin gives a ticket to whom the provider knows. The reason of a refusal is in the log, as that of a wrong password.
+// openIDLogin issues a ticket to a user whom the provider has authenticated. As for a wrong password, the reason for a
+// failure is only logged.
 func (h *Login) openIDLogin(ctx context.Context, c *rest.Call, client access.Binding) (any, error) {
-	answer, user, err := h.tryOpenID(ctx, c, client)
+	response, user, err := h.tryOpenID(ctx, c, client)
 	if err != nil {
 		h.log.Warn("login refused", "user", user, "from", c.From, "why", err)
 		return nil, rest.Errorf(http.StatusUnauthorized, "authentication failure")
 	}
-	return answer, nil
+	return response, nil
 }
 
-func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Binding) (answer any, user string, err error) {
+func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Binding) (response any, user string, err error) {
 	if err := h.logins.wait(c.From, access.OpenID); err != nil {
 		return nil, "", err
 	}
 	defer func() {
-		if !errors.Is(err, model.ErrUnavailable) { // which is the provider's fault
-			h.logins.ended(c.From, access.OpenID, err)
+		if !errors.Is(err, model.ErrUnavailable) { // the provider's fault
+			h.logins.record(c.From, access.OpenID, err)
 		}
 	}()
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return nil, "", err
 	}
 	back := c.Args["redirect-url"]
-	login, err := book.Keys.ContinueOpenID(c.Args["state"], back, time.Now())
+	login, err := db.Keys.ContinueOpenID(c.Args["state"], back, time.Now())
 	if err != nil {
 		return nil, "", err
 	}
 	if !client.MayFinish(login) {
 		return nil, "", errors.New("the OpenID login began in another browser or on another host name, or cookies are blocked")
 	}
-	realm, err := openIDRealm(book, login.Realm)
+	realm, err := openIDRealm(db, login.Realm)
 	if err != nil {
 		return nil, "", err
 	}
@@ -135,30 +136,31 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Bindi
 	if err != nil {
 		return nil, "", err
 	}
-	person, err := realm.Person(claims)
+	identity, err := realm.Person(claims)
 	if err != nil {
-		return nil, person.ID, err
+		return nil, identity.ID, err
 	}
-	if book, err = h.welcome(ctx, book, realm, person); err != nil {
-		return nil, person.ID, err
+	if db, err = h.provision(ctx, db, realm, identity); err != nil {
+		return nil, identity.ID, err
 	}
 	now := time.Now()
-	if err := book.MayLogIn(person.ID, now); err != nil {
-		return nil, person.ID, err
+	if err := db.MayLogIn(identity.ID, now); err != nil {
+		return nil, identity.ID, err
 	}
 	keys, err := rest.SigningKeys(ctx, h.accounts)
 	if err != nil {
-		return nil, person.ID, err
+		return nil, identity.ID, err
 	}
-	c.LoggedIn = person.ID
-	ticket := keys.Ticket(h.accounts.Revocations().Begin(person.ID, newSessionID(), now), book.Password(person.ID), now)
-	return h.ticket(ctx, book.Rights(person.ID), ticket, keys.CSRF(person.ID, now)), person.ID, nil
+	c.LoggedIn = identity.ID
+	ticket := keys.Ticket(h.accounts.Revocations().Begin(identity.ID, newSessionID(), now), db.Password(identity.ID), now)
+	return h.ticket(ctx, db.Rights(identity.ID), ticket, keys.CSRF(identity.ID, now)), identity.ID, nil
 }
 
-// welcome returns the book with what a login changes. A login that changes nothing needs no quorum.
-func (h *Login) welcome(ctx context.Context, book *access.Book, realm access.Realm, p access.Person) (*access.Book, error) {
-	if book.Users[p.ID] != nil && p.Groups == nil {
-		return book, nil
+// provision applies a login's changes to the user, and returns the updated database. A login that changes nothing needs
+// no quorum.
+func (h *Login) provision(ctx context.Context, db *access.Book, realm access.Realm, p access.Person) (*access.Book, error) {
+	if db.Users[p.ID] != nil && p.Groups == nil {
+		return db, nil
 	}
 	if err := h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.Welcome(realm, p) }); err != nil {
 		return nil, err

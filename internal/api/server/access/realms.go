@@ -99,11 +99,11 @@ func (h *Realms) realmRemove(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, nil
 }
 
-// realmList says nothing that strangers should not hear: a login page shows it.
+// realmList returns only public information, because the login page shows it.
 func (h *Realms) realmList(context.Context, *rest.Call) (any, error) {
 	var realms access.Realms
-	if book, err := rest.LoadBook(h.accounts); err == nil && book != nil {
-		realms = book.Realms
+	if db, err := rest.LoadBook(h.accounts); err == nil && db != nil {
+		realms = db.Realms
 	}
 	var out []api.Realm
 	for _, r := range realms.All() {
@@ -116,15 +116,15 @@ func (h *Realms) realmList(context.Context, *rest.Call) (any, error) {
 
 // realmGet omits the secrets.
 func (h *Realms) realmGet(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	r, err := book.Realms.Realm(c.Args["realm"])
+	r, err := db.Realms.Realm(c.Args["realm"])
 	if err != nil {
 		return nil, err
 	}
-	o := rest.Object{"realm": r.Name, "type": r.Type, "digest": pveconf.Digest(book.Realms.Print())}
+	o := rest.Object{"realm": r.Name, "type": r.Type, "digest": pveconf.Digest(db.Realms.Print())}
 	for _, p := range realmOptions(r.Type) {
 		value, ok := r.Options[p.Name]
 		switch {
@@ -140,7 +140,7 @@ func (h *Realms) realmGet(_ context.Context, c *rest.Call) (any, error) {
 	return o, nil
 }
 
-// givenOptions are those that were given and that a realm of the type has.
+// givenOptions returns the request's realm options, and rejects those that the realm type does not have.
 func givenOptions(c *rest.Call, kind string) (map[string]string, error) {
 	has := realmOptions(kind)
 	out := map[string]string{}
@@ -204,7 +204,7 @@ func (h *Realms) realmSet(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// change applies edit. If the realm is a directory, it checks the resulting settings on a copy of the book first.
+// change applies edit. If the realm is a directory, it first checks the resulting settings on a copy of the database.
 func (h *Realms) change(ctx context.Context, c *rest.Call, edit func(*access.Book) error) error {
 	var realm access.Realm
 	discard := errors.New("trial")

@@ -67,7 +67,8 @@ func (h *Roles) Routes() []rest.Route {
 
 func noGroup(name string) error { return rest.NotFoundf("group '%s' does not exist", name) }
 
-// effective shows the rights of the asker or his tokens, and those of others to who may look at them.
+// effective returns the privileges of the caller or one of its tokens or, with Sys.Audit on /access, those of another
+// user.
 func (h *Roles) effective(_ context.Context, c *rest.Call) (any, error) {
 	id := c.Who.ID()
 	if c.Args.Has("userid") {
@@ -79,23 +80,23 @@ func (h *Roles) effective(_ context.Context, c *rest.Call) (any, error) {
 			return nil, err
 		}
 	}
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	r, out := book.Rights(id), rest.Object{}
+	r, out := db.Rights(id), rest.Object{}
 	if path := c.Args["path"]; path != "" {
-		out[path] = numbered(r.On(path))
+		out[path] = grantsObject(r.On(path))
 		return out, nil
 	}
 	for path, grants := range r.Everywhere() {
-		out[path] = numbered(grants)
+		out[path] = grantsObject(grants)
 	}
 	return out, nil
 }
 
-// numbered prints whether each privilege also holds further down.
-func numbered(grants access.Grants) rest.Object {
+// grantsObject encodes each privilege with whether it propagates.
+func grantsObject(grants access.Grants) rest.Object {
 	out := rest.Object{}
 	for p, propagate := range grants {
 		out[p] = rest.Bit(propagate)
@@ -103,18 +104,18 @@ func numbered(grants access.Grants) rest.Object {
 	return out
 }
 
-// aclList shows the entries of paths on which the asker may change them.
+// aclList returns the entries on the paths whose permissions the caller may change, or all with Sys.Audit on /access.
 func (h *Roles) aclList(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
 	out, all := []rest.Object{}, c.Who.Has("/access", "Sys.Audit")
-	for _, path := range slices.Sorted(maps.Keys(book.ACL)) {
+	for _, path := range slices.Sorted(maps.Keys(db.ACL)) {
 		if !all && c.Who.MayGrant(path) != nil {
 			continue
 		}
-		e := book.ACL[path]
+		e := db.ACL[path]
 		for _, kind := range []struct {
 			name   string
 			grants map[string]access.Grants
@@ -140,16 +141,16 @@ func grant(b *access.Book, c *rest.Call) error {
 }
 
 func (h *Roles) userGroupList(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
 	out := []rest.Object{}
-	for _, name := range slices.Sorted(maps.Keys(book.Groups)) {
+	for _, name := range slices.Sorted(maps.Keys(db.Groups)) {
 		if c.Who.NeedAny("/access/groups/"+name, "User.Modify", "Sys.Audit", "Group.Allocate") != nil {
 			continue
 		}
-		g := book.Groups[name]
+		g := db.Groups[name]
 		members := slices.Sorted(maps.Keys(g.Members))
 		o := rest.Object{"groupid": name, "users": rest.JoinList(members)}
 		rest.SetNonEmpty(o, "comment", g.Comment)
@@ -159,11 +160,11 @@ func (h *Roles) userGroupList(_ context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Roles) userGroupGet(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	g := book.Groups[c.Args["groupid"]]
+	g := db.Groups[c.Args["groupid"]]
 	if g == nil {
 		return nil, noGroup(c.Args["groupid"])
 	}
@@ -173,15 +174,15 @@ func (h *Roles) userGroupGet(_ context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Roles) roleList(context.Context, *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
 	out := []rest.Object{}
-	for _, name := range slices.Sorted(maps.Keys(book.Roles)) {
+	for _, name := range slices.Sorted(maps.Keys(db.Roles)) {
 		out = append(out, rest.Object{
 			"roleid":  name,
-			"privs":   rest.JoinList(slices.Sorted(maps.Keys(book.Roles[name]))),
+			"privs":   rest.JoinList(slices.Sorted(maps.Keys(db.Roles[name]))),
 			"special": rest.Bit(access.IsBuiltin(name)),
 		})
 	}
@@ -189,13 +190,13 @@ func (h *Roles) roleList(context.Context, *rest.Call) (any, error) {
 }
 
 func (h *Roles) roleGet(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	role := book.Roles[c.Args["roleid"]]
+	role := db.Roles[c.Args["roleid"]]
 	if role == nil {
 		return nil, model.Errorf(model.ErrNotFound, "role '%s' does not exist", c.Args["roleid"])
 	}
-	return ones(role), nil
+	return setObject(role), nil
 }

@@ -50,11 +50,11 @@ func (h *Login) openSession(w http.ResponseWriter, r *http.Request, c *rest.Call
 		c.Args["username"] = c.Who.ID()
 		c.Args["password"], _ = url.PathUnescape(cookie.Value) // a value that is not valid fails the login
 	}
-	answer, err := login(r.Context(), c)
+	response, err := login(r.Context(), c)
 	if err != nil {
 		return err
 	}
-	fields, _ := answer.(rest.Object)
+	fields, _ := response.(rest.Object)
 	ticket, _ := fields["ticket"].(string)
 	if fields["NeedTFA"] != nil {
 		return rest.Reply(w, r, rest.Object{"username": fields["username"], "tfa-challenge": ticket})
@@ -93,7 +93,7 @@ func setTicket(w http.ResponseWriter, c *rest.Call, value string, maxAge int) {
 }
 
 func (h *Login) session(ctx context.Context, c *rest.Call) (any, error) {
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return nil, err
 	}
@@ -105,8 +105,8 @@ func (h *Login) session(ctx context.Context, c *rest.Call) (any, error) {
 		Username: c.Who.ID(), Cluster: st.Name, Node: st.Local, Version: h.cluster.Version().Version,
 		Quorate: st.Quorate, Nodes: []api.SessionNode{},
 	}
-	if len(book.Keys) > 0 { // there are none before the first login
-		s.CSRF = book.Keys.CSRF(c.Who.ID(), time.Now())
+	if len(db.Keys) > 0 { // there are none before the first login
+		s.CSRF = db.Keys.CSRF(c.Who.ID(), time.Now())
 	}
 	for _, n := range st.Nodes {
 		s.Nodes = append(s.Nodes, api.SessionNode{Name: n.Name, URL: webURL(n.Node)})
@@ -121,7 +121,7 @@ func webURL(n model.Node) string {
 // sessionPermissions is like /access/permissions, but also lists the paths on which the user has lost the privileges
 // of a parent path. With those, a client can work out the privileges on any path.
 func (h *Login) sessionPermissions(_ context.Context, c *rest.Call) (any, error) {
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (h *Login) sessionPermissions(_ context.Context, c *rest.Call) (any, error)
 			out[at][privilege] = rest.Bit(propagates)
 		}
 	}
-	for _, at := range pathsWithOwnRules(book) {
+	for _, at := range pathsWithOwnRules(db) {
 		for parent := at; out[at] == nil && parent != "/"; {
 			if parent = path.Dir(parent); granted[parent] != nil {
 				out[at] = map[string]int{}
@@ -143,12 +143,12 @@ func (h *Login) sessionPermissions(_ context.Context, c *rest.Call) (any, error)
 	return out, nil
 }
 
-func pathsWithOwnRules(book *access.Book) []string {
+func pathsWithOwnRules(db *access.Book) []string {
 	var paths []string
-	for at := range book.ACL {
+	for at := range db.ACL {
 		paths = append(paths, at)
 	}
-	for _, pool := range book.Pools {
+	for _, pool := range db.Pools {
 		for id := range pool.Guests {
 			paths = append(paths, "/vms/"+id.String())
 		}

@@ -30,7 +30,7 @@ func NewUsers(accounts api.Access, confirm ConfirmFunc) *Users {
 
 // Routes returns the routes that h serves.
 func (h *Users) Routes() []rest.Route {
-	person := []rest.Param{
+	userParams := []rest.Param{
 		rest.Flag("enable"), rest.Count("expire"), rest.MaxText("firstname", 1024),
 		rest.MaxText("lastname", 1024), rest.MaxText("email", 254), rest.Comment(), rest.Secret(rest.MaxText("keys", 4096)),
 		rest.Text("groups"),
@@ -41,13 +41,13 @@ func (h *Users) Routes() []rest.Route {
 		rest.Handle("GET /access", rest.Index("/access")),
 		rest.Handle("GET /access/users", h.userList, rest.Flag("enabled"), rest.Flag("full")),
 		rest.Handle("POST /access/users", h.userAdd,
-			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Secret(rest.Text("password"))}, person...)...),
+			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Secret(rest.Text("password"))}, userParams...)...),
 		rest.Handle("GET "+user, h.userGet),
-		rest.Handle("PUT "+user, h.userSet, append([]rest.Param{rest.Flag("append")}, person...)...),
+		rest.Handle("PUT "+user, h.userSet, append([]rest.Param{rest.Flag("append")}, userParams...)...),
 		rest.Handle("DELETE "+user, func(ctx context.Context, c *rest.Call) (any, error) {
 			err := h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveUser(c.Args["userid"]) })
 			if errors.Is(err, model.ErrNotFound) {
-				err = nil // a user who is not there was deleted: so does Proxmox VE see it
+				err = nil // as in Proxmox VE, deleting a missing user succeeds
 			}
 			return nil, err
 		}),
@@ -78,35 +78,35 @@ func tokenRow(t *access.Token) rest.Object {
 	return o
 }
 
-// userList shows those whom the asker may see, and himself.
+// userList returns the caller and the users that the caller may see.
 func (h *Users) userList(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
 	privileges := []string{"User.Modify", "Sys.Audit"}
 	all := c.Who.NeedAny("/access/groups", privileges...) == nil
-	some, groups := map[string]bool{}, map[string][]string{}
+	visible, groups := map[string]bool{}, map[string][]string{}
 	for _, id := range c.Who.UsersWith(privileges...) {
-		some[id] = true
+		visible[id] = true
 	}
-	for _, name := range slices.Sorted(maps.Keys(book.Groups)) { // once, instead of a search for each user
-		for id, member := range book.Groups[name].Members {
+	for _, name := range slices.Sorted(maps.Keys(db.Groups)) { // once, instead of a search for each user
+		for id, member := range db.Groups[name].Members {
 			if member {
 				groups[id] = append(groups[id], name)
 			}
 		}
 	}
 	out := []rest.Object{}
-	for _, id := range slices.Sorted(maps.Keys(book.Users)) {
-		u := book.Users[id]
-		if !all && id != c.Who.ID() && !some[id] || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
+	for _, id := range slices.Sorted(maps.Keys(db.Users)) {
+		u := db.Users[id]
+		if !all && id != c.Who.ID() && !visible[id] || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
 			continue
 		}
 		o := userRow(u)
 		_, realm, _ := access.SplitUser(id)
 		o["userid"] = id
-		if r, err := book.Realms.Realm(realm); err == nil {
+		if r, err := db.Realms.Realm(realm); err == nil {
 			o["realm-type"] = r.Type
 		}
 		if c.Args.Bool("full") {
@@ -127,18 +127,18 @@ func tokenRows(u *access.User) []rest.Object {
 	return out
 }
 
-// asked finds the user whom the path names.
-func asked(accounts api.Access, c *rest.Call) (*access.Book, *access.User, error) {
-	book, err := accounts.Book()
+// pathUser returns the user that the path names.
+func pathUser(accounts api.Access, c *rest.Call) (*access.Book, *access.User, error) {
+	db, err := accounts.Book()
 	if err != nil {
 		return nil, nil, err
 	}
-	u, err := book.User(c.Args["userid"])
-	return book, u, err
+	u, err := db.User(c.Args["userid"])
+	return db, u, err
 }
 
 func (h *Users) userGet(_ context.Context, c *rest.Call) (any, error) {
-	book, u, err := asked(h.accounts, c)
+	db, u, err := pathUser(h.accounts, c)
 	if err != nil {
 		return nil, err
 	}
@@ -146,11 +146,11 @@ func (h *Users) userGet(_ context.Context, c *rest.Call) (any, error) {
 	for name, t := range u.Tokens {
 		tokens[name] = tokenRow(t)
 	}
-	o["tokens"], o["groups"] = tokens, append([]string{}, book.GroupsOf(c.Args["userid"])...)
+	o["tokens"], o["groups"] = tokens, append([]string{}, db.GroupsOf(c.Args["userid"])...)
 	return o, nil
 }
 
-// applyTo sets what was given.
+// applyTo copies the given parameters to u.
 func applyTo(u *access.User, a rest.Args) {
 	if a.Has("enable") {
 		u.Enabled = a.Bool("enable")
@@ -166,11 +166,11 @@ func applyTo(u *access.User, a rest.Args) {
 func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
 	id, hash := c.Args["userid"], ""
 	name, realm, _ := access.SplitUser(id)
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	if _, err := book.Realms.Realm(realm); err != nil {
+	if _, err := db.Realms.Realm(realm); err != nil {
 		return nil, rest.InvalidParam("userid",
 			"'%s' has no valid realm; use name@pve for a cluster user, or name@pam for a system user of the node", id)
 	}
@@ -201,7 +201,7 @@ func (h *Users) userSet(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// newHash is what is kept of a new password.
+// newHash validates and hashes a new password.
 func newHash(realm, password string) (string, error) {
 	switch {
 	case realm == "pam":
@@ -237,11 +237,11 @@ func (h *Users) setPassword(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// tokenID is the full name of the token that the path names.
+// tokenID returns the full ID of the token that the path names.
 func tokenID(c *rest.Call) string { return c.Args["userid"] + "!" + c.Args["tokenid"] }
 
 func (h *Users) tokenList(_ context.Context, c *rest.Call) (any, error) {
-	_, u, err := asked(h.accounts, c)
+	_, u, err := pathUser(h.accounts, c)
 	if err != nil {
 		return nil, err
 	}
@@ -249,11 +249,11 @@ func (h *Users) tokenList(_ context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Users) tokenGet(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	t, err := book.Token(tokenID(c))
+	t, err := db.Token(tokenID(c))
 	if err != nil {
 		return nil, err
 	}
@@ -266,7 +266,7 @@ func newSecret() string {
 	return access.TokenSecret(b)
 }
 
-// tokenAdd is the only time that a token's secret is told.
+// tokenAdd creates a token and returns its secret, which cannot be retrieved later.
 func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
 	id, secret := tokenID(c), newSecret()
 	t := access.Token{Expire: c.Args.Int("expire", 0), Comment: c.Args["comment"], Separate: !c.Args.Has("privsep") || c.Args.Bool("privsep")}
@@ -292,7 +292,7 @@ func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Users) tokenSet(ctx context.Context, c *rest.Call) (any, error) {
-	id, secret, answer := tokenID(c), "", rest.Object{}
+	id, secret, response := tokenID(c), "", rest.Object{}
 	if c.Args.Bool("regenerate") {
 		secret = newSecret()
 	}
@@ -316,11 +316,11 @@ func (h *Users) tokenSet(ctx context.Context, c *rest.Call) (any, error) {
 		if secret != "" {
 			b.Secrets[id] = access.HashToken(secret)
 		}
-		answer = tokenRow(t)
+		response = tokenRow(t)
 		return err
 	})
 	if secret != "" {
-		answer["value"], answer["full-tokenid"] = secret, id
+		response["value"], response["full-tokenid"] = secret, id
 	}
-	return answer, err
+	return response, err
 }

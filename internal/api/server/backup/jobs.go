@@ -141,8 +141,8 @@ func jobValues(c *rest.Call) (map[string]string, error) {
 }
 
 // mayUseTarget checks the permission to prune the backups of j's target, which every job can do.
-func mayUseTarget(who *access.Rights, j vzdump.Job, inv vzdump.Inventory) error {
-	if who.ID() == access.Root {
+func mayUseTarget(caller *access.Rights, j vzdump.Job, inv vzdump.Inventory) error {
+	if caller.ID() == access.Root {
 		return nil
 	}
 	if j.Values["dumpdir"] != "" {
@@ -152,7 +152,7 @@ func mayUseTarget(who *access.Rights, j vzdump.Job, inv vzdump.Inventory) error 
 	if err != nil {
 		return err
 	}
-	return who.Need(targetPath(params), "Datastore.Allocate")
+	return caller.Need(targetPath(params), "Datastore.Allocate")
 }
 
 // MayEditJob checks the permissions for the options that a request sets or removes. The handler checks the job's

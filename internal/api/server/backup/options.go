@@ -88,8 +88,8 @@ func targetPath(params map[string]string) string {
 
 // maySetOptions checks the permissions that single options need, in a run and in a job. A key without a value is an
 // option that is being removed.
-func maySetOptions(who *access.Rights, values map[string]string) error {
-	if who.ID() == access.Root {
+func maySetOptions(caller *access.Rights, values map[string]string) error {
+	if caller.ID() == access.Root {
 		return nil
 	}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
@@ -98,11 +98,11 @@ func maySetOptions(who *access.Rights, values map[string]string) error {
 		case "tmpdir", "dumpdir", "script", "job-id":
 			err = model.Errorf(model.ErrForbidden, "only root@pam may set the option '%s'", key)
 		case "bwlimit", "ionice", "performance":
-			err = who.Need("/", "Sys.Modify")
+			err = caller.Need("/", "Sys.Modify")
 		case "fleecing":
 			props, _ := vzdump.ParseProperties(key, values[key]) // an invalid value is refused later
 			if storage, ok := props.Get("storage"); ok {
-				err = who.Need("/storage/"+storage, "Datastore.AllocateSpace")
+				err = caller.Need("/storage/"+storage, "Datastore.AllocateSpace")
 			}
 		}
 		if err != nil {

@@ -42,8 +42,8 @@ type step struct {
 	done   string // the result in the log: "started"
 }
 
-// passOn returns those of the named parameters that the request has.
-func passOn(a rest.Args, names ...string) url.Values {
+// copyParams returns those of the named parameters that the request has.
+func copyParams(a rest.Args, names ...string) url.Values {
 	v := url.Values{}
 	for _, name := range names {
 		if a.Has(name) {
@@ -70,9 +70,9 @@ func start(a rest.Args) (action, error) {
 		case g.Status == "running":
 			return step{skip: "it is already running"}
 		case g.HA != "":
-			return step{path: "status/start", params: passOn(a, "timeout"), done: "start requested from HA"}
+			return step{path: "status/start", params: copyParams(a, "timeout"), done: "start requested from HA"}
 		}
-		return step{path: "status/start", params: passOn(a, "timeout"), done: "started"}
+		return step{path: "status/start", params: copyParams(a, "timeout"), done: "started"}
 	}}, nil
 }
 
@@ -114,7 +114,7 @@ func suspend(a rest.Args) (action, error) {
 		case toDisk && g.Kind() == model.CT:
 			return step{skip: "a container cannot hibernate"}
 		case toDisk:
-			params := passOn(a, "statestorage")
+			params := copyParams(a, "statestorage")
 			params.Set("todisk", "1")
 			return step{path: "status/suspend", params: params, done: "hibernated"}
 		case g.QMPStatus == "paused":
@@ -131,7 +131,7 @@ func migrate(a rest.Args) (action, error) {
 		if g.Node == target {
 			return step{skip: "it is already on node " + target}
 		}
-		params := passOn(a, "target", "online", "with-local-disks")
+		params := copyParams(a, "target", "online", "with-local-disks")
 		if a.Has("node") {
 			params.Set("online", "1")
 		}

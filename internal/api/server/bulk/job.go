@@ -78,7 +78,7 @@ func (j *job) refresh(ctx context.Context, e *entry) error {
 	return nil
 }
 
-// run handles every guest, also after failures. Cancelling it leaves the guests' tasks running and begins no others.
+// run handles every guest, even after failures. Cancelling it leaves the guests' tasks running and starts no others.
 func (j *job) run(ctx context.Context, all []*entry) error {
 	if len(all) == 0 {
 		j.logf("there are no guests")
@@ -202,18 +202,18 @@ func (j *job) handle(ctx context.Context, e *entry) string {
 
 // await polls a task's status until it has ended, and returns its error.
 func (j *job) await(ctx context.Context, path string) error {
-	answered := time.Now()
+	lastResponse := time.Now()
 	for pause := firstPoll; ctx.Err() == nil; pause = min(2*pause, slowestPoll) {
 		var task struct{ Status, ExitStatus string }
 		err := j.send(ctx, http.MethodGet, path, nil, &task)
 		switch {
 		case err == nil && task.Status == "running":
-			answered = time.Now()
+			lastResponse = time.Now()
 		case err == nil && model.TaskFailed(task.ExitStatus):
 			return errors.New(task.ExitStatus)
 		case err == nil:
 			return nil
-		case !errors.Is(err, model.ErrUnavailable) || time.Since(answered) > outageLimit:
+		case !errors.Is(err, model.ErrUnavailable) || time.Since(lastResponse) > outageLimit:
 			return fmt.Errorf("the result is unknown: %s", rest.Explain(err))
 		}
 		sleep(ctx, pause)

@@ -25,7 +25,7 @@ func (h *Handler) Routes() []rest.Route {
 	const at = "/nodes/{node}/ceph/"
 	size, minSize := rest.Integer("size", 1, 7), rest.Integer("min_size", 1, 7)
 	autoscale := rest.OneOf("pg_autoscale_mode", "on", "off", "warn")
-	return slices.Concat(h.cephAnswers(at), h.maintenanceRoutes(at), []rest.Route{
+	return slices.Concat(h.statusRoutes(at), h.maintenanceRoutes(at), []rest.Route{
 		rest.Handle("PUT /sauh/ceph/conf", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.cluster.SetCephConf(ctx, c.Args["text"])
 		}, rest.Required(rest.Secret(rest.Text("text")))),
@@ -87,7 +87,7 @@ func (h *Handler) cephInit(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// ownDaemon makes or removes a node's one daemon of a kind, which has the node's name.
+// ownDaemon returns a handler that creates or removes the node's only daemon of a kind, which is named after the node.
 func (h *Handler) ownDaemon(kind, param string, do func(api.CephNode, context.Context, string) (string, error)) rest.Handler {
 	return func(ctx context.Context, c *rest.Call) (any, error) {
 		if name := c.Args[param]; name != c.Node {

@@ -10,7 +10,7 @@ import (
 
 // fileSystems lists what Ceph reports. Sauh does not create file systems or metadata servers.
 func (h *Handler) fileSystems(ctx context.Context, _ *rest.Call) (any, error) {
-	list, err := askCeph[[]struct {
+	list, err := queryCeph[[]struct {
 		Name           string
 		MetadataPool   string   `json:"metadata_pool"`
 		MetadataPoolID int      `json:"metadata_pool_id"`
@@ -37,7 +37,7 @@ type metadataServer struct {
 }
 
 func (h *Handler) metadataServers(ctx context.Context, _ *rest.Call) (any, error) {
-	dump, err := askCeph[struct {
+	dump, err := queryCeph[struct {
 		Standbys    []metadataServer
 		Filesystems []struct {
 			MDSMap struct {
@@ -49,7 +49,7 @@ func (h *Handler) metadataServers(ctx context.Context, _ *rest.Call) (any, error
 	if err != nil {
 		return nil, err
 	}
-	reported, err := askCeph[[]metadata](ctx, h.cluster, "mds", "metadata")
+	reported, err := queryCeph[[]metadata](ctx, h.cluster, "mds", "metadata")
 	out := []rest.Object{}
 	add := func(s metadataServer, fs string) {
 		o := rest.Object{

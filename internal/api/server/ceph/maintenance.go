@@ -49,11 +49,11 @@ func (h *Handler) maintenanceRoutes(at string) []rest.Route {
 }
 
 func (h *Handler) flags(ctx context.Context) ([]ceph.Flag, error) {
-	answer, err := h.cluster.AskCeph(ctx, "osd", "dump")
+	output, err := h.cluster.AskCeph(ctx, "osd", "dump")
 	if err != nil {
 		return nil, err
 	}
-	return ceph.ParseFlags(answer)
+	return ceph.ParseFlags(output)
 }
 
 func (h *Handler) listFlags(ctx context.Context, _ *rest.Call) (any, error) {

@@ -50,7 +50,7 @@ func (h *Handler) clusterMetadata(ctx context.Context, c *rest.Call) (any, error
 	nodes, osds := rest.Object{}, []rest.Object{}
 	out := rest.Object{"node": nodes}
 	for _, kind := range []string{"mds", "mgr", "osd", "mon"} {
-		daemons, err := askCeph[[]metadata](ctx, h.cluster, kind, "metadata")
+		daemons, err := queryCeph[[]metadata](ctx, h.cluster, kind, "metadata")
 		if err != nil {
 			return nil, err
 		}
@@ -78,7 +78,7 @@ func (h *Handler) clusterMetadata(ctx context.Context, c *rest.Call) (any, error
 
 func (h *Handler) osdMetadata(ctx context.Context, c *rest.Call) (any, error) {
 	id := c.Args.Int("osdid", -1)
-	all, err := askCeph[[]metadata](ctx, h.cluster, "osd", "metadata")
+	all, err := queryCeph[[]metadata](ctx, h.cluster, "osd", "metadata")
 	if err != nil {
 		return nil, err
 	}

@@ -39,11 +39,11 @@ type rule struct {
 
 // pools returns all pools, and the names of the CRUSH rules by ID.
 func (h *Handler) pools(ctx context.Context) ([]pool, map[int]string, error) {
-	pools, err := askCeph[[]pool](ctx, h.cluster, "osd", "pool", "ls", "detail")
+	pools, err := queryCeph[[]pool](ctx, h.cluster, "osd", "pool", "ls", "detail")
 	if err != nil {
 		return nil, nil, err
 	}
-	rules, err := askCeph[[]rule](ctx, h.cluster, "osd", "crush", "rule", "dump")
+	rules, err := queryCeph[[]rule](ctx, h.cluster, "osd", "crush", "rule", "dump")
 	names := map[int]string{}
 	for _, r := range rules {
 		names[r.ID] = r.Name
@@ -53,7 +53,7 @@ func (h *Handler) pools(ctx context.Context) ([]pool, map[int]string, error) {
 
 // poolUsage returns the statistics of `ceph df` by pool ID.
 func (h *Handler) poolUsage(ctx context.Context) (map[int]map[string]json.Number, error) {
-	df, err := askCeph[struct {
+	df, err := queryCeph[struct {
 		Pools []struct {
 			ID    int
 			Stats map[string]json.Number
@@ -146,7 +146,7 @@ func (h *Handler) poolStatus(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Handler) rules(ctx context.Context, _ *rest.Call) (any, error) {
-	rules, err := askCeph[[]rule](ctx, h.cluster, "osd", "crush", "rule", "dump")
+	rules, err := queryCeph[[]rule](ctx, h.cluster, "osd", "crush", "rule", "dump")
 	out := []rest.Object{}
 	for _, r := range rules {
 		out = append(out, rest.Object{"name": r.Name})

@@ -13,19 +13,19 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 )
 
-// cephAnswers are the routes that only tell, in Proxmox VE's form or, where that is Ceph's, in Ceph's.
-func (h *Handler) cephAnswers(at string) []rest.Route {
-	ask := func(question ...string) rest.Handler {
-		return func(ctx context.Context, _ *rest.Call) (any, error) { return h.cluster.AskCeph(ctx, question...) }
+// statusRoutes are the read-only routes. They use Proxmox VE's format, which for some is Ceph's own.
+func (h *Handler) statusRoutes(at string) []rest.Route {
+	query := func(command ...string) rest.Handler {
+		return func(ctx context.Context, _ *rest.Call) (any, error) { return h.cluster.AskCeph(ctx, command...) }
 	}
 	return []rest.Route{
-		rest.Handle("GET /cluster/ceph/status", ask("status")),
+		rest.Handle("GET /cluster/ceph/status", query("status")),
 		rest.Handle("GET /cluster/ceph", rest.Index("/cluster/ceph")),
 		rest.Handle("GET /cluster/ceph/metadata", h.clusterMetadata, rest.OneOf("scope", "all", "versions")),
 		rest.OnNode("GET "+at+"status", h.nodeStatus, rest.Flag("local")),
-		rest.Handle("GET /sauh/ceph/health", ask("health", "detail")),
-		rest.Handle("GET /sauh/ceph/tree", ask("osd", "tree")),
-		rest.Handle("GET /sauh/ceph/pools", ask("osd", "pool", "ls", "detail")),
+		rest.Handle("GET /sauh/ceph/health", query("health", "detail")),
+		rest.Handle("GET /sauh/ceph/tree", query("osd", "tree")),
+		rest.Handle("GET /sauh/ceph/pools", query("osd", "pool", "ls", "detail")),
 		rest.Handle("GET /sauh/ceph/where", func(ctx context.Context, c *rest.Call) (any, error) {
 			return rest.OrEmpty(h.cluster.CephSpread(ctx, c.Args["volume"]))
 		}, rest.Required(rest.Text("volume"))),
@@ -57,7 +57,7 @@ func (h *Handler) nodeStatus(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Handler) configDatabase(ctx context.Context, _ *rest.Call) (any, error) {
-	options, err := askCeph[[]struct {
+	options, err := queryCeph[[]struct {
 		Section, Name, Value, Level, Mask string
 		Runtime                           bool `json:"can_update_at_runtime"`
 	}](ctx, h.cluster, "config", "dump")
@@ -78,7 +78,7 @@ const usageTimeout = 4 * time.Second
 func (h *Handler) osdUsage(ctx context.Context) map[int]rest.Object {
 	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
-	df, err := askCeph[struct {
+	df, err := queryCeph[struct {
 		Nodes []struct {
 			ID, PGs     int
 			Class       string `json:"device_class"`
@@ -100,16 +100,16 @@ func (h *Handler) osdUsage(ctx context.Context) map[int]rest.Object {
 	return usage
 }
 
-// askCeph reads the answer to a question.
-func askCeph[T any](ctx context.Context, cluster api.Ceph, question ...string) (answer T, err error) {
-	text, err := cluster.AskCeph(ctx, question...)
+// queryCeph runs a query and decodes its output.
+func queryCeph[T any](ctx context.Context, cluster api.Ceph, command ...string) (output T, err error) {
+	text, err := cluster.AskCeph(ctx, command...)
 	if err == nil {
-		err = json.Unmarshal(text, &answer)
+		err = json.Unmarshal(text, &output)
 	}
-	return answer, err
+	return output, err
 }
 
-// cephOSDs is the tree of places.
+// cephOSDs returns the CRUSH tree.
 func (h *Handler) cephOSDs(ctx context.Context, _ *rest.Call) (any, error) {
 	text, err := h.cluster.AskCeph(ctx, "osd", "tree")
 	if err != nil {
@@ -155,7 +155,7 @@ func (h *Handler) cephOSDs(ctx context.Context, _ *rest.Call) (any, error) {
 }
 
 func (h *Handler) cephMons(ctx context.Context, _ *rest.Call) (any, error) {
-	q, err := askCeph[struct {
+	q, err := queryCeph[struct {
 		Names  []string `json:"quorum_names"`
 		Monmap struct {
 			Mons []struct {
@@ -180,7 +180,7 @@ func (h *Handler) cephMons(ctx context.Context, _ *rest.Call) (any, error) {
 }
 
 func (h *Handler) cephMgrs(ctx context.Context, _ *rest.Call) (any, error) {
-	m, err := askCeph[struct {
+	m, err := queryCeph[struct {
 		Active   string `json:"active_name"`
 		Standbys []struct{ Name string }
 	}](ctx, h.cluster, "mgr", "dump")

@@ -60,7 +60,8 @@ func (h *Membership) Routes() []rest.Route {
 	}
 }
 
-// A join key lives an hour if nobody says otherwise, and a week at most: it is a secret that gets forgotten in terminals.
+// A join key is valid for an hour by default and for at most a week, because it is a secret that gets left in
+// terminals.
 const (
 	defaultKeyValid = time.Hour
 	maxKeyValid     = 7 * 24 * time.Hour
@@ -84,7 +85,7 @@ func membershipVersion(st api.ClusterStatus) int {
 	return 2*highest - len(st.Nodes)
 }
 
-// clusterStatus has the cluster first, because clients take entry 0 for it.
+// clusterStatus lists the cluster first, because clients expect it at index 0.
 func (h *Membership) clusterStatus(ctx context.Context, _ *rest.Call) (any, error) {
 	st, err := h.cluster.Status(ctx)
 	if err != nil {
@@ -117,8 +118,7 @@ func (h *Membership) clusterCreate(ctx context.Context, c *rest.Call) (any, erro
 	})
 }
 
-// linkAddress reads "10.0.0.1" or "address=10.0.0.1"; the rest of the property string
-// concerns corosync, which there is none of.
+// linkAddress reads "10.0.0.1" or "address=10.0.0.1". The other properties concern corosync, which Sauh does not use.
 func linkAddress(a rest.Args, name string) (string, error) {
 	if !a.Has(name) {
 		return "", nil
@@ -156,7 +156,7 @@ func (h *Membership) clusterConfigNodes(ctx context.Context, _ *rest.Call) (any,
 	return out, nil
 }
 
-// joinInfo has the nodes' addresses and certificate fingerprints, which joinWithPassword takes.
+// joinInfo returns the nodes' addresses and certificate fingerprints, which joinWithPassword takes.
 func (h *Membership) joinInfo(ctx context.Context, c *rest.Call) (any, error) {
 	st, err := h.cluster.Status(ctx)
 	if err != nil {
@@ -197,7 +197,7 @@ func (h *Membership) clusterJoin(ctx context.Context, c *rest.Call) (any, error)
 	return nil, h.cluster.Join(ctx, c.Args["key"], c.Args["nodename"])
 }
 
-// nextID prints a string although the schema says integer: so does Proxmox VE, and clients decode it as such.
+// nextID returns a string although the schema says integer, because Proxmox VE does and clients rely on it.
 func (h *Membership) nextID(ctx context.Context, c *rest.Call) (any, error) {
 	if !c.Args.Has("vmid") {
 		id, err := h.guests.NextID(ctx)

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/voters"
 )
 
-// examineTimeout is more than a node takes that has a disk or a neighbour that hangs.
+// examineTimeout exceeds the time that a node needs if one of its disks or peers hangs.
 const examineTimeout = 10 * time.Second
 
 // probeTimeout is how long a node that looks offline, and usually is, can delay an examination.
@@ -31,13 +31,13 @@ type Doctor struct {
 	notifications api.Notifications
 	removal       api.Removal
 	addresses     api.AddressBook
-	absent        func() error
+	notMember     func() error
 	members       *rest.Members
 	haStatus      func(context.Context) (api.HAStatus, error)
 }
 
-// NewDoctor returns the health check handler. absent is nil on a cluster member, and otherwise explains why this node
-// is not one.
+// NewDoctor returns the health check handler. notMember is nil on a cluster member, and otherwise explains why this
+// node is not one.
 func NewDoctor(
 	checks api.Doctor,
 	cluster api.Cluster,
@@ -45,7 +45,7 @@ func NewDoctor(
 	notifications api.Notifications,
 	removal api.Removal,
 	addresses api.AddressBook,
-	absent func() error,
+	notMember func() error,
 	members *rest.Members,
 	haStatus func(context.Context) (api.HAStatus, error),
 ) *Doctor {
@@ -56,7 +56,7 @@ func NewDoctor(
 		notifications: notifications,
 		removal:       removal,
 		addresses:     addresses,
-		absent:        absent,
+		notMember:     notMember,
 		members:       members,
 		haStatus:      haStatus,
 	}
@@ -73,10 +73,10 @@ func (h *Doctor) Routes() []rest.Route {
 }
 
 func (h *Doctor) examineSelf(ctx context.Context) (api.Examination, error) {
-	return judged(doctor.Facts{Nodes: []doctor.Node{h.checks.Examine(ctx)}}), nil
+	return evaluate(doctor.Facts{Nodes: []doctor.Node{h.checks.Examine(ctx)}}), nil
 }
 
-func judged(f doctor.Facts) api.Examination {
+func evaluate(f doctor.Facts) api.Examination {
 	f.Now = time.Now()
 	return api.Examination{
 		Findings: append([]doctor.Finding{}, doctor.Judge(f)...),
@@ -88,14 +88,15 @@ func (h *Doctor) examineAll(ctx context.Context, c *rest.Call) (any, error) {
 	return h.Examine(ctx, c.Args["node"])
 }
 
-// Examine has all nodes look at themselves, and judges what they saw together: that of two clocks one is wrong no node can tell alone.
-// With a node that one alone does, and if it does not answer, this node says what it knows of it.
+// Examine collects the observations of all nodes and evaluates them together, because some problems, such as clock
+// skew, are invisible to a single node. If node is not "", only that node is examined; if it does not respond, the
+// result has what this node knows about it.
 func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, error) {
 	switch {
-	case h.absent != nil && (node == "" || node == rest.Localhost):
+	case h.notMember != nil && (node == "" || node == rest.Localhost):
 		return h.examineSelf(ctx)
-	case h.absent != nil:
-		return api.Examination{}, h.absent()
+	case h.notMember != nil:
+		return api.Examination{}, h.notMember()
 	case node == rest.Localhost:
 		node = h.members.LocalName(node)
 	}
@@ -114,13 +115,13 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 		verdicts := slices.DeleteFunc(f.Cluster.Verdicts, func(v doctor.Verdict) bool { return other(v.Node) })
 		f.Cluster = &doctor.Cluster{Quorate: st.Quorate, OneNode: true, Members: members, Verdicts: verdicts}
 	}
-	looked := rest.AskAllWithin(ctx, examineTimeout, h.members, h.running(ctx, st), func(node string) string {
+	reports := rest.AskAllWithin(ctx, examineTimeout, h.members, h.running(ctx, st), func(node string) string {
 		return "/sauh/nodes/" + node + "/doctor"
 	}, h.examineSelf)
 	for _, n := range st.Nodes {
-		f.Nodes = append(f.Nodes, looked[n.Name].Nodes...)
+		f.Nodes = append(f.Nodes, reports[n.Name].Nodes...)
 	}
-	return judged(f), nil
+	return evaluate(f), nil
 }
 
 // running returns the nodes that are online, and those that look offline but respond.
@@ -131,12 +132,12 @@ func (h *Doctor) running(ctx context.Context, st api.ClusterStatus) []string {
 			offline = append(offline, n.Name)
 		}
 	}
-	answers := rest.AskAllWithin(ctx, probeTimeout, h.members, offline, func(string) string { return "/version" },
+	responses := rest.AskAllWithin(ctx, probeTimeout, h.members, offline, func(string) string { return "/version" },
 		func(context.Context) (any, error) { return nil, errors.ErrUnsupported })
-	return slices.AppendSeq(rest.Reachable(st), maps.Keys(answers))
+	return slices.AppendSeq(rest.Reachable(st), maps.Keys(responses))
 }
 
-// clusterFacts is what this node knows of the cluster without asking anybody but for alarms.
+// clusterFacts returns what this node knows about the cluster. It queries other nodes only for their alarms.
 func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor.Cluster {
 	c := &doctor.Cluster{Quorate: st.Quorate, Votes: st.ExpectedVotes, Online: st.TotalVotes, Quorum: st.Quorum}
 	c.Departing = st.Departing
@@ -161,15 +162,15 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	for _, a := range ha.Alarms {
 		c.Alarms = append(c.Alarms, a.SID+": "+a.Text)
 	}
-	of := map[string]api.HANodeStatus{}
+	byNode := map[string]api.HANodeStatus{}
 	for _, n := range ha.Nodes {
-		of[n.Node] = n
+		byNode[n.Node] = n
 		for _, m := range n.Fencing {
 			c.Fencing = append(c.Fencing, doctor.Fencing{Node: m.Node, Method: m.Method, Grade: m.Grade, Reason: m.Reason})
 		}
 	}
 	for _, n := range st.Nodes {
-		h := of[n.Name]
+		h := byNode[n.Name]
 		if h.Unseen {
 			h.SilenceMS = 0
 		}
@@ -183,7 +184,7 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	if err != nil {
 		c.Unseen = append(c.Unseen, doctor.Unseen{What: "replicas", Why: err.Error()})
 	}
-	c.Copies, c.Replicas = copies(jobs), staleReplicas(jobs)
+	c.Copies, c.Replicas = scheduledReplicas(jobs), staleReplicas(jobs)
 	return c
 }
 
@@ -218,14 +219,15 @@ func (h *Doctor) orphans(ctx context.Context, c *doctor.Cluster) (out []doctor.C
 	return out
 }
 
-// copies are the replication jobs that do not rest, those that have nothing to do any more, and those that rest on their own target while no other job copies the guest.
-func copies(all []api.Replication) (out []doctor.Copy) {
+// scheduledReplicas returns the active scheduled replication jobs, the obsolete jobs, and the jobs that are idle
+// because the guest is on their target while no other job replicates it.
+func scheduledReplicas(all []api.Replication) (out []doctor.Copy) {
 	for _, r := range all {
 		if r.Synchronous() && !r.Needless {
 			continue
 		}
-		copied := func(o api.Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
-		if r.Source == r.Target && wanted(r) && !slices.ContainsFunc(all, copied) {
+		replicates := func(o api.Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
+		if r.Source == r.Target && wanted(r) && !slices.ContainsFunc(all, replicates) {
 			why := fmt.Sprintf("guest %s is on the target node; replicate it to another node with 'sauh replication add %s --to NODE'", r.Guest, r.Guest)
 			out = append(out, doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Failed: why})
 			continue
@@ -233,9 +235,9 @@ func copies(all []api.Replication) (out []doctor.Copy) {
 		if r.Rests != "" && !r.Needless {
 			continue
 		}
-		x := doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Needless: r.Needless, Synced: moment(r.State.Sync), Failed: r.State.Error}
+		x := doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Needless: r.Needless, Synced: unixTime(r.State.Sync), Failed: r.State.Error}
 		if !r.Running {
-			x.Due = moment(r.Next)
+			x.Due = unixTime(r.Next)
 		}
 		out = append(out, x)
 	}
@@ -253,7 +255,7 @@ func staleReplicas(all []api.Replication) (out []doctor.Replica) {
 		s := r.State.Synchronous
 		if r.Synchronous() && s.Status != model.SyncInSync && (wanted(r) || s.Paused) {
 			out = append(out, doctor.Replica{
-				Job: r.ID, From: r.Source, To: r.Target, Status: s.Status, Since: moment(s.Since),
+				Job: r.ID, From: r.Source, To: r.Target, Status: s.Status, Since: unixTime(s.Since),
 				Cause: cmp.Or(r.Rests, r.State.Error), Paused: s.Paused,
 			})
 		}
@@ -261,8 +263,8 @@ func staleReplicas(all []api.Replication) (out []doctor.Replica) {
 	return out
 }
 
-// moment is zero for 0, which is never.
-func moment(unix int64) time.Time {
+// unixTime converts Unix seconds to a time; 0, for never, becomes the zero time.
+func unixTime(unix int64) time.Time {
 	if unix == 0 {
 		return time.Time{}
 	}

@@ -16,44 +16,44 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// mostFollowers is how many streams of events one user may have open, his tokens' included: each holds a connection.
-const mostFollowers = 32
+// maxStreams bounds the open event streams of one user, tokens included. Each holds a connection.
+const maxStreams = 32
 
-// followers counts the streams of each user.
-type followers struct {
-	mu sync.Mutex
-	of map[string]int
+// streamCounter counts the open streams of each user.
+type streamCounter struct {
+	mu     sync.Mutex
+	byUser map[string]int
 }
 
-// enter returns how to leave.
-func (f *followers) enter(id string) (leave func(), err error) {
+// acquire counts a stream, and returns a function that releases it.
+func (f *streamCounter) acquire(id string) (release func(), err error) {
 	user := id
 	if owner, _, isToken := access.SplitToken(id); isToken {
 		user = owner
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.of == nil {
-		f.of = map[string]int{}
+	if f.byUser == nil {
+		f.byUser = map[string]int{}
 	}
-	if f.of[user] >= mostFollowers {
-		return nil, model.Errorf(model.ErrBusy, "%s already has %d open event streams; close one first", user, mostFollowers)
+	if f.byUser[user] >= maxStreams {
+		return nil, model.Errorf(model.ErrBusy, "%s already has %d open event streams; close one first", user, maxStreams)
 	}
-	f.of[user]++
+	f.byUser[user]++
 	return func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if f.of[user]--; f.of[user] == 0 {
-			delete(f.of, user)
+		if f.byUser[user]--; f.byUser[user] == 0 {
+			delete(f.byUser, user)
 		}
 	}, nil
 }
 
 // Events serves the stream of cluster events.
 type Events struct {
-	source    api.Events
-	followers followers
-	timeout   time.Duration
+	source  api.Events
+	streams streamCounter
+	timeout time.Duration
 }
 
 // NewEvents returns the event handler. It disconnects a client that reads nothing for the duration of timeout.
@@ -68,8 +68,8 @@ func (h *Events) Routes() []rest.Route {
 	return []rest.Route{rt}
 }
 
-// events tells what changes until the client goes, as server-sent events. Nothing is kept for a client but how far it is: one that reads
-// slowly gets more at a time, and one that is too slow is told that something is lost.
+// events streams changes as server-sent events until the client disconnects. The only state per client is its revision:
+// a slow reader gets larger batches, and one that falls too far behind gets a "lost" event.
 func (h *Events) events(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	_, after, _ := h.source.Since(0)
 	last := r.Header.Get("Last-Event-ID")
@@ -82,37 +82,38 @@ func (h *Events) events(w http.ResponseWriter, r *http.Request, c *rest.Call) er
 			return rest.InvalidParam("after", "%q is not a valid revision; use the id of an event", last)
 		}
 	}
-	leave, err := h.followers.enter(c.Who.ID())
+	release, err := h.streams.acquire(c.Who.ID())
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
-	follow := follower{
-		events: h.source, patience: h.timeout, c: c, w: rest.WithWriteTimeout(w, h.timeout),
-		after: after, seen: c.Who,
+	sub := subscriber{
+		events: h.source, timeout: h.timeout, c: c, w: rest.WithWriteTimeout(w, h.timeout),
+		after: after, previous: c.Who,
 	}
-	_ = follow.run(r) // an error means that the client has gone, or may not any more
+	_ = sub.run(r) // an error means that the client has disconnected or lost its access
 	return nil
 }
 
-// follower is one who is told.
-type follower struct {
-	events   api.Events
-	patience time.Duration
-	c        *rest.Call
-	w        http.ResponseWriter
-	after    int64
-	seen     *access.Rights // what he might at the last look: rights on a guest end with it, and he is to hear of that
+// subscriber is one client of the event stream.
+type subscriber struct {
+	events  api.Events
+	timeout time.Duration
+	c       *rest.Call
+	w       http.ResponseWriter
+	after   int64
+	// privileges at the previous batch: those on a guest vanish with it, but its deletion must be reported
+	previous *access.Rights
 }
 
-func (f *follower) run(r *http.Request) error {
-	alive := time.NewTicker(f.patience / 2)
+func (f *subscriber) run(r *http.Request) error {
+	alive := time.NewTicker(f.timeout / 2)
 	defer alive.Stop()
 	for {
 		next := f.events.Next()
-		if err := f.tell(); err != nil {
+		if err := f.send(); err != nil {
 			return err
 		}
 		if !f.wait(r, next, alive.C) {
@@ -122,7 +123,7 @@ func (f *follower) run(r *http.Request) error {
 }
 
 // wait returns true when there is something to send, and false when the stream or its session ends.
-func (f *follower) wait(r *http.Request, next <-chan struct{}, alive <-chan time.Time) bool {
+func (f *subscriber) wait(r *http.Request, next <-chan struct{}, alive <-chan time.Time) bool {
 	for {
 		select {
 		case <-next:
@@ -141,9 +142,10 @@ func (f *follower) wait(r *http.Request, next <-chan struct{}, alive <-chan time
 	}
 }
 
-// tell sends what is new. Its end has the revision alone, so that a client can go on from there although nothing concerned it.
-func (f *follower) tell() error {
-	who, err := f.c.CurrentRights()
+// send writes the new events. Each batch ends with the revision, so that a client can resume from there even if no
+// event was visible to it.
+func (f *subscriber) send() error {
+	caller, err := f.c.CurrentRights()
 	if err != nil {
 		return err
 	}
@@ -153,7 +155,7 @@ func (f *follower) tell() error {
 		events = append([]api.Event{{Revision: now, Time: time.Now().Unix(), Kind: api.EventLost}}, events...)
 	}
 	for _, e := range events {
-		if !maySee(who, e) && !maySee(f.seen, e) {
+		if !maySee(caller, e) && !maySee(f.previous, e) {
 			continue
 		}
 		b, err := json.Marshal(e)
@@ -162,7 +164,7 @@ func (f *follower) tell() error {
 		}
 		fmt.Fprintf(&out, "event: %s\ndata: %s\n\n", e.Kind, b)
 	}
-	f.after, f.seen = max(f.after, now), who
+	f.after, f.previous = max(f.after, now), caller
 	fmt.Fprintf(&out, "id: %d\n\n", f.after)
 	if _, err := io.WriteString(f.w, out.String()); err != nil {
 		return err
@@ -170,19 +172,19 @@ func (f *follower) tell() error {
 	return http.NewResponseController(f.w).Flush()
 }
 
-// maySee asks for what the route of the thing itself asks for.
-func maySee(who *access.Rights, e api.Event) bool {
+// maySee requires the same privilege as the object's own route.
+func maySee(caller *access.Rights, e api.Event) bool {
 	switch {
-	case who.ID() == access.Root || e.Kind == api.EventLost:
+	case caller.ID() == access.Root || e.Kind == api.EventLost:
 		return true
 	case e.Kind == api.EventGuest:
-		return who.Has("/vms/"+e.ID, "VM.Audit")
+		return caller.Has("/vms/"+e.ID, "VM.Audit")
 	case e.Kind == api.EventNode:
-		return who.Has("/nodes/"+e.ID, "Sys.Audit")
+		return caller.Has("/nodes/"+e.ID, "Sys.Audit")
 	case e.Kind == api.EventTask:
-		return rest.StartedTask(who, e.ID) || who.Has("/nodes/"+e.Node, "Sys.Audit")
+		return rest.StartedTask(caller, e.ID) || caller.Has("/nodes/"+e.Node, "Sys.Audit")
 	case e.Kind == api.EventConfig && strings.HasPrefix(e.ID, "priv/"):
 		return false
 	}
-	return who.Has("/", "Sys.Audit")
+	return caller.Has("/", "Sys.Audit")
 }

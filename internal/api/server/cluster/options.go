@@ -40,7 +40,7 @@ func (h *Options) Routes() []rest.Route {
 	}
 }
 
-// options has what consists of parts taken apart, as Proxmox VE does.
+// options returns the options with property strings split into objects, as Proxmox VE does.
 func (h *Options) options(ctx context.Context, c *rest.Call) (any, error) {
 	values, digest, err := h.datacenter.Options(ctx)
 	if err != nil {
@@ -51,7 +51,7 @@ func (h *Options) options(ctx context.Context, c *rest.Call) (any, error) {
 		out[k] = v
 		switch k {
 		case "ha", "crs", "migration", "replication", "next-id", "notify", "tag-style", "user-tag-access", "u2f", "webauthn":
-			out[k] = apart(v)
+			out[k] = propertyObject(v)
 		case "registered-tags":
 			out[k] = append([]string{}, pveconf.SplitList(v)...)
 		case "max_workers":
@@ -73,12 +73,12 @@ func (h *Options) allowedTags(c *rest.Call, d pveconf.Datacenter) []string {
 	return append([]string{}, slices.Compact(tags)...)
 }
 
-// apart is a property string as an object; its flags are numbers.
-func apart(v string) any {
+// propertyObject converts a property string to an object, in which flags are numbers.
+func propertyObject(v string) any {
 	o := rest.Object{}
 	for part := range strings.SplitSeq(v, ",") {
 		key, value, ok := strings.Cut(part, "=")
-		if !ok && (part == "secure" || part == "insecure") { // the one part that may stand without its key
+		if !ok && (part == "secure" || part == "insecure") { // the only property that may omit its key
 			key, value, ok = "type", part, true
 		}
 		if !ok {

@@ -5,7 +5,7 @@ import "sauh.dev/sauh/internal/core/access"
 // Checks returns the permissions for the cluster address and for updates.
 func Checks() map[string]access.Check {
 	needs := func(privileges ...string) access.Check { return access.Needs{Path: "/", Privileges: privileges} }
-	update := needs("Sys.Modify", "Sys.PowerMgmt", "Sys.Console") // and the right to migrate every guest
+	update := needs("Sys.Modify", "Sys.PowerMgmt", "Sys.Console") // and the privilege to migrate every guest
 	return map[string]access.Check{
 		"GET /sauh/cluster/address":    needs("Sys.Audit"),
 		"PUT /sauh/cluster/address":    needs("Sys.Modify"),

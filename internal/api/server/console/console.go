@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// consoleProtocol is the websocket subprotocol of raw bytes, the one that Proxmox VE's consoles use.
+	// consoleProtocol is the WebSocket subprotocol for raw bytes, which Proxmox VE's consoles use.
 	consoleProtocol = "binary"
-	// maxMessage bounds what a console's client sends at a time, as in Proxmox VE.
+	// maxMessage bounds a message from a console client, as in Proxmox VE.
 	maxMessage = 128 << 10
 )
 
@@ -45,7 +45,7 @@ type Handler struct {
 	containers api.Containers
 	mayEnter   func(context.Context, api.Guests, *rest.Call) error
 	login      func(user string) (api.Terminal, error)
-	owned      rest.OwnerCheck
+	checkOwner rest.OwnerCheck
 	timeouts   Timeouts
 	open       openCount
 }
@@ -58,12 +58,12 @@ func New(
 	containers api.Containers,
 	mayEnter func(context.Context, api.Guests, *rest.Call) error,
 	login func(user string) (api.Terminal, error),
-	owned rest.OwnerCheck,
+	checkOwner rest.OwnerCheck,
 	timeouts Timeouts,
 ) *Handler {
 	return &Handler{
 		accounts: accounts, guests: guests, containers: containers, mayEnter: mayEnter,
-		login: login, owned: owned, timeouts: timeouts,
+		login: login, checkOwner: checkOwner, timeouts: timeouts,
 	}
 }
 
@@ -90,7 +90,7 @@ func (h *Handler) consoleRoute() rest.Route {
 
 // consoleGuest returns the guest whose console a WebSocket request opens.
 func (h *Handler) consoleGuest(r *http.Request, c *rest.Call) (model.VMID, error) {
-	id, err := h.owned(r.Context(), c)
+	id, err := h.checkOwner(r.Context(), c)
 	if err == nil && r.Header.Get("Upgrade") == "" {
 		err = rest.Errorf(http.StatusBadRequest,
 			"the console of %s %d requires a WebSocket connection; use '%s console %d'",
@@ -105,7 +105,7 @@ func (h *Handler) consoleGuest(r *http.Request, c *rest.Call) (model.VMID, error
 	return id, err
 }
 
-// guestConsole is console of a port of a guest.
+// guestConsole serves a guest's port with console.
 func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.Call, name string, begin func(*socket) (io.Reader, error)) error {
 	id, err := h.consoleGuest(r, c)
 	if err != nil {
@@ -114,56 +114,56 @@ func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.C
 	return h.console(w, r, c, func() (io.ReadWriteCloser, error) { return h.openPort(r.Context(), id, name) }, begin)
 }
 
-// console joins a websocket and what open opens until either side ends, or the user may not any more. begin sees to it that the client is one that
-// may, and gives what it types.
+// console connects a WebSocket to the port that open returns, until either side closes or the user loses access. begin
+// authenticates the client and returns its input.
 func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, open func() (io.ReadWriteCloser, error), begin func(*socket) (io.Reader, error)) error {
-	if err := mayStill(c); err != nil { // which notes what it is asked with
+	if err := reauthorize(c); err != nil { // also records the credential for later checks
 		return err
 	}
-	leave, err := h.open.enter(c.Who.ID())
+	release, err := h.open.acquire(c.Who.ID())
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 	port, err := open()
 	if err != nil {
 		return err
 	}
 	defer port.Close()
 	client, err := accept(w, r, h.timeouts.Idle)
-	if err != nil { // accept has answered
+	if err != nil { // accept has responded
 		return nil
 	}
 	c.Audit(r, nil)
 	var input io.Reader
 	timeout := h.timeouts.Login
-	err = within(timeout, func() { client.end(errors.New("login timed out")) }, func() (err error) {
+	err = within(timeout, func() { client.closeWith(errors.New("login timed out")) }, func() (err error) {
 		input, err = begin(client)
 		return err
 	})
 	if err != nil {
-		client.end(err)
+		client.closeWith(err)
 		return nil
 	}
 	done := make(chan struct{})
 	var wg sync.WaitGroup
-	wg.Go(func() { h.watch(client, func() error { return mayStill(c) }, done) })
+	wg.Go(func() { h.watch(client, func() error { return reauthorize(c) }, done) })
 	join(struct {
 		io.Reader
 		io.WriteCloser
-	}{telling{input, client}, client}, port)
+	}{closeOnError{input, client}, client}, port)
 	close(done)
 	wg.Wait()
 	return nil
 }
 
-// watch ends a console whose client does not answer, or whose user has lost the right to it.
+// watch closes a console whose client does not answer pings, or whose user has lost access.
 func (h *Handler) watch(client *socket, allowed func() error, done <-chan struct{}) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { // apart from the pings, whose responses the client can delay
+	wg.Go(func() { // separate from the pings, whose responses the client can delay
 		if err := repeat(h.timeouts.Check, allowed, done); err != nil {
-			client.end(err)
+			client.closeWith(err)
 		}
 	})
 	if repeat(h.timeouts.Ping, client.ping, done) != nil {
@@ -187,16 +187,16 @@ func repeat(interval time.Duration, f func() error, done <-chan struct{}) error 
 	}
 }
 
-// mayStill asks for the right to a console anew, by what the node knows now.
-func mayStill(c *rest.Call) error {
-	who, err := c.CurrentRights()
+// reauthorize checks the access to a console against the current permissions.
+func reauthorize(c *rest.Call) error {
+	caller, err := c.CurrentRights()
 	if err != nil {
 		return err
 	}
-	return who.Need(consolePath(c))
+	return caller.Need(consolePath(c))
 }
 
-// consolePath is whose console is asked for, as in access control lists, and what one must be allowed there.
+// consolePath returns the ACL path of the requested console, and the privilege required on it.
 func consolePath(c *rest.Call) (path, privilege string) {
 	if c.Args.Has("vmid") {
 		return rest.GuestPath(c), "VM.Console"
@@ -204,35 +204,35 @@ func consolePath(c *rest.Call) (path, privilege string) {
 	return "/nodes/" + c.Node, "Sys.Console"
 }
 
-// within calls f, and end, which has to end f, if that takes longer than limit.
+// within calls f. If that takes longer than limit, it calls end, which must unblock f.
 func within(limit time.Duration, end func(), f func() error) error {
-	late := time.AfterFunc(limit, end)
-	if err := f(); late.Stop() {
+	timer := time.AfterFunc(limit, end)
+	if err := f(); timer.Stop() {
 		return err
 	}
 	return fmt.Errorf("no response within %s", limit)
 }
 
-// socket is a websocket as a stream. What clients send may be text or binary: browsers send text where they type.
+// socket adapts a WebSocket to a stream. It accepts text and binary messages, because browsers send input as text.
 type socket struct {
-	ctx      context.Context //nolint:containedctx // io.Reader and io.Writer have none
-	ws       *websocket.Conn
-	patience time.Duration
-	message  io.Reader // the one that is being read, nil between two
+	ctx     context.Context //nolint:containedctx // io.Reader and io.Writer have none
+	ws      *websocket.Conn
+	timeout time.Duration
+	message io.Reader // the message being read; nil between messages
 }
 
-// accept makes the request a websocket, or answers why not.
-func accept(w http.ResponseWriter, r *http.Request, patience time.Duration) (*socket, error) {
+// accept upgrades the request to a WebSocket, or sends an error response.
+func accept(w http.ResponseWriter, r *http.Request, timeout time.Duration) (*socket, error) {
 	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
 		Subprotocols:       []string{consoleProtocol},
-		InsecureSkipVerify: true, // asker has looked which page it comes from; a request that was passed on names another host
+		InsecureSkipVerify: true, // authentication has checked the origin; a forwarded request names another host
 	})
 	if err != nil {
 		return nil, err
 	}
 	ws.SetReadLimit(maxMessage)
 	// The request's context ends with the connection only while net/http owns it.
-	return &socket{ctx: context.WithoutCancel(r.Context()), ws: ws, patience: patience}, nil
+	return &socket{ctx: context.WithoutCancel(r.Context()), ws: ws, timeout: timeout}, nil
 }
 
 func (k *socket) Read(p []byte) (int, error) {
@@ -256,40 +256,40 @@ func (k *socket) Read(p []byte) (int, error) {
 }
 
 func (k *socket) Write(p []byte) (int, error) {
-	ctx, cancel := context.WithTimeout(k.ctx, k.patience)
+	ctx, cancel := context.WithTimeout(k.ctx, k.timeout)
 	defer cancel()
 	return len(p), k.ws.Write(ctx, websocket.MessageBinary, p)
 }
 
 func (k *socket) ping() error {
-	ctx, cancel := context.WithTimeout(k.ctx, k.patience)
+	ctx, cancel := context.WithTimeout(k.ctx, k.timeout)
 	defer cancel()
 	return k.ws.Ping(ctx)
 }
 
-// telling tells the client why nothing more is taken from it.
-type telling struct {
+// closeOnError closes the socket with the reason when reading its input fails.
+type closeOnError struct {
 	io.Reader
 	client *socket
 }
 
-func (t telling) Read(p []byte) (int, error) {
+func (t closeOnError) Read(p []byte) (int, error) {
 	n, err := t.Reader.Read(p)
 	if err != nil {
-		t.client.end(err) // does nothing if it was the client who ended
+		t.client.closeWith(err) // a no-op if the client closed it
 	}
 	return n, err
 }
 
-// Close says goodbye and waits some seconds for the client to do the same.
+// Close sends a close frame and waits a few seconds for the client's.
 func (k *socket) Close() error { return k.ws.Close(websocket.StatusNormalClosure, "") }
 
-// maxReason is how long the reason of a websocket's end may be.
+// maxReason is the maximum length of a WebSocket close reason, in bytes.
 const maxReason = 123
 
-// end closes the socket with the reason.
-func (k *socket) end(why error) {
-	reason := why.Error()
+// closeWith closes the socket with the reason.
+func (k *socket) closeWith(cause error) {
+	reason := cause.Error()
 	_ = k.ws.Close(websocket.StatusPolicyViolation, strings.ToValidUTF8(reason[:min(len(reason), maxReason)], ""))
 }
 

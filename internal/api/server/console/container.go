@@ -32,7 +32,7 @@ func (h *Handler) containerRoutes() []rest.Route {
 
 // needRunning refuses a ticket for a stopped container: browsers do not tell a page why a WebSocket was refused.
 func (h *Handler) needRunning(ctx context.Context, c *rest.Call) error {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return err
 	}

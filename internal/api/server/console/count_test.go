@@ -9,13 +9,13 @@ import (
 
 func TestAUsersConsolesAreLimitedTogetherWithThoseOfTheTokens(t *testing.T) {
 	var open openCount
-	var leave func()
+	var release func()
 	for range maxConsoles {
-		leave = testutil.Value(open.enter("joe@pve!ci"))(t)
+		release = testutil.Value(open.acquire("joe@pve!ci"))(t)
 	}
-	_, err := open.enter("joe@pve")
+	_, err := open.acquire("joe@pve")
 	testutil.WantError(t, err, model.ErrBusy, "joe@pve already has 128 open consoles on this node; close one first")
-	testutil.Value(open.enter("ada@pve"))(t)
-	leave()
-	testutil.Value(open.enter("joe@pve"))(t)
+	testutil.Value(open.acquire("ada@pve"))(t)
+	release()
+	testutil.Value(open.acquire("joe@pve"))(t)
 }

@@ -23,7 +23,7 @@ func (h *Handler) execRoute() rest.Route {
 
 // exec runs a command in a container. Like a console, it ends when the user loses the privilege.
 func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
-	id, err := h.owned(r.Context(), c)
+	id, err := h.checkOwner(r.Context(), c)
 	if err != nil {
 		return err
 	}
@@ -31,23 +31,23 @@ func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 		return rest.Errorf(http.StatusBadRequest, "exec requires a WebSocket connection; use 'sauh ct exec %d'", id)
 	}
 	allowed := func() error {
-		who, err := c.CurrentRights()
+		caller, err := c.CurrentRights()
 		if err != nil {
 			return err
 		}
-		return who.Need(rest.GuestPath(c), rest.EnterPrivilege)
+		return caller.Need(rest.GuestPath(c), rest.EnterPrivilege)
 	}
 	if err := cmp.Or(allowed(), h.mayEnter(r.Context(), h.guests, c)); err != nil {
 		c.Audit(r, err)
 		return err
 	}
-	leave, err := h.open.enter(c.Who.ID())
+	release, err := h.open.acquire(c.Who.ID())
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 	client, err := accept(w, r, h.timeouts.Idle)
-	if err != nil { // accept has answered
+	if err != nil { // accept has responded
 		return nil
 	}
 	c.Audit(r, nil)
@@ -62,9 +62,9 @@ func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 		h.watch(client, allowed, conn.Done())
 	})
 	var command execstream.Command
-	timeout := func() { client.end(errors.New("no command was sent")) }
+	timeout := func() { client.closeWith(errors.New("no command was sent")) }
 	if err := within(h.timeouts.Login, timeout, func() error { return readCommand(conn, &command) }); err != nil {
-		client.end(err)
+		client.closeWith(err)
 		return nil
 	}
 	stdin, feed := io.Pipe()

@@ -10,18 +10,18 @@ import (
 	"time"
 )
 
-// frame is a websocket's, as clients send them.
-func frame(first byte, said []byte) []byte {
+// frame builds a WebSocket frame as a client sends it.
+func frame(first byte, payload []byte) []byte {
 	mask := [4]byte{1, 2, 3, 4}
-	out := []byte{first, 0x80 | 127, 0, 0, 0, 0, 0, 0, byte(len(said) >> 8), byte(len(said))}
+	out := []byte{first, 0x80 | 127, 0, 0, 0, 0, 0, 0, byte(len(payload) >> 8), byte(len(payload))}
 	out = append(out, mask[:]...)
-	for i, b := range said {
+	for i, b := range payload {
 		out = append(out, b^mask[i%4])
 	}
 	return out
 }
 
-// Whatever comes after a console became a websocket, the guest is sent nothing but what was in whole frames, and the connection ends.
+// Whatever follows the upgrade, the guest receives only the payload of complete frames, and the connection is closed.
 func FuzzFrames(f *testing.F) {
 	const binary, text, last, ping = 2, 1, 0x80, 9
 	f.Add([]byte("ls\r"), frame(last|ping, []byte("x")))
@@ -45,8 +45,8 @@ func FuzzFrames(f *testing.F) {
 		got <- heard{typed, err}
 	}))
 	f.Cleanup(srv.Close)
-	f.Fuzz(func(t *testing.T, said, raw []byte) {
-		if len(said) > 0xffff {
+	f.Fuzz(func(t *testing.T, payload, raw []byte) {
+		if len(payload) > 0xffff {
 			t.Skip("one frame has less")
 		}
 		conn, err := net.Dial("tcp", srv.Listener.Addr().String())
@@ -56,14 +56,14 @@ func FuzzFrames(f *testing.F) {
 		defer conn.Close()
 		_ = conn.SetDeadline(time.Now().Add(time.Minute))
 		request := "GET / HTTP/1.1\r\nHost: n1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: MDEyMzQ1Njc4OWFiY2RlZg==\r\n\r\n"
-		// These fail if the server has ended the connection first. Its result must be taken even then, or the next input
-		// would get it.
-		_, _ = conn.Write(append(append([]byte(request), frame(last|binary, said)...), raw...))
+		// These fail if the server has closed the connection first. Its result must be received even then, or the next
+		// input would get it.
+		_, _ = conn.Write(append(append([]byte(request), frame(last|binary, payload)...), raw...))
 		_ = conn.(*net.TCPConn).CloseWrite()
 		select {
 		case h := <-got:
-			if !bytes.HasPrefix(h.typed, said) || len(h.typed) > len(said)+len(raw) || h.err == nil {
-				t.Errorf("%q and %q become %q, %v", said, raw, h.typed, h.err)
+			if !bytes.HasPrefix(h.typed, payload) || len(h.typed) > len(payload)+len(raw) || h.err == nil {
+				t.Errorf("%q and %q become %q, %v", payload, raw, h.typed, h.err)
 			}
 		case <-time.After(time.Minute):
 			t.Errorf("%q does not end", raw)

@@ -14,16 +14,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// display is the name of the port that shows a picture.
+// display is the name of the graphical console's port.
 const display = "display"
 
-// guestPorts are what a guest's consoles show. Clients know them by numbers from firstPort on, which stand for nothing that listens.
+// guestPorts returns a guest's console ports. Clients address them by numbers from firstPort, on which nothing listens.
 func guestPorts() []string { return []string{display, "serial0", "serial1", "serial2", "serial3"} }
 
 const firstPort = 5900
 
-// displayPatience is how long a display may take to greet. One whose guest is frozen does not.
-const displayPatience = 5 * time.Second
+// displayTimeout bounds the handshake with a display, which never responds if its guest is frozen.
+const displayTimeout = 5 * time.Second
 
 func (h *Handler) vncWebsocketRoute() rest.Route {
 	rt := rest.OnNode("GET /nodes/{node}/qemu/{vmid}/vncwebsocket", nil,
@@ -32,26 +32,26 @@ func (h *Handler) vncWebsocketRoute() rest.Route {
 	return rt
 }
 
-// vncProxy gives a ticket for the display.
+// vncProxy returns a ticket for the display.
 func (h *Handler) vncProxy(ctx context.Context, c *rest.Call) (any, error) {
-	answer, err := h.consoleTicket(ctx, c, display)
+	response, err := h.consoleTicket(ctx, c, display)
 	if err == nil && c.Args.Bool("generate-password") {
-		answer["password"] = answer["ticket"].(string)[:console.PasswordSize]
+		response["password"] = response["ticket"].(string)[:console.PasswordSize]
 	}
-	return answer, err
+	return response, err
 }
 
-// termProxy gives a ticket for a serial port.
+// termProxy returns a ticket for a serial port.
 func (h *Handler) termProxy(ctx context.Context, c *rest.Call) (any, error) {
 	return h.consoleTicket(ctx, c, cmp.Or(c.Args["serial"], "serial0"))
 }
 
 func (h *Handler) consoleTicket(ctx context.Context, c *rest.Call, name string) (rest.Object, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	// Browsers do not tell a page why a websocket was refused, so what speaks against it is said here.
+	// Browsers do not tell a page why a WebSocket was refused, so open the port now to report any error.
 	port, err := h.openPort(ctx, id, name)
 	if err != nil {
 		return nil, err
@@ -65,41 +65,42 @@ func consoleOf(c *rest.Call, port int) access.Console {
 	return access.Console{User: c.Who.ID(), Path: path, Port: port}
 }
 
-// verifyConsole looks at the ticket that opens a console, and gives the password in it.
+// verifyConsole verifies the request's console ticket, and returns the password in it.
 func (h *Handler) verifyConsole(c *rest.Call) (password string, err error) {
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return "", err
 	}
-	password, err = book.Keys.VerifyConsole(c.Args["vncticket"], consoleOf(c, int(c.Args.Int("port", 0))), time.Now())
+	password, err = db.Keys.VerifyConsole(c.Args["vncticket"], consoleOf(c, int(c.Args.Int("port", 0))), time.Now())
 	if err != nil {
 		return "", rest.Errorf(http.StatusUnauthorized, "permission denied - invalid PVEVNC ticket")
 	}
 	return password, nil
 }
 
-// vncWebsocket opens what a ticket of vncProxy or termProxy is for.
+// vncWebsocket opens the console for a ticket from vncProxy or termProxy.
 func (h *Handler) vncWebsocket(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	password, err := h.verifyConsole(c)
 	if err != nil {
 		return err
 	}
-	name := guestPorts()[c.Args.Int("port", 0)-firstPort] // there are no tickets for others
+	name := guestPorts()[c.Args.Int("port", 0)-firstPort] // tickets exist only for valid ports
 	return h.guestConsole(w, r, c, name, func(client *socket) (io.Reader, error) {
 		if name == display {
 			return client, console.ServeDisplay(client, password)
 		}
-		return console.ServeTerminal(client, c.Who.ID()+":"+c.Args["vncticket"], nil) // a serial port knows of no window
+		// a serial port has no window size
+		return console.ServeTerminal(client, c.Who.ID()+":"+c.Args["vncticket"], nil)
 	})
 }
 
-// openPort connects to a port of a guest. A display is ready for whoever has logged in.
+// openPort connects to a guest's port. For a display, it also completes the RFB handshake.
 func (h *Handler) openPort(ctx context.Context, id model.VMID, name string) (io.ReadWriteCloser, error) {
 	port, err := h.guests.Console(ctx, id, name)
 	if err != nil || name != display {
 		return port, err
 	}
-	err = within(min(displayPatience, h.timeouts.Idle), func() { _ = port.Close() }, func() error { return console.AskDisplay(port) })
+	err = within(min(displayTimeout, h.timeouts.Idle), func() { _ = port.Close() }, func() error { return console.AskDisplay(port) })
 	if err != nil {
 		_ = port.Close()
 		return nil, model.Errorf(model.ErrUnavailable, "cannot open the display of VM %d: %v", id, err)

@@ -26,12 +26,12 @@ func (h *Handler) nodeConsoleRoutes() []rest.Route {
 	}
 }
 
-// terminalTicket gives a ticket for a login at the node, or for a container's console.
+// terminalTicket returns a ticket for a node's login or a container's console.
 func (h *Handler) terminalTicket(ctx context.Context, c *rest.Call) (any, error) {
 	return h.ticketFor(ctx, c, firstPort)
 }
 
-// ticketFor gives a ticket for what has the port.
+// ticketFor returns a ticket for the console with this port number.
 func (h *Handler) ticketFor(ctx context.Context, c *rest.Call, port int) (rest.Object, error) {
 	return h.ticketWith(ctx, c, port, "")
 }
@@ -44,13 +44,13 @@ func (h *Handler) ticketWith(ctx context.Context, c *rest.Call, port int, suffix
 	}
 	random := make([]byte, console.PasswordSize*3/4)
 	_, _ = rand.Read(random) // never fails
-	of := consoleOf(c, port)
-	ticket := keys.ConsoleTicket(of, base64.RawURLEncoding.EncodeToString(random)+suffix, time.Now())
-	return rest.Object{"user": of.User, "ticket": ticket, "port": strconv.Itoa(of.Port), "cert": "", "upid": ""}, nil
+	target := consoleOf(c, port)
+	ticket := keys.ConsoleTicket(target, base64.RawURLEncoding.EncodeToString(random)+suffix, time.Now())
+	return rest.Object{"user": target.User, "ticket": ticket, "port": strconv.Itoa(target.Port), "cert": "", "upid": ""}, nil
 }
 
-// nodeWebsocket lets the holder of a ticket of terminalTicket or vncShell log in. root has done so already;
-// everybody else is asked for the name and the password of a user of the node.
+// nodeWebsocket opens a node login for a ticket from terminalTicket or vncShell. root is logged in directly; everybody
+// else gets the node's login prompt.
 func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	secret, err := h.verifyConsole(c)
 	if err != nil {

@@ -36,11 +36,11 @@ const (
 
 // SPICE issues tickets for SPICE displays, and is the HTTP proxy through which viewers reach them.
 type SPICE struct {
-	accounts api.Access
-	displays api.SPICE
-	peers    api.Peers
-	owned    rest.OwnerCheck
-	timeouts Timeouts
+	accounts   api.Access
+	displays   api.SPICE
+	peers      api.Peers
+	checkOwner rest.OwnerCheck
+	timeouts   Timeouts
 
 	mu       sync.Mutex
 	sessions map[access.SPICETarget]*spiceSession
@@ -57,10 +57,10 @@ type spiceSession struct {
 
 // NewSPICE returns the SPICE handler. Serve both its Routes and Wrap.
 func NewSPICE(
-	accounts api.Access, displays api.SPICE, peers api.Peers, owned rest.OwnerCheck, timeouts Timeouts,
+	accounts api.Access, displays api.SPICE, peers api.Peers, checkOwner rest.OwnerCheck, timeouts Timeouts,
 ) *SPICE {
 	return &SPICE{
-		accounts: accounts, displays: displays, peers: peers, owned: owned, timeouts: timeouts,
+		accounts: accounts, displays: displays, peers: peers, checkOwner: checkOwner, timeouts: timeouts,
 		sessions: map[access.SPICETarget]*spiceSession{}, channels: map[model.VMID]int{},
 	}
 }
@@ -90,11 +90,11 @@ func (s *SPICE) Wrap(next http.Handler) http.Handler {
 }
 
 func (s *SPICE) spiceProxy(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := s.owned(ctx, c)
+	id, err := s.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if err := mayStill(c); err != nil { // records the credential, so that the session's channels only read c
+	if err := reauthorize(c); err != nil { // records the credential, so that the session's channels only read c
 		return nil, err
 	}
 	keys, err := rest.SigningKeys(ctx, s.accounts)
@@ -146,7 +146,7 @@ func (s *SPICE) admit(target access.SPICETarget) *spiceSession {
 	return session
 }
 
-// release uncounts a channel that admit has counted.
+// release reverses admit.
 func (s *SPICE) release(target access.SPICETarget, session *spiceSession) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -21,7 +21,7 @@ import (
 // client of Go hand over the connection.
 const relayProtocol = "sauh-spice"
 
-// connect serves one channel of a viewer. The host of the request is a ticket, which alone decides where the
+// connect serves one channel of a viewer. The host of the request is a ticket, which fully determines where the
 // connection leads: nothing in the request is ever resolved or dialed.
 func (s *SPICE) connect(w http.ResponseWriter, r *http.Request) {
 	conn, buffered, err := http.NewResponseController(w).Hijack()
@@ -49,11 +49,11 @@ func (s *SPICE) connect(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *SPICE) targetOf(r *http.Request) (access.SPICETarget, error) {
-	book, err := rest.LoadBook(s.accounts)
+	db, err := rest.LoadBook(s.accounts)
 	if err != nil {
 		return access.SPICETarget{}, err
 	}
-	return book.Keys.VerifySPICE(r.URL.Hostname(), time.Now())
+	return db.Keys.VerifySPICE(r.URL.Hostname(), time.Now())
 }
 
 // serveChannel terminates the viewer's TLS, and joins it to the display of a guest on this node.
@@ -62,7 +62,7 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 	if session != nil {
 		defer s.release(target, session)
 	}
-	if session == nil || mayStill(session.call) != nil {
+	if session == nil || reauthorize(session.call) != nil {
 		refuse(viewer, http.StatusUnauthorized, "the SPICE ticket is no longer valid")
 		return
 	}
@@ -83,7 +83,7 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if repeat(s.timeouts.Check, func() error { return mayStill(session.call) }, done) != nil {
+		if repeat(s.timeouts.Check, func() error { return reauthorize(session.call) }, done) != nil {
 			_ = viewer.Close()
 		}
 	})

@@ -81,7 +81,7 @@ func (h *Handler) vncShellWebsocket(
 		serving.Go(func() {
 			err := vncshell.Serve(far, terminal, display)
 			if err != nil {
-				client.end(err)
+				client.closeWith(err)
 			}
 			_ = far.Close()
 		})

@@ -8,79 +8,79 @@ import (
 	"sauh.dev/sauh/internal/core/firewall"
 )
 
-func (w wall) sets() (any, error) {
+func (rf requestFile) sets() (any, error) {
 	out := []rest.Object{}
-	for _, set := range w.Sets {
-		out = append(out, w.row(set.Comment, rest.Object{"name": set.Name}))
+	for _, set := range rf.Sets {
+		out = append(out, rf.row(set.Comment, rest.Object{"name": set.Name}))
 	}
 	return out, nil
 }
 
-// addSet makes one, or with rename changes the name and the comment of one that is there.
-func (w wall) addSet() error {
-	next := firewall.Set{Name: w.args["name"], Comment: w.args["comment"]}
-	if old := w.args["rename"]; old != "" {
-		i := w.Set(old)
+// addSet creates an IP set or, with rename, changes the name and comment of an existing one.
+func (rf requestFile) addSet() error {
+	next := firewall.Set{Name: rf.args["name"], Comment: rf.args["comment"]}
+	if old := rf.args["rename"]; old != "" {
+		i := rf.Set(old)
 		if i < 0 {
 			return rest.InvalidParam("name", "IPSet '%s' does not exist", old)
 		}
-		if next.Entries = w.Sets[i].Entries; !w.args.Has("comment") {
-			next.Comment = w.Sets[i].Comment
+		if next.Entries = rf.Sets[i].Entries; !rf.args.Has("comment") {
+			next.Comment = rf.Sets[i].Comment
 		}
-		w.Sets = slices.Delete(w.Sets, i, i+1)
+		rf.Sets = slices.Delete(rf.Sets, i, i+1)
 	}
-	return w.AddSet(next)
+	return rf.AddSet(next)
 }
 
-// set is the one that the path names.
-func (w wall) set() (*firewall.Set, error) {
-	i := w.Set(w.args["name"])
+// set returns the IP set that the path names.
+func (rf requestFile) set() (*firewall.Set, error) {
+	i := rf.Set(rf.args["name"])
 	if i < 0 {
-		return nil, rest.NotFoundf("no such IPSet '%s'", w.args["name"])
+		return nil, rest.NotFoundf("no such IPSet '%s'", rf.args["name"])
 	}
-	return &w.Sets[i], nil
+	return &rf.Sets[i], nil
 }
 
-func (w wall) removeSet() error {
-	set, err := w.set()
+func (rf requestFile) removeSet() error {
+	set, err := rf.set()
 	if err != nil {
 		return err
 	}
-	if len(set.Entries) > 0 && !w.args.Bool("force") {
+	if len(set.Entries) > 0 && !rf.args.Bool("force") {
 		return rest.Errorf(http.StatusInternalServerError, "IPSet '%s' is not empty", set.Name)
 	}
-	i := w.Set(set.Name)
-	w.Sets = slices.Delete(w.Sets, i, i+1)
+	i := rf.Set(set.Name)
+	rf.Sets = slices.Delete(rf.Sets, i, i+1)
 	return nil
 }
 
-func (w wall) entries() (any, error) {
-	set, err := w.set()
+func (rf requestFile) entries() (any, error) {
+	set, err := rf.set()
 	if err != nil {
 		return nil, err
 	}
 	out := []rest.Object{}
 	for _, e := range set.Entries {
-		out = append(out, w.entryRow(e))
+		out = append(out, rf.entryRow(e))
 	}
 	return out, nil
 }
 
-func (w wall) entryRow(e firewall.Entry) rest.Object {
-	o := w.row(e.Comment, rest.Object{"cidr": e.CIDR})
+func (rf requestFile) entryRow(e firewall.Entry) rest.Object {
+	o := rf.row(e.Comment, rest.Object{"cidr": e.CIDR})
 	if e.Not {
 		o["nomatch"] = 1
 	}
 	return o
 }
 
-// addEntry puts it before the others, as Proxmox VE does: some programs count on the order.
-func (w wall) addEntry() error {
-	set, err := w.set()
+// addEntry inserts the entry first, as Proxmox VE does; some clients rely on the order.
+func (rf requestFile) addEntry() error {
+	set, err := rf.set()
 	if err != nil {
 		return err
 	}
-	if err := set.Add(firewall.Entry{CIDR: w.args["cidr"], Not: w.args.Bool("nomatch"), Comment: w.args["comment"]}); err != nil {
+	if err := set.Add(firewall.Entry{CIDR: rf.args["cidr"], Not: rf.args.Bool("nomatch"), Comment: rf.args["comment"]}); err != nil {
 		return err
 	}
 	last := len(set.Entries) - 1
@@ -88,31 +88,31 @@ func (w wall) addEntry() error {
 	return nil
 }
 
-// found is where the entry stands that the path names.
-func (w wall) found() (set *firewall.Set, i int, err error) {
-	if set, err = w.set(); err != nil {
+// findEntry returns the set and the index of the entry that the path names.
+func (rf requestFile) findEntry() (set *firewall.Set, i int, err error) {
+	if set, err = rf.set(); err != nil {
 		return nil, 0, err
 	}
-	if i = set.Find(w.args["cidr"]); i < 0 {
+	if i = set.Find(rf.args["cidr"]); i < 0 {
 		return nil, 0, rest.InvalidParam("cidr", "no such IP/Network")
 	}
 	return set, i, nil
 }
 
-func (w wall) entry() (any, error) {
-	set, i, err := w.found()
+func (rf requestFile) entry() (any, error) {
+	set, i, err := rf.findEntry()
 	if err != nil {
 		return nil, err
 	}
-	return w.entryRow(set.Entries[i]), nil
+	return rf.entryRow(set.Entries[i]), nil
 }
 
-func (w wall) changeEntry() error {
-	set, i, err := w.found()
+func (rf requestFile) changeEntry() error {
+	set, i, err := rf.findEntry()
 	if err != nil {
 		return err
 	}
-	next := firewall.Entry{CIDR: set.Entries[i].CIDR, Not: w.args.Bool("nomatch"), Comment: w.args["comment"]}
+	next := firewall.Entry{CIDR: set.Entries[i].CIDR, Not: rf.args.Bool("nomatch"), Comment: rf.args["comment"]}
 	set.Entries = slices.Delete(set.Entries, i, i+1)
 	if err := set.Add(next); err != nil {
 		return err
@@ -122,12 +122,12 @@ func (w wall) changeEntry() error {
 	return nil
 }
 
-func (w wall) removeEntry() error {
-	set, err := w.set()
+func (rf requestFile) removeEntry() error {
+	set, err := rf.set()
 	if err != nil {
 		return err
 	}
-	if i := set.Find(w.args["cidr"]); i >= 0 {
+	if i := set.Find(rf.args["cidr"]); i >= 0 {
 		set.Entries = slices.Delete(set.Entries, i, i+1)
 	}
 	return nil

@@ -15,12 +15,14 @@ const logPage = 50
 
 // Log serves the firewall log of a node and of its guests.
 type Log struct {
-	log   api.FirewallLog
-	owned rest.OwnerCheck
+	log        api.FirewallLog
+	checkOwner rest.OwnerCheck
 }
 
 // NewLog returns a handler that uses the given dependencies.
-func NewLog(log api.FirewallLog, owned rest.OwnerCheck) *Log { return &Log{log: log, owned: owned} }
+func NewLog(log api.FirewallLog, checkOwner rest.OwnerCheck) *Log {
+	return &Log{log: log, checkOwner: checkOwner}
+}
 
 // Routes returns the log routes.
 func (h *Log) Routes() []rest.Route {
@@ -34,7 +36,7 @@ func (h *Log) Routes() []rest.Route {
 func (h *Log) read(ctx context.Context, c *rest.Call) (_ any, err error) {
 	var id model.VMID
 	if c.Args.Has("vmid") {
-		if id, err = h.owned(ctx, c); err != nil {
+		if id, err = h.checkOwner(ctx, c); err != nil {
 			return nil, err
 		}
 	}

@@ -10,112 +10,112 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (w wall) groups() (any, error) {
+func (rf requestFile) groups() (any, error) {
 	out := []rest.Object{}
-	for _, g := range w.Groups {
-		out = append(out, w.row(g.Comment, rest.Object{"group": g.Name}))
+	for _, g := range rf.Groups {
+		out = append(out, rf.row(g.Comment, rest.Object{"group": g.Name}))
 	}
 	return out, nil
 }
 
-// addGroup makes one, or with rename changes the name and the comment of one that is there.
-func (w wall) addGroup() error {
-	next := firewall.Group{Name: w.args["group"], Comment: w.args["comment"]}
-	if old := w.args["rename"]; old != "" {
-		i := w.Group(old)
+// addGroup creates a security group or, with rename, changes the name and comment of an existing one.
+func (rf requestFile) addGroup() error {
+	next := firewall.Group{Name: rf.args["group"], Comment: rf.args["comment"]}
+	if old := rf.args["rename"]; old != "" {
+		i := rf.Group(old)
 		if i < 0 {
 			return rest.InvalidParam("group", "Security group '%s' does not exist", old)
 		}
-		if next.Rules = w.Groups[i].Rules; !w.args.Has("comment") {
-			next.Comment = w.Groups[i].Comment
+		if next.Rules = rf.Groups[i].Rules; !rf.args.Has("comment") {
+			next.Comment = rf.Groups[i].Comment
 		}
-		w.Groups = slices.Delete(w.Groups, i, i+1)
+		rf.Groups = slices.Delete(rf.Groups, i, i+1)
 	}
-	return w.AddGroup(next)
+	return rf.AddGroup(next)
 }
 
-func (w wall) removeGroup() error {
-	rules, err := w.list()
+func (rf requestFile) removeGroup() error {
+	rules, err := rf.list()
 	if err != nil {
 		return err
 	}
 	if len(*rules) > 0 {
-		return rest.Errorf(http.StatusInternalServerError, "Security group '%s' is not empty", w.args["group"])
+		return rest.Errorf(http.StatusInternalServerError, "Security group '%s' is not empty", rf.args["group"])
 	}
-	i := w.Group(w.args["group"])
-	w.Groups = slices.Delete(w.Groups, i, i+1)
+	i := rf.Group(rf.args["group"])
+	rf.Groups = slices.Delete(rf.Groups, i, i+1)
 	return nil
 }
 
-// list are the rules of the group that the path names, or the file's own rules.
-func (w wall) list() (*[]firewall.Rule, error) {
-	name := w.args["group"]
+// list returns the rules of the group that the path names, or else the file's own rules.
+func (rf requestFile) list() (*[]firewall.Rule, error) {
+	name := rf.args["group"]
 	if name == "" {
-		return &w.Rules, nil
+		return &rf.Rules, nil
 	}
-	i := w.Group(name)
+	i := rf.Group(name)
 	if i < 0 {
 		return nil, rest.NotFoundf("no such security group '%s'", name)
 	}
-	return &w.Groups[i].Rules, nil
+	return &rf.Groups[i].Rules, nil
 }
 
-func (w wall) rules() (any, error) {
-	rules, err := w.list()
+func (rf requestFile) rules() (any, error) {
+	rules, err := rf.list()
 	if err != nil {
 		return nil, err
 	}
 	out := []rest.Object{}
 	for i, r := range *rules {
-		out = append(out, w.ruleRow(i, r))
+		out = append(out, rf.ruleRow(i, r))
 	}
 	return out, nil
 }
 
-// ruleTexts are the fields of a rule that are texts.
+// ruleTexts are the string fields of a rule.
 const ruleTexts = "type action macro iface source dest proto dport sport icmp-type log comment"
 
-func (w wall) ruleRow(i int, r firewall.Rule) rest.Object {
-	o := rest.Object{"pos": i, "enable": rest.Bit(!r.Disabled), "digest": w.digest}
+func (rf requestFile) ruleRow(i int, r firewall.Rule) rest.Object {
+	o := rest.Object{"pos": i, "enable": rest.Bit(!r.Disabled), "digest": rf.digest}
 	for name := range strings.FieldsSeq(ruleTexts) {
 		rest.SetNonEmpty(o, name, *r.Field(name))
 	}
 	return o
 }
 
-// at is the position that the path names.
-func (w wall) at() (rules *[]firewall.Rule, i int, err error) {
-	if rules, err = w.list(); err != nil {
+// findRule returns the rule list and the position that the path names.
+func (rf requestFile) findRule() (rules *[]firewall.Rule, i int, err error) {
+	if rules, err = rf.list(); err != nil {
 		return nil, 0, err
 	}
-	if i = int(w.args.Int("pos", -1)); i < 0 || i >= len(*rules) {
-		return nil, 0, rest.NotFoundf("no rule at position %s", w.args["pos"])
+	if i = int(rf.args.Int("pos", -1)); i < 0 || i >= len(*rules) {
+		return nil, 0, rest.NotFoundf("no rule at position %s", rf.args["pos"])
 	}
 	return rules, i, nil
 }
 
-func (w wall) rule() (any, error) {
-	rules, i, err := w.at()
+func (rf requestFile) rule() (any, error) {
+	rules, i, err := rf.findRule()
 	if err != nil {
 		return nil, err
 	}
-	return w.ruleRow(i, (*rules)[i]), nil
+	return rf.ruleRow(i, (*rules)[i]), nil
 }
 
-// fill gives a rule what the request has; an empty value, and a dash, take one away.
-func (w wall) fill(r *firewall.Rule) error {
-	if w.args.Has("enable") {
-		r.Disabled = w.args["enable"] == "0"
+// fill copies the request's parameters to a rule. An empty value or a dash clears a field.
+func (rf requestFile) fill(r *firewall.Rule) error {
+	if rf.args.Has("enable") {
+		r.Disabled = rf.args["enable"] == "0"
 	}
 	for name := range strings.FieldsSeq(ruleTexts) {
-		if value, given := w.args[name]; given {
+		if value, given := rf.args[name]; given {
 			if value == "-" {
 				value = ""
 			}
 			*r.Field(name) = value
 		}
 	}
-	for _, name := range pveconf.SplitList(w.args["delete"]) {
+	for _, name := range pveconf.SplitList(rf.args["delete"]) {
 		switch field := r.Field(name); {
 		case name == "enable":
 			r.Disabled = true
@@ -125,32 +125,32 @@ func (w wall) fill(r *firewall.Rule) error {
 			*field = ""
 		}
 	}
-	return firewall.CheckRule(w.kind, w.args["group"] != "", r)
+	return firewall.CheckRule(rf.kind, rf.args["group"] != "", r)
 }
 
-// addRule puts it before the others, and switched off unless the request says else, as Proxmox VE does.
-func (w wall) addRule() error {
-	rules, err := w.list()
+// addRule inserts the rule first, and disabled unless the request enables it, as Proxmox VE does.
+func (rf requestFile) addRule() error {
+	rules, err := rf.list()
 	if err != nil {
 		return err
 	}
 	r := firewall.Rule{Disabled: true}
-	if err := w.fill(&r); err != nil {
+	if err := rf.fill(&r); err != nil {
 		return err
 	}
 	*rules = slices.Insert(*rules, 0, r)
 	return nil
 }
 
-func (w wall) changeRule() error {
-	rules, i, err := w.at()
+func (rf requestFile) changeRule() error {
+	rules, i, err := rf.findRule()
 	if err != nil {
 		return err
 	}
-	if !w.args.Has("moveto") {
-		return w.fill(&(*rules)[i])
+	if !rf.args.Has("moveto") {
+		return rf.fill(&(*rules)[i])
 	}
-	r, to := (*rules)[i], int(min(w.args.Int("moveto", 0), int64(len(*rules))))
+	r, to := (*rules)[i], int(min(rf.args.Int("moveto", 0), int64(len(*rules))))
 	if *rules = slices.Delete(*rules, i, i+1); to > i {
 		to-- // it goes before the rule that was there
 	}
@@ -158,8 +158,8 @@ func (w wall) changeRule() error {
 	return nil
 }
 
-func (w wall) removeRule() error {
-	rules, i, err := w.at()
+func (rf requestFile) removeRule() error {
+	rules, i, err := rf.findRule()
 	if err != nil {
 		return err
 	}

@@ -16,8 +16,8 @@ type Admission struct{}
 
 type admittedKey struct{}
 
-// Admit sends a request to this node's create route, which makes all its checks and then creates nothing. It returns
-// the guest that the route would have created. params must not ask for a restore.
+// Admit sends a request to this node's create route, which runs all its checks but creates nothing. It returns the
+// guest that the route would have created. params must not ask for a restore.
 func (Admission) Admit(
 	ctx context.Context, send rest.Sender, kind model.GuestKind, params url.Values,
 ) (r api.CreateGuestRequest, err error) {
@@ -35,7 +35,7 @@ func (h *Lifecycle) begin(ctx context.Context, r api.CreateGuestRequest) (upid s
 	return h.guests.Create(ctx, r)
 }
 
-// leftoverError marks an error of nothingLeft.
+// leftoverError marks an error of checkNoLeftovers.
 type leftoverError struct{ error }
 
 func (e leftoverError) Unwrap() error { return e.error }

@@ -14,23 +14,23 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// Limits of Proxmox VE, in characters but for the first, which is in bytes.
+// Limits of Proxmox VE: the first in bytes, the others in characters.
 const (
 	maxAgentRead     = 16 << 20
 	maxAgentWrite    = 60 << 10
 	maxAgentInput    = 64 << 10
 	maxAgentPassword = 1 << 10
-	// maxAgentAdd bounds the content of Sauh's own way to write a file, in base64, so that the form fits into a request.
-	maxAgentAdd = 384 << 10
+	// maxAgentAppend bounds the base64 content of Sauh's own file-write route, so that the form fits into a request.
+	maxAgentAppend = 384 << 10
 	// largeAgentResponse is the size in bytes above which a command's response counts against the limiter. Commands
-	// take no turn before that, so those that wait for a slow guest keep nobody out.
+	// take no slot before that, so those that wait for a slow guest block nobody.
 	largeAgentResponse = 64 << 10
 )
 
-// agentPatience is for commands that write out a guest's memory or visit all of its disks.
-const agentPatience = 11 * time.Minute
+// agentTimeout allows for commands that write out a guest's memory or process all of its disks.
+const agentTimeout = 11 * time.Minute
 
-// agentCommands maps the guest agent's commands without arguments to the methods that their paths take.
+// agentCommands maps the guest agent's commands without arguments to the HTTP methods of their routes.
 func agentCommands() map[string]string {
 	m := map[string]string{}
 	for method, names := range map[string]string{
@@ -47,16 +47,16 @@ func agentCommands() map[string]string {
 
 // Agent serves the commands of the QEMU guest agent.
 type Agent struct {
-	agent api.GuestAgent
-	polls *rest.Limiter
-	reads *rest.Limiter
-	owned rest.OwnerCheck
+	agent      api.GuestAgent
+	polls      *rest.Limiter
+	reads      *rest.Limiter
+	checkOwner rest.OwnerCheck
 }
 
 // NewAgent returns the guest agent handler. polls limits exec-status requests and large responses to
 // commands, and reads limits file reads.
-func NewAgent(agent api.GuestAgent, polls, reads *rest.Limiter, owned rest.OwnerCheck) *Agent {
-	return &Agent{agent: agent, polls: polls, reads: reads, owned: owned}
+func NewAgent(agent api.GuestAgent, polls, reads *rest.Limiter, checkOwner rest.OwnerCheck) *Agent {
+	return &Agent{agent: agent, polls: polls, reads: reads, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -66,7 +66,7 @@ func (h *Agent) Routes() []rest.Route {
 	file := rest.Required(rest.Text("file"))
 	routes := []rest.Route{
 		rest.OnNode("GET "+base, h.agentIndex),
-		rest.WithTimeout(agentPatience, rest.OnNode("POST "+base, h.agentCommand,
+		rest.WithTimeout(agentTimeout, rest.OnNode("POST "+base, h.agentCommand,
 			rest.Required(rest.Secret(rest.OneOf("command", slices.Sorted(maps.Keys(commands))...))))),
 		rest.OnNode("POST "+base+"/exec", h.agentExec, rest.Required(rest.Secret(rest.List("command"))),
 			rest.Secret(rest.MaxText("input-data", maxAgentInput))),
@@ -80,20 +80,20 @@ func (h *Agent) Routes() []rest.Route {
 			rest.Required(rest.Secret(rest.MaxText("password", maxAgentPassword))), rest.Flag("crypted")),
 		rest.WithLimiter(h.polls, rest.OnNode("GET /sauh"+base+"/exec-status", h.agentExecExact,
 			rest.Required(rest.Count("pid")))),
-		rest.OnNode("POST /sauh"+base+"/file-write", h.agentFileAdd, file,
-			rest.Required(rest.Secret(rest.MaxText("content", maxAgentAdd))), rest.Flag("append")),
+		rest.OnNode("POST /sauh"+base+"/file-write", h.agentFileAppend, file,
+			rest.Required(rest.Secret(rest.MaxText("content", maxAgentAppend))), rest.Flag("append")),
 	}
 	for _, name := range slices.Sorted(maps.Keys(commands)) {
-		routes = append(routes, rest.WithTimeout(agentPatience,
+		routes = append(routes, rest.WithTimeout(agentTimeout,
 			rest.OnNode(commands[name]+" "+base+"/"+name, func(ctx context.Context, c *rest.Call) (any, error) {
-				return h.askAgent(ctx, c, name)
+				return h.runCommand(ctx, c, name)
 			})))
 	}
 	return routes
 }
 
 func (h *Agent) agentIndex(ctx context.Context, c *rest.Call) (any, error) {
-	if _, err := h.owned(ctx, c); err != nil {
+	if _, err := h.checkOwner(ctx, c); err != nil {
 		return nil, err
 	}
 	all := agentCommands()
@@ -108,23 +108,23 @@ func (h *Agent) agentIndex(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Agent) agentCommand(ctx context.Context, c *rest.Call) (any, error) {
-	return h.askAgent(ctx, c, c.Args["command"])
+	return h.runCommand(ctx, c, c.Args["command"])
 }
 
-func (h *Agent) askAgent(ctx context.Context, c *rest.Call, command string) (any, error) {
-	id, err := h.owned(ctx, c)
+func (h *Agent) runCommand(ctx context.Context, c *rest.Call, command string) (any, error) {
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	answer, err := h.agent.AgentCommand(ctx, id, command)
-	if err == nil && len(answer) > largeAgentResponse {
+	response, err := h.agent.AgentCommand(ctx, id, command)
+	if err == nil && len(response) > largeAgentResponse {
 		err = h.polls.Hold(ctx, c)
 	}
-	return rest.Object{"result": answer}, err
+	return rest.Object{"result": response}, err
 }
 
 func (h *Agent) agentExec(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -142,7 +142,7 @@ func (h *Agent) agentExec(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Agent) execStatus(ctx context.Context, c *rest.Call) (api.ExecStatus, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return api.ExecStatus{}, err
 	}
@@ -153,7 +153,7 @@ func (h *Agent) execStatus(ctx context.Context, c *rest.Call) (api.ExecStatus, e
 	return h.agent.AgentExecStatus(ctx, id, int(pid))
 }
 
-// agentExecStatus prints only what there is, as clients expect.
+// agentExecStatus omits empty fields, as clients expect.
 func (h *Agent) agentExecStatus(ctx context.Context, c *rest.Call) (any, error) {
 	st, err := h.execStatus(ctx, c)
 	if err != nil || !st.Exited {
@@ -170,20 +170,20 @@ func (h *Agent) agentExecStatus(ctx context.Context, c *rest.Call) (any, error) 
 			out[key] = asText(data)
 		}
 	}
-	for key, cut := range map[string]bool{"out-truncated": st.OutCut, "err-truncated": st.ErrCut} {
-		if cut {
+	for key, truncated := range map[string]bool{"out-truncated": st.OutCut, "err-truncated": st.ErrCut} {
+		if truncated {
 			out[key] = 1
 		}
 	}
 	return out, nil
 }
 
-// agentExecExact gives the output as it was printed, in base64.
+// agentExecExact returns the exact output, in base64.
 func (h *Agent) agentExecExact(ctx context.Context, c *rest.Call) (any, error) {
 	return h.execStatus(ctx, c)
 }
 
-// asText puts what a program printed into a JSON string: text as it is, anything else with one character a byte.
+// asText converts a program's output to a JSON string: UTF-8 unchanged, anything else with one character per byte.
 func asText(data []byte) string {
 	if utf8.Valid(data) {
 		return string(data)
@@ -191,7 +191,8 @@ func asText(data []byte) string {
 	return asBytes(data)
 }
 
-// asBytes puts bytes into a JSON string with one character each, as Proxmox VE does with a file: clients make the file of them again, and could not tell text from the rest.
+// asBytes converts bytes to a JSON string with one character per byte, as Proxmox VE does for files. Clients rebuild
+// the file from it, and could not tell UTF-8 text from other data.
 func asBytes(data []byte) string {
 	chars := make([]rune, len(data))
 	for i, b := range data {
@@ -201,7 +202,7 @@ func asBytes(data []byte) string {
 }
 
 func (h *Agent) agentFileRead(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -224,13 +225,13 @@ func (h *Agent) agentFileWrite(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.writeFile(ctx, c, encoded, false)
 }
 
-// agentFileAdd is for files that are longer than Proxmox VE's path takes.
-func (h *Agent) agentFileAdd(ctx context.Context, c *rest.Call) (any, error) {
+// agentFileAppend writes files that exceed the limit of Proxmox VE's route.
+func (h *Agent) agentFileAppend(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.writeFile(ctx, c, true, c.Args.Bool("append"))
 }
 
 func (h *Agent) writeFile(ctx context.Context, c *rest.Call, encoded, add bool) error {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -244,7 +245,7 @@ func (h *Agent) writeFile(ctx context.Context, c *rest.Call, encoded, add bool) 
 }
 
 func (h *Agent) agentSetPassword(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

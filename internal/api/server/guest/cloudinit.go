@@ -9,13 +9,13 @@ import (
 
 // CloudInit serves the cloud-init drives of guests.
 type CloudInit struct {
-	cloudInit api.CloudInit
-	owned     rest.OwnerCheck
+	cloudInit  api.CloudInit
+	checkOwner rest.OwnerCheck
 }
 
 // NewCloudInit returns a handler that uses the given dependencies.
-func NewCloudInit(cloudInit api.CloudInit, owned rest.OwnerCheck) *CloudInit {
-	return &CloudInit{cloudInit: cloudInit, owned: owned}
+func NewCloudInit(cloudInit api.CloudInit, checkOwner rest.OwnerCheck) *CloudInit {
+	return &CloudInit{cloudInit: cloudInit, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -23,13 +23,13 @@ func (h *CloudInit) Routes() []rest.Route {
 	const base = "/nodes/{node}/qemu/{vmid}/cloudinit"
 	return []rest.Route{
 		rest.OnNode("GET "+base, h.cloudInitRows),
-		rest.OnNode("PUT "+base, h.cloudInitRemake),
+		rest.OnNode("PUT "+base, h.cloudInitRegenerate),
 		rest.OnNode("GET "+base+"/dump", h.cloudInitText, rest.Required(rest.OneOf("type", "user", "network", "meta"))),
 	}
 }
 
 func (h *CloudInit) cloudInitRows(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -51,8 +51,8 @@ func (h *CloudInit) cloudInitRows(ctx context.Context, c *rest.Call) (any, error
 	return out, err
 }
 
-func (h *CloudInit) cloudInitRemake(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+func (h *CloudInit) cloudInitRegenerate(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (h *CloudInit) cloudInitRemake(ctx context.Context, c *rest.Call) (any, err
 }
 
 func (h *CloudInit) cloudInitText(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

@@ -22,16 +22,16 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// editPatience is for a change of a guest on another node: an image may be copied for it, and a guest that runs has to release devices.
-const editPatience = time.Hour
+// editTimeout bounds a forwarded edit, which may copy an image or wait for a running guest to release devices.
+const editTimeout = time.Hour
 
 // Config serves guest configurations and their pending changes.
 type Config struct {
-	snapshots api.GuestSnapshots
-	guests    api.Guests
-	edits     api.GuestEdits
-	tasks     api.Tasks
-	owned     rest.OwnerCheck
+	snapshots  api.GuestSnapshots
+	guests     api.Guests
+	edits      api.GuestEdits
+	tasks      api.Tasks
+	checkOwner rest.OwnerCheck
 }
 
 // NewConfig returns a handler that uses the given dependencies.
@@ -40,9 +40,9 @@ func NewConfig(
 	guests api.Guests,
 	edits api.GuestEdits,
 	tasks api.Tasks,
-	owned rest.OwnerCheck,
+	checkOwner rest.OwnerCheck,
 ) *Config {
-	return &Config{snapshots: snapshots, guests: guests, edits: edits, tasks: tasks, owned: owned}
+	return &Config{snapshots: snapshots, guests: guests, edits: edits, tasks: tasks, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -54,35 +54,35 @@ func (h *Config) Routes() []rest.Route {
 	return append(rest.ForBothKinds(
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/config", h.guestConfig, rest.Flag("current"), rest.Text("snapshot")),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/pending", h.guestPending),
-		rest.WithTimeout(editPatience, rest.WithGuestKeys(rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/config",
+		rest.WithTimeout(editTimeout, rest.WithGuestKeys(rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/config",
 			h.guestEdit, edit...))),
 	),
 		rest.Handle("GET /sauh/guests/{vmid}/config", h.guestStored),
 		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/config", h.guestBeginEdit,
 			append(edit, rest.Integer("background_delay", 1, 30))...)),
-		rest.WithTimeout(editPatience, rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/unlink", h.guestUnlink,
+		rest.WithTimeout(editTimeout, rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/unlink", h.guestUnlink,
 			rest.Required(rest.Text("idlist")), rest.Flag("force"))),
 	)
 }
 
-// guestConfig is the configuration that the guest has from its next start on or, with current, now.
+// guestConfig returns the configuration with the pending changes applied or, with current, without them.
 func (h *Config) guestConfig(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	if snap := c.Args["snapshot"]; snap != "" {
-		return keptConfig(ctx, h.snapshots, c, snap)
+		return snapshotConfigObject(ctx, h.snapshots, c, snap)
 	}
 	return h.storedConfig(ctx, id, c.Args.Bool("current"))
 }
 
-// guestStored is any guest's configuration as this node's copy of the store has it, also while its node is off.
+// guestStored returns any guest's configuration from this node's store cache, even while the guest's node is offline.
 func (h *Config) guestStored(ctx context.Context, c *rest.Call) (any, error) {
 	return h.storedConfig(ctx, c.Args.VMID(), false)
 }
 
-// storedConfig prints numbers and booleans as JSON numbers, everything else as strings.
+// storedConfig encodes numbers and booleans as JSON numbers, and everything else as strings.
 func (h *Config) storedConfig(ctx context.Context, id model.VMID, current bool) (any, error) {
 	cfg, err := h.guests.Config(ctx, id)
 	if err != nil {
@@ -103,7 +103,7 @@ func (h *Config) storedConfig(ctx context.Context, id model.VMID, current bool) 
 		}
 	}
 	if out["template"] == int64(0) {
-		delete(out, "template") // clients take any value for "is a template"
+		delete(out, "template") // clients treat any value as true
 	}
 	return out, nil
 }
@@ -136,9 +136,9 @@ func typedValue(kind model.GuestKind, key, value string) any {
 	return value
 }
 
-// guestPending lists each key with its value and, where something waits for the next start, that.
+// guestPending lists each key with its current and its pending value.
 func (h *Config) guestPending(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (h *Config) guestPending(ctx context.Context, c *rest.Call) (any, error) {
 		if r.Force {
 			o["delete"] = 2
 		}
-		if r.Why != "" { // Sauh's own key
+		if r.Why != "" { // a Sauh extension
 			o["why"] = r.Why
 		}
 		out = append(out, o)
@@ -190,9 +190,10 @@ func (h *Config) guestBeginEdit(ctx context.Context, c *rest.Call) (any, error) 
 	return rest.AwaitTask(ctx, h.tasks, c, upid, "background_delay", fmt.Sprintf("failed to update VM %d: ", id))
 }
 
-// guestUnlink takes disks away: their volumes are kept as unused[n], and deleted with force or when they are that already.
+// guestUnlink detaches disks. Their volumes become unused[n], and are deleted with force or if they already were
+// unused.
 func (h *Config) guestUnlink(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -205,7 +206,7 @@ func (h *Config) guestUnlink(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.GuestEdit, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return id, api.GuestEdit{}, err
 	}
@@ -252,7 +253,7 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 
 // warnOfUnmet names the settings of an edit that will have no effect because of the guest's other settings.
 func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e api.GuestEdit) {
-	all := e.Set["ostype"] == "unmanaged" // it takes the effect from settings that the edit does not name
+	all := e.Set["ostype"] == "unmanaged" // it also disables settings that the edit does not name
 	if !all && !slices.ContainsFunc(slices.Collect(maps.Keys(e.Set)), pveconf.DependsOnOthers) {
 		return
 	}
@@ -304,7 +305,7 @@ func keyList(c *rest.Call, param string, set map[string]string) ([]string, error
 	return keys, nil
 }
 
-// editError has the text that clients know for a file that somebody else changed.
+// editError replaces a conflict with the message that clients match for a concurrent modification.
 func editError(err error) error {
 	if !errors.Is(err, model.ErrConflict) {
 		return err

@@ -38,7 +38,8 @@ func mayControl(ctx context.Context, guests api.Guests, c *rest.Call, id model.V
 	return err
 }
 
-// containerPrivilege is what it takes to change a key of a container. Some values also require root; see reserved.
+// containerPrivilege returns the privilege needed to change a container's key. Some values also require root; see
+// reserved.
 func containerPrivilege(base string) string {
 	switch base {
 	case "cores", "cpulimit", "cpuunits":
@@ -71,7 +72,7 @@ func maySetOnContainer(c *rest.Call, need func(privilege string) error, owner mo
 			if strings.HasPrefix(volume, "/") { // a bind mount, which is reserved
 				continue
 			}
-			if err := mayVolume(c, owner, volume); err != nil {
+			if err := mayUseVolume(c, owner, volume); err != nil {
 				return err
 			}
 		}
@@ -215,7 +216,7 @@ func mayEditContainer(c *rest.Call, cfg api.GuestConfig, e api.GuestEdit) error 
 	return mayChangeReserved(c, before, after)
 }
 
-// withoutLock returns a copy of values without the lock, which neither a clone nor a rollback takes over.
+// withoutLock returns a copy of values without the lock, which neither a clone nor a rollback carries over.
 func withoutLock(values map[string]string) map[string]string {
 	values = maps.Clone(values)
 	delete(values, "lock")

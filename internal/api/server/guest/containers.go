@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// transferTimeout bounds a file that one node passes on to or from another, like an upload to a storage.
+	// transferTimeout bounds a forwarded file transfer, like an upload to a storage.
 	transferTimeout = 10 * time.Hour
 	// pullWriteTimeout bounds each write to a client that does not read.
 	pullWriteTimeout = 30 * time.Second
@@ -28,12 +28,12 @@ const (
 type Containers struct {
 	containers api.Containers
 	guests     api.Guests
-	owned      rest.OwnerCheck
+	checkOwner rest.OwnerCheck
 }
 
 // NewContainers returns a handler that uses the given dependencies.
-func NewContainers(containers api.Containers, guests api.Guests, owned rest.OwnerCheck) *Containers {
-	return &Containers{containers: containers, guests: guests, owned: owned}
+func NewContainers(containers api.Containers, guests api.Guests, checkOwner rest.OwnerCheck) *Containers {
+	return &Containers{containers: containers, guests: guests, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -52,7 +52,7 @@ func (h *Containers) Routes() []rest.Route {
 }
 
 func (h *Containers) cpuSet(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (h *Containers) cpuSet(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Containers) interfaces(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func interfaceRow(nic api.ContainerInterface) rest.Object {
 
 // enter returns the container whose file the request names.
 func (h *Containers) enter(ctx context.Context, c *rest.Call) (model.VMID, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return id, err
 	}
@@ -125,7 +125,8 @@ func (h *Containers) pull(w http.ResponseWriter, r *http.Request, c *rest.Call) 
 	w.Header().Set("Content-Disposition", "attachment")
 	n, err := io.Copy(rest.WithWriteTimeout(w, pullWriteTimeout), file)
 	if err != nil && n > 0 {
-		panic(http.ErrAbortHandler) // breaks the connection, so that the client does not take a part for the file
+		// breaks the connection, so that the client does not mistake a part for the whole file
+		panic(http.ErrAbortHandler)
 	}
 	return err
 }
@@ -138,7 +139,7 @@ func (h *Containers) push(w http.ResponseWriter, r *http.Request, c *rest.Call) 
 	}
 	if err != nil {
 		if strings.EqualFold(r.Header.Get("Expect"), "100-continue") {
-			r.Body = http.NoBody // reading it would ask for the file
+			r.Body = http.NoBody // reading it would send 100 Continue
 		}
 		return err
 	}

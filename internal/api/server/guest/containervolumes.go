@@ -10,13 +10,13 @@ import (
 
 // ContainerVolumes serves the maintenance of containers' file systems.
 type ContainerVolumes struct {
-	volumes api.ContainerVolumes
-	owned   rest.OwnerCheck
+	volumes    api.ContainerVolumes
+	checkOwner rest.OwnerCheck
 }
 
 // NewContainerVolumes returns a handler that uses the given dependencies.
-func NewContainerVolumes(volumes api.ContainerVolumes, owned rest.OwnerCheck) *ContainerVolumes {
-	return &ContainerVolumes{volumes: volumes, owned: owned}
+func NewContainerVolumes(volumes api.ContainerVolumes, checkOwner rest.OwnerCheck) *ContainerVolumes {
+	return &ContainerVolumes{volumes: volumes, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -46,11 +46,11 @@ func (h *ContainerVolumes) route(
 	method, name string, do func(context.Context, model.VMID, *rest.Call) (any, error), params ...rest.Param,
 ) rest.Route {
 	handler := func(ctx context.Context, c *rest.Call) (any, error) {
-		id, err := h.owned(ctx, c)
+		id, err := h.checkOwner(ctx, c)
 		if err != nil {
 			return nil, err
 		}
 		return do(ctx, id, c)
 	}
-	return rest.WithTimeout(editPatience, rest.OnNode(method+" /sauh/nodes/{node}/lxc/{vmid}/"+name, handler, params...))
+	return rest.WithTimeout(editTimeout, rest.OnNode(method+" /sauh/nodes/{node}/lxc/{vmid}/"+name, handler, params...))
 }

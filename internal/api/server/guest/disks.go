@@ -18,13 +18,13 @@ import (
 
 // Disks serves snapshots, clones and disk operations.
 type Disks struct {
-	snapshots api.GuestSnapshots
-	guests    api.Guests
-	accounts  api.Access
-	storages  api.Storages
-	disks     api.GuestDisks
-	tasks     api.Tasks
-	owned     rest.OwnerCheck
+	snapshots  api.GuestSnapshots
+	guests     api.Guests
+	accounts   api.Access
+	storages   api.Storages
+	disks      api.GuestDisks
+	tasks      api.Tasks
+	checkOwner rest.OwnerCheck
 }
 
 // NewDisks returns a handler that uses the given dependencies.
@@ -35,16 +35,16 @@ func NewDisks(
 	storages api.Storages,
 	disks api.GuestDisks,
 	tasks api.Tasks,
-	owned rest.OwnerCheck,
+	checkOwner rest.OwnerCheck,
 ) *Disks {
 	return &Disks{
-		snapshots: snapshots,
-		guests:    guests,
-		accounts:  accounts,
-		storages:  storages,
-		disks:     disks,
-		tasks:     tasks,
-		owned:     owned,
+		snapshots:  snapshots,
+		guests:     guests,
+		accounts:   accounts,
+		storages:   storages,
+		disks:      disks,
+		tasks:      tasks,
+		checkOwner: checkOwner,
 	}
 }
 
@@ -88,14 +88,14 @@ func (h *Disks) Routes() []rest.Route {
 
 		rest.OnNode(ct("POST", "snapshot"), h.snapshotCreate, with(snapshot)...),
 		rest.OnNode(ct("POST", "clone"), h.clone, with(clone, rest.Text("hostname"))...),
-		rest.WithTimeout(editPatience, rest.OnNode(ct("POST", "template"), h.templateAndWait)),
+		rest.WithTimeout(editTimeout, rest.OnNode(ct("POST", "template"), h.templateAndWait)),
 		rest.ForContainers(rest.OnNode(own("POST", "template"), h.template)),
 		rest.OnNode(ct("POST", "move_volume"), h.moveDisk,
 			with(move, rest.Required(rest.Text("volume")), rest.Text("target-volume"))...),
 	)
 }
 
-// diskParam is what move_disk and move_volume call their disk.
+// diskParam returns the name of the disk parameter of move_disk or move_volume.
 func diskParam(c *rest.Call) string {
 	if c.Kind == model.CT {
 		return "volume"
@@ -103,9 +103,9 @@ func diskParam(c *rest.Call) string {
 	return "disk"
 }
 
-// onOwned calls f for a guest of this node.
+// onOwned checks that this node owns the guest, and calls f.
 func (h *Disks) onOwned(ctx context.Context, c *rest.Call, f func(id model.VMID) (string, error)) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -116,9 +116,9 @@ func (h *Disks) onOwned(ctx context.Context, c *rest.Call, f func(id model.VMID)
 	return upid, err
 }
 
-// snapshotList ends with the guest as it is now, as clients expect.
+// snapshotList ends with the guest's current state, as clients expect.
 func (h *Disks) snapshotList(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func (h *Disks) snapshotCreate(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) snapshotIndex(ctx context.Context, c *rest.Call) (any, error) {
-	if _, err := h.owned(ctx, c); err != nil {
+	if _, err := h.checkOwner(ctx, c); err != nil {
 		return nil, err
 	}
 	return []rest.Object{{"cmd": "rollback"}, {"cmd": "config"}}, nil
@@ -178,14 +178,14 @@ func (h *Disks) snapshotDelete(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) snapshotConfig(ctx context.Context, c *rest.Call) (any, error) {
-	if _, err := h.owned(ctx, c); err != nil {
+	if _, err := h.checkOwner(ctx, c); err != nil {
 		return nil, err
 	}
-	return keptConfig(ctx, h.snapshots, c, c.Args["snapname"])
+	return snapshotConfigObject(ctx, h.snapshots, c, c.Args["snapname"])
 }
 
-// keptConfig is the configuration that a snapshot keeps.
-func keptConfig(ctx context.Context, snapshots api.GuestSnapshots, c *rest.Call, name string) (any, error) {
+// snapshotConfigObject returns the configuration stored in a snapshot.
+func snapshotConfigObject(ctx context.Context, snapshots api.GuestSnapshots, c *rest.Call, name string) (any, error) {
 	values, err := snapshots.SnapshotConfig(ctx, c.Args.VMID(), name)
 	if err != nil {
 		return nil, err
@@ -206,7 +206,7 @@ func keptConfig(ctx context.Context, snapshots api.GuestSnapshots, c *rest.Call,
 }
 
 func (h *Disks) snapshotDescribe(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -222,8 +222,8 @@ func (h *Disks) snapshotRollback(ctx context.Context, c *rest.Call) (any, error)
 	})
 }
 
-// unmade refuses parameters that would have no effect.
-func unmade(a rest.Args, why map[string]string) error {
+// rejectParams returns the given message for a parameter that is set but would have no effect.
+func rejectParams(a rest.Args, why map[string]string) error {
 	for name, text := range why {
 		if a.Has(name) && a[name] != "0" && a[name] != "" {
 			return rest.InvalidParam(name, "%s", text)
@@ -233,7 +233,7 @@ func unmade(a rest.Args, why map[string]string) error {
 }
 
 func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
-	if err := poolThere(h.accounts, c); err != nil {
+	if err := checkPoolExists(h.accounts, c); err != nil {
 		return nil, err
 	}
 	limit, err := bandwidthRequest(c)
@@ -244,7 +244,7 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 		if err := cmp.Or(h.mayClone(ctx, c, id), h.checkClonedNetworks(ctx, c, id)); err != nil {
 			return "", err
 		}
-		if err := nothingLeft(ctx, h.guests, h.storages, c, model.VMID(c.Args.Int("newid", 0))); err != nil {
+		if err := checkNoLeftovers(ctx, h.guests, h.storages, c, model.VMID(c.Args.Int("newid", 0))); err != nil {
 			return "", err
 		}
 		return h.disks.Clone(ctx, id, api.CloneRequest{
@@ -261,9 +261,9 @@ func (h *Disks) template(ctx context.Context, c *rest.Call) (any, error) {
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) { return h.disks.MakeTemplate(ctx, id, c.Args["disk"]) })
 }
 
-// templateAndWait returns no task, because Proxmox VE converts a container before it answers.
+// templateAndWait returns no task, because Proxmox VE converts a container before it responds.
 func (h *Disks) templateAndWait(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -280,7 +280,7 @@ func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
 		if err != nil {
 			return "", err
 		}
-		if err := mayTakeSpace(c, c.Args["disk"], cfg.Values[c.Args["disk"]]); err != nil {
+		if err := mayAllocateSpace(c, c.Args["disk"], cfg.Values[c.Args["disk"]]); err != nil {
 			return "", err
 		}
 		return h.disks.ResizeDisk(ctx, id, api.ResizeDiskRequest{
@@ -294,7 +294,7 @@ func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 		return h.reassignDisk(ctx, c)
 	}
 	const other = "requires target-vmid"
-	if err := unmade(c.Args, map[string]string{"target-" + diskParam(c): other, "target-digest": other}); err != nil {
+	if err := rejectParams(c.Args, map[string]string{"target-" + diskParam(c): other, "target-digest": other}); err != nil {
 		return nil, err
 	}
 	limit, err := bandwidthRequest(c)
@@ -352,22 +352,22 @@ func (h *Disks) exportDisk(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// exportFormat is the format that the file's name says by its ending, or the one given. They must not contradict each other: an image that is not what
-// its name says is refused, or read as something else, by whoever gets it.
+// exportFormat returns the given format, or the one that the file's extension implies. They must agree, because other
+// programs reject or misread an image with the wrong extension.
 func exportFormat(file, given string) (string, error) {
-	ending := filepath.Ext(file)
-	named := map[string]string{".raw": "raw", ".img": "raw", ".qcow2": "qcow2", ".vmdk": "vmdk"}[strings.ToLower(ending)]
+	ext := filepath.Ext(file)
+	named := map[string]string{".raw": "raw", ".img": "raw", ".qcow2": "qcow2", ".vmdk": "vmdk"}[strings.ToLower(ext)]
 	switch {
 	case named == "" && given == "":
 		return "", rest.InvalidParam("format", "cannot determine the format from the name %s; use the extension .raw, .img, .qcow2 or .vmdk, or specify the format", file)
 	case named != "" && given != "" && named != given:
-		return "", rest.InvalidParam("format", "%s would have format %s but extension %s; omit the format, or choose another name", file, given, ending)
+		return "", rest.InvalidParam("format", "%s would have format %s but extension %s; omit the format, or choose another name", file, given, ext)
 	}
 	return cmp.Or(given, named), nil
 }
 
 func (h *Disks) rescan(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

@@ -9,13 +9,13 @@ import (
 
 // Features serves what a guest's disks support.
 type Features struct {
-	features api.GuestFeatures
-	owned    rest.OwnerCheck
+	features   api.GuestFeatures
+	checkOwner rest.OwnerCheck
 }
 
 // NewFeatures returns a handler that uses the given dependencies.
-func NewFeatures(features api.GuestFeatures, owned rest.OwnerCheck) *Features {
-	return &Features{features: features, owned: owned}
+func NewFeatures(features api.GuestFeatures, checkOwner rest.OwnerCheck) *Features {
+	return &Features{features: features, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -28,7 +28,7 @@ func (h *Features) Routes() []rest.Route {
 
 // feature has the field reason in addition to those of Proxmox VE.
 func (h *Features) feature(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

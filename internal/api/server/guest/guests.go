@@ -12,12 +12,12 @@ import (
 
 // Lifecycle serves the listing, creation, migration and destruction of guests.
 type Lifecycle struct {
-	guests   api.Guests
-	accounts api.Access
-	storages api.Storages
-	owned    rest.OwnerCheck
-	findHA   func(ctx context.Context, sid string) (api.HAResource, error)
-	restores *Restore
+	guests     api.Guests
+	accounts   api.Access
+	storages   api.Storages
+	checkOwner rest.OwnerCheck
+	findHA     func(ctx context.Context, sid string) (api.HAResource, error)
+	restores   *Restore
 }
 
 // NewLifecycle returns the lifecycle handler. findHA returns a guest's HA resource, or model.ErrNotFound.
@@ -25,11 +25,11 @@ func NewLifecycle(
 	guests api.Guests,
 	accounts api.Access,
 	storages api.Storages,
-	owned rest.OwnerCheck,
+	checkOwner rest.OwnerCheck,
 	findHA func(ctx context.Context, sid string) (api.HAResource, error),
 	restores *Restore,
 ) *Lifecycle {
-	return &Lifecycle{guests, accounts, storages, owned, findHA, restores}
+	return &Lifecycle{guests, accounts, storages, checkOwner, findHA, restores}
 }
 
 // Routes returns the routes that h serves.
@@ -72,8 +72,8 @@ func (h *Lifecycle) guestList(ctx context.Context, c *rest.Call) (any, error) {
 	return out, nil
 }
 
-// guestRow is what all lists say of a guest. Clients expect the figures of one that does not run too, and of the words those alone that
-// there are.
+// guestRow returns a guest's row for all lists. Clients expect the numbers even for a stopped guest, and the strings
+// only if they are set.
 func guestRow(g model.Guest) rest.Object {
 	o := rest.Object{
 		"vmid": g.VMID, "status": g.Status, "cpus": g.CPUs, "maxmem": g.MemoryMiB << 20, "uptime": g.Uptime,
@@ -108,7 +108,7 @@ func guestRow(g model.Guest) rest.Object {
 	if g.Template {
 		o["template"] = 1
 	}
-	if g.Frozen { // by the guard: Sauh's own key
+	if g.Frozen { // by the guard; a Sauh extension
 		o["frozen"] = 1
 	}
 	if g.Kind() == model.CT {
@@ -154,10 +154,10 @@ func (h *Lifecycle) create(ctx context.Context, c *rest.Call, source *api.Contai
 		return nil, model.Errorf(model.ErrExists, "unable to create %s %d - %s %d already exists on node '%s'",
 			c.Kind.Noun(), id, h.guests.Kind(id).Noun(), id, owner)
 	}
-	if err := poolThere(h.accounts, c); err != nil {
+	if err := checkPoolExists(h.accounts, c); err != nil {
 		return nil, err
 	}
-	if err := nothingLeft(ctx, h.guests, h.storages, c, id); err != nil {
+	if err := checkNoLeftovers(ctx, h.guests, h.storages, c, id); err != nil {
 		return nil, leftoverError{err}
 	}
 	params := settingsOf(c)
@@ -174,7 +174,7 @@ func (h *Lifecycle) create(ctx context.Context, c *rest.Call, source *api.Contai
 }
 
 func (h *Lifecycle) guestDestroy(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -188,7 +188,7 @@ func (h *Lifecycle) guestDestroy(ctx context.Context, c *rest.Call) (any, error)
 }
 
 func (h *Lifecycle) guestStatus(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

@@ -42,7 +42,7 @@ func (h *Hardware) Routes() []rest.Route {
 	}
 }
 
-// hiddenPCIClasses are left out by default, as in Proxmox VE: memory controllers, bridges and processors.
+// hiddenPCIClasses are omitted by default, as in Proxmox VE: memory controllers, bridges and processors.
 const hiddenPCIClasses = "05;06;0b"
 
 func (h *Hardware) pci(ctx context.Context, c *rest.Call) (any, error) {

@@ -18,10 +18,10 @@ import (
 // leftoverTimeout keeps a hung storage on another node from holding up the creation of guests.
 const leftoverTimeout = 10 * time.Second
 
-// nothingLeft refuses an ID that still has volumes on any node, to a user who creates a guest only by the privileges
-// on a pool. With the guest, the volumes would be that user's. A storage that cannot be read matters only if the ID was
-// used before.
-func nothingLeft(ctx context.Context, guests api.Guests, storages api.Storages, c *rest.Call, id model.VMID) error {
+// checkNoLeftovers refuses an ID that still has volumes on any node, if the user may create the guest only through a
+// pool, because the user would get those volumes with the guest. An unreadable storage matters only if the ID was used
+// before.
+func checkNoLeftovers(ctx context.Context, guests api.Guests, storages api.Storages, c *rest.Call, id model.VMID) error {
 	if c.Who.Has("/vms/"+id.String(), "VM.Allocate") {
 		return nil
 	}
@@ -50,11 +50,11 @@ func nothingLeft(ctx context.Context, guests api.Guests, storages api.Storages, 
 			checked = append(checked, st.Storage)
 		}
 	}
-	return nothingLeftElsewhere(ctx, c, id, checked, reused)
+	return checkNoRemoteLeftovers(ctx, c, id, checked, reused)
 }
 
-// nothingLeftElsewhere asks the other nodes. One that cannot answer matters only if the ID was used before.
-func nothingLeftElsewhere(ctx context.Context, c *rest.Call, id model.VMID, checked []string, reused bool) error {
+// checkNoRemoteLeftovers checks the other nodes. An unresponsive one matters only if the ID was used before.
+func checkNoRemoteLeftovers(ctx context.Context, c *rest.Call, id model.VMID, checked []string, reused bool) error {
 	nodes, err := c.OtherNodes(ctx)
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ func nothingLeftElsewhere(ctx context.Context, c *rest.Call, id model.VMID, chec
 		wg.Go(func() {
 			found, err := "", model.ErrUnavailable
 			if n.Online {
-				found, err = leftOn(ctx, c, n.Name, id, checked)
+				found, err = findLeftovers(ctx, c, n.Name, id, checked)
 			}
 			if found != "" {
 				refusals[i] = model.Errorf(model.ErrForbidden,
@@ -82,8 +82,8 @@ func nothingLeftElsewhere(ctx context.Context, c *rest.Call, id model.VMID, chec
 	return cmp.Or(refusals...)
 }
 
-// leftOn returns a storage of a node that has volumes of a guest, or why some could not be checked.
-func leftOn(ctx context.Context, c *rest.Call, node string, id model.VMID, checked []string) (string, error) {
+// findLeftovers returns a node's storage that has volumes of a guest, or else an error if some could not be checked.
+func findLeftovers(ctx context.Context, c *rest.Call, node string, id model.VMID, checked []string) (string, error) {
 	var storages []struct{ Storage string }
 	path := "/nodes/" + node + "/storage"
 	query := url.Values{"content": {storage.Images + "," + storage.RootDir}, "enabled": {"1"}}

@@ -14,12 +14,12 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// maxChannels is QEMU's own bound.
+// maxChannels is QEMU's limit.
 const maxChannels = 255
 
-// migrateRoute has the parameters of Proxmox VE, and from downtime on those that are Sauh's own. Three of them change nothing: a guest has no devices of its node,
-// which force is about, disks that the target cannot reach come along also without with-local-disks, and the firewall there lets
-// connections go on also without with-conntrack-state.
+// migrateRoute has Proxmox VE's parameters, followed by Sauh's own from downtime on. Three have no effect: force
+// concerns host devices, which guests do not have; local disks are migrated even without with-local-disks; and the
+// target's firewall keeps connections even without with-conntrack-state.
 func (h *Lifecycle) migrateRoute() rest.Route {
 	return rest.OnNode("POST /nodes/{node}/qemu/{vmid}/migrate", h.guestMigrate, rest.Required(rest.Text("target")),
 		rest.Flag("online"),
@@ -38,7 +38,7 @@ func (h *Lifecycle) containerMigrateRoute() rest.Route {
 }
 
 func (h *Lifecycle) guestMigrate(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +57,7 @@ func (h *Lifecycle) guestMigrate(ctx context.Context, c *rest.Call) (any, error)
 	return h.guests.Migrate(ctx, id, r)
 }
 
-// bandwidthRequest reads the parameter bwlimit, of which 0 asks for no limit.
+// bandwidthRequest reads the parameter bwlimit; 0 requests no limit.
 func bandwidthRequest(c *rest.Call) (r pveconf.BandwidthRequest, err error) {
 	if !c.Args.Has("bwlimit") {
 		return r, nil
@@ -118,7 +118,7 @@ func targetStorageParam(c *rest.Call) string {
 	return "targetstorage"
 }
 
-// maxDowntime is more than any connection survives.
+// maxDowntime, in seconds, is longer than any connection survives.
 const maxDowntime = 60
 
 func withDowntime(r api.MigrateRequest, a rest.Args) (api.MigrateRequest, error) {

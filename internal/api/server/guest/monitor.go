@@ -10,14 +10,14 @@ import (
 
 // Monitor serves the QEMU monitor, key presses and screenshots.
 type Monitor struct {
-	monitor api.Monitor
-	reads   *rest.Limiter
-	owned   rest.OwnerCheck
+	monitor    api.Monitor
+	reads      *rest.Limiter
+	checkOwner rest.OwnerCheck
 }
 
 // NewMonitor returns a handler that uses the given dependencies.
-func NewMonitor(monitor api.Monitor, reads *rest.Limiter, owned rest.OwnerCheck) *Monitor {
-	return &Monitor{monitor: monitor, reads: reads, owned: owned}
+func NewMonitor(monitor api.Monitor, reads *rest.Limiter, checkOwner rest.OwnerCheck) *Monitor {
+	return &Monitor{monitor: monitor, reads: reads, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -32,7 +32,7 @@ func (h *Monitor) Routes() []rest.Route {
 }
 
 func (h *Monitor) guestSendKey(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ func (h *Monitor) guestSendKey(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Monitor) guestMonitor(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func (h *Monitor) guestMonitor(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Monitor) guestCommandLine(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (h *Monitor) guestCommandLine(ctx context.Context, c *rest.Call) (any, erro
 }
 
 func (h *Monitor) guestScreenshot(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (h *Monitor) guestScreenshot(ctx context.Context, c *rest.Call) (any, error
 	return rest.Object{"png": png}, err
 }
 
-// splitKeys takes "ctrl-alt-delete" apart; nil if a part is missing.
+// splitKeys splits "ctrl-alt-delete". It returns nil if a part is empty.
 func splitKeys(s string) []string {
 	keys := strings.Split(s, "-")
 	for _, k := range keys {

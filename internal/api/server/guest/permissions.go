@@ -15,7 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// keyPrivileges are what it takes to change a key of a guest's configuration. What is not here is root's: it reaches the node itself.
+// keyPrivileges maps a guest's configuration keys to the privilege needed to change them. Other keys affect the node
+// itself, and are reserved for root.
 func keyPrivileges() map[string]string {
 	out := map[string]string{}
 	for privilege, keys := range map[string]string{
@@ -47,7 +48,7 @@ func MayCreate(c *rest.Call) error {
 			return err
 		}
 	}
-	if err := cmp.Or(mayFill(c), mayReadSnippets(c, nil)); err != nil {
+	if err := cmp.Or(mayAddToPool(c), mayReadSnippets(c, nil)); err != nil {
 		return err
 	}
 	if c.Args.Bool("start") {
@@ -81,16 +82,16 @@ func MayRollBack(c *rest.Call) error {
 	return c.Who.Need(rest.GuestPath(c), "VM.PowerMgmt")
 }
 
-// mayFill: a pool's users get rights on what is put into it, and who looks after it finds the guest there.
-func mayFill(c *rest.Call) error {
+// mayAddToPool checks the pool of a new guest, because the pool's users get privileges on the guest.
+func mayAddToPool(c *rest.Call) error {
 	if !c.Args.Has("pool") {
 		return nil
 	}
 	return c.Who.NeedAny("/pool/"+c.Args["pool"], "VM.Allocate", "Pool.Allocate")
 }
 
-// maySet says whether the asker may set the keys in changed, and delete those that the request lists.
-// pool is the one that a new guest gets into.
+// maySet checks that the caller may set the keys in changed, and delete those that the request lists. pool is that of a
+// new guest.
 func maySet(c *rest.Call, pool string, changed map[string]string) error {
 	if c.Who.ID() == access.Root {
 		return nil
@@ -111,8 +112,8 @@ func maySet(c *rest.Call, pool string, changed map[string]string) error {
 	return nil
 }
 
-// volumeOwner is the guest whose volumes need no further privilege. What an earlier guest with the same ID has left is
-// not for a user who creates the guest by the privileges on a pool.
+// volumeOwner returns the guest whose volumes need no further privilege. A user who creates the guest only through a
+// pool does not get the volumes of an earlier guest with the same ID.
 func volumeOwner(c *rest.Call, pool string) model.VMID {
 	if pool != "" && !c.Who.Has(rest.GuestPath(c), "VM.Allocate") {
 		return 0
@@ -120,7 +121,7 @@ func volumeOwner(c *rest.Call, pool string) model.VMID {
 	return c.Args.VMID()
 }
 
-// maySetKey checks one key for a user other than root. need asks for a privilege on the guest.
+// maySetKey checks one key for a user other than root. need checks a privilege on the guest.
 func maySetKey(c *rest.Call, need func(privilege string) error, owner model.VMID, key, value string) error {
 	if c.Kind == model.CT {
 		return maySetOnContainer(c, need, owner, key, value)
@@ -146,7 +147,7 @@ func maySetKey(c *rest.Call, need func(privilege string) error, owner model.VMID
 	return mayUse(c, owner, base, value)
 }
 
-// needOnGuest asks for a privilege on the guest, or for a new one on the pool that it gets into, if that is not "".
+// needOnGuest requires a privilege on the guest or, for a new guest, on its pool if that is not "".
 func needOnGuest(c *rest.Call, pool, privilege string) error {
 	if pool != "" && c.Who.Has("/pool/"+pool, privilege) {
 		return nil
@@ -158,7 +159,7 @@ func rootOnly(key string) error {
 	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' config)", key)
 }
 
-// isCDROM reports whether a key's value is a drive for CDs.
+// isCDROM reports whether a key's value is a CD-ROM drive.
 func isCDROM(key, value string) bool {
 	switch base, _, _ := pveconf.SplitIndex(key); base {
 	case "cdrom", "ide", "sata", "scsi", "virtio":
@@ -170,7 +171,7 @@ func isCDROM(key, value string) bool {
 	return false
 }
 
-// mayReplace: a CD in a disk's place takes the disk away, which is more than to change CDs.
+// mayReplace requires VM.Config.Disk if a CD-ROM replaces a disk, because that detaches the disk.
 func (h *Config) mayReplace(ctx context.Context, c *rest.Call, set map[string]string) error {
 	if c.Who.ID() == access.Root || c.Who.Has(rest.GuestPath(c), "VM.Config.Disk") {
 		return nil
@@ -184,13 +185,13 @@ func (h *Config) mayReplace(ctx context.Context, c *rest.Call, set map[string]st
 			return err
 		}
 		key := pveconf.Canonical(k)
-		there := []string{old.Values[key]}
+		existing := []string{old.Values[key]}
 		for _, r := range old.Rows {
 			if r.Key == key {
-				there = append(there, r.Value, r.Pending)
+				existing = append(existing, r.Value, r.Pending)
 			}
 		}
-		if slices.ContainsFunc(there, func(v string) bool { return v != "" && !isCDROM(key, v) }) {
+		if slices.ContainsFunc(existing, func(v string) bool { return v != "" && !isCDROM(key, v) }) {
 			return c.Who.Need(rest.GuestPath(c), "VM.Config.Disk")
 		}
 	}
@@ -199,13 +200,13 @@ func (h *Config) mayReplace(ctx context.Context, c *rest.Call, set map[string]st
 
 // MayMakeClone checks the target pool and storage of a clone. The handler checks what depends on the source guest.
 func MayMakeClone(c *rest.Call) error {
-	if err := mayFill(c); err != nil || c.Args["storage"] == "" {
+	if err := mayAddToPool(c); err != nil || c.Args["storage"] == "" {
 		return err
 	}
 	return MayUseStorage(c)
 }
 
-// mayClone: the clone has the original's cards, on the same bridges, and its disks where those of the original are, unless a storage is named.
+// mayClone checks the bridges of the source's NICs, and the storages of its disks unless the request names a storage.
 func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error {
 	if c.Who.ID() == access.Root {
 		return nil
@@ -228,7 +229,7 @@ func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error
 		case "net":
 			err = mayConnect(c, v)
 		case "efidisk", "ide", "sata", "scsi", "tpmstate", "virtio", "rootfs", "mp":
-			err = mayTakeSpace(c, k, v)
+			err = mayAllocateSpace(c, k, v)
 		}
 		if err != nil {
 			return err
@@ -246,11 +247,11 @@ func (h *Disks) mayRestore(ctx context.Context, c *rest.Call, id model.VMID) err
 	if err != nil {
 		return err
 	}
-	kept, err := h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
+	saved, err := h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
 	if err != nil {
 		return err
 	}
-	return mayChangeReserved(c, withoutLock(nextValues(cfg)), withoutLock(kept))
+	return mayChangeReserved(c, withoutLock(nextValues(cfg)), withoutLock(saved))
 }
 
 // mayReassign checks the move of a disk to another guest, which must be of the same kind.
@@ -264,16 +265,16 @@ func (h *Disks) mayReassign(ctx context.Context, c *rest.Call, key, value string
 		after := plainContainer()
 		after[key] = value
 		return cmp.Or(mayControl(ctx, h.guests, c, c.Args.VMID(), action), mayControl(ctx, h.guests, c, target, action),
-			mayChangeReserved(c, plainContainer(), after), mayTakeSpace(c, key, value))
+			mayChangeReserved(c, plainContainer(), after), mayAllocateSpace(c, key, value))
 	}
 	if d, err := pveconf.ParseDisk(key, value); err == nil {
-		return mayTakeSpace(c, d.Key, d.Volume)
+		return mayAllocateSpace(c, d.Key, d.Volume)
 	}
 	return nil
 }
 
-// mayTakeSpace is for a disk that grows, and for one that a clone gets on the same storage.
-func mayTakeSpace(c *rest.Call, key, value string) error {
+// mayAllocateSpace checks the storage of a disk that grows, or that is cloned on the same storage.
+func mayAllocateSpace(c *rest.Call, key, value string) error {
 	on, name, ok := strings.Cut(value, ":")
 	if m, err := pveconf.ParseMount(key, value); pveconf.IsMountKey(key) && err == nil {
 		on, name, ok = strings.Cut(m.Volume, ":")
@@ -284,19 +285,19 @@ func mayTakeSpace(c *rest.Call, key, value string) error {
 	return c.Who.Need("/storage/"+on, "Datastore.AllocateSpace")
 }
 
-// mayUse looks at what a value refers to outside of the guest: volumes, snippets and bridges.
+// mayUse checks the resources that a value refers to: volumes, snippets and bridges.
 func mayUse(c *rest.Call, id model.VMID, base, value string) error {
 	switch base {
 	case "net":
 		return mayConnect(c, value)
 	case "cicustom":
-		return mayTell(c, value)
+		return mayUseSnippetStorages(c, value)
 	}
 	if !namesVolume(base) {
 		return nil
 	}
 	for _, volume := range volumesOf(value) {
-		if err := mayVolume(c, id, volume); err != nil {
+		if err := mayUseVolume(c, id, volume); err != nil {
 			return err
 		}
 	}
@@ -314,7 +315,7 @@ func volumesOf(value string) []string {
 	for part := range strings.SplitSeq(value, ",") {
 		key, volume, named := strings.Cut(part, "=")
 		switch {
-		case !named || strings.ContainsAny(key, ":/"): // the volume, wherever it stands; its name may contain "="
+		case !named || strings.ContainsAny(key, ":/"): // the volume, at any position; its name may contain "="
 			out = append(out, part)
 		case key == "file" || key == "volume" || key == "import-from":
 			out = append(out, volume)
@@ -323,8 +324,8 @@ func volumesOf(value string) []string {
 	return out
 }
 
-// mayTell asks for the storages of the snippets that cicustom names. See also [mayReadSnippets].
-func mayTell(c *rest.Call, value string) error {
+// mayUseSnippetStorages checks the storages of the snippets that cicustom names. See also [mayReadSnippets].
+func mayUseSnippetStorages(c *rest.Call, value string) error {
 	if value == "" {
 		return nil
 	}
@@ -342,15 +343,16 @@ func mayTell(c *rest.Call, value string) error {
 	return nil
 }
 
-// mayConnect asks for the VLANs that a card is in, or else for the whole bridge: without a tag of its own a card is in the network that has none. A card without a bridge gets the node's usual one, whose name only the node knows.
-func mayConnect(c *rest.Call, card string) error {
-	if card == "" {
+// mayConnect requires SDN.Use on a NIC's VLANs or, for an untagged NIC, on the whole bridge. A NIC without a bridge
+// gets the node's default bridge, whose name only the node knows.
+func mayConnect(c *rest.Call, value string) error {
+	if value == "" {
 		return nil
 	}
-	net, err := pveconf.ParseNet("net0", card)
+	net, err := pveconf.ParseNet("net0", value)
 	if c.Kind == model.CT {
 		var nic pveconf.ContainerNIC
-		nic, err = pveconf.ParseContainerNIC("net0", card)
+		nic, err = pveconf.ParseContainerNIC("net0", value)
 		net = nic.Net
 	}
 	if err != nil {
@@ -360,7 +362,8 @@ func mayConnect(c *rest.Call, card string) error {
 	if net.Bridge == "" || net.Tag == 0 {
 		return c.Who.Need(bridge, "SDN.Use")
 	}
-	for _, r := range append(net.Trunks, pveconf.Range{First: net.Tag, Last: net.Tag}) { // trunks have each VLAN once, however often it was written
+	// Trunks has each VLAN once, however often it was listed
+	for _, r := range append(net.Trunks, pveconf.Range{First: net.Tag, Last: net.Tag}) {
 		for id := r.First; id <= min(r.Last, maxVLAN); id++ {
 			if err := c.Who.Need(bridge+"/"+strconv.Itoa(id), "SDN.Use"); err != nil {
 				return err
@@ -370,17 +373,19 @@ func mayConnect(c *rest.Call, card string) error {
 	return nil
 }
 
-// maxVLAN is the last that there can be.
+// maxVLAN is the highest VLAN ID.
 const maxVLAN = 4094
 
 var (
 	newVolume = regexp.MustCompile(`^([0-9.]+|cloudinit)$`)
 	readable  = regexp.MustCompile(`^(iso/[^/]+|import/[^/]+(\.ova/[^/]+)?)$`) // also a disk in an OVA
-	// ownedDisk has the base of a clone, if it is one, the guest's directory, if the storage has those, and a name that says whose the disk is.
+	// ownedDisk matches a volume name: an optional base of a linked clone, an optional guest directory, and a name with
+	// the owner's ID.
 	ownedDisk = regexp.MustCompile(`^(?:(?:[0-9]+/)?base-[0-9]+-[^/]+/)?(?:([0-9]+)/)?(?:vm|base)-([1-9][0-9]*)-[^/]+$`)
 )
 
-// ownerOf is the guest whose disk a volume is by its name behind the storage, "" for any other volume.
+// ownerOf returns the ID of the guest that owns a volume, from its name without the storage, or "" if it is not a
+// guest's disk.
 func ownerOf(name string) string {
 	m := ownedDisk.FindStringSubmatch(name)
 	if m == nil || m[1] != "" && m[1] != m[2] {
@@ -389,9 +394,9 @@ func ownerOf(name string) string {
 	return m[2]
 }
 
-// mayVolume says whether a guest may get a volume: a new one, one that is its own, or a CD or image for all. Another's disk takes the right to
-// change that guest's disks, too, or to manage the storage.
-func mayVolume(c *rest.Call, id model.VMID, volume string) error {
+// mayUseVolume checks that a guest may get a volume: a new one, one of its own, or a shared ISO or import image.
+// Another guest's disk also requires the privilege to change that guest's disks, or to manage the storage.
+func mayUseVolume(c *rest.Call, id model.VMID, volume string) error {
 	switch volume {
 	case "", "none":
 		return nil
@@ -472,14 +477,15 @@ func MayRunMonitorCommand(c *rest.Call) error {
 	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can run commands other than info and help)")
 }
 
-// poolThere refuses a pool that is not there: who may fill pools would make guests outside of all with it.
-func poolThere(accounts api.Access, c *rest.Call) error {
+// checkPoolExists refuses a nonexistent pool, with which a user with privileges on /pool could create guests outside
+// any pool.
+func checkPoolExists(accounts api.Access, c *rest.Call) error {
 	if !c.Args.Has("pool") {
 		return nil
 	}
-	book, err := accounts.Book()
+	db, err := accounts.Book()
 	if err == nil {
-		_, err = book.Pool(c.Args["pool"])
+		_, err = db.Pool(c.Args["pool"])
 	}
 	return err
 }

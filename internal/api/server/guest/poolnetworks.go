@@ -16,24 +16,24 @@ import (
 // before a hand-over. These checks keep it from putting a guest into another pool's network unnoticed.
 
 // enteredNetworks returns the NICs of next that are in another pool's network, unless the guest is in it already.
-func enteredNetworks(book *access.Book, c *rest.Call, pool string, now, next map[string]string) []pveconf.Net {
-	has := book.ForeignNICs(pool, c.Kind, now)
-	return slices.DeleteFunc(book.ForeignNICs(pool, c.Kind, next), func(n pveconf.Net) bool {
+func enteredNetworks(db *access.Book, c *rest.Call, pool string, now, next map[string]string) []pveconf.Net {
+	has := db.ForeignNICs(pool, c.Kind, now)
+	return slices.DeleteFunc(db.ForeignNICs(pool, c.Kind, next), func(n pveconf.Net) bool {
 		return slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
 	})
 }
 
 // checkRestoredNetworks accepts another pool's network only for a NIC that the request sets.
 func (h *Restore) checkRestoredNetworks(c *rest.Call, p api.RestorePlan) error {
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return err
 	}
-	pool := cmp.Or(p.Pool, book.PoolOf(c.Args.VMID()))
-	if pool != book.PoolOf(c.Args.VMID()) {
+	pool := cmp.Or(p.Pool, db.PoolOf(c.Args.VMID()))
+	if pool != db.PoolOf(c.Args.VMID()) {
 		p.Replaced = nil
 	}
-	for _, n := range enteredNetworks(book, c, pool, p.Replaced, p.Values) {
+	for _, n := range enteredNetworks(db, c, pool, p.Replaced, p.Values) {
 		if !c.Args.Has(n.Key) {
 			return model.Invalidf(n.Key, "the backup has this NIC in network %s, which belongs to another pool than '%s'; "+
 				"set %s in the restore, with the bridge that it should use", n.Bridge, pool, n.Key)
@@ -57,7 +57,7 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 	if pool == "" {
 		return nil
 	}
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return err
 	}
@@ -65,10 +65,10 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 	if err != nil {
 		return err
 	}
-	if book.PoolOf(id) != pool {
+	if db.PoolOf(id) != pool {
 		now = nil
 	}
-	if nics := enteredNetworks(book, c, pool, now, cloned); len(nics) > 0 {
+	if nics := enteredNetworks(db, c, pool, now, cloned); len(nics) > 0 {
 		return model.Invalidf("pool", "%s of the clone would be in network %s, which belongs to another pool; clone it "+
 			"without a pool, and then run `sauh pool add`", nics[0].Key, nics[0].Bridge)
 	}
@@ -78,24 +78,24 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 // mayReturnToNetworks requires the use of each pool's network that a rollback would connect the guest to. That includes
 // the network of a pool around the guest's, which its users may have shared before they got their own.
 func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.VMID) error {
-	book, err := rest.LoadBook(h.accounts)
-	if err != nil || book.PoolOf(id) == "" {
+	db, err := rest.LoadBook(h.accounts)
+	if err != nil || db.PoolOf(id) == "" {
 		return err
 	}
-	now, kept, err := h.valuesOf(ctx, c, id)
+	now, saved, err := h.valuesOf(ctx, c, id)
 	if err != nil {
 		return err
 	}
 	has := access.NICsIn(c.Kind, now)
-	for _, n := range access.NICsIn(c.Kind, kept) {
+	for _, n := range access.NICsIn(c.Kind, saved) {
 		stays := slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
-		owner := book.PoolOfNetwork(n.Bridge)
-		if !stays && owner != "" && owner != book.PoolOf(id) && !c.Who.Has(c.BridgePath(n.Bridge), "SDN.Use") {
+		owner := db.PoolOfNetwork(n.Bridge)
+		if !stays && owner != "" && owner != db.PoolOf(id) && !c.Who.Has(c.BridgePath(n.Bridge), "SDN.Use") {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (SDN.Use on the network that %s has in the "+
 				"snapshot, which belongs to another pool); ask an administrator to roll back and then change the NIC", n.Key)
 		}
 	}
-	for _, n := range enteredNetworks(book, c, book.PoolOf(id), now, kept) {
+	for _, n := range enteredNetworks(db, c, db.PoolOf(id), now, saved) {
 		c.Warn("the snapshot has %s in network %s, which belongs to another pool; change its bridge after the rollback",
 			n.Key, n.Bridge)
 	}

@@ -14,14 +14,14 @@ import (
 
 // Power serves the power operations of guests.
 type Power struct {
-	disks api.GuestDisks
-	power api.Power
-	owned rest.OwnerCheck
+	disks      api.GuestDisks
+	power      api.Power
+	checkOwner rest.OwnerCheck
 }
 
 // NewPower returns a handler that uses the given dependencies.
-func NewPower(disks api.GuestDisks, power api.Power, owned rest.OwnerCheck) *Power {
-	return &Power{disks: disks, power: power, owned: owned}
+func NewPower(disks api.GuestDisks, power api.Power, checkOwner rest.OwnerCheck) *Power {
+	return &Power{disks: disks, power: power, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -49,12 +49,12 @@ func (h *Power) Routes() []rest.Route {
 }
 
 func (h *Power) handler(verb string) rest.Handler {
-	return func(ctx context.Context, c *rest.Call) (any, error) { return h.switchGuest(ctx, c, verb) }
+	return func(ctx context.Context, c *rest.Call) (any, error) { return h.powerAction(ctx, c, verb) }
 }
 
-// switchGuest does to a guest what verb says.
-func (h *Power) switchGuest(ctx context.Context, c *rest.Call, verb string) (any, error) {
-	id, err := h.owned(ctx, c)
+// powerAction runs the power operation that verb names.
+func (h *Power) powerAction(ctx context.Context, c *rest.Call, verb string) (any, error) {
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

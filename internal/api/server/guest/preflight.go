@@ -10,13 +10,13 @@ import (
 
 // Preflight serves the preconditions of a migration.
 type Preflight struct {
-	checks api.MigrationChecks
-	owned  rest.OwnerCheck
+	checks     api.MigrationChecks
+	checkOwner rest.OwnerCheck
 }
 
 // NewPreflight returns a handler that uses the given dependencies.
-func NewPreflight(checks api.MigrationChecks, owned rest.OwnerCheck) *Preflight {
-	return &Preflight{checks: checks, owned: owned}
+func NewPreflight(checks api.MigrationChecks, checkOwner rest.OwnerCheck) *Preflight {
+	return &Preflight{checks: checks, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves. Proxmox VE has no targetstorage parameter here.
@@ -37,7 +37,7 @@ func migrationCapabilities(context.Context, *rest.Call) (any, error) {
 }
 
 func (h *Preflight) preconditions(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

@@ -13,14 +13,14 @@ import (
 
 // Reattach serves what recoveries have left behind.
 type Reattach struct {
-	reattach api.GuestReattach
-	guests   api.Guests
-	owned    rest.OwnerCheck
+	reattach   api.GuestReattach
+	guests     api.Guests
+	checkOwner rest.OwnerCheck
 }
 
 // NewReattach returns a handler that uses the given dependencies.
-func NewReattach(reattach api.GuestReattach, guests api.Guests, owned rest.OwnerCheck) *Reattach {
-	return &Reattach{reattach: reattach, guests: guests, owned: owned}
+func NewReattach(reattach api.GuestReattach, guests api.Guests, checkOwner rest.OwnerCheck) *Reattach {
+	return &Reattach{reattach: reattach, guests: guests, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -28,12 +28,12 @@ func (h *Reattach) Routes() []rest.Route {
 	const path = " /sauh/nodes/{node}/qemu/{vmid}/reattach"
 	return rest.ForBothKinds(
 		rest.OnNode("GET"+path, h.list),
-		rest.WithTimeout(editPatience, rest.OnNode("POST"+path, h.attach, rest.Text("only"), rest.Flag("discard"))),
+		rest.WithTimeout(editTimeout, rest.OnNode("POST"+path, h.attach, rest.Text("only"), rest.Flag("discard"))),
 	)
 }
 
 func (h *Reattach) list(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func (h *Reattach) list(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Reattach) attach(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

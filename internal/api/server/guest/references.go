@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// References serves the settings that end with a guest.
+// References serves the settings that are removed with a guest.
 type References struct {
 	guests     api.Guests
 	references api.GuestReferences

@@ -96,11 +96,11 @@ func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, sou
 		return nil, err
 	}
 	if _, err := h.guests.Owner(ctx, c.Args.VMID()); err == nil && c.Args.Bool("force") {
-		if err := mayOverwrite(c); err != nil { // before the answer can tell the guest's state
+		if err := mayOverwrite(c); err != nil { // before the response can reveal the guest's state
 			return nil, err
 		}
 	}
-	if err := poolThere(h.accounts, c); err != nil {
+	if err := checkPoolExists(h.accounts, c); err != nil {
 		return nil, err
 	}
 	bandwidth, err := bandwidthRequest(c)
@@ -136,7 +136,7 @@ func (h *Restore) mayRead(ctx context.Context, c *rest.Call, archive string) err
 		return model.Errorf(model.ErrForbidden, "Permission check failed (only root can pass arbitrary filesystem paths)")
 	}
 	if err := c.Who.NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
-		return err // before the answer can tell which backups exist
+		return err // before the response can reveal which backups exist
 	}
 	info, err := h.catalog.Find(ctx, archive)
 	if err != nil {
@@ -155,7 +155,7 @@ func (h *Restore) mayRestore(ctx context.Context, c *rest.Call, p api.RestorePla
 	if p.Replaced != nil {
 		pool, err = "", mayOverwrite(c) // privileges on a pool count only for a guest that is in it
 	} else if err = needOnGuest(c, pool, "VM.Allocate"); err == nil {
-		err = nothingLeft(ctx, h.guests, h.storages, c, c.Args.VMID())
+		err = checkNoLeftovers(ctx, h.guests, h.storages, c, c.Args.VMID())
 	}
 	if err != nil {
 		return err
@@ -276,7 +276,7 @@ func (h *Restore) mayBoot(ctx context.Context, c *rest.Call, volume string, p ap
 			continue
 		}
 		for _, volume := range volumesOf(value) {
-			if err := mayVolume(c, 0, volume); err != nil {
+			if err := mayUseVolume(c, 0, volume); err != nil {
 				return err
 			}
 		}

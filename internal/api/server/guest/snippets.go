@@ -11,7 +11,7 @@ import (
 )
 
 func snippetsOf(cicustom string) []string {
-	custom, _ := pveconf.ParseCICustom(cicustom) // mayTell reports an error
+	custom, _ := pveconf.ParseCICustom(cicustom) // mayUseSnippetStorages reports an error
 	return slices.DeleteFunc([]string{custom.Meta, custom.Network, custom.User, custom.Vendor},
 		func(volume string) bool { return volume == "" })
 }

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// Limits of what a person can ask for.
+// Upper bounds for the stop timeout and the disarm duration.
 const (
 	maxStop   = 24 * time.Hour
 	maxDisarm = 30 * 24 * time.Hour
@@ -58,7 +58,7 @@ func (h *Control) haDisarm(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// haStop has no default for the time that the guest gets: one that was forgotten must not cut its power.
+// haStop has no default timeout, so that an omitted one cannot power the guest off.
 func (h *Control) haStop(ctx context.Context, c *rest.Call) (any, error) {
 	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
@@ -89,7 +89,7 @@ func (h *Control) nodeCommand(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.nodes.EndNode(ctx, c.Args["command"] == "reboot")
 }
 
-// drain answers when this node's machine may go down, which may take as long as its guests' moves.
+// drain responds when this node may be powered off, which can take as long as its guests' migrations.
 func (h *Control) drain(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.nodes.DrainNode(ctx, c.Args.Bool("reboot"))
 }

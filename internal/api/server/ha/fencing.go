@@ -43,7 +43,7 @@ func (h *Fencing) Routes() []rest.Route {
 	}
 }
 
-// fenceParams are the keys of a method; which of them one of its type has, the backend says.
+// fenceParams are the keys of all fence methods. The backend checks which apply to a type.
 func fenceParams() []rest.Param {
 	var out []rest.Param
 	for _, k := range strings.Fields("node nodes address user password-file uuid verify-gap cipher fingerprint system auth tls storages conf " +

@@ -26,7 +26,7 @@ func NewResources(ha api.HA, services api.HAServices, setups api.ReplicationSetu
 
 // Routes returns the routes that h serves.
 func (h *Resources) Routes() []rest.Route {
-	// group is there to be refused by name: Proxmox VE 9 has rules instead.
+	// group is accepted only to return a specific error: Proxmox VE 9 has rules instead.
 	keys := []rest.Param{
 		rest.OneOf("state", "started", "stopped", "enabled", "disabled", "ignored"), rest.Text("comment"),
 		rest.Integer("max_restart", 0, math.MaxInt32),
@@ -75,7 +75,7 @@ func (h *Resources) Find(ctx context.Context, sid string) (api.HAResource, error
 	return list[i], nil
 }
 
-// haRow has what stands in the file, and the requested state always.
+// haRow returns the configured values, and always the requested state.
 func haRow(r api.HAResource) rest.Object {
 	o := rest.SectionObject(r.Values, "max_restart", "max_relocate", "failback", "auto-rebalance", "order")
 	o["sid"], o["state"] = r.SID, r.State
@@ -132,7 +132,7 @@ func groupsAreRules(param string) error {
 	return rest.InvalidParam(param, "HA groups have been replaced by rules; create a node-affinity rule with 'sauh ha rules add' or POST /cluster/ha/rules")
 }
 
-// checkLists refuses a list of nothing but separators. One that is empty is none, which is another thing.
+// checkLists rejects a list that has only separators. An empty value is valid, and unsets the option.
 func checkLists(a rest.Args, keys ...string) error {
 	for _, k := range keys {
 		if strings.TrimSpace(a[k]) != "" && len(pveconf.SplitList(a[k])) == 0 {
@@ -169,7 +169,7 @@ func (h *Resources) haAdd(ctx context.Context, c *rest.Call) (any, error) {
 		SID: sid, State: requestedState(c.Args, "started"), Comment: c.Args["comment"],
 		Values: rest.Settings(c.Args, "sid", "type", "state", "comment"),
 	}
-	for _, key := range []string{"after", "reset-on"} { // an empty one is none
+	for _, key := range []string{"after", "reset-on"} { // an empty value means unset
 		if strings.TrimSpace(r.Values[key]) == "" {
 			delete(r.Values, key)
 		}
@@ -213,7 +213,7 @@ func (h *Resources) haSet(ctx context.Context, c *rest.Call) (any, error) {
 	if e.Set["state"] == "enabled" {
 		e.Set["state"] = "started"
 	}
-	for _, key := range []string{"comment", "after", "reset-on"} { // an empty one is none
+	for _, key := range []string{"comment", "after", "reset-on"} { // an empty value means unset
 		if v, ok := e.Set[key]; ok && strings.TrimSpace(v) == "" {
 			delete(e.Set, key)
 			e.Delete = append(e.Delete, key)
@@ -231,7 +231,8 @@ func (h *Resources) haRemove(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.ha.HARemove(ctx, sid, purge)
 }
 
-// haMove asks that a guest go elsewhere. Where rules forbid it the answer names those in its way, and nothing was asked.
+// haMove requests a migration or relocation. If rules forbid it, the response names the blocking resources and nothing
+// is queued.
 func (h *Resources) haMove(kind string) rest.Handler {
 	return func(ctx context.Context, c *rest.Call) (any, error) {
 		sid, err := parseSID(c.Args["sid"])

@@ -63,7 +63,7 @@ func ruleKeys() []string {
 	return []string{"affinity", "comment", "disable", "nodes", "strict", "domain", "weight", "resources"}
 }
 
-// ruleRow is a rule; whether it is strict is always said, because the two types differ in what nothing means.
+// ruleRow returns a rule. It always includes strict, because the default differs between the two types.
 func ruleRow(all api.Sections, i int) rest.Object {
 	r := all.List[i]
 	o := rest.SectionObject(r.Values, "strict", "disable", "weight")

@@ -54,7 +54,7 @@ func (h *Status) haStatus(ctx context.Context, c *rest.Call) (any, error) {
 	return st, err
 }
 
-// Current returns the HA status with the alarms of all nodes that answer.
+// Current returns the HA status with the alarms of all responding nodes.
 func (h *Status) Current(ctx context.Context) (api.HAStatus, error) {
 	st, err := h.ha.HAStatus(ctx)
 	if err != nil {
@@ -71,7 +71,7 @@ func (h *Status) Current(ctx context.Context) (api.HAStatus, error) {
 	return st, nil
 }
 
-// mergeAlarms has one alarm a guest, that of the first node by name, with all that saw it.
+// mergeAlarms returns one alarm per guest, that of the first node by name, with all nodes that observed it.
 func mergeAlarms(byNode map[string][]api.HAAlarm) []api.HAAlarm {
 	out := []api.HAAlarm{}
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
@@ -98,8 +98,8 @@ func (h *Status) acknowledge(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.alarms.AcknowledgeAlarms(ctx, sid)
 }
 
-// haCurrent has the order of Proxmox VE: quorum, master, one lrm a node, the services. What Proxmox VE has no row for, the alarms,
-// comes last: clients take the first rows for what they know.
+// haCurrent uses Proxmox VE's order: quorum, master, one lrm per node, and the services. Alarms, which Proxmox VE does
+// not have, come last, because clients rely on the position of the first rows.
 func (h *Status) haCurrent(ctx context.Context, _ *rest.Call) (any, error) {
 	st, err := h.Current(ctx)
 	if err != nil {
@@ -109,10 +109,10 @@ func (h *Status) haCurrent(ctx context.Context, _ *rest.Call) (any, error) {
 	out := append([]rest.Object{h.quorumRow(st)}, masterRow(st, now)...)
 	out = append(out, fencingRow(st))
 	for _, n := range st.Nodes {
-		heard := now.Add(-time.Duration(n.SilenceMS) * time.Millisecond)
+		lastSeen := now.Add(-time.Duration(n.SilenceMS) * time.Millisecond)
 		out = append(out, rest.Object{
-			"id": "lrm:" + n.Node, "type": "lrm", "node": n.Node, "timestamp": heard.Unix(),
-			"status": fmt.Sprintf("%s (%s, %s)", n.Node, lrmState(n, st.Disarm), heard.Format(time.ANSIC)),
+			"id": "lrm:" + n.Node, "type": "lrm", "node": n.Node, "timestamp": lastSeen.Unix(),
+			"status": fmt.Sprintf("%s (%s, %s)", n.Node, lrmState(n, st.Disarm), lastSeen.Format(time.ANSIC)),
 		})
 	}
 	for _, r := range st.Services {
@@ -148,7 +148,7 @@ func masterRow(st api.HAStatus, now time.Time) []rest.Object {
 	}}
 }
 
-// fencingRow says whether the cluster is armed.
+// fencingRow reports whether HA is armed.
 func fencingRow(st api.HAStatus) rest.Object {
 	o := rest.Object{"id": "fencing", "type": "fencing", "node": st.Manager, "armed-state": "armed", "status": "armed"}
 	if st.Disarm != "" {
@@ -166,7 +166,7 @@ func serviceRow(r api.HAResource) rest.Object {
 	}
 }
 
-// lrmState says a node's state in the words of Proxmox VE.
+// lrmState returns a node's state in Proxmox VE's terms.
 func lrmState(n api.HANodeStatus, disarm string) string {
 	switch {
 	case n.State == "suspect":

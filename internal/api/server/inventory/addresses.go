@@ -12,7 +12,7 @@ import (
 type Addresses struct{ book api.AddressBook }
 
 // NewAddresses returns a handler that uses the given dependency.
-func NewAddresses(book api.AddressBook) *Addresses { return &Addresses{book: book} }
+func NewAddresses(db api.AddressBook) *Addresses { return &Addresses{book: db} }
 
 // Routes returns the routes that h serves.
 func (h *Addresses) Routes() []rest.Route {

@@ -12,27 +12,27 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// guestLines is what lists of all kinds of things say of some guests.
-type guestLines struct {
+// encodedGuests holds the JSON rows of one node's guests for /cluster/resources.
+type encodedGuests struct {
 	guests []model.Guest
-	pools  []string // of each guest
-	ends   []int    // of each guest's line in all
+	pools  []string // by guest
+	ends   []int    // end offset of each guest's row in all
 	all    *rest.Fragment
 }
 
-// written gives the lines of g, for guests that are in these pools.
-func written(g *api.GuestRows, p *rest.Compressor, pools map[model.VMID]string) *guestLines {
-	if last, _ := g.Encoded.Load().(*guestLines); last != nil && last.pooledAs(pools) {
+// encodeGuests returns the rows of g, with the pools from the given map. The result is cached in g.
+func encodeGuests(g *api.GuestRows, p *rest.Compressor, pools map[model.VMID]string) *encodedGuests {
+	if last, _ := g.Encoded.Load().(*encodedGuests); last != nil && last.hasPools(pools) {
 		return last
 	}
-	l := &guestLines{guests: g.Guests}
+	l := &encodedGuests{guests: g.Guests}
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
 	for _, guest := range g.Guests {
 		r := resourceOf(guest)
 		r.Pool = pools[guest.VMID]
-		_ = enc.Encode(r) // words and finite numbers, into memory
+		_ = enc.Encode(r) // strings and finite numbers, written to memory
 		b.Truncate(b.Len() - 1)
 		l.pools, l.ends = append(l.pools, r.Pool), append(l.ends, b.Len())
 		b.WriteByte(',')
@@ -42,7 +42,7 @@ func written(g *api.GuestRows, p *rest.Compressor, pools map[model.VMID]string) 
 	return l
 }
 
-func (l *guestLines) pooledAs(pools map[model.VMID]string) bool {
+func (l *encodedGuests) hasPools(pools map[model.VMID]string) bool {
 	for i := range l.guests {
 		if l.pools[i] != pools[l.guests[i].VMID] {
 			return false
@@ -51,12 +51,12 @@ func (l *guestLines) pooledAs(pools map[model.VMID]string) bool {
 	return true
 }
 
-// seenBy are the lines of those guests that who may see.
-func (l *guestLines) seenBy(p *rest.Compressor, who *access.Rights) *rest.Fragment {
+// visibleTo returns the rows of the guests that the caller may see.
+func (l *encodedGuests) visibleTo(p *rest.Compressor, caller *access.Rights) *rest.Fragment {
 	var lines [][]byte
 	begin := 0
 	for i, end := range l.ends {
-		if who.Has("/vms/"+l.guests[i].VMID.String(), "VM.Audit") {
+		if caller.Has("/vms/"+l.guests[i].VMID.String(), "VM.Audit") {
 			lines = append(lines, l.all.Plain[begin:end])
 		}
 		begin = end + 1
@@ -67,7 +67,8 @@ func (l *guestLines) seenBy(p *rest.Compressor, who *access.Rights) *rest.Fragme
 	return p.Fragment(bytes.Join(lines, []byte(",")))
 }
 
-// guestResource is what lists of all kinds of things say of a guest. It is no obj because there can be many thousands in an answer.
+// guestResource is a guest's row in /cluster/resources. It is not a rest.Object because a response can have many
+// thousands.
 type guestResource struct {
 	Balloon   int64   `json:"balloon,omitempty"`
 	CPU       float64 `json:"cpu"`
@@ -100,7 +101,7 @@ type guestResource struct {
 	VMID      int     `json:"vmid"`
 }
 
-// resourceOf has the figures of guestRow.
+// resourceOf returns the same figures as guestRow in package guest.
 func resourceOf(g model.Guest) *guestResource {
 	r := &guestResource{
 		ID: g.Kind().Type() + "/" + g.VMID.String(), Type: g.Kind().Type(), VMID: int(g.VMID), Node: g.Node,

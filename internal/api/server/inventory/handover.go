@@ -21,17 +21,17 @@ import (
 type nicMove struct {
 	id      model.VMID
 	kind    model.GuestKind
-	path    string // of the guest in the API
+	path    string // the guest's API path
 	network string
 	// before and after are the values of the NICs.
 	before, after url.Values
 }
 
-// planMoves returns what keeps guests that enter a pool out of the networks of other pools.
+// planMoves returns the NIC changes that keep guests that enter a pool out of other pools' networks.
 func (h *Pools) planMoves(
-	ctx context.Context, c *rest.Call, book *access.Book, guests []model.VMID, pool string,
+	ctx context.Context, c *rest.Call, db *access.Book, guests []model.VMID, pool string,
 ) (moves []nicMove, err error) {
-	network := book.NetworkOf(pool)
+	network := db.NetworkOf(pool)
 	if strings.HasPrefix(c.BridgePath(network), rest.LocalBridges) { // it was deleted
 		network = ""
 	}
@@ -50,10 +50,10 @@ func (h *Pools) planMoves(
 		for _, r := range cfg.Rows {
 			next[r.Key] = r.Pending
 		}
-		nics := append(book.ForeignNICs(pool, cfg.Kind, cfg.Values), book.ForeignNICs(pool, cfg.Kind, next)...)
+		nics := append(db.ForeignNICs(pool, cfg.Kind, cfg.Values), db.ForeignNICs(pool, cfg.Kind, next)...)
 		for _, n := range nics {
 			where := fmt.Sprintf("%s of guest %s is in network %s of pool '%s'", n.Key, id, n.Bridge,
-				book.PoolOfNetwork(n.Bridge))
+				db.PoolOfNetwork(n.Bridge))
 			switch {
 			case slices.ContainsFunc(cfg.Rows, func(r pending.Row) bool { return r.Key == n.Key && r.Waits() }):
 				return nil, model.Invalidf("vms", "%s, and has a pending change; shut the guest down or revert the "+
@@ -98,15 +98,15 @@ func (m nicMove) apply(ctx context.Context, c *rest.Call, send rest.Sender) erro
 func (h *Pools) handOver(
 	ctx context.Context, c *rest.Call, guests []model.VMID, pool string, change func(*access.Book) error,
 ) (err error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return err
 	}
-	moves, refusal := h.planMoves(ctx, c, book, guests, pool)
+	moves, refusal := h.planMoves(ctx, c, db, guests, pool)
 	if refusal == nil && len(moves) == 0 {
 		return h.accounts.ChangeBook(ctx, change)
 	}
-	trial, err := access.ReadBook(book.Print())
+	trial, err := access.ReadBook(db.Print())
 	if err != nil {
 		return err
 	}

@@ -20,14 +20,14 @@ func (h *Resources) nodes(ctx context.Context, c *rest.Call) (any, error) {
 		if sum, err := hex.DecodeString(n.Certificate); err == nil && len(sum) > 0 {
 			rows[i]["ssl_fingerprint"] = render.Fingerprint(sum)
 		}
-		if n.Version != "" && c.Who.Has("/nodes/"+n.Name, "Sys.Audit") { // Sauh's own key
+		if n.Version != "" && c.Who.Has("/nodes/"+n.Name, "Sys.Audit") { // a Sauh extension
 			rows[i]["version"] = n.Version
 		}
 	}
 	return rows, nil
 }
 
-// addHAStates adds to the nodes' rows what only the list of resources has.
+// addHAStates adds the HA state, which only /cluster/resources has, to the nodes' rows.
 func (h *Resources) addHAStates(ctx context.Context, rows []rest.Object) error {
 	states, err := h.ha.HANodeStates(ctx)
 	for _, row := range rows {
@@ -38,18 +38,18 @@ func (h *Resources) addHAStates(ctx context.Context, rows []rest.Object) error {
 	return err
 }
 
-// nodeList has one row a node.
+// nodeList returns one row per node.
 func (h *Resources) nodeList(ctx context.Context, c *rest.Call, st api.ClusterStatus) []rest.Object {
-	return nodeRows(c, st, h.askInfos(ctx, st))
+	return nodeRows(c, st, h.queryInfos(ctx, st))
 }
 
-func (h *Resources) askInfos(ctx context.Context, st api.ClusterStatus) map[string]api.NodeInfo {
+func (h *Resources) queryInfos(ctx context.Context, st api.ClusterStatus) map[string]api.NodeInfo {
 	return rest.AskAll(ctx, h.members, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/info"
 	}, h.cluster.Info)
 }
 
-// nodeRows: what only the node itself can measure is missing for one that does not answer, and for who may not see it.
+// nodeRows omits a node's usage if the node did not respond or the caller may not audit it.
 func nodeRows(c *rest.Call, st api.ClusterStatus, infos map[string]api.NodeInfo) []rest.Object {
 	out := []rest.Object{}
 	for _, n := range st.Nodes {

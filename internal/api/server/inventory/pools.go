@@ -47,7 +47,8 @@ func (h *Pools) Routes() []rest.Route {
 	remove := func(ctx context.Context, c *rest.Call) (any, error) {
 		name := c.Args["poolid"]
 		return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
-			if p := b.Pools[name]; p != nil && len(p.Limits) > 0 { // or its user could create it again without them
+			// otherwise its user could recreate it without limits
+			if p := b.Pools[name]; p != nil && len(p.Limits) > 0 {
 				if err := c.Who.MayLimit(name); err != nil {
 					return err
 				}
@@ -68,9 +69,9 @@ func (h *Pools) Routes() []rest.Route {
 	}
 }
 
-// poolList shows the pools that the asker may see or create guests in, and of one that is named the members, too.
+// poolList returns the pools that the caller may audit or create guests in. For a named pool, it includes the members.
 func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
@@ -82,40 +83,40 @@ func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
 		return []any{o}, err
 	}
 	out, limited := []rest.Object{}, map[string]rest.Object{}
-	for _, name := range slices.Sorted(maps.Keys(book.Pools)) {
+	for _, name := range slices.Sorted(maps.Keys(db.Pools)) {
 		o := rest.Object{"poolid": name}
 		if c.Who.Has("/pool/"+name, "Pool.Audit") {
-			rest.SetNonEmpty(o, "comment", book.Pools[name].Comment)
-			rest.SetNonEmpty(o, "network", book.Pools[name].CreatedNetwork)
+			rest.SetNonEmpty(o, "comment", db.Pools[name].Comment)
+			rest.SetNonEmpty(o, "network", db.Pools[name].CreatedNetwork)
 		} else if !c.Who.Has("/pool/"+name, "VM.Allocate") {
 			continue
 		}
-		if out = append(out, o); len(book.Pools[name].Limits) > 0 {
+		if out = append(out, o); len(db.Pools[name].Limits) > 0 {
 			limited[name] = o
 		}
 	}
-	h.addQuotas(book, limited)
+	h.addQuotas(db, limited)
 	return out, nil
 }
 
 // addQuotas adds the usage, and the limits if there are any, to the rows of pools.
-func (h *Pools) addQuotas(book *access.Book, rows map[string]rest.Object) {
+func (h *Pools) addQuotas(db *access.Book, rows map[string]rest.Object) {
 	if len(rows) == 0 {
 		return
 	}
 	for name, usage := range h.quotas.PoolUsage(slices.Collect(maps.Keys(rows))) {
-		if rows[name]["usage"] = usage; len(book.Pools[name].Limits) > 0 {
-			rows[name]["limits"] = book.Pools[name].Limits
+		if rows[name]["usage"] = usage; len(db.Pools[name].Limits) > 0 {
+			rows[name]["limits"] = db.Pools[name].Limits
 		}
 	}
 }
 
 func (h *Pools) poolGet(ctx context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	p, err := book.Pool(c.Args["poolid"])
+	p, err := db.Pool(c.Args["poolid"])
 	if err != nil {
 		return nil, err
 	}
@@ -142,11 +143,12 @@ func (h *Pools) poolGet(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	o := rest.Object{"poolid": c.Args["poolid"], "members": members}
 	rest.SetNonEmpty(o, "comment", p.Comment)
-	h.addQuotas(book, map[string]rest.Object{c.Args["poolid"]: o})
+	h.addQuotas(db, map[string]rest.Object{c.Args["poolid"]: o})
 	return o, nil
 }
 
-// poolSet puts guests and storages into a pool, or with delete takes them out. Who does it needs the right to grant on each: the pool's users get theirs there.
+// poolSet adds guests and storages to a pool or, with delete, removes them. The caller must be allowed to grant
+// permissions on each, because the pool's users get privileges on them.
 func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 	var guests []model.VMID
 	for _, w := range pveconf.SplitList(c.Args["vms"]) {
@@ -165,14 +167,14 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, err
 		}
 	}
-	name, losers := c.Args["poolid"], map[model.VMID][]string{}
+	name, revoked := c.Args["poolid"], map[model.VMID][]string{}
 	change := func(b *access.Book) error {
 		p, err := b.Pool(name)
 		if err != nil {
 			return err
 		}
-		clear(losers)
-		for _, id := range guests { // one that comes from another pool takes that pool's users their rights
+		clear(revoked)
+		for _, id := range guests { // moving a guest from another pool revokes the access of that pool's users
 			if other := b.PoolOf(id); other != "" && other != name {
 				if err := c.Who.MayGrant("/pool/" + other); err != nil {
 					return err
@@ -186,7 +188,7 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 				return err
 			}
 			if from := b.PoolOf(id); from != "" && from != to {
-				losers[id] = b.Disown(id)
+				revoked[id] = b.Disown(id)
 			}
 		}
 		if c.Args.Has("comment") {
@@ -204,9 +206,9 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 		err = h.handOver(ctx, c, guests, name, change)
 	}
 	for _, id := range guests {
-		if err == nil && len(losers[id]) > 0 {
+		if err == nil && len(revoked[id]) > 0 {
 			c.Warn("guest %s has left its pool, so the permissions of %s on /vms/%[1]s were removed; grant those that "+
-				"should stay with `sauh acl add`", id, strings.Join(losers[id], ", "))
+				"should stay with `sauh acl add`", id, strings.Join(revoked[id], ", "))
 		}
 	}
 	return nil, err

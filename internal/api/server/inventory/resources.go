@@ -23,7 +23,7 @@ type Resources struct {
 	ha       api.HA
 	members  *rest.Members
 	zones    Rows
-	lookout  lookout
+	cache    resourceCache
 }
 
 // Rows returns the resources of one type that the user may see.
@@ -53,74 +53,77 @@ func (h *Resources) Routes() []rest.Route {
 	}
 }
 
-// lookout keeps what there is in the cluster for those who look all the time: what the nodes said last, and answers as they are sent.
-type lookout struct {
-	guests   resultcache.Answer[func(context.Context) []*api.GuestRows]
-	infos    resultcache.Answer[map[string]api.NodeInfo]
-	storages resultcache.Answer[map[string][]api.StorageInfo]
-	packer   rest.Compressor
+// resourceCache serves polling clients. It holds the nodes' latest reports and the encoded responses.
+type resourceCache struct {
+	guests     resultcache.Answer[func(context.Context) []*api.GuestRows]
+	infos      resultcache.Answer[map[string]api.NodeInfo]
+	storages   resultcache.Answer[map[string][]api.StorageInfo]
+	compressor rest.Compressor
 
-	mu      sync.Mutex
-	answers map[viewer]*view // guarded by mu
+	mu    sync.Mutex
+	views map[viewKey]*view // guarded by mu
 }
 
-// viewer is who looks at which part.
-type viewer struct{ who, part string }
+// viewKey identifies a user and the resource type that the user requests.
+type viewKey struct{ user, resourceType string }
 
-// view is a viewer's answer.
+// view is the cached response for one viewKey.
 type view struct {
-	resultcache.Answer[*ready]
-	asked time.Time // guarded by lookout.mu
-	// seen is what the viewer may see of the guests in his last answer. It belongs to whoever makes the next one: one at a time does.
-	seen map[*guestLines]*rest.Fragment
-	book *access.Book // by which seen was decided
+	resultcache.Answer[*cachedResponse]
+	lastUsed time.Time // guarded by resourceCache.mu
+	// visible has the guest rows that the user could see in the last response. Only the query that builds the next
+	// response uses it, and one runs at a time.
+	visible map[*encodedGuests]*rest.Fragment
+	db      *access.Book // the database that visible was computed from
 }
 
-// ready is an answer as it is sent; who asked for it first has lent his rights to the question. It holds as long as what is configured, and who may do what, is the same.
-type ready struct {
+// cachedResponse is an encoded response. It is valid while the configuration and the access database are unchanged.
+type cachedResponse struct {
 	list    *rest.Listing
 	changed int64
-	book    *access.Book
+	db      *access.Book
 }
 
-// of is the view of a viewer. Those that nobody asks for any more go.
-func (l *lookout) of(who viewer) *view {
+// viewFor returns the view for a key, and evicts views that are no longer requested.
+func (l *resourceCache) viewFor(caller viewKey) *view {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.answers, func(_ viewer, v *view) bool { return now.Sub(v.asked) > resultcache.Old })
-	if l.answers == nil {
-		l.answers = map[viewer]*view{}
+	maps.DeleteFunc(l.views, func(_ viewKey, v *view) bool { return now.Sub(v.lastUsed) > resultcache.Old })
+	if l.views == nil {
+		l.views = map[viewKey]*view{}
 	}
-	if l.answers[who] == nil {
-		l.answers[who] = &view{}
+	if l.views[caller] == nil {
+		l.views[caller] = &view{}
 	}
-	l.answers[who].asked = now
-	return l.answers[who]
+	l.views[caller].lastUsed = now
+	return l.views[caller]
 }
 
-func anyAnswer[T any](T) bool { return true }
+func alwaysValid[T any](T) bool { return true }
 
-// resources has the guests, nodes and storages that the asker may see. Programs ask for it each second, and each would have every node asked.
+// resources returns the guests, nodes and storages that the caller may see. Clients poll it every second, so it is
+// cached to avoid querying every node each time.
 func (h *Resources) resources(ctx context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
 	changed := h.guests.Changed()
-	holds := func(a *ready) bool { return a.changed == changed && a.book == book }
-	v := h.lookout.of(viewer{c.Who.ID(), c.Args["type"]})
-	answer, err := v.Get(ctx, holds, func(ctx context.Context) (*ready, error) {
-		var passages []*rest.Fragment
-		now := &rest.Call{Args: c.Args, Node: c.Node, Who: book.Rights(c.Who.ID())} // not those that he had when he began to ask
+	valid := func(a *cachedResponse) bool { return a.changed == changed && a.db == db }
+	v := h.cache.viewFor(viewKey{c.Who.ID(), c.Args["type"]})
+	response, err := v.Get(ctx, valid, func(ctx context.Context) (*cachedResponse, error) {
+		var fragments []*rest.Fragment
+		// the current privileges, not those at the start of the request
+		now := &rest.Call{Args: c.Args, Node: c.Node, Who: db.Rights(c.Who.ID())}
 		if want := c.Args["type"]; want == "" || want == "vm" {
 			guests, err := h.recentGuests(ctx)
 			if err != nil {
 				return nil, err
 			}
-			passages = v.of(guests, &h.lookout.packer, now.Who, book)
+			fragments = v.guestFragments(guests, &h.cache.compressor, now.Who, db)
 		}
-		rows, err := h.resourceRows(ctx, now, book)
+		rows, err := h.resourceRows(ctx, now, db)
 		if err != nil {
 			return nil, err
 		}
@@ -133,25 +136,25 @@ func (h *Resources) resources(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		others, err := rest.Marshal(rows)
 		if len(rows) > 0 {
-			passages = append(passages, h.lookout.packer.Fragment(bytes.Trim(others, "[]")))
+			fragments = append(fragments, h.cache.compressor.Fragment(bytes.Trim(others, "[]")))
 		}
-		return &ready{rest.NewListing(passages), changed, book}, err
+		return &cachedResponse{rest.NewListing(fragments), changed, db}, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	return answer.list, nil
+	return response.list, nil
 }
 
-// recentGuests are all guests, as they were heard of up to some seconds ago.
+// recentGuests returns all guests, with a run state that may be a few seconds old.
 func (h *Resources) recentGuests(ctx context.Context) ([]*api.GuestRows, error) {
-	list, err := h.lookout.guests.Get(ctx, anyAnswer,
+	list, err := h.cache.guests.Get(ctx, alwaysValid,
 		func(ctx context.Context) (func(context.Context) []*api.GuestRows, error) {
 			list := h.guests.Hear(ctx)
-			if book, err := h.accounts.Book(); err == nil {
-				pools := book.PoolsByGuest()
+			if db, err := h.accounts.Book(); err == nil {
+				pools := db.PoolsByGuest()
 				for _, g := range list(ctx) {
-					written(g, &h.lookout.packer, pools) // now, when nobody waits for it
+					encodeGuests(g, &h.cache.compressor, pools) // encode ahead of the next request
 				}
 			}
 			return list, nil
@@ -162,31 +165,32 @@ func (h *Resources) recentGuests(ctx context.Context) ([]*api.GuestRows, error) 
 	return list(ctx), nil
 }
 
-// of is what who may see of the guests. What he saw of lines that are the same he sees again, as long as the book is.
-func (v *view) of(guests []*api.GuestRows, p *rest.Compressor, who *access.Rights, book *access.Book) []*rest.Fragment {
-	if v.book != book {
-		v.seen, v.book = nil, book
+// guestFragments returns the guest rows that the caller may see. It reuses the filtered rows while neither they nor the
+// database have changed.
+func (v *view) guestFragments(guests []*api.GuestRows, p *rest.Compressor, caller *access.Rights, db *access.Book) []*rest.Fragment {
+	if v.db != db {
+		v.visible, v.db = nil, db
 	}
 	var out []*rest.Fragment
-	pools, seen := book.PoolsByGuest(), map[*guestLines]*rest.Fragment{}
+	pools, seen := db.PoolsByGuest(), map[*encodedGuests]*rest.Fragment{}
 	for _, g := range guests {
-		lines := written(g, p, pools)
-		t, known := v.seen[lines]
+		lines := encodeGuests(g, p, pools)
+		t, known := v.visible[lines]
 		if !known {
-			t = lines.seenBy(p, who)
+			t = lines.visibleTo(p, caller)
 		}
 		seen[lines], out = t, append(out, t)
 	}
-	v.seen = seen
+	v.visible = seen
 	return out
 }
 
-// resourceRows are the pools, nodes and storages.
-func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, book *access.Book) ([]rest.Object, error) {
+// resourceRows returns the pools, nodes and storages.
+func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, db *access.Book) ([]rest.Object, error) {
 	want := c.Args["type"]
 	var out []rest.Object
 	if want == "" {
-		out = poolResources(c, book)
+		out = poolResources(c, db)
 	}
 	if want != "" && want != "node" && want != "storage" {
 		return out, nil
@@ -196,8 +200,8 @@ func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, book *access
 		return nil, err
 	}
 	if want != "storage" {
-		infos, err := h.lookout.infos.Get(ctx, anyAnswer, func(ctx context.Context) (map[string]api.NodeInfo, error) {
-			return h.askInfos(ctx, st), nil
+		infos, err := h.cache.infos.Get(ctx, alwaysValid, func(ctx context.Context) (map[string]api.NodeInfo, error) {
+			return h.queryInfos(ctx, st), nil
 		})
 		if err != nil {
 			return nil, err
@@ -209,9 +213,9 @@ func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, book *access
 		out = append(out, nodes...)
 	}
 	if want != "node" {
-		lists, err := h.lookout.storages.Get(ctx, anyAnswer,
+		lists, err := h.cache.storages.Get(ctx, alwaysValid,
 			func(ctx context.Context) (map[string][]api.StorageInfo, error) {
-				return askStorages(ctx, h.members, h.storages, st), nil
+				return queryStorages(ctx, h.members, h.storages, st), nil
 			})
 		if err != nil {
 			return nil, err
@@ -221,9 +225,9 @@ func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, book *access
 	return out, nil
 }
 
-func poolResources(c *rest.Call, book *access.Book) []rest.Object {
+func poolResources(c *rest.Call, db *access.Book) []rest.Object {
 	var out []rest.Object
-	for _, name := range slices.Sorted(maps.Keys(book.Pools)) {
+	for _, name := range slices.Sorted(maps.Keys(db.Pools)) {
 		if c.Who.Has("/pool/"+name, "Pool.Audit") {
 			out = append(out, rest.Object{"id": "/pool/" + name, "type": "pool", "pool": name})
 		}

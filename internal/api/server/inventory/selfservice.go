@@ -77,18 +77,18 @@ func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 		Pool: c.Args["poolid"], Who: pveconf.SplitList(c.Args["users"]), Each: c.Args.Bool("each"),
 		Storages: pveconf.SplitList(c.Args["storage"]), Limits: limitsOf(c),
 	}
-	book, err := h.accounts.Book()
+	db, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	if err := h.planNetwork(c, book, &s); err != nil {
+	if err := h.planNetwork(c, db, &s); err != nil {
 		return nil, err
 	}
-	pools, err := h.check(ctx, c, book, s)
+	pools, err := h.check(ctx, c, db, s)
 	if err != nil {
 		return nil, err
 	}
-	created, err := h.createNetworks(ctx, c, book, pools, &s)
+	created, err := h.createNetworks(ctx, c, db, pools, &s)
 	if len(created) > 0 {
 		ctx = context.WithoutCancel(ctx)
 	}
@@ -101,7 +101,7 @@ func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 	switch {
 	case err == nil && len(s.OwnNetworks) > 0:
 		h.networks.AwaitNetworks(ctx)
-		h.warnOfSharedNetwork(c, book, s)
+		h.warnOfSharedNetwork(c, db, s)
 	case err != nil && !errors.Is(err, model.ErrNoQuorum): // without a quorum, the change may still have been written
 		for _, name := range created {
 			h.deleteNetwork(ctx, c, name)
@@ -113,17 +113,17 @@ func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 // createNetworks gives each pool its own network if the request asks for new ones. It returns the names of those that
 // it has created, also together with an error.
 func (h *SelfService) createNetworks(
-	ctx context.Context, c *rest.Call, book *access.Book, pools []string, s *access.Setup,
+	ctx context.Context, c *rest.Call, db *access.Book, pools []string, s *access.Setup,
 ) (created []string, err error) {
 	wanted := c.Args["new-network"]
 	if wanted == "" {
 		return nil, nil
 	}
 	s.NetworkPath, s.OwnNetworks = "", map[string]access.OwnNetwork{}
-	next := h.freeNames(wanted, book)
+	next := h.freeNames(wanted, db)
 	for _, pool := range pools {
 		name := wanted
-		if p := book.Pools[pool]; s.Each && p != nil && p.CreatedNetwork != "" {
+		if p := db.Pools[pool]; s.Each && p != nil && p.CreatedNetwork != "" {
 			name = p.CreatedNetwork
 		} else if s.Each {
 			name = next()
@@ -141,7 +141,7 @@ func (h *SelfService) createNetworks(
 				return created, err
 			}
 			created = append(created, name)
-		} else if book.PoolOfNetwork(name) != pool { // another request has created it meanwhile
+		} else if db.PoolOfNetwork(name) != pool { // another request has created it meanwhile
 			return created, errNetworkExists(name)
 		}
 		s.OwnNetworks[pool] = access.OwnNetwork{Name: name, Path: n.ACLPath()}
@@ -150,14 +150,14 @@ func (h *SelfService) createNetworks(
 }
 
 // freeNames returns a source of the names PREFIX1, PREFIX2 and so on that no network, zone or pool has.
-func (h *SelfService) freeNames(prefix string, book *access.Book) (next func() string) {
+func (h *SelfService) freeNames(prefix string, db *access.Book) (next func() string) {
 	networks, count := h.networks.Networks(), 0
 	return func() string {
 		for {
 			count++
 			name := sdn.NumberedName(prefix, count)
 			used := func(n api.GuestNetwork) bool { return n.Name == name || n.Zone == name }
-			if book.PoolOfNetwork(name) == "" && !slices.ContainsFunc(networks, used) {
+			if db.PoolOfNetwork(name) == "" && !slices.ContainsFunc(networks, used) {
 				return name
 			}
 		}
@@ -165,14 +165,14 @@ func (h *SelfService) freeNames(prefix string, book *access.Book) (next func() s
 }
 
 // warnOfSharedNetwork names the guests that are still in the network that Sauh 0.2.0 created for all pools of a setup.
-func (h *SelfService) warnOfSharedNetwork(c *rest.Call, book *access.Book, s access.Setup) {
-	parent := book.Pools[s.Pool]
+func (h *SelfService) warnOfSharedNetwork(c *rest.Call, db *access.Book, s access.Setup) {
+	parent := db.Pools[s.Pool]
 	if !s.Each || parent == nil {
 		return
 	}
 	var moves []string
 	for _, a := range h.networks.Addresses() {
-		if own, ok := s.OwnNetworks[book.PoolOf(a.VMID)]; ok && a.VNet == parent.CreatedNetwork {
+		if own, ok := s.OwnNetworks[db.PoolOf(a.VMID)]; ok && a.VNet == parent.CreatedNetwork {
 			moves = append(moves, a.VMID.String()+" to "+own.Name)
 		}
 	}
@@ -182,10 +182,10 @@ func (h *SelfService) warnOfSharedNetwork(c *rest.Call, book *access.Book, s acc
 	}
 }
 
-// check tries a setup on a copy of the book, so that no network is created for one that is refused. It returns the
+// check runs a setup on a copy of the database, so that no network is created for one that is refused. It returns the
 // pools that the users will work in.
-func (h *SelfService) check(ctx context.Context, c *rest.Call, book *access.Book, s access.Setup) ([]string, error) {
-	trial, err := access.ReadBook(book.Print())
+func (h *SelfService) check(ctx context.Context, c *rest.Call, db *access.Book, s access.Setup) ([]string, error) {
+	trial, err := access.ReadBook(db.Print())
 	if err != nil {
 		return nil, err
 	}
@@ -206,7 +206,7 @@ func (h *SelfService) check(ctx context.Context, c *rest.Call, book *access.Book
 }
 
 // planNetwork sets the network of a setup. Until a new network exists, the path is that of all networks.
-func (h *SelfService) planNetwork(c *rest.Call, book *access.Book, s *access.Setup) error {
+func (h *SelfService) planNetwork(c *rest.Call, db *access.Book, s *access.Setup) error {
 	given := slices.DeleteFunc([]string{"network", "new-network", "bridge"}, func(p string) bool { return c.Args[p] == "" })
 	if len(given) > 1 {
 		return rest.InvalidParam(given[1], "specify only one of network, new-network and bridge")
@@ -216,7 +216,7 @@ func (h *SelfService) planNetwork(c *rest.Call, book *access.Book, s *access.Set
 	}
 	param, name := given[0], c.Args[given[0]]
 	n, exists := h.network(name)
-	switch p := book.Pools[s.Pool]; {
+	switch p := db.Pools[s.Pool]; {
 	case param == "bridge" && !exists:
 		if path, _ := access.NormalizePath(name); path != "/"+name || strings.Contains(name, "/") {
 			return rest.InvalidParam(param, "%q is not the name of a bridge, such as vmbr0", name)

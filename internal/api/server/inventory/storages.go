@@ -14,16 +14,16 @@ import (
 )
 
 func storageResources(ctx context.Context, members *rest.Members, storages api.Storages, c *rest.Call, st api.ClusterStatus) []rest.Object {
-	return storageRows(c, withUnreachable(askStorages(ctx, members, storages, st), st))
+	return storageRows(c, withUnreachable(queryStorages(ctx, members, storages, st), st))
 }
 
-func askStorages(ctx context.Context, members *rest.Members, storages api.Storages, st api.ClusterStatus) map[string][]api.StorageInfo {
+func queryStorages(ctx context.Context, members *rest.Members, storages api.Storages, st api.ClusterStatus) map[string][]api.StorageInfo {
 	return rest.AskAllWithin(ctx, storagesTimeout, members, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/storage"
 	}, storages.ListStorages)
 }
 
-// withUnreachable adds the configured storages, as inactive, for each node that did not answer. An alert on a storage
+// withUnreachable adds the configured storages, as inactive, for each node that did not respond. An alert on a storage
 // cannot fire if its entry disappears.
 func withUnreachable(lists map[string][]api.StorageInfo, st api.ClusterStatus) map[string][]api.StorageInfo {
 	all := maps.Clone(lists)
@@ -47,7 +47,7 @@ func storageRows(c *rest.Call, lists map[string][]api.StorageInfo) []rest.Object
 				"id": "storage/" + node + "/" + si.Storage, "type": "storage", "storage": si.Storage, "node": node,
 				"plugintype": si.Type, "content": si.Content, "shared": rest.Bit(si.Shared),
 				"disk": si.Used, "maxdisk": si.Total, "status": "available",
-				"avail": si.Available, // Sauh's own key: reserved blocks are neither used nor available
+				"avail": si.Available, // a Sauh extension: reserved blocks are neither used nor available
 			}
 			if !si.Active {
 				o["status"] = "unknown"
@@ -59,7 +59,8 @@ func storageRows(c *rest.Call, lists map[string][]api.StorageInfo) []rest.Object
 	return out
 }
 
-// usedStorages leaves out the storages that are not for the node that tells of them. In pools they stay: whoever compares a pool with what he put there would miss them.
+// usedStorages omits the storages that are not enabled on the reporting node. Pool members keep them, because clients
+// compare a pool with what they added to it.
 func usedStorages(lists map[string][]api.StorageInfo) map[string][]api.StorageInfo {
 	used := make(map[string][]api.StorageInfo, len(lists))
 	for node, list := range lists {
@@ -70,5 +71,6 @@ func usedStorages(lists map[string][]api.StorageInfo) map[string][]api.StorageIn
 	return used
 }
 
-// storagesTimeout is askTimeout for nodes' storages: more than the 2.3 s that a node takes to say that one of them does not answer.
+// storagesTimeout bounds the query for a node's storages. It exceeds the 2.3 s that a node needs to report an
+// unresponsive storage.
 const storagesTimeout = 3 * time.Second

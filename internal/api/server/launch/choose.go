@@ -30,14 +30,14 @@ func forbidden(format string, args ...any) error {
 func (h *Handler) choosePool(r *request) error {
 	const allocate = "VM.Allocate"
 	anywhere := r.Who.On("/vms")[allocate] || r.Args.Has("vmid") && r.Who.Has(rest.GuestPath(r.Call), allocate)
-	book, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return err
 	}
-	if r.pool, r.poolOfNetwork = r.Args["pool"], book.PoolOfNetwork; r.pool == "" && anywhere {
+	if r.pool, r.poolOfNetwork = r.Args["pool"], db.PoolOfNetwork; r.pool == "" && anywhere {
 		return nil
 	}
-	for _, name := range slices.Sorted(maps.Keys(book.Pools)) {
+	for _, name := range slices.Sorted(maps.Keys(db.Pools)) {
 		if r.pool == "" && r.Who.Has("/pool/"+name, allocate) {
 			r.pool = name
 		}
@@ -49,15 +49,15 @@ func (h *Handler) choosePool(r *request) error {
 	if err := r.Who.Need("/pool/"+r.pool, allocate); err != nil && !anywhere {
 		return err
 	}
-	pool, err := book.Pool(r.pool)
+	pool, err := db.Pool(r.pool)
 	if err == nil {
 		r.poolStorages = pool.Storages
 	}
 	return err
 }
 
-// first orders what is true before what is false.
-func first(a, b bool) int {
+// trueFirst orders true before false.
+func trueFirst(a, b bool) int {
 	if a == b {
 		return 0
 	} else if a {
@@ -109,8 +109,8 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 			"role PVEDatastoreUser on one", which, content, privilege)
 	}
 	slices.SortStableFunc(all, func(a, b api.StorageInfo) int {
-		return cmp.Or(first(a.Active || a.Skipped, b.Active || b.Skipped), first(!needsJob(a), !needsJob(b)),
-			first(r.poolStorages[a.Storage], r.poolStorages[b.Storage]), first(a.Shared, b.Shared),
+		return cmp.Or(trueFirst(a.Active || a.Skipped, b.Active || b.Skipped), trueFirst(!needsJob(a), !needsJob(b)),
+			trueFirst(r.poolStorages[a.Storage], r.poolStorages[b.Storage]), trueFirst(a.Shared, b.Shared),
 			cmp.Compare(b.Available, a.Available))
 	})
 	return mayReplicate(r, all, needsJob)
@@ -140,7 +140,7 @@ func (h *Handler) privateNetworks(r *request) []sdn.Network {
 		return !n.Served() || foreign || !r.Who.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
 	})
 	slices.SortStableFunc(all, func(a, b sdn.Network) int {
-		return cmp.Or(first(own(a), own(b)), first(above(a), above(b)), first(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN),
+		return cmp.Or(trueFirst(own(a), own(b)), trueFirst(above(a), above(b)), trueFirst(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN),
 			cmp.Compare(a.Tag, b.Tag))
 	})
 	return all
@@ -276,6 +276,6 @@ func chooseBridge(ctx context.Context, r *request) (string, error) {
 			"administrator for the role PVESDNUser on one", r.Node)
 	}
 	return slices.MinFunc(bridges, func(a, b string) int {
-		return cmp.Or(first(strings.HasPrefix(a, "vmbr"), strings.HasPrefix(b, "vmbr")), cmp.Compare(a, b))
+		return cmp.Or(trueFirst(strings.HasPrefix(a, "vmbr"), strings.HasPrefix(b, "vmbr")), cmp.Compare(a, b))
 	}), nil
 }

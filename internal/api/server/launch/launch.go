@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Admission makes the checks of the ordinary create routes; see guest.Admission.
+// Admission runs the checks of the ordinary create routes; see guest.Admission.
 type Admission interface {
 	Admit(context.Context, rest.Sender, model.GuestKind, url.Values) (api.CreateGuestRequest, error)
 	NeedsOtherID(err error) bool
@@ -103,7 +103,7 @@ func (h *Handler) launchHere(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The create routes ask for Sys.Console, as Proxmox VE's do. A launch adds only a default resource for its own
+	// The create routes require Sys.Console, as Proxmox VE's do. A launch adds only a default resource for its own
 	// guest, whose state the caller may change anyway by starting and stopping it.
 	byPool := r.pool != "" && c.Who.Has("/pool/"+r.pool, "VM.PowerMgmt")
 	if admitted.HAManaged = c.Args.Bool("ha"); admitted.HAManaged && !byPool {

@@ -50,7 +50,7 @@ type request struct {
 	poolStorages map[string]bool
 	// poolOfNetwork returns the pool for which a network was created, or "".
 	poolOfNetwork func(string) string
-	// private says that network gives the guest a known address.
+	// private is set if network gives the guest a known address.
 	private bool
 }
 

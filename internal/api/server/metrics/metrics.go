@@ -13,12 +13,12 @@ import (
 // Handler serves Prometheus metrics and the history of nodes, guests and storages.
 type Handler struct {
 	measurements api.Measurements
-	owned        rest.OwnerCheck
+	checkOwner   rest.OwnerCheck
 }
 
 // New returns a handler that uses the given dependencies.
-func New(measurements api.Measurements, owned rest.OwnerCheck) *Handler {
-	return &Handler{measurements: measurements, owned: owned}
+func New(measurements api.Measurements, checkOwner rest.OwnerCheck) *Handler {
+	return &Handler{measurements: measurements, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -49,7 +49,7 @@ func (h *Handler) Routes() []rest.Route {
 }
 
 func (h *Handler) guestHistory(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
-	id, err := h.owned(ctx, c)
+	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}

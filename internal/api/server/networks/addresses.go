@@ -54,7 +54,7 @@ func checkIPAM(c *rest.Call) error {
 }
 
 // list shows all addresses of the networks that the user administers. Elsewhere, it shows those of the guests that the
-// user may audit, and with SDN.Audit also those that are no guest's.
+// user may audit, and with SDN.Audit also those that belong to no guest.
 func (h *Addresses) list(_ context.Context, c *rest.Call) (any, error) {
 	return rest.OrEmpty(slices.DeleteFunc(h.networks.Addresses(), func(a api.NetworkAddress) bool {
 		switch network := sdn.ACLPath(a.Zone, a.VNet); {
@@ -62,7 +62,7 @@ func (h *Addresses) list(_ context.Context, c *rest.Call) (any, error) {
 			return false
 		case a.VMID != 0:
 			return !c.Who.Has(guestPath(a.VMID), "VM.Audit")
-		case a.MAC != "": // it is kept for a guest, whichever that will be
+		case a.MAC != "": // reserved for a future guest
 			return !c.Who.Has(network, audit) || !c.Who.Has("/vms", "VM.Audit")
 		default:
 			return !c.Who.Has(network, audit)

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Private lists the networks in force, and creates and deletes one in a single step.
+// Private lists the applied networks, and creates or deletes one in a single step.
 type Private struct{ networks api.GuestNetworks }
 
 // NewPrivate returns a handler that uses the given dependencies.

@@ -12,7 +12,7 @@ import (
 )
 
 func (h *Host) blockDevices(ctx context.Context, c *rest.Call) (any, error) {
-	list, err := h.surroundings.BlockDevices(ctx)
+	list, err := h.host.BlockDevices(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -20,7 +20,7 @@ func (h *Host) blockDevices(ctx context.Context, c *rest.Call) (any, error) {
 	defer wg.Wait()
 	out := []rest.Object{}
 	for _, d := range list {
-		if c.Args["type"] == "" || d.Use == "" { // journals go where nothing is
+		if c.Args["type"] == "" || d.Use == "" { // only an unused disk can hold a journal
 			row := diskRow(d)
 			if !c.Args.Bool("skipsmart") {
 				wg.Go(func() { h.addHealth(ctx, d.Path, row) })
@@ -39,7 +39,7 @@ func (h *Host) blockDevices(ctx context.Context, c *rest.Call) (any, error) {
 	return out, nil
 }
 
-// smartTimeout keeps a disk that does not answer from holding up the list.
+// smartTimeout keeps an unresponsive disk from holding up the list.
 const smartTimeout = 10 * time.Second
 
 // addHealth adds the disk's SMART data to its row. The health of a disk that cannot be queried stays unknown.
@@ -75,7 +75,7 @@ func blockDeviceRow(d api.BlockDevice) rest.Object {
 		"devpath": d.Path, "size": d.Size, "gpt": rest.Bit(d.GPT), "osdid": -1, "osdid-list": nil,
 		"health": "UNKNOWN", "type": "ssd",
 	}
-	if d.Mounted { // else Proxmox VE leaves it out, and go-proxmox takes no number there
+	if d.Mounted { // otherwise Proxmox VE omits it, and go-proxmox cannot decode a number there
 		o["mounted"] = 1
 	}
 	if d.Rotates {

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// diskTimeout allows for a disk that has to spin up before it answers.
+// diskTimeout allows for a disk that has to spin up.
 const diskTimeout = time.Minute
 
 // Disks serves a node's physical disks and the pools on them.
@@ -66,7 +66,7 @@ func (h *Disks) Routes() []rest.Route {
 	return routes
 }
 
-// listOf takes the method apart from its receiver, which is nil on a node that is not a cluster member.
+// listOf takes the method separately from its receiver, which is nil on a node that is not a cluster member.
 func listOf[T any](disks api.NodeDisks, list func(api.NodeDisks, context.Context) ([]T, error)) rest.Handler {
 	return func(ctx context.Context, _ *rest.Call) (any, error) { return rest.OrEmpty(list(disks, ctx)) }
 }

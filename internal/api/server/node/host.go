@@ -16,13 +16,13 @@ import (
 
 // Host serves a node's DNS settings, block devices and certificates.
 type Host struct {
-	surroundings api.Surroundings
-	disks        api.DiskActions
+	host  api.Surroundings
+	disks api.DiskActions
 }
 
 // NewHost returns a handler that uses the given dependencies.
-func NewHost(surroundings api.Surroundings, disks api.DiskActions) *Host {
-	return &Host{surroundings: surroundings, disks: disks}
+func NewHost(host api.Surroundings, disks api.DiskActions) *Host {
+	return &Host{host: host, disks: disks}
 }
 
 // Routes returns the routes that h serves.
@@ -37,7 +37,7 @@ func (h *Host) Routes() []rest.Route {
 		rest.OnNode("POST /nodes/{node}/certificates/custom", h.setCertificate,
 			rest.Required(rest.Text("certificates")), rest.Secret(rest.Text("key")), rest.Flag("force"), rest.Flag("restart")),
 		rest.OnNode("DELETE /nodes/{node}/certificates/custom", func(context.Context, *rest.Call) (any, error) {
-			return nil, h.surroundings.RemoveOwnCertificate()
+			return nil, h.host.RemoveOwnCertificate()
 		}, rest.Flag("restart")),
 		rest.OnNode("GET /nodes/{node}/subscription", func(context.Context, *rest.Call) (any, error) {
 			return rest.Object{
@@ -49,7 +49,7 @@ func (h *Host) Routes() []rest.Route {
 }
 
 func (h *Host) resolver(context.Context, *rest.Call) (any, error) {
-	servers, search, err := h.surroundings.Resolver()
+	servers, search, err := h.host.Resolver()
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (h *Host) resolver(context.Context, *rest.Call) (any, error) {
 	return o, nil
 }
 
-// setResolver takes away what is left out, as Proxmox VE does.
+// setResolver removes the settings that the request omits, as Proxmox VE does.
 func (h *Host) setResolver(_ context.Context, c *rest.Call) (any, error) {
 	domains := strings.FieldsFunc(c.Args["search"], func(r rune) bool { return r == ' ' })
 	for _, d := range domains {
@@ -75,33 +75,33 @@ func (h *Host) setResolver(_ context.Context, c *rest.Call) (any, error) {
 			servers = append(servers, server)
 		}
 	}
-	return nil, h.surroundings.SetResolver(servers, strings.Join(domains, " "))
+	return nil, h.host.SetResolver(servers, strings.Join(domains, " "))
 }
 
 func (h *Host) certificates(context.Context, *rest.Call) (any, error) {
-	cert, err := h.surroundings.Certificate()
+	cert, err := h.host.Certificate()
 	if err != nil {
 		return nil, err
 	}
 	out := []rest.Object{certificateRow("pve-ssl.pem", cert)}
-	if own := h.surroundings.OwnCertificate(); own != nil {
+	if own := h.host.OwnCertificate(); own != nil {
 		out = append(out, certificateRow(ownCertificate, own))
 	}
 	return out, nil
 }
 
-// ownCertificate is the file that Proxmox VE has it in.
+// ownCertificate is Proxmox VE's file name for the custom certificate.
 const ownCertificate = "pveproxy-ssl.pem"
 
-// setCertificate needs no restart: the next client sees it.
+// setCertificate takes effect for the next connection, without a restart.
 func (h *Host) setCertificate(_ context.Context, c *rest.Call) (any, error) {
-	if h.surroundings.OwnCertificate() != nil && !c.Args.Bool("force") {
+	if h.host.OwnCertificate() != nil && !c.Args.Bool("force") {
 		return nil, rest.InvalidParam("force", "this node already has a custom certificate; use force to replace it")
 	}
-	if err := h.surroundings.SetOwnCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
+	if err := h.host.SetOwnCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
 		return nil, err
 	}
-	return certificateRow(ownCertificate, h.surroundings.OwnCertificate()), nil
+	return certificateRow(ownCertificate, h.host.OwnCertificate()), nil
 }
 
 func certificateRow(file string, cert *x509.Certificate) rest.Object {

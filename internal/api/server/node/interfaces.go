@@ -107,7 +107,7 @@ func kernelRow(i api.Interface) rest.Object {
 	for _, a := range i.Addresses {
 		six := family(a.Addr())
 		if o["address"+six] != nil {
-			continue // there is room for one
+			continue // the row holds one address per family
 		}
 		o["method"+six] = "static"
 		if i.Leased {
@@ -136,7 +136,7 @@ func kernelRow(i api.Interface) rest.Object {
 	return o
 }
 
-// family ends the names of what concerns addresses of IPv6.
+// family returns the key suffix for an address: "6" for IPv6.
 func family(a netip.Addr) string {
 	if a.Is6() {
 		return "6"

@@ -14,14 +14,14 @@ import (
 
 // Network serves a node's network interfaces.
 type Network struct {
-	surroundings api.Surroundings
-	network      api.NodeNetwork
-	vnets        api.GuestNetworks
+	host    api.Surroundings
+	network api.NodeNetwork
+	vnets   api.GuestNetworks
 }
 
 // NewNetwork returns a handler that uses the given dependencies.
-func NewNetwork(surroundings api.Surroundings, network api.NodeNetwork, vnets api.GuestNetworks) *Network {
-	return &Network{surroundings: surroundings, network: network, vnets: vnets}
+func NewNetwork(host api.Surroundings, network api.NodeNetwork, vnets api.GuestNetworks) *Network {
+	return &Network{host: host, network: network, vnets: vnets}
 }
 
 // interfaceSettings are the parameters that can be set and deleted.
@@ -63,7 +63,7 @@ func (h *Network) Routes() []rest.Route {
 }
 
 func (h *Network) rows(ctx context.Context) (_ []rest.Object, changes string, _ error) {
-	kernel, err := h.surroundings.Interfaces(ctx)
+	kernel, err := h.host.Interfaces(ctx)
 	if err != nil {
 		return nil, "", err
 	}

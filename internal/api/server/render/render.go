@@ -20,8 +20,8 @@ func IsOn(value string) bool {
 
 // StorageDisabled reports whether the storage is disabled on all nodes.
 func StorageDisabled(si api.StorageInfo) bool {
-	value, there := si.Keys["disable"]
-	return there && IsOn(value)
+	value, ok := si.Keys["disable"]
+	return ok && IsOn(value)
 }
 
 // StorageEnabledOn reports whether the storage is configured for the node, whether or not it is available there.
@@ -51,8 +51,8 @@ func GuestName(g model.Guest) string {
 }
 
 // CPUShare returns the fraction of a guest's vCPUs in use, rounded to four decimals. It can slightly exceed 1.
-func CPUShare(used float64, processors int) float64 {
-	return math.Round(used/float64(max(processors, 1))*1e4) / 1e4
+func CPUShare(used float64, vcpus int) float64 {
+	return math.Round(used/float64(max(vcpus, 1))*1e4) / 1e4
 }
 
 // Fingerprint formats a digest as colon-separated hexadecimal bytes.

@@ -159,7 +159,8 @@ func (h *FileRestore) download(w http.ResponseWriter, r *http.Request, c *rest.C
 		c.Audit(r, err) // the client cannot be told why
 		// Without the headers, a client would repeat the request, or blame the node.
 		_ = http.NewResponseController(w).Flush()
-		panic(http.ErrAbortHandler) // breaks the connection, so that the client does not take a part for the file
+		// breaks the connection, so that the client does not mistake a part for the whole file
+		panic(http.ErrAbortHandler)
 	}
 	return err
 }

@@ -19,8 +19,8 @@ import (
 	"sauh.dev/sauh/internal/storage/fetch"
 )
 
-// uploadPatience bounds an upload that one node passes on to another: 100 GiB at 3 MiB/s.
-const uploadPatience = 10 * time.Hour
+// uploadTimeout bounds a forwarded upload: 100 GiB at 3 MiB/s.
+const uploadTimeout = 10 * time.Hour
 
 // Files serves uploads and downloads to storages.
 type Files struct {
@@ -35,7 +35,7 @@ func NewFiles(files api.StorageFiles) *Files {
 // Routes returns the routes that h serves.
 func (h *Files) Routes() []rest.Route {
 	place := func(what string) string { return "POST /nodes/{node}/storage/{storage}/" + what }
-	upload := rest.WithTimeout(uploadPatience, rest.OnNode(place("upload"), nil, uploadParams()...))
+	upload := rest.WithTimeout(uploadTimeout, rest.OnNode(place("upload"), nil, uploadParams()...))
 	upload.Stream, upload.FileBody = h.upload, true
 	from := []rest.Param{rest.Required(rest.Secret(rest.Text("url"))), rest.Flag("verify-certificates")}
 	return []rest.Route{
@@ -44,11 +44,11 @@ func (h *Files) Routes() []rest.Route {
 		rest.OnNode(place("download-url"), h.download,
 			append(append(fileParams(storage.ISO, storage.Template, storage.Import), from...),
 				rest.OneOf("compression", fetch.Compressions()...))...),
-		rest.OnNode("GET /nodes/{node}/query-url-metadata", h.askSource, from...),
+		rest.OnNode("GET /nodes/{node}/query-url-metadata", h.querySource, from...),
 	}
 }
 
-// fileParams are optional here: of an upload they come with the file.
+// fileParams are declared optional, because an upload sends them in its body.
 func fileParams(contents ...string) []rest.Param {
 	return []rest.Param{
 		rest.NoSchema(rest.OneOf("content", contents...)), rest.NoSchema(rest.MaxText("filename", 255)),
@@ -60,10 +60,10 @@ func uploadParams() []rest.Param {
 	return append(fileParams(storage.ISO, storage.Template, storage.Import, storage.Snippets), rest.Flag("overwrite"))
 }
 
-// uploadedFile is wantedFile for an upload. Snippets, which Proxmox VE cannot upload, require more than ISO images:
-// cloud-init runs them as root in the guests that use them. Replacing a file requires what deleting it does.
+// uploadedFile is requestedFile for an upload. Snippets, which Proxmox VE cannot upload, require more than ISO images:
+// cloud-init runs them as root in the guests that use them. Replacing a file requires the privilege to delete it.
 func uploadedFile(c *rest.Call) (storage.File, api.Checksum, error) {
-	f, sum, err := wantedFile(c.Args)
+	f, sum, err := requestedFile(c.Args)
 	f.Replace = c.Args.Bool("overwrite")
 	if f.Replace && strings.ContainsFunc(c.Args["filename"], func(r rune) bool { return r > unicode.MaxASCII }) {
 		return f, sum, rest.InvalidParam("filename", "would be saved as %s, which may be an unrelated file; "+
@@ -75,8 +75,8 @@ func uploadedFile(c *rest.Call) (storage.File, api.Checksum, error) {
 	return f, sum, err
 }
 
-// wantedFile is the file that parameters describe, when all are there.
-func wantedFile(a rest.Args) (f storage.File, sum api.Checksum, err error) {
+// requestedFile returns the file that the parameters describe, or an error if some are missing.
+func requestedFile(a rest.Args) (f storage.File, sum api.Checksum, err error) {
 	errs := map[string]string{}
 	for _, name := range []string{"content", "filename"} {
 		if a[name] == "" {
@@ -95,13 +95,13 @@ func wantedFile(a rest.Args) (f storage.File, sum api.Checksum, err error) {
 	return f, api.Checksum{Algorithm: a["checksum-algorithm"], Value: a["checksum"]}, nil
 }
 
-// upload takes a file as it comes. Parameters may stand in the address, too: then a client that waits for a 100 (Continue) is told what
-// speaks against the file before it sends it.
+// upload streams a file to a storage. If the parameters are also in the URL, a client that waits for 100 Continue gets
+// any error before it sends the file.
 func (h *Files) upload(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	if c.Args.Has("filename") {
 		if err := h.checkUpload(r, c); err != nil {
 			if strings.EqualFold(r.Header.Get("Expect"), "100-continue") {
-				r.Body = http.NoBody // reading it would ask for the file
+				r.Body = http.NoBody // reading it would send 100 Continue
 			}
 			return afterBody(r, err)
 		}
@@ -110,11 +110,11 @@ func (h *Files) upload(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 	if err != nil {
 		return afterBody(r, err)
 	}
-	_, _ = io.Copy(io.Discard, r.Body) // of a file that the task gave up
+	_, _ = io.Copy(io.Discard, r.Body) // the rest of a file that the task stopped reading
 	return rest.Reply(w, r, upid)
 }
 
-// afterBody is err once the client has sent all: many read no answer before.
+// afterBody drains the body and returns err, because many clients read the response only after sending everything.
 func afterBody(r *http.Request, err error) error {
 	_, _ = io.Copy(io.Discard, r.Body)
 	return err
@@ -129,7 +129,7 @@ func (h *Files) checkUpload(r *http.Request, c *rest.Call) error {
 	return h.files.CheckFile(r.Context(), c.Args["storage"], f)
 }
 
-// receive reads the parameters that come before the file, and begins the task with it.
+// receive reads the form fields that precede the file, and starts the upload task.
 func (h *Files) receive(r *http.Request, c *rest.Call) (string, error) {
 	a := c.Args
 	parts, err := r.MultipartReader()
@@ -170,7 +170,8 @@ func (h *Files) receive(r *http.Request, c *rest.Call) (string, error) {
 	}
 }
 
-// partValue is a part's text, or the name of the file that it is. mime/multipart would cut a path off it, and a name with one is refused.
+// partValue returns a part's text, or its file name. It parses the header itself, because mime/multipart would strip a
+// path from the name, and such a name must be refused.
 func partValue(part *multipart.Part) (value string, isFile bool, err error) {
 	_, params, err := mime.ParseMediaType(part.Header.Get("Content-Disposition"))
 	if name, is := params["filename"]; is && err == nil {
@@ -180,7 +181,7 @@ func partValue(part *multipart.Part) (value string, isFile bool, err error) {
 	return string(b), false, err
 }
 
-// lastPart gives a part of a body to its end, and an error if the body does not end there.
+// lastPart reads a multipart part, and fails if the body does not end after it.
 type lastPart struct {
 	*multipart.Part
 	parts *multipart.Reader
@@ -189,7 +190,7 @@ type lastPart struct {
 func (l *lastPart) Read(p []byte) (int, error) {
 	n, err := l.Part.Read(p)
 	if !errors.Is(err, io.EOF) {
-		return n, brokenOff(err)
+		return n, interrupted(err)
 	}
 	next, err := l.parts.NextPart()
 	if err == nil {
@@ -198,10 +199,10 @@ func (l *lastPart) Read(p []byte) (int, error) {
 	if errors.Is(err, io.EOF) {
 		return n, io.EOF
 	}
-	return n, brokenOff(err)
+	return n, interrupted(err)
 }
 
-func brokenOff(err error) error {
+func interrupted(err error) error {
 	if err == nil || api.KindOf(err) != "" {
 		return err
 	}
@@ -209,7 +210,7 @@ func brokenOff(err error) error {
 }
 
 func (h *Files) download(ctx context.Context, c *rest.Call) (any, error) {
-	f, sum, err := wantedFile(c.Args)
+	f, sum, err := requestedFile(c.Args)
 	if err != nil {
 		return nil, err
 	}
@@ -223,7 +224,7 @@ func sourceOf(a rest.Args) api.Source {
 	}
 }
 
-func (h *Files) askSource(ctx context.Context, c *rest.Call) (any, error) {
+func (h *Files) querySource(ctx context.Context, c *rest.Call) (any, error) {
 	info, err := h.files.AskSource(ctx, sourceOf(c.Args))
 	if err != nil {
 		return nil, err

@@ -14,17 +14,17 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// taker is a storage that notes what it is brought.
-type taker struct {
+// recordingStorage records the file that is uploaded to it.
+type recordingStorage struct {
 	api.StorageFiles
 	file storage.File
 	got  []byte
 	err  error
 }
 
-func (k *taker) CheckFile(context.Context, string, storage.File) error { return nil }
+func (k *recordingStorage) CheckFile(context.Context, string, storage.File) error { return nil }
 
-func (k *taker) Upload(_ context.Context, _ string, f storage.File, _ api.Checksum, r io.Reader) (string, error) {
+func (k *recordingStorage) Upload(_ context.Context, _ string, f storage.File, _ api.Checksum, r io.Reader) (string, error) {
 	k.file = f
 	k.got, k.err = io.ReadAll(r)
 	return "UPID:", nil
@@ -38,14 +38,14 @@ func FuzzUploads(f *testing.F) {
 	f.Add([]byte(strings.Replace(good, "\r\n--b--", "", 1)))
 	f.Add([]byte(good[:70] + good))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		k := &taker{}
+		k := &recordingStorage{}
 		h := NewFiles(k)
 		r := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(string(body)))
 		r.Header.Set("Content-Type", "multipart/form-data; boundary=b")
 		users, _ := access.Parse(nil)
 		_, err := h.receive(r, &rest.Call{Who: users.Rights("joe@pve"), Args: rest.Args{"node": "n1", "storage": "nas"}})
 		if err == nil && (k.file.Content != storage.ISO && k.file.Content != storage.Import || k.file.Name == "" || len(k.file.Name) > 4*255) {
-			t.Errorf("%q is taken as %+v", body, k.file)
+			t.Errorf("%q is parsed as %+v", body, k.file)
 		}
 		if k.err == nil && len(k.got) > len(body) {
 			t.Errorf("%d bytes of %d", len(k.got), len(body))
@@ -53,7 +53,7 @@ func FuzzUploads(f *testing.F) {
 		if err != nil {
 			phrase := rest.AsError(err).Phrase()
 			if strings.ContainsAny(phrase, "\r\n\x00") {
-				t.Errorf("%q would stand in the status line", phrase)
+				t.Errorf("%q would appear in the status line", phrase)
 			}
 		}
 	})

@@ -76,7 +76,7 @@ func vmidParamNamed(name string) rest.Param {
 
 func noReplication(id string) error { return rest.NotFoundf("no such replication job '%s'", id) }
 
-// replicationRow is a job as its file has it.
+// replicationRow returns a job's configuration.
 func replicationRow(r api.Replication) rest.Object {
 	o := rest.SectionObject(r.Values, "disable", "strict")
 	for _, key := range []string{"rate", "max-loss"} {
@@ -91,7 +91,7 @@ func replicationRow(r api.Replication) rest.Object {
 	return o
 }
 
-// stateRow is the job with how it goes.
+// stateRow returns a job's configuration and state.
 func (h *Replication) stateRow(r api.Replication) rest.Object {
 	o := replicationRow(r)
 	o["vmtype"] = h.guests.Kind(r.Guest).Type()
@@ -213,7 +213,7 @@ func (h *Replication) replicationRemove(ctx context.Context, c *rest.Call) (any,
 	return nil, h.replications.RemoveReplication(ctx, c.Args["id"], c.Args.Bool("keep"), c.Args.Bool("force"))
 }
 
-// replicationStates are the jobs of the node's guests that the asker may see.
+// replicationStates returns the jobs of this node's guests that the caller may see.
 func (h *Replication) replicationStates(ctx context.Context, c *rest.Call) (any, error) {
 	all, _, err := h.replications.Replications(ctx)
 	out := []rest.Object{}

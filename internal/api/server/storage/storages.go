@@ -112,7 +112,7 @@ func (h *Storages) storageConfig(ctx context.Context, c *rest.Call) (any, error)
 	return out, nil
 }
 
-// storageSection is a storage as storage.cfg has it, with what it does not say and every client asks for.
+// storageSection returns a storage's section of storage.cfg, plus the implicit values that all clients expect.
 func storageSection(si api.StorageInfo) rest.Object {
 	o := rest.Object{}
 	for key, value := range si.Keys {
@@ -199,8 +199,8 @@ func (h *Storages) storageRemove(ctx context.Context, c *rest.Call) (any, error)
 	return nil, h.storages.RemoveStorage(ctx, c.Args["storage"])
 }
 
-// wantsStorage says whether a node's list is to have the storage. As in Proxmox VE, one that is not for the node is left out when a content is asked for, and with enabled those that no
-// node uses.
+// wantsStorage reports whether a node's list includes the storage. As in Proxmox VE, a content filter omits storages
+// that are not enabled on the node, and enabled omits disabled ones.
 func wantsStorage(c *rest.Call, si api.StorageInfo) bool {
 	switch {
 	case c.Args.Has("storage") && c.Args["storage"] != si.Storage:
@@ -217,7 +217,7 @@ func sharedBetween(si api.StorageInfo, node, other string) bool {
 	return si.Shared && render.StorageEnabledOn(si, node) && render.StorageEnabledOn(si, other)
 }
 
-// storageList shows what this node sees of each storage.
+// storageList returns this node's view of each storage.
 func (h *Storages) storageList(ctx context.Context, c *rest.Call) (any, error) {
 	list, err := h.storages.ListStorages(ctx)
 	if err != nil {
@@ -280,7 +280,7 @@ func (h *Storages) content(ctx context.Context, c *rest.Call) (any, error) {
 		}
 	}
 	out := []rest.Object{}
-	for _, v := range seenVolumes(c, vols) {
+	for _, v := range visibleVolumes(c, vols) {
 		if c.Args.Has("content") && !hasContent(v.Content, c.Args["content"]) || c.Args.Has("vmid") && v.VMID != c.Args.VMID() {
 			continue
 		}
@@ -290,7 +290,7 @@ func (h *Storages) content(ctx context.Context, c *rest.Call) (any, error) {
 	return append(out, backups...), err
 }
 
-// volumeRow calls the format of a CD's image what Proxmox VE calls it.
+// volumeRow reports the format of an ISO image as "iso", as Proxmox VE does.
 func volumeRow(v storage.Volume) rest.Object {
 	o := rest.Object{"volid": v.ID, "format": string(v.Format), "size": v.Size, "used": v.Used, "content": v.Content}
 	if v.Content == storage.ISO {
@@ -308,7 +308,7 @@ func volumeRow(v storage.Volume) rest.Object {
 	return o
 }
 
-// allocate answers with the volume's id at once, not with a task: so does Proxmox VE.
+// allocate returns the volume ID synchronously instead of a task, as Proxmox VE does.
 func (h *Storages) allocate(ctx context.Context, c *rest.Call) (any, error) {
 	size, err := parseSize(c.Args["size"])
 	if err != nil {
@@ -324,7 +324,7 @@ func (h *Storages) allocate(ctx context.Context, c *rest.Call) (any, error) {
 	return v.ID, nil
 }
 
-// volumeID is the volume in the path, which may be written with its storage or without.
+// volumeID returns the full ID of the volume in the path, which may omit its storage.
 func volumeID(c *rest.Call) (string, error) {
 	name, volume := c.Args["storage"], c.Args["volume"]
 	store, _, full := strings.Cut(volume, ":")
@@ -350,7 +350,7 @@ func (h *Storages) volume(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	all = seenVolumes(c, all)
+	all = visibleVolumes(c, all)
 	i := slices.IndexFunc(all, func(v storage.Volume) bool { return v.ID == id })
 	if i < 0 {
 		return nil, rest.NotFoundf("volume '%s' does not exist", id)
@@ -396,9 +396,9 @@ func MaySetLocation(c *rest.Call) error {
 	return nil
 }
 
-// seenVolumes leaves out the disks of guests that the caller may not see, and snippets unless the caller has access
-// to all guests.
-func seenVolumes(c *rest.Call, list []storage.Volume) []storage.Volume {
+// visibleVolumes omits the disks of guests that the caller may not see, and snippets unless the caller has access to
+// all guests.
+func visibleVolumes(c *rest.Call, list []storage.Volume) []storage.Volume {
 	if c.Who.Has("/storage/"+c.Args["storage"], "Datastore.Allocate") {
 		return slices.Clone(list)
 	}

@@ -16,9 +16,9 @@ const (
 	priInfo  = 6
 )
 
-// clusterLog says when the tasks of all nodes that answer began and ended, as far as the asker may see them, the newest first.
+// clusterLog returns the starts and ends of the tasks that the caller may see on all responding nodes, newest first.
 func (h *Handler) clusterLog(ctx context.Context, c *rest.Call) (any, error) {
-	all, _, err := h.tasksOfAll(ctx, c)
+	all, _, err := h.tasksByNode(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -34,11 +34,11 @@ func (h *Handler) clusterLog(ctx context.Context, c *rest.Call) (any, error) {
 	return rows[:min(c.Args.Int("max", defaultLimit), int64(len(rows)))], nil
 }
 
-// logOf words it as Proxmox VE does, for programs that look for it.
+// logOf returns a task's log entries in Proxmox VE's wording, which programs match.
 func logOf(t model.Task) []rest.Object {
 	f, _ := parseUPID(t.UPID)
 	line := func(at int64, priority int, msg string) rest.Object {
-		id := fnv.New32a() // clients tell the lines of a node apart by it
+		id := fnv.New32a() // clients identify a node's entries by it
 		_, _ = id.Write([]byte(msg))
 		return rest.Object{
 			"uid": id.Sum32(), "time": at, "pri": priority, "tag": "task", "pid": f.pid, "node": t.Node,

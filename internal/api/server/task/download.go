@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// logRoute answers with a page of lines or, with download, the whole log as a text file.
+// logRoute returns a page of lines or, with download, the whole log as a text file.
 func (h *Handler) logRoute() rest.Route {
 	rt := rest.OnNode("GET /nodes/{node}/tasks/{upid}/log", nil, rest.Count("start"), rest.Count("limit"),
 		rest.Flag("download"))

@@ -43,7 +43,7 @@ func (h *Handler) Routes() []rest.Route {
 		rest.MemberOnly(rest.Handle("GET /sauh/tasks", h.allTasks)),
 		rest.OnNode("GET /sauh/nodes/{node}/tasks", func(ctx context.Context, c *rest.Call) (any, error) {
 			tasks, err := h.tasks.ListTasks(ctx)
-			return rest.OrEmpty(seenTasks(c, c.Node, tasks), err)
+			return rest.OrEmpty(visibleTasks(c, c.Node, tasks), err)
 		}),
 		rest.OnNode("GET /sauh/nodes/{node}/tasks/{upid}", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.task(ctx, c)
@@ -51,7 +51,7 @@ func (h *Handler) Routes() []rest.Route {
 	}
 }
 
-// defaultLimit is how many tasks or log lines come at a time if nobody asks for more, as in Proxmox VE.
+// defaultLimit is the default page size for tasks and log lines, as in Proxmox VE.
 const defaultLimit = 50
 
 // upidFields are the numbers that a UPID carries.
@@ -87,7 +87,7 @@ func withTokenID(row rest.Object) rest.Object {
 	return row
 }
 
-// taskList prints the newest first.
+// taskList lists this node's tasks, newest first.
 func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 	for _, status := range statusFilter(c.Args) {
 		if !slices.Contains([]string{"ok", "warning", "error", "unknown"}, status) {
@@ -101,7 +101,7 @@ func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 	slices.SortStableFunc(tasks, newestFirst)
 	rows := []rest.Object{}
 	for _, t := range tasks {
-		if !wantTask(t, c.Args) || mayTask(c, t.UPID, "Sys.Audit") != nil {
+		if !wantTask(t, c.Args) || mayAccessTask(c, t.UPID, "Sys.Audit") != nil {
 			continue
 		}
 		row := withTokenID(listedTask(t))
@@ -118,8 +118,9 @@ func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 	return rest.WithTotal(rows, total), nil
 }
 
-// tasksOfAll has those of all nodes that answer, as far as the asker may see them; silent are the nodes that should answer, too.
-func (h *Handler) tasksOfAll(ctx context.Context, c *rest.Call) (all map[string][]model.Task, silent []string, err error) {
+// tasksByNode returns the tasks that the caller may see on each responding node, and the online nodes that did not
+// respond.
+func (h *Handler) tasksByNode(ctx context.Context, c *rest.Call) (all map[string][]model.Task, unresponsive []string, err error) {
 	st, err := h.cluster.Status(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -130,27 +131,27 @@ func (h *Handler) tasksOfAll(ctx context.Context, c *rest.Call) (all map[string]
 	for _, node := range rest.Reachable(st) {
 		tasks, ok := all[node]
 		if !ok {
-			silent = append(silent, node)
+			unresponsive = append(unresponsive, node)
 			continue
 		}
-		all[node] = seenTasks(c, node, tasks)
+		all[node] = visibleTasks(c, node, tasks)
 	}
-	return all, silent, nil
+	return all, unresponsive, nil
 }
 
-// seenTasks leaves those that the asker began himself or may see on their node.
-func seenTasks(c *rest.Call, node string, tasks []model.Task) []model.Task {
+// visibleTasks keeps the tasks that the caller started or may audit on their node.
+func visibleTasks(c *rest.Call, node string, tasks []model.Task) []model.Task {
 	return slices.DeleteFunc(tasks, func(t model.Task) bool {
-		return mayTask(&rest.Call{Who: c.Who, Node: node}, t.UPID, "Sys.Audit") != nil
+		return mayAccessTask(&rest.Call{Who: c.Who, Node: node}, t.UPID, "Sys.Audit") != nil
 	})
 }
 
 func (h *Handler) allTasks(ctx context.Context, c *rest.Call) (any, error) {
-	all, silent, err := h.tasksOfAll(ctx, c)
+	all, unresponsive, err := h.tasksByNode(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	list := api.TaskList{Tasks: []model.Task{}, Silent: silent}
+	list := api.TaskList{Tasks: []model.Task{}, Silent: unresponsive}
 	for _, tasks := range all {
 		list.Tasks = append(list.Tasks, tasks...)
 	}
@@ -158,19 +159,19 @@ func (h *Handler) allTasks(ctx context.Context, c *rest.Call) (any, error) {
 	return list, nil
 }
 
-// newestOfEach is how many tasks of each node the cluster's list has: about as many as in Proxmox VE.
-const newestOfEach = 25
+// maxTasksPerNode bounds each node's tasks in the cluster's list, roughly as in Proxmox VE.
+const maxTasksPerNode = 25
 
-// clusterTasks has the newest tasks of all nodes that answer, as far as the asker may see them.
+// clusterTasks returns the newest tasks that the caller may see on all responding nodes.
 func (h *Handler) clusterTasks(ctx context.Context, c *rest.Call) (any, error) {
-	all, _, err := h.tasksOfAll(ctx, c)
+	all, _, err := h.tasksByNode(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	rows := []rest.Object{}
 	for _, tasks := range all {
 		slices.SortStableFunc(tasks, newestFirst)
-		for _, t := range tasks[:min(newestOfEach, len(tasks))] {
+		for _, t := range tasks[:min(maxTasksPerNode, len(tasks))] {
 			rows = append(rows, listedTask(t))
 		}
 	}
@@ -182,7 +183,7 @@ func (h *Handler) clusterTasks(ctx context.Context, c *rest.Call) (any, error) {
 
 func newestFirst(a, b model.Task) int { return cmp.Compare(b.Start, a.Start) }
 
-// listedTask has an end if there was one.
+// listedTask returns a task's row, with the end time and status if it has finished.
 func listedTask(t model.Task) rest.Object {
 	o := taskRow(t)
 	if t.End != 0 {
@@ -224,20 +225,20 @@ func wantTask(t model.Task, a rest.Args) bool {
 	return false
 }
 
-// noTask is status 400, which clients take for "not known yet, ask again".
+// noTask returns status 400, which clients treat as "not known yet, retry".
 func noTask() error {
 	e := rest.InvalidParam("upid", "no such task")
 	e.Kind = api.KindOf(model.ErrNotFound)
 	return e
 }
 
-// checkUPID gives the task that the path names, if the asker began it himself or has privilege on the node.
+// checkUPID returns the task ID in the path if the caller started the task or has privilege on the node.
 func checkUPID(c *rest.Call, privilege string) (string, error) {
 	upid := c.Args["upid"]
 	if _, ok := parseUPID(upid); !ok {
 		return "", rest.InvalidParam("upid", "unable to parse worker upid '%s'", upid)
 	}
-	return upid, mayTask(c, upid, privilege)
+	return upid, mayAccessTask(c, upid, privilege)
 }
 
 func (h *Handler) task(ctx context.Context, c *rest.Call) (model.Task, error) {
@@ -265,7 +266,7 @@ func (h *Handler) taskStatus(ctx context.Context, c *rest.Call) (any, error) {
 	return o, nil
 }
 
-// taskLog is never empty: a client gives up when it is, three times in a row.
+// taskLog never returns an empty log, because a client gives up after three in a row.
 func (h *Handler) taskLog(ctx context.Context, c *rest.Call) (any, error) {
 	upid, err := checkUPID(c, "Sys.Audit")
 	if err != nil {
@@ -300,9 +301,9 @@ func (h *Handler) taskCancel(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, err
 }
 
-// mayTask returns nil if who began the task himself, or has privilege on its node. A user may also see what his tokens began.
-// The task's id says who began it, and nobody finds a task by an id that has another name in it.
-func mayTask(c *rest.Call, upid, privilege string) error {
+// mayAccessTask returns nil if the caller or one of its tokens started the task, or the caller has privilege on its
+// node. The user in the task ID can be trusted, because an ID with another name matches no task.
+func mayAccessTask(c *rest.Call, upid, privilege string) error {
 	if rest.StartedTask(c.Who, upid) {
 		return nil
 	}

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// emptyLists are lists of such things; whatever they are filtered by, they are empty.
+// emptyLists are the paths that always return an empty list, whatever the filters.
 const emptyLists = `/cluster/mapping/dir
 /cluster/mapping/pci
 /cluster/mapping/usb
@@ -15,8 +15,8 @@ const emptyLists = `/cluster/mapping/dir
 /cluster/sdn/dns
 /cluster/metrics/server`
 
-// absent are single things of this kind, each with the words in which clients look for "does not exist".
-const absent = `/cluster/mapping/dir/{id} mapping '{id}' does not exist
+// missingObjects are the paths of single objects, each with the "does not exist" message that clients match.
+const missingObjects = `/cluster/mapping/dir/{id} mapping '{id}' does not exist
 /cluster/mapping/pci/{id} mapping '{id}' does not exist
 /cluster/mapping/usb/{id} mapping '{id}' does not exist
 /cluster/metrics/server/{id} status server entry '{id}' does not exist`
@@ -29,24 +29,24 @@ func Routes() []rest.Route {
 		}),
 	}
 	for path := range strings.SplitSeq(emptyLists, "\n") {
-		out = append(out, none(path, func(*rest.Call) (any, error) { return []rest.Object{}, nil }))
+		out = append(out, getRoute(path, func(*rest.Call) (any, error) { return []rest.Object{}, nil }))
 	}
-	for line := range strings.SplitSeq(absent, "\n") {
+	for line := range strings.SplitSeq(missingObjects, "\n") {
 		path, text, _ := strings.Cut(line, " ")
-		out = append(out, none(path, func(c *rest.Call) (any, error) {
-			said := strings.ReplaceAll(text, "{node}", c.Node)
+		out = append(out, getRoute(path, func(c *rest.Call) (any, error) {
+			message := strings.ReplaceAll(text, "{node}", c.Node)
 			for name, value := range c.Args {
-				said = strings.ReplaceAll(said, "{"+name+"}", value)
+				message = strings.ReplaceAll(message, "{"+name+"}", value)
 			}
-			return nil, rest.NotFoundf("%s", said)
+			return nil, rest.NotFoundf("%s", message)
 		}))
 	}
 	return out
 }
 
-// none is the route that reads path, with every parameter that Proxmox VE has there.
-func none(path string, answer func(*rest.Call) (any, error)) rest.Route {
+// getRoute returns a GET route for path that accepts all of Proxmox VE's parameters.
+func getRoute(path string, respond func(*rest.Call) (any, error)) rest.Route {
 	return rest.WithSchemaParams(rest.Handle("GET "+path, func(_ context.Context, c *rest.Call) (any, error) {
-		return answer(c)
+		return respond(c)
 	}))
 }

@@ -5,19 +5,21 @@ import (
 	"strings"
 )
 
-// Rights are what one user or token may do. They remember what they worked out, so they belong to one request and one goroutine.
+// Privileges evaluates what one user or token may do. It caches its results, so it belongs to one request and one
+// goroutine.
 type Rights struct {
 	cfg *Config
 	id  string
-	// owner is set for a token that has fewer rights than its user.
+	// owner is set for a token with privilege separation.
 	owner *Rights
 	pools map[string]Grants // roles on "/vms/…" and "/storage/…" that come from pools
-	known map[string]Grants // privileges by path
+	cache map[string]Grants // cached privileges by path
 }
 
-// Rights gives those of "name@realm" or "name@realm!token". Who does not exist has none; whether the user may log in is not asked here.
+// Privileges returns the privileges of "name@realm" or "name@realm!token". An unknown ID has none. It does not check
+// whether the user may log in.
 func (c *Config) Rights(id string) *Rights {
-	r := &Rights{cfg: c, id: id, known: map[string]Grants{}}
+	r := &Rights{cfg: c, id: id, cache: map[string]Grants{}}
 	owner, _, isToken := SplitToken(id)
 	if !isToken {
 		return r
@@ -35,10 +37,10 @@ func (c *Config) Rights(id string) *Rights {
 	return r
 }
 
-// ID is the user or token whose rights these are.
+// ID returns the user or token that has these privileges.
 func (r *Rights) ID() string { return r.id }
 
-// holder is whose entries count: for a token that has all rights of its user, the user.
+// holder returns the subject whose ACL entries apply: for a token without privilege separation, its user.
 func (r *Rights) holder() string {
 	if owner, _, isToken := SplitToken(r.id); isToken && r.owner == nil {
 		return owner
@@ -46,32 +48,32 @@ func (r *Rights) holder() string {
 	return r.id
 }
 
-// Has reports whether privilege is granted on path, which need not be in its normal form.
+// Has reports whether privilege is granted on path, which need not be normalized.
 func (r *Rights) Has(path, privilege string) bool {
 	_, ok := r.On(path)[privilege]
 	return ok
 }
 
-// On gives the privileges on path. The caller does not change them.
+// On returns the privileges on path. The caller must not modify them.
 func (r *Rights) On(path string) Grants {
 	path, ok := NormalizePath(path)
 	if !ok {
 		return nil
 	}
-	kin := path
-	if i := strings.LastIndexByte(path, '/'); i > 0 && !r.apart(path) {
-		kin = path[:i] + "/*" // no path has a star
+	cacheKey := path
+	if i := strings.LastIndexByte(path, '/'); i > 0 && !r.hasOwnGrants(path) {
+		cacheKey = path[:i] + "/*" // cannot collide: no path contains a star
 	}
-	if known, ok := r.known[kin]; ok {
+	if known, ok := r.cache[cacheKey]; ok {
 		return known
 	}
-	r.known[kin] = r.workOut(path)
-	return r.known[kin]
+	r.cache[cacheKey] = r.compute(path)
+	return r.cache[cacheKey]
 }
 
-// apart says whether rights on path can differ from those on its neighbours: because somebody was given some there, or by a pool.
-func (r *Rights) apart(path string) bool {
-	return r.cfg.ACL[path] != nil || r.pooled()[path] != nil || r.owner != nil && r.owner.apart(path)
+// hasOwnGrants reports whether the privileges on path can differ from its siblings', because of an ACL entry or a pool.
+func (r *Rights) hasOwnGrants(path string) bool {
+	return r.cfg.ACL[path] != nil || r.pooled()[path] != nil || r.owner != nil && r.owner.hasOwnGrants(path)
 }
 
 func (r *Rights) pooled() map[string]Grants {
@@ -81,7 +83,7 @@ func (r *Rights) pooled() map[string]Grants {
 	return r.pools
 }
 
-func (r *Rights) workOut(path string) Grants {
+func (r *Rights) compute(path string) Grants {
 	out := Grants{}
 	if r.holder() == Root {
 		for p := range r.cfg.Roles[Administrator] {
@@ -105,7 +107,7 @@ func (r *Rights) workOut(path string) Grants {
 	return out
 }
 
-// roles are those of the access control list, and of the pools that the path's guest or storage is in.
+// roles returns the roles on path from the ACL, and from the pools that its guest or storage is in.
 func (r *Rights) roles(path string) Grants {
 	roles := r.cfg.rolesOn(r.holder(), path)
 	pooled := r.pooled()[path]
@@ -123,10 +125,10 @@ func (r *Rights) roles(path string) Grants {
 	return roles
 }
 
-func (c *Config) poolRoles(who string) map[string]Grants {
+func (c *Config) poolRoles(subject string) map[string]Grants {
 	out := map[string]Grants{}
 	for name, p := range c.Pools {
-		roles := c.rolesOn(who, "/pool/"+name)
+		roles := c.rolesOn(subject, "/pool/"+name)
 		var members []string
 		for id := range p.Guests {
 			members = append(members, "/vms/"+id.String())
@@ -144,11 +146,11 @@ func (c *Config) poolRoles(who string) map[string]Grants {
 	return out
 }
 
-// rolesOn goes from "/" down to path. What is granted further down replaces what came from above, and on one path what is
-// granted to the token or user itself counts instead of what its groups have.
-func (c *Config) rolesOn(who, path string) Grants {
+// rolesOn walks from "/" down to path. Grants on a deeper path replace inherited ones. On each path, grants to the
+// token or user take precedence over those to its groups.
+func (c *Config) rolesOn(subject, path string) Grants {
 	roles := Grants{}
-	for _, step := range steps(path) {
+	for _, step := range pathPrefixes(path) {
 		e := c.ACL[step]
 		if e == nil {
 			continue
@@ -167,12 +169,12 @@ func (c *Config) rolesOn(who, path string) Grants {
 			}
 			return len(found) > 0
 		}
-		if holds(e.Tokens[who]) || holds(e.Users[who]) {
+		if holds(e.Tokens[subject]) || holds(e.Users[subject]) {
 			continue
 		}
 		var groups []Grants
 		for name, grants := range e.Groups {
-			if g := c.Groups[name]; g != nil && g.Members[who] {
+			if g := c.Groups[name]; g != nil && g.Members[subject] {
 				groups = append(groups, grants)
 			}
 		}
@@ -184,8 +186,8 @@ func (c *Config) rolesOn(who, path string) Grants {
 	return roles
 }
 
-// steps are the paths from "/" to path: "/", "/vms", "/vms/100".
-func steps(path string) []string {
+// pathPrefixes returns the paths from "/" to path: "/", "/vms", "/vms/100".
+func pathPrefixes(path string) []string {
 	out := []string{"/"}
 	for i := 1; i < len(path); i++ {
 		if path[i] == '/' {
@@ -198,7 +200,8 @@ func steps(path string) []string {
 	return out
 }
 
-// Everywhere gives the privileges on all paths that user.cfg names and on the top ones; paths without any are left out.
+// Everywhere returns the privileges on the top-level paths and on all paths that user.cfg names, omitting paths without
+// any.
 func (r *Rights) Everywhere() map[string]Grants {
 	out := map[string]Grants{}
 	add := func(path string) {
@@ -223,9 +226,9 @@ func (r *Rights) Everywhere() map[string]Grants {
 	return out
 }
 
-// Capabilities tell a user interface what to offer: by part of the API, the privileges that are granted anywhere in it.
+// Capabilities tells a user interface what to offer: for each area of the API, the privileges granted anywhere in it.
 func (r *Rights) Capabilities() map[string]map[string]bool {
-	parts := map[string]string{ // part → beginnings of its privileges
+	parts := map[string]string{ // area → prefixes of its privileges
 		"vms": "VM. Permissions.Modify", "access": "User. Group. Permissions.Modify", "storage": "Datastore. Permissions.Modify",
 		"nodes": "Sys. Permissions.Modify", "sdn": "SDN. Permissions.Modify", "dc": "Sys.Audit Sys.Modify SDN.",
 		"mapping": "Mapping. Permissions.Modify",
@@ -234,7 +237,7 @@ func (r *Rights) Capabilities() map[string]map[string]bool {
 	for part := range parts {
 		out[part] = map[string]bool{}
 	}
-	note := func(part string, grants Grants) {
+	record := func(part string, grants Grants) {
 		for p := range grants {
 			for _, begin := range strings.Fields(parts[part]) {
 				if strings.HasPrefix(p, begin) {
@@ -251,12 +254,12 @@ func (r *Rights) Capabilities() map[string]map[string]bool {
 		top, _, _ := strings.Cut(path[1:], "/")
 		switch top {
 		case "":
-			note("dc", r.On(path))
+			record("dc", r.On(path))
 		case "pool":
-			note("vms", r.On(path))
-			note("storage", r.On(path))
+			record("vms", r.On(path))
+			record("storage", r.On(path))
 		default:
-			note(top, r.On(path))
+			record(top, r.On(path))
 		}
 	}
 	return out

@@ -7,17 +7,17 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Book is all that a cluster keeps of who may do what. Each part is a file of its own.
+// Database holds a cluster's users, credentials, permissions and realms. Each part is stored in its own file.
 type Book struct {
 	*Config           // user.cfg and pools.cfg
-	Passwords Secrets // priv/shadow.cfg, by the name in the realm pve
+	Passwords Secrets // priv/shadow.cfg, by user name in the pve realm
 	Secrets   Secrets // priv/token.cfg, by token
 	Factors   Factors // priv/tfa.cfg
 	Keys      Keys    // priv/authkey.key
 	Realms    Realms  // domains.cfg and the files in priv/realm
 }
 
-// Paths of a book's files below the configuration directory. [PoolsFile] is one of them too.
+// Paths of a database's files below the configuration directory. [PoolsFile] and [IdentitiesFile] also belong to it.
 const (
 	UsersFile      = "user.cfg"
 	PasswordsFile  = "priv/shadow.cfg"
@@ -28,7 +28,7 @@ const (
 	ClientKeysFile = "priv/realm/openid.cfg"
 )
 
-// Files lists the paths that every book has. A directory realm also has its [BindPasswordFile].
+// Files lists the paths that every database has. A directory realm also has its [BindPasswordFile].
 func Files() []string {
 	return []string{
 		UsersFile, PasswordsFile, TokensFile, FactorsFile, TicketKeysFile, RealmsFile, ClientKeysFile, PoolsFile,
@@ -36,8 +36,9 @@ func Files() []string {
 	}
 }
 
-// ReadBook reads a book from the contents of its files by path; any of them may be missing. Invalid lines of user.cfg
-// are skipped, and unreadable realm files are ignored, because the cluster's own users can log in without them.
+// ReadDatabase parses a database from the contents of its files by path; any of them may be missing. Invalid lines of
+// user.cfg are skipped, and unreadable realm files are ignored, because the cluster's own users can log in without
+// them.
 func ReadBook(files map[string][]byte) (*Book, error) {
 	c, _ := Parse(files[UsersFile])
 	_ = c.ReadPools(files[PoolsFile]) // it is validated when it is written, and must not prevent a login
@@ -61,7 +62,7 @@ func ReadBook(files map[string][]byte) (*Book, error) {
 	return b, err
 }
 
-// Print is the inverse of [ReadBook]. The content of a file that is to be deleted is nil.
+// Print is the inverse of [ReadDatabase]. The content of a file that is to be deleted is nil.
 func (b *Book) Print() map[string][]byte {
 	files := map[string][]byte{
 		UsersFile: b.Config.Print(), PasswordsFile: b.Passwords.Print(":"), TokensFile: b.Secrets.Print(" "),
@@ -77,7 +78,8 @@ func (b *Book) Print() map[string][]byte {
 	return files
 }
 
-// Password is what is kept of a user's password: "" for the realm pam, whose passwords each host has for itself.
+// Password returns a user's stored password hash. It is "" outside the pve realm; each host keeps its own PAM
+// passwords.
 func (b *Book) Password(user string) string {
 	if name, realm, _ := SplitUser(user); realm == "pve" {
 		return b.Passwords[name]
@@ -85,7 +87,8 @@ func (b *Book) Password(user string) string {
 	return ""
 }
 
-// Credential is what is kept of that with which a user or a token logs in: another one is another person, perhaps.
+// Credential returns the stored hash of a user's password or a token's secret. If it changes, the ID may now belong to
+// somebody else.
 func (b *Book) Credential(id string) string {
 	if _, _, isToken := SplitToken(id); isToken {
 		return b.Secrets[id]
@@ -93,7 +96,8 @@ func (b *Book) Credential(id string) string {
 	return b.Password(id)
 }
 
-// MayLogIn is [Config.MayLogIn], and says that nobody of a realm that is gone can be used: the next one of its name may have another provider.
+// MayLogIn is [Config.MayLogIn], and also refuses the users of a deleted realm, because a new realm of that name may
+// have another provider.
 func (b *Book) MayLogIn(id string, now time.Time) error {
 	if err := b.Config.MayLogIn(id, now); err != nil {
 		return err
@@ -107,7 +111,7 @@ func (b *Book) MayLogIn(id string, now time.Time) error {
 	return err
 }
 
-// RemoveUser is [Config.RemoveUser] with all secrets of the user.
+// RemoveUser is [Config.RemoveUser], and also deletes the user's secrets.
 func (b *Book) RemoveUser(id string) error {
 	u, err := b.User(id)
 	if err != nil {
@@ -123,7 +127,7 @@ func (b *Book) RemoveUser(id string) error {
 	return b.Config.RemoveUser(id)
 }
 
-// RemoveToken is [Config.RemoveToken] with its secret.
+// RemoveToken is [Config.RemoveToken], and also deletes the token's secret.
 func (b *Book) RemoveToken(id string) error {
 	delete(b.Secrets, id)
 	return b.Config.RemoveToken(id)

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// EmptyNode has all guests that run on a node leave it while they run. It returns the UPID of the task.
+// DrainNode starts a task that live-migrates all running guests off a node.
 func (c *Client) EmptyNode(ctx context.Context, node string, o api.EmptyOptions) (upid string, err error) {
 	v := values("parallel", strconv.Itoa(o.Parallel))
 	if o.MemoryMiB != 0 {
