@@ -1,11 +1,10 @@
-// Package certs is the cluster's certificate authority and the TLS configurations made from it.
+// Package certs implements the cluster's certificate authority and the TLS configurations based on it.
 //
-// One CA per cluster signs one certificate per node, which serves as client and as server
-// certificate, for the store and for the API. The package reads no clock:
-// times are parameters. Users' passwords and API tickets are not its business.
+// One CA per cluster signs one certificate per node, which serves as both client and server certificate, for the store
+// and for the API. The package reads no clock: times are parameters. It does not handle user passwords or API tickets.
 //
-// Invariant: a connection built here is either authenticated by the cluster CA on both sides, or it is one of
-// the two exceptions that joining needs, [ServerOptionalClient] and [ClientByFingerprint]. Start reading with [NewCA].
+// Invariant: a connection built here is authenticated by the cluster CA on both sides, with two exceptions that joining
+// needs: [ServerOptionalClient] and [ClientByFingerprint]. Start reading at [NewCA].
 package certs
 
 import (
@@ -32,7 +31,7 @@ import (
 const (
 	// CAYears is how long a CA certificate is valid. A renewal keeps its key; see [Pair.Extended].
 	CAYears = 10
-	// NodeYears is how long a node's certificate is valid; the CA's own end cuts it.
+	// NodeYears is how long a node's certificate is valid, unless the CA expires sooner.
 	NodeYears = 10
 	// backdate lets a node whose clock is a little behind accept a new certificate.
 	backdate = 10 * time.Minute
@@ -47,7 +46,7 @@ type Pair struct {
 	Key  *ecdsa.PrivateKey
 }
 
-// NewCA makes the CA of the cluster named, valid for CAYears from now.
+// NewCA creates the CA of the named cluster, valid for CAYears from now.
 func NewCA(cluster string, now time.Time) (Pair, error) {
 	key, err := newKey()
 	if err != nil {
@@ -74,7 +73,7 @@ func NewCA(cluster string, now time.Time) (Pair, error) {
 	return pairOf(der, key)
 }
 
-// NewRequest makes a key for the node named and the PEM request that [Sign] turns into its certificate.
+// NewRequest generates a key for the named node, and the PEM request that [Pair.Sign] turns into its certificate.
 // addresses are the node's IPs.
 func NewRequest(node string, addresses []string) (key *ecdsa.PrivateKey, csrPEM []byte, err error) {
 	ips, err := parseIPs(addresses)
@@ -95,9 +94,9 @@ func NewRequest(node string, addresses []string) (key *ecdsa.PrivateKey, csrPEM 
 	return key, pem.EncodeToMemory(&pem.Block{Type: blockCSR, Bytes: der}), nil
 }
 
-// Sign makes a node's certificate from its request; p is the CA. Only the public key is taken from the request:
-// name and addresses are what the caller says, "localhost" and 127.0.0.1 are added.
-// Errors: ErrMismatch if the request is not signed by its own key.
+// Sign issues a node's certificate under the CA p. It takes only the public key from the request. The name and
+// addresses come from the caller, plus "localhost" and 127.0.0.1. It returns ErrMismatch if the request is not signed
+// by its own key.
 func (p Pair) Sign(csrPEM []byte, node string, addresses []string, now time.Time) (*x509.Certificate, error) {
 	ips, err := parseIPs(addresses)
 	if err != nil {
@@ -143,7 +142,7 @@ func (p Pair) create(t *x509.Certificate, key any) (_ *x509.Certificate, err err
 	return x509.ParseCertificate(signed)
 }
 
-// Issue makes a key and its certificate in one step, for the node that holds the CA, p.
+// Issue generates a key and its certificate in one step, for a node that holds the CA p.
 func (p Pair) Issue(node string, addresses []string, now time.Time) (Pair, error) {
 	key, csr, err := NewRequest(node, addresses)
 	if err != nil {
@@ -156,13 +155,13 @@ func (p Pair) Issue(node string, addresses []string, now time.Time) (Pair, error
 	return Pair{Cert: cert, Key: key}, nil
 }
 
-// Fingerprint is the SHA-256 of a certificate's DER form in lower-case hexadecimal.
+// Fingerprint returns the SHA-256 of a certificate's DER form in lower-case hexadecimal.
 func Fingerprint(cert *x509.Certificate) string {
 	sum := sha256.Sum256(cert.Raw)
 	return hex.EncodeToString(sum[:])
 }
 
-// plainFingerprint brings both forms to the first one.
+// plainFingerprint converts a fingerprint of the form AB:CD:… to that of [Fingerprint].
 func plainFingerprint(s string) string {
 	return strings.ToLower(strings.ReplaceAll(s, ":", ""))
 }
@@ -174,12 +173,12 @@ const (
 	blockKey  = "EC PRIVATE KEY"
 )
 
-// EncodeCert prints a certificate as PEM.
+// EncodeCert encodes a certificate as PEM.
 func EncodeCert(cert *x509.Certificate) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: blockCert, Bytes: cert.Raw})
 }
 
-// EncodeKey prints a private key as PEM.
+// EncodeKey encodes a private key as PEM.
 func EncodeKey(key *ecdsa.PrivateKey) ([]byte, error) {
 	der, err := x509.MarshalECPrivateKey(key)
 	if err != nil {
@@ -201,7 +200,7 @@ func ParseCert(pemText []byte) (*x509.Certificate, error) {
 	return cert, nil
 }
 
-// ParsePair reads a certificate and its key. ErrMismatch if they do not belong together.
+// ParsePair parses a certificate and its key. It returns ErrMismatch if they do not belong together.
 func ParsePair(certPEM, keyPEM []byte) (Pair, error) {
 	cert, err := ParseCert(certPEM)
 	if err != nil {
@@ -221,7 +220,7 @@ func ParsePair(certPEM, keyPEM []byte) (Pair, error) {
 	return Pair{Cert: cert, Key: key}, nil
 }
 
-// Save writes the certificate and the key, each by renaming a finished file with mode 0600 into place.
+// Save writes the certificate and the key, each atomically and with mode 0600.
 func (p Pair) Save(certFile, keyFile string) error {
 	key, err := EncodeKey(p.Key)
 	if err != nil {
@@ -275,7 +274,7 @@ func newKey() (*ecdsa.PrivateKey, error) {
 	return key, nil
 }
 
-// newSerial is random, so that nobody needs to remember which were given out.
+// newSerial returns a random serial number, so that issued ones need not be tracked.
 func newSerial() (*big.Int, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
 	if err != nil {

@@ -40,7 +40,7 @@ func issue(t *testing.T, ca certs.Pair, node string) certs.Pair {
 	return p
 }
 
-// handshake connects the two over a pipe and returns the server's view of the client and what each side says.
+// handshake connects the two over a pipe, and returns the client's name as the server sees it and each side's error.
 func handshake(t *testing.T, server, client *tls.Config) (peer string, serverErr, clientErr error) {
 	t.Helper()
 	a, b := net.Pipe()
@@ -227,7 +227,7 @@ func TestSigningTakesNothingButTheKeyFromTheRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if cert.Subject.CommonName != "n7" || cert.VerifyHostname("10.10.1.7") == nil || cert.VerifyHostname("admin") == nil || cert.IsCA {
-		t.Errorf("subject %s, names %v, addresses %v, CA %v; want those of n7 alone", cert.Subject, cert.DNSNames, cert.IPAddresses, cert.IsCA)
+		t.Errorf("subject %s, names %v, addresses %v, CA %v; want only those of n7", cert.Subject, cert.DNSNames, cert.IPAddresses, cert.IsCA)
 	}
 }
 

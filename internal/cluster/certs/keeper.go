@@ -105,7 +105,7 @@ func (k *Keeper) Renew(caKey []byte, addresses []string, now time.Time) error {
 		}
 	}
 	t := ca.template(old.Node.Cert.Subject.CommonName, ips, now)
-	t.NotBefore = earlier(t.NotBefore, old.Node.Cert.NotBefore) // so that no clock finds it too new
+	t.NotBefore = earlier(t.NotBefore, old.Node.Cert.NotBefore) // so that no node's clock finds it not yet valid
 	t.ExtraExtensions = extensionOf(endorsementsIn(old.Node.Cert))
 	cert, err := ca.create(t, old.Node.Key.Public())
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// recheck is how often the certificate behind a request in progress is checked again.
-const recheck = 2 * time.Second
+// recheckInterval is how often the certificate of a request in progress is checked again.
+const recheckInterval = 2 * time.Second
 
 type connKey struct{}
 
@@ -33,12 +33,12 @@ func Restrict(srv *http.Server, check func(*x509.Certificate) error, refuse func
 		conn, _ := r.Context().Value(connKey{}).(net.Conn)
 		done := make(chan struct{})
 		defer close(done)
-		defer time.AfterFunc(recheck, func() {
+		defer time.AfterFunc(recheckInterval, func() {
 			for check(cert) == nil {
 				select {
 				case <-done:
 					return
-				case <-time.After(recheck):
+				case <-time.After(recheckInterval):
 				}
 			}
 			_ = conn.Close() // the handler sees the error

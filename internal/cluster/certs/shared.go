@@ -19,10 +19,10 @@ func ParseWithKey(text []byte) (*tls.Certificate, error) {
 }
 
 // PrintWithKey is the inverse of [ParseWithKey].
-func PrintWithKey(cert tls.Certificate) ([]byte, error) { return printOwn(cert) }
+func PrintWithKey(cert tls.Certificate) ([]byte, error) { return encodeWithKey(cert) }
 
-// sharedTemplate describes the certificate of the cluster address. Its subject cannot be a node's name, and it is no
-// client certificate, so it admits nobody as a member.
+// sharedTemplate describes the certificate of the cluster address. Its subject cannot be a node's name, and it is not a
+// client certificate, so it cannot authenticate a member.
 func (p Pair) sharedTemplate(addr netip.Addr, name string, now time.Time) *x509.Certificate {
 	t := p.template("cluster address", []net.IP{addr.AsSlice()}, now)
 	t.DNSNames = slices.DeleteFunc([]string{name, "localhost"}, func(s string) bool { return s == "" })

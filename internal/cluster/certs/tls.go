@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// Clock tells the time that certificates are checked against. nil means the system's clock.
+// Clock returns the time against which certificates are checked. nil means the system clock.
 type Clock func() time.Time
 
-// TLSCertificate is the pair with the CA behind it, so that a peer which knows
-// only the CA's fingerprint finds the CA in the chain.
+// TLSCertificate returns the pair with the CA appended, so that a peer that knows only the CA's fingerprint finds the
+// CA in the chain.
 func (p Pair) TLSCertificate(ca *x509.Certificate) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{p.Cert.Raw, ca.Raw}, PrivateKey: p.Key, Leaf: p.Cert}
 }
 
-// ServerOptionalClient is the configuration of a member's server. It also lets clients in that show no certificate; one that is shown
-// must be of ca.
-// The caller looks at ConnectionState.VerifiedChains (see [PeerName]) before it does anything that only members may.
+// ServerOptionalClient returns the configuration of a member's server. It accepts clients without a certificate, but a
+// presented one must be signed by ca. The caller must check ConnectionState.VerifiedChains (see [PeerName]) before
+// doing anything that is reserved for members.
 func ServerOptionalClient(p Pair, ca *x509.Certificate, clock Clock) *tls.Config {
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
@@ -29,8 +29,8 @@ func ServerOptionalClient(p Pair, ca *x509.Certificate, clock Clock) *tls.Config
 	}
 }
 
-// Client is the configuration of a member that talks to another one: it shows its certificate and
-// demands one of ca for the host that it dialled.
+// Client returns the configuration for connecting to another member. It presents p, and requires a certificate from ca
+// for the dialed host.
 func Client(p Pair, ca *x509.Certificate, clock Clock) *tls.Config {
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
@@ -40,16 +40,15 @@ func Client(p Pair, ca *x509.Certificate, clock Clock) *tls.Config {
 	}
 }
 
-// ClientByFingerprint is the configuration of a node that knows the cluster only by its CA's fingerprint,
-// in either form, and has no certificate yet. The server must present a chain that ends in
-// exactly that CA and a certificate for serverName, the host that is dialled. Errors of the handshake: ErrMismatch, x509's.
+// ClientByFingerprint returns the configuration of a node that has no certificate yet and knows only the CA's
+// fingerprint, with or without colons. The server must present a chain that ends in exactly that CA, with a certificate
+// for serverName, the dialed host. The handshake fails with ErrMismatch or an x509 error.
 func ClientByFingerprint(fingerprint, serverName string, clock Clock) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		ServerName: serverName,
 		Time:       clock,
-		// The usual verification needs the CA, which arrives with this very
-		// handshake; VerifyConnection does all of it.
+		// Standard verification needs the CA, which arrives only with this handshake. VerifyConnection replaces it.
 		InsecureSkipVerify: true, //nolint:gosec // see above
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			_, err := verifyByFingerprint(cs.PeerCertificates, fingerprint, serverName, clock)
@@ -87,7 +86,7 @@ func verifyByFingerprint(chain []*x509.Certificate, fingerprint, serverName stri
 	return ca, nil
 }
 
-// PeerName is the node name in the certificate that the other side has proved to own, "" if it showed none.
+// PeerName returns the node name in the peer's verified certificate, or "" if it presented none.
 func PeerName(cs *tls.ConnectionState) string {
 	if cs == nil || len(cs.VerifiedChains) == 0 {
 		return ""

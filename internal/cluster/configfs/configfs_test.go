@@ -14,7 +14,7 @@ import (
 )
 
 func TestTheConfigurationIsReadAsFiles(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/storage.cfg", "dir: nas\n")
 	p.set("config/nodes/n2/qemu-server/101.conf", "memory: 64\n")
 	p.set("config/priv/fence/bmc", "secret\n")
@@ -44,7 +44,7 @@ func TestTheConfigurationIsReadAsFiles(t *testing.T) {
 }
 
 func TestWhatIsWrittenIsCommittedOnceWhenTheFileIsClosed(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.sh("(printf one; printf two; sleep 0.1; printf three) | dd of=notes bs=1 2>/dev/null")
 	p.want("notes", "onetwothree")
 	if puts, _ := p.changes(); puts != 1 {
@@ -64,10 +64,10 @@ func TestWhatIsWrittenIsCommittedOnceWhenTheFileIsClosed(t *testing.T) {
 }
 
 func TestABadFileIsRefusedAndTheOldOneStays(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/a.cfg", "good\n")
 	p.refused("cp /dev/stdin a.cfg <<E\nbad\nE", "Invalid argument")
-	p.refused("printf bad >.a.tmp && mv .a.tmp a.cfg", "cannot move") // what mv makes of EINVAL
+	p.refused("printf bad >.a.tmp && mv .a.tmp a.cfg", "cannot move") // mv's message for EINVAL
 	p.want("a.cfg", "good\n")
 	if got := p.sh("cat a.cfg .errors"); !strings.HasPrefix(got, "good\n") || strings.Count(got, "Z a.cfg: line 1: word: it is bad\n") < 2 { // a newer cp tries twice
 		t.Errorf("the reasons are\n%s", got)
@@ -77,7 +77,7 @@ func TestABadFileIsRefusedAndTheOldOneStays(t *testing.T) {
 }
 
 func TestWithoutAQuorumAllIsReadAndNothingWritten(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/a.cfg", "good\n")
 	p.mu.Lock()
 	p.quorum = false
@@ -91,7 +91,7 @@ func TestWithoutAQuorumAllIsReadAndNothingWritten(t *testing.T) {
 }
 
 func TestAFileThatSomebodyElseChangedIsNotPatched(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/a.cfg", "one\n")
 	cmd := exec.CommandContext(t.Context(), "dd", "of="+p.dir+"/a.cfg", "conv=notrunc", "oflag=append", "status=none")
 	in, err := cmd.StdinPipe()
@@ -113,7 +113,7 @@ func TestAFileThatSomebodyElseChangedIsNotPatched(t *testing.T) {
 }
 
 func TestTheToolsThatPeopleUseWork(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/a.cfg", "one used\n")
 	p.sh("sed -i s/one/two/ a.cfg")
 	p.want("a.cfg", "two used\n")
@@ -152,7 +152,7 @@ func TestTheToolsThatPeopleUseWork(t *testing.T) {
 }
 
 func TestWhatGitWritesAnewIsNeverGone(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	if _, err := exec.LookPath("git"); err != nil {
 		t.Skip(err)
 	}
@@ -176,12 +176,12 @@ func TestWhatGitWritesAnewIsNeverGone(t *testing.T) {
 		t.Errorf("after git rm there are %s", got)
 	}
 	testutil.Eventually(p.t, "b.cfg is deleted", func() bool { return p.get("b.cfg") == "none" })
-	testutil.Eventually(p.t, "a.cfg is kept, and the reason told", func() bool { return strings.Contains(p.sh("cat .errors"), "a.cfg: somebody needs it") })
+	testutil.Eventually(p.t, "a.cfg is kept, and the reason is recorded", func() bool { return strings.Contains(p.sh("cat .errors"), "a.cfg: it is in use") })
 	testutil.Eventually(p.t, "a.cfg shows again", func() bool { _, err := p.try("test -e a.cfg"); return err == nil })
 }
 
 func TestAGuestIsRenamedByTheChanger(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/nodes/n2/qemu-server/101.conf", "memory: 64\n")
 	p.sh("mv nodes/n2/qemu-server/101.conf qemu-server/")
 	_, renamed := p.changes()
@@ -194,7 +194,7 @@ func TestAGuestIsRenamedByTheChanger(t *testing.T) {
 }
 
 func TestTheMadeFilesHaveTheFormThatScriptsKnow(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/nodes/n2/qemu-server/101.conf", "memory: 64\n")
 	p.set("config/storage.cfg", "")
 	var got struct {
@@ -204,7 +204,7 @@ func TestTheMadeFilesHaveTheFormThatScriptsKnow(t *testing.T) {
 		Data     []struct{ Node, Msg string }
 		Storage  int64 `json:"storage.cfg"`
 	}
-	for _, name := range madeFiles() {
+	for _, name := range generatedFiles() {
 		if name != errorsFile {
 			must(t, json.Unmarshal([]byte(p.sh("cat "+name)), &got))
 		}
@@ -217,12 +217,12 @@ func TestTheMadeFilesHaveTheFormThatScriptsKnow(t *testing.T) {
 	}
 }
 
-// A server that hangs, seen from outside: nothing comes from it any more.
+// To the unmounter, a hung agent is one that stops pinging.
 func TestAMountWhoseAgentIsSilentIsTakenAwayAndComesBack(t *testing.T) {
-	p := mounting(t, "/proc/self/exe", "unmount")
+	p := newFixture(t, "/proc/self/exe", "unmount")
 	before, err := sys.MountedOn(p.dir)
 	must(t, err)
-	// The agent beats once a second, which is longer than the patience of this test's process.
+	// The agent's ping interval exceeds the timeout of this test's unmounter.
 	testutil.Eventually(p.t, "it is another mount", func() bool {
 		now, err := sys.MountedOn(p.dir)
 		return err == nil && now.Source != "" && now.Source != before.Source
@@ -230,7 +230,7 @@ func TestAMountWhoseAgentIsSilentIsTakenAwayAndComesBack(t *testing.T) {
 }
 
 func TestAnotherFileSystemIsNotMountedOver(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	dir := t.TempDir()
 	must(t, sys.Mount{Source: "none", Target: dir, Type: "tmpfs"}.Do())
 	_, err := mount(dir, p.config)
@@ -241,7 +241,7 @@ func TestAnotherFileSystemIsNotMountedOver(t *testing.T) {
 }
 
 func TestAMountThatWasLeftIsReplaced(t *testing.T) {
-	config, dir := mounting(t).config, t.TempDir() // nobody mounts it anew there
+	config, dir := newFixture(t).config, t.TempDir() // nothing remounts this directory
 	old, err := mount(dir, config)
 	must(t, err)
 	m, err := mount(dir, config)
@@ -249,12 +249,12 @@ func TestAMountThatWasLeftIsReplaced(t *testing.T) {
 	if now, err := sys.MountedOn(dir); err != nil || now.Source != m.name || m.name == old.name {
 		t.Errorf("%+v is mounted, %v", now, err)
 	}
-	m.end()
-	old.end()
+	m.unmount()
+	old.unmount()
 }
 
 func TestContainersHaveADirectoryALinkAndATypeInTheList(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("vmid/200", "n1 lxc")
 	p.set("config/nodes/n1/lxc/200.conf", "hostname: box\n")
 	p.set("config/nodes/n1/lxc/201.conf", "from an earlier version\n")
@@ -268,7 +268,7 @@ func TestContainersHaveADirectoryALinkAndATypeInTheList(t *testing.T) {
 }
 
 func TestTheLinkForContainersHidesNoFileOfAnEarlierVersion(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/lxc/200.conf", "old\n")
 	if got := p.sh("echo new >>lxc/200.conf && cat lxc/200.conf && rm lxc/200.conf"); got != "old\nnew\n" {
 		t.Errorf("got %q", got)

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// dir is a directory of the configuration. Local files in it are the embedded node's.
+// dir is a configuration directory. The embedded node serves the local files in it.
 type dir struct {
 	fs.LoopbackNode
 	t *tree
@@ -29,11 +29,11 @@ var (
 )
 
 const (
-	// keptPlaces is how long the kernel keeps the names that are always there: nobody can take them away, unless a node leaves.
-	keptPlaces = time.Second
-	// keptNames is how long it keeps the names of files, and nothing of what they say. One that is gone meanwhile tells whoever comes by its name to look
-	// again (ESTALE), which the kernel does by itself.
-	keptNames = time.Second
+	// fixedEntryTTL is how long the kernel caches the names that always exist. They disappear only when a node leaves.
+	fixedEntryTTL = time.Second
+	// fileEntryTTL is how long the kernel caches file names, but never their content. A file that has disappeared in
+	// the meantime returns ESTALE, and the kernel then repeats the lookup.
+	fileEntryTTL = time.Second
 )
 
 func (d *dir) at(name string) string { return path.Join(d.Path(nil), name) }
@@ -46,19 +46,19 @@ func (d *dir) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.
 	}
 	if to, ok := d.t.links()[p]; ok {
 		out.Mode, out.Size = fuse.S_IFLNK|0o777, uint64(len(to))
-		out.SetEntryTimeout(keptPlaces)
+		out.SetEntryTimeout(fixedEntryTTL)
 		return d.NewInode(ctx, &fs.MemSymlink{Data: []byte(to)}, identity(p, fuse.S_IFLNK)), 0
 	}
 	if data, _, ok := d.t.content(p); ok {
 		d.t.describe(p, false, len(data), &out.Attr)
-		out.SetEntryTimeout(keptNames)
+		out.SetEntryTimeout(fileEntryTTL)
 		return d.NewInode(ctx, &file{t: d.t, path: p}, d.t.fileIdentity(p)), 0
 	}
 	if !d.t.isDir(p) {
 		return nil, syscall.ENOENT
 	}
-	if isPlace(d.t.Snapshot(), p) {
-		out.SetEntryTimeout(keptPlaces)
+	if isFixedDir(d.t.Snapshot(), p) {
+		out.SetEntryTimeout(fixedEntryTTL)
 	}
 	return d.child(ctx, p, out), 0
 }
@@ -74,12 +74,12 @@ func (d *dir) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) sys
 	return 0
 }
 
-// Setattr implements fs.NodeSetattrer: the place of a directory decides who may do what, so nothing changes.
+// Setattr implements fs.NodeSetattrer. It changes nothing, because a directory's path determines its permissions.
 func (d *dir) Setattr(ctx context.Context, f fs.FileHandle, _ *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	return d.Getattr(ctx, f, out)
 }
 
-// Setxattr implements fs.NodeSetxattrer, as that of a file.
+// Setxattr implements fs.NodeSetxattrer. Extended attributes are not supported.
 func (d *dir) Setxattr(context.Context, string, []byte, uint32) syscall.Errno { return syscall.ENOSYS }
 
 // Removexattr implements fs.NodeRemovexattrer.
@@ -102,15 +102,15 @@ func (d *dir) OpendirHandle(context.Context, uint32) (fs.FileHandle, uint32, sys
 	return &openDir{all: all}, 0, 0
 }
 
-// names lists a directory, with the kind of each file.
+// names lists a directory, with the type of each entry.
 func (t *tree) names(here string) map[string]uint32 {
 	kinds := map[string]uint32{}
-	entries, _ := os.ReadDir(t.here(here)) // most directories have no local side
+	entries, _ := os.ReadDir(t.localPath(here)) // most directories have no local files
 	for _, e := range entries {
 		kinds[e.Name()] = map[os.FileMode]uint32{os.ModeDir: fuse.S_IFDIR, os.ModeSymlink: fuse.S_IFLNK, 0: fuse.S_IFREG}[e.Type()]
 	}
 	if here == "" {
-		for _, name := range madeFiles() {
+		for _, name := range generatedFiles() {
 			kinds[name] = fuse.S_IFREG
 		}
 		for name := range t.links() {
@@ -119,7 +119,7 @@ func (t *tree) names(here string) map[string]uint32 {
 	}
 	s := t.Snapshot()
 	for _, name := range []string{"firewall", "ha", "nodes", "priv", "fence", "realm", "qemu-server", "lxc"} {
-		if p := path.Join(here, name); t.links()[p] == "" && isPlace(s, p) {
+		if p := path.Join(here, name); t.links()[p] == "" && isFixedDir(s, p) {
 			kinds[name] = fuse.S_IFDIR
 		}
 	}
@@ -133,7 +133,7 @@ func (t *tree) names(here string) map[string]uint32 {
 		prefix = model.ConfigPrefix
 	}
 	for kv := range s.All(prefix) {
-		if t.isLeaving(kv) {
+		if t.isDeleting(kv) {
 			continue
 		}
 		name, _, below := strings.Cut(kv.Key[len(prefix):], "/")
@@ -144,7 +144,7 @@ func (t *tree) names(here string) map[string]uint32 {
 	return kinds
 }
 
-// openDir is a directory as it was when it was opened.
+// openDir is a directory listing as of the time it was opened.
 type openDir struct {
 	all  []fuse.DirEntry
 	next int
@@ -169,9 +169,9 @@ func (o *openDir) Seekdir(_ context.Context, off uint64) syscall.Errno {
 	return 0
 }
 
-// localSide makes the directory in which this one's local files are.
-func (d *dir) localSide() syscall.Errno {
-	return fs.ToErrno(os.MkdirAll(d.t.here(d.Path(nil)), 0o700))
+// ensureLocal creates the directory that holds this one's local files.
+func (d *dir) ensureLocal() syscall.Errno {
+	return fs.ToErrno(os.MkdirAll(d.t.localPath(d.Path(nil)), 0o700))
 }
 
 // Create implements fs.NodeCreater.
@@ -181,7 +181,7 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32, out *
 	case isNumber(name):
 		return nil, nil, 0, syscall.EPERM
 	case isLocal(p):
-		if errno := d.localSide(); errno != 0 {
+		if errno := d.ensureLocal(); errno != 0 {
 			return nil, nil, 0, errno
 		}
 		return d.LoopbackNode.Create(ctx, name, flags, mode, out)
@@ -190,8 +190,8 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32, out *
 		return nil, nil, 0, errno
 	}
 	f := &file{t: d.t, path: p}
-	over := d.t.keep(p)
-	h := &handle{f: f, over: over, writes: true, emptied: true, replaces: over != 0 || flags&syscall.O_EXCL == 0, appends: flags&syscall.O_APPEND != 0}
+	over := d.t.cancelDelete(p)
+	h := &handle{f: f, base: over, writes: true, emptied: true, replaces: over != 0 || flags&syscall.O_EXCL == 0, appends: flags&syscall.O_APPEND != 0}
 	d.t.mu.Lock()
 	d.t.drafts[p] = h
 	d.t.mu.Unlock()
@@ -199,16 +199,16 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32, out *
 	return d.NewInode(ctx, f, d.t.fileIdentity(p)), h, fuse.FOPEN_DIRECT_IO, 0
 }
 
-// Mkdir implements fs.NodeMkdirer. The store has no directories: this one is local until a file is in it.
+// Mkdir implements fs.NodeMkdirer. The store has no directories, so a new one is local until it contains a file.
 func (d *dir) Mkdir(ctx context.Context, name string, mode uint32, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
-	if errno := d.localSide(); errno != 0 {
+	if errno := d.ensureLocal(); errno != 0 {
 		return nil, errno
 	}
 	p := d.at(name)
 	if isLocal(p) {
 		return d.LoopbackNode.Mkdir(ctx, name, mode, out)
 	}
-	if err := os.Mkdir(d.t.here(p), 0o700); err != nil {
+	if err := os.Mkdir(d.t.localPath(p), 0o700); err != nil {
 		return nil, fs.ToErrno(err)
 	}
 	return d.child(ctx, p, out), 0
@@ -220,20 +220,20 @@ func (d *dir) Rmdir(_ context.Context, name string) syscall.Errno {
 	s := d.t.Snapshot()
 	switch {
 	case isLocal(p):
-	case isPlace(s, p):
+	case isFixedDir(s, p):
 		return syscall.EPERM
 	case d.t.inUse(s, p):
 		return syscall.ENOTEMPTY
 	}
-	return fs.ToErrno(syscall.Rmdir(d.t.here(p)))
+	return fs.ToErrno(syscall.Rmdir(d.t.localPath(p)))
 }
 
-// onlyLocal refuses what the configuration has none of: links and devices.
+// onlyLocal refuses links and devices, which the store cannot hold, unless their name is local.
 func (d *dir) onlyLocal(name string) syscall.Errno {
 	if !isLocal(d.at(name)) {
 		return syscall.EPERM
 	}
-	return d.localSide()
+	return d.ensureLocal()
 }
 
 // Symlink implements fs.NodeSymlinker.
@@ -274,13 +274,13 @@ func (d *dir) Rename(ctx context.Context, name string, to fs.InodeEmbedder, newN
 	return errno
 }
 
-// local is a file or directory of this node alone; all that is in it is local, too.
+// local is a file or directory that exists only on this node, like everything below it.
 type local struct {
 	fs.LoopbackNode
 	t *tree
 }
 
-// WrapChild implements fs.NodeWrapChilder: what the embedded node finds is local.
+// WrapChild implements fs.NodeWrapChilder. Whatever the embedded node finds is local.
 func (d *dir) WrapChild(_ context.Context, child fs.InodeEmbedder) fs.InodeEmbedder {
 	return d.t.localNode(child)
 }
@@ -290,7 +290,7 @@ func (l *local) WrapChild(_ context.Context, child fs.InodeEmbedder) fs.InodeEmb
 	return l.t.localNode(child)
 }
 
-// localNode makes a plain node a local one, and leaves others as they are.
+// localNode wraps a plain loopback node as a local one, and returns other nodes unchanged.
 func (t *tree) localNode(node fs.InodeEmbedder) fs.InodeEmbedder {
 	if plain, ok := node.(*fs.LoopbackNode); ok {
 		return &local{fs.LoopbackNode{RootData: plain.RootData}, t}

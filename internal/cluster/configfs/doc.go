@@ -1,11 +1,11 @@
-// Package configfs mounts the cluster's replicated configuration as files, by FUSE.
+// Package configfs mounts the cluster's replicated configuration as a FUSE file system.
 //
-// It shows what the agent's copy of the store has, collects what is written into a file, and hands that over when the file is
-// closed. It decides nothing: whether a change may be, and how it is made, is the [Changer]'s, which the agent is.
+// It serves reads from the agent's store cache, buffers writes, and commits a file when it is closed. The [Changer],
+// which the agent implements, validates and applies each change.
 //
-// Invariants: reading asks nobody and waits for no write; close returns what became of the change; no file is ever half of what was
-// written, but for programs that take turns at one descriptor.
+// Invariants: a read never contacts the store or waits for a write. close(2) returns the result of the change. A file
+// is never committed half written, unless several programs take turns writing to one descriptor.
 //
-// DESIGN.md beside this file says which file comes from where and which error means what. Start reading with [Serve], then dir.go
-// and file.go.
+// DESIGN.md describes the source of each file and the meaning of each error. Start reading at [Serve], then dir.go and
+// file.go.
 package configfs

@@ -16,10 +16,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// maxSize of a file: as much as fits into one message between agents, and a third of what the store takes.
+// maxSize is the maximum size of a file. It fits into one message between agents, and is a third of the store's limit.
 const maxSize = limits.MaxFileBytes
 
-// limit returns the size up to which a file can be written. One that is stored with more than maxSize can be shortened.
+// limit returns the size up to which a file can be written. A stored file that exceeds maxSize can shrink but not grow.
 func (t *tree) limit(path string) int64 {
 	kv, _ := t.Snapshot().Get(model.ConfigPrefix + path)
 	return int64(max(maxSize, len(kv.Value)))
@@ -34,16 +34,16 @@ func (tooLargeError) Error() string {
 
 func (tooLargeError) Unwrap() error { return syscall.EFBIG }
 
-// file is one that is in the store, is made when it is read, or is just being written for the first time.
+// file is a file that is stored, generated on read, or being written for the first time.
 type file struct {
 	fs.Inode
 	t    *tree
 	path string
-	// moved: it was renamed, and what path names now is another.
+	// moved is set once the file was renamed, so that path refers to another file.
 	moved atomic.Bool
 
 	mu sync.Mutex
-	// opening are the descriptors whose open(2) may still empty the file, by the thread that is in it; guarded by mu.
+	// opening maps each thread that is in open(2) to its handle, which O_TRUNC may still truncate; guarded by mu.
 	opening map[uint32]*handle
 }
 
@@ -56,8 +56,8 @@ var (
 	_ fs.NodeRemovexattrer = (*file)(nil)
 )
 
-// content is what the file says now. ok is false if it is gone, or has another name: whoever came by a name gets ESTALE then, upon which the kernel looks
-// for that name again.
+// content returns the file's current data. ok is false if it was deleted or renamed. Callers then return ESTALE, and
+// the kernel looks the name up again.
 func (f *file) content() (data []byte, revision int64, ok bool) {
 	if f.moved.Load() {
 		return nil, 0, false
@@ -69,7 +69,7 @@ func (f *file) content() (data []byte, revision int64, ok bool) {
 func (f *file) Getattr(_ context.Context, fh fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
 	data, _, ok := f.content()
 	size := len(data)
-	// fh is any open descriptor of the file: the kernel does not say whose question it is. One that is closed stays open here for a moment.
+	// fh can be any open handle of the file, not necessarily the caller's. Handles also outlive close(2) briefly.
 	if h, isOurs := fh.(*handle); isOurs {
 		if n, pending := h.pending(); pending {
 			size, ok = n, true
@@ -82,7 +82,7 @@ func (f *file) Getattr(_ context.Context, fh fs.FileHandle, out *fuse.AttrOut) s
 	return 0
 }
 
-// Open implements fs.NodeOpener. The kernel keeps names alone, so each open shows the newest.
+// Open implements fs.NodeOpener. The kernel caches only names, so each open sees the latest content.
 func (f *file) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	data, revision, ok := f.content()
 	if !ok {
@@ -94,7 +94,7 @@ func (f *file) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, s
 	if errno := f.t.writable(f.path); errno != 0 {
 		return nil, 0, errno
 	}
-	h := &handle{f: f, data: slices.Clone(data), over: revision, writes: true, appends: flags&syscall.O_APPEND != 0}
+	h := &handle{f: f, data: slices.Clone(data), base: revision, writes: true, appends: flags&syscall.O_APPEND != 0}
 	if caller, ok := fuse.FromContext(ctx); ok {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -106,8 +106,8 @@ func (f *file) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, s
 	return h, fuse.FOPEN_DIRECT_IO, 0
 }
 
-// opened forgets that a descriptor was just opened and returns the one that this thread is opening, nil for none.
-func (f *file) opened(thread uint32) *handle {
+// takeOpening removes and returns the handle that a thread is opening, or nil.
+func (f *file) takeOpening(thread uint32) *handle {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	h := f.opening[thread]
@@ -115,8 +115,8 @@ func (f *file) opened(thread uint32) *handle {
 	return h
 }
 
-// Setattr implements fs.NodeSetattrer. The place of a file decides who may do what, and the store when it was changed, so of all that can be asked for
-// the size alone has an effect.
+// Setattr implements fs.NodeSetattrer. Only the size can be changed: the path determines the permissions, and the store
+// the modification time.
 func (f *file) Setattr(ctx context.Context, fh fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	if size, ok := in.GetSize(); ok {
 		if errno := f.resize(ctx, fh, size); errno != 0 {
@@ -126,7 +126,7 @@ func (f *file) Setattr(ctx context.Context, fh fs.FileHandle, in *fuse.SetAttrIn
 	return f.Getattr(ctx, fh, out)
 }
 
-// Setxattr implements fs.NodeSetxattrer: there are no extended attributes, and programs are told so in a way that they know.
+// Setxattr implements fs.NodeSetxattrer. It reports in the usual way that extended attributes are not supported.
 func (f *file) Setxattr(context.Context, string, []byte, uint32) syscall.Errno { return syscall.ENOSYS }
 
 // Removexattr implements fs.NodeRemovexattrer.
@@ -136,9 +136,9 @@ func (f *file) resize(ctx context.Context, fh fs.FileHandle, size uint64) syscal
 	if h, ok := fh.(*handle); ok {
 		return h.resize(size)
 	}
-	// The kernel opens first, and then empties what O_TRUNC asked for, in the same system call.
+	// For O_TRUNC, the kernel opens the file and then truncates it, within the same system call.
 	if caller, ok := fuse.FromContext(ctx); ok && size == 0 {
-		if h := f.opened(caller.Pid); h != nil {
+		if h := f.takeOpening(caller.Pid); h != nil {
 			h.empty()
 			return 0
 		}
@@ -147,14 +147,14 @@ func (f *file) resize(ctx context.Context, fh fs.FileHandle, size uint64) syscal
 	if !ok {
 		return syscall.ESTALE
 	}
-	h := &handle{f: f, data: slices.Clone(data), over: revision, writes: true}
+	h := &handle{f: f, data: slices.Clone(data), base: revision, writes: true}
 	if errno := h.resize(size); errno != 0 {
 		return errno
 	}
 	return h.Flush(ctx)
 }
 
-// handle is an open descriptor. What is written into it is its own until it is closed.
+// handle is an open file. It buffers writes until it is closed.
 type handle struct {
 	f       *file
 	writes  bool
@@ -162,14 +162,15 @@ type handle struct {
 
 	mu   sync.Mutex
 	data []byte
-	over int64 // the revision that was there at first; guarded by mu, as all below
-	// replaces: nothing of what was there counts.
+	base int64 // the revision that data is based on; guarded by mu, like all fields below
+	// replaces is set if data replaces the file regardless of its revision.
 	replaces bool
-	// written: data is to be committed. emptied: so it is, but nothing was written since, so a shell may just be setting out to.
+	// written means that data must be committed. emptied means that the file was only truncated or created, so a shell
+	// may be about to write to it.
 	written, emptied bool
 	gone             bool // the file was deleted before it was committed
-	// cut: a write was refused, so data is only the start of what was meant and must not be committed.
-	cut bool
+	// overflowed means that a write was refused, so data is incomplete and must not be committed.
+	overflowed bool
 }
 
 var (
@@ -180,7 +181,7 @@ var (
 	_ fs.FileReleaser = (*handle)(nil)
 )
 
-// pending reports whether there is something to commit, and how long the file will be then.
+// pending reports whether there is something to commit, and the resulting size.
 func (h *handle) pending() (size int, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -218,10 +219,10 @@ func (h *handle) Write(_ context.Context, data []byte, off int64) (uint32, sysca
 
 // overflow refuses a file that grows beyond maxSize. The caller holds h.mu.
 func (h *handle) overflow() syscall.Errno {
-	if h.cut {
+	if h.overflowed {
 		return syscall.EFBIG
 	}
-	h.cut = true
+	h.overflowed = true
 	return h.f.t.refuse(h.f.path, tooLargeError{})
 }
 
@@ -236,14 +237,14 @@ func (h *handle) resize(size uint64) syscall.Errno {
 	return 0
 }
 
-// empty is what O_TRUNC does.
+// empty implements O_TRUNC.
 func (h *handle) empty() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.data, h.emptied, h.replaces = nil, true, true
 }
 
-// Flush implements fs.FileFlusher: close(2) returns what it does.
+// Flush implements fs.FileFlusher. Its result is that of close(2).
 func (h *handle) Flush(ctx context.Context) syscall.Errno { return h.commit(ctx, false) }
 
 // Fsync implements fs.FileFsyncer.
@@ -268,38 +269,38 @@ func (h *handle) Release(ctx context.Context) syscall.Errno {
 	if emptied {
 		errno = h.commit(ctx, true)
 	}
-	h.f.t.settled(h)
+	h.f.t.dropDraft(h)
 	return errno
 }
 
-// commit makes the file say what was written. emptied says that this is also to be done with a file that was only emptied.
+// commit stores the buffered data. If emptied is set, it also stores a file that was only truncated.
 func (h *handle) commit(ctx context.Context, emptied bool) syscall.Errno {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.cut {
+	if h.overflowed {
 		return syscall.EFBIG
 	}
 	if h.gone || !h.written && !(emptied && h.emptied) {
 		return 0
 	}
-	over := h.over
+	over := h.base
 	if h.written && h.replaces {
 		over = Any
 	}
 	revision, err := h.f.t.put(context.WithoutCancel(ctx), h.f.path, slices.Clone(h.data), over)
 	if !h.written && errors.Is(err, model.ErrConflict) {
-		return 0 // somebody has written since, which is the end of an empty file
+		return 0 // a newer write supersedes the truncation
 	}
 	if err != nil {
 		return h.f.t.refuse(h.f.path, err)
 	}
-	h.written, h.emptied, h.over = false, false, revision
-	h.f.t.settled(h) // before close(2) returns: the next who comes may rename it
+	h.written, h.emptied, h.base = false, false, revision
+	h.f.t.dropDraft(h) // before close(2) returns, because the next call may rename the file
 	return 0
 }
 
-// settled forgets a file that was being made: it is in the store, or was refused.
-func (t *tree) settled(h *handle) {
+// dropDraft forgets a new file once it has been stored or refused.
+func (t *tree) dropDraft(h *handle) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.drafts[h.f.path] == h {
@@ -307,7 +308,7 @@ func (t *tree) settled(h *handle) {
 	}
 }
 
-// abandon deletes a file that is just being made.
+// abandon deletes a new file that is not stored yet.
 func (t *tree) abandon(path string) {
 	t.mu.Lock()
 	h := t.drafts[path]

@@ -19,9 +19,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-const shortPatience = 500 * time.Millisecond
+const shortTimeout = 500 * time.Millisecond
 
-// memory is a store of which each change shows at once, and a judge who refuses what has "bad" in it.
+// memory is a store whose changes are visible at once, and a Changer that refuses content with the word "bad".
 type memory struct {
 	mu       sync.Mutex
 	revision int64
@@ -32,15 +32,15 @@ type memory struct {
 	puts     int
 }
 
-// moment is the memory at one revision.
-type moment struct {
+// memorySnapshot is the memory at one revision.
+type memorySnapshot struct {
 	keys     map[string]store.KV
 	revision int64
 }
 
-func (m moment) Get(key string) (store.KV, bool) { kv, ok := m.keys[key]; return kv, ok }
-func (m moment) Revision() int64                 { return m.revision }
-func (m moment) All(prefix string) iter.Seq[store.KV] {
+func (m memorySnapshot) Get(key string) (store.KV, bool) { kv, ok := m.keys[key]; return kv, ok }
+func (m memorySnapshot) Revision() int64                 { return m.revision }
+func (m memorySnapshot) All(prefix string) iter.Seq[store.KV] {
 	return func(yield func(store.KV) bool) {
 		for _, key := range slices.Sorted(maps.Keys(m.keys)) {
 			if strings.HasPrefix(key, prefix) && !yield(m.keys[key]) {
@@ -53,7 +53,7 @@ func (m moment) All(prefix string) iter.Seq[store.KV] {
 func (m *memory) snapshot() Snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return moment{maps.Clone(m.keys), m.revision}
+	return memorySnapshot{maps.Clone(m.keys), m.revision}
 }
 
 // set writes a key as another node would.
@@ -76,7 +76,7 @@ func (m *memory) change(e store.Event) int64 {
 	return m.revision
 }
 
-// changes are how often a file was put, and which were renamed.
+// changes returns the number of puts, and the renamed files.
 func (m *memory) changes() (puts int, renamed []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -104,7 +104,7 @@ func (m *memory) Delete(_ context.Context, path string, over int64) error {
 	defer m.mu.Unlock()
 	key := model.ConfigPrefix + path
 	if strings.Contains(string(m.keys[key].Value), "used") {
-		return model.Errorf(model.ErrBusy, "somebody needs it")
+		return model.Errorf(model.ErrBusy, "it is in use")
 	}
 	if over != Any && m.keys[key].ModRevision != over {
 		return model.Errorf(model.ErrConflict, "someone else changed it")
@@ -126,15 +126,15 @@ func (m *memory) Rename(_ context.Context, from, to string) error {
 	return nil
 }
 
-// place is a mounted configuration, in a cluster of n1 and n2.
-type place struct {
+// fixture is a mounted configuration of a cluster with the nodes n1 and n2.
+type fixture struct {
 	t testing.TB
 	*memory
 	dir    string
 	config Config
 }
 
-func mounting(t testing.TB, unmounter ...string) *place {
+func newFixture(t testing.TB, unmounter ...string) *fixture {
 	t.Helper()
 	if !testutil.Privileged() {
 		t.Skip("mounting needs root")
@@ -144,7 +144,7 @@ func mounting(t testing.TB, unmounter ...string) *place {
 	} else {
 		f.Close()
 	}
-	p := &place{t: t, dir: filepath.Join(t.TempDir(), "cluster"), memory: &memory{keys: map[string]store.KV{}, quorum: true, journal: NewJournal(time.Now())}}
+	p := &fixture{t: t, dir: filepath.Join(t.TempDir(), "cluster"), memory: &memory{keys: map[string]store.KV{}, quorum: true, journal: NewJournal(time.Now())}}
 	p.set("node/n1", `{"name":"n1","id":1,"mgmt":"10.0.0.1"}`)
 	p.set("node/n2", `{"name":"n2","id":2,"mgmt":"10.0.0.2"}`)
 	p.config = Config{
@@ -160,8 +160,8 @@ func mounting(t testing.TB, unmounter ...string) *place {
 	return p
 }
 
-// try runs a line of sh in the mount. Files are touched by children alone: this process serves them.
-func (p *place) try(line string) (string, error) {
+// try runs a shell command in the mount. Only children access the files, because this process serves them.
+func (p *fixture) try(line string) (string, error) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), time.Minute)
 	defer cancel()
@@ -171,7 +171,7 @@ func (p *place) try(line string) (string, error) {
 	return string(out), err
 }
 
-func (p *place) sh(line string) string {
+func (p *fixture) sh(line string) string {
 	p.t.Helper()
 	out, err := p.try(line)
 	if err != nil {
@@ -180,15 +180,15 @@ func (p *place) sh(line string) string {
 	return out
 }
 
-func (p *place) refused(line, want string) {
+func (p *fixture) refused(line, want string) {
 	p.t.Helper()
 	if out, err := p.try(line); err == nil || !strings.Contains(out, want) {
 		p.t.Errorf("%s: %v, want %q in\n%s", line, err, want, out)
 	}
 }
 
-// get is what the store has, "none" for no such file.
-func (p *place) get(path string) string {
+// get returns a file's content in the store, or "none".
+func (p *fixture) get(path string) string {
 	kv, ok := p.snapshot().Get(model.ConfigPrefix + path)
 	if !ok {
 		return "none"
@@ -196,7 +196,7 @@ func (p *place) get(path string) string {
 	return string(kv.Value)
 }
 
-func (p *place) want(path, want string) {
+func (p *fixture) want(path, want string) {
 	p.t.Helper()
 	if got := p.get(path); got != want {
 		p.t.Errorf("%s is %q, want %q", path, got, want)

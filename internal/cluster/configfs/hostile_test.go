@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// An open file takes whatever the kernel hands over, and says what a plain one would.
+// An open file must handle any writes as a regular file would.
 func FuzzWrites(f *testing.F) {
 	f.Add([]byte("storage"), int64(0), int64(3), uint64(5))
 	f.Add([]byte("x"), int64(maxSize), int64(-1), uint64(maxSize+1))

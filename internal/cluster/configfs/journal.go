@@ -13,27 +13,28 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// How many lines are kept of what was changed and of what was refused.
+// The number of changes and of errors that the journal keeps.
 const (
 	keptLines    = 500
 	keptRefusals = 50
 )
 
-// Journal remembers when files changed, which the store does not, and what was refused. All mounts of a node share it. It is safe for concurrent use.
+// Journal records modification times, which the store lacks, and refused changes. All mounts of a node share it. It is
+// safe for concurrent use.
 type Journal struct {
 	begun time.Time
 
-	// What Observe alone changes. It takes no lock that a reader holds, because whoever follows the store waits for it.
-	listed        bool                   // the first list was seen, which is no change
-	changed       sync.Map               // path → time.Time, since begun
-	guests, nodes atomic.Int64           // the revisions at which a guest's file and a member last changed
-	log           atomic.Pointer[[]line] // the newest last; what was published is not written again
+	// Only Observe writes these fields. It shares no lock with readers, because the store watch waits for it.
+	listed        bool                   // the initial list, which is not a change, has been seen
+	changed       sync.Map               // path → time.Time, for changes after begun
+	guests, nodes atomic.Int64           // the revisions of the last change to a guest configuration and to a member
+	log           atomic.Pointer[[]line] // newest last; published entries are immutable
 
 	mu     sync.Mutex
-	refuse []string // guarded by mu
+	errors []string // guarded by mu
 }
 
-// line is one change, as pmxcfs writes it down.
+// line is a cluster log entry in the format of pmxcfs.
 type line struct {
 	UID      int64  `json:"uid"`
 	Time     int64  `json:"time"`
@@ -45,14 +46,15 @@ type line struct {
 	Message  string `json:"msg"`
 }
 
-// NewJournal begins at a moment; files that have not changed since then have that time.
+// NewJournal returns an empty journal. Files that have not changed since have now as their modification time.
 func NewJournal(now time.Time) *Journal {
 	j := &Journal{begun: now}
 	j.log.Store(&[]line{})
 	return j
 }
 
-// Observe takes what the mirror sees, before its readers do: first everything that there is, then each change. Its calls follow one another.
+// Observe consumes a batch from the store cache before the cache's readers see it: first all keys, then each change.
+// Calls must not overlap.
 func (j *Journal) Observe(now time.Time, events []store.Event) {
 	var writers map[int64]string
 	for _, e := range events {
@@ -71,13 +73,13 @@ func (j *Journal) Observe(now time.Time, events []store.Event) {
 			if writers == nil {
 				writers = writersOf(events)
 			}
-			j.note(now, path, writers[e.ModRevision], e)
+			j.record(now, path, writers[e.ModRevision], e)
 		}
 	}
 	j.listed = true
 }
 
-// writersOf says which node made each revision, by what the store notes for itself.
+// writersOf maps each revision to the node that wrote it, according to the store's transaction slots.
 func writersOf(events []store.Event) map[int64]string {
 	writers := map[int64]string{}
 	for _, e := range events {
@@ -88,8 +90,8 @@ func writersOf(events []store.Event) map[int64]string {
 	return writers
 }
 
-// note writes one change down.
-func (j *Journal) note(now time.Time, path, node string, e store.Event) {
+// record logs one change.
+func (j *Journal) record(now time.Time, path, node string, e store.Event) {
 	what := "changed"
 	switch {
 	case e.Deleted:
@@ -103,10 +105,10 @@ func (j *Journal) note(now time.Time, path, node string, e store.Event) {
 	j.write(line{UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "config", Node: node, User: "root@pam", Message: path + ": " + what})
 }
 
-// tasks writes down which tasks of a node began and ended, in the words of Proxmox VE.
+// tasks logs the starts and ends of a node's tasks in the wording of Proxmox VE.
 func (j *Journal) tasks(now time.Time, node string, e store.Event) {
 	var news []model.TaskNews
-	_ = json.Unmarshal(e.Value, &news) // what cannot be read names none
+	_ = json.Unmarshal(e.Value, &news) // an invalid record yields no lines
 	for _, t := range news {
 		l := line{UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "task", Node: node, User: model.UserOfTask(t.UPID), Message: "starting task " + t.UPID}
 		if t.Ended {
@@ -121,14 +123,14 @@ func (j *Journal) tasks(now time.Time, node string, e store.Event) {
 
 func (j *Journal) write(l line) {
 	log := *j.log.Load()
-	if len(log) == cap(log) { // readers may have it, so it is not moved in its place
+	if len(log) == cap(log) { // readers may hold the slice, so do not shift it in place
 		log = append(make([]line, 0, 2*keptLines), log[max(0, len(log)-keptLines):]...)
 	}
 	log = append(log, l)
 	j.log.Store(&log)
 }
 
-// changedAt is when a file changed since the journal was begun, or that moment.
+// changedAt returns when a file last changed, or the journal's start if it has not changed since.
 func (j *Journal) changedAt(path string) time.Time {
 	if at, ok := j.changed.Load(path); ok {
 		return at.(time.Time)
@@ -136,7 +138,7 @@ func (j *Journal) changedAt(path string) time.Time {
 	return j.begun
 }
 
-// lines are the last changes, the newest first.
+// lines returns the latest changes, newest first.
 func (j *Journal) lines() []line {
 	log := *j.log.Load()
 	log = slices.Clone(log[max(0, len(log)-keptLines):])
@@ -148,12 +150,12 @@ func (j *Journal) refused(now time.Time, path string, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	text := strings.ReplaceAll(path+": "+limits.Shorten(err.Error()), "\n", "; ")
-	j.refuse = append(j.refuse, now.UTC().Format(time.RFC3339)+" "+text+"\n")
-	j.refuse = j.refuse[max(0, len(j.refuse)-keptRefusals):]
+	j.errors = append(j.errors, now.UTC().Format(time.RFC3339)+" "+text+"\n")
+	j.errors = j.errors[max(0, len(j.errors)-keptRefusals):]
 }
 
 func (j *Journal) refusals() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return strings.Join(j.refuse, "")
+	return strings.Join(j.errors, "")
 }

@@ -15,7 +15,7 @@ func TestTheLogTellsOfTasksAsTheClustersDoes(t *testing.T) {
 	tell := func(at int64, news string) {
 		j.Observe(time.Unix(at, 0), []store.Event{{KV: store.KV{Key: "task/n2", Value: []byte(news), ModRevision: at}}})
 	}
-	tell(2, `[{"upid":"UPID:old"}]`) // what there is at first is no news
+	tell(2, `[{"upid":"UPID:old"}]`) // the initial list is not logged
 	tell(3, `[{"upid":"`+task+`"}]`)
 	tell(4, `[{"upid":"`+task+`","ended":true,"exitstatus":"OK"},{"upid":"`+task+`","ended":true,"exitstatus":"it burns"}]`)
 	want := []line{

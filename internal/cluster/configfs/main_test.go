@@ -17,7 +17,7 @@ const insideEnv = "SAUH_CONFIGFS_TEST"
 // TestMain runs the tests in a mount namespace of their own, so that no mount outlives them.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "unmount" {
-		if err := Unmounter(os.Stdin, os.Args[2], os.Args[3], shortPatience); err != nil {
+		if err := Unmounter(os.Stdin, os.Args[2], os.Args[3], shortTimeout); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}

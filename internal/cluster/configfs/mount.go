@@ -19,33 +19,35 @@ import (
 )
 
 const (
-	// fileSystem is what the mount table calls a mount of this package.
+	// fileSystem is the FUSE subtype in the mount table.
 	fileSystem = "sauh"
-	// beat is how often the process beside the agent hears from it, and Patience how long it waits: as long as a lease.
-	beat     = 3 * time.Second
-	Patience = 10 * time.Second
-	// again is how long a mount that failed rests.
-	again = 5 * time.Second
-	// ending is how long requests that are still being answered may take when the mount ends.
-	ending = time.Second
+	// pingInterval is how often the agent pings the unmounter process. PingTimeout is how long that process waits for a
+	// ping: the duration of a lease.
+	pingInterval = 3 * time.Second
+	Patience     = 10 * time.Second
+	// retryDelay is the pause after a failed mount.
+	retryDelay = 5 * time.Second
+	// drainTimeout is how long requests in progress may take after an unmount.
+	drainTimeout = time.Second
 )
 
-// Serve keeps the configuration mounted on a directory, which it makes, until ctx is done. unmounter, program first, is started beside each mount and calls
-// [Unmounter]; nil starts none, and whoever hangs on a server that hangs goes on hanging.
+// Serve keeps the configuration mounted on dir, which it creates, until ctx is done. unmounter is the command line of a
+// process that is started for each mount and calls [Unmounter]. If it is nil, processes that access the mount hang for
+// as long as the agent does.
 func Serve(ctx context.Context, dir string, unmounter []string, c Config) {
-	said := ""
+	lastErr := ""
 	for ctx.Err() == nil {
 		err := serveOnce(ctx, dir, unmounter, c)
 		if err == nil {
-			continue // it was taken away: mount it again
+			continue // it was unmounted; mount it again
 		}
-		if err.Error() != said {
-			said = err.Error()
+		if err.Error() != lastErr {
+			lastErr = err.Error()
 			c.Log.Warn("cannot mount the configuration file system; other functions are not affected", "dir", dir, "err", err)
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(again):
+		case <-time.After(retryDelay):
 		}
 	}
 }
@@ -56,14 +58,14 @@ func serveOnce(ctx context.Context, dir string, unmounter []string, c Config) er
 	if err != nil {
 		return err
 	}
-	defer m.end()
-	alive, err := m.watchedBy(unmounter)
+	defer m.unmount()
+	alive, err := m.startUnmounter(unmounter)
 	if err != nil {
 		return err
 	}
 	defer alive.Close()
 	c.Log.Info("configuration file system mounted", "dir", dir)
-	tick := time.NewTicker(beat)
+	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -73,16 +75,16 @@ func serveOnce(ctx context.Context, dir string, unmounter []string, c Config) er
 			c.Log.Warn("configuration file system was unmounted externally", "dir", dir)
 			return nil
 		case <-tick.C:
-			c.Snapshot() // what every reader needs: if this hangs, they do
+			c.Snapshot() // every reader calls this, so do not ping while it hangs
 			_, _ = alive.WriteString("\n")
 		}
 	}
 }
 
-// mounted is a mount that is served.
+// mounted is an active mount.
 type mounted struct {
 	dir   string
-	name  string // tells it from a later one at the same place
+	name  string // distinguishes it from a later mount on the same directory
 	ended chan struct{}
 }
 
@@ -94,14 +96,14 @@ func mount(dir string, c Config) (*mounted, error) {
 	switch there, err := sys.MountedOn(dir); {
 	case err != nil:
 		return nil, err
-	case there.Type == "fuse."+fileSystem: // an agent that was killed has left it
+	case there.Type == "fuse."+fileSystem: // left behind by a killed agent
 		if err := sys.ForceUnmount(dir); err != nil {
 			return nil, err
 		}
 	case there.Type != "":
 		return nil, fmt.Errorf("a file system of type %s is mounted on %s: unmount it, or remove the directory from \"mounts\" in agent.json", there.Type, dir)
 	}
-	// Opened and mounted here, not by the library, which would let children inherit the file and wants fusermount.
+	// Open and mount it here, because the library would leak the descriptor to children and needs fusermount.
 	dev, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open /dev/fuse: %w", err)
@@ -109,7 +111,7 @@ func mount(dir string, c Config) (*mounted, error) {
 	m := &mounted{dir: dir, name: fmt.Sprintf("%s-%d", fileSystem, time.Now().UnixNano()), ended: make(chan struct{})}
 	how := sys.Mount{
 		Source: m.name, Target: dir, Type: "fuse." + fileSystem, Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC,
-		Data: fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", dev), // it answers to root alone
+		Data: fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", dev), // accessible only to root
 	}
 	if err := how.Do(); err != nil {
 		_ = unix.Close(dev)
@@ -125,21 +127,23 @@ func mount(dir string, c Config) (*mounted, error) {
 	if err != nil {
 		return nil, fmt.Errorf("serve %s: %w", dir, err)
 	}
-	go func() { server.Wait(); root.t.late.Wait(); close(m.ended) }()
+	go func() { server.Wait(); root.t.deletions.Wait(); close(m.ended) }()
 	return m, nil
 }
 
-// end unmounts and waits until nothing is served any more, unless somebody had unmounted it and still has files open.
-func (m *mounted) end() {
-	_ = sys.ForceUnmount(m.dir) // the next mount says why not
+// unmount unmounts and waits for the server to stop. It gives up after drainTimeout, because files can stay open after
+// an external unmount.
+func (m *mounted) unmount() {
+	_ = sys.ForceUnmount(m.dir) // the next mount reports the error
 	select {
 	case <-m.ended:
-	case <-time.After(ending):
+	case <-time.After(drainTimeout):
 	}
 }
 
-// watchedBy starts the process that takes the mount away when this one cannot. It wants to hear from the file returned.
-func (m *mounted) watchedBy(command []string) (*os.File, error) {
+// startUnmounter starts the process that unmounts if this one hangs or dies. The caller must ping it through the
+// returned file.
+func (m *mounted) startUnmounter(command []string) (*os.File, error) {
 	theirs, alive, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -151,38 +155,38 @@ func (m *mounted) watchedBy(command []string) (*os.File, error) {
 	argv := append(slices.Clone(command), m.dir, m.name)
 	p, err := os.StartProcess(argv[0], argv, &os.ProcAttr{
 		Dir: "/", Env: os.Environ(), Files: []*os.File{theirs, os.Stderr, os.Stderr},
-		Sys: &syscall.SysProcAttr{Setsid: true}, // what ends this process by the terminal must not end it as well
+		Sys: &syscall.SysProcAttr{Setsid: true}, // terminal signals for this process must not reach it
 	})
 	if err != nil {
 		alive.Close()
 		return nil, fmt.Errorf("start %s: %w", command[0], err)
 	}
-	go func() { _, _ = p.Wait() }() // it ends when alive is closed
+	go func() { _, _ = p.Wait() }() // it exits when alive is closed
 	return alive, nil
 }
 
-// Unmounter is the whole life of the process beside the agent: it takes the mount with that name on dir away when in ends, or nothing comes from it for as
-// long as patience.
-func Unmounter(in io.Reader, dir, name string, patience time.Duration) error {
-	heard := make(chan bool)
+// Unmounter is the main function of the unmounter process. It force-unmounts the named mount on dir when in reaches EOF
+// or is idle for timeout.
+func Unmounter(in io.Reader, dir, name string, timeout time.Duration) error {
+	pings := make(chan bool)
 	go func() {
-		defer close(heard)
-		for r := bufio.NewReader(in); ; heard <- true {
+		defer close(pings)
+		for r := bufio.NewReader(in); ; pings <- true {
 			if _, err := r.ReadByte(); err != nil {
 				return
 			}
 		}
 	}()
-	for late := time.NewTimer(patience); ; late.Reset(patience) {
+	for late := time.NewTimer(timeout); ; late.Reset(timeout) {
 		select {
-		case _, ok := <-heard:
+		case _, ok := <-pings:
 			if ok {
 				continue
 			}
 		case <-late.C:
 		}
 		if there, err := sys.MountedOn(dir); err != nil || there.Source != name {
-			return err // the agent has done it, or the next one
+			return err // this agent or the next has already unmounted it
 		}
 		return sys.ForceUnmount(dir)
 	}

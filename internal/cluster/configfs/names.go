@@ -12,10 +12,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// temporary are the names that programs give to what they write beside a file. One that is missing costs time, nothing else: see DESIGN.md.
+// temporary matches the names of programs' temporary files. A missing pattern only costs time; see DESIGN.md.
 var temporary = regexp.MustCompile(`^\.|~$|^#.*#$|^sed[A-Za-z0-9]{6}$|^tmp|\.(tmp|swp|lock|new|dpkg-)`)
 
-// The files that are made when they are read.
+// The files that are generated on read.
 const (
 	membersFile = ".members"
 	guestsFile  = ".vmlist"
@@ -24,15 +24,17 @@ const (
 	errorsFile  = ".errors"
 )
 
-func madeFiles() []string { return []string{logFile, errorsFile, membersFile, versionFile, guestsFile} }
-
-// isLocal reports whether a path is this node's alone: it has a temporary name, or is below one.
-func isLocal(path string) bool {
-	return !slices.Contains(madeFiles(), path) && slices.ContainsFunc(strings.Split(path, "/"), temporary.MatchString)
+func generatedFiles() []string {
+	return []string{logFile, errorsFile, membersFile, versionFile, guestsFile}
 }
 
-// isNumber reports whether a name is one with which vi tries whether it may move a file away. It is told no, and writes into the file instead, which then is
-// there all the time.
+// isLocal reports whether a path exists only on this node, because one of its components is a temporary name.
+func isLocal(path string) bool {
+	return !slices.Contains(generatedFiles(), path) && slices.ContainsFunc(strings.Split(path, "/"), temporary.MatchString)
+}
+
+// isNumber reports whether a name is numeric. vi creates such a file to test whether it can move a file away. When that
+// is refused, it writes in place, so the file never disappears.
 func isNumber(name string) bool { return strings.Trim(name, "0123456789") == "" }
 
 // isSecret reports whether a path is below a directory priv.
@@ -40,7 +42,7 @@ func isSecret(path string) bool {
 	return slices.Contains(strings.Split(path, "/"), "priv")
 }
 
-// links are those at the root, and where they lead on this node.
+// links returns the symbolic links in the root directory, with their targets on this node.
 func (t *tree) links() map[string]string {
 	local := "nodes/" + t.Node
 	all := map[string]string{"local": local, "qemu-server": local + "/qemu-server", "lxc": local + "/lxc"}
@@ -51,8 +53,8 @@ func (t *tree) links() map[string]string {
 	return all
 }
 
-// isPlace reports whether a directory is there without a file in it.
-func isPlace(s Snapshot, path string) bool {
+// isFixedDir reports whether a directory exists even if it is empty.
+func isFixedDir(s Snapshot, path string) bool {
 	if slices.Contains([]string{"", "firewall", "ha", "nodes", "priv", "priv/fence", "priv/realm"}, path) {
 		return true
 	}
@@ -65,14 +67,15 @@ func isPlace(s Snapshot, path string) bool {
 	return member
 }
 
-// identity makes a path one file, whoever looks it up, so that a shell can stay in a directory.
+// identity derives a stable inode number from a path, so that a shell's working directory stays valid.
 func identity(path string, mode uint32) fs.StableAttr {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(path)) // it never fails
 	return fs.StableAttr{Mode: mode, Ino: h.Sum64()>>2 + 2, Gen: 2}
 }
 
-// fileIdentity is that of a file. The kernel takes one that was renamed along to its new name, so the next of its old name is another.
+// fileIdentity is identity for a file. The kernel keeps a renamed file's inode under the new name, so the next file
+// with the old name gets a new generation.
 func (t *tree) fileIdentity(path string) fs.StableAttr {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -81,7 +84,7 @@ func (t *tree) fileIdentity(path string) fs.StableAttr {
 	return id
 }
 
-// movedAway is called when a file was renamed, before the kernel knows: whoever still comes to f is sent to look for the name again.
+// movedAway is called after a rename, before the kernel learns of it. Later accesses to f return ESTALE.
 func (t *tree) movedAway(f *file) {
 	t.mu.Lock()
 	t.renamed[f.path]++

@@ -10,19 +10,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The kernel keeps names for a while. What stands behind one is always the newest, for whoever comes a microsecond after a change as well.
+// The kernel caches names for a while, but their content must always be current, even right after a change.
 func TestANameThatTheKernelKeepsShowsNothingOld(t *testing.T) {
-	if dir := os.Getenv("SAUH_NAMES"); dir != "" { // the child that touches files
+	if dir := os.Getenv("SAUH_NAMES"); dir != "" { // the child that accesses the files
 		chase(t, dir)
 		return
 	}
-	p := mounting(t)
+	p := newFixture(t)
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), "SAUH_NAMES="+p.dir)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	// Another node takes a file away that this one has just seen, and brings it back.
+	// Another node deletes a file that this one has just looked up, and recreates it.
 	p.set("config/x", "old")
 	for i := range 20 {
 		p.sh("cat x && test -f x")
@@ -81,7 +81,7 @@ func chase(t *testing.T, dir string) {
 		}
 		write(b, "again")
 		want(b, "again")
-		if err := os.Rename(a, b); err != nil { // onto another
+		if err := os.Rename(a, b); err != nil { // over an existing file
 			t.Fatal(err)
 		}
 		want(b, second)

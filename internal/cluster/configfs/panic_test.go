@@ -14,7 +14,7 @@ import (
 func TestAPanicInARequestEndsTheProcess(t *testing.T) {
 	const dirEnv, bug = "SAUH_TEST_PANIC_DIR", "a bug in a handler"
 	if dir := os.Getenv(dirEnv); dir != "" {
-		p := &place{t: t, dir: dir}
+		p := &fixture{t: t, dir: dir}
 		_, err := mount(dir, Config{
 			Node: "n1", Local: dir + ".local", Log: slog.Default(), Journal: NewJournal(time.Now()),
 			Snapshot: func() Snapshot { panic(bug) },
@@ -23,7 +23,7 @@ func TestAPanicInARequestEndsTheProcess(t *testing.T) {
 		p.try("ls nodes")
 		return
 	}
-	mounting(t) // skips without FUSE
+	newFixture(t) // skips without FUSE
 	dir := t.TempDir()
 	defer sys.ForceUnmount(dir)
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")

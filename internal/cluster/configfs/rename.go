@@ -15,10 +15,10 @@ import (
 func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscall.Errno {
 	ctx = context.WithoutCancel(ctx)
 	if isLocal(from) && isLocal(to) {
-		if err := os.MkdirAll(filepath.Dir(t.here(to)), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Dir(t.localPath(to)), 0o700); err != nil {
 			return fs.ToErrno(err)
 		}
-		return fs.ToErrno(unix.Renameat2(unix.AT_FDCWD, t.here(from), unix.AT_FDCWD, t.here(to), uint(flags)))
+		return fs.ToErrno(unix.Renameat2(unix.AT_FDCWD, t.localPath(from), unix.AT_FDCWD, t.localPath(to), uint(flags)))
 	}
 	if flags&^unix.RENAME_NOREPLACE != 0 {
 		return syscall.EINVAL
@@ -36,11 +36,12 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 	case isLocal(from):
 		return t.publish(ctx, from, to, over)
 	case isLocal(to):
-		// So editors make backups before they write a new file, and for that moment there would be no guest, no storage, no HA.
+		// Editors make backups this way before they write a new file. In between, the guest, storage or HA resource
+		// would not exist.
 		return t.refuse(from, fmt.Errorf("%w by renaming, which would remove it temporarily: copy it instead", ErrFixed))
 	}
 	if _, revision, ok := t.content(from); !ok || revision == 0 {
-		return syscall.EXDEV // a directory, or a file that is just being made
+		return syscall.EXDEV // a directory, or a file that is not stored yet
 	}
 	if _, _, taken := t.content(to); taken && over == 0 {
 		return syscall.EEXIST
@@ -52,9 +53,9 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 	return 0
 }
 
-// publish makes a local file configuration.
+// publish moves a local file into the store.
 func (t *tree) publish(ctx context.Context, from, to string, over int64) syscall.Errno {
-	info, err := os.Lstat(t.here(from))
+	info, err := os.Lstat(t.localPath(from))
 	switch {
 	case err != nil:
 		return fs.ToErrno(err)
@@ -63,12 +64,12 @@ func (t *tree) publish(ctx context.Context, from, to string, over int64) syscall
 	case info.Size() > t.limit(to):
 		return t.refuse(to, tooLargeError{})
 	}
-	data, err := os.ReadFile(t.here(from))
+	data, err := os.ReadFile(t.localPath(from))
 	if err != nil {
 		return fs.ToErrno(err)
 	}
 	if _, err := t.put(ctx, to, data, over); err != nil {
 		return t.refuse(to, err)
 	}
-	return fs.ToErrno(os.Remove(t.here(from)))
+	return fs.ToErrno(os.Remove(t.localPath(from)))
 }

@@ -6,7 +6,7 @@ import (
 )
 
 func TestTheStartOfAFileThatIsTooLargeDoesNotReplaceTheOldOne(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/notes", "old\n")
 	p.refused("head -c 600000 /dev/zero >notes", "File too large")
 	p.refused("head -c 600000 /dev/zero >>notes", "File too large")
@@ -21,7 +21,7 @@ func TestTheStartOfAFileThatIsTooLargeDoesNotReplaceTheOldOne(t *testing.T) {
 }
 
 func TestAStoredFileThatIsTooLargeCanShrinkButNotGrow(t *testing.T) {
-	p := mounting(t)
+	p := newFixture(t)
 	p.set("config/notes", strings.Repeat("x", 600000))
 	p.refused("head -c 1 /dev/zero >>notes", "File too large")
 	p.sh("head -c 590000 /dev/zero >notes")

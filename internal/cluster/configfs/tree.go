@@ -21,43 +21,44 @@ import (
 )
 
 var (
-	// ErrFixed: that cannot be done by a file.
+	// ErrFixed means that the change cannot be made through the file system.
 	ErrFixed = errors.New("this file cannot be changed")
-	// ErrCopy: the file cannot be renamed, but copied and deleted, which `mv` does upon it.
+	// ErrCopy means that the file must be copied and deleted instead of renamed, which `mv` then does.
 	ErrCopy = errors.New("cannot be renamed: copy it and delete the original")
 )
 
-// Snapshot is the store at one revision, as this node has it.
+// Snapshot is this node's cached view of the store at one revision.
 type Snapshot interface {
 	Get(key string) (store.KV, bool)
 	All(prefix string) iter.Seq[store.KV]
 	Revision() int64
 }
 
-// Any is the revision of a file that is replaced whatever is there.
+// Any is a revision that matches every version of a file.
 const Any = -1
 
 // Changer changes the configuration. Paths are those of the store below model.ConfigPrefix. Each method returns once [Config.Snapshot] shows the change. Errors: the
 // sentinels of model, ErrFixed, ErrCopy.
 type Changer interface {
-	// Put makes a file say data, which was made from what it said at revision over; 0 means that it must not be there.
+	// Put replaces a file's content with data, provided that it is still at revision over. 0 means that it must not
+	// exist.
 	Put(ctx context.Context, path string, data []byte, over int64) (revision int64, err error)
-	// Delete deletes a file if it is at revision over, or whatever is there with [Any].
+	// Delete deletes a file if it is at revision over, or unconditionally with [Any].
 	Delete(ctx context.Context, path string, over int64) error
 	Rename(ctx context.Context, from, to string) error
 }
 
-// Warner is a [Changer] that knows what has no effect in a file.
+// Warner is a [Changer] that reports the settings in a file that have no effect.
 type Warner interface {
 	Warnings(path string) []string
 }
 
-// Config is what the file system shows, and whom it asks.
+// Config configures the file system.
 type Config struct {
 	Node, Cluster string // names
-	// Local is the directory for the files of this node alone; it is made.
+	// Local is the directory for this node's local files. It is created if necessary.
 	Local string
-	// Snapshot must be quick: it is asked at each access.
+	// Snapshot is called for each access, and must be fast.
 	Snapshot func() Snapshot
 	Changer  Changer
 	Quorate  func() bool
@@ -70,33 +71,33 @@ type Config struct {
 type tree struct {
 	Config
 	mu sync.Mutex
-	// drafts are files that were made and are not in the store yet, by path; guarded by mu.
+	// drafts are new files that are not in the store yet, by path; guarded by mu.
 	drafts map[string]*handle
-	// leaving are files that git deleted a moment ago, with their revisions; guarded by mu.
-	leaving map[string]int64
+	// deleting has the revisions of the files whose deletion by git is delayed; guarded by mu.
+	deleting map[string]int64
 	// renamed counts how often a file of that path was renamed; guarded by mu.
-	renamed map[string]uint64
-	late    sync.WaitGroup // their deletions
+	renamed   map[string]uint64
+	deletions sync.WaitGroup // delayed deletions
 }
 
 func newTree(c Config) (*dir, error) {
 	if err := os.MkdirAll(c.Local, 0o700); err != nil {
 		return nil, err
 	}
-	t := &tree{Config: c, drafts: map[string]*handle{}, leaving: map[string]int64{}, renamed: map[string]uint64{}}
+	t := &tree{Config: c, drafts: map[string]*handle{}, deleting: map[string]int64{}, renamed: map[string]uint64{}}
 	return &dir{fs.LoopbackNode{RootData: &fs.LoopbackRoot{Path: c.Local}}, t}, nil
 }
 
-// here is where a path is among the local files.
-func (t *tree) here(path string) string { return filepath.Join(t.Local, filepath.FromSlash(path)) }
+// localPath returns the location of a path among the local files.
+func (t *tree) localPath(path string) string { return filepath.Join(t.Local, filepath.FromSlash(path)) }
 
-// content is what a file says now, and at which revision it was changed, 0 for one that is not in the store yet.
+// content returns a file's data and revision. The revision is 0 for a file that is not stored yet.
 func (t *tree) content(path string) (data []byte, revision int64, ok bool) {
 	s := t.Snapshot()
-	if made := t.made(s, path); made != nil {
-		return made, s.Revision(), true
+	if generated := t.generate(s, path); generated != nil {
+		return generated, s.Revision(), true
 	}
-	if kv, ok := s.Get(model.ConfigPrefix + path); ok && !isLocal(path) && !t.isLeaving(kv) {
+	if kv, ok := s.Get(model.ConfigPrefix + path); ok && !isLocal(path) && !t.isDeleting(kv) {
 		return kv.Value, kv.ModRevision, true
 	}
 	t.mu.Lock()
@@ -107,10 +108,10 @@ func (t *tree) content(path string) (data []byte, revision int64, ok bool) {
 // isDir reports whether an ordinary path is a directory.
 func (t *tree) isDir(path string) bool {
 	s := t.Snapshot()
-	if isPlace(s, path) || t.inUse(s, path) {
+	if isFixedDir(s, path) || t.inUse(s, path) {
 		return true
 	}
-	info, err := os.Lstat(t.here(path))
+	info, err := os.Lstat(t.localPath(path))
 	return err == nil && info.IsDir()
 }
 
@@ -122,7 +123,7 @@ func (t *tree) inUse(s Snapshot, path string) bool {
 	return false
 }
 
-// describe fills in what stat shows.
+// describe fills in a file's attributes.
 func (t *tree) describe(path string, isDir bool, size int, out *fuse.Attr) {
 	changed := t.Journal.changedAt(path)
 	out.SetTimes(&changed, &changed, &changed)
@@ -135,7 +136,7 @@ func (t *tree) describe(path string, isDir bool, size int, out *fuse.Attr) {
 	}
 }
 
-// put writes a file and notes its warnings.
+// put writes a file and records its warnings.
 func (t *tree) put(ctx context.Context, path string, data []byte, over int64) (int64, error) {
 	revision, err := t.Changer.Put(ctx, path, data, over)
 	if err == nil {
@@ -156,13 +157,13 @@ func (t *tree) warn(path string) {
 	}
 }
 
-// refuse notes why something was not done, and returns the number for it.
+// refuse records why a change failed, and returns its errno.
 func (t *tree) refuse(path string, err error) syscall.Errno {
 	if err == nil {
 		return 0
 	}
 	if errors.Is(err, ErrCopy) {
-		return syscall.EXDEV // nobody was refused anything yet
+		return syscall.EXDEV // not a refusal: mv falls back to copying
 	}
 	t.Log.Info("configuration change rejected; see .errors for the reason", "file", path) // the error may quote a secret
 	t.Journal.refused(time.Now(), path, err)
@@ -194,9 +195,9 @@ func errnoOf(err error) syscall.Errno {
 	return syscall.EIO
 }
 
-// writable refuses a change that is known to be none.
+// writable refuses a change to a generated file, and any change without quorum.
 func (t *tree) writable(path string) syscall.Errno {
-	if slices.Contains(madeFiles(), path) {
+	if slices.Contains(generatedFiles(), path) {
 		return t.refuse(path, ErrFixed)
 	}
 	if t.Quorate() {

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// gitPause is how long git has to write a file that it deleted. It does so within milliseconds, unless it writes many.
+// gitPause is how long git has to recreate a file that it deleted. It takes milliseconds, unless it writes many files.
 const gitPause = time.Second
 
 // Unlink implements fs.NodeUnlinker.
@@ -38,49 +38,51 @@ func (d *dir) Unlink(ctx context.Context, name string) syscall.Errno {
 	return d.t.refuse(p, d.t.Changer.Delete(context.WithoutCancel(ctx), p, Any))
 }
 
-// isGit reports whether git asks. It deletes each file before it writes another version, and for that moment there would be no storage, or no rule of HA.
+// isGit reports whether the caller is git. git deletes each file before it writes another version, and in between the
+// storages or HA rules would not exist.
 func isGit(ctx context.Context) bool {
 	caller, ok := fuse.FromContext(ctx)
 	if !ok {
 		return false
 	}
-	name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", caller.Pid)) // who has ended is not git
+	name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", caller.Pid)) // a caller that has exited does not count as git
 	return strings.TrimSpace(string(name)) == "git"
 }
 
-// deleteLater hides a file at once, and deletes it if it is not written anew meanwhile. One that was, and is to go again, has a deletion of its own.
+// deleteLater hides a file at once, and deletes it unless it is recreated within gitPause. A file that is recreated and
+// deleted again gets its own delay.
 func (t *tree) deleteLater(path string, revision int64) {
 	t.mu.Lock()
-	t.leaving[path] = revision
+	t.deleting[path] = revision
 	t.mu.Unlock()
-	t.late.Go(func() {
+	t.deletions.Go(func() {
 		time.Sleep(gitPause)
 		gone := store.KV{Key: model.ConfigPrefix + path, ModRevision: revision}
-		if !t.isLeaving(gone) {
+		if !t.isDeleting(gone) {
 			return
 		}
 		err := t.Changer.Delete(context.Background(), path, revision)
-		if !errors.Is(err, model.ErrConflict) { // then somebody has written since, and it stays
-			_ = t.refuse(path, err) // git does not hear it: .errors has it
+		if !errors.Is(err, model.ErrConflict) { // on a conflict, a newer version was written and stays
+			_ = t.refuse(path, err) // git gets no error, but .errors shows it
 		}
-		if t.isLeaving(gone) {
-			t.keep(path)
+		if t.isDeleting(gone) {
+			t.cancelDelete(path)
 		}
 	})
 }
 
-// isLeaving reports whether a file, at this revision, is one that git deleted a moment ago.
-func (t *tree) isLeaving(kv store.KV) bool {
+// isDeleting reports whether this revision of a file has a delayed deletion pending.
+func (t *tree) isDeleting(kv store.KV) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.leaving) > 0 && t.leaving[strings.TrimPrefix(kv.Key, model.ConfigPrefix)] == kv.ModRevision
+	return len(t.deleting) > 0 && t.deleting[strings.TrimPrefix(kv.Key, model.ConfigPrefix)] == kv.ModRevision
 }
 
-// keep takes a deletion back, and returns the revision of the file that is there again, 0 if none was to go.
-func (t *tree) keep(path string) int64 {
+// cancelDelete cancels a delayed deletion and returns the file's revision, or 0 if none was pending.
+func (t *tree) cancelDelete(path string) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	revision := t.leaving[path]
-	delete(t.leaving, path)
+	revision := t.deleting[path]
+	delete(t.deleting, path)
 	return revision
 }

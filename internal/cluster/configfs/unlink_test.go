@@ -13,12 +13,12 @@ import (
 func TestADeletionByGitTakesNoNewerFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &memory{quorum: true, keys: map[string]store.KV{}, journal: NewJournal(time.Now())}
-		files := &tree{Config: Config{Snapshot: m.snapshot, Changer: m, Journal: m.journal, Log: slog.New(slog.DiscardHandler)}, leaving: map[string]int64{}}
+		files := &tree{Config: Config{Snapshot: m.snapshot, Changer: m, Journal: m.journal, Log: slog.New(slog.DiscardHandler)}, deleting: map[string]int64{}}
 		there := func() bool { _, ok := m.snapshot().Get(model.ConfigPrefix + "a.cfg"); return ok }
 
 		files.deleteLater("a.cfg", m.set("config/a.cfg", "one"))
 		time.Sleep(gitPause / 2)
-		files.keep("a.cfg")
+		files.cancelDelete("a.cfg")
 		files.deleteLater("a.cfg", m.set("config/a.cfg", "two"))
 		time.Sleep(gitPause * 3 / 4)
 		if !there() {
@@ -31,7 +31,7 @@ func TestADeletionByGitTakesNoNewerFile(t *testing.T) {
 
 		files.deleteLater("a.cfg", m.set("config/a.cfg", "three"))
 		m.set("config/a.cfg", "another node's")
-		files.late.Wait()
+		files.deletions.Wait()
 		if refusals := m.journal.refusals(); !there() || refusals != "" {
 			t.Errorf("what another node has written is there: %v, refused: %s", there(), refusals)
 		}

@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// CheckVacant says what a mount on dir would hide. dir may be missing, empty, or an earlier mount of this package.
+// CheckVacant returns an error if a mount on dir would hide something. dir may be missing, empty, or an earlier mount
+// of this package.
 func CheckVacant(dir string) error {
 	switch there, err := sys.MountedOn(dir); {
 	case err != nil || there.Type == "fuse."+fileSystem:

@@ -1,12 +1,11 @@
-// Package store is the cluster's replicated memory: a flat map of keys to bytes
-// with one revision counter, read, watched and changed by compare-and-swap.
+// Package store defines the cluster's replicated key-value store: a flat map with one revision counter, which is read,
+// watched, and changed by compare-and-swap.
 //
-// The embedded etcd lives in store/etcd, an in-memory twin in store/mem; both
-// pass the suite in store/storetest. This package holds the contract alone.
+// This package holds only the contract. store/etcd implements it with an embedded etcd and store/mem in memory, and
+// both pass the suite in store/storetest.
 //
-// Invariant: every key that a transaction writes is compared in the same
-// transaction, so a proposal that the network delivers late, or twice, changes
-// nothing that it should not. Start reading with [Store].
+// Invariant: every key that a transaction writes is compared in the same transaction, so a proposal that is delivered
+// late or twice cannot overwrite a newer change. Start reading at [Store].
 package store
 
 import (
@@ -17,17 +16,16 @@ import (
 )
 
 var (
-	// ErrNotFound: no such key.
+	// ErrNotFound means that the key does not exist.
 	ErrNotFound = model.ErrNotFound
-	// ErrConflict: a compare of the transaction did not hold; nothing was written.
+	// ErrConflict means that a condition of the transaction failed, and nothing was written.
 	ErrConflict = model.ErrConflict
-	// ErrNoQuorum: no majority answered in time. A transaction that returns it may
-	// still be committed later: read the keys again. The same Txn sent again is
-	// another one: its compares fail if the first was committed.
+	// ErrNoQuorum means that no majority responded in time. The transaction may still be committed later, so read the
+	// keys again. Resending the same Txn is a new transaction, whose conditions fail if the first was committed.
 	ErrNoQuorum = model.ErrNoQuorum
-	// ErrCompacted: the revision asked for is gone; list again and watch from there.
+	// ErrCompacted means that the requested revision is gone. List again, and watch from there.
 	ErrCompacted = errors.New("revision compacted")
-	// ErrClosed: the store was closed.
+	// ErrClosed means that the store was closed.
 	ErrClosed = errors.New("store closed")
 )
 
@@ -39,17 +37,17 @@ type KV struct {
 	ModRevision    int64
 }
 
-// Read says how fresh an answer must be.
+// Read is the consistency level of a read.
 type Read int
 
 const (
 	// Linearizable reads see every write that was acknowledged before; they need a quorum.
 	Linearizable Read = iota
-	// Local reads answer from this node's copy, also without a quorum, and may be stale.
+	// Local reads are served from this node's copy, even without quorum, and may be stale.
 	Local
 )
 
-// Cond compares a key's last change. Revision 0 demands that the key does not exist.
+// Cond requires that a key's ModRevision equals Revision. 0 requires that the key does not exist.
 type Cond struct {
 	Key      string
 	Revision int64
@@ -62,8 +60,8 @@ type Op struct {
 	Delete bool
 }
 
-// Txn is one atomic change: all of If hold, then all of Then happens. Each key
-// in Then must also stand in If; a Txn that breaks this rule is refused as invalid.
+// Txn is an atomic change: if all conditions in If hold, all operations in Then are applied. Each key in Then must also
+// appear in If, or the Txn is rejected as invalid.
 type Txn struct {
 	If   []Cond
 	Then []Op
@@ -83,24 +81,22 @@ type Batch struct {
 	Err error
 }
 
-// Store is safe for concurrent use. Every method returns when ctx is done, and
-// within a second once the member knows that it has no quorum. While it knows a leader, it waits up to five seconds
-// for a slow answer.
+// Store is safe for concurrent use. Every method returns when ctx is done, and within a second once the member knows
+// that it has no quorum. While it knows a leader, it waits up to five seconds for a slow response.
 type Store interface {
-	// Get returns ErrNotFound, ErrNoQuorum (Linearizable only).
+	// Get returns a key. Errors: ErrNotFound, and ErrNoQuorum for a Linearizable read.
 	Get(ctx context.Context, key string, r Read) (KV, error)
-	// List returns the keys under prefix in order, and the revision of the answer to watch from (+1).
+	// List returns the keys under prefix in order, and the revision of the result. Watch from that revision + 1.
 	List(ctx context.Context, prefix string, r Read) ([]KV, int64, error)
-	// Txn commits t and returns its revision. It retries when an answer is lost,
-	// and recognises an attempt of its own that had been committed, so t happens at most once.
-	// Errors: ErrConflict, ErrNoQuorum, model.ErrInvalid.
+	// Txn commits t at most once and returns its revision. It retries if a response is lost, and recognizes an earlier
+	// attempt that was committed. Errors: ErrConflict, ErrNoQuorum, model.ErrInvalid.
 	Txn(ctx context.Context, t Txn) (int64, error)
 	// Watch delivers every change under prefix from revision from (inclusive) without a gap, until ctx is done.
 	Watch(ctx context.Context, prefix string, from int64) <-chan Batch
 }
 
-// Put is an Op that sets key.
+// Put returns an Op that sets key.
 func Put(key string, value []byte) Op { return Op{Key: key, Value: value} }
 
-// Delete is an Op that removes key.
+// Delete returns an Op that removes key.
 func Delete(key string) Op { return Op{Key: key, Delete: true} }

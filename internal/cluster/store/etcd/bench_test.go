@@ -14,8 +14,8 @@ import (
 // These benchmarks measure what faults cost the writers. Their limits follow from the store's timeouts and etcd's
 // election timeout. The slowest write without a fault, measured in the same run, is added to each.
 
-// puts writes on all the nodes given while fault happens a second after the beginning.
-func puts(t testing.TB, nodes []*roomNode, d time.Duration, fault func()) map[string][]put {
+// puts writes on the given nodes for d, and injects fault after one second.
+func puts(t testing.TB, nodes []*labNode, d time.Duration, fault func()) map[string][]put {
 	t.Helper()
 	var mu sync.Mutex
 	all := map[string][]put{}
@@ -36,7 +36,7 @@ func puts(t testing.TB, nodes []*roomNode, d time.Duration, fault func()) map[st
 	return all
 }
 
-// worst sums up what the writers saw.
+// worst summarizes the writes.
 func worst(all map[string][]put) (longest time.Duration, failed, count int) {
 	for _, list := range all {
 		for _, p := range list {
@@ -49,8 +49,8 @@ func worst(all map[string][]put) (longest time.Duration, failed, count int) {
 	return longest, failed, count
 }
 
-// report logs what the writers saw of the writes that began at the times of part.
-func (r *room) report(t testing.TB, what string, all map[string][]put, part func(start time.Time) bool) {
+// report logs a summary of the writes whose start time satisfies part.
+func (r *lab) report(t testing.TB, what string, all map[string][]put, part func(start time.Time) bool) {
 	t.Helper()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		list := slices.DeleteFunc(slices.Clone(all[name]), func(p put) bool { return !part(time.Unix(0, p.Start)) })
@@ -60,9 +60,9 @@ func (r *room) report(t testing.TB, what string, all map[string][]put, part func
 }
 
 // baseline starts a cluster and returns its slowest write and its writes per second without a fault.
-func baseline(b *testing.B) (r *room, slowest time.Duration, rate float64) {
+func baseline(b *testing.B) (r *lab, slowest time.Duration, rate float64) {
 	b.Helper()
-	r = makeRoom(b)
+	r = makeLab(b)
 	r.start(b)
 	const d = 2 * time.Second
 	slowest, _, count := worst(puts(b, r.nodes, d, func() {}))
@@ -79,8 +79,8 @@ func reportStall(b *testing.B, name, target string, stalls []time.Duration, base
 // A broken switch stalls writes for at most a second and causes no election. If its links stay up, only timeouts reveal
 // the fault, and a few writes may take longer or fail.
 func BenchmarkSwitchFailure(b *testing.B) {
-	b.Run("links down", func(b *testing.B) { breakSwitches(b, "links down", (*room).cut, 0) })
-	b.Run("links up", func(b *testing.B) { breakSwitches(b, "links up", (*room).silence, 6) })
+	b.Run("links down", func(b *testing.B) { breakSwitches(b, "links down", (*lab).linksDown, 0) })
+	b.Run("links up", func(b *testing.B) { breakSwitches(b, "links up", (*lab).blackhole, 6) })
 }
 
 // breakSwitches breaks one switch after the other while all members write.

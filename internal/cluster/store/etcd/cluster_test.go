@@ -55,7 +55,7 @@ func newCluster(t *testing.T, n int) *testCluster {
 	return c
 }
 
-// config is that of member number i, alone in its cluster.
+// config returns the configuration of member i as a cluster of its own.
 func (c *testCluster) config(t *testing.T, i int) Config {
 	t.Helper()
 	name := fmt.Sprintf("n%d", i+1)
@@ -86,8 +86,8 @@ func writeCerts(t testing.TB, ca certs.Pair, dir, name string, addresses []strin
 	return f
 }
 
-// start starts the members numbered, one after the other: new members that start at the same time ask each other
-// what they know, and wait a second for each address that listens already and does not answer yet.
+// start starts the given members one at a time. New members that start together query each other, and wait a second for
+// each address that already listens but does not respond yet.
 func (c *testCluster) start(t *testing.T, members ...int) {
 	t.Helper()
 	for _, i := range members {
@@ -100,7 +100,7 @@ func (c *testCluster) start(t *testing.T, members ...int) {
 	}
 }
 
-// stop closes the members numbered, one after the other.
+// stop closes the given members one at a time.
 func (c *testCluster) stop(t *testing.T, members ...int) {
 	t.Helper()
 	for _, i := range members {
@@ -114,7 +114,7 @@ func (c *testCluster) stop(t *testing.T, members ...int) {
 	}
 }
 
-// close stops all members, the leader last: beside others that stop it would wait 7 s for one of them to follow it.
+// close stops all members, the leader last. Otherwise it would wait 7 s for a stopping member to take over.
 func (c *testCluster) close(t *testing.T) {
 	var wg sync.WaitGroup
 	var leader []int
@@ -129,7 +129,7 @@ func (c *testCluster) close(t *testing.T) {
 	c.stop(t, leader...)
 }
 
-// losing puts the loss of answers in front of a server's commits.
+// losing wraps a server's commits so that responses can be lost.
 func (c *testCluster) losing(s *Server) {
 	s.commit = func(ctx context.Context, t Attempt) (Outcome, error) {
 		resp, err := s.Attempt(ctx, t)
@@ -194,7 +194,7 @@ func (w testWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Leader is the member id of the leader that this member knows, "" without one.
+// Leader returns the member ID of the leader that this member knows, or "".
 func (s *Server) Leader() string {
 	lead := s.etcd.Server.Leader()
 	if lead == 0 {

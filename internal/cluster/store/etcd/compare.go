@@ -17,12 +17,12 @@ import (
 // etcd's own comparison would raise an alarm that stops the whole cluster.
 
 const (
-	compareEvery  = time.Hour
-	compareRetry  = 30 * time.Second // after a comparison with too few answers
-	compareWithin = 10 * time.Second
+	compareEvery   = time.Hour
+	compareRetry   = 30 * time.Second // after a comparison with too few responses
+	compareTimeout = 10 * time.Second
 )
 
-// compareData stops the member with [ErrDamaged] when a majority agrees on other data than it has.
+// compareData stops the member with [ErrDamaged] if a majority agrees on data that differs from its own.
 func (s *Server) compareData() {
 	select {
 	case <-s.Ready():
@@ -39,7 +39,7 @@ func (s *Server) compareData() {
 		if differs {
 			dir := s.etcd.Config().Dir
 			damage := &DamageError{Path: datadir.ToBackendFileName(dir), Reason: "its content differs from that of the majority"}
-			s.damaged <- errors.Join(damage, noteDamage(dir, damage))
+			s.damaged <- errors.Join(damage, recordDamage(dir, damage))
 			return
 		}
 		if wait = min(2*wait, compareRetry); decided {
@@ -59,12 +59,12 @@ func (s *Server) differsFromMajority() (differs, decided bool) {
 	if err != nil {
 		return false, false
 	}
-	rt, err := transport.NewTransport(s.peerTLS, askTimeout)
+	rt, err := transport.NewTransport(s.peerTLS, queryTimeout)
 	if err != nil {
 		return false, false
 	}
 	defer rt.CloseIdleConnections()
-	client, votes := &http.Client{Transport: rt, Timeout: compareWithin}, map[uint32]int{}
+	client, votes := &http.Client{Transport: rt, Timeout: compareTimeout}, map[uint32]int{}
 	for _, m := range voters {
 		if m.ID == server.MemberID() {
 			votes[own.Hash]++

@@ -40,24 +40,24 @@ func (e *DamageError) Error() string {
 // Is makes errors.Is(err, ErrDamaged) true.
 func (e *DamageError) Is(target error) bool { return target == ErrDamaged }
 
-// damageNote is a file in the data directory. It records damage that only a running member can notice.
-const damageNote = "damaged.json"
+// damageFile is a file in the data directory. It records damage that only a running member can detect.
+const damageFile = "damaged.json"
 
-// noteDamage makes every later Check of dir return damage.
-func noteDamage(dir string, damage *DamageError) error {
+// recordDamage makes every later Check of dir return damage.
+func recordDamage(dir string, damage *DamageError) error {
 	text, err := json.Marshal(damage)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(dir, damageNote), text, 0o600)
+	return os.WriteFile(filepath.Join(dir, damageFile), text, 0o600)
 }
 
 // Check reads a data directory without changing it, and returns an error that matches [ErrDamaged] if etcd would crash
 // on it or lose its state. hasRun is [Config.HasRun]. The directory of a running member is not examined.
 func Check(dir string, hasRun bool) error {
-	if text, err := os.ReadFile(filepath.Join(dir, damageNote)); err == nil {
+	if text, err := os.ReadFile(filepath.Join(dir, damageFile)); err == nil {
 		damage := &DamageError{Path: dir, Reason: "the member found damage while it was running"}
-		_ = json.Unmarshal(text, damage) // the note may be incomplete
+		_ = json.Unmarshal(text, damage) // the file may be incomplete
 		return damage
 	}
 	db, logDir := datadir.ToBackendFileName(dir), datadir.ToWALDir(dir)

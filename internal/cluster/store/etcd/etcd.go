@@ -1,13 +1,11 @@
-// Package etcd is store.Store on an etcd member that runs inside this process.
+// Package etcd implements store.Store with an etcd member that runs inside this process.
 //
-// It configures and starts the member, talks to it by function calls (no client
-// port exists, not even on loopback), and turns etcd's behaviour into the contract of
-// package store: bounded waits, retries that happen once, typed errors. It
-// decides nothing about who is a member; that is its caller's business.
+// It configures and starts the member, calls it directly (there is no client port, not even on loopback), and adapts
+// etcd to the contract of package store: bounded waits, at-most-once retries and typed errors. The caller decides which
+// nodes are members.
 //
-// Invariant: a transaction is committed at most once, however many of its attempts reach the
-// log and however late. Start reading with [Start] and [Writer.Txn]; DESIGN.md of package
-// store has the reasoning.
+// Invariant: a transaction is committed at most once, however many of its attempts reach the log and however late.
+// Start reading at [Start] and [Writer.Txn]. DESIGN.md in package store has the reasoning.
 package etcd
 
 import (
@@ -45,17 +43,18 @@ import (
 const DefaultPeerPort = 2380
 
 const (
-	heartbeat = 200 * time.Millisecond // the longest that etcd takes with this electionTimeout: at rest nothing costs a member more
-	// commitEvery is how long what was applied may wait for its way into the data file. Until then the log has it, which is synced for each write, and
-	// reads see it.
+	// the maximum that etcd allows for electionTimeout; heartbeats are an idle member's main cost
+	heartbeat = 200 * time.Millisecond
+	// commitEvery is how long applied entries may wait before they are written to the database. Until then, reads see
+	// them, and they are durable in the log, which is synced for each write.
 	commitEvery     = time.Second
-	electionTimeout = 1000 * time.Millisecond // etcd's default: a leader is replaced 1 to 2 s after it fell silent
+	electionTimeout = 1000 * time.Millisecond // etcd's default: a failed leader is replaced after 1 to 2 s
 
-	// The keys are small and change slowly: a renewal a second and node. These
-	// bounds keep a member's disk at a few tens of megabytes.
+	// The keys are small and change slowly, at one renewal per second and node. These bounds keep a member's disk usage
+	// at a few tens of megabytes.
 	snapshotEvery    = 5000       // raft entries between two snapshots
 	catchUpEntries   = 2000       // entries kept in memory for a follower that lags
-	keepRevisions    = "10000"    // history for watches; compaction looks every 5 minutes, and trimHistory at its size
+	keepRevisions    = "10000"    // history for watches; compacted every 5 minutes, and by size in trimHistory
 	walSegmentBytes  = 8 << 20    // etcd preallocates two of them
 	maxWALFiles      = 3          // beyond those that the last snapshot still needs
 	quotaBytes       = 1 << 30    // the member refuses writes above it
@@ -65,22 +64,22 @@ const (
 	slowRequestAfter = time.Second
 )
 
-// PeerSilence is how long members' connections may be silent before they reconnect, over the other network if
-// necessary: seven heartbeats. See TunePeers.
+// PeerTimeout is how long a connection between members may be idle before it is redialed, over the other network if
+// necessary. That is seven heartbeats. See TunePeers.
 const PeerSilence = 1500 * time.Millisecond
 
-// TunePeers sets, for the whole process, how soon members give up a silent connection. etcd's own 5 s would
-// come on top of every network cut that is longer, and leave nothing of a lease. It must be called
-// before the first Start: etcd keeps the times in variables of its package.
+// TunePeers sets the idle timeout of peer connections for the whole process. etcd's default of 5 s would be added to
+// every longer network outage, and use up the lease. It must be called before the first Start, because etcd keeps the
+// timeouts in package variables.
 func TunePeers() {
 	rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = PeerSilence, PeerSilence
 	proberInterval = probeEvery
 }
 
 // retunePeers adapts what TunePeers set to the member that is about to start. An agent runs one member at a time.
-func retunePeers(silence time.Duration) {
-	if now := rafthttp.ConnReadTimeout; now != rafthttp.DefaultConnReadTimeout && now != silence {
-		rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = silence, silence
+func retunePeers(idleTimeout time.Duration) {
+	if now := rafthttp.ConnReadTimeout; now != rafthttp.DefaultConnReadTimeout && now != idleTimeout {
+		rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = idleTimeout, idleTimeout
 	}
 }
 
@@ -89,7 +88,7 @@ type TLSFiles struct {
 	CA, Cert, Key string
 }
 
-// Config says what a member is called, where it keeps its data and whom it talks to.
+// Config configures a member.
 type Config struct {
 	Name string
 	// DataDir is created with mode 0700. If it holds a member already, Initial and Existing have no effect.
@@ -102,14 +101,14 @@ type Config struct {
 	// Verify, if not nil, refuses a peer whose certificate the CA has signed. It is called for each connection and
 	// request, and while a request lasts. listed says that the store has a member of the certificate's name.
 	Verify func(cert *x509.Certificate, listed bool) error `json:"-"`
-	// Token tells clusters apart that were made with the same names and addresses: the cluster's UUID.
-	// All members that are in Initial without Existing give the same one.
+	// Token is the cluster's UUID. It distinguishes clusters that were created with the same names and addresses. All
+	// founding members must use the same one.
 	Token string
-	// Initial are the members by name, this one included, with their peer URLs. See InitialMembers.
+	// Initial maps the names of the members, including this one, to their peer URLs. See InitialMembers.
 	Initial map[string][]string
-	// Existing: this member was added to a running cluster with AddLearner.
+	// Existing is set if this member was added to a running cluster with AddLearner.
 	Existing bool
-	// HasRun: this member has run in DataDir before, so missing data is damage and not a first start.
+	// HasRun is set if this member has run in DataDir before, so that missing data is damage and not a first start.
 	HasRun bool
 	// Slowdown multiplies the heartbeat interval and all timeouts, for slow machines. 0 means 1. All members must
 	// have the same value.
@@ -135,11 +134,11 @@ func PeerURLs(addresses []string, port int) []string {
 
 // Server is a running member. It is safe for concurrent use.
 type Server struct {
-	*Writer // its ctx ends with Close or the member's end
+	*Writer // its ctx is cancelled when the member stops
 	name    string
 	etcd    *embed.Etcd
 	client  *clientv3.Client
-	// peerTLS is what this member shows to others and demands of them.
+	// peerTLS is the TLS configuration for connections between members.
 	peerTLS transport.TLSInfo
 	port    *peerPort
 
@@ -156,11 +155,9 @@ type Server struct {
 
 var _ store.Store = (*Server)(nil)
 
-// Start runs a member and returns when it answers Local reads. It does not wait
-// for a quorum (see Ready), so it succeeds while the other members are off. A member that
-// joins (Existing, no data yet) asks the others for the cluster first and needs one of them
-// to answer: with one network dead that takes about 2 s for each dead address. Errors: ErrDamaged,
-// ErrDiskFull.
+// Start runs a member and returns once it serves Local reads. It does not wait for quorum (see Ready), so it succeeds
+// while the other members are off. A joining member (Existing, without data) must first fetch the member list from
+// another member; with one network down, each unreachable address costs about 2 s. Errors: ErrDamaged, ErrDiskFull.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := cfg.prepare(); err != nil {
 		return nil, err
@@ -236,8 +233,7 @@ func (c *Config) validate() error {
 	return nil
 }
 
-// checkPeerURL refuses what is no URL, and a proxy in the environment, which
-// etcd's transport would send the members' traffic through.
+// checkPeerURL rejects an invalid URL, and one that etcd's transport would reach through a proxy from the environment.
 func checkPeerURL(peer string) error {
 	req, err := http.NewRequest(http.MethodGet, peer, nil) //nolint:noctx // never sent
 	if err != nil {
@@ -271,8 +267,8 @@ func (c *Config) embed() (*embed.Config, error) {
 	ec.EnableGRPCGateway = false
 	ec.PeerTLSInfo = transport.TLSInfo{
 		CertFile: c.TLS.Cert, KeyFile: c.TLS.Key, TrustedCAFile: c.TLS.CA, ClientCertAuth: true,
-		// The CA vouches for a peer, not the address that it dials from: with two
-		// networks that is any of several, and a reverse look-up would only stall.
+		// The CA authenticates a peer. Its source address can be any of several with two networks, and a reverse lookup
+		// would only stall.
 		SkipClientSANVerify: true,
 	}
 	ec.InitialCluster = initialCluster(c.Initial, c.Name, own)
@@ -305,14 +301,14 @@ func (c *Config) tune(ec *embed.Config) {
 	ec.WarningUnaryRequestDuration = slowRequestAfter
 }
 
-// setWALSegmentSize makes etcd preallocate less. The size is a variable of etcd's
-// package, so it is set once a process and before the first member reads it.
+// setWALSegmentSize makes etcd preallocate less. The size is a package variable of etcd, so it is set once per process,
+// before the first member reads it.
 //
 //nolint:gochecknoglobals // guards a global of etcd's
 var setWALSegmentSize = sync.OnceFunc(func() { wal.SegmentSizeBytes = walSegmentBytes })
 
-// initialCluster prints the members as etcd wants them. Of a member with data the list means nothing,
-// but etcd wants to find the member's own URLs in it.
+// initialCluster formats the members for etcd. A member with data ignores the list, but etcd still requires the
+// member's own URLs in it.
 func initialCluster(initial map[string][]string, name string, own []string) string {
 	if len(initial[name]) == 0 {
 		initial = map[string][]string{name: own}
@@ -338,7 +334,7 @@ func parseURLs(raw []string) ([]url.URL, error) {
 	return urls, nil
 }
 
-// supervise notices the member's end.
+// supervise waits for the member to stop, and records the reason.
 func (s *Server) supervise() {
 	defer s.routines.Done()
 	var err error
@@ -349,7 +345,7 @@ func (s *Server) supervise() {
 	case <-s.ctx.Done():
 		return // Close
 	}
-	reason := s.endReason(err)
+	reason := s.stopReason(err)
 	s.mu.Lock()
 	if !s.closing {
 		s.err = reason
@@ -359,22 +355,21 @@ func (s *Server) supervise() {
 	s.cancel()
 }
 
-// Done is closed when the member has stopped: by Close, because it was removed, or because it could
-// not go on. The caller still calls Close.
+// Done is closed when the member has stopped: by Close, because it was removed, or after a fatal error. The caller must
+// still call Close.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err says why Done is closed: nil after Close, ErrRemoved, or what happened.
+// Err returns why Done is closed: nil after Close, ErrRemoved, or the fatal error.
 func (s *Server) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
 }
 
-// Ready is closed once the member took part in a quorum since it started.
+// Ready is closed once the member has been part of a quorum since its start.
 func (s *Server) Ready() <-chan struct{} { return s.etcd.Server.ReadyNotify() }
 
-// Close stops the member, after it handed its leadership to another one, and
-// ends all watches with store.ErrClosed. It can be called twice.
+// Close transfers the leadership, stops the member, and ends all watches with store.ErrClosed. It is idempotent.
 func (s *Server) Close() error {
 	s.mu.Lock()
 	first := !s.closing

@@ -24,15 +24,15 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// serving has a node answer clients' operations through its store, on a socket in the file system, which no network fault touches.
+// serving makes a node serve clients from its store on a unix socket, which network faults do not affect.
 type serving struct {
 	Socket string
-	// LoseEach: of so many commits the answer of one is lost on the way to the store's own client.
+	// LoseEach drops the response of one in this many commits, before it reaches the Writer.
 	LoseEach int
 	Seed     uint64
 }
 
-// serveStore answers until ctx is done.
+// serveStore serves clients until ctx is done.
 func serveStore(ctx context.Context, wg *sync.WaitGroup, s *Server, v serving) error {
 	rng := rand.New(rand.NewPCG(v.Seed, 0))
 	var mu sync.Mutex
@@ -66,31 +66,31 @@ func serveStore(ctx context.Context, wg *sync.WaitGroup, s *Server, v serving) e
 			wg.Go(func() {
 				defer stop()
 				defer conn.Close()
-				answerClient(ctx, s, conn)
+				serveClient(ctx, s, conn)
 			})
 		}
 	})
 	return nil
 }
 
-func answerClient(ctx context.Context, s *Server, conn net.Conn) {
+func serveClient(ctx context.Context, s *Server, conn net.Conn) {
 	in, out := json.NewDecoder(conn), json.NewEncoder(conn)
 	for {
-		var a asked
-		if in.Decode(&a) != nil || out.Encode(carryOut(ctx, s, a)) != nil {
+		var a opInput
+		if in.Decode(&a) != nil || out.Encode(execute(ctx, s, a)) != nil {
 			return
 		}
 	}
 }
 
-// carryOut does an operation through the store's interface.
-func carryOut(ctx context.Context, s store.Store, a asked) answered {
+// execute performs an operation through the store's interface.
+func execute(ctx context.Context, s store.Store, a opInput) opOutput {
 	if a.Read {
 		kv, err := s.Get(ctx, a.Key, store.Linearizable)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			return answered{Unknown: true}
+			return opOutput{Unknown: true}
 		}
-		return answered{Value: string(kv.Value), Revision: kv.ModRevision}
+		return opOutput{Value: string(kv.Value), Revision: kv.ModRevision}
 	}
 	op := store.Put(a.Key, []byte(a.Value))
 	if a.Value == "" {
@@ -99,41 +99,41 @@ func carryOut(ctx context.Context, s store.Store, a asked) answered {
 	revision, err := s.Txn(ctx, store.Txn{If: []store.Cond{{Key: a.Key, Revision: a.Expect}}, Then: []store.Op{op}})
 	switch {
 	case err == nil:
-		return answered{Revision: revision}
+		return opOutput{Revision: revision}
 	case errors.Is(err, store.ErrConflict):
-		return answered{Conflict: true}
+		return opOutput{Conflict: true}
 	}
-	return answered{Unknown: true}
+	return opOutput{Unknown: true}
 }
 
-// client works on all keys through one member at a time, and writes down what it asked and heard.
+// client works on all keys through one member at a time, and records its operations.
 type client struct {
 	number  int
 	rng     *rand.Rand
 	sockets []string
 	began   time.Time
 	conn    net.Conn
-	known   map[string]int64 // the revision that it last heard of, by key
+	known   map[string]int64 // the last revision seen, by key
 	values  int
 	seen    history
 	tally   *tally
 }
 
-// tally counts, while the clients work, what their history needs to say anything.
+// tally counts the operations that make a history meaningful.
 type tally struct{ writes, unknown atomic.Int64 }
 
-// enough history is one with a hundred writes, and with one whose outcome nobody knows.
+// enough reports whether the history has a hundred writes and at least one unknown outcome.
 func (t *tally) enough() bool { return t.writes.Load() >= 100 && t.unknown.Load() > 0 }
 
-// answerLimit is how long a client waits for one answer: a member that runs gives one within a second.
-const answerLimit = 1200 * time.Millisecond
+// responseTimeout is how long a client waits for a response. A running member responds within a second.
+const responseTimeout = 1200 * time.Millisecond
 
-// ask does one operation at a member.
-func (c *client) ask(a asked) answered {
+// do performs one operation on a member.
+func (c *client) do(a opInput) opOutput {
 	call := time.Since(c.began).Nanoseconds()
 	out, err := c.exchange(a)
 	if err != nil {
-		out = answered{Unknown: true}
+		out = opOutput{Unknown: true}
 		if c.conn != nil {
 			_ = c.conn.Close()
 			c.conn = nil
@@ -155,45 +155,45 @@ func (c *client) ask(a asked) answered {
 	return out
 }
 
-func (c *client) exchange(a asked) (out answered, err error) {
+func (c *client) exchange(a opInput) (out opOutput, err error) {
 	if c.conn == nil {
 		if c.conn, err = net.Dial("unix", c.sockets[c.rng.IntN(len(c.sockets))]); err != nil {
 			c.conn = nil
 			return out, err
 		}
 	}
-	if err := c.conn.SetDeadline(time.Now().Add(answerLimit)); err != nil {
+	if err := c.conn.SetDeadline(time.Now().Add(responseTimeout)); err != nil {
 		return out, err
 	}
 	if err := json.NewEncoder(c.conn).Encode(a); err != nil {
 		return out, err
 	}
-	if c.rng.IntN(100) == 0 { // nobody hears the answer
+	if c.rng.IntN(100) == 0 { // drop the response
 		return out, net.ErrClosed
 	}
 	err = json.NewDecoder(c.conn).Decode(&out)
 	return out, err
 }
 
-// work reads, writes, swaps and deletes until ctx is done; now and then it goes to another member.
+// work reads, writes, swaps and deletes until ctx is done, and occasionally switches to another member.
 func (c *client) work(ctx context.Context, keys []string) {
 	for ctx.Err() == nil {
 		key := keys[c.rng.IntN(len(keys))]
 		value := func() string { c.values++; return fmt.Sprintf("%d.%d", c.number, c.values) }
 		switch x := c.rng.IntN(100); {
 		case x < 40:
-			c.ask(asked{Key: key, Read: true})
-		case x < 70: // a put: on whatever is there
-			if at := c.ask(asked{Key: key, Read: true}); !at.Unknown {
-				c.ask(asked{Key: key, Expect: at.Revision, Value: value()})
+			c.do(opInput{Key: key, Read: true})
+		case x < 70: // a put over the current value
+			if at := c.do(opInput{Key: key, Read: true}); !at.Unknown {
+				c.do(opInput{Key: key, Expect: at.Revision, Value: value()})
 			}
-		case x < 85: // a swap, of what was there when this client last looked
-			c.ask(asked{Key: key, Expect: c.known[key], Value: value()})
+		case x < 85: // a swap against the last revision seen
+			c.do(opInput{Key: key, Expect: c.known[key], Value: value()})
 		case x < 90:
-			c.ask(asked{Key: key, Value: value()})
+			c.do(opInput{Key: key, Value: value()})
 		case x < 95:
 			if c.known[key] != 0 {
-				c.ask(asked{Key: key, Expect: c.known[key]})
+				c.do(opInput{Key: key, Expect: c.known[key]})
 			}
 		default:
 			if c.conn != nil {
@@ -206,14 +206,14 @@ func (c *client) work(ctx context.Context, keys []string) {
 	}
 }
 
-// serve has a node answer the clients.
-func (r *room) serve(t *testing.T, n *roomNode, sockets string, seed uint64) {
+// serve makes a node serve the clients.
+func (r *lab) serve(t *testing.T, n *labNode, sockets string, seed uint64) {
 	t.Helper()
 	n.must(t, nodeCommand{Serve: &serving{Socket: filepath.Join(sockets, n.cfg.Name), LoseEach: 40, Seed: seed}})
 }
 
-// unplug cuts a node off both networks, or plugs it in again.
-func (r *room) unplug(t *testing.T, n *roomNode, out bool) {
+// unplug disconnects a node from both networks, or reconnects it.
+func (r *lab) unplug(t *testing.T, n *labNode, out bool) {
 	t.Helper()
 	for k := range n.cfg.Addresses {
 		link, err := r.wire.LinkByName(fmt.Sprintf("s%d%s", k+1, n.cfg.Name))
@@ -228,18 +228,18 @@ func (r *room) unplug(t *testing.T, n *roomNode, out bool) {
 	}
 }
 
-// strike does one fault and heals it. Half of all faults strike the leader.
-func (r *room) strike(t *testing.T, rng *rand.Rand, sockets string) string {
+// injectFault injects one fault and heals it. Half of all faults hit the leader.
+func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 	t.Helper()
 	i := rng.IntN(len(r.nodes))
 	if answer, err := r.nodes[i].do(nodeCommand{}); err == nil && rng.IntN(2) == 0 {
-		if lead := slices.IndexFunc(r.nodes, func(n *roomNode) bool { return n.cfg.Name == answer.Leader }); lead >= 0 {
+		if lead := slices.IndexFunc(r.nodes, func(n *labNode) bool { return n.cfg.Name == answer.Leader }); lead >= 0 {
 			i = lead
 		}
 	}
 	n, other := r.nodes[i], r.nodes[(i+1)%len(r.nodes)]
 	lasts := time.Duration(100+rng.IntN(1700)) * time.Millisecond
-	signal := func(n *roomNode, s syscall.Signal) {
+	signal := func(n *labNode, s syscall.Signal) {
 		if err := n.cmd.Process.Signal(s); err != nil {
 			t.Fatalf("%v to %s: %v", s, n.cfg.Name, err)
 		}
@@ -266,7 +266,7 @@ func (r *room) strike(t *testing.T, rng *rand.Rand, sockets string) string {
 		r.unplug(t, n, true)
 		wait(lasts)
 		r.unplug(t, n, false)
-	default: // two that do not hear one another, and one of them stands still
+	default: // one member is partitioned and another is stopped
 		r.unplug(t, n, true)
 		signal(other, syscall.SIGSTOP)
 		wait(lasts / 2)
@@ -276,11 +276,11 @@ func (r *room) strike(t *testing.T, rng *rand.Rand, sockets string) string {
 	return []string{"killed", "paused", "two paused", "cut", "cut, another paused"}[kind]
 }
 
-// historySeed replays a run's choices; its times are never the same.
+// historySeed replays a run's random choices, but not its timing.
 const historySeed = "SAUH_ETCD_TEST_SEED"
 
 func TestTheStoresHistoryIsLinearizableWhileMembersAreKilledPausedAndCutOff(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	seed, err := strconv.ParseUint(os.Getenv(historySeed), 10, 64)
 	if err != nil {
 		seed = testutil.Seed(t)
@@ -309,15 +309,15 @@ func TestTheStoresHistoryIsLinearizableWhileMembersAreKilledPausedAndCutOff(t *t
 		wg.Go(func() { clients[i].work(ctx, keys) })
 	}
 	faults := map[string]int{}
-	// A slow machine gets through less in the same time, so it goes on for longer.
+	// A slow machine performs fewer operations, so the test runs longer there.
 	for since := time.Since(began); since < 9*time.Second || !sum.enough() && since < 5*time.Minute; since = time.Since(began) {
 		wait(time.Duration(rng.IntN(300)) * time.Millisecond)
-		faults[r.strike(t, rng, dir)]++
+		faults[r.injectFault(t, rng, dir)]++
 	}
 	cancel()
 	wg.Wait()
 	for _, key := range keys {
-		testutil.Eventually(t, "a read of "+key, func() bool { return !clients[0].ask(asked{Key: key, Read: true}).Unknown })
+		testutil.Eventually(t, "a read of "+key, func() bool { return !clients[0].do(opInput{Key: key, Read: true}).Unknown })
 	}
 	var h history
 	for _, c := range clients {
@@ -339,10 +339,10 @@ func TestTheStoresHistoryIsLinearizableWhileMembersAreKilledPausedAndCutOff(t *t
 	}
 }
 
-// sizes counts the writes that were committed, and what nobody knows the outcome of.
+// sizes counts the committed writes and the unknown outcomes.
 func (h history) sizes() (writes, unknown int) {
 	for _, op := range h {
-		in, out := op.Input.(asked), op.Output.(answered)
+		in, out := op.Input.(opInput), op.Output.(opOutput)
 		switch {
 		case out.Unknown:
 			unknown++
@@ -353,17 +353,17 @@ func (h history) sizes() (writes, unknown int) {
 	return writes, unknown
 }
 
-// stale is the history in which the last read of all finds the first value that was written to its key.
+// stale returns the history with its last read changed to the first value of that key.
 func (h history) stale(t *testing.T) history {
 	t.Helper()
 	s := slices.Clone(h)
 	slices.SortFunc(s, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
 	last := len(s) - 1
-	key, found := s[last].Input.(asked).Key, s[last].Output.(answered)
+	key, found := s[last].Input.(opInput).Key, s[last].Output.(opOutput)
 	for _, op := range s {
-		in, out := op.Input.(asked), op.Output.(answered)
+		in, out := op.Input.(opInput), op.Output.(opOutput)
 		if in.Key == key && !in.Read && in.Value != "" && !out.Unknown && !out.Conflict && out.Revision != found.Revision {
-			s[last].Output = answered{Value: in.Value, Revision: out.Revision}
+			s[last].Output = opOutput{Value: in.Value, Revision: out.Revision}
 			return s
 		}
 	}

@@ -113,7 +113,7 @@ func (p *peerPort) serve(e *embed.Etcd, twoNetworks bool, logger *slog.Logger) e
 	peers := etcdhttp.NewPeerHandler(e.GetLogger(), e.Server)
 	p.server.Handler, p.server.ReadTimeout, p.server.ErrorLog = peers, 5*time.Minute, log.New(io.Discard, "", 0)
 	certs.Restrict(&p.server, p.check, func(w http.ResponseWriter, r *http.Request, err error) {
-		if p.tellsOfRemoval(r) {
+		if p.isRemovalCheck(r) {
 			peers.ServeHTTP(w, r)
 			return
 		}
@@ -135,9 +135,9 @@ func (p *peerPort) serve(e *embed.Etcd, twoNetworks bool, logger *slog.Logger) e
 	return nil
 }
 
-// tellsOfRemoval reports whether the request is one of the two by which a removed member learns of its removal: a
-// stream, which etcd refuses for a removed ID, and the list of members that othersRemovedIt reads.
-func (p *peerPort) tellsOfRemoval(r *http.Request) bool {
+// isRemovalCheck reports whether the request is one of the two by which a removed member learns of its removal: a
+// stream, which etcd refuses for a removed ID, and the member list that othersRemovedIt reads.
+func (p *peerPort) isRemovalCheck(r *http.Request) bool {
 	if r.Method != http.MethodGet {
 		return false
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 func TestMembersStartWithoutOneAddressAndUseItWhenItAppears(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	second := func(change func(*netlink.Handle, netlink.Link, *netlink.Addr) error) {
 		t.Helper()
 		for _, n := range r.nodes {
@@ -39,7 +39,7 @@ func TestMembersStartWithoutOneAddressAndUseItWhenItAppears(t *testing.T) {
 	n := r.nodes[0]
 	n.kill()
 	r.power(t, n)
-	r.cut(t, 1, true)
+	r.linksDown(t, 1, true)
 	n.must(t, nodeCommand{Start: &n.cfg})
 	r.allWrite(t)
 }

@@ -11,14 +11,14 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Without a quorum etcd repeats itself twice a second for as long as that lasts:
-// of each message the first three in logPeriod are written.
+// Without quorum, etcd repeats its messages twice a second. Only the first logFirst occurrences of each in logPeriod
+// are written.
 const (
 	logPeriod = 10 * time.Second
 	logFirst  = 3
 )
 
-// slogCore writes what etcd logs through zap to a slog.Logger, from warnings up.
+// slogCore forwards etcd's warnings and errors from zap to a slog.Logger.
 type slogCore struct {
 	zapcore.LevelEnabler
 	to *slog.Logger
@@ -32,8 +32,8 @@ func newZap(to *slog.Logger) *zap.Logger {
 	return zap.New(zapcore.NewSamplerWithOptions(core, logPeriod, logFirst, 0))
 }
 
-// isNoise: warnings about things that this package chose, and what etcd says of
-// listeners that Close has closed.
+// isNoise reports whether a message is about a deliberate setting of this package, or about listeners that Close has
+// closed.
 func isNoise(message string) bool {
 	switch message {
 	case "Running http and grpc server on single port. This is not recommended for production.",

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// memberPoll is how often an operation looks again for a condition that etcd gives no notice of.
+// memberPoll is the polling interval for conditions for which etcd has no notification.
 const memberPoll = 100 * time.Millisecond
 
 // Member is one member of the store's cluster.
@@ -27,10 +27,10 @@ type Member struct {
 	Learner  bool // has no vote yet
 }
 
-// MemberID is this member's number in hexadecimal.
+// MemberID returns this member's ID in hexadecimal.
 func (s *Server) MemberID() string { return s.etcd.Server.MemberID().String() }
 
-// LeaderName is the name of that leader, "" without one.
+// LeaderName returns the name of the leader, or "" if there is none.
 func (s *Server) LeaderName() string {
 	if m := s.etcd.Server.Cluster().Member(s.etcd.Server.Leader()); m != nil {
 		return m.Name
@@ -38,11 +38,10 @@ func (s *Server) LeaderName() string {
 	return ""
 }
 
-// Quorate reports whether this member knows a leader. It follows a loss within
-// two election timeouts (2 s).
+// Quorate reports whether this member knows a leader. It reflects a loss within two election timeouts (2 s).
 func (s *Server) Quorate() bool { return s.etcd.Server.Leader() != 0 && s.ctx.Err() == nil }
 
-// Members lists the members by name as this one knows them, also without quorum.
+// Members returns this member's view of the member list, sorted by name. It works without quorum.
 func (s *Server) Members(ctx context.Context) ([]Member, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("list members: %w", err)
@@ -59,14 +58,14 @@ func memberOf(m *membership.Member) Member {
 	return Member{ID: m.ID.String(), Name: m.Name, PeerURLs: slices.Clone(m.PeerURLs), Learner: m.IsLearner}
 }
 
-// InitialMembers makes the Initial of a member that joins: members are those that Members
-// returned after AddLearner, name and peerURLs are the joining node's.
+// InitialMembers builds Config.Initial for a joining member with the given name and peerURLs. members is the result of
+// Members after AddLearner.
 func InitialMembers(members []Member, name string, peerURLs []string) map[string][]string {
 	initial := map[string][]string{name: peerURLs}
 	for _, m := range members {
 		switch {
 		case sameURLs(m.PeerURLs, peerURLs):
-		case m.Name == "": // added and never started: etcd wants it listed under any name
+		case m.Name == "": // added but never started; etcd needs it listed under some name
 			initial["member-"+m.ID] = m.PeerURLs
 		default:
 			initial[m.Name] = m.PeerURLs
@@ -79,12 +78,13 @@ func sameURLs(a, b []string) bool {
 	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
 }
 
-// AddLearner announces a new member without a vote. It is idempotent until the new member was started.
-// etcd refuses changes of the membership until all voters were connected for 5 s; AddLearner
-// waits for that until ctx is done. Errors: model.ErrExists if a member of that name or with one of
-// these URLs is there, model.ErrBusy if too many are joining or the wait was in vain, model.ErrNoQuorum.
+// AddLearner adds a member without a vote. It is idempotent until the new member has started. etcd refuses membership
+// changes until all voters have been connected for 5 s, and AddLearner waits for that until ctx is done.
+//
+// Errors: model.ErrExists if a member has that name or one of the URLs, model.ErrBusy if too many are joining or the
+// wait timed out, and model.ErrNoQuorum.
 func (s *Server) AddLearner(ctx context.Context, name string, peerURLs []string) (string, error) {
-	if id, err := s.known(ctx, name, peerURLs); err != nil || id != "" {
+	if id, err := s.findUnstarted(ctx, name, peerURLs); err != nil || id != "" {
 		return id, err
 	}
 	var id string
@@ -95,8 +95,8 @@ func (s *Server) AddLearner(ctx context.Context, name string, peerURLs []string)
 		}
 		return err
 	}, rpctypes.ErrUnhealthy)
-	if errors.Is(err, model.ErrExists) { // an attempt whose answer was lost
-		return s.known(ctx, name, peerURLs)
+	if errors.Is(err, model.ErrExists) { // an attempt whose response was lost
+		return s.findUnstarted(ctx, name, peerURLs)
 	}
 	if err != nil {
 		return "", fmt.Errorf("add member %s: %w", name, err)
@@ -104,8 +104,9 @@ func (s *Server) AddLearner(ctx context.Context, name string, peerURLs []string)
 	return id, nil
 }
 
-// known finds the member among those that are there: its id if it was added and never started.
-func (s *Server) known(ctx context.Context, name string, peerURLs []string) (string, error) {
+// findUnstarted returns the ID of the member if it was added but never started. It returns model.ErrExists if another
+// member has its name or one of its URLs.
+func (s *Server) findUnstarted(ctx context.Context, name string, peerURLs []string) (string, error) {
 	members, err := s.Members(ctx)
 	if err != nil {
 		return "", err
@@ -126,8 +127,8 @@ func (s *Server) known(ctx context.Context, name string, peerURLs []string) (str
 	return "", nil
 }
 
-// Promote gives a learner its vote, waiting until it has caught up or ctx is done. A voter stays one.
-// Errors: model.ErrNotFound, model.ErrBusy if it had not caught up when ctx was done, model.ErrNoQuorum.
+// Promote makes a learner a voter, waiting until it has caught up or ctx is done. It is idempotent. Errors:
+// model.ErrNotFound, model.ErrBusy if it did not catch up in time, model.ErrNoQuorum.
 func (s *Server) Promote(ctx context.Context, id string) error {
 	n, err := parseID(id)
 	if err != nil {
@@ -146,9 +147,8 @@ func (s *Server) Promote(ctx context.Context, id string) error {
 	return nil
 }
 
-// RemoveMember takes a member out, this one included. A member that is gone already is no error.
-// Voters must have been connected for 5 s, which it waits for. Errors: model.ErrBusy if the rest would
-// not have a connected majority then, model.ErrNoQuorum.
+// RemoveMember removes a member, which may be this one. It is idempotent. It waits until the voters have been connected
+// for 5 s. Errors: model.ErrBusy if the remaining members would have no connected majority, model.ErrNoQuorum.
 func (s *Server) RemoveMember(ctx context.Context, id string) error {
 	n, err := parseID(id)
 	if err != nil {
@@ -164,7 +164,7 @@ func (s *Server) RemoveMember(ctx context.Context, id string) error {
 		return err
 	}, rpctypes.ErrUnhealthy)
 	if errors.Is(err, store.ErrClosed) && id == s.MemberID() && s.stoppedAsRemoved(ctx) {
-		return nil // the others refused it before it heard the answer
+		return nil // the others rejected it before it received the response
 	}
 	if err != nil {
 		return fmt.Errorf("remove member %s: %w", id, err)
@@ -172,7 +172,7 @@ func (s *Server) RemoveMember(ctx context.Context, id string) error {
 	return nil
 }
 
-// stoppedAsRemoved waits for the end of the member and says whether it was removed.
+// stoppedAsRemoved waits for the member to stop, and reports whether it was removed.
 func (s *Server) stoppedAsRemoved(ctx context.Context) bool {
 	select {
 	case <-s.done:
@@ -193,11 +193,11 @@ func parseID(id string) (uint64, error) {
 // changeTimeout bounds one attempt to change the membership, which a promotion forwards to the leader.
 const changeTimeout = 2 * time.Second
 
-// healthWait is longer than the 5 s for which etcd wants voters to have been connected.
+// healthWait exceeds the 5 s for which etcd requires voters to have been connected.
 const healthWait = 6 * time.Second
 
-// poll calls change until it succeeds, fails for good, or ctx is done. Errors of waitFor mean: not yet; the last
-// one is returned when time is up.
+// poll calls change until it succeeds, fails permanently, or ctx is done. The errors in waitFor are retried, and the
+// last one is returned at the timeout.
 func (s *Server) poll(ctx context.Context, change func(context.Context) error, waitFor ...error) error {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, changeTimeout)
@@ -239,8 +239,8 @@ func memberError(err error) error {
 	return translate(err)
 }
 
-// TransferLeadership hands the leadership to the voter that has been connected longest. It does nothing on a
-// member that does not lead.
+// TransferLeadership hands the leadership to the voter that has been connected longest. It does nothing unless this
+// member is the leader.
 func (s *Server) TransferLeadership(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)

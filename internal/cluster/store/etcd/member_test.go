@@ -100,7 +100,7 @@ func TestAClusterGrowsFromOneToThreeAndAMemberCanBeTakenOut(t *testing.T) {
 
 	watch := c.servers[2].Watch(t.Context(), "", 0)
 	id := c.servers[2].MemberID()
-	for range 2 { // twice is once
+	for range 2 { // idempotent
 		changeMembers(t, "remove n3", func() error { return c.servers[0].RemoveMember(t.Context(), id) })
 	}
 	select {
@@ -140,7 +140,7 @@ func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 	if err != nil || string(kv.Value) != "v" || c.servers[0].MemberID() != id {
 		t.Errorf("after the restart: value %q, error %v, member %s; want v and %s", kv.Value, err, c.servers[0].MemberID(), id)
 	}
-	// The slots that the earlier life wrote are in the way of no write.
+	// The slots that the previous process wrote must not block a write.
 	testutil.Eventually(t, "a write after the restart", func() bool {
 		_, err := c.servers[0].Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k2"}}, Then: []store.Op{store.Put("k2", nil)}})
 		return err == nil
@@ -194,7 +194,7 @@ func TestAMemberListensOnItsOwnAddressesOnlyAndWantsACertificateOfTheCA(t *testi
 	}
 }
 
-// talks reports whether the member at address answers an HTTP request.
+// talks reports whether the member at address responds to an HTTP request.
 func talks(t *testing.T, address string, cfg *tls.Config) bool {
 	t.Helper()
 	d := tls.Dialer{Config: cfg}
@@ -247,7 +247,7 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 	c.start(t, 0)
 	s := c.servers[0]
 	testutil.Eventually(t, "a leader", s.Quorate)
-	// Every attempt is sent once more, later, as a network does that delivers late.
+	// Resend every attempt later, like a network that delivers duplicates.
 	var mu sync.Mutex
 	var sent []Attempt
 	plain := s.commit

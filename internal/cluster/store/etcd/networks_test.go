@@ -20,29 +20,29 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// room is three members with two links each, on two switches.
-type room struct {
+// lab is three members with two links each, on two switches.
+type lab struct {
 	wire    *netlink.Handle // into the namespace of the switches
 	wireFD  netns.NsHandle
 	ca      certs.Pair
 	initial map[string][]string
-	nodes   []*roomNode
+	nodes   []*labNode
 }
 
-type roomNode struct {
+type labNode struct {
 	*process
 	cfg Config
 }
 
-// newRoom returns a cluster whose members are not started yet.
-func newRoom(t *testing.T) *room {
+// newLab returns a cluster whose members are not started yet.
+func newLab(t *testing.T) *lab {
 	t.Helper()
 	testutil.Slow(t, "runs three etcd processes through network faults in real time")
-	t.Parallel() // two at a time on two cores: most of the time a room waits
-	return makeRoom(t)
+	t.Parallel() // two at a time on two cores: a lab mostly waits
+	return makeLab(t)
 }
 
-func makeRoom(t testing.TB) *room {
+func makeLab(t testing.TB) *lab {
 	t.Helper()
 	if !testutil.Privileged() {
 		t.Skip("needs root to create network namespaces")
@@ -51,7 +51,7 @@ func makeRoom(t testing.TB) *room {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &room{ca: ca, initial: map[string][]string{}}
+	r := &lab{ca: ca, initial: map[string][]string{}}
 	sw := startProcess(t, roleSwitch, "switch")
 	if _, err := fmt.Fprintln(sw.in, "br1 br2"); err != nil {
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func makeRoom(t testing.TB) *room {
 	for i := range 3 {
 		cfg := r.config(t, i)
 		r.initial[cfg.Name] = PeerURLs(cfg.Addresses, 0)
-		r.nodes = append(r.nodes, &roomNode{cfg: cfg})
+		r.nodes = append(r.nodes, &labNode{cfg: cfg})
 	}
 	for _, n := range r.nodes {
 		n.cfg.Initial = r.initial
@@ -72,7 +72,7 @@ func makeRoom(t testing.TB) *room {
 	return r
 }
 
-func (r *room) config(t testing.TB, i int) Config {
+func (r *lab) config(t testing.TB, i int) Config {
 	t.Helper()
 	name, dir := fmt.Sprintf("n%d", i+1), t.TempDir()
 	addresses := []string{fmt.Sprintf("10.10.1.%d", i+1), fmt.Sprintf("10.10.2.%d", i+1)}
@@ -98,8 +98,8 @@ func enter(t testing.TB, p *process) (netns.NsHandle, *netlink.Handle) {
 	return fd, h
 }
 
-// power makes the node's process, its links and its multipath endpoints. The member is not started yet.
-func (r *room) power(t testing.TB, n *roomNode) {
+// power creates the node's process, links and multipath endpoints. It does not start the member.
+func (r *lab) power(t testing.TB, n *labNode) {
 	t.Helper()
 	n.process = startProcess(t, roleNode, n.cfg.Name)
 	fd, h := enter(t, n.process)
@@ -112,7 +112,7 @@ func (r *room) power(t testing.TB, n *roomNode) {
 	up(t, h, "lo")
 	for k, address := range n.cfg.Addresses {
 		port, eth := fmt.Sprintf("s%d%s", k+1, n.cfg.Name), fmt.Sprintf("e%d", k+1)
-		if old, err := r.wire.LinkByName(port); err == nil { // the kernel has not taken the dead node's away yet
+		if old, err := r.wire.LinkByName(port); err == nil { // the kernel has not removed the dead node's link yet
 			_ = r.wire.LinkDel(old)
 		}
 		bridge, err := r.wire.LinkByName(fmt.Sprintf("br%d", k+1))
@@ -146,8 +146,8 @@ func up(t testing.TB, h *netlink.Handle, name string) {
 	}
 }
 
-// silence takes every port out of switch k, or puts it back: no packet passes, and no card loses its carrier.
-func (r *room) silence(t testing.TB, k int, silent bool) {
+// blackhole detaches every port from switch k, or reattaches it. No packet passes, but no NIC loses its carrier.
+func (r *lab) blackhole(t testing.TB, k int, silent bool) {
 	t.Helper()
 	bridge, err := r.wire.LinkByName(fmt.Sprintf("br%d", k))
 	if err != nil {
@@ -166,8 +166,8 @@ func (r *room) silence(t testing.TB, k int, silent bool) {
 	}
 }
 
-// cut takes every port of switch k (1 or 2) down, or up again.
-func (r *room) cut(t testing.TB, k int, down bool) {
+// linksDown takes every port of switch k (1 or 2) down, or up again.
+func (r *lab) linksDown(t testing.TB, k int, down bool) {
 	t.Helper()
 	for _, n := range r.nodes {
 		name := fmt.Sprintf("s%d%s", k, n.cfg.Name)
@@ -186,8 +186,8 @@ func (r *room) cut(t testing.TB, k int, down bool) {
 	}
 }
 
-// start starts all members at once, and waits until each has written: from then on all know the term.
-func (r *room) start(t testing.TB) {
+// start starts all members at once and waits until each has written, so that all know the term.
+func (r *lab) start(t testing.TB) {
 	t.Helper()
 	var wg sync.WaitGroup
 	for _, n := range r.nodes {
@@ -202,7 +202,7 @@ func (r *room) start(t testing.TB) {
 }
 
 // allWrite waits until every member has committed a write.
-func (r *room) allWrite(t testing.TB) {
+func (r *lab) allWrite(t testing.TB) {
 	t.Helper()
 	for _, n := range r.nodes {
 		n.writes(t)
@@ -210,7 +210,7 @@ func (r *room) allWrite(t testing.TB) {
 }
 
 // writes waits until the member commits a write.
-func (n *roomNode) writes(t testing.TB) {
+func (n *labNode) writes(t testing.TB) {
 	t.Helper()
 	testutil.Eventually(t, "a write by "+n.cfg.Name, func() bool {
 		all := n.must(t, nodeCommand{Puts: 10 * time.Millisecond}).Puts
@@ -219,7 +219,7 @@ func (n *roomNode) writes(t testing.TB) {
 }
 
 // quorate waits until all running members know the same leader, and returns it with its term.
-func (r *room) quorate(t testing.TB) (string, uint64) {
+func (r *lab) quorate(t testing.TB) (string, uint64) {
 	t.Helper()
 	var leader string
 	var term uint64
@@ -238,20 +238,20 @@ func (r *room) quorate(t testing.TB) (string, uint64) {
 	return leader, term
 }
 
-// wait lets real time pass in the machine room.
+// wait sleeps in real time.
 func wait(d time.Duration) { <-time.After(d) }
 
 // switchFault breaks switch k, or repairs it.
-type switchFault func(r *room, t testing.TB, k int, broken bool)
+type switchFault func(r *lab, t testing.TB, k int, broken bool)
 
-// faultTime is how long a switch stays broken: longer than PeerSilence and an election take.
+// faultTime is how long a switch stays broken: longer than PeerTimeout plus an election.
 const faultTime = 3 * time.Second
 
 // BenchmarkSwitchFailure checks how long writes stall, and that no election takes place.
 func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
-	for name, fault := range map[string]switchFault{"links down": (*room).cut, "links up": (*room).silence} {
+	for name, fault := range map[string]switchFault{"links down": (*lab).linksDown, "links up": (*lab).blackhole} {
 		t.Run(name, func(t *testing.T) {
-			r := newRoom(t)
+			r := newLab(t)
 			r.start(t)
 			for k := 1; k <= 2; k++ {
 				fault(r, t, k, true)
@@ -272,7 +272,7 @@ func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
 }
 
 // awaitTwoPaths waits until the four streams that each member dials use both networks.
-func (r *room) awaitTwoPaths(t *testing.T) {
+func (r *lab) awaitTwoPaths(t *testing.T) {
 	t.Helper()
 	for _, n := range r.nodes {
 		testutil.Eventually(t, "two paths for each stream of "+n.cfg.Name, func() bool {
@@ -290,7 +290,7 @@ func (r *room) awaitTwoPaths(t *testing.T) {
 }
 
 func TestStreamsRegainTheirSecondPathAfterOneNodesLinkReturns(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	r.start(t)
 	for k := 1; k <= 2; k++ {
 		r.awaitTwoPaths(t)
@@ -305,36 +305,36 @@ func TestStreamsRegainTheirSecondPathAfterOneNodesLinkReturns(t *testing.T) {
 }
 
 func TestAMemberThatRestartsWhileOneNetworkIsCutTakesPartAgain(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	r.start(t)
 	for k := 1; k <= 2; k++ {
 		leader, _ := r.quorate(t)
-		i := slices.IndexFunc(r.nodes, func(n *roomNode) bool { return n.cfg.Name != leader })
+		i := slices.IndexFunc(r.nodes, func(n *labNode) bool { return n.cfg.Name != leader })
 		n := r.nodes[i]
 		n.kill()
-		r.cut(t, k, true)
+		r.linksDown(t, k, true)
 		r.power(t, n)
-		r.cut(t, k, true) // the new port too
+		r.linksDown(t, k, true) // the new port too
 		start := time.Now()
 		n.must(t, nodeCommand{Start: &n.cfg})
-		t.Logf("network %d cut: %s started in %v", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
+		t.Logf("network %d down: %s started in %v", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
 		n.writes(t)
-		t.Logf("network %d cut: %s wrote %v after its start", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
-		r.cut(t, k, false)
+		t.Logf("network %d down: %s wrote %v after its start", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
+		r.linksDown(t, k, false)
 		r.quorate(t)
 	}
 }
 
 // roles returns the current leader and the other members.
-func (r *room) roles(t testing.TB) (leader *roomNode, followers []*roomNode) {
+func (r *lab) roles(t testing.TB) (leader *labNode, followers []*labNode) {
 	t.Helper()
 	name, _ := r.quorate(t)
-	i := slices.IndexFunc(r.nodes, func(n *roomNode) bool { return n.cfg.Name == name })
+	i := slices.IndexFunc(r.nodes, func(n *labNode) bool { return n.cfg.Name == name })
 	return r.nodes[i], slices.Delete(slices.Clone(r.nodes), i, i+1)
 }
 
 func TestWritesResumeAfterTheLeaderDied(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	r.start(t)
 	leader, followers := r.roles(t)
 	leader.kill()
@@ -344,7 +344,7 @@ func TestWritesResumeAfterTheLeaderDied(t *testing.T) {
 }
 
 func TestTheLeadershipCanBeTransferred(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	r.start(t)
 	leader, _ := r.roles(t)
 	if now := leader.must(t, nodeCommand{Transfer: true}).Leader; now == leader.cfg.Name {

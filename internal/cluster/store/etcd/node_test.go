@@ -28,11 +28,11 @@ import (
 // own: this test binary, started again with roleEnv set.
 const (
 	roleEnv    = "SAUH_ETCD_TEST_ROLE"
-	roleSwitch = "switch" // makes the bridges named on its first line, then waits for its input to end
-	roleNode   = "node"   // runs a member, obeys commands
+	roleSwitch = "switch" // creates the bridges named on its first input line, then waits for EOF
+	roleNode   = "node"   // runs a member and executes commands
 )
 
-// etcdsInterval is the time between probes as etcd has it.
+// etcdsInterval is etcd's default probe interval.
 var etcdsInterval time.Duration
 
 func TestMain(m *testing.M) {
@@ -73,14 +73,14 @@ func runSwitch() error {
 // nodeCommand is one line that a node reads.
 type nodeCommand struct {
 	Start     *Config       // start the member
-	Puts      time.Duration // put a key every 10 ms for so long
+	Puts      time.Duration // put a key every 10 ms for this long
 	Multipath []netip.Addr  // keep these endpoints
-	Counters  bool          // answer with the kernel's counters
+	Counters  bool          // return the kernel's counters
 	Transfer  bool          // hand the leadership over
-	Serve     *serving      // answer clients
+	Serve     *serving      // serve clients
 }
 
-// nodeAnswer is the line that it answers with.
+// nodeAnswer is a node's response line.
 type nodeAnswer struct {
 	Error   string
 	Leader  string
@@ -244,7 +244,7 @@ func startProcess(t testing.TB, role, name string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A member's messages come before everything else that this machine tests at the moment; it ends with its input.
+	// Run members at a higher priority than other tests. The process exits at EOF on its input.
 	cmd := exec.Command("nice", "-n", "-10", self)
 	cmd.Env = append(os.Environ(), roleEnv+"="+role)
 	cmd.Stderr = os.Stderr
@@ -265,7 +265,7 @@ func startProcess(t testing.TB, role, name string) *process {
 	return p
 }
 
-// kill ends the process at once, as a power cut does.
+// kill kills the process, like a power loss.
 func (p *process) kill() {
 	p.exited.Do(func() {
 		_ = p.cmd.Process.Kill()
@@ -273,7 +273,7 @@ func (p *process) kill() {
 	})
 }
 
-// do sends one command and waits for its answer.
+// do sends one command and waits for the response.
 func (p *process) do(cmd nodeCommand) (nodeAnswer, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -303,5 +303,5 @@ func (p *process) must(t testing.TB, cmd nodeCommand) nodeAnswer {
 	return answer
 }
 
-// Term is raft's: it rises with every election.
+// Term returns the Raft term, which rises with every election.
 func (s *Server) Term() uint64 { return s.etcd.Server.Term() }

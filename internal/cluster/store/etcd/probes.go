@@ -5,12 +5,12 @@ import (
 	_ "unsafe" // for go:linkname
 )
 
-// probeEvery is how often a member asks each other one twice whether it is there. Each question takes a connection of its own with
-// all of TLS's arithmetic, and the answer is for etcd's log alone: who is there is known by heartbeats.
+// probeEvery is how often a member sends its two probes to each peer. Each probe costs a TLS handshake, and the result
+// only goes to etcd's log: heartbeats detect failures.
 const probeEvery = time.Minute
 
-// proberInterval is a variable of etcd's, which has no setting for it: 4 s, so that the connection is kept where members wait
-// longer for each other than PeerSilence.
+// proberInterval is a variable of etcd for which there is no setting. Its default of 4 s keeps the connection open only
+// with idle timeouts longer than PeerTimeout.
 //
 //go:linkname proberInterval go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp.proberInterval
 var proberInterval time.Duration //nolint:gochecknoglobals // see above

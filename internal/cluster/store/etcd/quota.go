@@ -32,7 +32,7 @@ func (s *Server) Usage() Usage {
 	}
 }
 
-// hasRoom reports whether writes would succeed for more than a moment.
+// hasRoom reports whether the database is far enough below its quota for writes to keep succeeding.
 func (u Usage) hasRoom() bool {
 	return u.SizeBytes < u.QuotaBytes-max(u.QuotaBytes/20, maxRequestBytes)
 }

@@ -59,7 +59,7 @@ func (s *Server) read(ctx context.Context, key string, r store.Read, opts ...cli
 	}
 }
 
-// Watch implements store.Store. From 0 or below means: from the next change on.
+// Watch implements store.Store. If from is 0 or less, it starts at the next change.
 func (s *Server) Watch(ctx context.Context, prefix string, from int64) <-chan store.Batch {
 	ch := make(chan store.Batch, 1)
 	s.mu.Lock()
@@ -76,8 +76,8 @@ func (s *Server) Watch(ctx context.Context, prefix string, from int64) <-chan st
 	return ch
 }
 
-// watch copies etcd's responses, each of which holds whole revisions, until it
-// returns the reason for the end. It reads this member's own copy, which goes on without a leader.
+// watch forwards etcd's responses, each of which holds whole revisions, and returns the reason why it ended. It reads
+// this member's own copy, and so works without a leader.
 func (s *Server) watch(ctx context.Context, prefix string, from int64, ch chan<- store.Batch) error {
 	wctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -133,8 +133,8 @@ func batchOf(events []*clientv3.Event) store.Batch {
 	return b
 }
 
-// finish ends a watch: a batch that nobody took makes room for the last word.
-// The caller is the channel's only sender, so the send cannot block.
+// finish sends a watch's final error, dropping an unread batch to make room. The caller is the channel's only sender,
+// so the send cannot block.
 func finish(ch chan store.Batch, err error) {
 	select {
 	case <-ch:

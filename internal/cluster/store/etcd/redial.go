@@ -9,15 +9,15 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// stream is a connection that fails after a period of silence.
+// stream is a connection whose reads time out when it is idle.
 type stream struct {
 	net.Conn
-	silence time.Duration
+	idleTimeout time.Duration
 }
 
 // Read implements net.Conn.
 func (s *stream) Read(p []byte) (int, error) {
-	if err := s.SetReadDeadline(time.Now().Add(s.silence)); err != nil {
+	if err := s.SetReadDeadline(time.Now().Add(s.idleTimeout)); err != nil {
 		return 0, err
 	}
 	return s.Conn.Read(p)
@@ -25,7 +25,7 @@ func (s *stream) Read(p []byte) (int, error) {
 
 // dialStreams sets up the transport of the streams over which a member receives Raft messages. A stream that has lost
 // its second path is closed: etcd then dials again, and meanwhile sends its messages as separate requests.
-func dialStreams(tr *http.Transport, timeout, silence time.Duration, twoNetworks bool) {
+func dialStreams(tr *http.Transport, timeout, idleTimeout time.Duration, twoNetworks bool) {
 	dial := (&net.Dialer{Timeout: timeout}).DialContext
 	if twoNetworks {
 		dial = network.Redialer{Dial: dial, TLS: tr.TLSClientConfig.Clone(), Replace: func(c net.Conn) { _ = c.Close() }}.DialContext
@@ -35,7 +35,7 @@ func dialStreams(tr *http.Transport, timeout, silence time.Duration, twoNetworks
 		if err != nil {
 			return nil, err
 		}
-		return &stream{Conn: conn, silence: silence}, nil
+		return &stream{Conn: conn, idleTimeout: idleTimeout}, nil
 	}
 }
 

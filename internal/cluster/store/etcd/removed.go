@@ -9,15 +9,15 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 )
 
-// askTimeout bounds the connection to a member that is asked for the list of members.
-const askTimeout = time.Second
+// queryTimeout bounds the connection to a member that is queried directly.
+const queryTimeout = time.Second
 
-// ErrRemoved means that the member was removed from the cluster, for ever.
+// ErrRemoved means that the member was permanently removed from the cluster.
 var ErrRemoved = errors.New("this node was removed from the store membership")
 
-// endReason says why the member stopped by itself. etcd stops when the others refuse it, which they do for ever once it was
-// removed; a member that was off then has not read that in its own log, so it asks.
-func (s *Server) endReason(err error) error {
+// stopReason returns why the member stopped by itself. etcd stops when the others reject it, which they always do after
+// its removal. A member that was off at the time has no such entry in its log, so it asks them.
+func (s *Server) stopReason(err error) error {
 	id := s.etcd.Server.MemberID()
 	if s.etcd.Server.IsIDRemoved(uint64(id)) || s.othersRemovedIt() {
 		return ErrRemoved
@@ -28,7 +28,7 @@ func (s *Server) endReason(err error) error {
 	return errors.New("store stopped: the other members rejected this member, or it could not write its log")
 }
 
-// othersRemovedIt asks the other members, which have to show a certificate of the CA, whether this one is not in their list.
+// othersRemovedIt reports whether the other members, authenticated by the CA, no longer list this one.
 func (s *Server) othersRemovedIt() bool {
 	var urls []string
 	for _, m := range s.etcd.Server.Cluster().Members() {
@@ -36,7 +36,7 @@ func (s *Server) othersRemovedIt() bool {
 			urls = append(urls, m.PeerURLs...)
 		}
 	}
-	rt, err := transport.NewTransport(s.peerTLS, askTimeout)
+	rt, err := transport.NewTransport(s.peerTLS, queryTimeout)
 	if err != nil {
 		return false
 	}

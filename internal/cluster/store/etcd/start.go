@@ -38,8 +38,8 @@ func (c *Config) prepare() error {
 	return CheckSpace(c.DataDir)
 }
 
-// exitHooks replace etcd's panic or bare exit by one message where the cause is a full disk or damage. etcd cannot be
-// stopped in order from there, so the process still ends. The next Start returns the cause.
+// exitHooks replace etcd's panic or bare exit with one message if the cause is a full disk or damage. etcd cannot be
+// stopped cleanly from there, so the process still exits. The next Start returns the cause.
 func (c *Config) exitHooks() []zap.Option {
 	return []zap.Option{
 		zap.WithPanicHook(exitHook{c.DataDir, c.Logger, zapcore.WriteThenPanic}),
@@ -79,7 +79,7 @@ func (h exitHook) explain(message string, fields []zapcore.Field) error {
 		return DiskFull(h.dir)
 	}
 	if damage := damageIn(h.dir, message, cause); damage != nil {
-		return errors.Join(damage, noteDamage(h.dir, damage))
+		return errors.Join(damage, recordDamage(h.dir, damage))
 	}
 	return nil
 }

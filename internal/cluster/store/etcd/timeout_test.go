@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// unresponsiveKV is an etcd member without a quorum: it answers no read.
+// unresponsiveKV is an etcd member without quorum, which never responds to a read.
 type unresponsiveKV struct{ clientv3.KV }
 
 func (unresponsiveKV) Get(ctx context.Context, _ string, _ ...clientv3.OpOption) (*clientv3.GetResponse, error) {

@@ -10,13 +10,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// etcd keeps old revisions by their number. Somebody who changes a large value again and again would fill the store with them in minutes, and
-// a full one takes no renewals of leases any more. So the leader also looks at their size.
+// etcd limits its history by the number of revisions. Repeated changes to a large value could fill the store with them
+// in minutes, and a full store accepts no lease renewals. So the leader also limits the history by size.
 const (
-	historyShare  = 8               // history may take an eighth of the quota
-	historyPace   = 2 * time.Second // short beside the time in which the rest of the quota could be written
-	leastHistory  = 100             // revisions, for who has just listed and is about to watch
-	compactWithin = time.Minute
+	historyShare   = 8               // history may take an eighth of the quota
+	trimInterval   = 2 * time.Second // much shorter than the time needed to fill the rest of the quota
+	minHistory     = 100             // revisions kept for a client that has just listed and is about to watch
+	compactTimeout = time.Minute
 )
 
 // trimHistory keeps the database below its quota until the member stops.
@@ -24,9 +24,9 @@ func (s *Server) trimHistory(log *slog.Logger) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	tick := time.NewTicker(historyPace)
+	tick := time.NewTicker(trimInterval)
 	defer tick.Stop()
-	kept := int64(0) // what was in use after the last time
+	kept := int64(0) // bytes in use after the last trim
 	shrunk, alarmed, logged := int64(0), false, ""
 	rounds := 0 // with an alarm; from the second on, every member that is full has seen it
 	for {
@@ -36,7 +36,7 @@ func (s *Server) trimHistory(log *slog.Logger) {
 			return
 		}
 		if u := s.Usage(); u.Alarm || !u.hasRoom() {
-			ctx, cancel := context.WithTimeout(s.ctx, historyPace)
+			ctx, cancel := context.WithTimeout(s.ctx, trimInterval)
 			_, _ = s.quotaAlarms(ctx) // without quorum, the last result stands
 			cancel()
 		}
@@ -53,7 +53,7 @@ func (s *Server) trimHistory(log *slog.Logger) {
 			continue
 		}
 		rounds++
-		ctx, cancel := context.WithTimeout(s.ctx, compactWithin)
+		ctx, cancel := context.WithTimeout(s.ctx, compactTimeout)
 		if err := s.reclaim(ctx, &shrunk, rounds%2 == 0); err != nil && err.Error() != logged && s.ctx.Err() == nil {
 			logged = err.Error()
 			log.Error("cannot reclaim space in the configuration store yet", "err", err)
@@ -62,18 +62,18 @@ func (s *Server) trimHistory(log *slog.Logger) {
 	}
 }
 
-// trim forgets old revisions if the data file has grown by most bytes, and returns what is in use of it then.
-func (s *Server) trim(kept, most int64) int64 {
+// trim compacts the history if the database has grown by limit bytes beyond kept, and returns the new baseline.
+func (s *Server) trim(kept, limit int64) int64 {
 	file := s.etcd.Server.Backend()
 	used := file.SizeInUse()
-	if used < kept+most || s.etcd.Server.Leader() != s.etcd.Server.MemberID() {
+	if used < kept+limit || s.etcd.Server.Leader() != s.etcd.Server.MemberID() {
 		return min(kept, used)
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, compactWithin)
+	ctx, cancel := context.WithTimeout(s.ctx, compactTimeout)
 	defer cancel()
-	_, err := s.client.Compact(ctx, s.etcd.Server.KV().Rev()-leastHistory, clientv3.WithCompactPhysical())
+	_, err := s.client.Compact(ctx, s.etcd.Server.KV().Rev()-minHistory, clientv3.WithCompactPhysical())
 	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
-		return kept // it is tried again
+		return kept // retried at the next tick
 	}
 	file.ForceCommit()
 	return file.SizeInUse()

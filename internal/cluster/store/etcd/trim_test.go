@@ -15,7 +15,7 @@ func TestWhoChangesALargeValueAgainAndAgainDoesNotFillTheStore(t *testing.T) {
 	s := c.servers[0]
 	<-s.Ready()
 	revision := int64(0)
-	for i := range 3 * leastHistory {
+	for i := range 3 * minHistory {
 		var err error
 		value := bytes.Repeat([]byte{byte(i)}, 100<<10)
 		if revision, err = s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "large", Revision: revision}}, Then: []store.Op{store.Put("large", value)}}); err != nil {
@@ -28,7 +28,8 @@ func TestWhoChangesALargeValueAgainAndAgainDoesNotFillTheStore(t *testing.T) {
 		t.Error("what is small enough was trimmed")
 	}
 	kept := s.trim(0, 1<<20)
-	for start := time.Now(); kept > before/2; kept = s.trim(kept, 1<<20) { // what a reader still has open is free a commit later
+	// pages that a reader has open are freed one commit later
+	for start := time.Now(); kept > before/2; kept = s.trim(kept, 1<<20) {
 		if time.Since(start) > hangTimeout {
 			t.Fatalf("of %d bytes %d are left", before, kept)
 		}

@@ -50,7 +50,7 @@ func (s *Server) Attempt(ctx context.Context, a Attempt) (Outcome, error) {
 // LeaderChanged implements [Path].
 func (s *Server) LeaderChanged() <-chan struct{} { return s.etcd.Server.LeaderChangedNotify() }
 
-// isTransient: another attempt can succeed.
+// isTransient reports whether another attempt can succeed.
 func isTransient(err error) bool {
 	for _, e := range []error{
 		context.DeadlineExceeded, context.Canceled,
@@ -65,7 +65,7 @@ func isTransient(err error) bool {
 	return errors.Is(err, servererrors.ErrLeaderChanged) || errors.Is(err, store.ErrNoQuorum)
 }
 
-// clientError brings an error of an in-process call into the form that rpctypes' values have.
+// clientError converts the error of an in-process call so that it can be compared with those of rpctypes.
 func clientError(err error) error {
 	var ee rpctypes.EtcdError
 	if errors.As(err, &ee) {
@@ -74,7 +74,7 @@ func clientError(err error) error {
 	return rpctypes.Error(err)
 }
 
-// translate maps errors for good to the contract's.
+// translate maps permanent errors to those of package store.
 func translate(err error) error {
 	switch e := clientError(err); {
 	case errors.Is(e, rpctypes.ErrCompacted):

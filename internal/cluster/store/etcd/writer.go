@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	// attemptTimeout is the time after which a proposal is sent again: one that is in flight while the leader changes
-	// is dropped without an answer. The earlier attempt's answer still counts when it comes. Under one leader the time
-	// doubles with each attempt, because every copy adds to the load of a slow disk.
+	// attemptTimeout is the time after which a proposal is resent, because one that is in flight during a leader change
+	// is dropped silently. A late response to the earlier attempt still counts. Under the same leader, the time doubles
+	// with each attempt, because every copy adds load to a slow disk.
 	attemptTimeout = 400 * time.Millisecond
-	// totalTimeout bounds a request of a member that knows no leader, and leaderTimeout that of one that does: there
-	// the answer may only be waiting for a slow disk.
+	// totalTimeout bounds a request while the member knows no leader. leaderTimeout applies while it knows one, since
+	// the response may then only be waiting for a slow disk.
 	totalTimeout  = 850 * time.Millisecond
 	leaderTimeout = 5 * time.Second
 	leaderPoll    = 50 * time.Millisecond
@@ -57,7 +57,7 @@ type Path interface {
 // because the slots are named after the node.
 type Writer struct {
 	ctx    context.Context //nolint:containedctx // ends when the store closes
-	commit commitFunc      // one attempt of a transaction; tests put faults in front of it
+	commit commitFunc      // sends one attempt; tests wrap it to inject faults
 	idBase string          // prefix of this process' transaction ids
 	nextID atomic.Uint64
 	slots  chan *slot
@@ -82,12 +82,11 @@ func NewWriter(ctx context.Context, node string, slowdown int, p Path) *Writer {
 	}
 }
 
-// slotCount is the number of transactions that one member has under way at a time; others wait their turn.
+// slotCount is the number of transactions that one node can have in progress. Others wait for a slot.
 const slotCount = 32
 
-// slot is a key that each transaction of one writer at a time compares and
-// writes, so that of all its attempts one at most can be committed, and so that a later attempt
-// recognises an earlier one.
+// slot is a key that one transaction at a time holds. Each attempt compares and writes it, so at most one attempt is
+// committed, and a later attempt can recognize an earlier one.
 type slot struct {
 	key      string
 	revision int64 // of the slot's last known write; a guess that the next attempt corrects
@@ -101,7 +100,7 @@ func newSlots(name string) chan *slot {
 	return slots
 }
 
-// newIDBase makes the transaction ids of this process differ from those of the member's earlier lives.
+// newIDBase returns a random prefix that distinguishes this process's transaction IDs from those of earlier processes.
 func newIDBase() string {
 	b := make([]byte, 12)
 	_, _ = rand.Read(b) // never fails: crypto/rand ends the program instead
@@ -165,7 +164,7 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 	defer func() { s.slots <- sl }()
 
 	p := proposal{id: s.newID(), slot: sl}
-	answers := make(chan answer)
+	results := make(chan attemptResult)
 	began, interval := time.Now(), s.resend
 	var newLeader <-chan struct{}
 	next := time.NewTimer(interval)
@@ -173,14 +172,14 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 	send := func() {
 		p.sent++
 		newLeader = s.leaderChanged()
-		a, et := answer{attempt: p.sent, compared: sl.revision}, Attempt{Slot: sl.key, SlotRevision: sl.revision, ID: p.id, Txn: t}
+		a, et := attemptResult{attempt: p.sent, compared: sl.revision}, Attempt{Slot: sl.key, SlotRevision: sl.revision, ID: p.id, Txn: t}
 		if p.voiding {
 			a.void, et.ID, et.Txn = true, p.voidID(), store.Txn{}
 		}
 		attempts.Go(func() {
 			a.resp, a.err = s.commit(total, et)
 			select {
-			case answers <- a:
+			case results <- a:
 			case <-total.Done():
 			}
 		})
@@ -194,7 +193,7 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 		case <-newLeader:
 			interval = s.resend
 			send()
-		case a := <-answers:
+		case a := <-results:
 			switch revision, outcome := p.judge(a); outcome {
 			case committed:
 				return revision, nil
@@ -207,7 +206,7 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 			case sendSoon:
 				interval = s.resend / 2 // nothing is in flight, so do not back off
 				next.Reset(retryPause)
-			case sendLater: // after the newest attempt's answer is due
+			case sendLater: // after the newest attempt's response is due
 				next.Reset(time.Since(began) + s.resend)
 			case keepWaiting:
 			}
@@ -226,17 +225,17 @@ type proposal struct {
 	sent int // the number of the newest attempt
 	// answered counts the attempts whose outcome is known.
 	answered int
-	// voiding: a compare has failed, but an earlier attempt could still arrive when it holds again. Further attempts
-	// only write the slot, which makes that one fail.
+	// voiding is set if a condition has failed, but an earlier attempt could still arrive when it holds again. Further
+	// attempts only write the slot, which makes that one fail.
 	voiding bool
 }
 
 func (p *proposal) voidID() string { return p.id + "-void" }
 
-// answer is what came of one attempt.
-type answer struct {
+// attemptResult is the result of one attempt.
+type attemptResult struct {
 	attempt  int
-	compared int64 // the slot's revision that the attempt demanded
+	compared int64 // the slot revision that the attempt required
 	void     bool  // it only writes the slot
 	resp     Outcome
 	err      error
@@ -254,9 +253,9 @@ const (
 	keepWaiting
 )
 
-// judge decides what follows from an answer. An attempt that is not the first to arrive learns from the slot what
-// became of the transaction.
-func (p *proposal) judge(a answer) (revision int64, o outcome) {
+// judge decides the next step after an attempt's result. An attempt that was not the first to arrive learns the
+// transaction's outcome from the slot.
+func (p *proposal) judge(a attemptResult) (revision int64, o outcome) {
 	newest := a.attempt == p.sent
 	switch {
 	case a.err != nil && !isTransient(a.err):
@@ -286,8 +285,8 @@ func (p *proposal) judge(a answer) (revision int64, o outcome) {
 		p.voiding = true
 		return 0, sendNow
 	case found == a.compared:
-		// A newer attempt could still be committed, if a key that must be absent is deleted meanwhile. Only its answer
-		// can tell.
+		// A newer attempt could still be committed, if a key that must be absent is deleted in the meantime. Wait for
+		// its response.
 		return 0, sendLater
 	case a.compared == p.slot.revision:
 		p.slot.revision = found
@@ -296,7 +295,7 @@ func (p *proposal) judge(a answer) (revision int64, o outcome) {
 	return 0, keepWaiting
 }
 
-// pause waits a little after an attempt that failed early, and ends the retries when it is time.
+// pause waits briefly after an attempt that failed early. It returns an error if the request has run out of time.
 func (s *Writer) pause(ctx, total context.Context) error {
 	timer := time.NewTimer(retryPause)
 	defer timer.Stop()
@@ -312,7 +311,8 @@ func (s *Writer) pause(ctx, total context.Context) error {
 	return s.giveUp(ctx)
 }
 
-// giveUp tells the caller's own deadline from ours.
+// giveUp returns the error for a request that ended without a result: the caller's context error, ErrClosed, or else
+// ErrNoQuorum.
 func (s *Writer) giveUp(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

@@ -102,7 +102,7 @@ func (s *Store) stretch(d time.Duration) time.Duration {
 // Member returns the embedded member, nil on a client.
 func (s *Store) Member() *etcd.Server { return s.current.Load().server }
 
-// Damage describes the damage for which this node gave up its member, "" once it has recovered.
+// Damage describes the damage because of which this node gave up its member, or returns "" once it has recovered.
 func (s *Store) Damage() string {
 	if text := s.damage.Load(); text != nil {
 		return *text
@@ -177,10 +177,10 @@ func (s *Store) LeaderChanged() <-chan struct{} { return s.current.Load().common
 // Quorate reports whether this node knows a leader, or reaches a voter that does.
 func (s *Store) Quorate() bool { return s.ctx.Err() == nil && s.current.Load().common().Quorate() }
 
-// LeaderName is the name of that leader, "" without one.
+// LeaderName returns the name of the leader, or "" if there is none.
 func (s *Store) LeaderName() string { return s.current.Load().common().LeaderName() }
 
-// MemberID is the ID of this node's member, "" on a client.
+// MemberID returns the ID of this node's member, or "" on a client.
 func (s *Store) MemberID() string {
 	if m := s.Member(); m != nil {
 		return m.MemberID()
@@ -237,7 +237,7 @@ func (s *Store) Serve(w http.ResponseWriter, r *http.Request, node string) {
 // member could not continue. The caller still calls Close.
 func (s *Store) Done() <-chan struct{} { return s.ctx.Done() }
 
-// Err says why Done is closed: nil after Close, etcd.ErrRemoved, or the member's error.
+// Err returns why Done is closed: nil after Close, etcd.ErrRemoved, or the member's error.
 func (s *Store) Err() error {
 	if err := context.Cause(s.ctx); !errors.Is(err, store.ErrClosed) {
 		return err
@@ -245,11 +245,11 @@ func (s *Store) Err() error {
 	return nil
 }
 
-// Close stops the store and ends all watches with store.ErrClosed. It can be called twice.
+// Close stops the store and ends all watches with store.ErrClosed. It is idempotent.
 func (s *Store) Close() (err error) {
 	s.closed.Do(func() {
 		s.stop(store.ErrClosed)
-		s.changing.Lock() // a change of the role that is under way ends with s.ctx
+		s.changing.Lock() // s.ctx aborts a role change in progress
 		b := s.current.Load()
 		s.changing.Unlock()
 		s.routines.Wait()

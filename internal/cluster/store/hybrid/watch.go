@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// Watch implements store.Store. From 0 or below means: from the next change on.
+// Watch implements store.Store. If from is 0 or less, it starts at the next change.
 func (s *Store) Watch(ctx context.Context, prefix string, from int64) <-chan store.Batch {
 	ch := make(chan store.Batch, 1)
 	var err error
@@ -20,7 +20,7 @@ func (s *Store) Watch(ctx context.Context, prefix string, from int64) <-chan sto
 			err = s.watch(ctx, prefix, from, ch)
 		}
 		select {
-		case <-ch: // a batch that nobody took makes room for the error
+		case <-ch: // drop an unread batch to make room for the error
 		default:
 		}
 		ch <- store.Batch{Err: err}

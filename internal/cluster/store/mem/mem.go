@@ -1,12 +1,11 @@
-// Package mem is the in-memory twin of store/etcd: one [Cluster] holds the data,
-// and each node of a test opens its own view of it with [Cluster.Open].
+// Package mem is an in-memory implementation of store.Store. One [Cluster] holds the data, and each node of a test
+// opens its own view of it with [Cluster.Open].
 //
-// It keeps the contract of store.Store, the times included, and has knobs for the faults
-// that the real store has: a view without quorum, answers that get lost, a slow network. It is
-// for tests and the simulator; it keeps everything in memory and survives nothing.
+// It follows the contract, including its timeouts, and can inject the real store's faults: loss of quorum, lost
+// responses and a slow network. It is meant for tests and the simulator, and persists nothing.
 //
-// Invariant: the history of a Cluster is one sequence of revisions; a view that lost its
-// quorum sees a prefix of it. Start reading with [Store.Txn].
+// Invariant: the history of a Cluster is one sequence of revisions, and a view without quorum sees a prefix of it.
+// Start reading at [Store.Txn].
 package mem
 
 import (
@@ -18,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// Cluster is the replicated memory that all views share.
+// Cluster holds the data that all views share.
 type Cluster struct {
 	mu        sync.Mutex
 	revision  int64               // of the last change
@@ -30,7 +29,7 @@ type Cluster struct {
 	changed   chan struct{}       // closed and replaced at each change that a waiter may care about
 }
 
-// change is everything that one revision did.
+// change holds the events of one revision.
 type change struct {
 	revision int64
 	events   []store.Event
@@ -46,12 +45,12 @@ func New() *Cluster {
 	}
 }
 
-// Open returns the view of one node. Views share the data and have faults of their own.
+// Open returns the view of one node. Views share the data, but each has its own faults.
 func (c *Cluster) Open(name string) *Store {
 	return &Store{cluster: c, name: name, quorum: true, closed: make(chan struct{})}
 }
 
-// Revision is the revision of the last change.
+// Revision returns the revision of the last change.
 func (c *Cluster) Revision() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -72,7 +71,7 @@ func (c *Cluster) wakeLocked() {
 	c.changed = make(chan struct{})
 }
 
-// commitLocked applies t unless a compare fails, which is told by ok.
+// commitLocked applies t. ok is false if a condition fails.
 func (c *Cluster) commitLocked(t store.Txn) (revision int64, ok bool) {
 	for _, cond := range t.If {
 		if c.data[cond.Key].ModRevision != cond.Revision {

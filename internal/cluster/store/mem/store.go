@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// The times of store/etcd: how long one attempt waits for its answer, and how
-// long an operation tries in all, which stays below the second that the contract allows.
+// The timeouts of store/etcd for one attempt and for a whole operation. The latter stays below the second that the
+// contract allows.
 const (
 	attemptTimeout = 400 * time.Millisecond
 	totalTimeout   = 850 * time.Millisecond
@@ -35,11 +35,11 @@ type Store struct {
 
 var _ store.Store = (*Store)(nil)
 
-// Name is the name that the view was opened with.
+// Name returns the name that the view was opened with.
 func (s *Store) Name() string { return s.name }
 
-// SetQuorum cuts the view off from the majority, or connects it again. Cut off, it
-// answers Local reads from the data as they were, and its watches stand still.
+// SetQuorum partitions the view from the majority, or reconnects it. While partitioned, it serves Local reads from
+// stale data, and its watches stall.
 func (s *Store) SetQuorum(ok bool) {
 	c := s.cluster
 	c.mu.Lock()
@@ -54,8 +54,8 @@ func (s *Store) SetQuorum(ok bool) {
 	c.wakeLocked()
 }
 
-// LoseNextAnswers makes the next n attempts of this view's transactions happen without their answer arriving.
-// The store itself tries again after 400 ms, so one transaction can use up two of them before it returns store.ErrNoQuorum.
+// LoseNextAnswers drops the responses to this view's next n transaction attempts, which still take effect. The store
+// retries after 400 ms, so one transaction can use up two of them before it returns store.ErrNoQuorum.
 func (s *Store) LoseNextAnswers(n int) {
 	s.cluster.mu.Lock()
 	defer s.cluster.mu.Unlock()
@@ -69,7 +69,7 @@ func (s *Store) SetDelay(d time.Duration) {
 	s.delay = d
 }
 
-// Close ends the view: watches end with store.ErrClosed, and so does every later call. It can be called twice.
+// Close closes the view. Watches and later calls fail with store.ErrClosed. It is idempotent.
 func (s *Store) Close() error {
 	s.once.Do(func() {
 		s.cluster.mu.Lock()
@@ -130,13 +130,13 @@ func (s *Store) Txn(ctx context.Context, t store.Txn) (int64, error) {
 		if err == nil || errors.Is(err, store.ErrConflict) {
 			return revision, wrap("txn", describe(t), err)
 		}
-		if err := s.pause(ctx, total); err != nil {
+		if err := s.checkRetry(ctx, total); err != nil {
 			return 0, wrap("txn", describe(t), err)
 		}
 	}
 }
 
-// attempt sends t once. It returns nil, store.ErrConflict, or store.ErrNoQuorum when no answer came.
+// attempt sends t once. It returns nil, store.ErrConflict, or store.ErrNoQuorum if no response came.
 func (s *Store) attempt(ctx context.Context, id uint64, t store.Txn) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -194,8 +194,8 @@ func (s *Store) reach(ctx context.Context) error {
 	}
 }
 
-// pause decides between two attempts: nil means try again.
-func (s *Store) pause(ctx, total context.Context) error {
+// checkRetry returns nil if another attempt may be made, and otherwise the operation's error.
+func (s *Store) checkRetry(ctx, total context.Context) error {
 	select {
 	case <-s.closed:
 		return store.ErrClosed

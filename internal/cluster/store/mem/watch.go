@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// Watch implements store.Store. From 0 or below means: from the next change on.
+// Watch implements store.Store. If from is 0 or less, it starts at the next change.
 func (s *Store) Watch(ctx context.Context, prefix string, from int64) <-chan store.Batch {
 	if from <= 0 {
 		from = s.cluster.Revision() + 1
@@ -25,7 +25,7 @@ func (s *Store) Watch(ctx context.Context, prefix string, from int64) <-chan sto
 	return ch
 }
 
-// startWatch counts a watch in, unless the view is closed.
+// startWatch registers a watch, unless the view is closed.
 func (s *Store) startWatch() bool {
 	s.cluster.mu.Lock()
 	defer s.cluster.mu.Unlock()
@@ -86,8 +86,8 @@ func (s *Store) next(prefix string, from int64) (store.Batch, <-chan struct{}, e
 	return b, c.changed, nil
 }
 
-// finish ends a watch: a batch that nobody took makes room for the last word.
-// The caller is the channel's only sender, so the send cannot block.
+// finish sends a watch's final error, dropping an unread batch to make room. The caller is the channel's only sender,
+// so the send cannot block.
 func finish(ch chan store.Batch, err error) {
 	select {
 	case <-ch:

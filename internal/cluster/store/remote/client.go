@@ -16,9 +16,9 @@ const (
 	// pollHold is how long a voter holds routine changes back: half the interval of lease renewals, so that no node
 	// looks suspect because its renewals arrive in batches.
 	pollHold = 500 * time.Millisecond
-	// contactLasts is how long a client reports quorum after the last response of a voter that had it. It allows for
-	// one voter that does not respond.
-	contactLasts = 2500 * time.Millisecond
+	// contactTTL is how long a client reports quorum after the last response from a voter with quorum. It allows for
+	// one unresponsive voter.
+	contactTTL = 2500 * time.Millisecond
 	// memberTimeout bounds a change of the members, for which etcd can make a voter wait.
 	memberTimeout = 15 * time.Second
 )
@@ -79,12 +79,12 @@ func (c *Client) Run(ctx context.Context) {
 // pollTimeout is the timeout of a poll after so many failures. It grows because all voters may merely be slow, but only
 // once each of them has had a turn, and it starts over so that a network outage does not delay the reconnection.
 func (c *Client) pollTimeout(failures int) time.Duration {
-	return c.stretch(answerTimeout) << (failures / 5 % 3)
+	return c.stretch(responseTimeout) << (failures / 5 % 3)
 }
 
 // LeaderName is the name of the store's leader, "" without quorum.
 func (c *Client) LeaderName() string {
-	if last := c.contact.Load(); last != nil && time.Since(last.at) < c.stretch(contactLasts) {
+	if last := c.contact.Load(); last != nil && time.Since(last.at) < c.stretch(contactTTL) {
 		return last.leader
 	}
 	return ""
@@ -117,7 +117,7 @@ func (c *Client) prepare(ctx context.Context, r store.Read) error {
 		return nil
 	}
 	for failures := 0; ctx.Err() == nil; failures++ {
-		resp, err := c.call(ctx, request{Op: opSync}, c.stretch(answerTimeout)<<min(failures, 2))
+		resp, err := c.call(ctx, request{Op: opSync}, c.stretch(responseTimeout)<<min(failures, 2))
 		if err == nil && await(ctx, resp.Current, c.replica.confirmed) {
 			return nil
 		}
@@ -126,7 +126,7 @@ func (c *Client) prepare(ctx context.Context, r store.Read) error {
 	return store.ErrNoQuorum
 }
 
-// Get is that of store.Store, except that it tries until ctx is done and then returns store.ErrNoQuorum.
+// Get is like store.Store's, but retries until ctx is done and then returns store.ErrNoQuorum.
 func (c *Client) Get(ctx context.Context, key string, r store.Read) (store.KV, error) {
 	err := c.prepare(ctx, r)
 	if err == nil {
@@ -138,7 +138,7 @@ func (c *Client) Get(ctx context.Context, key string, r store.Read) (store.KV, e
 	return store.KV{}, fmt.Errorf("read %s: %w", key, err)
 }
 
-// List is that of store.Store, with the same exception as Get.
+// List is like store.Store's, with the same difference as Get.
 func (c *Client) List(ctx context.Context, prefix string, r store.Read) ([]store.KV, int64, error) {
 	if err := c.prepare(ctx, r); err != nil {
 		return nil, 0, fmt.Errorf("list %s: %w", prefix, err)

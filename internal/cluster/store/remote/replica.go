@@ -17,8 +17,8 @@ type replica struct {
 	data    map[string]store.KV
 	keys    []string // of data, sorted
 	history history  // its revision is the replica's, 0 while the replica is empty
-	// current: the replica came from a voter. One that was read from disk could belong to an earlier history of the
-	// store, so a snapshot replaces it.
+	// current is set if the replica came from a voter. One that was read from disk could belong to an earlier history
+	// of the store, so a snapshot replaces it.
 	current bool
 	// loads counts the snapshots that replaced such a replica, which ends its watches.
 	loads int

@@ -22,11 +22,11 @@ const (
 	// overdueAfter is how long a voter may take before further requests go to another one. It is shorter than the
 	// interval at which a transaction is resent.
 	overdueAfter = 350 * time.Millisecond
-	// answerTimeout is how long a poll or a read waits for a response to begin. It doubles after each failure, up to
+	// responseTimeout is how long a poll or a read waits for a response to begin. It doubles after each failure, up to
 	// bodyTimeout, which is how long a response that has begun may stall.
-	answerTimeout = time.Second
-	bodyTimeout   = 8 * time.Second
-	retryPause    = 100 * time.Millisecond
+	responseTimeout = time.Second
+	bodyTimeout     = 8 * time.Second
+	retryPause      = 100 * time.Millisecond
 )
 
 // Network connects a client to the agents of other nodes.
@@ -89,8 +89,8 @@ func (s *selector) succeed(node string) {
 	}
 }
 
-// errSilent is the cause of a request that a node did not answer in time.
-var errSilent = errors.New("no response")
+// errNoResponse is the cause of a request that timed out.
+var errNoResponse = errors.New("no response")
 
 // call sends one request to the current voter and applies the changes in the response. Every failure to get an answer
 // from a voter with quorum is store.ErrNoQuorum. timeout bounds the wait for the response to begin.
@@ -135,8 +135,8 @@ func (c *Client) exchange(ctx context.Context, node string, req request, timeout
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silence := time.AfterFunc(timeout, func() { cancel(errSilent) })
-	defer silence.Stop()
+	timer := time.AfterFunc(timeout, func() { cancel(errNoResponse) })
+	defer timer.Stop()
 	r, err := c.cfg.Network.Post(ctx, node, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -145,7 +145,7 @@ func (c *Client) exchange(ctx context.Context, node string, req request, timeout
 	if r.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("status %s", r.Status)
 	}
-	data, err := io.ReadAll(timedReader{r.Body, silence, c.stretch(bodyTimeout)})
+	data, err := io.ReadAll(timedReader{r.Body, timer, c.stretch(bodyTimeout)})
 	if err != nil {
 		return nil, err
 	}

@@ -1,8 +1,8 @@
-// Package storetest is the conformance suite of store.Store: each rule of its
-// contract is a test here, and every implementation passes all of them.
+// Package storetest is the conformance suite of store.Store. Each rule of the contract has a test here, and every
+// implementation passes all of them.
 //
-// It measures nothing and knows no implementation. Invariant: a test uses keys under a
-// prefix of its own, so that all of them can share one cluster. Start reading with [Run].
+// The suite does not measure performance or depend on an implementation. Invariant: each test uses its own key prefix,
+// so that all can share one cluster. Start reading at [Run].
 package storetest
 
 import (
@@ -17,12 +17,12 @@ import (
 
 // Cluster is an implementation under test with the faults that the suite needs.
 type Cluster interface {
-	// Stores are the views of the nodes, two at least, of one replicated memory.
+	// Stores returns the views of at least two nodes of one cluster.
 	Stores() []store.Store
 	// SetQuorum(false) leaves the first store running without a majority; SetQuorum(true) brings the rest back.
 	// The other stores may be new ones afterwards.
 	SetQuorum(t *testing.T, ok bool)
-	// LoseNextAnswers makes the next n attempts of the first store's transactions happen without an answer.
+	// LoseNextAnswers drops the responses to the first store's next n transaction attempts, which still take effect.
 	LoseNextAnswers(n int)
 	// Compact drops the history below revision.
 	Compact(t *testing.T, revision int64)
@@ -32,7 +32,7 @@ type Cluster interface {
 // in simulated time.
 const waitLimit = time.Minute
 
-// Run runs the suite on one cluster made by open.
+// Run runs the suite on one cluster, which open creates.
 func Run(t *testing.T, open func(t *testing.T) Cluster) {
 	c := open(t)
 	waitWritable(t, c.Stores()[0])
@@ -47,7 +47,7 @@ func Run(t *testing.T, open func(t *testing.T) Cluster) {
 		{"TxnRefusesAWriteThatIsNotCompared", txnRefusesUncompared},
 		{"OneOfManyWritersWinsACompareAndSwap", oneWriterWins},
 		{"CountersOfConcurrentWritersLoseNothing", countersLoseNothing},
-		{"ListIsInOrderAndItsRevisionIsWhereAWatchGoesOn", listOrderAndRevision},
+		{"ListIsOrderedAndWatchContinuesFromItsRevision", listOrderAndRevision},
 		{"AWriteIsSeenByALinearizableReadOfAnotherStore", writesAreSeenElsewhere},
 		{"WatchDeliversEveryChangeInOrderUnderConcurrentWriters", watchHasNoGap},
 		{"WatchStartsInThePast", watchFromThePast},
@@ -62,7 +62,7 @@ func Run(t *testing.T, open func(t *testing.T) Cluster) {
 	}
 }
 
-// waitWritable waits until the store commits, which a cluster that has just started needs a moment for.
+// waitWritable waits until the store commits, which takes a moment after a cluster has started.
 func waitWritable(t *testing.T, s store.Store) {
 	t.Helper()
 	deadline := time.Now().Add(waitLimit)
@@ -78,7 +78,7 @@ func waitWritable(t *testing.T, s store.Store) {
 	}
 }
 
-// pause waits between two looks at something real.
+// pause sleeps in real time between two polls.
 func pause(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

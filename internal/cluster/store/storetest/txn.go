@@ -57,7 +57,7 @@ func txnIsAtomic(t *testing.T, c Cluster) {
 		If:   []store.Cond{{Key: "atomic/a"}, {Key: "atomic/b"}},
 		Then: []store.Op{store.Put("atomic/a", []byte("1")), store.Put("atomic/b", []byte("1"))},
 	})
-	_, err := s.Txn(t.Context(), store.Txn{ // moves a to c, but b is compared wrongly
+	_, err := s.Txn(t.Context(), store.Txn{ // moves a to c, but with a wrong condition on b
 		If:   []store.Cond{{Key: "atomic/a", Revision: rev}, {Key: "atomic/b", Revision: rev + 1}, {Key: "atomic/c"}},
 		Then: []store.Op{store.Delete("atomic/a"), store.Put("atomic/c", []byte("1"))},
 	})

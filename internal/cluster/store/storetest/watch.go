@@ -45,7 +45,7 @@ func collect(t *testing.T, watch <-chan store.Batch, end int64) []store.Event {
 	}
 }
 
-// watchHasNoGap compares what a watch saw, reopened in between, with what the writers were told.
+// watchHasNoGap compares the events of a repeatedly reopened watch with the writers' results.
 func watchHasNoGap(t *testing.T, c Cluster) {
 	const writers, writes = 6, 30
 	stores := c.Stores()
@@ -113,8 +113,8 @@ func watchFromThePast(t *testing.T, c Cluster) {
 	}
 }
 
-// watchNeverSplits writes transactions of 20 keys, more than a thousand changes in
-// all, and opens the watch afterwards, when the implementation has the most reason to cut.
+// watchNeverSplits writes more than a thousand changes in transactions of 20 keys, and opens the watch afterwards, when
+// an implementation is most likely to split its batches.
 func watchNeverSplits(t *testing.T, c Cluster) {
 	const txns, keys = 60, 20
 	stores := c.Stores()
@@ -158,7 +158,7 @@ func watchNeverSplits(t *testing.T, c Cluster) {
 
 func watchEndsWithContext(t *testing.T, c Cluster) {
 	for name, prepare := range map[string]func(store.Store){
-		"with nothing to tell": func(store.Store) {},
+		"without changes":      func(store.Store) {},
 		"with a batch waiting": func(s store.Store) { mustTxn(t, s, create("end/a", "1")) },
 	} {
 		s := c.Stores()[0]

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The files that are made when they are read have the form that pmxcfs gives them, for the sake of scripts. A version there is a revision of the store.
+// The generated files have the format of pmxcfs, for compatibility with scripts. Their versions are store revisions.
 
 type members struct {
 	Nodename string            `json:"nodename"`
@@ -40,8 +40,8 @@ type guestOf struct {
 	Version int64  `json:"version"`
 }
 
-// made is the content of a file that is made when it is read, nil for all others.
-func (t *tree) made(s Snapshot, path string) []byte {
+// generate returns the content of a generated file, or nil for any other path.
+func (t *tree) generate(s Snapshot, path string) []byte {
 	switch path {
 	case membersFile:
 		return printJSON(t.members(s))
@@ -101,7 +101,7 @@ func guestsIn(s Snapshot, version int64) guests {
 	return g
 }
 
-// versions are the revisions of the files that no node has for itself.
+// versions returns the revisions of the files outside nodes/.
 func (t *tree) versions(s Snapshot) map[string]int64 {
 	v := map[string]int64{"starttime": t.Journal.begun.Unix(), "clinfo": t.Journal.nodes.Load(), "vmlist": t.Journal.guests.Load()}
 	for kv := range s.All(model.ConfigPrefix) {

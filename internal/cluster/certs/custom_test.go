@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 )
 
-// bought is a certificate from an authority that is not the cluster's, with its key.
+// bought returns a certificate from an authority other than the cluster's, with its key.
 func bought(t *testing.T, name string) (chain, key []byte) {
 	t.Helper()
 	ca, err := certs.NewCA("authority", time.Now())

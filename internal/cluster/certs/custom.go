@@ -15,15 +15,17 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Own is a certificate that somebody gives a node, from an authority that browsers know. It is shown to who asks for the node by a name that stands in it and not in the cluster's:
-// members, and programs that know the cluster's CA, ask by those names and addresses, and take no other certificate. It is safe for concurrent use.
+// Custom is a certificate from a public authority that was installed on a node. It is served only for server names that
+// it covers and the node's cluster certificate does not. Members, and programs that trust the cluster CA, connect by
+// the latter's names and addresses and accept no other certificate. It is safe for concurrent use.
 type Own struct {
 	file    string // the chain and its key
 	cluster *x509.Certificate
 	cert    atomic.Pointer[tls.Certificate]
 }
 
-// LoadOwn reads what [Own.Set] left in the file, which need not be there. cluster is the node's certificate from the cluster's CA.
+// LoadCustom reads the file that [Custom.Set] writes, which need not exist. cluster is the node's certificate from the
+// cluster CA.
 func LoadOwn(file string, cluster *x509.Certificate) (*Own, error) {
 	o := &Own{file: file, cluster: cluster}
 	text, err := os.ReadFile(file)
@@ -41,7 +43,7 @@ func LoadOwn(file string, cluster *x509.Certificate) (*Own, error) {
 	return o, nil
 }
 
-// Leaf is the certificate, nil if there is none.
+// Leaf returns the certificate, or nil if there is none.
 func (o *Own) Leaf() *x509.Certificate {
 	if c := o.cert.Load(); c != nil {
 		return c.Leaf
@@ -49,13 +51,14 @@ func (o *Own) Leaf() *x509.Certificate {
 	return nil
 }
 
-// Set takes a chain, the node's certificate first, and its key, both as PEM, from now on. Without a key it is the present one's. ErrMismatch if they do not belong together.
+// Set installs a PEM chain, leaf first, and its PEM key. Without a key, it reuses the current one. It returns
+// ErrMismatch if they do not belong together.
 func (o *Own) Set(chain, key []byte) error { return o.set("", chain, key) }
 
-// acmeMark is the first line of a file from [Own.SetFromACME]. PEM parsers skip it.
+// acmeMark is the first line of a file from [Custom.SetFromACME]. PEM parsers skip it.
 const acmeMark = "# issued by ACME\n"
 
-// SetFromACME is like [Own.Set], for a text with both chain and key.
+// SetFromACME is like [Custom.Set], for a text with both chain and key.
 func (o *Own) SetFromACME(text []byte) error { return o.set(acmeMark, text, text) }
 
 // IsFromACME reports whether the certificate was ordered, rather than uploaded.
@@ -82,7 +85,7 @@ func (o *Own) set(mark string, chain, key []byte) error {
 		return fmt.Errorf("%w: it covers only names that the cluster certificate already covers (%s), so it would never be "+
 			"served: use a certificate with a domain name", ErrMismatch, strings.Join(o.cluster.DNSNames, ", "))
 	}
-	text, err := printOwn(cert)
+	text, err := encodeWithKey(cert)
 	if err != nil {
 		return err
 	}
@@ -93,8 +96,8 @@ func (o *Own) set(mark string, chain, key []byte) error {
 	return nil
 }
 
-// printOwn leaves out whatever else stood in the texts.
-func printOwn(cert tls.Certificate) ([]byte, error) {
+// encodeWithKey encodes only the key and the chain, dropping anything else that the input contained.
+func encodeWithKey(cert tls.Certificate) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {
 		return nil, fmt.Errorf("encode key: %w", err)
@@ -106,7 +109,7 @@ func printOwn(cert tls.Certificate) ([]byte, error) {
 	return text, nil
 }
 
-// Remove has the cluster's certificate shown to everybody again.
+// Remove deletes the custom certificate, so that all clients get the cluster's again.
 func (o *Own) Remove() error {
 	if err := os.Remove(o.file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove this node's custom certificate: %w", err)
@@ -115,10 +118,10 @@ func (o *Own) Remove() error {
 	return nil
 }
 
-// For is a tls.Config's GetCertificate, which is asked for clients that say a name.
+// For is a tls.Config's GetCertificate, which is called for clients that send a server name.
 func (o *Own) For(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	if c := o.cert.Load(); c != nil && c.Leaf.VerifyHostname(hello.ServerName) == nil && o.cluster.VerifyHostname(hello.ServerName) != nil {
 		return c, nil
 	}
-	return nil, nil // the cluster's
+	return nil, nil // use the cluster certificate
 }
