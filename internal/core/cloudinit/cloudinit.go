@@ -1,13 +1,13 @@
-// Package cloudinit makes what a guest's cloud-init reads from its CD drive: users, keys, network. The texts are those of
-// Proxmox VE, so that a guest that comes from there is not taken for a new one.
+// Package cloudinit generates the files of a guest's cloud-init drive: users, keys and network configuration. The
+// output matches Proxmox VE's, so that an imported guest does not consider itself a new instance.
 //
-// It reads no files and asks nobody: what a configuration leaves to the node comes in by [Node]. The same input gives
-// the same bytes, and so the same instance-id. Start reading with [Files].
+// It performs no I/O; the node's defaults are passed in as a [Node]. The same input gives the same bytes, and therefore
+// the same instance-id. Start reading with [Guest.Files].
 package cloudinit
 
 import (
 	"cmp"
-	"crypto/sha1" //nolint:gosec // the instance-id is the SHA-1 that Proxmox VE makes of the same texts; it protects nothing
+	"crypto/sha1" //nolint:gosec // Proxmox VE derives the instance-id with SHA-1; it is not used for security
 	"encoding/hex"
 	"slices"
 	"strings"
@@ -35,43 +35,43 @@ const (
 // configuration stays valid for earlier releases and for Proxmox VE.
 const PasswordLogin = "# SSH accepts the password"
 
-// Node is what a configuration without nameserver and searchdomain takes from the node: its own.
+// Node holds the node's DNS settings, which are the defaults for nameserver and searchdomain.
 type Node struct {
 	NameServers  []string
 	SearchDomain string
 }
 
-// Custom are texts that take the place of what is made; nil for none. See pveconf.CICustom.
+// Custom holds files that replace the generated ones. A nil field replaces nothing. See pveconf.CICustom.
 type Custom struct{ User, Network, Meta, Vendor []byte }
 
-// Guest is one guest's configuration as far as cloud-init is told of it.
+// Guest is the part of a guest's configuration that concerns cloud-init.
 type Guest struct {
 	id   model.VMID
 	conf *pveconf.Guest
 	ci   pveconf.CloudInit
 	node Node
-	// private, if not nil, takes the place of node, except in the instance ID.
+	// private, if not nil, replaces node, except in the instance ID.
 	private *Node
-	cards   []card
+	nics    []nic
 }
 
-// card is a network card that has addresses.
-type card struct {
+// nic is a NIC that has an ipconfig entry.
+type nic struct {
 	pveconf.Net
 	pveconf.IPConfig
 	name string // in the guest, "eth0"
 }
 
-// New collects what cloud-init is told.
+// New returns the cloud-init settings of a guest.
 func New(id model.VMID, conf *pveconf.Guest, node Node) Guest {
 	g := Guest{id: id, conf: conf, ci: conf.CloudInit(), node: node}
 	for _, n := range conf.Nets() {
 		index := strings.TrimPrefix(n.Key, "net")
 		if i := slices.IndexFunc(g.ci.Addresses, func(a pveconf.IPConfig) bool { return a.Key == "ipconfig"+index }); i >= 0 {
-			g.cards = append(g.cards, card{n, g.ci.Addresses[i], "eth" + index})
+			g.nics = append(g.nics, nic{n, g.ci.Addresses[i], "eth" + index})
 		}
 	}
-	slices.SortFunc(g.cards, func(a, b card) int { return cmp.Or(len(a.name)-len(b.name), cmp.Compare(a.name, b.name)) })
+	slices.SortFunc(g.nics, func(a, b nic) int { return cmp.Or(len(a.name)-len(b.name), cmp.Compare(a.name, b.name)) })
 	return g
 }
 
@@ -90,10 +90,10 @@ func (g Guest) identifyingNetwork() string {
 	return g.Network()
 }
 
-// Format is citype, or what suits the guest's system.
+// Format returns citype, or the default for the guest's OS.
 func (g Guest) Format() string {
 	if g.ci.Type == "" && g.conf.Windows() {
-		return ConfigDrive // all that cloudbase-init reads
+		return ConfigDrive // the only one of these formats that cloudbase-init reads
 	}
 	return cmp.Or(g.ci.Type, NoCloud)
 }
@@ -106,8 +106,8 @@ func (g Guest) Files(custom Custom) (label string, files []iso9660.File, err err
 	if g.Format() == OpenNebula {
 		return "CONTEXT", []iso9660.File{{Path: "context.sh", Data: []byte(g.context())}}, nil
 	}
-	user, network := orMade(custom.User, g.UserData), orMade(custom.Network, g.Network)
-	meta := orMade(custom.Meta, func() string { return g.meta(string(user), string(orMade(custom.Network, g.identifyingNetwork))) })
+	user, network := orGenerated(custom.User, g.UserData), orGenerated(custom.Network, g.Network)
+	meta := orGenerated(custom.Meta, func() string { return g.meta(string(user), string(orGenerated(custom.Network, g.identifyingNetwork))) })
 	if g.Format() == ConfigDrive {
 		return "config-2", []iso9660.File{
 			{Path: "openstack/latest/user_data", Data: user},
@@ -124,14 +124,14 @@ func (g Guest) Files(custom Custom) (label string, files []iso9660.File, err err
 	}, nil
 }
 
-func orMade(custom []byte, made func() string) []byte {
+func orGenerated(custom []byte, generate func() string) []byte {
 	if custom != nil {
 		return custom
 	}
-	return []byte(made())
+	return []byte(generate())
 }
 
-// UserData is the cloud-config of users, names and keys.
+// UserData returns the cloud-config with the host name, user and keys.
 func (g Guest) UserData() string {
 	t := &text{}
 	host, fqdn := g.names()
@@ -181,7 +181,7 @@ func (g Guest) UserData() string {
 	return t.String()
 }
 
-// names are the host's name without and with its domain.
+// names returns the short and the fully qualified host name.
 func (g Guest) names() (host, fqdn string) {
 	name := cmp.Or(g.conf.Name(), "VM"+g.id.String())
 	host, _, dotted := strings.Cut(name, ".")
@@ -191,7 +191,7 @@ func (g Guest) names() (host, fqdn string) {
 	return host, name
 }
 
-// Network is the network configuration in the form that the drive's format wants.
+// Network returns the network configuration in the drive's format.
 func (g Guest) Network() string {
 	if g.Format() == NoCloud {
 		return g.networkV1()
@@ -199,7 +199,7 @@ func (g Guest) Network() string {
 	return g.interfaces()
 }
 
-// meta is the identity of this configuration: whoever meets another one than last time takes itself for a new machine.
+// meta returns the metadata with the instance ID. A guest whose instance ID changes considers itself a new machine.
 func (g Guest) meta(user, network string) string {
 	sum := sha1.Sum([]byte(user + network)) //nolint:gosec // see the import
 	id := hex.EncodeToString(sum[:])
@@ -212,7 +212,7 @@ func (g Guest) meta(user, network string) string {
 	return "{\n     \"uuid\": \"" + id + "\",\n     \"network_config\": { \"content_path\": \"/content/0000\" }\n}\n"
 }
 
-// dns is who is asked for names, and where names without a domain are looked for.
+// dns returns the name servers and search domains.
 func (g Guest) dns() (servers, domains []string) {
 	servers, domains = g.ci.NameServers, g.ci.SearchDomains
 	defaults := cmp.Or(g.private, &g.node)

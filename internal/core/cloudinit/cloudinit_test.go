@@ -65,7 +65,7 @@ func TestACustomTextTakesThePlaceOfTheMadeOne(t *testing.T) {
 		t.Errorf("files: %q", got)
 	}
 	if got["meta-data"] == g.Dump("meta") {
-		t.Error("another user-data is another instance, and its id is the same")
+		t.Error("the instance ID did not change with the user-data")
 	}
 	if _, _, err := g.Files(cloudinit.Custom{User: make([]byte, cloudinit.DriveSize)}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a text as large as the drive: %v", err)

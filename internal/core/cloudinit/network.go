@@ -13,12 +13,12 @@ func (g Guest) networkV1() string {
 	t := &text{}
 	t.line("version: 1")
 	servers, domains := g.dns()
-	if len(g.cards)+len(servers)+len(domains) == 0 {
+	if len(g.nics)+len(servers)+len(domains) == 0 {
 		t.line("config: []")
 		return t.String()
 	}
 	t.line("config:")
-	for _, c := range g.cards {
+	for _, c := range g.nics {
 		t.line("    - type: physical")
 		t.line("      name: %s", c.name)
 		t.line("      mac_address: %s", quoted(strings.ToLower(c.MAC)))
@@ -37,14 +37,14 @@ func (t *text) nameservers(servers, domains []string) {
 	if len(servers) > 0 {
 		t.list("      ", "address", servers)
 	} else {
-		t.line("      address: []") // cloud-init wants the key
+		t.line("      address: []") // cloud-init requires the key
 	}
 	if len(domains) > 0 {
 		t.list("      ", "search", domains)
 	}
 }
 
-func (t *text) subnet4(c card) {
+func (t *text) subnet4(c nic) {
 	switch c.IP {
 	case "":
 	case "dhcp":
@@ -62,7 +62,7 @@ func (t *text) subnet4(c card) {
 	}
 }
 
-func (t *text) subnet6(c card) {
+func (t *text) subnet6(c nic) {
 	switch c.IP6 {
 	case "", "manual":
 	case "dhcp":
@@ -89,7 +89,7 @@ func addressAndMask(prefix string) (addr, mask string) {
 	return p.Addr().String(), netip.AddrFrom4(ones).String()
 }
 
-// interfaces is the network configuration as Debian's ifupdown has it, for config drives.
+// interfaces returns the network configuration in Debian's ifupdown format, for config drives.
 func (g Guest) interfaces() string {
 	t := &text{}
 	servers, domains := g.dns()
@@ -103,7 +103,7 @@ func (g Guest) interfaces() string {
 			t.line("        dns_search %s", strings.Join(domains, " "))
 		}
 	}
-	for _, c := range g.cards {
+	for _, c := range g.nics {
 		t.line("auto %s", c.name)
 		t.iface4(c, g.conf.Windows(), servers)
 		t.iface6(c, g.conf.Windows(), servers)
@@ -111,7 +111,7 @@ func (g Guest) interfaces() string {
 	return t.String()
 }
 
-func (t *text) iface4(c card, windows bool, servers []string) {
+func (t *text) iface4(c nic, windows bool, servers []string) {
 	switch c.IP {
 	case "":
 	case "dhcp", "manual":
@@ -123,7 +123,7 @@ func (t *text) iface4(c card, windows bool, servers []string) {
 	}
 }
 
-func (t *text) iface6(c card, windows bool, servers []string) {
+func (t *text) iface6(c nic, windows bool, servers []string) {
 	switch c.IP6 {
 	case "":
 	case "dhcp", "auto", "manual":
@@ -146,7 +146,7 @@ func (t *text) static(addr, mask, gateway string, windows bool, servers []string
 	}
 }
 
-// windowsMeta has the password and the keys too, where cloudbase-init looks for them.
+// windowsMeta returns the metadata for cloudbase-init, which includes the password and the keys.
 func (g Guest) windowsMeta(id string) string {
 	meta := map[string]any{"uuid": id, "network_config": map[string]string{"content_path": "/content/0000"}}
 	if g.ci.Password != "" {
@@ -161,7 +161,7 @@ func (g Guest) windowsMeta(id string) string {
 	}
 	b, err := json.Marshal(meta)
 	if err != nil {
-		panic(err) // strings always have a JSON form
+		panic(err) // strings always marshal
 	}
 	return string(b)
 }

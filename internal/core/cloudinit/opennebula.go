@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// context is the shell file that OpenNebula's guests read.
+// context returns OpenNebula's context.sh.
 func (g Guest) context() string {
 	t := &text{}
 	t.line("USERNAME=%s", shell(cmp.Or(g.ci.User, "root")))
@@ -25,16 +25,16 @@ func (g Guest) context() string {
 	if len(domains) > 0 {
 		t.line("SEARCH_DOMAIN=\"%s\"", strings.Join(domains, " "))
 	}
-	for _, c := range g.cards {
-		t.contextCard(strings.ToUpper(c.name), c)
+	for _, c := range g.nics {
+		t.contextNIC(strings.ToUpper(c.name), c)
 	}
-	if len(g.cards) > 0 {
+	if len(g.nics) > 0 {
 		t.line("NETWORK=YES")
 	}
 	return t.String()
 }
 
-func (t *text) contextCard(eth string, c card) {
+func (t *text) contextNIC(eth string, c nic) {
 	mac := strings.ToLower(c.MAC)
 	switch c.IP {
 	case "", "manual":
@@ -65,7 +65,7 @@ func (t *text) contextCard(eth string, c card) {
 	}
 }
 
-// shell quotes a text that the guest's shell would take apart.
+// shell quotes s for the guest's shell if necessary.
 func shell(s string) string {
 	if strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == "" {
 		return s

@@ -10,52 +10,52 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Hidden is shown in the place of a password.
+// Hidden is shown instead of a password.
 const Hidden = "**********"
 
-// IsKey reports whether a key of a guest's configuration is told to cloud-init.
+// IsKey reports whether a configuration key is passed to cloud-init.
 func IsKey(key string) bool {
 	family, _, indexed := pveconf.SplitIndex(key)
 	return indexed && family == "ipconfig" ||
 		slices.Contains(strings.Fields("cicustom cipassword citype ciupgrade ciuser name nameserver searchdomain sshkeys"), key)
 }
 
-// Told are the keys that a drive is made from, with their values. It says of a password only which one it is.
+// Settings returns the configuration values from which a drive is generated. The password is replaced by its digest.
 func Told(conf *pveconf.Guest) map[string]string {
-	told := map[string]string{}
+	settings := map[string]string{}
 	for _, key := range conf.Keys() {
 		if !IsKey(key) {
 			continue
 		}
-		told[key], _ = conf.Get(key)
+		settings[key], _ = conf.Get(key)
 		if key == "cipassword" {
-			sum := sha256.Sum256([]byte(told[key]))
-			told[key] = hex.EncodeToString(sum[:])
+			sum := sha256.Sum256([]byte(settings[key]))
+			settings[key] = hex.EncodeToString(sum[:])
 		}
 	}
-	return told
+	return settings
 }
 
-// Row is one key: what the guest's drive says, and what it will say when it is made anew.
+// Row compares one key's value in the guest's drive with its value at the next regeneration.
 type Row struct {
 	Key string
-	// Value is in the drive, "" if the key was not there when that was made.
+	// Value is the value in the drive, or "" if the key was unset when the drive was generated.
 	Value string
 	// Pending is the new value, "" if it is the same.
 	Pending string
-	// Delete: the key is gone, and the drive still has it.
+	// Delete means that the key was removed but is still in the drive.
 	Delete bool
 }
 
-// Rows compares a configuration with what a guest that runs was told; told is nil for one that does not run, whose drive is made when it
-// starts. Passwords are hidden.
-func Rows(conf *pveconf.Guest, told map[string]string) []Row {
+// Rows compares a configuration with the Settings that a running guest started with. applied is nil for a stopped
+// guest, whose drive is regenerated at the start. Passwords are hidden.
+func Rows(conf *pveconf.Guest, applied map[string]string) []Row {
 	now := Told(conf)
-	if told == nil {
-		told = now
+	if applied == nil {
+		applied = now
 	}
 	keys := conf.Keys()
-	for key := range told {
+	for key := range applied {
 		if !slices.Contains(keys, key) {
 			keys = append(keys, key)
 		}
@@ -64,9 +64,9 @@ func Rows(conf *pveconf.Guest, told map[string]string) []Row {
 	var rows []Row
 	for _, key := range keys {
 		value, has := now[key]
-		old, had := told[key]
+		old, had := applied[key]
 		if !has && !had {
-			continue // none of cloud-init's
+			continue // not a cloud-init key
 		}
 		r := Row{Key: key, Value: hide(key, old), Delete: !has}
 		if has && old != value {
@@ -84,8 +84,9 @@ func hide(key, value string) string {
 	return value
 }
 
-// Dump is one of the texts, for a person, without the password. In user-data its line is a comment, and in Windows's meta-data there is none, so that
-// who makes a file for cicustom from it gives the guest no password that anybody can read here.
+// Dump returns one of the files for display, without the password. The password line is commented out in user-data and
+// omitted from Windows metadata, so that a cicustom file based on the output does not set the placeholder as the
+// password.
 func (g Guest) Dump(kind string) string {
 	user := g.UserData()
 	switch kind {

@@ -7,12 +7,12 @@ import (
 	"strings"
 )
 
-// text is written line by line.
+// text builds a file line by line.
 type text struct{ strings.Builder }
 
 func (t *text) line(format string, args ...any) { fmt.Fprintf(t, format+"\n", args...) }
 
-// list writes a key and its values; without any an empty list where the key must be there.
+// list writes a key and its values as a YAML sequence.
 func (t *text) list(indent, key string, values []string) {
 	t.line("%s%s:", indent, key)
 	for _, v := range values {
@@ -21,23 +21,23 @@ func (t *text) list(indent, key string, values []string) {
 }
 
 var (
-	// plainStart and unlikeText: what YAML does not take for the text that it is without quotes.
+	// These expressions decide whether a string is safe as a plain YAML scalar.
 	plainStart = regexp.MustCompile(`^[A-Za-z0-9/$._]`)
 	unlikeText = regexp.MustCompile(`(?i)^(y|n|yes|no|on|off|true|false|null|\.nan|[-+.]?[0-9][0-9a-fox_.,:+-]*|\.inf|[0-9-]+[t ][0-9:. z+-]*)$`)
 	breaksText = regexp.MustCompile(`: |:$| #|[^ -~]|^ | $`)
 )
 
-// scalar is a text as YAML reads it back: as it is, or in quotes where that would mean something else.
+// scalar returns s as a YAML scalar, quoted if YAML would otherwise misread it.
 func scalar(s string) string {
 	if plainStart.MatchString(s) && !unlikeText.MatchString(s) && !breaksText.MatchString(s) {
 		return s
 	}
-	b, err := json.Marshal(s) // which YAML's double quotes understand
+	b, err := json.Marshal(s) // a JSON string is a valid double-quoted YAML scalar
 	if err != nil {
-		panic(err) // a string always has a JSON form
+		panic(err) // a string always marshals
 	}
 	return string(b)
 }
 
-// quoted is a text in single quotes.
+// quoted returns s as a single-quoted YAML scalar.
 func quoted(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }

@@ -1,9 +1,9 @@
-// Package cpu finds the greatest processor that guests can have on every node of a cluster, and says what a node's processors lack for a
-// guest that runs elsewhere.
+// Package cpu computes the best CPU model that every node of a cluster supports, and the features that a node lacks for
+// an incoming guest.
 //
-// It is pure: nodes tell which of [Features] their accelerator offers. A feature goes by the name that QEMU has for it.
+// It is pure: nodes report which of [Features] their accelerator offers. Features have QEMU's names.
 //
-// Invariant: a guest is promised nothing that a node it may move to does not have. Start reading with [Baseline].
+// Invariant: a guest gets no feature that a possible migration target lacks. Start reading with [Baseline].
 package cpu
 
 import (
@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// level is one of the steps by which processors are known, as Proxmox VE spells them out; each has what those before it have.
+// level is an x86-64 microarchitecture level as Proxmox VE defines it. It includes the features of the lower levels.
 type level struct {
 	name     string
 	features []string
@@ -26,12 +26,12 @@ func levels() []level {
 	}
 }
 
-// Floor is the level that every node is taken to have: the default of guests.
+// Floor is the level that every node is assumed to support, and the default for guests.
 const Floor = "x86-64-v2-AES"
 
-// more are worth having beside a level: what makes ciphers, copies and system calls faster, and what a system needs against flaws of
-// processors. QEMU 7.2 knows them all, and they move with a guest.
-func more() []string {
+// extras returns useful features outside the levels: those that speed up ciphers, copies and system calls, and those
+// for CPU vulnerability mitigations. QEMU 7.2 knows them all, and they are migratable.
+func extras() []string {
 	return []string{
 		"3dnowprefetch", "adx", "clflushopt", "clwb", "cx16", "erms", "fsgsbase", "fsrm", "gfni", "invpcid", "lahf-lm", "pcid", "pclmulqdq", "pdpe1gb",
 		"rdpid", "rdrand", "rdseed", "rdtscp", "sha-ni", "smap", "smep", "umip", "vaes", "vpclmulqdq", "xgetbv1", "xsavec", "xsaveopt",
@@ -40,16 +40,16 @@ func more() []string {
 	}
 }
 
-// Features are all that nodes compare: those of the levels, from the least, and more.
+// Features returns all features that nodes compare: those of the levels in ascending order, then the extras.
 func Features() []string {
 	var out []string
 	for _, l := range levels() {
 		out = append(out, l.features...)
 	}
-	return append(out, more()...)
+	return append(out, extras()...)
 }
 
-// Of are the features of a level; nil for a name that is none.
+// Of returns the features of a level, or nil if name is not a level.
 func Of(name string) []string {
 	var out []string
 	for _, l := range levels() {
@@ -61,7 +61,7 @@ func Of(name string) []string {
 	return nil
 }
 
-// Level is the highest level whose features are all among has; "" for less than the least.
+// Level returns the highest level whose features are all in has, or "" if there is none.
 func Level(has []string) string {
 	best := ""
 	for _, l := range levels() {
@@ -73,7 +73,7 @@ func Level(has []string) string {
 	return best
 }
 
-// Lacking returns what is wanted and not offered.
+// Lacking returns the wanted features that are not offered.
 func Lacking(wanted, offered []string) []string {
 	var out []string
 	for _, f := range wanted {
@@ -84,14 +84,14 @@ func Lacking(wanted, offered []string) []string {
 	return out
 }
 
-// Node is what a node offers to its guests.
+// Node describes the CPU features that a node offers to guests.
 type Node struct {
 	Accel    string
-	Features []string // nil if it has not told
+	Features []string // nil if not reported
 }
 
-// Baseline returns the features that a guest under accel can have on every node that it can move to. A node that has not told, or
-// whose other accelerator says nothing about this one, is taken to have [Floor].
+// Baseline returns the features that a guest using accel can have on every node that it can migrate to. A node that has
+// not reported its features, or has done so for another accelerator, is assumed to have [Floor].
 func Baseline(accel string, nodes []Node) []string {
 	common := Of(Floor)
 	for i, n := range slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return accel == kvm && n.Accel != kvm && n.Accel != "" }) {
@@ -107,10 +107,10 @@ func Baseline(accel string, nodes []Node) []string {
 	return common
 }
 
-// kvm is the accelerator whose guests cannot go where it does not work.
+// A guest that uses kvm cannot migrate to a node without it.
 const kvm = "kvm"
 
-// Model is QEMU's -cpu for a processor with these features.
+// Model returns QEMU's -cpu value for these features.
 func Model(features []string) string {
 	if len(features) == 0 {
 		return base
@@ -118,5 +118,5 @@ func Model(features []string) string {
 	return base + ",+" + strings.Join(features, ",+")
 }
 
-// base is what all levels add to: a 64-bit processor of 2003.
+// base is the model that all levels extend: a 64-bit CPU from 2003.
 const base = "qemu64"

@@ -46,7 +46,7 @@ func TestALevelHasWhatThoseBelowItHave(t *testing.T) {
 		t.Errorf("lacks %v", got)
 	}
 	if cpu.Of("Skylake-Server") != nil || cpu.Level(nil) != "" {
-		t.Error("what is no level became one")
+		t.Error("an unknown level was accepted")
 	}
 }
 

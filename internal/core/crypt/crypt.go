@@ -1,5 +1,5 @@
-// Package crypt hashes passwords as the crypt(3) of Linux does, with SHA-512 ("$6$…"), so that a guest's own login accepts
-// them. It has no random numbers: the salt comes from the caller.
+// Package crypt implements the SHA-512 password hash ("$6$…") of Linux's crypt(3), which a guest's login accepts. It
+// generates no random numbers; the caller supplies the salt.
 package crypt
 
 import (
@@ -9,21 +9,21 @@ import (
 )
 
 const (
-	// rounds is what a hash without "rounds=" stands for.
+	// rounds is the default for a hash without "rounds=".
 	rounds = 5000
-	// MaxSalt is the number of characters of a salt that count.
+	// MaxSalt is the maximum length of a salt. Further characters are ignored.
 	MaxSalt = 16
 	// alphabet is crypt's own base 64, lowest bits first.
 	alphabet = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 )
 
-// hashed is what Proxmox VE takes for a hash that is used as it is: MD5, SHA-256, SHA-512 and bcrypt.
+// hashed matches the values that Proxmox VE treats as already hashed: MD5, SHA-256, SHA-512 and bcrypt.
 var hashed = regexp.MustCompile(`^\$(?:[156]|2[ay])(\$.+){2}`)
 
 // IsHash reports whether a password is a hash already.
 func IsHash(password string) bool { return hashed.MatchString(password) }
 
-// Salt spells random bytes as a salt, a character for each of the first MaxSalt.
+// Salt encodes up to MaxSalt random bytes as a salt, one character per byte.
 func Salt(random []byte) string {
 	var b strings.Builder
 	for _, c := range random[:min(len(random), MaxSalt)] {
@@ -57,7 +57,7 @@ func SHA512(password, salt string) string {
 	return "$6$" + string(s) + "$" + encode(sum)
 }
 
-// begin is the digest that the rounds start from.
+// begin returns the digest that the rounds start from.
 func begin(key, salt []byte) []byte {
 	h := sha512.New()
 	h.Write(key)
@@ -79,7 +79,7 @@ func begin(key, salt []byte) []byte {
 	return h.Sum(nil)
 }
 
-// repeated is the digest of text written n times.
+// repeated returns the digest of n repetitions of text.
 func repeated(text []byte, n int) []byte {
 	h := sha512.New()
 	for range n {
@@ -97,7 +97,7 @@ func stretch(digest []byte, n int) []byte {
 	return out[:n]
 }
 
-// encode spells a digest: triples of bytes that are 21 apart, each triple turned on by one.
+// encode encodes a digest as triples of bytes 21 apart, rotating each triple one position further.
 func encode(sum []byte) string {
 	var b strings.Builder
 	put := func(w uint, chars int) {

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/crypt"
 )
 
-// They are what the C library of Debian 12 makes.
+// The expected hashes come from Debian 12's C library.
 func TestAHashIsWhatTheCLibraryMakes(t *testing.T) {
 	for _, c := range []struct{ password, salt, want string }{
 		{"secret", "saltstring", "$6$saltstring$AIsRs/Ee56G/tC8MEHhvReZTfx8u3rXXMl6eYrjCG9ibix19DxoMBLogdTET5Ukw9Sf7eZTITsuk0Ry5qulYz."},

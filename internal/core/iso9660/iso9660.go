@@ -1,8 +1,8 @@
-// Package iso9660 makes the images of small CDs: a few files, for a guest to read. Names are kept by the Joliet
-// extension, which Linux, Windows and the BSDs read; the plain ISO 9660 tree beside it has them in capitals.
+// Package iso9660 builds small CD images with a few files for a guest to read. The Joliet extension, which Linux,
+// Windows and the BSDs support, preserves the names; the plain ISO 9660 tree has them in upper case.
 //
-// It writes no large directories (each fits into one sector), no dates, no permissions, and reads nothing. The same files give
-// the same bytes. Start reading with [Image].
+// Each directory must fit in one sector. The package writes no dates or permissions, and cannot read images. The same
+// files give the same bytes. Start reading with [Image].
 package iso9660
 
 import (
@@ -24,15 +24,16 @@ type File struct {
 
 const (
 	sector = 2048
-	// Where things lie, in sectors. ECMA-119 wants the descriptors from 16 on.
+	// Layout in sectors. ECMA-119 places the descriptors from sector 16 on.
 	firstDescriptor = 16
 	firstPathTable  = firstDescriptor + 3
 	firstDirectory  = firstPathTable + 4
-	// maxLabel is what the label of a Joliet volume has room for.
+	// maxLabel is the maximum length of a Joliet volume label.
 	maxLabel = 16
 )
 
-// Image returns a CD with these files, in whole sectors. An error names the file that cannot be there.
+// Image returns a CD image with these files, padded to whole sectors. It fails if the label or a directory does not
+// fit.
 func Image(label string, files []File) ([]byte, error) {
 	if label == "" || len(label) > maxLabel {
 		return nil, fmt.Errorf("invalid ISO volume label %q; use 1 to %d characters", label, maxLabel)
@@ -100,7 +101,7 @@ func newTree(files []File) *entry {
 	return root
 }
 
-// child finds an entry of a directory, or makes it.
+// child finds or creates an entry of a directory.
 func (e *entry) child(name string, entries []*entry) *entry {
 	i, found := slices.BinarySearchFunc(e.entries, name, func(c *entry, name string) int { return cmp.Compare(c.name, name) })
 	if !found {
@@ -109,7 +110,7 @@ func (e *entry) child(name string, entries []*entry) *entry {
 	return e.entries[i]
 }
 
-// directories are e and all directories below it, level by level, as the path table wants them.
+// directories returns e and all directories below it in breadth-first order, as the path table requires.
 func (e *entry) directories() []*entry {
 	all := []*entry{e}
 	for i := 0; i < len(all); i++ {
@@ -122,16 +123,16 @@ func (e *entry) directories() []*entry {
 	return all
 }
 
-// naming is one of the two trees: how it spells names.
+// naming is the name encoding of one of the two directory trees.
 type naming struct {
 	kind   byte   // of the volume descriptor
-	escape string // says which characters the names have
-	// spell writes a name, text a label or blanks.
+	escape string // escape sequence that selects the character set
+	// spell encodes a file or directory name, and text a label or padding.
 	spell func(name string, dir bool) []byte
 	text  func(string) []byte
 }
 
-// plain has capitals, digits, '_' and one point.
+// plain allows upper-case letters, digits, '_' and one dot.
 func plain() naming {
 	return naming{kind: 1, text: func(s string) []byte { return []byte(s) }, spell: func(name string, dir bool) []byte {
 		if dir {
@@ -142,7 +143,7 @@ func plain() naming {
 	}}
 }
 
-// joliet has names as they are.
+// joliet keeps names unchanged.
 func joliet() naming {
 	return naming{kind: 2, escape: "%/E", text: utf16Text, spell: func(name string, dir bool) []byte {
 		if !dir {
@@ -184,7 +185,7 @@ func writeTree(img []byte, dirs []*entry, names naming) error {
 	return nil
 }
 
-// record is the line of a directory that says where an entry is (ECMA-119, 9.1).
+// record returns the directory record of an entry (ECMA-119, 9.1).
 func record(name []byte, e *entry) []byte {
 	size, flags := len(e.data), byte(0)
 	if e.entries != nil {
@@ -205,7 +206,7 @@ func record(name []byte, e *entry) []byte {
 	return b
 }
 
-// pathTables list the directories for readers that look there, in both byte orders.
+// pathTables returns the path table in both byte orders.
 func pathTables(dirs []*entry, names naming) (little, big []byte) {
 	for _, d := range dirs {
 		name := []byte{0}
@@ -226,7 +227,7 @@ func pathTables(dirs []*entry, names naming) (little, big []byte) {
 	return little, big
 }
 
-// descriptor describes the volume by one of the trees (ECMA-119, 8.4 and 8.5).
+// descriptor returns the volume descriptor for one of the trees (ECMA-119, 8.4 and 8.5).
 func descriptor(label string, names naming, size, table, tableSize int, root *entry) []byte {
 	b := make([]byte, sector)
 	put := func(at int, data []byte) { copy(b[at:], data) }

@@ -49,7 +49,7 @@ func TestGuestsLendWhatTheNodeLacks(t *testing.T) {
 	}
 }
 
-// Guests that use all they are given, beside something that needs more and more, and less again: what they have comes to rest each time.
+// Guests use all the memory they get, while another consumer grows and shrinks. The targets converge each time.
 func TestBalloonsComeToRest(t *testing.T) {
 	const total = 64 << 10
 	guests := []memory.Lender{
@@ -67,7 +67,7 @@ func TestBalloonsComeToRest(t *testing.T) {
 				break
 			}
 			if looks > 200 {
-				t.Fatalf("with %d MiB for others it does not come to rest: %v", others, want)
+				t.Fatalf("with %d MiB for others the targets do not converge: %v", others, want)
 			}
 			for i := range guests {
 				if mib, ok := want[guests[i].VMID]; ok {

@@ -1,69 +1,69 @@
-// Package memory decides how a node's memory is shared out while guests run: what one guest's process may take before it is held back, what
-// guests lend a node that is short of memory, and how hard the kernel looks for pages that several guests have alike.
+// Package memory is the policy for a node's memory while guests run: the cgroup limits of a guest's process, the
+// balloon targets under memory pressure, and the KSM scan rate.
 //
-// It is pure. Which guests may run together at all is package place's.
+// It is pure. Package place decides which guests may run on a node at all.
 //
-// Invariant: what a guest was promised is never taken from it; a bound leaves room for QEMU beside it, and a guest keeps its
-// balloon's minimum. Start reading with [BoundOf], [Balloons] and [Merging.Next].
+// Invariant: a guest never loses guaranteed memory. A limit leaves headroom for QEMU, and ballooning respects the
+// minimum. Start reading with [BoundOf], [Balloons] and [Merging.Next].
 package memory
 
 import "time"
 
-// Bound is what the process of a guest may have of the node's memory, in MiB.
+// Bound holds the cgroup memory limits of a guest's process, in MiB.
 type Bound struct {
-	// Slowed: above it the kernel takes back what it can, and holds the process up for it.
+	// High is the level above which the kernel reclaims memory and throttles the process.
 	Slowed int64
-	// Ended: above it the kernel ends the process.
+	// Max is the level above which the kernel kills the process.
 	Ended int64
 }
 
-// Room beside the guest's own memory. QEMU needs some 100 MiB for itself and 1 in 64 for tables about a guest's memory; while it migrates, buffers
-// for each channel; without KVM, up to 1 GiB of translated code. The room is several times that: the bound is for a process that has
-// gone mad or was taken over, and must never meet one that works.
+// Headroom above the guest's memory. QEMU needs about 100 MiB for itself, 1/64 of the guest's memory for tables,
+// buffers for each migration channel and, without KVM, up to 1 GiB of translated code. The headroom is several times
+// that, because the limit is for a runaway or compromised process and must never affect a healthy one.
 const (
-	roomMiB       = 1024
-	roomPart      = 32 // one part in so many of the guest's memory
-	translatedMiB = 1024
-	untilEndMiB   = 1024
+	headroomMiB     = 1024
+	headroomDivisor = 32 // divisor of the guest's memory
+	translatedMiB   = 1024
+	highToMaxMiB    = 1024
 )
 
-// BoundOf is the bound for a guest of so many MiB; translated says that it runs without KVM.
+// BoundOf returns the limits for a guest with guestMiB of memory. translated means that it runs without KVM.
 func BoundOf(guestMiB int64, translated bool) Bound {
-	slowed := guestMiB + guestMiB/roomPart + roomMiB
+	high := guestMiB + guestMiB/headroomDivisor + headroomMiB
 	if translated {
-		slowed += translatedMiB
+		high += translatedMiB
 	}
-	return Bound{slowed, slowed + untilEndMiB}
+	return Bound{high, high + highToMaxMiB}
 }
 
-// Merging is how the kernel's merging of equal pages (KSM) is set; the zero value is off. Pages that are merged stay so while it is off.
+// Merging holds the KSM settings. The zero value turns scanning off; merged pages stay merged.
 type Merging struct {
-	// Pages are looked at, then it rests for Rest.
+	// KSM scans Pages pages and then sleeps for Sleep.
 	Pages int
 	Rest  time.Duration
 }
 
-// Reading is what a node's memory is like.
+// Reading is a measurement of a node's memory.
 type Reading struct {
 	TotalMiB     int64
 	AvailableMiB int64
-	GuestsMiB    int64 // of it that guests have: what there is to look through
+	GuestsMiB    int64 // memory of guests, which KSM has to scan
 }
 
 const (
-	// begin and end are the parts of a node's memory, in percent, that are available when merging begins and when it ends. While there is
-	// plenty it would cost processor time, and guests the time to copy a page when they write to it, for nothing.
-	begin = 20
-	end   = 30
-	// rest is short enough that a look at pages is no pause for anybody, and long enough to cost nothing itself.
-	rest = 20 * time.Millisecond
+	// KSM starts when less than startPercent of the node's memory is available, and stops at stopPercent. With plenty
+	// of memory, it would only cost CPU time and copy-on-write faults.
+	startPercent = 20
+	stopPercent  = 30
+	// scanSleep is short enough to keep each scan batch small, and long enough that the wakeups cost nothing.
+	scanSleep = 20 * time.Millisecond
 	// pagesPerMiB is for pages of 4 KiB, the only ones that are merged.
 	pagesPerMiB = 256
 	minPages    = 64
-	maxPages    = 4096 // 800 MiB/s, about what one processor compares
+	maxPages    = 4096 // 800 MiB/s, about what one CPU can compare
 )
 
-// pass is how soon all memory of the guests shall have been looked through, by how much is available.
+// pass returns the target duration of a full scan, given the percentage of available memory.
 func pass(available int64) time.Duration {
 	switch {
 	case available < 5:
@@ -76,17 +76,18 @@ func pass(available int64) time.Duration {
 	return 10 * time.Minute
 }
 
-// Next is what merging should be, m being what it is. It changes seldom: in steps, and not at all while the memory wavers between its beginning and its end.
+// Next returns the KSM settings that follow m. They change rarely: the scan rate moves in powers of two, and KSM is
+// neither started nor stopped between the two thresholds.
 func (m Merging) Next(r Reading) Merging {
 	if r.TotalMiB <= 0 || r.GuestsMiB <= 0 {
 		return Merging{}
 	}
 	available := 100 * r.AvailableMiB / r.TotalMiB
-	if available >= end || m.Pages == 0 && available >= begin {
+	if available >= stopPercent || m.Pages == 0 && available >= startPercent {
 		return Merging{}
 	}
-	want := r.GuestsMiB * pagesPerMiB * int64(rest) / int64(pass(available))
-	next := Merging{Pages: minPages, Rest: rest}
+	want := r.GuestsMiB * pagesPerMiB * int64(scanSleep) / int64(pass(available))
+	next := Merging{Pages: minPages, Rest: scanSleep}
 	for int64(next.Pages) < want && next.Pages < maxPages {
 		next.Pages *= 2
 	}

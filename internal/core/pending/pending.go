@@ -1,12 +1,13 @@
-// Package pending decides what a change of a guest's configuration does now and what waits for its next start: it writes
-// changes into the section [PENDING] of the guest's file, and moves them up when they hold.
+// Package pending decides which configuration changes of a guest take effect immediately and which are pending. It
+// writes changes to the [PENDING] section of the configuration, and moves them to the main section once they are in
+// effect.
 //
-// It is pure: it knows files, not machines. What of a change a machine that runs can take is found out by internal/vm/qemu, and
-// internal/agent carries it out.
+// It is pure and works only on configurations. internal/vm/qemu determines which changes a running VM supports, and
+// internal/agent applies them.
 //
-// Invariants: the upper part of a file says what the machine has that runs; no edit forgets a volume, for what no key names
-// any more becomes unused[n]. DESIGN.md beside this file tells the order in which file and machine are changed, and what each
-// crash in between leaves. Start reading with [Note] and [Apply].
+// Invariants: the main section describes the running guest. No edit loses a volume: one that is no longer referenced
+// becomes unused[n]. DESIGN.md describes the order in which configuration and VM are changed, and the recovery from a
+// crash at each step. Start reading with [Stage] and [Apply].
 package pending
 
 import (
@@ -17,19 +18,20 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Edit is what somebody wants changed at one stroke.
+// Edit is a set of changes that are made atomically.
 type Edit struct {
 	Set    map[string]string
 	Delete []string
-	// Revert are keys whose waiting change is to be forgotten.
+	// Revert lists keys whose pending change is dropped.
 	Revert []string
 	// Force deletes the volumes of the disks in Delete, instead of keeping them as unused[n].
 	Force bool
 }
 
-// Note writes e into g: what has no side in the machine into the upper part, the rest into the section of what waits. A
-// value that is there already waits for nothing. free are volumes whose deletion e asks for, and those that Apply would free; g names them as unused[n] until they
-// are gone. The error is a *model.InvalidError with the key, or model.ErrBusy for a protected guest; g may have changed then.
+// Stage writes e to g: keys that do not affect the running guest go to the main section, and the others become pending.
+// Setting a key to its current value leaves nothing pending. free lists the volumes that e asks to delete, and detached
+// cloud-init volumes; g keeps them as unused[n] until they are deleted. The error is a *model.InvalidError that names
+// the key, or model.ErrBusy if the protection option is set. g may be partly changed after an error.
 func Note(g *pveconf.Guest, e Edit) (free []string, err error) {
 	before := volumesOf(g)
 	p, err := g.Pending()
@@ -40,14 +42,14 @@ func Note(g *pveconf.Guest, e Edit) (free []string, err error) {
 		forget(&p, pveconf.Canonical(key))
 	}
 	for _, key := range e.Delete {
-		volume, err := noteDelete(g, &p, pveconf.Canonical(key), e.Force)
+		volume, err := stageDelete(g, &p, pveconf.Canonical(key), e.Force)
 		if err != nil {
 			return nil, err
 		}
 		free = append(free, volume...)
 	}
 	for _, key := range slices.Sorted(maps.Keys(e.Set)) {
-		if err := noteSet(g, &p, pveconf.Canonical(key), e.Set[key]); err != nil {
+		if err := stageSet(g, &p, pveconf.Canonical(key), e.Set[key]); err != nil {
 			return nil, err
 		}
 	}
@@ -58,11 +60,11 @@ func Note(g *pveconf.Guest, e Edit) (free []string, err error) {
 	if free, err = keepVolumes(g, before, free); err != nil {
 		return nil, err
 	}
-	return free, oneDiskEach(g, e.Set)
+	return free, checkAttachedOnce(g, e.Set)
 }
 
-// atOnce is AtOnce for the guest's kind. A container reads all other keys at its start.
-func atOnce(g *pveconf.Guest, key string) bool {
+// immediate is Immediate for the guest's kind. A container reads all other keys at its start.
+func immediate(g *pveconf.Guest, key string) bool {
 	if g.Kind() != model.CT {
 		return AtOnce(key)
 	}
@@ -70,13 +72,13 @@ func atOnce(g *pveconf.Guest, key string) bool {
 		[]string{"description", "hookscript", "lock", "onboot", "protection", "startup", "tags"}, key)
 }
 
-// forget takes a key out of what waits.
+// forget drops the pending change of a key.
 func forget(p *pveconf.Pending, key string) {
 	p.Set.Delete(key)
 	p.Delete = slices.DeleteFunc(p.Delete, func(d pveconf.PendingDelete) bool { return d.Key == key })
 }
 
-func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (free []string, err error) {
+func stageDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (free []string, err error) {
 	if !pveconf.KeysOf(g.Kind()).Known(key) {
 		return nil, model.Invalidf(key, "no such option")
 	}
@@ -85,7 +87,7 @@ func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (f
 			"can't remove drive '%s' - protection mode enabled; remove the protection option first", key)
 	}
 	if v, ok := volumeAt(g, key); ok && isUnused(key) {
-		return []string{v.id}, nil // the key goes after the volume
+		return []string{v.id}, nil // the key is removed after the volume is deleted
 	}
 	if v, ok := volumeAt(p.Set, key); ok && force {
 		free = append(free, v.id)
@@ -94,7 +96,7 @@ func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (f
 	_, there := g.Get(key)
 	switch {
 	case !there:
-	case atOnce(g, key):
+	case immediate(g, key):
 		g.Delete(key)
 	default:
 		p.Delete = append(p.Delete, pveconf.PendingDelete{Key: key, Force: force && isDrive(key)})
@@ -102,13 +104,13 @@ func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (f
 	return free, nil
 }
 
-func noteSet(g *pveconf.Guest, p *pveconf.Pending, key, value string) error {
+func stageSet(g *pveconf.Guest, p *pveconf.Pending, key, value string) error {
 	if pveconf.KeysOf(g.Kind()).IsNone(key, value) {
-		_, err := noteDelete(g, p, key, false) // no volume has such a value
+		_, err := stageDelete(g, p, key, false) // no volume has such a value
 		return err
 	}
 	forget(p, key)
-	if atOnce(g, key) {
+	if immediate(g, key) {
 		return g.Set(key, value)
 	}
 	if now, ok := g.Get(key); ok && now == value {
@@ -117,8 +119,9 @@ func noteSet(g *pveconf.Guest, p *pveconf.Pending, key, value string) error {
 	return p.Set.Set(key, value)
 }
 
-// Apply moves what waits for the given keys into the upper part; a key for which nothing waits is passed over. free are
-// volumes whose deletion was asked for, unless the guest is protected by now, and those that are made anew where they are needed; g names them as unused[n].
+// Apply moves the pending changes of keys to the main section, skipping keys that have none. free lists the volumes
+// whose deletion was requested, unless the protection option has been set since, and detached cloud-init volumes. g
+// keeps them as unused[n].
 func Apply(g *pveconf.Guest, keys ...string) (free []string, err error) {
 	before := volumesOf(g)
 	p, err := g.Pending()
@@ -150,7 +153,7 @@ func Apply(g *pveconf.Guest, keys ...string) (free []string, err error) {
 	return keepVolumes(g, before, free)
 }
 
-// Keys lists the keys for which something waits, those to be deleted first: a volume may go from one disk to another.
+// Keys lists the keys with pending changes. Deletions come first, because a volume may move from one key to another.
 func Keys(g *pveconf.Guest) ([]string, error) {
 	p, err := g.Pending()
 	if err != nil {
@@ -168,7 +171,7 @@ func Keys(g *pveconf.Guest) ([]string, error) {
 	return keys, nil
 }
 
-// Merged is g as it will be after the next start, without anything that waits. It is a new one.
+// Merged returns a copy of g with all pending changes applied, as at the next start.
 func Merged(g *pveconf.Guest) (*pveconf.Guest, error) {
 	next := g.Clone()
 	keys, err := Keys(next)
@@ -178,22 +181,23 @@ func Merged(g *pveconf.Guest) (*pveconf.Guest, error) {
 	return next, err
 }
 
-// Row is one key and what waits for it.
+// Row is a key with its current value and pending change.
 type Row struct {
 	Key   string
-	Value string // of the machine that runs, "" without one
-	// Pending is the value from the next start on, "" if none waits.
+	Value string // current value, or ""
+	// Pending is the pending value, or "".
 	Pending string
-	// Delete: the key goes at the next start, Force with its volume.
+	// Delete means that the key's deletion is pending. With Force, its volume is deleted too.
 	Delete, Force bool
-	// Why the machine that runs does not take it now, "" where the key is for the start alone. Rows does not know.
+	// Why is the reason why the change cannot be applied to the running guest, or "" if the key applies only at the
+	// start. Rows leaves it empty.
 	Why string
 }
 
-// Waits reports whether the row says more than the present.
+// IsPending reports whether the row has a pending change.
 func (r Row) Waits() bool { return r.Pending != "" || r.Delete }
 
-// Rows lists all keys of g, first those of its upper part in their order, then those that only wait.
+// Rows lists all keys of g: those of the main section in order, then those that are only pending.
 func Rows(g *pveconf.Guest) ([]Row, error) {
 	p, err := g.Pending()
 	if err != nil {

@@ -41,8 +41,8 @@ func set(pairs ...string) map[string]string {
 	return m
 }
 
-// Each row: a file, an edit, what the file is when the edit is noted, and when all that waits was applied. Lines that the file had
-// before are left out: "-" stands before one that is gone.
+// Each case has a configuration, an edit, and the results after Stage and after Apply. The results omit unchanged lines
+// and mark removed ones with "-".
 func TestAnEditWaitsAndIsApplied(t *testing.T) {
 	for _, c := range []struct {
 		name           string
@@ -202,7 +202,8 @@ func TestAnEditWaitsAndIsApplied(t *testing.T) {
 	}
 }
 
-// change is a file's upper part without the lines of diff that begin with "-" and with the others, sorted, and the section after it.
+// change applies diff to the main section of old, sorts it, and appends the section in diff. Lines with "-" are
+// removed.
 func change(old, diff string) string {
 	upper, section, waits := strings.Cut(diff, "\n[PENDING]\n")
 	lines := strings.SplitAfter(strings.TrimSuffix(old, "\n")+"\n", "\n")
@@ -338,7 +339,7 @@ func TestAVolumeIsInUseWhereverAFileNamesIt(t *testing.T) {
 	for id, want := range map[string]string{
 		"nas:1/a.raw": "virtio0", "nas:1/p.raw": "scsi0", "nas:1/s.raw": "snapshot snap", "nas:1/o.raw": "[old]", "nas:1/u.raw": "", "nas:1/x.raw": "",
 		"nas:1/m.raw": "vmstate", "nas:1/sm.raw": "snapshot snap",
-		"nas:1/vm-1-cloudinit.raw": "", // it is made anew for who goes back
+		"nas:1/vm-1-cloudinit.raw": "", // it is regenerated after a rollback
 	} {
 		if got := pending.UsedBy(g, id); got != want {
 			t.Errorf("%s is used by %q, want %q", id, got, want)
@@ -346,7 +347,7 @@ func TestAVolumeIsInUseWhereverAFileNamesIt(t *testing.T) {
 	}
 }
 
-// A key that works from the moment when it is set must not wait for a start, and one that makes the machine must.
+// Keys that take effect immediately must never be pending, and keys that define the VM must be.
 func TestWhatWaitsAgreesWithTheTableOfEffects(t *testing.T) {
 	for _, r := range pveconf.Effects() {
 		key := strings.ReplaceAll(r.Key, "[n]", "0")
@@ -354,10 +355,10 @@ func TestWhatWaitsAgreesWithTheTableOfEffects(t *testing.T) {
 			continue
 		}
 		if r.Effect == pveconf.AtOnce && !pending.AtOnce(key) && pending.PartOf(key) == pending.Fixed {
-			t.Errorf("%s works at once and waits for the next start", key)
+			t.Errorf("%s applies immediately but is pending", key)
 		}
 		if r.Effect == pveconf.AtStart && pending.AtOnce(key) && !cloudinit.IsKey(key) { // which the guest reads when it starts
-			t.Errorf("%s makes the machine and does not wait for the next start", key)
+			t.Errorf("%s applies at the start but is never pending", key)
 		}
 	}
 }

@@ -9,13 +9,13 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// volume is a volume as one key of a file names it.
+// volume is a volume referenced by a configuration key.
 type volume struct {
 	key, id string
-	// medium is in a CD drive, which does not own it.
+	// medium is set for a CD image, which the guest does not own.
 	medium bool
-	// remade is made anew when it is needed: the disk that cloud-init reads.
-	remade bool
+	// regenerated is set for the cloud-init volume, which is recreated on demand.
+	regenerated bool
 }
 
 // isDrive reports whether a key names a disk or a drive, attached or not.
@@ -30,7 +30,7 @@ func isUnused(key string) bool {
 	return family == "unused"
 }
 
-// volumeAt reads the volume that a key names; ok is false if it names none: a file of the node's is no volume.
+// volumeAt returns the volume that a key references. ok is false if there is none; a host path is not a volume.
 func volumeAt(g *pveconf.Guest, key string) (v volume, ok bool) {
 	value, ok := g.Get(key)
 	if !ok || !isDrive(key) {
@@ -43,17 +43,17 @@ func volumeAt(g *pveconf.Guest, key string) (v volume, ok bool) {
 	}
 	if d, err := pveconf.ParseDisk(like, value); err == nil {
 		v.id, v.medium = d.Volume, d.CDROM
-	} else { // options of its own
+	} else { // a key with other options than a disk's
 		v.id, _, _ = strings.Cut(strings.TrimPrefix(value, "file="), ",")
 	}
 	isVolume := strings.Contains(v.id, ":")
 	if v.medium && pveconf.IsCloudInit(v.id) {
-		v.medium, v.remade = false, true
+		v.medium, v.regenerated = false, true
 	}
 	return v, isVolume && !strings.HasPrefix(v.id, "/")
 }
 
-// volumesOf lists the volumes that g names, as they are now and as they wait.
+// volumesOf lists the volumes in the main and pending sections of g, except CD images.
 func volumesOf(g *pveconf.Guest) []volume {
 	var all []volume
 	add := func(g *pveconf.Guest) {
@@ -70,7 +70,7 @@ func volumesOf(g *pveconf.Guest) []volume {
 	return all
 }
 
-// Volumes lists, each once, the volumes that belong to a guest by its file: disks that it has, that wait, and unused ones.
+// Volumes lists the distinct volumes of a guest's current, pending and unused disks.
 func Volumes(g *pveconf.Guest) []string {
 	var ids []string
 	for _, v := range volumesOf(g) {
@@ -81,14 +81,14 @@ func Volumes(g *pveconf.Guest) []string {
 	return ids
 }
 
-// Snippets lists the files on storages that g names, now, from its next start on or in a snapshot: its hookscript, and what cloud-init is told in place of the rest.
+// Snippets lists the hook scripts and cicustom files in the current, pending and snapshot configurations of g.
 func Snippets(g *pveconf.Guest) (ids []string) {
 	all := []*pveconf.Guest{g}
 	if p, err := g.Pending(); err == nil {
 		all = append(all, p.Set)
 	}
 	for _, s := range g.Sections() {
-		if conf, err := s.Config(); err == nil { // one that cannot be read is never gone back to
+		if conf, err := s.Config(); err == nil { // an unreadable snapshot cannot be rolled back to
 			all = append(all, conf)
 		}
 	}
@@ -99,8 +99,8 @@ func Snippets(g *pveconf.Guest) (ids []string) {
 	return slices.DeleteFunc(ids, func(id string) bool { return id == "" })
 }
 
-// keepVolumes gives each volume that g named before and names no more the first free unused[n], and takes that away from
-// those that are a disk. It returns free with those that are made anew where they are needed.
+// keepVolumes adds an unused[n] entry for each volume in before that g no longer references, and removes the entries of
+// volumes that are attached again. It returns free with any detached cloud-init volume appended.
 func keepVolumes(g *pveconf.Guest, before []volume, free []string) ([]string, error) {
 	now := volumesOf(g)
 	for _, v := range now {
@@ -115,14 +115,15 @@ func keepVolumes(g *pveconf.Guest, before []volume, free []string) ([]string, er
 		if err := g.AddUnused(v.id); err != nil {
 			return nil, err
 		}
-		if v.remade && !slices.Contains(free, v.id) {
+		if v.regenerated && !slices.Contains(free, v.id) {
 			free = append(free, v.id)
 		}
 	}
 	return free, nil
 }
 
-// KeepOwn forgets the unused volumes of the guest id that were made for other guests, but for those that it had: they are not its to keep, and not to take along.
+// KeepOwn removes the unused[n] entries of guest id whose volumes belong to other guests, except those in had. The
+// guest must neither keep nor migrate such a volume.
 func KeepOwn(g *pveconf.Guest, id model.VMID, had []pveconf.Prop) {
 	for _, p := range g.Unused() {
 		if owner, ok := pveconf.OwnerOf(p.Value); ok && owner != id && !slices.Contains(had, p) {
@@ -131,8 +132,8 @@ func KeepOwn(g *pveconf.Guest, id model.VMID, had []pveconf.Prop) {
 	}
 }
 
-// oneDiskEach refuses a volume that the guest would have as two disks from its next start on.
-func oneDiskEach(g *pveconf.Guest, set map[string]string) error {
+// checkAttachedOnce rejects a volume that would be attached twice after the next start.
+func checkAttachedOnce(g *pveconf.Guest, set map[string]string) error {
 	next, err := Merged(g)
 	if err != nil {
 		return err
@@ -149,7 +150,7 @@ func oneDiskEach(g *pveconf.Guest, set map[string]string) error {
 	return nil
 }
 
-// LeaveBootOrder takes a device that is gone out of the boot order.
+// LeaveBootOrder removes a deleted device from the boot order.
 func LeaveBootOrder(g *pveconf.Guest, key string) {
 	order := g.BootOrder()
 	if !slices.Contains(order, key) {
@@ -161,8 +162,8 @@ func LeaveBootOrder(g *pveconf.Guest, key string) {
 	}
 }
 
-// joinBootOrder puts the CD drives that set makes at the end of the boot order, if there is one and no other is asked for: somebody
-// may want to boot from what is in them. A disk has to be put there by hand, as in Proxmox VE.
+// joinBootOrder appends the new CD drives in set to the boot order, if there is one and the edit does not change it. As
+// in Proxmox VE, disks must be added explicitly.
 func joinBootOrder(g *pveconf.Guest, p *pveconf.Pending, set map[string]string) error {
 	order := p.Set.BootOrder()
 	if order == nil {
@@ -183,10 +184,10 @@ func joinBootOrder(g *pveconf.Guest, p *pveconf.Pending, set map[string]string) 
 	if len(joined) == len(order) {
 		return nil
 	}
-	return noteSet(g, p, "boot", "order="+strings.Join(joined, ";"))
+	return stageSet(g, p, "boot", "order="+strings.Join(joined, ";"))
 }
 
-// needed lists the volumes that g cannot do without: those of its disks, and the memory that it goes on from.
+// needed lists the volumes that g requires: its disks and its saved memory state.
 func needed(g *pveconf.Guest) []volume {
 	all := slices.DeleteFunc(volumesOf(g), func(v volume) bool { return isUnused(v.key) })
 	if memory, ok := g.Get("vmstate"); ok {
@@ -195,7 +196,7 @@ func needed(g *pveconf.Guest) []volume {
 	return all
 }
 
-// UsedBy names a key or a snapshot of g, other than unused[n], that needs a volume; "" for none.
+// UsedBy returns the key or snapshot of g that needs a volume, or "" if there is none. unused[n] does not count.
 func UsedBy(g *pveconf.Guest, id string) string {
 	for _, v := range needed(g) {
 		if pveconf.SameVolume(v.id, id) {
@@ -211,7 +212,7 @@ func UsedBy(g *pveconf.Guest, id string) string {
 			continue
 		}
 		for _, v := range needed(conf) {
-			if pveconf.SameVolume(v.id, id) && !v.remade {
+			if pveconf.SameVolume(v.id, id) && !v.regenerated {
 				return "snapshot " + s.Name
 			}
 		}

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// AtOnce reports whether a key says nothing about the machine, so that a change of it holds from the moment when it is made.
+// Immediate reports whether a key does not affect the running VM, so that a change to it is never pending.
 func AtOnce(key string) bool {
 	family, _, indexed := pveconf.SplitIndex(key)
 	if indexed && (family == "unused" || family == "ipconfig") {
@@ -18,25 +18,25 @@ func AtOnce(key string) bool {
 			"onboot protection searchdomain shares sshkeys startup tags vmstatestorage"), key)
 }
 
-// Part is what a change of a key concerns in a machine that runs.
+// Part is the part of a running VM that a key affects.
 type Part int
 
-// The parts.
+// Values of Part.
 const (
-	// Fixed: what the machine is made with. The change waits for the next start.
+	// Fixed keys cannot change while the VM runs, so a change is pending until the next start.
 	Fixed Part = iota
 	Card
 	Disk
 	CPUs
 	Memory
 	Balloon
-	// Share of the node's processors.
+	// Share is the CPU limit and weight.
 	Share
-	// Switch is the key hotplug itself.
+	// HotplugOption is the hotplug key itself.
 	Switch
 )
 
-// PartOf says what a change of key concerns.
+// PartOf returns the part that key affects.
 func PartOf(key string) Part {
 	family, _, indexed := pveconf.SplitIndex(key)
 	switch {
@@ -48,14 +48,14 @@ func PartOf(key string) Part {
 	return map[string]Part{"vcpus": CPUs, "memory": Memory, "balloon": Balloon, "cpulimit": Share, "cpuunits": Share, "hotplug": Switch}[key]
 }
 
-// Pluggable reports whether the guest's key hotplug allows that a part is added and taken away while it runs.
+// Pluggable reports whether the guest's hotplug option allows a part to be added and removed while it runs.
 func Pluggable(g *pveconf.Guest, p Part) bool {
 	feature, needed := map[Part]string{Card: "network", Disk: "disk", CPUs: "cpu", Memory: "memory"}[p]
 	return p != Fixed && (!needed || slices.Contains(g.Hotplug(), feature))
 }
 
-// SwitchNow reports whether a new value of hotplug ("" deletes it) holds at once. A machine is made to have processors or memory
-// plugged or is not, so what changes that waits.
+// HotplugAppliesNow reports whether a new value of hotplug ("" deletes it) takes effect immediately. CPU and memory
+// hotplug are fixed at the start, so a change to them stays pending.
 func SwitchNow(g *pveconf.Guest, value string) bool {
 	next := &pveconf.Guest{}
 	if value != "" && next.Set("hotplug", value) != nil {

@@ -7,14 +7,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// CloudInit is what the guest's cloud-init is told.
+// CloudInit holds a guest's cloud-init settings.
 type CloudInit struct {
 	User     string
-	Password string // as it stands in the file: in the clear, or a hash of crypt(3)
+	Password string // as stored: plain text or a crypt(3) hash
 	// SSHKeys are lines of authorized_keys, decoded.
 	SSHKeys []string
-	Type    string // "configdrive2", "nocloud", "opennebula", or "" for the kind of system's default
-	// NoUpgrade leaves packages as they are at the first boot.
+	Type    string // "configdrive2", "nocloud", "opennebula", or "" for the OS type's default
+	// NoUpgrade skips the package upgrade at the first boot.
 	NoUpgrade     bool
 	Addresses     []IPConfig
 	NameServers   []string
@@ -22,14 +22,14 @@ type CloudInit struct {
 	Custom        CICustom
 }
 
-// IPConfig is how a network card gets its addresses: ipconfig[n].
+// IPConfig is the address configuration of a NIC: ipconfig[n].
 type IPConfig struct {
 	Key string // "ipconfig0"
-	// IP and IP6 are an address with its prefix, "dhcp", "manual", of IP6 also "auto", or "" for none; the gateways are "" without one.
+	// IP and IP6 are an address in CIDR notation, "dhcp", "manual", "auto" (IP6 only), or "". The gateways may be "".
 	IP, Gateway, IP6, Gateway6 string
 }
 
-// CICustom names volumes whose files take the place of what is made from the other keys; "" for none.
+// CICustom names the snippets that replace the generated cloud-init files. "" replaces nothing.
 type CICustom struct{ Meta, Network, User, Vendor string }
 
 // ParseIPConfig reads the value of ipconfig[n].
@@ -65,7 +65,7 @@ func ParseSSHKeys(value string) ([]string, error) {
 	return keys, nil
 }
 
-// CloudInit collects what the guest's cloud-init is told.
+// CloudInit returns the guest's cloud-init settings.
 func (g *Guest) CloudInit() CloudInit {
 	c := CloudInit{
 		User: g.value("ciuser", ""), Password: g.value("cipassword", ""), Type: g.value("citype", ""), NoUpgrade: !g.flag("ciupgrade", true),
@@ -77,13 +77,13 @@ func (g *Guest) CloudInit() CloudInit {
 	return c
 }
 
-// Windows is true for a guest whose ostype is one of Windows.
+// Windows reports whether ostype is a Windows version.
 func (g *Guest) Windows() bool { return strings.HasPrefix(g.OSType(), "w") }
 
-// cloudInitOwner is where the name of such a volume says whose it is.
+// cloudInitOwner matches the part of a cloud-init volume's name that identifies its guest.
 var cloudInitOwner = regexp.MustCompile(`(\d+/)?vm-\d+-cloudinit`)
 
-// WithCloudInitOf is the drive's value with the volume that guest id's cloud-init reads in place of another guest's.
+// WithCloudInitOf returns the drive's value with its cloud-init volume replaced by that of guest id.
 func (d Disk) WithCloudInitOf(id model.VMID) string {
 	volume := cloudInitOwner.ReplaceAllStringFunc(d.Volume, func(name string) string {
 		own := "vm-" + id.String() + "-cloudinit"
@@ -95,11 +95,13 @@ func (d Disk) WithCloudInitOf(id model.VMID) string {
 	return d.Props.Set("file", volume).Print(DiskFormat())
 }
 
-// cloudInitVolume is the id of a volume that was made for that. What somebody brings, nas:iso/vm-100-cloudinit.iso, may be called alike and is none.
+// cloudInitVolume matches the ID of a generated cloud-init volume. It excludes uploads with a similar name, such as
+// nas:iso/vm-100-cloudinit.iso.
 var cloudInitVolume = regexp.MustCompile(`^[^:/]+:(\d+/)?vm-\d+-cloudinit(\.(raw|qcow2))?$`)
 
-// IsCloudInit reports whether a volume is one that a guest's cloud-init reads. What lies there is made at each start, and goes with its drive.
+// IsCloudInit reports whether a volume is a generated cloud-init volume, which is rewritten at each start and deleted
+// with its drive.
 func IsCloudInit(volume string) bool { return cloudInitVolume.MatchString(volume) }
 
-// CloudInit reports whether the drive is the one that the guest's cloud-init reads.
+// CloudInit reports whether d is the cloud-init drive.
 func (d Disk) CloudInit() bool { return IsCloudInit(d.Volume) }

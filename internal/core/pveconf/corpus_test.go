@@ -105,7 +105,6 @@ func TestAChangeTouchesItsLineAlone(t *testing.T) {
 	}
 }
 
-// What has no effect is named, of every file.
 func TestAStartNamesWhatHasNoEffect(t *testing.T) {
 	var b strings.Builder
 	files := corpus(t)
@@ -124,8 +123,8 @@ func TestAStartNamesWhatHasNoEffect(t *testing.T) {
 	golden.Check(t, "testdata/noeffect.golden", b.String())
 }
 
-// testdata/malformed.txt has one wrong line in each line; the golden file says how it is refused, with its number in a
-// file whose other lines are right.
+// Each line of testdata/malformed.txt is invalid. The golden file has its error when it is inserted in an otherwise
+// valid file.
 func TestMalformedValuesAreRefusedWithWhatIsAllowed(t *testing.T) {
 	text, err := os.ReadFile("testdata/malformed.txt")
 	if err != nil {

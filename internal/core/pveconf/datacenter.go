@@ -9,18 +9,18 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// ShutdownPolicy is what happens to HA resources when their node shuts down in good order.
+// ShutdownPolicy determines what happens to HA resources when their node shuts down cleanly.
 type ShutdownPolicy string
 
 // The policies of datacenter.cfg's ha: shutdown_policy=….
 const (
 	ShutdownConditional ShutdownPolicy = "conditional" // a reboot freezes, a shutdown fails over
-	ShutdownFreeze      ShutdownPolicy = "freeze"      // they wait for their node
-	ShutdownFailover    ShutdownPolicy = "failover"    // they are recovered elsewhere once the node is gone
-	ShutdownMigrate     ShutdownPolicy = "migrate"     // they are moved before the node goes, and come back
+	ShutdownFreeze      ShutdownPolicy = "freeze"      // resources wait for their node
+	ShutdownFailover    ShutdownPolicy = "failover"    // resources are recovered elsewhere once the node is down
+	ShutdownMigrate     ShutdownPolicy = "migrate"     // resources migrate away first, and return later
 )
 
-// CRS is datacenter.cfg's crs: how the scheduler works.
+// CRS holds the scheduler settings of datacenter.cfg (crs).
 type CRS struct {
 	// Mode is basic, static or dynamic.
 	Mode             string
@@ -34,28 +34,30 @@ type CRS struct {
 	Method string
 }
 
-// HoldRound is the time that one round of the hold duration stands for: Proxmox VE's manager looks every 10 s by its
-// manual and every 20 s in its simulator. The longer one moves nothing needlessly.
+// HoldRound is the length of one round of the hold duration. Proxmox VE's manager runs every 10 s according to its
+// manual, and every 20 s in its simulator. The longer value avoids needless migrations.
 const HoldRound = 20 * time.Second
 
 // Hold is how long an imbalance must last.
 func (c CRS) Hold() time.Duration { return time.Duration(c.HoldRounds * float64(HoldRound)) }
 
-// DatacenterHA is what datacenter.cfg says about HA.
+// DatacenterHA holds the HA settings of datacenter.cfg.
 type DatacenterHA struct {
 	ShutdownPolicy ShutdownPolicy
 	CRS            CRS
-	// Tolerate is failures-to-tolerate, which Proxmox VE does not have: how many nodes may fail such that all guests come back;
-	// 0 asks for nothing. A start that would break it is refused, or, with TolerateWarn, allowed with a word.
+	// Tolerate is failures-to-tolerate, which Proxmox VE does not have: the number of node failures after which all
+	// guests must be recoverable. 0 requires nothing. A start that would violate it is refused, or allowed with a
+	// warning if TolerateWarn is set.
 	Tolerate     int
 	TolerateWarn bool
-	// MemoryPercent and ReserveMiB are memory-overcommit, which Proxmox VE does not have: how much memory the guests of a node may have, in
-	// percent of what is there without the reserve.
+	// MemoryPercent and ReserveMiB are memory-overcommit, which Proxmox VE does not have. A node's guests may have
+	// MemoryPercent of the memory that remains after the reserve.
 	MemoryPercent int
 	ReserveMiB    int64
 }
 
-// DefaultDatacenterHA is what an empty datacenter.cfg means; the numbers are the defaults of the Proxmox VE API.
+// DefaultDatacenterHA returns the settings of an empty datacenter.cfg. The scheduler's defaults are those of the
+// Proxmox VE API.
 func DefaultDatacenterHA() DatacenterHA {
 	return DatacenterHA{
 		ShutdownPolicy: ShutdownConditional,
@@ -64,13 +66,13 @@ func DefaultDatacenterHA() DatacenterHA {
 	}
 }
 
-// Datacenter is datacenter.cfg: lines "key: value", most of which nobody here looks at. The zero value is an empty file.
+// Datacenter is datacenter.cfg, a list of "key: value" lines. The zero value is an empty file.
 type Datacenter struct {
 	lines []string
 }
 
-// ParseDatacenter reads datacenter.cfg. Every line is kept as it is; one that is no "key: value", no comment and not empty, and a key
-// that stands twice, are an *model.InvalidError with its line.
+// ParseDatacenter parses datacenter.cfg and preserves all lines. For a malformed line or a duplicate key, it returns a
+// *model.InvalidError with the line number.
 func ParseDatacenter(text []byte) (Datacenter, error) {
 	var d Datacenter
 	seen := map[string]int{}
@@ -132,7 +134,7 @@ func (d Datacenter) Keys() []string {
 	return out
 }
 
-// With returns the file with key set where it stood, or at the end; an empty value removes the line. d itself stays as it is.
+// With returns a copy of d with key set, in place or at the end. An empty value removes the line.
 func (d Datacenter) With(key, value string) Datacenter {
 	lines := slices.Clone(d.lines)
 	_, line, ok := d.Get(key)
@@ -147,7 +149,8 @@ func (d Datacenter) With(key, value string) Datacenter {
 	return Datacenter{lines}
 }
 
-// HA reads the lines ha, crs, failures-to-tolerate and memory-overcommit; what is wrong in them is an *model.InvalidError with the line.
+// HA parses the keys ha, crs, failures-to-tolerate and memory-overcommit. Errors are *model.InvalidError with the line
+// number.
 func (d Datacenter) HA() (DatacenterHA, error) {
 	out := DefaultDatacenterHA()
 	if err := d.props("ha", haKeys(), out.setHA); err != nil {
@@ -183,7 +186,7 @@ func tolerateKeys() []string { return []string{"nodes", "policy"} }
 
 func memoryKeys() []string { return []string{"percent", "reserve"} }
 
-// propsFormat is that of a line with these keys; nodes, percent and type may stand without their key.
+// propsFormat returns the format with these keys. The key name is optional for nodes, percent and type.
 func propsFormat(keys []string) Format {
 	f := Format{Keys: keys}
 	if slices.Contains([]string{"nodes", "percent", "type"}, keys[0]) {
@@ -192,7 +195,7 @@ func propsFormat(keys []string) Format {
 	return f
 }
 
-// maxTolerate is more than anybody's cluster could lose.
+// maxTolerate exceeds any realistic number of node failures.
 const maxTolerate = 99
 
 func (h *DatacenterHA) setTolerate(key, value string) error {
@@ -208,7 +211,8 @@ func (h *DatacenterHA) setTolerate(key, value string) error {
 	return nil
 }
 
-// Limits of memory-overcommit: less than all of the memory is what the reserve is for, and more than ten times as much nobody can merge or swap.
+// Limits of memory-overcommit. The reserve covers values below 100%, and neither KSM nor swap can sustain more than
+// 1000%.
 const (
 	maxOvercommit = 1000
 	minReserveMiB = 256
@@ -287,7 +291,7 @@ func (c *CRS) set(key, value string) (err error) {
 	return err
 }
 
-// maxHold bounds the hold duration, so that it fits a time; a year.
+// maxHold limits the hold duration to a year, so that it fits a time.Duration.
 const maxHold = 365 * 24 * 3600 / 20
 
 func settingOf(param, key, value string, allowed ...string) error {

@@ -13,10 +13,10 @@ func readChecked(key, value string) (options, error) {
 	if err != nil {
 		return options{}, err
 	}
-	return os, together(key, os)
+	return os, checkCombination(key, os)
 }
 
-// one reads the value of a key with its parser; ok is false without the key.
+// one parses the value of a key. ok is false if the key is unset.
 func one[T any](g *Guest, key string, parse func(string) (T, error)) (v T, ok bool) {
 	value, ok := g.Get(key)
 	if !ok {
@@ -26,7 +26,7 @@ func one[T any](g *Guest, key string, parse func(string) (T, error)) (v T, ok bo
 	return v, err == nil // ParseGuest and Set have checked it
 }
 
-// each reads the values of families of numbered keys, in the order of the families, then of the numbers.
+// each parses the values of numbered keys, ordered by family and then by number.
 func each[T any](g *Guest, parse func(key, value string) (T, error), families ...string) []T {
 	var out []T
 	for _, key := range g.numbered(families...) {
@@ -45,7 +45,7 @@ func (g *Guest) value(key, def string) string {
 	return def
 }
 
-// flag reads a yes or no; ParseGuest and Set have checked it.
+// flag returns a boolean value, which ParseGuest or Set has validated.
 func (g *Guest) flag(key string, def bool) bool {
 	v, ok := g.Get(key)
 	if !ok {
@@ -80,55 +80,55 @@ func (g *Guest) MemoryMiB() int64 {
 	return os.integer("current")
 }
 
-// BalloonMiB is the memory that the guest is shrunk to when the node has little; ok is false without a line, 0 is no balloon.
+// BalloonMiB returns the minimum size for ballooning. ok is false if the key is unset, and 0 disables the balloon.
 func (g *Guest) BalloonMiB() (mib int64, ok bool) {
 	_, ok = g.Get("balloon")
 	return g.number("balloon", 0), ok
 }
 
-// Shares weigh what the guest keeps beyond its balloon's minimum when the node has little; 0 always leaves it the minimum alone.
+// Shares returns the guest's weight for memory above its balloon minimum. With 0, it gets only the minimum.
 func (g *Guest) Shares() int64 { return g.number("shares", 1000) }
 
 // Cores is the number of cores per socket.
 func (g *Guest) Cores() int { return int(g.number("cores", 1)) }
 
-// Sockets is the number of processor sockets; smp is its old name.
+// Sockets returns the number of CPU sockets. smp is the key's old name.
 func (g *Guest) Sockets() int { return int(g.number("sockets", g.number("smp", 1))) }
 
-// VCPUs is the number of processors that are there at the start, 0 for all.
+// VCPUs returns the number of vCPUs at the start, or 0 for all.
 func (g *Guest) VCPUs() int { return int(g.number("vcpus", 0)) }
 
-// CPU is the processor model; its zero value means the default.
+// CPU returns the CPU model and options. The zero value means the default.
 func (g *Guest) CPU() CPU {
 	c, _ := one(g, "cpu", ParseCPU)
 	return c
 }
 
-// Machine is the machine type as it stands in the file, "pc" by default.
+// Machine returns the configured machine type, "pc" by default.
 func (g *Guest) Machine() string { return cmp.Or(g.MachineOptions().Type, "pc") }
 
-// MachineOptions are all that the key machine says.
+// MachineOptions returns all options of the machine key.
 func (g *Guest) MachineOptions() Machine {
 	m, _ := one(g, "machine", ParseMachine)
 	return m
 }
 
-// OSType is the kind of system inside, "other" by default.
+// OSType returns the guest OS type, "other" by default.
 func (g *Guest) OSType() string { return g.value("ostype", "other") }
 
-// OnBoot says that the guest is started with its node.
+// OnBoot reports whether the guest starts when its node boots.
 func (g *Guest) OnBoot() bool { return g.flag("onboot", false) }
 
-// ACPI says that the guest has ACPI, which a shutdown needs.
+// ACPI reports whether the guest has ACPI, which a shutdown needs.
 func (g *Guest) ACPI() bool { return g.flag("acpi", true) }
 
-// KVM is false if the file forbids hardware acceleration.
+// KVM reports whether hardware acceleration is allowed.
 func (g *Guest) KVM() bool { return g.flag("kvm", true) }
 
-// Agent says that the QEMU guest agent is expected inside.
+// Agent reports whether the QEMU guest agent is enabled.
 func (g *Guest) Agent() bool { return g.AgentOptions().Enabled }
 
-// AgentOptions are all that the key agent says.
+// AgentOptions returns all options of the agent key.
 func (g *Guest) AgentOptions() Agent {
 	a, ok := one(g, "agent", ParseAgent)
 	if !ok {
@@ -137,10 +137,10 @@ func (g *Guest) AgentOptions() Agent {
 	return a
 }
 
-// Template says that the guest is a template and cannot be started.
+// Template reports whether the guest is a template, which cannot be started.
 func (g *Guest) Template() bool { return g.flag("template", false) }
 
-// Protection says that the guest must not be destroyed.
+// Protection reports whether the guest is protected from being destroyed.
 func (g *Guest) Protection() bool { return g.flag("protection", false) }
 
 // Lock names the operation that has locked the guest, "" if none has.
@@ -158,7 +158,7 @@ func (g *Guest) VGA() VGA {
 // Args are further arguments for QEMU, "" if there are none.
 func (g *Guest) Args() string { return g.value("args", "") }
 
-// Description is the text for people, of which nothing blank at the end counts.
+// Description returns the guest's notes without trailing whitespace.
 func (g *Guest) Description() string {
 	var text strings.Builder
 	for _, l := range g.lines {
@@ -169,10 +169,10 @@ func (g *Guest) Description() string {
 	return strings.TrimRight(text.String(), " \t\r\n")
 }
 
-// Tags are the words that a person sorts guests by.
+// Tags returns the guest's tags.
 func (g *Guest) Tags() []string { return SplitList(g.value("tags", "")) }
 
-// Parent is the snapshot that the guest was like last, "" without one.
+// Parent returns the snapshot that the current state is based on, or "".
 func (g *Guest) Parent() string { return g.value("parent", "") }
 
 // SMBIOS returns the identity that the firmware shows to the guest.
@@ -208,7 +208,8 @@ func (g *Guest) numbered(families ...string) []string {
 	return keys
 }
 
-// Disks lists all that the guest's process opens: the drives, then the disks of firmware and TPM, as far as they are like others.
+// Disks lists all disks that the guest's process opens: the drives, then the EFI disk and the TPM state with their
+// common fields.
 func (g *Guest) Disks() []Disk {
 	disks := g.Drives()
 	if d, ok := g.EFIDisk(); ok {
@@ -251,7 +252,7 @@ func (g *Guest) NUMANodes() []NUMANode { return each(g, ParseNUMANode, "numa") }
 // Serials lists the keys serial[n] by number.
 func (g *Guest) Serials() []string { return g.numbered("serial") }
 
-// Unused lists the volumes that belong to the guest and are no disk of it now.
+// Unused lists the guest's detached volumes.
 func (g *Guest) Unused() []Prop {
 	return each(g, func(key, value string) (Prop, error) {
 		if g.container {
@@ -269,16 +270,16 @@ func (g *Guest) EFIDisk() (d EFIDisk, ok bool) { return one(g, "efidisk0", Parse
 // TPMState is the disk of the TPM; ok is false without one.
 func (g *Guest) TPMState() (s TPMState, ok bool) { return one(g, "tpmstate0", ParseTPMState) }
 
-// RNG is the source of random numbers; ok is false without one.
+// RNG returns the random number generator. ok is false if there is none.
 func (g *Guest) RNG() (r RNG, ok bool) { return one(g, "rng0", ParseRNG) }
 
-// Watchdog is the watchdog card; ok is false without one.
+// Watchdog returns the watchdog device. ok is false if there is none.
 func (g *Guest) Watchdog() (w Watchdog, ok bool) { return one(g, "watchdog", ParseWatchdog) }
 
 // Audio is the sound card; ok is false without one.
 func (g *Guest) Audio() (a Audio, ok bool) { return one(g, "audio0", ParseAudio) }
 
-// Startup is the order in which the node's guests start; ok is false without a line.
+// Startup returns the start order and delays. ok is false if the key is unset.
 func (g *Guest) Startup() (s Startup, ok bool) { return one(g, "startup", ParseStartup) }
 
 // Hotplug lists what may be plugged while the guest runs; network, disk and usb by default.
@@ -290,13 +291,13 @@ func (g *Guest) Hotplug() []string {
 // HookScript is the volume of a script that is run around start and stop, "" without one.
 func (g *Guest) HookScript() string { return g.value("hookscript", "") }
 
-// NUMA says that the guest has NUMA nodes.
+// NUMA reports whether the guest has NUMA nodes.
 func (g *Guest) NUMA() bool { return g.flag("numa", false) }
 
 // BIOS is the firmware, "seabios" by default.
 func (g *Guest) BIOS() string { return g.value("bios", "seabios") }
 
-// BootOrder lists the devices to boot from, nil if the file does not say.
+// BootOrder lists the devices to boot from, or nil if unset.
 func (g *Guest) BootOrder() []string {
 	b, _ := one(g, "boot", ParseBoot)
 	return b.Order

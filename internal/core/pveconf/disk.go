@@ -8,30 +8,30 @@ import (
 // Disk is a disk of a guest: virtio[n], scsi[n], sata[n] or ide[n].
 type Disk struct {
 	Key string // "virtio0"
-	// Volume is "<storage>:<name>", an absolute path, "none" for a drive without a medium, or "cdrom" for the node's own.
+	// Volume is "<storage>:<name>", an absolute path, "none" for an empty drive, or "cdrom" for the host's CD drive.
 	Volume string
-	// Format is "raw", "qcow2" or "" if the line does not say.
+	// Format is "raw", "qcow2", or "" if unset.
 	Format string
-	Size   int64 // bytes, 0 if the line does not say
+	Size   int64 // bytes, 0 if unset
 	// Cache is Proxmox VE's cache mode, "" for none.
 	Cache string
-	// AIO is "native", "threads", "io_uring", or "" if the line does not say.
+	// AIO is "native", "threads", "io_uring", or "" if unset.
 	AIO      string
 	Discard  bool
 	ReadOnly bool
 	CDROM    bool
-	// SSD shows the guest a disk that does not turn.
+	// SSD presents the disk as non-rotational.
 	SSD      bool
 	IOThread bool
-	// NoDetectZeroes writes zeroes as they come.
+	// NoDetectZeroes disables the detection of zero writes.
 	NoDetectZeroes bool
-	// Serial, Model, Vendor and Product are what the drive says of itself, decoded.
+	// Serial, Model, Vendor and Product are the identity that the drive reports, decoded.
 	Serial, Model, Vendor, Product string
 	WWN                            string // "0x…"
 	Queues                         int    // of scsi[n], 0 leaves it to QEMU
 	SCSIBlock                      bool   // pass a host's block device through
-	Shared                         bool   // every node has the volume, whatever its storage says
-	Snapshot                       bool   // forget what is written when the guest ends
+	Shared                         bool   // available on every node, regardless of its storage
+	Snapshot                       bool   // discard all writes when the guest stops
 	NoBackup, NoReplicate          bool
 	// WError and RError are what happens on an I/O error, "" leaves it to the driver.
 	WError, RError string
@@ -41,26 +41,26 @@ type Disk struct {
 	Props      Props
 }
 
-// Limits are the speeds that a disk is held to: in all, of reads, of writes.
+// Limits are a disk's I/O limits: total, read and write.
 type Limits struct {
 	Bytes, ReadBytes, WriteBytes Limit
 	IOPS, ReadIOPS, WriteIOPS    Limit
 }
 
-// Limit is one of them. Its zero value is no limit.
+// Limit is one I/O limit. The zero value is unlimited.
 type Limit struct {
 	PerSecond    int64
-	Burst        int64 // per second, while it lasts; 0 is none
-	BurstSeconds int64 // how long, 0 leaves it to QEMU
+	Burst        int64 // per second during a burst; 0 for none
+	BurstSeconds int64 // burst length, 0 for QEMU's default
 }
 
 // EFIDisk is the disk of the firmware's variables: efidisk0.
 type EFIDisk struct {
 	Volume, Format  string
-	Size            int64  // bytes, 0 if the line does not say
+	Size            int64  // bytes, 0 if unset
 	Type            string // "2m" or "4m"
 	PreEnrolledKeys bool
-	MSCert          string // of which year Microsoft's certificates are: "2011", "2023", "2023w", "2023k"
+	MSCert          string // year of Microsoft's certificates: "2011", "2023", "2023w", "2023k"
 	ImportFrom      string
 	Props           Props
 }
@@ -68,7 +68,7 @@ type EFIDisk struct {
 // TPMState is the disk of a TPM: tpmstate0.
 type TPMState struct {
 	Volume, Format string
-	Size           int64  // bytes, 0 if the line does not say
+	Size           int64  // bytes, 0 if unset
 	Version        string // "v1.2" or "v2.0"
 	ImportFrom     string
 	Props          Props
@@ -127,7 +127,7 @@ func ParseTPMState(value string) (TPMState, error) {
 	}, nil
 }
 
-// size is the size in bytes, 0 if the value does not say.
+// size returns the size in bytes, or 0 if unset.
 func (os options) size() int64 {
 	n, _ := parseSize("", os.text("size"))
 	return n

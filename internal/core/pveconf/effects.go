@@ -5,33 +5,33 @@ import (
 	"strings"
 )
 
-// Effect is what a key that is set does today.
+// Effect describes whether and when a key takes effect.
 type Effect int
 
-// The effects.
+// Values of Effect.
 const (
-	// NoEffect: it is checked and kept, and the machine is made as if it were not there. A start names it.
+	// NoEffect keys are validated and stored, but ignored. A start reports them.
 	NoEffect Effect = iota
-	// AtStart: the guest's process is made by it, so a guest that runs has it from its next start on.
+	// AtStart keys define the guest's process, so they take effect at the next start.
 	AtStart
-	// AtOnce: it works from the moment when it is set.
+	// Immediate keys take effect as soon as they are set.
 	AtOnce
-	// Noted: it says something about the guest, and there is nothing to do.
+	// Informational keys describe the guest and require no action.
 	Noted
 )
 
 // EffectRow is one row of the table.
 type EffectRow struct {
 	Key string // "net[n]" stands for net0, net1, …
-	// Options are those of a structured key that the row is about, separated by blanks; "" is the key as a whole.
+	// Options lists the options of a structured key that the row covers, separated by spaces. "" means the whole key.
 	Options string
 	Effect  Effect
-	// Neutral are the values, separated by blanks, that ask for what is done anyway, where the others have no effect.
+	// Neutral lists the values of a NoEffect row that match Sauh's behaviour anyway, separated by spaces.
 	Neutral string
 }
 
-// Effects is the one table of what works: whoever makes something work changes its row. Each key, or each of its
-// options, stands there once.
+// Effects returns the table of supported keys. Each key, or each of its options, appears once. Update the row when you
+// implement a key.
 func Effects() []EffectRow {
 	return slices.Concat(
 		systemEffects(), deviceEffects(), diskEffects("ide[n]"), diskEffects("sata[n]"), diskEffects("scsi[n]"), diskEffects("virtio[n]"), otherEffects(),
@@ -109,7 +109,7 @@ func deviceEffects() []EffectRow {
 	}
 }
 
-// diskEffects are the rows of a bus: those options that its disks have.
+// diskEffects returns the rows for the options that the disks of a bus have.
 func diskEffects(key string) []EffectRow {
 	rows := []EffectRow{
 		{key, "aio cache detect_zeroes discard file format import-from iothread media model product queues rerror ro scsiblock serial ssd vendor werror wwn", AtStart, ""},
@@ -128,7 +128,7 @@ func diskEffects(key string) []EffectRow {
 	return rows
 }
 
-// otherEffects are what is no part of the machine: life, cloud-init, and what Proxmox VE writes itself.
+// otherEffects returns the rows for lifecycle options, cloud-init and Proxmox VE's own bookkeeping.
 func otherEffects() []EffectRow {
 	return []EffectRow{
 		{"autostart", "", NoEffect, "0"},
@@ -176,8 +176,8 @@ func effectOf(rows []EffectRow, key, name string) (EffectRow, bool) {
 	return EffectRow{}, false
 }
 
-// Unsupported lists, sorted, what g sets and what has no effect on the machine that Sauh starts, so that a start can
-// name it: keys ("hostpci0"), options of keys that work in part ("net0: tag=5"), keys that nobody knows.
+// Unsupported returns the sorted settings of g that have no effect in Sauh, for a start to report: whole keys
+// ("hostpci0"), single options ("vga: clipboard=vnc") and unknown keys.
 func Unsupported(g *Guest) []string {
 	if g.container {
 		return unsupportedByContainers(g)
@@ -212,7 +212,7 @@ func unsupportedOptions(rows []EffectRow, key, value string) []string {
 	return out
 }
 
-// isNeutral is true where the value asks for what is done anyway.
+// isNeutral reports whether value matches Sauh's behaviour anyway.
 func (r EffectRow) isNeutral(value string) bool {
 	if b, err := parseBool("", value); err == nil && inList("0 1", r.Neutral) {
 		return b == (r.Neutral == "1")

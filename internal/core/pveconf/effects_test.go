@@ -18,7 +18,7 @@ func TestEveryKeyAndOptionHasOneEffect(t *testing.T) {
 		}
 	}
 	for _, key := range everyKey() {
-		if key = collapse(key); key == "cdrom" { // ide2 by another name
+		if key = collapse(key); key == "cdrom" { // alias of ide2
 			continue
 		}
 		if n := count[key]; n > 0 {

@@ -16,69 +16,71 @@ const (
 	FenceCeph    = "ceph" // blocklist
 )
 
-// FenceMethod is one section of ha/fence.cfg: a way to make sure that a node's guests are dead. Lease and
-// watchdog need no section.
+// FenceMethod is one section of ha/fence.cfg: a way to ensure that a node's guests can no longer write. The lease and
+// the watchdog need no section.
 type FenceMethod struct {
 	Type string
 	ID   string
-	// Nodes are those that the method is for: exactly one for a BMC; none means all for ceph.
+	// Nodes are the nodes that the method can fence: exactly one for a BMC. For ceph, an empty list means all.
 	Nodes []string
-	// Order: methods with the same number race, those with a higher one come when all of the lower ones failed.
+	// Order ranks the methods. Those with the same number run in parallel, and a higher number is tried only after all
+	// lower ones have failed.
 	Order int
-	// Delay is waited before the node is shot, so that of two nodes that shoot each other one is first.
+	// Delay is the wait before fencing, which breaks the tie when two nodes fence each other.
 	Delay time.Duration
-	// AskTimeout and Timeout bound asking and shooting; the latter includes that off was verified.
+	// AskTimeout bounds a status query. Timeout bounds fencing, including the verification that the power is off.
 	AskTimeout, Timeout time.Duration
 	Disable             bool
 	Comment             string
 
-	// Of a BMC.
+	// BMC options.
 
 	Address      string // host:port
 	User         string
 	PasswordFile string // path below priv/, "priv/fence/n2"
-	// UUID is the system UUID that the BMC names; "" means the node's own, "any" that it cannot be told.
+	// UUID is the system UUID that the BMC must report. "" means the node's own, and "any" disables the check.
 	UUID string
-	// VerifyGap is the time between the two readings of off; 0 leaves it to what the rehearsal found.
+	// VerifyGap is the time between the two readings that confirm power off. With 0, the result of the fence test is
+	// used.
 	VerifyGap time.Duration
-	Cipher    int // of IPMI: 17, 3, or 0 for both in this order
+	Cipher    int // IPMI cipher suite: 17, 3, or 0 to try both in that order
 
-	// Of Redfish.
+	// Redfish options.
 
 	Fingerprint string // SHA-256 of the BMC's certificate, 64 hexadecimal digits
 	System      string // path of the ComputerSystem; "" if the BMC has only one
 	Session     bool   // log in, rather than sending the password with each request
 	LegacyTLS   bool   // also offer RSA key exchange
 
-	// Of Ceph.
+	// Ceph options.
 
-	Storages []string // those of storage.cfg on this Ceph
+	Storages []string // the storages on this Ceph cluster
 	Conf     string   // configuration file
 	CephUser string   // without "client."
 
-	// Unsupported says why Sauh cannot use it, "" if it can. Such a section is kept as it is.
+	// Unsupported is the reason why Sauh cannot use the method, or "". Such a section is kept unchanged.
 	Unsupported string
-	// Section is where it came from; it keeps order, comments and unknown keys.
+	// Section is the source section. It preserves order, comments and unknown keys.
 	Section Section
 }
 
-// Name is how people and messages call the method: "redfish: n2-bmc".
+// Name returns the method's display name, such as "redfish: n2-bmc".
 func (m FenceMethod) Name() string { return m.Type + ": " + m.ID }
 
-// For says whether the method is there for node.
+// For reports whether the method is usable and applies to node.
 func (m FenceMethod) For(node string) bool {
 	return m.Unsupported == "" && !m.Disable && (len(m.Nodes) == 0 || slices.Contains(m.Nodes, node))
 }
 
-// Defaults of ha/fence.cfg. A BMC answers within some 100 ms and takes one to five seconds to switch; asking includes that
-// off is verified.
+// Defaults of ha/fence.cfg. A BMC responds within a few hundred milliseconds and takes one to five seconds to switch
+// the power.
 const (
 	fenceAskTimeout = 5 * time.Second
 	fenceTimeout    = 10 * time.Second
 )
 
-// ParseFence reads ha/fence.cfg. Sections of an unknown type are returned with Unsupported set; everything else
-// that is wrong, unknown keys too, is an *model.InvalidError with its line.
+// ParseFence parses ha/fence.cfg. Sections of an unknown type are returned with Unsupported set. Any other problem,
+// including an unknown key, is a *model.InvalidError with the line number.
 func ParseFence(text []byte) ([]FenceMethod, error) {
 	f, err := ParseSections(text)
 	if err != nil {
@@ -101,7 +103,7 @@ func ParseFence(text []byte) ([]FenceMethod, error) {
 	return out, nil
 }
 
-// fenceKeys are the keys of a type, nil of a type that is not known.
+// fenceKeys returns the keys of a type, or nil for an unknown type.
 func fenceKeys(typ string) []string {
 	common := []string{"order", "delay", "timeout", "ask-timeout", "disable", "comment"}
 	bmc := append([]string{"node", "address", "user", "password-file", "uuid", "verify-gap"}, common...)
@@ -126,7 +128,7 @@ func FenceFromSection(s Section) (FenceMethod, error) {
 		return m, nil
 	}
 	for _, o := range s.Options {
-		// A key that is misspelt would silently be a method without it.
+		// A misspelled key must not be ignored silently.
 		if !slices.Contains(keys, o.Key) {
 			return FenceMethod{}, invalidLine(o.Line, o.Key, "not a valid option for type %s; use %s", s.Type, strings.Join(keys, ", "))
 		}
@@ -325,7 +327,7 @@ func isUUID(s string) bool {
 	return err == nil && len(b) == 16 && len(s) == 36
 }
 
-// FenceNodes refuses methods of nodes that are not there; known are the members' names.
+// FenceNodes returns an error if a method names a node that is not in known.
 func FenceNodes(methods []FenceMethod, known []string) error {
 	for _, m := range methods {
 		for _, n := range m.Nodes {
@@ -342,7 +344,7 @@ func FenceNodes(methods []FenceMethod, known []string) error {
 	return nil
 }
 
-// FenceStorages refuses methods by storages that are not there; known are the names of storage.cfg.
+// FenceStorages returns an error if a method names a storage that is not in known.
 func FenceStorages(methods []FenceMethod, known []string) error {
 	for _, m := range methods {
 		for _, s := range m.Storages {
@@ -355,8 +357,8 @@ func FenceStorages(methods []FenceMethod, known []string) error {
 	return nil
 }
 
-// PrintFence writes ha/fence.cfg: each method's section as it was read, with the keys that stand for its fields
-// set anew where they differ. Comments after the last section are dropped.
+// PrintFence prints ha/fence.cfg. Each section is printed as it was read, except for the keys of changed fields.
+// Comments after the last section are dropped.
 func PrintFence(methods []FenceMethod) ([]byte, error) {
 	var f SectionFile
 	for _, m := range methods {
@@ -397,7 +399,7 @@ func (m FenceMethod) section() (Section, error) {
 	return s, err
 }
 
-// values are the fields as they are written; "" for what stands for the default.
+// values returns the fields by key as they are written, with "" for a default.
 func (m FenceMethod) values() map[string]string {
 	seconds := func(d, absent time.Duration) string {
 		if d == absent {
@@ -434,7 +436,7 @@ func (m FenceMethod) values() map[string]string {
 	return v
 }
 
-// NewFenceMethod is a method of the type with the defaults of everything that has one.
+// NewFenceMethod returns a method of the given type with default settings.
 func NewFenceMethod(typ, id string) FenceMethod {
 	m := FenceMethod{Type: typ, ID: id, Timeout: fenceTimeout, AskTimeout: fenceAskTimeout}
 	if typ == FenceCeph {
@@ -443,7 +445,8 @@ func NewFenceMethod(typ, id string) FenceMethod {
 	return m
 }
 
-// Text is the method's section without its comments: what a rehearsal was of. It fails for one that cannot be printed.
+// Text returns the method's section without comments, which identifies the configuration that a fence test covered. It
+// fails if the section cannot be printed.
 func (m FenceMethod) Text() ([]byte, error) {
 	s, err := m.section()
 	if err != nil {

@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// form is a way to write a text that no list of values describes.
+// form is the syntax of a string value that is not an enumeration.
 type form struct {
-	what  string // "a host name": what a wrong text is not
-	write string // what to write instead
+	what  string // noun for error messages, such as "a host name"
+	write string // remedy for error messages
 	ok    func(string) bool
-	// split takes a list apart, of which each part must be ok; nil if it is none.
+	// split splits a list, each element of which must satisfy ok. It is nil for a single value.
 	split func(string) []string
 }
 
@@ -30,9 +30,9 @@ func (f form) wrong(value string) (part string, found bool) {
 	return value, len(parts) == 0
 }
 
-// at splits a list at a sign.
-func at(sign string) func(string) []string {
-	return func(s string) []string { return strings.Split(s, sign) }
+// at returns a function that splits a list at sep.
+func at(sep string) func(string) []string {
+	return func(s string) []string { return strings.Split(s, sep) }
 }
 
 var (
@@ -67,8 +67,7 @@ var (
 	runningMTU   = regexp.MustCompile(`^net\d+=\d+(,net\d+=\d+)*$`)
 )
 
-// formOf returns a form by the name that the tables give it: the schema's own for a named format, one of ours for
-// a pattern.
+// formOf returns a form by its name in the tables, which is the schema's format name, or Sauh's own name for a pattern.
 func formOf(name string) (form, bool) {
 	for _, forms := range []func(string) form{deviceForm, systemForm, networkForm, textForm, containerForm} {
 		if f := forms(name); f.ok != nil {
@@ -78,7 +77,7 @@ func formOf(name string) (form, bool) {
 	return form{}, false
 }
 
-// deviceForm has what names volumes and devices.
+// deviceForm has the forms for volumes and devices.
 func deviceForm(name string) form {
 	switch name {
 	case "pve-volume-id-or-qm-path":
@@ -119,7 +118,7 @@ func deviceForm(name string) form {
 	return form{}
 }
 
-// systemForm has what describes the machine.
+// systemForm has the forms for machine and CPU options.
 func systemForm(name string) form {
 	switch name {
 	case "machine-type":
@@ -157,7 +156,7 @@ func systemForm(name string) form {
 	return form{}
 }
 
-// networkForm has names and addresses.
+// networkForm has the forms for host names and addresses.
 func networkForm(name string) form {
 	switch name {
 	case "dns-name":
@@ -191,7 +190,7 @@ func networkForm(name string) form {
 	return form{}
 }
 
-// textForm has names of other things and encoded texts.
+// textForm has the forms for identifiers and encoded text.
 func textForm(name string) form {
 	switch name {
 	case "pve-configid":
@@ -241,7 +240,7 @@ func parseRange(s string) (Range, bool) {
 	return Range{int(a), int(b)}, err1 == nil && err2 == nil && a <= b
 }
 
-// parseRanges reads what isRange has allowed of each part.
+// parseRanges parses ranges that isRange has validated.
 func parseRanges(parts []string) []Range {
 	var out []Range
 	for _, p := range parts {
@@ -252,7 +251,8 @@ func parseRanges(parts []string) []Range {
 	return out
 }
 
-// merged sorts ranges and joins those that overlap or touch, so that there are never more than their numbers allow, however many somebody wrote.
+// merged sorts ranges and joins those that overlap or touch, which bounds their number regardless of the input's
+// length.
 func merged(in []Range) []Range {
 	slices.SortFunc(in, func(a, b Range) int { return a.First - b.First })
 	var out []Range

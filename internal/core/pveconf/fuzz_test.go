@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// roundTrip checks what holds for any text: it is refused with a line of it, or printed byte for byte; and after a
-// change it is read back with that change and nothing else.
+// roundTrip checks that any text is either rejected with a line number or printed byte for byte, and that a change
+// alters nothing else.
 func roundTrip(t *testing.T, text string) (accepted bool) {
 	t.Helper()
 	g, err := pveconf.ParseGuest([]byte(text))
@@ -69,7 +69,7 @@ func FuzzParseGuest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) { roundTrip(t, string(text)) })
 }
 
-// The same over real files with a few random changes, which go test runs each time.
+// This runs roundTrip on randomly mutated real files, without needing the fuzzer.
 func TestChangedFilesAreRefusedOrPrintedByteForByte(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
@@ -91,7 +91,7 @@ func TestChangedFilesAreRefusedOrPrintedByteForByte(t *testing.T) {
 		}
 	}
 	if accepted < rounds/10 || accepted > rounds*95/100 {
-		t.Errorf("%d of %d texts were accepted: the changes try too little", accepted, rounds)
+		t.Errorf("%d of %d texts were accepted: the mutations cover too little", accepted, rounds)
 	}
 }
 
@@ -109,10 +109,10 @@ func mutate(r *rand.Rand, text string, lines []string) string {
 		j := r.IntN(len(parts))
 		parts[i], parts[j] = parts[j], parts[i]
 		return strings.Join(parts, "")
-	case 3: // a sign that means something
+	case 3: // insert a syntax character
 		const signs = ":,=;#[]%-\r\n\t 0x\x00\xff"
 		return text[:at] + string(signs[r.IntN(len(signs))]) + text[at:]
-	case 4: // cut the end off
+	case 4: // truncate
 		return text[:at]
 	}
 	end := min(len(text), at+1+r.IntN(4))

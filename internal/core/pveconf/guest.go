@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Guest is one guest's file. The zero value is a VM's empty file. It is not safe
-// for concurrent use.
+// Guest is a guest's configuration file. The zero value is an empty VM configuration. It is not safe for concurrent
+// use.
 type Guest struct {
 	lines    []line // those above the first section
 	sections []GuestSection
@@ -36,35 +36,33 @@ func (g *Guest) Kind() model.GuestKind {
 	return model.VM
 }
 
-// line is one line of the file. What is no entry and no comment is blank.
+// line is one line of the file: an entry, a comment, or else blank.
 type line struct {
 	key, value string // of an entry
-	comment    bool   // of a comment the value is its text
-	raw        string // as it was read, its end included; "" if it was set since
+	comment    bool   // value then holds the comment's text
+	raw        string // as read, including the line ending; "" if set since
 	number     int    // in the file that was parsed, 0 if set since
 }
 
-// GuestSection is a part of the file after the current configuration: a snapshot or
-// the changes that wait for the next start.
+// GuestSection is a section after the current configuration: a snapshot or the pending changes.
 type GuestSection struct {
 	Name string // as between the brackets: "before-upgrade", "PENDING"
 	Text string // the lines below, verbatim
-	head string // the line of the name, verbatim
+	head string // the header line, verbatim
 	line int    // its number
 
 	container bool
 }
 
 var (
-	// entryLine, sectionLine: as in Proxmox VE's qemu-server.
+	// These expressions are those of Proxmox VE's qemu-server.
 	entryLine   = regexp.MustCompile(`^([a-z][a-z_\-]*\d*):\s*(.*\S)\s*$`)
 	sectionLine = regexp.MustCompile(`^\[([^\]]*)\]\s*$`)
 )
 
-// ParseGuest reads a VM's file. An error is a *model.InvalidError with the
-// line's number: a line that is no "key: value", a key given twice, a wrong value
-// of a key that Proxmox VE has. Other keys are kept. Sections are not looked into:
-// [Guest.Snapshots] and [Guest.Pending] do that.
+// ParseGuest parses a VM's configuration. It returns a *model.InvalidError with the line number for a malformed line, a
+// duplicate key, or an invalid value of a known key. Unknown keys are kept. Sections are parsed later, by
+// [Guest.Snapshots] and [Guest.Pending].
 func ParseGuest(text []byte) (*Guest, error) { return ParseKind(model.VM, text) }
 
 // ParseContainer is [ParseGuest] for a container's file.
@@ -118,7 +116,7 @@ func (g *Guest) parseLine(raw string, n int) error {
 		}
 	}
 	key, value := Canonical(m[1]), m[2]
-	if key == "description" { // as files of old versions have it
+	if key == "description" { // old versions stored it as a key
 		g.lines = append(g.lines, line{comment: true, value: decodeText(value), raw: raw, number: n})
 		return nil
 	}
@@ -181,7 +179,7 @@ func (g *Guest) Bytes() []byte {
 	return b.Bytes()
 }
 
-// endLine ends a line that was read without an end, where something follows it now.
+// endLine adds the missing newline to a former last line.
 func endLine(b *bytes.Buffer) {
 	if b.Len() > 0 && b.Bytes()[b.Len()-1] != '\n' {
 		b.WriteByte('\n')
@@ -198,13 +196,14 @@ func (l line) print() string {
 	return l.key + ": " + strings.TrimLeft(l.value, NoBoot) + "\n"
 }
 
-// Digest is the SHA-1 of a file's bytes in hexadecimal, as the API hands it out.
+// Digest returns the hexadecimal SHA-1 of a file, as the API reports it.
 func Digest(file []byte) string {
 	sum := sha1.Sum(file) //nolint:gosec // see the import
 	return hex.EncodeToString(sum[:])
 }
 
-// CheckDigest returns model.ErrConflict, in the words that clients know, if digest is that of another file. "" is that of any.
+// CheckDigest returns model.ErrConflict, with Proxmox VE's message, if digest does not match file. An empty digest
+// always matches.
 func CheckDigest(file []byte, digest string) error {
 	if digest != "" && digest != Digest(file) && digest != GuestDigest(file) {
 		return model.Errorf(model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
@@ -245,7 +244,7 @@ func (g *Guest) Values() map[string]string {
 // Sections lists the snapshots and pending changes that the file holds.
 func (g *Guest) Sections() []GuestSection { return append([]GuestSection(nil), g.sections...) }
 
-// Get returns the value of key as it stands in the file.
+// Get returns the stored value of key.
 func (g *Guest) Get(key string) (string, bool) {
 	if key == "description" {
 		text := g.Description()
@@ -257,8 +256,8 @@ func (g *Guest) Get(key string) (string, bool) {
 	return "", false
 }
 
-// Set validates value and gives it to key: in its place if it is there, at the
-// end otherwise. The error is a *model.InvalidError and leaves g as it was.
+// Set validates value and sets key, in place or at the end. On error it returns a *model.InvalidError and leaves g
+// unchanged.
 func (g *Guest) Set(key, value string) error {
 	if key == "description" {
 		return g.setDescription(value)
@@ -336,9 +335,8 @@ func (g *Guest) Clone() *Guest {
 
 const hexDigits = "0123456789ABCDEF"
 
-// encodeText escapes what Proxmox VE escapes in a description line (':', control
-// characters and every byte above '~') and, so that the text comes back as it was,
-// a '%' that the reader would take for an escape.
+// encodeText escapes what Proxmox VE escapes in a description line: ':', control characters and bytes above '~'. So
+// that the text round-trips, it also escapes a '%' that would be read as an escape.
 func encodeText(s string) string {
 	var b strings.Builder
 	for i := 0; i < len(s); i++ {

@@ -188,7 +188,7 @@ func TestUnknownKeysAreKeptAndNamed(t *testing.T) {
 	}
 	neutral := parse(t, "autostart: 0\narch: x86_64\nkeephugepages: 0\ndescription: x\nmeta: creation-qemu=10.0.2\n")
 	if got := pveconf.Unsupported(neutral); len(got) > 0 {
-		t.Errorf("values that ask for what is done anyway are named: %v", got)
+		t.Errorf("neutral values are reported: %v", got)
 	}
 	if diff := cmp.Diff([]string{"ivshmem", "net99", "vga: clipboard=vnc"}, pveconf.Unsupported(parse(t, "vga: std,clipboard=vnc\nivshmem: size=8\nnet99: x\n"))); diff != "" {
 		t.Errorf("Unsupported (-want +got):\n%s", diff)

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// A value that somebody may set is one line of the file and stays that one value, whatever is in it.
+// A user's value stays one line and one value, whatever it contains.
 func FuzzPropertyStrings(f *testing.F) {
 	for key, value := range map[string]string{
 		"scsi0": "nas:100/vm-100-disk-0.qcow2,discard=on,size=4G", "net0": "virtio=BC:24:11:00:00:01,bridge=vmbr0,tag=5,trunks=1-3;7", "ide2": "none,media=cdrom",
@@ -47,7 +47,7 @@ func FuzzPropertyStrings(f *testing.F) {
 	})
 }
 
-// What is taken of a file of the cluster's is printed so that it is taken again.
+// Any accepted cluster file is printed in a form that is accepted again.
 func FuzzFilesOfTheCluster(f *testing.F) {
 	for _, text := range []string{
 		storageCfg, resourcesCfg, "ha: shutdown_policy=migrate\ncrs: ha=static\n", "node-affinity: a\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n",

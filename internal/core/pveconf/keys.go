@@ -41,8 +41,7 @@ func collapse(key string) string {
 	return key
 }
 
-// SplitIndex takes "net0" apart into "net" and 0. ok is false without a number,
-// and for a number with needless zeros in front.
+// SplitIndex splits "net0" into "net" and 0. ok is false if there is no number, or it has leading zeros.
 func SplitIndex(key string) (family string, n int, ok bool) {
 	family = strings.TrimRight(key, "0123456789")
 	num := key[len(family):]
@@ -61,7 +60,7 @@ func Known(key string) bool {
 	return ok
 }
 
-// Settable reports whether a person may set key. The others of a file belong to its snapshots.
+// Settable reports whether a user may set key. The other known keys are internal, mostly for snapshots.
 func Settable(key string) bool {
 	switch key {
 	case "digest", "parent", "running-nets-host-mtu", "runningcpu", "runningmachine", "snapstate", "snaptime", "vmstate":
@@ -70,7 +69,7 @@ func Settable(key string) bool {
 	return Known(key)
 }
 
-// Numeric reports whether the value of key is a number, or yes or no.
+// Numeric reports whether the value of key is a number or a boolean.
 func Numeric(key string) bool {
 	o, _ := keyOption(key)
 	return o.kind == kindBoolean || o.kind == kindInteger || o.kind == kindNumber

@@ -41,7 +41,7 @@ func (k KindKeys) Numeric(key string) bool {
 	return o.kind == kindBoolean || o.kind == kindInteger || o.kind == kindNumber
 }
 
-// Validate checks a value as it would stand in the file. The error is a *model.InvalidError.
+// Validate checks a value in its stored form. The error is a *model.InvalidError.
 func (k KindKeys) Validate(key, value string) error {
 	if !k.container {
 		return Validate(key, value)
@@ -80,7 +80,7 @@ func (k KindKeys) IsNone(key, value string) bool {
 	return strings.TrimSpace(value) == "" && inList("entrypoint env features nameserver searchdomain startup tags timezone", key)
 }
 
-// Spelt returns a value in the spelling that configuration files have. An invalid value stays invalid.
+// Normalize returns a value in its stored spelling. An invalid value stays invalid.
 func (k KindKeys) Spelt(key, value string) string {
 	if !k.container {
 		return Spelt(key, value)

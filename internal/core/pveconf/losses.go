@@ -2,13 +2,13 @@ package pveconf
 
 import "strings"
 
-// Loss is something that a configuration asks for and its guest does not get.
+// Loss is a configured setting that has no effect.
 type Loss struct {
 	What string `json:"what"` // "hostpci0", "net0: firewall=1"
-	Why  string `json:"why"`  // what that means for the guest
+	Why  string `json:"why"`  // the consequence for the guest
 }
 
-// Losses lists what Unsupported does, with what it means.
+// Losses returns the entries of Unsupported with their consequences.
 func Losses(g *Guest) []Loss {
 	var out []Loss
 	for _, what := range Unsupported(g) {
@@ -17,7 +17,7 @@ func Losses(g *Guest) []Loss {
 	return out
 }
 
-// lossOf is what the most important of them mean; of the others it is no more than that.
+// lossOf returns the consequence of an unsupported setting. Only the important ones have a specific text.
 func lossOf(keys KindKeys, what string) string {
 	key, option, _ := strings.Cut(what, ": ")
 	family, _, indexed := SplitIndex(key)

@@ -7,38 +7,38 @@ import (
 	"strings"
 )
 
-// Tablet says whether the guest has a pointer that a graphical console can place; ok is false where the file leaves it open.
+// Tablet reports whether the guest has an absolute pointing device. ok is false if the key is unset.
 func (g *Guest) Tablet() (on, ok bool) {
 	_, ok = g.Get("tablet")
 	return g.flag("tablet", true), ok
 }
 
-// Keyboard is the layout of the console's keyboard, "" for the one of the United States.
+// Keyboard returns the console's keyboard layout, or "" for US English.
 func (g *Guest) Keyboard() string { return g.value("keyboard", "") }
 
-// Freeze says that the processors do not run after a start, until somebody resumes them.
+// Freeze reports whether the guest starts paused.
 func (g *Guest) Freeze() bool { return g.flag("freeze", false) }
 
-// Reboot is false if a guest that reboots is to end instead.
+// Reboot is false if the guest should stop instead of rebooting.
 func (g *Guest) Reboot() bool { return g.flag("reboot", true) }
 
 // AllowKSM is false if the guest's memory must not be merged with that of others.
 func (g *Guest) AllowKSM() bool { return g.flag("allow-ksm", true) }
 
-// HugePages is the size of the pages that the guest's memory is made of: "any", "2" or "1024" MiB, "" for ordinary ones.
+// HugePages returns the huge page size: "any", "2" or "1024" MiB, or "" for normal pages.
 func (g *Guest) HugePages() string { return g.value("hugepages", "") }
 
-// Clock is how the guest's real-time clock starts and runs.
+// Clock holds the settings of the guest's real-time clock.
 type Clock struct {
-	// LocalTime gives the node's own time of day and not UTC.
+	// LocalTime selects the node's local time instead of UTC.
 	LocalTime bool
 	// Start is the date that the clock shows at the start, "" for now.
 	Start string
-	// DriftFix makes up for ticks that the guest has missed.
+	// DriftFix reinjects ticks that the guest has missed.
 	DriftFix bool
 }
 
-// Clock is what the file says of the clock, and Windows' expectations where it says nothing.
+// Clock returns the clock settings. Windows guests have different defaults.
 func (g *Guest) Clock() Clock {
 	windows := g.WindowsVersion() > 0
 	c := Clock{LocalTime: g.flag("localtime", windows), DriftFix: g.flag("tdf", windows && g.ACPI())}
@@ -48,8 +48,8 @@ func (g *Guest) Clock() Clock {
 	return c
 }
 
-// WindowsVersion is the version of the Windows inside: 5 for XP and 2003, 6 for Vista and 2008, then 7, 8, 10, 11; 0 for
-// another system.
+// WindowsVersion returns 5 for XP and 2003, 6 for Vista and 2008, 7, 8, 10 or 11 for later versions, and 0 for other
+// systems.
 func (g *Guest) WindowsVersion() int {
 	switch t := g.OSType(); t {
 	case "wxp", "w2k", "w2k3":
@@ -62,23 +62,23 @@ func (g *Guest) WindowsVersion() int {
 	}
 }
 
-// CPULimit is how many processors' time the guest may use, 0 for no limit.
+// CPULimit returns the limit on CPU time in CPUs, or 0 for none.
 func (g *Guest) CPULimit() float64 {
 	f, _ := parseDecimal(g.value("cpulimit", "0"))
 	return f
 }
 
-// CPUUnits is the guest's weight where guests compete for processors, 0 without a line.
+// CPUUnits returns the guest's CPU weight, or 0 if unset.
 func (g *Guest) CPUUnits() int64 { return g.number("cpuunits", 0) }
 
-// Affinity are the node's processors that the guest may run on, nil for all.
+// Affinity returns the host CPUs that the guest may run on, or nil for all.
 func (g *Guest) Affinity() []Range {
 	r, _ := one(g, "affinity", ParseAffinity)
 	return r
 }
 
-// Boots lists the devices to boot from, the first one first. Where the file names no order they are the boot disk, or the first
-// one, then the CD drives, and the cards if there is nothing else: a card that may boot costs each start its boot ROM.
+// BootDevices returns the effective boot order. The default is the boot disk or else the first disk, then the CD
+// drives. NICs are included only if there is nothing else, because a boot ROM slows every start.
 func (g *Guest) Boots() []string {
 	b, set := one(g, "boot", ParseBoot)
 	if set && b.Legacy == "" && len(b.Order) > 0 {
@@ -94,11 +94,11 @@ func (g *Guest) Boots() []string {
 	return order
 }
 
-// NoBoot is the value of boot in the file of a guest that was made without anything to boot from, as Proxmox VE has it and tells it. It says
-// as much as no line.
+// NoBoot is Proxmox VE's value of boot for a guest created without a bootable device. It is equivalent to an unset key.
 const NoBoot = " "
 
-// FirstBoots is the order that Proxmox VE notes when a guest is made: the first disk, the first CD drive, the first card.
+// DefaultBootOrder returns the order that Proxmox VE gives a new guest: the first disk, the first CD drive and the
+// first NIC.
 func (g *Guest) FirstBoots() []string {
 	var order []string
 	drives := each(g, ParseDisk, "ide", "scsi", "virtio", "sata")
@@ -107,11 +107,11 @@ func (g *Guest) FirstBoots() []string {
 			order = append(order, drives[i].Key)
 		}
 	}
-	cards := g.numbered("net")
-	return append(order, cards[:min(1, len(cards))]...)
+	nics := g.numbered("net")
+	return append(order, nics[:min(1, len(nics))]...)
 }
 
-// bootsOf are the devices that a letter of the old boot order stands for.
+// bootsOf returns the devices for a letter of the legacy boot order.
 func (g *Guest) bootsOf(letter rune) []string {
 	disk := g.value("bootdisk", "")
 	var disks, drives []string

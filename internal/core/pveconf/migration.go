@@ -7,17 +7,19 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// DatacenterMigration is what datacenter.cfg says about live migrations, in its lines migration, convergence, multipath and bwlimit. The zero value is an empty file.
+// DatacenterMigration holds the live migration settings of datacenter.cfg: migration, convergence, multipath and
+// bwlimit. The zero value corresponds to an empty file.
 type DatacenterMigration struct {
-	// Insecure: the memory travels in the clear.
+	// Insecure disables the encryption of the memory stream.
 	Insecure bool
-	// Network is the network for it in CIDR form, "" if none is named.
+	// Network is the migration network in CIDR notation, or "".
 	Network string
-	// LimitKiB is the most that a migration may take, in KiB a second; 0 is no limit.
+	// LimitKiB is the bandwidth limit in KiB/s, or 0 for none.
 	LimitKiB int64
-	// Convergence is what is done for a guest that writes faster than its memory is copied, "" if that is not said. Proxmox VE has no such line.
+	// Convergence is the strategy for a guest that dirties memory faster than it is copied, or "" if unset. Proxmox VE
+	// has no such key.
 	Convergence string
-	// Multipath: the memory takes both networks at once. Proxmox VE has no such line.
+	// Multipath sends the memory over both networks at once. Proxmox VE has no such key.
 	Multipath bool
 }
 
@@ -25,7 +27,7 @@ func migrationKeys() []string { return []string{"type", "network"} }
 
 func limitKeys() []string { return []string{"clone", "default", "migration", "move", "restore"} }
 
-// Migration reads these lines; what is wrong in them is an *model.InvalidError with the line.
+// Migration parses the migration settings. Errors are *model.InvalidError with the line number.
 func (d Datacenter) Migration() (DatacenterMigration, error) {
 	var out DatacenterMigration
 	deprecated, _, _ := d.Get("migration_unsecure")
@@ -68,7 +70,7 @@ func (d Datacenter) Migration() (DatacenterMigration, error) {
 	return out, err
 }
 
-// ValidateNetwork says what is wrong with a network in CIDR form.
+// ValidateNetwork returns an error if cidr is not in CIDR notation.
 func ValidateNetwork(param, cidr string) error {
 	if _, err := netip.ParsePrefix(cidr); err != nil {
 		return model.Invalidf(param, "invalid network %q; use CIDR notation, such as 10.10.2.0/24", cidr)

@@ -9,7 +9,7 @@ import (
 var (
 	// volumeLine is a line of a guest's file that can name a volume.
 	volumeLine = regexp.MustCompile(`(?m)^(?:(?:scsi|virtio|ide|sata|efidisk|tpmstate|unused|mp)\d+|vmstate|rootfs):.*$`)
-	// volumeOption is the option that does, wherever it stands: what comes before, the storage, the volume's name there.
+	// volumeOption matches an option that names a volume. Its groups are the prefix, the storage and the volume name.
 	volumeOption = regexp.MustCompile(`^([ \t]*(?:file=|volume=)?)([A-Za-z][A-Za-z0-9_.-]*):(.*\S)`)
 )
 
@@ -20,7 +20,7 @@ func RenameVolumes(file []byte, volumes map[string]string) []byte {
 	})
 }
 
-// editVolumes puts what to says in the place of each volume.
+// editVolumes replaces each volume with the result of to.
 func editVolumes(file []byte, to func(storage, name string) string) []byte {
 	return volumeLine.ReplaceAllFunc(file, func(line []byte) []byte {
 		key, value, _ := strings.Cut(string(line), ":")

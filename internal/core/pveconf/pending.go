@@ -6,13 +6,13 @@ import (
 	"strings"
 )
 
-// IsEmpty reports whether nothing waits.
+// IsEmpty reports whether there are no pending changes.
 func (p Pending) IsEmpty() bool {
 	return (p.Set == nil || len(p.Set.Keys()) == 0) && len(p.Delete) == 0
 }
 
-// SetPending writes the changes that wait as Proxmox VE does: their section is the first, its keys are sorted. When nothing
-// waits there is no section.
+// SetPending replaces the pending section. As in Proxmox VE, it is the first section, its keys are sorted, and it is
+// omitted if empty.
 func (g *Guest) SetPending(p Pending) {
 	i := slices.IndexFunc(g.sections, func(s GuestSection) bool { return strings.EqualFold(s.Name, g.pendingName()) })
 	if i >= 0 {
@@ -20,7 +20,7 @@ func (g *Guest) SetPending(p Pending) {
 	}
 	if p.IsEmpty() {
 		if len(g.sections) == 0 {
-			g.lines = g.lines[:g.end():g.end()] // the blank lines that stood before the section
+			g.lines = g.lines[:g.end():g.end()] // drop the blank lines before the section
 		}
 		return
 	}
@@ -60,7 +60,7 @@ func (p Pending) print() string {
 	return b.String()
 }
 
-// printDeletes lists keys by name, "!" before those whose volume goes too.
+// printDeletes lists the keys in sorted order. A "!" marks those whose volume is deleted too.
 func printDeletes(all []PendingDelete) string {
 	all = slices.SortedFunc(slices.Values(all), func(a, b PendingDelete) int { return cmp.Compare(a.Key, b.Key) })
 	words := make([]string, len(all))

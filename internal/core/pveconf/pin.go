@@ -43,8 +43,8 @@ func (g *Guest) ProxmoxMachineVersion() MachineVersion {
 	return MachineVersion{5, 1}
 }
 
-// NeedsMachineVersion reports whether g is a Windows guest whose machine type has no version. Windows takes the
-// devices of another version for new ones, and loses their network settings.
+// NeedsMachineVersion reports whether g is a Windows guest whose machine type has no version. Windows treats the
+// devices of another version as new, and loses their network settings.
 func (g *Guest) NeedsMachineVersion() bool {
 	return g.Windows() && (g.Machine() == "pc" || g.Machine() == "q35")
 }

@@ -10,7 +10,7 @@ import (
 
 // Format describes a property string such as "virtio=MAC,bridge=vmbr0".
 type Format struct {
-	// Default is the key of a value that stands without one, "" if there is none.
+	// Default is the key of a value that is written without a key, or "".
 	Default string
 	// Keys are the keys allowed, Default included.
 	Keys []string
@@ -18,8 +18,8 @@ type Format struct {
 	Aliases []Alias
 }
 
-// Alias lets Name stand for Key. If NameKey is not empty, the spelling itself
-// is information and is kept under it: "virtio=MAC" means model=virtio and macaddr=MAC.
+// Alias makes Name an alternative for Key. If NameKey is set, Name itself is stored under that key: "virtio=MAC" means
+// model=virtio and macaddr=MAC.
 type Alias struct {
 	Name, Key, NameKey string
 }
@@ -29,11 +29,11 @@ type Prop struct {
 	Key, Value string
 }
 
-// Props is a property string taken apart, in the order in which it was written.
+// Props is a parsed property string, in its original order.
 type Props []Prop
 
-// ParseProps takes s apart by f. Its errors have Proxmox VE's texts and satisfy
-// errors.Is(err, model.ErrInvalid); the parameter that they name is param.
+// ParseProps parses s in format f. Its errors have Proxmox VE's texts, name param, and satisfy errors.Is(err,
+// model.ErrInvalid).
 func ParseProps(param string, f Format, s string) (Props, error) {
 	var ps Props
 	for part := range strings.SplitSeq(s, ",") {
@@ -102,7 +102,7 @@ func (ps Props) addKey(param string, f Format, key, value string) (Props, error)
 	return ps.add(param, key, value)
 }
 
-// names are the keys allowed, and the spellings that say something themselves.
+// names returns the allowed keys, and the aliases that have a NameKey.
 func (f Format) names() []string {
 	names := slices.Clone(f.Keys)
 	for _, a := range f.Aliases {
@@ -130,7 +130,7 @@ func (ps Props) Get(key string) (string, bool) {
 	return "", false
 }
 
-// Set replaces or appends key and returns the result; ps itself stays as it is.
+// Set returns a copy of ps with key replaced or appended.
 func (ps Props) Set(key, value string) Props {
 	out := slices.Clone(ps)
 	for i := range out {
@@ -147,13 +147,13 @@ func (ps Props) Without(keys ...string) Props {
 	return slices.DeleteFunc(slices.Clone(ps), func(p Prop) bool { return slices.Contains(keys, p.Key) })
 }
 
-// Print writes the property string: the default key's value first and without
-// its key, a pair that f has an alias for as the alias, the rest by their keys, as in Proxmox VE.
+// Print formats the property string as Proxmox VE does: first the default key's value without its key, or the aliased
+// pair, and then the other keys in sorted order.
 func (ps Props) Print(f Format) string {
 	var first string
 	rest := ps
 	if v, ok := ps.Get(f.Default); ok {
-		if first = v; strings.Contains(v, "=") { // which Proxmox VE's clients would take for a key
+		if first = v; strings.Contains(v, "=") { // Proxmox VE's clients would parse a key from it
 			first = f.Default + "=" + v
 		}
 		rest = ps.Without(f.Default)

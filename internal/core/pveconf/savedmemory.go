@@ -3,7 +3,7 @@ package pveconf
 // LockSuspended is the lock of a hibernated guest.
 const LockSuspended = "suspended"
 
-// SavedMemory is a guest's memory in a volume, and the machine that it fits.
+// SavedMemory is a guest's memory state in a volume, and the machine that it requires.
 type SavedMemory struct {
 	Volume  string
 	Machine string // QEMU's versioned type and the layout

@@ -14,11 +14,11 @@ const (
 	kindText kind = iota
 	kindBoolean
 	kindInteger
-	kindNumber     // with a point
+	kindNumber     // decimal
 	kindStructured // a property string, see optionsOf
 )
 
-// option is what is said of one key of a guest's file, or of one option inside a structured key.
+// option is the schema of one key of a guest's file, or of one option of a structured key.
 type option struct {
 	name string
 	kind kind
@@ -26,17 +26,17 @@ type option struct {
 	low, high string
 	unit      string // "MiB", for messages
 	enum      string // the values allowed, separated by blanks; "" is any
-	form      string // how a text is written, see formOf; "" is any
+	form      string // syntax of a string, see formOf; "" is any
 	maxLen    int    // in characters, 0 is no limit
-	def       string // what holds without it
+	def       string // default value
 	aliasOf   string // another spelling of that option
 	required  bool   // a structured value without it is refused
 }
 
-// keyOption returns what is said of a key: by the API's schema, or by Sauh where that says nothing or too little.
+// keyOption returns the schema of a key: Proxmox VE's API schema with Sauh's additions.
 func keyOption(key string) (option, bool) {
 	if strings.HasSuffix(key, "[n]") {
-		return option{}, false // the name of a family, and no key
+		return option{}, false // a family name, not a key
 	}
 	name := collapse(Canonical(key))
 	o, ok := schemaKey(name)
@@ -51,7 +51,7 @@ func keyOption(key string) (option, bool) {
 		o.maxLen = 253 // of a DNS name
 	case "lock":
 		o.enum += " " + LockDestroyed
-	case "snapstate": // only in files, between the beginning and the end of making a snapshot
+	case "snapstate": // only in files, while a snapshot is being created or deleted
 		return option{name: name, enum: "prepare commit delete", form: ""}, true
 	}
 	return o, ok
@@ -70,7 +70,7 @@ func optionsOf(key string) []option {
 	return all
 }
 
-// Canonical is the key under which another spelling of Proxmox VE's is kept.
+// Canonical returns the stored name of a key that may be an alias.
 func Canonical(key string) string {
 	if key == "cdrom" {
 		return "ide2"
@@ -118,7 +118,7 @@ func formatWith(key string, all []option) Format {
 		switch o.aliasOf {
 		case "":
 			f.Keys = append(f.Keys, o.name)
-		case "macaddr": // the card's model: its name says something
+		case "macaddr": // the alias is the NIC model
 			f.Aliases = append(f.Aliases, Alias{Name: o.name, Key: o.aliasOf, NameKey: "model"})
 		default:
 			f.Aliases = append(f.Aliases, Alias{Name: o.name, Key: o.aliasOf})
@@ -127,13 +127,13 @@ func formatWith(key string, all []option) Format {
 	return f
 }
 
-// options are a structured value taken apart, each checked, with the defaults of those that are not there.
+// options is a parsed and validated structured value, with the schema that supplies defaults.
 type options struct {
 	Props
 	all []option
 }
 
-// readOptions takes the value of a structured key apart and checks each option.
+// readOptions parses the value of a structured key and validates each option.
 func readOptions(key, value string) (options, error) {
 	if key == "meta" { // Proxmox VE's own record, which gains options with its releases
 		value, _ = (KindKeys{}).splitUnknown(key, value)
@@ -187,7 +187,7 @@ func (os options) flag(name string) bool {
 	return err == nil && b
 }
 
-// off is true where the value says no; saying nothing is not enough.
+// off reports whether an option is false, explicitly or by a schema default. An option with neither is not off.
 func (os options) off(name string) bool {
 	b, err := parseBool("", os.text(name))
 	return err == nil && !b

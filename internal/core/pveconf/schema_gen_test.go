@@ -18,7 +18,7 @@ import (
 // SAUH_PVE_SCHEMA names a file with one JSON object for each method of Proxmox VE's API.
 const schemaVariable = "SAUH_PVE_SCHEMA"
 
-// fact is what the schema says of a parameter, as far as it is no prose.
+// fact is the machine-readable part of a parameter's schema.
 type fact struct {
 	Type, Pattern, Alias string
 	Minimum, Maximum     any

@@ -1,7 +1,7 @@
 package pveconf
 
-// ownOptions are the options of the keys for which the API's schema names a format without taking it
-// apart; from the manual of Proxmox VE 9 (qm.conf). nil for other keys.
+// ownOptions returns the options of keys for which the API schema only names a format, and nil for other keys. The
+// source is the Proxmox VE 9 manual (qm.conf).
 func ownOptions(key string) []option {
 	switch key {
 	case "boot":

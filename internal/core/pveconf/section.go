@@ -14,9 +14,9 @@ type Option struct {
 	// Comments are the comment lines above it, with their '#'.
 	Comments []string
 	Key      string
-	// Value is "" for a key that stands alone, such as "disable".
+	// Value is "" for a key without a value, such as "disable".
 	Value string
-	// Line is where it stood in the file, 0 if it did not come from one.
+	// Line is the line number, or 0 if the option did not come from a file.
 	Line int
 }
 
@@ -40,8 +40,8 @@ var (
 	optionKey     = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_-]*$`)
 )
 
-// ParseSections reads a section file. Order, comments and keys that nobody knows are kept;
-// blank lines and indentation are not. A line that is wrong is named by an *model.InvalidError.
+// ParseSections parses a section file. It preserves order, comments and unknown keys, but not blank lines or
+// indentation. Errors are *model.InvalidError with the line number.
 func ParseSections(text []byte) (SectionFile, error) { return ParseSectionsWithLists(text, nil) }
 
 // ParseSectionsWithLists is [ParseSections] for a file in which the keys in lists can be repeated within a section.
@@ -110,9 +110,8 @@ func (f *SectionFile) addOption(comments []string, line string, n int, lists []s
 	return nil
 }
 
-// Print writes the file in the form that Proxmox VE gives it: options indented
-// by a tab, a blank line between sections. It refuses a name, key or value that
-// could not be read back as the same.
+// Print formats the file as Proxmox VE does, with tab-indented options and a blank line between sections. It rejects a
+// name, key or value that would not round-trip.
 func (f SectionFile) Print() ([]byte, error) {
 	var b strings.Builder
 	for i, s := range f.Sections {
@@ -180,7 +179,7 @@ func (s Section) Get(key string) (value string, ok bool) {
 	return "", false
 }
 
-// With returns the section with key set: where it stood, or at the end. s itself stays as it is.
+// With returns a copy of s with key set, in place or at the end.
 func (s Section) With(key, value string) Section {
 	s.Options = slices.Clone(s.Options)
 	if i := s.index(key); i >= 0 {
@@ -191,13 +190,13 @@ func (s Section) With(key, value string) Section {
 	return s
 }
 
-// Without returns the section without key. s itself stays as it is.
+// Without returns a copy of s without key.
 func (s Section) Without(key string) Section {
 	s.Options = slices.DeleteFunc(slices.Clone(s.Options), func(o Option) bool { return o.Key == key })
 	return s
 }
 
-// line is where key stands, or the header if the section does not have it.
+// line returns the line number of key, or of the header if the key is unset.
 func (s Section) line(key string) int {
 	if i := s.index(key); i >= 0 {
 		return s.Options[i].Line
@@ -205,7 +204,7 @@ func (s Section) line(key string) int {
 	return s.Line
 }
 
-// invalid names key of s, and its line.
+// invalid returns an error for key with its line number.
 func (s Section) invalid(key, format string, args ...any) error {
 	return invalidLine(s.line(key), key, format, args...)
 }
@@ -214,7 +213,7 @@ func invalidLine(line int, param, format string, args ...any) error {
 	return &model.InvalidError{Param: param, Line: line, Msg: fmt.Sprintf(format, args...)}
 }
 
-// boolean reads Proxmox VE's spellings of true and false; a key that stands alone is true.
+// boolean parses Proxmox VE's spellings of true and false. A key without a value is true.
 func (s Section) boolean(key string, absent bool) (bool, error) {
 	v, ok := s.Get(key)
 	if !ok {

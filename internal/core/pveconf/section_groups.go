@@ -13,11 +13,11 @@ type HAGroup struct {
 	// NoFailback leaves a resource where it is when a node of a higher priority comes back.
 	NoFailback bool
 	Comment    string
-	// Section is where it came from.
+	// Section is the source section.
 	Section Section
 }
 
-// ParseHAGroups reads ha/groups.cfg; what is wrong is an *model.InvalidError with its line.
+// ParseHAGroups parses ha/groups.cfg. Errors are *model.InvalidError with the line number.
 func ParseHAGroups(text []byte) ([]HAGroup, error) {
 	f, err := ParseSections(text)
 	if err != nil {
@@ -58,10 +58,9 @@ func groupFromSection(s Section) (g HAGroup, err error) {
 	return g, nil
 }
 
-// GroupsToRules converts groups as Proxmox VE 9 does: each group that has resources becomes the node-affinity rule
-// ha-group-<id>, after those that are there (one of that name is replaced), its nofailback becomes the resources'
-// failback, and the resources name no group any more. A resource of a group that does not exist only loses the name.
-// The arguments stay as they are.
+// GroupsToRules converts groups as Proxmox VE 9 does. Each group with resources becomes the node-affinity rule
+// ha-group-<id>, which is appended and replaces any rule of that name. Its nofailback becomes the resources' failback.
+// All group references are removed, including those to missing groups. The arguments are not modified.
 func GroupsToRules(groups []HAGroup, rules []HARule, resources []HAResource) ([]HARule, []HAResource) {
 	rules, resources = slices.Clone(rules), slices.Clone(resources)
 	members := make(map[string][]string)

@@ -10,47 +10,48 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// HAState is the state that a person asked for an HA resource.
+// HAState is the requested state of an HA resource.
 type HAState string
 
 // The states of ha/resources.cfg. "enabled" is read as started.
 const (
-	HAStarted  HAState = "started"  // runs; restarted in place, and elsewhere when its node is lost
-	HAStopped  HAState = "stopped"  // does not run; moves when its node is lost, so that it can be started
-	HADisabled HAState = "disabled" // does not run and does not move
-	HAIgnored  HAState = "ignored"  // as if it were no HA resource
+	HAStarted  HAState = "started"  // running; restarted in place, or recovered if its node fails
+	HAStopped  HAState = "stopped"  // stopped; reassigned if its node fails, so that it can be started
+	HADisabled HAState = "disabled" // stopped and never reassigned
+	HAIgnored  HAState = "ignored"  // not managed by HA
 )
 
 // HAResource is one section of ha/resources.cfg.
 type HAResource struct {
 	Type string // "vm", "ct"; any other word of lower-case letters is read too
-	ID   string // as it stands in the file, "100"
+	ID   string // as written in the file, "100"
 	VMID model.VMID
-	// State is what was asked for; a section without one means started.
+	// State is the requested state. The default is started.
 	State HAState
-	// MaxRestart and MaxRelocate count tries on one node and on other nodes; both are 1 where the file says nothing.
+	// MaxRestart and MaxRelocate limit the start attempts on the same node and on other nodes. Both default to 1.
 	MaxRestart, MaxRelocate int
-	// Failback is true where the file says nothing.
+	// Failback defaults to true.
 	Failback bool
-	// AutoRebalance lets the automatic balancing move it; true where the file says nothing.
+	// AutoRebalance allows automatic rebalancing to migrate the resource. It defaults to true.
 	AutoRebalance bool
 	// Group is a section of ha/groups.cfg, the form that preceded rules; see [GroupsToRules].
 	Group   string
 	Comment string
-	// Order: of several that start at the same time the lower one goes first, 1 to 9999; 0 is the last. Beyond Proxmox VE, as the two below.
+	// Order ranks resources that start at the same time, from 1 (first) to 9999; 0 is last. Proxmox VE does not have
+	// it, nor After and ResetOn.
 	Order int
-	// After is what must run before it starts.
+	// After lists the guests that must be running before this one starts.
 	After []HAAfter
-	// ResetOn are the sicknesses that reset the guest: panicked, silent.
+	// ResetOn lists the failures that reset the guest: "panicked", and "silent" for an unresponsive guest agent.
 	ResetOn []string
-	// Unsupported says why Sauh cannot take care of it, "" if it can. Such a section is kept as it is.
+	// Unsupported is the reason why Sauh cannot manage the resource, or "". Such a section is kept unchanged.
 	Unsupported string
-	// Section is where it came from; it keeps order, comments and unknown keys.
+	// Section is the source section. It preserves order, comments and unknown keys.
 	Section Section
 }
 
-// HAAfter is a guest that must run before another one starts: its guest agent must have answered, or it must have run for
-// Delay.
+// HAAfter is a start dependency on a guest. If Answers is set, its guest agent must have responded; otherwise it must
+// have run for Delay.
 type HAAfter struct {
 	VMID    model.VMID
 	Kind    model.GuestKind // "" for a bare ID
@@ -88,8 +89,8 @@ func (r HAResource) Kind() model.GuestKind {
 	return model.VM
 }
 
-// ParseHAResources reads ha/resources.cfg. Resources of another type than vm and ct are read as well, and
-// have Unsupported set; what is wrong is an *model.InvalidError with its line.
+// ParseHAResources parses ha/resources.cfg. Resources of types other than vm and ct are returned with Unsupported set.
+// Errors are *model.InvalidError with the line number.
 func ParseHAResources(text []byte) ([]HAResource, error) {
 	f, err := ParseSections(text)
 	if err != nil {
@@ -184,7 +185,7 @@ func (r *HAResource) readOrder(s Section) error {
 
 const (
 	maxOrder = 9999
-	// maxAfter is below the patience with which a guest waits for others.
+	// maxAfter is below the timeout for which a guest waits for its dependencies.
 	maxAfter = 4 * time.Minute
 )
 
@@ -219,7 +220,7 @@ func haState(s Section) (HAState, error) {
 	return HAState(v), nil
 }
 
-// count reads a number of tries; 1 where nothing stands, as in Proxmox VE.
+// count parses a number of attempts. The default is 1, as in Proxmox VE.
 func (s Section) count(key string) (int, error) {
 	v, ok := s.Get(key)
 	if !ok {
@@ -232,8 +233,8 @@ func (s Section) count(key string) (int, error) {
 	return n, nil
 }
 
-// PrintHAResources writes ha/resources.cfg from the resources' fields; lines whose meaning did not change stay
-// as they are. Comments after the last section are dropped: who wants to keep them edits the SectionFile.
+// PrintHAResources prints ha/resources.cfg from the resources' fields, keeping the lines of unchanged fields. Comments
+// after the last section are dropped; edit the SectionFile to keep them.
 func PrintHAResources(resources []HAResource) ([]byte, error) {
 	var f SectionFile
 	for _, r := range resources {

@@ -10,45 +10,46 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Replication is one job of replication.cfg: it keeps copies of a guest's disks on another node.
+// Replication is one job of replication.cfg. It keeps replicas of a guest's disks on another node.
 type Replication struct {
 	// ID is "<guest>-<number>".
 	ID     string
 	Guest  model.VMID
 	Number int
-	// Target is the node that keeps the copies.
+	// Target is the node with the replicas.
 	Target string
 	// Synchronous is "mode sync": each flushed write reaches both nodes, and there is no schedule. With Strict, the
 	// guest is paused while its replica is unavailable.
 	Synchronous, Strict bool
-	// Schedule is a calendar event, and Event what it means.
+	// Schedule is a calendar event, and Event its parsed form.
 	Schedule string
 	Event    calendar.Event
-	// Rate is how many MB, of a million bytes, are sent a second at most, 0 for no limit.
+	// Rate is the bandwidth limit in MB/s (10^6 bytes), or 0 for none.
 	Rate    float64
 	Disable bool
-	// MaxLoss is how much time of the guest's work may be lost when it goes on from a copy, see [Replication.MayLose]. Negative where nothing is said.
+	// MaxLoss is the acceptable data loss in a failover to a replica; see [Replication.MayLose]. It is negative if
+	// unset.
 	MaxLoss time.Duration
 	Comment string
-	// Remove says that the job is to go, and what goes with it; "" for one that stays.
+	// Remove marks the job for removal and selects what is deleted with it. It is "" otherwise.
 	Remove RemoveReplication
-	// Section is where it came from; it keeps order, comments and unknown keys.
+	// Section is the source section. It preserves order, comments and unknown keys.
 	Section Section
 }
 
-// RemoveReplication is what goes with a job.
+// RemoveReplication selects what is deleted with a job.
 type RemoveReplication string
 
 // The ways to remove a job, by Proxmox VE's names.
 const (
 	RemoveLocal RemoveReplication = "local" // its snapshots on the guest's node
-	RemoveFull  RemoveReplication = "full"  // those, and the copies on the target
+	RemoveFull  RemoveReplication = "full"  // also the replicas on the target
 )
 
-// longestLoss is the most that max-loss can say.
+// longestLoss is the maximum of max-loss.
 const longestLoss = 10 * 24 * time.Hour
 
-// leastLoss is what a guest may lose where nothing is said, whatever the schedule: a cycle takes its time, too.
+// leastLoss is the lower bound of the default max-loss, because a sync takes time too.
 const leastLoss = time.Minute
 
 // AcceptsLoss reports whether the user has accepted that HA fails over to a replica that lacks the latest writes: the job
@@ -68,7 +69,8 @@ func (r Replication) MayLose(sync time.Time) time.Duration {
 	if r.MaxLoss >= 0 {
 		return r.MaxLoss
 	}
-	return max(leastLoss, r.Event.Next(r.Event.Next(sync)).Sub(sync)) // one that never comes again has passed
+	// a schedule without further runs gives a negative duration
+	return max(leastLoss, r.Event.Next(r.Event.Next(sync)).Sub(sync))
 }
 
 // DefaultReplicationSchedule is that of a scheduled job which has none.
@@ -77,7 +79,7 @@ const DefaultReplicationSchedule = "*/15"
 // replicationID is the format pve-replication-job-id of the Proxmox VE API.
 var replicationID = regexp.MustCompile(`^([1-9][0-9]{2,8})-([0-9]{1,9})$`)
 
-// ParseReplicationID takes the name of a job apart.
+// ParseReplicationID splits a job ID into the guest ID and the job number.
 func ParseReplicationID(id string) (guest model.VMID, number int, err error) {
 	m := replicationID.FindStringSubmatch(id)
 	if m == nil {
@@ -89,7 +91,7 @@ func ParseReplicationID(id string) (guest model.VMID, number int, err error) {
 	return guest, number, err
 }
 
-// ParseReplications reads replication.cfg. Everything that is wrong is an *model.InvalidError with its line.
+// ParseReplications parses replication.cfg. Errors are *model.InvalidError with the line number.
 func ParseReplications(text []byte) ([]Replication, error) {
 	f, err := ParseSections(text)
 	if err != nil {

@@ -86,10 +86,10 @@ func TestWhatMayBeLostFollowsTheScheduleUnlessItIsSaid(t *testing.T) {
 		"":                             0,
 		"mode sync":                    0,
 		"schedule daily\n\tmax-loss 0": 0,
-		"schedule */15":                23 * time.Minute, // 10:15 may be missed, and 10:30 not
+		"schedule */15":                23 * time.Minute, // the 10:15 run may be missed, but not the one at 10:30
 		"schedule every 10s":           time.Minute,
 		"schedule 22:30":               36*time.Hour + 23*time.Minute,
-		"schedule 2026-1-1 9:0":        time.Minute, // it never comes again
+		"schedule 2026-1-1 9:0":        time.Minute, // no further runs
 		"max-loss 5":                   5 * time.Second,
 		"max-loss 0":                   0,
 	} {

@@ -41,10 +41,10 @@ const (
 	MaxWeight     = 1000
 )
 
-// RuleNode is a node of a node-affinity rule. Of the nodes that are there, those with the highest priority are used.
+// RuleNode is a node of a node-affinity rule. The available nodes with the highest priority are used.
 type RuleNode struct {
 	Name     string
-	Priority int // 0 or more; 0 where the file says nothing
+	Priority int // 0 or more; the default is 0
 }
 
 // HARule is one section of ha/rules.cfg.
@@ -60,18 +60,18 @@ type HARule struct {
 	// Affinity and Domain are those of a resource-affinity rule.
 	Affinity Affinity
 	Domain   Domain
-	// Strict rules are never broken by a placement. Where the file says nothing, a node-affinity rule
-	// is not strict and a resource-affinity rule is.
+	// Strict rules are never violated by a placement. By default, resource-affinity rules are strict and node-affinity
+	// rules are not.
 	Strict bool
 	// Weight is that of a resource-affinity rule that is not strict, 1 to MaxWeight; 0 in all others.
 	Weight  int
 	Comment string
-	// Section is where it came from; it keeps order, comments and unknown keys.
+	// Section is the source section. It preserves order, comments and unknown keys.
 	Section Section
 }
 
-// ParseHARules reads ha/rules.cfg; what is wrong is an *model.InvalidError with its line. Whether rules
-// contradict one another is not its business: see package rules.
+// ParseHARules parses ha/rules.cfg. Errors are *model.InvalidError with the line number. Package rules detects
+// conflicts between rules.
 func ParseHARules(text []byte) ([]HARule, error) {
 	f, err := ParseSections(text)
 	if err != nil {

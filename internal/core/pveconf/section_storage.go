@@ -18,28 +18,29 @@ type Storage struct {
 	Path string
 	// Server and Export are where an NFS storage comes from, Options how it is mounted.
 	Server, Export, Options string
-	// Client is "kernel" or "qemu" for an NFS storage that all nodes mount, or none; "" leaves it to each.
+	// Client selects the NFS client: "kernel" (all nodes mount the export), "qemu" (none does), or "" (each node
+	// decides).
 	Client string
-	// Pool is the pool of ZFS or Ceph, and Namespace one in a pool of Ceph.
+	// Pool is the ZFS or Ceph pool, and Namespace a namespace in the Ceph pool.
 	Pool, Namespace string
-	// Blocksize and Sparse are how ZFS makes new volumes.
+	// Blocksize and Sparse apply to new ZFS volumes.
 	Blocksize string
 	Sparse    bool
-	// Group is the volume group of LVM, ThinPool the thin pool in it; SafeRemove overwrites what a volume had.
+	// Group is the LVM volume group, and ThinPool a thin pool in it. SafeRemove overwrites deleted volumes.
 	Group, ThinPool string
 	SafeRemove      bool
-	// Monitors and User are how Ceph is reached: "" for what /etc/ceph/ceph.conf says, and for admin.
+	// Monitors and User configure Ceph access. The defaults are the monitors in /etc/ceph/ceph.conf, and admin.
 	Monitors, User string
-	// Shared: the administrator says that every node sees the same files there.
+	// Shared declares that every node sees the same volumes.
 	Shared bool
-	// Content says what may lie there: images, iso …
+	// Content lists the allowed content types, such as images and iso.
 	Content []string
 	// Nodes are those that have the storage; empty means all.
 	Nodes []string
-	// Disable: nobody uses it.
+	// Disable turns the storage off on all nodes.
 	Disable bool
-	// LateWrites: writes that a node handed to its kernel may arrive after its guests are dead, so
-	// a node that loses its lease must stop them. A shared directory says so unless its line says late-writes no.
+	// LateWrites means that writes queued in a node's kernel may reach the storage after its guests were killed, so a
+	// node that loses its lease must stop them. It is the default for shared storage; late-writes no turns it off.
 	LateWrites bool
 	// Mountpoint must have a file system mounted on it before the storage is used; "" for no check.
 	Mountpoint string
@@ -47,9 +48,9 @@ type Storage struct {
 	Files FileOptions
 	// Repository is set for TypeKopia.
 	Repository Repository
-	// Unsupported says why Sauh cannot use the storage, "" if it can. Such a section is kept as it is.
+	// Unsupported is the reason why Sauh cannot use the storage, or "". Such a section is kept unchanged.
 	Unsupported string
-	// Section is where it came from; it keeps order, comments and unknown keys.
+	// Section is the source section. It preserves order, comments and unknown keys.
 	Section Section
 }
 
@@ -73,8 +74,8 @@ func storageContents() []string {
 	return []string{"images", "rootdir", "vztmpl", "iso", "backup", "snippets", "import", "none"}
 }
 
-// ParseStorages reads storage.cfg. Storages of a type that Sauh does not have are returned
-// with Unsupported set; everything else that is wrong is an *model.InvalidError with its line.
+// ParseStorages parses storage.cfg. Storages of an unsupported type are returned with Unsupported set. Any other
+// problem is a *model.InvalidError with the line number.
 func ParseStorages(text []byte) ([]Storage, error) {
 	f, err := ParseSections(text)
 	if err != nil {
@@ -116,7 +117,7 @@ func StorageFromSection(s Section) (Storage, error) {
 	return st, st.readCommon(kind.content)
 }
 
-// readDir fills in what a directory has alone.
+// readDir reads the options specific to a directory.
 func (st *Storage) readDir() error {
 	s := st.Section
 	st.Files = readFileOptions(s)
@@ -124,7 +125,7 @@ func (st *Storage) readDir() error {
 	if !path.IsAbs(st.Path) {
 		return s.invalid("path", "storage %s requires an absolute path, such as /mnt/nas", st.ID)
 	}
-	if !slices.Contains(strings.Split(st.Path, "/"), "..") { // which a symbolic link would give another meaning
+	if !slices.Contains(strings.Split(st.Path, "/"), "..") { // cleaning ".." is wrong after a symbolic link
 		st.Path = path.Clean(st.Path)
 	}
 	var err error
@@ -135,7 +136,7 @@ func (st *Storage) readDir() error {
 	return err
 }
 
-// readNFS: every node mounts the export for itself, below Proxmox VE's directory unless the section says where.
+// readNFS reads the options of an NFS storage. The default mount point is Proxmox VE's.
 func (st *Storage) readNFS() error {
 	s := st.Section
 	st.Files = readFileOptions(s)
@@ -175,7 +176,8 @@ func (st *Storage) readZFS() error {
 	return err
 }
 
-// readLVM: what all nodes see is refused, since two that change one volume group at once destroy it.
+// readLVM reads the options of an LVM storage. Shared LVM is unsupported, because concurrent changes from two nodes
+// destroy a volume group.
 func (st *Storage) readLVM() error {
 	s := st.Section
 	if err := st.readGroup(); err != nil {
@@ -208,7 +210,7 @@ func (st *Storage) readGroup() error {
 	return nil
 }
 
-// readRBD: the pool is called rbd where the section names none.
+// readRBD reads the options of a Ceph storage. The default pool is rbd.
 func (st *Storage) readRBD() error {
 	var ok bool
 	if st.Pool, ok = st.Section.Get("pool"); !ok {
@@ -220,7 +222,7 @@ func (st *Storage) readRBD() error {
 	return nil
 }
 
-// readCommon fills in what all types have. Shared is known already.
+// readCommon reads the options of all types. st.Shared must already be set.
 func (st *Storage) readCommon(holds []string) error {
 	s := st.Section
 	var err error
@@ -247,7 +249,7 @@ func (st Storage) sharesDisks() bool { return st.Shared && st.Type != TypeKopia 
 // CanHoldBackups reports whether the storage's type supports the content type backup.
 func (st Storage) CanHoldBackups() bool { return StorageTypeOf(st.Type).Backups }
 
-// lateWrites is Sauh's own key. Local directories cannot have any: nobody else opens their files.
+// lateWrites reads Sauh's own key late-writes. It is off by default for local storage, whose files no other node opens.
 func lateWrites(s Section, shared bool) (bool, error) {
 	switch v, ok := s.Get("late-writes"); {
 	case !ok:
@@ -279,7 +281,7 @@ func mountpoint(s Section, dir string) (string, error) {
 	return dir, nil
 }
 
-// content reads the kinds allowed.
+// content reads the allowed content types.
 func content(s Section, absent []string) ([]string, error) {
 	if _, ok := s.Get("content"); !ok {
 		return absent, nil
@@ -299,9 +301,8 @@ func (st Storage) OnNode(node string) bool {
 	return !st.Disable && st.Unsupported == "" && (len(st.Nodes) == 0 || slices.Contains(st.Nodes, node))
 }
 
-// PrintStorages writes storage.cfg from the storages' fields. Lines whose meaning did not change stay as
-// they are; sections of unsupported types are written as they came. Comments after the last section are dropped:
-// who wants to keep them edits the SectionFile.
+// PrintStorages prints storage.cfg from the storages' fields, keeping the lines of unchanged fields and the sections of
+// unsupported types. Comments after the last section are dropped; edit the SectionFile to keep them.
 func PrintStorages(storages []Storage) ([]byte, error) {
 	var f SectionFile
 	for _, st := range storages {

@@ -62,7 +62,7 @@ rbd: fast
 # no more
 `
 
-// sortOfSame ignores where in the file things stood.
+// sortOfSame ignores line numbers.
 func sortOfSame() cmp.Option {
 	return cmp.Options{cmpopts.IgnoreFields(pveconf.Option{}, "Line"), cmpopts.IgnoreFields(pveconf.Section{}, "Line"), cmpopts.EquateEmpty()}
 }

@@ -28,7 +28,7 @@ func (s Section) comment() (string, error) {
 	return text, nil
 }
 
-// withText sets key to text in that form, or removes it. Blanks at either end go.
+// withText sets key to the trimmed and encoded text, or removes the key if the text is empty.
 func (s Section) withText(key, text string) Section {
 	if text = strings.TrimSpace(text); text == "" {
 		return s.Without(key)

@@ -13,24 +13,24 @@ import (
 type Snapshot struct {
 	Name   string
 	Parent string    // "" for the first one
-	Time   time.Time // when it was made, UTC
+	Time   time.Time // creation time, UTC
 	// VMState is the volume with the guest's memory, "" if only its disks were kept.
 	VMState string
-	// State is "prepare" or "delete" while it is being made or deleted, "" after that.
+	// State is "prepare" or "delete" while the snapshot is being created or deleted, and "" otherwise.
 	State  string
-	Config *Guest // as the guest was, with the keys above
+	Config *Guest // the saved configuration, including the keys for the fields above
 }
 
-// Pending are the changes that wait for the guest's next start.
+// Pending holds the changes that take effect at the guest's next start.
 type Pending struct {
 	Set    *Guest
 	Delete []PendingDelete
 }
 
-// PendingDelete is a key that goes at the next start.
+// PendingDelete is a key that is deleted at the next start.
 type PendingDelete struct {
 	Key   string
-	Force bool // a disk's volume goes too
+	Force bool // also delete a disk's volume
 }
 
 const pendingSection = "PENDING"
@@ -43,8 +43,8 @@ func (g *Guest) pendingName() string {
 	return pendingSection
 }
 
-// Snapshots reads the snapshots in the order of the file. What is wrong in one is a *model.InvalidError with the
-// file's line; ParseGuest leaves that to who needs it, so that an old snapshot cannot keep a guest from running.
+// Snapshots parses the snapshots in file order. Errors are *model.InvalidError with the line number. ParseGuest does
+// not parse them, so that an invalid old snapshot cannot prevent a start.
 func (g *Guest) Snapshots() ([]Snapshot, error) {
 	var out []Snapshot
 	for _, s := range g.sections {
@@ -63,7 +63,7 @@ func (g *Guest) Snapshots() ([]Snapshot, error) {
 	return out, nil
 }
 
-// Pending reads the changes that wait; errors as Snapshots.
+// Pending parses the pending changes. Errors are as for Snapshots.
 func (g *Guest) Pending() (Pending, error) {
 	i := slices.IndexFunc(g.sections, func(s GuestSection) bool { return strings.EqualFold(s.Name, g.pendingName()) })
 	if i < 0 {

@@ -7,15 +7,15 @@ import (
 	"strings"
 )
 
-// Spelt returns a value in the spelling that configuration files have, whichever of those that Proxmox VE accepts it was
-// given in. Clients that read a value back expect that spelling. An invalid value stays invalid.
+// Normalize converts any spelling of a value that Proxmox VE accepts to the stored one, which clients expect to read
+// back. An invalid value stays invalid.
 func Spelt(key, value string) string {
 	o, _ := keyOption(key)
 	switch o.kind {
 	case kindNumber:
 		return plainNumber(value)
 	case kindStructured:
-		value = speltOptions(key, value)
+		value = normalizeOptions(key, value)
 	case kindText, kindBoolean, kindInteger:
 	}
 	switch family, _, _ := SplitIndex(Canonical(key)); family {
@@ -29,24 +29,24 @@ func Spelt(key, value string) string {
 	return value
 }
 
-// speltOptions respells the options of a structured value. Without any to respell, the value is returned as it is.
-func speltOptions(key, value string) string {
+// normalizeOptions normalizes the options of a structured value. If none changes, it returns the value unchanged.
+func normalizeOptions(key, value string) string {
 	all := optionsOf(key)
 	format := formatWith(key, all)
 	given, err := ParseProps(key, format, value)
 	if err != nil {
 		return value
 	}
-	spelt := given
+	normalized := given
 	for _, o := range all {
 		if v, ok := given.Get(o.name); ok {
-			spelt = spelt.Set(o.name, speltOption(key, o, v, given))
+			normalized = normalized.Set(o.name, normalizeOption(key, o, v, given))
 		}
 	}
-	if slices.Equal(given, spelt) {
+	if slices.Equal(given, normalized) {
 		return value
 	}
-	return spelt.Print(format)
+	return normalized.Print(format)
 }
 
 var (
@@ -54,7 +54,7 @@ var (
 	binaryUnit  = regexp.MustCompile(`^([\d.]+[KMGT])iB$`)
 )
 
-func speltOption(key string, o option, value string, all Props) string {
+func normalizeOption(key string, o option, value string, all Props) string {
 	switch {
 	case o.kind == kindNumber:
 		return plainNumber(value)

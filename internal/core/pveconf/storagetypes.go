@@ -23,8 +23,8 @@ type StorageType struct {
 	Secrets []string
 
 	read    func(*Storage) error
-	content []string // what it holds if its section does not say
-	keys    []string // those of its section that not every type has
+	content []string // default content types
+	keys    []string // keys specific to this type
 }
 
 // ReplicationLevel says what a local storage can replicate. Each level includes those before it.

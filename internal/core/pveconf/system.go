@@ -7,17 +7,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// CPU is the processor model of a guest.
+// CPU is a guest's CPU model and options.
 type CPU struct {
 	Type  string   // "" for the default of the accelerator
 	Flags []string // "+aes", "-svm"
-	// Hidden keeps from the guest that it runs on KVM.
+	// Hidden hides KVM from the guest.
 	Hidden        bool
 	HVVendorID    string // shown to Windows instead of "Microsoft Hv"
 	PhysBits      string // bits of a physical address: a number, "host", or "" for the default
-	GuestPhysBits int    // of them those that the guest may use, 0 for the default
+	GuestPhysBits int    // bits that the guest may use, 0 for the default
 	Level         int64  // highest CPUID leaf, 0 for the default
-	ReportedModel string // what a custom model shows to the guest; "" without a line
+	ReportedModel string // the model that a custom model reports; "" if unset
 }
 
 // SMBIOS are the fields of smbios1, decoded.
@@ -26,16 +26,16 @@ type SMBIOS struct {
 	Fields Props // manufacturer, product, version, serial, sku, family
 }
 
-// Machine is the kind of machine.
+// Machine holds the options of the machine key.
 type Machine struct {
-	Type   string // as it stands in the file, "" for the default
+	Type   string // as configured, "" for the default
 	VIOMMU string // "intel", "virtio" or ""
 	AWBits int    // address bits of the IOMMU, 0 for the default
 	// S3 and S4, suspending to memory and to disk: "1", "0", or "" for the machine type's default.
 	EnableS3, EnableS4 string
 }
 
-// Agent says whether and how the QEMU guest agent is expected inside.
+// Agent holds the options of the QEMU guest agent.
 type Agent struct {
 	Enabled           bool
 	FreezeFS          bool   // freeze file systems for a snapshot
@@ -43,13 +43,13 @@ type Agent struct {
 	Type              string // "virtio" or "isa"
 }
 
-// Boot is what is booted from.
+// Boot holds the options of the boot key.
 type Boot struct {
-	Order  []string // devices; nil if the line does not say
+	Order  []string // devices; nil if unset
 	Legacy string   // the old form: letters of "acdn"
 }
 
-// NUMANode is numa[n]: a part of the guest's processors with its memory.
+// NUMANode is numa[n]: a group of vCPUs with their memory.
 type NUMANode struct {
 	Key       string
 	CPUs      []Range
@@ -72,7 +72,7 @@ type RNG struct {
 	PeriodMS int64
 }
 
-// Watchdog is a watchdog card.
+// Watchdog is a watchdog device.
 type Watchdog struct {
 	Model  string // "i6300esb" or "ib700"
 	Action string // when it is not fed: "reset", "shutdown", "poweroff", "pause", "debug", "none", or "" for QEMU's default
@@ -84,11 +84,11 @@ type Audio struct {
 	Driver string // "spice" or "none"
 }
 
-// Startup is the order and the pace in which a node's guests start and, backwards, end.
+// Startup holds a guest's position and delays in its node's start order. Guests shut down in reverse order.
 type Startup struct {
-	Order       int64 // -1 without one, which is after those with one
-	UpSeconds   int64 // waited after its start, -1 if the line does not say
-	DownSeconds int64 // that it is given to end, -1 if the line does not say
+	Order       int64 // -1 if unset, which sorts last
+	UpSeconds   int64 // delay after its start, -1 if unset
+	DownSeconds int64 // shutdown timeout, -1 if unset
 }
 
 // ParseCPU reads the value of cpu.
@@ -235,7 +235,7 @@ func ParseHotplug(value string) ([]string, error) {
 	return SplitList(value), nil
 }
 
-// ParseAffinity reads the value of affinity: the node's processors that the guest may run on.
+// ParseAffinity parses the value of affinity: the host CPUs that the guest may run on.
 func ParseAffinity(value string) ([]Range, error) {
 	if err := Validate("affinity", value); err != nil {
 		return nil, err

@@ -58,7 +58,7 @@ func (g *Guest) ties() (all []Tie) {
 			continue
 		}
 		t := Tie{d.Key, d.Volume, d.Key + " is the local file " + d.Volume, Migration | LiveMigration}
-		if !d.CDROM && !d.Shared { // a failover from replicas ejects the one and keeps the other
+		if !d.CDROM && !d.Shared { // a failover from replicas ejects a CD and keeps a shared disk
 			t.prevents |= Recovery
 		}
 		all = append(all, t)

@@ -11,10 +11,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The tree of snapshots as it grows, shrinks and is gone back in. Each change leaves a file as Proxmox VE writes it: sections in the order of
-// their names, behind the changes that wait, each with a blank line before it and its keys sorted.
+// This file creates, deletes and rolls back snapshots in a configuration. Each change leaves the file as Proxmox VE
+// writes it: the pending section first, then the others sorted by name, each with a blank line before it and sorted
+// keys.
 
-// The states of a snapshot that is not whole.
+// The states of an incomplete snapshot.
 const (
 	SnapshotPrepare = "prepare"
 	SnapshotDelete  = "delete"
@@ -45,8 +46,8 @@ func (g *Guest) Snapshot(name string) (s Snapshot, ok bool, err error) {
 	return all[i], true, nil
 }
 
-// AddSnapshot adds a snapshot of the configuration as it is, in the state SnapshotPrepare: it counts when SettleSnapshot was called. The error
-// is a *model.InvalidError for a bad name, and model.ErrExists.
+// AddSnapshot adds a snapshot of the current configuration in the state SnapshotPrepare; CommitSnapshot completes it.
+// It returns a *model.InvalidError for an invalid name, and model.ErrExists for a duplicate.
 func (g *Guest) AddSnapshot(name string, made time.Time, description string) error {
 	if err := ValidateSnapshotName(name); err != nil {
 		return err
@@ -55,7 +56,7 @@ func (g *Guest) AddSnapshot(name string, made time.Time, description string) err
 		return model.Errorf(model.ErrExists, "snapshot name '%s' already used", name)
 	}
 	conf := NewGuest(g.Kind())
-	conf.take(g)
+	conf.copySettings(g)
 	if description != "" {
 		if err := conf.setDescription(description); err != nil {
 			return err
@@ -71,7 +72,7 @@ func (g *Guest) AddSnapshot(name string, made time.Time, description string) err
 	return nil
 }
 
-// SettleSnapshot makes a snapshot that was prepared count: what the guest does now comes after it.
+// CommitSnapshot completes a prepared snapshot and makes it the parent of the current state.
 func (g *Guest) SettleSnapshot(name string) error {
 	if err := g.EditSnapshot(name, func(conf *Guest) error { conf.Delete("snapstate"); return nil }); err != nil {
 		return err
@@ -79,7 +80,7 @@ func (g *Guest) SettleSnapshot(name string) error {
 	return g.Set("parent", name)
 }
 
-// EditSnapshot changes the configuration that a snapshot keeps. model.ErrNotFound.
+// EditSnapshot changes a snapshot's configuration. It returns model.ErrNotFound if there is no such snapshot.
 func (g *Guest) EditSnapshot(name string, f func(conf *Guest) error) error {
 	s, ok, err := g.Snapshot(name)
 	if err != nil {
@@ -95,12 +96,12 @@ func (g *Guest) EditSnapshot(name string, f func(conf *Guest) error) error {
 	return nil
 }
 
-// NoSnapshot is the error for a name that no snapshot has, in the words that clients know.
+// NoSnapshot returns the error for an unknown snapshot, with Proxmox VE's message.
 func NoSnapshot(name string) error {
 	return model.Errorf(model.ErrNotFound, "snapshot '%s' does not exist", name)
 }
 
-// RemoveSnapshot forgets a snapshot. What came after it comes after its parent now.
+// RemoveSnapshot removes a snapshot and attaches its children to its parent.
 func (g *Guest) RemoveSnapshot(name string) error {
 	s, ok, err := g.Snapshot(name)
 	if err != nil || !ok {
@@ -125,13 +126,14 @@ func (g *Guest) RemoveSnapshot(name string) error {
 }
 
 func relink(conf *Guest, parent string) {
-	if parent == "" || conf.Set("parent", parent) != nil { // it was a parent's name already
+	if parent == "" || conf.Set("parent", parent) != nil { // the name was already a valid parent
 		conf.Delete("parent")
 	}
 }
 
-// GoBack gives the guest the configuration that it had at a snapshot. Its description, and disks that it did not have then, stay,
-// these as unused[n]; changes that wait for a start are forgotten, but for their volumes. model.ErrNotFound.
+// Rollback restores the configuration of a snapshot. It keeps the description and drops the pending changes. Current
+// and pending disks that the snapshot lacks become unused[n]. It returns model.ErrNotFound if there is no such
+// snapshot.
 func (g *Guest) GoBack(name string) error {
 	s, ok, err := g.Snapshot(name)
 	if err != nil {
@@ -146,7 +148,7 @@ func (g *Guest) GoBack(name string) error {
 		return !l.comment && family != "unused"
 	})
 	kept := g.Clone()
-	g.take(s.Config)
+	g.copySettings(s.Config)
 	g.sections = slices.DeleteFunc(g.sections, func(s GuestSection) bool { return s.Name == g.pendingName() })
 	if err := g.Set("parent", name); err != nil {
 		return err
@@ -176,7 +178,7 @@ func volumesOf(g *Guest) (out []string) {
 	return out
 }
 
-// OwnDisks lists the disks that a guest may write and that are volumes, by their keys: what is kept in a snapshot, and copied for a clone.
+// OwnDisks lists the keys and volumes of the disks that snapshots and clones include. It omits CDs and host paths.
 func (g *Guest) OwnDisks() []Prop {
 	var out []Prop
 	for _, d := range g.Drives() {
@@ -193,10 +195,11 @@ func (g *Guest) OwnDisks() []Prop {
 	return slices.DeleteFunc(out, func(p Prop) bool { return strings.HasPrefix(p.Value, "/") || !strings.Contains(p.Value, ":") })
 }
 
-// Likeness is a configuration that describes another guest like this one: without description, snapshots, unused volumes and what is being done with it.
+// ConfigForClone returns a copy of the configuration without its description, snapshots, unused volumes, template flag
+// and operation state.
 func (g *Guest) Likeness() *Guest {
 	like := NewGuest(g.Kind())
-	like.take(g)
+	like.copySettings(g)
 	like.Delete("parent")
 	like.Delete("template")
 	return like
@@ -215,7 +218,7 @@ func (g *Guest) AddUnused(volume string) error {
 	}
 }
 
-// DropUnused forgets an unused volume.
+// DropUnused removes the unused[n] entry of a volume.
 func (g *Guest) DropUnused(volume string) {
 	for _, p := range g.Unused() {
 		if p.Value == volume {
@@ -224,8 +227,8 @@ func (g *Guest) DropUnused(volume string) {
 	}
 }
 
-// take copies what a snapshot keeps of from: what the machine is, and not what is being done with it.
-func (g *Guest) take(from *Guest) {
+// copySettings copies the keys that a snapshot keeps: the settings, but no unused volumes or operation state.
+func (g *Guest) copySettings(from *Guest) {
 	for _, l := range from.lines {
 		family, _, _ := SplitIndex(l.key)
 		switch {
@@ -254,7 +257,7 @@ func (g *Guest) section(name string) int {
 	return slices.IndexFunc(g.sections, func(s GuestSection) bool { return strings.EqualFold(s.Name, name) })
 }
 
-// putSection gives a section that is there the lines of conf.
+// putSection replaces the content of an existing section with conf.
 func (g *Guest) putSection(name string, conf *Guest) {
 	conf.sort()
 	i := g.section(name)
@@ -265,7 +268,7 @@ func (g *Guest) putSection(name string, conf *Guest) {
 	g.space()
 }
 
-// rank puts the changes that wait first, and sections such as [special:cloudinit] before snapshots.
+// rank sorts the pending section first, and sections such as [special:cloudinit] before snapshots.
 func rank(section string) int {
 	switch {
 	case strings.EqualFold(section, pendingSection):
@@ -295,16 +298,16 @@ func (g *Guest) space() {
 	}
 }
 
-// Names reports whether a file names a volume anywhere: as a disk, as unused, in a snapshot, for its next start.
+// References reports whether the file references a volume anywhere: as a current, unused, pending or snapshot disk.
 func (g *Guest) Names(volume string) bool {
 	for _, key := range g.Keys() {
-		if value, _ := g.Get(key); namesVolume(value, volume) {
+		if value, _ := g.Get(key); referencesVolume(value, volume) {
 			return true
 		}
 	}
 	return slices.ContainsFunc(g.sections, func(s GuestSection) bool {
 		for line := range strings.Lines(s.Text) {
-			if _, value, ok := strings.Cut(line, ": "); ok && namesVolume(strings.TrimSpace(value), volume) {
+			if _, value, ok := strings.Cut(line, ": "); ok && referencesVolume(strings.TrimSpace(value), volume) {
 				return true
 			}
 		}
@@ -312,8 +315,9 @@ func (g *Guest) Names(volume string) bool {
 	})
 }
 
-// namesVolume looks at every option: the volume may stand anywhere, as file=, volume= or alone, and what is named once too often is not deleted.
-func namesVolume(value, volume string) bool {
+// referencesVolume checks every option, because the volume can be in any position, with or without file= or volume=. A
+// false match only prevents a deletion.
+func referencesVolume(value, volume string) bool {
 	for option := range strings.SplitSeq(value, ",") {
 		if _, v, _ := strings.Cut(option, "="); SameVolume(option, volume) || SameVolume(v, volume) {
 			return true
@@ -322,9 +326,9 @@ func namesVolume(value, volume string) bool {
 	return false
 }
 
-// OwnerOf is the guest for which a volume was made, by its name; ok is false if that says nothing.
+// OwnerOf returns the guest that owns a volume according to its name. ok is false if the name has no guest ID.
 func OwnerOf(volume string) (id model.VMID, ok bool) {
-	m := madeFor.FindStringSubmatch(volume)
+	m := volumeOwner.FindStringSubmatch(volume)
 	if m == nil {
 		return 0, false
 	}
@@ -332,16 +336,17 @@ func OwnerOf(volume string) (id model.VMID, ok bool) {
 	return id, err == nil
 }
 
-var madeFor = regexp.MustCompile(`[:/](?:vm|base)-(\d+)-[^/]+$`)
+var volumeOwner = regexp.MustCompile(`[:/](?:vm|base)-(\d+)-[^/]+$`)
 
-// SameVolume compares the ids of two volumes. Proxmox VE writes that of a clone behind its base's, "tank:base-100-disk-0/vm-101-disk-0".
+// SameVolume reports whether two IDs denote the same volume. Proxmox VE prefixes a linked clone's name with its base:
+// "tank:base-100-disk-0/vm-101-disk-0".
 func SameVolume(a, b string) bool {
 	return baseBefore.ReplaceAllString(a, "$1") == baseBefore.ReplaceAllString(b, "$1")
 }
 
 var baseBefore = regexp.MustCompile(`^([^:/]+:)(?:\d+/)?base-[^/]+/`)
 
-// KeptVolumes lists what snapshots and a suspended guest need beside the disks that the guest has: memories, and disks that it had.
+// KeptVolumes lists the volumes that snapshots and hibernation need: memory states and snapshot disks.
 func (g *Guest) KeptVolumes() []string {
 	var out []string
 	keep := func(conf *Guest) {
@@ -350,7 +355,7 @@ func (g *Guest) KeptVolumes() []string {
 		}
 	}
 	keep(g)
-	all, _ := g.Snapshots() // one that cannot be read names nothing
+	all, _ := g.Snapshots() // unreadable snapshots reference nothing
 	for _, s := range all {
 		keep(s.Config)
 		out = append(out, volumesOf(s.Config)...)

@@ -13,9 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// Validate checks the value of one key as it would stand in the file. The error
-// is a *model.InvalidError that says which part is wrong and what is allowed. A key that
-// Proxmox VE does not have is refused.
+// Validate checks the value of a key in its stored form. The error is a *model.InvalidError that names the invalid part
+// and the allowed values. A key that Proxmox VE does not have is rejected.
 func Validate(key, value string) error {
 	o, ok := keyOption(key)
 	if !ok {
@@ -34,16 +33,17 @@ func Validate(key, value string) error {
 	if err != nil {
 		return err
 	}
-	return together(key, os)
+	return checkCombination(key, os)
 }
 
-// IsNone says whether a value is empty where that means none, as in Proxmox VE: for texts, lists, and values of which no part must be there. Some clients always send all keys.
+// IsNone reports whether value is empty and that means "unset", as in Proxmox VE: for strings, lists, and structured
+// values without a required option. Some clients always send all keys.
 func IsNone(key, value string) bool {
 	if strings.TrimSpace(value) != "" {
 		return false
 	}
 	switch Canonical(key) {
-	case "boot", "description": // which have a meaning of their own for it
+	case "boot", "description": // an empty value has its own meaning here
 		return false
 	case "nameserver", "tags":
 		return true
@@ -51,8 +51,8 @@ func IsNone(key, value string) bool {
 	return Validate(key, "") == nil
 }
 
-// together checks what the options of a key say of one another.
-func together(key string, os options) error {
+// checkCombination checks the dependencies between the options of a key.
+func checkCombination(key string, os options) error {
 	switch collapse(Canonical(key)) {
 	case "smbios1":
 		_, err := smbiosOf(os)
@@ -71,15 +71,15 @@ func together(key string, os options) error {
 			}
 		}
 	case "boot":
-		return bootTogether(key, os.list("order"))
+		return checkBootOrder(key, os.list("order"))
 	case "ide[n]", "sata[n]", "scsi[n]", "virtio[n]":
-		return diskTogether(key, os)
+		return checkDiskSerial(key, os)
 	}
 	return nil
 }
 
-// diskTogether refuses the serial number of a SCSI disk that QEMU would refuse. On other buses QEMU truncates it.
-func diskTogether(key string, os options) error {
+// checkDiskSerial rejects a SCSI serial number that is too long for QEMU. On other buses QEMU truncates it.
+func checkDiskSerial(key string, os options) error {
 	const limit = 36
 	if n := len(decodeText(os.text("serial"))); n > limit && strings.HasPrefix(key, "scsi") {
 		return model.Invalidf(key, "serial is %d bytes long; the limit is %d", n, limit)
@@ -87,8 +87,8 @@ func diskTogether(key string, os options) error {
 	return nil
 }
 
-// bootTogether refuses what cannot be booted from, and a device that stands in the order twice.
-func bootTogether(key string, order []string) error {
+// checkBootOrder rejects devices that are not bootable or are listed twice.
+func checkBootOrder(key string, order []string) error {
 	for i, d := range order {
 		family, _, _ := SplitIndex(d)
 		if collapse(d) == d || !inList("virtio scsi sata ide net hostpci usb", family) {
@@ -110,8 +110,7 @@ func unknownKey(key string) error {
 	return model.Invalidf(key, "unknown guest configuration option")
 }
 
-// check refuses a value. name is that of an option whose name belongs into the message, "tag=5000"; without one the value
-// stands there in quotes.
+// check validates a value. If name is set, the message has the form "tag=5000"; otherwise it quotes the value.
 func (o *option) check(key, name, value string) error {
 	if n := len([]rune(value)); o.maxLen > 0 && n > o.maxLen {
 		return model.Invalidf(key, "%.60s is %d characters long; the limit is %d", label(name, value), n, o.maxLen)
@@ -166,7 +165,7 @@ func inList(list, value string) bool {
 	return false
 }
 
-// allowed says to a person what to write.
+// allowed describes the valid values for an error message.
 func (o *option) allowed() string {
 	what := "number"
 	if o.kind == kindInteger {
@@ -205,7 +204,7 @@ func (o *option) inRange(f float64) bool {
 	return true
 }
 
-// label is how a message calls a value.
+// label formats a value for an error message.
 func label(name, value string) string {
 	if name == "" {
 		return quote(value)
@@ -213,7 +212,7 @@ func label(name, value string) string {
 	return name + "=" + value
 }
 
-// quote is a value in quotes, cut where it is too long to read.
+// quote quotes and truncates a value.
 func quote(value string) string { return fmt.Sprintf("%.80q", value) }
 
 func parseBool(key, value string) (bool, error) {
@@ -244,7 +243,7 @@ func parseWhole(value string) (int64, bool) {
 
 var decimalText = regexp.MustCompile(`^-?\d{1,15}(\.\d+)?$`)
 
-// parseDecimal reads a number with a point, and none with an exponent.
+// parseDecimal parses a decimal number without an exponent.
 func parseDecimal(value string) (float64, bool) {
 	f, err := strconv.ParseFloat(value, 64)
 	return f, err == nil && decimalText.MatchString(value)

@@ -10,13 +10,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// sample is one measurement, kept as it was.
+// sample is one raw measurement.
 type sample struct {
 	at time.Time
 	v  float64
 }
 
-// plain is what [Series.Rows] has to show, from a list of all measurements.
+// plain computes the expected result of [Series.Rows] from all raw measurements.
 func plain(all []sample, now time.Time, f Frame, greatest bool) map[int64]float64 {
 	sum, most, count := map[int64]float64{}, map[int64]float64{}, map[int64]float64{}
 	end := now.Unix() - now.Unix()%f.Step
@@ -39,7 +39,7 @@ func plain(all []sample, now time.Time, f Frame, greatest bool) map[int64]float6
 	return sum
 }
 
-// shown are the rows that have a value, by their time.
+// shown returns the values of the non-empty rows by time.
 func shown(rows []Row) map[int64]float64 {
 	out := map[int64]float64{}
 	for _, r := range rows {
@@ -50,7 +50,7 @@ func shown(rows []Row) map[int64]float64 {
 	return out
 }
 
-// rounded is as exact as a series keeps values.
+// rounded rounds rows to the precision of a series.
 func rounded(rows map[int64]float64) map[int64]float64 {
 	out := map[int64]float64{}
 	for at, v := range rows {
@@ -59,7 +59,7 @@ func rounded(rows map[int64]float64) map[int64]float64 {
 	return out
 }
 
-// drawSamples are measurements from a time on, with gaps from seconds to weeks.
+// drawSamples generates measurements starting at from, with gaps from seconds to weeks.
 func drawSamples(t *rapid.T, from time.Time) (all []sample, end time.Time) {
 	gaps := []time.Duration{time.Second, 10 * time.Second, 10 * time.Second, time.Minute, 20 * time.Minute, 7 * time.Hour, 9 * 24 * time.Hour}
 	for range rapid.IntRange(1, 80).Draw(t, "measurements") {
@@ -76,7 +76,7 @@ func TestEveryFrameShowsTheAverageAndTheGreatestOfEachStepAndGapsAsGaps(t *testi
 		var s Series
 		for i, x := range all {
 			s.Add(x.at, map[string]float64{"v": x.v})
-			if i == looks { // which changes nothing
+			if i == looks { // reading must not change the series
 				s.Rows(x.at, Frames()["hour"], false)
 			}
 		}
@@ -107,7 +107,7 @@ func TestASeriesThatFollowsAnotherShowsBoth(t *testing.T) {
 		s.Follow(&before)
 		for name, f := range Frames() {
 			want := plain(early, now, f, false)
-			if len(late) > 0 { // the step in which it began is its own
+			if len(late) > 0 { // the later series wins the step in which it began
 				began := late[0].at.Unix() - late[0].at.Unix()%f.Step
 				maps.DeleteFunc(want, func(at int64, _ float64) bool { return at >= began })
 			}
@@ -117,8 +117,8 @@ func TestASeriesThatFollowsAnotherShowsBoth(t *testing.T) {
 			}
 		}
 		for _, a := range s.archives {
-			if !a.whole(len(s.names)) {
-				t.Fatalf("the rows of %d seconds do not hold together", a.Step)
+			if !a.consistent(len(s.names)) {
+				t.Fatalf("the rows of %d seconds are inconsistent", a.Step)
 			}
 		}
 	})

@@ -2,14 +2,14 @@ package rrd
 
 import "time"
 
-// Rates turns readings of counters into what they grow by in a second. The zero value is ready.
+// Rates converts counter readings to rates per second. The zero value is ready to use.
 type Rates struct {
 	at   time.Duration
 	last map[string]float64
 }
 
-// Next takes in a reading at now, on a clock that nobody sets. A counter that is new or went back has no rate yet. The map must not
-// change after it.
+// Next records a reading at now, on a monotonic clock, and returns the rates. A counter that is new or has decreased
+// has no rate yet. The caller must not modify counters afterwards.
 func (r *Rates) Next(now time.Duration, counters map[string]float64) map[string]float64 {
 	out := map[string]float64{}
 	for name, v := range counters {

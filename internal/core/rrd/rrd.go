@@ -1,10 +1,10 @@
-// Package rrd keeps measurements in a bounded space: those of the last day by the minute, older ones as averages and maxima over
-// longer and longer steps (a round robin database).
+// Package rrd is a round-robin database. It stores measurements in bounded space: the last day by the minute, and older
+// data as averages and maxima over increasingly long steps.
 //
-// It is pure: it reads no counter, no clock and no file (internal/agent does), and does not know what is measured.
+// It is pure: internal/agent reads the counters, the clock and the files.
 //
-// Invariants: a [Frame] shows each of its steps once, and only when it is over; a step in which nothing was measured has no values,
-// never zeros; the space does not grow, whatever the clock does. Start reading with [Series].
+// Invariants: a [Frame] shows each step once, and only after the step has ended. A step without measurements has no
+// values, never zeros. The space is bounded even if the clock jumps. Start reading with [Series].
 package rrd
 
 import (
@@ -24,7 +24,7 @@ type Frame struct {
 	Rows int
 }
 
-// Frames are those of Proxmox VE 9 by the names that its API gives them, and the last minute.
+// Frames returns the time frames of Proxmox VE 9 by their API names, and one for the last minute.
 func Frames() map[string]Frame {
 	return map[string]Frame{
 		"minute": {10, 6},
@@ -40,29 +40,31 @@ func Frames() map[string]Frame {
 // Row is one step of a frame.
 type Row struct {
 	At     int64              // when the step began, Unix seconds
-	Values map[string]float64 // by name; what was not measured is missing, and nil is nothing
+	Values map[string]float64 // by name; omits values that were not measured, and is nil if none was
 }
 
-// Series is what was measured of one thing. The zero value is empty and ready. It is not safe for concurrent use.
+// Series is the measurement history of one object. The zero value is an empty series. It is not safe for concurrent
+// use.
 type Series struct {
-	names    []string // of the columns, in the order in which they came
+	names    []string // column names, in order of first appearance
 	archives []archive
 }
 
-// archive has the rows of one length of step, in the order in which they were measured. Its fields are exported to be encoded.
+// archive holds the rows for one step length, in the order of measurement. Its field names are part of the gob
+// encoding.
 type archive struct {
 	Step, Keep int64
 	At         []int64   // when each row began; ascending, unless the clock was set back
-	Mean, Most []float32 // of each row one value a column, NaN for none
-	// The step that is under way, by column.
+	Mean, Most []float32 // averages and maxima, one per row and column; NaN for none
+	// Start time and per-column accumulators of the current step.
 	Open  int64
 	Sum   []float64
 	Top   []float64
 	Count []float64
 }
 
-// Add takes in what was measured at now; NaN is nothing. A step that comes again, because the clock was set back, counts as it was
-// measured last.
+// Add records the values measured at now, ignoring NaN. If a step repeats because the clock was set back, the later
+// measurements win.
 func (s *Series) Add(now time.Time, values map[string]float64) {
 	s.ready()
 	for _, name := range slices.Sorted(maps.Keys(values)) {
@@ -72,7 +74,7 @@ func (s *Series) Add(now time.Time, values map[string]float64) {
 	}
 	for i := range s.archives {
 		a := &s.archives[i]
-		a.reach(now.Unix())
+		a.advance(now.Unix())
 		for c, name := range s.names {
 			if v, ok := values[name]; ok && !math.IsNaN(v) {
 				a.gather(c, v)
@@ -87,7 +89,7 @@ func (s *Series) ready() {
 	}
 }
 
-// archives are empty ones that serve all frames.
+// archives returns empty archives that cover all frames.
 func archives() []archive {
 	keep := map[int64]int64{}
 	for _, f := range Frames() {
@@ -119,14 +121,14 @@ func widened(old []float32, width, rows int) []float32 {
 	return out
 }
 
-// reach ends the step that is under way if now is neither in it nor in the one before: a clock that is set back by a second does not
-// throw away half a week.
-func (a *archive) reach(now int64) {
+// advance closes the current step unless now is in it or in the previous one. Setting the clock back by a second thus
+// cannot discard half a week.
+func (a *archive) advance(now int64) {
 	at := now - now%a.Step
 	if at == a.Open || at == a.Open-a.Step {
 		return
 	}
-	a.end()
+	a.closeStep()
 	a.Open = at
 	clear(a.Sum)
 	clear(a.Count)
@@ -141,8 +143,8 @@ func (a *archive) gather(column int, v float64) {
 	a.Count[column]++
 }
 
-// end makes a row of what was gathered, in the place of the oldest if there are enough.
-func (a *archive) end() {
+// closeStep appends the current step as a row, dropping the oldest row if the archive is full.
+func (a *archive) closeStep() {
 	if !slices.ContainsFunc(a.Count, func(n float64) bool { return n > 0 }) {
 		return
 	}
@@ -159,7 +161,7 @@ func (a *archive) end() {
 	}
 }
 
-// Follow puts what before has of the time until s began in front of s. It uses before up.
+// Prepend adds the rows of before that predate s to the front of s. before must not be used afterwards.
 func (s *Series) Follow(before *Series) {
 	s.ready()
 	before.ready()
@@ -168,7 +170,7 @@ func (s *Series) Follow(before *Series) {
 			s.widen(name)
 		}
 	}
-	columns := make([]int, len(s.names)) // of before
+	columns := make([]int, len(s.names)) // the corresponding columns of before
 	for c, name := range s.names {
 		if !slices.Contains(before.names, name) {
 			before.widen(name)
@@ -176,12 +178,12 @@ func (s *Series) Follow(before *Series) {
 		columns[c] = slices.Index(before.names, name)
 	}
 	for i := range s.archives {
-		s.archives[i].follow(&before.archives[i], columns)
+		s.archives[i].prepend(&before.archives[i], columns)
 	}
 }
 
-func (a *archive) follow(before *archive, columns []int) {
-	before.end()
+func (a *archive) prepend(before *archive, columns []int) {
+	before.closeStep()
 	began := a.Open // 0 if nothing was measured
 	if len(a.At) > 0 {
 		began = a.At[0]
@@ -203,7 +205,8 @@ func (a *archive) follow(before *archive, columns []int) {
 	a.Mean, a.Most = append(mean[tooMany*len(columns):], a.Mean...), append(most[tooMany*len(columns):], a.Most...)
 }
 
-// Rows gives each step of a frame, one of [Frames], that was over at now, the oldest first: averages, or the greatest values.
+// Rows returns the completed steps of f, which must be one of [Frames], oldest first. The values are averages, or
+// maxima if greatest is set.
 func (s *Series) Rows(now time.Time, f Frame, greatest bool) []Row {
 	end := now.Unix() - now.Unix()%f.Step
 	out := make([]Row, f.Rows)
@@ -213,7 +216,7 @@ func (s *Series) Rows(now time.Time, f Frame, greatest bool) []Row {
 	s.ready()
 	a := &s.archives[slices.IndexFunc(s.archives, func(a archive) bool { return a.Step == f.Step })]
 	if end > a.Open {
-		a.reach(now.Unix())
+		a.advance(now.Unix())
 	}
 	values := a.Mean
 	if greatest {
@@ -227,7 +230,7 @@ func (s *Series) Rows(now time.Time, f Frame, greatest bool) []Row {
 	return out
 }
 
-// named are the values of one row by their columns' names.
+// named returns the values of one row by column name.
 func (s *Series) named(row []float32) map[string]float64 {
 	out := map[string]float64{}
 	for c, name := range s.names {
@@ -238,7 +241,7 @@ func (s *Series) named(row []float32) map[string]float64 {
 	return out
 }
 
-// encoded is the form of a series in a file.
+// encoded is the stored form of a series.
 type encoded struct {
 	Names    []string
 	Archives []archive
@@ -252,13 +255,13 @@ func (s *Series) MarshalBinary() ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// UnmarshalBinary implements encoding.BinaryUnmarshaler. Data that does not hold together is refused, and changes nothing.
+// UnmarshalBinary implements encoding.BinaryUnmarshaler. It rejects inconsistent data and then leaves s unchanged.
 func (s *Series) UnmarshalBinary(data []byte) error {
 	var e encoded
 	if err := gob.NewDecoder(bytes.NewReader(data)).Decode(&e); err != nil {
 		return fmt.Errorf("read measurements: %w", err)
 	}
-	same := func(a, b archive) bool { return a.Step == b.Step && a.Keep == b.Keep && b.whole(len(e.Names)) }
+	same := func(a, b archive) bool { return a.Step == b.Step && a.Keep == b.Keep && b.consistent(len(e.Names)) }
 	if !slices.EqualFunc(archives(), e.Archives, same) {
 		return errors.New("read measurements: unsupported format or corrupt data")
 	}
@@ -266,7 +269,7 @@ func (s *Series) UnmarshalBinary(data []byte) error {
 	return nil
 }
 
-func (a archive) whole(width int) bool {
+func (a archive) consistent(width int) bool {
 	return len(a.Mean) == len(a.At)*width && len(a.Most) == len(a.Mean) && int64(len(a.At)) <= a.Keep &&
 		len(a.Sum) == width && len(a.Top) == width && len(a.Count) == width
 }

@@ -177,7 +177,7 @@ func TestACounterHasARateFromItsSecondReading(t *testing.T) {
 	for i, step := range []struct{ counters, want map[string]float64 }{
 		{map[string]float64{"in": 1000}, map[string]float64{}},
 		{map[string]float64{"in": 3000, "out": 5}, map[string]float64{"in": 200}},
-		{map[string]float64{"in": 100, "out": 5}, map[string]float64{"out": 0}}, // its process was started anew
+		{map[string]float64{"in": 100, "out": 5}, map[string]float64{"out": 0}}, // its process was restarted
 		{map[string]float64{"in": 110}, map[string]float64{"in": 1}},
 	} {
 		if diff := cmp.Diff(step.want, r.Next(time.Duration(i+1)*10*time.Second, step.counters)); diff != "" {

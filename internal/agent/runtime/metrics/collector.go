@@ -32,7 +32,7 @@ import (
 const (
 	// sampleInterval is how often the node and its guests are sampled.
 	sampleInterval = 10 * time.Second
-	// storageInterval is how often storage usage is queried. For some storages that runs a program that takes 0.3 s of
+	// storageInterval is how often storage usage is queried. Some storages run a program that takes 0.3 s of
 	// CPU time.
 	storageInterval = 5 * time.Minute
 )

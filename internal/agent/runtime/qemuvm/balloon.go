@@ -42,7 +42,7 @@ func (b *Balloons) Run(ctx context.Context) {
 
 // adjust sets each guest's balloon target. Failures are retried in the next round.
 func (b *Balloons) adjust(ctx context.Context) {
-	guests := b.lenders(ctx)
+	guests := b.balloonGuests(ctx)
 	total, available, err := b.Memory()
 	if err != nil || len(guests) == 0 {
 		return
@@ -56,8 +56,8 @@ func (b *Balloons) adjust(ctx context.Context) {
 	}
 }
 
-// lenders returns the running guests that have a balloon with a minimum. It omits those whose QEMU does not respond.
-func (b *Balloons) lenders(ctx context.Context) []corememory.Lender {
+// balloonGuests returns the running guests that have a balloon with a minimum. It omits those whose QEMU does not respond.
+func (b *Balloons) balloonGuests(ctx context.Context) []corememory.Lender {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	var mu sync.Mutex
@@ -70,7 +70,7 @@ func (b *Balloons) lenders(ctx context.Context) []corememory.Lender {
 			continue
 		}
 		wg.Go(func() {
-			if l, lends, err := lender(ctx, id, p, f.Config); lends && err == nil {
+			if l, reclaimable, err := balloonGuest(ctx, id, p, f.Config); reclaimable && err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				all = append(all, l)
@@ -81,9 +81,9 @@ func (b *Balloons) lenders(ctx context.Context) []corememory.Lender {
 	return all
 }
 
-// lender returns a guest's balloon limits and current size. lends is false if the guest cannot give up memory. Errors
+// balloonGuest returns a guest's balloon limits and current size. reclaimable is false if the guest cannot give up memory. Errors
 // are as for [qemu.Process.Execute].
-func lender(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l corememory.Lender, lends bool, err error) {
+func balloonGuest(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l corememory.Lender, reclaimable bool, err error) {
 	least, _ := conf.BalloonMiB()
 	most := p.Spec().MemoryMiB
 	if least == 0 || least >= most || !p.Spec().HasBalloon() {
@@ -109,11 +109,11 @@ func (x *Hotplug) changeBalloon(ctx context.Context, p *VM, conf *pveconf.Guest)
 	if !s.HasBalloon() {
 		return true, nil
 	}
-	l, lends, err := lender(ctx, s.VMID, p, conf)
+	l, reclaimable, err := balloonGuest(ctx, s.VMID, p, conf)
 	if err != nil {
 		return false, err
 	}
-	if !lends {
+	if !reclaimable {
 		return true, p.SetBalloon(ctx, s.MemoryMiB)
 	}
 	// Apply only the new limits. The next round of Balloons accounts for the node's memory.

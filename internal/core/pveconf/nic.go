@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Net is a network card of a guest: net[n].
+// Net is a guest's NIC: net[n].
 type Net struct {
 	Key      string // "net0"
 	Model    string // "virtio", "e1000" …
@@ -14,14 +14,14 @@ type Net struct {
 	Firewall bool
 	LinkDown bool
 	MTU      int     // 0: QEMU's default; 1: the bridge's
-	Tag      int     // VLAN of the card, 0 for none
+	Tag      int     // VLAN of the NIC, 0 for none
 	Trunks   []Range // VLANs that pass through, each once and in order; nil for all
 	Rate     float64 // megabytes a second, 0 is no limit
 	Queues   int     // 0 is one
 	Props    Props
 }
 
-// NetFormat is the format of a network card's property string.
+// NetFormat returns the format of a NIC's property string.
 func NetFormat() Format { return formatOf("net0") }
 
 // ParseNet reads the value of net[n].
