@@ -1,8 +1,9 @@
-// Package drain decides in which order guests leave a node while they run, and how many of them at once.
+// Package drain decides the order in which running guests migrate off a node, and how many migrate at once.
 //
-// It is pure. Where they go is package place's, how they get there package migrate's.
+// It is pure. Package place chooses the targets, and package migrate runs the migrations.
 //
-// Invariant: as long as guests wait, one moves, however small the budget. Start reading with [Budget.Next].
+// Invariant: however small the memory and bandwidth limits, one guest migrates while any are waiting. Start reading
+// with [Budget.Next].
 package drain
 
 import (
@@ -13,28 +14,28 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Budget is what all guests that leave a node may take together.
+// Budget limits all migrations off a node together.
 type Budget struct {
-	// Parallel is how many move at once; 0 lets none begin.
+	// Parallel is the number of concurrent migrations; with 0, none starts.
 	Parallel int
-	// MemoryMiB is how much memory those may have that move at once; 0 is no bound. A guest that has more goes alone.
+	// MemoryMiB limits the total memory of migrating guests; 0 means no limit. A larger guest migrates on its own.
 	MemoryMiB int64
-	// BandwidthMiB a second is what all moves together may send; 0 is no bound.
+	// BandwidthMiB limits the total bandwidth, in MiB/s; 0 means no limit.
 	BandwidthMiB int64
 }
 
-// DefaultBudget is for moves of which nobody said more. Three keep the network busy while one of them starts and another ends; with
-// more each only takes longer, and so dirties more that is sent again.
+// DefaultBudget returns the default limits. Three migrations keep the network busy while one starts and another
+// finishes. With more, each takes longer and so has to resend more dirty memory.
 func DefaultBudget() Budget { return Budget{Parallel: 3} }
 
-// Guest is one that leaves.
+// Guest is a guest to be migrated.
 type Guest struct {
 	VMID      model.VMID
 	MemoryMiB int64
-	DirtyMiB  int64 // that it writes to each second, as far as is known
+	DirtyMiB  int64 // estimated dirty rate, per second
 }
 
-// ShareMiB is what one move may send a second; 0 is no bound.
+// ShareMiB returns the bandwidth limit of one migration in MiB/s; 0 means no limit.
 func (b Budget) ShareMiB() int64 {
 	if b.BandwidthMiB == 0 {
 		return 0
@@ -42,10 +43,11 @@ func (b Budget) ShareMiB() int64 {
 	return max(b.BandwidthMiB/int64(max(b.Parallel, 1)), 1)
 }
 
-// assumedMiB is what a network of 10 Gbit/s carries in a second, for the order where no bandwidth was said.
+// assumedMiB is the throughput of a 10 Gbit/s network in MiB/s. It is used for ordering if there is no bandwidth limit.
 const assumedMiB = 1000
 
-// seconds is about how long g takes: what it dirties meanwhile is sent too. Infinite if it dirties more than can be sent.
+// seconds estimates the migration time of g, including memory dirtied meanwhile. It is infinite if the dirty rate
+// reaches the bandwidth.
 func (b Budget) seconds(g Guest) float64 {
 	speed := cmp.Or(b.ShareMiB(), assumedMiB) - g.DirtyMiB
 	if speed <= 0 {
@@ -54,8 +56,8 @@ func (b Budget) seconds(g Guest) float64 {
 	return float64(g.MemoryMiB) / float64(speed)
 }
 
-// Next is who goes now; false if all had better wait. The quickest go first, so that soon only few guests depend on the node, and
-// those that dirty most come when the others are gone.
+// Next returns the guest to migrate now, or false if all must wait. The quickest go first, so that few guests depend on
+// the node for long, and those with the highest dirty rate go last.
 func (b Budget) Next(waiting, moving []Guest) (model.VMID, bool) {
 	if len(moving) >= b.Parallel || len(waiting) == 0 {
 		return 0, false

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// guests are small and quiet, small and busy, large, and one that dirties more than any network carries.
+// guests returns a small idle guest, a small busy one, a large one, and one whose dirty rate exceeds any network.
 func guests() []drain.Guest {
 	return []drain.Guest{
 		{VMID: 100, MemoryMiB: 16384},
@@ -21,8 +21,8 @@ func guests() []drain.Guest {
 	}
 }
 
-// begun lets as many go as may, and says who.
-func begun(b drain.Budget, waiting []drain.Guest) (out []model.VMID, left []drain.Guest) {
+// startAll starts as many migrations as the budget allows.
+func startAll(b drain.Budget, waiting []drain.Guest) (out []model.VMID, left []drain.Guest) {
 	var moving []drain.Guest
 	for {
 		id, ok := b.Next(waiting, moving)
@@ -46,7 +46,7 @@ func TestGuestsLeaveInOrderAndWithinTheBudget(t *testing.T) {
 		"one goes, however large":                      {drain.Budget{Parallel: 9, MemoryMiB: 1}, []model.VMID{103}},
 		"none yet":                                     {drain.Budget{}, nil},
 	} {
-		got, _ := begun(c.budget, guests())
+		got, _ := startAll(c.budget, guests())
 		if diff := cmp.Diff(c.want, got); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}

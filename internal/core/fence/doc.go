@@ -1,12 +1,10 @@
-// Package fence decides what counts as a proof that a node's guests are dead,
-// or that the storage refuses them, so that they may be started elsewhere before
-// the node's lease is over.
+// Package fence decides what proves that a node's guests are dead or blocked from their storage, so that they may be
+// started elsewhere before the node's lease expires.
 //
-// It is pure: it reads no clock, asks no BMC and starts no goroutine. All times
-// are on the CLOCK_BOOTTIME of the machine that asks. The drivers and the race
-// between them are in internal/ha/fence; why no fault of a BMC makes
-// anything worse than the lease stands in internal/ha/fence/DESIGN.md.
+// It is pure: it reads no clock, contacts no BMC and starts no goroutine. All times are on the caller's CLOCK_BOOTTIME.
+// The drivers, and the code that runs them concurrently, are in internal/ha/fence. Its DESIGN.md explains why a faulty
+// BMC is never worse than relying on the lease.
 //
-// Invariant: what is doubtful is no proof. A proof that is refused costs the rest of the
-// lease and nothing else. Start reading with [Judge], then [Proof].
+// Invariant: doubtful evidence is not a proof. Rejecting a proof only costs the rest of the lease. Start reading with
+// [Judge], then [Proof].
 package fence

@@ -11,123 +11,123 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Why evidence is no proof. Errors of [Judge] and of the drivers are one of these, or
-// the driver's own failure to reach its device.
+// Reasons for rejecting evidence. [Judge] and the drivers return one of these, unless a driver cannot reach its device.
 var (
-	// ErrNotOff: the node has power, or the device does not say.
+	// ErrNotOff means that the node is powered on, or that its state is unknown.
 	ErrNotOff = errors.New("the node is not off")
-	// ErrNotVerified: "off" was read once, or twice without the gap between.
+	// ErrNotVerified means that "off" was read only once, or that the readings were too close together.
 	ErrNotVerified = errors.New("the power-off state was not confirmed by a second reading")
-	// ErrStranger: the device belongs to another machine.
+	// ErrWrongMachine means that the device belongs to another machine.
 	ErrStranger = errors.New("the BMC belongs to another machine")
-	// ErrUnidentified: nobody can say whose device it is.
+	// ErrUnidentified means that the device cannot be matched to a machine.
 	ErrUnidentified = errors.New("the BMC cannot be identified")
-	// ErrRehearsalFailed: the method's last rehearsal failed, or one that it needs was never made.
+	// ErrTestFailed means that the method's last fence test failed, or that a required test was never run.
 	ErrRehearsalFailed = errors.New("the fence device has not passed a test")
-	// ErrAlive: something was heard of the node after the evidence.
+	// ErrAlive means that a sign of life arrived from the node after the evidence.
 	ErrAlive = errors.New("the node showed signs of life afterwards")
-	// ErrNotCovered: the method can prove nothing about any guest of the node.
+	// ErrNotCovered means that the method cannot fence any guest of the node.
 	ErrNotCovered = errors.New("no guest is covered")
 )
 
-// Kind says what a method does.
+// Kind is the mechanism of a fence method.
 type Kind string
 
-// Power switches the machine off; Storage has the storage refuse the machine.
+// Power switches the machine off; Storage blocklists it on the storage.
 const (
 	Power   Kind = "power"
 	Storage Kind = "storage"
 )
 
-// PowerState is a machine's power as its BMC tells it.
+// PowerState is a machine's power state as reported by its BMC.
 type PowerState string
 
-// Unknown is every answer that is neither on nor off, "powering off" too.
+// The power states. Unknown covers everything but on and off, including "powering off".
 const (
 	Unknown PowerState = "unknown"
 	On      PowerState = "on"
 	Off     PowerState = "off"
 )
 
-// Reading is one answer of a BMC.
+// Reading is one power state response from a BMC.
 type Reading struct {
 	Power PowerState `json:"power"`
-	// UUID is the system UUID that the BMC names, "" if it names none.
+	// UUID is the system UUID that the BMC reports, or "".
 	UUID string `json:"uuid,omitempty"`
-	// Asked is when the question was sent, Answered when the answer was there.
+	// Asked is when the request was sent, and Answered when the response arrived.
 	Asked    time.Duration `json:"asked_ns"`
 	Answered time.Duration `json:"answered_ns"`
 }
 
-// Refusal is what a storage was seen to refuse: the proof of the Storage kind.
+// Blocklisting is the evidence of a Storage method: the storage has blocklisted the node.
 type Refusal struct {
-	// At is when the entries were seen in the storage's list.
+	// At is when the entries were seen in the blocklist.
 	At time.Duration `json:"at_ns"`
-	// Guests are those that the refusal covers.
+	// Guests are the guests that can no longer write.
 	Guests []model.VMID `json:"guests"`
 }
 
-// Method is what the judgement has to know about a configured method.
+// Method is the part of a configured fence method that [Judge] needs.
 type Method struct {
-	Name string `json:"name"` // its section, "redfish: n2-bmc"
+	Name string `json:"name"` // the configuration section, such as "redfish: n2-bmc"
 	Node string `json:"node"`
 	Kind Kind   `json:"kind"`
-	// UUID is the system UUID that the BMC must name, "" if none is known.
+	// UUID is the system UUID that the BMC must report, or "" if unknown.
 	UUID string `json:"uuid,omitempty"`
-	// AnyUUID: a person said that this BMC cannot be identified and is to be trusted once it was rehearsed by switching.
+	// AnyUUID means that the operator has declared the BMC unidentifiable. It is trusted after a power-off test.
 	AnyUUID bool `json:"any_uuid,omitempty"`
-	// Gap is for how long off must last as a person asked for it, 0 for none; see OffFor.
+	// Gap is the configured time for which the node must read as off, or 0; see OffFor.
 	Gap time.Duration `json:"gap_ns"`
-	// Digest names the configuration, so that a rehearsal of another one does not count.
+	// Digest identifies the configuration, so that a test of a different one does not count.
 	Digest string `json:"digest"`
-	// Rehearsal is the last one; the zero value for none.
+	// LastTest is zero if the method was never tested.
 	Rehearsal Rehearsal `json:"rehearsal"`
-	// Useless says why the method can prove nothing in this cluster, "" if it can.
+	// Useless is the reason why the method cannot prove anything in this cluster, or "".
 	Useless string `json:"useless,omitempty"`
 }
 
-// Rehearsal is how a method was tried. It is kept as JSON.
+// TestResult is the result of a fence test. It is stored as JSON, where a test is called a rehearsal.
 type Rehearsal struct {
 	Method string `json:"method"`
 	Digest string `json:"digest"`
-	At     int64  `json:"at"` // Unix seconds; 0 if there was none
-	// Switched: the node really was switched off, rather than only asked about, and stayed silent.
+	At     int64  `json:"at"` // Unix seconds; 0 if never tested
+	// Switched means that the test powered the node off, rather than only querying it, and that the node stopped
+	// responding.
 	Switched bool `json:"switched,omitempty"`
-	// Refuted: one by switching failed after the order. What only asks cannot tell whether that is mended, so this stays until one by
-	// switching passes; Failed is set.
+	// Refuted means that a power-off test failed after the command was sent. A query cannot show that the fault is
+	// repaired, so Refuted and Failed stay set until a power-off test passes.
 	Refuted bool `json:"refuted,omitempty"`
-	// Failed is why it failed, "" if it did not.
+	// Failed is the reason for the failure, or "".
 	Failed string `json:"failed,omitempty"`
-	// Early is how long after the first "off" the node was still heard of.
+	// Early is how long signs of life kept arriving after the first "off" reading.
 	Early time.Duration `json:"early_ns,omitempty"`
-	// Took is how long the method needed for its proof, or for its answer.
+	// Took is how long the method needed for its proof or response.
 	Took time.Duration `json:"took_ns,omitempty"`
 }
 
-// Grade says how much a method is worth, for people.
+// Grade tells the operator how far a method can be trusted.
 type Grade string
 
-// Grades, best first. The last proves nothing.
+// The grades, best first. An Unusable method proves nothing.
 const (
-	Rehearsed    Grade = "rehearsed"    // identified, and its last rehearsal passed
-	Untried      Grade = "untried"      // identified, and never rehearsed as it is configured now
-	Unidentified Grade = "unidentified" // trusted by a person's word and a rehearsal that switched
+	Rehearsed    Grade = "rehearsed"    // identified, and the last test passed
+	Untried      Grade = "untried"      // identified, and never tested in its current configuration
+	Unidentified Grade = "unidentified" // trusted because of AnyUUID and a power-off test
 	Worthless    Grade = "worthless"
 )
 
-// counts says whether the rehearsal was of this configuration.
-func (m Method) counts() bool { return m.Rehearsal.At != 0 && m.Rehearsal.Digest == m.Digest }
+// testIsCurrent reports whether the last test used the current configuration.
+func (m Method) testIsCurrent() bool { return m.Rehearsal.At != 0 && m.Rehearsal.Digest == m.Digest }
 
-// Grade is what the method is worth as it is configured and rehearsed. For a Worthless one the error says why.
+// Grade rates the method by its configuration and last test. For Unusable, the error gives the reason.
 func (m Method) Grade() (Grade, error) {
 	known := m.Kind == Storage || ValidUUID(m.UUID)
 	switch {
 	case m.Useless != "":
 		return Worthless, fmt.Errorf("%w: %s", ErrNotCovered, m.Useless)
-	case m.counts() && m.Rehearsal.Failed != "":
+	case m.testIsCurrent() && m.Rehearsal.Failed != "":
 		return Worthless, fmt.Errorf("%w: the last test failed: %s; %s",
 			ErrRehearsalFailed, m.Rehearsal.Failed, m.remedy())
-	case known && m.counts():
+	case known && m.testIsCurrent():
 		return Rehearsed, nil
 	case known:
 		return Untried, nil
@@ -135,14 +135,14 @@ func (m Method) Grade() (Grade, error) {
 		return Worthless, fmt.Errorf(
 			"%w: the system UUID of %s is unknown; set uuid in ha/fence.cfg to the UUID that the BMC reports",
 			ErrUnidentified, m.Node)
-	case m.counts() && m.Rehearsal.Switched:
+	case m.testIsCurrent() && m.Rehearsal.Switched:
 		return Unidentified, nil
 	}
 	return Worthless, fmt.Errorf("%w: with uuid any, it is trusted only after a test that powers %s off",
 		ErrRehearsalFailed, m.Node)
 }
 
-// remedy says what makes a method count again whose rehearsal failed.
+// remedy tells the operator how to make the method usable after a failed test.
 func (m Method) remedy() string {
 	if m.Rehearsal.Refuted {
 		return "repair the device and test it by powering " + m.Node + " off"
@@ -150,22 +150,22 @@ func (m Method) remedy() string {
 	return "repair the device and test it again"
 }
 
-// How long off must last where nobody says otherwise. Power supplies hold for some 20 ms, but a BMC may
-// say what it was told to do rather than what is. So one that nobody saw switching is given long.
+// The default times for which a node must read as off. Power supplies hold up for about 20 ms, but a BMC may report the
+// commanded state instead of the actual one, so the time is long until a power-off test has been run.
 const (
-	RehearsedGap = 500 * time.Millisecond // core/ha's Params.Confirm, so that one answer is enough
+	RehearsedGap = 500 * time.Millisecond // equals core/ha's Params.Confirm, so that one result is enough
 	UntriedGap   = 2 * time.Second
 )
 
-// OffFor is how long off must last to be believed: the gap asked for or a default. A gap shorter than UntriedGap counts only for a method whose
-// rehearsal, of either sort, passed: what nobody tried is not believed sooner because somebody wrote so. A rehearsal by switching shortens the
-// default, and off must then last for twice the time at least by which the BMC was seen to say off too early.
+// OffFor returns how long the node must read as off: the configured gap or a default. A gap shorter than UntestedGap
+// applies only after a passed test of either kind. A power-off test shortens the default, and sets a minimum of twice
+// the time by which the BMC reported "off" too early.
 func (m Method) OffFor() time.Duration {
-	rehearsed := m.counts() && m.Rehearsal.Failed == ""
-	switched := m.counts() && m.Rehearsal.Switched
+	passed := m.testIsCurrent() && m.Rehearsal.Failed == ""
+	switched := m.testIsCurrent() && m.Rehearsal.Switched
 	gap := m.Gap
 	switch {
-	case gap > 0 && !rehearsed:
+	case gap > 0 && !passed:
 		gap = max(gap, UntriedGap)
 	case gap > 0:
 	case switched:
@@ -179,56 +179,56 @@ func (m Method) OffFor() time.Duration {
 	return gap
 }
 
-// Digest names a configuration's text.
+// Digest returns a short hash of a method's configuration.
 func Digest(text []byte) string {
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:8])
 }
 
-// Evidence is what a method brought back: readings of a BMC in their order, or a refusal.
+// Evidence is the result of running a method: BMC readings in order, or a blocklisting.
 type Evidence struct {
 	Readings []Reading `json:"readings,omitempty"`
 	Refusal  *Refusal  `json:"refusal,omitempty"`
 }
 
-// SignKind is how a node was heard of.
+// SignKind is the source of a sign of life.
 type SignKind string
 
-// A beacon came by the network, a renewal through the store.
+// A heartbeat arrives over the network, a renewal through the store.
 const (
 	Beacon  SignKind = "beacon"
 	Renewal SignKind = "renewal"
 )
 
-// Sign is the last time that something was heard of a node; only the newest of a kind matters.
+// Sign is a sign of life from a node. Only the newest of each kind matters.
 type Sign struct {
 	Kind SignKind      `json:"kind"`
 	At   time.Duration `json:"at_ns"` // when it arrived
 }
 
-// Proof says that guests of a node cannot write any more.
+// Proof states that guests of a node can no longer write.
 type Proof struct {
 	Node   string `json:"node"`
 	Method string `json:"method"`
 	Kind   Kind   `json:"kind"`
 	Grade  Grade  `json:"grade"`
-	// Since is the instant after which nothing may have been heard of the node.
+	// Since is when the proof begins. A sign of life from then on voids a Power proof.
 	Since time.Duration `json:"since_ns"`
-	// Lasted is how long off was read for, between the first reading and the last.
+	// Lasted is the time between the first and the last "off" reading.
 	Lasted time.Duration `json:"lasted_ns,omitempty"`
-	// Guests are those that it covers; nil for all of the node.
+	// Guests are the covered guests; nil means all guests of the node.
 	Guests []model.VMID `json:"guests,omitempty"`
 }
 
-// Covers says whether a guest of the node may be started elsewhere on this proof.
+// Covers reports whether the proof allows a guest of the node to be started elsewhere.
 func (p Proof) Covers(id model.VMID) bool { return p.Kind == Power || slices.Contains(p.Guests, id) }
 
-// VoidedBy says whether a sign of the node contradicts the proof. A machine that is off does not speak; one that the storage
-// refuses may well speak. Whoever uses a proof holds it against the newest signs once more.
+// VoidedBy reports whether a sign of life contradicts the proof. A powered-off node sends none, but a blocklisted node
+// may. Callers must check the newest signs again before they act on a proof.
 func (p Proof) VoidedBy(s Sign) bool { return p.Kind == Power && s.At >= p.Since }
 
-// Judge says whether what a method brought back is a proof, given when the node was last heard of. Its errors
-// are the sentinels of this package, with the reason.
+// Judge returns the proof that the evidence amounts to, given the node's latest signs of life. Its errors wrap the
+// sentinels of this package.
 func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 	grade, err := m.Grade()
 	if err != nil {
@@ -236,9 +236,9 @@ func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 	}
 	p := Proof{Node: m.Node, Method: m.Name, Kind: m.Kind, Grade: grade}
 	if m.Kind == Storage {
-		err = p.refused(ev.Refusal)
+		err = p.checkBlocklisting(ev.Refusal)
 	} else {
-		err = p.off(m, ev.Readings)
+		err = p.checkOff(m, ev.Readings)
 	}
 	if err != nil {
 		return Proof{}, err
@@ -251,7 +251,7 @@ func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 	return p, nil
 }
 
-func (p *Proof) refused(r *Refusal) error {
+func (p *Proof) checkBlocklisting(r *Refusal) error {
 	if r == nil {
 		return fmt.Errorf("%w: %s can still access the storage", ErrNotOff, p.Node)
 	}
@@ -262,9 +262,9 @@ func (p *Proof) refused(r *Refusal) error {
 	return nil
 }
 
-// off demands that the newest readings all say off, from the right machine, and that the first and the last of
-// them are the gap apart.
-func (p *Proof) off(m Method, readings []Reading) error {
+// checkOff requires that all readings come from the right machine, and that they end with a run of "off" readings that
+// spans m.OffFor.
+func (p *Proof) checkOff(m Method, readings []Reading) error {
 	if len(readings) == 0 {
 		return fmt.Errorf("%w: the power state was not read", ErrNotOff)
 	}
@@ -287,14 +287,14 @@ func (p *Proof) off(m Method, readings []Reading) error {
 	return nil
 }
 
-// Verified says whether the readings need no further one: they end with off, twice, the gap apart.
+// Verified reports whether the readings suffice: they end with at least two "off" readings that span m.OffFor.
 func Verified(m Method, readings []Reading) bool {
 	p := Proof{}
-	return p.off(m, readings) == nil
+	return p.checkOff(m, readings) == nil
 }
 
-// Identify compares the UUID that a BMC names with the node's. nil: it is the node's, or a person said that
-// it cannot be told. ErrStranger, ErrUnidentified otherwise.
+// Identify compares the UUID that a BMC reports with the node's. It returns nil if they match or no comparison is
+// required, and otherwise ErrWrongMachine or ErrUnidentified.
 func (m Method) Identify(uuid string) error {
 	switch {
 	case m.Kind == Storage || m.AnyUUID && !ValidUUID(m.UUID):
@@ -317,11 +317,11 @@ func (m Method) Identify(uuid string) error {
 	return nil
 }
 
-// Disk is one disk of a guest, as far as fencing by its storage goes.
+// Disk is the part of a guest's disk that matters for storage fencing.
 type Disk struct {
 	Storage  string
 	Writable bool
-	// Image is the RBD image, "pool/name"; "" on another kind of storage.
+	// Image is the RBD image as "pool/name", or "" on other storage types.
 	Image string
 }
 
@@ -331,15 +331,15 @@ type Guest struct {
 	Disks []Disk
 }
 
-// Dead says that a node's guests are dead: it killed them, and registered with a newer epoch after that, or it was
-// off. Only what that transaction wrote may be made into one.
+// Dead states that a node's guests are dead: the node killed them or was powered off, and then registered with a newer
+// epoch. Construct it only from the record that this registration wrote.
 type Dead struct {
 	Node  string
 	Epoch uint64
 }
 
-// AllOn says whether a guest with these disks can be kept from writing by the storages alone: it has a writable disk,
-// and every writable one is on one of them. It is the one meaning of "all writable disks on RBD".
+// AllOn reports whether the given storages suffice to stop a guest from writing: it has a writable disk, and all its
+// writable disks are on them. It is the only definition of "all writable disks on RBD".
 func AllOn(storages []string, disks []Disk) bool {
 	writable := 0
 	for _, d := range disks {

@@ -14,13 +14,13 @@ import (
 const (
 	uuid     = "4c4c4544-004a-3810-8051-b4c04f433232"
 	other    = "4c4c4544-004a-3810-8051-b4c04f433299"
-	smbios   = "44454c4c-4a00-1038-8051-b4c04f433232" // uuid with its first three fields turned round
-	reversed = "3232434f-c0b4-5180-1038-4a0044454c4c" // uuid turned round as a whole
+	smbios   = "44454c4c-4a00-1038-8051-b4c04f433232" // uuid with its first three fields reversed
+	reversed = "3232434f-c0b4-5180-1038-4a0044454c4c" // uuid fully reversed
 )
 
 const ms = time.Millisecond
 
-// bmc is a method that is identified, rehearsed without switching, and wants off to last 400 ms.
+// bmc returns an identified method that has passed a query-only test and has a gap of 400 ms.
 func bmc() fence.Method {
 	return fence.Method{
 		Name: "ipmi: b", Node: "n2", Kind: fence.Power, UUID: uuid, Gap: 400 * ms, Digest: "d1", Rehearsal: fence.Rehearsal{Digest: "d1", At: 5},

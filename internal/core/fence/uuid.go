@@ -17,7 +17,7 @@ func parseUUID(s string) (u [16]byte, ok bool) {
 	return u, true
 }
 
-// ValidUUID says whether s is a UUID that can tell machines apart: not the ones that boards have whose maker set none.
+// ValidUUID reports whether s is a UUID that identifies a machine, rather than a manufacturer's placeholder.
 func ValidUUID(s string) bool {
 	u, ok := parseUUID(s)
 	if !ok {
@@ -34,8 +34,8 @@ func ValidUUID(s string) bool {
 	return !same && !slices.Contains(placeholders, hex.EncodeToString(u[:]))
 }
 
-// SameSystem says whether two UUIDs are one machine's. BMCs, firmware and the kernel disagree about the order of
-// its bytes: as it is written, with the first three fields turned round (SMBIOS), or turned round as a whole (IPMI).
+// SameSystem reports whether two UUIDs identify the same machine. BMCs, firmware and the kernel disagree on the byte
+// order: as written, with the first three fields reversed (SMBIOS), or fully reversed (IPMI).
 func SameSystem(a, b string) bool {
 	x, okX := parseUUID(a)
 	y, okY := parseUUID(b)
@@ -47,7 +47,7 @@ func SameSystem(a, b string) bool {
 	return x == y || x == swapped(y) || x == reversed || x == swapped(reversed)
 }
 
-// swapped turns the first three fields round.
+// swapped reverses the bytes of each of the first three fields.
 func swapped(u [16]byte) [16]byte {
 	slices.Reverse(u[0:4])
 	slices.Reverse(u[4:6])

@@ -23,7 +23,7 @@ import (
 const (
 	Prefix    = "address/"
 	ConfigKey = Prefix + "config" // Config
-	// StatePrefix has the keys that describe the present moment.
+	// StatePrefix holds the runtime state.
 	StatePrefix     = Prefix + "state/"
 	HolderKey       = StatePrefix + "holder" // Holder
 	CandidatePrefix = StatePrefix + "node/"  // + name: Candidate
@@ -36,7 +36,7 @@ type Config struct {
 	Name string `json:"name,omitempty"`
 }
 
-// Holder names the node that may have the address, or none.
+// Holder names the node that may have the address, if any.
 type Holder struct {
 	Node string `json:"node"`
 }
@@ -48,8 +48,8 @@ type Rank int
 const (
 	Ready Rank = iota
 	Drained
-	// Unheard means that the node hears the others only in the cluster network. It is not [Unable], because the fault may
-	// be theirs.
+	// ClusterNetworkOnly means that the node receives heartbeats only in the cluster network. It is not [Unable],
+	// because the fault may be at the other nodes.
 	Unheard
 	Unable
 )
@@ -60,14 +60,13 @@ type Candidate struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Timing has the times of the invariant.
+// Timing holds the durations that the invariant refers to.
 type Timing struct{ Hold, TakeAfter time.Duration }
 
 // expirySlack covers the kernel, which checks the lifetimes of addresses once a second, and the drift of clocks.
 const expirySlack = 1500 * time.Millisecond
 
-// TimingOf derives the times from a cluster's lease. They are shorter than it, so that the address moves before HA
-// restarts a guest.
+// TimingOf derives the timing from a cluster's lease, such that the address moves before HA restarts a guest.
 func TimingOf(p lease.Params) Timing {
 	hold := max(p.Lease*2/5, 3*time.Second) // lifetimes are whole seconds, and must outlast a late renewal
 	return Timing{Hold: hold, TakeAfter: hold + expirySlack}
@@ -82,7 +81,7 @@ type View struct {
 	Holder string
 	// Owned means that this agent wrote the holder's record, and has not tried to release it.
 	Owned bool
-	// HolderLive is the holder's liveness record, and Silent the time for which this node has seen no renewal in it.
+	// HolderLive is the holder's liveness record, and SinceRenewal how long this node has seen no renewal of it.
 	HolderLive model.Live
 	Silent     time.Duration
 }
@@ -105,7 +104,7 @@ func Decide(v View, t Timing) Action {
 		suitable = suitable && v.Own <= other
 	}
 	mine := v.Holder == v.Self
-	// A fence that covers only some guests is a storage's, and the node may still run.
+	// A fence that covers only some guests is a blocklist entry, so the node may still be running.
 	off := v.HolderLive.Fenced && v.HolderLive.Covers == ""
 	switch {
 	case mine && !suitable:

@@ -89,7 +89,7 @@ const (
 func (t Timing) Judge(own Generation, markers []Marker, seenFor time.Duration) (step Step, newest Generation) {
 	newest, step = own, Claim
 	if own.Number == 0 {
-		step = Use // nothing came before
+		step = Use // no earlier generation exists
 	}
 	for _, m := range markers {
 		switch {

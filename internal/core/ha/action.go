@@ -6,62 +6,65 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Action is something for the agent to do. Each one but Wake is answered by exactly one ActionDone or ActionFailed,
-// also when the agent gave up. Actions of one list may be carried out in order or at the same time.
+// Action is a request to the agent. Every action except Wake must be answered by exactly one ActionDone, ActionFailed
+// or FenceResult, even if the agent gives up. The actions of one Step may be executed in order or concurrently.
 type Action interface {
-	// Key names what the action is about. There is never more than one unanswered action with the same key.
+	// Key identifies the subject of the action. At most one action per key is unanswered at a time.
 	Key() string
-	// Why is a sentence for the log: what is done, to what, and for what reason.
+	// Why returns a log message with the action, its subject and the reason.
 	Why() string
 }
 
-// Compare is one condition of an action's transaction: the key's last revision, 0 for a key that must not exist.
+// Compare is one condition of an action's transaction: the key's last revision, or 0 if the key must not exist.
 type Compare struct {
 	Key      string
 	Revision int64
 }
 
-// TakeManager puts ha/manager. Manager is the value.
+// TakeManager writes Manager to ha/manager.
 type TakeManager struct {
 	IfRevision int64
 	Manager    model.Manager
 	Reason     string
 }
 
-// Cut fences Node: it puts NewLive under live/<node>, provided the record is still the one that was silent for the lease, or that the
-// proof is about.
+// FenceNode writes NewLive to live/<node>, provided that the record is still the one whose lease expired, or to which
+// the proof refers.
 type Cut struct {
 	Node         string
 	LiveRevision int64
 	NewLive      model.Live
 	Reason       string
-	// Method, Silence and Left are only for the failover history: the fence device that gave the proof ("" for the
+	// Method, Unresponsive and Left are only for the failover history: the fence device that gave the proof ("" for the
 	// lease), the time since the node's last sign of life, and whether it had shut down gracefully.
 	Method  string
 	Silence time.Duration
 	Left    bool
 }
 
-// AskFence asks a method whether Node has power, without changing anything. It is answered by FenceResult or ActionFailed. The
-// agent makes sure that the one who answers is the node's own (its system UUID) and gives up soon: Params.Ask goes on without it.
+// QueryPower asks a fence device for the power state of Node, and changes nothing. It is answered by FenceResult or
+// ActionFailed. The agent must check the system UUID to make sure that the device belongs to the node, and must use a
+// short timeout. The manager does not wait for the response.
 type AskFence struct {
 	Node, Method string
 	Reason       string
 }
 
-// Shoot has a method switch Node off, or blocklist it. A blocklist entry is answered by FenceResult when it was verified; else by ActionDone, and whether the
-// node has power is asked for afterwards. No transaction voids a shot, so right before it the agent makes sure by linearizable reads that live/<node>
-// still has LiveRevision and that this node is still the manager, that its own lease is valid, and that nothing was heard of the node since the action was given
-// out. If that is not so: FailConflict.
+// TriggerFence makes a fence device power Node off or blocklist it. A verified blocklist entry is answered by
+// FenceResult. A power-off is answered by ActionDone, and the manager then queries the power state.
+//
+// No transaction can undo this action. So directly before it, the agent must check that live/<node> still has
+// LiveRevision and that this node is still the manager (by linearizable reads), that its own lease is valid, and that
+// the node has shown no sign of life since the action was issued. Otherwise it answers FailConflict.
 type Shoot struct {
 	Node, Method string
-	// Blocklist is that of the method.
+	// Blocklist is the method's FenceMethod.Blocklist.
 	Blocklist    bool
 	LiveRevision int64
 	Reason       string
 }
 
-// NoteHistory puts ha/history/<node>.
+// WriteHistory writes ha/history/<node>.
 type NoteHistory struct {
 	Node     string
 	Revision int64
@@ -69,7 +72,7 @@ type NoteHistory struct {
 	Reason   string
 }
 
-// DropCommand deletes a command that cannot be carried out.
+// DropCommand deletes a command that cannot be executed.
 type DropCommand struct {
 	VMID     model.VMID
 	Kind     string
@@ -77,52 +80,56 @@ type DropCommand struct {
 	Reason   string
 }
 
-// Move puts a guest's file under To's path, deletes it under From's, and writes protected/<vmid> = {To}.
+// Recover reassigns a fenced node's guest. It moves the configuration from From's path to To's, and writes
+// protected/<vmid> = {To}.
 type Move struct {
 	VMID     model.VMID
 	From, To string
-	// LiveRevision is that of From's record, which says Fenced. ToRevision is that of node/<To>, so that
-	// nothing moves to a node that was removed meanwhile.
+	// LiveRevision is that of From's fenced liveness record. ToRevision is that of node/<To>, so that no guest is
+	// assigned to a node that was removed meanwhile.
 	LiveRevision, ConfigRevision, ProtectedRevision, ToRevision int64
 	Reason                                                      string
 	Kind                                                        string
-	// DropLock: the configuration's lock is of a task that died with From (backup, migrate, snapshot …) and is removed from the file.
+	// DropLock removes the configuration lock of a task that died with From; see [IsStaleLock].
 	DropLock bool
-	// Copy is what the guest goes on from, nil if To finds its own disks. Then failover/<vmid>/<From> is written, too.
+	// Replica is the replica that the guest fails over to, or nil on shared storage. If it is set, the transaction also
+	// writes failover/<vmid>/<From>.
 	Copy *Copy
 }
 
-// ClearIntent deletes intent/<vmid>: the migration is decided in favour of the node that has the file.
+// ClearIntent deletes intent/<vmid>, which decides the migration in favour of the current owner.
 type ClearIntent struct {
 	VMID     model.VMID
 	Revision int64
 	Reason   string
 }
 
-// SetStatus puts Status under ha/service/<sid>. Reason is in it.
+// SetStatus writes Status, which includes the reason, to ha/service/<sid>.
 type SetStatus struct {
 	VMID       model.VMID
 	IfRevision int64
 	Status     Status
 	Kind       string
-	// Command is the revision of the command that the status acts on, and that the transaction deletes; 0 for none.
+	// Command is the revision of the command that the transaction consumes, or 0.
 	Command int64
 }
 
-// Acknowledge puts a guest under the guard: the agent has the guard protect it, waits until that is confirmed, and then writes
-// protected/<vmid> = {Node} comparing Revision and the guest's file. The agent must not start the guest in between: it
-// holds the guest's lock from before until after.
+// Acknowledge puts a guest under the guard. The agent registers it with the guard, waits for the confirmation, and then
+// writes protected/<vmid> = {Node}, comparing Revision and the guest's configuration. It must hold the guest's lock
+// throughout, so that the guest cannot start in between.
 type Acknowledge struct {
 	VMID                     model.VMID
 	Node                     string // this node
 	Revision, ConfigRevision int64
-	// Written: the record stands already, only the guard does not have the guest. Then nothing is written.
+	// Written means that the record already exists and only the registration with the guard is missing. Nothing is
+	// written then.
 	Written bool
 	Reason  string
 	Kind    string
 }
 
-// Unacknowledge takes a guest from the guard: the agent deletes protected/<vmid> comparing Revision, and only then tells the guard.
+// Unacknowledge releases a guest from the guard. The agent deletes protected/<vmid>, comparing Revision, and only then
+// tells the guard.
 type Unacknowledge struct {
 	VMID     model.VMID
 	Revision int64
@@ -130,49 +137,55 @@ type Unacknowledge struct {
 	Kind     string
 }
 
-// Start starts a guest by the agent's one start path, which holds the guest's lock and reads the store linearizably: the file is under this node's
-// path, no intent, the lease valid, the epoch current, the requested state still started; then the pills, then guard.Protect if protected/<vmid> names this node,
-// then QEMU. A guest that runs already is ActionDone; a condition that does not hold is FailConflict, an image lock FailLocked.
+// Start starts a guest through the agent's only start path. That path holds the guest's lock and checks linearizably
+// that this node owns the guest, no migration intent exists, the lease is valid, the epoch is current and the requested
+// state is still started. It then writes the fence markers, calls guard.Protect if protected/<vmid> names this node,
+// and starts the process.
+//
+// The answer is ActionDone if the guest is already running, FailConflict if a check fails, and FailLocked if an image
+// is locked.
 type Start struct {
 	VMID    model.VMID
 	Attempt int // counted from 1 since the guest last ran stably
-	// Pills are to be written on each shared storage of the guest before QEMU starts.
+	// FenceMarkers must be written to each shared storage of the guest before its process starts.
 	Pills  []Pill
 	Reason string
 	Kind   string
 }
 
-// Pill tells the guard of a node that was fenced, through the storage, to kill what it froze.
+// FenceMarker tells a fenced node's guard, through shared storage, to kill its frozen guests.
 type Pill struct {
 	Node  string
 	Epoch uint64
 }
 
-// Stop ends a guest: shutdown, and after Timeout harder means. Its requested state is stopped or disabled, or it is relocated, or its node ends.
+// Stop shuts a guest down, and forces it off after Timeout. It is issued for the requested states stopped and disabled,
+// for a relocation, and when the node shuts down.
 type Stop struct {
 	VMID   model.VMID
 	Reason string
 	Kind   string
-	// Timeout is what a person set; 0 is the agent's own.
+	// Timeout is the user's timeout; 0 means the agent's default.
 	Timeout time.Duration
-	// Hard ends it at once: a person wants it so, or its storage is lost, and it could not shut down.
+	// Hard skips the shutdown, on the user's request or because the guest's storage is lost and it could not shut down.
 	Hard bool
-	// Target is set for a relocation, which the status of StatusRevision asks for. The agent first asks that node
-	// whether it could start the guest. If it could not, the guest keeps running, and the answer is FailRefused.
+	// Target is set for a relocation, which the status of StatusRevision requests. The agent first asks that node
+	// whether it could start the guest. If not, the guest keeps running, and the answer is FailRefused.
 	Target         string
 	StatusRevision int64
 }
 
-// Reset resets a guest whose kernel panicked or whose agent is silent.
+// Reset resets a guest whose kernel has panicked or whose guest agent is unresponsive.
 type Reset struct {
 	VMID   model.VMID
 	Kind   string
 	Reason string
 }
 
-// Migrate moves a guest that runs to Target, live, by the agent's one migration path, which writes the intent first. The agent
-// makes sure by linearizable reads that the status record has StatusRevision. A guest that is on Target already is ActionDone.
-// A container with local disks is migrated too, by a restart: its disks are copied before it stops.
+// Migrate live-migrates a guest to Target through the agent's only migration path, which writes the intent first. The
+// agent must check linearizably that the status record has StatusRevision. The answer is ActionDone if the guest is
+// already on Target. A container with local disks also uses Migrate: its disks are copied, and then it restarts on
+// Target.
 type Migrate struct {
 	VMID           model.VMID
 	Kind           string
@@ -183,15 +196,16 @@ type Migrate struct {
 	WithDisks bool
 }
 
-// Handover gives a guest that does not run to another node: in one transaction its file moves to To's path and protected/<vmid>, if
-// From is in it, becomes {To}. The agent holds the guest's lock, and makes sure that no QEMU and no group of the guest is there, from before until after.
+// Handover assigns a stopped guest to another node. One transaction moves its configuration to To's path and, if
+// protected/<vmid> names From, changes that to {To}. The agent must hold the guest's lock throughout, and check that
+// the guest has no process and no cgroup.
 type Handover struct {
 	VMID                                              model.VMID
 	Kind                                              string
 	From, To                                          string // From is this node
 	ConfigRevision, ProtectedRevision, StatusRevision int64
 	ToRevision                                        int64 // of node/<To>
-	// Protected: protected/<vmid> names From and is to name To; else it is left alone.
+	// Protected means that protected/<vmid> names From and must be changed to To. Otherwise it is not written.
 	Protected bool
 	Reason    string
 	// WithDisks is set if the guest has local disks. The agent then runs an offline migration instead, which ends in
@@ -199,15 +213,15 @@ type Handover struct {
 	WithDisks bool
 }
 
-// Discard kills a QEMU that nobody is entitled to. Before, the agent holds the guest's lock and makes sure by linearizable reads that no intent for the guest
-// exists and that the guest's file is not under this node's path; with Incoming it may be, and the QEMU must still be one
-// that waits for a migration or was never continued. If that is not so: FailConflict.
+// Discard kills a guest process that must not exist. The agent holds the guest's lock and first checks linearizably
+// that there is no migration intent and that this node does not own the guest. With Incoming, this node may own it, but
+// the QEMU must still be an incoming one that was never resumed. If a check fails, the answer is FailConflict.
 type Discard struct {
 	VMID     model.VMID
 	Incoming bool
 	Reason   string
 }
 
-// Wake asks for a fresh view, or a Tick where there is none, at At. It is the last of a list, and
-// replaces the one before; a list without one cancels it.
+// Wake requests a fresh view at At, or a Tick if no view is available. It is the last action of a Step and replaces the
+// previous Wake. A Step without a Wake cancels the previous one.
 type Wake struct{ At time.Duration }

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// big is a cluster of 256 nodes in racks of 40 with 20,000 guests that run.
+// big returns a cluster of 256 nodes in racks of 40 with 20,000 running guests.
 func big(dead int) ha.View {
 	v := ha.View{
 		Revision: 1000, Quorate: true, LeaseValid: true, Manager: model.Manager{Node: "n255", Term: 1}, ManagerRevision: 5,

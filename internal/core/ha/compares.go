@@ -2,15 +2,16 @@ package ha
 
 import "sauh.dev/sauh/internal/core/model"
 
-// Compares are the conditions of the transaction, as in all that follow; every key that it writes is among them.
+// Compares returns the conditions of the transaction. For every action, they include each key that it writes.
 func (a TakeManager) Compares() []Compare { return []Compare{{model.ManagerKey, a.IfRevision}} }
 
-// Compares the silent record.
+// Compares requires the liveness record to be unchanged.
 func (a Cut) Compares() []Compare {
 	return []Compare{{model.LivePrefix + a.Node, a.LiveRevision}}
 }
 
-// Compares everything that must still be so for the guest to move.
+// Compares requires that the source is still fenced, the guest is unchanged and not migrating, and the target is still
+// a member.
 func (a Move) Compares() []Compare {
 	c := []Compare{
 		{model.LivePrefix + a.From, a.LiveRevision},
@@ -26,12 +27,12 @@ func (a Move) Compares() []Compare {
 	return c
 }
 
-// Compares the intent.
+// Compares requires the intent to be unchanged.
 func (a ClearIntent) Compares() []Compare {
 	return []Compare{{model.IntentPrefix + a.VMID.String(), a.Revision}}
 }
 
-// Compares the status record, and the command that it acts on.
+// Compares requires the status record and the consumed command to be unchanged.
 func (a SetStatus) Compares() []Compare {
 	c := []Compare{{model.HAStatusPrefix + sid(a.Kind, a.VMID), a.IfRevision}}
 	if a.Command != 0 {
@@ -40,17 +41,17 @@ func (a SetStatus) Compares() []Compare {
 	return c
 }
 
-// Compares the command.
+// Compares requires the command to be unchanged.
 func (a DropCommand) Compares() []Compare {
 	return []Compare{{model.HACommandPrefix + sid(a.Kind, a.VMID), a.Revision}}
 }
 
-// Compares the history.
+// Compares requires the history to be unchanged.
 func (a NoteHistory) Compares() []Compare {
 	return []Compare{{model.HAHistoryPrefix + a.Node, a.Revision}}
 }
 
-// Compares everything that must still be so for the guest to go where the manager said.
+// Compares requires that the guest and its status are unchanged, it is not migrating, and the target is still a member.
 func (a Handover) Compares() []Compare {
 	return []Compare{
 		{GuestKind(a.Kind).ConfigKey(a.From, a.VMID), a.ConfigRevision},
@@ -62,7 +63,7 @@ func (a Handover) Compares() []Compare {
 	}
 }
 
-// Compares the acknowledgement and the file; nothing is written if it is Written.
+// Compares requires the protection record and the configuration to be unchanged.
 func (a Acknowledge) Compares() []Compare {
 	return []Compare{
 		{model.ProtectedPrefix + a.VMID.String(), a.Revision},
@@ -70,7 +71,7 @@ func (a Acknowledge) Compares() []Compare {
 	}
 }
 
-// Compares the acknowledgement.
+// Compares requires the protection record to be unchanged.
 func (a Unacknowledge) Compares() []Compare {
 	return []Compare{{model.ProtectedPrefix + a.VMID.String(), a.Revision}}
 }

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// container is stage.guest for a container that is to run.
+// container is stage.guest for a container that is requested to run.
 func (s *stage) container(id model.VMID, node string) {
 	s.resources[id] = pveconf.HAStarted
 	s.config[id] = ha.Resource{Kind: ha.KindContainer, MaxRestart: 1, MaxRelocate: 1}

@@ -14,14 +14,15 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// The dialogue tests talk to one state machine: they change the world, say what happens, and
-// compare the actions, written as lines such as
+// The dialogue tests drive one state machine. They change the view, send events and compare the actions, written as
+// lines such as
 //
 //	move vm:100 n3→n1 [live 30 conf 100 prot 200 node 1]
 //
-// Reasons are left out, except where a test asks for them.
+// In these lines, "cut" is FenceNode, "move" is Recover, "shoot" is TriggerFence and "pill" is a fence marker. Reasons
+// are omitted unless a test checks them.
 
-// step is what both machines have.
+// step is the Step method of either machine.
 type step func(now time.Duration, ev ha.Event) []ha.Action
 
 // dialogue is a conversation with one machine.
@@ -29,11 +30,11 @@ type dialogue struct {
 	t    *testing.T
 	now  time.Duration
 	step step
-	last []ha.Action // of the last event, and those before that were not answered
+	last []ha.Action // unanswered actions
 }
 
-// says feeds ev and compares the actions.
-func (d *dialogue) says(ev ha.Event, want ...string) {
+// send sends ev and compares the actions.
+func (d *dialogue) send(ev ha.Event, want ...string) {
 	d.t.Helper()
 	actions := d.step(d.now, ev)
 	var got []string
@@ -46,8 +47,8 @@ func (d *dialogue) says(ev ha.Event, want ...string) {
 	d.last = append(d.last, actions...)
 }
 
-// given finds the action given out whose line begins with prefix, and forgets it.
-func (d *dialogue) given(prefix string) ha.Action {
+// take removes and returns the issued action whose line begins with prefix.
+func (d *dialogue) take(prefix string) ha.Action {
 	d.t.Helper()
 	for i, a := range d.last {
 		if strings.HasPrefix(line(a), prefix) {
@@ -61,15 +62,15 @@ func (d *dialogue) given(prefix string) ha.Action {
 
 func (d *dialogue) done(prefix string, revision int64, want ...string) {
 	d.t.Helper()
-	d.says(ha.ActionDone{Action: d.given(prefix), Revision: revision}, want...)
+	d.send(ha.ActionDone{Action: d.take(prefix), Revision: revision}, want...)
 }
 
 func (d *dialogue) failed(prefix string, kind ha.FailKind, reason string, want ...string) {
 	d.t.Helper()
-	d.says(ha.ActionFailed{Action: d.given(prefix), Kind: kind, Reason: reason}, want...)
+	d.send(ha.ActionFailed{Action: d.take(prefix), Kind: kind, Reason: reason}, want...)
 }
 
-// reason compares the sentence of an action that was given out.
+// reason compares the Why of an issued action.
 func (d *dialogue) reason(prefix, want string) {
 	d.t.Helper()
 	for _, a := range d.last {
@@ -83,7 +84,7 @@ func (d *dialogue) reason(prefix, want string) {
 	d.t.Errorf("no action %q was given out", prefix)
 }
 
-// line writes an action without its reason.
+// line formats an action without its reason.
 func line(a ha.Action) string {
 	switch a := a.(type) {
 	case ha.TakeManager:
@@ -101,7 +102,7 @@ func line(a ha.Action) string {
 	case ha.Unacknowledge:
 		return fmt.Sprintf("unacknowledge %s [prot %d]", a.VMID.SID(), a.Revision)
 	case ha.Start:
-		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s", a.VMID.SID(), a.Attempt, pills(a.Pills)))
+		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s", a.VMID.SID(), a.Attempt, formatMarkers(a.Pills)))
 	case ha.Stop:
 		return "stop " + a.VMID.SID()
 	case ha.Discard:
@@ -123,7 +124,7 @@ func line(a ha.Action) string {
 	}
 }
 
-func pills(ps []ha.Pill) string {
+func formatMarkers(ps []ha.Pill) string {
 	var out []string
 	for _, p := range ps {
 		out = append(out, fmt.Sprintf("pill %s:%d", p.Node, p.Epoch))
@@ -131,16 +132,16 @@ func pills(ps []ha.Pill) string {
 	return strings.Join(out, " ")
 }
 
-// managerTalk is a dialogue with n1's manager. Its world has three nodes of 16 GiB with the storage nas,
-// of which n1 manages and each renewed its record half a second ago.
-type managerTalk struct {
+// managerDialogue drives n1's manager, which is the active one. There are three nodes with 16 GiB and the storage nas,
+// and each renewed its lease half a second ago.
+type managerDialogue struct {
 	dialogue
 	v ha.View
 }
 
-func talkToManager(t *testing.T) *managerTalk {
+func newManagerDialogue(t *testing.T) *managerDialogue {
 	m := ha.New("n1", ha.DefaultParams())
-	d := &managerTalk{v: ha.View{
+	d := &managerDialogue{v: ha.View{
 		Revision: 1000, Quorate: true, LeaseValid: true,
 		Manager: model.Manager{Node: "n1", Term: 1}, ManagerRevision: 5,
 		Members: []ha.Member{member("n1", 1, 10), member("n2", 2, 20), member("n3", 3, 30)},
@@ -165,20 +166,21 @@ func member(name string, revision, liveRevision int64) ha.Member {
 	}
 }
 
-// guest adds an HA resource with 2 GiB on nas, under guard on its node; file at revision id, record at id+100.
-func (d *managerTalk) guest(id model.VMID, node string, state pveconf.HAState) {
+// guest adds a guarded HA resource with 2 GiB on nas. Its configuration has revision id, and its protection record
+// id+100.
+func (d *managerDialogue) guest(id model.VMID, node string, state pveconf.HAState) {
 	d.v.Guests = append(d.v.Guests, ha.Guest{VMID: id, Node: node, Revision: int64(id), MemoryMiB: 2048, Storages: []string{"nas"}})
 	d.v.Resources[id] = state
 	d.v.Protected[id] = ha.Protected{Protected: model.Protected{Node: node}, Revision: int64(id) + 100}
 }
 
-func (d *managerTalk) member(name string) *ha.Member {
+func (d *managerDialogue) member(name string) *ha.Member {
 	i := slices.IndexFunc(d.v.Members, func(m ha.Member) bool { return m.Name == name })
 	return &d.v.Members[i]
 }
 
-// silent lets a node be silent for so long; from 11 s on it may be taken.
-func (d *managerTalk) silent(name string, silence time.Duration) {
+// unresponsive sets the time since a node's last renewal. From 11 s on, its guests may be taken over.
+func (d *managerDialogue) unresponsive(name string, silence time.Duration) {
 	m := d.member(name)
 	m.Silence = silence
 	m.MayTake = silence >= 11*time.Second
@@ -188,16 +190,16 @@ func (d *managerTalk) silent(name string, silence time.Duration) {
 	}
 }
 
-// fenced makes the cut visible at a revision.
-func (d *managerTalk) fenced(name string, revision int64) {
+// fenced shows a node as fenced at a revision.
+func (d *managerDialogue) fenced(name string, revision int64) {
 	m := d.member(name)
 	m.Live.Epoch++
 	m.Live.Fenced, m.Live.By, m.LiveRevision = true, "n1", revision
 	d.v.Revision = max(d.v.Revision, revision)
 }
 
-// moved makes a move visible.
-func (d *managerTalk) moved(id model.VMID, to string, revision int64) {
+// moved shows a completed recovery.
+func (d *managerDialogue) moved(id model.VMID, to string, revision int64) {
 	for i := range d.v.Guests {
 		if d.v.Guests[i].VMID == id {
 			d.v.Guests[i].Node, d.v.Guests[i].Revision = to, revision
@@ -207,15 +209,15 @@ func (d *managerTalk) moved(id model.VMID, to string, revision int64) {
 	d.v.Revision = max(d.v.Revision, revision)
 }
 
-// view feeds a copy of the world, so that later changes do not reach the machine.
-func (d *managerTalk) view(want ...string) {
+// view sends a copy of the view, so that later changes do not reach the machine.
+func (d *managerDialogue) view(want ...string) {
 	d.t.Helper()
 	v := d.v
 	v.Members = slices.Clone(v.Members)
 	v.Guests = slices.Clone(v.Guests)
 	v.Protected, v.Intents, v.Statuses = clone(v.Protected), clone(v.Intents), clone(v.Statuses)
 	v.Resources = clone(v.Resources)
-	d.says(v, want...)
+	d.send(v, want...)
 }
 
 func clone[K comparable, V any](m map[K]V) map[K]V {

@@ -41,13 +41,13 @@ func (s streak) serious(p Params) bool {
 // over reports whether the action was no longer needed, because it was not repeated when it was due.
 func (s streak) over(now time.Duration, p Params) bool { return now > s.due+p.RetryMax }
 
-// trouble returns the streak of an action if it is worth showing.
-func (d *decision) trouble(a Action) (streak, bool) {
+// failure returns the streak of an action, and whether it is worth showing.
+func (d *decision) failure(a Action) (streak, bool) {
 	s := d.ledger.failing[a.Key()]
 	return s, s.serious(d.p)
 }
 
-// Refusal is a node that did not take a guest.
+// Refusal is a node that did not accept a guest.
 type Refusal struct {
 	Node   string `json:"node"`
 	Reason string `json:"reason"`

@@ -149,7 +149,7 @@ func TestAMoveThatAlwaysConflictsIsGivenUpAndTheGuestRuns(t *testing.T) {
 	} {
 		s := runningOn3(t, "")
 		attempts := s.failing(ha.FailConflict, func(_ string, a ha.Action) bool { return c.match(a) })
-		s.asks(100, ha.Command{Kind: c.command, Target: "n2"})
+		s.command(100, ha.Command{Kind: c.command, Target: "n2"})
 		s.run(15 * time.Second)
 		s.is("vm:100 n3 started runs")
 		s.wantReason(100, "failed: it is broken")
@@ -184,8 +184,8 @@ func TestAGuestThatOneTargetDeclinesGoesToTheNextAtOnce(t *testing.T) {
 func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
 	for name, cause := range map[string]func(*stage){
 		"maintenance": func(s *stage) { s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true}) },
-		"shutdown":    func(s *stage) { s.policy.Shutdown = ha.ShutdownMigrate; s.ends("n3", ha.EndsReboot) },
-		"rule":        func(s *stage) { s.ruled("node-affinity: home\n\tresources ct:100\n\tnodes n1,n2\n") },
+		"shutdown":    func(s *stage) { s.policy.Shutdown = ha.ShutdownMigrate; s.shutDown("n3", ha.EndsReboot) },
+		"rule":        func(s *stage) { s.setRules("node-affinity: home\n\tresources ct:100\n\tnodes n1,n2\n") },
 		"storage":     func(s *stage) { s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{Lost: []string{"nas"}}) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -228,12 +228,12 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := runningOn3(t, "")
-			s.ruled("node-affinity: home\n\tresources vm:100\n\tnodes " + c.nodes + "\n")
+			s.setRules("node-affinity: home\n\tresources vm:100\n\tnodes " + c.nodes + "\n")
 			c.change(s)
 			if got := ha.Look("n1", ha.DefaultParams(), s.view(s.actor("n1"))).Undone(100, "n2"); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
-			s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
+			s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
 			s.run(5 * time.Second)
 			if c.want != "" {
 				s.happened("refused vm:100: " + c.want)

@@ -30,7 +30,7 @@ func TestANodeThatHangsIsSwitchedOffAndVerified(t *testing.T) {
 	s.fencing, s.bmc = bmc, func(string) bool { return len(s.actor("n3").runs) == 0 }
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
-	s.actor("n3").up = false // it hangs: its guest runs
+	s.actor("n3").up = false // it hangs, but its guest keeps running
 	s.run(5900 * time.Millisecond)
 	s.happened("start vm:100 on n3")
 	s.run(1500 * time.Millisecond)
@@ -47,9 +47,9 @@ func TestANodeWithoutGuestsToBringBackIsNeitherAskedNorShot(t *testing.T) {
 	s.happened()
 }
 
-// fenceTalk is a dialogue with a manager about n3, which has the methods given and one guest.
-func fenceTalk(t *testing.T, methods ...ha.FenceMethod) *managerTalk {
-	d := talkToManager(t)
+// fenceDialogue returns a manager dialogue in which n3 has the given methods and one guest.
+func fenceDialogue(t *testing.T, methods ...ha.FenceMethod) *managerDialogue {
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	for i := range d.v.Members {
 		d.v.Members[i].Heard, d.v.Members[i].Beacons = 500*time.Millisecond, true
@@ -58,105 +58,105 @@ func fenceTalk(t *testing.T, methods ...ha.FenceMethod) *managerTalk {
 	return d
 }
 
-// quiet lets n3 be silent on all paths by now.
-func (d *managerTalk) quiet(silence time.Duration) {
+// noContact sets the time since n3's last sign of life on any path.
+func (d *managerDialogue) noContact(silence time.Duration) {
 	d.now = silence
-	d.silent("n3", silence)
+	d.unresponsive("n3", silence)
 	d.member("n3").Heard = silence
 }
 
-func (d *managerTalk) says3(off bool, want ...string) {
+func (d *managerDialogue) powerResult(off bool, want ...string) {
 	d.t.Helper()
-	d.says(ha.FenceResult{Action: d.given("ask n3").(ha.AskFence), Off: off}, want...)
+	d.send(ha.FenceResult{Action: d.take("ask n3").(ha.AskFence), Off: off}, want...)
 }
 
-// refused says that a blocklist entry of n3 was confirmed, for these guests.
-func (d *managerTalk) refused(guests []model.VMID, want ...string) {
+// blocklisted confirms a blocklist entry of n3 for these guests.
+func (d *managerDialogue) blocklisted(guests []model.VMID, want ...string) {
 	d.t.Helper()
-	d.says(ha.FenceResult{Action: d.given("shoot n3"), Guests: guests}, want...)
+	d.send(ha.FenceResult{Action: d.take("shoot n3"), Guests: guests}, want...)
 }
 
 func TestOffIsReadTwiceAndApart(t *testing.T) {
-	d := fenceTalk(t, bmc...)
-	d.quiet(2 * second)
+	d := fenceDialogue(t, bmc...)
+	d.noContact(2 * second)
 	d.view("ask n3 ipmi", "wake 2.5s")
-	d.says3(true, "wake 2.5s") // half a second later
+	d.powerResult(true, "wake 2.5s") // half a second later
 	d.now = 2500 * time.Millisecond
-	d.says(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
-	d.says3(true, "wake 2.5s")
-	d.quiet(2500 * time.Millisecond)
+	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
+	d.powerResult(true, "wake 2.5s")
+	d.noContact(2500 * time.Millisecond)
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 	d.reason("cut n3", "n3 is fenced: ipmi reports that n3 is powered off")
 }
 
 func TestAnOnBetweenTwoOffsBeginsAnew(t *testing.T) {
-	d := fenceTalk(t, bmc...)
-	d.quiet(2 * second)
+	d := fenceDialogue(t, bmc...)
+	d.noContact(2 * second)
 	d.view("ask n3 ipmi", "wake 2.5s")
-	d.says3(true, "wake 2.5s")
+	d.powerResult(true, "wake 2.5s")
 	d.now = 2500 * time.Millisecond
-	d.says(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
-	d.says3(false, "wake 2.6s")
+	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
+	d.powerResult(false, "wake 2.6s")
 	d.now = 2750 * time.Millisecond
-	d.says(ha.Tick{}, "ask n3 ipmi", "wake 2.85s")
-	d.says3(true, "wake 2.85s")
-	d.quiet(3250 * time.Millisecond)
+	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.85s")
+	d.powerResult(true, "wake 2.85s")
+	d.noContact(3250 * time.Millisecond)
 	d.view("ask n3 ipmi", "wake 3.35s")
-	d.says3(true, "wake 3.25s")
+	d.powerResult(true, "wake 3.25s")
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 func TestASignOfLifeVoidsAProof(t *testing.T) {
-	d := fenceTalk(t, bmc...)
-	d.quiet(2 * second)
+	d := fenceDialogue(t, bmc...)
+	d.noContact(2 * second)
 	d.view("ask n3 ipmi", "wake 2.5s")
-	d.says3(true, "wake 2.5s")
-	d.quiet(2500 * time.Millisecond)
-	d.member("n3").Heard = 100 * time.Millisecond // a beacon, though it does not renew
+	d.powerResult(true, "wake 2.5s")
+	d.noContact(2500 * time.Millisecond)
+	d.member("n3").Heard = 100 * time.Millisecond // a heartbeat without a renewal
 	d.view("wake 2.6s")
-	d.quiet(4500 * time.Millisecond)
+	d.noContact(4500 * time.Millisecond)
 	d.member("n3").Heard = 2100 * time.Millisecond
 	d.view("ask n3 ipmi", "wake 4.6s")
-	d.says3(true, "wake 4.6s") // the first one again
+	d.powerResult(true, "wake 4.6s") // counts as the first reading again
 }
 
 func TestARenewalVoidsAProof(t *testing.T) {
-	d := fenceTalk(t, bmc...)
-	d.quiet(2 * second)
+	d := fenceDialogue(t, bmc...)
+	d.noContact(2 * second)
 	d.view("ask n3 ipmi", "wake 2.5s")
-	d.says3(true, "wake 2.5s")
+	d.powerResult(true, "wake 2.5s")
 	d.now = 2500 * time.Millisecond
-	d.says(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
-	d.silent("n3", 0)
+	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
+	d.unresponsive("n3", 0)
 	d.member("n3").Heard, d.member("n3").LiveRevision = time.Millisecond, 31
 	d.view("wake 4.499s")
-	d.says3(true, "wake 2.75s") // nothing comes of it
+	d.powerResult(true, "wake 2.75s") // the result is discarded
 	d.now = 2750 * time.Millisecond
-	d.says(ha.Tick{}, "wake 4.499s")
+	d.send(ha.Tick{}, "wake 4.499s")
 }
 
 func TestAMethodWhoseRehearsalFailedProvesNothing(t *testing.T) {
-	d := fenceTalk(t, ha.FenceMethod{Name: "ipmi"})
-	d.quiet(7 * second)
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi"})
+	d.noContact(7 * second)
 	d.view("wake 7.1s")
 }
 
 func TestABMCThatHangsDelaysNothing(t *testing.T) {
-	d := fenceTalk(t, ha.FenceMethod{Name: "ipmi", Rehearsed: true}, ha.FenceMethod{Name: "redfish", Rehearsed: true})
-	d.quiet(2 * second)
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Rehearsed: true}, ha.FenceMethod{Name: "redfish", Rehearsed: true})
+	d.noContact(2 * second)
 	d.view("ask n3 ipmi", "ask n3 redfish", "wake 2.5s")
-	d.says(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
-	d.quiet(2500 * time.Millisecond)
+	d.send(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
+	d.noContact(2500 * time.Millisecond)
 	d.view("ask n3 redfish", "wake 2.6s")
-	d.says(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
+	d.send(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
-// asked lets n3 be silent since a time, with a method that refuses each question, and returns when it was asked, in milliseconds.
-func (d *managerTalk) asked(since, from, to time.Duration, refusal func() string) (at []int64) {
+// queryTimes makes n3 unresponsive and every query fail, and returns the times of the queries in milliseconds.
+func (d *managerDialogue) queryTimes(since, from, to time.Duration, refusal func() string) (at []int64) {
 	n3 := d.member("n3")
 	for now := from; now < to; now += 50 * time.Millisecond {
-		n3.Silence, n3.Heard, n3.Beacons = now-since, now-since, false // so nobody shoots it
+		n3.Silence, n3.Heard, n3.Beacons = now-since, now-since, false // prevents a power-off
 		for _, a := range d.step(now, d.v) {
 			if _, ok := a.(ha.AskFence); ok {
 				at = append(at, now.Milliseconds())
@@ -172,37 +172,37 @@ func TestAMethodThatRefusesEachQuestionIsAskedLessAndLess(t *testing.T) {
 	timeout := func() string { port++; return fmt.Sprintf("read udp 10.10.1.1:%d: i/o timeout", port) }
 	stranger := func() string { return "the BMC belongs to another machine" }
 	for name, c := range map[string]struct {
-		got  func(d *managerTalk) []int64
+		got  func(d *managerDialogue) []int64
 		want []int64
 	}{
 		"all alike": {
-			func(d *managerTalk) []int64 { return d.asked(0, 0, 40*second, timeout) },
+			func(d *managerDialogue) []int64 { return d.queryTimes(0, 0, 40*second, timeout) },
 			[]int64{2000, 2250, 3250, 5250, 9250, 17250, 27250, 37250},
 		},
 		"another reason": {
-			func(d *managerTalk) []int64 {
-				return append(d.asked(0, 0, 5*second, timeout), d.asked(0, 5*second, 8*second, stranger)...)
+			func(d *managerDialogue) []int64 {
+				return append(d.queryTimes(0, 0, 5*second, timeout), d.queryTimes(0, 5*second, 8*second, stranger)...)
 			},
 			[]int64{2000, 2250, 3250, 5250, 5500, 6500},
 		},
 		"another silence": {
-			func(d *managerTalk) []int64 {
-				return append(d.asked(0, 0, 10*second, timeout), d.asked(10*second, 10*second, 14*second, timeout)...)
+			func(d *managerDialogue) []int64 {
+				return append(d.queryTimes(0, 0, 10*second, timeout), d.queryTimes(10*second, 10*second, 14*second, timeout)...)
 			},
 			[]int64{2000, 2250, 3250, 5250, 9250, 12000, 12250, 13250},
 		},
 	} {
-		if diff := cmp.Diff(c.want, c.got(fenceTalk(t, bmc...))); diff != "" {
+		if diff := cmp.Diff(c.want, c.got(fenceDialogue(t, bmc...))); diff != "" {
 			t.Errorf("%s: asked at (-want +got):\n%s", name, diff)
 		}
 	}
 }
 
-// Nobody wakes the manager but itself.
+// The manager is woken only by its own Wake.
 func TestAMethodThatRefusesQuestionsIsToldToShootInTime(t *testing.T) {
-	d := fenceTalk(t, bmc...)
+	d := fenceDialogue(t, bmc...)
 	for now := 2 * second; now <= 6*second; {
-		d.quiet(now)
+		d.noContact(now)
 		d.member("n3").Wait = 10520*time.Millisecond - now
 		next := time.Minute
 		actions := d.step(now, d.v)
@@ -225,32 +225,32 @@ func TestAMethodThatRefusesQuestionsIsToldToShootInTime(t *testing.T) {
 }
 
 func TestWithoutAnAnswerTheLeaseDecides(t *testing.T) {
-	d := fenceTalk(t, bmc...)
-	d.quiet(7 * second)
+	d := fenceDialogue(t, bmc...)
+	d.noContact(7 * second)
 	d.view("shoot n3 ipmi", "ask n3 ipmi", "wake 7.1s")
 	d.failed("shoot n3", ha.FailOther, "timeout", "wake 7.1s")
 	d.failed("ask n3", ha.FailOther, "timeout", "wake 7.1s")
-	d.quiet(11 * second)
+	d.noContact(11 * second)
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
-	d := fenceTalk(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
 	d.guest(101, "n3", pveconf.HAStarted)
-	d.guest(102, "n3", pveconf.HAStarted) // on RBD, and an image of it is open elsewhere too
+	d.guest(102, "n3", pveconf.HAStarted) // on RBD, but one of its images is also open elsewhere
 	d.v.Guests[1].RBD, d.v.Guests[2].RBD = true, true
-	d.quiet(6 * second)
+	d.noContact(6 * second)
 	d.view("shoot n3 ceph", "wake 6.1s")
-	d.refused([]model.VMID{101}, "wake 6s")
+	d.blocklisted([]model.VMID{101}, "wake 6s")
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:101 fence on n3", "wake 6.1s")
-	cut := d.given("cut n3").(ha.Cut)
+	cut := d.take("cut n3").(ha.Cut)
 	if cut.NewLive.Covers != "101" {
 		t.Errorf("got %+v", cut.NewLive)
 	}
-	d.says(ha.ActionDone{Action: cut, Revision: 1001}, "wake 6.1s")
+	d.send(ha.ActionDone{Action: cut, Revision: 1001}, "wake 6.1s")
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.Silence, m.MayTake = "101", 0, true // the observer takes every cut for the end of a lease
+	m.Live.Covers, m.Silence, m.MayTake = "101", 0, true // the observer reports MayTake for every fenced node
 	d.view("move vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]", "wake 10.52s")
 	d.done("move vm:101", 1002, "wake 10.52s")
 	d.moved(101, "n2", 1002)
@@ -259,7 +259,7 @@ func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
 }
 
 func TestANewManagerReadsFromTheCutWhomABlocklistCovers(t *testing.T) {
-	d := fenceTalk(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.v.Guests[0].RBD, d.v.Guests[1].RBD = true, true
 	d.fenced("n3", 1001)
@@ -271,48 +271,48 @@ func TestANewManagerReadsFromTheCutWhomABlocklistCovers(t *testing.T) {
 func TestASignOfLifeAfterAShotWasGivenOutVoidsWhatComesOfIt(t *testing.T) {
 	ceph := ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true}
 	t.Run("a renewal", func(t *testing.T) {
-		d := fenceTalk(t, ceph)
+		d := fenceDialogue(t, ceph)
 		d.v.Guests[0].RBD = true
-		d.quiet(6 * second)
+		d.noContact(6 * second)
 		d.view("shoot n3 ceph", "wake 6.1s")
-		d.silent("n3", 40*time.Millisecond) // it has booted
+		d.unresponsive("n3", 40*time.Millisecond) // it has booted
 		d.now, d.member("n3").Heard, d.member("n3").LiveRevision = 6100*time.Millisecond, 40*time.Millisecond, 31
 		d.view("wake 8.06s")
-		d.refused([]model.VMID{100}, "wake 8.06s")
+		d.blocklisted([]model.VMID{100}, "wake 8.06s")
 	})
 	t.Run("a beacon", func(t *testing.T) {
-		d := fenceTalk(t, ceph)
+		d := fenceDialogue(t, ceph)
 		d.v.Guests[0].RBD = true
-		d.quiet(6 * second)
+		d.noContact(6 * second)
 		d.view("shoot n3 ceph", "wake 6.1s")
-		d.quiet(6500 * time.Millisecond)
+		d.noContact(6500 * time.Millisecond)
 		d.member("n3").Heard = 100 * time.Millisecond
 		d.view("wake 6.6s")
-		d.refused([]model.VMID{100}, "wake 6.6s")
-		d.quiet(13 * second)
-		d.member("n3").MayTake = false // it would be over by the lease
+		d.blocklisted([]model.VMID{100}, "wake 6.6s")
+		d.noContact(13 * second)
+		d.member("n3").MayTake = false // its lease would have expired
 		d.member("n3").Heard = 6500 * time.Millisecond
 		d.view("shoot n3 ceph", "wake 13.1s")
-		d.refused([]model.VMID{100}, "wake 13s")
+		d.blocklisted([]model.VMID{100}, "wake 13s")
 		d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "wake 13.1s")
 	})
 	t.Run("after it was carried out", func(t *testing.T) {
-		d := fenceTalk(t, bmc...)
-		d.quiet(6 * second)
+		d := fenceDialogue(t, bmc...)
+		d.noContact(6 * second)
 		d.view("shoot n3 ipmi", "ask n3 ipmi", "wake 6.1s")
 		d.done("shoot n3", 0, "wake 6.1s")
-		d.says3(false, "wake 6.1s")
-		d.quiet(7 * second)
+		d.powerResult(false, "wake 6.1s")
+		d.noContact(7 * second)
 		d.member("n3").Heard = 100 * time.Millisecond
 		d.view("wake 7.1s")
-		d.quiet(13 * second)
+		d.noContact(13 * second)
 		d.member("n3").MayTake, d.member("n3").Heard = false, 6100*time.Millisecond
 		d.view("shoot n3 ipmi", "ask n3 ipmi", "wake 13.1s")
 	})
 }
 
 func TestANewManagerWaitsALeaseAfterABlocklistedCut(t *testing.T) {
-	d := fenceTalk(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
 	d.fenced("n3", 1001)
 	m := d.member("n3")
 	m.Live.Covers, m.Silence, m.Heard, m.MayTake = "101", second, 7*second, true
@@ -323,32 +323,32 @@ func TestANewManagerWaitsALeaseAfterABlocklistedCut(t *testing.T) {
 }
 
 func TestAGuestThatNobodyGuardedComesBackByAProofOfPower(t *testing.T) {
-	d := fenceTalk(t, bmc...)
+	d := fenceDialogue(t, bmc...)
 	delete(d.v.Protected, 100)
 	d.fenced("n3", 1001)
 	m := d.member("n3")
 	m.Silence, m.Heard, m.MayTake = time.Minute, time.Minute, true
 	d.view("ask n3 ipmi", "status vm:100 recovery on n3")
 	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: it was not guarded on n3")
-	d.says(ha.FenceResult{Action: d.given("ask n3"), Off: true, Lasted: second}, "wake 1ns")
+	d.send(ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: second}, "wake 1ns")
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 0 node 1]")
 }
 
 func TestNoProofIsSoughtForAnEndInOrder(t *testing.T) {
-	d := fenceTalk(t, bmc...)
+	d := fenceDialogue(t, bmc...)
 	d.v.Policy.Shutdown = ha.ShutdownFreeze
 	m := d.member("n3")
 	m.Mode = ha.NodeMode{Ends: ha.EndsShutdown, BootID: "boot-n3"}
 	m.Live.Left, m.MayTake, m.Heard, m.Silence = true, true, time.Hour, time.Hour
 	d.view("status vm:100 freeze on n3")
-	m.Mode.BootID = "another" // of its last life
+	m.Mode.BootID = "another" // from its previous boot
 	d.view("cut n3 epoch 5 by n1 [live 30]")
 }
 
 func TestNobodyIsShotWhileDisarmed(t *testing.T) {
-	d := fenceTalk(t, bmc...)
+	d := fenceDialogue(t, bmc...)
 	d.v.Mode.Disarm = ha.DisarmFreeze
-	d.quiet(time.Minute)
+	d.noContact(time.Minute)
 	d.view("status vm:100 freeze on n3")
 	d.v.Mode.Disarm = ha.Armed
 	d.member("n3").Request = ha.NodeRequest{Disarm: ha.DisarmIgnore}
@@ -362,93 +362,93 @@ func TestAnAnswerThatReadOffForAsLongAsTwoAreApartIsAProof(t *testing.T) {
 		lasted time.Duration
 		proved bool
 	}{{500 * time.Millisecond, true}, {499 * time.Millisecond, false}} {
-		d := fenceTalk(t, bmc...)
-		d.quiet(2 * second)
+		d := fenceDialogue(t, bmc...)
+		d.noContact(2 * second)
 		d.view("ask n3 ipmi", "wake 2.5s")
-		ev := ha.FenceResult{Action: d.given("ask n3"), Off: true, Lasted: c.lasted}
+		ev := ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: c.lasted}
 		if !c.proved {
-			d.says(ev, "wake 2.5s")
+			d.send(ev, "wake 2.5s")
 			continue
 		}
-		d.says(ev, "wake 2s")
+		d.send(ev, "wake 2s")
 		d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 	}
 }
 
-// The agent stood still while answers were under way: by the view before, every node has been silent all the time.
+// The agent was paused while results were pending, so by the previous view every node has been unresponsive since then.
 func TestAnAnswerDecidesNothingByAnOldView(t *testing.T) {
 	for _, answer := range []string{"ask n3", "shoot n3"} {
 		t.Run(answer, func(t *testing.T) {
-			d := fenceTalk(t, ha.FenceMethod{Name: "ipmi", Rehearsed: true}, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+			d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Rehearsed: true}, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
 			d.guest(101, "n2", pveconf.HAStarted)
 			d.v.Guests[0].RBD = true
 			d.member("n2").Fencing = bmc
-			d.quiet(6 * second)
+			d.noContact(6 * second)
 			d.view("shoot n3 ipmi", "ask n3 ipmi", "shoot n3 ceph", "wake 6.1s")
 			d.now = time.Minute
 			if answer == "ask n3" {
-				d.says(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "ipmi"}, Off: true, Lasted: second}, "wake 1m0s")
+				d.send(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "ipmi"}, Off: true, Lasted: second}, "wake 1m0s")
 				return
 			}
-			d.says(ha.FenceResult{Action: ha.Shoot{Node: "n3", Method: "ceph", Blocklist: true}, Guests: []model.VMID{100}}, "wake 1m0s")
+			d.send(ha.FenceResult{Action: ha.Shoot{Node: "n3", Method: "ceph", Blocklist: true}, Guests: []model.VMID{100}}, "wake 1m0s")
 		})
 	}
 }
 
 func TestANodeWhoseBeaconsNobodyHeardIsAskedAndNeverShot(t *testing.T) {
-	d := fenceTalk(t, bmc...)
-	d.quiet(8 * second)
+	d := fenceDialogue(t, bmc...)
+	d.noContact(8 * second)
 	d.member("n3").Beacons = false
 	d.view("ask n3 ipmi", "wake 8.1s")
-	d.says(ha.FenceResult{Action: d.given("ask n3"), Off: true, Lasted: second}, "wake 8s")
+	d.send(ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: second}, "wake 8s")
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
 func TestAMethodOfAHigherOrderShootsWhenTheLowerOnesHaveFailedOrAreOfNoUse(t *testing.T) {
 	pdu := ha.FenceMethod{Name: "pdu", Rehearsed: true, Order: 1}
 	t.Run("failed", func(t *testing.T) {
-		d := fenceTalk(t, pdu, ha.FenceMethod{Name: "ipmi", Rehearsed: true})
-		d.quiet(6 * second)
+		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ipmi", Rehearsed: true})
+		d.noContact(6 * second)
 		d.view("ask n3 pdu", "shoot n3 ipmi", "ask n3 ipmi", "wake 6.1s")
 		d.failed("shoot n3", ha.FailConflict, "the lease is too short", "wake 6.1s")
-		d.quiet(6900 * time.Millisecond)
+		d.noContact(6900 * time.Millisecond)
 		d.view("wake 7s")
-		d.quiet(7 * second)
+		d.noContact(7 * second)
 		d.view("shoot n3 ipmi", "wake 7.1s")
 		d.failed("shoot n3", ha.FailOther, "it is on fire", "wake 7.1s")
-		d.quiet(7100 * time.Millisecond)
+		d.noContact(7100 * time.Millisecond)
 		d.view("shoot n3 pdu", "wake 7.2s")
 	})
 	t.Run("worthless", func(t *testing.T) {
-		d := fenceTalk(t, pdu, ha.FenceMethod{Name: "ipmi"})
-		d.quiet(6 * second)
+		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ipmi"})
+		d.noContact(6 * second)
 		d.view("shoot n3 pdu", "ask n3 pdu", "wake 6.1s")
 	})
 	t.Run("a blocklist for guests on no RBD", func(t *testing.T) {
-		d := fenceTalk(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
-		d.quiet(6 * second)
+		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+		d.noContact(6 * second)
 		d.view("shoot n3 pdu", "ask n3 pdu", "wake 6.1s")
 	})
 	t.Run("a blocklist that covers a part", func(t *testing.T) {
-		d := fenceTalk(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
 		d.guest(101, "n3", pveconf.HAStarted)
 		d.v.Guests[1].RBD = true
-		d.quiet(6 * second)
+		d.noContact(6 * second)
 		d.view("ask n3 pdu", "shoot n3 ceph", "wake 6.1s")
-		d.refused([]model.VMID{101}, "wake 6s")
+		d.blocklisted([]model.VMID{101}, "wake 6s")
 		d.view("shoot n3 pdu", "cut n3 epoch 5 by n1 [live 30]", "status vm:101 fence on n3", "wake 6.1s")
 	})
 }
 
-// Without having said goodbye it has crashed, and nothing would ever come that makes the manager look again.
+// The node crashed before it completed its shutdown, so no event would ever wake the manager.
 func TestANodeThatFallsSilentWhileItEndsIsAskedAboutAndWaitedForLikeEveryOther(t *testing.T) {
-	d := fenceTalk(t, ha.FenceMethod{Name: "redfish", Rehearsed: true})
+	d := fenceDialogue(t, ha.FenceMethod{Name: "redfish", Rehearsed: true})
 	m := d.member("n3")
 	m.Mode = ha.NodeMode{Ends: ha.EndsReboot, BootID: m.Live.BootID}
 	d.v.Policy.Shutdown = ha.ShutdownFreeze
 	d.view("status vm:100 freeze on n3", "wake 1.5s")
-	d.quiet(2 * second) // not watched any more, and not yet taken for silent
+	d.noContact(2 * second) // no longer watched, and not suspect yet
 	d.view("wake 2.5s")
-	d.quiet(3 * second)
+	d.noContact(3 * second)
 	d.view("ask n3 redfish", "wake 3.1s")
 }

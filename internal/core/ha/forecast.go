@@ -9,42 +9,43 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Rehearsals is the record ha/startable/NODE: what that node found when it planned the start of other nodes' HA guests.
+// StartChecks is the record ha/startable/NODE: what that node found when it planned the start of other nodes' HA
+// guests.
 type Rehearsals struct {
 	// BootID voids the record of an earlier boot.
 	BootID string `json:"boot_id"`
 	// Request is the revision of the last ha/check that the node has answered.
 	Request int64 `json:"request,omitempty"`
-	// Guests are those that would not start, or not with everything.
+	// Guests are those that would not start, or would start with something missing.
 	Guests map[model.VMID]Rehearsal `json:"guests,omitempty"`
 }
 
-// Rehearsal is the result for one guest.
+// StartCheck is the result for one guest.
 type Rehearsal struct {
 	// Error says why the guest would not start.
 	Error string `json:"error,omitempty"`
-	// Uncertain means that the cause may end by itself.
+	// Uncertain means that the cause may be transient.
 	Uncertain bool `json:"uncertain,omitempty"`
 	// Without describes what it would start without.
 	Without []string `json:"without,omitempty"`
 }
 
-// Forecast is what would become of a guest if its node failed now.
+// Forecast is what would happen to a guest if its node failed now.
 type Forecast struct {
 	Guest *Guest
 	// Wanted is set for an HA resource that is requested to run.
 	Wanted bool
 	// To is the node that would start it, or "" if it would stay down. Reason explains either.
 	To, Reason string
-	// Copy is the replica that it would start from, or nil on shared storage.
+	// Replica is the replica that it would start from, or nil on shared storage.
 	Copy *Copy
 	// Nodes are the placement's findings, if the recovery got that far.
 	Nodes []place.Verdict
 }
 
-// ForecastFailure returns what the manager would do with each guest of some nodes if those failed at once. It marks them
-// as fenced in a view that was just made on the node self, and runs the manager's own recovery planning. The remaining
-// nodes count as having quorum.
+// ForecastFailure returns what the manager would do with each guest of the given nodes if they all failed now. It marks
+// them as fenced in v, a fresh view from the node self, and runs the manager's own recovery planning. The remaining
+// nodes are assumed to have quorum.
 func ForecastFailure(self string, params Params, v View, nodes []string) []Forecast {
 	actual := v.Members
 	v.Members = slices.Clone(actual)
@@ -53,7 +54,7 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 		if m.Name == self {
 			m.Silence, m.Heard, m.MayTake = 0, 0, false
 		}
-		if slices.Contains(nodes, m.Name) && !m.Live.Left { // one that has left keeps its shutdown policy
+		if slices.Contains(nodes, m.Name) && !m.Live.Left { // a node that has shut down keeps its shutdown policy
 			m.Live.Fenced, m.Live.Covers, m.Mode = true, "", NodeMode{}
 		}
 	}
@@ -100,8 +101,8 @@ func (d *decision) forecast(g *Guest, pl placed) Forecast {
 	default:
 		f.Reason = g.Node + " has never been online"
 	}
-	if i := slices.IndexFunc(g.copies(), func(c Copy) bool { return c.Node == f.To }); i >= 0 {
-		f.Copy = &g.copies()[i]
+	if i := slices.IndexFunc(g.usableReplicas(), func(c Copy) bool { return c.Node == f.To }); i >= 0 {
+		f.Copy = &g.usableReplicas()[i]
 	}
 	return f
 }

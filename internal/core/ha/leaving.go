@@ -10,24 +10,24 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Leaves is where a guest had better go when it is to leave its node while both run, with the disks that only this node has, if there are any; "" for
-// nowhere, and why it stays then. refused maps nodes that would not take it to their reasons.
+// DrainTarget returns the best target for a planned move of a guest, including its local disks if it has any. If there
+// is none, it returns "" and the reason. refused maps nodes that have declined the guest to their reasons.
 func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why string) {
 	g := p.guest(id)
 	if g.VMID == 0 {
 		return "", "no such guest"
 	}
 	if g.movable() {
-		if node, why = p.leaves(g, p.d.moveNeeds(&g), refused); node != "" || g.Local == "" {
+		if node, why = p.chooseTarget(g, p.d.moveNeeds(&g), refused); node != "" || g.Local == "" {
 			return node, why
 		}
 	}
 	shared := append([]string{}, p.d.shared(g.Storages)...) // the target checks the local storages
-	return p.leaves(g, shared, refused)
+	return p.chooseTarget(g, shared, refused)
 }
 
-// leaves chooses among the nodes that have storages; nil stands for the guest's own.
-func (p Picture) leaves(g Guest, storages []string, refused map[string]string) (node, why string) {
+// chooseTarget chooses among the nodes that have the given storages; nil means the guest's own.
+func (p Picture) chooseTarget(g Guest, storages []string, refused map[string]string) (node, why string) {
 	pl := p.d.placing()
 	r := pl.request(g, place.Request{Planned: true})
 	if storages != nil {
@@ -35,7 +35,7 @@ func (p Picture) leaves(g Guest, storages []string, refused map[string]string) (
 	}
 	var verdicts []place.Verdict
 	// A node that has not confirmed the guest's storages is the last resort: the migration checks them itself.
-	for _, avoid := range []map[string]string{pl.doubting(g), pl.avoid} {
+	for _, avoid := range []map[string]string{pl.avoidFor(g), pl.avoid} {
 		r.Exclude = maps.Clone(avoid)
 		maps.Copy(r.Exclude, refused)
 		r.Exclude[g.Node] = "the guest is leaving that node"
@@ -52,7 +52,7 @@ func (p Picture) leaves(g Guest, storages []string, refused map[string]string) (
 	return "", strings.Join(reasons, "; ")
 }
 
-// Stays is why HA does not move a guest from its node while that runs; "" if it would.
+// Stays returns why HA would not move a guest off its running node, or "" if it would.
 func (p Picture) Stays(id model.VMID) string {
 	g, st := p.guest(id), p.d.view.Statuses[id]
 	switch {
@@ -68,7 +68,7 @@ func (p Picture) Stays(id model.VMID) string {
 		return fmt.Sprintf("%d relocations failed; retry with `sauh ha relocate %s --to %s` (%s)",
 			st.MoveFailures, g.SID(), g.ReplicaNodes[0], st.Reason)
 	}
-	_, why := p.leaves(g, p.d.moveNeeds(&g), nil)
+	_, why := p.chooseTarget(g, p.d.moveNeeds(&g), nil)
 	return why
 }
 
@@ -93,18 +93,18 @@ func (p Picture) DelaysShutdown(id model.VMID) bool {
 		v.Statuses[id].State != StatusError && (p.Stays(id) != "" || p.Progress(id, "").Stuck != "")
 }
 
-// Progress is how far HA has come with a guest that is to leave its node.
+// Progress describes a guest that HA is moving off its node.
 type Progress struct {
 	// MoveFailures counts its consecutive failed moves. Stuck is the reason, once every target has declined the guest
 	// or several moves have failed.
 	MoveFailures int
 	Stuck        string
-	// Down says where and why the guest does not run although it should. Final means that HA does nothing about that.
+	// Down says where and why the guest is not running although it should be. Final means that HA will not retry.
 	Down  string
 	Final bool
 }
 
-// Progress judges a guest by its status. Down assumes that it has no process on the node that it leaves.
+// Progress derives a guest's progress from its status. Down assumes that the guest has no process on the node from.
 func (p Picture) Progress(id model.VMID, from string) Progress {
 	g, st := p.guest(id), p.d.view.Statuses[id]
 	if g.VMID == 0 || p.d.view.Resources[id] != pveconf.HAStarted {
@@ -119,7 +119,7 @@ func (p Picture) Progress(id model.VMID, from string) Progress {
 		out.Stuck = st.Reason
 	}
 	switch {
-	case p.Disarmed(id) && st.State != StatusError: // the status tells nothing
+	case p.Disarmed(id) && st.State != StatusError: // the status is not maintained
 	case st.Node != g.Node:
 		out.Down = "it has not started on " + g.Node
 	case st.State != StatusStarted:

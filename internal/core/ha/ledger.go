@@ -5,42 +5,42 @@ import (
 	"time"
 )
 
-// ledger remembers which actions are under way, so that none is given out twice.
+// ledger tracks pending actions, so that none is issued twice.
 type ledger struct {
-	flying  map[string]Action  // given out, not answered
-	settled map[string]settled // carried out, and no view shows it yet
-	failing map[string]streak  // not given out again before it is due
+	inFlight  map[string]Action          // issued and not answered
+	committed map[string]committedAction // committed, but not in a view yet
+	failing   map[string]streak          // not issued again until due
 }
 
-// settled is a transaction that was committed.
-type settled struct {
+// committedAction is an action and the revision at which its transaction committed.
+type committedAction struct {
 	action   Action
 	revision int64
 }
 
 func newLedger() ledger {
-	return ledger{make(map[string]Action), make(map[string]settled), make(map[string]streak)}
+	return ledger{make(map[string]Action), make(map[string]committedAction), make(map[string]streak)}
 }
 
 func (l ledger) done(ev ActionDone) {
 	key := ev.Action.Key()
-	delete(l.flying, key)
+	delete(l.inFlight, key)
 	delete(l.failing, key)
 	if ev.Revision > 0 {
-		l.settled[key] = settled{ev.Action, ev.Revision}
+		l.committed[key] = committedAction{ev.Action, ev.Revision}
 	}
 }
 
-// failed notes a failure, and returns when the action may be repeated.
+// failed records a failure, and returns when the action may be retried.
 func (l ledger) failed(now time.Duration, ev ActionFailed, p Params) time.Duration {
 	key := ev.Action.Key()
-	delete(l.flying, key)
+	delete(l.inFlight, key)
 	s := l.failing[key].after(now, ev, p)
 	switch ev.Action.(type) {
 	case Shoot:
-		s.due = max(s.due, now+4*p.Retry) // a BMC is slow
+		s.due = max(s.due, now+4*p.Retry) // BMCs are slow
 	case AskFence:
-		s.due = now + p.Retry // testimony.refuse backs off, and starts over after a power-off
+		s.due = now + p.Retry // methodState.queryFailed backs off, and starts over after a power-off
 	}
 	l.failing[key] = s
 	return s.due
@@ -48,23 +48,23 @@ func (l ledger) failed(now time.Duration, ev ActionFailed, p Params) time.Durati
 
 // expire forgets the failures of actions that are no longer needed, so that they delay no later one.
 func (l ledger) expire(now time.Duration, p Params) {
-	maps.DeleteFunc(l.failing, func(key string, s streak) bool { return l.flying[key] == nil && s.over(now, p) })
+	maps.DeleteFunc(l.failing, func(key string, s streak) bool { return l.inFlight[key] == nil && s.over(now, p) })
 }
 
-// caughtUp forgets what a view of this revision shows.
+// caughtUp forgets the transactions that a view of this revision includes.
 func (l ledger) caughtUp(revision int64) {
-	maps.DeleteFunc(l.settled, func(_ string, s settled) bool { return s.revision <= revision })
+	maps.DeleteFunc(l.committed, func(_ string, s committedAction) bool { return s.revision <= revision })
 }
 
-// pending is the action under this key that a view does not show yet, nil if there is none.
+// pending returns the action with this key whose effect is not in a view yet, or nil.
 func (l ledger) pending(key string) Action {
-	if a, ok := l.flying[key]; ok {
+	if a, ok := l.inFlight[key]; ok {
 		return a
 	}
-	return l.settled[key].action
+	return l.committed[key].action
 }
 
-// outbox collects the actions of one Step and notes them in the ledger.
+// outbox collects the actions of one Step and records them in the ledger.
 type outbox struct {
 	ledger
 	now  time.Duration
@@ -72,7 +72,7 @@ type outbox struct {
 	next time.Duration // 0: no wake
 }
 
-// add gives a out, unless one like it is under way, is not in the view yet, or failed a moment ago.
+// add issues a, unless an action with its key is pending or backing off.
 func (o *outbox) add(a Action) {
 	key := a.Key()
 	if o.pending(key) != nil {
@@ -82,18 +82,18 @@ func (o *outbox) add(a Action) {
 		o.wake(due)
 		return
 	}
-	o.flying[key] = a
+	o.inFlight[key] = a
 	o.list = append(o.list, a)
 }
 
-// wake asks to be called at, or earlier.
+// wake requests a wake no later than at.
 func (o *outbox) wake(at time.Duration) {
 	if o.next == 0 || at < o.next {
 		o.next = at
 	}
 }
 
-// actions are those given out, the wake last.
+// actions returns the issued actions, followed by the Wake if there is one.
 func (o *outbox) actions() []Action {
 	if o.next > 0 {
 		return append(o.list, Wake{o.next})

@@ -20,7 +20,7 @@ type Departure struct {
 }
 
 // PlanMaintenance predicts where the running guests of nodes would go if those entered maintenance mode now. HA
-// resources come first, and each placement counts for the next. Like [Look], it decides nothing.
+// resources come first, and each placement counts for the next. Like [Assess], it has no effects.
 func PlanMaintenance(self string, params Params, v View, nodes []string) []Departure {
 	v.Members = slices.Clone(v.Members)
 	for i := range v.Members {
@@ -52,7 +52,7 @@ func PlanMaintenance(self string, params Params, v View, nodes []string) []Depar
 	return append(managed, others...)
 }
 
-// departure is what the manager would make of the planner's move for an HA resource.
+// departure predicts what the manager would do with the planner's move of an HA resource.
 func (p Picture) departure(g *Guest, m place.Move) Departure {
 	d := Departure{SID: g.SID(), From: g.Node, Managed: true}
 	st := p.d.view.Statuses[g.VMID]
@@ -68,14 +68,14 @@ func (p Picture) departure(g *Guest, m place.Move) Departure {
 	case m.To == "" || !g.movesTo(m.To) || exhausted(g, st):
 		d.Reason = cmp.Or(p.Stays(g.VMID), g.Node+" is not online")
 	default:
-		d.To, d.Reason, d.Restart = m.To, m.Reason, p.d.way(g, st) == StatusRelocate
+		d.To, d.Reason, d.Restart = m.To, m.Reason, p.d.moveState(g, st) == StatusRelocate
 	}
 	return d
 }
 
 // takesBack reports whether a node is only in maintenance mode, so that a guest can still run there.
 func (n *node) takesBack() bool {
-	return n != nil && n.Request.Maintenance && n.ends == "" && n.disarm == Armed
+	return n != nil && n.Request.Maintenance && n.shutdown == "" && n.disarm == Armed
 }
 
 // sendBack returns a guest to the node that it left for maintenance, if it starts nowhere else. This manager then leaves

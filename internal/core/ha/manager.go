@@ -8,55 +8,55 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// State is the manager's state machine of one agent; most of the time it only watches another node's manager. It
-// remembers nothing that matters: a manager that takes over decides from its first view on. The zero value is not
-// usable, see [New].
+// State is the manager's state machine. Every agent has one; all but the active one only watch the active manager.
+// Everything important is in the store, so a new manager can decide from its first view. The zero value is not usable;
+// see [New].
 type State struct {
 	self     string
 	p        Params
 	view     View
-	seen     time.Duration // when view came
-	ready    bool          // a view came at all
+	seen     time.Duration // when view arrived
+	ready    bool          // a view has arrived
 	ledger   ledger
 	next     time.Duration // the last wake, 0 for none
-	manages  bool          // it is the active one,
-	since    time.Duration // since then
-	inquests map[string]*inquest
+	manages  bool          // this is the active manager
+	since    time.Duration // when it became active
+	probes   map[string]*probe
 	waits    map[model.VMID]wait
-	sent     map[model.VMID]sending
+	sent     map[model.VMID]moveAttempts
 	sentBack map[model.VMID]string // see sendBack
 	balancer place.Balancer
-	losses   map[loss]lost
+	losses   map[loss]lossState
 }
 
-// sending is how often a guest was to leave a node by this manager's word, and when the last time.
-type sending struct {
+// moveAttempts counts this manager's requests to move a guest off node, and has the time of the last one.
+type moveAttempts struct {
 	node  string
 	times int
 	at    time.Duration
 }
 
-// wait is since when this manager knows a record after which it waits.
+// wait records when this manager first saw the record that started a backoff.
 type wait struct {
 	revision int64
 	since    time.Duration
 }
 
-// New makes the manager of the node self.
+// New returns the manager for the node self.
 func New(self string, p Params) State {
 	return State{
-		self: self, p: p, ledger: newLedger(), inquests: make(map[string]*inquest),
-		waits: make(map[model.VMID]wait), sent: make(map[model.VMID]sending), sentBack: make(map[model.VMID]string),
+		self: self, p: p, ledger: newLedger(), probes: make(map[string]*probe),
+		waits: make(map[model.VMID]wait), sent: make(map[model.VMID]moveAttempts), sentBack: make(map[model.VMID]string),
 	}
 }
 
-// Active reports whether this node's manager is the one that decides, by the last view.
+// Active reports whether this node's manager is the active one, according to the last view.
 func (s State) Active() bool {
 	return s.ready && s.view.ManagerRevision != 0 && s.view.Manager.Node == s.self
 }
 
-// Step feeds an event at now, on the clock of all other calls, and returns what is to be done. It consumes s: only the state returned
-// may be used again. The maps of a View must not change after it was fed.
+// Step applies an event at now and returns the actions to execute. All calls must use the same clock. Step consumes s:
+// only the returned state may be used afterwards. The maps of a View must not be modified after the call.
 func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 	switch ev := ev.(type) {
 	case View:
@@ -70,16 +70,16 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 			if ev.Revision > s.view.Revision {
 				s.view.Manager, s.view.ManagerRevision = a.Manager, ev.Revision
 			}
-			return s, s.lookNow(now)
+			return s, s.requestView(now)
 		case Shoot:
-			s.shot(a)
+			s.onTriggered(a)
 		}
-		return s, s.wakeAgain(0) // what it has changed comes with a view
+		return s, s.wakeAgain(0) // the effect arrives with a view
 	case FenceResult:
 		s.ledger.done(ActionDone{Action: ev.Action})
-		next, proved := s.answered(now, ev)
+		next, proved := s.onFenceResult(now, ev)
 		if proved {
-			return s, s.lookNow(now)
+			return s, s.requestView(now)
 		}
 		return s, s.wakeAgain(next)
 	case ActionFailed:
@@ -97,14 +97,14 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 	return s, actions
 }
 
-// lookNow asks for a view at once. Nothing is decided on the one before: it tells how silent the nodes were when it was made, and an agent
-// that stood still since then would take all of them for dead.
-func (s *State) lookNow(now time.Duration) []Action {
+// requestView asks for a fresh view at once. The previous view must not be used: if this agent has been paused since
+// then, all nodes would appear dead.
+func (s *State) requestView(now time.Duration) []Action {
 	s.next = max(now, 1)
 	return s.wakeAgain(0)
 }
 
-// wakeAgain repeats the last wake, or asks for an earlier one.
+// wakeAgain repeats the last wake, or requests an earlier one.
 func (s *State) wakeAgain(at time.Duration) []Action {
 	if at > 0 && (s.next == 0 || at < s.next) {
 		s.next = at
@@ -115,7 +115,7 @@ func (s *State) wakeAgain(at time.Duration) []Action {
 	return []Action{Wake{s.next}}
 }
 
-// decide looks at everything anew and returns what is not under way already.
+// decide evaluates the whole view and returns the actions that are not already pending.
 func (s *State) decide(now time.Duration) []Action {
 	if !s.ready {
 		return nil
@@ -125,7 +125,7 @@ func (s *State) decide(now time.Duration) []Action {
 	}
 	s.ledger.expire(now, s.p)
 	d := decision{State: s, now: now, out: outbox{ledger: s.ledger, now: now}}
-	d.survey()
+	d.assessNodes()
 	if !d.selfUsable() {
 		return []Action{Wake{now + s.p.Unable}}
 	}
@@ -142,29 +142,29 @@ func (s *State) decide(now time.Duration) []Action {
 	return d.out.actions()
 }
 
-// decision is one look at the view.
+// decision is one evaluation of the view.
 type decision struct {
 	*State
 	now   time.Duration
 	out   outbox
 	nodes map[string]*node
 	names []string // of nodes, in the view's order
-	// moves counts the guests that move to or from each node, flying names those that did when this look began, shown counts the records
-	// that are written for show.
-	moves  map[string]int
-	flying map[string]bool
-	shown  int
-	place  *placing            // nil until it is needed
-	copied map[string][]string // by node: see copies; nil until it is needed
+	// moves counts the guests that are moving to or from each node. moving has the SIDs of those that were moving when
+	// the evaluation began. shown counts the purely informative statuses written.
+	moves        map[string]int
+	moving       map[string]bool
+	shown        int
+	place        *placing            // nil until it is needed
+	replicaCache map[string][]string // cache of replicaStorages; nil until it is needed
 }
 
-// selfUsable: a node that is fenced or leaving has other worries than to manage.
+// selfUsable reports whether this node is registered, and is neither fenced nor shut down.
 func (d *decision) selfUsable() bool {
 	n := d.nodes[d.self]
 	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.Left
 }
 
-// watchManager takes the manager's key if whoever holds it is gone.
+// watchManager takes over as manager if the current one is gone.
 func (d *decision) watchManager() {
 	why, at := d.managerGone()
 	if why == "" {
@@ -178,7 +178,7 @@ func (d *decision) watchManager() {
 	})
 }
 
-// managerGone says why the manager must be replaced, or when to look again.
+// managerGone returns why the manager must be replaced, or else when to check again.
 func (d *decision) managerGone() (why string, at time.Duration) {
 	name := d.view.Manager.Node
 	m := d.nodes[name]
@@ -191,40 +191,40 @@ func (d *decision) managerGone() (why string, at time.Duration) {
 		return name + ", the previous manager, is fenced", 0
 	case m.Live.Left:
 		return name + ", the previous manager, has stopped", 0
-	case m.silence >= d.p.Suspect:
+	case m.sinceRenewal >= d.p.Suspect:
 		return fmt.Sprintf("%s, the previous manager, has been unresponsive for %s",
-			name, m.silence.Round(100*time.Millisecond)), 0
+			name, m.sinceRenewal.Round(100*time.Millisecond)), 0
 	default:
-		return "", d.now + d.p.Suspect - m.silence
+		return "", d.now + d.p.Suspect - m.sinceRenewal
 	}
 }
 
-// manage decides about everything that is wrong in the view.
+// manage makes the active manager's decisions.
 func (d *decision) manage() {
 	d.awaitArming()
 	d.clearIntents()
 	d.countMoves()
 	plan := d.plan()
-	d.inquire(plan)
+	d.probeNodes(plan)
 	for _, name := range d.names {
 		if n := d.nodes[name]; n.take && !n.Live.Fenced {
-			d.cut(n, plan.lost[name], plan.holds[name])
+			d.fenceNode(n, plan.lost[name], plan.holds[name])
 		}
 	}
 	for _, g := range plan.fenced {
-		d.move(g)
+		d.recoverGuest(g)
 	}
 	for _, g := range plan.stuck {
-		d.recovery(g)
+		d.reportRecovery(g)
 	}
 	for _, g := range plan.disabled {
 		d.disable(g)
 	}
 	d.services()
-	d.noteSilences()
+	d.recordOutages()
 }
 
-// awaitArming asks to be called when what was disarmed for a time is armed again: nothing else tells of it.
+// awaitArming requests a wake for when a timed disarm ends, because no store event signals that.
 func (d *decision) awaitArming() {
 	d.awaitEnd(d.view.Mode.Disarm, d.view.Mode.Until)
 	for _, n := range d.nodes {
@@ -238,7 +238,7 @@ func (d *decision) awaitEnd(how Disarm, until int64) {
 	}
 }
 
-// set writes what becomes of a guest's service, unless the record says so already. A command of that revision is consumed.
+// set writes a guest's status unless it is unchanged, and consumes the command of the given revision.
 func (d *decision) set(g Guest, st Status, command int64) {
 	old := d.view.Statuses[g.VMID]
 	if old.Says(st) && command == 0 {
@@ -249,10 +249,10 @@ func (d *decision) set(g Guest, st Status, command int64) {
 	})
 }
 
-// undecided: a change of the guest's record is under way, or made and not in the view.
+// undecided reports whether a write of the guest's status is pending.
 func (d *decision) undecided(g Guest) bool {
 	return d.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()) != nil
 }
 
-// wakeIn asks to be called after wait.
+// wakeIn requests a wake after wait.
 func (d *decision) wakeIn(wait time.Duration) { d.out.wake(d.now + wait) }

@@ -9,87 +9,89 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// node is what a decision knows of a member.
+// node is a member and the conclusions that one evaluation draws about it.
 type node struct {
 	Member
-	silence time.Duration // of its record, by now
-	heard   time.Duration // since the last sign of life by any path, by now
-	ends    NodeEnd       // it ends in order, "" if not
-	disarm  Disarm
-	// take: its guests may be taken, covers says which (as model.Live.Covers) and why says why. powerOff: its power is proved off.
+	sinceRenewal time.Duration // time since the last renewal, as of now
+	sinceContact time.Duration // time since the last sign of life on any path, as of now
+	shutdown     NodeEnd       // the kind of graceful shutdown in progress, or ""
+	disarm       Disarm
+	// take means that its guests may be taken over. covers says which, like model.Live.Covers, and why gives the
+	// reason. powerOff means that the node is proven to be off.
 	take     bool
 	covers   string
 	why      string
 	powerOff bool
-	method   string // the fence device that take rests on, "" for the lease
-	// refused are the guests that a storage is proved to keep from writing, by this manager's proofs.
-	refused []model.VMID
-	// frozen says why its guests are left as they are, "" if they are not.
+	method   string // the fence device that justifies take, or "" for the lease
+	// blocklisted are the guests that this manager's blocklist proofs cover.
+	blocklisted []model.VMID
+	// frozen is why its guests are left as they are, or "".
 	frozen string
-	// leaving says why its guests are to leave, shun why none is to come, "" each if not so.
-	leaving, shun string
-	// quarantined: it is a target only if there is no other.
+	// leaving is why its guests must leave, and excluded why it accepts none. Each is "" if it does not apply.
+	leaving, excluded string
+	// quarantined makes it a target only if there is no other.
 	quarantined bool
-	// assumed: it counts as fenced only for a forecast.
+	// assumed means that it counts as fenced only for a forecast.
 	assumed bool
 }
 
-// survey judges all members.
-func (d *decision) survey() {
+// assessNodes assesses all members.
+func (d *decision) assessNodes() {
 	d.nodes = make(map[string]*node, len(d.view.Members))
 	d.names = make([]string, 0, len(d.view.Members))
 	for _, m := range d.view.Members {
-		d.nodes[m.Name] = d.judge(m)
+		d.nodes[m.Name] = d.assessNode(m)
 		d.names = append(d.names, m.Name)
 	}
 }
 
-func (d *decision) judge(m Member) *node {
+func (d *decision) assessNode(m Member) *node {
 	n := &node{Member: m}
 	if m.Name != d.self {
-		n.silence, n.heard = m.Silence+d.now-d.seen, m.Heard+d.now-d.seen
+		n.sinceRenewal, n.sinceContact = m.Silence+d.now-d.seen, m.Heard+d.now-d.seen
 		if m.Heard == 0 {
-			n.heard = 0 // the agent does not tell
+			n.sinceContact = 0 // not reported by the agent
 		}
 	}
 	if m.Mode.Ends != "" && m.Mode.BootID == m.Live.BootID {
-		n.ends = m.Mode.Ends
+		n.shutdown = m.Mode.Ends
 	}
 	if n.disarm = d.view.Mode.At(d.view.Unix); n.disarm == Armed {
 		n.disarm = m.Request.DisarmAt(d.view.Unix)
 	}
 	d.freeze(n)
 	d.mayTake(n)
-	d.welcome(n)
+	d.assessAvailability(n)
 	return n
 }
 
-// freeze says whether the node's guests wait for it: it ends in order, and has either said goodbye or is still there.
+// freeze decides whether the node's guests wait for it. That requires a graceful shutdown, and a node that has either
+// completed it or still responds.
 func (d *decision) freeze(n *node) {
-	if n.ends == "" || n.Live.Fenced {
+	if n.shutdown == "" || n.Live.Fenced {
 		return
 	}
 	switch {
-	case !n.Live.Left && (n.MayTake || n.silence >= d.p.Suspect):
-		// It fell silent before it was through: it crashed, and is asked about and waited for like every other.
-	case d.view.Policy.freezes(n.ends):
-		n.frozen = fmt.Sprintf("%s is going down for %s; its guests wait for it to return", n.Name, n.ends)
+	case !n.Live.Left && (n.MayTake || n.sinceRenewal >= d.p.Suspect):
+		// The node stopped responding during its shutdown. Treat it like any other crashed node.
+	case d.view.Policy.freezes(n.shutdown):
+		n.frozen = fmt.Sprintf("%s is going down for %s; its guests wait for it to return", n.Name, n.shutdown)
 		if n.Name != d.self && !n.Live.Left {
-			d.wakeIn(d.p.Suspect - n.silence)
+			d.wakeIn(d.p.Suspect - n.sinceRenewal)
 		}
-	case n.Live.Left && n.ends == EndsReboot && n.silence < d.p.RebootPatience:
+	case n.Live.Left && n.shutdown == EndsReboot && n.sinceRenewal < d.p.RebootPatience:
 		n.frozen = fmt.Sprintf("%s is rebooting; its guests wait up to %s for it to return", n.Name, d.p.RebootPatience)
-		d.wakeIn(d.p.RebootPatience - n.silence)
+		d.wakeIn(d.p.RebootPatience - n.sinceRenewal)
 	}
 }
 
-// mayTake says whether the node's guests may be taken: by its lease, or by a proof.
+// mayTake decides whether the node's guests may be taken over, by lease expiry or by a proof.
 func (d *decision) mayTake(n *node) {
 	if n.Name == d.self || n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed {
 		return
 	}
 	var pr proven
-	pr, n.refused = d.proof(n)
+	pr, n.blocklisted = d.proof(n)
 	n.powerOff = pr.method != "" && !pr.blocklist
 	switch {
 	case n.Live.Fenced:
@@ -100,17 +102,17 @@ func (d *decision) mayTake(n *node) {
 	case n.MayTake:
 		n.take, n.why = true, n.Why
 	case pr.method != "":
-		n.take, n.why, n.method = true, pr.sentence(n.Name), pr.method
+		n.take, n.why, n.method = true, pr.describe(n.Name), pr.method
 		if pr.blocklist {
-			n.covers = model.CoversGuests(n.refused)
+			n.covers = model.CoversGuests(n.blocklisted)
 		}
 	}
 }
 
-// leaseOver: a node that was cut has no valid lease any more, because no renewal is later than the cut.
+// leaseOver reports whether a fenced node's lease has expired. It relies on no renewal being later than the fencing.
 func (d *decision) leaseOver(n *node) bool {
-	since := n.silence // since the cut arrived
-	if q := d.inquests[n.Name]; q != nil && q.renewed {
+	since := n.sinceRenewal // since the fenced record arrived
+	if q := d.probes[n.Name]; q != nil && q.renewed {
 		since = max(since, d.now-q.lastRenewal)
 	}
 	if since < d.p.TakeAfter {
@@ -122,28 +124,28 @@ func (d *decision) leaseOver(n *node) bool {
 	return true
 }
 
-// welcome says whether guests may come, or must leave.
-func (d *decision) welcome(n *node) {
+// assessAvailability decides whether the node accepts guests, and whether its guests must leave.
+func (d *decision) assessAvailability(n *node) {
 	switch {
 	case n.Request.Maintenance:
 		n.leaving = n.Name + " is in maintenance mode"
-	case n.ends != "" && n.ends != EndsRestart && d.view.Policy.Shutdown == ShutdownMigrate:
-		n.leaving = fmt.Sprintf("%s is going down for %s", n.Name, n.ends)
+	case n.shutdown != "" && n.shutdown != EndsRestart && d.view.Policy.Shutdown == ShutdownMigrate:
+		n.leaving = fmt.Sprintf("%s is going down for %s", n.Name, n.shutdown)
 	case n.Health.NetworkDown != "":
 		n.leaving = fmt.Sprintf("the link of guest network %s on %s is down", n.Health.NetworkDown, n.Name)
 	}
 	switch {
 	case n.leaving != "":
-		n.shun = n.leaving
-	case n.ends != "":
-		n.shun = fmt.Sprintf("%s is going down for %s", n.Name, n.ends)
+		n.excluded = n.leaving
+	case n.shutdown != "":
+		n.excluded = fmt.Sprintf("%s is going down for %s", n.Name, n.shutdown)
 	case n.disarm != Armed:
-		n.shun = "HA is disarmed on " + n.Name
+		n.excluded = "HA is disarmed on " + n.Name
 	}
 	n.quarantined = d.flaps(n)
 }
 
-// flaps: the node was silent too often of late.
+// flaps reports whether the node has been unresponsive too often recently.
 func (d *decision) flaps(n *node) bool {
 	if d.view.Unix == 0 || d.p.FlapCount == 0 {
 		return false
@@ -161,40 +163,40 @@ func (d *decision) flaps(n *node) bool {
 	return true
 }
 
-// noteSilences keeps the histories.
-func (d *decision) noteSilences() {
+// recordOutages adds each unresponsive node's outage to its history.
+func (d *decision) recordOutages() {
 	if d.view.Unix == 0 {
 		return
 	}
-	silent := 0
+	unresponsive := 0
 	for _, n := range d.nodes {
-		if n.silence >= d.p.Suspect && !n.Live.Left && !n.Live.Fenced {
-			silent++
+		if n.sinceRenewal >= d.p.Suspect && !n.Live.Left && !n.Live.Fenced {
+			unresponsive++
 		}
 	}
-	if 2*silent > len(d.names) {
-		return // rather this node was
+	if 2*unresponsive > len(d.names) {
+		return // more likely, this node is the one that was isolated
 	}
 	for _, name := range d.names {
 		n := d.nodes[name]
 		known := func(s Silence) bool { return s.Revision == n.LiveRevision }
-		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.Left || n.silence < d.p.Suspect || slices.ContainsFunc(n.History.Silences, known) {
+		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.Left || n.sinceRenewal < d.p.Suspect || slices.ContainsFunc(n.History.Silences, known) {
 			continue
 		}
 		h := append(slices.Clone(n.History.Silences), Silence{n.LiveRevision, d.view.Unix})
 		d.out.add(NoteHistory{
 			Node: name, Revision: n.HistoryRevision, History: History{h[max(0, len(h)-2*d.p.FlapCount):]},
-			Reason: fmt.Sprintf("no lease renewal for %s", n.silence.Round(100*time.Millisecond)),
+			Reason: fmt.Sprintf("no lease renewal for %s", n.sinceRenewal.Round(100*time.Millisecond)),
 		})
 	}
 }
 
-// online: the node is there and its guests can be worked with.
+// online reports whether the node is registered and responsive, and its guests may not be taken over.
 func (n *node) online(p Params) bool {
-	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.Left && !n.take && n.silence < p.Suspect
+	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.Left && !n.take && n.sinceRenewal < p.Suspect
 }
 
-// state is the node's as the placement knows it.
+// state returns the node's state for placement.
 func (d *decision) state(n *node) place.NodeState {
 	switch {
 	case n.LiveRevision == 0 || n.Live.Left:
@@ -203,7 +205,7 @@ func (d *decision) state(n *node) place.NodeState {
 		return place.Lost
 	case n.Live.Fenced:
 		return place.Fenced
-	case n.take || n.MayTake && n.Name != d.self || n.silence >= d.p.Suspect:
+	case n.take || n.MayTake && n.Name != d.self || n.sinceRenewal >= d.p.Suspect:
 		return place.Suspect
 	case n.leaving != "":
 		return place.Maintenance

@@ -7,76 +7,84 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// Params are the times by which both state machines go. Take [DefaultParams] and change what differs.
+// Params are the timings and limits of both state machines. Start from [DefaultParams].
 type Params struct {
-	// Suspect: a node silent for so long is no target any more, and if it is the manager's, it is replaced.
+	// Suspect is the time without a renewal after which a node is no longer a target, and its manager is replaced.
 	Suspect time.Duration
-	// Poll is how often a view is asked for while a node is silent and may not be taken yet, so it delays a failover.
+	// Poll is the interval between views while an unresponsive node may not be taken over yet. It adds to the failover
+	// time.
 	Poll time.Duration
-	// Retry is the wait after an action that failed. It grows to RetryMax while the action keeps failing.
+	// Retry is the delay after a failed action. It grows to RetryMax while the action keeps failing.
 	Retry, RetryMax time.Duration
-	// ShowAfter is how long an action meets conflicts, or finds no quorum, before the guest's status shows the error.
+	// ShowAfter is how long an action must fail with conflicts or without quorum before the guest's status shows the
+	// error.
 	ShowAfter time.Duration
-	// MoveTimeout: a planned move whose step has failed for so long, for whatever reason, is given up.
+	// MoveTimeout is how long a step of a planned move may keep failing, for any reason, before the move is abandoned.
 	MoveTimeout time.Duration
-	// Unable is how often a view is asked for while there is no quorum or no valid lease: nothing in the store tells of their return, so
-	// whoever misses it must not stand still for ever.
+	// NoQuorumPoll is the interval between views while there is no quorum or no valid lease. No store event signals
+	// their return, so a missed notification would otherwise stall the state machine forever.
 	Unable time.Duration
-	// LockRetry and LockPatience: how soon, and for how long, a start is repeated while the image or the guest's configuration is locked. The longer that
-	// lasts the rarer, unless a node was fenced that may hold the image.
+	// LockRetry and LockTimeout are the interval and the total time for retrying a start while the image or the
+	// configuration is locked. The interval grows over time, unless a fenced node may hold the image lock.
 	LockRetry, LockPatience time.Duration
-	// BackoffFirst and BackoffMax: the waits before the start of a guest that keeps dying or does not start are
-	// 0, BackoffFirst, then twice the last one, up to BackoffMax.
+	// BackoffFirst and BackoffMax set the delays before starting a guest that keeps exiting or failing to start: 0,
+	// BackoffFirst, and then doubling up to BackoffMax.
 	BackoffFirst, BackoffMax time.Duration
-	// Stable: a guest that ran for so long starts again without a wait.
+	// Stable is the uptime after which a guest is restarted without delay.
 	Stable time.Duration
-	// Ask: a node not heard of by any path for so long is asked for a proof of its death, AskEvery so often. Off that was
-	// read for Confirm, by one answer or by two, with no sign of life in between or after, is one.
+	// QueryAfter is the time without any sign of life after which a node's fence devices are queried, every
+	// QueryInterval. The node is proven off if it reads as off for Confirm, in one result or across two, with no sign
+	// of life in between or afterwards.
 	Ask, AskEvery, Confirm time.Duration
-	// RefusedFirst and RefusedMax: a method that gave no answer twice in a row for one reason is asked again after RefusedFirst, then twice the
-	// last wait, up to RefusedMax.
+	// QueryBackoffFirst and QueryBackoffMax apply to a method whose queries fail repeatedly for the same reason. The
+	// delay is QueryBackoffFirst after the second failure, and doubles up to QueryBackoffMax.
 	RefusedFirst, RefusedMax time.Duration
-	// FenceDelay: a node not heard of by any path for so long is shot, if a guest would be recovered by it.
+	// FenceDelay is the time without any sign of life after which a device fences a node, if that allows a guest to be
+	// recovered.
 	FenceDelay time.Duration
-	// TakeAfter is the lease's own wait (lease.Params.TakeAfter).
+	// TakeAfter is lease.Params.TakeAfter.
 	TakeAfter time.Duration
-	// InFlight is how long a write of a QEMU that has ended may be under way on a shared storage (lease.Params.InFlight): the guest starts here again
-	// no sooner, because its successor must not be overtaken.
+	// InFlight is how long writes of an exited QEMU may remain in flight to shared storage (lease.Params.InFlight). A
+	// restart waits that long, so that old writes cannot overtake new ones.
 	InFlight time.Duration
-	// RebootPatience is how long the guests of a node that reboots in order wait for it, where the policy does not freeze them.
+	// RebootTimeout is how long the guests of a gracefully rebooting node wait for it, if the policy does not freeze
+	// them.
 	RebootPatience time.Duration
-	// FleeAfter: a guest leaves a node for a storage that this has lost when the loss has been on record for so long. By then all other nodes that
-	// share the fault have told it (health.Params.Spread), so those that have not are well. Nor does a guest leave until so long after another node has regained the storage. 0 waits for nobody.
+	// EvacuateAfter is how long a node must have reported a storage as lost before guests leave it. By then, all nodes
+	// that share the fault have reported it too (health.Params.Spread), so the others are healthy. Guests also wait
+	// that long after another node has regained the storage. 0 disables both waits.
 	FleeAfter time.Duration
-	// AwayPatience: starts that fail for want of a storage that their node does not say to have lost are the guest's failures after so long. A node tells a
-	// loss in less.
+	// StorageTimeout is the time after which starts that fail with FailStorage count against the guest, if the node
+	// does not report the storage as lost. A node reports a real loss sooner.
 	AwayPatience time.Duration
-	// Permit is how long a guest that may start only by the manager's word waits for that word.
+	// PermitTimeout is how long a guest waits for the manager's permission before it starts anyway.
 	Permit time.Duration
-	// DependencyPatience: a guest that waits so long for others to run starts without them.
+	// DependencyTimeout is how long a guest waits for its dependencies before it starts without them.
 	DependencyPatience time.Duration
-	// StopTries: a guest that could not be stopped so often is in error.
+	// StopTries is the number of failed stops after which a guest enters the error state.
 	StopTries int
-	// MoveBackoff: a guest whose move failed waits so long until the manager tries again, twice as long each further time, up to MoveBackoffMax.
+	// MoveBackoff is the delay before the manager retries a failed move. It doubles with each failure, up to
+	// MoveBackoffMax.
 	MoveBackoff, MoveBackoffMax time.Duration
-	// MovesPerNode is how many guests may move to or from a node at a time, by the manager's choice.
+	// MovesPerNode limits the concurrent moves to or from a node that the manager starts on its own.
 	MovesPerNode int
-	// A node that was silent FlapCount times within FlapWindow is quarantined: no target for Quarantine after the last.
+	// A node that was unresponsive FlapCount times within FlapWindow is avoided as a target for Quarantine after the
+	// last time.
 	FlapCount              int
 	FlapWindow, Quarantine time.Duration
-	// Remeasure is how often the balance is looked at where it is made by what was measured: of measurements nobody is told.
+	// Remeasure is the interval for checking the balance by measured load, because new measurements trigger no view.
 	Remeasure time.Duration
 }
 
-// DefaultParams are those of production.
+// DefaultParams returns the production values.
 func DefaultParams() Params {
 	return Params{
 		Suspect:      lease.DefaultParams().SuspectAfter(),
 		Poll:         100 * time.Millisecond,
 		Retry:        250 * time.Millisecond,
-		Unable:       time.Second, // the agent tells much sooner; this is for what it misses
+		Unable:       time.Second, // a fallback; the agent normally sends a view much sooner
 		LockRetry:    250 * time.Millisecond,
-		LockPatience: 100 * time.Second, // an NFS server keeps the locks of a node that is lost for 90 s
+		LockPatience: 100 * time.Second, // an NFS server keeps a failed node's locks for 90 s
 		BackoffFirst: time.Second,
 		BackoffMax:   30 * time.Second,
 		Stable:       time.Minute,
@@ -85,7 +93,7 @@ func DefaultParams() Params {
 		ShowAfter:   2 * time.Second,  // an election
 		MoveTimeout: 10 * time.Second, // the guest may be down meanwhile
 
-		Ask:            2 * time.Second, // asking harms nobody
+		Ask:            2 * time.Second, // queries are harmless
 		AskEvery:       250 * time.Millisecond,
 		Confirm:        500 * time.Millisecond,
 		RefusedFirst:   time.Second,
@@ -95,10 +103,11 @@ func DefaultParams() Params {
 		InFlight:       lease.DefaultParams().InFlight,
 		RebootPatience: time.Minute, // the delay after which Proxmox VE would recover them
 		FleeAfter:      health.DefaultParams().Spread(),
-		AwayPatience:   45 * time.Second, // LostAfter, a probe, and half a minute for a node that was cut off to be sure
-		Permit:         5 * time.Second,
-		StopTries:      3,
-		// Longer than any guest takes to boot; it ends the wait of those that wait for each other.
+		// health's LostAfter, a probe, and 30 s for a node that was isolated to be sure
+		AwayPatience: 45 * time.Second,
+		Permit:       5 * time.Second,
+		StopTries:    3,
+		// Longer than any guest takes to boot. It breaks dependency cycles.
 		DependencyPatience: 5 * time.Minute,
 		MoveBackoff:        2 * time.Second,
 		MoveBackoffMax:     30 * time.Second,
@@ -106,6 +115,6 @@ func DefaultParams() Params {
 		FlapCount:          3,
 		FlapWindow:         10 * time.Minute,
 		Quarantine:         10 * time.Minute,
-		Remeasure:          10 * time.Second, // the least time between two records of one node
+		Remeasure:          10 * time.Second, // the minimum interval between a node's load records
 	}
 }

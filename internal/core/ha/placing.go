@@ -11,20 +11,20 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// AwaitsManager says whether a guest that was stopped starts only by the manager's word: something may speak against it
-// that only the manager knows. The agent sets LocalView.AwaitManager to it.
+// AwaitsManager reports whether a stopped guest needs the manager's permission to start, because of constraints that
+// only the manager evaluates. The agent sets LocalView.AwaitManager to the result.
 func AwaitsManager(p Policy, r *rules.Set) bool {
 	return r != nil || p.Tolerate > 0 || p.RebalanceOnStart
 }
 
-// placing is the cluster as the placement sees it in one look.
+// placing is the placement state of one evaluation.
 type placing struct {
-	d       *decision
-	cluster place.Cluster
-	planner *place.Planner
-	guests  map[string]*Guest // by sid
-	shun    map[string]string // nodes that are there and no targets, with the reason
-	avoid   map[string]string // and those besides that are quarantined
+	d        *decision
+	cluster  place.Cluster
+	planner  *place.Planner
+	guests   map[string]*Guest // by sid
+	excluded map[string]string // nodes that accept no guests, with the reason
+	avoid    map[string]string // the same, plus the quarantined nodes
 }
 
 func (d *decision) placing() *placing {
@@ -38,26 +38,26 @@ func (d *decision) placing() *placing {
 		d.place.exclude()
 		d.place.planner.Unready = func(sid, name string) bool {
 			n, g := d.nodes[name], d.place.guests[sid]
-			return n.shun != "" || n.doubts(g) != "" || d.doubtsPartner(n, g) != ""
+			return n.excluded != "" || n.doubts(g) != "" || d.doubtsPartner(n, g) != ""
 		}
 	}
 	return d.place
 }
 
-// exclude lists the nodes that are not chosen.
+// exclude fills excluded and avoid.
 func (p *placing) exclude() {
-	p.shun, p.avoid = make(map[string]string), make(map[string]string)
+	p.excluded, p.avoid = make(map[string]string), make(map[string]string)
 	for name, n := range p.d.nodes {
 		switch {
-		case n.shun != "":
-			p.shun[name], p.avoid[name] = n.shun, n.shun
+		case n.excluded != "":
+			p.excluded[name], p.avoid[name] = n.excluded, n.excluded
 		case n.quarantined:
 			p.avoid[name] = "it is quarantined after being unresponsive too often"
 		}
 	}
 }
 
-// choose finds a node for g; how says what it prefers. The choice counts for the next ones.
+// choose finds a node for g with the preferences in how, and counts g there for later choices.
 func (p *placing) choose(g Guest, how place.Request) (string, []place.Verdict) {
 	to, verdicts := p.find(g, how)
 	if to != "" {
@@ -66,20 +66,20 @@ func (p *placing) choose(g Guest, how place.Request) (string, []place.Verdict) {
 	return to, verdicts
 }
 
-// find is choose, and nothing counts yet.
+// find is like choose, but does not count the result.
 func (p *placing) find(g Guest, how place.Request) (string, []place.Verdict) {
 	r := p.request(g, how)
-	r.Exclude = p.doubting(g)
+	r.Exclude = p.avoidFor(g)
 	to, verdicts := p.planner.Choose(r)
-	if to == "" && len(r.Exclude) > len(p.shun) {
-		r.Exclude = p.shun
+	if to == "" && len(r.Exclude) > len(p.excluded) {
+		r.Exclude = p.excluded
 		to, verdicts = p.planner.Choose(r)
 	}
 	return to, verdicts
 }
 
-// doubting is avoid, and the nodes besides that do not know whether they have the guest's storages.
-func (p *placing) doubting(g Guest) map[string]string {
+// avoidFor returns avoid, plus the nodes that have not confirmed the guest's storages.
+func (p *placing) avoidFor(g Guest) map[string]string {
 	out := p.avoid
 	for name, n := range p.d.nodes {
 		why := n.doubts(&g)
@@ -101,7 +101,7 @@ func (p *placing) request(g Guest, how place.Request) place.Request {
 	return how
 }
 
-// cluster is the view as the placement needs it.
+// cluster converts the view into the input of package place.
 func (d *decision) cluster() place.Cluster {
 	pol := d.view.Policy
 	c := place.Cluster{Memory: cmp.Or(pol.Memory, place.DefaultMemory()), Mode: pol.Placing, Rules: d.view.Rules}
@@ -118,10 +118,12 @@ func (d *decision) cluster() place.Cluster {
 
 func (d *decision) placeNode(n *node) place.Node {
 	storages := n.Storages
-	if len(n.Health.Lost) > 0 { // one that answers again will do where no node has a better one: Ceph halts for all nodes when it loses one of them, whose guests are to come back
+	// a returning storage counts as present: Ceph stalls on all nodes when one fails, and that node's guests must be
+	// recovered
+	if len(n.Health.Lost) > 0 {
 		storages = without(storages, n.gone())
 	}
-	if copied := d.copies()[n.Name]; copied != nil {
+	if copied := d.replicaStorages()[n.Name]; copied != nil {
 		storages = slices.Concat(storages, copied)
 	}
 	return place.Node{
@@ -139,14 +141,15 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 		NoFailback: conf.NoFailback, Home: st.Away, Networks: g.Networks, Refusals: g.Refusals,
 		NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "" || g.Kind == KindContainer, // it would restart
 	}
-	if to, ok := d.movedTo(*g); ok {
+	if to, ok := d.recoveringTo(*g); ok {
 		pg.Node = to
 	}
 	if to := d.target(*g, st); to != "" && to != g.Node {
 		pg.Target = to
 	}
 	if ha && state != pveconf.HAIgnored {
-		waits := d.oneByOne() && needsPermit(st, g.Node) && st.State != StatusIgnored // it has no place yet, and is not owed one
+		// it reserves no capacity until it is admitted
+		waits := d.oneByOne() && needsPermit(st, g.Node) && st.State != StatusIgnored
 		pg.HA = state == pveconf.HAStarted && st.State != StatusError && !waits
 		pg.Idle = !pg.HA && st.State != StatusStarted && st.Revision != 0 || waits
 		pg.Starting = st.State == StatusStarting || g.Unmeasured && st.State == StatusStarted && st.Node == g.Node
@@ -154,12 +157,13 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 	return pg
 }
 
-// oneByOne: guests that wait to start are no load, and get a place one after the other, each counting for the next.
+// oneByOne reports whether guests that wait to start count as no load, and are placed one by one, each counting for the
+// next.
 func (d *decision) oneByOne() bool {
 	return d.view.Policy.Tolerate > 0 || d.view.Policy.RebalanceOnStart
 }
 
-// target is where g is going by its record, or by one that is being written.
+// target returns the node to which g is moving according to its intent, status or pending status, or "".
 func (d *decision) target(g Guest, st StatusRecord) string {
 	if a, ok := d.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus); ok && a.IfRevision >= st.Revision {
 		st.Status = a.Status
@@ -173,39 +177,39 @@ func (d *decision) target(g Guest, st StatusRecord) string {
 	return ""
 }
 
-// copiesOf names what stands for the copies of a guest's disks: to the placement they are a storage that only their nodes have. It says
-// "n3 has no storage with copies of vm:100".
-func copiesOf(g *Guest) string { return "with replicas of " + g.SID() }
+// failoverStorage names the pseudo-storage that represents a guest's replicas in placement. Only nodes with usable
+// replicas have it. The name completes messages such as "n3 has no storage with replicas of vm:100".
+func failoverStorage(g *Guest) string { return "with replicas of " + g.SID() }
 
-// needs are the storages that a node must have for the guest.
+// needs returns the storages that a node must have to recover the guest.
 func (d *decision) needs(g *Guest) []string {
-	if len(g.copies()) == 0 {
+	if len(g.usableReplicas()) == 0 {
 		return g.Storages
 	}
-	return append(slices.Clone(g.Replicas.Shared), copiesOf(g))
+	return append(slices.Clone(g.Replicas.Shared), failoverStorage(g))
 }
 
-// copies maps each node to what copiesOf and replicaOf call the copies that it has, and could use.
-func (d *decision) copies() map[string][]string {
-	if d.copied == nil {
-		d.copied = map[string][]string{}
+// replicaStorages maps each node to its usable pseudo-storages; see failoverStorage and migrationStorage.
+func (d *decision) replicaStorages() map[string][]string {
+	if d.replicaCache == nil {
+		d.replicaCache = map[string][]string{}
 		for i := range d.view.Guests {
 			g := &d.view.Guests[i]
-			if len(g.ReplicaNodes) > 0 { // also its own node, where guests that must stay with it may come
+			if len(g.ReplicaNodes) > 0 { // including its own node, so that its affinity partners can be placed there
 				for _, node := range append([]string{g.Node}, g.ReplicaNodes...) {
 					if n := d.nodes[node]; n != nil && len(n.lostOf(g)) == 0 {
-						d.copied[node] = append(d.copied[node], replicaOf(g))
+						d.replicaCache[node] = append(d.replicaCache[node], migrationStorage(g))
 					}
 				}
 			}
-			for _, c := range g.copies() {
+			for _, c := range g.usableReplicas() {
 				if n := d.nodes[c.Node]; n != nil && len(without(n.lostOf(g), n.Health.Returning)) == 0 {
-					d.copied[c.Node] = append(d.copied[c.Node], copiesOf(g))
+					d.replicaCache[c.Node] = append(d.replicaCache[c.Node], failoverStorage(g))
 				}
 			}
 		}
 	}
-	return d.copied
+	return d.replicaCache
 }
 
 func without(all, lost []string) []string {
@@ -218,7 +222,7 @@ func without(all, lost []string) []string {
 	return out
 }
 
-// isHA: the guest is an HA resource that is taken care of.
+// isHA reports whether the guest is an HA resource that is not ignored.
 func (d *decision) isHA(id model.VMID) bool {
 	s, ok := d.view.Resources[id]
 	return ok && s != pveconf.HAIgnored

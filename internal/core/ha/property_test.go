@@ -10,16 +10,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// tracked is a world that counts what happened, so that the test can tell that it tried something.
+// tracked is a world that counts events, so that the test can check its coverage.
 type tracked struct {
 	*world
-	late                                   []ha.Action // carried out once, and coming a second time
+	late                                   []ha.Action // already executed, and delivered a second time
 	cuts, moves, cleared, commits, refused int
-	early, handed                          int // cuts before the lease was over, guests handed over
+	early, handed                          int // fencings before lease expiry, and handovers
 }
 
-// carry checks, at the moment when an action is committed, that it was allowed.
-func (w *tracked) carry(rt *rapid.T, a ha.Action, commit func() bool) {
+// execute checks, at the moment when an action commits, that it was allowed.
+func (w *tracked) execute(rt *rapid.T, a ha.Action, commit func() bool) {
 	before := w.store.kv
 	committed := commit()
 	if !committed {
@@ -53,7 +53,7 @@ func (w *tracked) carry(rt *rapid.T, a ha.Action, commit func() bool) {
 	}
 }
 
-func (w *tracked) answerNext(rt *rapid.T, d *director) {
+func (w *tracked) answerNext(rt *rapid.T, d *managerAgent) {
 	if len(d.queue) == 0 {
 		return
 	}
@@ -62,7 +62,7 @@ func (w *tracked) answerNext(rt *rapid.T, d *director) {
 	if rapid.IntRange(0, 3).Draw(rt, "twice") == 0 {
 		w.late = append(w.late, a)
 	}
-	w.carry(rt, a, func() bool {
+	w.execute(rt, a, func() bool {
 		before := w.store.revision
 		w.answer(d, i)
 		return w.store.revision != before
@@ -72,10 +72,10 @@ func (w *tracked) answerNext(rt *rapid.T, d *director) {
 func (w *tracked) actions() map[string]func(*rapid.T) {
 	node := func(rt *rapid.T) *machine { return rapid.SampledFrom(w.machines).Draw(rt, "node") }
 	guest := func(rt *rapid.T) model.VMID { return rapid.SampledFrom(w.guests).Draw(rt, "guest") }
-	director := func(rt *rapid.T) *director { return rapid.SampledFrom(w.directors).Draw(rt, "manager") }
+	director := func(rt *rapid.T) *managerAgent { return rapid.SampledFrom(w.managers).Draw(rt, "manager") }
 	return map[string]func(*rapid.T){
 		"": func(rt *rapid.T) {
-			if s := w.wrong(); s != "" {
+			if s := w.violation(); s != "" {
 				rt.Fatal(s)
 			}
 		},
@@ -125,14 +125,14 @@ func (w *tracked) actions() map[string]func(*rapid.T) {
 			if len(w.late) > 0 {
 				a := w.late[0]
 				w.late = w.late[1:]
-				w.carry(rt, a, func() bool { return w.carryOut(a) != 0 })
+				w.execute(rt, a, func() bool { return w.commitAction(a) != 0 })
 			}
 		},
 	}
 }
 
-// handOverLate ends a guest that is wanted elsewhere, as the node saw it a while ago, and hands it over now, later or twice. In
-// between the guest does not start: the agent holds its lock.
+// handOverLate stops a guest that a stale view says must move, and hands it over now, later or twice. The guest does
+// not start in between, because the agent holds its lock.
 func (w *tracked) handOverLate(rt *rapid.T, m *machine) {
 	seen := w.store.revision - rapid.Int64Range(0, min(5, w.store.revision)).Draw(rt, "seen before")
 	for _, id := range w.guests {
@@ -146,16 +146,16 @@ func (w *tracked) handOverOne(rt *rapid.T, m *machine, id model.VMID, seen int64
 		return
 	}
 	delete(m.runs, id)
-	w.carry(rt, a, func() bool { return w.carryOut(a) != 0 })
+	w.execute(rt, a, func() bool { return w.commitAction(a) != 0 })
 	if rapid.Bool().Draw(rt, "twice") {
-		w.carry(rt, a, func() bool { return w.carryOut(a) != 0 })
+		w.execute(rt, a, func() bool { return w.commitAction(a) != 0 })
 	}
 }
 
-// maintain asks for a maintenance, lets the managers see to it, and the node carry out what they have written by then.
+// maintain requests maintenance mode, runs the managers, and lets the node execute what they have written so far.
 func (w *tracked) maintain(rt *rapid.T, m *machine) {
 	w.store.set(model.HARequestPrefix+m.name, ha.NodeRequest{Maintenance: true})
-	for _, d := range w.directors {
+	for _, d := range w.managers {
 		w.look(d, w.store.revision)
 		for range 6 {
 			w.answerNext(rt, d)
@@ -165,7 +165,7 @@ func (w *tracked) maintain(rt *rapid.T, m *machine) {
 	w.store.set(model.HARequestPrefix+m.name, ha.NodeRequest{})
 }
 
-// pass lets a lease go by, in which some nodes are silent.
+// pass lets one lease pass, during which some nodes do not renew.
 func (w *tracked) pass(rt *rapid.T) {
 	silent := rapid.SampledFrom(w.machines).Draw(rt, "silent")
 	for range 11 {
@@ -174,7 +174,7 @@ func (w *tracked) pass(rt *rapid.T) {
 	}
 }
 
-// beat renews two nodes, at once.
+// beat renews the leases of two nodes at once.
 func (w *tracked) beat(rt *rapid.T) {
 	w.beatAllBut(rapid.SampledFrom(w.machines).Draw(rt, "silent"))
 }
@@ -186,7 +186,7 @@ func (w *tracked) beatAllBut(silent *machine) {
 			w.deliver(m, len(m.sent)-1)
 		}
 	}
-	for _, d := range w.directors {
+	for _, d := range w.managers {
 		if d.self != silent.name {
 			w.look(d, w.store.revision)
 		}
@@ -206,14 +206,14 @@ func (w *tracked) powerOff(rt *rapid.T, m *machine) {
 	}
 }
 
-// migrate goes through without a stop.
+// migrate runs a migration to completion.
 func (w *tracked) migrate(to *machine, id model.VMID) {
 	w.announce(to, id)
 	w.complete(to, id)
 	w.tryCommit(to, id)
 }
 
-// onWaiting does something to one of the guests that wait for a migration on their target.
+// onWaiting applies do to one of the guests with an incoming migration.
 func (w *tracked) onWaiting(rt *rapid.T, do func(*machine, model.VMID)) {
 	for _, m := range w.machines {
 		for _, id := range w.guests {
@@ -232,8 +232,8 @@ func (w *tracked) tryCommit(m *machine, id model.VMID) {
 	}
 }
 
-// settle lets n3 be dead and everything else be well for half a minute, and expects all guests elsewhere.
-func (w *tracked) settle(rt *rapid.T) {
+// converge runs for half a minute with n3 dead and all else healthy, and expects all guests to be elsewhere.
+func (w *tracked) converge(rt *rapid.T) {
 	dead := w.machine("n3")
 	dead.off = true
 	clear(dead.runs)
@@ -241,25 +241,25 @@ func (w *tracked) settle(rt *rapid.T) {
 		w.store.set(model.HARequestPrefix+m.name, ha.NodeRequest{})
 	}
 	for _, m := range w.machines[:2] {
-		w.register(m) // what was under way there is over
+		w.register(m) // ends whatever was in progress there
 	}
 	for range 300 {
 		w.now += 100 * time.Millisecond
 		if w.now%time.Second < 100*time.Millisecond {
 			w.beatAllBut(dead)
 		}
-		for _, d := range w.directors {
+		for _, d := range w.managers {
 			w.look(d, w.store.revision)
 			for len(d.queue) > 0 {
 				a := d.queue[0]
-				w.carry(rt, a, func() bool {
+				w.execute(rt, a, func() bool {
 					before := w.store.revision
 					w.answer(d, 0)
 					return w.store.revision != before
 				})
 			}
 		}
-		if s := w.wrong(); s != "" {
+		if s := w.violation(); s != "" {
 			rt.Fatal(s)
 		}
 	}
@@ -279,10 +279,10 @@ func TestTwoManagersWithStaleViewsNeverMakeTwoOwners(t *testing.T) {
 				w.start(m, id)
 			}
 		}
-		for range 3 { // longer stories than rapid's own
+		for range 3 { // longer sequences than rapid's default
 			rt.Repeat(w.actions())
 		}
-		w.settle(rt)
+		w.converge(rt)
 		total.cuts += w.cuts
 		total.moves += w.moves
 		total.cleared += w.cleared

@@ -9,34 +9,35 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// Status is the JSON under ha/service/<sid>: what the owner's worker or the manager last decided, and all that
-// must not be forgotten when either restarts. Fields that a reader does not know are dropped when it writes; each is such that its absence is safe.
+// Status is the JSON under ha/service/<sid>: the last decision of the owner's worker or the manager, and everything
+// that must survive a restart of either. A writer drops the fields that it does not know, so the absence of each field
+// must be safe.
 type Status struct {
 	State  StatusState `json:"state"`
 	Node   string      `json:"node"`
 	Reason string      `json:"reason,omitempty"`
-	// Target of migrate and relocate.
+	// Target is the destination in the states migrate and relocate.
 	Target string `json:"target,omitempty"`
 	// IfStopped marks a relocation that only chooses where the guest starts. It is void if the guest is already
 	// running, which only its worker knows.
 	IfStopped bool `json:"if_stopped,omitempty"`
-	// Failures counts the starts that failed on Node since the guest last ran or was asked for anew.
+	// Failures counts the failed starts on Node since the guest last ran or its requested state changed.
 	Failures int `json:"failures,omitempty"`
-	// Tried are the nodes on which it was given up since then, one twice if it was given up there twice.
+	// Tried lists the nodes on which starting was given up since then. A node can appear more than once.
 	Tried []string `json:"tried,omitempty"`
-	// MoveFailures counts the moves that failed in a row.
+	// MoveFailures counts consecutive failed migrations and relocations.
 	MoveFailures int `json:"move_failures,omitempty"`
 	// Refused are the targets that have declined the guest's planned move, in this round of attempts.
 	Refused Refusals `json:"refused,omitempty"`
 	// Away is the node in maintenance that the guest left, and to which it returns.
 	Away string `json:"away,omitempty"`
-	// Hold says why the manager does not let it start, "" if it may.
+	// Hold is why the manager does not let the guest start, or "".
 	Hold string `json:"hold,omitempty"`
-	// Ready: the guest agent has answered since the guest started.
+	// Ready means that the guest agent has responded since the guest started.
 	Ready bool `json:"ready,omitempty"`
-	// Since is when State last changed, Unix seconds by the writer's clock.
+	// Since is when State last changed, in Unix seconds by the writer's clock.
 	Since int64 `json:"since,omitempty"`
-	// Log are the last decisions, the newest last.
+	// Log holds the latest decisions, oldest first.
 	Log []Decision `json:"log,omitempty"`
 }
 
@@ -53,22 +54,22 @@ type Decision struct {
 // MaxLog is how many decisions a record keeps.
 const MaxLog = 8
 
-// StatusState is what `ha status` shows. The words are Proxmox VE's.
+// StatusState is the state that `ha status` shows. The values are Proxmox VE's.
 type StatusState string
 
 // The states of an HA resource.
 const (
-	StatusStarting StatusState = "starting" // the owner's worker starts it, or may
-	StatusStarted  StatusState = "started"  // it runs
+	StatusStarting StatusState = "starting" // the owner's worker is starting it, or may do so
+	StatusStarted  StatusState = "started"  // it is running
 	StatusStopping StatusState = "request_stop"
 	StatusStopped  StatusState = "stopped"
-	StatusMigrate  StatusState = "migrate"  // the owner's worker moves it to Target while it runs
+	StatusMigrate  StatusState = "migrate"  // the owner's worker live-migrates it to Target
 	StatusRelocate StatusState = "relocate" // the owner's worker stops it and hands it over to Target
-	StatusError    StatusState = "error"    // nothing is tried until a person disables it
-	StatusFreeze   StatusState = "freeze"   // its node ends in order, or HA is disarmed: nothing is done
-	StatusIgnored  StatusState = "ignored"  // HA is disarmed: as if it were no HA resource
-	StatusFence    StatusState = "fence"    // its node is being cut off
-	StatusRecovery StatusState = "recovery" // its node is lost and it waits for a place
+	StatusError    StatusState = "error"    // nothing is attempted until the user disables it
+	StatusFreeze   StatusState = "freeze"   // left as it is: its node is shutting down gracefully, or HA is disarmed
+	StatusIgnored  StatusState = "ignored"  // HA is disarmed, and it is treated as not HA-managed
+	StatusFence    StatusState = "fence"    // its node is being fenced
+	StatusRecovery StatusState = "recovery" // its node has failed, and it is waiting for a target
 )
 
 // StatusRecord is a Status and its revision in the store.
@@ -77,14 +78,14 @@ type StatusRecord struct {
 	Revision int64
 }
 
-// Says reports whether s says the same as o; when it was said does not count.
+// Equivalent reports whether s and o are equal apart from Since, Log and IfStopped.
 func (s Status) Says(o Status) bool {
 	return s.State == o.State && s.Node == o.Node && s.Reason == o.Reason && s.Target == o.Target &&
 		s.Failures == o.Failures && slices.Equal(s.Tried, o.Tried) && s.MoveFailures == o.MoveFailures &&
 		s.Away == o.Away && s.Hold == o.Hold && s.Ready == o.Ready && slices.Equal(s.Refused, o.Refused)
 }
 
-// after is s as it is written over old: with the time, and the log continued.
+// after returns s as the successor of old, with Since updated and the log continued.
 func (s Status) after(old Status, by string, unix int64) Status {
 	s.Since = old.Since
 	s.IfStopped = s.IfStopped && s.State == StatusRelocate
@@ -96,41 +97,42 @@ func (s Status) after(old Status, by string, unix int64) Status {
 	return s
 }
 
-// moving: the record asks the owner's worker to bring the guest to Target.
+// moving reports whether the status asks the owner's worker to move the guest to Target.
 func (s Status) moving() bool {
 	return (s.State == StatusMigrate || s.State == StatusRelocate) && s.Target != ""
 }
 
-// Resource is what ha/resources.cfg says of one resource beyond its requested state.
+// Resource holds a resource's settings from ha/resources.cfg, other than its requested state.
 type Resource struct {
-	// Kind is the type of the service, "vm" where it is "".
+	// Kind is the service type; "" means "vm".
 	Kind string
-	// MaxRestart is how often a start that failed is repeated on the same node, MaxRelocate how often the guest is then tried elsewhere.
+	// MaxRestart is how often a failed start is retried on the same node, and MaxRelocate how often the guest is then
+	// relocated.
 	MaxRestart, MaxRelocate int
-	// NoFailback: it stays where it is while the rules allow it, also if they prefer another node.
+	// NoFailback keeps the guest on any node that the rules allow, even if they prefer another.
 	NoFailback bool
-	// Order: of several that start at the same time, the lower one goes first; 0 is the last.
+	// Order sorts guests that start at the same time: lower first, and 0 last.
 	Order int
-	// After lists what must run before it starts.
+	// After lists the guests that must be running before it starts.
 	After []Dependency
-	// NoRebalance: the balancer leaves it where it is.
+	// NoRebalance exempts the guest from the balancer.
 	NoRebalance bool
-	// ResetOn are the sicknesses that reset the guest.
+	// ResetOn lists the faults on which the guest is reset.
 	ResetOn []Sickness
 }
 
 // Dependency is a guest that must run first.
 type Dependency struct {
 	VMID model.VMID
-	// Answers: its guest agent must have answered. Else it must have run for Delay.
+	// WaitForAgent requires that its guest agent has responded. It must also have been running for Delay.
 	Answers bool
 	Delay   time.Duration
 }
 
-// Sickness is what can be wrong with a guest whose QEMU runs.
+// GuestFault is a fault inside a guest whose QEMU is running.
 type Sickness = health.Sickness
 
-// The sicknesses that an agent can tell.
+// The faults that the agent detects.
 const (
 	SickPanicked = health.SickPanicked
 	SickSilent   = health.SickSilent
@@ -143,17 +145,19 @@ func sid(kind string, id model.VMID) string {
 	return kind + ":" + id.String()
 }
 
-// Command is the JSON under ha/command/<sid>: what a person wants done once. The API writes it; the transaction that acts on it, or refuses it, deletes it. With
-// CommandStop the API sets the requested state to stopped in the same transaction.
+// Command is the JSON under ha/command/<sid>: a user's one-time request. The API writes it, and the transaction that
+// executes or rejects it deletes it. For CommandStop, the API also sets the requested state to stopped in the same
+// transaction.
 type Command struct {
 	Kind CommandKind `json:"kind"`
-	// Target of migrate and relocate.
+	// Target is the destination of migrate and relocate.
 	Target string `json:"target,omitempty"`
-	// TimeoutSeconds of stop: how long the guest may take to shut down before it is ended hard; 0 ends it hard at once.
+	// TimeoutSeconds is how long a stop waits for the guest's shutdown before it forces the guest off; 0 forces it off
+	// at once.
 	TimeoutSeconds int `json:"timeout_seconds,omitempty"`
 }
 
-// CommandKind is what to do.
+// CommandKind is the operation of a Command.
 type CommandKind string
 
 // The commands for a service.
@@ -171,34 +175,37 @@ type CommandRecord struct {
 	ResourceKind string
 }
 
-// NodeRequest is the JSON under ha/request/<node>: what a person wants of a node. The API writes it.
+// NodeRequest is the JSON under ha/request/<node>: the user's settings for a node. The API writes it.
 type NodeRequest struct {
-	// Maintenance: the guests leave, live where they can, and return when it ends. It outlasts a reboot.
+	// Maintenance moves the guests away, live if possible, and back when it ends. It survives a reboot.
 	Maintenance bool `json:"maintenance,omitempty"`
-	// Disarm takes the node's guests out of HA, until Until (Unix seconds; 0 is for good). Since is when a person wanted it.
+	// Disarm takes the node's guests out of HA until Until (Unix seconds; 0 means indefinitely). Since is when it was
+	// requested.
 	Disarm Disarm `json:"disarm,omitempty"`
 	Until  int64  `json:"until,omitempty"`
 	Since  int64  `json:"since,omitempty"`
 }
 
-// Mode is the JSON under ha/mode: it disarms the whole cluster, until Until (Unix seconds; 0 is for good). Since is when a person wanted it.
+// Mode is the JSON under ha/mode. It disarms the whole cluster until Until (Unix seconds; 0 means indefinitely). Since
+// is when it was requested.
 type Mode struct {
 	Disarm Disarm `json:"disarm,omitempty"`
 	Until  int64  `json:"until,omitempty"`
 	Since  int64  `json:"since,omitempty"`
 }
 
-// Disarm says what becomes of guests for which HA is disarmed. In both cases no node is fenced for them and they leave the guard.
+// Disarm is how guests are treated while HA is disarmed. In both modes, they are released from the guard and no node is
+// fenced for them.
 type Disarm string
 
 // The ways to disarm.
 const (
 	Armed        Disarm = ""
-	DisarmFreeze Disarm = "freeze" // they stay as they are, commands are refused
-	DisarmIgnore Disarm = "ignore" // as if they were no HA resources: a person may start, stop and move them
+	DisarmFreeze Disarm = "freeze" // guests stay as they are, and commands are refused
+	DisarmIgnore Disarm = "ignore" // guests are treated as not HA-managed: users may start, stop and migrate them
 )
 
-// disarmed is what holds at unix of what was disarmed until then.
+// disarmed returns d, or Armed if it has expired at the time unix.
 func disarmed(d Disarm, until, unix int64) Disarm {
 	if until != 0 && unix >= until {
 		return Armed
@@ -206,16 +213,16 @@ func disarmed(d Disarm, until, unix int64) Disarm {
 	return d
 }
 
-// At is what holds at a time.
+// At returns the setting in effect at the given time.
 func (m Mode) At(unix int64) Disarm { return disarmed(m.Disarm, m.Until, unix) }
 
-// DisarmAt is what holds at a time for the node.
+// DisarmAt returns the node's setting in effect at the given time.
 func (r NodeRequest) DisarmAt(unix int64) Disarm { return disarmed(r.Disarm, r.Until, unix) }
 
-// maxEndWait bounds the wait for an Until: the clock that it is of may be set.
+// maxEndWait bounds the wait for an Until, because the wall clock may be adjusted.
 const maxEndWait = time.Minute
 
-// endsIn is how long to wait before looking if what was disarmed is armed again; 0 if that does not end by itself, or has.
+// endsIn returns how long to wait before checking whether a timed disarm has ended, or 0 if none is in effect.
 func endsIn(d Disarm, until, unix int64) time.Duration {
 	if until == 0 || disarmed(d, until, unix) == Armed {
 		return 0
@@ -223,25 +230,26 @@ func endsIn(d Disarm, until, unix int64) time.Duration {
 	return time.Duration(min(until-unix, int64(maxEndWait/time.Second))) * time.Second
 }
 
-// NodeMode is the JSON under ha/node/<node>: the node ends in order. The node itself writes it first of all, and deletes it when it serves again. It says nothing when
-// BootID is not that of live/<node>, so nobody need delete it after a reboot.
+// NodeMode is the JSON under ha/node/<node>. The node writes it as the first step of a graceful shutdown, and deletes
+// it when it is back in service. It is void if BootID differs from that of live/<node>, so it need not be deleted after
+// a reboot.
 type NodeMode struct {
 	Ends   NodeEnd `json:"ends"`
 	BootID string  `json:"boot_id"`
 }
 
-// NodeEnd is how a node ends.
+// ShutdownKind is the kind of a graceful shutdown.
 type NodeEnd string
 
-// The orderly ends.
+// The kinds of graceful shutdown.
 const (
-	EndsRestart  NodeEnd = "restart" // the agent alone: guests run on
+	EndsRestart  NodeEnd = "restart" // only the agent restarts; guests keep running
 	EndsReboot   NodeEnd = "reboot"
 	EndsShutdown NodeEnd = "shutdown"
 )
 
-// NodeIdle is the JSON under ha/idle/<node>: which of its guests outside HA do not run. One that is not named may run. It is a hint for the
-// placement, in force during one boot of the node and while the node is there.
+// NodeIdle is the JSON under ha/idle/<node>: the node's stopped guests outside HA. Unlisted guests may be running. It
+// is a hint for placement, valid for one boot and only while the node is online.
 type NodeIdle struct {
 	BootID string       `json:"boot_id"`
 	Guests []model.VMID `json:"guests,omitempty"`
@@ -249,66 +257,70 @@ type NodeIdle struct {
 	Managed []model.VMID `json:"managed,omitempty"`
 }
 
-// NodeBridges is the JSON under ha/bridges/<node>: the bridges that exist there, sorted. It says nothing after a reboot
-// or a change of the node's version, because an older agent does not keep it current.
+// NodeBridges is the JSON under ha/bridges/<node>: the node's bridges, sorted. It is void after a reboot or a change of
+// the node's version, because an older agent does not keep it current.
 type NodeBridges struct {
 	BootID  string   `json:"boot_id"`
 	Version string   `json:"version,omitempty"`
 	Bridges []string `json:"bridges,omitempty"`
 }
 
-// NodeHealth is the JSON under ha/health/<node>: the node itself writes it when it has lost something for long enough to be sure.
+// NodeHealth is the JSON under ha/health/<node>: the node's own report on its storages and guest network.
 type NodeHealth struct {
-	// Lost are storages that give errors or do not answer: guests with volumes there relocate.
+	// Lost are storages that have been failing or unresponsive for long enough to be sure. Guests with volumes there
+	// are relocated.
 	Lost []string `json:"lost,omitempty"`
-	// Returning are those among the lost ones of which nothing speaks for that any more. Most answer again, and have to for a while until they count as well: nobody leaves for them.
+	// Returning are the lost storages that show no current fault. Most respond again, and must do so for a while to
+	// count as healthy. No guest leaves because of them.
 	Returning []string `json:"returning,omitempty"`
-	// Doubt are storages of which it is not known whether they are well, told at once: no guest is brought here for one of them, and none leaves.
+	// Doubt are storages of unknown health, which are reported at once. Guests that use them neither move here nor
+	// leave.
 	Doubt []string `json:"doubt,omitempty"`
-	// NetworkDown names the guests' network if its link is down: guests migrate away.
+	// NetworkDown names the guest network if its link is down. Guests then migrate away.
 	NetworkDown string `json:"network_down,omitempty"`
 }
 
-// History is the JSON under ha/history/<node>: the manager's memory of a node's silences, for the quarantine.
+// History is the JSON under ha/history/<node>: the manager's record of a node's outages, for the quarantine.
 type History struct {
 	Silences []Silence `json:"silences,omitempty"`
 }
 
-// Silence is one time that a node was suspect.
+// Outage is one period in which a node was suspect.
 type Silence struct {
-	Revision int64 `json:"revision"` // of the live record that was not renewed; it tells one silence from another
+	Revision int64 `json:"revision"` // of the liveness record that was not renewed; identifies the outage
 	Unix     int64 `json:"unix"`
 }
 
-// Policy is what datacenter.cfg says.
+// Policy holds the HA settings of datacenter.cfg.
 type Policy struct {
 	Shutdown ShutdownPolicy
-	// Tolerate is the number of nodes that may fail such that all guests come back; a start that would break it
-	// is refused, or with WarnOnly allowed with a word. 0 asks for nothing.
+	// Tolerate is the number of node failures after which all guests must still be recoverable. A start that would
+	// violate it is refused, or allowed with a warning if WarnOnly is set. 0 disables the check.
 	Tolerate int
 	WarnOnly bool
-	// Placing is how nodes compare, Memory how much of theirs guests may have; its zero value stands for the default.
+	// Placing is how nodes are ranked. Memory limits the node memory available to guests; its zero value means the
+	// default.
 	Placing place.Mode
 	Memory  place.Memory
-	// RebalanceOnStart: a guest that was stopped starts on the best node, not on its own.
+	// RebalanceOnStart starts a stopped guest on the best node instead of its current one.
 	RebalanceOnStart bool
-	// Rebalance: guests that run are moved for a better balance, by Balance.
+	// Rebalance migrates running guests to even out the load, as configured by Balance.
 	Rebalance bool
 	Balance   place.BalanceParams
 }
 
-// ShutdownPolicy says what becomes of guests when their node ends in order.
+// ShutdownPolicy determines what happens to guests when their node shuts down gracefully.
 type ShutdownPolicy string
 
 // The policies of Proxmox VE. "" is conditional.
 const (
 	ShutdownConditional ShutdownPolicy = "conditional" // reboot: freeze; shutdown: failover
-	ShutdownFreeze      ShutdownPolicy = "freeze"      // they are stopped, and wait for the node
-	ShutdownFailover    ShutdownPolicy = "failover"    // they are stopped, and start elsewhere
-	ShutdownMigrate     ShutdownPolicy = "migrate"     // they leave before, and return
+	ShutdownFreeze      ShutdownPolicy = "freeze"      // guests are stopped, and wait for the node
+	ShutdownFailover    ShutdownPolicy = "failover"    // guests are stopped, and start elsewhere
+	ShutdownMigrate     ShutdownPolicy = "migrate"     // guests migrate away first, and return afterwards
 )
 
-// freezes says whether guests of a node that ends so wait for it.
+// freezes reports whether guests wait for their node during this kind of shutdown.
 func (p Policy) freezes(end NodeEnd) bool {
 	switch p.Shutdown {
 	case ShutdownFreeze:
@@ -320,13 +332,16 @@ func (p Policy) freezes(end NodeEnd) bool {
 	}
 }
 
-// FenceMethod is a configured way to prove a member dead.
+// FenceMethod is a configured way to fence a member.
 type FenceMethod struct {
 	Name string
-	// Blocklist: it shuts the member out of the storage and proves nothing for guests with disks elsewhere. Else it is about the power.
+	// Blocklist marks a method that blocks the member's access to a storage, and so proves nothing for guests with
+	// disks elsewhere. Other methods control the power.
 	Blocklist bool
-	// Rehearsed: the last rehearsal went well. One that did not proves nothing and is not used.
+	// Usable is false for a method that proves nothing, for example after a failed fence test. Such a method is not
+	// used.
 	Rehearsed bool
-	// Order: methods of the same order shoot at once, those of a higher one when the lower ones have failed or cannot.
+	// Order ranks the methods. Those of equal order are triggered together, and higher ones only if the lower ones fail
+	// or do not suffice.
 	Order int
 }

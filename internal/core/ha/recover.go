@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// clearIntents ends the migrations that lost their source or target: by a cut that holds, or by one that was
-// made since the migration began. DESIGN.md says why deleting the intent decides.
+// clearIntents ends the migrations whose source or target is fenced, or was fenced since the migration began. DESIGN.md
+// explains why deleting the intent is safe.
 func (d *decision) clearIntents() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Intents)) {
 		in := d.view.Intents[id]
@@ -30,30 +30,32 @@ func (d *decision) clearIntents() {
 	}
 }
 
-// placed is a guest of a lost node and where it would go.
+// placed is a failed node's guest and its recovery target.
 type placed struct {
 	guest  Guest
-	to     string // "" with a reason
+	to     string // "" if there is none; see reason
 	reason string
-	// verdicts are the placement's, if it was asked.
+	// verdicts are the placement's findings, if it ran.
 	verdicts []place.Verdict
 }
 
-// plan is where the guests of lost nodes go.
+// plan holds the recovery targets for the guests of failed nodes.
 type plan struct {
-	lost   map[string][]placed // by node that may be taken or soon may: those that can move, and not by its cut
-	fenced []placed            // of fenced nodes: those that can move now
-	stuck  []placed            // those that cannot, with the reason
+	lost   map[string][]placed // by node: guests that have a target, but are not covered by a fencing yet
+	fenced []placed            // guests that can be recovered now
+	stuck  []placed            // guests that cannot be recovered, with the reason
 	// disabled are the disabled resources of lost nodes, whose workers cannot report them as stopped.
 	disabled []Guest
-	// held counts the guests that want to be brought back, by node; unguarded names nodes with one that was not under guard.
+	// held counts each node's guests that need recovery. unguarded marks the nodes with such a guest that was not under
+	// the guard.
 	held      map[string]int
 	unguarded map[string]bool
-	// holds maps a lost node to a guest that waits elsewhere until the node's acknowledgement of it is void.
+	// holds maps a failed node to a guest that another node owns, but cannot start until fencing voids the failed
+	// node's protection record.
 	holds map[string]string
 }
 
-// plan places all guests that a fenced or silent node holds, in one go, so that each counts for the next.
+// plan places all guests of fenced or unresponsive nodes in one pass, so that each counts for the next.
 func (d *decision) plan() plan {
 	p := plan{lost: make(map[string][]placed), held: make(map[string]int), unguarded: make(map[string]bool), holds: make(map[string]string)}
 	guests := d.lostGuests(&p)
@@ -61,7 +63,7 @@ func (d *decision) plan() plan {
 		return p
 	}
 	slices.SortStableFunc(guests, func(a, b Guest) int {
-		started := cmp.Compare(d.view.Resources[a.VMID], d.view.Resources[b.VMID]) // sorts before stopped
+		started := cmp.Compare(d.view.Resources[a.VMID], d.view.Resources[b.VMID]) // "started" sorts before "stopped"
 		return cmp.Or(started, d.byOrder(a, b), byChoice(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
 	})
 	for i, first := 0, len(guests); i < len(guests); i++ {
@@ -95,51 +97,54 @@ func (d *decision) lastResort(g Guest) bool {
 	return refused
 }
 
-// byOrder compares by the order in which guests start; 0 is the last.
+// byOrder compares guests by start order; 0 comes last.
 func (d *decision) byOrder(a, b Guest) int {
 	return cmp.Compare(startOrder(d.view.Config[a.VMID]), startOrder(d.view.Config[b.VMID]))
 }
 
 // byChoice puts replicated guests first: they have few targets, and the others can make way or follow them.
-func byChoice(a, b Guest) int { return cmp.Compare(min(len(b.copies()), 1), min(len(a.copies()), 1)) }
+func byChoice(a, b Guest) int {
+	return cmp.Compare(min(len(b.usableReplicas()), 1), min(len(a.usableReplicas()), 1))
+}
 
 func startOrder(r Resource) uint { return uint(r.Order) - 1 }
 
-// covered: the cut of n lets this guest be taken already.
+// covered reports whether the fencing of n, done or planned, allows this guest to be recovered.
 func (d *decision) covered(n *node, g Guest) bool {
-	named := n.Live.Fenced && n.Live.CoversGuest(g.VMID) || slices.Contains(n.refused, g.VMID)
+	named := n.Live.Fenced && n.Live.CoversGuest(g.VMID) || slices.Contains(n.blocklisted, g.VMID)
 	return n.covers == "" || g.RBD && named
 }
 
-// lostGuests are the guests of lost nodes that may be taken, now or soon; those that may never are stuck.
+// lostGuests returns the guests of failed nodes that may be recovered now or soon. It adds those that cannot be to
+// p.stuck.
 func (d *decision) lostGuests(p *plan) []Guest {
 	var out []Guest
 	for i := range d.view.Guests {
 		g := &d.view.Guests[i]
 		n := d.nodes[g.Node]
-		if n != nil && (n.online(d.p) && n.heard < d.p.Ask || g.Node == d.self) {
+		if n != nil && (n.online(d.p) && n.sinceContact < d.p.Ask || g.Node == d.self) {
 			d.watch(n, *g)
-			d.awaited(p, g)
+			d.checkHold(p, g)
 			continue
 		}
 		state := d.view.Resources[g.VMID]
 		if state == pveconf.HADisabled && d.abandoned(n, g) {
 			p.disabled = append(p.disabled, *g)
 		}
-		if state != pveconf.HAStarted && state != pveconf.HAStopped || d.view.Statuses[g.VMID].State == StatusError || d.moved(*g) {
+		if state != pveconf.HAStarted && state != pveconf.HAStopped || d.view.Statuses[g.VMID].State == StatusError || d.recovering(*g) {
 			continue
 		}
 		switch {
 		case n == nil:
 			p.stuck = append(p.stuck, placed{guest: *g, reason: cannot(*g, "%s is not a cluster member, so the guest configuration must be moved manually", g.Node)})
 		case n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed:
-		case state == pveconf.HAStopped && len(g.copies()) > 0:
-			// It loses nothing by waiting for its own disks, until it is to start.
-		case state == pveconf.HAStopped && n.ends != "" && d.view.Policy.Shutdown == ShutdownMigrate:
-			// Who was to leave has left; what is stopped moves when it is to start.
+		case state == pveconf.HAStopped && len(g.usableReplicas()) > 0:
+			// Until it is requested to run, it loses nothing by waiting for its own disks.
+		case state == pveconf.HAStopped && n.shutdown != "" && d.view.Policy.Shutdown == ShutdownMigrate:
+			// The running guests have migrated. A stopped one moves when it is requested to run.
 		default:
 			p.held[n.Name]++
-			if d.wanted(n, *g, p) && (n.take || d.mayShoot(n)) {
+			if d.recoverable(n, *g, p) && (n.take || d.dueForDevice(n)) {
 				out = append(out, *g)
 			}
 		}
@@ -150,7 +155,7 @@ func (d *decision) lostGuests(p *plan) []Guest {
 // abandoned reports whether the guest's node is lost and its record still says that it runs or waits for recovery.
 func (d *decision) abandoned(n *node, g *Guest) bool {
 	st := d.view.Statuses[g.VMID]
-	if st.Revision == 0 || st.State == StatusStopped || st.State == StatusError || d.moved(*g) {
+	if st.Revision == 0 || st.State == StatusStopped || st.State == StatusError || d.recovering(*g) {
 		return false
 	}
 	if n == nil || n.LiveRevision == 0 {
@@ -164,8 +169,9 @@ func (d *decision) disable(g Guest) {
 	d.set(g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled while " + g.Node + " is unavailable"}, 0)
 }
 
-// awaited: g's file was moved by hand from a node that is lost, and whose cut its owner waits for.
-func (d *decision) awaited(p *plan, g *Guest) {
+// checkHold handles a guest whose configuration was moved manually from a failed node. Its new owner waits for that
+// node to be fenced.
+func (d *decision) checkHold(p *plan, g *Guest) {
 	prot := d.view.Protected[g.VMID]
 	if prot.Node == "" || prot.Node == g.Node || !d.isHA(g.VMID) {
 		return
@@ -174,12 +180,12 @@ func (d *decision) awaited(p *plan, g *Guest) {
 	case n == nil || n.Live.Fenced || n.frozen != "" || n.disarm != Armed:
 	case n.take && n.covers == "":
 		p.holds[n.Name] = g.SID()
-	case n.silence >= d.p.Suspect:
+	case n.sinceRenewal >= d.p.Suspect:
 		d.poll(n)
 	}
 }
 
-// poll looks again when the lease of n may be over.
+// poll requests a wake for when the lease of n may have expired.
 func (d *decision) poll(n *node) {
 	if n.Wait > 0 {
 		d.out.wake(max(d.seen+n.Wait, d.now+time.Millisecond))
@@ -188,31 +194,32 @@ func (d *decision) poll(n *node) {
 	d.wakeIn(d.p.Poll)
 }
 
-// watch looks again when the node of a guest would be silent for too long.
+// watch requests a wake for when a guest's node would become suspect, or be due for a power query.
 func (d *decision) watch(n *node, g Guest) {
 	if n.Name == d.self {
 		return
 	}
 	if state := d.view.Resources[g.VMID]; state == pveconf.HAStarted || state == pveconf.HAStopped {
-		until := d.p.Suspect - n.silence
+		until := d.p.Suspect - n.sinceRenewal
 		if len(n.Fencing) > 0 && n.Heard > 0 {
-			until = min(until, d.p.Ask-n.heard)
+			until = min(until, d.p.Ask-n.sinceContact)
 		}
 		d.wakeIn(until)
 	}
 }
 
-// wanted says whether a guest of a silent node is to be placed; one that was not under guard needs a proof.
-func (d *decision) wanted(n *node, g Guest, p *plan) bool {
+// recoverable reports whether a guest of an unresponsive node should be placed. One that was not under the guard needs
+// proof of a power-off.
+func (d *decision) recoverable(n *node, g Guest, p *plan) bool {
 	if !n.take || n.covers != "" && !n.Live.Fenced {
 		switch {
-		case n.silence < d.p.Suspect:
-			d.wakeIn(d.p.Suspect - n.silence)
+		case n.sinceRenewal < d.p.Suspect:
+			d.wakeIn(d.p.Suspect - n.sinceRenewal)
 		default:
 			d.poll(n)
 		}
 	}
-	if why := n.keeps(&g); why != "" {
+	if why := n.needsOwnDisks(&g); why != "" {
 		if n.take {
 			p.stuck = append(p.stuck, placed{guest: g, reason: cannot(g, "%s", why)})
 		}
@@ -228,21 +235,23 @@ func (d *decision) wanted(n *node, g Guest, p *plan) bool {
 	return false
 }
 
-// mayShoot: whether the node is shot depends on whether its guests would have a place.
-func (d *decision) mayShoot(n *node) bool { return len(n.Fencing) > 0 && n.heard >= d.p.FenceDelay }
+// dueForDevice reports whether a device may fence n by now. Whether it does depends on its guests having targets.
+func (d *decision) dueForDevice(n *node) bool {
+	return len(n.Fencing) > 0 && n.sinceContact >= d.p.FenceDelay
+}
 
-// keeps says why a guest waits for the disks that only its node has, "" if it need not. What ended in order is whole there: to go on from a copy would lose writes for
-// the sake of a machine that somebody has switched off.
-func (n *node) keeps(g *Guest) string {
+// needsOwnDisks returns why a guest must wait for its node's local disks, or "". After a graceful shutdown those disks
+// are intact, so a failover to a scheduled replica would lose writes only because the node was switched off.
+func (n *node) needsOwnDisks(g *Guest) string {
 	only := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
 	case !g.needsLocal():
 		return ""
-	case len(g.copies()) > 0 && !g.copies()[0].Failover.Synchronous && n.ends != "" && n.ends != EndsRestart:
+	case len(g.usableReplicas()) > 0 && !g.usableReplicas()[0].Failover.Synchronous && n.shutdown != "" && n.shutdown != EndsRestart:
 		return fmt.Sprintf(
 			"%s; %s was stopped cleanly (%s), so its disks hold writes that the replicas lack; "+
-				"to fail over to the replicas anyway, run `%s failover`", only, n.Name, n.ends, GuestKind(g.Kind).Command())
-	case len(g.copies()) > 0:
+				"to fail over to the replicas anyway, run `%s failover`", only, n.Name, n.shutdown, GuestKind(g.Kind).Command())
+	case len(g.usableReplicas()) > 0:
 		return ""
 	case g.Replicas != nil && g.Replicas.Why != "":
 		return only + "; " + g.Replicas.Why
@@ -254,20 +263,20 @@ func cannot(g Guest, format string, args ...any) string {
 	return g.SID() + " cannot be recovered: " + fmt.Sprintf(format, args...)
 }
 
-// moved: a Move of this very file is under way, or was carried out and the view does not show it yet.
-func (d *decision) moved(g Guest) bool {
-	_, ok := d.movedTo(g)
+// recovering reports whether a Recover of this revision of the guest's configuration is pending.
+func (d *decision) recovering(g Guest) bool {
+	_, ok := d.recoveringTo(g)
 	return ok
 }
 
-func (d *decision) movedTo(g Guest) (string, bool) {
+func (d *decision) recoveringTo(g Guest) (string, bool) {
 	m, ok := d.ledger.pending(Move{VMID: g.VMID}.Key()).(Move)
 	return m.To, ok && m.From == g.Node && m.ConfigRevision == g.Revision
 }
 
-// cut fences a node whose lease is over or whose death is proved, if that brings back at least one guest. Else the node is
-// better left alone: should it come back, its guests go on where they were.
-func (d *decision) cut(n *node, guests []placed, holds string) {
+// fenceNode fences a node that has an expired lease or a proof against it, if at least one guest can start as a result.
+// Otherwise the node is left alone, so that its guests can resume if it returns.
+func (d *decision) fenceNode(n *node, guests []placed, holds string) {
 	guests = slices.DeleteFunc(slices.Clone(guests), func(g placed) bool { return !d.covered(n, g.guest) })
 	why := n.why
 	switch {
@@ -281,10 +290,10 @@ func (d *decision) cut(n *node, guests []placed, holds string) {
 	live.Covers = n.covers
 	d.out.add(Cut{
 		Node: n.Name, LiveRevision: n.LiveRevision, NewLive: live, Reason: why,
-		Method: n.method, Silence: min(cmp.Or(n.heard, n.silence), n.silence), Left: n.Live.Left,
+		Method: n.method, Silence: min(cmp.Or(n.sinceContact, n.sinceRenewal), n.sinceRenewal), Left: n.Live.Left,
 	})
 	reason := n.Name + " is being fenced; the guest is recovered afterwards"
-	if s, failing := d.trouble(Cut{Node: n.Name}); failing {
+	if s, failing := d.failure(Cut{Node: n.Name}); failing {
 		reason = "fencing " + n.Name + " failed: " + s.reason + "; retrying"
 	}
 	for _, g := range guests {
@@ -294,15 +303,16 @@ func (d *decision) cut(n *node, guests []placed, holds string) {
 	}
 }
 
-// recovery says of a guest of a lost node why it has no place.
-func (d *decision) recovery(g placed) {
+// reportRecovery writes the status of a failed node's guest that cannot be recovered yet.
+func (d *decision) reportRecovery(g placed) {
 	st := d.view.Statuses[g.guest.VMID].Status
 	st.State, st.Node, st.Target, st.Reason = StatusRecovery, g.guest.Node, "", g.reason
 	d.set(g.guest, st, 0)
 }
 
-// DeadLock says whether a lock is one of the locks of tasks that die with their node; such a lock is removed from the file of a guest that moves. Those of
-// snapshots and rollbacks stay: they tell the next start what was cut short, and it settles that first. A suspended guest keeps its memory.
+// IsStaleLock reports whether a configuration lock is void once its task's node has failed. A recovery removes such a
+// lock. Snapshot and rollback locks stay, because they tell the next start which interrupted operation to resolve
+// first. A suspended guest keeps its lock and its saved memory.
 func DeadLock(lock string) bool {
 	switch lock {
 	case "backup", "mounted", "migrate":
@@ -314,17 +324,17 @@ func DeadLock(lock string) bool {
 // locked reports whether a guest's lock prevents even a move that is necessary. The worker interrupts a backup for one.
 func (g Guest) locked() bool { return g.Lock != "" && g.Lock != pveconf.LockBackup }
 
-// move takes a guest from its fenced node, unless a migration must be decided first.
-func (d *decision) move(g placed) {
+// recoverGuest reassigns a fenced node's guest, unless a migration must be decided first.
+func (d *decision) recoverGuest(g placed) {
 	id := g.guest.VMID
 	if _, ok := d.view.Intents[id]; ok {
-		if s, failing := d.trouble(ClearIntent{VMID: id}); failing {
-			d.recovery(placed{guest: g.guest, reason: "aborting the guest's migration failed: " + s.reason + "; retrying"})
+		if s, failing := d.failure(ClearIntent{VMID: id}); failing {
+			d.reportRecovery(placed{guest: g.guest, reason: "aborting the guest's migration failed: " + s.reason + "; retrying"})
 		}
 		return
 	}
-	if s, _ := d.trouble(Move{VMID: id}); len(s.targets) > 0 {
-		d.recovery(placed{guest: g.guest, reason: s.targets.String() + "; retrying"})
+	if s, _ := d.failure(Move{VMID: id}); len(s.targets) > 0 {
+		d.reportRecovery(placed{guest: g.guest, reason: s.targets.String() + "; retrying"})
 	}
 	from, to := d.nodes[g.guest.Node], d.nodes[g.to]
 	a := Move{
@@ -334,9 +344,9 @@ func (d *decision) move(g placed) {
 		Reason:   fmt.Sprintf("%s is fenced (epoch %d); %s", from.Name, from.Live.Epoch, g.reason),
 		DropLock: DeadLock(g.guest.Lock),
 	}
-	copies := g.guest.copies()
-	if i := slices.IndexFunc(copies, func(c Copy) bool { return c.Node == to.Name }); i >= 0 {
-		a.Copy = &copies[i]
+	replicas := g.guest.usableReplicas()
+	if i := slices.IndexFunc(replicas, func(c Copy) bool { return c.Node == to.Name }); i >= 0 {
+		a.Copy = &replicas[i]
 		if a.Copy.Failover.Synchronous {
 			a.Reason += "; failing over to a replica that is in sync"
 		} else {
@@ -346,7 +356,7 @@ func (d *decision) move(g placed) {
 	d.out.add(a)
 }
 
-// backoff is the n-th wait of a series that doubles.
+// backoff returns the n-th delay of an exponential backoff.
 func backoff(first, most time.Duration, n int) time.Duration {
 	return min(first<<min(max(n-1, 0), 20), most)
 }

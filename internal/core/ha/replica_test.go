@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// replicated makes a guest of n3 one whose disk n2 has copies of.
-func (d *managerTalk) replicated(id model.VMID, lost float64) *ha.Guest {
+// replicated gives a guest of n3 a replica on n2.
+func (d *managerDialogue) replicated(id model.VMID, lost float64) *ha.Guest {
 	for i := range d.v.Guests {
 		if g := &d.v.Guests[i]; g.VMID == id {
 			g.Storages, g.Local = append(g.Storages, "tank"), "virtio0 is on storage tank, which is not shared"
@@ -24,8 +24,8 @@ func (d *managerTalk) replicated(id model.VMID, lost float64) *ha.Guest {
 }
 
 func TestAGuestWhoseDisksAreReplicatedGoesOnWhereTheCopiesAre(t *testing.T) {
-	d := talkToManager(t)
-	for id := model.VMID(100); id < 103; id++ { // more than would fit there by the balance
+	d := newManagerDialogue(t)
+	for id := model.VMID(100); id < 103; id++ { // more than balancing would put there
 		d.guest(id, "n3", pveconf.HAStarted)
 		d.replicated(id, 7.5)
 	}
@@ -38,16 +38,16 @@ func TestAGuestWhoseDisksAreReplicatedGoesOnWhereTheCopiesAre(t *testing.T) {
 }
 
 func TestAGuestWhoseCopiesAreTooOldWaitsForItsNode(t *testing.T) {
-	d := talkToManager(t)
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	*d.replicated(100, 0).Replicas = ha.Replicas{Why: "the copies on n2 lack the last 2h0m0s, and 30m0s may be lost"}
-	d.silent("n3", time.Minute)
+	d.unresponsive("n3", time.Minute)
 	d.view("status vm:100 recovery on n3")
 	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: the guest is tied to n3 because virtio0 is on storage tank, which is not shared; the copies on n2 lack the last 2h0m0s, and 30m0s may be lost")
 }
 
 func TestAGuestWhoseNodeEndedInOrderIsNotSetBack(t *testing.T) {
-	d := talkToManager(t)
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.replicated(100, 7.5)
 	d.member("n3").Mode = ha.NodeMode{Ends: ha.EndsShutdown, BootID: d.member("n3").Live.BootID}
@@ -56,7 +56,7 @@ func TestAGuestWhoseNodeEndedInOrderIsNotSetBack(t *testing.T) {
 }
 
 func TestAStoppedGuestLosesNothingForBeingElsewhere(t *testing.T) {
-	d := talkToManager(t)
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStopped)
 	d.replicated(100, 1)
 	d.fenced("n3", 1001)
@@ -75,7 +75,7 @@ func TestAMoveToACopyComparesHowTheLossWasWeighed(t *testing.T) {
 }
 
 func TestAGuestThatCouldGoOnElsewhereIsPutUnderTheGuard(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Guests[0].Local = "virtio0 is on storage tank, which is not shared"
 	d.v.Processes[100] = ha.Process{}

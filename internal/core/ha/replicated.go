@@ -36,14 +36,14 @@ func (g *Guest) Tie() string {
 	return why
 }
 
-// replicaOf names the pseudo-storage that the targets of a guest's planned moves have, as copiesOf does for failovers.
-func replicaOf(g *Guest) string { return "with a replica of " + g.SID() }
+// migrationStorage names the pseudo-storage that the targets of a guest's planned moves have, like failoverStorage.
+func migrationStorage(g *Guest) string { return "with a replica of " + g.SID() }
 
 // moveNeeds are the storages that the target of a planned move must have, or nil if they are those of a recovery.
 func (d *decision) moveNeeds(g *Guest) []string {
 	switch all := slices.Concat(g.Storages, g.Media); {
 	case len(g.ReplicaNodes) > 0:
-		return append(d.shared(all), replicaOf(g))
+		return append(d.shared(all), migrationStorage(g))
 	case len(g.Media) > 0:
 		return all
 	}
@@ -62,9 +62,9 @@ func exhausted(g *Guest, st StatusRecord) bool {
 	return g.Local != "" && !g.live() && st.MoveFailures >= maxReplicaMoveFailures
 }
 
-// noteMoves tracks whether a node that is going down still makes progress in moving its guests.
-func (w *Worker) noteMoves(now time.Duration) {
-	moves := func(g Guest) bool { return w.wantsAway(g.VMID) }
+// trackMoves tracks whether a node that is going down still makes progress in moving its guests.
+func (w *Worker) trackMoves(now time.Duration) {
+	moves := func(g Guest) bool { return w.mustMove(g.VMID) }
 	switch {
 	case w.view.NodeMode.Ends == "":
 		w.movedAt = 0
@@ -74,7 +74,7 @@ func (w *Worker) noteMoves(now time.Duration) {
 	w.stalled = w.movedAt != 0 && now >= w.stallsAt()
 }
 
-// stallsAt is when the manager has had more than its longest pause to ask for a move.
+// stallsAt returns the time by which the manager would have requested a move, even with its longest backoff.
 func (w *Worker) stallsAt() time.Duration { return w.movedAt + w.p.MoveBackoffMax + w.p.Permit }
 
 // awaitsMove reports whether a node that is going down waits for a replicated guest to leave. It does not wait

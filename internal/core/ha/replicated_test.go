@@ -64,10 +64,10 @@ func TestAReplicatedGuestMovesOnlyToItsReplicaOnRequest(t *testing.T) {
 		ha.CommandRelocate: {"stop vm:100 on n1", "vm:100 n1→n3", "start vm:100 on n3"},
 	} {
 		s := replicatedStage(t, nil)
-		s.asks(100, ha.Command{Kind: kind, Target: "n2"})
+		s.command(100, ha.Command{Kind: kind, Target: "n2"})
 		s.run(second)
 		s.happened("refused vm:100: n2 has no current replica of the guest's local disks; choose n3")
-		s.asks(100, ha.Command{Kind: kind, Target: "n3"})
+		s.command(100, ha.Command{Kind: kind, Target: "n3"})
 		s.run(second)
 		s.happened(want...)
 	}
@@ -80,10 +80,10 @@ func TestAGuestWithoutAReplicaSaysSo(t *testing.T) {
 	const why = "the guest is tied to n1 because scsi0 is on storage tank, which is not shared, " +
 		"and no other node has a replica"
 	s.maintain("n1", true)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	s.happened("refused vm:100: " + why)
-	if reason, stays := s.status(100).Reason, s.picture().Stays(100); reason != "not protected by HA: "+why || stays != why {
+	if reason, stays := s.status(100).Reason, s.assess().Stays(100); reason != "not protected by HA: "+why || stays != why {
 		t.Errorf("the status is %q, and it stays because %q", reason, stays)
 	}
 }
@@ -94,10 +94,10 @@ func TestAReplicatedGuestStaysWhileItsReplicaIsUnavailable(t *testing.T) {
 	s.maintain("n1", true)
 	s.run(second)
 	s.happened()
-	if why := s.picture().Stays(100); !strings.Contains(why, "n3 is in maintenance mode") {
+	if why := s.assess().Stays(100); !strings.Contains(why, "n3 is in maintenance mode") {
 		t.Errorf("it stays because %q", why)
 	}
-	if node, why := s.picture().Leaves(100, nil); node != "n2" {
+	if node, why := s.assess().Leaves(100, nil); node != "n2" {
 		t.Errorf("a drain that copies the disks sends it to %q: %s", node, why)
 	}
 }
@@ -126,13 +126,13 @@ func TestFailingRelocationsOfAReplicatedGuestEnd(t *testing.T) {
 	s.maintain("n1", true)
 	s.run(3 * time.Minute)
 	s.is("vm:100 n1 started runs")
-	why := s.picture().Stays(100)
+	why := s.assess().Stays(100)
 	if stops := strings.Count(strings.Join(s.log, "\n"), "stop vm:100"); stops != 3 ||
 		!strings.Contains(why, "`sauh ha relocate vm:100 --to n3`") || !strings.Contains(why, "the pool is full") {
 		t.Errorf("it was stopped %d times, and stays because %q", stops, why)
 	}
 	s.fail = func(string, ha.Action) string { return "" }
-	s.asks(100, ha.Command{Kind: ha.CommandRelocate, Target: "n3"})
+	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n3"})
 	s.run(second)
 	s.is("vm:100 n3 started runs")
 }
@@ -140,7 +140,7 @@ func TestFailingRelocationsOfAReplicatedGuestEnd(t *testing.T) {
 func TestTheShutdownPolicyMigratesAReplicatedGuest(t *testing.T) {
 	s := replicatedStage(t, nil)
 	s.policy.Shutdown = ha.ShutdownMigrate
-	s.ends("n1", ha.EndsReboot)
+	s.shutDown("n1", ha.EndsReboot)
 	s.run(second)
 	s.happened("vm:100 n1→n3", "n1 left")
 }
@@ -149,7 +149,7 @@ func TestAShutdownDoesNotWaitIndefinitelyForAReplica(t *testing.T) {
 	s := replicatedStage(t, nil)
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.maintain("n3", true)
-	s.ends("n1", ha.EndsReboot)
+	s.shutDown("n1", ha.EndsReboot)
 	s.run(30 * second)
 	s.happened()
 	s.run(10 * second)
@@ -173,23 +173,23 @@ func TestARunningGuestThatIsAddedIsNotRebalanced(t *testing.T) {
 
 func TestThePictureForetellsARestartAndAShutdownThatWaits(t *testing.T) {
 	const why = "it has snapshots on a directory storage"
-	if got := replicatedStage(t, func(g *ha.Guest) { g.NoLive = why }).picture().NoLive(100); got != why {
+	if got := replicatedStage(t, func(g *ha.Guest) { g.NoLive = why }).assess().NoLive(100); got != why {
 		t.Errorf("HA restarts the VM because %q", got)
 	}
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.run(second)
-	if p := s.picture(); p.NoLive(100) != "" || p.DelaysShutdown(100) {
+	if p := s.assess(); p.NoLive(100) != "" || p.DelaysShutdown(100) {
 		t.Error("a VM that can migrate is expected to restart, or to delay a shutdown")
 	}
 	s.maintain("n2", true)
 	s.maintain("n3", true)
 	s.run(second)
-	if !s.picture().DelaysShutdown(100) {
+	if !s.assess().DelaysShutdown(100) {
 		t.Error("a VM without a target does not delay the shutdown")
 	}
-	if s.policy.Shutdown = ha.ShutdownFreeze; s.picture().DelaysShutdown(100) {
+	if s.policy.Shutdown = ha.ShutdownFreeze; s.assess().DelaysShutdown(100) {
 		t.Error("it delays the shutdown under another policy")
 	}
 }

@@ -2,19 +2,20 @@ package ha
 
 import "sauh.dev/sauh/internal/core/pveconf"
 
-// report writes the guest's record: what is, and what must not be forgotten. What the manager wants done stays until it is done, or has failed.
+// report writes the guest's current state and counters to its status. A move that the manager has requested stays in
+// the status until it has completed or failed.
 func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	t, old := w.guests[g.VMID], w.view.Statuses[g.VMID]
-	if t.stale || w.stuck(old, state) || old.Revision == 0 && w.unanswered(o, t) {
-		return // the manager has the first word
+	if t.stale || w.stuck(old, state) || old.Revision == 0 && w.awaitsPermit(o, t) {
+		return // the manager writes the first status
 	}
 	runs := w.runs(g.VMID)
 	if runs && w.acknowledging(g, t) {
 		return
 	}
-	if w.wantsAway(g.VMID) && (state == pveconf.HAStarted || !runs) {
-		if why := w.moveBroken(t, old); why != "" {
-			w.write(o, g, w.unmoved(t, old, why, runs, state))
+	if w.mustMove(g.VMID) && (state == pveconf.HAStarted || !runs) {
+		if why := w.moveFailure(t, old); why != "" {
+			w.write(o, g, w.failedMoveStatus(t, old, why, runs, state))
 		}
 		return
 	}
@@ -24,13 +25,13 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 
 // acknowledging reports whether the guest's acknowledgement is under way. Until it is committed, no other node may recover
 // the guest on the lease, so the record must not say `started` yet. If it fails or must wait, the record says why.
-func (w *Worker) acknowledging(g Guest, t tries) bool {
+func (w *Worker) acknowledging(g Guest, t guestState) bool {
 	prot := w.view.Protected[g.VMID]
-	return !g.tied() && prot.Node != w.self && !w.heldElsewhere(prot) && t.note == ""
+	return !g.tied() && prot.Node != w.self && !w.heldElsewhere(prot) && t.message == ""
 }
 
-// moveBroken says why the move that the record wants has failed, "" if it has not.
-func (w *Worker) moveBroken(t tries, old StatusRecord) string {
+// moveFailure returns why the move that the status requests has failed, or "".
+func (w *Worker) moveFailure(t guestState, old StatusRecord) string {
 	_, member := w.view.Members[old.Target]
 	switch {
 	case t.moveFailed != "" && t.moveOf == old.Revision:
@@ -38,13 +39,13 @@ func (w *Worker) moveBroken(t tries, old StatusRecord) string {
 	case !member && w.view.Members != nil:
 		return old.Target + " is not a cluster member"
 	case t.stops >= w.p.StopTries && old.State == StatusRelocate:
-		return "the guest could not be stopped: " + t.note
+		return "the guest could not be stopped: " + t.message
 	}
 	return ""
 }
 
-// unmoved is the record of a guest that stays where it is.
-func (w *Worker) unmoved(t tries, old StatusRecord, why string, runs bool, state pveconf.HAState) Status {
+// failedMoveStatus returns the status of a guest that stays here because its move failed.
+func (w *Worker) failedMoveStatus(t guestState, old StatusRecord, why string, runs bool, state pveconf.HAState) Status {
 	st := old.Status
 	st.Target, st.Reason, st.Refused = "", why, nil
 	if t.refused && t.moveOf == old.Revision {
@@ -52,24 +53,24 @@ func (w *Worker) unmoved(t tries, old StatusRecord, why string, runs bool, state
 		st.Reason = "the guest stays on " + w.self + ": " + st.Refused.String()
 	}
 	st.MoveFailures++
-	st.State = tries{}.status(state == pveconf.HAStarted, runs)
+	st.State = guestState{}.status(state == pveconf.HAStarted, runs)
 	return st
 }
 
-// state is the guest's record as it should be.
+// state returns the status that the guest should have.
 func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HAState, runs bool) Status {
 	t := w.guests[g.VMID]
 	wanted := state == pveconf.HAStarted
 	st := old.Status
 	if st.Node != w.self {
-		st.Failures, st.MoveFailures, st.Hold, st.Refused = 0, 0, "", nil // it has come here
+		st.Failures, st.MoveFailures, st.Hold, st.Refused = 0, 0, "", nil // the guest has just arrived
 	}
 	if old.moving() || st.Away == w.self {
 		st.Away = other(st.Away, w.self)
 	}
 	st.Node, st.Target = w.self, ""
-	st.Failures += t.owed
-	st.State = w.judge(o, t, st, wanted, runs)
+	st.Failures += t.unreported
+	st.State = w.statusState(o, t, st, wanted, runs)
 	switch {
 	case !wanted:
 		st.Failures, st.Tried, st.MoveFailures, st.Hold, st.Refused = 0, nil, 0, "", nil
@@ -79,7 +80,7 @@ func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HASta
 	st.Ready = runs && (st.Ready || w.view.Processes[g.VMID].Answers) && wanted
 	st.Reason = w.reason(o, g, t, st, old)
 	if st.State == StatusStopping && state == pveconf.HAStopped && w.limited() && t.stops >= w.p.StopTries {
-		st.State, st.Reason = StatusError, t.note
+		st.State, st.Reason = StatusError, t.message
 	}
 	return st
 }
@@ -91,24 +92,24 @@ func other(node, self string) string {
 	return node
 }
 
-// judge names the state.
-func (w *Worker) judge(o *outbox, t tries, st Status, wanted, runs bool) StatusState {
+// statusState returns the State field of the guest's status.
+func (w *Worker) statusState(o *outbox, t guestState, st Status, wanted, runs bool) StatusState {
 	if w.view.Config != nil {
-		t.err = false // a failure is counted, not an end
+		t.err = false // failures are counted, and the manager decides when to give up
 	}
-	if wanted && !runs && (st.Hold != "" || w.unanswered(o, t)) {
+	if wanted && !runs && (st.Hold != "" || w.awaitsPermit(o, t)) {
 		return StatusStopped
 	}
 	return t.status(wanted, runs)
 }
 
-// reason is the sentence of the record.
-func (w *Worker) reason(o *outbox, g Guest, t tries, st Status, old StatusRecord) string {
+// reason returns the Reason field of the guest's status.
+func (w *Worker) reason(o *outbox, g Guest, t guestState, st Status, old StatusRecord) string {
 	switch {
 	case w.keepsReason(g, st, old):
 		return old.Reason
-	case t.note != "":
-		return t.note
+	case t.message != "":
+		return t.message
 	case st.Hold != "":
 		return st.Hold
 	case g.tied():
@@ -124,13 +125,13 @@ func (w *Worker) reason(o *outbox, g Guest, t tries, st Status, old StatusRecord
 		}
 	case st.State == StatusStarted && old.Node == w.self && old.MoveFailures > 0 &&
 		(old.State == StatusStarted || old.State == StatusStarting):
-		return old.Reason // why it could not move
+		return old.Reason // why the move failed
 	}
 	return ""
 }
 
-// status is what the guest is, given whether it is wanted to run, and runs.
-func (t tries) status(wanted, runs bool) StatusState {
+// status returns the guest's state, given whether it should run and whether it does.
+func (t guestState) status(wanted, runs bool) StatusState {
 	switch {
 	case wanted && runs:
 		return StatusStarted
@@ -145,7 +146,7 @@ func (t tries) status(wanted, runs bool) StatusState {
 	}
 }
 
-// reportMigration shows a migration that the manager did not ask for.
+// reportMigration shows a migration that the manager did not request.
 func (w *Worker) reportMigration(o *outbox, g Guest, in Intent) {
 	old := w.view.Statuses[g.VMID]
 	if old.moving() || old.State == StatusError && w.limited() {
@@ -156,7 +157,8 @@ func (w *Worker) reportMigration(o *outbox, g Guest, in Intent) {
 	w.write(o, g, st)
 }
 
-// write gives out what the record should say. A stop that a person asked for is over when the guest is stopped.
+// write issues a status update if needed. It consumes a user's stop command once the guest is stopped or in the error
+// state.
 func (w *Worker) write(o *outbox, g Guest, st Status) {
 	old := w.view.Statuses[g.VMID]
 	var command int64
@@ -171,6 +173,6 @@ func (w *Worker) write(o *outbox, g Guest, st Status) {
 		VMID: g.VMID, Kind: g.Kind, IfRevision: old.Revision, Command: command, Status: st.after(old.Status, w.self, w.view.Unix),
 	})
 	if len(o.list) > before {
-		w.change(g.VMID, func(t *tries) { t.paid = t.owed })
+		w.change(g.VMID, func(t *guestState) { t.reporting = t.unreported })
 	}
 }

@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// services looks at every guest whose node is there.
+// services makes the decisions for HA resources other than recovery: commands, failed starts, rules, admission and
+// balancing.
 func (d *decision) services() {
 	maps.DeleteFunc(d.sentBack, func(_ model.VMID, node string) bool { return !d.nodes[node].takesBack() })
 	var starts []*Guest
@@ -42,13 +43,13 @@ func (d *decision) services() {
 	}
 	d.permit(starts, moves)
 	for _, sid := range slices.Sorted(maps.Keys(moves)) {
-		d.take(moves[sid])
+		d.requestMove(moves[sid])
 	}
 	d.rebalance()
 }
 
-// assembled: every member is there, or the manager has waited for those that are just booting as it did itself. Who places guests before
-// that places them again afterwards.
+// assembled reports whether all members are online, or the new manager has waited long enough for those that booted
+// with it. Guests placed earlier would have to be moved again.
 func (d *decision) assembled() bool {
 	if d.now-d.since >= d.p.Suspect {
 		return true
@@ -62,26 +63,26 @@ func (d *decision) assembled() bool {
 	return true
 }
 
-// service decides about one guest. It reports whether the guest waits for the word to start.
+// service decides about one guest, and reports whether it is waiting for permission to start.
 func (d *decision) service(n *node, g *Guest, st StatusRecord) (waits bool) {
 	_, migrating := d.view.Intents[g.VMID]
 	state := d.view.Resources[g.VMID]
 	switch {
 	case n.disarm != Armed:
-		d.rest(g, st, n.disarm)
+		d.markDisarmed(g, st, n.disarm)
 	case n.frozen != "":
-		d.frozen(g, st, n.frozen)
+		d.markFrozen(g, st, n.frozen)
 	case st.State == StatusError:
-		d.failed(n, g, st, state)
+		d.handleError(n, g, st, state)
 	case !n.online(d.p) || migrating:
 	case st.moving() && st.Node == g.Node:
 		d.checkTarget(g, st)
 	case d.command(g, st):
 	case state != pveconf.HAStarted:
-	case len(n.lostOf(g)) > 0: // before what it failed at: that came of it
-		d.flee(n, g, st)
+	case len(n.lostOf(g)) > 0: // checked before failed starts, which the loss may have caused
+		d.evacuate(n, g, st)
 	case d.gaveUp(g, st):
-		d.elsewhere(g, st)
+		d.relocateFailed(g, st)
 	default:
 		return d.awaits() && needsPermit(st, g.Node)
 	}
@@ -90,7 +91,7 @@ func (d *decision) service(n *node, g *Guest, st StatusRecord) (waits bool) {
 
 func (d *decision) awaits() bool { return AwaitsManager(d.view.Policy, d.view.Rules) }
 
-// needsPermit: by its record the guest does not run and nobody has allowed it to start.
+// needsPermit reports whether, by its status, the guest is not running and has not been permitted to start.
 func needsPermit(st StatusRecord, node string) bool {
 	switch st.State {
 	case "", StatusStopped, StatusStopping, StatusIgnored:
@@ -100,8 +101,8 @@ func needsPermit(st StatusRecord, node string) bool {
 	}
 }
 
-// rest refuses commands and marks a guest for which HA is disarmed.
-func (d *decision) rest(g *Guest, st StatusRecord, how Disarm) {
+// markDisarmed refuses the guest's command and marks the guest as disarmed.
+func (d *decision) markDisarmed(g *Guest, st StatusRecord, how Disarm) {
 	d.drop(g, "HA is disarmed")
 	switch {
 	case st.State == StatusError:
@@ -112,13 +113,13 @@ func (d *decision) rest(g *Guest, st StatusRecord, how Disarm) {
 	}
 }
 
-func (d *decision) frozen(g *Guest, st StatusRecord, why string) {
+func (d *decision) markFrozen(g *Guest, st StatusRecord, why string) {
 	if st.State != StatusError {
 		d.rewrite(g, st, StatusFreeze, why)
 	}
 }
 
-// rewrite changes the state of a record and nothing that is to be remembered.
+// rewrite writes an informative status, and keeps the counters.
 func (d *decision) rewrite(g *Guest, st StatusRecord, to StatusState, why string) {
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = to, g.Node, "", why
@@ -128,11 +129,12 @@ func (d *decision) rewrite(g *Guest, st StatusRecord, to StatusState, why string
 	}
 }
 
-// maxShown bounds the records that one look writes for show: the next look goes on.
+// maxShown limits the informative statuses that one evaluation writes. The next one continues.
 const maxShown = 256
 
-// failed minds a guest in error: nothing is done but what a person asks for by disabling it. The owner's worker does it, if it is there.
-func (d *decision) failed(n *node, g *Guest, st StatusRecord, state pveconf.HAState) {
+// handleError handles a guest in the error state, which only disabling it ends. The owner's worker does that if its
+// node is online, and the manager otherwise.
+func (d *decision) handleError(n *node, g *Guest, st StatusRecord, state pveconf.HAState) {
 	d.drop(g, "the HA resource is in the error state; disable it first")
 	if state == pveconf.HADisabled && !n.online(d.p) {
 		d.set(*g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled after an error", Log: st.Log}, 0)
@@ -146,7 +148,7 @@ func (d *decision) drop(g *Guest, why string) {
 	}
 }
 
-// strayCommands are those for what is no HA resource, or has no guest.
+// strayCommands drops the commands for guests that are not HA resources.
 func (d *decision) strayCommands() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Commands)) {
 		if !d.isHA(id) {
@@ -156,32 +158,33 @@ func (d *decision) strayCommands() {
 	}
 }
 
-// checkTarget takes a move back whose target is no place any more.
+// checkTarget cancels a move whose target is no longer eligible.
 func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 	to := d.nodes[st.Target]
 	why := ""
 	switch {
 	case st.Target == g.Node:
-		return // it has arrived; its worker will say so
+		return // it has arrived, and the worker there will report that
 	case to == nil:
 		why = st.Target + " is no longer a cluster member"
 	case !to.online(d.p):
 		why = st.Target + " is not online"
-	case to.shun != "" && !(st.Target == st.Away && len(st.Tried) > 0 && to.takesBack()):
-		why = to.shun
+	case to.excluded != "" && !(st.Target == st.Away && len(st.Tried) > 0 && to.takesBack()):
+		why = to.excluded
 	case len(to.lostOf(g)) > 0:
 		why = to.hasLost(g)
 	default:
 		why = to.doubts(g)
 	}
 	if why == "" {
-		d.wakeIn(d.p.Suspect - to.silence)
+		d.wakeIn(d.p.Suspect - to.sinceRenewal)
 		return
 	}
 	next := st.Status
 	next.State, next.Target, next.Reason = StatusStarting, "", "the guest stays on "+g.Node+": "+why
 	next.MoveFailures, next.Refused = next.MoveFailures+1, nil
-	if k := len(next.Tried) - 1; k >= 0 && next.Tried[k] == g.Node { // it left because it did not start here, and no other was tried
+	// the relocation after a failed start did not happen, so it does not count
+	if k := len(next.Tried) - 1; k >= 0 && next.Tried[k] == g.Node {
 		next.Tried = slices.Clone(next.Tried[:k])
 	}
 	if d.view.Resources[g.VMID] != pveconf.HAStarted {
@@ -190,11 +193,11 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 	d.set(*g, next, 0)
 }
 
-// command acts on a person's word, and reports whether there was one.
+// command executes a user's command, and reports whether there was one.
 func (d *decision) command(g *Guest, st StatusRecord) bool {
 	c, ok := d.view.Commands[g.VMID]
 	if !ok || c.Kind == CommandStop {
-		return false // the worker minds the time a stop may take
+		return false // the worker handles stop commands
 	}
 	refusal, with := d.refusal(g, c)
 	if refusal != "" {
@@ -203,7 +206,8 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 	}
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = StatusMigrate, g.Node, c.Target, "requested by a user"
-	if c.Kind == CommandRelocate || !g.live() { // a guest that does not run is handed over by either word, and it may run by now whatever its record says
+	// migrate also hands over a stopped guest, and the guest may be running whatever its status says
+	if c.Kind == CommandRelocate || !g.live() {
 		next.State = StatusRelocate
 	}
 	if next.Away == c.Target {
@@ -212,11 +216,11 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 	next.MoveFailures, next.Failures, next.Tried, next.Refused, next.IfStopped = 0, 0, nil, nil, false
 	d.set(*g, next, c.Revision)
 	d.placing().planner.Move(g.SID(), c.Target)
-	d.along(g, with, c.Target)
+	d.movePartners(g, with, c.Target)
 	return true
 }
 
-// refusal says why a command cannot be carried out, and else who must go along.
+// refusal returns why a command cannot be executed, or else the guests that must move along.
 func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	to := d.nodes[c.Target]
 	switch {
@@ -228,8 +232,8 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 		return c.Target + " is not a cluster member", nil
 	case !to.online(d.p):
 		return c.Target + " is not online", nil
-	case to.shun != "":
-		return to.shun, nil
+	case to.excluded != "":
+		return to.excluded, nil
 	case !g.movable():
 		return g.Tie(), nil
 	case !g.movesTo(c.Target):
@@ -251,8 +255,8 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	return "", with
 }
 
-// along moves those that a rule keeps with g.
-func (d *decision) along(g *Guest, with []string, target string) {
+// movePartners moves the guests that a rule keeps together with g.
+func (d *decision) movePartners(g *Guest, with []string, target string) {
 	for _, sid := range with {
 		o := d.placing().guests[sid]
 		if o == nil || o.Node == target || !o.movesTo(target) || !d.isHA(o.VMID) || d.undecided(*o) {
@@ -266,18 +270,18 @@ func (d *decision) along(g *Guest, with []string, target string) {
 	}
 }
 
-// way is how a guest moves: live if it runs and can, else stopped.
-func (d *decision) way(g *Guest, st StatusRecord) StatusState {
+// moveState returns StatusMigrate for a running guest that can migrate live, and StatusRelocate otherwise.
+func (d *decision) moveState(g *Guest, st StatusRecord) StatusState {
 	if !g.live() || st.State != StatusStarted {
 		return StatusRelocate
 	}
 	return StatusMigrate
 }
 
-// send has the owner's worker bring a guest to target.
+// send asks the owner's worker to move a guest to target.
 func (d *decision) send(g *Guest, st StatusRecord, target, why string) {
 	next := st.Status
-	next.State, next.Node, next.Target, next.Reason = d.way(g, st), g.Node, target, why
+	next.State, next.Node, next.Target, next.Reason = d.moveState(g, st), g.Node, target, why
 	if n := d.nodes[g.Node]; n != nil && n.leaving != "" && n.Health.NetworkDown == "" && next.Away == "" {
 		next.Away = g.Node
 	}
@@ -289,20 +293,20 @@ func (d *decision) send(g *Guest, st StatusRecord, target, why string) {
 	d.moves[target]++
 	sent := d.sent[g.VMID]
 	if sent.node != g.Node || d.now-sent.at > 10*d.p.MoveBackoffMax {
-		sent = sending{node: g.Node}
+		sent = moveAttempts{node: g.Node}
 	}
-	d.sent[g.VMID] = sending{g.Node, sent.times + 1, d.now}
+	d.sent[g.VMID] = moveAttempts{g.Node, sent.times + 1, d.now}
 	d.placing().planner.Move(g.SID(), target)
 }
 
-// gaveUp: the worker has tried it here as often as it may.
+// gaveUp reports whether the worker has used up the guest's start attempts on this node.
 func (d *decision) gaveUp(g *Guest, st StatusRecord) bool {
 	conf, limited := d.view.Config[g.VMID]
 	return limited && st.Node == g.Node && st.State == StatusStarting && st.Failures > conf.MaxRestart
 }
 
-// elsewhere finds the next node for a guest that did not start, or declares it in error.
-func (d *decision) elsewhere(g *Guest, st StatusRecord) {
+// relocateFailed finds the next node for a guest that failed to start, or puts it in the error state.
+func (d *decision) relocateFailed(g *Guest, st StatusRecord) {
 	conf := d.view.Config[g.VMID]
 	next := st.Status
 	next.Tried = append(slices.Clone(st.Tried), g.Node)
@@ -344,11 +348,11 @@ func (d *decision) elsewhere(g *Guest, st StatusRecord) {
 	_, with := d.placing().planner.Check(g.SID(), to)
 	next.State, next.Target, next.Reason = StatusRelocate, to, "failed to start on "+g.Node+": "+st.Reason
 	d.set(*g, next, 0)
-	d.along(g, with, to)
+	d.movePartners(g, with, to)
 }
 
-// patience: the guest's last move failed a moment ago, or its worker did not understand it.
-func (d *decision) patience(g *Guest, st StatusRecord) bool {
+// backingOff reports whether the guest's next move must wait, because the last one failed or its worker ignored it.
+func (d *decision) backingOff(g *Guest, st StatusRecord) bool {
 	var until time.Duration
 	if sent := d.sent[g.VMID]; sent.node == g.Node {
 		until = sent.at + backoff(d.p.MoveBackoff, d.p.MoveBackoffMax, sent.times)
@@ -368,49 +372,50 @@ func (d *decision) patience(g *Guest, st StatusRecord) bool {
 	return true
 }
 
-// content: no rule drives the guest away; it would only be better off elsewhere.
-func (d *decision) content(m place.Move) bool {
+// optional reports whether a move is only an improvement, and no rule forces the guest off its node.
+func (d *decision) optional(m place.Move) bool {
 	refusal, with := d.placing().planner.Check(m.SID, m.From)
 	return refusal == "" && len(with) == 0
 }
 
-// entangled: somebody of whom a rule says that it must be with the guest, or apart from it, was on its way when this look began. Only when it
-// has arrived is it known where the guest belongs; to decide earlier would chase guests around.
-func (d *decision) entangled(sid string) bool {
-	if len(d.flying) == 0 {
+// partnerMoving reports whether a guest related to this one by a resource affinity rule was moving when the evaluation
+// began. The right node is known only after that guest has arrived; deciding earlier would make guests chase each
+// other.
+func (d *decision) partnerMoving(sid string) bool {
+	if len(d.moving) == 0 {
 		return false
 	}
 	mine := d.view.Rules.Of(sid)
 	if mine == nil {
 		return false
 	}
-	if d.anyFlying(mine.Together) {
+	if d.anyMoving(mine.Together) {
 		return true
 	}
 	for _, a := range mine.Apart {
-		if d.flying[a.SID] {
+		if d.moving[a.SID] {
 			return true
 		}
-		if r := d.view.Rules.Of(a.SID); r != nil && d.anyFlying(r.Together) {
+		if r := d.view.Rules.Of(a.SID); r != nil && d.anyMoving(r.Together) {
 			return true
 		}
 	}
 	return false
 }
 
-func (d *decision) anyFlying(sids []string) bool {
-	return slices.ContainsFunc(sids, func(sid string) bool { return d.flying[sid] })
+func (d *decision) anyMoving(sids []string) bool {
+	return slices.ContainsFunc(sids, func(sid string) bool { return d.moving[sid] })
 }
 
-// countMoves counts the moves under way.
+// countMoves counts the moves in progress.
 func (d *decision) countMoves() {
-	d.moves, d.flying = make(map[string]int), make(map[string]bool)
+	d.moves, d.moving = make(map[string]int), make(map[string]bool)
 	for i := range d.view.Guests {
 		g := &d.view.Guests[i]
 		if to := d.target(*g, d.view.Statuses[g.VMID]); to != "" && to != g.Node {
 			d.moves[g.Node]++
 			d.moves[to]++
-			d.flying[g.SID()] = true
+			d.moving[g.SID()] = true
 		}
 	}
 }
@@ -419,19 +424,19 @@ func (d *decision) full(node string) bool {
 	return d.p.MovesPerNode > 0 && d.moves[node] >= d.p.MovesPerNode
 }
 
-// maxAdmissions bounds the work of one look for the failures to tolerate, as [place.Planner.Work] counts it: a fifth of a second in a big cluster,
-// because a failover must not wait for it. The last admission may go beyond.
+// maxAdmissions limits the failure tolerance checks of one evaluation, in units of [place.Planner.Work]. It is about
+// 0.2 s in a large cluster, so that a failover is not delayed. The last admission may exceed it.
 const maxAdmissions = place.DefaultBudget / 5
 
-// permit says for each guest that waits for it whether, and where, it starts. Those that a rule sends elsewhere go there first. Who was refused
-// is looked at again after those who were not, so that he keeps nobody waiting.
+// permit decides whether and where each waiting guest starts. A guest that a rule places elsewhere is relocated first.
+// Previously refused guests are evaluated last, so that they do not hold up the others.
 func (d *decision) permit(starts []*Guest, moves map[string]place.Move) {
 	slices.SortStableFunc(starts, func(a, b *Guest) int {
 		return cmp.Or(cmp.Compare(d.refusedAt(a), d.refusedAt(b)), d.byOrder(*a, *b), cmp.Compare(a.VMID, b.VMID))
 	})
 	for _, g := range starts {
 		st := d.view.Statuses[g.VMID]
-		if st.Hold != "" && d.heldLately(g) {
+		if st.Hold != "" && d.heldRecently(g) {
 			continue
 		}
 		if d.place != nil && d.place.planner.Work() >= maxAdmissions {
@@ -443,14 +448,14 @@ func (d *decision) permit(starts []*Guest, moves map[string]place.Move) {
 		if d.oneByOne() {
 			m = d.destination(g, st)
 		}
-		if m.To != "" && d.entangled(m.SID) {
-			continue // the arrival of the others is a new look
+		if m.To != "" && d.partnerMoving(m.SID) {
+			continue // their arrival triggers another evaluation
 		}
 		d.allow(g, st, m)
 	}
 }
 
-// refusedAt is when the guest's start was refused, 0 if it was not.
+// refusedAt returns when the guest's start was refused, or 0.
 func (d *decision) refusedAt(g *Guest) time.Duration {
 	if d.view.Statuses[g.VMID].Hold == "" {
 		return 0
@@ -458,8 +463,8 @@ func (d *decision) refusedAt(g *Guest) time.Duration {
 	return d.waits[g.VMID].since
 }
 
-// heldLately: what holds it back was looked at a moment ago.
-func (d *decision) heldLately(g *Guest) bool {
+// heldRecently reports whether the guest's start was refused too recently to evaluate it again.
+func (d *decision) heldRecently(g *Guest) bool {
 	w, ok := d.waits[g.VMID]
 	if !ok || d.now-w.since >= d.p.Permit {
 		return false
@@ -468,7 +473,8 @@ func (d *decision) heldLately(g *Guest) bool {
 	return true
 }
 
-// queue leaves a guest to the next look. Its worker is told, or it would take silence for a yes.
+// queue defers a guest to the next evaluation. It writes a hold, because the worker would otherwise time out and start
+// the guest.
 func (d *decision) queue(g *Guest, st StatusRecord) {
 	d.wakeIn(d.p.Poll)
 	if st.Hold != "" || d.view.Policy.WarnOnly {
@@ -481,7 +487,7 @@ func (d *decision) queue(g *Guest, st StatusRecord) {
 	d.set(*g, next, 0)
 }
 
-// destination is where a guest that has no place yet is to start, with To "" for its own node.
+// destination returns where a guest that is not admitted yet should start. To is "" for its own node.
 func (d *decision) destination(g *Guest, st StatusRecord) place.Move {
 	if g.Local != "" || g.Lock != "" {
 		return place.Move{}
@@ -501,7 +507,7 @@ func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 	next := st.Status
 	next.Node, next.Target, next.Hold, next.State, next.Reason = g.Node, "", "", StatusStarting, "start allowed"
 	to := d.nodes[m.To]
-	if g.Local == "" && g.Lock == "" && m.To != "" && to.online(d.p) && to.shun == "" {
+	if g.Local == "" && g.Lock == "" && m.To != "" && to.online(d.p) && to.excluded == "" {
 		next.State, next.Target, next.Reason, next.IfStopped = StatusRelocate, m.To, m.Reason, true
 	}
 	d.admit(g, &next)
@@ -514,7 +520,7 @@ func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 	d.set(*g, next, 0)
 }
 
-// admit refuses a start after which the cluster could not take the failures it is to tolerate. What starts counts for the next one.
+// admit holds a start that would violate the failure tolerance. An admitted guest counts for the next.
 func (d *decision) admit(g *Guest, next *Status) {
 	if !d.oneByOne() {
 		return
@@ -537,15 +543,15 @@ func (d *decision) admit(g *Guest, next *Status) {
 	}
 }
 
-// take carries a move of the placement's out, if nothing else is going on with the guest.
-func (d *decision) take(m place.Move) {
+// requestMove requests a move that the placement has proposed, unless something prevents it for now.
+func (d *decision) requestMove(m place.Move) {
 	p := d.placing()
 	g := p.guests[m.SID]
 	if g == nil || d.undecided(*g) || !d.isHA(g.VMID) || !g.movesTo(m.To) || g.locked() {
 		return
 	}
 	st, from := d.view.Statuses[g.VMID], d.nodes[g.Node]
-	if len(st.Refused) > 0 { // the other targets are asked at once, and all of them again after the backoff
+	if len(st.Refused) > 0 { // the other targets are tried at once, and all of them again after the backoff
 		if next := d.nextTarget(*g, st.Refused); next == "" {
 			st.Refused = nil
 		} else if next != m.To {
@@ -557,13 +563,14 @@ func (d *decision) take(m place.Move) {
 	switch {
 	case busy || from == nil || to == nil || g.Node != m.From || !from.online(d.p) || !to.online(d.p):
 	case st.moving() && st.Node == g.Node || st.State != StatusStarted && st.State != StatusStarting:
-	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see flee
+	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see evacuate
 	case d.doubtsPartner(to, g) != "": // the guest would arrive without its partners
 	case d.sentBack[g.VMID] == g.Node && from.takesBack():
-	case to.shun != "" || to.quarantined && from.leaving == "" && d.content(m):
-	case d.gaveUp(g, st) || exhausted(g, st) || len(st.Refused) == 0 && d.patience(g, st):
-	case from.leaving == "" && (g.Lock != "" || d.entangled(m.SID)):
-	case len(m.With) == 0 && (d.full(m.From) || d.full(m.To)): // those that must be together move together
+	case to.excluded != "" || to.quarantined && from.leaving == "" && d.optional(m):
+	case d.gaveUp(g, st) || exhausted(g, st) || len(st.Refused) == 0 && d.backingOff(g, st):
+	case from.leaving == "" && (g.Lock != "" || d.partnerMoving(m.SID)):
+	// affinity partners move together, regardless of the limit
+	case len(m.With) == 0 && (d.full(m.From) || d.full(m.To)):
 	default:
 		why := m.Reason
 		if from.leaving != "" {
@@ -575,7 +582,7 @@ func (d *decision) take(m place.Move) {
 	}
 }
 
-// rebalance moves guests for a better balance.
+// rebalance moves guests to even out the load.
 func (d *decision) rebalance() {
 	pol := d.view.Policy
 	if !pol.Rebalance || d.view.Mode.At(d.view.Unix) != Armed {
@@ -590,6 +597,6 @@ func (d *decision) rebalance() {
 		d.wakeIn(d.p.Remeasure)
 	}
 	for _, m := range moves {
-		d.take(m)
+		d.requestMove(m)
 	}
 }

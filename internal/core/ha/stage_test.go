@@ -14,24 +14,25 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// A stage is a cluster in which everything goes well that is not told to fail: each node has a manager and a worker, transactions are
-// committed at once, guests start and move at once. It plays stories of many minutes, and notes what happened to guests.
+// A stage is a simulated cluster in which everything succeeds unless a test makes it fail. Each node has a manager and
+// a worker, and transactions, starts and moves complete at once. It runs scenarios of many minutes and logs what
+// happens to the guests.
 type stage struct {
 	t     *testing.T
 	store *memory
 	now   time.Duration
 	nodes []*actor
-	// What the configuration says.
+	// The configuration.
 	resources map[model.VMID]pveconf.HAState
 	config    map[model.VMID]ha.Resource
 	policy    ha.Policy
 	rules     *rules.Set
 	guests    map[model.VMID]ha.Guest // all but Node and Revision
 	fencing   []ha.FenceMethod
-	bmc       func(node string) bool // off?
-	// fail says why an action of a node goes wrong, "" if it does not.
+	bmc       func(node string) bool // reports whether the node is off
+	// fail returns why a node's action fails, or "".
 	fail func(node string, a ha.Action) string
-	kind ha.FailKind // of what goes wrong, FailOther at first
+	kind ha.FailKind // of those failures; FailOther by default
 	log  []string    // starts, stops, moves
 }
 
@@ -68,7 +69,7 @@ func (s *stage) actor(name string) *actor {
 	return s.nodes[slices.IndexFunc(s.nodes, func(a *actor) bool { return a.name == name })]
 }
 
-// boot lets a node begin a new life: it registers with a new boot id.
+// boot registers a node with a new boot ID.
 func (s *stage) boot(name string) {
 	a := s.actor(name)
 	a.up, a.renewed, a.shutting = true, s.now, false
@@ -79,21 +80,21 @@ func (s *stage) boot(name string) {
 	s.store.set(model.LivePrefix+name, live)
 }
 
-// die cuts the power.
+// die powers a node off.
 func (s *stage) die(name string) {
 	a := s.actor(name)
 	a.up = false
 	clear(a.runs)
 }
 
-// ends lets a node begin its orderly end; it goes when its worker lets it.
-func (s *stage) ends(name string, how ha.NodeEnd) {
+// shutDown begins a node's graceful shutdown, which completes when its worker allows it.
+func (s *stage) shutDown(name string, how ha.NodeEnd) {
 	live := s.store.kv[model.LivePrefix+name].value.(model.Live)
 	s.store.set(model.HANodePrefix+name, ha.NodeMode{Ends: how, BootID: live.BootID})
 	s.actor(name).shutting = true
 }
 
-// guest puts an HA resource of 1 GiB on nas under a node, with one try here and one elsewhere.
+// guest adds an HA resource of 1 GiB on nas, with one restart and one relocation.
 func (s *stage) guest(id model.VMID, node string, state pveconf.HAState) {
 	s.resources[id] = state
 	s.config[id] = ha.Resource{MaxRestart: 1, MaxRelocate: 1}
@@ -101,8 +102,8 @@ func (s *stage) guest(id model.VMID, node string, state pveconf.HAState) {
 	s.store.set(s.key(node, id), "conf")
 }
 
-// asks writes a command.
-func (s *stage) asks(id model.VMID, c ha.Command) {
+// command writes a user's command.
+func (s *stage) command(id model.VMID, c ha.Command) {
 	s.store.set(model.HACommandPrefix+s.sid(id), c)
 	s.store.revision++
 }
@@ -114,7 +115,7 @@ func (s *stage) status(id model.VMID) ha.Status {
 	return st
 }
 
-// run plays for a while; the store's revision moves on at least once, as it does when a file is written.
+// run advances time. The store's revision rises at least once, as it does when a configuration file is written.
 func (s *stage) run(d time.Duration) {
 	s.t.Helper()
 	s.store.revision++
@@ -125,12 +126,12 @@ func (s *stage) run(d time.Duration) {
 				a.renewed = s.now
 			}
 		}
-		s.settle()
+		s.converge()
 	}
 }
 
-// settle feeds everybody until nobody wants anything more.
-func (s *stage) settle() {
+// converge steps all state machines until none issues an action.
+func (s *stage) converge() {
 	s.t.Helper()
 	for range 200 {
 		before := s.store.revision
@@ -184,15 +185,15 @@ func (s *stage) leave(a *actor) {
 	live.Left = true
 	s.store.set(model.LivePrefix+a.name, live)
 	s.die(a.name)
-	s.note("%s left", a.name)
+	s.logf("%s left", a.name)
 }
 
-func (s *stage) note(format string, args ...any) { s.log = append(s.log, fmt.Sprintf(format, args...)) }
+func (s *stage) logf(format string, args ...any) { s.log = append(s.log, fmt.Sprintf(format, args...)) }
 
-// answer carries an action out.
+// answer executes an action and returns its result.
 func (s *stage) answer(a *actor, act ha.Action) ha.Event {
 	if why := s.fail(a.name, act); why != "" {
-		s.note("%s on %s failed", line(act), a.name)
+		s.logf("%s on %s failed", line(act), a.name)
 		return ha.ActionFailed{Action: act, Kind: s.kind, Reason: why}
 	}
 	if ask, ok := act.(ha.AskFence); ok {
@@ -212,17 +213,17 @@ func (s *stage) do(a *actor, act ha.Action) (int64, bool) {
 		return 0, true
 	case ha.Stop:
 		delete(a.runs, x.VMID)
-		s.note("stop %s on %s", s.sid(x.VMID), a.name)
+		s.logf("stop %s on %s", s.sid(x.VMID), a.name)
 		return 0, true
 	case ha.Discard:
 		delete(a.runs, x.VMID)
 		return 0, true
 	case ha.Reset:
 		delete(a.sick, x.VMID)
-		s.note("reset %s", s.sid(x.VMID))
+		s.logf("reset %s", s.sid(x.VMID))
 		return 0, true
 	case ha.Shoot:
-		s.note("shoot %s by %s", x.Node, x.Method)
+		s.logf("shoot %s by %s", x.Node, x.Method)
 		s.die(x.Node)
 		return 0, true
 	case ha.Acknowledge:
@@ -241,21 +242,21 @@ func (s *stage) start(a *actor, id model.VMID) {
 		}
 	}
 	a.runs[id] = true
-	s.note("start %s on %s", s.sid(id), a.name)
+	s.logf("start %s on %s", s.sid(id), a.name)
 }
 
-// txn commits what is a transaction; a migration is one that does everything.
+// txn commits an action's transaction. A whole migration is one transaction here.
 func (s *stage) txn(a *actor, act ha.Action) int64 {
 	switch x := act.(type) {
 	case ha.TakeManager:
 		return s.store.txn(x.Compares(), write{model.ManagerKey, x.Manager})
 	case ha.Cut:
-		s.note("cut %s", x.Node)
+		s.logf("cut %s", x.Node)
 		return s.store.txn(x.Compares(), write{model.LivePrefix + x.Node, x.NewLive})
 	case ha.NoteHistory:
 		return s.store.txn(x.Compares(), write{model.HAHistoryPrefix + x.Node, x.History})
 	case ha.DropCommand:
-		s.note("refused %s: %s", s.sid(x.VMID), x.Reason)
+		s.logf("refused %s: %s", s.sid(x.VMID), x.Reason)
 		return s.store.txn(x.Compares(), write{model.HACommandPrefix + s.sid(x.VMID), nil})
 	case ha.SetStatus:
 		w := []write{{model.HAStatusPrefix + s.sid(x.VMID), x.Status}}
@@ -290,7 +291,7 @@ func (s *stage) rename(c []ha.Compare, id model.VMID, from, to string, protected
 	}
 	rev := s.store.txn(c, w...)
 	if rev != 0 {
-		s.note("%s %s→%s", s.sid(id), from, to)
+		s.logf("%s %s→%s", s.sid(id), from, to)
 	}
 	return rev
 }
@@ -300,7 +301,7 @@ func at[T any](s *stage, key string) T {
 	return v
 }
 
-// records are the ones that both machines see.
+// records returns the records that both machines see.
 func (s *stage) records() (prot map[model.VMID]ha.Protected, st map[model.VMID]ha.StatusRecord, cmds map[model.VMID]ha.CommandRecord, guests []ha.Guest) {
 	prot, st, cmds = map[model.VMID]ha.Protected{}, map[model.VMID]ha.StatusRecord{}, map[model.VMID]ha.CommandRecord{}
 	for id := range s.guests {
@@ -356,7 +357,7 @@ func (s *stage) view(self *actor) ha.View {
 			m.Load.CPU += s.guests[id].Load.CPU
 			m.Load.MemoryMiB += s.guests[id].Load.MemoryMiB
 		}
-		m.Load.CPU += 0.001 // the host's own
+		m.Load.CPU += 0.001 // the host's own load
 		m.MayTake = m.Silence >= ha.DefaultParams().TakeAfter || m.Live.Left
 		m.Heard, m.Beacons, m.Fencing = m.Silence+time.Millisecond, true, s.fencing
 		m.Request, m.Mode = at[ha.NodeRequest](s, model.HARequestPrefix+a.name), at[ha.NodeMode](s, model.HANodePrefix+a.name)
@@ -399,7 +400,7 @@ func (s *stage) local(a *actor) ha.LocalView {
 	return v
 }
 
-// is compares where the guests are, what their records say and whether they run: "vm:100 n1 started runs".
+// is compares each guest's node, status and process, as in "vm:100 n1 started runs".
 func (s *stage) is(want ...string) {
 	s.t.Helper()
 	var got []string

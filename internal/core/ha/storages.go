@@ -9,43 +9,43 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// loss is a storage that a node says it has lost.
+// loss is a storage that a node reports as lost.
 type loss struct{ node, storage string }
 
-// lost is when this manager saw a loss for the first time, and, if it is over, when it saw that. One whose storage answers again, or does so no longer, is another loss: others
-// who share the fault tell that anew.
-type lost struct {
-	since, ended time.Duration
-	over, back   bool
+// lossState records when this manager first saw a loss, and when it saw the loss end. A change of the returning flag
+// counts as a new loss, because other nodes that share the fault need time to report it too.
+type lossState struct {
+	since, ended    time.Duration
+	over, returning bool
 }
 
-// noteLosses notes since when each loss has been on record. One that is over is remembered for FleeAfter.
-func (s *State) noteLosses(now time.Duration) {
-	said := make(map[loss]lost)
+// trackLosses updates the state of each reported loss. An ended loss is remembered for EvacuateAfter.
+func (s *State) trackLosses(now time.Duration) {
+	current := make(map[loss]lossState)
 	for l, was := range s.losses {
 		if !was.over {
 			was.over, was.ended = true, now
 		}
 		if now < was.ended+s.p.FleeAfter {
-			said[l] = was
+			current[l] = was
 		}
 	}
 	for _, m := range s.view.Members {
 		for _, storage := range m.Health.Lost {
 			l := loss{m.Name, storage}
 			was, known := s.losses[l]
-			if back := slices.Contains(m.Health.Returning, storage); !known || was.over || was.back != back {
-				was = lost{since: now, back: back}
+			if back := slices.Contains(m.Health.Returning, storage); !known || was.over || was.returning != back {
+				was = lossState{since: now, returning: back}
 			}
-			said[l] = was
+			current[l] = was
 		}
 	}
-	s.losses = said
+	s.losses = current
 }
 
-// settled is when a loss, of which nothing was told since, will be known to be the node's alone: those who share the fault have told it by then, and so have
-// those for whom it is over.
-func (d *decision) settled(n *node, storage string) time.Duration {
+// confirmedAt returns when an unchanged loss is known to be local to the node. By then, all nodes that share the fault
+// have reported its beginning or its end.
+func (d *decision) confirmedAt(n *node, storage string) time.Duration {
 	at := d.losses[loss{n.Name, storage}].since
 	for l, was := range d.losses {
 		if l.storage == storage && was.over {
@@ -55,7 +55,7 @@ func (d *decision) settled(n *node, storage string) time.Duration {
 	return at + d.p.FleeAfter
 }
 
-// lostOf are the storages of a guest that the node has lost.
+// lostOf returns the guest's storages that the node has lost.
 func (n *node) lostOf(g *Guest) []string {
 	var out []string
 	for _, s := range n.Health.Lost {
@@ -66,10 +66,10 @@ func (n *node) lostOf(g *Guest) []string {
 	return out
 }
 
-// gone are the storages that the node has lost and that do not answer again.
+// gone returns the storages that the node has lost and that are not returning.
 func (n *node) gone() []string { return without(n.Health.Lost, n.Health.Returning) }
 
-// doubts is why the guest must not come here, if the node does not know whether it has a storage of the guest; else "".
+// doubts returns why the guest must not move here if the node has not confirmed one of its storages, and otherwise "".
 func (n *node) doubts(g *Guest) string {
 	for _, all := range [][]string{n.Health.Doubt, n.Health.Returning} {
 		for _, s := range all {
@@ -100,36 +100,38 @@ func (d *decision) doubtsPartner(to *node, g *Guest) string {
 	return ""
 }
 
-// hasLost is the sentence about it.
+// hasLost describes which of the guest's storages the node has lost.
 func (n *node) hasLost(g *Guest) string {
 	return n.Name + " has lost access to storage " + strings.Join(n.lostOf(g), ", ")
 }
 
-// flee relocates a guest whose disks cannot be reached here to a node that is known to have them: one that has not lost them, although it has had
-// the time to say so, and for which none has just ended, because then it ends here at any moment. Without one the guest stays as it is: files that it has open may still be written to, or will be
-// when the storage is back, and a guest that is stopped and passed around is certainly down.
+// evacuate relocates a guest whose storage is lost on its node to a node that is known to have it. The target must have
+// had time to report the same loss. The loss must not have just ended on another node, because it is then about to end
+// here too. Without such a target the guest stays: its open files may still be writable, now or when the storage
+// returns, whereas a stopped guest is certainly down.
 //
-// Nobody leaves for a storage that answers again: what has just ended may have been the fault of all, too short for others to tell it.
-func (d *decision) flee(n *node, g *Guest, st StatusRecord) {
+// No guest leaves because of a returning storage. The fault may have hit all nodes, but too briefly for the others to
+// report it.
+func (d *decision) evacuate(n *node, g *Guest, st StatusRecord) {
 	if g.needsLocal() {
-		d.stranded(n, g, st)
+		d.reportStranded(n, g, st)
 		return
 	}
 	how := place.Request{Prefer: place.Best}
-	if len(st.Refused) > 0 { // as in take
+	if len(st.Refused) > 0 { // as in requestMove
 		if next, _ := d.placing().except(st.Refused).find(*g, how); next == "" || next == g.Node {
 			st.Refused = nil
 		}
 	}
-	if g.locked() || len(st.Refused) == 0 && d.patience(g, st) || d.full(n.Name) {
+	if g.locked() || len(st.Refused) == 0 && d.backingOff(g, st) || d.full(n.Name) {
 		return
 	}
 	var known time.Duration
 	for _, s := range n.lostOf(g) {
 		if slices.Contains(n.Health.Returning, s) {
-			return // the record tells when it is lost anew
+			return // a new view follows if it is lost again
 		}
-		known = max(known, d.settled(n, s))
+		known = max(known, d.confirmedAt(n, s))
 	}
 	if d.now < known {
 		d.out.wake(known)
@@ -137,11 +139,11 @@ func (d *decision) flee(n *node, g *Guest, st StatusRecord) {
 	}
 	to, verdicts := d.placing().except(st.Refused).find(*g, how)
 	if to == "" || to == g.Node {
-		d.stays(n, g, st, verdicts)
+		d.reportNoTarget(n, g, st, verdicts)
 		return
 	}
 	if d.nodes[to].doubts(g) != "" || d.full(to) {
-		return // it says more in a moment
+		return // a new view follows shortly
 	}
 	d.placing().planner.Place(d.placing().request(*g, how), to)
 	next := st.Status
@@ -151,31 +153,32 @@ func (d *decision) flee(n *node, g *Guest, st StatusRecord) {
 	d.moves[to]++
 }
 
-// stays says of a guest that runs why it does not leave. What keeps another from starting its worker says, and why the last move failed is not
-// written over.
-func (d *decision) stays(n *node, g *Guest, st StatusRecord, verdicts []place.Verdict) {
+// reportNoTarget writes why a running guest cannot be evacuated. For a stopped guest, the worker gives the reason. The
+// reason of a failed move is not overwritten.
+func (d *decision) reportNoTarget(n *node, g *Guest, st StatusRecord, verdicts []place.Verdict) {
 	if st.State != StatusStarted || st.Node != g.Node || st.MoveFailures > 0 {
 		return
 	}
 	why := n.hasLost(g) + ", and " + place.Explain(verdicts)
-	if !d.haven(g) {
+	if !d.storageAvailable(g) {
 		why = "all eligible nodes have lost access to storage " + strings.Join(n.lostOf(g), ", ")
 	}
 	d.rewrite(g, st, StatusStarted, why)
 }
 
-// stranded says of a guest that cannot move that its node has lost one of its storages. It stays, also if there are copies: what it has written since the last of them would be lost for good,
-// while a pool may come back with all of it. Whoever knows that it does not switches the node off.
-func (d *decision) stranded(n *node, g *Guest, st StatusRecord) {
+// reportStranded writes that the node of a guest with local disks has lost one of its storages. The guest stays even if
+// it has replicas: a failover would lose the writes since the last sync, whereas the storage may return intact. An
+// operator who knows that it will not can power the node off.
+func (d *decision) reportStranded(n *node, g *Guest, st StatusRecord) {
 	if st.State != StatusStarted || st.Node != g.Node {
 		return
 	}
 	why := n.hasLost(g)
-	switch copies := g.copies(); {
-	case len(copies) > 0:
+	switch replicas := g.usableReplicas(); {
+	case len(replicas) > 0:
 		why += fmt.Sprintf(
 			"; if the loss is permanent, power off %s so that the guest fails over to its replicas on %s",
-			n.Name, copies[0].Node)
+			n.Name, replicas[0].Node)
 	case g.Replicas != nil && g.Replicas.Why != "":
 		why += "; " + g.Replicas.Why
 	default:
@@ -184,52 +187,54 @@ func (d *decision) stranded(n *node, g *Guest, st StatusRecord) {
 	d.rewrite(g, st, StatusStarted, why)
 }
 
-// haven: a node that is there has the guest's storages and has lost none of them.
-func (d *decision) haven(g *Guest) bool {
+// storageAvailable reports whether an eligible node has confirmed access to all of the guest's storages.
+func (d *decision) storageAvailable(g *Guest) bool {
 	for _, n := range d.nodes {
 		has := func(s string) bool { return slices.Contains(n.Storages, s) }
-		if n.online(d.p) && n.shun == "" && len(n.lostOf(g)) == 0 && n.doubts(g) == "" && !slices.ContainsFunc(g.Storages, func(s string) bool { return !has(s) }) {
+		if n.online(d.p) && n.excluded == "" && len(n.lostOf(g)) == 0 && n.doubts(g) == "" && !slices.ContainsFunc(g.Storages, func(s string) bool { return !has(s) }) {
 			return true
 		}
 	}
 	return false
 }
 
-// keepsReason: the guest runs on although its node has lost a storage of it. What the manager says to that stays.
+// keepsReason reports whether to keep the manager's reason for a guest that is still running although its node has lost
+// one of its storages.
 func (w *Worker) keepsReason(g Guest, st Status, old StatusRecord) bool {
 	return st.State == StatusStarted && old.State == StatusStarted && old.Node == w.self && w.lostDisks(g)
 }
 
-// withoutDisks: a start failed, at whatever, on a node that has lost a storage of the guest, or because one is away, for less than AwayPatience. That is the
-// node's failure and not the guest's. A node that finds the storage away for longer and does not say that it is lost is mistaken in one of the two: then
-// the failure counts, so that another node is tried.
-func (w *Worker) withoutDisks(now time.Duration, ev ActionFailed, aways int, t *tries) bool {
+// isStorageFailure reports whether a failed start is the node's fault rather than the guest's. That holds for any
+// failure on a node that has lost a storage of the guest, and for FailStorage until StorageTimeout has passed. If the
+// node still reports no loss by then, either its health check or the error is wrong, and the failure counts so that
+// another node is tried.
+func (w *Worker) isStorageFailure(now time.Duration, ev ActionFailed, storageFailures int, t *guestState) bool {
 	start, ok := ev.Action.(Start)
 	if !ok {
 		return false
 	}
 	if slices.ContainsFunc(w.view.Guests, func(g Guest) bool { return g.VMID == start.VMID && w.lostDisks(g) }) {
-		t.awaySince = now
+		t.storageFailedAt = now
 		return true
 	}
 	if ev.Kind != FailAway {
 		return false
 	}
-	if aways == 0 {
-		t.awaySince = now
+	if storageFailures == 0 {
+		t.storageFailedAt = now
 	}
-	return now-t.awaySince < w.p.AwayPatience
+	return now-t.storageFailedAt < w.p.AwayPatience
 }
 
-// awayWait is the wait after one more start that failed for want of a storage: none after the first, then doubling.
-func (w *Worker) awayWait(before int) time.Duration {
+// storageWait returns the delay after a start that failed because of a storage: none after the first, then doubling.
+func (w *Worker) storageWait(before int) time.Duration {
 	if before == 0 {
 		return 0
 	}
 	return backoff(w.p.BackoffFirst, w.p.BackoffMax, before)
 }
 
-// lostDisks: this node has lost a storage of the guest.
+// lostDisks reports whether this node has lost a storage of the guest.
 func (w *Worker) lostDisks(g Guest) bool {
 	return slices.ContainsFunc(g.Storages, func(s string) bool { return slices.Contains(w.view.Health.Lost, s) })
 }

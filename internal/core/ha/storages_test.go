@@ -11,21 +11,21 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// loses lets nodes say what they have lost from now on.
+// loses makes nodes report a storage as lost.
 func (s *stage) loses(storage string, nodes ...string) {
 	for _, n := range nodes {
 		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{Lost: []string{storage}})
 	}
 }
 
-// regains lets nodes say that they are well.
+// regains makes nodes report that they are healthy.
 func (s *stage) regains(nodes ...string) {
 	for _, n := range nodes {
 		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{})
 	}
 }
 
-// onEach is a cluster of three nodes with a guest that runs on each.
+// onEach returns a cluster of three nodes with a running guest on each.
 func onEach(t *testing.T) *stage {
 	s := newStage(t, "n1", "n2", "n3")
 	for id, node := range map[model.VMID]string{101: "n1", 102: "n2", 103: "n3"} {
@@ -105,7 +105,7 @@ func TestNobodyMovesWhenAllNodesLoseTheStorage(t *testing.T) {
 	if n := len(s.status(102).Log); n > 4 {
 		t.Errorf("%d decisions: %+v", n, s.status(102).Log)
 	}
-	s.regains("n2") // the end, too, is found by one before the other
+	s.regains("n2") // the nodes also notice the end at different times
 	s.run(3 * second)
 	s.regains("n1")
 	s.run(2900 * time.Millisecond)
@@ -127,7 +127,7 @@ func TestGuestsOfTwoNodesThatLoseTheStorageGoToTheThird(t *testing.T) {
 	s.happened("stop vm:101 on n1", "vm:101 n1→n3", "start vm:101 on n3", "stop vm:102 on n2", "vm:102 n2→n3", "start vm:102 on n3")
 }
 
-// A node that was away, or has a fault that began later, says so before it is sure that the storage is lost.
+// A node that was isolated, or whose fault began later, reports doubt before it is sure of a loss.
 func TestNoGuestIsSentToANodeThatDoubtsThatItHasTheStorage(t *testing.T) {
 	s := onEach(t)
 	for _, n := range []string{"n2", "n3"} {
@@ -140,7 +140,7 @@ func TestNoGuestIsSentToANodeThatDoubtsThatItHasTheStorage(t *testing.T) {
 	s.regains("n3")
 	s.run(second)
 	s.is("vm:101 n3 started runs", "vm:102 n2 started runs", "vm:103 n3 started runs")
-	s.die("n3") // those who come back go there all the same if there is no other
+	s.die("n3") // recovered guests still go there if there is no other node
 	s.run(time.Minute)
 	s.is("vm:101 n2 started runs", "vm:102 n2 started runs", "vm:103 n2 started runs")
 }
@@ -155,14 +155,14 @@ func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.
 		t.Run(name, func(t *testing.T) {
 			s, relocate := onEach(t), ha.Command{Kind: ha.CommandRelocate, Target: "n2"}
 			s.store.set(model.HAHealthPrefix+"n2", health)
-			if got, _ := s.picture().Refusal(101, relocate); got != want {
+			if got, _ := s.assess().Refusal(101, relocate); got != want {
 				t.Errorf("refusal %q, want %q", got, want)
 			}
-			s.asks(101, relocate)
+			s.command(101, relocate)
 			s.run(second)
 			s.happened("refused vm:101: " + want)
 			s.regains("n2")
-			s.asks(101, relocate)
+			s.command(101, relocate)
 			s.run(second)
 			s.happened("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
 		})
@@ -175,7 +175,7 @@ func partnersOnN1(t *testing.T, diskless model.VMID, nodes ...string) *stage {
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n1", pveconf.HAStarted)
 	s.edit(diskless, func(g *ha.Guest) { g.Storages = nil })
-	s.ruled("resource-affinity: with\n\tresources vm:100,vm:101\n\taffinity positive\n")
+	s.setRules("resource-affinity: with\n\tresources vm:100,vm:101\n\taffinity positive\n")
 	s.run(5 * second)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
 	s.log = nil
@@ -249,7 +249,7 @@ func TestPartnersThatWereSeparatedByADoubtAreReunited(t *testing.T) {
 		}
 		return ""
 	}
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
 	s.run(time.Minute)
 	s.happened("vm:100 n1→n2", "migrate vm:101 to n2 on n1 failed", "vm:100 n2→n1")
 	s.is("vm:100 n1 started runs", "vm:101 n1 started runs")
@@ -260,7 +260,7 @@ func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
 		s := partnersOnN1(t, 100, "n1", "n2")
 		s.resources[101] = state
 		s.run(30 * second)
-		s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
+		s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
 		s.run(30 * second)
 		if log := strings.Join(s.log, "\n"); !strings.Contains(log, "vm:100 n1→n2") {
 			t.Errorf("with a partner that is %s:\n%s", state, log)
@@ -271,17 +271,17 @@ func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
 func TestADrainPrefersANodeThatHasConfirmedTheStorage(t *testing.T) {
 	s := onEach(t)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
-	if node, why := s.picture().Leaves(101, nil); node != "n3" {
+	if node, why := s.assess().Leaves(101, nil); node != "n3" {
 		t.Errorf("it goes to %q: %s", node, why)
 	}
-	if node, why := s.picture().Leaves(101, map[string]string{"n3": "it is full"}); node != "n2" {
+	if node, why := s.assess().Leaves(101, map[string]string{"n3": "it is full"}); node != "n2" {
 		t.Errorf("without another node, it goes to %q: %s", node, why)
 	}
 }
 
 func TestARequestIsRefusedIfTheTargetHasNotConfirmedThePartnersStorage(t *testing.T) {
 	s := partnersOnN1(t, 100, "n1", "n2")
-	s.asks(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
+	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 	s.run(second)
 	s.happened("refused vm:100: n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2")
 }
@@ -310,12 +310,12 @@ func TestALossThatEndsInTimeMovesNobody(t *testing.T) {
 }
 
 func TestAManagerThatIsNewWaitsItself(t *testing.T) {
-	d := talkToManager(t)
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 300}
 	d.member("n3").Health = ha.NodeHealth{Lost: []string{"nas"}}
 	d.now = time.Minute
-	d.view("wake 1m2s") // of which the silence of the others is the cause
+	d.view("wake 1m2s") // the wake is for the other nodes' renewals
 	d.now += ha.DefaultParams().FleeAfter
 	d.v.Revision++
 	d.view("status vm:100 relocate on n3", "wake 1m8s")
@@ -323,7 +323,7 @@ func TestAManagerThatIsNewWaitsItself(t *testing.T) {
 }
 
 func TestAMoveThatHasNotBegunIsTakenBackWhenItsTargetLosesTheStorageToo(t *testing.T) {
-	d := talkToManager(t)
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusRelocate, Node: "n3", Target: "n1"}, Revision: 300}
 	d.member("n3").Health = ha.NodeHealth{Lost: []string{"nas"}}
@@ -336,15 +336,15 @@ func TestAMoveThatHasNotBegunIsTakenBackWhenItsTargetLosesTheStorageToo(t *testi
 	d.reason("status", "vm:100 is starting: the guest stays on n3: n1 has lost access to storage nas")
 }
 
-// Where it goes because it did not start, no other node has been tried then.
+// A cancelled relocation after a failed start does not count as an attempt.
 func TestAMoveThatIsTakenBackIsNoNodeTried(t *testing.T) {
-	d := talkToManager(t)
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusRelocate, Node: "n3", Target: "n1", Tried: []string{"n2", "n3"}}, Revision: 300}
 	d.member("n1").Health = ha.NodeHealth{Lost: []string{"nas"}}
 	d.now = time.Minute
 	d.view("status vm:100 starting on n3", "wake 1m2s")
-	if got := d.given("status").(ha.SetStatus).Status.Tried; !slices.Equal(got, []string{"n2"}) {
+	if got := d.take("status").(ha.SetStatus).Status.Tried; !slices.Equal(got, []string{"n2"}) {
 		t.Errorf("tried: %v", got)
 	}
 }
@@ -352,7 +352,7 @@ func TestAMoveThatIsTakenBackIsNoNodeTried(t *testing.T) {
 func TestNoRuleAndNoMaintenanceSendsAGuestToWhereItsStorageIsLost(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
-	s.ruled("node-affinity: near\n\tresources vm:100\n\tnodes n2:2,n3:1\n")
+	s.setRules("node-affinity: near\n\tresources vm:100\n\tnodes n2:2,n3:1\n")
 	s.run(second)
 	s.log = nil
 	s.loses("nas", "n2")
@@ -377,7 +377,7 @@ func TestNoRuleAndNoMaintenanceSendsAGuestToWhereItsStorageIsLost(t *testing.T) 
 func TestAGuestThatAStrictRuleKeepsFromTheNodesThatAreWellIsToldWhy(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
-	s.ruled(onlyN2N3)
+	s.setRules(onlyN2N3)
 	s.run(second)
 	s.log = nil
 	s.loses("nas", "n2", "n3")
@@ -386,7 +386,7 @@ func TestAGuestThatAStrictRuleKeepsFromTheNodesThatAreWellIsToldWhy(t *testing.T
 	s.reason(100, "n2 has lost access to storage nas, and no eligible node: n1 is not listed in rule rule; n2 has no storage nas; n3 has no storage nas")
 }
 
-// withoutNAS has each start on these nodes fail.
+// withoutNAS makes every start on these nodes fail.
 func (s *stage) withoutNAS(nodes ...string) {
 	s.kind = ha.FailAway
 	s.fail = func(node string, a ha.Action) string {
@@ -422,11 +422,11 @@ func TestAGuestThatDoesNotStartWithoutTheStorageGoesToANodeThatHasIt(t *testing.
 	s.run(15 * second)
 	s.is("vm:100 n1 starting")
 	s.loses("nas", "n1")
-	s.run(7 * second) // whatever its worker waits for
+	s.run(7 * second) // regardless of its worker's backoff
 	s.is("vm:100 n2 started runs")
 }
 
-// Its probe passes, and the images are not there: the directory is, and what belongs on it is not mounted.
+// The probe passes but the images are missing: the directory exists, and its file system is not mounted.
 func TestAGuestDoesNotWaitForEverOnANodeThatMissesAStorageWithoutKnowing(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
@@ -462,7 +462,7 @@ func TestAGuestThatWasGivenUpIsInErrorForWhatItFailedAtAndNotForAStorage(t *test
 	s.reason(100, "failed to start on n1; last error: start failed: no image") // tried twice, named once
 }
 
-// All nodes were without it for twelve seconds or a little more, and only one of them for long enough to call it lost.
+// All nodes lost the storage for about twelve seconds, but only one for long enough to report it.
 func TestNobodyLeavesForAStorageThatAnswersAgain(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n1")
@@ -470,14 +470,14 @@ func TestNobodyLeavesForAStorageThatAnswersAgain(t *testing.T) {
 	s.store.set(model.HAHealthPrefix+"n1", ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})
 	s.run(30 * second)
 	s.happened()
-	s.loses("nas", "n1") // it is lost anew, and the others may be about to say the same
+	s.loses("nas", "n1") // it is lost again, and the others may be about to report the same
 	s.run(ha.DefaultParams().FleeAfter)
 	s.happened()
 	s.run(second)
 	s.happened("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
 }
 
-// Ceph halts for all when it loses a node, until it has done without it.
+// Ceph stalls on all nodes when one fails, until it has adapted.
 func TestGuestsOfALostNodeComeBackAsSoonAsTheirStorageAnswersAgain(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n1", "n2")
@@ -500,7 +500,7 @@ func TestAGuestWhoseOnlyDisksAreOnALostPoolStaysAndSaysWhatCanBeDone(t *testing.
 		{&ha.Replicas{Copies: []ha.Copy{{Node: "n2"}}}, "n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over to its replicas on n2"},
 		{&ha.Replicas{Why: "the copies on n2 are old"}, "n3 has lost access to storage nas; the copies on n2 are old"},
 	} {
-		d := talkToManager(t)
+		d := newManagerDialogue(t)
 		d.guest(100, "n3", pveconf.HAStarted)
 		d.v.Guests[0].Local, d.v.Guests[0].Replicas = "scsi0 is on storage tank, which is not shared", c.copies
 		d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 300}

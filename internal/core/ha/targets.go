@@ -17,9 +17,9 @@ func (p *placing) except(refused Refusals) *placing {
 		return p
 	}
 	q := *p
-	q.shun, q.avoid = maps.Clone(p.shun), maps.Clone(p.avoid)
+	q.excluded, q.avoid = maps.Clone(p.excluded), maps.Clone(p.avoid)
 	for _, r := range refused {
-		q.shun[r.Node], q.avoid[r.Node] = r.Reason, r.Reason
+		q.excluded[r.Node], q.avoid[r.Node] = r.Reason, r.Reason
 	}
 	return &q
 }
@@ -37,7 +37,7 @@ func (d *decision) recoveryTarget(g Guest) (string, []place.Verdict) {
 // nextTarget is where placement sends a running guest, leaving out the nodes that have refused it; "" for nowhere.
 func (d *decision) nextTarget(g Guest, refused Refusals) string {
 	p := d.placing().except(refused)
-	r := p.request(g, place.Request{Prefer: place.Stay, Exclude: p.shun})
+	r := p.request(g, place.Request{Prefer: place.Stay, Exclude: p.excluded})
 	if needs := d.moveNeeds(&g); needs != nil {
 		r.Storages = needs
 	}
@@ -47,7 +47,7 @@ func (d *decision) nextTarget(g Guest, refused Refusals) string {
 	return ""
 }
 
-// undone says which node affinity rule would move a guest, or a partner that goes along, away from target at once.
+// undone returns which node affinity rule would at once move a guest or one of its partners away from target, or "".
 func (d *decision) undone(g *Guest, target string, with []string) string {
 	for _, sid := range append([]string{g.SID()}, with...) {
 		o, of := d.placing().guests[sid], d.view.Rules.Of(sid)
@@ -71,7 +71,7 @@ func (d *decision) undone(g *Guest, target string, with []string) string {
 	return ""
 }
 
-// Undone says why HA would at once undo a user's migration of a guest to target; "" if it would not.
+// Undone returns why HA would at once undo a user's migration of a guest to target, or "".
 func (p Picture) Undone(id model.VMID, target string) string {
 	g := p.guest(id)
 	if g.VMID == 0 || !p.d.isHA(id) || p.Disarmed(id) || p.d.nodes[target] == nil {

@@ -15,66 +15,66 @@ type Member struct {
 	// Revision is that of node/<name>.
 	Revision  int64
 	MemoryMiB int64
-	// Storages are those on which this member finds the volumes of other nodes' guests: configured for it, enabled, shared.
+	// Storages are the enabled, shared storages that are configured for this member.
 	Storages []string
 	// NetworkFaults are the bridges of the cluster's guests that do not work on this member.
 	NetworkFaults map[string]place.NetworkFault
-	// Live and LiveRevision are live/<name>; revision 0 means that it never registered.
+	// Live and LiveRevision are live/<name>; revision 0 means that the member never registered.
 	Live         model.Live
 	LiveRevision int64
-	// Silence is the time since the last change of live/<name> arrived here, at the moment the view was made.
+	// SinceRenewal is the time since the last change of live/<name> arrived here, as of the creation of the view.
 	Silence time.Duration
-	// MayTake: by the rules of the lease the member cannot be running protected guests any more, provided that live/<name>
-	// still has LiveRevision. Why says the reason, for or against.
+	// MayTake means that, by the lease, the member can no longer be running protected guests, provided that live/<name>
+	// still has LiveRevision. Why gives the reason either way.
 	MayTake bool
 	Why     string
-	// Wait is how long the silence must last yet for MayTake, if that is all that is missing and it is known; 0 else. It saves the polling.
+	// Wait is the time until MayTake, if only time is missing and the amount is known; otherwise 0. It avoids polling.
 	Wait time.Duration
-	// Heard is the time since the last sign of life by any path: a renewal, or a beacon on either network. It
-	// counts only where Fencing is used; an agent that leaves it 0 never shoots.
+	// SinceContact is the time since the last sign of life: a renewal, or a heartbeat on either network. It matters
+	// only with Fencing. If the agent leaves it 0, no device is used.
 	Heard time.Duration
-	// Beacons: this agent listens to beacons and has heard one of this member's. Renewals alone cannot tell a member that is silent from an agent that stood
-	// still, so without it the member is asked for and never shot.
+	// Heartbeats means that this agent has received a heartbeat from the member before. Missing renewals could also
+	// mean that this agent was paused, so without heartbeats the member's devices are queried but never triggered.
 	Beacons bool
-	// Fencing are the configured ways to prove the member dead, in the order of their use.
+	// Fencing lists the member's fence methods in the order of use.
 	Fencing []FenceMethod
-	// Request, Mode, Health and History are the records of the member; a record that is not there is its zero value.
+	// Request, Mode, Health and History are the member's records. A missing record is the zero value.
 	Request         NodeRequest
 	Mode            NodeMode
 	Health          NodeHealth
 	History         History
 	HistoryRevision int64
-	// CPUs is the number of processors, Load what is used of the member at the moment, by its guests and by all else.
+	// CPUs is the number of CPUs. Load is the member's total current usage, including its guests.
 	CPUs int
 	Load Load
-	// Rack and Site are the member's failure domains, "" where nobody said.
+	// Rack and Site are the member's failure domains, or "".
 	Rack, Site string
 }
 
-// Load is what was measured, lossy and a few seconds old. The zero value is "not known".
+// Load is an approximate measurement that is a few seconds old. The zero value means unknown.
 type Load struct {
-	CPU       float64 // processors in use: 1.5 is one and a half
+	CPU       float64 // in CPUs
 	MemoryMiB int64
 }
 
-// Guest is one guest's file.
+// Guest is what HA needs from a guest's configuration.
 type Guest struct {
 	VMID      model.VMID
-	Node      string // whose path it is under
+	Node      string // the owner
 	Revision  int64
 	MemoryMiB int64
-	// Storages are those of the volumes that it cannot run without. Media are those of its CD images, which only a
-	// migration needs.
+	// Storages hold the volumes that it needs to run. Media are the storages of its CD images, which only a migration
+	// needs.
 	Storages, Media []string
 	// Refusals are the nodes that have found that they could not start it.
 	Refusals map[string]place.Refusal
 	// Networks are the bridges that it needs to start.
 	Networks []string
-	// Local names a volume or device that only Node has, "" if there is none. It is put under the guard only if it has
-	// Replicas, or if all such things are Dispensable: a recovery leaves CDs and pending disks behind.
+	// Local names a volume or device that only Node has, or is "". Such a guest is put under the guard only if it has
+	// Replicas, or if all its local resources are Dispensable: a recovery leaves CDs and pending disks behind.
 	Local       string
 	Dispensable bool
-	// Replicas are what other nodes have of all that only Node has, nil if nobody may go on from that when Node is lost.
+	// Replicas describes the replicas of its local volumes. It is nil if the guest may not fail over.
 	Replicas *Replicas
 	// Pinned says why a guest that could be recovered cannot migrate, with the remedy.
 	Pinned string
@@ -83,50 +83,52 @@ type Guest struct {
 	// ReplicaNodes are the only nodes that a guest with Local can migrate to. NoReplica says why there are none.
 	ReplicaNodes []string
 	NoReplica    string
-	// Kind is the service's type, "vm" where it is "".
+	// Kind is the service type; "" means "vm".
 	Kind string
-	// Unmeasured: its node has told what its guests use, and not yet of this one. While it runs it counts as what it may use.
+	// Unmeasured means that its node's load record does not include it yet. While it runs, it counts with its
+	// configured size.
 	Unmeasured bool
-	// Lock is the guest's configuration lock, "" if there is none. Such a guest is not moved by choice.
+	// Lock is the configuration lock, or "". A locked guest is not moved unless that is necessary.
 	Lock string
-	// RBD: all its writable disks are on RBD, so that a blocklist entry can prove that its old QEMU writes nothing.
+	// RBD means that all its writable disks are on RBD, so a blocklist entry proves that its old process cannot write.
 	RBD bool
-	// NoLive says why it cannot migrate while it runs, "" if it can. It is relocated instead, as each ct is.
+	// NoLive is why it cannot migrate live, or "". It is then relocated instead, like a container.
 	NoLive string
 	CPUs   int
 	Load   Load
-	// Idle: it is known not to run, because its node says so or it is a template. It tells of guests that are no HA resources; of the
-	// others their status does.
+	// Idle means that it is a template, or that its node reports it as stopped. For HA resources, the status is used
+	// instead.
 	Idle bool
 }
 
-// Replicas are copies of all volumes of a guest that only its own node has.
+// Replicas describes the replicas of all local volumes of a guest.
 type Replicas struct {
-	// Copies are those with which no more is lost than a person allowed, the least loss first. Why says what is wrong with the others.
+	// Usable are the replicas whose data loss is within the configured limit, least loss first. Why explains the
+	// others.
 	Copies []Copy
 	Why    string
-	// Shared are those of the guest's storages on which other nodes find its volumes themselves.
+	// Shared are the guest's shared storages, which need no replica.
 	Shared []string
 }
 
-// Copy is what a node has of all volumes of a guest that only the guest's own node has.
+// Replica is one node's replica of all local volumes of a guest.
 type Copy struct {
 	Node string
-	// Revision is that of the record of how the replication went, by which the loss was weighed.
+	// Revision is that of the replication state from which the data loss was computed.
 	Revision int64
-	// Failover is the record that the move is to write, and Replaces the revision of the one that is there, 0 for none.
+	// Failover is the record that the recovery writes. Replaces is the revision of the existing one, or 0.
 	Failover model.Failover
 	Replaces int64
 }
 
-// tied: nobody else could start the guest, so it runs on whatever becomes of the lease.
+// tied reports whether no other node could start the guest. It then keeps running regardless of the lease.
 func (g *Guest) tied() bool { return g.needsLocal() && g.Replicas == nil }
 
 // needsLocal reports whether the guest cannot run without something that only its node has.
 func (g *Guest) needsLocal() bool { return g.Local != "" && !g.Dispensable }
 
-// copies are those from which the guest could go on now.
-func (g *Guest) copies() []Copy {
+// usableReplicas returns the replicas to which the guest could fail over now.
+func (g *Guest) usableReplicas() []Copy {
 	if g.Replicas == nil {
 		return nil
 	}
@@ -136,7 +138,7 @@ func (g *Guest) copies() []Copy {
 // SID is the name of the guest's service, "vm:100".
 func (g Guest) SID() string { return sid(g.Kind, g.VMID) }
 
-// live: it can migrate while it runs.
+// live reports whether the guest can migrate live.
 func (g Guest) live() bool { return g.Kind != KindContainer && g.NoLive == "" }
 
 // Protected is a protected/<vmid> record.
@@ -151,58 +153,58 @@ type Intent struct {
 	Revision int64
 }
 
-// View is an event: all that the manager looks at. The agent feeds one whenever
-// something in it changed, and when a Wake is due.
+// View is the event that carries all input of the manager. The agent sends one after every change, and when a Wake is
+// due.
 type View struct {
-	// Revision of the store that the view shows; no record in it is older.
+	// Revision is the store revision of the view. Every record in it is at least that current.
 	Revision int64
 	Quorate  bool
-	// LeaseValid: this node is registered in this boot and its lease is not over. Without it nothing is decided, because then its own record is
-	// of an earlier boot, and so is what else the store says of it.
+	// LeaseValid means that this node has registered in this boot and its lease has not expired. Nothing is decided
+	// without it, because the store may still describe the node's previous boot.
 	LeaseValid bool
 	// Manager and ManagerRevision are ha/manager; revision 0 means that there is none.
 	Manager         model.Manager
 	ManagerRevision int64
 	Members         []Member
-	// Resources are the supported ones of ha/resources.cfg with their requested state.
+	// Resources are the requested states of the supported resources in ha/resources.cfg.
 	Resources map[model.VMID]pveconf.HAState
-	// Guests are all of the cluster; those that are not HA resources count as load, unless they are Idle.
+	// Guests are all guests of the cluster. Those outside HA count as load unless they are Idle.
 	Guests    []Guest
 	Protected map[model.VMID]Protected
 	Intents   map[model.VMID]Intent
 	Statuses  map[model.VMID]StatusRecord
-	// Config is what ha/resources.cfg says beyond the requested state. A resource that is missing has no limits on its tries.
+	// Config holds the other settings from ha/resources.cfg. A resource without an entry is retried without limit.
 	Config   map[model.VMID]Resource
 	Commands map[model.VMID]CommandRecord
 	Policy   Policy
 	Mode     Mode
 	// Rules are those of ha/rules.cfg, compiled for these members; nil for none.
 	Rules *rules.Set
-	// Unix is the wall clock in seconds. It is compared with Until of what was disarmed for a time and kept in histories; nothing
-	// else depends on it.
+	// Unix is the wall clock in seconds. It is used only for timed disarms, the quarantine and timestamps.
 	Unix int64
 }
 
-// LocalView is an event: all that a node's worker looks at. The agent feeds one whenever something in it changed, when a
-// Wake is due, and after each answer that it fed; that one is made after the action was carried out.
+// LocalView is the event that carries all input of a node's worker. The agent sends one after every change, when a Wake
+// is due, and after each action's result. The latter must be built after the action was executed.
 type LocalView struct {
-	// Revision of the store that the view shows; no record in it is older, and Fenced is not older than Guests.
+	// Revision is the store revision of the view. Every record in it is at least that current, and Fenced is no older
+	// than Guests.
 	Revision int64
 	Quorate  bool
-	// LeaseValid: this node is registered with its current epoch and its lease is not over.
+	// LeaseValid means that this node is registered with its current epoch and its lease has not expired.
 	LeaseValid bool
-	// Guests are those under this node's path.
+	// Guests are the guests that this node owns.
 	Guests    []Guest
 	Resources map[model.VMID]pveconf.HAState
 	Protected map[model.VMID]Protected
 	Intents   map[model.VMID]Intent
 	Statuses  map[model.VMID]StatusRecord
-	// Fenced maps each member whose live record has Fenced set to the record's epoch.
+	// Fenced maps each fenced member to the epoch in its liveness record.
 	Fenced map[string]uint64
-	// Processes are the QEMUs on this machine, whosever guest they are.
+	// Processes are the guest processes on this machine, regardless of the guest's owner.
 	Processes map[model.VMID]Process
-	// Busy maps a guest to the task on this node that has it in hand (a migration, a person's start or stop). The worker
-	// leaves it alone meanwhile.
+	// Busy maps a guest to the local task that has locked it, such as a migration or a user's start. The worker skips
+	// such guests.
 	Busy map[model.VMID]string
 	// Config, Commands, Policy, Mode and Unix are as in View.
 	Config   map[model.VMID]Resource
@@ -212,48 +214,49 @@ type LocalView struct {
 	Unix     int64
 	// Members maps each member to the revision of node/<name>. Without it no guest is handed over.
 	Members map[string]int64
-	// Request, NodeMode and Health are this node's records. A mode of another boot is none.
+	// Request, NodeMode and Health are this node's records. NodeMode is zero if the record is from another boot.
 	Request  NodeRequest
 	NodeMode NodeMode
 	Health   NodeHealth
-	// OthersRun: the node ends, and guests that are no HA resources still run. Its HA resources that would be stopped run on until those are gone, so
-	// that none is off for longer than it must.
+	// OthersRun means that the node is going down and guests outside HA are still running. HA resources are stopped
+	// only after those, to minimize their downtime.
 	OthersRun bool
-	// AwaitManager: a guest that was stopped starts only when the manager says so, because rules, an order or a limit may speak against it. It is
-	// set where such things are configured. What ran already, and what the manager moved here, does not wait.
+	// AwaitManager makes a stopped guest wait for the manager's permission to start; see [AwaitsManager]. A guest that
+	// was already running, or that the manager moved here, does not wait.
 	AwaitManager bool
 }
 
-// Process is a QEMU on this machine.
+// Process is a guest process on this machine.
 type Process struct {
 	State ProcessState
-	// Guarded: the guard confirmed that it watches this guest.
+	// Guarded means that the guard has confirmed that it protects this guest.
 	Guarded bool
-	// Answers: the guest agent has answered since the guest started.
+	// AgentReady means that the guest agent has responded since the guest started.
 	Answers bool
-	// Sick says what is wrong with a guest that runs: SickPanicked or SickSilent, "" if nothing is known to be.
+	// Fault is the fault detected in a running guest, or "".
 	Sick Sickness
 }
 
-// ProcessState is what the agent knows of a QEMU.
+// ProcessState is the state of a guest process.
 type ProcessState int
 
-// The states that make a difference here.
+// The states that matter to HA.
 const (
-	ProcessRunning  ProcessState = iota // any state of a guest that has run: paused and frozen too
-	ProcessIncoming                     // started to receive a migration, and never continued
+	ProcessRunning  ProcessState = iota // any guest that has run, even if it is paused or frozen
+	ProcessIncoming                     // started to receive a migration, and never resumed
 )
 
 // Event is View, LocalView, Tick, ActionDone, ActionFailed, FenceResult or ProcessGone.
 type Event interface{ isEvent() }
 
-// Tick says that time passed; it answers Wake where no new view is to be had.
+// Tick says that time has passed. It answers a Wake if no new view is available.
 type Tick struct{}
 
-// ActionDone says that an action was carried out.
+// ActionDone says that an action succeeded.
 type ActionDone struct {
 	Action Action
-	// Revision is that of the transaction, 0 where the action is none. What it wrote is awaited in a view of this revision or a later one.
+	// Revision is that of the action's transaction, or 0 if it has none. The action stays pending until a view of at
+	// least this revision arrives.
 	Revision int64
 }
 
@@ -261,40 +264,40 @@ type ActionDone struct {
 type ActionFailed struct {
 	Action Action
 	Kind   FailKind
-	// Reason is the error's text.
+	// Reason is the error message.
 	Reason string
 }
 
 // FailKind says how an action failed.
 type FailKind int
 
-// The kinds that make a difference.
+// The kinds of failure that the state machines distinguish.
 const (
 	FailOther        FailKind = iota
-	FailConflict              // a compare did not hold, or what the decision rested on is no longer so: nothing is wrong
+	FailConflict              // a comparison failed, or the decision is outdated; this is normal
 	FailLocked                // Start only: another process has an image open
-	FailAway                  // Start only: a storage of the guest does not answer here, is not mounted, or its connection is broken
-	FailConfigLocked          // Start only: the guest's configuration has a lock, and nobody is seen who works on the guest
-	FailUnready               // the node cannot at the moment, whatever the guest: no quorum, a lease too short, the guard does not answer
+	FailAway                  // Start only: a storage of the guest is unresponsive, unmounted or disconnected here
+	FailConfigLocked          // Start only: the configuration is locked, and no task is seen working on the guest
+	FailUnready               // a temporary fault of the node: no quorum, too short a lease, or an unresponsive guard
 	FailRefused               // Stop and Migrate only: the target declined the guest, which was not disturbed
 )
 
-// ProcessGone says that a QEMU of this machine ended, whatever the cause. It
-// comes at once, before a view without the process.
+// ProcessGone says that a local guest process has exited, for any reason. It is sent at once, before a view without the
+// process.
 type ProcessGone struct {
 	VMID model.VMID
-	// Busy: a task of the agent had the guest in hand, so it has not crashed: a reboot ends the process, too.
+	// Busy means that a task had locked the guest, so the exit is not a crash. A reboot also ends the process.
 	Busy bool
 }
 
-// FenceResult is the outcome of AskFence, and of Shoot by a blocklist, instead of ActionDone.
+// FenceResult replaces ActionDone for QueryPower, and for TriggerFence with a blocklist.
 type FenceResult struct {
 	Action Action
-	// Off: the method says that the node has no power. Everything else, errors included, is no answer and changes nothing. Lasted is how long
-	// it was read for, between the first reading and the last: 0 if it was read once.
+	// Off means that the device reports the node as powered off. No other response proves anything. Lasted is the time
+	// between the first and the last "off" reading; 0 for a single reading.
 	Off    bool
 	Lasted time.Duration
-	// Guests are those that the storage was seen to keep from writing, and that no other client has open.
+	// Guests are those that the storage has verifiably blocked from writing, and whose images no other client has open.
 	Guests []model.VMID
 }
 

@@ -10,19 +10,18 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// workerTalk is a dialogue with n1's worker, which has a quorum and a lease. Statuses are
-// compared only in the tests about them.
-type workerTalk struct {
+// workerDialogue drives n1's worker, which has quorum and a lease. Statuses are compared only in the tests about them.
+type workerDialogue struct {
 	dialogue
 	v        ha.LocalView
 	statuses bool
 }
 
-func talkToWorker(t *testing.T) *workerTalk {
+func newWorkerDialogue(t *testing.T) *workerDialogue {
 	p := ha.DefaultParams()
-	p.InFlight = 0 // but where a test is about it
+	p.InFlight = 0 // except in the tests about it
 	w := ha.NewWorker("n1", p)
-	d := &workerTalk{v: ha.LocalView{
+	d := &workerDialogue{v: ha.LocalView{
 		Revision: 1000, Quorate: true, LeaseValid: true,
 		Resources: map[model.VMID]pveconf.HAState{}, Protected: map[model.VMID]ha.Protected{}, Intents: map[model.VMID]ha.Intent{},
 		Statuses: map[model.VMID]ha.StatusRecord{}, Fenced: map[string]uint64{}, Processes: map[model.VMID]ha.Process{}, Busy: map[model.VMID]string{},
@@ -38,34 +37,34 @@ func talkToWorker(t *testing.T) *workerTalk {
 	return d
 }
 
-// guest puts a guest under n1's path, acknowledged, and not running.
-func (d *workerTalk) guest(id model.VMID, state pveconf.HAState) {
+// guest adds a stopped, acknowledged guest on n1.
+func (d *workerDialogue) guest(id model.VMID, state pveconf.HAState) {
 	d.v.Guests = append(d.v.Guests, ha.Guest{VMID: id, Node: "n1", Revision: int64(id), MemoryMiB: 512, Storages: []string{"nas"}})
 	d.v.Resources[id] = state
 	d.v.Protected[id] = ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: int64(id) + 100}
 }
 
-func (d *workerTalk) runs(id model.VMID) { d.v.Processes[id] = ha.Process{Guarded: true} }
+func (d *workerDialogue) runs(id model.VMID) { d.v.Processes[id] = ha.Process{Guarded: true} }
 
-// ends lets a guest's QEMU end, and compares what the worker does at once.
-func (d *workerTalk) ends(id model.VMID, want ...string) {
+// exits ends a guest's process, and compares the worker's immediate actions.
+func (d *workerDialogue) exits(id model.VMID, want ...string) {
 	d.t.Helper()
 	delete(d.v.Processes, id)
-	d.says(ha.ProcessGone{VMID: id}, want...)
+	d.send(ha.ProcessGone{VMID: id}, want...)
 }
 
-func (d *workerTalk) view(want ...string) {
+func (d *workerDialogue) view(want ...string) {
 	d.t.Helper()
 	v := d.v
 	v.Guests = slices.Clone(v.Guests)
 	v.Resources, v.Protected, v.Intents, v.Statuses = clone(v.Resources), clone(v.Protected), clone(v.Intents), clone(v.Statuses)
 	v.Fenced, v.Processes, v.Busy = clone(v.Fenced), clone(v.Processes), clone(v.Busy)
-	d.says(v, want...)
+	d.send(v, want...)
 }
 
-// A worker that is alone with its guest gets no view but when it asks.
+// If nothing else changes, the worker gets a view only when it requests one.
 func TestWorkerProtectsItsGuestsAgainWhenADisarmingEndsByItself(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
 	d.v.Unix, d.v.Mode = 1000, ha.Mode{Disarm: ha.DisarmFreeze, Until: 1010}
@@ -78,16 +77,16 @@ func TestWorkerProtectsItsGuestsAgainWhenADisarmingEndsByItself(t *testing.T) {
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
 }
 
-// A node that failed between the status and the acknowledgement would leave a "started" guest that nobody may recover.
+// A node that failed between the status and the acknowledgement would leave a "started" guest that cannot be recovered.
 func TestWorkerReportsAGuestAsStartedOnlyOnceItCanBeRecovered(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
 	acknowledged := d.v.Protected[100]
 	delete(d.v.Protected, 100)
 	d.v.Processes[100] = ha.Process{}
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
-	d.runs(100) // the guard has it, and the transaction is under way
+	d.runs(100) // the guard has it, and the transaction is pending
 	d.view()
 	d.done("acknowledge vm:100", 1001)
 	d.v.Revision, d.v.Protected[100] = 1001, acknowledged
@@ -95,7 +94,7 @@ func TestWorkerReportsAGuestAsStartedOnlyOnceItCanBeRecovered(t *testing.T) {
 }
 
 // started answers the start of a guest and shows it running.
-func (d *workerTalk) started(id model.VMID) {
+func (d *workerDialogue) started(id model.VMID) {
 	d.t.Helper()
 	d.done("start "+id.SID(), 0)
 	d.runs(id)
@@ -103,19 +102,19 @@ func (d *workerTalk) started(id model.VMID) {
 }
 
 func TestWorkerStartsAGuestThatShouldRun(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.view("start vm:100 attempt 1")
 	d.reason("start", "start vm:100, attempt 1: the requested state is started")
-	d.view() // under way
+	d.view() // the start is pending
 	d.started(100)
-	d.says(ha.Tick{})
+	d.send(ha.Tick{})
 }
 
-// The command was given while the node was down: to start the guest first would only have it stopped, or moved, again.
+// The command was given while the node was down. If the guest started first, it would only be stopped or moved again.
 func TestWorkerStartsNoGuestThatAPersonWantsElsewhere(t *testing.T) {
 	for _, kind := range []ha.CommandKind{ha.CommandMigrate, ha.CommandRelocate} {
-		d := talkToWorker(t)
+		d := newWorkerDialogue(t)
 		d.guest(100, pveconf.HAStarted)
 		d.v.Members = map[string]int64{"n1": 1, "n3": 3}
 		d.v.Statuses[100] = status(ha.StatusFreeze, "n1", "")
@@ -127,7 +126,7 @@ func TestWorkerStartsNoGuestThatAPersonWantsElsewhere(t *testing.T) {
 }
 
 func TestWorkerDoesNotWaitForEverForTheManagerToActOnACommand(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Commands = map[model.VMID]ha.CommandRecord{100: {Command: ha.Command{Kind: ha.CommandMigrate, Target: "n3"}, Revision: 7}}
 	d.view("wake 5s")
@@ -136,7 +135,7 @@ func TestWorkerDoesNotWaitForEverForTheManagerToActOnACommand(t *testing.T) {
 }
 
 func TestProtectedGuestsOfANodeThatEndsRunUntilTheOthersAreGone(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
 	d.v.NodeMode, d.v.OthersRun = ha.NodeMode{Ends: ha.EndsReboot, BootID: "b"}, true
@@ -150,7 +149,7 @@ func TestProtectedGuestsOfANodeThatEndsRunUntilTheOthersAreGone(t *testing.T) {
 }
 
 func TestWorkerWritesPillsForFencedNodesBeforeAStart(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Fenced["n3"] = 7
 	d.v.Fenced["n2"] = 5
@@ -158,18 +157,18 @@ func TestWorkerWritesPillsForFencedNodesBeforeAStart(t *testing.T) {
 }
 
 func TestWorkerRestartsAGuestWhoseQEMUDiedAtOnce(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
 	d.view()
 	d.now = time.Hour
-	d.ends(100, "start vm:100 attempt 1")
+	d.exits(100, "start vm:100 attempt 1")
 	d.reason("start", "start vm:100, attempt 1: the QEMU process exited; restarting the guest")
 }
 
 func TestWorkerRestartsAGuestThatShutItselfDown(t *testing.T) {
 	// A shutdown from inside looks the same from here: the guest is gone and should run.
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
 	d.view()
@@ -178,7 +177,7 @@ func TestWorkerRestartsAGuestThatShutItselfDown(t *testing.T) {
 }
 
 func TestWorkerWaitsLongerEachTimeAGuestDies(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.view("start vm:100 attempt 1")
 	d.started(100)
@@ -187,24 +186,24 @@ func TestWorkerWaitsLongerEachTimeAGuestDies(t *testing.T) {
 		d.now += 100 * time.Millisecond
 		start := "start vm:100 attempt " + string(rune('2'+i))
 		if wait == 0 {
-			d.ends(100, start)
+			d.exits(100, start)
 		} else {
 			due := d.now + wait*time.Second
-			d.ends(100, "wake "+due.String())
+			d.exits(100, "wake "+due.String())
 			d.now = due - time.Millisecond
-			d.says(ha.Tick{}, "wake "+due.String())
+			d.send(ha.Tick{}, "wake "+due.String())
 			d.now = due
-			d.says(ha.Tick{}, start)
+			d.send(ha.Tick{}, start)
 		}
 		d.started(100)
 	}
-	d.now += time.Minute // it ran stably: the count begins anew
-	d.ends(100, "start vm:100 attempt 1")
+	d.now += time.Minute // it ran stably, so the count starts over
+	d.exits(100, "start vm:100 attempt 1")
 }
 
-// The node that was fenced may hold the lock, and lets go of it at any moment.
+// The fenced node may hold the lock, and may release it at any moment.
 func TestWorkerRetriesALockedImageFourTimesASecondAsLongAsAServerKeepsTheLock(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.v.Fenced["n2"] = 7
 	d.guest(100, pveconf.HAStarted)
 	d.now = time.Minute
@@ -225,14 +224,14 @@ func TestWorkerRetriesALockedImageFourTimesASecondAsLongAsAServerKeepsTheLock(t 
 	d.failed("start", ha.FailLocked, "image in use", "start vm:100 attempt 402 pill n2:7")
 	d.failed("start", ha.FailLocked, "image in use", "wake 2m41s")
 	d.now = 161 * time.Second
-	d.says(ha.Tick{}, "start vm:100 attempt 403 pill n2:7")
+	d.send(ha.Tick{}, "start vm:100 attempt 403 pill n2:7")
 	d.failed("start", ha.FailLocked, "image in use", "wake 2m43s")
 }
 
 func TestWorkerTriesRarerWhatLastsAndDoesNotCount(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind    ha.FailKind
-		counted bool // after LockPatience
+		counted bool // after LockTimeout
 	}{
 		"locked image":         {ha.FailLocked, true},
 		"locked configuration": {ha.FailConfigLocked, true},
@@ -240,7 +239,7 @@ func TestWorkerTriesRarerWhatLastsAndDoesNotCount(t *testing.T) {
 		"the node's fault":     {ha.FailUnready, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := talkToWorker(t)
+			d := newWorkerDialogue(t)
 			d.guest(100, pveconf.HAStarted)
 			d.now = time.Minute
 			d.view("start vm:100 attempt 1")
@@ -272,9 +271,9 @@ func TestWorkerTriesRarerWhatLastsAndDoesNotCount(t *testing.T) {
 	}
 }
 
-// What failed while a guest ran, hours ago, keeps it from nothing now.
+// Failures from hours ago, while the guest was running, must not delay it now.
 func TestWorkerForgetsWhatWasInVainOnceAGuestRuns(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
 	d.now = time.Minute
@@ -282,7 +281,7 @@ func TestWorkerForgetsWhatWasInVainOnceAGuestRuns(t *testing.T) {
 	d.step(d.now, ha.ActionFailed{Action: ha.Migrate{VMID: 100, Target: "n2"}, Kind: ha.FailConflict, Reason: "busy"})
 	d.view()
 	d.now = 5 * time.Hour
-	d.ends(100, "start vm:100 attempt 1")
+	d.exits(100, "start vm:100 attempt 1")
 	d.failed("start", ha.FailUnready, "the guard does not answer", "wake "+(d.now+250*time.Millisecond).String())
 }
 
@@ -305,7 +304,7 @@ func TestWorkerSaysWhetherAGuestIsStillToBeStartedHere(t *testing.T) {
 		}, false},
 		"it is to go elsewhere": {func(v *ha.LocalView) { v.Statuses[100] = status(ha.StatusRelocate, "n1", "n2") }, false},
 	} {
-		d := talkToWorker(t)
+		d := newWorkerDialogue(t)
 		d.guest(100, pveconf.HAStarted)
 		c.change(&d.v)
 		w, _ := ha.NewWorker("n1", ha.DefaultParams()).Step(time.Minute, d.v)
@@ -320,7 +319,7 @@ func status(s ha.StatusState, node, target string) ha.StatusRecord {
 }
 
 func TestWorkerBacksOffWhenAStartFails(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
@@ -333,7 +332,7 @@ func TestWorkerBacksOffWhenAStartFails(t *testing.T) {
 }
 
 func TestWorkerTriesSoonAgainWhenTheViewWasStale(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.view("start vm:100 attempt 1")
 	d.failed("start", ha.FailConflict, "its file is not under this node's path", "wake 250ms")
@@ -345,12 +344,12 @@ func TestWorkerTriesSoonAgainWhenTheViewWasStale(t *testing.T) {
 func TestWorkerStopsAGuestThatShouldNotRun(t *testing.T) {
 	for _, state := range []pveconf.HAState{pveconf.HAStopped, pveconf.HADisabled} {
 		t.Run(string(state), func(t *testing.T) {
-			d := talkToWorker(t)
+			d := newWorkerDialogue(t)
 			d.guest(100, state)
 			d.runs(100)
 			d.view("stop vm:100")
 			d.view()
-			d.ends(100)
+			d.exits(100)
 			d.done("stop", 0)
 			d.view()
 		})
@@ -358,7 +357,7 @@ func TestWorkerStopsAGuestThatShouldNotRun(t *testing.T) {
 }
 
 func TestWorkerLeavesAnIgnoredGuestAlone(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAIgnored)
 	delete(d.v.Protected, 100)
 	d.view()
@@ -367,7 +366,7 @@ func TestWorkerLeavesAnIgnoredGuestAlone(t *testing.T) {
 }
 
 func TestWorkerPutsAGuestUnderTheGuardBeforeItStartsIt(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Protected, 100)
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
@@ -378,15 +377,16 @@ func TestWorkerPutsAGuestUnderTheGuardBeforeItStartsIt(t *testing.T) {
 }
 
 func TestWorkerPutsARunningGuestUnderTheGuard(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
-	d.v.Protected[100] = ha.Protected{Protected: model.Protected{Node: "n2"}, Revision: 77} // it came by an offline move
+	// it arrived by an offline migration
+	d.v.Protected[100] = ha.Protected{Protected: model.Protected{Node: "n2"}, Revision: 77}
 	d.v.Processes[100] = ha.Process{}
 	d.view("acknowledge vm:100 [prot 77 conf 100] written false")
 }
 
 func TestWorkerTellsAGuardThatForgotAGuest(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Processes[100] = ha.Process{}
 	d.view("acknowledge vm:100 [prot 200 conf 100] written true")
@@ -395,7 +395,7 @@ func TestWorkerTellsAGuardThatForgotAGuest(t *testing.T) {
 }
 
 func TestWorkerReportsAGuardThatFailsUntilItDoesNot(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Protected, 100)
@@ -412,7 +412,7 @@ func TestWorkerReportsAGuardThatFailsUntilItDoesNot(t *testing.T) {
 }
 
 func TestWorkerTakesFromTheGuardWhatIsNoHAResource(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Resources, 100)
 	d.runs(100)
@@ -423,9 +423,9 @@ func TestWorkerTakesFromTheGuardWhatIsNoHAResource(t *testing.T) {
 	d.view()
 }
 
-// The record is deleted first, so it does not tell that the guard has not heard of it.
+// The record is deleted first, so it does not show that the guard missed the release.
 func TestWorkerTellsTheGuardAgainWhenItDidNotAnswer(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAIgnored)
 	d.runs(100)
 	d.view("unacknowledge vm:100 [prot 200]")
@@ -440,7 +440,7 @@ func TestWorkerTellsTheGuardAgainWhenItDidNotAnswer(t *testing.T) {
 }
 
 func TestWorkerDoesNotProtectAGuestThatOnlyThisNodeHas(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
 	d.v.Guests[0].Local = "scsi0 is on storage local, which is not shared"
@@ -457,7 +457,7 @@ func TestWorkerDoesNotProtectAGuestThatOnlyThisNodeHas(t *testing.T) {
 func TestWorkerDoesNothingWithoutQuorumOrLeaseAndLooksAgain(t *testing.T) {
 	for _, lost := range []string{"quorum", "lease"} {
 		t.Run(lost, func(t *testing.T) {
-			d := talkToWorker(t)
+			d := newWorkerDialogue(t)
 			d.guest(100, pveconf.HAStarted)
 			d.guest(101, pveconf.HAStopped)
 			d.guest(102, pveconf.HAStarted)
@@ -466,9 +466,9 @@ func TestWorkerDoesNothingWithoutQuorumOrLeaseAndLooksAgain(t *testing.T) {
 			d.runs(101)
 			d.v.Quorate, d.v.LeaseValid = lost != "quorum", lost != "lease"
 			d.view("wake 1s")
-			d.ends(100, "wake 1s")
+			d.exits(100, "wake 1s")
 			d.now = time.Hour
-			d.says(ha.Tick{}, "wake 1h0m1s")
+			d.send(ha.Tick{}, "wake 1h0m1s")
 			d.v.Quorate, d.v.LeaseValid = true, true
 			d.view("start vm:100 attempt 1", "stop vm:101", "acknowledge vm:102 [prot 0 conf 102] written false")
 		})
@@ -476,26 +476,26 @@ func TestWorkerDoesNothingWithoutQuorumOrLeaseAndLooksAgain(t *testing.T) {
 }
 
 func TestWorkerLeavesAGuestThatMigratesAlone(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
 	d.view()
 	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n1", Target: "n2"}}
 	d.view()
-	d.ends(100)
+	d.exits(100)
 	d.view()
 	delete(d.v.Intents, 100) // decided for n1, whose QEMU is gone
 	d.view("start vm:100 attempt 1")
-	d.reason("start", "start vm:100, attempt 1: the requested state is started") // no failure of the guest
+	d.reason("start", "start vm:100, attempt 1: the requested state is started") // not counted as the guest's failure
 }
 
 func TestWorkerLeavesAGuestThatATaskHasInHandAlone(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
 	d.v.Busy[100] = "qmreboot"
 	d.view()
-	d.ends(100)
+	d.exits(100)
 	d.v.Processes[100] = ha.Process{State: ha.ProcessIncoming}
 	d.view()
 	d.runs(100)
@@ -504,17 +504,17 @@ func TestWorkerLeavesAGuestThatATaskHasInHandAlone(t *testing.T) {
 }
 
 func TestWorkerKillsALeftoverIncomingQEMUBeforeItStartsTheGuest(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Processes[100] = ha.Process{State: ha.ProcessIncoming, Guarded: true}
 	d.view("discard vm:100 incoming true")
-	d.ends(100)
+	d.exits(100)
 	d.done("discard", 0)
 	d.view("start vm:100 attempt 1")
 }
 
 func TestWorkerKillsAQEMUWhoseGuestIsElsewhere(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.runs(100)
 	d.runs(101)
 	d.v.Intents[101] = ha.Intent{Intent: model.Intent{VMID: 101, Source: "n2", Target: "n1"}}
@@ -526,7 +526,7 @@ func TestWorkerKillsAQEMUWhoseGuestIsElsewhere(t *testing.T) {
 }
 
 func TestWorkerReportsWhatAGuestDoes(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.statuses = true
 	revision := int64(1000)
 	shows := func(state ha.StatusState, reason string) {
@@ -553,7 +553,7 @@ func TestWorkerReportsWhatAGuestDoes(t *testing.T) {
 	d.v.Resources[100] = pveconf.HAStopped
 	d.view("status vm:100 request_stop on n1", "stop vm:100")
 	shows(ha.StatusStopping, "")
-	d.ends(100)
+	d.exits(100)
 	d.done("stop", 0)
 	d.view("status vm:100 stopped on n1")
 	shows(ha.StatusStopped, "")
@@ -561,7 +561,7 @@ func TestWorkerReportsWhatAGuestDoes(t *testing.T) {
 }
 
 func TestWorkerForgetsFailuresWhenThePersonAsksAnew(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.view("start vm:100 attempt 1")
 	d.failed("start", ha.FailOther, "no image", "start vm:100 attempt 2")
@@ -574,7 +574,7 @@ func TestWorkerForgetsFailuresWhenThePersonAsksAnew(t *testing.T) {
 
 func TestAGuestThatEndedStartsWhenItsLastWritesAreOver(t *testing.T) {
 	w := ha.NewWorker("n1", ha.DefaultParams())
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.step = func(now time.Duration, ev ha.Event) (actions []ha.Action) {
 		w, actions = w.Step(now, ev)
 		return actions
@@ -584,7 +584,7 @@ func TestAGuestThatEndedStartsWhenItsLastWritesAreOver(t *testing.T) {
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: 9}
 	d.view()
 	d.now = time.Minute
-	d.ends(100, "status vm:100 starting on n1", "wake 1m0.5s")
+	d.exits(100, "status vm:100 starting on n1", "wake 1m0.5s")
 	d.now += 500 * time.Millisecond
-	d.says(ha.Tick{}, "start vm:100 attempt 1")
+	d.send(ha.Tick{}, "start vm:100 attempt 1")
 }

@@ -12,9 +12,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// A world is a small simulated cluster on one clock: a store, nodes with leases that run guests, and
-// two managers. It is built so that all that matters can go wrong: views are old, transactions arrive late, in any order and
-// twice, renewals are lost, machines die, migrations stop anywhere.
+// A world is a small simulated cluster on one clock: a store, nodes with leases that run guests, and two managers.
+// Everything that matters can go wrong: views are stale, transactions arrive late, reordered or twice, renewals are
+// lost, machines die, and migrations stop at any point.
 
 const (
 	lease    = 10 * time.Second
@@ -26,7 +26,7 @@ type entry struct {
 	revision int64
 }
 
-// memory is the store: a map, and all that it ever was.
+// memory is an in-memory store that keeps all its revisions.
 type memory struct {
 	revision int64
 	kv       map[string]entry
@@ -42,7 +42,7 @@ type write struct {
 	value any // nil deletes
 }
 
-// txn commits if all compares hold, and returns the revision, or 0.
+// txn commits if all comparisons hold, and returns the revision, or 0.
 func (s *memory) txn(cmp []ha.Compare, writes ...write) int64 {
 	for _, c := range cmp {
 		if s.kv[c.Key].revision != c.Revision {
@@ -67,7 +67,7 @@ func (s *memory) txn(cmp []ha.Compare, writes ...write) int64 {
 	return s.revision
 }
 
-// set writes without a compare, for the set-up.
+// set writes unconditionally, for test setup.
 func (s *memory) set(key string, value any) {
 	s.txn([]ha.Compare{{Key: key, Revision: s.kv[key].revision}}, write{key, value})
 }
@@ -81,17 +81,17 @@ func (s *memory) owner(id model.VMID) (node string, n int) {
 	return node, n
 }
 
-// machine is a node: what it knows of its own lease, and which guests execute on it.
+// machine is a node: its view of its own lease, and the guests that run on it.
 type machine struct {
 	name     string
 	epoch    uint64
-	revision int64         // of its live record, as it knows
+	revision int64         // of its liveness record, as last known
 	deadline time.Duration // its guests are frozen from then on
 	off      bool
-	// sent are the renewals under way: when they were sent, and what they compare.
+	// sent are the renewals in flight, with their send time and compared revision.
 	sent []renewal
 	runs map[model.VMID]bool
-	// paused are guests whose migration is complete and not decided; incoming are those on their target.
+	// paused are outgoing guests whose migration is complete but undecided; incoming are guests migrating here.
 	paused, incoming map[model.VMID]int64 // → revision of the intent
 }
 
@@ -100,26 +100,26 @@ type renewal struct {
 	revision int64
 }
 
-// executes: QEMU runs the guest's code at now.
+// executes reports whether QEMU runs the guest's code at now.
 func (m *machine) executes(id model.VMID, now time.Duration) bool {
 	return !m.off && m.runs[id] && now < m.deadline
 }
 
-// director is a manager and its agent: a view of the past, and actions that it has not carried out.
-type director struct {
+// managerAgent is a manager and its agent, with a stale view and a queue of unexecuted actions.
+type managerAgent struct {
 	self    string
 	state   ha.State
 	seen    int64                    // revision of its view
-	arrived map[string]time.Duration // of each node's last renewal that it saw
+	arrived map[string]time.Duration // when it saw each node's last renewal
 	queue   []ha.Action
 }
 
 type world struct {
-	store     *memory
-	now       time.Duration
-	machines  []*machine
-	directors []*director
-	guests    []model.VMID
+	store    *memory
+	now      time.Duration
+	machines []*machine
+	managers []*managerAgent
+	guests   []model.VMID
 }
 
 func newWorld() *world {
@@ -138,7 +138,7 @@ func newWorld() *world {
 		w.store.set(model.HAStatusPrefix+id.SID(), ha.Status{State: ha.StatusStarted, Node: name})
 	}
 	for _, name := range []string{"n1", "n2"} {
-		w.directors = append(w.directors, &director{self: name, state: ha.New(name, ha.DefaultParams()), seen: w.store.revision, arrived: map[string]time.Duration{}})
+		w.managers = append(w.managers, &managerAgent{self: name, state: ha.New(name, ha.DefaultParams()), seen: w.store.revision, arrived: map[string]time.Duration{}})
 	}
 	return w
 }
@@ -170,7 +170,7 @@ func (w *world) deliver(m *machine, i int) {
 	}
 }
 
-// register is what a node does that learned of its fencing, or boots: no guest runs, then the new epoch counts.
+// register kills a fenced or rebooted node's guests, and then registers it with the new epoch.
 func (w *world) register(m *machine) {
 	key := model.LivePrefix + m.name
 	live := w.store.kv[key].value.(model.Live)
@@ -182,13 +182,13 @@ func (w *world) register(m *machine) {
 	m.epoch, m.deadline = live.Epoch, w.now+lease
 }
 
-// leased: valid lease, current epoch, by a linearizable read.
+// leased checks linearizably that the lease is valid and the epoch current.
 func (w *world) leased(m *machine) bool {
 	live := w.store.kv[model.LivePrefix+m.name].value.(model.Live)
 	return !m.off && w.now < m.deadline && !live.Fenced && live.Epoch == m.epoch
 }
 
-// start is the one start path: what Start's contract demands.
+// start models the agent's start path as the contract of Start requires.
 func (w *world) start(m *machine, id model.VMID) {
 	_, mine := w.store.kv[model.GuestConfigKey(m.name, id)]
 	_, intent := w.store.kv[model.IntentPrefix+id.String()]
@@ -215,7 +215,7 @@ func (w *world) announce(m *machine, id model.VMID) {
 	}
 }
 
-// complete: the memory is over; both sides are paused.
+// complete finishes the memory transfer, and leaves both sides paused.
 func (w *world) complete(m *machine, id model.VMID) {
 	in, ok := w.store.kv[model.IntentPrefix+id.String()]
 	if !ok || m.incoming[id] != in.revision {
@@ -227,7 +227,7 @@ func (w *world) complete(m *machine, id model.VMID) {
 	}
 }
 
-// commit: the target takes the guest, and only then continues it.
+// commit makes the target the owner, and only then resumes the guest.
 func (w *world) commit(m *machine, id model.VMID) {
 	key := model.IntentPrefix + id.String()
 	rev, waits := m.incoming[id]
@@ -253,7 +253,8 @@ func (w *world) commit(m *machine, id model.VMID) {
 	}
 }
 
-// takeBack: the source continues its own QEMU, if the intent is gone by its own hand or the manager's, and the file is still its own.
+// takeBack resumes the source's QEMU if the source or the manager has deleted the intent, and the source is still the
+// owner.
 func (w *world) takeBack(m *machine, id model.VMID) {
 	rev, paused := m.paused[id]
 	if !paused || !w.leased(m) {
@@ -269,8 +270,8 @@ func (w *world) takeBack(m *machine, id model.VMID) {
 	}
 }
 
-// look feeds a director the store as it was at a revision.
-func (w *world) look(d *director, revision int64) {
+// look sends a manager the view of the store at a revision.
+func (w *world) look(d *managerAgent, revision int64) {
 	old, kv := w.store.history[d.seen], w.store.history[revision]
 	for _, m := range w.machines {
 		key := model.LivePrefix + m.name
@@ -282,7 +283,7 @@ func (w *world) look(d *director, revision int64) {
 	w.step(d, w.view(d, kv))
 }
 
-func (w *world) step(d *director, ev ha.Event) {
+func (w *world) step(d *managerAgent, ev ha.Event) {
 	var actions []ha.Action
 	d.state, actions = d.state.Step(w.now, ev)
 	for _, a := range actions {
@@ -292,7 +293,7 @@ func (w *world) step(d *director, ev ha.Event) {
 	}
 }
 
-func (w *world) view(d *director, kv map[string]entry) ha.View {
+func (w *world) view(d *managerAgent, kv map[string]entry) ha.View {
 	v := ha.View{
 		Revision: d.seen, Quorate: true, LeaseValid: true, Resources: map[model.VMID]pveconf.HAState{}, Protected: map[model.VMID]ha.Protected{},
 		Intents: map[model.VMID]ha.Intent{}, Statuses: map[model.VMID]ha.StatusRecord{},
@@ -340,8 +341,8 @@ func modeIn(kv map[string]entry, node string) ha.NodeMode {
 	return m
 }
 
-// handOver is what a worker does that saw the store at a revision: a guest that is wanted elsewhere ends, and its file goes. It is
-// returned unsent; the transaction alone must see to it that nothing has changed.
+// handOver acts as a worker that saw the store at a revision: it stops a guest that must move, and returns the Handover
+// unsent. Only the transaction's comparisons can detect later changes.
 func (w *world) handOver(m *machine, id model.VMID, revision int64) (ha.Handover, bool) {
 	kv := w.store.history[revision]
 	st := kv[model.HAStatusPrefix+id.SID()]
@@ -361,7 +362,8 @@ func (w *world) handOver(m *machine, id model.VMID, revision int64) (ha.Handover
 	}, true
 }
 
-// leave is an orderly end: no guest runs, then the record says so. The node must know its own record.
+// leave shuts a node down gracefully: it stops the guests and then sets Left. The node must know its own record's
+// revision.
 func (w *world) leave(m *machine) {
 	key := model.LivePrefix + m.name
 	if m.off || !w.leased(m) {
@@ -375,15 +377,15 @@ func (w *world) leave(m *machine) {
 	m.off, m.sent = true, nil
 }
 
-// report is what a worker writes that finds a guest's record out of date.
+// report writes a guest's outdated status as a worker would.
 func (w *world) report(m *machine, id model.VMID) {
 	if _, mine := w.store.kv[model.GuestConfigKey(m.name, id)]; mine && w.leased(m) {
 		w.store.set(model.HAStatusPrefix+id.SID(), ha.Status{State: ha.StatusStarted, Node: m.name})
 	}
 }
 
-// carryOut commits an action, by what it compares alone, and returns its revision, or 0.
-func (w *world) carryOut(a ha.Action) int64 {
+// commitAction commits an action, checking only its comparisons, and returns its revision, or 0.
+func (w *world) commitAction(a ha.Action) int64 {
 	switch a := a.(type) {
 	case ha.TakeManager:
 		return w.store.txn(a.Compares(), write{model.ManagerKey, a.Manager})
@@ -412,23 +414,23 @@ func (w *world) carryOut(a ha.Action) int64 {
 	panic("unknown action " + a.Key())
 }
 
-// answer carries out an action of a director's queue and tells it what became of it.
-func (w *world) answer(d *director, i int) {
+// answer executes an action from a manager's queue and reports the result to it.
+func (w *world) answer(d *managerAgent, i int) {
 	a := d.queue[i]
 	d.queue = slices.Delete(d.queue, i, i+1)
 	if ask, ok := a.(ha.AskFence); ok {
 		w.step(d, ha.FenceResult{Action: ask, Off: w.machine(ask.Node).off})
 		return
 	}
-	if rev := w.carryOut(a); rev != 0 {
+	if rev := w.commitAction(a); rev != 0 {
 		w.step(d, ha.ActionDone{Action: a, Revision: rev})
 	} else {
 		w.step(d, ha.ActionFailed{Action: a, Kind: ha.FailConflict})
 	}
 }
 
-// wrong says what must never be, "" if all is well.
-func (w *world) wrong() string {
+// violation describes a violated invariant, or returns "".
+func (w *world) violation() string {
 	for _, id := range w.guests {
 		if _, n := w.store.owner(id); n != 1 {
 			return id.SID() + " has not exactly one owner"

@@ -1,70 +1,73 @@
-// Package health decides what is well and what is not: a storage and a network as one node sees them, and a guest whose QEMU
-// runs. It takes in what was observed and when, and says lost or back, down or up, silent or panicked, with the reason.
+// Package health judges the health of a storage or a guest network as one node sees it, and of a running guest. From
+// timed observations, it concludes lost or available, down or up, unresponsive or panicked, and gives the reason.
 //
-// It is pure: it probes nothing, reads no clock and starts nothing (internal/ha/health does), and decides nothing about what is
-// done with a sick guest (that is internal/core/ha). Clocks are none of its business.
+// It is pure: internal/ha/health runs the probes and reads the clock, and internal/core/ha decides what to do about a
+// fault.
 //
-// Invariants: nothing is called lost or silent for time in which this program itself did not run, because then it was
-// not the other side that was silent; nothing changes its state by one observation alone, except a guest that says
-// that it panicked. Start reading with [Params], then [Storage], [Link] and [Guest].
+// Invariants: time during which this process was paused never counts towards a timeout. No single observation changes a
+// state, except a guest's report of a kernel panic. Start reading with [Params], then [Storage], [Link] and [Guest].
 package health
 
 import "time"
 
-// Params are the times and counts. Take [DefaultParams] and change what differs.
+// Params are the timeouts and thresholds. Start from [DefaultParams].
 type Params struct {
-	// Tick is how often Look is called, or more often. A longer time between two Looks counts as two Ticks: this program stood still.
+	// Tick is the longest interval between calls of Evaluate. A gap of more than two Ticks counts as two, because this
+	// process must have been paused.
 	Tick time.Duration
 
-	// ProbeEvery is the time from one probe of a storage to the next.
+	// ProbeEvery is the interval between the probes of a storage.
 	ProbeEvery time.Duration
-	// LostAfter: a storage none of whose probes went well for so long is lost, whether they hang or fail. One rule for both, so that nodes that share a
-	// fault find it within Spread of one another.
+	// LostAfter is the time without a successful probe after which a storage is lost. Hanging and failing probes share
+	// one rule, so that nodes with the same fault detect it within Spread of each other.
 	LostAfter time.Duration
-	// Errors: so many failures make a storage lost whose probes go well now and then: those that failed one after the other, and guests that had an I/O error
-	// within ErrorWindow, the first of them LostAfter ago.
+	// Errors is the number of failures that make a storage lost even if some probes succeed. It counts consecutive
+	// failed probes plus guests with an I/O error within ErrorWindow. Guests must have been reporting errors for
+	// LostAfter.
 	Errors      int
 	ErrorWindow time.Duration
-	// Good: so many probes in a row must succeed, and ErrorWindow go by without an error of a guest, until a storage is back.
+	// Good is the number of consecutive successful probes after which a lost storage is available again. There must
+	// also have been no guest error for ErrorWindow.
 	Good int
 
-	// LinkDown and LinkUp: a link must be down, or up, for so long without a break to count as that.
+	// LinkDown and LinkUp are how long a link must be continuously down or up before its state changes.
 	LinkDown, LinkUp time.Duration
 
-	// PingEvery is the time from the end of one question to a guest agent to the next, PingFirst the same until the agent has
-	// answered once since the guest started. PingWait is how long an answer may take.
+	// PingEvery is the delay between pings of a guest agent. PingFirst replaces it until the agent has responded once
+	// since the guest started. PingWait is the timeout of a ping.
 	PingEvery, PingFirst, PingWait time.Duration
-	// Misses: an agent that left so many questions in a row unanswered is silent.
+	// Misses is the number of consecutive failed pings after which a guest agent is unresponsive.
 	Misses int
 }
 
-// DefaultParams are those of production.
+// DefaultParams returns the production values.
 func DefaultParams() Params {
 	return Params{
 		Tick: time.Second,
-		// Lost 12 to 15 s after the storage began to hang or to fail. Of the half minute in which its guests are to be elsewhere Spread passes
-		// until the manager believes that others are well; the other 9 s are for the move and a busy machine.
+		// A storage is lost 12 to 15 s after it begins to hang or fail. Its guests should run elsewhere within 30 s:
+		// the manager waits for Spread, which leaves 9 s for the relocation on a busy machine.
 		ProbeEvery: 3 * time.Second, LostAfter: 12 * time.Second, Errors: 3, ErrorWindow: 15 * time.Second,
-		Good: 10, // half a minute: guests that come back too early move twice
-		// A switch that converges anew, or a bond that changes its port, is through in less than 3 s.
+		Good: 10, // 30 s; guests that return too early would move twice
+		// A switch reconverges, or a bond fails over, in less than 3 s.
 		LinkDown: 3 * time.Second, LinkUp: 10 * time.Second,
-		// Silent at most 3·(10 + 5) s after the last answer; a guest that merely pages is not. Others may wait for the first one.
+		// An agent is unresponsive at most 3·(10 + 5) s after its last response, which tolerates a guest that is
+		// paging. PingFirst is short because other guests may be waiting for the first response.
 		PingEvery: 10 * time.Second, PingFirst: 2 * time.Second, PingWait: 5 * time.Second, Misses: 3,
 	}
 }
 
-// Spread is how much later than one node another may tell the same fault of a storage: their probes are up to ProbeEvery out of step, and
-// a Tick each passes until it is looked at, until it is told, and until it is read.
+// Spread is the largest difference between the times at which two nodes report the same storage fault. Their probes are
+// up to ProbeEvery out of phase, and evaluating, publishing and reading the result take a Tick each.
 func (p Params) Spread() time.Duration { return p.ProbeEvery + 3*p.Tick }
 
-// passed adds up time between looks that are not too far apart.
-type passed struct {
+// stopwatch measures the time between evaluations, excluding long pauses.
+type stopwatch struct {
 	begun bool
 	last  time.Time
 }
 
-// step returns the time since the last call, at most twice the tick, 0 at the first.
-func (p *passed) step(now time.Time, tick time.Duration) time.Duration {
+// step returns the time since the last call, capped at two ticks; 0 for the first call.
+func (p *stopwatch) step(now time.Time, tick time.Duration) time.Duration {
 	d := now.Sub(p.last)
 	if !p.begun {
 		d = 0

@@ -5,85 +5,86 @@ import (
 	"time"
 )
 
-// IncidentKind says what happened to a guest.
+// IncidentKind is the kind of an Incident.
 type IncidentKind int
 
-// What QEMU tells of a guest.
+// The events that QEMU reports about a guest.
 const (
-	// StatusKnown: QEMU was asked, at the beginning and whenever an incident may have been missed. Status is set.
+	// StatusKnown is the result of querying QEMU, initially and whenever an event may have been missed. Status is set.
 	StatusKnown IncidentKind = iota
-	// Panicked: the guest's kernel said so (pvpanic).
+	// Panicked means that the guest's kernel reported a panic (pvpanic).
 	Panicked
-	// PanickedBefore: who watched the guest before has seen that its kernel panicked, and not that it was reset.
+	// PanickedBefore means that the previous agent saw a kernel panic, and no reset after it.
 	PanickedBefore
-	// PanickedElsewhere: the node from which the guest has migrated has seen that its kernel panicked, and not that it was reset. It is told
-	// after the guest has arrived, so it says nothing of one that was reset here, or answered.
+	// PanickedElsewhere means that the source node of a migration saw a kernel panic, and no reset after it. It arrives
+	// after the guest, so it is ignored if the guest has been reset or has responded here.
 	PanickedElsewhere
-	// IOError: a disk's request failed. Disk, Volume, Write, NoSpace, Reason are set.
+	// IOError means that a disk request failed. Disk, Volume, Write, NoSpace and Reason are set.
 	IOError
-	// Stopped and Resumed: the guest stands still, for whatever reason; it runs.
+	// Stopped means that the guest was paused, for any reason, and Resumed that it runs again.
 	Stopped
 	Resumed
-	// Reset: the guest begins anew.
+	// Reset means that the guest was reset.
 	Reset
-	// WatchdogFired: the guest did not feed its own watchdog.
+	// WatchdogFired means that the guest did not feed its own watchdog.
 	WatchdogFired
 )
 
-// Incident is something that QEMU told about a guest.
+// Incident is an event that QEMU reported about a guest.
 type Incident struct {
 	Kind IncidentKind
 	Time time.Time
-	// Status is QEMU's word: "running", "paused", "io-error", "guest-panicked" …
+	// Status is QEMU's run state: "running", "paused", "io-error", "guest-panicked" …
 	Status string
-	// Disk is the configuration's key, "virtio0", Volume its volume or path; "" if QEMU named none that is known.
+	// Disk is the configuration key, such as "virtio0", and Volume its volume or path. They are "" if QEMU named no
+	// known disk.
 	Disk, Volume   string
 	Write, NoSpace bool
 	Reason         string
-	// Action is what QEMU did by itself about Panicked, IOError and WatchdogFired: "run", "pause", "stop", "reset" …
+	// Action is QEMU's own reaction to Panicked, IOError and WatchdogFired: "run", "pause", "stop", "reset" …
 	Action string
 }
 
-// Sickness is what is wrong with a guest that runs.
+// GuestFault is a fault inside a running guest.
 type Sickness string
 
-// The sicknesses, by the words of ha/resources.cfg.
+// The faults. The values are those of ha/resources.cfg.
 const (
 	Well         Sickness = ""
 	SickPanicked Sickness = "panicked"
-	SickSilent   Sickness = "silent" // its agent answered once and does not any more
+	SickSilent   Sickness = "silent" // its guest agent has stopped responding
 )
 
-// Condition is what is thought of a guest.
+// Condition is the assessed health of a guest.
 type Condition struct {
-	// Answers: the guest agent has answered since the guest started or was reset.
+	// AgentReady means that the guest agent has responded since the guest started or was reset.
 	Answers bool
 	Sick    Sickness
-	// Reason says why it is sick: a part of a sentence.
+	// Reason is a clause that explains the fault.
 	Reason string
 }
 
-// Guest is one guest whose QEMU runs. It is not safe for concurrent use. Make it with [NewGuest].
+// Guest tracks the health of a guest with a running QEMU. It is not safe for concurrent use. Create it with [NewGuest].
 type Guest struct {
-	p        Params
-	running  bool
-	held     string // why its silence does not count, "" if it does
-	panicked string // how, "" if it is not
-	hearsay  bool   // panicked is what was seen before: the guest may have booted anew since
-	answers  bool
-	misses   int
-	missed   string
-	run      int // counts what makes the silence to a question that is under way void
-	boot     int // counts what makes an answer void, too
+	p          Params
+	running    bool
+	held       string // why failed pings are ignored, or ""
+	panicked   string // description of the panic, or ""
+	inherited  bool   // the panic was seen by another agent, so the guest may have rebooted since
+	agentReady bool
+	misses     int
+	missed     string
+	run        int // incremented to void the failure of a pending ping
+	boot       int // incremented to void its response, too
 }
 
-// Question is one ping that is under way.
+// Ping identifies a pending ping.
 type Question struct{ run, boot int }
 
-// NewGuest is a guest of which nothing is known: it is well, and does not count as running until QEMU says so.
+// NewGuest returns a healthy guest, which does not count as running until QEMU says so.
 func NewGuest(p Params) *Guest { return &Guest{p: p} }
 
-// Observe takes in what QEMU told.
+// Observe records an event from QEMU.
 func (g *Guest) Observe(i Incident) {
 	switch i.Kind {
 	case StatusKnown:
@@ -92,24 +93,24 @@ func (g *Guest) Observe(i Incident) {
 			g.panicked = "the guest is paused after a kernel panic"
 		}
 	case Panicked:
-		g.panicked, g.hearsay = "the guest kernel panicked", false
+		g.panicked, g.inherited = "the guest kernel panicked", false
 	case PanickedBefore:
 		if g.panicked == "" {
-			g.panicked, g.hearsay = "the guest kernel panicked (detected before this agent started)", true
+			g.panicked, g.inherited = "the guest kernel panicked (detected before this agent started)", true
 		}
 	case PanickedElsewhere:
-		if g.panicked == "" && g.boot == 0 && !g.answers {
-			g.panicked, g.hearsay = "the guest kernel panicked (detected on the node that it was migrated from)", true
+		if g.panicked == "" && g.boot == 0 && !g.agentReady {
+			g.panicked, g.inherited = "the guest kernel panicked (detected on the node that it was migrated from)", true
 		}
 	case Reset:
-		g.panicked, g.answers, g.misses = "", false, 0
+		g.panicked, g.agentReady, g.misses = "", false, 0
 		g.run++
 		g.boot++
 	case Stopped:
 		g.setRunning(false)
 	case Resumed:
 		g.setRunning(true)
-	case IOError, WatchdogFired: // the storage's sickness, and what the guest's own watchdog has dealt with
+	case IOError, WatchdogFired: // a storage fault, or already handled by the guest's watchdog
 	}
 }
 
@@ -120,7 +121,8 @@ func (g *Guest) setRunning(running bool) {
 	}
 }
 
-// Hold says why the guest's silence does not count at the moment: "frozen", "migrating", "shutting down". "" ends it.
+// Hold suspends the counting of failed pings for a reason such as "frozen", "migrating" or "shutting down". "" resumes
+// it.
 func (g *Guest) Hold(why string) {
 	if g.held != why {
 		g.held, g.misses = why, 0
@@ -128,33 +130,33 @@ func (g *Guest) Hold(why string) {
 	}
 }
 
-// Ask begins a question to the guest agent. ok is false if it makes no sense now: the guest does not run.
+// BeginPing starts a ping of the guest agent. ok is false if the guest is not running or is on hold.
 func (g *Guest) Ask() (q Question, ok bool) {
 	return Question{g.run, g.boot}, g.running && g.held == ""
 }
 
-// Answered ends a question: "" if the agent answered, or how it did not. Silence is void if the guest was stopped or held
-// meanwhile; an answer is one all the same, unless the guest was reset.
+// EndPing records the result of a ping: miss is "" for a response, or the error. A failure is ignored if the guest was
+// paused or put on hold meanwhile. A response counts unless the guest was reset.
 func (g *Guest) Answered(q Question, miss string) {
 	switch {
 	case q.boot != g.boot:
 	case miss == "":
-		g.answers, g.misses = true, 0
-		if g.hearsay {
-			g.panicked, g.hearsay = "", false // what has panicked answers nobody
+		g.agentReady, g.misses = true, 0
+		if g.inherited {
+			g.panicked, g.inherited = "", false // a panicked kernel would not respond
 		}
 	case q.run == g.run:
 		g.misses, g.missed = g.misses+1, miss
 	}
 }
 
-// Condition is what is thought now.
+// Condition returns the guest's current health.
 func (g *Guest) Condition() Condition {
-	c := Condition{Answers: g.answers}
+	c := Condition{Answers: g.agentReady}
 	switch {
 	case g.panicked != "":
 		c.Sick, c.Reason = SickPanicked, g.panicked
-	case g.answers && g.misses >= g.p.Misses:
+	case g.agentReady && g.misses >= g.p.Misses:
 		c.Sick, c.Reason = SickSilent, fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
 			g.misses, g.missed)
 	}

@@ -23,7 +23,7 @@ func newStage() *stage {
 	return st
 }
 
-// pass lets time go by second by second and returns the last verdict.
+// pass advances time second by second and returns the last verdict.
 func (st *stage) pass(d time.Duration) Verdict {
 	v := st.s.Look(st.now)
 	for ; d > 0; d -= time.Second {
@@ -33,7 +33,7 @@ func (st *stage) pass(d time.Duration) Verdict {
 	return v
 }
 
-// probe asks and answers at once, then waits for the next one.
+// probe runs a probe that ends at once, then waits for the next one.
 func (st *stage) probe(failure string) Verdict {
 	st.s.Asked()
 	st.s.Answered(failure)
@@ -86,7 +86,7 @@ func TestAStorageThatFailsAndThenHangsHasGivenNoAnswerSinceItFailed(t *testing.T
 	wantVerdict(t, st.pass(1), Verdict{true, "2 consecutive probes failed: input/output error"})
 }
 
-// Whichever way nodes find a fault that they share, with guests there or without.
+// This holds however the nodes detect the shared fault, with or without guests.
 func TestNodesFindAFaultWithinTheirSpreadOfOneAnother(t *testing.T) {
 	p := DefaultParams()
 	found := func(late time.Duration, fails bool, guests int) time.Duration {
@@ -160,7 +160,7 @@ func TestErrorsOfThreeGuestsLoseAStorageWhoseProbesAreGood(t *testing.T) {
 	wantVerdict(t, st.probe(""), Verdict{})
 	wantVerdict(t, st.probe(""), lost)
 	wantVerdict(t, st.probe(""), lost)
-	for range 10 { // too few guests complain by now, and ten good probes count from then on
+	for range 10 { // too few guests report errors now, so the ten good probes count from here
 		wantVerdict(t, st.probe(""), lost)
 	}
 	wantVerdict(t, st.probe(""), Verdict{})
@@ -200,7 +200,7 @@ func TestTimeInWhichThisProgramStoodStillIsNoSilence(t *testing.T) {
 	wantVerdict(t, l.Look(now.Add(2*time.Minute), down()), Verdict{})
 }
 
-// However probes and guests behave: a storage is lost only with a reason, and none is lost or back sooner than the parameters say.
+// For any behaviour of probes and guests, a loss has a reason, and no state changes sooner than the parameters allow.
 func TestAStorageNeverFlapsFasterThanItMay(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
@@ -245,7 +245,7 @@ func down() Bridge {
 	return Bridge{There: true, Up: true, Cards: []Card{{"eth0", false, "lowerlayerdown"}, {"eth1", false, "dormant"}}}
 }
 
-// watchLink shows a link the same thing each second and returns the last verdict.
+// watchLink evaluates the same observation every second and returns the last verdict.
 func watchLink(l *Link, now *time.Time, b Bridge, seconds int) Verdict {
 	var v Verdict
 	for range seconds {
@@ -259,7 +259,7 @@ func TestALinkIsDownAfterThreeSecondsAndUpAfterTen(t *testing.T) {
 	l, now := NewLink(DefaultParams()), time.Unix(1_700_000_000, 0)
 	wantVerdict(t, watchLink(l, &now, up(), 5), Verdict{})
 	wantVerdict(t, watchLink(l, &now, down(), 3), Verdict{})
-	wantVerdict(t, watchLink(l, &now, up(), 1), Verdict{}) // a short break starts the count anew
+	wantVerdict(t, watchLink(l, &now, up(), 1), Verdict{}) // a short interruption restarts the count
 	wantVerdict(t, watchLink(l, &now, down(), 3), Verdict{})
 	lost := Verdict{true, "no NIC has a link: eth0 is lowerlayerdown, eth1 is dormant"}
 	wantVerdict(t, watchLink(l, &now, down(), 1), lost)
@@ -291,8 +291,8 @@ func TestABridgeThatNeverHadACardHasNoLinkToLose(t *testing.T) {
 	wantVerdict(t, watchLink(l, &now, Bridge{There: true, Up: true}, 60), Verdict{})
 }
 
-// ask asks a guest n times and has each question end the same way.
-func ask(g *Guest, n int, miss string) {
+// ping pings a guest n times, with the same result each time.
+func ping(g *Guest, n int, miss string) {
 	for range n {
 		if q, ok := g.Ask(); ok {
 			g.Answered(q, miss)
@@ -316,36 +316,36 @@ func wantCondition(t *testing.T, g *Guest, want Condition) {
 func TestAGuestThatAnsweredOnceAndDoesNotAnyMoreIsSilent(t *testing.T) {
 	g := runningGuest()
 	wantCondition(t, g, Condition{})
-	ask(g, 1, "")
+	ping(g, 1, "")
 	wantCondition(t, g, Condition{Answers: true})
-	ask(g, 2, "timeout")
+	ping(g, 2, "timeout")
 	wantCondition(t, g, Condition{Answers: true})
-	ask(g, 1, "")
-	ask(g, 2, "timeout")
+	ping(g, 1, "")
+	ping(g, 2, "timeout")
 	wantCondition(t, g, Condition{Answers: true})
-	ask(g, 1, "timeout")
+	ping(g, 1, "timeout")
 	wantCondition(t, g, Condition{true, SickSilent, "the guest agent did not respond to 3 consecutive requests: timeout"})
-	ask(g, 1, "")
+	ping(g, 1, "")
 	wantCondition(t, g, Condition{Answers: true})
 }
 
 func TestAGuestWithoutAnAgentIsNeverSilent(t *testing.T) {
 	g := runningGuest()
-	ask(g, 100, "timeout")
+	ping(g, 100, "timeout")
 	wantCondition(t, g, Condition{})
 }
 
 func TestAGuestThatBootsAnewIsGivenItsTime(t *testing.T) {
 	g := runningGuest()
-	ask(g, 1, "")
-	ask(g, 2, "timeout")
+	ping(g, 1, "")
+	ping(g, 2, "timeout")
 	q, _ := g.Ask()
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
-	g.Answered(q, "") // from before
-	ask(g, 100, "timeout")
+	g.Answered(q, "") // from before the reset
+	ping(g, 100, "timeout")
 	wantCondition(t, g, Condition{})
-	ask(g, 1, "")
+	ping(g, 1, "")
 	wantCondition(t, g, Condition{Answers: true})
 }
 
@@ -363,8 +363,8 @@ func TestTheSilenceOfAGuestThatCannotAnswerDoesNotCount(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := runningGuest()
-			ask(g, 1, "")
-			ask(g, 2, "timeout")
+			ping(g, 1, "")
+			ping(g, 2, "timeout")
 			before, ok := g.Ask()
 			if !ok {
 				t.Fatal("a guest that runs is not asked")
@@ -375,9 +375,9 @@ func TestTheSilenceOfAGuestThatCannotAnswerDoesNotCount(t *testing.T) {
 			}
 			g.Answered(before, "timeout")
 			c.end(g)
-			ask(g, 2, "timeout") // and counted from the beginning
+			ping(g, 2, "timeout") // the count has started over
 			wantCondition(t, g, Condition{Answers: true})
-			ask(g, 1, "timeout")
+			ping(g, 1, "timeout")
 			if g.Condition().Sick != SickSilent {
 				t.Error("it is not silent when it could answer again")
 			}
@@ -395,9 +395,9 @@ func TestAnAnswerCountsEvenIfTheGuestWasPausedMeanwhile(t *testing.T) {
 
 func TestAPanickedGuestIsSickUntilItIsReset(t *testing.T) {
 	g := runningGuest()
-	ask(g, 1, "")
+	ping(g, 1, "")
 	g.Observe(Incident{Kind: Panicked, Action: "run"})
-	ask(g, 5, "timeout")
+	ping(g, 5, "timeout")
 	wantCondition(t, g, Condition{true, SickPanicked, "the guest kernel panicked"})
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
@@ -409,19 +409,19 @@ func TestAPanicThatWasSeenBeforeCountsUntilTheGuestIsResetOrAnswers(t *testing.T
 	g := NewGuest(DefaultParams())
 	g.Observe(before)
 	g.Observe(Incident{Kind: StatusKnown, Status: "running"})
-	ask(g, 5, "timeout")
+	ping(g, 5, "timeout")
 	wantCondition(t, g, want)
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
 
 	g.Observe(before)
 	wantCondition(t, g, want)
-	ask(g, 1, "") // it has booted anew while nobody watched
+	ping(g, 1, "") // it rebooted while unobserved
 	wantCondition(t, g, Condition{Answers: true})
 
 	g.Observe(before)
 	g.Observe(Incident{Kind: Panicked})
-	ask(g, 1, "") // from before the panic that was seen
+	ping(g, 1, "") // from before the observed panic
 	wantCondition(t, g, Condition{true, SickPanicked, "the guest kernel panicked"})
 }
 
@@ -440,7 +440,7 @@ func TestAPanicThatTheNodeBeforeSawCountsUnlessTheGuestHasLivedHereSince(t *test
 	wantCondition(t, g, Condition{})
 
 	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Reset}) }), Condition{})
-	wantCondition(t, moved(func(g *Guest) { ask(g, 1, "") }), Condition{Answers: true})
+	wantCondition(t, moved(func(g *Guest) { ping(g, 1, "") }), Condition{Answers: true})
 	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Panicked}) }), Condition{Sick: SickPanicked, Reason: "the guest kernel panicked"})
 }
 
@@ -517,7 +517,7 @@ func TestALostStorageIsReturningWhileItAnswers(t *testing.T) {
 	}
 }
 
-// The agent may have begun anew, or the programs of Ceph are being replaced, just when a fault of all nodes is over.
+// The agent may restart, or Ceph's programs be replaced, just when a fault of all nodes ends.
 func TestAStorageThatWasLostBeforeHasToBeFoundLostAnew(t *testing.T) {
 	st := newStage()
 	st.s = LostStorage(DefaultParams())

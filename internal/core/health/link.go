@@ -7,78 +7,78 @@ import (
 	"time"
 )
 
-// Bridge is what was seen of a guests' bridge.
+// Bridge is the observed state of a guest bridge.
 type Bridge struct {
-	// There: it exists. Up: it is switched on.
+	// Exists and Up say whether the bridge exists and is administratively up.
 	There, Up bool
-	// Cards are its ports that lead out of the machine; those of guests are none.
+	// NICs are its uplink ports. Guests' ports are not included.
 	Cards []Card
 }
 
-// Card is a port of a bridge that leads out.
+// NIC is an uplink port of a bridge.
 type Card struct {
 	Name string
-	// Carries: it is switched on, has a carrier, and lets traffic pass.
+	// Forwarding means that the port is up, has a carrier and forwards traffic.
 	Carries bool
-	// State is the kernel's word for its state, "lower-layer-down".
+	// State is the kernel's state, such as "lower-layer-down".
 	State string
 }
 
-// Link is the way out of a guests' bridge. It is not safe for concurrent use. Make it with [NewLink].
+// Link tracks the uplink of a guest bridge. It is not safe for concurrent use. Create it with [NewLink].
 type Link struct {
-	p        Params
-	passed   passed
-	wasThere bool          // a bridge that never was is no loss but a wrong name in a guest's file, which is no fault of the node's
-	hadCard  bool          // a bridge that never had one has no link to lose
-	other    bool          // what is seen is other than the verdict
-	since    time.Duration // for so long without a break
-	verdict  Verdict
+	p         Params
+	stopwatch stopwatch
+	existed   bool          // a bridge that never existed is a guest's configuration error, not a node fault
+	hadNIC    bool          // a bridge that never had a NIC has no link to lose
+	changing  bool          // the observations contradict the verdict
+	since     time.Duration // for how long, without interruption
+	verdict   Verdict
 }
 
-// NewLink is one that counts as up.
+// NewLink returns a link that counts as up.
 func NewLink(p Params) *Link { return &Link{p: p} }
 
-// Look takes in what was seen at now and returns what is thought. It must be called at least each Tick.
+// Evaluate records an observation at now and returns the verdict. It must be called at least once per Tick.
 func (l *Link) Look(now time.Time, b Bridge) Verdict {
-	d := l.passed.step(now, l.p.Tick)
-	l.wasThere = l.wasThere || b.There
-	l.hadCard = l.hadCard || len(b.Cards) > 0
-	reason := l.complaint(b)
+	d := l.stopwatch.step(now, l.p.Tick)
+	l.existed = l.existed || b.There
+	l.hadNIC = l.hadNIC || len(b.Cards) > 0
+	reason := l.fault(b)
 	switch {
 	case (reason != "") == l.verdict.Lost:
-		l.other = false
-	case !l.other:
-		l.other, l.since = true, 0
+		l.changing = false
+	case !l.changing:
+		l.changing, l.since = true, 0
 	default:
 		l.since += d
 	}
 	switch {
-	case !l.other:
+	case !l.changing:
 	case reason != "" && l.since >= l.p.LinkDown:
-		l.verdict, l.other = Verdict{true, reason}, false
+		l.verdict, l.changing = Verdict{true, reason}, false
 	case reason == "" && l.since >= l.p.LinkUp:
-		l.verdict, l.other = Verdict{}, false
+		l.verdict, l.changing = Verdict{}, false
 	}
 	return l.verdict
 }
 
-// complaint is why nothing gets out of the bridge, "" if something may.
-func (l *Link) complaint(b Bridge) string {
+// fault returns why no traffic can leave the bridge, or "".
+func (l *Link) fault(b Bridge) string {
 	switch {
-	case !b.There && !l.wasThere:
+	case !b.There && !l.existed:
 		return ""
 	case !b.There:
 		return "the bridge does not exist"
 	case !b.Up:
 		return "the bridge is down"
-	case len(b.Cards) == 0 && l.hadCard:
+	case len(b.Cards) == 0 && l.hadNIC:
 		return "the bridge has lost its NIC"
 	case len(b.Cards) == 0 || slices.ContainsFunc(b.Cards, func(c Card) bool { return c.Carries }):
 		return ""
 	}
-	var cards []string
+	var nics []string
 	for _, c := range b.Cards {
-		cards = append(cards, fmt.Sprintf("%s is %s", c.Name, c.State))
+		nics = append(nics, fmt.Sprintf("%s is %s", c.Name, c.State))
 	}
-	return "no NIC has a link: " + strings.Join(cards, ", ")
+	return "no NIC has a link: " + strings.Join(nics, ", ")
 }

@@ -9,21 +9,22 @@ import (
 	"time"
 )
 
-// ErrUntried is of a probe that tells nothing of its storage: the node had no program for it, or no memory.
+// ErrNotProbed is the error of a probe that could not run, because the node lacked its program or memory. It says
+// nothing about the storage.
 var ErrUntried = errors.New("the storage could not be probed")
 
-// Storage is one storage as this node sees it. It is not safe for concurrent use. Make it with [NewStorage].
+// Storage tracks one storage as this node sees it. It is not safe for concurrent use. Create it with [NewStorage].
 type Storage struct {
-	p      Params
-	passed passed
+	p         Params
+	stopwatch stopwatch
 
-	asked    bool          // a probe is under way
-	silence  time.Duration // since it was begun, or the first of those that failed before it
-	failures int           // probes that failed, one after the other
-	failure  string        // the last of them
-	good     int           // probes that succeeded, one after the other
+	probing  bool          // a probe is in progress
+	waited   time.Duration // time since the start of that probe, or of the first in a series of failed ones
+	failures int           // consecutive failed probes
+	failure  string        // the last error
+	good     int           // consecutive successful probes
 	guests   map[string]ioError
-	errors   time.Duration // since when guests had errors
+	errors   time.Duration // for how long guests have been reporting errors
 	verdict  Verdict
 	answered bool // a probe has succeeded
 }
@@ -33,58 +34,59 @@ type ioError struct {
 	reason string
 }
 
-// Verdict is what is thought of a storage or a link.
+// Verdict is the assessed health of a storage or link.
 type Verdict struct {
 	Lost bool
-	// Reason says why it is lost: a part of a sentence, "no answer for 15s". It stays as it was when the storage was lost.
+	// Reason is a clause such as "no response for 12s". It does not change while Lost is set.
 	Reason string
 }
 
-// NewStorage is one that nothing is known of; it is not lost.
+// NewStorage returns a storage that has not been probed and is not lost.
 func NewStorage(p Params) *Storage { return &Storage{p: p, guests: map[string]ioError{}} }
 
-// LostStorage is one that was lost when it was last looked at, by this program or the one before it, and that nothing else is known of.
+// LostStorage returns a storage that was lost when this or the previous agent last checked it, with no other history.
 func LostStorage(p Params) *Storage {
 	s := NewStorage(p)
 	s.verdict = Verdict{true, "the storage was unavailable and has not been confirmed as available again"}
 	return s
 }
 
-// Asked says that a probe was begun.
+// BeginProbe records the start of a probe.
 func (s *Storage) Asked() {
 	if s.failures == 0 {
-		s.silence = 0
+		s.waited = 0
 	}
-	s.asked = true
+	s.probing = true
 }
 
-// Answered says that the probe ended: "" if all went well, or what went wrong.
+// EndProbe records the result of a probe: "" for success, or the error.
 func (s *Storage) Answered(failure string) {
-	s.asked = false
+	s.probing = false
 	if failure == "" {
-		s.silence, s.failures, s.failure, s.answered = 0, 0, "", true
+		s.waited, s.failures, s.failure, s.answered = 0, 0, "", true
 		s.good++
 		return
 	}
 	s.failures, s.failure, s.good = s.failures+1, failure, 0
 }
 
-// Untried says that the probe ended and told nothing of the storage. So it is in doubt until one does, and not on its way to be lost.
+// NotProbed records that a probe could not run. The storage is in doubt until one does, but makes no progress towards
+// being lost.
 func (s *Storage) Untried() {
-	s.asked, s.silence, s.failures, s.failure, s.good, s.answered = false, 0, 0, "", 0, false
+	s.probing, s.waited, s.failures, s.failure, s.good, s.answered = false, 0, 0, "", 0, false
 }
 
-// GuestError says that a guest had an I/O error on this storage. More of them from the same guest count once, since a
-// single broken image is no lost storage. A full storage must not be reported: that is the same on each node.
+// GuestError records a guest's I/O error on this storage. Each guest counts once, because one broken image is not a
+// lost storage. Out-of-space errors must not be reported, since they are the same on every node.
 func (s *Storage) GuestError(guest, reason string) {
 	s.guests[guest] = ioError{reason: reason}
 }
 
-// Look returns what is thought at now. It must be called at least each Tick.
+// Evaluate returns the verdict at now. It must be called at least once per Tick.
 func (s *Storage) Look(now time.Time) Verdict {
-	d := s.passed.step(now, s.p.Tick)
-	if s.asked || s.failures > 0 {
-		s.silence += d
+	d := s.stopwatch.step(now, s.p.Tick)
+	if s.probing || s.failures > 0 {
+		s.waited += d
 	}
 	if len(s.guests) > 0 {
 		s.errors += d
@@ -98,7 +100,7 @@ func (s *Storage) Look(now time.Time) Verdict {
 			s.guests[guest] = e
 		}
 	}
-	reason := s.complaint()
+	reason := s.fault()
 	switch {
 	case !s.verdict.Lost && reason != "":
 		s.verdict = Verdict{true, reason}
@@ -106,29 +108,30 @@ func (s *Storage) Look(now time.Time) Verdict {
 		s.verdict = Verdict{}
 	}
 	if reason != "" {
-		s.good = 0 // what has been good counts from the last complaint on
+		s.good = 0 // only probes after the last fault count
 	}
 	return s.verdict
 }
 
-// Doubtful says that the storage is not known to be well as of the last Look: it is lost, or may be on the way there, or nothing was heard of it yet.
+// Doubtful reports whether, as of the last Evaluate, the storage is not known to be healthy: it is lost, failing or
+// slow, or has not responded yet.
 func (s *Storage) Doubtful() bool {
-	return s.verdict.Lost || !s.answered || s.failures > 0 || s.asked && s.silence >= s.p.ProbeEvery
+	return s.verdict.Lost || !s.answered || s.failures > 0 || s.probing && s.waited >= s.p.ProbeEvery
 }
 
-// Returning says that nothing speaks any more for the loss of a storage which counts as lost: it answers again, or nobody knows by now. If it fails anew, that takes as long to be
-// a loss as it did the first time, so that others who share the fault find it as well.
-func (s *Storage) Returning() bool { return s.verdict.Lost && s.complaint() == "" }
+// Returning reports whether a lost storage shows no current fault: it responds again, or its state is unknown. A new
+// fault takes as long to detect as the first one, so that other nodes that share it detect it too.
+func (s *Storage) Returning() bool { return s.verdict.Lost && s.fault() == "" }
 
-// complaint is why the storage is lost, "" if nothing speaks for that.
-func (s *Storage) complaint() string {
-	silent := s.silence >= s.p.LostAfter
-	if !silent && (s.errors < s.p.LostAfter || s.failures+len(s.guests) < s.p.Errors) {
+// fault returns why the storage should count as lost, or "".
+func (s *Storage) fault() string {
+	timedOut := s.waited >= s.p.LostAfter
+	if !timedOut && (s.errors < s.p.LostAfter || s.failures+len(s.guests) < s.p.Errors) {
 		return ""
 	}
 	var parts []string
 	switch {
-	case silent && s.failures == 0:
+	case timedOut && s.failures == 0:
 		return fmt.Sprintf("no response for %s", s.p.LostAfter)
 	case s.failures == 1:
 		parts = append(parts, "a probe failed: "+s.failure)

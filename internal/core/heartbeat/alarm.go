@@ -11,17 +11,18 @@ import (
 type Alarm struct {
 	ID   string     `json:"id"`
 	VMID model.VMID `json:"vmid"`
-	// Runs are the two, by the name of their nodes.
+	// Runs are the two runs, sorted by node name unless Found is set.
 	Runs [2]Run `json:"runs"`
-	// Overlap is the time that both ran, at least.
+	// Overlap is the minimum time for which both ran.
 	Overlap time.Duration `json:"overlap"`
-	// Raised is when the alarm was first raised, Last the latest instant at which both are known to have run, both on the clock of
-	// the node that raises it.
+	// Raised is when the alarm was first raised, and Last the latest time at which both are known to have run. Both are
+	// on the clock of the node that raised it.
 	Raised time.Duration `json:"raised"`
 	Last   time.Duration `json:"last"`
-	// Evidence is all of it as a sentence, as of Last.
+	// Evidence describes the runs for the operator, as of Last.
 	Evidence string `json:"evidence"`
-	// Found: the first of Runs was come upon and ended, and of the second nothing is known but that the guest is that node's. Overlap is 0.
+	// Found means that the first of Runs is a stray process that was found and killed. Of the second, only the node is
+	// known, which is the guest's owner. Overlap is 0.
 	Found bool `json:"found,omitempty"`
 }
 
@@ -31,15 +32,16 @@ type Run struct {
 	Boot     string `json:"boot"`
 	Epoch    uint64 `json:"epoch"`
 	Revision int64  `json:"revision"`
-	// Since is the latest instant at which it can have begun, Until the earliest of the last look that found it running, both on
-	// the clock of the node that raises the alarm. Clock is by how much they may be off. Since is no older than a minute.
+	// Since is the latest possible start of the run, and Until the earliest possible time of the last sample that saw
+	// it. Both are on the clock of the node that raised the alarm, and Clock is their uncertainty. Since is at most a
+	// minute old.
 	Since time.Duration `json:"since"`
 	Until time.Duration `json:"until"`
 	Clock time.Duration `json:"clock"`
 	Ended bool          `json:"ended"`
 }
 
-// pair names the two nodes of an alarm, a before b.
+// pair identifies an alarm by its guest and its two nodes, with a < b.
 type pair struct {
 	vmid model.VMID
 	a, b string

@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// BenchmarkASecondOf256Nodes is what one node of 256 with 20,000 guests does in a second, without the kernel's part.
+// BenchmarkASecondOf256Nodes measures one node's work per second with 256 nodes and 20,000 guests, excluding the
+// kernel's.
 func BenchmarkASecondOf256Nodes(b *testing.B) {
 	const nodes, each = 256, 78
 	now := 1000 * sec

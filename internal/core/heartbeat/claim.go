@@ -6,27 +6,30 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The times of the protocol. All nodes must have the same.
+// The protocol's timings. They must be the same on all nodes.
 const (
-	// Beat is the time from one datagram to the next.
+	// Beat is the interval between heartbeats.
 	Beat = 500 * time.Millisecond
-	// SampleEvery is how often a node looks which guests run. The end of a run is known only so exactly.
+	// SampleEvery is how often a node checks which guests are running. It limits the precision of a run's end.
 	SampleEvery = 250 * time.Millisecond
-	// Tolerance is the longest overlap that raises no alarm: an agent may notice so late that its QEMU stopped. It is
-	// all that an overlap of 2 s leaves when networks need 1 s: 2 s - 1 s - SampleEvery - slack = 0.63 s.
+	// Tolerance is the longest overlap that raises no alarm, because an agent may notice that late that its QEMU has
+	// stopped. It must be below what is provable of a 2 s overlap with 1 s of network delay: 2 s - 1 s - SampleEvery -
+	// slack = 0.63 s.
 	Tolerance = 500 * time.Millisecond
-	// Confirm is how long an overlap must have been certain before it is an alarm. A node that wakes with a clock that stood still reads
-	// what had queued up; the first of it looks as if the network had become faster, and only what follows shows the clock.
+	// Confirm is how long an overlap must have been certain before it raises an alarm. A node that resumes after its
+	// clock was stopped reads queued datagrams. The first ones look like a faster network, and only later ones reveal
+	// the clock's jump.
 	Confirm = time.Second
-	// Keep is how long a run that ended is still told: 40 beats, so that losing all of them takes a dead network.
+	// Keep is how long an ended run is still announced: 40 heartbeats, which only a dead network loses entirely.
 	Keep = 20 * time.Second
-	// Gap is how long a node may not have looked at its guests, or a receiver not at its clock, without taking it for a
-	// sleep in which anything can have happened. It is far shorter than the fastest recovery elsewhere, and eight samples long.
+	// Gap is the longest interval between samples that is not treated as a pause in which anything may have happened.
+	// It is eight samples long, and far shorter than the fastest recovery.
 	Gap = 2 * time.Second
 
-	// remember is how long an observer keeps a run that ended: in that time a node with 2000 guests has told each of them twice.
+	// remember is how long a receiver keeps an ended run. In that time, a node with 2000 guests announces each of them
+	// twice.
 	remember = 2 * Keep
-	// horizon is how far back anything is compared: remember, and what the bounds on the clocks may be old.
+	// horizon is how far back runs are compared: remember, plus the maximum age of the clock bounds.
 	horizon = remember + 2*window
 	// clockErrorPPM is how much faster or slower than true time a node's clock may run, as for the lease.
 	clockErrorPPM = 1000
@@ -34,7 +37,7 @@ const (
 	slack = 2 * clockErrorPPM * (horizon / 1_000_000)
 )
 
-// drift is how far two clocks may drift apart in a time.
+// drift returns how far two clocks may drift apart in the given time.
 func drift(in time.Duration) time.Duration { return 2 * clockErrorPPM * (in / 1_000_000) }
 
 // Network is one of a node's two networks.
@@ -55,25 +58,26 @@ func (n Network) String() string {
 	return "cluster"
 }
 
-// Guest is a guest that runs at the moment of the question.
+// Guest is a guest that is running at the time of a sample.
 type Guest struct {
 	VMID model.VMID
-	// Epoch is the node's at the guest's start, Revision the one that created the guest's file under the node's
-	// path. They are evidence; an overlap is one whatever they are.
+	// Epoch is the node's epoch when the guest started, and Revision the store revision that assigned the guest to the
+	// node. They are only evidence, and do not affect the detection of an overlap.
 	Epoch    uint64
 	Revision int64
-	// Since is when it began to run, or went on after it stood still, on the node's clock; 0 if that is not known.
+	// Since is when it started or last resumed, on the node's clock; 0 if unknown.
 	Since time.Duration
 }
 
-// Claim says that a guest ran on a node without a break from Since to Until, at least.
+// Claim states that a guest ran on a node without interruption at least from Since to Until.
 type Claim struct {
 	VMID     model.VMID
 	Epoch    uint64
 	Revision int64
-	// Since and Until are on the clock of the node that claims, in whole milliseconds. Until is when the node last looked.
+	// Since and Until are on the claiming node's clock, in whole milliseconds. Until is the last sample that saw the
+	// guest.
 	Since, Until time.Duration
-	// Ended: it was not running any more at the next look.
+	// Ended means that the guest was no longer running at the next sample.
 	Ended bool
 }
 
@@ -82,28 +86,28 @@ func (c Claim) same(o Claim) bool {
 	return c.VMID == o.VMID && c.Since == o.Since && c.Revision == o.Revision && c.Epoch == o.Epoch
 }
 
-// Echo tells the receiver of a message which of its own messages arrived last. It is what bounds the distance of two
-// clocks from below, and proves that the message that carries it is not a recording.
+// Echo tells a message's receiver which of its own messages arrived last. It gives the lower bound on the clock offset,
+// and proves that the message is not a replay.
 type Echo struct {
-	// Boot and Sent are those of the message that arrived; "" if none did.
+	// Boot and Sent are copied from that message; Boot is "" if none has arrived.
 	Boot string
 	Sent time.Duration
-	// Arrived is when it did, on the clock of the node that echoes.
+	// Arrived is its arrival time on the echoing node's clock.
 	Arrived time.Duration
 }
 
-// Message is what one datagram says.
+// Message is the content of one datagram.
 type Message struct {
 	Network  Network
 	From, To string
-	// Boot is the sender's boot id, Epoch that of its lease.
+	// Boot is the sender's boot ID, and Epoch the epoch of its lease.
 	Boot  string
 	Epoch uint64
-	// Seq rises with each beat of a boot, over restarts of the agent too.
+	// Seq rises with each heartbeat of a boot, even across agent restarts.
 	Seq uint64
-	// Sent and Sampled are when the message was made and when the guests were last looked at, on the sender's clock.
+	// Sent and Sampled are the times of the message and of the last sample, on the sender's clock.
 	Sent, Sampled time.Duration
 	Echo          Echo
-	// Claims are a part of the sender's: those that changed lately, and the others in turn.
+	// Claims are a subset of the sender's claims: those that changed recently, and the others in rotation.
 	Claims []Claim
 }

@@ -10,27 +10,27 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Event is Look, Datagram, Members, Acknowledge or Found.
+// Event is OwnSample, Datagram, Members, Acknowledge or Found.
 type Event interface{ isEvent() }
 
-// Look is a look at this node's own guests: all claims of its Recorder. It comes each SampleEvery, and is the clock by
-// which the detector knows that it was awake.
+// OwnSample holds all claims of this node's Recorder. It must be sent every SampleEvery; the detector also uses it to
+// notice its own pauses.
 type Look struct{ Claims []Claim }
 
-// Datagram is a message that arrived, its signature good, on a socket of Network.
+// Datagram is a correctly signed message that arrived on a socket of Network.
 type Datagram struct {
 	Network Network
 	Message Message
 }
 
-// Members are the names of all members; the others' messages are foreign.
+// Members lists all members. Messages from other senders are foreign.
 type Members struct{ Names []string }
 
-// Acknowledge ends an alarm: a person has seen it. If the guest runs twice after that, there is a new one.
+// Acknowledge clears an alarm. If the guest runs twice after that, a new alarm is raised.
 type Acknowledge struct{ ID string }
 
-// Found says that this node came upon a QEMU that runs a guest of Owner's, and ends it. That is an alarm by itself: it is ended before
-// enough looks have seen it, and what it did before the first of them nobody has claimed.
+// Found says that this node found a running QEMU of a guest that belongs to Owner, and is killing it. That raises an
+// alarm by itself, because the process dies before enough samples see it, and no claim covers its earlier activity.
 type Found struct {
 	VMID  model.VMID
 	Owner string
@@ -45,44 +45,44 @@ func (Members) isEvent()     {}
 func (Acknowledge) isEvent() {}
 func (Found) isEvent()       {}
 
-// Counters count what became of datagrams. They only rise.
+// Counters count datagrams by outcome, and related events. They only increase.
 type Counters struct {
-	// Accepted were used.
+	// Accepted counts the datagrams that were used.
 	Accepted uint64
-	// Foreign were signed by the cluster, but not for this node and network, or not by a member.
+	// Foreign counts those that were correctly signed, but meant for another node or network, or sent by a non-member.
 	Foreign uint64
-	// Stale were no newer than the last one of their sender on their network: overtaken, doubled or recorded.
+	// Stale counts those that were no newer than the sender's last on that network: reordered, duplicated or replayed.
 	Stale uint64
-	// Unconfirmed were of a boot of which nothing yet proves that it is the present one; the first of each boot are.
+	// Unconfirmed counts those from a boot that is not yet proven to be current, such as the first ones of each boot.
 	Unconfirmed uint64
-	// Boots were found to be new.
+	// Boots counts the confirmed new boots of peers.
 	Boots uint64
-	// ClockBreaks: a clock, here or there, stood still or jumped.
+	// ClockBreaks counts the times that this node's or a peer's clock stopped or jumped.
 	ClockBreaks uint64
-	// Alarms were raised.
+	// Alarms counts the alarms raised.
 	Alarms uint64
 }
 
-// Silence says how long a member was not heard of while this node listened.
+// SinceHeard is the time since a member's last message, counting only while this node was listening.
 type Silence struct {
-	// Any is the time since the last message on any network, Networks on each, by Network.
+	// Any is the time for either network. Networks has it per Network.
 	Any      time.Duration
 	Networks [2]time.Duration
-	// Ever: it was heard of at all; if not, the times count from when this node began to listen.
+	// Ever is false if no message has arrived yet. The times then count from when this node began to listen.
 	Ever bool
 }
 
-// Detector finds double runs. It is not safe for concurrent use.
+// Detector finds guests that run on two nodes at once. It is not safe for concurrent use.
 type Detector struct {
 	self, boot string
-	began      time.Duration // nothing from before is claimed
-	looked     time.Duration // the last Look
-	awake      time.Duration // since then without a Gap
+	began      time.Duration // earlier activity is not compared
+	sampled    time.Duration // time of the last OwnSample
+	awake      time.Duration // start of the current period without a Gap
 	pruned     time.Duration
 	peers      map[string]*peer
 	guests     map[model.VMID][]*run
 	alarms     map[pair]*Alarm
-	acked      map[pair]time.Duration // until then everything is known to a person
+	acked      map[pair]time.Duration // the operator has acknowledged everything up to this time
 	suspicions map[pair]suspicion
 	counters   Counters
 }
@@ -93,38 +93,38 @@ type peer struct {
 	seq     [networks]uint64
 	heard   [networks]time.Duration
 	ever    bool
-	claimed uint64        // the beat whose claims were taken in last
-	echo    Echo          // what it is told of its own messages
-	echoed  time.Duration // the newest of this node's messages that it has proved to have received
-	sent    time.Duration // the newest of its own, on its clock
-	floor   time.Duration // here: what was before cannot be placed, because a clock stood still or may have
+	claimed uint64        // the last heartbeat whose claims were processed
+	echo    Echo          // the echo to send to it
+	echoed  time.Duration // send time of the newest message of this node that it has echoed
+	sent    time.Duration // send time of its newest message, on its clock
+	floor   time.Duration // local time before which its claims are not compared, because a clock may have stopped
 	offset  offset
-	// again is when it was heard of after a silence, here. Until it has proved to have received something that was sent
-	// since then, its clock may have stood still: located is false, and nothing of it is compared.
-	again   time.Duration
-	located bool
+	// resumedAt is the local time at which its messages resumed after a gap. Its clock may have stopped meanwhile, so
+	// synced is false and its claims are not compared until it echoes a message sent since then.
+	resumedAt time.Duration
+	synced    bool
 }
 
-// last is when it was heard of last on any network.
+// last returns when its last message arrived on any network.
 func (p *peer) last() time.Duration { return max(p.heard[Management], p.heard[Cluster]) }
 
-// suspicion is an overlap that was certain at at, of two runs by the name of their nodes.
+// suspicion is an overlap of two runs, sorted by node name, that became certain at the time at.
 type suspicion struct {
 	at   time.Duration
 	x, y *run
 }
 
-// run is a claim and who made it.
+// run is a claim and its node.
 type run struct {
 	Claim
 	node string
 }
 
-// NewDetector knows no member and has the alarms that an earlier life left unacknowledged. boot is this
-// node's boot id.
+// NewDetector returns a detector without members. boot is this node's boot ID, and alarms are the unacknowledged ones
+// of an earlier agent.
 func NewDetector(now time.Duration, self, boot string, alarms []Alarm) *Detector {
 	d := &Detector{
-		self: self, boot: boot, began: now, looked: now, awake: now, pruned: now,
+		self: self, boot: boot, began: now, sampled: now, awake: now, pruned: now,
 		peers: map[string]*peer{}, guests: map[model.VMID][]*run{}, alarms: map[pair]*Alarm{}, acked: map[pair]time.Duration{},
 		suspicions: map[pair]suspicion{},
 	}
@@ -135,12 +135,12 @@ func NewDetector(now time.Duration, self, boot string, alarms []Alarm) *Detector
 	return d
 }
 
-// Step takes an event in and returns the alarms that it raises, which only a Look and a Found do. An overlap that goes on under an alarm that is not
-// acknowledged raises none, but renews that one's evidence. now never goes back.
+// Step applies an event and returns new alarms, which only OwnSample and Found raise. An overlap that continues under
+// an unacknowledged alarm only updates that alarm's evidence. now must never decrease.
 func (d *Detector) Step(now time.Duration, ev Event) []Alarm {
 	switch ev := ev.(type) {
 	case Look:
-		return d.look(now, ev.Claims)
+		return d.sample(now, ev.Claims)
 	case Datagram:
 		d.receive(now, ev.Network, ev.Message)
 	case Members:
@@ -158,7 +158,7 @@ func (d *Detector) Step(now time.Duration, ev Event) []Alarm {
 	return nil
 }
 
-// Alarms returns those that are not acknowledged, by their id.
+// Alarms returns the unacknowledged alarms, sorted by ID.
 func (d *Detector) Alarms() []Alarm {
 	all := make([]Alarm, 0, len(d.alarms))
 	for _, a := range d.alarms {
@@ -168,10 +168,10 @@ func (d *Detector) Alarms() []Alarm {
 	return all
 }
 
-// Counters returns what was counted so far.
+// Counters returns the current counters.
 func (d *Detector) Counters() Counters { return d.counters }
 
-// Echo is what the next message to a member has to carry.
+// Echo returns the echo for the next message to a member.
 func (d *Detector) Echo(to string) Echo {
 	if p := d.peers[to]; p != nil {
 		return p.echo
@@ -179,14 +179,14 @@ func (d *Detector) Echo(to string) Echo {
 	return Echo{}
 }
 
-// Silence says how long a member has been silent; ok is false for this node and for whoever is no member. Time that this
-// node slept through does not count.
+// SinceHeard returns the time since a member's last message; ok is false for this node and for non-members. Time during
+// which this node was paused does not count.
 func (d *Detector) Silence(now time.Duration, node string) (s Silence, ok bool) {
 	p := d.peers[node]
 	if p == nil {
 		return Silence{}, false
 	}
-	now = min(now, d.looked+Gap)
+	now = min(now, d.sampled+Gap)
 	since := func(heard time.Duration) time.Duration { return max(0, now-max(heard, d.awake)) }
 	for n := range p.heard {
 		s.Networks[n] = since(p.heard[n])
@@ -214,15 +214,15 @@ func (d *Detector) setMembers(now time.Duration, names []string) {
 	}
 }
 
-func (d *Detector) look(now time.Duration, own []Claim) []Alarm {
-	if now-d.looked > Gap {
+func (d *Detector) sample(now time.Duration, own []Claim) []Alarm {
+	if now-d.sampled > Gap {
 		d.awake = now
 	}
-	d.looked = now
+	d.sampled = now
 	if now-d.pruned > window {
 		d.prune(now)
 	}
-	d.takeIn(now, d.self, own)
+	d.addClaims(now, d.self, own)
 	return d.confirm(now)
 }
 
@@ -232,7 +232,7 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 		d.counters.Foreign++
 		return
 	}
-	p.noteEcho(now, m)
+	p.updateEcho(now, m)
 	fresh := m.Echo.Boot == d.boot && m.Echo.Sent <= now
 	switch {
 	case m.Boot != p.boot && (!fresh || m.Echo.Sent < d.began || m.Echo.Sent <= p.echoed):
@@ -251,50 +251,50 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 	}
 	d.counters.Accepted++
 	if now-p.last() > Gap || !p.ever {
-		p.again, p.located = now, false
+		p.resumedAt, p.synced = now, false
 	}
 	p.seq[network], p.heard[network], p.ever = m.Seq, now, true
 	p.sent = max(p.sent, m.Sent)
 	if fresh {
 		p.echoed = max(p.echoed, m.Echo.Sent)
-		if !p.located && m.Echo.Sent >= p.again {
-			p.located = true
+		if !p.synced && m.Echo.Sent >= p.resumedAt {
+			p.synced = true
 			if !p.offset.resume(now) {
 				p.floor = now
 			}
 		}
 	}
-	if p.located {
-		d.locate(now, p, m, fresh)
+	if p.synced {
+		d.boundOffset(now, p, m, fresh)
 	}
 	if m.Seq == p.claimed {
 		return // the other network was faster
 	}
 	p.claimed = m.Seq
-	d.takeIn(now, m.From, m.Claims)
+	d.addClaims(now, m.From, m.Claims)
 }
 
-// noteEcho notes the newest message of the sender. Another boot is only told of after the present one
-// fell silent for two beats: recordings of an old one must not come in between.
-func (p *peer) noteEcho(now time.Duration, m Message) {
+// updateEcho records the sender's newest message. It switches to another boot only after two heartbeats without a
+// message from the current one, so that replays of an old boot cannot interfere.
+func (p *peer) updateEcho(now time.Duration, m Message) {
 	if m.Boot == p.echo.Boot && m.Sent > p.echo.Sent || m.Boot != p.echo.Boot && now-p.echo.Arrived > 2*Beat || p.echo.Boot == "" {
 		p.echo = Echo{Boot: m.Boot, Sent: m.Sent, Arrived: now}
 	}
 }
 
-// locate bounds where the sender's clock stands.
-func (d *Detector) locate(now time.Duration, p *peer, m Message, fresh bool) {
+// boundOffset narrows the bounds on the sender's clock offset.
+func (d *Detector) boundOffset(now time.Duration, p *peer, m Message, fresh bool) {
 	b := bounds{lo: math.MinInt64, hi: now - m.Sent}
 	if fresh && now-m.Echo.Sent <= 2*window {
 		b.lo = m.Echo.Sent - m.Echo.Arrived
 	}
-	if !p.offset.note(now, b) {
+	if !p.offset.add(now, b) {
 		d.counters.ClockBreaks++
 		p.floor = now
 	}
 }
 
-// forget drops what a node claimed.
+// forget drops a node's claims.
 func (d *Detector) forget(node string) {
 	for id, runs := range d.guests {
 		d.keep(id, slices.DeleteFunc(runs, func(r *run) bool { return r.node == node }))
@@ -309,7 +309,7 @@ func (d *Detector) keep(id model.VMID, runs []*run) {
 	d.guests[id] = runs
 }
 
-// prune drops what is too old to be compared with anything that is yet to come.
+// prune drops the runs that are too old to overlap with any future claim.
 func (d *Detector) prune(now time.Duration) {
 	d.pruned = now
 	for id, runs := range d.guests {
@@ -328,8 +328,8 @@ func (d *Detector) prune(now time.Duration) {
 	}
 }
 
-// takeIn adds a node's claims, or extends what is known of the same runs, and looks at each for a second one.
-func (d *Detector) takeIn(now time.Duration, node string, claims []Claim) {
+// addClaims adds a node's claims or extends known runs, and compares each with other nodes' runs of that guest.
+func (d *Detector) addClaims(now time.Duration, node string, claims []Claim) {
 	for _, c := range claims {
 		runs := d.guests[c.VMID]
 		i := slices.IndexFunc(runs, func(r *run) bool { return r.node == node && r.same(c) })
@@ -348,20 +348,20 @@ func (d *Detector) takeIn(now time.Duration, node string, claims []Claim) {
 	}
 }
 
-// clock bounds the offset of a node's clock, drift included; ok is false while there is no bound.
+// clock returns the bounds on a node's clock offset, including drift; ok is false while there are none.
 func (d *Detector) clock(node string) (b bounds, ok bool) {
 	if node == d.self {
 		return bounds{}, true
 	}
 	p := d.peers[node]
-	if p == nil || !p.located || !p.offset.get().known() {
+	if p == nil || !p.synced || !p.offset.get().known() {
 		return bounds{}, false
 	}
 	b = p.offset.get()
 	return bounds{lo: b.lo - slack, hi: b.hi + slack}, true
 }
 
-// since is where a run is taken to begin, on the clock of its node: never so long ago that the drift is more than slack.
+// since returns a run's start on its node's clock, clamped to horizon so that the drift stays within slack.
 func (d *Detector) since(r *run) time.Duration {
 	p := d.peers[r.node]
 	if p == nil {
@@ -370,7 +370,7 @@ func (d *Detector) since(r *run) time.Duration {
 	return max(r.Since, p.sent-horizon)
 }
 
-// floor is the instant, here, before which nothing of two nodes is compared.
+// floor returns the local time before which the runs of two nodes are not compared.
 func (d *Detector) floor(key pair) time.Duration {
 	floor := max(d.began, d.acked[key])
 	for _, node := range []string{key.a, key.b} {
@@ -381,7 +381,7 @@ func (d *Detector) floor(key pair) time.Duration {
 	return floor
 }
 
-// compare suspects a double run if two runs of a guest overlapped for certain, after what was acknowledged.
+// compare records a suspicion if two runs of a guest certainly overlapped after the last acknowledgement.
 func (d *Detector) compare(now time.Duration, x, y *run) {
 	if x.node > y.node {
 		x, y = y, x
@@ -399,7 +399,7 @@ func (d *Detector) compare(now time.Duration, x, y *run) {
 	}
 }
 
-// judge says whether two runs of a guest, by the name of their nodes, overlapped for certain, and how.
+// judge returns an alarm if two runs of a guest, sorted by node name, certainly overlapped.
 func (d *Detector) judge(x, y *run) (Alarm, bool) {
 	bx, okx := d.clock(x.node)
 	by, oky := d.clock(y.node)
@@ -415,7 +415,7 @@ func (d *Detector) judge(x, y *run) (Alarm, bool) {
 	return a, true
 }
 
-// confirm turns the suspicions that are old enough into alarms, if they still stand.
+// confirm raises alarms for the suspicions that are old enough and still hold.
 func (d *Detector) confirm(now time.Duration) []Alarm {
 	var raised []Alarm
 	for key, s := range d.suspicions {
@@ -438,7 +438,7 @@ func (d *Detector) confirm(now time.Duration) []Alarm {
 	return raised
 }
 
-// found raises the alarm about what this node came upon, unless there is one about the two nodes.
+// found raises an alarm for a stray process, unless there is one for that guest and the two nodes.
 func (d *Detector) found(now time.Duration, f Found) []Alarm {
 	key := pairOf(f.VMID, d.self, f.Owner)
 	if d.alarms[key] != nil {
@@ -464,7 +464,7 @@ func alarmID(now time.Duration, key pair) string {
 	return fmt.Sprintf("%d-%s-%s-%d", key.vmid, key.a, key.b, now.Milliseconds())
 }
 
-// renew takes over later evidence of the same double run.
+// renew updates the alarm with later evidence.
 func (a *Alarm) renew(now time.Duration, later Alarm) {
 	if later.Last <= a.Last {
 		return
@@ -474,8 +474,8 @@ func (a *Alarm) renew(now time.Duration, later Alarm) {
 	a.describe(now)
 }
 
-// overlap is the time that x and y both ran for certain. It is a concave function of where the two clocks
-// stand, so its least value is at a corner of their bounds.
+// overlap returns the time for which x and y certainly both ran. That is a concave function of the two clock offsets,
+// so its minimum is at a corner of their bounds.
 func (d *Detector) overlap(x, y *run, bx, by bounds, floor time.Duration) time.Duration {
 	least := time.Duration(math.MaxInt64)
 	for _, ox := range []time.Duration{bx.lo, bx.hi} {

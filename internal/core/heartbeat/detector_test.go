@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// dialogue is n1's detector and what n2 and n3 say to it. All clocks show the same, and datagrams take no time.
+// dialogue feeds n1's detector with messages from n2 and n3. All clocks agree, and datagrams take no time.
 type dialogue struct {
 	t   *testing.T
 	d   *heartbeat.Detector
@@ -26,7 +26,7 @@ func newDialogue(t *testing.T, alarms ...heartbeat.Alarm) *dialogue {
 	return g
 }
 
-// message is one from a node whose answer to n1's last message was quick.
+// message returns a message that promptly echoes n1's last one.
 func (g *dialogue) message(from string, claims ...heartbeat.Claim) heartbeat.Message {
 	g.seq++
 	return heartbeat.Message{
@@ -39,7 +39,7 @@ func (g *dialogue) hear(m heartbeat.Message) {
 	g.d.Step(g.now, heartbeat.Datagram{Network: m.Network, Message: m})
 }
 
-// pass lets time pass, in which n1 looks at its guests.
+// pass advances time while n1 samples its guests.
 func (g *dialogue) pass(d time.Duration, own ...heartbeat.Claim) []heartbeat.Alarm {
 	var raised []heartbeat.Alarm
 	for end := g.now + d; g.now < end; {
@@ -82,7 +82,7 @@ func TestSilenceIsCountedPerNetworkAndOnlyWhileAwake(t *testing.T) {
 			t.Errorf("%s has a silence", name)
 		}
 	}
-	g.now += 60 * sec // this node sleeps
+	g.now += 60 * sec // this node is paused
 	if got, _ := g.d.Silence(g.now, "n2"); got.Any > sec+heartbeat.Gap {
 		t.Errorf("just awake: n2 was silent for %v, which this node did not see", got.Any)
 	}
@@ -96,9 +96,9 @@ func TestForeignStaleAndUnprovedDatagramsAreDroppedAndCounted(t *testing.T) {
 	g := newDialogue(t)
 	first := g.message("n2")
 	first.Echo = heartbeat.Echo{}
-	g.hear(first) // says hello
+	g.hear(first) // first contact
 	early := g.message("n2")
-	early.Echo.Sent = 99 * sec // what an earlier life of n1's agent sent
+	early.Echo.Sent = 99 * sec // sent by an earlier agent of n1
 	g.hear(early)
 	future := g.message("n2")
 	future.Echo.Sent = 101 * sec
@@ -123,7 +123,7 @@ func TestForeignStaleAndUnprovedDatagramsAreDroppedAndCounted(t *testing.T) {
 	wrong.To = "n3"
 	g.hear(wrong)
 	wrong = g.message("n2")
-	g.d.Step(g.now, heartbeat.Datagram{Network: heartbeat.Cluster, Message: wrong}) // made for the other network
+	g.d.Step(g.now, heartbeat.Datagram{Network: heartbeat.Cluster, Message: wrong}) // meant for the other network
 	g.counters(heartbeat.Counters{Unconfirmed: 3, Boots: 1, Accepted: 2, Stale: 1, Foreign: 4})
 }
 
@@ -152,7 +152,7 @@ func TestARecordingOfAnOldBootNeitherCountsNorDisturbs(t *testing.T) {
 	}
 }
 
-// confirmed is after how long a suspicion is an alarm.
+// confirmed is the time after which a suspicion becomes an alarm.
 const confirmed = heartbeat.Confirm + heartbeat.SampleEvery
 
 // doubleRun makes n2 and n3 claim guest 100 for three seconds until a while ago.
@@ -160,7 +160,7 @@ func (g *dialogue) doubleRun() []heartbeat.Alarm {
 	g.hear(g.message("n2"))
 	g.hear(g.message("n3"))
 	g.pass(3 * sec)
-	g.hear(g.message("n2")) // they are silent so long that their clocks must be found anew
+	g.hear(g.message("n2")) // after so long a gap, their clock offsets must be bounded again
 	g.hear(g.message("n3"))
 	g.pass(heartbeat.SampleEvery)
 	g.hear(g.message("n2", claim(g.now-3*sec, g.now)))
@@ -339,7 +339,7 @@ func TestASuspicionThatDoesNotStandRaisesNoAlarm(t *testing.T) {
 	g.pass(heartbeat.SampleEvery, claim(g.now-sec, g.now))
 	g.hear(g.message("n2", claim(g.now-sec-heartbeat.SampleEvery, g.now))) // suspected
 	m := g.message("n2")
-	m.Sent, m.Echo.Arrived = m.Sent+30*sec, m.Echo.Arrived+30*sec // its clock is elsewhere
+	m.Sent, m.Echo.Arrived = m.Sent+30*sec, m.Echo.Arrived+30*sec // its clock has jumped
 	g.hear(m)
 	if raised := g.pass(2 * sec); raised != nil || g.d.Counters().ClockBreaks == 0 {
 		t.Errorf("alarms %v, counters %+v", raised, g.d.Counters())

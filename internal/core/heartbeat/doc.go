@@ -1,17 +1,17 @@
-// Package heartbeat finds guests that run on two nodes at once, and knows how long
-// each node has been silent. It is the thinking half: what the nodes tell each other, and what follows from it.
+// Package heartbeat detects guests that run on two nodes at once, and tracks the time since each node's last heartbeat.
+// It defines the messages and their evaluation; internal/ha/heartbeat sends and receives them.
 //
-// It is pure: it reads no clock, opens no socket and starts no goroutine. All times are durations on the
-// CLOCK_BOOTTIME of some node; whose is said at each field. Times of two nodes are compared only through the bounds
-// that an exchange of datagrams puts on the distance of their clocks (offset.go); wall clocks play no part. It
-// does not decide what is done about a double run: that is a person's.
+// It is pure: it reads no clock, opens no socket and starts no goroutine. All times are durations on some node's
+// CLOCK_BOOTTIME, and each field says whose. Times of two nodes are compared only through the bounds that exchanged
+// datagrams put on their clock offset (offset.go). Wall clocks are not used. Reacting to an alarm is left to the
+// operator.
 //
 // Invariants:
-//   - an alarm is raised only if, wherever within those bounds the other clocks stand, both nodes ran the guest for longer
-//     than [Tolerance] at the same time;
-//   - nothing is concluded from what was not said: a lost datagram, a missing guest or a silent node never is evidence;
-//   - what a datagram says is used only if it was made after this node began to listen, and once.
+//   - An alarm for an overlap is raised only if, for all clock offsets within the bounds, both nodes ran the guest at
+//     the same time for longer than [Tolerance].
+//   - Absence is never evidence: nothing follows from a lost datagram, a missing guest or an unresponsive node.
+//   - A datagram is used at most once, and only if it was sent after this node began to listen.
 //
-// Start reading with DESIGN.md beside internal/ha/heartbeat, then [Claim], [Recorder] (what a node says of itself) and
-// [Detector] (what it makes of what the others say).
+// Start reading with internal/ha/heartbeat/DESIGN.md, then [Claim], [Recorder] (this node's claims) and [Detector] (the
+// comparison with other nodes' claims).
 package heartbeat

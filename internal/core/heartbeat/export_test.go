@@ -1,6 +1,6 @@
 package heartbeat
 
-// Sign signs any bytes, as somebody could who has the key.
+// Sign signs arbitrary bytes, as any holder of the key could.
 func Sign(b []byte, k Key) []byte { return sign(b, k) }
 
 // Runs counts the runs that are remembered.

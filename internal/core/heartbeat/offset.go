@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// window is the time after which the bounds on a clock begin to be forgotten; they are twice as old at most. In ten seconds
-// some forty datagrams arrive, the fastest of which gives the bound.
+// window is the period after which clock bounds begin to expire; none is older than two windows. About forty datagrams
+// arrive in ten seconds, and the fastest gives the bound.
 const window = Keep / 2
 
-// bounds hold the offset of a clock: a sender's time plus the offset is this node's.
+// bounds enclose a clock offset. A sender's time plus the offset is this node's time.
 type bounds struct{ lo, hi time.Duration }
 
 func unbounded() bounds { return bounds{lo: math.MinInt64, hi: math.MaxInt64} }
@@ -19,7 +19,7 @@ func (b bounds) known() bool { return b.lo != math.MinInt64 && b.hi != math.MaxI
 
 func (b bounds) and(o bounds) bounds { return bounds{lo: max(b.lo, o.lo), hi: min(b.hi, o.hi)} }
 
-// widen allows for d more on both sides.
+// widen extends both bounds by d.
 func (b bounds) widen(d time.Duration) bounds {
 	if b.lo != math.MinInt64 {
 		b.lo -= d
@@ -30,29 +30,28 @@ func (b bounds) widen(d time.Duration) bounds {
 	return b
 }
 
-// impossible reports whether no clock that drifts within its limits can be there.
+// impossible reports whether the bounds contradict each other by more than drift can explain.
 func (b bounds) impossible() bool { return b.known() && b.lo-slack > b.hi+slack }
 
 // offset keeps the tightest bounds of the last one to two windows.
 //
-// A message that was sent at s and arrived at r took no negative time, so the offset is at most r - s. A message of this node's, sent
-// at s and arrived there at r, took none either, so it is at least s - r. Delays, queues and sleeps on
-// either side make bounds wider and never wrong.
+// Transit times are not negative. So a peer's message sent at s and received here at r shows that the offset is at most
+// r - s. This node's message sent at s and received there at r shows that it is at least s - r. Delays, queues and
+// pauses on either side widen the bounds, but never make them wrong.
 type offset struct {
 	now, old bounds
-	turned   time.Duration
+	rotated  time.Duration
 }
 
 func newOffset(at time.Duration) offset {
-	return offset{now: unbounded(), old: unbounded(), turned: at}
+	return offset{now: unbounded(), old: unbounded(), rotated: at}
 }
 
-// note takes in a bound. It reports false, and begins anew with what b says of the upper side, if
-// the bounds contradict each other: one of the two clocks stood still or jumped. What was before
-// cannot be placed any more.
-func (o *offset) note(at time.Duration, b bounds) bool {
-	if at-o.turned > window {
-		o.old, o.now, o.turned = o.now, unbounded(), at
+// add applies new bounds. If they contradict the known ones, one of the two clocks has stopped or jumped, and earlier
+// times can no longer be converted. add then starts over with the upper bound of b, and returns false.
+func (o *offset) add(at time.Duration, b bounds) bool {
+	if at-o.rotated > window {
+		o.old, o.now, o.rotated = o.now, unbounded(), at
 	}
 	o.now = o.now.and(b)
 	if !o.get().impossible() {
@@ -63,10 +62,10 @@ func (o *offset) note(at time.Duration, b bounds) bool {
 	return false
 }
 
-// resume begins anew after a silence, however long: what was known before it is kept, made wider by the drift, so that the next bounds
-// show whether a clock stood still meanwhile. It reports false if nothing was known.
+// resume starts a new window after a gap of any length. It keeps the old bounds, widened by the drift, so that new ones
+// reveal whether a clock stopped meanwhile. It returns false if there were no bounds.
 func (o *offset) resume(at time.Duration) bool {
-	o.old, o.now, o.turned = o.get().widen(drift(at-o.turned)), unbounded(), at
+	o.old, o.now, o.rotated = o.get().widen(drift(at-o.rotated)), unbounded(), at
 	return o.old.known()
 }
 

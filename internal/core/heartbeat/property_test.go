@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// seeds is how many worlds each property is tried in; 100 are some 5 s together.
+// seeds is the number of random worlds per property; 100 take about 5 s in total.
 var seeds = flag.Uint64("seeds", 100, "how many random worlds to try")
 
 func TestNoAlarmWhereAGuestNeverRanTwice(t *testing.T) {
@@ -21,14 +21,14 @@ func TestNoAlarmWhereAGuestNeverRanTwice(t *testing.T) {
 		w := newWorld(t, seed, 2+rng.IntN(3), anyNetwork(rng))
 		if rng.IntN(4) == 0 {
 			from, to := w.machines[0].name, w.machines[1].name
-			w.net.cut = oneWay(from, to, 20*sec, 50*sec)
+			w.net.partition = oneWay(from, to, 20*sec, 50*sec)
 		}
-		w.liveLawfully(rng, 100, 80*sec, rng.IntN(2) == 0)
-		w.liveLawfully(rng, 101, 80*sec, false)
+		w.moveWithoutOverlap(rng, 100, 80*sec, rng.IntN(2) == 0)
+		w.moveWithoutOverlap(rng, 101, 80*sec, false)
 		w.addFillers(rng)
 		w.run(100 * sec)
 		if raised := w.raised(); len(raised) > 0 {
-			t.Fatalf("seed %d: %d alarms, the first: %s\ntruth: %+v", seed, len(raised), raised[0], w.truths[:min(20, len(w.truths))])
+			t.Fatalf("seed %d: %d alarms, the first: %s\ntruth: %+v", seed, len(raised), raised[0], w.actualRuns[:min(20, len(w.actualRuns))])
 		}
 	}
 }
@@ -42,20 +42,20 @@ func TestEachOverlapOfTwoSecondsRaisesAnAlarm(t *testing.T) {
 		start := 10*sec + time.Duration(rng.Int64N(int64(10*sec)))
 		before := time.Duration(rng.Int64N(int64(9*sec))) * time.Duration(rng.IntN(2))
 		after := time.Duration(rng.Int64N(int64(9*sec))) * time.Duration(rng.IntN(2))
-		a := truth{node: "n1", vmid: 100, from: start - before, to: start + both, revision: 5}
-		b := truth{node: "n2", vmid: 100, from: start, to: start + both + after, revision: int64(5 + rng.IntN(2))}
+		a := actualRun{node: "n1", vmid: 100, from: start - before, to: start + both, revision: 5}
+		b := actualRun{node: "n2", vmid: 100, from: start, to: start + both + after, revision: int64(5 + rng.IntN(2))}
 		if rng.IntN(3) == 0 { // one within the other
 			a.to, b.to = b.to, a.to
 		}
 		if rng.IntN(2) == 0 {
 			a.node, b.node = b.node, a.node
 		}
-		w.truths = append(w.truths, a, b)
+		w.actualRuns = append(w.actualRuns, a, b)
 		w.addFillers(rng)
 		w.run(60 * sec)
 		raised := w.raised()
 		if len(raised) == 0 {
-			t.Fatalf("seed %d: no alarm; network %+v, truth: %+v", seed, w.net, w.truths[:2])
+			t.Fatalf("seed %d: no alarm; network %+v, truth: %+v", seed, w.net, w.actualRuns[:2])
 		}
 		for _, alarms := range w.alarms {
 			for _, al := range alarms {
@@ -67,40 +67,40 @@ func TestEachOverlapOfTwoSecondsRaisesAnAlarm(t *testing.T) {
 	}
 }
 
-// liveLawfully lets a guest move from node to node: by migrations with hardly a gap, by stops and starts, and
-// by failovers from nodes that sleep, whose guest goes on for an instant when they wake.
-func (w *world) liveLawfully(rng *rand.Rand, vmid model.VMID, until time.Duration, crashes bool) {
+// moveWithoutOverlap moves a guest from node to node: by migrations with almost no gap, by stops and starts, and by
+// failovers from paused nodes, where the guest runs for an instant when they resume.
+func (w *world) moveWithoutOverlap(rng *rand.Rand, vmid model.VMID, until time.Duration, crashes bool) {
 	at, node, revision := 5*sec, rng.IntN(len(w.machines)), int64(10)
 	for at < until {
-		r := truth{
+		r := actualRun{
 			node: w.machines[node].name, vmid: vmid, from: at, to: at + 300*ms + time.Duration(rng.Int64N(int64(15*sec))),
 			lag: time.Duration(rng.Int64N(int64(300 * ms))), revision: revision,
 		}
 		m := w.machines[node]
 		gap := time.Duration(rng.Int64N(int64(50 * ms)))
 		switch {
-		case crashes && len(m.sleeps) == 0 && rng.IntN(3) == 0:
-			asleep := sleep{from: r.to, to: r.to + 5*sec + time.Duration(rng.Int64N(int64(40*sec))), stops: rng.IntN(3) == 0}
-			m.sleeps = append(m.sleeps, asleep)
-			r.to = asleep.to // the agent believes in it until it wakes, and lag more
+		case crashes && len(m.pauses) == 0 && rng.IntN(3) == 0:
+			asleep := pause{from: r.to, to: r.to + 5*sec + time.Duration(rng.Int64N(int64(40*sec))), stops: rng.IntN(3) == 0}
+			m.pauses = append(m.pauses, asleep)
+			r.to = asleep.to // the agent reports it as running until lag after the pause
 			gap = asleep.from + 10*sec + 520*ms - asleep.to
 			if asleep.to-asleep.from < 11*sec {
-				gap = 0 // it woke before anybody took over, and goes on elsewhere by a migration
+				gap = 0 // the node resumed before a takeover, so the guest migrates
 			}
 		case rng.IntN(3) == 0:
 			gap += time.Duration(rng.Int64N(int64(3 * sec)))
 		}
-		w.truths = append(w.truths, r)
+		w.actualRuns = append(w.actualRuns, r)
 		at, revision = r.to+gap, revision+1
 		node = w.awakeNode(rng, node, at)
 	}
 }
 
-// awakeNode picks another node that is awake, or the same one.
+// awakeNode picks another node that is not paused, or else the same one.
 func (w *world) awakeNode(rng *rand.Rand, than int, at time.Duration) int {
 	i := (than + 1 + rng.IntN(len(w.machines)-1)) % len(w.machines)
 	for range w.machines {
-		if m := w.machines[i]; m.awakeAt(at) == at && len(m.sleeps) == 0 {
+		if m := w.machines[i]; m.awakeAt(at) == at && len(m.pauses) == 0 {
 			return i
 		}
 		i = (i + 1) % len(w.machines)
@@ -108,19 +108,19 @@ func (w *world) awakeNode(rng *rand.Rand, than int, at time.Duration) int {
 	return i
 }
 
-// addFillers gives each node so many other guests that not all fit into a datagram.
+// addFillers gives each node more guests than fit into a datagram.
 func (w *world) addFillers(rng *rand.Rand) {
 	if rng.IntN(3) > 0 {
 		return
 	}
 	for i, m := range w.machines {
 		for n := range rng.IntN(200) {
-			w.truths = append(w.truths, truth{node: m.name, vmid: model.VMID(1000*(i+1) + n), to: 1000 * sec, revision: 3})
+			w.actualRuns = append(w.actualRuns, actualRun{node: m.name, vmid: model.VMID(1000*(i+1) + n), to: 1000 * sec, revision: 3})
 		}
 	}
 }
 
-// oneWay loses everything from one node to another for a time.
+// oneWay drops everything from one node to another for a time.
 func oneWay(from, to string, begin, end time.Duration) func(time.Duration, string, string, heartbeat.Network) bool {
 	return func(t time.Duration, f, o string, _ heartbeat.Network) bool {
 		return f == from && o == to && t >= begin && t < end

@@ -8,31 +8,32 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// steadyRoom is the part of a datagram that is kept for runs that did not change lately, so that they have their turn however
-// much changes.
-const steadyRoom = claimRoom / 4
+// steadyBytes is the part of a datagram reserved for unchanged runs, so that they are announced however many others
+// change.
+const steadyBytes = claimBytes / 4
 
-// Recorder turns looks at a node's guests into claims. It is not safe for concurrent use; the zero value has seen nothing.
+// Recorder turns samples of a node's running guests into claims. The zero value is ready. It is not safe for concurrent
+// use.
 type Recorder struct {
-	sampled time.Duration // the last look; 0 before the first
+	sampled time.Duration // time of the last sample; 0 before the first
 	runs    []*ownRun
 	beat    uint64
 }
 
 type ownRun struct {
 	Claim
-	given time.Duration // Since as the caller said it
-	told  uint64        // the last beat that told it
+	given     time.Duration // Since as the caller gave it
+	announced uint64        // the last heartbeat that included it
 }
 
-// Sample takes in which guests run. at is when the question was asked, on the node's clock, not when the answer came: a
-// node that sleeps in between must not claim what it did after it. A guest whose Since is later waits for the next look.
-// A Since from before the last look at which the guest did not run is not believed.
+// Sample records which guests are running. at must be the time of the query on the node's clock, not of its response,
+// so that a node that is paused in between claims too little rather than too much. A guest whose Since is after at
+// waits for the next sample. A new run never starts before the previous sample.
 func (r *Recorder) Sample(at time.Duration, running []Guest) {
 	at = at.Truncate(time.Millisecond)
 	floor := r.sampled
 	if r.sampled == 0 || at-r.sampled > Gap {
-		floor = at // nobody looked before
+		floor = at // there is no recent sample
 		r.endAll()
 	}
 	seen := make(map[model.VMID]Guest, len(running))
@@ -65,7 +66,7 @@ func newRun(g Guest, at, floor time.Duration) *ownRun {
 	if g.Since == 0 {
 		since = at
 	}
-	since = (since + time.Millisecond - 1).Truncate(time.Millisecond) // never earlier than it was
+	since = (since + time.Millisecond - 1).Truncate(time.Millisecond) // rounded up, to never claim too much
 	return &ownRun{Claim: Claim{VMID: g.VMID, Epoch: g.Epoch, Revision: g.Revision, Since: since, Until: at}, given: g.Since}
 }
 
@@ -75,10 +76,10 @@ func (r *Recorder) endAll() {
 	}
 }
 
-// Sampled is when Sample was last called.
+// Sampled returns the time of the last sample.
 func (r *Recorder) Sampled() time.Duration { return r.sampled }
 
-// All returns every claim, ended ones too, in no order.
+// All returns all claims, including ended ones, in no particular order.
 func (r *Recorder) All() []Claim {
 	claims := make([]Claim, len(r.runs))
 	for i, run := range r.runs {
@@ -87,29 +88,29 @@ func (r *Recorder) All() []Claim {
 	return claims
 }
 
-// Beat returns the claims for the next message to everybody, as many as fit into a datagram: first the runs that began or
-// ended within Keep, then the others, of each those that waited longest.
+// Beat returns the claims for the next heartbeat, as many as fit into a datagram. Runs that began or ended within Keep
+// come first, and within each group those that have waited longest.
 func (r *Recorder) Beat() []Claim {
 	r.beat++
 	slices.SortFunc(r.runs, func(a, b *ownRun) int {
-		return cmp.Or(cmp.Compare(a.told, b.told), cmp.Compare(a.VMID, b.VMID), cmp.Compare(a.Since, b.Since))
+		return cmp.Or(cmp.Compare(a.announced, b.announced), cmp.Compare(a.VMID, b.VMID), cmp.Compare(a.Since, b.Since))
 	})
 	var claims []Claim
-	room := claimRoom
-	tell := func(changed bool, leave int) {
+	free := claimBytes
+	add := func(changed bool, leave int) {
 		for _, run := range r.runs {
 			size := claimSize(run.Claim, r.sampled)
-			if run.told == r.beat || r.changed(run) != changed || room-size < leave {
+			if run.announced == r.beat || r.changed(run) != changed || free-size < leave {
 				continue
 			}
-			room -= size
+			free -= size
 			claims = append(claims, run.Claim)
-			run.told = r.beat
+			run.announced = r.beat
 		}
 	}
-	tell(true, steadyRoom)
-	tell(false, 0)
-	tell(true, 0)
+	add(true, steadyBytes)
+	add(false, 0)
+	add(true, 0)
 	return claims
 }
 

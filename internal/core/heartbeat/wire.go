@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// MaxDatagram is the size of the largest datagram in bytes: it passes every link that carries IPv6 (1280), whole, with its headers.
+// MaxDatagram is the maximum datagram size in bytes. With headers, it fits IPv6's minimum MTU of 1280.
 const MaxDatagram = 1200
 
 const (
@@ -20,27 +20,27 @@ const (
 	maxBoot = 36 // a UUID as text
 	macSize = sha256.Size
 	// maxHeader: magic, key, network, six numbers, count, two names and two boot ids with their lengths.
-	maxHeader = len(magic) + 4 + 1 + 6*8 + 2 + 2*(1+maxName) + 2*(1+maxBoot)
-	claimRoom = MaxDatagram - maxHeader - macSize
+	maxHeader  = len(magic) + 4 + 1 + 6*8 + 2 + 2*(1+maxName) + 2*(1+maxBoot)
+	claimBytes = MaxDatagram - maxHeader - macSize
 )
 
-// MinSecret is the shortest secret that is accepted, in bytes: that of the hash.
+// MinSecret is the minimum length of a secret in bytes, which is the size of the hash.
 const MinSecret = sha256.Size
 
-// Why a datagram was not read.
+// Errors of [Open].
 var (
 	ErrMalformed  = errors.New("malformed heartbeat")
 	ErrUnknownKey = errors.New("signed with an unknown key")
 	ErrForged     = errors.New("invalid signature")
 )
 
-// Key is a secret of the cluster's and its number.
+// Key is a cluster secret and its ID.
 type Key struct {
 	ID     uint32
 	Secret []byte
 }
 
-// Validate refuses names that no datagram can carry. Its errors are model.ErrInvalid.
+// Validate returns model.ErrInvalid for a node name or boot ID that does not fit into a datagram.
 func Validate(node, boot string) error {
 	if err := model.ValidateNodeName(node); err != nil {
 		return err
@@ -51,7 +51,7 @@ func Validate(node, boot string) error {
 	return nil
 }
 
-// Seal encodes and signs a message. Its names must be valid; its claims must be a Recorder's Beat.
+// Seal encodes and signs a message. Its names must be valid, and its claims must come from Recorder.Beat.
 func Seal(m Message, k Key) []byte {
 	b := make([]byte, 0, MaxDatagram)
 	b = append(b, magic...)
@@ -79,7 +79,8 @@ func mac(b []byte, k Key) []byte {
 	return h.Sum(nil)
 }
 
-// appendClaim writes Until as its distance from the last look, which is 0 for what runs. The lowest bit is Ended.
+// appendClaim encodes Until as its distance from the last sample, which is 0 for a running guest. The lowest bit is
+// Ended.
 func appendClaim(b []byte, c Claim, sampled time.Duration) []byte {
 	b = binary.AppendUvarint(b, uint64(c.VMID))
 	b = binary.AppendUvarint(b, c.Epoch)
@@ -135,7 +136,7 @@ func decode(b []byte) (Message, error) {
 	return m, nil
 }
 
-// reader takes a datagram apart. After the end everything is zero and bad is set.
+// reader parses a datagram. Reading past the end returns zeros and sets bad.
 type reader struct {
 	b   []byte
 	bad bool
@@ -161,7 +162,7 @@ func (r *reader) text(most int) string {
 	return string(r.take(n))
 }
 
-// limit is the longest time that is believed, a century: additions of times so short do not overflow.
+// limit is the largest accepted time, a century, so that sums of times cannot overflow.
 const limit = 100 * 365 * 24 * time.Hour
 
 func (r *reader) time() time.Duration { return r.checked(time.Duration(r.word())) }

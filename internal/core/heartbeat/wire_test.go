@@ -100,7 +100,7 @@ func TestNamesThatFitNoDatagramAreRefused(t *testing.T) {
 	}
 }
 
-// guests are n that run since long ago.
+// guests returns n long-running guests.
 func guests(n int, since time.Duration) []heartbeat.Guest {
 	out := make([]heartbeat.Guest, n)
 	for i := range out {
@@ -129,7 +129,7 @@ func TestEachGuestHasItsTurnAndChangesComeAtOnce(t *testing.T) {
 		r.Sample(now, running)
 		return r.Beat()
 	}
-	for range 100 { // the start of all is no news any more
+	for range 100 { // until the starts no longer count as changes
 		look()
 	}
 	said := map[model.VMID]int{}

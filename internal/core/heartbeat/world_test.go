@@ -20,8 +20,8 @@ func secret(id uint32) heartbeat.Key {
 	return heartbeat.Key{ID: id, Secret: []byte(fmt.Sprintf("%032d", id))}
 }
 
-// truth is a run as it really was, in true time. The node's agent goes on believing in it for lag.
-type truth struct {
+// actualRun is a run in true time. The node's agent keeps reporting it for lag after its end.
+type actualRun struct {
 	node     string
 	vmid     model.VMID
 	from, to time.Duration
@@ -29,30 +29,30 @@ type truth struct {
 	revision int64
 }
 
-// sleep is a time in which nothing of a node runs: neither its agent nor its guests. If stops, its clock does not either.
-type sleep struct {
+// pause is a period in which neither a node's agent nor its guests run. If stops is set, its clock stops too.
+type pause struct {
 	from, to time.Duration
 	stops    bool
 }
 
 // machine is a node of the simulated world.
 type machine struct {
-	name     string
-	boot     string
-	offset   time.Duration
-	rate     float64
-	sleeps   []sleep
-	recorder *heartbeat.Recorder
-	detector *heartbeat.Detector
-	seq      uint64
-	looks    int
-	truths   []truth
+	name       string
+	boot       string
+	offset     time.Duration
+	rate       float64
+	pauses     []pause
+	recorder   *heartbeat.Recorder
+	detector   *heartbeat.Detector
+	seq        uint64
+	samples    int
+	actualRuns []actualRun
 }
 
-// clock is what the node's clock shows at a true time.
+// clock returns the node's clock at a true time.
 func (m *machine) clock(t time.Duration) time.Duration {
 	lost := time.Duration(0)
-	for _, s := range m.sleeps {
+	for _, s := range m.pauses {
 		if s.stops && t > s.from {
 			lost += min(t, s.to) - s.from
 		}
@@ -60,9 +60,9 @@ func (m *machine) clock(t time.Duration) time.Duration {
 	return m.offset + time.Duration(float64(t-lost)*m.rate)
 }
 
-// awakeAt is when the node next does something that is due at t.
+// awakeAt returns when the node executes something that is due at t.
 func (m *machine) awakeAt(t time.Duration) time.Duration {
-	for _, s := range m.sleeps {
+	for _, s := range m.pauses {
 		if t >= s.from && t < s.to {
 			return s.to
 		}
@@ -70,33 +70,33 @@ func (m *machine) awakeAt(t time.Duration) time.Duration {
 	return t
 }
 
-// happening is something that is due.
-type happening struct {
+// scheduled is a pending event.
+type scheduled struct {
 	at  time.Duration
 	nth int // keeps those of one instant in order
 	do  func(t time.Duration)
 }
 
-// network is how datagrams fare.
+// network models the delay, loss and duplication of datagrams.
 type network struct {
-	delay time.Duration // each takes a random time up to this
-	least time.Duration // and at least this
+	delay time.Duration // maximum of the random delay
+	least time.Duration // minimum delay
 	loss  float64
 	twice float64
-	// cut says whether a datagram is lost for another reason.
-	cut func(t time.Duration, from, to string, n heartbeat.Network) bool
+	// partition reports whether a datagram is dropped regardless of loss.
+	partition func(t time.Duration, from, to string, n heartbeat.Network) bool
 }
 
 // world is a cluster in true time: nodes with clocks of their own, which exchange sealed datagrams.
 type world struct {
-	t        *testing.T
-	rng      *rand.Rand
-	net      network
-	machines []*machine
-	truths   []truth
-	due      []happening
-	count    int
-	alarms   map[string][]heartbeat.Alarm // by the node that raised them
+	t          *testing.T
+	rng        *rand.Rand
+	net        network
+	machines   []*machine
+	actualRuns []actualRun
+	due        []scheduled
+	count      int
+	alarms     map[string][]heartbeat.Alarm // by the node that raised them
 }
 
 func newWorld(t *testing.T, seed uint64, nodes int, net network) *world {
@@ -119,11 +119,11 @@ func (w *world) upTo(d time.Duration) time.Duration {
 	return time.Duration(w.rng.Int64N(int64(d)))
 }
 
-// at does something at a true time, or when the node wakes up.
+// at schedules do for a true time, or for the end of the node's pause.
 func (w *world) at(m *machine, at time.Duration, do func(t time.Duration)) {
 	w.count++
-	h := happening{at: m.awakeAt(at), nth: w.count, do: do}
-	i, _ := slices.BinarySearchFunc(w.due, h, func(a, b happening) int {
+	h := scheduled{at: m.awakeAt(at), nth: w.count, do: do}
+	i, _ := slices.BinarySearchFunc(w.due, h, func(a, b scheduled) int {
 		if a.at != b.at {
 			return int(a.at - b.at)
 		}
@@ -136,8 +136,8 @@ func (w *world) at(m *machine, at time.Duration, do func(t time.Duration)) {
 func (w *world) run(until time.Duration) {
 	for _, m := range w.machines {
 		w.boot(m, 0)
-		m.truths = slices.DeleteFunc(slices.Clone(w.truths), func(r truth) bool { return r.node != m.name })
-		w.at(m, w.upTo(heartbeat.Beat), func(t time.Duration) { w.look(m, t) })
+		m.actualRuns = slices.DeleteFunc(slices.Clone(w.actualRuns), func(r actualRun) bool { return r.node != m.name })
+		w.at(m, w.upTo(heartbeat.Beat), func(t time.Duration) { w.sample(m, t) })
 	}
 	for len(w.due) > 0 && w.due[0].at < until {
 		h := w.due[0]
@@ -146,7 +146,7 @@ func (w *world) run(until time.Duration) {
 	}
 }
 
-// boot gives a node's agent an empty memory.
+// boot resets the state of a node's agent.
 func (w *world) boot(m *machine, t time.Duration) {
 	now := m.clock(t)
 	m.detector = heartbeat.NewDetector(now, m.name, m.boot, nil)
@@ -159,19 +159,19 @@ func (w *world) boot(m *machine, t time.Duration) {
 	m.detector.Step(now, heartbeat.Members{Names: names})
 }
 
-func (w *world) look(m *machine, t time.Duration) {
+func (w *world) sample(m *machine, t time.Duration) {
 	m.recorder.Sample(m.clock(t), w.running(m, t))
 	w.step(m, t, heartbeat.Look{Claims: m.recorder.All()})
-	if m.looks++; m.looks%2 == 0 {
+	if m.samples++; m.samples%2 == 0 {
 		w.beat(m, t)
 	}
-	w.at(m, t+heartbeat.SampleEvery+w.upTo(5*ms), func(t time.Duration) { w.look(m, t) })
+	w.at(m, t+heartbeat.SampleEvery+w.upTo(5*ms), func(t time.Duration) { w.sample(m, t) })
 }
 
-// running is what the node's agent believes.
+// running returns the guests that the node's agent considers running.
 func (w *world) running(m *machine, t time.Duration) []heartbeat.Guest {
 	var out []heartbeat.Guest
-	for _, r := range m.truths {
+	for _, r := range m.actualRuns {
 		if t >= r.from && t < r.to+r.lag {
 			out = append(out, heartbeat.Guest{VMID: r.vmid, Epoch: 1, Revision: r.revision, Since: m.clock(r.from)})
 		}
@@ -200,7 +200,7 @@ func (w *world) beat(m *machine, t time.Duration) {
 }
 
 func (w *world) send(t time.Duration, from, to *machine, n heartbeat.Network, data []byte) {
-	if w.rng.Float64() < w.net.loss || w.net.cut != nil && w.net.cut(t, from.name, to.name, n) {
+	if w.rng.Float64() < w.net.loss || w.net.partition != nil && w.net.partition(t, from.name, to.name, n) {
 		return
 	}
 	copies := 1
@@ -233,7 +233,7 @@ func (w *world) raised() []string {
 	return out
 }
 
-// anyNetwork draws a network that is slow, lossy, out of order and doubles datagrams, each by a random amount.
+// anyNetwork draws a network with random delay, loss, reordering and duplication.
 func anyNetwork(rng *rand.Rand) network {
 	delay := time.Duration(rng.Int64N(int64(sec))) + ms
 	n := network{delay: delay, loss: 0.3 * rng.Float64(), twice: 0.1 * rng.Float64()}

@@ -1,20 +1,17 @@
-// Package lease is the arithmetic and the state machines that keep two nodes
-// from running one guest: until when a node may run protected guests, when another may take
-// them over, and what the guard does at each instant in between.
+// Package lease contains the timing rules and state machines that keep two nodes from running one guest. They decide
+// until when a node may run protected guests (those under its guard), when another node may take them over, and what
+// the guard does in between.
 //
-// It is pure: it reads no clock, opens no file and starts no goroutine. All
-// times are durations on the CLOCK_BOOTTIME of the machine that asks; times of two machines are
-// never compared. It does not talk to the store, the guard process or the kernel: the agent and internal/ha/guard
-// carry out its actions and tell it what came of them.
+// It is pure: it reads no clock, opens no file and starts no goroutine. All times are durations on the caller's
+// CLOCK_BOOTTIME, and times of different machines are never compared. The agent and internal/ha/guard execute its
+// actions against the store, the guard process and the kernel, and report the results.
 //
 // Invariants:
-//   - a deadline is counted from the time at which a renewal that was committed
-//     was sent, never from the answer;
-//   - a taker counts from the arrival of the last renewal, and longer than the
-//     holder by everything that two clocks may disagree;
-//   - at each instant, either every protected group is confirmed frozen or dead,
-//     or the watchdog resets the machine no later than at the deadline.
+//   - A deadline counts from the time at which a committed renewal was sent, never from the response.
+//   - A node that takes over counts from the arrival of the last renewal, and waits longer than the lease by the
+//     maximum drift between two clocks.
+//   - At every instant, either all protected groups are confirmed frozen or dead, or the watchdog will reset the
+//     machine no later than the deadline.
 //
-// Start reading with [Params], then [Renewer] (a node's own liveness),
-// [Observer] (everybody else's) and [Guard].
+// Start reading with [Params], then [Renewer] (this node's lease), [Observer] (other nodes' leases) and [Guard].
 package lease

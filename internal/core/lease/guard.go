@@ -9,21 +9,21 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// OnDeadline says what the guard does with a group when the lease ends.
+// OnDeadline is what the guard does with a group when the lease expires.
 type OnDeadline string
 
 const (
 	// FreezeGroup freezes the group; it is thawed if the lease is renewed with the same epoch.
 	FreezeGroup OnDeadline = "freeze"
-	// ResetMachine kills the group and resets the machine: for storage on which
-	// writes may still arrive after the process that made them is frozen or dead.
+	// ResetMachine kills the group and resets the machine. It is for storage that can receive late writes after the
+	// writing process is frozen or dead.
 	ResetMachine OnDeadline = "reset"
 )
 
 // Group is a protected guest: a cgroup with a VM's QEMU process, or with a container and its storage daemon.
 type Group struct {
 	Name string `json:"name"`
-	// Cgroup is the directory of the group.
+	// Cgroup is the path of the cgroup directory.
 	Cgroup string `json:"cgroup"`
 	// Epoch is the node's epoch under which the guest was started.
 	Epoch      uint64     `json:"epoch"`
@@ -32,59 +32,60 @@ type Group struct {
 	// is frozen, and counts as frozen or dead only when its sockets can no longer send. A guard that does not know the
 	// field, or cannot block, resets the machine.
 	BlockNetwork bool `json:"block_network,omitempty"`
-	// Pills are the files that tell a frozen group's guard of a newer epoch.
+	// FenceMarkers are the files from which the guard learns of a newer epoch while the group is frozen.
 	Pills []string `json:"pills,omitempty"`
 }
 
 // Resets reports whether the machine is reset for this group when the lease ends.
 func (g Group) Resets() bool { return g.OnDeadline == ResetMachine && !g.BlockNetwork }
 
-// GroupState is where a group is between running and dead.
+// GroupState is the state of a group.
 type GroupState string
 
-// The states of a group. A dead one is no group any more.
+// The states of a group. A group that is confirmed dead is removed.
 const (
 	Running  GroupState = "running"
-	Freezing GroupState = "freezing" // ordered, not confirmed
+	Freezing GroupState = "freezing" // requested, not confirmed
 	Frozen   GroupState = "frozen"   // confirmed
-	Killing  GroupState = "killing"  // ordered, not confirmed; never undone
+	Killing  GroupState = "killing"  // requested, not confirmed; irreversible
 )
 
-// GroupStatus is a group as the guard sees it.
+// GroupStatus is a group and its state.
 type GroupStatus struct {
 	Group
 	State GroupState `json:"state"`
 }
 
-// GuardEvent is what a Guard is told.
+// GuardEvent is an input to a Guard.
 type GuardEvent interface{ isGuardEvent() }
 
-// GuardAction is what a Guard wants done, in the order given. Until Done
-// reports success an action is asked for again, so each must be harmless when repeated.
+// GuardAction is an output of a Guard. Actions must be executed in order and be idempotent, because they are repeated
+// until Done reports success.
 type GuardAction interface{ isGuardAction() }
 
 type (
-	// Renewal says that protected guests of Epoch may run until Deadline. It is refused if
-	// a newer epoch is known, or if the deadline is further away than a lease.
+	// Renewal allows protected guests of Epoch to run until Deadline. It is rejected if a newer epoch is known, or if
+	// the deadline is more than one lease away.
 	Renewal struct {
 		Epoch    uint64
 		Deadline time.Duration
 	}
-	// ProtectGroup puts a group under the guard. It is refused without a valid lease of the
-	// group's epoch. Repeating it changes policy and pills.
+	// ProtectGroup puts a group under the guard. It is rejected without a valid lease of the group's epoch. Repeating
+	// it updates the policy and the fence markers.
 	ProtectGroup struct{ Group Group }
-	// UnprotectGroup takes a group out again, living or not. It is refused unless the
-	// lease is valid, because a frozen guest must not be let loose. A name that is not there is no error.
+	// UnprotectGroup releases a group, whether or not it has processes. It is rejected unless the lease is valid,
+	// because a frozen guest must stay under the guard. An unknown name is not an error.
 	UnprotectGroup struct{ Name string }
-	// FenceOrder says that the node was fenced: everything before Epoch must die, and the lease is over.
+	// FenceOrder reports that the node was fenced: groups of epochs before Epoch must be killed, and a lease of such an
+	// epoch ends.
 	FenceOrder struct{ Epoch uint64 }
-	// PillRead reports that a pill on a shared storage says Epoch.
+	// FenceMarkerRead reports that a fence marker on a shared storage contains Epoch.
 	PillRead struct{ Epoch uint64 }
-	// Done reports what came of the actions; groups are named.
+	// Done reports the results of actions. Groups are identified by name.
 	Done struct {
-		Frozen     []string // the kernel confirms that they are frozen, and blocked if they have BlockNetwork
-		Dead       []string // no process is in them, and none can enter; blocked likewise
-		ThawFailed []string // they are still frozen
+		Frozen     []string // confirmed frozen by the kernel, and blocked if they have BlockNetwork
+		Dead       []string // empty and closed to new processes, and blocked likewise
+		ThawFailed []string // still frozen
 		Fed        bool     // the watchdog was fed just before this event's time
 	}
 )
@@ -92,7 +93,7 @@ type (
 type (
 	// Freeze asks to freeze a group and report whether that is confirmed.
 	Freeze struct{ Group Group }
-	// Thaw asks to let a group run again.
+	// Thaw asks to resume a frozen group.
 	Thaw struct{ Group Group }
 	// Kill asks to kill a group and report when it is dead.
 	Kill struct{ Group Group }
@@ -116,7 +117,7 @@ func (Kill) isGuardAction()   {}
 func (Feed) isGuardAction()   {}
 func (Reset) isGuardAction()  {}
 
-// member is a group and since when it is in its state.
+// member is a group, its state and the time at which it entered that state.
 type member struct {
 	Group
 	state GroupState
@@ -128,40 +129,40 @@ type Guard struct {
 	p        Params
 	watchdog bool
 
-	leased   bool
-	epoch    uint64
-	deadline time.Duration
-	floor    uint64 // the newest epoch heard of from anybody
+	leased      bool
+	epoch       uint64
+	deadline    time.Duration
+	newestEpoch uint64 // the newest epoch seen, from any source
 
 	members []member // sorted by name
 
-	opened   bool          // the watchdog was fed at least once
-	fedAt    time.Duration // no feeding happened after this
-	resetFor string        // why the machine is being reset; once set it stays
-	resetAt  time.Duration // when Reset was last asked for
+	opened      bool          // the watchdog was fed at least once
+	fedAt       time.Duration // no feed happened after this time
+	resetReason string        // why the machine is being reset; never cleared
+	resetAt     time.Duration // when Reset was last requested
 }
 
-// NewGuard starts a guard at now. With watchdog false it runs without one:
-// then a guard that hangs protects nothing. Found are the groups that an earlier guard of this boot protected and that
-// are still there; their deadline is not known, so they are frozen at once and count as unsafe until that is confirmed.
+// NewGuard returns a guard that starts at now. Without a watchdog, a hung guard protects nothing. found are the
+// remaining groups of an earlier guard in this boot. Their deadline is unknown, so they are frozen at once and count as
+// unsafe until the freeze is confirmed.
 func NewGuard(p Params, watchdog bool, now time.Duration, found []Group) Guard {
 	g := Guard{p: p, watchdog: watchdog, fedAt: now}
 	for _, f := range found {
 		g.put(member{Group: f, state: Freezing, since: now})
-		g.floor = max(g.floor, f.Epoch)
+		g.newestEpoch = max(g.newestEpoch, f.Epoch)
 	}
 	return g
 }
 
-// Step tells the guard what happened at now and returns what is to be done. An
-// error means that the event was refused and changed nothing; what time alone demands is done all the same.
+// Step applies an event at now and returns the actions to execute. An error means that the event was rejected and had
+// no effect; actions that are due because of the time are still returned.
 func (g Guard) Step(now time.Duration, ev GuardEvent) (Guard, []GuardAction, error) {
 	next := g.clone()
 	err := next.apply(now, ev)
 	if err != nil {
 		next = g.clone()
 	}
-	actions := next.settle(now)
+	actions := next.reconcile(now)
 	return next, actions, err
 }
 
@@ -176,14 +177,14 @@ func (g Guard) Retime(now time.Duration, p Params) Guard {
 // Params returns the guard's timings.
 func (g Guard) Params() Params { return g.p }
 
-// Next is when Step wants to be called again at the latest. It is before now if a freeze is overdue.
+// Next returns the latest time at which Step must be called again. It is before now if a freeze is overdue.
 func (g Guard) Next(now time.Duration) time.Duration {
-	const confirmPace = 10 * time.Millisecond // how often an unconfirmed freeze or kill is looked at
+	const confirmInterval = 10 * time.Millisecond // for polling an unconfirmed freeze or kill
 	at := now + g.p.feedEvery()
 	for _, m := range g.members {
 		switch m.state {
 		case Freezing, Killing:
-			return now + min(confirmPace, g.p.feedEvery())
+			return now + min(confirmInterval, g.p.feedEvery())
 		case Running:
 			at = min(at, g.freezeAt())
 		case Frozen:
@@ -192,7 +193,7 @@ func (g Guard) Next(now time.Duration) time.Duration {
 	return at
 }
 
-// Pills are the files to be read now: those of groups that are frozen. The paths are sorted.
+// FenceMarkers returns the sorted paths of the markers to read now: those of freezing and frozen groups.
 func (g Guard) Pills() []string {
 	var paths []string
 	for _, m := range g.members {
@@ -213,21 +214,21 @@ func (g Guard) Groups() []GroupStatus {
 	return out
 }
 
-// Lease returns the epoch and the deadline; ok is false before the first renewal and after a fencing.
+// Lease returns the epoch and the deadline; ok is false before the first renewal and after the node was fenced.
 func (g Guard) Lease() (epoch uint64, deadline time.Duration, ok bool) {
 	return g.epoch, g.deadline, g.leased
 }
 
-// Epoch is the newest epoch that the guard heard of.
-func (g Guard) Epoch() uint64 { return g.floor }
+// Epoch returns the newest epoch that the guard has seen.
+func (g Guard) Epoch() uint64 { return g.newestEpoch }
 
-// Clean says whether no group of an epoch before the one given is left.
+// Clean reports whether all groups of earlier epochs are gone.
 func (g Guard) Clean(epoch uint64) bool {
 	return !slices.ContainsFunc(g.members, func(m member) bool { return m.Epoch < epoch })
 }
 
-// Resetting returns why the machine is being reset, "" if it is not.
-func (g Guard) Resetting() string { return g.resetFor }
+// Resetting returns the reason why the machine is being reset, or "".
+func (g Guard) Resetting() string { return g.resetReason }
 
 func (g Guard) clone() Guard {
 	g.members = slices.Clone(g.members)
@@ -254,17 +255,17 @@ func (g *Guard) apply(now time.Duration, ev GuardEvent) error {
 }
 
 func (g *Guard) renewed(now time.Duration, ev Renewal) error {
-	if ev.Epoch < g.floor {
+	if ev.Epoch < g.newestEpoch {
 		return model.Errorf(model.ErrConflict, "lease of epoch %d rejected: this node was fenced in epoch %d",
-			ev.Epoch, g.floor)
+			ev.Epoch, g.newestEpoch)
 	}
 	if ev.Deadline > now+g.p.Lease {
 		return model.Invalidf("deadline", "is %v away, which exceeds the lease duration (%v)",
 			ev.Deadline-now, g.p.Lease)
 	}
 	if !g.leased || ev.Epoch > g.epoch {
-		g.doom(now, ev.Epoch)
-		g.leased, g.epoch, g.floor, g.deadline = true, ev.Epoch, ev.Epoch, ev.Deadline
+		g.killBefore(now, ev.Epoch)
+		g.leased, g.epoch, g.newestEpoch, g.deadline = true, ev.Epoch, ev.Epoch, ev.Deadline
 		return nil
 	}
 	g.deadline = max(g.deadline, ev.Deadline)
@@ -277,9 +278,9 @@ func (g *Guard) protect(now time.Duration, p Group) error {
 		return model.Invalidf("name", "a group name is required")
 	case p.OnDeadline != FreezeGroup && p.OnDeadline != ResetMachine:
 		return model.Invalidf("on_deadline", "unknown action %q; use freeze or reset", p.OnDeadline)
-	case g.resetFor != "":
+	case g.resetReason != "":
 		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: the node is being reset: %s",
-			p.Name, g.resetFor)
+			p.Name, g.resetReason)
 	case g.watchdog && !g.opened:
 		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: the watchdog is not armed yet", p.Name)
 	case !g.leased || now >= g.freezeAt():
@@ -322,17 +323,17 @@ func (g *Guard) unprotect(now time.Duration, name string) error {
 	return nil
 }
 
-// fence ends everything before epoch: groups, and the lease.
+// fence kills the groups and ends the lease of epochs before epoch.
 func (g *Guard) fence(now time.Duration, epoch uint64) {
-	g.doom(now, epoch)
-	g.floor = max(g.floor, epoch)
+	g.killBefore(now, epoch)
+	g.newestEpoch = max(g.newestEpoch, epoch)
 	if g.epoch < epoch {
 		g.leased, g.deadline = false, 0
 	}
 }
 
-// doom condemns every group of an epoch before the one given.
-func (g *Guard) doom(now time.Duration, epoch uint64) {
+// killBefore marks all groups of earlier epochs for killing.
+func (g *Guard) killBefore(now time.Duration, epoch uint64) {
 	for i := range g.members {
 		if g.members[i].Epoch < epoch {
 			g.members[i].enter(Killing, now)
@@ -367,9 +368,9 @@ func (g *Guard) done(now time.Duration, ev Done) {
 	}
 }
 
-// settle brings every group to where it must be at now and says how.
-func (g *Guard) settle(now time.Duration) []GuardAction {
-	g.condemn(now)
+// reconcile moves every group to the state required at now and returns the actions for that.
+func (g *Guard) reconcile(now time.Duration) []GuardAction {
+	g.checkReset(now)
 	var actions []GuardAction
 	run := g.mayRun(now)
 	for i := range g.members {
@@ -385,9 +386,9 @@ func (g *Guard) settle(now time.Duration) []GuardAction {
 			actions = append(actions, Freeze{Group: m.Group})
 		}
 	}
-	if g.resetFor != "" && (g.resetAt == 0 || now >= g.resetAt+g.p.feedEvery()) {
+	if g.resetReason != "" && (g.resetAt == 0 || now >= g.resetAt+g.p.feedEvery()) {
 		g.resetAt = now
-		actions = append(actions, Reset{Reason: g.resetFor})
+		actions = append(actions, Reset{Reason: g.resetReason})
 	}
 	if g.mayFeed(now) && (!g.opened || now >= g.fedAt+g.p.feedEvery()) {
 		g.fedAt = now
@@ -396,9 +397,9 @@ func (g *Guard) settle(now time.Duration) []GuardAction {
 	return actions
 }
 
-// condemn decides on the reset: a group whose storage demands it at the
-// deadline, a freeze or a kill that was not confirmed in time.
-func (g *Guard) condemn(now time.Duration) {
+// checkReset decides to reset the machine if the lease ends for a group that requires a reset, or if a freeze or kill
+// is not confirmed in time.
+func (g *Guard) checkReset(now time.Duration) {
 	for i := range g.members {
 		m := &g.members[i]
 		reason := ""
@@ -417,24 +418,24 @@ func (g *Guard) condemn(now time.Duration) {
 			continue
 		}
 		m.enter(Killing, now)
-		if g.resetFor == "" {
-			g.resetFor = reason
+		if g.resetReason == "" {
+			g.resetReason = reason
 		}
 	}
 }
 
-// freezeAt is when the guard begins to freeze.
+// freezeAt returns the time at which the guard starts to freeze groups.
 func (g *Guard) freezeAt() time.Duration { return g.deadline - g.p.FreezeMargin - g.p.WatchdogSpread }
 
-// mayRun says whether protected groups may run at now: the lease is valid, and a
-// guard that hung from now on would be ended by the watchdog no later than at the deadline.
+// mayRun reports whether protected groups may run at now: the lease is valid, and if the guard hung now, the watchdog
+// would reset the machine no later than the deadline.
 func (g *Guard) mayRun(now time.Duration) bool {
-	return g.leased && now < g.freezeAt() && (!g.watchdog || g.fedAt+g.p.Watchdog <= g.deadline) && g.resetFor == ""
+	return g.leased && now < g.freezeAt() && (!g.watchdog || g.fedAt+g.p.Watchdog <= g.deadline) && g.resetReason == ""
 }
 
-// mayFeed says whether the machine may live for another W from now on, whatever happens to the guard.
+// mayFeed reports whether the machine can safely run for another watchdog timeout, even if the guard fails.
 func (g *Guard) mayFeed(now time.Duration) bool {
-	if !g.watchdog || g.resetFor != "" {
+	if !g.watchdog || g.resetReason != "" {
 		return false
 	}
 	covered := g.leased && now+g.p.Watchdog+g.p.feedSlack() <= g.deadline

@@ -12,21 +12,21 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// world simulates what a Guard acts on: the kernel's cgroups, the watchdog, and
-// a processor that may stop running the guard at any moment.
+// world simulates the environment of a Guard: the kernel's cgroups, the watchdog, and a scheduler that may stall the
+// guard at any time.
 type world struct {
-	now   time.Duration
-	p     lease.Params
-	g     lease.Guard
-	wake  time.Duration // when the guard runs next
-	calm  time.Duration // until then nothing stops the guard: one fault at a time
-	armed bool
-	fed   time.Duration
-	reset bool
+	now          time.Duration
+	p            lease.Params
+	g            lease.Guard
+	wake         time.Duration // when the guard runs next
+	noStallUntil time.Duration // no stall before this time: one fault at a time
+	armed        bool
+	fed          time.Duration
+	reset        bool
 
 	cgroups   map[string]*cgroup
-	permitted map[uint64]time.Duration // until when each epoch may run, as the renewals said
-	stall     func() time.Duration     // how long the guard stands still before an action
+	permitted map[uint64]time.Duration // the deadline that renewals granted to each epoch
+	stall     func() time.Duration     // how long the guard stalls before an action
 	log       []string
 
 	fires        time.Duration // when the watchdog really resets after a feeding; 0 means p.Watchdog
@@ -37,7 +37,7 @@ type world struct {
 type cgroup struct {
 	lease.Group
 	running  bool
-	freezeAt time.Duration // when an ordered freeze takes hold; 0 if none is ordered
+	freezeAt time.Duration // when a requested freeze takes effect; 0 if none is requested
 	dieAt    time.Duration
 	latency  time.Duration // of a freeze or a kill; never if negative
 	kthread  bool          // a kernel thread is in the group, so cgroup.events never reports it frozen
@@ -45,17 +45,17 @@ type cgroup struct {
 	dead     bool
 }
 
-func (w *world) note(format string, args ...any) {
+func (w *world) logf(format string, args ...any) {
 	w.log = append(w.log, fmt.Sprintf("%v ", w.now)+fmt.Sprintf(format, args...))
 }
 
-// advance lets time pass to t, and the kernel and the watchdog do their part at each instant.
+// advance moves time to t, and runs the kernel and the watchdog at each instant.
 func (w *world) advance(t time.Duration) error {
 	for w.now < t && !w.reset {
 		w.now += ms
 		if w.armed && w.now >= w.fed+cmp.Or(w.fires, w.p.Watchdog) {
 			w.reset = true
-			w.note("watchdog")
+			w.logf("watchdog")
 			return nil
 		}
 		for _, c := range w.cgroups {
@@ -110,7 +110,7 @@ func (w *world) do(a lease.GuardAction, done *lease.Done) (progress bool, err er
 		w.armed, w.fed, done.Fed = true, w.now, true
 		return true, nil
 	case lease.Reset:
-		w.note("reset: %s", a.Reason)
+		w.logf("reset: %s", a.Reason)
 		if w.orderlyReset {
 			w.armed = false
 			break
@@ -150,7 +150,7 @@ func (w *world) do(a lease.GuardAction, done *lease.Done) (progress bool, err er
 	return false, nil
 }
 
-// stuck says whether a living group will neither freeze nor die.
+// stuck reports whether a live group will neither freeze nor die.
 func (w *world) stuck() bool {
 	for _, c := range w.cgroups {
 		if c.latency < 0 && !c.dead {
@@ -160,7 +160,7 @@ func (w *world) stuck() bool {
 	return false
 }
 
-// restart replaces the guard by a new one, as after its death: it knows only the marks on the cgroups.
+// restart replaces the guard as after a crash. The new one knows only the marks on the cgroups.
 func (w *world) restart() {
 	var found []lease.Group
 	for _, c := range w.cgroups {
@@ -168,12 +168,12 @@ func (w *world) restart() {
 			found = append(found, c.Group)
 		}
 	}
-	w.note("the guard dies; the next one finds %d groups", len(found))
+	w.logf("the guard dies; the next one finds %d groups", len(found))
 	w.g = lease.NewGuard(w.p, true, w.now, found)
 	w.wake = w.now
 }
 
-// act draws one thing that happens to the node.
+// act draws a random event on the node.
 func (w *world) act(t *rapid.T, epoch *uint64, seq int) error {
 	switch rapid.IntRange(0, 11).Draw(t, "act") {
 	default:
@@ -214,9 +214,9 @@ func (w *world) act(t *rapid.T, epoch *uint64, seq int) error {
 		*epoch++
 		return broken
 	case 9:
-		if w.now >= w.calm { // the guard stands still, for a moment or for ever
+		if w.now >= w.noStallUntil { // the guard stalls, briefly or forever
 			w.wake = max(w.wake, w.now+time.Duration(rapid.IntRange(0, 20_000).Draw(t, "stop"))*ms)
-			w.calm = w.wake + sec
+			w.noStallUntil = w.wake + sec
 		}
 		return nil
 	case 10:
@@ -248,11 +248,11 @@ func TestAtNoInstantAfterTheDeadlineDoesAProtectedGuestRun(t *testing.T) {
 		w.stall = func() time.Duration {
 			// A stall between the decision to feed and the feeding, a group that neither
 			// freezes nor dies, and a second stall right after are three faults: too many.
-			if w.now < w.calm || w.stuck() || rapid.IntRange(0, 40).Draw(t, "stalls") > 0 {
+			if w.now < w.noStallUntil || w.stuck() || rapid.IntRange(0, 40).Draw(t, "stalls") > 0 {
 				return 0
 			}
 			d := time.Duration(rapid.IntRange(0, 6000).Draw(t, "stall")) * ms
-			w.calm = w.now + d + sec
+			w.noStallUntil = w.now + d + sec
 			return d
 		}
 		epoch := uint64(1)
@@ -294,7 +294,7 @@ func TestAGuardThatHangsAtAnyInstantIsEndedByTheWatchdogBeforeTheDeadline(t *tes
 			}
 		}
 		for w.now < hang && !w.reset {
-			// Renewals until 5s, silence until 20s, renewals again.
+			// Renewals stop at 5s and resume at 20s.
 			if w.now%sec == 0 && (w.now <= 5*sec || w.now >= 20*sec) {
 				deadline := w.now + w.p.Lease - 200*ms
 				_, broken := w.step(lease.Renewal{Epoch: 1, Deadline: deadline})
@@ -329,7 +329,7 @@ func TestAnUndisturbedNodeIsNeverFrozenNorReset(t *testing.T) {
 	w.g = lease.NewGuard(w.p, true, 0, nil)
 	for w.now < 120*sec {
 		if w.now%sec == 0 {
-			w.permitted[1] = w.now + w.p.Lease - sec // answers take a whole second
+			w.permitted[1] = w.now + w.p.Lease - sec // responses take a whole second
 			_, _ = w.step(lease.Renewal{Epoch: 1, Deadline: w.permitted[1]})
 		}
 		if w.now == sec {

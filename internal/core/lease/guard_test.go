@@ -12,13 +12,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// guardTalk drives a Guard by hand.
-type guardTalk struct {
+// guardDialogue drives a Guard step by step.
+type guardDialogue struct {
 	t *testing.T
 	g lease.Guard
 }
 
-func (d *guardTalk) step(now time.Duration, ev lease.GuardEvent, want ...lease.GuardAction) {
+func (d *guardDialogue) step(now time.Duration, ev lease.GuardEvent, want ...lease.GuardAction) {
 	d.t.Helper()
 	var got []lease.GuardAction
 	var err error
@@ -31,7 +31,7 @@ func (d *guardTalk) step(now time.Duration, ev lease.GuardEvent, want ...lease.G
 	}
 }
 
-func (d *guardTalk) refuse(now time.Duration, ev lease.GuardEvent, kind error) {
+func (d *guardDialogue) refuse(now time.Duration, ev lease.GuardEvent, kind error) {
 	d.t.Helper()
 	names := func(g lease.Guard) (names []string) {
 		for _, s := range g.Groups() {
@@ -55,8 +55,8 @@ func group(name string, epoch uint64) lease.Group {
 }
 
 // protected is a guard at 1s with a lease of epoch 3 until 11s and the group 100, fed at 1s.
-func protected(t *testing.T) *guardTalk {
-	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
+func protected(t *testing.T) *guardDialogue {
+	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
 	d.step(0, lease.Tick{}, lease.Feed{})
 	d.step(0, lease.Done{Fed: true})
 	d.step(1*sec, lease.Renewal{Epoch: 3, Deadline: 11 * sec}, lease.Feed{})
@@ -66,7 +66,7 @@ func protected(t *testing.T) *guardTalk {
 }
 
 // frozen is protected at 10s with the group frozen, fed at 10s+5ms.
-func frozen(t *testing.T) *guardTalk {
+func frozen(t *testing.T) *guardDialogue {
 	d := protected(t)
 	d.step(9*sec, lease.Tick{})
 	d.step(10*sec, lease.Tick{}, lease.Freeze{Group: group("100", 3)})
@@ -81,7 +81,7 @@ func TestGuardDoesNotFeedBetweenTheLastSafeInstantAndTheConfirmedFreeze(t *testi
 	d := protected(t)
 	d.step(5950*ms, lease.Tick{}, lease.Feed{})
 	d.step(5950*ms, lease.Done{Fed: true})
-	d.step(6201*ms, lease.Tick{}) // due, and now+W is still before the deadline only until 6s
+	d.step(6201*ms, lease.Tick{}) // a feed is due, but now+W has been past the deadline since 6s
 	d.step(10*sec, lease.Tick{}, lease.Freeze{Group: group("100", 3)})
 	d.step(10*sec+300*ms, lease.Tick{}, lease.Freeze{Group: group("100", 3)})
 }
@@ -137,7 +137,7 @@ func TestPillsAreReadOnlyWhileAGroupIsFrozen(t *testing.T) {
 }
 
 func TestProtectNeedsAnArmedWatchdogAndAValidLeaseOfTheCurrentEpoch(t *testing.T) {
-	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
+	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
 	d.refuse(0, lease.ProtectGroup{Group: group("100", 3)}, model.ErrUnavailable) // not armed
 	d.step(1*ms, lease.Done{Fed: true})
 	d.refuse(1*ms, lease.ProtectGroup{Group: group("100", 3)}, model.ErrUnavailable) // no lease
@@ -149,7 +149,7 @@ func TestProtectNeedsAnArmedWatchdogAndAValidLeaseOfTheCurrentEpoch(t *testing.T
 	d.refuse(2*ms, lease.ProtectGroup{Group: group("", 3)}, model.ErrInvalid)
 	d.refuse(2*ms, lease.ProtectGroup{Group: lease.Group{Name: "100", Epoch: 3}}, model.ErrInvalid)
 	d.step(2*ms, lease.ProtectGroup{Group: group("100", 3)})
-	d.step(2*ms, lease.ProtectGroup{Group: group("100", 3)}) // twice is once
+	d.step(2*ms, lease.ProtectGroup{Group: group("100", 3)}) // idempotent
 	elsewhere := group("100", 3)
 	elsewhere.Cgroup = "/c/x"
 	d.refuse(2*ms, lease.ProtectGroup{Group: elsewhere}, model.ErrExists)
@@ -185,7 +185,7 @@ func TestAFreezeThatIsNotConfirmedEndsInAReset(t *testing.T) {
 	reset := lease.Reset{Reason: "guest 100 cannot be frozen"}
 	d.step(10*sec+750*ms, lease.Tick{}, lease.Kill{Group: g}, reset)
 	d.step(10*sec+760*ms, lease.Tick{}, lease.Kill{Group: g})
-	// Nothing makes it feed again, a renewal and a late death included.
+	// It never feeds again, even after a renewal or when the group finally dies.
 	d.step(11*sec, lease.Renewal{Epoch: 3, Deadline: 21 * sec}, lease.Kill{Group: g}, reset)
 	d.step(12*sec, lease.Done{Dead: []string{"100"}}, reset)
 }
@@ -199,7 +199,7 @@ func TestAGroupThatDoesNotDieEndsInAReset(t *testing.T) {
 }
 
 func TestAGroupOfAStorageWithLateWritesResetsTheMachineAtTheDeadline(t *testing.T) {
-	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
+	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
 	g := group("100", 3)
 	g.OnDeadline = lease.ResetMachine
 	d.step(0, lease.Done{Fed: true})
@@ -212,7 +212,7 @@ func TestAGroupOfAStorageWithLateWritesResetsTheMachineAtTheDeadline(t *testing.
 }
 
 func TestAGroupWhoseNetworkIsBlockedIsFrozenInPlaceOfTheReset(t *testing.T) {
-	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
+	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
 	g := group("100", 3)
 	g.OnDeadline, g.BlockNetwork = lease.ResetMachine, true
 	d.step(0, lease.Done{Fed: true})
@@ -225,7 +225,7 @@ func TestAGroupWhoseNetworkIsBlockedIsFrozenInPlaceOfTheReset(t *testing.T) {
 }
 
 func TestARestartedGuardFreezesWhatItFindsBeforeItOpensTheWatchdog(t *testing.T) {
-	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 50*sec, []lease.Group{group("100", 3)})}
+	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 50*sec, []lease.Group{group("100", 3)})}
 	d.step(50*sec, lease.Tick{}, lease.Freeze{Group: group("100", 3)})
 	d.refuse(50*sec, lease.Renewal{Epoch: 2, Deadline: 60 * sec}, model.ErrConflict)
 	d.step(50*sec+5*ms, lease.Done{Frozen: []string{"100"}}, lease.Feed{})
@@ -236,7 +236,7 @@ func TestARestartedGuardFreezesWhatItFindsBeforeItOpensTheWatchdog(t *testing.T)
 func TestARestartedGuardDoesNotFeedForAGroupWhoseStorageHasLateWrites(t *testing.T) {
 	g := group("100", 3)
 	g.OnDeadline = lease.ResetMachine
-	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 50*sec, []lease.Group{g})}
+	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 50*sec, []lease.Group{g})}
 	d.step(50*sec, lease.Tick{}, lease.Freeze{Group: g})
 	d.step(50*sec+5*ms, lease.Done{Frozen: []string{"100"}})
 	d.step(51*sec, lease.Tick{})
@@ -258,7 +258,7 @@ func TestAThawThatFailedIsDoneAgain(t *testing.T) {
 }
 
 func TestAGuardWithoutAWatchdogNeverFeeds(t *testing.T) {
-	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), false, 0, nil)}
+	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), false, 0, nil)}
 	d.step(0, lease.Tick{})
 	d.step(1*sec, lease.Renewal{Epoch: 0, Deadline: 11 * sec})
 	d.step(1*sec, lease.ProtectGroup{Group: group("100", 0)})
@@ -271,7 +271,7 @@ func TestGuardWakesToFreezeAndToConfirm(t *testing.T) {
 	for _, tt := range []struct{ now, want time.Duration }{
 		{2 * sec, 2250 * ms},
 		{9900 * ms, 10 * sec},
-		{10 * sec, 10 * sec}, // the time to freeze has come since the last step
+		{10 * sec, 10 * sec}, // the freeze became due after the last step
 		{10*sec + 5*ms, 10 * sec},
 	} {
 		if got := d.g.Next(tt.now); got != tt.want {

@@ -8,14 +8,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Observer is the taker's side: it notes when the renewals of all nodes arrived
-// here. It is not safe for concurrent use.
+// Observer records when each node's renewals arrive here, and decides when its guests may be taken over. It is not safe
+// for concurrent use.
 type Observer struct {
 	p     Params
 	self  string
 	nodes map[string]observation
-	// back is when this node's own renewals arrived again after they had not for a while.
-	back time.Duration
+	// resumedAt is when this node's own renewals resumed after a gap of Params.AbsentAfter.
+	resumedAt time.Duration
 }
 
 type observation struct {
@@ -26,33 +26,34 @@ type observation struct {
 
 // Verdict says whether a node's guests may be taken over now.
 type Verdict struct {
-	// May: the guests may be taken over, after the cut (a transaction that compares
-	// the record with Revision and writes Cut(Live, …)), or right away if Live.Fenced is already set.
+	// May allows the takeover: at once if Live.Fenced is set, and otherwise after the fence transaction, which compares
+	// the record with Revision and writes Fence(Live, …).
 	May bool
-	// Wait is how long the silence must last yet, if May is false for that reason alone.
+	// Wait is the remaining waiting time, if May is false only because it is too early.
 	Wait time.Duration
-	// Reason is a sentence part for a person: "silent for 4.2s of 10.52s".
+	// Reason is a clause for the operator, such as "unresponsive for 4.2s of the required 10.52s".
 	Reason   string
 	Live     model.Live
 	Revision int64
-	// Present is Observer.Present, and Silent how long nothing came of the node while this one was present: to judge others by.
+	// Present is the result of Observer.Present. Unresponsive is the time since the node's last renewal, capped at
+	// Present.
 	Present, Silent time.Duration
 }
 
-// NewObserver knows no node yet. self is the node that observes.
+// NewObserver returns an empty Observer for the node self.
 func NewObserver(p Params, self string) *Observer {
-	return &Observer{p: p, self: self, nodes: map[string]observation{}, back: math.MinInt64}
+	return &Observer{p: p, self: self, nodes: map[string]observation{}, resumedAt: math.MinInt64}
 }
 
-// Note takes in a node's record that arrived at now. The first sight of a node counts as an
-// arrival, whenever the record was written; the same revision seen again does not.
+// Record notes that a node's liveness record arrived at now. The first record seen of a node counts as an arrival,
+// regardless of when it was written. A revision that was already seen does not.
 func (o *Observer) Note(node string, live model.Live, revision int64, now time.Duration) {
 	old, ok := o.nodes[node]
 	if ok && revision <= old.revision {
 		return
 	}
 	if ok && node == o.self && now-old.arrived >= o.p.AbsentAfter() {
-		o.back = now
+		o.resumedAt = now
 	}
 	o.nodes[node] = observation{live: live, revision: revision, arrived: now}
 }
@@ -60,13 +61,13 @@ func (o *Observer) Note(node string, live model.Live, revision int64, now time.D
 // Forget removes a node whose record was deleted.
 func (o *Observer) Forget(node string) { delete(o.nodes, node) }
 
-// Live returns a node's record as last noted.
+// Live returns the last record seen of a node.
 func (o *Observer) Live(node string) (live model.Live, revision int64, ok bool) {
 	n, ok := o.nodes[node]
 	return n.live, n.revision, ok
 }
 
-// Silence is the time since the node's last renewal arrived here; ok is false for a node never seen.
+// SinceRenewal returns the time since the node's last renewal arrived here; ok is false for an unknown node.
 func (o *Observer) Silence(node string, now time.Duration) (silence time.Duration, ok bool) {
 	n, ok := o.nodes[node]
 	if !ok {
@@ -75,34 +76,34 @@ func (o *Observer) Silence(node string, now time.Duration) (silence time.Duratio
 	return now - n.arrived, true
 }
 
-// Suspect says whether the node was silent for Params.SuspectAfter, or is unknown.
+// Suspect reports whether the node is unknown or has not renewed for Params.SuspectAfter.
 func (o *Observer) Suspect(node string, now time.Duration) bool {
 	silence, ok := o.Silence(node, now)
 	return !ok || silence >= o.p.SuspectAfter()
 }
 
-// Present is how long this node's own renewals have arrived without a gap of Params.AbsentAfter, 0 while they do not, and
-// the longest duration if there was no such gap. For no
-// longer than that can its hearing nothing of another node tell of that node.
+// Present returns how long this node's own renewals have been arriving without a gap of Params.AbsentAfter: 0 during
+// such a gap, and the maximum duration if there never was one. Another node's missing renewals are meaningful only
+// within this period.
 func (o *Observer) Present(now time.Duration) time.Duration {
 	if own, ok := o.nodes[o.self]; ok && now-own.arrived >= o.p.AbsentAfter() {
 		return 0
 	}
-	if o.back == math.MinInt64 {
+	if o.resumedAt == math.MinInt64 {
 		return math.MaxInt64
 	}
-	return now - o.back
+	return now - o.resumedAt
 }
 
-// Online says whether the node is a living member as far as this node heard: neither suspect, fenced nor left.
+// Online reports whether the node is known, and is not suspect, fenced or shut down.
 func (o *Observer) Online(node string, now time.Duration) bool {
 	n, ok := o.nodes[node]
 	return ok && !n.live.Fenced && !n.live.Left && !o.Suspect(node, now)
 }
 
-// absent says why this node cannot judge the others' silence: its own renewals do not arrive either, or do so again for less
-// than Params.AbsentAfter; then wait is what is left of that. Where a whole cluster was without its network all nodes are
-// silent, and the first to be back would cut off the others, who are back a moment later.
+// absent returns the reason why this node cannot judge other nodes, if any: its own renewals are not arriving, or
+// resumed less than Params.AbsentAfter ago. In the second case, wait is the remaining time. Without this rule, the
+// first node to return from a cluster-wide network outage would fence the others just before they return.
 func (o *Observer) absent(now time.Duration) (why string, wait time.Duration) {
 	grace := o.p.AbsentAfter()
 	switch own, ok := o.nodes[o.self]; {
@@ -110,15 +111,15 @@ func (o *Observer) absent(now time.Duration) (why string, wait time.Duration) {
 		return "", 0
 	case now-own.arrived >= grace:
 		return fmt.Sprintf("this node has not renewed its own lease for %v", round(now-own.arrived)), 0
-	case o.back != math.MinInt64 && now-o.back < grace:
+	case o.resumedAt != math.MinInt64 && now-o.resumedAt < grace:
 		return fmt.Sprintf("this node has only been back for %v of the required %v",
-			round(now-o.back), round(grace)), grace - (now - o.back)
+			round(now-o.resumedAt), round(grace)), grace - (now - o.resumedAt)
 	}
 	return "", 0
 }
 
-// MayTake says whether the node's guests may be taken over on its lease alone.
-// A verdict for it is only as good as the cut that follows: a renewal that wins the race makes the cut fail.
+// MayTake decides, from the lease only, whether the node's guests may be taken over. A positive verdict depends on the
+// fence transaction that follows, which fails if a renewal commits first.
 func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 	n, ok := o.nodes[node]
 	if !ok {
@@ -146,8 +147,8 @@ func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 	return v
 }
 
-// Cut is the record that fences a node: its epoch raised, by whom. It is to be
-// written in a transaction that compares the revision of live.
+// Fence returns the record with which the node by fences the owner of live, raising its epoch. It must be written in a
+// transaction that compares the revision of live.
 func Cut(live model.Live, by string) model.Live {
 	live.Epoch++
 	live.Fenced, live.By, live.Left = true, by, false

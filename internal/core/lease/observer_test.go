@@ -104,7 +104,7 @@ func TestANodeThatWasCutOffItselfTakesNobodyUntilItIsBackForAWhile(t *testing.T)
 			t.Errorf("at %v: present for %v, want %v", now, got, present)
 		}
 	}
-	may(160*sec, false, 0, 0) // all networks were gone for a minute: nobody renewed
+	may(160*sec, false, 0, 0) // all networks were down for a minute, so no node renewed
 	o.Note("me", live(1, sec), 50, 160*sec)
 	may(160*sec, false, 5*sec, 0)
 	for s := range 4 {
@@ -112,7 +112,7 @@ func TestANodeThatWasCutOffItselfTakesNobodyUntilItIsBackForAWhile(t *testing.T)
 	}
 	may(164*sec, false, sec, 4*sec)
 	o.Note("me", live(1, sec), 60, 165*sec)
-	may(165*sec, true, 0, 5*sec) // n2 did not come back with it
+	may(165*sec, true, 0, 5*sec) // n2 is still down
 	o.Note("n2", live(1, sec), 61, 165*sec)
 	may(165*sec, false, 10520*ms, 5*sec)
 }

@@ -6,20 +6,20 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Params are the times of the lease. All nodes of a cluster must have the same.
+// Params are the lease timings. They must be the same on all nodes of a cluster.
 type Params struct {
 	// Lease (L) is how long after sending a renewal a node may run protected guests.
 	Lease time.Duration
-	// Renew (R) is the time from one renewal to the next.
+	// Renew (R) is the interval between renewals.
 	Renew time.Duration
-	// Watchdog (W) is the time after its last feeding at which the watchdog resets the machine.
+	// Watchdog (W) is the time from the last feed until the watchdog resets the machine.
 	Watchdog time.Duration
 	// WatchdogSpread is how much earlier than Watchdog the device may reset the machine; 0 for most devices. The guard
 	// freezes that much earlier, so that the freeze is confirmed before the earliest reset.
 	WatchdogSpread time.Duration
 	// FreezeMargin is how long before the deadline the guard begins to freeze.
 	FreezeMargin time.Duration
-	// InFlight (F) is how long a write that QEMU has handed to the kernel may be under way.
+	// InFlight (F) is how long a write that QEMU has submitted to the kernel may remain in flight.
 	InFlight time.Duration
 	// ClockErrorPPM (ε) is how much faster or slower than true time any node's clock may run.
 	ClockErrorPPM int
@@ -27,8 +27,8 @@ type Params struct {
 	Slowdown int
 }
 
-// DefaultParams are the times of a production cluster. A node that lost the
-// network for less than eight seconds notices nothing; one that died is taken over after 10.52 s.
+// DefaultParams returns the production timings. A network outage shorter than eight seconds does not affect guests, and
+// a dead node's guests are taken over after 10.52 s.
 func DefaultParams() Params {
 	return Params{
 		Lease:         10 * time.Second,
@@ -36,28 +36,29 @@ func DefaultParams() Params {
 		Watchdog:      5 * time.Second,
 		FreezeMargin:  time.Second,
 		InFlight:      500 * time.Millisecond,
-		ClockErrorPPM: 1000, // ten times what an undisciplined quartz is off
+		ClockErrorPPM: 1000, // ten times the error of an undisciplined quartz clock
 	}
 }
 
-// The profiles: sets of times, of which a cluster has one from its making on.
+// The timing profiles. A cluster's profile is chosen when the cluster is created.
 const (
 	ProfileDefault = "default"
 	ProfileFast    = "fast"
 	ProfileSlow    = "slow"
 )
 
-// Profile returns the times of a profile; "" is the default, as in clusters that were made before there were others. A cluster's profile is never
-// changed: a node with a longer lease than another takes its guests for dead believes too long that it may run them.
+// Profile returns the timings of a profile. "" means the default, as in clusters that predate profiles. A cluster's
+// profile never changes: a node with a longer lease than the others would still run its guests after they were taken
+// over.
 func Profile(name string) (Params, error) {
 	p := DefaultParams()
 	switch name {
 	case "", ProfileDefault:
 	case ProfileFast:
-		// For a network that loses nothing for as long as this: a node that died is taken over after 5.51 s.
+		// For networks without outages this long. Takeover starts after 5.51 s.
 		p.Lease, p.Renew, p.Watchdog = 5*time.Second, 250*time.Millisecond, 3*time.Second
 	case ProfileSlow:
-		// For emulated or overloaded machines: a node that died is taken over after 42.08 s.
+		// For emulated or overloaded machines. Takeover starts after 42.08 s.
 		p.Lease, p.Renew, p.Watchdog = 40*time.Second, 2*time.Second, 12*time.Second
 		p.FreezeMargin, p.InFlight, p.Slowdown = 5*time.Second, 2*time.Second, 4
 	default:
@@ -103,16 +104,16 @@ func (p Params) Stretch(d time.Duration) time.Duration { return d * time.Duratio
 // may be taken over: L(1+2ε)+F. The factor two is one ε for the holder's slow clock and one for the taker's fast one.
 func (p Params) TakeAfter() time.Duration { return p.Lease + p.drift() + p.InFlight }
 
-// SuspectAfter is the silence after which a node is shown as suspect: two renewals missed and half a period for one that is late, and no less
-// than a fifth of a lease. So a node that dies is suspect 1.5 to 2.5 periods later. A change of the store's leader can take longer; then all nodes are
-// silent, and nobody is suspected.
+// SuspectAfter is the time without a renewal after which a node is shown as suspect: two missed renewals plus half an
+// interval for a late one, and at least a fifth of the lease. By default, a node is thus suspect 1.5 to 2.5 intervals
+// after it dies. A leader election in the store can take longer, but then no node renews and none is suspected.
 func (p Params) SuspectAfter() time.Duration { return max(5*p.Renew/2, p.Lease/5) }
 
-// FenceDelay is the silence after which a node may be fenced by a device.
+// FenceDelay is how long a node must be unresponsive before a device may fence it.
 func (p Params) FenceDelay() time.Duration { return p.Lease * 3 / 5 }
 
-// AbsentAfter is the gap in a node's own renewals after which it takes nobody's silence for more than its own, and for how long
-// it does not once they arrive again.
+// AbsentAfter is the gap in a node's own renewals after which it stops judging other nodes, and also how long it waits
+// to do so again once its renewals resume.
 func (p Params) AbsentAfter() time.Duration { return p.Lease / 2 }
 
 // drift is 2εL.
@@ -120,8 +121,7 @@ func (p Params) drift() time.Duration {
 	return time.Duration(2 * int64(p.Lease) / 1_000_000 * int64(p.ClockErrorPPM))
 }
 
-// Validate refuses times with which the safety argument, or an undisturbed
-// node, would not stand. Its errors are model.ErrInvalid.
+// Validate returns model.ErrInvalid for timings that break the safety argument or would disturb a healthy node.
 func (p Params) Validate() error {
 	switch {
 	case p.Lease <= 0 || p.Renew <= 0 || p.Watchdog <= 0 || p.FreezeMargin <= 0:
@@ -156,18 +156,18 @@ func (p Params) Validate() error {
 	return nil
 }
 
-// secondOrder bounds what 2ε leaves out of the exact factor (1+ε)/(1−ε) by which
-// a holder whose clock is slow outlasts a taker whose clock is fast: 2ε²/(1−ε), with ε at most 0.1.
+// secondOrder bounds the error of approximating (1+ε)/(1−ε) by 1+2ε, the factor by which a lease on a slow clock
+// outlasts the wait on a fast clock. The error is 2ε²/(1−ε) of the lease, with ε at most 0.1.
 func (p Params) secondOrder() time.Duration {
 	e := float64(p.ClockErrorPPM) / 1e6
 	return time.Duration(float64(p.Lease)*2*e*e/(1-e)) + 1
 }
 
-// feedEvery is the pace of the guard: how often it feeds and looks at everything.
+// feedEvery is the interval at which the guard feeds the watchdog and checks its groups.
 func (p Params) feedEvery() time.Duration { return min(p.Watchdog/10, p.FreezeMargin/4) }
 
-// feedSlack is the time allowed from the decision to feed to the feeding itself.
+// feedSlack is the time allowed between the decision to feed and the feed.
 func (p Params) feedSlack() time.Duration { return p.FreezeMargin / 20 }
 
-// confirmWithin is how long a group may take from the order to freeze to its confirmation.
+// confirmWithin is the timeout for the confirmation of a freeze.
 func (p Params) confirmWithin() time.Duration { return p.FreezeMargin * 3 / 4 }

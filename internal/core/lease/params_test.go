@@ -21,7 +21,7 @@ func TestDefaultParamsAreValid(t *testing.T) {
 	}
 }
 
-// A holder whose clock is slow by ε must be done before a taker whose clock is fast by ε begins.
+// A lease on a clock that is slow by ε must expire before a takeover on a clock that is fast by ε.
 func TestTakerWithAFastClockOutwaitsAHolderWithASlowOne(t *testing.T) {
 	for _, ppm := range []int{0, 1, 100, 1000, 10_000, 100_000} {
 		p := lease.DefaultParams()

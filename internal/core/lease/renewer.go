@@ -7,23 +7,23 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Identity is what a Renewer knows of its node when it starts.
+// Identity describes the node and agent for which a Renewer runs.
 type Identity struct {
 	BootID string
-	// Online is when the agent started, Unix seconds; it goes into the record of a node that registers.
+	// Online is when the agent started, in Unix seconds. It is written to the record on registration.
 	Online int64
-	// OnlineAt is the same moment on the boot clock.
+	// OnlineAt is the same time on the boot clock.
 	OnlineAt time.Duration
-	// MinEpoch is the epoch that the guard of this boot knows, 0 if none: a
-	// record that does not exist is made with it, so that the guard never sees the epoch go down.
+	// MinEpoch is the epoch known to this boot's guard, or 0. A missing record is created with it, so that the guard
+	// never sees the epoch decrease.
 	MinEpoch uint64
 }
 
-// Event is what a Renewer is told.
+// Event is an input to a Renewer.
 type Event interface{ isEvent() }
 
-// Action is what a Renewer wants done. The outcome of Read, Renew and Register comes
-// back as exactly one event each, before which the Renewer wants nothing else.
+// Action is an output of a Renewer. Read, Renew and Register must each be answered by exactly one event. The Renewer
+// issues no other action until then.
 type Action interface{ isAction() }
 
 type (
@@ -31,20 +31,21 @@ type (
 	Tick struct{}
 	// Committed says that the last Renew or Register was committed at Revision.
 	Committed struct{ Revision int64 }
-	// Conflict says that its compare did not hold, so it changed nothing and never will.
+	// Conflict says that the comparison of the last write failed, so the write has no effect, now or later.
 	Conflict struct{}
-	// Unknown says that the answer to the last Read, Renew or Register was lost. The write may be committed, now or later.
+	// Unknown says that the response to the last Read, Renew or Register was lost. A write may have been committed, or
+	// may still be.
 	Unknown struct{}
-	// ReadBack is the answer to Read.
+	// ReadBack is the response to Read.
 	ReadBack struct {
 		Live     model.Live
 		Revision int64
 	}
-	// ReadMissing is the answer to Read when there is no record.
+	// ReadMissing is the response to Read when there is no record.
 	ReadMissing struct{}
-	// FencedHandled says that the guard confirmed that no protected guest of an epoch before Epoch lives.
+	// FencedHandled says that the guard confirmed that all protected guests of epochs before Epoch are dead.
 	FencedHandled struct{ Epoch uint64 }
-	// Leave says that the node stops in good order and has no guest running.
+	// Leave says that the node is shutting down gracefully and has no running guests.
 	Leave struct{}
 )
 
@@ -56,8 +57,8 @@ type (
 		Live       model.Live
 		IfRevision int64
 	}
-	// Register is a Renew that makes the node a living member again: the first
-	// one of a boot, of a node that was fenced, or of one that had left. IfRevision 0 demands that there is no record.
+	// Register is a Renew that brings the node online: the first after a boot, a fencing or a graceful shutdown.
+	// IfRevision 0 requires that the record does not exist.
 	Register struct {
 		Live       model.Live
 		IfRevision int64
@@ -67,10 +68,11 @@ type (
 		Epoch    uint64
 		Deadline time.Duration
 	}
-	// Fenced says that the node was cut off: have the guard kill everything before Epoch, then report FencedHandled.
+	// Fenced says that the node was fenced. The caller must have the guard kill all groups of epochs before Epoch, and
+	// then report FencedHandled.
 	Fenced struct{ Epoch uint64 }
-	// Removed says that the record of this node is gone or belongs to another machine. Have the
-	// guard kill everything before Epoch; the Renewer is at its end.
+	// Removed says that this node's record was deleted or belongs to another machine. The caller must have the guard
+	// kill all groups of epochs before Epoch. The Renewer issues no further actions.
 	Removed struct{ Epoch uint64 }
 )
 
@@ -93,28 +95,28 @@ func (Removed) isAction()  {}
 type phase int
 
 const (
-	reading phase = iota // the record is to be read
+	reading phase = iota // the record must be read next
 	renewing
 	fenced // waits for FencedHandled
 	left
 	removed
 )
 
-// attempt is a write whose outcome was not seen yet.
+// attempt is a write whose outcome is not known yet.
 type attempt struct {
 	live model.Live
 	sent time.Duration
 }
 
-// Renewer is a node's own liveness: it keeps the node's record alive and says
-// until when the node may run protected guests. It is a value; Step returns the next one.
+// Renewer renews this node's liveness record and determines until when the node may run protected guests. It is a
+// value; Step returns the next one.
 type Renewer struct {
 	p  Params
 	id Identity
 
 	phase   phase
-	busy    bool          // an action is out and its event has not come
-	due     time.Duration // when to do the next thing, unless busy
+	busy    bool          // an action is awaiting its event
+	due     time.Duration // time of the next action, unless busy
 	leaving bool
 
 	known bool // live and rev hold what was last read or written
@@ -127,11 +129,11 @@ type Renewer struct {
 	hasHandled bool
 }
 
-// NewRenewer starts a Renewer. It begins with reading the record, so an agent that was
-// restarted extends nothing before a renewal of its own is committed.
+// NewRenewer returns a Renewer that starts by reading the record. A restarted agent does not extend the lease until one
+// of its own renewals is committed.
 func NewRenewer(p Params, id Identity) Renewer { return Renewer{p: p, id: id} }
 
-// Step tells the Renewer what happened at now and returns what is to be done.
+// Step applies an event at now and returns the actions to execute.
 func (r Renewer) Step(now time.Duration, ev Event) (Renewer, []Action) {
 	r.attempts = slices.Clone(r.attempts)
 	switch ev := ev.(type) {
@@ -156,16 +158,15 @@ func (r Renewer) Step(now time.Duration, ev Event) (Renewer, []Action) {
 	return r.next(now)
 }
 
-// Wake returns when the next Tick is wanted; ok is false while an event is
-// outstanding or nothing will ever be wanted.
+// Wake returns when the next Tick is due; ok is false while the Renewer awaits an event, and after it has finished.
 func (r Renewer) Wake() (at time.Duration, ok bool) {
 	return r.due, !r.busy && (r.phase == reading || r.phase == renewing)
 }
 
-// Live is the record that is in the store for all this node knows; ok is false before it was read or written.
+// Live returns the record as last read or written; ok is false before that.
 func (r Renewer) Live() (live model.Live, ok bool) { return r.live, r.known }
 
-// next does what is due.
+// next issues the action that is due, if any.
 func (r Renewer) next(now time.Duration) (Renewer, []Action) {
 	if r.busy || now < r.due {
 		return r, nil
@@ -181,9 +182,8 @@ func (r Renewer) next(now time.Duration) (Renewer, []Action) {
 	return r, nil
 }
 
-// send writes the record. The sequence number is unique among all attempts of
-// this boot, those of an earlier agent included, because it never falls behind the clock in
-// microseconds; so a record that is read back with it was written by this very attempt.
+// send writes the record. The sequence number never falls behind the boot clock in microseconds, so it is unique among
+// all attempts of this boot, including those of earlier agents. It thus identifies the attempt that wrote a record.
 func (r Renewer) send(now time.Duration) (Renewer, []Action) {
 	r.lastSeq = max(r.lastSeq+1, uint64(now/time.Microsecond))
 	live := r.live
@@ -212,7 +212,7 @@ func (r Renewer) committed(now time.Duration, revision int64) (Renewer, []Action
 	return r, append(actions, more...)
 }
 
-// accept takes over the record that attempt a has written.
+// accept adopts the record that attempt a wrote.
 func (r Renewer) accept(now time.Duration, a attempt, revision int64) (Renewer, []Action) {
 	r.known, r.live, r.rev = true, a.live, revision
 	r.attempts = slices.DeleteFunc(r.attempts, func(o attempt) bool { return o.live.Seq <= a.live.Seq })
@@ -228,7 +228,7 @@ func (r Renewer) accept(now time.Duration, a attempt, revision int64) (Renewer, 
 	return r, []Action{Extend{Epoch: a.live.Epoch, Deadline: a.sent + r.p.Lease}}
 }
 
-// reread makes the Renewer look at the record before it writes again.
+// reread makes the Renewer read the record before it writes again.
 func (r *Renewer) reread(now time.Duration) {
 	if r.phase == renewing {
 		r.phase, r.due = reading, now
@@ -241,7 +241,7 @@ func (r *Renewer) unknown(now time.Duration) {
 	}
 	r.busy = false
 	if r.phase == reading {
-		r.due = now + r.p.Renew/4 // a bounded pace against a store without a quorum
+		r.due = now + r.p.Renew/4 // limits retries while the store has no quorum
 		return
 	}
 	r.reread(now)

@@ -15,7 +15,7 @@ const (
 	sec = time.Second
 )
 
-// dialogue drives a Renewer: each line is a time, an event and what must come of it.
+// dialogue drives a Renewer: each step is a time, an event and the expected actions.
 type dialogue struct {
 	t *testing.T
 	r lease.Renewer
@@ -34,7 +34,7 @@ func (d *dialogue) step(now time.Duration, ev lease.Event, want ...lease.Action)
 	}
 }
 
-// live is the record of boot "b" as an attempt sent at the time given writes it.
+// live returns the record that boot "b" writes in an attempt sent at the given time.
 func live(epoch uint64, sent time.Duration) model.Live {
 	return model.Live{BootID: "b", Epoch: epoch, Seq: uint64(sent / time.Microsecond), Online: 77}
 }
@@ -56,7 +56,7 @@ func TestARenewalWhoseAnswerWasLostExtendsFromItsOwnSendTime(t *testing.T) {
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: live(3, 0), Revision: 4}, lease.Renew{Live: live(3, 1*sec), IfRevision: 4})
 	d.step(2*sec, lease.Unknown{}, lease.Read{})
-	// Not there yet: it is still in flight. A second attempt compares the same revision.
+	// The write is still in flight. A second attempt compares the same revision.
 	d.step(2*sec, lease.ReadBack{Live: live(3, 0), Revision: 4}, lease.Renew{Live: live(3, 2*sec), IfRevision: 4})
 	// The first attempt wins, late; the second is refused.
 	d.step(3*sec, lease.Conflict{}, lease.Read{})
@@ -79,8 +79,8 @@ func TestAnAgentRestartedInTheSameBootKeepsTheEpochAndRenewsBeforeItExtends(t *t
 	}(), IfRevision: 9})
 }
 
-// The attempt of an agent that died can be committed after its successor has started: the
-// successor must not take it for its own, whose send time is later.
+// A dead agent's attempt can commit after its successor has started. The successor must not mistake it for its own,
+// which was sent later.
 func TestAnAttemptOfAnEarlierAgentIsNotExtended(t *testing.T) {
 	old := newDialogue(t, "b")
 	old.step(1*sec, lease.Tick{}, lease.Read{})
@@ -107,7 +107,7 @@ func TestAFencedNodeRegistersOnlyAfterItsGuestsAreDead(t *testing.T) {
 	d.step(42*sec+5*ms, lease.Unknown{}, lease.Read{})
 	d.step(42*sec+9*ms, lease.ReadBack{Live: cut, Revision: 20}, lease.Register{Live: live(4, 42*sec+9*ms), IfRevision: 20})
 	d.step(43*sec, lease.Committed{Revision: 21}, lease.Extend{Epoch: 4, Deadline: 52*sec + 9*ms})
-	// And fenced again: handled again.
+	// A second fencing is handled like the first.
 	d.step(44*sec, lease.Tick{}, lease.Renew{Live: live(4, 44*sec), IfRevision: 21})
 	d.step(60*sec, lease.Conflict{}, lease.Read{})
 	d.step(60*sec, lease.ReadBack{Live: lease.Cut(live(4, 43*sec), "n3"), Revision: 30}, lease.Fenced{Epoch: 5})
@@ -135,7 +135,7 @@ func TestANodeThatLeavesSaysSoAndExtendsNothing(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: live(0, 0), Revision: 4}, lease.Renew{Live: live(0, 1*sec), IfRevision: 4})
-	d.step(1*sec+ms, lease.Leave{}) // the renewal is out: its answer first
+	d.step(1*sec+ms, lease.Leave{}) // waits for the outstanding renewal
 	leaving := live(0, 1*sec+2*ms)
 	leaving.Left = true
 	d.step(1*sec+2*ms, lease.Committed{Revision: 5}, lease.Extend{Deadline: 11 * sec}, lease.Renew{Live: leaving, IfRevision: 5})

@@ -1,11 +1,11 @@
-// Package load turns readings of counters into what a node and its guests use, and says when that is worth telling the
-// others, and how long what was told counts.
+// Package load turns counter readings into the CPU and memory usage of a node and its guests. It also decides when a
+// node publishes its usage, and how long a published record is valid.
 //
-// It is pure: it reads no counter, no clock and no store (internal/agent does), and compares no nodes: that is package place.
+// It is pure: internal/agent reads the counters, the clock and the store, and package place compares the nodes.
 //
-// Invariants: ages are differences on one node's own clock, never of two clocks; a record of an earlier boot, of a node that
-// was cut off, or one that is too old says nothing; a guest counts on exactly one node, that which owns it by now, so what a
-// moved guest uses moves with it at once. Start reading with [Meter], then [Record] and [Assign].
+// Invariants: an age is always measured on a single node's clock. A record is ignored if it is from an earlier boot,
+// from a fenced node, or too old. A guest counts only on its current owner, so its usage follows a migration at once.
+// Start reading with [Meter], then [Record] and [Assign].
 package load
 
 import (
@@ -16,78 +16,82 @@ import (
 )
 
 const (
-	// Pace is how often counters are read.
+	// Interval is how often counters are read.
 	Pace = 5 * time.Second
-	// smooth is the time after which a change of the use of processors is believed to 63 %: longer than a boot, as long as the
-	// balancer waits before it believes an imbalance.
-	smooth = time.Minute
-	// tellAgain is the least time between two records of a node, retell the time after which it tells what did not change.
-	tellAgain = 10 * time.Second
-	retell    = 2 * time.Minute
-	// stale is the age, by the node's renewals, at which its record says nothing any more: two retellings were missed.
-	stale = 5 * time.Minute
-	// A change is worth telling if it is more than so many processors or MiB, and more than this part of what was told.
-	tellCPU       = 0.1
-	tellMemoryMiB = 64
-	tellPart      = 0.1
+	// smoothingTime is the time constant of the CPU average, after which 63% of a change shows. It is longer than a
+	// guest's boot, and equals the time for which the balancer tolerates an imbalance.
+	smoothingTime = time.Minute
+	// minPublishInterval is the minimum time between two records of a node. An unchanged record is published again
+	// after refreshInterval.
+	minPublishInterval = 10 * time.Second
+	refreshInterval    = 2 * time.Minute
+	// staleAfter is the age, measured by the node's renewals, at which its record expires: two refreshes were missed.
+	staleAfter = 5 * time.Minute
+	// A change is published if it exceeds both the absolute threshold (CPUs or MiB) and this fraction of the published
+	// value.
+	thresholdCPU       = 0.1
+	thresholdMemoryMiB = 64
+	thresholdFraction  = 0.1
 )
 
-// Use is what is used at the moment.
+// Use is the current resource usage.
 type Use struct {
-	CPU       float64 `json:"cpu"` // processors: 1.5 is one and a half
+	CPU       float64 `json:"cpu"` // in CPUs
 	MemoryMiB int64   `json:"mem"`
 }
 
-// Record is the JSON under ha/load/<node>: what the node measured last.
+// Record is a node's last published measurement, stored as JSON under ha/load/<node>.
 type Record struct {
 	BootID string `json:"boot_id"`
-	// At is when it was measured, in microseconds of the node's boot clock, as model.Live.Seq.
+	// At is the time of the measurement in microseconds of the node's boot clock, like model.Live.Seq.
 	At uint64 `json:"at"`
-	// Rest is what the node uses besides Guests.
+	// Rest is the node's usage apart from Guests.
 	Rest   Use                `json:"rest"`
 	Guests map[model.VMID]Use `json:"guests,omitempty"`
 }
 
-// Worth says whether is had better be written over said, the node's record in the store.
-func (said Record) Worth(is Record) bool {
-	age := micros(is.At) - micros(said.At)
+// NeedsUpdate reports whether the stored record should be replaced by current.
+func (stored Record) Worth(current Record) bool {
+	age := micros(current.At) - micros(stored.At)
 	switch {
-	case said.BootID != is.BootID || age < 0:
+	case stored.BootID != current.BootID || age < 0:
 		return true
-	case age < tellAgain:
+	case age < minPublishInterval:
 		return false
-	case age >= retell || len(said.Guests) != len(is.Guests) || differs(said.Rest, is.Rest):
+	case age >= refreshInterval || len(stored.Guests) != len(current.Guests) || differs(stored.Rest, current.Rest):
 		return true
 	}
-	for id, u := range is.Guests {
-		if was, ok := said.Guests[id]; !ok || differs(was, u) {
+	for id, u := range current.Guests {
+		if was, ok := stored.Guests[id]; !ok || differs(was, u) {
 			return true
 		}
 	}
 	return false
 }
 
-// Counts says whether the record is still true, by the live record of its node.
-func (said Record) Counts(l model.Live) bool {
-	return said.BootID != "" && said.BootID == l.BootID && !l.Fenced && micros(l.Seq)-micros(said.At) < stale
+// Valid reports whether the record still applies, given its node's liveness record.
+func (stored Record) Counts(l model.Live) bool {
+	return stored.BootID != "" && stored.BootID == l.BootID && !l.Fenced && micros(l.Seq)-micros(stored.At) < staleAfter
 }
 
 func micros(n uint64) time.Duration { return time.Duration(n) * time.Microsecond }
 
 func differs(a, b Use) bool {
-	return beyond(a.CPU, b.CPU, tellCPU) || beyond(float64(a.MemoryMiB), float64(b.MemoryMiB), tellMemoryMiB)
+	return beyond(a.CPU, b.CPU, thresholdCPU) || beyond(float64(a.MemoryMiB), float64(b.MemoryMiB), thresholdMemoryMiB)
 }
 
-func beyond(was, is, least float64) bool { return math.Abs(is-was) > max(least, tellPart*was) }
+func beyond(was, current, least float64) bool {
+	return math.Abs(current-was) > max(least, thresholdFraction*was)
+}
 
-// Known is what is known of the whole cluster: of the nodes whose records count, and of their guests. Who is missing was not measured.
+// Known is the usage of the nodes with valid records, and of their guests. A missing entry means not measured.
 type Known struct {
 	Nodes  map[string]Use
 	Guests map[model.VMID]Use
 }
 
-// Assign adds up the records that count, by the nodes that own the guests by now. A guest that its owner has not measured
-// yet uses what the node that it came from measured.
+// Assign sums valid records by each guest's current owner. A guest that its owner has not measured yet keeps the usage
+// measured by its previous node.
 func Assign(records map[string]Record, owner map[model.VMID]string) Known {
 	k := Known{Nodes: make(map[string]Use, len(records)), Guests: map[model.VMID]Use{}}
 	from := map[model.VMID]string{}
@@ -105,7 +109,7 @@ func Assign(records map[string]Record, owner map[model.VMID]string) Known {
 		}
 	}
 	for node, u := range k.Nodes {
-		k.Nodes[node] = Use{hundredths(u.CPU), u.MemoryMiB} // the sum depends on no order
+		k.Nodes[node] = Use{hundredths(u.CPU), u.MemoryMiB} // makes the sum independent of map order
 	}
 	return k
 }

@@ -13,7 +13,7 @@ import (
 
 const sec = time.Second
 
-// node is a machine whose processors do what the test says, and its meter.
+// node is a simulated machine and its meter.
 type node struct {
 	m   Meter
 	now time.Duration
@@ -24,7 +24,7 @@ func newNode() *node {
 	return &node{now: 100 * sec, r: Reading{Node: Counter{CPU: time.Hour, MemoryMiB: 1000}, Guests: map[model.VMID]Counter{}}}
 }
 
-// pass lets time go by in steps of Pace, in which the host's own processes and the guests use so many processors.
+// pass advances time in steps of Interval, during which the host and the guests use the given numbers of CPUs.
 func (n *node) pass(d time.Duration, host float64, guests map[model.VMID]float64) {
 	for end := n.now + d; n.now < end; {
 		n.now += Pace
@@ -50,7 +50,7 @@ func (n *node) record(t *testing.T) Record {
 	return r
 }
 
-// use is a meter that reads the same all the time.
+// use maps guests to a constant CPU usage.
 type use = map[model.VMID]float64
 
 func TestNothingIsKnownAfterOneReading(t *testing.T) {
@@ -142,14 +142,14 @@ func TestACounterThatWentBackBeginsAnew(t *testing.T) {
 	if diff := cmp.Diff(before.Rest.CPU, n.record(t).Rest.CPU); diff != "" {
 		t.Error(diff)
 	}
-	n.m.Read(n.now+Pace, Reading{Node: Counter{CPU: time.Hour}}) // the clock did
+	n.m.Read(n.now+Pace, Reading{Node: Counter{CPU: time.Hour}}) // the clock went back
 	if got := n.record(t).Rest.CPU; math.IsInf(got, 0) || math.IsNaN(got) || got > 5 {
 		t.Errorf("got %v", got)
 	}
 }
 
 func TestWhatIsWorthTelling(t *testing.T) {
-	said := Record{BootID: "b", At: 1_000_000_000, Rest: Use{2, 1000}, Guests: map[model.VMID]Use{100: {0.5, 500}, 101: {4, 8000}}}
+	stored := Record{BootID: "b", At: 1_000_000_000, Rest: Use{2, 1000}, Guests: map[model.VMID]Use{100: {0.5, 500}, 101: {4, 8000}}}
 	tests := map[string]struct {
 		age    time.Duration
 		change func(*Record)
@@ -175,34 +175,34 @@ func TestWhatIsWorthTelling(t *testing.T) {
 	}
 	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
-			is := Record{BootID: said.BootID, At: uint64(int64(said.At) + tc.age.Microseconds()), Rest: said.Rest, Guests: map[model.VMID]Use{100: said.Guests[100], 101: said.Guests[101]}}
-			tc.change(&is)
-			if got := said.Worth(is); got != tc.want {
+			current := Record{BootID: stored.BootID, At: uint64(int64(stored.At) + tc.age.Microseconds()), Rest: stored.Rest, Guests: map[model.VMID]Use{100: stored.Guests[100], 101: stored.Guests[101]}}
+			tc.change(&current)
+			if got := stored.Worth(current); got != tc.want {
 				t.Errorf("worth telling: %v", got)
 			}
 		})
 	}
-	if !(Record{}).Worth(said) {
+	if !(Record{}).Worth(stored) {
 		t.Error("the first record is not told")
 	}
 }
 
 func TestWhenARecordCounts(t *testing.T) {
-	said := Record{BootID: "b", At: 1_000_000_000}
-	minutes := func(n float64) uint64 { return said.At + uint64(n*60e6) }
+	stored := Record{BootID: "b", At: 1_000_000_000}
+	minutes := func(n float64) uint64 { return stored.At + uint64(n*60e6) }
 	tests := map[string]struct {
 		live model.Live
 		want bool
 	}{
 		"the node renewed since":                {model.Live{BootID: "b", Seq: minutes(4.9)}, true},
 		"it renewed for long without measuring": {model.Live{BootID: "b", Seq: minutes(5)}, false},
-		"it has not renewed since":              {model.Live{BootID: "b", Seq: said.At - 1}, true},
+		"it has not renewed since":              {model.Live{BootID: "b", Seq: stored.At - 1}, true},
 		"it was booted anew":                    {model.Live{BootID: "c", Seq: minutes(0.1)}, false},
 		"it was cut off":                        {model.Live{BootID: "b", Seq: minutes(0.1), Fenced: true}, false},
 		"it is not known":                       {model.Live{}, false},
 	}
 	for name, tc := range tests {
-		if got := said.Counts(tc.live); got != tc.want {
+		if got := stored.Counts(tc.live); got != tc.want {
 			t.Errorf("%s: counts %v", name, got)
 		}
 	}
@@ -218,16 +218,16 @@ func TestAGuestCountsWhereItIsByNow(t *testing.T) {
 		"n3": {Rest: Use{0.3, 300}, Guests: map[model.VMID]Use{102: {9, 9000}}},
 	}
 	owner := map[model.VMID]string{
-		100: "n2", // moved, and not measured there yet
-		101: "n2", // moved and measured
-		102: "n4", // on a node that has not measured
+		100: "n2", // migrated, and not measured there yet
+		101: "n2", // migrated and measured
+		102: "n4", // on a node without a record
 		103: "n1", // not measured
 	}
 	want := Known{
 		Nodes:  map[string]Use{"n1": {0.1, 100}, "n2": {3.7, 1350}, "n3": {0.3, 300}},
 		Guests: map[model.VMID]Use{100: {1, 500}, 101: {2.5, 650}, 102: {3, 700}},
 	}
-	for range 20 { // whatever the order of the maps
+	for range 20 { // for any map order
 		if diff := cmp.Diff(want, Assign(records, owner)); diff != "" {
 			t.Fatalf("(-want +got):\n%s", diff)
 		}

@@ -7,29 +7,30 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Counter is one reading: the processor time used since some beginning, and the memory used now.
+// Counter is one reading of cumulative CPU time and current memory usage.
 type Counter struct {
 	CPU       time.Duration
 	MemoryMiB int64
 }
 
-// Reading is what was read of a node at one time.
+// Reading holds a node's counters at one time.
 type Reading struct {
-	Node   Counter // all that the machine uses, the guests included
+	Node   Counter // the whole machine, including guests
 	Guests map[model.VMID]Counter
-	// Before is what guests that are new here used where they came from. Such a guest does not begin anew.
+	// Before is the usage of newly arrived guests on their previous nodes. It seeds their averages.
 	Before map[model.VMID]Use
 }
 
-// Meter makes a node's record of its readings. The zero value is ready. It is not safe for concurrent use.
+// Meter computes a node's record from its readings. The zero value is ready. It is not safe for concurrent use.
 type Meter struct {
 	last   Reading
 	at     time.Duration // of last, 0 if there is none
-	rest   *float64      // processors, nil until they are known
+	rest   *float64      // in CPUs; nil until known
 	guests map[model.VMID]float64
 }
 
-// Read takes in a reading at now, on the node's boot clock. A counter that went back begins anew. The maps of r must not change after it.
+// Read adds a reading taken at now on the node's boot clock. A counter that has decreased is treated as restarted. The
+// caller must not modify the maps of r afterwards.
 func (m *Meter) Read(now time.Duration, r Reading) {
 	span := now - m.at
 	if m.at == 0 || span <= 0 || r.Node.CPU < m.last.Node.CPU {
@@ -56,21 +57,21 @@ func (m *Meter) Read(now time.Duration, r Reading) {
 	if m.rest != nil {
 		was = *m.rest
 	}
-	is := smoothed(was, m.rest != nil, max(rest, 0), span)
-	m.last, m.at, m.rest, m.guests = r, now, &is, guests
+	current := smoothed(was, m.rest != nil, max(rest, 0), span)
+	m.last, m.at, m.rest, m.guests = r, now, &current, guests
 }
 
-// smoothed is the mean use of processors over about the last minute, given that before and what was used since.
+// smoothed updates the moving average was with the CPU time used during span.
 func smoothed(was float64, known bool, used, span time.Duration) float64 {
 	rate := float64(used) / float64(span)
 	if !known {
 		return rate
 	}
-	return was + (rate-was)*(1-math.Exp(-float64(span)/float64(smooth)))
+	return was + (rate-was)*(1-math.Exp(-float64(span)/float64(smoothingTime)))
 }
 
-// Record is what the node has to tell after the last reading; ok is false while nothing is known. A guest that was read once alone is
-// not in it yet.
+// Record returns the node's usage after the last reading; ok is false until it is known. A guest with only one reading
+// is omitted.
 func (m *Meter) Record(bootID string) (r Record, ok bool) {
 	if m.rest == nil {
 		return Record{}, false
@@ -87,5 +88,5 @@ func (m *Meter) Record(bootID string) (r Record, ok bool) {
 	return r, true
 }
 
-// hundredths keeps records short; more is noise.
+// hundredths rounds to two decimals, which keeps records short. Further digits are noise.
 func hundredths(cpus float64) float64 { return math.Round(100*cpus) / 100 }

@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// AllAddresses returns the node's addresses and its aliases: all from which it may connect to others.
+// AllAddresses returns the node's addresses and aliases, which are all the source addresses that it may use.
 func (n Node) AllAddresses() []string { return append(n.Addresses(), strings.Fields(n.Aliases)...) }
 
-// SetAliases makes those of the addresses that are not the node's own its aliases.
+// SetAliases sets the aliases to the given addresses, without the node's own.
 func (n *Node) SetAliases(addresses []string) {
 	others := slices.DeleteFunc(slices.Clone(addresses), func(a string) bool { return a == n.Mgmt || a == n.Cluster })
 	slices.Sort(others)

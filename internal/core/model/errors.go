@@ -5,30 +5,30 @@ import (
 	"fmt"
 )
 
-// Sentinels that callers branch on; each stands for one kind of answer to a person.
+// Sentinel errors that callers branch on. Each is one class of error shown to users.
 var (
-	// ErrNotFound: the thing named does not exist.
+	// ErrNotFound means that the named object does not exist.
 	ErrNotFound = errors.New("does not exist")
-	// ErrExists: the name or id is taken.
+	// ErrExists means that the name or ID is taken.
 	ErrExists = errors.New("already exists")
-	// ErrBusy: the thing is locked, running or migrating; try again later.
+	// ErrBusy means that the object is locked, running or migrating; retry later.
 	ErrBusy = errors.New("busy")
-	// ErrNoQuorum: the store has no majority, so nothing can be written.
+	// ErrNoQuorum means that the store has no majority, so nothing can be written.
 	ErrNoQuorum = errors.New("no quorum")
-	// ErrUnavailable: a node or a storage does not answer.
+	// ErrUnavailable means that a node or storage does not respond.
 	ErrUnavailable = errors.New("not available")
-	// ErrConflict: somebody else changed it first.
+	// ErrConflict means that a concurrent change came first.
 	ErrConflict = errors.New("changed by someone else")
-	// ErrForbidden: who asks has not the right that it takes.
+	// ErrForbidden means that the caller lacks a required privilege.
 	ErrForbidden = errors.New("not allowed")
-	// ErrInvalid: a parameter or a configuration line is wrong; see InvalidError.
+	// ErrInvalid means that a parameter or configuration line is wrong; see InvalidError.
 	ErrInvalid = errors.New("invalid")
 )
 
-// InvalidError names the parameter that is wrong and says what is allowed.
+// InvalidError names an invalid parameter and says what is allowed.
 type InvalidError struct {
 	Param string // name of the parameter or configuration key
-	Line  int    // line of the configuration file, 0 if it is no file
+	Line  int    // line in the configuration file, or 0
 	Msg   string
 }
 
@@ -47,7 +47,7 @@ func Invalidf(param, format string, args ...any) error {
 	return &InvalidError{Param: param, Msg: fmt.Sprintf(format, args...)}
 }
 
-// kindError carries a sentence for a person and one of the sentinels.
+// kindError is a user-facing message that matches a sentinel.
 type kindError struct {
 	kind error
 	msg  string
@@ -56,8 +56,7 @@ type kindError struct {
 func (e *kindError) Error() string        { return e.msg }
 func (e *kindError) Is(target error) bool { return target == e.kind }
 
-// Errorf builds an error whose text is exactly the sentence given and which
-// errors.Is recognises as kind, one of the sentinels above.
+// Errorf returns an error with exactly the formatted text, which errors.Is matches with the sentinel kind.
 func Errorf(kind error, format string, args ...any) error {
 	return &kindError{kind: kind, msg: fmt.Sprintf(format, args...)}
 }
@@ -70,7 +69,7 @@ func kinds() map[string]error {
 	}
 }
 
-// KindOf names the sentinel that err is, for a message to another process; "" if it is none.
+// KindOf returns the wire name of the sentinel that err matches, or "".
 func KindOf(err error) string {
 	for name, kind := range kinds() {
 		if errors.Is(err, kind) {
@@ -80,7 +79,7 @@ func KindOf(err error) string {
 	return ""
 }
 
-// FromKind is the other side of KindOf: the error with that text and of that kind, of none if the name is unknown.
+// FromKind is the inverse of KindOf. If the name is unknown, the error matches no sentinel.
 func FromKind(name, text string) error {
 	if kind, ok := kinds()[name]; ok {
 		return Errorf(kind, "%s", text)

@@ -12,8 +12,8 @@ const FormerPrefix = "former/"
 // FormerKey is the store key of a destroyed guest's record.
 func FormerKey(id VMID, uid string) string { return FormerPrefix + id.String() + "/" + uid }
 
-// Identity tells a guest from the others that have had its ID. It is part of the value under [VMIDPrefix], so it ends
-// with the guest even if a release without identities destroys that.
+// Identity distinguishes a guest from others that have had its ID. It is part of the value under [VMIDPrefix], so it is
+// deleted with the guest even by a release that predates identities.
 type Identity struct {
 	// UID is random. It is "" for a guest of an earlier release until its first backup.
 	UID string `json:"uid"`
@@ -21,7 +21,7 @@ type Identity struct {
 	Assigned int64 `json:"assigned"`
 	// Older means that the guest existed before that.
 	Older bool `json:"older,omitempty"`
-	// Since is a time from which no other guest had the ID of an older guest, or 0 if none is known.
+	// Since is a time after which no other guest had this older guest's ID, or 0 if unknown.
 	Since int64 `json:"since,omitempty"`
 	// BackedUp means that backups may have the UID.
 	BackedUp bool `json:"backed_up,omitempty"`

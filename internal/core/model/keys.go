@@ -2,63 +2,68 @@ package model
 
 import "strings"
 
-// Keys of the store. Configuration files stand under ConfigPrefix with the path
-// that Proxmox VE gives them; everything else is JSON of the type named.
+// Store keys. Configuration files are stored under ConfigPrefix with their Proxmox VE paths. Other values are JSON of
+// the named type.
 const (
-	ConfigPrefix            = "config/"
-	ClusterKey              = "cluster"             // Cluster
-	NodePrefix              = "node/"               // + name: Node
-	LivePrefix              = "live/"               // + name: Live
-	ProtectedPrefix         = "protected/"          // + vmid: Protected
-	IntentPrefix            = "intent/"             // + vmid: Intent
-	TaskPrefix              = "task/"               // + name: which tasks of a node have just begun and ended, []TaskNews
-	JoinPrefix              = "join/"               // + secret id: one-time join secrets
-	ManagerKey              = "ha/manager"          // Manager
-	HAStatusPrefix          = "ha/service/"         // + sid: what the manager and the worker last decided
-	VMIDPrefix              = "vmid/"               // + vmid: taken by the guest that has the number, so that no two nodes create it at once; the node's name and the Identity
-	HACommandPrefix         = "ha/command/"         // + sid: a person's command for one service, until it is acted on
-	HARequestPrefix         = "ha/request/"         // + name: what a person wants of a node: maintenance, disarm
-	HANodePrefix            = "ha/node/"            // + name: what a node says of its own orderly end
-	HAHealthPrefix          = "ha/health/"          // + name: what a node lost: storages, the guests' network
-	HALoadPrefix            = "ha/load/"            // + name: what a node measured that it and its guests use, core/load.Record
-	HAIdlePrefix            = "ha/idle/"            // + name: which of its guests outside HA do not run
-	HABridgesPrefix         = "ha/bridges/"         // + name: the bridges that exist on a node, core/ha.NodeBridges
-	HAStartablePrefix       = "ha/startable/"       // + name: the HA guests of other nodes that a node could not start, core/ha.Rehearsals
-	HACheckKey              = "ha/check"            // a number whose change asks all nodes to renew that record
-	HAHistoryPrefix         = "ha/history/"         // + name: when a node was silent
-	HAServedPrefix          = "ha/served/"          // + name: when Ceph was last told to serve a node again that it had refused, in Unix nanoseconds
+	ConfigPrefix    = "config/"
+	ClusterKey      = "cluster"    // Cluster
+	NodePrefix      = "node/"      // + name: Node
+	LivePrefix      = "live/"      // + name: Live
+	ProtectedPrefix = "protected/" // + vmid: Protected
+	IntentPrefix    = "intent/"    // + vmid: Intent
+	// + name: []TaskEvent, the node's recently started and finished tasks
+	TaskPrefix     = "task/"
+	JoinPrefix     = "join/"       // + secret id: one-time join secrets
+	ManagerKey     = "ha/manager"  // Manager
+	HAStatusPrefix = "ha/service/" // + sid: the service status
+	// + vmid: the creating node's name and the Identity; reserves the ID against concurrent creation
+	VMIDPrefix      = "vmid/"
+	HACommandPrefix = "ha/command/" // + sid: a pending user command for the service
+	HARequestPrefix = "ha/request/" // + name: the user's request for the node: maintenance, disarm
+	HANodePrefix    = "ha/node/"    // + name: the node's report on its graceful shutdown
+	// + name: the storages and guest networks that have failed on the node
+	HAHealthPrefix  = "ha/health/"
+	HALoadPrefix    = "ha/load/"    // + name: core/load.Record
+	HAIdlePrefix    = "ha/idle/"    // + name: the node's stopped guests that are not HA-managed
+	HABridgesPrefix = "ha/bridges/" // + name: the bridges that exist on a node, core/ha.NodeBridges
+	// + name: core/ha.StartChecks, other nodes' HA guests that the node could not start
+	HAStartablePrefix = "ha/startable/"
+	HACheckKey        = "ha/check"    // a number; changing it makes all nodes refresh that record
+	HAHistoryPrefix   = "ha/history/" // + name: when the node was unresponsive
+	// + name: when the node was last removed from Ceph's blocklist, in Unix nanoseconds
+	HAServedPrefix          = "ha/served/"
 	HAModeKey               = "ha/mode"             // whether HA is disarmed
-	HARehearsals            = "ha/rehearsal/"       // + name: how the ways to fence a node were tried last, []core/fence.Rehearsal
-	ReplicationPrefix       = "replication/"        // + id: how a replication job went last, ReplicationState
+	HARehearsals            = "ha/rehearsal/"       // + name: []core/fence.TestResult
+	ReplicationPrefix       = "replication/"        // + id: ReplicationState
 	FailoverPrefix          = "failover/"           // + vmid + "/" + the lost node: Failover
 	LeftPrefix              = "left/"               // + vmid + "/" + the lost node: the configuration lines that a guest was recovered without
 	BackupJobPrefix         = "backup-job/"         // the plans of backup jobs and the nodes' progress; see agent/backup/backupjobs
 	StorageUsePrefix        = "storage-use/"        // + name: the storages on which a node's tasks are creating volumes
 	BackupChangePrefix      = "backup/change/"      // + storage: written after a shared repository has changed; the writer's name
 	BackupMaintenancePrefix = "backup/maintenance/" // + storage [+ "/" + name]: when it was last maintained, and the lock
-	AppliedPrefix           = "applied/"            // the store's own: which transactions were committed
+	AppliedPrefix           = "applied/"            // internal to the store: committed transactions
 )
 
-// Cluster is the record made by cluster create.
+// Cluster is the record written by `sauh cluster create`.
 type Cluster struct {
 	Name    string `json:"name"`
 	UUID    string `json:"uuid"`
 	Created int64  `json:"created"` // Unix seconds
-	// HAProfile names the times of the lease; see core/lease. It is chosen when the cluster is made and never changed.
+	// HAProfile names the lease timings; see core/lease. It is fixed when the cluster is created.
 	HAProfile string `json:"ha_profile,omitempty"`
 }
 
-// Manager names the node whose agent decides about HA. It is a hint for
-// efficiency: each of its decisions is a transaction that stands by itself.
+// Manager names the node that runs the active HA manager. It only avoids duplicate work: each decision is a transaction
+// that is safe on its own.
 type Manager struct {
 	Node string `json:"node"`
 	Term uint64 `json:"term"`
 }
 
-// GuestConfigPath is the path of a VM's file; it says which node owns the guest.
+// GuestConfigPath is the path of a VM's configuration. The node in it owns the guest.
 func GuestConfigPath(node string, id VMID) string { return VM.ConfigPath(node, id) }
 
-// GuestConfigKey is the store key of a VM's file. Code for any kind of guest uses [GuestKind.ConfigKey].
+// GuestConfigKey is the store key of a VM's configuration. Code for any kind of guest uses [GuestKind.ConfigKey].
 func GuestConfigKey(node string, id VMID) string { return VM.ConfigKey(node, id) }
 
 // ParseGuestConfigKey is the inverse of [GuestKind.ConfigKey] for all kinds; ok is false for other keys.
@@ -76,10 +81,10 @@ func ParseGuestConfigKey(key string) (node string, id VMID, ok bool) {
 	return node, id, err == nil
 }
 
-// FailoverKey is the key of the record that a guest was taken from a lost node by its copies.
+// FailoverKey is the store key of a guest's [Failover] from a lost node.
 func FailoverKey(id VMID, lost string) string { return FailoverPrefix + id.String() + "/" + lost }
 
-// LeftKey is where the lines stand that a guest left on a lost node.
+// LeftKey is the store key of the configuration lines that were dropped when a guest was recovered from a lost node.
 func LeftKey(id VMID, lost string) string { return LeftPrefix + id.String() + "/" + lost }
 
 // ParseFailoverKey is the inverse of FailoverKey; ok is false for other keys.

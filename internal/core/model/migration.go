@@ -39,8 +39,8 @@ type MigrationProgress struct {
 	TotalMS            int64 `json:"total_ms,omitempty"`
 }
 
-// MigrationRound is one pass over a guest's memory, or what followed the last one: the rest that is sent while the guest stands still,
-// and the pages that it fetches from its old node.
+// MigrationRound is one pre-copy pass over a guest's memory, the final transfer while the guest is paused, or the
+// post-copy phase.
 type MigrationRound struct {
 	// Round counts from 1; Phase is precopy, switchover or postcopy.
 	Round int    `json:"round"`
@@ -50,12 +50,12 @@ type MigrationRound struct {
 	LastRound int `json:"last_round,omitempty"`
 	// RemainingBytes is the memory that was left to copy at the end of the round.
 	RemainingBytes int64 `json:"remaining_bytes,omitempty"`
-	// Pages and Bytes were sent in it, pages that are all zero included.
+	// Pages and Bytes are the amounts sent, including zero pages.
 	Pages int64 `json:"pages"`
 	Bytes int64 `json:"bytes"`
-	// DirtyBytesPerSec is what the guest wrote a second, as QEMU counted it at the end of the round.
+	// DirtyBytesPerSec is the dirty rate that QEMU reported at the end of the round.
 	DirtyBytesPerSec int64 `json:"dirty_bytes_per_sec"`
-	// MS is how long it took.
+	// MS is the duration in milliseconds.
 	MS int64 `json:"ms"`
 }
 

@@ -1,8 +1,7 @@
-// Package model holds Sauh's nouns: nodes, liveness records, guests' owners,
-// migration intents, tasks. It is pure data: no I/O, no clock, no goroutine.
+// Package model defines Sauh's domain types: nodes, liveness records, guest ownership, migration intents and tasks. It
+// is pure data, with no I/O, clock or goroutines.
 //
-// The invariants of each noun stand at its type; the keys under which the
-// store keeps them are in keys.go; the errors that cross package borders are in
+// Each type documents its invariants. The store keys are in keys.go, and the errors shared between packages in
 // errors.go. Start reading with [Node], [Live] and [Intent].
 package model
 
@@ -15,7 +14,7 @@ import (
 	"time"
 )
 
-// VMID identifies a guest in the whole cluster, 100 to 999999999 as in Proxmox VE.
+// VMID identifies a guest cluster-wide. It ranges from 100 to 999999999, as in Proxmox VE.
 type VMID int
 
 // Limits of a VMID, from the parameter pve-vmid of the Proxmox VE API.
@@ -33,7 +32,7 @@ func ParseVMID(s string) (VMID, error) {
 	return VMID(n), nil
 }
 
-// String prints the id in decimal.
+// String returns the ID in decimal.
 func (id VMID) String() string { return strconv.Itoa(int(id)) }
 
 // SID is the name of an HA resource, "vm:100".
@@ -41,7 +40,7 @@ func (id VMID) SID() string { return "vm:" + id.String() }
 
 var nodeName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
-// ValidateNodeName reports whether s can name a node: a DNS label in lower case.
+// ValidateNodeName checks that s is a valid node name: a lowercase DNS label.
 func ValidateNodeName(s string) error {
 	if !nodeName.MatchString(s) {
 		return Invalidf("node", "invalid node name %q; use at most 63 lowercase letters, digits and '-'", s)
@@ -49,7 +48,7 @@ func ValidateNodeName(s string) error {
 	return nil
 }
 
-// ValidateClusterName reports whether s can name a cluster.
+// ValidateClusterName checks that s is a valid cluster name.
 func ValidateClusterName(s string) error {
 	if !clusterName.MatchString(s) {
 		return Invalidf("clustername",
@@ -63,7 +62,7 @@ var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9-]{0,14}$`)
 // Node is a member of the cluster, as recorded when it joined.
 type Node struct {
 	Name string `json:"name"`
-	// ID is the node's number in the cluster, counted from 1, never used again while the node is a member.
+	// ID is the node's number, starting at 1. It is unique among the current members.
 	ID int `json:"nodeid"`
 	// Mgmt and Cluster are the node's IP addresses in its two networks.
 	Mgmt    string `json:"mgmt"`
@@ -72,33 +71,35 @@ type Node struct {
 	// that it still uses. Firewalls admit them, and fencing blocks them.
 	Aliases string `json:"aliases,omitempty"`
 	Votes   int    `json:"votes"`
-	// MemberID is the store's own number of the node, in hexadecimal; empty until it is a voter.
+	// MemberID is the node's etcd member ID in hexadecimal. It is empty until the node is a voter.
 	MemberID string `json:"member_id,omitempty"`
 	Joined   int64  `json:"joined"` // Unix seconds
-	// Rack and Site are the node's failure domains, as a person labelled it; "" if nobody did.
+	// Rack and Site are the node's failure domains as labelled by the operator, or "".
 	Rack string `json:"rack,omitempty"`
 	Site string `json:"site,omitempty"`
-	// Leaving: the node is about to take itself out. No guest goes there, and nothing is changed through it.
+	// Leaving means that the node is about to leave the cluster. It accepts no guests and no changes.
 	Leaving bool `json:"leaving,omitempty"`
-	// Joining: the node was admitted without a vote, and has not confirmed that yet.
+	// Joining means that the node was admitted without a vote, and has not confirmed that yet.
 	Joining bool `json:"joining,omitempty"`
-	// Lost: the cluster was recovered or restored without the node. It keeps its name and guests until it joins again.
+	// Lost means that the cluster was recovered or restored without the node. It keeps its name and guests until it
+	// rejoins.
 	Lost bool `json:"lost,omitempty"`
-	// Suspended: the node's store member is stopped until its disk has space, so its vote is missing.
+	// Suspended means that the node's store member is stopped until its disk has space, so its vote is missing.
 	Suspended bool `json:"suspended,omitempty"`
-	// Witness: the node only votes, and runs no guests.
+	// Witness means that the node only votes, and runs no guests.
 	Witness bool `json:"witness,omitempty"`
-	// What the node found out about itself at its last start.
+	// The following fields were detected at the node's last start.
 	MemoryMiB int64  `json:"memory_mib,omitempty"`
 	CPUs      int    `json:"cpus,omitempty"`
 	Version   string `json:"version,omitempty"`
 	QEMU      string `json:"qemu,omitempty"`  // version, "10.0.2"
 	Accel     string `json:"accel,omitempty"` // "kvm" or "tcg"
-	// CPUFeatures are those of cpu.Features that guests can have with that accelerator, by spaces; "" if the node does not tell.
+	// CPUFeatures lists the cpu.Features available to guests with Accel, separated by spaces; "" if not reported.
 	CPUFeatures string `json:"cpu_features,omitempty"`
-	// UUID is the machine's own, as its firmware names it; "" where it names none.
+	// UUID is the system UUID from the firmware, or "".
 	UUID string `json:"uuid,omitempty"`
-	// Certificate is the SHA-256, in hexadecimal, of the certificate that the node shows to who asks for it by its address; "" if it does not tell.
+	// Certificate is the SHA-256, in hexadecimal, of the certificate that the node presents to clients that connect by
+	// IP address; "" if not reported.
 	Certificate string `json:"certificate,omitempty"`
 	// PublicKey is the SHA-256, in hexadecimal, of the key in the node's certificates. Sauh 0.1.0a stored none.
 	PublicKey string `json:"public_key,omitempty"`
@@ -124,33 +125,33 @@ func (n Node) Addresses() []string {
 	return []string{n.Cluster, n.Mgmt}
 }
 
-// Live is a node's liveness record, renewed every R. Its owner writes it with
-// a compare on the revision of its own last write; who takes the node's guests
-// writes it with Fenced set and Epoch raised, so that exactly one of the two wins.
+// Live is a node's liveness record. The node rewrites it at every lease renewal, comparing the revision of its last
+// write. A node that fences it sets Fenced and raises Epoch under the same kind of comparison, so only one of two
+// racing writes succeeds.
 type Live struct {
 	BootID string `json:"boot_id"`
-	// Epoch counts the fencings of this node. It never goes down.
+	// Epoch rises each time the node is fenced. It never decreases.
 	Epoch uint64 `json:"epoch"`
-	// Seq rises with each attempt to renew, committed or not, and never falls behind the boot clock in
-	// microseconds, so a later life of the agent begins above it. It tells an agent which of its attempts was committed.
+	// Seq rises with each renewal attempt, committed or not, and tells the agent which attempt was committed. It never
+	// falls behind the boot clock in microseconds, so a restarted agent continues above it.
 	Seq uint64 `json:"seq"`
-	// Fenced means that the cut was made: the node must kill its protected guests
-	// and register again before it may run any.
+	// Fenced means that the node must kill its protected guests and register again before it may run any.
 	Fenced bool `json:"fenced,omitempty"`
-	// By names the node that made the cut.
+	// By is the node that fenced this one.
 	By string `json:"by,omitempty"`
-	// Covers says which guests the proof behind the cut covers: "" all of them, else those alone that it names ("100,101"), because a storage
-	// keeps them from writing; the others may be taken when the lease is over. It means something only while Fenced is set.
+	// Covers lists the guests ("100,101") that the fence covers because their storage has blocklisted the node. The
+	// others may be taken over only when the lease has expired. "" means all guests. It applies only while Fenced is
+	// set.
 	Covers string `json:"covers,omitempty"`
-	// Online is when this incarnation of the node registered, Unix seconds by its own clock.
+	// Online is when this incarnation of the node registered, in Unix seconds by its own clock.
 	Online int64 `json:"online"`
-	// OnlineSeq is the same moment on the boot clock, in microseconds like Seq. Earlier releases do not write it.
+	// OnlineSeq is the same time on the boot clock, in microseconds like Seq. Earlier releases do not write it.
 	OnlineSeq uint64 `json:"online_seq,omitempty"`
-	// Left means that the node stopped in good order, with no guest running.
+	// Left means that the node shut down gracefully, with no running guests.
 	Left bool `json:"left,omitempty"`
 }
 
-// CoversGuests is Live.Covers of a proof about these guests alone.
+// CoversGuests returns the Live.Covers value for a fence that covers only these guests.
 func CoversGuests(ids []VMID) string {
 	var names []string
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(ids))) {
@@ -159,7 +160,7 @@ func CoversGuests(ids []VMID) string {
 	return strings.Join(names, ",")
 }
 
-// CoversGuest says whether the proof behind the cut covers a guest.
+// CoversGuest reports whether the fence covers a guest.
 func (l Live) CoversGuest(id VMID) bool {
 	return l.Covers == "" || slices.Contains(strings.Split(l.Covers, ","), id.String())
 }
@@ -168,16 +169,15 @@ func (l Live) CoversGuest(id VMID) bool {
 // but may run until the node's lease expires.
 func (l Live) Blocklists(id VMID) bool { return l.Fenced && l.Covers != "" && l.CoversGuest(id) }
 
-// Protected says that every QEMU process of a guest on Node runs under the
-// guard, so that the guest may be taken over when Node's lease is over. Only
-// Node itself writes it, after its guard confirmed, or the transaction that
-// moves the guest's file to Node.
+// Protected is a guest's protection record. It states that every process of the guest on Node runs under the guard, so
+// the guest may be taken over when Node's lease has expired. It is written only by Node, after its guard has confirmed,
+// or by the transaction that assigns the guest to Node.
 type Protected struct {
 	Node string `json:"node"`
 }
 
-// Intent announces a live migration before anything happens, and is deleted by
-// the transaction that ends it. While it exists no other path starts, stops or moves the guest.
+// Intent is written before a live migration begins, and deleted by the transaction that ends it. While it exists,
+// nothing else starts, stops or reassigns the guest.
 type Intent struct {
 	VMID   VMID   `json:"vmid"`
 	Source string `json:"source"`
@@ -194,8 +194,8 @@ type Guest struct {
 	Node      string `json:"node"`
 	Name      string `json:"name,omitempty"`
 	Status    string `json:"status"`              // "running", "stopped", "unknown"
-	Reason    string `json:"reason,omitempty"`    // why the status is unknown, if its node says so
-	QMPStatus string `json:"qmpstatus,omitempty"` // QEMU's own: "running", "paused", "inmigrate" …
+	Reason    string `json:"reason,omitempty"`    // why the status is unknown, if its node reports that
+	QMPStatus string `json:"qmpstatus,omitempty"` // QEMU's run state: "running", "paused", "inmigrate" …
 	Lock      string `json:"lock,omitempty"`
 	PID       int    `json:"pid,omitempty"`
 	MemoryMiB int64  `json:"memory_mib,omitempty"`
@@ -205,9 +205,9 @@ type Guest struct {
 	HA        string `json:"hastate,omitempty"`
 	Tags      string `json:"tags,omitempty"`
 	Template  bool   `json:"template,omitempty"`
-	Agent     bool   `json:"agent,omitempty"`   // the configuration says that a guest agent is inside
-	Machine   string `json:"machine,omitempty"` // QEMU's type of the machine that runs
-	QEMU      string `json:"qemu,omitempty"`    // the version that runs it
+	Agent     bool   `json:"agent,omitempty"`   // the guest agent is enabled in the configuration
+	Machine   string `json:"machine,omitempty"` // machine type of the running QEMU
+	QEMU      string `json:"qemu,omitempty"`    // version of the running QEMU
 	// Type is "lxc" for a container, and empty for a VM.
 	Type string `json:"type,omitempty"`
 	// SwapMiB is a container's swap limit.
@@ -221,34 +221,34 @@ type Guest struct {
 	Shares        int64 `json:"shares,omitempty"`
 	// SPICE is set while the guest serves a SPICE display.
 	SPICE bool `json:"spice,omitempty"`
-	// BalloonMiB is what its balloon leaves of its memory; 0 if it has none, or does not say.
+	// BalloonMiB is the memory that the balloon leaves to the guest; 0 without a balloon, or if unknown.
 	BalloonMiB int64 `json:"balloon_mib,omitempty"`
-	// DiskSize is that of the first disk from which the guest boots, in bytes, as its configuration says; 0 if it does not.
+	// DiskSize is the configured size of the first boot disk in bytes, or 0.
 	DiskSize int64 `json:"disk_size,omitempty"`
 	// MovingTo is the volume to which a disk of the running guest is being moved.
 	MovingTo string `json:"moving_to,omitempty"`
-	// Unenforced names the limits of a running container for which its node has no cgroup controller, by commas.
+	// Unenforced lists, separated by commas, the limits of a running container for which its node has no cgroup
+	// controller.
 	Unenforced string `json:"unenforced,omitempty"`
-	// Use is what a guest that runs uses.
+	// Use is the resource usage of a running guest.
 	Use GuestUse `json:"use,omitzero"`
 }
 
-// GuestUse is what a guest's process was seen to use. What could not be read is 0.
+// GuestUse is the measured resource usage of a guest's process. Values that could not be read are 0.
 type GuestUse struct {
-	CPU    float64 `json:"cpu,omitempty"`    // processors, over the last seconds: 1.5 is one and a half
-	Memory int64   `json:"memory,omitempty"` // of the node, in bytes
+	CPU    float64 `json:"cpu,omitempty"`    // in CPUs, averaged over the last seconds
+	Memory int64   `json:"memory,omitempty"` // host memory, in bytes
 	// Disk and Swap are the bytes in use of a container's root file system and swap.
 	Disk int64 `json:"disk,omitempty"`
 	Swap int64 `json:"swap,omitempty"`
-	// Bytes since the process began: read from and written to disks, received and sent by network cards.
+	// Disk and network I/O in bytes since the process started.
 	DiskRead  int64 `json:"disk_read,omitempty"`
 	DiskWrite int64 `json:"disk_write,omitempty"`
 	NetIn     int64 `json:"net_in,omitempty"`
 	NetOut    int64 `json:"net_out,omitempty"`
 }
 
-// Task is a running or ended operation. Its UPID has the form that Proxmox VE
-// gives it.
+// Task is a running or finished operation. Its UPID has the Proxmox VE format.
 type Task struct {
 	UPID  string `json:"upid"`
 	Node  string `json:"node"`
@@ -258,9 +258,9 @@ type Task struct {
 	Start int64  `json:"starttime"`
 	// End is 0 while the task runs.
 	End int64 `json:"endtime,omitempty"`
-	// ExitStatus is "OK", "WARNINGS: 2" or the error's text once the task ended.
+	// ExitStatus is "OK", "WARNINGS: 2" or an error message once the task has finished.
 	ExitStatus string `json:"exitstatus,omitempty"`
-	// Former means that another guest has the ID of the task's guest by now.
+	// Former means that the ID of the task's guest now belongs to another guest.
 	Former bool `json:"former,omitempty"`
 	// Subject is the disk that the task moves, or the backup that it verifies.
 	Subject string `json:"subject,omitempty"`
@@ -269,17 +269,17 @@ type Task struct {
 	Rounds   []MigrationRound   `json:"rounds,omitempty"`
 }
 
-// TaskFailed tells whether a task that ended with such an ExitStatus failed. One that ended with warnings did what it was to do.
+// TaskFailed reports whether an ExitStatus means failure. A task with warnings has succeeded.
 func TaskFailed(exitStatus string) bool {
 	return exitStatus != "OK" && !strings.HasPrefix(exitStatus, "WARNINGS: ")
 }
 
-// UPID prints a task id in the form UPID:<node>:<pid>:<pstart>:<starttime>:<type>:<id>:<user>:
+// UPID formats a task ID as UPID:<node>:<pid>:<pstart>:<starttime>:<type>:<id>:<user>:
 func UPID(node string, pid int, pstart uint32, start time.Time, typ, id, user string) string {
 	return fmt.Sprintf("UPID:%s:%08X:%08X:%08X:%s:%s:%s:", node, pid, pstart, start.Unix(), typ, id, user)
 }
 
-// UserOfTask is who began a task, by its UPID; "" if it is none.
+// UserOfTask returns the user in a UPID, or "".
 func UserOfTask(upid string) string {
 	fields := strings.Split(upid, ":")
 	return fields[max(len(fields)-2, 0)]
@@ -293,11 +293,11 @@ func TimeOfTask(upid string) int64 {
 	return unix
 }
 
-// TaskNews is the begin of a task, or its end, as its node tells the others.
+// TaskEvent announces the start or end of a task to the other nodes.
 type TaskNews struct {
 	UPID  string `json:"upid"`
 	Ended bool   `json:"ended,omitempty"`
-	// ExitStatus is that of a Task that ended, or its beginning.
+	// ExitStatus is that of the finished Task, possibly truncated.
 	ExitStatus string `json:"exitstatus,omitempty"`
 }
 

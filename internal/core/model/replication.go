@@ -1,27 +1,29 @@
 package model
 
-// ReplicationState is how a replication job went last. Whoever decides whether a copy is good enough needs it when the guest's node is gone.
+// ReplicationState is the result of a replication job's last run. It is in the store so that a replica can be assessed
+// after the guest's node has failed.
 type ReplicationState struct {
-	Source string `json:"source"` // the node that had the guest then
-	Target string `json:"target"` // the node that has the copies; another one than the job's once that was changed
-	// Try is when the last cycle began, Sync the moment whose content the target has. Unix seconds, 0 for never.
+	Source string `json:"source"` // the guest's node at that time
+	Target string `json:"target"` // the node with the replicas; differs from the job's target after that was changed
+	// Try is when the last cycle began, and Sync the target's sync point. Both are Unix seconds, 0 for never.
 	Try  int64 `json:"try"`
 	Sync int64 `json:"sync,omitempty"`
-	// Seconds and Bytes are what the last cycle that succeeded took, on the wire.
+	// Seconds and Bytes are the duration and network traffic of the last successful cycle.
 	Seconds float64 `json:"seconds,omitempty"`
 	Bytes   int64   `json:"bytes,omitempty"`
-	// BootID and Clock are the moment of Sync by the source's own boot clock, in microseconds as Live.Seq: so others know how long the source
-	// lived after it, whatever their clocks say.
+	// BootID and Clock give the time of Sync on the source's boot clock, in microseconds like Live.Seq. From them,
+	// other nodes can tell how long the source ran after the sync without comparing clocks.
 	BootID string `json:"boot_id,omitempty"`
 	Clock  uint64 `json:"clock,omitempty"`
-	// Volumes are those that the target has as they were at Sync.
+	// Volumes are the volumes that the target has as of Sync.
 	Volumes []string `json:"volumes,omitempty"`
-	// Keys are what the guest's file called each of Volumes then: a volume's name is another disk's once the guest has moved.
+	// Keys are the configuration keys of Volumes at that time. After a migration, a volume name can refer to a
+	// different disk.
 	Keys []string `json:"keys,omitempty"`
 	// Migrating is set from the last sync of a migration to Target until the job has reversed or the migration has
 	// failed.
 	Migrating bool `json:"migrating,omitempty"`
-	// Failures is how many cycles have failed one after the other, Error why the last one did.
+	// Failures counts consecutive failed cycles, and Error is the last failure.
 	Failures int    `json:"failures,omitempty"`
 	Error    string `json:"error,omitempty"`
 	// Synchronous is zero for a scheduled job. A synchronous job stores no Sync.
@@ -46,7 +48,7 @@ type SyncState struct {
 	Partial bool `json:"partial,omitempty"`
 	// Paused says that replication has paused the guest, and will resume it.
 	Paused bool `json:"paused,omitempty"`
-	// Copies has the ID of each volume's replica. A replica that is recreated gets another one.
+	// Replicas holds the ID of each volume's replica. A recreated replica gets a new ID.
 	Copies map[string]string `json:"copies,omitempty"`
 	// Former allows the target to turn these volumes, which were the guest's own there, into replicas. Snapshots are
 	// the times of the guest's snapshots when it left, by name.
@@ -54,30 +56,32 @@ type SyncState struct {
 	Snapshots map[string]int64 `json:"snapshots,omitempty"`
 }
 
-// Failover says that a guest went on from the copies of its disks on another node, because its own was lost. There is one for each node that a
-// guest was lost with; see agent/protocol/snapsync/DESIGN.md.
+// Failover records that a guest was started from its replicas after its node failed. There is one per guest and failed
+// node; see agent/protocol/snapsync/DESIGN.md.
 type Failover struct {
-	To      string   `json:"to"`      // the node that had the copies, and has the guest since
-	At      int64    `json:"at"`      // when that was decided, Unix seconds
-	Job     string   `json:"job"`     // whose copies they are
-	Volumes []string `json:"volumes"` // the disks
-	// Sync is the moment of the copies, Unix seconds, and Lost for how many seconds at most the guest wrote after it until its node fell silent.
+	To      string   `json:"to"`      // the node with the replicas, which now owns the guest
+	At      int64    `json:"at"`      // time of the decision, in Unix seconds
+	Job     string   `json:"job"`     // the replication job
+	Volumes []string `json:"volumes"` // the replicated disks
+	// Sync is the replicas' sync point in Unix seconds. Lost is the maximum number of seconds for which the guest kept
+	// writing after it.
 	Sync int64   `json:"sync"`
 	Lost float64 `json:"lost"`
-	// Synchronous says that the job is. Nothing is lost then unless Lost says so, and nothing is set aside.
+	// Synchronous marks a synchronous job. No writes are lost unless Lost says so, and no disks are set aside.
 	Synchronous bool `json:"synchronous,omitempty"`
-	// Left are the lines of the guest's file, by key, that it went on without: they hold on the lost node alone.
+	// Left holds the configuration lines, by key, that were dropped because they apply only on the failed node.
 	Left map[string]string `json:"left,omitempty"`
-	// Snapshot is what the guest went on from. It is written before the first start from the copies: until then the lost node's disks are the newest.
+	// Snapshot is the snapshot that the guest started from. It is written before the first start from the replicas;
+	// until then, the failed node's disks are the newest.
 	Snapshot string `json:"snapshot,omitempty"`
-	// Settled: the lost node is back and has set its disks aside. They are Kept.
+	// Settled means that the failed node has returned and set its disks aside. Kept lists them.
 	Settled bool       `json:"settled,omitempty"`
 	Kept    []KeptDisk `json:"kept,omitempty"`
 }
 
-// KeptDisk is a disk as a lost node had it, with all that was written after the copy from which its guest went on.
+// KeptDisk is a failed node's disk, including the writes made after the snapshot that its guest failed over to.
 type KeptDisk struct {
 	Volume string `json:"volume"`
-	Of     string `json:"of"`    // the name that it had
-	Bytes  int64  `json:"bytes"` // what had changed since the copy, as ZFS sends it; -1 if nobody could tell
+	Of     string `json:"of"`    // its original name
+	Bytes  int64  `json:"bytes"` // size of the changes since that snapshot as a ZFS stream; -1 if unknown
 }

@@ -1,12 +1,13 @@
 package model
 
-// firstGuestUser keeps the users of guests apart from those of people, services and containers; the number of a guest is
-// read off its user: 1100000100 is guest 100. All fit into 31 bits, beyond which file systems and servers begin to disagree.
+// firstGuestUser keeps guests' UIDs apart from those of people, services and containers. The VMID is readable in the
+// UID: 1100000100 is guest 100. All UIDs fit into 31 bits, because file systems and servers handle larger ones
+// inconsistently.
 const firstGuestUser = 1_100_000_000
 
-// GuestsGroup is the group in which every guest's process is, for the devices that they share, such as /dev/kvm.
+// GuestsGroup is the group of all guest processes, for shared devices such as /dev/kvm.
 const GuestsGroup uint32 = firstGuestUser
 
-// User is the number of the user, and of the group, that the guest's process runs as and that its disks belong to. It is
-// the same on every node, since nodes share disks, and needs no entry in /etc/passwd.
+// User returns the UID and GID that run the guest's process and own its disks. It is the same on every node, since
+// nodes share disks, and needs no entry in /etc/passwd.
 func (id VMID) User() uint32 { return firstGuestUser + uint32(id) }

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// Move is a guest that had better be elsewhere.
+// Move is a proposed move of a guest.
 type Move struct {
 	SID      string
 	From, To string
-	// Reason is a clause for a person.
+	// Reason is a clause for the operator.
 	Reason string
-	// With names the guests that go along, because a rule keeps them together; each has its own Move too.
+	// With names the guests that a rule moves along. Each also has its own Move.
 	With []string
 }
 
@@ -24,57 +24,58 @@ const (
 	TOPSIS                   // the move that TOPSIS ranks first
 )
 
-// BalanceParams say when a balance is bad, and when a move is worth it. Take [DefaultBalanceParams] and change what differs.
+// BalanceParams define when the cluster is unbalanced, and when a move is worthwhile. Start from
+// [DefaultBalanceParams].
 type BalanceParams struct {
-	// Threshold: nothing is moved while the imbalance is not above it. See [Planner.Imbalance].
+	// Threshold is the imbalance above which guests are moved. See [Planner.Imbalance].
 	Threshold float64
-	// MinSpread: nothing is moved while the most and the least loaded node differ by less than this part of what they have, in mode Dynamic
-	// alone. Where nobody needs much, noise is a great imbalance.
+	// MinSpread is the difference between the highest and lowest node load, as a fraction of capacity, below which
+	// nothing is moved. It applies only in mode Dynamic, where noise on idle nodes looks like a large imbalance.
 	MinSpread float64
-	// Margin is by how much of itself a move must lower the imbalance.
+	// Margin is the minimum relative reduction of the imbalance by a move.
 	Margin float64
-	// CostPerGiB is the imbalance that moving a GiB of memory must bring at least, on top of Margin.
+	// CostPerGiB is the reduction of the imbalance required per GiB of moved memory, in addition to Margin.
 	CostPerGiB float64
 	Method     Method
-	// Moves is how many bundles may move at once, those under way included.
+	// Moves is how many bundles may move at once, including those already moving.
 	Moves int
 	// Hold is how long the imbalance must have been above Threshold.
 	Hold time.Duration
-	// Cooldown is how long a guest that was moved does not go back, unless its own load changed.
+	// Cooldown is how long a moved guest does not move back, unless its own load has changed.
 	Cooldown time.Duration
 }
 
-// DefaultBalanceParams are those of Proxmox VE, and for what it does not have, those of DESIGN.md.
+// DefaultBalanceParams returns Proxmox VE's defaults. DESIGN.md explains the additional ones.
 func DefaultBalanceParams() BalanceParams {
 	return BalanceParams{Threshold: 0.3, MinSpread: 0.05, Margin: 0.1, CostPerGiB: 0.0005, Moves: 1, Hold: time.Minute, Cooldown: 10 * time.Minute}
 }
 
-// Balancer remembers what [Planner.Rebalance] does not: since when the balance has been bad, and which guest went where. The zero
-// value is ready; it need not outlive the manager.
+// Balancer holds the state that balancing needs across calls: since when the cluster has been unbalanced, and the
+// recent moves. The zero value is ready, and it need not be persisted.
 type Balancer struct {
-	bad   bool
-	mode  Mode // by which it was
-	since time.Duration
-	moved map[string]departure
+	unbalanced bool
+	mode       Mode // the mode in which the imbalance was measured
+	since      time.Duration
+	moved      map[string]departure
 }
 
-// departure is a move of the past.
+// departure is a past move.
 type departure struct {
 	at       time.Duration
 	from     string
-	cpu, mem float64 // the guest's load when it left, in cpus and MiB
+	cpu, mem float64 // the guest's load when it left, in CPUs and MiB
 }
 
-// Step looks at the cluster at now, on the clock of all other calls, and returns what to move. wake is when to look
-// again even if nothing changes, 0 for no such time. The moves returned are taken to be carried out. b itself stays as it is.
+// Step evaluates the cluster at now and returns the moves to make, which it assumes will be executed. wake is when to
+// call again even if nothing changes, or 0. All calls must use the same clock. b is not modified.
 func (b Balancer) Step(now time.Duration, c Cluster, p BalanceParams) (next Balancer, moves []Move, wake time.Duration) {
 	pl := NewPlanner(c)
 	if !pl.uneven(p) {
-		b.bad = false
+		b.unbalanced = false
 		return b, nil, 0
 	}
-	if !b.bad || b.mode != pl.mode { // another measure is another imbalance
-		b.bad, b.mode, b.since = true, pl.mode, now
+	if !b.unbalanced || b.mode != pl.mode { // an imbalance in another mode starts over
+		b.unbalanced, b.mode, b.since = true, pl.mode, now
 	}
 	free := p.Moves - pl.moving()
 	if free <= 0 {
@@ -94,7 +95,7 @@ func (b Balancer) Step(now time.Duration, c Cluster, p BalanceParams) (next Bala
 	return b, moves, now + p.Hold
 }
 
-// recent is a copy of what was moved within the cooldown.
+// recent returns a copy of the moves within the cooldown.
 func (b Balancer) recent(now, cooldown time.Duration) map[string]departure {
 	out := make(map[string]departure, len(b.moved))
 	for sid, d := range b.moved {
@@ -105,19 +106,19 @@ func (b Balancer) recent(now, cooldown time.Duration) map[string]departure {
 	return out
 }
 
-// back reports whether to is the node that the guest left lately, while its own load has not changed by a quarter.
+// back reports whether the guest recently left the node to, and its own load has not changed since.
 func back(moved map[string]departure, g guest, to string) bool {
 	d, ok := moved[g.sid]
 	const cpus, mib = 0.1, 64
 	return ok && d.from == to && !changed(d.cpu, g.UsedCPUs, cpus) && !changed(d.mem, float64(g.UsedMiB), mib)
 }
 
-// changed: by a quarter, and by more than noise makes.
+// changed reports whether a value changed by more than a quarter, and by more than noise.
 func changed(before, now, noise float64) bool {
 	return math.Abs(now-before) > max(0.25*max(before, now), noise)
 }
 
-// moving counts the guests on their way; those that must share a node count once.
+// moving counts the moving guests; a bundle counts once.
 func (p *Planner) moving() int {
 	n := 0
 	bundles := map[int]bool{}

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// measured is a cluster of three nodes with 24 cpus and 48 GiB, in mode dynamic; its guests are set by load.
+// measured returns a cluster of three nodes with 24 CPUs and 48 GiB in mode Dynamic. load adds its guests.
 func measured() place.Cluster {
 	c := place.Cluster{Mode: place.Dynamic}
 	for _, name := range []string{"n1", "n2", "n3"} {
@@ -21,7 +21,7 @@ func measured() place.Cluster {
 	return c
 }
 
-// load adds a guest of 8 cpus and 8 GiB that uses so much, or changes what it uses.
+// load adds a guest of 8 CPUs and 8 GiB with the given usage, or changes its usage.
 func load(c *place.Cluster, sid, on string, cpus float64, mib int64) {
 	at := len(c.Guests)
 	for i, g := range c.Guests {
@@ -50,8 +50,8 @@ func measure(c *place.Cluster) {
 	}
 }
 
-// carryOut moves the guests.
-func carryOut(c *place.Cluster, moves []place.Move) []string {
+// applyMoves moves the guests.
+func applyMoves(c *place.Cluster, moves []place.Move) []string {
 	var out []string
 	for _, m := range moves {
 		for i := range c.Guests {
@@ -236,7 +236,7 @@ func TestABundleIsBalancedAsOne(t *testing.T) {
 	load(&c, "vm:5", "n3", 1, 1024)
 	c.Rules = compile(t, c, with("with1", "vm:2,vm:3")+apart("apart1", "vm:3,vm:5"))
 	moves := rebalance(c, place.DefaultBalanceParams())
-	if diff := cmp.Diff([]string{"vm:2 n1 n2", "vm:3 n1 n2"}, carryOut(&c, moves)); diff != "" {
+	if diff := cmp.Diff([]string{"vm:2 n1 n2", "vm:3 n1 n2"}, applyMoves(&c, moves)); diff != "" {
 		t.Errorf("moves differ (-want +got):\n%s", diff)
 	}
 	if len(moves) == 2 && (!cmp.Equal(moves[0].With, []string{"vm:3"}) || !cmp.Equal(moves[1].With, []string{"vm:2"})) {
@@ -244,13 +244,13 @@ func TestABundleIsBalancedAsOne(t *testing.T) {
 	}
 }
 
-// steps lets a balancer look each second from from on, and carries out what it says.
+// steps runs a balancer every second, and applies its moves.
 func steps(b *place.Balancer, c *place.Cluster, p place.BalanceParams, from, to time.Duration) []string {
 	var out []string
 	for now := from; now < to; now += time.Second {
 		next, moves, _ := b.Step(now, *c, p)
 		*b = next
-		for _, m := range carryOut(c, moves) {
+		for _, m := range applyMoves(c, moves) {
 			out = append(out, fmt.Sprintf("%s %s", now, m))
 		}
 	}
@@ -266,7 +266,7 @@ func TestTheImbalanceMustLast(t *testing.T) {
 	if got := steps(&b, &c, p, 0, 59*time.Second); len(got) > 0 {
 		t.Errorf("moved too early: %v", got)
 	}
-	c.Guests[1].Node = "n3" // a minute is not over, and all is well
+	c.Guests[1].Node = "n3" // balanced again before the minute is over
 	measure(&c)
 	if got := steps(&b, &c, p, 59*time.Second, 100*time.Second); len(got) > 0 {
 		t.Errorf("moved for nothing: %v", got)
@@ -283,7 +283,8 @@ func TestTheImbalanceMustLast(t *testing.T) {
 	}
 }
 
-// A node that was booted anew has measured nothing for some seconds: the others' imbalance by configuration is then no old one.
+// A rebooted node has no measurement for a few seconds. The static imbalance seen meanwhile must not count as a lasting
+// one.
 func TestTheImbalanceMustLastByOneMeasure(t *testing.T) {
 	c, p := measured(), place.DefaultBalanceParams()
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
@@ -329,7 +330,7 @@ func TestAGuestGoesBackOnlyIfItsOwnLoadChanged(t *testing.T) {
 	if diff := cmp.Diff([]string{"1m0s vm:1 n1 n2"}, steps(&b, &c, p, 0, 2*time.Minute)); diff != "" {
 		t.Fatalf("moves differ (-want +got):\n%s", diff)
 	}
-	// what is left behind becomes idle: going back would help most, and nothing but the others' load has changed
+	// The old node becomes idle. Moving back would help most, but only the other guests' load has changed.
 	all(&c, func(g *place.Guest) { g.NoRebalance = g.SID != "vm:1" })
 	load(&c, "vm:2", "", 0, 10)
 	load(&c, "vm:3", "", 5, 8000)

@@ -10,25 +10,25 @@ type NodeState int
 
 // The states of a node; only Online nodes are chosen.
 const (
-	Offline NodeState = iota // never registered, or left in good order
+	Offline NodeState = iota // never registered, or shut down gracefully
 	Online
-	Suspect     // silent for longer than usual
-	Fenced      // the cut was made and it has not registered again
-	Maintenance // there, and to be left: its guests go elsewhere and come back
-	Lost        // its loss is what is planned for; in truth it is there
+	Suspect     // has missed renewals
+	Fenced      // fenced, and not registered again
+	Maintenance // running, but its guests move away and return later
+	Lost        // assumed to have failed, for planning
 )
 
-// Mode is what makes a node the better one.
+// Mode is how nodes are ranked.
 type Mode int
 
 // The modes, with Proxmox VE's meaning of crs: ha=….
 const (
 	Basic   Mode = iota // the number of guests
-	Static              // configured cpus and memory
-	Dynamic             // measured cpus and memory
+	Static              // configured CPUs and memory
+	Dynamic             // measured CPUs and memory
 )
 
-// String is the word of datacenter.cfg.
+// String returns the value used in datacenter.cfg.
 func (m Mode) String() string {
 	switch m {
 	case Static:
@@ -40,51 +40,52 @@ func (m Mode) String() string {
 	}
 }
 
-// Node is a candidate.
+// Node is a candidate node.
 type Node struct {
 	Name  string
 	State NodeState
-	// MemoryMiB is the machine's memory; 0 means that the node has not told, and refuses it.
+	// MemoryMiB is the machine's memory. A node that has not reported it has 0, and is never chosen.
 	MemoryMiB int64
-	// CPUs are the machine's processors; Static and Dynamic need them.
+	// CPUs is the machine's CPU count, which Static and Dynamic need.
 	CPUs int
-	// Storages are those on which this node finds the volumes of guests that come from other nodes.
+	// Storages are those on which this node can access the volumes of other nodes' guests.
 	Storages []string
 	// NetworkFaults are by bridge. The node counts as having every other bridge.
 	NetworkFaults map[string]NetworkFault
-	// Rack and Site are the node's failure domains, "" where nobody said.
+	// Rack and Site are the node's failure domains, or "".
 	Rack, Site string
-	// UsedCPUs and UsedMiB are what the node measured last, its guests included, if Measured is set. Dynamic needs them of
-	// all nodes that are online, and falls back to Static without.
+	// UsedCPUs and UsedMiB are the node's last measured usage, including guests, if Measured is set. Dynamic falls back
+	// to Static unless all online nodes have them.
 	Measured bool
 	UsedCPUs float64
 	UsedMiB  int64
 }
 
-// Guest is a guest that has a place, or had one on a node that is lost.
+// Guest is a guest and its current node, which may have failed.
 type Guest struct {
 	VMID model.VMID
-	// SID is its name in rules; "" stands for vm:<VMID>.
+	// SID is its name in rules; "" means vm:<VMID>.
 	SID string
-	// Node is where it is, and Target where it is going, "" if it stays. It counts on both, and for those who must be with it on Target alone.
+	// Node is where it is, and Target where it is moving, or "". It counts on both, but only on Target for positive
+	// affinity.
 	Node, Target string
-	// MemoryMiB and CPUs are what it may use; CPUs 0 means as much as there is.
+	// MemoryMiB and CPUs are its configured limits; CPUs 0 means unlimited.
 	MemoryMiB int64
 	CPUs      float64
-	// UsedCPUs and UsedMiB are what it was measured to use.
+	// UsedCPUs and UsedMiB are its measured usage.
 	UsedCPUs float64
 	UsedMiB  int64
-	// Idle: it does not run and is not being started, so it uses nothing, and no rule asks where it is.
+	// Idle means that it is neither running nor starting. It uses nothing, and rules ignore its location.
 	Idle bool
-	// Starting: it is being started on Node, whose measurement does not show it yet.
+	// Starting means that it is being started on Node, whose measurement does not include it yet.
 	Starting bool
-	// HA: it is an HA resource that is to run. Only such guests are evaluated, rebalanced and brought back.
+	// HA marks an HA resource that is requested to run. Only such guests are evaluated, rebalanced and recovered.
 	HA bool
-	// NoFailback leaves it where it is allowed when a better class of nodes is there.
+	// NoFailback keeps it on an allowed node even if a higher class of nodes is available.
 	NoFailback bool
-	// NoRebalance: the balancer leaves it where it is.
+	// NoRebalance exempts it from the balancer.
 	NoRebalance bool
-	// Home is the node from which a maintenance drove it; it goes back when it can. "" if there is none.
+	// Home is the node that it left for maintenance and returns to when possible, or "".
 	Home string
 	// Storages are those of its volumes.
 	Storages []string
@@ -96,7 +97,7 @@ type Guest struct {
 	Refusals map[string]Refusal
 }
 
-// needs are the storages that the guest's next node must have.
+// needs returns the storages that the guest's next node must have.
 func (g Guest) needs(p Preference) []string {
 	if p == Stay && g.MoveStorages != nil {
 		return g.MoveStorages
@@ -112,34 +113,34 @@ func (g Guest) Name() string {
 	return g.VMID.SID()
 }
 
-// Cluster is all that a placement looks at.
+// Cluster is the complete input of a placement.
 type Cluster struct {
 	Nodes  []Node
 	Guests []Guest
-	// Memory bounds what guests may have of a node.
+	// Memory limits the node memory available to guests.
 	Memory Memory
 	Mode   Mode
 	// Rules are those in effect; nil for none.
 	Rules *rules.Set
 }
 
-// Preference says how much a guest clings to its node.
+// Preference says how a guest's current node is treated.
 type Preference int
 
 // The preferences.
 const (
-	Best Preference = iota // the best node there is: its node is lost, or it is about to start
-	Stay                   // where it is if it may; else the best
-	Next                   // not where it was tried: its start failed there
+	Best Preference = iota // the best node; for a recovery or a start
+	Stay                   // the current node if it is allowed, otherwise the best
+	Next                   // a node that was not tried; after a failed start
 )
 
-// Request is the guest that needs a place. If the cluster lists it already, it does not count against itself.
+// Request describes a guest to place. If the cluster already lists the guest, it does not count against itself.
 type Request struct {
 	VMID model.VMID
-	// SID is its name in rules; "" stands for vm:<VMID>.
+	// SID is its name in rules; "" means vm:<VMID>.
 	SID       string
 	MemoryMiB int64
-	CPUs      float64  // 0 means as much as there is
+	CPUs      float64  // 0 means unlimited
 	Storages  []string // that the node must have
 	Networks  []string // bridges that the node must have
 	Refusals  map[string]Refusal
@@ -147,7 +148,8 @@ type Request struct {
 	Planned bool
 	// Exclude maps a node to the reason why it must not be chosen.
 	Exclude map[string]string
-	// Prefer, and what Stay and Next need: the node where it is, those where its start failed, and the rest as in [Guest].
+	// Prefer is the preference. Stay and Next use Node, the guest's current node, and Tried, the nodes where its start
+	// failed. The remaining fields are as in [Guest].
 	Prefer     Preference
 	Node       string
 	Tried      []string
@@ -163,7 +165,7 @@ func (r Request) Name() string {
 	return r.VMID.SID()
 }
 
-// Request is what g needs to be placed anew.
+// Request returns the request to place g again.
 func (g Guest) Request(p Preference) Request {
 	return Request{
 		VMID: g.VMID, SID: g.SID, MemoryMiB: g.MemoryMiB, CPUs: g.CPUs, Storages: g.needs(p), Networks: g.Networks,

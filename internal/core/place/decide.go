@@ -14,13 +14,13 @@ type query struct {
 	self     int // -1 if the cluster does not list it
 	rules    *rules.Resource
 	partners partners
-	// memMiB is its own memory, or that of a whole bundle; alongMiB is that of the partners that would have to come along.
-	memMiB   int64
-	cpus     float64
-	alongMiB int64
-	storages []string // those of the partners too
-	alone    []string // its own
-	// networks and ownNetworks are like storages and alone.
+	// memMiB is its own memory, or that of a whole bundle. alongMiB is that of the partners that would move along.
+	memMiB      int64
+	cpus        float64
+	alongMiB    int64
+	storages    []string // including those of the partners
+	ownStorages []string // without those of the partners
+	// networks and ownNetworks are like storages and ownStorages.
 	networks, ownNetworks []string
 	// planned is [Request.Planned]. lastResort accepts the faults and refusals with which the guest may start.
 	planned, lastResort bool
@@ -31,7 +31,7 @@ type query struct {
 	prefer   Preference
 	node     int
 	home     int
-	// keep: it stays where it is allowed, even if there is a better class.
+	// keep makes it stay on an allowed node even if a higher class is available.
 	keep bool
 }
 
@@ -50,7 +50,8 @@ func (p *Planner) query(r Request) query {
 	return q
 }
 
-// bringAlong counts the partners that go where the guest goes: all of them if it leaves a node, and those whose node is lost.
+// bringAlong adds the needs of the partners that would follow the guest. With Best, those are only the HA partners
+// whose node has failed.
 func (p *Planner) bringAlong(q *query) {
 	own := q.storages
 	for _, i := range q.partners.together {
@@ -61,17 +62,17 @@ func (p *Planner) bringAlong(q *query) {
 		q.alongMiB += g.MemoryMiB
 		q.storages, q.networks = union(q.storages, g.needs(q.prefer)), union(q.networks, g.Networks)
 	}
-	q.alone = own
+	q.ownStorages = own
 }
 
-// decision is the answer to a query. Its good nodes are ordered, the best first.
+// decision is the result of a query. good holds the eligible nodes, best first.
 type decision struct {
 	node int // -1 for none
 	stay bool
 	good []int
 }
 
-// decide finds a node for q. Why a node is refused is left in p.s.why.
+// decide finds a node for q, and leaves the reasons for refused nodes in p.s.why.
 func (p *Planner) decide(q *query) decision {
 	if q.rules == nil && q.prefer == Stay && p.isOnline(q.node) && (q.home < 0 || q.home == q.node) {
 		clear(p.s.penalty)
@@ -80,8 +81,8 @@ func (p *Planner) decide(q *query) decision {
 	}
 	d := p.search(q)
 	if d.node < 0 && q.prefer == Best && q.alongMiB > 0 {
-		// no node has room for all of them: better one than none
-		q.alongMiB, q.storages, q.networks = 0, q.alone, q.ownNetworks
+		// No node fits all partners, so place at least this guest.
+		q.alongMiB, q.storages, q.networks = 0, q.ownStorages, q.ownNetworks
 		d = p.search(q)
 	}
 	if d.node < 0 && !q.planned && (len(q.refusals) > 0 || p.anyNetworkFault(q.networks)) {
@@ -91,7 +92,7 @@ func (p *Planner) decide(q *query) decision {
 	return d
 }
 
-// search goes through the classes of nodes, the best first.
+// search tries the classes of nodes, highest first.
 func (p *Planner) search(q *query) decision {
 	p.rulesOut(q)
 	ok := p.acceptable(q)
@@ -107,23 +108,23 @@ func (p *Planner) search(q *query) decision {
 			break
 		}
 	}
-	if q.prefer == Stay && p.there(q.node) {
+	if q.prefer == Stay && p.present(q.node) {
 		return decision{node: q.node, stay: true}
 	}
 	return decision{node: -1}
 }
 
-// acceptable: the guest breaks no strict rule where it is.
+// acceptable reports whether the guest violates no strict rule on its current node.
 func (p *Planner) acceptable(q *query) bool {
 	return p.isOnline(q.node) && p.s.allowed[q.node] && (p.s.why[q.node].kind == fine || p.s.together[q.node] > 0)
 }
 
-// rulesOut notes for each node what the rules say, apart from priorities and being together.
+// rulesOut records the effect of the rules on each node. Priorities and positive affinity are applied later.
 func (p *Planner) rulesOut(q *query) {
 	clear(p.s.why)
 	clear(p.s.allowed)
 	clear(p.s.together)
-	clear(p.s.alreadyM)
+	clear(p.s.alreadyMiB)
 	clear(p.s.penalty)
 	clear(p.s.score)
 	for _, c := range p.classesOf(q.rules) {
@@ -134,7 +135,7 @@ func (p *Planner) rulesOut(q *query) {
 	for _, i := range q.partners.together {
 		if n := p.destination(&p.guests[i]); n >= 0 {
 			p.s.together[n]++
-			p.s.alreadyM[n] += p.guests[i].MemoryMiB
+			p.s.alreadyMiB[n] += p.guests[i].MemoryMiB
 		}
 	}
 	for _, a := range q.partners.apart {
@@ -155,7 +156,7 @@ func (p *Planner) rulesOut(q *query) {
 	}
 }
 
-// group notes what a rule on racks or sites, or a soft one, says of each node.
+// group records the effect of a rack, site or soft rule on each node.
 func (p *Planner) group(q *query, g *rules.Group) {
 	level := slices.Index([]pveconf.Domain{pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite}, g.Domain)
 	taken := map[string]int{}
@@ -191,8 +192,8 @@ func (p *Planner) group(q *query, g *rules.Group) {
 	}
 }
 
-// whereabouts are the nodes on which a guest stands in the way of others, or the one to which others must come: what is on a node that
-// is silent or in maintenance is in the way there, and nobody comes to it.
+// whereabouts returns the nodes that a guest blocks for a negative rule, or the one to which it draws others for a
+// positive rule. A guest on a suspect node or one in maintenance still blocks, but draws no others.
 func (p *Planner) whereabouts(g *guest, negative bool) []int {
 	if !negative {
 		if n := p.destination(g); n >= 0 {
@@ -202,14 +203,14 @@ func (p *Planner) whereabouts(g *guest, negative bool) []int {
 	}
 	var out []int
 	for _, n := range [2]int{g.node, g.target} {
-		if p.there(n) {
+		if p.present(n) {
 			out = append(out, n)
 		}
 	}
 	return out
 }
 
-// inClass looks for the best node of a class; done is false if there is none.
+// inClass finds the best node of a class; done is false if there is none.
 func (p *Planner) inClass(q *query, c class) (d decision, done bool) {
 	left := p.s.good[:0]
 	for _, n := range c.nodes {
@@ -240,7 +241,7 @@ func (p *Planner) inClass(q *query, c class) (d decision, done bool) {
 	return decision{node: p.pick(q, good), good: good}, true
 }
 
-// keepTogether leaves the node with most of those that the guest must be with, if one of nodes has any.
+// keepTogether restricts nodes to the one with most of the guest's partners, if any has one.
 func (p *Planner) keepTogether(q *query, nodes []int) []int {
 	most := -1
 	for _, n := range nodes {
@@ -249,7 +250,8 @@ func (p *Planner) keepTogether(q *query, nodes []int) []int {
 		}
 	}
 	if most < 0 && q.prefer == Best {
-		// they are in a lower class: it starts there, with them, and they move together; or where it must not be: it waits until they left
+		// If the partners are in a lower class, the guest starts there and they later move together. If it may not run
+		// on their node, it waits until they have left.
 		for _, n := range p.online {
 			if p.s.together[n] > 0 && p.s.allowed[n] && (most < 0 || p.s.together[n] > p.s.together[most]) {
 				most = n
@@ -270,7 +272,7 @@ func (p *Planner) keepTogether(q *query, nodes []int) []int {
 	return out
 }
 
-// order sorts nodes: fewest broken soft rules, then the mode's own measure, then by name.
+// order sorts nodes by soft rule penalty, then by the mode's score, then by name.
 func (p *Planner) order(q *query, nodes []int) {
 	p.scores(q)
 	slices.SortFunc(nodes, func(a, b int) int {
@@ -278,7 +280,7 @@ func (p *Planner) order(q *query, nodes []int) {
 	})
 }
 
-// pick takes the first; after a failed start, the one that follows the guest's own.
+// pick returns the first node or, after a failed start, the one after the guest's own.
 func (p *Planner) pick(q *query, ordered []int) int {
 	if q.prefer == Next {
 		if i := slices.Index(ordered, q.node); i >= 0 && i < len(ordered)-1 {
@@ -288,7 +290,7 @@ func (p *Planner) pick(q *query, ordered []int) int {
 	return ordered[0]
 }
 
-// scores fills p.s.score: more is better. The guest itself counts nowhere.
+// scores fills p.s.score; higher is better. The guest's current load is excluded.
 func (p *Planner) scores(q *query) {
 	if q.self >= 0 {
 		p.count(&p.guests[q.self], -1)
@@ -311,14 +313,14 @@ func (p *Planner) scores(q *query) {
 		c := change{at: i, cpu: cpu[i], mem: mem[i] + float64(q.memMiB)/float64(p.nodes[n].MemoryMiB)}
 		c.cpu += float64(p.milliCPUs(q.cpus, n)) / float64(1000*p.nodes[n].CPUs)
 		alternatives[i] = l.alternative(c, change{at: -1})
-		t.see(alternatives[i])
+		t.add(alternatives[i])
 	}
 	for i, n := range p.online {
 		p.s.score[n] = t.score(alternatives[i])
 	}
 }
 
-// capacity says what of the machine itself speaks against n.
+// capacity returns why node n cannot take the guest, apart from rules.
 func (p *Planner) capacity(q *query, n int) refusal {
 	nd := &p.nodes[n]
 	if why, ok := q.exclude[nd.Name]; ok {
@@ -346,7 +348,7 @@ func (p *Planner) capacity(q *query, n int) refusal {
 	return refusal{}
 }
 
-// ownMiB is what of n's configured memory is the guest's own.
+// ownMiB returns the guest's own share of n's configured memory.
 func (p *Planner) ownMiB(q *query, n int) int64 {
 	if q.self < 0 {
 		return 0
@@ -357,10 +359,10 @@ func (p *Planner) ownMiB(q *query, n int) int64 {
 	return 0
 }
 
-// already is the memory of the partners that need not come along to n.
+// already returns the memory of the partners that are already on n.
 func (p *Planner) already(q *query, n int) int64 {
 	if q.alongMiB == 0 || q.prefer == Best {
 		return 0
 	}
-	return p.s.alreadyM[n]
+	return p.s.alreadyMiB[n]
 }

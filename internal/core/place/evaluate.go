@@ -6,14 +6,14 @@ import (
 	"slices"
 )
 
-// Evaluate looks at every HA guest that is not on its way: is it where it may be, is there a better class of nodes. It
-// returns the moves that follow, in the order of their names, each counting for the next. Nobody is moved for a better balance, nor
-// for a soft rule. Guests of nodes that are lost are not its business: those are planned, see [Planner.Plan].
+// Evaluate checks for every HA guest that is not moving whether it may stay on its node, and whether a higher class of
+// nodes is available. It returns the resulting moves in SID order, each counting for the next. It moves no guest for
+// balance or for a soft rule. Guests of failed nodes are left to [Planner.Plan].
 func (p *Planner) Evaluate() []Move {
 	var out []Move
 	for _, i := range p.sorted() {
 		g := &p.guests[i]
-		if !g.HA || g.Idle || g.target >= 0 || !p.there(g.node) || p.nodes[g.node].State == Suspect {
+		if !g.HA || g.Idle || g.target >= 0 || !p.present(g.node) || p.nodes[g.node].State == Suspect {
 			continue
 		}
 		if g.rules == nil && g.Home == "" && p.isOnline(g.node) {
@@ -50,7 +50,7 @@ func (p *Planner) preferReady(q *query) decision {
 	return p.decide(q)
 }
 
-// sorted are the guests' indexes in the order of their names.
+// sorted returns the guests' indexes in SID order.
 func (p *Planner) sorted() []int {
 	out := make([]int, len(p.guests))
 	for i := range out {
@@ -72,7 +72,7 @@ func (p *Planner) because(q *query, d decision) string {
 	return fmt.Sprintf("%s has a higher priority than %s in rule %s", to, from, q.rules.Affinity.Rule)
 }
 
-// along names the partners of q that are not on n and not going there.
+// along returns the partners of q that are neither on n nor moving there.
 func (p *Planner) along(q *query, n int) []string {
 	var out []string
 	for _, i := range q.partners.together {
@@ -83,8 +83,8 @@ func (p *Planner) along(q *query, n int) []string {
 	return out
 }
 
-// Check says why a guest must not go to target on a person's command, "" if it may, and who goes along. A person may take a guest out
-// of its node affinity where that is not strict, and to a node of a lower priority.
+// Check returns why a user may not move a guest to target, or "", and the guests that would move along. A user may move
+// a guest to a node of lower priority, or out of a node affinity that is not strict.
 func (p *Planner) Check(sid, target string) (refusal string, with []string) {
 	i, ok := p.bySID[sid]
 	if !ok {

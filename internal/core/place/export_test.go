@@ -2,18 +2,18 @@ package place
 
 import "slices"
 
-// Rebalance returns at most params.Moves bundles to move, best first, none if the balance is good enough. It does not look at
-// Hold and Cooldown: see [Balancer].
+// Rebalance returns the moves of at most params.Moves bundles, best first. It ignores Hold and Cooldown; see
+// [Balancer].
 func (p *Planner) Rebalance(params BalanceParams) []Move {
 	return p.rebalance(params, params.Moves, func(string, string, string) bool { return false })
 }
 
-// FailuresToTolerate is the count that [Planner.Admit] rests on, without a limit.
+// FailuresToTolerate returns the tolerance that [Planner.Admit] checks, for any number of failures.
 func FailuresToTolerate(c Cluster, budget int) Tolerance {
 	return NewPlanner(c).tolerance(len(c.Nodes), budget)
 }
 
-// WhatIf is the plan for the loss of nodes that this count rests on.
+// WhatIf returns the recovery plan that this check uses for the lost nodes.
 func WhatIf(c Cluster, lost ...string) []Placement {
 	p := NewPlanner(c)
 	var indexes []int

@@ -5,33 +5,34 @@ import (
 	"fmt"
 )
 
-// Memory is the policy by which nodes give memory to guests: all that run on a node together may have so much configured as it says, whatever
-// they use of it at the moment. The zero value lets them have all that the machine has.
+// Memory limits the total configured memory of a node's running guests, regardless of their actual usage. The zero
+// value allows all of the machine's memory.
 type Memory struct {
-	// ReserveMiB is the memory of each node that guests must not take.
+	// ReserveMiB is the memory of each node that is not available to guests.
 	ReserveMiB int64
-	// Percent is how much of the rest guests may have configured: 0 stands for 100, more lets them have memory that is not there, in the
-	// hope that they do not all want it at once. [Unbounded] is Proxmox VE's way: nobody counts.
+	// Percent is the share of the rest that guests may have configured. 0 means 100, and more overcommits. [Unbounded]
+	// disables the limit, as in Proxmox VE.
 	Percent int
 }
 
-// Unbounded as Percent lets guests have any memory.
+// Unbounded as Percent disables the memory limit.
 const Unbounded = -1
 
-// DefaultMemory is what an empty datacenter.cfg means: the reserve is for agent, guard, store and kernel.
+// DefaultMemory returns the default policy. The reserve is for the agent, guard, store and kernel.
 func DefaultMemory() Memory { return Memory{ReserveMiB: 1024, Percent: 100} }
 
-// FreeMiB is what guests may still have of a node with total, if those that run there have configured; negative if it is less than nothing.
+// FreeMiB returns the memory still available to guests, given the node's total and its guests' configured memory. It
+// can be negative.
 func (m Memory) FreeMiB(total, configured int64) int64 {
 	return (total-m.ReserveMiB)*int64(cmp.Or(m.Percent, 100))/100 - configured
 }
 
-// Allows reports whether a guest that needs so much may run beside them.
+// Allows reports whether another guest with need MiB fits on the node.
 func (m Memory) Allows(total, configured, need int64) bool {
 	return m.Percent == Unbounded || need <= m.FreeMiB(total, configured)
 }
 
-// Refusal says why it may not: "n2 has 512 MiB free …".
+// Refusal explains why it does not: "n2 has 512 MiB free …".
 func (m Memory) Refusal(node string, total, configured, need int64) string {
 	over := ""
 	if m.Percent > 100 {

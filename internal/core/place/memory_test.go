@@ -9,7 +9,7 @@ import (
 func TestOverCommitGivesMemoryThatIsNotThere(t *testing.T) {
 	for _, c := range []struct {
 		policy place.Memory
-		most   int64 // what a node of 9 GiB with 2 GiB configured still gives
+		most   int64 // available on a node of 9 GiB with 2 GiB configured
 	}{
 		{place.Memory{}, 7168},
 		{place.DefaultMemory(), 6144},

@@ -4,7 +4,7 @@ import "slices"
 
 // NetworkFault is why a guest network does not work on a node.
 type NetworkFault struct {
-	// Reason is a clause for a person: "n2 has no bridge vmbr1".
+	// Reason is a clause for the operator: "n2 has no bridge vmbr1".
 	Reason string
 	// Missing means that the bridge is known not to exist, so a start would fail. With any other fault the guest may
 	// start, and the node is the last resort of a guest that is down.
@@ -22,8 +22,8 @@ func (p *Planner) networkRefusal(q *query, n int) refusal {
 	return refusal{}
 }
 
-// hasFaultAlready reports whether a guest that moves by choice has a fault of that network where it is. A fault of all
-// nodes would otherwise block every drain.
+// hasFaultAlready reports whether, for a planned move, that network also has a fault on the guest's current node. A
+// fault of all nodes would otherwise block every drain.
 func (p *Planner) hasFaultAlready(q *query, network string) bool {
 	if !q.planned || q.node < 0 {
 		return false

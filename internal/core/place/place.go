@@ -1,12 +1,11 @@
-// Package place decides on which node a guest runs: request + cluster → node,
-// and for every node the reason why it was refused or how it compares.
+// Package place decides on which node a guest runs. Given a request and a cluster, it returns a node, and for every
+// other node why it was refused or how it ranks.
 //
-// It is pure, and the same question has the same answer on every node. It knows nothing of
-// leases or of how a guest gets to its place, nor of how rules are written: that is package rules.
+// It is pure and deterministic, so all nodes get the same result. It knows nothing of leases or migrations, and package
+// rules interprets the rules.
 //
-// Invariant: a node is chosen only if nothing speaks against it, and whoever is refused gets a
-// sentence; no placement breaks a strict rule. Start reading with [Planner.Choose]; the semantics
-// of rules and scores stand in DESIGN.md.
+// Invariant: no placement violates a strict rule, and every refused node gets a reason. Start reading with
+// [Planner.Choose]. DESIGN.md describes the semantics of rules and scores.
 package place
 
 import (
@@ -16,28 +15,31 @@ import (
 	"strings"
 )
 
-// Verdict is what a placement thinks of one node.
+// Verdict is the result of a placement for one node.
 type Verdict struct {
 	Node string
-	// OK: the node could take the guest. Exactly one of the OK ones is Chosen, unless the guest had better stay.
+	// OK means that the node could take the guest. If any is OK, exactly one is Chosen.
 	OK     bool
 	Chosen bool
-	// Reason is a clause for a person: "n2 has no storage nas".
+	// Reason is a clause for the operator: "n2 has no storage nas".
 	Reason string
-	// Guests is the number of other guests there, LoadPercent the configured memory with the guest in percent of the
-	// node's memory, and Score what Static and Dynamic think of it, 0 to 1, more is better. All are 0 if the node was refused.
+	// Guests is the number of other guests there. LoadPercent is the configured memory, including the guest, as a
+	// percentage of the node's. Score is the Static or Dynamic score from 0 to 1; higher is better. All are 0 for a
+	// refused node.
 	Guests      int
 	LoadPercent float64
 	Score       float64
-	// Penalty is the weight of the soft rules that it would break.
+	// Penalty is the total weight of the soft rules that the placement would violate.
 	Penalty int
 }
 
-// Choose returns the best node for r on the cluster as it is by now: of the highest class of its node affinity that has one, with those it must be with
-// and away from those it must be apart from, with room for those of them that are lost too, if any node has it; then the one that breaks the fewest soft rules; then by the cluster's mode the one with
-// the fewest guests, or the best score for cpu and memory; then the first by name. It returns "" if every node is
-// refused, and the guest's own node if it had better stay. The verdicts are sorted: chosen, possible, refused, and by
-// name among the refused.
+// Choose returns the best node for r, counting earlier placements. The node is in the highest class of the guest's node
+// affinity that has an eligible one, satisfies its resource affinities and, if possible, also fits its partners from
+// failed nodes. Ties are broken by soft rules, then by the mode (fewest guests, or the best CPU and memory score), then
+// by name.
+//
+// It returns "" if every node is refused, and the guest's own node if it should stay. The verdicts are sorted: the
+// chosen node, the other eligible ones, and the refused ones by name.
 func (p *Planner) Choose(r Request) (node string, verdicts []Verdict) {
 	q := p.query(r)
 	d := p.decide(&q)
@@ -48,7 +50,7 @@ func (p *Planner) Choose(r Request) (node string, verdicts []Verdict) {
 	return p.nodes[d.node].Name, verdicts
 }
 
-// verdicts writes down what became of each node.
+// verdicts returns the verdict of each node.
 func (p *Planner) verdicts(q *query, d decision) []Verdict {
 	out := make([]Verdict, 0, len(p.nodes))
 	if d.node >= 0 {
@@ -67,7 +69,7 @@ func (p *Planner) verdicts(q *query, d decision) []Verdict {
 	return out
 }
 
-// verdict is that of the node which was chosen.
+// verdict returns the verdict of the chosen node.
 func (p *Planner) verdict(q *query, d decision) Verdict {
 	v := p.compared(q, d.node)
 	v.Chosen = true
@@ -77,7 +79,7 @@ func (p *Planner) verdict(q *query, d decision) Verdict {
 	return v
 }
 
-// compared is the verdict of a node that could take the guest.
+// compared returns the verdict of an eligible node.
 func (p *Planner) compared(q *query, n int) Verdict {
 	nd := &p.nodes[n]
 	v := Verdict{Node: nd.Name, OK: true, Guests: nd.guests, Penalty: p.s.penalty[n]}
@@ -114,18 +116,17 @@ func otherGuests(n int) string {
 	return fmt.Sprintf("%d other guests", n)
 }
 
-// Placement is the answer to one request of a plan.
+// Placement is the result for one request of a plan.
 type Placement struct {
 	Request Request
 	Node    string // "" if every node was refused
-	// Verdicts are that of the chosen node alone, or those of all nodes if none was chosen.
+	// Verdicts holds only the chosen node's verdict, or those of all nodes if none was chosen.
 	Verdicts []Verdict
 }
 
-// Plan places several guests, one after the other in the order of their names, each one counting for those
-// after it. If a guest finds no place so, the
-// biggest are placed first instead, where that brings back more. A guest that finds no place does not count on any node but where the
-// cluster lists it. What it places counts from then on.
+// Plan places several guests in SID order, each counting for the next. If some do not fit, it places the largest first
+// instead, provided that more fit that way. An unplaced guest counts only where the cluster lists it. The placements
+// remain in the planner.
 func (p *Planner) Plan(rs []Request) []Placement {
 	byName := named(rs)
 	t := p.trial()
@@ -146,7 +147,7 @@ func (p *Planner) Plan(rs []Request) []Placement {
 	return p.placeAll(byName, true)
 }
 
-// named is rs in the order of their names, which all have now.
+// named returns a copy of rs with every SID set, sorted by it.
 func named(rs []Request) []Request {
 	rs = slices.Clone(rs)
 	for i := range rs {
@@ -166,7 +167,7 @@ func unplaced(plan []Placement) int {
 	return n
 }
 
-// placeAll places rs in their order. Only with explain it says of those without a place why.
+// placeAll places rs in order. With explain, it also gives the verdicts for unplaced guests.
 func (p *Planner) placeAll(rs []Request, explain bool) []Placement {
 	out := make([]Placement, 0, len(rs))
 	for _, r := range rs {
@@ -186,7 +187,7 @@ func (p *Planner) placeAll(rs []Request, explain bool) []Placement {
 	return out
 }
 
-// Explain is one sentence about the verdicts of a choice: why the chosen node, or why none.
+// Explain summarizes the verdicts of a choice in one sentence: why that node was chosen, or why none was.
 func Explain(verdicts []Verdict) string {
 	if len(verdicts) == 0 {
 		return "the cluster has no nodes"

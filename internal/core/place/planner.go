@@ -9,36 +9,38 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// Planner is a cluster indexed for many questions, each answer counting for the next. It is not safe for concurrent use.
+// Planner is a cluster indexed for many queries, in which each placement counts for the next. It is not safe for
+// concurrent use.
 type Planner struct {
 	// Unready, if set, reports that a node cannot accept a guest yet. [Planner.Evaluate] prefers other targets for the
 	// guests of a node in maintenance.
 	Unready func(sid, node string) bool
 
 	c      Cluster
-	mode   Mode // c.Mode, or the best one for which the nodes have told enough
+	mode   Mode // c.Mode, or a fallback if nodes have not reported enough data
 	nodes  []node
 	byName map[string]int
 	guests []guest
 	bySID  map[string]int
 	online []int // indexes of nodes, by name
 
-	classes  map[*rules.NodeAffinity][]class // nil stands for no affinity
+	classes  map[*rules.NodeAffinity][]class // the key nil means no affinity
 	partners map[*rules.Resource]partners
 	s        scratch
 
 	work   int     // see Work
-	trials int     // under way
-	log    []guest // as they were before they were changed, while there are trials
+	trials int     // number of open trials
+	log    []guest // undo log of changed guests, while a trial is open
 }
 
-// node is a node and what counts on it.
+// node is a node and its current totals.
 type node struct {
 	Node
 	storages map[string]bool
 	domains  [3]string // by rank: its name, rack and site; "" without a label
 	guests   int
-	// configuredMiB and milliCPUs are the guests' sums; usedMilli and usedMiB are measured, with what comes and goes since.
+	// configuredMiB and milliCPUs are the guests' configured totals. usedMilli and usedMiB are the measured usage,
+	// adjusted for later placements.
 	configuredMiB, milliCPUs int64
 	usedMilli, usedMiB       int64
 }
@@ -51,13 +53,13 @@ type guest struct {
 	rules        *rules.Resource
 }
 
-// class is nodes online of one priority, by name. first is false for all but the highest.
+// class holds the online nodes of one priority, sorted by name. first marks the highest class.
 type class struct {
 	nodes []int
 	first bool
 }
 
-// partners are the guests that rules name and the cluster has.
+// partners are the guests in the cluster that a guest's rules refer to.
 type partners struct {
 	together []int
 	apart    []apart
@@ -69,18 +71,18 @@ type apart struct {
 	partners bool
 }
 
-// scratch is memory that is used anew for each question.
+// scratch is memory that is reused for each query.
 type scratch struct {
-	why      []refusal
-	allowed  []bool
-	together []int   // guests on each node that the guest must be with
-	alreadyM []int64 // their memory
-	penalty  []int
-	score    []float64
-	good     []int
+	why        []refusal
+	allowed    []bool
+	together   []int   // the number of the guest's partners on each node
+	alreadyMiB []int64 // their memory
+	penalty    []int
+	score      []float64
+	good       []int
 }
 
-// NewPlanner indexes c; c stays as it is.
+// NewPlanner indexes c, without modifying it.
 func NewPlanner(c Cluster) *Planner {
 	p := &Planner{
 		c: c, byName: make(map[string]int, len(c.Nodes)), bySID: make(map[string]int, len(c.Guests)),
@@ -101,7 +103,7 @@ func NewPlanner(c Cluster) *Planner {
 	}
 	n := len(p.nodes)
 	p.s = scratch{
-		why: make([]refusal, n), allowed: make([]bool, n), together: make([]int, n), alreadyM: make([]int64, n),
+		why: make([]refusal, n), allowed: make([]bool, n), together: make([]int, n), alreadyMiB: make([]int64, n),
 		penalty: make([]int, n), score: make([]float64, n), good: make([]int, 0, n),
 	}
 	return p
@@ -119,10 +121,10 @@ func newNode(n Node) node {
 	return out
 }
 
-// milli is cpus in thousandths, so that sums do not depend on their order.
+// milli converts CPUs to thousandths, so that sums do not depend on their order.
 func milli(cpus float64) int64 { return int64(math.Round(1000 * cpus)) }
 
-// statesChanged works out again which nodes are there.
+// statesChanged recomputes the online nodes and the effective mode.
 func (p *Planner) statesChanged() {
 	p.online = p.online[:0]
 	p.classes = map[*rules.NodeAffinity][]class{}
@@ -143,7 +145,7 @@ func (p *Planner) statesChanged() {
 	}
 }
 
-// index is the node of that name, -1 if there is none.
+// index returns the index of the named node, or -1.
 func (p *Planner) index(name string) int {
 	if i, ok := p.byName[name]; ok {
 		return i
@@ -153,8 +155,8 @@ func (p *Planner) index(name string) int {
 
 func (p *Planner) isOnline(i int) bool { return i >= 0 && p.nodes[i].State == Online }
 
-// there reports whether guests on node i still run, as far as anybody knows.
-func (p *Planner) there(i int) bool {
+// present reports whether guests on node i are presumed to be running.
+func (p *Planner) present(i int) bool {
 	return i >= 0 && (p.nodes[i].State == Online || p.nodes[i].State == Suspect || p.nodes[i].State == Maintenance)
 }
 
@@ -163,7 +165,7 @@ func (p *Planner) add(g Guest) int {
 	i := len(p.guests)
 	if old, ok := p.bySID[sid]; ok {
 		i = old
-		p.counted(&p.guests[i], -1)
+		p.countUnmeasured(&p.guests[i], -1)
 	} else {
 		p.guests = append(p.guests, guest{})
 		p.bySID[sid] = i
@@ -172,12 +174,12 @@ func (p *Planner) add(g Guest) int {
 	if g.Target != "" && g.Target != g.Node {
 		p.guests[i].target = p.index(g.Target)
 	}
-	p.counted(&p.guests[i], 1)
+	p.countUnmeasured(&p.guests[i], 1)
 	return i
 }
 
-// counted adds a guest of the cluster as it came: what it uses on its node is measured there, unless it is starting.
-func (p *Planner) counted(g *guest, sign int) {
+// countUnmeasured adds or subtracts everything of a guest that its node's measurement does not include.
+func (p *Planner) countUnmeasured(g *guest, sign int) {
 	if g.Idle {
 		return
 	}
@@ -194,9 +196,9 @@ func (p *Planner) counted(g *guest, sign int) {
 	}
 }
 
-// count adds or takes away a guest whole, its measured use included.
+// count adds or subtracts a guest completely, including its measured usage.
 func (p *Planner) count(g *guest, sign int) {
-	p.counted(g, sign)
+	p.countUnmeasured(g, sign)
 	if !g.Idle && !g.Starting && g.node >= 0 {
 		p.use(g.node, milli(g.UsedCPUs), g.UsedMiB, sign)
 	}
@@ -213,7 +215,7 @@ func (p *Planner) use(n int, cpu, mem int64, sign int) {
 	p.nodes[n].usedMiB += int64(sign) * mem
 }
 
-// milliCPUs is what a guest may use of node n: without a limit, all of it.
+// milliCPUs returns a guest's CPU limit on node n. Without a limit, that is all of the node's CPUs.
 func (p *Planner) milliCPUs(cpus float64, n int) int64 {
 	if cpus <= 0 {
 		return 1000 * int64(p.nodes[n].CPUs)
@@ -221,7 +223,7 @@ func (p *Planner) milliCPUs(cpus float64, n int) int64 {
 	return milli(cpus)
 }
 
-// usage is what a guest brings along to n: what was measured, or all that it may use if nothing was.
+// usage returns the load that a guest would add to n: its measured usage, or its limits if it is starting.
 func (p *Planner) usage(g *guest, n int) (cpu, mem int64) {
 	if g.Starting {
 		return p.milliCPUs(g.CPUs, n), g.MemoryMiB
@@ -229,7 +231,7 @@ func (p *Planner) usage(g *guest, n int) (cpu, mem int64) {
 	return milli(g.UsedCPUs), g.UsedMiB
 }
 
-// load is what the mode looks at on node n, in parts of what n has.
+// load returns the load of node n in the current mode, as fractions of its capacity.
 func (p *Planner) load(n int) (cpu, mem float64) {
 	nd := &p.nodes[n]
 	c, m := nd.milliCPUs, nd.configuredMiB
@@ -239,7 +241,8 @@ func (p *Planner) load(n int) (cpu, mem float64) {
 	return float64(c) / float64(1000*nd.CPUs), float64(m) / float64(nd.MemoryMiB)
 }
 
-// Place puts a guest on node, where it is being started; it leaves where it was. A node that the cluster does not have is no place.
+// Place records that a guest is starting on node, and removes it from its previous one. On an unknown node, it counts
+// nowhere.
 func (p *Planner) Place(r Request, node string) {
 	i, ok := p.bySID[r.Name()]
 	if !ok {
@@ -257,7 +260,7 @@ func (p *Planner) Place(r Request, node string) {
 	p.count(g, 1)
 }
 
-// Move lets a guest that the cluster lists go to target; it counts on both nodes until it is Placed.
+// Move records that a listed guest is moving to target. It counts on both nodes until Place is called.
 func (p *Planner) Move(sid, target string) {
 	i, ok := p.bySID[sid]
 	if !ok || p.index(target) == p.guests[i].node {
@@ -293,7 +296,7 @@ func (p *Planner) partnersOf(r *rules.Resource) partners {
 	return out
 }
 
-// classesOf sorts the nodes online by what r's node affinity thinks of them.
+// classesOf groups the online nodes by their priority in r's node affinity.
 func (p *Planner) classesOf(r *rules.Resource) []class {
 	var a *rules.NodeAffinity
 	if r != nil {
@@ -334,7 +337,7 @@ func (p *Planner) sortClasses(a *rules.NodeAffinity) []class {
 	return out
 }
 
-// destination is where a guest is or will be, -1 if it is nowhere that counts.
+// destination returns the online node on which a guest is or will be running, or -1.
 func (p *Planner) destination(g *guest) int {
 	switch {
 	case g.Idle:

@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// anyCluster draws a small cluster with little room and rules that do not contradict one another. Its guests are where a plan put
-// them, some lost with n9; then some nodes went away.
+// anyCluster draws a small cluster with little free memory and consistent rules. A plan has placed its guests, some are
+// on the failed node n9, and some other nodes have since become unavailable.
 func anyCluster(t *rapid.T) (place.Cluster, []pveconf.HARule) {
 	c := place.Cluster{
 		Mode:   rapid.SampledFrom([]place.Mode{place.Basic, place.Static, place.Dynamic}).Draw(t, "mode"),
@@ -98,7 +98,7 @@ func effective(t *rapid.T, c *place.Cluster) []pveconf.HARule {
 	return rs
 }
 
-// broken names a strict rule that c's guests break on the nodes that are online, or leave when they go away.
+// broken names a strict rule that c's guests violate, or returns "".
 func broken(c place.Cluster, rs []pveconf.HARule) string {
 	nodes := map[string]place.Node{}
 	for _, n := range c.Nodes {
@@ -170,7 +170,7 @@ func TestWhatAnEvaluationMovesBreaksNoStrictRuleInTheEnd(t *testing.T) {
 			}
 		}
 		for i, g := range c.Guests {
-			// what cannot leave a maintenance is not the evaluation's doing
+			// Evaluate is not to blame for a guest that cannot leave a node in maintenance.
 			if n := slices.IndexFunc(c.Nodes, func(n place.Node) bool { return n.Name == g.Node }); c.Nodes[n].State != place.Online {
 				c.Guests[i].Idle = true
 			}
@@ -277,7 +277,7 @@ func TestBalancingNeverMakesItWorseAndNeverGoesBackAndForth(t *testing.T) {
 			before := place.NewPlanner(c).Imbalance()
 			next, moves, _ := b.Step(now, c, p)
 			b = next
-			done := carryOut(&c, moves)
+			done := applyMoves(&c, moves)
 			if after := place.NewPlanner(c).Imbalance(); after > before {
 				t.Errorf("%v: the imbalance was %f and is %f", done, before, after)
 			}

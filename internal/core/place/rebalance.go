@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Imbalance is the spread of the load over the nodes online: the standard deviation of (cpu+memory)/2 in parts of its mean. 0 in
-// mode Basic, which knows no load.
+// Imbalance returns the coefficient of variation of (cpu+memory)/2 over the online nodes. It is 0 in mode Basic, which
+// ignores load.
 func (p *Planner) Imbalance() float64 {
 	if p.mode == Basic {
 		return 0
@@ -18,7 +18,7 @@ func (p *Planner) Imbalance() float64 {
 	return s.imbalance()
 }
 
-// uneven says whether the imbalance is one to act on.
+// uneven reports whether the imbalance is large enough to act on.
 func (p *Planner) uneven(params BalanceParams) bool {
 	if p.mode == Basic || len(p.online) == 0 {
 		return false
@@ -30,9 +30,9 @@ func (p *Planner) uneven(params BalanceParams) bool {
 	return s.imbalance() > params.Threshold
 }
 
-// spread is the nodes' load, so that the imbalance after a move takes no loop.
+// spread holds the nodes' loads and their sums, to compute the imbalance after a move in constant time.
 type spread struct {
-	load    []float64 // (cpu+memory)/2, by position among the nodes online
+	load    []float64 // (cpu+memory)/2, indexed like Planner.online
 	mean    float64
 	squares float64 // of the differences from the mean
 }
@@ -59,7 +59,7 @@ func imbalance(squares, mean float64, n int) float64 {
 	return rounded(math.Sqrt(max(squares, 0)/float64(n)) / mean)
 }
 
-// with is the imbalance if nodes a and b had other loads.
+// with returns the imbalance if nodes a and b had the given loads.
 func (s *spread) with(a int, loadA float64, b int, loadB float64) float64 {
 	n := float64(len(s.load))
 	shift := (loadA - s.load[a] + loadB - s.load[b]) / n
@@ -76,22 +76,22 @@ func (s *spread) with(a int, loadA float64, b int, loadB float64) float64 {
 
 // candidate is a bundle that could move.
 type candidate struct {
-	members []int // the first by name leads
-	from    int   // position among the nodes online
+	members []int // the first by SID leads
+	from    int   // index into Planner.online
 	memMiB  int64 // configured
-	targets []int // likewise positions
-	// freedCPU and freedMem are what from loses, in its own parts.
+	targets []int // indexes into Planner.online
+	// freedCPU and freedMem are the load that leaves from, as fractions of its capacity.
 	freedCPU, freedMem float64
 }
 
-// option is a candidate's way to one node.
+// option is a move of a candidate to one node.
 type option struct {
 	candidate *candidate
 	to        int
 	imbalance float64
 }
 
-// rebalance returns at most n bundles, each move counting for the next; vetoed are not tried.
+// rebalance returns the moves of at most n bundles, each counting for the next. It skips those that veto rejects.
 func (p *Planner) rebalance(params BalanceParams, n int, veto func(sid, from, to string) bool) []Move {
 	t := p.trial()
 	defer t.end()
@@ -110,13 +110,13 @@ func (p *Planner) rebalance(params BalanceParams, n int, veto func(sid, from, to
 		if gain := now - best.imbalance - params.CostPerGiB*gib; gain <= 0 || gain/now < params.Margin {
 			break
 		}
-		out = append(out, p.carryOut(best, now)...)
+		out = append(out, p.apply(best, now)...)
 	}
 	return out
 }
 
-// carryOut moves the bundle in the planner, as if it had arrived.
-func (p *Planner) carryOut(o option, now float64) []Move {
+// apply moves the bundle in the planner, as if it had arrived.
+func (p *Planner) apply(o option, now float64) []Move {
 	var sids []string
 	for _, m := range o.candidate.members {
 		sids = append(sids, p.guests[m].sid)
@@ -131,24 +131,24 @@ func (p *Planner) carryOut(o option, now float64) []Move {
 			Reason: fmt.Sprintf("migrating %s to %s reduces the imbalance from %.2f to %.2f",
 				strings.Join(sids, ", "), p.nodes[to].Name, now, o.imbalance),
 		})
-		p.settle(g, to)
+		p.pin(g, to)
 	}
 	return out
 }
 
-// settle lets a running guest be on n, with what it uses, and not move again.
-func (p *Planner) settle(g *guest, n int) {
+// pin puts a running guest and its usage on n, and keeps it from moving again.
+func (p *Planner) pin(g *guest, n int) {
 	p.count(g, -1)
 	g.Node, g.node, g.target, g.NoRebalance = p.nodes[n].Name, n, -1, true
 	p.count(g, 1)
 }
 
-// best is the option to take, by the method.
+// best returns the best option according to the method.
 func (p *Planner) best(m Method, veto func(sid, from, to string) bool) (option, bool) {
 	if p.mode == Basic || len(p.online) < 2 {
 		return option{}, false
 	}
-	b := newBench(p)
+	b := newEvaluator(p)
 	var best option
 	var score float64
 	var t topsis
@@ -156,7 +156,7 @@ func (p *Planner) best(m Method, veto func(sid, from, to string) bool) (option, 
 	if m == TOPSIS {
 		for i := range candidates {
 			for _, to := range candidates[i].targets {
-				t.see(b.alternative(&candidates[i], to))
+				t.add(b.alternative(&candidates[i], to))
 			}
 		}
 	}
@@ -178,23 +178,23 @@ func (p *Planner) best(m Method, veto func(sid, from, to string) bool) (option, 
 	return best, best.candidate != nil
 }
 
-// bench works out what options bring.
-type bench struct {
+// evaluator computes the effect of options.
+type evaluator struct {
 	p      *Planner
 	spread spread
 	loads  loads
 }
 
-func newBench(p *Planner) *bench {
+func newEvaluator(p *Planner) *evaluator {
 	cpu, mem := make([]float64, len(p.online)), make([]float64, len(p.online))
 	for i, n := range p.online {
 		cpu[i], mem[i] = p.load(n)
 	}
-	return &bench{p, p.newSpread(), newLoads(cpu, mem)}
+	return &evaluator{p, p.newSpread(), newLoads(cpu, mem)}
 }
 
-// changes are the two nodes' loads after c went to to.
-func (b *bench) changes(c *candidate, to int) (from, target change) {
+// changes returns the two nodes' loads after c has moved.
+func (b *evaluator) changes(c *candidate, to int) (from, target change) {
 	from = change{c.from, max(b.loads.cpu[c.from]-c.freedCPU, 0), max(b.loads.mem[c.from]-c.freedMem, 0)}
 	target = change{to, b.loads.cpu[to], b.loads.mem[to]}
 	for _, m := range c.members {
@@ -205,16 +205,16 @@ func (b *bench) changes(c *candidate, to int) (from, target change) {
 	return from, target
 }
 
-func (b *bench) after(c *candidate, to int) float64 {
+func (b *evaluator) after(c *candidate, to int) float64 {
 	f, t := b.changes(c, to)
 	return b.spread.with(f.at, (f.cpu+f.mem)/2, t.at, (t.cpu+t.mem)/2)
 }
 
-func (b *bench) alternative(c *candidate, to int) [criteria]float64 {
+func (b *evaluator) alternative(c *candidate, to int) [criteria]float64 {
 	return b.loads.alternative(b.changes(c, to))
 }
 
-// share is what a guest uses of node n by the mode, in parts of what n has.
+// share returns a guest's load on node n in the current mode, as fractions of the node's capacity.
 func (p *Planner) share(g *guest, n int) (cpu, mem float64) {
 	c, m := p.milliCPUs(g.CPUs, n), g.MemoryMiB
 	if p.mode == Dynamic {
@@ -223,7 +223,7 @@ func (p *Planner) share(g *guest, n int) (cpu, mem float64) {
 	return float64(c) / float64(1000*p.nodes[n].CPUs), float64(m) / float64(p.nodes[n].MemoryMiB)
 }
 
-// candidates are the bundles that could move, by the name of their leaders, with the nodes to which they could.
+// candidates returns the bundles that could move, with their possible targets, in the SID order of their leaders.
 func (p *Planner) candidates(veto func(sid, from, to string) bool) []candidate {
 	position := make(map[int]int, len(p.online))
 	for i, n := range p.online {
@@ -256,7 +256,8 @@ func (p *Planner) candidates(veto func(sid, from, to string) bool) []candidate {
 	return out
 }
 
-// candidate is the bundle that guest i leads; ok is false if one of it is no HA resource that is to run, idle, moving, elsewhere or not to be moved.
+// candidate returns the bundle that guest i leads. ok is false unless all its members are running HA guests on one
+// online node, none of which is starting, moving or exempt.
 func (p *Planner) candidate(i int) (c candidate, ok bool) {
 	g := &p.guests[i]
 	c.members = []int{i}
@@ -279,7 +280,7 @@ func (p *Planner) candidate(i int) (c candidate, ok bool) {
 	return c, true
 }
 
-// targets are the nodes of the highest class to which a bundle may go, and where it breaks no more soft rules than now.
+// targets returns the eligible nodes of the highest class on which a bundle has no higher soft rule penalty than now.
 func (p *Planner) targets(c *candidate) []int {
 	g := &p.guests[c.members[0]]
 	classes := p.classesOf(g.rules)

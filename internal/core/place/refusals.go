@@ -1,8 +1,8 @@
 package place
 
-// Refusal is why a node could not start a guest, as that node has found out.
+// Refusal is a node's own finding that it could not start a guest.
 type Refusal struct {
-	// Reason is a clause for a person: "n2 cannot start it: ...".
+	// Reason is a clause for the operator: "n2 cannot start it: ...".
 	Reason string
 	// Uncertain means that the start may succeed all the same. The node is then the last resort of a guest that is down.
 	Uncertain bool

@@ -84,7 +84,7 @@ func TestWhereRulesSendAGuestWhoseNodeIsLost(t *testing.T) {
 		rules  string
 		others []place.Guest
 		want   string
-		why    string // part of the explanation if there is no place
+		why    string // part of the explanation if no node is eligible
 	}{
 		"no rule: the fewest guests":                 {nodes, "", []place.Guest{ha(101, "n1"), ha(102, "n2")}, "n3", ""},
 		"the nodes of its affinity":                  {nodes, near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", ""},
@@ -170,7 +170,7 @@ func TestABundleComesBackOnANodeThatHasRoomForAllOfIt(t *testing.T) {
 			t.Errorf("%s goes to %q, want n2: %s", pl.Request.Name(), pl.Node, place.Explain(pl.Verdicts))
 		}
 	}
-	// with room for three at most, three come back, together
+	// If at most three fit, three are recovered, together.
 	c.Nodes[1].MemoryMiB = 3500
 	nodes := map[string]int{}
 	for _, pl := range place.WhatIf(c, "n9") {
@@ -208,8 +208,8 @@ func TestAGuestStaysWhereItMay(t *testing.T) {
 		"it waits for the maintenance to end":     {"", []place.Guest{ha(100, "n1", home("n4"))}, ""},
 		"a guest of a lost node is not evaluated": {near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n9")}, ""},
 		"a guest that is no HA resource":          {near("near1", "vm:100", "n2", "strict 1"), []place.Guest{guest(100, "n1", 1024)}, ""},
-		// the others' places are taken into account, so nobody moves to where it would have to leave again
-		"a ring of wishes": {
+		// The other guests' targets count, so none moves to a node that it would have to leave again.
+		"a ring of preferences": {
 			near("near1", "vm:100", "n2") + near("near2", "vm:101", "n3") + near("near3", "vm:102", "n1") + apart("apart1", "vm:100,vm:101,vm:102"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")},
 			"",
@@ -271,7 +271,7 @@ func TestACommandIsChecked(t *testing.T) {
 	}{
 		{"vm:100", "n2", "", []string{"vm:101", "vm:102"}},
 		{"vm:100", "n1", "", nil},
-		{"vm:104", "n3", "", nil}, // a wish is no obstacle
+		{"vm:104", "n3", "", nil}, // a non-strict rule does not block a command
 		{"vm:100", "n3", "n3 has 2048 MiB free of 2048 MiB (0 MiB configured, 0 MiB reserved), but the guest needs 3072 MiB", nil},
 		{"vm:104", "n2", "n2 hosts vm:103, and rule apart1 keeps the two guests apart", nil},
 		{"vm:105", "n2", "n2 is not listed in rule near2", nil},

@@ -79,7 +79,7 @@ func rackOf(c place.Cluster) []string {
 	return out
 }
 
-// inEachMode holds work on a big cluster to limit times one pass over its guests (encoding them as JSON).
+// inEachMode requires work on a big cluster to take at most limit times as long as encoding its guests as JSON.
 func inEachMode(b *testing.B, limit float64, work func(place.Cluster)) {
 	for _, mode := range modes() {
 		c := big(b, mode)

@@ -2,8 +2,8 @@ package place
 
 import "math"
 
-// The criteria by which nodes and moves are compared, as Proxmox VE weighs them: the root mean square and the maximum of
-// the nodes' cpu and memory load.
+// The criteria for comparing nodes and moves, as in Proxmox VE: the root mean square and the maximum of the nodes' CPU
+// and memory load.
 const (
 	avgCPU = iota
 	maxCPU
@@ -12,20 +12,20 @@ const (
 	criteria
 )
 
-// weights are the criteria's, in sum 1; less of each criterion is better.
+// weights returns the criteria's weights, which sum to 1. Lower is better for each criterion.
 func weights() [criteria]float64 {
 	return [criteria]float64{1. / 18, 2. / 18, 5. / 18, 10. / 18}
 }
 
-// topsis scores alternatives by their nearness to the best value of each criterion, and their distance from the worst: 0
-// to 1, more is better, and 0 if they are all the same. It reads the alternatives twice.
+// topsis scores alternatives by their distance from the best and the worst value of each criterion. Scores range from 0
+// to 1, higher is better, and all are 0 if the alternatives are equal. It needs two passes: add, then score.
 type topsis struct {
 	norm, low, high [criteria]float64
 	n               int
 }
 
-// see takes in an alternative.
-func (t *topsis) see(a [criteria]float64) {
+// add records an alternative.
+func (t *topsis) add(a [criteria]float64) {
 	for i, v := range a {
 		t.norm[i] += v * v
 		if t.n == 0 || v < t.low[i] {
@@ -38,7 +38,7 @@ func (t *topsis) see(a [criteria]float64) {
 	t.n++
 }
 
-// score is that of an alternative among all that were seen.
+// score rates an alternative against all that were added.
 func (t *topsis) score(a [criteria]float64) float64 {
 	var best, worst float64
 	w := weights()
@@ -58,13 +58,13 @@ func (t *topsis) score(a [criteria]float64) float64 {
 	return rounded(worst / (best + worst))
 }
 
-// rounded drops the digits in which equal things may differ.
+// rounded removes floating-point noise, so that equal values compare as equal.
 func rounded(v float64) float64 {
 	const digits = 1e12
 	return math.Round(v*digits) / digits
 }
 
-// loads is the load of the nodes online, with what makes alternatives cheap to work out.
+// loads holds the load of the online nodes, and aggregates that make alternatives cheap to compute.
 type loads struct {
 	cpu, mem       []float64
 	cpu2, mem2     float64 // sums of squares
@@ -80,7 +80,7 @@ func newLoads(cpu, mem []float64) loads {
 	return l
 }
 
-// top are the indexes of the three highest values.
+// top returns the indexes of the three highest values.
 func top(v []float64) [3]int {
 	out := [3]int{-1, -1, -1}
 	for i := range v {
@@ -94,14 +94,14 @@ func top(v []float64) [3]int {
 	return out
 }
 
-// change is a node whose load becomes another.
+// change is a node's new load.
 type change struct {
 	at       int
 	cpu, mem float64
 }
 
-// alternative works out the criteria with a and b changed; b.at may be -1. 1 is added to each, so that 0.4 % is not
-// twice as much as 0.2 %.
+// alternative computes the criteria with changes a and b applied; b.at may be -1. It adds 1 to each, so that 0.4% does
+// not count as twice 0.2%.
 func (l *loads) alternative(a, b change) [criteria]float64 {
 	n := float64(len(l.cpu))
 	cpu2, mem2 := l.cpu2, l.mem2
@@ -122,7 +122,7 @@ func (l *loads) alternative(a, b change) [criteria]float64 {
 	}
 }
 
-// highest is the highest of v but for a and b.
+// highest returns the maximum of v, excluding the indexes a and b.
 func highest(v []float64, top [3]int, a, b int) float64 {
 	for _, i := range top {
 		if i >= 0 && i != a && i != b {

@@ -2,28 +2,28 @@ package place
 
 import "slices"
 
-// trial remembers how the planner was, so that it can be put back. Trials may be nested; the inner one is ended first.
+// trial is a checkpoint to which the planner can be rolled back. Trials may be nested; the inner one must end first.
 type trial struct {
 	p      *Planner
 	nodes  []node
-	guests int // how many there were
+	guests int // the number of guests at the start
 	mark   int // in p.log
 }
 
-// trial begins one. Whoever begins it ends it by end.
+// trial begins a trial. The caller must call end.
 func (p *Planner) trial() trial {
 	p.trials++
 	return trial{p, slices.Clone(p.nodes), len(p.guests), len(p.log)}
 }
 
-// remember notes how a guest was before it is changed.
+// remember logs a guest before it is changed.
 func (p *Planner) remember(i int) {
 	if p.trials > 0 {
 		p.log = append(p.log, p.guests[i])
 	}
 }
 
-// undo puts everything back as it was; guests added since are forgotten.
+// undo rolls the planner back, and removes guests that were added since.
 func (t trial) undo() {
 	p := t.p
 	for i := len(p.log) - 1; i >= t.mark; i-- {
@@ -39,7 +39,7 @@ func (t trial) undo() {
 	copy(p.nodes, t.nodes)
 }
 
-// end forgets the trial; what was not undone stays.
+// end closes the trial, and keeps whatever was not undone.
 func (t trial) end() {
 	if t.p.trials--; t.p.trials == 0 {
 		t.p.log = t.p.log[:0]

@@ -6,19 +6,20 @@ import (
 	"strings"
 )
 
-// Tolerance is how many node failures the cluster can take.
+// Tolerance is how many node failures the cluster can tolerate.
 type Tolerance struct {
-	// Nodes is the largest number such that, whichever so many of the nodes online fail, all their HA guests find a place.
+	// Nodes is the largest n such that all HA guests can be recovered after any n online nodes fail.
 	Nodes int
-	// Exact is false if more failures were not tried, because there are too many combinations: then Nodes is a lower bound.
+	// Exact is false if more failures were not evaluated, usually because there are too many combinations. Nodes is
+	// then a lower bound.
 	Exact bool
-	// Failed are the first nodes found, Nodes+1 of them, whose loss leaves guests without a place, and Unplaced those
-	// guests and why. Both are empty if not Exact.
+	// Failed is the first set of Nodes+1 nodes found whose failure leaves guests unplaced, and Unplaced lists those
+	// guests. Both are empty unless Exact is set.
 	Failed   []string
 	Unplaced []Placement
 }
 
-// String is a clause for a person: "the cluster can take 1 node failure".
+// String returns a clause such as "the cluster can tolerate 1 node failure".
 func (t Tolerance) String() string {
 	least := ""
 	if !t.Exact {
@@ -37,27 +38,27 @@ func failures(n int) string {
 // DefaultBudget is about a second of work at 256 nodes.
 const DefaultBudget = 100_000
 
-// tolerance tries up to most failures of online nodes, each as [Planner.Plan] would. budget bounds the work, in
-// placements of one guest; 0 means [DefaultBudget].
+// tolerance plans the failure of up to most online nodes with [Planner.Plan]. budget limits the work, in placements of
+// one guest; 0 means [DefaultBudget].
 func (p *Planner) tolerance(most, budget int) Tolerance {
 	if budget <= 0 {
 		budget = DefaultBudget
 	}
 	online := slices.Clone(p.online)
 	guests := p.byNode()
-	protected := 0
+	haGuests := 0
 	for _, n := range online {
-		protected += len(guests[n])
+		haGuests += len(guests[n])
 	}
-	if protected == 0 {
+	if haGuests == 0 {
 		return Tolerance{Nodes: max(min(most, len(online)-1), 0), Exact: true}
 	}
 	for k := 1; k <= min(most, len(online)-1); k++ {
 		sets := combinations(len(online), k, budget)
-		if sets < 0 || sets*(1+k*protected/len(online)) > budget {
+		if sets < 0 || sets*(1+k*haGuests/len(online)) > budget {
 			return Tolerance{Nodes: k - 1}
 		}
-		p.work += sets * (1 + k*protected/len(online))
+		p.work += sets * (1 + k*haGuests/len(online))
 		if failed, missed := p.anyFailure(online, guests, k); failed != nil {
 			return Tolerance{Nodes: k - 1, Exact: true, Failed: failed, Unplaced: missed}
 		}
@@ -72,7 +73,7 @@ func (p *Planner) tolerance(most, budget int) Tolerance {
 	return t
 }
 
-// byNode are the HA guests of each node.
+// byNode returns the HA guests of each node.
 func (p *Planner) byNode() map[int][]int {
 	out := map[int][]int{}
 	for i := range p.guests {
@@ -83,7 +84,7 @@ func (p *Planner) byNode() map[int][]int {
 	return out
 }
 
-// combinations is the binomial coefficient, -1 if it is more than limit.
+// combinations returns the binomial coefficient, or -1 if it exceeds limit.
 func combinations(n, k, limit int) int {
 	out := 1
 	for i := 1; i <= k; i++ {
@@ -95,7 +96,7 @@ func combinations(n, k, limit int) int {
 	return out
 }
 
-// anyFailure tries all sets of k nodes and returns the first whose loss leaves guests without a place.
+// anyFailure tries all sets of k nodes, and returns the first whose failure leaves guests unplaced.
 func (p *Planner) anyFailure(online []int, guests map[int][]int, k int) (failed []string, missed []Placement) {
 	at := make([]int, k)
 	for i := range at {
@@ -126,7 +127,7 @@ func (p *Planner) anyFailure(online []int, guests map[int][]int, k int) (failed 
 	}
 }
 
-// misses are the guests that would not come back without the nodes lost. The planner stays as it is.
+// misses returns the guests that could not be recovered if the nodes lost failed. It leaves the planner unchanged.
 func (p *Planner) misses(lost []int, guests map[int][]int) []Placement {
 	t := p.trial()
 	defer func() {
@@ -151,7 +152,7 @@ func (p *Planner) without(lost []int, guests map[int][]int) []Placement {
 		for _, i := range guests[n] {
 			r := p.guests[i].Request(Best)
 			if p.guests[i].Idle {
-				r.MemoryMiB = 0 // it moves so that it can be started, and takes nothing until then
+				r.MemoryMiB = 0 // it is recovered so that it can be started, and uses nothing until then
 			}
 			requests = append(requests, r)
 		}
@@ -160,8 +161,9 @@ func (p *Planner) without(lost []int, guests map[int][]int) []Placement {
 	return p.Plan(requests)
 }
 
-// Admit places r on node, "" for where Choose puts it, as a guest that is brought back, if the cluster can then still take so many node failures. Else it
-// leaves everything as it was and says why in a sentence. What could not be tried within [DefaultBudget] is admitted. See Work.
+// Admit places r as an HA guest on node, or on the result of Choose if node is "", provided that the cluster can then
+// still tolerate wanted node failures. Otherwise it changes nothing and returns the reason. If the check would exceed
+// [DefaultBudget], the guest is admitted. See Work.
 func (p *Planner) Admit(r Request, node string, wanted int) (why string) {
 	best, verdicts := p.Choose(r)
 	if best == "" {
@@ -185,10 +187,11 @@ func (p *Planner) Admit(r Request, node string, wanted int) (why string) {
 	return tol.refuses(r, node, wanted)
 }
 
-// Work is how many placements of one guest have been tried for the answers of Admit so far: at 256 nodes about 100,000 take a second.
+// Work returns the number of single placements that Admit has tried so far. With 256 nodes, 100,000 take about a
+// second.
 func (p *Planner) Work() int { return p.work }
 
-// refuses says why r must not be on node.
+// refuses explains why r is not admitted on node.
 func (t Tolerance) refuses(r Request, node string, wanted int) string {
 	begin := fmt.Sprintf("with %s on %s, the cluster could tolerate %s, but failures-to-tolerate is %d: without %s, ",
 		r.Name(), node, failures(t.Nodes), wanted, strings.Join(t.Failed, " and "))

@@ -4,7 +4,7 @@ import (
 	"fmt"
 )
 
-// refusal is what speaks against a node.
+// refusal is the reason why a node is not eligible.
 type refusal struct {
 	kind        kind
 	guest, node int
@@ -30,7 +30,7 @@ const (
 	full
 )
 
-// why is the clause for a node that was not chosen.
+// why explains why a node was not chosen.
 func (p *Planner) why(q *query, n int, d decision) string {
 	nd := &p.nodes[n]
 	switch nd.State {

@@ -1,5 +1,5 @@
-// Package replica has the protocol of synchronous replication: the steps of the primary, which is the guest's node, and
-// the rules for the job's record in the store.
+// Package replica defines the protocol of synchronous replication: the steps of the primary, which is the guest's node,
+// and the transitions of the job's record in the store.
 //
 // It moves no data; agent/transfer/syncrep does. Invariant: while the record says in-sync, the replica has every write
 // that the guest has seen flushed. Start reading with DESIGN.md and [Next].
@@ -72,7 +72,7 @@ func Next(s Step, r Result) Step {
 		return End
 	case r == Disconnected && (s == Watch || s == Recheck):
 		return Rejoin
-	case r != Done: // also before in-sync: that commit may still be on its way
+	case r != Done: // also before in-sync, because that commit may still be in flight
 		return MarkStale
 	}
 	return map[Step]Step{

@@ -31,17 +31,17 @@ func Started(r Record) Record {
 	return r
 }
 
-// Syncing is the record of a replica that is about to be updated. copies has the ID of each volume's replica. The last
-// error no longer applies, but the failures count until the replica is in sync.
-func Syncing(r Record, copies map[string]string) Record {
+// Syncing is the record of a replica that is about to be updated. replicas has the ID of each volume's replica. The
+// last error no longer applies, but the failures count until the replica is in sync.
+func Syncing(r Record, replicas map[string]string) Record {
 	r.Error = ""
 	s := &r.Synchronous
 	for volume, id := range s.Copies {
-		if now, kept := copies[volume]; kept && now != id {
+		if now, kept := replicas[volume]; kept && now != id {
 			s.Since = 0 // it was recreated
 		}
 	}
-	s.Status, s.Partial, s.Copies, s.Former, s.Snapshots = model.SyncSyncing, true, maps.Clone(copies), false, nil
+	s.Status, s.Partial, s.Copies, s.Former, s.Snapshots = model.SyncSyncing, true, maps.Clone(replicas), false, nil
 	return r
 }
 
@@ -53,8 +53,8 @@ func InSync(r Record, volumes, keys []string, now int64) Record {
 	return r
 }
 
-// Clean is the record of a stopped guest whose two copies are identical. After a crash they can differ in writes that
-// were never acknowledged, so the next start must compare them.
+// Clean is the record of a stopped guest whose disks and replica are identical. After a crash they can differ in writes
+// that were never acknowledged, so the next start must compare them.
 func Clean(r Record) Record {
 	r.Synchronous.Clean = r.Synchronous.Status == model.SyncInSync
 	return r
@@ -66,8 +66,8 @@ func Current(r Record, owner string) bool {
 	return r.Synchronous.Status == model.SyncInSync && r.Source == owner
 }
 
-// Consistent reports whether a replica that is not in sync is still as it was when it last was. Its node takes a
-// snapshot of it, the fallback, before a resync.
+// Consistent reports whether a replica that is not in sync is unchanged since it last was. Its node takes a snapshot of
+// it, the fallback, before a resync.
 func Consistent(r Record) bool { return r.Synchronous.Since != 0 && !r.Synchronous.Partial }
 
 // NeedsFallback reports whether node keeps that snapshot.

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Key has the latest [Update].
+// Key is the store key of the latest [Update].
 const Key = "update/run"
 
 // UpdateOptions are the user's choices.
@@ -44,7 +44,7 @@ type NodePlan struct {
 	Node string `json:"node"`
 	// Packages can be upgraded, according to the node's package lists.
 	Packages []string `json:"packages"`
-	// Reboot says why the node needs a reboot already, or is "".
+	// Reboot says why the node already needs a reboot, or is "".
 	Reboot string `json:"reboot,omitempty"`
 	// StaleGuests means that guests run a QEMU or LXC that has been replaced.
 	StaleGuests bool        `json:"stale_guests,omitempty"`
@@ -100,8 +100,8 @@ const (
 	Drain    = "drain"
 	Upgrade  = "upgrade"
 	Reboot   = "reboot"
-	Verify   = "verify" // wait for quorum, Ceph and replicas
-	Return   = "return" // of the guests
+	Verify   = "verify" // waits for quorum, Ceph and replicas
+	Return   = "return" // brings the guests back
 	Done     = "done"   // also a state
 )
 
@@ -187,14 +187,14 @@ func (u *Update) Begin(p UpdatePlan, o UpdateOptions, attempt, user string, now 
 	}
 	for i := range next.Nodes {
 		n := &next.Nodes[i]
-		if n.Waiting = ""; n.Step != Reboot { // there, it tells whether the reboot has happened
+		if n.Waiting = ""; n.Step != Reboot { // in that step, BootID shows whether the reboot has happened
 			n.BootID = ""
 		}
 		plan, resumed := p.Nodes[planned(n.Node)], u.State == Failed
 		if o.Shutdown && (resumed && n == next.Current() || !resumed && plan.Needed(o)) {
 			n.Staying = Union(n.Staying, plan.Staying())
 			for _, g := range plan.Guests {
-				if n.Drained { // the drain has left it, whatever the plan expects
+				if n.Drained { // the drain left this guest behind, whatever the plan expects
 					n.Staying = Union(n.Staying, []model.VMID{g.VMID})
 				}
 			}

@@ -7,9 +7,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Check finds the contradictions among the rules that are not disabled, in a cluster of these nodes: none means that the
-// rules may be written. The smallest contradictions come first, then in the order of the file. Contradictions that
-// rest on the same resources of the same rules are named once, by their smallest part.
+// Check returns the conflicts among the enabled rules in a cluster of these nodes. Rules without conflicts may be
+// written. The smallest conflicts come first, then file order applies. Each is reduced to a minimal set of rules, and
+// each such set is reported once.
 func Check(rs []pveconf.HARule, nodes []Node) []Conflict {
 	all := newRuleset(rs, nodes)
 	var out []Conflict
@@ -36,10 +36,10 @@ type ruleset struct {
 	positives map[string][]int
 }
 
-// finding is a contradiction, by the indexes of its rules.
+// finding is a conflict, with its rules as indexes.
 type finding struct {
 	rules     []int // sorted
-	drop      []int // those that Proxmox VE drops for it, besides rules
+	drop      []int // further rules that Proxmox VE drops for it
 	resources []string
 	reason    string
 }
@@ -94,8 +94,8 @@ func (s *ruleset) conflict(f finding) Conflict {
 	return c
 }
 
-// minimal leaves out rules as long as a contradiction remains, and returns what is left of it. The checks name small
-// sets already; this makes sure that none could be left out.
+// minimal removes rules from f as long as a conflict remains. The checks already report small sets; this guarantees
+// that they are minimal.
 func (s *ruleset) minimal(f finding) finding {
 	for again := true; again; {
 		again = false
@@ -110,7 +110,7 @@ func (s *ruleset) minimal(f finding) finding {
 	return f
 }
 
-// within finds a contradiction among some of the rules.
+// within finds a conflict among the given rules.
 func (s *ruleset) within(some []int) (finding, bool) {
 	part := make([]pveconf.HARule, len(some))
 	for i, r := range some {
@@ -128,7 +128,8 @@ func (s *ruleset) within(some []int) (finding, bool) {
 	return f, true
 }
 
-// bundles are the sets of resources that node-level positive rules tie together, each with the rules that do, in the order of the file.
+// bundles returns the sets of resources that node-level positive rules tie together, each with those rules, in file
+// order.
 func (s *ruleset) bundles() []bundle {
 	var out []bundle
 	done := make([]bool, len(s.rules))
@@ -164,7 +165,7 @@ type bundle struct {
 	resources map[string]bool
 }
 
-// rank orders domains: what shares one shares all that follow.
+// rank orders the domain levels. Resources that share a domain also share those of higher rank.
 func rank(d pveconf.Domain) int {
 	return slices.Index([]pveconf.Domain{pveconf.DomainNode, pveconf.DomainRack, pveconf.DomainSite}, d)
 }
@@ -175,8 +176,8 @@ func (s *ruleset) ties(i int, d pveconf.Domain) bool {
 	return r.Type == pveconf.ResourceAffinity && r.Strict && r.Affinity == pveconf.Positive && rank(r.Domain) <= rank(d)
 }
 
-// path finds the fewest rules that tie from to a resource for which goal holds, at level d; ok is false if none do.
-// With goal(from) the path is empty.
+// path finds the shortest chain of rules that ties from, at level d, to a resource that satisfies goal; ok is false if
+// there is none. The chain is empty if from satisfies goal.
 func (s *ruleset) path(from string, d pveconf.Domain, goal func(sid string) bool) (to string, rules []int, ok bool) {
 	type step struct {
 		sid  string

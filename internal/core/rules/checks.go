@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// tooFew: a rule between resources needs two of them.
+// tooFew checks that a resource affinity rule has at least two resources.
 func (s *ruleset) tooFew(i int, r pveconf.HARule) []finding {
 	if len(r.Resources) >= 2 {
 		return nil
@@ -20,7 +20,7 @@ func (s *ruleset) tooFew(i int, r pveconf.HARule) []finding {
 	}}
 }
 
-// tooMany: resources apart need a domain each.
+// tooMany checks that there is a domain for each resource of a negative rule.
 func (s *ruleset) tooMany(i int, r pveconf.HARule) []finding {
 	domains := s.domains(r.Domain, s.nodes)
 	if r.Affinity != pveconf.Negative || len(s.nodes) == 0 || len(r.Resources) <= len(domains) {
@@ -33,7 +33,7 @@ func (s *ruleset) tooMany(i int, r pveconf.HARule) []finding {
 	}}
 }
 
-// domains are the different domains of the nodes, without those that have no label.
+// domains returns the distinct domains of the nodes, ignoring unlabelled ones.
 func (s *ruleset) domains(d pveconf.Domain, nodes []Node) map[string]bool {
 	out := map[string]bool{}
 	for _, n := range nodes {
@@ -44,7 +44,7 @@ func (s *ruleset) domains(d pveconf.Domain, nodes []Node) map[string]bool {
 	return out
 }
 
-// twoAffinities: of two node-affinity rules for one resource neither is the first.
+// twoAffinities finds resources that are in two node affinity rules.
 func (s *ruleset) twoAffinities() []finding {
 	var out []finding
 	index := map[[2]int]int{}
@@ -75,7 +75,7 @@ func (s *ruleset) twoAffinities() []finding {
 	return out
 }
 
-// affinitiesOfBundles: resources that share a node share their node affinity, so there may be one only.
+// affinitiesOfBundles checks that a bundle has at most one node affinity, which its members share.
 func (s *ruleset) affinitiesOfBundles() []finding {
 	var out []finding
 	for _, b := range s.bundles() {
@@ -105,7 +105,8 @@ func (s *ruleset) affinitiesOfBundles() []finding {
 	return out
 }
 
-// disagree names the other end of path, whose node affinity is another than a, which is that of from.
+// disagree returns the conflict between from, whose node affinity is a, and the other end of path, which has a
+// different one.
 func (s *ruleset) disagree(from string, a int, path []int) finding {
 	to, other := from, a
 	s.path(from, pveconf.DomainNode, func(sid string) bool {
@@ -122,7 +123,8 @@ func (s *ruleset) disagree(from string, a int, path []int) finding {
 	}
 }
 
-// priorities: which class of nodes is the highest changes as nodes come and go, and with it which resources could be together or apart.
+// priorities rejects node priorities for the resources of a resource affinity rule. The highest class changes as nodes
+// come and go, and with it whether the rule can be satisfied.
 func (s *ruleset) priorities(i int, r pveconf.HARule) []finding {
 	if r.Domain != pveconf.DomainNode {
 		return nil
@@ -157,7 +159,7 @@ func classes(nodes []pveconf.RuleNode) int {
 	return len(seen)
 }
 
-// togetherAndApart: what positive rules tie together, a negative one must not part.
+// togetherAndApart finds resources that positive rules tie together and a negative rule separates.
 func (s *ruleset) togetherAndApart(i int, r pveconf.HARule) []finding {
 	if r.Affinity != pveconf.Negative {
 		return nil
@@ -185,7 +187,7 @@ func (s *ruleset) togetherAndApart(i int, r pveconf.HARule) []finding {
 	return []finding{best}
 }
 
-// tiedTo are all rules that tie sid, directly or not, at level d.
+// tiedTo returns all rules that tie sid at level d, directly or indirectly.
 func (s *ruleset) tiedTo(sid string, d pveconf.Domain) []int {
 	var out []int
 	seen := map[string]bool{sid: true}
@@ -214,7 +216,7 @@ type located struct {
 	domains   []string
 }
 
-// crowded: resources apart, confined to fewer domains than they are.
+// crowded finds resources of a negative rule that are confined to too few domains.
 func (s *ruleset) crowded(i int, r pveconf.HARule) []finding {
 	if r.Affinity != pveconf.Negative {
 		return nil
@@ -262,7 +264,7 @@ func (s *ruleset) confined(r pveconf.HARule) (out []located, direct []int) {
 	return out, set(direct...)
 }
 
-// domainsOf are the domains of a rule's nodes; one that the cluster does not have counts as a domain of its own.
+// domainsOf returns the domains of a rule's nodes. A node that is not in the cluster counts as a domain of its own.
 func (s *ruleset) domainsOf(nodes []pveconf.RuleNode, d pveconf.Domain) []string {
 	var out []string
 	for _, n := range nodes {
@@ -278,11 +280,11 @@ func (s *ruleset) domainsOf(nodes []pveconf.RuleNode, d pveconf.Domain) []string
 	return slices.Compact(out)
 }
 
-// exhaustive is up to how many rules all subsets are tried: 4096 of them.
+// exhaustive is the largest number of rules for which all subsets (4096) are tried.
 const exhaustive = 12
 
-// smallest returns the fewest of all that have more resources than domains, nil if there are none. Beyond exhaustive rules it
-// leaves out what it can, which is minimal and need not be the smallest.
+// smallest returns the smallest subset that has more resources than domains, or nil. For more than exhaustive rules,
+// the result is minimal but not necessarily the smallest.
 func smallest(all []located) []located {
 	if len(all) > exhaustive {
 		return reduced(all)
@@ -302,7 +304,7 @@ func smallest(all []located) []located {
 	return best
 }
 
-// weight is the number of rules that name these.
+// weight returns the number of rules involved.
 func weight(some []located) int {
 	n := len(some)
 	for _, l := range some {
@@ -342,7 +344,7 @@ func overfull(some []located) bool {
 	return n > len(domains)
 }
 
-// noCommonDomain: resources that must share a rack or a site, on nodes that have none in common.
+// noCommonDomain finds resources that must share a rack or site, but whose node affinities have none in common.
 func (s *ruleset) noCommonDomain(i int, r pveconf.HARule) []finding {
 	if r.Affinity != pveconf.Positive || r.Domain == pveconf.DomainNode {
 		return nil
@@ -373,7 +375,7 @@ func (s *ruleset) noCommonDomain(i int, r pveconf.HARule) []finding {
 	return []finding{f}
 }
 
-// named lists rules: "rule a", "the rules a, b and c".
+// named lists rules: "rule a", "rules a, b and c".
 func (s *ruleset) named(rules []int) string {
 	ids := make([]string, len(rules))
 	for i, r := range set(slices.Clone(rules)...) {
@@ -385,7 +387,7 @@ func (s *ruleset) named(rules []int) string {
 	return "rules " + words(ids)
 }
 
-// words joins names as a person would, and stops after eight.
+// words joins names as an English list, and truncates it after eight.
 func words(names []string) string {
 	const most = 8
 	switch n := len(names); {

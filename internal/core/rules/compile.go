@@ -7,8 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Compile returns the rules in effect. It drops those that Proxmox VE would drop, and all that [Check] names, until nothing
-// contradicts anything.
+// Compile returns the rules in effect. It drops those that Proxmox VE would drop, and all that [Check] reports, until
+// no conflict remains.
 func Compile(rs []pveconf.HARule, nodes []Node) *Set {
 	out := &Set{resources: map[string]*Resource{}}
 	why := map[string]string{}
@@ -32,7 +32,7 @@ func Compile(rs []pveconf.HARule, nodes []Node) *Set {
 	return out
 }
 
-// drop notes which rules go for f, and why.
+// drop records which rules are dropped for f, and why.
 func (s *ruleset) drop(f finding, why map[string]string) {
 	reason := s.minimal(f).reason
 	for _, i := range set(append(slices.Clone(f.rules), f.drop...)...) {
@@ -42,7 +42,7 @@ func (s *ruleset) drop(f finding, why map[string]string) {
 	}
 }
 
-// index writes down what s says of each resource.
+// index builds the entry of each resource.
 func (s *Set) index(all *ruleset) {
 	for i := range all.rules {
 		r := &all.rules[i]
@@ -68,7 +68,7 @@ func (s *Set) index(all *ruleset) {
 	}
 }
 
-// of is the entry of a resource, made if need be.
+// of returns the entry of a resource, and creates it if necessary.
 func (s *Set) of(sid string) *Resource {
 	r := s.resources[sid]
 	if r == nil {
@@ -109,9 +109,8 @@ func (s *Set) group(r *pveconf.HARule) {
 	}
 }
 
-// together ties a bundle: its members share the node affinity and the groups that one of them has, and stay away from
-// whatever one of them must stay away from, and that from them. Proxmox VE goes this far and not further; see
-// [Apart] for the rest.
+// together forms a bundle. Its members share their node affinity and groups, and are all kept apart from any resource
+// that one of them is kept apart from. Proxmox VE infers no more than that; see [Apart] for the rest.
 func (s *Set) together(n int, sids []string) {
 	var affinity *NodeAffinity
 	var apart []Apart
@@ -121,7 +120,7 @@ func (s *Set) together(n int, sids []string) {
 		if r.Affinity != nil {
 			affinity = r.Affinity
 		}
-		// only what rules say of sid itself counts, not what another bundle implied
+		// Only explicit rules count, not what another bundle implied.
 		for _, a := range r.Apart {
 			if !a.implied {
 				apart = append(apart, a)
@@ -143,7 +142,7 @@ func (s *Set) together(n int, sids []string) {
 	}
 }
 
-// partners keeps a bundle apart from the whole of each bundle with whose member one of its own is kept apart.
+// partners keeps all members of two bundles apart if a rule separates one member of each.
 func (s *Set) partners(sids []string) {
 	for _, from := range sids {
 		for _, a := range s.of(from).Apart {

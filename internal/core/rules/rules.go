@@ -1,24 +1,25 @@
-// Package rules turns the rules of ha/rules.cfg into what a placement can ask: where may a resource be, which
-// nodes come first, with whom must it be, and away from whom. And it finds what contradicts what.
+// Package rules compiles ha/rules.cfg into the constraints that placement needs: which nodes a resource may use and
+// prefers, and which resources it must be with or apart from. It also finds conflicts between rules.
 //
-// It knows the cluster's nodes and their failure domains, and nothing of which nodes are there at the moment or where
-// guests run: that is package place.
+// It knows the cluster's nodes and their failure domains, but not which are online or where guests run. That is left to
+// package place.
 //
-// Invariant: the effective rules of a [Set] contradict one another nowhere. A rule that takes part in a
-// contradiction is dropped, as Proxmox VE does, and named with its reason; it should not have come so far, because
-// [Check] says so when a rule is written. Start reading with [Check] and [Compile]; the semantics stand in ../place/DESIGN.md.
+// Invariant: the rules of a [Set] have no conflicts. As in Proxmox VE, a conflicting rule is dropped, and it is listed
+// with the reason. That is rare, because [Check] reports conflicts when a rule is written. Start reading with [Check]
+// and [Compile]. ../place/DESIGN.md describes the semantics.
 package rules
 
 import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Node is a member of the cluster and where it stands. An empty label means that nobody said.
+// Node is a cluster member and its failure domains, which may be "".
 type Node struct {
 	Name, Rack, Site string
 }
 
-// Domain is the failure domain of n at level d: its name, its rack within its site, its site. "" if the label is missing.
+// Domain returns the failure domain of n at level d: its name, its rack within its site, or its site. It is "" if the
+// label is missing.
 func (n Node) Domain(d pveconf.Domain) string {
 	switch {
 	case d == pveconf.DomainSite:
@@ -31,9 +32,9 @@ func (n Node) Domain(d pveconf.Domain) string {
 	return n.Name
 }
 
-// Conflict is a contradiction: the rules that make it, none of which could be left out, and why.
+// Conflict is a minimal set of rules that contradict each other.
 type Conflict struct {
-	// Rules are the ids, in the order of the file. No smaller part of them contradicts itself.
+	// Rules are the IDs in file order. No proper subset has a conflict.
 	Rules []string
 	// Resources are those about which the rules disagree.
 	Resources []string
@@ -41,7 +42,7 @@ type Conflict struct {
 	Reason string
 }
 
-// Dropped is a rule that has no effect, and the contradiction that it is part of.
+// Dropped is a rule that has no effect because of a conflict.
 type Dropped struct {
 	Rule   string
 	Reason string
@@ -53,27 +54,27 @@ type Set struct {
 	dropped   []Dropped
 }
 
-// Resource is what the rules say of one resource.
+// Resource holds the constraints on one resource.
 type Resource struct {
 	// Affinity is the resource's node affinity, nil if it has none. Members of one positive rule share it.
 	Affinity *NodeAffinity
-	// Together are those with which it must share a node, without itself, sorted.
+	// Together lists the other resources with which it must share a node, sorted.
 	Together []string
 	// Bundle numbers the sets of resources that must share a node, from 1; 0 if it is in none.
 	Bundle int
-	// Apart are those with which it must not share a node, sorted by name.
+	// Apart lists the resources with which it must not share a node, sorted by SID.
 	Apart []Apart
-	// Others are its rules on racks and sites, and the soft ones, in the order of the file.
+	// Others are its rack, site and soft rules, in file order.
 	Others []*Group
 }
 
 // Apart is a resource from which another must stay away, and the rule that says so.
 type Apart struct {
 	SID, Rule string
-	// Partners: neither stands in the rule itself, a partner of each does. It follows once both are with their partners, so it
-	// need not drive anybody away, but whoever is placed anew had better know it.
+	// Partners means that the rule names neither resource, but a partner of each. The constraint holds by itself once
+	// both are with their partners, so it forces no running guest to move, but a new placement must respect it.
 	Partners bool
-	// implied: no rule names both; a partner of at least one of the two stands in the rule.
+	// implied means that no rule names both resources, so the constraint is inherited from a partner.
 	implied bool
 }
 
@@ -103,7 +104,7 @@ func (s *Set) Dropped() []Dropped {
 	return s.dropped
 }
 
-// Of returns what the rules say of a resource, nil if nothing.
+// Of returns the constraints on a resource, or nil.
 func (s *Set) Of(sid string) *Resource {
 	if s == nil {
 		return nil

@@ -171,7 +171,7 @@ func TestTheSmallestContradictionComesFirst(t *testing.T) {
 func TestARuleThatContradictsIsDroppedAndNamed(t *testing.T) {
 	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:2", "apart apart2 vm:1,vm:4", "apart off1 vm:1,vm:2 off"), three())
 	const why = "vm:1 and vm:2 must be together (rule with1) but must not share a node (rule apart1)"
-	// with2 goes too, as it does in Proxmox VE: it is part of the bundle that cannot be
+	// As in Proxmox VE, with2 is dropped too, because it is part of the impossible bundle.
 	if diff := cmp.Diff([]rules.Dropped{{"with1", why}, {"with2", why}, {"apart1", why}}, s.Dropped()); diff != "" {
 		t.Errorf("dropped differs (-want +got):\n%s", diff)
 	}
@@ -251,7 +251,7 @@ func anyRules(t *rapid.T) []pveconf.HARule {
 	return rs
 }
 
-// some are the rules of these ids.
+// some returns the rules with these IDs.
 func some(rs []pveconf.HARule, ids []string) []pveconf.HARule {
 	return slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool { return !slices.Contains(ids, r.ID) })
 }

@@ -19,13 +19,14 @@ type Node struct {
 	ID         int
 	Site, Rack string
 	Witness    bool
-	// Member: the node has a store member. Learner: that member has no vote yet.
+	// Member means that the node has an etcd member, and Learner that this member has no vote yet.
 	Member, Learner bool
 	Leader          bool
 	Online          bool
-	// Lost: the node has been offline for long enough to be replaced, and can continue without a vote when it returns.
+	// Lost means that the node has been offline for long enough to be replaced, and can continue without a vote when it
+	// returns.
 	Lost bool
-	// Unwilling: the node is joining or leaving, and takes no vote.
+	// Ineligible means that the node is joining or leaving, and takes no vote.
 	Unwilling bool
 }
 
@@ -33,7 +34,7 @@ type Node struct {
 type Decision struct {
 	// Remove are the nodes whose members must be removed first.
 	Remove []string
-	// Swap: Remove names a working voter, which is less suitable than this node.
+	// Swap means that Remove includes a working voter, which is less suitable than this node.
 	Swap bool
 	// Rank is the number of nodes that are more suitable. They get their turn first.
 	Rank int

@@ -10,8 +10,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// cluster builds nodes n1, n2, … from words of letters: v voter, l learner, L leader, o offline, x lost, w witness,
-// u unwilling, and a digit for the rack.
+// cluster builds nodes n1, n2, … from words of letters: v voter, l learner, L leader, o offline, x lost, w witness, u
+// ineligible, and a digit for the rack.
 func cluster(words string) (nodes []Node) {
 	for i, w := range strings.Fields(words) {
 		has := func(letters string) bool { return strings.ContainsAny(w, letters) }
@@ -88,7 +88,7 @@ func TestDecisionsEndWithAllVotesInUse(t *testing.T) {
 	}
 }
 
-// takeOne carries out the decision with the lowest rank.
+// takeOne executes the decision with the lowest rank.
 func takeOne(nodes []Node) bool {
 	taker, best := -1, Decision{}
 	for i, n := range nodes {

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// decide looks at each guest anew and returns what is not under way already.
+// decide evaluates every guest and returns the actions that are not already pending.
 func (w *Worker) decide(now time.Duration) []Action {
 	if !w.view.Quorate || !w.view.LeaseValid {
 		at := now + w.p.Unable
@@ -30,7 +30,7 @@ func (w *Worker) decide(now time.Duration) []Action {
 	mine := make(map[model.VMID]bool, len(w.view.Guests))
 	for _, g := range w.inOrder() {
 		mine[g.VMID] = true
-		w.keep(&o, g)
+		w.reconcile(&o, g)
 	}
 	for _, id := range slices.Sorted(maps.Keys(w.view.Processes)) {
 		if !mine[id] && !w.leaveAlone(id) {
@@ -41,7 +41,7 @@ func (w *Worker) decide(now time.Duration) []Action {
 	return o.actions()
 }
 
-// awaitArming is as the manager's.
+// awaitArming requests a wake for when a timed disarm ends.
 func (w *Worker) awaitArming(o *outbox) {
 	for _, left := range []time.Duration{
 		endsIn(w.view.Mode.Disarm, w.view.Mode.Until, w.view.Unix), endsIn(w.view.Request.Disarm, w.view.Request.Until, w.view.Unix),
@@ -52,7 +52,7 @@ func (w *Worker) awaitArming(o *outbox) {
 	}
 }
 
-// inOrder are the guests as they start; the view's own order where nothing is said.
+// inOrder returns the guests in start order. Guests of equal order keep the view's order.
 func (w *Worker) inOrder() []Guest {
 	ordered := func(g Guest) bool { return w.view.Config[g.VMID].Order > 0 }
 	if !slices.ContainsFunc(w.view.Guests, ordered) {
@@ -65,7 +65,8 @@ func (w *Worker) inOrder() []Guest {
 	return out
 }
 
-// release gives up the acknowledgements of guests whose files were moved away by hand: the new owner waits for it.
+// release deletes the protection records of guests whose configuration was moved away manually. The new owner waits for
+// that.
 func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 	if w.view.Members == nil {
 		return
@@ -83,14 +84,14 @@ func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 	}
 }
 
-// act gives an action on a guest out unless it must wait, and reports whether it is under way now.
+// act issues an action on a guest, unless the action must wait or is already pending.
 func (w *Worker) act(o *outbox, a Action) {
 	id, _ := subject(a)
 	t := w.guests[id]
 	if t.stale {
 		return
 	}
-	if _, leaves := a.(Handover); o.now < t.notBefore && !(leaves && t.away) {
+	if _, leaves := a.(Handover); o.now < t.notBefore && !(leaves && t.storageBackoff) {
 		o.wake(t.notBefore)
 		return
 	}
@@ -107,7 +108,7 @@ func (w *Worker) act(o *outbox, a Action) {
 	w.guests[id] = t
 }
 
-// managed: the guest is an HA resource and HA is armed for it.
+// managed reports whether the guest is an HA resource and HA is armed for it.
 func (w *Worker) managed(g Guest) bool {
 	state, ha := w.view.Resources[g.VMID]
 	return ha && state != pveconf.HAIgnored && !w.disarmed()
@@ -117,8 +118,8 @@ func (w *Worker) disarmed() bool {
 	return w.view.Mode.At(w.view.Unix) != Armed || w.view.Request.DisarmAt(w.view.Unix) != Armed
 }
 
-// keep brings one guest of this node one step closer to what was asked for.
-func (w *Worker) keep(o *outbox, g Guest) {
+// reconcile takes one step towards a local guest's requested state.
+func (w *Worker) reconcile(o *outbox, g Guest) {
 	prot := w.view.Protected[g.VMID]
 	if in, ok := w.view.Intents[g.VMID]; ok && w.managed(g) {
 		w.reportMigration(o, g, in)
@@ -128,24 +129,25 @@ func (w *Worker) keep(o *outbox, g Guest) {
 	}
 	if !w.managed(g) {
 		if prot.Node == w.self || prot.Revision == 0 && w.view.Processes[g.VMID].Guarded {
-			w.act(o, Unacknowledge{g.VMID, prot.Revision, w.whyUnmanaged(), g.Kind}) // also when the record is gone and the guard did not answer
+			// also if the record is already deleted but the guard did not respond
+			w.act(o, Unacknowledge{g.VMID, prot.Revision, w.whyUnmanaged(), g.Kind})
 		}
 		return
 	}
 	state, ends := w.view.Resources[g.VMID], w.view.NodeMode.Ends
 	switch {
 	case ends == EndsRestart:
-		return // guests run on; the next agent looks after them
-	case ends != "" && !w.mustLeave(g) && !w.wantsAway(g.VMID):
-		w.end(o, g, string(ends))
+		return // the guests keep running, and the next agent adopts them
+	case ends != "" && !w.mustLeave(g) && !w.mustMove(g.VMID):
+		w.stopForShutdown(o, g, string(ends))
 		return
 	}
-	w.ask(o, g, state)
+	w.trackPermitWait(o, g, state)
 	w.report(o, g, state)
 	if a := w.next(o, g, state, prot); a != nil {
 		w.act(o, a)
 	} else if w.guests[g.VMID].postponed && w.runs(g.VMID) == (state == pveconf.HAStarted) {
-		w.change(g.VMID, func(t *tries) { t.note, t.postponed = "", false }) // the action is no longer needed
+		w.change(g.VMID, func(t *guestState) { t.message, t.postponed = "", false }) // the action is no longer needed
 		o.wake(o.now + w.p.Retry)
 	}
 }
@@ -157,14 +159,15 @@ func (w *Worker) whyUnmanaged() string {
 	return "the guest is not an HA resource"
 }
 
-// end stops a guest because its node ends, when that waits for nobody else any more. The record stays: it says what to do after the boot, or elsewhere.
-func (w *Worker) end(o *outbox, g Guest, ends string) {
+// stopForShutdown stops a guest of a node that is going down, once the guests outside HA have stopped. The status
+// record is kept, because it determines what happens after the boot or on another node.
+func (w *Worker) stopForShutdown(o *outbox, g Guest, ends string) {
 	if _, runs := w.view.Processes[g.VMID]; runs && !w.view.OthersRun && w.view.Statuses[g.VMID].State != StatusError {
 		w.act(o, Stop{VMID: g.VMID, Kind: g.Kind, Reason: "the node is going down (" + ends + ")"})
 	}
 }
 
-// next is the first thing that is wrong with an HA resource of this node.
+// next returns the next action for a local HA resource, or nil.
 func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected) Action {
 	p, runs := w.view.Processes[g.VMID]
 	st := w.view.Statuses[g.VMID]
@@ -174,16 +177,16 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 	case g.tied() && (prot.Node == w.self || prot.Revision == 0 && p.Guarded):
 		return Unacknowledge{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local, g.Kind}
 	case !g.tied() && prot.Node != w.self && w.heldElsewhere(prot):
-		return nil // its worker gives it up first
+		return nil // the other node's worker must release it first
 	case !g.tied() && prot.Node != w.self:
 		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource", g.Kind}
 	case !g.tied() && runs && !p.Guarded:
 		why := "the guest is recorded as guarded, but the guard does not have it"
 		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, why, g.Kind}
 	case w.stuck(st, state):
-		return nil // until a person disables it
-	case w.wantsAway(g.VMID) && (state == pveconf.HAStarted || !runs):
-		return w.moveOn(o, g, st, prot, runs)
+		return nil // until the user disables it
+	case w.mustMove(g.VMID) && (state == pveconf.HAStarted || !runs):
+		return w.nextMoveStep(o, g, st, prot, runs)
 	case state == pveconf.HAStarted && !runs:
 		return w.start(o, g, st)
 	case state != pveconf.HAStarted && runs:
@@ -194,35 +197,37 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 	return nil
 }
 
-// heldElsewhere: another member may still run the guest under its guard, because the file was moved by hand.
+// heldElsewhere reports whether another member may still run the guest under its guard, because the configuration was
+// moved manually.
 func (w *Worker) heldElsewhere(prot Protected) bool {
 	_, member := w.view.Members[prot.Node]
 	_, fenced := w.view.Fenced[prot.Node]
 	return member && !fenced
 }
 
-// stuck: the service is in error, and not disabled.
+// stuck reports whether the service is in the error state and not disabled.
 func (w *Worker) stuck(st StatusRecord, state pveconf.HAState) bool {
 	return st.State == StatusError && w.limited() && state != pveconf.HADisabled
 }
 
-// limited: errors count. An agent without max_restart keeps trying, and what it calls an error is a note.
+// limited reports whether start attempts are limited. Without a Config, the worker retries forever and the error state
+// is only informative.
 func (w *Worker) limited() bool { return w.view.Config != nil }
 
-// wantsAway: the record asks this node to bring the guest to another.
-func (w *Worker) wantsAway(id model.VMID) bool {
+// mustMove reports whether the status asks this node to migrate or relocate the guest.
+func (w *Worker) mustMove(id model.VMID) bool {
 	st := w.view.Statuses[id]
 	return st.moving() && st.Node == w.self && st.Target != w.self && (!st.IfStopped || !w.runs(id))
 }
 
-// moveOn takes the next step of a move that the manager wants.
-func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, runs bool) Action {
+// nextMoveStep returns the next step of a migration or relocation that the manager has requested.
+func (w *Worker) nextMoveStep(o *outbox, g Guest, st StatusRecord, prot Protected, runs bool) Action {
 	t := w.guests[g.VMID]
 	to, member := w.view.Members[st.Target]
 	switch {
 	case t.moveFailed != "" && t.moveOf == st.Revision:
-		return nil // the record will say so
-	case !member, !runs && w.writing(o, g, t):
+		return nil // report writes the failure to the status
+	case !member, !runs && w.writesInFlight(o, g, t):
 		return nil
 	case runs && (st.State == StatusMigrate || g.Kind == KindContainer && g.needsLocal()):
 		return Migrate{g.VMID, g.Kind, st.Target, st.Revision, st.Reason, g.Local != ""}
@@ -240,7 +245,7 @@ func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, run
 	}
 }
 
-// stop ends a guest that is not to run, in the time that a person gave it.
+// stop returns the action that stops a guest, with the timeout of the user's stop command if there is one.
 func (w *Worker) stop(g Guest, state pveconf.HAState) Action {
 	a := Stop{VMID: g.VMID, Kind: g.Kind, Reason: "the requested state is " + string(state)}
 	if c, ok := w.view.Commands[g.VMID]; ok && c.Kind == CommandStop {
@@ -250,22 +255,22 @@ func (w *Worker) stop(g Guest, state pveconf.HAState) Action {
 	return a
 }
 
-// start starts a guest, if nothing speaks against it.
+// start returns the action that starts a guest, or nil if the start must wait.
 func (w *Worker) start(o *outbox, g Guest, st StatusRecord) Action {
 	if !w.mayStart(o, g, st) {
 		return nil
 	}
 	t := w.guests[g.VMID]
-	if w.writing(o, g, t) {
+	if w.writesInFlight(o, g, t) {
 		return nil
 	}
-	return Start{VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, Pills: w.pills(), Reason: startReason(t)}
+	return Start{VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, Pills: w.fenceMarkers(), Reason: startReason(t)}
 }
 
-// writing: writes of the QEMU that has ended may still be under way.
-func (w *Worker) writing(o *outbox, g Guest, t tries) bool {
-	until := t.endedAt + w.p.InFlight
-	if !t.ran || g.needsLocal() || o.now >= until {
+// writesInFlight reports whether writes of the guest's exited process may still be in flight.
+func (w *Worker) writesInFlight(o *outbox, g Guest, t guestState) bool {
+	until := t.exitedAt + w.p.InFlight
+	if !t.hasExited || g.needsLocal() || o.now >= until {
 		return false
 	}
 	o.wake(until)
@@ -276,26 +281,26 @@ func (w *Worker) mayStart(o *outbox, g Guest, st StatusRecord) bool {
 	t := w.guests[g.VMID]
 	conf, limited := w.view.Config[g.VMID]
 	switch {
-	case limited && (t.owed > 0 || w.unseen(g, st)):
-		return false // the record does not have the last failure yet
+	case limited && (t.unreported > 0 || w.failuresPending(g, st)):
+		return false // the status does not include the last failure yet
 	case limited && st.Node == w.self && st.State == StatusStarting && st.Failures > conf.MaxRestart:
-		return false // the manager's turn
+		return false // the manager decides next
 	case st.Node == w.self && st.Hold != "":
 		return false
-	case w.unanswered(o, t):
+	case w.awaitsPermit(o, t):
 		return false
 	}
-	return w.dependencies(o, g) == "" || w.outOfPatience(o, g)
+	return w.dependencies(o, g) == "" || w.dependencyTimedOut(o, g)
 }
 
-// outOfPatience: the guest has waited for others for too long; they may wait for it in turn.
-func (w *Worker) outOfPatience(o *outbox, g Guest) bool {
+// dependencyTimedOut reports whether the guest has waited too long for its dependencies, which may be cyclic.
+func (w *Worker) dependencyTimedOut(o *outbox, g Guest) bool {
 	t := w.guests[g.VMID]
-	if !t.waits {
-		t.waits, t.waitsAt = true, o.now
+	if !t.dependencyWait {
+		t.dependencyWait, t.dependencyWaitAt = true, o.now
 		w.guests[g.VMID] = t
 	}
-	until := t.waitsAt + w.p.DependencyPatience
+	until := t.dependencyWaitAt + w.p.DependencyPatience
 	if o.now < until {
 		o.wake(until)
 		return false
@@ -303,45 +308,48 @@ func (w *Worker) outOfPatience(o *outbox, g Guest) bool {
 	return true
 }
 
-// unseen: a record with more failures is on its way.
-func (w *Worker) unseen(g Guest, st StatusRecord) bool {
+// failuresPending reports whether a status with more failures is being written.
+func (w *Worker) failuresPending(g Guest, st StatusRecord) bool {
 	a, ok := w.ledger.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus)
 	return ok && a.Status.Failures > st.Failures
 }
 
-// ask notes since when a guest that does not run waits for the manager's word: whether it may start, or where a person wants it.
-func (w *Worker) ask(o *outbox, g Guest, state pveconf.HAState) {
+// trackPermitWait records since when a stopped guest has waited for the manager to permit its start, or to act on a
+// user's command.
+func (w *Worker) trackPermitWait(o *outbox, g Guest, state pveconf.HAState) {
 	t := w.guests[g.VMID]
 	st := w.view.Statuses[g.VMID]
 	_, runs := w.view.Processes[g.VMID]
-	waits := state == pveconf.HAStarted && !runs && (w.view.AwaitManager && needsPermit(st, w.self) || w.calledAway(g.VMID))
-	if waits && !t.asked {
-		t.askedAt = o.now
+	waits := state == pveconf.HAStarted && !runs && (w.view.AwaitManager && needsPermit(st, w.self) || w.moveRequested(g.VMID))
+	if waits && !t.permitWait {
+		t.permitWaitAt = o.now
 	}
-	t.asked = waits
+	t.permitWait = waits
 	w.guests[g.VMID] = t
 }
 
-// calledAway: a person wants the guest elsewhere, and the manager has not acted on it yet. To start it here first would only have it stopped again.
-func (w *Worker) calledAway(id model.VMID) bool {
+// moveRequested reports whether a user's command to move the guest is waiting for the manager. If the guest started
+// here first, it would only be stopped again.
+func (w *Worker) moveRequested(id model.VMID) bool {
 	c, ok := w.view.Commands[id]
 	return ok && (c.Kind == CommandMigrate || c.Kind == CommandRelocate) && c.Target != w.self
 }
 
-// unanswered: the manager has not said yet that the guest may start; after a while that is taken for a yes.
-func (w *Worker) unanswered(o *outbox, t tries) bool {
-	if !t.asked || o.now-t.askedAt >= w.p.Permit {
+// awaitsPermit reports whether the guest is still waiting for the manager. After Params.PermitTimeout, it starts
+// anyway.
+func (w *Worker) awaitsPermit(o *outbox, t guestState) bool {
+	if !t.permitWait || o.now-t.permitWaitAt >= w.p.Permit {
 		return false
 	}
-	o.wake(t.askedAt + w.p.Permit)
+	o.wake(t.permitWaitAt + w.p.Permit)
 	return true
 }
 
-// dependencies says for what the guest waits before it starts, "" if for nothing.
+// dependencies returns what the guest is waiting for before it starts, or "".
 func (w *Worker) dependencies(o *outbox, g Guest) string {
 	for _, dep := range w.view.Config[g.VMID].After {
 		if w.view.Resources[dep.VMID] != pveconf.HAStarted || dep.VMID == g.VMID {
-			continue // it is not to run: nobody could wait for it
+			continue // it will never start, so do not wait for it
 		}
 		st := w.view.Statuses[dep.VMID]
 		name := sid(w.view.Config[dep.VMID].Kind, dep.VMID)
@@ -365,16 +373,16 @@ func (w *Worker) dependencies(o *outbox, g Guest) string {
 	return ""
 }
 
-func startReason(t tries) string {
-	if t.note != "" {
-		return t.note
+func startReason(t guestState) string {
+	if t.message != "" {
+		return t.message
 	}
 	return "the requested state is started"
 }
 
-// pills are for every fenced node: one of them may hold the image, by a QEMU that its guard froze. A node that has
-// registered again has none left; to it a pill with its own epoch says nothing.
-func (w *Worker) pills() []Pill {
+// fenceMarkers returns a marker for every fenced node, because a frozen QEMU on any of them may hold the image lock. A
+// node that has registered again has no such process, and ignores a marker with its current epoch.
+func (w *Worker) fenceMarkers() []Pill {
 	var out []Pill
 	for _, node := range slices.Sorted(maps.Keys(w.view.Fenced)) {
 		if node != w.self {

@@ -5,46 +5,48 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// Picture is a view as people ask about it: the nodes as the manager judges them, and where its planner would put a guest.
-// It decides nothing and writes nothing. See [Look].
+// Assessment answers users' questions about a view: how the manager rates each node, and where it would place a guest.
+// It has no effects. See [Assess].
 type Picture struct{ d *decision }
 
-// Look makes the picture of a view that was just made on the node self.
+// Assess returns the assessment of v, a fresh view from the node self.
 func Look(self string, p Params, v View) Picture {
 	s := New(self, p)
 	s.view, s.ready = v, true
 	d := &decision{State: &s, out: outbox{ledger: s.ledger}}
-	d.survey()
+	d.assessNodes()
 	return Picture{d}
 }
 
-// NodePicture is what the manager thinks of a member beyond its records. Each sentence is "" if it is not so.
+// NodeAssessment is the manager's conclusions about a member. Each reason is "" if it does not apply.
 type NodePicture struct {
 	State place.NodeState
-	// Shun says why no guest is placed there although it may be there; Leaving, why its guests are to leave; Frozen, why they wait for it.
+	// Excluded is why the node accepts no guests even if it is online. Leaving is why its guests must leave, and Frozen
+	// why they wait for it.
 	Shun, Leaving, Frozen string
-	// Ends is how it ends in order, Disarm whether HA is disarmed for it now, by itself or with the cluster.
+	// Shutdown is the kind of graceful shutdown in progress. Disarm is the current setting for the node or the whole
+	// cluster.
 	Ends   NodeEnd
 	Disarm Disarm
-	// Quarantined: it was silent too often of late and is a target only if there is no other.
+	// Quarantined means that the node was unresponsive too often recently, and is a target only if there is no other.
 	Quarantined bool
 }
 
-// Node is what the manager thinks of a member; the zero value for what is none.
+// Node returns the assessment of a member, or the zero value for an unknown name.
 func (p Picture) Node(name string) NodePicture {
 	n := p.d.nodes[name]
 	if n == nil {
 		return NodePicture{}
 	}
-	return NodePicture{p.d.state(n), n.shun, n.leaving, n.frozen, n.ends, n.disarm, n.quarantined}
+	return NodePicture{p.d.state(n), n.excluded, n.leaving, n.frozen, n.shutdown, n.disarm, n.quarantined}
 }
 
-// Cluster is what plans are made of if nodes are lost: a node that takes no guests counts as one in maintenance, and the
-// guests of one that is disarmed are not brought back.
+// Cluster returns the input for planning node failures. A node that accepts no guests counts as in maintenance, and the
+// guests of a disarmed node are not recovered.
 func (p Picture) Cluster() place.Cluster {
 	c := p.d.cluster()
 	for i := range c.Nodes {
-		if n := &c.Nodes[i]; n.State == place.Online && p.d.nodes[n.Name].shun != "" {
+		if n := &c.Nodes[i]; n.State == place.Online && p.d.nodes[n.Name].excluded != "" {
 			n.State = place.Maintenance
 		}
 	}
@@ -53,7 +55,7 @@ func (p Picture) Cluster() place.Cluster {
 		if n := p.d.nodes[g.Node]; n != nil && n.disarm != Armed {
 			g.HA = false
 		}
-		g.HA = g.HA && (!v.needsLocal() || len(v.copies()) > 0)
+		g.HA = g.HA && (!v.needsLocal() || len(v.usableReplicas()) > 0)
 	}
 	return c
 }
@@ -70,16 +72,16 @@ func (p Picture) guest(id model.VMID) Guest {
 // IsContainer reports whether a guest is a container, which moves only by a restart.
 func (p Picture) IsContainer(id model.VMID) bool { return p.guest(id).Kind == KindContainer }
 
-// Disarmed says whether HA is disarmed for a guest's node, by itself or with the cluster.
+// Disarmed reports whether HA is disarmed for a guest's node or for the whole cluster.
 func (p Picture) Disarmed(id model.VMID) bool {
 	n := p.d.nodes[p.guest(id).Node]
 	return n != nil && n.disarm != Armed
 }
 
-// Frozen says why a guest waits for its node, and commands for it with it; "" if it does not.
+// Frozen returns why a guest and its commands wait for its node, or "".
 func (p Picture) Frozen(id model.VMID) string { return p.Node(p.guest(id).Node).Frozen }
 
-// Refusal says why the manager would refuse a command now, "" if it would not, and who would go along by rule.
+// Refusal returns why the manager would refuse a command now, or "", and the guests that a rule would move along.
 func (p Picture) Refusal(id model.VMID, c Command) (refusal string, with []string) {
 	g := p.guest(id)
 	n := p.d.nodes[g.Node]
@@ -96,15 +98,16 @@ func (p Picture) Refusal(id model.VMID, c Command) (refusal string, with []strin
 	return p.d.refusal(&g, CommandRecord{Command: c})
 }
 
-// Block is a resource that keeps another from going to a node, and the kind of rule that says so.
+// Block is a resource and a rule that keep a guest off a node.
 type Block struct {
 	SID string
-	// ByNodes: a node-affinity rule of SID itself; else it is a resource-affinity rule between the two.
+	// ByNodes marks a node affinity rule of the guest itself. Otherwise it is a resource affinity rule between the
+	// guest and SID.
 	ByNodes bool
 	Rule    string
 }
 
-// Blocks are the rules that keep a guest from target.
+// Blocks returns the rules that keep a guest off target.
 func (p Picture) Blocks(id model.VMID, target string) []Block {
 	g := p.guest(id)
 	of := p.d.view.Rules.Of(g.SID())

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// ruled compiles the text of ha/rules.cfg for the stage's nodes.
-func (s *stage) ruled(text string) {
+// setRules compiles the text of ha/rules.cfg for the stage's nodes.
+func (s *stage) setRules(text string) {
 	s.t.Helper()
 	parsed, err := pveconf.ParseHARules([]byte(text))
 	if err != nil {
@@ -35,7 +35,7 @@ const onlyN2N3 = "node-affinity: rule\n\tresources vm:100\n\tnodes n2:2,n3:1\n\t
 func TestAStoppedGuestStartsWhereARuleWantsIt(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
-	s.ruled(onlyN2N3)
+	s.setRules(onlyN2N3)
 	s.run(second)
 	s.is("vm:100 n2 started runs")
 	s.happened("vm:100 n1→n2", "start vm:100 on n2")
@@ -45,7 +45,7 @@ func TestARuleThatChangesMovesTheGuestLive(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
-	s.ruled(onlyN2N3)
+	s.setRules(onlyN2N3)
 	s.run(second)
 	s.happened("start vm:100 on n1", "vm:100 n1→n2")
 }
@@ -55,7 +55,7 @@ func TestFailback(t *testing.T) {
 		s := newStage(t, "n1", "n2", "n3")
 		s.guest(100, "n2", pveconf.HAStarted)
 		s.config[100] = ha.Resource{MaxRestart: 1, MaxRelocate: 1, NoFailback: no}
-		s.ruled(onlyN2N3)
+		s.setRules(onlyN2N3)
 		s.run(second)
 		s.die("n2")
 		s.run(15 * second)
@@ -73,7 +73,7 @@ func TestFailback(t *testing.T) {
 func TestAGuestWithoutAPlaceWaitsInRecoveryForItsNode(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
-	s.ruled("node-affinity: rule\n\tresources vm:100\n\tnodes n3\n\tstrict 1\n")
+	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3\n\tstrict 1\n")
 	s.run(second)
 	s.die("n3")
 	s.run(30 * second)
@@ -89,13 +89,13 @@ func TestACommandTakesThoseAlongThatMustBeTogetherAndRespectsThoseApart(t *testi
 		s.guest(id, "n1", pveconf.HAStarted)
 	}
 	s.guest(102, "n2", pveconf.HAStarted)
-	s.ruled("resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\nresource-affinity: apart\n\tresources vm:100,vm:102\n\taffinity negative\n")
+	s.setRules("resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\nresource-affinity: apart\n\tresources vm:100,vm:102\n\taffinity negative\n")
 	s.run(second)
-	s.asks(101, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(101, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	s.is("vm:100 n3 started runs", "vm:101 n3 started runs", "vm:102 n2 started runs")
 	s.log = nil
-	s.asks(102, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(102, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	if len(s.log) != 1 || !strings.HasPrefix(s.log[0], "refused vm:102: ") || !strings.Contains(s.log[0], "vm:100") {
 		t.Errorf("got %q", s.log)
@@ -134,7 +134,7 @@ func TestAStartThatTheClusterCouldNotBearIsRefusedOrWarnedOf(t *testing.T) {
 	}
 }
 
-// stopped puts guests of that size on the nodes in turn, and has the cluster learn that they are stopped.
+// stopped distributes stopped guests of that size over the nodes, and lets their statuses be written.
 func (s *stage) stopped(mib int64, ids ...model.VMID) {
 	for i, id := range ids {
 		s.guest(id, s.nodes[i%len(s.nodes)].name, pveconf.HADisabled)
@@ -162,7 +162,7 @@ func TestOfManyStartsAtOnceAsManyAreAdmittedAsTheClusterCanBear(t *testing.T) {
 		s := newStage(t, "n1", "n2", "n3")
 		s.policy.Tolerate, s.policy.RebalanceOnStart = 1, rebalance
 		ids := []model.VMID{100, 101, 102, 103, 104, 105, 106, 107, 108, 109}
-		s.stopped(4096, ids...) // a node has room for three, so two nodes for six
+		s.stopped(4096, ids...) // one node fits three, so two nodes fit six
 		for _, id := range ids {
 			s.resources[id] = pveconf.HAStarted
 		}
@@ -182,7 +182,7 @@ func TestOfManyStartsAtOnceAsManyAreAdmittedAsTheClusterCanBear(t *testing.T) {
 	}
 }
 
-// A failover must not wait for hundreds of starts to be admitted: the others wait for the next look, and are told so.
+// A failover must not wait for hundreds of admissions. The remaining guests get a hold until the next evaluation.
 func TestOneLookAdmitsOnlySomeOfManyStarts(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	v := big(0)
@@ -190,7 +190,7 @@ func TestOneLookAdmitsOnlySomeOfManyStarts(t *testing.T) {
 	for id := model.VMID(100); id < 130; id++ {
 		v.Statuses[id] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStopped, Node: v.Statuses[id].Node}, Revision: 9}
 	}
-	for round := range 2 { // a new manager, which knows no more than the records say
+	for round := range 2 { // a new manager knows only the records
 		_, actions := ha.New("n255", ha.DefaultParams()).Step(0, v)
 		v.Statuses = maps.Clone(v.Statuses)
 		admitted, queued := 0, 0
@@ -288,16 +288,16 @@ func TestAGuestThatRunsAndIsNotMeasuredYetCountsAsWhatItMayUse(t *testing.T) {
 }
 
 func TestAGuestThatWasStoppedWaitsForTheManagersWordAndNotForEver(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.AwaitManager = true
 	d.view("wake 5s")
 	d.now = 5 * second
-	d.says(ha.Tick{}, "start vm:100 attempt 1")
+	d.send(ha.Tick{}, "start vm:100 attempt 1")
 }
 
 func TestAGuestThatRanDoesNotWaitForTheManagersWord(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.AwaitManager = true
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: 9}
@@ -312,7 +312,7 @@ func TestGuestsThatARuleTiesTogetherAreNotChasedAround(t *testing.T) {
 	for _, id := range []model.VMID{102, 202} {
 		s.guest(id, "n2", pveconf.HAStarted)
 	}
-	s.ruled("resource-affinity: together-100\n\tresources vm:101,vm:102,vm:103\n\taffinity positive\n\n" +
+	s.setRules("resource-affinity: together-100\n\tresources vm:101,vm:102,vm:103\n\taffinity positive\n\n" +
 		"resource-affinity: together-200\n\tresources vm:201,vm:202,vm:203\n\taffinity positive\n\n" +
 		"resource-affinity: apart\n\tresources vm:101,vm:201\n\taffinity negative\n")
 	s.run(30 * second)
@@ -331,7 +331,7 @@ func TestGuestsThatARuleTiesTogetherAreNotChasedAround(t *testing.T) {
 func TestAManagerThatHasJustBegunWaitsForThoseThatBoot(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
-	s.ruled("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
+	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
 	s.actor("n3").up = false
 	s.actor("n3").renewed = -100 * second
 	s.run(second)
@@ -344,7 +344,7 @@ func TestAManagerThatHasJustBegunWaitsForThoseThatBoot(t *testing.T) {
 func TestAManagerDoesNotWaitForEver(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
-	s.ruled("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
+	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
 	s.actor("n3").up = false
 	s.actor("n3").renewed = -100 * second
 	s.run(4 * second)

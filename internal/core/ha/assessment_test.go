@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *stage) picture() ha.Picture {
+func (s *stage) assess() ha.Picture {
 	return ha.Look("n1", ha.DefaultParams(), s.view(s.actor("n1")))
 }
 
@@ -19,7 +19,7 @@ func (s *stage) forecast(nodes ...string) []ha.Forecast {
 	return ha.ForecastFailure("n1", ha.DefaultParams(), s.view(s.actor("n1")), nodes)
 }
 
-// What a person is told beforehand is what the manager does then.
+// The prediction shown to the user matches what the manager then does.
 func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare func(*stage)
@@ -31,7 +31,7 @@ func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
 		"silent":        {func(s *stage) { s.die("n2"); s.run(4 * second) }, "n2", "n2 is not online"},
 		"maintenance":   {func(s *stage) { s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Maintenance: true}) }, "n2", "n2 is in maintenance mode"},
 		"disarmed":      {func(s *stage) { s.store.set(model.HAModeKey, ha.Mode{Disarm: ha.DisarmFreeze}) }, "n2", "HA is disarmed"},
-		"rule":          {func(s *stage) { s.ruled("node-affinity: rule\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n") }, "n2", "n2 is not listed in rule rule"},
+		"rule":          {func(s *stage) { s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n") }, "n2", "n2 is not listed in rule rule"},
 		"nothing":       {func(*stage) {}, "n3", ""},
 		"no resource":   {func(s *stage) { delete(s.resources, 100) }, "n3", "the guest is not an HA resource"},
 		"locked":        {func(s *stage) { g := s.guests[100]; g.Lock = "backup"; s.guests[100] = g }, "n3", "the guest configuration is locked (backup)"},
@@ -42,14 +42,14 @@ func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
 			s.guest(100, "n1", pveconf.HAStarted)
 			s.run(second)
 			c.prepare(s)
-			got, _ := s.picture().Refusal(100, ha.Command{Kind: ha.CommandMigrate, Target: c.target})
+			got, _ := s.assess().Refusal(100, ha.Command{Kind: ha.CommandMigrate, Target: c.target})
 			if got != c.want {
 				t.Errorf("the picture says %q, want %q", got, c.want)
 			}
 			if c.want != "" {
 				return
 			}
-			s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: c.target})
+			s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: c.target})
 			s.run(second)
 			s.is("vm:100 " + c.target + " started runs")
 		})
@@ -61,9 +61,9 @@ func TestAPictureNamesWhoIsInTheWayAndWhoGoesAlong(t *testing.T) {
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.guest(102, "n1", pveconf.HAStarted)
-	s.ruled("resource-affinity: apart\n\tresources vm:100,vm:101\n\taffinity negative\n\nresource-affinity: with\n\tresources vm:100,vm:102\n\taffinity positive\n")
+	s.setRules("resource-affinity: apart\n\tresources vm:100,vm:101\n\taffinity negative\n\nresource-affinity: with\n\tresources vm:100,vm:102\n\taffinity positive\n")
 	s.run(second)
-	p := s.picture()
+	p := s.assess()
 	if diff := cmp.Diff([]ha.Block{{SID: "vm:101", Rule: "apart"}}, p.Blocks(100, "n2")); diff != "" {
 		t.Error(diff)
 	}
@@ -71,16 +71,16 @@ func TestAPictureNamesWhoIsInTheWayAndWhoGoesAlong(t *testing.T) {
 	if diff := cmp.Diff([]string{"vm:102"}, with); refusal != "" || diff != "" {
 		t.Errorf("%q %s", refusal, diff)
 	}
-	s.ruled("node-affinity: near\n\tresources vm:100\n\tnodes n1\n\tstrict 1\n")
-	if diff := cmp.Diff([]ha.Block{{SID: "vm:100", ByNodes: true, Rule: "near"}}, s.picture().Blocks(100, "n3")); diff != "" {
+	s.setRules("node-affinity: near\n\tresources vm:100\n\tnodes n1\n\tstrict 1\n")
+	if diff := cmp.Diff([]ha.Block{{SID: "vm:100", ByNodes: true, Rule: "near"}}, s.assess().Blocks(100, "n3")); diff != "" {
 		t.Error(diff)
 	}
-	if got := s.picture().Blocks(101, "n3"); got != nil {
+	if got := s.assess().Blocks(101, "n3"); got != nil {
 		t.Error(got)
 	}
 }
 
-// The plan that a person sees is the one that is carried out.
+// The plan shown to the user is the one that is executed.
 func TestAPictureSaysWhereAGuestGoesWhenItsNodeIsLost(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
@@ -102,14 +102,14 @@ func TestAPictureTellsOfNodesThatTakeNoGuests(t *testing.T) {
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
 	s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Disarm: ha.DisarmIgnore})
-	p := s.picture()
+	p := s.assess()
 	if n := p.Node("n2"); n.Disarm != ha.DisarmIgnore || n.Shun == "" || n.State != place.Online {
 		t.Errorf("%+v", n)
 	}
 	if n := p.Node("n9"); n != (ha.NodePicture{}) {
 		t.Errorf("%+v", n)
 	}
-	// Guests of a node that is disarmed are not brought back, and it takes none.
+	// A disarmed node's guests are not recovered, and it accepts none.
 	for _, g := range p.Cluster().Guests {
 		if g.HA {
 			t.Errorf("%+v", g)
@@ -120,7 +120,7 @@ func TestAPictureTellsOfNodesThatTakeNoGuests(t *testing.T) {
 	}
 }
 
-// A move takes along what only the guest's node has; HA itself leaves such a guest where it is.
+// A drain takes local disks along, whereas HA itself does not move such a guest.
 func TestAGuestWithADiskThatOnlyItsNodeHasLeavesWithIt(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
@@ -128,10 +128,10 @@ func TestAGuestWithADiskThatOnlyItsNodeHasLeavesWithIt(t *testing.T) {
 	g.Local, g.Storages = "scsi0 is on storage own, which is not shared", append(g.Storages, "own")
 	s.guests[100] = g
 	s.run(second)
-	if node, why := s.picture().Leaves(100, map[string]string{"n2": "it is full"}); node != "n3" {
+	if node, why := s.assess().Leaves(100, map[string]string{"n2": "it is full"}); node != "n3" {
 		t.Errorf("it goes to %q: %s", node, why)
 	}
-	if why := s.picture().Stays(100); why != "the guest is tied to n1 because "+g.Local {
+	if why := s.assess().Stays(100); why != "the guest is tied to n1 because "+g.Local {
 		t.Errorf("HA leaves it because of %q", why)
 	}
 }

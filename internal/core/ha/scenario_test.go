@@ -35,7 +35,7 @@ func TestAStartIsRepeatedHereThenElsewhereThenTheGuestIsInError(t *testing.T) {
 	if want := "failed to start on n1, n2; last error: start failed: no image"; s.status(100).Reason != want {
 		t.Errorf("got %q, want %q", s.status(100).Reason, want)
 	}
-	// It stays in error until a person disables it.
+	// It stays in the error state until the user disables it.
 	s.fail = failStarts(100, 0)
 	s.run(5 * time.Minute)
 	s.is("vm:100 n2 error")
@@ -81,11 +81,11 @@ func TestAPersonsMigrationIsCarriedOutOnce(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	s.is("vm:100 n3 started runs")
 	s.happened("start vm:100 on n1", "vm:100 n1→n3")
-	s.asks(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
+	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 	s.run(second)
 	s.is("vm:100 n2 started runs")
 	s.happened("stop vm:100 on n3", "vm:100 n3→n2", "start vm:100 on n2")
@@ -95,9 +95,9 @@ func TestAGuestThatAPersonSendsAwayWhileItsNodeRebootsStartsThere(t *testing.T) 
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
-	s.ends("n2", ha.EndsReboot)
+	s.shutDown("n2", ha.EndsReboot)
 	s.run(second)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(30 * second)
 	s.is("vm:100 n2 freeze")
 	s.boot("n2")
@@ -106,7 +106,7 @@ func TestAGuestThatAPersonSendsAwayWhileItsNodeRebootsStartsThere(t *testing.T) 
 	s.happened("start vm:100 on n2", "stop vm:100 on n2", "n2 left", "vm:100 n2→n3", "start vm:100 on n3")
 }
 
-// The record says that the guest is being started, and by the time its worker sees the manager's word it runs.
+// The status says starting, but the guest is running by the time its worker sees the manager's request.
 func TestAPersonsMigrationOfAGuestThatIsJustStartingStopsItNot(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
@@ -114,7 +114,7 @@ func TestAPersonsMigrationOfAGuestThatIsJustStartingStopsItNot(t *testing.T) {
 	st := s.status(100)
 	st.State = ha.StatusStarting
 	s.store.set(model.HAStatusPrefix+"vm:100", st)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(5 * second)
 	s.is("vm:100 n3 started runs")
 	s.happened("start vm:100 on n2", "vm:100 n2→n3")
@@ -124,7 +124,7 @@ func TestAContainerIsRelocatedAndItsNameIsItsOwn(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.container(100, "n1")
 	s.run(second)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	s.is("ct:100 n3 started runs")
 	s.happened("start ct:100 on n1", "stop ct:100 on n1", "ct:100 n1→n3", "start ct:100 on n3")
@@ -139,13 +139,13 @@ func TestACommandThatCannotBeCarriedOutIsRefusedWithTheReason(t *testing.T) {
 		{"n1", "the guest is on n1 already"},
 		{"n9", "n9 is not a cluster member"},
 	} {
-		s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: tt.target})
+		s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: tt.target})
 		s.run(second)
 		s.happened("refused vm:100: " + tt.want)
 	}
 	s.die("n3")
 	s.run(4 * second)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)
 	s.happened("refused vm:100: n3 is not online")
 }
@@ -154,7 +154,7 @@ func TestAStoppedGuestIsHandedOver(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HADisabled)
 	s.run(second)
-	s.asks(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
+	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 	s.run(second)
 	s.is("vm:100 n2 stopped")
 }
@@ -178,7 +178,7 @@ func TestAMoveThatFailsLeavesTheGuestRunningAndIsTriedLater(t *testing.T) {
 	if st := s.status(100); st.MoveFailures != 1 || st.Reason != "migration failed: no route" {
 		t.Errorf("got %+v", st)
 	}
-	s.run(2 * second) // 2 s later again, then after 4 s, then 8 s
+	s.run(2 * second) // retried after 2 s, then 4 s, then 8 s
 	if failures != 1 {
 		t.Errorf("%d failures left, want 1", failures)
 	}
@@ -194,7 +194,7 @@ func TestMaintenanceSendsGuestsAwayAndTheyReturn(t *testing.T) {
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 	s.run(second)
 	s.is("vm:100 n1 started runs", "vm:101 n3 stopped")
-	s.ends("n3", ha.EndsReboot)
+	s.shutDown("n3", ha.EndsReboot)
 	s.run(5 * second)
 	s.boot("n3")
 	s.run(5 * second)
@@ -209,8 +209,8 @@ func TestShutdownPolicies(t *testing.T) {
 	tests := []struct {
 		policy ha.ShutdownPolicy
 		how    ha.NodeEnd
-		gone   string // a minute after
-		back   string // after it came back within 30 s instead
+		gone   string // state after a minute
+		back   string // state if the node returns within 30 s instead
 	}{
 		{ha.ShutdownConditional, ha.EndsReboot, "vm:100 n3 freeze", "vm:100 n3 started runs"},
 		{ha.ShutdownConditional, ha.EndsShutdown, "vm:100 n1 started runs", "vm:100 n1 started runs"},
@@ -228,7 +228,7 @@ func TestShutdownPolicies(t *testing.T) {
 				s.policy.Shutdown = tt.policy
 				s.guest(100, "n3", pveconf.HAStarted)
 				s.run(second)
-				s.ends("n3", tt.how)
+				s.shutDown("n3", tt.how)
 				s.run(30 * second)
 				if !back {
 					s.run(35 * second)
@@ -247,7 +247,7 @@ func TestGuestsOfANodeThatShutsDownAreTakenWithoutAWait(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
-	s.ends("n3", ha.EndsShutdown)
+	s.shutDown("n3", ha.EndsShutdown)
 	s.run(second)
 	s.is("vm:100 n1 started runs")
 	s.happened("start vm:100 on n3", "stop vm:100 on n3", "n3 left", "cut n3", "vm:100 n3→n1", "start vm:100 on n1")
@@ -258,7 +258,7 @@ func TestANodeThatCrashesWhileItEndsIsFenced(t *testing.T) {
 	s.policy.Shutdown = ha.ShutdownFreeze
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
-	s.ends("n3", ha.EndsShutdown)
+	s.shutDown("n3", ha.EndsShutdown)
 	s.die("n3")
 	s.run(15 * second)
 	s.is("vm:100 n1 started runs")
@@ -299,7 +299,7 @@ func TestDisarmedMeansHandsOff(t *testing.T) {
 		s.run(second)
 		s.log = nil
 		s.store.set(model.HAModeKey, ha.Mode{Disarm: how, Until: s.unix() + 100})
-		s.asks(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
+		s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 		s.run(second)
 		state := " freeze runs"
 		if how == ha.DisarmIgnore {
@@ -312,12 +312,12 @@ func TestDisarmedMeansHandsOff(t *testing.T) {
 		}
 		s.die("n3")
 		s.run(30 * second)
-		s.happened() // nobody is fenced
+		s.happened() // no node is fenced
 		s.boot("n3")
 		s.resources[100] = pveconf.HAStopped
 		s.run(second)
 		s.happened()
-		s.run(100 * second) // it ends by itself
+		s.run(100 * second) // the disarm expires
 		s.is("vm:100 n1 stopped", "vm:101 n3 started runs")
 	}
 }
@@ -339,7 +339,7 @@ func TestALockedGuestIsTakenOverAndNotMovedByChoice(t *testing.T) {
 	g.Lock = "backup"
 	s.guests[100] = g
 	s.run(second)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
 	s.run(second)
 	s.happened("start vm:100 on n3", "refused vm:100: the guest configuration is locked (backup)")
 	s.die("n3")
@@ -400,7 +400,7 @@ func TestAStopWithATimeLimit(t *testing.T) {
 	}
 	for _, id := range []model.VMID{100, 101} {
 		s.resources[id] = pveconf.HAStopped
-		s.asks(id, ha.Command{Kind: ha.CommandStop, TimeoutSeconds: int(id-100) * 37})
+		s.command(id, ha.Command{Kind: ha.CommandStop, TimeoutSeconds: int(id-100) * 37})
 	}
 	s.run(30 * second)
 	s.is("vm:100 n1 stopped", "vm:101 n2 error runs")
@@ -512,7 +512,7 @@ func TestServicesComeAndGoAtAnyMoment(t *testing.T) {
 	s.is("vm:100 n3 started runs")
 	s.die("n3")
 	s.run(30 * second)
-	s.happened("start vm:100 on n3") // nobody fences n3 for it
+	s.happened("start vm:100 on n3") // n3 is not fenced for it
 	s.boot("n3")
 	s.run(5 * second)
 	s.happened()
@@ -520,7 +520,7 @@ func TestServicesComeAndGoAtAnyMoment(t *testing.T) {
 	s.run(second)
 	s.happened("start vm:100 on n3")
 	delete(s.resources, 100)
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
+	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
 	s.run(second)
 	s.happened("refused vm:100: the guest is not an HA resource")
 }
@@ -529,7 +529,7 @@ func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	for i := range 6 {
-		s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: []string{"n2", "n1"}[i%2]})
+		s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: []string{"n2", "n1"}[i%2]})
 		s.run(second)
 	}
 	log := s.status(100).Log
@@ -543,7 +543,7 @@ func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
 }
 
 func TestWhatIsTheNodesFaultIsNotCountedAgainstTheGuest(t *testing.T) {
-	d := talkToWorker(t)
+	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Config = map[model.VMID]ha.Resource{100: {MaxRestart: 1}}
 	d.statuses = true
@@ -553,7 +553,7 @@ func TestWhatIsTheNodesFaultIsNotCountedAgainstTheGuest(t *testing.T) {
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarting, Node: "n1"}, Revision: 1001}
 	d.view()
 	d.failed("start", ha.FailUnready, "the guard does not answer", "status vm:100 starting on n1", "wake 250ms")
-	if st := d.given("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start postponed: the guard does not answer" {
+	if st := d.take("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start postponed: the guard does not answer" {
 		t.Errorf("got %+v", st)
 	}
 }
@@ -579,9 +579,9 @@ func TestANodeThatLeavesByMigrationWaitsForItsGuestsAndKeepsThemRunning(t *testi
 		}
 		return ""
 	}
-	s.ends("n3", ha.EndsShutdown)
+	s.shutDown("n3", ha.EndsShutdown)
 	s.run(second)
-	s.is("vm:100 n3 started runs", "vm:101 n3 started") // what only n3 has is stopped
+	s.is("vm:100 n3 started runs", "vm:101 n3 started") // the guest with local disks is stopped
 	s.run(20 * second)
 	s.is("vm:100 n1 started runs", "vm:101 n3 recovery")
 	if s.actor("n3").up {
@@ -619,14 +619,14 @@ func TestGuestsThatWaitForEachOtherStartInTheEnd(t *testing.T) {
 }
 
 func TestAWorkerThatDoesNotUnderstandMovesIsNotFloodedWithThem(t *testing.T) {
-	d := talkToManager(t)
+	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.member("n3").Request.Maintenance = true
 	started := ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 900}
 	d.v.Statuses[100] = started
 	d.view("status vm:100 migrate on n3", "wake 2s")
 	d.done("status", 1001, "wake 2s")
-	d.v.Revision, started.Revision = 1002, 1002 // written over, with no word about a failure
+	d.v.Revision, started.Revision = 1002, 1002 // overwritten without a failure count
 	d.v.Statuses[100] = started
 	d.view("wake 2s")
 	d.now = 2 * second

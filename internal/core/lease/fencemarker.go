@@ -1,0 +1,26 @@
+package lease
+
+import (
+	"strconv"
+	"strings"
+)
+
+// A fence marker is a small file on shared storage. The node that takes over writes the fenced node's new epoch into
+// it, so that a node that can reach only its storage learns that it was fenced. The guard protocol calls these files
+// "pills".
+
+// MaxFenceMarker is the maximum size of a fence marker in bytes.
+const MaxPill = 32
+
+// FormatFenceMarker returns the content of a fence marker.
+func FormatPill(epoch uint64) []byte { return []byte(strconv.FormatUint(epoch, 10) + "\n") }
+
+// ParseFenceMarker parses a fence marker; ok is false for any other content, including a partial write.
+func ParsePill(b []byte) (epoch uint64, ok bool) {
+	digits, whole := strings.CutSuffix(string(b), "\n")
+	if !whole || digits == "" || digits[0] < '0' || digits[0] > '9' {
+		return 0, false
+	}
+	epoch, err := strconv.ParseUint(digits, 10, 64)
+	return epoch, err == nil
+}
