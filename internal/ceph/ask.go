@@ -16,10 +16,10 @@ import (
 // DefaultConf is where clients of Ceph look for their configuration.
 const DefaultConf = "/etc/ceph/ceph.conf"
 
-// ErrSilent means that no monitor answers, or most of them do not.
+// ErrUnresponsive means that no monitor responds, or that the monitors have no quorum.
 var ErrSilent = errors.New("no Ceph monitor is responding: check that the monitor nodes are up")
 
-// ErrNotInstalled means that this node has no `ceph`.
+// ErrNotInstalled means that the `ceph` program is missing on this node.
 var ErrNotInstalled = errors.New("Ceph is not installed on this node: run `sauh ceph install`")
 
 // Refusal is the error of a command that Ceph received and rejected.
@@ -27,22 +27,23 @@ type Refusal struct{ Reason string }
 
 func (r *Refusal) Error() string { return r.Reason }
 
-// Ask runs a command of `ceph` on the cluster that the file at conf describes, and returns its answer as JSON. It takes the key of Ceph's admin, and
-// gives up when no monitor answers for five seconds; a cluster without a quorum it waits for until ctx ends. Errors: ErrSilent, ErrNotInstalled, and what Ceph itself says.
+// Ask runs a `ceph` command as the admin user, on the cluster that the file conf describes, and returns its JSON
+// output. It gives up if no monitor responds within five seconds. If the cluster has no quorum, it waits until ctx
+// ends. Errors: ErrUnresponsive, ErrNotInstalled, [Refusal].
 func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
 	if _, err := os.Stat(conf); errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("this node has no Ceph configuration in %s: create a Ceph cluster with `sauh ceph setup`, or copy "+
 			"the configuration and the admin keyring from a Ceph node", conf)
 	}
 	began := time.Now()
-	answer, err := sys.Output(ctx, append([]string{"ceph", "--conf", conf, "--connect-timeout", "5", "--format", "json"}, command...)...)
+	output, err := sys.Output(ctx, append([]string{"ceph", "--conf", conf, "--connect-timeout", "5", "--format", "json"}, command...)...)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, &slowError{sys.NoAnswerError{Program: "ceph", Waited: time.Since(began)}}
 	}
-	return answer, explain(err)
+	return output, explain(err)
 }
 
-// slowError is an ErrSilent for which the command had not given up by itself, so the monitors may well be running.
+// slowError is an ErrUnresponsive for a command that was killed before it gave up, so the monitors may well be running.
 type slowError struct{ cause sys.NoAnswerError }
 
 func (e *slowError) Error() string {
@@ -51,16 +52,16 @@ func (e *slowError) Error() string {
 
 func (e *slowError) Unwrap() error { return ErrSilent }
 
-// said is how `ceph` begins its reason.
-var said = regexp.MustCompile(`(?s)Error (E[A-Z]+):(.*)`)
+// errorPrefix matches the error message of `ceph`.
+var errorPrefix = regexp.MustCompile(`(?s)Error (E[A-Z]+):(.*)`)
 
-// explain makes a sentence of how `ceph` failed; nil stays nil.
+// explain converts a failure of `ceph` to a user-facing error; nil stays nil.
 func explain(err error) error {
 	if err == nil {
 		return nil
 	}
 	text := err.Error()
-	reason := said.FindStringSubmatch(text)
+	reason := errorPrefix.FindStringSubmatch(text)
 	switch {
 	case errors.Is(err, sys.ErrNoProgram):
 		return ErrNotInstalled

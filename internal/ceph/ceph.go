@@ -1,7 +1,7 @@
-// Package ceph is a cluster of Ceph as data: its configuration, its keys, and what its answers mean.
+// Package ceph models a Ceph cluster as data: its configuration, its keys, and the output of its commands.
 //
-// It keeps no guests' disks (package storage/rbd does), runs no daemons (package daemons does; for tests, whole clusters, cephtest) and decides nothing about
-// nodes that fail. DESIGN.md says why the timings are what they are. Start reading with [Shared].
+// It stores no disks (package storage/rbd does), runs no daemons (package daemons does, and cephtest for tests), and
+// makes no decisions about failed nodes. DESIGN.md explains the timings. Start reading with [Shared].
 package ceph
 
 import (
@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// NewUUID makes a random one.
+// NewUUID returns a random UUID.
 func NewUUID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails
@@ -21,7 +21,8 @@ func NewUUID() string {
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
-// newKey makes a secret in Ceph's form: its kind (1, AES), when it was made (here never), its length, and 16 bytes.
+// newKey generates a secret in Ceph's encoding: its type (1, AES), its creation time (zero here), its length, and 16
+// random bytes.
 func newKey() string {
 	const kind, length = 1, 16
 	b := binary.LittleEndian.AppendUint16(nil, kind)
@@ -32,12 +33,13 @@ func newKey() string {
 	return base64.StdEncoding.EncodeToString(append(b, secret...))
 }
 
-// MonAddress is where a monitor at a listens, in both of Ceph's protocols.
+// MonAddress returns the address vector of a monitor at a, for both messenger protocols.
 func MonAddress(a netip.Addr) string {
 	return fmt.Sprintf("[v2:%s,v1:%s]", netip.AddrPortFrom(a, 3300), netip.AddrPortFrom(a, 6789))
 }
 
-// Keyring is the text of new keys for these names, "client.admin" or "osd.0". A monitor that begins with them needs not be told of them later.
+// Keyring returns a keyring with new keys for entities such as "client.admin" or "osd.0". A monitor that is created
+// with it needs no `auth add` for them.
 func Keyring(names ...string) string {
 	caps := map[string][]string{
 		"mon":    {"mon", "allow *"},

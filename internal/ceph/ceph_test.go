@@ -64,11 +64,11 @@ func TestThreeNodesLoseOneAndTakeItBack(t *testing.T) {
 
 func TestAClientAsksHowTheClusterIs(t *testing.T) {
 	r := cluster.Get(t)
-	answer, err := ceph.Ask(t.Context(), r.Nodes[1].Conf(), "status")
+	output, err := ceph.Ask(t.Context(), r.Nodes[1].Conf(), "status")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s, err := ceph.ParseStatus(answer); err != nil || s.OSDs != 3 {
+	if s, err := ceph.ParseStatus(output); err != nil || s.OSDs != 3 {
 		t.Errorf("%v %v", s, err)
 	}
 }
@@ -78,9 +78,9 @@ func TestAnObjectLiesWhereCephPutsIt(t *testing.T) {
 	var pgs ceph.PGs
 	for until := time.Now().Add(time.Minute); ; time.Sleep(time.Second) { // a manager that has just started has no list yet
 		number, nerr := ceph.Ask(t.Context(), conf, "osd", "pool", "get", "rbd", "pg_num")
-		answer, err := ceph.Ask(t.Context(), conf, "pg", "ls-by-pool", "rbd")
+		output, err := ceph.Ask(t.Context(), conf, "pg", "ls-by-pool", "rbd")
 		if err = errors.Join(nerr, err); err == nil {
-			pgs, err = ceph.ParsePGs(number, answer)
+			pgs, err = ceph.ParsePGs(number, output)
 		}
 		if err == nil {
 			break
@@ -90,12 +90,12 @@ func TestAnObjectLiesWhereCephPutsIt(t *testing.T) {
 		}
 	}
 	for _, object := range []string{"a", "rbd_data.1", "rbd_header", "rbd_data.12", "rbd_data.85ac1f2ba9c6.0000000000000000", "rbd_data.85ac1f2ba9c6.00000000000000ff"} {
-		answer, err := ceph.Ask(t.Context(), conf, "osd", "map", "rbd", object)
+		output, err := ceph.Ask(t.Context(), conf, "osd", "map", "rbd", object)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var want struct{ Acting []int }
-		if err := json.Unmarshal(answer, &want); err != nil {
+		if err := json.Unmarshal(output, &want); err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff(want.Acting, pgs.Of(object)); diff != "" {

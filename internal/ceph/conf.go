@@ -1,6 +1,6 @@
 package ceph
 
-// tuning is an option that is not as Ceph has it, and why; "" where that is plain.
+// tuning is a Ceph option that Sauh sets, with the reason. why is "" if the reason is obvious.
 type tuning struct{ name, value, why string }
 
 // beacon shortens an outage in which all OSDs are marked down but keep running. The monitors send new maps only to OSDs
@@ -41,11 +41,11 @@ func deferredWrites() []tuning {
 	}
 }
 
-// unused are the manager's modules that are not needed, half of its memory.
-const unused = "alerts cephadm cli_api dashboard diskprediction_local influx insights iostat k8sevents localpool mds_autoscaler mirroring nfs osd_perf_query osd_support " +
+// unusedModules are the manager modules that Sauh does not need. They take half of the manager's memory.
+const unusedModules = "alerts cephadm cli_api dashboard diskprediction_local influx insights iostat k8sevents localpool mds_autoscaler mirroring nfs osd_perf_query osd_support " +
 	"prometheus restful rook selftest snap_schedule stats telegraf test_orchestrator zabbix"
 
-// smallOSD keeps an OSD at some 300 MiB.
+// smallOSD limits an OSD to about 300 MiB.
 func smallOSD() []tuning {
 	return []tuning{
 		{"bluestore_cache_autotune", "false", "autotuning uses at least 896 MiB"},

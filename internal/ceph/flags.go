@@ -41,9 +41,9 @@ func FlagNames() []string {
 }
 
 // ParseFlags returns [Flags] with their state in the output of `ceph osd dump --format json`.
-func ParseFlags(answer []byte) ([]Flag, error) {
+func ParseFlags(output []byte) ([]Flag, error) {
 	var dump struct{ Flags string }
-	if err := json.Unmarshal(answer, &dump); err != nil {
+	if err := json.Unmarshal(output, &dump); err != nil {
 		return nil, fmt.Errorf("parse Ceph OSD flags: %w", err)
 	}
 	set := strings.Split(dump.Flags, ",")

@@ -67,12 +67,12 @@ func ReadLog(r io.Reader, q LogQuery) (LogPage, error) {
 }
 
 // FormatLog converts the output of `ceph log last --format json` to the format of [LogFile].
-func FormatLog(answer []byte) (string, error) {
+func FormatLog(output []byte) (string, error) {
 	var entries []struct {
 		Name, Rank, Stamp, Channel, Priority, Message string
 		Seq                                           int64
 	}
-	if err := json.Unmarshal(answer, &entries); err != nil {
+	if err := json.Unmarshal(output, &entries); err != nil {
 		return "", fmt.Errorf("parse the Ceph log: %w", err)
 	}
 	var b strings.Builder

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// safetyTimeout bounds a safety check. The manager answers those for OSDs, and without one Ceph would wait for ever.
+// safetyTimeout bounds a safety check. The manager answers those for OSDs, and without one Ceph would wait forever.
 const safetyTimeout = 10 * time.Second
 
 // Objection asks Ceph whether daemons of a kind ("osd", "mon" or "mds") can be stopped or destroyed together; action is

@@ -11,21 +11,21 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Share is what an OSD has of something.
+// Share counts the objects that an OSD stores of a set, such as a disk.
 type Share struct {
 	OSD    int    `json:"osd"`
 	Host   string `json:"host"`
 	Rack   string `json:"rack,omitempty"`
-	Copies int    `json:"copies"` // of objects
-	First  int    `json:"first"`  // copies that clients read and write; the OSD hands them on to the others
+	Copies int    `json:"copies"` // object replicas
+	First  int    `json:"first"`  // objects for which it is the primary OSD, which clients access
 }
 
-// PGs say on which OSDs the copies of each placement group of a pool are, the first one first.
+// PGs lists the acting OSDs of each placement group of a pool, with the primary first.
 type PGs [][]int
 
-// ParsePGs reads the answers of `ceph osd pool get POOL pg_num` and `ceph pg ls-by-pool POOL`, both with `--format json`. The second is the manager's, and
-// one that has just begun knows only some groups, or none: model.ErrUnavailable.
-func ParsePGs(number, answer []byte) (PGs, error) {
+// ParsePGs parses the JSON output of `ceph osd pool get POOL pg_num` and `ceph pg ls-by-pool POOL`. The latter comes
+// from the manager, which knows only some groups just after its start; the error is then model.ErrUnavailable.
+func ParsePGs(number, output []byte) (PGs, error) {
 	var pool struct {
 		PGs int `json:"pg_num"`
 	}
@@ -38,7 +38,7 @@ func ParsePGs(number, answer []byte) (PGs, error) {
 			Acting []int
 		} `json:"pg_stats"`
 	}
-	if err := json.Unmarshal(answer, &all); err != nil {
+	if err := json.Unmarshal(output, &all); err != nil {
 		return nil, fmt.Errorf("parse placement group mapping: %w", err)
 	}
 	if len(all.Stats) < pool.PGs {
@@ -56,12 +56,12 @@ func ParsePGs(number, answer []byte) (PGs, error) {
 	return pgs, nil
 }
 
-// Of are the OSDs with an object of the pool.
+// Of returns the OSDs that store an object of the pool.
 func (p PGs) Of(object string) []int {
 	if len(p) == 0 {
 		return nil
 	}
-	// A number of groups that is no power of 2 leaves the upper half of the last bit to the lower one (ceph_stable_mod).
+	// If the number of groups is not a power of 2, values beyond it drop their top bit (ceph_stable_mod).
 	mask := uint32(1)<<bits.Len(uint(len(p)-1)) - 1
 	n := nameHash(object) & mask
 	if int(n) >= len(p) {
@@ -70,7 +70,7 @@ func (p PGs) Of(object string) []int {
 	return p[n]
 }
 
-// nameHash is by what Ceph spreads objects: Robert Jenkins' hash of 1997.
+// nameHash is Ceph's hash for object placement, by Robert Jenkins (1997).
 func nameHash(name string) uint32 {
 	a, b, c := uint32(0x9e3779b9), uint32(0x9e3779b9), uint32(0)
 	rest := []byte(name)
@@ -83,7 +83,7 @@ func nameHash(name string) uint32 {
 	var last [12]byte
 	copy(last[:8], rest)
 	if len(rest) > 8 {
-		copy(last[9:], rest[8:]) // the lowest byte of c is the length's
+		copy(last[9:], rest[8:]) // the lowest byte of c is reserved for the length
 	}
 	a += binary.LittleEndian.Uint32(last[:])
 	b += binary.LittleEndian.Uint32(last[4:])
@@ -101,7 +101,7 @@ func mix(a, b, c uint32) (uint32, uint32, uint32) {
 	return a, b, c
 }
 
-// Spread counts what each OSD has of these objects, in the order of the tree.
+// Spread counts the replicas of these objects on each OSD, in the order of the tree.
 func Spread(objects []string, pgs PGs, tree Tree) []Share {
 	copies, first := map[int]int{}, map[int]int{}
 	for _, o := range objects {

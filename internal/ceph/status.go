@@ -7,25 +7,26 @@ import (
 	"strings"
 )
 
-// Healthy is a cluster's health when nothing is wrong.
+// Healthy is the health of a cluster without problems.
 const Healthy = "HEALTH_OK"
 
-// Status is a cluster's.
+// Status is the state of a cluster.
 type Status struct {
 	Health  string   // "HEALTH_OK", "HEALTH_WARN" or "HEALTH_ERR"
-	Reasons []string // what is wrong, sorted
-	Filling []string // those of them that say that room runs out: disks or pools that are nearly full, or full
-	Quorum  []string // the monitors that agree
+	Reasons []string // the health messages, sorted
+	Filling []string // the reasons that report full or nearly full OSDs or pools
+	Quorum  []string // the monitors in the quorum
 	OSDs    int
-	Up      int // OSDs that run
+	Up      int // running OSDs
 	PGs     int
-	Clean   int // PGs with all their copies
-	// Readable PGs have enough copies to be used, and no object of which none is left.
+	Clean   int // PGs with all their replicas
+	// Readable counts the PGs that are active and have no unfound objects.
 	Readable int
 	Manager  bool
 }
 
-// Ready says that nothing is wrong, and that all data has all its copies. A cluster without a manager says HEALTH_OK and knows nothing.
+// Ready reports whether the cluster is healthy and all data is fully replicated. It requires a manager, without which
+// Ceph reports HEALTH_OK and no PGs.
 func (s Status) Ready() bool {
 	return s.Health == Healthy && s.Manager && s.OSDs > 0 && s.Up == s.OSDs && s.Clean == s.PGs
 }
@@ -34,8 +35,8 @@ func (s Status) String() string {
 	return fmt.Sprintf("%s, monitors %s, %d of %d OSDs up, %d of %d PGs clean: %s", s.Health, strings.Join(s.Quorum, ","), s.Up, s.OSDs, s.Clean, s.PGs, strings.Join(s.Reasons, "; "))
 }
 
-// ParseStatus reads the answer of `ceph status --format json`.
-func ParseStatus(answer []byte) (Status, error) {
+// ParseStatus parses the output of `ceph status --format json`.
+func ParseStatus(output []byte) (Status, error) {
 	var raw struct {
 		Health struct {
 			Status string
@@ -55,7 +56,7 @@ func ParseStatus(answer []byte) (Status, error) {
 		} `json:"pgmap"`
 		Manager struct{ Available bool } `json:"mgrmap"`
 	}
-	if err := json.Unmarshal(answer, &raw); err != nil {
+	if err := json.Unmarshal(output, &raw); err != nil {
 		return Status{}, fmt.Errorf("parse Ceph status: %w", err)
 	}
 	s := Status{Health: raw.Health.Status, Quorum: raw.Quorum, OSDs: raw.OSDs.All, Up: raw.OSDs.Up, PGs: raw.PGs.All, Manager: raw.Manager.Available}

@@ -7,10 +7,10 @@ import (
 )
 
 func TestAStatusIsReadAndAClusterWithoutAManagerIsNotReady(t *testing.T) {
-	const answer = `{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}},"OSD_NEARFULL":{"summary":{"message":"1 nearfull osd(s)"}}}},"quorum_names":["n1","n2"],
+	const output = `{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}},"OSD_NEARFULL":{"summary":{"message":"1 nearfull osd(s)"}}}},"quorum_names":["n1","n2"],
 		"osdmap":{"num_osds":3,"num_up_osds":2},"pgmap":{"pgs_by_state":[{"state_name":"active+clean","count":10},{"state_name":"active+undersized","count":3},
 		{"state_name":"active+recovery_unfound+degraded","count":1},{"state_name":"undersized+degraded+peered","count":2}],"num_pgs":16},"mgrmap":{"available":true}}`
-	got, err := ParseStatus([]byte(answer))
+	got, err := ParseStatus([]byte(output))
 	want := Status{Health: "HEALTH_WARN", Reasons: []string{"1 nearfull osd(s)", "1 osds down"}, Filling: []string{"1 nearfull osd(s)"}, Quorum: []string{"n1", "n2"}, OSDs: 3, Up: 2, PGs: 16, Clean: 10, Readable: 13, Manager: true}
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// Place is one of the tree by which CRUSH chooses where copies go: a root, a rack, a host or an OSD.
+// CRUSHNode is a node of the CRUSH tree, which determines where replicas are placed: a root, a rack, a host or an OSD.
 type Place struct {
-	ID       int     `json:"id"` // of an OSD its number; the others' are negative
+	ID       int     `json:"id"` // an OSD's number; negative for buckets
 	Name     string  `json:"name"`
 	Type     string  `json:"type"` // "root", "rack", "host", "osd"
 	Status   string  `json:"status,omitempty"`
@@ -17,19 +17,19 @@ type Place struct {
 	Children []int   `json:"children,omitempty"`
 }
 
-// Tree are all places, each before what is in it.
+// Tree lists all CRUSH nodes, each before its children.
 type Tree []Place
 
-// ParseTree reads the answer of `ceph osd tree --format json`.
-func ParseTree(answer []byte) (Tree, error) {
+// ParseTree parses the output of `ceph osd tree --format json`.
+func ParseTree(output []byte) (Tree, error) {
 	var t struct{ Nodes Tree }
-	if err := json.Unmarshal(answer, &t); err != nil {
+	if err := json.Unmarshal(output, &t); err != nil {
 		return nil, fmt.Errorf("parse Ceph OSD tree: %w", err)
 	}
 	return t.Nodes, nil
 }
 
-// In returns the place of a type that has the one with this id in it, at any depth; nil if there is none.
+// Ancestor returns the ancestor of a given type of the node with this ID, or nil.
 func (t Tree) In(id int, typ string) *Place {
 	for i := range t {
 		if !slices.Contains(t[i].Children, id) {
@@ -43,7 +43,7 @@ func (t Tree) In(id int, typ string) *Place {
 	return nil
 }
 
-// With counts the places of a type that have an OSD.
+// CountWithOSDs counts the buckets of a type that contain an OSD.
 func (t Tree) With(typ string) int {
 	have := map[int]bool{}
 	for _, p := range t {
@@ -54,8 +54,9 @@ func (t Tree) With(typ string) int {
 	return len(have)
 }
 
-// Racks counts those by which copies can be spread: that have an OSD which takes data. While an OSD is in no rack there are none, because CRUSH leaves a
-// copy out when it looks for a rack and comes upon a host. It looks below the root `default` alone, so others do not count.
+// Racks counts the racks that can hold replicas, which are those with an OSD that is in. It returns 0 while any OSD is
+// outside a rack, because CRUSH omits a replica if it looks for a rack and finds a host. Only the root `default`
+// counts, since CRUSH uses no other.
 func (t Tree) Racks() int {
 	have := map[int]bool{}
 	for _, p := range t {
@@ -73,7 +74,7 @@ func (t Tree) Racks() int {
 	return len(have)
 }
 
-// Depth is how many places the one with this id is in.
+// Depth returns the number of ancestors of the node with this ID.
 func (t Tree) Depth(id int) int {
 	for _, p := range t {
 		if slices.Contains(p.Children, id) {
@@ -83,7 +84,7 @@ func (t Tree) Depth(id int) int {
 	return 0
 }
 
-// Hosts are the names of those that have an OSD.
+// Hosts returns the names of the hosts that have an OSD.
 func (t Tree) Hosts() []string {
 	var names []string
 	for _, p := range t {

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// This file finds progress in work that reports none: silent programs, and the kernel's writeback.
+// This file detects progress in work that reports none: programs without output, and kernel writeback.
 
 const (
 	// activityInterval is the time between two readings of a counter.

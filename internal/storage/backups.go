@@ -6,7 +6,7 @@ import "context"
 const Backup = "backup"
 
 // IsBackup reports whether a volume ID names a backup.
-func IsBackup(volid string) bool { return holds(volid, Backup) }
+func IsBackup(volid string) bool { return hasContentType(volid, Backup) }
 
 // BackupHolder is a Driver that has a directory for backup archives.
 type BackupHolder interface {

@@ -4,7 +4,7 @@ import "context"
 
 type bandwidthKey struct{}
 
-// WithBandwidth limits the volume copies below ctx to so many bytes per second; 0 is no limit.
+// WithBandwidth limits the volume copies under ctx to limit bytes per second; 0 means unlimited.
 func WithBandwidth(ctx context.Context, limit int64) context.Context {
 	return context.WithValue(ctx, bandwidthKey{}, limit)
 }

@@ -8,10 +8,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Changes begins a stream that brings an image from one moment to a later one: then come the parts that differ, each with its new content. It says what is
-// where, so it may be carried out again from its beginning.
+// Changes is the header of a stream that updates an image from one snapshot to a later one. The changed parts follow,
+// each with its offset and new content, so replaying a stream from the start is safe.
 type Changes struct {
-	From Mark  `json:"from"` // zero: the stream is the whole image, of which only what is not zero need come
+	From Mark  `json:"from"` // zero for a full stream, which may omit zeroes
 	To   Mark  `json:"to"`
 	Size int64 `json:"size"` // of the image, in bytes
 	// Segment is nil if the stream has all changes. It is only sent to a [Stager].
@@ -21,19 +21,19 @@ type Changes struct {
 // MaxPart bounds the content of a part, in bytes.
 const MaxPart = 1 << 20
 
-// maxHead bounds what stands before the parts, in bytes.
-const maxHead = 4 << 10
+// maxHeader bounds the stream's header, in bytes.
+const maxHeader = 4 << 10
 
-// part stands before the content. Without Content that is zeroes; no Length ends the stream.
+// part is the header of one changed range. If Content is false, the range is zeroes. A Length of 0 ends the stream.
 type part struct {
 	Offset, Length int64
 	Content        bool
 }
 
-// ChangesWriter writes such a stream.
+// ChangesWriter writes a stream of [Changes].
 type ChangesWriter struct{ w io.Writer }
 
-// WriteChanges begins one.
+// WriteChanges writes the header of a stream and returns a writer for its parts.
 func WriteChanges(w io.Writer, c Changes) (ChangesWriter, error) {
 	head, err := json.Marshal(c)
 	if err == nil {
@@ -53,7 +53,7 @@ func (w ChangesWriter) Add(offset, length int64, content []byte) error {
 	return w.Part(offset, content)
 }
 
-// Part adds what is at offset, at most MaxPart.
+// Part adds up to MaxPart bytes of content at offset.
 func (w ChangesWriter) Part(offset int64, content []byte) error {
 	if err := binary.Write(w.w, binary.BigEndian, part{offset, int64(len(content)), true}); err != nil {
 		return err
@@ -67,50 +67,51 @@ func (w ChangesWriter) Zeroes(offset, length int64) error {
 	return binary.Write(w.w, binary.BigEndian, part{offset, length, false})
 }
 
-// End says that the stream is whole.
+// End marks the stream as complete.
 func (w ChangesWriter) End() error { return binary.Write(w.w, binary.BigEndian, part{}) }
 
-// ReadChanges reads the beginning of a stream.
+// ReadChanges reads the header of a stream.
 func ReadChanges(r io.Reader) (c Changes, err error) {
 	var n uint32
 	if err := binary.Read(r, binary.BigEndian, &n); err != nil {
-		return c, notWhole(err)
+		return c, incompleteStream(err)
 	}
-	if n > maxHead {
-		return c, noChanges()
+	if n > maxHeader {
+		return c, invalidStream()
 	}
 	head := make([]byte, n)
 	if _, err := io.ReadFull(r, head); err != nil {
-		return c, notWhole(err)
+		return c, incompleteStream(err)
 	}
 	if json.Unmarshal(head, &c) != nil || c.Size <= 0 || c.Size > MaxSize || c.To.ID == "" {
-		return c, noChanges()
+		return c, invalidStream()
 	}
 	if s := c.Segment; s != nil && (s.Begin < 0 || s.End < s.Begin || s.End > c.Size) {
-		return c, noChanges()
+		return c, invalidStream()
 	}
 	return c, nil
 }
 
-// Parts reads all parts of a stream that ReadChanges has begun. content is nil for zeroes, and holds until f returns. It is nil if the stream came whole.
+// Parts calls f for each part that follows the header read by ReadChanges. content is nil for zeroes, and is valid
+// until f returns. Parts returns nil only if the stream is complete.
 func (c Changes) Parts(r io.Reader, f func(offset, length int64, content []byte) error) error {
 	buffer := make([]byte, MaxPart)
 	for {
 		var p part
 		if err := binary.Read(r, binary.BigEndian, &p); err != nil {
-			return notWhole(err)
+			return incompleteStream(err)
 		}
 		if p.Length == 0 {
 			return nil
 		}
 		if p.Offset < 0 || p.Length < 0 || p.Offset > c.Size || p.Length > c.Size-p.Offset || p.Content && p.Length > MaxPart {
-			return noChanges()
+			return invalidStream()
 		}
 		var content []byte
 		if p.Content {
 			content = buffer[:p.Length]
 			if _, err := io.ReadFull(r, content); err != nil {
-				return notWhole(err)
+				return incompleteStream(err)
 			}
 		}
 		if err := f(p.Offset, p.Length, content); err != nil {
@@ -119,10 +120,10 @@ func (c Changes) Parts(r io.Reader, f func(offset, length int64, content []byte)
 	}
 }
 
-func notWhole(err error) error {
+func incompleteStream(err error) error {
 	return model.Errorf(ErrUnavailable, "incomplete replication stream: %v", err)
 }
 
-func noChanges() error {
+func invalidStream() error {
 	return model.Invalidf("changes", "the received data is not an image replication stream")
 }

@@ -44,7 +44,7 @@ func SourceAt(ctx context.Context, path string, format Format) (Source, error) {
 			return Source{}, err
 		}
 		defer f.Close()
-		var header [32]byte // that of qcow2 ends with the virtual size
+		var header [32]byte // the virtual size is at the end of these bytes in qcow2
 		if _, err := f.ReadAt(header[:], 0); err == nil && format == QCOW2 {
 			size = int64(binary.BigEndian.Uint64(header[24:]))
 		}
@@ -58,14 +58,14 @@ func checkHeader(ctx context.Context, volid string, src Source) error {
 		return err
 	}
 	defer f.Close()
-	found, err := beginningOf(io.NewSectionReader(f, 0, size))
+	found, err := detectSignature(io.NewSectionReader(f, 0, size))
 	switch {
 	case err != nil:
 		return &os.PathError{Op: "read", Path: src.File, Err: err}
 	case found.format == string(src.Format), found.plausibleDisk && src.Format == Raw:
 		return nil
 	case found.format == "":
-		return model.Errorf(model.ErrInvalid, "volume %s is %s", volid, found.is)
+		return model.Errorf(model.ErrInvalid, "volume %s is %s", volid, found.description)
 	}
 	return model.Errorf(model.ErrInvalid, "volume %s must have format %s, but its content is %s; copy it again with "+
 		"`qemu-img convert -f %[3]s -O %[2]s`", volid, src.Format, found.format)

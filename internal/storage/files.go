@@ -7,23 +7,26 @@ import (
 	"io"
 )
 
-// File is one that people bring to a storage: the image of a CD or of a disk to be imported, or a container template.
+// File is a file that users upload to a storage: an ISO image, a disk image to import, or a container template.
 type File struct {
 	Content string // ISO, Import or Template
-	Name    string // "debian.iso"; its ending says what it is
-	Size    int64  // bytes, at most; 0 if nobody knows
+	Name    string // such as "debian.iso"; the extension gives the format
+	Size    int64  // upper bound in bytes; 0 if unknown
 	// Replace allows a file of the same name to exist. That file stays until the new one is complete.
 	Replace bool
 }
 
-// Keeper is a Driver that takes such files.
+// FileStore is a Driver that accepts uploaded files.
 type Keeper interface {
-	// CheckFile says what speaks against a file before any of it is there. model.ErrInvalid, ErrExists, ErrNoSpace, ErrUnavailable.
+	// CheckFile validates a file before its upload starts. Errors: model.ErrInvalid, ErrExists, ErrNoSpace,
+	// ErrUnavailable.
 	CheckFile(ctx context.Context, f File) error
-	// ReceiveFile makes a volume of what r gives until io.EOF. Any other error of r is returned as it is, and nothing is left then. Errors otherwise as CheckFile.
+	// ReceiveFile creates a volume from r. A read error is returned unchanged and leaves nothing behind. Other errors
+	// are those of CheckFile.
 	ReceiveFile(ctx context.Context, f File, r io.Reader) (Volume, error)
-	// FileToImport is the path of an image to be imported, for Driver.Import alone, which looks at it first. No QEMU may open it.
-	// It also returns the path of a container template. model.ErrInvalid for any other volume, ErrNotFound.
+	// FileToImport returns the path of an import image or a container template. An image must only be passed to
+	// Driver.Import, which inspects it first, and never to QEMU. Errors: model.ErrInvalid for any other volume,
+	// ErrNotFound.
 	FileToImport(ctx context.Context, volid string) (path string, err error)
 }
 

@@ -30,7 +30,7 @@ func FuzzQcow2Header(f *testing.F) {
 	})
 }
 
-// No stream writes outside of its image.
+// A stream never writes outside its image.
 func FuzzChanges(f *testing.F) {
 	var stream bytes.Buffer
 	w := testutil.Value(storage.WriteChanges(&stream, storage.Changes{To: storage.Mark{ID: "b"}, Size: 64}))(f)

@@ -11,13 +11,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Locked reports whether QEMU's lock of an image kept a program of QEMU out.
+// Locked reports whether a QEMU tool failed because of QEMU's image lock.
 func (e *ToolError) Locked() bool {
 	return e.Says("Is another process using the image", "Failed to lock byte")
 }
 
-// hasOwnData refuses a qcow2 image to be imported that refers to other files, before qemu-img opens any. file is its name for people.
-func hasOwnData(file string, image io.ReaderAt) error {
+// checkSelfContained rejects a qcow2 import image that refers to other files, before qemu-img can open them. file is
+// the name used in errors.
+func checkSelfContained(file string, image io.ReaderAt) error {
 	h, err := ReadHeader(image)
 	other := h.Backing
 	switch {
@@ -33,8 +34,8 @@ func hasOwnData(file string, image io.ReaderAt) error {
 	return model.Invalidf("import-from", "image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
 }
 
-// DataOf asks how many bytes of data an image has once it is unpacked: qcow2 may be compressed. That is measured as if another qcow2 were made of it,
-// since as raw all counts. Errors are those of Run.
+// DataSize returns the number of data bytes in an image after decompression. It measures a conversion to qcow2, because
+// for raw qemu-img counts the whole size. Errors are those of Run.
 func DataOf(ctx context.Context, src Source) (int64, error) {
 	if src.Used > 0 && strings.HasPrefix(src.File, "/dev/") { // qemu-img finds no holes in a block device
 		return src.Used, nil
@@ -48,7 +49,7 @@ func DataOf(ctx context.Context, src Source) (int64, error) {
 	return n.Required, err
 }
 
-// Reading is how qemu-img is told to read a source. A snapshot never changes, so the image may be in use.
+// ReadArgs returns the qemu-img arguments that read the source. A snapshot never changes, so its image may be in use.
 func (s Source) Reading() []string {
 	args := []string{"-f", string(s.Format)}
 	if s.Snapshot != "" {

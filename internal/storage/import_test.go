@@ -57,7 +57,7 @@ func TestADriverWithoutFilesReadsNoFileThroughAnImage(t *testing.T) {
 	}
 }
 
-// A guest that broke out of its QEMU can write another header into its image after a look at it.
+// A guest that has escaped into its QEMU process can rewrite the image's header after the inspection.
 func TestACopyReadsNoOtherFileThatAnImageNames(t *testing.T) {
 	works := exec.CommandContext(t.Context(), "true")
 	if err := cmp.Or(sys.StartWithin(works), works.Wait()); errors.Is(err, errors.ErrUnsupported) {

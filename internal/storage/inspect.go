@@ -23,17 +23,17 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Images to be imported come from elsewhere, and whoever made one may want to read this node's files through it: a qcow2 file can name another
-// that has its data, a vmdk file several. So its format is told by its beginning and never guessed by qemu-img, and it may refer to nothing but
-// the extents that lie beside it and are called like it.
+// Import images are untrusted, and may be crafted to read this node's files: a qcow2 image can name one other file that
+// holds its data, and a vmdk image several. So the format is detected from the file's signature, never probed by
+// qemu-img, and an image may only refer to extents in the same directory that are named after it.
 
-// formatVMDK and formatVDI can be imported beside the formats of volumes.
+// formatVMDK and formatVDI can be imported, in addition to the volume formats.
 const (
 	formatVMDK = "vmdk"
 	formatVDI  = "vdi"
 )
 
-// image is what qemu-img info says of a file.
+// image is the output of qemu-img info.
 type image struct {
 	Format      string `json:"format"`
 	VirtualSize int64  `json:"virtual-size"`
@@ -56,8 +56,8 @@ type image struct {
 	file string // what qemu-img opens: a path, or a JSON description of a part of a file
 }
 
-// Inspect looks at an image to be imported: it is whole, of a format that is taken, and has no data in other files. A file in an OVA is
-// "/path/appliance.ova/disk.vmdk"; the archive itself stands for its only disk.
+// Inspect verifies that an import image is complete, has a supported format, and has no data in other files. A file in
+// an OVA is "/path/appliance.ova/disk.vmdk"; the archive's own path selects its only disk.
 func Inspect(ctx context.Context, file string) (Source, error) { return inspect(ctx, file, true) }
 
 // inspect is Inspect. Without whole, it skips the check of the image's tables, which takes long for a large one.
@@ -91,7 +91,7 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 	case formatVMDK:
 		err = checkExtents(file, data, archive)
 	case string(QCOW2):
-		err = hasOwnData(file, data)
+		err = checkSelfContained(file, data)
 	}
 	if err != nil {
 		return Source{}, err
@@ -105,28 +105,28 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 		return Source{}, err
 	}
 	src := Source{File: img.file, Format: Format(img.Format), Size: img.VirtualSize, Used: img.ActualSize, Files: []string{path}}
-	if img.Format == formatVMDK { // its data may be in several, side by side
+	if img.Format == formatVMDK { // its extents may be separate files in the same directory
 		src.Files = append(src.Files, filepath.Dir(path))
 	}
 	if !whole {
 		return src, nil
 	}
-	return src, img.checkWhole(ctx, file, data)
+	return src, img.checkComplete(ctx, file, data)
 }
 
-// QemuImg runs qemu-img as Run does. Where it is not installed the error says so.
+// QemuImg runs qemu-img with [Run], and reports a missing installation with a remedy.
 func QemuImg(ctx context.Context, out io.Writer, args ...string) error {
-	return installed(Run(ctx, nil, out, append([]string{"qemu-img"}, args...)...))
+	return explainMissingQemuImg(Run(ctx, nil, out, append([]string{"qemu-img"}, args...)...))
 }
 
-func installed(err error) error {
+func explainMissingQemuImg(err error) error {
 	if errors.Is(err, exec.ErrNotFound) {
 		return model.Errorf(ErrUnavailable, "qemu-img is not installed on this node: install qemu-utils")
 	}
 	return err
 }
 
-func qemuImgSays(ctx context.Context, args ...string) ([]byte, error) {
+func qemuImgOutput(ctx context.Context, args ...string) ([]byte, error) {
 	var out bytes.Buffer
 	err := QemuImg(ctx, &out, args...)
 	return out.Bytes(), err
@@ -166,7 +166,7 @@ func openImage(path string) (*os.File, int64, error) {
 	return f, info.Size(), nil
 }
 
-// partOfFile is what qemu-img opens an image by that lies within a file.
+// partOfFile returns the qemu-img file name for an image embedded in a file.
 func partOfFile(path string, at, size int64, format string) (string, error) {
 	node := map[string]any{"driver": format, "file": map[string]any{ // tar pads each file to whole sectors
 		"driver": "raw", "offset": at, "size": RoundUp(size, sectorSize),
@@ -179,22 +179,22 @@ func partOfFile(path string, at, size int64, format string) (string, error) {
 	return "json:" + string(where), err
 }
 
-// beginning is how files of a kind begin.
-type beginning struct {
-	at     int
-	magic  string
-	format string // that can be imported, or ""
-	is     string // what the file is otherwise, and what to do with it
-	// plausibleDisk: guests write this to whole disks, too.
+// signature identifies a file type by its magic bytes.
+type signature struct {
+	at          int
+	magic       string
+	format      string // "" if it cannot be imported
+	description string // for other files: the type and a remedy
+	// plausibleDisk is set if guests also write this type to whole disks.
 	plausibleDisk bool
 }
 
-func beginnings() []beginning {
+func signatures() []signature {
 	const convert = ": convert it with `qemu-img convert -O qcow2` first"
 	const extract = " archive: extract it and import the disk image that it contains"
 	const page = "a web page: check that the download URL points to the image itself"
-	return []beginning{
-		{magic: "QFI\xfb\x00\x00\x00\x01", is: "a qcow version 1 image" + convert},
+	return []signature{
+		{magic: "QFI\xfb\x00\x00\x00\x01", description: "a qcow version 1 image" + convert},
 		{magic: qcow2Magic, format: string(QCOW2)},
 		{magic: "KDMV", format: formatVMDK},
 		{magic: "COWD", format: formatVMDK},
@@ -202,48 +202,49 @@ func beginnings() []beginning {
 		{at: 0x40, magic: "\x7f\x10\xda\xbe", format: formatVDI},
 		{magic: "vhdxfile", format: formatVHDX},
 		{magic: vhdMagic, format: formatVHD},
-		{magic: "QED\x00", is: "a QED image" + convert},
-		{magic: "WithoutFreeSpace", is: "a Parallels image" + convert},
-		{magic: "WithouFreSpacExt", is: "a Parallels image" + convert},
-		{magic: "VMA\x00", is: "a Proxmox VE backup: unpack it there with `vma extract`, and import its raw images"},
-		{at: 257, magic: "ustar", is: "a tar" + extract, plausibleDisk: true},
-		{magic: "PK\x03\x04", is: "a zip" + extract},
-		{magic: "7z\xbc\xaf\x27\x1c", is: "a 7z" + extract},
-		{magic: "Rar!\x1a\x07", is: "a RAR" + extract},
-		{magic: "\x1f\x8b\x08", is: "compressed: decompress it with gunzip first"},
-		{magic: "BZh", is: "compressed: decompress it with bunzip2 first"},
-		{magic: "\xfd7zXZ\x00", is: "compressed: decompress it with unxz first"},
-		{magic: "\x28\xb5\x2f\xfd", is: "compressed: decompress it with unzstd first"},
-		{magic: "\x04\x22\x4d\x18", is: "compressed: decompress it with unlz4 first"},
-		{magic: "\x89LZO\x00", is: "compressed: decompress it with `lzop -d` first"},
-		{magic: "<?xml", is: "an XML file, such as an OVF descriptor: import the accompanying disk image, or the " +
+		{magic: "QED\x00", description: "a QED image" + convert},
+		{magic: "WithoutFreeSpace", description: "a Parallels image" + convert},
+		{magic: "WithouFreSpacExt", description: "a Parallels image" + convert},
+		{magic: "VMA\x00", description: "a Proxmox VE backup: unpack it there with `vma extract`, and import its raw images"},
+		{at: 257, magic: "ustar", description: "a tar" + extract, plausibleDisk: true},
+		{magic: "PK\x03\x04", description: "a zip" + extract},
+		{magic: "7z\xbc\xaf\x27\x1c", description: "a 7z" + extract},
+		{magic: "Rar!\x1a\x07", description: "a RAR" + extract},
+		{magic: "\x1f\x8b\x08", description: "compressed: decompress it with gunzip first"},
+		{magic: "BZh", description: "compressed: decompress it with bunzip2 first"},
+		{magic: "\xfd7zXZ\x00", description: "compressed: decompress it with unxz first"},
+		{magic: "\x28\xb5\x2f\xfd", description: "compressed: decompress it with unzstd first"},
+		{magic: "\x04\x22\x4d\x18", description: "compressed: decompress it with unlz4 first"},
+		{magic: "\x89LZO\x00", description: "compressed: decompress it with `lzop -d` first"},
+		{magic: "<?xml", description: "an XML file, such as an OVF descriptor: import the accompanying disk image, or the " +
 			"whole appliance with `sauh vm import`"},
-		{magic: "<!DOCTYPE", is: page},
-		{magic: "<!doctype", is: page},
-		{magic: "<html", is: page},
+		{magic: "<!DOCTYPE", description: page},
+		{magic: "<!doctype", description: page},
+		{magic: "<html", description: page},
 	}
 }
 
-// beginningOf recognizes a file by its content. What is nothing else is a raw image.
-func beginningOf(data *io.SectionReader) (beginning, error) {
+// detectSignature identifies a file by its content. An unrecognized file is a raw image.
+func detectSignature(data *io.SectionReader) (signature, error) {
 	head := make([]byte, sectorSize)
 	if _, err := data.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
-		return beginning{}, err
+		return signature{}, err
 	}
-	for _, b := range beginnings() {
+	for _, b := range signatures() {
 		if bytes.HasPrefix(head[b.at:], []byte(b.magic)) {
 			return b, nil
 		}
 	}
 	if isFixedVHD(data) {
-		return beginning{format: formatVHD}, nil
+		return signature{format: formatVHD}, nil
 	}
-	return beginning{format: string(Raw)}, nil
+	return signature{format: string(Raw)}, nil
 }
 
-// formatOf tells an image's format by its content. An image without a header is raw, unless its name says otherwise.
+// formatOf detects an image's format from its content. An image without a header is raw, unless its extension
+// contradicts that.
 func formatOf(file string, data *io.SectionReader) (string, error) {
-	found, err := beginningOf(data)
+	found, err := detectSignature(data)
 	if err != nil {
 		return "", model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
@@ -252,7 +253,7 @@ func formatOf(file string, data *io.SectionReader) (string, error) {
 		return string(Raw), nil
 	}
 	if found.format == "" {
-		return "", model.Invalidf("import-from", "%s is %s", file, found.is)
+		return "", model.Invalidf("import-from", "%s is %s", file, found.description)
 	}
 	headed := []string{string(QCOW2), formatVMDK, formatVDI, "vhd", "vhdx", "avhd", "avhdx", "ova"}
 	if found.format == string(Raw) && slices.Contains(headed, ext) && !hasExtension(file, "-flat.vmdk") {
@@ -281,21 +282,22 @@ func checkRaw(file string, data *io.SectionReader) error {
 	return nil
 }
 
-// A vmdk file of text names its extents: RW 16384 FLAT "web-flat.vmdk" 0. Every text in quotation marks that is no value (key = "value")
-// counts, so that nothing is found there by QEMU and missed here: it reads words by sscanf, for which a new line is as good as a space.
+// extent matches an extent in a vmdk descriptor: RW 16384 FLAT "web-flat.vmdk" 0. It matches every quoted string that
+// is not a value (key = "value"), so that it misses nothing that QEMU finds: QEMU uses sscanf, which treats a newline
+// like a space.
 var extent = regexp.MustCompile(`([0-9]*)[\s\v]*([^=\s\v"]+)[\s\v]*"([^"\r\n]*)"[\s\v]*([0-9]*)`)
 
-// maxDescriptor is how much QEMU reads of such a text, in bytes.
+// maxDescriptor is how many bytes of a descriptor QEMU reads.
 const maxDescriptor = 1 << 20
 
-// checkExtents refuses a vmdk file that takes data from others than its own extents, before qemu-img opens any.
+// checkExtents rejects a vmdk file that refers to anything but its own extents, before qemu-img opens them.
 func checkExtents(file string, data *io.SectionReader, archive bool) error {
 	head := make([]byte, 20)
 	if _, err := data.ReadAt(head, 0); err != nil {
 		return model.Invalidf("import-from", "%s is too short to be a vmdk image", file)
 	}
 	if !bytes.HasPrefix(head, []byte("#")) {
-		if describesOthers(head) {
+		if isDescriptorOnly(head) {
 			return model.Invalidf("import-from", "%s is only a descriptor and contains no data: import the disk that it describes", file)
 		}
 		return nil
@@ -315,7 +317,7 @@ func checkExtents(file string, data *io.SectionReader, archive bool) error {
 	return nil
 }
 
-// checkExtent checks one; sectors is how many the disk has there, from the sector offset on.
+// checkExtent checks one extent, which holds the given number of sectors starting at the sector offset.
 func checkExtent(file, name, sectors, kind, offset string) error {
 	if !ownExtent(file, name) {
 		return refersTo(file, name)
@@ -324,7 +326,7 @@ func checkExtent(file, name, sectors, kind, offset string) error {
 	if err != nil || !info.Mode().IsRegular() {
 		return model.Errorf(ErrNotFound, "%s stores its data in %s, which is missing: copy that file to the same directory", file, name)
 	}
-	if kind != "FLAT" && kind != "VMFS" { // the others say themselves how long they are
+	if kind != "FLAT" && kind != "VMFS" { // other kinds record their own length
 		return checkInner(file, name)
 	}
 	length, _ := strconv.ParseInt(sectors, 10, 64)
@@ -335,7 +337,7 @@ func checkExtent(file, name, sectors, kind, offset string) error {
 	return nil
 }
 
-// checkInner refuses an extent that has no data of its own either, but a text inside that names more extents.
+// checkInner rejects an extent that is itself only a descriptor of further extents.
 func checkInner(file, name string) error {
 	f, err := os.Open(filepath.Join(filepath.Dir(file), name))
 	if err != nil {
@@ -343,18 +345,19 @@ func checkInner(file, name string) error {
 	}
 	defer f.Close()
 	head := make([]byte, 20)
-	if _, err := f.ReadAt(head, 0); err != nil || describesOthers(head) {
+	if _, err := f.ReadAt(head, 0); err != nil || isDescriptorOnly(head) {
 		return damaged(file, name+" is only a descriptor and contains no data")
 	}
 	return nil
 }
 
-// describesOthers: a sparse vmdk file without a capacity is a text behind its header.
-func describesOthers(head []byte) bool {
+// isDescriptorOnly reports whether head starts a sparse vmdk file of capacity 0, which only holds a descriptor.
+func isDescriptorOnly(head []byte) bool {
 	return bytes.HasPrefix(head, []byte("KDMV")) && binary.LittleEndian.Uint64(head[12:]) == 0
 }
 
-// ownExtent reports whether name is a file beside a vmdk file that is called like it: web-flat.vmdk and web-s001.vmdk belong to web.vmdk.
+// ownExtent reports whether name is in the same directory as a vmdk file and named after it: web-flat.vmdk and
+// web-s001.vmdk belong to web.vmdk.
 func ownExtent(file, name string) bool {
 	stem := strings.TrimSuffix(filepath.Base(file), filepath.Ext(file))
 	return !strings.ContainsAny(name, "/:") && strings.HasPrefix(name, stem+"-") && hasExtension(name, ".vmdk")
@@ -368,9 +371,9 @@ func damaged(file, why string) error {
 	return model.Invalidf("import-from", "image %s is corrupt or incomplete: %s; copy it again", file, why)
 }
 
-// read asks qemu-img for what the image says of itself, and refuses one with data elsewhere.
+// read fills i from qemu-img info, and rejects an image with data in other files.
 func (i *image) read(ctx context.Context, file string) error {
-	out, err := qemuImgSays(ctx, "info", "--output=json", "-f", i.Format, i.file)
+	out, err := qemuImgOutput(ctx, "info", "--output=json", "-f", i.Format, i.file)
 	var failed *ToolError
 	switch {
 	case errors.As(err, &failed) && failed.Locked():
@@ -396,7 +399,7 @@ func (i *image) read(ctx context.Context, file string) error {
 	return nil
 }
 
-// isItself reports whether that is the name, as qemu-img has it, of the file that the image is in.
+// isItself reports whether name is qemu-img's name for the file that contains the image.
 func (i *image) isItself(name string) bool {
 	for _, c := range i.Children {
 		if c.Name == "file" && c.Info.Name == name {
@@ -406,17 +409,17 @@ func (i *image) isItself(name string) bool {
 	return false
 }
 
-// checkWhole refuses an image that lacks a part: qemu-img would read zeroes there.
-func (i *image) checkWhole(ctx context.Context, file string, data *io.SectionReader) error {
+// checkComplete rejects a truncated image, whose missing part qemu-img would read as zeroes.
+func (i *image) checkComplete(ctx context.Context, file string, data *io.SectionReader) error {
 	if i.Format == string(Raw) || i.Format == formatVHD { // qemu-img does not open a truncated VHD image
 		return nil
 	}
-	if i.Format == formatVDI { // of which qemu-img looks at the table alone
+	if i.Format == formatVDI { // qemu-img checks only its block table
 		if want := vdiLength(data); data.Size() < want {
 			return damaged(file, fmt.Sprintf("it has only %d of %d bytes", data.Size(), want))
 		}
 	}
-	_, err := qemuImgSays(ctx, "check", "-q", "-f", i.Format, i.file)
+	_, err := qemuImgOutput(ctx, "check", "-q", "-f", i.Format, i.file)
 	var failed *ToolError
 	if errors.As(err, &failed) && failed.Code != onlyLeaks {
 		return damaged(file, failed.Reason())
@@ -426,10 +429,11 @@ func (i *image) checkWhole(ctx context.Context, file string, data *io.SectionRea
 	return nil
 }
 
-// onlyLeaks is how qemu-img check ends if all data is there, and more room is taken than needed.
+// onlyLeaks is the exit code of qemu-img check for an intact image with leaked clusters.
 const onlyLeaks = 3
 
-// vdiLength is how long a vdi file must be: where its data begins (at 0x158), and its blocks (their size at 0x178, their number at 0x184).
+// vdiLength computes the required length of a vdi file from its data offset (at 0x158), block size (0x178) and block
+// count (0x184).
 func vdiLength(data io.ReaderAt) int64 {
 	var h [0x188]byte
 	if _, err := data.ReadAt(h[:], 0); err != nil {

@@ -15,7 +15,7 @@ import (
 
 // The checks that precede qemu-img blame the image for what they refuse, and accept no extent but the image's own.
 func FuzzImportedHeaders(f *testing.F) {
-	for _, b := range beginnings() {
+	for _, b := range signatures() {
 		f.Add(append(append(make([]byte, b.at), b.magic...), make([]byte, sectorSize)...))
 	}
 	const descriptor = "# Disk DescriptorFile\ncreateType=\"vmfs\"\nRW 1 FLAT \"web-flat.vmdk\" 0\n"
@@ -37,7 +37,7 @@ func FuzzImportedHeaders(f *testing.F) {
 		case formatVMDK:
 			err = checkExtents(file, data, false)
 		case string(QCOW2):
-			err = hasOwnData(file, data)
+			err = checkSelfContained(file, data)
 		}
 		if err != nil && !errors.Is(err, model.ErrInvalid) && !errors.Is(err, ErrNotFound) {
 			t.Errorf("got %v, want ErrInvalid or ErrNotFound", err)

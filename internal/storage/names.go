@@ -12,33 +12,35 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// BaseName is the last part of a volume's id, such as "vm-100-disk-0.qcow2", whatever its storage puts before it.
+// BaseName returns the last element of a volume ID, such as "vm-100-disk-0.qcow2", on any storage type.
 func BaseName(volid string) string { return path.Base(strings.ReplaceAll(volid, ":", "/")) }
 
-// IsBase reports whether a volume id names a base, whatever the storage: its last part begins with "base-", as in Proxmox VE.
+// IsBase reports whether a volume ID names a base volume: its last element starts with "base-", as in Proxmox VE.
 func IsBase(volid string) bool { return strings.HasPrefix(BaseName(volid), "base-") }
 
-// IsForAll reports whether a volume id names what people have brought for all guests: the image of a CD, one to be
-// imported, or a container template. No guest writes it.
-func IsForAll(volid string) bool { return holds(volid, ISO) || IsImport(volid) || IsTemplate(volid) }
+// IsMedia reports whether a volume ID names a file that all guests may use and none writes: an ISO image, an import
+// image or a container template.
+func IsForAll(volid string) bool {
+	return hasContentType(volid, ISO) || IsImport(volid) || IsTemplate(volid)
+}
 
 // IsTemplate reports whether a volume ID names a container template.
-func IsTemplate(volid string) bool { return holds(volid, Template) }
+func IsTemplate(volid string) bool { return hasContentType(volid, Template) }
 
-// IsImport reports whether a volume id names an image to be imported, which is no disk yet.
-func IsImport(volid string) bool { return holds(volid, Import) }
+// IsImport reports whether a volume ID names an import image.
+func IsImport(volid string) bool { return hasContentType(volid, Import) }
 
-func holds(volid, content string) bool {
+func hasContentType(volid, content string) bool {
 	_, name, _ := strings.Cut(volid, ":")
 	return !strings.HasPrefix(volid, "/") && strings.HasPrefix(name, content+"/")
 }
 
-// Formatter is a Driver that does not make images of each format.
+// Formatter is a Driver that supports only some image formats.
 type Formatter interface {
 	Formats() []Format
 }
 
-// FormatOn is the format that what is f elsewhere gets on the driver d: "", which is d's default, if it does not make f.
+// FormatOn returns f if the driver d supports it, and otherwise "", which selects d's default.
 func FormatOn(d any, f Format) Format {
 	if only, ok := d.(Formatter); ok && !slices.Contains(only.Formats(), f) {
 		return ""
@@ -46,7 +48,7 @@ func FormatOn(d any, f Format) Format {
 	return f
 }
 
-// FormatOf is the format that a volume's id names by its end, and f if it names none.
+// FormatOf returns QCOW2 if the volume ID has that extension, and f otherwise.
 func FormatOf(volid string, f Format) Format {
 	if strings.HasSuffix(volid, "."+string(QCOW2)) {
 		return QCOW2
@@ -55,13 +57,14 @@ func FormatOf(volid string, f Format) Format {
 }
 
 const (
-	// MaxSize is the largest volume, in bytes: a GiB below what the file offsets of Linux can count, so that rounding cannot overflow.
+	// MaxSize is the largest volume size in bytes. It is 1 GiB below the largest file offset, so that rounding cannot
+	// overflow.
 	MaxSize = math.MaxInt64 - units.GiB
 	// MaxDisks bounds the search for a free number.
 	MaxDisks = 1000
 )
 
-// BadSize is the error for a size that no volume can have.
+// BadSize returns the error for an invalid volume size.
 func BadSize(n int64) error {
 	return model.Invalidf("size", "%d bytes is not a valid volume size", n)
 }
@@ -75,7 +78,7 @@ var (
 	blockName = regexp.MustCompile(`^(?:vm|base)-([1-9][0-9]{2,8})-[a-zA-Z0-9][a-zA-Z0-9._-]{0,99}$`)
 )
 
-// CheckID refuses what cannot name a storage.
+// CheckID validates a storage ID.
 func CheckID(id string) error {
 	if !storageID.MatchString(id) {
 		return model.Invalidf("storage", "%q is not a valid storage ID: use a letter followed by letters, digits, '-', '_' and '.'", id)
@@ -83,7 +86,7 @@ func CheckID(id string) error {
 	return nil
 }
 
-// CheckSnapshot refuses what cannot name a snapshot that people see. Those of drivers begin with '_'.
+// CheckSnapshot validates the name of a user-visible snapshot. Internal snapshots of drivers start with '_'.
 func CheckSnapshot(name string) error {
 	if !snapName.MatchString(name) {
 		return model.Invalidf("snapname", "%q is not a valid snapshot name: use a letter followed by letters, digits, '-' and '_', at most 40 characters", name)
@@ -91,7 +94,8 @@ func CheckSnapshot(name string) error {
 	return nil
 }
 
-// MayHold refuses what the content of a storage, as storage.cfg has it, does not allow; nil allows images.
+// CheckContent returns an error unless content is among the types that storage.cfg allows. A nil list allows every
+// type.
 func MayHold(id string, allowed []string, content string) error {
 	if allowed != nil && !slices.Contains(allowed, content) {
 		return model.Invalidf("content", "storage %s does not allow content type %s: its content types are %s", id, content, cmp.Or(strings.Join(allowed, ","), "none"))
@@ -99,8 +103,8 @@ func MayHold(id string, allowed []string, content string) error {
 	return nil
 }
 
-// SplitBlock takes apart the id of a volume on the storage id that is no file but a block device or the like: "store:vm-100-disk-0" is the device
-// vm-100-disk-0. Proxmox VE may put the base of a clone before it, "store:base-100-disk-0/vm-101-disk-0".
+// SplitBlock parses the ID of a block volume on the storage id: "store:vm-100-disk-0" names the device vm-100-disk-0.
+// Proxmox VE may prefix a clone with its base, as in "store:base-100-disk-0/vm-101-disk-0".
 func SplitBlock(id, volid string) (name string, vmid model.VMID, err error) {
 	name, ok := strings.CutPrefix(volid, id+":")
 	if !ok {
@@ -117,7 +121,7 @@ func SplitBlock(id, volid string) (name string, vmid model.VMID, err error) {
 	return name, vmid, err
 }
 
-// CheckBlock checks an allocation of such a volume; its size may be 0.
+// CheckBlock validates the allocation of a block volume. The size may be 0.
 func CheckBlock(id string, a Allocation) error {
 	if _, err := model.ParseVMID(a.VMID.String()); err != nil {
 		return err

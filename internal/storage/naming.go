@@ -8,9 +8,9 @@ import (
 
 type namingKey struct{}
 
-// WithNaming has the drivers below ctx call record with the ID that they have chosen for a new volume, before the
-// volume exists under it. A caller that stores the ID can thus find the volume after a crash. If another volume takes
-// the name first, record is called again with the next one. The ID of a linked clone lacks the prefix of its base.
+// WithNaming makes drivers under ctx call record with the ID chosen for a new volume, before the volume exists under
+// that ID. A caller that stores the ID can thus find the volume after a crash. If another volume takes the name first,
+// record is called again with the next one. The ID of a linked clone lacks the prefix of its base.
 func WithNaming(ctx context.Context, record func(volid string) error) context.Context {
 	return context.WithValue(ctx, namingKey{}, record)
 }

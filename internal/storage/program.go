@@ -18,10 +18,10 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// ToolError is how a program failed that a driver ran.
+// ToolError is the failure of a program that a driver ran.
 type ToolError struct {
 	Argv   []string
-	Code   int    // that it ended with, -1 for a signal
+	Code   int    // exit code; -1 for a signal
 	Stderr string // never empty
 }
 
@@ -29,40 +29,42 @@ func (e *ToolError) Error() string {
 	return strings.Join(e.Argv[:min(2, len(e.Argv))], " ") + ": " + e.Reason()
 }
 
-// Reason is what the program said first: some print their usage after it.
+// Reason returns the first line of stderr; some programs print their usage after it.
 func (e *ToolError) Reason() string {
 	first, _, _ := strings.Cut(e.Stderr, "\n")
 	return strings.TrimSpace(first)
 }
 
-// Says reports whether it complained in one of these words.
+// StderrContains reports whether stderr contains any of texts.
 func (e *ToolError) Says(texts ...string) bool {
 	return slices.ContainsFunc(texts, func(t string) bool { return strings.Contains(e.Stderr, t) })
 }
 
-// NotRun reports whether err says that a program could not do its work at all, because it is missing, or lacks a library, or the node lacks memory.
+// NotRun reports whether err means that a program could not run at all, because the program or a library is missing, or
+// the node is out of memory.
 func NotRun(err error) bool {
-	var ended *ToolError
+	var toolErr *ToolError
 	const noExecution, noProgram = 126, 127
 	switch {
 	case err == nil, errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return false
-	case errors.As(err, &ended):
-		return ended.Code == noExecution || ended.Code == noProgram
+	case errors.As(err, &toolErr):
+		return toolErr.Code == noExecution || toolErr.Code == noProgram
 	}
 	return true
 }
 
-// drain is how long what a program did not read or write by its end may still take on the way.
-const drain = 10 * time.Second
+// drainTimeout bounds the wait for a program's pipes after it has exited.
+const drainTimeout = 10 * time.Second
 
-// Run runs a program to its end, in English. When ctx ends, it and all that it started are killed, and the error is that of ctx. One that ended badly gives a
-// *ToolError, one that is not installed exec.ErrNotFound. The program's I/O counts as progress; see [WatchProcess].
+// Run runs a program in the C locale and waits for it. When ctx ends, Run kills the program's process group and returns
+// the context's error. It returns a *ToolError if the program fails, and exec.ErrNotFound if it is not installed. The
+// program's I/O counts as progress; see [WatchProcess].
 func Run(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error {
 	return run(ctx, (*exec.Cmd).Start, nil, in, out, argv)
 }
 
-// RunReporting is Run for a program that prints its progress to its standard error, of which progress gets a copy.
+// RunReporting is Run for a program that prints its progress to stderr, which is copied to progress.
 func RunReporting(ctx context.Context, progress io.Writer, argv ...string) error {
 	return run(ctx, func(c *exec.Cmd) error {
 		c.Stderr = io.MultiWriter(c.Stderr, progress)
@@ -70,8 +72,9 @@ func RunReporting(ctx context.Context, progress io.Writer, argv ...string) error
 	}, nil, nil, nil, argv)
 }
 
-// Convert runs `qemu-img convert` with options, from src to what QEMU calls the target. Of this node's files it can open src.Files and the target's, or what
-// lies in them if they are directories: whoever writes another header into the source meanwhile gains none. Errors are those of [Run].
+// Convert runs `qemu-img convert` with options, from src to the QEMU file name target. The process can open only
+// src.Files and files, including the contents of directories, so rewriting the source's header meanwhile exposes no
+// other file. Errors are those of [Run].
 func Convert(ctx context.Context, out io.Writer, src Source, target string, files []string, options ...string) error {
 	command := []string{"qemu-img", "convert"}
 	if limit := Bandwidth(ctx); limit > 0 {
@@ -81,26 +84,27 @@ func Convert(ctx context.Context, out io.Writer, src Source, target string, file
 	return src.run(ctx, out, files, slices.Concat(command, options, src.Reading(), []string{target})...)
 }
 
-// run runs a program that reads the source, and can open the files given besides.
+// run runs a program that may open only the source and the given files.
 func (s Source) run(ctx context.Context, out io.Writer, files []string, argv ...string) error {
 	defer sys.HoldZvols(ctx, append([]string{s.File}, s.Files...)...)()
 	if s.Format == Raw {
-		return installed(Run(ctx, nil, out, argv...))
+		return explainMissingQemuImg(Run(ctx, nil, out, argv...))
 	}
 	err := run(ctx, func(c *exec.Cmd) error { return sys.StartWithin(c, slices.Concat(s.Files, files)...) }, nil, nil, out, argv)
 	if errors.Is(err, errors.ErrUnsupported) {
 		err = Run(ctx, nil, out, argv...)
 	}
-	return installed(err)
+	return explainMissingQemuImg(err)
 }
 
-// nobody is the user, and the group, that has no files.
+// nobody is the user and group ID that owns no files.
 const nobody = 65534
 
-// RunAsNobody is Run for a program that needs no file of this node which not everybody may read: whatever it is made to open, there is nothing to win.
+// RunAsNobody is Run as the user nobody, for a program that needs only world-readable files. Tricking it into opening
+// another file exposes nothing.
 func RunAsNobody(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error {
 	var user *syscall.Credential
-	if os.Geteuid() == 0 { // others have few files anyhow, and cannot change who they are
+	if os.Geteuid() == 0 { // other users are unprivileged already, and cannot switch
 		user = &syscall.Credential{Uid: nobody, Gid: nobody}
 	}
 	return run(ctx, (*exec.Cmd).Start, user, in, out, argv)
@@ -110,25 +114,25 @@ func run(ctx context.Context, start func(*exec.Cmd) error, user *syscall.Credent
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	var stderr bytes.Buffer
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = "/", in, out, &stderr
-	cmd.Env = append(cmd.Environ(), "LC_ALL=C") // errors are told apart by their words
-	// In a session of its own a long copy weighs as much as a guest, and not as much as the agent (see sys.SetSessionNice).
+	cmd.Env = append(cmd.Environ(), "LC_ALL=C") // errors are classified by their text
+	// In its own session, a long copy gets the scheduling weight of a guest, not the agent's (see sys.SetSessionNice).
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: user}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = drain
+	cmd.WaitDelay = drainTimeout
 	err := start(cmd)
 	if err == nil {
 		stop := WatchProcess(ctx, cmd.Process.Pid)
 		err = cmd.Wait()
 		stop()
 	}
-	var ended *exec.ExitError
+	var exitErr *exec.ExitError
 	switch {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", argv[0], context.Cause(ctx))
-	case errors.As(err, &ended):
-		return &ToolError{argv, ended.ExitCode(), cmp.Or(strings.TrimSpace(stderr.String()), err.Error())}
+	case errors.As(err, &exitErr):
+		return &ToolError{argv, exitErr.ExitCode(), cmp.Or(strings.TrimSpace(stderr.String()), err.Error())}
 	}
 	return fmt.Errorf("%s: %w", argv[0], err)
 }

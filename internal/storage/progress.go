@@ -15,12 +15,12 @@ import (
 
 type progressKey struct{}
 
-// WithProgress has whatever copies data below ctx tell report how many bytes of how many it has. report is called often, and must be quick.
+// WithProgress makes copies under ctx pass their byte counts to report, which is called often and must be quick.
 func WithProgress(ctx context.Context, report func(done, total int64)) context.Context {
 	return context.WithValue(ctx, progressKey{}, report)
 }
 
-// Progress tells whoever wants to know how far a copy is. A total that is not known is 0.
+// Progress reports the progress of a copy to the callback in ctx, if any. An unknown total is 0.
 func Progress(ctx context.Context, done, total int64) {
 	if report, ok := ctx.Value(progressKey{}).(func(done, total int64)); ok {
 		report(done, total)
@@ -99,30 +99,30 @@ func UntilStalled(ctx context.Context, f func(context.Context) error) error {
 	return err
 }
 
-// ConvertProgress is for `qemu-img convert` of an image with that many bytes: an option, and where its output goes.
+// ConvertProgress returns the progress option and the stdout writer for `qemu-img convert` of an image of size bytes.
 func ConvertProgress(ctx context.Context, size int64) (option string, out io.Writer) {
 	if ctx.Value(progressKey{}) == nil {
 		return "-q", io.Discard
 	}
-	return "-p", percents{ctx, size}
+	return "-p", percentWriter{ctx, size}
 }
 
-// percents reads "    (12.34/100%)\r", which qemu-img writes at once.
-type percents struct {
+// percentWriter parses " (12.34/100%)\r", which qemu-img prints in a single write.
+type percentWriter struct {
 	ctx  context.Context //nolint:containedctx // of the one program whose output this is
 	size int64
 }
 
-func (p percents) Write(said []byte) (int, error) {
-	last := said[bytes.LastIndexByte(said, '(')+1:]
+func (p percentWriter) Write(output []byte) (int, error) {
+	last := output[bytes.LastIndexByte(output, '(')+1:]
 	number, _, _ := bytes.Cut(last, []byte("/"))
 	if percent, err := strconv.ParseFloat(string(number), 64); err == nil && percent >= 0 && percent <= 100 {
 		Progress(p.ctx, int64(float64(p.size)*percent/100), p.size)
 	}
-	return len(said), nil
+	return len(output), nil
 }
 
-// Counted passes r on and tells how much of total was read.
+// Counted wraps r and reports the bytes read, out of total, with [Progress].
 func Counted(ctx context.Context, r io.Reader, total int64) io.Reader {
 	return &counted{ctx: ctx, r: r, total: total}
 }

@@ -21,8 +21,8 @@ func TestACopyTellsHowFarItIs(t *testing.T) {
 	var told [][2]int64
 	ctx := storage.WithProgress(t.Context(), func(done, total int64) { told = append(told, [2]int64{done, total}) })
 	option, out := storage.ConvertProgress(ctx, 1000)
-	for _, said := range []string{"    (0.00/100%)\r", "    (12.34/100%)\r", "nonsense", "    (99.00/100%)\r    (100.00/100%)\r", "\n"} {
-		if _, err := io.WriteString(out, said); err != nil {
+	for _, output := range []string{"    (0.00/100%)\r", "    (12.34/100%)\r", "nonsense", "    (99.00/100%)\r    (100.00/100%)\r", "\n"} {
+		if _, err := io.WriteString(out, output); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -49,7 +49,7 @@ func TestACopyTakesAsLongAsItAdvances(t *testing.T) {
 		if ctx.Err() != nil || told != 99 {
 			t.Fatalf("it ended after %d steps: %v", told, context.Cause(ctx))
 		}
-		storage.Progress(ctx, 99, 0) // nothing new
+		storage.Progress(ctx, 99, 0) // no progress
 		time.Sleep(2 * time.Minute)
 		if err := context.Cause(ctx); !errors.Is(err, model.ErrUnavailable) {
 			t.Errorf("it stands still, and goes on: %v", err)
@@ -80,7 +80,7 @@ func TestProgressWithoutBytesRestartsEveryTimeoutAbove(t *testing.T) {
 	})
 }
 
-// What qemu-img prints is an agreement with nobody: the real one has to say it in this way.
+// qemu-img's progress format is undocumented, so this test runs the real program.
 func TestQemuImgSaysHowFarItIsInAFormThatIsUnderstood(t *testing.T) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {
 		t.Skip("needs qemu-img")

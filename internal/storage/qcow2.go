@@ -7,14 +7,14 @@ import (
 	"io"
 )
 
-// Header is what the beginning of a qcow2 image says, as far as it decides which files QEMU and qemu-img open for it. Whoever has written it has chosen them:
-// the guest's QEMU, or the maker of an image that somebody brings.
+// Header holds the qcow2 header fields that determine which files QEMU and qemu-img open. They are untrusted: the
+// guest's QEMU or the author of an uploaded image wrote them.
 type Header struct {
-	Is            bool   // r begins like a qcow2 image
-	Size          int64  // bytes that a guest sees; 0 if no volume can have them
-	Backing       string // the file that holds what this one does not
-	BackingFormat string // as what that is opened; "" lets QEMU guess by its content
-	DataElsewhere bool   // the data is in another file, which it names
+	Is            bool   // the file has the qcow2 magic
+	Size          int64  // virtual size in bytes; 0 if it is out of range
+	Backing       string // name of the backing file
+	BackingFormat string // "" lets QEMU probe the backing file's format
+	DataElsewhere bool   // the image names an external data file
 }
 
 // The limits, in bytes, of QEMU's caches for the tables of a qcow2 image. They hold the tables of 2 TiB of allocated
@@ -25,21 +25,23 @@ const (
 	RefcountCacheSize = 64 << 20
 )
 
-// headerSize is how much of an image is read. QEMU puts all that it has to say before its tables within a KiB, and then the name, which has 1023 bytes at most.
+// headerSize is how many bytes of an image are read. QEMU writes the header and its extensions within 1 KiB, followed
+// by a backing file name of at most 1023 bytes.
 const headerSize = 4096
 
-// ErrHeader is that of a header which QEMU never writes.
+// ErrHeader is returned for a header that QEMU would never write.
 var ErrHeader = errors.New("the header is corrupt")
 
 // The numbers are those of QEMU's docs/interop/qcow2.txt; all are big-endian.
 const (
 	qcow2Magic       = "QFI\xfb"
-	dataElsewhere    = 1 << 2     // of the incompatible features
+	externalDataBit  = 1 << 2     // of the incompatible features
 	backingFormatExt = 0xe2792aca // the type of a header extension
 )
 
-// ReadHeader reads the header as QEMU does, which matters where somebody wrote it to be misread: what a short file lacks is zero, and of two extensions
-// of a kind the last one counts. With an error, which is ErrHeader or r's, the fields before the wrong place are filled in.
+// ReadHeader parses the header exactly as QEMU does, which matters for crafted images: bytes missing from a short file
+// are zero, and the last of two extensions of one type wins. On an error, which is ErrHeader or r's, the fields parsed
+// so far are set.
 func ReadHeader(r io.ReaderAt) (h Header, err error) {
 	head := make([]byte, headerSize)
 	if _, err := r.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
@@ -54,8 +56,8 @@ func ReadHeader(r io.ReaderAt) (h Header, err error) {
 		h.Size = int64(size)
 	}
 	extensions := uint64(72)
-	if version > 2 { // in version 2 they begin where these fields are
-		h.DataElsewhere = binary.BigEndian.Uint64(head[72:])&dataElsewhere != 0
+	if version > 2 { // in version 2, the extensions start where these fields are
+		h.DataElsewhere = binary.BigEndian.Uint64(head[72:])&externalDataBit != 0
 		extensions = uint64(binary.BigEndian.Uint32(head[100:]))
 	}
 	at, length := binary.BigEndian.Uint64(head[8:]), uint64(binary.BigEndian.Uint32(head[16:]))
@@ -70,7 +72,7 @@ func ReadHeader(r io.ReaderAt) (h Header, err error) {
 	return h, err
 }
 
-// backingFormat looks for it in the extensions, which lie between two places of the header.
+// backingFormat finds the backing file format among the header extensions in head[at:end].
 func backingFormat(head []byte, at, end uint64) (format string, err error) {
 	for at < end {
 		if end-at < 8 {

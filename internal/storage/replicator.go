@@ -5,15 +5,16 @@ import (
 	"io"
 )
 
-// Lineage is which snapshots a volume has. A snapshot goes to other nodes with its id, so two volumes with an id in common have a content in common,
-// whatever their names are.
+// Lineage lists a volume's snapshots. A snapshot keeps its ID when it is sent to another node, so two volumes that
+// share an ID share that content, whatever their names.
 type Lineage struct {
-	// Replica: the volume is a copy that only ReceiveInto changes.
+	// Replica is set if the volume is a replica, which only ReceiveInto changes.
 	Replica bool   `json:"replica"`
-	Marks   []Mark `json:"marks"` // the oldest first
-	// Bookmarks are snapshots that need not be there any more. Changes can be sent since one, and nothing else can be done with it.
+	Marks   []Mark `json:"marks"` // oldest first
+	// Bookmarks stand for snapshots that may have been deleted. They serve only as the base of an incremental send.
 	Bookmarks []Mark `json:"bookmarks,omitempty"`
-	// Part is what Resumer.Parts says of the volume, where somebody has asked for that. With it and no marks there is nothing else of the volume yet.
+	// Part is the volume's resume token from Resumer.Parts, if that was requested. If Part is set and Marks is empty,
+	// only the partial transfer exists.
 	Part string `json:"part,omitempty"`
 	// Staging is reported like Part, by a target that accepts segments.
 	Staging *Staging `json:"staging,omitempty"`
@@ -22,34 +23,38 @@ type Lineage struct {
 // Mark is a snapshot of a Lineage, or a bookmark.
 type Mark struct {
 	Snapshot string `json:"snapshot"` // its name
-	ID       string `json:"id"`       // "" if nobody knows where it came from
+	ID       string `json:"id"`       // "" if its origin is unknown
 }
 
-// Replicator is a Driver that keeps copies of other nodes' volumes, under the same names, and brings them up to date by what has changed.
+// Replicator is a Driver that keeps replicas of other nodes' volumes under the same names, and updates them
+// incrementally.
 type Replicator interface {
-	// Lineage returns ErrNotFound for a volume that is not there.
+	// Lineage returns ErrNotFound if the volume does not exist.
 	Lineage(ctx context.Context, volid string) (Lineage, error)
-	// SendSince writes what a volume has changed from one of its snapshots or bookmarks to a later snapshot; from "" is all up to it. The volume may be in use. ErrNotFound.
+	// SendSince writes the changes between a snapshot or bookmark and a later snapshot. If from is "", it writes a full
+	// stream. The volume may be in use. Errors: ErrNotFound.
 	SendSince(ctx context.Context, volid, from, to string, w io.Writer) error
-	// ReceiveInto takes what SendSince has written: all of a volume makes the replica volid, or replaces it when it has come whole; changes go into it.
-	// It has the content of one snapshot or of the next, never something between. model.ErrConflict for changes that do not belong to it, and for a
-	// volume that is no replica.
+	// ReceiveInto applies the output of SendSince. A full stream creates the replica volid, or replaces it once the
+	// stream is complete; an incremental stream updates it. The replica always has the content of the old or the new
+	// snapshot. It returns model.ErrConflict if the changes do not apply or the volume is not a replica.
 	ReceiveInto(ctx context.Context, volid string, from io.Reader) error
 	// Promote turns a replica into a volume that a guest can write. It is idempotent. The caller has made sure that nobody writes the original.
 	Promote(ctx context.Context, volid string) error
-	// Demote turns a volume into a replica again, as it was at a snapshot. What was written later is lost. ErrInUse, ErrNotFound.
+	// Demote turns a volume back into a replica at a snapshot, discarding later writes. Errors: ErrInUse, ErrNotFound.
 	Demote(ctx context.Context, volid, snapshot string) error
-	// Rename gives a volume that nobody uses, with its snapshots, another name of the same guest's. ErrInUse, ErrNotFound, ErrExists.
+	// Rename renames an unused volume, with its snapshots, within the same guest. Errors: ErrInUse, ErrNotFound,
+	// ErrExists.
 	Rename(ctx context.Context, volid, to string) error
 }
 
-// Resumer is a Replicator that keeps what has come of a volume when the stream breaks off, so that only the rest has to be sent.
+// Resumer is a Replicator that keeps the received part of an interrupted stream, so that only the rest has to be sent.
 type Resumer interface {
-	// Parts lists the volumes of which something has come, and for each what SendRest wants to know.
+	// Parts maps each partially received volume to its resume token for SendRest.
 	Parts(ctx context.Context) (map[string]string, error)
-	// SendRest writes for ReceiveInto what is missing there. ErrNotFound if volid has no such snapshot: then a new one is sent, in the part's place.
+	// SendRest writes the rest of an interrupted stream for ReceiveInto. It returns ErrNotFound if volid no longer has
+	// the snapshot; the caller then sends a new one, which replaces the part.
 	SendRest(ctx context.Context, volid, part string, w io.Writer) error
-	// Forget throws away what has come of a volume. The replica, if there is one, stays as it is.
+	// Forget discards the partially received data of a volume. An existing replica is unchanged.
 	Forget(ctx context.Context, volid string) error
 }
 
@@ -70,8 +75,8 @@ type Brancher interface {
 	ReleaseSnapshots(ctx context.Context, volid, after string) error
 }
 
-// Bookmarker is a Replicator that can send changes since a snapshot that is gone.
+// Bookmarker is a Replicator that can send changes since a deleted snapshot.
 type Bookmarker interface {
-	// Bookmark lets a bookmark stand for a snapshot, and no more for the one for which it stood.
+	// Bookmark creates a bookmark of a snapshot, replacing any bookmark with that name.
 	Bookmark(ctx context.Context, volid, snapshot, bookmark string) error
 }

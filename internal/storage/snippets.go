@@ -2,14 +2,15 @@ package storage
 
 import "context"
 
-// Snippets is the content of a storage for them, by the word of storage.cfg.
+// Snippets is the content type of snippets in storage.cfg.
 const Snippets = "snippets"
 
-// MaxSnippet is how large a snippet may be, in bytes, as in Proxmox VE.
+// MaxSnippet is the maximum size of a snippet in bytes, as in Proxmox VE.
 const MaxSnippet = 1 << 20
 
-// Snippeter is a Driver that keeps small files which guests' configurations name, "local:snippets/user.yaml". People put them there.
+// SnippetStore is a Driver that holds snippets: small user-provided files that guest configurations refer to, such as
+// "local:snippets/user.yaml".
 type Snippeter interface {
-	// Snippet returns the content of such a file, not nil. ErrNotFound, ErrUnavailable, model.ErrInvalid.
+	// Snippet returns a snippet's content, which is never nil. Errors: ErrNotFound, ErrUnavailable, model.ErrInvalid.
 	Snippet(ctx context.Context, volid string) ([]byte, error)
 }

@@ -1,10 +1,9 @@
-// Package storage is the contract of storage drivers: where guests' disks live
-// and what QEMU opens. Each driver stands in a package of its own (dir, …) and passes the
-// suite in storagetest. No driver imports another, but for those that are a directory somewhere (nfs): they mount it and leave the files to dir.
+// Package storage defines the contract of storage drivers, which hold guests' disks and provide the paths that QEMU
+// opens. Each driver has its own package and passes the suite in storagetest. Drivers do not import each other, except
+// that those based on a directory (nfs) mount it and delegate the files to dir.
 //
-// Invariant: a driver never decides who may write a volume. That is the lease's
-// business; the driver declares in [Features] what it does about late writes. Start
-// reading with [Driver].
+// Invariant: a driver never decides which node may write a volume; the lease does. The driver only declares in
+// [Features] whether late writes are possible. Start reading with [Driver].
 package storage
 
 import (
@@ -16,32 +15,33 @@ import (
 )
 
 var (
-	// ErrNotFound: no such volume.
+	// ErrNotFound means that the volume does not exist.
 	ErrNotFound = model.ErrNotFound
-	// ErrExists: a volume of that name is there already.
+	// ErrExists means that a volume with that name already exists.
 	ErrExists = model.ErrExists
-	// ErrNoSpace: the storage is full.
+	// ErrNoSpace means that the storage is full.
 	ErrNoSpace = errors.New("no space left on storage")
-	// ErrInUse: another process has the image open (QEMU's image lock).
+	// ErrInUse means that another process has the image open (QEMU's image lock).
 	ErrInUse = model.ErrBusy
-	// ErrUnavailable: the storage does not answer or is not mounted, or the volume cannot be used. See ErrAway.
+	// ErrUnavailable means that the storage does not respond or is not mounted, or that the volume cannot be used. See
+	// ErrUnreachable.
 	ErrUnavailable = model.ErrUnavailable
 )
 
-// Format of an image.
+// Format is an image format.
 type Format string
 
-// The formats that drivers know.
+// The volume formats.
 const (
 	Raw   Format = "raw"
 	QCOW2 Format = "qcow2"
 )
 
-// The contents of storages that drivers know, by the words of storage.cfg.
+// The content types that drivers support, as named in storage.cfg.
 const (
-	Images = "images" // guests' disks, and their memory
-	ISO    = "iso"    // images of CDs, which guests only read
-	Import = "import" // images of disks as other programs made them, of which new disks are made
+	Images = "images" // guests' disks and saved memory
+	ISO    = "iso"    // CD images, which guests only read
+	Import = "import" // foreign disk images from which new disks are created
 	// RootDir permits the volumes of containers. They are disk images too, and drivers list them as Images.
 	RootDir = "rootdir"
 	// Template is an archive from which containers are created.
@@ -52,43 +52,43 @@ const (
 // "import/appliance.vmdk".
 type Volume struct {
 	ID     string     `json:"volid"`
-	VMID   model.VMID `json:"vmid,omitempty"` // whom it was made for; 0 for what is nobody's
+	VMID   model.VMID `json:"vmid,omitempty"` // the owner; 0 if none
 	Format Format     `json:"format"`
-	Size   int64      `json:"size"` // bytes that a guest sees; of an image to be imported, those of its file
+	Size   int64      `json:"size"` // virtual size in bytes; the file size for an import image
 	Used   int64      `json:"used"` // bytes allocated
 	// Content is Images, RootDir, ISO, Import or Template.
 	Content string `json:"content"`
-	// Parent is the id of the base of which the volume is a clone, "" for any other.
+	// Parent is the ID of a linked clone's base, and "" for other volumes.
 	Parent string `json:"parent,omitempty"`
-	// Changed is when its file last changed, in Unix seconds; 0 where there is none.
+	// Changed is the file's last change in Unix seconds, or 0 if the volume is not a file.
 	Changed int64 `json:"ctime,omitempty"`
 }
 
-// Capacity in bytes.
+// Capacity is the space of a storage, in bytes.
 type Capacity struct {
 	Total     int64 `json:"total"`
 	Used      int64 `json:"used"`
 	Available int64 `json:"avail"`
 }
 
-// Features declare what the fencing argument needs to know of a storage.
+// Features are the properties of a storage that fencing depends on.
 type Features struct {
-	// Shared: every node sees the same volumes.
+	// Shared means that every node sees the same volumes.
 	Shared bool
-	// LateWrites: writes that a node handed to the kernel may still arrive after
-	// its processes are frozen or dead; such a node must be reset at its deadline, unless UserSpace is set.
+	// LateWrites means that writes handed to the kernel may still arrive after the node's processes are frozen or dead.
+	// Such a node must be reset at its deadline, unless UserSpace is set.
 	LateWrites bool
-	// UserSpace: QEMU is the storage's client, so every write leaves through a socket that the guest's process has
-	// created. The guard can then stop late writes by blocking these sockets.
+	// UserSpace means that QEMU is the storage's client, so every write leaves through a socket that the guest's
+	// process has created. The guard can then stop late writes by blocking these sockets.
 	UserSpace bool
 }
 
-// Allocation asks for a new volume.
+// Allocation is a request for a new volume.
 type Allocation struct {
 	VMID   model.VMID
 	Name   string // "" lets the driver choose vm-<vmid>-disk-<n>
 	Format Format // "" is the driver's default
-	Size   int64  // bytes; the driver rounds it up so that a guest can use the whole
+	Size   int64  // bytes; the driver rounds up so that a guest can use all of it
 	// Content is the type that the storage must allow: Images or RootDir. If it is "", the driver's [ContentOf] decides.
 	Content string
 
@@ -142,9 +142,9 @@ func ThinNeed(size int64) int64 {
 // ThinNeed is the free space that a storage must have to allocate a as a thin volume.
 func (a Allocation) ThinNeed() int64 { return max(a.Data, ThinNeed(a.Size)) }
 
-// UseChecker is a Driver that can say whether a process has an image open.
+// UseChecker is a Driver that can detect whether a process has an image open.
 type UseChecker interface {
-	// CheckUnused returns ErrInUse, ErrNotFound, ErrUnavailable. Its answer may be over when it arrives.
+	// CheckUnused returns ErrInUse, ErrNotFound or ErrUnavailable. The result may be stale when it arrives.
 	CheckUnused(ctx context.Context, volid string) error
 }
 
@@ -160,10 +160,11 @@ type Driver interface {
 	// Delete returns ErrNotFound, ErrInUse.
 	Delete(ctx context.Context, volid string) error
 	Capacity(ctx context.Context) (Capacity, error)
-	// File returns the path that QEMU opens and the image's format. Through what it returns no other files are opened than bases that the volume shares its content with.
-	// ErrNotFound, ErrUnavailable, and ErrAway where it does not come by for the storage's sake; model.ErrInvalid for an image to be imported, see Keeper.
+	// File returns the path that QEMU opens and the image's format. Opening that path opens no other files except the
+	// volume's bases. Errors: ErrNotFound, ErrUnavailable, ErrUnreachable if the storage is at fault, and
+	// model.ErrInvalid for an import image (see FileStore).
 	File(ctx context.Context, volid string) (path string, f Format, err error)
-	// Pill returns the path of the file through which a node that was fenced learns it from the
-	// storage itself: the one who takes over writes the new epoch there, the guard of a frozen node reads it. "" if not Shared, or without files.
+	// FenceMarkerPath returns the path of a node's fence marker: the node that takes over writes the new epoch there,
+	// and the guard of the frozen node reads it. It returns "" if the storage is not shared or has no files.
 	Pill(node string) string
 }

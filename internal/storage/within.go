@@ -6,21 +6,23 @@ import (
 	"time"
 )
 
-// grace is how long the caller waits for an operation whose time is over to clear up. That takes milliseconds unless the storage itself hangs.
+// grace is how long the caller waits for a timed-out operation to clean up. That takes milliseconds unless the storage
+// hangs.
 const grace = 300 * time.Millisecond
 
-// overdue is how long an operation that nobody waits for any more may take before its storage counts as one that hangs: as long as the least patient ask.
+// overdue is how long an abandoned operation may run before its storage counts as hung. It equals the shortest timeout
+// of any caller.
 const overdue = 2 * time.Second
 
-// Waits are the operations that nobody waits for any more, and that the kernel has not let go of: each holds a thread, of which a Go program may have 10,000. Drivers of
-// one storage share them, whoever made the drivers. The zero value is ready, and nil knows of none.
+// BlockedCalls tracks abandoned operations that are still blocked in the kernel. Each holds a thread, and Go allows
+// 10,000 threads. All drivers of a storage share one. The zero value is ready to use, and nil tracks nothing.
 type Waits struct {
 	mu    sync.Mutex
-	since map[string]time.Time // by storage and kind of operation, when the last that was given up began; guarded by mu
+	since map[string]time.Time // start time of the abandoned call, by storage and operation; guarded by mu
 }
 
-// hang says whether an operation of that kind is stuck.
-func (w *Waits) hang(kind string) bool {
+// isHung reports whether an operation of that kind is overdue.
+func (w *Waits) isHung(kind string) bool {
 	if w == nil {
 		return false
 	}
@@ -30,8 +32,8 @@ func (w *Waits) hang(kind string) bool {
 	return stuck && time.Since(began) >= overdue
 }
 
-// givenUp notes an operation until it ends, which closes ended.
-func (w *Waits) givenUp(kind string, began time.Time, ended <-chan struct{}) {
+// abandon records an operation until ended is closed.
+func (w *Waits) abandon(kind string, began time.Time, ended <-chan struct{}) {
 	if w == nil {
 		return
 	}
@@ -40,7 +42,7 @@ func (w *Waits) givenUp(kind string, began time.Time, ended <-chan struct{}) {
 	if w.since == nil {
 		w.since = map[string]time.Time{}
 	}
-	if _, stuck := w.since[kind]; stuck { // the first tells how long it lasts
+	if _, stuck := w.since[kind]; stuck { // keep the earliest start time
 		return
 	}
 	w.since[kind] = began
@@ -54,26 +56,27 @@ func (w *Waits) givenUp(kind string, began time.Time, ended <-chan struct{}) {
 	}()
 }
 
-// Within runs f and returns when ctx is done, even if the kernel still waits for a storage that hangs: then with what silent makes of ctx's error, while f
-// goes on by itself. So f looks at ctx before it leaves anything.
-func Within[T any](ctx context.Context, f func() (T, error), silent func(cause error) error) (T, error) {
-	return WithinOne(ctx, nil, "", f, silent)
+// Within runs f, but returns when ctx is done even if f is blocked on a hung storage. It then returns
+// onTimeout(ctx.Err()) while f keeps running, so f must check ctx before it commits anything.
+func Within[T any](ctx context.Context, f func() (T, error), onTimeout func(cause error) error) (T, error) {
+	return WithinOne(ctx, nil, "", f, onTimeout)
 }
 
-// errHangs is why an operation was not begun.
-type errHangs struct{}
+// errHung is the reason why an operation was not started.
+type errHung struct{}
 
-func (errHangs) Error() string { return "an earlier request is still blocked" }
+func (errHung) Error() string { return "an earlier request is still blocked" }
 
-// WithinOne is Within for one storage and kind of operation: while one hangs that nobody waits for any more, others are not begun, and are told at once.
-func WithinOne[T any](ctx context.Context, w *Waits, kind string, f func() (T, error), silent func(cause error) error) (T, error) {
+// WithinOne is Within for one storage and kind of operation. While an abandoned call of that kind is hung, further
+// calls fail immediately.
+func WithinOne[T any](ctx context.Context, w *Waits, kind string, f func() (T, error), onTimeout func(cause error) error) (T, error) {
 	type result struct {
 		value T
 		err   error
 	}
 	var none T
-	if w.hang(kind) {
-		return none, silent(errHangs{})
+	if w.isHung(kind) {
+		return none, onTimeout(errHung{})
 	}
 	began, results, ended := time.Now(), make(chan result, 1), make(chan struct{})
 	go func() {
@@ -92,7 +95,7 @@ func WithinOne[T any](ctx context.Context, w *Waits, kind string, f func() (T, e
 	case r := <-results:
 		return r.value, r.err
 	case <-timer.C:
-		w.givenUp(kind, began, ended)
-		return none, silent(ctx.Err())
+		w.abandon(kind, began, ended)
+		return none, onTimeout(ctx.Err())
 	}
 }

@@ -47,7 +47,7 @@ func TestAStorageThatHangsIsAskedOnceAndNotByEachWhoWantsToKnow(t *testing.T) {
 	})
 }
 
-// Somebody who asks again and again, and never waits long, must not fill the agent with calls that hang.
+// A client that retries with short timeouts must not fill the agent with hung calls.
 func TestImpatientClientsLeaveFewCallsBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var waits storage.Waits
@@ -69,20 +69,20 @@ func TestImpatientClientsLeaveFewCallsBehind(t *testing.T) {
 	})
 }
 
-// What is merely slow to end after its caller has gone keeps nobody else out.
+// A call that is merely slow to finish after its cancellation does not block others.
 func TestACallThatWasCancelledSoonKeepsNobodyOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var waits storage.Waits
-		silent := func(cause error) error { return cause }
+		onTimeout := func(cause error) error { return cause }
 		gone, cancel := context.WithCancel(t.Context())
 		cancel()
-		_, err := storage.WithinOne(gone, &waits, "list", func() (int, error) { time.Sleep(time.Second); return 0, nil }, silent)
+		_, err := storage.WithinOne(gone, &waits, "list", func() (int, error) { time.Sleep(time.Second); return 0, nil }, onTimeout)
 		if !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}
-		if got, err := storage.WithinOne(t.Context(), &waits, "list", func() (int, error) { return 7, nil }, silent); err != nil || got != 7 {
+		if got, err := storage.WithinOne(t.Context(), &waits, "list", func() (int, error) { return 7, nil }, onTimeout); err != nil || got != 7 {
 			t.Errorf("%d, %v", got, err)
 		}
-		time.Sleep(2 * time.Second) // the first ends
+		time.Sleep(2 * time.Second) // the first call returns
 	})
 }

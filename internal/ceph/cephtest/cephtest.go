@@ -1,11 +1,11 @@
 // Package cephtest gives tests a real Ceph cluster on this machine, on loopback addresses and in a temporary directory.
 //
-// Below that it runs whole clusters from nothing, without systemd, cephadm or ceph-volume: the commands are pure functions of a [Cluster], which a thin [Runner]
-// carries out, on this machine or in the namespaces of the machine room's nodes. It is no simulation and no fake.
+// It bootstraps clusters without systemd, cephadm or ceph-volume. The commands are pure functions of a [Cluster], and a
+// thin [Runner] executes them on this machine or in the namespaces of lab nodes.
 //
-// Invariants: everything of a node stands in its directory, and nothing is read or written below /etc/ceph and /var/lib/ceph, so many nodes and clusters
-// fit on one machine; of a [Lazy] nothing stays behind, also when the test is killed: the daemons die with their parent, and a shell that waits for its end
-// removes their files. Start reading with [Lazy].
+// Invariants: all files of a node are in its directory, and /etc/ceph and /var/lib/ceph are never accessed, so many
+// nodes and clusters fit on one machine. A [Lazy] leaves nothing behind, even if the test is killed: the daemons die
+// with their parent, and a shell that waits for its exit removes their files. Start reading with [Lazy].
 package cephtest
 
 import (
@@ -26,7 +26,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// programs are those without which there is no cluster, or nobody who uses it.
+// programs lists what the cluster and its clients require.
 func programs() []string {
 	return []string{"ceph", "ceph-mon", "ceph-mgr", "ceph-osd", "monmaptool", "rbd", "qemu-img", "qemu-io"}
 }
@@ -34,7 +34,7 @@ func programs() []string {
 // Lazy is one cluster for all tests of a binary, started by the first that needs it. Its zero value has one node, one OSD and the pool "rbd".
 // TestMain calls Stop.
 type Lazy struct {
-	// Nodes is how many; 0 is one. With three each has a monitor, a manager and an OSD.
+	// Nodes is the number of nodes; 0 means one. Each has a monitor, a manager and an OSD.
 	Nodes int
 
 	once   sync.Once
@@ -60,11 +60,11 @@ func (l *Lazy) Get(t testing.TB) *Runner {
 	return l.runner
 }
 
-// startup is how long a cluster may take to be healthy: far more than the 11 to 19 s of an idle machine.
-const startup = 5 * time.Minute
+// startupTimeout bounds the wait for a healthy cluster. An idle machine needs 11 to 19 s.
+const startupTimeout = 5 * time.Minute
 
 func (l *Lazy) start() error {
-	ctx, cancel := context.WithTimeout(context.Background(), startup)
+	ctx, cancel := context.WithTimeout(context.Background(), startupTimeout)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "ceph")
 	if err != nil {
@@ -85,7 +85,7 @@ func (l *Lazy) start() error {
 	return l.runner.Await(ctx, ceph.Status.Ready)
 }
 
-// nodes have addresses of a random net of 127.0.0.0/8, so that several clusters fit on a machine.
+// nodes returns n nodes in a random subnet of 127.0.0.0/8, so that several clusters fit on a machine.
 func nodes(dir string, n int) []Node {
 	var net [2]byte
 	_, _ = rand.Read(net[:]) // never fails
@@ -100,11 +100,11 @@ func nodes(dir string, n int) []Node {
 	return all
 }
 
-// Stop ends the cluster, if it was started, and removes its files.
+// Stop stops the cluster, if it was started, and removes its files.
 func (l *Lazy) Stop() {
 	if l.runner != nil {
 		for _, n := range l.runner.Nodes {
-			_ = l.runner.Destroy(n) // what is left the reaper removes
+			_ = l.runner.Destroy(n) // the reaper removes any leftovers
 		}
 	}
 	if l.reaper != nil {
@@ -112,7 +112,7 @@ func (l *Lazy) Stop() {
 	}
 }
 
-// reaper removes a directory when this process ends, however it does: then the pipe closes from which a shell reads.
+// reaper is a shell that removes a directory when this process exits for any reason, which closes the shell's pipe.
 type reaper struct {
 	shell *os.Process
 	held  *os.File

@@ -31,13 +31,13 @@ func (Local) Start(log string, argv ...string) (Process, error) {
 	started := make(chan error)
 	p := &localProcess{ended: make(chan struct{})}
 	go func() {
-		// The kernel sends Pdeathsig when the thread ends that started the process, so that waits for it.
+		// The kernel sends Pdeathsig when the parent thread exits, so this thread waits for the process.
 		runtime.LockOSThread()
 		var err error
-		p.process, err = os.StartProcess("/usr/bin/env", append([]string{"env"}, argv...), attr) // env looks for it in PATH and becomes it
+		p.process, err = os.StartProcess("/usr/bin/env", append([]string{"env"}, argv...), attr) // env searches PATH
 		started <- err
 		if err == nil {
-			_, _ = p.process.Wait() // how it ended stands in its log
+			_, _ = p.process.Wait() // its log has the reason
 		}
 		close(p.ended)
 	}()
@@ -49,6 +49,6 @@ func (Local) Start(log string, argv ...string) (Process, error) {
 
 // Kill implements Process.
 func (p *localProcess) Kill() {
-	_ = p.process.Kill() // an error means that it has ended
+	_ = p.process.Kill() // an error means that it has exited
 	<-p.ended
 }

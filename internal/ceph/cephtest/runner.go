@@ -17,19 +17,19 @@ import (
 
 // Host is where a node's programs run: this machine, or a node's namespaces on it.
 type Host interface {
-	// Output runs a program to its end and returns its standard output.
+	// Output runs a program, waits for it and returns its standard output.
 	Output(ctx context.Context, argv ...string) ([]byte, error)
-	// Start starts a program that stays. What it prints goes to the file at log.
+	// Start starts a long-running program, and appends its output to the file log.
 	Start(log string, argv ...string) (Process, error)
 }
 
-// Process is one that Host has started.
+// Process is a process started by a Host.
 type Process interface {
-	// Kill kills it, if it still runs, and waits for its end.
+	// Kill kills the process, if it is still running, and waits for it to exit.
 	Kill()
 }
 
-// Runner runs a cluster's daemons. Its methods may be called at once for different nodes.
+// Runner runs a cluster's daemons. Its methods may be called concurrently for different nodes.
 type Runner struct {
 	Cluster
 	host func(Node) Host
@@ -38,7 +38,8 @@ type Runner struct {
 	running map[string]Process // by the daemon's name; guarded by mu
 }
 
-// NewRunner makes one; nothing runs yet. host says where the programs of a node run, nil is this machine.
+// NewRunner returns a runner that has started nothing yet. host selects where a node's programs run; nil means this
+// machine.
 func NewRunner(c Cluster, host func(Node) Host) *Runner {
 	if host == nil {
 		host = func(Node) Host { return Local{} }
@@ -46,8 +47,8 @@ func NewRunner(c Cluster, host func(Node) Host) *Runner {
 	return &Runner{Cluster: c, host: host, running: map[string]Process{}}
 }
 
-// Create writes a node's configuration and keys and makes the data of its daemons. It refuses a node whose directory has some
-// before it writes anything.
+// Create writes a node's configuration and keys, and initializes its daemons. It fails without writing anything if the
+// node already exists.
 func (r *Runner) Create(ctx context.Context, n Node) error {
 	if _, err := os.Stat(n.Conf()); err == nil {
 		return fmt.Errorf("create node %s of Ceph: there is one in %s already", n.Name, n.Dir)
@@ -57,7 +58,7 @@ func (r *Runner) Create(ctx context.Context, n Node) error {
 			return err
 		}
 	}
-	// Whoever has the keys may do all: root alone reads them.
+	// The keys grant full access, so only root may read them.
 	if err := errors.Join(os.WriteFile(n.Conf(), []byte(r.Text(n)), 0o644), os.WriteFile(n.Keyring(), []byte(r.keys), 0o600)); err != nil {
 		return err
 	}
@@ -78,7 +79,7 @@ func (r *Runner) Create(ctx context.Context, n Node) error {
 	return nil
 }
 
-// Start starts a daemon, unless it runs: a second one would take the first one's files.
+// Start starts a daemon unless it is running. A second instance would take over the first one's files.
 func (r *Runner) Start(d Daemon) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -93,7 +94,7 @@ func (r *Runner) Start(d Daemon) error {
 	return nil
 }
 
-// Stop kills a daemon, as a loss of its node would; that is how Ceph itself is stopped fastest, and nothing that it has acknowledged is lost.
+// Stop kills a daemon, as a node failure would. That is the fastest way to stop Ceph, and loses no acknowledged data.
 func (r *Runner) Stop(d Daemon) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -119,12 +120,13 @@ func (r *Runner) Up(ctx context.Context) error {
 	return r.StartNew(ctx)
 }
 
-// StartNew starts a cluster for the first time, after Create of each node, and returns when each OSD has been told who it is.
+// StartNew starts a cluster for the first time, after Create for each node. It returns when the OSDs are registered and
+// all daemons are started.
 func (r *Runner) StartNew(ctx context.Context) error {
 	if err := r.startAll("mon"); err != nil {
 		return err
 	}
-	// Before the OSDs start: one that the monitors do not know ends. The manager would make a pool for the health of disks.
+	// Register the OSDs first, because an unknown OSD exits. Disable disk health monitoring, which would create a pool.
 	commands := [][]string{{"config", "set", "mgr", "mgr/devicehealth/enable_monitoring", "false", "--force"}}
 	for _, n := range r.Nodes {
 		for _, o := range n.OSDs {
@@ -137,7 +139,7 @@ func (r *Runner) StartNew(ctx context.Context) error {
 	return errors.Join(r.startAll("osd"), r.startAll("mgr"))
 }
 
-// commands runs several at once.
+// commands runs several commands concurrently.
 func (r *Runner) commands(ctx context.Context, commands ...[]string) error {
 	return each(commands, func(c []string) error {
 		_, err := r.Command(ctx, c...)
@@ -159,7 +161,7 @@ func (r *Runner) startAll(kind string) error {
 	})
 }
 
-// each does f for all at once.
+// each calls f for all elements concurrently.
 func each[T any](all []T, f func(T) error) error {
 	errs := make([]error, len(all))
 	var wg sync.WaitGroup
@@ -170,18 +172,18 @@ func each[T any](all []T, f func(T) error) error {
 	return errors.Join(errs...)
 }
 
-// patience is how long a command may take. Without a quorum it would wait for ever.
-const patience = 30 * time.Second
+// commandTimeout bounds a command, which would wait forever without a quorum.
+const commandTimeout = 30 * time.Second
 
-// Command runs one of `ceph` on the first node and returns its answer as JSON.
+// Command runs a `ceph` command on the first node and returns its JSON output.
 func (r *Runner) Command(ctx context.Context, args ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	n := r.Nodes[0]
 	return r.host(n).Output(ctx, append([]string{"ceph", "-c", n.Conf(), "--format", "json"}, args...)...)
 }
 
-// Status asks the cluster how it is.
+// Status returns the cluster's status.
 func (r *Runner) Status(ctx context.Context) (ceph.Status, error) {
 	out, err := r.Command(ctx, "status")
 	if err != nil {
@@ -190,7 +192,7 @@ func (r *Runner) Status(ctx context.Context) (ceph.Status, error) {
 	return ceph.ParseStatus(out)
 }
 
-// Await returns when ok says so of the cluster's status, or ctx ends.
+// Await polls the cluster's status until ok returns true or ctx ends.
 func (r *Runner) Await(ctx context.Context, ok func(ceph.Status) bool) error {
 	last := "nothing"
 	for {
@@ -202,21 +204,21 @@ func (r *Runner) Await(ctx context.Context, ok func(ceph.Status) bool) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("await Ceph: %w: last it said %s", ctx.Err(), last)
+			return fmt.Errorf("await Ceph: %w: last status: %s", ctx.Err(), last)
 		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }
 
-// Pool is one for RBD images.
+// Pool describes a pool for RBD images.
 type Pool struct {
 	Name    string
-	PGs     int // a power of 2; some 100 for each OSD in all pools together
-	Size    int // copies
-	MinSize int // copies without which nothing is written
+	PGs     int // a power of 2; about 100 per OSD across all pools
+	Size    int // replicas
+	MinSize int // minimum replicas for writes
 }
 
-// CreatePool makes one. Idempotent.
+// CreatePool creates a pool. It is idempotent.
 func (r *Runner) CreatePool(ctx context.Context, p Pool) error {
 	pgs := strconv.Itoa(p.PGs)
 	err := r.commands(ctx, []string{"osd", "pool", "create", p.Name, pgs, pgs, "replicated", "--size", strconv.Itoa(p.Size)})

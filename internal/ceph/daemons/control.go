@@ -54,7 +54,7 @@ func (k *Keeper) Select(service string) ([]Daemon, error) {
 	return found, nil
 }
 
-// Stop stops the daemons that service selects, and keeps them stopped until [Keeper.Start]. Without force it stops
+// Stop stops the daemons that service selects, and keeps them stopped until [Supervisor.Start]. Without force it stops
 // none of them unless Ceph confirms that the monitors keep their quorum and all data stays available.
 func (k *Keeper) Stop(ctx context.Context, service string, force bool, logf func(string, ...any)) error {
 	k.changing.Lock()
@@ -228,7 +228,7 @@ func (k *Keeper) restart(ctx context.Context, d Daemon) error {
 	if err := errors.Join(k.unmark(d), k.service.stop(ctx, d)); err != nil {
 		return err
 	}
-	if d.Kind == "osd" { // Ceph may not have noticed, and would call the old one up
+	if d.Kind == "osd" { // Ceph may not have noticed, and would report the old process as up
 		if _, err := k.ask(ctx, "osd", "down", d.ID); err != nil {
 			return err
 		}
@@ -239,7 +239,7 @@ func (k *Keeper) restart(ctx context.Context, d Daemon) error {
 // State is what this node knows about one of its daemons without asking Ceph.
 type State struct {
 	Daemon
-	Stopped     bool   // by [Keeper.Stop] or `systemctl stop`
+	Stopped     bool   // by [Supervisor.Stop] or `systemctl stop`
 	Problem     string // why it is no longer restarted, with the remedy
 	PID         int    // 0 if it is not running
 	MemoryBytes int64  // resident

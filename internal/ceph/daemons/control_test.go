@@ -18,7 +18,7 @@ import (
 // runningNode has a monitor, a manager and two OSDs. Commands that start with refused fail with reply.
 func runningNode(t *testing.T, refused string, reply error) (*Keeper, *fakeService) {
 	t.Helper()
-	k, f := keeper(t, "mon.n1", "mgr.n1", "osd.0", "osd.1")
+	k, f := newSupervisor(t, "mon.n1", "mgr.n1", "osd.0", "osd.1")
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		if reply != nil && strings.HasPrefix(strings.Join(command, " "), refused) {
 			return nil, reply
@@ -35,7 +35,7 @@ func TestAStoppedDaemonStaysStoppedUntilItIsStarted(t *testing.T) {
 	osd := Daemon{"osd", "1"}
 	testutil.Must(t, k.Stop(t.Context(), "osd.1", false, t.Logf))
 
-	next, _ := keeper(t) // the agent after a restart
+	next, _ := newSupervisor(t) // the agent after a restart
 	next.service, next.records, next.ask = f, k.records, k.ask
 	next.Ensure(t.Context())
 	testutil.Must(t, next.Restart(t.Context(), "", t.Logf))
@@ -80,7 +80,7 @@ func TestAnUnknownServiceListsTheNodesDaemons(t *testing.T) {
 }
 
 func TestAnOSDWithRequiredDataIsDestroyedOnlyByForce(t *testing.T) {
-	k, _ := keeper(t)
+	k, _ := newSupervisor(t)
 	d, file := anOSD(t, k, "2", "u2")
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		if strings.Join(command, " ") == "osd safe-to-destroy 2 --format plain" { // with JSON, Ceph reports no error

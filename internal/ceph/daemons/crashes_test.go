@@ -24,7 +24,7 @@ const (
 func TestCompleteCrashReportsArePostedOnce(t *testing.T) {
 	const runningModule = `{"process_name": "ceph-mgr", "mgr_module": "devicehealth",
 		"mgr_module_caller": "PyModuleRunner::serve", "mgr_python_exception": "AttributeError"}`
-	k, _ := keeper(t)
+	k, _ := newSupervisor(t)
 	for name, text := range map[string]string{
 		"osd/meta": `{"entity_name": "osd.0"}`, "osd/done": "",
 		"running/meta": runningModule, "running/done": "",

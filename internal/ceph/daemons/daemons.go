@@ -1,11 +1,11 @@
-// Package daemons is a node's part in a Ceph cluster that Sauh keeps: its monitor, manager and OSDs, in Ceph's own places below /etc/ceph and
-// /var/lib/ceph, so that every manual of Ceph holds here.
+// Package daemons manages a node's daemons in a Sauh-managed Ceph cluster: its monitor, manager and OSDs. It uses
+// Ceph's standard paths below /etc/ceph and /var/lib/ceph, so Ceph's documentation applies.
 //
-// It makes, runs and removes them. Which node has which is what people ask for; the cluster's configuration and keys are the replicated store's,
-// and whoever uses this package hands them over.
+// It creates, runs and removes the daemons. The administrator decides which node has which. The cluster's configuration
+// and keys are in the store, and the caller passes them in.
 //
-// Invariants: a daemon is run if its record is there, which is written last and removed first, so what a crash left of a creation never runs; a
-// directory and a device with somebody else's data are refused. Start reading with [Keeper].
+// Invariants: a daemon runs only if its record exists, which is written last and removed first, so a partially created
+// daemon never runs. Directories and devices with foreign data are refused. Start reading with [Supervisor].
 package daemons
 
 import (
@@ -30,47 +30,48 @@ import (
 const (
 	etc = "/etc/ceph"
 	lib = "/var/lib/ceph"
-	// user and group of Ceph's daemons, made by its packages.
+	// user is the user and group of Ceph's daemons, created by its packages.
 	user = "ceph"
-	// MonKeyring is the file among those of Place that only monitors need; it is not written to /etc/ceph.
+	// MonKeyring names the file that only monitors need. WriteConfig does not write it to /etc/ceph.
 	MonKeyring = "ceph.mon.keyring"
-	// Conf is the file among those of Place that describes the cluster.
+	// Conf names the configuration file among those passed to WriteConfig.
 	Conf = "ceph.conf"
 )
 
-// Daemon is one of this node.
+// Daemon is a Ceph daemon of this node.
 type Daemon struct {
 	Kind string // "mon", "mgr" or "osd"
 	ID   string // the node's name, or an OSD's number
 }
 
-// Name is Ceph's, "osd.0".
+// Name returns Ceph's name for the daemon, such as "osd.0".
 func (d Daemon) Name() string { return d.Kind + "." + d.ID }
 
 func (d Daemon) dir(lib string) string { return filepath.Join(lib, d.Kind, "ceph-"+d.ID) }
 
-// Keeper makes, runs and removes this node's daemons. Its methods may be called at once.
+// Supervisor creates, runs and removes this node's daemons. It is safe for concurrent use.
 type Keeper struct {
 	node    string
 	log     *slog.Logger
 	service service
-	lib     string                                                       // has the daemons' data
-	records string                                                       // has a file for each daemon that is to run
-	dev     string                                                       // /dev, but in tests
-	sockets string                                                       // /run/ceph, but in tests
-	logFile string                                                       // ceph.LogFile, but in tests
-	ask     func(ctx context.Context, command ...string) ([]byte, error) // Ask, but in tests
+	lib     string                                                       // the daemons' data directory
+	records string                                                       // has a file for each daemon that should run
+	dev     string                                                       // /dev, except in tests
+	sockets string                                                       // /run/ceph, except in tests
+	logFile string                                                       // ceph.LogFile, except in tests
+	ask     func(ctx context.Context, command ...string) ([]byte, error) // Ask, except in tests
 
-	changing sync.Mutex // held while a daemon is made or removed: what has no record then is a crash's
+	// held while a daemon is created or removed, so the holder knows that other partial daemons are from a crash
+	changing sync.Mutex
 
-	mu    sync.Mutex
-	tried map[Daemon]time.Time // the last start; guarded by mu
-	held  map[Daemon]Hold      // the last reason that was logged; guarded by mu
+	mu        sync.Mutex
+	lastStart map[Daemon]time.Time // the last start; guarded by mu
+	held      map[Daemon]Hold      // the last reason that was logged; guarded by mu
 }
 
-// New keeps the daemons of a node, by systemd where that runs, and otherwise in cgroups below the one at cgroup.
+// New returns the supervisor for a node. It uses systemd if that is running, and otherwise child cgroups of cgroup.
 func New(node, cgroup string, log *slog.Logger) *Keeper {
-	k := &Keeper{node: node, log: log, service: groups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, tried: map[Daemon]time.Time{}}
+	k := &Keeper{node: node, log: log, service: cgroups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, lastStart: map[Daemon]time.Time{}}
 	k.logFile, k.dev, k.sockets, k.held = ceph.LogFile, "/dev", "/run/ceph", map[Daemon]Hold{}
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		k.service = systemd{"/run/systemd/system"}
@@ -78,7 +79,7 @@ func New(node, cgroup string, log *slog.Logger) *Keeper {
 	return k
 }
 
-// Installed says which programs are missing on this node.
+// Installed returns an error if one of Ceph's programs is missing on this node.
 func Installed() error {
 	for _, p := range []string{"ceph", "ceph-mon", "ceph-mgr", "ceph-osd", "monmaptool", "rbd"} {
 		if _, err := os.Stat("/usr/bin/" + p); err != nil {
@@ -88,19 +89,20 @@ func Installed() error {
 	return nil
 }
 
-// NodeUsers stands in storage.cfg for the user that each node has for its guests' disks, see [NodeUser].
+// NodeUsers is the placeholder in storage.cfg for each node's own Ceph user; see [NodeUser].
 const NodeUsers = "sauh.nodes"
 
-// NodeUser opens the images that a node's guests may need, and may do no more.
+// NodeUser returns the Ceph user of a node, which may only open the images that its guests can need.
 func NodeUser(node string) string { return "sauh.node." + node }
 
-// KeyringOf is the name of a user's file among those of Place.
+// KeyringOf returns the name of a user's keyring file.
 func KeyringOf(user string) string { return "ceph.client." + user + ".keyring" }
 
-// Place writes the cluster's files to /etc/ceph, by name, if they are not there. It refuses to write over the configuration of another Ceph.
+// WriteConfig writes the cluster's files to /etc/ceph if they are missing or outdated. It refuses to overwrite the
+// configuration of another Ceph cluster.
 func Place(files map[string][]byte) error {
-	there, err := os.ReadFile(filepath.Join(etc, Conf))
-	if err == nil && !ceph.IsShared(there) {
+	existing, err := os.ReadFile(filepath.Join(etc, Conf))
+	if err == nil && !ceph.IsShared(existing) {
 		return fmt.Errorf("this node has the configuration of another Ceph cluster in %s: move it and its keyrings elsewhere first", filepath.Join(etc, Conf))
 	}
 	for name, content := range files {
@@ -124,22 +126,22 @@ func Place(files map[string][]byte) error {
 	return nil
 }
 
-// PlaceKey writes the keyring of a user that is no other node's to /etc/ceph.
+// WriteKeyring writes the keyring of this node's own user to /etc/ceph.
 func PlaceKey(user string, keyring []byte) error {
 	return sys.WriteFile(filepath.Join(etc, KeyringOf(user)), keyring)
 }
 
-// List are the daemons that are to run here, monitors first.
+// List returns the daemons that should run on this node, monitors first.
 func (k *Keeper) List() []Daemon { return k.list("") }
 
-// left are those that were begun, or are half removed.
-func (k *Keeper) left() []Daemon {
+// partial returns the daemons that are partially created or removed.
+func (k *Keeper) partial() []Daemon {
 	whole := k.List()
 	return slices.DeleteFunc(k.list(begunPrefix), func(d Daemon) bool { return slices.Contains(whole, d) })
 }
 
 func (k *Keeper) list(prefix string) []Daemon {
-	entries, _ := os.ReadDir(k.records) // none is no daemon
+	entries, _ := os.ReadDir(k.records) // a missing directory means no daemons
 	var all []Daemon
 	for _, kind := range []string{"mon", "mgr", "osd"} {
 		for _, e := range entries {
@@ -151,10 +153,10 @@ func (k *Keeper) list(prefix string) []Daemon {
 	return all
 }
 
-// again is the pause before a daemon that ended is started once more.
-const again = 5 * time.Second
+// restartDelay is the minimum time between two starts of a daemon.
+const restartDelay = 5 * time.Second
 
-// Ensure starts what is to run and does not, except for daemons that have a [Hold].
+// Ensure starts the daemons that should run and do not, except for those that have a [Hold].
 func (k *Keeper) Ensure(ctx context.Context) {
 	for _, d := range k.List() {
 		k.ensure(ctx, d)
@@ -164,7 +166,7 @@ func (k *Keeper) Ensure(ctx context.Context) {
 func (k *Keeper) ensure(ctx context.Context, d Daemon) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) || time.Since(k.tried[d]) < again { // it may have been removed since
+	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) || time.Since(k.lastStart[d]) < restartDelay { // it may have been removed since
 		return
 	}
 	hold := k.service.hold(ctx, d)
@@ -182,7 +184,7 @@ func (k *Keeper) ensure(ctx context.Context, d Daemon) {
 
 // launch starts d, which is not running. The caller holds mu.
 func (k *Keeper) launch(ctx context.Context, d Daemon) error {
-	k.tried[d] = time.Now()
+	k.lastStart[d] = time.Now()
 	delete(k.held, d)
 	var err error
 	switch d.Kind {
@@ -207,7 +209,7 @@ func (k *Keeper) crashError(d Daemon) error {
 		"`sauh ceph start %[1]s --node %[3]s`", d.Name(), check, k.node)
 }
 
-// begin claims d's directory. What an earlier creation left there, which a file beside the records tells, is removed.
+// begin claims d's directory. It removes the leftovers of an earlier attempt, which a begun record identifies.
 func (k *Keeper) begin(d Daemon) error {
 	if slices.Contains(k.List(), d) {
 		return fmt.Errorf("node %s already has %s", k.node, d.Name())
@@ -231,17 +233,17 @@ func (k *Keeper) begin(d Daemon) error {
 		return err
 	}
 	if err := makeDirs(d.dir(k.lib)); err != nil {
-		return errors.Join(err, os.Remove(begun)) // or what comes there later would count as left
+		return errors.Join(err, os.Remove(begun)) // otherwise later content would count as a leftover
 	}
 	return nil
 }
 
-// begunPrefix is before the names of daemons that are not whole.
+// begunPrefix starts the record name of a partially created or removed daemon.
 const begunPrefix = "begun-"
 
 func (k *Keeper) begun(d Daemon) string { return filepath.Join(k.records, begunPrefix+d.Name()) }
 
-// finish notes that d is whole, and starts it.
+// finish records that d is complete, and starts it.
 func (k *Keeper) finish(ctx context.Context, d Daemon) error {
 	if err := sys.WriteFile(filepath.Join(k.records, d.Name()), nil); err != nil {
 		return err
@@ -257,67 +259,67 @@ func (k *Keeper) finish(ctx context.Context, d Daemon) error {
 	return k.launch(ctx, d)
 }
 
-// drop ends d and removes its data.
+// drop stops d and removes its data.
 func (k *Keeper) drop(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.remove(ctx, d)
 }
 
-// end ends d for good and keeps its data. The caller holds mu.
-func (k *Keeper) end(ctx context.Context, d Daemon) error {
+// retire stops d permanently and keeps its data. The caller holds mu.
+func (k *Keeper) retire(ctx context.Context, d Daemon) error {
 	if err := os.Rename(filepath.Join(k.records, d.Name()), k.begun(d)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return k.service.stop(ctx, d)
 }
 
-// remove is drop for who holds mu.
+// remove is drop for a caller that holds mu.
 func (k *Keeper) remove(ctx context.Context, d Daemon) error {
-	if err := k.end(ctx, d); err != nil {
+	if err := k.retire(ctx, d); err != nil {
 		return err
 	}
 	return errors.Join(os.RemoveAll(d.dir(k.lib)), k.unmark(d), os.Remove(k.begun(d)))
 }
 
-// makeDirs makes directories that Ceph's user may write.
+// makeDirs creates directories that are owned by Ceph's user.
 func makeDirs(paths ...string) error {
 	for _, p := range paths {
 		if err := os.MkdirAll(p, 0o755); err != nil {
 			return err
 		}
-		if err := give(p); err != nil {
+		if err := chownToCeph(p); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// give makes a file Ceph's.
-func give(path string) error {
+// chownToCeph makes Ceph's user the owner of a file.
+func chownToCeph(path string) error {
 	u, err := osuser.Lookup(user)
 	if err != nil {
 		return fmt.Errorf("%w: run `sauh ceph install` on this node", err)
 	}
-	uid, _ := strconv.Atoi(u.Uid) // Linux has numbers
+	uid, _ := strconv.Atoi(u.Uid) // always numeric on Linux
 	gid, _ := strconv.Atoi(u.Gid)
 	return os.Chown(path, uid, gid)
 }
 
-// asCeph are the options of a program that is to be Ceph's user.
+// asCeph returns the options that make a program switch to Ceph's user.
 func asCeph() []string { return []string{"--setuser", user, "--setgroup", user} }
 
-// Ask runs a command of `ceph` as its admin.
+// Ask runs a `ceph` command as the admin user.
 func Ask(ctx context.Context, command ...string) ([]byte, error) {
 	return ceph.Ask(ctx, ceph.DefaultConf, command...)
 }
 
-// askAttempts is how often insist sends a command. Each attempt waits five seconds for a monitor.
+// askAttempts is how often askWithRetry sends a command. Each attempt waits five seconds for a monitor.
 const askAttempts = 6
 
-// insist runs an idempotent command, and retries it while no monitor responds: the monitors of a new cluster hold an
-// election whenever one joins, and compete for the CPU with the daemons that are starting.
-func (k *Keeper) insist(ctx context.Context, command ...string) (answer []byte, err error) {
+// askWithRetry runs an idempotent command, and retries it while no monitor responds: the monitors of a new cluster hold
+// an election whenever one joins, and compete for the CPU with the daemons that are starting.
+func (k *Keeper) askWithRetry(ctx context.Context, command ...string) (answer []byte, err error) {
 	for range askAttempts {
 		if answer, err = k.ask(ctx, command...); !errors.Is(err, ceph.ErrSilent) || ctx.Err() != nil {
 			break
@@ -326,10 +328,10 @@ func (k *Keeper) insist(ctx context.Context, command ...string) (answer []byte, 
 	return answer, err
 }
 
-// askPace is the pause between two questions: each takes a quarter of a second of a processor, which new daemons need themselves.
-const askPace = 400 * time.Millisecond
+// pollInterval is the pause between two queries. Each takes 0.25 s of CPU time, which the new daemons need.
+const pollInterval = 400 * time.Millisecond
 
-// await asks until ok says so of the answer, or ctx ends.
+// await repeats a command until ok accepts its output, or ctx ends.
 func (k *Keeper) await(ctx context.Context, what string, ok func([]byte) bool, command ...string) error {
 	for {
 		asked := time.Now()
@@ -340,7 +342,7 @@ func (k *Keeper) await(ctx context.Context, what string, ok func([]byte) bool, c
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s: the daemon keeps retrying; if this persists, check /var/log/ceph on this node", what)
-		case <-time.After(max(askPace, time.Since(asked))): // on a slow node, leave half of the time to the daemons
+		case <-time.After(max(pollInterval, time.Since(asked))): // on a slow node, leave half of the time to the daemons
 		}
 	}
 }

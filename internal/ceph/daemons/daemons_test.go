@@ -16,7 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// fakeService runs nothing and remembers what should run.
+// fakeService runs nothing, and records what should run.
 type fakeService struct {
 	runs    []Daemon
 	started []string
@@ -51,7 +51,7 @@ func (f *fakeService) stop(_ context.Context, d Daemon) error {
 	return nil
 }
 
-func keeper(t *testing.T, records ...string) (*Keeper, *fakeService) {
+func newSupervisor(t *testing.T, records ...string) (*Keeper, *fakeService) {
 	t.Helper()
 	f := &fakeService{}
 	k := New("n1", "/nowhere", slog.New(slog.DiscardHandler))
@@ -66,7 +66,7 @@ func keeper(t *testing.T, records ...string) (*Keeper, *fakeService) {
 }
 
 func TestWhatHasARecordRunsAndWhatWasOnlyBegunDoesNot(t *testing.T) {
-	k, f := keeper(t, "osd.0", "begun-osd.1", "mgr.n1", "mon.n1")
+	k, f := newSupervisor(t, "osd.0", "begun-osd.1", "mgr.n1", "mon.n1")
 	k.Ensure(t.Context())
 	k.Ensure(t.Context())
 	if diff := cmp.Diff([]string{"mon.n1", "mgr.n1", "osd.0"}, f.started); diff != "" {
@@ -75,7 +75,7 @@ func TestWhatHasARecordRunsAndWhatWasOnlyBegunDoesNot(t *testing.T) {
 }
 
 func TestADaemonThatDoesNotStartIsNotTriedAgainAtOnce(t *testing.T) {
-	k, f := keeper(t, "osd.0")
+	k, f := newSupervisor(t, "osd.0")
 	f.broken = errors.New("no disk")
 	k.Ensure(t.Context())
 	k.Ensure(t.Context())
@@ -101,20 +101,20 @@ func TestWhatCannotBeAnOSDIsRefusedByName(t *testing.T) {
 		{file, 8 << 30, "exists and is not a block device"},
 		{"/dev/null", 0, "exists and is not a block device"},
 	} {
-		if _, err := checkPlace(t.Context(), c.path, c.size); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := checkOSDPath(t.Context(), c.path, c.size); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s with %d bytes: %v, want %q", c.path, c.size, err, c.want)
 		}
 	}
-	if isFile, err := checkPlace(t.Context(), file+"-new", 8<<30); err != nil || !isFile {
+	if isFile, err := checkOSDPath(t.Context(), file+"-new", 8<<30); err != nil || !isFile {
 		t.Errorf("a new file: %v %v", isFile, err)
 	}
 }
 
-// Ceph gives a new OSD the lowest number that it does not know, and this node may have a daemon of that number all the same.
+// Ceph gives a new OSD the lowest free number, for which this node may still have a daemon.
 func TestTheDaemonThatIsInTheWayOfANewOSDStays(t *testing.T) {
-	k, f := keeper(t, "osd.987654")
-	there := Daemon{"osd", "987654"}
-	f.runs = []Daemon{there}
+	k, f := newSupervisor(t, "osd.987654")
+	existing := Daemon{"osd", "987654"}
+	f.runs = []Daemon{existing}
 	var asked []string
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		asked = append(asked, command[1])
@@ -124,7 +124,7 @@ func TestTheDaemonThatIsInTheWayOfANewOSDStays(t *testing.T) {
 	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil || !strings.Contains(err.Error(), "already has osd.987654") {
 		t.Errorf("got %v", err)
 	}
-	if !f.running(t.Context(), there) || !slices.Contains(k.List(), there) {
+	if !f.running(t.Context(), existing) || !slices.Contains(k.List(), existing) {
 		t.Error("it was ended and removed")
 	}
 	if diff := cmp.Diff([]string{"new", "purge-new"}, asked); diff != "" {
@@ -132,7 +132,7 @@ func TestTheDaemonThatIsInTheWayOfANewOSDStays(t *testing.T) {
 	}
 }
 
-// anOSD gives k one with its data in a file.
+// anOSD adds a file-backed OSD to k.
 func anOSD(t *testing.T, k *Keeper, id, uuid string) (d Daemon, file string) {
 	t.Helper()
 	d, file = Daemon{"osd", id}, filepath.Join(t.TempDir(), "data")
@@ -148,7 +148,7 @@ func anOSD(t *testing.T, k *Keeper, id, uuid string) (d Daemon, file string) {
 }
 
 func TestAnOSDThatCephHasNotForgottenIsDestroyedNextTime(t *testing.T) {
-	k, f := keeper(t)
+	k, f := newSupervisor(t)
 	d, file := anOSD(t, k, "2", "u2")
 	silent := errors.New("no monitor answers")
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
@@ -172,10 +172,10 @@ func TestAnOSDThatCephHasNotForgottenIsDestroyedNextTime(t *testing.T) {
 	}
 }
 
-// A node that Ceph was told to forget comes back, and the number of its OSD is another node's by now.
+// A node that was removed from Ceph returns, and its OSD's number now belongs to another node.
 func TestAnotherNodesOSDOfTheSameNumberStays(t *testing.T) {
 	for what, osds := range map[string]string{"another one": `{"osd":2,"uuid":"new"}`, "none": `{"osd":1,"uuid":"old"}`} {
-		k, _ := keeper(t)
+		k, _ := newSupervisor(t)
 		_, file := anOSD(t, k, "2", "old")
 		var asked []string
 		k.ask = func(_ context.Context, command ...string) ([]byte, error) {
@@ -196,7 +196,7 @@ func TestAnotherNodesOSDOfTheSameNumberStays(t *testing.T) {
 
 func TestADiskThatHasOtherDataByNowIsNotErased(t *testing.T) {
 	for what, text := range map[string]string{"another OSD": label + "u3\n", "no OSD": "precious", "nothing there": ""} {
-		k, _ := keeper(t)
+		k, _ := newSupervisor(t)
 		d, file := anOSD(t, k, "2", "u2")
 		if err := errors.Join(os.Remove(file), os.WriteFile(file, []byte(text), 0o600)); err != nil {
 			t.Fatal(err)
@@ -221,8 +221,8 @@ func TestADiskThatHasOtherDataByNowIsNotErased(t *testing.T) {
 
 // fakeCeph knows OSDs by their numbers.
 type fakeCeph struct {
-	osds  map[int]string // their ids
-	fails []string       // how commands begin that have no answer
+	osds  map[int]string // their UUIDs
+	fails []string       // prefixes of the commands that time out
 	asked func(command string)
 }
 
@@ -258,10 +258,10 @@ func (f *fakeCeph) ask(ctx context.Context, command ...string) ([]byte, error) {
 	return nil, nil
 }
 
-// programs stand for Ceph's own: an OSD's data begins as it does in Ceph.
+// programs installs fakes of Ceph's programs, which write the same OSD label.
 func programs(t *testing.T, k *Keeper) {
 	t.Helper()
-	if err := give(k.lib); err != nil {
+	if err := chownToCeph(k.lib); err != nil {
 		t.Skip("needs root, and Ceph's user: ", err)
 	}
 	bin := t.TempDir()
@@ -278,12 +278,12 @@ func programs(t *testing.T, k *Keeper) {
 }
 
 func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testing.T) {
-	k, f := keeper(t)
+	k, f := newSupervisor(t)
 	programs(t, k)
 	ctx, cancel := context.WithCancel(t.Context())
 	k.ask = (&fakeCeph{asked: func(command string) {
 		if command == "quorum_status" {
-			cancel() // the others have it in their list by now
+			cancel() // the others already have it in their monitor map
 		}
 	}}).ask
 	if err := k.CreateMon(ctx, Mon{First: true, Address: netip.MustParseAddr("10.0.2.1")}); err == nil || !strings.Contains(err.Error(), "keeps retrying") {
@@ -309,7 +309,7 @@ func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testi
 
 func TestAManagerMakesNoPoolForTheHealthOfDisksUnlessSomebodyWantsIt(t *testing.T) {
 	for dump, want := range map[string]int{`[]`: 1, `[{"section":"mgr","name":"mgr/devicehealth/enable_monitoring","value":"true"}]`: 0} {
-		k, f := keeper(t)
+		k, f := newSupervisor(t)
 		programs(t, k)
 		set := 0
 		k.ask = func(ctx context.Context, command ...string) ([]byte, error) {
@@ -330,7 +330,7 @@ func TestAManagerMakesNoPoolForTheHealthOfDisksUnlessSomebodyWantsIt(t *testing.
 }
 
 func TestAnOSDThatIsInterruptedWhileItComesUpStaysAndIsAwaitedNextTime(t *testing.T) {
-	k, f := keeper(t)
+	k, f := newSupervisor(t)
 	programs(t, k)
 	ctx, cancel := context.WithCancel(t.Context())
 	c := &fakeCeph{osds: map[int]string{0: "another"}, asked: func(command string) {
@@ -352,8 +352,9 @@ func TestAnOSDThatIsInterruptedWhileItComesUpStaysAndIsAwaitedNextTime(t *testin
 }
 
 func TestWhatACrashLeftOfAnOSDIsTakenBackWhenTheNextOneIsMade(t *testing.T) {
-	for broken, fails := range map[string][]string{"": {"auth", "osd purge-new"}, "yes": {"osd purge-new"}} { // Ceph does not answer, so as much is left
-		k, _ := keeper(t)
+	// Ceph does not respond, which leaves the same state as a crash
+	for broken, fails := range map[string][]string{"": {"auth", "osd purge-new"}, "yes": {"osd purge-new"}} {
+		k, _ := newSupervisor(t)
 		programs(t, k)
 		t.Setenv("BROKEN", broken)
 		c := &fakeCeph{osds: map[int]string{}, fails: fails}
@@ -367,14 +368,14 @@ func TestWhatACrashLeftOfAnOSDIsTakenBackWhenTheNextOneIsMade(t *testing.T) {
 		}
 		t.Setenv("BROKEN", "")
 		c.fails = nil
-		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 || len(k.left()) != 0 {
-			t.Errorf("the second time: %v, Ceph knows %v, and %v is left", err, c.osds, k.left())
+		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 || len(k.partial()) != 0 {
+			t.Errorf("the second time: %v, Ceph knows %v, and %v is left", err, c.osds, k.partial())
 		}
 	}
 }
 
 func TestTheDiskOfAnOSDThatCephForgotWithoutAnAnswerIsClearedNextTime(t *testing.T) {
-	k, _ := keeper(t)
+	k, _ := newSupervisor(t)
 	programs(t, k)
 	t.Setenv("BROKEN", "yes")
 	c := &fakeCeph{osds: map[int]string{}}
@@ -390,8 +391,8 @@ func TestTheDiskOfAnOSDThatCephForgotWithoutAnAnswerIsClearedNextTime(t *testing
 		t.Errorf("without an answer: %v, and Ceph knows %v", err, c.osds)
 	}
 	t.Setenv("BROKEN", "")
-	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(k.left()) != 0 {
-		t.Errorf("the second time: %v, and %v is left", err, k.left())
+	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(k.partial()) != 0 {
+		t.Errorf("the second time: %v, and %v is left", err, k.partial())
 	}
 }
 

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// checkBlank refuses a device that holds something: a file system, a table of partitions, a part of a RAID, of LVM, of ZFS, or another OSD.
-// It only reads. Data that begins and ends with no signature that wipefs knows is not seen.
+// checkBlank rejects a device that holds a file system, a partition table, a RAID, LVM or ZFS member, or another OSD.
+// It only reads, and only detects the signatures that wipefs knows.
 func checkBlank(ctx context.Context, device string) error {
 	out, err := sys.Output(ctx, "wipefs", "--noheadings", "--output", "TYPE", device)
 	if err != nil {
@@ -30,14 +30,14 @@ func checkBlank(ctx context.Context, device string) error {
 	return nil
 }
 
-// uuid is an OSD's own, which no other has; "" if its data is not there.
+// uuid returns an OSD's UUID, or "" if its data directory is missing.
 func (k *Keeper) uuid(d Daemon) string {
 	text, _ := os.ReadFile(filepath.Join(d.dir(k.lib), "fsid"))
 	return strings.TrimSpace(string(text))
 }
 
-// clear removes an OSD's file, or with wipe what tells that its device had data. After a boot the device's name may be another disk's: what does not say
-// that it is this OSD's stays, and logf is told.
+// clear removes an OSD's file or, with wipe, the signatures on its device. After a reboot, the device name may belong
+// to another disk, so a device without this OSD's label is left alone and reported to logf.
 func (k *Keeper) clear(ctx context.Context, d Daemon, wipe bool, logf func(string, ...any)) error {
 	path, err := filepath.EvalSymlinks(filepath.Join(d.dir(k.lib), "block"))
 	var info os.FileInfo
@@ -49,7 +49,7 @@ func (k *Keeper) clear(ctx context.Context, d Daemon, wipe bool, logf func(strin
 		return nil
 	}
 	if err == nil {
-		err = holds(path, k.uuid(d))
+		err = checkLabel(path, k.uuid(d))
 	}
 	switch {
 	case err != nil:
@@ -100,7 +100,7 @@ var kernelName = regexp.MustCompile(`^((sd|vd|xvd)[a-z]+\d*|nvme\d+n\d+(p\d+)?)$
 func (k *Keeper) relink(d Daemon) error {
 	link := filepath.Join(d.dir(k.lib), "block")
 	old, _ := os.Readlink(link) // without a link, the daemon reports what is missing
-	if filepath.Dir(old) != k.dev || !kernelName.MatchString(filepath.Base(old)) || holds(old, k.uuid(d)) == nil {
+	if filepath.Dir(old) != k.dev || !kernelName.MatchString(filepath.Base(old)) || checkLabel(old, k.uuid(d)) == nil {
 		return nil
 	}
 	entries, err := os.ReadDir(k.dev)
@@ -109,7 +109,7 @@ func (k *Keeper) relink(d Daemon) error {
 	}
 	var found []string
 	for _, e := range entries {
-		if path := filepath.Join(k.dev, e.Name()); kernelName.MatchString(e.Name()) && holds(path, k.uuid(d)) == nil {
+		if path := filepath.Join(k.dev, e.Name()); kernelName.MatchString(e.Name()) && checkLabel(path, k.uuid(d)) == nil {
 			found = append(found, path)
 		}
 	}
@@ -127,8 +127,8 @@ func (k *Keeper) relink(d Daemon) error {
 // label is what Ceph writes at the beginning of an OSD's device or file, before the OSD's uuid.
 const label = "bluestore block device\n"
 
-// holds refuses what is not the device or the file of the OSD with this uuid.
-func holds(path, uuid string) error {
+// checkLabel returns an error unless path is the device or file of the OSD with this UUID.
+func checkLabel(path, uuid string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func holds(path, uuid string) error {
 		return err
 	}
 	if _, err := f.Seek(0, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) && info.Mode().IsRegular() {
-		return nil // a file to which nothing was ever written: its creation broke off
+		return nil // never written: its creation was interrupted
 	}
 	begin := make([]byte, len(label)+len(uuid))
 	if _, err := io.ReadFull(f, begin); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {

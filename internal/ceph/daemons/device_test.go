@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// device makes a file of 1 MiB that stands for a device, with a swap area on it if that is wanted.
+// device creates a 1 MiB file as a fake device, optionally with a swap signature.
 func device(t *testing.T, swap bool) string {
 	t.Helper()
 	if _, err := exec.LookPath("wipefs"); err != nil {
@@ -81,7 +81,7 @@ func TestLabelCopiesAreErasedAndOtherDataStays(t *testing.T) {
 }
 
 func TestAnOSDFindsItsDiskUnderAnotherName(t *testing.T) {
-	k, f := keeper(t, "osd.0")
+	k, f := newSupervisor(t, "osd.0")
 	k.dev = t.TempDir()
 	d := Daemon{"osd", "0"}
 	link := filepath.Join(d.dir(k.lib), "block")

@@ -11,7 +11,7 @@ func TestAManagerLoadsBcryptOnlyWhenItIsUsed(t *testing.T) {
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("needs Python: ", err)
 	}
-	k, _ := keeper(t, "mgr.n1")
+	k, _ := newSupervisor(t, "mgr.n1")
 	k.Ensure(t.Context())
 	installed := t.TempDir()
 	if err := os.WriteFile(filepath.Join(installed, "bcrypt.py"), []byte("print('loaded')\nsalt = 7\n"), 0o600); err != nil {

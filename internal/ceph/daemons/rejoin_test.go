@@ -35,7 +35,7 @@ func serveOSD(t *testing.T, k *Keeper, name, state string, updated chan<- string
 }
 
 func TestOnlyOwnActiveOSDsThatAreMarkedDownFetchTheMap(t *testing.T) {
-	k, _ := keeper(t, "osd.0", "osd.1", "osd.2", "osd.3", "osd.5")
+	k, _ := newSupervisor(t, "osd.0", "osd.1", "osd.2", "osd.3", "osd.5")
 	t.Chdir(t.TempDir()) // keeps the socket paths short
 	k.sockets = "."
 	updated := make(chan string, 10)

@@ -12,7 +12,7 @@ import (
 )
 
 func TestARestartLeavesAnotherNodesOSDWithTheSameIDAlone(t *testing.T) {
-	k, f := keeper(t)
+	k, f := newSupervisor(t)
 	anOSD(t, k, "2", "removed")
 	anOSD(t, k, "3", "u3")
 	var down []string

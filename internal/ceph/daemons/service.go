@@ -20,7 +20,7 @@ type Hold int
 const (
 	NotHeld    Hold = iota
 	Restarting      // systemd is starting or stopping it
-	Stopped         // by [Keeper.Stop] or `systemctl stop`
+	Stopped         // by [Supervisor.Stop] or `systemctl stop`
 	Crashed         // repeatedly, until it reached systemd's start limit
 )
 
@@ -32,21 +32,21 @@ type service interface {
 	// hold returns why a daemon that is not running must not be started automatically.
 	hold(ctx context.Context, d Daemon) Hold
 	start(ctx context.Context, d Daemon) error
-	// stop ends d and waits for that; one that does not run is no error.
+	// stop stops d and waits for it to exit. It is not an error if d is not running.
 	stop(ctx context.Context, d Daemon) error
 }
 
-// groups is for machines without systemd: each daemon in a cgroup of its own below root.
-type groups struct{ root string }
+// cgroups runs daemons without systemd, each in its own cgroup below root.
+type cgroups struct{ root string }
 
-func (g groups) of(d Daemon) sys.Cgroup { return sys.Cgroup(filepath.Join(g.root, d.Name())) }
+func (g cgroups) of(d Daemon) sys.Cgroup { return sys.Cgroup(filepath.Join(g.root, d.Name())) }
 
-func (g groups) running(_ context.Context, d Daemon) bool {
+func (g cgroups) running(_ context.Context, d Daemon) bool {
 	ok, err := g.of(d).Populated()
 	return ok && err == nil
 }
 
-func (g groups) pid(_ context.Context, d Daemon) int {
+func (g cgroups) pid(_ context.Context, d Daemon) int {
 	pids, err := g.of(d).Procs()
 	if err != nil || len(pids) == 0 {
 		return 0
@@ -54,9 +54,9 @@ func (g groups) pid(_ context.Context, d Daemon) int {
 	return slices.Min(pids)
 }
 
-func (groups) hold(context.Context, Daemon) Hold { return NotHeld }
+func (cgroups) hold(context.Context, Daemon) Hold { return NotHeld }
 
-func (g groups) start(ctx context.Context, d Daemon) error {
+func (g cgroups) start(ctx context.Context, d Daemon) error {
 	if d.Kind == "osd" {
 		if _, err := sys.Output(ctx, "chown", user+":"+user, filepath.Join(d.dir(lib), "block")); err != nil {
 			return err
@@ -65,7 +65,7 @@ func (g groups) start(ctx context.Context, d Daemon) error {
 	if err := makeDirs("/run/ceph", "/var/log/ceph"); err != nil {
 		return err
 	}
-	// A cgroup that was killed may kill again what enters it.
+	// A cgroup that was killed may also kill processes that enter it later.
 	if err := g.of(d).Remove(); err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (g groups) start(ctx context.Context, d Daemon) error {
 		return err
 	}
 	defer out.Close()
-	// The daemon begins when the pipe is closed: by then it is in its cgroup, so that whoever looks there sees that it runs.
+	// The daemon starts when the pipe is closed. By then it is in its cgroup, so running reports it.
 	wait, begin, err := os.Pipe()
 	if err != nil {
 		return err
@@ -94,26 +94,26 @@ func (g groups) start(ctx context.Context, d Daemon) error {
 	if err != nil {
 		return fmt.Errorf("start %s: %w", d.Name(), err)
 	}
-	go func() { _, _ = p.Wait() }() // collects it if it ends before this process; nobody waits for that
+	go func() { _, _ = p.Wait() }() // reaps it if it exits before this process; not waited for
 	if err := g.of(d).Add(p.Pid); err != nil {
-		_ = p.Kill() // nobody may have it outside of its cgroup
+		_ = p.Kill() // it must not run outside its cgroup
 		return fmt.Errorf("start %s: %w", d.Name(), err)
 	}
 	return nil
 }
 
-// ending is how long a daemon may take to end in order.
-const ending = 10 * time.Second
+// stopTimeout is how long a daemon may take to exit cleanly.
+const stopTimeout = 10 * time.Second
 
-func (g groups) stop(ctx context.Context, d Daemon) error {
+func (g cgroups) stop(ctx context.Context, d Daemon) error {
 	pids, err := g.of(d).Procs()
 	if err != nil {
-		return nil // there is no such cgroup: it does not run
+		return nil // no cgroup, so it is not running
 	}
 	for _, pid := range pids {
-		_ = syscall.Kill(pid, syscall.SIGTERM) // it may have ended
+		_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 	}
-	soon, cancel := context.WithTimeout(ctx, ending)
+	soon, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	if g.of(d).WaitEmpty(soon) != nil {
 		if err := g.of(d).Kill(); err != nil {
@@ -126,7 +126,7 @@ func (g groups) stop(ctx context.Context, d Daemon) error {
 	return g.of(d).Remove()
 }
 
-// run is the command of a daemon that stays in the foreground, as Ceph's own units have it.
+// run returns the command that runs the daemon in the foreground, as in Ceph's own units.
 func (d Daemon) run() []string {
 	return strings.Fields(fmt.Sprintf("ceph-%s -f --id %s --setuser %s --setgroup %s", d.Kind, d.ID, user, user))
 }

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Whoever looks after the daemons would start a second one otherwise.
+// Otherwise the supervisor would start a second one.
 func TestADaemonRunsAsSoonAsItWasStarted(t *testing.T) {
 	root, err := sys.Cgroup2Root()
 	if err != nil {
@@ -25,7 +25,7 @@ func TestADaemonRunsAsSoonAsItWasStarted(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))
-	g, d := groups{dir}, Daemon{"mgr", "test"}
+	g, d := cgroups{dir}, Daemon{"mgr", "test"}
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()

@@ -50,7 +50,7 @@ func TestSystemdDecidesWhichDaemonsStayDown(t *testing.T) {
 				log, _ := os.ReadFile(filepath.Join(units, "log")) // missing until the first command
 				return strings.Contains(string(log), command+" ceph-osd@0.service")
 			}
-			k, _ := keeper(t, "osd.0")
+			k, _ := newSupervisor(t, "osd.0")
 			k.service = systemd{units}
 			k.Ensure(t.Context())
 			s := k.States(t.Context())[0]

@@ -19,18 +19,20 @@ import (
 )
 
 const (
-	// PartPrefix starts the name of an image that is being made.
+	// PartPrefix starts the name of an incomplete image.
 	PartPrefix = ".sauh-part-"
-	// PartAge is when such a file is the rest of a node that died: making one writes all the time.
+	// PartAge is the age at which an unmodified part file counts as left by a dead node. Its creator writes
+	// continuously.
 	PartAge = time.Hour
 	// abandonedAge is when a listing deletes such a file. A copy writes nothing while it reads zeroes, perhaps for hours.
 	abandonedAge = 24 * time.Hour
-	// sizeUnit is what sizes are rounded up to: QEMU refuses a raw image that is no multiple of what O_DIRECT wants, which is a page at most.
+	// sizeUnit is the unit to which sizes are rounded up. QEMU rejects a raw image whose size is not a multiple of the
+	// O_DIRECT alignment, which is at most a page.
 	sizeUnit = 4 * units.KiB
 )
 
-// Allocate makes an empty volume. Unless it is preallocated, it may be larger than the free space.
-// Errors: see storage.Driver.
+// Allocate creates an empty volume. Unless it is preallocated, it may be larger than the free space. Errors: see
+// storage.Driver.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	a, err := d.layout.ToAllocate(a)
 	if err != nil {
@@ -70,7 +72,7 @@ func (d *Driver) makeCopy(ctx context.Context, a storage.Allocation, src storage
 	return d.make(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })
 }
 
-// make lets fill make the image under a passing name and then gives it its own.
+// make calls fill to create the image under a temporary name, and then publishes it.
 func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part string) error) (v storage.Volume, err error) {
 	dir := filepath.Join(d.layout.images(), a.VMID.String())
 	part, err := makePart(dir)
@@ -100,9 +102,9 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part 
 	return v, nil
 }
 
-// makePart makes the file in which an image comes to be.
+// makePart creates the temporary file for a new image.
 func makePart(dir string) (path string, err error) {
-	// Whoever deletes the guest's last volume removes the directory, perhaps just now.
+	// A concurrent deletion of the guest's last volume can remove the directory.
 	for range 10 {
 		if err = os.MkdirAll(dir, 0o755); err != nil {
 			return "", err
@@ -119,8 +121,8 @@ func makePart(dir string) (path string, err error) {
 	return "", err
 }
 
-// publish gives the finished image its name. A link fails if the name is taken, on every node
-// and file system alike, which a rename does not.
+// publish gives the finished image its name. Unlike a rename, a link fails if the name is taken, on every node and file
+// system.
 func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part string) (string, error) {
 	if ctx.Err() != nil {
 		return "", d.unavailable(ctx.Err())
@@ -135,7 +137,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 	}
 	for n := range storage.MaxDisks {
 		disk := fmt.Sprintf("disk-%d", n)
-		if !free(dir, a.VMID.String(), disk) || d.cfg.Reserved.Has(a.VMID, n) {
+		if !diskNameFree(dir, a.VMID.String(), disk) || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
 		path := filepath.Join(dir, fmt.Sprintf("vm-%s-%s.%s", a.VMID, disk, a.Format))
@@ -151,7 +153,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
-// linkNew gives an image a name that nothing has. What is still said of a replica of that name whose image is gone does not concern it.
+// linkNew links an image under an unused name. It first removes the state files of a deleted replica with that name.
 func linkNew(part, path string) error {
 	if !exists(path) {
 		if err := removeMarks(path); err != nil {
@@ -166,7 +168,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// removeOldParts clears up after nodes that died while they made a volume.
+// removeOldParts removes the part files of nodes that died while creating a volume.
 func removeOldParts(dir string) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -205,7 +207,7 @@ func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
 	})
 }
 
-// translate turns an error of the file system into one of the storage's; nil stays nil.
+// translate converts a file system error to a storage error; nil stays nil.
 func (d *Driver) translate(what string, err error) error {
 	switch {
 	case err == nil:
@@ -250,12 +252,12 @@ func (d *Driver) copyImage(ctx context.Context, part string, a storage.Allocatio
 	return d.resizeImage(ctx, part, a.Format, a.Size)
 }
 
-// qemuImg runs qemu-img for its effect.
+// qemuImg runs qemu-img and discards its output.
 func (d *Driver) qemuImg(ctx context.Context, args ...string) error {
 	return d.imgError(ctx, args[0], storage.QemuImg(ctx, nil, args...))
 }
 
-// imgError says what an error of a command of qemu-img means for the storage; nil stays nil.
+// imgError converts a qemu-img error to a storage error; nil stays nil.
 func (d *Driver) imgError(ctx context.Context, command string, err error) error {
 	switch {
 	case err == nil:
@@ -266,7 +268,7 @@ func (d *Driver) imgError(ctx context.Context, command string, err error) error 
 	return d.layout.ImgError(command, err)
 }
 
-// syncFile makes a file's or directory's content survive a loss of power.
+// syncFile makes the content of a file or directory durable.
 func syncFile(path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Resize implements storage.Resizer. QEMU enlarges the file of an image that it has open by itself.
+// Resize implements storage.Resizer. QEMU itself enlarges an image that it has open.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool) error {
 	path, v, size, err := d.layout.ToResize(volid, size)
 	if err != nil {
@@ -32,7 +32,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		if err := d.fits(d.need(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open || size == v.Size {
 			return err
 		}
-		if err := d.sound(volid, path, v.Format); err != nil {
+		if err := d.checkChain(volid, path, v.Format); err != nil {
 			return err
 		}
 		return d.resizeImage(ctx, path, v.Format, size)
@@ -47,7 +47,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 	}
 	return within(ctx, d, "MakeBase", func() (storage.Volume, error) {
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) && exists(to) {
-			return v, d.volumeError(v.ID, d.measure(to, &v)) // done before
+			return v, d.volumeError(v.ID, d.measure(to, &v)) // already converted
 		}
 		snaps, err := d.snapshotsOf(ctx, volid, path, v.Format)
 		if err := cmp.Or(err, CheckNoSnapshots(volid, snaps)); err != nil {
@@ -58,7 +58,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 			return v, err
 		}
 		defer f.Close()
-		// A link fails if the name is taken, which a rename does not. An earlier try may have made it.
+		// Unlike a rename, a link fails if the name is taken. An earlier attempt may have created the link.
 		if err := os.Link(path, to); path != to && err != nil && !sameFile(path, to) {
 			return v, d.volumeError(volid, err)
 		}
@@ -95,21 +95,21 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		if err := d.measure(base, &v); err != nil {
 			return v, d.volumeError(volid, err)
 		}
-		if err := d.sound(volid, base, v.Format); err != nil {
+		if err := d.checkChain(volid, base, v.Format); err != nil {
 			return v, err
 		}
 		if err := CheckRoom(volid, v.Size, a.Size); err != nil {
 			return v, err
 		}
 		return d.make(ctx, a, func(part string) error {
-			above := filepath.Join("..", filepath.Base(filepath.Dir(base)), filepath.Base(base))
+			backing := filepath.Join("..", filepath.Base(filepath.Dir(base)), filepath.Base(base))
 			size := max(a.Size, v.Size)
-			return d.qemuImg(ctx, ImgArgs("create", a.Format, part, size, "-F", string(v.Format), "-b", above)...)
+			return d.qemuImg(ctx, ImgArgs("create", a.Format, part, size, "-F", string(v.Format), "-b", backing)...)
 		})
 	})
 }
 
-// holdBase keeps a base from being deleted while a clone of it is made.
+// holdBase prevents the deletion of a base while it is cloned.
 func (d *Driver) holdBase(ctx context.Context, volid, path string) (release func(), err error) {
 	f, err := os.OpenFile(path, os.O_RDWR|syscall.O_NOFOLLOW, 0)
 	if err != nil {
@@ -129,8 +129,8 @@ func (d *Driver) holdBase(ctx context.Context, volid, path string) (release func
 	}
 }
 
-// unused refuses to delete a base that has clones; the caller has its locks.
-func (d *Driver) unused(ctx context.Context, volid, path string) error {
+// checkNoClones returns ErrInUse for a base that has clones. The caller holds the base's locks.
+func (d *Driver) checkNoClones(ctx context.Context, volid, path string) error {
 	if !storage.IsBase(volid) {
 		return nil
 	}
@@ -138,8 +138,8 @@ func (d *Driver) unused(ctx context.Context, volid, path string) error {
 	if err != nil {
 		return d.unavailable(err)
 	}
-	// What is before it is "..", or "nfs://server/export/images" in a clone by a node that does not mount the storage.
-	above := "/" + filepath.Base(filepath.Dir(path)) + "/" + filepath.Base(path)
+	// The prefix is "..", or "nfs://server/export/images" in a clone created by a node that does not mount the storage.
+	backing := "/" + filepath.Base(filepath.Dir(path)) + "/" + filepath.Base(path)
 	for _, g := range guests {
 		files, err := entries(filepath.Join(d.layout.images(), g.Name()))
 		if err != nil {
@@ -149,7 +149,8 @@ func (d *Driver) unused(ctx context.Context, volid, path string) error {
 			if ctx.Err() != nil {
 				return d.unavailable(ctx.Err())
 			}
-			if h, _ := headerOf(filepath.Join(d.layout.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing, above) { // one that cannot be read needs no base
+			// an unreadable image needs no base
+			if h, _ := headerOf(filepath.Join(d.layout.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing, backing) {
 				return model.Errorf(storage.ErrInUse, "volume %s is the base of %s/%s: delete its linked clones first", volid, g.Name(), f.Name())
 			}
 		}
@@ -178,7 +179,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 		}
 		src.Size, src.Used = v.Size, v.Used
 		var err error
-		src.Files, err = d.lineage(volid, path, v.Format)
+		src.Files, err = d.backingChain(volid, path, v.Format)
 		src.Chain = src.Files
 		return src, err
 	})

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// What a full sync compares its disk with.
+// This file provides the data that a full sync compares its disk with.
 
 // Digests implements storage.Stager.
 func (d *Driver) Digests(ctx context.Context, volid, base string, ranges []storage.Range) ([]byte, error) {
@@ -30,7 +30,7 @@ func (d *Driver) Digests(ctx context.Context, volid, base string, ranges []stora
 		left -= r.Length
 	}
 	return within(ctx, d, stream, func() ([]byte, error) {
-		r, err := look(path)
+		r, err := readReplica(path)
 		switch {
 		case err != nil:
 			return nil, d.volumeError(volid, err)
@@ -83,7 +83,7 @@ func (d *Driver) Seed(ctx context.Context, volid, from string) error {
 	}
 	defer release()
 	return d.change(ctx, stream, func() error {
-		if r, err := look(path); err != nil || r.there || r.partial.file != "" {
+		if r, err := readReplica(path); err != nil || r.exists || r.partial.file != "" {
 			return d.volumeError(volid, err)
 		}
 		dir := filepath.Dir(path)
@@ -108,7 +108,7 @@ func (d *Driver) Seed(ctx context.Context, volid, from string) error {
 		if err := syncFile(part); err != nil {
 			return d.translate("create replica", err)
 		}
-		p := partial{file: part, base: nothing, mark: nothing}
+		p := partial{file: part, base: noMark, mark: noMark}
 		return d.translate("create replica", p.save(path))
 	})
 }

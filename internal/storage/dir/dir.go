@@ -1,14 +1,18 @@
-// Package dir keeps guests' disks as files in a directory: raw (sparse) and
-// qcow2, laid out as Proxmox VE does, <path>/images/<vmid>/vm-<vmid>-disk-<n>.<format>.
+// Package dir stores guests' disks as raw (sparse) or qcow2 files in a directory, with Proxmox VE's layout:
+// <path>/images/<vmid>/vm-<vmid>-disk-<n>.<format>.
 //
-// It does not mount anything and does not decide who may write an image: the
-// image locks of QEMU, which it respects, are a second line of defence behind the lease.
+// It does not mount anything and does not decide which node may write an image. It respects QEMU's image locks, which
+// are a second line of defence behind the lease.
 //
-// Invariants: a volume has its final name only when it is complete, so nobody
-// sees half of one and two nodes that allocate at once in a shared directory get
-// different volumes; an operation that fails has left nothing; no name leads out
-// of the directory; no volume is created below the mount point of a file system that
-// is not mounted. Start reading with [New] and [Driver.Allocate].
+// Invariants:
+//
+//   - A volume gets its final name only when it is complete, so partial volumes are never visible, and concurrent
+//     allocations by two nodes in a shared directory get different volumes.
+//   - A failed operation leaves nothing behind.
+//   - No volume name escapes the directory.
+//   - No volume is created below the mount point of an unmounted file system.
+//
+// Start reading with [New] and [Driver.Allocate].
 package dir
 
 import (
@@ -27,20 +31,20 @@ import (
 
 // Config is one directory storage, as storage.cfg describes it.
 type Config struct {
-	Name string // the storage's id
+	Name string // the storage's ID
 	Path string // absolute
-	// Shared: every node sees this directory with the same files.
+	// Shared means that every node sees the same files in this directory.
 	Shared bool
-	// LateWrites: see storage.Features.
+	// LateWrites is described in storage.Features.
 	LateWrites bool
-	// Content lists what may be kept here, "images" among it for disks. nil allows images.
+	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
-	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
 	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
 	Reserved storage.ReservedDisks
 	// Mountpoint, if it is not empty, must be a mount point for the storage to be available. It is Proxmox VE's option
-	// is_mountpoint: "yes" stands for Path itself. It replaces the checks of KnownMount and Fstab.
+	// is_mountpoint: "yes" means Path itself. It replaces the checks of KnownMount and Fstab.
 	Mountpoint string
 	// KnownMount is what [Driver.MarkMount] has returned on any node, or "". The storage is unavailable if the directory
 	// is neither on that mount nor has its marker.
@@ -55,15 +59,15 @@ type Config struct {
 	RootPeers []string
 	// Fstab is the node's fstab file, or "". The storage is unavailable while its entry there is not mounted.
 	Fstab string
-	// Waits, if there are any, keep a directory that hangs from being asked again and again.
+	// BlockedCalls, if set, prevents repeated calls to a hung directory.
 	Waits *storage.Waits
 	// Create says which missing directories are created.
 	Create Creation
 	Options
 }
 
-// Driver implements storage.Driver. It has no state but its Config, and is safe
-// for concurrent use, also with drivers of other nodes on the same directory.
+// Driver implements storage.Driver. Its only state is its Config. It is safe for concurrent use, also with drivers of
+// other nodes on the same directory.
 type Driver struct {
 	cfg    Config
 	layout Layout
@@ -81,8 +85,7 @@ var (
 	_ storage.Probed      = (*Driver)(nil)
 )
 
-// New checks the configuration. It does not touch the directory: a storage that
-// is not there now may be there later.
+// New validates the configuration. It does not access the directory, which may become available later.
 func New(cfg Config) (*Driver, error) {
 	if err := storage.CheckID(cfg.Name); err != nil {
 		return nil, err
@@ -102,13 +105,13 @@ func New(cfg Config) (*Driver, error) {
 	return &Driver{cfg, Layout{cfg}}, nil
 }
 
-// Features tells what the configuration declares.
+// Features implements storage.Driver.
 func (d *Driver) Features() storage.Features {
 	return storage.Features{Shared: d.cfg.Shared, LateWrites: d.cfg.LateWrites}
 }
 
-// Pill returns <path>/.sauh/fence/<node>, "" if the storage is not shared. The
-// directory is made by whoever writes the file first. node is a node's name or longer, of the same letters.
+// FenceMarkerPath returns <path>/.sauh/fence/<node>, or "" if the storage is not shared. The first writer creates the
+// directory. node may be longer than a node name, but has the same character set.
 func (d *Driver) Pill(node string) string {
 	if !d.cfg.Shared || node == "" || strings.Trim(node, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
 		return ""
@@ -127,10 +130,10 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 	})
 }
 
-// stream is the kind of what may wait for somebody who sends or takes data, and not for the storage: it says nothing of that.
+// stream is the kind of operation that may block on a stream's peer. Its blocking does not show that the storage hangs.
 const stream = ""
 
-// within is storage.WithinOne after the storage has been seen to be there; kind is the name of the method, or stream.
+// within checks that the storage is available and runs f under storage.WithinOne. kind is the method's name, or stream.
 func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, error)) (T, error) {
 	waits := d.cfg.Waits
 	if kind == stream {
@@ -143,7 +146,7 @@ func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, err
 	})
 }
 
-// check reports whether the directory is there.
+// check returns an error unless the directory is available.
 func (d *Driver) check() error {
 	if err := d.checkMounted(); err != nil {
 		return err
@@ -165,17 +168,17 @@ func (d *Driver) unavailable(err error) error {
 	return storage.Away("storage %s is not available: %v", d.cfg.Name, err)
 }
 
-// File returns the image's path and format, after a look at which other files it names.
+// File returns the image's path and format, after checking which other files the image refers to.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
 	path, v, err := d.layout.Opened(volid)
 	if err != nil {
 		return "", "", err
 	}
 	_, err = within(ctx, d, "File", func() (struct{}, error) {
-		if r, err := look(path); err == nil && r.there && r.isReplica() {
+		if r, err := readReplica(path); err == nil && r.exists && r.isReplica() {
 			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is a replica of a disk on another node: run `sauh vm failover` to fail over its guest to this node", volid)
 		}
-		return struct{}{}, d.sound(volid, path, v.Format)
+		return struct{}{}, d.checkChain(volid, path, v.Format)
 	})
 	if err != nil {
 		return "", "", err
@@ -196,8 +199,7 @@ func (d *Driver) volumeError(volid string, err error) error {
 	return model.Errorf(storage.ErrUnavailable, "volume %s: %v", volid, err)
 }
 
-// Delete removes a volume. The image's lock is held while it goes, so a QEMU
-// cannot open it in between.
+// Delete removes a volume. It holds the image lock, so QEMU cannot open the image meanwhile.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
 	path, v, err := d.layout.Place(volid)
 	if err != nil {
@@ -206,7 +208,7 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 	return d.change(ctx, "Delete", func() error { return d.remove(ctx, volid, path, v.Content) })
 }
 
-// CheckUnused takes the image's lock for a moment, and looks for clones of a base.
+// CheckUnused briefly takes the image lock, and looks for clones of a base.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	path, _, err := d.layout.Place(volid)
 	if err != nil {
@@ -221,7 +223,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	})
 }
 
-// lock opens an image so that no QEMU can, until the file is closed.
+// lock opens an image and locks out QEMU until the file is closed.
 func (d *Driver) lock(volid, path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|syscall.O_NOFOLLOW, 0)
 	if err != nil {
@@ -245,7 +247,7 @@ func (d *Driver) lockUnused(ctx context.Context, volid, path string) (*os.File, 
 	if err != nil && !errors.Is(err, storage.ErrInUse) {
 		return nil, err
 	}
-	if cloned := d.unused(ctx, volid, path); cloned != nil {
+	if cloned := d.checkNoClones(ctx, volid, path); cloned != nil {
 		if f != nil {
 			f.Close()
 		}
@@ -263,7 +265,7 @@ func (d *Driver) remove(ctx context.Context, volid, path, content string) error 
 	if ctx.Err() != nil {
 		return d.unavailable(ctx.Err())
 	}
-	if content == storage.Images { // people may give an image of a CD the name of a snapshot
+	if content == storage.Images { // an uploaded ISO image may be named like a snapshot
 		if err := removeSnapshots(path); err != nil {
 			return d.volumeError(volid, err)
 		}
@@ -274,8 +276,7 @@ func (d *Driver) remove(ctx context.Context, volid, path, content string) error 
 	if content != storage.Images {
 		return nil
 	}
-	// The guest's directory goes with its last volume; while it holds others the
-	// kernel refuses, and that is right.
+	// Remove the guest's directory with its last volume. ENOTEMPTY means that it has others.
 	if err := os.Remove(filepath.Dir(path)); err != nil && !errors.Is(err, syscall.ENOTEMPTY) && !errors.Is(err, fs.ErrNotExist) {
 		return d.volumeError(volid, err)
 	}

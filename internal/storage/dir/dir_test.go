@@ -30,7 +30,7 @@ func open(t *testing.T, cfg dir.Config) *dir.Driver {
 	return d
 }
 
-// tmpfs mounts a file system in memory for the length of the test.
+// tmpfs mounts a tmpfs for the duration of the test.
 func tmpfs(t *testing.T, size string) string {
 	t.Helper()
 	if !testutil.Privileged() {

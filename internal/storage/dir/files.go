@@ -13,30 +13,30 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// newFileName is that of a file that somebody brings. What lies there already may be called otherwise, but not begin with a dot.
+// newFileName matches valid names for uploads. Existing files may have any name that does not start with a dot.
 var newFileName = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9._+-]*$`)
 
-// longestName leaves room for what is put before a name; file systems take 255 bytes.
+// longestName leaves space for a prefix; file systems allow 255 bytes.
 const longestName = 250
 
-// CheckFile implements storage.Keeper.
+// CheckFile implements storage.FileStore.
 func (d *Driver) CheckFile(ctx context.Context, f storage.File) error {
 	path, v, err := d.layout.NewFile(f)
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "CheckFile", func() error { return d.takes(f, path, v.ID) })
+	return d.change(ctx, "CheckFile", func() error { return d.checkTarget(f, path, v.ID) })
 }
 
-// NewFile says where a file will be.
+// NewFile validates an upload and returns its path and volume.
 func (l Layout) NewFile(f storage.File) (path string, v storage.Volume, err error) {
-	endings := ".iso or .img"
+	extensions := ".iso or .img"
 	switch f.Content {
 	case storage.ISO:
 	case storage.Import:
-		endings = ".qcow2, .raw, .vmdk, .vdi, .vhd, .vhdx, .ova or .ovf"
+		extensions = ".qcow2, .raw, .vmdk, .vdi, .vhd, .vhdx, .ova or .ovf"
 	case storage.Template:
-		endings = ".tar, .tar.gz, .tgz, .tar.xz or .tar.zst"
+		extensions = ".tar, .tar.gz, .tgz, .tar.xz or .tar.zst"
 	default:
 		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso, import or vztmpl", f.Content, l.cfg.Name)
 	}
@@ -45,13 +45,13 @@ func (l Layout) NewFile(f storage.File) (path string, v storage.Volume, err erro
 	}
 	path, v, err = l.Place(l.cfg.Name + ":" + f.Content + "/" + f.Name)
 	if err != nil || v.Content != f.Content || !newFileName.MatchString(f.Name) || len(f.Name) > longestName {
-		return "", v, model.Invalidf("filename", "%q is not a valid file name for content type %s: use at most 250 letters, digits, '.', '_', '+' and '-', ending in %s", f.Name, f.Content, endings)
+		return "", v, model.Invalidf("filename", "%q is not a valid file name for content type %s: use at most 250 letters, digits, '.', '_', '+' and '-', ending in %s", f.Name, f.Content, extensions)
 	}
 	return path, v, nil
 }
 
-// takes refuses a file whose name is taken or that does not fit.
-func (d *Driver) takes(f storage.File, path, volid string) error {
+// checkTarget rejects a file whose name is taken or that does not fit.
+func (d *Driver) checkTarget(f storage.File, path, volid string) error {
 	if info, err := os.Lstat(path); err == nil && (!f.Replace || info.IsDir()) {
 		return FileExists(volid)
 	}
@@ -63,7 +63,7 @@ func FileExists(volid string) error {
 	return model.Errorf(storage.ErrExists, "%s already exists: delete it first, or choose another file name", volid)
 }
 
-// FileToImport implements storage.Keeper.
+// FileToImport implements storage.FileStore.
 func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error) {
 	path, v, err := d.layout.Place(volid)
 	if err != nil {
@@ -81,14 +81,14 @@ func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error)
 	})
 }
 
-// ReceiveFile implements storage.Keeper.
+// ReceiveFile implements storage.FileStore.
 func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
 	path, v, err := d.layout.NewFile(f)
 	if err != nil {
 		return v, err
 	}
 	return within(ctx, d, stream, func() (storage.Volume, error) {
-		if err := d.takes(f, path, v.ID); err != nil {
+		if err := d.checkTarget(f, path, v.ID); err != nil {
 			return v, err
 		}
 		dir := filepath.Dir(path)
@@ -120,7 +120,7 @@ func (d *Driver) nameFile(f storage.File, part, path, volid string) error {
 	return d.translate("create "+volid, err)
 }
 
-// fill writes all that r gives, to the disk itself.
+// fill copies r to the part file and syncs it.
 func (d *Driver) fill(ctx context.Context, part, volid string, r io.Reader) error {
 	f, err := os.OpenFile(part, os.O_WRONLY, 0)
 	if err != nil {
@@ -136,7 +136,7 @@ func (d *Driver) fill(ctx context.Context, part, volid string, r io.Reader) erro
 	return d.translate("create "+volid, errors.Join(err, f.Chmod(0o644), f.Sync()))
 }
 
-// source keeps the error of a reader apart from those of the file that it is copied to, and ends with ctx.
+// source records a reader's error, to distinguish it from errors of the destination, and fails when ctx ends.
 type source struct {
 	ctx context.Context //nolint:containedctx // io.Reader has no place for it
 	r   io.Reader

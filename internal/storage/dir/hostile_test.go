@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Whatever somebody calls a volume or a file, it lies where volumes of its kind lie, and is the guest's that its name says.
+// Whatever its name, a volume or file is in the directory for its content type and belongs to the guest in its name.
 func FuzzNames(f *testing.F) {
 	for _, name := range []string{
 		"100/vm-100-disk-0.qcow2", "100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2", "iso/debian.iso", "iso/../../images/100/vm-100-disk-0.iso", "import/a.ova", "iso/..%2fa.iso",

@@ -8,12 +8,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Layout has the rules of file volumes: where the files are, what they are called, and which requests are refused. It
-// touches no file, so that a driver that reaches the files in another way can share it. Locking and publication are
-// the driver's.
+// Layout holds the rules for file volumes: paths, names and request validation. It accesses no files, so a driver that
+// reaches the files in another way can share it. The driver is responsible for locking and publishing.
 type Layout struct{ cfg Config }
 
-// NewLayout checks the configuration as New does; Config.Path is what all paths begin with.
+// NewLayout validates the configuration as New does. All paths start with Config.Path.
 func NewLayout(cfg Config) (Layout, error) {
 	d, err := New(cfg)
 	if err != nil {
@@ -22,7 +21,7 @@ func NewLayout(cfg Config) (Layout, error) {
 	return d.layout, nil
 }
 
-// Disk is Place for what only a guest's own disk can do.
+// Disk is Parse for operations that apply only to guest disks.
 func (l Layout) Disk(volid string) (string, storage.Volume, error) {
 	path, v, err := l.Place(volid)
 	if err == nil && v.Content != storage.Images {
@@ -31,7 +30,8 @@ func (l Layout) Disk(volid string) (string, storage.Volume, error) {
 	return path, v, err
 }
 
-// Opened is Place for what QEMU or qemu-img is to open as it is. Images to be imported are not: whoever brought one may have written anything into its header.
+// Openable is Parse for volumes that QEMU or qemu-img may open directly. That excludes import images, whose headers are
+// untrusted.
 func (l Layout) Opened(volid string) (string, storage.Volume, error) {
 	path, v, err := l.Place(volid)
 	if err == nil && v.Content == storage.Import {

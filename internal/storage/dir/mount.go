@@ -181,7 +181,7 @@ func fstabMountPoints(file string) (points []string) {
 	return points
 }
 
-// Scheme begins the places that [Probe] takes.
+// Scheme is the prefix of the places that [Probe] accepts.
 const Scheme = "dir:"
 
 // Place implements storage.Probed.
@@ -207,7 +207,7 @@ func Probe(place string, try func(dir string) error) error {
 	if err != nil {
 		return err
 	}
-	if err := d.check(); isStranded(err) { // a loss would make HA stop the guests that run from it
+	if err := d.check(); isStranded(err) { // a failed probe would make HA stop the guests that run from it
 		return model.Errorf(health.ErrUntried, "%v", err)
 	} else if err != nil {
 		return err

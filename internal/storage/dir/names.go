@@ -14,33 +14,35 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// The names of volumes behind "<storage>:", as Proxmox VE has them, and where their files are:
+// Volume names after "<storage>:", as in Proxmox VE, and their files:
 //
-//	100/vm-100-disk-0.qcow2                            images/100/vm-100-disk-0.qcow2
-//	100/base-100-disk-0.raw                            images/100/base-100-disk-0.raw
-//	100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2    images/101/vm-101-disk-0.qcow2, whose header names ../100/base-100-disk-0.raw
-//	iso/debian.iso                                     template/iso/debian.iso
-//	import/appliance.vmdk                              import/appliance.vmdk
-//	vztmpl/debian.tar.zst                              template/cache/debian.tar.zst
+//	100/vm-100-disk-0.qcow2  images/100/vm-100-disk-0.qcow2
+//	100/base-100-disk-0.raw  images/100/base-100-disk-0.raw
+//	iso/debian.iso           template/iso/debian.iso
+//	import/appliance.vmdk    import/appliance.vmdk
+//	vztmpl/debian.tar.zst    template/cache/debian.tar.zst
+//
+// The linked clone 100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2 is the file images/101/vm-101-disk-0.qcow2, whose
+// header names ../100/base-100-disk-0.raw.
 var (
 	fileName = regexp.MustCompile(`^(?:vm|base)-([1-9][0-9]{2,8})-[a-zA-Z0-9][a-zA-Z0-9._-]{0,99}\.(raw|qcow2)$`)
 	isoName  = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(?i:iso|img)$`)
-	// importName is that of an image or an appliance to be imported.
+	// importName matches the name of an import image or an appliance.
 	importName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.((?i)qcow2|raw|vmdk|vdi|vhdx?|ova|ovf)$`)
-	// templateName is that of a container template, if storage.TemplateFormat knows its extension.
+	// templateName matches the name of a container template, provided that storage.TemplateFormat knows its extension.
 	templateName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,254}$`)
 )
 
-// isoPrefix begins the name of an image of a CD, importPrefix that of an image to be imported.
+// The prefixes of the volume names of ISO images and import images.
 const (
 	isoPrefix    = storage.ISO + "/"
 	importPrefix = storage.Import + "/"
 )
 
-// images is the directory with one directory a guest.
+// images returns the directory that has a subdirectory for each guest.
 func (l Layout) images() string { return filepath.Join(l.cfg.Path, "images") }
 
-// Place takes a volume id apart: the file's path, and what the id itself says of the volume. model.ErrInvalid.
+// Parse returns the path of a volume, and the Volume fields that its ID determines. Errors: model.ErrInvalid.
 func (l Layout) Place(volid string) (path string, v storage.Volume, err error) {
 	name, ok := strings.CutPrefix(volid, l.cfg.Name+":")
 	if !ok {
@@ -78,8 +80,8 @@ func (l Layout) Place(volid string) (path string, v storage.Volume, err error) {
 	return "", v, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:100/vm-100-disk-0.raw", volid, l.cfg.Name)
 }
 
-// List returns the volumes in the order of guest and name, then ISO images, import images and templates. Files that are
-// no volumes are passed over. A qcow2 file whose header is broken is listed with size 0.
+// List returns the disks sorted by guest and name, then ISO images, import images and templates. It skips files that
+// are not volumes. A qcow2 file with a corrupt header is listed with size 0.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	return within(ctx, d, "List", func() ([]storage.Volume, error) {
 		guests, err := entries(d.layout.images())
@@ -108,7 +110,7 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	})
 }
 
-// entries is os.ReadDir for which a directory that is not there (any more) is empty.
+// entries is os.ReadDir, but treats a missing directory as empty.
 func entries(dir string) ([]fs.DirEntry, error) {
 	list, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -117,7 +119,7 @@ func entries(dir string) ([]fs.DirEntry, error) {
 	return list, err
 }
 
-// listIn lists the volumes in one directory; prefix is what their names begin with.
+// listIn lists the volumes in one directory, whose names start with prefix.
 func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volume, error) {
 	files, err := entries(dir)
 	if err != nil {
@@ -144,7 +146,8 @@ func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volu
 	return volumes, nil
 }
 
-// measure fills in what an image's file says: its sizes, when it last changed and, for a clone, its base, which is part of the id.
+// measure fills in v from the image's file: its sizes, its modification time and, for a clone, its base, which is part
+// of the ID.
 func (d *Driver) measure(path string, v *storage.Volume) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -157,7 +160,7 @@ func (d *Driver) measure(path string, v *storage.Volume) error {
 	}
 	v.Size, v.Changed = info.Size(), info.ModTime().Unix()
 	if v.Format == storage.QCOW2 && v.Content == storage.Images {
-		h, _ := storage.ReadHeader(f) // a broken one has size 0
+		h, _ := storage.ReadHeader(f) // a corrupt image has size 0
 		v.Size = h.Size
 		if _, base, ok := d.layout.Base(h); ok && v.Parent == "" {
 			v.Parent = base.ID
@@ -170,8 +173,8 @@ func (d *Driver) measure(path string, v *storage.Volume) error {
 	return nil
 }
 
-// free says whether a guest's directory has room for a disk of that number, whatever its format, base or not.
-func free(dir, id, disk string) bool {
+// diskNameFree reports whether a guest's directory has no volume or base with that disk number, in any format.
+func diskNameFree(dir, id, disk string) bool {
 	for _, kind := range []string{"vm-", "base-"} {
 		for _, f := range []storage.Format{storage.Raw, storage.QCOW2} {
 			if exists(filepath.Join(dir, kind+id+"-"+disk+"."+string(f))) {

@@ -50,7 +50,7 @@ func (l Layout) ContentDir(content string) string {
 	return filepath.Join(l.cfg.Path, dir)
 }
 
-// firstUse carries out Config.Create. It leaves a missing directory for the caller to report.
+// firstUse applies Config.Create. It leaves a missing directory for the caller to report.
 func (d *Driver) firstUse() error {
 	c := d.cfg.Create
 	if c.Record == "" || exists(c.Record) {

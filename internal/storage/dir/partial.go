@@ -32,7 +32,7 @@ const reserve = 256 << 20
 // partial is an unfinished step; see storage.Partial.
 type partial struct {
 	file   string // "" if there is none
-	base   string // nothing for a new image
+	base   string // noMark for a new image
 	mark   string
 	offset int64
 	length int64 // how much of a log is valid
@@ -49,7 +49,7 @@ func parsePartial(dir, name string) (p partial, image string, ok bool) {
 	return p, m[5], true
 }
 
-func (p partial) isLog() bool { return p.base != nothing }
+func (p partial) isLog() bool { return p.base != noMark }
 
 // save records the checkpoint.
 func (p *partial) save(image string) error {
@@ -110,8 +110,8 @@ func (d *Driver) Staging(ctx context.Context, volid string) (storage.Staging, er
 		return storage.Staging{}, err
 	}
 	return within(ctx, d, "Staging", func() (storage.Staging, error) {
-		r, err := look(path)
-		if err == nil && r.there {
+		r, err := readReplica(path)
+		if err == nil && r.exists {
 			err = d.measure(path, &v)
 		}
 		return storage.Staging{ReplicaSize: v.Size, Partial: d.describe(r.partial, v.Format)}, d.volumeError(volid, err)
@@ -169,7 +169,7 @@ func (d *Driver) receiveSegment(
 		if p.mark == c.To.ID || s.reached >= p.offset { // otherwise the rest below the offset is from the older mark
 			p.mark, p.offset = c.To.ID, s.reached
 		}
-		return errors.Join(s.broken, d.translate("receive replica", p.save(r.image)))
+		return errors.Join(s.streamErr, d.translate("receive replica", p.save(r.image)))
 	}
 	if p.isLog() {
 		if err := d.logFits(ctx, p.file, r.image, f); errors.Is(err, storage.ErrNoSpace) {
@@ -187,13 +187,13 @@ type segment struct {
 	changes storage.Changes
 	from    io.Reader
 
-	reached int64 // everything below has been applied
-	broken  error // of the stream
+	reached   int64 // everything below has been applied
+	streamErr error // of the stream
 }
 
 // parts returns only the errors of apply.
 func (s *segment) parts(apply applier) (err error) {
-	s.broken = s.changes.Parts(s.from, func(offset, length int64, content []byte) error {
+	s.streamErr = s.changes.Parts(s.from, func(offset, length int64, content []byte) error {
 		if offset < s.reached || offset+length > s.changes.Segment.End {
 			return model.Invalidf("changes", "the parts of the replication stream are out of order")
 		}
@@ -203,13 +203,13 @@ func (s *segment) parts(apply applier) (err error) {
 		s.reached = offset + length
 		return s.ctx.Err()
 	})
-	if s.broken == nil {
+	if s.streamErr == nil {
 		s.reached = s.changes.Segment.End
 	}
 	return err
 }
 
-func (s *segment) last() bool { return s.broken == nil && s.reached == s.changes.Size }
+func (s *segment) last() bool { return s.streamErr == nil && s.reached == s.changes.Size }
 
 // openPartial returns the transfer that a segment continues or starts.
 func (d *Driver) openPartial(ctx context.Context, r replica, f storage.Format, c storage.Changes) (partial, error) {
@@ -255,7 +255,7 @@ func (d *Driver) reuseImage(ctx context.Context, p partial, f storage.Format, si
 func (d *Driver) newPartial(ctx context.Context, image string, f storage.Format, c storage.Changes) (partial, error) {
 	p := partial{base: c.From.ID, mark: c.To.ID}
 	if c.From.ID == "" {
-		p.base = nothing
+		p.base = noMark
 		if err := d.fits(d.need(c.Size, c.Segment.Data)); err != nil {
 			return p, err
 		}
@@ -289,7 +289,7 @@ func (d *Driver) fillPartial(ctx context.Context, p partial, f storage.Format, s
 	if refused := new(nbd.Error); errors.As(err, &refused) { // the page cache may have what the disk has not
 		err = errors.Join(err, p.remove())
 	}
-	return d.written(err)
+	return d.writeError(err)
 }
 
 // appendLog adds a segment to a log, in which later parts replace earlier ones. It deletes the log if that fails.

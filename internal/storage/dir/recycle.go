@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// Recycle turns a volume that nobody uses into what [Driver.Seed] would create from it, without a copy. The volume and
-// its snapshots are gone afterwards. Errors: storage.ErrNotFound, storage.ErrInUse.
+// Recycle turns an unused volume into what [Driver.Seed] would create from it, without copying. The volume and its
+// snapshots are gone afterwards. Errors: storage.ErrNotFound, storage.ErrInUse.
 func (d *Driver) Recycle(ctx context.Context, volid string) error {
 	path, _, err := d.layout.Disk(volid)
 	if err != nil {
@@ -28,7 +28,7 @@ func (d *Driver) Recycle(ctx context.Context, volid string) error {
 		if err := removeMarks(path); err != nil {
 			return d.volumeError(volid, err)
 		}
-		p := partial{file: path, base: nothing, mark: nothing}
+		p := partial{file: path, base: noMark, mark: noMark}
 		return d.volumeError(volid, p.save(path))
 	})
 }

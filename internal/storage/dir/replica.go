@@ -16,51 +16,52 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Replicas of other nodes' volumes. An image that is one has files beside it which say so, and of which moment it is; agent/protocol/snapsync/DESIGN.md tells which they are and what
-// is there after a loss of power. Whoever calls sees to it that one thing at a time is done with a replica.
+// This file implements replicas of other nodes' volumes. State files next to an image mark it as a replica and record
+// its sync point. agent/protocol/snapsync/DESIGN.md describes these files and their state after a power loss. The
+// caller serializes the operations on a replica.
 
 var _ storage.Replicator = (*Driver)(nil)
 
-// What the files beside a replica say. Their names end with the image's.
+// The kinds of state files, whose names end with the image's name. On disk, "copy" means replica.
 const (
-	isCopy   = "copy" // copy.<snapshot>.<id>.<image>: it is a replica of that moment
-	wasCopy  = "was"  // the same, and it became a guest's own then
-	logFile  = "log"  // log.<id>.<snapshot>.<id>.<image>: what changed since the moment with the first id
-	newImage = "new"  // new.<id>.<snapshot>.<id>.<image>: an image to stand in its place after that moment
+	markReplica  = "copy" // copy.<snapshot>.<id>.<image>: the image is a replica at that sync point
+	markPromoted = "was"  // the same, but the replica was promoted
+	logFile      = "log"  // log.<id>.<snapshot>.<id>.<image>: the changes since the sync point with the first ID
+	newImage     = "new"  // new.<id>.<snapshot>.<id>.<image>: a full image that replaces the replica at that first ID
 )
 
-// nothing stands for the id of a moment before the first.
-const nothing = "0"
+// noMark is the ID that precedes the first sync point.
+const noMark = "0"
 
 var (
 	markName = regexp.MustCompile(`^(copy|was)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
 	nextName = regexp.MustCompile(`^(log|new)\.([A-Za-z0-9]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9]+)\.((?:vm|base)-.+)$`)
 )
 
-// step leads a replica from one moment to the next.
+// step advances a replica from one sync point to the next.
 type step struct {
 	file string
 	kind string // logFile or newImage
-	from string // the id of the moment before
+	from string // ID of the previous sync point
 	to   storage.Mark
 }
 
-// replica is what the files beside an image say.
+// replica is the state recorded in the files next to an image.
 type replica struct {
-	image string
-	there bool // the image is
-	mark  string
-	kind  string       // isCopy or wasCopy, "" for no mark
-	at    storage.Mark // the image's moment, as soon as a step that leads to it is done
-	steps []step       // in order
-	stray []string     // files of steps that lead from nowhere
+	image  string
+	exists bool // whether the image exists
+	mark   string
+	kind   string       // markReplica or markPromoted; "" if there is no mark
+	at     storage.Mark // the image's sync point, once the step that leads to it is complete
+	steps  []step       // in order
+	stray  []string     // files of steps that do not continue the chain
 	// partial is the step that is arriving.
 	partial partial
 }
 
-// look reads them.
-func look(image string) (replica, error) {
-	r := replica{image: image, there: exists(image)}
+// readReplica reads the state files of an image.
+func readReplica(image string) (replica, error) {
+	r := replica{image: image, exists: exists(image)}
 	dir, base := filepath.Split(image)
 	files, err := entries(dir)
 	if err != nil {
@@ -89,21 +90,21 @@ func look(image string) (replica, error) {
 	}
 	at := r.at.ID
 	if at == "" {
-		at = nothing
+		at = noMark
 	}
-	take(func(s step) bool { return s.to.ID == at }) // it was begun
+	take(func(s step) bool { return s.to.ID == at }) // an interrupted step
 	for take(func(s step) bool { return s.from == at }) {
 		at = r.steps[len(r.steps)-1].to.ID
 	}
-	lost := !r.there && len(r.steps) > 0 && r.steps[0].kind == logFile // somebody has removed the image
-	if lost || r.there && r.kind != isCopy {
+	lost := !r.exists && len(r.steps) > 0 && r.steps[0].kind == logFile // the image was removed
+	if lost || r.exists && r.kind != markReplica {
 		steps, r.steps = append(steps, r.steps...), nil
 	}
 	for _, s := range steps {
 		r.stray = append(r.stray, s.file)
 	}
 	for _, p := range partials {
-		follows := r.there && r.kind == isCopy && (!p.isLog() || p.base == r.newest()) || !r.there && !p.isLog()
+		follows := r.exists && r.kind == markReplica && (!p.isLog() || p.base == r.newest()) || !r.exists && !p.isLog()
 		if follows && r.partial.file == "" {
 			r.partial = p
 		} else {
@@ -119,10 +120,11 @@ func (r replica) dropStray() {
 	}
 }
 
-// isReplica: only ReceiveInto changes it. The first copy is one before its image has its name.
-func (r replica) isReplica() bool { return r.kind == isCopy || !r.there && len(r.steps) > 0 }
+// isReplica reports whether only ReceiveInto may change the image. That includes a first transfer whose image is not
+// yet published.
+func (r replica) isReplica() bool { return r.kind == markReplica || !r.exists && len(r.steps) > 0 }
 
-// marks are the moments that can be had.
+// marks returns the available sync points.
 func (r replica) marks() (all []storage.Mark) {
 	if r.mark != "" {
 		all = append(all, r.at)
@@ -135,12 +137,12 @@ func (r replica) marks() (all []storage.Mark) {
 	return all
 }
 
-// newest is the id of the last moment.
+// newest returns the ID of the latest sync point.
 func (r replica) newest() string {
 	if all := r.marks(); len(all) > 0 {
 		return all[len(all)-1].ID
 	}
-	return nothing
+	return noMark
 }
 
 // Lineage implements storage.Replicator.
@@ -150,20 +152,22 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 		return storage.Lineage{}, err
 	}
 	return within(ctx, d, "Lineage", func() (storage.Lineage, error) {
-		r, err := look(path)
-		if err == nil && !r.there && len(r.steps) == 0 {
+		r, err := readReplica(path)
+		if err == nil && !r.exists && len(r.steps) == 0 {
 			err = fs.ErrNotExist
 		}
 		return storage.Lineage{Replica: r.isReplica(), Marks: r.marks()}, d.volumeError(volid, err)
 	})
 }
 
-// SendSince implements storage.Replicator. A file system does not know what has changed in a file, so there is nothing to be had: agent/protocol/dirty asks QEMU.
+// SendSince implements storage.Replicator. It always fails, because a file system does not track changes within a file.
+// agent/protocol/dirty gets them from QEMU.
 func (d *Driver) SendSince(_ context.Context, volid, _, to string, _ io.Writer) error {
 	return noSnapshot(volid, to)
 }
 
-// ReceiveInto implements storage.Replicator. The image is changed when the moment before the new one is deleted, and until then there are both.
+// ReceiveInto implements storage.Replicator. Both sync points remain available until the previous one is deleted, which
+// applies the changes to the image.
 func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) error {
 	path, v, err := d.layout.Disk(volid)
 	if err != nil {
@@ -172,26 +176,26 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 	if storage.IsBase(volid) {
 		return model.Invalidf("volid", "%s is a read-only template volume", volid)
 	}
-	// The caller must not go on while a checkpoint is still being written. The stream ends when ctx does.
+	// The caller must not continue while a checkpoint is being written. The stream ends when ctx does.
 	return d.change(context.WithoutCancel(ctx), stream, func() error {
 		from = bufio.NewReader(from)
 		c, err := storage.ReadChanges(from)
 		if err != nil {
 			return err
 		}
-		r, err := look(path)
-		// The first copy may lack its name, and an image is compared with its logs applied.
+		r, err := readReplica(path)
+		// The first transfer may be unpublished, and an image is compared with its logs applied.
 		compared := c.Segment != nil && c.Segment.Compared && c.From.ID == r.newest()
-		if err == nil && (!r.there || compared) && len(r.steps) > 0 {
-			if err := d.goOn(ctx, path, v.Format, r.newest()); err != nil {
+		if err == nil && (!r.exists || compared) && len(r.steps) > 0 {
+			if err := d.advance(ctx, path, v.Format, r.newest()); err != nil {
 				return err
 			}
-			r, err = look(path)
+			r, err = readReplica(path)
 		}
 		switch {
 		case err != nil:
 			return d.volumeError(volid, err)
-		case r.there && !r.isReplica():
+		case r.exists && !r.isReplica():
 			return model.Errorf(model.ErrConflict, "volume %s is a guest's disk, not a replica: replicating to it would overwrite its data", volid)
 		case r.newest() == c.To.ID:
 			return c.Parts(from, func(int64, int64, []byte) error { return nil })
@@ -204,14 +208,14 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		} else if err = d.translate("receive replica", r.partial.remove()); err == nil {
 			err = d.receiveStep(ctx, path, v.Format, r.newest(), c, from)
 		}
-		if err != nil || r.there {
+		if err != nil || r.exists {
 			return err
 		}
-		return d.goOn(ctx, path, v.Format, c.To.ID)
+		return d.advance(ctx, path, v.Format, c.To.ID)
 	})
 }
 
-// receiveStep puts a step that has come whole beside the image.
+// receiveStep receives a complete step and stores it next to the image.
 func (d *Driver) receiveStep(ctx context.Context, path string, f storage.Format, since string, c storage.Changes, from io.Reader) error {
 	dir, base := filepath.Split(path)
 	part, err := makePart(dir)
@@ -224,10 +228,10 @@ func (d *Driver) receiveStep(ctx context.Context, path string, f storage.Format,
 		kind = newImage
 		err = d.createImage(ctx, part, storage.Allocation{Format: f, Size: c.Size})
 		if err == nil {
-			err = d.carryOut(ctx, part, f, func(do func(int64, int64, []byte) error) error { return c.Parts(from, do) })
+			err = d.applyChanges(ctx, part, f, func(do func(int64, int64, []byte) error) error { return c.Parts(from, do) })
 		}
 	} else {
-		err = d.keepLog(ctx, part, c, from)
+		err = d.writeLog(ctx, part, c, from)
 	}
 	if err != nil {
 		return err
@@ -243,8 +247,8 @@ func stepName(kind, since string, to storage.Mark, image string) string {
 	return kind + "." + since + "." + to.Snapshot + "." + to.ID + "." + image
 }
 
-// keepLog writes a stream down as it came.
-func (d *Driver) keepLog(ctx context.Context, part string, c storage.Changes, from io.Reader) error {
+// writeLog saves a stream to a file.
+func (d *Driver) writeLog(ctx context.Context, part string, c storage.Changes, from io.Reader) error {
 	f, err := os.OpenFile(part, os.O_WRONLY, 0)
 	if err != nil {
 		return d.translate("receive replica", err)
@@ -268,14 +272,15 @@ func (d *Driver) keepLog(ctx context.Context, part string, c storage.Changes, fr
 	return d.translate("receive replica", errors.Join(full, w.End(), out.Flush()))
 }
 
-// goOn brings the image of a replica to a moment that is there. It may be repeated, and ends what was begun.
-func (d *Driver) goOn(ctx context.Context, path string, f storage.Format, until string) error {
+// advance applies steps until the image is at the sync point with the ID until. It is idempotent, and completes an
+// interrupted step.
+func (d *Driver) advance(ctx context.Context, path string, f storage.Format, until string) error {
 	for {
-		r, err := look(path)
+		r, err := readReplica(path)
 		if err != nil {
 			return d.translate("update replica", err)
 		}
-		if r.there && r.kind != isCopy {
+		if r.exists && r.kind != markReplica {
 			r.dropStray()
 			return model.Errorf(model.ErrConflict, "%s was created while a replica with that name was being received; the existing file was not changed", filepath.Base(path))
 		}
@@ -284,13 +289,13 @@ func (d *Driver) goOn(ctx context.Context, path string, f storage.Format, until 
 		}
 		next := r.steps[0]
 		if next.to != r.at {
-			if err := r.setMark(isCopy, next.to); err != nil {
+			if err := r.setMark(markReplica, next.to); err != nil {
 				return d.translate("update replica", err)
 			}
 		}
 		if next.kind == newImage {
-			err = d.translate("update replica", r.stand(next))
-		} else if err = d.putIn(ctx, next, path, f); err == nil {
+			err = d.translate("update replica", r.install(next))
+		} else if err = d.applyLog(ctx, next, path, f); err == nil {
 			err = d.translate("update replica", os.Remove(next.file))
 		}
 		if err != nil {
@@ -302,19 +307,20 @@ func (d *Driver) goOn(ctx context.Context, path string, f storage.Format, until 
 	}
 }
 
-// stand gives a whole image the replica's place. Where there is none yet, a volume that has got the name meanwhile keeps it.
-func (r replica) stand(s step) error {
+// install replaces the replica with a full image. For a first transfer, it does not overwrite a volume that has taken
+// the name meanwhile.
+func (r replica) install(s step) error {
 	put := os.Rename
-	if !r.there {
+	if !r.exists {
 		put = os.Link
 	}
 	if err := put(s.file, r.image); err != nil {
-		if !r.there {
-			_ = os.Remove(r.markOf(isCopy, s.to)) // or that volume would pass for a copy
+		if !r.exists {
+			_ = os.Remove(r.markOf(markReplica, s.to)) // otherwise that volume would look like a replica
 		}
 		return err
 	}
-	if err := os.Remove(s.file); !errors.Is(err, fs.ErrNotExist) { // a link leaves it, and so does a second try
+	if err := os.Remove(s.file); !errors.Is(err, fs.ErrNotExist) { // the file remains after a link or a retry
 		return err
 	}
 	return nil
@@ -325,7 +331,7 @@ func (r replica) markOf(kind string, at storage.Mark) string {
 	return dir + kind + "." + at.Snapshot + "." + at.ID + "." + base
 }
 
-// setMark says of which moment the image is.
+// setMark records the image's sync point.
 func (r replica) setMark(kind string, at storage.Mark) error {
 	dir, name := filepath.Dir(r.image), r.markOf(kind, at)
 	err := os.ErrNotExist
@@ -338,8 +344,8 @@ func (r replica) setMark(kind string, at storage.Mark) error {
 	return errors.Join(err, syncFile(dir))
 }
 
-// putIn writes a log into the image.
-func (d *Driver) putIn(ctx context.Context, s step, path string, f storage.Format) error {
+// applyLog writes a log into the image.
+func (d *Driver) applyLog(ctx context.Context, s step, path string, f storage.Format) error {
 	file, err := os.Open(s.file)
 	if err != nil {
 		return d.translate("update replica", err)
@@ -364,10 +370,10 @@ func (d *Driver) putIn(ctx context.Context, s step, path string, f storage.Forma
 			return err
 		}
 	}
-	return d.carryOut(ctx, path, f, func(do func(int64, int64, []byte) error) error { return c.Parts(log, do) })
+	return d.applyChanges(ctx, path, f, func(do func(int64, int64, []byte) error) error { return c.Parts(log, do) })
 }
 
-// dropMark is DeleteSnapshot for a replica: the image goes on to the next moment.
+// dropMark is DeleteSnapshot for a replica: the image advances to the next sync point.
 func (d *Driver) dropMark(ctx context.Context, volid string, r replica, f storage.Format, name string) error {
 	all := r.marks()
 	i := slices.IndexFunc(all, func(m storage.Mark) bool { return m.Snapshot == name })
@@ -377,7 +383,7 @@ func (d *Driver) dropMark(ctx context.Context, volid string, r replica, f storag
 	case i > 0 || len(all) == 1:
 		return model.Errorf(storage.ErrInUse, "volume %s is a replica that still needs snapshot %s", volid, name)
 	}
-	return d.goOn(ctx, r.image, f, all[1].ID)
+	return d.advance(ctx, r.image, f, all[1].ID)
 }
 
 // Promote implements storage.Replicator.
@@ -386,19 +392,19 @@ func (d *Driver) Promote(ctx context.Context, volid string) error {
 		if !r.isReplica() {
 			return nil
 		}
-		if err := d.goOn(ctx, r.image, f, r.newest()); err != nil {
+		if err := d.advance(ctx, r.image, f, r.newest()); err != nil {
 			return err
 		}
-		now, err := look(r.image)
+		now, err := readReplica(r.image)
 		if err == nil {
 			now.dropStray()
-			err = errors.Join(now.partial.remove(), now.setMark(wasCopy, now.at))
+			err = errors.Join(now.partial.remove(), now.setMark(markPromoted, now.at))
 		}
 		return d.translate("promote replica", err)
 	})
 }
 
-// Demote implements storage.Replicator. A volume that a guest has written since does not know what it was.
+// Demote implements storage.Replicator. It fails for a promoted volume, because the guest's writes cannot be undone.
 func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 	return d.withReplica(ctx, volid, func(r replica, f storage.Format) error {
 		all := r.marks()
@@ -414,7 +420,7 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 				return d.translate("roll back to "+snapshot, err)
 			}
 		}
-		return d.goOn(ctx, r.image, f, all[i].ID)
+		return d.advance(ctx, r.image, f, all[i].ID)
 	})
 }
 
@@ -424,8 +430,8 @@ func (d *Driver) withReplica(ctx context.Context, volid string, do func(replica,
 		return err
 	}
 	return d.change(ctx, "withReplica", func() error {
-		r, err := look(path)
-		if err == nil && !r.there && len(r.steps) == 0 {
+		r, err := readReplica(path)
+		if err == nil && !r.exists && len(r.steps) == 0 {
 			err = fs.ErrNotExist
 		}
 		if err != nil {
@@ -468,9 +474,9 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 	})
 }
 
-// removeMarks removes all that is said of an image that is gone.
+// removeMarks removes all state files of a deleted image.
 func removeMarks(path string) error {
-	r, err := look(path)
+	r, err := readReplica(path)
 	if err != nil {
 		return err
 	}
@@ -486,8 +492,9 @@ func removeMarks(path string) error {
 	return errors.Join(err, r.partial.remove())
 }
 
-// Scratch makes an empty file as large as a volume, beside it, for what a guest overwrites while its disk is read. release takes its name away, as soon as QEMU has it
-// open: so nothing of it is left, whoever dies. It removes the file that was made and no other that has got the name since.
+// Scratch creates a sparse file of size bytes next to a volume, for the blocks that a guest overwrites while its disk
+// is read. Call release as soon as QEMU has opened it: that unlinks the file, so no crash can leave it behind. release
+// never removes another file that has taken the name.
 func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path string, release func(), err error) {
 	image, _, err := d.layout.Disk(volid)
 	if err != nil {
@@ -500,8 +507,9 @@ func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path st
 	return made.path, made.remove, err
 }
 
-// ReadRaw returns all that is in a raw volume, which may be in use: of what is written meanwhile some may be in it. One of more than most bytes is refused.
-func (d *Driver) ReadRaw(ctx context.Context, volid string, most int64) ([]byte, error) {
+// ReadRaw returns the content of a raw volume of at most limit bytes. The volume may be in use, in which case the
+// result may include some concurrent writes.
+func (d *Driver) ReadRaw(ctx context.Context, volid string, limit int64) ([]byte, error) {
 	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return nil, err
@@ -515,15 +523,15 @@ func (d *Driver) ReadRaw(ctx context.Context, volid string, most int64) ([]byte,
 			return nil, d.volumeError(volid, err)
 		}
 		defer f.Close()
-		all, err := io.ReadAll(io.LimitReader(f, most+1))
-		if err == nil && int64(len(all)) > most {
-			return nil, model.Invalidf("volid", "%s is larger than %d bytes", volid, most)
+		all, err := io.ReadAll(io.LimitReader(f, limit+1))
+		if err == nil && int64(len(all)) > limit {
+			return nil, model.Invalidf("volid", "%s is larger than %d bytes", volid, limit)
 		}
 		return all, d.volumeError(volid, err)
 	})
 }
 
-// scratch is a file that was made here.
+// scratch is a file created by [Driver.Scratch].
 type scratch struct {
 	path string
 	info fs.FileInfo
@@ -545,6 +553,6 @@ func makeScratch(dir string, size int64) (s scratch, err error) {
 
 func (s scratch) remove() {
 	if now, err := os.Lstat(s.path); err == nil && now.Mode().IsRegular() && os.SameFile(now, s.info) {
-		_ = os.Remove(s.path) // at worst it goes with other old parts
+		_ = os.Remove(s.path) // at worst removeOldParts removes it
 	}
 }

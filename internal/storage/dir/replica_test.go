@@ -16,17 +16,17 @@ import (
 	"sauh.dev/sauh/internal/storage/dir"
 )
 
-const copied = "store:100/vm-100-disk-0.raw"
+const replicaID = "store:100/vm-100-disk-0.raw"
 
-func moment(id string) storage.Mark { return storage.Mark{Snapshot: "rep_100-0_" + id, ID: id} }
+func syncPoint(id string) storage.Mark { return storage.Mark{Snapshot: "rep_100-0_" + id, ID: id} }
 
-// changes fills a 4 MiB image's MiB of that number with a byte.
+// changes returns a stream that fills one MiB of a 4 MiB image with value.
 func changes(t *testing.T, from, to string, place int, value byte) *bytes.Buffer {
 	t.Helper()
 	var b bytes.Buffer
-	c := storage.Changes{To: moment(to), Size: 4 << 20}
+	c := storage.Changes{To: syncPoint(to), Size: 4 << 20}
 	if from != "" {
-		c.From = moment(from)
+		c.From = syncPoint(from)
 	}
 	w, err := storage.WriteChanges(&b, c)
 	if err := errors.Join(err, w.Part(int64(place)<<20, bytes.Repeat([]byte{value}, 1<<20)), w.End()); err != nil {
@@ -41,7 +41,7 @@ func withReplica(t *testing.T) (*dir.Driver, string) {
 	}
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "store", Path: path})
-	if err := d.ReceiveInto(t.Context(), copied, changes(t, "", "a", 0, 1)); err != nil {
+	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "", "a", 0, 1)); err != nil {
 		t.Fatal(err)
 	}
 	return d, filepath.Join(path, "images", "100")
@@ -49,7 +49,7 @@ func withReplica(t *testing.T) (*dir.Driver, string) {
 
 func lineage(t *testing.T, d *dir.Driver, want storage.Lineage) {
 	t.Helper()
-	got, err := d.Lineage(t.Context(), copied)
+	got, err := d.Lineage(t.Context(), replicaID)
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {
 		t.Errorf("lineage: %v\n%s", err, diff)
 	}
@@ -68,35 +68,35 @@ func content(t *testing.T, at string) []byte {
 func TestAReplicaHasItsOldMomentUntilThatIsDeleted(t *testing.T) {
 	d, at := withReplica(t)
 	for _, c := range []*bytes.Buffer{changes(t, "a", "b", 1, 2), changes(t, "b", "c", 2, 3), changes(t, "b", "c", 2, 3)} {
-		if err := d.ReceiveInto(t.Context(), copied, c); err != nil {
+		if err := d.ReceiveInto(t.Context(), replicaID, c); err != nil {
 			t.Fatal(err)
 		}
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{moment("a"), moment("b"), moment("c")}})
+	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b"), syncPoint("c")}})
 	if got := content(t, at); !bytes.Equal(got, []byte{1, 0, 0, 0}) {
 		t.Errorf("the image has %v", got)
 	}
-	if err := d.ReceiveInto(t.Context(), copied, changes(t, "b", "d", 2, 3)); !errors.Is(err, model.ErrConflict) {
+	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "b", "d", 2, 3)); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("changes that do not belong to it: %v", err)
 	}
-	if err := d.DeleteSnapshot(t.Context(), copied, moment("a").Snapshot); err != nil {
+	if err := d.DeleteSnapshot(t.Context(), replicaID, syncPoint("a").Snapshot); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{moment("b"), moment("c")}})
-	if err := d.Demote(t.Context(), copied, moment("b").Snapshot); err != nil {
+	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b"), syncPoint("c")}})
+	if err := d.Demote(t.Context(), replicaID, syncPoint("b").Snapshot); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(d.Promote(t.Context(), copied), d.Promote(t.Context(), copied)); err != nil {
+	if err := errors.Join(d.Promote(t.Context(), replicaID), d.Promote(t.Context(), replicaID)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Marks: []storage.Mark{moment("b")}})
+	lineage(t, d, storage.Lineage{Marks: []storage.Mark{syncPoint("b")}})
 	if got := content(t, at); !bytes.Equal(got, []byte{1, 2, 0, 0}) {
 		t.Errorf("the guest has %v", got)
 	}
-	if err := d.ReceiveInto(t.Context(), copied, changes(t, "b", "c", 2, 3)); !errors.Is(err, model.ErrConflict) {
+	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "b", "c", 2, 3)); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a guest's own volume was changed: %v", err)
 	}
-	if err := d.Delete(t.Context(), copied); err != nil {
+	if err := d.Delete(t.Context(), replicaID); err != nil {
 		t.Fatal(err)
 	}
 	if left, _ := os.ReadDir(at); len(left) > 0 {
@@ -104,24 +104,24 @@ func TestAReplicaHasItsOldMomentUntilThatIsDeleted(t *testing.T) {
 	}
 }
 
-// The node lost its power while a log was put into the image, so that this is of no moment.
+// The node lost power while a log was being applied, so the image matches no sync point.
 func TestAReplicaThatWasBeingChangedIsBroughtToItsEnd(t *testing.T) {
 	d, at := withReplica(t)
-	if err := d.ReceiveInto(t.Context(), copied, changes(t, "a", "b", 1, 2)); err != nil {
+	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)); err != nil {
 		t.Fatal(err)
 	}
 	name := func(m storage.Mark) string {
 		return filepath.Join(at, "copy."+m.Snapshot+"."+m.ID+".vm-100-disk-0.raw")
 	}
-	if err := os.Rename(name(moment("a")), name(moment("b"))); err != nil {
+	if err := os.Rename(name(syncPoint("a")), name(syncPoint("b"))); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{moment("b")}})
-	if err := d.ReceiveInto(t.Context(), copied, changes(t, "b", "c", 2, 3)); err != nil {
+	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b")}})
+	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "b", "c", 2, 3)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{moment("b"), moment("c")}})
-	if err := d.Demote(t.Context(), copied, moment("b").Snapshot); err != nil {
+	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b"), syncPoint("c")}})
+	if err := d.Demote(t.Context(), replicaID, syncPoint("b").Snapshot); err != nil {
 		t.Fatal(err)
 	}
 	if got := content(t, at); !bytes.Equal(got, []byte{1, 2, 0, 0}) {
@@ -133,15 +133,15 @@ func TestANewImageStandsInForAReplicaWhenItHasComeWhole(t *testing.T) {
 	d, at := withReplica(t)
 	half := changes(t, "", "b", 3, 4)
 	half.Truncate(half.Len() - 1)
-	if err := d.ReceiveInto(t.Context(), copied, half); !errors.Is(err, storage.ErrUnavailable) {
+	if err := d.ReceiveInto(t.Context(), replicaID, half); !errors.Is(err, storage.ErrUnavailable) {
 		t.Errorf("half an image: %v", err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{moment("a")}})
-	if err := d.ReceiveInto(t.Context(), copied, changes(t, "", "b", 3, 4)); err != nil {
+	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a")}})
+	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "", "b", 3, 4)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{moment("a"), moment("b")}})
-	if err := d.DeleteSnapshot(t.Context(), copied, moment("a").Snapshot); err != nil {
+	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b")}})
+	if err := d.DeleteSnapshot(t.Context(), replicaID, syncPoint("a").Snapshot); err != nil {
 		t.Fatal(err)
 	}
 	if got := content(t, at); !bytes.Equal(got, []byte{0, 0, 0, 4}) {
@@ -151,16 +151,16 @@ func TestANewImageStandsInForAReplicaWhenItHasComeWhole(t *testing.T) {
 
 func TestAReplicaWhoseImageWasRemovedIsMadeAnew(t *testing.T) {
 	d, at := withReplica(t)
-	if err := errors.Join(d.ReceiveInto(t.Context(), copied, changes(t, "a", "b", 1, 2)), os.Remove(filepath.Join(at, "vm-100-disk-0.raw"))); err != nil {
+	if err := errors.Join(d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)), os.Remove(filepath.Join(at, "vm-100-disk-0.raw"))); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.Lineage(t.Context(), copied); !errors.Is(err, storage.ErrNotFound) {
+	if _, err := d.Lineage(t.Context(), replicaID); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("without its image: %v", err)
 	}
-	if err := d.ReceiveInto(t.Context(), copied, changes(t, "", "c", 3, 4)); err != nil {
+	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "", "c", 3, 4)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{moment("c")}})
+	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("c")}})
 	if got := content(t, at); !bytes.Equal(got, []byte{0, 0, 0, 4}) {
 		t.Errorf("the image has %v", got)
 	}
@@ -169,10 +169,10 @@ func TestAReplicaWhoseImageWasRemovedIsMadeAnew(t *testing.T) {
 	}
 }
 
-// A guest may come to the target while its first copy arrives, and have a disk of that name there.
+// A guest may move to the target while its first transfer arrives, and have a disk with the same name there.
 func TestACopyThatArrivesTakesNoVolumesName(t *testing.T) {
 	d, at := withReplica(t)
-	if err := d.Delete(t.Context(), copied); err != nil {
+	if err := d.Delete(t.Context(), replicaID); err != nil {
 		t.Fatal(err)
 	}
 	stream := changes(t, "", "b", 3, 4)
@@ -181,7 +181,7 @@ func TestACopyThatArrivesTakesNoVolumesName(t *testing.T) {
 			t.Error(err)
 		}
 	}}, stream)
-	if err := d.ReceiveInto(t.Context(), copied, late); !errors.Is(err, model.ErrConflict) {
+	if err := d.ReceiveInto(t.Context(), replicaID, late); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("the copy of a volume that is there by now: %v", err)
 	}
 	lineage(t, d, storage.Lineage{})
@@ -190,7 +190,7 @@ func TestACopyThatArrivesTakesNoVolumesName(t *testing.T) {
 	}
 }
 
-// once is an empty stream that does something when it is reached.
+// once is an empty reader that calls do when it is read.
 type once struct{ do func() }
 
 func (o *once) Read([]byte) (int, error) {
@@ -213,7 +213,7 @@ func TestANewVolumeIsNoReplicaBecauseOneHadItsName(t *testing.T) {
 func TestWhatIsMadeForAGuestsOverwritesTakesNoOtherFileAlong(t *testing.T) {
 	d, _ := withReplica(t)
 	for _, replaced := range []bool{false, true} {
-		path, release, err := d.Scratch(t.Context(), copied, 1<<20)
+		path, release, err := d.Scratch(t.Context(), replicaID, 1<<20)
 		if err != nil {
 			t.Fatal(err)
 		}

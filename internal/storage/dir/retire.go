@@ -7,8 +7,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Retire turns the disk of a guest that has migrated into a replica, and names its present content with a mark. A
-// replica stays as it is. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked clone.
+// Retire turns the disk of a migrated guest into a replica, and labels its current content with a mark. It does nothing
+// to a replica. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked clone.
 func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) error {
 	path, v, err := d.layout.Disk(volid)
 	if err != nil {
@@ -33,6 +33,6 @@ func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) erro
 			return d.volumeError(volid, err)
 		}
 		r.dropStray()
-		return d.volumeError(volid, r.setMark(isCopy, at))
+		return d.volumeError(volid, r.setMark(markReplica, at))
 	})
 }

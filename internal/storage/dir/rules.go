@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Wanted checks an allocation and fills in the format. Its size may be 0.
+// Normalize validates an allocation and fills in the format. The size may be 0.
 func (l Layout) Wanted(a storage.Allocation) (storage.Allocation, error) {
 	if err := storage.MayHold(l.cfg.Name, l.cfg.Content, l.cfg.ContentOf.For(a)); err != nil {
 		return a, err
@@ -52,7 +52,7 @@ func (l Layout) Wanted(a storage.Allocation) (storage.Allocation, error) {
 	return a, nil
 }
 
-// ToAllocate is Wanted for an empty volume, and rounds its size up.
+// ToAllocate is Normalize for an empty volume, and rounds its size up.
 func (l Layout) ToAllocate(a storage.Allocation) (storage.Allocation, error) {
 	a, err := l.Wanted(a)
 	if err == nil && (a.Size <= 0 || a.Size > storage.MaxSize) {
@@ -108,7 +108,7 @@ func (l Layout) ToMakeBase(volid string) (from, to string, v storage.Volume, err
 	return from, dir + base, v, nil
 }
 
-// ToClone is Disk for the base of a linked clone, and Wanted for the clone.
+// ToClone is Disk for the base of a linked clone, and Normalize for the clone.
 func (l Layout) ToClone(volid string, a storage.Allocation) (string, storage.Volume, storage.Allocation, error) {
 	path, v, err := l.Disk(volid)
 	switch a.Format = cmp.Or(a.Format, storage.QCOW2); {
@@ -134,7 +134,7 @@ func CheckGrowth(volid string, size, requested int64) error {
 		"file system", volid, units.FormatBytes(size))
 }
 
-// CheckRoom refuses a requested size, other than 0, that is too small for a copy or clone of source.
+// CheckCopySize rejects a nonzero requested size that is too small for a copy or clone of source.
 func CheckRoom(source string, size, requested int64) error {
 	if requested == 0 || requested >= size {
 		return nil
@@ -143,7 +143,7 @@ func CheckRoom(source string, size, requested int64) error {
 		units.FormatBytes(requested))
 }
 
-// CopySize is the size of a copy of source, with the errors of CheckRoom.
+// CopySize returns the size of a copy of source, with the errors of CheckCopySize.
 func CopySize(source string, size, requested int64) (int64, error) {
 	if requested > storage.MaxSize {
 		return 0, storage.BadSize(requested)
@@ -182,7 +182,7 @@ func FindSnapshot(ctx context.Context, d storage.Snapshotter, volid, name string
 	return err
 }
 
-// CheckNewSnapshot says why a volume cannot get a snapshot of that name.
+// CheckNewSnapshot returns an error if a volume cannot get a snapshot with that name.
 func CheckNewSnapshot(ctx context.Context, d storage.Snapshotter, volid, name string) error {
 	have, err := d.Snapshots(ctx, volid)
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
@@ -195,8 +195,8 @@ func CheckNewSnapshot(ctx context.Context, d storage.Snapshotter, volid, name st
 	return err
 }
 
-// InnerSnapshots lists the snapshots inside a qcow2 file, which errors call by name. That also works while a QEMU has
-// it open: what that has written of its snapshots is complete.
+// InnerSnapshots lists the internal snapshots of a qcow2 file; name is used in errors. It also works while QEMU has the
+// file open, because QEMU's snapshot entries on disk are always complete.
 func (l Layout) InnerSnapshots(file, name string, qemuImg func(io.Writer, ...string) error) (all []string, err error) {
 	var out bytes.Buffer
 	if err := qemuImg(&out, "info", "-U", "-f", "qcow2", "--output=json", file); err != nil {
@@ -218,7 +218,7 @@ func ImgArgs(command string, f storage.Format, file string, size int64, options 
 	return append(append([]string{command, "-q", "-f", string(f)}, options...), file, strconv.FormatInt(size, 10))
 }
 
-// ImgError says what the failure of a command of qemu-img means for the storage.
+// ImgError converts the failure of a qemu-img command to a storage error.
 func (l Layout) ImgError(command string, err error) error {
 	switch failed, ran := errors.AsType[*storage.ToolError](err); {
 	case ran && failed.Says("No space left on device"):

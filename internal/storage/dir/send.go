@@ -14,10 +14,10 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// What Send writes is the image's file without its holes: before each piece where it begins and how long it is, 8 bytes each; at the end the
-// file's size and 0.
+// Send writes the image file without its holes. Each piece is preceded by its offset and length, 8 bytes each. The
+// stream ends with the file's size and a length of 0.
 
-// pieceSize bounds a piece, so that a stream that is to end is noticed soon.
+// pieceSize bounds a piece, so that cancellation is noticed quickly.
 const pieceSize = 1 << 20
 
 // The arguments of lseek(2) that find data and holes.
@@ -80,7 +80,7 @@ func sendFile(ctx context.Context, f *os.File, to io.Writer) error {
 func eachPiece(ctx context.Context, f *os.File, size int64, visit func(at, n int64) error) error {
 	for at := int64(0); at < size; {
 		begin, err := f.Seek(at, seekData)
-		if errors.Is(err, syscall.ENXIO) { // nothing but a hole follows
+		if errors.Is(err, syscall.ENXIO) { // the rest is a hole
 			break
 		}
 		if err != nil {
@@ -133,13 +133,13 @@ func (d *Driver) receiveFile(ctx context.Context, f *os.File, from io.Reader) er
 	return ReceivePieces(ctx, from, f, func(err error) error { return d.translate("create volume", err) })
 }
 
-// PieceWriter is a file that is made of pieces.
+// PieceWriter is the destination of [ReceivePieces].
 type PieceWriter interface {
 	io.WriterAt
 	Truncate(size int64) error
 }
 
-// ReceivePieces makes a file of what Send has written. Errors of the file go through explain.
+// ReceivePieces reconstructs a file from the output of Send. It passes the file's errors through explain.
 func ReceivePieces(ctx context.Context, from io.Reader, to PieceWriter, explain func(error) error) error {
 	buffer := make([]byte, pieceSize)
 	for {
@@ -152,7 +152,8 @@ func ReceivePieces(ctx context.Context, from io.Reader, to PieceWriter, explain 
 			return model.Invalidf("volume", "the received data is not a volume stream")
 		}
 		if n == 0 {
-			if more, _ := io.CopyN(io.Discard, from, 1); more > 0 { // what other drivers send may begin like an end
+			// the start of another driver's stream can look like the terminator
+			if more, _ := io.CopyN(io.Discard, from, 1); more > 0 {
 				return model.Invalidf("volume", "the received data is not a volume stream from a directory storage")
 			}
 			return explain(to.Truncate(at))
@@ -169,10 +170,11 @@ func ReceivePieces(ctx context.Context, from io.Reader, to PieceWriter, explain 
 	}
 }
 
-// zeroBlock is what SendPieces leaves out if it is all zeroes, in bytes.
+// zeroBlock is the unit in which SendPieces omits zeroes, in bytes.
 const zeroBlock = 64 << 10
 
-// SendPieces writes a file as Send does, where nobody can say which parts of it are holes: it reads all, and leaves out what is zero.
+// SendPieces writes the same stream as Send for a file whose holes are unknown. It reads the whole file and omits
+// zeroes.
 func SendPieces(ctx context.Context, from io.ReaderAt, size int64, to io.Writer) error {
 	buffer, zeroes := make([]byte, pieceSize), make([]byte, zeroBlock)
 	storage.Expect(to, size)

@@ -18,11 +18,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Snapshots of a qcow2 image are inside it, so that one file is one volume: it is listed, moved, locked and deleted as a whole, a snapshot in the middle goes
-// without a merge, and QEMU makes one of all disks at one moment. A raw image has a sibling for each of its snapshots that
-// shares its blocks (a reflink), where the file system can do that, or is a copy if the image is small: the state of a TPM is raw on every storage.
+// A qcow2 image has internal snapshots, so a volume is one file that is listed, moved, locked and deleted as a unit.
+// Deleting an intermediate snapshot needs no merge, and QEMU snapshots all disks atomically. Each snapshot of a raw
+// image is a sibling file: a reflink if the file system supports that, or else a copy if the image is small, because
+// the TPM state is raw on every storage.
 
-// MaxCopied is up to which size a raw image is copied where blocks cannot be shared: that of a TPM's state.
+// MaxCopied is the largest raw image that is copied when reflinks are unavailable. It is the size of a TPM state.
 const MaxCopied = 4 * units.MiB
 
 // SnapshotPath is the file of a raw image's snapshot.
@@ -56,7 +57,7 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 	})
 }
 
-// reflinks tries whether files in dir can share blocks. An error means that the trial itself failed.
+// reflinks tests whether files in dir can share blocks. An error means that the test itself failed.
 func reflinks(dir string) (bool, error) {
 	from, err := os.CreateTemp(dir, PartPrefix)
 	if err != nil {
@@ -99,7 +100,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 		if _, err := os.Lstat(path); err != nil {
 			return nil, d.volumeError(volid, err)
 		}
-		r, err := look(path)
+		r, err := readReplica(path)
 		if err != nil {
 			return nil, d.volumeError(volid, err)
 		}
@@ -114,7 +115,7 @@ func (d *Driver) snapshotsOf(ctx context.Context, volid, path string, f storage.
 	if f != storage.QCOW2 {
 		return siblings(path)
 	}
-	if err := d.sound(volid, path, f); err != nil {
+	if err := d.checkChain(volid, path, f); err != nil {
 		return nil, err
 	}
 	return d.layout.InnerSnapshots(path, path, func(out io.Writer, args ...string) error {
@@ -125,7 +126,7 @@ func (d *Driver) snapshotsOf(ctx context.Context, volid, path string, f storage.
 	})
 }
 
-// siblings lists the snapshots of a raw image in the order in which they were made.
+// siblings lists the snapshots of a raw image, oldest first.
 func siblings(path string) ([]string, error) {
 	files, err := os.ReadDir(filepath.Dir(path))
 	if err != nil {
@@ -157,7 +158,7 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-c", name, path)
 		}
-		return d.translate("create snapshot", share(path, SnapshotPath(path, name)))
+		return d.translate("create snapshot", cloneFile(path, SnapshotPath(path, name)))
 	})
 }
 
@@ -169,7 +170,7 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	}
 	path, v, _ := d.layout.Place(volid)
 	return d.change(ctx, "DeleteSnapshot", func() error {
-		r, err := look(path)
+		r, err := readReplica(path)
 		if err != nil {
 			return d.volumeError(volid, err)
 		}
@@ -201,7 +202,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			return err
 		}
 		defer f.Close()
-		return d.translate("roll back", share(SnapshotPath(path, name), path))
+		return d.translate("roll back", cloneFile(SnapshotPath(path, name), path))
 	})
 }
 
@@ -217,14 +218,14 @@ func (d *Driver) changeSnapshot(ctx context.Context, option, name, path string) 
 	return d.qemuImg(ctx, "snapshot", "-q", option, name, "json:"+string(image))
 }
 
-// change runs f after the storage was seen to be there.
+// change is within for an operation without a result.
 func (d *Driver) change(ctx context.Context, kind string, f func() error) error {
 	_, err := within(ctx, d, kind, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
-// share makes to a file with from's content, in its place if it is there, and whole or not at all.
-func share(from, to string) error {
+// cloneFile atomically creates or replaces the file to with the content of from.
+func cloneFile(from, to string) error {
 	src, err := os.Open(from)
 	if err != nil {
 		return err
@@ -252,7 +253,7 @@ func share(from, to string) error {
 	return syncFile(filepath.Dir(to))
 }
 
-// removeSnapshots removes the siblings of an image that goes.
+// removeSnapshots removes the snapshot files of a raw image.
 func removeSnapshots(path string) error {
 	names, err := siblings(path)
 	for _, name := range names {

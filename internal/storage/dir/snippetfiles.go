@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Snippets have their own methods, and Place does not accept them, so that no guest can open one as a disk.
+// Snippets have their own methods, and Parse does not accept them, so that no guest can open one as a disk.
 
 func (d *Driver) snippetID(name string) string {
 	return d.cfg.Name + ":" + storage.Snippets + "/" + name
@@ -67,18 +67,18 @@ func (d *Driver) CheckSnippet(ctx context.Context, f storage.File) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, "CheckSnippet", func() error { return d.takesSnippet(f, path) })
+	return d.change(ctx, "CheckSnippet", func() error { return d.checkSnippetTarget(f, path) })
 }
 
-// takesSnippet also refuses to replace an executable file: the guests that use it as their hook script could no longer
-// start.
-func (d *Driver) takesSnippet(f storage.File, path string) error {
+// checkSnippetTarget also refuses to replace an executable file: the guests that use it as their hook script could no
+// longer start.
+func (d *Driver) checkSnippetTarget(f storage.File, path string) error {
 	volid := d.snippetID(f.Name)
 	if info, err := os.Stat(path); err == nil && f.Replace && info.Mode()&0o111 != 0 {
 		return model.Errorf(storage.ErrExists, "%s is executable, and an uploaded snippet is not: edit the file on "+
 			"the node, or delete it first", volid)
 	}
-	return d.takes(f, path, volid)
+	return d.checkTarget(f, path, volid)
 }
 
 // ReceiveSnippet creates a snippet from r, completely or not at all. Only the owner can read the file, because
@@ -101,7 +101,7 @@ func (d *Driver) ReceiveSnippet(ctx context.Context, f storage.File, r io.Reader
 func (d *Driver) writeSnippet(f storage.File, path string, text []byte) (v storage.Volume, err error) {
 	volid := d.snippetID(f.Name)
 	f.Size = int64(len(text))
-	if err := d.takesSnippet(f, path); err != nil {
+	if err := d.checkSnippetTarget(f, path); err != nil {
 		return v, err
 	}
 	dir := filepath.Dir(path)

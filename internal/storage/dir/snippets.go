@@ -14,7 +14,7 @@ var _ storage.Snippeter = (*Driver)(nil)
 
 var snippetName = regexp.MustCompile(`^snippets/[^./][^/\x00-\x1f]*$`)
 
-// Snippet implements storage.Snippeter: the file lies below <path>/snippets.
+// Snippet implements storage.SnippetStore. The file is in the storage's snippet directory.
 func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
 	path, err := d.layout.Snippet(volid)
 	if err != nil {
@@ -29,7 +29,8 @@ func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
 	})
 }
 
-// readSmall reads a regular file, and of a large one a byte more than a snippet has. It waits for no pipe.
+// readSmall reads at most MaxSnippet+1 bytes of a regular file. It rejects other files, such as a pipe that would
+// block.
 func readSmall(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -200,7 +200,8 @@ func TestAnImageWithDataElsewhereIsNotImported(t *testing.T) {
 	}
 }
 
-// What is only refused once qemu-img, which is root, has opened it is refused too late: a device may do something then. These files do not exist, so that qemu-img would say so.
+// Rejecting an extent after qemu-img has opened it as root is too late: opening a device can have side effects. These
+// files do not exist, so qemu-img would report any attempt to open them.
 func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
 	at := t.TempDir()
 	describe := func(extent string) string {
@@ -216,7 +217,7 @@ func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
 		}
 	}
 	write(t, filepath.Join(at, "outer.vmdk"), []byte(describe(`RW 2048 SPARSE "outer-s001.vmdk"`)))
-	inner := make([]byte, 4096) // a sparse file without a capacity, which has a text in its second sector
+	inner := make([]byte, 4096) // a sparse file of capacity 0 with a descriptor in its second sector
 	copy(inner, "KDMV\x01")
 	inner[28], inner[36] = 1, 4
 	copy(inner[512:], describe(`RW 2048 FLAT "/dev/none" 0`))

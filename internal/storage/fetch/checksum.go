@@ -14,13 +14,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Checksum is what a file must have; the zero value asks for none.
+// Checksum is the expected checksum of a file. The zero value disables the check.
 type Checksum struct {
 	Algorithm string // "sha256"
 	Value     string // hexadecimal
 }
 
-// Reader gives what r gives, and model.ErrInvalid in place of io.EOF if that has another checksum. It returns model.ErrInvalid for what is no checksum.
+// Reader wraps r, and returns model.ErrInvalid instead of io.EOF if the checksum does not match. Reader itself returns
+// model.ErrInvalid if c is malformed.
 func (c Checksum) Reader(r io.Reader) (io.Reader, error) {
 	if c == (Checksum{}) {
 		return r, nil
@@ -39,7 +40,7 @@ func (c Checksum) Reader(r io.Reader) (io.Reader, error) {
 	return v, nil
 }
 
-// verified gives what r gives, and an error at the end of a file that has another checksum.
+// verified is the reader returned by [Checksum.Reader].
 type verified struct {
 	r    io.Reader
 	hash hash.Hash

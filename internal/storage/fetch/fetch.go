@@ -1,7 +1,8 @@
-// Package fetch gets files from web servers, and tells a whole file from a damaged one by its checksum.
+// Package fetch downloads files from web servers and verifies their checksums.
 //
-// It writes nothing: what it gives is read by a storage that keeps files ([storage.Keeper]), which leaves nothing when reading fails. Invariant: a reader of this package
-// ends with io.EOF only if all has come and is what was asked for. Start reading with [Open] and [Checksum.Reader].
+// It writes nothing: a [storage.FileStore] consumes its readers, and leaves nothing behind if reading fails. Invariant:
+// a reader of this package returns io.EOF only if the file is complete and is the requested one. Start reading with
+// [Open] and [Checksum.Reader].
 package fetch
 
 import (
@@ -22,25 +23,25 @@ import (
 )
 
 const (
-	// AnswerDeadline bounds the wait for a server's first answer, silenceDeadline that for its next bytes.
-	AnswerDeadline  = 30 * time.Second
-	silenceDeadline = time.Minute
+	// ResponseTimeout bounds the wait for a server's response headers, and idleTimeout the wait for its next bytes.
+	AnswerDeadline = 30 * time.Second
+	idleTimeout    = time.Minute
 )
 
 // Source is where a file is fetched from.
 type Source struct {
 	URL string // http or https
-	// AnyCertificate trusts the server whatever it shows.
+	// AnyCertificate disables the verification of the server's certificate.
 	AnyCertificate bool
 	// Proxy is used for HTTP and HTTPS. If it is nil, the environment decides.
 	Proxy *url.URL
-	// Timeout replaces AnswerDeadline, for a server that creates the file on request.
+	// Timeout replaces ResponseTimeout, for a server that creates the file on request.
 	Timeout time.Duration
 	// Compression is for [Decompress]. Open returns the file as it is served.
 	Compression string
 }
 
-// String is the address for logs and errors: without what may be secret in it, which is who asks for the file, and a signature or key behind a question mark.
+// String returns the URL for logs and errors. It omits the user information and the query, which may hold secrets.
 func (s Source) String() string {
 	u, err := url.Parse(s.URL)
 	if err != nil {
@@ -49,14 +50,14 @@ func (s Source) String() string {
 	return (&url.URL{Scheme: u.Scheme, Host: u.Host, Path: u.Path, RawPath: u.RawPath}).String()
 }
 
-// Info is what a server tells of a file.
+// Info is the server's metadata for a file.
 type Info struct {
-	Name string // "" if the address has none
+	Name string // "" if the URL has none
 	Type string // such as application/octet-stream
-	Size int64  // bytes, -1 if it does not tell
+	Size int64  // bytes; -1 if unknown
 }
 
-// Check returns model.ErrInvalid for an address from which nothing can be fetched.
+// Check returns model.ErrInvalid unless the URL is a valid HTTP or HTTPS URL.
 func (s Source) Check() error {
 	u, err := url.Parse(s.URL)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
@@ -65,8 +66,8 @@ func (s Source) Check() error {
 	return nil
 }
 
-// Open begins to fetch a file; the caller closes it. size is 0 if the server does not tell. model.ErrInvalid, and model.ErrUnavailable, also of
-// the file's Read, when it breaks off, or when the server sends nothing for a minute.
+// Open starts a download. The caller closes file. size is 0 if the server does not report it. Errors: model.ErrInvalid
+// and model.ErrUnavailable. Read also returns the latter if the download is interrupted or stalls for a minute.
 func Open(ctx context.Context, from Source) (file io.ReadCloser, size int64, err error) {
 	file, _, size, err = OpenAt(ctx, from, 0)
 	return file, size, err
@@ -79,12 +80,12 @@ func OpenAt(ctx context.Context, from Source, offset int64) (file io.ReadCloser,
 		return nil, 0, 0, err
 	}
 	reading, cancel := context.WithCancel(ctx)
-	resp, err := request(reading, http.MethodGet, from, offset) //nolint:bodyclose // prompt.Close does
+	resp, err := request(reading, http.MethodGet, from, offset) //nolint:bodyclose // idleReader.Close does
 	if err != nil {
 		cancel()
 		return nil, 0, 0, err
 	}
-	file = &prompt{body: resp.Body, cancel: cancel, from: from}
+	file = &idleReader{body: resp.Body, cancel: cancel, from: from}
 	if resp.StatusCode == http.StatusOK {
 		return file, 0, max(0, resp.ContentLength), nil
 	}
@@ -125,7 +126,7 @@ func ReadAll(ctx context.Context, from Source, limit int64) ([]byte, error) {
 	return text, nil
 }
 
-// Ask asks a server for what it tells of a file. Errors as Open.
+// Head requests a file's metadata. Errors are those of Open.
 func Ask(ctx context.Context, from Source) (Info, error) {
 	if err := from.Check(); err != nil {
 		return Info{}, err
@@ -147,24 +148,25 @@ func Ask(ctx context.Context, from Source) (Info, error) {
 	return info, nil
 }
 
-// prompt gives up on a server that sends nothing for silenceDeadline. While nobody reads, because the storage is slow, the server is not to blame.
-type prompt struct {
+// idleReader cancels a download when one Read blocks for idleTimeout. Time between reads, as when the storage is slow,
+// does not count.
+type idleReader struct {
 	body   io.ReadCloser
 	cancel context.CancelFunc
 	from   Source
 }
 
-func (p *prompt) Read(b []byte) (int, error) {
-	silence := time.AfterFunc(silenceDeadline, p.cancel)
+func (p *idleReader) Read(b []byte) (int, error) {
+	idle := time.AfterFunc(idleTimeout, p.cancel)
 	n, err := p.body.Read(b)
-	silence.Stop()
+	idle.Stop()
 	if err == nil || errors.Is(err, io.EOF) {
 		return n, err
 	}
 	return n, model.Errorf(model.ErrUnavailable, "download of %s was interrupted: %v", p.from, err)
 }
 
-func (p *prompt) Close() error {
+func (p *idleReader) Close() error {
 	p.cancel()
 	return p.body.Close()
 }
@@ -185,10 +187,10 @@ func request(ctx context.Context, method string, from Source, offset int64) (*ht
 	client := &http.Client{Transport: &http.Transport{
 		Proxy: proxy, DisableKeepAlives: true, DisableCompression: true,
 		ResponseHeaderTimeout: cmp.Or(from.Timeout, AnswerDeadline),
-		TLSHandshakeTimeout:   AnswerDeadline, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // the caller's wish
+		TLSHandshakeTimeout:   AnswerDeadline, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // requested by the caller
 	}}
 	resp, err := client.Do(req)
-	var failed *url.Error // which repeats the address
+	var failed *url.Error // its text repeats the URL
 	if errors.As(err, &failed) {
 		err = failed.Err
 	}

@@ -14,7 +14,7 @@ func TestErrorsAndLogsDoNotRepeatWhatIsSecretInAnAddress(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/short.iso" && r.URL.RawQuery == "sig=secret" {
 			w.Header().Set("Content-Length", "9")
-			return // and so breaks off
+			return // aborts the response
 		}
 		http.Error(w, "", http.StatusForbidden)
 	}))

@@ -21,8 +21,8 @@ import (
 const (
 	// checksumTimeout lets a server build or download an image before it responds with the checksum.
 	checksumTimeout = 30 * time.Minute
-	// slowAnswer is how long that takes before the user is told why.
-	slowAnswer = 10 * time.Second
+	// slowResponse is how long the checksum may take before the user is told why.
+	slowResponse = 10 * time.Second
 	// maxAttempts bounds the connections of one download that end early.
 	maxAttempts = 8
 	// retryDelay is the pause before the first of them is repeated. It doubles each time.
@@ -36,7 +36,7 @@ func (c Client) Resolve(ctx context.Context, image catalog.Image) (catalog.Image
 	}
 	from := fetch.Source{URL: image.ChecksumURL, Proxy: c.Proxy, Timeout: checksumTimeout}
 	c.logf("waiting for the checksum from %s", from)
-	slow := time.AfterFunc(cmp.Or(c.slowAfter, slowAnswer), func() {
+	slow := time.AfterFunc(cmp.Or(c.slowAfter, slowResponse), func() {
 		c.logf("NOTE: the source has not answered yet; if it builds %s first, as a lab does, that takes minutes", image.Name)
 	})
 	text, err := fetch.ReadAll(ctx, from, maxDocument)
@@ -103,7 +103,7 @@ func (c Client) complete(ctx context.Context, p *part, from fetch.Source, sum fe
 	}
 	storage.Phase(ctx, model.PhaseVerify)
 	err := p.verify(ctx, sum)
-	if errors.Is(err, model.ErrInvalid) && resumed { // a power cut may have damaged the earlier part
+	if errors.Is(err, model.ErrInvalid) && resumed { // a power loss may have damaged the earlier part
 		if err := p.truncate(0); err != nil {
 			return err
 		}

@@ -70,8 +70,8 @@ func setUp(t *testing.T) (*imagetest.Publisher, imagesource.Client, catalog.Imag
 	return p, imagesource.Client{Dir: t.TempDir()}, image
 }
 
-// breakOff sends the start of a file, and calls then before it closes the connection.
-func breakOff(first string, then func()) http.HandlerFunc {
+// truncatedResponse sends the start of a file, and calls then before it closes the connection.
+func truncatedResponse(first string, then func()) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", fmt.Sprint(len(content)))
 		io.WriteString(w, first)
@@ -192,12 +192,12 @@ func TestAFailedDownloadLeavesNothing(t *testing.T) {
 
 func TestAnInterruptedDownloadReconnects(t *testing.T) {
 	p, c, image := setUp(t)
-	p.Handle("a.raw", breakOff(content[:4], func() { p.Put("a.raw", content) }))
+	p.Handle("a.raw", truncatedResponse(content[:4], func() { p.Put("a.raw", content) }))
 	wantContent(t, c, image)
 	wantRequests(t, p, "a.raw", "a.raw bytes=4-")
 
 	ignoresRanges := func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, content) }
-	p.Handle("a.raw", breakOff(content[:4], func() { p.Handle("a.raw", ignoresRanges) }))
+	p.Handle("a.raw", truncatedResponse(content[:4], func() { p.Handle("a.raw", ignoresRanges) }))
 	wantContent(t, c, image)
 	wantParts(t, c, 0)
 }
@@ -205,7 +205,7 @@ func TestAnInterruptedDownloadReconnects(t *testing.T) {
 func TestACanceledDownloadIsResumedByTheNext(t *testing.T) {
 	for first, want := range map[string][]string{"0123": {"a.raw bytes=4-"}, "xxxx": {"a.raw bytes=4-", "a.raw"}} {
 		p, c, image := setUp(t)
-		p.Handle("a.raw", breakOff(first, func() {}))
+		p.Handle("a.raw", truncatedResponse(first, func() {}))
 		ctx, cancel := context.WithCancel(t.Context())
 		c.Log = func(format string, _ ...any) {
 			if strings.HasSuffix(format, "retrying") {

@@ -34,7 +34,7 @@ type Client struct {
 	// Fetched receives each index that was read and verified. It may be nil.
 	Fetched func(context.Context, catalog.Source, []catalog.Image)
 
-	slowAfter time.Duration // replaces slowAnswer in tests
+	slowAfter time.Duration // replaces slowResponse in tests
 }
 
 func (c Client) logf(format string, args ...any) {

@@ -11,18 +11,19 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// fullMetadata is from where on a thin pool makes nothing new, in percent. One whose metadata is full stops all that is in it.
+// fullMetadata is the metadata usage, in percent, above which nothing is created in a thin pool. Full metadata stops
+// every volume in the pool.
 const fullMetadata = 95
 
-// wanted checks an allocation.
-func (d *Driver) wanted(a storage.Allocation) error {
+// checkAllocation validates an allocation.
+func (d *Driver) checkAllocation(a storage.Allocation) error {
 	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 }
 
 // Allocate implements storage.Driver. A thick volume is zeroed before it gets its name, which takes as long as writing
 // it; a thin one may be larger than the free space.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	if a.Size <= 0 {
@@ -46,12 +47,12 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		if err != nil {
 			return storage.Volume{}, err
 		}
-		return d.made(ctx, name, size)
+		return d.finish(ctx, name, size)
 	})
 }
 
 func (d *Driver) allocateThick(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	g, err := d.look(ctx)
+	g, err := d.readGroup(ctx)
 	if err != nil {
 		return storage.Volume{}, err
 	}
@@ -63,7 +64,7 @@ func (d *Driver) allocateThick(ctx context.Context, a storage.Allocation) (stora
 		written = a.Size
 	}
 	if err := d.fits(g, size); err != nil {
-		if !d.tidy(ctx, g) {
+		if !d.removeStale(ctx, g) {
 			return storage.Volume{}, err
 		}
 		return d.allocateThick(ctx, a)
@@ -76,8 +77,8 @@ func (d *Driver) allocateThick(ctx context.Context, a storage.Allocation) (stora
 	})
 }
 
-// made describes a new volume, and removes it if nobody wants it any more.
-func (d *Driver) made(ctx context.Context, name string, size int64) (storage.Volume, error) {
+// finish describes a new volume, or removes it if ctx has ended.
+func (d *Driver) finish(ctx context.Context, name string, size int64) (storage.Volume, error) {
 	if ctx.Err() != nil {
 		return storage.Volume{}, errors.Join(d.translate(ctx.Err()), d.clear(ctx, name))
 	}
@@ -96,14 +97,14 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 
 func inBytes(size int64) string { return fmt.Sprintf("%db", size) }
 
-// tidy removes what dead processes left, and reports whether that freed any space.
-func (d *Driver) tidy(ctx context.Context, g group) (freed bool) {
+// removeStale removes the volumes left by dead processes, and reports whether that freed any space.
+func (d *Driver) removeStale(ctx context.Context, g group) (freed bool) {
 	for _, v := range g.volumes {
 		if storage.IsLeft(v.Name) && d.remove(context.WithoutCancel(ctx), v.Name) == nil { // qemu-img may still use it
 			freed = true
 		}
-		if d.isDoomed(v) {
-			go d.wipe(context.WithoutCancel(ctx), v) // it returns at once if somebody is at it
+		if d.awaitsWipe(v) {
+			go d.wipe(context.WithoutCancel(ctx), v) // returns immediately if a wipe is already running
 		}
 	}
 	return freed
@@ -120,20 +121,20 @@ func (d *Driver) fits(g group, need int64) error {
 	return nil
 }
 
-// name gives a new volume its name by try, which returns ErrExists for one that is taken.
+// name chooses a name for a new volume by calling try, which returns ErrExists if the name is taken.
 func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g group, name string) error) (string, error) {
-	// This driver's own do not race one another, which would cost a program for each number that is lost.
+	// Serialize this driver's allocations, because each lost race for a number costs an LVM command.
 	select {
 	case d.naming <- struct{}{}:
 		defer func() { <-d.naming }()
 	case <-ctx.Done():
 		return "", d.translate(ctx.Err())
 	}
-	g, err := d.look(ctx)
+	g, err := d.readGroup(ctx)
 	if err != nil {
 		return "", err
 	}
-	d.tidy(ctx, g)
+	d.removeStale(ctx, g)
 	if a.Name != "" {
 		if !g.taken(a.Name) {
 			err = try(g, a.Name)
@@ -158,7 +159,7 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
-// make lets fill make a volume of size under a passing name and then gives it its own.
+// make calls fill to create a volume under a temporary name, and then gives it its final name.
 func (d *Driver) make(ctx context.Context, a storage.Allocation, size int64, fill func(part string) error) (v storage.Volume, err error) {
 	part, err := storage.PassingName()
 	if err != nil {
@@ -171,7 +172,7 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, size int64, fil
 	if err != nil {
 		return v, errors.Join(err, d.clear(ctx, part))
 	}
-	return d.made(ctx, name, size)
+	return d.finish(ctx, name, size)
 }
 
 func (d *Driver) rename(ctx context.Context, from, to string) error {
@@ -186,7 +187,7 @@ func (d *Driver) remove(ctx context.Context, names ...string) error {
 	return d.lvm(ctx, args...)
 }
 
-// clear removes a volume that may not be there, also when nobody waits for it any more.
+// clear removes a volume if it exists, even after ctx has ended.
 func (d *Driver) clear(ctx context.Context, name string) error {
 	err := d.remove(context.WithoutCancel(ctx), name)
 	if errors.Is(err, storage.ErrNotFound) {
@@ -197,11 +198,11 @@ func (d *Driver) clear(ctx context.Context, name string) error {
 
 // Import implements storage.Driver.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	src, err := within(ctx, d, func() (storage.Source, error) {
-		if _, err := d.look(ctx); err != nil {
+		if _, err := d.readGroup(ctx); err != nil {
 			return storage.Source{}, err
 		}
 		src, err := storage.Inspect(ctx, file)
@@ -215,14 +216,14 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
 		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
-		g, err := d.look(ctx)
+		g, err := d.readGroup(ctx)
 		if err != nil {
 			return storage.Volume{}, err
 		}
@@ -240,7 +241,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	})
 }
 
-// fill makes a volume and copies an image into it.
+// fill creates a volume and copies an image into it.
 func (d *Driver) fill(ctx context.Context, part string, size int64, src storage.Source) error {
 	if err := d.create(ctx, part, size); err != nil {
 		return err
@@ -268,7 +269,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 		path, err := d.activate(ctx, v)
 		src := storage.Source{File: path, Format: storage.Raw, Size: v.Size}
 		if err == nil && v.Pool != "" && !v.active() { // LVM reports the usage only of active volumes
-			g, err = d.look(ctx)
+			g, err = d.readGroup(ctx)
 			v, _ = g.find(v.Name)
 		}
 		if v.Pool != "" {
@@ -276,14 +277,14 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 		}
 		return src, err
 	})
-	return src, func() {}, err // a snapshot stays active until the node starts anew, which costs nothing
+	return src, func() {}, err // a snapshot stays active until the next reboot, at no cost
 }
 
 func noSnapshot(volid, name string) error {
 	return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s", volid, name)
 }
 
-// Resize implements storage.Resizer. That a QEMU has the volume open does not matter: it is told when there is more.
+// Resize implements storage.Resizer. It works the same if QEMU has the volume open; QEMU is notified afterwards.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) error {
 	if storage.IsBase(volid) {
 		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)

@@ -29,7 +29,7 @@ func (d *Driver) lvm(ctx context.Context, args ...string) error {
 
 func (d *Driver) full(name string) string { return d.cfg.Group + "/" + name }
 
-// deviceMapper returns an error if the kernel has none: much of LVM works without, and says so too late.
+// deviceMapper returns an error if the kernel lacks device-mapper. Much of LVM works without it, and fails too late.
 func (d *Driver) deviceMapper(ctx context.Context) error {
 	devices, err := os.ReadFile("/proc/devices")
 	if err == nil && bytes.Contains(devices, []byte(" device-mapper\n")) {
@@ -38,7 +38,7 @@ func (d *Driver) deviceMapper(ctx context.Context) error {
 	return d.translate(storage.Run(ctx, nil, nil, "dmsetup", "version")) // loads it
 }
 
-// reason is what a program of LVM complained of, without the warnings before it.
+// reason returns an LVM command's error message without the preceding warnings.
 func reason(e *storage.ToolError) string {
 	for line := range strings.Lines(e.Stderr) {
 		if line = strings.TrimSpace(line); !strings.HasPrefix(line, "WARNING") && !strings.HasPrefix(line, "File descriptor") {
@@ -48,12 +48,13 @@ func reason(e *storage.ToolError) string {
 	return e.Reason()
 }
 
-// translate turns an error of a program or of a device into one of the storage's; nil stays nil.
+// translate converts a command or device error to a storage error; nil stays nil.
 func (d *Driver) translate(err error) error {
 	var tool *storage.ToolError
 	switch {
 	case err == nil, errors.Is(err, storage.ErrInUse), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrNotFound),
-		errors.Is(err, storage.ErrExists), errors.Is(err, storage.ErrNoSpace), errors.Is(err, model.ErrInvalid): // said already
+		// already translated
+		errors.Is(err, storage.ErrExists), errors.Is(err, storage.ErrNoSpace), errors.Is(err, model.ErrInvalid):
 		return err
 	case errors.Is(err, exec.ErrNotFound):
 		return storage.Away("storage %s is not available: %v: install lvm2, thin-provisioning-tools and qemu-utils on this node", d.cfg.Name, err)

@@ -16,29 +16,29 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// The names of volumes behind "<storage>:", as Proxmox VE has them, and their devices in the volume group vms:
+// Volume names after "<storage>:", as in Proxmox VE, and their devices in the volume group vms:
 //
-//	vm-100-disk-0          /dev/vms/vm-100-disk-0
-//	base-100-disk-0        /dev/vms/base-100-disk-0, read-only; its clones are snapshots of it
+//	vm-100-disk-0    /dev/vms/vm-100-disk-0
+//	base-100-disk-0  /dev/vms/base-100-disk-0, read-only; its clones are snapshots of it
 //
-// and what else is there:
+// Other logical volumes:
 //
-//	snap_vm-100-disk-0_one        the snapshot one of vm-100-disk-0, read-only
-//	del-vm-100-disk-0-<random>    is being overwritten with zeroes, and goes then
-//	sauh-part-…                   is being made
+//	snap_vm-100-disk-0_one      the snapshot "one" of vm-100-disk-0, read-only
+//	del-vm-100-disk-0-<random>  being zeroed before its removal
+//	sauh-part-…                 being created
 const (
 	snapPrefix = "snap_"
 	delPrefix  = "del-"
 )
 
-// group is what LVM says of the volume group.
+// group is LVM's report of the volume group.
 type group struct {
-	capacity storage.Capacity
-	extent   int64           // what sizes are multiples of
-	metadata float64         // how full the thin pool's metadata is, in percent
-	dirty    bool            // the thin pool does not zero the blocks that it hands out
-	volumes  []logical       // those of the storage, also snapshots and what is being made, in the order in which they were made
-	names    map[string]bool // of all that is in the volume group
+	capacity   storage.Capacity
+	extent     int64           // the unit of sizes, in bytes
+	metadata   float64         // how full the thin pool's metadata is, in percent
+	zeroingOff bool            // the thin pool does not zero newly allocated blocks
+	volumes    []logical       // the storage's volumes, including snapshots and temporary ones, oldest first
+	names      map[string]bool // of all logical volumes in the volume group
 }
 
 // logical is a logical volume, as LVM reports it.
@@ -59,7 +59,7 @@ type logical struct {
 const logicalFields = "lv_name,lv_uuid,lv_size,lv_active,lv_permissions,lv_attr,lv_layout,pool_lv,origin," +
 	"data_percent,metadata_percent"
 
-// percent is a number that LVM leaves out where there is none.
+// percent is a number that LVM reports as "" if it does not apply.
 type percent float64
 
 func (p *percent) UnmarshalJSON(text []byte) error {
@@ -82,8 +82,8 @@ func (v logical) used() int64 {
 	return v.Data.of(v.Size)
 }
 
-// look asks LVM for all that is in the volume group.
-func (d *Driver) look(ctx context.Context) (group, error) {
+// readGroup queries LVM for the volume group and its logical volumes.
+func (d *Driver) readGroup(ctx context.Context) (group, error) {
 	if err := d.deviceMapper(ctx); err != nil {
 		return group{}, err
 	}
@@ -94,7 +94,7 @@ func (d *Driver) look(ctx context.Context) (group, error) {
 	if err != nil {
 		return group{}, d.translate(err)
 	}
-	var answer struct {
+	var report struct {
 		Report []struct {
 			VG []struct {
 				Size   int64  `json:"vg_size,string"`
@@ -105,20 +105,20 @@ func (d *Driver) look(ctx context.Context) (group, error) {
 			LV  []logical
 			Seg []struct {
 				Name string  `json:"lv_name"`
-				Thin percent `json:"thin_id"` // counts up
+				Thin percent `json:"thin_id"` // increases with each new volume
 			}
 		}
 	}
-	if err := json.Unmarshal(out.Bytes(), &answer); err != nil || len(answer.Report) != 1 || len(answer.Report[0].VG) != 1 {
+	if err := json.Unmarshal(out.Bytes(), &report); err != nil || len(report.Report) != 1 || len(report.Report[0].VG) != 1 {
 		return group{}, model.Errorf(storage.ErrUnavailable, "storage %s: cannot parse the output of `lvm fullreport`: %v", d.cfg.Name, err)
 	}
-	vg, all := answer.Report[0].VG[0], answer.Report[0].LV
+	vg, all := report.Report[0].VG[0], report.Report[0].LV
 	if err := d.claim(ctx, strings.Split(vg.Tags, ",")); err != nil {
 		return group{}, err
 	}
 	g := group{extent: vg.Extent, capacity: storage.Capacity{Total: vg.Size, Used: vg.Size - vg.Free, Available: vg.Free}, names: map[string]bool{}}
 	made := map[string]percent{}
-	for _, s := range answer.Report[0].Seg {
+	for _, s := range report.Report[0].Seg {
 		made[s.Name] = s.Thin
 	}
 	for _, v := range all {
@@ -138,16 +138,16 @@ func (d *Driver) look(ctx context.Context) (group, error) {
 			d.cfg.Name, d.cfg.Group, d.cfg.ThinPool, d.cfg.ThinPool, d.cfg.Group)
 	}
 	pool := all[i]
-	g.dirty = len(pool.Flags) > zeroFlag && pool.Flags[zeroFlag] != 'z'
+	g.zeroingOff = len(pool.Flags) > zeroFlag && pool.Flags[zeroFlag] != 'z'
 	used := pool.Data.of(pool.Size)
 	g.capacity, g.metadata = storage.Capacity{Total: pool.Size, Used: used, Available: pool.Size - used}, float64(pool.Metadata)
 	return g, nil
 }
 
-// ownerTag begins the tag that says whose the volume group is.
+// ownerTag starts the tag that names the node that owns the volume group.
 const ownerTag = "sauh.node="
 
-// claim refuses a volume group of another node, and makes that of nobody this node's.
+// claim rejects another node's volume group, and tags an unowned one as this node's.
 func (d *Driver) claim(ctx context.Context, tags []string) error {
 	if d.cfg.Node == "" {
 		return nil
@@ -173,7 +173,7 @@ func (g group) find(name string) (logical, bool) {
 	return g.volumes[i], true
 }
 
-// snapshots are those of a volume, the oldest first.
+// snapshots returns a volume's snapshots, oldest first.
 func (g group) snapshots(volume string) []logical {
 	var out []logical
 	for _, v := range g.volumes {
@@ -186,7 +186,7 @@ func (g group) snapshots(volume string) []logical {
 
 func snapName(volume, snapshot string) string { return snapPrefix + volume + "_" + snapshot }
 
-// snapshotOf is the name of a snapshot of volume, "" if name is no such.
+// snapshotOf returns the snapshot name in a logical volume's name, or "" if that is not a snapshot of volume.
 func snapshotOf(name, volume string) string {
 	snapshot, ok := strings.CutPrefix(name, snapName(volume, ""))
 	if !ok || storage.CheckSnapshot(snapshot) != nil {
@@ -195,7 +195,8 @@ func snapshotOf(name, volume string) string {
 	return snapshot
 }
 
-// taken reports whether a new volume cannot have that name. A base keeps its number, and so does a volume of which there are snapshots.
+// taken reports whether a name is unavailable for a new volume. Bases and leftover snapshots also occupy their disk
+// number.
 func (g group) taken(name string) bool {
 	disk := strings.TrimPrefix(name, "vm-")
 	return g.names["vm-"+disk] || g.names["base-"+disk] || len(g.snapshots(name)) > 0
@@ -203,7 +204,7 @@ func (g group) taken(name string) bool {
 
 func (d *Driver) path(name string) string { return filepath.Join("/dev", d.cfg.Group, name) }
 
-// activate returns a volume's device, which can be opened.
+// activate activates a volume and returns its device path.
 func (d *Driver) activate(ctx context.Context, v logical) (string, error) {
 	if !v.active() {
 		if err := d.lvm(ctx, "lvchange", "--activate", "y", "--ignoreactivationskip", d.full(v.Name)); err != nil {
@@ -217,7 +218,8 @@ func (d *Driver) activate(ctx context.Context, v logical) (string, error) {
 	return path, nil
 }
 
-// lock keeps every QEMU from opening a volume until release. ErrInUse if something has it open, be it this node's kernel.
+// lock locks QEMU out of a volume until f is closed. It returns ErrInUse if a process or the kernel has the volume
+// open.
 func (d *Driver) lock(v logical) (f *os.File, err error) {
 	f, err = os.OpenFile(d.path(v.Name), os.O_RDWR|syscall.O_EXCL, 0)
 	if errors.Is(err, syscall.EBUSY) {
@@ -235,8 +237,9 @@ func (d *Driver) lock(v logical) (f *os.File, err error) {
 	return f, nil
 }
 
-// unused returns ErrInUse for a volume that a QEMU or the kernel has open. What cannot be written nobody locks, and LVM itself refuses to remove what is open.
-func (d *Driver) unused(v logical) error {
+// checkUnused returns ErrInUse for a volume that QEMU or the kernel has open. Read-only volumes are not locked, but LVM
+// refuses to remove an open volume.
+func (d *Driver) checkUnused(v logical) error {
 	if !v.active() || v.readOnly() {
 		return nil
 	}

@@ -1,11 +1,12 @@
-// Package lvm keeps guests' disks as logical volumes of a volume group, as Proxmox VE's storage types lvm and lvmthin do: "vms:vm-100-disk-0" is
-// /dev/<group>/vm-100-disk-0.
+// Package lvm stores guests' disks as logical volumes, like Proxmox VE's storage types lvm and lvmthin:
+// "vms:vm-100-disk-0" is /dev/<group>/vm-100-disk-0.
 //
-// It drives the programs of LVM, makes neither volume groups nor thin pools, and does not decide who may write a volume. A volume group is one node's, since two that
-// change it at once destroy it: the first that uses it writes its name there, and others are refused.
+// It runs the LVM tools. It creates neither volume groups nor thin pools, and does not decide which node may write a
+// volume. A volume group belongs to one node, because concurrent changes by two nodes corrupt it: the first user tags
+// it, and other nodes are refused.
 //
-// Invariants: a volume has its final name only when it is whole; LVM is never killed while it changes something; no call waits longer than its context for a device
-// that hangs. Start reading with [New], [Driver] and [Thin]; DESIGN.md has the reasons.
+// Invariants: a volume gets its final name only when it is complete; LVM is never killed during a change; no call
+// outlasts its context on a hung device. Start reading with [New], [Driver] and [Thin]; DESIGN.md has the reasons.
 package lvm
 
 import (
@@ -21,29 +22,30 @@ import (
 
 // Config is one storage of the type lvm or lvmthin, as storage.cfg describes it.
 type Config struct {
-	Name  string // the storage's id
+	Name  string // the storage's ID
 	Group string // the volume group
-	// Node is whose volume group it is. One that another node has used is refused: it lies on a disk that both see. "" uses any.
+	// Node is the owner of the volume group. A group that another node has used is on a shared disk, and is refused. ""
+	// disables the check.
 	Node string
-	// ThinPool is the thin pool in it that has the volumes. "" makes volumes that have all their space from the beginning, and no snapshots.
+	// ThinPool is the thin pool that holds the volumes. "" selects thick volumes, which have no snapshots.
 	ThinPool string
-	// SafeRemove overwrites what a volume had with zeroes before its space is freed. It does not apply to a thin pool.
+	// SafeRemove zeroes a volume before its space is freed. It does not apply to a thin pool.
 	SafeRemove bool
-	// Content lists what may be kept here, "images" among it for disks. nil allows images.
+	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
-	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
 	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
 	Reserved storage.ReservedDisks
-	// Waits, if there are any, keep a volume group that hangs from being asked again and again.
+	// BlockedCalls, if set, prevents repeated queries to a hung volume group.
 	Waits *storage.Waits
 }
 
-// Driver implements storage.Driver for volumes that have all their space. They are zeroed when they are created or
-// enlarged. It is safe for concurrent use, also with other drivers of the same volume group on this node.
+// Driver implements storage.Driver for thick volumes, which are zeroed when they are created or enlarged. It is safe
+// for concurrent use, also with other drivers of the same volume group on this node.
 type Driver struct {
 	cfg    Config
-	naming chan struct{} // is full while a volume gets its number
+	naming chan struct{} // semaphore, held while a volume gets its number
 }
 
 // Thin implements storage.Driver for volumes in a thin pool, which take space as they are written and have snapshots.
@@ -59,10 +61,11 @@ var (
 	_ storage.Cloner      = Thin{}
 )
 
-// lvmName is what LVM takes as the name of a group or a volume.
+// lvmName matches valid names of volume groups and logical volumes.
 var lvmName = regexp.MustCompile(`^[a-zA-Z0-9+_.][a-zA-Z0-9+_.-]{0,126}$`)
 
-// New returns a *Driver, or a Thin if there is a thin pool. It checks the configuration alone: a volume group that is not there now may be there later.
+// New returns a *Driver, or a Thin if there is a thin pool. It only validates the configuration, because the volume
+// group may become available later.
 func New(cfg Config) (storage.Driver, error) {
 	if err := storage.CheckID(cfg.Name); err != nil {
 		return nil, err
@@ -80,22 +83,22 @@ func New(cfg Config) (storage.Driver, error) {
 	return d, nil
 }
 
-// Features implements storage.Driver: a volume group belongs to one node, and what that node's kernel holds of writes dies with it.
+// Features implements storage.Driver. A volume group belongs to one node, so there are no late writes.
 func (d *Driver) Features() storage.Features { return storage.Features{} }
 
 // Formats implements storage.Formatter.
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
-// Pill implements storage.Driver; no other node could write it.
+// FenceMarkerPath implements storage.Driver. There is no marker, because no other node could write it.
 func (d *Driver) Pill(string) string { return "" }
 
 // within is storage.Within for a device that may hang.
 func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, error) {
-	return ask(ctx, d, nil, "", f)
+	return query(ctx, d, nil, "", f)
 }
 
-// ask is within for a kind of question that is asked again and again: none is begun while waits know one that hangs.
-func ask[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
+// query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
+func query[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Away("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
@@ -105,24 +108,24 @@ func ask[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind strin
 	})
 }
 
-// change is within for what has no result.
+// change is within for an operation without a result.
 func (d *Driver) change(ctx context.Context, f func() error) error {
 	_, err := within(ctx, d, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
-// Capacity implements storage.Driver: that of the volume group, or of the thin pool.
+// Capacity implements storage.Driver. It reports the thin pool if there is one, or else the volume group.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return ask(ctx, d, d.cfg.Waits, "capacity", func() (storage.Capacity, error) {
-		g, err := d.look(ctx)
+	return query(ctx, d, d.cfg.Waits, "capacity", func() (storage.Capacity, error) {
+		g, err := d.readGroup(ctx)
 		return g.capacity, err
 	})
 }
 
-// List implements storage.Driver: in the order of guest and name.
+// List implements storage.Driver. The volumes are sorted by guest and name.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return ask(ctx, d, d.cfg.Waits, "list", func() ([]storage.Volume, error) {
-		g, err := d.look(ctx)
+	return query(ctx, d, d.cfg.Waits, "list", func() ([]storage.Volume, error) {
+		g, err := d.readGroup(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -139,7 +142,7 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 
 func (d *Driver) id(name string) string { return d.cfg.Name + ":" + name }
 
-// volume is how the contract describes a logical volume whose name SplitBlock accepts.
+// volume converts a logical volume whose name SplitBlock accepts.
 func (d *Driver) volume(v logical) storage.Volume {
 	out := storage.Volume{ID: d.id(v.Name), Format: storage.Raw, Size: v.Size, Used: v.used(), Content: storage.Images}
 	_, out.VMID, _ = storage.SplitBlock(d.cfg.Name, out.ID)
@@ -149,7 +152,7 @@ func (d *Driver) volume(v logical) storage.Volume {
 	return out
 }
 
-// File implements storage.Driver. It activates a volume that is not.
+// File implements storage.Driver. It activates the volume if necessary.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
 	path, err := withVolume(ctx, d, volid, func(_ group, v logical) (string, error) { return d.activate(ctx, v) })
 	if err != nil {
@@ -163,9 +166,9 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 	return withVolume(ctx, d, volid, func(_ group, v logical) (string, error) { return v.UUID, nil })
 }
 
-// withVolume runs f for a volume that is there.
+// withVolume calls f if the volume exists.
 func withVolume[T any](ctx context.Context, d *Driver, volid string, f func(group, logical) (T, error)) (T, error) {
-	return withRest(ctx, d, volid, func(g group, v logical) (T, error) {
+	return withVolumeOrSnapshots(ctx, d, volid, func(g group, v logical) (T, error) {
 		if _, ok := g.find(v.Name); !ok {
 			var none T
 			return none, missing(volid)
@@ -174,15 +177,16 @@ func withVolume[T any](ctx context.Context, d *Driver, volid string, f func(grou
 	})
 }
 
-// withRest is withVolume also for what a rollback leaves that was cut short: the snapshots of a volume that is missing. Of that f learns the name alone.
-func withRest[T any](ctx context.Context, d *Driver, volid string, f func(group, logical) (T, error)) (T, error) {
+// withVolumeOrSnapshots is withVolume, but also calls f if only the volume's snapshots exist, as after an interrupted
+// rollback. Only the name of f's volume is set in that case.
+func withVolumeOrSnapshots[T any](ctx context.Context, d *Driver, volid string, f func(group, logical) (T, error)) (T, error) {
 	var none T
 	name, _, err := storage.SplitBlock(d.cfg.Name, volid)
 	if err != nil {
 		return none, err
 	}
 	return within(ctx, d, func() (T, error) {
-		g, err := d.look(ctx)
+		g, err := d.readGroup(ctx)
 		if err != nil {
 			return none, err
 		}
@@ -202,13 +206,13 @@ func missing(volid string) error {
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	_, err := withVolume(ctx, d, volid, func(g group, v logical) (struct{}, error) {
-		return struct{}{}, cmp.Or(d.unshared(g, v), d.unused(v))
+		return struct{}{}, cmp.Or(d.checkNoClones(g, v), d.checkUnused(v))
 	})
 	return err
 }
 
-// unshared refuses a base that has clones. Those would not need it, but a template would lose a disk.
-func (d *Driver) unshared(g group, v logical) error {
+// checkNoClones rejects a base that has clones. The clones do not need it, but a template would lose a disk.
+func (d *Driver) checkNoClones(g group, v logical) error {
 	for _, x := range g.volumes {
 		if storage.IsBase(v.Name) && x.Origin == v.Name {
 			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first", d.id(v.Name), d.id(x.Name))
@@ -217,24 +221,25 @@ func (d *Driver) unshared(g group, v logical) error {
 	return nil
 }
 
-// Delete implements storage.Driver. With SafeRemove the volume is gone at once, and its space is free when it has been overwritten.
+// Delete implements storage.Driver. With SafeRemove, the volume disappears immediately, and its space is freed once it
+// has been zeroed.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	_, err := withRest(ctx, d, volid, func(g group, v logical) (struct{}, error) {
+	_, err := withVolumeOrSnapshots(ctx, d, volid, func(g group, v logical) (struct{}, error) {
 		var none struct{}
-		if err := cmp.Or(d.unshared(g, v), d.unused(v)); err != nil {
+		if err := cmp.Or(d.checkNoClones(g, v), d.checkUnused(v)); err != nil {
 			return none, err
 		}
 		if d.cfg.SafeRemove && d.cfg.ThinPool == "" {
 			return none, d.removeSafely(ctx, v)
 		}
-		var doomed []string
-		if _, there := g.find(v.Name); there {
-			doomed = append(doomed, v.Name)
+		var toRemove []string
+		if _, found := g.find(v.Name); found {
+			toRemove = append(toRemove, v.Name)
 		}
 		for _, s := range g.snapshots(v.Name) {
-			doomed = append(doomed, s.Name)
+			toRemove = append(toRemove, s.Name)
 		}
-		return none, d.remove(ctx, doomed...)
+		return none, d.remove(ctx, toRemove...)
 	})
 	return err
 }

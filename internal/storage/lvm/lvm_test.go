@@ -44,7 +44,7 @@ func suite(thinPool string) storagetest.Setup {
 		Thick:    thinPool == "",
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			cfg := lvm.Config{Group: group(t), ThinPool: thinPool}
-			return open(t, cfg), open(t, cfg) // as two processes of a node have it
+			return open(t, cfg), open(t, cfg) // like two processes on one node
 		},
 		Small: func(t *testing.T) storage.Driver {
 			needLVM(t)
@@ -84,7 +84,7 @@ func TestWhatIsMissingIsSaid(t *testing.T) {
 	}
 }
 
-// A disk that several nodes see, such as a LUN of a SAN, has one volume group for all of them.
+// All nodes that see a shared disk, such as a SAN LUN, see the same volume group.
 func TestAVolumeGroupBelongsToOneNode(t *testing.T) {
 	g := group(t)
 	t.Cleanup(func() { _, _ = run("vgchange", "--deltag", "sauh.node=n1", g) })
@@ -174,7 +174,7 @@ func TestWhatIsRemovedSafelyIsReadByNobody(t *testing.T) {
 		t.Errorf("after Delete there are %v, %v", vs, err)
 	}
 	awaitFreeSpace(t, d, before.Available)
-	// What a process left that died in the middle of it.
+	// The leftover of a process that died during a wipe.
 	id, path = allocate(t, d, 4*units.MiB)
 	if head, err := os.ReadFile(path); err != nil || strings.Trim(string(head), "\x00") != "" {
 		t.Errorf("the next volume begins with %.40q, %v", head, err)
@@ -207,7 +207,7 @@ func TestARollbackThatWasCutShortIsDoneAgain(t *testing.T) {
 	}
 }
 
-// A disk that hangs makes LVM hang, which nothing can end.
+// A hung disk makes LVM hang uninterruptibly.
 func TestADiskThatHangsHoldsNobodyUp(t *testing.T) {
 	needLVM(t)
 	path, remove := disk(t, 16*units.MiB)
@@ -233,7 +233,7 @@ func TestADiskThatHangsHoldsNobodyUp(t *testing.T) {
 	}
 }
 
-// programs has those of LVM say what a volume group has, and note what is removed from it.
+// programs installs fake LVM tools that report the given volumes and record removals.
 func programs(t *testing.T, volumes ...string) (removed func() string) {
 	t.Helper()
 	var lvs []string
@@ -254,7 +254,7 @@ func programs(t *testing.T, volumes ...string) (removed func() string) {
 	}
 	t.Setenv("PATH", dir)
 	return func() string {
-		text, _ := os.ReadFile(note) // there is none where nothing was removed
+		text, _ := os.ReadFile(note) // missing if nothing was removed
 		return string(text)
 	}
 }

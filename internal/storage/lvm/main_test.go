@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The tests have volume groups of their own on loop devices, and a configuration of LVM by which it sees no other disks.
+// The tests use their own volume groups on loop devices, and an LVM configuration that hides all other disks.
 const lvmConf = `devices {
 	filter = [ "a|^/dev/loop|", "a|^/dev/mapper/sauhtest|", "r|.*|" ]
 	use_devicesfile = 0
@@ -25,10 +25,10 @@ backup { backup = 0 archive = 0 }
 activation { monitoring = 0 }
 `
 
-// pool is the thin pool in each of these groups; it has half of it.
+// pool is the thin pool that takes half of each group.
 const pool = "data"
 
-// groups are volume groups that tests use one after the other: to make one takes long where all is emulated.
+// groups are reused by the tests, because creating one is slow under emulation.
 var groups struct {
 	sync.Mutex
 	free []string
@@ -123,7 +123,7 @@ func group(t *testing.T) string {
 	return name
 }
 
-// newGroup makes one that stays until all tests have ended.
+// newGroup creates a volume group that lasts until all tests have ended.
 func newGroup(t *testing.T, size int64, thin string) string {
 	t.Helper()
 	path, remove := disk(t, size)

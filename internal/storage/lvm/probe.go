@@ -12,32 +12,34 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Scheme begins the places that [Probe] takes.
+// Scheme is the prefix of the places that [Probe] accepts.
 const Scheme = "lvm:"
 
-// probeLimit ends a question to which LVM has no answer, where the kernel lets it. Package health counts a storage as lost by its own times.
+// probeLimit kills a hung LVM query, if the kernel allows that. Package health has its own timeouts for declaring a
+// storage lost.
 const probeLimit = 20 * time.Second
 
 // Place implements storage.Probed.
 func (d *Driver) Place() string { return Scheme + d.cfg.Group }
 
-// Probe says whether the volume group of a [Driver.Place] is there with all of its disks: LVM reads its own description from each of them. It may hang with one: call it in a child.
+// Probe checks that the volume group of a [Driver.Place] has all its disks; LVM reads its metadata from each of them.
+// It may hang on a disk, so call it in a child process.
 func Probe(ctx context.Context, place string) error {
 	group := strings.TrimPrefix(place, Scheme)
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
 	var out bytes.Buffer
-	// Without locks: it changes nothing, and must not wait for who does.
+	// Take no locks: the probe changes nothing, and must not wait for commands that do.
 	err := storage.Run(ctx, nil, &out, "vgs", "--readonly", "--noheadings", "-o", "vg_missing_pv_count", group)
 	if storage.NotRun(err) {
 		return fmt.Errorf("%w: %w", health.ErrUntried, err)
 	} else if err != nil {
 		return err
 	}
-	return whole(group, strings.TrimSpace(out.String()))
+	return checkNoneMissing(group, strings.TrimSpace(out.String()))
 }
 
-func whole(group, missing string) error {
+func checkNoneMissing(group, missing string) error {
 	if missing == "0" {
 		return nil
 	}

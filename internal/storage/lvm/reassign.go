@@ -17,7 +17,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 		if g.taken(next) {
 			return none, storage.Taken(to)
 		}
-		if err := d.unused(v); err != nil {
+		if err := d.checkUnused(v); err != nil {
 			return none, err
 		}
 		return none, d.rename(ctx, v.Name, next)

@@ -13,20 +13,22 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// What Send writes are images: the snapshots of a volume, the oldest first, and then the volume itself. Each begins with its size and the length of its name, 8 bytes
-// each, and the name, "" for the volume. What follows is where the image differs from the one before it, the first from zeroes: before each piece where it begins and how
-// long it is, 8 bytes each; at the end the image's size and 0.
+// Send writes a sequence of images: the volume's snapshots, oldest first, and then the volume itself. Each starts with
+// its size and the length of its name, 8 bytes each, and the name, which is "" for the volume. Then come the pieces
+// that differ from the previous image, or from zeroes for the first. Each piece is preceded by its offset and length, 8
+// bytes each. The image ends with its size and a length of 0.
 
 const (
-	// stride is how much is read at once, and the largest piece.
+	// stride is the read size, and the size of the largest piece.
 	stride = units.MiB
-	// cell is the unit in which images are compared: what thin pools share by default.
-	cell = 64 * units.KiB
-	// maxName is the longest name that LVM has.
+	// chunkSize is the unit in which images are compared. It is the default chunk size of thin pools.
+	chunkSize = 64 * units.KiB
+	// maxName is LVM's limit on the length of a name.
 	maxName = 127
 )
 
-// Send implements storage.Sender. It reads all of the volume and of its snapshots. What a clone shares with its base goes along.
+// Send implements storage.Sender. It reads the whole volume and all its snapshots. A clone is sent with the data that
+// it shares with its base.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if storage.IsBase(volid) {
 		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
@@ -66,7 +68,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	return err
 }
 
-// sendImage writes where f differs from before, which may be nil or shorter.
+// sendImage writes the ranges where f differs from before, which may be nil or shorter.
 func sendImage(ctx context.Context, to io.Writer, name string, size int64, f, before *os.File) error {
 	if err := binary.Write(to, binary.BigEndian, [2]int64{size, int64(len(name))}); err != nil {
 		return err
@@ -96,21 +98,21 @@ func sendImage(ctx context.Context, to io.Writer, name string, size int64, f, be
 	return binary.Write(to, binary.BigEndian, [2]int64{size, 0})
 }
 
-// sendChanges writes a piece for each run of cells that differ.
+// sendChanges writes a piece for each run of chunks that differ.
 func sendChanges(to io.Writer, at int64, now, then []byte) error {
 	same := func(i int) bool {
-		end := min(i+int(cell), len(now))
+		end := min(i+int(chunkSize), len(now))
 		return bytes.Equal(now[i:end], then[i:end])
 	}
 	for i := 0; i < len(now); {
 		if same(i) {
-			storage.Skipped(to, min(cell, int64(len(now)-i)))
-			i += int(cell)
+			storage.Skipped(to, min(chunkSize, int64(len(now)-i)))
+			i += int(chunkSize)
 			continue
 		}
 		begin := i
 		for i < len(now) && !same(i) {
-			i = min(i+int(cell), len(now))
+			i = min(i+int(chunkSize), len(now))
 		}
 		if err := binary.Write(to, binary.BigEndian, [2]int64{at + int64(begin), int64(i - begin)}); err != nil {
 			return err
@@ -122,18 +124,18 @@ func sendChanges(to io.Writer, at int64, now, then []byte) error {
 	return nil
 }
 
-// arrival is a volume that is being received, under passing names.
-type arrival struct {
+// receiver is a volume that is being received under temporary names.
+type receiver struct {
 	d         *Driver
 	part      string
-	size      int64    // 0 before it is made
-	snapshots []string // their names of now
-	names     []string // what people call them
+	size      int64    // 0 until the volume is created
+	snapshots []string // current logical volume names
+	names     []string // user-visible snapshot names
 }
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
@@ -141,7 +143,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 		if err != nil {
 			return storage.Volume{}, d.translate(err)
 		}
-		r := &arrival{d: d, part: part}
+		r := &receiver{d: d, part: part}
 		name := ""
 		if err = r.receive(ctx, from); err == nil {
 			name, err = d.name(ctx, a, func(_ group, name string) error { return r.publish(ctx, name) })
@@ -160,18 +162,18 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 }
 
 // receive reads all images.
-func (r *arrival) receive(ctx context.Context, from io.Reader) error {
+func (r *receiver) receive(ctx context.Context, from io.Reader) error {
 	for {
 		var head [2]int64
 		if err := binary.Read(from, binary.BigEndian, &head); err != nil {
-			return errBroken(err)
+			return errIncompleteStream(err)
 		}
 		if head[0] <= 0 || head[0] > storage.MaxSize || head[1] < 0 || head[1] > maxName {
-			return errNoVolume()
+			return errInvalidStream()
 		}
 		name := make([]byte, head[1])
 		if _, err := io.ReadFull(from, name); err != nil {
-			return errBroken(err)
+			return errIncompleteStream(err)
 		}
 		if err := r.resize(ctx, head[0]); err != nil {
 			return err
@@ -179,23 +181,23 @@ func (r *arrival) receive(ctx context.Context, from io.Reader) error {
 		if err := r.read(ctx, from); err != nil || len(name) == 0 {
 			return err
 		}
-		if err := r.keep(ctx, string(name)); err != nil {
+		if err := r.snapshot(ctx, string(name)); err != nil {
 			return err
 		}
 	}
 }
 
-func errBroken(err error) error {
+func errIncompleteStream(err error) error {
 	return model.Errorf(storage.ErrUnavailable, "incomplete volume stream: %v; check the source node and retry", err)
 }
 
-func errNoVolume() error {
+func errInvalidStream() error {
 	return model.Invalidf("volume", "the received data is not an LVM volume stream")
 }
 
-// resize gives the volume the size of the next image, and makes it before the first.
-func (r *arrival) resize(ctx context.Context, size int64) error {
-	g, err := r.d.look(ctx)
+// resize gives the volume the size of the next image, and creates it for the first.
+func (r *receiver) resize(ctx context.Context, size int64) error {
+	g, err := r.d.readGroup(ctx)
 	if err != nil {
 		return err
 	}
@@ -224,7 +226,7 @@ func (r *arrival) resize(ctx context.Context, size int64) error {
 }
 
 // read writes the pieces of one image.
-func (r *arrival) read(ctx context.Context, from io.Reader) error {
+func (r *receiver) read(ctx context.Context, from io.Reader) error {
 	f, err := os.OpenFile(r.d.path(r.part), os.O_WRONLY, 0)
 	if err != nil {
 		return r.d.translate(err)
@@ -234,11 +236,11 @@ func (r *arrival) read(ctx context.Context, from io.Reader) error {
 	for {
 		var piece [2]int64
 		if err := binary.Read(from, binary.BigEndian, &piece); err != nil {
-			return errBroken(err)
+			return errIncompleteStream(err)
 		}
 		at, n := piece[0], piece[1]
 		if at < 0 || n < 0 || n > stride || at+n > r.size {
-			return errNoVolume()
+			return errInvalidStream()
 		}
 		if n == 0 {
 			return r.d.translate(f.Sync())
@@ -247,7 +249,7 @@ func (r *arrival) read(ctx context.Context, from io.Reader) error {
 			return r.d.translate(ctx.Err())
 		}
 		if _, err := io.ReadFull(from, buf[:n]); err != nil {
-			return errBroken(err)
+			return errIncompleteStream(err)
 		}
 		if _, err := f.WriteAt(buf[:n], at); err != nil {
 			return r.d.translate(err)
@@ -255,8 +257,8 @@ func (r *arrival) read(ctx context.Context, from io.Reader) error {
 	}
 }
 
-// keep makes a snapshot of what has come so far.
-func (r *arrival) keep(ctx context.Context, name string) error {
+// snapshot takes a snapshot of the data received so far.
+func (r *receiver) snapshot(ctx context.Context, name string) error {
 	if r.d.cfg.ThinPool == "" {
 		return model.Invalidf("volume", "the volume has snapshot %s, which storage %s cannot store: delete the volume's snapshots first", name, r.d.cfg.Name)
 	}
@@ -274,8 +276,8 @@ func (r *arrival) keep(ctx context.Context, name string) error {
 	return nil
 }
 
-// publish gives the volume its name, and its snapshots theirs before.
-func (r *arrival) publish(ctx context.Context, volume string) error {
+// publish gives the snapshots and then the volume their final names.
+func (r *receiver) publish(ctx context.Context, volume string) error {
 	for i, now := range r.snapshots {
 		own := snapName(volume, r.names[i])
 		if err := r.d.rename(ctx, now, own); err != nil {

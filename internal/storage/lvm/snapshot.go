@@ -12,23 +12,24 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// changeable refuses a base, which has no snapshots, and what cannot name one.
-func changeable(volid, snapshot string) error {
+// checkSnapshotArgs rejects a base, which cannot have snapshots, and an invalid snapshot name.
+func checkSnapshotArgs(volid, snapshot string) error {
 	if storage.IsBase(volid) {
 		return model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	}
 	return storage.CheckSnapshot(snapshot)
 }
 
-// SnapshotMaker implements storage.Snapshotter. A snapshot has what the guest has written, whoever has the volume open.
+// SnapshotMaker implements storage.Snapshotter. A snapshot includes the guest's writes even while QEMU has the volume
+// open.
 func (d Thin) SnapshotMaker(_ context.Context, volid string) (storage.Maker, error) {
 	_, _, err := storage.SplitBlock(d.cfg.Name, volid)
-	return storage.ByDriver, cmp.Or(err, changeable(volid, "any"))
+	return storage.ByDriver, cmp.Or(err, checkSnapshotArgs(volid, "any"))
 }
 
 // Snapshots implements storage.Snapshotter.
 func (d Thin) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	return withRest(ctx, d.Driver, volid, func(g group, v logical) ([]string, error) {
+	return withVolumeOrSnapshots(ctx, d.Driver, volid, func(g group, v logical) ([]string, error) {
 		var names []string
 		for _, s := range g.snapshots(v.Name) {
 			names = append(names, snapshotOf(s.Name, v.Name))
@@ -39,7 +40,7 @@ func (d Thin) Snapshots(ctx context.Context, volid string) ([]string, error) {
 
 // Snapshot implements storage.Snapshotter.
 func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
-	if err := changeable(volid, name); err != nil {
+	if err := checkSnapshotArgs(volid, name); err != nil {
 		return err
 	}
 	_, err := withVolume(ctx, d.Driver, volid, func(g group, v logical) (struct{}, error) {
@@ -56,17 +57,17 @@ func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
 	return err
 }
 
-// snap makes a read-only snapshot, which nothing activates by itself.
+// snap creates a read-only snapshot that is not activated automatically.
 func (d Thin) snap(ctx context.Context, volume, name string) error {
 	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "r", "--setactivationskip", "y", "--name", name, d.full(volume))
 }
 
-// twin makes a volume with the content of another one, or of a snapshot, that can be written.
-func (d Thin) twin(ctx context.Context, of, name string) error {
+// writableSnap creates a writable volume with the content of another volume or a snapshot.
+func (d Thin) writableSnap(ctx context.Context, of, name string) error {
 	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "rw", "--setactivationskip", "n", "--name", name, d.full(of))
 }
 
-// flush lets the kernel hand to the volume what it still holds of it.
+// flush writes back the kernel's cached data for a volume.
 func (d Thin) flush(v logical) error {
 	if !v.active() {
 		return nil
@@ -81,10 +82,10 @@ func (d Thin) flush(v logical) error {
 
 // DeleteSnapshot implements storage.Snapshotter.
 func (d Thin) DeleteSnapshot(ctx context.Context, volid, name string) error {
-	if err := changeable(volid, name); err != nil {
+	if err := checkSnapshotArgs(volid, name); err != nil {
 		return err
 	}
-	_, err := withRest(ctx, d.Driver, volid, func(g group, v logical) (struct{}, error) {
+	_, err := withVolumeOrSnapshots(ctx, d.Driver, volid, func(g group, v logical) (struct{}, error) {
 		s, ok := g.find(snapName(v.Name, name))
 		if !ok {
 			return struct{}{}, nil
@@ -94,10 +95,10 @@ func (d Thin) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	return err
 }
 
-// Rollback implements storage.Snapshotter. The volume becomes another one with the snapshot's content. If that is cut short there may be no volume, but there is the snapshot:
-// so it is done again.
+// Rollback implements storage.Snapshotter. It replaces the volume with a new one that has the snapshot's content. An
+// interruption may leave only the snapshots, from which the call can be retried.
 func (d Thin) Rollback(ctx context.Context, volid, name string) error {
-	if err := changeable(volid, name); err != nil {
+	if err := checkSnapshotArgs(volid, name); err != nil {
 		return err
 	}
 	volume, _, err := storage.SplitBlock(d.cfg.Name, volid)
@@ -105,27 +106,27 @@ func (d Thin) Rollback(ctx context.Context, volid, name string) error {
 		return err
 	}
 	return d.change(ctx, func() error {
-		g, err := d.look(ctx)
+		g, err := d.readGroup(ctx)
 		if err != nil {
 			return err
 		}
-		v, there := g.find(volume)
-		if _, ok := g.find(snapName(volume, name)); !ok && !there {
+		v, found := g.find(volume)
+		if _, ok := g.find(snapName(volume, name)); !ok && !found {
 			return missing(volid)
 		} else if !ok {
 			return noSnapshot(volid, name)
 		}
-		if err := d.unused(v); err != nil {
+		if err := d.checkUnused(v); err != nil {
 			return err
 		}
 		part, err := storage.PassingName()
 		if err != nil {
 			return d.translate(err)
 		}
-		if err := d.twin(ctx, snapName(volume, name), part); err != nil {
+		if err := d.writableSnap(ctx, snapName(volume, name), part); err != nil {
 			return err
 		}
-		if there {
+		if found {
 			if err := d.remove(ctx, volume); err != nil {
 				return errors.Join(err, d.clear(ctx, part))
 			}
@@ -142,7 +143,7 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 	}
 	base := "base-" + strings.TrimPrefix(strings.TrimPrefix(name, "base-"), "vm-")
 	return within(ctx, d.Driver, func() (storage.Volume, error) {
-		g, err := d.look(ctx)
+		g, err := d.readGroup(ctx)
 		if err != nil {
 			return storage.Volume{}, err
 		}
@@ -154,7 +155,7 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 			if have := g.snapshots(name); len(have) > 0 {
 				return storage.Volume{}, model.Invalidf("template", "%s has snapshot %s: delete its snapshots first", volid, snapshotOf(have[0].Name, name))
 			}
-			if err := d.unused(v); err != nil {
+			if err := d.checkUnused(v); err != nil {
 				return storage.Volume{}, err
 			}
 			if err := d.rename(ctx, name, base); err != nil {
@@ -179,7 +180,7 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 	if !storage.IsBase(volid) {
 		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	return withVolume(ctx, d.Driver, volid, func(g group, base logical) (storage.Volume, error) {
@@ -191,7 +192,7 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 			return storage.Volume{}, err
 		}
 		v, err := d.make(ctx, a, size, func(part string) error {
-			if err := d.twin(ctx, base.Name, part); err != nil || size == base.Size {
+			if err := d.writableSnap(ctx, base.Name, part); err != nil || size == base.Size {
 				return err
 			}
 			return d.grow(ctx, part, size)

@@ -9,11 +9,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// wipeStep is how much is overwritten at once: the kernel does not let go of the device meanwhile.
+// wipeStep is how much one system call zeroes; the call cannot be interrupted.
 const wipeStep = 32 * units.MiB
 
-// removeSafely takes a volume away at once and overwrites it afterwards, which may take hours. If this process ends before, the next one goes on when it makes
-// a volume there.
+// removeSafely renames a volume out of sight and zeroes it in the background, which may take hours. If this process
+// exits first, the next allocation on the storage restarts the wipe.
 func (d *Driver) removeSafely(ctx context.Context, v logical) error {
 	name := delPrefix + v.Name + "-" + rand.Text()
 	if err := d.rename(ctx, v.Name, name); err != nil {
@@ -24,15 +24,16 @@ func (d *Driver) removeSafely(ctx context.Context, v logical) error {
 	return nil
 }
 
-// delName is what removeSafely calls a guest's volume. Whatever else begins like that is somebody else's, such as the del-olddata of a person.
+// delName matches the names that removeSafely assigns. Other volumes with that prefix, such as an administrator's
+// del-olddata, are not ours.
 var delName = regexp.MustCompile(`^` + delPrefix + `(?:vm|base)-[1-9][0-9]{2,8}-.+-[A-Z2-7]{26}$`)
 
-// isDoomed says that a volume is to be overwritten and removed.
-func (d *Driver) isDoomed(v logical) bool {
+// awaitsWipe reports whether a volume is to be zeroed and removed.
+func (d *Driver) awaitsWipe(v logical) bool {
 	return d.cfg.SafeRemove && d.cfg.ThinPool == "" && delName.MatchString(v.Name)
 }
 
-// wipe overwrites a volume with zeroes and removes it. One that cannot be written stays, and is tried again.
+// wipe zeroes a volume and removes it. If that fails, the volume stays and is retried later.
 func (d *Driver) wipe(ctx context.Context, v logical) {
 	if _, err := d.activate(ctx, v); err != nil {
 		return

@@ -12,13 +12,13 @@ func TestOnlyWhatWasRemovedHereIsOverwritten(t *testing.T) {
 		delPrefix + "vm-100-state-a-b.c-" + rand.Text(): true,
 		"del-olddata":                        false,
 		"del-olddata-" + rand.Text():         false,
-		"del-vm-100-disk-0":                  false, // a person may have set it aside
+		"del-vm-100-disk-0":                  false, // an administrator may have renamed it
 		"del-vm-100-disk-0-wanted":           false,
 		"del-vm-backup":                      false,
 		"vm-100-disk-0":                      false,
 		"old-del-vm-100-disk-" + rand.Text(): false,
 	} {
-		if got := (&Driver{cfg: Config{SafeRemove: true}}).isDoomed(logical{Name: name}); got != want {
+		if got := (&Driver{cfg: Config{SafeRemove: true}}).awaitsWipe(logical{Name: name}); got != want {
 			t.Errorf("%s is overwritten: %v, want %v", name, got, want)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// This file keeps what deleted volumes left in their extents out of new ones.
+// This file keeps the data of deleted volumes out of new ones.
 
 // zeroFlag is the place in lv_attr that is 'z' for a thin pool that zeroes new blocks.
 const zeroFlag = 7
@@ -20,14 +20,14 @@ const zeroFlag = 7
 // admit is fits before a volume is created or enlarged. It also turns on zeroing in a thin pool: without it, a guest
 // that writes a part of a block can read what another volume left in the rest.
 func (d *Driver) admit(ctx context.Context, g group, need int64) error {
-	if err := d.fits(g, need); err != nil || !g.dirty {
+	if err := d.fits(g, need); err != nil || !g.zeroingOff {
 		return err
 	}
 	err := d.lvm(ctx, "lvchange", "--zero", "y", d.full(d.cfg.ThinPool))
 	if err == nil {
 		return nil
 	}
-	if now, again := d.look(ctx); again == nil && !now.dirty { // LVM fails if another call was faster
+	if now, again := d.readGroup(ctx); again == nil && !now.zeroingOff { // LVM fails if another call was faster
 		return nil
 	}
 	return err

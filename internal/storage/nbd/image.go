@@ -33,7 +33,7 @@ func ReadImage(ctx context.Context, path, format string) (*Image, error) {
 	return runServer(ctx, path, format, "--read-only", Allocation)
 }
 
-// ReadUnlocked is ReadImage without QEMU's image lock, so that it keeps nobody from opening the image for writing.
+// ReadUnlocked is ReadImage without QEMU's image lock, so other processes can still open the image for writing.
 func ReadUnlocked(ctx context.Context, path, format string) (*Image, error) {
 	if strings.HasPrefix(path, "/") { // QEMU locks only files and devices
 		options, err := json.Marshal(map[string]any{"file": map[string]string{"filename": path, "locking": "off"}})
@@ -52,7 +52,7 @@ func runServer(ctx context.Context, path, format, mode string, contexts ...strin
 		return nil, err
 	}
 	defer socket.Close()
-	// qemu-nbd takes a socket that it is handed if LISTEN_PID is its own id, as systemd does it.
+	// qemu-nbd accepts an inherited socket if LISTEN_PID is its own PID (systemd socket activation).
 	cmd := exec.CommandContext(ctx, "sh", "-c", `LISTEN_PID=$$ exec "$0" "$@"`,
 		"qemu-nbd", "--format="+format, "--cache=writeback", mode, "--", path)
 	cmd.Env = append(cmd.Environ(), "LISTEN_FDS=1", "LC_ALL=C")
@@ -66,7 +66,7 @@ func runServer(ctx context.Context, path, format, mode string, contexts ...strin
 		conn.Close()
 		return nil, fmt.Errorf("run qemu-nbd: %w", err)
 	}
-	socket.Close() // or nobody notices that qemu-nbd has ended
+	socket.Close() // otherwise the exit of qemu-nbd goes unnoticed
 	explain := func(err error) error {
 		if err != nil && stderr.Len() > 0 {
 			err = fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))

@@ -48,7 +48,7 @@ type link struct {
 	cookie  uint64
 	used    time.Time
 	window  *Window
-	// closed says that QEMU has closed the disk in order.
+	// closed means that QEMU has closed the disk cleanly.
 	closed bool
 }
 
@@ -141,20 +141,20 @@ func (m *Mirror) Flush() (err error) {
 	return err
 }
 
-// Finish is for a QEMU that has exited. It reports whether QEMU has closed its disks in order, and the replicas have
-// all its writes durably.
+// Finish is called after QEMU has exited. It reports whether QEMU closed its disks cleanly and all its writes are
+// durable on the replicas.
 func (m *Mirror) Finish() bool {
 	r := m.relay
 	r.mu.Lock()
 	for len(r.clients) > 0 && m.err == nil {
 		r.changed.Wait()
 	}
-	orderly := !m.lostClient
+	clean := !m.lostClient
 	for _, l := range m.links {
-		orderly = orderly && l.closed // it may have been killed before it had reconnected
+		clean = clean && l.closed // it may have been killed before it had reconnected
 	}
 	r.mu.Unlock()
-	return m.Flush() == nil && orderly
+	return m.Flush() == nil && clean
 }
 
 // watch ends the mirror when a request takes too long.

@@ -1,9 +1,8 @@
-// Package nbd speaks the NBD protocol as a client: it reads and writes images that QEMU serves, and asks which parts of them have data or have
-// changed. [Relay] passes a VM's writes on to a synchronous replica.
+// Package nbd is an NBD client: it reads and writes images that QEMU serves, and queries which ranges are allocated or
+// dirty. [Relay] forwards a VM's writes to a synchronous replica.
 //
-// It speaks the newstyle handshake and structured replies (the protocol's doc/proto.md), which every QEMU has. Only
-// [OpenImage] starts a server.
-// Start reading with [Open].
+// It uses the newstyle handshake and structured replies (the protocol's doc/proto.md), which every QEMU supports. Only
+// [OpenImage] starts a server. Start reading with [Open].
 package nbd
 
 import (
@@ -20,16 +19,16 @@ import (
 	"strings"
 )
 
-// Allocation is the context in which [Conn.Status] tells what reads as zeroes (the flag [Zero]).
+// Allocation is the metadata context in which [Conn.Status] reports ranges that read as zeroes (the flag [Zero]).
 const Allocation = "base:allocation"
 
 // Zero is a flag of Allocation.
 const Zero = 2
 
-// Dirty is the context in which Status tells what a bitmap of QEMU has noted: flags 1.
+// Dirty returns the metadata context of a QEMU dirty bitmap, in which Status reports dirty ranges with the flag 1.
 func Dirty(bitmap string) string { return "qemu:dirty-bitmap:" + bitmap }
 
-// MaxRequest is how much Read and Write take at once, in bytes; every server takes that.
+// MaxRequest is the largest Read or Write, in bytes. Every server accepts it.
 const MaxRequest = 1 << 20
 
 const (
@@ -70,7 +69,7 @@ const (
 
 // Limits on what a server may send, so that a faulty one neither fills the memory nor keeps a call busy forever.
 const (
-	maxReply       = 4 * MaxRequest // bytes of one chunk: a block of data, or what Status lists
+	maxReply       = 4 * MaxRequest // bytes of one chunk: a block of data or a list of extents
 	maxChunks      = 1 << 14        // of one reply; QEMU sends at most one per 512 bytes
 	maxOptionReply = 16 << 10       // bytes; the protocol's strings have at most 4096
 	maxOptionParts = 256            // replies to one option
@@ -83,8 +82,8 @@ var (
 	errClosed    = fmt.Errorf("the server closed the connection: %w", io.ErrUnexpectedEOF)
 )
 
-// Conn is a connection to one export. It does one thing at a time and is not safe for concurrent use, except for Break.
-// After an error that is not an *Error, every request fails with that error.
+// Conn is a connection to one export. It has one request in flight and is not safe for concurrent use, except for
+// Break. After an error that is not an *Error, every request fails with that error.
 type Conn struct {
 	conn     io.ReadWriteCloser
 	simple   bool // it does not ask for structured replies
@@ -96,9 +95,9 @@ type Conn struct {
 	broken   error
 }
 
-// Error is what a server says of a request that it could not carry out.
+// Error is the server's reply to a failed request.
 type Error struct {
-	Errno uint32 // by the numbers of Linux
+	Errno uint32 // a Linux error number
 	Text  string // may be empty
 }
 
@@ -106,8 +105,8 @@ func (e *Error) Error() string {
 	return strings.TrimSpace(fmt.Sprintf("NBD error %d %s", e.Errno, e.Text))
 }
 
-// Open begins to use an export of the server at conn, which it then owns. contexts are those that Status will be asked for; one that the server does not have is an error.
-// ctx applies to the handshake only; [Conn.Break] ends a later request.
+// Open negotiates an export on conn, and takes ownership of conn. contexts are the metadata contexts for Status; it is
+// an error if the server lacks one. ctx applies only to the handshake; [Conn.Break] aborts a later request.
 func Open(ctx context.Context, conn net.Conn, export string, contexts ...string) (*Conn, error) {
 	c := &Conn{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), contexts: map[string]uint32{}}
 	if err := c.open(ctx, export, contexts); err != nil {
@@ -130,7 +129,7 @@ func (c *Conn) open(ctx context.Context, export string, contexts []string) error
 	return nil
 }
 
-// Size of the image in bytes.
+// Size returns the size of the image in bytes.
 func (c *Conn) Size() int64 { return c.size }
 
 func (c *Conn) negotiate(export string, contexts []string) error {
@@ -154,11 +153,11 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 	}
 	name := text(export)
 	if len(contexts) > 0 {
-		ask := binary.BigEndian.AppendUint32(name, uint32(len(contexts))) //nolint:gosec // a handful
+		req := binary.BigEndian.AppendUint32(name, uint32(len(contexts))) //nolint:gosec // a handful
 		for _, x := range contexts {
-			ask = append(ask, text(x)...)
+			req = append(req, text(x)...)
 		}
-		err := c.option(optSetMeta, ask, func(kind uint32, data []byte) {
+		err := c.option(optSetMeta, req, func(kind uint32, data []byte) {
 			if kind == repMeta && len(data) > 4 && slices.Contains(contexts, string(data[4:])) {
 				c.contexts[string(data[4:])] = binary.BigEndian.Uint32(data)
 			}
@@ -184,18 +183,18 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 	return err
 }
 
-// text is a string as options have it.
+// text encodes a string with its length, as options require.
 func text(s string) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(s))), s...) //nolint:gosec // a name
 }
 
-// option asks for one and tells each answer before the last.
-func (c *Conn) option(which uint32, data []byte, tell func(kind uint32, data []byte)) error {
-	ask := struct {
+// option sends an option, and calls onReply for each reply before the final one.
+func (c *Conn) option(which uint32, data []byte, onReply func(kind uint32, data []byte)) error {
+	req := struct {
 		Magic         uint64
 		Which, Length uint32
 	}{magicOption, which, uint32(len(data))} //nolint:gosec // short
-	if err := c.write(ask, data); err != nil {
+	if err := c.write(req, data); err != nil {
 		return err
 	}
 	for range maxOptionParts {
@@ -209,23 +208,23 @@ func (c *Conn) option(which uint32, data []byte, tell func(kind uint32, data []b
 		if reply.Magic != magicOptReply || reply.Which != which {
 			return errMalformed
 		}
-		said, err := c.readPayload(reply.Length, maxOptionReply)
+		payload, err := c.readPayload(reply.Length, maxOptionReply)
 		if err != nil {
 			return err
 		}
 		switch {
 		case reply.Kind&repErr != 0:
-			return &Error{reply.Kind &^ repErr, string(said)}
+			return &Error{reply.Kind &^ repErr, string(payload)}
 		case reply.Kind == repAck:
 			return nil
-		case tell != nil:
-			tell(reply.Kind, said)
+		case onReply != nil:
+			onReply(reply.Kind, payload)
 		}
 	}
 	return errLong
 }
 
-// Read fills p, at most MaxRequest, with what the image has at offset. zero reports that the server sent only holes.
+// Read reads len(p) bytes, at most MaxRequest, at offset. zero reports that the server sent only holes.
 func (c *Conn) Read(p []byte, offset int64) (zero bool, err error) {
 	var got []Extent // relative to p; the server may send them in any order
 	zero = true
@@ -281,7 +280,8 @@ type Extent struct {
 	Flags          uint32
 }
 
-// Status tells the flags of parts that begin at offset; together they may be shorter than length, but not empty. context is one that Open was given.
+// Status returns the extents from offset. They may cover less than length, but there is at least one. context must have
+// been passed to Open.
 func (c *Conn) Status(context string, offset, length int64) ([]Extent, error) {
 	id, ok := c.contexts[context]
 	if !ok {
@@ -323,7 +323,7 @@ func (c *Conn) Write(p []byte, offset int64) error {
 	return c.do(cmdWrite, offset, int64(len(p)), p, nil)
 }
 
-// WriteZeroes makes length bytes at offset read as zeroes, and frees their place if it can.
+// WriteZeroes makes length bytes at offset read as zeroes, and deallocates them if possible.
 func (c *Conn) WriteZeroes(offset, length int64) error {
 	for length > 0 {
 		n := min(length, 1<<30)
@@ -335,16 +335,16 @@ func (c *Conn) WriteZeroes(offset, length int64) error {
 	return nil
 }
 
-// MaxTrim is how much Trim takes at once, in bytes.
+// MaxTrim is the largest Trim, in bytes.
 const MaxTrim = 1 << 30
 
 // Trim tells the server that a range is no longer needed. Its content is undefined afterwards.
 func (c *Conn) Trim(offset, length int64) error { return c.do(cmdTrim, offset, length, nil, nil) }
 
-// Flush returns when all that was written is on the disk.
+// Flush returns when all completed writes are durable.
 func (c *Conn) Flush() error { return c.do(cmdFlush, 0, 0, nil, nil) }
 
-// Close says goodbye. What was not flushed may be lost.
+// Close disconnects. Unflushed writes may be lost.
 func (c *Conn) Close() error {
 	if c.broken != nil {
 		return nil // closed already
@@ -353,7 +353,7 @@ func (c *Conn) Close() error {
 	return errors.Join(c.request(cmdDisconnect, 0, 0, nil), c.conn.Close())
 }
 
-// Break ends what is being done, from another goroutine: it fails.
+// Break aborts the current request, which fails. It may be called from another goroutine.
 func (c *Conn) Break() { c.conn.Close() }
 
 func (c *Conn) request(command uint16, offset, length int64, data []byte) error {
@@ -406,7 +406,7 @@ func (c *Conn) do(command uint16, offset, length int64, data []byte, handle func
 	return c.fail(errLong)
 }
 
-// chunk reads a part of an answer.
+// chunk reads one chunk of a reply.
 func (c *Conn) chunk() (kind uint16, last bool, data []byte, err error) {
 	var magic uint32
 	if err := c.read(&magic); err != nil {
@@ -414,7 +414,7 @@ func (c *Conn) chunk() (kind uint16, last bool, data []byte, err error) {
 	}
 	var cookie uint64
 	switch magic {
-	case magicSimple: // which has no data, as structured replies were agreed upon
+	case magicSimple: // carries no data, because structured replies were negotiated
 		var simple struct {
 			Errno  uint32
 			Cookie uint64
@@ -476,7 +476,7 @@ func notEOF(err error) error {
 	return err
 }
 
-// write sends all in one piece.
+// write sends v and data in one write.
 func (c *Conn) write(v any, data ...[]byte) error {
 	head, err := binary.Append(nil, binary.BigEndian, v)
 	if err != nil {

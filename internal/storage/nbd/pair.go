@@ -8,8 +8,9 @@ import (
 	"path/filepath"
 )
 
-// Pair makes a socket that a server can be handed to listen on, and a connection that waits there to be accepted. Nobody else can connect: the socket has no name
-// any more. The caller closes its own copy of the socket as soon as the server has it, so that a server that ends is noticed.
+// Pair returns a listening socket to hand to a server, and a connection that is waiting to be accepted on it. The
+// socket is unlinked, so no other process can connect. The caller closes its copy of the socket once the server has it,
+// so that the server's exit is noticed.
 func Pair(ctx context.Context) (socket *os.File, conn net.Conn, err error) {
 	socket, conns, err := Listen(ctx, "", 1)
 	if err != nil {

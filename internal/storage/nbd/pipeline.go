@@ -78,7 +78,7 @@ func DialPipeline(ctx context.Context, path, export string) (*Pipeline, error) {
 	return p, nil
 }
 
-// Size is that of the export in bytes.
+// Size returns the size of the export in bytes.
 func (p *Pipeline) Size() int64 { return p.size }
 
 // Pending is the number of requests in flight.

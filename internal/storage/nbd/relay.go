@@ -181,7 +181,7 @@ func (r *Relay) admit(c *client, disk string) {
 	r.changed.Broadcast()
 }
 
-// serve returns nil if the client has disconnected in order.
+// serve returns nil if the client has disconnected cleanly.
 func (r *Relay) serve(c *client) error {
 	in := bufio.NewReaderSize(c.conn, 64<<10)
 	disk, size, err := c.greet(in)
@@ -228,11 +228,11 @@ func (r *Relay) pass(q *request, message []byte) {
 	c := q.client
 	q.covers = c.written.Load()
 	// The source of a migration flushes again when it exits, and no mirror comes for that.
-	needless := q.command == cmdFlush && q.covers == c.flushed.Load()
+	redundant := q.command == cmdFlush && q.covers == c.flushed.Load()
 	r.mu.Lock()
 	for !c.dropped {
 		switch m := r.mirror; {
-		case m == nil && (r.released || needless):
+		case m == nil && (r.released || redundant):
 			r.mu.Unlock()
 			q.acknowledge()
 			return

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// watchedDisk notes a read outside of its content.
+// watchedDisk records any read outside its content.
 type watchedDisk struct {
 	*bytes.Reader
 	outside atomic.Bool

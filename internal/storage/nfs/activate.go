@@ -13,18 +13,18 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// again is how long to wait for another one that is mounting.
-const again = 50 * time.Millisecond
+// mountRetryInterval is how long to wait for a concurrent mount.
+const mountRetryInterval = 50 * time.Millisecond
 
-// Activate mounts the export unless it is mounted, and asks the server whether it is there. It may be called at any time, at once from many
-// goroutines and processes, and returns when ctx is over. All errors are storage.ErrAway and say what to do.
+// Activate mounts the export if necessary, and pings the server. It is safe to call concurrently from many goroutines
+// and processes, and returns when ctx ends. Every error is storage.ErrUnreachable and includes a remedy.
 func (d *Driver) Activate(ctx context.Context) error {
 	for {
-		at, there, err := d.look()
+		at, isMounted, err := d.currentMount()
 		if err != nil {
 			gone, busy := false, error(nil)
-			if there {
-				gone, busy = d.giveWay(ctx, at)
+			if isMounted {
+				gone, busy = d.unmountStale(ctx, at)
 			}
 			if gone {
 				continue
@@ -36,38 +36,39 @@ func (d *Driver) Activate(ctx context.Context) error {
 			return err
 		}
 		if err := d.system.Ping(ctx, net.JoinHostPort(address, d.options.port)); err != nil {
-			return d.silent(err)
+			return d.pingError(err)
 		}
-		if there {
+		if isMounted {
 			return nil
 		}
-		err = d.left(ctx, func() error { return d.mount(ctx, address) })
+		err = d.runDetached(ctx, func() error { return d.mount(ctx, address) })
 		if !errors.Is(err, syscall.EXDEV) && !errors.Is(err, syscall.EWOULDBLOCK) {
-			return d.refused(ctx, err)
+			return d.mountError(ctx, err)
 		}
 		select {
 		case <-ctx.Done():
-			return d.refused(ctx, ctx.Err())
-		case <-time.After(again):
+			return d.mountError(ctx, ctx.Err())
+		case <-time.After(mountRetryInterval):
 		}
 	}
 }
 
-// look says what is mounted; anything but the export is an error.
-func (d *Driver) look() (m mounted, there bool, err error) {
+// currentMount returns what is mounted on the mount point. Anything but the export is an error.
+func (d *Driver) currentMount() (m mounted, isMounted bool, err error) {
 	table, err := d.system.Mounts()
 	if err != nil {
 		return m, false, storage.Away("storage %s: list mounts: %v", d.cfg.Name, err)
 	}
-	m, there = mountedOn(table, d.place())
-	if there && !m.is(d.source) {
+	m, isMounted = mountedOn(table, d.mountPoint())
+	if isMounted && !m.is(d.source) {
 		return m, true, storage.Away("storage %s is not available: %s is mounted on %s instead of %s: unmount it, or change the storage's path", d.cfg.Name, m, d.cfg.Path, d.source)
 	}
-	return m, there, nil
+	return m, isMounted, nil
 }
 
-// place is the mount point as the kernel knows it, without symbolic links. The last part is not looked at: behind it the server may be silent.
-func (d *Driver) place() string {
+// mountPoint returns the mount point as the kernel lists it, with symbolic links resolved. It does not access the last
+// element, which could block on an unresponsive server.
+func (d *Driver) mountPoint() string {
 	parent, err := filepath.EvalSymlinks(filepath.Dir(d.cfg.Path))
 	if err != nil {
 		return d.cfg.Path
@@ -75,7 +76,8 @@ func (d *Driver) place() string {
 	return filepath.Join(parent, filepath.Base(d.cfg.Path))
 }
 
-// address is that which the mount uses, and before there is one what the server's name stands for: a mounted storage needs no name server.
+// address returns the address that the mount uses, and resolves the server's name only if there is no mount. A mounted
+// storage thus needs no DNS.
 func (d *Driver) address(ctx context.Context, m mounted) (string, error) {
 	if a := m.address(); a != "" {
 		return a, nil
@@ -87,9 +89,9 @@ func (d *Driver) address(ctx context.Context, m mounted) (string, error) {
 	return a, nil
 }
 
-// left runs f and returns when ctx is over; f then goes on until the kernel gives up. There is one at most that mounts, however many call, since it
-// holds the mount point.
-func (d *Driver) left(ctx context.Context, f func() error) error {
+// runDetached runs f, but returns when ctx ends; f then continues until the kernel gives up. At most one mount is in
+// progress regardless of the number of callers, because it locks the mount point.
+func (d *Driver) runDetached(ctx context.Context, f func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- f() }()
 	select {
@@ -100,14 +102,14 @@ func (d *Driver) left(ctx context.Context, f func() error) error {
 	}
 }
 
-// mount tries the versions of NFS, the best first.
+// mount tries the NFS versions, newest first.
 func (d *Driver) mount(ctx context.Context, address string) error {
 	var err error
 	for _, v := range d.options.versions {
 		o := append([]sys.FileSystemOption{{Key: "source", Value: d.source}, {Key: "vers", Value: v}, {Key: "addr", Value: address}}, d.options.rest...)
 		if err = d.system.Mount(ctx, d.cfg.Path, o, d.options.attributes); !errors.Is(err, syscall.EPROTONOSUPPORT) {
 			if err == nil {
-				d.note()
+				d.recordMount()
 			}
 			return err
 		}
@@ -115,8 +117,8 @@ func (d *Driver) mount(ctx context.Context, address string) error {
 	return err
 }
 
-// silent says why the server does not answer.
-func (d *Driver) silent(err error) error {
+// pingError explains why the server did not respond.
+func (d *Driver) pingError(err error) error {
 	var old *tooOld
 	why := "is not responding: " + err.Error() + "; check the server and the network"
 	switch {
@@ -134,8 +136,8 @@ func (d *Driver) silent(err error) error {
 	return storage.Away("storage %s is not available: server %s %s", d.cfg.Name, d.cfg.Server, why)
 }
 
-// refused says why the export was not mounted; nil stays nil.
-func (d *Driver) refused(ctx context.Context, err error) error {
+// mountError explains why the mount failed; nil stays nil.
+func (d *Driver) mountError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}

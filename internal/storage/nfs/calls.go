@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// activated runs a call of package dir once the export is mounted and the server has answered.
+// activated calls into package dir once the export is mounted and the server has responded.
 func activated[T any](ctx context.Context, d *Driver, call func() (T, error)) (none T, err error) {
 	if err := d.Activate(ctx); err != nil {
 		return none, err
@@ -135,22 +135,22 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Receive(ctx, a, from) })
 }
 
-// CheckFile implements storage.Keeper.
+// CheckFile implements storage.FileStore.
 func (d *Driver) CheckFile(ctx context.Context, f storage.File) error {
 	return d.change(ctx, func() error { return d.files.CheckFile(ctx, f) })
 }
 
-// FileToImport implements storage.Keeper.
+// FileToImport implements storage.FileStore.
 func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error) {
 	return activated(ctx, d, func() (string, error) { return d.files.FileToImport(ctx, volid) })
 }
 
-// ReceiveFile implements storage.Keeper.
+// ReceiveFile implements storage.FileStore.
 func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
 	return activated(ctx, d, func() (storage.Volume, error) { return d.files.ReceiveFile(ctx, f, r) })
 }
 
-// Snippet implements storage.Snippeter.
+// Snippet implements storage.SnippetStore.
 func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
 	return activated(ctx, d, func() ([]byte, error) { return d.files.Snippet(ctx, volid) })
 }

@@ -16,8 +16,9 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// Direct is an NFS storage that is not mounted: QEMU and qemu-img open its images by QEMU's own client, and the rest is done by package nfs3. The files are those of
-// package dir. It knows of nobody who has an image open; DESIGN.md says what follows. It has no state but its Config, and is safe for concurrent use.
+// Direct is an NFS storage that is not mounted. QEMU and qemu-img open its images with QEMU's built-in client, and
+// package nfs3 does the rest. The layout is that of package dir. Direct cannot detect that an image is open; DESIGN.md
+// describes the consequences. Its only state is its Config, and it is safe for concurrent use.
 type Direct struct {
 	cfg    Config
 	layout dir.Layout
@@ -43,30 +44,32 @@ const (
 	ByQEMU   = "qemu"
 )
 
-// Open is the storage as this node can have it: mounted, or by QEMU's client where Config.Client says so or the node cannot mount it. knows asks the kernel for that.
-func Open(cfg Config, knows func() bool) (storage.Driver, error) {
+// Open returns a driver that mounts the export, or one that uses QEMU's client if Config.Client selects that or the
+// node cannot mount. kernelHasNFS reports whether the kernel has an NFS client.
+func Open(cfg Config, kernelHasNFS func() bool) (storage.Driver, error) {
 	d, err := New(cfg)
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Client == ByKernel || cfg.Client == "" && d.mountable(knows) {
+	if cfg.Client == ByKernel || cfg.Client == "" && d.mountable(kernelHasNFS) {
 		return d, nil
 	}
 	return NewDirect(cfg)
 }
 
-// mountable: the kernel has a client, or somebody else has mounted the export, as for a container that may not.
-func (d *Driver) mountable(knows func() bool) bool {
-	_, there, err := d.look()
-	return there && err == nil || knows()
+// mountable reports whether the kernel has an NFS client, or the export is already mounted, as in a container that may
+// not mount.
+func (d *Driver) mountable(kernelHasNFS func() bool) bool {
+	_, isMounted, err := d.currentMount()
+	return isMounted && err == nil || kernelHasNFS()
 }
 
-// root stands for the export in what dir.Layout says.
+// root is the placeholder for the export in the paths of dir.Layout.
 const root = "/export"
 
-// NewDirect checks the configuration. It asks no server.
+// NewDirect validates the configuration. It does not contact the server.
 func NewDirect(cfg Config) (*Direct, error) {
-	if _, err := New(cfg); err != nil { // what is no NFS storage at all
+	if _, err := New(cfg); err != nil { // the checks common to both clients
 		return nil, err
 	}
 	if cfg.Options != "" {
@@ -84,32 +87,32 @@ func NewDirect(cfg Config) (*Direct, error) {
 	return &Direct{cfg, layout}, err
 }
 
-// Features tells what the configuration declares.
+// Features implements storage.Driver.
 func (d *Direct) Features() storage.Features {
 	return storage.Features{Shared: true, LateWrites: d.cfg.LateWrites, UserSpace: true}
 }
 
-// Pill is "": no program of the node reads a file there.
+// FenceMarkerPath returns "", because the node's programs cannot open files on the export.
 func (d *Direct) Pill(string) string { return "" }
 
 // HasNoFiles implements storage.Fileless.
 func (d *Direct) HasNoFiles() {}
 
-// greeting is how long a server may take to answer at all, however long its answer is waited for otherwise.
-const greeting = 10 * time.Second
+// dialTimeout bounds the connection setup, however long the caller's deadline is.
+const dialTimeout = 10 * time.Second
 
 // open connects to the server.
 func (d *Direct) open(ctx context.Context) (*nfs3.FS, error) {
-	ctx, cancel := context.WithTimeout(ctx, greeting)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	f, err := nfs3.Dial(ctx, d.cfg.Server, d.cfg.Export)
 	if err != nil {
-		return nil, d.closed(err)
+		return nil, d.dialError(err)
 	}
 	return f, nil
 }
 
-// with connects to the server for what f does there.
+// with calls f with a new connection to the server.
 func (d *Direct) with(ctx context.Context, f func(*nfs3.FS) error) error {
 	server, err := d.open(ctx)
 	if err != nil {
@@ -119,8 +122,8 @@ func (d *Direct) with(ctx context.Context, f func(*nfs3.FS) error) error {
 	return f(server)
 }
 
-// closed says why the export cannot be had.
-func (d *Direct) closed(err error) error {
+// dialError explains why the export is unavailable.
+func (d *Direct) dialError(err error) error {
 	what, why := d.cfg.Server+":"+d.cfg.Export, err.Error()
 	switch {
 	case errors.Is(err, nfs3.ErrNoService):
@@ -138,7 +141,8 @@ func (d *Direct) closed(err error) error {
 	return storage.Away("storage %s is not available: %s: %s", d.cfg.Name, what, why)
 }
 
-// explain says what an error means for a volume, or for the storage if volid is "". An error that says so already stays as it is, and nil stays nil.
+// explain converts an error to one about a volume, or about the storage if volid is "". It returns nil and already
+// converted errors unchanged.
 func (d *Direct) explain(volid string, err error) error {
 	var path *fs.PathError
 	var broken *net.OpError
@@ -176,13 +180,14 @@ func (d *Direct) Capacity(ctx context.Context) (c storage.Capacity, err error) {
 	return c, err
 }
 
-// fits refuses what could never be filled; images are sparse, so it reserves nothing.
+// fits rejects a size that exceeds the free space. Images are sparse, so it reserves nothing.
 func (d *Direct) fits(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	return cmp.Or(err, d.layout.Fits(size, c.Available))
 }
 
-// TryWriting implements storage.Tried: this node's QEMU has the client, and the server lets root write.
+// CheckWritable implements storage.WriteChecker. It verifies that QEMU has the NFS client, and that the server lets
+// root write.
 func (d *Direct) TryWriting(ctx context.Context) error {
 	part := "/" + partName()
 	if err := d.qemuImg(ctx, nil, "create", "-q", "-f", "raw", d.url(part), "4096"); err != nil {

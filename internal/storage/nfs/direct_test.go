@@ -72,10 +72,10 @@ func TestASilentServerIsAwayInTime(t *testing.T) {
 	}
 }
 
-// A node tells others of a storage that it has lost by such probes.
+// A node reports a lost storage to the others based on these probes.
 func TestAnExportIsProbedWithoutAMount(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
-	for range 2 { // the file is there the second time
+	for range 2 { // the file exists the second time
 		if err := Probe(d.Place(), "n1"); err != nil {
 			t.Fatal(err)
 		}
@@ -127,7 +127,7 @@ func TestWhichClientANodeUses(t *testing.T) {
 	}
 }
 
-// What a guest has written into its disk's header must not have qemu-img open another file.
+// A header written by a guest must not make qemu-img open another file.
 func TestAHeaderThatNamesOtherFilesIsRefused(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
@@ -203,7 +203,6 @@ func TestAnImageOfACDIsTakenWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-// There is no lock of a base that who clones it and who deletes it could hold in turn.
 func TestAnUploadIsComparedWithAnExistingFile(t *testing.T) {
 	d, f := direct(t, nfs3test.Export(t)), storage.File{Content: storage.ISO, Name: "a.iso"}
 	content := strings.Repeat("iso", 1<<20)
@@ -217,6 +216,7 @@ func TestAnUploadIsComparedWithAnExistingFile(t *testing.T) {
 	}
 }
 
+// There is no base lock to serialize cloning and deletion.
 func TestABaseIsNotDeletedBelowAClone(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	for range rounds(15) {

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// Resize implements storage.Resizer. QEMU enlarges the file of an image that it has open by itself.
+// Resize implements storage.Resizer. QEMU itself enlarges an image that it has open.
 func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool) error {
 	at, v, size, err := d.layout.ToResize(volid, size)
 	if err == nil {
@@ -49,31 +49,31 @@ func (d *Direct) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 				return err
 			}
 		}
-		if err := f.Chmod(ctx, on(to), 0o444); err != nil {
+		if err := f.Chmod(ctx, exportPath(to), 0o444); err != nil {
 			return d.explain(v.ID, err)
 		}
-		return d.look(ctx, f, to, &v)
+		return d.stat(ctx, f, to, &v)
 	})
 }
 
-// toBase gives an image its name as a base. It does nothing if that was done before, and goes on where it was cut short.
+// toBase renames an image to its base name. It is idempotent, and completes an interrupted rename.
 func (d *Direct) toBase(ctx context.Context, f *nfs3.FS, volid, at, to string) error {
-	old, err := f.Stat(ctx, on(at))
+	old, err := f.Stat(ctx, exportPath(at))
 	if errors.Is(err, fs.ErrNotExist) {
-		_, err := f.Stat(ctx, on(to))
+		_, err := f.Stat(ctx, exportPath(to))
 		return d.explain(volid, err)
 	}
 	if err == nil {
-		err = f.Link(ctx, on(at), on(to))
+		err = f.Link(ctx, exportPath(at), exportPath(to))
 	}
 	if errors.Is(err, fs.ErrExist) {
 		var now nfs3.Info
-		if now, err = f.Stat(ctx, on(to)); err == nil && now.ID != old.ID {
+		if now, err = f.Stat(ctx, exportPath(to)); err == nil && now.ID != old.ID {
 			return model.Errorf(storage.ErrExists, "cannot convert volume %s to a template volume: %s already exists", volid, path.Base(to))
 		}
 	}
 	if err == nil {
-		err = f.Remove(ctx, on(at))
+		err = f.Remove(ctx, exportPath(at))
 	}
 	return d.explain(volid, err)
 }
@@ -90,17 +90,17 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if err != nil {
 		return v, err
 	}
-	above := d.bases() + strings.TrimPrefix(on(base), "/images/")
+	backing := d.bases() + strings.TrimPrefix(exportPath(base), "/images/")
 	clone, err := d.make(ctx, a, func(part string) error {
-		options := []string{"-u", "-F", string(v.Format), "-b", above}
+		options := []string{"-u", "-F", string(v.Format), "-b", backing}
 		return d.qemuImg(ctx, nil, dir.ImgArgs("create", a.Format, d.url(part), max(a.Size, v.Size), options...)...)
 	})
 	if err != nil {
 		return clone, err
 	}
-	// Whoever deletes the base takes its name away before he looks for clones, so one of the two sees the other.
+	// Delete renames the base before it looks for clones, so either it sees this clone or this check fails.
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		_, err := f.Stat(ctx, on(base))
+		_, err := f.Stat(ctx, exportPath(base))
 		return d.explain(volid, err)
 	})
 	if err != nil {

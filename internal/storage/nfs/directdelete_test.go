@@ -38,12 +38,12 @@ func clone(t *testing.T, d *Direct, of storage.Volume) storage.Volume {
 	return v
 }
 
-// withdraw is the half of Delete after which a node may die, and returns where the base was.
+// withdraw performs the first half of Delete, after which a node may die, and returns the base's original path.
 func withdraw(t *testing.T, d *Direct, v storage.Volume) (at string) {
 	t.Helper()
 	at, _, err := d.layout.Place(v.ID)
 	if err == nil {
-		err = d.with(t.Context(), func(f *nfs3.FS) error { return f.Rename(t.Context(), on(at), on(withdrawnFrom(at))) })
+		err = d.with(t.Context(), func(f *nfs3.FS) error { return f.Rename(t.Context(), exportPath(at), exportPath(withdrawnFrom(at))) })
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -58,7 +58,7 @@ func wantInUse(t *testing.T, err error) {
 	}
 }
 
-// The id of a template's disk that is itself a clone begins with its own base, and its clones do not know that.
+// The ID of a base that is itself a clone starts with its own base, which its clones' headers do not mention.
 func TestABaseThatIsACloneKeepsItsClones(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	v, err := d.MakeBase(t.Context(), clone(t, d, base(t, d)).ID)
@@ -114,14 +114,14 @@ func TestWhatANodeLeftThatDiedOverABase(t *testing.T) {
 	}
 }
 
-// Whoever deletes it may run out of time between.
+// Delete may time out after it has withdrawn the base.
 func TestABaseGetsItsNameBackAfterTheCallersTime(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	v := base(t, d)
 	at := withdraw(t, d, v)
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := d.bringBack(over, v.ID, at); err != nil {
+	if err := d.restoreBase(over, v.ID, at); err != nil {
 		t.Error(err)
 	}
 	if err := d.CheckUnused(t.Context(), v.ID); err != nil {
@@ -129,7 +129,7 @@ func TestABaseGetsItsNameBackAfterTheCallersTime(t *testing.T) {
 	}
 }
 
-// A node that mounts the storage may have made a snapshot that shares the disk's blocks, whatever its size.
+// A node that mounts the storage may have created a reflink snapshot of any size.
 func TestARollbackTakesAllOrNothing(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
@@ -154,7 +154,7 @@ func TestAnImageOfACDHasNoSnapshotsToDelete(t *testing.T) {
 	storagetest.KeepsOtherFiles(t, d)
 }
 
-// Between a look at an image's header and its use by qemu-img others can write it: whoever has taken over a guest's QEMU, and the server.
+// A compromised QEMU or the server can rewrite a header between its check and its use by qemu-img.
 func TestQemuImgReadsNoFileOfTheNodeForTheServer(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
@@ -180,7 +180,7 @@ func TestQemuImgReadsNoFileOfTheNodeForTheServer(t *testing.T) {
 	}
 }
 
-// The server may have given the image its name, and the answer did not come.
+// The server may have linked the image although its reply was lost.
 func TestAnImageThatIsAbandonedGoesWithItsName(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
@@ -190,7 +190,7 @@ func TestAnImageThatIsAbandonedGoesWithItsName(t *testing.T) {
 	}
 	part := filepath.Join(guestDir(100), partName())
 	err = d.with(t.Context(), func(f *nfs3.FS) error {
-		return errors.Join(begin(t.Context(), f, part), f.Link(t.Context(), on(part), "/images/100/vm-100-disk-1.raw"))
+		return errors.Join(createPart(t.Context(), f, part), f.Link(t.Context(), exportPath(part), "/images/100/vm-100-disk-1.raw"))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -202,7 +202,7 @@ func TestAnImageThatIsAbandonedGoesWithItsName(t *testing.T) {
 	}
 }
 
-// Wherever the caller's time ends, the volume is there, as what it was or as a base, and the next try comes to an end.
+// Whenever the caller times out, the volume still exists, unchanged or as a base, and a retry completes.
 func TestABaseIsMadeAndDeletedInSeveralTries(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	for range rounds(5) {
@@ -215,7 +215,8 @@ func TestABaseIsMadeAndDeletedInSeveralTries(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), limit)
 				err := f(ctx)
 				cancel()
-				if err == nil || what == "Delete" && errors.Is(err, storage.ErrNotFound) { // it was done, and the answer late
+				// it succeeded, but the reply was late
+				if err == nil || what == "Delete" && errors.Is(err, storage.ErrNotFound) {
 					return
 				}
 				if !errors.Is(err, storage.ErrAway) {

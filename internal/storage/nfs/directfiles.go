@@ -15,13 +15,13 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// CheckFile implements storage.Keeper, for images of CDs alone.
+// CheckFile implements storage.FileStore, only for ISO images.
 func (d *Direct) CheckFile(ctx context.Context, file storage.File) error {
 	at, v, err := d.newFile(file)
 	if err != nil {
 		return err
 	}
-	return d.with(ctx, func(f *nfs3.FS) error { return d.takes(ctx, f, file, at, v.ID) })
+	return d.with(ctx, func(f *nfs3.FS) error { return d.checkTarget(ctx, f, file, at, v.ID) })
 }
 
 func (d *Direct) newFile(file storage.File) (string, storage.Volume, error) {
@@ -31,15 +31,15 @@ func (d *Direct) newFile(file storage.File) (string, storage.Volume, error) {
 	return d.layout.NewFile(file)
 }
 
-// noImports: an image to be imported is looked at as a file of the node before qemu-img opens it, and there is none.
+// noImports is the error for import images and templates, which must be inspected as local files.
 func (d *Direct) noImports() error {
 	return model.Invalidf("content", "storage %s is not mounted on this node, and import images and container "+
 		"templates must be accessible as files: use another storage, such as local", d.cfg.Name)
 }
 
-// takes refuses a file whose name is taken or that does not fit.
-func (d *Direct) takes(ctx context.Context, f *nfs3.FS, file storage.File, at, volid string) error {
-	if _, err := f.Stat(ctx, on(at)); err == nil && !file.Replace {
+// checkTarget rejects a file whose name is taken or that does not fit.
+func (d *Direct) checkTarget(ctx context.Context, f *nfs3.FS, file storage.File, at, volid string) error {
+	if _, err := f.Stat(ctx, exportPath(at)); err == nil && !file.Replace {
 		return dir.FileExists(volid)
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return d.explain(volid, err)
@@ -54,7 +54,7 @@ func (d *Direct) HasContent(ctx context.Context, file storage.File, r io.Reader)
 		return false, err
 	}
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		existing, err := f.Open(ctx, on(at))
+		existing, err := f.Open(ctx, exportPath(at))
 		if err != nil {
 			return d.explain(v.ID, err)
 		}
@@ -64,21 +64,21 @@ func (d *Direct) HasContent(ctx context.Context, file storage.File, r io.Reader)
 	return same, err
 }
 
-// FileToImport implements storage.Keeper.
+// FileToImport implements storage.FileStore.
 func (d *Direct) FileToImport(context.Context, string) (string, error) { return "", d.noImports() }
 
-// ReceiveFile implements storage.Keeper.
+// ReceiveFile implements storage.FileStore.
 func (d *Direct) ReceiveFile(ctx context.Context, file storage.File, r io.Reader) (storage.Volume, error) {
 	at, v, err := d.newFile(file)
 	if err != nil {
 		return v, err
 	}
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		if err := d.takes(ctx, f, file, at, v.ID); err != nil {
+		if err := d.checkTarget(ctx, f, file, at, v.ID); err != nil {
 			return err
 		}
 		part := path.Join(path.Dir(at), partName())
-		if err := begin(ctx, f, part); err != nil {
+		if err := createPart(ctx, f, part); err != nil {
 			return d.explain("", err)
 		}
 		defer d.discard(ctx, path.Dir(part), part)
@@ -89,20 +89,20 @@ func (d *Direct) ReceiveFile(ctx context.Context, file storage.File, r io.Reader
 		if file.Replace {
 			name = f.Rename
 		}
-		err := name(ctx, on(part), on(at))
+		err := name(ctx, exportPath(part), exportPath(at))
 		if errors.Is(err, fs.ErrExist) {
 			return dir.FileExists(v.ID)
 		} else if err != nil {
 			return d.explain("", err)
 		}
-		return d.look(ctx, f, at, &v)
+		return d.stat(ctx, f, at, &v)
 	})
 	return v, err
 }
 
-// fill writes all that r gives. An error of r is returned as it is.
+// fill copies r to the part file. It returns read errors unchanged.
 func (d *Direct) fill(ctx context.Context, f *nfs3.FS, part string, r io.Reader) error {
-	to, err := f.Open(ctx, on(part))
+	to, err := f.Open(ctx, exportPath(part))
 	if err != nil {
 		return d.explain("", err)
 	}
@@ -123,20 +123,20 @@ func (d *Direct) fill(ctx context.Context, f *nfs3.FS, part string, r io.Reader)
 			return d.explain("", err)
 		}
 		if readErr != nil {
-			return d.explain("", f.Chmod(ctx, on(part), 0o644))
+			return d.explain("", f.Chmod(ctx, exportPath(part), 0o644))
 		}
 		at, have = at+int64(have), 0
 	}
 }
 
-// Snippet implements storage.Snippeter.
+// Snippet implements storage.SnippetStore.
 func (d *Direct) Snippet(ctx context.Context, volid string) (text []byte, err error) {
 	at, err := d.layout.Snippet(volid)
 	if err != nil {
 		return nil, err
 	}
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		file, err := f.Open(ctx, on(at))
+		file, err := f.Open(ctx, exportPath(at))
 		if err == nil {
 			text, err = io.ReadAll(io.NewSectionReader(file, 0, storage.MaxSnippet+1))
 		}

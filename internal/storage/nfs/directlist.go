@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// List returns the volumes in the order of guest and name, then what people have brought.
+// List returns the disks sorted by guest and name, then the uploaded files.
 func (d *Direct) List(ctx context.Context) (all []storage.Volume, err error) {
 	err = d.with(ctx, func(f *nfs3.FS) error {
 		all, err = d.disks(ctx, f)
@@ -25,7 +25,7 @@ func (d *Direct) List(ctx context.Context) (all []storage.Volume, err error) {
 				break
 			}
 			var more []storage.Volume
-			more, err = d.listIn(ctx, f, on(d.layout.ContentDir(content)), content+"/")
+			more, err = d.listIn(ctx, f, exportPath(d.layout.ContentDir(content)), content+"/")
 			all = append(all, more...)
 		}
 		return err
@@ -53,7 +53,7 @@ func (d *Direct) disks(ctx context.Context, f *nfs3.FS) ([]storage.Volume, error
 	return all, nil
 }
 
-// entries lists a directory by name. One that is not there is empty.
+// entries lists a directory, sorted by name. It treats a missing directory as empty.
 func entries(ctx context.Context, f *nfs3.FS, dir string) ([]nfs3.Info, error) {
 	files, err := f.ReadDir(ctx, dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -63,7 +63,7 @@ func entries(ctx context.Context, f *nfs3.FS, dir string) ([]nfs3.Info, error) {
 	return files, err
 }
 
-// listIn lists the volumes in one directory; prefix is what their names begin with.
+// listIn lists the volumes in one directory, whose names start with prefix.
 func (d *Direct) listIn(ctx context.Context, f *nfs3.FS, dir, prefix string) ([]storage.Volume, error) {
 	files, err := entries(ctx, f, dir)
 	if err != nil {
@@ -86,7 +86,8 @@ func (d *Direct) listIn(ctx context.Context, f *nfs3.FS, dir, prefix string) ([]
 	return all, nil
 }
 
-// Delete removes a volume with its snapshots. Whether a QEMU has it open nobody can tell: the caller has made sure that none has.
+// Delete removes a volume with its snapshots. It cannot detect that QEMU has the volume open, so the caller must rule
+// that out.
 func (d *Direct) Delete(ctx context.Context, volid string) error {
 	at, v, err := d.layout.Place(volid)
 	if err != nil {
@@ -97,71 +98,75 @@ func (d *Direct) Delete(ctx context.Context, volid string) error {
 			if at, err = d.withdraw(ctx, f, volid, at); err != nil {
 				return err
 			}
-		} else if _, err := f.Stat(ctx, on(at)); err != nil {
+		} else if _, err := f.Stat(ctx, exportPath(at)); err != nil {
 			return d.explain(volid, err)
 		}
 		var names []string
-		if v.Content == storage.Images { // people may give an image of a CD such a name
+		if v.Content == storage.Images { // an uploaded ISO image may be named like a snapshot
 			names, err = siblings(ctx, f, at)
 		}
 		for _, name := range names {
-			err = errors.Join(err, f.Remove(ctx, on(dir.SnapshotPath(at, name))))
+			err = errors.Join(err, f.Remove(ctx, exportPath(dir.SnapshotPath(at, name))))
 		}
 		if err == nil {
-			err = f.Remove(ctx, on(at))
+			err = f.Remove(ctx, exportPath(at))
 		}
 		if err != nil {
 			return d.explain(volid, err)
 		}
 		if v.Content == storage.Images {
-			_ = f.Rmdir(ctx, path.Dir(on(at))) // which the server refuses while it holds others
+			_ = f.Rmdir(ctx, path.Dir(exportPath(at))) // fails if the guest has other volumes
 		}
 		return nil
 	})
 }
 
-// withdrawn begins the name of a base that is being deleted. It is no volume, and no part that is cleared up by age: if it has a clone after all, it is needed.
+// withdrawn starts the name of a base that is being deleted. Such a file is neither a volume nor a part file that
+// expires, because it is needed if a clone turns up.
 const withdrawn = ".sauh-withdrawn-"
 
 func withdrawnFrom(at string) string { return path.Join(path.Dir(at), withdrawn+path.Base(at)) }
 
-// withdraw takes the name of a base away, so that no more clones of it come to be, and returns where it is. One that has clones stays: ErrInUse.
+// withdraw renames a base so that it cannot be cloned any more, and returns the new path. It returns ErrInUse and keeps
+// the base if that has clones.
 func (d *Direct) withdraw(ctx context.Context, f *nfs3.FS, volid, at string) (string, error) {
-	if err := d.unused(ctx, f, volid, at); err != nil {
+	if err := d.checkNoClones(ctx, f, volid, at); err != nil {
 		return "", err
 	}
 	to := withdrawnFrom(at)
-	err := f.Rename(ctx, on(at), on(to))
-	if errors.Is(err, fs.ErrNotExist) { // or a node died that had come so far
-		_, err = f.Stat(ctx, on(to))
+	err := f.Rename(ctx, exportPath(at), exportPath(to))
+	if errors.Is(err, fs.ErrNotExist) { // a node may have died after the rename
+		_, err = f.Stat(ctx, exportPath(to))
 	}
 	if err != nil {
 		return "", d.explain(volid, err)
 	}
-	if err := d.unused(ctx, f, volid, at); err != nil { // one was made between, or nobody can tell
-		return "", errors.Join(err, d.bringBack(ctx, volid, at))
+	if err := d.checkNoClones(ctx, f, volid, at); err != nil { // a clone appeared meanwhile, or the check failed
+		return "", errors.Join(err, d.restoreBase(ctx, volid, at))
 	}
 	return to, nil
 }
 
-// bringBack gives a withdrawn base its name again, also when the caller's time is over or his connection broken.
-func (d *Direct) bringBack(ctx context.Context, volid, at string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), clearing)
+// restoreBase undoes withdraw, even if the caller's context has ended or its connection has failed.
+func (d *Direct) restoreBase(ctx context.Context, volid, at string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	return d.with(ctx, func(f *nfs3.FS) error { return d.explain(volid, f.Rename(ctx, on(withdrawnFrom(at)), on(at))) })
+	return d.with(ctx, func(f *nfs3.FS) error {
+		return d.explain(volid, f.Rename(ctx, exportPath(withdrawnFrom(at)), exportPath(at)))
+	})
 }
 
-// CheckUnused implements storage.UseChecker as far as anybody can tell: a base is in use while it has clones.
+// CheckUnused implements storage.UseChecker. It can only detect that a base has clones.
 func (d *Direct) CheckUnused(ctx context.Context, volid string) error {
 	at, _, err := d.layout.Place(volid)
 	if err != nil {
 		return err
 	}
 	return d.with(ctx, func(f *nfs3.FS) error {
-		if _, err := f.Stat(ctx, on(at)); err != nil || !storage.IsBase(volid) {
+		if _, err := f.Stat(ctx, exportPath(at)); err != nil || !storage.IsBase(volid) {
 			return d.explain(volid, err)
 		}
-		return d.unused(ctx, f, volid, at)
+		return d.checkNoClones(ctx, f, volid, at)
 	})
 }
 
@@ -172,16 +177,17 @@ func (d *Direct) Identity(ctx context.Context, volid string) (identity string, e
 		return "", err
 	}
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		handle, err := f.Handle(ctx, on(at))
+		handle, err := f.Handle(ctx, exportPath(at))
 		identity = hex.EncodeToString(handle)
 		return d.explain(volid, err)
 	})
 	return identity, err
 }
 
-// unused refuses a base that has clones. Their headers name its file, whatever bases of its own its id has before that.
-func (d *Direct) unused(ctx context.Context, f *nfs3.FS, volid, at string) error {
-	parent := d.cfg.Name + ":" + strings.TrimPrefix(on(at), "/images/")
+// checkNoClones rejects a base that has clones. Their headers name only its file, even if the base is a clone itself
+// and its ID has a prefix.
+func (d *Direct) checkNoClones(ctx context.Context, f *nfs3.FS, volid, at string) error {
+	parent := d.cfg.Name + ":" + strings.TrimPrefix(exportPath(at), "/images/")
 	all, err := d.disks(ctx, f)
 	for _, v := range all {
 		if v.Parent == parent {

@@ -17,12 +17,12 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// clearing is how long an operation that failed may take to remove what it has made.
-const clearing = 3 * time.Second
+// cleanupTimeout bounds the cleanup after a failed operation.
+const cleanupTimeout = 3 * time.Second
 
 func partName() string { return dir.PartPrefix + rand.Text() }
 
-// Allocate makes an empty volume. It is sparse, and may be larger than the free space.
+// Allocate creates an empty volume. It is sparse, and may be larger than the free space.
 func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	a, err := d.layout.ToAllocate(a)
 	if err != nil {
@@ -40,7 +40,7 @@ func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		if a.Format == storage.QCOW2 {
 			return d.qemuImg(ctx, nil, dir.ImgArgs("create", a.Format, d.url(part), a.Size)...)
 		}
-		return d.with(ctx, func(f *nfs3.FS) error { return d.explain("", f.Truncate(ctx, on(part), a.Size)) })
+		return d.with(ctx, func(f *nfs3.FS) error { return d.explain("", f.Truncate(ctx, exportPath(part), a.Size)) })
 	})
 }
 
@@ -56,7 +56,8 @@ func (d *Direct) Import(ctx context.Context, a storage.Allocation, file string) 
 	return d.Copy(ctx, a, src)
 }
 
-// Copy implements storage.Copier. Nobody notices an image on NFS that a QEMU writes to: the caller has made sure of that.
+// Copy implements storage.Copier. It cannot detect that QEMU is writing to an image on NFS, so the caller must rule
+// that out.
 func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
 	a, err := d.layout.Wanted(a)
 	if err != nil {
@@ -81,7 +82,7 @@ func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 // guestDir is the directory of a guest's volumes.
 func guestDir(id model.VMID) string { return path.Join(root, "images", id.String()) }
 
-// make lets fill make the image under a passing name and then gives it its own.
+// make calls fill to create the image under a temporary name, and then publishes it.
 func (d *Direct) make(ctx context.Context, a storage.Allocation, fill func(part string) error) (v storage.Volume, err error) {
 	dir := guestDir(a.VMID)
 	part := path.Join(dir, partName())
@@ -90,19 +91,19 @@ func (d *Direct) make(ctx context.Context, a storage.Allocation, fill func(part 
 			d.abandon(ctx, dir, part)
 		}
 	}()
-	if err := d.with(ctx, func(f *nfs3.FS) error { return d.explain("", begin(ctx, f, part)) }); err != nil {
+	if err := d.with(ctx, func(f *nfs3.FS) error { return d.explain("", createPart(ctx, f, part)) }); err != nil {
 		return v, err
 	}
 	if err := fill(part); err != nil {
 		return v, err
 	}
-	err = d.with(ctx, func(f *nfs3.FS) error { // another one: the copy may have taken hours
+	err = d.with(ctx, func(f *nfs3.FS) error { // a new connection: the copy may have taken hours
 		name, err := d.publish(ctx, f, a, dir, part)
 		if err != nil {
 			return err
 		}
 		made := d.layout.Volume(a, name)
-		if err := errors.Join(d.explain("", f.Remove(ctx, on(part))), d.look(ctx, f, name, &made)); err != nil {
+		if err := errors.Join(d.explain("", f.Remove(ctx, exportPath(part))), d.stat(ctx, f, name, &made)); err != nil {
 			d.discard(ctx, dir, name)
 			return err
 		}
@@ -112,22 +113,22 @@ func (d *Direct) make(ctx context.Context, a storage.Allocation, fill func(part 
 	return v, err
 }
 
-// begin makes an empty file with the directories above it, and removes what nodes left there that died over a volume.
-func begin(ctx context.Context, f *nfs3.FS, part string) error {
+// createPart creates an empty file and its parent directories, and removes old part files left there by dead nodes.
+func createPart(ctx context.Context, f *nfs3.FS, part string) error {
 	var err error
-	// Whoever deletes the last file removes the directory, perhaps just now.
+	// A concurrent deletion of the last file can remove the directory.
 	for range 10 {
-		if err = makeAll(ctx, f, path.Dir(on(part))); err != nil {
+		if err = makeAll(ctx, f, path.Dir(exportPath(part))); err != nil {
 			return err
 		}
-		if err = f.Create(ctx, on(part), 0o600); !errors.Is(err, fs.ErrNotExist) {
+		if err = f.Create(ctx, exportPath(part), 0o600); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
 	}
 	if err != nil {
 		return err
 	}
-	files, err := f.ReadDir(ctx, path.Dir(on(part)))
+	files, err := f.ReadDir(ctx, path.Dir(exportPath(part)))
 	if err != nil {
 		return err
 	}
@@ -135,7 +136,7 @@ func begin(ctx context.Context, f *nfs3.FS, part string) error {
 	for _, i := range files {
 		// Both times are the server's.
 		if mine >= 0 && strings.HasPrefix(i.Name, dir.PartPrefix) && files[mine].Modified.Sub(i.Modified) > dir.PartAge {
-			_ = f.Remove(ctx, path.Join(path.Dir(on(part)), i.Name)) // another node may be faster
+			_ = f.Remove(ctx, path.Join(path.Dir(exportPath(part)), i.Name)) // another node may be faster
 		}
 	}
 	return nil
@@ -143,7 +144,7 @@ func begin(ctx context.Context, f *nfs3.FS, part string) error {
 
 // RemoveParts implements storage.PartRemover.
 func (d *Direct) RemoveParts(ctx context.Context, id model.VMID) error {
-	at := on(guestDir(id))
+	at := exportPath(guestDir(id))
 	return d.with(ctx, func(f *nfs3.FS) error {
 		files, err := f.ReadDir(ctx, at)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -172,29 +173,30 @@ func makeAll(ctx context.Context, f *nfs3.FS, dir string) error {
 	return err
 }
 
-// discard removes a file of an operation that failed, and the guest's directory if nothing else is there.
+// discard removes the file of a failed operation, and the guest's directory if that is then empty.
 func (d *Direct) discard(ctx context.Context, dir, file string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), clearing)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	_ = d.with(ctx, func(f *nfs3.FS) error { // what stays is an old part one day
-		_ = f.Remove(ctx, on(file))
-		return f.Rmdir(ctx, on(dir))
+	_ = d.with(ctx, func(f *nfs3.FS) error { // a leftover is removed later as an old part
+		_ = f.Remove(ctx, exportPath(file))
+		return f.Rmdir(ctx, exportPath(dir))
 	})
 }
 
-// abandon is discard for an image that was to get its own name. It may have it: then the server's answer was lost.
+// abandon is discard for an image that was being published. It also removes the final name, which exists if only the
+// server's reply was lost.
 func (d *Direct) abandon(ctx context.Context, dir, part string) {
-	later, cancel := context.WithTimeout(context.WithoutCancel(ctx), clearing)
+	later, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	_ = d.with(later, func(f *nfs3.FS) error {
-		made, err := f.Stat(later, on(part))
+		made, err := f.Stat(later, exportPath(part))
 		if err != nil {
 			return err
 		}
-		files, err := f.ReadDir(later, on(dir))
+		files, err := f.ReadDir(later, exportPath(dir))
 		for _, i := range files {
 			if i.ID == made.ID && i.Name != path.Base(part) {
-				err = errors.Join(err, f.Remove(later, path.Join(on(dir), i.Name)))
+				err = errors.Join(err, f.Remove(later, path.Join(exportPath(dir), i.Name)))
 			}
 		}
 		return err
@@ -202,21 +204,21 @@ func (d *Direct) abandon(ctx context.Context, dir, part string) {
 	d.discard(ctx, dir, part)
 }
 
-// publish gives the finished image its name. A link fails if the name is taken, whichever node asks.
+// publish gives the finished image its name. A link fails if the name is taken, on every node.
 func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, dir, part string) (string, error) {
 	if a.Name != "" {
 		to := path.Join(dir, a.Name+"."+string(a.Format))
-		err := f.Link(ctx, on(part), on(to))
+		err := f.Link(ctx, exportPath(part), exportPath(to))
 		if errors.Is(err, fs.ErrExist) {
 			return "", storage.Taken(d.layout.Volume(a, to).ID)
 		}
 		return to, d.explain("", err)
 	}
-	files, err := f.ReadDir(ctx, on(dir))
+	files, err := f.ReadDir(ctx, exportPath(dir))
 	if err != nil {
 		return "", d.explain("", err)
 	}
-	taken := map[string]bool{} // "-100-disk-0", whatever its format, base or not
+	taken := map[string]bool{} // keys such as "-100-disk-0", for volumes and bases of any format
 	for _, i := range files {
 		name := strings.TrimPrefix(strings.TrimPrefix(i.Name, "vm"), "base")
 		taken[strings.TrimSuffix(name, path.Ext(name))] = true
@@ -230,7 +232,7 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 		if err := storage.Naming(ctx, d.layout.Volume(a, to).ID); err != nil {
 			return "", err
 		}
-		if err := f.Link(ctx, on(part), on(to)); !errors.Is(err, fs.ErrExist) {
+		if err := f.Link(ctx, exportPath(part), exportPath(to)); !errors.Is(err, fs.ErrExist) {
 			return to, d.explain("", err)
 		}
 	}

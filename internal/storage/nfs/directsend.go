@@ -10,14 +10,15 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// Send implements storage.Sender, for volumes of guests that the caller knows to be off. What it writes package dir takes as well.
+// Send implements storage.Sender. The caller must know that the guest is stopped. The stream is compatible with package
+// dir.
 func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
 	at, v, err := d.layout.ToSend(volid)
 	if err != nil {
 		return err
 	}
 	return d.with(ctx, func(f *nfs3.FS) error {
-		file, err := f.Open(ctx, on(at))
+		file, err := f.Open(ctx, exportPath(at))
 		if err != nil {
 			return d.explain(volid, err)
 		}
@@ -31,7 +32,7 @@ func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
 			}
 			return d.explain(volid, err)
 		}
-		info, err := f.Stat(ctx, on(at))
+		info, err := f.Stat(ctx, exportPath(at))
 		if err == nil {
 			err = dir.SendPieces(ctx, file, info.Size, to)
 		}
@@ -47,7 +48,7 @@ func (d *Direct) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	}
 	return d.make(ctx, a, func(part string) error {
 		return d.with(ctx, func(f *nfs3.FS) error {
-			to, err := f.Open(ctx, on(part))
+			to, err := f.Open(ctx, exportPath(part))
 			if err != nil {
 				return d.explain("", err)
 			}

@@ -15,11 +15,11 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// Snapshots are those of package dir: inside a qcow2 image, and copies beside a small raw one, such as a guest's UEFI settings.
+// Snapshots work as in package dir: internal for qcow2, and sibling copies for a small raw image such as an EFI disk.
 
-// siblings are the snapshots of a raw image in the order in which they were made.
+// siblings lists the snapshots of a raw image, oldest first.
 func siblings(ctx context.Context, f *nfs3.FS, at string) ([]string, error) {
-	files, err := entries(ctx, f, path.Dir(on(at)))
+	files, err := entries(ctx, f, path.Dir(exportPath(at)))
 	slices.SortStableFunc(files, func(a, b nfs3.Info) int { return a.Modified.Compare(b.Modified) })
 	var names []string
 	for _, i := range files {
@@ -38,7 +38,7 @@ func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		return storage.ByQEMU, nil
 	}
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		if err := d.look(ctx, f, at, &v); err != nil || v.Size <= dir.MaxCopied {
+		if err := d.stat(ctx, f, at, &v); err != nil || v.Size <= dir.MaxCopied {
 			return err
 		}
 		return model.Invalidf("snapname", "%s is a raw image and storage %s does not support reflinks, so snapshots are not possible: convert "+
@@ -55,7 +55,7 @@ func (d *Direct) Snapshots(ctx context.Context, volid string) (names []string, e
 		return nil, err
 	}
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		if err := d.sound(ctx, f, volid, at, v.Format); err != nil || v.Format == storage.QCOW2 {
+		if err := d.checkChain(ctx, f, volid, at, v.Format); err != nil || v.Format == storage.QCOW2 {
 			return err
 		}
 		names, err = siblings(ctx, f, at)
@@ -64,7 +64,7 @@ func (d *Direct) Snapshots(ctx context.Context, volid string) (names []string, e
 	if err != nil || v.Format != storage.QCOW2 {
 		return names, err
 	}
-	return d.layout.InnerSnapshots(d.url(at), on(at), func(out io.Writer, args ...string) error {
+	return d.layout.InnerSnapshots(d.url(at), exportPath(at), func(out io.Writer, args ...string) error {
 		return d.qemuImg(ctx, out, args...)
 	})
 }
@@ -83,7 +83,7 @@ func (d *Direct) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil || !slices.Contains(have, name) {
 		return err
 	}
-	return d.change(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error { return f.Remove(ctx, on(dir.SnapshotPath(at, name))) })
+	return d.change(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error { return f.Remove(ctx, exportPath(dir.SnapshotPath(at, name))) })
 }
 
 // Rollback implements storage.Snapshotter.
@@ -94,7 +94,7 @@ func (d *Direct) Rollback(ctx context.Context, volid, name string) error {
 	return d.change(ctx, volid, "-a", name, func(f *nfs3.FS, at string) error { return duplicate(ctx, f, dir.SnapshotPath(at, name), at) })
 }
 
-// change has qemu-img do something with the snapshots inside an image, or raw with those beside it.
+// change runs `qemu-img snapshot` for a qcow2 image, or calls raw for a raw one.
 func (d *Direct) change(ctx context.Context, volid, option, name string, raw func(f *nfs3.FS, at string) error) error {
 	at, v, err := d.layout.Disk(volid)
 	if err != nil {
@@ -104,7 +104,7 @@ func (d *Direct) change(ctx context.Context, volid, option, name string, raw fun
 		if v.Format != storage.QCOW2 {
 			return d.explain(volid, raw(f, at))
 		}
-		return d.sound(ctx, f, volid, at, v.Format)
+		return d.checkChain(ctx, f, volid, at, v.Format)
 	})
 	if err != nil || v.Format != storage.QCOW2 {
 		return err
@@ -112,9 +112,9 @@ func (d *Direct) change(ctx context.Context, volid, option, name string, raw fun
 	return d.qemuImg(ctx, nil, "snapshot", "-q", option, name, d.url(at))
 }
 
-// duplicate makes to a file with from's content, in its place if it is there, and whole or not at all.
+// duplicate atomically creates or replaces the file to with the content of from.
 func duplicate(ctx context.Context, f *nfs3.FS, from, to string) error {
-	src, err := f.Open(ctx, on(from))
+	src, err := f.Open(ctx, exportPath(from))
 	if err != nil {
 		return err
 	}
@@ -122,23 +122,23 @@ func duplicate(ctx context.Context, f *nfs3.FS, from, to string) error {
 	if err != nil {
 		return err
 	}
-	if int64(len(content)) > dir.MaxCopied { // a snapshot that shares blocks: its beginning must not take the place of a disk
+	if int64(len(content)) > dir.MaxCopied { // a reflink snapshot; a truncated copy must not replace the disk
 		return model.Errorf(storage.ErrUnavailable, "%s is larger than %s, the most that a node can copy without mounting the storage: use a node that "+
-			"mounts it, or clone the snapshot", on(from), units.FormatBytes(dir.MaxCopied))
+			"mounts it, or clone the snapshot", exportPath(from), units.FormatBytes(dir.MaxCopied))
 	}
 	part := path.Join(path.Dir(to), partName())
-	if err := f.Create(ctx, on(part), 0o600); err != nil {
+	if err := f.Create(ctx, exportPath(part), 0o600); err != nil {
 		return err
 	}
-	dst, err := f.Open(ctx, on(part))
+	dst, err := f.Open(ctx, exportPath(part))
 	if err == nil {
 		_, err = dst.WriteAt(content, 0)
 	}
 	if err == nil {
-		err = f.Rename(ctx, on(part), on(to))
+		err = f.Rename(ctx, exportPath(part), exportPath(to))
 	}
 	if err != nil {
-		err = errors.Join(err, f.Remove(ctx, on(part)))
+		err = errors.Join(err, f.Remove(ctx, exportPath(part)))
 	}
 	return err
 }

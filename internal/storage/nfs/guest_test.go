@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// A guest's QEMU is a user of its own, who has nothing on the server, and opens the image as package qemu describes it.
+// A guest's QEMU runs as its own user, which owns nothing on the server, and opens the image with package qemu's
+// options.
 func TestAGuestsQEMUWritesACloneAndReadsItsBase(t *testing.T) {
 	export := nfs3test.Export(t)
 	d, err := nfs.NewDirect(nfs.Config{Name: "store", Server: nfs3test.Server, Export: export})

@@ -13,18 +13,18 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// system is what this package uses of this node; the tests have another.
+// system abstracts the node's kernel and network, for tests.
 type system interface {
 	// Mounts returns the mount table. It touches no mount, so it does not block on an unresponsive server.
 	Mounts() ([]*mountinfo.Info, error)
-	// Resolve gives a server's address.
+	// Resolve returns a server's address.
 	Resolve(ctx context.Context, server string) (string, error)
-	// Ping asks the NFS server at an address, "10.0.0.9:2049", whether it is there.
+	// Ping checks that the NFS server at an address such as "10.0.0.9:2049" responds.
 	Ping(ctx context.Context, address string) error
-	// Mount waits for a server as long as the kernel does, and mounts nothing once ctx is over. unix.EXDEV: something is mounted there;
-	// unix.EWOULDBLOCK: another one is about to.
+	// Mount blocks for as long as the kernel waits for the server, and mounts nothing once ctx has ended. It returns
+	// unix.EXDEV if something is mounted there, and unix.EWOULDBLOCK if another mount is in progress.
 	Mount(ctx context.Context, path string, o []sys.FileSystemOption, attributes int) error
-	// Unmount writes out what the kernel has, and waits for that. unix.EBUSY: something there is open.
+	// Unmount blocks until cached data is written back. It returns unix.EBUSY if a file is open.
 	Unmount(path string) error
 }
 
@@ -67,7 +67,7 @@ func (kernel) Mount(ctx context.Context, path string, o []sys.FileSystemOption, 
 	return sys.AttachMount(mount, at)
 }
 
-// makeMountPoint does not look at what is there, as os.MkdirAll would.
+// makeMountPoint, unlike os.MkdirAll, does not stat an existing path, which could block.
 func makeMountPoint(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

@@ -16,13 +16,13 @@ type mounted struct {
 
 func (m mounted) String() string { return fmt.Sprintf("%s (%s)", m.source, m.kind) }
 
-// is says whether that is the export. Whoever mounted it may have written its path in another way.
+// is reports whether m is the export, however its path was spelled in the mount command.
 func (m mounted) is(source string) bool {
 	host, export, _ := strings.Cut(m.source, ":/")
 	return (m.kind == "nfs4" || m.kind == "nfs") && host+":"+path.Clean("/"+export) == source
 }
 
-// address is the server's, as the kernel uses it.
+// address returns the server address that the kernel uses.
 func (m mounted) address() string {
 	for _, o := range m.options {
 		if a, ok := strings.CutPrefix(o, "addr="); ok {
@@ -32,7 +32,7 @@ func (m mounted) address() string {
 	return ""
 }
 
-// mountedOn finds what is mounted on a path, the last of several.
+// mountedOn returns the topmost mount on a path.
 func mountedOn(table []*mountinfo.Info, where string) (m mounted, found bool) {
 	for _, entry := range table {
 		if entry.Mountpoint == where {

@@ -1,13 +1,17 @@
-// Package nfs keeps guests' disks as files on an NFS server's export, which each node mounts: Proxmox VE's storage type nfs.
+// Package nfs stores guests' disks as files on an NFS export, like Proxmox VE's storage type nfs.
 //
-// Where a node cannot mount it, QEMU's own client opens the images: [Open] chooses between [Driver], which mounts, and [Direct].
+// [Open] chooses between [Driver], which mounts the export, and [Direct], which uses QEMU's built-in client on nodes
+// that cannot mount it. Driver only mounts and explains failures; package dir manages the files and provides the layout
+// and capabilities. The package does not manage the server and does not decide which node may write an image.
 //
-// Driver mounts, and says why it cannot; the files are the business of package dir, whose layout and abilities it has. It does not manage the
-// server and does not decide who may write an image.
+// Invariants:
 //
-// Invariants: only the export that the configuration names is ever used, so nothing is written to the directory below the mount point or to what somebody
-// else mounted there; a write that a guest was told of is never given up (hard mounts); no call waits for a server that does not answer. Start reading with
-// [New] and [Driver.Activate]; DESIGN.md has the reasons.
+//   - Only the configured export is used. Nothing is written to the directory below the mount point, or to another file
+//     system mounted there.
+//   - An acknowledged write is never discarded (hard mounts).
+//   - No call blocks on an unresponsive server.
+//
+// Start reading with [New] and [Driver.Activate]; DESIGN.md has the reasons.
 package nfs
 
 import (
@@ -23,32 +27,33 @@ import (
 
 // Config is one NFS storage, as storage.cfg describes it.
 type Config struct {
-	Name   string // the storage's id
+	Name   string // the storage's ID
 	Server string // a name or an address
-	Export string // absolute, as the server calls it
+	Export string // absolute path on the server
 	Path   string // where it is mounted; "" is /mnt/pve/<Name>
-	// Options are as for `mount -o`; see DESIGN.md for what is set without them.
+	// Options are as for `mount -o`; see DESIGN.md for the defaults.
 	Options string
 	// Client is ByKernel or ByQEMU; "" leaves it to the node. See Open.
 	Client string
-	// LateWrites: see storage.Features. What the kernel still holds for the server arrives when the network heals.
+	// LateWrites is described in storage.Features. Writes queued in the kernel arrive when the network recovers.
 	LateWrites bool
-	// Content lists what may be kept here, "images" among it for disks. nil allows images.
+	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
-	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
 	Waits     *storage.Waits // as in package dir
-	// Notes is a directory that a boot empties; there stands what this package has mounted. "": nothing is ever unmounted.
+	// RecordDir is where this package records its mounts; it must be emptied at boot. If it is "", nothing is ever
+	// unmounted.
 	Notes string
 	// Files are passed to package dir. QEMU's built-in client does not preallocate.
 	Files dir.Options
 }
 
-// Driver implements storage.Driver and all abilities of package dir. It has no state but its Config: whether the export is mounted is
-// asked of the kernel each time. It is safe for concurrent use, also with other drivers of the same storage.
+// Driver implements storage.Driver and the capabilities of package dir. Its only state is its Config: each call checks
+// the kernel's mount table. It is safe for concurrent use, also with other drivers of the same storage.
 type Driver struct {
 	cfg     Config
-	source  string // "server:/export", as the kernel has it
+	source  string // "server:/export", as in the mount table
 	options options
 	files   *dir.Driver
 	system  system
@@ -68,7 +73,7 @@ var (
 
 var serverName = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)
 
-// New checks the configuration. It mounts nothing and asks no server.
+// New validates the configuration. It neither mounts the export nor contacts the server.
 func New(cfg Config) (*Driver, error) {
 	cfg.Path = cmp.Or(cfg.Path, "/mnt/pve/"+cfg.Name)
 	files, err := dir.New(dir.Config{
@@ -95,11 +100,11 @@ func New(cfg Config) (*Driver, error) {
 	return &Driver{cfg: cfg, source: host + ":" + cfg.Export, options: o, files: files, system: kernel{}}, nil
 }
 
-// Features tells what the configuration declares.
+// Features implements storage.Driver.
 func (d *Driver) Features() storage.Features { return d.files.Features() }
 
 // Place implements storage.Probed.
 func (d *Driver) Place() string { return d.files.Place() }
 
-// Pill implements storage.Driver.
+// FenceMarkerPath implements storage.Driver.
 func (d *Driver) Pill(node string) string { return d.files.Pill(node) }

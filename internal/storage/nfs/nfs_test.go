@@ -26,16 +26,16 @@ import (
 
 const here = "30 25 0:27 / /mnt/pve/nas rw,relatime - nfs4 10.0.0.9:/srv/nas rw,vers=4.2,hard,addr=10.0.0.9\n"
 
-// fake is a node whose kernel mounts at once unless it is told otherwise.
+// fake is a node whose mounts succeed immediately unless configured otherwise.
 type fake struct {
-	mu     sync.Mutex
-	table  string
-	refuse map[string]error // by version
-	hang   chan struct{}    // a mount waits for it
-	silent error            // of the server
-	mounts []string         // the options of each try
-	pinged []string
-	inUse  error // what an unmount says
+	mu      sync.Mutex
+	table   string
+	refuse  map[string]error // by version
+	hang    chan struct{}    // blocks mounts
+	pingErr error            // returned by Ping
+	mounts  []string         // the options of each attempt
+	pinged  []string
+	inUse   error // returned by Unmount
 }
 
 func (f *fake) Unmount(string) error {
@@ -64,7 +64,7 @@ func (f *fake) Ping(_ context.Context, address string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.pinged = append(f.pinged, address)
-	return f.silent
+	return f.pingErr
 }
 
 func (f *fake) Mount(_ context.Context, path string, o []sys.FileSystemOption, _ int) error {
@@ -196,7 +196,7 @@ func TestEachRefusalSaysWhatToDo(t *testing.T) {
 		{nil, &sys.MountError{Err: syscall.ENODEV}, "10.0.0.9:/srv/nas: this node's kernel has no NFS client: boot a kernel that has one, such as Debian's linux-image-amd64, or set `client qemu` for the storage in storage.cfg"},
 		{nil, &sys.MountError{Option: "x=1", Said: "nfs4: Unknown parameter 'x'", Err: syscall.EINVAL}, "10.0.0.9:/srv/nas: the kernel rejected the mount options (nfs4: Unknown parameter 'x'): correct them"},
 	} {
-		f := &fake{silent: test.silent, refuse: map[string]error{"4.2": test.refused}}
+		f := &fake{pingErr: test.silent, refuse: map[string]error{"4.2": test.refused}}
 		err := driver(t, f, Config{}).Activate(t.Context())
 		if !errors.Is(err, storage.ErrAway) || err.Error() != "storage nas is not available: "+test.want {
 			t.Errorf("got  %v\nwant storage nas is not available: %s", err, test.want)
@@ -279,8 +279,8 @@ func TestBadConfigurationsAreRefused(t *testing.T) {
 	}
 }
 
-// answer serves one connection after the other with the same words.
-func answer(t *testing.T, words string) (address string) {
+// serveReply sends the same bytes on every connection.
+func serveReply(t *testing.T, words string) (address string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -316,11 +316,11 @@ func TestAServerIsAskedForNFS4(t *testing.T) {
 		"":                                     context.DeadlineExceeded.Error(),
 	} {
 		limit := time.Minute
-		if words == "" { // it is to be over
+		if words == "" { // this case must time out
 			limit = 200 * time.Millisecond
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
-		if got := fmt.Sprint(ping(ctx, answer(t, words))); got != want {
+		if got := fmt.Sprint(ping(ctx, serveReply(t, words))); got != want {
 			t.Errorf("%q: got %s, want %s", words, got, want)
 		}
 		cancel()

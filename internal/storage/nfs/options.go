@@ -10,9 +10,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// options are what Config.Options come to.
+// options is the parsed form of Config.Options.
 type options struct {
-	versions   []string // to try, the best first
+	versions   []string // to try, newest first
 	port       string
 	attributes int // unix.MOUNT_ATTR_… of the mount
 	rest       []sys.FileSystemOption
@@ -21,20 +21,21 @@ type options struct {
 // defaultPort is that of NFS 4, RFC 7530, 3.1.
 const defaultPort = "2049"
 
-// defaults go before what the configuration has, and the kernel takes the last of each. hard: a call waits for the server for ever, and a guest
-// stands still instead of losing a write. actimeo=0: what another node made, enlarged or deleted is seen at once; guests' own reads and writes ask for no attributes.
+// defaults precede the configured options, and the kernel uses the last value of each. With hard, a call waits for the
+// server forever, so a guest stalls instead of losing a write. With actimeo=0, files that another node created,
+// enlarged or deleted are seen immediately; guests' own reads and writes request no attributes.
 func defaults() []sys.FileSystemOption {
 	return []sys.FileSystemOption{{Key: "hard"}, {Key: "actimeo", Value: "0"}}
 }
 
-// parseOptions sorts the options of `mount -o`: some are for the mount program alone, which is not used here.
+// parseOptions parses the options of `mount -o`. It drops those meant for the mount program, which is not used here.
 func parseOptions(text string) (options, error) {
 	o := options{versions: []string{"4.2", "4.1", "4.0"}, port: defaultPort, attributes: unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV, rest: defaults()}
 	for word := range strings.SplitSeq(text, ",") {
 		word = strings.TrimSpace(word)
 		key, value, _ := strings.Cut(word, "=")
 		switch {
-		case word == "" || strings.HasPrefix(key, "x-") || slices.Contains(forMountProgram(), key):
+		case word == "" || strings.HasPrefix(key, "x-") || slices.Contains(ignoredOptions(), key):
 		case key == "soft" || key == "softerr":
 			return o, model.Invalidf("options", "%s is not allowed: the kernel would discard guest writes during a server outage; remove the option", key)
 		case key == "vers" || key == "nfsvers" || key == "minorversion":
@@ -57,8 +58,8 @@ func parseOptions(text string) (options, error) {
 	return o, nil
 }
 
-// forMountProgram are those that mean nothing to the kernel, and those that are so anyhow.
-func forMountProgram() []string {
+// ignoredOptions lists the options that the kernel does not know, or that are always set or overridden.
+func ignoredOptions() []string {
 	return []string{
 		"defaults", "auto", "noauto", "user", "nouser", "users", "owner", "group", "_netdev", "nofail", "comment", "bg", "fg", "retry",
 		"exec", "suid", "nosuid", "dev", "nodev", "atime", "diratime", "relatime", "hard",
@@ -70,7 +71,7 @@ func (o *options) setVersion(key, value string) error {
 		value = "4." + value
 	}
 	switch value {
-	case "4": // the best that both know, as the mount program takes it
+	case "4": // negotiate the newest minor version, as the mount program does
 	case "4.0", "4.1", "4.2":
 		o.versions = []string{value}
 	default:

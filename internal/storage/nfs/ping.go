@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// tooOld means that a server speaks other versions than 4.
+// tooOld means that the server does not support NFSv4.
 type tooOld struct{ highest uint32 }
 
 func (e *tooOld) Error() string {
@@ -19,18 +19,19 @@ func (e *tooOld) Error() string {
 
 var errNoNFS = errors.New("the service on that port is not an NFS server")
 
-// Of ONC RPC, RFC 5531, and NFS, RFC 7530.
+// Constants of ONC RPC (RFC 5531) and NFS (RFC 7530).
 const (
 	rpcLastFragment = 1 << 31
 	rpcVersion      = 2
 	nfsProgram      = 100003
 	nfsVersion      = 4
-	// The ways in which an accepted call ends.
+	// Values of accept_stat.
 	rpcSuccess         = 0
 	rpcProgramMismatch = 2
 )
 
-// ping calls NFS's procedure 0, which does nothing. Unlike a question to the mount it can be given up at any time and leaves nothing behind.
+// ping calls the NFS NULL procedure. Unlike an access to the mount, it can be cancelled at any time and leaves nothing
+// blocked.
 func ping(ctx context.Context, address string) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -39,12 +40,12 @@ func ping(ctx context.Context, address string) error {
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	// Length, call id, call, versions, program, procedure; then two empty credentials.
+	// Length, XID, CALL, RPC version, program, version, procedure; then an empty credential and verifier.
 	call := []uint32{rpcLastFragment | 40, 1, 0, rpcVersion, nfsProgram, nfsVersion, 0, 0, 0, 0, 0}
 	if err := binary.Write(conn, binary.BigEndian, call); err != nil {
 		return err
 	}
-	// Length, call id, reply, accepted, an empty credential (two), how it ended.
+	// Length, XID, REPLY, MSG_ACCEPTED, an empty verifier (two words), accept_stat.
 	var reply [7]uint32
 	if err := binary.Read(conn, binary.BigEndian, &reply); err != nil {
 		if ctx.Err() != nil {

@@ -16,10 +16,11 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
-// probeLimit ends a probe of a silent server, so that the next one asks anew. Package health counts a storage as lost by its own times.
+// probeLimit ends the probe of an unresponsive server, so that the next probe reconnects. Package health has its own
+// timeouts for declaring a storage lost.
 const probeLimit = 5 * time.Second
 
-// Scheme begins the places that [Probe] takes.
+// Scheme is the prefix of the places that [Probe] accepts.
 const Scheme = "nfs:"
 
 // Place implements storage.Probed.
@@ -27,8 +28,8 @@ func (d *Direct) Place() string {
 	return (&url.URL{Scheme: strings.TrimSuffix(Scheme, ":"), Host: d.cfg.Server, Path: d.cfg.Export}).String()
 }
 
-// Probe tries an export that is not mounted, as health.ProbeDir tries a directory: it writes a block into a file of its own and reads it back. place is that of
-// Direct.Place, name tells the file from those of other nodes. A full storage passes.
+// Probe tests an unmounted export as health.ProbeDir tests a directory: it writes a block to a file and reads it back.
+// place comes from Direct.Place, and name distinguishes this node's file. A full storage passes.
 func Probe(place, name string) error {
 	at, err := url.Parse(place)
 	if err != nil {

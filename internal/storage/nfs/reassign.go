@@ -24,21 +24,21 @@ func (d *Direct) Reassign(ctx context.Context, volid, to string) error {
 		return err
 	}
 	return d.with(ctx, func(f *nfs3.FS) error {
-		if _, err := f.Stat(ctx, on(at)); err != nil {
+		if _, err := f.Stat(ctx, exportPath(at)); err != nil {
 			return d.explain(volid, err)
 		}
-		if _, err := f.Stat(ctx, on(next)); err == nil {
+		if _, err := f.Stat(ctx, exportPath(next)); err == nil {
 			return storage.Taken(to)
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return d.explain(to, err)
 		}
-		if err := makeAll(ctx, f, path.Dir(on(next))); err != nil {
+		if err := makeAll(ctx, f, path.Dir(exportPath(next))); err != nil {
 			return d.explain(to, err)
 		}
-		if err := f.Rename(ctx, on(at), on(next)); err != nil {
+		if err := f.Rename(ctx, exportPath(at), exportPath(next)); err != nil {
 			return d.explain(volid, err)
 		}
-		_ = f.Rmdir(ctx, path.Dir(on(at))) // succeeds if the previous owner has no other volume
+		_ = f.Rmdir(ctx, path.Dir(exportPath(at))) // succeeds if the previous owner has no other volume
 		return nil
 	})
 }

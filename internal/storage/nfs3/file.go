@@ -5,19 +5,19 @@ import (
 	"io"
 )
 
-// File reads and writes a file's content, without a position. What was written is on the server's disk when WriteAt returns.
+// File reads and writes a file's content at explicit offsets. Data is durable on the server when WriteAt returns.
 type File struct {
 	fs   *FS
-	ctx  context.Context //nolint:containedctx // io.ReaderAt has no place for it
+	ctx  context.Context //nolint:containedctx // io.ReaderAt takes no context
 	at   handle
 	name string
 }
 
-// Open returns a file whose calls end with ctx. It needs no closing. fs.ErrNotExist.
+// Open returns a file whose calls end with ctx. It need not be closed. Errors: fs.ErrNotExist.
 func (f *FS) Open(ctx context.Context, name string) (*File, error) {
 	h, info, err := f.find(ctx, name)
 	if err == nil && !info.Mode.IsRegular() {
-		err = errNoFile
+		err = errNotRegular
 	}
 	return &File{f, ctx, h, name}, pathError("open", name, err)
 }
@@ -31,7 +31,7 @@ func (f *File) ReadAt(p []byte, at int64) (n int, err error) {
 			return n, pathError("read", f.name, err)
 		}
 		r.attributes()
-		r.uint32() // how much, which the data says itself
+		r.uint32() // count; the data has its own length
 		end := r.uint32() != 0
 		data := r.opaque()
 		if r.bad || len(data) > int(want) || len(data) == 0 && !end {
@@ -45,13 +45,13 @@ func (f *File) ReadAt(p []byte, at int64) (n int, err error) {
 	return n, nil
 }
 
-// Truncate gives the file a size, in bytes.
+// Truncate sets the file's size in bytes.
 func (f *File) Truncate(size int64) error {
 	_, err := f.fs.call(f.ctx, procSetAttr, append(xdr(nil).opaque(f.at), sizeOnly(size)...))
 	return pathError("change", f.name, err)
 }
 
-// fileSync: the server answers when all is on its disk.
+// fileSync (FILE_SYNC) makes the server reply only when the data is durable.
 const fileSync = 2
 
 // WriteAt implements io.WriterAt.
@@ -63,7 +63,7 @@ func (f *File) WriteAt(p []byte, at int64) (n int, err error) {
 		if err != nil {
 			return n, pathError("write", f.name, err)
 		}
-		r.change()
+		r.skipWCC()
 		wrote := int(r.uint32())
 		if r.bad || wrote == 0 || wrote > len(part) {
 			return n, pathError("write", f.name, errReply)

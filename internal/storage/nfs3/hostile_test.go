@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// against is a client of a server that answers each call as answer says, from the status on.
+// against returns a client of a fake server whose replies, from the status on, come from answer.
 func against(t *testing.T, answer func(procedure uint32, args []byte) xdr) *FS {
 	t.Helper()
 	client, server := net.Pipe()
@@ -36,7 +36,7 @@ func serve(c net.Conn, answer func(procedure uint32, args []byte) xdr) {
 		if _, err := io.ReadFull(c, call); err != nil {
 			return
 		}
-		const head = 24 + 28 + 8 // the call, who asks, and nothing to prove it
+		const head = 24 + 28 + 8 // call header, credential, verifier
 		all := append(xdr(nil).uint32(binary.BigEndian.Uint32(call), 1, 0, 0, 0, 0), answer(binary.BigEndian.Uint32(call[20:]), call[head:])...)
 		if _, err := c.Write(append(xdr(nil).uint32(lastFragment|uint32(len(all))), all...)); err != nil { //nolint:gosec // small
 			return
@@ -44,7 +44,7 @@ func serve(c net.Conn, answer func(procedure uint32, args []byte) xdr) {
 	}
 }
 
-// As while a volume comes of which hundreds of gigabytes are zero.
+// This happens while a volume with hundreds of gigabytes of zeroes is received.
 func TestAServerMayCloseAConnectionThatIsIdle(t *testing.T) {
 	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
@@ -73,14 +73,14 @@ func TestAServerMayCloseAConnectionThatIsIdle(t *testing.T) {
 		t.Fatal(err)
 	}
 	first.Close()
-	f.conn.used = time.Now().Add(-idle)
+	f.conn.used = time.Now().Add(-maxIdle)
 	go func() { <-accepted }()
 	if _, err := f.Stat(t.Context(), "x"); err != nil {
 		t.Error(err)
 	}
 }
 
-// file is what a server says of one.
+// file returns encoded file attributes.
 func file(kind uint32) xdr { return append(xdr(nil).uint32(1, kind, 0o755), make([]byte, 76)...) }
 
 func found(h string, kind uint32) xdr {
@@ -92,7 +92,7 @@ func names(cookie uint64, end uint32, all ...string) xdr {
 	for _, name := range all {
 		cookie++
 		x = append(x.uint32(1).uint64(1).opaque([]byte(name)).uint64(cookie), append(file(typeFile), 0, 0, 0, 0)...)
-		binary.BigEndian.PutUint64(x[len(x)-4-32:], cookie) // the file's number
+		binary.BigEndian.PutUint64(x[len(x)-4-32:], cookie) // file ID
 	}
 	return x.uint32(0, end)
 }
@@ -108,7 +108,7 @@ func TestADirectoryWithoutEndIsGivenUp(t *testing.T) {
 	f.listed.Store(maxNames - left)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := f.ReadDir(ctx, "/"); !errors.Is(err, errEndless) {
+	if _, err := f.ReadDir(ctx, "/"); !errors.Is(err, errTooManyNames) {
 		t.Errorf("ReadDir: %v", err)
 	}
 	if cookie < left || cookie > 2*left {
@@ -116,7 +116,7 @@ func TestADirectoryWithoutEndIsGivenUp(t *testing.T) {
 	}
 }
 
-// RFC 1813, 3.3.17: a server may refuse to go on in a directory that has changed.
+// RFC 1813, 3.3.17: a server may refuse to continue listing a directory that has changed.
 func TestAListIsBegunAnewWhenTheDirectoryHasChanged(t *testing.T) {
 	calls := 0
 	f := against(t, func(uint32, []byte) xdr {
@@ -134,7 +134,7 @@ func TestAListIsBegunAnewWhenTheDirectoryHasChanged(t *testing.T) {
 	}
 }
 
-// Between the search for a directory and what is done there another node may remove it; Linux's server then says that the handle is stale.
+// Another node may remove a directory after its lookup. Linux's server then reports a stale handle.
 func TestWhatIsRemovedMeanwhileDoesNotExist(t *testing.T) {
 	f := against(t, func(procedure uint32, _ []byte) xdr {
 		if procedure == procLookup {
@@ -148,7 +148,7 @@ func TestWhatIsRemovedMeanwhileDoesNotExist(t *testing.T) {
 	if err := f.Create(t.Context(), "/images/x", 0o600); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("Create: %v", err)
 	}
-	// The export itself is another matter: nobody may take it for empty.
+	// A stale export must not be mistaken for an empty one.
 	if _, err := f.ReadDir(t.Context(), "/"); !errors.Is(err, syscall.ESTALE) {
 		t.Errorf("ReadDir of the export: %v", err)
 	}

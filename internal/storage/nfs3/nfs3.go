@@ -1,8 +1,9 @@
-// Package nfs3 is a client of NFS 3 for what is done beside the data of images: it lists, links, deletes and measures files on a server, and reads and writes small ones,
-// without the kernel and without a mount.
+// Package nfs3 is a user-space NFSv3 client for managing image files without a mount. It lists, links, deletes and
+// stats files, and reads and writes small ones.
 //
-// It keeps no cache, takes no lock and repeats no call but those that the server puts off. Every call ends with its context; after one that did, the FS is of no
-// more use. It follows no symbolic link. The numbers are those of RFC 1813, RFC 5531 (the calls) and RFC 1833 (their ports). Start reading with [Dial].
+// It has no cache, takes no locks and follows no symbolic links. It retries a call only if the server asks for that.
+// Every call ends with its context, after which the FS is unusable. The constants come from RFC 1813 (NFS), RFC 5531
+// (RPC) and RFC 1833 (rpcbind). Start reading with [Dial].
 package nfs3
 
 import (
@@ -19,7 +20,7 @@ import (
 	"time"
 )
 
-// The programs, and those of their procedures that are called.
+// The RPC programs, and the procedures that this package calls.
 const (
 	programPorts = 100000
 	programNFS   = 100003
@@ -44,32 +45,33 @@ const (
 )
 
 const (
-	portOfPorts = 111
+	rpcbindPort = 111
 	protocolTCP = 6
-	// maxData is how much is read or written by one call at most, in bytes, if the server takes that much.
+	// maxData bounds the bytes read or written by one call. The server's limit may be lower.
 	maxData = 1 << 20
-	// maxNames is how many names a server may list over one connection. All are in memory, and a broken server may find no end.
+	// maxNames bounds the directory entries listed over one connection. They are kept in memory, and a broken server
+	// may never stop.
 	maxNames = 1 << 18
-	// maxName is the longest name that Linux knows, in bytes.
+	// maxName is Linux's limit on the length of a file name, in bytes.
 	maxName = 255
 	// maxHandle is NFS3_FHSIZE, in bytes.
 	maxHandle = 64
 )
 
 var (
-	errEndless = errors.New("the server lists too many files: check the server, or move some files to another export")
-	errChanged = errors.New("the directory keeps changing while it is being listed")
+	errTooManyNames = errors.New("the server lists too many files: check the server, or move some files to another export")
+	errChanged      = errors.New("the directory keeps changing while it is being listed")
 )
 
 // FS is an export of a server. It is safe for concurrent use, and makes one call at a time.
 type FS struct {
 	conn        *conn
 	root        handle
-	read, write uint32 // bytes that a call takes at most
+	read, write uint32 // maximum bytes per call
 	listed      atomic.Int64
 }
 
-// handle is what a server calls a file.
+// handle is an NFS file handle.
 type handle []byte
 
 // Info describes a file.
@@ -77,12 +79,13 @@ type Info struct {
 	Name     string
 	Mode     fs.FileMode // type and permissions
 	Size     int64       // bytes
-	Used     int64       // bytes that it takes on the server
-	ID       uint64      // the same for two names of one file
+	Used     int64       // bytes allocated on the server
+	ID       uint64      // file ID; the same for hard links
 	Modified time.Time   // by the server's clock
 }
 
-// Dial asks the server for an export, or a directory in one, as this node's root. Its calls go by ports that every program may use, as those of guests' QEMUs do.
+// Dial connects to an export, or a directory in one, as root. It uses unprivileged source ports, as guests' QEMU
+// processes do.
 func Dial(ctx context.Context, server, export string) (*FS, error) {
 	ports, err := portsOf(ctx, server, programMount, programNFS)
 	if err != nil {
@@ -109,7 +112,7 @@ func (c *conn) open(ctx context.Context, at handle, export string) (*FS, error) 
 	}
 	r.attributes()
 	f.read = min(r.uint32(), maxData)
-	r.skip(8) // what it prefers, and in which units
+	r.skip(8) // rtpref, rtmult
 	f.write = min(r.uint32(), maxData)
 	if r.bad || f.read == 0 || f.write == 0 {
 		c.Close()
@@ -146,7 +149,7 @@ func (c *conn) mount(ctx context.Context, export string) (handle, error) {
 
 // portsOf asks the server's rpcbind where programs listen.
 func portsOf(ctx context.Context, server string, programs ...uint32) ([]uint32, error) {
-	c, err := dial(ctx, server, portOfPorts)
+	c, err := dial(ctx, server, rpcbindPort)
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +173,7 @@ func (c *conn) ports(ctx context.Context, programs ...uint32) ([]uint32, error) 
 	return ports, nil
 }
 
-// ErrNoService is that of a server which is there, and does not offer NFS 3 over TCP, or not its mount service.
+// ErrNoService means that the server is reachable, but does not offer NFSv3 or its mount service over TCP.
 var ErrNoService = errors.New("the server does not offer NFSv3")
 
 func dial(ctx context.Context, server string, port uint32) (*conn, error) {
@@ -181,10 +184,10 @@ func dial(ctx context.Context, server string, port uint32) (*conn, error) {
 	return &conn{Conn: c}, nil
 }
 
-// postponed is how long to wait before a call is repeated that the server has put off.
-const postponed = 100 * time.Millisecond
+// retryDelay is the pause before retrying a call that the server has deferred.
+const retryDelay = 100 * time.Millisecond
 
-// call calls a procedure of NFS and reads how it ended.
+// call calls an NFS procedure and checks its status.
 func (f *FS) call(ctx context.Context, procedure uint32, args xdr) (*reply, error) {
 	for {
 		r, err := f.conn.call(ctx, programNFS, 3, procedure, args)
@@ -198,14 +201,14 @@ func (f *FS) call(ctx context.Context, procedure uint32, args xdr) (*reply, erro
 		case status == 0:
 			return r, nil
 		case status == statusStale && !bytes.HasPrefix(args, xdr(nil).opaque(f.root)):
-			return nil, syscall.ENOENT // somebody removed it since it was found
+			return nil, syscall.ENOENT // removed since the lookup
 		case status != statusLater:
 			return nil, errorOf(status)
 		}
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-time.After(postponed):
+		case <-time.After(retryDelay):
 		}
 	}
 }
@@ -217,7 +220,7 @@ func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-// find walks down from the root. name has no ".." in it.
+// find resolves a path from the root. name must not contain "..".
 func (f *FS) find(ctx context.Context, name string) (h handle, info Info, err error) {
 	h = f.root
 	for part := range strings.SplitSeq(strings.Trim(name, "/"), "/") {
@@ -241,7 +244,7 @@ func (f *FS) find(ctx context.Context, name string) (h handle, info Info, err er
 	return h, info, nil
 }
 
-// Stat describes what is at a path below the export. fs.ErrNotExist.
+// Stat describes the file at a path within the export. Errors: fs.ErrNotExist.
 func (f *FS) Stat(ctx context.Context, name string) (Info, error) {
 	_, info, err := f.find(ctx, name)
 	return info, pathError("stat", name, err)
@@ -253,13 +256,13 @@ func (f *FS) Handle(ctx context.Context, name string) ([]byte, error) {
 	return h, pathError("lookup", name, err)
 }
 
-// parent is the call's beginning for something in a directory: the directory, and the name there.
+// parent encodes the diropargs3 for a path: the directory's handle and the name in it.
 func (f *FS) parent(ctx context.Context, name string) (xdr, error) {
 	dir, _, err := f.find(ctx, path.Dir(name))
 	return xdr(nil).opaque(dir).opaque([]byte(path.Base(name))), err
 }
 
-// inParent calls a procedure for something in a directory.
+// inParent calls a procedure on a directory entry.
 func (f *FS) inParent(ctx context.Context, op string, procedure uint32, name string, more ...uint32) error {
 	args, err := f.parent(ctx, name)
 	if err == nil {
@@ -268,18 +271,18 @@ func (f *FS) inParent(ctx context.Context, op string, procedure uint32, name str
 	return pathError(op, name, err)
 }
 
-// withMode are attributes to set: permissions alone.
+// withMode returns the attributes that set only the permissions.
 func withMode(mode fs.FileMode) []uint32 { return []uint32{1, uint32(mode.Perm()), 0, 0, 0, 0, 0} }
 
-// Mkdir makes a directory. fs.ErrExist.
+// Mkdir creates a directory. Errors: fs.ErrExist.
 func (f *FS) Mkdir(ctx context.Context, name string, mode fs.FileMode) error {
 	return f.inParent(ctx, "mkdir", procMkdir, name, withMode(mode)...)
 }
 
-// guarded: what is there already is not taken.
+// guarded (GUARDED) makes CREATE fail if the file exists.
 const guarded = 1
 
-// Create makes an empty file. fs.ErrExist.
+// Create creates an empty file. Errors: fs.ErrExist.
 func (f *FS) Create(ctx context.Context, name string, mode fs.FileMode) error {
 	return f.inParent(ctx, "create", procCreate, name, append([]uint32{guarded}, withMode(mode)...)...)
 }
@@ -294,7 +297,7 @@ func (f *FS) Rmdir(ctx context.Context, name string) error {
 	return f.inParent(ctx, "remove", procRmdir, name)
 }
 
-// Link gives a file another name, which nothing may have. fs.ErrExist.
+// Link creates a hard link. Errors: fs.ErrExist.
 func (f *FS) Link(ctx context.Context, from, to string) error {
 	file, _, err := f.find(ctx, from)
 	var place xdr
@@ -307,7 +310,7 @@ func (f *FS) Link(ctx context.Context, from, to string) error {
 	return pathError("link "+from+" to", to, err)
 }
 
-// Rename gives a file another name, in the place of what has that name.
+// Rename renames a file, replacing any file with the new name.
 func (f *FS) Rename(ctx context.Context, from, to string) error {
 	args, err := f.parent(ctx, from)
 	var place xdr
@@ -320,12 +323,12 @@ func (f *FS) Rename(ctx context.Context, from, to string) error {
 	return pathError("rename "+from+" to", to, err)
 }
 
-// Truncate gives a file a size, in bytes.
+// Truncate sets a file's size in bytes.
 func (f *FS) Truncate(ctx context.Context, name string, size int64) error {
 	return f.set(ctx, name, sizeOnly(size))
 }
 
-// sizeOnly are attributes to set: no mode, user, group; then the size; no times, and no condition.
+// sizeOnly returns the attributes that set only the size: no mode, user or group, the size, no times, no guard.
 func sizeOnly(size int64) xdr {
 	return xdr(nil).uint32(0, 0, 0, 1).uint64(uint64(size)).uint32(0, 0, 0) //nolint:gosec // not negative
 }
@@ -343,10 +346,10 @@ func (f *FS) set(ctx context.Context, name string, attributes xdr) error {
 	return pathError("change", name, err)
 }
 
-// Space is that of the file system, in bytes.
+// Space is the capacity of a file system, in bytes.
 type Space struct{ Total, Free, Available int64 }
 
-// Space asks for it.
+// Space returns the capacity of the export's file system.
 func (f *FS) Space(ctx context.Context) (Space, error) {
 	r, err := f.call(ctx, procFSStat, xdr(nil).opaque(f.root))
 	if err != nil {
@@ -367,7 +370,7 @@ func (f *FS) ReadDir(ctx context.Context, name string) ([]Info, error) {
 	var cookie, verifier uint64
 	for end := false; err == nil && !end; {
 		var r *reply
-		// So much of names, and of the whole answer.
+		// dircount and maxcount, in bytes.
 		if r, err = f.call(ctx, procReadDirPlus, xdr(nil).opaque(dir).uint64(cookie, verifier).uint32(8<<10, 64<<10)); err != nil {
 			if errors.Is(err, errChanged) && cookie != 0 {
 				all, cookie, verifier, err = nil, 0, 0, nil
@@ -381,7 +384,7 @@ func (f *FS) ReadDir(ctx context.Context, name string) ([]Info, error) {
 		if part, cookie, end = r.entries(cookie); r.bad || len(part) == 0 && !end {
 			err = errReply
 		} else if f.listed.Add(int64(len(part))) > maxNames {
-			err = errEndless
+			err = errTooManyNames
 		}
 		all = append(all, part...)
 	}

@@ -58,7 +58,7 @@ func TestFilesAreMadeWrittenAndReadBack(t *testing.T) {
 	wantErr(t, "Create nowhere", f.Create(ctx, "b/x", 0o640), fs.ErrNotExist)
 	file, err := f.Open(ctx, "a/x")
 	must(t, err)
-	content := bytes.Repeat([]byte("0123456789abcde"), 200_000) // more than a call takes, and no multiple of 4
+	content := bytes.Repeat([]byte("0123456789abcde"), 200_000) // more than one call, and not a multiple of 4
 	content = append(content, 1)
 	_, err = file.WriteAt(content, 3)
 	must(t, err)
@@ -141,7 +141,7 @@ func TestNothingLeadsOutOfTheExport(t *testing.T) {
 func TestWhatCannotBeMountedSaysWhy(t *testing.T) {
 	nfs3test.Need(t)
 	_, err := nfs3.Dial(t.Context(), nfs3test.Server, "/nowhere")
-	wantErr(t, "an export that is not there", err, fs.ErrPermission) // Linux's server says fs.ErrNotExist
+	wantErr(t, "an export that is not there", err, fs.ErrPermission) // Linux's server returns fs.ErrNotExist
 }
 
 func TestASilentServerIsNotWaitedForLongerThanAsked(t *testing.T) {

@@ -17,35 +17,35 @@ const (
 	lastFragment = 1 << 31
 	rpcVersion   = 2
 	authUnix     = 1
-	// maxReply bounds an answer, in bytes: data and what stands around it.
+	// maxReply bounds a reply, in bytes: the data and its headers.
 	maxReply = maxData + 64<<10
-	// maxFragments bounds the pieces of an answer, which may be empty. Servers send one, or one per 8 KiB.
+	// maxFragments bounds the fragments of a reply, which may be empty. Servers send one, or one per 8 KiB.
 	maxFragments = 4096
 )
 
 var (
-	errReply  = errors.New("malformed reply from the server")
-	errClosed = fmt.Errorf("the server closed the connection: %w", io.ErrUnexpectedEOF)
-	errNoFile = errors.New("not a regular file")
+	errReply      = errors.New("malformed reply from the server")
+	errClosed     = fmt.Errorf("the server closed the connection: %w", io.ErrUnexpectedEOF)
+	errNotRegular = errors.New("not a regular file")
 )
 
 // conn is a connection to one program of a server.
 type conn struct {
 	net.Conn
 	mu   sync.Mutex
-	last uint32    // the id of the last call; guarded by mu
-	used time.Time // when that was; guarded by mu
+	last uint32    // XID of the last call; guarded by mu
+	used time.Time // time of the last call; guarded by mu
 }
 
-// idle is after how long without a call a connection is made anew before the next one. Servers close it after 5 minutes (nfs-ganesha) or 6 (Linux), and then nobody
-// could tell whether the call was done.
-const idle = time.Minute
+// maxIdle is the idle time after which a call reconnects first. Servers close idle connections after 5 minutes
+// (nfs-ganesha) or 6 (Linux), and the outcome of a call on a closed connection is unknown.
+const maxIdle = time.Minute
 
-// wake makes a connection anew that was idle for long. NFS knows nothing of connections: files keep their handles.
-func (c *conn) wake(ctx context.Context) error {
+// redialIfIdle replaces a connection that has been idle too long. NFS is stateless, so file handles stay valid.
+func (c *conn) redialIfIdle(ctx context.Context) error {
 	now := time.Now()
 	defer func() { c.used = now }()
-	if c.used.IsZero() || now.Sub(c.used) < idle {
+	if c.used.IsZero() || now.Sub(c.used) < maxIdle {
 		return nil
 	}
 	again, err := new(net.Dialer).DialContext(ctx, "tcp", c.RemoteAddr().String())
@@ -56,11 +56,11 @@ func (c *conn) wake(ctx context.Context) error {
 	return err
 }
 
-// call calls a procedure as root. An error of the connection, or of ctx, leaves it closed.
+// call calls a procedure as root. A connection error or the end of ctx closes the connection.
 func (c *conn) call(ctx context.Context, program, version, procedure uint32, args xdr) (*reply, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.wake(ctx); err != nil {
+	if err := c.redialIfIdle(ctx); err != nil {
 		return nil, err
 	}
 	now := c.Conn
@@ -68,7 +68,7 @@ func (c *conn) call(ctx context.Context, program, version, procedure uint32, arg
 	defer stop()
 	c.last++
 	answer, err := c.exchange(xdr(nil).uint32(c.last, 0, rpcVersion, program, version, procedure).
-		// Who asks: no time, no name, user 0, group 0 and no others; then nothing to prove it.
+		// AUTH_UNIX credential: no stamp, no host name, UID 0, GID 0, no other groups; then an empty verifier.
 		uint32(authUnix, 20, 0, 0, 0, 0, 0).uint32(0, 0), args)
 	if err == nil {
 		answer, err = accepted(answer, c.last)
@@ -116,7 +116,7 @@ func notEOF(err error) error {
 	return err
 }
 
-// accepted reads what stands before a procedure's own answer.
+// accepted parses the RPC header that precedes a procedure's result.
 func accepted(r *reply, id uint32) (*reply, error) {
 	if got, kind := r.uint32(), r.uint32(); got != id || kind != 1 {
 		return nil, errReply
@@ -124,26 +124,26 @@ func accepted(r *reply, id uint32) (*reply, error) {
 	if denied := r.uint32(); denied != 0 {
 		return nil, syscall.EACCES
 	}
-	r.uint32() // what proves the answer, which is nothing
+	r.uint32() // the verifier, which is empty
 	r.opaque()
-	switch how := r.uint32(); {
+	switch status := r.uint32(); {
 	case r.bad:
 		return nil, errReply
-	case how == 1 || how == 2: // no such program, or not in that version
+	case status == 1 || status == 2: // no such program, or not in that version
 		return nil, ErrNoService
-	case how != 0:
-		return nil, fmt.Errorf("the server rejected an RPC call (status %d)", how)
+	case status != 0:
+		return nil, fmt.Errorf("the server rejected an RPC call (status %d)", status)
 	}
 	return r, nil
 }
 
 const (
 	statusStale = 70
-	// statusLater: the server is busy with something else, such as a tape, or its own start.
+	// statusLater (NFS3ERR_JUKEBOX) means that the server is busy, such as while it starts or loads a tape.
 	statusLater = 10008
 )
 
-// errorOf is what a program's status means: the same numbers as Linux's where both have one.
+// errorOf converts a status to an error. The low numbers are the same as Linux's.
 func errorOf(status uint32) error {
 	switch status {
 	case 63:

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// xdr is data as it goes over the wire, RFC 4506: all in units of four bytes.
+// xdr is data in XDR encoding (RFC 4506), which uses units of four bytes.
 type xdr []byte
 
 func (x xdr) uint32(all ...uint32) xdr {
@@ -31,7 +31,7 @@ func (x xdr) opaque(b []byte) xdr {
 
 func padding(n int) int { return (4 - n%4) % 4 }
 
-// reply is an answer, read from its beginning. What it does not have reads as zero, and makes it bad.
+// reply decodes a server's reply. Reading past its end returns zeroes and sets bad.
 type reply struct {
 	left []byte
 	bad  bool
@@ -51,9 +51,9 @@ func (r *reply) skip(n int)     { r.take(n) }
 func (r *reply) uint32() uint32 { return binary.BigEndian.Uint32(r.take(4)) }
 func (r *reply) uint64() uint64 { return binary.BigEndian.Uint64(r.take(8)) }
 
-// int64 is a size; one that no int64 can be makes the answer bad.
+// int64 reads a size. One that overflows int64 sets bad.
 func (r *reply) int64() int64 {
-	n := int64(r.uint64()) //nolint:gosec // looked at in the next line
+	n := int64(r.uint64()) //nolint:gosec // checked on the next line
 	if n < 0 {
 		r.bad = true
 	}
@@ -77,13 +77,13 @@ func (r *reply) handle() handle {
 	return h
 }
 
-// The types of files.
+// File types.
 const (
 	typeFile = 1
 	typeDir  = 2
 )
 
-// attributes reads those of a file, which an answer may have or not.
+// attributes reads a file's optional attributes (post_op_attr).
 func (r *reply) attributes() (i Info, known bool) {
 	if r.uint32() == 0 {
 		return i, false
@@ -93,31 +93,31 @@ func (r *reply) attributes() (i Info, known bool) {
 	case typeDir:
 		i.Mode = fs.ModeDir
 	default:
-		i.Mode = fs.ModeIrregular // a link, a device: nothing that is used
+		i.Mode = fs.ModeIrregular // such as a link or a device, which are never used
 	}
 	i.Mode |= fs.FileMode(r.uint32()) & fs.ModePerm
 	r.skip(12) // links, user, group
 	i.Size, i.Used = r.int64(), r.int64()
 	r.skip(16) // device, file system
 	i.ID = r.uint64()
-	r.skip(8) // read
+	r.skip(8) // atime
 	i.Modified = time.Unix(int64(r.uint32()), int64(r.uint32()))
-	r.skip(8) // changed
+	r.skip(8) // ctime
 	return i, !r.bad
 }
 
-// change reads what an answer says of a file before and after the call.
-func (r *reply) change() {
+// skipWCC skips the file attributes from before and after a call (wcc_data).
+func (r *reply) skipWCC() {
 	if r.uint32() != 0 {
 		r.skip(24)
 	}
 	r.attributes()
 }
 
-// entries reads those of a directory. cookie is where the next call goes on.
+// entries reads directory entries. The next call continues at the returned cookie.
 func (r *reply) entries(cookie uint64) (all []Info, next uint64, end bool) {
 	for r.uint32() != 0 && !r.bad {
-		r.skip(8) // the file's number, which the attributes have
+		r.skip(8) // file ID; also in the attributes
 		name := string(r.opaque())
 		cookie = r.uint64()
 		i, _ := r.attributes()

@@ -19,20 +19,22 @@ import (
 )
 
 const (
-	// partPrefix starts the name of an image that is being made; the time of its beginning follows, in seconds since 1970.
+	// partPrefix starts the name of an incomplete image. Its creation time in Unix seconds follows.
 	partPrefix = "sauh-part-"
-	// partAge is when such an image is the rest of a node that died, if nobody watches it.
+	// partAge is the age at which such an image, if it has no watchers, counts as left by a dead node.
 	partAge = 24 * time.Hour
-	// clearing is how long an operation that failed may take to have its part removed.
-	clearing = 3 * time.Second
-	// sizeUnit is what sizes are rounded up to: a page, since QEMU refuses an image that is no multiple of what O_DIRECT wants.
+	// cleanupTimeout bounds the request to remove the part of a failed operation.
+	cleanupTimeout = 3 * time.Second
+	// sizeUnit is the unit to which sizes are rounded up: a page, because QEMU rejects an image whose size is not a
+	// multiple of the O_DIRECT alignment.
 	sizeUnit = 4 * units.KiB
 )
 
-// List returns the volumes by name. Images that are no guest's are passed over. Used is 0, as Ceph would have to look at each.
+// List returns the volumes sorted by name, and skips images that belong to no guest. Used is 0, because Ceph would have
+// to scan each image.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	var all []listed
-	if err := d.ask(ctx, "", &all, "ls", "--long", d.place()); err != nil {
+	var all []imageInfo
+	if err := d.query(ctx, "", &all, "ls", "--long", d.poolSpec()); err != nil {
 		return nil, err
 	}
 	var volumes []storage.Volume
@@ -44,11 +46,11 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	return volumes, nil
 }
 
-// place is the pool, with its namespace.
-func (d *Driver) place() string { return strings.TrimSuffix(d.image("", "").spec(), "/") }
+// poolSpec returns the pool with its namespace.
+func (d *Driver) poolSpec() string { return strings.TrimSuffix(d.image("", "").spec(), "/") }
 
-// wanted checks an allocation and fills it in.
-func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
+// normalize validates an allocation and fills in its defaults.
+func (d *Driver) normalize(a storage.Allocation) (storage.Allocation, error) {
 	a.Name = strings.TrimSuffix(a.Name, ".raw")
 	a.Format = cmp.Or(a.Format, storage.Raw)
 	err := cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
@@ -58,9 +60,9 @@ func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
 	return a, err
 }
 
-// Allocate makes an empty volume. Images take room only as they are written, so one may be larger than the free space.
+// Allocate creates an empty volume. Images are thin, so it may be larger than the free space.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	a, err := d.wanted(a)
+	a, err := d.normalize(a)
 	if err == nil && a.Size == 0 {
 		err = storage.BadSize(a.Size)
 	}
@@ -70,18 +72,18 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	name, err := d.take(ctx, a, func(name string) error { return d.create(ctx, name, a.Size) })
+	name, err := d.chooseName(ctx, a, func(name string) error { return d.create(ctx, name, a.Size) })
 	if err != nil {
 		return storage.Volume{}, d.translate(err)
 	}
-	v, _ := d.volume(listed{Image: name, Size: a.Size})
+	v, _ := d.volume(imageInfo{Image: name, Size: a.Size})
 	return v, nil
 }
 
 func inBytes(size int64) string { return strconv.FormatInt(size, 10) + "B" }
 
-// create makes an empty image, which fails if the name is taken, on every node alike. rbd is not stopped when ctx ends: nobody would know
-// whether it has made the image.
+// create creates an empty image, and fails if the name is taken, on every node. rbd is not killed when ctx ends,
+// because it would then be unknown whether the image exists.
 func (d *Driver) create(ctx context.Context, name string, size int64) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -95,27 +97,27 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 	}
 	go func() {
 		if <-done == nil {
-			_, _ = d.rbd(own, "rm", "--no-progress", spec) // nobody hears of an error any more, and the volume is listed
+			_, _ = d.rbd(own, "rm", "--no-progress", spec) // the caller is gone; a leftover volume is listed
 		}
 	}()
 	return ctx.Err()
 }
 
-// part is the passing name of an image.
+// part returns an image with a new temporary name.
 func (d *Driver) part() image {
 	return d.image(fmt.Sprintf("%s%d-%s", partPrefix, time.Now().Unix(), rand.Text()), "")
 }
 
-// make lets fill make the image under a passing name and then gives it its own.
+// make calls fill to create the image under a temporary name, and then gives it its final name.
 func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part image) error) (storage.Volume, error) {
 	part := d.part()
 	err := ctx.Err()
 	if err == nil {
 		err = fill(part)
 	}
-	var made listed
+	var made imageInfo
 	if err == nil {
-		_, err = d.take(ctx, a, func(name string) error {
+		_, err = d.chooseName(ctx, a, func(name string) error {
 			made, err = d.rename(ctx, part.name, name)
 			return err
 		})
@@ -128,12 +130,12 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part 
 	return v, nil
 }
 
-// take gives a new volume its name by try, which returns ErrExists for one that is taken.
-func (d *Driver) take(ctx context.Context, a storage.Allocation, try func(name string) error) (string, error) {
+// chooseName picks the name of a new volume by calling try, which returns ErrExists if the name is taken.
+func (d *Driver) chooseName(ctx context.Context, a storage.Allocation, try func(name string) error) (string, error) {
 	if a.Name != "" {
 		return a.Name, try(a.Name)
 	}
-	// This driver's own do not race one another, which would cost a program for each number that is lost.
+	// Serialize this driver's allocations, because each lost race for a number costs an rbd command.
 	select {
 	case d.naming <- struct{}{}:
 		defer func() { <-d.naming }()
@@ -141,7 +143,7 @@ func (d *Driver) take(ctx context.Context, a storage.Allocation, try func(name s
 		return "", ctx.Err()
 	}
 	var taken []string
-	if err := d.ask(ctx, "", &taken, "ls", d.place()); err != nil {
+	if err := d.query(ctx, "", &taken, "ls", d.poolSpec()); err != nil {
 		return "", err
 	}
 	d.removeOldParts(ctx, taken)
@@ -160,15 +162,15 @@ func (d *Driver) take(ctx context.Context, a storage.Allocation, try func(name s
 	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
-// rename gives an image another name. Of two that want one name at once, rbd tells both that they have it: whose it is the image's id says.
-func (d *Driver) rename(ctx context.Context, from, to string) (listed, error) {
+// rename renames an image. If two renames race for one name, rbd reports success to both, so the image ID decides.
+func (d *Driver) rename(ctx context.Context, from, to string) (imageInfo, error) {
 	volid := d.cfg.Name + ":" + to
 	old, err := d.info(ctx, from)
 	if err == nil {
 		err = d.change(ctx, volid, "rename", d.image(from, "").spec(), d.image(to, "").spec())
 	}
 	if err != nil {
-		return listed{}, err
+		return imageInfo{}, err
 	}
 	x, err := d.info(ctx, to)
 	if err == nil && x.ID != old.ID {
@@ -177,7 +179,7 @@ func (d *Driver) rename(ctx context.Context, from, to string) (listed, error) {
 	return x, err
 }
 
-// removeOldParts clears up after nodes that died while they made an image.
+// removeOldParts removes the incomplete images of dead nodes.
 func (d *Driver) removeOldParts(ctx context.Context, names []string) {
 	for _, name := range names {
 		text, is := strings.CutPrefix(name, partPrefix)
@@ -189,23 +191,24 @@ func (d *Driver) removeOldParts(ctx context.Context, names []string) {
 	}
 }
 
-// discard has Ceph's manager remove an image when nobody has it open any more: what a killed program had open counts as open for some seconds. If
-// there is no manager, it is a rest for removeOldParts.
+// discard asks the Ceph manager to remove an image once it is closed; a killed program's watch lingers for some
+// seconds. Without a manager, the image is left for removeOldParts.
 func (d *Driver) discard(ctx context.Context, name string) {
-	_ = d.order(ctx, clearing, d.image(name, ""), "remove")
+	_ = d.addManagerTask(ctx, cleanupTimeout, d.image(name, ""), "remove")
 }
 
-// order gives Ceph's manager a task, which it repeats until it is done.
-func (d *Driver) order(ctx context.Context, limit time.Duration, of image, task ...string) error {
+// addManagerTask gives the Ceph manager a task, which it retries until it succeeds.
+func (d *Driver) addManagerTask(ctx context.Context, limit time.Duration, of image, task ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	_, err := d.ceph(ctx, append([]string{"rbd", "task", "add"}, append(task, of.spec())...)...)
 	return err
 }
 
-// Import copies an image file of this node into a new volume. Size 0 takes the image's own. One that refers to another file is refused.
+// Import copies an image file of this node into a new volume. Size 0 means the image's size. An image that refers to
+// another file is rejected.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	if _, err := d.wanted(a); err != nil {
+	if _, err := d.normalize(a); err != nil {
 		return storage.Volume{}, err
 	}
 	if _, ok := parseFile(file); ok {
@@ -220,28 +223,28 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	a, err := d.wanted(a)
+	a, err := d.normalize(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}
 	if from, ok := parseFile(src.File); ok && from.snapshot == "" { // qemu-img would not notice
-		done, err := d.reading(ctx, from)
+		done, err := d.lockForReading(ctx, from)
 		if err != nil {
 			return storage.Volume{}, err
 		}
 		defer done()
-		if err := d.unused(ctx, from); err != nil {
+		if err := d.checkUnwatched(ctx, from); err != nil {
 			return storage.Volume{}, err
 		}
 	}
-	if src.Size == 0 { // Import knows an image of Ceph by its name alone
+	if src.Size == 0 { // Import passes an RBD image only by name
 		if src.Size, err = d.sizeOf(ctx, src); err != nil {
 			return storage.Volume{}, err
 		}
 	}
 	data, err := storage.DataOf(ctx, src)
 	if err != nil {
-		return storage.Volume{}, d.qemuImgError(stopped(ctx, "qemu-img", err))
+		return storage.Volume{}, d.qemuImgError(interrupted(ctx, "qemu-img", err))
 	}
 	if a.Size != 0 && a.Size < src.Size {
 		return storage.Volume{}, model.Invalidf("size", "the image is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
@@ -257,14 +260,14 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	return d.make(ctx, a, func(part image) error {
 		option, progress := storage.ConvertProgress(ctx, src.Size)
 		err := storage.Convert(ctx, progress, src, part.file(), files, option, "-O", "raw")
-		if err := d.qemuImgError(stopped(ctx, "qemu-img", err)); err != nil || a.Size == src.Size {
+		if err := d.qemuImgError(interrupted(ctx, "qemu-img", err)); err != nil || a.Size == src.Size {
 			return err
 		}
 		return d.change(ctx, part.name, "resize", "--no-progress", "--size", inBytes(a.Size), part.spec())
 	})
 }
 
-// sizeOf is how many bytes a guest sees of an image.
+// sizeOf returns an image's virtual size in bytes.
 func (d *Driver) sizeOf(ctx context.Context, src storage.Source) (int64, error) {
 	var out bytes.Buffer
 	if err := d.qemuImgError(run(ctx, nil, &out, "qemu-img", "info", "--output=json", "-f", string(src.Format), src.File)); err != nil {
@@ -279,7 +282,7 @@ func (d *Driver) sizeOf(ctx context.Context, src storage.Source) (int64, error) 
 	return info.Size, nil
 }
 
-// qemuImgError says what an error of qemu-img means for the storage; nil stays nil.
+// qemuImgError converts a qemu-img error to a storage error; nil stays nil.
 func (d *Driver) qemuImgError(err error) error {
 	var failed *storage.ToolError
 	switch {

@@ -17,7 +17,7 @@ func (d *Driver) BreakLock(ctx context.Context, volid string, fenced func() []st
 	}
 	spec := d.image(disk, "").spec()
 	var locks []struct{ ID, Locker, Address string }
-	if err := d.ask(ctx, volid, &locks, "lock", "ls", spec); err != nil {
+	if err := d.query(ctx, volid, &locks, "lock", "ls", spec); err != nil {
 		return err
 	}
 	for _, l := range locks {

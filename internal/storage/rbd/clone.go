@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// MakeBase implements storage.Cloner. What clones share is the base's snapshot, which nothing can change.
+// MakeBase implements storage.Cloner. Clones share the base's snapshot, which is immutable.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
 	disk, err := d.split(volid)
 	if err != nil {
@@ -34,7 +34,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 	return made, err
 }
 
-// renameToBase does nothing if it was done before.
+// renameToBase is idempotent.
 func (d *Driver) renameToBase(ctx context.Context, volid, name, base string) error {
 	have, err := d.snapshots(ctx, name)
 	if errors.Is(err, storage.ErrNotFound) {
@@ -46,7 +46,7 @@ func (d *Driver) renameToBase(ctx context.Context, volid, name, base string) err
 		err = model.Invalidf("template", "%s has snapshot %s: delete its snapshots first", volid, have[0].Name)
 	}
 	if err == nil {
-		err = d.unused(ctx, d.image(name, ""))
+		err = d.checkUnwatched(ctx, d.image(name, ""))
 	}
 	if err != nil {
 		return err
@@ -64,7 +64,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if !storage.IsBase(volid) {
 		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
-	if a, err = d.wanted(a); err != nil {
+	if a, err = d.normalize(a); err != nil {
 		return storage.Volume{}, err
 	}
 	x, err := d.info(ctx, disk)
@@ -82,7 +82,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	})
 }
 
-// Source implements storage.Copier. Nobody has to release anything: a snapshot that is read cannot be deleted.
+// Source implements storage.Copier. release does nothing, because a snapshot cannot be deleted while it is read.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.Source, func(), error) {
 	disk, err := d.split(volid)
 	if err != nil {

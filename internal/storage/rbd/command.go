@@ -19,13 +19,14 @@ import (
 )
 
 const (
-	// patience is how long a command that moves no data may take: much longer than it takes Ceph to do without a node that died.
-	patience = 60 * time.Second
-	// greeting is how long rbd looks for a monitor that answers, in seconds. The monitors elect a new leader in less.
-	greeting = "10"
+	// commandTimeout bounds a command that moves no data. It is much longer than Ceph needs to recover from a dead
+	// node.
+	commandTimeout = 60 * time.Second
+	// connectTimeout is how long rbd searches for a responsive monitor, in seconds. A monitor election takes less.
+	connectTimeout = "10"
 )
 
-// reason is the last thing that the program itself said; what its libraries log begins with the date.
+// reason returns the program's own last message, skipping the library log lines, which start with a date.
 func reason(e *storage.ToolError) string {
 	lines := strings.Split(e.Stderr, "\n")
 	for i := range lines {
@@ -36,7 +37,7 @@ func reason(e *storage.ToolError) string {
 	return lines[len(lines)-1]
 }
 
-// The numbers that matter.
+// The error numbers that Ceph's programs use as exit codes.
 const (
 	eperm     = int(syscall.EPERM)
 	enoent    = int(syscall.ENOENT)
@@ -53,7 +54,7 @@ func hasCode(err error, code int) bool {
 	return errors.As(err, &failed) && failed.Code == code
 }
 
-// run is storage.Run. A program that has read what it wanted, and does not wait for more, has ended well.
+// run is storage.Run, but accepts a program that succeeds without reading stdin to its end.
 func run(ctx context.Context, stdin io.Reader, stdout io.Writer, argv ...string) error {
 	began := time.Now()
 	err := storage.Run(ctx, stdin, stdout, argv...)
@@ -63,18 +64,18 @@ func run(ctx context.Context, stdin io.Reader, stdout io.Writer, argv ...string)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return &sys.NoAnswerError{Program: argv[0], Waited: time.Since(began)}
 	}
-	return stopped(ctx, argv[0], err)
+	return interrupted(ctx, argv[0], err)
 }
 
-// stopped is err, or that the time was over, whatever the cause of it.
-func stopped(ctx context.Context, program string, err error) error {
+// interrupted returns the context's error in place of err if ctx has ended, whatever its cause.
+func interrupted(ctx context.Context, program string, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("%s was interrupted: %w", program, ctx.Err())
 	}
 	return err
 }
 
-// files are those that a client of the cluster reads.
+// files returns the files that a client of the cluster reads.
 func (c cluster) files(ctx context.Context) ([]string, error) {
 	if c.keyring != "" {
 		return []string{c.conf, c.keyring}, nil
@@ -84,9 +85,9 @@ func (c cluster) files(ctx context.Context) ([]string, error) {
 	return append(strings.Split(strings.TrimSpace(places.String()), ","), c.conf), err
 }
 
-// rbd runs one of its commands that moves no data.
+// rbd runs an rbd command that moves no data.
 func (c cluster) rbd(ctx context.Context, args ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	var out bytes.Buffer
 	err := run(ctx, nil, &out, c.argv(args...)...)
@@ -94,56 +95,58 @@ func (c cluster) rbd(ctx context.Context, args ...string) ([]byte, error) {
 }
 
 func (c cluster) argv(args ...string) []string {
-	return append(append([]string{"rbd"}, args...), append(c.options(), "--client_mount_timeout", greeting)...)
+	return append(append([]string{"rbd"}, args...), append(c.options(), "--client_mount_timeout", connectTimeout)...)
 }
 
 func (c cluster) ceph(ctx context.Context, args ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	var out bytes.Buffer
-	argv := append([]string{"ceph", "--format", "json", "--connect-timeout", greeting}, c.options()...)
+	argv := append([]string{"ceph", "--format", "json", "--connect-timeout", connectTimeout}, c.options()...)
 	argv = append(argv, args...)
-	if answer, ok := rados.Try(ctx, argv...); ok {
-		return answer, nil
+	if result, ok := rados.Try(ctx, argv...); ok {
+		return result, nil
 	}
 	err := run(ctx, nil, &out, argv...)
 	return out.Bytes(), err
 }
 
-// ask runs a command of rbd and reads its answer.
-func (d *Driver) ask(ctx context.Context, volid string, answer any, args ...string) error {
+// query runs an rbd command and decodes its JSON output.
+func (d *Driver) query(ctx context.Context, volid string, result any, args ...string) error {
 	out, err := d.rbd(ctx, append(args, "--format", "json")...)
 	if hasCode(err, enoent) && len(out) > 0 {
-		err = nil // it has listed all images but one that is being removed, of which it complains
+		err = nil // it listed every image except one that is being removed
 	}
 	if err != nil {
 		return d.volumeError(volid, err)
 	}
-	if err := json.Unmarshal(out, answer); err != nil {
+	if err := json.Unmarshal(out, result); err != nil {
 		return d.unavailable("parse the output of `rbd " + args[0] + "`: " + err.Error())
 	}
 	return nil
 }
 
-// change runs a command of rbd for its effect. The error says what was wrong with the volume, and hasCode knows it still.
+// change runs an rbd command and discards its output. The error is converted by volumeError, and still works with
+// hasCode.
 func (d *Driver) change(ctx context.Context, volid string, args ...string) error {
 	_, err := d.rbd(ctx, args...)
 	return d.volumeError(volid, err)
 }
 
 // info describes an image. ErrNotFound.
-func (d *Driver) info(ctx context.Context, name string) (listed, error) {
+func (d *Driver) info(ctx context.Context, name string) (imageInfo, error) {
 	var x struct {
 		Name string
-		listed
+		imageInfo
 	}
-	err := d.ask(ctx, d.cfg.Name+":"+name, &x, "info", d.image(name, "").spec())
+	err := d.query(ctx, d.cfg.Name+":"+name, &x, "info", d.image(name, "").spec())
 	x.Image = x.Name
-	return x.listed, err
+	return x.imageInfo, err
 }
 
-// unused returns ErrInUse if somebody has an image open who may write it. It may be that of another storage.
-func (d *Driver) unused(ctx context.Context, i image) error {
+// checkUnwatched returns ErrInUse if a client that may write has the image open. The image may belong to another
+// storage.
+func (d *Driver) checkUnwatched(ctx context.Context, i image) error {
 	var status struct{ Watchers []struct{ Address string } }
 	out, err := i.rbd(ctx, "status", i.spec(), "--format", "json")
 	if err == nil {
@@ -158,50 +161,50 @@ func (d *Driver) unused(ctx context.Context, i image) error {
 	return nil
 }
 
-// sentence is an error for a person that still has the program's in its chain.
-type sentence struct {
+// userError is a user-facing error that also wraps the program's error.
+type userError struct {
 	error
 	cause error
 }
 
-func (e *sentence) Unwrap() []error { return []error{e.error, e.cause} }
+func (e *userError) Unwrap() []error { return []error{e.error, e.cause} }
 
-// volumeError says what an error means for a volume; nil stays nil.
+// volumeError converts an error to one about a volume; nil stays nil.
 func (d *Driver) volumeError(volid string, err error) error {
-	var said *sentence
+	var converted *userError
 	var failed *storage.ToolError
-	if errors.As(err, &said) || !errors.As(err, &failed) || failed.Argv[0] != "rbd" || connecting(failed) || d.elsewhere(failed) {
+	if errors.As(err, &converted) || !errors.As(err, &failed) || failed.Argv[0] != "rbd" || connectFailed(failed) || d.poolMissing(failed) {
 		return d.translate(err)
 	}
 	switch failed.Code {
 	case enoent:
-		return &sentence{model.Errorf(storage.ErrNotFound, "volume %s does not exist", volid), err}
+		return &userError{model.Errorf(storage.ErrNotFound, "volume %s does not exist", volid), err}
 	case eexist:
-		return &sentence{model.Errorf(storage.ErrExists, "volume %s already exists", volid), err}
+		return &userError{model.Errorf(storage.ErrExists, "volume %s already exists", volid), err}
 	case ebusy:
-		return &sentence{model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open", volid), err}
+		return &userError{model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open", volid), err}
 	}
 	return d.translate(err)
 }
 
-// connecting: the program did not come as far as the pool.
-func connecting(e *storage.ToolError) bool { return e.Says("couldn't connect") }
+// connectFailed reports whether the program could not connect to the cluster.
+func connectFailed(e *storage.ToolError) bool { return e.Says("couldn't connect") }
 
-// elsewhere: it is not the image that is missing.
-func (d *Driver) elsewhere(e *storage.ToolError) bool {
+// poolMissing reports whether an ENOENT refers to the pool or namespace rather than the image.
+func (d *Driver) poolMissing(e *storage.ToolError) bool {
 	return e.Code == enoent && e.Says("error opening pool", "namespace '")
 }
 
-// translate says what an error means for the storage; nil stays nil.
+// translate converts an error to a storage error; nil stays nil.
 func (d *Driver) translate(err error) error {
-	var said *sentence
+	var converted *userError
 	var missing *exec.Error
 	var failed *storage.ToolError
 	switch {
-	case err == nil, errors.As(err, &said):
+	case err == nil, errors.As(err, &converted):
 		return err
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
-		return &sentence{storage.Away("storage %s is not responding: %v", d.cfg.Name, err), err}
+		return &userError{storage.Away("storage %s is not responding: %v", d.cfg.Name, err), err}
 	case errors.As(err, &missing):
 		return model.Errorf(storage.ErrUnavailable, "%s is not installed on this node: install ceph-common, qemu-utils and qemu-block-extra", missing.Name)
 	case !errors.As(err, &failed):
@@ -210,7 +213,7 @@ func (d *Driver) translate(err error) error {
 		return storage.Away("storage %s is not available: this node has no Ceph configuration in %s: copy it from a Ceph node, "+
 			"or specify the monitors with monhost",
 			d.cfg.Name, d.cfg.Conf)
-	case d.elsewhere(failed):
+	case d.poolMissing(failed):
 		return d.noPool()
 	case failed.Code == eacces || failed.Says("keyring"):
 		return storage.Away("storage %s is not available: Ceph rejected this node's key for user %s: check the keyring (%s)", d.cfg.Name, d.cfg.User, reason(failed))
@@ -221,13 +224,14 @@ func (d *Driver) translate(err error) error {
 		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add OSDs to Ceph", d.cfg.Name)
 	case failed.Code == eshutdown:
 		return storage.Away("storage %s is not available: this node is on Ceph's blocklist", d.cfg.Name)
-	case connecting(failed), failed.Argv[0] == "ceph" && failed.Says("timed out"):
+	case connectFailed(failed), failed.Argv[0] == "ceph" && failed.Says("timed out"):
 		return storage.Away("storage %s is not available: no Ceph monitor is responding: check `ceph -s`", d.cfg.Name)
 	}
 	return d.unavailable(failed.Argv[0] + ": " + reason(failed))
 }
 
-// unconfigured reports whether the program found no configuration, which it tells by words alone: its status is that of a lack of rights.
+// unconfigured reports whether the program found no configuration. Only the message shows that, because the exit code
+// is that of a permission error.
 func unconfigured(e *storage.ToolError) bool {
 	return e.Says("conf_read_file", "parsing config file")
 }

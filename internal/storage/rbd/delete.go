@@ -60,9 +60,9 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 
 // remove returns nil when an image without snapshots is gone, or a manager has taken over. `rbd rm` first moves the
 // image to the trash, and a manager accepts only one that is there.
-func (d *Driver) remove(ctx context.Context, volid string, x listed) error {
+func (d *Driver) remove(ctx context.Context, volid string, x imageInfo) error {
 	handOver := func(ctx context.Context) bool {
-		return d.order(ctx, handOverTimeout, d.image(x.ID, ""), "trash", "remove") == nil
+		return d.addManagerTask(ctx, handOverTimeout, d.image(x.ID, ""), "trash", "remove") == nil
 	}
 	removing, stop := context.WithCancel(ctx)
 	defer stop()

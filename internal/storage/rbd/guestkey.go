@@ -35,7 +35,7 @@ func ParseDiskUser(entity string) (id, storageUser string, ok bool) {
 	return id, storageUser, ok && cut
 }
 
-// admin returns the cluster as its admin reaches it, if this node is expected to have that key.
+// admin returns the connection settings of the admin user, if this node is expected to have that key.
 func (c cluster) admin() (cluster, bool) {
 	if strings.HasPrefix(c.user, nodeUserPrefix) {
 		c.user, c.keyring = adminUser, ""
@@ -125,7 +125,7 @@ func (l layout) objects(access, pool, namespace string) ([]string, error) {
 // imageCaps returns an image's ID and the OSD capabilities that librbd needs to run a guest from it.
 func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []string, err error) {
 	var l layout
-	if err := d.ask(ctx, i.spec(), &l, "info", i.spec()); err != nil {
+	if err := d.query(ctx, i.spec(), &l, "info", i.spec()); err != nil {
 		return "", nil, err
 	}
 	if id = l.ID; id == "" { // images of format 1 have no ID, and no namespace
@@ -164,7 +164,7 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 		if p.Namespace != "" {
 			info = append(info, "--namespace="+p.Namespace)
 		}
-		if err := d.ask(ctx, i.spec(), &l, info...); err != nil {
+		if err := d.query(ctx, i.spec(), &l, info...); err != nil {
 			return "", nil, err
 		}
 		more, err := l.objects("rx", p.Pool, p.Namespace)
@@ -184,7 +184,7 @@ func (d *Driver) disowned(ctx context.Context, l layout) bool {
 	admin, _ := d.admin()
 	parent := path.Join(l.Parent.Pool, l.Parent.Namespace, l.Parent.Image)
 	var clones []struct{ ID string }
-	err := (&Driver{cfg: d.cfg, cluster: admin}).ask(ctx, parent, &clones, "children", "--all", parent)
+	err := (&Driver{cfg: d.cfg, cluster: admin}).query(ctx, parent, &clones, "children", "--all", parent)
 	return err == nil && !slices.ContainsFunc(clones, func(c struct{ ID string }) bool { return c.ID == l.ID || c.ID == "" })
 }
 

@@ -7,10 +7,10 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// cluster is how one is reached.
+// cluster holds the settings for connecting to a Ceph cluster.
 type cluster struct{ user, conf, keyring, monHost string }
 
-// options are those of the programs of Ceph.
+// options returns the settings as arguments for Ceph's programs.
 func (c cluster) options() []string {
 	args := []string{"--id", c.user, "--conf", c.conf}
 	if c.keyring != "" {
@@ -28,12 +28,12 @@ type image struct {
 	pool, namespace, name, snapshot string
 }
 
-// image is one of the driver's.
+// image returns an image in the driver's pool.
 func (d *Driver) image(name, snapshot string) image {
 	return image{d.cluster, d.cfg.Pool, d.cfg.Namespace, name, snapshot}
 }
 
-// spec names it for rbd: "pool/namespace/image@snapshot".
+// spec returns the name for rbd: "pool/namespace/image@snapshot".
 func (i image) spec() string {
 	s := i.pool + "/"
 	if i.namespace != "" {
@@ -48,7 +48,8 @@ func (i image) spec() string {
 
 const filePrefix = "rbd:"
 
-// file names it for QEMU, "rbd:pool/image:id=admin:conf=/etc/ceph/ceph.conf", where a backslash takes the sign after it as it is.
+// file returns the name for QEMU, "rbd:pool/image:id=admin:conf=/etc/ceph/ceph.conf", in which a backslash escapes the
+// next character.
 func (i image) file() string {
 	escape := strings.NewReplacer(`\`, `\\`, ":", `\:`, "=", `\=`, "@", `\@`).Replace
 	f := filePrefix + i.spec() + ":id=" + escape(i.user) + ":conf=" + escape(i.conf)
@@ -63,10 +64,10 @@ func (i image) file() string {
 
 var (
 	escapedField = regexp.MustCompile(`(?:[^:\\]|\\.)+`)
-	escapedSign  = regexp.MustCompile(`\\(.)`)
+	escapedChar  = regexp.MustCompile(`\\(.)`)
 )
 
-// parseFile is the other side of file; ok is false for what is none.
+// parseFile is the inverse of file. ok is false if the name is not an RBD image.
 func parseFile(file string) (i image, ok bool) {
 	text, ok := strings.CutPrefix(file, filePrefix)
 	fields := escapedField.FindAllString(text, -1)
@@ -81,7 +82,7 @@ func parseFile(file string) (i image, ok bool) {
 	i = image{pool: parts[0], namespace: strings.Join(parts[1:len(parts)-1], ""), name: parts[len(parts)-1], snapshot: snapshot}
 	for _, f := range fields[1:] {
 		key, value, _ := strings.Cut(f, "=")
-		value = escapedSign.ReplaceAllString(value, "$1")
+		value = escapedChar.ReplaceAllString(value, "$1")
 		switch key {
 		case "id":
 			i.user = value
@@ -96,7 +97,7 @@ func parseFile(file string) (i image, ok bool) {
 	return i, true
 }
 
-// The names of volumes behind "<storage>:", as Proxmox VE has them; that of a clone begins with its base's:
+// Volume names after "<storage>:", as in Proxmox VE. A clone's name starts with its base's:
 //
 //	vm-100-disk-0
 //	base-100-disk-0
@@ -105,14 +106,14 @@ func parseFile(file string) (i image, ok bool) {
 // baseSnap is the snapshot of a base that its clones share, as in Proxmox VE.
 const baseSnap = "__base__"
 
-// split takes a volume id apart and returns the name of its image.
+// split returns the image name in a volume ID.
 func (d *Driver) split(volid string) (name string, err error) {
 	name, _, err = storage.SplitBlock(d.cfg.Name, volid)
 	return name, err
 }
 
-// listed is an image as `rbd ls -l` and `rbd info` describe it.
-type listed struct {
+// imageInfo is an image as `rbd ls -l` and `rbd info` describe it.
+type imageInfo struct {
 	Image    string
 	ID       string
 	Snapshot string
@@ -120,8 +121,8 @@ type listed struct {
 	Parent   struct{ Image, Snapshot string }
 }
 
-// volume describes an image; ok is false for one that is no volume of Sauh's.
-func (d *Driver) volume(x listed) (v storage.Volume, ok bool) {
+// volume converts an image to a volume. ok is false if the image is not one of Sauh's volumes.
+func (d *Driver) volume(x imageInfo) (v storage.Volume, ok bool) {
 	id := d.cfg.Name + ":" + x.Image
 	_, vmid, err := storage.SplitBlock(d.cfg.Name, id)
 	if err != nil || x.Snapshot != "" {

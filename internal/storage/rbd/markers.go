@@ -18,7 +18,7 @@ const markerKey = "sauh/"
 func (d *Driver) Markers(ctx context.Context, prefix string) (map[string][]byte, error) {
 	out, err := d.rbd(ctx, "image-meta", "list", d.image(ProbeImage, "").spec(), "--format", "json")
 	if failed := new(storage.ToolError); errors.As(err, &failed) && failed.Code == enoent &&
-		!connecting(failed) && !unconfigured(failed) && !d.elsewhere(failed) {
+		!connectFailed(failed) && !unconfigured(failed) && !d.poolMissing(failed) {
 		return nil, nil
 	}
 	if err != nil {

@@ -13,14 +13,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Scheme begins the places that [Probe] takes.
+// Scheme is the prefix of the places that [Probe] accepts.
 const Scheme = filePrefix
 
 const (
-	// probeLimit ends a probe that Ceph does not answer, so that the next one begins with new connections. It is longer than a storage takes to count as lost: until then whoever
-	// waits hears at once that Ceph is back.
+	// probeLimit ends an unanswered probe, so that the next one starts with new connections. It is longer than a
+	// storage takes to count as lost, so until then a pending probe notices immediately when Ceph recovers.
 	probeLimit = 20 * time.Second
-	// ProbeImage is what all nodes write to. Its parts lie in as many objects, and so on many of Ceph's disks, and on the same for each node: what Ceph has lost is lost to all nodes alike.
+	// ProbeImage is the image that all nodes write to. Each of its parts is a separate object, so it spans many OSDs,
+	// and the same ones for every node: a failure inside Ceph affects all nodes alike.
 	ProbeImage  = "sauh-health"
 	probeParts  = 16
 	probeBlocks = 4096
@@ -29,10 +30,11 @@ const (
 // Place implements storage.Probed.
 func (d *Driver) Place() string { return d.image(ProbeImage, "").file() }
 
-// Probe writes to the pool of a [Driver.Place] as a guest's QEMU does: by librbd, with the storage's user, from this node. It never outlasts ctx. A pool that is full hangs, because Ceph does not answer
-// writers then; it does on all nodes.
+// Probe writes to the pool of a [Driver.Place] as a guest's QEMU does: through librbd, as the storage's user, from this
+// node. It never outlasts ctx. On a full pool it hangs on all nodes, because Ceph blocks writers.
 //
-// Only silence and a broken connection speak of the storage. All else is health.ErrUntried: guests go on while this node has no program or no key for new clients, as during an upgrade of Ceph's packages.
+// Only timeouts and connection errors count against the storage. Any other failure is health.ErrUntried, because guests
+// keep running while this node lacks the program or the key for new clients, as during an upgrade of Ceph's packages.
 func Probe(ctx context.Context, place string) error {
 	i, ok := parseFile(place)
 	if !ok {

@@ -13,7 +13,7 @@ import (
 func TestAPoolPassesItsProbeWhereItsUserCanWriteToIt(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	for range 2 { // the first makes the image
+	for range 2 { // the first probe creates the image
 		began := time.Now()
 		if err := rbd.Probe(t.Context(), open(t, cfg).Place()); err != nil {
 			t.Fatal(err)

@@ -34,8 +34,8 @@ func (p *progressParser) Write(output []byte) (int, error) {
 	return len(output), nil
 }
 
-// work is change for a command whose time grows with the image, so it is limited only by its progress. That is reported
-// as a part of size bytes, unless size is 0.
+// work is change for a command whose duration grows with the image, so it times out only if it stalls. It reports
+// progress as a fraction of size bytes, unless size is 0.
 func (d *Driver) work(ctx context.Context, volid string, size int64, args ...string) error {
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
 		progress := &progressParser{report: func(percent int64) {
@@ -43,6 +43,6 @@ func (d *Driver) work(ctx context.Context, volid string, size int64, args ...str
 				storage.Progress(ctx, size*percent/100, size)
 			}
 		}}
-		return d.volumeError(volid, stopped(ctx, "rbd", storage.RunReporting(ctx, progress, d.argv(args...)...)))
+		return d.volumeError(volid, interrupted(ctx, "rbd", storage.RunReporting(ctx, progress, d.argv(args...)...)))
 	})
 }

@@ -41,7 +41,7 @@ func TestARemovalContinuesIfNoManagerTakesOver(t *testing.T) {
 	d := withoutManager(t, `until [ -e "${0%rbd}ceph.asked" ]; do sleep 0.1; done; sleep 0.5; echo 100% complete >&2`)
 	var done int64
 	ctx := storage.WithProgress(t.Context(), func(n, _ int64) { done = n })
-	err := d.remove(ctx, "fast:vm-100-disk-0", listed{Image: "vm-100-disk-0", Size: 1000})
+	err := d.remove(ctx, "fast:vm-100-disk-0", imageInfo{Image: "vm-100-disk-0", Size: 1000})
 	if err != nil || done != 1000 {
 		t.Errorf("got %v after %d of 1000 bytes", err, done)
 	}
@@ -52,7 +52,7 @@ func TestACancelledRemovalThatNoManagerTakesOverNamesTheRemedy(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	ctx = storage.WithProgress(ctx, func(int64, int64) { cancel() })
-	err := d.remove(ctx, "fast:vm-100-disk-0", listed{Image: "vm-100-disk-0", Size: 1000})
+	err := d.remove(ctx, "fast:vm-100-disk-0", imageInfo{Image: "vm-100-disk-0", Size: 1000})
 	if err == nil || !strings.Contains(err.Error(), "`sauh storage free fast:vm-100-disk-0`") {
 		t.Errorf("got %v", err)
 	}

@@ -1,10 +1,10 @@
-// Package rbd keeps guests' disks as images in a pool of a Ceph cluster, named as Proxmox VE does: "ceph:vm-100-disk-0".
+// Package rbd stores guests' disks as images in a Ceph pool, with Proxmox VE's names: "ceph:vm-100-disk-0".
 //
-// It drives the programs rbd, ceph and qemu-img, sets no cluster up (package ceph does), and does not decide who may write an
-// image. Ceph itself lets two guests write one at once: what stops the second is the lease, and package fence/ceph.
+// It runs rbd, ceph and qemu-img. It does not set up a cluster (package ceph does), and does not decide which node may
+// write an image. Ceph itself allows two concurrent writers; the lease and Ceph fencing prevent that.
 //
-// Invariants: an image has its final name only when it is whole; an image that somebody has open is neither deleted nor
-// put back; no call waits longer than its context for a cluster that does not answer. Start reading with [New].
+// Invariants: an image gets its final name only when it is complete; an open image is neither deleted nor rolled back;
+// no call outlasts its context on an unresponsive cluster. Start reading with [New].
 package rbd
 
 import (
@@ -23,22 +23,23 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Config is one such storage, as storage.cfg describes it.
+// Config is one RBD storage, as storage.cfg describes it.
 type Config struct {
-	Name      string // the storage's id
+	Name      string // the storage's ID
 	Pool      string
 	Namespace string // inside the pool; "" is none
-	User      string // of Ceph, without "client."; "" is admin
+	User      string // Ceph user, without "client."; "" is admin
 	MonHost   string // the monitors' addresses; "" takes them from Conf
-	Conf      string // "" is /etc/ceph/ceph.conf, or no file if MonHost is there
-	Keyring   string // "" is where Ceph looks by itself
-	// LateWrites: see storage.Features. What a node's kernel has of a frozen or dead QEMU's may arrive until Ceph refuses the node.
+	Conf      string // "" is /etc/ceph/ceph.conf, or no file if MonHost is set
+	Keyring   string // "" uses Ceph's search path
+	// LateWrites is described in storage.Features. Data that the kernel has queued for a frozen or dead QEMU may arrive
+	// until Ceph blocklists the node.
 	LateWrites bool
-	// Content lists what may be kept here, "images" for disks. nil allows that.
+	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
-	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
-	// Turns are for those who read one image. Drivers that live at once on a node share them; nil gives this one its own.
+	// Locks serializes the readers of an image. All drivers on a node share it; if it is nil, the driver gets its own.
 	Turns *storage.Turns
 }
 
@@ -46,7 +47,7 @@ type Config struct {
 type Driver struct {
 	cfg Config
 	cluster
-	naming chan struct{} // is full while a volume gets its number
+	naming chan struct{} // semaphore, held while a volume gets its number
 }
 
 var (
@@ -63,12 +64,13 @@ var (
 )
 
 var (
-	// cephName is of a pool, a namespace or a user: what needs no thought in an image's name, "pool/namespace/image@snapshot".
+	// cephName matches the names of pools, namespaces and users that need no escaping in
+	// "pool/namespace/image@snapshot".
 	cephName = regexp.MustCompile(`^[a-zA-Z0-9_.][a-zA-Z0-9_.-]*$`)
 	monHosts = regexp.MustCompile(`^[a-zA-Z0-9_.:,\[\]/-]*$`)
 )
 
-// New checks the configuration. It does not speak to the cluster: one that is not there now may be there later.
+// New validates the configuration. It does not contact the cluster, which may become available later.
 func New(cfg Config) (*Driver, error) {
 	if err := storage.CheckID(cfg.Name); err != nil {
 		return nil, err
@@ -107,40 +109,40 @@ func (d *Driver) Features() storage.Features {
 // Formats implements storage.Formatter.
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
-// Pill is always "": there are no files.
+// FenceMarkerPath returns "", because there are no files.
 func (d *Driver) Pill(string) string { return "" }
 
 // HasNoFiles implements storage.Fileless.
 func (d *Driver) HasNoFiles() {}
 
-// Capacity is that of the pool: what its copies leave room for, or its quota.
+// Capacity returns the pool's usable capacity after replication, limited by its quota.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	for retry := false; ; retry = true {
-		c, known, err := d.count(ctx)
+		c, known, err := d.queryCapacity(ctx)
 		if !known && err == nil {
-			err = d.hasPool(ctx)
+			err = d.checkPool(ctx)
 		}
 		if retry && !known && ctx.Err() != nil {
-			return c, &sentence{storage.Away("storage %s is not available: Ceph reports no valid capacity for pool %s; "+
+			return c, &userError{storage.Away("storage %s is not available: Ceph reports no valid capacity for pool %s; "+
 				"check its managers and OSDs with `ceph status`", d.cfg.Name, d.cfg.Pool), ctx.Err()}
 		}
 		if known || err != nil {
 			return c, err
 		}
-		select { // Ceph's manager has valid figures in a moment
+		select { // the manager will have valid figures shortly
 		case <-ctx.Done():
-		case <-time.After(recount):
+		case <-time.After(capacityRetryInterval):
 		}
 	}
 }
 
-// recount is the pause before a new pool is asked about again.
-const recount = 300 * time.Millisecond
+// capacityRetryInterval is the pause between queries for the capacity of a new pool.
+const capacityRetryInterval = 300 * time.Millisecond
 
-// count asks how much the pool has; known is false if Ceph's manager has no valid figures for such a pool.
-func (d *Driver) count(ctx context.Context) (c storage.Capacity, known bool, err error) {
+// queryCapacity queries the pool's capacity. known is false if the Ceph manager has no valid figures for it.
+func (d *Driver) queryCapacity(ctx context.Context) (c storage.Capacity, known bool, err error) {
 	out, err := d.ceph(ctx, "df", "detail")
 	if err != nil {
 		return c, false, d.translate(err)
@@ -176,8 +178,8 @@ func (d *Driver) count(ctx context.Context) (c storage.Capacity, known bool, err
 	return c, false, nil
 }
 
-// hasPool says that there is no such pool, if that is so.
-func (d *Driver) hasPool(ctx context.Context) error {
+// checkPool returns an error if the pool does not exist.
+func (d *Driver) checkPool(ctx context.Context) error {
 	out, err := d.ceph(ctx, "osd", "pool", "ls")
 	if err != nil {
 		return d.translate(err)
@@ -192,7 +194,8 @@ func (d *Driver) hasPool(ctx context.Context) error {
 	return nil
 }
 
-// fits refuses what has no room. It must, since a full cluster stops writes and says nothing until there is room again.
+// fits rejects a size that exceeds the free space. The check is essential, because a full cluster blocks writes without
+// an error.
 func (d *Driver) fits(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	if err == nil && size > c.Available {
@@ -224,23 +227,23 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 	return x.ID, err
 }
 
-// CheckUnused asks who watches the image, as everybody does who may write it, and whether it has clones.
+// CheckUnused checks that the image has no watchers, which every potential writer is, and no clones.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	disk, err := d.split(volid)
 	if err != nil {
 		return err
 	}
-	if err := d.unused(ctx, d.image(disk, "")); err != nil {
+	if err := d.checkUnwatched(ctx, d.image(disk, "")); err != nil {
 		return err
 	}
-	return d.unshared(ctx, volid, disk)
+	return d.checkNoClones(ctx, volid, disk)
 }
 
-// Watched reports whether anybody has an image open who may write it, as each client of Ceph does that is well.
+// Watched reports whether an image has a watcher, as it does while a healthy client has it open for writing.
 func (d *Driver) Watched(ctx context.Context, volid string) (bool, error) {
 	disk, err := d.split(volid)
 	if err == nil {
-		err = d.unused(ctx, d.image(disk, ""))
+		err = d.checkUnwatched(ctx, d.image(disk, ""))
 	}
 	if errors.Is(err, storage.ErrInUse) {
 		return true, nil
@@ -248,13 +251,13 @@ func (d *Driver) Watched(ctx context.Context, volid string) (bool, error) {
 	return false, err
 }
 
-// unshared refuses an image that has clones. rbd itself would not keep them from losing its snapshots, unless they are of the old kind, which needs protected ones.
-func (d *Driver) unshared(ctx context.Context, volid, disk string) error {
+// checkNoClones rejects an image that has clones. rbd itself only protects the snapshots of v1 clones from deletion.
+func (d *Driver) checkNoClones(ctx context.Context, volid, disk string) error {
 	var clones []struct {
 		Image string
 		Trash bool
 	}
-	if err := d.ask(ctx, volid, &clones, "children", "--all", d.image(disk, "").spec()); err != nil {
+	if err := d.query(ctx, volid, &clones, "children", "--all", d.image(disk, "").spec()); err != nil {
 		return err
 	}
 	for _, c := range clones {
@@ -268,8 +271,9 @@ func (d *Driver) unshared(ctx context.Context, volid, disk string) error {
 	return nil
 }
 
-// reading waits until no other copy of an image is made: QEMU watches also what it only reads, as if it wrote.
-func (d *Driver) reading(ctx context.Context, of image) (done func(), err error) {
+// lockForReading waits until no other copy reads the image. QEMU also watches an image that it only reads, and so looks
+// like a writer.
+func (d *Driver) lockForReading(ctx context.Context, of image) (done func(), err error) {
 	done, err = d.cfg.Turns.Take(ctx, of.file())
 	return done, d.translate(err)
 }

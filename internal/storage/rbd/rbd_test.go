@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// config is that of an empty storage: a new namespace of the pool.
+// config returns the configuration of an empty storage: a new namespace in the pool.
 func config(t *testing.T) rbd.Config {
 	t.Helper()
 	cfg := plain(t)
@@ -119,7 +119,7 @@ func TestASentImageReportsItsTotal(t *testing.T) {
 	seen.Check(t)
 }
 
-// Ceph's manager counts a new pool some time after it was made.
+// The Ceph manager reports a new pool only after a delay.
 func TestAPoolThatWasJustMadeIsThere(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"new-1", "new-2", "new-3"} {
@@ -228,7 +228,7 @@ func TestWhatDoesNotBecomeAVolumeIsRemoved(t *testing.T) {
 	}
 }
 
-// large is a volume whose removal takes long: without a map of its objects rbd has to try each of them.
+// large creates a volume that is slow to remove: without an object map, rbd has to try every object.
 func large(t *testing.T, cfg rbd.Config, size string) (volid string) {
 	t.Helper()
 	output(t, "rbd", "create", "--size", size, "--image-feature", "layering", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
@@ -286,7 +286,7 @@ func TestWhatARemovalHasLeftThatWasCutShortIsRemoved(t *testing.T) {
 	}
 	err := d.Delete(t.Context(), volid)
 	for end := time.Now().Add(3 * time.Minute); errors.Is(err, storage.ErrInUse) && time.Now().Before(end); err = d.Delete(t.Context(), volid) {
-		time.Sleep(time.Second) // the program that was killed counts as one that has it open
+		time.Sleep(time.Second) // the killed program's watch lingers
 	}
 	if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); err != nil || left != "" {
 		t.Errorf("%v, and there is still %s", err, left)
@@ -337,7 +337,7 @@ func TestAnImageIsCopiedSeveralTimesAtOnce(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for id := model.VMID(101); id < 107; id++ {
-		d := open(t, cfg) // as the agent has one for each use
+		d := open(t, cfg) // the agent also creates a driver for each use
 		wg.Go(func() {
 			if _, err := d.Copy(t.Context(), storage.Allocation{VMID: id}, storage.Source{File: file, Format: storage.Raw, Size: v.Size}); err != nil {
 				t.Errorf("for guest %s: %v", id, err)

@@ -14,7 +14,7 @@ func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
 	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}
-	if err := d.unused(ctx, d.image(name, "")); err != nil {
+	if err := d.checkUnwatched(ctx, d.image(name, "")); err != nil {
 		return err
 	}
 	_, err := d.rename(ctx, name, next)

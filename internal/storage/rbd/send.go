@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// format of what is sent: the second has the snapshots in it, and no zeroes.
+// format is the export format. Version 2 includes the snapshots and omits zeroes.
 const format = "2"
 
 // Send implements storage.Sender.
@@ -27,7 +27,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if x.Parent.Image != "" {
 		return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 	}
-	if err := d.unused(ctx, d.image(disk, "")); err != nil {
+	if err := d.checkUnwatched(ctx, d.image(disk, "")); err != nil {
 		return err
 	}
 	if used := d.allocated(ctx, disk); used > 0 {
@@ -48,7 +48,7 @@ func (d *Driver) allocated(ctx context.Context, disk string) int64 {
 			Used int64 `json:"used_size"`
 		}
 	}
-	if d.ask(ctx, disk, &usage, "du", d.image(disk, "").spec()) != nil {
+	if d.query(ctx, disk, &usage, "du", d.image(disk, "").spec()) != nil {
 		return 0
 	}
 	var sum int64
@@ -60,7 +60,7 @@ func (d *Driver) allocated(ctx context.Context, disk string) int64 {
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	a, err := d.wanted(a)
+	a, err := d.normalize(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}

@@ -10,20 +10,20 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// snapshot is one as `rbd snap ls` has it.
+// snapshot is an entry of `rbd snap ls`.
 type snapshot struct {
 	Name      string
 	Size      int64
 	Protected bool `json:",string"`
 }
 
-// snapshots are all of an image, the oldest first, also those that are not Sauh's.
+// snapshots lists all snapshots of an image, oldest first, including those that Sauh did not create.
 func (d *Driver) snapshots(ctx context.Context, name string) ([]snapshot, error) {
 	var all []snapshot
-	return all, d.ask(ctx, d.cfg.Name+":"+name, &all, "snap", "ls", d.image(name, "").spec())
+	return all, d.query(ctx, d.cfg.Name+":"+name, &all, "snap", "ls", d.image(name, "").spec())
 }
 
-// SnapshotMaker implements storage.Snapshotter. A QEMU that has the image open is told by Ceph.
+// SnapshotMaker implements storage.Snapshotter. Ceph notifies a QEMU that has the image open.
 func (d *Driver) SnapshotMaker(_ context.Context, volid string) (storage.Maker, error) {
 	if _, err := d.split(volid); err != nil {
 		return 0, err
@@ -72,13 +72,13 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	}
 	disk, _ := d.split(volid)
 	err = d.work(ctx, volid, 0, "snap", "rm", d.image(disk, name).spec())
-	if hasCode(err, enoent) { // somebody was faster
+	if hasCode(err, enoent) { // deleted concurrently
 		return nil
 	}
 	return err
 }
 
-// Rollback implements storage.Snapshotter. It copies every object that differs, so it takes as long as that.
+// Rollback implements storage.Snapshotter. Its duration grows with the number of objects that differ.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 	disk, err := d.split(volid)
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
@@ -92,7 +92,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 	if at < 0 {
 		return noSnapshot(volid, name)
 	}
-	if err := d.unused(ctx, d.image(disk, "")); err != nil { // rbd would do it all the same
+	if err := d.checkUnwatched(ctx, d.image(disk, "")); err != nil { // rbd does not check this
 		return err
 	}
 	return d.work(ctx, volid, have[at].Size, "snap", "rollback", d.image(disk, name).spec())

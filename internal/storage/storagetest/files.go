@@ -27,18 +27,19 @@ import (
 	"sauh.dev/sauh/internal/storage/fetch"
 )
 
-// brought are files that people bring, one for each content.
-func brought() []storage.File {
+// sampleFiles returns an upload for each content type.
+func sampleFiles() []storage.File {
 	return []storage.File{{Content: storage.ISO, Name: "debian-12.5+x_y.iso"}, {Content: storage.Import, Name: "appliance-2.raw"}}
 }
 
-// keeping runs a test for each content on an empty storage, and skips what the driver does not take: then it must say so before anything is sent.
-func keeping(t *testing.T, on func(t *testing.T) storage.Driver, test func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File)) {
+// forEachContent runs a test for each content type on an empty storage. It skips a type that the driver rejects, which
+// it must do before reading any data.
+func forEachContent(t *testing.T, on func(t *testing.T) storage.Driver, test func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File)) {
 	needImg(t)
 	if _, ok := on(t).(storage.Keeper); !ok {
-		t.Skip("the driver takes no files")
+		t.Skip("the driver does not accept uploads")
 	}
-	for _, f := range brought() {
+	for _, f := range sampleFiles() {
 		t.Run(f.Content, func(t *testing.T) {
 			d := on(t)
 			k := d.(storage.Keeper)
@@ -56,7 +57,7 @@ func keeping(t *testing.T, on func(t *testing.T) storage.Driver, test func(t *te
 
 func (s Setup) first(t *testing.T) storage.Driver { return first(t, s) }
 
-// contentOf is a file that takes more than one write of 1 MiB, and its checksum.
+// contentOf returns content that needs more than one write of 1 MiB, and its checksum.
 func contentOf(seed uint64) ([]byte, fetch.Checksum) {
 	random := rand.NewChaCha8([32]byte{byte(seed)})
 	content := make([]byte, units.MiB+2048)
@@ -72,8 +73,8 @@ func checked(t *testing.T, sum fetch.Checksum, r io.Reader) io.Reader {
 	return r
 }
 
-// kept says that a volume has the content of a file.
-func kept(t *testing.T, d storage.Driver, v storage.Volume, content []byte) {
+// wantFile checks that v is the only volume and has the given content.
+func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) {
 	t.Helper()
 	if v.Size != int64(len(content)) || v.Format != storage.Raw || v.VMID != 0 {
 		t.Errorf("it is %+v", v)
@@ -97,16 +98,16 @@ func kept(t *testing.T, d storage.Driver, v storage.Volume, content []byte) {
 }
 
 func uploads(t *testing.T, s Setup) {
-	keeping(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
 		content, sum := contentOf(1)
 		f.Size = int64(len(content))
 		v, err := k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(content)))
 		noError(t, err)
-		kept(t, d, v, content)
+		wantFile(t, d, v, content)
 		wantErr(t, "CheckFile of a name that is taken", k.CheckFile(t.Context(), f), storage.ErrExists)
 		_, err = k.ReceiveFile(t.Context(), f, strings.NewReader("another"))
 		wantErr(t, "a second file of that name", err, storage.ErrExists)
-		kept(t, d, v, content)
+		wantFile(t, d, v, content)
 
 		f.Replace = true
 		noError(t, k.CheckFile(t.Context(), f))
@@ -114,10 +115,10 @@ func uploads(t *testing.T, s Setup) {
 		if _, err = k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(newer))); err == nil {
 			t.Error("a replacement with a wrong checksum was accepted")
 		}
-		kept(t, d, v, content)
+		wantFile(t, d, v, content)
 		v, err = k.ReceiveFile(t.Context(), f, checked(t, newerSum, bytes.NewReader(newer)))
 		noError(t, err)
-		kept(t, d, v, newer)
+		wantFile(t, d, v, newer)
 
 		noError(t, d.Delete(t.Context(), v.ID))
 		if ids := list(t, d); len(ids) != 0 {
@@ -126,7 +127,7 @@ func uploads(t *testing.T, s Setup) {
 	})
 }
 
-// server has a file as it is, and one that ends too early.
+// server serves the content, and a truncated version at /half.
 func server(t *testing.T, content []byte) (url string) {
 	t.Helper()
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -150,47 +151,47 @@ func download(t *testing.T, url string, sum fetch.Checksum) io.Reader {
 }
 
 func downloads(t *testing.T, s Setup) {
-	keeping(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
 		content, sum := contentOf(2)
 		v, err := k.ReceiveFile(t.Context(), f, download(t, server(t, content)+"/whole", sum))
 		noError(t, err)
-		kept(t, d, v, content)
+		wantFile(t, d, v, content)
 	})
 }
 
-// damaged: what does not come whole and right takes neither a name nor space, and the next try is as good as the first.
+// damaged checks that an incomplete or corrupt transfer uses neither a name nor space, and that a retry succeeds.
 func damaged(t *testing.T, s Setup) {
 	place := s.Small
 	if place == nil {
 		place = s.first
 	}
-	keeping(t, place, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+	forEachContent(t, place, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
 		content, sum := contentOf(3)
 		_, other := contentOf(4)
 		url := server(t, content)
-		v, err := k.ReceiveFile(t.Context(), f, bytes.NewReader(content)) // makes the directories
+		v, err := k.ReceiveFile(t.Context(), f, bytes.NewReader(content)) // creates the directories
 		noError(t, err, d.Delete(t.Context(), v.ID))
 		before, err := d.Capacity(t.Context())
 		noError(t, err)
 		gone := errors.New("the client is gone")
-		ways := map[string]struct {
+		cases := map[string]struct {
 			r    io.Reader
 			want error
 		}{
 			"an upload with another checksum":  {checked(t, other, bytes.NewReader(content)), model.ErrInvalid},
-			"an upload that breaks off":        {checked(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone},
+			"an interrupted upload":            {checked(t, sum, io.MultiReader(bytes.NewReader(content[:units.MiB]), iotest.ErrReader(gone))), gone},
 			"a download with another checksum": {download(t, url+"/whole", other), model.ErrInvalid},
-			"a download that breaks off":       {download(t, url+"/half", sum), model.ErrUnavailable},
+			"an interrupted download":          {download(t, url+"/half", sum), model.ErrUnavailable},
 		}
 		if s.Small != nil {
-			ways["more than there is space for"] = struct {
+			cases["more than there is space for"] = struct {
 				r    io.Reader
 				want error
 			}{io.LimitReader(rand.NewChaCha8([32]byte{}), 32*units.MiB), storage.ErrNoSpace}
 		}
-		for what, way := range ways {
-			_, err := k.ReceiveFile(t.Context(), f, way.r)
-			wantErr(t, what, err, way.want)
+		for what, tc := range cases {
+			_, err := k.ReceiveFile(t.Context(), f, tc.r)
+			wantErr(t, what, err, tc.want)
 			after, err := d.Capacity(t.Context())
 			noError(t, err)
 			if ids := list(t, d); len(ids) != 0 || s.Small != nil && after != before {
@@ -199,17 +200,17 @@ func damaged(t *testing.T, s Setup) {
 		}
 		v, err = k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(content)))
 		noError(t, err)
-		kept(t, d, v, content)
+		wantFile(t, d, v, content)
 	})
 }
 
-func strangeFiles(t *testing.T, s Setup) {
-	keeping(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
-		ending := filepath.Ext(f.Name)
+func unusualFileNames(t *testing.T, s Setup) {
+	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+		ext := filepath.Ext(f.Name)
 		for _, name := range []string{
-			"", ending, "..", ".", "../x" + ending, "a/b" + ending, "/etc/x" + ending, `a\b` + ending, `C:\x` + ending, ".x" + ending, "-x" + ending, "a b" + ending, "a\tb" + ending,
-			"a\nb" + ending, "a\x00b" + ending, "a\xffb" + ending, "über" + ending, "a,b" + ending, "a:b" + ending, "a=b" + ending, "a%2fb" + ending, "a'b" + ending, `a"b` + ending, "$(a)" + ending, "a" + ending + "/",
-			"a" + ending + " ", "a" + ending + ".exe", "a", strings.Repeat("a", 251-len(ending)) + ending,
+			"", ext, "..", ".", "../x" + ext, "a/b" + ext, "/etc/x" + ext, `a\b` + ext, `C:\x` + ext, ".x" + ext, "-x" + ext, "a b" + ext, "a\tb" + ext,
+			"a\nb" + ext, "a\x00b" + ext, "a\xffb" + ext, "über" + ext, "a,b" + ext, "a:b" + ext, "a=b" + ext, "a%2fb" + ext, "a'b" + ext, `a"b` + ext, "$(a)" + ext, "a" + ext + "/",
+			"a" + ext + " ", "a" + ext + ".exe", "a", strings.Repeat("a", 251-len(ext)) + ext,
 		} {
 			bad := storage.File{Content: f.Content, Name: name}
 			wantErr(t, "CheckFile "+strconv.Quote(name), k.CheckFile(t.Context(), bad), model.ErrInvalid)
@@ -219,23 +220,23 @@ func strangeFiles(t *testing.T, s Setup) {
 		if ids := list(t, d); len(ids) != 0 {
 			t.Errorf("left behind: %v", ids)
 		}
-		for _, name := range []string{"a" + ending, "0.9" + ending, "A_b-c+d..e" + ending, strings.Repeat("a", 250-len(ending)) + ending} {
+		for _, name := range []string{"a" + ext, "0.9" + ext, "A_b-c+d..e" + ext, strings.Repeat("a", 250-len(ext)) + ext} {
 			content, sum := contentOf(5)
 			v, err := k.ReceiveFile(t.Context(), storage.File{Content: f.Content, Name: name}, checked(t, sum, bytes.NewReader(content)))
 			noError(t, err)
-			kept(t, d, v, content)
+			wantFile(t, d, v, content)
 			noError(t, d.Delete(t.Context(), v.ID))
 		}
 	})
 }
 
-// oneFile: of many who bring a file of one name, on two nodes, one has it kept.
-func oneFile(t *testing.T, s Setup) {
+// concurrentUploads checks that exactly one of many uploads with the same name, from two nodes, succeeds.
+func concurrentUploads(t *testing.T, s Setup) {
 	one, two := s.New(t)
 	if two == nil {
 		two = one
 	}
-	keeping(t, func(*testing.T) storage.Driver { return one }, func(t *testing.T, d storage.Driver, _ storage.Keeper, f storage.File) {
+	forEachContent(t, func(*testing.T) storage.Driver { return one }, func(t *testing.T, d storage.Driver, _ storage.Keeper, f storage.File) {
 		var all sync.WaitGroup
 		won := make(chan storage.Volume, 6)
 		content, _ := contentOf(6)
@@ -254,12 +255,13 @@ func oneFile(t *testing.T, s Setup) {
 			t.Fatalf("%d files of one name were kept, want 1", len(won))
 		}
 		v := <-won
-		kept(t, d, v, content)
+		wantFile(t, d, v, content)
 		noError(t, d.Delete(context.WithoutCancel(t.Context()), v.ID))
 	})
 }
 
-// KeepsOtherFiles deletes an image of a CD beside another one that is called as a snapshot of it would be. The storage allows both.
+// KeepsOtherFiles checks that deleting an ISO image keeps another one that is named like its snapshot. Both names are
+// valid.
 func KeepsOtherFiles(t *testing.T, d storage.Driver) {
 	t.Helper()
 	var ids []string

@@ -9,10 +9,10 @@ import (
 )
 
 func identity(t *testing.T, s Setup) {
-	d, _ := able[storage.Driver](t, s)
+	d, _ := driverWith[storage.Driver](t, s)
 	can, ok := d.(storage.Identifier)
 	if !ok {
-		t.Fatal("the driver is no storage.Identifier, so interrupted tasks would leave their volumes")
+		t.Fatal("the driver is not a storage.Identifier, so interrupted tasks would leave their volumes")
 	}
 	of := func(v storage.Volume) string {
 		t.Helper()

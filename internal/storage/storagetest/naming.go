@@ -30,7 +30,7 @@ func naming(t *testing.T, s Setup) {
 }
 
 func removingParts(t *testing.T, s Setup) {
-	d, can := able[storage.PartRemover](t, s)
+	d, can := driverWith[storage.PartRemover](t, s)
 	a := storage.Allocation{VMID: 100, Size: 4 * units.MiB}
 	noError(t, can.RemoveParts(t.Context(), 100))
 	kept, err := d.Allocate(t.Context(), a)

@@ -9,11 +9,11 @@ import (
 )
 
 func reassigning(t *testing.T, s Setup) {
-	d, can := able[storage.Reassigner](t, s)
+	d, can := driverWith[storage.Reassigner](t, s)
 	ctx := t.Context()
-	own, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Format: s.ablest(), Size: 4 * units.MiB})
+	own, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Format: s.bestFormat(), Size: 4 * units.MiB})
 	noError(t, err)
-	other, err := d.Allocate(ctx, storage.Allocation{VMID: 101, Format: s.ablest(), Size: 4 * units.MiB})
+	other, err := d.Allocate(ctx, storage.Allocation{VMID: 101, Format: s.bestFormat(), Size: 4 * units.MiB})
 	noError(t, err)
 	fill(t, d, own.ID, "1")
 	fill(t, d, other.ID, "2")
@@ -21,14 +21,14 @@ func reassigning(t *testing.T, s Setup) {
 	if err := can.Reassign(ctx, own.ID, storage.DiskID(own.ID, 101, 0)); !errors.Is(err, storage.ErrExists) {
 		t.Errorf("reassigning to a name that is taken: %v", err)
 	}
-	holds(t, d, other.ID, "2")
+	wantPattern(t, d, other.ID, "2")
 
 	to := storage.DiskID(own.ID, 102, 3)
-	if want := s.id(102, "disk-3", s.ablest()); to != want {
+	if want := s.id(102, "disk-3", s.bestFormat()); to != want {
 		t.Fatalf("the new ID is %s, want %s", to, want)
 	}
 	noError(t, can.Reassign(ctx, own.ID, to))
-	holds(t, d, to, "1")
+	wantPattern(t, d, to, "1")
 	all, err := d.List(ctx)
 	noError(t, err)
 	if len(all) != 2 || all[0].VMID+all[1].VMID != 101+102 {

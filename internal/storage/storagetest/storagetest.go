@@ -1,8 +1,8 @@
-// Package storagetest is the conformance suite of storage drivers: what
-// package storage promises, as tests that every driver passes on its real back end.
+// Package storagetest is the conformance suite for storage drivers. It tests the contract of package storage on each
+// driver's real backend.
 //
-// It is not a test of QEMU and needs no running guest; a driver's own package tests what
-// only that driver has. Start reading with [Run].
+// It does not test QEMU and needs no running guest. Driver-specific behavior is tested in the driver's own package.
+// Start reading with [Run].
 package storagetest
 
 import (
@@ -25,27 +25,29 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Setup says how to get the drivers to test.
+// Setup describes the driver under test.
 type Setup struct {
 	// SendsNoTotal is set for a storage.Sender that cannot estimate the length of its streams.
 	SendsNoTotal bool
-	// New returns a driver on an empty storage with at least 100 MiB, and a second
-	// one on the same storage, as another node has it; nil if it is not shared. Its name is "store".
+	// New returns a driver on an empty storage named "store" with at least 100 MiB. second is another node's driver for
+	// the same storage, or nil if the storage is not shared.
 	New func(t *testing.T) (first, second storage.Driver)
-	// Small returns a driver on an empty storage with less than 20 MiB; nil skips what needs it.
+	// Small returns a driver on an empty storage with less than 20 MiB. If it is nil, the tests that need it are
+	// skipped.
 	Small func(t *testing.T) storage.Driver
-	// Gone returns a driver whose storage is not there; nil skips what needs it.
+	// Gone returns a driver whose storage is missing. If it is nil, the tests that need it are skipped.
 	Gone func(t *testing.T) storage.Driver
-	// Formats are what the driver makes, the one with the most abilities last; nil is raw and qcow2.
+	// Formats lists the supported formats, with the most capable one last. nil means raw and qcow2.
 	Formats []storage.Format
-	// Flat: a volume's id is "store:vm-100-disk-0", without a directory and an ending, since it is no file.
+	// Flat means that volumes are not files, so an ID has no directory or extension: "store:vm-100-disk-0".
 	Flat bool
-	// Unmounted: QEMU alone opens the files, on a server that knows no locks. So a driver does not notice that somebody has an image open, and nobody reads a pill.
+	// Unmounted means that only QEMU opens the files, without locks. The driver then cannot detect an open image, and
+	// has no fence marker path.
 	Unmounted bool
-	// Deactivate takes the volume with this path away from the node, as `lvchange -an`, `zfs unmount` or `umount` do, and returns an error while somebody has it open. nil
-	// where a node has nothing to switch on before it can open a volume.
+	// Deactivate deactivates the volume at a path, as `lvchange -an`, `zfs unmount` or `umount` do, and fails while the
+	// volume is open. It is nil if volumes need no activation.
 	Deactivate func(path string) error
-	// Parallel: storages that New has made do not disturb one another.
+	// Parallel means that the storages from New are independent of each other.
 	Parallel bool
 	// Thick says that volumes reserve their space.
 	Thick bool
@@ -60,10 +62,10 @@ func (s Setup) formats() []storage.Format {
 	return []storage.Format{storage.Raw, storage.QCOW2}
 }
 
-// ablest is the format with the most abilities.
-func (s Setup) ablest() storage.Format { return s.formats()[len(s.formats())-1] }
+// bestFormat returns the most capable format.
+func (s Setup) bestFormat() storage.Format { return s.formats()[len(s.formats())-1] }
 
-// id is that of the volume vm-<vmid>-<disk>.
+// id returns the ID of the volume vm-<vmid>-<disk>.
 func (s Setup) id(vmid model.VMID, disk string, f storage.Format) string {
 	if s.Flat {
 		return fmt.Sprintf("store:vm-%s-%s", vmid, disk)
@@ -71,53 +73,53 @@ func (s Setup) id(vmid model.VMID, disk string, f storage.Format) string {
 	return fmt.Sprintf("store:%s/vm-%s-%s.%s", vmid, vmid, disk, f)
 }
 
-// Run runs the suite.
+// Run runs the suite. Patterns in test/vm select its subtests by the start of their names.
 func Run(t *testing.T, s Setup) {
 	tests := []struct {
 		name string
 		run  func(t *testing.T, s Setup)
 	}{
-		{"AVolumeIsListedAndFoundAndGoneAfterDelete", lifecycle},
+		{"VolumeLifecycle", lifecycle},
 		{"AnAllocationWithoutANameTakesTheNextFreeNumber", numbering},
 		{"AChosenNameIsAnnouncedBeforeItsVolumeExists", naming},
 		{"AReusedNameHasAnotherIdentity", identity},
 		{"RemovingPartsKeepsVolumesAndFailsACopy", removingParts},
 		{"ANameThatIsTakenIsRefused", taken},
 		{"BadAllocationsAreInvalid", badAllocations},
-		{"StrangeVolumeNamesAreInvalid", strangeNames},
+		{"StrangeVolumeNamesAreInvalid", invalidNames},
 		{"WhatDoesNotExistIsNotFound", notFound},
-		{"ManyAllocationsAtOnceGetDifferentVolumes", concurrent},
-		{"OneNameAllocatedManyTimesAtOnceIsGivenOnce", oneName},
+		{"ManyConcurrentAllocationsGetDifferentVolumes", concurrent},
+		{"OneNameAllocatedConcurrentlySucceedsOnce", oneName},
 		{"AnImageInUseIsNotDeleted", inUse},
 		{"AnImportHasTheContentOfTheFile", importing},
 		{"AnImportMayGrowAndNotShrink", importSize},
-		{"AGuestCanUseTheWholeOfAnOddSize", oddSizes},
+		{"AGuestCanUseAllOfAnOddSize", oddSizes},
 		{"AVolumeLargerThanAnyStorageIsRefused", tooLarge},
 		{"OnlyAThinVolumeMayExceedTheFreeSpace", overcommit},
 		{"AnImportThatFillsTheStorageLeavesNothing", importFull},
 		{"CapacityAddsUp", capacity},
-		{"AStorageThatIsNotThereIsUnavailable", gone},
-		{"AnEndedContextEndsACall", ended},
-		{"APillIsTheSameForEveryNode", pill},
+		{"AStorageThatIsMissingIsUnavailable", missingStorage},
+		{"AnEndedContextFailsACall", canceledContext},
+		{"APillIsTheSameForEveryNode", fenceMarkerPath},
 		{"MarkersAreTheSameForEveryNode", markers},
 		{"AVolumeGoesBackToEachOfItsSnapshots", rollback},
 		{"BadSnapshotsAreRefused", badSnapshots},
-		{"WhoMakesTheSnapshotsOfAnOpenImageIsSaid", openSnapshots},
+		{"SnapshotMakerAppliesToOpenImage", openSnapshots},
 		{"AVolumeGrowsAndNeverShrinks", growing},
 		{"ASnapshotKeepsItsSize", grownRollback},
 		{"AClonesBaseStaysAsItIs", cloning},
-		{"ABaseIsNeverChanged", baseStands},
+		{"ABaseIsNeverChanged", baseIsImmutable},
 		{"AVolumeIsReassignedToAnotherGuest", reassigning},
 		{"AVolumeIsCopiedToAnotherStorage", copying},
 		{"ASnapshotIsCopiedWhileTheGuestWrites", copyingSnapshots},
-		{"AVolumeGoesToAnotherNodeAsItIs", sending},
-		{"AVolumeThatDoesNotComeWholeLeavesNothing", sendingBroken},
-		{"WhatIsSwitchedOffIsSwitchedOnWhenItIsAskedFor", activating},
-		{"AFileIsKeptWithItsChecksum", uploads},
-		{"AFileIsFetchedFromAServerWithItsChecksum", downloads},
-		{"AFileThatDoesNotComeWholeAndRightLeavesNothing", damaged},
-		{"StrangeNamesOfFilesAreInvalid", strangeFiles},
-		{"OneFileBroughtManyTimesAtOnceIsKeptOnce", oneFile},
+		{"AVolumeGoesToAnotherNodeUnchanged", sending},
+		{"AVolumeThatIsTruncatedInTransitLeavesNothing", sendingBroken},
+		{"FileActivatesInactiveVolume", activating},
+		{"UploadIsVerifiedAndStored", uploads},
+		{"DownloadIsVerifiedAndStored", downloads},
+		{"DamagedTransferLeavesNothing", damaged},
+		{"StrangeFileNamesAreInvalid", unusualFileNames},
+		{"ConcurrentUploadsOfOneNameSucceedOnce", concurrentUploads},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -208,14 +210,14 @@ func numbering(t *testing.T, s Setup) {
 	d := first(t, s)
 	a := storage.Allocation{VMID: guest, Size: units.MiB}
 	zero := allocate(t, d, a)
-	a.Format = s.ablest()
+	a.Format = s.bestFormat()
 	one := allocate(t, d, a)
 	if err := d.Delete(t.Context(), zero.ID); err != nil {
 		t.Fatal(err)
 	}
 	again := allocate(t, d, a)
-	other := allocate(t, d, storage.Allocation{VMID: 101, Size: units.MiB, Format: s.ablest()})
-	want := []string{s.id(guest, "disk-1", s.ablest()), s.id(guest, "disk-0", s.ablest()), s.id(101, "disk-0", s.ablest())}
+	other := allocate(t, d, storage.Allocation{VMID: 101, Size: units.MiB, Format: s.bestFormat()})
+	want := []string{s.id(guest, "disk-1", s.bestFormat()), s.id(guest, "disk-0", s.bestFormat()), s.id(101, "disk-0", s.bestFormat())}
 	if diff := cmp.Diff(want, []string{one.ID, again.ID, other.ID}); diff != "" {
 		t.Errorf("volumes (-want +got):\n%s", diff)
 	}
@@ -235,20 +237,20 @@ func taken(t *testing.T, s Setup) {
 func badAllocations(t *testing.T, s Setup) {
 	d := first(t, s)
 	for name, a := range map[string]storage.Allocation{
-		"no guest":            {Size: units.MiB},
-		"no size":             {VMID: guest},
-		"negative size":       {VMID: guest, Size: -1},
-		"largest number":      {VMID: guest, Size: 1<<63 - 1},
-		"unknown format":      {VMID: guest, Size: units.MiB, Format: "vmdk"},
-		"another guest's":     {VMID: guest, Size: units.MiB, Name: "vm-101-disk-0"},
-		"path":                {VMID: guest, Size: units.MiB, Name: "../vm-100-disk-0"},
-		"path after prefix":   {VMID: guest, Size: units.MiB, Name: "vm-100-../../x"},
-		"blank":               {VMID: guest, Size: units.MiB, Name: "vm-100-a b"},
-		"line break":          {VMID: guest, Size: units.MiB, Name: "vm-100-a\nb"},
-		"comma":               {VMID: guest, Size: units.MiB, Name: "vm-100-a,b"},
-		"option":              {VMID: guest, Size: units.MiB, Name: "-vm-100-a"},
-		"empty after prefix":  {VMID: guest, Size: units.MiB, Name: "vm-100-"},
-		"ending not the same": {VMID: guest, Size: units.MiB, Name: "vm-100-a.raw", Format: storage.QCOW2},
+		"no guest":                      {Size: units.MiB},
+		"no size":                       {VMID: guest},
+		"negative size":                 {VMID: guest, Size: -1},
+		"largest number":                {VMID: guest, Size: 1<<63 - 1},
+		"unknown format":                {VMID: guest, Size: units.MiB, Format: "vmdk"},
+		"another guest's":               {VMID: guest, Size: units.MiB, Name: "vm-101-disk-0"},
+		"path":                          {VMID: guest, Size: units.MiB, Name: "../vm-100-disk-0"},
+		"path after prefix":             {VMID: guest, Size: units.MiB, Name: "vm-100-../../x"},
+		"blank":                         {VMID: guest, Size: units.MiB, Name: "vm-100-a b"},
+		"line break":                    {VMID: guest, Size: units.MiB, Name: "vm-100-a\nb"},
+		"comma":                         {VMID: guest, Size: units.MiB, Name: "vm-100-a,b"},
+		"option":                        {VMID: guest, Size: units.MiB, Name: "-vm-100-a"},
+		"empty after prefix":            {VMID: guest, Size: units.MiB, Name: "vm-100-"},
+		"extension differs from format": {VMID: guest, Size: units.MiB, Name: "vm-100-a.raw", Format: storage.QCOW2},
 	} {
 		_, err := d.Allocate(t.Context(), a)
 		wantErr(t, name, err, model.ErrInvalid)
@@ -258,7 +260,7 @@ func badAllocations(t *testing.T, s Setup) {
 	}
 }
 
-func strangeNames(t *testing.T, s Setup) {
+func invalidNames(t *testing.T, s Setup) {
 	d := first(t, s)
 	for _, id := range []string{
 		"", "store", "store:", "store:100", "store:100/", "other:100/vm-100-disk-0.raw", "store:100/../../etc/passwd",
@@ -376,7 +378,7 @@ func inUse(t *testing.T, s Setup) {
 	}
 }
 
-// open opens an image as a QEMU does, and returns what closes it.
+// open opens an image as QEMU does, and returns a function that closes it.
 func open(t *testing.T, path string, f storage.Format) (release func()) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "qemu-io", "-f", string(f), path)
@@ -391,7 +393,7 @@ func open(t *testing.T, path string, f storage.Format) (release func()) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	// Its prompt says that the image is open and locked.
+	// The prompt shows that the image is open and locked.
 	if _, err := stdout.Read(make([]byte, 1)); err != nil {
 		t.Fatalf("qemu-io: %v", err)
 	}
@@ -444,7 +446,8 @@ func importing(t *testing.T, s Setup) {
 	}
 }
 
-// oddSizes: QEMU refuses to write to a raw image whose size is no multiple of what O_DIRECT wants, a page at most.
+// oddSizes checks that sizes are rounded up to a page. QEMU refuses to write to a raw image whose size is not a
+// multiple of the O_DIRECT alignment.
 func oddSizes(t *testing.T, s Setup) {
 	needImg(t)
 	const page = 4 * units.KiB
@@ -464,7 +467,7 @@ func oddSizes(t *testing.T, s Setup) {
 		}
 	}
 	if _, err := d.Import(t.Context(), storage.Allocation{VMID: guest, Size: 1<<63 - 1}, ""); err == nil {
-		t.Error("an import of the largest number was taken")
+		t.Error("an import with the largest size was accepted")
 	}
 }
 
@@ -472,7 +475,7 @@ func importSize(t *testing.T, s Setup) {
 	needImg(t)
 	src, _ := writeImage(t, 2*units.MiB)
 	d := first(t, s)
-	v, err := d.Import(t.Context(), storage.Allocation{VMID: guest, Format: s.ablest(), Size: 5 * units.MiB}, src)
+	v, err := d.Import(t.Context(), storage.Allocation{VMID: guest, Format: s.bestFormat(), Size: 5 * units.MiB}, src)
 	if err != nil || v.Size != 5*units.MiB {
 		t.Errorf("growing: %+v, %v", v, err)
 	}
@@ -527,7 +530,7 @@ func overcommit(t *testing.T, s Setup) {
 	}
 }
 
-// importFull imports what looks small, and is not: a qcow2 of compressed clusters.
+// importFull imports a compressed qcow2 image that is small, but expands beyond the free space.
 func importFull(t *testing.T, s Setup) {
 	needImg(t)
 	if s.Small == nil {
@@ -566,9 +569,9 @@ func capacity(t *testing.T, s Setup) {
 	}
 }
 
-func gone(t *testing.T, s Setup) {
+func missingStorage(t *testing.T, s Setup) {
 	if s.Gone == nil {
-		t.Skip("needs a storage that is not there")
+		t.Skip("needs a missing storage")
 	}
 	d := s.Gone(t)
 	id := s.id(guest, "disk-0", storage.Raw)
@@ -588,7 +591,7 @@ func gone(t *testing.T, s Setup) {
 	wantErr(t, "Delete", d.Delete(ctx, id), storage.ErrUnavailable)
 }
 
-func ended(t *testing.T, s Setup) {
+func canceledContext(t *testing.T, s Setup) {
 	d := first(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -600,15 +603,15 @@ func ended(t *testing.T, s Setup) {
 	}
 }
 
-func pill(t *testing.T, s Setup) {
+func fenceMarkerPath(t *testing.T, s Setup) {
 	one, two := s.New(t)
 	if !one.Features().Shared || s.Flat || s.Unmounted {
 		if p := one.Pill("n1"); p != "" {
-			t.Errorf("a storage that is not shared, or has no files, has the pill %s", p)
+			t.Errorf("a storage that is not shared, or has no files, has the fence marker %s", p)
 		}
 		return
 	}
 	if one.Pill("n1") != two.Pill("n1") || one.Pill("n1") == one.Pill("n2") || one.Pill("n1") == "" {
-		t.Errorf("pills: %q, %q; another node's %q", one.Pill("n1"), two.Pill("n1"), one.Pill("n2"))
+		t.Errorf("fence markers: %q, %q; another node's %q", one.Pill("n1"), two.Pill("n1"), one.Pill("n2"))
 	}
 }

@@ -16,16 +16,16 @@ import (
 
 // Allocate implements storage.Driver. A sparse volume may be larger than the free space.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	if a.Size <= 0 {
 		return storage.Volume{}, storage.BadSize(a.Size)
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
-		// Whatever the layout: a guest can use the whole.
+		// Round up in both layouts, so that a guest can use the whole size.
 		a.Size = storage.RoundUp(a.Size, units.MiB)
-		l, err := d.system(ctx)
+		l, err := d.detectLayout(ctx)
 		if err != nil {
 			return storage.Volume{}, err
 		}
@@ -54,7 +54,7 @@ func (d *Driver) storesZeroes(ctx context.Context, l layout) (bool, error) {
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
@@ -62,7 +62,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
 		return d.make(ctx, a, src.Used, func(part string) error {
-			l, err := d.system(ctx)
+			l, err := d.detectLayout(ctx)
 			if err != nil {
 				return err
 			}
@@ -74,7 +74,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	})
 }
 
-// fill writes an image into a volume that has nothing but zeroes.
+// fill writes an image into a zeroed volume.
 func (d *Driver) fill(ctx context.Context, name string, src storage.Source) error {
 	path, err := d.open(ctx, name)
 	if err != nil {
@@ -94,19 +94,20 @@ func (d *Driver) fill(ctx context.Context, name string, src storage.Source) erro
 }
 
 func (d *Driver) create(ctx context.Context, name string, size int64) error {
-	l, err := d.system(ctx)
+	l, err := d.detectLayout(ctx)
 	if err != nil {
 		return err
 	}
 	return l.create(ctx, name, size)
 }
 
-// wanted checks an allocation.
-func (d *Driver) wanted(a storage.Allocation) error {
+// checkAllocation validates an allocation.
+func (d *Driver) checkAllocation(a storage.Allocation) error {
 	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 }
 
-// make lets fill make a volume under a passing name and then gives it its own. need is how much space it takes at most.
+// make calls fill to create a volume under a temporary name, and then gives it its final name. need is the most space
+// that it can take.
 func (d *Driver) make(ctx context.Context, a storage.Allocation, need int64, fill func(part string) error) (v storage.Volume, err error) {
 	if err := d.prepare(ctx, need); err != nil {
 		return v, err
@@ -129,21 +130,22 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, need int64, fil
 	return d.volume(x), nil
 }
 
-// prepare removes what the dead left, and parts of copies in whose place there is a guest's own volume now, and refuses what does not fit. A replica that was to
-// be replaced gets its name back if nothing has that.
+// prepare removes the leftovers of dead processes, and the partial replicas whose name now belongs to a guest's own
+// volume. A replica whose replacement was interrupted gets its name back if that is free. It then checks that need
+// bytes fit.
 func (d *Driver) prepare(ctx context.Context, need int64) error {
-	all, err := d.look(ctx)
+	all, err := d.listDatasets(ctx)
 	if err != nil {
 		return err
 	}
-	there, own := map[string]bool{}, map[string]bool{}
+	exists, own := map[string]bool{}, map[string]bool{}
 	for _, x := range all {
-		there[d.nameOf(x)], own[arriving+d.nameOf(x)] = true, x.isVolume() && !x.replica
+		exists[d.nameOf(x)], own[incomingPrefix+d.nameOf(x)] = true, x.isVolume() && !x.replica
 	}
-	for _, x := range all { // what fails does so because a program that the dead started is still at work
+	for _, x := range all { // a failure means that a dead process's child is still working
 		switch name := d.nameOf(x); {
-		case storage.IsLeft(name) && x.replica && x.named != "" && !there[x.named]:
-			_ = d.rename(ctx, name, x.named)
+		case storage.IsLeft(name) && x.replica && x.originalName != "" && !exists[x.originalName]:
+			_ = d.rename(ctx, name, x.originalName)
 		case storage.IsLeft(name) || own[name]:
 			_ = d.clear(ctx, name)
 		}
@@ -166,7 +168,7 @@ func (d *Driver) fits(need int64, pool dataset) error {
 	return nil
 }
 
-// publish gives a finished volume its name, which ZFS refuses if there is one of that name.
+// publish gives a finished volume its name. ZFS refuses a name that is taken.
 func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string) (name string, err error) {
 	if a.Name != "" {
 		err := d.rename(ctx, part, a.Name)
@@ -175,7 +177,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 		}
 		return a.Name, err
 	}
-	all, err := d.look(ctx)
+	all, err := d.listDatasets(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -198,17 +200,17 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
-// rename is never cut short: whoever makes a volume must know whether it has its name.
+// rename cannot be interrupted, because the caller must know whether the volume has its name.
 func (d *Driver) rename(ctx context.Context, from, to string) error {
 	if ctx.Err() != nil {
 		return d.translate(ctx.Err())
 	}
-	ctx, cancel := lasting(ctx)
+	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
 	if err := d.detach(ctx, from); err != nil {
 		return err
 	}
-	return d.whenFree(ctx, func() error {
+	return d.retryWhileBusy(ctx, func() error {
 		_, err := d.zfs(ctx, "rename", d.full(from), d.full(to))
 		return err
 	})

@@ -24,7 +24,7 @@ func (d *Driver) Branch(ctx context.Context, volid, from, snapshot string) error
 	if err != nil {
 		return err
 	}
-	return d.sending(ctx, from, func(old dataset, l storage.Lineage) error {
+	return d.withLineage(ctx, from, func(old dataset, l storage.Lineage) error {
 		if old.encrypted { // a clone needs the key, and would take it over from the original
 			return errors.ErrUnsupported
 		}
@@ -55,9 +55,9 @@ func (d *Driver) Branch(ctx context.Context, volid, from, snapshot string) error
 }
 
 func (d *Driver) promoteClone(ctx context.Context, dataset string) error {
-	ctx, cancel := lasting(ctx)
+	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
-	return d.whenFree(ctx, func() error {
+	return d.retryWhileBusy(ctx, func() error {
 		_, err := d.zfs(ctx, "promote", dataset)
 		return err
 	})
@@ -65,7 +65,7 @@ func (d *Driver) promoteClone(ctx context.Context, dataset string) error {
 
 // branches returns the set-aside volumes that are clones of a volume.
 func (d *Driver) branches(ctx context.Context, name string) ([]dataset, error) {
-	all, err := d.look(ctx)
+	all, err := d.listDatasets(ctx)
 	return slices.DeleteFunc(all, func(x dataset) bool {
 		return !x.branch || !strings.HasPrefix(x.origin, d.full(name)+"@")
 	}), err
@@ -99,7 +99,7 @@ func (d *Driver) dropOrRetain(ctx context.Context, name string, snapshots []stri
 	case strings.HasPrefix(snapshot, retained):
 		return d.inBranch(name, branch)
 	}
-	ctx, cancel := lasting(ctx)
+	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
 	_, err := d.zfs(ctx, "rename", d.full(name)+"@"+snapshot, d.full(name)+"@"+retained+snapshot+":"+randomID()[:8])
 	return err
@@ -174,7 +174,7 @@ func (d *Driver) dropRetained(ctx context.Context, origin string) error {
 	name, _, _ := strings.Cut(strings.TrimPrefix(origin, d.cfg.Pool+"/"), "@")
 	x, err := d.find(ctx, name)
 	if err != nil || x.branch { // there they are the history of another set-aside volume
-		return unlessGone(err)
+		return ignoreNotFound(err)
 	}
 	have, err := d.snapshots(ctx, name)
 	for i := 0; i < len(have) && err == nil; i++ {

@@ -27,7 +27,7 @@ func (j *job) failOver(at int64) string {
 func TestASetAsideDiskSharesItsBlocksWithTheReplica(t *testing.T) {
 	j, ctx := newJob(t), t.Context()
 	must(t, qemuIO(t, j.near, replicated, "write -P 1 0 8M"), j.near.Snapshot(ctx, replicated, "unreplicated"))
-	j.copied(true, 1)
+	j.wantSync(true, 1)
 	j.write(2)
 	kept := j.failOver(7)
 	if c := testutil.Value(j.far.Capacity(ctx))(t); c.Used > 12*units.MiB {
@@ -36,7 +36,7 @@ func TestASetAsideDiskSharesItsBlocksWithTheReplica(t *testing.T) {
 	j.holds(1)
 	j.snapshots = func() []string { return nil }
 	j.write(3)
-	j.copied(false, 3)
+	j.wantSync(false, 3)
 	if j.sent > 2*units.MiB || strings.Contains(j.log, "NOTE") {
 		t.Errorf("the reverse sync sent %d bytes for 1 MiB\n%s", j.sent, j.log)
 	}
@@ -59,12 +59,12 @@ func TestSetAsideDisksCanBeDeletedInAnyOrder(t *testing.T) {
 	var kept []string
 	for i := range 3 { // the first and the last are on the same node
 		j.write(2*i + 1)
-		j.copied(i == 0, 2*i+1)
+		j.wantSync(i == 0, 2*i+1)
 		j.write(2*i + 2)
 		kept = append(kept, j.failOver(int64(i)))
 	}
 	j.write(7)
-	j.copied(false, 7)
+	j.wantSync(false, 7)
 
 	err := j.far.Demote(ctx, replicated, "old")
 	if !errors.Is(err, storage.ErrInUse) || !strings.Contains(err.Error(), "sauh storage free store:vm-100-lost-") {
@@ -76,7 +76,7 @@ func TestSetAsideDisksCanBeDeletedInAnyOrder(t *testing.T) {
 	}
 	must(t, j.far.Delete(ctx, replicated), j.far.Delete(ctx, kept[0]), qemuIO(t, j.far, kept[2], "read -P 6 0 1M"))
 	must(t, j.far.Delete(ctx, kept[2]))
-	if left := testutil.Value(j.far.look(ctx))(t); len(left) != 1 {
+	if left := testutil.Value(j.far.listDatasets(ctx))(t); len(left) != 1 {
 		t.Errorf("left over: %+v", left)
 	}
 }
@@ -88,7 +88,7 @@ func TestAnOlderSetAsideDiskCanBeDeletedAfterARepeatedBranch(t *testing.T) {
 	var kept []string
 	for i := range 3 { // the first and the last are on the same node
 		j.write(2*i + 1)
-		j.copied(i == 0, 2*i+1)
+		j.wantSync(i == 0, 2*i+1)
 		j.write(2*i + 2)
 		kept = append(kept, j.failOver(int64(i)))
 	}
@@ -104,11 +104,11 @@ func TestReleaseSnapshotsNamesTheSetAsideDiskThatNeedsThem(t *testing.T) {
 	j.snapshots = func() []string { return []string{"old"} }
 	must(t, j.near.Snapshot(ctx, replicated, "old"))
 	j.write(1)
-	j.copied(true, 1)
+	j.wantSync(true, 1)
 	j.write(2)
 	kept := j.failOver(7)
 	j.write(3)
-	j.copied(false, 3)
+	j.wantSync(false, 3)
 	for _, after := range []string{"old", ""} {
 		err := j.far.ReleaseSnapshots(ctx, replicated, after)
 		if !errors.Is(err, storage.ErrInUse) || !strings.Contains(err.Error(), "sauh storage free "+kept) {
@@ -120,7 +120,7 @@ func TestReleaseSnapshotsNamesTheSetAsideDiskThatNeedsThem(t *testing.T) {
 
 	// This is what a crash in the deletion of the set-aside disk leaves.
 	name := strings.TrimPrefix(kept, "store:")
-	must(t, j.far.detach(ctx, name), j.far.whenFree(ctx, func() error {
+	must(t, j.far.detach(ctx, name), j.far.retryWhileBusy(ctx, func() error {
 		_, err := j.far.zfs(ctx, "destroy", "-r", j.far.full(name))
 		return err
 	}))

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// MakeBase implements storage.Cloner. What clones see is the base's snapshot, which nothing can change.
+// MakeBase implements storage.Cloner. Clones share the base's snapshot, which is immutable.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
 	name, err := d.split(volid)
 	if err != nil {
@@ -38,7 +38,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 func (d *Driver) renameToBase(ctx context.Context, name, base string) error {
 	have, err := d.snapshots(ctx, name)
 	if errors.Is(err, storage.ErrNotFound) {
-		if _, err := d.find(ctx, base); err == nil { // done before
+		if _, err := d.find(ctx, base); err == nil { // already renamed
 			return nil
 		}
 	}
@@ -51,7 +51,7 @@ func (d *Driver) renameToBase(ctx context.Context, name, base string) error {
 	return d.rename(ctx, name, base)
 }
 
-// seal makes the snapshot of a base, if it has none.
+// seal creates the snapshot of a base if it does not exist.
 func (d *Driver) seal(ctx context.Context, base string) error {
 	if err := d.snap(ctx, base, baseSnap); !errors.Is(err, storage.ErrExists) {
 		return err
@@ -68,7 +68,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 	if !storage.IsBase(base) {
 		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
@@ -137,12 +137,12 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 	}
 	return r.Source, func() {
 		if r.part != "" {
-			_ = d.clear(ctx, r.part) // what cannot go now goes when a volume is made after the next start
+			_ = d.clear(ctx, r.part) // a leftover is removed by the first allocation after a restart
 		}
 	}, nil
 }
 
-// cloneToRead makes a passing clone of a snapshot.
+// cloneToRead creates a temporary clone of a snapshot.
 func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (part string, clone dataset, err error) {
 	if err := storage.CheckSnapshot(snapshot); err != nil {
 		return "", clone, err
@@ -163,7 +163,7 @@ func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (p
 	return part, clone, nil
 }
 
-// dataOf is how many bytes of data a zvol has without compression, or 0 if ZFS does not say.
+// dataOf returns the uncompressed size of a zvol's data, or 0 if ZFS does not report it.
 func (d *Driver) dataOf(ctx context.Context, x dataset) int64 {
 	return min(d.bytesOf(ctx, x.name, "logicalreferenced"), x.size)
 }

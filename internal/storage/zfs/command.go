@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// runner is storage.Run, or what stands in for it.
+// runner is storage.Run, or a fake in tests.
 type runner func(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error
 
 // zfs runs `zfs args…` and returns what it printed.
@@ -22,17 +22,18 @@ func (d *Driver) zfs(ctx context.Context, args ...string) (string, error) {
 	}
 	var out bytes.Buffer
 	err := d.command(ctx, nil, &out, args...)
-	if err == nil && args[0] == "destroy" { // one of many, perhaps
+	if err == nil && args[0] == "destroy" { // a deletion may consist of many of these
 		storage.Advanced(ctx)
 	}
 	return out.String(), d.translate(err)
 }
 
-// translate turns an error of a program or of the file system into one of the storage's; nil stays nil.
+// translate converts a command or file system error to a storage error; nil stays nil.
 func (d *Driver) translate(err error) error {
 	var tool *storage.ToolError
 	switch {
-	case err == nil, errors.Is(err, storage.ErrInUse), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrNotFound), errors.Is(err, model.ErrInvalid): // said already
+	// already translated
+	case err == nil, errors.Is(err, storage.ErrInUse), errors.Is(err, storage.ErrUnavailable), errors.Is(err, storage.ErrNotFound), errors.Is(err, model.ErrInvalid):
 		return err
 	case errors.Is(err, exec.ErrNotFound):
 		return model.Errorf(storage.ErrUnavailable, "storage %s: %v: install zfsutils-linux (or zfs-fuse) and qemu-utils on this node", d.cfg.Name, err)
@@ -57,7 +58,8 @@ func (d *Driver) toolFailed(e *storage.ToolError) error {
 	case e.Says("out of space", "No space left on device", "quota exceeded", "greater than available space"):
 		return d.noSpace(e.Reason())
 	case e.Locked(), e.Says("is busy", "Unknown error 512", "dependent clones", "more recent snapshots"),
-		e.Says("cannot rollback") && e.Says("I/O error"): // so zfs-fuse calls a dataset which it is still unmounting
+		// zfs-fuse reports this for a dataset that it is still unmounting
+		e.Says("cannot rollback") && e.Says("I/O error"):
 		return model.Errorf(storage.ErrInUse, "storage %s: the volume is in use by another process, guest or clone: stop or delete it first (%s)", d.cfg.Name, e.Reason())
 	case e.Says("already exists"):
 		return model.Errorf(storage.ErrExists, "storage %s: %s", d.cfg.Name, e.Reason())

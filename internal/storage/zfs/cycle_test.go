@@ -18,11 +18,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// Whole cycles of replication between real pools. What a cycle decides is tried in agent/protocol/snapsync, with storages that are nothing but lists; here is what ZFS makes of it.
+// These tests run whole replication cycles between real pools. The cycle's decisions are tested with fake storages in
+// agent/protocol/snapsync; the subject here is the behavior of ZFS.
 
 const replicated = "store:vm-100-disk-0"
 
-// job copies the disk of a guest on one node to another.
+// job replicates a guest's disk from one node to another.
 type job struct {
 	t         *testing.T
 	id        string
@@ -43,10 +44,10 @@ func newJob(t *testing.T) *job {
 	return j
 }
 
-// node is a driver on a place of its own, as another node has it.
+// node returns a driver on its own dataset, like that of another node.
 func node(t *testing.T, options ...string) *Driver {
 	t.Helper()
-	return driver(t, Config{Name: "store", Pool: place(t, options...), Sparse: true})
+	return driver(t, Config{Name: "store", Pool: newDataset(t, options...), Sparse: true})
 }
 
 func (j *job) Storage(string) (copies.Storage, error) { return j.near, nil }
@@ -96,8 +97,9 @@ func (j *job) cycle() copies.Cycle {
 	}
 }
 
-// copied runs a cycle that must do as it says: all of the disk is sent, or what has changed. Then the copy is the disk.
-func (j *job) copied(full bool, pattern int) {
+// wantSync runs a cycle and checks that it is full or incremental as expected, and that the replica then equals the
+// disk.
+func (j *job) wantSync(full bool, pattern int) {
 	j.t.Helper()
 	if _, err := j.cycle().Run(j.t.Context()); err != nil {
 		j.t.Fatalf("job %s: %v\n%s", j.id, err, j.log)
@@ -120,7 +122,7 @@ func (j *job) holds(pattern int) {
 	}
 }
 
-// marks are the names of the snapshots that a node has of the disk, without what makes them unique.
+// marks returns the names of the disk's snapshots on a node, without their unique suffixes.
 func (j *job) marks(d *Driver) (jobs string) {
 	j.t.Helper()
 	l, err := d.Lineage(j.t.Context(), replicated)
@@ -136,10 +138,10 @@ func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
 	testutil.Slow(t, "sends at a limited rate in real time")
 	j := newJob(t)
 	j.rate = 4e6
-	for n, size := range []int{6, 3} { // MiB: all, and what has changed
+	for n, size := range []int{6, 3} { // MiB: full, then incremental
 		must(t, qemuIO(t, j.near, replicated, fmt.Sprintf("write -P %d 0 %dM", n+1, size)))
 		began := time.Now()
-		j.copied(n == 0, n+1)
+		j.wantSync(n == 0, n+1)
 		took, must := time.Since(began), time.Duration(float64(j.sent)/4e6*float64(time.Second))
 		if j.sent < int64(size)<<20 || took < must-100*time.Millisecond {
 			t.Errorf("%d bytes took %v, and at 4 MB a second %v", j.sent, took, must)
@@ -151,37 +153,37 @@ func TestEachTargetHasACommonSnapshotOfItsOwn(t *testing.T) {
 	one := newJob(t)
 	two := &job{t: t, id: "100-1", near: one.near, far: node(t)}
 	one.write(1)
-	one.copied(true, 1)
+	one.wantSync(true, 1)
 	one.write(2)
-	two.copied(true, 2)
-	one.copied(false, 2)
+	two.wantSync(true, 2)
+	one.wantSync(false, 2)
 	one.write(3)
-	two.copied(false, 3)
+	two.wantSync(false, 3)
 	one.holds(2)
 	if here := one.marks(one.near); here != "100-0 100-1 " {
 		t.Errorf("the guest's node has snapshots of the jobs %s", here)
 	}
 
-	// The guest moves to the target of the second job: its old disk becomes the copy.
+	// The guest moves to the target of the second job, and its old disk becomes the replica.
 	since := one.newest(two.far)
 	must(t, two.far.Promote(t.Context(), replicated), two.near.Demote(t.Context(), replicated, since))
 	two.near, two.far, one.near = two.far, two.near, two.far
 	two.write(4)
-	two.copied(false, 4)
-	if there := two.marks(two.far); there != "100-1 " {
-		t.Errorf("what is a copy now keeps snapshots of the jobs %s, which nobody needs there and which take space", there)
+	two.wantSync(false, 4)
+	if exists := two.marks(two.far); exists != "100-1 " {
+		t.Errorf("what is a copy now keeps snapshots of the jobs %s, which nobody needs there and which take space", exists)
 	}
-	one.copied(true, 4) // the guest's new node never had what the first target has
+	one.wantSync(true, 4) // the guest's new node has no snapshot in common with the first target
 	one.write(5)
-	one.copied(false, 5)
+	one.wantSync(false, 5)
 
-	// One job ends. The other does not notice.
+	// Removing one job does not affect the other.
 	must(t, one.cycle().Forget(t.Context()), one.Tidy(t.Context(), 100, copies.Keep{Job: one.id}))
 	if left, err := one.far.List(t.Context()); err != nil || len(left) != 0 || two.marks(two.near) != "100-1 " {
 		t.Errorf("a job that has ended leaves %v there, and here snapshots of the jobs %s: %v", left, two.marks(two.near), err)
 	}
 	two.write(6)
-	two.copied(false, 6)
+	two.wantSync(false, 6)
 }
 
 // newest is the name of the newest snapshot.
@@ -192,20 +194,20 @@ func (j *job) newest(d *Driver) string {
 	return l.Marks[len(l.Marks)-1].Snapshot
 }
 
-// Somebody destroys a copy and puts another disk in its place, whose snapshots have the same names.
+// An administrator replaces a replica with another disk whose snapshots have the same names.
 func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles on real pools")
 	j, other := newJob(t), node(t)
 	j.write(1)
-	j.copied(true, 1)
+	j.wantSync(true, 1)
 	_, err := other.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
 	must(t, err, qemuIO(t, other, replicated, "write -P 7 0 8M"), other.Snapshot(t.Context(), replicated, j.newest(j.near)))
 	must(t, j.far.Delete(t.Context(), replicated), replicate(t, other, j.far, replicated, "", j.newest(j.near)))
 	j.write(2)
-	j.copied(true, 2)
+	j.wantSync(true, 2)
 	must(t, qemuIO(t, j.far, replicated, "read -P 0 1M 7M"))
 
-	// One that was made writable may be somebody's only one.
+	// A promoted replica may hold the only copy of its data.
 	must(t, j.far.Delete(t.Context(), replicated))
 	_, err = j.far.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
 	must(t, err, qemuIO(t, j.far, replicated, "write -P 9 0 1M"))
@@ -225,29 +227,29 @@ func TestADiskThatWentBackIsCopiedAsItIsNow(t *testing.T) {
 	j.write(1)
 	must(t, j.near.Snapshot(ctx, replicated, "old"))
 	j.write(2)
-	j.copied(true, 2)
+	j.wantSync(true, 2)
 	j.write(3)
 	must(t, j.near.Snapshot(ctx, replicated, "young"))
 	j.write(4)
-	must(t, j.near.Rollback(ctx, replicated, "young")) // to after the common snapshot, which is still there
-	j.copied(false, 3)
+	must(t, j.near.Rollback(ctx, replicated, "young")) // newer than the common snapshot, which still exists
+	j.wantSync(false, 3)
 
-	for _, snapshot := range []string{"young", j.newest(j.near)} { // what is in the way, as an agent does it
+	for _, snapshot := range []string{"young", j.newest(j.near)} { // delete the newer snapshots, as the agent does
 		must(t, j.near.DeleteSnapshot(ctx, replicated, snapshot))
 	}
 	must(t, j.near.Rollback(ctx, replicated, "old"))
-	j.far.run = cut(j.far.run)
+	j.far.run = truncateStreams(j.far.run)
 	if _, err := j.cycle().Run(ctx); err == nil {
 		t.Error("a copy that did not arrive was not noticed")
 	}
 	j.far.run = storage.Run
-	j.holds(3)                                    // until the new one has come
-	if _, err := j.cycle().Run(ctx); err != nil { // of all, or of the rest if OpenZFS has kept a part
+	j.holds(3)                                    // until the new replica is complete
+	if _, err := j.cycle().Run(ctx); err != nil { // full, or resumed if OpenZFS has kept a part
 		t.Fatal(err)
 	}
 	j.holds(1)
 	j.write(5)
-	j.copied(false, 5)
+	j.wantSync(false, 5)
 }
 
 // failing is a job whose link fails after 3 MiB of each stream.
@@ -281,12 +283,12 @@ func TestAResumedFirstSyncEndsWithTheWritesBetweenItsAttempts(t *testing.T) {
 		}
 		j.write(2 + attempt)
 	}
-	j.copied(false, 3)
+	j.wantSync(false, 3)
 	must(t, qemuIO(t, j.far, replicated, "read -P 1 1M 7M"))
 }
 
-// cut lets nothing arrive.
-func cut(run runner) runner {
+// truncateStreams cuts off every received stream after 100 kB.
+func truncateStreams(run runner) runner {
 	return func(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error {
 		if in != nil && len(argv) > 1 && argv[1] == "receive" {
 			in = io.LimitReader(in, 100_000)
@@ -299,11 +301,12 @@ func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles on real pools")
 	j := newJob(t)
 	must(t, j.near.Resize(t.Context(), replicated, 40*units.MiB, false))
-	for _, property := range []string{"quota=16M", "compression=off"} { // OpenZFS would make next to nothing of it
+	// OpenZFS would compress the data to almost nothing
+	for _, property := range []string{"quota=16M", "compression=off"} {
 		must(t, command("zfs", "set", property, j.far.cfg.Pool))
 	}
 	j.write(1)
-	j.copied(true, 1)
+	j.wantSync(true, 1)
 	must(t, qemuIO(t, j.near, replicated, "write -P 2 0 30M"))
 	for range 2 {
 		if _, err := j.cycle().Run(t.Context()); !errors.Is(err, storage.ErrNoSpace) {
@@ -311,26 +314,26 @@ func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
 		}
 		j.holds(1)
 	}
-	if here, there := j.marks(j.near), j.marks(j.far); here != "100-0 100-0 " || there != "100-0 " {
-		t.Errorf("after two failures there are snapshots of the jobs %s here and %s there", here, there)
+	if here, exists := j.marks(j.near), j.marks(j.far); here != "100-0 100-0 " || exists != "100-0 " {
+		t.Errorf("after two failures there are snapshots of the jobs %s here and %s there", here, exists)
 	}
 	must(t, command("zfs", "set", "quota=none", j.far.cfg.Pool))
-	j.copied(false, 2)
+	j.wantSync(false, 2)
 }
 
-// Programs that keep a snapshot of each hour do so of all datasets.
+// Hourly snapshot tools snapshot every dataset, including replicas.
 func TestSnapshotsThatOthersMakeOfACopyAreNotInTheWay(t *testing.T) {
 	j := newJob(t)
 	j.write(1)
-	j.copied(true, 1)
+	j.wantSync(true, 1)
 	for _, name := range []string{"hourly-1", "autosnap_2026-12-24_11:00:02_hourly"} {
 		must(t, command("zfs", "snapshot", j.far.full("vm-100-disk-0")+"@"+name))
 	}
 	must(t, j.keeper().At(t.Context(), replicated, j.newest(j.near)))
 	j.write(2)
-	j.copied(false, 2)
-	if there := j.marks(j.far); there != "100-0 " {
-		t.Errorf("the copy has the snapshots %s", there)
+	j.wantSync(false, 2)
+	if exists := j.marks(j.far); exists != "100-0 " {
+		t.Errorf("the copy has the snapshots %s", exists)
 	}
 }
 
@@ -343,20 +346,20 @@ func TestAReplicaCanBeRolledBackToTheGuestsSnapshots(t *testing.T) {
 		j.write(pattern + 1)
 	}
 	snapshot("one", 1)
-	j.copied(true, 2) // by a release that does not replicate snapshots
+	j.wantSync(true, 2) // by a release that does not replicate snapshots
 	j.snapshots = func() []string { return []string{"one", "two"} }
 	snapshot("two", 3)
-	j.copied(false, 4)
+	j.wantSync(false, 4)
 	j.complete = true
-	j.copied(true, 4)
+	j.wantSync(true, 4)
 
 	must(t, j.near.DeleteSnapshot(ctx, replicated, "two"))
 	snapshot("two", 5)
-	j.copied(false, 6)
+	j.wantSync(false, 6)
 	must(t, j.near.DeleteSnapshot(ctx, replicated, j.newest(j.near)), j.near.Rollback(ctx, replicated, "two"))
-	j.copied(false, 5)
-	if there := j.marks(j.far); there != "one two 100-0 " {
-		t.Errorf("the replica has the snapshots %s", there)
+	j.wantSync(false, 5)
+	if exists := j.marks(j.far); exists != "one two 100-0 " {
+		t.Errorf("the replica has the snapshots %s", exists)
 	}
 	must(t, j.far.Demote(ctx, replicated, "one"))
 	j.holds(1)

@@ -11,46 +11,46 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// The names of volumes behind "<storage>:", as Proxmox VE has them, and their datasets in the pool tank:
+// Volume names after "<storage>:", as in Proxmox VE, and their datasets in the pool tank:
 //
-//	vm-100-disk-0                     tank/vm-100-disk-0
-//	base-100-disk-0                   tank/base-100-disk-0, whose clones are of its snapshot @__base__
-//	base-100-disk-0/vm-101-disk-0     tank/vm-101-disk-0; accepted, and printed without the base, which ZFS knows
+//	vm-100-disk-0                  tank/vm-100-disk-0
+//	base-100-disk-0                tank/base-100-disk-0; clones originate from its snapshot @__base__
+//	base-100-disk-0/vm-101-disk-0  tank/vm-101-disk-0; accepted, but printed without the base
 
 const (
-	// sizeProperty has the size of a disk that is a file, so that it is known of one that is not mounted.
+	// sizeProperty holds the size of a file-based disk, so that it is known while the dataset is unmounted.
 	sizeProperty = "sauh:size"
-	// idProperty has what tells a snapshot from every other, on whichever node it is.
+	// idProperty holds a snapshot's ID, which is unique and the same on every node.
 	idProperty = "sauh:id"
-	// replicaProperty is "on" for a replica. What ZFS says of readonly is how a dataset is mounted.
+	// replicaProperty is "on" for a replica. The readonly property only reflects how a dataset is mounted.
 	replicaProperty = "sauh:replica"
-	// nameProperty has the name of a replica that has a passing one, because another takes its place.
+	// nameProperty holds the original name of a replica that has a temporary name while it is being replaced.
 	nameProperty = "sauh:name"
 	// branchProperty is "on" for a volume that was set aside and may be a clone of its successor.
 	branchProperty = "sauh:branch"
 )
 
-// dataset is what ZFS says of one.
+// dataset holds the ZFS properties of a dataset.
 type dataset struct {
 	name            string // "tank/vm-100-disk-0"
 	zvol            bool
-	size            int64 // that a guest sees, 0 for what is no disk
+	size            int64 // virtual size; 0 if the dataset is not a disk
 	used, available int64
-	origin          string // the snapshot of which it is a clone, "" for any other
+	origin          string // origin snapshot of a clone; "" otherwise
 	mountpoint      string
 	mounted         bool
 	replica         bool
 	branch          bool
-	named           string // a replica, before another began to take its place
-	part            string // of a replica: tells what has come of the next snapshot, if a stream broke off
+	originalName    string // nameProperty
+	resumeToken     string // resume token of an interrupted receive
 	encrypted       bool
 	uncompressed    bool
-	locked          bool // nobody can read it before its key is loaded
+	locked          bool // its encryption key is not loaded
 }
 
 func (x dataset) isVolume() bool { return x.size > 0 }
 
-// What set takes. zfs-fuse knows nothing of the latter.
+// The properties that set parses. zfs-fuse lacks openZFSProperties.
 const (
 	datasetProperties = "type,volsize," + sizeProperty + ",used,available,origin,mountpoint,mounted," +
 		replicaProperty + "," + nameProperty + "," + branchProperty
@@ -61,7 +61,7 @@ func (x *dataset) set(property, value string) {
 	if value == "-" {
 		return
 	}
-	number, _ := strconv.ParseInt(value, 10, 64) // with -p they are plain
+	number, _ := strconv.ParseInt(value, 10, 64) // -p prints exact numbers
 	switch property {
 	case "type":
 		x.zvol = value == "volume"
@@ -82,7 +82,7 @@ func (x *dataset) set(property, value string) {
 	case branchProperty:
 		x.branch = value == "on"
 	case nameProperty:
-		x.named = value
+		x.originalName = value
 	case "encryption":
 		x.encrypted = value != "off"
 	case "compression":
@@ -90,18 +90,18 @@ func (x *dataset) set(property, value string) {
 	case "keystatus":
 		x.locked = value == "unavailable"
 	case "receive_resume_token":
-		x.part = value
+		x.resumeToken = value
 	}
 }
 
-// get asks for a dataset, or more; options are those of `zfs get`.
+// get queries a dataset, or several; options are those of `zfs get`.
 func (d *Driver) get(ctx context.Context, name string, options ...string) ([]dataset, error) {
-	can, err := d.isOpenZFS(ctx)
+	isOpen, err := d.isOpenZFS(ctx)
 	if err != nil {
 		return nil, err
 	}
 	properties := datasetProperties
-	if can {
+	if isOpen {
 		properties += openZFSProperties
 	}
 	out, err := d.zfs(ctx, append(append([]string{"get", "-Hp", "-o", "name,property,value"}, options...), properties, name)...)
@@ -122,7 +122,7 @@ func (d *Driver) get(ctx context.Context, name string, options ...string) ([]dat
 	return all, nil
 }
 
-// pool is the dataset in which the volumes are.
+// pool returns the dataset that contains the volumes.
 func (d *Driver) pool(ctx context.Context) (dataset, error) {
 	all, err := d.get(ctx, d.cfg.Pool)
 	if err != nil || len(all) != 1 {
@@ -138,8 +138,8 @@ func (d *Driver) poolError(err error) error {
 	return err
 }
 
-// look returns the pool's dataset and then all that are directly in it.
-func (d *Driver) look(ctx context.Context) ([]dataset, error) {
+// listDatasets returns the pool's dataset, followed by its direct children.
+func (d *Driver) listDatasets(ctx context.Context) ([]dataset, error) {
 	all, err := d.get(ctx, d.cfg.Pool, "-r", "-d", "1")
 	if err != nil || len(all) == 0 {
 		return nil, d.poolError(err)
@@ -171,13 +171,13 @@ func (d *Driver) full(name string) string { return d.cfg.Pool + "/" + name }
 
 func (d *Driver) nameOf(x dataset) string { return strings.TrimPrefix(x.name, d.cfg.Pool+"/") }
 
-// split takes a volume id apart and returns the name of its dataset in the pool.
+// split returns the dataset name, relative to the pool, in a volume ID.
 func (d *Driver) split(volid string) (name string, err error) {
 	name, _, err = storage.SplitBlock(d.cfg.Name, volid)
 	return name, err
 }
 
-// volume is how the contract describes a dataset whose name split accepts.
+// volume converts a dataset whose name split accepts.
 func (d *Driver) volume(x dataset) storage.Volume {
 	name := d.nameOf(x)
 	v := storage.Volume{ID: d.cfg.Name + ":" + name, Format: storage.Raw, Size: x.size, Used: x.used, Content: storage.Images}
@@ -188,9 +188,9 @@ func (d *Driver) volume(x dataset) storage.Volume {
 	return v
 }
 
-// unshared refuses a volume that others are clones of.
-func (d *Driver) unshared(ctx context.Context, name string) error {
-	all, err := d.look(ctx)
+// checkNoClones rejects a volume that has clones.
+func (d *Driver) checkNoClones(ctx context.Context, name string) error {
+	all, err := d.listDatasets(ctx)
 	if err != nil {
 		return err
 	}
@@ -206,14 +206,14 @@ func (d *Driver) unshared(ctx context.Context, name string) error {
 	return nil
 }
 
-// settling is how long something may look at a volume that has just been closed: udev does at each new zvol.
-const settling = 5 * time.Second
+// busyTimeout is how long a volume may stay busy after it was closed. For example, udev opens each new zvol.
+const busyTimeout = 5 * time.Second
 
-// destroy removes a volume and its snapshots. ZFS itself refuses one that somebody opens in the meantime.
+// destroy removes a volume and its snapshots. ZFS itself refuses if the volume is opened meanwhile.
 func (d *Driver) destroy(ctx context.Context, name string) error {
-	ctx, cancel := lasting(ctx)
+	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
-	all, err := d.get(ctx, d.full(name)) // find wants a volume that is whole
+	all, err := d.get(ctx, d.full(name)) // find would reject an incomplete volume
 	if err != nil {
 		return err
 	}
@@ -226,7 +226,7 @@ func (d *Driver) destroy(ctx context.Context, name string) error {
 	if err := d.releaseBranches(ctx, name); err != nil {
 		return err
 	}
-	err = d.whenFree(ctx, func() error {
+	err = d.retryWhileBusy(ctx, func() error {
 		_, err := d.zfs(ctx, "destroy", "-r", d.full(name))
 		return err
 	})
@@ -236,30 +236,30 @@ func (d *Driver) destroy(ctx context.Context, name string) error {
 	return d.dropRetained(ctx, all[0].origin)
 }
 
-// detach sees to it that nobody has a volume open. ErrInUse.
+// detach ensures that no process has a volume open. Errors: ErrInUse.
 func (d *Driver) detach(ctx context.Context, name string) error {
-	all, err := d.get(ctx, d.full(name)) // find wants a volume that is whole
+	all, err := d.get(ctx, d.full(name)) // find would reject an incomplete volume
 	if err != nil {
 		return err
 	}
 	return d.layoutOf(all[0]).detach(ctx, all[0])
 }
 
-// clear destroys a volume that may not be there.
+// clear destroys a volume if it exists.
 func (d *Driver) clear(ctx context.Context, name string) error {
-	return unlessGone(d.destroy(ctx, name))
+	return ignoreNotFound(d.destroy(ctx, name))
 }
 
-func unlessGone(err error) error {
+func ignoreNotFound(err error) error {
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil
 	}
 	return err
 }
 
-// whenFree repeats f for a while as long as something has the volume open.
-func (d *Driver) whenFree(ctx context.Context, f func() error) error {
-	for end := time.Now().Add(settling); ; {
+// retryWhileBusy retries f for up to busyTimeout while it returns ErrInUse.
+func (d *Driver) retryWhileBusy(ctx context.Context, f func() error) error {
+	for end := time.Now().Add(busyTimeout); ; {
 		err := f()
 		if !errors.Is(err, storage.ErrInUse) || time.Now().After(end) {
 			return err
@@ -267,7 +267,7 @@ func (d *Driver) whenFree(ctx context.Context, f func() error) error {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(settling / 200):
+		case <-time.After(busyTimeout / 200):
 		}
 	}
 }

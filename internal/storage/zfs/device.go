@@ -32,7 +32,7 @@ func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
 	if err != nil || len(all) == 0 || all[0].locked {
 		return err
 	}
-	for began := time.Now(); ; time.Sleep(settling / 100) {
+	for began := time.Now(); ; time.Sleep(busyTimeout / 100) {
 		last := time.Since(began) > deviceTimeout
 		path, err := z.open(ctx, all[0])
 		if err != nil {
@@ -77,7 +77,7 @@ func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 	}
 	link := filepath.Join(z.devices, x.name)
 	began := time.Now()
-	for searched := began; ; time.Sleep(settling / 100) {
+	for searched := began; ; time.Sleep(busyTimeout / 100) {
 		last := time.Since(began) > deviceTimeout
 		err := checkLink(ctx, link, x.name)
 		if err == nil {
@@ -129,7 +129,7 @@ func search(ctx context.Context, name string) (device string, err error) {
 				return "", err
 			}
 			pending = append(pending, entry)
-			time.Sleep(settling / 100) // with a short zvol_open_timeout_ms, a refusal is immediate
+			time.Sleep(busyTimeout / 100) // with a short zvol_open_timeout_ms, a refusal is immediate
 		case err == nil && is == name:
 			_ = os.WriteFile(filepath.Join(entry, "uevent"), []byte("change"), 0) // as `udevadm trigger` does
 			return device, nil

@@ -20,7 +20,7 @@ func TestFindingADeviceWaitsForThePoolLockAndNamesIt(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
-	ctx, z := t.Context(), zvols{driver(t, Config{Name: "store", Pool: place(t), Sparse: true})}
+	ctx, z := t.Context(), zvols{driver(t, Config{Name: "store", Pool: newDataset(t), Sparse: true})}
 	newZvol := func(name string) (dataset, string) {
 		must(t, z.create(ctx, name, units.MiB))
 		x, err := z.find(ctx, name)

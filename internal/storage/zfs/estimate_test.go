@@ -15,7 +15,7 @@ func TestAnEstimateIsCloseToTheSizeOfItsStream(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
-	d, ctx := driver(t, Config{Name: "store", Pool: place(t)}), t.Context()
+	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()
 	newDisk(t, d)
 	// A block of one repeated byte fits into its block pointer, and then counts as neither written nor referenced.
 	data, file := make([]byte, 8*units.MiB), filepath.Join(t.TempDir(), "random")

@@ -8,7 +8,7 @@ import (
 
 // Import implements storage.Driver.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	src, err := within(ctx, d, func() (storage.Source, error) {

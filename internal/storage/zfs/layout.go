@@ -17,27 +17,27 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// layout is how the bytes of a volume lie in the pool.
+// layout is how volumes are stored in the pool: as zvols or as files.
 type layout interface {
-	// create makes a dataset for a volume of size zeroes.
+	// create creates the dataset for a zeroed volume of size bytes.
 	create(ctx context.Context, name string, size int64) error
-	// clone makes a volume of a snapshot, "base-100-disk-0@__base__".
+	// clone creates a volume from a snapshot such as "base-100-disk-0@__base__".
 	clone(ctx context.Context, snapshot, name string) error
-	// open returns the path of the volume, which can be opened.
+	// open makes the volume accessible and returns its path.
 	open(ctx context.Context, x dataset) (path string, err error)
-	// grow makes it larger.
+	// grow enlarges the volume.
 	grow(ctx context.Context, x dataset, size int64) error
-	// detach refuses a volume that somebody has open (ErrInUse), and makes the kernel forget what it has read of any other: ZFS may now put
-	// other content there.
+	// detach returns ErrInUse for an open volume. Otherwise it drops the kernel's cached pages, so that ZFS can replace
+	// the content.
 	detach(ctx context.Context, x dataset) error
-	// settle notes the size after that.
-	settle(ctx context.Context, name string) error
-	// unit is what sizes are multiples of.
+	// recordSize records the volume's size after its content has changed.
+	recordSize(ctx context.Context, name string) error
+	// unit returns the unit to which sizes are rounded.
 	unit() int64
 }
 
-// system asks ZFS what it is, once.
-func (d *Driver) system(ctx context.Context) (layout, error) {
+// detectLayout detects the ZFS implementation, and caches the result.
+func (d *Driver) detectLayout(ctx context.Context) (layout, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.layout != nil {
@@ -47,7 +47,7 @@ func (d *Driver) system(ctx context.Context) (layout, error) {
 	err := d.command(ctx, nil, &out, "version")
 	var failed *storage.ToolError
 	switch {
-	case strings.HasPrefix(out.String(), "zfs-"): // also if it goes on to complain that its module is not loaded
+	case strings.HasPrefix(out.String(), "zfs-"): // even if it then reports that its module is not loaded
 		d.layout = zvols{d}
 	case errors.As(err, &failed) && failed.Says("unrecognized command"):
 		d.layout = files{d}
@@ -59,14 +59,14 @@ func (d *Driver) system(ctx context.Context) (layout, error) {
 	return d.layout, nil
 }
 
-// isOpenZFS: what zfs-fuse has not need not be asked for.
+// isOpenZFS reports whether the features that zfs-fuse lacks are available.
 func (d *Driver) isOpenZFS(ctx context.Context) (bool, error) {
-	l, err := d.system(ctx)
+	l, err := d.detectLayout(ctx)
 	_, ok := l.(zvols)
 	return ok, err
 }
 
-// layoutOf is that of a dataset that is there, whoever made it.
+// layoutOf returns the layout of an existing dataset, whichever implementation created it.
 func (d *Driver) layoutOf(x dataset) layout {
 	if x.zvol {
 		return zvols{d}
@@ -74,14 +74,15 @@ func (d *Driver) layoutOf(x dataset) layout {
 	return files{d}
 }
 
-// zvols are block devices, which OpenZFS has.
+// zvols is the layout of OpenZFS: each volume is a block device.
 type zvols struct{ *Driver }
 
 // hidePartitions keeps the node from activating the volume groups and RAID arrays in a guest's partitions. It is only
 // given to new zvols: changing it replaces the device, which a guest may have open.
 const hidePartitions = "volmode=dev"
 
-// A size that is no multiple of the block size is refused; a MiB is one of each that ZFS has by default, and what Proxmox VE takes.
+// ZFS rejects a size that is not a multiple of the block size. 1 MiB is a multiple of every default block size, and is
+// what Proxmox VE uses.
 func (zvols) unit() int64 { return units.MiB }
 
 func (z zvols) create(ctx context.Context, name string, size int64) error {
@@ -110,7 +111,8 @@ func (z zvols) grow(ctx context.Context, x dataset, size int64) error {
 	return err
 }
 
-// detach has nothing to do but to look: the kernel forgets a device's pages when the last one closes it. What nobody can read has no device.
+// detach only checks that the zvol is not open, because the kernel drops a device's pages on its last close. A zvol
+// without its key has no device.
 func (z zvols) detach(ctx context.Context, x dataset) error {
 	if x.locked || !x.isVolume() {
 		return nil
@@ -122,28 +124,29 @@ func (z zvols) detach(ctx context.Context, x dataset) error {
 	return err
 }
 
-func (zvols) settle(context.Context, string) error { return nil }
+func (zvols) recordSize(context.Context, string) error { return nil }
 
-// files are what zfs-fuse has instead: a dataset for each disk, with one file in it.
+// files is the layout of zfs-fuse: each volume is a dataset that contains one file.
 type files struct{ *Driver }
 
-// diskFile is that file.
+// diskFile is the name of that file.
 const diskFile = "disk.raw"
 
-// A file's size must suit O_DIRECT, which wants a page at most.
+// A file's size must be a multiple of the O_DIRECT alignment, which is at most a page.
 func (files) unit() int64 { return 4 * units.KiB }
 
-// options of a new dataset. One that is mounted by nobody but the driver is not mounted where it should not be; reading must not change it.
+// options returns the properties of a new dataset. Only the driver mounts it, so it is never mounted unexpectedly, and
+// reads must not modify it.
 func (files) options(size int64) []string {
 	return []string{"-o", "canmount=noauto", "-o", "atime=off", "-o", fmt.Sprintf("%s=%d", sizeProperty, size)}
 }
 
 func (f files) clone(ctx context.Context, snapshot, name string) error {
-	args := append([]string{"clone"}, f.options(1)...) // the size is the snapshot's, which its file knows
+	args := append([]string{"clone"}, f.options(1)...) // recordSize reads the real size from the file
 	if _, err := f.zfs(ctx, append(args, f.full(snapshot), f.full(name))...); err != nil {
 		return err
 	}
-	return f.settle(ctx, name)
+	return f.recordSize(ctx, name)
 }
 
 func (f files) create(ctx context.Context, name string, size int64) error {
@@ -165,13 +168,14 @@ func (f files) create(ctx context.Context, name string, size int64) error {
 	return f.translate(errors.Join(file.Truncate(size), file.Sync(), file.Close()))
 }
 
-// mount mounts a dataset, and first replaces mounts above it that a daemon left which died: whoever has a file open there cannot use it any more.
+// mount mounts a dataset. It first replaces the stale mounts above it that a dead daemon left, whose open files are
+// unusable anyway.
 func (f files) mount(ctx context.Context, x dataset) error {
 	if !filepath.IsAbs(x.mountpoint) {
 		return storage.Away("storage %s is not available: ZFS mounts %s on %q: correct the mount point with `zfs set "+
 			"mountpoint=… %s`", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
 	}
-	done, err := f.cfg.Turns.Take(ctx, mountTurn) // what lies above must be mounted first
+	done, err := f.cfg.Turns.Take(ctx, mountLock) // parents must be mounted first
 	if err != nil {
 		return f.translate(err)
 	}
@@ -180,7 +184,7 @@ func (f files) mount(ctx context.Context, x dataset) error {
 	if err != nil {
 		return f.translate(err)
 	}
-	if gone { // those above it must come first
+	if gone { // remount the parents first
 		if _, err := f.zfs(ctx, "mount", "-a"); err != nil {
 			return err
 		}
@@ -191,7 +195,7 @@ func (f files) mount(ctx context.Context, x dataset) error {
 	return nil
 }
 
-// detachDead unmounts what does not answer any more on the way to path, with all below it.
+// detachDead lazily unmounts the stale mounts on the way to path, with everything below them.
 func detachDead(path string) (gone bool, err error) {
 	dir := "/"
 	for part := range strings.SplitSeq(path, "/") {
@@ -214,7 +218,8 @@ func (f files) open(ctx context.Context, x dataset) (string, error) {
 	}
 	path := filepath.Join(x.mountpoint, diskFile)
 	_, err := os.Stat(path)
-	if errors.Is(err, syscall.ENOTCONN) || errors.Is(err, fs.ErrNotExist) { // the latter while somebody else replaces it
+	// ErrNotExist while another caller replaces the mount
+	if errors.Is(err, syscall.ENOTCONN) || errors.Is(err, fs.ErrNotExist) {
 		if err := f.mount(ctx, x); err != nil {
 			return "", err
 		}
@@ -234,10 +239,10 @@ func (f files) grow(ctx context.Context, x dataset, size int64) error {
 	if err := os.Truncate(path, size); err != nil {
 		return f.translate(err)
 	}
-	return f.settle(ctx, f.nameOf(x))
+	return f.recordSize(ctx, f.nameOf(x))
 }
 
-// detach unmounts the dataset: the kernel keeps pages of a mounted one that zfs-fuse has replaced.
+// detach unmounts the dataset, because the kernel keeps cached pages of a mounted one after zfs-fuse has replaced them.
 func (f files) detach(ctx context.Context, x dataset) error {
 	if !x.mounted {
 		return nil
@@ -245,13 +250,13 @@ func (f files) detach(ctx context.Context, x dataset) error {
 	release, err := f.lock(ctx, f.nameOf(x))
 	if errors.Is(err, storage.ErrInUse) {
 		return err
-	} else if err == nil { // else there is no file, which must not keep the dataset from being destroyed
+	} else if err == nil { // a missing file must not prevent the dataset's destruction
 		release()
 	}
-	return f.whenFree(ctx, func() error { return f.unmount(ctx, x) })
+	return f.retryWhileBusy(ctx, func() error { return f.unmount(ctx, x) })
 }
 
-func (f files) settle(ctx context.Context, name string) error {
+func (f files) recordSize(ctx context.Context, name string) error {
 	path, err := f.Driver.open(ctx, name)
 	if err != nil {
 		return err
@@ -264,13 +269,13 @@ func (f files) settle(ctx context.Context, name string) error {
 	return err
 }
 
-// lock keeps every QEMU from opening a volume until release. ErrInUse if one has it open.
+// lock locks QEMU out of a volume until release is called. It returns ErrInUse if QEMU has the volume open.
 func (d *Driver) lock(ctx context.Context, name string) (release func(), err error) {
 	x, err := d.find(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	if x.locked { // nobody can have it open
+	if x.locked { // it cannot be open without its key
 		return func() {}, nil
 	}
 	path, err := d.layoutOf(x).open(ctx, x)
@@ -278,8 +283,8 @@ func (d *Driver) lock(ctx context.Context, name string) (release func(), err err
 		return nil, err
 	}
 	var f *os.File
-	err = d.whenFree(ctx, func() error {
-		// Of a device, O_EXCL asks whether the kernel itself uses it, by a mount or as a part of something else.
+	err = d.retryWhileBusy(ctx, func() error {
+		// On a device, O_EXCL fails if the kernel itself uses it, for a mount or below another device.
 		f, err = sys.OpenDisk(ctx, path, os.O_RDWR|syscall.O_EXCL)
 		if errors.Is(err, syscall.EBUSY) {
 			return fmt.Errorf("%w; if `lsblk %s` shows that this node has activated the guest's volume group or RAID, "+
@@ -287,7 +292,7 @@ func (d *Driver) lock(ctx context.Context, name string) (release func(), err err
 		}
 		return err
 	})
-	if errors.Is(err, syscall.EROFS) { // a replica, which nobody can write
+	if errors.Is(err, syscall.EROFS) { // a read-only replica
 		return func() {}, nil
 	}
 	if err != nil {

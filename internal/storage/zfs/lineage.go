@@ -24,7 +24,8 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 	}
 	return within(ctx, d, func() (l storage.Lineage, err error) {
 		x, err := d.find(ctx, name)
-		if errors.Is(err, storage.ErrNotFound) && d.prepare(ctx, 0) == nil { // it may be a replica that has lost its name
+		// prepare restores the name of a replica that was being replaced
+		if errors.Is(err, storage.ErrNotFound) && d.prepare(ctx, 0) == nil {
 			x, err = d.find(ctx, name)
 		}
 		if err != nil {
@@ -34,8 +35,8 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 	})
 }
 
-// sending calls f with a volume of which a part is to be sent, and where its content comes from.
-func (d *Driver) sending(ctx context.Context, volid string, f func(x dataset, l storage.Lineage) error) error {
+// withLineage calls f with a volume's dataset and lineage.
+func (d *Driver) withLineage(ctx context.Context, volid string, f func(x dataset, l storage.Lineage) error) error {
 	name, err := d.split(volid)
 	if err != nil {
 		return err
@@ -53,7 +54,8 @@ func (d *Driver) sending(ctx context.Context, volid string, f func(x dataset, l 
 	})
 }
 
-// lineage tells a volume's snapshots by what they have on every node: OpenZFS's own guid, which bookmarks have, too, or what this driver gave them (idProperty).
+// lineage lists a volume's snapshots with the IDs that they have on every node: the guid on OpenZFS, which bookmarks
+// share, or else idProperty.
 func (d *Driver) lineage(ctx context.Context, x dataset) (storage.Lineage, error) {
 	l := storage.Lineage{Replica: x.replica}
 	types, id := "snapshot", idProperty
@@ -90,12 +92,12 @@ func has(marks []storage.Mark, id string) bool {
 
 // Bookmark implements storage.Bookmarker. zfs-fuse has no bookmarks, and there this does nothing.
 func (d *Driver) Bookmark(ctx context.Context, volid, snapshot, bookmark string) error {
-	name, err := d.changeable(volid, "volid")
+	name, err := d.splitMutable(volid, "volid")
 	if err != nil {
 		return err
 	}
 	return d.change(ctx, func() error {
-		if can, err := d.isOpenZFS(ctx); !can {
+		if isOpen, err := d.isOpenZFS(ctx); !isOpen {
 			return err
 		}
 		x, err := d.find(ctx, name)

@@ -25,15 +25,15 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The tests run in a process of their own that is the first of a pid namespace and has its own mounts: its zfs-fuse, its pools and all files are
-// gone with it, however it ends.
+// The tests run in a child process that is PID 1 of its own PID and mount namespaces, so its zfs-fuse, pools and files
+// disappear with it, however it exits.
 const (
-	peer    = "SAUH_ZFS_PEER"    // set for a second daemon there
-	inside  = "SAUH_ZFS_TEST"    // set there
-	machine = "SAUH_ZFS_MACHINE" // set in a virtual machine of test/vm, whose kernel has OpenZFS and a pool
-	lacking = "SAUH_ZFS_LACKS"
-	scratch = "/mnt" // where its files are, in memory
-	pool    = "tank"
+	peer          = "SAUH_ZFS_PEER"    // set for a second daemon
+	inside        = "SAUH_ZFS_TEST"    // set inside the namespaces
+	machine       = "SAUH_ZFS_MACHINE" // set in a virtual machine of test/vm, whose kernel has OpenZFS and a pool
+	skipReasonEnv = "SAUH_ZFS_LACKS"
+	scratch       = "/mnt" // a tmpfs for all files
+	pool          = "tank"
 )
 
 // zfsFuse is the daemon of these tests.
@@ -56,15 +56,15 @@ func TestMain(m *testing.M) {
 		go ResolveStalls(context.Background()) // as the agent does
 		os.Exit(m.Run())
 	}
-	if why := lacks(); why != "" {
-		os.Setenv(lacking, why)
+	if why := missingRequirement(); why != "" {
+		os.Setenv(skipReasonEnv, why)
 		os.Exit(m.Run())
 	}
-	os.Exit(again())
+	os.Exit(reexec())
 }
 
-// lacks says what the machine has not.
-func lacks() string {
+// missingRequirement returns the first requirement that the machine lacks, or "".
+func missingRequirement() string {
 	if !testutil.Privileged() {
 		return "needs root"
 	}
@@ -81,14 +81,14 @@ func lacks() string {
 
 func needZFS(t *testing.T) {
 	t.Helper()
-	if why := os.Getenv(lacking); why != "" {
+	if why := os.Getenv(skipReasonEnv); why != "" {
 		t.Skip(why)
 	}
 }
 
-// again runs this program in its own namespaces.
-func again() int {
-	runtime.LockOSThread() // the signal below comes when the thread ends
+// reexec runs this program in its own namespaces.
+func reexec() int {
+	runtime.LockOSThread() // Pdeathsig fires when this thread exits
 	cmd := exec.Command(os.Args[0], os.Args[1:]...)
 	cmd.Env = append(os.Environ(), inside+"=1", "TMPDIR="+scratch+"/tmp")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
@@ -102,7 +102,7 @@ func again() int {
 	return cmd.ProcessState.ExitCode()
 }
 
-// private hides what is mounted from now on. What a second daemon mounts in scratch is seen here, too.
+// private keeps later mounts out of the host. A second daemon's mounts below scratch still propagate here.
 func private() error {
 	if err := sys.PrivateMounts(); err != nil {
 		return err
@@ -110,7 +110,7 @@ func private() error {
 	return errors.Join(unix.Mount("proc", "/proc", "proc", 0, ""), unix.Mount("tmpfs", scratch, "tmpfs", 0, ""), unix.Mount("", scratch, "", unix.MS_SHARED, ""))
 }
 
-// daemon starts a zfs-fuse with a pool in dir, and hides those that are there.
+// daemon starts a zfs-fuse with a pool in dir, and hides any existing ones.
 func daemon(dir, pool string) error {
 	for _, target := range []string{"/run", "/var/lib/zfs", "/etc/zfs"} {
 		if err := (sys.Mount{Source: "tmpfs", Target: target, Type: "tmpfs"}).Do(); err != nil {
@@ -137,7 +137,7 @@ func daemon(dir, pool string) error {
 
 func startDaemon() error {
 	cmd := exec.Command("zfs-fuse", "-n", "--no-kstat-mount", "-m", "64", "-v", "0", "--zfs-prefetch-disable", "-a", "0", "-e", "0")
-	runtime.LockOSThread() // as in again
+	runtime.LockOSThread() // as in reexec
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		return err
@@ -153,7 +153,7 @@ func command(argv ...string) error {
 	return nil
 }
 
-// secondNode is a driver on another pool, as another node has it.
+// secondNode returns a driver on another pool, like that of another node.
 func secondNode(t *testing.T) *Driver {
 	t.Helper()
 	needZFS(t)
@@ -169,7 +169,7 @@ func secondNode(t *testing.T) *Driver {
 // secondDaemon starts another zfs-fuse with additional environment variables, and returns a driver on it.
 func secondDaemon(t *testing.T, env ...string) *Driver {
 	t.Helper()
-	// Its pool has another name, since ZFS tells mounts apart by that alone.
+	// Its pool needs another name, because ZFS identifies mounts only by name.
 	dir := filepath.Join(scratch, fmt.Sprintf("far%x", time.Now().UnixNano()))
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(append(os.Environ(), env...), peer+"="+dir)
@@ -192,8 +192,8 @@ func secondDaemon(t *testing.T, env ...string) *Driver {
 	return d
 }
 
-// place makes an empty dataset for one test; options are those of `zfs create`.
-func place(t *testing.T, options ...string) string {
+// newDataset creates an empty dataset for one test; options are those of `zfs create`.
+func newDataset(t *testing.T, options ...string) string {
 	t.Helper()
 	needZFS(t)
 	name := fmt.Sprintf("%s/%x", pool, time.Now().UnixNano())

@@ -25,15 +25,16 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// openZFS stands in for the program `zfs` of OpenZFS 2.3, whose kernel module cannot be had everywhere: it takes the commands that were tried on the
-// real one, answers in its words, and keeps each zvol in a file where udev would show the device.
+// openZFS fakes the `zfs` program of OpenZFS 2.3, whose kernel module is not available everywhere. It accepts the
+// commands that were tested on the real program, prints the same messages, and keeps each zvol in a file at the path of
+// udev's link.
 type openZFS struct {
 	devices     string
 	compression string // of the pool
 
-	mu    sync.Mutex
-	zvols map[string]*zvol
-	said  []string // the commands that change something
+	mu       sync.Mutex
+	zvols    map[string]*zvol
+	commands []string // the commands that change something
 }
 
 type zvol struct {
@@ -56,7 +57,7 @@ func (z *openZFS) run(ctx context.Context, in io.Reader, out io.Writer, argv ...
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	if !slices.Contains([]string{"version", "get", "list"}, argv[1]) {
-		z.said = append(z.said, strings.Join(argv, " "))
+		z.commands = append(z.commands, strings.Join(argv, " "))
 	}
 	name := argv[len(argv)-1]
 	if why := z.do(in, out, argv[1], argv[2:len(argv)-min(1, len(argv)-2)], name); why != "" {
@@ -67,7 +68,7 @@ func (z *openZFS) run(ctx context.Context, in io.Reader, out io.Writer, argv ...
 
 func (z *openZFS) path(name string) string { return filepath.Join(z.devices, name) }
 
-// do returns what the program would complain of.
+// do returns the program's error message, or "".
 func (z *openZFS) do(in io.Reader, out io.Writer, verb string, args []string, name string) string {
 	volume, snapshot, _ := strings.Cut(name, "@")
 	v := z.zvols[volume]
@@ -225,7 +226,7 @@ func (z *openZFS) write(name string, s *zvol) {
 	_ = os.WriteFile(z.path(name), s.Data, 0o600)
 }
 
-// openZFSDriver is one on an empty pool.
+// openZFSDriver returns a driver on an empty fake pool.
 func openZFSDriver(t *testing.T, cfg Config) (*Driver, *openZFS) {
 	t.Helper()
 	z := &openZFS{devices: t.TempDir(), zvols: map[string]*zvol{}}
@@ -269,7 +270,7 @@ func TestALiveCopyDoesNotOverfillAPoolWithoutCompression(t *testing.T) {
 	}
 }
 
-// Most of these commands were tried on OpenZFS 2.3.2; renaming a zvol and setting its volsize were not.
+// Most of these commands were tested on OpenZFS 2.3.2; renaming a zvol and setting its volsize were not.
 func TestOpenZFSIsToldWhatToDo(t *testing.T) {
 	d, z := openZFSDriver(t, Config{Name: "store", Pool: pool, Blocksize: "16k", Sparse: true})
 	ctx := t.Context()
@@ -304,17 +305,17 @@ func TestOpenZFSIsToldWhatToDo(t *testing.T) {
 		}},
 		{"Delete", func() error { return d.Delete(ctx, "store:base-100-disk-0/vm-101-disk-0") }, []string{"zfs destroy -r tank/vm-101-disk-0"}},
 	} {
-		z.said = nil
+		z.commands = nil
 		if err := step.do(); err != nil {
 			t.Fatalf("%s: %v", step.name, err)
 		}
-		if diff := cmp.Diff(step.want, plain(z.said)); diff != "" {
+		if diff := cmp.Diff(step.want, plain(z.commands)); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", step.name, diff)
 		}
 	}
 }
 
-// plain replaces what is another at each run.
+// plain replaces the parts that differ between runs.
 func plain(commands []string) []string {
 	var all []string
 	for _, c := range commands {
@@ -336,7 +337,7 @@ func TestTheDeviceOfANewZvolIsNotReplacedLater(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
-	d := driver(t, Config{Name: "store", Pool: place(t), Sparse: true})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t), Sparse: true})
 	var wg sync.WaitGroup
 	for n := range 12 {
 		wg.Go(func() {
@@ -381,7 +382,7 @@ func TestAZvolThatUdevHasForgottenIsFound(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	newDisk(t, d)
 	named, _, err := d.File(t.Context(), disk)
 	must(t, err, os.Remove(named))

@@ -13,10 +13,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Scheme begins the places that [Probe] takes.
+// Scheme is the prefix of the places that [Probe] accepts.
 const Scheme = "zfs:"
 
-// probeLimit ends a question to which ZFS has no answer, where its kernel lets it. Package health counts a storage as lost by its own times.
+// probeLimit kills a hung ZFS query, if the kernel allows that. Package health has its own timeouts for declaring a
+// storage lost.
 const probeLimit = 20 * time.Second
 
 // Place implements storage.Probed.
@@ -25,8 +26,8 @@ func (d *Driver) Place() string {
 	return Scheme + pool
 }
 
-// Probe asks ZFS whether the pool of a [Driver.Place] takes what guests write. Nothing is written for that: ZFS itself tries its disks whenever a guest uses them, and says what came of it.
-// It may hang with ZFS: call it in a child.
+// Probe checks that the pool of a [Driver.Place] accepts writes. It writes nothing, because the pool's health already
+// reflects the guests' I/O. It may hang with ZFS, so call it in a child process.
 func Probe(ctx context.Context, place string) error {
 	pool := strings.TrimPrefix(place, Scheme)
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
@@ -41,7 +42,7 @@ func Probe(ctx context.Context, place string) error {
 	return healthy(pool, strings.TrimSpace(out.String()))
 }
 
-// healthy refuses the states in which a pool does not take everything. One that has lost disks and can do without them is well.
+// healthy rejects the pool states in which I/O can fail. A degraded pool is healthy enough.
 func healthy(pool, state string) error {
 	if slices.Contains([]string{"ONLINE", "DEGRADED"}, state) {
 		return nil

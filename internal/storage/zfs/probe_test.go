@@ -10,7 +10,7 @@ import (
 )
 
 func TestAPoolPassesItsProbeWhileItTakesWhatGuestsWrite(t *testing.T) {
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	if err := Probe(t.Context(), d.Place()); err != nil {
 		t.Error(err)
 	}
@@ -20,7 +20,7 @@ func TestAPoolPassesItsProbeWhileItTakesWhatGuestsWrite(t *testing.T) {
 }
 
 func TestAPoolThatHangsFailsItsProbe(t *testing.T) {
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	must(t, zfsFuse.Signal(syscall.SIGSTOP))
 	defer func() { _ = zfsFuse.Signal(syscall.SIGCONT) }()
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)

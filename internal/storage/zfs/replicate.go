@@ -11,14 +11,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Replication. A replica is a volume that ZFS itself lets nobody write (readonly=on): [Driver.ReceiveInto] alone changes it, and changes nothing else.
-// A snapshot has an id that goes with it to other nodes (see [Driver.Lineage]), so that none is ever taken for another of the same name.
+// This file implements replication. A replica is a volume with readonly=on. Only [Driver.ReceiveInto] changes it, and
+// that method changes no other volume. A snapshot keeps its ID on other nodes (see [Driver.Lineage]), so it is never
+// confused with another one of the same name.
 
-// SendSince writes what a volume has changed from one of its snapshots or bookmarks to a later snapshot; from "" is all up to it. The volume may be in use.
-// ErrNotFound for a snapshot that is not there.
+// SendSince implements storage.Replicator. It returns ErrNotFound for a missing snapshot.
 func (d *Driver) SendSince(ctx context.Context, volid, from, to string, w io.Writer) error {
-	return d.sending(ctx, volid, func(x dataset, l storage.Lineage) error {
-		p := parcel{Zvol: x.zvol, From: idOf(l.Marks, from), To: idOf(l.Marks, to)}
+	return d.withLineage(ctx, volid, func(x dataset, l storage.Lineage) error {
+		p := streamHeader{Zvol: x.zvol, From: idOf(l.Marks, from), To: idOf(l.Marks, to)}
 		base := "@" + from
 		if p.From == "" {
 			p.From, base = idOf(l.Bookmarks, from), "#"+from
@@ -59,30 +59,31 @@ func (d *Driver) Estimate(ctx context.Context, volid, from, to string) int64 {
 	return 0
 }
 
-// options are those of `zfs send` for a replica. With properties, one would become what this volume is: a guest's own.
-func (x dataset) options(since string, whole bool) (options []string) {
-	if x.encrypted { // it stays so on the way and there
+// options returns the `zfs send` options for replication. Sending the properties of a zvol or with an incremental
+// stream would turn the replica into a guest's own volume.
+func (x dataset) options(since string, full bool) (options []string) {
+	if x.encrypted { // it stays encrypted in transit and on the target
 		options = append(options, "-w")
 	}
 	switch {
-	case !whole:
+	case !full:
 		options = append(options, "-i", since)
 	case !x.zvol:
-		options = append(options, "-p") // with the snapshot's id
+		options = append(options, "-p") // includes the snapshot's ID
 	}
 	return options
 }
 
-// ReceiveInto takes what SendSince has written: all of a volume makes the replica volid, or replaces it when it has come whole; changes go into it. It
-// has the content of one snapshot or of the next, never something between. What it has already is taken again. model.ErrConflict if the changes are not
-// those since the replica's newest snapshot, or if volid is no replica.
+// ReceiveInto implements storage.Replicator. A stream that the replica already has is accepted and discarded. It
+// returns model.ErrConflict if the changes are not based on the replica's newest snapshot, or if volid is not a
+// replica.
 func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) error {
-	name, err := d.changeable(volid, "volid")
+	name, err := d.splitMutable(volid, "volid")
 	if err != nil {
 		return err
 	}
 	return d.change(ctx, func() error {
-		p, content, err := readParcel(from)
+		p, content, err := readStreamHeader(from)
 		if err != nil {
 			return err
 		}
@@ -106,8 +107,8 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 			return d.noReplica(name)
 		case have == p.To:
 			_, err := io.Copy(io.Discard, content)
-			if err == nil && p.Rest { // of what nobody needs any more
-				err = d.forget(ctx, name)
+			if err == nil && p.Rest { // the partial state is no longer needed
+				err = d.discardPart(ctx, name)
 			}
 			return err
 		case p.From == "":
@@ -123,23 +124,23 @@ func (d *Driver) noReplica(name string) error {
 	return model.Errorf(model.ErrConflict, "volume %s:%s is a guest's disk, not a replica: replicating to it would overwrite its data", d.cfg.Name, name)
 }
 
-// receiveReplica makes a replica. An older one of that name is there until the new one is whole.
-func (d *Driver) receiveReplica(ctx context.Context, name string, p parcel, content *joined) error {
+// receiveReplica creates a replica. An older one with that name remains until the new one is complete.
+func (d *Driver) receiveReplica(ctx context.Context, name string, p streamHeader, content *pieceReader) error {
 	_, vmid, err := storage.SplitBlock(d.cfg.Name, d.cfg.Name+":"+name)
 	if err != nil {
 		return err
 	}
 	old, need := "", max(units.MiB, p.Stored)
-	if p.Zvol && !p.Rest && !d.cfg.Sparse { // freeze reserves it, and that must not fail when all has come
+	if p.Zvol && !p.Rest && !d.cfg.Sparse { // freeze reserves this, and must not fail after the transfer
 		need = p.Size
 	}
 	if p.Zvol && !p.Rest { // an earlier attempt that cannot be resumed must not count against the space
-		if err := d.clear(ctx, arriving+name); err != nil {
+		if err := d.clear(ctx, incomingPrefix+name); err != nil {
 			return err
 		}
 	}
 	_, err = d.make(ctx, storage.Allocation{VMID: vmid, Name: name}, need, func(part string) error {
-		if err := d.receiveWhole(ctx, name, p, content, part); err != nil {
+		if err := d.receiveFull(ctx, name, p, content, part); err != nil {
 			return err
 		}
 		if err := d.freeze(ctx, part); err != nil {
@@ -157,18 +158,19 @@ func (d *Driver) receiveReplica(ctx context.Context, name string, p parcel, cont
 	return d.clear(ctx, old)
 }
 
-// receiveWhole makes the dataset part of all of a volume, of which a part may have come already.
-func (d *Driver) receiveWhole(ctx context.Context, name string, p parcel, content *joined, part string) error {
+// receiveFull creates the dataset part from a full stream, which may be a resumed one.
+func (d *Driver) receiveFull(ctx context.Context, name string, p streamHeader, content *pieceReader, part string) error {
 	if !p.Zvol {
 		return d.receive(ctx, p, content, d.full(part))
 	}
-	if err := d.receivePart(ctx, p, content, d.full(arriving+name)); err != nil {
+	if err := d.receiveResumable(ctx, p, content, d.full(incomingPrefix+name)); err != nil {
 		return err
 	}
-	return d.rename(ctx, arriving+name, part)
+	return d.rename(ctx, incomingPrefix+name, part)
 }
 
-// setAside gives a replica a passing name and returns that, "" if there is none. What has become a guest's own since is left alone.
+// setAside gives a replica a temporary name and returns that, or "" if there is no replica. It rejects a volume that
+// was promoted meanwhile.
 func (d *Driver) setAside(ctx context.Context, name string) (old string, err error) {
 	x, err := d.find(ctx, name)
 	switch {
@@ -192,16 +194,16 @@ func (d *Driver) setAside(ctx context.Context, name string) (old string, err err
 	return old, nil
 }
 
-// freeze makes a replica of a volume: its size is known, it is not mounted, and nobody writes it.
+// freeze turns a volume into a replica: it records the size, unmounts it and makes it read-only.
 func (d *Driver) freeze(ctx context.Context, name string) error {
 	x, err := d.find(ctx, name)
 	if err != nil {
 		return err
 	}
-	if err := d.layoutOf(x).settle(ctx, name); err != nil {
+	if err := d.layoutOf(x).recordSize(ctx, name); err != nil {
 		return err
 	}
-	if err := d.detach(ctx, name); err != nil { // so that it is mounted anew
+	if err := d.detach(ctx, name); err != nil { // so that the next mount is read-only
 		return err
 	}
 	if x.zvol && !d.cfg.Sparse {
@@ -212,9 +214,9 @@ func (d *Driver) freeze(ctx context.Context, name string) error {
 	return d.mark(ctx, name, "on")
 }
 
-// mark says whether a volume is a replica.
+// mark sets whether a volume is a replica.
 func (d *Driver) mark(ctx context.Context, name, replica string) error {
-	for _, property := range []string{"readonly", replicaProperty} { // zfs-fuse takes one at a time
+	for _, property := range []string{"readonly", replicaProperty} { // zfs-fuse sets only one at a time
 		if _, err := d.zfs(ctx, "set", property+"="+replica, d.full(name)); err != nil {
 			return err
 		}
@@ -222,7 +224,7 @@ func (d *Driver) mark(ctx context.Context, name, replica string) error {
 	return nil
 }
 
-func (d *Driver) receiveChanges(ctx context.Context, x dataset, p parcel, content *joined) error {
+func (d *Driver) receiveChanges(ctx context.Context, x dataset, p streamHeader, content *pieceReader) error {
 	l := d.layoutOf(x)
 	if err := l.detach(ctx, x); err != nil {
 		return err
@@ -232,26 +234,26 @@ func (d *Driver) receiveChanges(ctx context.Context, x dataset, p parcel, conten
 			return err
 		}
 	}
-	// Without -F, ZFS refuses if as much as a time has changed since.
-	failed := d.receivePart(ctx, p, content, "-F", x.name)
-	// What counts is what is there: zfs-fuse may complain when all is done.
-	if err := d.nameReceived(ctx, x, p); err != nil {
+	// Without -F, ZFS refuses if even a timestamp has changed since the snapshot.
+	failed := d.receiveResumable(ctx, p, content, "-F", x.name)
+	// Check the result rather than the exit code, because zfs-fuse may report an error after it has succeeded.
+	if err := d.labelReceived(ctx, x, p); err != nil {
 		return cmp.Or(failed, err)
 	}
-	if err := l.settle(ctx, d.nameOf(x)); err != nil {
+	if err := l.recordSize(ctx, d.nameOf(x)); err != nil {
 		return err
 	}
 	return d.detach(ctx, d.nameOf(x))
 }
 
-// nameReceived makes sure that changes have brought their snapshot, and gives it its id if ZFS has none. Before it has one it has nothing in common with others,
-// and the whole volume would come next time.
-func (d *Driver) nameReceived(ctx context.Context, x dataset, p parcel) error {
+// labelReceived verifies that an incremental stream has created its snapshot, and sets its ID if ZFS has none. Without
+// an ID it is not a common snapshot, and the next sync would be a full one.
+func (d *Driver) labelReceived(ctx context.Context, x dataset, p streamHeader) error {
 	l, err := d.lineage(ctx, x)
 	if err != nil {
 		return err
 	}
-	last := l.Marks[len(l.Marks)-1] // the one that they are since is there at least
+	last := l.Marks[len(l.Marks)-1] // at least the base snapshot exists
 	if last.ID == p.To {
 		return nil
 	}
@@ -262,14 +264,14 @@ func (d *Driver) nameReceived(ctx context.Context, x dataset, p parcel) error {
 	return err
 }
 
-// Promote turns a replica into a volume that a guest can write, with the content of its newest snapshot. It then takes no more changes from other
-// nodes. It is idempotent. Whoever calls it has made sure that no other node writes the volume that it is a replica of.
+// Promote turns a replica into a writable volume with the content of its newest snapshot. It then rejects changes from
+// other nodes. Promote is idempotent. The caller must ensure that no other node writes the source volume.
 func (d *Driver) Promote(ctx context.Context, volid string) error {
 	return d.setReplica(ctx, volid, "off", func(string) error { return nil })
 }
 
-// Demote turns a volume into a replica again, as it was at a snapshot which the node that has it now has as well. All that was written later, and
-// later snapshots, are lost. ErrInUse, ErrNotFound.
+// Demote turns a volume back into a replica, at a snapshot that the new owner also has. Later writes and snapshots are
+// lost. Errors: ErrInUse, ErrNotFound.
 func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 	return d.setReplica(ctx, volid, "on", func(name string) error {
 		x, err := d.find(ctx, name)
@@ -286,17 +288,17 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 		if err := d.mayDiscardAfter(ctx, name, snapshot); err != nil {
 			return err
 		}
-		return d.goBack(ctx, name, snapshot)
+		return d.rollBack(ctx, name, snapshot)
 	})
 }
 
-// Rename implements storage.Replicator. It is never cut short.
+// Rename implements storage.Replicator. Once begun, the rename is not interrupted.
 func (d *Driver) Rename(ctx context.Context, volid, to string) error {
-	name, err := d.changeable(volid, "volid")
+	name, err := d.splitMutable(volid, "volid")
 	if err != nil {
 		return err
 	}
-	next, err := d.changeable(to, "to")
+	next, err := d.splitMutable(to, "to")
 	if err != nil {
 		return err
 	}
@@ -313,12 +315,12 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 }
 
 func (d *Driver) setReplica(ctx context.Context, volid, replica string, before func(name string) error) error {
-	name, err := d.changeable(volid, "volid")
+	name, err := d.splitMutable(volid, "volid")
 	if err != nil {
 		return err
 	}
 	return d.change(ctx, func() error {
-		if err := d.forget(ctx, name); err != nil {
+		if err := d.discardPart(ctx, name); err != nil {
 			return err
 		}
 		if err := before(name); err != nil {
@@ -327,7 +329,7 @@ func (d *Driver) setReplica(ctx context.Context, volid, replica string, before f
 		if _, err := d.find(ctx, name); err != nil {
 			return err
 		}
-		if err := d.detach(ctx, name); err != nil { // so that it is mounted anew
+		if err := d.detach(ctx, name); err != nil { // so that the next mount uses the new mode
 			return err
 		}
 		return d.mark(ctx, name, replica)

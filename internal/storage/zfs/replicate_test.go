@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// qemuIO runs a command on a volume and returns what speaks against it.
+// qemuIO runs a qemu-io command on a volume.
 func qemuIO(t *testing.T, d *Driver, volid, command string) error {
 	t.Helper()
 	path, _, err := d.File(t.Context(), volid)
@@ -45,7 +45,7 @@ func replicate(t *testing.T, from, to *Driver, volid, since, until string) error
 	return replicateTo(t, from, volid, to, volid, since, until)
 }
 
-// replicateTo is replicate for a volume that has another name there.
+// replicateTo is replicate for a volume that has another name on the target.
 func replicateTo(t *testing.T, from *Driver, volid string, to *Driver, as, since, until string) error {
 	t.Helper()
 	r, w := io.Pipe()
@@ -74,7 +74,7 @@ func TestAVolumeIsReplicatedAndComesBack(t *testing.T) {
 		now := fmt.Sprintf("rep%d", n)
 		must(t, qemuIO(t, near, id, fmt.Sprintf("write -P %d 0 1M", n+1)), near.Snapshot(ctx, id, now))
 		must(t, replicate(t, near, far, id, since, now))
-		// Who has read a replica must not see that again after the next changes.
+		// Data cached by reading a replica must not be visible after the next sync.
 		must(t, qemuIO(t, far, id, fmt.Sprintf("read -P %d 0 1M", n+1)))
 		since = now
 	}
@@ -105,7 +105,7 @@ func TestAVolumeIsReplicatedAndComesBack(t *testing.T) {
 }
 
 func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
-	d, ctx := driver(t, Config{Name: "store", Pool: place(t)}), t.Context()
+	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()
 	const id, kept = "store:vm-100-disk-0", "store:vm-100-lost-1000-disk-0"
 	v, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB})
 	must(t, err, d.Snapshot(ctx, id, "one"), qemuIO(t, d, id, "write -P 7 0 4k"))
@@ -121,7 +121,7 @@ func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
 	if err := d.Rename(ctx, id, kept); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("a volume that is not there: %v", err)
 	}
-	// What it had in common with others is sent from it on, so its old name can be a replica.
+	// The renamed volume is the source for a new replica under its old name.
 	must(t, replicateTo(t, d, kept, d, id, "", "one"), qemuIO(t, d, id, "read -P 0 0 4k"))
 	if err := d.Rename(ctx, kept, id); !errors.Is(err, storage.ErrExists) {
 		t.Errorf("a name that is taken: %v", err)
@@ -130,7 +130,7 @@ func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
 }
 
 func TestAReplicaIsNotTakenForAnotherOfItsName(t *testing.T) {
-	d, other := driver(t, Config{Name: "store", Pool: place(t)}), driver(t, Config{Name: "store", Pool: place(t)})
+	d, other := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	a := storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB}
 	const id = "store:vm-100-disk-0"
@@ -138,7 +138,7 @@ func TestAReplicaIsNotTakenForAnotherOfItsName(t *testing.T) {
 		_, err := d.Allocate(ctx, a)
 		must(t, err, d.Snapshot(ctx, id, "one"), d.Snapshot(ctx, id, "two"))
 	}
-	to := driver(t, Config{Name: "store", Pool: place(t)})
+	to := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	if err := replicate(t, d, to, id, "one", "two"); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("changes without what they belong to: %v", err)
 	}
@@ -156,7 +156,7 @@ func TestAReplicaIsNotTakenForAnotherOfItsName(t *testing.T) {
 }
 
 func TestAReplicaStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
-	d, other, to := driver(t, Config{Name: "store", Pool: place(t)}), driver(t, Config{Name: "store", Pool: place(t)}), driver(t, Config{Name: "store", Pool: place(t)})
+	d, other, to := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	const id = "store:vm-100-disk-0"
 	for n, d := range []*Driver{d, other} {
@@ -178,14 +178,14 @@ func TestAReplicaStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
 		t.Error("the new replica was written")
 	}
 
-	// An agent died while it gave another one this name.
+	// An agent died while it was replacing this replica.
 	aside, err := to.setAside(ctx, "vm-100-disk-0")
 	must(t, err, command("zfs", "rename", to.full(aside), to.full("sauh-part-999999-1-X")))
 	if l, err := to.Lineage(ctx, id); err != nil || !l.Replica || len(l.Marks) != 1 {
 		t.Fatalf("of the replica that was to be replaced there is %+v, %v", l, err)
 	}
 	must(t, qemuIO(t, to, id, "read -P 2 0 4k"))
-	all, err := to.look(ctx)
+	all, err := to.listDatasets(ctx)
 	must(t, err)
 	if len(all) != 2 { // the pool's own and the replica
 		t.Errorf("the old replica is left: %v", all)

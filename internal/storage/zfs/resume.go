@@ -11,29 +11,30 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Streams that break off. OpenZFS keeps what has come, and a token says what that is: of changes it is hidden below the replica, and a volume that comes whole
-// has a name of its own until it is there.
+// This file resumes interrupted streams. OpenZFS keeps the received part and describes it with a token. The part of an
+// incremental stream is hidden below the replica, and that of a full stream is a dataset with a special name.
 
 var _ storage.Resumer = (*Driver)(nil)
 
-// arriving begins the names of volumes that come whole. They outlive their process, unlike passing names.
-const arriving = "sauh-arriving-"
+// incomingPrefix starts the name of a volume that is being received in full. Unlike a temporary name, it outlives its
+// process.
+const incomingPrefix = "sauh-arriving-"
 
 // Parts implements storage.Resumer.
 func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
 	return within(ctx, d, func() (map[string]string, error) {
-		if can, err := d.isOpenZFS(ctx); !can {
+		if isOpen, err := d.isOpenZFS(ctx); !isOpen {
 			return nil, err
 		}
-		all, err := d.look(ctx)
+		all, err := d.listDatasets(ctx)
 		if err != nil {
 			return nil, err
 		}
 		parts := map[string]string{}
 		for _, x := range all {
-			volid := d.cfg.Name + ":" + strings.TrimPrefix(d.nameOf(x), arriving)
-			if _, err := d.split(volid); err == nil && x.part != "" {
-				parts[volid] = x.part
+			volid := d.cfg.Name + ":" + strings.TrimPrefix(d.nameOf(x), incomingPrefix)
+			if _, err := d.split(volid); err == nil && x.resumeToken != "" {
+				parts[volid] = x.resumeToken
 			}
 		}
 		return parts, nil
@@ -42,24 +43,26 @@ func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
 
 // SendRest implements storage.Resumer.
 func (d *Driver) SendRest(ctx context.Context, volid, part string, w io.Writer) error {
-	return d.sending(ctx, volid, func(x dataset, l storage.Lineage) error {
+	return d.withLineage(ctx, volid, func(x dataset, l storage.Lineage) error {
 		p := d.readToken(ctx, part)
 		if !x.zvol || !has(l.Marks, p.To) || p.From != "" && !has(l.Marks, p.From) && !has(l.Bookmarks, p.From) {
 			return model.Errorf(storage.ErrNotFound, "volume %s no longer has the snapshot needed to resume the transfer", volid)
 		}
 		err := d.send(ctx, w, p, "-t", part)
-		if errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrAway) && ctx.Err() == nil { // it would be so again, and nothing would ever arrive
+		// it would fail again, and the sync would never finish
+		if errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrAway) && ctx.Err() == nil {
 			err = model.Errorf(storage.ErrNotFound, "cannot resume the transfer of volume %s: %v", volid, err)
 		}
 		return err
 	})
 }
 
-// readToken asks ZFS what is missing. Of what it does not understand nothing is known.
-func (d *Driver) readToken(ctx context.Context, token string) parcel {
-	p := parcel{Zvol: true, Rest: true}
+// readToken asks ZFS for the snapshots in a resume token. For an invalid token, From and To are empty.
+func (d *Driver) readToken(ctx context.Context, token string) streamHeader {
+	p := streamHeader{Zvol: true, Rest: true}
 	var out strings.Builder
-	_ = d.command(ctx, nil, &out, "send", "-n", "-v", "-t", token) // it fails if a snapshot is gone, which the caller finds out
+	// fails if a snapshot is gone, which the caller detects
+	_ = d.command(ctx, nil, &out, "send", "-n", "-v", "-t", token)
 	for line := range strings.Lines(out.String()) {
 		property, value, _ := strings.Cut(strings.TrimSpace(line), " = ")
 		guid, err := strconv.ParseUint(value, 0, 64)
@@ -80,14 +83,14 @@ func (d *Driver) Forget(ctx context.Context, volid string) error {
 	if err != nil {
 		return err
 	}
-	return d.change(ctx, func() error { return d.forget(ctx, name) })
+	return d.change(ctx, func() error { return d.discardPart(ctx, name) })
 }
 
-func (d *Driver) forget(ctx context.Context, name string) error {
-	if can, err := d.isOpenZFS(ctx); !can {
+func (d *Driver) discardPart(ctx context.Context, name string) error {
+	if isOpen, err := d.isOpenZFS(ctx); !isOpen {
 		return err
 	}
-	all, err := d.look(ctx)
+	all, err := d.listDatasets(ctx)
 	if err != nil {
 		return err
 	}
@@ -96,20 +99,20 @@ func (d *Driver) forget(ctx context.Context, name string) error {
 		switch d.nameOf(x) {
 		case name:
 			errs = append(errs, d.abort(ctx, x))
-		case arriving + name:
-			errs = append(errs, d.clear(ctx, arriving+name))
+		case incomingPrefix + name:
+			errs = append(errs, d.clear(ctx, incomingPrefix+name))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// abort throws away what has come of changes: as long as it is there, ZFS refuses others, and the snapshot before them cannot go. Of a volume that comes whole
-// all goes.
+// abort discards the partial state of an interrupted receive. While that exists, ZFS refuses other streams and the base
+// snapshot cannot be deleted. For a full stream, the whole dataset is removed.
 func (d *Driver) abort(ctx context.Context, x dataset) error {
-	if x.part == "" {
+	if x.resumeToken == "" {
 		return nil
 	}
-	return d.whenFree(ctx, func() error {
+	return d.retryWhileBusy(ctx, func() error {
 		_, err := d.zfs(ctx, "receive", "-A", x.name)
 		return err
 	})

@@ -15,11 +15,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// openZFSNodes are drivers on the pools of two nodes with OpenZFS, or with what stands in for it.
+// openZFSNodes returns the drivers of two nodes with real or fake OpenZFS.
 func openZFSNodes(t *testing.T) (near, far *Driver) {
 	t.Helper()
 	if os.Getenv(machine) != "" {
-		return driver(t, Config{Name: "store", Pool: place(t)}), secondNode(t)
+		return driver(t, Config{Name: "store", Pool: newDataset(t)}), secondNode(t)
 	}
 	near, _ = openZFSDriver(t, Config{Name: "store", Pool: pool})
 	far, _ = openZFSDriver(t, Config{Name: "store", Pool: pool})
@@ -28,15 +28,15 @@ func openZFSNodes(t *testing.T) (near, far *Driver) {
 
 const disk = "store:vm-100-disk-0"
 
-// newDisk makes a volume of 8 MiB with something in all of it.
+// newDisk creates a volume of 8 MiB that is full of data.
 func newDisk(t *testing.T, d *Driver) {
 	t.Helper()
 	_, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
 	must(t, err, qemuIO(t, d, disk, "write -P 1 0 8M"))
 }
 
-// brokenOff sends changes of which only a part arrives, and returns the token of that.
-func brokenOff(t *testing.T, from, to *Driver, since, until string) (part string) {
+// sendInterrupted sends a stream of which only a part arrives, and returns the resume token.
+func sendInterrupted(t *testing.T, from, to *Driver, since, until string) (part string) {
 	t.Helper()
 	var wire bytes.Buffer
 	must(t, from.SendSince(t.Context(), disk, since, until, &wire))
@@ -70,10 +70,10 @@ func noParts(t *testing.T, d *Driver) {
 	if err != nil || len(parts) != 0 {
 		t.Errorf("parts that nobody needs are left: %v, %v", parts, err)
 	}
-	all, err := d.look(t.Context())
+	all, err := d.listDatasets(t.Context())
 	must(t, err)
 	for _, x := range all {
-		if strings.HasPrefix(d.nameOf(x), arriving) {
+		if strings.HasPrefix(d.nameOf(x), incomingPrefix) {
 			t.Errorf("%s is left", x.name)
 		}
 	}
@@ -85,7 +85,7 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 	newDisk(t, near)
 	must(t, near.Snapshot(ctx, disk, "one"))
 
-	part := brokenOff(t, near, far, "", "one")
+	part := sendInterrupted(t, near, far, "", "one")
 	if _, err := far.Lineage(ctx, disk); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("half a volume is taken for one: %v", err)
 	}
@@ -93,21 +93,21 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 	if again.Len() > 6*int(units.MiB) {
 		t.Errorf("%d bytes are the rest of 8 MiB of which half had come", again.Len())
 	}
-	must(t, far.ReceiveInto(ctx, disk, rest(t, near, half(t, far, again)))) // it broke off once more
+	must(t, far.ReceiveInto(ctx, disk, rest(t, near, half(t, far, again)))) // interrupted again
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M"))
 	noParts(t, far)
 
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
-	part = brokenOff(t, near, far, "one", "two")
-	must(t, qemuIO(t, far, disk, "read -P 1 0 8M")) // the copy is of one moment all the time
+	part = sendInterrupted(t, near, far, "one", "two")
+	must(t, qemuIO(t, far, disk, "read -P 1 0 8M")) // the replica is always at one snapshot
 	must(t, far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"))
 	noParts(t, far)
 
 	here, err := near.Lineage(ctx, disk)
 	must(t, err)
-	there, err := far.Lineage(ctx, disk)
+	exists, err := far.Lineage(ctx, disk)
 	must(t, err)
-	if diff := cmp.Diff(here.Marks, there.Marks); diff != "" || !there.Replica {
+	if diff := cmp.Diff(here.Marks, exists.Marks); diff != "" || !exists.Replica {
 		t.Errorf("the copy has other snapshots (-here +there):\n%s", diff)
 	}
 }
@@ -118,7 +118,7 @@ func TestAPartThatFitsNoMoreIsThrownAway(t *testing.T) {
 	newDisk(t, near)
 	must(t, near.Snapshot(ctx, disk, "one"))
 
-	part := brokenOff(t, near, far, "", "one")
+	part := sendInterrupted(t, near, far, "", "one")
 	must(t, near.DeleteSnapshot(ctx, disk, "one"), near.Snapshot(ctx, disk, "one")) // another one of that name
 	if err := near.SendRest(ctx, disk, part, &bytes.Buffer{}); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("the rest of a snapshot that is gone: %v", err)
@@ -130,9 +130,9 @@ func TestAPartThatFitsNoMoreIsThrownAway(t *testing.T) {
 	noParts(t, far)
 
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
-	old := rest(t, near, brokenOff(t, near, far, "one", "two"))
+	old := rest(t, near, sendInterrupted(t, near, far, "one", "two"))
 	must(t, qemuIO(t, near, disk, "write -P 3 0 4M"), near.Snapshot(ctx, disk, "three"))
-	brokenOff(t, near, far, "one", "three") // takes the other part's place
+	sendInterrupted(t, near, far, "one", "three") // replaces the other part
 	if err := far.ReceiveInto(ctx, disk, old); err == nil {
 		t.Error("the rest of one snapshot was put to a part of another")
 	}
@@ -140,7 +140,7 @@ func TestAPartThatFitsNoMoreIsThrownAway(t *testing.T) {
 	must(t, replicate(t, near, far, disk, "one", "three"), qemuIO(t, far, disk, "read -P 3 0 4M"))
 
 	must(t, qemuIO(t, near, disk, "write -P 4 0 4M"), near.Snapshot(ctx, disk, "four"))
-	part = brokenOff(t, near, far, "", "four") // all of it, beside the copy that is there
+	part = sendInterrupted(t, near, far, "", "four") // a full stream, next to the existing replica
 	must(t, qemuIO(t, far, disk, "read -P 3 0 4M"), far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 4 0 4M"))
 	noParts(t, far)
 }
@@ -152,7 +152,7 @@ func TestWhoTakesACopyOverThrowsTheRestAway(t *testing.T) {
 	must(t, near.Snapshot(ctx, disk, "one"), replicate(t, near, far, disk, "", "one"))
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 
-	old := rest(t, near, brokenOff(t, near, far, "one", "two"))
+	old := rest(t, near, sendInterrupted(t, near, far, "one", "two"))
 	must(t, far.Promote(ctx, disk))
 	noParts(t, far)
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M"), qemuIO(t, far, disk, "write -P 5 0 1M"))
@@ -162,18 +162,19 @@ func TestWhoTakesACopyOverThrowsTheRestAway(t *testing.T) {
 	must(t, qemuIO(t, far, disk, "read -P 5 0 1M"))
 
 	must(t, far.Demote(ctx, disk, "one"))
-	brokenOff(t, near, far, "one", "two")
+	sendInterrupted(t, near, far, "one", "two")
 	must(t, far.Forget(ctx, disk))
 	noParts(t, far)
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M"))
-	brokenOff(t, near, far, "one", "two")
+	sendInterrupted(t, near, far, "one", "two")
 	must(t, far.Delete(ctx, disk))
 
-	brokenOff(t, near, far, "", "two")
+	sendInterrupted(t, near, far, "", "two")
 	must(t, far.Forget(ctx, disk))
 	noParts(t, far)
-	brokenOff(t, near, far, "", "two")
-	_, err := far.Allocate(ctx, storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB}) // the guest has come with its disk
+	sendInterrupted(t, near, far, "", "two")
+	// the guest has migrated here with its disk
+	_, err := far.Allocate(ctx, storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB})
 	must(t, err)
 	_, err = far.Allocate(ctx, storage.Allocation{VMID: 101, Size: units.MiB})
 	must(t, err)
@@ -189,15 +190,15 @@ func TestChangesAreSentSinceABookmark(t *testing.T) {
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 	here, err := near.Lineage(ctx, disk)
 	must(t, err)
-	there, err := far.Lineage(ctx, disk)
+	exists, err := far.Lineage(ctx, disk)
 	must(t, err)
-	if len(here.Bookmarks) != 1 || here.Bookmarks[0].ID != there.Marks[0].ID {
-		t.Fatalf("bookmarks %v of what is there %v", here.Bookmarks, there.Marks)
+	if len(here.Bookmarks) != 1 || here.Bookmarks[0].ID != exists.Marks[0].ID {
+		t.Fatalf("bookmarks %v of what is there %v", here.Bookmarks, exists.Marks)
 	}
-	part := brokenOff(t, near, far, "job", "two")
+	part := sendInterrupted(t, near, far, "job", "two")
 	must(t, far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "read -P 1 4M 4M"))
 
-	must(t, near.Bookmark(ctx, disk, "two", "job")) // stands for that now
+	must(t, near.Bookmark(ctx, disk, "two", "job")) // moves the bookmark
 	if err := near.Bookmark(ctx, disk, "none", "job"); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("a bookmark of nothing: %v", err)
 	}
@@ -213,14 +214,14 @@ func TestAnEncryptedVolumeIsCopiedAsItIs(t *testing.T) {
 	}
 	key := filepath.Join(t.TempDir(), "key")
 	must(t, os.WriteFile(key, bytes.Repeat([]byte{7}, 32), 0o600))
-	near, far, ctx := driver(t, Config{Name: "store", Pool: place(t, "-o", "encryption=on", "-o", "keyformat=raw", "-o", "keylocation=file://"+key)}), secondNode(t), t.Context()
+	near, far, ctx := driver(t, Config{Name: "store", Pool: newDataset(t, "-o", "encryption=on", "-o", "keyformat=raw", "-o", "keylocation=file://"+key)}), secondNode(t), t.Context()
 	newDisk(t, near)
 	must(t, near.Snapshot(ctx, disk, "one"), replicate(t, near, far, disk, "", "one"))
 	if _, _, err := far.File(ctx, disk); !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), "zfs load-key") {
 		t.Errorf("a copy without its key: %v", err)
 	}
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
-	must(t, far.ReceiveInto(ctx, disk, rest(t, near, brokenOff(t, near, far, "one", "two"))))
+	must(t, far.ReceiveInto(ctx, disk, rest(t, near, sendInterrupted(t, near, far, "one", "two"))))
 	must(t, far.Promote(ctx, disk), command("zfs", "load-key", "-L", "file://"+key, far.full("vm-100-disk-0")))
 	must(t, qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "write -P 3 0 4M"))
 

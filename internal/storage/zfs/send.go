@@ -13,32 +13,33 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// What goes over the wire is a line that says what comes, and then what `zfs send` writes, in pieces with their length before them (4 bytes): ZFS
-// does not say to others where its stream ends. A piece of length 0 is the end, and says that the sender succeeded.
+// A stream consists of a JSON header and the output of `zfs send`, in pieces that are each preceded by a 4-byte length,
+// because the end of a ZFS stream cannot be detected from outside. A piece of length 0 ends the stream, and means that
+// the sender succeeded.
 
-// parcel is that line.
-type parcel struct {
-	Zvol bool `json:"zvol"` // else a file in a dataset
-	// From and To tell the snapshots between which the content is, by their ids in a Lineage. From is "" for all of it.
+// streamHeader is the first piece of a stream.
+type streamHeader struct {
+	Zvol bool `json:"zvol"` // false for a file in a dataset
+	// From and To are the Lineage IDs of the base and target snapshots. From is "" for a full stream.
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// Size is that of a volume of which all comes, 0 if nobody says it.
+	// Size is the volume's size for a full stream, or 0 if it is unknown.
 	Size int64 `json:"size,omitempty"`
 	// Stored is the space that such a volume takes at least, 0 if that is unknown.
 	Stored int64 `json:"stored,omitempty"`
-	// Rest: only what is missing of it comes.
+	// Rest means that the stream resumes an interrupted one.
 	Rest bool `json:"rest,omitempty"`
 }
 
 const maxPiece = 1 << 20
 
-// pieces writes each Write as pieces.
-type pieces struct {
+// pieceWriter frames each Write as pieces.
+type pieceWriter struct {
 	to  io.Writer
-	err error // the first that a Write had
+	err error // the first write error
 }
 
-func (w *pieces) Write(p []byte) (int, error) {
+func (w *pieceWriter) Write(p []byte) (int, error) {
 	for at := 0; at < len(p); {
 		n := min(len(p)-at, maxPiece)
 		if err := w.piece(p[at : at+n]); err != nil {
@@ -50,7 +51,7 @@ func (w *pieces) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (w *pieces) piece(p []byte) error {
+func (w *pieceWriter) piece(p []byte) error {
 	if err := binary.Write(w.to, binary.BigEndian, uint32(len(p))); err != nil || len(p) == 0 {
 		return err
 	}
@@ -58,14 +59,14 @@ func (w *pieces) piece(p []byte) error {
 	return err
 }
 
-// joined reads what pieces has written.
-type joined struct {
+// pieceReader reads the output of a pieceWriter.
+type pieceReader struct {
 	from io.Reader
 	rest uint32
 	err  error // io.EOF after the last piece
 }
 
-func (r *joined) Read(p []byte) (int, error) {
+func (r *pieceReader) Read(p []byte) (int, error) {
 	if r.err == nil && r.rest == 0 {
 		r.err = binary.Read(r.from, binary.BigEndian, &r.rest)
 		if r.err != nil {
@@ -88,13 +89,13 @@ func (r *joined) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// send writes a parcel; args are those of `zfs send`. An error of to is returned as it is.
-func (d *Driver) send(ctx context.Context, to io.Writer, p parcel, args ...string) error {
+// send writes a stream; args are those of `zfs send`. Write errors are returned unchanged.
+func (d *Driver) send(ctx context.Context, to io.Writer, p streamHeader, args ...string) error {
 	head, err := json.Marshal(p)
 	if err != nil {
 		return err
 	}
-	w := &pieces{to: to}
+	w := &pieceWriter{to: to}
 	if err := w.piece(head); err != nil {
 		return err
 	}
@@ -102,12 +103,12 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p parcel, args ...strin
 	if p.Zvol {
 		err = d.command(ctx, nil, w, args...)
 	} else {
-		// zfs-fuse never lets go of a snapshot, until it is restarted, if it could not send all since that.
-		patient := &patientWriter{ctx: ctx, to: w}
-		err = cmp.Or(d.command(context.WithoutCancel(ctx), nil, patient, args...), patient.err)
+		// If an incremental send is interrupted, zfs-fuse keeps the base snapshot busy until it restarts.
+		draining := &drainingWriter{ctx: ctx, to: w}
+		err = cmp.Or(d.command(context.WithoutCancel(ctx), nil, draining, args...), draining.err)
 	}
 	switch {
-	case w.err != nil: // whoever reads knows better than ZFS what was wrong
+	case w.err != nil: // the reader's error is more precise than that of ZFS
 		return w.err
 	case err != nil:
 		return d.translate(err)
@@ -115,8 +116,8 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p parcel, args ...strin
 	return w.piece(nil)
 }
 
-// sendAbout is send for a stream of an estimated length, which is 0 if it is unknown.
-func (d *Driver) sendAbout(ctx context.Context, to io.Writer, estimate int64, p parcel, args ...string) error {
+// sendEstimated is send for a stream of an estimated length, which is 0 if it is unknown.
+func (d *Driver) sendEstimated(ctx context.Context, to io.Writer, estimate int64, p streamHeader, args ...string) error {
 	if estimate > 0 {
 		storage.Expect(to, estimate)
 	}
@@ -127,14 +128,14 @@ func (d *Driver) sendAbout(ctx context.Context, to io.Writer, estimate int64, p 
 	return nil
 }
 
-// patientWriter takes everything, also when nobody wants it any more.
-type patientWriter struct {
+// drainingWriter accepts all data, and discards it after a write error or once ctx has ended.
+type drainingWriter struct {
 	ctx context.Context
 	to  io.Writer
-	err error // why the rest is thrown away
+	err error // why the rest is discarded
 }
 
-func (w *patientWriter) Write(p []byte) (int, error) {
+func (w *drainingWriter) Write(p []byte) (int, error) {
 	if w.err == nil {
 		w.err = w.ctx.Err()
 	}
@@ -144,29 +145,29 @@ func (w *patientWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// readParcel reads the line, and returns what the rest can be read from.
-func readParcel(from io.Reader) (p parcel, content *joined, err error) {
+// readStreamHeader reads the header, and returns a reader for the rest.
+func readStreamHeader(from io.Reader) (p streamHeader, content *pieceReader, err error) {
 	var n uint32
 	if err := binary.Read(from, binary.BigEndian, &n); err != nil {
-		return p, nil, errors.Join(errBroken(), err)
+		return p, nil, errors.Join(errIncompleteStream(), err)
 	}
 	head := make([]byte, min(n, 4096))
 	if _, err := io.ReadFull(from, head); err != nil {
-		return p, nil, errors.Join(errBroken(), err)
+		return p, nil, errors.Join(errIncompleteStream(), err)
 	}
 	if err := json.Unmarshal(head, &p); err != nil {
 		return p, nil, model.Invalidf("volume", "the received data is not a ZFS volume stream")
 	}
-	return p, &joined{from: from}, nil
+	return p, &pieceReader{from: from}, nil
 }
 
-func errBroken() error {
+func errIncompleteStream() error {
 	return model.Errorf(storage.ErrUnavailable, "incomplete volume stream: check the source node and retry")
 }
 
-// receive lets ZFS read a parcel's content; args are those of `zfs receive`.
-func (d *Driver) receive(ctx context.Context, p parcel, content *joined, args ...string) error {
-	l, err := d.system(ctx)
+// receive passes a stream's content to ZFS; args are those of `zfs receive`.
+func (d *Driver) receive(ctx context.Context, p streamHeader, content *pieceReader, args ...string) error {
+	l, err := d.detectLayout(ctx)
 	if err != nil {
 		return err
 	}
@@ -178,15 +179,15 @@ func (d *Driver) receive(ctx context.Context, p parcel, content *joined, args ..
 		args = append([]string{"-o", hidePartitions}, args...)
 	}
 	err = d.command(ctx, content, nil, append([]string{"receive"}, args...)...)
-	if _, rest := io.Copy(io.Discard, content); rest != nil { // then it is the reason of the other error
-		return errBroken()
+	if _, rest := io.Copy(io.Discard, content); rest != nil { // a broken stream is the cause of any other error
+		return errIncompleteStream()
 	}
 	return d.translate(err)
 }
 
-// receivePart is receive for what is gone on with if the stream breaks off. What ZFS refuses although all has come it would refuse again, or it keeps space that
-// others lack: nothing of that stays.
-func (d *Driver) receivePart(ctx context.Context, p parcel, content *joined, args ...string) error {
+// receiveResumable is receive, but keeps the received part if the stream is interrupted. If ZFS rejects a complete
+// stream, it discards the part, which would be rejected again or would waste space.
+func (d *Driver) receiveResumable(ctx context.Context, p streamHeader, content *pieceReader, args ...string) error {
 	if !p.Zvol {
 		return d.receive(ctx, p, content, args...)
 	}
@@ -196,7 +197,7 @@ func (d *Driver) receivePart(ctx context.Context, p parcel, content *joined, arg
 	}
 	all, gone := d.get(ctx, args[len(args)-1])
 	if gone != nil {
-		return errors.Join(err, unlessGone(gone))
+		return errors.Join(err, ignoreNotFound(gone))
 	}
 	return errors.Join(err, d.abort(ctx, all[0]))
 }
@@ -233,23 +234,23 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			return err
 		}
 		options := []string{"-R"}
-		if x.encrypted { // ZFS sends one with its properties in no other way
+		if x.encrypted { // an encrypted volume can only be sent raw with its properties
 			options = append(options, "-w")
 		}
 		estimate := d.Estimate(ctx, volid, "", sendSnap) + d.bytesOf(ctx, d.full(name), "usedbysnapshots")
-		err = d.sendAbout(ctx, to, estimate, parcel{Zvol: x.zvol}, append(options, d.full(name)+"@"+sendSnap)...)
+		err = d.sendEstimated(ctx, to, estimate, streamHeader{Zvol: x.zvol}, append(options, d.full(name)+"@"+sendSnap)...)
 		return errors.Join(err, d.dropSnapshot(ctx, name, sendSnap))
 	})
 }
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	if err := d.wanted(a); err != nil {
+	if err := d.checkAllocation(a); err != nil {
 		return storage.Volume{}, err
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
 		return d.make(ctx, a, 0, func(part string) error {
-			p, content, err := readParcel(from)
+			p, content, err := readStreamHeader(from)
 			if err != nil {
 				return err
 			}
@@ -263,7 +264,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 			if err != nil {
 				return err
 			}
-			return d.layoutOf(x).settle(ctx, part)
+			return d.layoutOf(x).recordSize(ctx, part)
 		})
 	})
 }

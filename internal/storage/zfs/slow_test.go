@@ -11,7 +11,7 @@ import (
 )
 
 func TestASilentDestroyOnAHealthyPoolIsNoStall(t *testing.T) {
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err)
 	advanced := make(chan struct{}, 1)

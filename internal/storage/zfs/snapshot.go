@@ -16,14 +16,14 @@ import (
 
 // The driver's own snapshots.
 const (
-	baseSnap = "__base__" // of a base; its clones are of it. Proxmox VE calls it so, too
-	sendSnap = "__send__" // of a volume that goes to another node
+	baseSnap = "__base__" // the origin of a base's clones, named as in Proxmox VE
+	sendSnap = "__send__" // exists while Send transfers the volume
 )
 
 func randomID() string { return rand.Text() }
 
-// changeable is split for what a base refuses.
-func (d *Driver) changeable(volid, param string) (string, error) {
+// splitMutable is split for operations that are not allowed on a base.
+func (d *Driver) splitMutable(volid, param string) (string, error) {
 	name, err := d.split(volid)
 	if err == nil && storage.IsBase(name) {
 		err = model.Invalidf(param, "%s is a read-only template volume: clone it and change the clone", volid)
@@ -33,7 +33,7 @@ func (d *Driver) changeable(volid, param string) (string, error) {
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Driver) SnapshotMaker(_ context.Context, volid string) (storage.Maker, error) {
-	_, err := d.changeable(volid, "snapname")
+	_, err := d.splitMutable(volid, "snapname")
 	return storage.ByDriver, err
 }
 
@@ -46,7 +46,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 	return within(ctx, d, func() ([]string, error) { return d.snapshots(ctx, name) })
 }
 
-// snapshots returns all but what a Send makes and deletes, whoever made them. ZFS lists them in the order in which they were made.
+// snapshots lists a volume's snapshots, oldest first, including those of other programs but not Send's temporary one.
 func (d *Driver) snapshots(ctx context.Context, name string) ([]string, error) {
 	if _, err := d.find(ctx, name); err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func (d *Driver) listSnapshots(ctx context.Context, name string) ([]string, erro
 
 // Snapshot implements storage.Snapshotter.
 func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
-	volume, err := d.changeable(volid, "snapname")
+	volume, err := d.splitMutable(volid, "snapname")
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (d *Driver) snap(ctx context.Context, volume, name string) error {
 	return err
 }
 
-// flush lets the kernel hand to ZFS what it still holds of a volume.
+// flush writes the kernel's cached data for a volume back to ZFS.
 func (d *Driver) flush(ctx context.Context, name string) error {
 	x, err := d.find(ctx, name)
 	if err != nil || x.locked {
@@ -115,7 +115,7 @@ func (d *Driver) flush(ctx context.Context, name string) error {
 
 // DeleteSnapshot implements storage.Snapshotter.
 func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
-	volume, err := d.changeable(volid, "snapname")
+	volume, err := d.splitMutable(volid, "snapname")
 	if err != nil {
 		return err
 	}
@@ -125,24 +125,24 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 			return err
 		}
 		at := slices.Index(have, name)
-		if at < 0 { // one that is there has the name that its maker gave it
+		if at < 0 { // an existing snapshot may have any name
 			return storage.CheckSnapshot(name)
 		}
 		return d.dropOrRetain(ctx, volume, have[at:])
 	})
 }
 
-// dropSnapshot destroys a snapshot that may not be there.
+// dropSnapshot destroys a snapshot if it exists.
 func (d *Driver) dropSnapshot(ctx context.Context, volume, name string) error {
-	ctx, cancel := lasting(ctx)
+	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
 	_, err := d.zfs(ctx, "destroy", d.full(volume)+"@"+name)
-	return unlessGone(err)
+	return ignoreNotFound(err)
 }
 
-// Rollback implements storage.Snapshotter. ZFS goes back to the newest alone.
+// Rollback implements storage.Snapshotter. ZFS can only roll back to the newest snapshot.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
-	volume, err := d.changeable(volid, "snapname")
+	volume, err := d.splitMutable(volid, "snapname")
 	if err != nil {
 		return err
 	}
@@ -164,15 +164,15 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			}
 			return model.Errorf(storage.ErrInUse, "volume %s can only be rolled back to its most recent snapshot: delete %s first", volid, strings.Join(later, ", "))
 		}
-		return d.goBack(ctx, volume, name)
+		return d.rollBack(ctx, volume, name)
 	})
 }
 
-// GoesBackToNewestOnly implements storage.NewestOnly.
+// RollsBackToNewestOnly implements storage.NewestOnly.
 func (d *Driver) GoesBackToNewestOnly() {}
 
-// goBack also destroys later snapshots.
-func (d *Driver) goBack(ctx context.Context, volume, snapshot string) error {
+// rollBack rolls a volume back and destroys its later snapshots.
+func (d *Driver) rollBack(ctx context.Context, volume, snapshot string) error {
 	x, err := d.find(ctx, volume)
 	if err != nil {
 		return err
@@ -181,21 +181,21 @@ func (d *Driver) goBack(ctx context.Context, volume, snapshot string) error {
 	if err := l.detach(ctx, x); err != nil {
 		return err
 	}
-	lasts, cancel := lasting(ctx)
+	detached, cancel := uninterruptible(ctx)
 	defer cancel()
-	err = d.whenFree(lasts, func() error {
-		_, err := d.zfs(lasts, "rollback", "-r", x.name+"@"+snapshot)
+	err = d.retryWhileBusy(detached, func() error {
+		_, err := d.zfs(detached, "rollback", "-r", x.name+"@"+snapshot)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return l.settle(lasts, volume)
+	return l.recordSize(detached, volume)
 }
 
-// Resize implements storage.Resizer. That a QEMU has the volume open does not matter: it is told when there is more.
+// Resize implements storage.Resizer. It works the same if QEMU has the volume open; QEMU is notified afterwards.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) error {
-	name, err := d.changeable(volid, "size")
+	name, err := d.splitMutable(volid, "size")
 	if err != nil {
 		return err
 	}

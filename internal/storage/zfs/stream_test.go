@@ -9,15 +9,15 @@ import (
 	"strings"
 )
 
-// The stand-in's streams: what `zfs send` writes of one snapshot, and what becomes of that if it breaks off.
+// This file has the fake's streams: the output of `zfs send` for one snapshot, and the handling of interruptions.
 
-// stream goes before the content.
+// stream is the header that precedes the content.
 type stream struct {
 	From, To string // guids
 	Name     string // "tank/vm-100-disk-0@one"
 	Snapshot zvol   // without its content
-	Size, At int    // of the content, and where it begins
-	data     []byte // that has come
+	Size, At int    // size of the content, and the offset at which it resumes
+	data     []byte // received so far
 }
 
 func (z *openZFS) send(out io.Writer, args []string, volume string, s *zvol) string {
@@ -49,7 +49,7 @@ func token(x *stream) string {
 	return fmt.Sprintf("%s,%s,%s,%d", x.From, x.To, x.Name, x.At+len(x.data))
 }
 
-// sendRest is `zfs send -t`, or says with -n -v what is in a token.
+// sendRest is `zfs send -t`; with -n -v, it describes the token.
 func (z *openZFS) sendRest(out io.Writer, say bool, token string) string {
 	f := strings.Split(token, ",")
 	if len(f) != 4 {

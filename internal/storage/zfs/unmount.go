@@ -16,15 +16,15 @@ import (
 // second close drops it: the command dies of SIGPIPE or reports a nonsensical error, with unknown effect. So no command
 // starts from the beginning of an unmount until the daemon has finished it.
 
-// Turns that the drivers of a node share. A caller that needs both takes mountTurn first.
+// Keys of the locks that a node's drivers share. A caller that needs both takes mountLock first.
 const (
-	mountTurn   = "mount"
-	unmountTurn = "zfs-fuse unmount"
+	mountLock   = "mount"
+	unmountLock = "zfs-fuse unmount"
 )
 
 // command runs `zfs args…` as soon as no unmount is in progress.
 func (d *Driver) command(ctx context.Context, in io.Reader, out io.Writer, args ...string) error {
-	done, err := d.cfg.Turns.Take(ctx, unmountTurn)
+	done, err := d.cfg.Turns.Take(ctx, unmountLock)
 	if err != nil {
 		return err
 	}
@@ -34,8 +34,8 @@ func (d *Driver) command(ctx context.Context, in io.Reader, out io.Writer, args 
 
 // unmount unmounts a dataset of zfs-fuse and waits until the daemon has released it. It is idempotent.
 func (d *Driver) unmount(ctx context.Context, x dataset) error {
-	for _, turn := range []string{mountTurn, unmountTurn} { // a mount opens /dev/fuse, which could get the number too
-		done, err := d.cfg.Turns.Take(ctx, turn)
+	for _, key := range []string{mountLock, unmountLock} { // a mount opens /dev/fuse, which could get the number too
+		done, err := d.cfg.Turns.Take(ctx, key)
 		if err != nil {
 			return d.translate(err)
 		}
@@ -53,13 +53,14 @@ func (d *Driver) unmount(ctx context.Context, x dataset) error {
 	return nil
 }
 
-// awaitRelease waits until the daemon is past both closes, but at most settling for each, because all commands of the
-// node wait meanwhile. channels are those that it had before the unmount, and parent is a directory that it still serves.
+// awaitRelease waits until the daemon is past both closes, but at most busyTimeout for each, because all commands of
+// the node wait meanwhile. channels are those that it had before the unmount, and parent is a directory that it still
+// serves.
 func awaitRelease(channels []string, parent string) {
 	// The first close is visible in /proc, unless the daemon is in another PID namespace or the mount was a dead one.
-	end := time.Now().Add(settling)
+	end := time.Now().Add(busyTimeout)
 	for len(channels) > 0 && !slices.ContainsFunc(channels, notFuse) && time.Now().Before(end) {
-		time.Sleep(settling / 1000)
+		time.Sleep(busyTimeout / 1000)
 	}
 	// The daemon serves no file system request between the two closes, so any reply shows that the second is over.
 	// The call cannot be interrupted: if the daemon hangs, the goroutine ends when it resumes or exits.
@@ -70,7 +71,7 @@ func awaitRelease(channels []string, parent string) {
 	}()
 	select {
 	case <-replied:
-	case <-time.After(settling):
+	case <-time.After(busyTimeout):
 	}
 }
 

@@ -32,6 +32,6 @@ func TestCommandsSurviveADaemonThatIsPreemptedDuringAnUnmount(t *testing.T) {
 	must(t, err)
 	for pattern := 1; pattern <= 3; pattern++ { // reading the replica mounts it, and each cycle unmounts it
 		j.write(pattern)
-		j.copied(pattern == 1, pattern)
+		j.wantSync(pattern == 1, pattern)
 	}
 }

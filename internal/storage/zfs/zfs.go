@@ -1,10 +1,10 @@
-// Package zfs keeps guests' disks in a ZFS pool, as Proxmox VE's storage type zfspool does: POOL/vm-<vmid>-disk-<n>.
+// Package zfs stores guests' disks in a ZFS pool, like Proxmox VE's storage type zfspool: POOL/vm-<vmid>-disk-<n>.
 //
-// It speaks to OpenZFS, where a disk is a zvol, and to zfs-fuse, which has none: there it is the file disk.raw in a dataset of its own. It does not
-// make or import pools and does not decide who may write a volume.
+// With OpenZFS, a disk is a zvol. zfs-fuse has no zvols, so there a disk is the file disk.raw in its own dataset. The
+// package does not create or import pools, and does not decide which node may write a volume.
 //
-// Invariants: a volume has its final name only when it is complete; an operation that fails has left nothing; a replica is not written but by
-// [Driver.ReceiveInto], until [Driver.Promote]. Start reading with [New] and [Driver.Allocate].
+// Invariants: a volume gets its final name only when it is complete; a failed operation leaves nothing behind; only
+// [Driver.ReceiveInto] writes a replica, until [Driver.Promote]. Start reading with [New] and [Driver.Allocate].
 package zfs
 
 import (
@@ -21,22 +21,22 @@ import (
 
 // Config is one storage of the type zfspool, as storage.cfg describes it.
 type Config struct {
-	Name string // the storage's id
+	Name string // the storage's ID
 	Node string // the name of this node, for messages
 	Pool string // "tank", or a dataset in it, "tank/vms"
-	// Blocksize of new zvols, "16k"; "" is what ZFS takes.
+	// Blocksize is the block size of new zvols, such as "16k"; "" is the ZFS default.
 	Blocksize string
-	// Sparse zvols reserve no space. What zfs-fuse has is always sparse.
+	// Sparse zvols reserve no space. zfs-fuse volumes are always sparse.
 	Sparse bool
-	// Content lists what may be kept here, "images" among it for disks. nil allows images.
+	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
-	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
 	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
 	Reserved storage.ReservedDisks
-	// Waits, if there are any, keep a pool that hangs from being asked again and again.
+	// BlockedCalls, if set, prevents repeated queries to a hung pool.
 	Waits *storage.Waits
-	// Turns order mounts and unmounts. Drivers that live at once on a node share them; nil gives this one its own.
+	// Locks serializes mounts and unmounts. All drivers on a node share it; if it is nil, the driver gets its own.
 	Turns *storage.Turns
 }
 
@@ -44,10 +44,10 @@ type Config struct {
 type Driver struct {
 	cfg     Config
 	run     runner
-	devices string // the directory in which udev shows zvols
+	devices string // the directory of udev's zvol links
 
 	mu     sync.Mutex
-	layout layout // nil until ZFS has said what it is; guarded by mu
+	layout layout // nil until it is detected; guarded by mu
 }
 
 var (
@@ -66,7 +66,7 @@ var (
 	blocksize = regexp.MustCompile(`^[1-9][0-9]{0,6}[kKmM]?$`)
 )
 
-// New checks the configuration. It does not look at the pool: one that is not there now may be there later.
+// New validates the configuration. It does not access the pool, which may become available later.
 func New(cfg Config) (*Driver, error) {
 	if err := storage.CheckID(cfg.Name); err != nil {
 		return nil, err
@@ -83,22 +83,22 @@ func New(cfg Config) (*Driver, error) {
 	return &Driver{cfg: cfg, run: storage.Run, devices: "/dev/zvol"}, nil
 }
 
-// Features implements storage.Driver: a pool belongs to one node, and what that node's kernel holds of writes dies with it.
+// Features implements storage.Driver. A pool belongs to one node, so there are no late writes.
 func (d *Driver) Features() storage.Features { return storage.Features{} }
 
 // Formats implements storage.Formatter.
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
-// Pill implements storage.Driver; no other node could write it.
+// FenceMarkerPath implements storage.Driver. There is no marker, because no other node could write it.
 func (d *Driver) Pill(string) string { return "" }
 
 // within is storage.Within for a pool that may hang.
 func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, error) {
-	return ask(ctx, d, nil, "", f)
+	return query(ctx, d, nil, "", f)
 }
 
-// ask is within for a kind of question that is asked again and again: none is begun while waits know one that hangs.
-func ask[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
+// query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
+func query[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
 		return none, storage.Away("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
@@ -108,20 +108,21 @@ func ask[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind strin
 	})
 }
 
-// change is within for what has no result.
+// change is within for an operation without a result.
 func (d *Driver) change(ctx context.Context, f func() error) error {
 	_, err := within(ctx, d, func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
-// lasting is the context of what must be known to have happened or not, whoever still waits for it.
-func lasting(ctx context.Context) (context.Context, context.CancelFunc) {
+// uninterruptible returns the context for an operation whose outcome must be known. It ignores the caller's
+// cancellation, and ends only on a stall.
+func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
 	return storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 }
 
-// Capacity implements storage.Driver. What snapshots and reservations take is used.
+// Capacity implements storage.Driver. Snapshots and reservations count as used.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return ask(ctx, d, d.cfg.Waits, "capacity", func() (storage.Capacity, error) {
+	return query(ctx, d, d.cfg.Waits, "capacity", func() (storage.Capacity, error) {
 		p, err := d.pool(ctx)
 		if err != nil {
 			return storage.Capacity{}, err
@@ -130,10 +131,10 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 	})
 }
 
-// List implements storage.Driver: in the order of guest and name.
+// List implements storage.Driver. The volumes are sorted by guest and name.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return ask(ctx, d, d.cfg.Waits, "list", func() ([]storage.Volume, error) {
-		all, err := d.look(ctx)
+	return query(ctx, d, d.cfg.Waits, "list", func() ([]storage.Volume, error) {
+		all, err := d.listDatasets(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -148,20 +149,20 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	})
 }
 
-// File implements storage.Driver. It mounts a dataset that is not.
+// File implements storage.Driver. It mounts the dataset if necessary.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
 	name, err := d.split(volid)
 	if err != nil {
 		return "", "", err
 	}
-	path, err := ask(ctx, d, d.cfg.Waits, "file", func() (string, error) { return d.open(ctx, name) })
+	path, err := query(ctx, d, d.cfg.Waits, "file", func() (string, error) { return d.open(ctx, name) })
 	if err != nil {
 		return "", "", err
 	}
 	return path, storage.Raw, nil
 }
 
-// open is the path of a volume, usable.
+// open makes a volume accessible and returns its path.
 func (d *Driver) open(ctx context.Context, name string) (string, error) {
 	x, err := d.find(ctx, name)
 	if err != nil {
@@ -176,7 +177,7 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return ask(ctx, d, d.cfg.Waits, "identity", func() (string, error) {
+	return query(ctx, d, d.cfg.Waits, "identity", func() (string, error) {
 		x, err := d.find(ctx, name)
 		if err != nil {
 			return "", err
@@ -194,7 +195,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 		return err
 	}
 	return d.change(ctx, func() error {
-		if err := d.unshared(ctx, name); err != nil {
+		if err := d.checkNoClones(ctx, name); err != nil {
 			return err
 		}
 		release, err := d.lock(ctx, name)
@@ -212,7 +213,7 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 		return err
 	}
 	return d.change(ctx, func() error {
-		if err := d.unshared(ctx, name); err != nil {
+		if err := d.checkNoClones(ctx, name); err != nil {
 			return err
 		}
 		return d.destroy(ctx, name)

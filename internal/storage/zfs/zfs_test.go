@@ -22,12 +22,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// turns are shared by all drivers, as they are on a node: most of them use the same daemon.
-var turns storage.Turns
+// locks is shared by all drivers, as on a node: most of them use the same daemon.
+var locks storage.Turns
 
 func driver(t *testing.T, cfg Config) *Driver {
 	t.Helper()
-	cfg.Turns = &turns
+	cfg.Turns = &locks
 	d, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -46,11 +46,11 @@ func TestVolumesPassTheSuite(t *testing.T) {
 		StoresZeroes: true,
 
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
-			cfg := Config{Name: "store", Pool: place(t)}
+			cfg := Config{Name: "store", Pool: newDataset(t)}
 			return driver(t, cfg), driver(t, cfg)
 		},
 		Small: func(t *testing.T) storage.Driver {
-			return driver(t, Config{Name: "store", Pool: place(t, "-o", "quota=16M")})
+			return driver(t, Config{Name: "store", Pool: newDataset(t, "-o", "quota=16M")})
 		},
 		Gone:       func(t *testing.T) storage.Driver { return driver(t, Config{Name: "store", Pool: "none"}) },
 		Formats:    []storage.Format{storage.Raw},
@@ -65,7 +65,7 @@ func unmountDir(t *testing.T, dir string) error {
 }
 
 func TestAPoolThatHangsHoldsNobodyUp(t *testing.T) {
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err, d.Snapshot(t.Context(), v.ID, "one"))
 	must(t, zfsFuse.Signal(syscall.SIGSTOP))
@@ -96,7 +96,7 @@ func TestAPoolThatHangsHoldsNobodyUp(t *testing.T) {
 }
 
 func TestVolumesAreThereAgainWithTheDaemon(t *testing.T) {
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	var ids []string
 	for range 3 {
@@ -126,9 +126,9 @@ func TestVolumesAreThereAgainWithTheDaemon(t *testing.T) {
 	}
 }
 
-// Whoever goes back looks first at what is in the way, since the guest is ended for it.
+// The agent checks for newer snapshots before a rollback, because it stops the guest for one.
 func TestSnapshotsThatOthersMakeAreSeen(t *testing.T) {
-	d, ctx := driver(t, Config{Name: "store", Pool: place(t)}), t.Context()
+	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()
 	v, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err, d.Snapshot(ctx, v.ID, "one"), command("zfs", "snapshot", d.full("vm-100-disk-0")+"@autosnap_11:00:02"))
 	have, err := d.Snapshots(ctx, v.ID)
@@ -139,13 +139,13 @@ func TestSnapshotsThatOthersMakeAreSeen(t *testing.T) {
 }
 
 func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
-	at := place(t)
+	at := newDataset(t)
 	must(t, command("zfs", "set", "mountpoint=none", at))
 	d := driver(t, Config{Name: "store", Pool: at})
 	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "mountpoint") {
 		t.Errorf("got %v", err)
 	}
-	if all, err := d.look(t.Context()); err != nil || len(all) != 1 {
+	if all, err := d.listDatasets(t.Context()); err != nil || len(all) != 1 {
 		t.Errorf("left behind: %v, %v", all, err)
 	}
 	must(t, command("zfs", "inherit", "mountpoint", at))
@@ -154,14 +154,14 @@ func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 }
 
 func TestWhatADeadProcessLeftIsRemoved(t *testing.T) {
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	// No process started at tick 1 but the first, which is this one, in its namespace.
 	must(t, command("zfs", "create", d.full("sauh-part-999999-1-X")), command("zfs", "create", d.full("sauh-part-1-1-X")), command("zfs", "create", d.full("mine")))
 	own, err := storage.PassingName()
 	must(t, err, command("zfs", "create", d.full(own)))
 	_, err = d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err)
-	all, err := d.look(t.Context())
+	all, err := d.listDatasets(t.Context())
 	must(t, err)
 	var names []string
 	for _, x := range all[1:] {
@@ -173,7 +173,7 @@ func TestWhatADeadProcessLeftIsRemoved(t *testing.T) {
 }
 
 func TestAnImportThatIsStoppedLeavesNothing(t *testing.T) {
-	d := driver(t, Config{Name: "store", Pool: place(t)})
+	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	image := t.TempDir() + "/image.raw"
 	must(t, command("dd", "if=/dev/urandom", "of="+image, "bs=1M", "count=16"))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -183,7 +183,7 @@ func TestAnImportThatIsStoppedLeavesNothing(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 	if err := testutil.Poll(50*time.Millisecond, testutil.Timeout, func() error {
-		all, err := d.look(t.Context())
+		all, err := d.listDatasets(t.Context())
 		must(t, err)
 		if len(all) != 1 {
 			return fmt.Errorf("left behind: %v", all[1:])
@@ -197,7 +197,7 @@ func TestAnImportThatIsStoppedLeavesNothing(t *testing.T) {
 func TestErrorsSayWhatToDo(t *testing.T) {
 	d := driver(t, Config{Name: "tank", Pool: "tank"})
 	for _, test := range []struct {
-		said string // by the program, as recorded
+		said string // recorded from the real program
 		want error
 		text string
 	}{

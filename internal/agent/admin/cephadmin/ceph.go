@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// The cluster's files of Ceph in the store, where Proxmox VE has them: ceph.conf, and the keyrings in priv.
+// The store keys of Ceph's files, at Proxmox VE's paths: ceph.conf, and the keyrings in priv.
 const (
 	ConfKey      = model.ConfigPrefix + daemons.Conf
 	PrivPrefix   = model.ConfigPrefix + "priv/"
@@ -34,10 +34,10 @@ const (
 )
 
 const (
-	// cephPace is how soon a changed file and a daemon that ended are noticed.
-	cephPace = 2 * time.Second
-	// cephPatience bounds a task. It allows for an OSD on a spinning disk, which can take minutes to start.
-	cephPatience = 10 * time.Minute
+	// reconcileInterval is how soon a changed file or an exited daemon is noticed.
+	reconcileInterval = 2 * time.Second
+	// taskTimeout bounds a task. It allows for an OSD on a spinning disk, which can take minutes to start.
+	taskTimeout = 10 * time.Minute
 )
 
 // Deps are the dependencies of [Service].
@@ -52,18 +52,19 @@ type Deps struct {
 	Keeper   *daemons.Keeper
 	Fencing  *haadmin.FenceDevices
 	Profile  lease.Params
-	// Silence is the time since a node's last sign of life. It is 0 if that is unknown, or if this node has no quorum.
+	// Silence returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if this
+	// node has no quorum.
 	Silence func(node string) time.Duration
 }
 
-// Service is this node's part of the cluster's Ceph; it implements api.Ceph and api.CephNode.
+// Service manages this node's part of the cluster's Ceph. It implements api.Ceph and api.CephNode.
 type Service struct {
 	Deps
 
 	keys nodeKeys
 
-	mu     sync.Mutex
-	placed int64 // the store's revision of what is in /etc/ceph; guarded by mu
+	mu              sync.Mutex
+	writtenRevision int64 // store revision of the files in /etc/ceph; guarded by mu
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -71,20 +72,21 @@ func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// place writes the files as they were at a revision, unless a later one is there: the mirror may be behind.
-func (c *Service) place(files map[string][]byte, revision int64) error {
+// writeFiles writes the files of a revision to /etc/ceph, unless those of a later one are there: the store cache may
+// lag.
+func (c *Service) writeFiles(files map[string][]byte, revision int64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if revision < c.placed {
+	if revision < c.writtenRevision {
 		return nil
 	}
-	c.placed = revision
+	c.writtenRevision = revision
 	return daemons.Place(files)
 }
 
-// Run keeps files and daemons of this node as the store and the records say.
+// Run keeps /etc/ceph in line with the store, and keeps this node's daemons running.
 func (c *Service) Run(ctx context.Context) {
-	said := ""
+	lastLogged := ""
 	var publisher sync.WaitGroup
 	defer publisher.Wait()
 	publisher.Go(func() { c.publishHostEventually(ctx) })
@@ -98,19 +100,19 @@ func (c *Service) Run(ctx context.Context) {
 			for kv := range snapshot.All(PrivPrefix + "ceph.") {
 				files[strings.TrimPrefix(kv.Key, PrivPrefix)] = kv.Value
 			}
-			if err := c.place(files, snapshot.Revision()); err == nil {
+			if err := c.writeFiles(files, snapshot.Revision()); err == nil {
 				c.Keeper.Ensure(ctx)
-				said = ""
-			} else if err.Error() != said {
-				said = err.Error()
+				lastLogged = ""
+			} else if err.Error() != lastLogged {
+				lastLogged = err.Error()
 				c.Log.Error("this node cannot participate in the Ceph cluster", "err", err)
 			}
 		}
-		state.Sleep(ctx, cephPace)
+		state.Sleep(ctx, reconcileInterval)
 	}
 }
 
-// files are those of the store now, by the name that they have in /etc/ceph. They are there when it returns.
+// files reads Ceph's files from the store, writes them to /etc/ceph, and returns them by name.
 func (c *Service) files(ctx context.Context) (map[string][]byte, error) {
 	conf, err := state.Read(ctx, c.Store, ConfKey)
 	if err != nil {
@@ -127,7 +129,7 @@ func (c *Service) files(ctx context.Context) (map[string][]byte, error) {
 	for _, kv := range keyrings {
 		files[strings.TrimPrefix(kv.Key, PrivPrefix)] = kv.Value
 	}
-	return files, c.place(files, max(revision, conf.ModRevision))
+	return files, c.writeFiles(files, max(revision, conf.ModRevision))
 }
 
 // InitCeph implements api.CephNode.
@@ -163,7 +165,7 @@ func (c *Service) InitCeph(ctx context.Context, r api.CephInit) error {
 	return err
 }
 
-// network is the one given, in which this node has an address, or that of the cluster's network.
+// network parses the given network, in which this node must have an address. The default is the cluster network.
 func (c *Service) network(given, param string) (netip.Prefix, error) {
 	addresses, err := network.OwnPrefixes()
 	if err != nil {
@@ -191,10 +193,10 @@ func (c *Service) network(given, param string) (netip.Prefix, error) {
 	return want.Masked(), nil
 }
 
-// background starts a task of Ceph's and returns its id.
+// background starts a Ceph task and returns its ID.
 func (c *Service) background(ctx context.Context, typ, id string, f func(context.Context, *task.Task, map[string][]byte) error) (string, error) {
 	return c.Tasks.Start(ctx, typ, id, func(ctx context.Context, t *task.Task) error {
-		ctx, cancel := context.WithTimeout(ctx, cephPatience)
+		ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 		defer cancel()
 		if err := daemons.Installed(); err != nil {
 			return err
@@ -217,7 +219,7 @@ func (c *Service) CreateCephDaemon(ctx context.Context, kind string) (string, er
 	})
 }
 
-// createMon has the configuration name the monitor before it is there: only so two that are made at once know who is the first.
+// createMon adds the monitor to ceph.conf before it creates it, so that concurrent creations agree on which is first.
 func (c *Service) createMon(ctx context.Context, files map[string][]byte) error {
 	address, err := c.monAddress(files)
 	if err != nil {
@@ -234,12 +236,12 @@ func (c *Service) createMon(ctx context.Context, files map[string][]byte) error 
 	}
 	err = c.Keeper.CreateMon(ctx, daemons.Mon{First: first, FSID: ceph.FSID(files[daemons.Conf]), Address: address, Keyring: files[daemons.MonKeyring]})
 	if err != nil && !slices.Contains(c.Keeper.List(), daemons.Daemon{Kind: "mon", ID: c.Node}) {
-		_ = c.forgetMon(context.WithoutCancel(ctx), address) // clients pass over one that is not there
+		_ = c.forgetMon(context.WithoutCancel(ctx), address) // clients skip a missing monitor
 	}
 	return err
 }
 
-// monAddress is where this node's monitor is or would be.
+// monAddress returns the address that this node's monitor has or would get.
 func (c *Service) monAddress(files map[string][]byte) (netip.Addr, error) {
 	public, err := ceph.PublicNetwork(files[daemons.Conf])
 	if err != nil {
@@ -261,7 +263,7 @@ func (c *Service) addressIn(subnet netip.Prefix) (netip.Addr, error) {
 	return netip.Addr{}, fmt.Errorf("node %s has no address in the Ceph network %s", c.Node, subnet)
 }
 
-// editMons changes which monitors ceph.conf names, in the store and on this node.
+// editMons changes the monitor list in ceph.conf, in the store and on this node.
 func (c *Service) editMons(ctx context.Context, f func([]string) []string) error {
 	err := state.EditFile(ctx, c.Store, "update the monitors in ceph.conf", ConfKey, func(old []byte) ([]byte, error) {
 		return ceph.SetMons(old, f(ceph.Mons(old))), nil
@@ -328,7 +330,7 @@ func (c *Service) DestroyCephOSD(ctx context.Context, id int, wipe, force bool) 
 		if err := c.Keeper.DestroyOSD(ctx, id, wipe, force, t.Logf); err != nil {
 			return err
 		}
-		return spreadAgain(ctx, daemons.Ask) // it may have been the last in its rack, or the only one in none
+		return updateRules(ctx, daemons.Ask) // it may have been the last in its rack, or the only one outside a rack
 	})
 }
 
@@ -344,7 +346,7 @@ func (c *Service) PurgeCeph(ctx context.Context) (string, error) {
 		}
 	}
 	return c.Tasks.Start(ctx, "cephpurge", c.Node, func(ctx context.Context, t *task.Task) error {
-		ctx, cancel := context.WithTimeout(ctx, cephPatience)
+		ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 		defer cancel()
 		kvs, _, err := c.Store.List(ctx, PrivPrefix+"ceph.", store.Linearizable)
 		if err != nil {

@@ -79,7 +79,7 @@ func (c *Service) control(ctx context.Context, typ, service string, f func(conte
 		service = c.Node
 	}
 	return c.Tasks.Start(ctx, typ, service, func(ctx context.Context, t *task.Task) error {
-		ctx, cancel := context.WithTimeout(ctx, cephPatience)
+		ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 		defer cancel()
 		return f(ctx, t)
 	})

@@ -54,7 +54,7 @@ type markDown struct {
 	registered int64
 }
 
-// askQuickly runs a command of `ceph` as its admin, without that program where possible.
+// askQuickly runs a `ceph` command as the admin user, through host/rados where possible.
 func askQuickly(ctx context.Context, command ...string) ([]byte, error) {
 	return rados.Output(ctx, append([]string{"ceph", "--conf", ceph.DefaultConf, "--format", "json"}, command...)...)
 }
@@ -78,8 +78,8 @@ func (c *Service) ReportFailures(ctx context.Context) {
 		},
 	}
 	for ctx.Err() == nil {
-		pause := cephPace
-		if c.hasMonitors() != nil && c.Keeper.HasMonitor() {
+		pause := reconcileInterval
+		if c.activeConf() != nil && c.Keeper.HasMonitor() {
 			pause = r.reportAll(ctx, c.Roster.Nodes())
 		}
 		state.Sleep(ctx, pause)
@@ -105,15 +105,15 @@ func (r failureReporter) reportAll(ctx context.Context, nodes []model.Node) (pau
 
 // report has the monitors form a quorum without the node. Their leader then marks the node's OSDs down.
 func (r failureReporter) report(ctx context.Context, n model.Node) error {
-	silentFor := func(d time.Duration) bool { return r.silence(n.Name) >= r.profile.Stretch(d) }
-	for elected := false; silentFor(electAfter); state.Sleep(ctx, failurePoll) {
+	unresponsiveFor := func(d time.Duration) bool { return r.silence(n.Name) >= r.profile.Stretch(d) }
+	for elected := false; unresponsiveFor(electAfter); state.Sleep(ctx, failurePoll) {
 		q, err := r.quorum(ctx)
 		if err != nil {
 			return err
 		}
 		switch address, member := q.Members[n.Name]; {
 		case member && !elected:
-			if r.responds(ctx, address) || !silentFor(electAfter+dialTimeout) {
+			if r.responds(ctx, address) || !unresponsiveFor(electAfter+dialTimeout) {
 				return nil
 			}
 			r.log.Info("calling a Ceph monitor election, because a node is unreachable", "node", n.Name)
@@ -124,15 +124,15 @@ func (r failureReporter) report(ctx context.Context, n model.Node) error {
 		case member || len(q.Members) == 0:
 		case !q.Leader:
 			return nil
-		case silentFor(markDownAfter):
-			return r.markDown(ctx, n, func() bool { return silentFor(markDownAfter) }, elected)
+		case unresponsiveFor(markDownAfter):
+			return r.markDown(ctx, n, func() bool { return unresponsiveFor(markDownAfter) }, elected)
 		}
 	}
 	return nil
 }
 
 // markDown marks the OSDs of a node down. unreachable means that a connection to the node has failed already.
-func (r failureReporter) markDown(ctx context.Context, n model.Node, silent func() bool, unreachable bool) error {
+func (r failureReporter) markDown(ctx context.Context, n model.Node, unresponsive func() bool, unreachable bool) error {
 	now := markDown{time.Now(), r.registered(n.Name)}
 	if last := r.marked[n.Name]; last.registered == now.registered && now.at.Sub(last.at) < markDownEvery {
 		return nil
@@ -150,7 +150,7 @@ func (r failureReporter) markDown(ctx context.Context, n model.Node, silent func
 			return nil
 		}
 	}
-	if !silent() {
+	if !unresponsive() {
 		return nil
 	}
 	r.marked[n.Name] = now

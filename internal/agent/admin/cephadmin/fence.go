@@ -10,8 +10,9 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// unrefused is the address from which a node with these addresses speaks to Ceph in its network, if Ceph would refuse the node by others alone; else it is not valid.
-func unrefused(public netip.Prefix, addresses []netip.Prefix, node model.Node) netip.Addr {
+// unfencedAddress returns the address from which a node connects to Ceph's public network, if blocklist fencing does
+// not cover it. Otherwise it returns the zero address.
+func unfencedAddress(public netip.Prefix, addresses []netip.Prefix, node model.Node) netip.Addr {
 	for _, known := range []string{node.Cluster, node.Mgmt} {
 		if a, err := netip.ParseAddr(known); err == nil && public.Contains(a) {
 			return netip.Addr{}
@@ -25,8 +26,8 @@ func unrefused(public netip.Prefix, addresses []netip.Prefix, node model.Node) n
 	return netip.Addr{}
 }
 
-// coverPool has Ceph refuse what a lost node still writes to a pool's storage, and says in a sentence what has come of it.
-func (c *Service) coverPool(ctx context.Context, storage string, conf []byte) (string, error) {
+// enableFencing sets up blocklist fencing for a pool's storage, and returns a message that describes the result.
+func (c *Service) enableFencing(ctx context.Context, storage string, conf []byte) (string, error) {
 	public, err := ceph.PublicNetwork(conf)
 	if err != nil {
 		return "", err
@@ -39,7 +40,7 @@ func (c *Service) coverPool(ctx context.Context, storage string, conf []byte) (s
 	if err != nil {
 		return "", err
 	}
-	if from := unrefused(public, addresses, self); from.IsValid() {
+	if from := unfencedAddress(public, addresses, self); from.IsValid() {
 		return fmt.Sprintf("if a node fails, recovery of its guests on this storage waits for its lease to expire: %s connects "+
 			"to Ceph from %s, but blocklist fencing covers only a node's cluster addresses (here %s and %s)",
 			c.Node, from, self.Cluster, self.Mgmt), nil

@@ -28,7 +28,7 @@ func TestCephRefusesALostNodeOnEachStorageThatIsMadeOnIt(t *testing.T) {
 		n.Sync()
 	}
 	cover("ceph", "ceph: blocklist")
-	cover("ceph", "ceph: blocklist") // twice is once
+	cover("ceph", "ceph: blocklist") // idempotent
 	cover("fast", "ceph: blocklist")
 	methods, err := pveconf.ParseFence([]byte(n.Get(state.FenceCfgKey)))
 	testutil.Must(t, err)

@@ -20,25 +20,28 @@ import (
 	"sauh.dev/sauh/internal/storage/rbd"
 )
 
-// On a storage of the cluster's own Ceph whose user is daemons.NodeUsers, each node opens its guests' disks as a user of its own, which may use the pools of such storages that the node has, and
-// nothing else. So the key of one node can be made void alone. It is with Ceph and on that node, not in the store.
-// QEMU gets a narrower key still, see rbd.GuestKey.
+// On a storage of the managed Ceph whose user is daemons.NodeUsers, each node connects as its own Ceph user, which may
+// use only the pools of that node's storages. One node's key can thus be revoked without affecting the others. The key
+// exists only in Ceph and on that node, not in the store. QEMU gets an even narrower key; see rbd.GuestKey.
 
 // keyTimeout covers several runs of `ceph`, each of which takes seconds on a slow or busy node.
 const keyTimeout = time.Minute
 
-// nodeKeys is what is known of these users.
+// nodeKeys caches the state of these users.
 type nodeKeys struct {
-	mu      sync.Mutex
-	ceph    string   // the fsid of the one that knows this node's; guarded by mu
-	rights  []string // that this node's has there. They only grow until the agent's next start: a storage that is tried has its own before it is in storage.cfg; guarded by mu
-	members []string // the nodes when others' users were removed last; used by one goroutine
+	mu   sync.Mutex
+	fsid string // FSID of the cluster that has this node's user; guarded by mu
+	// caps are that user's capabilities, guarded by mu. They only grow until the agent restarts, because a new storage
+	// needs its capabilities for the check that precedes its entry in storage.cfg.
+	caps    []string
+	members []string // the members at the last revocation; used by one goroutine
 }
 
-// with returns the rights of this node's user in a Ceph together with more, and whether it lacks some. The caller holds mu.
+// with returns the user's capabilities in the cluster id plus more, and whether any of them is new. The caller holds
+// mu.
 func (k *nodeKeys) with(id string, more []string) (all []string, lacks bool) {
-	had := k.rights
-	if id != k.ceph {
+	had := k.caps
+	if id != k.fsid {
 		had = nil
 	}
 	all = slices.Concat(had, more)
@@ -47,43 +50,44 @@ func (k *nodeKeys) with(id string, more []string) (all []string, lacks bool) {
 	return all, len(all) > len(had)
 }
 
-// nodeRights are the capabilities that a node's user needs for OSDs and managers. No guest has a disk on a storage that is left out: while one has, nobody can disable a storage, take it from its nodes or have
-// it opened by another user.
-func nodeRights(all []pveconf.Storage, node string) (out []string) {
+// nodeCaps returns the OSD and manager capabilities that a node's user needs. No guest has a disk on a skipped storage,
+// because a storage in use cannot be disabled, removed from a node or switched to another user.
+func nodeCaps(all []pveconf.Storage, node string) (out []string) {
 	for _, s := range all {
 		if !storages.UsesNodeKeys(s) || s.Disable || !s.OnNode(node) {
 			continue
 		}
-		right := "profile rbd pool=" + s.Pool
+		capability := "profile rbd pool=" + s.Pool
 		if s.Namespace != "" {
-			right += " namespace=" + s.Namespace
+			capability += " namespace=" + s.Namespace
 		}
-		out = append(out, right)
+		out = append(out, capability)
 	}
 	return out
 }
 
-// KeepKeys has this node's user fit its storages, and removes those of nodes that are no members any more.
+// MaintainKeys keeps the capabilities of this node's user in line with its storages, and removes the users of former
+// members.
 func (c *Service) KeepKeys(ctx context.Context) {
-	said := ""
+	lastLogged := ""
 	for ctx.Err() == nil {
 		began := time.Now()
-		err := c.ownKey(ctx)
+		err := c.ensureOwnKey(ctx)
 		if err == nil {
-			err = c.voidKeys(ctx)
+			err = c.revokeKeys(ctx)
 		}
 		if err == nil {
-			said = ""
-		} else if err.Error() != said && ctx.Err() == nil {
-			said = err.Error()
+			lastLogged = ""
+		} else if err.Error() != lastLogged && ctx.Err() == nil {
+			lastLogged = err.Error()
 			c.Log.Warn("cannot update the nodes' Ceph keys for guest disks yet", "err", err)
 		}
-		state.Rest(ctx, began, cephPace, c.Storages.Timeout())
+		state.Rest(ctx, began, reconcileInterval, c.Storages.Timeout())
 	}
 }
 
-// hasMonitors returns the configuration of a Ceph that can be asked, nil if there is none.
-func (c *Service) hasMonitors() []byte {
+// activeConf returns ceph.conf if it lists a monitor, and otherwise nil.
+func (c *Service) activeConf() []byte {
 	conf, _ := c.Mirror.Snapshot().Get(ConfKey)
 	if len(ceph.Mons(conf.Value)) == 0 {
 		return nil
@@ -91,9 +95,9 @@ func (c *Service) hasMonitors() []byte {
 	return conf.Value
 }
 
-// ownKey makes this node's user, or gives it the rights that it needs by now, and those for a storage that is tried.
-func (c *Service) ownKey(ctx context.Context, tried ...pveconf.Storage) error {
-	conf := c.hasMonitors()
+// ensureOwnKey creates this node's user or extends its capabilities, including those for storages that are being added.
+func (c *Service) ensureOwnKey(ctx context.Context, adding ...pveconf.Storage) error {
+	conf := c.activeConf()
 	set, err := c.Storages.Cached()
 	if conf == nil || err != nil || c.Roster.IsWitness(c.Node) {
 		return err
@@ -101,53 +105,55 @@ func (c *Service) ownKey(ctx context.Context, tried ...pveconf.Storage) error {
 	c.keys.mu.Lock()
 	defer c.keys.mu.Unlock()
 	id := ceph.FSID(conf)
-	rights, more := c.keys.with(id, nodeRights(slices.Concat(set.All, tried), c.Node))
+	caps, more := c.keys.with(id, nodeCaps(slices.Concat(set.All, adding), c.Node))
 	if !more {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
-	if _, err := c.files(ctx); err != nil { // or another Ceph would be asked
+	if _, err := c.files(ctx); err != nil { // otherwise the command could reach another Ceph cluster
 		return err
 	}
 	user := daemons.NodeUser(c.Node)
-	keyring, err := giveKey(ctx, daemons.Ask, user, strings.Join(rights, ", "))
+	keyring, err := ensureUser(ctx, daemons.Ask, user, strings.Join(caps, ", "))
 	if err == nil {
 		err = daemons.PlaceKey(user, keyring)
 	}
 	if err == nil {
-		c.keys.ceph, c.keys.rights = id, rights
+		c.keys.fsid, c.keys.caps = id, caps
 	}
 	return err
 }
 
-// giveKey has Ceph know a user with these rights alone, and returns its keyring.
-func giveKey(ctx context.Context, ask asker, user, rights string) ([]byte, error) {
+// ensureUser creates a user, sets exactly these capabilities, and returns its keyring.
+func ensureUser(ctx context.Context, ask asker, user, caps string) ([]byte, error) {
 	name := "client." + user
-	answer, err := ask(ctx, "auth", "get-or-create", name) // without rights: one that is there with others would be refused
+	// without capabilities: Ceph would reject an existing user that has others
+	answer, err := ask(ctx, "auth", "get-or-create", name)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := ask(ctx, "auth", "caps", name, "mon", "profile rbd", "osd", rights, "mgr", rights); err != nil {
+	if _, err := ask(ctx, "auth", "caps", name, "mon", "profile rbd", "osd", caps, "mgr", caps); err != nil {
 		return nil, err
 	}
 	return daemons.ParseKey(name, answer)
 }
 
-// AdmitStorage gives this node's user the rights for a storage that is tried before there is one.
+// AdmitStorage gives this node's user access to a storage that is not in storage.cfg yet.
 func (c *Service) AdmitStorage(ctx context.Context, s pveconf.Storage) error {
 	if !storages.UsesNodeKeys(s) {
 		return nil
 	}
-	if c.hasMonitors() == nil {
+	if c.activeConf() == nil {
 		return model.Invalidf("username", "%s refers to the per-node users of the cluster's managed Ceph, which is not set up; run `sauh ceph setup`", daemons.NodeUsers)
 	}
-	return c.ownKey(ctx, s)
+	return c.ensureOwnKey(ctx, s)
 }
 
-// voidKeys has Ceph forget the users of nodes that are no members any more. It looks when the members have changed, and once after the agent's start.
-func (c *Service) voidKeys(ctx context.Context) error {
-	if c.hasMonitors() == nil {
+// revokeKeys removes the Ceph users of former members. It acts when the membership has changed, and once after the
+// agent starts.
+func (c *Service) revokeKeys(ctx context.Context) error {
+	if c.activeConf() == nil {
 		return nil
 	}
 	var now []string
@@ -160,20 +166,20 @@ func (c *Service) voidKeys(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
-	if _, err := c.files(ctx); err != nil { // or another Ceph would be asked
+	if _, err := c.files(ctx); err != nil { // otherwise the command could reach another Ceph cluster
 		return err
 	}
-	gone, err := voidOthers(ctx, daemons.Ask, c.members)
+	gone, err := removeFormerUsers(ctx, daemons.Ask, c.members)
 	if len(gone) > 0 {
 		c.Log.Info("revoked the Ceph keys of nodes that are no longer cluster members", "users", gone)
 	}
-	if err == nil || errors.Is(err, ceph.ErrNotInstalled) { // nodes that have it do it
+	if err == nil || errors.Is(err, ceph.ErrNotInstalled) { // left to the nodes that have Ceph
 		c.keys.members, err = now, nil
 	}
 	return err
 }
 
-// members are the nodes' names as the store has them now: the mirror may not have a new one yet.
+// members reads the node names from the store, because the cache may lack a new member.
 func (c *Service) members(ctx context.Context) (all []string, err error) {
 	kvs, _, err := c.Store.List(ctx, model.NodePrefix, store.Linearizable)
 	if err != nil {
@@ -182,15 +188,15 @@ func (c *Service) members(ctx context.Context) (all []string, err error) {
 	for _, kv := range kvs {
 		all = append(all, strings.TrimPrefix(kv.Key, model.NodePrefix))
 	}
-	if !slices.Contains(all, c.Node) { // it has left, and others are not its to judge
+	if !slices.Contains(all, c.Node) { // a removed node must not revoke others' keys
 		return nil, model.Errorf(model.ErrConflict, "node %s is not a cluster member", c.Node)
 	}
 	return all, nil
 }
 
-// voidOthers removes the users of nodes that are no members, those for their disks included, and returns which.
-// It asks for the members last: a user is made later than its node's record.
-func voidOthers(ctx context.Context, ask asker, members func(context.Context) ([]string, error)) (gone []string, err error) {
+// removeFormerUsers removes the node and disk users of former members, and returns them. It reads the members last,
+// because a node's record is created before its user.
+func removeFormerUsers(ctx context.Context, ask asker, members func(context.Context) ([]string, error)) (gone []string, err error) {
 	answer, err := ask(ctx, "auth", "ls")
 	if err != nil {
 		return nil, err

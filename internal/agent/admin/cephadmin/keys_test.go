@@ -38,7 +38,7 @@ rbd: foreign
 	testutil.Must(t, err)
 	both := []string{"profile rbd pool=vms", "profile rbd pool=vms namespace=two"}
 	for node, want := range map[string][]string{"n1": both, "n2": append(slices.Clone(both), "profile rbd pool=second")} {
-		if got := nodeRights(all, node); !slices.Equal(got, want) {
+		if got := nodeCaps(all, node); !slices.Equal(got, want) {
 			t.Errorf("%s may %q, want %q", node, got, want)
 		}
 	}
@@ -58,19 +58,19 @@ func TestANodesRightsOnlyGrowWhileItsAgentRuns(t *testing.T) {
 	}{
 		{"a", "", "", false},
 		{"a", "vms", "vms", true},
-		{"a", "second", "second vms", true}, // which is tried
+		{"a", "second", "second vms", true}, // a storage that is being added
 		{"a", "vms", "second vms", false},
-		{"b", "vms", "vms", true}, // another Ceph knows nobody
+		{"b", "vms", "vms", true}, // another Ceph cluster has no such user
 	} {
 		all, lacks := k.with(x.ceph, strings.Fields(x.more))
 		if got := strings.Join(all, " "); got != x.want || lacks != x.lacks {
 			t.Errorf("%q more in %s: %q, %v, want %q, %v", x.more, x.ceph, got, lacks, x.want, x.lacks)
 		}
-		k.ceph, k.rights = x.ceph, all
+		k.fsid, k.caps = x.ceph, all
 	}
 }
 
-// fakeAuth has users of Ceph.
+// fakeAuth fakes Ceph's user database.
 type fakeAuth map[string]string
 
 func (f fakeAuth) ask(_ context.Context, command ...string) ([]byte, error) {
@@ -94,7 +94,7 @@ func (f fakeAuth) ask(_ context.Context, command ...string) ([]byte, error) {
 func TestTheKeyOfANodeThatLeftIsVoid(t *testing.T) {
 	f := fakeAuth{"client.admin": "", "client.sauh-vms": "", "osd.0": ""}
 	for _, node := range []string{"n1", "n2", "n3"} {
-		keyring, err := giveKey(t.Context(), f.ask, "sauh.node."+node, "profile rbd pool=vms")
+		keyring, err := ensureUser(t.Context(), f.ask, "sauh.node."+node, "profile rbd pool=vms")
 		if want := "[client.sauh.node." + node + "]\n\tkey = AQ==\n"; err != nil || string(keyring) != want {
 			t.Errorf("%q, %v, want %q", keyring, err, want)
 		}
@@ -105,8 +105,8 @@ func TestTheKeyOfANodeThatLeftIsVoid(t *testing.T) {
 	for _, owner := range []string{"sauh.node.n1", "sauh.node.n2", "admin"} {
 		f["client.sauh.disk.1a2b."+owner] = ""
 	}
-	gone, err := voidOthers(t.Context(), f.ask, func(context.Context) ([]string, error) {
-		f["client.sauh.node.n4"] = "" // which joins just now
+	gone, err := removeFormerUsers(t.Context(), f.ask, func(context.Context) ([]string, error) {
+		f["client.sauh.node.n4"] = "" // n4 is joining concurrently
 		return []string{"n1", "n3", "n4"}, nil
 	})
 	slices.Sort(gone)

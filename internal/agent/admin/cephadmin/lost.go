@@ -18,11 +18,11 @@ import (
 // ForgetCephNode implements api.Ceph.
 func (c *Service) ForgetCephNode(ctx context.Context, node string, force bool) (string, error) {
 	return c.background(ctx, "cephforget", node, func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
-		mon, commands, err := forgetting(ctx, daemons.Ask, node, force)
+		mon, commands, err := planNodeRemoval(ctx, daemons.Ask, node, force)
 		if err != nil {
 			return err
 		}
-		if mon.IsValid() { // first: when Ceph has forgotten the monitor nobody knows its address
+		if mon.IsValid() { // first, because the address is unknown once Ceph has removed the monitor
 			if err := c.forgetMon(ctx, mon); err != nil {
 				return err
 			}
@@ -33,13 +33,13 @@ func (c *Service) ForgetCephNode(ctx context.Context, node string, force bool) (
 				return err
 			}
 		}
-		return spreadAgain(ctx, daemons.Ask) // the node may have been the last in its rack
+		return updateRules(ctx, daemons.Ask) // the node may have been the last in its rack
 	})
 }
 
-// forgetting returns the commands that take a lost node out of Ceph, and the address of its monitor, if it had one. A node of which something runs is refused,
-// and without force one whose disks have data that nobody else has.
-func forgetting(ctx context.Context, ask asker, node string, force bool) (mon netip.Addr, commands [][]string, err error) {
+// planNodeRemoval returns the commands that remove a lost node from Ceph, and the address of its monitor, if it had
+// one. It refuses a node with running daemons and, without force, one whose OSDs have the only replica of any data.
+func planNodeRemoval(ctx context.Context, ask asker, node string, force bool) (mon netip.Addr, commands [][]string, err error) {
 	mon, running, err := lostMon(ctx, ask, node)
 	if err != nil {
 		return mon, nil, err
@@ -56,7 +56,7 @@ func forgetting(ctx context.Context, ask asker, node string, force bool) (mon ne
 	if err != nil {
 		return mon, nil, err
 	}
-	commands, up := withoutHost(tree, host)
+	commands, up := hostRemovalCommands(tree, host)
 	switch {
 	case len(commands) == 0 && !mon.IsValid():
 		return mon, nil, model.Errorf(model.ErrNotFound, "Ceph has no daemons or CRUSH entries on node %s; see `sauh ceph status` and `sauh ceph crush`", node)
@@ -78,8 +78,8 @@ func forgetting(ctx context.Context, ask asker, node string, force bool) (mon ne
 	return mon, commands, nil
 }
 
-// withoutHost are the commands that take a node's OSDs and its place out of Ceph, and says whether one of them runs.
-func withoutHost(tree ceph.Tree, host string) (commands [][]string, up bool) {
+// hostRemovalCommands returns the commands that remove a CRUSH host and its OSDs, and whether one of those is up.
+func hostRemovalCommands(tree ceph.Tree, host string) (commands [][]string, up bool) {
 	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.Name == host && p.Type == "host" })
 	if i < 0 {
 		return nil, false
@@ -93,7 +93,7 @@ func withoutHost(tree ceph.Tree, host string) (commands [][]string, up bool) {
 	return append(commands, []string{"osd", "crush", "remove", host}), up
 }
 
-// lostMon is the address of a node's monitor, invalid if there is none, and whether that runs.
+// lostMon returns the address of a node's monitor, which is invalid if there is none, and whether it is in the quorum.
 func lostMon(ctx context.Context, ask asker, node string) (at netip.Addr, runs bool, err error) {
 	answer, err := ask(ctx, "quorum_status")
 	if err != nil {
@@ -124,7 +124,7 @@ func lostMon(ctx context.Context, ask asker, node string) (at netip.Addr, runs b
 	return at, slices.Contains(q.Quorum, node), nil
 }
 
-// allReadable refuses to go on while some data cannot be read.
+// allReadable returns an error while some data cannot be read.
 func allReadable(ctx context.Context, ask asker) error {
 	answer, err := ask(ctx, "status")
 	if err != nil {

@@ -34,7 +34,7 @@ func TestALostNodeIsTakenOutOfCeph(t *testing.T) {
 				"status": fmt.Appendf(nil, `{"pgmap":{"pgs_by_state":[{"state_name":%q,"count":16}],"num_pgs":16}}`, c.pgs),
 			}[strings.Join(command, " ")], nil
 		}
-		mon, commands, err := forgetting(t.Context(), ask, c.node, c.force)
+		mon, commands, err := planNodeRemoval(t.Context(), ask, c.node, c.force)
 		var got []string
 		for _, command := range commands {
 			got = append(got, strings.Join(command, " "))
@@ -63,7 +63,7 @@ func TestALostNodeIsFoundUnderItsHostName(t *testing.T) {
 			"[auth rm mgr.n3]]",
 		"n2": "[[osd purge 1 --yes-i-really-mean-it] [osd crush remove n2] [auth rm mgr.n2]]",
 	} {
-		if _, got, err := forgetting(t.Context(), ask, node, true); err != nil || fmt.Sprint(got) != want {
+		if _, got, err := planNodeRemoval(t.Context(), ask, node, true); err != nil || fmt.Sprint(got) != want {
 			t.Errorf("%s: %v, %v", node, got, err)
 		}
 	}

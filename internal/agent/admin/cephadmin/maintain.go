@@ -13,7 +13,7 @@ import (
 // maintain upgrades a ceph.conf of version 0.1.0, and posts crash reports, once a minute.
 func (c *Service) maintain(ctx context.Context) {
 	for logged := false; ctx.Err() == nil; state.Sleep(ctx, time.Minute) {
-		conf := c.hasMonitors()
+		conf := c.activeConf()
 		if conf == nil {
 			continue
 		}
@@ -39,7 +39,7 @@ const rejoinInterval = 15 * time.Second
 // rejoinOSDs brings back the running OSDs of this node that do not know that they are marked down.
 func (c *Service) rejoinOSDs(ctx context.Context) {
 	for ; ctx.Err() == nil; state.Sleep(ctx, rejoinInterval) {
-		if c.hasMonitors() == nil || !c.Keeper.HasOSD() {
+		if c.activeConf() == nil || !c.Keeper.HasOSD() {
 			continue
 		}
 		attempt, cancel := context.WithTimeout(ctx, rejoinInterval)

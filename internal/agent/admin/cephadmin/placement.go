@@ -22,18 +22,18 @@ import (
 )
 
 // AskCeph implements api.Ceph.
-func (c *Service) AskCeph(ctx context.Context, question ...string) (json.RawMessage, error) {
+func (c *Service) AskCeph(ctx context.Context, command ...string) (json.RawMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
-	answer, err := daemons.Ask(ctx, question...)
+	answer, err := daemons.Ask(ctx, command...)
 	if err != nil {
 		return nil, model.Errorf(model.ErrUnavailable, "query Ceph: %v", err)
 	}
 	return answer, nil
 }
 
-func (c *Service) askInto(ctx context.Context, into any, question ...string) error {
-	answer, err := c.AskCeph(ctx, question...)
+func (c *Service) askInto(ctx context.Context, into any, command ...string) error {
+	answer, err := c.AskCeph(ctx, command...)
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (c *Service) SetCephConf(ctx context.Context, text string) error {
 	})
 }
 
-// ValidateConf refuses a file that would be another cluster's.
+// ValidateConf rejects an edit of ceph.conf that would change the cluster's identity or make the file unusable.
 func ValidateConf(old, next []byte) error {
 	switch _, err := ceph.PublicNetwork(next); {
 	case len(old) == 0:
@@ -94,10 +94,10 @@ func setOSD(ctx context.Context, ask asker, id int, in bool) error {
 	if _, err = ask(ctx, "osd", word, strconv.Itoa(id)); err != nil {
 		return err
 	}
-	return spreadAgain(ctx, ask)
+	return updateRules(ctx, ask)
 }
 
-// rackRule has each copy lie in another rack; hostRule, which Ceph has from its beginning, on another node.
+// rackRule puts each replica in a different rack. hostRule, Ceph's default, puts each on a different node.
 const (
 	rackRule = "sauh-racks"
 	hostRule = "replicated_rule"
@@ -131,12 +131,13 @@ func (c *Service) SetCephRack(ctx context.Context, node, rack string) error {
 			return err
 		}
 	}
-	return spreadAgain(ctx, daemons.Ask)
+	return updateRules(ctx, daemons.Ask)
 }
 
-// RackChanged has Ceph follow the label of a node's rack, if the cluster has a Ceph of its own and the node an OSD: placeNew does it for the first one.
+// RackChanged applies a node's rack label to the CRUSH map, if the cluster has a managed Ceph and the node has an OSD.
+// placeNew does that for the node's first OSD.
 func (c *Service) RackChanged(ctx context.Context, node, rack string) error {
-	if c.hasMonitors() == nil {
+	if c.activeConf() == nil {
 		return nil
 	}
 	err := c.SetCephRack(ctx, node, rack)
@@ -146,7 +147,7 @@ func (c *Service) RackChanged(ctx context.Context, node, rack string) error {
 	return err
 }
 
-// placeNew puts this node, which has a new OSD, into the rack of its label, unless it is in one already.
+// placeNew moves this node, which has a new OSD, into the rack of its label, unless it is in a rack already.
 func (c *Service) placeNew(ctx context.Context) error {
 	self, err := c.Roster.Node(c.Node)
 	if err != nil {
@@ -167,24 +168,24 @@ func (c *Service) placeNew(ctx context.Context) error {
 	if self.Rack != "" && i >= 0 && tree.In(tree[i].ID, "rack") == nil {
 		return c.SetCephRack(ctx, c.Node, self.Rack)
 	}
-	return spreadPools(ctx, daemons.Ask, tree) // it may be the first in its rack
+	return assignRules(ctx, daemons.Ask, tree) // it may be the first in its rack
 }
 
-// asker runs a command of `ceph`; daemons.Ask does.
+// asker runs a `ceph` command, as daemons.Ask does.
 type asker func(ctx context.Context, command ...string) ([]byte, error)
 
-// spreadAgain is for when OSDs are in other places than before, or take data that did not.
-func spreadAgain(ctx context.Context, ask asker) error {
+// updateRules calls assignRules after OSDs have moved, or were marked in or out.
+func updateRules(ctx context.Context, ask asker) error {
 	tree, err := cephTree(ctx, ask)
 	if err != nil {
 		return err
 	}
-	return spreadPools(ctx, ask, tree)
+	return assignRules(ctx, ask, tree)
 }
 
-// spreadPools has the copies of each pool lie in different racks where there are as many, and on different nodes otherwise. Rules that somebody else made
-// stay.
-func spreadPools(ctx context.Context, ask asker, tree ceph.Tree) error {
+// assignRules gives each pool the rack rule if there are enough racks for its replicas, and otherwise the host rule. It
+// keeps custom rules.
+func assignRules(ctx context.Context, ask asker, tree ceph.Tree) error {
 	pools, err := cephPools(ctx, ask)
 	if err != nil {
 		return err
@@ -225,7 +226,7 @@ func spreadPools(ctx context.Context, ask asker, tree ceph.Tree) error {
 	return nil
 }
 
-// CephSpread implements api.Ceph. Of a clone it counts what it has itself.
+// CephSpread implements api.Ceph. For a clone, it counts only the clone's own objects.
 func (c *Service) CephSpread(ctx context.Context, volid string) ([]ceph.Share, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*c.Storages.Timeout())
 	defer cancel()
@@ -265,7 +266,7 @@ func (c *Service) CephSpread(ctx context.Context, volid string) ([]ceph.Share, e
 	return ceph.Spread(objects, pgs, tree), err
 }
 
-// objectsOf names the objects that an image has, as Ceph spreads them.
+// objectsOf returns the names of an image's objects, in the form that Ceph hashes for placement.
 func objectsOf(ctx context.Context, s pveconf.Storage, image string) ([]string, error) {
 	spec, space := s.Pool+"/"+image, ""
 	if s.Namespace != "" {

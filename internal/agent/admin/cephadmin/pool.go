@@ -43,7 +43,7 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 			return fmt.Errorf("the pool was created, but could not be added as a storage: %w", err)
 		}
 		t.Logf("added storage %s for the pool", p.Name)
-		covered, err := c.coverPool(ctx, p.Name, files[daemons.Conf])
+		covered, err := c.enableFencing(ctx, p.Name, files[daemons.Conf])
 		if err != nil {
 			return fmt.Errorf("the pool and its storage were created, but Ceph blocklist fencing is not configured; run `sauh ha "+
 				"fence set ceph %s storages=%s`: %w", haadmin.CephMethod, p.Name, err)
@@ -55,7 +55,7 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 
 // createPool creates the pool, or completes one that an earlier attempt began.
 func createPool(ctx context.Context, ask asker, p api.CephPool) error {
-	if err := otherPool(ctx, ask, p); err != nil {
+	if err := checkExistingPool(ctx, ask, p); err != nil {
 		return err
 	}
 	tree, err := cephTree(ctx, ask)
@@ -78,20 +78,21 @@ func createPool(ctx context.Context, ask asker, p api.CephPool) error {
 	if err := setAutoscale(ctx, ask, p); err != nil {
 		return err
 	}
-	return spreadPools(ctx, ask, tree)
+	return assignRules(ctx, ask, tree)
 }
 
-// otherPool refuses a pool that is there with other numbers of copies. One with the same may be of a setup that broke off, and goes on.
-func otherPool(ctx context.Context, ask asker, p api.CephPool) error {
+// checkExistingPool rejects an existing pool with other replica counts. One with the same counts may be from an
+// interrupted setup, which then continues.
+func checkExistingPool(ctx context.Context, ask asker, p api.CephPool) error {
 	pools, err := cephPools(ctx, ask)
 	if err != nil {
 		return err
 	}
-	for _, there := range pools {
-		if there.Name == p.Name && (there.Size != p.Size || there.MinSize != p.MinSize) {
+	for _, existing := range pools {
+		if existing.Name == p.Name && (existing.Size != p.Size || existing.MinSize != p.MinSize) {
 			return model.Errorf(model.ErrExists, "pool %[1]s already exists with size %[2]d and min_size %[3]d; choose another name, or use --size "+
 				"%[2]d --min-size %[3]d to add a storage for it",
-				p.Name, there.Size, there.MinSize)
+				p.Name, existing.Size, existing.MinSize)
 		}
 	}
 	return nil
@@ -104,7 +105,7 @@ func tooFewHosts(copies, hosts int) error {
 
 // SetCephPool implements api.Ceph.
 func (c *Service) SetCephPool(ctx context.Context, p api.CephPool) (string, error) {
-	if err := c.hasPool(ctx, p.Name); err != nil {
+	if err := c.checkPool(ctx, p.Name); err != nil {
 		return "", err
 	}
 	return c.background(ctx, "cephsetpool", p.Name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
@@ -119,7 +120,8 @@ func (c *Service) SetCephPool(ctx context.Context, p api.CephPool) (string, erro
 	})
 }
 
-// setPool changes what p says of a pool, and where its copies lie: as many racks may be too few now, or enough.
+// setPool applies p's settings to a pool. A new size can change whether there are enough racks, so it also reassigns
+// the rules.
 func setPool(ctx context.Context, ask asker, tree ceph.Tree, p api.CephPool) error {
 	set := func(name string, value int) error {
 		if value == 0 {
@@ -132,7 +134,7 @@ func setPool(ctx context.Context, ask asker, tree ceph.Tree, p api.CephPool) err
 		return err
 	}
 	if p.Size != 0 {
-		if err := spreadPools(ctx, ask, tree); err != nil {
+		if err := assignRules(ctx, ask, tree); err != nil {
 			return err
 		}
 	}
@@ -153,8 +155,8 @@ func setAutoscale(ctx context.Context, ask asker, p api.CephPool) error {
 	return err
 }
 
-// hasPool returns model.ErrNotFound if Ceph has no pool of that name.
-func (c *Service) hasPool(ctx context.Context, name string) error {
+// checkPool returns model.ErrNotFound if Ceph has no pool of that name.
+func (c *Service) checkPool(ctx context.Context, name string) error {
 	var pools []string
 	if err := c.askInto(ctx, &pools, "osd", "pool", "ls"); err != nil {
 		return err
@@ -165,7 +167,7 @@ func (c *Service) hasPool(ctx context.Context, name string) error {
 	return nil
 }
 
-// addPoolStorage makes a pool a storage of all nodes, which open it with a key of their own each.
+// addPoolStorage adds a pool as a storage for all nodes, each with its own key.
 func (c *Service) addPoolStorage(ctx context.Context, pool string) error {
 	const timeout = time.Minute // the check runs four commands, and the pool's placement groups may still be peering
 	params := map[string]string{
@@ -173,13 +175,13 @@ func (c *Service) addPoolStorage(ctx context.Context, pool string) error {
 		"content": storage.Images + "," + storage.RootDir,
 	}
 	err := c.Storages.AddStorageWithin(ctx, pool, params, timeout)
-	if errors.Is(err, model.ErrExists) && c.Storages.IsPool(pool) { // a setup that broke off after it, and goes on
+	if errors.Is(err, model.ErrExists) && c.Storages.IsPool(pool) { // added by an interrupted setup
 		return nil
 	}
 	return err
 }
 
-// cephPool is a pool as Ceph has it.
+// cephPool is a pool in `ceph osd dump`.
 type cephPool struct {
 	Name    string `json:"pool_name"`
 	Size    int
@@ -199,7 +201,7 @@ func cephPools(ctx context.Context, ask asker) ([]cephPool, error) {
 	return dump.Pools, nil
 }
 
-// cephTree is where Ceph's OSDs are.
+// cephTree returns the CRUSH tree.
 func cephTree(ctx context.Context, ask asker) (ceph.Tree, error) {
 	answer, err := ask(ctx, "osd", "tree")
 	if err != nil {
@@ -210,7 +212,7 @@ func cephTree(ctx context.Context, ask asker) (ceph.Tree, error) {
 
 // DestroyCephPool implements api.Ceph.
 func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force bool) (string, error) {
-	if err := c.hasPool(ctx, name); err != nil {
+	if err := c.checkPool(ctx, name); err != nil {
 		return "", err
 	}
 	set, err := c.Storages.Cached()
@@ -228,7 +230,7 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 	}
 	return c.background(ctx, "cephdestroypool", name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
 		if !force {
-			if err := noImages(ctx, name); err != nil {
+			if err := checkNoImages(ctx, name); err != nil {
 				return err
 			}
 		}
@@ -242,13 +244,13 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 	})
 }
 
-// noImages refuses a pool that has images, in whichever of its namespaces.
-func noImages(ctx context.Context, pool string) error {
+// checkNoImages rejects a pool that has images in any namespace.
+func checkNoImages(ctx context.Context, pool string) error {
 	spaces, err := rbdList[struct{ Name string }](ctx, "namespace", "ls", "--pool", pool)
 	if err != nil {
 		return fmt.Errorf("list namespaces of pool %s: %w", pool, err)
 	}
-	for _, space := range append(spaces, struct{ Name string }{}) { // the last is the pool's own
+	for _, space := range append(spaces, struct{ Name string }{}) { // the last is the default namespace
 		images, err := rbdList[string](ctx, "ls", "--pool", pool, "--namespace", space.Name)
 		where := strings.TrimSuffix(pool+"/"+space.Name, "/")
 		if err != nil {
@@ -262,7 +264,7 @@ func noImages(ctx context.Context, pool string) error {
 	return nil
 }
 
-// rbdList runs a command of `rbd` that lists something.
+// rbdList runs an `rbd` command that prints a list.
 func rbdList[T any](ctx context.Context, command ...string) (all []T, err error) {
 	answer, err := sys.Output(ctx, append(append([]string{"rbd"}, command...), "--format", "json")...)
 	if err == nil {

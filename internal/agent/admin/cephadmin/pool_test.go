@@ -28,7 +28,7 @@ esac
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, "rbd"), []byte(script), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	for pool, want := range map[string]string{"empty": "", "full": "pool full/two contains 2 images", "silent": "no monitor"} {
-		if err := noImages(t.Context(), pool); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if err := checkNoImages(t.Context(), pool); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("pool %s: %v, want %q", pool, err, want)
 		}
 	}
@@ -37,7 +37,7 @@ esac
 // rackedCeph has a pool, and three nodes with an OSD each in two racks.
 type rackedCeph struct {
 	size, rule string // of the pool
-	out        string // an OSD that takes no data
+	out        string // an OSD that is marked out
 }
 
 func (c *rackedCeph) ask(_ context.Context, command ...string) ([]byte, error) {
@@ -85,7 +85,7 @@ func TestCopiesLieInRacksAsLongAsTheirOSDsTakeData(t *testing.T) {
 		id   int
 		in   bool
 		rule string
-	}{{1, false, "1"}, {1, true, "1"}, {0, false, "0"}, {0, true, "1"}} { // osd.0 is alone in its rack
+	}{{1, false, "1"}, {1, true, "1"}, {0, false, "0"}, {0, true, "1"}} { // osd.0 is the only one in its rack
 		testutil.Must(t, setOSD(t.Context(), c.ask, step.id, step.in))
 		if c.rule != step.rule {
 			t.Errorf("osd.%d in: %v: rule %s, want %s", step.id, step.in, c.rule, step.rule)
@@ -99,12 +99,12 @@ func TestAPoolThatIsThereWithOtherCopiesIsNotMadeAgain(t *testing.T) {
 		pool    api.CephPool
 		refused error
 	}{
-		{api.CephPool{Name: "vms", Size: 2, MinSize: 1}, nil}, // of a setup that goes on
+		{api.CephPool{Name: "vms", Size: 2, MinSize: 1}, nil}, // a resumed setup
 		{api.CephPool{Name: "new", Size: 3, MinSize: 2}, nil},
 		{api.CephPool{Name: "vms", Size: 2, MinSize: 2}, model.ErrExists},
 		{api.CephPool{Name: "vms", Size: 3, MinSize: 1}, model.ErrExists},
 	} {
-		if err := otherPool(t.Context(), c.ask, x.pool); !errors.Is(err, x.refused) {
+		if err := checkExistingPool(t.Context(), c.ask, x.pool); !errors.Is(err, x.refused) {
 			t.Errorf("%+v: got %v, want %v", x.pool, err, x.refused)
 		}
 	}

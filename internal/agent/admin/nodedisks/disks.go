@@ -1,9 +1,9 @@
 // Package nodedisks creates and removes ZFS pools, volume groups and file systems on the unused disks of this node.
 //
-// It does not manage volumes (that is the storage drivers) or Ceph OSDs.
+// It does not manage volumes (the storage drivers do) or Ceph OSDs.
 //
-// Invariant: it writes only to devices that the node's disk list has and that nothing uses. A request is checked before
-// its task starts, so that the user gets the error at once, and again in the task, which runs alone. Start reading at
+// Invariant: it writes only to unused devices from the node's disk list. A request is checked before its task starts,
+// so that the user gets the error at once, and again in the task, which excludes other disk tasks. Start reading at
 // [Disks.CreateDiskPool] and [Disks.checkIdle].
 package nodedisks
 

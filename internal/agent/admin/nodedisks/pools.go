@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// maxName leaves room for volume names within the limits of LVM and ZFS.
+// maxName leaves space for volume names within the limits of LVM and ZFS.
 const maxName = 48
 
 // kind is what differs between the kinds of pool. Its functions check a request and return the work.

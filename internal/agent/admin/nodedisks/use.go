@@ -137,8 +137,8 @@ func (d *Disks) checkIdle(ctx context.Context, param string, dev api.BlockDevice
 
 var devicePath = regexp.MustCompile(`/dev/[^\s,]+`)
 
-// owners says, by device, which pool, volume group, OSD, directory or guest it belongs to. ZFS and LVM are asked only
-// about a device with their signature, and then they must answer if they are installed.
+// owners maps each device to the pool, volume group, OSD, directory or guest that it belongs to. ZFS and LVM are
+// queried only for a device with their signature, and must then succeed if they are installed.
 func (d *Disks) owners(ctx context.Context, dev api.BlockDevice) (map[string]string, error) {
 	owners := map[string]string{}
 	own := func(path, format string, args ...any) { owners[resolve(path)] = fmt.Sprintf(format, args...) }
@@ -186,7 +186,7 @@ func (d *Disks) owners(ctx context.Context, dev api.BlockDevice) (map[string]str
 	return owners, err
 }
 
-// openReason says who has a device open, or "".
+// openReason describes what has a device open, or returns "".
 func openReason(ctx context.Context, dev api.BlockDevice) (string, error) {
 	if dev.Use == hostinfo.UseExtended {
 		return "", nil

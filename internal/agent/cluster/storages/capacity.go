@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// capacityInterval is how often the capacity of a Ceph pool is measured while someone asks for it.
+// capacityInterval is how often the capacity of a Ceph pool is measured while clients request it.
 const capacityInterval = 10 * time.Second
 
 // capacities remembers the capacities of Ceph pools. Measuring one starts Ceph's Python client, which takes seconds

@@ -18,7 +18,7 @@ func UsesNodeKeys(s pveconf.Storage) bool {
 	return s.Type == TypeRBD && s.Monitors == "" && s.User == daemons.NodeUsers
 }
 
-// CephUser is the user of Ceph by which a node opens a storage.
+// CephUser returns the Ceph user with which a node opens a storage.
 func CephUser(s pveconf.Storage, node string) string {
 	if UsesNodeKeys(s) {
 		return daemons.NodeUser(node)
@@ -26,7 +26,8 @@ func CephUser(s pveconf.Storage, node string) string {
 	return s.User
 }
 
-// withoutStorage is ha/fence.cfg when a storage is gone: while a method by Ceph names it, no method can be changed. A file that cannot be read stays as it is.
+// withoutStorage removes a storage from ha/fence.cfg, because no fence method can be changed while a Ceph method names
+// a missing storage. It returns an unparsable file unchanged.
 func withoutStorage(file []byte, storage string) []byte {
 	f, err := pveconf.ParseSections(file)
 	if err != nil {
@@ -56,7 +57,7 @@ func withoutStorage(file []byte, storage string) []byte {
 	return next
 }
 
-// fenceNames are the methods in ha/fence.cfg.
+// fenceNames returns the names of the methods in ha/fence.cfg.
 func fenceNames(file []byte) (names []string) {
 	f, err := pveconf.ParseSections(file)
 	if err != nil {
@@ -68,10 +69,11 @@ func fenceNames(file []byte) (names []string) {
 	return names
 }
 
-// nobodyRefused keeps the last storage of a method by Ceph while a node is lost: Ceph may refuse that node for good, and without the method nobody would take that back.
-func (s *Service) nobodyRefused(storage string) error {
-	lives, _ := storecache.List[model.Live](s.Mirror.Snapshot(), model.LivePrefix)
-	for node, l := range lives {
+// checkNoFencedNode refuses to remove the last storage of a Ceph fence method while a node is fenced. The node may be
+// blocklisted, and only that method would lift the entry.
+func (s *Service) checkNoFencedNode(storage string) error {
+	liveness, _ := storecache.List[model.Live](s.Mirror.Snapshot(), model.LivePrefix)
+	for node, l := range liveness {
 		if l.Value.Fenced {
 			return model.Errorf(model.ErrBusy, "storage '%s' is the last storage of a Ceph fencing method that may have blocklisted node %s; remove "+
 				"it after %s has returned or left the cluster", storage, node, node)
@@ -80,7 +82,7 @@ func (s *Service) nobodyRefused(storage string) error {
 	return nil
 }
 
-// IsPool says whether a storage is the pool of that name on the cluster's own Ceph.
+// IsPool reports whether a storage is the pool of the same name on the cluster's managed Ceph.
 func (s *Service) IsPool(name string) bool {
 	set, err := s.Cached()
 	return err == nil && slices.ContainsFunc(set.All, func(x pveconf.Storage) bool {
@@ -88,7 +90,7 @@ func (s *Service) IsPool(name string) bool {
 	})
 }
 
-// OnRBD names the storages that are RBD.
+// OnRBD returns the names of the RBD storages.
 func OnRBD(storages []pveconf.Storage) []string {
 	var out []string
 	for _, s := range storages {

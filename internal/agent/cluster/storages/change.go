@@ -32,30 +32,30 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 	if old.Type == pveconf.TypeKopia {
 		return s.changeRepository(ctx, old, c)
 	}
-	next, err := changed(old, c)
+	next, err := applyChange(old, c)
 	if err != nil {
 		return err
 	}
-	if err := s.mayChange(ctx, old, &next); err != nil { // before anything is waited for
+	if err := s.mayChange(ctx, old, &next); err != nil { // fail fast, before the slow checks
 		return err
 	}
 	if stillUnsupported := old.Unsupported != "" && next.Unsupported != ""; !next.Disable && !stillUnsupported {
-		if err := s.answersChanged(ctx, &old, next); err != nil {
+		if err := s.checkChanged(ctx, &old, next); err != nil {
 			return err
 		}
 	}
-	if moves(old, next) {
-		if err := s.ownDirectory(ctx, next, set.All); err != nil {
+	if relocates(old, next) {
+		if err := s.checkOwnDirectory(ctx, next, set.All); err != nil {
 			return err
 		}
 	}
-	return s.exchange(ctx, old, next, c.Digest)
+	return s.commitChange(ctx, old, next, c.Digest)
 }
 
-// answersChanged is answers, but as in Proxmox VE, a storage that stays where it is need not be reachable to be
-// enabled or to get other options. old is nil for a new storage.
-func (s *Service) answersChanged(ctx context.Context, old *pveconf.Storage, next pveconf.Storage) error {
-	err := s.answers(ctx, old, next, s.Timeout())
+// checkChanged is checkReachable for a change. As in Proxmox VE, a storage whose location stays the same need not be
+// reachable to be enabled or to get other options. old is nil for a new storage.
+func (s *Service) checkChanged(ctx context.Context, old *pveconf.Storage, next pveconf.Storage) error {
+	err := s.checkReachable(ctx, old, next, s.Timeout())
 	if old == nil || !errors.Is(err, storage.ErrAway) {
 		return err
 	}
@@ -84,12 +84,12 @@ func (s *Service) replacement(
 			return nil, model.Errorf(model.ErrConflict, "storage '%s' was modified concurrently; check its configuration and retry", old.ID)
 		}
 		all = slices.Delete(all, i, i+1)
-		if moves(old, next) {
-			if err := besideOthers(next, all); err != nil {
+		if relocates(old, next) {
+			if err := checkDistinct(next, all); err != nil {
 				return nil, err
 			}
 		}
-		if err := s.mayChange(ctx, old, &next); err != nil { // a guest may have been made since
+		if err := s.mayChange(ctx, old, &next); err != nil { // a guest may have been created meanwhile
 			return nil, err
 		}
 		if file, err = pveconf.PrintStorages(slices.Insert(all, i, next)); err != nil {
@@ -99,8 +99,8 @@ func (s *Service) replacement(
 	}
 }
 
-// exchange writes what a storage is like from now on.
-func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, digest string) error {
+// commitChange writes a storage's new configuration.
+func (s *Service) commitChange(ctx context.Context, old, next pveconf.Storage, digest string) error {
 	edit := s.replacement(ctx, old, next, digest)
 	keys := []string{state.StorageCfgKey}
 	if takesAway(old, &next) {
@@ -126,11 +126,12 @@ func keepsVolumes(old, next pveconf.Storage) bool {
 	return sameVolumes(old, next)
 }
 
-// moves says whether a storage may have another one's volumes after a change. Two that had the same before can still be changed in all else, and be disabled.
-func moves(old, next pveconf.Storage) bool { return !next.Disable && !sameVolumes(old, next) }
+// relocates reports whether a change could make a storage overlap with another one. Two storages that already overlap
+// can still be changed in other ways, or be disabled.
+func relocates(old, next pveconf.Storage) bool { return !next.Disable && !sameVolumes(old, next) }
 
-// changed is a storage after a change of its section.
-func changed(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) {
+// applyChange returns a storage with a change applied to its section.
+func applyChange(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) {
 	sec := old.Section
 	keys := slices.Sorted(maps.Keys(c.Set))
 	unknown := slices.DeleteFunc(slices.Clone(c.Delete), func(k string) bool { _, has := sec.Get(k); return has })
@@ -150,8 +151,9 @@ func changed(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) 
 	return pveconf.StorageFromSection(sec)
 }
 
-// sameVolumes says whether the disks that are there stay where they are, for the same nodes and under the same protection: whether no more changes than what
-// new volumes are like, and what else may lie there. A guest that runs goes on as the user of Ceph that has opened its disks, so these can be the nodes' own from its next start on.
+// sameVolumes reports whether a change keeps the existing volumes in place, for the same nodes and with the same
+// protection: it may only affect new volumes and the content types. Switching to per-node Ceph users is allowed too,
+// because a running guest keeps its old user until its next start.
 func sameVolumes(old, next pveconf.Storage) bool {
 	if UsesNodeKeys(next) {
 		old.User = next.User
@@ -164,32 +166,33 @@ func sameVolumes(old, next pveconf.Storage) bool {
 	return reflect.DeepEqual(old, next)
 }
 
-// ValidateFile refuses to take away a storage on which a guest has a volume, and to change more of it than a command may. One that is new, or changed, must be one that
-// could be added, unless its type is unsupported: then it stays inactive.
+// ValidateFile checks an edit of storage.cfg by the same rules as the commands, so a storage that guests use cannot be
+// removed or relocated. A new or changed storage must pass the checks for adding it, unless its type is unsupported, in
+// which case it stays inactive.
 func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 	all, err := pveconf.ParseStorages(next)
 	if err != nil {
 		return err
 	}
-	before, _ := pveconf.ParseStorages(old) // a file that cannot be read has no storages that anybody uses
+	before, _ := pveconf.ParseStorages(old) // an unparsable file has no storages in use
 	for i, add := range all {
 		was := find(before, add.ID)
 		if add.Unsupported != "" || was != nil && bytes.Equal(state.SectionText(was.Section), state.SectionText(add.Section)) {
 			continue
 		}
-		stays := was != nil && !moves(*was, add)
+		stays := was != nil && !relocates(*was, add)
 		if !stays {
-			if err := besideOthers(add, slices.Concat(all[:i], all[i+1:])); err != nil {
+			if err := checkDistinct(add, slices.Concat(all[:i], all[i+1:])); err != nil {
 				return err
 			}
 		}
-		if err := s.answersChanged(ctx, was, add); err != nil {
+		if err := s.checkChanged(ctx, was, add); err != nil {
 			return err
 		}
 		if stays {
 			continue
 		}
-		if err := s.ownDirectory(ctx, add, all); err != nil {
+		if err := s.checkOwnDirectory(ctx, add, all); err != nil {
 			return err
 		}
 	}

@@ -62,7 +62,7 @@ func TestOfAStorageInUseChangesOnlyWhatNewVolumesAreLike(t *testing.T) {
 	}
 }
 
-// slowStore has something happen before the nth time that storage.cfg is read.
+// slowStore calls before just ahead of the nth read of storage.cfg.
 type slowStore struct {
 	store.Store
 	reads  int
@@ -78,7 +78,7 @@ func (s *slowStore) Get(ctx context.Context, key string, r store.Read) (store.KV
 	return s.Store.Get(ctx, key, r)
 }
 
-// A storage may take ten seconds to answer, in which others go on making guests.
+// A storage may take ten seconds to respond, during which guests can be created on it.
 func TestAStorageStaysWhereAGuestWasMadeMeanwhile(t *testing.T) {
 	for name, change := range map[string]func(s *storages.Service) error{
 		"changed": func(s *storages.Service) error {
@@ -191,7 +191,8 @@ func TestADirectoryIsOneStorageWhateverItsPath(t *testing.T) {
 	want := "path: " + link + " is the same directory as " + dir + ", which storage nas already uses; a volume cannot belong to two storages"
 	testutil.WantError(t, n.Member.Backend.Storages.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": link}), model.ErrInvalid, want)
 	testutil.WantError(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "more", api.StorageChange{Set: map[string]string{"path": link}}), model.ErrInvalid, want)
-	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"dir: two\n\tpath "+link+"\n\tcontent images\n") // it was so before
+	// a preexisting overlap
+	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"dir: two\n\tpath "+link+"\n\tcontent images\n")
 	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{Set: map[string]string{"content": "images,iso"}}))
 	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{Set: map[string]string{"disable": "1"}}))
 	list, err := n.Member.Backend.Storages.ListStorages(t.Context())

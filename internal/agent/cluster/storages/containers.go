@@ -54,10 +54,10 @@ func (s Set) TemplateFile(ctx context.Context, volid string) (string, error) {
 	return files.FileToImport(ctx, volid)
 }
 
-// contentOf implements storage.ContentOf. A guest that the mirror does not know yet counts as a VM, so whoever creates
-// a container sets storage.Allocation.Content.
+// contentOf implements storage.ContentOf. A guest that is not in the store cache yet counts as a VM, so the creator of
+// a container must set storage.Allocation.Content.
 func (l *storageLocal) contentOf(id model.VMID) string {
-	if l != nil && l.mirror != nil && state.KindIn(l.mirror.Snapshot(), id) == model.CT {
+	if l != nil && l.cache != nil && state.KindIn(l.cache.Snapshot(), id) == model.CT {
 		return storage.RootDir
 	}
 	return storage.Images

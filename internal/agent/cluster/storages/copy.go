@@ -138,7 +138,7 @@ func (c *volumeCopy) run(ctx context.Context) (made string, err error) {
 	if err != nil {
 		return "", err
 	}
-	volume, snapshot, cleanUp, err := c.stillSource(ctx, from)
+	volume, snapshot, cleanUp, err := c.stableSource(ctx, from)
 	if err != nil {
 		return "", err
 	}
@@ -185,9 +185,9 @@ func sendable(ctx context.Context, d storage.Driver, volid string) bool {
 	return false
 }
 
-// stillSource returns something with the volume's content that no guest writes: the volume itself, a snapshot of it,
+// stableSource returns something with the volume's content that no guest writes: the volume itself, a snapshot of it,
 // or a temporary volume that its guest's QEMU has filled.
-func (c *volumeCopy) stillSource(ctx context.Context, d storage.Driver) (volume, snapshot string, cleanUp func(), err error) {
+func (c *volumeCopy) stableSource(ctx context.Context, d storage.Driver) (volume, snapshot string, cleanUp func(), err error) {
 	user := c.Storages.UserOf(c.Volume, 0)
 	if user == "" || storage.IsBase(c.Volume) {
 		return c.Volume, "", func() {}, nil
@@ -197,7 +197,7 @@ func (c *volumeCopy) stillSource(ctx context.Context, d storage.Driver) (volume,
 			name := "sauh-copy-" + randomName()
 			c.task.Logf("creating the temporary snapshot %s", name)
 			return c.Volume, name, func() {
-				c.tidy(ctx, "snapshot "+name, func(ctx context.Context) error { return s.DeleteSnapshot(ctx, c.Volume, name) })
+				c.removeTemporary(ctx, "snapshot "+name, func(ctx context.Context) error { return s.DeleteSnapshot(ctx, c.Volume, name) })
 			}, s.Snapshot(ctx, c.Volume, name)
 		}
 	}
@@ -226,10 +226,10 @@ func (c *volumeCopy) temporary() storage.Allocation {
 }
 
 func (c *volumeCopy) discard(ctx context.Context, d storage.Driver, volid string) {
-	c.tidy(ctx, "volume "+volid, func(ctx context.Context) error { return d.Delete(ctx, volid) })
+	c.removeTemporary(ctx, "volume "+volid, func(ctx context.Context) error { return d.Delete(ctx, volid) })
 }
 
-func (c *volumeCopy) tidy(ctx context.Context, what string, remove func(context.Context) error) {
+func (c *volumeCopy) removeTemporary(ctx context.Context, what string, remove func(context.Context) error) {
 	if err := storage.UntilStalled(context.WithoutCancel(ctx), remove); err != nil {
 		c.task.Logf("WARN: the temporary %s remains: %v", what, err)
 	}

@@ -86,6 +86,6 @@ func (s *Files) read(ctx context.Context, name string, f storage.File, use func(
 		return err
 	}
 	defer file.Close()
-	defer context.AfterFunc(ctx, func() { _ = file.Close() })() // which ends the reading
+	defer context.AfterFunc(ctx, func() { _ = file.Close() })() // interrupts the read
 	return use(file)
 }

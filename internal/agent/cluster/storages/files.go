@@ -31,7 +31,7 @@ type FilesDeps struct {
 	CopyAttached func(ctx context.Context, volid string, a storage.Allocation, t *task.Task) (storage.Volume, error)
 }
 
-// Files brings files to this node's storages; it implements api.StorageFiles.
+// Files uploads and downloads files to this node's storages. It implements api.StorageFiles.
 type Files struct{ FilesDeps }
 
 // NewFiles returns a new [Files]. It starts nothing.
@@ -39,7 +39,7 @@ func NewFiles(d FilesDeps) *Files {
 	return &Files{FilesDeps: d}
 }
 
-func (s *Files) keeper(name, content string) (storage.Keeper, error) {
+func (s *Files) fileStore(name, content string) (storage.Keeper, error) {
 	d, err := s.Storages.Driver(name)
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 	}
 	if content == storage.Snippets {
 		snippets, err := snippetsOf(d, name)
-		return snippetKeeper{k, snippets, func(file string) error {
+		return snippetReceiver{k, snippets, func(file string) error {
 			return s.Storages.notCopiedHere(name + ":" + storage.Snippets + "/" + file)
 		}}, err
 	}
@@ -79,7 +79,7 @@ func (s *Files) Check(ctx context.Context, name string, f storage.File) error {
 	if catalog.IsReserved(f.Name) { // other users' guests would be created from it
 		return model.Invalidf("filename", "%s is reserved for the image catalog; choose another name", f.Name)
 	}
-	k, err := s.keeper(name, f.Content)
+	k, err := s.fileStore(name, f.Content)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,8 @@ func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api
 	return upid, nil
 }
 
-// Receive saves what r returns as a file. sum is only for the log: r verifies it. Errors as [storage.Keeper].
+// Receive saves what r returns as a file. sum is only for the log: r verifies it. Errors are those of
+// [storage.FileStore].
 func (s *Files) Receive(
 	ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader, logf func(string, ...any),
 ) error {
@@ -124,7 +125,7 @@ func (s *Files) Receive(
 		return err
 	}
 	defer release()
-	k, err := s.keeper(name, f.Content)
+	k, err := s.fileStore(name, f.Content)
 	if err != nil {
 		return err
 	}
@@ -140,7 +141,7 @@ func (s *Files) Receive(
 	return nil
 }
 
-// drained closes done when nobody reads r any more.
+// drained closes done when r is no longer being read.
 type drained struct {
 	r    io.Reader
 	once sync.Once
@@ -208,7 +209,7 @@ func (s *Files) withProxy(from api.Source) api.Source {
 	return from
 }
 
-// ImageFile is the file of an image to be imported, which is given by its path, or as a storage's: "nas:import/x.ova/disk.vmdk".
+// ImageFile resolves an import image, given as a path or as a volume such as "nas:import/x.ova/disk.vmdk", to a path.
 func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 	if strings.HasSuffix(strings.ToLower(image), ".ovf") {
 		return "", model.Errorf(model.ErrInvalid, "%s describes an appliance and is not a disk image: import it with "+
@@ -226,7 +227,8 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if _, unmounted := d.(*nfs.Direct); unmounted && !storage.IsImport(image) { // which says so itself
+	// the driver itself rejects import images
+	if _, unmounted := d.(*nfs.Direct); unmounted && !storage.IsImport(image) {
 		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, so concurrent writes by a guest cannot be "+
 			"detected; clone its guest, or export the disk to a file first with `sauh vm disk export`", image)
 	}

@@ -142,7 +142,7 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 	}
 }
 
-// Pools and volume groups hold disks alone, and say so before a client sends anything.
+// Pools and volume groups hold only disks, and reject an upload before the client sends data.
 func TestWhatHoldsNoFilesTakesNone(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\nlvmthin: thin\n\tvgname pve\n\tthinpool data\n\tcontent images\nrbd: fast\n\tpool vms\n\tmonhost 10.0.0.1\n\tcontent images\n")

@@ -102,5 +102,5 @@ func (s *Service) notBeingCloned(id model.VMID) error {
 func (s *Service) Reserved(id model.VMID, n int) bool { return s.local.reserved(id, n) }
 
 func (l *storageLocal) reserved(id model.VMID, n int) bool {
-	return l != nil && l.mirror != nil && state.LeftDiskNumber(l.mirror.Snapshot(), id, n)
+	return l != nil && l.cache != nil && state.LeftDiskNumber(l.cache.Snapshot(), id, n)
 }

@@ -19,14 +19,14 @@ func takesAway(old pveconf.Storage, next *pveconf.Storage) bool {
 	return next == nil || !keepsVolumes(old, *next)
 }
 
-// mayChange refuses a change of a storage that would harm a guest. next is nil if the storage is removed. Callers ask
-// last, when nothing is left to wait for.
+// mayChange refuses a change of a storage that would harm a guest. next is nil if the storage is removed. Callers
+// repeat it last, after every slow check.
 func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pveconf.Storage) error {
 	if !takesAway(old, next) {
 		return nil
 	}
 	if next == nil {
-		return s.unused(ctx, old.ID, nil)
+		return s.checkUnused(ctx, old.ID, nil)
 	}
 	disables, shares := next.Disable && !old.Disable, next.Shared && !old.Shared && next.Unsupported == ""
 	same := old
@@ -35,7 +35,7 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 		same.Shared, same.LateWrites = true, true
 	}
 	if !keepsVolumes(same, *next) {
-		if err := s.unused(ctx, old.ID, nil); err != nil {
+		if err := s.checkUnused(ctx, old.ID, nil); err != nil {
 			return fmt.Errorf("while a storage has guest disks, its location and protection cannot change: %w", err)
 		}
 		return nil
@@ -56,7 +56,7 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 		return len(st.Nodes) == 0 || slices.Contains(st.Nodes, node)
 	}
 	loses := func(node string) bool { return listed(old, node) && !listed(*next, node) }
-	return s.unused(ctx, old.ID, func(g state.Guest) (remedy string) {
+	return s.checkUnused(ctx, old.ID, func(g state.Guest) (remedy string) {
 		if loses(g.Node) {
 			return "the guest is on " + g.Node + ": keep that node in the list, or migrate the guest first"
 		}
@@ -89,9 +89,9 @@ func needs(conf *pveconf.Guest, name string) bool {
 	})
 }
 
-// unused refuses a storage on which a guest has a volume or a snippet, or on which one is being created. If objection
-// is not nil, only the guests count for which it returns a remedy.
-func (s *Service) unused(ctx context.Context, name string, objection func(state.Guest) (remedy string)) error {
+// checkUnused refuses a storage on which a guest has a volume or a snippet, or on which one is being created. If
+// objection is not nil, only the guests count for which it returns a remedy.
+func (s *Service) checkUnused(ctx context.Context, name string, objection func(state.Guest) (remedy string)) error {
 	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (s *Service) unused(ctx context.Context, name string, objection func(state.
 	if err := s.noOrphanOn(name); err != nil {
 		return err
 	}
-	return s.nothingLost(name)
+	return s.checkNoPendingFailover(name)
 }
 
 func usedBy(g state.Guest, name, remedy string) error {

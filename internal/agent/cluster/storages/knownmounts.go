@@ -50,10 +50,10 @@ func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config 
 	if own, _ := os.ReadFile(l.mountFile(s)); filepath.IsAbs(string(own)) {
 		cfg.KnownMount, cfg.WasMounted = string(own), true
 	}
-	if l.mirror == nil {
+	if l.cache == nil {
 		return cfg
 	}
-	r, _ := storecache.Get[mountRecord](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
+	r, _ := storecache.Get[mountRecord](l.cache.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
 	if r.Value.Path != s.Path {
 		return cfg
 	}
@@ -65,7 +65,7 @@ func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config 
 		cfg.KnownMount, cfg.WasMounted = r.Value.Mount, cfg.KnownMount == r.Value.Mount
 	}
 	for _, node := range r.Value.Roots {
-		if _, member := l.mirror.Snapshot().Get(model.NodePrefix + node); member && node != l.node && s.OnNode(node) {
+		if _, member := l.cache.Snapshot().Get(model.NodePrefix + node); member && node != l.node && s.OnNode(node) {
 			cfg.RootPeers = append(cfg.RootPeers, node)
 		}
 	}

@@ -35,7 +35,7 @@ func (s Set) CheckCD(ctx context.Context, image string) (err error) {
 	return err
 }
 
-// Rehearsing returns a set for planning the start of a guest that another node owns. It counts the guest's local disks
+// ForDryRun returns a set for planning the start of a guest that another node owns. It counts the guest's local disks
 // and its cloud-init drive as present, and resolves them to the null device.
 func (s Set) Rehearsing(conf *pveconf.Guest) Set {
 	s.assumed = map[string]storage.Format{}
@@ -51,5 +51,5 @@ func (s Set) Rehearsing(conf *pveconf.Guest) Set {
 	return s
 }
 
-// Assumes reports whether a volume only counts as present; see Rehearsing.
+// Assumes reports whether a volume only counts as present; see ForDryRun.
 func (s Set) Assumes(volid string) bool { return s.assumed[volid] != "" }

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs"
 )
 
-// MountInterval is how often a node looks at the mounts of its storages.
+// MountInterval is how often a node checks the mounts of its storages.
 const MountInterval = 10 * time.Second
 
 // MaintainMounts calls RecordMounts, unmounts what this node has mounted for storages that it no longer has, and drops
@@ -17,7 +17,7 @@ const MountInterval = 10 * time.Second
 func (s *Service) MaintainMounts(ctx context.Context, log *slog.Logger, interval time.Duration) {
 	changed, stop := s.Mirror.Subscribe(state.StorageCfgKey)
 	defer stop()
-	said := ""
+	lastLogged := ""
 	for ctx.Err() == nil {
 		s.RecordMounts(ctx)
 		s.dropStaleHolds(ctx)
@@ -27,10 +27,10 @@ func (s *Service) MaintainMounts(ctx context.Context, log *slog.Logger, interval
 		if err := s.unmountFormer(ctx); err != nil {
 			now = err.Error()
 		}
-		if now != said && now != "" {
+		if now != lastLogged && now != "" {
 			log.Warn("a removed storage is still mounted", "err", now)
 		}
-		said = now
+		lastLogged = now
 		select {
 		case <-ctx.Done():
 		case <-changed:
@@ -41,21 +41,21 @@ func (s *Service) MaintainMounts(ctx context.Context, log *slog.Logger, interval
 
 func (s *Service) unmountFormer(ctx context.Context) error {
 	if s.Mirror.Snapshot().Revision() == 0 {
-		return nil // nothing is known yet
+		return nil // the cache is not loaded yet
 	}
 	set, err := s.Cached()
 	if err != nil {
-		return nil //nolint:nilerr // what cannot be read names nobody knows what: all stays
+		return nil //nolint:nilerr // with an unparsable file, keep all mounts
 	}
 	var keep []*nfs.Driver
 	for _, x := range set.All {
-		x.Disable = false // it is still there
+		x.Disable = false // a disabled storage keeps its mount
 		if x.Type != "nfs" || !x.OnNode(s.Node) {
 			continue
 		}
 		d, err := openStorage(x, s.Node, set.local)
 		if err != nil {
-			return nil //nolint:nilerr // the same
+			return nil //nolint:nilerr // with an invalid storage, keep all mounts
 		}
 		if d, ok := d.(*nfs.Driver); ok {
 			keep = append(keep, d)
@@ -63,5 +63,5 @@ func (s *Service) unmountFormer(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	return nfs.Leave(ctx, set.local.mounts, &set.local.waits, keep)
+	return nfs.Leave(ctx, set.local.mounts, &set.local.blocked, keep)
 }

@@ -49,12 +49,12 @@ func (s *Service) editNodes(ctx context.Context, name string, nodes func(pveconf
 			return nil, model.Errorf(model.ErrInvalid, "storage '%s' is shared: use `sauh storage set %s --nodes`", name, name)
 		}
 		list := strings.Join(slices.Sorted(slices.Values(nodes(all[i]))), ",")
-		next, err := changed(all[i], api.StorageChange{Set: map[string]string{"nodes": list}})
+		next, err := applyChange(all[i], api.StorageChange{Set: map[string]string{"nodes": list}})
 		if err != nil {
 			return nil, err
 		}
 		all = slices.Delete(all, i, i+1)
-		if err := besideOthers(next, all); err != nil {
+		if err := checkDistinct(next, all); err != nil {
 			return nil, err
 		}
 		return slices.Insert(all, i, next), nil

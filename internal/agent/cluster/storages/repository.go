@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A storage of type kopia has no driver: it has no volumes, so everything that is about guests' disks passes it by.
+// A storage of type kopia has no driver and no volumes, so all code for guests' disks skips it.
 
 // repositories is what this node remembers of repositories. The zero value is ready.
 type repositories struct {

@@ -37,13 +37,13 @@ func (s *Service) addRepository(ctx context.Context, name string, params map[str
 	if err != nil {
 		return err
 	}
-	if err := besideOthers(add, set.All); err != nil {
+	if err := checkDistinct(add, set.All); err != nil {
 		return err
 	}
 	if add, err = withNewDirectory(add); err != nil {
 		return err
 	}
-	if err := s.ownDirectory(ctx, add, set.All); err != nil {
+	if err := s.checkOwnDirectory(ctx, add, set.All); err != nil {
 		return err
 	}
 	if err := s.connect(ctx, add, keys, true); err != nil {
@@ -52,7 +52,7 @@ func (s *Service) addRepository(ctx context.Context, name string, params map[str
 	leftOver := s.storedSecrets(name)
 	err = s.writeRepository(ctx, "add storage "+name, name, leftOver, keys, func(file []byte) ([]byte, error) {
 		return editedStorages(file, func(all []pveconf.Storage) ([]pveconf.Storage, error) {
-			return append(all, add), besideOthers(add, all)
+			return append(all, add), checkDistinct(add, all)
 		})
 	})
 	if err == nil && add.Repository.Backend == pveconf.BackendDir {
@@ -107,7 +107,7 @@ func (s *Service) changeRepository(ctx context.Context, old pveconf.Storage, c a
 	return s.changePassword(ctx, next, newPassword)
 }
 
-// changedRepository is changed for a repository. It also resolves the host key.
+// changedRepository is applyChange for a repository. It also resolves the host key.
 func (s *Service) changedRepository(
 	ctx context.Context, old pveconf.Storage, c api.StorageChange, keys secrets,
 ) (pveconf.Storage, error) {
@@ -115,7 +115,7 @@ func (s *Service) changedRepository(
 	if newKey {
 		c.Set["host-key"] = "pending" // it may have several lines
 	}
-	next, err := changed(old, c)
+	next, err := applyChange(old, c)
 	if err != nil {
 		return next, err
 	}

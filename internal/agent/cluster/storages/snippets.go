@@ -40,19 +40,19 @@ func snippetsOf(d any, name string) (snippetStore, error) {
 	return snippets, nil
 }
 
-// snippetKeeper receives snippets in place of a storage's other files.
-type snippetKeeper struct {
+// snippetReceiver is a storage.FileStore that receives snippets instead of the storage's other files.
+type snippetReceiver struct {
 	storage.Keeper
 	snippets snippetStore
-	// free refuses a name that a guest's copy of another node's snippet has.
+	// free refuses a name that is taken by a guest's copy of another node's snippet.
 	free func(name string) error
 }
 
-func (k snippetKeeper) CheckFile(ctx context.Context, f storage.File) error {
+func (k snippetReceiver) CheckFile(ctx context.Context, f storage.File) error {
 	return cmp.Or(k.free(f.Name), k.snippets.CheckSnippet(ctx, f))
 }
 
-func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
+func (k snippetReceiver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
 	if err := k.free(f.Name); err != nil {
 		return storage.Volume{}, err
 	}

@@ -52,17 +52,17 @@ type Deps struct {
 	// Caches is the directory for the caches of backup repositories, and Engine opens the repositories.
 	Caches string
 	Engine func() backup.Engine
-	// Admit makes ready what a storage needs before it is tried; nil for nothing.
+	// Admit grants this node access to a storage before its first use. It may be nil.
 	Admit func(ctx context.Context, s pveconf.Storage) error
 	// CopiedFrom returns the node that has the original of a guest's local snippet, or "".
 	CopiedFrom func(id model.VMID, volid string) string
-	// Deleted is called when a user has deleted a volume; nil for nothing.
+	// Deleted is called when a user has deleted a volume. It may be nil.
 	Deleted func(ctx context.Context, volid string) error
 	// Recoverable refuses a change after which HA could not recover a guest.
 	Recoverable *recoverable.Checker
 }
 
-// Service are the cluster's storages as this node uses them; it implements api.Storages.
+// Service manages the cluster's storages on this node. It implements api.Storages.
 type Service struct {
 	Deps
 
@@ -78,7 +78,7 @@ func New(d Deps) *Service {
 	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
 	return &Service{Deps: d, local: storageLocal{
 		node:   d.Node,
-		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, mirror: d.Mirror,
+		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, cache: d.Mirror,
 	}}
 }
 
@@ -98,20 +98,20 @@ type Set struct {
 	Node  string
 	All   []pveconf.Storage
 	local *storageLocal
-	// assumed are the volumes that count as present, with their formats; see Rehearsing.
+	// assumed are the volumes that count as present, with their formats; see ForDryRun.
 	assumed map[string]storage.Format
 }
 
-// storageLocal is what this node remembers of its storages beside their drivers, which are made for each use.
+// storageLocal is this node's long-lived storage state. Drivers are created for each use.
 type storageLocal struct {
 	node    string
-	waits   storage.Waits
-	turns   storage.Turns
-	mounts  string // directory with the notes of what was mounted
+	blocked storage.Waits
+	locks   storage.Turns
+	mounts  string // see Deps.Mounts
 	seen    string // see Deps.Seen
 	timeout time.Duration
-	witness func() bool        // whether this node is one; nil means no
-	mirror  *storecache.Mirror // may be nil
+	witness func() bool        // whether this node is a witness; nil means no
+	cache   *storecache.Mirror // may be nil
 	nfs     struct {
 		once  sync.Once
 		known bool
@@ -125,13 +125,14 @@ func (s Set) Uses(x pveconf.Storage) bool { return x.OnNode(s.Node) && !s.local.
 
 func (s *Service) uses(x pveconf.Storage) bool { return Set{Node: s.Node, local: &s.local}.Uses(x) }
 
-// mountsNFS says whether this node's kernel has a client of NFS, which is asked once: it may load a module for it.
+// mountsNFS reports whether this node's kernel has an NFS client. It checks only once, because that may load a module.
 func (l *storageLocal) mountsNFS() bool {
 	l.nfs.once.Do(func() { l.nfs.known = sys.KnowsFileSystem("nfs4") })
 	return l.nfs.known
 }
 
-// Place is where a probe finds a storage on this node: a directory, or what its driver calls it. "" if it cannot be opened as it is configured.
+// Place returns what a probe needs to find a storage on this node: the driver's place, or else the storage's path,
+// which may be "".
 func (s *Service) Place(x pveconf.Storage) string {
 	if d, err := openStorage(x, s.Node, &s.local); err == nil {
 		if p, ok := d.(storage.Probed); ok {
@@ -150,13 +151,13 @@ func (s *Service) Activate(ctx context.Context, name string) error {
 	return nil
 }
 
-// Cached is storage.cfg as the mirror has it.
+// Cached returns storage.cfg from the store cache.
 func (s *Service) Cached() (Set, error) {
 	r, err := storecache.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	return Set{Node: s.Node, All: r.Value, local: &s.local}, err
 }
 
-// Read is storage.cfg, read linearizably: for whoever decides whether and how a guest is guarded.
+// Read reads storage.cfg linearizably, for callers that decide whether and how a guest is guarded.
 func (s *Service) Read(ctx context.Context) (Set, error) {
 	all, err := state.ReadEffective(ctx, s.Store, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil {
@@ -175,20 +176,20 @@ func (s Set) Driver(name string) (storage.Driver, error) {
 	return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 }
 
-// NamesOf names the storages of disks, each once, in order.
+// NamesOf returns the sorted, distinct names of the disks' storages.
 func (s Set) NamesOf(disks []pveconf.Disk) []string {
 	names, _ := state.VolumesOf(disks, s.All)
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// LocalReason says which of the disks ties a guest to its node, "" for none.
+// LocalReason names a disk that ties a guest to its node, or returns "".
 func (s Set) LocalReason(disks []pveconf.Disk) string {
 	_, local := state.VolumesOf(disks, s.All)
 	return local
 }
 
-// Driver opens a storage that the mirror knows and this node may use.
+// Driver opens a storage from the cached configuration, if this node may use it.
 func (s *Service) Driver(name string) (storage.Driver, error) {
 	set, err := s.Cached()
 	if err != nil {
@@ -244,22 +245,22 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 	case "nfs":
 		return nfs.Open(nfs.Config{
 			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
-			Waits: &local.waits, Notes: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
+			Waits: &local.blocked, Notes: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
 		}, local.mountsNFS)
 	case "zfspool":
 		return zfs.New(zfs.Config{
 			Name: s.ID, Node: node, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
-			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.waits, Turns: &local.turns,
+			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.blocked, Turns: &local.locks,
 		})
 	case "lvm", "lvmthin":
 		return lvm.New(lvm.Config{
 			Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content,
-			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.waits,
+			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.blocked,
 		})
 	case TypeRBD:
 		return rbd.New(rbd.Config{
 			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors, LateWrites: s.LateWrites, Content: s.Content,
-			ContentOf: local.contentOf, Turns: &local.turns,
+			ContentOf: local.contentOf, Turns: &local.locks,
 		})
 	}
 	return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: type %q has no driver", s.ID, s.Type)
@@ -272,7 +273,7 @@ func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Dr
 func directoryConfig(s pveconf.Storage, local *storageLocal, adding bool) dir.Config {
 	return local.withMounts(s, dir.Config{
 		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
-		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
+		Waits: &local.blocked, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
 		Reserved: local.reserved, Fstab: "/etc/fstab",
 	})
 }
@@ -287,7 +288,7 @@ func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
 	digest := pveconf.Digest(file.Value)
 	out := make([]api.StorageInfo, len(set.All))
 	var wg sync.WaitGroup
-	for i, st := range set.All { // at once: one that hangs holds up no other
+	for i, st := range set.All { // concurrently, so that a hung storage delays no other
 		wg.Go(func() {
 			out[i] = s.Info(ctx, st)
 			out[i].Digest = digest
@@ -297,7 +298,7 @@ func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
 	return out, nil
 }
 
-// Info asks a storage for its space, for two seconds.
+// Info returns a storage's configuration and capacity. It waits at most two seconds.
 func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo {
 	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !s.uses(st)}
 	info.Witness = s.local.isWitness()
@@ -325,7 +326,7 @@ func (s *Service) space(ctx context.Context, st pveconf.Storage) (storage.Capaci
 	return d.Capacity(ctx)
 }
 
-// keysOf are the keys of a storage's section.
+// keysOf returns the options of a storage's section, without secrets.
 func keysOf(st pveconf.Storage) map[string]string {
 	keys, secret := map[string]string{}, pveconf.StorageTypeOf(st.Type).Secrets
 	for _, o := range st.Section.Options {
@@ -371,20 +372,20 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 	if err != nil {
 		return err
 	}
-	if err := besideOthers(add, set.All); err != nil { // before anything is waited for
+	if err := checkDistinct(add, set.All); err != nil { // fail fast, before the slow checks
 		return err
 	}
 	if add, err = withNewDirectory(add); err != nil {
 		return err
 	}
-	if err := s.answers(ctx, nil, add, timeout); err != nil {
+	if err := s.checkReachable(ctx, nil, add, timeout); err != nil {
 		return err
 	}
-	if err := s.ownDirectory(ctx, add, set.All); err != nil {
+	if err := s.checkOwnDirectory(ctx, add, set.All); err != nil {
 		return err
 	}
 	err = s.edit(ctx, "add storage "+name, func(all []pveconf.Storage) ([]pveconf.Storage, error) {
-		return append(all, add), besideOthers(add, all)
+		return append(all, add), checkDistinct(add, all)
 	})
 	if err == nil {
 		s.recordMount(ctx, add)
@@ -392,7 +393,8 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 	return err
 }
 
-// withKeys is a section with the values of keys. What is empty is not written: to Proxmox VE an empty value is none, and there are clients that always name all nodes, or "".
+// withKeys returns a section with the given keys set to their values. An empty value removes the key, as in Proxmox VE;
+// some clients always send nodes, even as "".
 func withKeys(sec pveconf.Section, keys []string, values map[string]string) pveconf.Section {
 	for _, k := range keys {
 		if values[k] == "" {
@@ -404,8 +406,8 @@ func withKeys(sec pveconf.Section, keys []string, values map[string]string) pvec
 	return sec
 }
 
-// checkContent refuses what storage.cfg cannot say. Which words there are StorageFromSection knows: they are those of Proxmox VE, and what a storage holds of which Sauh
-// has none is kept for whoever asks.
+// checkContent rejects an empty content list, which storage.cfg cannot express. StorageFromSection validates the types.
+// It accepts all of Proxmox VE's, and keeps those that Sauh does not use.
 func checkContent(params map[string]string) error {
 	if content, given := params["content"]; given && len(pveconf.SplitList(content)) == 0 {
 		return model.Invalidf("content", "must not be empty; use none for a storage without content")
@@ -428,7 +430,7 @@ func (s *Service) VolumePath(ctx context.Context, volid string) (string, error) 
 	return pathOf(ctx, d, volid)
 }
 
-// pathOf is where a volume is, or an import image or a template, which no QEMU may open.
+// pathOf returns the path of a volume, including an import image or a template, which QEMU must not open.
 func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error) {
 	if k, ok := d.(storage.Keeper); ok && (storage.IsImport(volid) || storage.IsTemplate(volid)) {
 		return k.FileToImport(ctx, volid)
@@ -437,16 +439,16 @@ func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error)
 	return path, err
 }
 
-// answers refuses a storage that no node could use, or that this one should have and cannot reach, or cannot write to where that is to be tried.
-// old is nil for a new storage.
-func (s *Service) answers(ctx context.Context, old *pveconf.Storage, add pveconf.Storage, timeout time.Duration) error {
+// checkReachable rejects a storage that no node could use, or that this node should use but cannot reach or, for a
+// storage.WriteChecker, write to. old is nil for a new storage.
+func (s *Service) checkReachable(ctx context.Context, old *pveconf.Storage, add pveconf.Storage, timeout time.Duration) error {
 	if add.Unsupported != "" {
 		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
 	}
 	if add.Type == pveconf.TypeKopia {
 		return nil // storage.cfg has no password to open it with
 	}
-	adding, writing := old == nil || old.Path != add.Path, old == nil || moves(*old, add)
+	adding, writing := old == nil || old.Path != add.Path, old == nil || relocates(*old, add)
 	if record := s.local.record(add); adding && record != "" {
 		_ = os.Remove(record) // that of an earlier storage, if there is one
 	}
@@ -455,7 +457,7 @@ func (s *Service) answers(ctx context.Context, old *pveconf.Storage, add pveconf
 	case err != nil && s.uses(add):
 		return err
 	case err != nil:
-		return nil // it is another node's
+		return nil // the storage is for other nodes
 	}
 	if s.Admit != nil && add.OnNode(s.Node) {
 		if err := s.Admit(ctx, add); err != nil {
@@ -471,8 +473,8 @@ func (s *Service) answers(ctx context.Context, old *pveconf.Storage, add pveconf
 	return err
 }
 
-// besideOthers refuses a storage with the name or the volumes of another.
-func besideOthers(add pveconf.Storage, all []pveconf.Storage) error {
+// checkDistinct rejects a storage that has the name or the volumes of another.
+func checkDistinct(add pveconf.Storage, all []pveconf.Storage) error {
 	for _, x := range all {
 		if x.ID == add.ID {
 			return model.Errorf(model.ErrExists, "create storage failed: storage ID '%s' already defined", add.ID)
@@ -484,27 +486,28 @@ func besideOthers(add pveconf.Storage, all []pveconf.Storage) error {
 	return nil
 }
 
-// sameData says by which key two storages have the same volumes, and where these are; "" if by none. What lies on a server is the same from whichever node.
+// sameData returns the option by which two storages overlap, and a description of the overlap; both are "" if they do
+// not. Storages on a server overlap even if their nodes differ.
 func sameData(x, add pveconf.Storage) (key, what string) {
-	meet := sameNodes(x.Nodes, add.Nodes)
+	overlap := sameNodes(x.Nodes, add.Nodes)
 	switch {
-	case meet && x.Path != "" && add.Path != "" && path.Clean(x.Path) == path.Clean(add.Path):
+	case overlap && x.Path != "" && add.Path != "" && path.Clean(x.Path) == path.Clean(add.Path):
 		return "path", "directory " + x.Path
 	case x.Export != "" && add.Export != "" && path.Clean(x.Export) == path.Clean(add.Export) && strings.EqualFold(x.Server, add.Server):
 		return "export", "export " + x.Server + ":" + x.Export
 	case sameRepository(x.Repository, add.Repository):
 		return "backend", "this repository"
-	case meet && x.Group != "" && x.Group == add.Group && x.ThinPool == add.ThinPool:
+	case overlap && x.Group != "" && x.Group == add.Group && x.ThinPool == add.ThinPool:
 		return "vgname", "the volumes of " + strings.TrimSuffix(x.Group+"/"+x.ThinPool, "/")
-	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace && (meet || x.Shared && x.Monitors == add.Monitors):
+	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace && (overlap || x.Shared && x.Monitors == add.Monitors):
 		return "pool", "pool " + strings.TrimSuffix(x.Pool+"/"+x.Namespace, "/")
 	}
 	return "", ""
 }
 
-// ownDirectory refuses a storage whose directory another one has by another path, as this node sees it: through a link, or mounted twice. One that does not answer
-// is passed over.
-func (s *Service) ownDirectory(ctx context.Context, add pveconf.Storage, all []pveconf.Storage) error {
+// checkOwnDirectory rejects a storage whose directory another storage uses under a different path on this node, through
+// a link or a second mount. It skips unresponsive directories.
+func (s *Service) checkOwnDirectory(ctx context.Context, add pveconf.Storage, all []pveconf.Storage) error {
 	stat := func(x pveconf.Storage) os.FileInfo {
 		if x.Path == "" || !x.OnNode(s.Node) {
 			return nil
@@ -522,7 +525,7 @@ func (s *Service) ownDirectory(ctx context.Context, add pveconf.Storage, all []p
 		return nil
 	}
 	for _, x := range all {
-		if x.ID == add.ID || x.Path == add.Path { // besideOthers sees the latter
+		if x.ID == add.ID || x.Path == add.Path { // checkDistinct handles equal paths
 			continue
 		}
 		if there := stat(x); there != nil && os.SameFile(here, there) {
@@ -532,19 +535,20 @@ func (s *Service) ownDirectory(ctx context.Context, add pveconf.Storage, all []p
 	return nil
 }
 
-// sameNodes reports whether two lists of nodes, of which an empty one means all, have one in common.
+// sameNodes reports whether two node lists overlap. An empty list means all nodes.
 func sameNodes(a, b []string) bool {
 	return len(a) == 0 || len(b) == 0 || slices.ContainsFunc(a, func(n string) bool { return slices.Contains(b, n) })
 }
 
-// RemoveStorage implements api.Storages: the entry goes with the rights on it, or the next storage of that name would begin with them; the data stays.
+// RemoveStorage implements api.Storages. It keeps the data. It also removes the storage's ACL entries, which a later
+// storage of that name would otherwise inherit.
 func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 	remove := func(all []pveconf.Storage) ([]pveconf.Storage, error) {
 		i := slices.IndexFunc(all, func(x pveconf.Storage) bool { return x.ID == name })
 		if i < 0 {
 			return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 		}
-		return slices.Delete(all, i, i+1), s.unused(ctx, name, nil)
+		return slices.Delete(all, i, i+1), s.checkUnused(ctx, name, nil)
 	}
 	keys := append([]string{state.StorageCfgKey, state.FenceCfgKey, state.UserCfgKey}, s.holdKeys()...)
 	kept := len(keys)
@@ -559,7 +563,7 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 		next, err := editedStorages(old[0], remove)
 		rest := withoutStorage(old[1], name)
 		if err == nil && len(fenceNames(rest)) < len(fenceNames(old[1])) {
-			err = s.nobodyRefused(name)
+			err = s.checkNoFencedNode(name)
 		}
 		users := old[2]
 		if c, _ := access.Parse(users); c.ForgetStorage(name) {
@@ -574,8 +578,9 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
 }
 
-// nothingLost refuses a storage on which a lost node has disks that are yet to be set aside, of a guest that went on elsewhere.
-func (s *Service) nothingLost(name string) error {
+// checkNoPendingFailover refuses a storage on which a failed node has disks that it has yet to set aside after a
+// failover.
+func (s *Service) checkNoPendingFailover(name string) error {
 	all, err := storecache.List[model.Failover](s.Mirror.Snapshot(), model.FailoverPrefix)
 	for key, rec := range all {
 		for _, volume := range rec.Value.Volumes {
@@ -599,7 +604,7 @@ func (s *Service) edit(ctx context.Context, what string, f func([]pveconf.Storag
 	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
 }
 
-// editedStorages is storage.cfg after a change; it may be empty, and stays.
+// editedStorages applies f to storage.cfg. The result is never nil, so an empty file is not deleted.
 func editedStorages(old []byte, f func([]pveconf.Storage) ([]pveconf.Storage, error)) ([]byte, error) {
 	all, err := pveconf.ParseStorages(old)
 	if err != nil {
@@ -642,5 +647,5 @@ func (s *Service) Shared(name string) bool {
 // On returns the same storages as another node sees them.
 func (s Set) On(node string) Set { return Set{Node: node, All: s.All, local: s.local} }
 
-// Waits tracks the operations of this node that hang on a storage.
-func (s *Service) Waits() *storage.Waits { return &s.local.waits }
+// BlockedCalls tracks the operations of this node that hang on a storage.
+func (s *Service) Waits() *storage.Waits { return &s.local.blocked }

@@ -5,7 +5,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// ReplicaStorages are those of this node that can have replicas.
+// ReplicaStorages returns this node's storages that can hold replicas.
 func (s *Service) ReplicaStorages() (map[string]snapsync.Storage, error) {
 	set, err := s.Cached()
 	if err != nil {
@@ -15,7 +15,7 @@ func (s *Service) ReplicaStorages() (map[string]snapsync.Storage, error) {
 	for _, x := range set.All {
 		drv, err := set.Driver(x.ID)
 		if err != nil {
-			continue // it is not for this node
+			continue // not for this node
 		}
 		if can, ok := drv.(snapsync.Storage); ok && !drv.Features().Shared {
 			out[x.ID] = can
@@ -32,7 +32,7 @@ func (s Set) TypeOf(name string) pveconf.StorageType {
 	return pveconf.StorageType{}
 }
 
-// SnapshotDisks are the memories and former disks that snapshots and a suspended guest need, as far as they say where these are.
+// SnapshotDisks returns the memory volumes and former disks that a guest's snapshots and hibernation refer to.
 func SnapshotDisks(conf *pveconf.Guest) []pveconf.Disk {
 	var out []pveconf.Disk
 	for _, volume := range conf.KeptVolumes() {

@@ -63,10 +63,11 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	return d.Allocate(ctx, a)
 }
 
-// UserOf says which guest's file needs a volume that this node sees, now, from its next start on or in a snapshot: "virtio0 of guest 101 on n2"; "" for
-// none but except's. On a storage that is not shared another node's guests have volumes of their own.
+// UserOf describes the guest, other than except, whose current, pending or snapshot configuration uses a volume:
+// "virtio0 of guest 101 on n2". It returns "" if there is none. On a storage that is not shared, other nodes' guests
+// have their own volumes and do not count.
 func (s *Service) UserOf(volid string, except model.VMID) string {
-	set, _ := s.Cached() // if it cannot be read, each may be shared
+	set, _ := s.Cached() // on an error, any storage may be shared
 	here := set.LocalReason([]pveconf.Disk{{Volume: volid}}) != ""
 	for _, g := range s.Files.List() {
 		if g.ID == except || here && g.Node != s.Node || !bytes.Contains(g.Raw, []byte(storage.BaseName(volid))) {
@@ -82,7 +83,7 @@ func (s *Service) UserOf(volid string, except model.VMID) string {
 	return s.orphanUsing(volid)
 }
 
-// ReplicationOf is a replication job whose copies HA may use, and that can copy a guest's disks from a storage; "" for none.
+// ReplicationOf returns a job whose replicas HA may use, and that can replicate a guest's disks on a storage, or "".
 func (s *Service) ReplicationOf(id model.VMID, name string) string {
 	set, err := s.Cached()
 	jobs, err2 := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
@@ -112,7 +113,8 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 		if j.Target != s.Node || j.Remove != "" || !state.OwnsVolume(j.Guest, volid) {
 			continue
 		}
-		last, _ := storecache.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID) // unreadable lists no replica
+		// an unreadable state lists no replica
+		last, _ := storecache.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID)
 		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Copies[volid] != ""
 		if r, ok := d.(storage.Replicator); ok && !is {
 			l, err := r.Lineage(ctx, volid)
@@ -154,9 +156,9 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	if err != nil {
 		return "", err
 	}
-	asking, cancel := context.WithTimeout(ctx, s.Timeout())
+	checkCtx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	if err := s.neededElsewhere(asking, d, volid); err != nil {
+	if err := s.neededElsewhere(checkCtx, d, volid); err != nil {
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
@@ -177,7 +179,7 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	})
 }
 
-// forgetUnused takes a volume that is gone out of the files of this node's guests.
+// forgetUnused removes a deleted volume from the unused disks of this node's guests.
 func (s *Service) forgetUnused(ctx context.Context, volid string) error {
 	names := func(p pveconf.Prop) bool { return p.Value == volid }
 	for _, g := range s.Files.List() {

@@ -1,6 +1,7 @@
-// Package nfs3test gives the tests of a package a real NFS server: nfs-ganesha, in namespaces that end with the tests.
+// Package nfs3test runs a real NFS server, nfs-ganesha, in namespaces that last as long as a package's tests.
 //
-// The tests themselves run there, too, since clients ask for the server's ports at port 111 of its address. Start reading with [Main].
+// The tests run in the same namespaces, because clients look up the server's ports on port 111. Start reading with
+// [Main].
 package nfs3test
 
 import (
@@ -29,11 +30,11 @@ import (
 const Server = "127.0.0.1"
 
 const (
-	inside  = "SAUH_NFS_TEST"  // set in the tests' namespaces
-	lacking = "SAUH_NFS_LACKS" // why there is no server
-	scratch = "/mnt"           // where all files are, in memory
-	large   = scratch + "/nas"
-	small   = scratch + "/small"
+	insideEnv     = "SAUH_NFS_TEST"  // set in the tests' namespaces
+	skipReasonEnv = "SAUH_NFS_LACKS" // why there is no server
+	scratch       = "/mnt"           // a tmpfs for all files
+	large         = scratch + "/nas"
+	small         = scratch + "/small"
 )
 
 const configuration = `NFS_CORE_PARAM { Protocols = 3; Allow_Set_IO_Flusher_Fail = true; }
@@ -43,22 +44,22 @@ EXPORT { Export_Id = 2; Path = /mnt/small; Pseudo = /mnt/small; Access_Type = RW
 EXPORT { Export_Id = 3; Path = /mnt/closed; Pseudo = /mnt/closed; Access_Type = RO; Sectype = sys; FSAL { Name = VFS; } }
 `
 
-// Main is what a package's TestMain calls in place of m.Run. Where there can be no server, tests run without one.
+// Main is called by TestMain in place of m.Run. If the server cannot run on this machine, the tests run without it.
 func Main(m *testing.M) int {
-	if os.Getenv(inside) != "" {
+	if os.Getenv(insideEnv) != "" {
 		if err := serve(); err != nil {
 			fmt.Fprintln(os.Stderr, "start nfs-ganesha:", err)
 			return 1
 		}
 		return m.Run()
 	}
-	if why := lacks(); why != "" {
-		_ = os.Setenv(lacking, why) // fails for no such name
+	if why := missingRequirement(); why != "" {
+		_ = os.Setenv(skipReasonEnv, why) // the name is valid
 		return m.Run()
 	}
-	runtime.LockOSThread() // the signal below comes when the thread ends
+	runtime.LockOSThread() // Pdeathsig fires when this thread exits
 	cmd := exec.CommandContext(context.Background(), os.Args[0], os.Args[1:]...)
-	cmd.Env = append(os.Environ(), inside+"=1", "TMPDIR="+scratch+"/tmp")
+	cmd.Env = append(os.Environ(), insideEnv+"=1", "TMPDIR="+scratch+"/tmp")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
 	err := cmd.Run()
@@ -70,8 +71,8 @@ func Main(m *testing.M) int {
 	return cmd.ProcessState.ExitCode()
 }
 
-// lacks says what the machine has not.
-func lacks() string {
+// missingRequirement returns the first requirement that the machine lacks, or "".
+func missingRequirement() string {
 	if !testutil.Privileged() {
 		return "needs root"
 	}
@@ -86,7 +87,7 @@ func lacks() string {
 	return ""
 }
 
-// serve hides what the machine has in the places that the server uses, and starts it.
+// serve mounts private file systems over the server's directories, and starts it.
 func serve() error {
 	err := sys.PrivateMounts()
 	for _, m := range []sys.Mount{
@@ -95,7 +96,7 @@ func serve() error {
 		{Type: "tmpfs", Target: "/var/lib/nfs"},
 		{Type: "tmpfs", Target: scratch},
 	} {
-		m.Source = m.Type // the server reads the list of mounts, where nothing may be empty
+		m.Source = m.Type // the server's mount table parser needs a source
 		err = cmp.Or(err, m.Do())
 	}
 	err = cmp.Or(err, mountImage(large, "64G", "65536"), mountImage(small, "16M", "256"),
@@ -107,7 +108,7 @@ func serve() error {
 	if err != nil {
 		return err
 	}
-	if err := exec.CommandContext(context.Background(), "rpcbind").Run(); err != nil { // which goes on by itself
+	if err := exec.CommandContext(context.Background(), "rpcbind").Run(); err != nil { // it daemonizes
 		return fmt.Errorf("rpcbind: %w", err)
 	}
 	if err := exec.CommandContext(context.Background(), "ganesha.nfsd", "-F", "-f", "/run/ganesha/conf", "-L", "/run/ganesha/log", "-p", "/run/ganesha/pid").Start(); err != nil {
@@ -119,7 +120,7 @@ func serve() error {
 	for end := time.Now().Add(time.Minute); !answers("nfs") || !answers("mountd"); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(end) {
 			log, _ := os.ReadFile("/run/ganesha/log")
-			return fmt.Errorf("it does not answer: %s", log)
+			return fmt.Errorf("the server is not responding: %s", log)
 		}
 	}
 	return nil
@@ -136,15 +137,15 @@ func mountImage(dir, size, inodes string) error {
 	return nil
 }
 
-// Need skips a test that has no server.
+// Need skips the test if there is no server.
 func Need(t *testing.T) {
 	t.Helper()
-	if why := os.Getenv(lacking); why != "" {
+	if why := os.Getenv(skipReasonEnv); why != "" {
 		t.Skip(why)
 	}
 }
 
-// Export is an empty directory that the server exports, where the tests see it as well.
+// Export returns an empty exported directory, which the tests can also access locally.
 func Export(t *testing.T) string {
 	t.Helper()
 	Need(t)
@@ -158,8 +159,8 @@ func Export(t *testing.T) string {
 
 //nolint:gochecknoglobals // the tests of a process share one server
 var (
-	smallTurn sync.Mutex
-	smallUser atomic.Value // the name of the test that holds smallTurn
+	smallMu   sync.Mutex
+	smallUser atomic.Value // the name of the test that holds smallMu
 )
 
 // Small is an export of 16 MiB, emptied. There is only one, so it waits until other tests are done with it. A test
@@ -168,11 +169,11 @@ func Small(t *testing.T) string {
 	t.Helper()
 	Need(t)
 	if user, _ := smallUser.Load().(string); !strings.HasPrefix(t.Name()+"/", user+"/") {
-		smallTurn.Lock()
+		smallMu.Lock()
 		smallUser.Store(t.Name())
 		t.Cleanup(func() {
 			smallUser.Store("")
-			smallTurn.Unlock()
+			smallMu.Unlock()
 		})
 	}
 	files, err := filepath.Glob(small + "/*")
@@ -185,14 +186,14 @@ func Small(t *testing.T) string {
 	return small
 }
 
-// Closed is an export that nobody may write to.
+// Closed returns a read-only export.
 func Closed(t *testing.T) string {
 	t.Helper()
 	Need(t)
 	return scratch + "/closed"
 }
 
-// Stop has the server stand still until the test ends: it accepts connections and does not answer.
+// Stop suspends the server until the test ends. It then accepts connections but does not respond.
 func Stop(t *testing.T) {
 	t.Helper()
 	Need(t)
@@ -205,7 +206,7 @@ func Stop(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Kill(pid, unix.SIGCONT) })
-	for state := ""; state != "T"; time.Sleep(time.Millisecond) { // each of its threads
+	for state := ""; state != "T"; time.Sleep(time.Millisecond) { // wait for all its threads
 		state = "T"
 		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 		for _, file := range threads {

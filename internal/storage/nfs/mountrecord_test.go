@@ -8,19 +8,19 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// noting is a driver for an export at the usual place that notes what it mounts.
-func noting(t *testing.T, f *fake, notes, server string) *Driver {
+// recordingDriver returns a driver with the default mount point that records its mounts.
+func recordingDriver(t *testing.T, f *fake, recordDir, server string) *Driver {
 	t.Helper()
-	return driver(t, f, Config{Name: "nas", Server: server, Export: "/srv/nas", Notes: notes})
+	return driver(t, f, Config{Name: "nas", Server: server, Export: "/srv/nas", Notes: recordDir})
 }
 
 func TestAStorageThatGetsAnotherServerLeavesTheOldOne(t *testing.T) {
-	f, notes := &fake{}, t.TempDir()
-	old := noting(t, f, notes, "10.0.0.9")
+	f, recordDir := &fake{}, t.TempDir()
+	old := recordingDriver(t, f, recordDir, "10.0.0.9")
 	if err := old.Activate(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	next := noting(t, f, notes, "10.0.0.8")
+	next := recordingDriver(t, f, recordDir, "10.0.0.8")
 	f.inUse = syscall.EBUSY
 	if err := next.Activate(t.Context()); err == nil || !strings.Contains(err.Error(), "10.0.0.9:/srv/nas is still mounted on /mnt/pve/nas because files are open") {
 		t.Errorf("while it is in use: %v", err)
@@ -41,11 +41,11 @@ func TestOnlyOwnMountsThatNobodyNamesAnyMoreAreUnmounted(t *testing.T) {
 		"one that is in use":      {busy: true, stays: true},
 		"a person's mount":        {byHand: true, stays: true},
 	} {
-		f, notes := &fake{}, t.TempDir()
+		f, recordDir := &fake{}, t.TempDir()
 		if tc.byHand {
 			f.table = here
 		}
-		d := noting(t, f, notes, "10.0.0.9")
+		d := recordingDriver(t, f, recordDir, "10.0.0.9")
 		if err := d.Activate(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -56,8 +56,8 @@ func TestOnlyOwnMountsThatNobodyNamesAnyMoreAreUnmounted(t *testing.T) {
 		if tc.named {
 			keep = append(keep, d)
 		}
-		for range 2 { // twice is once
-			if err := leave(t.Context(), f, notes, new(storage.Waits), keep); (err != nil) != tc.busy {
+		for range 2 { // idempotent
+			if err := unmountUnused(t.Context(), f, recordDir, new(storage.Waits), keep); (err != nil) != tc.busy {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

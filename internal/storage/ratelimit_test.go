@@ -50,7 +50,7 @@ func TestAPauseIsNotMadeUpFor(t *testing.T) {
 	})
 }
 
-// Who waits for the end of a slow copy does not wait for what it was about to send.
+// Cancelling a slow copy does not wait for the pending data.
 func TestASlowWriterEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())

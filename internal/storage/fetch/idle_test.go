@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// server gives a byte at each Read until it is silent. As that of net/http its Read ends with the request's context.
+// server returns one byte per Read until it becomes unresponsive. As in net/http, Read ends with the request's context.
 type server struct {
-	ctx    context.Context //nolint:containedctx // it is the request's
-	silent bool
+	ctx          context.Context //nolint:containedctx // it is the request's
+	unresponsive bool
 }
 
 func (s *server) Read(b []byte) (int, error) {
-	if s.silent {
+	if s.unresponsive {
 		<-s.ctx.Done()
 	}
 	return copy(b, "x"), s.ctx.Err()
@@ -25,17 +25,17 @@ func TestAServerIsGivenUpForItsOwnSilenceAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		body := &server{ctx: ctx}
-		p := &prompt{body: io.NopCloser(body), cancel: cancel}
+		p := &idleReader{body: io.NopCloser(body), cancel: cancel}
 		defer p.Close()
 		for range 2 {
 			if _, err := p.Read(make([]byte, 1)); err != nil {
 				t.Fatalf("the storage was slow, and the server is blamed: %v", err)
 			}
-			time.Sleep(2 * silenceDeadline)
+			time.Sleep(2 * idleTimeout)
 		}
-		body.silent = true
+		body.unresponsive = true
 		begin := time.Now()
-		if _, err := p.Read(make([]byte, 1)); err == nil || time.Since(begin) != silenceDeadline {
+		if _, err := p.Read(make([]byte, 1)); err == nil || time.Since(begin) != idleTimeout {
 			t.Errorf("a silent server: %v after %v", err, time.Since(begin))
 		}
 	})

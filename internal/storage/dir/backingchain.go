@@ -12,21 +12,21 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A guest's own QEMU writes the header of a qcow2 image. Whatever files that names are opened by whoever opens the image: qemu-img, which is root, or
-// the next QEMU. So everything that hands out an image, or works on one, passes here first.
+// The header of a qcow2 image is written by the guest's QEMU, and is untrusted. Any file that it names is opened by
+// qemu-img, as root, or by the next QEMU. So every operation that hands out or works on an image checks it here first.
 
-// MaxBases is how many bases may lie above one another.
+// MaxBases bounds the length of a backing chain.
 const MaxBases = 100
 
-// sound refuses a volume that is no regular file, and one whose header, or that of a base above it, names other files than bases of this storage as what
-// they are. It reads one header for each.
-func (d *Driver) sound(volid, path string, f storage.Format) error {
-	_, err := d.lineage(volid, path, f)
+// checkChain rejects a volume that is not a regular file, or whose backing chain refers to anything but bases of this
+// storage in their true format. It reads one header per image.
+func (d *Driver) checkChain(volid, path string, f storage.Format) error {
+	_, err := d.backingChain(volid, path, f)
 	return err
 }
 
-// lineage is an image's file and those of the bases above it, which are sound.
-func (d *Driver) lineage(volid, path string, f storage.Format) (files []string, err error) {
+// backingChain returns the files of an image and of its bases, after the checks of checkChain.
+func (d *Driver) backingChain(volid, path string, f storage.Format) (files []string, err error) {
 	info, err := os.Lstat(path)
 	if err == nil && !info.Mode().IsRegular() {
 		return nil, model.Errorf(storage.ErrUnavailable, "volume %s is not a regular file", volid)
@@ -49,20 +49,21 @@ func (d *Driver) lineage(volid, path string, f storage.Format) (files []string, 
 		case h.Backing == "":
 			return files, nil
 		}
-		above, base, ok := d.layout.Base(h)
+		backing, base, ok := d.layout.Base(h)
 		if !ok {
 			return nil, Unsound(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
 		}
-		if err := d.passesFor(volid, path, above, base.Format, h); err != nil {
+		if err := d.checkBackingFormat(volid, path, backing, base.Format, h); err != nil {
 			return nil, err
 		}
-		path, f = above, base.Format
+		path, f = backing, base.Format
 	}
 	return nil, Unsound(volid, path, "its backing chain is circular or too long")
 }
 
-// passesFor refuses a base that QEMU would not open as the format that its name says: a guest may have written a raw one from its first byte on.
-func (d *Driver) passesFor(volid, path, base string, is storage.Format, h storage.Header) error {
+// checkBackingFormat rejects a base that QEMU would not open in the format that its name implies. A guest may have
+// written every byte of a raw base, including a fake header.
+func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format, h storage.Header) error {
 	info, err := os.Lstat(base)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -76,7 +77,7 @@ func (d *Driver) passesFor(volid, path, base string, is storage.Format, h storag
 	case h.BackingFormat != "":
 		return Unsound(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
 	}
-	// Proxmox VE said nothing for long, and QEMU looks at the content then. A qcow2 image is taken for nothing else.
+	// Older Proxmox VE versions omitted the format, so QEMU probes the content. That is safe for a real qcow2 image.
 	if is == storage.QCOW2 {
 		if b, err := headerOf(base); err != nil || b.Is {
 			return d.volumeError(volid, err)
@@ -87,12 +88,12 @@ func (d *Driver) passesFor(volid, path, base string, is storage.Format, h storag
 		volid, is, h.Backing, path)
 }
 
-// Unsound is the error for an image whose header must not be followed.
+// UnsafeHeader returns the error for an image whose header must not be followed.
 func Unsound(volid, path, why string) error {
 	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, path, why)
 }
 
-// headerOf reads the header of an image, which may be no link: its target would be another file.
+// headerOf reads the header of an image. It does not follow a symbolic link, which could point to any file.
 func headerOf(path string) (storage.Header, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if err != nil {
@@ -102,7 +103,7 @@ func headerOf(path string) (storage.Header, error) {
 	return storage.ReadHeader(f)
 }
 
-// Base is the base that a clone's header names: its file, and its id and format.
+// Base returns the path and the volume of the base that a clone's header names.
 func (l Layout) Base(h storage.Header) (path string, v storage.Volume, ok bool) {
 	name, ok := strings.CutPrefix(h.Backing, "../")
 	if !ok {

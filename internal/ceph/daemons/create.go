@@ -20,20 +20,21 @@ import (
 
 // Mon describes a monitor.
 type Mon struct {
-	First   bool       // of a new cluster
+	First   bool       // it is the first monitor of a new cluster
 	FSID    string     // of a new cluster
-	Address netip.Addr // this node's in Ceph's public network
-	Keyring []byte     // the monitors'
+	Address netip.Addr // this node's address in Ceph's public network
+	Keyring []byte     // the monitors' shared keyring
 }
 
-// CreateMon makes this node's monitor and waits until it is one of the quorum. If that takes too long the monitor stays: the others may count on it by then,
-// and the next call goes on waiting.
+// CreateMon creates this node's monitor and waits until it has joined the quorum. On a timeout the monitor stays,
+// because the others may already count it, and the next call resumes the wait.
 func (k *Keeper) CreateMon(ctx context.Context, m Mon) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	d := Daemon{"mon", k.node}
 	if slices.Contains(k.List(), d) {
-		if answer, _ := k.ask(ctx, "quorum_status"); !slices.Contains(quorum(answer), k.node) { // without an answer there may be no quorum yet
+		// an error may mean that there is no quorum yet
+		if answer, _ := k.ask(ctx, "quorum_status"); !slices.Contains(quorum(answer), k.node) {
 			return k.ready(ctx, d)
 		}
 	}
@@ -55,21 +56,21 @@ func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(tmp) }() // what is left is two small files
+	defer func() { _ = os.RemoveAll(tmp) }() // two small files at worst
 	keyring, monmap := filepath.Join(tmp, "keyring"), filepath.Join(tmp, "monmap")
-	if err := errors.Join(os.WriteFile(keyring, m.Keyring, 0o600), give(keyring), give(tmp)); err != nil {
+	if err := errors.Join(os.WriteFile(keyring, m.Keyring, 0o600), chownToCeph(keyring), chownToCeph(tmp)); err != nil {
 		return err
 	}
 	if m.First {
 		at := ceph.MonAddress(m.Address)
 		_, err = sys.Output(ctx, "monmaptool", "--create", "--clobber", "--enable-all-features", "--fsid", m.FSID, "--addv", k.node, at, monmap)
 	} else {
-		_, err = k.insist(ctx, "mon", "getmap", "--out-file", monmap)
+		_, err = k.askWithRetry(ctx, "mon", "getmap", "--out-file", monmap)
 	}
 	if err != nil {
 		return err
 	}
-	if err := give(monmap); err != nil {
+	if err := chownToCeph(monmap); err != nil {
 		return err
 	}
 	if _, err := sys.Output(ctx, append([]string{"ceph-mon", "--mkfs", "--id", k.node, "--monmap", monmap, "--keyring", keyring}, asCeph()...)...); err != nil {
@@ -78,7 +79,7 @@ func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
 	return k.finish(ctx, d)
 }
 
-// ready waits until a monitor is one of the quorum, or an OSD is up.
+// ready waits until a monitor is in the quorum, or an OSD is up.
 func (k *Keeper) ready(ctx context.Context, d Daemon) error {
 	if k.stopped(d) {
 		return fmt.Errorf("%[1]s is stopped: run `sauh ceph start %[1]s --node %[2]s`", d.Name(), k.node)
@@ -108,16 +109,16 @@ func (k *Keeper) ready(ctx context.Context, d Daemon) error {
 	return nil
 }
 
-// quorum are the monitors that agree, as `ceph quorum_status` names them.
+// quorum returns the monitors in the output of `ceph quorum_status`.
 func quorum(answer []byte) []string {
 	var q struct {
 		Names []string `json:"quorum_names"`
 	}
-	_ = json.Unmarshal(answer, &q) // no answer names nobody
+	_ = json.Unmarshal(answer, &q) // invalid output means an empty quorum
 	return q.Names
 }
 
-// DestroyMon removes this node's monitor; the last one is refused, and one without which the others would have no majority.
+// DestroyMon removes this node's monitor. It refuses if that is the last one, or if the others would have no majority.
 func (k *Keeper) DestroyMon(ctx context.Context) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
@@ -152,7 +153,7 @@ func (k *Keeper) has(d Daemon) error {
 	return nil
 }
 
-// CreateMgr makes this node's manager.
+// CreateMgr creates this node's manager.
 func (k *Keeper) CreateMgr(ctx context.Context) (err error) {
 	k.changing.Lock()
 	defer k.changing.Unlock()
@@ -165,7 +166,7 @@ func (k *Keeper) CreateMgr(ctx context.Context) (err error) {
 			err = errors.Join(err, k.drop(context.WithoutCancel(ctx), d))
 		}
 	}()
-	if err := k.key(ctx, d, "mon", "allow profile mgr", "osd", "allow *", "mds", "allow *"); err != nil {
+	if err := k.createKey(ctx, d, "mon", "allow profile mgr", "osd", "allow *", "mds", "allow *"); err != nil {
 		return err
 	}
 	if err := k.configureManagers(ctx); err != nil {
@@ -178,21 +179,22 @@ func (k *Keeper) CreateMgr(ctx context.Context) (err error) {
 // cannot load on Debian 13. It does so once per cluster, so an administrator can turn them on again.
 func (k *Keeper) configureManagers(ctx context.Context) error {
 	const option = "mgr/devicehealth/enable_monitoring"
-	answer, err := k.insist(ctx, "config", "dump")
+	answer, err := k.askWithRetry(ctx, "config", "dump")
 	if err != nil || strings.Contains(string(answer), option) {
 		return err
 	}
 	var refused *ceph.Refusal // later versions of Ceph have no such module
-	if _, err := k.insist(ctx, "mgr", "module", "disable", "restful"); err != nil && !errors.As(err, &refused) {
+	if _, err := k.askWithRetry(ctx, "mgr", "module", "disable", "restful"); err != nil && !errors.As(err, &refused) {
 		return err
 	}
-	_, err = k.insist(ctx, "config", "set", "mgr", option, "false", "--force") // no manager has told the monitors of this option yet
+	// no manager has registered this option with the monitors yet
+	_, err = k.askWithRetry(ctx, "config", "set", "mgr", option, "false", "--force")
 	return err
 }
 
-// key gives d a key of its own.
-func (k *Keeper) key(ctx context.Context, d Daemon, caps ...string) error {
-	answer, err := k.insist(ctx, append([]string{"auth", "get-or-create", d.Name()}, caps...)...)
+// createKey creates d's key and writes its keyring.
+func (k *Keeper) createKey(ctx context.Context, d Daemon, caps ...string) error {
+	answer, err := k.askWithRetry(ctx, append([]string{"auth", "get-or-create", d.Name()}, caps...)...)
 	if err != nil {
 		return err
 	}
@@ -201,10 +203,10 @@ func (k *Keeper) key(ctx context.Context, d Daemon, caps ...string) error {
 		return err
 	}
 	file := filepath.Join(d.dir(k.lib), "keyring")
-	return errors.Join(os.WriteFile(file, text, 0o600), give(file))
+	return errors.Join(os.WriteFile(file, text, 0o600), chownToCeph(file))
 }
 
-// ParseKey makes a keyring of the answer to `ceph auth get-or-create NAME`.
+// ParseKey converts the output of `ceph auth get-or-create NAME` to a keyring.
 func ParseKey(name string, answer []byte) ([]byte, error) {
 	var keys []struct{ Key string }
 	if err := json.Unmarshal(answer, &keys); err != nil {
@@ -231,33 +233,33 @@ func (k *Keeper) DestroyMgr(ctx context.Context) error {
 	return err
 }
 
-// smallest is what an OSD needs to begin: its own database takes most of a GiB.
-const smallest = 2 * units.GiB
+// minOSDSize is the minimum size of an OSD, whose database takes most of a GiB.
+const minOSDSize = 2 * units.GiB
 
-// CreateOSD makes an OSD on a device, or in a new file of size bytes at path, and waits until it runs. It returns its number. If that takes too long the OSD
-// stays, and the next call for the same place goes on waiting.
+// CreateOSD creates an OSD on a device, or in a new file of size bytes at path, waits until it is up, and returns its
+// number. On a timeout the OSD stays, and the next call for the same path resumes the wait.
 func (k *Keeper) CreateOSD(ctx context.Context, path string, size int64) (id int, _ error) {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	if err := k.undoBegun(ctx); err != nil {
 		return 0, err
 	}
-	if d, ok := k.on(path); ok {
+	if d, ok := k.osdAt(path); ok {
 		known, err := k.known(ctx, d)
 		if err != nil {
 			return 0, err
 		}
 		if known {
-			id, _ := strconv.Atoi(d.ID) // Ceph gave it
+			id, _ := strconv.Atoi(d.ID) // Ceph assigned it
 			return id, k.ready(ctx, d)
 		}
 	}
-	file, err := checkPlace(ctx, path, size)
+	file, err := checkOSDPath(ctx, path, size)
 	if err != nil {
 		return 0, err
 	}
 	uuid := ceph.NewUUID()
-	answer, err := k.insist(ctx, "osd", "new", uuid)
+	answer, err := k.askWithRetry(ctx, "osd", "new", uuid)
 	if err != nil {
 		return 0, err
 	}
@@ -268,9 +270,9 @@ func (k *Keeper) CreateOSD(ctx context.Context, path string, size int64) (id int
 	d := Daemon{"osd", strconv.Itoa(made.OSDID)}
 	err = k.begin(d)
 	if err == nil {
-		err = k.note(d, uuid, path)
+		err = k.recordIdentity(d, uuid, path)
 	}
-	if err != nil { // what is there may be another daemon's
+	if err != nil { // the directory may belong to another daemon
 		return 0, errors.Join(err, k.purgeNew(context.WithoutCancel(ctx), d))
 	}
 	if !file {
@@ -282,22 +284,22 @@ func (k *Keeper) CreateOSD(ctx context.Context, path string, size int64) (id int
 	return made.OSDID, k.ready(ctx, d)
 }
 
-// note has an OSD's directory say which one it is and where, as Ceph wants it and undo needs it.
-func (k *Keeper) note(d Daemon, uuid, path string) error {
+// recordIdentity writes an OSD's UUID and device link to its directory. Both Ceph and undo need them.
+func (k *Keeper) recordIdentity(d Daemon, uuid, path string) error {
 	fsid := filepath.Join(d.dir(k.lib), "fsid")
-	return errors.Join(sys.WriteFile(fsid, []byte(uuid+"\n")), give(fsid), os.Symlink(lastingName(path), filepath.Join(d.dir(k.lib), "block")))
+	return errors.Join(sys.WriteFile(fsid, []byte(uuid+"\n")), chownToCeph(fsid), os.Symlink(stableName(path), filepath.Join(d.dir(k.lib), "block")))
 }
 
-// makeOSD makes a file if size is not 0.
+// makeOSD initializes and starts an OSD. It first creates a file unless size is 0.
 func (k *Keeper) makeOSD(ctx context.Context, d Daemon, uuid, path string, size int64) error {
 	if size > 0 {
-		if err := sparse(path, size); err != nil {
+		if err := createSparse(path, size); err != nil {
 			return err
 		}
 	} else if err := eraseLabelCopies(path); err != nil {
 		return err
 	}
-	if err := errors.Join(give(filepath.Join(d.dir(k.lib), "block")), k.key(ctx, d, "mon", "allow profile osd", "mgr", "allow profile osd", "osd", "allow *")); err != nil {
+	if err := errors.Join(chownToCeph(filepath.Join(d.dir(k.lib), "block")), k.createKey(ctx, d, "mon", "allow profile osd", "mgr", "allow profile osd", "osd", "allow *")); err != nil {
 		return err
 	}
 	if _, err := sys.Output(ctx, append([]string{"ceph-osd", "--mkfs", "--id", d.ID, "--osd-uuid", uuid, "--no-mon-config"}, asCeph()...)...); err != nil {
@@ -306,25 +308,26 @@ func (k *Keeper) makeOSD(ctx context.Context, d Daemon, uuid, path string, size 
 	return k.finish(ctx, d)
 }
 
-// on returns this node's OSD whose device or file is at path.
-func (k *Keeper) on(path string) (d Daemon, ok bool) {
+// osdAt returns this node's OSD whose device or file is at path.
+func (k *Keeper) osdAt(path string) (d Daemon, ok bool) {
 	at, err := os.Stat(path)
 	if err != nil {
 		return d, false
 	}
 	for _, d := range k.List() {
-		if there, err := os.Stat(filepath.Join(d.dir(k.lib), "block")); err == nil && os.SameFile(at, there) {
+		if existing, err := os.Stat(filepath.Join(d.dir(k.lib), "block")); err == nil && os.SameFile(at, existing) {
 			return d, true
 		}
 	}
 	return d, false
 }
 
-// undoBegun takes back what a crash left of OSDs: their numbers would count as lost for ever, and their disks as full.
+// undoBegun rolls back the OSDs that a crash left partially created. Otherwise their numbers would count as lost
+// forever, and their disks as used.
 func (k *Keeper) undoBegun(ctx context.Context) error {
-	for _, d := range k.left() {
+	for _, d := range k.partial() {
 		if d.Kind != "osd" {
-			continue // the next attempt has the same name and clears it away
+			continue // the next attempt has the same name and cleans up
 		}
 		if err := k.undo(ctx, d); err != nil {
 			return fmt.Errorf("clean up partially created %s: %w", d.Name(), err)
@@ -333,23 +336,24 @@ func (k *Keeper) undoBegun(ctx context.Context) error {
 	return nil
 }
 
-// undone bounds how long undo waits for Ceph: what it does not get done is left to the next CreateOSD.
-const undone = 30 * time.Second
+// undoTimeout bounds how long undo waits for Ceph. The next CreateOSD finishes the rest.
+const undoTimeout = 30 * time.Second
 
-// undo takes back an OSD that was begun and has never run, of which Ceph makes sure.
+// undo rolls back a partially created OSD. Ceph verifies that it has never run.
 func (k *Keeper) undo(ctx context.Context, d Daemon) error {
-	ctx, cancel := context.WithTimeout(ctx, undone)
+	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
 	defer cancel()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if err := k.end(ctx, d); err != nil {
+	if err := k.retire(ctx, d); err != nil {
 		return err
 	}
 	known, err := k.known(ctx, d)
 	if err != nil {
 		return err
 	}
-	purged := filepath.Join(d.dir(k.lib), "purged") // tells the next attempt, for which Ceph does not know the OSD any more, that its disk is to be cleared
+	// tells a retry, for which Ceph no longer knows the OSD, to clear its disk
+	purged := filepath.Join(d.dir(k.lib), "purged")
 	if known {
 		if err := sys.WriteFile(purged, nil); err != nil {
 			return err
@@ -359,7 +363,7 @@ func (k *Keeper) undo(ctx context.Context, d Daemon) error {
 		}
 	}
 	if _, err := os.Stat(purged); err == nil {
-		// What is on the disk then is said when somebody wants to use it.
+		// Remaining data is reported when the disk is next used.
 		if err := k.clear(ctx, d, true, func(string, ...any) {}); err != nil {
 			return err
 		}
@@ -368,27 +372,27 @@ func (k *Keeper) undo(ctx context.Context, d Daemon) error {
 }
 
 func (k *Keeper) purgeNew(ctx context.Context, d Daemon) error {
-	ctx, cancel := context.WithTimeout(ctx, undone)
+	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
 	defer cancel()
 	_, err := k.ask(ctx, "osd", "purge-new", d.ID, "--yes-i-really-mean-it")
 	return err
 }
 
-// isUp reads `ceph osd dump`.
+// isUp reports whether an OSD is up in the output of `ceph osd dump`.
 func isUp(answer []byte, id int) bool {
 	var dump struct{ OSDs []struct{ OSD, Up int } }
-	_ = json.Unmarshal(answer, &dump) // no answer, no OSD
+	_ = json.Unmarshal(answer, &dump) // invalid output means not up
 	return slices.ContainsFunc(dump.OSDs, func(o struct{ OSD, Up int }) bool { return o.OSD == id && o.Up == 1 })
 }
 
-// CheckPlace refuses what CreateOSD would refuse as its place.
+// CheckOSDPath returns the error that CreateOSD would return for an unsuitable path or size.
 func CheckPlace(ctx context.Context, path string, size int64) error {
-	_, err := checkPlace(ctx, path, size)
+	_, err := checkOSDPath(ctx, path, size)
 	return err
 }
 
-// checkPlace refuses what cannot be an OSD's, and says whether path is to be a file.
-func checkPlace(ctx context.Context, path string, size int64) (file bool, err error) {
+// checkOSDPath validates the location of a new OSD, and reports whether it is a file to be created.
+func checkOSDPath(ctx context.Context, path string, size int64) (file bool, err error) {
 	if !filepath.IsAbs(path) {
 		return false, fmt.Errorf("%s is not an absolute path: specify a device such as /dev/sdb, or the path and size of a new file", path)
 	}
@@ -398,8 +402,8 @@ func checkPlace(ctx context.Context, path string, size int64) (file bool, err er
 		return false, fmt.Errorf("device %s was not found on this node: run `lsblk` to list devices", path)
 	case errors.Is(err, os.ErrNotExist) && size == 0:
 		return false, fmt.Errorf("%s does not exist: specify a device, or use --size to create a file", path)
-	case errors.Is(err, os.ErrNotExist) && size < smallest:
-		return false, fmt.Errorf("an OSD requires at least %s, got %s", units.FormatBytes(smallest), units.FormatBytes(size))
+	case errors.Is(err, os.ErrNotExist) && size < minOSDSize:
+		return false, fmt.Errorf("an OSD requires at least %s, got %s", units.FormatBytes(minOSDSize), units.FormatBytes(size))
 	case errors.Is(err, os.ErrNotExist):
 		return true, nil
 	case err != nil:
@@ -412,25 +416,25 @@ func checkPlace(ctx context.Context, path string, size int64) (file bool, err er
 	return false, checkBlank(ctx, path)
 }
 
-// sparse makes a file that was not there, or none.
-func sparse(path string, size int64) error {
+// createSparse creates a new sparse file, and leaves nothing behind on an error.
+func createSparse(path string, size int64) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(f.Truncate(size), f.Close(), give(path)); err != nil {
+	if err := errors.Join(f.Truncate(size), f.Close(), chownToCeph(path)); err != nil {
 		return errors.Join(err, os.Remove(path))
 	}
 	return nil
 }
 
-// lastingName is the name of a device that is the same after the next boot, or path.
-func lastingName(path string) string {
+// stableName returns a name for a device that survives a reboot, or path if there is none.
+func stableName(path string) string {
 	device, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return path
 	}
-	names, _ := filepath.Glob("/dev/disk/by-id/*") // the pattern is right
+	names, _ := filepath.Glob("/dev/disk/by-id/*") // the pattern is valid
 	for _, name := range names {
 		if to, err := filepath.EvalSymlinks(name); err == nil && to == device {
 			return name
@@ -439,8 +443,9 @@ func lastingName(path string) string {
 	return path
 }
 
-// DestroyOSD removes an OSD of this node, and what is on its device with wipe. It refuses one whose data has no other copies, unless force. One that broke off
-// is repeated. Of an OSD that Ceph has forgotten it removes what is here. logf is told what is left.
+// DestroyOSD removes an OSD of this node and, with wipe, erases its device. Without force, it refuses an OSD that holds
+// data with no other replicas. An interrupted call can be retried. If Ceph no longer knows the OSD, only the local data
+// is removed. logf receives notes about what remains.
 func (k *Keeper) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf func(string, ...any)) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
@@ -465,13 +470,14 @@ func (k *Keeper) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf 
 				"or use --force to destroy it anyway", d.Name(), objection, id)
 		}
 	}
-	k.mu.Lock() // nobody starts it again meanwhile, unless this fails
+	k.mu.Lock() // prevents a restart meanwhile
 	defer k.mu.Unlock()
 	if err := k.service.stop(ctx, d); err != nil {
 		return err
 	}
 	if known {
-		for _, command := range [][]string{{"osd", "down", d.ID}, {"osd", "purge", d.ID, "--yes-i-really-mean-it"}} { // one that counts as up is not purged
+		// Ceph does not purge an OSD that is up
+		for _, command := range [][]string{{"osd", "down", d.ID}, {"osd", "purge", d.ID, "--yes-i-really-mean-it"}} {
 			if _, err := k.ask(ctx, command...); err != nil {
 				return err
 			}
@@ -483,7 +489,8 @@ func (k *Keeper) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf 
 	return k.remove(ctx, d)
 }
 
-// known says whether Ceph's OSD of that number is this node's: the number of one that was forgotten is given to the next, on whichever node.
+// known reports whether Ceph's OSD with d's number is this node's. Ceph reuses the number of a removed OSD, on any
+// node.
 func (k *Keeper) known(ctx context.Context, d Daemon) (bool, error) {
 	answer, err := k.ask(ctx, "osd", "dump")
 	if err != nil {
@@ -506,20 +513,21 @@ func (k *Keeper) known(ctx context.Context, d Daemon) (bool, error) {
 	return false, nil
 }
 
-// Purge removes all daemons of this node with their data, and the cluster's files from /etc/ceph. It asks no monitor. logf is told what is left.
+// Purge removes all daemons of this node with their data, and the cluster's files from /etc/ceph. It contacts no
+// monitor. logf receives notes about what remains.
 func (k *Keeper) Purge(ctx context.Context, logf func(string, ...any)) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
-	for _, d := range append(k.List(), k.left()...) {
+	for _, d := range append(k.List(), k.partial()...) {
 		if err := k.purge(ctx, d, logf); err != nil {
 			return err
 		}
 	}
 	conf := filepath.Join(etc, Conf)
-	if there, err := os.ReadFile(conf); err != nil || !ceph.IsShared(there) {
-		return nil // it is somebody else's, or none
+	if existing, err := os.ReadFile(conf); err != nil || !ceph.IsShared(existing) {
+		return nil // missing, or another cluster's
 	}
-	keyrings, _ := filepath.Glob(filepath.Join(etc, "ceph.client.*.keyring")) // the pattern is right
+	keyrings, _ := filepath.Glob(filepath.Join(etc, "ceph.client.*.keyring")) // the pattern is valid
 	for _, file := range append(keyrings, conf) {
 		if err := os.Remove(file); err != nil {
 			return err

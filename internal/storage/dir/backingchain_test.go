@@ -18,8 +18,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// shelf is a storage with the base 101/base-101-disk-0 in both formats, and a file beside it that is nobody's business.
-func shelf(t *testing.T) (d *dir.Driver, images, secret string) {
+// storageWithBases returns a storage with a raw and a qcow2 base of guest 101, and a secret file outside of it.
+func storageWithBases(t *testing.T) (d *dir.Driver, images, secret string) {
 	t.Helper()
 	at := t.TempDir()
 	d, images, secret = open(t, dir.Config{Name: "nas", Path: at}), filepath.Join(at, "images"), filepath.Join(at, "node.key")
@@ -34,8 +34,8 @@ func shelf(t *testing.T) (d *dir.Driver, images, secret string) {
 	return d, images, secret
 }
 
-// A guest's QEMU writes the headers of its images, and people bring images whose headers somebody else has written. What such a header names is opened by whoever opens
-// the image: root's qemu-img, or another QEMU.
+// The headers of guests' images and of uploaded images are untrusted. The files that they name are opened by qemu-img,
+// as root, or by another QEMU.
 func TestNoImageIsOpenedThatNamesOtherFiles(t *testing.T) {
 	raw, qcow2 := "../101/base-101-disk-0.raw", "../101/base-101-disk-1.qcow2"
 	for name, make := range map[string]func(t *testing.T, images, image, secret string){
@@ -87,7 +87,7 @@ func TestNoImageIsOpenedThatNamesOtherFiles(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d, images, secret := shelf(t)
+			d, images, secret := storageWithBases(t)
 			const id = "nas:100/vm-100-disk-0.qcow2"
 			make(t, images, filepath.Join(images, "100/vm-100-disk-0.qcow2"), secret)
 			before, _ := os.ReadFile(secret)
@@ -110,7 +110,7 @@ func TestNoImageIsOpenedThatNamesOtherFiles(t *testing.T) {
 	}
 }
 
-// forgetFormat gives the extension of a qcow2 header that names the format of its base a number that nobody knows.
+// forgetFormat changes the type of a qcow2 header's backing format extension to an unknown one.
 func forgetFormat(t *testing.T, image string) {
 	t.Helper()
 	b, err := os.ReadFile(image)
@@ -127,7 +127,7 @@ func forgetFormat(t *testing.T, image string) {
 
 func TestClonesOfBasesAreOpened(t *testing.T) {
 	testutil.NeedRoot(t)
-	d, images, _ := shelf(t)
+	d, images, _ := storageWithBases(t)
 	one, err := d.Clone(t.Context(), "nas:101/base-101-disk-0.raw", storage.Allocation{VMID: 100})
 	if err != nil {
 		t.Fatal(err)
@@ -140,7 +140,7 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := filepath.Join(images, "100/vm-100-disk-8.qcow2") // as Proxmox VE made them for long
+	old := filepath.Join(images, "100/vm-100-disk-8.qcow2") // as older Proxmox VE versions created them
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "qcow2", "-b", "../101/base-101-disk-1.qcow2", old)
 	forgetFormat(t, old)
 	for _, id := range []string{two.ID, base.ID, "nas:101/base-101-disk-1.qcow2/100/vm-100-disk-8.qcow2"} {
@@ -209,7 +209,7 @@ func TestAnImageToBeImportedIsNoDisk(t *testing.T) {
 
 func TestWhatGoesOnAfterItsEndIsNoVolume(t *testing.T) {
 	d := open(t, dir.Config{Name: "nas", Path: t.TempDir()})
-	var wire bytes.Buffer // what LVM sends begins with the size of the image and the length of its name, 0
+	var wire bytes.Buffer // an LVM stream starts with the image's size and the length of its name, 0
 	if err := binary.Write(&wire, binary.BigEndian, [4]int64{units.MiB, 0, units.MiB, 0}); err != nil {
 		t.Fatal(err)
 	}

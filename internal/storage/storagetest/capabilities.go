@@ -15,13 +15,13 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// able is a driver on an empty storage with an ability; without it the test is skipped.
-func able[T any](t *testing.T, s Setup) (storage.Driver, T) {
+// driverWith returns a driver on an empty storage, and skips the test if the driver lacks the capability T.
+func driverWith[T any](t *testing.T, s Setup) (storage.Driver, T) {
 	t.Helper()
 	d := first(t, s)
 	can, ok := d.(T)
 	if !ok {
-		t.Skipf("the driver is no %T", *new(T))
+		t.Skipf("the driver is not a %T", *new(T))
 	}
 	if _, err := exec.LookPath("qemu-io"); err != nil {
 		t.Skip("needs qemu-io")
@@ -29,7 +29,8 @@ func able[T any](t *testing.T, s Setup) (storage.Driver, T) {
 	return d, can
 }
 
-// qemuIO runs a command of qemu-io on a volume, "write -P 1 0 64k"; its words if that does not do.
+// qemuIO runs a qemu-io command such as "write -P 1 0 64k" on a volume. It returns the output if the command fails, and
+// "" otherwise.
 func qemuIO(t *testing.T, d storage.Driver, volid string, command string) (failed string) {
 	t.Helper()
 	path, f, err := d.File(t.Context(), volid)
@@ -54,7 +55,7 @@ func fill(t *testing.T, d storage.Driver, volid, pattern string) {
 	}
 }
 
-func holds(t *testing.T, d storage.Driver, volid, pattern string) {
+func wantPattern(t *testing.T, d storage.Driver, volid, pattern string) {
 	t.Helper()
 	if failed := qemuIO(t, d, volid, "read -P "+pattern+" 0 64k"); failed != "" {
 		t.Error(failed)
@@ -81,10 +82,11 @@ func noError(t *testing.T, errs ...error) {
 	}
 }
 
-// snapshottable is a volume that can have snapshots; where the back end refuses those of a format it must do it everywhere alike.
+// snapshottable creates a volume that supports snapshots. If the backend rejects the format, it checks that the
+// rejection is consistent and skips the test.
 func snapshottable(t *testing.T, s Setup, f storage.Format) (storage.Driver, storage.Snapshotter, string, storage.Maker) {
 	t.Helper()
-	d, snaps := able[storage.Snapshotter](t, s)
+	d, snaps := driverWith[storage.Snapshotter](t, s)
 	v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB})
 	by, err := snaps.SnapshotMaker(t.Context(), v.ID)
 	if errors.Is(err, model.ErrInvalid) {
@@ -115,13 +117,13 @@ func rollback(t *testing.T, s Setup) {
 			}
 			noError(t, snaps.DeleteSnapshot(ctx, id, "two"))
 			noError(t, snaps.DeleteSnapshot(ctx, id, "two"))
-			holds(t, d, id, "9")
+			wantPattern(t, d, id, "9")
 			noError(t, snaps.Rollback(ctx, id, "three"))
-			holds(t, d, id, "3")
-			noError(t, snaps.DeleteSnapshot(ctx, id, "three")) // back ends that go back to the newest alone
+			wantPattern(t, d, id, "3")
+			noError(t, snaps.DeleteSnapshot(ctx, id, "three")) // for backends that only roll back to the newest
 			noError(t, snaps.Rollback(ctx, id, "one"))
 			noError(t, snaps.Rollback(ctx, id, "one"))
-			holds(t, d, id, "1")
+			wantPattern(t, d, id, "1")
 			noError(t, d.Delete(ctx, id))
 			if ids := list(t, d); len(ids) != 0 {
 				t.Errorf("left behind: %v", ids)
@@ -131,7 +133,7 @@ func rollback(t *testing.T, s Setup) {
 }
 
 func badSnapshots(t *testing.T, s Setup) {
-	_, snaps, id, _ := snapshottable(t, s, s.ablest())
+	_, snaps, id, _ := snapshottable(t, s, s.bestFormat())
 	ctx := t.Context()
 	noError(t, snaps.Snapshot(ctx, id, "one"))
 	wantErr(t, "the same name", snaps.Snapshot(ctx, id, "one"), storage.ErrExists)
@@ -141,12 +143,12 @@ func badSnapshots(t *testing.T, s Setup) {
 		wantErr(t, "Rollback "+name, snaps.Rollback(ctx, id, name), model.ErrInvalid)
 		wantErr(t, "DeleteSnapshot "+name, snaps.DeleteSnapshot(ctx, id, name), model.ErrInvalid)
 	}
-	none := s.id(guest, "none", s.ablest())
+	none := s.id(guest, "none", s.bestFormat())
 	wantErr(t, "Snapshot of none", snaps.Snapshot(ctx, none, "one"), storage.ErrNotFound)
 	wantErr(t, "Rollback of none", snaps.Rollback(ctx, none, "one"), storage.ErrNotFound)
 }
 
-// openSnapshots: while a QEMU has the image open, whoever SnapshotMaker names makes its snapshots, and nobody goes back.
+// openSnapshots checks that, while QEMU has an image open, only its SnapshotMaker creates snapshots and rollbacks fail.
 func openSnapshots(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
@@ -176,7 +178,7 @@ func openSnapshots(t *testing.T, s Setup) {
 func growing(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d, can := able[storage.Resizer](t, s)
+			d, can := driverWith[storage.Resizer](t, s)
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
 			fill(t, d, id, "1")
 			noError(t, can.Resize(t.Context(), id, 5*units.MiB, false))
@@ -186,7 +188,7 @@ func growing(t *testing.T, s Setup) {
 			if got := sizeOf(t, d, id); got != 5*units.MiB {
 				t.Errorf("it has %d bytes", got)
 			}
-			holds(t, d, id, "1")
+			wantPattern(t, d, id, "1")
 			if failed := qemuIO(t, d, id, "read -P 0 4M 1M"); failed != "" {
 				t.Error(failed)
 			}
@@ -195,7 +197,7 @@ func growing(t *testing.T, s Setup) {
 	}
 }
 
-// grownRollback: a snapshot keeps its size.
+// grownRollback checks that a snapshot keeps its size.
 func grownRollback(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
@@ -217,12 +219,12 @@ func grownRollback(t *testing.T, s Setup) {
 func cloning(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d, can := able[storage.Cloner](t, s)
+			d, can := driverWith[storage.Cloner](t, s)
 			ctx := t.Context()
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
 			fill(t, d, id, "1")
 			_, err := can.Clone(ctx, id, storage.Allocation{VMID: 101})
-			wantErr(t, "Clone of what is no base", err, model.ErrInvalid)
+			wantErr(t, "Clone of a non-base volume", err, model.ErrInvalid)
 			testutil.NeedRoot(t)
 			base, err := can.MakeBase(ctx, id)
 			noError(t, err)
@@ -240,9 +242,9 @@ func cloning(t *testing.T, s Setup) {
 			if diff := cmp.Diff([]string{base.ID, v.ID}, list(t, d)); diff != "" {
 				t.Errorf("volumes (-want +got):\n%s", diff)
 			}
-			holds(t, d, v.ID, "1")
+			wantPattern(t, d, v.ID, "1")
 			fill(t, d, v.ID, "2")
-			holds(t, d, base.ID, "1")
+			wantPattern(t, d, base.ID, "1")
 			wantErr(t, "Delete of a base with a clone", d.Delete(ctx, base.ID), storage.ErrInUse)
 			noError(t, d.Delete(ctx, v.ID))
 			noError(t, d.Delete(ctx, base.ID))
@@ -253,10 +255,10 @@ func cloning(t *testing.T, s Setup) {
 	}
 }
 
-// baseStands: what is a base does not change any more.
-func baseStands(t *testing.T, s Setup) {
-	d, can := able[storage.Cloner](t, s)
-	id := allocate(t, d, storage.Allocation{VMID: guest, Format: s.ablest(), Size: 2 * units.MiB}).ID
+// baseIsImmutable checks that a base cannot be changed.
+func baseIsImmutable(t *testing.T, s Setup) {
+	d, can := driverWith[storage.Cloner](t, s)
+	id := allocate(t, d, storage.Allocation{VMID: guest, Format: s.bestFormat(), Size: 2 * units.MiB}).ID
 	base, err := can.MakeBase(t.Context(), id)
 	noError(t, err)
 	if r, ok := d.(storage.Resizer); ok {
@@ -264,19 +266,19 @@ func baseStands(t *testing.T, s Setup) {
 	}
 	if r, ok := d.(storage.Snapshotter); ok {
 		wantErr(t, "Snapshot", r.Snapshot(t.Context(), base.ID, "one"), model.ErrInvalid)
-		other := allocate(t, d, storage.Allocation{VMID: guest, Format: s.ablest(), Size: 2 * units.MiB}).ID
+		other := allocate(t, d, storage.Allocation{VMID: guest, Format: s.bestFormat(), Size: 2 * units.MiB}).ID
 		noError(t, r.Snapshot(t.Context(), other, "one"))
 		_, err := can.MakeBase(t.Context(), other)
 		wantErr(t, "MakeBase of a volume with a snapshot", err, model.ErrInvalid)
 	}
 }
 
-// copying goes between two storages, and from an image that has a base.
+// copying copies between two storages, from a linked clone if the driver has those.
 func copying(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d, can := able[storage.Copier](t, s)
-			to, _ := able[storage.Copier](t, s)
+			d, can := driverWith[storage.Copier](t, s)
+			to, _ := driverWith[storage.Copier](t, s)
 			ctx := t.Context()
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
 			fill(t, d, id, "1")
@@ -297,7 +299,7 @@ func copying(t *testing.T, s Setup) {
 				if v.Size != 2*units.MiB || v.Parent != "" || v.Format != into {
 					t.Errorf("the copy is %+v", v)
 				}
-				holds(t, to, v.ID, "1")
+				wantPattern(t, to, v.ID, "1")
 			}
 			_, _, err = can.Source(ctx, s.id(guest, "none", storage.Raw), "")
 			wantErr(t, "Source of none", err, storage.ErrNotFound)
@@ -333,7 +335,7 @@ func copyingSnapshots(t *testing.T, s Setup) {
 			defer release()
 			v, err := can.Copy(ctx, storage.Allocation{VMID: 101}, then)
 			noError(t, err)
-			holds(t, d, v.ID, "1")
+			wantPattern(t, d, v.ID, "1")
 			_, _, err = can.Source(ctx, id, "two")
 			wantErr(t, "Source of no snapshot", err, storage.ErrNotFound)
 		})
@@ -343,13 +345,13 @@ func copyingSnapshots(t *testing.T, s Setup) {
 func sending(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
-			d, from := able[storage.Sender](t, s)
+			d, from := driverWith[storage.Sender](t, s)
 			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 8 * units.MiB})
 			fill(t, d, v.ID, "7")
 			if failed := qemuIO(t, d, v.ID, "write -P 8 6M 64k"); failed != "" {
 				t.Fatal(failed)
 			}
-			if snaps, ok := d.(storage.Snapshotter); ok && f == s.ablest() {
+			if snaps, ok := d.(storage.Snapshotter); ok && f == s.bestFormat() {
 				noError(t, snaps.Snapshot(t.Context(), v.ID, "one"))
 				fill(t, d, v.ID, "9")
 			}
@@ -362,32 +364,32 @@ func sending(t *testing.T, s Setup) {
 			if wire.Len() > 4*int(units.MiB) {
 				t.Errorf("%d bytes were sent for two pieces of 64 KiB", wire.Len())
 			}
-			there, err := from.Receive(t.Context(), storage.Allocation{VMID: guest, Format: f}, &wire)
+			received, err := from.Receive(t.Context(), storage.Allocation{VMID: guest, Format: f}, &wire)
 			noError(t, err)
-			if there.Size != v.Size || there.ID == v.ID {
-				t.Errorf("got %+v of %+v", there, v)
+			if received.Size != v.Size || received.ID == v.ID {
+				t.Errorf("got %+v of %+v", received, v)
 			}
-			if failed := qemuIO(t, d, there.ID, "read -P 8 6M 64k"); failed != "" {
+			if failed := qemuIO(t, d, received.ID, "read -P 8 6M 64k"); failed != "" {
 				t.Error(failed)
 			}
-			if snaps, ok := d.(storage.Snapshotter); ok && f == s.ablest() {
-				holds(t, d, there.ID, "9")
-				noError(t, snaps.Rollback(t.Context(), there.ID, "one"))
+			if snaps, ok := d.(storage.Snapshotter); ok && f == s.bestFormat() {
+				wantPattern(t, d, received.ID, "9")
+				noError(t, snaps.Rollback(t.Context(), received.ID, "one"))
 			}
-			holds(t, d, there.ID, "7")
+			wantPattern(t, d, received.ID, "7")
 		})
 	}
 }
 
 func sendingBroken(t *testing.T, s Setup) {
-	d, from := able[storage.Sender](t, s)
+	d, from := driverWith[storage.Sender](t, s)
 	v := allocate(t, d, storage.Allocation{VMID: guest, Format: storage.Raw, Size: 2 * units.MiB})
 	fill(t, d, v.ID, "7")
 	var wire bytes.Buffer
 	noError(t, from.Send(t.Context(), v.ID, &wire))
 	wire.Truncate(wire.Len() - 1)
 	if _, err := from.Receive(t.Context(), storage.Allocation{VMID: guest}, &wire); err == nil {
-		t.Error("half a volume was taken")
+		t.Error("a truncated volume was accepted")
 	}
 	vols, err := d.List(t.Context())
 	if err != nil || len(vols) != 1 {

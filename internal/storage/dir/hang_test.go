@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/storage/dir"
 )
 
-// What is still asked of a storage that hangs must not write to what the caller has.
+// A call that is still blocked on a hung storage must not write to the caller's result.
 func TestAnImageThatDoesNotOpenInTimeIsNoSource(t *testing.T) {
 	path := t.TempDir()
 	d, err := dir.New(dir.Config{Name: "nas", Path: path})
@@ -23,7 +23,8 @@ func TestAnImageThatDoesNotOpenInTimeIsNoSource(t *testing.T) {
 		t.Fatal(err)
 	}
 	image := filepath.Join(path, "images/100/vm-100-disk-0.raw")
-	if err := errors.Join(os.MkdirAll(filepath.Dir(image), 0o755), unix.Mkfifo(image, 0o600)); err != nil { // whose opening waits for a writer
+	// opening it blocks until there is a writer
+	if err := errors.Join(os.MkdirAll(filepath.Dir(image), 0o755), unix.Mkfifo(image, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)

@@ -12,21 +12,21 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// carryOut writes changes into an image that has their size.
-func (d *Driver) carryOut(ctx context.Context, path string, f storage.Format, all parts) error {
+// applyChanges writes changes into an image that is large enough for them.
+func (d *Driver) applyChanges(ctx context.Context, path string, f storage.Format, all parts) error {
 	image, err := nbd.OpenImage(ctx, path, string(f))
 	if err != nil {
 		return d.translate("open "+filepath.Base(path), err)
 	}
-	var broken error // of the stream, not of the image
+	var streamErr error // of the stream, not of the image
 	err = apply(image, func(do applier) (own error) {
-		broken = all(func(offset, length int64, content []byte) error {
+		streamErr = all(func(offset, length int64, content []byte) error {
 			own = do(offset, length, content)
 			return own
 		})
 		return own
 	})
-	return cmp.Or(d.written(err), broken)
+	return cmp.Or(d.writeError(err), streamErr)
 }
 
 // apply writes parts into an image, and closes it.
@@ -66,8 +66,8 @@ func eachData(image *nbd.Conn, at, end int64, f func(offset, length int64) error
 	return nil
 }
 
-// written turns what a server of images says into the storage's errors.
-func (d *Driver) written(err error) error {
+// writeError converts an NBD error to a storage error.
+func (d *Driver) writeError(err error) error {
 	var refused *nbd.Error
 	if errors.As(err, &refused) && syscall.Errno(refused.Errno) == syscall.ENOSPC {
 		return d.layout.NoSpace("ran out of space while writing a replica")

@@ -7,7 +7,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// TryWriting implements storage.Tried: it makes an image of the least size and removes it. A pool without room for one is not tried, since Ceph would not answer.
+// CheckWritable implements storage.WriteChecker: it creates a minimal image and removes it. It skips a full pool, on
+// which Ceph would block.
 func (d *Driver) TryWriting(ctx context.Context) error {
 	if c, err := d.Capacity(ctx); err != nil || c.Available < sizeUnit {
 		return err
