@@ -25,46 +25,44 @@ import (
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
 )
 
-// BMCUser is the user of every BMC of a room; the password is in BMCStatus.
+// BMCUser is the user name of every BMC in a lab. The password is in BMCStatus.
 const BMCUser = "sauh"
 
-// BMCPasswordFile is where a cluster in the room keeps the password: the path that the lines of FenceConfig name.
+// BMCPasswordFile is the prefix of the password files that FenceConfig refers to in the cluster's configuration.
 const BMCPasswordFile = "priv/fence/lab"
 
-// bmcPort is that of HTTPS.
 const bmcPort = "443"
 
 // BMCAddress is the address of the i-th node's BMC in the management network, counted from 1.
 func BMCAddress(i int) string { return fmt.Sprintf("10.10.1.%d", 64+i) }
 
-// BMCFault is what is wrong with a node's BMC; see the package bmc.
+// BMCFault is a fault injected into a node's BMC; see package bmc.
 type BMCFault = bmc.Fault
 
-// BMCStatus is a node's BMC.
+// BMCStatus describes a node's BMC.
 type BMCStatus struct {
-	Address     string   `json:"address"`        // of Redfish, over HTTPS
-	IPMI        string   `json:"ipmi,omitempty"` // host:port; "" if the room was built without ipmi_sim
+	Address     string   `json:"address"`        // Redfish, over HTTPS
+	IPMI        string   `json:"ipmi,omitempty"` // host:port; "" if the lab was started without ipmi_sim
 	Fault       BMCFault `json:"fault"`
-	UUID        string   `json:"uuid"`        // of the machine
+	UUID        string   `json:"uuid"`        // the machine's system UUID
 	Fingerprint string   `json:"fingerprint"` // SHA-256 of its certificate
 	Password    string   `json:"password"`
 }
 
-// controller is the BMC of a node. It runs in the room, outside of the node, on an address of its own, and speaks
-// Redfish and IPMI.
+// controller is a node's BMC. It runs in the supervisor, has its own address, and serves Redfish and IPMI.
 type controller struct {
 	node    *node
-	redfish *bmc.Redfish // it has the faults, for both languages
+	redfish *bmc.Redfish // holds the injected fault for both protocols
 	server  *http.Server
 	address string
 	identity
 
 	ipmi *ipmiSim // nil if the program is not installed
 
-	mu sync.Mutex // of address being there or not, and of what ipmi does
+	mu sync.Mutex // serializes changes to the address and to ipmi
 }
 
-// identity is what a BMC keeps over the life of a room.
+// identity is the part of a BMC that persists with the lab's data.
 type identity struct {
 	Password    string `json:"password"`
 	UUID        string `json:"uuid"`
@@ -75,10 +73,10 @@ type identity struct {
 
 func bmcPath(dir string) string { return filepath.Join(dir, "bmc") }
 
-// newController makes the BMC of a node, with the identity that it had before if the room was kept.
+// newController creates a node's BMC. It reuses the saved identity if the lab's data was kept.
 func newController(n *node) (*controller, error) {
 	c := &controller{node: n, address: BMCAddress(n.index)}
-	path := filepath.Join(bmcPath(n.room.config.Dir), n.name+".json")
+	path := filepath.Join(bmcPath(n.supervisor.config.Dir), n.name+".json")
 	text, err := os.ReadFile(path)
 	if err == nil {
 		err = json.Unmarshal(text, &c.identity)
@@ -114,10 +112,10 @@ func newIdentity(address string) (identity, error) {
 	}, nil
 }
 
-// serve answers until ctx is done. The other node is the one that the fault wrong confuses it with.
+// serve starts the BMC, which runs until ctx is done. With the fault "wrong", the BMC controls the node other instead.
 func (c *controller) serve(ctx context.Context, other *node) error {
 	c.redfish.Other = bmcMachine{other}
-	if err := c.follow(); err != nil {
+	if err := c.reconcile(); err != nil {
 		return err
 	}
 	key, err := x509.ParsePKCS8PrivateKey(c.Key)
@@ -130,14 +128,14 @@ func (c *controller) serve(ctx context.Context, other *node) error {
 		return fmt.Errorf("serve BMC of %s: %w", c.node.name, err)
 	}
 	c.server = bmc.Serve(c.redfish, tls.Certificate{Certificate: [][]byte{c.Certificate}, PrivateKey: key})
-	c.node.room.background.Go(func() { _ = c.server.ServeTLS(l, "", "") })
+	c.node.supervisor.background.Go(func() { _ = c.server.ServeTLS(l, "", "") })
 	context.AfterFunc(ctx, func() { _ = c.server.Close() })
 	return nil
 }
 
-// follow gives the BMC its address and its ipmi_sim, or takes both away when the BMC itself has no power: then nothing
-// answers for it, not even the network below.
-func (c *controller) follow() error {
+// reconcile adds the BMC's address and starts its ipmi_sim. If the BMC has no power, it removes both, so that not even
+// ARP gets a reply.
+func (c *controller) reconcile() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	silent := c.redfish.Silent()
@@ -151,13 +149,13 @@ func (c *controller) follow() error {
 }
 
 // setAddress is idempotent.
-func (c *controller) setAddress(there bool) error {
+func (c *controller) setAddress(present bool) error {
 	link, err := netlink.LinkByName(string(Mgmt))
 	if err != nil {
 		return fmt.Errorf("find switch %s: %w", Mgmt, err)
 	}
 	addr := &netlink.Addr{IPNet: &net.IPNet{IP: net.ParseIP(c.address).To4(), Mask: net.CIDRMask(32, 32)}}
-	if !there {
+	if !present {
 		if err = netlink.AddrDel(link, addr); errors.Is(err, unix.EADDRNOTAVAIL) {
 			err = nil
 		}
@@ -178,34 +176,34 @@ func (c *controller) status() BMCStatus {
 	return st
 }
 
-// answers waits until a BMC that is to answer does.
-func (c *controller) answers(ctx context.Context) error {
+// waitReady waits until the BMC responds, unless its fault prevents that.
+func (c *controller) waitReady(ctx context.Context) error {
 	if c.ipmi == nil || c.redfish.Silent() || c.redfish.Fault() == bmc.Hang {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, simTimeout)
 	defer cancel()
 	if err := bmc.PingRMCP(ctx, c.ipmi.address); err != nil {
-		return fmt.Errorf("start IPMI simulator of %s (see %s): %w", c.node.name, logPath(c.node.room.config.Dir), err)
+		return fmt.Errorf("start IPMI simulator of %s (see %s): %w", c.node.name, logPath(c.node.supervisor.config.Dir), err)
 	}
 	return nil
 }
 
-// setBMC breaks or heals a node's BMC, and returns when it answers again if it is to.
+// setBMC sets or clears the fault of a node's BMC, and waits until the BMC responds if it should.
 func (n *node) setBMC(ctx context.Context, f BMCFault) error {
 	f, err := bmc.ParseFault(string(f))
 	if err != nil {
 		return err
 	}
 	n.bmc.redfish.SetFault(f)
-	n.room.log.Printf("%s: BMC: %s", n.name, f)
-	if err := n.bmc.follow(); err != nil {
+	n.supervisor.log.Printf("%s: BMC: %s", n.name, f)
+	if err := n.bmc.reconcile(); err != nil {
 		return err
 	}
-	return n.bmc.answers(ctx)
+	return n.bmc.waitReady(ctx)
 }
 
-// bmcMachine is a node as its BMC switches it.
+// bmcMachine lets a BMC control a node's power.
 type bmcMachine struct{ n *node }
 
 // On is true until no process of the node is left.
@@ -226,15 +224,15 @@ func (m bmcMachine) PowerOn(ctx context.Context) error {
 // UUID is the node's system UUID.
 func (m bmcMachine) UUID() string { return m.n.bmc.UUID }
 
-// BMC breaks a node's BMC, or heals it with the fault "none". It holds over power cycles of the node.
+// BMC injects a fault into a node's BMC; the fault "none" clears it. Faults persist across power cycles of the node.
 func (r *Room) BMC(ctx context.Context, node string, f BMCFault) error {
 	_, err := r.call(ctx, request{Op: "bmc", Node: node, Fault: f})
 	return err
 }
 
-// FenceConfig is ha/fence.cfg for a cluster of all the room's nodes, with the methods of these types,
-// pveconf.FenceRedfish and pveconf.FenceIPMI; none means all that the room has. Each BMC has a password of its own; the
-// lines name BMCPasswordFile with the node's name after it. model.ErrUnavailable: the room has no BMC of that type.
+// FenceConfig returns an ha/fence.cfg for all nodes of the lab, with methods of the given types (pveconf.FenceRedfish,
+// pveconf.FenceIPMI), or of all available types if none is given. Each BMC has its own password file: BMCPasswordFile
+// with the node's name appended. It returns model.ErrUnavailable if the lab has no BMC of a requested type.
 func (r *Room) FenceConfig(ctx context.Context, types ...string) (string, error) {
 	st, err := r.Status(ctx)
 	if err != nil {
@@ -262,14 +260,14 @@ func fenceConfig(st Status, types ...string) (string, error) {
 		}
 	}
 	text, err := pveconf.PrintFence(methods)
-	return whyGap + string(text), err
+	return verifyGapComment + string(text), err
 }
 
-// whyGap stands above the methods.
-const whyGap = "# verify-gap is short because a lab BMC reports off only after all processes of its node have " +
+// verifyGapComment is the header of the generated file.
+const verifyGapComment = "# verify-gap is short because a lab BMC reports off only after all processes of its node have " +
 	"exited.\n# Only the `early` fault (1 s) misreports for longer. Do not use this value for a BMC that you have not measured.\n"
 
-// types are those of the methods that the BMC is good for.
+// types returns the fence method types that the BMC supports.
 func (b *BMCStatus) types() []string {
 	if b.IPMI == "" {
 		return []string{pveconf.FenceRedfish}
@@ -293,14 +291,14 @@ func (b *BMCStatus) method(node, typ string) (pveconf.FenceMethod, error) {
 	}
 	m.Nodes, m.User, m.UUID = []string{node}, BMCUser, b.UUID
 	m.PasswordFile = BMCPasswordFile + "-" + node
-	m.VerifyGap = fence.RehearsedGap // see whyGap: any gap would do, and with this one a single answer is enough for core/ha
+	m.VerifyGap = fence.RehearsedGap // see verifyGapComment; with this gap, core/ha accepts a single response
 	return m, nil
 }
 
-// systemUUID is the file through which a machine with DMI tells its UUID.
+// systemUUID is the sysfs file with the system UUID of a machine that has DMI.
 const systemUUID = "/sys/class/dmi/id/product_uuid"
 
-// writeUUID is for the nodes' file of that name.
+// writeUUID writes the file that is bind-mounted over systemUUID in the node.
 func writeUUID(n *node) error {
 	return os.WriteFile(filepath.Join(n.runDir(), "product_uuid"), []byte(n.bmc.UUID+"\n"), 0o400)
 }

@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// tryFence is what an agent does, in a node: it prints what came of each method.
+// tryFence runs in a node and uses the fence methods as an agent would. It prints the result of each.
 func tryFence(what, node, password, timeout string) error {
 	text, err := io.ReadAll(os.Stdin)
 	if err != nil {
@@ -67,7 +67,7 @@ func fenceFrom(t *testing.T, r *Room, typ, from, what, node string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A BMC that can answer gets all the time it needs; waiting long for one that cannot proves nothing more.
+	// Give a working BMC plenty of time. A long wait for a broken one proves nothing more.
 	st, timeout := nodeStatus(t, r, node), "1m"
 	if f := st.BMC.Fault; f == bmc.Hang || f == bmc.Dead || f == bmc.Tied && st.Power == StateOff {
 		timeout = "700ms"
@@ -93,7 +93,7 @@ func TestANodesBMCSwitchesItFromAnotherNodeAndItsFaultsProveNothing(t *testing.T
 			if _, err := exec.LookPath(bmc.IPMISimProgram); err != nil && typ == pveconf.FenceIPMI {
 				t.Skip("needs the program ipmi_sim: install the package openipmi")
 			}
-			switchByBMC(t, newRoom(t, 3), typ)
+			switchByBMC(t, newLab(t, 3), typ)
 		})
 	}
 }
@@ -132,7 +132,7 @@ func switchByBMC(t *testing.T, r *Room, typ string) {
 	if st := nodeStatus(t, r, "n2"); st.Power != StateOff || len(st.PIDs) != 0 {
 		t.Errorf("n2 is %s, processes %v", st.Power, st.PIDs)
 	}
-	// The BMC outlives its node, unless it is told otherwise.
+	// The BMC outlives its node, unless a fault ties it to the node's power.
 	if got := fenceFrom(t, r, typ, "n3", "ask", "n2"); got != "proof" {
 		t.Errorf("a node that is off: %s", got)
 	}
@@ -157,7 +157,7 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 	if _, err := exec.LookPath(bmc.IPMISimProgram); err != nil {
 		t.Skip("needs the program ipmi_sim: install the package openipmi")
 	}
-	r := newRoom(t, 2)
+	r := newLab(t, 2)
 	const on = "power state is on"
 	says := func(what, want string) {
 		t.Helper()
@@ -174,13 +174,13 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 	awaitBoot(t, r, "n2", 3)
 	says("rebooted itself", on)
 	setFault(t, r, "n2", "lie")
-	says("a liar", "proof") // which is what the rehearsals of a cluster are for
+	says("a liar", "proof") // a cluster's fence tests exist to detect this
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" || nodeStatus(t, r, "n2").Power != StateOn {
 		t.Errorf("shot by a liar: %s", got)
 	}
 	setFault(t, r, "n2", "early")
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" {
-		t.Errorf("shot by one that says off too early: %s", got)
+		t.Errorf("fenced by a BMC that reports off too early: %s", got)
 	}
 	testutil.Eventually(t, "off in the end", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
 	setFault(t, r, "n2", "none")
@@ -206,7 +206,7 @@ func TestTheRoomsFenceConfigNamesEachNodesBMC(t *testing.T) {
 	}})
 	want := "redfish: n1-bmc\n\tnode n1\n\taddress 10.10.1.65:443\n\tuser sauh\n\tpassword-file priv/fence/lab-n1\n" +
 		"\tuuid 11111111-2222-4333-8444-555555555555\n\tverify-gap 0.5\n\tfingerprint " + pin + "\n"
-	if diff := cmp.Diff(whyGap+want, got); diff != "" || err != nil {
+	if diff := cmp.Diff(verifyGapComment+want, got); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
 	if _, err := pveconf.ParseFence([]byte(got)); err != nil {
@@ -218,11 +218,11 @@ func TestTheRoomsFenceConfigNamesEachNodesBMC(t *testing.T) {
 	ipmi := "ipmi: n2-ipmi\n\tnode n2\n\taddress 10.10.1.66:623\n\tuser sauh\n\tpassword-file priv/fence/lab-n2\n" +
 		"\tuuid 11111111-2222-4333-8444-555555555555\n\tverify-gap 0.5\n"
 	redfish := strings.NewReplacer("n1", "n2", "10.10.1.65", "10.10.1.66").Replace(want)
-	if got, err = fenceConfig(both); err != nil || got != whyGap+redfish+"\n"+ipmi {
-		t.Errorf("%v (-want +got):\n%s", err, cmp.Diff(whyGap+redfish+"\n"+ipmi, got))
+	if got, err = fenceConfig(both); err != nil || got != verifyGapComment+redfish+"\n"+ipmi {
+		t.Errorf("%v (-want +got):\n%s", err, cmp.Diff(verifyGapComment+redfish+"\n"+ipmi, got))
 	}
-	if got, err = fenceConfig(both, pveconf.FenceIPMI); err != nil || got != whyGap+ipmi {
-		t.Errorf("%v (-want +got):\n%s", err, cmp.Diff(whyGap+ipmi, got))
+	if got, err = fenceConfig(both, pveconf.FenceIPMI); err != nil || got != verifyGapComment+ipmi {
+		t.Errorf("%v (-want +got):\n%s", err, cmp.Diff(verifyGapComment+ipmi, got))
 	}
 	if _, err := fenceConfig(both, pveconf.FenceCeph); !errors.Is(err, model.ErrInvalid) {
 		t.Error(err)

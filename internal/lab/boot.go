@@ -20,8 +20,8 @@ import (
 	"sauh.dev/sauh/internal/lab/watchdog"
 )
 
-// runInit is pid 1 of a node. It says on ready when the node is set up, runs the
-// units and returns only when it cannot go on; the node ends with it.
+// runInit is pid 1 of a node. It sets the node up, starts the units and writes "ok" to ready. It returns only on a
+// fatal error, which stops the node.
 func runInit(specFile, ready *os.File) error {
 	var spec bootSpec
 	if err := json.NewDecoder(specFile).Decode(&spec); err != nil {
@@ -55,11 +55,11 @@ func runInit(specFile, ready *os.File) error {
 	return units.run(context.Background())
 }
 
-// setUpNetwork does what an installer would have configured: eth0 under the
-// bridge vmbr0 with the management address, eth1 with the cluster's.
+// setUpNetwork configures the network as the installer would: eth0 in the bridge vmbr0 with the management address, and
+// eth1 with the cluster address.
 func setUpNetwork(spec bootSpec) error {
 	err := setSysctls([][2]string{
-		// Addresses are usable at once: nobody else in the room could have them.
+		// Skip duplicate address detection: addresses in the lab are unique.
 		{"net/ipv6/conf/all/accept_dad", "0"},
 		{"net/ipv6/conf/default/accept_dad", "0"},
 		{"net/ipv4/ip_forward", "0"},
@@ -81,16 +81,16 @@ func setUpNetwork(spec bootSpec) error {
 	if err != nil {
 		return fmt.Errorf("find vmbr0: %w", err)
 	}
-	for _, card := range []string{"eth0", "eth1"} {
-		link, err := netlink.LinkByName(card)
-		if err == nil && card == "eth0" {
+	for _, nic := range []string{"eth0", "eth1"} {
+		link, err := netlink.LinkByName(nic)
+		if err == nil && nic == "eth0" {
 			err = netlink.LinkSetMaster(link, bridge)
 		}
 		if err == nil {
 			err = netlink.LinkSetUp(link)
 		}
 		if err != nil {
-			return fmt.Errorf("set up %s: %w", card, err)
+			return fmt.Errorf("set up %s: %w", nic, err)
 		}
 	}
 	if err := addAddress("vmbr0", MgmtAddress(spec.Index)); err != nil {
@@ -99,24 +99,23 @@ func setUpNetwork(spec bootSpec) error {
 	if err := addAddress("eth1", ClusterAddress(spec.Index)); err != nil {
 		return err
 	}
-	return followUplink()
+	return applyUplink()
 }
 
-// setUpCgroups leaves the node's root cgroup, so that it may hand controllers down.
+// setUpCgroups moves init out of the node's root cgroup, so that the root can delegate controllers.
 func setUpCgroups() error {
 	for _, name := range []string{initScope, systemSlice} {
-		if err := os.Mkdir(filepath.Join(roomCgroups, name), 0o755); err != nil {
+		if err := os.Mkdir(filepath.Join(cgroupRoot, name), 0o755); err != nil {
 			return fmt.Errorf("create cgroup: %w", err)
 		}
 	}
-	if err := sys.JoinCgroup(filepath.Join(roomCgroups, initScope)); err != nil {
+	if err := sys.JoinCgroup(filepath.Join(cgroupRoot, initScope)); err != nil {
 		return fmt.Errorf("enter %s: %w", initScope, err)
 	}
-	return sys.DelegateControllers(roomCgroups)
+	return sys.DelegateControllers(cgroupRoot)
 }
 
-// setUpMounts builds the node's file systems below the room's private
-// directory for it and makes them the root.
+// setUpMounts builds the node's file systems in its private run directory and pivots into them.
 func setUpMounts(spec bootSpec) error {
 	if err := sys.PrivateMounts(); err != nil {
 		return err
@@ -165,7 +164,7 @@ func setUpMounts(spec bootSpec) error {
 	return linkPrograms("/usr/local/sbin")
 }
 
-// prepareContainers gives the node what containers find on a real one.
+// prepareContainers sets up what containers need on a real node.
 func prepareContainers() error {
 	// A user namespace may mount proc and sysfs only if they are fully visible somewhere, and the lab covers files in them.
 	const hidden = "/run/lab-uncovered"
@@ -209,8 +208,8 @@ func linkPrograms(dir string) error {
 	return nil
 }
 
-// coverTrigger puts the room's own file over /proc/sysrq-trigger, through which
-// a node would reset the host. Not every kernel has it.
+// coverTrigger mounts the lab's file over /proc/sysrq-trigger, through which a node could otherwise reset the host. Not
+// every kernel has that file.
 func coverTrigger(run, root string) error {
 	target := filepath.Join(root, "proc/sysrq-trigger")
 	if !exists(target) {
@@ -223,11 +222,10 @@ func layerPath(run string, i int, what string) string {
 	return filepath.Join(run, "layers", fmt.Sprint(i), what)
 }
 
-// nodeMounts is everything that is mounted in a node, in order. Its root is the
-// host's, seen through an overlay whose changes the room keeps in memory; what
-// must last (state, logs, configuration) is bound from the room's directory.
+// nodeMounts returns a node's mounts, in order. The root is an overlay on the host's root whose changes are kept in
+// memory. Persistent data (state, logs, configuration) is bind-mounted from the lab's directory.
 func nodeMounts(spec bootSpec) []sys.Mount {
-	const quiet = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	const restricted = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 	run := filepath.Join(runPath(spec.Dir), spec.Node)
 	state := filepath.Join(nodesPath(spec.Dir), spec.Node)
 	in := func(path string) string { return filepath.Join(run, "root", path) }
@@ -242,9 +240,9 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 		})
 	}
 	mounts = append(mounts,
-		sys.Mount{Source: "proc", Target: in("proc"), Type: "proc", Flags: quiet},
-		sys.Mount{Source: "sysfs", Target: in("sys"), Type: "sysfs", Flags: quiet},
-		sys.Mount{Source: "cgroup2", Target: in(roomCgroups), Type: "cgroup2", Flags: quiet},
+		sys.Mount{Source: "proc", Target: in("proc"), Type: "proc", Flags: restricted},
+		sys.Mount{Source: "sysfs", Target: in("sys"), Type: "sysfs", Flags: restricted},
+		sys.Mount{Source: "cgroup2", Target: in(cgroupRoot), Type: "cgroup2", Flags: restricted},
 		sys.Mount{Source: "dev", Target: in("dev"), Type: "tmpfs", Flags: unix.MS_NOSUID, Data: "mode=755"},
 		sys.Mount{Source: "devpts", Target: in("dev/pts"), Type: "devpts", Flags: unix.MS_NOSUID | unix.MS_NOEXEC, Data: "newinstance,ptmxmode=0666,mode=0620,gid=5"},
 		sys.Mount{Source: "shm", Target: in("dev/shm"), Type: "tmpfs", Flags: unix.MS_NOSUID | unix.MS_NODEV},
@@ -264,15 +262,15 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 	if exists(systemUUID) {
 		mounts = append(mounts, bind(filepath.Join(run, "product_uuid"), systemUUID))
 	}
-	if !private(spec.Dir) {
-		// The other nodes' state is none of this node's business.
-		mounts = append(mounts, sys.Mount{Source: "none", Target: in(spec.Dir), Type: "tmpfs", Flags: quiet | unix.MS_RDONLY})
+	if !isPrivateMount(spec.Dir) {
+		// Hide the other nodes' state.
+		mounts = append(mounts, sys.Mount{Source: "none", Target: in(spec.Dir), Type: "tmpfs", Flags: restricted | unix.MS_RDONLY})
 	}
 	return mounts
 }
 
-// hostLayers are the mount points of the host whose files nodes see: its root
-// and every other file system on a disk or network.
+// hostLayers returns the host's mount points that are visible in nodes: the root and all other disk or network file
+// systems.
 func hostLayers(mounts []*mountinfo.Info) []string {
 	disks := " ext2 ext3 ext4 xfs btrfs zfs f2fs bcachefs overlay nfs nfs4 virtiofs 9p "
 	layers := []string{"/"}
@@ -281,7 +279,7 @@ func hostLayers(mounts []*mountinfo.Info) []string {
 		if m.Mountpoint == "/" || strings.ContainsAny(m.Mountpoint, " \t\n\\,:") {
 			continue
 		}
-		if strings.Contains(disks, " "+m.FSType+" ") && !private(m.Mountpoint) {
+		if strings.Contains(disks, " "+m.FSType+" ") && !isPrivateMount(m.Mountpoint) {
 			layers = append(layers, m.Mountpoint)
 		}
 	}
@@ -296,8 +294,8 @@ func skipHidden(m *mountinfo.Info) (skip, stop bool) {
 	return err != nil || st.Mnt_id != uint64(m.ID) || st.Mode&unix.S_IFMT != unix.S_IFDIR, false
 }
 
-// private says whether a node has its own file system at or above path.
-func private(path string) bool {
+// isPrivateMount reports whether a node has its own file system at or above path.
+func isPrivateMount(path string) bool {
 	for _, p := range []string{"/proc", "/sys", "/dev", "/run", "/tmp"} {
 		if path == p || strings.HasPrefix(path, p+"/") {
 			return true
@@ -332,7 +330,7 @@ func makeDevices(dir string) error {
 	return nil
 }
 
-// writeNames gives the node its own name and the names of the others.
+// writeNames writes the node's /etc/hostname and /etc/hosts.
 func writeNames(root string, spec bootSpec) error {
 	if err := os.WriteFile(filepath.Join(root, "etc/hostname"), []byte(spec.Node+"\n"), 0o644); err != nil {
 		return err

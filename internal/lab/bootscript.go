@@ -21,8 +21,8 @@ const (
 	bootScriptTimeout = 20 * time.Second
 )
 
-// SetBootScript stores a shell script for a node, or for the lab itself (RoomName), and runs it now. From then on a
-// node runs it at each boot, before its units and before its NICs have a carrier; the lab runs it when it starts,
+// SetBootScript stores a shell script for a node, or for the lab itself (SupervisorName), and runs it now. From then on
+// a node runs it at each boot, before its units and before its NICs have a carrier; the lab runs it when it starts,
 // before the nodes boot. Daemons that the script starts keep running. It must be safe to run twice.
 func (r *Room) SetBootScript(ctx context.Context, node, script string) error {
 	if _, err := r.call(ctx, request{Op: "exec", Node: node}); err != nil { // the node exists and is on
@@ -79,8 +79,8 @@ func runBootScript(reaper *sys.Reaper, script, cgroupDir string, out *os.File) e
 	}
 }
 
-// runNodeBootScript is the part of a node's init. A failing script is logged and does not stop the boot, so that you
-// can enter the node and fix it.
+// runNodeBootScript runs the boot script in a node's init. A failing script is logged and does not stop the boot, so
+// that you can enter the node and fix it.
 func runNodeBootScript(reaper *sys.Reaper) error {
 	if !exists(nodeBootScript) {
 		return nil

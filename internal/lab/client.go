@@ -20,16 +20,15 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Room is a client of a running room. It keeps no connection; its methods may
-// be called from several goroutines. Those that a node is named to return
-// model.ErrNotFound for one that the room does not have.
+// Lab is a client of a running lab. It keeps no connection and is safe for concurrent use. Methods that take a node
+// name return model.ErrNotFound for an unknown node.
 type Room struct {
 	name, dir, cgroup string
-	// started is the supervisor if this process started it, so that Down can collect it.
+	// started is the supervisor if this process started it, so that Down can reap it.
 	started *os.Process
 }
 
-// pointer tells where a room of a given name is.
+// pointer records the location of a named lab.
 type pointer struct {
 	Dir    string `json:"dir"`
 	Cgroup string `json:"cgroup"`
@@ -59,8 +58,8 @@ func DataDir(name string) string {
 	return ""
 }
 
-// Open finds the room of that name. It fails with model.ErrNotFound if there is
-// none, and with model.ErrUnavailable if its supervisor does not answer.
+// Open connects to the named lab. It returns model.ErrNotFound if there is none, and model.ErrUnavailable if its
+// supervisor does not respond.
 func Open(ctx context.Context, name string) (*Room, error) {
 	if err := validateName(name); err != nil {
 		return nil, err
@@ -94,10 +93,10 @@ func needRoot() error {
 	return nil
 }
 
-// Name is the room's name.
+// Name returns the lab's name.
 func (r *Room) Name() string { return r.name }
 
-// Dir is the room's directory on the host.
+// Dir returns the lab's directory on the host.
 func (r *Room) Dir() string { return r.dir }
 
 // NAS is the directory on the host that every node sees as /srv/nas.
@@ -113,7 +112,7 @@ func (r *Room) StateDir(node string) string { return filepath.Join(nodesPath(r.d
 // Log is the directory on the host that a node sees as /var/log/sauh.
 func (r *Room) Log(node string) string { return filepath.Join(nodesPath(r.dir), node, "log") }
 
-// Cgroup is a node's cgroup as the host sees it, or the supervisor's for RoomName.
+// Cgroup returns the host's path of a node's cgroup, or of the lab's own cgroup for SupervisorName.
 func (r *Room) Cgroup(node string) string { return filepath.Join(r.cgroup, node) }
 
 func (r *Room) call(ctx context.Context, req request) (response, error) {
@@ -125,7 +124,7 @@ func (r *Room) call(ctx context.Context, req request) (response, error) {
 	return resp, resp.err()
 }
 
-// Status asks the room and adds the processes as the host numbers them.
+// Status queries the supervisor and adds the process IDs in the host's pid namespace.
 func (r *Room) Status(ctx context.Context) (Status, error) {
 	resp, err := r.call(ctx, request{Op: "status"})
 	if err != nil {
@@ -170,7 +169,8 @@ func (r *Room) Power(ctx context.Context, node string, a PowerAction) (PowerResu
 	return *resp.Power, nil
 }
 
-// drain runs in the node what its systemd would run before it stops the services. A node that is no member has nothing to say.
+// drain runs the command that a node's systemd would run before it stops the services. The command does nothing on a
+// node that is not a cluster member.
 func (r *Room) drain(ctx context.Context, node string, a PowerAction) error {
 	argv := []string{"sauh", "node", "down"}
 	switch a {
@@ -186,29 +186,28 @@ func (r *Room) drain(ctx context.Context, node string, a PowerAction) error {
 	return nil
 }
 
-// Link plugs a node's cable in or out at the switch; the node sees its carrier
-// go. It holds over power cycles.
+// Link connects or disconnects a node's cable at the switch, which changes the NIC's carrier. The setting persists
+// across power cycles.
 func (r *Room) Link(ctx context.Context, node string, n Network, up bool) error {
 	_, err := r.call(ctx, request{Op: "link", Node: node, Network: n, Up: up})
 	return err
 }
 
-// Partition adds to what the switches drop between nodes. What the room itself
-// sends and receives is never dropped.
+// Partition adds drop rules between nodes to the switches. The supervisor's own traffic is never dropped.
 func (r *Room) Partition(ctx context.Context, p Partition) error {
 	_, err := r.call(ctx, request{Op: "partition", Partition: &p})
 	return err
 }
 
-// Heal ends all partitions. Links that were unplugged stay so.
+// Heal removes all partitions. Disconnected links stay disconnected.
 func (r *Room) Heal(ctx context.Context) error {
 	_, err := r.call(ctx, request{Op: "heal"})
 	return err
 }
 
-// Exec returns a command that runs argv in the namespaces and cgroup of a node,
-// or of the room itself for RoomName. Its standard streams and exit status are
-// those of the program there. When ctx is done the program is killed.
+// Exec returns a command that runs argv in the namespaces and cgroup of a node, or of the lab itself for
+// SupervisorName. The command has the program's standard streams and exit status. The program is killed when ctx is
+// done.
 func (r *Room) Exec(ctx context.Context, node string, argv ...string) *exec.Cmd {
 	args := append([]string{"lab", "internal", "exec", r.dir, node}, argv...)
 	cmd := exec.CommandContext(ctx, binaryPath(r.dir), args...)
@@ -217,7 +216,7 @@ func (r *Room) Exec(ctx context.Context, node string, argv ...string) *exec.Cmd 
 	return cmd
 }
 
-// Down removes the room and everything in it; see [Down].
+// Down removes the lab and everything in it; see [Down].
 func (r *Room) Down(ctx context.Context, keepData bool) ([]string, error) {
 	removed, err := Down(ctx, r.name, keepData)
 	if r.started != nil && err == nil {

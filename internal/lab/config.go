@@ -11,27 +11,27 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Limits and defaults of a room.
+// Limits and defaults of a lab. Commands and paths call the lab "room"; that name is released and stays.
 const (
 	DefaultName  = "room"
 	DefaultNodes = 3
-	// MaxNodes leaves the addresses above .200 of both networks to guests and the room.
+	// MaxNodes leaves the addresses above .200 in both networks to guests and the supervisor.
 	MaxNodes = 32
-	// StateRoot holds the directory of each room that was given none.
+	// StateRoot is the default parent of a lab's directory.
 	StateRoot = "/var/lib/sauh-lab"
-	// RoomAddress is the room's own address in the management network, for probes.
+	// SupervisorAddress is the lab's own address in the management network. Probes use it.
 	RoomAddress = "10.10.1.254"
-	// RoomName stands for the room itself where a node could be named.
+	// SupervisorName selects the lab's own namespaces in place of a node name.
 	RoomName = "room"
 )
 
-// Config says what room to build. The zero value of each field means its default.
+// Config describes the lab to create. The zero value of each field selects its default.
 type Config struct {
-	// Name tells rooms on one box apart: lower-case letters, digits and '-', at most 20 characters.
+	// Name distinguishes labs on one host: lower-case letters, digits and '-', at most 20 characters.
 	Name string `json:"name"`
-	// Dir is where the room keeps its data, StateRoot/Name by default.
+	// Dir is the lab's data directory, StateRoot/Name by default.
 	Dir string `json:"dir"`
-	// Nodes is how many nodes the room has, named n1, n2, ….
+	// Nodes is the number of nodes. They are named n1, n2, ….
 	Nodes int `json:"nodes"`
 	// Disks is how many spare disks each node has: /dev/disk1, /dev/disk2, ….
 	Disks int `json:"disks,omitempty"`
@@ -48,14 +48,13 @@ type Unit struct {
 	Argv []string `json:"argv"`
 	// Restart starts the unit again 1 s after its main process ended, whatever its status.
 	Restart bool `json:"restart"`
-	// KeepRest is systemd's KillMode=process: what the unit started lives on after its
-	// main process. Otherwise it is killed, as by KillMode=control-group.
+	// KeepChildren is systemd's KillMode=process: the unit's other processes outlive its main process. Otherwise they
+	// are killed, as with KillMode=control-group.
 	KeepRest bool `json:"keep_rest,omitempty"`
 }
 
-// DefaultUnits are those of an installed node. The guard is never restarted: its
-// watchdog resets the machine instead. What the guard leaves behind holds the
-// watchdog open; killing it would feed the watchdog once more.
+// DefaultUnits returns the units of an installed node. The guard is never restarted: its watchdog resets the machine
+// instead. The guard's child process holds the watchdog open, and killing it would feed the watchdog once more.
 func DefaultUnits() []Unit {
 	return []Unit{
 		{Name: "sauh-guard", Argv: []string{"sauh", "guard"}, KeepRest: true},
@@ -75,7 +74,7 @@ func ParseUnit(s string) (Unit, error) {
 	return Unit{Name: name, Argv: argv, Restart: !once}, nil
 }
 
-// Network names one of the two switches of a room.
+// Network names one of a lab's two switches.
 type Network string
 
 // The networks: management and guests; cluster and storage; both.
@@ -103,26 +102,26 @@ func (n Network) each() []Network {
 // NodeName is the name of the i-th node, counted from 1.
 func NodeName(i int) string { return fmt.Sprintf("n%d", i) }
 
-// MgmtAddress and ClusterAddress are the i-th node's addresses, counted from 1; both networks are /24.
+// MgmtAddress is the i-th node's address in the management network, counted from 1. Both networks are /24.
 func MgmtAddress(i int) string { return fmt.Sprintf("10.10.1.%d", i) }
 
 // ClusterAddress is the i-th node's address in the cluster network.
 func ClusterAddress(i int) string { return fmt.Sprintf("10.10.2.%d", i) }
 
 var (
-	roomName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,18}[a-z0-9])?$`)
+	labName  = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,18}[a-z0-9])?$`)
 	unitName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,40}$`)
 )
 
-// validateName refuses names that would not do as a directory and a cgroup.
+// validateName rejects names that are unsuitable for a directory or a cgroup.
 func validateName(name string) error {
-	if !roomName.MatchString(name) {
+	if !labName.MatchString(name) {
 		return model.Invalidf("name", "%q is not a valid lab name: use lower-case letters, digits and '-', at most 20 characters", name)
 	}
 	return nil
 }
 
-// complete fills in the defaults and checks what can be checked without the machine.
+// complete fills in the defaults and runs the checks that do not depend on the host.
 func (c Config) complete() (Config, error) {
 	if c.Name == "" {
 		c.Name = DefaultName
@@ -137,7 +136,7 @@ func (c Config) complete() (Config, error) {
 	if c.Dir, err = filepath.Abs(c.Dir); err != nil {
 		return c, err
 	}
-	// The address of a unix socket has room for 107 bytes.
+	// A unix socket address holds at most 107 bytes.
 	if len(controlPath(c.Dir)) > 107 {
 		return c, model.Invalidf("dir", "%s is too long for a socket path: use a shorter directory", c.Dir)
 	}
@@ -175,7 +174,7 @@ func validateUnits(units []Unit) error {
 	return nil
 }
 
-// Where things are in a room's directory.
+// Paths of a lab's files.
 
 func controlPath(dir string) string  { return filepath.Join(dir, "control.sock") }
 func configPath(dir string) string   { return filepath.Join(dir, "room.json") }

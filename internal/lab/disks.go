@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// MaxDisks is the most spare disks that a node can have.
+	// MaxDisks is the maximum number of spare disks per node.
 	MaxDisks = 8
 	// DiskBytes is the size of a spare disk. Its file is sparse.
 	DiskBytes = 8 << 30
@@ -23,8 +23,8 @@ func diskName(i int) string { return fmt.Sprintf("disk%d", i) }
 // attachDisks attaches the node's spare disks, and creates their files the first time. The supervisor holds the loop
 // devices open: they outlive the node's power cycles and end with the supervisor, however it ends.
 func (n *node) attachDisks() error {
-	dir := filepath.Join(nodesPath(n.room.config.Dir), n.name, "disks")
-	for i := range n.room.config.Disks {
+	dir := filepath.Join(nodesPath(n.supervisor.config.Dir), n.name, "disks")
+	for i := range n.supervisor.config.Disks {
 		name := diskName(i + 1)
 		image := filepath.Join(dir, name+".img")
 		if err := createSparse(image); err != nil {

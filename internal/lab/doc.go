@@ -1,12 +1,10 @@
-// Package lab is the machine room: whole nodes on one Linux box, each with its
-// own processes, mounts, network cards, hostname, cgroups and watchdog, so that
-// the production code runs unchanged and can be cut from power or network.
+// Package lab runs a test cluster on one Linux host. Each node has its own processes, mounts, NICs, hostname, cgroups
+// and watchdog, so the production code runs unchanged and can lose power or network at any time.
 //
-// It is not a simulation (that is sim) and no part of production: nothing below
-// agent knows it. The probe guest is lab/guest, the watchdog device lab/watchdog.
+// The lab is not a simulation (see package sim), and production code does not import it. The probe guest is in
+// lab/guest, and the watchdog device in lab/watchdog.
 //
-// Invariant: everything of a room hangs on one pid namespace and one cgroup, so
-// that [Down] removes it also after a crash; the host sees no interface, no mount
-// and no namespace by name. The protocol stands in DESIGN.md. Start reading with
-// [Config], [Up] and [Room]; room.go is the supervisor, boot.go a node's pid 1.
+// Invariant: all of a lab belongs to one pid namespace and one cgroup, so [Down] can remove it even after a crash. The
+// lab creates no interface, mount or named namespace on the host. DESIGN.md has the details. Start reading at [Config],
+// [Up] and [Lab]; supervisor.go is the supervisor, and boot.go is a node's pid 1.
 package lab

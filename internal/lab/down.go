@@ -13,13 +13,12 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// killTimeout is far beyond the milliseconds that a kill takes; what is left then hangs in the kernel.
+// killTimeout is far longer than the milliseconds that a kill takes. A process that outlasts it is stuck in the kernel.
 const killTimeout = 30 * time.Second
 
-// Down removes the room of that name: processes, namespaces, cgroups and, unless
-// keepData, its directory. It needs no supervisor, so it works after a crash
-// too, and it is idempotent. It returns what it removed, one phrase each; a
-// directory that holds anything but a room is left alone.
+// Down removes the named lab: its processes, namespaces, cgroups and, unless keepData is set, its directory. It is
+// idempotent and needs no supervisor, so it also works after a crash. It returns descriptions of what it removed. Files
+// that do not belong to a lab are never removed.
 func Down(ctx context.Context, name string, keepData bool) ([]string, error) {
 	if err := validateName(name); err != nil {
 		return nil, err
@@ -43,9 +42,8 @@ func Down(ctx context.Context, name string, keepData bool) ([]string, error) {
 	return removed, errors.Join(remove(pointerPath(name)), removeIfEmpty(filepath.Dir(pointerPath(name))))
 }
 
-// removeCgroup kills what is in the cgroup. The supervisor is pid 1 of a pid
-// namespace and the only holder of the room's other namespaces: with it go
-// interfaces and mounts.
+// removeCgroup kills all processes in the cgroup and removes it. The supervisor is pid 1 of a pid namespace and the
+// only holder of the lab's other namespaces, so interfaces and mounts disappear with it.
 func removeCgroup(ctx context.Context, dir string) ([]string, error) {
 	if !exists(dir) {
 		return nil, nil
@@ -72,14 +70,15 @@ func removeCgroup(ctx context.Context, dir string) ([]string, error) {
 	return []string{fmt.Sprintf("%d processes", len(pids)), fmt.Sprintf("%d cgroups under %s", len(tree), dir)}, nil
 }
 
-// removeDir removes the entries that a room makes, and the directory if nothing else is in it.
+// removeDir removes the entries that a lab creates, and the directory if it is then empty.
 func removeDir(dir string, keepData bool) ([]string, error) {
 	if !exists(configPath(dir)) {
 		return nil, nil
 	}
 	names := []string{controlPath(dir), binaryPath(dir), binaryPath(dir) + ".new", runPath(dir)}
 	if !keepData {
-		// The mark of a room goes last, so that a Down that was interrupted can be repeated.
+		// The configuration file marks the directory as a lab. Remove it last, so that an interrupted Down can be
+		// repeated.
 		names = append(names, nasPath(dir), nodesPath(dir), bmcPath(dir), setupPath(dir), logPath(dir), configPath(dir))
 	}
 	for _, name := range names {

@@ -18,10 +18,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// RunIn runs argv in a node, or in the room itself for RoomName, with this
-// process's standard streams and terminal, and returns its exit status as a
-// shell counts it: 127 if there is no such program, 128 + n if signal n ended
-// it. Signals that ask this process to end kill the program.
+// RunIn runs argv in a node, or in the lab itself for SupervisorName, with this process's standard streams and
+// terminal. It returns the exit status by shell convention: 127 if the program does not exist, and 128+n if signal n
+// killed it. SIGTERM and SIGHUP to this process kill the program.
 func (r *Room) RunIn(ctx context.Context, node string, argv []string) (int, error) {
 	return runIn(ctx, r.dir, node, argv)
 }
@@ -44,10 +43,10 @@ func runIn(ctx context.Context, dir, node string, argv []string) (int, error) {
 		err  error
 	}
 	done := make(chan result)
-	go func() { // a goroutine of its own, because its thread stays in the node
+	go func() { // a dedicated goroutine, because its thread stays in the node's namespaces
 		path := nodePath
 		if node == RoomName {
-			path = dir + ":" + nodePath // its sauh has no place in the host's directories
+			path = dir + ":" + nodePath // the lab's sauh is not installed in the host's directories
 		}
 		code, err := runInside(ctx, files, path, argv)
 		done <- result{code, err}
@@ -63,7 +62,7 @@ func runInside(ctx context.Context, files []*os.File, searchPath string, argv []
 	if err := sys.EnterNamespaces(namespaces); err != nil {
 		return 0, err
 	}
-	// The search happens inside, on this thread.
+	// Search PATH on this thread, which is inside the namespaces.
 	path, err := lookPath(searchPath, argv[0])
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		fmt.Fprintf(os.Stderr, "%s: command not found\n", argv[0])
@@ -71,7 +70,8 @@ func runInside(ctx context.Context, files []*os.File, searchPath string, argv []
 	} else if err != nil {
 		return 126, err
 	}
-	// Before the program starts, or it would outlive the one that is to end it. The terminal sends SIGINT and SIGQUIT to the program too: here they are only survived.
+	// Catch signals before the program starts, or it could outlive this process. SIGINT and SIGQUIT are ignored here,
+	// because the terminal also sends them to the program.
 	signals := make(chan os.Signal, 4)
 	signal.Notify(signals, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGHUP)
 	defer signal.Stop(signals)
@@ -98,7 +98,7 @@ func runInside(ctx context.Context, files []*os.File, searchPath string, argv []
 	return shellStatus(st.Sys().(syscall.WaitStatus)), nil
 }
 
-// withPath replaces PATH in an environment. Of two, C programs take the first.
+// withPath replaces PATH in an environment. Appending is not enough: C programs use the first duplicate.
 func withPath(env []string, path string) []string {
 	env = slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, "PATH=") })
 	return append(env, "PATH="+path)

@@ -29,7 +29,7 @@ const (
 	acceptBackoff = 100 * time.Millisecond
 )
 
-// Listeners are sockets on the host's loopback, one for each node, for [Room.Forward].
+// Listeners are sockets on the host's loopback, one for each node, for [Lab.Forward].
 type Listeners []*net.TCPListener
 
 // ListenLoopback listens on count consecutive ports of 127.0.0.1, or on none of them. The caller closes the result.

@@ -23,8 +23,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The test binary is the sauh of the rooms that it builds: it also plays the
-// room, the nodes' inits and, as "helper", programs that run in nodes.
+// The test binary is the sauh binary of the labs that it creates: it also acts as the supervisor, as the nodes' inits
+// and, with "helper", as programs that run in nodes.
 func TestMain(m *testing.M) {
 	switch {
 	case len(os.Args) > 2 && os.Args[1] == "lab" && os.Args[2] == "internal":
@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
-	// Under -race each program that ends sleeps a second first, and here are many.
+	// Under -race each process sleeps a second before it exits, and these tests start many.
 	if err := os.Setenv("GORACE", "atexit_sleep_ms=0"); err != nil {
 		panic(err)
 	}
@@ -89,9 +89,9 @@ func helper(command string, args []string) error {
 		return nil
 	case "echo":
 		return echo(args[0])
-	case "fence": // ask or shoot a node by the ha/fence.cfg on the standard input
+	case "fence": // query or fence a node with the ha/fence.cfg on standard input
 		return tryFence(args[0], args[1], args[2], args[3])
-	case "dial": // say how a connection ends within a second
+	case "dial": // print how a connection ends within a second
 		return dial(args[0])
 	}
 	return errors.New("no such helper")
@@ -133,7 +133,7 @@ func dial(address string) error {
 	return nil
 }
 
-// tryWatchdog goes through every ioctl and leaves the device disarmed.
+// tryWatchdog exercises every ioctl and leaves the device disarmed.
 func tryWatchdog() error {
 	w, err := sys.OpenWatchdog("/dev/watchdog", 2*time.Minute)
 	if err != nil {
@@ -165,15 +165,15 @@ func tryWatchdog() error {
 	return w.Disarm()
 }
 
-var rooms atomic.Int32
+var labCount atomic.Int32
 
-// newRoom builds a room with one idle unit a node; it is removed when the test ends.
-func newRoom(t *testing.T, nodes int, units ...Unit) *Room {
+// newLab creates a lab with one idle unit per node. It is removed when the test ends.
+func newLab(t *testing.T, nodes int, units ...Unit) *Room {
 	t.Helper()
-	return startRoom(t, roomConfig(t, nodes, units...))
+	return startLab(t, labConfig(t, nodes, units...))
 }
 
-func startRoom(t *testing.T, c Config) *Room {
+func startLab(t *testing.T, c Config) *Room {
 	t.Helper()
 	r, err := Up(t.Context(), c)
 	if err != nil {
@@ -191,7 +191,7 @@ func startRoom(t *testing.T, c Config) *Room {
 	return r
 }
 
-func roomConfig(t *testing.T, nodes int, units ...Unit) Config {
+func labConfig(t *testing.T, nodes int, units ...Unit) Config {
 	t.Helper()
 	if !testutil.Privileged() {
 		t.Skip("needs root")
@@ -211,7 +211,7 @@ func roomConfig(t *testing.T, nodes int, units ...Unit) Config {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(parent) })
 	return Config{
-		Name: fmt.Sprintf("t-%d-%03d", os.Getpid(), rooms.Add(1)), Dir: filepath.Join(parent, "room"),
+		Name: fmt.Sprintf("t-%d-%03d", os.Getpid(), labCount.Add(1)), Dir: filepath.Join(parent, "room"),
 		Nodes: nodes, Units: units,
 	}
 }
@@ -253,8 +253,8 @@ func start(t *testing.T, r *Room, node string, argv ...string) (cmd *exec.Cmd, i
 	return cmd, in, out
 }
 
-// checkReaches waits for an answer to a ping if one is wanted, and otherwise checks that none comes. The kernel answers
-// within microseconds, unless it is still waiting for an ARP request that a fault has dropped.
+// checkReaches checks whether a ping gets a reply. The kernel replies within microseconds, unless it is still waiting
+// for an ARP request that a fault has dropped.
 func checkReaches(t *testing.T, r *Room, from, address string, want bool) {
 	t.Helper()
 	ping := func() bool { return r.Exec(t.Context(), from, "ping", "-c1", "-W0.3", address).Run() == nil }

@@ -16,7 +16,7 @@ const PortsService = "ports"
 type HostPort struct {
 	Protocol string `json:"protocol"`
 	Port     int    `json:"port"`
-	// Error says why the port is not open.
+	// Error is the reason why the port is not open.
 	Error string `json:"error,omitempty"`
 }
 
@@ -29,7 +29,7 @@ func (p HostPort) String() string {
 
 func (r *Room) hostPortsPath() string { return filepath.Join(r.SetupDir(), "ports.json") }
 
-// SetHostPorts records what [Room.HostPorts] returns.
+// SetHostPorts records what [Lab.HostPorts] returns.
 func (r *Room) SetHostPorts(ports []HostPort) error {
 	text, err := json.Marshal(ports)
 	if err != nil {

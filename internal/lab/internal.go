@@ -11,11 +11,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Internal runs the commands behind `sauh lab internal`, which the room starts
-// itself: room DIR, init, exec DIR NODE ARGV…, chassis DIR NODE WORDS…, zfs-fuse ARGS…, uplink. It returns the
-// exit status.
-// A test binary that builds rooms must call it from TestMain when its arguments
-// start with "lab internal".
+// Internal runs the subcommands of `sauh lab internal`, which the lab itself invokes: room DIR, init, exec DIR NODE
+// ARGV…, chassis DIR NODE WORDS…, zfs-fuse ARGS…, uplink. It returns the exit status. A test binary that creates labs
+// must call it from TestMain when its arguments start with "lab internal".
 func Internal(args []string) int {
 	command := ""
 	if len(args) > 0 {
@@ -39,7 +37,7 @@ func Internal(args []string) int {
 		}
 		return code
 	case command == "uplink" && len(args) == 1:
-		if err := followUplink(); err != nil {
+		if err := applyUplink(); err != nil {
 			fmt.Fprintln(os.Stderr, "sauh lab:", err)
 			return 1
 		}
@@ -66,13 +64,13 @@ func Internal(args []string) int {
 	return 1
 }
 
-// inherited takes over a file that this process got and its children shall not.
+// inherited returns an inherited file descriptor and marks it close-on-exec.
 func inherited(fd int, name string) *os.File {
 	unix.CloseOnExec(fd)
 	return os.NewFile(uintptr(fd), name)
 }
 
-// report tells whoever waits on ready, and the log, what went wrong.
+// report writes err to ready and to the log, and returns the exit status.
 func report(ready *os.File, err error) int {
 	fmt.Fprintln(os.Stderr, "sauh lab:", err)
 	_, _ = ready.WriteString(err.Error())

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// The way out of a lab is slirp4netns, which turns the packets of a tap device in the lab into ordinary sockets of a
-// process on the host. The host gets no interface, route or firewall rule.
+// A lab reaches the internet through slirp4netns, which turns the packets of a tap device in the lab into ordinary
+// sockets of a process on the host. The host gets no interface, route or firewall rule.
 const (
 	internetService = "internet"
 	internetPort    = "uplink"
@@ -36,9 +36,9 @@ table ip sauh_lab_internet {
 }
 `
 
-// SetInternet lets the nodes and their guests connect to what the host can reach, or ends that. The host's loopback
-// and link-local addresses, where clouds serve credentials, stay out of reach. It is idempotent, and lasts until the
-// lab stops.
+// SetInternet enables or disables connections from nodes and guests to the networks that the host can reach. The host's
+// loopback and link-local addresses, where clouds serve credentials, stay unreachable. It is idempotent, and the
+// setting lasts until the lab stops.
 func (r *Room) SetInternet(ctx context.Context, on bool) error {
 	if !on {
 		return errors.Join(r.StopService(ctx, internetService), r.setUplink(ctx, nil))

@@ -18,25 +18,25 @@ import (
 )
 
 const (
-	// ipmiPort is that of RMCP+.
+	// ipmiPort is the RMCP+ port.
 	ipmiPort = "623"
-	// simTimeout bounds starting and killing it; both take some 10 ms.
+	// simTimeout bounds starting and killing ipmi_sim; each takes about 10 ms.
 	simTimeout = 10 * time.Second
 )
 
-// ipmiSim is the IPMI of a node's BMC: a process ipmi_sim in the room, for whose chassis the room answers. A nil one does
-// nothing. It is not safe for concurrent use.
+// ipmiSim is the IPMI interface of a node's BMC: an ipmi_sim process whose chassis commands the supervisor executes.
+// Methods on a nil ipmiSim do nothing. It is not safe for concurrent use.
 type ipmiSim struct {
 	node     *node
 	program  string
 	address  string // host:port
 	password string
 
-	// Of the process.
+	// Process state.
 
 	pid     int // 0 if there is none
 	ended   <-chan unix.WaitStatus
-	uuid    string // that it names
+	uuid    string // the UUID that the process reports
 	stopped bool
 }
 
@@ -44,7 +44,7 @@ type ipmiSim struct {
 func newIPMISim(n *node, address, password string) (*ipmiSim, error) {
 	program, err := exec.LookPath(bmc.IPMISimProgram)
 	if errors.Is(err, exec.ErrNotFound) {
-		n.room.log.Printf("%s: IPMI is disabled: %s is not installed (package openipmi)", n.name, bmc.IPMISimProgram)
+		n.supervisor.log.Printf("%s: IPMI is disabled: %s is not installed (package openipmi)", n.name, bmc.IPMISimProgram)
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -52,8 +52,8 @@ func newIPMISim(n *node, address, password string) (*ipmiSim, error) {
 	return &ipmiSim{node: n, program: program, address: net.JoinHostPort(address, ipmiPort), password: password}, nil
 }
 
-// run sees to it that the process runs, names this UUID, and is stopped or not. Idempotent; one that ended by itself is
-// started again.
+// run ensures that the process exists, reports uuid, and is stopped or running as requested. It is idempotent, and
+// restarts a process that has exited.
 func (s *ipmiSim) run(uuid string, stopped bool) error {
 	if s == nil {
 		return nil
@@ -79,7 +79,7 @@ func (s *ipmiSim) run(uuid string, stopped bool) error {
 	return unix.Kill(s.pid, sig)
 }
 
-// kill returns when the process is gone. Idempotent.
+// kill kills the process and waits for it to exit. It is idempotent.
 func (s *ipmiSim) kill() error {
 	if s == nil || s.pid == 0 {
 		return nil
@@ -103,8 +103,8 @@ func (s *ipmiSim) start(uuid string) error {
 	if err != nil {
 		return err
 	}
-	// A cgroup beside the supervisor's, which has nobody but the supervisor.
-	group := filepath.Join(s.node.room.cgroup, RoomName, "bmc")
+	// Use a sibling cgroup, so that the supervisor stays alone in its own.
+	group := filepath.Join(s.node.supervisor.cgroup, RoomName, "bmc")
 	if err := os.MkdirAll(group, 0o755); err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (s *ipmiSim) start(uuid string) error {
 		return err
 	}
 	defer null.Close()
-	s.pid, s.ended, err = s.node.room.reaper.Start(s.program, argv, &os.ProcAttr{
+	s.pid, s.ended, err = s.node.supervisor.reaper.Start(s.program, argv, &os.ProcAttr{
 		Dir: dir, Env: os.Environ(), Files: []*os.File{null, os.Stdout, os.Stderr},
 		Sys: &unix.SysProcAttr{Setsid: true, UseCgroupFD: true, CgroupFD: int(cgroup.Fd())},
 	})
@@ -126,7 +126,7 @@ func (s *ipmiSim) start(uuid string) error {
 	return err
 }
 
-// configure makes the directory of a new ipmi_sim.
+// configure creates the directory of a new ipmi_sim.
 func (s *ipmiSim) configure(uuid string) (dir string, argv []string, err error) {
 	dir = filepath.Join(s.node.runDir(), "ipmi")
 	if err := os.RemoveAll(dir); err != nil {
@@ -135,8 +135,8 @@ func (s *ipmiSim) configure(uuid string) (dir string, argv []string, err error) 
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return "", nil, err
 	}
-	room := s.node.room.config.Dir
-	script := fmt.Sprintf(chassisScript, shellQuote(binaryPath(room)), shellQuote(room), s.node.name)
+	labDir := s.node.supervisor.config.Dir
+	script := fmt.Sprintf(chassisScript, shellQuote(binaryPath(labDir)), shellQuote(labDir), s.node.name)
 	if err := os.WriteFile(filepath.Join(dir, "chassis"), []byte(script), 0o700); err != nil {
 		return "", nil, err
 	}
@@ -152,8 +152,8 @@ const chassisScript = `#!/bin/sh
 exec %s lab internal chassis %s %s "$@"
 `
 
-// runChassis answers for a node's chassis to ipmi_sim, in the words of its extension programs: "get power" is answered
-// with power:1 or power:0, "set power 0", "set power 1" and "set reset 1" with nothing.
+// runChassis implements ipmi_sim's chassis control program for a node. "get power" returns power:1 or power:0; "set
+// power 0", "set power 1" and "set reset 1" return nothing.
 func runChassis(ctx context.Context, dir, node string, words []string) (string, error) {
 	req := request{Op: "chassis", Node: node}
 	switch line := strings.Join(words, " "); line {
@@ -180,8 +180,8 @@ func runChassis(ctx context.Context, dir, node string, words []string) (string, 
 	return "power:0\n", nil
 }
 
-// chassis is what the BMC says or does when its IPMI is asked for the chassis; "" asks for the power. It returns when the
-// BMC says that it is done.
+// chassis handles an IPMI chassis command; the action "" queries the power state. It returns when the BMC acknowledges
+// the command.
 func (c *controller) chassis(ctx context.Context, a PowerAction) (PowerResult, error) {
 	if c.redfish.Fault() == bmc.Late {
 		select {
@@ -201,7 +201,7 @@ func (c *controller) chassis(ctx context.Context, a PowerAction) (PowerResult, e
 	if !ok {
 		return res, model.Errorf(model.ErrInvalid, "unknown chassis action %q: use off, on or reset", a)
 	}
-	done := make(chan error, 2) // that it was taken, and that it was carried out
-	c.node.room.background.Go(func() { done <- c.redfish.Switch(ctx, order, func() { done <- nil }) })
+	done := make(chan error, 2) // one send when the command is accepted, one when it has completed
+	c.node.supervisor.background.Go(func() { done <- c.redfish.Switch(ctx, order, func() { done <- nil }) })
 	return res, <-done
 }

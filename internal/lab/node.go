@@ -24,19 +24,19 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// node is one machine. Its goroutine (run) alone switches its power and links;
-// everybody else asks through calls.
+// node is one machine. Only its goroutine (run) changes its power and links; other goroutines submit work through
+// calls.
 type node struct {
-	name   string
-	index  int
-	room   *supervisor
-	device *watchdog.Device
-	disks  []*os.File // loop devices, held open
-	calls  chan func()
-	// signals bring what the node's hardware wants: the watchdog ran out, sysrq.
+	name       string
+	index      int
+	supervisor *supervisor
+	device     *watchdog.Device
+	disks      []*os.File // loop devices, held open
+	calls      chan func()
+	// signals carries power events from the node's hardware: watchdog expiry and sysrq.
 	signals chan powerSignal
 
-	// Of run's goroutine.
+	// Owned by run's goroutine.
 	machine *machine // nil while off
 
 	mu     sync.Mutex
@@ -50,26 +50,26 @@ type node struct {
 
 // machine is a node between power on and power off.
 type machine struct {
-	pid    int // init's, in the room
+	pid    int // init's pid in the lab's pid namespace
 	bootID string
 	ended  <-chan unix.WaitStatus
 }
 
 type powerSignal struct {
-	off bool
-	why string
+	off    bool
+	reason string
 }
 
 const (
-	// bootTimeout bounds mounts and network of a node; they take about 100 ms.
+	// bootTimeout bounds the setup of a node's mounts and network, which takes about 100 ms.
 	bootTimeout = 30 * time.Second
-	// resetPause is the firmware's part of a reset; it bounds a node that resets itself at each boot.
+	// resetPause simulates the firmware's time in a reset. It rate-limits a node that resets itself at each boot.
 	resetPause = time.Second
 )
 
 func newNode(s *supervisor, index int) (*node, error) {
 	n := &node{
-		name: NodeName(index), index: index, room: s,
+		name: NodeName(index), index: index, supervisor: s,
 		calls: make(chan func()), signals: make(chan powerSignal, 1),
 		links: map[Network]bool{Mgmt: true, Cluster: true},
 	}
@@ -78,7 +78,7 @@ func newNode(s *supervisor, index int) (*node, error) {
 		MgmtAddress: MgmtAddress(index), ClusterAddress: ClusterAddress(index),
 	}
 	n.device = watchdog.New(func(timeout time.Duration) {
-		n.signal(powerSignal{why: fmt.Sprintf("watchdog: not fed for %v", timeout)})
+		n.signal(powerSignal{reason: fmt.Sprintf("watchdog: not fed for %v", timeout)})
 	})
 	for _, dir := range []string{"dev", "root"} {
 		if err := os.MkdirAll(filepath.Join(n.runDir(), dir), 0o755); err != nil {
@@ -98,15 +98,15 @@ func newNode(s *supervisor, index int) (*node, error) {
 	return n, writeUUID(n)
 }
 
-// runDir is a node's directory in the room's private tmpfs.
-func (n *node) runDir() string { return filepath.Join(runPath(n.room.config.Dir), n.name) }
-func (n *node) cgroup() string { return filepath.Join(n.room.cgroup, n.name) }
+// runDir returns a node's directory in the lab's private tmpfs.
+func (n *node) runDir() string { return filepath.Join(runPath(n.supervisor.config.Dir), n.name) }
+func (n *node) cgroup() string { return filepath.Join(n.supervisor.cgroup, n.name) }
 
-// signal must not block: the node's own process waits in the file system that calls it.
+// signal must not block: it is called by the FUSE server while a process of the node waits for the reply.
 func (n *node) signal(s powerSignal) {
 	select {
 	case n.signals <- s:
-	default: // one is on its way
+	default: // a signal is already pending
 	}
 }
 
@@ -114,9 +114,9 @@ func (n *node) signal(s powerSignal) {
 func (n *node) sysrq(letter byte) {
 	switch letter {
 	case 'b', 'c':
-		n.signal(powerSignal{why: "sysrq " + string(letter)})
+		n.signal(powerSignal{reason: "sysrq " + string(letter)})
 	case 'o':
-		n.signal(powerSignal{off: true, why: "sysrq o"})
+		n.signal(powerSignal{off: true, reason: "sysrq o"})
 	}
 }
 
@@ -133,7 +133,7 @@ func (n *node) run(ctx context.Context) {
 			f()
 		case s := <-n.signals:
 			if n.machine != nil {
-				n.obey(ctx, s)
+				n.handleSignal(ctx, s)
 			}
 		case st := <-ended:
 			n.initEnded(ctx, st)
@@ -156,19 +156,19 @@ func (n *node) do(ctx context.Context, f func()) error {
 func (n *node) power(ctx context.Context, a PowerAction) (PowerResult, error) {
 	res := PowerResult{Node: n.name}
 	var err error
-	doErr := n.do(ctx, func() { err = n.act(ctx, a, &res) })
+	doErr := n.do(ctx, func() { err = n.applyPower(ctx, a, &res) })
 	res.Power = n.report().Power
 	return res, errors.Join(doErr, err)
 }
 
-func (n *node) act(ctx context.Context, a PowerAction, res *PowerResult) error {
+func (n *node) applyPower(ctx context.Context, a PowerAction, res *PowerResult) error {
 	switch a {
 	case PowerShutdown, PowerReboot:
-		return n.end(ctx, a == PowerReboot, res)
+		return n.shutdown(ctx, a == PowerReboot, res)
 	case PowerOff, PowerCycle, PowerReset:
 		if n.machine != nil {
 			res.Changed = true
-			if err := n.cut(ctx, res); err != nil {
+			if err := n.cutPower(ctx, res); err != nil {
 				return err
 			}
 			n.set(StateOff, "by command")
@@ -190,8 +190,8 @@ func (n *node) act(ctx context.Context, a PowerAction, res *PowerResult) error {
 	return n.boot(ctx, false, res)
 }
 
-// end has the node's init stop its units and then the machine.
-func (n *node) end(ctx context.Context, reboot bool, res *PowerResult) error {
+// shutdown asks the node's init to stop its units and then power off or reboot.
+func (n *node) shutdown(ctx context.Context, reboot bool, res *PowerResult) error {
 	if n.machine == nil {
 		return nil
 	}
@@ -216,23 +216,23 @@ func (n *node) end(ctx context.Context, reboot bool, res *PowerResult) error {
 	}
 }
 
-// cut takes the power away: first the cables, so that no dying process can say
-// goodbye to its peers, then every process at one stroke.
-func (n *node) cut(ctx context.Context, res *PowerResult) error {
+// cutPower simulates a power loss. It takes the links down first, so that no dying process can send FIN or RST to a
+// peer, and then kills all processes at once.
+func (n *node) cutPower(ctx context.Context, res *PowerResult) error {
 	res.CutAt = time.Now()
 	for _, network := range AllNetworks.each() {
-		if err := n.room.switches.set(n.name, network, false); err != nil {
+		if err := n.supervisor.switches.set(n.name, network, false); err != nil {
 			return err
 		}
 	}
 	if err := sys.Cgroup(n.cgroup()).Kill(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("kill %s: %w", n.name, err)
 	}
-	return n.clear(ctx, res)
+	return n.cleanUp(ctx, res)
 }
 
-// clear waits until nothing of a dead node is left and removes its ports and cgroups.
-func (n *node) clear(ctx context.Context, res *PowerResult) error {
+// cleanUp waits until all processes of a killed node have exited, and removes its ports and cgroups.
+func (n *node) cleanUp(ctx context.Context, res *PowerResult) error {
 	wait, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	select {
@@ -246,40 +246,40 @@ func (n *node) clear(ctx context.Context, res *PowerResult) error {
 	res.Killed = time.Since(res.CutAt)
 	n.machine = nil
 	n.powered.Store(false)
-	if err := n.bmc.follow(); err != nil {
+	if err := n.bmc.reconcile(); err != nil {
 		return err
 	}
 	n.device.PowerOn(false)
-	for len(n.signals) > 0 { // what the dead machine still wanted
+	for len(n.signals) > 0 { // discard signals from the previous boot
 		<-n.signals
 	}
-	n.room.log.Printf("%s: off after %v", n.name, res.Killed)
-	if err := n.room.switches.unplug(n.name); err != nil {
+	n.supervisor.log.Printf("%s: off after %v", n.name, res.Killed)
+	if err := n.supervisor.switches.unplug(n.name); err != nil {
 		return err
 	}
 	return sys.Cgroup(n.cgroup()).Remove()
 }
 
-// obey does what the node's hardware asks for.
-func (n *node) obey(ctx context.Context, s powerSignal) {
+// handleSignal powers the node off or resets it in response to a hardware event.
+func (n *node) handleSignal(ctx context.Context, s powerSignal) {
 	var res PowerResult
-	if err := n.cut(ctx, &res); err != nil {
+	if err := n.cutPower(ctx, &res); err != nil {
 		n.set(StateFailed, err.Error())
 		return
 	}
 	if s.off {
-		n.set(StateOff, s.why)
+		n.set(StateOff, s.reason)
 		return
 	}
-	n.reset(ctx, s.why)
+	n.reset(ctx, s.reason)
 }
 
-// initEnded finds out why pid 1 is gone: reboot(2) in a pid namespace ends it
-// with SIGHUP for a restart and SIGINT for a power off.
+// initEnded handles the exit of pid 1. In a pid namespace, reboot(2) kills it with SIGHUP for a restart and with SIGINT
+// for a power-off.
 func (n *node) initEnded(ctx context.Context, st unix.WaitStatus) {
 	n.machine.ended = replay(st)
 	var res PowerResult
-	if err := n.cut(ctx, &res); err != nil {
+	if err := n.cutPower(ctx, &res); err != nil {
 		n.set(StateFailed, err.Error())
 		return
 	}
@@ -291,7 +291,7 @@ func (n *node) initEnded(ctx context.Context, st unix.WaitStatus) {
 	case st.Signaled():
 		n.set(StateFailed, fmt.Sprintf("its init was killed by signal %d", st.Signal()))
 	default:
-		n.set(StateFailed, fmt.Sprintf("its init exited with status %d, see %s", st.ExitStatus(), logPath(n.room.config.Dir)))
+		n.set(StateFailed, fmt.Sprintf("its init exited with status %d, see %s", st.ExitStatus(), logPath(n.supervisor.config.Dir)))
 	}
 }
 
@@ -301,26 +301,26 @@ func replay(st unix.WaitStatus) <-chan unix.WaitStatus {
 	return ch
 }
 
-func (n *node) reset(ctx context.Context, why string) {
-	n.countReset(why)
-	n.set(StateOff, why)
+func (n *node) reset(ctx context.Context, reason string) {
+	n.countReset(reason)
+	n.set(StateOff, reason)
 	select {
 	case <-ctx.Done():
 		return
 	case <-time.After(resetPause):
 	}
 	var res PowerResult
-	// boot notes a failure in the status.
-	_ = n.boot(ctx, strings.HasPrefix(why, "watchdog"), &res)
+	// boot records a failure in the status.
+	_ = n.boot(ctx, strings.HasPrefix(reason, "watchdog"), &res)
 }
 
-// boot starts the node's init and waits until its units are started. When it
-// fails the node is off again and its state says why.
+// boot starts the node's init and waits until its units are started. On failure, the node is off again and its status
+// has the reason.
 func (n *node) boot(ctx context.Context, cardReset bool, res *PowerResult) error {
 	start := time.Now()
 	n.device.PowerOn(cardReset)
 	n.powered.Store(true)
-	err := n.bmc.follow()
+	err := n.bmc.reconcile()
 	if err == nil {
 		err = n.tryBoot(ctx)
 	}
@@ -330,12 +330,12 @@ func (n *node) boot(ctx context.Context, cardReset bool, res *PowerResult) error
 		n.status.Boots++
 		n.mu.Unlock()
 		n.set(StateOn, "")
-		n.room.log.Printf("%s: on after %v", n.name, res.Booted)
+		n.supervisor.log.Printf("%s: on after %v", n.name, res.Booted)
 		return nil
 	}
 	err = fmt.Errorf("boot %s: %w", n.name, err)
 	if n.machine != nil {
-		err = errors.Join(err, n.cut(ctx, &PowerResult{}))
+		err = errors.Join(err, n.cutPower(ctx, &PowerResult{}))
 	} else {
 		n.powered.Store(false)
 	}
@@ -343,7 +343,7 @@ func (n *node) boot(ctx context.Context, cardReset bool, res *PowerResult) error
 	return err
 }
 
-// bootSpec is what a node's init needs to know; it reads it from a pipe.
+// bootSpec is the configuration of a node's init, which reads it from a pipe.
 type bootSpec struct {
 	Node   string   `json:"node"`
 	Index  int      `json:"index"`
@@ -375,46 +375,46 @@ func (n *node) tryBoot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := n.room.switches.plug(n.name, n.index, n.machine.pid); err != nil {
+	if err := n.supervisor.switches.plug(n.name, n.index, n.machine.pid); err != nil {
 		return err
 	}
 	spec := bootSpec{
-		Node: n.name, Index: n.index, Nodes: n.room.config.Nodes, Dir: n.room.config.Dir,
-		Layers: n.room.layers, Units: n.room.config.Units, Disks: len(n.disks),
+		Node: n.name, Index: n.index, Nodes: n.supervisor.config.Nodes, Dir: n.supervisor.config.Dir,
+		Layers: n.supervisor.layers, Units: n.supervisor.config.Units, Disks: len(n.disks),
 	}
 	if err := json.NewEncoder(specW).Encode(spec); err != nil {
 		return err
 	}
-	if err := waitReady(ctx, readyR, bootTimeout, "its init exited, see "+logPath(n.room.config.Dir)); err != nil {
+	if err := waitReady(ctx, readyR, bootTimeout, "its init exited, see "+logPath(n.supervisor.config.Dir)); err != nil {
 		return err
 	}
 	return n.plugIn()
 }
 
-// plugIn switches the ports on whose cables are plugged in.
+// plugIn brings up the switch ports of the connected links.
 func (n *node) plugIn() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for network, up := range n.links {
-		if err := n.room.switches.set(n.name, network, up); err != nil {
+		if err := n.supervisor.switches.set(n.name, network, up); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// prepare makes what a boot needs new: the boot id and the cgroup.
+// prepare creates a new boot ID and cgroup for a boot.
 func (n *node) prepare() (bootID string, err error) {
 	bootID = newUUID()
 	if err := os.WriteFile(filepath.Join(n.runDir(), "boot_id"), []byte(bootID+"\n"), 0o444); err != nil {
 		return "", err
 	}
-	if c := n.room.config; c.runsAgents() {
+	if c := n.supervisor.config; c.runsAgents() {
 		if err := qemu.ShareAccel(image.DefaultCacheDir, filepath.Join(nodesPath(c.Dir), n.name, "lib"), bootID); err != nil {
 			return "", err
 		}
 	}
-	// Not sys.MakeCgroup: init starts in it, which the kernel refuses once it passes controllers down.
+	// Not sys.MakeCgroup: init starts in this cgroup, which the kernel refuses once the cgroup delegates controllers.
 	return bootID, os.Mkdir(n.cgroup(), 0o755)
 }
 
@@ -436,12 +436,13 @@ func (n *node) startInit(spec, ready *os.File, bootID string) (*machine, error) 
 		return nil, err
 	}
 	defer null.Close()
-	pid, ended, err := n.room.reaper.Start(binaryPath(n.room.config.Dir), []string{"sauh", "lab", "internal", "init"}, &os.ProcAttr{
+	pid, ended, err := n.supervisor.reaper.Start(binaryPath(n.supervisor.config.Dir), []string{"sauh", "lab", "internal", "init"}, &os.ProcAttr{
 		Dir: "/", Env: initEnvironment(),
 		Files: []*os.File{null, os.Stdout, os.Stderr, spec, ready},
 		Sys: &syscall.SysProcAttr{
 			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
-			// After the fork, in the node's cgroup already: so that becomes the root of what the node sees.
+			// Unshare after the fork, when the process is already in the node's cgroup, so that this cgroup becomes the
+			// node's root.
 			Unshareflags: unix.CLONE_NEWCGROUP,
 			Setsid:       true,
 			UseCgroupFD:  true,
@@ -469,7 +470,7 @@ func (n *node) link(ctx context.Context, network Network, up bool) error {
 	var err error
 	doErr := n.do(ctx, func() {
 		for _, one := range network.each() {
-			if err = n.room.switches.set(n.name, one, up); err != nil {
+			if err = n.supervisor.switches.set(n.name, one, up); err != nil {
 				return
 			}
 			n.mu.Lock()
@@ -492,21 +493,21 @@ func (n *node) open(ctx context.Context) ([]*os.File, error) {
 	return files, errors.Join(doErr, err)
 }
 
-func (n *node) set(power, why string) {
+func (n *node) set(power, reason string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.status.Power, n.status.Why, n.status.Since = power, why, time.Now()
+	n.status.Power, n.status.Why, n.status.Since = power, reason, time.Now()
 	n.status.BootID = ""
 	if n.machine != nil {
 		n.status.BootID = n.machine.bootID
 	}
-	n.room.log.Printf("%s: %s %s", n.name, power, why)
+	n.supervisor.log.Printf("%s: %s %s", n.name, power, reason)
 }
 
-func (n *node) countReset(why string) {
+func (n *node) countReset(reason string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.status.Resets = append(n.status.Resets, ResetRecord{At: time.Now(), Why: why})
+	n.status.Resets = append(n.status.Resets, ResetRecord{At: time.Now(), Why: reason})
 }
 
 func (n *node) report() NodeStatus {

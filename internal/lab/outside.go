@@ -76,7 +76,7 @@ func (o *Outside) Listen(port int) (l net.Listener, err error) {
 func (o *Outside) Close() error { return o.namespace.Close() }
 
 func newNetworkNamespace() (namespace *os.File, err error) {
-	err = sys.InNamespaces(nil, func() error { // for a thread that ends afterwards
+	err = sys.InNamespaces(nil, func() error { // provides a thread that is discarded afterwards
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return err
 		}

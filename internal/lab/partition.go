@@ -11,7 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// drop adds to what is dropped.
+// drop adds drop rules.
 func (s *switches) drop(drops []Drop) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,10 +97,9 @@ func sortDrops(set map[Drop]bool) []Drop {
 
 func (d Drop) key() string { return string(d.Network) + " " + d.From + " " + d.To }
 
-// ruleset is the nftables text. The hook forward sees what goes from port to
-// port, and never what the room itself sends or receives. A direction that is
-// dropped alone lets ARP pass: otherwise the other one would die with its
-// neighbour entry, half a minute later.
+// ruleset returns the nftables rules. The forward hook sees only traffic between ports, never the supervisor's own. A
+// one-way drop lets ARP pass; otherwise the other direction would fail when its neighbour entry expires, half a minute
+// later.
 func ruleset(drops []Drop) string {
 	var b strings.Builder
 	b.WriteString("table bridge sauh\ndelete table bridge sauh\ntable bridge sauh {\n\tchain forward {\n")

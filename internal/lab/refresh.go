@@ -23,7 +23,7 @@ func (n *node) refreshRoot(ctx context.Context) error {
 	}
 	defer sys.CloseAll(files)
 	return sys.InNamespaces(files[:len(files)-1], func() error {
-		for _, layer := range n.room.layers {
+		for _, layer := range n.supervisor.layers {
 			var fs unix.Statfs_t
 			if unix.Statfs(layer, &fs) != nil || fs.Type != unix.OVERLAYFS_SUPER_MAGIC {
 				continue // covered by one of the node's own mounts

@@ -24,7 +24,7 @@ func (r *Room) serviceCgroup(name string) string {
 // ServiceLog is the file with a service's output.
 func (r *Room) ServiceLog(name string) string { return filepath.Join(r.SetupDir(), name+".log") }
 
-// ServiceRuns reports whether a service has a process.
+// ServiceRunning reports whether a service has a process.
 func (r *Room) ServiceRuns(name string) bool {
 	pids, err := sys.CgroupProcesses(r.serviceCgroup(name))
 	return err == nil && len(pids) > 0
@@ -63,7 +63,7 @@ func (r *Room) startService(ctx context.Context, name string, argv []string) err
 		return err
 	}
 	defer ready.Close()
-	cmd := exec.Command(argv[0], argv[1:]...) //nolint:noctx // it lives on
+	cmd := exec.Command(argv[0], argv[1:]...) //nolint:noctx // the process outlives the caller
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", log, log, []*os.File{readyW}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, UseCgroupFD: true, CgroupFD: int(cgroup.Fd())}
 	err = cmd.Start()
@@ -80,10 +80,10 @@ func (r *Room) startService(ctx context.Context, name string, argv []string) err
 	return nil
 }
 
-// ServiceReady is what a service calls, once, to end the wait of [Room.StartService].
+// ServiceReady is called once by a service to make [Lab.StartService] return.
 func ServiceReady() {
 	ready := inherited(3, "ready")
-	_, _ = ready.WriteString("ok") // nobody waits if the start was interrupted
+	_, _ = ready.WriteString("ok") // there is no reader if the start was interrupted
 	_ = ready.Close()
 }
 
@@ -96,8 +96,8 @@ func (r *Room) StopService(ctx context.Context, name string) error {
 // Binary is the lab's own copy of sauh.
 func (r *Room) Binary() string { return binaryPath(r.dir) }
 
-// InNetwork calls f in the network namespace of a node, or of the lab itself for RoomName. The sockets that f opens
-// and the programs that it starts stay there.
+// InNetwork calls f in the network namespace of a node, or of the lab itself for SupervisorName. The sockets that f
+// opens and the programs that it starts stay there.
 func (r *Room) InNetwork(ctx context.Context, node string, f func() error) error {
 	resp, files, err := call(ctx, r.dir, request{Op: "exec", Node: node})
 	defer sys.CloseAll(files)

@@ -30,7 +30,7 @@ func exchange(t *testing.T, address, text string) string {
 
 func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 2, Unit{Name: "api", Argv: []string{"sauh", "helper", "echo", ":8006"}})
+	r := newLab(t, 2, Unit{Name: "api", Argv: []string{"sauh", "helper", "echo", ":8006"}})
 	var listeners Listeners
 	for range 2 {
 		l, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -71,8 +71,8 @@ func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
 
 func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 	t.Parallel()
-	c := roomConfig(t, 1, Unit{Name: "unit", Argv: []string{"sh", "-c", "echo unit >>/srv/nas/order"}})
-	r := startRoom(t, c)
+	c := labConfig(t, 1, Unit{Name: "unit", Argv: []string{"sh", "-c", "echo unit >>/srv/nas/order"}})
+	r := startLab(t, c)
 	file := filepath.Join(r.NAS(), "order")
 	order := func(want string) {
 		t.Helper()
@@ -121,20 +121,20 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 
 func TestUpWorksOnWhatARebootOfTheHostLeaves(t *testing.T) {
 	t.Parallel()
-	c := roomConfig(t, 1)
-	r := startRoom(t, c)
+	c := labConfig(t, 1)
+	r := startLab(t, c)
 	sh(t, r, "n1", "echo kept >/var/lib/sauh/state")
 	if _, err := removeCgroup(t.Context(), r.cgroup); err != nil {
 		t.Fatal(err)
 	}
-	if got := sh(t, startRoom(t, c), "n1", "cat /var/lib/sauh/state"); got != "kept" {
+	if got := sh(t, startLab(t, c), "n1", "cat /var/lib/sauh/state"); got != "kept" {
 		t.Errorf("the node's state is %q", got)
 	}
 }
 
 func TestANodeSeesNewFilesOfTheHostAfterARefresh(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1)
+	r := newLab(t, 1)
 	dir, err := os.MkdirTemp("/var/tmp", "sauh-lab") // nodes have a /tmp of their own
 	if err != nil {
 		t.Fatal(err)

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// PowerAction is what can be done to a node's power.
+// PowerAction is an operation on a node's power.
 type PowerAction string
 
-// Off kills every process of the node at once; On boots it; Cycle is both; Reset
-// is Cycle and is counted as a reset. Shutdown and Reboot are an administrator's: the node runs what its systemd
-// would run before it stops the services (`sauh node down`), stops them in order, and goes down.
+// PowerOff kills all processes of the node at once, and PowerOn boots it. PowerCycle does both, and PowerReset also
+// counts a reset. PowerShutdown and PowerReboot are orderly: the node runs `sauh node down`, as its systemd would, and
+// stops its services in order.
 const (
 	PowerOff   PowerAction = "off"
 	PowerOn    PowerAction = "on"
@@ -25,13 +25,13 @@ const (
 const (
 	StateOn     = "on"
 	StateOff    = "off"
-	StateFailed = "failed" // it did not boot, or its init died; Why says more
+	StateFailed = "failed" // the boot failed or init died; see NodeStatus.Why
 )
 
-// PowerResult is what a power action did.
+// PowerResult is the result of a power action.
 type PowerResult struct {
 	Node  string `json:"node"`
-	Power string `json:"power"` // the state after
+	Power string `json:"power"` // the resulting state
 	// Changed is false if the node was in that state already.
 	Changed bool `json:"changed"`
 	// CutAt is when the power was cut; zero if it was not.
@@ -42,7 +42,7 @@ type PowerResult struct {
 	Booted time.Duration `json:"booted_ns,omitempty"`
 }
 
-// Partition says which packets the switches drop. Several add up until Heal.
+// Partition specifies which packets the switches drop. Partitions accumulate until Heal.
 type Partition struct {
 	// Groups of nodes: packets between nodes of different groups are dropped, both
 	// ways. Nodes in no group keep all their connections.
@@ -60,13 +60,13 @@ type Drop struct {
 	To      string  `json:"to"`
 }
 
-// ResetRecord tells that a node was reset, and why.
+// ResetRecord is the time and reason of a node's reset.
 type ResetRecord struct {
 	At  time.Time `json:"at"`
 	Why string    `json:"why"`
 }
 
-// Status is what a room looks like now.
+// Status is the current state of a lab.
 type Status struct {
 	Name   string       `json:"name"`
 	Dir    string       `json:"dir"`
@@ -79,33 +79,33 @@ type Status struct {
 	Forward string `json:"forward,omitempty"`
 	// Ports are the cluster's port forwards on the host's loopback.
 	Ports []HostPort `json:"ports,omitempty"`
-	// Internet is set while the lab has a way out.
+	// Internet is set while the lab has internet access.
 	Internet bool `json:"internet,omitempty"`
 }
 
-// NodeStatus is one node of it.
+// NodeStatus is the current state of a node.
 type NodeStatus struct {
 	Node    string        `json:"node"`
 	Power   string        `json:"power"`
-	Since   time.Time     `json:"since"` // of this power state
+	Since   time.Time     `json:"since"` // start of this power state
 	Why     string        `json:"why,omitempty"`
 	Boots   int           `json:"boots"`
 	BootID  string        `json:"boot_id,omitempty"`
 	Resets  []ResetRecord `json:"resets"`
-	Mgmt    bool          `json:"mgmt"` // link of the management network up
+	Mgmt    bool          `json:"mgmt"` // the management link is up
 	Cluster bool          `json:"cluster"`
-	// MgmtAddress and ClusterAddress are the node's own.
+	// The node's addresses in the two networks.
 	MgmtAddress    string `json:"mgmt_address"`
 	ClusterAddress string `json:"cluster_address"`
 	Watchdog       string `json:"watchdog"`
 	// Disks are the node's spare disks, by their paths in the node. DisksError says why some are missing.
 	Disks      []string `json:"disks,omitempty"`
 	DisksError string   `json:"disks_error,omitempty"`
-	// Forward is the address on the host that leads to the node's API port; see Room.Forward.
+	// Forward is the address on the host that leads to the node's API port; see Lab.Forward.
 	Forward string `json:"forward,omitempty"`
-	// BMC is the machine's management controller; it has power of its own.
+	// BMC is the machine's management controller, which has its own power.
 	BMC *BMCStatus `json:"bmc,omitempty"`
-	// PID is the node's init and PIDs its processes, both as the host numbers them.
+	// PID is the node's init and PIDs are all its processes, in the host's pid namespace.
 	PID  int   `json:"pid,omitempty"`
 	PIDs []int `json:"pids"`
 }

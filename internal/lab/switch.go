@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// switches are the two bridges in the room's network namespace, named as their
-// networks, with one port a node, "n1-mgmt" and "n1-cluster".
+// switches are the two bridges in the lab's network namespace. Each is named after its network and has one port per
+// node, such as "n1-mgmt" and "n1-cluster".
 type switches struct {
 	reaper *sys.Reaper
 
@@ -32,8 +32,8 @@ func newSwitches(r *sys.Reaper) *switches {
 
 func portName(node string, n Network) string { return node + "-" + string(n) }
 
-// hardwareAddress is locally administered: the network's and the node's number in it,
-// so that a node has the same cards after each boot.
+// hardwareAddress returns a locally administered MAC address derived from the network and node numbers, so that it is
+// the same after each boot.
 func hardwareAddress(n Network, index int) net.HardwareAddr {
 	number := byte(1)
 	if n == Cluster {
@@ -42,11 +42,11 @@ func hardwareAddress(n Network, index int) net.HardwareAddr {
 	return net.HardwareAddr{0x02, 0x5a, 0x00, number, 0x00, byte(index)}
 }
 
-// roomIndex numbers the room's own end of a network.
-const roomIndex = 254
+// supervisorIndex is the host number of the lab's own end of a network.
+const supervisorIndex = 254
 
 func (s *switches) setUp() error {
-	// The room speaks IPv4 only: no neighbour discovery of its own disturbs the networks.
+	// Disable IPv6, so that the supervisor sends no neighbour discovery traffic.
 	if err := setSysctls([][2]string{
 		{"net/ipv6/conf/default/disable_ipv6", "1"},
 		{"net/bridge/bridge-nf-call-iptables", "0"},
@@ -59,20 +59,20 @@ func (s *switches) setUp() error {
 		return err
 	}
 	for _, n := range []Network{Mgmt, Cluster} {
-		if err := addBridge(string(n), hardwareAddress(n, roomIndex)); err != nil {
+		if err := addBridge(string(n), hardwareAddress(n, supervisorIndex)); err != nil {
 			return err
 		}
 	}
 	return addAddress(string(Mgmt), RoomAddress)
 }
 
-// plug makes a node's two cards, eth0 and eth1, in the network namespace of pid, each with its port.
+// plug creates a node's two NICs, eth0 and eth1, in the network namespace of pid, and their switch ports.
 func (s *switches) plug(node string, index, pid int) error {
-	for card, n := range []Network{Mgmt, Cluster} {
+	for nic, n := range []Network{Mgmt, Cluster} {
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name = portName(node, n)
 		veth := netlink.NewVeth(attrs)
-		veth.PeerName = fmt.Sprintf("eth%d", card)
+		veth.PeerName = fmt.Sprintf("eth%d", nic)
 		veth.PeerHardwareAddr = hardwareAddress(n, index)
 		veth.PeerNamespace = netlink.NsPid(pid)
 		if err := netlink.LinkAdd(veth); err != nil {
@@ -89,7 +89,7 @@ func (s *switches) plug(node string, index, pid int) error {
 	return s.restorePortRules()
 }
 
-// unplug removes a node's ports and with them its cards; ports that are not there are no error.
+// unplug removes a node's ports, and with them its NICs. It ignores missing ports.
 func (s *switches) unplug(node string) error {
 	s.mu.Lock() // apply must not name a port that is being removed
 	defer s.mu.Unlock()
@@ -108,7 +108,7 @@ func (s *switches) unplug(node string) error {
 	return nil
 }
 
-// set switches a port on or off; a port that is not there is no error.
+// set brings a port up or down. It ignores a missing port.
 func (s *switches) set(node string, n Network, up bool) error {
 	link, err := netlink.LinkByName(portName(node, n))
 	if errors.As(err, &netlink.LinkNotFoundError{}) {
@@ -125,7 +125,7 @@ func (s *switches) set(node string, n Network, up bool) error {
 	return nil
 }
 
-// The rest is used by the room and by nodes, each in its own network namespace.
+// The following functions are used by the supervisor and by nodes, each in its own network namespace.
 
 func setUpLoopback() error {
 	lo, err := netlink.LinkByName("lo")
@@ -138,7 +138,7 @@ func setUpLoopback() error {
 	return nil
 }
 
-// addBridge makes a bridge whose ports forward at once, without spanning tree.
+// addBridge creates a bridge without spanning tree, so that its ports forward immediately.
 func addBridge(name string, mac net.HardwareAddr) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name, attrs.HardwareAddr = name, mac
@@ -171,7 +171,7 @@ func addAddress(name, address string) error {
 	return nil
 }
 
-// setSysctls writes pairs of a path below /proc/sys and a value; what this kernel does not have is skipped.
+// setSysctls writes each value to its path below /proc/sys. It skips settings that this kernel lacks.
 func setSysctls(pairs [][2]string) error {
 	for _, p := range pairs {
 		err := os.WriteFile(filepath.Join("/proc/sys", p[0]), []byte(p[1]), 0)

@@ -20,30 +20,28 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// restartDelay is RestartSec=1 of the units as they are installed.
+// restartDelay matches RestartSec=1 in the installed units.
 const restartDelay = time.Second
 
 const logDir = "/var/log/sauh"
 
-// units runs a node's services as systemd would: each in a session and a cgroup
-// of its own, with its output in /var/log/sauh; what a service leaves behind in
-// its cgroup is killed when its main process ends, unless it has KeepRest.
+// units runs a node's services as systemd would: each in its own session and cgroup, with its output in /var/log/sauh.
+// When a unit's main process exits, the rest of its cgroup is killed unless it has KeepChildren.
 type units struct {
 	list   []Unit
 	reaper *sys.Reaper
 	log    *log.Logger
-	// first has the end of each unit's first process, in the order of list.
+	// first delivers the exit status of each unit's first process, in the order of list.
 	first []<-chan unix.WaitStatus
 
 	mu       sync.Mutex
 	main     map[string]mainProcess // by unit; guarded by mu
-	stopping bool                   // nothing is started again; guarded by mu
+	stopping bool                   // disables restarts; guarded by mu
 }
 
-// mainProcess is what a unit runs.
 type mainProcess struct {
 	pid   int
-	ended chan struct{} // closed when it ended
+	ended chan struct{} // closed when the process has exited
 }
 
 func startUnits(list []Unit, r *sys.Reaper) (*units, error) {
@@ -66,20 +64,20 @@ func openLog(name string) (*os.File, error) {
 	return os.OpenFile(filepath.Join(logDir, name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 }
 
-// run reaps and restarts until ctx is done; the machine usually ends first.
+// run reaps processes and restarts units until ctx is done. Usually the node is killed first.
 func (u *units) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	for i, unit := range u.list {
 		wg.Go(func() { u.watch(ctx, unit, u.first[i]) })
 	}
-	asked := make(chan os.Signal, 1)
-	signal.Notify(asked, unix.SIGTERM, unix.SIGINT)
-	defer signal.Stop(asked)
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, unix.SIGTERM, unix.SIGINT)
+	defer signal.Stop(signals)
 	wg.Go(func() {
 		select {
 		case <-ctx.Done():
-		case sig := <-asked:
-			u.end(sig == unix.SIGINT)
+		case sig := <-signals:
+			u.shutdown(sig == unix.SIGINT)
 		}
 	})
 	u.reaper.Run(ctx)
@@ -87,11 +85,11 @@ func (u *units) run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// stopTimeout is how long a unit may take to end; the guard has the longest by its unit file.
+// stopTimeout is how long a unit may take to stop. It is the longest timeout in the unit files, the guard's.
 const stopTimeout = 60 * time.Second
 
-// end stops the units in the reverse of their order, as systemd would, and then the machine: SIGTERM switches it off, SIGINT reboots it.
-func (u *units) end(reboot bool) {
+// shutdown stops the units in reverse order, as systemd would, and then powers off (SIGTERM) or reboots (SIGINT).
+func (u *units) shutdown(reboot bool) {
 	u.mu.Lock()
 	u.stopping = true
 	u.mu.Unlock()
@@ -103,7 +101,7 @@ func (u *units) end(reboot bool) {
 			continue
 		}
 		u.log.Printf("%s is stopped", unit.Name)
-		_ = unix.Kill(main.pid, unix.SIGTERM) // it may have ended already
+		_ = unix.Kill(main.pid, unix.SIGTERM) // it may have exited already
 		select {
 		case <-main.ended:
 		case <-time.After(stopTimeout):
@@ -113,8 +111,8 @@ func (u *units) end(reboot bool) {
 	u.log.Printf("shutting down: %v", sys.EndMachine(reboot))
 }
 
-// over notes the end of a unit's main process, and reports whether the unit is to be started again.
-func (u *units) over(unit Unit) (again bool) {
+// recordExit records the exit of a unit's main process, and reports whether the unit must be restarted.
+func (u *units) recordExit(unit Unit) (again bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if main, ok := u.main[unit.Name]; ok {
@@ -124,7 +122,7 @@ func (u *units) over(unit Unit) (again bool) {
 	return unit.Restart && !u.stopping
 }
 
-// watch follows one unit from end to restart.
+// watch cleans up after each exit of a unit, and restarts it if required.
 func (u *units) watch(ctx context.Context, unit Unit, ended <-chan unix.WaitStatus) {
 	for {
 		select {
@@ -133,7 +131,7 @@ func (u *units) watch(ctx context.Context, unit Unit, ended <-chan unix.WaitStat
 		case st := <-ended:
 			u.log.Printf("%s exited: %s", unit.Name, describe(st))
 		}
-		again := u.over(unit)
+		again := u.recordExit(unit)
 		if !unit.KeepRest {
 			if err := clearUnit(ctx, sys.Cgroup(unitCgroup(unit))); err != nil {
 				u.log.Printf("kill leftover processes of %s: %v", unit.Name, err)
@@ -165,10 +163,9 @@ func (u *units) isStopping() bool {
 	return u.stopping
 }
 
-// clearUnit kills what a unit left in its cgroup and removes the cgroup. It must
-// not be used again: Linux 6.18 kills at once a process that is cloned between
-// cgroups (CLONE_INTO_CGROUP) of which one has seen cgroup.kill and the other has not,
-// which is how start puts a unit into its cgroup.
+// clearUnit kills the remaining processes of a unit and removes its cgroup. The cgroup must not be reused: start uses
+// CLONE_INTO_CGROUP, and Linux 6.18 immediately kills a process that is cloned between two cgroups of which only one
+// has seen cgroup.kill.
 func clearUnit(ctx context.Context, cgroup sys.Cgroup) error {
 	if err := cgroup.Kill(); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -191,7 +188,7 @@ func describe(st unix.WaitStatus) string {
 }
 
 func unitCgroup(unit Unit) string {
-	return filepath.Join(roomCgroups, systemSlice, unit.Name+".service")
+	return filepath.Join(cgroupRoot, systemSlice, unit.Name+".service")
 }
 
 func (u *units) start(unit Unit) (<-chan unix.WaitStatus, error) {

@@ -22,12 +22,11 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// upTimeout bounds how long a room may take to come up: all nodes boot at once, in about a second.
+// upTimeout bounds the start of a lab. All nodes boot in parallel, in about a second.
 const upTimeout = 60 * time.Second
 
-// Up builds a room and returns when all its nodes have booted and started their
-// units. It needs root. model.ErrExists: there is such a room. When it fails,
-// nothing is left behind. The room lives on when this process ends.
+// Up creates a lab and returns when all its nodes have booted and started their units. It requires root, and returns
+// model.ErrExists if the lab exists. On failure, it leaves nothing behind. The lab outlives this process.
 func Up(ctx context.Context, c Config) (*Room, error) {
 	c, err := c.complete()
 	if err != nil {
@@ -53,7 +52,7 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 	}
 	if err := r.start(ctx, c); err != nil {
 		if errors.Is(err, model.ErrExists) {
-			return nil, err // another up was faster: leave its room alone
+			return nil, err // a concurrent Up won; do not remove its lab
 		}
 		_, downErr := r.Down(context.WithoutCancel(ctx), hadData)
 		return nil, errors.Join(fmt.Errorf("start lab %q: %w", c.Name, err), downErr)
@@ -61,8 +60,9 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 	return r, nil
 }
 
-// Restart is Up for a lab that [Open] cannot reach: it was never created, has crashed, or ended with a reboot of the
-// host. What still runs of it is killed. An earlier lab of that name keeps its data, directory and number of nodes.
+// Restart is Up for a lab that [Open] cannot reach: it was never created, has crashed, or was stopped by a reboot of
+// the host. Its remaining processes are killed. An earlier lab of that name keeps its data, directory and number of
+// nodes.
 func Restart(ctx context.Context, c Config) (*Room, error) {
 	c, err := c.complete()
 	if err != nil {
@@ -82,7 +82,7 @@ func Restart(ctx context.Context, c Config) (*Room, error) {
 	return Up(ctx, c)
 }
 
-// checkHost refuses a machine that cannot hold a room, naming what it lacks.
+// checkHost returns an error that names what the host lacks to run a lab.
 func checkHost(c Config) error {
 	if err := needRoot(); err != nil {
 		return err
@@ -105,8 +105,8 @@ func checkHost(c Config) error {
 	return nil
 }
 
-// checkDir says whether dir holds the data of an earlier room; it refuses a
-// directory with anything else in it, because Down removes it.
+// checkDir reports whether dir holds the data of an earlier lab. It rejects any other non-empty directory, because Down
+// removes the directory.
 func checkDir(dir string) (hadData bool, err error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -120,7 +120,7 @@ func checkDir(dir string) (hadData bool, err error) {
 	return len(entries) > 0, nil
 }
 
-// start makes the directories and the cgroup and starts the supervisor.
+// start creates the directories and the cgroup, and starts the supervisor.
 func (r *Room) start(ctx context.Context, c Config) error {
 	if err := sys.MakeCgroup(r.cgroup); errors.Is(err, fs.ErrExist) {
 		return model.Errorf(model.ErrExists, "lab %q already exists", c.Name)
@@ -145,7 +145,7 @@ func (r *Room) start(ctx context.Context, c Config) error {
 	return r.supervise(ctx, cgroup)
 }
 
-// supervise starts the supervisor and waits until it says that it is ready.
+// supervise starts the supervisor and waits until it is ready.
 func (r *Room) supervise(ctx context.Context, cgroup *os.File) error {
 	logFile, err := os.OpenFile(logPath(r.dir), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -157,8 +157,8 @@ func (r *Room) supervise(ctx context.Context, cgroup *os.File) error {
 		return err
 	}
 	defer ready.Close()
-	// No context: the room outlives the caller's.
-	cmd := exec.Command(binaryPath(r.dir), "lab", "internal", "room", r.dir) //nolint:noctx // it lives on
+	// No context: the lab outlives the caller's.
+	cmd := exec.Command(binaryPath(r.dir), "lab", "internal", "room", r.dir) //nolint:noctx // the process outlives the caller
 	cmd.Dir = "/"
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.ExtraFiles = []*os.File{readyW}
@@ -177,8 +177,8 @@ func (r *Room) supervise(ctx context.Context, cgroup *os.File) error {
 	return waitReady(ctx, ready, upTimeout, "the supervisor exited, see "+logPath(r.dir))
 }
 
-// waitReady reads "ok" or a sentence about what went wrong from a pipe whose other end is a child.
-func waitReady(ctx context.Context, pipe *os.File, timeout time.Duration, silent string) error {
+// waitReady reads "ok" or an error message from a child's pipe. If the child writes nothing, the error is exitMessage.
+func waitReady(ctx context.Context, pipe *os.File, timeout time.Duration, exitMessage string) error {
 	_ = pipe.SetReadDeadline(time.Now().Add(timeout))
 	defer context.AfterFunc(ctx, func() { _ = pipe.SetReadDeadline(time.Unix(1, 0)) })()
 	text, err := io.ReadAll(pipe)
@@ -192,13 +192,13 @@ func waitReady(ctx context.Context, pipe *os.File, timeout time.Duration, silent
 	case string(text) == "ok":
 		return nil
 	case len(text) == 0:
-		return errors.New(silent)
+		return errors.New(exitMessage)
 	}
 	return errors.New(string(text))
 }
 
 func (r *Room) prepareDir(c Config) error {
-	// First the mark of a room, so that Down knows the directory however far this gets.
+	// Write the configuration first, so that Down recognizes the directory even if a later step fails.
 	if err := writeJSON(configPath(r.dir), c); err != nil {
 		return err
 	}
@@ -211,7 +211,7 @@ func (r *Room) prepareDir(c Config) error {
 	if err := remove(controlPath(r.dir)); err != nil {
 		return err
 	}
-	// A copy, so that a new build does not change a room that runs.
+	// Copy the binary, so that a rebuild does not affect a running lab.
 	if err := copyFile(binaryPath(r.dir), c.Binary, 0o755); err != nil {
 		return fmt.Errorf("copy %s: %w", c.Binary, err)
 	}
@@ -268,11 +268,11 @@ func copyFile(dst, src string, mode fs.FileMode) error {
 		return err
 	}
 	defer in.Close()
-	// A child forked now by another goroutine would keep the file open for writing until its own exec, and the kernel
-	// executes no such file ("text file busy").
+	// A child forked now by another goroutine would keep the file open for writing until its own exec, and executing
+	// the file would fail with "text file busy".
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
-	// Written beside and renamed: the old copy may still be running somewhere.
+	// Write a new file and rename it: the old copy may still be running.
 	out, err := os.OpenFile(dst+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)
 	if err != nil {
 		return err

@@ -54,8 +54,8 @@ func (r *Room) setUplink(ctx context.Context, u *uplink) error {
 	return nil
 }
 
-// followUplink runs in a node and makes its default route and its name server match uplinkFile.
-func followUplink() error {
+// applyUplink runs in a node and makes its default route and its name server match uplinkFile.
+func applyUplink() error {
 	var u uplink
 	route := &netlink.Route{Gw: net.ParseIP(RoomAddress)}
 	text, err := os.ReadFile(filepath.Join("/etc/sauh", uplinkFile))

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// tellPeer responds to each connection with the client's address, and returns the port.
-func tellPeer(t *testing.T, l net.Listener) string {
+// servePeerAddress responds to each connection with the client's address, and returns the port.
+func servePeerAddress(t *testing.T, l net.Listener) string {
 	t.Cleanup(func() { l.Close() })
 	go func() {
 		for {
@@ -32,7 +32,7 @@ func tellPeer(t *testing.T, l net.Listener) string {
 	return strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
 }
 
-// seenAs returns the address that a tellPeer server sees, or "" if the node cannot reach it.
+// seenAs returns the address that a servePeerAddress server sees, or "" if the node cannot reach it.
 func seenAs(t *testing.T, r *Room, node, address string) (peer string) {
 	t.Helper()
 	testutil.Must(t, r.InNetwork(t.Context(), node, func() error {
@@ -48,13 +48,13 @@ func seenAs(t *testing.T, r *Room, node, address string) (peer string) {
 
 func TestNodesReachTheOutsideOnlyOnceItIsAdded(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1)
+	r := newLab(t, 1)
 	if route := sh(t, r, "n1", "ip route show default"); route != "" {
 		t.Errorf("a new node has the route %s", route)
 	}
 	o := testutil.Value(r.AddOutside(t.Context()))(t)
 	defer o.Close()
-	server := net.JoinHostPort(OutsideAddress, tellPeer(t, testutil.Value(o.Listen(0))(t)))
+	server := net.JoinHostPort(OutsideAddress, servePeerAddress(t, testutil.Value(o.Listen(0))(t)))
 	reaches := func() bool { return seenAs(t, r, "n1", server) == MgmtAddress(1) }
 	testutil.Eventually(t, "n1 reaches the outside", reaches)
 	power(t, r, "n1", PowerCycle)
@@ -73,7 +73,7 @@ func TestTheWayOutLeadsToTheHostsNetworkButNotItsLoopback(t *testing.T) {
 	if _, err := exec.LookPath("slirp4netns"); err != nil {
 		t.Skip("needs slirp4netns")
 	}
-	r := newRoom(t, 1)
+	r := newLab(t, 1)
 	host := testutil.Value(newNetworkNamespace())(t)
 	defer host.Close()
 	onHost := func(f func() error) { testutil.Must(t, sys.InNamespaces([]*os.File{host}, f)) }
@@ -84,7 +84,7 @@ func TestTheWayOutLeadsToTheHostsNetworkButNotItsLoopback(t *testing.T) {
 		l, err = net.Listen("tcp4", ":0")
 		return err
 	})
-	port := tellPeer(t, l)
+	port := servePeerAddress(t, l)
 	resolver := sh(t, r, "n1", "cat /etc/resolv.conf || true")
 	for range 2 {
 		onHost(func() error { return r.SetInternet(t.Context(), true) })

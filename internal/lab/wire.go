@@ -16,9 +16,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// One request and one response a connection, each a line of JSON. The response
-// to "exec" carries file descriptors: the namespaces and the cgroup to enter.
-// The request "forward" carries listening sockets.
+// Each connection carries one request and one response, each a line of JSON. The response to "exec" carries file
+// descriptors: the namespaces and the cgroup to enter. The request "forward" carries listening sockets.
 
 type request struct {
 	Op        string      `json:"op"` // status, power, link, bmc, chassis, partition, heal, exec, forward, refresh
@@ -34,7 +33,7 @@ type request struct {
 
 type response struct {
 	Error  string       `json:"error,omitempty"`
-	Kind   string       `json:"kind,omitempty"` // of the error
+	Kind   string       `json:"kind,omitempty"` // the error's kind
 	Status *Status      `json:"status,omitempty"`
 	Power  *PowerResult `json:"power,omitempty"`
 }
@@ -51,7 +50,7 @@ func (r response) err() error {
 // callTimeout bounds a call: the longest is a power cycle, 30 s to kill and 30 s to boot.
 const callTimeout = 70 * time.Second
 
-// call asks the room at dir. The caller closes the files.
+// call sends a request to the lab in dir. The caller closes the files.
 func call(ctx context.Context, dir string, req request) (response, []*os.File, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

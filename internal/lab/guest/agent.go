@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// agentPort is the name that QEMU gives to the port of the guest agent.
+	// agentPort is the name of the guest agent's virtio serial port.
 	agentPort = "org.qemu.guest_agent.0"
-	// portsDir lists the virtio serial ports; without udev nothing else tells which device has which name.
+	// portsDir lists the virtio serial ports. Without udev, it is the only source of their names.
 	portsDir = "/sys/class/virtio-ports"
-	// agentIdle is how often the port is looked at while no host is connected to it: reads return at once then. Also
-	// how long after the request a fault strikes that ends the guest, so that the request is answered.
+	// agentIdle is the polling interval while no host is connected to the port, when reads return immediately. It is
+	// also the delay before a fatal fault, which lets the response be sent first.
 	agentIdle = 100 * time.Millisecond
 )
 
@@ -47,9 +47,9 @@ func findAgentPort(dir string) (string, error) {
 	return "", nil
 }
 
-// serveAgent answers the guest agent's protocol on its port, if there is one, until ctx is done.
+// serveAgent serves the guest agent protocol on its port, if there is one, until ctx is done.
 func (g *Guest) serveAgent(ctx context.Context, powerOff func()) error {
-	// The driver finds its ports in the background, and a machine without any must not wait for one.
+	// The driver discovers ports asynchronously. Bound the wait, because the machine may have none.
 	device := ""
 	for range 20 {
 		var err error
@@ -71,11 +71,11 @@ func (g *Guest) serveAgent(ctx context.Context, powerOff func()) error {
 	defer context.AfterFunc(ctx, func() { _ = f.SetDeadline(time.Unix(1, 0)) })()
 	server, first := g.agent(powerOff), make([]byte, 64)
 	for {
-		// The end of the input says that no host is connected. To wait for one takes no memory: a guest that dirties
-		// some all the time would move differently from one that does not.
+		// EOF means that no host is connected. Polling must not allocate: constantly dirtied memory would change how
+		// the guest migrates.
 		n, err := f.Read(first)
 		if err == nil {
-			err = server.Serve(agentVoice{g, io.MultiReader(bytes.NewReader(first[:n]), f), f})
+			err = server.Serve(agentConn{g, io.MultiReader(bytes.NewReader(first[:n]), f), f})
 		}
 		if err != nil && !errors.Is(err, io.EOF) && ctx.Err() == nil {
 			return fmt.Errorf("guest agent: %w", err)
@@ -86,7 +86,7 @@ func (g *Guest) serveAgent(ctx context.Context, powerOff func()) error {
 	}
 }
 
-// sleep waits for d; false says that ctx is done.
+// sleep waits for d. It returns false if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -96,14 +96,14 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// agent is what the probe guest answers.
+// agent returns the probe guest's QEMU guest agent.
 func (g *Guest) agent(powerOff func()) *qga.Server {
 	return &qga.Server{Version: "sauh-guest", Handlers: map[string]qga.Handler{
 		"guest-shutdown": func(json.RawMessage) (any, error) {
 			powerOff()
 			return nil, qga.ErrNoAnswer
 		},
-		// No file system that could be frozen: the ledger is written to the bare disk.
+		// There is no file system to freeze: the ledger is on the raw disk.
 		"guest-fsfreeze-status": func(json.RawMessage) (any, error) { return qga.Thawed, nil },
 		"guest-fstrim":          func(json.RawMessage) (any, error) { return map[string]any{"paths": []any{}}, trimUnused() },
 		"guest-get-host-name": func(json.RawMessage) (any, error) {
@@ -139,47 +139,47 @@ func discardAll(device string) (err error) {
 	return nil
 }
 
-// agentVoice says nothing while the agent is told to be silent.
-type agentVoice struct {
+// agentConn drops responses while the agent is set to be unresponsive.
+type agentConn struct {
 	g *Guest
 	io.Reader
 	w io.Writer
 }
 
-func (v agentVoice) Write(b []byte) (int, error) {
-	if v.g.silent.Load() {
+func (v agentConn) Write(b []byte) (int, error) {
+	if v.g.agentMuted.Load() {
 		return len(b), nil
 	}
 	return v.w.Write(b)
 }
 
-// setAgent makes the guest agent silent or lets it speak: /agent?silent=1.
+// setAgent makes the guest agent unresponsive (/agent?silent=1) or responsive again.
 func (g *Guest) setAgent(w http.ResponseWriter, r *http.Request) {
 	silent, err := number(r.URL.Query(), "silent", 0, 0, 1)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	g.silent.Store(silent == 1)
+	g.agentMuted.Store(silent == 1)
 	g.stats(w, r)
 }
 
-// Faults are the ends of a guest that only an init can bring about.
+// Faults are the fatal faults that only an init process can inject.
 type Faults struct {
 	Panic func() error // the kernel panics
-	Hang  func() error // nothing in the guest does anything any more
+	Hang  func() error // the guest halts
 }
 
-// kernelFaults are those of a real guest.
+// kernelFaults returns the faults of a real guest.
 func kernelFaults() Faults {
 	return Faults{
 		Panic: func() error { return os.WriteFile("/proc/sysrq-trigger", []byte("c"), 0) },
-		// The processors halt, and the machine stays switched on.
+		// The CPUs halt, but the machine stays powered on.
 		Hang: func() error { return unix.Reboot(unix.LINUX_REBOOT_CMD_HALT) },
 	}
 }
 
-// fault answers and then has f strike.
+// fault returns a handler that responds and then injects the fault f.
 func (g *Guest) fault(f func() error) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		if f == nil {

@@ -16,15 +16,15 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// talk connects a host to the guest's agent.
-func talk(t *testing.T, g *Guest, powerOff func()) *qga.Client {
+// connectAgent connects a client to the guest's agent.
+func connectAgent(t *testing.T, g *Guest, powerOff func()) *qga.Client {
 	t.Helper()
 	return qga.New(func(context.Context) (net.Conn, error) {
 		ours, theirs := net.Pipe()
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			_ = g.agent(powerOff).Serve(agentVoice{g, ours, ours}) // the host has gone
+			_ = g.agent(powerOff).Serve(agentConn{g, ours, ours}) // the host has gone
 		}()
 		t.Cleanup(func() { _ = theirs.Close(); <-done })
 		return theirs, nil
@@ -34,7 +34,7 @@ func talk(t *testing.T, g *Guest, powerOff func()) *qga.Client {
 func TestTheGuestAgentAnswers(t *testing.T) {
 	g := newGuest(t)
 	var off atomic.Int32
-	c := talk(t, g, func() { off.Add(1) })
+	c := connectAgent(t, g, func() { off.Add(1) })
 	info, err := c.Info(t.Context())
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
@@ -61,7 +61,7 @@ func get(t *testing.T, g *Guest, path string) *httptest.ResponseRecorder {
 
 func TestTheGuestAgentGoesSilentWhenToldTo(t *testing.T) {
 	g := newGuest(t)
-	c := talk(t, g, func() {})
+	c := connectAgent(t, g, func() {})
 	for _, silent := range []bool{true, false} {
 		path, timeout := "/agent?silent=0", time.Minute
 		if silent {

@@ -33,9 +33,9 @@ const (
 // alphabetical order is the order to load them in.
 const ModuleDir = "/modules"
 
-// Run is the whole life of the guest as the init of its kernel: file systems,
-// modules, configuration, address, services. It returns when a power-off was asked for (nil)
-// or nothing sensible can go on; the caller then calls [PowerOff] or [Panic].
+// Run runs the guest as its kernel's init: it mounts file systems, loads modules, reads the configuration, sets up the
+// network and runs the services. It returns nil when a power-off is requested, or a fatal error; the caller then calls
+// [PowerOff] or [Panic].
 func Run(ctx context.Context) error {
 	booted := time.Now()
 	if err := MountAll(); err != nil {
@@ -63,7 +63,7 @@ func Run(ctx context.Context) error {
 	return runServices(ctx, config, boot, booted, dev)
 }
 
-// runServices starts everything and waits for the end of it.
+// runServices starts all services and waits until they have stopped.
 func runServices(ctx context.Context, c Config, boot ledger.BootID, booted time.Time, dev *os.File) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -93,26 +93,26 @@ func runServices(ctx context.Context, c Config, boot ledger.BootID, booted time.
 	}
 	defer tty.Close()
 
-	say := func(err error) {
+	logError := func(err error) {
 		if err != nil && ctx.Err() == nil {
 			fmt.Fprintf(tty, "sauh-guest: %v\n", err)
 		}
 	}
 	var wg sync.WaitGroup
-	wg.Go(func() { say(runEcho(ctx)) })
-	wg.Go(func() { say(g.Serve(ctx, listeners)) })
+	wg.Go(func() { logError(runEcho(ctx)) })
+	wg.Go(func() { logError(g.Serve(ctx, listeners)) })
 	buttons, err := openButtons()
-	say(err) // a guest without a button serves all the same
+	logError(err) // the services also work without a power button
 	for _, f := range buttons {
-		wg.Go(func() { say(watchButton(ctx, f, stop)) })
+		wg.Go(func() { logError(watchButton(ctx, f, stop)) })
 	}
-	wg.Go(func() { say(g.serveAgent(ctx, stop)) })
-	say(useNewMemory(systemDir))
-	wg.Go(func() { say(useNewCPUs(ctx, systemDir)) })
-	wg.Go(func() { say(service.Open(time.Now, buffers[readBuffer:])) })
+	wg.Go(func() { logError(g.serveAgent(ctx, stop)) })
+	logError(useNewMemory(systemDir))
+	wg.Go(func() { logError(useNewCPUs(ctx, systemDir)) })
+	wg.Go(func() { logError(service.Open(time.Now, buffers[readBuffer:])) })
 	fmt.Fprintf(tty, "%s %s %s\n", ReadyPrefix, c.Hostname, c.IP.Addr())
 	if !c.Quiet {
-		wg.Go(func() { say(g.Console(ctx, tty, stop)) })
+		wg.Go(func() { logError(g.Console(ctx, tty, stop)) })
 	}
 	<-ctx.Done()
 	_ = tty.SetReadDeadline(time.Unix(1, 0)) // wakes the prompt
@@ -121,21 +121,21 @@ func runServices(ctx context.Context, c Config, boot ledger.BootID, booted time.
 	return nil
 }
 
-// PowerOff writes everything out and switches the machine off. It does not return.
+// PowerOff syncs the disks and powers the machine off. It does not return.
 func PowerOff() {
 	unix.Sync()
 	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 	select {}
 }
 
-// Panic says why on the kernel's console and ends init, at which the kernel
-// panics and, started with panic=1, boots again a second later.
+// Panic prints err on the kernel's console and exits init. The kernel then panics and, with panic=1, reboots a second
+// later.
 func Panic(err error) {
 	fmt.Fprintf(os.Stderr, "sauh-guest: %v\n", err)
 	os.Exit(1)
 }
 
-// MountAll mounts /proc, /sys and /dev; what is mounted already stays.
+// MountAll mounts /proc, /sys and /dev, unless they are already mounted.
 func MountAll() error {
 	for _, m := range []struct{ kind, dir string }{{"proc", "/proc"}, {"sysfs", "/sys"}, {"devtmpfs", "/dev"}} {
 		if err := unix.Mount(m.kind, m.dir, m.kind, 0, ""); err != nil && !errors.Is(err, unix.EBUSY) {
@@ -166,7 +166,7 @@ func LoadModules(dir string) error {
 	return nil
 }
 
-// waitFor polls until ready says so; drivers find their devices in the background.
+// waitFor polls until ready returns true. Drivers discover their devices asynchronously.
 func waitFor(ctx context.Context, what string, ready func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, deviceWait)
 	defer cancel()
@@ -182,8 +182,8 @@ func waitFor(ctx context.Context, what string, ready func() bool) error {
 	return nil
 }
 
-// openDisk opens a disk of the guest's without the kernel's cache: a write returns
-// when it is on stable storage, and a sector is never written because a neighbour of it was.
+// openDisk opens a disk without the page cache: a write returns when it is on stable storage, and never rewrites
+// neighbouring sectors.
 func openDisk(ctx context.Context, path string) (*os.File, error) {
 	var f *os.File
 	err := waitFor(ctx, path, func() bool {
@@ -206,7 +206,7 @@ func readConfig(dev io.ReaderAt) (Config, error) {
 	return DecodeConfig(buf)
 }
 
-// alignedMemory returns page-aligned memory, which O_DIRECT wants.
+// alignedMemory returns page-aligned memory, as O_DIRECT requires.
 func alignedMemory(size int) ([]byte, error) {
 	b, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
@@ -215,8 +215,8 @@ func alignedMemory(size int) ([]byte, error) {
 	return b, nil
 }
 
-// bootID mixes the kernel's boot id with the time, because a kernel without a
-// source of randomness might make the same id at two boots.
+// bootID mixes the kernel's boot ID with the time, because a kernel without an entropy source might generate the same
+// ID twice.
 func bootID(now time.Time) (ledger.BootID, error) {
 	var id ledger.BootID
 	text, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
@@ -228,10 +228,9 @@ func bootID(now time.Time) (ledger.BootID, error) {
 	return id, nil
 }
 
-// freeMiB is the memory that is free now.
 func freeMiB() int { return memInfoMiB("MemAvailable") }
 
-// memInfoMiB is a line of /proc/meminfo, 0 without one.
+// memInfoMiB returns a value from /proc/meminfo, or 0 if it is missing.
 func memInfoMiB(name string) int {
 	text, err := os.ReadFile("/proc/meminfo")
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 // cdDrive is the first SCSI CD drive of a machine.
 const cdDrive = "/dev/sr0"
 
-// readCD sends what is on the medium there.
+// readCD responds with the contents of the CD.
 func readCD(w http.ResponseWriter, _ *http.Request) {
 	f, err := os.Open(cdDrive)
 	if err != nil {
@@ -18,5 +18,5 @@ func readCD(w http.ResponseWriter, _ *http.Request) {
 	}
 	defer f.Close()
 	w.Header().Set("Content-Type", "application/octet-stream")
-	_, _ = io.Copy(w, f) // the client notices a broken answer itself: it ends early
+	_, _ = io.Copy(w, f) // the client detects a truncated response
 }

@@ -21,16 +21,16 @@ const configHeader = len(configMagic) + 4 + 4
 
 // Config is what distinguishes one probe guest from another.
 type Config struct {
-	IP       netip.Prefix `json:"ip"`               // address and length of its network, "10.10.1.100/24"
-	Gateway  netip.Addr   `json:"gateway,omitzero"` // may be missing
+	IP       netip.Prefix `json:"ip"`               // address with prefix length, such as "10.10.1.100/24"
+	Gateway  netip.Addr   `json:"gateway,omitzero"` // optional
 	Hostname string       `json:"hostname"`         // a DNS label
 	Quiet    bool         `json:"quiet,omitempty"`  // no prompt on the serial port
-	Twin     bool         `json:"twin,omitempty"`   // a second disk, as large as the first, gets every record of the ledger as well
+	Twin     bool         `json:"twin,omitempty"`   // also write each ledger record to a second disk of the same size
 }
 
 var hostname = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
-// Validate says what is wrong with c.
+// Validate returns an error if c is invalid.
 func (c Config) Validate() error {
 	switch {
 	case !c.IP.IsValid() || !c.IP.Addr().Is4():
@@ -43,7 +43,7 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// EncodeConfig makes the block of ConfigSize bytes that belongs at ConfigOffset.
+// EncodeConfig returns the block of ConfigSize bytes to write at ConfigOffset.
 func EncodeConfig(c Config) ([]byte, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func EncodeConfig(c Config) ([]byte, error) {
 	return block, nil
 }
 
-// DecodeConfig reads such a block. Errors: ErrNoConfig.
+// DecodeConfig is the inverse of EncodeConfig. It returns ErrNoConfig if the block holds no configuration.
 func DecodeConfig(block []byte) (Config, error) {
 	var c Config
 	if len(block) < configHeader || string(block[:len(configMagic)]) != configMagic {

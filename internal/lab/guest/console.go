@@ -16,11 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// prompt of the serial port.
 const prompt = "sauh-guest> "
 
-// Console answers the few commands of the serial port until tty or ctx ends;
-// powerOff is called for the command of that name.
+// Console serves the serial port's commands until tty is closed or ctx is done. The command "poweroff" calls powerOff.
 func (g *Guest) Console(ctx context.Context, tty io.ReadWriter, powerOff func()) error {
 	in := bufio.NewScanner(tty)
 	fmt.Fprint(tty, prompt)
@@ -50,15 +48,15 @@ func (g *Guest) Console(ctx context.Context, tty io.ReadWriter, powerOff func())
 	return nil
 }
 
-// An event of the kernel's input devices: two words of time, then type, code and value.
+// A kernel input event consists of two words of time, then type, code and value.
 const (
 	inputEventSize = 24
 	inputKey       = 1   // EV_KEY
 	inputPower     = 116 // KEY_POWER
 )
 
-// openButtons opens all input devices. The kernel keeps no event for later:
-// a button that is pressed before this returned is not seen.
+// openButtons opens all input devices. The kernel does not buffer events for unopened devices, so an earlier button
+// press is lost.
 func openButtons() ([]*os.File, error) {
 	names, err := filepath.Glob("/dev/input/event*")
 	if err != nil || len(names) == 0 {

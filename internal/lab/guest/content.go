@@ -8,18 +8,17 @@ import (
 	"math/rand/v2"
 )
 
-// blockSize is the unit of a file's content. The blocks of a file differ in
-// their first eight bytes alone, which are their number: cheap to make on a guest that is emulated,
-// and still no block can be missing, doubled or out of order unnoticed.
+// blockSize is the unit of a file's content. Blocks differ only in their first eight bytes, which hold the block
+// number. This is cheap to generate in an emulated guest, and still reveals missing, duplicated or reordered blocks.
 const blockSize = 64 << 10
 
-// File is a large file with content that both sides can compute: MiB mebibytes made from Seed.
+// File is a large file whose content both sides can compute: MiB mebibytes generated from Seed.
 type File struct {
 	MiB  int
 	Seed uint64
 }
 
-// Size in bytes.
+// Size returns the size in bytes.
 func (f File) Size() int64 { return int64(f.MiB) << 20 }
 
 // block returns the content that all blocks share.

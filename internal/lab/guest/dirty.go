@@ -11,31 +11,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dirtyTick is how often pages are written; a rate is kept on average over it.
+// dirtyTick is the interval at which pages are written.
 const dirtyTick = 10 * time.Millisecond
 
 const pageSize = 4096
 
-// Dirtier writes to memory at a given rate, so that a live migration has something to copy.
-// It takes no processor time while the rate is 0.
+// Dirtier writes to memory at a given rate, so that a live migration has something to copy. It uses no CPU time while
+// the rate is 0.
 type Dirtier struct {
 	changed chan struct{} // holds one token after each Set
 
 	mu   sync.Mutex
-	rate int    // MiB a second
-	mem  []byte // from the kernel: Go's runtime would keep the old area while it makes the new one, and a small guest has no room for both
-	next int    // offset of the page to write next
-	debt int    // bytes that should have been written and were not, less than a page
+	rate int // MiB/s
+	// from mmap: Go's runtime would keep the old area while it allocates the new one, and a small guest cannot hold
+	// both
+	mem       []byte
+	next      int // offset of the page to write next
+	remainder int // bytes carried over to the next step, less than a page
 }
 
-// NewDirtier returns one with rate 0.
+// NewDirtier returns a Dirtier with rate 0.
 func NewDirtier() *Dirtier { return &Dirtier{changed: make(chan struct{}, 1)} }
 
-// Set starts to write rate MiB a second, round and round in an area of size MiB. Rate 0 stops and frees the area.
+// Set starts writing rate MiB/s, cycling through an area of size MiB. Rate 0 stops writing and frees the area.
 func (d *Dirtier) Set(rate, size int) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.next, d.debt = 0, 0
+	d.next, d.remainder = 0, 0
 	if rate == 0 {
 		size = 0
 	}
@@ -111,15 +113,15 @@ func (d *Dirtier) Run(ctx context.Context) {
 	}
 }
 
-// step writes what the rate demands for the time gone by, but never more than
-// the area once: after a pause there is nothing to catch up with.
-func (d *Dirtier) step(gone time.Duration) {
+// step writes the pages that are due for the elapsed time, but at most the whole area once, so it does not catch up
+// after a pause.
+func (d *Dirtier) step(elapsed time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if len(d.mem) == 0 {
 		return
 	}
-	want := d.debt + int(float64(d.rate<<20)*gone.Seconds())
+	want := d.remainder + int(float64(d.rate<<20)*elapsed.Seconds())
 	want = min(want, len(d.mem))
 	for ; want >= pageSize; want -= pageSize {
 		d.mem[d.next]++
@@ -127,5 +129,5 @@ func (d *Dirtier) step(gone time.Duration) {
 			d.next = 0
 		}
 	}
-	d.debt = want
+	d.remainder = want
 }

@@ -17,31 +17,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The work by which a disk is measured.
+// Parameters of the disk benchmark.
 const (
-	// speedSize is written and read in one go, in bytes. It lies at the end of the ledger's region.
+	// speedSize is the number of bytes written and read sequentially, at the end of the ledger's region.
 	speedSize  = 64 << 20
 	speedBlock = 1 << 20
 	speedSmall = 4 << 10
-	// speedCount of small writes and reads: enough for the 99th percentile to be no single outlier.
+	// speedCount is the number of small writes and reads: enough that the 99th percentile is not a single outlier.
 	speedCount = 200
 	// speedDepth small requests are kept in flight for speedTime.
 	speedDepth, speedTime = 32, 500 * time.Millisecond
 )
 
-// DiskSpeed is the answer of /disk.
+// DiskSpeed is the response of /disk.
 type DiskSpeed struct {
-	WriteMiBPS     float64 `json:"write_mib_per_s"` // in order, 1 MiB at a time, with the flush at the end
+	WriteMiBPS     float64 `json:"write_mib_per_s"` // sequential, 1 MiB at a time, including the final flush
 	ReadMiBPS      float64 `json:"read_mib_per_s"`
-	SyncWriteMS    float64 `json:"sync_write_ms"` // median of 4 KiB written anywhere and flushed
+	SyncWriteMS    float64 `json:"sync_write_ms"` // median of random 4 KiB writes with a flush
 	SyncWriteP99MS float64 `json:"sync_write_p99_ms"`
-	RandomReadMS   float64 `json:"random_read_ms"` // median of 4 KiB read from anywhere
+	RandomReadMS   float64 `json:"random_read_ms"` // median of random 4 KiB reads
 	// ReadsPerS and WritesPerS count requests of 4 KiB, with 32 in flight.
 	ReadsPerS  float64 `json:"reads_per_s"`
 	WritesPerS float64 `json:"writes_per_s"`
 }
 
-// flushable is what is measured.
+// flushable is the device under test.
 type flushable interface {
 	io.ReaderAt
 	io.WriterAt
@@ -68,17 +68,17 @@ type region struct{ section }
 
 func (r *region) Sync() error { return r.f.Sync() }
 
-// measureSpeed overwrites the first speedSize bytes of dev. buf has speedBlock bytes, aligned as dev wants it.
+// measureSpeed overwrites the first speedSize bytes of dev. buf has speedBlock bytes, aligned as dev requires.
 func measureSpeed(ctx context.Context, dev flushable, buf []byte) (s DiskSpeed, err error) {
-	source := rand.NewChaCha8([32]byte{}) // the same for every disk, and nothing that a storage or a network could make smaller
-	anywhere := rand.New(source)
+	source := rand.NewChaCha8([32]byte{}) // reproducible and incompressible
+	rng := rand.New(source)
 	small := buf[:speedSmall]
-	place := func() int64 { return anywhere.Int64N(speedSize/speedSmall) * speedSmall }
+	place := func() int64 { return rng.Int64N(speedSize/speedSmall) * speedSmall }
 
-	if s.WriteMiBPS, err = inOrder(ctx, dev, buf, func() { _, _ = source.Read(buf) }, dev.WriteAt); err != nil {
+	if s.WriteMiBPS, err = sequential(ctx, dev, buf, func() { _, _ = source.Read(buf) }, dev.WriteAt); err != nil {
 		return s, fmt.Errorf("sequential write: %w", err)
 	}
-	if s.ReadMiBPS, err = inOrder(ctx, dev, buf, func() {}, dev.ReadAt); err != nil {
+	if s.ReadMiBPS, err = sequential(ctx, dev, buf, func() {}, dev.ReadAt); err != nil {
 		return s, fmt.Errorf("sequential read: %w", err)
 	}
 	writes, err := timeEach(ctx, func() error {
@@ -114,9 +114,9 @@ func inParallel(ctx context.Context, buf []byte, do func([]byte, int64) (int, er
 	errs, begin := make([]error, speedDepth), time.Now()
 	for i := range speedDepth {
 		workers.Go(func() {
-			anywhere := rand.New(rand.NewChaCha8([32]byte{byte(i)}))
+			rng := rand.New(rand.NewChaCha8([32]byte{byte(i)}))
 			for errs[i] == nil && time.Since(begin) < speedTime {
-				_, err := do(buf[i*speedSmall:][:speedSmall], anywhere.Int64N(speedSize/speedSmall)*speedSmall)
+				_, err := do(buf[i*speedSmall:][:speedSmall], rng.Int64N(speedSize/speedSmall)*speedSmall)
 				errs[i] = firstError(err, ctx.Err())
 				done.Add(1)
 			}
@@ -126,8 +126,9 @@ func inParallel(ctx context.Context, buf []byte, do func([]byte, int64) (int, er
 	return float64(done.Load()) / time.Since(begin).Seconds(), cmp.Or(errs...)
 }
 
-// inOrder does all of dev, a buffer at a time, and returns MiB a second, the flush at the end included. The time of prepare does not count.
-func inOrder(ctx context.Context, dev flushable, buf []byte, prepare func(), do func([]byte, int64) (int, error)) (float64, error) {
+// sequential applies do to all of dev, one buffer at a time, and returns MiB/s. The time includes the final flush but
+// not prepare.
+func sequential(ctx context.Context, dev flushable, buf []byte, prepare func(), do func([]byte, int64) (int, error)) (float64, error) {
 	var took time.Duration
 	for off := int64(0); off < speedSize; off += speedBlock {
 		prepare()
@@ -143,7 +144,7 @@ func inOrder(ctx context.Context, dev flushable, buf []byte, prepare func(), do 
 	return (speedSize >> 20) / took.Seconds(), err
 }
 
-// firstError is a, or b if a is none.
+// firstError returns a, or b if a is nil.
 func firstError(a, b error) error {
 	if a != nil {
 		return a
@@ -151,7 +152,7 @@ func firstError(a, b error) error {
 	return b
 }
 
-// timeEach does f speedCount times and returns how long each took, in ms, the shortest first.
+// timeEach calls f speedCount times and returns the durations in ms, in ascending order.
 func timeEach(ctx context.Context, f func() error) ([]float64, error) {
 	var took []float64
 	for range speedCount {

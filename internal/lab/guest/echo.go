@@ -14,12 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// echoCommand is the argument with which the guest's program is its echo service.
+// echoCommand is the argument that makes the guest's program run the echo service.
 const echoCommand = "echo"
 
-// runEcho keeps the echo service in a process of its own until ctx ends. An answer is to tell how the machine does, not how busy the
-// guest is: so it neither waits for other work of Go's nor for other processes, and on an emulated processor, on which
-// whatever runs for the first time after a move has to be translated, few instructions are between a question and its answer.
+// runEcho runs the echo service in its own process until ctx is done. A reply must measure the platform, not the
+// guest's load, so it waits neither for other goroutines nor for other processes. The path from request to reply is
+// also short, because an emulated CPU must translate all code again after a migration.
 func runEcho(ctx context.Context) error {
 	c := exec.CommandContext(ctx, "/proc/self/exe", echoCommand)
 	c.Stderr = os.Stderr
@@ -34,11 +34,12 @@ func runEcho(ctx context.Context) error {
 // IsEcho reports whether the program was started by [Run] to be the echo service; [Echo] does the work.
 func IsEcho(args []string) bool { return len(args) == 2 && args[1] == echoCommand }
 
-// Echo sends every datagram to port back, for ever. Errors of single datagrams (the network is not up yet, the sender has gone) are
-// none of its business.
+// Echo returns every datagram received on port to its sender, and never stops. It ignores errors of single datagrams
+// (the network is not up yet, the sender has gone).
 //
-// Its thread goes before all others of the guest, so it must never wait for one of them: Go's scheduler does that by spinning, and a
-// guest with one processor then stands still. That is why it calls the kernel past the scheduler, which must not interrupt it either (GODEBUG in [runEcho]).
+// Its thread has real-time priority, so it must never wait for another thread: Go's scheduler waits by spinning, which
+// would stall a guest with one CPU. It therefore makes raw system calls that bypass the scheduler, and asynchronous
+// preemption is disabled (GODEBUG in [runEcho]).
 func Echo(port int) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -1,19 +1,18 @@
-// Package guest is the probe guest: what the laboratory's virtual machines
-// run. It is the init of a guest that boots Debian's kernel from its own disk, and whatever a probe
-// can measure from outside: ICMP and UDP echo, a constant-bit-rate stream, large files with known
-// hashes, a given rate of dirtied memory, a ledger whose records are acknowledged only
-// when they are on the disk, and a guest agent. It can be told to fall ill: to leave the agent's questions unanswered, to panic, to hang.
+// Package guest is the probe guest, the program that the lab's virtual machines run. It is the init of a guest that
+// boots Debian's kernel from its own disk. It serves what probes measure from outside: ICMP and UDP echo, a
+// constant-bit-rate stream, large files with known hashes, a configurable memory dirty rate, a ledger whose records are
+// acknowledged only once they are on disk, and a guest agent. It can inject faults: an unresponsive guest agent, a
+// kernel panic and a hang.
 //
-// It is no production guest and has no security: everything it serves, anyone may use.
+// It is not for production and has no access control.
 //
-// Invariant: the guest needs nothing but its own disk. Its address stands in a
-// block of that disk ([Config]), so it comes back the same after a restart on another
-// node. Start reading with [Run] (what a boot does) and [Config].
+// Invariant: the guest needs only its own disk. Its address is stored in a block of that disk ([Config]), so it is the
+// same after a restart on another node. Start reading at [Run] and [Config].
 package guest
 
-// Where things stand on the guest's disk, in bytes. The image builder and the guest agree here.
+// Layout of the guest's disk, in bytes, shared by the image builder and the guest.
 const (
-	// ConfigOffset is the place of the block that EncodeConfig makes, before the first partition.
+	// ConfigOffset is the offset of the block from EncodeConfig, before the first partition.
 	ConfigOffset = 512 << 10
 	// ConfigSize is its length.
 	ConfigSize = 4 << 10
@@ -29,11 +28,11 @@ const (
 
 // The guest's ports.
 const (
-	EchoPort   = 7    // UDP: every datagram comes back
+	EchoPort   = 7    // UDP echo
 	HTTPPort   = 80   // /stream, /video, /file, /hash, /dirty, /disk, /blocks, /cd, /stats, and the faults /agent, /panic, /hang
 	LedgerPort = 7000 // TCP: see the ledger's protocol in DESIGN.md
 	VideoPort  = 7001 // UDP: the source port of the video
 )
 
-// ReadyPrefix begins the line on the serial port that ends a boot; host name and address follow.
+// ReadyPrefix begins the serial console line that marks the end of a boot. The host name and address follow.
 const ReadyPrefix = "sauh-guest ready"

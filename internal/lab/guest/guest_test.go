@@ -29,7 +29,7 @@ func testConfig() Config {
 	return Config{IP: netip.MustParsePrefix("10.10.1.100/24"), Gateway: netip.MustParseAddr("10.10.1.1"), Hostname: "probe1"}
 }
 
-// newGuest makes a guest whose ledger is a file of 1 MiB; the ledger is open.
+// newGuest creates a guest with an open ledger in a file of 1 MiB.
 func newGuest(t *testing.T) *Guest {
 	t.Helper()
 	f, err := os.CreateTemp(t.TempDir(), "ledger")
@@ -198,7 +198,7 @@ func TestDirtyingKeepsItsRateAndDoesNotCatchUpAfterAPause(t *testing.T) {
 	for range 10 {
 		d.step(10 * time.Millisecond)
 	}
-	if got, want := written(), 4<<20/pageSize; got < want-1 || got > want { // a part of a page is owed
+	if got, want := written(), 4<<20/pageSize; got < want-1 || got > want { // a partial page is carried over
 		t.Errorf("%d pages in 100 ms at 40 MiB/s, want %d", got, want)
 	}
 	before := written()
@@ -337,7 +337,7 @@ func TestTheStatisticsTellTheLedgersState(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	if got.CPUs == 0 || got.MemoryMiB == 0 { // this machine's
-		t.Errorf("%d processors and %d MiB", got.CPUs, got.MemoryMiB)
+		t.Errorf("%d CPUs and %d MiB", got.CPUs, got.MemoryMiB)
 	}
 }
 
@@ -419,7 +419,7 @@ func TestALedgerOnTwoDisksKnowsWhetherTheyAreOfOneMoment(t *testing.T) {
 		}
 	}
 	write(twin{first, second}, 3)
-	write(first, 1) // the power was cut before the second had it
+	write(first, 1) // power was lost before the write to the second disk
 	write(twin{first, second}, 1)
 	if s, err := open(second); err != nil || s.Status().Last != 5 {
 		t.Errorf("the second disk has %d records: %v", s.Status().Last, err)

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/lab/integrity"
 )
 
-// Limits of what a request may ask for.
+// Limits and defaults of request parameters.
 const (
 	maxFileMiB    = 1 << 20
 	minStreamRate = 2 * ChunkHeader * int(time.Second/ChunkInterval)
@@ -21,7 +21,7 @@ const (
 	defaultRate   = 1 << 20
 )
 
-// Stats is the answer of /stats.
+// Stats is the response of /stats.
 type Stats struct {
 	Hostname    string       `json:"hostname"`
 	UptimeMS    int64        `json:"uptime_ms"`
@@ -55,7 +55,7 @@ func (g *Guest) Handler() http.Handler {
 	return mux
 }
 
-// number reads a query parameter between low and high; def stands for a missing one.
+// number parses a query parameter between low and high. It returns def if the parameter is missing.
 func number(q url.Values, name string, def, low, high int) (int, error) {
 	text := q.Get(name)
 	if text == "" {
@@ -68,8 +68,8 @@ func number(q url.Values, name string, def, low, high int) (int, error) {
 	return n, nil
 }
 
-// stream sends a chunk every ChunkInterval until the client goes. The schedule
-// is absolute: what a pause held back is sent at once after it, as a source of video would.
+// stream sends a chunk every ChunkInterval until the client disconnects. The schedule is absolute: chunks delayed by a
+// pause are sent immediately after it, as a video source would.
 func (g *Guest) stream(w http.ResponseWriter, r *http.Request) {
 	rate, err := number(r.URL.Query(), "rate", defaultRate, minStreamRate, maxStreamRate)
 	if err != nil {
@@ -97,7 +97,7 @@ func (g *Guest) stream(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// waitUntil returns at t, or false when the client has gone.
+// waitUntil waits until t. It returns false if the client has disconnected.
 func waitUntil(r *http.Request, t time.Time) bool {
 	d := time.Until(t)
 	if d <= 0 {
@@ -113,7 +113,7 @@ func waitUntil(r *http.Request, t time.Time) bool {
 	}
 }
 
-// fileOf reads /…/{mib}?seed=n.
+// fileOf parses /…/{mib}?seed=n.
 func fileOf(r *http.Request) (File, error) {
 	mib, err := strconv.Atoi(r.PathValue("mib"))
 	if err != nil || mib < 1 || mib > maxFileMiB {
@@ -123,7 +123,7 @@ func fileOf(r *http.Request) (File, error) {
 	return File{MiB: mib, Seed: uint64(seed)}, err
 }
 
-// file sends a File, at rate=BYTES_PER_S if the request says so.
+// file sends a File, optionally limited to rate=BYTES_PER_S.
 func (g *Guest) file(w http.ResponseWriter, r *http.Request) {
 	f, err := fileOf(r)
 	rate, rateErr := number(r.URL.Query(), "rate", 0, blockSize, maxStreamRate)
@@ -184,6 +184,6 @@ func (g *Guest) stats(w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(Stats{ // the client has gone if this fails
 		Hostname: g.config.Hostname, UptimeMS: now.Sub(g.booted).Milliseconds(), BootID: g.boot.String(),
 		DirtyMiBPS: rate, DirtyMiB: size, Ledger: g.ledger.Status(), GuestUnixNS: now.UnixNano(),
-		AgentSilent: g.silent.Load(), CPUs: countCPUs(systemDir), MemoryMiB: memInfoMiB("MemTotal"),
+		AgentSilent: g.agentMuted.Load(), CPUs: countCPUs(systemDir), MemoryMiB: memInfoMiB("MemTotal"),
 	})
 }

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
 
-// LedgerStatus is the answer to STATUS.
+// LedgerStatus is the response to STATUS.
 type LedgerStatus struct {
 	Open  bool   `json:"open"` // false while the region is still scanned
 	Last  uint64 `json:"last"`
@@ -41,7 +41,7 @@ type LedgerService struct {
 	readBuf []byte
 }
 
-// NewLedgerService serves the size bytes of dev. readBuf is for reading, aligned as dev wants it.
+// NewLedgerService serves the first size bytes of dev. readBuf is the read buffer, aligned as dev requires.
 func NewLedgerService(dev ledger.Device, size int64, boot ledger.BootID, readBuf []byte) *LedgerService {
 	return &LedgerService{dev: dev, size: size, boot: boot, opened: make(chan struct{}), readBuf: readBuf}
 }
@@ -53,7 +53,7 @@ func (s *LedgerService) Open(now func() time.Time, buf []byte) error {
 	defer close(s.opened)
 	s.log, s.err = ledger.Open(s.dev, s.size, s.boot, now, buf)
 	if t, ok := s.dev.(twin); ok && s.err == nil {
-		s.err = t.alike(s.log.Last(), s.size, buf)
+		s.err = t.checkConsistent(s.log.Last(), s.size, buf)
 	}
 	return s.err
 }
@@ -85,7 +85,7 @@ func (s *LedgerService) Serve(ctx context.Context, ln net.Listener) error {
 			if err != nil {
 				return
 			}
-			if err := s.answer(out, strings.TrimSpace(string(line))); err != nil {
+			if err := s.handle(out, strings.TrimSpace(string(line))); err != nil {
 				return
 			}
 			if err := out.Flush(); err != nil {
@@ -95,8 +95,8 @@ func (s *LedgerService) Serve(ctx context.Context, ln net.Listener) error {
 	})
 }
 
-// answer does one request. Its error ends the connection.
-func (s *LedgerService) answer(out io.Writer, line string) error {
+// handle executes one request. An error closes the connection.
+func (s *LedgerService) handle(out io.Writer, line string) error {
 	verb, rest, _ := strings.Cut(line, " ")
 	var err error
 	switch verb {
@@ -119,7 +119,7 @@ func (s *LedgerService) answer(out io.Writer, line string) error {
 	return err
 }
 
-// connError is an error in the middle of an answer: nothing sensible can follow.
+// connError is an error in the middle of a response, after which the connection is unusable.
 type connError struct{ error }
 
 func (s *LedgerService) append(out io.Writer, arg string) error {
@@ -141,7 +141,7 @@ func (s *LedgerService) append(out io.Writer, arg string) error {
 	return err
 }
 
-// read streams slots as they stand on the disk: DATA lines, each followed by its bytes, then END.
+// read streams the raw slots from the disk: DATA lines, each followed by its bytes, then END.
 func (s *LedgerService) read(out io.Writer, arg string) error {
 	var first, last uint64
 	if _, err := fmt.Sscanf(arg, "%d %d", &first, &last); err != nil || first < 1 || last > uint64(s.size/ledger.SlotSize) {

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// configureNetwork gives the guest its name and address. arp_notify makes the
-// kernel announce the address, so that switches and neighbours learn at once where it is now.
+// configureNetwork sets the guest's host name and address. arp_notify makes the kernel announce the address, so that
+// switches and neighbours learn its new location immediately.
 func configureNetwork(ctx context.Context, c Config) error {
 	if err := unix.Sethostname([]byte(c.Hostname)); err != nil {
 		return fmt.Errorf("set host name: %w", err)

@@ -14,19 +14,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// systemDir is where the kernel shows processors and memory.
+// systemDir is the sysfs directory of CPUs and memory.
 const systemDir = "/sys/devices/system"
 
-// useNewMemory has the kernel use memory that is plugged in at once, and for nothing that would keep it from being plugged out.
+// useNewMemory makes the kernel bring hotplugged memory online as movable, so that it can be unplugged again.
 func useNewMemory(dir string) error {
 	err := os.WriteFile(filepath.Join(dir, "memory", "auto_online_blocks"), []byte("online_movable"), 0)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil // a kernel without memory that can be plugged
+		return nil // the kernel has no memory hotplug
 	}
 	return err
 }
 
-// useNewCPUs uses each processor that comes, until ctx is done. The kernel tells of it, so that a guest at rest does nothing.
+// useNewCPUs brings hotplugged CPUs online until ctx is done. It waits for uevents, so that an idle guest does no work.
 func useNewCPUs(ctx context.Context, dir string) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_KOBJECT_UEVENT)
 	if err != nil {
@@ -47,13 +47,13 @@ func useNewCPUs(ctx context.Context, dir string) error {
 		if err == nil && bytes.HasPrefix(event[:n], []byte("add@/devices/system/cpu/")) {
 			err = onlineCPUs(dir)
 		}
-		if err != nil && !errors.Is(err, unix.ENOBUFS) { // some were lost, none of them ours
+		if err != nil && !errors.Is(err, unix.ENOBUFS) { // dropped events are ignored
 			return fmt.Errorf("bring hotplugged CPU online: %w", err)
 		}
 	}
 }
 
-// onlineCPUs uses all processors that are there.
+// onlineCPUs brings all present CPUs online.
 func onlineCPUs(dir string) error {
 	files, err := filepath.Glob(filepath.Join(dir, "cpu", "cpu[0-9]*", "online"))
 	if err != nil {
@@ -62,7 +62,7 @@ func onlineCPUs(dir string) error {
 	for _, f := range files {
 		text, err := os.ReadFile(f)
 		if err != nil || strings.TrimSpace(string(text)) != "0" {
-			continue // it has just gone, or is used already
+			continue // it was just removed, or is already online
 		}
 		if err := os.WriteFile(f, []byte("1"), 0); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
@@ -71,7 +71,7 @@ func onlineCPUs(dir string) error {
 	return nil
 }
 
-// countCPUs is how many processors the kernel uses, by a list such as "0-2,5"; 0 if it does not say.
+// countCPUs returns the number of online CPUs from a list such as "0-2,5", or 0 if it is unknown.
 func countCPUs(dir string) int {
 	text, err := os.ReadFile(filepath.Join(dir, "cpu", "online"))
 	if err != nil {

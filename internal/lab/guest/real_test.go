@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// hangLimit ends a wait for something that will not happen. A boot under TCG takes 4 to 15 s.
+// hangLimit bounds each wait. A boot under TCG takes 4 to 15 s.
 const hangLimit = 3 * time.Minute
 
 // real is a probe guest in a real QEMU.
@@ -40,7 +40,7 @@ type real struct {
 	condition health.Condition
 }
 
-// buildDisk makes a disk of the probe guest in dir.
+// buildDisk builds a probe guest disk in dir.
 func buildDisk(t *testing.T, dir string) string {
 	t.Helper()
 	program := filepath.Join(dir, "sauh-guest")
@@ -69,7 +69,7 @@ func buildDisk(t *testing.T, dir string) string {
 	return disk
 }
 
-// makeCgroup makes a cgroup and ends what is in it after the test.
+// makeCgroup creates a cgroup and kills its processes after the test.
 func makeCgroup(t *testing.T, name string) string {
 	t.Helper()
 	root, err := sys.Cgroup2Root()
@@ -90,7 +90,7 @@ func makeCgroup(t *testing.T, name string) string {
 	return string(group)
 }
 
-// freePort is a TCP port of loopback that nobody uses at the moment.
+// freePort returns a loopback TCP port that is currently unused.
 func freePort(t *testing.T) int {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -178,14 +178,14 @@ func (r *real) await(what string, ok func() bool) {
 	r.t.Logf("%s after %s", what, time.Since(start).Round(10*time.Millisecond))
 }
 
-func (r *real) answers() bool {
+func (r *real) responds() bool {
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Second)
 	defer cancel()
 	return r.qga.Ping(ctx) == nil
 }
 
-// told reports whether QEMU told of k, and forgets everything up to there.
-func (r *real) told(k health.IncidentKind) bool {
+// reported returns whether QEMU reported an incident of kind k, and discards the incidents up to it.
+func (r *real) reported(k health.IncidentKind) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for n, i := range r.seen {
@@ -197,8 +197,8 @@ func (r *real) told(k health.IncidentKind) bool {
 	return false
 }
 
-// order asks the guest for something over HTTP.
-func (r *real) order(path string) {
+// request sends an HTTP request to the guest.
+func (r *real) request(path string) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), hangLimit)
 	defer cancel()
@@ -239,7 +239,7 @@ func (r *real) must(err error) {
 
 func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	r := bootReal(t)
-	r.await("the agent in the guest answers", r.answers)
+	r.await("the agent in the guest answers", r.responds)
 	info, err := r.qga.Info(t.Context())
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
@@ -250,40 +250,40 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 
 	r.await("the watch has its first answer", func() bool { return r.is(health.Condition{Answers: true}) })
 
-	r.order("/agent?silent=1")
+	r.request("/agent?silent=1")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if err := r.qga.Ping(ctx); !errors.Is(err, qga.ErrSilent) {
 		t.Errorf("silent: %v", err)
 	}
 	r.await("the silent guest is sick", func() bool { return r.is(health.Condition{Answers: true, Sick: health.SickSilent}) })
-	r.order("/agent?silent=0")
-	r.await("it answers again", r.answers)
+	r.request("/agent?silent=0")
+	r.await("it answers again", r.responds)
 
 	r.await("it is well again", func() bool { return r.is(health.Condition{Answers: true}) })
 
-	r.order("/panic")
-	r.await("the panic is seen", func() bool { return r.told(health.Panicked) })
-	r.await("the guest resets itself, as without the device", func() bool { return r.told(health.Reset) })
-	r.await("it answers after its reset", r.answers)
+	r.request("/panic")
+	r.await("the panic is seen", func() bool { return r.reported(health.Panicked) })
+	r.await("the guest resets itself, as without the device", func() bool { return r.reported(health.Reset) })
+	r.await("it answers after its reset", r.responds)
 
 	r.must(r.p.Execute(t.Context(), "set-action", map[string]string{"panic": "pause"}, nil))
-	r.order("/panic")
+	r.request("/panic")
 	r.await("it stands still after a panic", func() bool { return r.status() == "guest-panicked" })
 	r.await("the panicked guest is sick", func() bool {
 		return r.is(health.Condition{Answers: true, Sick: health.SickPanicked}) || r.is(health.Condition{Sick: health.SickPanicked})
 	})
 	r.must(r.p.Reset(t.Context()))
-	r.await("it answers after a reset from outside", r.answers)
+	r.await("it answers after a reset from outside", r.responds)
 	r.await("it is well after the reset", func() bool { return r.is(health.Condition{Answers: true}) })
 
-	r.order("/hang")
-	r.await("a guest that hangs is silent", func() bool { return !r.answers() })
+	r.request("/hang")
+	r.await("a guest that hangs is silent", func() bool { return !r.responds() })
 	if s := r.status(); s != "running" {
 		t.Errorf("to QEMU a guest that hangs is %s", s)
 	}
 	r.must(r.p.Reset(t.Context()))
-	r.await("it answers after it hung", r.answers)
+	r.await("it answers after it hung", r.responds)
 
 	r.must(r.qga.Shutdown(t.Context(), qga.PowerOff))
 	ctx, cancel = context.WithTimeout(t.Context(), hangLimit)

@@ -14,25 +14,26 @@ import (
 	"sauh.dev/sauh/internal/lab/integrity"
 )
 
-// Guest is the services of one boot, without anything that only an init can do.
+// Guest holds the services of one boot. It contains nothing that requires running as init.
 type Guest struct {
-	config   Config
-	boot     ledger.BootID
-	booted   time.Time
-	ledger   *LedgerService
-	blocks   *integrity.Server
-	dirty    *Dirtier
-	maxDirty int // MiB
-	faults   Faults
-	silent   atomic.Bool              // the guest agent
-	clip     atomic.Pointer[[][]byte] // the frames of the video
+	config     Config
+	boot       ledger.BootID
+	booted     time.Time
+	ledger     *LedgerService
+	blocks     *integrity.Server
+	dirty      *Dirtier
+	maxDirty   int // MiB
+	faults     Faults
+	agentMuted atomic.Bool              // the guest agent drops its responses
+	clip       atomic.Pointer[[][]byte] // the frames of the video
 	// videoPort is 0, any port, unless the guest listens on its standard ports.
 	videoPort int
 	// measureDisk is nil where the disk is not the guest's own.
 	measureDisk func(context.Context) (DiskSpeed, error)
 }
 
-// New puts the services of a boot together. maxDirtyMiB bounds what /dirty may use of the guest's memory; a fault that is nil cannot be asked for.
+// New creates the services of a boot. maxDirtyMiB limits the memory that /dirty may use. Requests for a nil fault are
+// rejected.
 func New(c Config, boot ledger.BootID, booted time.Time, l *LedgerService, maxDirtyMiB int, f Faults) *Guest {
 	return &Guest{
 		config: c, boot: boot, booted: booted, ledger: l, dirty: NewDirtier(), maxDirty: maxDirtyMiB, faults: f,
@@ -40,7 +41,7 @@ func New(c Config, boot ledger.BootID, booted time.Time, l *LedgerService, maxDi
 	}
 }
 
-// Listeners are where the services listen.
+// Listeners are the services' sockets.
 type Listeners struct {
 	HTTP   net.Listener
 	Ledger net.Listener

@@ -14,14 +14,14 @@ const ChunkHeader = 32
 
 const chunkMagic = "SAUHCHNK"
 
-// ErrChunk means that the bytes are no chunk header.
+// ErrChunk means that the bytes are not a chunk header.
 var ErrChunk = errors.New("invalid stream chunk")
 
-// Chunk heads a piece of the constant-bit-rate stream; Length bytes with the value byte(Number) follow it.
+// Chunk is the header of a piece of the constant-bit-rate stream. Length bytes with the value byte(Number) follow it.
 type Chunk struct {
 	Number uint64 // counted from 0
 	Time   int64  // the guest's clock when it was sent, Unix nanoseconds
-	Length uint32 // of what follows, in bytes
+	Length uint32 // of the body, in bytes
 }
 
 // Encode fills head, ChunkHeader bytes.

@@ -7,7 +7,8 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
 
-// twin is a ledger on two disks: each record is written to the second when the first has it, so what both have says whether they are of one moment.
+// twin is a ledger on two disks. Each record is written to the second disk after the first, so comparing them shows
+// whether they are from the same point in time.
 type twin struct {
 	ledger.Device
 	second ledger.Device
@@ -22,8 +23,9 @@ func (t twin) WriteAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-// alike refuses disks of different moments. After a power cut the second may lack the newest record, the last one, and gets it. buf as for ledger.Open.
-func (t twin) alike(last uint64, size int64, buf []byte) error {
+// checkConsistent fails if the disks are from different points in time. After a power loss the second disk may lack the
+// last record, which is then copied to it. buf is as for ledger.Open.
+func (t twin) checkConsistent(last uint64, size int64, buf []byte) error {
 	other, err := ledger.Open(t.second, size, ledger.BootID{}, time.Now, buf)
 	if err != nil || other.Last() == last {
 		return err

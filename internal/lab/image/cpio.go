@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// file is a name and what is in it.
+// file is a file's name and contents.
 type file struct {
 	name string
 	data []byte
@@ -25,9 +25,9 @@ const (
 	modeConsole = 0o020600
 )
 
-// initramfs packs the guest program, its modules, other programs and the console's device node,
-// compressed: what the loader reads through the BIOS costs more than unpacking it does. Under emulation gzip
-// and lz4 took 0.7 s of processor time less than no compression, and gzip needs no program.
+// initramfs packs the guest program, its modules, other programs and the console's device node. The archive is
+// compressed, because reading through the BIOS costs more than unpacking. Under emulation, gzip and lz4 took 0.7 s less
+// CPU time than no compression, and gzip needs no external program.
 func initramfs(init []byte, modules, programs []file) ([]byte, error) {
 	var buf bytes.Buffer
 	w := &cpioWriter{w: &buf}
@@ -91,5 +91,5 @@ func (c *cpioWriter) write(b []byte) {
 	c.n, c.err = c.n+n, err
 }
 
-// pad fills up to a multiple of four bytes.
+// pad pads to a multiple of four bytes.
 func (c *cpioWriter) pad() { c.write(make([]byte, -c.n&3)) }

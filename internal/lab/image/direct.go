@@ -12,20 +12,20 @@ import (
 // StandardKernel is the package that depends on Debian's kernel for real machines; it has the drivers that the cloud kernel lacks.
 const StandardKernel = "linux-image-amd64"
 
-// DirectOptions say what a machine boots that QEMU loads itself, without a disk.
+// DirectOptions configure a direct kernel boot, in which QEMU loads the kernel without a disk.
 type DirectOptions struct {
 	// Kernel is a package that depends on the newest kernel, StandardKernel for example.
 	Kernel string
-	// Modules are loaded by guest.LoadModules in this order. One that the kernel has built in is left out.
+	// Modules are loaded by guest.LoadModules in this order. Built-in modules are skipped.
 	Modules []string
-	// Init is the path of a static program, and Programs those of others by their names in the root directory.
+	// Init is the path of a static program. Programs maps names in the root directory to the paths of other programs.
 	Init     string
 	Programs map[string]string
 	// CacheDir keeps kernels; "" is DefaultCacheDir.
 	CacheDir string
 }
 
-// Direct builds an initramfs in dir and returns what QEMU's -kernel and -initrd want. Errors: ErrMissing.
+// Direct builds an initramfs in dir and returns the paths for QEMU's -kernel and -initrd. Errors: ErrMissing.
 func Direct(ctx context.Context, dir string, o DirectOptions) (vmlinuz, initrd string, err error) {
 	if o.CacheDir == "" {
 		o.CacheDir = DefaultCacheDir

@@ -35,7 +35,8 @@ func mbrCode() (code []byte, err error) {
 
 const sector = 512
 
-// writeDisk makes the raw image: partition table, boot partition with loader, kernel and initramfs, an empty ledger.
+// writeDisk creates the raw image: a partition table, a boot partition with loader, kernel and initramfs, and an empty
+// ledger.
 func writeDisk(ctx context.Context, dir, disk string, vmlinuz, initrd []byte) error {
 	code, err := mbrCode()
 	if err != nil {
@@ -85,7 +86,7 @@ func copyFiles(ctx context.Context, dir, disk string, files []file) error {
 	return nil
 }
 
-// writeTable makes a sparse file with a partition table: FAT, active; and the ledger, without a file system.
+// writeTable creates a sparse file with two partitions: an active FAT partition, and the ledger, without a file system.
 func writeTable(disk string, code []byte) error {
 	mbr := make([]byte, sector)
 	copy(mbr[:440], code)
@@ -103,7 +104,7 @@ func writeTable(disk string, code []byte) error {
 	return nil
 }
 
-// entry fills one line of the partition table; the addresses in cylinders and heads say "use the others".
+// entry fills one partition table entry. The CHS addresses are set to the value that selects LBA.
 func entry(b []byte, flag, kind byte, off, size int) {
 	copy(b, []byte{flag, 0xfe, 0xff, 0xff, kind, 0xfe, 0xff, 0xff})
 	binary.LittleEndian.PutUint32(b[8:], uint32(off/sector))

@@ -1,12 +1,12 @@
-// Package image builds the disk image of the probe guest: Debian's cloud kernel, an initramfs
-// with the project's own guest program as init, and a boot loader, in a raw file of 128 MiB that is
-// mostly a hole. Each guest then gets a copy with its own address ([Personalize]).
+// Package image builds the disk image of the probe guest: Debian's cloud kernel, an initramfs with the project's guest
+// program as init, and a boot loader, in a sparse raw file of 128 MiB. Each guest then gets a copy with its own address
+// ([Personalize]).
 //
-// It installs nothing on the machine: the kernel's package is downloaded and
-// unpacked into a cache directory. What it drives is apt-get, dpkg-deb, mtools and syslinux.
+// It installs nothing on the host: the kernel package is downloaded and unpacked into a cache directory. It runs
+// apt-get, dpkg-deb, mtools and syslinux.
 //
-// Invariant: an image's name is a hash of everything that went into it, and a file
-// under its name is complete. Start reading with [Build].
+// Invariant: an image's name is a hash of all its inputs, and a file with that name is complete. Start reading at
+// [Build].
 package image
 
 import (
@@ -27,26 +27,26 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// ErrMissing means that a program or a package that building needs is not there.
+// ErrMissing means that a program or package that the build requires is missing.
 var ErrMissing = errors.New("cannot build the probe guest image")
 
 // formatVersion is part of the name of every image and kernel; raise it when the builder changes what it writes.
 const formatVersion = "7"
 
-// DefaultCacheDir is where kernels and images are kept if Options do not say otherwise.
+// DefaultCacheDir is the default directory for kernels and images.
 const DefaultCacheDir = "/var/cache/sauh/lab"
 
 // KernelVariable is the environment variable that names the kernel package on a machine without Debian's apt sources.
 const KernelVariable = "SAUH_LAB_KERNEL"
 
-// Options of a build.
+// Options configure a build.
 type Options struct {
 	// Guest is the path of the static guest binary (CGO_ENABLED=0 go build ./cmd/sauh-guest).
 	Guest string
 	// CacheDir keeps kernels and images; "" is DefaultCacheDir. It is created.
 	CacheDir string
-	// KernelPackage is the name of a Debian package or the path of its file. "" is the value of KernelVariable or, without
-	// one, what linux-image-cloud-amd64 stands for today.
+	// KernelPackage is the name of a Debian package or the path of its file. The default is the value of KernelVariable
+	// or, if that is unset, the package that linux-image-cloud-amd64 currently depends on.
 	KernelPackage string
 }
 
@@ -94,7 +94,7 @@ func key(k *kernel, init []byte) string {
 	return hex.EncodeToString(h.Sum(nil))[:16]
 }
 
-// build makes the image under a temporary name and moves it to path when it is complete.
+// build creates the image under a temporary name and renames it to path when it is complete.
 func build(ctx context.Context, k *kernel, init []byte, path string) (err error) {
 	dir, err := os.MkdirTemp(filepath.Dir(path), "build-")
 	if err != nil {
@@ -141,7 +141,7 @@ func Personalize(file string, c Config) error {
 	return nil
 }
 
-// Copy makes a copy of the image src at dst that keeps its holes. It fails if dst exists.
+// Copy makes a sparse copy of the image src at dst. It fails if dst exists.
 func Copy(dst, src string) error {
 	in, err := os.Open(src)
 	if err != nil {
@@ -158,7 +158,7 @@ func Copy(dst, src string) error {
 	return nil
 }
 
-// copyData copies what is not a hole.
+// copyData copies in to out, skipping holes.
 func copyData(out, in *os.File) error {
 	st, err := in.Stat()
 	if err != nil {
@@ -186,7 +186,7 @@ func copyData(out, in *os.File) error {
 	return nil
 }
 
-// run runs a program and puts what it said into the error.
+// run runs a program and returns its output. An error includes its standard error.
 func run(ctx context.Context, dir, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = dir
@@ -199,7 +199,7 @@ func run(ctx context.Context, dir, name string, args ...string) (string, error) 
 	return stdout.String(), nil
 }
 
-// checkPrograms names what is missing before anything is started.
+// checkPrograms reports a missing program before the build starts.
 func checkPrograms() error {
 	for _, prog := range []string{"dpkg-deb", "mformat", "mcopy", "syslinux"} {
 		if _, err := exec.LookPath(prog); err != nil {

@@ -15,15 +15,15 @@ import (
 // metaPackage depends on the newest kernel for virtual machines.
 const metaPackage = "linux-image-cloud-amd64"
 
-// wantedModules are what the guest loads, in this order. One that a kernel has built in is left out.
+// wantedModules returns the modules that the guest loads, in order. Built-in modules are skipped.
 func wantedModules() []string {
 	return []string{
 		"virtio_ring", "virtio", "virtio_pci_modern_dev", "virtio_pci_legacy_dev", "virtio_pci",
 		"failover", "net_failover", "virtio_net", "virtio_blk",
 		"evdev", "button", // the ACPI power button
 		"virtio_console",         // the guest agent's port
-		"virtio_balloon",         // gives memory back
-		"pvpanic", "pvpanic_pci", // says that the kernel panicked
+		"virtio_balloon",         // memory ballooning
+		"pvpanic", "pvpanic_pci", // reports kernel panics
 		"scsi_common", "scsi_mod", "virtio_scsi", "cdrom", "sr_mod", // a CD, such as cloud-init's
 		"sd_mod", // SCSI disks
 	}
@@ -37,8 +37,8 @@ type kernel struct {
 	file         string   // the package, if it does not come from apt
 }
 
-// findKernel asks apt which package and version to take; it does not need the network. pkg "" is what meta
-// stands for today.
+// findKernel asks apt for the package and version, without using the network. An empty pkg selects the package that
+// meta currently depends on.
 func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel, error) {
 	if strings.HasSuffix(pkg, ".deb") {
 		return kernelInFile(ctx, pkg, wanted)
@@ -87,7 +87,7 @@ func field(out, name string) string {
 
 func (k *kernel) vmlinuz() string { return filepath.Join(k.dir, "vmlinuz") }
 
-// fetch downloads the package and keeps kernel and modules of it under cache, unless they are there.
+// fetch downloads the package and stores its kernel and modules under cache, unless they are already there.
 func (k *kernel) fetch(ctx context.Context, cache string) (err error) {
 	k.dir = filepath.Join(cache, "kernel-"+formatVersion+"-"+k.pkg+"_"+strings.ReplaceAll(k.version, ":", "."))
 	if !slices.Equal(k.wanted, wantedModules()) {

@@ -17,7 +17,7 @@ const (
 	kindMisplaced   = "misplaced"      // a block of another address or disk
 	kindTorn        = "torn"           // not a block that anything wrote
 	kindUntouched   = "untouched"      // old data or an unwritten block has changed
-	kindMixed       = "mixed instants" // valid, but not at the instant that explains the most blocks
+	kindMixed       = "mixed instants" // valid, but not at the instant that is consistent with the most blocks
 	kindIO          = "I/O error"
 )
 
@@ -63,7 +63,7 @@ type reading struct {
 	found   content
 	changes []change
 	window  interval
-	boot    string // whose requests count without a flush
+	boot    string // the boot whose requests count without a flush
 }
 
 // binding is the time from which a change must be visible.
@@ -88,9 +88,9 @@ func (e Expectation) check(found map[int64]content, boot string) (Report, state)
 			next[block] = version
 		}
 		if earlier, ok := h.wrongBeforeWrite(block, r.changes); ok {
-			h.blame(&report, earlier)
+			h.reportDamage(&report, earlier)
 		} else if len(times) == 0 {
-			h.blame(&report, r)
+			h.reportDamage(&report, r)
 		} else {
 			valid[block] = times
 		}
@@ -183,8 +183,8 @@ func (h *History) wrongBeforeWrite(block int64, changes []change) (reading, bool
 	return reading{}, false
 }
 
-// blame reports a reading that nothing explains.
-func (h *History) blame(report *Report, r reading) {
+// reportDamage reports a reading that the history does not explain.
+func (h *History) reportDamage(report *Report, r reading) {
 	want, since, written := h.base[r.block], time.Duration(0), int64(0)
 	for _, c := range r.changes {
 		if r.binding(c) <= r.window.from {

@@ -82,7 +82,8 @@ func (l *layout) next() request {
 	return l.request(v, l.last*clusterBlocks+start, count)
 }
 
-// spend agrees less often as the budget shrinks, so that some of it is left for the end of a long operation.
+// spend decides at random whether to use a new cluster. The probability falls with the remaining budget, so that some
+// is left for the end of a long operation.
 func (l *layout) spend() bool {
 	return l.left > 0 && l.random.IntN(l.budget) < l.left && l.random.IntN(l.budget) < l.left
 }

@@ -50,11 +50,11 @@ func (d *Disk) Start(ctx context.Context, load Load) *Writers {
 	if load.Rate > 0 {
 		interval = max(interval, time.Second/time.Duration(load.Rate))
 	}
-	turns := time.Tick(interval)
+	ticks := time.Tick(interval)
 	for range max(load.Writers, 1) {
 		w.group.Go(func() {
 			for attempts := time.Tick(5 * pollInterval); ctx.Err() == nil; await(ctx, attempts) {
-				w.write(ctx, turns)
+				w.write(ctx, ticks)
 			}
 		})
 	}
@@ -70,13 +70,13 @@ func await(ctx context.Context, tick <-chan time.Time) bool {
 }
 
 // write sends requests for as long as one connection works.
-func (w *Writers) write(ctx context.Context, turns <-chan time.Time) {
+func (w *Writers) write(ctx context.Context, ticks <-chan time.Time) {
 	cn, err := w.config.connect(ctx, writeTimeout)
 	if err != nil {
 		return
 	}
 	defer cn.close()
-	for err == nil && await(ctx, turns) {
+	for err == nil && await(ctx, ticks) {
 		if op := w.issue(cn.boot); op != nil {
 			if op.before, err = cn.do(op.request); err == nil {
 				w.acknowledge(op)

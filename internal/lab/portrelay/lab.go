@@ -30,7 +30,7 @@ func (l Lab) poweredOn(ctx context.Context) (nodes []lab.NodeStatus) {
 	return nodes
 }
 
-// Ports asks every node, because one that is cut off responds with what it knew last.
+// Ports queries every node, because a partitioned node responds with stale data.
 func (l Lab) Ports(ctx context.Context) (ports []Port, err error) {
 	err = errors.New("no node responds")
 	for _, n := range l.poweredOn(ctx) {

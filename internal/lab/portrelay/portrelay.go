@@ -43,13 +43,13 @@ type Cluster interface {
 // pollInterval is shorter than a guest takes to boot, so the port is open when its first login is printed.
 const pollInterval = 500 * time.Millisecond
 
-// Run follows the cluster's forwards until ctx is done.
+// Run keeps the host's ports in sync with the cluster's forwards until ctx is done.
 func Run(ctx context.Context, c Cluster) {
 	r := relay{cluster: c, open: map[Port]io.Closer{}}
 	defer r.close()
 	c.Report(nil)
 	for {
-		r.follow(ctx)
+		r.reconcile(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -73,8 +73,8 @@ func (r *relay) close() {
 	r.wg.Wait()
 }
 
-// follow opens and closes ports. A port that was in use is tried again each time.
-func (r *relay) follow(ctx context.Context) {
+// reconcile opens and closes ports. A port that was in use is tried again each time.
+func (r *relay) reconcile(ctx context.Context) {
 	listed, err := r.cluster.Ports(ctx)
 	if err != nil {
 		return
@@ -135,7 +135,7 @@ func (r *relay) listen(ctx context.Context, p Port) error {
 // dialTimeout allows for one retransmission before the next node is tried.
 const dialTimeout = 2 * time.Second
 
-// dial connects to the first node that accepts. A node that is up may be cut off, or still starting.
+// dial connects to the first node that accepts. A node that is up may be partitioned, or still starting.
 func (r *relay) dial(ctx context.Context, p Port) (net.Conn, error) {
 	err := errors.New("no node is up")
 	for _, node := range r.cluster.Nodes(ctx) {

@@ -77,23 +77,23 @@ func TestAPortIsReportedWhileItIsTakenAndRelayedUntilItsForwardEnds(t *testing.T
 	taken := testutil.Value(net.Listen("tcp4", "127.0.0.1:0"))(t)
 	p := Port{"tcp", taken.Addr().(*net.TCPAddr).Port}
 	c.ports = []Port{p, p} // from two nodes
-	r.follow(t.Context())
+	r.reconcile(t.Context())
 	if len(c.reported) != 1 || !strings.Contains(c.reported[0].Error, "another program uses it") {
 		t.Errorf("while the port is taken, the report is %+v", c.reported)
 	}
 	taken.Close()
-	r.follow(t.Context())
+	r.reconcile(t.Context())
 	if len(c.reported) != 1 || c.reported[0].Error != "" {
 		t.Errorf("once the port is free, the report is %+v", c.reported)
 	}
 	mustEcho(t, p)
 
 	c.ports, c.err = nil, errors.New("no node responds")
-	r.follow(t.Context())
+	r.reconcile(t.Context())
 	mustEcho(t, p)
 
 	c.err = nil
-	r.follow(t.Context())
+	r.reconcile(t.Context())
 	testutil.Value(net.Listen("tcp4", taken.Addr().String()))(t).Close()
 	if len(c.reported) != 0 {
 		t.Errorf("without forwards, the report is %+v", c.reported)
@@ -106,7 +106,7 @@ func TestDatagramsAreRelayedInBothDirections(t *testing.T) {
 	p := Port{"udp", free.LocalAddr().(*net.UDPAddr).Port}
 	free.Close()
 	c.ports = []Port{p}
-	r.follow(t.Context())
+	r.reconcile(t.Context())
 	if len(c.reported) != 1 || c.reported[0].Error != "" {
 		t.Fatalf("the report is %+v", c.reported)
 	}

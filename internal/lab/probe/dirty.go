@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// Dirty has the guest at target write to size MiB of its memory, over and over, rate MiB a second in all; rate 0 ends that.
-// With random, the memory holds incompressible data. It returns when the guest has agreed.
+// Dirty makes the guest at target dirty an area of size MiB repeatedly, at rate MiB/s; rate 0 stops it. With random,
+// the memory holds incompressible data. It returns when the guest has accepted the request.
 func Dirty(ctx context.Context, target string, rate, size int, random bool) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -21,12 +21,12 @@ func Dirty(ctx context.Context, target string, rate, size int, random bool) erro
 	return body.Close()
 }
 
-// diskLimit: 128 MiB and 400 small requests take seconds, or a minute on a storage that is very busy.
-const diskLimit = 2 * time.Minute
+// diskTimeout bounds the benchmark: 128 MiB and 400 small requests take seconds, or a minute on a very busy storage.
+const diskTimeout = 2 * time.Minute
 
-// Disk has the guest at target measure its disk, which overwrites the end of its ledger.
+// Disk runs the disk benchmark in the guest at target. It overwrites the end of the guest's ledger.
 func Disk(ctx context.Context, target string) (s guest.DiskSpeed, err error) {
-	ctx, cancel := context.WithTimeout(ctx, diskLimit)
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	body, err := get(ctx, address(target, guest.HTTPPort), "/disk")
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 
 // Kinds of an echo probe's lines.
 const (
-	KindEcho = "echo" // EchoLine with an answer, written when it arrives
-	KindLost = "lost" // EchoLine without one, written after Timeout; a late answer still makes a KindEcho line
+	KindEcho = "echo" // an EchoLine with a reply, written when it arrives
+	KindLost = "lost" // an EchoLine without a reply, written after Timeout; a late reply still produces a KindEcho line
 )
 
 // EchoLine is one sample in the file.
@@ -28,11 +28,11 @@ type EchoLine struct {
 	Sample
 }
 
-// EchoConfig says whom to ask and how often.
+// EchoConfig configures an [Echo].
 type EchoConfig struct {
 	Target   string        // host or host:port
 	Interval time.Duration // 0 is 10 ms
-	Timeout  time.Duration // after which an echo is written down as lost; 0 is 3 s
+	Timeout  time.Duration // after which an echo is recorded as lost; 0 is 3 s
 }
 
 // EchoSummary is the last line.
@@ -44,15 +44,15 @@ type EchoSummary struct {
 	RTTP99MS float64   `json:"rtt_p99_ms"`
 }
 
-// Echo sends a numbered UDP datagram at a fixed interval and notes when it
-// comes back. It goes on whatever happens to the other side. Run it once.
+// Echo sends numbered UDP datagrams at a fixed interval and records when each reply arrives. It keeps sending whatever
+// happens to the target. Run it only once.
 type Echo struct {
 	cfg EchoConfig
 	rec *recorder
 
 	mu     sync.Mutex
 	series []Sample // Seq is the index
-	lost   int      // series[:lost] were answered or written down as lost
+	lost   int      // series[:lost] have a reply or were recorded as lost
 }
 
 // NewEcho prepares a probe that writes its lines to out, which may be nil.
@@ -67,7 +67,7 @@ func NewEcho(cfg EchoConfig, out io.Writer) *Echo {
 	return &Echo{cfg: cfg, rec: newRecorder(out, "echo", cfg.Target)}
 }
 
-// Series returns a copy of what was seen so far. Safe while the probe runs.
+// Series returns a copy of the samples so far. It is safe to call while the probe runs.
 func (e *Echo) Series() []Sample {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -86,7 +86,7 @@ func (e *Echo) Run(ctx context.Context) (EchoSummary, error) {
 	e.send(ctx, conn)
 	_ = conn.Close()
 	wg.Wait()
-	e.noteLost(Now() + e.cfg.Timeout)
+	e.recordLost(Now() + e.cfg.Timeout)
 	sum := e.summary()
 	e.rec.line(sum)
 	return sum, e.rec.Err()
@@ -104,8 +104,8 @@ func (e *Echo) send(ctx context.Context, conn net.Conn) {
 		e.mu.Unlock()
 		binary.BigEndian.PutUint64(buf, seq)
 		binary.BigEndian.PutUint64(buf[8:], uint64(now))
-		_, _ = conn.Write(buf) // no route, nobody there: the missing answer says it
-		e.noteLost(now)
+		_, _ = conn.Write(buf) // a failed send shows up as a missing reply
+		e.recordLost(now)
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
@@ -122,11 +122,11 @@ func (e *Echo) receive(ctx context.Context, conn net.Conn) {
 		if err != nil || n != 16 {
 			continue // an ICMP error that belongs to an earlier datagram
 		}
-		e.answer(binary.BigEndian.Uint64(buf), now)
+		e.recordReply(binary.BigEndian.Uint64(buf), now)
 	}
 }
 
-func (e *Echo) answer(seq uint64, now time.Duration) {
+func (e *Echo) recordReply(seq uint64, now time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if seq >= uint64(len(e.series)) || e.series[seq].Recv != 0 {
@@ -136,8 +136,8 @@ func (e *Echo) answer(seq uint64, now time.Duration) {
 	e.rec.line(EchoLine{Kind: KindEcho, Sample: e.series[seq]})
 }
 
-// noteLost writes down the echoes that have waited longer than Timeout.
-func (e *Echo) noteLost(now time.Duration) {
+// recordLost records the echoes that have waited longer than Timeout.
+func (e *Echo) recordLost(now time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for ; e.lost < len(e.series) && now-e.series[e.lost].Sent >= e.cfg.Timeout; e.lost++ {
@@ -155,8 +155,8 @@ func (e *Echo) summary() EchoSummary {
 	}
 }
 
-// ReadEcho reads the file of an echo probe, also one that is still written or
-// was cut off in the middle of a line. Samples come in the order of Seq.
+// ReadEcho reads the file of an echo probe, which may still be growing or end in a partial line. The samples are sorted
+// by Seq.
 func ReadEcho(r io.Reader) ([]Sample, error) {
 	bySeq := map[uint64]Sample{}
 	in := bufio.NewReader(r)

@@ -6,31 +6,29 @@ import (
 	"time"
 )
 
-// Sample is one echo: when it was sent and when its answer arrived.
+// Sample is one echo, with the times of the request and the reply.
 type Sample struct {
 	Seq  uint64        `json:"seq"`
 	Sent time.Duration `json:"sent_ns"`
-	Recv time.Duration `json:"recv_ns,omitempty"` // 0: no answer
+	Recv time.Duration `json:"recv_ns,omitempty"` // 0: no reply
 }
 
-// GapReport is what a window of a series shows.
+// GapReport summarizes a window of a series.
 type GapReport struct {
-	// Longest is the longest gap that overlaps the window, and Begin the moment it began.
+	// Longest is the longest gap that overlaps the window, and Begin is its start.
 	Longest time.Duration `json:"longest_ns"`
 	Begin   time.Duration `json:"begin_ns"`
-	// Open says that no answer ended the gap before the series did.
+	// Open is set if the series ended before a reply closed the gap.
 	Open bool `json:"open,omitempty"`
 	Sent int  `json:"sent"` // echoes sent in the window
-	Lost int  `json:"lost"` // those of them that were never answered
+	Lost int  `json:"lost"` // those without a reply
 }
 
 // Gaps measures the window [from, to] of a series.
 //
-// A gap is the time between two consecutive answers as they arrived at the
-// client, minus nothing: a guest that answers everything at once still shows the probe's
-// own interval. A gap belongs to the window if any part of it does, and counts with its whole length. Before
-// the first answer of the series there is no gap; after its last answer the
-// gap goes on to the last moment that the series knows of, and is open.
+// A gap is the time between the arrivals of two consecutive replies. Nothing is subtracted, so a guest that replies
+// instantly still shows the probe's interval. A gap that overlaps the window counts with its whole length. There is no
+// gap before the first reply. After the last reply, an open gap lasts until the latest timestamp in the series.
 func Gaps(series []Sample, from, to time.Duration) GapReport {
 	var rep GapReport
 	var arrivals []time.Duration
@@ -60,8 +58,8 @@ func Gaps(series []Sample, from, to time.Duration) GapReport {
 	return rep
 }
 
-// FirstAnswer returns the arrival of the first answer after t to an echo sent
-// after t, which says when a guest that was gone is back; ok is false without one.
+// FirstReply returns the arrival time of the first reply to an echo sent after t, which shows when a guest is back
+// after an outage. ok is false if there is none.
 func FirstAnswer(series []Sample, t time.Duration) (at time.Duration, ok bool) {
 	for _, s := range series {
 		if s.Sent > t && s.Recv != 0 && (!ok || s.Recv < at) {
@@ -71,7 +69,7 @@ func FirstAnswer(series []Sample, t time.Duration) (at time.Duration, ok bool) {
 	return at, ok
 }
 
-// Quantile returns the q-quantile (0 to 1) of the round trips, 0 without answers.
+// Quantile returns the q-quantile (0 to 1) of the round-trip times, or 0 if there are no replies.
 func Quantile(series []Sample, q float64) time.Duration {
 	var trips []time.Duration
 	for _, s := range series {

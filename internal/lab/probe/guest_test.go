@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// httpGet returns what the guest answers.
+// httpGet returns the body of the guest's response.
 func httpGet(t *testing.T, path string) []byte {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+guestIP+path, nil)
@@ -108,7 +108,7 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 	}
 
 	_, _ = m.tty.Write([]byte("status\n"))
-	m.saw(t, "ledger {")
+	m.waitForOutput(t, "ledger {")
 	_, _ = m.tty.Write([]byte("poweroff\n"))
 	<-m.exited
 }
@@ -246,14 +246,14 @@ func TestAGuestLivesThroughMigrationsByHand(t *testing.T) {
 	<-m.exited
 }
 
-// migrate moves the guest to a new QEMU by bare QMP, ends the old one, and
-// returns the new one and what query-migrate said.
+// migrate migrates the guest to a new QEMU with raw QMP commands and kills the old one. It returns the new machine and
+// the result of query-migrate.
 func migrate(t *testing.T, source *machine, disk, tap string) (*machine, map[string]any) {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "migrate")
 	target := startQEMU(t, disk, tap, "-incoming", "unix:"+socket)
-	// QEMU's own limit of 128 MiB/s is below what the test lets the guest dirty,
-	// and without the limit its own downtime of 300 ms would be used up.
+	// QEMU's default limit of 128 MiB/s is below the test's dirty rate, and without that limit QEMU would use up its
+	// default downtime of 300 ms.
 	source.qmp.do(t, "migrate-set-parameters", map[string]any{"max-bandwidth": 10 << 30, "downtime-limit": 20})
 	source.qmp.do(t, "migrate-set-capabilities", map[string]any{ // or a slow machine might never catch up
 		"capabilities": []any{map[string]any{"capability": "auto-converge", "state": true}},

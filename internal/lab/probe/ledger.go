@@ -20,13 +20,13 @@ import (
 
 // Kinds of a ledger probe's lines: its history.
 const (
-	KindAck        = "ack"        // the guest said that the record is on its disk
-	KindUnknown    = "unknown"    // it was sent and no answer came: it may be on the disk or not
-	KindConnect    = "connect"    // a connection stands
-	KindDisconnect = "disconnect" // it ended, with the reason
+	KindAck        = "ack"        // the guest acknowledged that the record is on its disk
+	KindUnknown    = "unknown"    // the record was sent without a response, so it may or may not be on the disk
+	KindConnect    = "connect"    // a connection was established
+	KindDisconnect = "disconnect" // the connection was lost, with the reason
 )
 
-// payloadSize of the records that the probe sends, in bytes.
+// payloadSize is the size of a record's payload, in bytes.
 const payloadSize = 256
 
 // LedgerLine is one line of the history.
@@ -36,18 +36,18 @@ type LedgerLine struct {
 	Run      uint64        `json:"run,omitempty"`
 	Seq      uint64        `json:"seq,omitempty"` // the client's own number, from 1; never sent twice
 	Sent     time.Duration `json:"sent_ns,omitempty"`
-	Number   uint64        `json:"number,omitempty"` // what the guest answered
+	Number   uint64        `json:"number,omitempty"` // assigned by the guest
 	Checksum uint32        `json:"checksum,omitempty"`
 	Boot     string        `json:"boot,omitempty"`
 	Reason   string        `json:"reason,omitempty"`
 }
 
-// LedgerConfig says whose ledger to write and how fast.
+// LedgerConfig configures a [Ledger].
 type LedgerConfig struct {
 	Target   string        // host or host:port
 	Interval time.Duration // from one record to the next; 0 is 10 ms
-	Timeout  time.Duration // for connecting and for each answer; 0 is 3 s
-	Run      uint64        // tells this client's records from others'; 0 chooses one
+	Timeout  time.Duration // for connecting and for each response; 0 is 3 s
+	Run      uint64        // identifies this client's records; 0 selects a random value
 }
 
 // LedgerSummary is the last line.
@@ -63,9 +63,8 @@ type LedgerSummary struct {
 	LastNumber   uint64        `json:"last_number"`
 }
 
-// Ledger appends records one after the other, one in flight, and keeps the
-// history of what was acknowledged. When the connection breaks it makes a new one and goes
-// on with the next record: what was in flight stays unknown and is never sent again.
+// Ledger appends records one at a time and keeps a history of the acknowledgements. When the connection breaks, it
+// reconnects and continues with the next record. The record in flight stays unknown and is never resent.
 type Ledger struct {
 	cfg LedgerConfig
 	rec *recorder
@@ -163,8 +162,8 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// payload is what record seq of a run carries: both numbers, and bytes made
-// from them, so that the content can be checked without having been kept.
+// payload returns the payload of record seq of a run: both numbers and bytes derived from them, so that it can be
+// verified without being stored.
 func payload(run, seq uint64) []byte {
 	b := make([]byte, payloadSize)
 	rng := rand.New(rand.NewPCG(run, seq))
@@ -176,7 +175,7 @@ func payload(run, seq uint64) []byte {
 	return b
 }
 
-// identity is the inverse of payload; ok is false for bytes that payload did not make.
+// identity is the inverse of payload; ok is false for bytes that payload did not generate.
 func identity(b []byte) (run, seq uint64, ok bool) {
 	if len(b) != payloadSize {
 		return 0, 0, false
@@ -185,7 +184,7 @@ func identity(b []byte) (run, seq uint64, ok bool) {
 	return run, seq, string(b) == string(payload(run, seq))
 }
 
-// ledgerConn speaks the ledger's protocol.
+// ledgerConn is a client connection to the ledger service.
 type ledgerConn struct {
 	conn    net.Conn
 	in      *bufio.Reader
@@ -199,7 +198,7 @@ func dialLedger(ctx context.Context, target string, timeout time.Duration) (*led
 	if err != nil {
 		return nil, fmt.Errorf("connect to ledger: %w", err)
 	}
-	// When ctx ends, an answer that is on its way still has a moment: fewer unknown records.
+	// When ctx is done, wait briefly for a response in flight, to leave fewer unknown records.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now().Add(200 * time.Millisecond)) })
 	return &ledgerConn{conn: conn, in: bufio.NewReaderSize(conn, 64<<10), timeout: timeout, stop: stop}, nil
 }
@@ -209,11 +208,11 @@ func (c *ledgerConn) close() {
 	_ = c.conn.Close()
 }
 
-// errRefused: the guest answered and did not do it.
+// errRefused means that the guest responded with an error.
 var errRefused = errors.New("the guest rejected the request")
 
-// ask sends a request and returns the first line of the answer.
-func (c *ledgerConn) ask(format string, args ...any) (string, error) {
+// call sends a request and returns the first line of the response.
+func (c *ledgerConn) call(format string, args ...any) (string, error) {
 	_ = c.conn.SetDeadline(time.Now().Add(c.timeout))
 	if _, err := fmt.Fprintf(c.conn, format+"\n", args...); err != nil {
 		return "", fmt.Errorf("send to ledger: %w", err)
@@ -234,7 +233,7 @@ func (c *ledgerConn) readLine() (string, error) {
 }
 
 func (c *ledgerConn) append(payload []byte) (ledger.Receipt, error) {
-	line, err := c.ask("APPEND %s", base64.StdEncoding.EncodeToString(payload))
+	line, err := c.call("APPEND %s", base64.StdEncoding.EncodeToString(payload))
 	if err != nil {
 		return ledger.Receipt{}, err
 	}
@@ -249,7 +248,7 @@ func (c *ledgerConn) append(payload []byte) (ledger.Receipt, error) {
 
 func (c *ledgerConn) status() (guest.LedgerStatus, error) {
 	var st guest.LedgerStatus
-	line, err := c.ask("STATUS")
+	line, err := c.call("STATUS")
 	if err != nil {
 		return st, err
 	}
@@ -277,9 +276,9 @@ func (c *ledgerConn) waitOpen(ctx context.Context) (guest.LedgerStatus, error) {
 	}
 }
 
-// read visits the slots first to last as they stand on the guest's disk.
+// read visits the raw slots first to last on the guest's disk.
 func (c *ledgerConn) read(first, last uint64, visit func(n uint64, slot []byte)) error {
-	line, err := c.ask("READ %d %d", first, last)
+	line, err := c.call("READ %d %d", first, last)
 	slot := make([]byte, ledger.SlotSize)
 	for ; err == nil && line != "END"; line, err = c.readLine() {
 		var n, count uint64

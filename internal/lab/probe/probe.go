@@ -1,15 +1,14 @@
-// Package probe measures a probe guest from outside, as its users would feel it: is it
-// there ([Echo]), does what it sends go on ([Stream], [Download]), and is everything still
-// there that it said it had written ([Ledger], [Verify]).
+// Package probe measures a probe guest from outside, as its users would experience it: reachability ([Echo]),
+// continuity of connections ([Stream], [Download]), and durability of acknowledged writes ([Ledger], [Verify]).
 //
-// A probe knows nothing of nodes, migrations or faults. It writes what it sees with times, one JSON
-// object a line, and whoever made the faults cuts windows out of that afterwards ([Gaps]).
-// Times are CLOCK_BOOTTIME of the machine the probe runs on, so that all probes and
-// all nodes of a machine room share one clock; the first line of each file ties it to the date.
+// A probe knows nothing about nodes, migrations or faults. It records timestamped observations, one JSON object per
+// line, and the code that injected the faults evaluates windows of them afterwards ([Gaps]). Times are the host's
+// CLOCK_BOOTTIME, so all probes and all nodes of a lab share one clock. The first line of each file maps it to the wall
+// clock.
 //
-// Invariant: a probe never makes the result better than it was: nothing is sent
-// again, a connection that broke is reported and not replaced (the ledger, which must go
-// on, says each time that it did), and no number is smoothed. Start reading with [Echo].
+// Invariant: a probe never improves a result. It resends nothing, smooths no number, and reports a broken connection
+// instead of replacing it (the ledger probe must reconnect, and records each time that it does). Start reading at
+// [Echo].
 package probe
 
 import (
@@ -44,8 +43,8 @@ type Header struct {
 	Kind   string        `json:"kind"`
 	Probe  string        `json:"probe"`
 	Target string        `json:"target"`
-	Boot   time.Duration `json:"boot_ns"` // the moment by CLOCK_BOOTTIME …
-	Unix   int64         `json:"unix_ns"` // … and by the date
+	Boot   time.Duration `json:"boot_ns"` // the start time by CLOCK_BOOTTIME
+	Unix   int64         `json:"unix_ns"` // the same time by the wall clock
 }
 
 // recorder writes lines and keeps the first error; it is safe for concurrent use.
@@ -55,7 +54,7 @@ type recorder struct {
 	err error
 }
 
-// newRecorder writes the header to w; w may be nil, then nothing is written at all.
+// newRecorder writes the header to w. If w is nil, the recorder writes nothing.
 func newRecorder(w io.Writer, probe, target string) *recorder {
 	r := &recorder{}
 	if w != nil {

@@ -23,7 +23,7 @@ import (
 
 const ms = time.Millisecond
 
-// series makes samples sent every 10 ms from 1 s on; each answer takes 1 ms, those of missing never come.
+// series returns samples sent every 10 ms, starting at 1 s. Each reply takes 1 ms; the samples in missing get none.
 func series(n int, missing ...int) []Sample {
 	out := make([]Sample, n)
 	for i := range out {
@@ -66,7 +66,7 @@ func TestAGapIsTheTimeBetweenTwoAnswers(t *testing.T) {
 
 func TestTheFirstAnswerAfterAMomentIsToAnEchoSentAfterIt(t *testing.T) {
 	s := series(10, 3, 4, 5)
-	s[2].Recv = 1055 * ms // sent before, answered after
+	s[2].Recv = 1055 * ms // sent before, reply after
 	if at, ok := FirstAnswer(s, 1025*ms); !ok || at != 1061*ms {
 		t.Errorf("got %s, %v, want 1.061s", at, ok)
 	}
@@ -94,7 +94,7 @@ func TestAnEchoProbesFileTellsTheSameAsItsSeries(t *testing.T) {
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	go func() { // answers two of three, and ends the probe after 100
+	go func() { // replies to two of three, and stops the probe after 100
 		defer cancel()
 		buf := make([]byte, 64)
 		for i := range 100 {
@@ -288,7 +288,7 @@ func (c *flakyConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-func whole(ln net.Listener) net.Listener { return ln }
+func reliable(ln net.Listener) net.Listener { return ln }
 
 // runLedger runs a ledger probe until it has n acknowledgements and returns its history.
 func runLedger(t *testing.T, target string, n int) (History, LedgerSummary) {
@@ -324,7 +324,7 @@ func (s *stopper) Write(p []byte) (int, error) {
 }
 
 func TestALedgerWithoutDamageIsVerified(t *testing.T) {
-	target, _ := ledgerGuest(t, whole)
+	target, _ := ledgerGuest(t, reliable)
 	h, sum := runLedger(t, target, 50)
 	v, err := Verify(t.Context(), target, h)
 	if err != nil || !v.OK() || v.Acknowledged != int(sum.Acknowledged) || v.Unacknowledged != int(sum.Unknown) {
@@ -333,7 +333,7 @@ func TestALedgerWithoutDamageIsVerified(t *testing.T) {
 }
 
 func TestARecordWhoseAnswerWasLostIsNeitherLostNorWrong(t *testing.T) {
-	// An answer has about 48 bytes: each connection carries nine, and the tenth record is on the disk unacknowledged.
+	// A response has about 48 bytes: each connection carries nine, and the tenth record is on the disk unacknowledged.
 	target, disk := ledgerGuest(t, func(ln net.Listener) net.Listener { return flaky{ln, 450} })
 	h, sum := runLedger(t, target, 30)
 	if sum.Connections < 3 || sum.Unknown < 2 {
@@ -412,7 +412,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			target, disk := ledgerGuest(t, whole)
+			target, disk := ledgerGuest(t, reliable)
 			h, _ := runLedger(t, target, 50)
 			if _, err := disk.WriteAt(c.slot(disk), offset); err != nil {
 				t.Fatal(err)
@@ -436,7 +436,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 }
 
 func TestAnAcknowledgedEndThatIsMissingIsLost(t *testing.T) {
-	target, disk := ledgerGuest(t, whole)
+	target, disk := ledgerGuest(t, reliable)
 	h, _ := runLedger(t, target, 50)
 	if _, err := disk.WriteAt(make([]byte, 10*ledger.SlotSize), 40*ledger.SlotSize); err != nil {
 		t.Fatal(err)

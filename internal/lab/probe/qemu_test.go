@@ -22,8 +22,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The tests with a real guest run in a network namespace of their own, which
-// ends with them: the test starts itself again there and finds its disk in this variable.
+// Tests with a real guest run in a temporary network namespace. The test binary re-executes itself there and finds its
+// disk in this variable.
 const insideEnv = "SAUH_PROBE_TEST_DISK"
 
 const (
@@ -31,8 +31,8 @@ const (
 	hostIP  = "10.123.45.1"
 )
 
-// inNamespace returns the guest's disk and true in the namespace; outside of
-// it, it makes the disk, runs the calling test inside and returns false.
+// inNamespace returns the guest's disk and true inside the namespace. Outside, it builds the disk, runs the calling
+// test inside and returns false.
 func inNamespace(t *testing.T) (disk string, inside bool) {
 	t.Helper()
 	if disk := os.Getenv(insideEnv); disk != "" {
@@ -68,7 +68,7 @@ func command(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// makeNetwork makes a bridge with an address for the test and one tap for each name.
+// makeNetwork creates a bridge with an address for the test, and one tap device for each name.
 func makeNetwork(t *testing.T, taps ...string) {
 	t.Helper()
 	command(t, "ip", "link", "set", "lo", "up")
@@ -116,11 +116,11 @@ func buildDisk(t *testing.T) string {
 	return disk
 }
 
-// machine is a QEMU of the test.
+// machine is a QEMU process started by the test.
 type machine struct {
 	cmd    *exec.Cmd
 	qmp    *qmp
-	exited chan struct{} // closed when QEMU has ended
+	exited chan struct{} // closed when QEMU has exited
 	tty    net.Conn
 
 	mu     sync.Mutex
@@ -173,8 +173,8 @@ func (m *machine) readSerial() {
 	}
 }
 
-// saw waits until the serial port printed text.
-func (m *machine) saw(t *testing.T, text string) {
+// waitForOutput waits until the serial port printed text.
+func (m *machine) waitForOutput(t *testing.T, text string) {
 	t.Helper()
 	testutil.Eventually(t, "serial port prints "+text, func() bool { return strings.Contains(m.printed(), text) })
 }
@@ -185,7 +185,7 @@ func (m *machine) printed() string {
 	return m.serial.String()
 }
 
-// kill ends QEMU at once, as a power cut would, and waits for its end.
+// kill kills QEMU, like a power loss, and waits for it to exit.
 func (m *machine) kill() {
 	_ = m.cmd.Process.Kill()
 	<-m.exited
@@ -203,7 +203,7 @@ func dialUnix(t *testing.T, path string) net.Conn {
 	return conn
 }
 
-// qmp is as much of QEMU's protocol as these tests need.
+// qmp is a minimal QMP client.
 type qmp struct {
 	conn net.Conn
 	in   *json.Decoder
@@ -237,7 +237,7 @@ func (q *qmp) do(t *testing.T, cmd string, args map[string]any) map[string]any {
 func bootGuest(t *testing.T, disk, tap string) *machine {
 	t.Helper()
 	m := startQEMU(t, disk, tap)
-	m.saw(t, fmt.Sprintf("%s probe1 %s", guest.ReadyPrefix, guestIP))
+	m.waitForOutput(t, fmt.Sprintf("%s probe1 %s", guest.ReadyPrefix, guestIP))
 	t.Logf("from QEMU's start to ready: %s", time.Since(m.begun).Round(10*time.Millisecond))
 	return m
 }

@@ -15,10 +15,11 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// KindSecond is a Second: what arrived since the line before.
+// KindSecond marks a [Second].
 const KindSecond = "second"
 
-// Second is written about once a second, and at the end of each silence that was longer than one.
+// Second is the traffic since the previous line. It is written about once a second, and at the end of each longer
+// stall.
 type Second struct {
 	Kind    string        `json:"kind"`
 	At      time.Duration `json:"at_ns"` // when the second ended
@@ -27,16 +28,16 @@ type Second struct {
 	StallAt time.Duration `json:"stall_begin_ns"`
 }
 
-// silenceLimit is how long a connection may bring nothing before it counts as
-// broken: longer than a failover takes, so that one that would have gone on is seen to go on.
-const silenceLimit = 60 * time.Second
+// idleTimeout is how long a connection may deliver no data before it counts as broken. It is longer than a failover, so
+// that a connection that survives one is seen to survive.
+const idleTimeout = 60 * time.Second
 
 // meter measures the flow of bytes of one connection.
 type meter struct {
 	rec            *recorder
 	last           time.Duration // of the last arrival
 	second         Second
-	from           time.Duration // begin of the current second
+	from           time.Duration // start of the current second
 	bytes          int64
 	longest, begin time.Duration
 }
@@ -46,7 +47,7 @@ func newMeter(rec *recorder) *meter {
 	return &meter{rec: rec, last: now, from: now}
 }
 
-// arrived notes n bytes that arrived now. A stall is the time between two arrivals.
+// arrived records the arrival of n bytes. A stall is the time between two arrivals.
 func (m *meter) arrived(n int) {
 	now := Now()
 	stall := now - m.last
@@ -70,19 +71,20 @@ func (m *meter) flush(now time.Duration) {
 	m.second, m.from = Second{}, now
 }
 
-// finish counts a silence at the end.
+// finish records a stall at the end.
 func (m *meter) finish() {
 	m.arrived(0)
 	m.flush(Now())
 }
 
-// silent ends the request when nothing arrived for silenceLimit; the returned functions are called at each arrival and at the end.
-func silent(cancel context.CancelCauseFunc) (alive func(), stop func() bool) {
-	t := time.AfterFunc(silenceLimit, func() { cancel(fmt.Errorf("no data received for %s", silenceLimit)) })
-	return func() { t.Reset(silenceLimit) }, t.Stop
+// cancelWhenIdle cancels the request if no data arrives for idleTimeout. Call alive at each arrival, and stop at the
+// end.
+func cancelWhenIdle(cancel context.CancelCauseFunc) (alive func(), stop func() bool) {
+	t := time.AfterFunc(idleTimeout, func() { cancel(fmt.Errorf("no data received for %s", idleTimeout)) })
+	return func() { t.Reset(idleTimeout) }, t.Stop
 }
 
-// get asks for a path of the guest on a connection of its own.
+// get requests a path from the guest over a new connection.
 func get(ctx context.Context, target, path string) (io.ReadCloser, error) {
 	return request(ctx, http.MethodGet, target, path, nil)
 }
@@ -105,10 +107,10 @@ func request(ctx context.Context, method, target, path string, body io.Reader) (
 	return resp.Body, nil
 }
 
-// StreamConfig says whose stream to read.
+// StreamConfig configures a [Stream].
 type StreamConfig struct {
 	Target string // host or host:port
-	Rate   int    // bytes a second; 0 is 256 KiB/s
+	Rate   int    // bytes per second; 0 is 256 KiB/s
 }
 
 // StreamSummary is the last line.
@@ -119,9 +121,9 @@ type StreamSummary struct {
 	Chunks    uint64        `json:"chunks"`
 	LongestMS float64       `json:"longest_stall_ms"`
 	Begin     time.Duration `json:"stall_begin_ns"`
-	Wrong     uint64        `json:"wrong_chunks"`     // out of order or with other content
+	Wrong     uint64        `json:"wrong_chunks"`     // out of order or with wrong content
 	Broken    bool          `json:"broken"`           // the connection ended before the probe was stopped
-	Reason    string        `json:"reason,omitempty"` // why
+	Reason    string        `json:"reason,omitempty"` // why it broke
 }
 
 // Stream reads the guest's constant-bit-rate stream over one connection.
@@ -139,8 +141,8 @@ func NewStream(cfg StreamConfig, out io.Writer) *Stream {
 	return &Stream{cfg: cfg, rec: newRecorder(out, "stream", cfg.Target)}
 }
 
-// Run reads until ctx is done or the connection broke, which the summary says.
-// It never connects again. An error means that there was nothing to measure.
+// Run reads until ctx is done or the connection breaks, which the summary reports. It never reconnects. An error means
+// that nothing could be measured.
 func (s *Stream) Run(ctx context.Context) (StreamSummary, error) {
 	conn, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -149,7 +151,7 @@ func (s *Stream) Run(ctx context.Context) (StreamSummary, error) {
 		return StreamSummary{}, err
 	}
 	defer body.Close()
-	alive, stop := silent(cancel)
+	alive, stop := cancelWhenIdle(cancel)
 	defer stop()
 	sum := StreamSummary{Kind: KindSummary, Probe: "stream"}
 	m := newMeter(s.rec)
@@ -163,7 +165,7 @@ func (s *Stream) Run(ctx context.Context) (StreamSummary, error) {
 	return sum, s.rec.Err()
 }
 
-// reason prefers why the request was cancelled to how reading noticed.
+// reason returns the cancellation cause if there is one, and otherwise the read error.
 func reason(ctx context.Context, err error) string {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause.Error()
@@ -179,8 +181,8 @@ func (f arrivals) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// readChunks checks the stream until it ends. A chunk that is wrong is counted;
-// one whose head is no head ends the reading, since nothing after it could be trusted.
+// readChunks checks the stream until it ends, and counts wrong chunks. An invalid header stops it, since nothing after
+// that can be trusted.
 func readChunks(r io.Reader, sum *StreamSummary) error {
 	head, body := make([]byte, guest.ChunkHeader), []byte(nil)
 	for n := uint64(0); ; n++ {
@@ -206,11 +208,11 @@ func readChunks(r io.Reader, sum *StreamSummary) error {
 	}
 }
 
-// DownloadConfig says which file to fetch.
+// DownloadConfig configures a [Download].
 type DownloadConfig struct {
 	Target string // host or host:port
 	File   guest.File
-	Rate   int // bytes a second that the guest may send; 0 is as fast as it can
+	Rate   int // limit in bytes per second; 0 is unlimited
 }
 
 // DownloadSummary is the last line.
@@ -243,8 +245,8 @@ func NewDownload(cfg DownloadConfig, out io.Writer) *Download {
 	return &Download{cfg: cfg, rec: newRecorder(out, "download", cfg.Target)}
 }
 
-// Run returns when the file is complete, the connection broke or ctx is done;
-// what arrived until then was checked in any case. It never connects again.
+// Run returns when the file is complete, the connection breaks or ctx is done. The data received until then is always
+// checked. It never reconnects.
 func (d *Download) Run(ctx context.Context) (DownloadSummary, error) {
 	conn, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -258,7 +260,7 @@ func (d *Download) Run(ctx context.Context) (DownloadSummary, error) {
 		return DownloadSummary{}, err
 	}
 	defer body.Close()
-	alive, stop := silent(cancel)
+	alive, stop := cancelWhenIdle(cancel)
 	defer stop()
 	start, m := Now(), newMeter(d.rec)
 	c := &comparer{want: f.Reader(), hash: sha256.New(), wrongAt: -1}
@@ -282,7 +284,7 @@ func (d *Download) Run(ctx context.Context) (DownloadSummary, error) {
 	return sum, d.rec.Err()
 }
 
-// comparer checks what is written to it against what should come.
+// comparer compares the bytes written to it with the expected content.
 type comparer struct {
 	want    io.Reader
 	hash    hash.Hash

@@ -13,14 +13,13 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
 
-// History is what ledger probes wrote down, of one run or of several.
+// History is the recorded output of one or more ledger probe runs.
 type History struct {
 	Acks    []LedgerLine // in the order of the file
 	Unknown []LedgerLine
 }
 
-// ReadHistory adds the lines of a ledger probe's file to h. A file that is still
-// written, or was cut off in the middle of its last line, is read as far as it goes.
+// ReadHistory adds the lines of a ledger probe's file to h. The file may still be growing or end in a partial line.
 func (h *History) ReadHistory(r io.Reader) error {
 	in := bufio.NewReader(r)
 	for {
@@ -44,7 +43,7 @@ func (h *History) ReadHistory(r io.Reader) error {
 	}
 }
 
-// Fault is an acknowledged record that is not what was acknowledged.
+// Fault is an acknowledged record that is missing or changed.
 type Fault struct {
 	Number uint64 `json:"number"`
 	Run    uint64 `json:"run"`
@@ -52,35 +51,35 @@ type Fault struct {
 	Text   string `json:"text"`
 }
 
-// maxFaults bounds how many are listed; all are counted.
+// maxFaults limits the listed faults; all are counted.
 const maxFaults = 100
 
-// Verdict compares a ledger with a history.
+// Verdict is the result of comparing a ledger with a history.
 type Verdict struct {
 	Acknowledged int `json:"acknowledged"`
-	// Lost were acknowledged and are nowhere: their slot is empty.
+	// Lost counts acknowledged records whose slot is empty.
 	Lost int `json:"lost"`
-	// Wrong were acknowledged, and their slot holds something else.
+	// Wrong counts acknowledged records whose slot holds something else.
 	Wrong int `json:"wrong"`
-	// Unacknowledged are on the disk though no answer had come: allowed, since a
-	// record whose answer was lost may or may not exist.
+	// Unacknowledged counts records on the disk for which no response arrived. These are allowed: a record whose
+	// response was lost may or may not exist.
 	Unacknowledged int `json:"unacknowledged"`
-	// Twice are records that stand in more than one slot: something sent them again.
+	// Twice counts records that are in more than one slot, because something resent them.
 	Twice int `json:"twice"`
-	// Foreign belong to no run of the history.
+	// Foreign counts records that belong to no run in the history.
 	Foreign int           `json:"foreign"`
 	Faults  []Fault       `json:"faults,omitempty"`
-	Chain   ledger.Report `json:"chain"` // what the records say without the history
+	Chain   ledger.Report `json:"chain"` // the check without the history
 }
 
-// OK says that nothing acknowledged is missing or wrong and the chain is whole.
+// OK reports whether no acknowledged record is missing, wrong or duplicated, and the chain is unbroken.
 func (v Verdict) OK() bool { return v.Lost == 0 && v.Wrong == 0 && v.Twice == 0 && v.Chain.OK() }
 
-// verifier takes the slots in order and makes the verdict.
+// verifier computes the verdict from the slots, in order.
 type verifier struct {
 	v     Verdict
 	chain ledger.Checker
-	acks  map[uint64][]LedgerLine // by number; more than one is a fault of its own
+	acks  map[uint64][]LedgerLine // by number; more than one is itself a fault
 	runs  map[uint64]bool
 	acked map[[2]uint64]bool // run and seq
 	seen  map[[2]uint64]bool
@@ -135,7 +134,7 @@ func (c *verifier) slot(n uint64, slot []byte) {
 	c.seen[id] = true
 }
 
-// compare judges what stands in the slot of an acknowledged record.
+// compare checks the slot of an acknowledged record.
 func (c *verifier) compare(a LedgerLine, slot []byte, r ledger.Record, sum uint32, ok bool) {
 	if !ok {
 		if _, _, err := ledger.Decode(slot); errors.Is(err, ledger.ErrEmpty) {
@@ -178,9 +177,8 @@ func (c *verifier) verdict(end uint64) Verdict {
 	return c.v
 }
 
-// Verify reads the ledger of the guest at target back and compares it with what
-// was acknowledged. It believes the bytes, not the guest's opinion of them. An error means that the
-// ledger could not be read, which says nothing about what is in it.
+// Verify reads back the ledger of the guest at target and compares it with the history. It checks the raw slots and
+// does not rely on the guest's own check. An error means that the ledger could not be read, not that it is damaged.
 func Verify(ctx context.Context, target string, h History) (Verdict, error) {
 	conn, err := dialLedger(ctx, address(target, guest.LedgerPort), 10*time.Second)
 	if err != nil {
@@ -199,6 +197,5 @@ func Verify(ctx context.Context, target string, h History) (Verdict, error) {
 	return c.verdict(end), nil
 }
 
-// verifyTail is how many slots beyond the last known record are looked at, in
-// case that the guest itself overlooked some.
+// verifyTail is the number of slots checked beyond the last known record, in case the guest itself missed some.
 const verifyTail = 4096

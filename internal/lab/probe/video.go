@@ -74,7 +74,7 @@ func CountFrames(frames []Frame, end time.Duration) VideoSummary {
 	return sum
 }
 
-// Video has the guest stream a clip over UDP, decodes it with ffmpeg, and compares each picture with the original.
+// Video makes the guest stream a clip over UDP, decodes it with ffmpeg, and compares each picture with the original.
 type Video struct {
 	target string
 	rec    *recorder

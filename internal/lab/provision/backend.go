@@ -37,7 +37,7 @@ var nfsScript string
 // NAS is where nodes see the lab's shared directory.
 const NAS = "/srv/nas"
 
-// Backend is a storage that a lab can provide. It survives power cuts of the nodes.
+// Backend is a storage that a lab can provide. It survives a power loss of the nodes.
 type Backend struct {
 	Name    string
 	Storage string // its name in the cluster
@@ -120,15 +120,15 @@ func LabPrograms() []Program {
 }
 
 // SetBootScripts stores and runs the same boot script on all nodes at once.
-func SetBootScripts(ctx context.Context, room *lab.Room, script string) error {
-	st, err := room.Status(ctx)
+func SetBootScripts(ctx context.Context, l *lab.Room, script string) error {
+	st, err := l.Status(ctx)
 	if err != nil {
 		return err
 	}
 	errs := make([]error, len(st.Nodes))
 	var wg sync.WaitGroup
 	for i, n := range st.Nodes {
-		wg.Go(func() { errs[i] = room.SetBootScript(ctx, n.Node, script) })
+		wg.Go(func() { errs[i] = l.SetBootScript(ctx, n.Node, script) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)
@@ -141,8 +141,8 @@ func addDir(ctx context.Context, _ *lab.Room, c *client.Client) error {
 	})
 }
 
-func serveZFS(ctx context.Context, room *lab.Room) error {
-	return SetBootScripts(ctx, room, MountsScript+StartZFSScript+tankScript)
+func serveZFS(ctx context.Context, l *lab.Room) error {
+	return SetBootScripts(ctx, l, MountsScript+StartZFSScript+tankScript)
 }
 
 func addZFS(ctx context.Context, _ *lab.Room, c *client.Client) error {
@@ -150,24 +150,24 @@ func addZFS(ctx context.Context, _ *lab.Room, c *client.Client) error {
 }
 
 // nfsExport is below the shared directory, so that it is kept and removed with the lab's data.
-func nfsExport(room *lab.Room) string { return filepath.Join(room.NAS(), "nfs") }
+func nfsExport(l *lab.Room) string { return filepath.Join(l.NAS(), "nfs") }
 
 // serveNFS runs the server in the lab itself, like a NAS, so that it survives the loss of any node.
-func serveNFS(ctx context.Context, room *lab.Room) error {
-	quoted := "'" + strings.ReplaceAll(nfsExport(room), "'", `'\''`) + "'"
-	return room.SetBootScript(ctx, lab.RoomName, "export EXPORT="+quoted+"\n"+nfsScript)
+func serveNFS(ctx context.Context, l *lab.Room) error {
+	quoted := "'" + strings.ReplaceAll(nfsExport(l), "'", `'\''`) + "'"
+	return l.SetBootScript(ctx, lab.RoomName, "export EXPORT="+quoted+"\n"+nfsScript)
 }
 
-// addNFS selects QEMU's own client: a kernel mount would outlive a node's power cut, if the host can mount NFS at all.
-func addNFS(ctx context.Context, room *lab.Room, c *client.Client) error {
+// addNFS selects QEMU's own client: a kernel mount would outlive a node's power loss, if the host can mount NFS at all.
+func addNFS(ctx context.Context, l *lab.Room, c *client.Client) error {
 	return c.AddStorage(ctx, nfsStorage, map[string]string{
 		"content": "images,rootdir",
-		"type":    "nfs", "server": lab.RoomAddress, "export": nfsExport(room), "client": "qemu",
+		"type":    "nfs", "server": lab.RoomAddress, "export": nfsExport(l), "client": "qemu",
 	})
 }
 
 // addCeph runs the documented command, which adds the storage last. The agents start Ceph's daemons after a boot.
-func addCeph(ctx context.Context, room *lab.Room, c *client.Client) error {
+func addCeph(ctx context.Context, l *lab.Room, c *client.Client) error {
 	argv := []string{
 		"sauh", "ceph", "setup", "--osd", "/var/lib/ceph/disk", "--osd-size", "16G", "--small", "--pool", cephStorage,
 	}
@@ -176,7 +176,7 @@ func addCeph(ctx context.Context, room *lab.Room, c *client.Client) error {
 	} else if !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
-	if out, err := room.Exec(ctx, lab.NodeName(1), argv...).CombinedOutput(); err != nil {
+	if out, err := l.Exec(ctx, lab.NodeName(1), argv...).CombinedOutput(); err != nil {
 		out = bytes.TrimSpace(out)
 		return fmt.Errorf("ceph setup: %w: %s", err, out[bytes.LastIndexByte(out, '\n')+1:])
 	}

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CheckContainers says why a lab on this machine cannot run containers.
+// CheckContainers returns an error if a lab on this machine cannot run containers.
 func CheckContainers() error {
 	for _, device := range []string{"/dev/loop-control", "/dev/fuse"} {
 		if _, err := os.Stat(device); err != nil {

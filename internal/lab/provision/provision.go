@@ -33,12 +33,12 @@ func CheckCluster(st api.ClusterStatus, nodes int) error {
 
 // SetFenceDevices stores the BMC passwords and replaces ha/fence.cfg with one method of the given type for each node.
 // The cluster uses a method only after it has tested it: see CheckFenceDevices.
-func SetFenceDevices(ctx context.Context, room *lab.Room, c *client.Client, methodType string) error {
-	config, err := room.FenceConfig(ctx, methodType)
+func SetFenceDevices(ctx context.Context, l *lab.Room, c *client.Client, methodType string) error {
+	config, err := l.FenceConfig(ctx, methodType)
 	if err != nil {
 		return err
 	}
-	st, err := room.Status(ctx)
+	st, err := l.Status(ctx)
 	if err != nil {
 		return err
 	}

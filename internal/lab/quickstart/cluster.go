@@ -112,7 +112,7 @@ func (s *setup) join(ctx context.Context, c *client.Client, member string) error
 	return c.Join(ctx, key.Key, "")
 }
 
-// nodeReady says why a node does not see a complete cluster or cannot run HA guests yet.
+// nodeReady returns an error if a node does not see a complete cluster or cannot run HA guests yet.
 func nodeReady(ctx context.Context, c *client.Client) error {
 	st, err := c.ClusterStatus(ctx)
 	if err != nil {

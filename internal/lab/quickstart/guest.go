@@ -27,7 +27,7 @@ func guestAddress(id model.VMID) string { return "10.10.1." + id.String() }
 
 func (s *setup) guestName() string { return "probe-" + s.backend.Name }
 
-// addGuest returns when the back end's probe guest runs under HA, can fail over and answers.
+// addGuest returns when the back end's probe guest runs under HA, can fail over and responds.
 func (s *setup) addGuest(ctx context.Context) error {
 	s.progress("starting the HA guest %s", s.guestName())
 	if err := s.ensure(ctx, "create the guest", firstNode(), s.createGuest); err != nil {

@@ -55,7 +55,8 @@ func (s *setup) addLogin(ctx context.Context) error {
 	})
 }
 
-// addClusterAddress keeps an address that the user has set, to which no port of the host leads.
+// addClusterAddress sets the cluster address. It keeps an address that the user has set, although no host port is
+// forwarded to it.
 func (s *setup) addClusterAddress(ctx context.Context) error {
 	if s.web = s.nodes[0].Forward; s.forward == "" {
 		return nil

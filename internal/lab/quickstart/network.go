@@ -28,7 +28,7 @@ func (s *setup) addNetwork(ctx context.Context) error {
 		return err
 	}
 	if s.lab.ServiceRuns(lab.PortsService) {
-		return nil // its connections continue
+		return nil // keep its connections open
 	}
 	return s.startService(ctx, lab.PortsService)
 }
@@ -46,7 +46,7 @@ func (s *setup) createNetwork(ctx context.Context, c *client.Client) error {
 	return err
 }
 
-// setForwardAddress keeps an address that the user has set.
+// setForwardAddress sets the address of port forwards, unless the user has set one.
 func setForwardAddress(ctx context.Context, c *client.Client) error {
 	const key = "forward-address"
 	options, err := c.Options(ctx)

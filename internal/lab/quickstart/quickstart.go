@@ -27,7 +27,7 @@ import (
 	"sauh.dev/sauh/internal/lab/provision"
 )
 
-// Options say what to set up.
+// Options configure [Run].
 type Options struct {
 	// Name is the lab's name.
 	Name string
@@ -37,7 +37,7 @@ type Options struct {
 	Port int
 	// Images is ImagesFromPublisher or ImagesBuilt. "" is that of the previous run, or the first.
 	Images string
-	// Internet gives nodes and guests a way out of the lab. nil is that of the previous run, or false.
+	// Internet gives nodes and guests internet access. nil is that of the previous run, or false.
 	Internet *bool
 	// NoContainer leaves the probe container out.
 	NoContainer bool
@@ -130,7 +130,7 @@ func (s *setup) startLab(ctx context.Context) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case err != nil && opening.Err() != nil: // its guests may be running, so it is not restarted without being asked
+	case err != nil && opening.Err() != nil: // its guests may be running, so do not restart it automatically
 		return fmt.Errorf("lab %s did not respond within %v: stop it with `%s` and run the command again",
 			s.Name, openTimeout, s.command("down --keep-data"))
 	case err != nil && !errors.Is(err, model.ErrNotFound) && !errors.Is(err, model.ErrUnavailable):
@@ -293,7 +293,7 @@ func (s *setup) retry(ctx context.Context, what string, try func(context.Context
 			return nil
 		case errors.As(err, &permanentError{}):
 			return fmt.Errorf("%s: %w", what, err)
-		case reason == nil || limited.Err() == nil: // an attempt that was cut short says less than the one before
+		case reason == nil || limited.Err() == nil: // an interrupted attempt is less informative than the previous one
 			reason = err
 		}
 		select {

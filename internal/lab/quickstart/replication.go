@@ -55,7 +55,7 @@ func (s *setup) replicateGuest(ctx context.Context, c *client.Client) error {
 	return checkReplicas(s.jobs, s.node(g.Node).BootID)
 }
 
-// checkReplicas says why HA could not use one of a guest's replicas. bootID is that of the guest's node.
+// checkReplicas returns an error if HA could not use one of a guest's replicas. bootID is that of the guest's node.
 func checkReplicas(jobs []api.Replication, bootID string) error {
 	for _, j := range jobs {
 		st, current := j.State, false

@@ -26,7 +26,7 @@ func findBackend(name string) (provision.Backend, error) {
 	return provision.Backend{}, model.Invalidf("storage", "%q is not a storage back end: use %s", name, strings.Join(names, ", "))
 }
 
-// CheckStorage says whether name is a valid Options.Storage.
+// CheckStorage returns an error if name is not a valid Options.Storage.
 func CheckStorage(name string) error {
 	_, err := findBackend(name)
 	return err

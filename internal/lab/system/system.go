@@ -50,7 +50,7 @@ func Enter(paths ...string) error {
 	}
 	failed := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: after a failure, the thread and its namespace end with the goroutine
+		runtime.LockOSThread() // never unlocked: after a failure, the thread and its namespace end with the goroutine
 		failed <- execIn(mounts)
 	}()
 	return <-failed

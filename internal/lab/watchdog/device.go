@@ -1,12 +1,10 @@
-// Package watchdog is a hardware watchdog for a node of the machine room: a
-// device file with the ioctls of the Linux watchdog interface, whose expiry the
-// room turns into a reset.
+// Package watchdog emulates a hardware watchdog for a lab node: a device file with the ioctls of the Linux watchdog
+// interface. The lab resets the node when it expires.
 //
-// It is no watchdog of the machine itself and resets nothing on its own.
+// It does not use the host's watchdog, and resets nothing by itself.
 //
-// Invariant: once armed, the timer runs out unless the device is written to or
-// kept alive; closing it does not stop it, except after the letter 'V' was
-// written. Start reading with [Device]; fuse.go makes it a file.
+// Invariant: once armed, the timer expires unless the device is written to or kept alive. Closing the device stops the
+// timer only after the letter 'V' was written. Start reading at [Device]; fuse.go serves it as a file.
 package watchdog
 
 import (
@@ -16,15 +14,14 @@ import (
 	"time"
 )
 
-// Timeouts that can be set, in whole seconds; the default is softdog's.
+// Default and limits of the timeout, in whole seconds. The default is softdog's.
 const (
 	DefaultTimeout = 60 * time.Second
 	minTimeout     = time.Second
 	maxTimeout     = 65535 * time.Second
 )
 
-// Device is the timer behind one device file. Its methods may be called from
-// several goroutines.
+// Device is the timer behind one device file. It is safe for concurrent use.
 type Device struct {
 	expired func(timeout time.Duration)
 
@@ -34,17 +31,17 @@ type Device struct {
 	deadline    time.Time
 	open        bool
 	expectClose bool // 'V' was in the last write
-	cardReset   bool // the last reset was ours
+	cardReset   bool // this watchdog caused the last reset
 }
 
-// New returns a disarmed Device. expired is called, on a goroutine of its own,
-// when the timer runs out; the Device is disarmed then.
+// New returns a disarmed Device. When the timer expires, the Device is disarmed and expired is called on its own
+// goroutine.
 func New(expired func(timeout time.Duration)) *Device {
 	return &Device{expired: expired, timeout: DefaultTimeout}
 }
 
-// PowerOn disarms the device and sets it back to its defaults. cardReset says
-// that the watchdog was the reason for this boot, as GETBOOTSTATUS will tell.
+// PowerOn disarms the device and restores its defaults. cardReset indicates that the watchdog caused this boot, which
+// GETBOOTSTATUS reports.
 func (d *Device) PowerOn(cardReset bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -52,7 +49,7 @@ func (d *Device) PowerOn(cardReset bool) {
 	d.timeout, d.open, d.expectClose, d.cardReset = DefaultTimeout, false, false, cardReset
 }
 
-// Open takes the device and arms it; EBUSY while someone else has it.
+// Open opens and arms the device. It returns EBUSY if the device is already open.
 func (d *Device) Open() syscall.Errno {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -78,8 +75,8 @@ func (d *Device) Write(data []byte) {
 	d.feed()
 }
 
-// Close gives the device back. Unless the last write had a 'V', the timer runs
-// on, started anew once more, as Linux does.
+// Close releases the device. Unless the last write had a 'V', it restarts the timer once more and leaves it running, as
+// Linux does.
 func (d *Device) Close() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -90,7 +87,7 @@ func (d *Device) Close() {
 	d.open, d.expectClose = false, false
 }
 
-// KeepAlive starts the timer anew if it is armed.
+// KeepAlive restarts the timer if it is armed.
 func (d *Device) KeepAlive() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -109,7 +106,7 @@ func (d *Device) SetTimeout(timeout time.Duration) syscall.Errno {
 	return 0
 }
 
-// Timeout is the timeout set; left is what remains of it, 0 while disarmed.
+// Timeout returns the configured timeout and the time left, which is 0 while disarmed.
 func (d *Device) Timeout() (timeout, left time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -119,7 +116,7 @@ func (d *Device) Timeout() (timeout, left time.Duration) {
 	return d.timeout, max(time.Until(d.deadline), 0)
 }
 
-// CardReset says whether the last reset was the watchdog's.
+// CardReset reports whether the watchdog caused the last reset.
 func (d *Device) CardReset() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -137,7 +134,7 @@ func (d *Device) Enable(on bool) {
 	}
 }
 
-// String says for a person what the device does: "off", "armed, 5s" or "armed, 5s, not open".
+// String describes the state: "off", "armed, 5s" or "armed, 5s, not open".
 func (d *Device) String() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -150,7 +147,7 @@ func (d *Device) String() string {
 	return fmt.Sprintf("armed, %v, not open", d.timeout)
 }
 
-// The rest needs mu.
+// The following methods require mu.
 
 func (d *Device) feed() {
 	if d.timer != nil {
@@ -158,7 +155,7 @@ func (d *Device) feed() {
 	}
 }
 
-// arm makes a new timer each time: one that is just firing finds that it was replaced.
+// arm creates a new timer each time, so that a timer that is just firing can see that it was replaced.
 func (d *Device) arm() {
 	d.disarm()
 	d.deadline = time.Now().Add(d.timeout)

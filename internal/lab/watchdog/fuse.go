@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Identity is what GETSUPPORT names the device.
+// Identity is the device name that GETSUPPORT reports.
 const Identity = "Sauh lab watchdog"
 
 // Names of the files that Mount provides.
@@ -24,9 +24,8 @@ const (
 	TriggerFile = "sysrq-trigger"
 )
 
-// Mount serves the device as the file dir/watchdog, and beside it
-// dir/sysrq-trigger, a stand-in for /proc/sysrq-trigger that hands each letter
-// written to trigger. The file system ends with the process.
+// Mount serves the device as dir/watchdog. It also serves dir/sysrq-trigger, a replacement for /proc/sysrq-trigger that
+// passes each written letter to trigger. The file system lasts until the process exits.
 func Mount(dir string, d *Device, trigger func(letter byte)) (*fuse.Server, error) {
 	// Opened and mounted here, not by the library, which would let children inherit the file.
 	dev, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -61,7 +60,7 @@ func (n *dirNode) OnAdd(ctx context.Context) {
 	n.AddChild(TriggerFile, n.NewPersistentInode(ctx, &triggerNode{trigger: n.trigger}, attr), false)
 }
 
-// openFlags: no page cache and no file position, as befits a device.
+// openFlags disable the page cache and the file position, as for a device.
 const openFlags = fuse.FOPEN_DIRECT_IO | fuse.FOPEN_STREAM
 
 type deviceNode struct {
@@ -87,7 +86,7 @@ func (n *deviceNode) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrO
 	return 0
 }
 
-// Setattr lets the truncation pass that comes with O_TRUNC.
+// Setattr accepts the truncation that O_TRUNC causes.
 func (n *deviceNode) Setattr(context.Context, fs.FileHandle, *fuse.SetAttrIn, *fuse.AttrOut) syscall.Errno {
 	return 0
 }
@@ -113,8 +112,7 @@ func (f *deviceFile) Release(context.Context) syscall.Errno {
 // supported are the options that GETSUPPORT reports.
 const supported = unix.WDIOF_SETTIMEOUT | unix.WDIOF_MAGICCLOSE | unix.WDIOF_KEEPALIVEPING | unix.WDIOF_CARDRESET
 
-// Ioctl answers as drivers/watchdog/watchdog_dev.c does. input and output have
-// the sizes that the command itself encodes.
+// Ioctl behaves like drivers/watchdog/watchdog_dev.c. input and output have the sizes that the command number encodes.
 func (f *deviceFile) Ioctl(ctx context.Context, cmd uint32, arg uint64, input, output []byte) (int32, syscall.Errno) {
 	switch uint(cmd) {
 	case unix.WDIOC_GETSUPPORT:
@@ -150,8 +148,8 @@ func (f *deviceFile) Ioctl(ctx context.Context, cmd uint32, arg uint64, input, o
 	return 0, syscall.ENOTTY
 }
 
-// setOptions reads its argument from the caller's memory: SETOPTIONS is encoded
-// as a command that only returns something, so FUSE does not bring the argument along.
+// setOptions reads its argument from the caller's memory: SETOPTIONS is encoded as an output-only ioctl, so FUSE does
+// not pass the argument.
 func (f *deviceFile) setOptions(ctx context.Context, arg uint64, output []byte) syscall.Errno {
 	caller, ok := fuse.FromContext(ctx)
 	if !ok {
@@ -206,7 +204,7 @@ func (n *triggerNode) Setattr(context.Context, fs.FileHandle, *fuse.SetAttrIn, *
 
 func (n *triggerNode) Write(_ context.Context, _ fs.FileHandle, data []byte, _ int64) (uint32, syscall.Errno) {
 	if len(data) > 0 {
-		n.trigger(data[0]) // the kernel too looks at the first letter only
+		n.trigger(data[0]) // like the kernel, use only the first letter
 	}
 	return uint32(len(data)), 0
 }

@@ -10,7 +10,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// MountHost gives a machine the programs of its host, whose /usr QEMU shows to it as "usr" by 9p, and a /tmp in memory. It needs the modules of 9p.
+// MountHost mounts the host's /usr, which QEMU exports over 9p with the tag "usr", and a tmpfs on /tmp. It requires the
+// 9p modules.
 func MountHost() error {
 	err := sys.MountAll([]sys.Mount{
 		{Source: "usr", Target: "/usr", Type: "9p", Flags: unix.MS_RDONLY, Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose"},

@@ -5,19 +5,19 @@ import (
 	"fmt"
 )
 
-// Kind names what is wrong with a slot.
+// Kind is a kind of damage to a slot.
 type Kind string
 
-// What Check can find without knowing what was acknowledged.
+// Damage that Check can find without knowing what was acknowledged.
 const (
 	Gap       Kind = "gap"       // an empty slot before a record
-	Corrupt   Kind = "corrupt"   // bytes that are no record, or a wrong checksum, before the last record
-	Misplaced Kind = "misplaced" // a record that belongs into another slot
-	Broken    Kind = "broken"    // the record before is not the one that this one was written after
-	Stale     Kind = "stale"     // a boot that had already been succeeded by another wrote again
+	Corrupt   Kind = "corrupt"   // an invalid record or a wrong checksum, before the last record
+	Misplaced Kind = "misplaced" // a record that belongs in another slot
+	Broken    Kind = "broken"    // the record's Prev does not match the preceding record
+	Stale     Kind = "stale"     // an earlier boot wrote after a later one
 )
 
-// Problem is one thing that is wrong with one record.
+// Problem describes the damage to one record.
 type Problem struct {
 	Number uint64 `json:"number"`
 	Kind   Kind   `json:"kind"`
@@ -32,13 +32,13 @@ type Report struct {
 	Problems []Problem `json:"problems"`
 }
 
-// OK says that the ledger is one unbroken chain.
+// OK reports whether the ledger is one unbroken chain.
 func (r Report) OK() bool { return len(r.Problems) == 0 }
 
-// Checker takes the slots of a ledger from the first one on, in order. The zero value is ready.
+// Checker checks the slots of a ledger in order, starting with the first. The zero value is ready to use.
 //
-// An empty or corrupt slot counts only when a valid record follows it: a
-// torn write at the very end was never acknowledged.
+// An empty or corrupt slot counts only when a valid record follows it: a torn write at the very end was never
+// acknowledged.
 type Checker struct {
 	report  Report
 	n       uint64
@@ -48,7 +48,7 @@ type Checker struct {
 	order   map[BootID]int
 }
 
-// Add takes the next slot and returns the record that stands in it; ok is false if none does.
+// Add checks the next slot and returns its record; ok is false if it has none.
 func (c *Checker) Add(slot []byte) (r Record, sum uint32, ok bool) {
 	c.n++
 	r, sum, err := Decode(slot)

@@ -1,14 +1,11 @@
-// Package ledger is the probe guest's ledger: numbered, checksummed records of
-// one sector each, appended to a region of the guest's own disk, and the check that tells
-// from the bytes alone whether any of them was lost, altered or written over.
+// Package ledger implements the probe guest's ledger: numbered, checksummed records of one sector each, appended to a
+// region of the guest's disk. Its check detects lost, altered and overwritten records from the disk contents only.
 //
-// It is the format, the writer and the check; the TCP service stands in package guest, the
-// client that keeps a history of its own in package probe. The same check runs
-// on both sides, so a client need not believe the guest.
+// The package has the format, the writer and the check. The TCP service is in package guest, and the client, which
+// keeps its own history, is in package probe. The same check runs on both sides, so a client need not trust the guest.
 //
-// Invariant: record n stands in slot n-1 and carries the checksum of record
-// n-1, so a missing record, a changed one and one written by a second writer each break
-// the chain at a place that can be named. Start reading with [Record] and [Check].
+// Invariant: record n is in slot n-1 and carries the checksum of record n-1, so a missing record, a changed record and
+// a second writer each break the chain at an identifiable place. Start reading at [Record] and [Check].
 package ledger
 
 import (
@@ -21,7 +18,7 @@ import (
 )
 
 const (
-	// SlotSize is the size of a record on the disk in bytes: one sector, which a disk writes whole or not at all.
+	// SlotSize is the size of a record on disk in bytes: one sector, which a disk writes atomically.
 	SlotSize = 512
 	// MaxPayload is what a record can carry, in bytes.
 	MaxPayload = crcOffset - payloadOffset
@@ -35,7 +32,7 @@ const (
 var (
 	// ErrEmpty: the slot was never written; it is all zero.
 	ErrEmpty = errors.New("slot is empty")
-	// ErrCorrupt: the slot holds bytes that are no record, or one whose checksum is wrong.
+	// ErrCorrupt: the slot holds an invalid record, or one with a wrong checksum.
 	ErrCorrupt = errors.New("slot is corrupt")
 	// ErrFull: the region has no free slot.
 	ErrFull = errors.New("ledger is full")
@@ -44,10 +41,10 @@ var (
 // magic begins each record.
 const magic = "SAUHLEDG"
 
-// checksum is CRC-32C, which processors compute in hardware.
+// checksum is CRC-32C, which CPUs compute in hardware.
 func checksum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
 
-// BootID identifies one boot of one guest; two guests that write the same disk differ in it.
+// BootID identifies one boot of one guest. It distinguishes two guests that write the same disk.
 type BootID [16]byte
 
 // String prints the id in hexadecimal.
@@ -67,9 +64,9 @@ func ParseBootID(s string) (BootID, error) {
 // Record is one entry.
 type Record struct {
 	Number  uint64 // counted from 1
-	Boot    BootID // who wrote it
+	Boot    BootID // the boot that wrote it
 	Time    int64  // the guest's clock, Unix nanoseconds
-	Prev    uint32 // checksum of the record before, 0 for the first
+	Prev    uint32 // checksum of the previous record, 0 for the first
 	Payload []byte // at most MaxPayload bytes
 }
 

@@ -13,13 +13,13 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
 
-// slots in the tests' regions.
+// slots is the size of the tests' regions.
 const slots = 4096
 
-// memory is a disk.
+// memory is an in-memory disk.
 type memory struct {
 	b    []byte
-	fail error // of the next write
+	fail error // returned by the next write
 }
 
 func newMemory() *memory { return &memory{b: make([]byte, slots*ledger.SlotSize)} }
@@ -73,7 +73,7 @@ func check(t *testing.T, m *memory) ledger.Report {
 	return r
 }
 
-// kinds of the problems and their places, "gap 3".
+// kinds returns the kind and position of each problem, such as "gap 3".
 func kinds(r ledger.Report) []string {
 	var out []string
 	for _, p := range r.Problems {
@@ -184,7 +184,7 @@ func TestTheCheckNamesWhatIsWrong(t *testing.T) {
 			func(_ *testing.T, m *memory) { copy(m.slot(5), m.slot(4)) }, []string{"misplaced 5"},
 		},
 		"an old record came back": {
-			// Record 5 as another boot wrote it: valid in itself, and neither neighbour knows it.
+			// Record 5 from another boot: valid in itself, but not chained to its neighbours.
 			func(t *testing.T, m *memory) {
 				r, _, err := ledger.Decode(m.slot(5))
 				if err != nil {

@@ -31,10 +31,9 @@ type Log struct {
 	buf   []byte // one slot, aligned by the caller for O_DIRECT
 }
 
-// Open scans the region of size bytes for its last valid record and continues
-// after it. It does not repair anything and does not refuse a broken chain: what is wrong
-// stays there for [Check]. buf is the scratch memory of all I/O, a multiple
-// of SlotSize, aligned as the device wants it.
+// Open scans a region of size bytes for its last valid record, and appends after it. It neither repairs nor rejects a
+// broken chain, so that [Check] can find the damage. buf is the scratch buffer for all I/O: a multiple of SlotSize,
+// aligned as the device requires.
 func Open(dev Device, size int64, boot BootID, now func() time.Time, buf []byte) (*Log, error) {
 	l := &Log{dev: dev, slots: uint64(size / SlotSize), boot: boot, now: now, next: 1, buf: buf[:SlotSize]}
 	misses := 0

@@ -22,7 +22,7 @@ import (
 
 func TestANodeIsAMachineOfItsOwn(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 2)
+	r := newLab(t, 2)
 	for line, want := range map[string]string{
 		"hostname":                                                "n1",
 		"grep ^0: /proc/1/cgroup":                                 "0::/init.scope",
@@ -51,7 +51,7 @@ func TestANodeIsAMachineOfItsOwn(t *testing.T) {
 		t.Error(err)
 	}
 	if got, want := sh(t, r, "n1", "cat /proc/sys/kernel/random/boot_id"), nodeStatus(t, r, "n1").BootID; got != want {
-		t.Errorf("boot id %q, the room says %q", got, want)
+		t.Errorf("boot id %q, the lab reports %q", got, want)
 	}
 	if a, b := sh(t, r, "n1", "readlink /proc/self/ns/net"), sh(t, r, "n2", "readlink /proc/self/ns/net"); a == b {
 		t.Error("two nodes in one network namespace")
@@ -60,7 +60,7 @@ func TestANodeIsAMachineOfItsOwn(t *testing.T) {
 
 func TestNodesReachOneAnotherUntilALinkIsDown(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 2)
+	r := newLab(t, 2)
 	check := func(what string, want [2]bool) {
 		t.Helper()
 		t.Log(what)
@@ -77,7 +77,7 @@ func TestNodesReachOneAnotherUntilALinkIsDown(t *testing.T) {
 	link(Mgmt, false)
 	check("mgmt down", [2]bool{false, true})
 	if got := sh(t, r, "n2", "cat /sys/class/net/eth0/carrier"); got != "0" {
-		t.Errorf("n2's card sees carrier %s", got)
+		t.Errorf("n2's NIC has carrier %s", got)
 	}
 	if n := nodeStatus(t, r, "n2"); n.Mgmt || !n.Cluster {
 		t.Errorf("status says %+v", n)
@@ -112,7 +112,7 @@ func TestPartitionsWorkWithoutNftablesForBridges(t *testing.T) {
 }
 
 func checkPartitions(t *testing.T) *Room {
-	r := newRoom(t, 3)
+	r := newLab(t, 3)
 	partition := func(p Partition) {
 		t.Helper()
 		if err := r.Partition(t.Context(), p); err != nil {
@@ -157,7 +157,7 @@ func TestAOneWayPartitionLetsTheOtherDirectionPass(t *testing.T) {
 }
 
 func checkOneWayPartition(t *testing.T) {
-	r := newRoom(t, 2)
+	r := newLab(t, 2)
 	if err := r.Partition(t.Context(), Partition{Groups: [][]string{{"n1"}, {"n2"}}, OneWay: true, Network: Mgmt}); err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func checkOneWayPartition(t *testing.T) {
 
 func TestPowerOffKillsEverythingAtOnce(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 2)
+	r := newLab(t, 2)
 	// A frozen process, a daemonized grandchild, and a state file.
 	sh(t, r, "n1", `echo kept > /var/lib/sauh/state; sync /var/lib/sauh/state
 		mkdir -p /sys/fs/cgroup/sauh/guests/100
@@ -220,7 +220,7 @@ func TestPowerOffKillsEverythingAtOnce(t *testing.T) {
 
 func TestPeersOfANodeWithoutPowerHearNothing(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1)
+	r := newLab(t, 1)
 	start(t, r, "n1", "serve", ":7000")
 	_, in, out := start(t, r, RoomName, "dial", "10.10.1.1:7000")
 	power(t, r, "n1", PowerOff)
@@ -232,7 +232,7 @@ func TestPeersOfANodeWithoutPowerHearNothing(t *testing.T) {
 
 func TestAWatchdogThatIsNotFedResetsTheNode(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1)
+	r := newLab(t, 1)
 	want := "Sauh lab watchdog 2m0s\nboot status 0 <nil>\ntime left true <nil>\n" +
 		"option 1 time left false <nil>\noption 2 time left true <nil>"
 	if diff := cmp.Diff(want, sh(t, r, "n1", "sauh helper watchdog")); diff != "" {
@@ -280,7 +280,7 @@ func exitCode(err error) int {
 
 func TestANodeRebootsItselfAndPowersItselfOff(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1)
+	r := newLab(t, 1)
 	_ = r.Exec(t.Context(), "n1", "sauh", "helper", "reboot").Run()
 	awaitBoot(t, r, "n1", 2)
 	n := nodeStatus(t, r, "n1")
@@ -296,7 +296,7 @@ func TestANodeRebootsItselfAndPowersItselfOff(t *testing.T) {
 
 func TestUnitsRestartAsTheyAreTold(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1,
+	r := newLab(t, 1,
 		Unit{Name: "always", Argv: []string{"sh", "-c", "echo began; sleep 5000 & sleep 0.1"}, Restart: true},
 		Unit{Name: "once", Argv: []string{"sh", "-c", "echo began; exit 3"}},
 		Unit{Name: "keeps", Argv: []string{"sh", "-c", "sleep 5001 & exit 0"}, KeepRest: true},
@@ -321,7 +321,7 @@ func TestUnitsRestartAsTheyAreTold(t *testing.T) {
 
 func TestExecPassesStreamsAndStatus(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1)
+	r := newLab(t, 1)
 	for _, node := range []string{"n1", RoomName} {
 		cmd := r.Exec(t.Context(), node, "sh", "-c", "cat; echo err >&2; exit 7")
 		var errOut strings.Builder
@@ -355,13 +355,13 @@ func TestExecPassesStreamsAndStatus(t *testing.T) {
 	}
 }
 
-// hostState is what a room must not change on the host.
+// hostState is the host state that a lab must not change.
 type hostState struct {
 	Mounts, Links string
 	Cgroups       []string
 }
 
-// observeHost looks at what has to do with the room of c: other tests mount things of theirs meanwhile.
+// observeHost returns only the state related to the lab of c, because other tests change mounts concurrently.
 func observeHost(t *testing.T, c Config) hostState {
 	t.Helper()
 	var h hostState
@@ -392,7 +392,7 @@ func observeHost(t *testing.T, c Config) hostState {
 	return h
 }
 
-// processesOf lists the processes that run the room's copy of sauh.
+// processesOf lists the processes that run the lab's copy of sauh.
 func processesOf(t *testing.T, dir string) []string {
 	t.Helper()
 	exes, err := filepath.Glob("/proc/[0-9]*/exe")
@@ -413,7 +413,7 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 	for what, crash := range map[string]bool{"InGoodOrder": false, "AfterTheSupervisorWasKilled": true} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
-			c := roomConfig(t, 2)
+			c := labConfig(t, 2)
 			before := observeHost(t, c)
 			r, err := Up(t.Context(), c)
 			if err != nil {
@@ -429,7 +429,7 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 			}
 			during := observeHost(t, c)
 			if during.Mounts != before.Mounts || during.Links != before.Links || len(during.Cgroups) != 1 {
-				t.Errorf("the host with a room: %+v", during)
+				t.Errorf("host state with a lab: %+v", during)
 			}
 			if crash {
 				if err := unix.Kill(st.PID, unix.SIGKILL); err != nil {
@@ -437,10 +437,10 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 				}
 				testutil.Eventually(t, "crashed", func() bool { _, err := r.Status(t.Context()); return err != nil })
 				if _, err := Open(t.Context(), c.Name); !errors.Is(err, model.ErrUnavailable) {
-					t.Errorf("open a crashed room: %v", err)
+					t.Errorf("open a crashed lab: %v", err)
 				}
 				if _, err := Up(t.Context(), c); !errors.Is(err, model.ErrExists) {
-					t.Errorf("up on a crashed room: %v", err)
+					t.Errorf("up on a crashed lab: %v", err)
 				}
 			}
 			removed, err := r.Down(t.Context(), false)
@@ -472,7 +472,7 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 
 func TestARoomComesBackWithItsData(t *testing.T) {
 	t.Parallel()
-	c := roomConfig(t, 1)
+	c := labConfig(t, 1)
 	for round := range 2 {
 		r, err := Up(t.Context(), c)
 		if err != nil {
@@ -493,8 +493,8 @@ func TestARoomComesBackWithItsData(t *testing.T) {
 
 func TestUpRefusesAndChangesNothing(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 1)
-	good := roomConfig(t, 1)
+	r := newLab(t, 1)
+	good := labConfig(t, 1)
 	full := t.TempDir()
 	if err := os.WriteFile(filepath.Join(full, "precious"), nil, 0o644); err != nil {
 		t.Fatal(err)
@@ -504,7 +504,7 @@ func TestUpRefusesAndChangesNothing(t *testing.T) {
 		kind   error
 		says   string
 	}{
-		"a room of that name": {func(c *Config) { c.Name = r.Name() }, model.ErrExists, "already exists"},
+		"a lab of that name":  {func(c *Config) { c.Name = r.Name() }, model.ErrExists, "already exists"},
 		"a bad name":          {func(c *Config) { c.Name = "../x" }, model.ErrInvalid, "is not a valid lab name"},
 		"no nodes":            {func(c *Config) { c.Nodes = -1 }, model.ErrInvalid, "1 to 32 nodes"},
 		"too many nodes":      {func(c *Config) { c.Nodes = 33 }, model.ErrInvalid, "1 to 32 nodes"},
@@ -528,16 +528,16 @@ func TestUpRefusesAndChangesNothing(t *testing.T) {
 		}
 	}
 	if !exists(filepath.Join(full, "precious")) {
-		t.Error("a directory that is no room's was emptied")
+		t.Error("a directory without a lab was emptied")
 	}
 	if n := nodeStatus(t, r, "n1"); n.Power != StateOn {
-		t.Errorf("the other room suffered: %+v", n)
+		t.Errorf("the other lab was affected: %+v", n)
 	}
 }
 
 func TestWrongNamesChangeNothing(t *testing.T) {
 	t.Parallel()
-	r := newRoom(t, 2)
+	r := newLab(t, 2)
 	ctx := t.Context()
 	_, powerErr := r.Power(ctx, "n1", "explode")
 	_, nodeErr := r.Power(ctx, "n9", PowerOff)
@@ -561,6 +561,6 @@ func TestWrongNamesChangeNothing(t *testing.T) {
 		t.Errorf("something changed: %+v, %v", st, err)
 	}
 	if _, err := Open(ctx, "no-such-room"); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("open a room that is not there: %v", err)
+		t.Errorf("open a missing lab: %v", err)
 	}
 }

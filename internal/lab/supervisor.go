@@ -22,11 +22,11 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// supervisor is the room itself: pid 1 of the room's pid namespace, so that all
-// nodes end with it. It owns the switches and starts and kills the nodes' inits.
+// supervisor is the lab's main process. It is pid 1 of the lab's pid namespace, so all nodes exit with it. It owns the
+// switches, and starts and kills the nodes' inits.
 type supervisor struct {
 	config   Config
-	cgroup   string // the room's cgroup as the room sees it
+	cgroup   string // the lab's cgroup, in the supervisor's mount namespace
 	layers   []string
 	log      *log.Logger
 	reaper   *sys.Reaper
@@ -34,20 +34,20 @@ type supervisor struct {
 	nodes    []*node
 	since    time.Time
 	forwards forwarder
-	// background has what ends with the room's context: the servers of the BMCs, and the orders that they carry out.
+	// background tracks the goroutines that stop with the lab's context, such as BMC servers and their power commands.
 	background *sync.WaitGroup
 }
 
-// The cgroups below a node's and the room's own.
+// Cgroups in a node and in the supervisor.
 const (
 	initScope    = "init.scope"
 	systemSlice  = "system.slice"
 	sessionSlice = "user.slice"
-	roomCgroups  = "/sys/fs/cgroup"
+	cgroupRoot   = "/sys/fs/cgroup"
 )
 
-// runSupervisor is the main function of the room's process. It says on ready
-// that all nodes are up, or why not, and returns when the room cannot go on.
+// runSupervisor is the supervisor's main function. It writes "ok" to ready when all nodes are up, and returns on
+// SIGTERM or a fatal error.
 func runSupervisor(dir string, ready *os.File) error {
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM)
 	defer stop()
@@ -75,7 +75,7 @@ func runSupervisor(dir string, ready *os.File) error {
 		}
 	}
 	for _, n := range s.nodes {
-		if err := n.bmc.answers(ctx); err != nil {
+		if err := n.bmc.waitReady(ctx); err != nil {
 			return err
 		}
 	}
@@ -108,7 +108,7 @@ func newSupervisor(dir string) (*supervisor, error) {
 	if err := json.Unmarshal(text, &s.config); err != nil {
 		return nil, fmt.Errorf("read %s: %w", configPath(dir), err)
 	}
-	s.cgroup = filepath.Join(roomCgroups, cgroupName(s.config.Name))
+	s.cgroup = filepath.Join(cgroupRoot, cgroupName(s.config.Name))
 	mounts, err := mountinfo.GetMounts(skipHidden)
 	if err != nil {
 		return nil, err
@@ -124,11 +124,11 @@ func (s *supervisor) setUp() error {
 	if err := sys.PrivateMounts(); err != nil {
 		return err
 	}
-	// /run/sauh-lab and the like of the host stay visible: the room is no node.
+	// Unlike a node, the supervisor keeps seeing the host's /run/sauh-lab and similar paths.
 	err := sys.MountAll([]sys.Mount{
 		{Source: "proc", Target: "/proc", Type: "proc", Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC},
 		{Source: "sysfs", Target: "/sys", Type: "sysfs", Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC},
-		{Source: "cgroup2", Target: roomCgroups, Type: "cgroup2", Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC},
+		{Source: "cgroup2", Target: cgroupRoot, Type: "cgroup2", Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC},
 		{Source: "tmpfs", Target: runPath(s.config.Dir), Type: "tmpfs", Data: "mode=700"},
 	})
 	if err != nil {
@@ -177,14 +177,14 @@ func (s *supervisor) serve(ctx context.Context, l *net.UnixListener) error {
 		} else if err != nil {
 			return fmt.Errorf("accept: %w", err)
 		}
-		wg.Go(func() { s.answer(ctx, c) })
+		wg.Go(func() { s.serveConn(ctx, c) })
 	}
 }
 
-// answer serves one connection: one request, one response.
-func (s *supervisor) answer(ctx context.Context, c *net.UnixConn) {
+// serveConn serves one connection: one request and one response.
+func (s *supervisor) serveConn(ctx context.Context, c *net.UnixConn) {
 	defer func() { _ = c.Close() }()
-	// A client writes its line at once; the time bounds one that does not.
+	// A client sends its request immediately. The deadline drops one that does not.
 	_ = c.SetReadDeadline(time.Now().Add(5 * time.Second))
 	var req request
 	var err error
@@ -253,7 +253,7 @@ func (s *supervisor) status() Status {
 	return st
 }
 
-// openNode returns the namespaces of a node or of the room, and last the cgroup for a program there.
+// openNode returns the namespaces of a node or of the supervisor, followed by the cgroup for a program there.
 func (s *supervisor) openNode(ctx context.Context, name string) ([]*os.File, error) {
 	if name == RoomName {
 		return openInside(os.Getpid(), filepath.Join(s.cgroup, RoomName, sessionSlice))
@@ -295,7 +295,7 @@ func (s *supervisor) partition(p *Partition) error {
 	return s.switches.drop(drops)
 }
 
-// drops are the directions in which packets shall be dropped; known says whether there is such a node.
+// drops returns the directions in which packets must be dropped. known returns an error for an unknown node.
 func (p Partition) drops(known func(string) error) ([]Drop, error) {
 	if p.Network != "" {
 		if _, err := ParseNetwork(string(p.Network)); err != nil {
