@@ -1,18 +1,18 @@
-// Package agent is the daemon that runs on every node. This package only creates the components, starts and stops
-// them, and serves the API; the components are the packages below it, in one folder for each layer, and each receives
-// its dependencies through its constructor.
+// Package agent is the daemon that runs on every node. This package only creates the components, starts and stops them,
+// and serves the API. The components are the packages below it, in one folder per layer, and each receives its
+// dependencies through its constructor.
 //
 // [Run] serves the local socket from the start. While the node belongs to a cluster, a [Member] runs as well; otherwise
-// package standalone has the API port. Start reading at wire.go, which shows what each component depends on;
+// package standalone has the API port. Start reading at wire.go, which shows what each component depends on.
 // docs/ARCHITECTURE.md describes the packages.
 //
 // These invariants hold across the components:
 //
-//   - A guest boots only through lifecycle.Starter, which notes the epoch before it reads ownership, storages and HA
+//   - A guest boots only through lifecycle.Starter, which records the epoch before it reads ownership, storages and HA
 //     resources linearizably.
 //   - Only the guard creates the cgroup of an HA-managed guest.
-//   - A guest's operations are serialised by its lock in guest.Locks.
-//   - No decision rests on the store cache unless a transaction compares the revisions again.
+//   - A guest's operations are serialized by its lock in guest.Locks.
+//   - No decision relies on the store cache unless a transaction compares the revisions again.
 //   - Stopping the agent never stops a guest: the next agent adopts the running ones.
 package agent
 
@@ -45,23 +45,24 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// agentNice puts the agent before all guests where no cpu controller does (the unit's CPUWeight does it under systemd): it needs little, and
-// without it protected guests are frozen.
+// agentNice gives the agent priority over all guests where there is no cpu controller; under systemd, the unit's
+// CPUWeight does that. The agent needs little CPU time, but if it is starved, HA-managed guests are frozen.
 const agentNice = -20
 
-// timerSlack is how much later than it asked for the agent may be woken, so that what wakes it wakes it seldom. It is a hundredth of the shortest pause
-// that it keeps all the time, and next to nothing beside the second that a lease is ended early.
+// timerSlack lets the kernel batch the agent's wakeups. It is a hundredth of the agent's shortest regular interval, and
+// negligible compared with the lease's freeze margin of one second.
 const timerSlack = time.Millisecond
 
-// Options of an agent.
+// Options configures an agent.
 type Options struct {
 	Paths   nodeconfig.Paths // the zero value is DefaultPaths
 	Version model.Version
-	Lease   lease.Params // the zero value leaves it to the cluster's profile
+	Lease   lease.Params // the zero value selects the cluster's profile
 	Log     *slog.Logger
-	// Probe is the command that probes a storage; its directory and a name are added. nil probes none.
+	// Probe is the command that probes a storage, to which a directory and a name are appended. nil disables probes.
 	Probe []string
-	// Unmount is the command that takes the mounted configuration away when the agent hangs; the directory and a name are added. nil starts none.
+	// Unmount is the command that unmounts the configuration if the agent hangs, to which the directory and a name are
+	// appended. nil disables it.
 	Unmount []string
 	// BackupWorker is the command that moves the data of backups. If it is nil, the agent does that itself.
 	BackupWorker []string
@@ -69,27 +70,27 @@ type Options struct {
 	ImageSources []catalog.Source
 }
 
-// Agent is a node's agent. It serves the API on the local socket from its
-// start, and everything else while the node is a member of a cluster. It implements api.Cluster; a member has the other roles.
+// Agent is a node's agent. It serves the API on the local socket from its start, and runs everything else while the
+// node is a cluster member. It implements api.Cluster, and the Member's components implement the other interfaces.
 type Agent struct {
-	Opts   Options
-	Cfg    nodeconfig.Config
-	Log    *slog.Logger
-	Tasks  *task.List
-	Host   *hostinfo.Host
-	BootID string       // boot id
-	alone  http.Handler // the API on the socket of a node that is no member
+	Opts         Options
+	Cfg          nodeconfig.Config
+	Log          *slog.Logger
+	Tasks        *task.List
+	Host         *hostinfo.Host
+	BootID       string
+	nonMemberAPI http.Handler // the API on the socket while the node is not a member
 
 	Recovery   *recovery.Service
 	standalone *standalone.Server
 
 	joining sync.Mutex // held by Create, Join and Leave
 	Current atomic.Pointer[Member]
-	fatal   chan error // what the agent cannot go on with
+	fatal   chan error // receives the error that stops the agent
 	wg      sync.WaitGroup
 }
 
-// Run is the agent of this node until ctx is done.
+// Run runs this node's agent until ctx is done.
 func Run(ctx context.Context, opts Options) error {
 	if opts.Paths == (nodeconfig.Paths{}) {
 		opts.Paths = nodeconfig.DefaultPaths()
@@ -138,10 +139,10 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 		return nil, err
 	}
 	if ms, err := nodeconfig.LoadMembership(opts.Paths.Membership()); err == nil && ms == nil {
-		a.wipeMembership() // what an agent that ended while it wiped, or joined, has left; nobody can join yet
+		a.wipeMembership() // leftovers of an interrupted wipe or join; no join can be running yet
 	}
 	a.Recovery = a.newRecovery()
-	a.alone = server.New(server.Backend{Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
+	a.nonMemberAPI = server.New(server.Backend{Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
 	a.standalone = standalone.New(standalone.Deps{
 		Config: cfg, Paths: opts.Paths, Log: opts.Log, Cluster: a, HTTP: a.httpServer,
 		API: func(cluster api.Cluster, root api.Access) http.Handler {
@@ -152,8 +153,8 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	return a, nil
 }
 
-// run serves the local socket, starts the membership that is recorded, and
-// stops both in order when ctx is done. Guests run on.
+// run serves the local socket, starts the recorded membership, and stops both in order when ctx is done. Guests keep
+// running.
 func (a *Agent) run(ctx context.Context) error {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
@@ -170,7 +171,8 @@ func (a *Agent) run(ctx context.Context) error {
 	srv := a.httpServer()
 	srv.ConnContext = server.LocalConnContext
 	served := make(chan error, 1)
-	// A create or join waits until the membership has been read: one that it wrote earlier would be started twice.
+	// A create or join must wait until the membership has been read. Otherwise the one that it writes would be started
+	// twice.
 	a.joining.Lock()
 	go func() { served <- srv.Serve(ln) }()
 	// Before the store starts, because the node may lack its addresses until then.
@@ -211,7 +213,7 @@ func (a *Agent) run(ctx context.Context) error {
 	return nil
 }
 
-// fail ends the agent with an error, unless it is ending already.
+// fail stops the agent with an error, unless it is already stopping.
 func (a *Agent) fail(err error) {
 	select {
 	case a.fatal <- err:
@@ -219,7 +221,7 @@ func (a *Agent) fail(err error) {
 	}
 }
 
-// leaseOf returns the times of the lease in a cluster. An agent that does not know its profile must not guess.
+// leaseOf returns the lease timings of a cluster. An unknown profile is an error, because the agent must not guess.
 func (a *Agent) leaseOf(c model.Cluster) (lease.Params, error) {
 	p, err := a.Opts.Lease, error(nil)
 	if p == (lease.Params{}) {
@@ -234,7 +236,7 @@ func (a *Agent) leaseOf(c model.Cluster) (lease.Params, error) {
 	return p, nil
 }
 
-// mounts are the directories where the configuration is shown as files.
+// mounts returns the directories on which the configuration is mounted.
 func (a *Agent) mounts() []string {
 	p := a.Opts.Paths
 	if a.Cfg.Mounts != nil || p.Files == "" {
@@ -260,7 +262,7 @@ func hasProxmoxVE() bool {
 	return err == nil
 }
 
-// nodeName is the name in the cluster, or the configured one before that.
+// nodeName returns the node's name in the cluster, or the configured one if it is not a member.
 func (a *Agent) nodeName() string {
 	if m := a.Current.Load(); m != nil {
 		return m.Name
@@ -268,7 +270,7 @@ func (a *Agent) nodeName() string {
 	return a.Cfg.Node
 }
 
-// member returns what runs while this node belongs to a cluster.
+// member returns the running Member, or an error if there is none.
 func (a *Agent) member() (*Member, error) {
 	if m := a.Current.Load(); m != nil {
 		return m, nil
@@ -276,7 +278,7 @@ func (a *Agent) member() (*Member, error) {
 	return nil, a.noMember()
 }
 
-// noMember says why this node cannot do what only a member can.
+// noMember returns the error for a request that needs a running Member.
 func (a *Agent) noMember() error {
 	if err := a.refuseWhileStarting(); err != nil {
 		return err
@@ -284,8 +286,8 @@ func (a *Agent) noMember() error {
 	return a.notInCluster()
 }
 
-// refuseWhileStarting tells a node that belongs to no cluster from one whose membership is recorded and does not run: its
-// agent is starting or stopping.
+// refuseWhileStarting returns an error if a membership is recorded but not running, because the agent is starting or
+// stopping. It returns nil for a node without a cluster.
 func (a *Agent) refuseWhileStarting() error {
 	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
 	if err != nil {
@@ -300,7 +302,7 @@ func (a *Agent) refuseWhileStarting() error {
 	return nil
 }
 
-// stoppedError ends the running tasks when the agent stops. To a migration, it is qemumigrate.ErrAbandoned.
+// stoppedError cancels the running tasks when the agent stops. It wraps qemumigrate.ErrAbandoned for migrations.
 type stoppedError struct{}
 
 func (stoppedError) Error() string { return "the agent was stopped" }

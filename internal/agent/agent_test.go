@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The guard and the agent have a constant each.
+// The guard and the agent each have their own constant.
 func TestAgentAndGuardMeetAtTheSameSocket(t *testing.T) {
 	if got := nodeconfig.DefaultPaths().GuardSocket(); got != guard.DefaultSocket {
 		t.Errorf("the agent uses %s and the guard %s", got, guard.DefaultSocket)
@@ -35,7 +35,7 @@ func TestANodeThatIsNoMemberShowsItsGuard(t *testing.T) {
 	}
 }
 
-// An agent that ended between the first and the last file that it wiped.
+// The previous agent exited in the middle of a wipe.
 func TestTheRestOfAMembershipThatWasBeingWipedIsWiped(t *testing.T) {
 	a := agenttest.NewAgentAt(t)
 	p := a.Opts.Paths

@@ -58,8 +58,8 @@ type guests struct {
 }
 
 // backend assigns a component to each role of the API.
-func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
-	files, seen := m.HAFiles, haadmin.ManagerView{Node: m.Name, Params: hacontrol.Params(times), View: m.Manager.View}
+func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
+	files, view := m.HAFiles, haadmin.ManagerView{Node: m.Name, Params: hacontrol.Params(timings), View: m.Manager.View}
 	nodes := haadmin.NewNodes(haadmin.NodesDeps{
 		Store: m.Store, Roster: m.Roster, End: m.Shutdown.EndNode, Drain: m.Shutdown.DrainNode,
 		RackChanged: m.Ceph.RackChanged,
@@ -73,13 +73,13 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 	})
 	drain := maintenance.NewDrain(maintenance.DrainDeps{
 		Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue,
-		Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: seen.Picture,
+		Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: view.Picture,
 		Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
 	})
-	m.wireUpdates(a, system, drain, nodes, seen.Picture)
+	m.wireUpdates(a, system, drain, nodes, view.Picture)
 	m.ReplicaSetup = replicasetup.New(replicasetup.Deps{
 		Node: m.Name, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages, Tasks: m.Tasks, Processes: m.Processes,
-		Peers: m.Peers, Disks: m.DiskOps, Jobs: m.Replication, HA: files.Resources, Picture: seen.Picture,
+		Peers: m.Peers, Disks: m.DiskOps, Jobs: m.Replication, HA: files.Resources, Picture: view.Picture,
 	})
 	return server.Backend{
 		Cluster:       a,
@@ -150,7 +150,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Appliances:    m.Storages,
 		Images:        m.Images,
 		ImageSources:  m.Images,
-		Launcher:      m.newLaunch(seen),
+		Launcher:      m.newLaunch(view),
 		BackupCatalog: m.Backups,
 		BackupFiles:   m.BackupFiles,
 		Files: storages.NewFiles(storages.FilesDeps{
@@ -167,10 +167,10 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		ACME:           m.ACME,
 
 		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
-			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
+			ManagerView: view, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
 			Verdicts: verdict.New(verdict.Deps{
-				Node: m.Name, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Params: seen.Params, View: seen.View,
+				Node: m.Name, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Params: view.Params, View: view.View,
 			}),
 		})},
 		Notifications: m.Notifications,
@@ -181,7 +181,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Alarms:  m.Heartbeats,
 		Nodes:   nodes,
 		Services: haadmin.NewServices(haadmin.ServicesDeps{
-			Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: seen,
+			Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: view,
 			CheckRelocation: m.MigrationSource.CheckRelocation,
 		}),
 		Options: haadmin.NewOptions(haadmin.OptionsDeps{
@@ -192,18 +192,18 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 	}
 }
 
-func (m *Member) newLaunch(seen haadmin.ManagerView) *launch.Service {
+func (m *Member) newLaunch(view haadmin.ManagerView) *launch.Service {
 	return launch.New(launch.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Tasks: m.Tasks,
 		Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
-		GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: seen.Picture,
+		GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: view.Picture,
 		Neighbors: network.Neighbors, SSHPort: 22, Replication: m.ReplicaSetup,
 	})
 }
 
-func (m *Member) nodeNetwork(a *Agent, times lease.Params) *nodenetwork.Service {
+func (m *Member) nodeNetwork(a *Agent, timings lease.Params) *nodenetwork.Service {
 	return nodenetwork.New(nodenetwork.Deps{
-		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: times, Nodes: m.Roster.Nodes, Online: m.Liveness.Online,
+		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: timings, Nodes: m.Roster.Nodes, Online: m.Liveness.Online,
 		Storages: m.Health.ConfirmStorages, Addresses: m.Readdress,
 		CheckBridges:   func(removed []string) error { return m.Recoverable.CheckBridges(m.Name, removed) },
 		PublishBridges: func(ctx context.Context) error { return m.Bridges.Flush(ctx) },

@@ -131,7 +131,7 @@ func TestARemovedNodesCertificateStopsWorking(t *testing.T) {
 	n3.stop()
 	testutil.Eventually(t, "n3 is removed", func() bool { return n1.RemoveNode(t.Context(), "n3") == nil })
 	if _, err := io.Copy(io.Discard, events.Body); err == nil {
-		t.Error("the removed node's event stream was not cut")
+		t.Error("the removed node's event stream was not closed")
 	}
 	mustRefuse := func(when string) {
 		clients := map[string]*http.Client{"its established connection": established, "its certificate": clientWith(fresh)}

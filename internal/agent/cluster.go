@@ -47,7 +47,7 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 		info.CommonCPU = m.Roster.CommonCPU(info.Accel)
 		info.CommonLevel = cpu.Level(info.CommonCPU)
 	} else {
-		info.Guard = a.askGuard(ctx)
+		info.Guard = a.queryGuard(ctx)
 		if b, err := a.banner(); err == nil && b.Cluster == "" {
 			info.Standalone = &api.StandaloneInfo{
 				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.former()), Unavailable: b.Unavailable,
@@ -57,17 +57,17 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 	return info, nil
 }
 
-// askGuard is for a node that is no member: nothing has asked its guard before.
-func (a *Agent) askGuard(ctx context.Context) api.GuardStatus {
-	ctx, cancel := context.WithTimeout(ctx, guardAnswer)
+// queryGuard queries the guard directly, for a node that is not a member and so has no cached status.
+func (a *Agent) queryGuard(ctx context.Context) api.GuardStatus {
+	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
 	return guardStatus(guard.New(a.Opts.Paths.GuardSocket()).Status(ctx))
 }
 
-// guardAnswer is how long a person waits for what the guard says; it takes microseconds.
-const guardAnswer = time.Second
+// guardTimeout bounds a user's wait for the guard, which normally responds within microseconds.
+const guardTimeout = time.Second
 
-// guardStatus is what the guard said last.
+// guardStatus converts the guard's status for the API.
 func guardStatus(s guard.Status, err error) api.GuardStatus {
 	if err != nil {
 		return api.GuardStatus{Watchdog: err.Error()}
@@ -93,14 +93,14 @@ func (a *Agent) Nodes(context.Context) ([]model.Node, error) {
 	return m.Roster.Nodes(), nil
 }
 
-// Status implements api.Cluster. It answers without quorum.
+// Status implements api.Cluster. It works without quorum.
 func (a *Agent) Status(ctx context.Context) (api.ClusterStatus, error) {
 	m, err := a.member()
 	if err != nil {
 		return api.ClusterStatus{}, err
 	}
 	snap := m.Mirror.Snapshot()
-	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
+	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // an invalid record is not shown
 	s := api.ClusterStatus{
 		Name: m.Cluster.Name, UUID: m.Cluster.UUID, Local: m.Name, Quorate: m.Store.Quorate(),
 		Leader: m.Store.LeaderName(), Manager: manager.Value.Node, ConfigVersion: configVersion(snap),
@@ -138,7 +138,7 @@ func (m *Member) addDeparting(ctx context.Context, s *api.ClusterStatus, nodes [
 	}
 }
 
-// responds reports whether another node's agent answers now.
+// responds reports whether another node's agent responds now.
 func (m *Member) responds(ctx context.Context, node string) bool {
 	_, err := peer.Call[int64](ctx, m.Peers, node, clockPath, struct{}{})
 	return err == nil
@@ -226,7 +226,7 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 		return model.Invalidf("node", "%s is the local node; use `sauh cluster leave`", node)
 	}
 	if _, err := m.Roster.Node(node); err != nil {
-		// An earlier try may have got as far as the records; the store's voters are still to be changed then.
+		// An earlier attempt may have deleted the records, but not yet the store member.
 		if id, merr := m.Membership.MemberID(ctx, node); merr != nil || id == "" {
 			return err
 		}
@@ -247,7 +247,7 @@ func (a *Agent) refuseIfMember() error {
 	if m := a.Current.Load(); m != nil {
 		return m.alreadyMember()
 	}
-	return a.refuseWhileStarting() // or the store of a membership that is about to run would be wiped
+	return a.refuseWhileStarting() // otherwise the store of a membership that is about to start would be wiped
 }
 
 // selfNode describes this machine as a node.
@@ -304,7 +304,7 @@ func (a *Agent) saveCerts(pair certs.Pair, ca *x509.Certificate) error {
 	return errors.Join(pair.Save(p.NodeCert(), p.NodeKey()), sys.WriteFile(p.CACert(), certs.EncodeCert(ca)))
 }
 
-// wipeMembership removes everything that made this machine a member.
+// wipeMembership removes all local state of the membership.
 func (a *Agent) wipeMembership() {
 	p := a.Opts.Paths
 	for _, path := range []string{
@@ -315,7 +315,7 @@ func (a *Agent) wipeMembership() {
 			a.Log.Error("cannot delete membership data", "path", path, "err", err)
 		}
 	}
-	// Without the cluster's configuration, nobody could change these rules.
+	// Without the cluster's configuration, these rules could no longer be changed.
 	if err := network.ClearNodeFilter(context.Background()); err != nil {
 		a.Log.Error("cannot remove the node's firewall rules", "err", err)
 	}
@@ -324,7 +324,7 @@ func (a *Agent) wipeMembership() {
 	}
 }
 
-// configVersion is the highest revision of a configuration file.
+// configVersion returns the highest revision of a configuration file.
 func configVersion(s storecache.Snapshot) int64 {
 	var v int64
 	for kv := range s.All(model.ConfigPrefix) {

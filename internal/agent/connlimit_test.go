@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// secured serves the API of the node as to other machines, and returns where, and how to speak to it.
+// secured serves the node's API over TLS, and returns its address and a client configuration.
 func secured(n *agenttest.Node) (address string, client *tls.Config) {
 	n.T.Helper()
 	ca := testutil.Value(certs.NewCA("test", time.Now()))(n.T)
@@ -37,7 +37,7 @@ func secured(n *agenttest.Node) (address string, client *tls.Config) {
 	var lc net.ListenConfig
 	ln := testutil.Value(lc.Listen(n.T.Context(), "tcp", "127.0.0.1:0"))(n.T)
 	srv := n.Agent.HTTPServer()
-	srv.ReadHeaderTimeout = time.Hour // only the connection limit closes a silent connection
+	srv.ReadHeaderTimeout = time.Hour // only the connection limit closes an idle connection
 	n.Member.ServeOn(ln, srv)
 	return ln.Addr().String(), &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}
 }
@@ -60,7 +60,7 @@ func TestAThousandConnectionsThatSendNothingKeepNobodyOut(t *testing.T) {
 	for i := range silent {
 		silent[i] = testutil.Value(net.Dial("tcp", address))(t)
 		defer silent[i].Close()
-		if i%100 == 99 { // somebody comes, asks, and goes
+		if i%100 == 99 { // an ordinary client
 			transport := &http.Transport{TLSClientConfig: secure}
 			ask(&http.Client{Transport: transport, Timeout: time.Minute})
 			transport.CloseIdleConnections()
@@ -119,7 +119,7 @@ func TestANodeShowsItsOwnCertificateToWhoAsksByItsName(t *testing.T) {
 		c.ServerName = name
 		conn := testutil.Value(tls.Dial("tcp", address, c))(t)
 		if got := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
-			t.Errorf("who asks for %q sees the certificate of %s, want %s", name, got, want)
+			t.Errorf("a client of %q sees the certificate of %s, want %s", name, got, want)
 		}
 		conn.Close()
 	}

@@ -31,31 +31,32 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// checkup implements api.Doctor. There is one examination at a time, and whoever asks while it lasts is told its result.
+// checkup implements api.Doctor. It runs one examination at a time, and callers that arrive during one share its
+// result.
 type checkup struct {
 	Look func(context.Context) core.Node
 
 	mu   sync.Mutex
-	last core.Node // guarded by mu, as is done
+	last core.Node // guarded by mu, like done
 	done time.Time
 }
 
 // Examine implements api.Doctor.
 func (c *checkup) Examine(ctx context.Context) core.Node {
-	asked := time.Now()
+	requested := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.done.Before(asked) {
+	if !c.done.Before(requested) {
 		return c.last
 	}
 	n := c.Look(ctx)
-	if ctx.Err() == nil { // else who asked gave up, and it is not whole
+	if ctx.Err() == nil { // a cancelled examination is incomplete
 		c.last, c.done = n, time.Now()
 	}
 	return n
 }
 
-// Examine looks at this machine while no agent runs on it.
+// Examine examines this machine while no agent is running on it.
 func Examine(ctx context.Context, o Options) core.Node {
 	cfg, err := nodeconfig.LoadConfig(o.Paths.Config)
 	ms, merr := nodeconfig.LoadMembership(o.Paths.Membership())
@@ -63,7 +64,7 @@ func Examine(ctx context.Context, o Options) core.Node {
 	if ms != nil {
 		self = peerOf(ms.Node)
 	}
-	looks := o.machineLooks(func(ctx context.Context) (string, qemu.Accel, error) {
+	checks := o.machineChecks(func(ctx context.Context) (string, qemu.Accel, error) {
 		version, err := qemu.QEMUVersion(ctx)
 		if err != nil {
 			return "", qemu.Accel{}, err
@@ -71,11 +72,11 @@ func Examine(ctx context.Context, o Options) core.Node {
 		accel, err := qemu.ProbeAccel(ctx, o.Paths.State)
 		return version, accel, err
 	})
-	looks = append(looks, doctor.Containers(0, 0))
+	checks = append(checks, doctor.Containers(0, 0))
 	if self.Name != "" {
-		looks = append(looks, o.machine(self, ms != nil).Looks()...)
+		checks = append(checks, o.machine(self, ms != nil).Looks()...)
 	}
-	n := doctor.Examine(ctx, doctor.Limit, looks)
+	n := doctor.Examine(ctx, doctor.Limit, checks)
 	n.Name, n.Member, n.Settings = self.Name, ms != nil, unknownKeys(o.Paths, self.Name)
 	if ms != nil {
 		n.Store = storeFacts(stoppedStoreStatus(o.Paths, true))
@@ -86,11 +87,11 @@ func Examine(ctx context.Context, o Options) core.Node {
 	return n
 }
 
-// examine is for a node that is no member.
+// examine examines a node that is not a member.
 func (a *Agent) examine(ctx context.Context) core.Node {
 	self := doctor.Peer{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster}
-	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Containers(0, 0))
-	n := doctor.Examine(ctx, doctor.Limit, append(looks, a.Opts.machine(self, false).Looks()...))
+	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Containers(0, 0))
+	n := doctor.Examine(ctx, doctor.Limit, append(checks, a.Opts.machine(self, false).Looks()...))
 	n.Name, n.Agent, n.Settings = self.Name, true, unknownKeys(a.Opts.Paths, self.Name)
 	if end := a.former(); end.Involuntary() {
 		n.Former = string(end)
@@ -102,32 +103,32 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 	return n
 }
 
-// examine looks at a member, and from it at the others that are there.
+// examine examines a member, and its connections to the online nodes.
 func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service, others *peer.Client) core.Node {
 	self, err := m.Roster.Node(m.Name)
 	if err != nil {
 		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[len(m.addresses)-1].String()}
 	}
 	machine := a.Opts.machine(peerOf(self), true)
-	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Look{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
-		return m.lookAtStorages(ctx, stores)
+	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Look{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
+		return m.checkStorages(ctx, stores)
 	}})
-	looks = append(looks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
-	looks = append(looks, doctor.Look{What: "set-aside disks", Do: m.lookAtSetAside})
+	checks = append(checks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
+	checks = append(checks, doctor.Look{What: "set-aside disks", Do: m.checkSetAside})
 	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
-		looks = append(looks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return lookAtCeph(ctx, ceph.DefaultConf) }})
+		checks = append(checks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return checkCeph(ctx, ceph.DefaultConf) }})
 	}
 	for _, n := range m.Roster.Nodes() {
 		if n.Name == m.Name || !m.Liveness.Online(n.Name) {
 			continue
 		}
 		machine.Peers = append(machine.Peers, peerOf(n))
-		looks = append(looks, doctor.Look{What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
+		checks = append(checks, doctor.Look{What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
 			o, err := offset(ctx, others, n.Name)
 			return func(x *core.Node) { x.Offsets = append(x.Offsets, o) }, err
 		}})
 	}
-	n := doctor.Examine(ctx, doctor.Limit, append(looks, machine.Looks()...))
+	n := doctor.Examine(ctx, doctor.Limit, append(checks, machine.Looks()...))
 	if self.Witness {
 		n = n.WithoutGuests()
 	}
@@ -163,9 +164,9 @@ func (m *Member) addQEMUDefects(n *core.Node) {
 	}
 }
 
-// lookAtSetAside lists the disks that were kept after failovers.
-func (m *Member) lookAtSetAside(ctx context.Context) (func(*core.Node), error) {
-	ctx, cancel := context.WithTimeout(ctx, doctor.Limit/2) // a storage that hangs is reported as that
+// checkSetAside lists the disks that were kept after failovers.
+func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
+	ctx, cancel := context.WithTimeout(ctx, doctor.Limit/2) // leaves time to report a hung storage
 	defer cancel()
 	var found []core.Volume
 	for _, v := range m.Failovers.Keeper.SetAsideVolumes(ctx) {
@@ -205,7 +206,7 @@ func countContainers(guests []state.Guest) (n int) {
 	return n
 }
 
-// unknownKeys complains about the keys of agent.json that have no effect.
+// unknownKeys reports the keys of agent.json that have no effect.
 func unknownKeys(p nodeconfig.Paths, node string) (out []core.Complaint) {
 	cfg, _ := nodeconfig.LoadConfig(p.Config) // the keys are listed even if a value is invalid
 	for _, key := range cfg.UnknownKeys {
@@ -219,7 +220,7 @@ func peerOf(n model.Node) doctor.Peer {
 	return doctor.Peer{Name: n.Name, Mgmt: n.Mgmt, Cluster: n.Cluster}
 }
 
-// machine is this machine as a node; a member has a certificate.
+// machine describes this machine for the doctor. Only a member has certificates.
 func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 	p := o.Paths
 	m := doctor.Machine{Peer: self, State: p.State, Probe: o.Probe, Lock: filepath.Join(p.Run, "probe", "doctor.lock")}
@@ -229,8 +230,9 @@ func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 	return m
 }
 
-// machineLooks are at what guests need of the machine; found says which QEMU and accelerator there are.
-func (o Options) machineLooks(found func(context.Context) (version string, accel qemu.Accel, err error)) []doctor.Look {
+// machineChecks returns the checks of what guests need from the machine. found returns the QEMU version and the
+// accelerator.
+func (o Options) machineChecks(found func(context.Context) (version string, accel qemu.Accel, err error)) []doctor.Look {
 	return []doctor.Look{
 		{What: "QEMU", Do: func(ctx context.Context) (func(*core.Node), error) {
 			version, accel, err := found(ctx)
@@ -276,8 +278,8 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 	}
 }
 
-// lookAtStorages lists those that this node is to use, with what is known of them since it probes them.
-func (m *Member) lookAtStorages(ctx context.Context, stores *storages.Service) (func(*core.Node), error) {
+// checkStorages lists the storages that this node uses, with the results of their probes.
+func (m *Member) checkStorages(ctx context.Context, stores *storages.Service) (func(*core.Node), error) {
 	set, err := stores.Cached()
 	if err != nil {
 		return nil, err
@@ -300,7 +302,8 @@ func (m *Member) lookAtStorages(ctx context.Context, stores *storages.Service) (
 			continue
 		}
 		x := core.Storage{Name: s.Storage, Failed: lost[s.Storage], Total: s.Total, Available: s.Available}
-		if s.Path != "" || s.Type == "nfs" { // others are probed by programs, which take longer than a block
+		// other types are probed by external programs, whose run time hides the latency
+		if s.Path != "" || s.Type == "nfs" {
 			x.Took = usual[s.Storage]
 		}
 		if d, err := set.Driver(s.Storage); err == nil {
@@ -314,11 +317,11 @@ func (m *Member) lookAtStorages(ctx context.Context, stores *storages.Service) (
 	return func(n *core.Node) { n.Storages = out }, nil
 }
 
-// lookAtCeph asks the Ceph that the file at conf describes how it is.
-func lookAtCeph(ctx context.Context, conf string) (func(*core.Node), error) {
+// checkCeph queries the health of the Ceph cluster that the file conf describes.
+func checkCeph(ctx context.Context, conf string) (func(*core.Node), error) {
 	answer, err := ceph.Ask(ctx, conf, "status")
 	switch {
-	case errors.Is(err, ceph.ErrNotInstalled): // a node without storages in Ceph can do without
+	case errors.Is(err, ceph.ErrNotInstalled): // a node without Ceph storages does not need it
 		return func(*core.Node) {}, nil
 	case errors.Is(err, ceph.ErrSilent):
 		return func(n *core.Node) { n.Ceph = &core.Ceph{Reasons: []string{err.Error()}} }, nil
@@ -330,9 +333,9 @@ func lookAtCeph(ctx context.Context, conf string) (func(*core.Node), error) {
 }
 
 const (
-	// clockPath is where a node tells its time, in nanoseconds since 1970.
+	// clockPath is the peer request that returns a node's time, in Unix nanoseconds.
 	clockPath = "clock"
-	// clockTries: the quickest answer of so many tells the most.
+	// clockTries is the number of requests, of which the fastest gives the most precise offset.
 	clockTries = 5
 )
 

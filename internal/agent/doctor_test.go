@@ -38,7 +38,7 @@ func TestAMemberExaminesItself(t *testing.T) {
 	if len(got.Storages) != 1 || got.Storages[0].Name != "nas" || got.Storages[0].Failed != "" || got.Storages[0].Total == 0 {
 		t.Errorf("storages: %+v", got.Storages)
 	}
-	for i, want := range []string{"10.0.0.1", "10.0.1.1"} { // no machine that tests has these
+	for i, want := range []string{"10.0.0.1", "10.0.1.1"} { // no test machine has these
 		if len(got.Addresses) != 2 || got.Addresses[i].Address != want || got.Addresses[i].Interface != "" {
 			t.Errorf("addresses: %+v", got.Addresses)
 		}
@@ -87,10 +87,10 @@ func TestAMachineWithoutAnAgentIsExaminedAsFarAsItIsKnown(t *testing.T) {
 }
 
 func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
-	var looks atomic.Int32
+	var checks atomic.Int32
 	begun, end := make(chan struct{}), make(chan struct{})
 	c := &agent.Checkup{Look: func(context.Context) core.Node {
-		if looks.Add(1) == 1 {
+		if checks.Add(1) == 1 {
 			close(begun)
 			<-end
 		}
@@ -106,10 +106,10 @@ func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
 		return waiting.Match(stacks[:runtime.Stack(stacks, true)])
 	})
 	close(end)
-	if a, b := <-done, <-done; a.Name != "n1" || b.Name != "n1" || looks.Load() != 1 {
-		t.Errorf("%d examinations", looks.Load())
+	if a, b := <-done, <-done; a.Name != "n1" || b.Name != "n1" || checks.Load() != 1 {
+		t.Errorf("%d examinations", checks.Load())
 	}
-	if c.Examine(t.Context()); looks.Load() != 2 {
+	if c.Examine(t.Context()); checks.Load() != 2 {
 		t.Errorf("a later question has been answered from memory")
 	}
 }
@@ -122,7 +122,7 @@ func TestCephIsAskedHowItIs(t *testing.T) {
 	for script, want := range map[string]*core.Ceph{
 		`echo '{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}}}'`: {Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}},
 		`echo "RADOS timed out" >&2; exit 1`:          {Reasons: []string{ceph.ErrSilent.Error()}},
-		`echo "RADOS permission denied" >&2; exit 13`: nil, // which is nothing about Ceph's health
+		`echo "RADOS permission denied" >&2; exit 13`: nil, // unrelated to Ceph's health
 	} {
 		testutil.Must(t, os.WriteFile(program, []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 		var n core.Node

@@ -20,10 +20,10 @@ import (
 )
 
 // interfere lets another node change the key just before each of this node's next writes of it.
-func interfere(n *agenttest.Node, key string, times int) {
+func interfere(n *agenttest.Node, key string, timings int) {
 	n.Store.OnTxn(func(tx store.Txn) error {
-		if times > 0 && len(tx.Then) > 0 && tx.Then[0].Key == key {
-			times--
+		if timings > 0 && len(tx.Then) > 0 && tx.Then[0].Key == key {
+			timings--
 			agenttest.PutKey(n.T, n.Other, key, n.Get(key)+"theirs ")
 		}
 		return nil
@@ -145,7 +145,7 @@ func TestAVolumeIsOneDiskOrUnused(t *testing.T) {
 	}
 }
 
-// The digest is compared with the file that is written over, not with the one that was looked at first.
+// The digest must be compared with the version that is overwritten, not with the one that was read first.
 func TestADigestIsComparedAgainAfterAConflict(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)

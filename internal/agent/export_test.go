@@ -40,11 +40,11 @@ type Checkup = checkup
 
 type Guests = guests
 
-const LongestHead = longestHead
+const LongestHead = maxHeaderBytes
 
 var ErrRestart = errRestart
 
-var LookAtCeph = lookAtCeph
+var LookAtCeph = checkCeph
 
 const MostWaiting = apiport.MostWaiting
 

@@ -27,7 +27,7 @@ func allocationsPerCreate(t *testing.T, guests int) float64 {
 		ops = append(ops, store.Put(model.GuestConfigKey("n1", next), config))
 	}
 	for part := range slices.Chunk(ops, 100) {
-		(&crowded{Node: n}).commit(part)
+		(&largeCluster{Node: n}).commit(part)
 	}
 	n.Sync()
 	return testing.AllocsPerRun(10, func() {

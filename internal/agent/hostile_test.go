@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// An image of a CD that one guest could write would be what others install from.
+// A guest must not be able to write to a CD image from which others install.
 func TestTheImageOfACDBecomesNoDisk(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := filepath.Join(n.Storage("nas", "\tshared 1\n"), "template", "iso")
@@ -48,7 +48,7 @@ func TestNobodyMakesAGuestsFileLong(t *testing.T) {
 	if err := n.Create(200, "sshkeys", keys); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a new guest: %v", err)
 	}
-	n.Put(key, "cores: 1\nsshkeys: "+keys+"\n") // as one that was imported
+	n.Put(key, "cores: 1\nsshkeys: "+keys+"\n") // like an imported one
 	testutil.Must(t, n.Set("", "sshkeys", "cores", "2"))
 }
 

@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Identity is who a member is, and how it proves it.
+// Identity holds a member's name, cluster, addresses and certificates.
 type Identity struct {
 	Name          string
 	Cluster       model.Cluster
@@ -61,12 +61,12 @@ func (m *Member) Renewer() trust.Renewer {
 	return trust.Renewer{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Certs: m.Certs, Now: time.Now}
 }
 
-// verifier returns the component that tells members' certificates from others.
+// verifier returns the component that checks whether a certificate is a member's.
 func (m *Member) verifier() trust.Verifier {
 	return trust.Verifier{Mirror: m.Mirror, Own: m.Certs.Cert}
 }
 
-// secureConnections makes the API check its clients' membership, and present a custom certificate. It follows Wire.
+// secureConnections makes the API check its clients' membership, and present a custom certificate. Call it after Wire.
 func (m *Member) secureConnections() {
 	node := m.Server.GetCertificate
 	m.Server.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
@@ -132,8 +132,9 @@ func (m *Member) browserCertificate() tls.Certificate {
 	return cert
 }
 
-// ownCertificate is what clients see that ask for this node by name. One that cannot be read any more keeps nobody out.
-func (m *Member) ownCertificate(p nodeconfig.Paths) *certs.Own {
+// loadCustomCertificate loads the certificate for clients that connect by a domain name. If that fails, they get the
+// cluster's.
+func (m *Member) loadCustomCertificate(p nodeconfig.Paths) *certs.Own {
 	cluster, err := certs.LoadCert(p.NodeCert())
 	if err != nil {
 		m.Log.Warn("custom certificates are unavailable on this node", "err", err)
@@ -146,7 +147,7 @@ func (m *Member) ownCertificate(p nodeconfig.Paths) *certs.Own {
 	return own
 }
 
-// publishSelf records what this node found out about itself, whenever that differs from its record.
+// publishSelf updates this node's record with its version and capabilities, and retries until that has succeeded.
 func (m *Member) publishSelf(ctx context.Context, version, webURL string, host *hostinfo.Host) {
 	for ctx.Err() == nil {
 		if m.publishOnce(ctx, version, webURL, host) {
@@ -156,7 +157,7 @@ func (m *Member) publishSelf(ctx context.Context, version, webURL string, host *
 	}
 }
 
-// publishOnce reports whether the record says what it should.
+// publishOnce makes one attempt, and reports whether the record is complete and current.
 func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *hostinfo.Host) bool {
 	key := model.NodePrefix + m.Name
 	rec, err := storecache.Read[model.Node](ctx, m.Store, key)

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// rootClient is a client of the node's API with root's rights, as on the unix socket.
+// rootClient returns a client of the node's API with root's privileges, as on the unix socket.
 func rootClient(n *agenttest.Node) *client.Client {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n.Member.Handler.ServeHTTP(w, r.WithContext(rest.WithLocal(r.Context())))

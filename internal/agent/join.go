@@ -27,8 +27,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Join implements api.Cluster: this machine asks a member to be let in. When
-// it fails nothing is left here, and the member takes its side back.
+// Join implements api.Cluster. It asks a member to admit this machine. If it fails, nothing is left here, and the
+// member rolls back its side.
 func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 	return a.join(ctx, joinKeyText, model.Node{Name: nodeName})
 }
@@ -59,7 +59,7 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 	if err != nil {
 		return fmt.Errorf("generate a key: %w", err)
 	}
-	reply, err := askToJoin(ctx, k, membership.JoinRequest{ID: k.ID, Secret: k.Secret, Node: self, CSR: string(csr)})
+	reply, err := requestJoin(ctx, k, membership.JoinRequest{ID: k.ID, Secret: k.Secret, Node: self, CSR: string(csr)})
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 			undo()
 		}
 	}()
-	if err := a.keepCerts(reply, key); err != nil {
+	if err := a.saveIssuedCerts(reply, key); err != nil {
 		return err
 	}
 	ms := &nodeconfig.Membership{Node: reply.Node, Cluster: reply.Cluster, Initial: reply.Initial, Existing: true}
@@ -112,8 +112,8 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 	return nil
 }
 
-// keepCerts writes the certificates that the cluster sent.
-func (a *Agent) keepCerts(reply membership.JoinReply, key *ecdsa.PrivateKey) error {
+// saveIssuedCerts writes the certificates that the cluster sent.
+func (a *Agent) saveIssuedCerts(reply membership.JoinReply, key *ecdsa.PrivateKey) error {
 	ca, err := certs.ParseCert([]byte(reply.CA))
 	if err != nil {
 		return fmt.Errorf("cluster CA: %w", err)
@@ -125,9 +125,8 @@ func (a *Agent) keepCerts(reply membership.JoinReply, key *ecdsa.PrivateKey) err
 	return a.saveCerts(certs.Pair{Cert: cert, Key: key}, ca)
 }
 
-// askToJoin sends the request to each address of the key until a member
-// answers. A refusal is final; only a member that does not answer is passed over.
-func askToJoin(ctx context.Context, k joinkey.Key, r membership.JoinRequest) (membership.JoinReply, error) {
+// requestJoin sends the request to each address in the key until a member responds. A refusal is final.
+func requestJoin(ctx context.Context, k joinkey.Key, r membership.JoinRequest) (membership.JoinReply, error) {
 	var last error
 	for _, addr := range k.Addresses {
 		if !reachable(ctx, addr) {
@@ -158,7 +157,7 @@ func reachable(ctx context.Context, addr string) bool {
 	return true
 }
 
-// refusal is a member's answer that it does not let this node in.
+// refusal is a member's response that rejects the join.
 type refusal struct{ error }
 
 func (r *refusal) Unwrap() error { return r.error }

@@ -38,7 +38,7 @@ func TestAKeyIsMadeForOneSecondToSevenDays(t *testing.T) {
 	k, err := n.Agent.Key(t.Context(), 0)
 	testutil.Must(t, err)
 	if d := time.Until(time.Unix(k.Expires, 0)); d < 50*time.Minute || d > time.Hour {
-		t.Errorf("a key is valid for %s unless the person says otherwise, want an hour", d)
+		t.Errorf("a key is valid for %s by default, want an hour", d)
 	}
 	got, err := joinkey.Parse(k.Key)
 	testutil.Must(t, err)
@@ -97,7 +97,7 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 	setClock := " from that of n1 (maximum 2s); synchronize it (for example with chrony) and join again"
 	for name, c := range map[string]struct {
 		change func(*membership.JoinRequest)
-		later  time.Duration // when the member looks at it
+		later  time.Duration // when the member handles the request
 		kind   error
 		want   string
 	}{
@@ -249,7 +249,7 @@ func TestAJoinThatTheStoreRefusesIsTakenBack(t *testing.T) {
 	_, err := n.Member.Membership.Admit(t.Context(), r, now)
 	testutil.WantError(t, err, model.ErrBusy, "add n2 to the configuration store (retry later if another node is joining): the store is busy")
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
-		t.Errorf("not everything was taken back:\n%s", diff)
+		t.Errorf("not everything was rolled back:\n%s", diff)
 	}
 	n.Store.SetAddErr(nil)
 	if _, err := n.Member.Membership.Admit(t.Context(), r, now); err != nil {
@@ -281,7 +281,7 @@ func TestAJoinIsTakenBackWhenTheMemberEndsBeforeTheVote(t *testing.T) {
 	_, err := n.Member.Membership.Admit(t.Context(), r, now)
 	testutil.Must(t, err)
 	n.Member.Cancel()
-	testutil.Eventually(t, "the join is taken back", func() bool {
+	testutil.Eventually(t, "the join is rolled back", func() bool {
 		d := n.Dump()
 		_, there := d.Keys[model.NodePrefix+"n2"]
 		return !there && len(d.Members) == 1
@@ -367,7 +367,7 @@ func TestAMemberCreatesAndJoinsNoOtherCluster(t *testing.T) {
 	testutil.WantError(t, n.Agent.Join(t.Context(), agenttest.TestKey().Encode(), ""), model.ErrExists, want)
 }
 
-// The store took the learner in and its answer was lost: the learner has no name by which anybody could remove it.
+// The store added the learner, but the response was lost. The learner has no name by which it could be removed.
 func TestALearnerWhoseAnswerWasLostIsTakenBack(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
@@ -379,21 +379,21 @@ func TestALearnerWhoseAnswerWasLostIsTakenBack(t *testing.T) {
 		t.Error(err)
 	}
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
-		t.Errorf("not everything was taken back:\n%s", diff)
+		t.Errorf("not everything was rolled back:\n%s", diff)
 	}
 }
 
-// The joining node writes its own record as soon as it has started, and no vote may be lost by that.
+// The joining node writes its own record as soon as it has started, which must not erase its vote.
 func TestAVoteIsRecordedAlthoughTheRecordChangesMeanwhile(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	_, err := n.Member.Membership.Admit(t.Context(), n.JoinRequest(2, now), now)
 	testutil.Must(t, err)
 	key := model.NodePrefix + "n2"
-	times := 3
+	timings := 3
 	n.Store.OnTxn(func(tx store.Txn) error {
-		if len(tx.Then) == 1 && tx.Then[0].Key == key && times > 0 {
-			times--
+		if len(tx.Then) == 1 && tx.Then[0].Key == key && timings > 0 {
+			timings--
 			var x model.Node
 			testutil.Must(t, json.Unmarshal([]byte(n.Get(key)), &x))
 			x.CPUs++

@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// ofTwo is a member n1 of a cluster that n2 belongs to, too, with its membership on the disk.
+// ofTwo returns the member n1 of a cluster with n2, with its membership on disk.
 func ofTwo(t *testing.T) *agenttest.Node {
 	t.Helper()
 	n := agenttest.NewNode(t)
@@ -34,11 +34,11 @@ func ofTwo(t *testing.T) *agenttest.Node {
 	return n
 }
 
-// isOut waits until nothing of the membership is left, and checks that the others are complete.
+// isOut waits until the membership is wiped, and checks that the remaining cluster is intact.
 func isOut(n *agenttest.Node) {
 	n.T.Helper()
 	testutil.Eventually(n.T, "the node is out", func() bool { return n.Agent.Current.Load() == nil })
-	n.Agent.Joining().Lock() // whoever took it out has wiped by now
+	n.Agent.Joining().Lock() // the leave has finished its wipe by now
 	defer n.Agent.Joining().Unlock()
 	n.Closed = true
 	d := n.Dump()
@@ -57,11 +57,11 @@ func isOut(n *agenttest.Node) {
 		n.T.Errorf("another cluster would act on the records of new volumes: %v", err)
 	}
 	if err := n.Agent.NoMember(); !strings.Contains(err.Error(), "this node is not in a cluster (it left cluster test at 20") {
-		n.T.Errorf("nobody is told how that came: %v", err)
+		n.T.Errorf("the error does not say how the membership ended: %v", err)
 	}
 }
 
-// marked writes a record that says n1 is leaving.
+// marked records that n1 is leaving.
 func marked(n *agenttest.Node) {
 	self := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "1", Leaving: true}
 	n.Put(model.NodePrefix+"n1", string(state.MustJSON(self)))
@@ -70,14 +70,14 @@ func marked(n *agenttest.Node) {
 func TestALeaveGoesOnWithoutItsClient(t *testing.T) {
 	n := ofTwo(t)
 	ctx, hangUp := context.WithCancel(t.Context())
-	n.Store.OnTxn(func(store.Txn) error { hangUp(); return nil }) // as the first write of all begins
+	n.Store.OnTxn(func(store.Txn) error { hangUp(); return nil }) // as the first write begins
 	if err := n.Agent.Leave(ctx, ""); !errors.Is(err, context.Canceled) {
 		t.Errorf("the client was answered with %v", err)
 	}
 	isOut(n)
 }
 
-// What a crash after the mark, and one after the deletion of the records, leaves is completed by the next agent.
+// The next agent completes a leave that crashed after the mark, or after the deletion of the records.
 func TestALeaveThatBrokeOffIsCompleted(t *testing.T) {
 	for name, crash := range map[string]func(*agenttest.Node){
 		"after the mark":              marked,
@@ -106,7 +106,7 @@ func TestAMemberThatStaysIsNotTakenOut(t *testing.T) {
 	}
 }
 
-// HA, or another node's migration, brought a guest after the first look and before the mark.
+// HA or a migration moved a guest here between the first check and the mark.
 func TestAGuestThatCameBeforeTheMarkKeepsTheNode(t *testing.T) {
 	n := ofTwo(t)
 	first := true
@@ -131,7 +131,7 @@ func TestOfTwoNodesThatLeaveAtOnceOneStays(t *testing.T) {
 	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) {
 		t.Error(err)
 	}
-	// The other's mark comes between this one's look and its write.
+	// The other node's mark lands between this one's read and its write.
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	first := true
 	n.Store.OnTxn(func(store.Txn) error {
@@ -186,7 +186,7 @@ func TestTheLastNodeEndsItsClusterByName(t *testing.T) {
 	}
 }
 
-// A store that catches up shows the past first.
+// A store that is catching up replays old records first.
 func TestAVoteOfAnEarlierMembershipIsNone(t *testing.T) {
 	n := agenttest.NewNode(t)
 	old := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "of old"}
@@ -208,7 +208,7 @@ func TestANodeThatJoinedHasCaughtUp(t *testing.T) {
 	}
 	testutil.Must(t, n.Member.Membership.CatchUp(t.Context()))
 	if got := len(n.Member.Membership.Files.Of("n2")); got != 50 {
-		t.Errorf("the mirror shows %d of 50 guests", got)
+		t.Errorf("the cache shows %d of 50 guests", got)
 	}
 }
 
@@ -216,16 +216,16 @@ func isTarget(name string, liveRevision int64) func(ha.Member) bool {
 	return func(m ha.Member) bool { return m.Name == name && m.LiveRevision == liveRevision }
 }
 
-// A node that was removed while it was off can see an earlier leave of its own when it comes back: nobody here has left.
+// A node that was removed while it was off can replay an earlier leave of its own, which must not count as the cause.
 func TestANodeThatWasRemovedDoesNotSayThatItLeft(t *testing.T) {
 	n := ofTwo(t)
 	marked(n)
 	n.Store.SetQuorate(false)
 	n.Store.Removed = make(chan struct{})
 	close(n.Store.Removed)
-	how, err := n.Member.Membership.CompleteLeave(t.Context())
-	if how != membership.Removed || err != nil {
-		t.Errorf("it says that it %s, %v", how, err)
+	outcome, err := n.Member.Membership.CompleteLeave(t.Context())
+	if outcome != membership.Removed || err != nil {
+		t.Errorf("it says that it %s, %v", outcome, err)
 	}
 }
 

@@ -50,17 +50,17 @@ func (a *Agent) leave(m *Member, destroy string) error {
 	if err := m.Membership.MarkLeaving(m.Ctx, destroy); err != nil {
 		return err
 	}
-	return a.takeOut(m)
+	return a.completeLeave(m)
 }
 
-// takeOut completes the leaving of a node that is marked, or of which the records are gone.
-func (a *Agent) takeOut(m *Member) error {
-	how, err := m.Membership.CompleteLeave(m.Ctx)
+// completeLeave finishes the leave of a node that is marked as leaving, or whose records are gone.
+func (a *Agent) completeLeave(m *Member) error {
+	outcome, err := m.Membership.CompleteLeave(m.Ctx)
 	if err != nil {
 		return err
 	}
-	a.dissolve(m, how)
-	if how == membership.Removed {
+	a.endMembership(m, outcome)
+	if outcome == membership.Removed {
 		return nil
 	}
 	if err := recovery.DeleteCopies(a.Opts.Paths, m.Cluster.UUID); err != nil {
@@ -69,7 +69,7 @@ func (a *Agent) takeOut(m *Member) error {
 	return nil
 }
 
-// watchLeaving completes what an earlier agent, or another node's `cluster remove`, has begun.
+// watchLeaving completes a leave that an earlier agent, or another node's `cluster remove`, has begun.
 func (a *Agent) watchLeaving(m *Member) {
 	changed, stop := m.Mirror.Subscribe(model.NodePrefix + m.Name)
 	defer stop()
@@ -81,9 +81,9 @@ func (a *Agent) watchLeaving(m *Member) {
 			}
 			continue
 		}
-		a.joining.Lock() // nobody else takes it out meanwhile
+		a.joining.Lock() // excludes a concurrent leave
 		if a.Current.Load() == m {
-			if err := a.takeOut(m); err != nil && !errors.Is(err, membership.ErrStays) && m.Ctx.Err() == nil {
+			if err := a.completeLeave(m); err != nil && !errors.Is(err, membership.ErrStays) && m.Ctx.Err() == nil {
 				a.Log.Warn("this node has not left the cluster yet", "err", err)
 			}
 		}
@@ -92,7 +92,7 @@ func (a *Agent) watchLeaving(m *Member) {
 	}
 }
 
-// watchMembership notices that the cluster removed this node.
+// watchMembership waits for the store to stop, and ends the membership if the cluster has removed this node.
 func (a *Agent) watchMembership(m *Member) {
 	select {
 	case <-m.Ctx.Done():
@@ -103,39 +103,40 @@ func (a *Agent) watchMembership(m *Member) {
 		a.joining.Lock()
 		defer a.joining.Unlock()
 		if a.Current.Load() == m {
-			a.dissolve(m, membership.Removed)
+			a.endMembership(m, membership.Removed)
 		}
 	} else if err != nil {
-		// Without its store the node cannot renew: the guard does what is needed, and a restart begins anew.
+		// Without its store, the node cannot renew its lease. Exit for a restart; the guard enforces the lease
+		// meanwhile.
 		a.fail(fmt.Errorf("the configuration store stopped: %w", err))
 	}
 }
 
-// dissolve ends a membership for good, unless the agent is ending it already: then the next one does.
-func (a *Agent) dissolve(m *Member, how membership.Outcome) {
+// endMembership ends a membership permanently. If the agent is already stopping, it leaves that to the next one.
+func (a *Agent) endMembership(m *Member, outcome membership.Outcome) {
 	if !a.Current.CompareAndSwap(m, nil) {
 		return
 	}
 	m.Liveness.KillAll(context.WithoutCancel(m.Ctx))
-	if how == membership.Removed { // after a recovery, watchGeneration has stopped the guests that could run twice
+	if outcome == membership.Removed { // after a recovery, watchGeneration has stopped the guests that could run twice
 		m.stopOrphans()
 	}
-	m.endLease()
+	m.stopLease()
 	m.Close()
 	a.wipeMembership()
-	a.noteEnd(how, m.Cluster.Name)
+	a.recordOutcome(outcome, m.Cluster.Name)
 }
 
-// noteEnd keeps how the last membership ended, for whoever wonders why this node has none.
-func (a *Agent) noteEnd(how membership.Outcome, cluster string) {
-	a.Log.Warn(fmt.Sprintf("this node %s %s", how, cluster))
-	line := fmt.Sprintf("%s %s at %s\n", how, cluster, time.Now().UTC().Format("2006-01-02 15:04:05 UTC"))
+// recordOutcome saves how the last membership ended, so that later errors can explain why the node has none.
+func (a *Agent) recordOutcome(outcome membership.Outcome, cluster string) {
+	a.Log.Warn(fmt.Sprintf("this node %s %s", outcome, cluster))
+	line := fmt.Sprintf("%s %s at %s\n", outcome, cluster, time.Now().UTC().Format("2006-01-02 15:04:05 UTC"))
 	if err := sys.WriteFile(a.Opts.Paths.FormerMembership(), []byte(line)); err != nil {
 		a.Log.Warn("cannot record the end of the cluster membership", "err", err)
 	}
 }
 
-// former says how the last membership ended, "" if there was none.
+// former returns how the last membership ended, or "" if there was none.
 func (a *Agent) former() membership.Outcome {
 	line, err := os.ReadFile(a.Opts.Paths.FormerMembership())
 	if err != nil {

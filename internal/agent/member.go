@@ -192,15 +192,15 @@ type Member struct {
 	GuestNetworks    *guestnet.Service
 	Verdicts         *verdict.Rehearser
 	ContainerVolumes *lxcct.Volumes
-	Handler          http.Handler  // the API with these roles
-	Woken            chan struct{} // has an element after something of this node changed that the worker looks at
-	Quorum           chan struct{} // has an element after the quorum came or went, for the manager
+	Handler          http.Handler  // the API on top of Backend
+	Woken            chan struct{} // wakes the HA worker after a local change
+	Quorum           chan struct{} // wakes the HA manager after a change of the quorum or the lease
 	servers          []*http.Server
 	Own              *certs.Own
-	// viewLoaded is set once Mirror has read the store.
+	// viewLoaded is set once Cache has read the store.
 	viewLoaded atomic.Bool
 
-	Ctx      context.Context //nolint:containedctx // the life of the membership, shorter than the process'
+	Ctx      context.Context //nolint:containedctx // cancelled when the member is closed
 	Cancel   context.CancelFunc
 	Routines sync.WaitGroup
 	// The renewals of the lease outlive Ctx: see Close.
@@ -209,7 +209,7 @@ type Member struct {
 	renewals    sync.WaitGroup
 }
 
-// NewMember is a member of which nothing runs and nothing is made yet.
+// NewMember returns a member without any components.
 func NewMember(id Identity, log *slog.Logger) *Member {
 	m := &Member{Identity: id, Log: log, Woken: make(chan struct{}, 1), Quorum: make(chan struct{}, 1)}
 	m.Ctx, m.Cancel = context.WithCancel(context.Background())
@@ -217,16 +217,17 @@ func NewMember(id Identity, log *slog.Logger) *Member {
 	return m
 }
 
-// firstEpoch is above the epochs of every earlier membership of this name: it is when the node's record was made.
+// firstEpoch returns the revision at which the node's record was created. It exceeds the epochs of every earlier member
+// with this name.
 func (m *Member) firstEpoch() uint64 {
 	kv, _ := m.Mirror.Snapshot().Get(model.NodePrefix + m.Name)
 	return uint64(kv.CreateRevision)
 }
 
-// openMember starts this node's store with the certificates that are on disk, and follows it.
+// openMember starts this node's store with the certificates on disk, wires the components, and loads the cache.
 func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Member, error) {
 	p := a.Opts.Paths
-	times, err := a.leaseOf(ms.Cluster)
+	timings, err := a.leaseOf(ms.Cluster)
 	if err != nil {
 		return nil, err
 	}
@@ -235,7 +236,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 		return nil, err
 	}
 	m := NewMember(id, a.Log)
-	// Sockets take their times over when they are made, so this comes before the store listens.
+	// Sockets copy their timeouts when they are created, so this must precede the store's listeners.
 	if err := network.EnableMultipath(ctx, m.addresses); err != nil {
 		a.Log.Warn("connections cannot use both networks yet", "err", err)
 	}
@@ -249,12 +250,12 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 			a.Log.Warn(unavailable, "err", err)
 		}
 	})
-	if err := m.openStore(ctx, p, ms, times, a.Cfg.StoreQuotaMiB); err != nil {
+	if err := m.openStore(ctx, p, ms, timings, a.Cfg.StoreQuotaMiB); err != nil {
 		m.Cancel()
 		m.Routines.Wait()
 		return nil, err
 	}
-	m.Wire(a, m.Hybrid, times)
+	m.Wire(a, m.Hybrid, timings)
 	m.secureConnections()
 	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
 	select {
@@ -270,14 +271,14 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	return nil, err
 }
 
-// kick makes the HA worker look again.
-func (m *Member) kick() {
+// wakeWorker makes the HA worker run another pass.
+func (m *Member) wakeWorker() {
 	nudge(m.Woken)
 }
 
-// leaseChanged makes manager and worker look again.
+// leaseChanged wakes the HA manager and worker.
 func (m *Member) leaseChanged() {
-	m.kick()
+	m.wakeWorker()
 	nudge(m.Quorum)
 }
 
@@ -288,10 +289,10 @@ func nudge(c chan<- struct{}) {
 	}
 }
 
-// AblePace is how soon it is noticed that the quorum or the lease came or went, of which nothing in the store tells.
+// QuorumPollInterval is how often the quorum and the lease are polled, since no store event reports their changes.
 const AblePace = 100 * time.Millisecond
 
-// WatchAble has manager and worker look when that happens.
+// WatchQuorum wakes the HA manager and worker when the quorum or the lease is gained or lost.
 func (m *Member) WatchAble(ctx context.Context) {
 	var quorate, leased bool
 	for ctx.Err() == nil {
@@ -304,7 +305,7 @@ func (m *Member) WatchAble(ctx context.Context) {
 	}
 }
 
-// startMember runs the membership that was recorded at an earlier start. A node that was removed while it was off is none after it.
+// startMember runs the recorded membership. It wipes the membership of a node that was removed while it was off.
 func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) error {
 	m, err := a.openRecorded(ctx, ms)
 	if errors.Is(err, recovery.ErrInterrupted) {
@@ -314,7 +315,7 @@ func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) erro
 		a.joining.Lock() // or a create or join could lose its new files
 		defer a.joining.Unlock()
 		a.wipeMembership()
-		a.noteEnd(membership.Removed, ms.Cluster.Name)
+		a.recordOutcome(membership.Removed, ms.Cluster.Name)
 		return nil
 	}
 	if err != nil {
@@ -343,10 +344,10 @@ func (a *Agent) activate(m *Member) error {
 	return nil
 }
 
-// startWork starts the lease, HA and everything else that acts on guests, storages and networks by itself.
+// startWork starts the lease, HA and all other background work on guests, storages and networks.
 func (a *Agent) startWork(m *Member) {
 	m.MigrationTarget.ResolveInterrupted(m.Ctx)
-	m.Shutdown.Resume() // before the worker: an end that goes on starts no guest
+	m.Shutdown.Resume() // before the worker, so that no guest starts during a resumed shutdown
 	m.StartLease()
 	m.runVoting()
 	m.GuestNetworks.Apply(m.Ctx) // before anything starts a guest
@@ -407,40 +408,41 @@ func (a *Agent) startWork(m *Member) {
 	})
 }
 
-// MountConfig shows the configuration as files where this node's agent.json wants it.
+// MountConfig mounts the configuration on the directories that agent.json selects.
 func (m *Member) MountConfig(a *Agent) {
-	shown := configfs.Config{
+	cfg := configfs.Config{
 		Node: m.Name, Cluster: m.Cluster.Name, Local: a.Opts.Paths.LocalFiles(), Snapshot: func() configfs.Snapshot { return m.Mirror.Snapshot() },
 		Changer: m.ConfigFiles, Quorate: m.Store.Quorate, Online: m.Liveness.Online, Journal: m.Journal, Log: m.Log.With("part", "files"),
 	}
 	for _, dir := range a.mounts() {
-		m.Routines.Go(func() { configfs.Serve(m.Ctx, dir, a.Opts.Unmount, shown) })
+		m.Routines.Go(func() { configfs.Serve(m.Ctx, dir, a.Opts.Unmount, cfg) })
 	}
 }
 
-// stopMember ends the membership's routines at the agent's end; guests run on.
+// stopMember closes the member when the agent stops. Guests keep running.
 func (a *Agent) stopMember() {
 	if m := a.Current.Swap(nil); m != nil {
 		m.Close()
 	}
 }
 
-// StartLease renews the lease until endLease.
+// StartLease renews the lease until stopLease.
 func (m *Member) StartLease() {
 	m.renewals.Go(func() { m.Liveness.Run(m.leaseCtx) })
 }
 
-// endLease waits for the end of the last renewal.
-func (m *Member) endLease() {
+// stopLease stops the renewals and waits for the last one.
+func (m *Member) stopLease() {
 	m.cancelLease()
 	m.renewals.Wait()
 }
 
-// Close renews the lease until all else has ended: a storage that hangs may hold that up for longer than the lease lasts, and the guests run on.
+// Close stops all components and leaves the guests running. It renews the lease until everything else has stopped,
+// because a hung storage can delay that for longer than the lease lasts.
 func (m *Member) Close() {
 	m.Cancel()
 	for _, s := range m.servers {
-		m.endServer(s)
+		m.stopServer(s)
 	}
 	m.MigrationTarget.Wait()
 	m.Membership.Wait()
@@ -450,7 +452,7 @@ func (m *Member) Close() {
 	m.Heartbeats.Wait()
 	m.Protector.Wait()
 	m.Processes.Release()
-	m.endLease()
+	m.stopLease()
 	if err := m.Store.Close(); err != nil {
 		m.Log.Warn("configuration store did not close cleanly", "err", err)
 	}

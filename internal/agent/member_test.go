@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// loopback returns an address on which nothing of this machine listens at etcd's port.
+// loopback returns a loopback address on which etcd's port is free.
 func loopback(t testing.TB) string {
 	t.Helper()
 	for range 20 {
@@ -40,7 +40,7 @@ func loopback(t testing.TB) string {
 	return ""
 }
 
-// A join against the store of production: the learner is really there, and goes again with the join.
+// A join against the real store: the learner is added, and removed again by the rollback.
 func TestAJoinAgainstARealStore(t *testing.T) {
 	a := agenttest.NewAgentAt(t)
 	p := a.Opts.Paths
@@ -67,7 +67,7 @@ func TestAJoinAgainstARealStore(t *testing.T) {
 		t.Errorf("the first record is %+v: %v", rec.Value, err)
 	}
 	if err := m.Membership.Bootstrap(t.Context(), m.Cluster, self, ca); !errors.Is(err, store.ErrConflict) {
-		t.Errorf("a cluster is made twice: %v", err)
+		t.Errorf("a cluster is created twice: %v", err)
 	}
 
 	now := time.Now()
@@ -87,8 +87,8 @@ func TestAJoinAgainstARealStore(t *testing.T) {
 		t.Errorf("the store's members are %+v", members)
 	}
 
-	m.Cancel() // what the agent's end does to a join that is under way
-	testutil.Eventually(t, "the join is taken back", func() bool {
+	m.Cancel() // as when the agent stops during a join
+	testutil.Eventually(t, "the join is rolled back", func() bool {
 		members, err := st.Members(t.Context())
 		_, gone := st.Get(t.Context(), model.NodePrefix+"n2", store.Linearizable)
 		return err == nil && len(members) == 1 && errors.Is(gone, store.ErrNotFound)
@@ -96,7 +96,7 @@ func TestAJoinAgainstARealStore(t *testing.T) {
 	n.Closed = true
 	m.Close()
 	if _, err := st.Get(t.Context(), model.ClusterKey, store.Linearizable); !errors.Is(err, store.ErrClosed) {
-		t.Errorf("the store goes on after the member's end: %v", err)
+		t.Errorf("the store still runs after the member was closed: %v", err)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestTheFirstRecordsAreWrittenThoughTheAnswersAreLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := agenttest.NewStore(mem.New())
 		defer st.Close()
-		st.LoseNextAnswers(5) // more than one call repeats by itself
+		st.LoseNextAnswers(5) // more than one call retries by itself
 		m := membership.New(membership.Deps{Store: st})
 		ca, err := certs.NewCA("lab", time.Now())
 		testutil.Must(t, err)

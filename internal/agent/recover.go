@@ -54,7 +54,7 @@ func (a *Agent) replaceMember(ctx context.Context, old *recovery.Member, p *reco
 	m, err := a.switchTo(ctx, p, logf)
 	a.joining.Unlock()
 	if err != nil {
-		// Only a new start knows which store is in force.
+		// Only a restart can determine which store is in force.
 		a.fail(fmt.Errorf("recover the cluster: %w", err))
 		return fmt.Errorf("%w; the agent restarts, and continues the recovery if it can (see `sauh cluster status`)", err)
 	}
@@ -110,13 +110,13 @@ func (a *Agent) watchGeneration(m *Member) {
 	case <-m.Generation.Superseded():
 	}
 	m.Starter.RefuseStarts(true)
-	a.forRecovery(m).Retire(m.Ctx, m.endLease)
+	a.forRecovery(m).Retire(m.Ctx, m.stopLease)
 	m.Cancel() // before the lock, which a node that is leaving holds until it has quorum
 	a.joining.Lock()
 	defer a.joining.Unlock()
 	by := m.Generation.Successor()
 	at := time.Unix(cmp.Or(by.Started, by.Number), 0).UTC().Format(time.DateTime)
-	a.dissolve(m, membership.Outcome(fmt.Sprintf("%s, because node %s recovered cluster %s at %s UTC; it left the old cluster",
+	a.endMembership(m, membership.Outcome(fmt.Sprintf("%s, because node %s recovered cluster %s at %s UTC; it left the old cluster",
 		membership.Superseded, by.Node, m.Cluster.Name, at)))
 }
 

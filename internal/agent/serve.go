@@ -25,16 +25,16 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// endServer lets requests end for a moment, and then ends them.
-func (m *Member) endServer(s *http.Server) {
+// stopServer gives requests a second to finish, and then closes their connections.
+func (m *Member) stopServer(s *http.Server) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), time.Second)
 	defer cancel()
 	if err := s.Shutdown(ctx); err != nil {
-		_ = s.Close() // whoever still waits sees the connection end
+		_ = s.Close() // remaining clients see their connection close
 	}
 }
 
-// serve opens the API to the members and to who wants to join, on both addresses, and to programs on the node itself, which look for it at localhost.
+// serve opens the API port on both node addresses, and on 127.0.0.1 for local programs that expect it there.
 func (m *Member) serve(newServer func() *http.Server) error {
 	for _, addr := range append(slices.Clone(m.addresses), netip.AddrFrom4([4]byte{127, 0, 0, 1})) {
 		ln, err := network.ListenTCP(m.Ctx, net.JoinHostPort(addr.String(), peer.APIPort))
@@ -66,7 +66,7 @@ func (m *Member) serveClusterAddress(addr netip.Addr, srv *http.Server) (stop fu
 		return cmp.Or(named, m.ClusterAddress.Certificate()), err
 	}
 	m.serveTLS(ln, srv, config)
-	return func() { m.endServer(srv) }, nil
+	return func() { m.stopServer(srv) }, nil
 }
 
 func (m *Member) serveTLS(ln net.Listener, srv *http.Server, config *tls.Config) {
@@ -92,32 +92,33 @@ func (m *Member) verifyMember(cs tls.ConnectionState) error {
 	return m.verifier().Member(cs.PeerCertificates[0])
 }
 
-// What a client may cost before anybody knows who it is.
+// Limits on the resources that an unauthenticated client can use.
 const (
-	headTime    = 10 * time.Second     // also that of the TLS handshake
-	idleTime    = 2 * time.Minute      // longer than other members keep theirs
-	longestHead = 4 * api.MaxHeadBytes // up to here the API names its limit; beyond, net/http answers 431
+	headerTimeout = 10 * time.Second // also bounds the TLS handshake
+	idleTimeout   = 2 * time.Minute  // longer than the idle timeout of other members' clients
+	// up to here, the API's error names its limit; beyond, net/http responds with 431
+	maxHeaderBytes = 4 * api.MaxHeadBytes
 )
 
 func (a *Agent) httpServer() *http.Server {
 	return &http.Server{
 		Handler:           http.HandlerFunc(a.serveAPI),
-		ReadHeaderTimeout: headTime,
-		IdleTimeout:       idleTime,
-		MaxHeaderBytes:    longestHead,
+		ReadHeaderTimeout: headerTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
 		ConnState:         apiport.LimitIdle(),
 		ErrorLog:          slog.NewLogLogger(a.Log.Handler(), slog.LevelDebug),
 		TLSNextProto:      map[string]func(*http.Server, *tls.Conn, http.Handler){}, // HTTP/1.1 only, as the API's clients expect
 	}
 }
 
-// serveAPI answers as the member that this node is, or as a node that is none.
+// serveAPI dispatches a request to the member's API, or to that of a node without a cluster.
 func (a *Agent) serveAPI(w http.ResponseWriter, r *http.Request) {
 	if m := a.Current.Load(); m != nil {
 		m.Handler.ServeHTTP(w, r)
 		return
 	}
-	a.alone.ServeHTTP(w, r)
+	a.nonMemberAPI.ServeHTTP(w, r)
 }
 
 // How soon the API port and the console follow a change. On a member, only a renewed certificate waits for this.
@@ -198,7 +199,7 @@ func (a *Agent) banner() (banner.Banner, error) {
 	return b, err
 }
 
-// listenUnix makes the root-only socket, replacing one that a dead agent left.
+// listenUnix creates the root-only socket, replacing one that a dead agent left.
 func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	dialer := net.Dialer{Timeout: time.Second}
 	if c, err := dialer.DialContext(ctx, "unix", path); err == nil {

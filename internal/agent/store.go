@@ -22,7 +22,7 @@ import (
 )
 
 // openStore starts this node's store: its own member if it has a vote, and a client of the voters otherwise.
-func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, times lease.Params, quotaMiB int64) (err error) {
+func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, timings lease.Params, quotaMiB int64) (err error) {
 	_, unrecorded := os.Stat(p.Membership()) // it is written after the store's first start
 	m.client.VerifyConnection = m.verifyServer
 	m.Directory = voting.NewDirectory(ms, p.Nodes(), m.client)
@@ -32,7 +32,7 @@ func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconf
 			TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
 			Initial: ms.Initial, Existing: ms.Existing, HasRun: unrecorded == nil,
 			QuotaBytes: quotaMiB << 20,
-			Slowdown:   times.Slowdown, Logger: m.Log.With("part", "store"), Verify: m.verifyStorePeer,
+			Slowdown:   timings.Slowdown, Logger: m.Log.With("part", "store"), Verify: m.verifyStorePeer,
 		},
 		Network: m.Directory, Verify: m.Directory.Verify,
 		Fallback: func() (dump.Dump, error) { return recovery.SnapshotsIn(p).Newest(ms.Cluster.UUID) },
@@ -112,7 +112,7 @@ func stoppedStoreStatus(p nodeconfig.Paths, check bool) *api.StoreStatus {
 	return nil
 }
 
-// storeRefusal says why a starting agent waits for its store, or returns nil.
+// storeRefusal returns the reason why a starting agent waits for its store, or nil.
 func storeRefusal(p nodeconfig.Paths) error {
 	switch s := stoppedStoreStatus(p, false); {
 	case s == nil:

@@ -75,32 +75,32 @@ import (
 // synchronous replication, which asks the scheduler for its volumes, the health checks wait
 // for a network change, and metrics and purges use the backup jobs. They are closures over m, which are not called
 // before Wire has returned.
-func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
-	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
-	m.wireState(a, times)
+func (m *Member) Wire(a *Agent, st membership.Store, timings lease.Params) {
+	m.Store, m.Own = st, m.loadCustomCertificate(a.Opts.Paths)
+	m.wireState(a, timings)
 	m.wireImages(a)
 	m.Readdress = m.newReaddress(a)
-	m.wireStartPath(a, times)
+	m.wireStartPath(a, timings)
 	m.wireGuests(a)
 	m.wireMigration(a)
-	m.wireFencing(a, times)
-	m.Network = m.nodeNetwork(a, times)
-	m.wireHA(a, times)
+	m.wireFencing(a, timings)
+	m.Network = m.nodeNetwork(a, timings)
+	m.wireHA(a, timings)
 	m.wireSDN(a)
-	m.wireConfiguration(a, times)
+	m.wireConfiguration(a, timings)
 	m.wireNotifications()
 	m.wireAccess(a)
-	m.wireClusterAddress(a, times)
+	m.wireClusterAddress(a, timings)
 	m.wireDiskFaults()
 	m.wireBackups(a)
-	m.Removal = m.newRemoval(a, times)
+	m.Removal = m.newRemoval(a, timings)
 	m.registerPeers()
-	m.Backend = m.backend(a, times)
+	m.Backend = m.backend(a, timings)
 	m.Handler = server.New(m.Backend, server.Options{Logger: m.Log})
 }
 
 // wireState creates the lease, the cache of the store and the components that only read and write the store.
-func (m *Member) wireState(a *Agent, times lease.Params) {
+func (m *Member) wireState(a *Agent, timings lease.Params) {
 	m.Journal, m.Events = configfs.NewJournal(time.Now()), events.New(m.Ctx.Done())
 	m.Mirror = storecache.New(m.Store, m.Log, func(batch []store.Event) {
 		m.Liveness.Observe(batch)
@@ -108,7 +108,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		m.Events.Observe(time.Now(), batch)
 	})
 	m.Liveness = liveness.New(liveness.Config{
-		Node: m.Name, BootID: a.BootID, Params: times, Store: m.leaseStore(), Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(m.Cluster.HAProfile),
+		Node: m.Name, BootID: a.BootID, Params: timings, Store: m.leaseStore(), Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(m.Cluster.HAProfile),
 		Clock: sys.BootTime, FirstEpoch: m.firstEpoch, Changed: m.leaseChanged, Log: m.Log,
 	})
 	m.Roster, m.Guests = state.Roster{Mirror: m.Mirror}, state.Guests{Node: m.Name, Mirror: m.Mirror}
@@ -121,7 +121,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	}
 	m.Storages = storages.New(storages.Deps{
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
-		Profile: times, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
+		Profile: timings, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
 		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine, Recoverable: m.Recoverable,
 		Admit:      func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 		CopiedFrom: func(id model.VMID, volid string) string { return m.Snippets.Source(id, volid) },
@@ -137,7 +137,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	})
 	m.Arbiters = new(arbiter.Guests)
 	locks := guest.NewLocks(guest.LocksDeps{
-		Released: m.kick, Before: m.Arbiters.EndView,
+		Released: m.wakeWorker, Before: m.Arbiters.EndView,
 		Prepare: func(id model.VMID, what string) error {
 			if strings.HasPrefix(what, guest.LockMigration) {
 				m.Snippets.Save(m.Ctx, id)
@@ -157,13 +157,13 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	if m.Hybrid != nil {
 		m.Voting = voting.New(voting.Deps{
 			Node: m.Name, Log: m.Log, Store: m.Hybrid, Mirror: m.Mirror, Online: m.Liveness.Online,
-			Every: 2 * times.Renew, ReplaceAfter: voting.ReplaceLeases * times.Lease,
+			Every: 2 * timings.Renew, ReplaceAfter: voting.ReplaceLeases * timings.Lease,
 		})
 	}
 }
 
 // wireStartPath creates the runtimes, the process table and the starter above them.
-func (m *Member) wireStartPath(a *Agent, times lease.Params) {
+func (m *Member) wireStartPath(a *Agent, timings lease.Params) {
 	paths := a.Opts.Paths
 	m.Hooks = guest.NewHooks(guest.HooksDeps{
 		Log: m.Log, Store: m.Store, Files: m.Guests, Storages: m.Storages, Usable: guest.Executable,
@@ -194,7 +194,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	}, m.Runtime, containers}
 	runtimes := starting[1:]
 	m.Processes = guest.NewTable(guest.TableDeps{
-		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.Blocks,
+		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.wakeWorker, Busy: m.Tasks.Locks.Blocks,
 		After: m.Hooks.PostStop, Watch: m.watchGuest,
 	})
 	m.Memory = guest.NewMemory(guest.MemoryDeps{
@@ -211,7 +211,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.Synchronous = syncrep.New(syncrep.Deps{
 		Node: m.Name, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
 		Processes: m.Processes, Locks: m.Tasks.Locks, Arbiters: m.Arbiters, Peers: m.Peers, Quorate: m.Store.Quorate,
-		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: times.Lease, RestTime: syncrep.RestTime,
+		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: timings.Lease, RestTime: syncrep.RestTime,
 		Volumes:  func(job pveconf.Replication) ([]string, []string, error) { return m.Replication.Volumes(job) },
 		Needless: func(job pveconf.Replication) bool { return m.Replication.Needless(job) },
 	})
@@ -238,11 +238,11 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	}
 	m.Generation = recovery.NewWatcher(recovery.WatcherDeps{
 		Node: m.Name, Cluster: m.Cluster, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages,
-		Processes: m.Processes, Lease: m.Liveness, Profile: times, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
+		Processes: m.Processes, Lease: m.Liveness, Profile: timings, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
 		IsMember: trust.Verifier{Mirror: m.Mirror}.Member,
 	})
 	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
-		Profile: times, Admit: m.Generation.Admit, Synchronous: m.Synchronous,
+		Profile: timings, Admit: m.Generation.Admit, Synchronous: m.Synchronous,
 		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: starting, Protector: m.Protector,
 		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes,
 		Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
@@ -345,7 +345,7 @@ func (m *Member) wireMigration(a *Agent) {
 	both := &migration.Shared{
 		Node: m.Name, Dir: paths.QEMURun(), Store: m.Store, Processes: m.Processes, Storages: m.Storages, Host: a.Host,
 		Runtime: m.Runtime, Claims: &qemumigrate.Claims{}, Leftovers: m.Leftovers,
-		Containers: m.containerDisks(), Start: m.startMigrated, Rehearse: m.rehearseArrival, Synchronous: m.Synchronous,
+		Containers: m.containerDisks(), Start: m.startMigrated, Rehearse: m.checkArrival, Synchronous: m.Synchronous,
 	}
 	m.MigrationTarget = migration.NewTarget(migration.TargetDeps{
 		Shared: both, Log: m.Log, Addresses: m.addresses, Peers: m.Peers, Files: m.Guests, Mirror: m.Mirror,
@@ -367,7 +367,7 @@ func (m *Member) migrationNetwork() migration.Network {
 }
 
 // wireConfiguration creates the components that change guests and the cluster's configuration on request.
-func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
+func (m *Member) wireConfiguration(a *Agent, timings lease.Params) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
 		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
@@ -385,7 +385,7 @@ func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
 	cephLog := m.Log.With("part", "ceph")
 	m.Ceph = cephadmin.New(cephadmin.Deps{
 		Node: m.Name, Roster: m.Roster, Log: cephLog, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks,
-		Storages: m.Storages, Profile: times, Silence: m.Fencing.Silence,
+		Storages: m.Storages, Profile: timings, Silence: m.Fencing.Silence,
 		Keeper:  daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
 		Fencing: m.HAFiles.Fencing,
 	})
@@ -435,8 +435,8 @@ func (m *Member) startMigrated(ctx context.Context, id model.VMID, logf guest.Lo
 	return err
 }
 
-// rehearseArrival says why a guest that is stopped on another node for a move would not start here.
-func (m *Member) rehearseArrival(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
+// checkArrival returns an error if a guest that is stopped on another node for a relocation could not start here.
+func (m *Member) checkArrival(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	set, err := m.Storages.Read(ctx)
 	if err != nil {
 		return err
@@ -452,7 +452,7 @@ func (m *Member) rehearseArrival(ctx context.Context, id model.VMID, conf *pveco
 	}
 	admitted, err := m.Memory.Admit(id, conf.MemoryMiB())
 	if err == nil {
-		admitted() // its start asks again
+		admitted() // the start reserves it again
 	}
 	return err
 }
@@ -475,7 +475,7 @@ func (m *Member) newGuestNetworks(a *Agent) *guestnet.Service {
 	})
 }
 
-// prepareNICs puts a guest's firewall rules and addresses in place. The filter first brings the mirror up to date.
+// prepareNICs installs a guest's firewall rules and addresses. The filter first brings the store cache up to date.
 func (m *Member) prepareNICs(ctx context.Context, id model.VMID) error {
 	if err := m.Filter.Ready(ctx, id); err != nil {
 		return err
@@ -483,7 +483,7 @@ func (m *Member) prepareNICs(ctx context.Context, id model.VMID) error {
 	return m.GuestNetworks.Ready(ctx, id)
 }
 
-// isDelegated is [access.Config.Delegated] as the store has it now. In doubt, it is true.
+// isDelegated evaluates [access.Config.Delegated] on the current state of the store. After an error, it returns true.
 func (m *Member) isDelegated(ctx context.Context, id model.VMID) bool {
 	if state.AwaitCached(ctx, m.Store, m.Mirror, state.UserCfgKey) != nil {
 		return true

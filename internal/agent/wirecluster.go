@@ -41,11 +41,11 @@ func (m *Member) wireAccess(a *Agent) {
 }
 
 // wireClusterAddress creates the address that moves between the nodes, and the ACME client.
-func (m *Member) wireClusterAddress(a *Agent, times lease.Params) {
+func (m *Member) wireClusterAddress(a *Agent, timings lease.Params) {
 	m.ClusterAddress = clusteraddress.New(clusteraddress.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Timing: floating.TimingOf(times),
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Timing: floating.TimingOf(timings),
 		Host: clusteraddress.Kernel(), Clock: sys.BootTime, Renewed: m.Liveness.LastSent, Online: m.Liveness.Online,
-		Unheard: func() bool { return m.Heartbeats.OnlyClusterNetwork(times.SuspectAfter()) },
+		Unheard: func() bool { return m.Heartbeats.OnlyClusterNetwork(timings.SuspectAfter()) },
 		Serve:   func(addr netip.Addr) (func(), error) { return m.serveClusterAddress(addr, a.httpServer()) },
 	})
 	m.ACME = acme.New(acme.Deps{

@@ -29,22 +29,22 @@ import (
 )
 
 // wireFencing creates the components that detect and fence failed nodes, and those that report on this one.
-func (m *Member) wireFencing(a *Agent, times lease.Params) {
+func (m *Member) wireFencing(a *Agent, timings lease.Params) {
 	paths := a.Opts.Paths
 	m.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
 		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks,
 		Lease:   m.Liveness,
-		Timeout: fencing.QueryTimeout, TakeAfter: times.TakeAfter(),
+		Timeout: fencing.QueryTimeout, TakeAfter: timings.TakeAfter(),
 	})
 	m.Fencing = fencing.NewFencer(fencing.FencerDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness,
-		Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate, Profile: times,
+		Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate, Profile: timings,
 	})
 	m.Failovers = failover.New(failover.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
 		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks,
 		Processes: m.Processes, Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(),
-		Resources: m.Resources, TakeAfter: times.TakeAfter(), VanishAfter: time.Minute, Synchronous: m.Synchronous,
+		Resources: m.Resources, TakeAfter: timings.TakeAfter(), VanishAfter: time.Minute, Synchronous: m.Synchronous,
 		AskOwner: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
 			ctx, cancel := context.WithTimeout(ctx, 2*m.Storages.Timeout()) // the owner may wait for a storage
 			defer cancel()
@@ -54,8 +54,8 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 	m.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Clock: sys.BootTime,
 		Bridge: a.Cfg.Bridge, ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe,
-		Place: m.Storages.Place, Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.kick,
-		Retry: nodestatus.RetryInterval, Renew: times.Renew, Activate: m.Storages.Activate,
+		Place: m.Storages.Place, Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.wakeWorker,
+		Retry: nodestatus.RetryInterval, Renew: timings.Renew, Activate: m.Storages.Activate,
 		NetworkChanging: func() bool { return m.Network.Applying() },
 		Settled:         func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
 		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.Arbiters.OutOfSpace,
@@ -90,8 +90,8 @@ func (m *Member) held(id model.VMID) string {
 }
 
 // wireHA creates the HA manager and worker, and the components that depend on them.
-func (m *Member) wireHA(a *Agent, times lease.Params) {
-	book, params := new(state.RuleCache), hacontrol.Params(times)
+func (m *Member) wireHA(a *Agent, timings lease.Params) {
+	book, params := new(state.RuleCache), hacontrol.Params(timings)
 	m.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness,
 		Rules: book, Fencing: m.Fencing, Params: params, Woken: m.Quorum,
@@ -115,7 +115,7 @@ func (m *Member) wireHA(a *Agent, times lease.Params) {
 	m.Shutdown = maintenance.NewShutdown(maintenance.ShutdownDeps{
 		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Worker: m.Worker,
 		Processes: m.Processes, Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter, Liveness: m.Liveness,
-		RefuseMigrations: m.leaving.Store, Wake: m.kick, Power: maintenance.PowerOff, Rank: m.Power.StartRank,
+		RefuseMigrations: m.leaving.Store, Wake: m.wakeWorker, Power: maintenance.PowerOff, Rank: m.Power.StartRank,
 		Stop: m.Power.StopForShutdown, ShuttingDown: maintenance.MachineShuttingDown,
 		Timeout: maintenance.RecoveryTimeout, StateFile: a.Opts.Paths.ShutdownState(),
 	})
@@ -135,11 +135,11 @@ func (m *Member) wireHA(a *Agent, times lease.Params) {
 	}
 }
 
-// newRemoval creates the component that removes lost nodes. It follows the components for high availability.
-func (m *Member) newRemoval(a *Agent, times lease.Params) *removal.Service {
+// newRemoval creates the component that removes lost nodes. It needs the HA components.
+func (m *Member) newRemoval(a *Agent, timings lease.Params) *removal.Service {
 	return removal.New(removal.Deps{
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Liveness: m.Liveness, Signs: m.Fencing.Signs,
-		Failovers: m.Failovers, Protector: m.Protector, Resources: m.Resources, Tasks: m.Tasks, TakeAfter: times.TakeAfter(),
+		Failovers: m.Failovers, Protector: m.Protector, Resources: m.Resources, Tasks: m.Tasks, TakeAfter: timings.TakeAfter(),
 		Drop: a.Remove, RemoveHA: m.HAFiles.Resources.HARemove, RemoveJob: m.Replication.RemoveReplication,
 	})
 }
@@ -147,7 +147,7 @@ func (m *Member) newRemoval(a *Agent, times lease.Params) *removal.Service {
 // stopGrace is how long QEMU may take to flush its disks when its node has been removed.
 const stopGrace = 5 * time.Second
 
-// stopOrphans stops the guests that still run on a node that was removed while it was cut off. The cluster may restore
+// stopOrphans stops the guests that still run on a node that was removed while it was isolated. The cluster may restore
 // them elsewhere, and this node is about to lose the means to manage them.
 func (m *Member) stopOrphans() {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), 2*stopGrace)

@@ -40,7 +40,7 @@ func announceARP(link *net.Interface, addr netip.Addr) error {
 	if err != nil {
 		return err
 	}
-	frame := whoHas(link.HardwareAddr, addr)
+	frame := arpProbe(link.HardwareAddr, addr)
 	copy(frame[28:32], addr.AsSlice()) // the sender's address
 	_, err = conn.Write(frame)
 	return errors.Join(err, conn.Close())

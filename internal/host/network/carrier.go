@@ -17,31 +17,33 @@ import (
 )
 
 const (
-	// carrierCheck is how often KeepMultipath looks without being told to: a notice of the kernel can get lost.
+	// carrierCheck is how often KeepMultipath polls, because a kernel notification can get lost.
 	carrierCheck = 5 * time.Second
-	// linkSettle is how long a link must be back before its address is announced again. A switch that returns brings its
-	// ports up one after the other, and an announcement that arrives before the other side's own port is up is
-	// tried once, fails with no route to the host, and is not tried again: that connection would stay with one path.
+	// linkSettle is how long a link must be back before its address is announced again. A switch brings its ports up
+	// one at a time. If an announcement arrives before the peer's own port is up, the peer's only attempt fails with
+	// "no route to host", and that connection stays on one path.
 	linkSettle = time.Second
-	// staleLossFile: how many retransmission intervals a path may be silent before the kernel stops to use it. The
-	// kernel's 4 are for lossy links; 1 is its advice for fast switch-over.
+	// staleLossFile sets the number of retransmission intervals after which the kernel stops using an unresponsive
+	// path. The default of 4 is for lossy links; the kernel's documentation recommends 1 for a fast switchover.
 	staleLossFile = "/proc/sys/net/mptcp/stale_loss_cnt"
-	// rtoMaxFile: the longest wait between two retransmissions, in milliseconds (Linux 6.15 and newer). The kernel's two
-	// minutes mean that a network which was gone for eight seconds is found back after up to eight more.
+	// rtoMaxFile sets the maximum retransmission timeout in milliseconds (Linux 6.15 and later). With the default of
+	// two minutes, a connection can take another eight seconds to recover from an outage of eight seconds.
 	rtoMaxFile = "/proc/sys/net/ipv4/tcp_rto_max_ms"
-	// closeFile: how many seconds a connection without any path lives on. In the kernel's 60 whoever waits on it
-	// is not told that it is dead, and does not connect again.
+	// closeFile sets how many seconds a connection survives without any path. During the default of 60, its user gets
+	// no error, and so does not reconnect.
 	closeFile = "/proc/sys/net/mptcp/close_timeout"
 	// blackholeFile: for how many seconds Linux 6.12 and later stop using multipath TCP after a connection succeeded
 	// only on a late SYN without it. The kernel suspects a middlebox, but a peer that was booting has the same effect.
 	blackholeFile = "/proc/sys/net/mptcp/blackhole_timeout"
 )
 
-// KeepMultipath keeps the node's addresses, one in each network, endpoints of multipath TCP for as long as
-// their network has a carrier, until ctx is done. An address whose link goes down is withdrawn, which moves what was
-// in flight to the other path at once instead of after several time-outs; when the link returns it is announced again, on
-// connections that exist too. It returns nil when ctx is done, ErrNoMultipath, or what netlink refused at the start;
-// later errors are logged and tried again.
+// KeepMultipath keeps each of the node's addresses, one per network, registered as a multipath TCP endpoint while its
+// network has a carrier. When a link goes down, its address is withdrawn, which moves data in flight to the other path
+// at once instead of after several timeouts. When the link returns, the address is announced again, also on existing
+// connections.
+//
+// It returns nil when ctx is done, or ErrNoMultipath or a netlink error at the start. Later errors are logged and
+// retried.
 func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) error {
 	if _, err := openMultipath(ctx); err != nil {
 		return err
@@ -67,7 +69,7 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 	}()
 	ticker := time.NewTicker(carrierCheck)
 	defer ticker.Stop()
-	links := make([]followed, len(addrs))
+	links := make([]trackedAddr, len(addrs))
 	for i, addr := range addrs {
 		links[i].addr = addr
 	}
@@ -92,12 +94,12 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 	}
 }
 
-// followed is an address and what was last done about it.
-type followed struct {
+// trackedAddr is an address with the state of its link and its endpoint.
+type trackedAddr struct {
 	addr  netip.Addr
 	state linkState
 	up    bool      // its network has a carrier
-	since time.Time // since then
+	since time.Time // when up last changed
 }
 
 type linkState int
@@ -108,40 +110,40 @@ const (
 	withdrawn
 )
 
-// followCarriers brings every endpoint in line with its carrier. It returns a
-// channel that says when to look again for a link that has to settle, or nil.
+// followCarriers updates every endpoint to match its carrier. It returns a channel that fires when a link that has just
+// returned is due to be announced, or nil.
 //
-// An address without a carrier is only withdrawn while another one is in use: a connection that keeps a path
-// goes on when the network returns, and one without any would have to be made anew.
-func followCarriers(ctx context.Context, links []followed, now time.Time, log *slog.Logger) <-chan time.Time {
+// An address without a carrier is withdrawn only while another one is in use. A connection that keeps a path resumes
+// when the network returns, but one without any would have to be reopened.
+func followCarriers(ctx context.Context, links []trackedAddr, now time.Time, log *slog.Logger) <-chan time.Time {
 	for i := range links {
 		l := &links[i]
 		up, err := hasCarrier(l.addr)
 		if err != nil {
-			logFollowed(log, l.addr, l.state, l.state, err)
+			logEndpointChange(log, l.addr, l.state, l.state, err)
 			return nil
 		}
 		if up != l.up {
 			l.up, l.since = up, now
 		}
 	}
-	inUse := slices.ContainsFunc(links, func(l followed) bool { return l.up && l.state == announced })
+	inUse := slices.ContainsFunc(links, func(l trackedAddr) bool { return l.up && l.state == announced })
 	var settled <-chan time.Time
 	for i := range links {
 		l := &links[i]
 		switch wait := linkSettle - now.Sub(l.since); {
 		case !l.up && l.state != withdrawn && inUse:
-			l.state = logFollowed(log, l.addr, l.state, withdrawn, withdraw(ctx, l.addr))
+			l.state = logEndpointChange(log, l.addr, l.state, withdrawn, withdraw(ctx, l.addr))
 		case l.up && l.state == withdrawn && inUse && wait > 0:
 			settled = time.After(wait)
 		case l.up && l.state != announced:
-			l.state = logFollowed(log, l.addr, l.state, announced, EnableMultipath(ctx, []netip.Addr{l.addr}))
+			l.state = logEndpointChange(log, l.addr, l.state, announced, EnableMultipath(ctx, []netip.Addr{l.addr}))
 		}
 	}
 	return settled
 }
 
-func logFollowed(log *slog.Logger, addr netip.Addr, from, to linkState, err error) linkState {
+func logEndpointChange(log *slog.Logger, addr netip.Addr, from, to linkState, err error) linkState {
 	if err != nil {
 		log.Warn("cannot update multipath TCP endpoint after link change", "address", addr, "error", err)
 		return from
@@ -152,8 +154,8 @@ func logFollowed(log *slog.Logger, addr netip.Addr, from, to linkState, err erro
 	return to
 }
 
-// hasCarrier reports whether the interface that has addr is there and connected. A bridge
-// with network cards is connected if one of the cards is: guests' taps do not count.
+// hasCarrier reports whether the interface that has addr exists and is connected. A bridge with NICs is connected if
+// one of them is; guests' taps do not count.
 func hasCarrier(addr netip.Addr) (bool, error) {
 	index, err := interfaceOf(addr)
 	if errors.Is(err, errNoInterface) {
@@ -173,13 +175,13 @@ func hasCarrier(addr netip.Addr) (bool, error) {
 	if links[i].Type() != "bridge" {
 		return isUp(links[i]), nil
 	}
-	cards := slices.DeleteFunc(slices.Clone(links), func(l netlink.Link) bool {
+	nics := slices.DeleteFunc(slices.Clone(links), func(l netlink.Link) bool {
 		return l.Attrs().MasterIndex != int(index) || l.Type() == "tuntap" || netconf.IsTap(l.Attrs().Name)
 	})
-	if len(cards) == 0 {
+	if len(nics) == 0 {
 		return isUp(links[i]), nil
 	}
-	return slices.ContainsFunc(cards, isUp), nil
+	return slices.ContainsFunc(nics, isUp), nil
 }
 
 func isUp(l netlink.Link) bool {
@@ -187,7 +189,7 @@ func isUp(l netlink.Link) bool {
 	return l.Attrs().RawFlags&up == up
 }
 
-// withdraw takes addr's endpoint away and closes the paths over it.
+// withdraw removes addr's endpoint and closes its subflows.
 func withdraw(ctx context.Context, addr netip.Addr) error {
 	family, err := openMultipath(ctx)
 	if err != nil {
@@ -204,16 +206,17 @@ func withdraw(ctx context.Context, addr netip.Addr) error {
 			}
 		}
 	}
-	// The path that a connection began with has the id 0 whatever its address.
+	// A connection's initial subflow has the ID 0, whatever its address.
 	err = family.send(cmdDelAddr, endpoint{addr: addr.Unmap()})
-	if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) { // what kernels say when there is none
+	// the errors for a missing endpoint, depending on the kernel
+	if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("close initial multipath TCP subflows on %s: %w", addr, err)
 	}
 	return nil
 }
 
-// preferFastSwitchover sets what a kernel may lack or a container may forbid; without it
-// a silent path is only noticed later.
+// preferFastSwitchover tunes the kernel for a fast switch between paths. It ignores errors, because a kernel may lack a
+// setting or a container may forbid it. A dead path is then only detected later.
 func preferFastSwitchover() {
 	_ = os.WriteFile(staleLossFile, []byte("1"), 0o644)
 	_ = os.WriteFile(rtoMaxFile, []byte("1000"), 0o644)

@@ -9,13 +9,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// DefaultStagger is how long a Dialer waits for one address before it also tries
-// the next: longer than a connection takes in one data centre, far shorter than a dead network's time-out.
+// DefaultStagger is how long a Dialer waits for one address before it also tries the next. It is longer than a
+// connection takes within a data center, and far shorter than the timeout on a dead network.
 const DefaultStagger = 200 * time.Millisecond
 
 // Dialer connects to a host that has several addresses. The zero value works. It is safe for concurrent use.
 type Dialer struct {
-	// Dial makes one attempt; nil means net.Dialer, which uses multipath TCP if the program has it on.
+	// Dial makes one attempt. nil means net.Dialer, which uses multipath TCP if the program enables it.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
@@ -25,10 +25,9 @@ type attempt struct {
 	err  error
 }
 
-// DialAny connects to the first of addrs ("host:port") that answers. It starts with the first one and goes on to
-// the next after DefaultStagger, or at once when an attempt fails; connections that come second are closed. All attempts
-// have ended when it returns, or end with ctx's deadline in the background of a success.
-// Errors: the context's, model.ErrUnavailable with each address' reason.
+// DialAny connects to the first of addrs ("host:port") that responds. It tries them in order, starting the next after
+// DefaultStagger or as soon as an attempt fails, and closes surplus connections. All attempts have ended when it
+// returns. It returns the context's error, or model.ErrUnavailable with each address's error.
 func (d *Dialer) DialAny(ctx context.Context, network string, addrs []string) (net.Conn, error) {
 	if len(addrs) == 0 {
 		return nil, model.Errorf(model.ErrUnavailable, "connect: no known address")
@@ -74,7 +73,7 @@ func (d *Dialer) DialAny(ctx context.Context, network string, addrs []string) (n
 	}
 }
 
-// drain waits for the attempts that were cancelled, and closes what they made.
+// drain waits for the cancelled attempts and closes their connections.
 func drain(results <-chan attempt, pending int) {
 	for range pending {
 		if r := <-results; r.conn != nil {

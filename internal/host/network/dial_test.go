@@ -12,13 +12,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// answer is how a faked host behaves.
+// answer is the behavior of a fake host.
 type answer struct {
 	after time.Duration // negative: never
 	err   error
 }
 
-// fakeConn notes whether it was closed.
+// fakeConn records whether it was closed.
 type fakeConn struct {
 	net.Conn
 	addr   string
@@ -27,7 +27,7 @@ type fakeConn struct {
 
 func (c *fakeConn) Close() error { c.closed = true; return nil }
 
-// fakeDial answers for each address as told, and collects the connections it made.
+// fakeDial returns a Dialer that simulates the hosts and collects its connections in made.
 func fakeDial(hosts map[string]answer, made *[]*fakeConn) *Dialer {
 	var mu sync.Mutex
 	return &Dialer{Dial: func(ctx context.Context, _, addr string) (net.Conn, error) {
@@ -36,7 +36,7 @@ func fakeDial(hosts map[string]answer, made *[]*fakeConn) *Dialer {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		time.Sleep(a.after) // in the bubble, and deaf to ctx as a connection that is just being made
+		time.Sleep(a.after) // in simulated time; ignores ctx, like a connection that is about to complete
 		if a.err != nil {
 			return nil, a.err
 		}

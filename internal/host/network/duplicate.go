@@ -14,26 +14,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// It is asked as often as RFC 5227 does. An answer takes microseconds, and longer from a machine that is busy.
+// The number of probes follows RFC 5227. A reply takes microseconds, or longer from a busy machine.
 const (
-	arpQuestions = 3
-	arpWait      = 300 * time.Millisecond
+	arpProbes = 3
+	arpWait   = 300 * time.Millisecond
 )
 
-// ethARP is the length of a frame with a question of ARP for IPv4.
+// ethARP is the length of an Ethernet frame with an ARP request for IPv4.
 const ethARP = 14 + 28
 
-// Rival looks for another machine that has addr, an IPv4 address of this one, and returns its hardware address, nil if none says so
-// within the second that it takes. It needs root.
+// FindDuplicate probes for another machine that has addr, a local IPv4 address. It returns that machine's MAC address,
+// or nil if none replies within about a second. It needs root.
 func Rival(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
-	hw, err := rival(ctx, addr)
+	hw, err := findDuplicate(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("check for duplicate address %s: %w", addr, err)
 	}
 	return hw, nil
 }
 
-func rival(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
+func findDuplicate(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
 	index, err := interfaceOf(addr)
 	if err != nil {
 		return nil, err
@@ -44,18 +44,18 @@ func rival(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
 	}
 	i := slices.IndexFunc(own, func(x net.Interface) bool { return x.Index == int(index) })
 	if i < 0 || len(own[i].HardwareAddr) != 6 {
-		return nil, nil // a tunnel, say: there is no ARP
+		return nil, nil // no ARP, as on a tunnel
 	}
 	conn, err := listenARP(index)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	for range arpQuestions {
-		if _, err := conn.Write(whoHas(own[i].HardwareAddr, addr)); err != nil {
+	for range arpProbes {
+		if _, err := conn.Write(arpProbe(own[i].HardwareAddr, addr)); err != nil {
 			return nil, err
 		}
-		_ = conn.SetReadDeadline(time.Now().Add(arpWait)) // a socket has deadlines
+		_ = conn.SetReadDeadline(time.Now().Add(arpWait)) // never fails on a socket
 		for frame := make([]byte, 256); ; {
 			n, err := conn.Read(frame)
 			if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -64,8 +64,8 @@ func rival(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
 			if err != nil {
 				return nil, err
 			}
-			hw := bearer(frame[:n], addr)
-			// A machine answers for its addresses on each of its interfaces, this one on its others, too.
+			hw := replySender(frame[:n], addr)
+			// Linux replies for its addresses on every interface, so ignore this machine's other ones.
 			if hw != nil && !slices.ContainsFunc(own, func(x net.Interface) bool { return slices.Equal(x.HardwareAddr, hw) }) {
 				return hw, nil
 			}
@@ -77,9 +77,9 @@ func rival(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
 	return nil, nil
 }
 
-// listenARP opens a socket for whole frames of ARP on one interface.
+// listenARP opens a raw socket for ARP frames on one interface.
 func listenARP(index int32) (*os.File, error) {
-	protocol := binary.NativeEndian.Uint16([]byte{unix.ETH_P_ARP >> 8, unix.ETH_P_ARP & 0xff}) // in the network's order
+	protocol := binary.NativeEndian.Uint16([]byte{unix.ETH_P_ARP >> 8, unix.ETH_P_ARP & 0xff}) // in network byte order
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, int(protocol))
 	if err != nil {
 		return nil, err
@@ -90,19 +90,19 @@ func listenARP(index int32) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "arp"), nil
 }
 
-// whoHas is the question for addr as one asks who does not have it yet: it changes nobody's table.
-func whoHas(from net.HardwareAddr, addr netip.Addr) []byte {
+// arpProbe builds an ARP request for addr without a sender address, so that it changes no neighbor table.
+func arpProbe(from net.HardwareAddr, addr netip.Addr) []byte {
 	f := make([]byte, 0, ethARP)
 	f = append(f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff)
 	f = append(f, from...)
 	f = append(f, 0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4, 0, 1) // ARP; Ethernet, IPv4, their lengths, a request
 	f = append(f, from...)
-	f = append(f, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0) // no address of the sender, and nobody known
+	f = append(f, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0) // no sender IP address, and no target MAC address
 	return append(f, addr.AsSlice()...)
 }
 
-// bearer is the hardware address of who says in an answer of ARP that it has addr, nil for any other frame.
-func bearer(frame []byte, addr netip.Addr) net.HardwareAddr {
+// replySender returns the sender's MAC address if frame is an ARP reply for addr, and nil otherwise.
+func replySender(frame []byte, addr netip.Addr) net.HardwareAddr {
 	if len(frame) < ethARP || frame[21] != 2 || !slices.Equal(frame[28:32], addr.AsSlice()) {
 		return nil
 	}

@@ -14,16 +14,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The messages of ICMP (RFC 792, 4443) that an echo takes, and the length of their header.
+// The ICMP echo message types (RFC 792, 4443) and the length of their header.
 const (
 	echoRequest4, echoReply4 = 8, 0
 	echoRequest6, echoReply6 = 128, 129
 	icmpHeader               = 8
 )
 
-// Echo has another machine send one IP packet of size bytes back that nobody may cut on the way, and returns how long that took. Errors:
-// context.DeadlineExceeded in the chain if it did not come back before ctx's deadline, unix.EMSGSIZE if it is longer than this
-// machine's interface takes. It needs root.
+// Echo pings another machine with one IP packet of size bytes that must not be fragmented, and returns the round-trip
+// time. The error wraps context.DeadlineExceeded if no reply arrives before ctx's deadline, and unix.EMSGSIZE if the
+// packet exceeds the local MTU. It needs root.
 func Echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, error) {
 	took, err := echo(ctx, from, to, size)
 	if err != nil {
@@ -34,14 +34,14 @@ func Echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, er
 
 func echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, error) {
 	network, request, reply, header := "ip4:icmp", byte(echoRequest4), byte(echoReply4), 20
-	level, option, whole := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE
+	level, option, noFragment := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE
 	if to.Is6() {
 		network, request, reply, header = "ip6:ipv6-icmp", echoRequest6, echoReply6, 40
-		level, option, whole = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE
+		level, option, noFragment = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE
 	}
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var set error
-		err := c.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), level, option, whole) })
+		err := c.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), level, option, noFragment) })
 		return errors.Join(err, set)
 	}}
 	conn, err := lc.ListenPacket(ctx, network, from.String())
@@ -52,7 +52,7 @@ func echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, er
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
 	msg := make([]byte, max(size-header, icmpHeader))
 	msg[0] = request
-	binary.BigEndian.PutUint32(msg[4:], rand.Uint32()) // identifier and sequence number: which answer is ours
+	binary.BigEndian.PutUint32(msg[4:], rand.Uint32()) // identifier and sequence number, to match the reply
 	if to.Is4() {
 		binary.BigEndian.PutUint16(msg[2:], checksum(msg)) // the kernel does it for IPv6
 	}
@@ -73,7 +73,7 @@ func echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, er
 	}
 }
 
-// checksum is that of the Internet (RFC 1071).
+// checksum computes the Internet checksum (RFC 1071).
 func checksum(b []byte) uint16 {
 	sum := uint32(0)
 	for i, c := range b {

@@ -22,7 +22,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Filter keeps what guests' cards let through as it is wanted, in nftables' tables called [firewall.Table]. The zero value is ready.
+// Filter maintains the firewall of guests' NICs in the nftables tables named [firewall.Table]. The zero value is ready
+// to use.
 type Filter struct {
 	mu sync.Mutex
 	table
@@ -30,19 +31,20 @@ type Filter struct {
 	ids      nicIDs
 }
 
-// lookAgain is how long Set believes that nobody else has taken the tables away, as a restart of the service nftables does.
-const lookAgain = 10 * time.Second
+// recheckInterval is how long Set assumes that its tables still exist. A restart of the nftables service removes them.
+const recheckInterval = 10 * time.Second
 
-// nftPatience is more than the largest rulesets take: whoever starts a guest waits for it.
-const nftPatience = 30 * time.Second
+// nftTimeout exceeds the time to load the largest rulesets. A guest's start waits for that.
+const nftTimeout = 30 * time.Second
 
-// Set makes the kernel filter the guests' cards, and no others, by both files, which must have passed [firewall.Check]. It
-// is one step: each packet meets the old rules or the new ones. Cards and bridges need not exist yet. Set is idempotent and may be called from several
-// goroutines; when it fails, what was in force stays. Errors: model.ErrUnavailable if the node cannot filter.
+// Set makes the kernel filter exactly these guests' NICs, by the cluster's rules and their own. The files must have
+// passed [firewall.Check]. The change is atomic: each packet sees the old rules or the new ones. NICs and bridges need
+// not exist yet. Set is idempotent and safe for concurrent use. If it fails, the previous rules stay in force. It
+// returns model.ErrUnavailable if the node cannot filter.
 func (f *Filter) Set(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, nftPatience)
+	ctx, cancel := context.WithTimeout(ctx, nftTimeout)
 	defer cancel()
 	if err := f.apply(ctx, cluster, firewall.Filtered(cluster, guests)); err != nil {
 		return fmt.Errorf("apply firewall rules to guest NICs: %w", err)
@@ -83,7 +85,7 @@ type NodeFilter struct {
 func (f *NodeFilter) Set(ctx context.Context, cluster *firewall.File, node firewall.Node) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, nftPatience)
+	ctx, cancel := context.WithTimeout(ctx, nftTimeout)
 	defer cancel()
 	text, none := "", firewall.NodeRuleset(&firewall.File{}, firewall.Node{})
 	if firewall.NodeFiltered(cluster, node.File) {
@@ -120,7 +122,7 @@ type table struct {
 
 // ensure installs text, unless it is in force already. If text is empty, it runs the ruleset remove instead.
 func (t *table) ensure(ctx context.Context, name, text, remove string) error {
-	if text == t.set && !t.seen.IsZero() && (text == "" || time.Since(t.seen) < lookAgain) {
+	if text == t.set && !t.seen.IsZero() && (text == "" || time.Since(t.seen) < recheckInterval) {
 		return nil
 	}
 	tables, err := sys.Output(ctx, "nft", "list", "tables")
@@ -158,7 +160,7 @@ func nftError(err error) error {
 	return err
 }
 
-// track has the kernel follow the guests' connections.
+// track enables connection tracking for the guests.
 func (f *Filter) track(ctx context.Context, guests []firewall.Guest) error {
 	if f.tracking == nil {
 		t, err := tracking(ctx)
@@ -167,22 +169,22 @@ func (f *Filter) track(ctx context.Context, guests []firewall.Guest) error {
 		}
 		f.tracking = &t
 	}
-	// A guest that comes back goes on with connections of which this node knows an old state.
-	if err := setting("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"); err != nil || *f.tracking == firewall.InBridge {
+	// A guest that migrates back continues connections of which this node has an outdated state.
+	if err := enableSysctl("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"); err != nil || *f.tracking == firewall.InBridge {
 		return err
 	}
-	return showRouting(ctx, guests)
+	return enableBridgeNetfilter(ctx, guests)
 }
 
-// setting switches one of the kernel's on, if it has that.
-func setting(path string) error {
+// enableSysctl sets a kernel setting to 1, if it exists.
+func enableSysctl(path string) error {
 	if now, err := os.ReadFile(path); errors.Is(err, fs.ErrNotExist) || err == nil && strings.TrimSpace(string(now)) == "1" {
 		return nil
 	}
 	return os.WriteFile(path, []byte("1"), 0)
 }
 
-// nft gives a ruleset to the kernel, or has it judged with "-c".
+// nft loads a ruleset, or only checks it with the option "-c".
 func nft(ctx context.Context, text string, options ...string) error {
 	file, err := os.CreateTemp("", "sauh-*.nft")
 	if err != nil {
@@ -197,9 +199,9 @@ func nft(ctx context.Context, text string, options ...string) error {
 	return nftError(err)
 }
 
-// tracking finds out what the kernel can do, by asking it for a rule that is never in force.
+// tracking detects how the kernel can track bridged connections, by checking a rule that is never installed.
 func tracking(ctx context.Context) (firewall.Tracking, error) {
-	_, _ = sys.Output(ctx, "modprobe", "-q", "nf_conntrack_bridge") // a kernel may have it, have it built in, or not
+	_, _ = sys.Output(ctx, "modprobe", "-q", "nf_conntrack_bridge") // the module may be built in or missing
 	const ask = "table bridge sauh-asks {\n\tchain c {\n\t\ttype filter hook prerouting priority 10;\n\t\t%s\n\t}\n}\n"
 	if err := nft(ctx, fmt.Sprintf(ask, "accept"), "-c"); err != nil {
 		return 0, err
@@ -215,13 +217,13 @@ func tracking(ctx context.Context) (firewall.Tracking, error) {
 
 const bridgeSettings = "/proc/sys/net/bridge/"
 
-// showRouting has the kernel look at the packets of the guests' bridges as if it routed them, and at no other bridge's.
-func showRouting(ctx context.Context, guests []firewall.Guest) error {
+// enableBridgeNetfilter passes the packets of the guests' bridges, and of no others, through the IP netfilter hooks.
+func enableBridgeNetfilter(ctx context.Context, guests []firewall.Guest) error {
 	done := map[string]bool{}
 	for _, g := range guests {
 		for _, c := range g.Cards {
 			if c.Tagged {
-				if err := setting(bridgeSettings + "bridge-nf-filter-vlan-tagged"); err != nil {
+				if err := enableSysctl(bridgeSettings + "bridge-nf-filter-vlan-tagged"); err != nil {
 					return err
 				}
 			}
@@ -234,7 +236,7 @@ func showRouting(ctx context.Context, guests []firewall.Guest) error {
 				return err
 			}
 			if link == nil {
-				continue // a guest that needs it does not start
+				continue // a guest that needs it cannot start
 			}
 			req := nl.NewNetlinkRequest(unix.RTM_NEWLINK, unix.NLM_F_ACK)
 			msg := nl.NewIfInfomsg(unix.AF_UNSPEC)

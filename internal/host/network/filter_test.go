@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// box is a machine on vmbr0: a network namespace of its own, in which functions can run.
+// box is a machine on vmbr0: a network namespace in which functions can run.
 type box struct {
 	t    *testing.T
 	ip   string
@@ -34,13 +34,13 @@ func (b *box) do(f func()) {
 	<-done
 }
 
-// plug puts a box on the bridge, with the node's end called tap.
+// plug connects a box to the bridge. tap is the name of the node's end.
 func plug(t *testing.T, tap, mac, ip string) *box {
 	t.Helper()
 	b := &box{t: t, ip: ip, work: make(chan func())}
 	ready := make(chan netns.NsHandle)
 	go func() {
-		runtime.LockOSThread() // and never given back
+		runtime.LockOSThread() // never unlocked
 		ns, err := netns.New()
 		if err != nil {
 			t.Error(err)
@@ -75,7 +75,7 @@ const chunk = 1 << 16
 // traffic reports whether something gets through the firewall within the timeout.
 type traffic func(timeout time.Duration) bool
 
-// listen serves TCP: each connection gets back what it sends.
+// listen runs a TCP echo server.
 func (b *box) listen(port int) {
 	b.t.Helper()
 	b.do(func() {
@@ -106,7 +106,7 @@ func (b *box) listen(port int) {
 	})
 }
 
-// dial connects to another box; nil if it does not answer.
+// dial connects to another box, or returns nil if it does not respond.
 func (b *box) dial(to *box, port int) net.Conn { return b.dialWithin(to, port, time.Minute) }
 
 func (b *box) reaches(to *box, port int) traffic {
@@ -131,7 +131,8 @@ func answers(c net.Conn) traffic {
 }
 
 func (b *box) pings(to *box) traffic {
-	for _, x := range []*box{to, b} { // else the kernel waits a second for the answer to a question that other rules have dropped
+	// otherwise the kernel waits a second for the reply to a request that earlier rules dropped
+	for _, x := range []*box{to, b} {
 		x.do(func() { run(b.t, "neigh flush all") })
 	}
 	return func(timeout time.Duration) (ok bool) {
@@ -149,15 +150,15 @@ func parsed(t *testing.T, kind firewall.Kind, text string) *firewall.File {
 	return f
 }
 
-// room is a guest with a filtered card, one without, and another machine, on one bridge.
-type room struct {
+// lab has a guest with a filtered NIC, one with an unfiltered NIC, and another machine, on one bridge.
+type lab struct {
 	t                   *testing.T
 	filter              Filter
 	guest, other, plain *box
 	arrived             bool
 }
 
-func newRoom(t *testing.T) *room {
+func newLab(t *testing.T) *lab {
 	t.Helper()
 	inNamespace(t)
 	if _, err := exec.LookPath("nft"); err != nil {
@@ -168,9 +169,9 @@ func newRoom(t *testing.T) *room {
 	}
 	addBridge(t)
 	if err := os.WriteFile(bridgeSettings+"bridge-nf-call-iptables", []byte("0"), 0); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.Fatal(err) // as on a node that wants it for no other bridge
+		t.Fatal(err) // as on a node that enables it for no other bridge
 	}
-	r := &room{
+	r := &lab{
 		t: t, guest: plug(t, "tap100i0", "bc:24:11:00:00:01", "10.0.0.1"), other: plug(t, "eth9", "02:00:00:00:00:02", "10.0.0.2"),
 		plain: plug(t, "tap101i0", "bc:24:11:00:00:03", "10.0.0.3"),
 	}
@@ -181,7 +182,7 @@ func newRoom(t *testing.T) *room {
 	return r
 }
 
-func (r *room) set(cluster, guest string) {
+func (r *lab) set(cluster, guest string) {
 	r.t.Helper()
 	must(r.t, r.filter.Set(r.t.Context(), parsed(r.t, firewall.OfCluster, cluster), []firewall.Guest{{
 		VMID: model.VMID(100), File: parsed(r.t, firewall.OfGuest, guest), Arrived: r.arrived,
@@ -189,8 +190,8 @@ func (r *room) set(cluster, guest string) {
 	}}))
 }
 
-// want gives what should get through all the time it needs, and waits only briefly for what should not.
-func (r *room) want(what string, try traffic, want bool) {
+// want waits long for traffic that should pass, and only briefly for traffic that should not.
+func (r *lab) want(what string, try traffic, want bool) {
 	r.t.Helper()
 	timeout := 300 * time.Millisecond
 	if want {
@@ -202,7 +203,7 @@ func (r *room) want(what string, try traffic, want bool) {
 }
 
 func TestAGuestIsReachedOnlyAsItsRulesSay(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set("", on)
 	r.want("the cluster's firewall is off, port 80", r.other.reaches(r.guest, 80), true)
@@ -216,7 +217,7 @@ func TestAGuestIsReachedOnlyAsItsRulesSay(t *testing.T) {
 	r.want("a ping", r.other.pings(r.guest), false)
 	r.want("a ping from the guest", r.guest.pings(r.other), true)
 	r.want("a connection that the guest begins", r.guest.reaches(r.other, 80), true)
-	r.want("port 80 of a card without firewall=1", r.other.reaches(r.plain, 80), true)
+	r.want("port 80 of a NIC without firewall=1", r.other.reaches(r.plain, 80), true)
 	r.want("port 80 of the guest from there", r.plain.reaches(r.guest, 80), false)
 
 	old := r.other.dial(r.guest, 22)
@@ -233,7 +234,7 @@ func TestAGuestIsReachedOnlyAsItsRulesSay(t *testing.T) {
 }
 
 func TestAGuestCannotSendInAnothersName(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	own := on + "policy_in: ACCEPT\n[IPSET ipfilter-net0]\n10.0.0.1\n"
 	r.set(on, own)
@@ -249,9 +250,9 @@ func TestAGuestCannotSendInAnothersName(t *testing.T) {
 }
 
 func TestConnectionsOfAGuestThatArrivesGoOn(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
-	c := r.other.dial(r.guest, 80) // nothing follows it yet, as on a node that the guest comes to
+	c := r.other.dial(r.guest, 80) // not tracked yet, as on a migration target
 	if c == nil {
 		t.Fatal("no connection")
 	}
@@ -265,7 +266,7 @@ func TestConnectionsOfAGuestThatArrivesGoOn(t *testing.T) {
 }
 
 func TestConnectionsInAVLANAreKnown(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	for _, tap := range []string{"tap100i0", "eth9"} {
 		must(t, setGate(link(t, tap), Tap{Name: tap, Tag: 5}))
 	}
@@ -284,9 +285,9 @@ func TestConnectionsInAVLANAreKnown(t *testing.T) {
 	r.want("a ping that a rule allows", r.other.pings(r.guest), true)
 }
 
-// The node has followed the connection, has not seen what went on elsewhere, and sees the guest again.
+// The node tracked the connection, missed the traffic on another node, and then gets the guest back.
 func TestConnectionsOfAGuestThatComesBackGoOn(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)
 	c := r.guest.dial(r.other, 80)
@@ -294,7 +295,7 @@ func TestConnectionsOfAGuestThatComesBackGoOn(t *testing.T) {
 		t.Fatal("no connection")
 	}
 	r.set(on, on+"policy_in: ACCEPT\n")
-	run(t, "link set vmbr0 type bridge nf_call_iptables 0") // where the kernel does not follow connections in bridges by itself
+	run(t, "link set vmbr0 type bridge nf_call_iptables 0") // for kernels without native bridge connection tracking
 	must(t, c.SetDeadline(time.Now().Add(time.Minute)))
 	for range 200 {
 		if _, err := c.Write(make([]byte, chunk)); err != nil {
@@ -309,13 +310,13 @@ func TestConnectionsOfAGuestThatComesBackGoOn(t *testing.T) {
 }
 
 func TestRulesThatSomebodyElseTookAwayComeBack(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)
 	if out, err := exec.Command("nft", "flush", "ruleset").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	r.filter.seen = time.Time{} // as after a while
+	r.filter.seen = time.Time{} // as after recheckInterval
 	r.set(on, on)
 	r.want("port 80, which no rule allows", r.other.reaches(r.guest, 80), false)
 }

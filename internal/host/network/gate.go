@@ -12,12 +12,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// A gate is a pair of small programs that the kernel runs for each packet of a tap, one in each direction. They put a card into its
-// VLAN, also on a bridge that knows none, and drop what is beyond its rate. It takes nothing but the kernel's classifier bpf.
+// A gate is a pair of BPF programs, one per direction, that the kernel runs for each packet of a tap. They put a NIC
+// into its VLAN, even on a bridge that is not VLAN-aware, and drop traffic above its rate limit. They need only the
+// kernel's bpf classifier.
 //
-// A packet that a gate cannot handle is dropped: what belongs to a VLAN never leaves it.
+// A packet that a gate cannot handle is dropped, so traffic never leaks out of its VLAN.
 
-// direction is the way of a packet, as the kernel names the two hooks of a device.
+// direction is a packet's direction, as the kernel's ingress or egress hook.
 type direction uint32
 
 const (
@@ -26,14 +27,14 @@ const (
 )
 
 const (
-	// burst is how many bytes may pass at once: less, and a fast card never reaches its rate.
+	// burst is the size of the token bucket in bytes. With less, a fast NIC never reaches its rate.
 	burst = 1 << 20
-	// maxRate keeps a second's bytes, counted in billionths, below 64 bits.
+	// maxRate keeps the product of the rate and the nanoseconds in a second within 64 bits.
 	maxRate = 10_000_000_000
 	second  = 1_000_000_000
 )
 
-// setGate gives a tap the gate that t asks for, or none, in the place of the one it had.
+// setGate replaces a tap's gate with the one that t needs, or removes it.
 func setGate(tap netlink.Link, t Tap) error {
 	hooks := &netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
 		LinkIndex: tap.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
@@ -76,14 +77,15 @@ func install(tap netlink.Link, t Tap, d direction) error {
 	})
 }
 
-// Where the kernel's struct __sk_buff has what a gate reads.
+// Offsets of the fields of struct __sk_buff that a gate reads.
 const (
 	skbLen         = 0
 	skbVLANPresent = 20
 	skbVLANTCI     = 24
 )
 
-// gate is the program for one direction; bucket holds the bytes that may pass and when that was counted.
+// gate returns the program for one direction. bucket is the map with the available bytes and the time of the last
+// update.
 func gate(t Tap, d direction, bucket int) asm.Instructions {
 	p := asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}
 	if t.BytesPerSecond > 0 {
@@ -98,8 +100,8 @@ func gate(t Tap, d direction, bucket int) asm.Instructions {
 	)
 }
 
-// limit drops what is longer than the bytes that have come together since the last packet. Two processors that count at once may let
-// a packet too many pass.
+// limit implements a token bucket: it drops a packet that is larger than the available bytes. A race between two CPUs
+// may let one packet too many pass.
 func limit(rate int64, bucket int) asm.Instructions {
 	return asm.Instructions{
 		asm.LoadMapValue(asm.R7, bucket, 0),
@@ -124,7 +126,8 @@ func limit(rate int64, bucket int) asm.Instructions {
 	}
 }
 
-// vlan gives packets without a tag the card's own, takes that off again, and lets the trunks' pass as they are.
+// vlan tags untagged packets from the guest with the NIC's VLAN, removes that tag on the way to the guest, and passes
+// the trunks' packets unchanged.
 func vlan(t Tap, d direction) asm.Instructions {
 	p := asm.Instructions{
 		asm.LoadMem(asm.R1, asm.R6, skbVLANPresent, asm.Word),
@@ -153,7 +156,7 @@ func vlan(t Tap, d direction) asm.Instructions {
 	}
 	return append(p,
 		asm.Mov.Reg(asm.R1, asm.R6).WithSymbol("untagged"),
-		asm.Mov.Imm(asm.R2, 0), // the kernel takes 802.1Q
+		asm.Mov.Imm(asm.R2, 0), // the kernel defaults to 802.1Q
 		asm.Mov.Imm(asm.R3, int32(t.Tag)),
 		asm.FnSkbVlanPush.Call(), asm.JNE.Imm(asm.R0, 0, "drop"))
 }

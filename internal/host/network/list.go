@@ -14,29 +14,29 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Interface is one of the node's own. The loopback and what belongs to guests are none.
+// Interface is one of the node's own interfaces, which excludes the loopback and those of guests.
 type Interface struct {
 	Name string
 	Kind string // "eth", "bridge", "bond" or "vlan"; from [WithTunnels] also "unknown"
 	Up   bool
 	MTU  int
-	// Addresses are those that a person or a DHCP server gave it, Leased if it was a server.
+	// Addresses are the static and DHCP addresses. Leased is set if one came from DHCP.
 	Addresses []netip.Prefix
 	Leased    bool
-	// Gateways are where packets for everywhere go through it, one of each family at most.
+	// Gateways are the default gateways through this interface, at most one per address family.
 	Gateways []netip.Addr
 	// Ports are the interfaces of a bridge or a bond.
 	Ports []string
-	// Filters: a bridge that keeps VLANs apart.
+	// Filters is set for a VLAN-aware bridge.
 	Filters bool
-	// Tag and Parent are a VLAN's.
+	// Tag and Parent are set for a VLAN interface.
 	Tag    int
 	Parent string
-	// Mode is how a bond uses its ports.
+	// Mode is a bond's mode.
 	Mode string
 }
 
-// Interfaces are the node's, by name.
+// Interfaces returns the node's interfaces, sorted by name.
 func Interfaces(ctx context.Context) ([]Interface, error) {
 	list, err := WithTunnels(ctx)
 	return slices.DeleteFunc(list, func(i Interface) bool { return i.Kind == unknownKind }), err
@@ -80,7 +80,7 @@ func WithTunnels(ctx context.Context) ([]Interface, error) {
 // OfGuestNetwork reports whether an interface belongs to a guest network.
 func OfGuestNetwork(l netlink.Link) bool { return sdn.IsDevice(l.Attrs().Name, l.Attrs().Alias) }
 
-// describe is nil for what is not the node's own.
+// describe returns nil for an interface that is not the node's own.
 func describe(l netlink.Link, names map[int]string) *Interface {
 	a := l.Attrs()
 	i := &Interface{Name: a.Name, Up: a.Flags&net.FlagUp != 0, MTU: a.MTU}
@@ -91,7 +91,7 @@ func describe(l netlink.Link, names map[int]string) *Interface {
 		i.Kind, i.Mode = "bond", l.Mode.String()
 	case *netlink.Vlan:
 		i.Kind, i.Tag, i.Parent = "vlan", l.VlanId, names[a.ParentIndex]
-	case *netlink.Device, *netlink.Veth: // a container's card is a veth
+	case *netlink.Device, *netlink.Veth: // in a container, the NIC is a veth
 		i.Kind = "eth"
 	case *netlink.Tuntap, *netlink.Ifb: // these belong to guests
 	default:
@@ -124,14 +124,14 @@ func addAddresses(to map[int]*Interface) error {
 	}
 	for _, r := range routes {
 		i := to[r.LinkIndex]
-		everywhere := r.Dst == nil
-		if !everywhere {
+		isDefault := r.Dst == nil
+		if !isDefault {
 			ones, _ := r.Dst.Mask.Size()
-			everywhere = ones == 0
+			isDefault = ones == 0
 		}
 		gateway, ok := netip.AddrFromSlice(r.Gw)
 		gateway = gateway.Unmap()
-		if i == nil || !everywhere || !ok || slices.ContainsFunc(i.Gateways, func(g netip.Addr) bool { return g.Is4() == gateway.Is4() }) {
+		if i == nil || !isDefault || !ok || slices.ContainsFunc(i.Gateways, func(g netip.Addr) bool { return g.Is4() == gateway.Is4() }) {
 			continue
 		}
 		i.Gateways = append(i.Gateways, gateway)

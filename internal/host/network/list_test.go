@@ -39,7 +39,7 @@ func TestInterfacesAreTheNodesOwnAndNotItsGuests(t *testing.T) {
 	}
 }
 
-// Not every kernel that tests run on can make these.
+// Not every test kernel can create these.
 func TestAVLANNamesItsParentAndABondItsMode(t *testing.T) {
 	names := map[int]string{1: "eno1"}
 	vlan := describe(&netlink.Vlan{LinkAttrs: netlink.LinkAttrs{Name: "eno1.7", ParentIndex: 1}, VlanId: 7}, names)

@@ -43,16 +43,16 @@ const (
 
 	flagSignal  = 1 << 0
 	flagSubflow = 1 << 1
-	// flagImplicit marks an endpoint that the kernel made because a connection came in over an address that was none.
+	// flagImplicit marks an endpoint that the kernel created because a connection arrived on an address without one.
 	flagImplicit = 1 << 4
 )
 
-// maxPaths bounds extra paths per connection and announced addresses accepted: four pairs of
-// two addresses on each side, and the kernel takes 8 at most.
+// maxPaths bounds the additional subflows and the accepted announcements per connection. Two addresses on each side
+// form four pairs; the kernel allows up to 8.
 const maxPaths = 4
 
-// endpointFlags: each node is client of some connections and server of others. A
-// server announces its other address (signal); that alone makes the client open the second path.
+// endpointFlags makes a server announce its other address. That is enough for the client to open the second path, and
+// each node is the server of some connections and the client of others.
 const endpointFlags = flagSignal
 
 // endpoint is one local address that the kernel uses for multipath.
@@ -63,9 +63,10 @@ type endpoint struct {
 	ifIndex int32
 }
 
-// EnableMultipath makes the node's addresses, one in each network, endpoints of multipath TCP, so that every
-// connection with MPTCP between two such nodes has a path over each network. Endpoints of other addresses stay.
-// It is idempotent. KeepMultipath does the same and follows the links. Errors: ErrNoMultipath; an address that no interface has.
+// EnableMultipath registers the node's addresses, one per network, as multipath TCP endpoints, so that every MPTCP
+// connection between two such nodes has a path over each network. Other endpoints are kept. It is idempotent.
+// KeepMultipath does the same and also follows the links. It fails with ErrNoMultipath, or if no interface has an
+// address.
 func EnableMultipath(ctx context.Context, addrs []netip.Addr) error {
 	family, err := openMultipath(ctx)
 	if err != nil {
@@ -134,8 +135,8 @@ func openMultipath(ctx context.Context) (multipath, error) {
 	return multipath{}, ErrNoMultipath
 }
 
-// genlHeader is struct genlmsghdr: command, version, two bytes reserved. The library's own
-// nl.Genlmsg lacks these two and sends whatever stands behind it in memory.
+// genlHeader is struct genlmsghdr: command, version and two reserved bytes. The library's nl.Genlmsg lacks the reserved
+// bytes, and sends whatever follows it in memory.
 type genlHeader [nl.SizeofGenlmsg]byte
 
 // Len implements nl.NetlinkRequestData.
@@ -240,7 +241,7 @@ func (m multipath) ensure(have []endpoint, addr netip.Addr) error {
 			return nil
 		}
 		if e.flags&flagImplicit != 0 {
-			break // the kernel replaces it; deleting it would close the paths that are there already
+			break // the kernel replaces it; deleting it would close its existing subflows
 		}
 		if err := m.send(cmdDelAddr, e); err != nil {
 			return err

@@ -1,12 +1,12 @@
-// Package network makes the kernel's network what a node needs: a tap on a bridge for each
-// virtual network card, multipath TCP over the node's two networks, and a dialer that
-// tries the addresses of both.
+// Package network configures a node's networking: a tap on a bridge for each virtual NIC, multipath TCP over the node's
+// two networks, and a dialer that tries the addresses of both.
 //
-// All Ensure functions are idempotent: they describe what is wanted and change what differs. The
-// package talks to the kernel by netlink in the network namespace of the calling thread; it decides nothing
-// about which guest has which card, makes no bridges, and assigns no addresses.
+// All Ensure functions are idempotent: they take the desired state and change what differs. The package uses netlink in
+// the network namespace of the calling thread. It does not decide which guest has which NIC, create bridges, or assign
+// the node's own addresses.
 //
-// Invariant: a card that belongs to a VLAN is never up outside of it. Start reading with [EnsureTap] and [EnableMultipath].
+// Invariant: a NIC that belongs to a VLAN is never up outside that VLAN. Start reading at [EnsureTap] and
+// [EnableMultipath].
 package network
 
 import (
@@ -22,10 +22,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// maxNameLen is the longest interface name that the kernel takes.
+// maxNameLen is the kernel's limit for the length of an interface name.
 const maxNameLen = unix.IFNAMSIZ - 1
 
-// BridgeExists reports whether a bridge of that name is there. model.ErrInvalid if the name belongs to another kind of interface.
+// BridgeExists reports whether the named bridge exists. It returns model.ErrInvalid if the name belongs to another kind
+// of interface.
 func BridgeExists(ctx context.Context, name string) (bool, error) {
 	link, err := find(ctx, name)
 	if err != nil || link == nil {
@@ -37,7 +38,7 @@ func BridgeExists(ctx context.Context, name string) (bool, error) {
 	return true, nil
 }
 
-// MTU is the longest packet that an interface takes, 0 if there is none of that name.
+// MTU returns the MTU of an interface, or 0 if it does not exist.
 func MTU(name string) int {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
@@ -81,8 +82,8 @@ func checkName(what, name string) error {
 	return nil
 }
 
-// randomHardwareAddr makes an address whose first byte is first, with the bit set that marks it as given locally.
-// Random, not derived from the name: all nodes have a bridge of the same name on one network.
+// randomHardwareAddr returns a random MAC address that starts with first, which must have the locally administered bit
+// set. It is not derived from a name, because all nodes on a network use the same interface names.
 func randomHardwareAddr(first byte) net.HardwareAddr {
 	addr := make(net.HardwareAddr, 6)
 	_, _ = rand.Read(addr) // never fails: crypto/rand ends the program instead

@@ -23,8 +23,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// inNamespace moves the test's thread into a network namespace of its own. The
-// thread is never given back, so that nothing else runs in it.
+// inNamespace moves the test's thread into a new network namespace. The thread is never unlocked, so that nothing else
+// runs in it.
 func inNamespace(t *testing.T) {
 	t.Helper()
 	if !testutil.Privileged() {
@@ -54,7 +54,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// addBridge makes vmbr0, as a node has it.
+// addBridge creates vmbr0, as on a node.
 func addBridge(t *testing.T) {
 	t.Helper()
 	for _, command := range []string{"add vmbr0 type bridge forward_delay 0", "set vmbr0 up"} {
@@ -111,7 +111,7 @@ func attach(t *testing.T, tap string, user uintptr) error {
 	defer namespace.Close()
 	result := make(chan error)
 	go func() {
-		runtime.LockOSThread() // and never unlocked: the thread ends as that user
+		runtime.LockOSThread() // never unlocked: the thread exits as that user
 		if err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 			result <- err
 			return
@@ -193,8 +193,8 @@ func TestNamesAreChecked(t *testing.T) {
 	}
 }
 
-// card makes a pair of interfaces with an address on the first, and returns the other's name.
-func card(t *testing.T, name, address string) string {
+// addNIC creates a veth pair with an address on the first end, and returns the name of the other.
+func addNIC(t *testing.T, name, address string) string {
 	t.Helper()
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = name
@@ -230,8 +230,8 @@ func needMultipath(t *testing.T) {
 func TestEnableMultipathIsIdempotent(t *testing.T) {
 	inNamespace(t)
 	needMultipath(t)
-	card(t, "e1", "10.9.1.1")
-	card(t, "e2", "10.9.2.1")
+	addNIC(t, "e1", "10.9.1.1")
+	addNIC(t, "e2", "10.9.2.1")
 	addrs := []netip.Addr{netip.MustParseAddr("10.9.1.1"), netip.MustParseAddr("10.9.2.1")}
 	for range 2 {
 		must(t, EnableMultipath(t.Context(), addrs))
@@ -265,7 +265,7 @@ func TestCarrierOfABridgeIsThatOfItsCardsNotOfItsGuests(t *testing.T) {
 	addr, err := netlink.ParseAddr("10.9.4.1/24")
 	must(t, err)
 	must(t, netlink.AddrAdd(link(t, "vmbr0"), addr))
-	far := card(t, "e4", "10.9.5.1")
+	far := addNIC(t, "e4", "10.9.5.1")
 	must(t, netlink.LinkSetMaster(link(t, "e4"), link(t, "vmbr0")))
 	must(t, EnsureTap(ctx, Tap{Name: "tap100i0", Bridge: "vmbr0"}))
 	check := func(want bool) {
@@ -283,9 +283,9 @@ func TestCarrierOfABridgeIsThatOfItsCardsNotOfItsGuests(t *testing.T) {
 func TestKeepMultipathWithdrawsAnAddressWhileItsLinkIsDown(t *testing.T) {
 	inNamespace(t)
 	needMultipath(t)
-	far1, far2 := card(t, "e1", "10.9.1.1"), card(t, "e2", "10.9.2.1")
+	far1, far2 := addNIC(t, "e1", "10.9.1.1"), addNIC(t, "e2", "10.9.2.1")
 	const first, second = "10.9.1.1 flags 1", "10.9.2.1 flags 1"
-	links := []followed{{addr: netip.MustParseAddr("10.9.1.1")}, {addr: netip.MustParseAddr("10.9.2.1")}}
+	links := []trackedAddr{{addr: netip.MustParseAddr("10.9.1.1")}, {addr: netip.MustParseAddr("10.9.2.1")}}
 	now := time.Now()
 	follow := func(want ...string) (settles bool) {
 		t.Helper()
@@ -310,7 +310,7 @@ func TestKeepMultipathWithdrawsAnAddressWhileItsLinkIsDown(t *testing.T) {
 	follow(second)
 	up(far1)
 	if !follow(second) {
-		t.Error("nobody looks again when the link has settled")
+		t.Error("no recheck is scheduled for a link that has returned")
 	}
 	now = now.Add(linkSettle)
 	follow(first, second)
@@ -335,7 +335,7 @@ func TestKeepMultipathWithdrawsAnAddressWhileItsLinkIsDown(t *testing.T) {
 func TestKeepMultipathEndsWithItsContext(t *testing.T) {
 	inNamespace(t)
 	needMultipath(t)
-	card(t, "e1", "10.9.1.1")
+	addNIC(t, "e1", "10.9.1.1")
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	must(t, KeepMultipath(ctx, []netip.Addr{netip.MustParseAddr("10.9.1.1")}, slog.New(slog.DiscardHandler)))

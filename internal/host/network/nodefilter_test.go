@@ -43,7 +43,7 @@ func enterNode(t *testing.T) *box {
 const enabled = "[OPTIONS]\nenable: 1\n"
 
 func TestNodeRules(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	node, member, admin, stranger := enterNode(t), r.other, r.plain, r.guest
 	node.listen(22)
 	node.listen(80)
@@ -112,7 +112,7 @@ func TestNodeRules(t *testing.T) {
 }
 
 func TestLoggedPacketsNameTheirGuestOrNode(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	node := enterNode(t)
 	const cluster = enabled + "log_ratelimit: enable=0\n[group web]\nOUT HTTP(DROP) -log warning\n"
 	r.set(cluster, enabled+"log_level_in: info\n[RULES]\nGROUP web\n")

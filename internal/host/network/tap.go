@@ -9,25 +9,27 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Tap is the node's end of a guest's network card.
+// Tap is the node's end of a guest's NIC.
 type Tap struct {
 	Name, Bridge string
-	// MTU is its longest packet, 0 leaves it.
+	// MTU is the tap's MTU. 0 leaves it unchanged.
 	MTU int
-	// Tag is the VLAN that the card is in, 0 for the bridge's untagged network; Trunks are those that pass through with their tags.
+	// Tag is the NIC's VLAN, or 0 for the bridge's untagged network. Trunks are the VLANs that pass with their tags.
 	Tag    int
 	Trunks []Range
-	// BytesPerSecond is how much passes in each direction, 0 for no limit. What is beyond is dropped.
+	// BytesPerSecond is the rate limit in each direction, or 0 for none. Excess traffic is dropped.
 	BytesPerSecond int64
-	// MultiQueue lets its user open it once for each queue.
+	// MultiQueue allows the tap to be opened once per queue.
 	MultiQueue bool
-	// Owner is the one user without privileges who can use it, with his group.
+	// Owner is the only unprivileged user, and group, that can use the tap.
 	Owner uint32
 }
 
-// EnsureTap makes the persistent tap device t, puts it into its bridge and VLAN, and brings it up. One that has another
-// owner or kind is made anew, and must not be in use. Errors: model.ErrNotFound if the bridge is missing, model.ErrInvalid,
-// model.ErrUnavailable if the node cannot keep VLANs apart or limit a rate. A card that is to be in a VLAN is never up outside of it.
+// EnsureTap creates the persistent tap device t, attaches it to its bridge and VLAN, and brings it up. It is never up
+// outside its VLAN. An existing tap with another owner or queue mode is recreated, and must not be in use.
+//
+// Errors: model.ErrNotFound if the bridge is missing, model.ErrInvalid, and model.ErrUnavailable if the node cannot
+// filter VLANs or limit a rate.
 func EnsureTap(ctx context.Context, t Tap) error {
 	if err := ensureTap(ctx, t); err != nil {
 		return fmt.Errorf("create tap %s: %w", t.Name, err)
@@ -63,16 +65,16 @@ func ensureTap(ctx context.Context, t Tap) error {
 	return netlink.LinkSetUp(tap)
 }
 
-// join makes a tap a port of a bridge, in its VLAN from the first packet on.
+// join adds a tap to a bridge, so that it is in its VLAN from the first packet on.
 func join(tap, bridge netlink.Link, t Tap) error {
 	bridged := tap.Attrs().MasterIndex == bridge.Attrs().Index
 	if !bridged {
-		if err := netlink.LinkSetDown(tap); err != nil { // a new port of a bridge that filters is in its first VLAN
+		if err := netlink.LinkSetDown(tap); err != nil { // a new port of a VLAN-aware bridge starts in the default VLAN
 			return err
 		}
 	}
 	gated := t
-	if filters(bridge) {
+	if vlanAware(bridge) {
 		gated.Tag, gated.Trunks = 0, nil
 	}
 	if err := setGate(tap, gated); err != nil {
@@ -83,7 +85,7 @@ func join(tap, bridge netlink.Link, t Tap) error {
 			return fmt.Errorf("add to bridge %s: %w", t.Bridge, err)
 		}
 	}
-	if filters(bridge) {
+	if vlanAware(bridge) {
 		return setPortVLANs(tap, t)
 	}
 	return nil
@@ -125,13 +127,13 @@ func addTap(t Tap) error {
 		return err
 	}
 	for _, f := range tap.Fds {
-		_ = f.Close() // the device is persistent; QEMU opens it anew
+		_ = f.Close() // the device is persistent, and QEMU reopens it
 	}
 	link, err := netlink.LinkByName(t.Name)
 	if err != nil {
 		return err
 	}
-	// The host's end must not have the guest's address, and a high one does not win the bridge's choice.
+	// The tap's MAC address must differ from the guest's. A high one does not become the bridge's.
 	return netlink.LinkSetHardwareAddr(link, randomHardwareAddr(0xfe))
 }
 

@@ -23,7 +23,7 @@ const (
 )
 
 // setBoth filters guest 100 and the box plain, as guest 101.
-func (r *room) setBoth(first, second string) {
+func (r *lab) setBoth(first, second string) {
 	r.t.Helper()
 	must(r.t, r.filter.Set(r.t.Context(), parsed(r.t, firewall.OfCluster, enabled), []firewall.Guest{{
 		VMID: 100, File: parsed(r.t, firewall.OfGuest, first),
@@ -123,7 +123,7 @@ func (b *box) delivers(to *box, mac string, packet []byte) traffic {
 }
 
 func TestForgedConnectionsDoNotPassAGuestsRules(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	r.setBoth(enabled+"[RULES]\nIN ACCEPT -p udp -dport 80\nIN ACCEPT -p icmp\n", enabled)
 	const bystanderMAC = "02:00:00:00:00:04"
 	bystander := plug(t, "eth8", bystanderMAC, "10.0.0.4")
@@ -149,7 +149,7 @@ func TestForgedConnectionsDoNotPassAGuestsRules(t *testing.T) {
 }
 
 func TestTwoFilteredGuestsEachApplyTheirOwnRules(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const closed = enabled + "policy_out: DROP\n"
 	r.setBoth(closed+"[RULES]\nOUT ACCEPT -p tcp -dport 22,80\nOUT ACCEPT -p udp\n",
 		closed+"[RULES]\nIN HTTP(ACCEPT)\nIN ACCEPT -p udp\n")
@@ -172,7 +172,7 @@ func TestTwoFilteredGuestsEachApplyTheirOwnRules(t *testing.T) {
 }
 
 func TestANewGuestDoesNotInheritConnections(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	request, reply := udp("10.0.0.1:53", "10.0.0.2:5000"), udp("10.0.0.2:5000", "10.0.0.1:53")
 	connect := func() {
 		t.Helper()
@@ -203,7 +203,7 @@ func TestANewGuestDoesNotInheritConnections(t *testing.T) {
 }
 
 func TestAStrayPacketDoesNotOpenAPortAfterAMigration(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	r.arrived = true
 	r.set(enabled, enabled)
 	const from, to = "10.0.0.2:5000", "10.0.0.77:22" // the guest does not have this address, so it sends no reset
@@ -213,7 +213,7 @@ func TestAStrayPacketDoesNotOpenAPortAfterAMigration(t *testing.T) {
 }
 
 func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	node := enterNode(t)
 	var service net.PacketConn
 	node.do(func() { service, _ = net.ListenPacket("udp4", "10.0.0.9:53") })
@@ -243,7 +243,7 @@ func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
 }
 
 func TestAFilteredGuestTalksToItsNodeAndThroughIt(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	node := enterNode(t)
 	node.listen(80)
 	run(t, "link set eth9 nomaster")
@@ -255,7 +255,7 @@ func TestAFilteredGuestTalksToItsNodeAndThroughIt(t *testing.T) {
 	})
 	r.other.listen(80)
 	r.guest.do(func() { run(t, "route add default via 10.0.0.9") })
-	must(t, setting("/proc/sys/net/ipv4/ip_forward"))
+	must(t, enableSysctl("/proc/sys/net/ipv4/ip_forward"))
 	must(t, nft(t.Context(), strings.Join([]string{
 		"add table ip nat",
 		"add chain ip nat out { type nat hook postrouting priority 100; }",
@@ -277,7 +277,7 @@ func TestAFilteredGuestTalksToItsNodeAndThroughIt(t *testing.T) {
 }
 
 func TestIPFilterDropsNeighborAdvertisementsForOtherAddresses(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const linkLocal = "fe80::be24:11ff:fe00:1"
 	advertises := func(target string) traffic {
 		message := append([]byte{136, 0, 0, 0, 0x20, 0, 0, 0}, netip.MustParseAddr(target).AsSlice()...)
@@ -295,7 +295,7 @@ func TestIPFilterDropsNeighborAdvertisementsForOtherAddresses(t *testing.T) {
 }
 
 func TestMalformedPacketsDoNotDisturbTracking(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	r.set(enabled, enabled)
 	truncated := udp("10.0.0.3:1", "10.0.0.1:2")[:24]
 	r.plain.send(otherMAC, truncated)
@@ -304,7 +304,7 @@ func TestMalformedPacketsDoNotDisturbTracking(t *testing.T) {
 }
 
 func TestAFloodedPacketLeavesAConnectionWithItsGuest(t *testing.T) {
-	r := newRoom(t)
+	r := newLab(t)
 	const accepting, unknownMAC = enabled + "policy_in: ACCEPT\n", "02:00:00:00:00:99"
 	for _, c := range []struct {
 		owner         *box

@@ -9,20 +9,20 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Traffic is how many bytes went over a guest's tap since it was made: to the guest, and from it. 0 if there is no such tap.
+// Traffic returns the bytes that a guest's tap has carried to and from the guest, or 0 if the tap does not exist.
 func Traffic(tap string) (toGuest, fromGuest int64) {
 	l, err := netlink.LinkByName(tap)
 	if err != nil || l.Attrs().Statistics == nil {
 		return 0, 0
 	}
-	s := l.Attrs().Statistics // of the host's end: what it sends the guest receives
+	s := l.Attrs().Statistics // the host's view: what it sends, the guest receives
 	return int64(s.TxBytes), int64(s.RxBytes)
 }
 
-// Bytes are what an interface has received and sent since it was made.
+// Bytes holds an interface's byte counters.
 type Bytes struct{ Received, Sent int64 }
 
-// AllTraffic is that of every interface, in one reading.
+// AllTraffic returns the counters of all interfaces in one read.
 func AllTraffic() (map[string]Bytes, error) {
 	text, err := os.ReadFile("/proc/net/dev")
 	if err != nil {
@@ -31,7 +31,8 @@ func AllTraffic() (map[string]Bytes, error) {
 	return parseTraffic(string(text)), nil
 }
 
-// parseTraffic reads lines of a name and 16 numbers, of which the first and the ninth are bytes; two lines of headings are none.
+// parseTraffic parses /proc/net/dev: two header lines, then a name and 16 counters per line, of which the first and the
+// ninth are bytes.
 func parseTraffic(text string) map[string]Bytes {
 	out := map[string]Bytes{}
 	for line := range strings.Lines(text) {

@@ -119,5 +119,5 @@ func isContainerNIC(l netlink.Link) bool {
 	return l.Type() == "veth" && netconf.IsTap(strings.Replace(l.Attrs().Name, "peer", "veth", 1))
 }
 
-// PeerName is the name of a [Veth]'s other end, by that of its port.
+// PeerName returns the name of a [Veth]'s other end, given that of its port.
 func PeerName(port string) string { return "peer" + strings.TrimPrefix(port, "veth") }

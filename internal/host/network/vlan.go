@@ -8,21 +8,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Range is First to Last, both included.
+// Range is the inclusive range from First to Last.
 type Range struct{ First, Last int }
 
-// maxVLAN is the highest number that a VLAN can have.
+// maxVLAN is the highest VLAN ID.
 const maxVLAN = 4094
 
-// portVLAN is what a port of a bridge that filters does with a range of VLANs.
+// portVLAN is a range of VLANs on a port of a VLAN-aware bridge.
 type portVLAN struct {
 	Range
-	// own: what comes without a tag is in it, and what is in it leaves without one.
+	// own marks the port's untagged VLAN (PVID).
 	own bool
 }
 
-// portVLANs are those of a card: its own, by its tag or the bridge's first, and those that pass through with their tags. Without
-// any choice all do.
+// portVLANs returns a NIC's VLANs: its untagged one, which is its tag or else VLAN 1, and its trunks. Without a tag or
+// trunks, all VLANs pass.
 func portVLANs(t Tap) []portVLAN {
 	own := max(1, t.Tag)
 	out := []portVLAN{{Range{own, own}, true}}
@@ -31,7 +31,7 @@ func portVLANs(t Tap) []portVLAN {
 		trunks = []Range{{2, maxVLAN}}
 	}
 	for _, r := range trunks {
-		// The own one has no tag, so it is cut out of what passes with one.
+		// Exclude the untagged VLAN from the tagged ranges.
 		for _, part := range []Range{{r.First, min(r.Last, own-1)}, {max(r.First, own+1), min(r.Last, maxVLAN)}} {
 			if part.First <= part.Last {
 				out = append(out, portVLAN{part, false})
@@ -41,7 +41,7 @@ func portVLANs(t Tap) []portVLAN {
 	return out
 }
 
-// setPortVLANs gives a port the VLANs of its card and takes all others away.
+// setPortVLANs gives a port the VLANs of its NIC and removes all others.
 func setPortVLANs(port netlink.Link, t Tap) error {
 	if err := netlink.BridgeVlanDelRange(port, 1, maxVLAN, false, false, false, false); err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("remove port from its VLANs: %w", err)
@@ -60,8 +60,8 @@ func setPortVLANs(port netlink.Link, t Tap) error {
 	return nil
 }
 
-// filters reports whether a bridge keeps VLANs apart by itself.
-func filters(bridge netlink.Link) bool {
+// vlanAware reports whether a bridge has VLAN filtering enabled.
+func vlanAware(bridge netlink.Link) bool {
 	b, ok := bridge.(*netlink.Bridge)
 	return ok && b.VlanFiltering != nil && *b.VlanFiltering
 }

@@ -46,7 +46,7 @@ func gather(collect func() (enough bool)) {
 	collect()
 }
 
-func (n *cards) add(t Tap) tapEnd {
+func (n *nicSet) add(t Tap) tapEnd {
 	n.t.Helper()
 	t.Bridge = "vmbr0"
 	must(n.t, EnsureTap(n.t.Context(), t))
@@ -63,27 +63,27 @@ func (n *cards) add(t Tap) tapEnd {
 	return c
 }
 
-type cards struct {
+type nicSet struct {
 	t   *testing.T
 	all []tapEnd
 }
 
-// mine is the protocol of the tests' packets.
-const mine = 0x88b5
+// testProtocol is the EtherType of the tests' packets.
+const testProtocol = 0x88b5
 
-// packet is one for everybody, with a tag of VLAN tag unless that is 0.
+// packet returns a broadcast packet, tagged with the VLAN tag unless that is 0.
 func packet(tag int) []byte {
 	b := append([]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}, 2, 0, 0, 0, 0, 1)
 	if tag > 0 {
 		b = binary.BigEndian.AppendUint16(b, 0x8100)
 		b = binary.BigEndian.AppendUint16(b, uint16(tag))
 	}
-	b = binary.BigEndian.AppendUint16(b, mine)
+	b = binary.BigEndian.AppendUint16(b, testProtocol)
 	return append(b, make([]byte, 100)...)
 }
 
 // wantHeard checks who receives a packet that a NIC sends: "b", or "b:5" with a tag, in the order of creation.
-func (n *cards) wantHeard(from tapEnd, tag int, want string) {
+func (n *nicSet) wantHeard(from tapEnd, tag int, want string) {
 	n.t.Helper()
 	_, err := from.Write(packet(tag))
 	must(n.t, err)
@@ -92,9 +92,9 @@ func (n *cards) wantHeard(from tapEnd, tag int, want string) {
 		for i, c := range n.all {
 			for _, p := range c.queued(n.t) {
 				switch kind := binary.BigEndian.Uint16(p[12:]); {
-				case kind == mine:
+				case kind == testProtocol:
 					heard[i] = append(heard[i], c.Name())
-				case kind == 0x8100 && binary.BigEndian.Uint16(p[16:]) == mine:
+				case kind == 0x8100 && binary.BigEndian.Uint16(p[16:]) == testProtocol:
 					heard[i] = append(heard[i], fmt.Sprintf("%s:%d", c.Name(), binary.BigEndian.Uint16(p[14:])&0xfff))
 				}
 			}
@@ -109,7 +109,7 @@ func (n *cards) wantHeard(from tapEnd, tag int, want string) {
 func TestACardIsInItsVLANAlone(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)
-	n := &cards{t: t}
+	n := &nicSet{t: t}
 	five, plain, seven := n.add(Tap{Name: "five", Tag: 5}), n.add(Tap{Name: "plain"}), n.add(Tap{Name: "seven", Tag: 7})
 	both := n.add(Tap{Name: "both", Tag: 5, Trunks: []Range{{7, 8}}})
 	n.add(Tap{Name: "also5", Tag: 5})
@@ -131,7 +131,7 @@ func TestACardIsInItsVLANAlone(t *testing.T) {
 	} {
 		n.wantHeard(c.from, c.tag, c.want)
 	}
-	// A change holds while the card is in use.
+	// A change applies while the NIC is in use.
 	must(t, EnsureTap(t.Context(), Tap{Name: "seven", Bridge: "vmbr0"}))
 	n.wantHeard(plain, 0, "seven trunk")
 }
@@ -139,12 +139,12 @@ func TestACardIsInItsVLANAlone(t *testing.T) {
 func TestACardIsAsFastAsItsRate(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)
-	n := &cards{t: t}
+	n := &nicSet{t: t}
 	from := n.add(Tap{Name: "slow", BytesPerSecond: 1_000_000})
 	other := n.add(Tap{Name: "other"})
 	long := append(packet(0), make([]byte, 1300)...)
 	start := time.Now()
-	for range 900 { // 1.3 MB, of which 1 MiB may pass at once; as many as the tap of the other keeps
+	for range 900 { // 1.3 MB, of which 1 MiB may pass as a burst; this many fit into the other tap's queue
 		_, err := from.Write(long)
 		must(t, err)
 	}
@@ -164,7 +164,7 @@ func TestAPortOfABridgeThatFiltersHasTheVLANsOfItsCard(t *testing.T) {
 		tap  Tap
 		want []portVLAN
 	}{
-		"nothing said":   {Tap{}, []portVLAN{{Range{1, 1}, true}, {Range{2, 4094}, false}}},
+		"no VLAN option": {Tap{}, []portVLAN{{Range{1, 1}, true}, {Range{2, 4094}, false}}},
 		"a tag":          {Tap{Tag: 5}, []portVLAN{{Range{5, 5}, true}}},
 		"trunks":         {Tap{Trunks: []Range{{2, 2}, {10, 20}}}, []portVLAN{{Range{1, 1}, true}, {Range{2, 2}, false}, {Range{10, 20}, false}}},
 		"both, crossing": {Tap{Tag: 5, Trunks: []Range{{4, 6}}}, []portVLAN{{Range{5, 5}, true}, {Range{4, 4}, false}, {Range{6, 6}, false}}},
@@ -175,14 +175,14 @@ func TestAPortOfABridgeThatFiltersHasTheVLANsOfItsCard(t *testing.T) {
 	}
 }
 
-// A kernel that can have such bridges is needed here; where there is none, the gate does the same.
+// This needs a kernel with VLAN-aware bridges. Without one, the gate has the same effect.
 func TestABridgeThatFiltersKeepsVLANsApart(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)
 	if err := netlink.BridgeSetVlanFiltering(link(t, "vmbr0"), true); err != nil {
 		t.Skip("the kernel has no bridges that filter VLANs: ", err)
 	}
-	n := &cards{t: t}
+	n := &nicSet{t: t}
 	five, plain := n.add(Tap{Name: "five", Tag: 5}), n.add(Tap{Name: "plain"})
 	n.add(Tap{Name: "also5", Tag: 5})
 	n.wantHeard(five, 0, "plain:5 also5")

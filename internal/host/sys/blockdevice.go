@@ -18,7 +18,8 @@ import (
 // blkZeroOut is BLKZEROOUT of the kernel's include/uapi/linux/fs.h.
 const blkZeroOut = 0x127f
 
-// ZeroRange writes zeroes to n bytes of the block device f from offset start, both multiples of 512. The device does it by itself if it can.
+// ZeroRange zeroes n bytes of the block device f from offset start. Both must be multiples of 512. The work is
+// offloaded to the device if possible.
 func ZeroRange(f *os.File, start, n int64) error {
 	span := [2]uint64{uint64(start), uint64(n)}
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), blkZeroOut, uintptr(unsafe.Pointer(&span))); errno != 0 {
@@ -30,7 +31,7 @@ func ZeroRange(f *os.File, start, n int64) error {
 // blkZName is BLKZNAME of OpenZFS's include/sys/fs/zfs.h.
 const blkZName = 0x8100127d
 
-// ZvolName asks a block device of OpenZFS which volume it is. errors.ErrUnsupported for anything else.
+// ZvolName returns the volume name of an OpenZFS block device, or errors.ErrUnsupported for any other file.
 func ZvolName(f *os.File) (string, error) {
 	var name [256]byte
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), blkZName, uintptr(unsafe.Pointer(&name))); errno == unix.ENOTTY || errno == unix.EINVAL {
@@ -42,16 +43,17 @@ func ZvolName(f *os.File) (string, error) {
 }
 
 const (
-	// errLater is ERESTARTSYS, which no program should ever see.
-	errLater = syscall.Errno(512)
-	// laterPatience is how long it is waited out: no start of a guest may take longer.
-	laterPatience = 40 * time.Second
+	// errRestartSys is ERESTARTSYS, which should never reach user space.
+	errRestartSys = syscall.Errno(512)
+	// openRetryTimeout bounds the retries. It matches the time limit of a guest's start.
+	openRetryTimeout = 40 * time.Second
 )
 
-// OpenDisk is os.OpenFile for what may be a zvol. While a lock of all its pools is taken for long, as by many volumes that are made at once, OpenZFS 2.3 has errLater for who
-// opens a zvol that nobody has open. That is waited out, until ctx is done; ETIMEDOUT if it lasts.
+// OpenDisk is os.OpenFile for a path that may be a zvol. While its global pool lock is held for long, as when many
+// volumes are created at once, OpenZFS 2.3 fails the first open of a zvol with ERESTARTSYS. OpenDisk retries, and
+// returns ETIMEDOUT after 40 s or when ctx is done.
 func OpenDisk(ctx context.Context, path string, flag int) (*os.File, error) {
-	return waitOut(ctx, func() (*os.File, error) { return os.OpenFile(path, flag, 0) })
+	return retryOpen(ctx, func() (*os.File, error) { return os.OpenFile(path, flag, 0) })
 }
 
 // HoldZvols keeps any zvols among paths open until release is called. OpenZFS refuses only the first open (see
@@ -71,10 +73,10 @@ func HoldZvols(ctx context.Context, paths ...string) (release func()) {
 	return func() { CloseAll(held) }
 }
 
-func waitOut(ctx context.Context, open func() (*os.File, error)) (*os.File, error) {
-	for end := time.Now().Add(laterPatience); ; time.Sleep(50 * time.Millisecond) {
+func retryOpen(ctx context.Context, open func() (*os.File, error)) (*os.File, error) {
+	for end := time.Now().Add(openRetryTimeout); ; time.Sleep(50 * time.Millisecond) {
 		f, err := open()
-		if !errors.Is(err, errLater) {
+		if !errors.Is(err, errRestartSys) {
 			return f, err
 		}
 		if time.Now().After(end) || ctx.Err() != nil {

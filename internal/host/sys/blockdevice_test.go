@@ -16,22 +16,22 @@ func TestWhoOpensAZvolWaitsUntilOpenZFSLetsHim(t *testing.T) {
 		busy := func(until time.Duration) func() (*os.File, error) {
 			return func() (*os.File, error) {
 				if time.Since(began) < until {
-					return nil, &os.PathError{Op: "open", Path: "/dev/zd0", Err: errLater}
+					return nil, &os.PathError{Op: "open", Path: "/dev/zd0", Err: errRestartSys}
 				}
 				return os.Stdin, nil
 			}
 		}
-		if f, err := waitOut(t.Context(), busy(3*time.Second)); err != nil || f == nil || time.Since(began) > 4*time.Second {
+		if f, err := retryOpen(t.Context(), busy(3*time.Second)); err != nil || f == nil || time.Since(began) > 4*time.Second {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began = time.Now()
-		if _, err := waitOut(ctx, busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) || time.Since(began) > 2*time.Second {
+		if _, err := retryOpen(ctx, busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) || time.Since(began) > 2*time.Second {
 			t.Errorf("a start that is over waited for %v: %v", time.Since(began), err)
 		}
 		began = time.Now()
-		if _, err := waitOut(t.Context(), busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) || time.Since(began) > time.Minute {
+		if _, err := retryOpen(t.Context(), busy(time.Hour)); !errors.Is(err, syscall.ETIMEDOUT) || time.Since(began) > time.Minute {
 			t.Errorf("it was waited for %v: %v", time.Since(began), err)
 		}
 	})

@@ -19,7 +19,7 @@ import (
 // one that does not exist satisfies errors.Is(err, fs.ErrNotExist).
 type Cgroup string
 
-// Create makes the directory and its parents; one that exists is left as it is.
+// Create creates the cgroup and its parents, unless they exist.
 func (c Cgroup) Create() error {
 	if err := os.MkdirAll(string(c), 0o755); err != nil {
 		return fmt.Errorf("create cgroup %s: %w", c, err)
@@ -65,8 +65,8 @@ func removeCgroupAt(parent int, name string) error {
 	return nil
 }
 
-// Freeze tells the kernel to freeze every process of the cgroup, and those that
-// enter it later. It does not wait: see Frozen.
+// Freeze tells the kernel to freeze every process in the cgroup, including those that enter it later. It does not wait;
+// see Frozen.
 func (c Cgroup) Freeze() error { return c.write("cgroup.freeze", "1") }
 
 // Thaw lets the processes of a frozen cgroup run again.
@@ -76,7 +76,7 @@ func (c Cgroup) Thaw() error { return c.write("cgroup.freeze", "0") }
 // included. It does not wait: see Populated and WaitEmpty.
 func (c Cgroup) Kill() error { return c.write("cgroup.kill", "1") }
 
-// Populated says whether a living process is in the cgroup or below it; a zombie is none.
+// Populated reports whether the cgroup or one below it has a live process. Zombies do not count.
 func (c Cgroup) Populated() (bool, error) { return c.event("populated") }
 
 // Procs lists the process ids in the cgroup itself.
@@ -99,8 +99,8 @@ func (c Cgroup) Procs() ([]int, error) {
 // Add moves a process into the cgroup.
 func (c Cgroup) Add(pid int) error { return c.write("cgroup.procs", strconv.Itoa(pid)) }
 
-// WaitEmpty waits until no living process is in the cgroup, or ctx is done. A
-// cgroup that does not exist, or is removed meanwhile, is empty.
+// WaitEmpty waits until the cgroup has no live process, or ctx is done. A cgroup that does not exist or is removed
+// counts as empty.
 func (c Cgroup) WaitEmpty(ctx context.Context) error {
 	err := c.wait(ctx, func() (bool, error) {
 		populated, err := c.Populated()
@@ -112,12 +112,11 @@ func (c Cgroup) WaitEmpty(ctx context.Context) error {
 	return err
 }
 
-// markPrefix is the class of extended attributes that only root may touch.
+// markPrefix is the namespace of extended attributes that only root can access.
 const markPrefix = "trusted."
 
-// SetMark stores a value with the cgroup, as an extended attribute of its
-// directory. It lives in the kernel's memory exactly as long as the cgroup does, and only
-// root reads and writes it. The name is without the attribute's class, such as "sauh.guard".
+// SetMark stores a value as an extended attribute of the cgroup's directory. It lives in kernel memory exactly as long
+// as the cgroup, and only root can access it. name has no namespace prefix, as in "sauh.guard".
 func (c Cgroup) SetMark(name string, value []byte) error {
 	if err := unix.Setxattr(string(c), markPrefix+name, value, 0); err != nil {
 		return fmt.Errorf("mark cgroup %s: %w", c, err)
@@ -138,7 +137,7 @@ func (c Cgroup) Mark(name string) (value []byte, ok bool, err error) {
 	return buf[:n], true, nil
 }
 
-// ClearMark removes a mark; one that is not there is no error, nor is a cgroup that is gone.
+// ClearMark removes a mark. A missing mark or cgroup is not an error.
 func (c Cgroup) ClearMark(name string) error {
 	err := unix.Removexattr(string(c), markPrefix+name)
 	if err == nil || errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOENT) {
@@ -147,7 +146,8 @@ func (c Cgroup) ClearMark(name string) error {
 	return fmt.Errorf("clear mark of cgroup %s: %w", c, err)
 }
 
-// Enable gives the cgroups below c the controllers named, "cpu" and "memory" say. One that c does not have itself cannot be given: fs.ErrNotExist.
+// Enable enables controllers such as "cpu" and "memory" for the cgroups below c. It returns fs.ErrNotExist for a
+// controller that c itself lacks.
 func (c Cgroup) Enable(controllers ...string) error {
 	have, err := os.ReadFile(filepath.Join(string(c), "cgroup.controllers"))
 	if err != nil {
@@ -164,12 +164,13 @@ func (c Cgroup) Enable(controllers ...string) error {
 	return nil
 }
 
-// Weigh sets the share of the processors that c gets when others beside it want them too: 1 to 10000, and 100 where nobody has said.
+// SetCPUWeight sets c's share of the CPU under contention with its siblings: 1 to 10000, and 100 by default.
 func (c Cgroup) Weigh(weight int) error { return c.write("cpu.weight", strconv.Itoa(weight)) }
 
-// BoundMemory sets above how many bytes the kernel slows the cgroup's processes down to take memory back, and above how many it ends them.
-func (c Cgroup) BoundMemory(slowed, ended int64) error {
-	return errors.Join(c.write("memory.max", strconv.FormatInt(ended, 10)), c.write("memory.high", strconv.FormatInt(slowed, 10)))
+// LimitMemory sets memory.high, above which the kernel throttles the cgroup and reclaims its memory, and memory.max,
+// above which it kills its processes. Both are in bytes.
+func (c Cgroup) BoundMemory(high, limit int64) error {
+	return errors.Join(c.write("memory.max", strconv.FormatInt(limit, 10)), c.write("memory.high", strconv.FormatInt(high, 10)))
 }
 
 func (c Cgroup) write(file, value string) error {
@@ -184,8 +185,7 @@ func (c Cgroup) write(file, value string) error {
 	return nil
 }
 
-// cgroupGone turns ENODEV, the kernel's answer on a file whose cgroup was removed
-// after the file was opened, into fs.ErrNotExist.
+// cgroupGone maps ENODEV, which the kernel returns for an open file of a removed cgroup, to fs.ErrNotExist.
 func cgroupGone(err error) error {
 	if errors.Is(err, unix.ENODEV) {
 		return fs.ErrNotExist
@@ -193,8 +193,8 @@ func cgroupGone(err error) error {
 	return err
 }
 
-// CPUTime is the processor time that the cgroup and those below it have used since it was made; at the root of the
-// hierarchy, all that the machine has used since its boot.
+// CPUTime returns the total CPU time of the cgroup and those below it. For the root cgroup, that is the machine's since
+// its boot.
 func (c Cgroup) CPUTime() (time.Duration, error) {
 	b, err := os.ReadFile(filepath.Join(string(c), "cpu.stat"))
 	if err != nil {
@@ -226,8 +226,8 @@ func (c Cgroup) event(key string) (bool, error) {
 	return false, fmt.Errorf("read events of cgroup %s: %q is missing; cgroup v2 on Linux 5.2 or later is required", c, key)
 }
 
-// wait evaluates done at each change of cgroup.events, which the kernel
-// announces by POLLPRI, and every pollMS so that the end of ctx is seen.
+// wait evaluates done at each change of cgroup.events, which the kernel signals with POLLPRI, and every pollMS to
+// notice that ctx is done.
 func (c Cgroup) wait(ctx context.Context, done func() (bool, error)) error {
 	const pollMS = 50
 	f, err := os.Open(filepath.Join(string(c), "cgroup.events"))

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// newCgroup makes a cgroup that the test's end kills and removes.
+// newCgroup creates a cgroup that is killed and removed when the test ends.
 func newCgroup(t *testing.T) sys.Cgroup {
 	t.Helper()
 	if !testutil.Privileged() {
@@ -42,7 +42,7 @@ func newCgroup(t *testing.T) sys.Cgroup {
 	return c
 }
 
-// startCounter starts a process in the cgroup that appends to a file without end.
+// startCounter starts a process in the cgroup that continuously appends to a file.
 func startCounter(t *testing.T, c sys.Cgroup) (file string) {
 	t.Helper()
 	dir, err := os.Open(string(c))
@@ -57,7 +57,7 @@ func startCounter(t *testing.T, c sys.Cgroup) (file string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	grows(t, file)
+	mustGrow(t, file)
 	return file
 }
 
@@ -69,15 +69,15 @@ func size(file string) int64 {
 	return info.Size()
 }
 
-// grows waits until the file has become longer.
-func grows(t *testing.T, file string) {
+// mustGrow waits until the file has grown.
+func mustGrow(t *testing.T, file string) {
 	t.Helper()
 	before := size(file)
 	testutil.Eventually(t, file+" grows", func() bool { return size(file) > before })
 }
 
-// rests checks that the file stays as it is for a while.
-func rests(t *testing.T, file string) {
+// mustNotGrow checks that the file stays unchanged for a while.
+func mustNotGrow(t *testing.T, file string) {
 	t.Helper()
 	before := size(file)
 	<-time.After(150 * time.Millisecond)
@@ -98,9 +98,9 @@ func TestAFrozenCgroupStandsStillAndGoesOnWhenThawed(t *testing.T) {
 	file := startCounter(t, c)
 	must(t, c.Freeze())
 	awaitFrozen(t, c)
-	rests(t, file)
+	mustNotGrow(t, file)
 	must(t, c.Thaw())
-	grows(t, file)
+	mustGrow(t, file)
 	if frozen, err := c.Frozen(); frozen || err != nil {
 		t.Errorf("after the thaw Frozen() = %v, %v", frozen, err)
 	}

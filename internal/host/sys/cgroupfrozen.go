@@ -70,7 +70,8 @@ func onlyKernelThreadsRun(proc string, threads []string) bool {
 	found := false
 	for _, id := range threads {
 		switch {
-		case id == "0": // not in this pid namespace, so not started by this node: a container sees kernel threads so
+		// outside this pid namespace, so not started by this node; kernel threads look like this in a container
+		case id == "0":
 			found = true
 		case inFreezerTrap(filepath.Join(proc, id)):
 		case isKernelThread(filepath.Join(proc, id)):

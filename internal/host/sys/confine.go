@@ -14,40 +14,41 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Confinement is what a program starts with and never gets rid of.
+// Confinement is the set of restrictions that a program starts with and cannot lift.
 type Confinement struct {
-	// Cgroup is entered before the program's first instruction. It must be there.
+	// Cgroup is entered before the program's first instruction. It must exist.
 	Cgroup string
-	// User is the program's user and group. It has no capabilities then, cannot gain any, and the system calls
-	// that [Confinement.Start] names are closed to it. 0 is root, who is not confined.
+	// User is the program's user and group ID. The program has no capabilities, cannot gain any, and cannot make the
+	// system calls listed at [Confinement.Start]. 0 runs it as root, without these restrictions.
 	User uint32
-	// Groups are further groups.
+	// Groups are supplementary groups.
 	Groups []uint32
-	// Datagrams allows UDP beside TCP.
+	// Datagrams allows UDP in addition to TCP.
 	Datagrams bool
-	// Rings allows io_uring, through which sockets can be had that the filter of system calls would refuse.
+	// IOUring allows io_uring, which can create sockets that the seccomp filter would refuse.
 	Rings bool
 	// Prepare, if set, runs on the thread that starts the program, which inherits that thread's namespaces. The thread
 	// is not used again.
 	Prepare func() error
 }
 
-// Start starts cmd, in a session of its own. Its standard input must not be set: the program finds it empty.
+// Start starts cmd in a new session. cmd.Stdin must be nil; the program reads from /dev/null.
 //
-// The confined program cannot make namespaces, look into other processes, load BPF, use the kernel's keys or its performance
-// counters; of sockets it has TCP and Unix ones, so that it cannot ask the kernel for its network (netlink) nor hear what passes.
-// Its timers are as exact as the kernel's usual, whatever [SetTimerSlack] made of this process.
+// The confined program cannot create namespaces, inspect other processes, load BPF programs, or use the kernel's
+// keyrings or performance counters. It can open only TCP and Unix sockets, so it can neither query the network
+// configuration (netlink) nor capture packets. It gets the default timer slack, regardless of [SetTimerSlack].
 func (c Confinement) Start(cmd *exec.Cmd) error {
-	// Every cgroup has the file; a directory that stands for one in a test gets it.
+	// Every cgroup has this file. O_CREATE is for the plain directories that tests use.
 	procs, err := os.OpenFile(filepath.Join(c.Cgroup, "cgroup.procs"), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return fmt.Errorf("enter cgroup %s: %w", c.Cgroup, err)
 	}
 	defer procs.Close()
-	// A shell enters the cgroup and becomes the program. Not SysProcAttr.CgroupFD: a child that is born into a cgroup which
-	// the guard freezes at that moment never reaches its exec, and until it does Go's vfork stops the whole
-	// agent, the lease's renewal included. The kernel looks at who opened the file (Linux 5.16), so the shell needs no rights.
-	// If the agent is spared when memory runs out, its children are not.
+	// A shell enters the cgroup and then execs the program. SysProcAttr.CgroupFD is not an option: a child that is
+	// created in a cgroup that the guard is freezing never reaches its exec, and until it does, Go's vfork blocks the
+	// whole agent, including lease renewals. The kernel checks the credentials of the process that opened the file
+	// (Linux 5.16), so the shell needs no privileges. It also resets oom_score_adj, so that children do not inherit the
+	// agent's OOM protection.
 	cmd.Args = append([]string{"sh", "-c", `echo 0 >/proc/self/oom_score_adj; echo 0 >&0 && exec "$0" "$@" </dev/null`, cmd.Path}, cmd.Args[1:]...)
 	cmd.Path = "/bin/sh"
 	cmd.Stdin = procs
@@ -56,7 +57,7 @@ func (c Confinement) Start(cmd *exec.Cmd) error {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: c.User, Gid: c.User, Groups: c.Groups}
 	}
 	return onThread(func() error {
-		if err := punctual(); err != nil {
+		if err := resetTimerSlack(); err != nil {
 			return err
 		}
 		if c.Prepare != nil {
@@ -73,15 +74,15 @@ func (c Confinement) Start(cmd *exec.Cmd) error {
 	})
 }
 
-// onThread runs f on a thread that is used for nothing else, before or after: what f does to it ends with it. Go does not
-// make other threads from one that is locked. It is never the process's first thread, which does not end before the process does, and whose namespaces
-// and rights are what /proc/self shows.
+// onThread runs f on a dedicated thread that exits afterwards, so changes that f makes to the thread affect nothing
+// else. Go does not clone new threads from a locked one. It never uses the main thread, which cannot exit, and whose
+// namespaces and credentials are those that /proc/self shows.
 func onThread(f func() error) error {
 	result := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // for good
+		runtime.LockOSThread() // never unlocked
 		if unix.Gettid() == unix.Getpid() {
-			result <- onThread(f) // on another one, because this one is held
+			result <- onThread(f) // runs on another thread, because this one is locked
 			runtime.UnlockOSThread()
 			return
 		}
@@ -90,12 +91,12 @@ func onThread(f func() error) error {
 	return <-result
 }
 
-// confineThread takes from the calling thread, and so from its children, what they could gain.
+// confineThread restricts the calling thread, and thus its children.
 func (c Confinement) confineThread() error {
 	for capability := uintptr(0); ; capability++ {
 		err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0)
 		if errors.Is(err, unix.EINVAL) {
-			break // the kernel knows no more
+			break // past the last capability
 		} else if err != nil {
 			return fmt.Errorf("drop capabilities: %w", err)
 		}
@@ -106,11 +107,12 @@ func (c Confinement) confineThread() error {
 	return c.filter().install()
 }
 
-// OpenAs opens a file with the rights that a confined program of that user has, so its error tells whether the program could.
+// OpenAs opens a file with the permissions of a confined program of that user, so its error shows whether that program
+// could open it.
 func OpenAs(user uint32, path string, flags int) (f *os.File, err error) {
 	err = onThread(func() error {
-		// The system calls themselves, because those of package syscall change every thread. The kernel takes root's
-		// power over files away when the thread's user for files is another one.
+		// Raw system calls, because those of package syscall change every thread. The kernel drops root's file
+		// capabilities when the thread's fsuid changes.
 		for _, call := range [][3]uintptr{{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(user)}, {unix.SYS_SETFSUID, uintptr(user)}} {
 			if _, _, errno := unix.RawSyscall(call[0], call[1], call[2], 0); errno != 0 {
 				return fmt.Errorf("switch to user %d: %w", user, errno)

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BreakConnections ends the TCP connections of a process to any of peers, as the process itself could by shutdown, and returns how many there were. The
-// process need not hear anything at the moment. It takes the right to trace it. pid must be the number of the process that p refers to.
+// BreakConnections shuts down a process's TCP connections to any of peers, and returns their number. It works even if
+// the process is unresponsive. It requires ptrace permission. pid must be the ID of the process that p refers to.
 func (p *PidFD) BreakConnections(pid int, peers []netip.AddrPort) (broken int, err error) {
 	err = p.eachConnection(pid, func(fd int, peer netip.AddrPort) error {
 		if !slices.Contains(peers, peer) {
@@ -31,16 +31,17 @@ func (p *PidFD) BreakConnections(pid int, peers []netip.AddrPort) (broken int, e
 	return broken, err
 }
 
-// ForgetConnections has the kernel drop what a process has written to its TCP connections, and what has not arrived, at the end of the process. Otherwise it is sent
-// again and again for minutes, in case that a line which was cut is mended. It takes the same right, and pid is the same, as for BreakConnections.
-// It may have no effect on a process that has begun to exit, and reports no error then.
+// DiscardUnsentOnExit makes the kernel discard the unacknowledged data of a process's TCP connections when that process
+// exits. Otherwise the kernel retransmits it for minutes, and it can arrive after a network outage has ended. The
+// permission and pid are as for BreakConnections. It may have no effect on a process that has begun to exit, and
+// reports no error then.
 func (p *PidFD) ForgetConnections(pid int) error {
 	return p.eachConnection(pid, func(fd int, _ netip.AddrPort) error {
 		return unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 	})
 }
 
-// eachConnection calls do with a descriptor of this process for each connection that the other one has over IP.
+// eachConnection calls do with a local duplicate of each of the process's connected IP sockets.
 func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) error) error {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	entries, err := os.ReadDir(dir)
@@ -62,7 +63,7 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 			break // the same holds for the others
 		}
 		if errors.Is(err, fs.ErrNotExist) || bad != nil || !strings.HasPrefix(name, "socket:") {
-			continue // closed meanwhile, or no socket
+			continue // closed meanwhile, or not a socket
 		}
 		var failed error
 		closed := raw.Control(func(fd uintptr) { failed = withConnection(int(fd), number, do) })
@@ -80,7 +81,7 @@ func hiddenByExit(pid int, err error) bool {
 	return errors.Is(err, fs.ErrPermission) && exiting(pid)
 }
 
-// withConnection calls do with what a process has as descriptor number, if that is a connection over IP.
+// withConnection calls do with a duplicate of a process's descriptor, if that is a connected IP socket.
 func withConnection(pidfd, number int, do func(fd int, peer netip.AddrPort) error) error {
 	fd, err := unix.PidfdGetfd(pidfd, number, 0)
 	if errors.Is(err, unix.EBADF) || errors.Is(err, unix.ESRCH) {
@@ -91,7 +92,7 @@ func withConnection(pidfd, number int, do func(fd int, peer netip.AddrPort) erro
 	defer func() { _ = unix.Close(fd) }()
 	name, err := unix.Getpeername(fd)
 	if err != nil {
-		return nil //nolint:nilerr // it has no peer: it listens, or is over
+		return nil //nolint:nilerr // it has no peer: it is listening or closed
 	}
 	switch a := name.(type) {
 	case *unix.SockaddrInet4:

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Two connections of another process, of which one is to be broken while the process does nothing with either.
+// One of another process's two connections is broken while that process is idle.
 func TestTheConnectionsOfAProcessToOnePeerAreBroken(t *testing.T) {
 	var listeners [2]net.Listener
 	var peers [2]string
@@ -67,7 +67,8 @@ func TestTheConnectionsOfAProcessToOnePeerAreBroken(t *testing.T) {
 	}
 }
 
-// What is on its way when a process is killed must not arrive later, when another one may write to the same place.
+// Data that is in flight when a process is killed must not arrive later, when its successor may write to the same
+// place.
 func TestWhatAProcessHasWrittenIsForgottenWithIt(t *testing.T) {
 	for _, forget := range []bool{false, true} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -86,7 +87,7 @@ func TestWhatAProcessHasWrittenIsForgottenWithIt(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		if _, err := io.CopyN(io.Discard, conn, 1<<20); err != nil { // more than that is on its way already
+		if _, err := io.CopyN(io.Discard, conn, 1<<20); err != nil { // more than that is already queued
 			t.Fatal(err)
 		}
 		p, err := sys.OpenPidFD(cmd.Process.Pid)

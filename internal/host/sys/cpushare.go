@@ -9,19 +9,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Periods and weights of the controller cpu.
+// The period and weights of the cpu controller.
 const (
 	cpuPeriodUsec    = 100_000
 	defaultCPUWeight = 100
 	maxCPUWeight     = 10_000
 )
 
-// ShareCPU holds the cgroup to the time of so many processors, 0 for no limit, and gives it a weight where cgroups compete, 0 for that of all
-// others. Without the controller cpu it gives fs.ErrNotExist.
-func (c Cgroup) ShareCPU(processors float64, weight int64) error {
+// ShareCPU limits the cgroup to the given number of CPUs (0 for no limit) and sets its weight (0 for the default). It
+// returns fs.ErrNotExist without the cpu controller.
+func (c Cgroup) ShareCPU(cpus float64, weight int64) error {
 	limit := "max"
-	if processors > 0 {
-		limit = strconv.FormatInt(int64(processors*cpuPeriodUsec), 10)
+	if cpus > 0 {
+		limit = strconv.FormatInt(int64(cpus*cpuPeriodUsec), 10)
 	}
 	if weight <= 0 {
 		weight = defaultCPUWeight
@@ -32,10 +32,10 @@ func (c Cgroup) ShareCPU(processors float64, weight int64) error {
 	)
 }
 
-// PinProcess has all threads of a process run on these processors alone, and those that they make later.
-func PinProcess(pid int, processors []int) error {
+// PinProcess restricts all threads of a process, including future ones, to the given CPUs.
+func PinProcess(pid int, cpus []int) error {
 	var set unix.CPUSet
-	for _, n := range processors {
+	for _, n := range cpus {
 		set.Set(n)
 	}
 	tasks, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))

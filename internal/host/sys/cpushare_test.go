@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// controlled is a directory that looks like a cgroup with the controller cpu.
+// controlled returns a directory that looks like a cgroup with the cpu controller.
 func controlled(t *testing.T) Cgroup {
 	t.Helper()
 	dir := t.TempDir()
@@ -37,7 +37,7 @@ func TestProcessorsAreSharedByTheController(t *testing.T) {
 		}
 		for file, want := range map[string]string{"cpu.max": c.max, "cpu.weight": c.weighs} {
 			if got, err := os.ReadFile(filepath.Join(string(g), file)); err != nil || string(got) != want {
-				t.Errorf("%v processors, weight %d: %s says %q, want %q (%v)", c.processors, c.weight, file, got, want, err)
+				t.Errorf("%v CPUs, weight %d: %s says %q, want %q (%v)", c.processors, c.weight, file, got, want, err)
 			}
 		}
 	}
@@ -57,6 +57,6 @@ func TestAProcessIsPinned(t *testing.T) {
 	}
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(sleep.Process.Pid, &set); err != nil || set.Count() != 1 || !set.IsSet(0) {
-		t.Errorf("it may run on %d processors: %v", set.Count(), err)
+		t.Errorf("it may run on %d CPUs: %v", set.Count(), err)
 	}
 }

@@ -10,8 +10,7 @@ import (
 	"strings"
 )
 
-// SystemUUID is the machine's UUID as its firmware names it (SMBIOS, through DMI), in lower case. "" on a machine without
-// one, such as a container's host that hides it.
+// SystemUUID returns the machine's SMBIOS UUID in lower case, or "" if there is none, as in a container that hides it.
 func SystemUUID() (string, error) {
 	text, err := os.ReadFile("/sys/class/dmi/id/product_uuid")
 	if errors.Is(err, fs.ErrNotExist) {

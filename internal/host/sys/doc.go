@@ -1,11 +1,8 @@
-// Package sys is where Sauh touches the operating system directly: it is the
-// only package with exec, mount, namespaces and raw system calls.
+// Package sys wraps the operating system: starting programs, mounts, namespaces, cgroups and raw system calls.
 //
-// It is thin: each function does one thing with the kernel and returns the
-// kernel's answer with the operation and the object named. It decides nothing;
-// what is done when belongs to its callers.
+// It is thin: each function performs one kernel operation, and its errors name the operation and the object. Policy
+// belongs to the callers.
 //
-// Invariant: nothing here keeps state between calls except the file
-// descriptors that a caller holds and closes. Start reading with the file that has the name of what
-// you need: cgroup.go, watchdog.go, boottime.go.
+// Invariant: the package keeps no state between calls, except for the file descriptors that a caller holds and closes.
+// Files are named after their subject, such as cgroup.go, watchdog.go and boottime.go.
 package sys

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FileSystemOption is one as the kernel takes it; Value "" is a flag.
+// FileSystemOption is a mount option. An empty Value makes it a flag.
 type FileSystemOption struct{ Key, Value string }
 
 func (o FileSystemOption) String() string {
@@ -23,8 +23,8 @@ func (o FileSystemOption) String() string {
 
 // MountError is an error of CreateMount.
 type MountError struct {
-	Option string // that the kernel refused, "" if it took all of them
-	Said   string // the kernel's own words, often ""
+	Option string // the option that the kernel refused, or ""
+	Said   string // the kernel's message, often ""
 	Err    error
 }
 
@@ -37,8 +37,8 @@ func (e *MountError) Error() string {
 
 func (e *MountError) Unwrap() error { return e.Err }
 
-// CreateMount makes a mount that is nowhere in the tree yet: AttachMount puts it there, and closing the file lets go of it. attributes are unix.MOUNT_ATTR_….
-// It waits for a file server for as long as the kernel does. Errors: MountError.
+// CreateMount creates a detached mount. AttachMount attaches it, and closing the file releases it. attributes are
+// unix.MOUNT_ATTR_… flags. It waits for a file server for as long as the kernel does. Its errors are *MountError.
 func CreateMount(kind string, options []FileSystemOption, attributes int) (*os.File, error) {
 	fd, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {
@@ -47,20 +47,21 @@ func CreateMount(kind string, options []FileSystemOption, attributes int) (*os.F
 	defer func() { _ = unix.Close(fd) }()
 	for _, o := range options {
 		if err := configure(fd, o); err != nil {
-			return nil, &MountError{o.String(), kernelWords(fd), err}
+			return nil, &MountError{o.String(), kernelMessages(fd), err}
 		}
 	}
 	if err := unix.FsconfigCreate(fd); err != nil {
-		return nil, &MountError{"", kernelWords(fd), err}
+		return nil, &MountError{"", kernelMessages(fd), err}
 	}
 	mount, err := unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, attributes)
 	if err != nil {
-		return nil, &MountError{"", kernelWords(fd), err}
+		return nil, &MountError{"", kernelMessages(fd), err}
 	}
 	return os.NewFile(uintptr(mount), kind), nil
 }
 
-// KnowsFileSystem reports whether this process could mount a kind of file system: the kernel has it, perhaps by a module that it loads now, and lets this process ask.
+// KnowsFileSystem reports whether this process could mount a type of file system: the kernel supports it, possibly
+// after loading a module, and permits the attempt.
 func KnowsFileSystem(kind string) bool {
 	fd, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {
@@ -77,23 +78,25 @@ func configure(fd int, o FileSystemOption) error {
 	return unix.FsconfigSetString(fd, o.Key, o.Value)
 }
 
-// kernelWords reads what the kernel has to say of a file system that did not come to be: lines that begin with "e ", "w " or "i ".
-func kernelWords(fd int) string {
-	var said []string
+// kernelMessages returns the errors in the log of a failed file system context. Its lines begin with "e ", "w " or "i
+// ".
+func kernelMessages(fd int) string {
+	var messages []string
 	buf := make([]byte, 1024)
 	for {
 		n, err := unix.Read(fd, buf)
 		if err != nil || n <= 0 {
-			return strings.Join(said, "; ")
+			return strings.Join(messages, "; ")
 		}
 		if line, isError := strings.CutPrefix(strings.TrimSpace(string(buf[:n])), "e "); isError {
-			said = append(said, line)
+			messages = append(messages, line)
 		}
 	}
 }
 
-// HoldMountPoint opens a directory to be mounted on and keeps others who ask for it here out until the file is closed. It touches no file system that is
-// mounted there already, which may hang: that is unix.EXDEV. unix.EWOULDBLOCK: another one holds it.
+// HoldMountPoint opens a directory that is to be mounted on, and locks it against other callers until the file is
+// closed. It returns unix.EWOULDBLOCK if another caller holds it. If something is already mounted there, it returns
+// unix.EXDEV without accessing that file system, which may hang.
 func HoldMountPoint(path string) (*os.File, error) {
 	f, err := openBelow(path)
 	if err != nil {
@@ -103,7 +106,7 @@ func HoldMountPoint(path string) (*os.File, error) {
 		f.Close()
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
-	again, err := openBelow(path) // who held it before may have mounted
+	again, err := openBelow(path) // the previous holder may have mounted
 	if err != nil {
 		f.Close()
 		return nil, err
@@ -128,7 +131,7 @@ func openBelow(path string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), path), nil
 }
 
-// AttachMount puts a mount of CreateMount on a directory.
+// AttachMount attaches the result of CreateMount to a directory.
 func AttachMount(mount, dir *os.File) error {
 	err := unix.MoveMount(int(mount.Fd()), "", int(dir.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
 	if err != nil {

@@ -27,5 +27,5 @@ func StartHolder(argv []string, file *os.File) (*os.Process, error) {
 	return p, nil
 }
 
-// IgnoreSignals makes this process deaf to the signals that ask a process to end.
+// IgnoreSignals makes this process ignore SIGTERM, SIGINT and SIGHUP.
 func IgnoreSignals() { signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP) }

@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RingsWork reports whether this kernel lets a process make an io_uring: many have it and forbid it.
+// IOUringWorks reports whether this process can create an io_uring. Many kernels have it but forbid it.
 func RingsWork() bool {
 	var params [120]byte // struct io_uring_params
 	fd, _, errno := unix.Syscall(unix.SYS_IO_URING_SETUP, 1, uintptr(unsafe.Pointer(&params[0])), 0)

@@ -11,21 +11,22 @@ import (
 	"time"
 )
 
-// KSM is the directory in which the kernel tells and is told how it merges equal pages of processes that allow it.
+// KSM is the sysfs directory of kernel samepage merging.
 type KSM string
 
-// DefaultKSM is where Linux has it.
+// DefaultKSM is the standard location.
 const DefaultKSM KSM = "/sys/kernel/mm/ksm"
 
-// Set has the kernel look at pages, then rest, and so on; 0 pages end that and leave merged what is merged.
-func (k KSM) Set(pages int, rest time.Duration) error {
+// Set makes the kernel scan the given number of pages per interval. 0 pages stops the scanning, and leaves merged pages
+// merged.
+func (k KSM) Set(pages int, interval time.Duration) error {
 	if pages == 0 {
 		return k.write("run", 0)
 	}
 	if err := k.write("pages_to_scan", int64(pages)); err != nil {
 		return err
 	}
-	if err := k.write("sleep_millisecs", rest.Milliseconds()); err != nil {
+	if err := k.write("sleep_millisecs", interval.Milliseconds()); err != nil {
 		return err
 	}
 	return k.write("run", 1)
@@ -38,15 +39,15 @@ func (k KSM) write(name string, value int64) error {
 	return nil
 }
 
-// KSMCounters is what the kernel tells of its merging.
+// KSMCounters holds the kernel's KSM statistics.
 type KSMCounters struct {
 	Active bool
-	// Saved bytes would be needed more if nothing was merged; Kept bytes stand for them and themselves.
+	// Saved is the memory that merging saves, and Kept the size of the shared pages, both in bytes.
 	Saved, Kept int64
-	Passes      int64 // through all memory that may be merged
+	Passes      int64 // full scans of all mergeable memory
 }
 
-// Read reads the counters; fs.ErrNotExist on a kernel without KSM.
+// Read reads the counters. It returns fs.ErrNotExist on a kernel without KSM.
 func (k KSM) Read() (KSMCounters, error) {
 	var c KSMCounters
 	var run int64

@@ -15,7 +15,7 @@ import (
 	"github.com/moby/sys/mountinfo"
 )
 
-// Cgroup2Root is where the host has cgroup v2 mounted, from /proc/self/mountinfo.
+// Cgroup2Root returns the mount point of cgroup v2, from /proc/self/mountinfo.
 func Cgroup2Root() (string, error) {
 	mounts, err := mountinfo.GetMounts(mountinfo.FSTypeFilter("cgroup2"))
 	if err != nil {
@@ -29,8 +29,8 @@ func Cgroup2Root() (string, error) {
 	return "", errors.New("cgroup v2 is not mounted: mount it with `mount -t cgroup2 none /sys/fs/cgroup`")
 }
 
-// MakeCgroup makes the cgroup at dir and gives its children every controller that dir has.
-// It fails with fs.ErrExist if the cgroup exists.
+// MakeCgroup creates the cgroup at dir and enables all of its controllers for its children. It fails with fs.ErrExist
+// if the cgroup exists.
 func MakeCgroup(dir string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err
@@ -38,7 +38,7 @@ func MakeCgroup(dir string) error {
 	return DelegateControllers(dir)
 }
 
-// DelegateControllers enables in the children of the cgroup at dir what dir itself has.
+// DelegateControllers enables all controllers of the cgroup at dir for its children.
 func DelegateControllers(dir string) error {
 	text, err := os.ReadFile(filepath.Join(dir, "cgroup.controllers"))
 	if err != nil {

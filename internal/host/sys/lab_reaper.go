@@ -13,9 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reaper starts children and collects the status of every child of the process,
-// as pid 1 of a pid namespace must: children that it did not start, handed down
-// by processes that died, are collected silently.
+// Reaper starts children and reaps all children of the process, as pid 1 of a pid namespace must. Orphans that it did
+// not start are reaped silently.
 //
 // A process with a Reaper must not wait for children in any other way (os/exec).
 type Reaper struct {
@@ -27,7 +26,7 @@ type Reaper struct {
 // NewReaper returns a Reaper; nothing is collected until Run.
 func NewReaper() *Reaper { return &Reaper{waiting: map[int]chan unix.WaitStatus{}} }
 
-// Start starts a child. Its status is sent once to ended, which has room for it.
+// Start starts a child. Its status is sent once to the buffered channel ended.
 func (r *Reaper) Start(path string, argv []string, attr *os.ProcAttr) (pid int, ended <-chan unix.WaitStatus, err error) {
 	// Under the lock, so that Run cannot collect the child before it is known.
 	r.mu.Lock()
@@ -76,8 +75,8 @@ func (r *Reaper) collect() {
 	}
 }
 
-// Output runs a program to its end with input on its standard input and
-// returns what it wrote. A status other than 0 is an error that carries it.
+// Output runs a program with input on its standard input, and returns its
+// output. A nonzero exit status is an error that includes the output.
 func (r *Reaper) Output(path string, argv []string, input string) (string, error) {
 	in, err := memFile("input", input)
 	if err != nil {

@@ -12,27 +12,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// common is what programs of the system open for themselves. Nothing in it is a secret of the node.
-func common() []string {
+// systemPaths returns the paths that ordinary programs need. None of them holds a secret of the node.
+func systemPaths() []string {
 	return []string{
 		"/usr", "/lib", "/lib64", "/bin", "/etc/ld.so.cache", "/etc/ssl/openssl.cnf", "/etc/passwd", "/etc/nsswitch.conf", "/etc/hosts", "/etc/resolv.conf",
 		"/dev/null", "/dev/zero", "/dev/urandom", "/sys/devices", "/sys/dev",
 	}
 }
 
-// StartWithin starts a program that can open no files but the given ones, all that lies in the given directories, and what programs of the system need. Paths that are not there are
-// left out. errors.ErrUnsupported: the kernel has no Landlock, which is an option of Linux 5.13 and newer, and nothing was started.
+// StartWithin starts a program that can open only the given files and directories, and the system's common ones.
+// Missing paths are skipped. It returns errors.ErrUnsupported, and starts nothing, if the kernel lacks Landlock
+// (optional since Linux 5.13).
 func StartWithin(cmd *exec.Cmd, paths ...string) error {
 	return onThread(func() error {
-		if err := reachOnly(append(common(), paths...)); err != nil {
+		if err := restrictTo(append(systemPaths(), paths...)); err != nil {
 			return err
 		}
 		return cmd.Start()
 	})
 }
 
-// reachOnly takes all other files from the calling thread, and so from its children.
-func reachOnly(paths []string) error {
+// restrictTo denies the calling thread, and thus its children, access to all other files.
+func restrictTo(paths []string) error {
 	const open = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_WRITE_FILE
 	rules := unix.LandlockRulesetAttr{Handled_access_fs: open}
 	set, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&rules)), unsafe.Sizeof(rules.Handled_access_fs), 0)
@@ -43,7 +44,7 @@ func reachOnly(paths []string) error {
 	}
 	defer func() { _ = unix.Close(int(set)) }()
 	for _, path := range paths {
-		if err := reach(int(set), path, open); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := allowPath(int(set), path, open); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("landlock: allow %s: %w", path, err)
 		}
 	}
@@ -56,7 +57,7 @@ func reachOnly(paths []string) error {
 	return nil
 }
 
-func reach(set int, path string, access uint64) error {
+func allowPath(set int, path string, access uint64) error {
 	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -18,15 +18,16 @@ import (
 )
 
 const (
-	// maxLine is how much of a line is kept, in bytes, and maxLines how many lines.
+	// maxLine is the number of bytes kept of a line, and maxLines the number of lines.
 	maxLine, maxLines = 1000, 1000
 )
 
-// Lines runs argv to its end and calls say with each line that it prints, wherever to. Nothing goes on when it returns, but for what argv
-// has put into the background. When ctx ends, argv and all that it started are killed, and the error is that of ctx; a status other than 0 is an error.
-func Lines(ctx context.Context, say func(line string), argv ...string) error {
+// Lines runs argv and calls onLine with each line of its standard output and error. It does not wait for processes that
+// argv leaves in the background. When ctx is done, it kills the process group and returns the context's error. A
+// nonzero exit status is an error.
+func Lines(ctx context.Context, onLine func(line string), argv ...string) error {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	out := &lineWriter{say: say}
+	out := &lineWriter{onLine: onLine}
 	r, w, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("%s: %w", argv[0], err)
@@ -65,11 +66,11 @@ func unread(pipe *os.File) int64 {
 	return int64(n)
 }
 
-// lineWriter cuts what is written to it into lines.
+// lineWriter splits its input into lines.
 type lineWriter struct {
-	say  func(string)
-	rest []byte
-	said int
+	onLine func(string)
+	rest   []byte
+	count  int
 }
 
 func (w *lineWriter) Write(p []byte) (int, error) {
@@ -87,11 +88,11 @@ func (w *lineWriter) Write(p []byte) (int, error) {
 func (w *lineWriter) flush() {
 	line := bytes.TrimRight(w.rest, "\r\n")
 	w.rest = w.rest[:0]
-	if len(line) == 0 || w.said > maxLines {
+	if len(line) == 0 || w.count > maxLines {
 		return
 	}
-	if w.said++; w.said > maxLines {
+	if w.count++; w.count > maxLines {
 		line = []byte("… (further output discarded)")
 	}
-	w.say(string(line))
+	w.onLine(string(line))
 }

@@ -35,7 +35,7 @@ func HasLostLocks(pid int, path string) bool {
 			continue
 		}
 		if fd, err := unix.PidfdGetfd(pidfd, number, 0); err == nil {
-			lost := failsAlone(func() error { return readUncached(fd) }, func() error { return readReopened(fd) })
+			lost := onlyOldFails(func() error { return readUncached(fd) }, func() error { return readReopened(fd) })
 			if _ = unix.Close(fd); lost {
 				return true
 			}
@@ -44,8 +44,9 @@ func HasLostLocks(pid int, path string) bool {
 	return false
 }
 
-// failsAlone alternates between the two reads, so that a server with intermittent errors is not taken for lost locks.
-func failsAlone(old, fresh func() error) bool {
+// onlyOldFails alternates between the two reads, so that a server with intermittent errors is not mistaken for lost
+// locks.
+func onlyOldFails(old, fresh func() error) bool {
 	const rounds = 16
 	for range rounds {
 		if !errors.Is(old(), unix.EIO) || fresh() != nil {

@@ -26,7 +26,7 @@ func TestLocksCountAsLostOnlyIfTheOldDescriptorAloneKeepsFailing(t *testing.T) {
 		"failing server":  {fails, fails, false},
 		"transient error": {recovers, works, false},
 	} {
-		if got := failsAlone(c.old, c.fresh); got != c.want {
+		if got := onlyOldFails(c.old, c.fresh); got != c.want {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}

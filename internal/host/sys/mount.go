@@ -21,9 +21,8 @@ type Mount struct {
 	Data   string
 }
 
-// Do makes the target (a directory, or an empty file when a file is bound) and
-// mounts. Flags that the kernel ignores in a bind, such as read-only, are
-// applied by a second call.
+// Do creates the target (a directory, or an empty file for a bind mount of a file) and mounts. A second call applies
+// the read-only flag, which the kernel ignores in a bind mount.
 func (m Mount) Do() error {
 	if err := m.makeTarget(); err != nil {
 		return fmt.Errorf("mount %s: %w", m.Target, err)
@@ -90,8 +89,7 @@ func MountAll(mounts []Mount) error {
 	return nil
 }
 
-// PrivateMounts cuts the calling mount namespace off from its parent: what is
-// mounted in either is no longer seen in the other.
+// PrivateMounts stops mount propagation between the caller's mount namespace and its parent, in both directions.
 func PrivateMounts() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
@@ -99,8 +97,7 @@ func PrivateMounts() error {
 	return nil
 }
 
-// PivotRoot makes the mount point root the root of the calling process's mount
-// namespace and lets go of the old root.
+// PivotRoot makes the mount point root the root of the caller's mount namespace, and detaches the old root.
 func PivotRoot(root string) error {
 	// pivot_root(".", ".") stacks the old root under the new one, from where it is
 	// detached: no directory for it is needed. See pivot_root(2).
@@ -118,7 +115,7 @@ func PivotRoot(root string) error {
 	return nil
 }
 
-// Device makes a character device node with mode 0666.
+// Device creates a character device node with mode 0666.
 func Device(path string, major, minor uint32) error {
 	if err := unix.Mknod(path, unix.S_IFCHR|0o666, int(unix.Mkdev(major, minor))); err != nil {
 		return fmt.Errorf("create device %s: %w", path, err)
@@ -126,8 +123,7 @@ func Device(path string, major, minor uint32) error {
 	return os.Chmod(path, 0o666)
 }
 
-// CopyDevice makes at path the same device node as at like. It does nothing if
-// like does not exist.
+// CopyDevice creates a device node at path for the same device as like. It does nothing if like does not exist.
 func CopyDevice(path, like string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(like, &st); errors.Is(err, unix.ENOENT) {
@@ -144,7 +140,7 @@ func CopyDevice(path, like string) error {
 	return nil
 }
 
-// Unmount takes a mount away when all that was written there is where it belongs. unix.EBUSY: something there is open.
+// Unmount unmounts path after its data has been written back. It returns unix.EBUSY if the mount is in use.
 func Unmount(path string) error {
 	if err := unix.Unmount(path, unix.UMOUNT_NOFOLLOW); err != nil {
 		return &os.PathError{Op: "unmount", Path: path, Err: err}
@@ -152,8 +148,8 @@ func Unmount(path string) error {
 	return nil
 }
 
-// ForceUnmount takes a mount away although files in it are open or its server does not answer; what waits for that server ends with an error. It does
-// nothing where nothing is mounted.
+// ForceUnmount unmounts path even if files are open or its server does not respond. Calls that wait for that server
+// fail. It does nothing if path is not a mount point.
 func ForceUnmount(path string) error {
 	if err := unix.Unmount(path, unix.MNT_FORCE|unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("unmount %s: %w", path, err)
@@ -164,7 +160,7 @@ func ForceUnmount(path string) error {
 // MountPoint is what is mounted on a directory; the zero value is nothing.
 type MountPoint struct {
 	Type   string // of the file system
-	Source string // what mount(2) was told
+	Source string // the source argument of mount(2)
 }
 
 // MountedOn returns what is mounted on a directory, whose path must be clean and free of symbolic links. It only reads

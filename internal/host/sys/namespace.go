@@ -35,10 +35,8 @@ func CloseAll(files []*os.File) {
 	}
 }
 
-// EnterNamespaces moves the calling goroutine's thread into the namespaces. The
-// goroutine is locked to the thread for good: the thread ends with it and is
-// never used for anything else. Processes that it starts live in the
-// namespaces; the pid namespace concerns only them.
+// EnterNamespaces moves the calling goroutine's thread into the namespaces. The goroutine stays locked to the thread,
+// which exits with it. Processes that it starts inherit the namespaces; the pid namespace applies only to them.
 func EnterNamespaces(files []*os.File) error {
 	runtime.LockOSThread()
 	// A thread that shares its root and working directory with others may not change its mount namespace.

@@ -19,8 +19,8 @@ type PacedConnections []int
 // minBacklog is the least unsent data that a paced connection may hold: one segmentation offload packet.
 const minBacklog = 64 << 10
 
-// PaceConnections limits each of a process's connections to peer to rate bytes per second. It requires the right to
-// trace the process. Multipath TCP does not support it.
+// PaceConnections limits each of a process's connections to peer to rate bytes per second. It requires ptrace
+// permission. Multipath TCP does not support it.
 func PaceConnections(pid int, peer netip.AddrPort, rate int64) (paced PacedConnections, err error) {
 	p, err := OpenPidFD(pid)
 	if err != nil {

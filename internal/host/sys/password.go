@@ -11,16 +11,17 @@ import (
 	"time"
 )
 
-// ErrPassword means that this machine does not take the password, or that the account is locked, expired or not there.
+// ErrPassword means that the password is wrong, or that the account is locked, expired or missing.
 var ErrPassword = errors.New("wrong password, or no such account")
 
-// CheckPassword returns nil if password is that of this machine's user name, in whatever way /etc/shadow has it hashed. The caller is root. It
-// asks the helper of pam_unix, so accounts that are kept elsewhere (LDAP say) are not known. Errors: ErrPassword, ErrNoProgram, ctx's.
+// CheckPassword checks the password of a local user against /etc/shadow, with any hash format. The caller must be root.
+// It uses the helper program of pam_unix, so accounts from other sources, such as LDAP, are unknown. Errors:
+// ErrPassword, ErrNoProgram, or that of ctx.
 func CheckPassword(ctx context.Context, name, password string) error {
 	if name == "" || strings.ContainsRune(name+password, 0) {
 		return ErrPassword
 	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // a slow hash on a busy machine takes one
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // a slow hash takes a second on a busy machine
 	defer cancel()
 	for _, step := range []struct{ what, input string }{{"nonull", password + "\x00"}, {"chkexpiry", ""}} {
 		cmd := exec.CommandContext(ctx, "unix_chkpwd", name, step.what)

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// helper stands for unix_chkpwd: it takes "secret" of ada alone, and says that ben's account expired.
+// helper replaces unix_chkpwd. It accepts "secret" for ada and ben, and reports ben's account as expired.
 const helper = `#!/bin/sh
 case "$2" in
 nonull) [ "$(tr -d '\0')" = secret ] && { [ "$1" = ada ] || [ "$1" = ben ]; } || exit 7 ;;

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Peer is who opened the other end of a unix socket, as the kernel recorded it.
+// Peer holds the credentials of the process at the other end of a unix socket.
 type Peer struct {
 	PID int
 	UID int

@@ -11,16 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PidFD refers to one process, which need not be a child. Unlike a number it
-// never comes to mean another process. The caller closes it.
+// PidFD refers to one process, which need not be a child. Unlike a PID, it can never come to refer to another process.
+// The caller closes it.
 type PidFD struct {
 	file *os.File
 	// ended keeps the result for Ended after Close.
 	ended atomic.Bool
 }
 
-// OpenPidFD refers to the process that has the number pid now. A process that
-// is gone gives an error with os.ErrProcessDone in its chain.
+// OpenPidFD opens the process that currently has pid. If there is none, the error wraps os.ErrProcessDone.
 func OpenPidFD(pid int) (*PidFD, error) {
 	fd, err := unix.PidfdOpen(pid, unix.PIDFD_NONBLOCK)
 	if errors.Is(err, unix.ESRCH) {
@@ -31,15 +30,14 @@ func OpenPidFD(pid int) (*PidFD, error) {
 	return &PidFD{file: os.NewFile(uintptr(fd), fmt.Sprintf("pidfd of %d", pid))}, nil
 }
 
-// Wait returns nil when the process ended, without reaping it, and an error with
-// os.ErrClosed in its chain when p was closed. It costs no thread.
+// Wait blocks until the process has exited, without reaping it or occupying a thread. If p is closed, the error wraps
+// os.ErrClosed.
 func (p *PidFD) Wait() error {
 	raw, err := p.file.SyscallConn()
 	if err != nil {
 		return err
 	}
-	// The descriptor becomes readable when the process ends; asking poll first
-	// makes a wake-up without a reason harmless.
+	// The descriptor becomes readable when the process exits. Polling it first makes spurious wakeups harmless.
 	return raw.Read(func(fd uintptr) bool { return readable(int(fd)) })
 }
 
@@ -62,7 +60,7 @@ func readable(fd int) bool {
 	return err == nil && n == 1
 }
 
-// Close ends a Wait that is going on.
+// Close closes the descriptor and interrupts a pending Wait.
 func (p *PidFD) Close() error {
 	p.Ended()
 	return p.file.Close()

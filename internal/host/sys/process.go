@@ -14,10 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProcessStart returns the moment at which the process pid started, in clock
-// ticks since the machine did. Together with the boot id it tells a process from a
-// later one with the same number. A process that is gone, or a zombie, gives
-// os.ErrProcessDone.
+// ProcessStart returns the start time of a process in clock ticks since boot. Together with the boot ID, it
+// distinguishes a process from a later one with the same PID. It returns os.ErrProcessDone for a missing process or a
+// zombie.
 func ProcessStart(pid int) (uint64, error) {
 	fields, err := processStat(pid)
 	if err != nil {
@@ -56,7 +55,7 @@ func processStat(pid int) ([]string, error) {
 	return fields, nil
 }
 
-// ProcessMemory is the memory of a process that is in RAM, in bytes. fs.ErrNotExist if there is no such process.
+// ProcessMemory returns a process's resident memory in bytes, or fs.ErrNotExist if there is no such process.
 func ProcessMemory(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	if err != nil {
@@ -73,7 +72,7 @@ func ProcessMemory(pid int) (int64, error) {
 	return pages * int64(os.Getpagesize()), nil
 }
 
-// ProcessSwap is the memory of a process that was written to swap space, in bytes. fs.ErrNotExist if there is no such process.
+// ProcessSwap returns a process's swapped-out memory in bytes, or fs.ErrNotExist if there is no such process.
 func ProcessSwap(pid int) (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -85,7 +84,7 @@ func ProcessSwap(pid int) (int64, error) {
 			return kib << 10, err
 		}
 	}
-	return 0, nil // a thread of the kernel's has none
+	return 0, nil // kernel threads have none
 }
 
 // ProcessArgs returns the argument vector of the process pid. A process that is
@@ -100,9 +99,8 @@ func ProcessArgs(pid int) ([]string, error) {
 	return strings.Split(strings.TrimSuffix(string(text), "\x00"), "\x00"), nil
 }
 
-// TryLockFile opens the file at path, makes it if need be, and takes the lock on it
-// that lasts until the file is closed or this process ends. While another one holds
-// it the error has unix.EWOULDBLOCK in its chain.
+// TryLockFile opens or creates the file at path and locks it until the file is closed or this process exits. If it is
+// already locked, the error wraps unix.EWOULDBLOCK.
 func TryLockFile(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_CLOEXEC, 0o600)
 	if err != nil {
@@ -115,14 +113,14 @@ func TryLockFile(path string) (*os.File, error) {
 	return f, nil
 }
 
-// FileSystem is what statfs tells of the file system at a path, in bytes.
+// FileSystem holds the sizes that statfs reports, in bytes.
 type FileSystem struct {
 	Total     int64
 	Free      int64
 	Available int64 // to processes without privileges
 }
 
-// StatFS asks the file system that holds path for its space.
+// StatFS returns the sizes of the file system that holds path.
 func StatFS(path string) (FileSystem, error) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(path, &s); err != nil {
@@ -136,7 +134,8 @@ func StatFS(path string) (FileSystem, error) {
 	}, nil
 }
 
-// FreeHugePages is how many pages of size bytes the kernel has reserved and nobody has mapped or been promised.
+// FreeHugePages returns the number of huge pages of size bytes in the kernel's pool that are neither mapped nor
+// reserved.
 func FreeHugePages(size int64) (int64, error) {
 	dir := fmt.Sprintf("/sys/kernel/mm/hugepages/hugepages-%dkB/", size>>10)
 	var count [2]int64

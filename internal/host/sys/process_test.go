@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// sleeper starts a process that waits to be ended.
+// sleeper starts a process that waits to be killed.
 func sleeper(t *testing.T) *exec.Cmd {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "sleep", "1000")
@@ -47,7 +47,7 @@ func TestAPidFDTellsTheEndOfAProcess(t *testing.T) {
 			t.Errorf("Wait: %v, Ended: %v", err, p.Ended())
 		}
 	case <-time.After(time.Minute):
-		t.Error("the end was not told within a minute")
+		t.Error("the exit was not reported within a minute")
 	}
 }
 
@@ -65,7 +65,7 @@ func TestAClosedPidFDEndsItsWait(t *testing.T) {
 			t.Error("Wait says that a living process has ended")
 		}
 	case <-time.After(time.Minute):
-		t.Error("Wait goes on after Close")
+		t.Error("Wait still blocks after Close")
 	}
 }
 

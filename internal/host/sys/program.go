@@ -17,11 +17,11 @@ import (
 // ErrNoProgram means that a program is not installed.
 var ErrNoProgram = errors.New("the program is not installed")
 
-// maxStderr is how much of a program's complaint goes into an error.
+// maxStderr is the number of bytes of a program's error output that an error includes.
 const maxStderr = 500
 
-// Output runs argv to its end and returns what it wrote to its standard output. When ctx ends, it and all that it
-// started are killed, and the error is that of ctx. A status other than 0 is an error with what it wrote to standard error.
+// Output runs argv and returns its standard output. When ctx is done, it kills the process group and returns the
+// context's error. A nonzero exit status is an error that includes the program's standard error.
 func Output(ctx context.Context, argv ...string) ([]byte, error) {
 	return OutputWithInput(ctx, nil, argv...)
 }
@@ -40,11 +40,12 @@ func OutputWithEnv(ctx context.Context, env []string, argv ...string) ([]byte, e
 func output(ctx context.Context, input io.Reader, env, argv []string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Env = append(cmd.Environ(), env...)
-	var out, complaint bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &out, &complaint
+	var out, stderr bytes.Buffer
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &out, &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	// A child that left the group may hold the pipes; nobody waits for it longer than a busy machine takes to read them.
+	// A child that left the process group may hold the pipes open. Wait only as long as a busy machine needs to drain
+	// them.
 	cmd.WaitDelay = 2 * time.Second
 	err := cmd.Run()
 	switch {
@@ -55,7 +56,7 @@ func output(ctx context.Context, input io.Reader, env, argv []string) ([]byte, e
 	case errors.Is(err, exec.ErrNotFound):
 		return nil, fmt.Errorf("%s: %w", argv[0], ErrNoProgram)
 	}
-	text := strings.TrimSpace(complaint.String())
+	text := strings.TrimSpace(stderr.String())
 	if len(text) > maxStderr {
 		text = text[:maxStderr]
 	}

@@ -13,9 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LockMemory keeps this process in memory: pages that were touched are never
-// swapped out, and the executable's own pages are all read in now, so that no later step
-// waits for a disk. Memory that the process maps but never touches is not filled.
+// LockMemory locks this process in memory. Touched pages are never swapped out, and the whole executable is read in
+// now, so that no later step waits for a disk. Memory that is mapped but never touched is not populated.
 func LockMemory() error {
 	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); err != nil {
 		return fmt.Errorf("lock memory: %w", err)
@@ -56,8 +55,8 @@ func lockMappings(path string) error {
 // schedParam is struct sched_param.
 type schedParam struct{ Priority int32 }
 
-// SetRealtime gives every thread of this process the scheduling class SCHED_RR
-// with the priority given (1 to 99); threads made later inherit it.
+// SetRealtime gives every thread of this process the policy SCHED_RR with the given priority (1 to 99). New threads
+// inherit it.
 func SetRealtime(priority int) error {
 	if err := eachThread(func(tid int) error { return setScheduler(tid, priority) }); err != nil {
 		return fmt.Errorf("set real-time priority: %w", err)
@@ -65,7 +64,8 @@ func SetRealtime(priority int) error {
 	return nil
 }
 
-// eachThread does f to every thread of this process, those included that are made meanwhile. One that has ended is none.
+// eachThread calls f for every thread of this process, including those that are created meanwhile. It ignores threads
+// that have exited.
 func eachThread(f func(tid int) error) error {
 	done := map[int]bool{}
 	for {
@@ -83,7 +83,7 @@ func eachThread(f func(tid int) error) error {
 			}
 			done[tid] = true
 		}
-		// A thread may have been made, by one not yet changed, while the list was read.
+		// An unchanged thread may have created another while the list was read.
 		if len(done) == before {
 			return nil
 		}

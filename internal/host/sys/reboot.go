@@ -45,8 +45,8 @@ func OpenReset() (func() error, error) {
 	}, nil
 }
 
-// Reboot restarts the machine with reboot(2): no process is asked and nothing is synced, but the kernel stops the
-// watchdog and shuts down each device, which has no time limit. In a pid namespace it ends the namespace's init at
+// Reboot restarts the machine with reboot(2), without stopping processes or syncing. The kernel still stops the
+// watchdog and shuts down each device, which has no time limit. In a pid namespace, it kills the namespace's init at
 // once. It returns only with an error.
 func Reboot() error {
 	if err := reboot(unix.LINUX_REBOOT_CMD_RESTART); err != nil {
@@ -55,8 +55,9 @@ func Reboot() error {
 	return nil
 }
 
-// EndMachine syncs the disks and restarts the machine, or switches it off, without asking any process: for a machine
-// without a service manager that would. In a pid namespace it ends the namespace's init. It returns only with an error.
+// ShutDownMachine syncs the disks and then restarts or powers off the machine without stopping processes first. It is
+// for machines without a service manager. In a pid namespace, it kills the namespace's init. It returns only with an
+// error.
 func EndMachine(restart bool) error {
 	command := unix.LINUX_REBOOT_CMD_POWER_OFF
 	if restart {

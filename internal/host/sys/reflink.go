@@ -20,7 +20,7 @@ func Reflink(dst, src *os.File) error {
 	return nil
 }
 
-// SameOwner gives f the owner that info tells of another file.
+// SameOwner gives f the owner and group in info.
 func SameOwner(f *os.File, info fs.FileInfo) error {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {
 		return f.Chown(int(st.Uid), int(st.Gid))

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// filter is a program that decides about each system call; see seccomp(2). Its data are the call's number, the
-// architecture, and the arguments, of which the lower halves are looked at.
+// filter is a seccomp(2) program. Its input is the system call number, the architecture and the arguments, of which it
+// examines only the lower 32 bits.
 type filter []unix.SockFilter
 
 const (
@@ -23,16 +23,16 @@ const (
 
 const (
 	allow = unix.SECCOMP_RET_ALLOW
-	// namespaces are the flags of clone that make one.
+	// namespaces are the clone flags that create a namespace.
 	namespaces = unix.CLONE_NEWNS | unix.CLONE_NEWCGROUP | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC | unix.CLONE_NEWUSER | unix.CLONE_NEWPID | unix.CLONE_NEWNET
-	// otherABI marks the calls of x32, a second way to every call of x86-64.
+	// otherABI marks the x32 ABI, which offers a second number for every x86-64 call.
 	otherABI = 0x40000000
-	typeMask = 0xf // of a socket's type; above it are flags
+	typeMask = 0xf // of a socket type; the higher bits are flags
 )
 
 func refuse(err unix.Errno) uint32 { return unix.SECCOMP_RET_ERRNO | uint32(err) }
 
-// architecture is what the kernel calls this one, 0 if it is not known here: then no filter can be made.
+// architecture returns the audit architecture of this build, or 0 if it is unknown, in which case no filter works.
 func architecture() uint32 {
 	return map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
 }
@@ -41,13 +41,13 @@ func (f *filter) load(offset uint32) {
 	*f = append(*f, unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offset})
 }
 
-// when returns verdict if the value that was loaded compares with k.
+// when emits code that returns verdict if the loaded value satisfies the comparison with k.
 func (f *filter) when(comparison uint16, k, verdict uint32) {
 	*f = append(*f, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_K | comparison, K: k, Jf: 1})
 	f.end(verdict)
 }
 
-// unless returns verdict if the value that was loaded is not k.
+// unless emits code that returns verdict if the loaded value is not k.
 func (f *filter) unless(k, verdict uint32) {
 	*f = append(*f, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_K | unix.BPF_JEQ, K: k, Jt: 1})
 	f.end(verdict)
@@ -57,7 +57,7 @@ func (f *filter) end(verdict uint32) {
 	*f = append(*f, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: verdict})
 }
 
-// filter is the program for c.
+// filter returns the seccomp program for c.
 func (c Confinement) filter() filter {
 	var f filter
 	f.load(dataArchitecture)
@@ -70,7 +70,7 @@ func (c Confinement) filter() filter {
 	} {
 		f.when(unix.BPF_JEQ, number, refuse(unix.EPERM))
 	}
-	f.when(unix.BPF_JEQ, unix.SYS_CLONE3, refuse(unix.ENOSYS)) // its flags are in memory; libraries use clone then
+	f.when(unix.BPF_JEQ, unix.SYS_CLONE3, refuse(unix.ENOSYS)) // its flags are in memory; libraries fall back to clone
 	if !c.Rings {
 		f.when(unix.BPF_JEQ, unix.SYS_IO_URING_SETUP, refuse(unix.ENOSYS))
 	}
@@ -84,7 +84,7 @@ func (c Confinement) filter() filter {
 	return f
 }
 
-// only has inner decide about one system call.
+// only lets inner decide on one system call.
 func (f *filter) only(number uint32, inner filter) {
 	*f = append(*f, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_K | unix.BPF_JEQ, K: number, Jf: uint8(len(inner))})
 	*f = append(*f, inner...)
@@ -94,7 +94,8 @@ func (c Confinement) sockets() filter {
 	var f filter
 	f.load(dataArgument0)
 	f.when(unix.BPF_JEQ, unix.AF_UNIX, allow)
-	f = append(f, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_K | unix.BPF_JEQ, K: unix.AF_INET6, Jt: 2}) // over the two of unless
+	// skips the two instructions of unless
+	f = append(f, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_K | unix.BPF_JEQ, K: unix.AF_INET6, Jt: 2})
 	f.unless(unix.AF_INET, refuse(unix.EAFNOSUPPORT))
 	f.load(dataArgument1)
 	f = append(f, unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, K: typeMask})
@@ -122,7 +123,7 @@ func ExecWithoutSync(path string, argv []string) error {
 	return unix.Exec(path, argv, unix.Environ())
 }
 
-// install puts the filter on the calling thread and whatever it starts.
+// install applies the filter to the calling thread and its future children.
 func (f filter) install() error {
 	program := unix.SockFprog{Len: uint16(len(f)), Filter: &f[0]}
 	_, _, errno := unix.RawSyscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program)))

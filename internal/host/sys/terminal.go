@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Terminal is a person's end of a pseudo terminal at which a program runs. Read gives what the program prints, and io.EOF when it has ended. Read and Write may be
-// called at the same time, and Close ends both.
+// Terminal is the master side of a pseudo-terminal in which a program runs. Read returns the program's output, and
+// io.EOF once it has exited. Read and Write may be called concurrently, and Close interrupts both.
 type Terminal struct {
 	master *os.File
 	leader *os.Process
@@ -21,10 +21,11 @@ type Terminal struct {
 	status int // valid once ended is closed
 }
 
-// hangUp is how long a program may take to end when its terminal is gone.
-const hangUp = 2 * time.Second
+// hangUpTimeout is how long a program may take to exit after its terminal is closed.
+const hangUpTimeout = 2 * time.Second
 
-// Login lets somebody log in to this machine: user without being asked for a password, or whoever gives his name and password if that is "".
+// Login starts login(1) in a terminal. It logs user in without a password, or prompts for a name and password if user
+// is "".
 func Login(user string) (*Terminal, error) {
 	path, err := exec.LookPath("login")
 	if err != nil {
@@ -37,7 +38,7 @@ func Login(user string) (*Terminal, error) {
 	return StartTerminal(argv, 0, 0)
 }
 
-// StartTerminal starts a program with a terminal of its own, whose size is in characters.
+// StartTerminal starts a program in a new terminal. The size is in characters.
 func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error) {
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -67,7 +68,7 @@ func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error)
 		return nil, fmt.Errorf("open a terminal: %w", err)
 	}
 	defer slave.Close()
-	// If this process is spared when memory runs out, its children are not.
+	// Children must not inherit this process's OOM protection.
 	cmd := exec.Command("/bin/sh", append([]string{"-c", `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"`}, argv...)...) //nolint:noctx // it lasts as long as its terminal
 	cmd.Dir, cmd.Env = "/", []string{"TERM=xterm-256color", "PATH=" + os.Getenv("PATH")}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = slave, slave, slave
@@ -78,23 +79,23 @@ func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error)
 	t := &Terminal{master: master, leader: cmd.Process, ended: make(chan struct{})}
 	go func() {
 		defer close(t.ended)
-		_ = cmd.Wait() // how it ended is the person's business
+		_ = cmd.Wait() // Wait reports the status
 		t.status = ExitStatus(cmd.ProcessState)
 	}()
 	return t, nil
 }
 
-// StartPunctual starts cmd with the kernel's usual timer precision, whatever [SetTimerSlack] made of this process.
+// StartWithDefaultSlack starts cmd with the default timer slack, regardless of [SetTimerSlack].
 func StartPunctual(cmd *exec.Cmd) error {
 	return onThread(func() error {
-		if err := punctual(); err != nil {
+		if err := resetTimerSlack(); err != nil {
 			return err
 		}
 		return cmd.Start()
 	})
 }
 
-// ExitStatus is the status as a shell reports it: 128 plus the signal for a program that was killed.
+// ExitStatus returns the status as a shell reports it: 128 plus the signal number for a program that was killed.
 func ExitStatus(s *os.ProcessState) int {
 	if s != nil {
 		if w, ok := s.Sys().(syscall.WaitStatus); ok && w.Signaled() {
@@ -137,7 +138,7 @@ func control(file *os.File, f func(fd int) error) error {
 
 func (t *Terminal) Read(p []byte) (int, error) {
 	n, err := t.master.Read(p)
-	if errors.Is(err, unix.EIO) { // nobody has the other end any more
+	if errors.Is(err, unix.EIO) { // no process has the slave side open
 		err = io.EOF
 	}
 	return n, err
@@ -145,19 +146,19 @@ func (t *Terminal) Read(p []byte) (int, error) {
 
 func (t *Terminal) Write(p []byte) (int, error) { return t.master.Write(p) }
 
-// Resize tells the program the size of the person's window, in characters.
+// Resize sets the terminal's size in characters.
 func (t *Terminal) Resize(columns, rows uint16) error {
 	return control(t.master, func(fd int) error {
 		return unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: columns, Row: rows})
 	})
 }
 
-// Close hangs up: what runs in the foreground is told by SIGHUP. The program itself is killed if that does not end it.
+// Close hangs up, which sends SIGHUP to the foreground processes. It kills the program if that does not exit in time.
 func (t *Terminal) Close() error {
 	err := t.master.Close()
 	select {
 	case <-t.ended:
-	case <-time.After(hangUp):
+	case <-time.After(hangUpTimeout):
 		_ = t.leader.Kill()
 		<-t.ended
 	}

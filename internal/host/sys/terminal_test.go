@@ -38,7 +38,7 @@ func TestAProgramHasATerminalOfItsOwn(t *testing.T) {
 	}
 }
 
-// Whoever closes the window leaves nothing behind, whatever the program makes of that.
+// Closing the terminal leaves no process behind, however the program reacts.
 func TestWhatRunsAtATerminalEndsWithIt(t *testing.T) {
 	for _, script := range []string{"echo $$; sleep 100", "trap '' HUP; echo $$; while :; do sleep 0.1; done"} {
 		term, out := startTerminal(t, script)

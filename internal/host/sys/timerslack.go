@@ -11,12 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// usualSlack is the timer slack that Linux gives a process.
-const usualSlack = 50 * time.Microsecond
+// defaultSlack is Linux's default timer slack.
+const defaultSlack = 50 * time.Microsecond
 
-// SetTimerSlack lets the kernel wake every thread of this process up to slack later than it asked for, so that several wake together.
-// Threads made later inherit it, and so do programs that this process starts, but for those of [Confinement]. Threads of
-// a real-time class are woken on time all the same.
+// SetTimerSlack lets the kernel delay the wakeups of all threads of this process by up to slack, so that it can batch
+// them. New threads and child processes inherit it, except those of [Confinement]. Real-time threads are not affected.
 func SetTimerSlack(slack time.Duration) error {
 	err := eachThread(func(tid int) error {
 		// Below /proc/self/task the file is missing.
@@ -28,9 +27,9 @@ func SetTimerSlack(slack time.Duration) error {
 	return nil
 }
 
-// punctual gives the calling thread, and so its children, the usual timer slack.
-func punctual() error {
-	if err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(usualSlack.Nanoseconds()), 0, 0, 0); err != nil {
+// resetTimerSlack gives the calling thread, and thus its children, the default timer slack.
+func resetTimerSlack() error {
+	if err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(defaultSlack.Nanoseconds()), 0, 0, 0); err != nil {
 		return fmt.Errorf("set the timer slack: %w", err)
 	}
 	return nil

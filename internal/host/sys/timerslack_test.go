@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// slackOf is what the kernel says of a thread, in nanoseconds.
+// slackOf returns a thread's timer slack in nanoseconds.
 func slackOf(t *testing.T, tid string) string {
 	t.Helper()
 	text, err := os.ReadFile("/proc/" + tid + "/timerslack_ns")
@@ -55,7 +55,7 @@ func TestConfinedProgramsDoNotInheritTheTimerSlack(t *testing.T) {
 	}
 }
 
-// cgroupStandIn is a directory that takes what is written into a cgroup.
+// cgroupStandIn returns a plain directory that stands in for a cgroup.
 func cgroupStandIn(t *testing.T) string {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), nil, 0o600); err != nil {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrWatchdogHeld means that another process has the watchdog open; the kernel lets only one.
+// ErrWatchdogHeld means that another process has the watchdog open. The kernel allows only one.
 var ErrWatchdogHeld = errors.New("held by another process")
 
 // Watchdog is an open watchdog device: a timer outside the operating system's
@@ -49,8 +49,8 @@ func OpenWatchdog(path string, timeout time.Duration) (*Watchdog, error) {
 	return w, nil
 }
 
-// TakeWatchdog opens and arms the device at path, with the timeout that it has. It refuses a device that an ordinary
-// close would stop, because then the death of its holder would stop it too.
+// TakeWatchdog opens and arms the device at path, with its current timeout. It refuses a device that stops at any
+// close, because the death of its holder would disarm it.
 func TakeWatchdog(path string) (*Watchdog, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|unix.O_CLOEXEC, 0)
 	if errors.Is(err, unix.EBUSY) {
@@ -94,30 +94,30 @@ func (w *Watchdog) setUp() error {
 		return fmt.Errorf("%q does not support magic close and stops when its holder exits, so it cannot be used for fencing: "+
 			"use another watchdog device", w.identity)
 	}
-	var status int32 // not every driver knows it; then there is no evidence
+	var status int32 // not every driver supports it
 	if err := w.ioctl(unix.WDIOC_GETBOOTSTATUS, unsafe.Pointer(&status)); err == nil {
 		w.reset = status > 0 && status&unix.WDIOF_CARDRESET != 0
 	}
 	return nil
 }
 
-// CardReset says whether the device itself tells that it reset the machine before this boot. false is no evidence of
-// anything: a software watchdog, and many others, forget.
+// CardReset reports whether the device says that it caused the last reboot. false proves nothing: softdog and many
+// other drivers do not record it.
 func (w *Watchdog) CardReset() bool { return w.reset }
 
-// Identity is the driver's name of the device.
+// Identity returns the driver's name for the device.
 func (w *Watchdog) Identity() string { return w.identity }
 
-// Version is the firmware version that the driver reports.
+// Version returns the firmware version that the driver reports.
 func (w *Watchdog) Version() uint32 { return w.version }
 
-// Timeout is how long after the last Feed the machine is reset, as the device itself says.
+// Timeout returns the time from the last Feed to the reset, as the device reports it.
 func (w *Watchdog) Timeout() time.Duration { return w.timeout }
 
-// File is the open device, to be inherited by a process that shall keep it open.
+// File returns the open device, for a child process that is to keep it open.
 func (w *Watchdog) File() *os.File { return w.file }
 
-// Feed starts the timeout anew.
+// Feed restarts the countdown.
 func (w *Watchdog) Feed() error {
 	var unused int32 // WDIOC_KEEPALIVE is encoded as if it returned an int
 	if err := w.ioctl(unix.WDIOC_KEEPALIVE, unsafe.Pointer(&unused)); err != nil {
@@ -126,8 +126,8 @@ func (w *Watchdog) Feed() error {
 	return nil
 }
 
-// Disarm stops the watchdog and closes it: the magic character 'V', then the close. It
-// stays armed when another process has the same open file, or the kernel was built with no way out.
+// Disarm stops the watchdog by writing the magic character 'V' and closing it. It stays armed if another process shares
+// the open file, or if the driver has nowayout set.
 func (w *Watchdog) Disarm() error {
 	_, err := w.file.WriteString("V")
 	if err := errors.Join(err, w.file.Close()); err != nil {
@@ -136,8 +136,7 @@ func (w *Watchdog) Disarm() error {
 	return nil
 }
 
-// Close lets go of the watchdog without stopping it: it goes on to count. Linux
-// feeds it once more at the close of the last descriptor.
+// Close closes the watchdog without stopping it. Linux feeds it once more when the last descriptor is closed.
 func (w *Watchdog) Close() error {
 	if err := w.file.Close(); err != nil {
 		return fmt.Errorf("close watchdog %s: %w", w.path, err)

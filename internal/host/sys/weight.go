@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// SetSessionNice says how the session of a process, all its threads together, compares with other sessions that want
-// the processors too: from -20 (87 times the usual share) to 19. It holds where the kernel groups processes by sessions
-// (sched_autogroup) and the process is in no cgroup with the cpu controller, whose weight is what counts there. A kernel that does not
-// group them is no error; a process that is gone gives fs.ErrNotExist.
+// SetSessionNice sets the CPU priority of a process's whole session relative to other sessions, from -20 (87 times the
+// default share) to 19. It applies only if the kernel groups processes by session (sched_autogroup) and the process is
+// not in a cgroup with the cpu controller, whose weight takes precedence. A kernel without autogroups is not an error.
+// It returns fs.ErrNotExist if the process is gone.
 func SetSessionNice(pid, nice int) error {
 	if _, err := os.Stat("/proc/self/autogroup"); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -24,8 +24,8 @@ func SetSessionNice(pid, nice int) error {
 	return nil
 }
 
-// Weight is the cgroup's share of the processors beside its siblings, from 1 to 10000, usually 100. Without the cpu
-// controller it gives fs.ErrNotExist.
+// Weight returns the cgroup's CPU weight, from 1 to 10000 and 100 by default. It returns fs.ErrNotExist without the cpu
+// controller.
 func (c Cgroup) Weight() (int, error) {
 	b, err := os.ReadFile(filepath.Join(string(c), "cpu.weight"))
 	if err != nil {
@@ -34,5 +34,5 @@ func (c Cgroup) Weight() (int, error) {
 	return strconv.Atoi(strings.TrimSpace(string(b)))
 }
 
-// SetWeight sets what Weight reads.
+// SetWeight sets the cgroup's CPU weight.
 func (c Cgroup) SetWeight(weight int) error { return c.write("cpu.weight", strconv.Itoa(weight)) }

@@ -7,11 +7,10 @@ import (
 	"path/filepath"
 )
 
-// WriteFile puts data into file with mode 0600, whole or not at all, and on the disk when it returns: after a crash
-// the file is the old or the new one. The directory is made with mode 0700 if it is missing.
+// WriteFile replaces file atomically and durably, with mode 0600. It creates a missing directory with mode 0700.
 func WriteFile(file string, data []byte) error { return writeFile(file, data, 0o600) }
 
-// WritePublicFile does the same with mode 0644, for files that everybody reads.
+// WritePublicFile is like WriteFile, with mode 0644.
 func WritePublicFile(file string, data []byte) error { return writeFile(file, data, 0o644) }
 
 func writeFile(file string, data []byte, mode os.FileMode) error {
@@ -35,7 +34,7 @@ func writeFile(file string, data []byte, mode os.FileMode) error {
 	return syncDir(dir)
 }
 
-// RemoveFile deletes a file so that a power cut cannot bring it back. A missing file is no error.
+// RemoveFile deletes a file durably. A missing file is not an error.
 func RemoveFile(file string) error {
 	err := os.Remove(file)
 	if err == nil {

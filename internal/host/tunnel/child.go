@@ -8,20 +8,20 @@ import (
 	"os"
 )
 
-// Order is what the process of an end is told.
+// Config configures the process of one end.
 type Order struct {
 	Key []byte `json:"key"`
-	// Addresses are for [Connect]. Without any the end listens.
+	// Addresses are passed to [Connect]. Without any, the end listens.
 	Addresses []string `json:"addresses,omitempty"`
-	// Listeners is how many sockets for [Accept] follow.
+	// Listeners is the number of inherited sockets for [Accept].
 	Listeners int `json:"listeners,omitempty"`
 }
 
 // firstFile is the first descriptor after the standard ones.
 const firstFile = 3
 
-// Files are what the process that runs [Main] inherits, in this order, behind its standard files: the order, the stream's socket, the listeners. The caller closes the
-// first, which is new.
+// Files returns the files that the process running [Main] must inherit after its standard ones: the configuration, the
+// stream's socket and the listeners. The caller closes the first, which Files creates.
 func Files(o Order, local *os.File, listeners []*os.File) ([]*os.File, error) {
 	o.Listeners = len(listeners)
 	text, err := json.Marshal(o)
@@ -33,19 +33,19 @@ func Files(o Order, local *os.File, listeners []*os.File) ([]*os.File, error) {
 		return nil, fmt.Errorf("tunnel: %w", err)
 	}
 	defer w.Close()
-	if _, err := w.Write(text); err != nil { // a pipe takes far more than that
+	if _, err := w.Write(text); err != nil { // far below a pipe's capacity
 		r.Close()
 		return nil, fmt.Errorf("tunnel: %w", err)
 	}
 	return append([]*os.File{r, local}, listeners...), nil
 }
 
-// Main is one end, with the files that it inherited; see [Files].
+// Main runs one end with the files that it inherited; see [Files].
 func Main(ctx context.Context) error {
-	told := os.NewFile(firstFile, "order")
+	configFile := os.NewFile(firstFile, "order")
 	var o Order
-	err := json.NewDecoder(told).Decode(&o)
-	told.Close()
+	err := json.NewDecoder(configFile).Decode(&o)
+	configFile.Close()
 	if err != nil {
 		return fmt.Errorf("tunnel: this command is for internal use by the agent: %w", err)
 	}

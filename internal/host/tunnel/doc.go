@@ -1,11 +1,11 @@
-// Package tunnel carries a stream of bytes between a process of this node and one of another, over connections that may break: what was under
-// way is sent again over the next one, and neither process notices more than a pause. It serves post-copy, in which a guest runs on one node while its
-// memory is on another, and nobody can bring the two together again once their stream has ended (DESIGN.md).
+// Package tunnel carries a byte stream between two processes on different nodes, over connections that may break. Data
+// in flight is resent over the next connection, so the processes notice only a pause. Post-copy migration uses it,
+// because a guest's memory is then split between two nodes and is lost if their stream ends (DESIGN.md).
 //
-// An end is a process of its own ([Main]), which outlives the agent that started it and ends with the stream.
+// Each end is a separate process ([Main]), which outlives the agent that started it and exits with the stream.
 //
-// Invariants: each side gets every byte of the other once and in order, or the end of the stream before its time, which is an error to whoever reads it; nobody without
-// the key takes part.
+// Invariants: each side receives every byte of the other exactly once and in order, or a premature end of the stream,
+// which its reader treats as an error. Only a holder of the key can connect.
 //
-// Start reading with session.go.
+// Start reading at session.go.
 package tunnel

@@ -15,21 +15,22 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// Patience is how long an end waits for a network that carries before it gives the stream up.
+// Timeout is how long an end waits for a working network before it gives up the stream.
 const Patience = time.Minute
 
 const (
-	// greeting bounds the making of one connection.
-	greeting = 2 * time.Second
-	// retry is the pause between two attempts.
-	retry = 100 * time.Millisecond
+	// connectTimeout bounds the dial and handshake of one connection.
+	connectTimeout = 2 * time.Second
+	// retryDelay is the pause between two attempts.
+	retryDelay = 100 * time.Millisecond
 )
 
-// ErrLost means that a part of the stream did not arrive, and never will.
+// ErrLost means that part of the stream was permanently lost.
 var ErrLost = errors.New("lost the connection to the other node")
 
-// Connect carries what local reads and writes to the end that listens at the addresses ("host:port"), the best one first, and returns when both
-// processes have everything. It closes local. The error is ErrLost when nothing came through for Patience, or every address said that nobody listens there any more.
+// Connect tunnels local to the end that listens at addresses ("host:port", best first), and returns when both processes
+// have received everything. It closes local. It returns ErrLost after Timeout without progress, or if every address
+// refuses the connection.
 func Connect(ctx context.Context, local io.ReadWriteCloser, key []byte, addresses []string) error {
 	return connect(ctx, local, key, func(ctx context.Context, first int) (net.Conn, error) {
 		var refused atomic.Int32
@@ -43,84 +44,85 @@ func Connect(ctx context.Context, local io.ReadWriteCloser, key []byte, addresse
 		}}
 		first %= len(addresses)
 		c, err := d.DialAny(ctx, "tcp", slices.Concat(addresses[first:], addresses[:first]))
-		if err != nil && int(refused.Load()) == len(addresses) { // one alone may be a firewall's word
+		if err != nil && int(refused.Load()) == len(addresses) { // a single refusal may come from a firewall
 			err = fmt.Errorf("%w: %w", errGone, err)
 		}
 		return c, err
 	})
 }
 
-// errGone: the other end's process is not there any more, because it listens as long as it lives.
+// errGone means that the other end's process has exited, since it listens for as long as it runs.
 var errGone = errors.New("the peer is no longer listening")
 
-// dialer makes a connection; first is the number of the address that it begins with.
+// dialer opens a connection. first is the index of the address to try first.
 type dialer func(ctx context.Context, first int) (net.Conn, error)
 
 func connect(ctx context.Context, local io.ReadWriteCloser, key []byte, dial dialer) error {
-	s := begin(local)
-	defer s.end()
-	config, err := secure(key)
+	s := newSession(local)
+	defer s.close()
+	config, err := tlsConfig(key)
 	if err != nil {
 		return err
 	}
-	h := hope{session: s}
+	h := stallTimer{session: s}
 	for first := 0; ; {
 		began := time.Now()
 		conn, err := handshake(ctx, func(ctx context.Context) (net.Conn, error) { return dial(ctx, first) }, func(c net.Conn) *tls.Conn { return tls.Client(c, config) })
 		if err == nil {
-			if err = s.carry(conn); !h.moved(time.Since(began)) {
-				first++ // it connects, and carries nothing: another network may
+			if err = s.carry(conn); !h.progressed(time.Since(began)) {
+				first++ // it connected but carried nothing, so try another network
 			}
 		}
 		if err == nil {
 			return nil
 		}
 		select {
-		case <-time.After(retry):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		if errors.Is(err, errGone) || h.passed(time.Since(began)) {
+		if errors.Is(err, errGone) || h.expired(time.Since(began)) {
 			return fmt.Errorf("%w: %w", ErrLost, err)
 		}
 	}
 }
 
-// hope is how long nothing has come through. A connection that can be made is no sign of a network that carries.
-type hope struct {
+// stallTimer measures the time without progress. A successful connection alone does not show that a network works.
+type stallTimer struct {
 	*session
-	frames uint64
-	lost   time.Duration
+	frames  uint64
+	stalled time.Duration
 }
 
-// steady is how long a connection has to last to be one, if there is nothing to say.
-const steady = 5 * time.Second
+// stableAfter is how long an idle connection must last to count as working.
+const stableAfter = 5 * time.Second
 
-// moved says whether the connection that there is, or was, for that time has carried anything.
-func (h *hope) moved(lasted time.Duration) bool {
+// progressed reports whether the current or last connection, which has lasted for the given time, was working.
+func (h *stallTimer) progressed(lasted time.Duration) bool {
 	now := h.progress()
-	moved := now != h.frames || lasted >= steady
+	moved := now != h.frames || lasted >= stableAfter
 	if h.frames = now; moved {
-		h.lost = 0
+		h.stalled = 0
 	}
 	return moved
 }
 
-// passed adds time without a connection, and says when it is enough. While this process was frozen it could not try, so that does not count.
-func (h *hope) passed(d time.Duration) bool {
-	h.lost += min(d, greeting+retry)
-	return h.lost >= Patience
+// expired adds time without a connection, and reports whether Timeout is reached. Each step is capped, so that time in
+// which this process was frozen does not count.
+func (h *stallTimer) expired(d time.Duration) bool {
+	h.stalled += min(d, connectTimeout+retryDelay)
+	return h.stalled >= Patience
 }
 
-// handshake makes a connection to somebody who has the key.
+// handshake opens a connection to a peer that has the key.
 func handshake(ctx context.Context, open func(context.Context) (net.Conn, error), side func(net.Conn) *tls.Conn) (*tls.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, greeting)
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	raw, err := open(ctx)
 	if err != nil {
 		return nil, err
 	}
-	conn := side(impatient{raw})
+	conn := side(idleConn{raw})
 	if err := conn.HandshakeContext(ctx); err != nil {
 		_ = raw.Close()
 		return nil, err
@@ -128,27 +130,28 @@ func handshake(ctx context.Context, open func(context.Context) (net.Conn, error)
 	return conn, nil
 }
 
-// Accept is the end that [Connect] connects to; it closes the listeners as well. The newest connection is the one that counts: the other end makes none while it has one.
+// Accept runs the end that [Connect] connects to, and closes local and the listeners. The newest connection wins,
+// because the other end dials only after it has lost its previous one.
 func Accept(ctx context.Context, local io.ReadWriteCloser, key []byte, listeners []net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := begin(local)
-	defer s.end()
-	config, err := secure(key)
+	s := newSession(local)
+	defer s.close()
+	config, err := tlsConfig(key)
 	if err != nil {
 		return err
 	}
 	conns := make(chan *tls.Conn)
 	for _, l := range listeners {
 		defer l.Close()
-		go welcome(ctx, l, config, conns)
+		go acceptLoop(ctx, l, config, conns)
 	}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	h := hope{session: s}
+	h := stallTimer{session: s}
 	var current *tls.Conn
 	var began time.Time
-	var over chan error // of current
+	var over chan error // the result of current
 	for {
 		select {
 		case conn := <-conns:
@@ -165,11 +168,11 @@ func Accept(ctx context.Context, local io.ReadWriteCloser, key []byte, listeners
 				return nil
 			}
 			current, over = nil, nil
-		case <-tick.C: // a frozen process hears of one of many
-			if current != nil && h.moved(time.Since(began)) {
+		case <-tick.C: // a frozen process gets only one of the missed ticks
+			if current != nil && h.progressed(time.Since(began)) {
 				continue
 			}
-			if h.passed(time.Second) {
+			if h.expired(time.Second) {
 				return ErrLost
 			}
 		case <-ctx.Done():
@@ -178,15 +181,15 @@ func Accept(ctx context.Context, local io.ReadWriteCloser, key []byte, listeners
 	}
 }
 
-// welcome passes on who has the key.
-func welcome(ctx context.Context, l net.Listener, config *tls.Config, conns chan<- *tls.Conn) {
+// acceptLoop passes on the connections whose peer has the key.
+func acceptLoop(ctx context.Context, l net.Listener, config *tls.Config, conns chan<- *tls.Conn) {
 	for {
 		raw, err := l.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // out of descriptors, for a moment
-			time.Sleep(retry)
+		if err != nil { // temporarily out of descriptors
+			time.Sleep(retryDelay)
 			continue
 		}
 		go func() {

@@ -12,39 +12,41 @@ import (
 )
 
 const (
-	// frameMost is how much one frame carries. Larger ones make a page that a guest waits for come later.
-	frameMost = 64 << 10
-	// window is how many frames may be under way: 4 MiB, what 10 Gbit/s carry in 3 ms.
+	// maxFrame is the maximum payload of a frame. Larger frames would delay a page that a guest is waiting for.
+	maxFrame = 64 << 10
+	// window is the number of frames that may be in flight: 4 MiB, or 3 ms at 10 Gbit/s.
 	window = 64
-	// ahead is how many frames are read before the connection has taken them. What waits here waits longer than what waits in its process, which
-	// can still put a page before it that a guest needs.
-	ahead = 2
-	// beat is the longest pause between two signs of life, and silence the one after which a connection is taken for broken.
-	beat    = 200 * time.Millisecond
-	silence = time.Second
+	// readAhead is the number of frames that are read before the connection has taken them. It is small because the
+	// process can still prioritize a page that the guest needs, but only over data that it has not written yet.
+	readAhead = 2
+	// keepaliveInterval is the longest pause between two messages. After idleTimeout without one, a connection counts
+	// as broken.
+	keepaliveInterval = 200 * time.Millisecond
+	idleTimeout       = time.Second
 )
 
-// session is one end of the stream, whichever connection it has at the moment. Frames have numbers, from 0 on; an empty one is the end.
+// session is one end of the stream, independent of the current connection. Frames are numbered from 0, and an empty one
+// marks EOF.
 type session struct {
 	local   io.ReadWriteCloser
 	copying sync.WaitGroup
 
 	mu     sync.Mutex
-	change sync.Cond // of anything below
-	ended  bool
+	change sync.Cond // signals a change of any field below
+	closed bool
 
-	out   [][]byte // frames that the other process does not have yet, the oldest first
-	taken uint64   // how many it has: the number of out[0]
-	sent  uint64   // the next one for this connection
-	shut  bool     // the end is in out, or was
+	out      [][]byte // frames not yet delivered to the remote process, oldest first
+	acked    uint64   // frames delivered to the remote process; the number of out[0]
+	sent     uint64   // the next frame to send on this connection
+	localEOF bool     // EOF has been queued in out
 
-	in      [][]byte // frames that the process here does not have yet
-	got     uint64   // how many came
-	closing bool     // the end was among them
+	in        [][]byte // frames not yet delivered to the local process
+	received  uint64   // frames received
+	remoteEOF bool     // EOF has been received
 }
 
-// begin starts to read and write local, which belongs to the session from now on.
-func begin(local io.ReadWriteCloser) *session {
+// newSession takes ownership of local, and starts to read and write it.
+func newSession(local io.ReadWriteCloser) *session {
 	s := &session{local: local}
 	s.change.L = &s.mu
 	s.copying.Go(s.collect)
@@ -52,41 +54,43 @@ func begin(local io.ReadWriteCloser) *session {
 	return s
 }
 
-// end closes local. Before the stream is over that tells its process that something is lost.
-func (s *session) end() {
+// close closes local. If the stream is not finished, that tells its process that data was lost.
+func (s *session) close() {
 	s.mu.Lock()
-	s.ended = true
+	s.closed = true
 	s.change.Broadcast()
 	s.mu.Unlock()
 	_ = s.local.Close()
 	s.copying.Wait()
 }
 
-// overLocked reports that both processes have everything.
-func (s *session) overLocked() bool { return s.shut && len(s.out) == 0 && s.closing && len(s.in) == 0 }
-
-func (s *session) over() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.overLocked()
+// finishedLocked reports whether both processes have received everything.
+func (s *session) finishedLocked() bool {
+	return s.localEOF && len(s.out) == 0 && s.remoteEOF && len(s.in) == 0
 }
 
-// progress counts what went through in either direction.
+func (s *session) finished() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.finishedLocked()
+}
+
+// progress returns the number of frames transferred in both directions.
 func (s *session) progress() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.taken + s.got
+	return s.acked + s.received
 }
 
-// collect takes what the process here writes, until it closes.
+// collect queues the local process's output until EOF.
 func (s *session) collect() {
-	buf := make([]byte, frameMost)
+	buf := make([]byte, maxFrame)
 	for {
 		s.mu.Lock()
-		for !s.ended && (len(s.out) >= window || s.taken+uint64(len(s.out)) >= s.sent+ahead) {
+		for !s.closed && (len(s.out) >= window || s.acked+uint64(len(s.out)) >= s.sent+readAhead) {
 			s.change.Wait()
 		}
-		ended := s.ended
+		ended := s.closed
 		s.mu.Unlock()
 		if ended {
 			return
@@ -97,7 +101,7 @@ func (s *session) collect() {
 			s.out = append(s.out, append([]byte(nil), buf[:n]...))
 		}
 		if err != nil {
-			s.out, s.shut = append(s.out, nil), true
+			s.out, s.localEOF = append(s.out, nil), true
 		}
 		s.change.Broadcast()
 		s.mu.Unlock()
@@ -107,15 +111,15 @@ func (s *session) collect() {
 	}
 }
 
-// deliver gives the process here what came. One that reads no more has everything that it wants.
+// deliver writes received frames to the local process. Once that has stopped reading, they are discarded.
 func (s *session) deliver() {
 	gone := false
 	for {
 		s.mu.Lock()
-		for !s.ended && len(s.in) == 0 {
+		for !s.closed && len(s.in) == 0 {
 			s.change.Wait()
 		}
-		if s.ended {
+		if s.closed {
 			s.mu.Unlock()
 			return
 		}
@@ -139,7 +143,8 @@ func (s *session) deliver() {
 	}
 }
 
-// carry uses one connection until it breaks, or until everything is over: then it returns nil. It must not be called twice at a time.
+// carry runs the session over one connection until that breaks. It returns nil if the stream is finished. Calls must
+// not overlap.
 func (s *session) carry(conn *tls.Conn) error {
 	if err := s.greet(conn); err != nil {
 		_ = conn.Close()
@@ -149,7 +154,7 @@ func (s *session) carry(conn *tls.Conn) error {
 	var sending sync.WaitGroup
 	sending.Go(func() {
 		if err := l.send(); err != nil {
-			_ = conn.Close() // which ends receive
+			_ = conn.Close() // this interrupts receive
 		}
 	})
 	err := l.receive()
@@ -159,16 +164,16 @@ func (s *session) carry(conn *tls.Conn) error {
 	s.mu.Unlock()
 	_ = conn.Close()
 	sending.Wait()
-	if s.over() {
+	if s.finished() {
 		return nil
 	}
 	return fmt.Errorf("tunnel: %w", err)
 }
 
-// greet tells the other end what came, and goes on behind what it has.
+// greet exchanges the numbers of received frames, and resumes sending after those that the other end has.
 func (s *session) greet(conn *tls.Conn) error {
 	s.mu.Lock()
-	mine := binary.BigEndian.AppendUint64(nil, s.got)
+	mine := binary.BigEndian.AppendUint64(nil, s.received)
 	s.mu.Unlock()
 	if _, err := conn.Write(mine); err != nil {
 		return err
@@ -180,8 +185,8 @@ func (s *session) greet(conn *tls.Conn) error {
 	next := binary.BigEndian.Uint64(theirs)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if next < s.taken || next > s.taken+uint64(len(s.out)) {
-		return fmt.Errorf("the peer expects frame %d, outside the buffered range %d to %d", next, s.taken, s.taken+uint64(len(s.out)))
+	if next < s.acked || next > s.acked+uint64(len(s.out)) {
+		return fmt.Errorf("the peer expects frame %d, outside the buffered range %d to %d", next, s.acked, s.acked+uint64(len(s.out)))
 	}
 	s.sent = next
 	s.change.Broadcast()
@@ -191,13 +196,14 @@ func (s *session) greet(conn *tls.Conn) error {
 // link is a session on one connection.
 type link struct {
 	*session
-	conn   *tls.Conn
-	broken bool   // guarded by mu
-	told   uint64 // how many frames the other end knows to be delivered here
-	due    bool   // guarded by mu: a sign of life is
+	conn     *tls.Conn
+	broken   bool   // guarded by mu
+	reported uint64 // the last number of delivered frames that was reported to the other end
+	due      bool   // a keepalive is due; guarded by mu
 }
 
-// header precedes each frame: its length, or idle for none, and how many frames the process on the sender's side has.
+// A header precedes each frame. It holds the frame's length, or idle if there is no frame, and the number of frames
+// delivered to the sender's process.
 const (
 	headerSize = 12
 	idle       = 1<<32 - 1
@@ -205,13 +211,13 @@ const (
 
 var errProtocol = errors.New("protocol violation by the peer")
 
-// send writes frames, and what was delivered here, until the connection breaks or everything is over.
+// send writes frames and acknowledgements until the connection breaks or the stream is finished.
 func (l *link) send() error {
-	pulse := time.AfterFunc(beat, l.wake)
+	pulse := time.AfterFunc(keepaliveInterval, l.wake)
 	defer pulse.Stop()
-	w := bufio.NewWriterSize(l.conn, headerSize+frameMost)
+	w := bufio.NewWriterSize(l.conn, headerSize+maxFrame)
 	for {
-		pulse.Reset(beat)
+		pulse.Reset(keepaliveInterval)
 		frame, have, last, ok := l.next()
 		if !ok {
 			return nil
@@ -220,7 +226,7 @@ func (l *link) send() error {
 		if have {
 			size = uint32(len(frame))
 		}
-		header := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(make([]byte, 0, headerSize), size), l.told)
+		header := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(make([]byte, 0, headerSize), size), l.reported)
 		if _, err := w.Write(header); err != nil {
 			return err
 		}
@@ -230,7 +236,7 @@ func (l *link) send() error {
 		if err := w.Flush(); err != nil {
 			return err
 		}
-		if last { // the other end reads this, and then that there is no more
+		if last { // the other end reads this message and then EOF
 			return l.conn.CloseWrite()
 		}
 	}
@@ -243,24 +249,25 @@ func (l *link) wake() {
 	l.change.Broadcast()
 }
 
-// next waits for something to tell. last says that it is the last word: both processes have everything.
+// next waits until there is something to send. last is set for the final message, when both processes have received
+// everything.
 func (l *link) next() (frame []byte, have, last, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for {
-		delivered := l.got - uint64(len(l.in))
-		have = l.sent < l.taken+uint64(len(l.out))
+		delivered := l.received - uint64(len(l.in))
+		have = l.sent < l.acked+uint64(len(l.out))
 		switch {
 		case l.broken:
 			return nil, false, false, false
-		case have || l.due || delivered >= l.told+window/4 || l.overLocked():
-			l.told, l.due = delivered, false
+		case have || l.due || delivered >= l.reported+window/4 || l.finishedLocked():
+			l.reported, l.due = delivered, false
 			if have {
-				frame = l.out[l.sent-l.taken]
+				frame = l.out[l.sent-l.acked]
 				l.sent++
 				l.change.Broadcast()
 			}
-			return frame, have, l.overLocked(), true
+			return frame, have, l.finishedLocked(), true
 		}
 		l.change.Wait()
 	}
@@ -268,14 +275,14 @@ func (l *link) next() (frame []byte, have, last, ok bool) {
 
 // receive reads until the connection breaks.
 func (l *link) receive() error {
-	r := bufio.NewReaderSize(l.conn, headerSize+frameMost)
+	r := bufio.NewReaderSize(l.conn, headerSize+maxFrame)
 	header := make([]byte, headerSize)
 	for {
 		if _, err := io.ReadFull(r, header); err != nil {
 			return err
 		}
-		size, taken := binary.BigEndian.Uint32(header), binary.BigEndian.Uint64(header[4:])
-		if size != idle && size > frameMost {
+		size, acked := binary.BigEndian.Uint32(header), binary.BigEndian.Uint64(header[4:])
+		if size != idle && size > maxFrame {
 			return errProtocol
 		}
 		var frame []byte
@@ -285,23 +292,23 @@ func (l *link) receive() error {
 		if _, err := io.ReadFull(r, frame); err != nil {
 			return err
 		}
-		if err := l.heard(frame, taken); err != nil {
+		if err := l.handle(frame, acked); err != nil {
 			return err
 		}
 	}
 }
 
-// heard keeps what one header and its frame say; nil stands for no frame.
-func (l *link) heard(frame []byte, taken uint64) error {
+// handle processes one header and its frame, which is nil if there is none.
+func (l *link) handle(frame []byte, acked uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if taken < l.taken || taken > l.sent || frame != nil && (l.closing || len(l.in) >= window) {
+	if acked < l.acked || acked > l.sent || frame != nil && (l.remoteEOF || len(l.in) >= window) {
 		return errProtocol
 	}
-	l.out = l.out[taken-l.taken:]
-	l.taken = taken
+	l.out = l.out[acked-l.acked:]
+	l.acked = acked
 	if frame != nil {
-		l.in, l.got, l.closing = append(l.in, frame), l.got+1, len(frame) == 0
+		l.in, l.received, l.remoteEOF = append(l.in, frame), l.received+1, len(frame) == 0
 	}
 	l.change.Broadcast()
 	return nil

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// process is one of the two whose stream is carried, seen from itself: what it writes goes into its end.
+// process is a tunneled process's view of its stream.
 type process struct {
 	*io.PipeReader
 	*io.PipeWriter
@@ -25,34 +25,34 @@ func (p process) Close() error { return errors.Join(p.PipeReader.Close(), p.Pipe
 
 func (p process) CloseWrite() error { return p.PipeWriter.Close() }
 
-// local is a process and the socket that its end has.
+// local returns a process and the socket of its tunnel end.
 func local() (outside, inside process) {
 	r1, w1 := io.Pipe()
 	r2, w2 := io.Pipe()
 	return process{r1, w2}, process{r2, w1}
 }
 
-// cable lies between the ends. It is a listener as well, for the one that waits.
+// cable is the network between the ends, and the listener of the accepting one.
 type cable struct {
 	conns  chan net.Conn
 	closed chan struct{}
 
 	mu   sync.Mutex
-	dead bool // nothing comes through, and nobody is told
+	dead bool // drops everything silently
 	all  []*wire
 }
 
 func newCable() *cable { return &cable{conns: make(chan net.Conn), closed: make(chan struct{})} }
 
-// wire is one connection, which has some packets under way. What is on it when the cable dies is lost.
+// wire is one connection with packets in flight, which are lost when the cable fails.
 type wire struct {
 	net.Conn
-	packets chan []byte
-	dead    chan struct{}
-	once    sync.Once
-	closed  chan struct{}
-	most    int // larger packets are lost, and what comes after them; 0 for none
-	lossy   bool
+	packets   chan []byte
+	dead      chan struct{}
+	once      sync.Once
+	closed    chan struct{}
+	maxPacket int // a larger packet and all later ones are lost; 0 for no limit
+	lossy     bool
 }
 
 func newWire(c net.Conn, dead chan struct{}) *wire {
@@ -66,7 +66,7 @@ func (w *wire) forward() {
 	for {
 		select {
 		case b := <-w.packets:
-			if w.most > 0 && len(b) > w.most {
+			if w.maxPacket > 0 && len(b) > w.maxPacket {
 				w.lossy = true
 			}
 			if w.lossy {
@@ -105,12 +105,12 @@ func (w *wire) Write(b []byte) (int, error) {
 	}
 }
 
-// SetWriteDeadline leaves alone what is under way, as a kernel does.
+// SetWriteDeadline does not affect data in flight, as in a kernel.
 func (w *wire) SetWriteDeadline(time.Time) error { return nil }
 
 func (w *wire) Close() error {
 	w.once.Do(func() { close(w.closed) })
-	return w.SetReadDeadline(time.Unix(1, 0)) // who reads is told; what was written still goes out
+	return w.SetReadDeadline(time.Unix(1, 0)) // interrupts the reader; written data is still sent
 }
 
 func (c *cable) dial(ctx context.Context, _ int) (net.Conn, error) {
@@ -134,7 +134,8 @@ func (c *cable) dial(ctx context.Context, _ int) (net.Conn, error) {
 	return nil, errors.Join(ctx.Err(), near.Close(), far.Close())
 }
 
-// cut kills what is connected, and what will be until mend. Broken connections say so, others are silent.
+// cut fails all connections, including new ones, until repair. If broken is set, they return errors; otherwise they
+// drop data silently.
 func (c *cable) cut(broken bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -148,7 +149,7 @@ func (c *cable) cut(broken bool) {
 	c.all = nil
 }
 
-func (c *cable) mend() {
+func (c *cable) repair() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.dead = false
@@ -166,7 +167,7 @@ func (c *cable) Accept() (net.Conn, error) {
 func (c *cable) Close() error   { close(c.closed); return nil }
 func (c *cable) Addr() net.Addr { return nil }
 
-// joined are two processes with a tunnel between them.
+// joined is a pair of processes with a tunnel between them.
 type joined struct {
 	*cable
 	near, far process
@@ -231,7 +232,7 @@ func breakAtRandom(t *testing.T, first, end uint64) {
 					case <-time.After(time.Duration(r.IntN(2000)) * time.Millisecond):
 						j.cut(r.IntN(2) == 0)
 						time.Sleep(time.Duration(r.IntN(3000)) * time.Millisecond)
-						j.mend()
+						j.repair()
 					}
 				}
 			})
@@ -270,11 +271,11 @@ func TestAPauseOfTheNetworkIsNoMoreThanThat(t *testing.T) {
 		if d := echo(); d > 0 {
 			t.Errorf("a byte took %v", d)
 		}
-		time.Sleep(5 * Patience) // nothing to say is no fault
+		time.Sleep(5 * Patience) // an idle stream is not a failure
 		j.cut(false)
-		time.AfterFunc(20*time.Second, j.mend)
-		if d := echo(); d < 20*time.Second || d > 20*time.Second+greeting+retry {
-			t.Errorf("after a cut of 20 s a byte took %v", d)
+		time.AfterFunc(20*time.Second, j.repair)
+		if d := echo(); d < 20*time.Second || d > 20*time.Second+connectTimeout+retryDelay {
+			t.Errorf("after an outage of 20 s a byte took %v", d)
 		}
 		_ = j.near.Close()
 		_ = j.far.Close()
@@ -301,8 +302,8 @@ func TestANetworkThatStaysAwayEndsTheStreamAtBothEnds(t *testing.T) {
 				t.Errorf("read %d bytes, %v", n, err)
 			}
 		}
-		if d := time.Since(start); d < Patience || d > Patience+silence+greeting {
-			t.Errorf("both were told after %v", d)
+		if d := time.Since(start); d < Patience || d > Patience+idleTimeout+connectTimeout {
+			t.Errorf("both ends failed after %v", d)
 		}
 		j.ends.Wait()
 		if !errors.Is(j.errs[0], ErrLost) || !errors.Is(j.errs[1], ErrLost) {
@@ -325,7 +326,7 @@ func TestANetworkThatOnlyConnectsIsLeftForAnother(t *testing.T) {
 				c, err := good.dial(ctx, first)
 				if err == nil && first%2 == 0 {
 					w := c.(*wire)
-					w.most = 2000 // enough for greetings
+					w.maxPacket = 2000 // enough for the handshake
 				}
 				return c, err
 			})
@@ -361,7 +362,7 @@ func TestNobodyWithoutTheKeyTakesPart(t *testing.T) {
 	})
 }
 
-// What is lost is never passed off as the end.
+// A loss must never look like a normal end of the stream.
 func TestAProcessThatNobodyListensForAnyMoreIsToldAtOnce(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -373,6 +374,6 @@ func TestAProcessThatNobodyListensForAnyMoreIsToldAtOnce(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := outside.Read(make([]byte, 1)); err == nil {
-		t.Error("the process was not told")
+		t.Error("the process got no error")
 	}
 }

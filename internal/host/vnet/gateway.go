@@ -15,7 +15,7 @@ import (
 )
 
 // A node has two interfaces in a routed network. The gateway has the same addresses on every node, so a guest finds it
-// wherever it runs. The other has addresses of this node alone, so that guests on other nodes can reply to it.
+// wherever it runs. The other has addresses specific to this node, so that guests on other nodes can reply to it.
 //
 // Both are ports of the bridge, not the bridge itself. To a guest's firewall they are then like any other machine, and
 // it does not matter that a request enters by one and the reply leaves by the other.
@@ -26,7 +26,7 @@ func nodeMAC(network, node string) net.HardwareAddr { return stableMAC("node", n
 
 // UsesMAC reports whether a node has an interface with that MAC address in a network.
 func UsesMAC(node string, n sdn.Network, mac string) bool {
-	if !strings.EqualFold(mac[:min(len(mac), 2)], "0e") { // as all of stableMAC begin
+	if !strings.EqualFold(mac[:min(len(mac), 2)], "0e") { // the first byte of every stableMAC
 		return false
 	}
 	own := []net.HardwareAddr{gatewayMAC(Network{Network: n}), nodeMAC(n.Name, node), stableMAC("bridge", n.Name, node)}

@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Spec is what one node is to have.
+// Spec is the desired state of one node.
 type Spec struct {
 	Node     string
 	Networks []Network
@@ -36,7 +36,7 @@ type Spec struct {
 	Floating netip.Addr
 }
 
-// Network is a network as one node has it.
+// Network is one node's part of a network.
 type Network struct {
 	sdn.Network
 

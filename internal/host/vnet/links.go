@@ -183,7 +183,7 @@ func settingPath(family, device, name string) string {
 }
 
 func hasSetting(family, device, name, value string) bool {
-	now, _ := os.ReadFile(settingPath(family, device, name)) // what cannot be read does not have the value
+	now, _ := os.ReadFile(settingPath(family, device, name)) // an unreadable setting does not match
 	return strings.TrimSpace(string(now)) == value
 }
 

@@ -34,7 +34,7 @@ type Machine struct {
 	Probe       []string
 	// CA, Cert and Key are the files of the node's certificate, or "" if it has none.
 	CA, Cert, Key string
-	// Own is the path of the optional custom certificate for browsers (see certs.LoadOwn), or "".
+	// Own is the path of the optional custom certificate for browsers (see certs.LoadCustom), or "".
 	Own string
 	// Resolver resolves names. nil means the system's configuration.
 	Resolver *net.Resolver

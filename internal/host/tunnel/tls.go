@@ -13,12 +13,13 @@ import (
 	"time"
 )
 
-// name is whose certificate both ends show.
+// name is the subject of both ends' certificate.
 const name = "sauh-tunnel"
 
-// secure is the TLS of both ends. Who has the key has the one certificate that the other end takes, and nobody else can show it; so no end needs one of its node, with which
-// it could speak to the cluster.
-func secure(key []byte) (*tls.Config, error) {
+// tlsConfig derives the TLS configuration of both ends from the key. Only a holder of the key can present the one
+// certificate that they accept. So an end does not need its node's certificate, which would give it access to the
+// cluster.
+func tlsConfig(key []byte) (*tls.Config, error) {
 	seed, err := hkdf.Key(sha256.New, key, nil, name, ed25519.SeedSize)
 	if err != nil {
 		return nil, fmt.Errorf("tunnel: key: %w", err)
@@ -26,7 +27,7 @@ func secure(key []byte) (*tls.Config, error) {
 	private := ed25519.NewKeyFromSeed(seed)
 	public := private.Public().(ed25519.PublicKey)
 	id := sha256.Sum256(public)
-	// All of it follows from the key, so that both ends make the same.
+	// Everything is derived from the key, so that both ends create the same certificate.
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name},
 		NotBefore: time.Unix(0, 0), NotAfter: time.Unix(1<<33, 0), // their clocks may differ
@@ -50,11 +51,11 @@ func secure(key []byte) (*tls.Config, error) {
 	}, nil
 }
 
-// impatient is a connection that breaks when nothing comes for too long. The other end gives a sign of life more often.
-type impatient struct{ net.Conn }
+// idleConn is a connection whose reads fail after idleTimeout. The other end sends keepalives more often than that.
+type idleConn struct{ net.Conn }
 
-func (c impatient) Read(b []byte) (int, error) {
-	if err := c.SetReadDeadline(time.Now().Add(silence)); err != nil {
+func (c idleConn) Read(b []byte) (int, error) {
+	if err := c.SetReadDeadline(time.Now().Add(idleTimeout)); err != nil {
 		return 0, err
 	}
 	return c.Conn.Read(b)

@@ -27,27 +27,27 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// changing is a cluster in which anything may change between two looks at it.
+// changing is a cluster that changes randomly between requests.
 type changing struct {
-	*crowded
+	*largeCluster
 	*rand.Rand
 	where map[model.VMID]string // the node of each guest
 }
 
-// The list keeps what did not change. After each of many changes it has to be what a server says that has kept nothing, for each who asks.
+// The list caches unchanged entries. After each of many changes, it must equal that of a fresh server, for every user.
 func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 	const nodes, count = 4, 40
 	seed := testutil.Seed(t)
-	c := &changing{newCrowd(t, nodes, count), rand.New(rand.NewPCG(seed, 0)), map[model.VMID]string{}}
+	c := &changing{newLargeCluster(t, nodes, count), rand.New(rand.NewPCG(seed, 0)), map[model.VMID]string{}}
 	for i := range count {
-		c.where[model.MinVMID+model.VMID(i)] = crowdNode(1 + i%nodes)
+		c.where[model.MinVMID+model.VMID(i)] = simNode(1 + i%nodes)
 	}
 	users := []string{"mon@pve!tk", "some@pve!tk", "few@pve!tk"}
 	testutil.Must(t, c.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error {
 		for _, user := range users[1:] {
 			name, _, _ := strings.Cut(user, "!")
 			b.Users[name] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
-			b.Secrets[user] = access.HashToken(crowdSecret)
+			b.Secrets[user] = access.HashToken(simSecret)
 		}
 		return b.AddPool("web", "")
 	}))
@@ -61,11 +61,11 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 		what := c.change()
 		fresh := c.Member.Backend
 		fresh.Guests = agent.Guests{Inventory: inventory.New(kept.Inventory.Deps), Provisioner: kept.Provisioner, Source: kept.Source}
-		anew := server.New(fresh, server.Options{})
+		uncached := server.New(fresh, server.Options{})
 		for _, user := range users {
-			got, want := c.guestsSeen(c.Member.Handler, user, "gzip"), c.guestsSeen(anew, user, "")
+			got, want := c.guestsSeen(c.Member.Handler, user, "gzip"), c.guestsSeen(uncached, user, "")
 			if diff := cmp.Diff(want, got); diff != "" {
-				t.Fatalf("seed %d, step %d: %s sees after %s (-anew +kept):\n%s", seed, step, user, what, diff)
+				t.Fatalf("seed %d, step %d: %s sees after %s (-fresh +cached):\n%s", seed, step, user, what, diff)
 			}
 			if diff := cmp.Diff(c.mayBeSeen(user), vmids(got)); diff != "" {
 				t.Fatalf("seed %d, step %d: %s may not see after %s what he does (-may +sees):\n%s", seed, step, user, what, diff)
@@ -74,7 +74,7 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 	}
 }
 
-// change changes one thing and says what.
+// change makes one random change and describes it.
 func (c *changing) change() string {
 	all := make([]model.VMID, 0, len(c.where))
 	for id := range c.where {
@@ -82,7 +82,7 @@ func (c *changing) change() string {
 	}
 	slices.Sort(all)
 	id := all[c.IntN(len(all))]
-	node, other := c.where[id], crowdNode(1+c.IntN(4))
+	node, other := c.where[id], simNode(1+c.IntN(4))
 	file := fmt.Sprintf("name: g%d\nmemory: %d\ntags: t%d\n", c.IntN(100), 512*(1+c.IntN(8)), c.IntN(3))
 	switch c.IntN(9) {
 	case 0:
@@ -93,7 +93,7 @@ func (c *changing) change() string {
 		id = all[len(all)-1] + 1 + model.VMID(c.IntN(3))
 		c.Put(model.GuestConfigKey(other, id), file)
 		c.where[id] = other
-		return fmt.Sprintf("guest %s was made on %s", id, other)
+		return fmt.Sprintf("guest %s was created on %s", id, other)
 	case 2:
 		c.runs(node, id, nil)
 		c.Delete(model.GuestConfigKey(node, id))
@@ -131,9 +131,10 @@ func (c *changing) change() string {
 	case 7:
 		role := []string{"PVEAuditor", "NoAccess"}[c.IntN(2)]
 		c.grant("/vms/"+id.String(), []string{"mon@pve", "some@pve", "few@pve"}[c.IntN(3)], role)
-		return fmt.Sprintf("somebody got %s on guest %s", role, id)
+		return fmt.Sprintf("a user got %s on guest %s", role, id)
 	default:
-		time.Sleep(time.Duration(c.IntN(200)) * time.Millisecond) // so that now and then the nodes are asked between two changes
+		// so that the nodes are sometimes polled between two changes
+		time.Sleep(time.Duration(c.IntN(200)) * time.Millisecond)
 		return "a while"
 	}
 }
@@ -150,11 +151,11 @@ func (c *changing) grant(path, user, role string) {
 	})
 }
 
-// runs has a node say of one guest that it is g, nil for nothing.
+// runs makes a node report g for a guest, or nothing if g is nil.
 func (c *changing) runs(node string, id model.VMID, g *model.Guest) {
 	c.T.Helper()
 	c.mu.Lock()
-	text := c.said[node+" guests"]
+	text := c.responses[node+" guests"]
 	c.mu.Unlock()
 	if text == nil {
 		return // this node, where nothing runs
@@ -165,7 +166,7 @@ func (c *changing) runs(node string, id model.VMID, g *model.Guest) {
 	if g != nil {
 		list = append(list, *g)
 	}
-	c.says(node, list)
+	c.setGuests(node, list)
 }
 
 var (
@@ -173,11 +174,11 @@ var (
 	vmidField  = regexp.MustCompile(`"vmid":(\d+)`)
 )
 
-// guestsSeen are the rows that a user gets, but for what changes all the time.
+// guestsSeen returns the rows that a user gets, without the volatile fields.
 func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
 	c.T.Helper()
 	r := httptest.NewRequestWithContext(c.T.Context(), http.MethodGet, "https://n1/api2/json/cluster/resources?type=vm", http.NoBody)
-	r.Header.Set("Authorization", "PVEAPIToken="+user+"="+crowdSecret)
+	r.Header.Set("Authorization", "PVEAPIToken="+user+"="+simSecret)
 	r.Header.Set("Accept-Encoding", encoding)
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)

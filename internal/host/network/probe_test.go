@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// neighbours has this thread in one namespace with an interface eth0 that is connected to another one's. Both have the addresses given, with /24; the
-// far end's MTU is 1400. It returns the other namespace.
+// neighbours moves this thread into a namespace whose eth0 is connected to another namespace, and returns the latter.
+// The ends have the given addresses with /24, and the far end has an MTU of 1400.
 func neighbours(t *testing.T, here, there string) netns.NsHandle {
 	t.Helper()
 	inNamespace(t)
@@ -83,6 +83,6 @@ func TestWhereAnAddressIs(t *testing.T) {
 		t.Errorf("got %+v, want %+v (%v)", got, want, err)
 	}
 	if got, err := PlaceOf(netip.MustParseAddr("10.9.0.9")); err != nil || got != (Place{}) {
-		t.Errorf("of nobody: %+v %v", got, err)
+		t.Errorf("an unassigned address: %+v %v", got, err)
 	}
 }

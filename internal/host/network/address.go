@@ -8,18 +8,18 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Place is where an address of this machine is.
+// AddressInfo describes a local address and its interface.
 type Place struct {
 	Interface string // "" if no interface has it
 	Subnet    netip.Prefix
 	MTU       int
-	// Up: there is a carrier, on a bridge that of one of its network cards.
+	// Up is set if the interface has a carrier. For a bridge, that of one of its NICs counts.
 	Up bool
-	// Refused: IPv6 found the address on another machine, too, and does not use it here.
+	// Duplicate is set if IPv6 duplicate address detection has failed, so that the address is unused.
 	Refused bool
 }
 
-// PlaceOf finds the interface that has addr.
+// LookupAddress finds the interface that has addr.
 func PlaceOf(addr netip.Addr) (Place, error) {
 	index, err := interfaceOf(addr)
 	if errors.Is(err, errNoInterface) {

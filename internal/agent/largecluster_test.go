@@ -33,27 +33,28 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// crowded is an agent in a cluster whose other nodes are simulated: their records are renewed each second, and one server answers for all of them.
-type crowded struct {
+// largeCluster is an agent in a cluster whose other nodes are simulated. Their records are renewed each second, and one
+// server responds for all of them.
+type largeCluster struct {
 	*agenttest.Node
 	srv *httptest.Server
 
-	mu   sync.Mutex
-	said map[string][]byte // the other nodes' answers, by node and question; guarded by mu
+	mu        sync.Mutex
+	responses map[string][]byte // the other nodes' responses, by node and request; guarded by mu
 }
 
-const crowdSecret = "11111111-2222-3333-4444-555555555555"
+const simSecret = "11111111-2222-3333-4444-555555555555"
 
-func crowdNode(i int) string { return "n" + strconv.Itoa(i) }
+func simNode(i int) string { return "n" + strconv.Itoa(i) }
 
-// newCrowd has so many nodes and guests, and a store in memory. Two of three guests run.
-func newCrowd(b testing.TB, nodes, guests int) *crowded {
+// newLargeCluster creates a cluster of the given size with an in-memory store. Two of three guests are running.
+func newLargeCluster(b testing.TB, nodes, guests int) *largeCluster {
 	b.Helper()
-	return crowdOf(agenttest.NewNode(b), nodes, guests)
+	return largeClusterOf(agenttest.NewNode(b), nodes, guests)
 }
 
-// newCrowdOnEtcd keeps all that in the agent's own member of the store, as a node does.
-func newCrowdOnEtcd(b testing.TB, nodes, guests int) *crowded {
+// newLargeClusterOnEtcd is like newLargeCluster, with the agent's own etcd member.
+func newLargeClusterOnEtcd(b testing.TB, nodes, guests int) *largeCluster {
 	b.Helper()
 	a := agenttest.NewAgentAt(b)
 	a.Opts.Lease = lease.DefaultParams()
@@ -74,13 +75,13 @@ func newCrowdOnEtcd(b testing.TB, nodes, guests int) *crowded {
 	<-server.Ready()
 	n := &agenttest.Node{T: b, Agent: a, Other: server, Paths: a.Opts.Paths}
 	n.Bootstrap(server)
-	return crowdOf(n, nodes, guests)
+	return largeClusterOf(n, nodes, guests)
 }
 
-func crowdOf(n *agenttest.Node, nodes, guests int) *crowded {
+func largeClusterOf(n *agenttest.Node, nodes, guests int) *largeCluster {
 	b := n.T
 	b.Helper()
-	c := &crowded{Node: n}
+	c := &largeCluster{Node: n}
 	var ops []store.Op
 	write := func(key, value string) {
 		if ops = append(ops, store.Put(key, []byte(value))); len(ops) == 100 {
@@ -89,11 +90,11 @@ func crowdOf(n *agenttest.Node, nodes, guests int) *crowded {
 		}
 	}
 	for i := 2; i <= nodes; i++ {
-		write(model.NodePrefix+crowdNode(i), string(state.MustJSON(model.Node{Name: crowdNode(i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.1.1", Joined: 1})))
+		write(model.NodePrefix+simNode(i), string(state.MustJSON(model.Node{Name: simNode(i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.1.1", Joined: 1})))
 	}
 	for i := range guests {
 		id := model.MinVMID + model.VMID(i)
-		write(model.GuestConfigKey(crowdNode(1+i%nodes), id), fmt.Sprintf("agent: 1\nboot: order=scsi0\ncores: 4\nmemory: 4096\nname: guest-%d\nnet0: virtio=BC:24:11:00:%02X:%02X,bridge=vmbr0\n"+
+		write(model.GuestConfigKey(simNode(1+i%nodes), id), fmt.Sprintf("agent: 1\nboot: order=scsi0\ncores: 4\nmemory: 4096\nname: guest-%d\nnet0: virtio=BC:24:11:00:%02X:%02X,bridge=vmbr0\n"+
 			"onboot: 1\nostype: l26\nscsi0: ceph:vm-%d-disk-0,iothread=1,size=32G\nscsihw: virtio-scsi-single\nsmbios1: uuid=00000000-0000-4000-8000-%012d\ntags: web;prod\n",
 			id, i>>8&255, i&255, id, i))
 	}
@@ -101,7 +102,7 @@ func crowdOf(n *agenttest.Node, nodes, guests int) *crowded {
 	b.Cleanup(c.others(nodes, guests))
 	testutil.Must(b, c.Member.Backend.Access.ChangeBook(b.Context(), func(book *access.Book) error {
 		book.Users["mon@pve"] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
-		book.Secrets["mon@pve!tk"] = access.HashToken(crowdSecret)
+		book.Secrets["mon@pve!tk"] = access.HashToken(simSecret)
 		return book.Grant(book.Rights(access.Root), access.Granting{Path: "/", Users: []string{"mon@pve"}, Roles: []string{"PVEAuditor"}, Propagate: true})
 	}))
 	c.Sync()
@@ -110,7 +111,7 @@ func crowdOf(n *agenttest.Node, nodes, guests int) *crowded {
 	return c
 }
 
-func (c *crowded) commit(ops []store.Op) {
+func (c *largeCluster) commit(ops []store.Op) {
 	c.T.Helper()
 	txn := store.Txn{Then: ops}
 	ctx := context.WithoutCancel(c.T.Context())
@@ -122,19 +123,19 @@ func (c *crowded) commit(ops []store.Op) {
 	testutil.Must(c.T, err)
 }
 
-// says is what a node answers from now on when it is asked for its guests.
-func (c *crowded) says(node string, guests []model.Guest) {
+// setGuests sets the guest list that a node reports.
+func (c *largeCluster) setGuests(node string, guests []model.Guest) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.said[node+" guests"] = state.MustJSON(peer.Response[[]model.Guest]{Data: guests})
+	c.responses[node+" guests"] = state.MustJSON(peer.Response[[]model.Guest]{Data: guests})
 }
 
-// others has the other nodes live until it is ended.
-func (c *crowded) others(nodes, guests int) (end func()) {
-	c.said = map[string][]byte{}
+// others simulates the other nodes until end is called.
+func (c *largeCluster) others(nodes, guests int) (end func()) {
+	c.responses = map[string][]byte{}
 	running := map[string][]model.Guest{}
 	for i := range guests {
-		id, node := model.MinVMID+model.VMID(i), crowdNode(1+i%nodes)
+		id, node := model.MinVMID+model.VMID(i), simNode(1+i%nodes)
 		g := model.Guest{
 			VMID: id, Node: node, Name: "guest-" + id.String(), Status: "stopped", MemoryMiB: 4096, CPUs: 4, Tags: "web;prod", Agent: true, DiskSize: 32 << 30,
 		}
@@ -146,19 +147,20 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 	}
 	space := storage.Capacity{Total: 1 << 44, Used: 1 << 43, Available: 1 << 43}
 	for i := 2; i <= nodes; i++ {
-		n := crowdNode(i)
-		c.says(n, running[n])
-		c.said[n+" info"] = state.MustJSON(map[string]any{"data": api.NodeInfo{Node: n, UptimeSec: 86400, CPU: 0.4, CPUs: 64, MemoryTotal: 1 << 39, MemoryUsed: 1 << 38}})
-		c.said[n+" storage"] = state.MustJSON(map[string]any{"data": []api.StorageInfo{
+		n := simNode(i)
+		c.setGuests(n, running[n])
+		c.responses[n+" info"] = state.MustJSON(map[string]any{"data": api.NodeInfo{Node: n, UptimeSec: 86400, CPU: 0.4, CPUs: 64, MemoryTotal: 1 << 39, MemoryUsed: 1 << 38}})
+		c.responses[n+" storage"] = state.MustJSON(map[string]any{"data": []api.StorageInfo{
 			{Storage: "ceph", Type: "rbd", Content: "images", Shared: true, Active: true, Capacity: space}, {Storage: "local", Type: "dir", Content: "iso", Active: true, Capacity: space},
 		}})
 	}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		c.mu.Lock()
-		answer := c.said[r.Host+" "+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]]
+		answer := c.responses[r.Host+" "+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]]
 		c.mu.Unlock()
-		_, _ = w.Write(bytes.ReplaceAll(answer, []byte(`"net_in":1,`), fmt.Appendf(nil, `"net_in":%d,`, time.Now().UnixMicro()))) // no guest that runs stands still
+		// a running guest's counters always change
+		_, _ = w.Write(bytes.ReplaceAll(answer, []byte(`"net_in":1,`), fmt.Appendf(nil, `"net_in":%d,`, time.Now().UnixMicro())))
 	}))
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -166,10 +168,10 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 		for batch := range slices.Chunk(slices.Collect(func(yield func(int) bool) {
 			for i := 2; i <= nodes && yield(i); i++ {
 			}
-		}), 8) { // each node writes for itself; some do so at once
+		}), 8) { // each node writes its own records, some of them concurrently
 			var ops []store.Op
 			for _, i := range batch {
-				ops = append(ops, store.Put(model.LivePrefix+crowdNode(i), state.MustJSON(model.Live{BootID: "b", Epoch: 1, Seq: seq, Online: 1})))
+				ops = append(ops, store.Put(model.LivePrefix+simNode(i), state.MustJSON(model.Live{BootID: "b", Epoch: 1, Seq: seq, Online: 1})))
 			}
 			if ctx.Err() == nil && c.T.Context().Err() == nil {
 				c.commit(ops)
@@ -189,23 +191,23 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 	})
 	c.Sync()
 	others, _ := c.Member.Backend.Peers.(*peer.Client)
-	others.TLS = &tls.Config{MinVersion: tls.VersionTLS13} // for none: the connections are made by dial
+	others.TLS = &tls.Config{MinVersion: tls.VersionTLS13} // unused: dial opens the connections
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", srv.Listener.Addr().String())
 	}
 	for i := 2; i <= nodes; i++ {
-		tr := testutil.Value(others.RoundTripper(crowdNode(i)))(c.T).(*http.Transport)
+		tr := testutil.Value(others.RoundTripper(simNode(i)))(c.T).(*http.Transport)
 		tr.DialContext, tr.DialTLSContext = dial, dial
 	}
 	return func() { cancel(); wg.Wait(); srv.Close() }
 }
 
-// resourcesOf is the answer, by id.
-func (c *crowded) resourcesOf() map[string]map[string]any {
+// resourcesOf returns the resource list, by ID.
+func (c *largeCluster) resourcesOf() map[string]map[string]any {
 	c.T.Helper()
 	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, c.srv.URL+"/api2/json/cluster/resources", nil)
 	testutil.Must(c.T, err)
-	req.Header.Set("Authorization", "PVEAPIToken=mon@pve!tk="+crowdSecret)
+	req.Header.Set("Authorization", "PVEAPIToken=mon@pve!tk="+simSecret)
 	resp, err := c.srv.Client().Do(req)
 	testutil.Must(c.T, err)
 	defer resp.Body.Close()
@@ -220,7 +222,7 @@ func (c *crowded) resourcesOf() map[string]map[string]any {
 }
 
 func TestWhoLooksOftenSeesWhatIsConfiguredAtOnce(t *testing.T) {
-	c := newCrowd(t, 3, 6) // two guests a node
+	c := newLargeCluster(t, 3, 6) // two guests per node
 	want := func(when, id string, values map[string]any) {
 		t.Helper()
 		got := c.resourcesOf()[id]
@@ -235,12 +237,12 @@ func TestWhoLooksOftenSeesWhatIsConfiguredAtOnce(t *testing.T) {
 	want("at first", "node/n3", map[string]any{"status": "online", "maxcpu": 64})
 	want("at first", "storage/n3/ceph", map[string]any{"shared": 1, "status": "available"})
 	c.Put(model.GuestConfigKey("n1", 200), "name: new\nmemory: 512\n")
-	want("after it was made", "qemu/200", map[string]any{"node": "n1", "status": "stopped", "name": "new", "maxmem": float64(512 << 20)})
+	want("after it was created", "qemu/200", map[string]any{"node": "n1", "status": "stopped", "name": "new", "maxmem": float64(512 << 20)})
 	c.Delete(model.GuestConfigKey("n1", 200))
 	want("after it was destroyed", "qemu/200", map[string]any{"node": nil})
 	testutil.Must(t, c.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error {
 		return b.Grant(b.Rights(access.Root), access.Granting{Path: "/vms/104", Users: []string{"mon@pve"}, Roles: []string{"NoAccess"}, Propagate: true})
 	}))
-	want("after he lost his rights", "qemu/104", map[string]any{"node": nil})
-	want("after he lost his rights", "qemu/101", map[string]any{"node": "n2"})
+	want("after the user lost the privileges", "qemu/104", map[string]any{"node": nil})
+	want("after the user lost the privileges", "qemu/101", map[string]any{"node": "n2"})
 }

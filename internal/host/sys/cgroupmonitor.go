@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CgroupLook looks at one cgroup again and again, at the cost of two system calls. It is safe for concurrent use.
+// CgroupMonitor polls the state of one cgroup, with two system calls per check. It is safe for concurrent use.
 type CgroupLook struct {
 	group Cgroup
 
@@ -20,7 +20,8 @@ type CgroupLook struct {
 	freeze int // of cgroup.freeze, likewise
 }
 
-// Look opens the group, which must be there. The caller closes what it returns; another group of the same name, made later, needs another.
+// Monitor opens the cgroup, which must exist. The caller closes the result. It does not follow a later cgroup of the
+// same name.
 func (c Cgroup) Look() (*CgroupLook, error) {
 	fd, err := unix.Open(filepath.Join(string(c), "cgroup.events"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -34,8 +35,9 @@ func (c Cgroup) Look() (*CgroupLook, error) {
 	return &CgroupLook{group: c, fd: fd, freeze: freeze}, nil
 }
 
-// Awake reports whether a process is in the group and it is neither frozen nor ordered to freeze: one with kernel
-// threads never reports that it is frozen. An error means that nothing is known, or that the group is gone.
+// Awake reports whether the group has a process and is neither frozen nor being frozen. The latter matters because a
+// group with kernel threads never reports that it is frozen. An error means that the state is unknown, or that the
+// group is gone.
 func (l *CgroupLook) Awake() (bool, error) {
 	var buf [256]byte
 	l.mu.Lock()

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// KeepEnd frees the room that a file takes, but for its last bytes, once it takes twice as much. Its size stays, and what is gone reads as
-// zeroes, so that whoever writes at its end need not know.
+// KeepTail deallocates all but the last bytes of a file, once the file occupies twice that much. Its size is unchanged
+// and the hole reads as zeroes, so a process that appends to it is not affected.
 func KeepEnd(path string, bytes int64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -22,7 +22,8 @@ func KeepEnd(path string, bytes int64) error {
 	if err != nil {
 		return err
 	}
-	if st, ok := info.Sys().(*syscall.Stat_t); !ok || st.Blocks*512 <= 2*bytes { // 512 bytes whatever the file system
+	// st_blocks always counts 512-byte units
+	if st, ok := info.Sys().(*syscall.Stat_t); !ok || st.Blocks*512 <= 2*bytes {
 		return nil
 	}
 	if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, info.Size()-bytes); err != nil {

@@ -20,13 +20,13 @@ import (
 )
 
 // get requests all resources from a server, and returns the duration and the length of the response.
-func (c *crowded) get(client *http.Client, server string) (time.Duration, int, error) {
+func (c *largeCluster) get(client *http.Client, server string) (time.Duration, int, error) {
 	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, server+"/api2/json/cluster/resources", nil)
 	if err != nil {
 		return 0, 0, err
 	}
-	req.Header.Set("Authorization", "PVEAPIToken=mon@pve!tk="+crowdSecret)
-	req.Header.Set("Accept-Encoding", "gzip") // as most programs do; to unpack it is their own business
+	req.Header.Set("Authorization", "PVEAPIToken=mon@pve!tk="+simSecret)
+	req.Header.Set("Accept-Encoding", "gzip") // as most clients do; decompression is not measured
 	begun := time.Now()
 	resp, err := client.Do(req)
 	if err != nil {
@@ -40,12 +40,12 @@ func (c *crowded) get(client *http.Client, server string) (time.Duration, int, e
 	return time.Since(begun), int(n), err
 }
 
-func at(times []time.Duration, part float64) time.Duration {
-	slices.Sort(times)
-	return times[min(int(part*float64(len(times))), len(times)-1)]
+func at(timings []time.Duration, part float64) time.Duration {
+	slices.Sort(timings)
+	return timings[min(int(part*float64(len(timings))), len(timings)-1)]
 }
 
-// peakMiB is the most memory that this process had: the agent with its store, the simulated nodes and the clients.
+// peakMiB returns the peak memory of this process: the agent with its store, the simulated nodes and the clients.
 func peakMiB(b testing.TB) float64 {
 	b.Helper()
 	text, err := os.ReadFile("/proc/self/status")
@@ -63,21 +63,21 @@ func resetPeak(b *testing.B) {
 	testutil.Must(b, os.WriteFile("/proc/self/clear_refs", []byte("5"), 0o200))
 }
 
-// leastSamples is how many seconds the benchmark polls for.
-const leastSamples = 5
+// minSamples is the number of seconds for which the benchmark polls.
+const minSamples = 5
 
 // compressionTime is how long this machine takes to compress the whole resource list once.
-func (c *crowded) compressionTime() time.Duration {
+func (c *largeCluster) compressionTime() time.Duration {
 	list := state.MustJSON(c.resourcesOf())
-	var times []time.Duration
-	for range leastSamples {
+	var timings []time.Duration
+	for range minSamples {
 		start := time.Now()
 		z := gzip.NewWriter(io.Discard)
 		testutil.Value(z.Write(list))(c.T)
 		testutil.Must(c.T, z.Close())
-		times = append(times, time.Since(start))
+		timings = append(timings, time.Since(start))
 	}
-	return at(times, 0.5)
+	return at(timings, 0.5)
 }
 
 // One client polls once a second, so it shares no response with another; then right after a guest was changed. Either
@@ -85,7 +85,7 @@ func (c *crowded) compressionTime() time.Duration {
 func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	const mostMiB = 400
 	resetPeak(b)
-	c := newCrowdOnEtcd(b, 256, 20000)
+	c := newLargeClusterOnEtcd(b, 256, 20000)
 	client := c.srv.Client()
 	_, n, err := c.get(client, c.srv.URL)
 	testutil.Must(b, err)
@@ -94,12 +94,12 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 		testutil.Must(b, err)
 		return took
 	}
-	var times, changed []time.Duration
-	for range figure.Runs(leastSamples) {
+	var timings, changed []time.Duration
+	for range figure.Runs(minSamples) {
 		time.Sleep(time.Second)
-		times = append(times, get())
+		timings = append(timings, get())
 	}
-	for i := range len(times) {
+	for i := range len(timings) {
 		time.Sleep(time.Second)
 		c.Put(model.GuestConfigKey("n2", 100000), fmt.Sprintf("name: new-%d\nmemory: 512\n", i))
 		changed = append(changed, get())
@@ -109,11 +109,11 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	b.ReportMetric(0, "ns/op") // it waits most of the time
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-ms")
 	b.ReportMetric(float64(n)/(1<<20), "MiB/answer")
-	if max(at(times, 0.5), at(changed, 0.5)) > baseline {
+	if max(at(timings, 0.5), at(changed, 0.5)) > baseline {
 		b.Errorf("median %v, after a change %v; want at most the %v that compressing the list takes",
-			at(times, 0.5), at(changed, 0.5), baseline)
+			at(timings, 0.5), at(changed, 0.5), baseline)
 	}
-	figure.Times("api/median", times).Within(60 * time.Millisecond).Report(b)
+	figure.Times("api/median", timings).Within(60 * time.Millisecond).Report(b)
 	figure.Times("api/median after a change", changed).Within(60 * time.Millisecond).Report(b)
 	figure.Of("api/peak memory", peak, "MiB").AtMost(mostMiB).Report(b)
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// NoAnswerError says that a program was ended because its deadline passed. It is a context.DeadlineExceeded.
+// TimeoutError means that a program was killed at its deadline. It wraps context.DeadlineExceeded.
 type NoAnswerError struct {
 	Program string
 	Waited  time.Duration
