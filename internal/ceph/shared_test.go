@@ -72,7 +72,7 @@ func TestWhatCephRefusesIsASentence(t *testing.T) {
 		}
 	}
 	if explain(nil) != nil || !errors.Is(explain(context.DeadlineExceeded), ErrSilent) || !strings.Contains(explain(sys.ErrNoProgram).Error(), "sauh ceph install") {
-		t.Error("what is no answer is read wrongly")
+		t.Error("invalid output is parsed wrongly")
 	}
 }
 

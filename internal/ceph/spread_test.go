@@ -62,7 +62,7 @@ func TestTheCopiesOfADiskAreCounted(t *testing.T) {
 		copies, first = copies+s.Copies, first+s.First
 	}
 	if copies != 12 || first != 6 {
-		t.Errorf("%d copies, %d first ones of 6 objects: %+v", copies, first, got)
+		t.Errorf("%d replicas, %d primaries of 6 objects: %+v", copies, first, got)
 	}
 	if diff := cmp.Diff(Share{OSD: 2, Host: "n2", Rack: "r2", Copies: 6, First: got[len(got)-1].First}, got[len(got)-1]); diff != "" {
 		t.Errorf("osd.2 (-want +got):\n%s", diff)

@@ -17,7 +17,7 @@ func TestAStatusIsReadAndAClusterWithoutAManagerIsNotReady(t *testing.T) {
 	}
 	whole := Status{Health: Healthy, OSDs: 3, Up: 3, PGs: 16, Clean: 16, Manager: true}
 	if !whole.Ready() {
-		t.Error("a whole cluster is not ready")
+		t.Error("a healthy cluster is not ready")
 	}
 	for name, spoil := range map[string]func(*Status){
 		"warning": func(s *Status) { s.Health = "HEALTH_WARN" }, "no manager": func(s *Status) { s.Manager = false },

@@ -31,7 +31,7 @@ func TestOneAfterTheOtherHasItsTurn(t *testing.T) {
 		short, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		if _, err := turns.Take(short, "image"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("who does not wait long is told %v", err)
+			t.Errorf("a caller with a short timeout got %v", err)
 		}
 		if done, err := turns.Take(t.Context(), "another"); err != nil || time.Since(began) > time.Second {
 			t.Errorf("another thing had to wait: %v", err)

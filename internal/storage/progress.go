@@ -109,7 +109,7 @@ func ConvertProgress(ctx context.Context, size int64) (option string, out io.Wri
 
 // percentWriter parses " (12.34/100%)\r", which qemu-img prints in a single write.
 type percentWriter struct {
-	ctx  context.Context //nolint:containedctx // of the one program whose output this is
+	ctx  context.Context //nolint:containedctx // belongs to a single command
 	size int64
 }
 
@@ -128,7 +128,7 @@ func Counted(ctx context.Context, r io.Reader, total int64) io.Reader {
 }
 
 type counted struct {
-	ctx         context.Context //nolint:containedctx // of the one copy that reads
+	ctx         context.Context //nolint:containedctx // belongs to a single copy
 	r           io.Reader
 	read, total int64
 }

@@ -33,7 +33,7 @@ func TestACopyTellsHowFarItIs(t *testing.T) {
 		t.Error(option, diff)
 	}
 	if option, out = storage.ConvertProgress(context.Background(), 1000); option != "-q" || out != io.Discard {
-		t.Error("nobody asked, and it is told all the same")
+		t.Error("progress was requested without a callback")
 	}
 }
 
@@ -52,7 +52,7 @@ func TestACopyTakesAsLongAsItAdvances(t *testing.T) {
 		storage.Progress(ctx, 99, 0) // no progress
 		time.Sleep(2 * time.Minute)
 		if err := context.Cause(ctx); !errors.Is(err, model.ErrUnavailable) {
-			t.Errorf("it stands still, and goes on: %v", err)
+			t.Errorf("a stalled copy was not cancelled: %v", err)
 		}
 	})
 }

@@ -19,7 +19,7 @@ func Paced(ctx context.Context, w io.Writer, limit int64) io.Writer {
 }
 
 type rateLimitedWriter struct {
-	ctx   context.Context //nolint:containedctx // io.Writer has no place for it
+	ctx   context.Context //nolint:containedctx // io.Writer takes no context
 	to    io.Writer
 	limit int64
 	due   time.Time // when the bytes written so far are paid for

@@ -15,7 +15,7 @@ func TestWhatIsAwayIsUnavailableAndNotTheOtherWayRound(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if errors.Is(storage.ErrUnavailable, storage.ErrAway) {
-		t.Error("all that is unavailable is away")
+		t.Error("every ErrUnavailable counts as unreachable")
 	}
 }
 

@@ -26,11 +26,11 @@ func TestAStorageThatHangsIsAskedOnceAndNotByEachWhoWantsToKnow(t *testing.T) {
 			return time.Since(began), err
 		}
 		if _, err := ask("space"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("the first is told %v", err)
+			t.Fatalf("the first call returned %v", err)
 		}
 		for range 100 {
 			if took, err := ask("space"); err == nil || took != 0 {
-				t.Fatalf("another is told %v after %s", err, took)
+				t.Fatalf("a later call returned %v after %s", err, took)
 			}
 		}
 		if calls.Load() != 1 {

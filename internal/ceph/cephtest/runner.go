@@ -51,7 +51,7 @@ func NewRunner(c Cluster, host func(Node) Host) *Runner {
 // node already exists.
 func (r *Runner) Create(ctx context.Context, n Node) error {
 	if _, err := os.Stat(n.Conf()); err == nil {
-		return fmt.Errorf("create node %s of Ceph: there is one in %s already", n.Name, n.Dir)
+		return fmt.Errorf("create Ceph node %s: it already exists in %s", n.Name, n.Dir)
 	}
 	for _, d := range r.Daemons(n) {
 		if err := os.MkdirAll(d.Dir(), 0o700); err != nil {
@@ -73,7 +73,7 @@ func (r *Runner) Create(ctx context.Context, n Node) error {
 	}
 	for _, argv := range commands {
 		if _, err := r.host(n).Output(ctx, argv...); err != nil {
-			return fmt.Errorf("create node %s of Ceph: %w", n.Name, err)
+			return fmt.Errorf("create Ceph node %s: %w", n.Name, err)
 		}
 	}
 	return nil

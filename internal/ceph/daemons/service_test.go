@@ -45,7 +45,7 @@ func TestADaemonRunsAsSoonAsItWasStarted(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !g.running(t.Context(), d) {
-			t.Fatal("nobody sees it run")
+			t.Fatal("the daemon does not count as running")
 		}
 		if err := g.stop(t.Context(), d); err != nil {
 			t.Fatal(err)

@@ -138,7 +138,7 @@ func (d *Driver) fill(ctx context.Context, part, volid string, r io.Reader) erro
 
 // source records a reader's error, to distinguish it from errors of the destination, and fails when ctx ends.
 type source struct {
-	ctx context.Context //nolint:containedctx // io.Reader has no place for it
+	ctx context.Context //nolint:containedctx // io.Reader takes no context
 	r   io.Reader
 	err error
 }

@@ -183,7 +183,7 @@ func (d *Driver) receiveSegment(
 
 // segment reads one from a stream.
 type segment struct {
-	ctx     context.Context //nolint:containedctx // of the one request
+	ctx     context.Context //nolint:containedctx // belongs to a single request
 	changes storage.Changes
 	from    io.Reader
 

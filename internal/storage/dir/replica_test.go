@@ -182,7 +182,7 @@ func TestACopyThatArrivesTakesNoVolumesName(t *testing.T) {
 		}
 	}}, stream)
 	if err := d.ReceiveInto(t.Context(), replicaID, late); !errors.Is(err, model.ErrConflict) {
-		t.Errorf("the copy of a volume that is there by now: %v", err)
+		t.Errorf("a replica whose name was taken meanwhile: %v", err)
 	}
 	lineage(t, d, storage.Lineage{})
 	if got := content(t, at); !bytes.Equal(got, make([]byte, 4)) {

@@ -36,7 +36,7 @@ func TestAServerIsGivenUpForItsOwnSilenceAlone(t *testing.T) {
 		body.unresponsive = true
 		begin := time.Now()
 		if _, err := p.Read(make([]byte, 1)); err == nil || time.Since(begin) != idleTimeout {
-			t.Errorf("a silent server: %v after %v", err, time.Since(begin))
+			t.Errorf("an unresponsive server: %v after %v", err, time.Since(begin))
 		}
 	})
 }

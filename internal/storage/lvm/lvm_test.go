@@ -273,6 +273,6 @@ func TestTheSnapshotsOfAVolumeThatARollbackHasRemovedAreListedAndDeleted(t *test
 	}
 	_, err := d.Snapshots(t.Context(), "store:vm-100-disk-9")
 	if _, _, fileErr := d.File(t.Context(), "store:vm-100-disk-0"); !errors.Is(err, storage.ErrNotFound) || !errors.Is(fileErr, storage.ErrNotFound) {
-		t.Errorf("what is not there: %v, %v", err, fileErr)
+		t.Errorf("a missing volume: %v, %v", err, fileErr)
 	}
 }

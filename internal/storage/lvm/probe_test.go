@@ -29,6 +29,6 @@ func TestAVolumeGroupPassesItsProbeWhileAllOfItsDisksAreThere(t *testing.T) {
 		t.Errorf("without one of its disks: %v", err)
 	}
 	if err := lvm.Probe(t.Context(), lvm.Scheme+"none"); err == nil || !strings.Contains(err.Error(), "not found") {
-		t.Errorf("one that is not there: %v", err)
+		t.Errorf("a missing volume group: %v", err)
 	}
 }

@@ -84,11 +84,11 @@ func TestAnExportIsProbedWithoutAMount(t *testing.T) {
 		t.Errorf("the probe's file is listed: %v, %v", vols, err)
 	}
 	if err := Probe(direct(t, "/nowhere").Place(), "n1"); err == nil {
-		t.Error("an export that is not there passes")
+		t.Error("a missing export passes the probe")
 	}
 	nfs3test.Stop(t)
 	if err := Probe(d.Place(), "n1"); err == nil {
-		t.Error("a server that is silent passes")
+		t.Error("an unresponsive server passes the probe")
 	}
 }
 
@@ -183,7 +183,7 @@ func TestAnImageOfACDIsTakenWholeOrNotAtAll(t *testing.T) {
 	file.Name = "debian.iso"
 	broken := errors.New("the line broke")
 	if _, err := d.ReceiveFile(t.Context(), file, io.MultiReader(strings.NewReader(content), iotest.ErrReader(broken))); !errors.Is(err, broken) {
-		t.Errorf("a stream that breaks off: %v", err)
+		t.Errorf("an interrupted stream: %v", err)
 	}
 	if vols, err := d.List(t.Context()); err != nil || len(vols) != 0 {
 		t.Errorf("left: %v, %v", vols, err)
@@ -239,7 +239,7 @@ func TestABaseIsNotDeletedBelowAClone(t *testing.T) {
 		wg.Wait()
 		if cloned == nil {
 			if _, _, err := d.File(t.Context(), clone.ID); err != nil || deleted == nil {
-				t.Fatalf("there is a clone, and of its base: %v, %v", deleted, err)
+				t.Fatalf("a clone exists, but for its base: %v, %v", deleted, err)
 			}
 			if err := d.Delete(t.Context(), clone.ID); err != nil {
 				t.Fatal(err)

@@ -100,7 +100,7 @@ func TestWhatANodeLeftThatDiedOverABase(t *testing.T) {
 	c := clone(t, d, v)
 	withdraw(t, d, v)
 	if _, _, err := d.File(t.Context(), c.ID); err != nil {
-		t.Errorf("a clone that came to be before: %v", err)
+		t.Errorf("an earlier clone: %v", err)
 	}
 	if err := d.Delete(t.Context(), c.ID); err != nil {
 		t.Fatal(err)

@@ -216,7 +216,7 @@ func TestAMountPointIsFoundAsTheKernelWritesIt(t *testing.T) {
 		t.Errorf("%+v, %v", m, found)
 	}
 	if _, found := mountedOn(table, "/mnt"); found {
-		t.Error("found what is not there")
+		t.Error("found a missing mount")
 	}
 }
 

@@ -119,7 +119,7 @@ func TestALargeDirectoryIsListedWhole(t *testing.T) {
 	must(t, err)
 	for _, i := range files {
 		if !want[i.Name] || !i.Mode.IsRegular() {
-			t.Fatalf("%+v is there twice, or not at all", i)
+			t.Fatalf("%+v is duplicated or unexpected", i)
 		}
 		delete(want, i.Name)
 	}
@@ -141,7 +141,7 @@ func TestNothingLeadsOutOfTheExport(t *testing.T) {
 func TestWhatCannotBeMountedSaysWhy(t *testing.T) {
 	nfs3test.Need(t)
 	_, err := nfs3.Dial(t.Context(), nfs3test.Server, "/nowhere")
-	wantErr(t, "an export that is not there", err, fs.ErrPermission) // Linux's server returns fs.ErrNotExist
+	wantErr(t, "a missing export", err, fs.ErrPermission) // Linux's server returns fs.ErrNotExist
 }
 
 func TestASilentServerIsNotWaitedForLongerThanAsked(t *testing.T) {

@@ -61,13 +61,13 @@ func (g guestClient) session(image string) (do func(command string), process *ex
 	return func(command string) {
 		g.t.Helper()
 		_, _ = io.WriteString(in, command+"\n")
-		converted := ""
+		output := ""
 		for lines.Scan() && !strings.Contains(lines.Text(), "failed") {
-			if converted += lines.Text() + "\n"; strings.Contains(lines.Text(), "ops/sec") {
+			if output += lines.Text() + "\n"; strings.Contains(lines.Text(), "ops/sec") {
 				return
 			}
 		}
-		g.t.Fatalf("%s on %s: %s%s", command, image, converted, lines.Text())
+		g.t.Fatalf("%s on %s: %s%s", command, image, output, lines.Text())
 	}, cmd
 }
 

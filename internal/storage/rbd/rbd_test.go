@@ -216,7 +216,7 @@ func TestWhatDoesNotBecomeAVolumeIsRemoved(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	if _, err := open(t, cfg).Receive(t.Context(), storage.Allocation{VMID: 100}, strings.NewReader("rbd image v2\n")); err == nil {
-		t.Fatal("a beginning was taken for a volume")
+		t.Fatal("a truncated stream was accepted")
 	}
 	if err := testutil.Poll(200*time.Millisecond, testutil.Timeout, func() error {
 		if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); left != "" {
@@ -272,7 +272,7 @@ func TestAVolumeIsGoneHoweverLongItsDataTakesToRemove(t *testing.T) {
 		t.Errorf("there are %+v, %v", volumes, err)
 	}
 	if tasks := output(t, "ceph", "-c", cfg.Conf, "rbd", "task", "list"); !strings.Contains(tasks, `"pool_namespace": "`+cfg.Namespace+`"`) {
-		t.Errorf("nobody goes on with it: the manager has %s", tasks)
+		t.Errorf("the removal was not handed over: the manager has %s", tasks)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 // it.
 func activating(t *testing.T, s Setup) {
 	if s.Deactivate == nil {
-		t.Skip("a volume of this storage is there as long as the storage is")
+		t.Skip("volumes of this storage need no activation")
 	}
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {

@@ -184,7 +184,7 @@ func growing(t *testing.T, s Setup) {
 			noError(t, can.Resize(t.Context(), id, 5*units.MiB, false))
 			noError(t, can.Resize(t.Context(), id, 5*units.MiB, false))
 			wantErr(t, "a smaller size", can.Resize(t.Context(), id, 4*units.MiB, false), model.ErrInvalid)
-			wantErr(t, "more than there is", can.Resize(t.Context(), id, 1<<60, false), storage.ErrNoSpace)
+			wantErr(t, "more than the free space", can.Resize(t.Context(), id, 1<<60, false), storage.ErrNoSpace)
 			if got := sizeOf(t, d, id); got != 5*units.MiB {
 				t.Errorf("it has %d bytes", got)
 			}

@@ -118,7 +118,7 @@ func (j *job) write(pattern int) {
 func (j *job) holds(pattern int) {
 	j.t.Helper()
 	if err := qemuIO(j.t, j.far, replicated, fmt.Sprintf("read -P %d 0 1M", pattern)); err != nil {
-		j.t.Errorf("the copy of job %s: %v", j.id, err)
+		j.t.Errorf("the replica of job %s: %v", j.id, err)
 	}
 }
 
@@ -170,8 +170,8 @@ func TestEachTargetHasACommonSnapshotOfItsOwn(t *testing.T) {
 	two.near, two.far, one.near = two.far, two.near, two.far
 	two.write(4)
 	two.wantSync(false, 4)
-	if exists := two.marks(two.far); exists != "100-1 " {
-		t.Errorf("what is a copy now keeps snapshots of the jobs %s, which nobody needs there and which take space", exists)
+	if remote := two.marks(two.far); remote != "100-1 " {
+		t.Errorf("the new replica keeps unneeded snapshots of the jobs %s", remote)
 	}
 	one.wantSync(true, 4) // the guest's new node has no snapshot in common with the first target
 	one.write(5)
@@ -214,7 +214,7 @@ func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
 	before := j.newest(j.near)
 	_, err = j.cycle().Run(t.Context())
 	if !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "not a replica, so it was left unchanged") {
-		t.Errorf("a disk that is no copy was taken for one: %v", err)
+		t.Errorf("a guest's disk was treated as a replica: %v", err)
 	}
 	if j.holds(9); j.newest(j.near) != before {
 		t.Error("a cycle that could not begin has changed the snapshots")
@@ -240,7 +240,7 @@ func TestADiskThatWentBackIsCopiedAsItIsNow(t *testing.T) {
 	must(t, j.near.Rollback(ctx, replicated, "old"))
 	j.far.run = truncateStreams(j.far.run)
 	if _, err := j.cycle().Run(ctx); err == nil {
-		t.Error("a copy that did not arrive was not noticed")
+		t.Error("a failed transfer was not reported")
 	}
 	j.far.run = storage.Run
 	j.holds(3)                                    // until the new replica is complete
@@ -314,8 +314,8 @@ func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
 		}
 		j.holds(1)
 	}
-	if here, exists := j.marks(j.near), j.marks(j.far); here != "100-0 100-0 " || exists != "100-0 " {
-		t.Errorf("after two failures there are snapshots of the jobs %s here and %s there", here, exists)
+	if here, remote := j.marks(j.near), j.marks(j.far); here != "100-0 100-0 " || remote != "100-0 " {
+		t.Errorf("after two failures there are snapshots of the jobs %s here and %s there", here, remote)
 	}
 	must(t, command("zfs", "set", "quota=none", j.far.cfg.Pool))
 	j.wantSync(false, 2)
@@ -332,8 +332,8 @@ func TestSnapshotsThatOthersMakeOfACopyAreNotInTheWay(t *testing.T) {
 	must(t, j.keeper().At(t.Context(), replicated, j.newest(j.near)))
 	j.write(2)
 	j.wantSync(false, 2)
-	if exists := j.marks(j.far); exists != "100-0 " {
-		t.Errorf("the copy has the snapshots %s", exists)
+	if remote := j.marks(j.far); remote != "100-0 " {
+		t.Errorf("the replica has the snapshots %s", remote)
 	}
 }
 
@@ -358,8 +358,8 @@ func TestAReplicaCanBeRolledBackToTheGuestsSnapshots(t *testing.T) {
 	j.wantSync(false, 6)
 	must(t, j.near.DeleteSnapshot(ctx, replicated, j.newest(j.near)), j.near.Rollback(ctx, replicated, "two"))
 	j.wantSync(false, 5)
-	if exists := j.marks(j.far); exists != "one two 100-0 " {
-		t.Errorf("the replica has the snapshots %s", exists)
+	if remote := j.marks(j.far); remote != "one two 100-0 " {
+		t.Errorf("the replica has the snapshots %s", remote)
 	}
 	must(t, j.far.Demote(ctx, replicated, "one"))
 	j.holds(1)

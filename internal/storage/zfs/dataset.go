@@ -96,12 +96,12 @@ func (x *dataset) set(property, value string) {
 
 // get queries a dataset, or several; options are those of `zfs get`.
 func (d *Driver) get(ctx context.Context, name string, options ...string) ([]dataset, error) {
-	isOpen, err := d.isOpenZFS(ctx)
+	supported, err := d.isOpenZFS(ctx)
 	if err != nil {
 		return nil, err
 	}
 	properties := datasetProperties
-	if isOpen {
+	if supported {
 		properties += openZFSProperties
 	}
 	out, err := d.zfs(ctx, append(append([]string{"get", "-Hp", "-o", "name,property,value"}, options...), properties, name)...)

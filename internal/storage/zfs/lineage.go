@@ -97,7 +97,7 @@ func (d *Driver) Bookmark(ctx context.Context, volid, snapshot, bookmark string)
 		return err
 	}
 	return d.change(ctx, func() error {
-		if isOpen, err := d.isOpenZFS(ctx); !isOpen {
+		if supported, err := d.isOpenZFS(ctx); !supported {
 			return err
 		}
 		x, err := d.find(ctx, name)

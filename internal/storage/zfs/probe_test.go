@@ -15,7 +15,7 @@ func TestAPoolPassesItsProbeWhileItTakesWhatGuestsWrite(t *testing.T) {
 		t.Error(err)
 	}
 	if err := Probe(t.Context(), Scheme+"none"); err == nil || !strings.Contains(err.Error(), "no such pool") {
-		t.Errorf("a pool that is not there: %v", err)
+		t.Errorf("a missing pool: %v", err)
 	}
 }
 

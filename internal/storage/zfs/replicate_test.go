@@ -119,7 +119,7 @@ func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
 		t.Errorf("%+v became %+v: %v", before, after, err)
 	}
 	if err := d.Rename(ctx, id, kept); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("a volume that is not there: %v", err)
+		t.Errorf("a missing volume: %v", err)
 	}
 	// The renamed volume is the source for a new replica under its old name.
 	must(t, replicateTo(t, d, kept, d, id, "", "one"), qemuIO(t, d, id, "read -P 0 0 4k"))
@@ -182,7 +182,7 @@ func TestAReplicaStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
 	aside, err := to.setAside(ctx, "vm-100-disk-0")
 	must(t, err, command("zfs", "rename", to.full(aside), to.full("sauh-part-999999-1-X")))
 	if l, err := to.Lineage(ctx, id); err != nil || !l.Replica || len(l.Marks) != 1 {
-		t.Fatalf("of the replica that was to be replaced there is %+v, %v", l, err)
+		t.Fatalf("the replica that was being replaced is %+v, %v", l, err)
 	}
 	must(t, qemuIO(t, to, id, "read -P 2 0 4k"))
 	all, err := to.listDatasets(ctx)

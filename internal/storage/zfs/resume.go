@@ -23,7 +23,7 @@ const incomingPrefix = "sauh-arriving-"
 // Parts implements storage.Resumer.
 func (d *Driver) Parts(ctx context.Context) (map[string]string, error) {
 	return within(ctx, d, func() (map[string]string, error) {
-		if isOpen, err := d.isOpenZFS(ctx); !isOpen {
+		if supported, err := d.isOpenZFS(ctx); !supported {
 			return nil, err
 		}
 		all, err := d.listDatasets(ctx)
@@ -87,7 +87,7 @@ func (d *Driver) Forget(ctx context.Context, volid string) error {
 }
 
 func (d *Driver) discardPart(ctx context.Context, name string) error {
-	if isOpen, err := d.isOpenZFS(ctx); !isOpen {
+	if supported, err := d.isOpenZFS(ctx); !supported {
 		return err
 	}
 	all, err := d.listDatasets(ctx)

@@ -52,7 +52,7 @@ func half(t *testing.T, to *Driver, wire *bytes.Buffer) (part string) {
 	parts, err := to.Parts(t.Context())
 	must(t, err)
 	if len(parts) != 1 || parts[disk] == "" {
-		t.Fatalf("of a stream that broke off there is %v", parts)
+		t.Fatalf("parts of an interrupted stream: %v", parts)
 	}
 	return parts[disk]
 }
@@ -68,7 +68,7 @@ func noParts(t *testing.T, d *Driver) {
 	t.Helper()
 	parts, err := d.Parts(t.Context())
 	if err != nil || len(parts) != 0 {
-		t.Errorf("parts that nobody needs are left: %v, %v", parts, err)
+		t.Errorf("unneeded parts remain: %v, %v", parts, err)
 	}
 	all, err := d.listDatasets(t.Context())
 	must(t, err)
@@ -91,7 +91,7 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 	}
 	again := rest(t, near, part)
 	if again.Len() > 6*int(units.MiB) {
-		t.Errorf("%d bytes are the rest of 8 MiB of which half had come", again.Len())
+		t.Errorf("the resumed half of 8 MiB has %d bytes", again.Len())
 	}
 	must(t, far.ReceiveInto(ctx, disk, rest(t, near, half(t, far, again)))) // interrupted again
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M"))
@@ -105,10 +105,10 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 
 	here, err := near.Lineage(ctx, disk)
 	must(t, err)
-	exists, err := far.Lineage(ctx, disk)
+	remote, err := far.Lineage(ctx, disk)
 	must(t, err)
-	if diff := cmp.Diff(here.Marks, exists.Marks); diff != "" || !exists.Replica {
-		t.Errorf("the copy has other snapshots (-here +there):\n%s", diff)
+	if diff := cmp.Diff(here.Marks, remote.Marks); diff != "" || !remote.Replica {
+		t.Errorf("the replica has other snapshots (-here +there):\n%s", diff)
 	}
 }
 
@@ -190,10 +190,10 @@ func TestChangesAreSentSinceABookmark(t *testing.T) {
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 	here, err := near.Lineage(ctx, disk)
 	must(t, err)
-	exists, err := far.Lineage(ctx, disk)
+	remote, err := far.Lineage(ctx, disk)
 	must(t, err)
-	if len(here.Bookmarks) != 1 || here.Bookmarks[0].ID != exists.Marks[0].ID {
-		t.Fatalf("bookmarks %v of what is there %v", here.Bookmarks, exists.Marks)
+	if len(here.Bookmarks) != 1 || here.Bookmarks[0].ID != remote.Marks[0].ID {
+		t.Fatalf("bookmarks %v, replica snapshots %v", here.Bookmarks, remote.Marks)
 	}
 	part := sendInterrupted(t, near, far, "job", "two")
 	must(t, far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"), qemuIO(t, far, disk, "read -P 1 4M 4M"))
@@ -218,7 +218,7 @@ func TestAnEncryptedVolumeIsCopiedAsItIs(t *testing.T) {
 	newDisk(t, near)
 	must(t, near.Snapshot(ctx, disk, "one"), replicate(t, near, far, disk, "", "one"))
 	if _, _, err := far.File(ctx, disk); !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), "zfs load-key") {
-		t.Errorf("a copy without its key: %v", err)
+		t.Errorf("a replica without its key: %v", err)
 	}
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
 	must(t, far.ReceiveInto(ctx, disk, rest(t, near, sendInterrupted(t, near, far, "one", "two"))))

@@ -43,7 +43,7 @@ func TestOfAStorageInUseChangesOnlyWhatNewVolumesAreLike(t *testing.T) {
 		"the file was another before": n.Member.Backend.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{Digest: "00"}),
 	} {
 		if err == nil {
-			t.Errorf("a change was taken although %s", name)
+			t.Errorf("a change was accepted although %s", name)
 		}
 	}
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
@@ -260,7 +260,7 @@ func TestAStorageGetsTheNodesKeysWhileGuestsHaveDisksOnIt(t *testing.T) {
 			t.Errorf("with %q before it is refused", old)
 		}
 		if storages.SameVolumes(nodes, parse(old)) {
-			t.Errorf("a running guest's key may lose its rights: %q is taken", old)
+			t.Errorf("a running guest's key may lose its capabilities: %q was accepted", old)
 		}
 	}
 	if storages.SameVolumes(parse("\tmonhost 10.0.0.1\n"), nodes) {

@@ -49,7 +49,7 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+mine+"\nunused0: "+unused+"\n")
 	testutil.Must(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), unused)))
 	if got, want := n.Get(model.GuestConfigKey("n1", 100)), "virtio0: "+mine+"\n"; got != want {
-		t.Errorf("the guest's file says\n%s", got)
+		t.Errorf("the guest's configuration is\n%s", got)
 	}
 	testutil.Must(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), other)))
 	if left, err := os.ReadDir(filepath.Dir(mark)); err == nil && len(left) > 0 && strings.Contains(left[0].Name(), "disk") {
