@@ -5,38 +5,40 @@ import (
 	"time"
 )
 
-// Policy says what may be done for a guest that writes faster than its memory is copied, when a longer pause is not enough.
+// Policy selects what to do about a guest that dirties memory faster than it is copied, if a longer downtime is not
+// enough.
 type Policy string
 
 // The policies.
 const (
-	// Throttle slows the guest's processors down, step by step.
+	// Throttle throttles the guest's vCPUs in steps.
 	Throttle Policy = "throttle"
-	// Postcopy lets the guest go on at the target, which fetches what it lacks. The source's end then costs the guest its memory.
+	// Postcopy resumes the guest on the target, which fetches the missing pages. If the source then fails, the guest
+	// loses its memory.
 	Postcopy Policy = "postcopy"
-	// Patience does nothing: the guest may become less busy by itself.
+	// None only waits for the guest to become less busy.
 	Patience Policy = "none"
 )
 
-// margin is what is added to the pause that is needed, because the guest does not write evenly.
+// margin is the safety factor on the estimated downtime, because the guest's dirty rate varies.
 const margin = 1.25
 
-// slowRounds is how many times the duration of the first pass a copy may go on without getting closer to its end.
+// slowRounds is how long a copy may run without a new minimum of remaining memory, as a multiple of the first pass.
 const slowRounds = 5
 
-// converge decides at the end of a period whether the copy will end, and takes the next measure if not.
+// converge decides at the end of a period whether the copy converges, and takes the next measure if it does not.
 func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
-	closer := s.least == 0 || p.Left < s.least
+	closer := s.minLeft == 0 || p.Left < s.minLeft
 	if closer {
-		s.least, s.gained = p.Left, now
+		s.minLeft, s.minLeftAt = p.Left, now
 	}
-	if limit := max(s.Config.Limit, slowRounds*s.first); now-s.gained >= limit {
+	if limit := max(s.Config.Limit, slowRounds*s.firstPass); now-s.minLeftAt >= limit {
 		return s.fail(now, fmt.Sprintf(
 			"the memory copy has not come closer to its end for %s, even with a downtime limit of %d ms: %s; "+
 				"retry when it is less busy", limit.Round(time.Second), s.Downtime.Milliseconds(), p))
 	}
 	if p.Converges(s.Downtime) {
-		// A rest that shrinks and grows in turn must not hold up the remaining throttling steps.
+		// Remaining memory that alternately shrinks and grows must not hold up the remaining throttling steps.
 		if closer || s.step == 0 || s.step == len(throttles()) {
 			s.misses = 0
 		}
@@ -46,28 +48,28 @@ func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
 	need := time.Duration(float64(p.Pause()) * margin)
 	if s.step == 0 && need <= s.Config.MaxDowntime && s.Downtime < s.Config.MaxDowntime {
 		steps := (need-s.Downtime)/s.Config.DowntimeStep + 1
-		return s.allow(min(s.Downtime+steps*s.Config.DowntimeStep, s.Config.MaxDowntime), p)
+		return s.raiseDowntime(min(s.Downtime+steps*s.Config.DowntimeStep, s.Config.MaxDowntime), p)
 	}
 	switch s.Config.Converge {
 	case Postcopy:
-		return s.leap(now, p)
+		return s.switchToPostcopy(now, p)
 	case Throttle:
 		return s.throttle(now, p)
 	case Patience:
 	}
 	if s.Downtime < s.Config.MaxDowntime {
-		return s.allow(s.Config.MaxDowntime, p)
+		return s.raiseDowntime(s.Config.MaxDowntime, p)
 	}
 	return s, nil
 }
 
-func (s Source) allow(d time.Duration, p Pace) (Source, []Action) {
+func (s Source) raiseDowntime(d time.Duration, p Pace) (Source, []Action) {
 	s.Downtime = d
 	line := report("%s; raising the downtime limit to %d ms", p, d.Milliseconds())
 	return s, []Action{line, SetDowntime{Downtime: d}}
 }
 
-// throttles are the steps in which a guest's processors are slowed down, in percent. At 99 a guest hardly answers any more.
+// throttles returns the vCPU throttling steps, in percent. At 99, a guest barely responds.
 func throttles() []int { return []int{20, 40, 60, 80, 95} }
 
 const (

@@ -2,18 +2,19 @@ package migrate
 
 import "time"
 
-// Events and actions of disks that only the source's node has; DESIGN.md says in which order they are copied with the memory, and why.
+// Events and actions for local disks. DESIGN.md explains how their copy is ordered with that of the memory.
 type (
-	// Mirrored is one look at the copies of the disks. Ready: they have all but what the guest writes at this moment. A copy that broke off is a
-	// Failed.
+	// Mirrored is a sample of the disk mirrors' progress. Ready means that the target lacks only the writes in flight.
+	// A failed mirror is reported as Failed.
 	Mirrored struct {
 		Copied int64 // bytes
-		Left   int64 // bytes that are on their way, or were written since
+		Left   int64 // bytes in flight or dirtied since they were copied
 		Ready  bool
 	}
-	// Mirror begins to copy the disks. → Done, Failed.
+	// Mirror starts the disk mirrors. → Done, Failed.
 	Mirror struct{ Bandwidth int64 }
-	// HandDisks ends the copies, which are whole because the guest stands still, and lets QEMU send the rest of the memory. → Done, Failed.
+	// CompleteMirrors ends the mirrors, whose targets are complete because the guest is paused, and then lets QEMU send
+	// the remaining memory. → Done, Failed.
 	HandDisks struct{}
 )
 
@@ -34,9 +35,9 @@ func (s Source) transfer(now time.Duration) (Source, []Action) {
 }
 
 func (s Source) mirrored(now time.Duration, m Mirrored) (Source, []Action) {
-	s.heard = now
-	if m.Copied != s.mirror || m.Left == 0 && (m.Copied > 0 || s.Phase != PhaseDisks) {
-		s.mirror, s.flowed = m.Copied, now
+	s.respondedAt = now
+	if m.Copied != s.diskBytes || m.Left == 0 && (m.Copied > 0 || s.Phase != PhaseDisks) {
+		s.diskBytes, s.diskProgressAt = m.Copied, now
 	}
 	if s.Phase != PhaseDisks {
 		return s, nil
@@ -48,27 +49,29 @@ func (s Source) mirrored(now time.Duration, m Mirrored) (Source, []Action) {
 	return s, append([]Action{report("disks copied (%.1f MiB); guest writes are now mirrored to both nodes", mib(m.Copied))}, actions...)
 }
 
-// copying reports that the guest writes to both sides.
-func (s Source) copying() bool {
+// mirroring reports whether the disk mirrors are running.
+func (s Source) mirroring() bool {
 	return s.Config.Disks && (s.Phase == PhaseDisks || s.Phase == PhasePrecopy)
 }
 
-// deaf reports that QEMU does not answer while disks are copied. It waits for what is on its way to the target whenever the guest resets a disk, and the guest stands still so long.
-func (s Source) deaf(now time.Duration) bool {
-	return s.copying() && now-s.heard >= s.Config.StallLimit
+// qemuUnresponsive reports whether QEMU has stopped responding while the disks are mirrored. When the guest resets a
+// disk, QEMU blocks until the target has completed the writes in flight, and the guest stalls as well.
+func (s Source) qemuUnresponsive(now time.Duration) bool {
+	return s.mirroring() && now-s.respondedAt >= s.Config.StallLimit
 }
 
-// disksStalled reports that nothing of the disks comes over any more, which the guest's writes may wait for.
+// disksStalled reports whether the mirrors have stopped making progress. The guest's writes may be waiting for them.
 func (s Source) disksStalled(now time.Duration) bool {
-	return s.copying() && now-s.flowed >= s.Config.StallLimit
+	return s.mirroring() && now-s.diskProgressAt >= s.Config.StallLimit
 }
 
-// paused: QEMU has stopped the guest and waits before it sends the rest. Until it is told to go on the target cannot have everything.
-func (s Source) paused(now time.Duration) (Source, []Action) {
-	if !s.Config.Disks || s.handed {
+// preSwitchover handles the state in which QEMU has paused the guest and waits for migrate-continue. Until it gets that
+// command, the target cannot have all of the memory.
+func (s Source) preSwitchover(now time.Duration) (Source, []Action) {
+	if !s.Config.Disks || s.completing {
 		return s, nil
 	}
-	s.handed = true
+	s.completing = true
 	if s.Phase != PhaseSwitchover {
 		return s.enter(PhaseSwitchover, now, HandDisks{})
 	}

@@ -1,13 +1,13 @@
-// Package migrate decides how a running guest moves from one node to another:
-// [Source] and [Target] are the two sides' state machines, [Resolve] says what to do
-// with whatever a crash, a failure or a cancel left behind. It carries nothing out;
-// internal/agent/protocol/qemumigrate does.
+// Package migrate contains the decisions of a live migration. [Source] and [Target] are the state machines of the two
+// sides, and [Resolve] decides what to do after a crash, a failure or a cancellation. It performs no I/O;
+// internal/agent/protocol/qemumigrate executes its actions.
 //
-// Invariants: a side lets its guest run only after the store said that the guest is
-// its own (for the target: after the transaction that moves the guest's file; for
-// the source: after the transaction that deletes the intent), and a migration is only
-// cancelled in QEMU after the intent is gone. Why this is enough stands in
-// DESIGN.md. Start reading with [Source.Step].
+// The migration record, called the intent in identifiers and store keys, exists while the migration runs. The target's
+// commit deletes it and moves the guest's configuration to the target. An abort only deletes it.
+//
+// Invariants: the target runs the guest only after the commit. Once the target may have all of the memory, the source
+// runs the guest only after the abort. QEMU's migration is cancelled only after the record is gone. DESIGN.md explains
+// why that is sufficient. Start reading with [Source.Step].
 package migrate
 
 import (
@@ -15,56 +15,57 @@ import (
 	"time"
 )
 
-// Phase of a migration, as a person sees it.
+// Phase is the stage of a migration, as shown to the user.
 type Phase string
 
-// The phases in order. Settle replaces the rest when something went wrong or the user cancelled.
+// The phases, in order. After a failure or a cancellation, PhaseSettle replaces the remaining ones and runs [Resolve].
 const (
 	PhaseCheck      Phase = "check"
 	PhaseIntent     Phase = "intent"
 	PhasePrepare    Phase = "prepare"
-	PhaseDisks      Phase = "disks" // of a guest that has some that only its node has
+	PhaseDisks      Phase = "disks" // only for a guest with local disks
 	PhaseSetup      Phase = "setup"
 	PhasePrecopy    Phase = "precopy"
 	PhaseSwitchover Phase = "switchover"
 	PhaseOwnership  Phase = "ownership"
-	PhasePostcopy   Phase = "postcopy" // the guest runs on the target, and a part of its memory is still on the source
+	PhasePostcopy   Phase = "postcopy" // the guest runs on the target, and part of its memory is still on the source
 	PhaseCleanup    Phase = "cleanup"
 	PhaseSettle     Phase = "settle"
 	PhaseDone       Phase = "done"
 )
 
-// Event is something that happened; see the types below.
+// Event is an input of a state machine.
 type Event interface{ event() }
 
-// Action is something to do; see the types below. The shell reports the result of
-// each as the event named at its type.
+// Action is an output of a state machine. The caller executes it and reports the result as one of the events that the
+// action's comment lists after "→".
 type Action interface{ action() }
 
 // Events of both sides.
 type (
-	// Begin starts the machine.
+	// Begin starts the state machine.
 	Begin struct{}
-	// Tick lets time pass.
+	// Tick advances the time.
 	Tick struct{}
-	// Done reports that the action of the phase went well.
+	// Done reports that the phase's action succeeded.
 	Done struct{}
-	// Failed reports that the action of the phase did not, or that the other node was
-	// lost; Reason is for a person. Uncertain: the intent may have been written.
+	// Failed reports that the phase's action failed, or that the other node was lost. Reason is shown to the user.
+	// Uncertain means that the migration record may have been written.
 	Failed struct {
 		Reason    string
 		Uncertain bool
 	}
-	// Migration is QEMU's status of the migration: "setup", "active", "pre-switchover", "device",
-	// "completed", "failed", "cancelled"; Reason is QEMU's own word on a failure.
+	// Migration is QEMU's migration status, such as "setup", "active", "pre-switchover", "device", "completed",
+	// "failed" or "cancelled". Reason is QEMU's description of a failure.
 	Migration struct{ Status, Reason string }
-	// Gone reports that the QEMU process of this side ended.
+	// Exited reports that this side's QEMU process has exited.
 	Gone struct{}
-	// Decided reports what the store says of the intent.
+	// Decided reports the migration's outcome according to the store.
 	Decided struct{ Fate Fate }
-	// Alive reports that the other node's agent is still at work on this migration.
+	// Alive reports that the other node's agent is still working on this migration.
 	Alive struct{}
-	// Settled reports the end of a Settle action. Copied: QEMU said meanwhile that all of the memory was sent.
+	// Reconciled is the result of Reconcile. Copied means that QEMU reported in the meantime that it had sent all of
+	// the memory.
 	Settled struct {
 		Verdict Verdict
 		Copied  bool
@@ -73,96 +74,97 @@ type (
 
 // Events of the source.
 type (
-	// Cancel is the user's wish.
+	// Cancel is the user's request to cancel.
 	Cancel struct{}
-	// NoQuorum reports that the store could not be asked for a while.
+	// NoQuorum reports that the store has had no quorum for several seconds.
 	NoQuorum struct{}
-	// Stopped reports that the guest stands still.
+	// Stopped reports that QEMU has paused the guest.
 	Stopped struct{}
-	// Progress is one look at QEMU's counters.
+	// Progress is a sample of QEMU's migration counters.
 	Progress struct {
 		Round           int
 		Sent, Remaining int64 // bytes
-		Pages           int64 // sent, those included that are all zero
+		Pages           int64 // pages sent, including zero pages
 		Copied          int64 // bytes of guest memory in those pages
-		Dirty           int64 // bytes that the guest writes a second
+		Dirty           int64 // dirty rate in bytes per second
 	}
 )
 
 // Events of the target.
 type (
-	// Abort asks the target to give up; the source's agent sends it.
+	// Abort is the source's request that the target give up.
 	Abort struct{ Reason string }
-	// Frozen reports that QEMU is silent because nothing may run here at the moment.
+	// Frozen reports that QEMU does not respond while this node may not run guests, for example without a valid lease.
 	Frozen struct{}
-	// Confirmed is the source's word that its QEMU sees the migration as completed, and so cannot go on by itself.
+	// Confirmed is the source's confirmation that its QEMU reports "completed", and so cannot resume by itself.
 	Confirmed struct{}
 )
 
 // Actions of the source.
 type (
-	// Check asks whether the guest can move at all. → Done, Failed.
+	// Check verifies that the guest can migrate. → Done, Failed.
 	Check struct{}
-	// WriteIntent announces the migration in the store. → Done, Failed (it was not
-	// written), Failed with Uncertain.
+	// WriteIntent writes the migration record. → Done, Failed (it was not written), Failed with Uncertain.
 	WriteIntent struct{}
-	// Prepare has the target start its QEMU and listen, and sets this side's up. → Done, Failed.
+	// Prepare makes the target start its QEMU and listen, and configures the source's QEMU. → Done, Failed.
 	Prepare struct{}
-	// Transfer starts to copy. → Done, Failed.
+	// Transfer starts the memory copy. → Done, Failed.
 	Transfer struct{}
-	// SetDowntime changes QEMU's downtime-limit. Its result does not matter.
+	// SetDowntime changes QEMU's downtime-limit. It has no result.
 	SetDowntime struct{ Downtime time.Duration }
-	// SetThrottle slows the guest's processors down. Its result does not matter.
+	// SetThrottle throttles the guest's vCPUs. It has no result.
 	SetThrottle struct{ Percent int }
-	// Brake makes the copy so slow that it cannot end. Its result does not matter.
+	// SlowCopy slows the memory copy down so that it cannot complete. It has no result.
 	Brake struct{}
-	// Confirm tells the target that QEMU here cannot go on by itself. Its result does not matter: it is repeated.
+	// Confirm tells the target that the source's QEMU cannot resume by itself. It has no result, because it is
+	// repeated.
 	Confirm struct{}
-	// Split stops the guest and switches to post-copy. → Done, Failed.
+	// SwitchToPostcopy pauses the guest and switches to post-copy. → Done, Failed.
 	Split struct{}
-	// Forsake tells the target that the rest of the memory is lost. Its result does not matter.
+	// AbortTarget tells the target that the remaining memory is lost. It has no result.
 	Forsake struct{ Reason string }
 )
 
 // Actions of the target.
 type (
-	// Start starts QEMU, paused and waiting, and listens. → Done, Failed.
+	// Start starts a paused QEMU that listens for the incoming migration. → Done, Failed.
 	Start struct{}
-	// Commit moves the guest's file to this node in one transaction with the
-	// deletion of the intent. → Decided, once the store has decided.
+	// Commit moves the guest's configuration to this node and deletes the migration record, in one transaction. →
+	// Decided, once the outcome is known.
 	Commit struct{}
-	// Continue lets the guest run. → Done, Failed.
+	// Continue resumes the guest. → Done, Failed.
 	Continue struct{}
-	// Announce tells the switches where the guest is now. Its result does not matter.
+	// Announce announces the guest's new location to the network switches. It has no result.
 	Announce struct{}
-	// Ask asks the source whether it is still at work. → Alive, or nothing.
+	// AskSource asks the source whether it is still working on the migration. → Alive, or nothing.
 	Ask struct{}
 )
 
 // Actions of both sides.
 type (
-	// Remove ends QEMU here, on the source after the guest moved, on the target when the rest of its memory is lost, and cleans up. → Done, Failed.
+	// Remove terminates this side's QEMU and cleans up: on the source after the commit, and on the target when the
+	// remaining memory is lost. → Done, Failed.
 	Remove struct{}
-	// Settle runs Resolve until nothing is left to do. → Settled.
+	// Reconcile runs Resolve until nothing is left to do. → Reconciled.
 	Settle struct{}
 	// Report is a line for the log.
 	Report struct{ Line string }
-	// Finish ends the machine.
+	// Finish ends the state machine.
 	Finish struct {
 		OK     bool
-		Reason string // what happened, for a person
+		Reason string // shown to the user
 	}
 )
 
-// Fate is what became of an intent, seen from one side.
+// Outcome is the store's decision about a migration, from the perspective of one side.
 type Fate string
 
-// The fates. Pending: the intent is still there.
+// The outcomes. Pending means that the migration record still exists.
 const (
 	Pending Fate = "pending"
-	// Mine: the guest is this side's own, and the memory of this side's QEMU is the guest's newest.
+	// Mine means that this node owns the guest, and that its QEMU has the guest's current memory.
 	Mine Fate = "mine"
-	// Theirs: it is not; the QEMU here must never run again.
+	// Theirs is any other outcome. This node's QEMU must never run the guest again.
 	Theirs Fate = "theirs"
 )
 

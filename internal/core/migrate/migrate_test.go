@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// stepper is either machine.
+// stepper is the Step function of either state machine.
 type stepper func(now time.Duration, ev Event) (phase Phase, actions []Action)
 
 func sourceStepper(c Config) stepper {
@@ -33,7 +33,7 @@ func targetStepper() stepper {
 	}
 }
 
-// line prints what a step did, as in "precopy: SetDowntime{Downtime:200ms}"; reports are left out.
+// line formats the result of a step without its reports, as in "precopy: SetDowntime{Downtime:200ms}".
 func line(p Phase, actions []Action) string {
 	words := []string{string(p) + ":"}
 	for _, a := range actions {
@@ -53,14 +53,14 @@ func (n named) String() string {
 	return strings.TrimSuffix(strings.TrimPrefix(fmt.Sprintf("%T%+v", n.a, n.a), "migrate."), "{}")
 }
 
-// talk is one line of a dialogue: at a time, an event, and what comes of it.
-type talk struct {
+// exchange is one line of a dialogue: a time, an event and the expected result.
+type exchange struct {
 	at   time.Duration
 	ev   Event
 	want string
 }
 
-func converse(t *testing.T, step stepper, dialogue []talk) {
+func runDialogue(t *testing.T, step stepper, dialogue []exchange) {
 	t.Helper()
 	for i, l := range dialogue {
 		if got := line(step(l.at, l.ev)); got != l.want {
@@ -69,9 +69,9 @@ func converse(t *testing.T, step stepper, dialogue []talk) {
 	}
 }
 
-// toPrecopy is how every migration begins.
-func toPrecopy() []talk {
-	return []talk{
+// toPrecopy is the start of every migration.
+func toPrecopy() []exchange {
+	return []exchange{
 		{0, Begin{}, "check: Check"},
 		{0, Done{}, "intent: WriteIntent"},
 		{0, Done{}, "prepare: Prepare"},
@@ -83,8 +83,8 @@ func toPrecopy() []talk {
 const ms = time.Millisecond
 
 func TestSourceDialogues(t *testing.T) {
-	for name, d := range map[string][]talk{
-		"a guest moves": {
+	for name, d := range map[string][]exchange{
+		"a guest migrates": {
 			{1 * ms, Progress{Round: 1, Sent: 10, Remaining: 1 << 20}, "precopy:"},
 			{2 * ms, Stopped{}, "switchover:"},
 			{3 * ms, Migration{Status: "device"}, "switchover:"},
@@ -99,28 +99,28 @@ func TestSourceDialogues(t *testing.T) {
 			{4 * ms, Migration{Status: "completed"}, "cleanup:"},
 			{5 * ms, Failed{Reason: "tap is busy"}, "done: Finish(true)"},
 		},
-		"a cancel settles before QEMU hears of it": {
-			{1 * ms, Cancel{}, "settle: Brake Settle"},
+		"a cancellation aborts before migrate_cancel": {
+			{1 * ms, Cancel{}, "settle: SlowCopy Reconcile"},
 			{2 * ms, Migration{Status: "completed"}, "settle:"},
 			{3 * ms, Cancel{}, "settle:"},
 			{4 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
-		"a cancel that the target's transaction beat": {
+		"the commit wins against a cancellation": {
 			{1 * ms, Stopped{}, "switchover:"},
-			{1 * ms, Cancel{}, "settle: Settle"},
+			{1 * ms, Cancel{}, "settle: Reconcile"},
 			{4 * ms, Settled{Verdict: VerdictMoved}, "done: Finish(true)"},
 		},
-		"it is too late to cancel when the memory is over": {
+		"it is too late to cancel once the memory is sent": {
 			{1 * ms, Migration{Status: "completed"}, "ownership:"},
 			{2 * ms, Cancel{}, "ownership:"},
 			{3 * ms, Decided{Theirs}, "cleanup: Remove"},
 		},
 		"QEMU fails": {
-			{1 * ms, Migration{Status: "failed", Reason: "broken pipe"}, "settle: Brake Settle"},
+			{1 * ms, Migration{Status: "failed", Reason: "broken pipe"}, "settle: SlowCopy Reconcile"},
 			{2 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
 		"QEMU dies while copying": {
-			{1 * ms, Gone{}, "settle: Brake Settle"},
+			{1 * ms, Gone{}, "settle: SlowCopy Reconcile"},
 			{2 * ms, Settled{Verdict: VerdictStopped}, "done: Finish(false)"},
 		},
 		"QEMU dies after copying": {
@@ -130,27 +130,27 @@ func TestSourceDialogues(t *testing.T) {
 		},
 		"the target gives up": {
 			{1 * ms, Migration{Status: "completed"}, "ownership:"},
-			{2 * ms, Decided{Mine}, "settle: Settle"},
+			{2 * ms, Decided{Mine}, "settle: Reconcile"},
 			{3 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
-		"the target never takes the guest": {
+		"the target never commits": {
 			{1 * time.Second, Migration{Status: "completed"}, "ownership:"},
 			{5 * time.Second, Tick{}, "ownership:"},
-			{6 * time.Second, Tick{}, "settle: Settle"},
+			{6 * time.Second, Tick{}, "settle: Reconcile"},
 		},
 		"the last bytes hang": {
 			{1 * time.Second, Stopped{}, "switchover:"},
 			{5 * time.Second, Tick{}, "switchover:"},
-			{6 * time.Second, Tick{}, "settle: Settle"},
+			{6 * time.Second, Tick{}, "settle: Reconcile"},
 		},
 		"nothing is copied any more": {
 			{5 * time.Second, Progress{Round: 1, Sent: 10}, "precopy:"},
 			{94 * time.Second, Progress{Round: 1, Sent: 10}, "precopy:"},
 			{94 * time.Second, Tick{}, "precopy:"},
-			{95 * time.Second, Tick{}, "settle: Brake Settle"},
+			{95 * time.Second, Tick{}, "settle: SlowCopy Reconcile"},
 		},
 		"the quorum is lost while copying": {
-			{1 * ms, NoQuorum{}, "settle: Brake Settle"},
+			{1 * ms, NoQuorum{}, "settle: SlowCopy Reconcile"},
 		},
 		"the quorum is lost at the end": {
 			{1 * ms, Stopped{}, "switchover:"},
@@ -159,7 +159,7 @@ func TestSourceDialogues(t *testing.T) {
 			{4 * ms, NoQuorum{}, "ownership:"},
 		},
 		"the target node is fenced": {
-			{1 * ms, Failed{Reason: "node n2 was fenced"}, "settle: Brake Settle"},
+			{1 * ms, Failed{Reason: "node n2 was fenced"}, "settle: SlowCopy Reconcile"},
 		},
 		"a guest that needs a longer pause gets it": {
 			{1000 * ms, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 900}, "precopy:"},
@@ -193,56 +193,56 @@ func TestSourceDialogues(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			converse(t, sourceStepper(Defaults()), append(toPrecopy(), d...))
+			runDialogue(t, sourceStepper(Defaults()), append(toPrecopy(), d...))
 		})
 	}
 }
 
-// slowedDown is the dialogue of a guest that writes 100 a second, which is as much as is copied.
-func slowedDown() []talk {
-	d := []talk{{0, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 100}, "precopy:"}}
+// slowedDown is the dialogue of a guest that dirties 100 per second, as much as is copied.
+func slowedDown() []exchange {
+	d := []exchange{{0, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 100}, "precopy:"}}
 	want := map[int]string{
 		3: " SetThrottle{Percent:20}", 6: " SetThrottle{Percent:40}", 9: " SetThrottle{Percent:60}",
 		12: " SetThrottle{Percent:80}", 15: " SetThrottle{Percent:95} SetDowntime{Downtime:500ms}",
 	}
 	for n := 2; n < 21; n++ {
 		p := Progress{Round: n, Sent: int64(n), Copied: int64(100 * n), Remaining: 100}
-		d = append(d, talk{time.Duration(n) * time.Second, p, "precopy:" + want[n]})
+		d = append(d, exchange{time.Duration(n) * time.Second, p, "precopy:" + want[n]})
 	}
 	last := Progress{Round: 21, Sent: 21, Copied: 2100, Remaining: 100}
-	return append(d, talk{21 * time.Second, last, "settle: Brake Settle"})
+	return append(d, exchange{21 * time.Second, last, "settle: SlowCopy Reconcile"})
 }
 
 func TestSourceGivesUpBeforeCopying(t *testing.T) {
-	for name, d := range map[string][]talk{
+	for name, d := range map[string][]exchange{
 		"a failed check changes nothing":    {{0, Begin{}, "check: Check"}, {0, Failed{Reason: "no memory"}, "done: Finish(false)"}},
 		"a cancelled check changes nothing": {{0, Begin{}, "check: Check"}, {0, Cancel{}, "done: Finish(false)"}},
 		"a refused intent changes nothing": {
 			{0, Begin{}, "check: Check"}, {0, Done{}, "intent: WriteIntent"}, {0, Failed{Reason: "busy"}, "done: Finish(false)"},
 		},
-		"an intent that may be written is settled": {
+		"an uncertain intent is resolved": {
 			{0, Begin{}, "check: Check"},
 			{0, Done{}, "intent: WriteIntent"},
-			{0, Failed{Reason: "no quorum", Uncertain: true}, "settle: Settle"},
+			{0, Failed{Reason: "no quorum", Uncertain: true}, "settle: Reconcile"},
 		},
 		"a target that cannot prepare": {
 			{0, Begin{}, "check: Check"},
 			{0, Done{}, "intent: WriteIntent"},
 			{0, Done{}, "prepare: Prepare"},
-			{0, Failed{Reason: "storage missing"}, "settle: Settle"},
+			{0, Failed{Reason: "storage missing"}, "settle: Reconcile"},
 			{0, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
 	} {
-		t.Run(name, func(t *testing.T) { converse(t, sourceStepper(Defaults()), d) })
+		t.Run(name, func(t *testing.T) { runDialogue(t, sourceStepper(Defaults()), d) })
 	}
 }
 
-// toPostcopy is how a guest that writes too fast comes to run on the target.
-func toPostcopy() []talk {
-	return append(toPrecopy(), []talk{
+// toPostcopy is the dialogue up to the switch to post-copy.
+func toPostcopy() []exchange {
+	return append(toPrecopy(), []exchange{
 		{1 * time.Second, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 100}, "precopy:"},
 		{2 * time.Second, Progress{Round: 2, Sent: 2, Copied: 200, Remaining: 100}, "precopy:"},
-		{3 * time.Second, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "switchover: Split"},
+		{3 * time.Second, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "switchover: SwitchToPostcopy"},
 		{3 * time.Second, Stopped{}, "switchover:"},
 		{3 * time.Second, Done{}, "switchover:"},
 		{3 * time.Second, Migration{Status: "postcopy-active"}, "ownership:"},
@@ -253,7 +253,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 	c := Defaults()
 	c.Converge, c.Stream.Postcopy = Postcopy, true
 	const s = time.Second
-	for name, d := range map[string][]talk{
+	for name, d := range map[string][]exchange{
 		"all of the memory is fetched": {
 			{3 * s, Decided{Theirs}, "postcopy:"},
 			{4 * s, Progress{Round: 4, Sent: 5}, "postcopy:"},
@@ -262,7 +262,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{5 * s, Migration{Status: "completed"}, "cleanup: Remove"},
 			{5 * s, Done{}, "done: Finish(true)"},
 		},
-		"all was sent before the guest changed hands": {
+		"all was sent before the commit": {
 			{3 * s, Migration{Status: "completed"}, "ownership:"},
 			{3 * s, Decided{Theirs}, "cleanup: Remove"},
 		},
@@ -272,7 +272,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{
 				99 * s,
 				Migration{Status: "postcopy-paused"},
-				"cleanup: Forsake{Reason:the connection to the target was lost before it had received all guest memory} Remove",
+				"cleanup: AbortTarget{Reason:the connection to the target was lost before it had received all guest memory} Remove",
 			},
 			{99 * s, Done{}, "done: Finish(false)"},
 		},
@@ -281,48 +281,49 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{4 * s, Failed{Reason: "fenced"}, "cleanup: Remove"},
 			{4 * s, Failed{Reason: "busy"}, "done: Finish(false)"},
 		},
-		"the stream breaks with the last pages": { // QEMU does not call that a pause
+		"the stream breaks with the last pages": { // QEMU reports this as "failed", not "postcopy-paused"
 			{3 * s, Decided{Theirs}, "postcopy:"},
 			{
 				4 * s,
 				Migration{Status: "failed"},
-				"cleanup: Forsake{Reason:the connection to the target was lost before it had received all guest memory} Remove",
+				"cleanup: AbortTarget{Reason:the connection to the target was lost before it had received all guest memory} Remove",
 			},
 		},
-		"all was copied while the store could not be asked": {
-			{33 * s, Tick{}, "settle: Settle"},
+		"all was copied while the store was unavailable": {
+			{33 * s, Tick{}, "settle: Reconcile"},
 			{34 * s, Settled{Verdict: VerdictMoved, Copied: true}, "done: Finish(true)"},
 		},
 		"QEMU dies with memory that is needed": {
 			{3 * s, Decided{Theirs}, "postcopy:"},
-			{4 * s, Gone{}, "done: Forsake{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
+			{4 * s, Gone{}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
 		"QEMU dies before the store has decided": {
 			{3 * s, Gone{}, "ownership:"},
-			{3 * s, Decided{Theirs}, "done: Forsake{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
+			{3 * s, Decided{Theirs}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
 		"a cancel would cost the guest its memory": {
 			{3 * s, Cancel{}, "ownership:"},
 			{3 * s, Decided{Theirs}, "postcopy:"},
 		},
 		"the target gives up at the switch": {
-			{3 * s, Decided{Mine}, "settle: Settle"},
+			{3 * s, Decided{Mine}, "settle: Reconcile"},
 			{3 * s, Settled{Verdict: VerdictStopped}, "done: Finish(false)"},
 		},
-		"there is more patience at the switch": {
+		"the timeouts are longer at the switch": {
 			{32 * s, Tick{}, "ownership:"},
-			{33 * s, Tick{}, "settle: Settle"},
+			{33 * s, Tick{}, "settle: Reconcile"},
 			{34 * s, Settled{Verdict: VerdictSplit}, "postcopy:"},
 		},
 	} {
-		t.Run(name, func(t *testing.T) { converse(t, sourceStepper(c), append(toPostcopy(), d...)) })
+		t.Run(name, func(t *testing.T) { runDialogue(t, sourceStepper(c), append(toPostcopy(), d...)) })
 	}
 	postcopy := toPostcopy()
-	converse(t, sourceStepper(c), append(postcopy[:len(postcopy)-1], []talk{ // a guest that stands still is copied before QEMU switches
+	// the copy of the paused guest completes before QEMU switches
+	runDialogue(t, sourceStepper(c), append(postcopy[:len(postcopy)-1], []exchange{
 		{3 * s, Migration{Status: "completed"}, "ownership: Confirm"},
 		{3 * s, Decided{Theirs}, "cleanup: Remove"},
 	}...))
-	converse(t, sourceStepper(c), append(toPrecopy(), []talk{ // it converges by itself
+	runDialogue(t, sourceStepper(c), append(toPrecopy(), []exchange{ // it converges by itself
 		{1 * s, Migration{Status: "completed"}, "ownership: Confirm"},
 		{1500 * ms, Tick{}, "ownership:"},
 		{2 * s, Tick{}, "ownership: Confirm"},
@@ -332,35 +333,35 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 
 func TestTargetDialoguesInPostcopy(t *testing.T) {
 	const s = time.Second
-	split := []talk{
+	split := []exchange{
 		{1 * s, Migration{Status: "postcopy-active"}, "ownership: Commit"},
 		{1 * s, Decided{Mine}, "cleanup: Continue"},
 		{1 * s, Done{}, "postcopy: Announce"},
 	}
-	for name, d := range map[string][]talk{
-		"all of it comes": append(split[:3:3], []talk{
+	for name, d := range map[string][]exchange{
+		"all pages arrive": append(split[:3:3], []exchange{
 			{9 * s, Tick{}, "postcopy:"},
 			{10 * s, Migration{Status: "postcopy-active"}, "postcopy:"},
 			{19 * s, Tick{}, "postcopy:"},
 			{19 * s, Migration{Status: "completed"}, "done: Finish(true)"},
 		}...),
-		"an end of the stream is lost": append(split[:3:3], []talk{
+		"an end of the stream is lost": append(split[:3:3], []exchange{
 			{2 * s, Migration{Status: "postcopy-paused"}, "cleanup: Remove"},
 			{2 * s, Done{}, "done: Finish(true)"},
 		}...),
-		"the stream breaks with the last pages": append(split[:3:3], talk{2 * s, Migration{Status: "failed"}, "cleanup: Remove"}),
-		"QEMU waits for a page that does not come": append(split[:3:3], []talk{
+		"the stream breaks with the last pages": append(split[:3:3], exchange{2 * s, Migration{Status: "failed"}, "cleanup: Remove"}),
+		"QEMU waits for a page that does not come": append(split[:3:3], []exchange{
 			{2 * s, Migration{Status: "postcopy-active"}, "postcopy:"},
 			{11 * s, Tick{}, "postcopy:"},
-			{11 * s, Frozen{}, "postcopy:"}, // it cannot answer, and that is no fault
+			{11 * s, Frozen{}, "postcopy:"}, // a frozen QEMU cannot respond, which is not a failure
 			{20 * s, Tick{}, "postcopy:"},
 			{21 * s, Tick{}, "cleanup: Remove"},
 		}...),
-		"the source's QEMU died":   append(split[:3:3], talk{2 * s, Abort{Reason: "it died"}, "cleanup: Remove"}),
-		"the source node is lost":  append(split[:3:3], talk{2 * s, Failed{Reason: "fenced"}, "cleanup: Remove"}),
-		"the memory came together": {{1 * s, Migration{Status: "completed"}, "precopy:"}, {1 * s, Confirmed{}, "ownership: Commit"}},
-		"the word came first":      {{1 * s, Confirmed{}, "precopy:"}, {1 * s, Migration{Status: "completed"}, "ownership: Commit"}},
-		"the word never came":      {{1 * s, Migration{Status: "completed"}, "precopy:"}, {2 * s, Decided{Theirs}, "settle: Settle"}},
+		"the source's QEMU died":                append(split[:3:3], exchange{2 * s, Abort{Reason: "it died"}, "cleanup: Remove"}),
+		"the source node is lost":               append(split[:3:3], exchange{2 * s, Failed{Reason: "fenced"}, "cleanup: Remove"}),
+		"the copy completes without the switch": {{1 * s, Migration{Status: "completed"}, "precopy:"}, {1 * s, Confirmed{}, "ownership: Commit"}},
+		"the confirmation arrives first":        {{1 * s, Confirmed{}, "precopy:"}, {1 * s, Migration{Status: "completed"}, "ownership: Commit"}},
+		"the confirmation never arrives":        {{1 * s, Migration{Status: "completed"}, "precopy:"}, {2 * s, Decided{Theirs}, "settle: Reconcile"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := Target{Limit: time.Minute, Word: true, LostLimit: 10 * s}
@@ -369,7 +370,7 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 				m, actions = m.Step(now, ev)
 				return m.Phase, actions
 			}
-			converse(t, step, append([]talk{{0, Begin{}, "prepare: Start"}, {0, Done{}, "precopy:"}}, d...))
+			runDialogue(t, step, append([]exchange{{0, Begin{}, "prepare: Start"}, {0, Done{}, "precopy:"}}, d...))
 		})
 	}
 }
@@ -389,7 +390,7 @@ func TestTheJournalOfRoundsIsBounded(t *testing.T) {
 }
 
 func TestTargetDialogues(t *testing.T) {
-	for name, d := range map[string][]talk{
+	for name, d := range map[string][]exchange{
 		"a guest arrives": {
 			{1 * ms, Migration{Status: "active"}, "precopy:"},
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
@@ -398,10 +399,10 @@ func TestTargetDialogues(t *testing.T) {
 		},
 		"the source was faster": {
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
-			{3 * ms, Decided{Theirs}, "settle: Settle"},
+			{3 * ms, Decided{Theirs}, "settle: Reconcile"},
 			{4 * ms, Settled{Verdict: VerdictMoved}, "done: Finish(false)"},
 		},
-		"once the transaction is on its way the store alone decides": {
+		"only the store decides once the commit is sent": {
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
 			{3 * ms, Abort{Reason: "cancelled"}, "ownership:"},
 			{4 * ms, Gone{}, "ownership:"},
@@ -409,22 +410,22 @@ func TestTargetDialogues(t *testing.T) {
 			{2 * time.Minute, Tick{}, "ownership:"},
 			{2 * time.Minute, Decided{Mine}, "cleanup: Continue"},
 		},
-		"the source calls it off":     {{1 * ms, Decided{Theirs}, "settle: Settle"}},
-		"the source's agent says so":  {{1 * ms, Abort{Reason: "cancelled"}, "settle: Settle"}},
-		"the memory breaks off":       {{1 * ms, Migration{Status: "failed"}, "settle: Settle"}},
-		"QEMU dies":                   {{1 * ms, Gone{}, "settle: Settle"}},
-		"the source node is fenced":   {{1 * ms, Failed{Reason: "node n1 was fenced"}, "settle: Settle"}},
-		"the source is heard no more": {{time.Minute - 1, Tick{}, "precopy:"}, {time.Minute, Tick{}, "precopy: Ask"}, {2 * time.Minute, Tick{}, "settle: Settle"}},
+		"the source aborts":                 {{1 * ms, Decided{Theirs}, "settle: Reconcile"}},
+		"the source's agent sends an abort": {{1 * ms, Abort{Reason: "cancelled"}, "settle: Reconcile"}},
+		"the memory copy fails":             {{1 * ms, Migration{Status: "failed"}, "settle: Reconcile"}},
+		"QEMU dies":                         {{1 * ms, Gone{}, "settle: Reconcile"}},
+		"the source node is fenced":         {{1 * ms, Failed{Reason: "node n1 was fenced"}, "settle: Reconcile"}},
+		"the source disappears":             {{time.Minute - 1, Tick{}, "precopy:"}, {time.Minute, Tick{}, "precopy: AskSource"}, {2 * time.Minute, Tick{}, "settle: Reconcile"}},
 		"QEMU refuses to continue": {
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
 			{3 * ms, Decided{Mine}, "cleanup: Continue"},
-			{4 * ms, Failed{Reason: "image locked"}, "settle: Settle"},
+			{4 * ms, Failed{Reason: "image locked"}, "settle: Reconcile"},
 			{5 * ms, Settled{Verdict: VerdictHere}, "done: Finish(true)"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			begin := []talk{{0, Begin{}, "prepare: Start"}, {0, Done{}, "precopy:"}}
-			converse(t, targetStepper(), append(begin, d...))
+			begin := []exchange{{0, Begin{}, "prepare: Start"}, {0, Done{}, "precopy:"}}
+			runDialogue(t, targetStepper(), append(begin, d...))
 		})
 	}
 }
@@ -443,59 +444,59 @@ func TestResolveDecides(t *testing.T) {
 			f.Intent, f.Owner, f.QEMU, f.Migration, f.Waited = true, true, "postmigrate", "completed", time.Second
 		}), StepRelease},
 		{"source, node was off", with(src, func(f *Facts) { f.Intent, f.Owner = true, true }), StepRelease},
-		{"source, released, still copying", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "active" }), StepCancel},
-		{"source, released, sending the rest", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "device" }), StepCancel},
-		{"source, released, cancelling", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelling" }), StepWait},
-		{"source, released, cancelled", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelled" }), StepNothing},
-		{"source, released, standing still", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "postmigrate", "completed" }), StepResume},
-		{"source, released, was paused before", with(src, func(f *Facts) {
+		{"source, aborted, still copying", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "active" }), StepCancel},
+		{"source, aborted, sending the rest", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "device" }), StepCancel},
+		{"source, aborted, cancelling", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelling" }), StepWait},
+		{"source, aborted, cancelled", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelled" }), StepNothing},
+		{"source, aborted, paused", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "postmigrate", "completed" }), StepResume},
+		{"source, aborted, was paused before", with(src, func(f *Facts) {
 			f.Owner, f.Proven, f.QEMU, f.Migration, f.WasRunning = true, true, "postmigrate", "completed", false
 		}), StepNothing},
-		{"source, file came back from elsewhere", with(src, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "postmigrate", "completed" }), StepDestroy},
+		{"source, configuration left and returned", with(src, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "postmigrate", "completed" }), StepDestroy},
 		{"source, refused too often", with(src, func(f *Facts) {
 			f.Owner, f.Proven, f.QEMU, f.Migration, f.Refused = true, true, "postmigrate", "completed", maxRefused
 		}), StepDestroy},
 		{"source, moved", with(src, func(f *Facts) { f.QEMU, f.Migration = "postmigrate", "completed" }), StepDestroy},
 		{"source, moved and gone", with(src, func(*Facts) {}), StepNothing},
-		{"source, split, target may still come", with(src, func(f *Facts) {
+		{"source, post-copy, target may still come", with(src, func(f *Facts) {
 			f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "finish-migrate", "postcopy-active"
 		}), StepWait},
-		{"source, released after the switch", with(src, func(f *Facts) {
+		{"source, aborted after the switch", with(src, func(f *Facts) {
 			f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "postcopy-paused"
 		}), StepDestroy},
 		{"source, serves", with(src, func(f *Facts) { f.QEMU, f.Migration = "finish-migrate", "postcopy-active" }), StepNothing},
-		{"source, completed, nobody has the word", with(src, func(f *Facts) {
+		{"source, completed, unconfirmed", with(src, func(f *Facts) {
 			f.Intent, f.Owner, f.Word, f.QEMU, f.Migration = true, true, true, "postmigrate", "completed"
 		}), StepRelease},
-		{"target, arrived, without the word", with(tgt, func(f *Facts) { f.Intent, f.Word, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepWait},
-		{"target, arrived, no word will come", with(tgt, func(f *Facts) {
+		{"target, arrived, unconfirmed", with(tgt, func(f *Facts) { f.Intent, f.Word, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepWait},
+		{"target, arrived, never confirmed", with(tgt, func(f *Facts) {
 			f.Intent, f.Word, f.GiveUp, f.QEMU, f.Migration = true, true, true, "paused", "completed"
 		}), StepRelease},
-		{"target, split", with(tgt, func(f *Facts) { f.Intent, f.Word, f.QEMU, f.Migration = true, true, "paused", "postcopy-active" }), StepCommit},
-		{"target, split, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "postcopy-paused" }), StepResume},
+		{"target, post-copy", with(tgt, func(f *Facts) { f.Intent, f.Word, f.QEMU, f.Migration = true, true, "paused", "postcopy-active" }), StepCommit},
+		{"target, post-copy, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "postcopy-paused" }), StepResume},
 		{"target, fetching", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "postcopy-active" }), StepNothing},
-		{"target, split and called off", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "postcopy-active" }), StepDestroy},
+		{"target, post-copy and aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "postcopy-active" }), StepDestroy},
 		{"target, arriving", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "active" }), StepWait},
 		{"target, arriving, given up", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "inmigrate", "active", true }), StepRelease},
-		{"target, broke off", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "failed" }), StepRelease},
+		{"target, copy failed", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "failed" }), StepRelease},
 		{"target, arrived", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "paused", "completed" }), StepCommit},
 		{"target, arrived, source gone", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "paused", "completed", true }), StepCommit},
 		{"target, arrived, fenced meanwhile", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.Live = true, "paused", "completed", false }), StepRelease},
 		{"target, process died", with(tgt, func(f *Facts) { f.Intent = true }), StepRelease},
-		{"target, called off", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "completed" }), StepDestroy},
+		{"target, aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "completed" }), StepDestroy},
 		{"target, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepResume},
 		{"target, owner by another way", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "paused", "completed" }), StepDestroy},
 		{"target, owner, never arrived", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "inmigrate", "setup" }), StepDestroy},
 		{"target, owner, running", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "completed" }), StepNothing},
 		{"target, owner, process died", with(tgt, func(f *Facts) { f.Owner, f.Proven = true, true }), StepNothing},
-		{"source, silent", with(src, func(f *Facts) { f.Intent, f.Owner, f.Silent = true, true, true }), StepRelease},
-		{"source, silent, released", with(src, func(f *Facts) { f.Owner, f.Proven, f.Silent = true, true, true }), StepBreak},
-		{"source, silent, moved", with(src, func(f *Facts) { f.Silent = true }), StepDestroy},
-		{"source, silent, may serve", with(src, func(f *Facts) { f.Silent, f.Word = true, true }), StepWait},
-		{"target, silent, arriving", with(tgt, func(f *Facts) { f.Intent, f.Silent = true, true }), StepWait},
-		{"target, silent, given up", with(tgt, func(f *Facts) { f.Intent, f.Silent, f.GiveUp = true, true, true }), StepRelease},
-		{"target, silent, called off", with(tgt, func(f *Facts) { f.Silent = true }), StepDestroy},
-		{"target, silent, owner", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.Silent = true, true, true }), StepWait},
+		{"source, unresponsive", with(src, func(f *Facts) { f.Intent, f.Owner, f.Silent = true, true, true }), StepRelease},
+		{"source, unresponsive, aborted", with(src, func(f *Facts) { f.Owner, f.Proven, f.Silent = true, true, true }), StepBreak},
+		{"source, unresponsive, moved", with(src, func(f *Facts) { f.Silent = true }), StepDestroy},
+		{"source, unresponsive, may serve", with(src, func(f *Facts) { f.Silent, f.Word = true, true }), StepWait},
+		{"target, unresponsive, arriving", with(tgt, func(f *Facts) { f.Intent, f.Silent = true, true }), StepWait},
+		{"target, unresponsive, given up", with(tgt, func(f *Facts) { f.Intent, f.Silent, f.GiveUp = true, true, true }), StepRelease},
+		{"target, unresponsive, aborted", with(tgt, func(f *Facts) { f.Silent = true }), StepDestroy},
+		{"target, unresponsive, owner", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.Silent = true, true, true }), StepWait},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := Resolve(c.f())
@@ -516,8 +517,8 @@ func with(f Facts, change func(*Facts)) func() Facts {
 	}
 }
 
-// Whatever the facts: nobody continues who is not the owner, who still has an
-// intent, or whose memory is not proved; and a running guest is only ended where it is another node's.
+// For all facts: Resolve resumes a guest only on its owner, without a migration record and with proof that the memory
+// is current. It terminates a running guest only if another node owns it.
 func TestResolveNeverContinuesWithoutProof(t *testing.T) {
 	bools := []bool{false, true}
 	states := []string{"", "running", "paused", "inmigrate", "finish-migrate", "postmigrate", "io-error"}
@@ -549,7 +550,7 @@ func TestResolveNeverContinuesWithoutProof(t *testing.T) {
 						t.Errorf("%+v: destroys a running guest of this node", f)
 					}
 					if (d.Step == StepCancel || d.Step == StepBreak) && (f.Intent || !f.Owner) {
-						t.Errorf("%+v: breaks the migration off before the guest is known to stay", f)
+						t.Errorf("%+v: yanks the connections before the guest is known to stay", f)
 					}
 				}
 			}
@@ -559,7 +560,7 @@ func TestResolveNeverContinuesWithoutProof(t *testing.T) {
 }
 
 func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t *testing.T) {
-	begin := []talk{
+	begin := []exchange{
 		{0, Begin{}, "check: Check"},
 		{0, Done{}, "intent: WriteIntent"},
 		{0, Done{}, "prepare: Prepare"},
@@ -567,71 +568,71 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 		{1 * ms, Done{}, "disks:"},
 	}
 	ready := append(slices.Clone(begin),
-		talk{2 * ms, Mirrored{Copied: 7}, "disks:"},
-		talk{3 * ms, Mirrored{Copied: 9, Ready: true}, "setup: Transfer"},
-		talk{4 * ms, Done{}, "precopy:"},
+		exchange{2 * ms, Mirrored{Copied: 7}, "disks:"},
+		exchange{3 * ms, Mirrored{Copied: 9, Ready: true}, "setup: Transfer"},
+		exchange{4 * ms, Done{}, "precopy:"},
 	)
-	for name, d := range map[string]struct{ before, then []talk }{
-		"a guest moves": {ready, []talk{
+	for name, d := range map[string]struct{ before, then []exchange }{
+		"a guest migrates": {ready, []exchange{
 			{5 * ms, Stopped{}, "switchover:"},
-			{5 * ms, Migration{Status: "pre-switchover"}, "switchover: HandDisks"},
+			{5 * ms, Migration{Status: "pre-switchover"}, "switchover: CompleteMirrors"},
 			{6 * ms, Migration{Status: "pre-switchover"}, "switchover:"},
 			{7 * ms, Done{}, "switchover:"},
 			{8 * ms, Migration{Status: "completed"}, "ownership:"},
 			{9 * ms, Decided{Theirs}, "cleanup: Remove"},
 		}},
-		"a copy is not whole at the end": {ready, []talk{
-			{5 * ms, Migration{Status: "pre-switchover"}, "switchover: HandDisks"},
-			{6 * ms, Failed{Reason: "No space left on device"}, "settle: Settle"},
+		"a mirror is incomplete at the end": {ready, []exchange{
+			{5 * ms, Migration{Status: "pre-switchover"}, "switchover: CompleteMirrors"},
+			{6 * ms, Failed{Reason: "No space left on device"}, "settle: Reconcile"},
 			{7 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
 		}},
-		"a copy breaks off while the memory follows": {ready, []talk{{5 * ms, Failed{Reason: "Input/output error"}, "settle: Brake Settle"}}},
-		"nothing comes over": {begin, []talk{
+		"a mirror fails during the memory copy": {ready, []exchange{{5 * ms, Failed{Reason: "Input/output error"}, "settle: SlowCopy Reconcile"}}},
+		"the mirrors stall": {begin, []exchange{
 			{30 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
 			{119 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
 			{119 * time.Second, Tick{}, "disks:"},
-			{120 * time.Second, Tick{}, "settle: Settle"},
+			{120 * time.Second, Tick{}, "settle: Reconcile"},
 		}},
-		// A copy that goes over slowly is looked at all the time; a QEMU that waits for the target answers nobody.
-		"QEMU does not respond": {begin, []talk{
+		// A slow mirror keeps reporting progress, but a QEMU that is blocked on the target does not respond.
+		"QEMU does not respond": {begin, []exchange{
 			{6 * time.Second, Mirrored{Copied: 1}, "disks:"},
 			{95 * time.Second, Tick{}, "disks:"},
-			{96 * time.Second, Tick{}, "settle: Settle"},
+			{96 * time.Second, Tick{}, "settle: Reconcile"},
 		}},
-		"QEMU does not respond while the memory follows": {ready, []talk{
+		"QEMU does not respond during the memory copy": {ready, []exchange{
 			{89 * time.Second, Tick{}, "precopy:"},
-			{91 * time.Second, Tick{}, "settle: Brake Settle"},
+			{91 * time.Second, Tick{}, "settle: SlowCopy Reconcile"},
 		}},
-		"what the guest writes does not come over while the memory follows": {ready, []talk{
-			{30 * time.Second, Mirrored{Copied: 9}, "precopy:"}, // it writes nothing
+		"the mirrors stall during the memory copy": {ready, []exchange{
+			{30 * time.Second, Mirrored{Copied: 9}, "precopy:"}, // the guest is idle
 			{31 * time.Second, Mirrored{Copied: 9, Left: 1}, "precopy:"},
 			{32 * time.Second, Progress{Round: 1, Sent: 1}, "precopy:"},
 			{39 * time.Second, Progress{Round: 1, Sent: 2}, "precopy:"},
 			{39 * time.Second, Tick{}, "precopy:"},
 			{119 * time.Second, Progress{Round: 1, Sent: 3}, "precopy:"},
-			{120 * time.Second, Tick{}, "settle: Brake Settle"},
+			{120 * time.Second, Tick{}, "settle: SlowCopy Reconcile"},
 		}},
-		"the quorum is lost": {begin, []talk{{time.Second, NoQuorum{}, "settle: Settle"}}},
-		"the user cancels":   {begin, []talk{{time.Second, Cancel{}, "settle: Settle"}}},
+		"the quorum is lost": {begin, []exchange{{time.Second, NoQuorum{}, "settle: Reconcile"}}},
+		"the user cancels":   {begin, []exchange{{time.Second, Cancel{}, "settle: Reconcile"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := Defaults()
 			c.Disks, c.DiskBandwidth = true, 5
-			converse(t, sourceStepper(c), append(slices.Clone(d.before), d.then...))
+			runDialogue(t, sourceStepper(c), append(slices.Clone(d.before), d.then...))
 		})
 	}
 }
 
 func TestATargetWaitsAsLongAsItsSourceIsAtWork(t *testing.T) {
-	converse(t, targetStepper(), []talk{
+	runDialogue(t, targetStepper(), []exchange{
 		{0, Begin{}, "prepare: Start"},
 		{0, Done{}, "precopy:"},
 		{59 * time.Second, Tick{}, "precopy:"},
-		{60 * time.Second, Tick{}, "precopy: Ask"},
-		{100 * time.Second, Tick{}, "precopy: Ask"}, // nothing was answered
+		{60 * time.Second, Tick{}, "precopy: AskSource"},
+		{100 * time.Second, Tick{}, "precopy: AskSource"}, // there was no response
 		{101 * time.Second, Alive{}, "precopy:"},
 		{160 * time.Second, Tick{}, "precopy:"},
-		{161 * time.Second, Tick{}, "precopy: Ask"},
-		{221 * time.Second, Tick{}, "settle: Settle"},
+		{161 * time.Second, Tick{}, "precopy: AskSource"},
+		{221 * time.Second, Tick{}, "settle: Reconcile"},
 	})
 }

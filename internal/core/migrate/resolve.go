@@ -2,7 +2,7 @@ package migrate
 
 import "time"
 
-// Role of a node in a migration.
+// Role is a node's side in a migration.
 type Role string
 
 // The roles.
@@ -11,62 +11,68 @@ const (
 	RoleTarget Role = "target"
 )
 
-// Facts are what one node knows about a guest whose migration nobody here is
-// carrying on any more. Resolve needs no history.
+// Facts are what one node knows about a guest whose migration has failed or was interrupted. Resolve needs no other
+// history.
 type Facts struct {
-	// Role is what the intent, or without one this node's own note, says of this node.
+	// Role is this node's role according to its state file or the migration record.
 	Role Role
-	// Intent: the intent is still in the store.
+	// Intent is set if the migration record still exists.
 	Intent bool
-	// Owner: the guest's file stands under this node's path.
+	// Owner is set if the guest's configuration is under this node's path.
 	Owner bool
-	// Proven: no other node can have run the guest since this QEMU's memory was its
-	// newest. It is only looked at when Owner is set and Intent is not. For the source: the
-	// file is older than the intent was. For the target: the revision that deleted the intent created the file.
+	// Proven is set if no other node can have run the guest since this QEMU's memory was current. It matters only if
+	// Owner is set and Intent is not. On the source, the proof is that the configuration was created before the
+	// migration record. On the target, it is that the revision that deleted the record created the configuration.
 	Proven bool
-	// Live: the target's epoch is that of the intent, so it may own the guest. Only looked at on the target.
+	// Live is set if the target still has the epoch in the migration record, so that it may become the owner. It
+	// matters only on the target.
 	Live bool
-	// Word: the target may take the guest only after the source's word; see Target.Word. It is not known whether that was given.
+	// NeedsConfirmation is Target.NeedsConfirmation. Resolve does not know whether the source has confirmed.
 	Word bool
-	// GiveUp: the target shall not wait for more memory.
+	// GiveUp tells the target not to wait for more memory.
 	GiveUp bool
-	// WasRunning: the guest ran when the migration began, so it shall run at its end.
+	// WasRunning is set if the guest was running when the migration began, so that it must run at the end.
 	WasRunning bool
-	// QEMU is the run state of the process on this node, "" when there is none.
+	// QEMU is the run state of the process on this node, or "" if there is none.
 	QEMU string
-	// Silent: there is a process that does not answer, so QEMU and Migration are not known. A source that sends the last part of the memory is silent until it
-	// has gone out, and where the target has fallen silent that is never.
+	// Unresponsive is set if a process exists but does not respond, so QEMU and Migration are unknown. In the
+	// switchover, a source does not respond until it has sent the last byte, which never happens if the target is
+	// unresponsive.
 	Silent bool
-	// Migration is query-migrate's status, "" when there was no migration.
+	// Migration is the status from query-migrate, or "" if there was no migration.
 	Migration string
-	// Waited is how long the facts have been looked at; Grace how long a source leaves a
-	// completed target the chance to take the guest.
+	// Waited is the time since the first call of Resolve. Grace is how long a source lets a complete target try to
+	// commit.
 	Waited, Grace time.Duration
-	// Refused counts how often QEMU refused to let the guest go on.
+	// Refused counts how often QEMU has refused to resume the guest.
 	Refused int
 }
 
-// Step to take next.
+// Step is what the caller of Resolve does next.
 type Step string
 
-// The steps. After each the facts are gathered anew.
+// The steps. After each one, the caller gathers the facts again.
 const (
-	StepNothing Step = "nothing" // settled
-	StepWait    Step = "wait"    // look again soon
-	StepRelease Step = "release" // transaction: delete the intent
-	StepCommit  Step = "commit"  // transaction: move the file here, delete the intent
+	StepNothing Step = "nothing" // resolved
+	StepWait    Step = "wait"    // retry soon
+	StepRelease Step = "release" // the abort: delete the migration record
+	StepCommit  Step = "commit"  // the commit: move the configuration here and delete the record
 	StepCancel  Step = "cancel"  // migrate_cancel
-	StepBreak   Step = "break"   // break QEMU's connection to the target, which it takes also while it is silent
-	StepResume  Step = "resume"  // cont, and announce
-	StepDestroy Step = "destroy" // end the process and clean up after it
+	StepBreak   Step = "break"   // yank the connections to the target, which works even while QEMU is blocked
+	StepResume  Step = "resume"  // cont and announce-self
+	StepDestroy Step = "destroy" // terminate the process and clean up
 )
 
-// Verdict says where the guest is when there is nothing left to do.
+// Verdict says where the guest is once a migration is resolved.
 type Verdict string
 
-// The verdicts: running (or paused as its user left it) on this node; owned by
-// another node; owned by this node without a process, for the HA worker or a person to start; on the target, which still fetches
-// memory from the source, whichever of the two this node is: see Source.Resume and Target.Resume.
+// The verdicts:
+//
+//   - VerdictHere: the guest runs on this node, or is paused as it was before.
+//   - VerdictMoved: another node owns it.
+//   - VerdictStopped: this node owns it and has no process. The HA worker or a user starts it.
+//   - VerdictPostcopy: the target owns it and still fetches memory from the source. Both sides get this verdict; see
+//     Source.Resume and Target.Resume.
 const (
 	VerdictHere    Verdict = "here"
 	VerdictMoved   Verdict = "moved"
@@ -74,19 +80,19 @@ const (
 	VerdictSplit   Verdict = "split"
 )
 
-// Decision is Resolve's answer.
+// Decision is the result of Resolve.
 type Decision struct {
 	Step    Step
-	Verdict Verdict // of StepNothing
+	Verdict Verdict // only with StepNothing
 	Reason  string
 }
 
-// Resolve says what to do next about a migration that broke off, on the node that
-// the facts are from. It is level-triggered: carry out, look again, ask again, until StepNothing.
+// Resolve returns the next step for a failed or interrupted migration, on the node that the facts describe. It is
+// level-triggered: the caller executes the step, gathers the facts and calls it again, until it returns StepNothing.
 func Resolve(f Facts) Decision {
 	switch {
 	case f.Silent:
-		return resolveSilent(f)
+		return resolveUnresponsive(f)
 	case f.Intent && f.Role == RoleSource:
 		return resolveSource(f)
 	case f.Intent:
@@ -104,9 +110,9 @@ func Resolve(f Facts) Decision {
 	}
 }
 
-// resolveSilent does what is right whatever the process would say. Who the guest belongs to is decided without it: a source that stands still for a target that
-// has fallen silent would stand still for ever.
-func resolveSilent(f Facts) Decision {
+// resolveUnresponsive takes only steps that are safe in every state of the process. Ownership must be decided without
+// QEMU, because a source that is blocked on an unresponsive target would otherwise stay paused forever.
+func resolveUnresponsive(f Facts) Decision {
 	switch {
 	case f.Intent && (f.Role == RoleSource || f.GiveUp || !f.Live):
 		return Decision{Step: StepRelease, Reason: "QEMU does not respond; the guest stays on the source"}
@@ -119,8 +125,7 @@ func resolveSilent(f Facts) Decision {
 	}
 }
 
-// resolveSource: nobody carries the migration on, so the source takes the guest
-// back, after leaving a target that has everything the time to take it.
+// resolveSource aborts the migration. If the target can run the guest, it first gets the grace period to commit.
 func resolveSource(f Facts) Decision {
 	arrived := f.Migration == "completed" && !f.Word || postcopying(f.Migration)
 	switch {
@@ -148,7 +153,7 @@ func resolveTarget(f Facts) Decision {
 	}
 }
 
-// resolveOwn: the guest is this node's, the intent is gone, and there is a process.
+// resolveOwn handles a guest that this node owns, with a process and without a migration record.
 func resolveOwn(f Facts) Decision {
 	switch {
 	case f.QEMU == "inmigrate":
@@ -165,7 +170,8 @@ func resolveOwn(f Facts) Decision {
 		return Decision{StepNothing, VerdictHere, "the guest is running on this node"}
 	case f.Role == RoleTarget && f.Migration != "completed" && !postcopying(f.Migration):
 		return Decision{Step: StepDestroy, Reason: "the guest state was not received completely"}
-	case !f.Proven && (f.QEMU == "postmigrate" || f.Role == RoleTarget || f.Word && f.Migration == "failed"): // a switch to post-copy can end so, too
+	// a switch to post-copy can also end in "failed"
+	case !f.Proven && (f.QEMU == "postmigrate" || f.Role == RoleTarget || f.Word && f.Migration == "failed"):
 		return Decision{Step: StepDestroy, Reason: "another node may have run the guest in the meantime; the local memory state is stale"}
 	case !f.WasRunning:
 		return Decision{StepNothing, VerdictHere, "the guest is on this node and remains paused"}
@@ -178,8 +184,8 @@ func resolveOwn(f Facts) Decision {
 	}
 }
 
-// maxRefused bounds the attempts to continue: with the pause between two of
-// them that is more than the 5 s in which an image lock of a dying process goes away.
+// maxRefused limits the attempts to resume. With the delay between them, they outlast the 5 s in which an exiting
+// process releases its image locks.
 const maxRefused = 50
 
 func copying(status string) bool {

@@ -7,10 +7,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// maxRounds bounds what is kept of a migration: the first round and the newest ones.
+// maxRounds limits the entries of a journal, which keeps the first round and the newest ones.
 const maxRounds = 100
 
-// Journal is how a memory was copied, round by round. The zero value is empty.
+// Journal records the rounds of a memory copy. The zero value is empty.
 type Journal struct {
 	Rounds []model.MigrationRound
 
@@ -18,7 +18,7 @@ type Journal struct {
 	since      time.Duration
 }
 
-// Note takes one look at the counters. It returns the round that ended with it, if one did.
+// Record adds a sample of the counters. It returns the round that ended with it, if any.
 func (j Journal) Note(now time.Duration, phase Phase, p Progress) (Journal, *model.MigrationRound) {
 	if p.Round == 0 {
 		return j, nil
@@ -35,19 +35,19 @@ func (j Journal) Note(now time.Duration, phase Phase, p Progress) (Journal, *mod
 	return j.close(now, phase, p.Round-1, p)
 }
 
-// End closes what is still open when the copy is over.
+// End closes the open entry when the copy is complete.
 func (j Journal) End(now time.Duration, phase Phase) Journal {
 	switch n := len(j.Rounds); {
 	case j.last.Sent > j.open.Sent:
 		j, _ = j.close(now, phase, j.last.Round, j.last)
-	case n > 0 && j.last.Round > j.Rounds[n-1].Round: // the final round began and ended since the previous look
+	case n > 0 && j.last.Round > j.Rounds[n-1].Round: // the final round began and ended since the previous sample
 		j.Rounds = slices.Clone(j.Rounds)
 		j.Rounds[n-1].LastRound = j.last.Round
 	}
 	return j
 }
 
-// close ends the entry that is open with round last; the next begins with p.
+// close ends the open entry at round last, and starts the next one at p.
 func (j Journal) close(now time.Duration, phase Phase, last int, p Progress) (Journal, *model.MigrationRound) {
 	r := model.MigrationRound{
 		Round: j.open.Round, Phase: string(phase), Pages: p.Pages - j.open.Pages, Bytes: p.Sent - j.open.Sent,

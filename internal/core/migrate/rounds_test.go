@@ -16,7 +16,7 @@ func TestRoundsBetweenTwoLooksShareAnEntry(t *testing.T) {
 		{Round: 3, Sent: 1000, Remaining: 50},
 		{Round: 4, Sent: 1050},
 	} {
-		s, _ = s.note(time.Duration(i)*time.Second, p)
+		s, _ = s.record(time.Duration(i)*time.Second, p)
 	}
 	s.Journal = s.Journal.End(2*time.Second, PhaseSwitchover)
 	want := []model.MigrationRound{

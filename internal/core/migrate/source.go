@@ -7,56 +7,55 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Source is the state of the side that has the guest.
+// Source is the state machine of the node that the guest leaves.
 type Source struct {
 	Config Config
 	Phase  Phase
-	// Downtime is the limit now in force, Throttle by how many percent the guest's processors are slowed down.
+	// Downtime is the current downtime limit, and Throttle the current vCPU throttling in percent.
 	Downtime time.Duration
 	Throttle int
-	// Journal is how the memory was copied.
-	Journal Journal
-	// Reason is why the migration does not go on; empty while it does.
+	Journal  Journal
+	// Reason is why the migration failed, or "" if it has not.
 	Reason string
 
-	since time.Duration // when the phase began
-	sent  int64         // bytes copied, and when that number last grew
-	grew  time.Duration
-	retry time.Duration // when something is done again at the earliest
+	since       time.Duration // when the phase began
+	sent        int64         // bytes of memory sent; sentAt is when that last grew
+	sentAt      time.Duration
+	nextConfirm time.Duration // the earliest time for the next Confirm
 
-	began  time.Duration // when the preparation began
-	first  time.Duration // how long the first pass over the memory took
-	meter  meter
-	least  int64         // the smallest rest at the end of a period,
-	gained time.Duration // which was then
-	step   int           // how many of throttles were taken
-	misses int           // periods since then that did not converge; see converge
-	logged int           // the newest round that has a line in the log
+	began     time.Duration // when the preparation began
+	firstPass time.Duration // how long the first pass over the memory took
+	meter     meter
+	minLeft   int64         // the minimum of remaining memory at the end of a period
+	minLeftAt time.Duration // when that minimum was reached
+	step      int           // how many throttling steps were taken
+	misses    int           // periods since the last step that did not converge; see converge
+	logged    int           // the newest round that has a line in the log
 
-	mirror int64         // bytes of disks copied
-	flowed time.Duration // when something of them came over last, or nothing was left
-	heard  time.Duration // when QEMU answered last
-	handed bool          // QEMU was told to send the rest, so from now on the target may have everything
+	diskBytes      int64         // bytes of disk data copied
+	diskProgressAt time.Duration // when the mirrors last made progress or had nothing left to copy
+	respondedAt    time.Duration // when QEMU last responded
+	completing     bool          // CompleteMirrors was issued, so the target may have all of the memory from now on
 
-	split  bool // the switch to post-copy was asked for
-	copied bool // QEMU says that all of the memory was sent
-	ended  bool // there is no QEMU here any more
+	postcopy bool // the switch to post-copy was requested
+	copied   bool // QEMU reports that it has sent all of the memory
+	exited   bool // the source's QEMU has exited
 }
 
-// Step is the source's machine. now is any clock that does not jump; it returns the
-// next state and what to do, in order. After Finish no event changes anything.
+// Step applies an event, and returns the next state and the actions to execute, in order. now is the time on a
+// monotonic clock. After Finish, all events are ignored.
 func (s Source) Step(now time.Duration, ev Event) (Source, []Action) {
 	switch s.Phase {
 	case PhaseDone:
 		return s, nil
 	case PhaseSettle:
-		return s.settling(now, ev)
+		return s.stepReconcile(now, ev)
 	case PhaseCleanup:
-		return s.cleaning(ev)
+		return s.stepCleanup(ev)
 	case PhasePostcopy:
-		return s.serving(now, ev)
+		return s.stepPostcopy(now, ev)
 	case PhaseCheck, PhaseIntent, PhasePrepare, PhaseDisks, PhaseSetup, PhasePrecopy, PhaseSwitchover, PhaseOwnership:
-		// under way: the event decides
+		// These phases share the event handling below.
 	}
 	switch e := ev.(type) {
 	case Begin:
@@ -74,7 +73,7 @@ func (s Source) Step(now time.Duration, ev Event) (Source, []Action) {
 		}
 		return s.fail(now, "the cluster lost quorum, so the guest cannot be transferred to another node")
 	case Gone:
-		return s.gone(now)
+		return s.qemuExited(now)
 	case Done:
 		return s.done(now)
 	case Progress:
@@ -98,9 +97,9 @@ func (s Source) enter(p Phase, now time.Duration, actions ...Action) (Source, []
 	return s, actions
 }
 
-// done goes from one prepared step to the next.
+// done advances to the next phase after an action has succeeded.
 func (s Source) done(now time.Duration) (Source, []Action) {
-	s.heard, s.flowed = now, now
+	s.respondedAt, s.diskProgressAt = now, now
 	switch s.Phase {
 	case PhaseCheck:
 		return s.enter(PhaseIntent, now, WriteIntent{})
@@ -110,16 +109,16 @@ func (s Source) done(now time.Duration) (Source, []Action) {
 	case PhasePrepare:
 		return s.prepared(now)
 	case PhaseSetup:
-		s.grew = now
+		s.sentAt = now
 		return s.enter(PhasePrecopy, now)
 	case PhaseDisks, PhasePrecopy, PhaseSwitchover, PhaseOwnership, PhasePostcopy, PhaseCleanup, PhaseSettle, PhaseDone:
-		// what ends these has an event of its own
+		// Other events end these phases.
 	}
 	return s, nil
 }
 
-// fail gives up before anything was decided. Nothing was written while checking;
-// an intent that was refused, or whose fate is unknown, is left to Resolve.
+// fail aborts the migration. The check phase has written nothing, so it finishes at once. In later phases the migration
+// record may exist, which Resolve handles.
 func (s Source) fail(now time.Duration, reason string) (Source, []Action) {
 	s.Reason = reason
 	if s.Phase == PhaseCheck || s.Phase == "" {
@@ -127,7 +126,7 @@ func (s Source) fail(now time.Duration, reason string) (Source, []Action) {
 	}
 	actions := []Action{report("aborting the migration: %s", reason), Settle{}}
 	if s.Phase == PhasePrecopy {
-		// Without a quorum the intent cannot be deleted yet; the guest runs on here meanwhile.
+		// Without quorum the record cannot be deleted yet. Keep the guest running here until it can.
 		actions = append([]Action{Brake{}}, actions...)
 	}
 	return s.enter(PhaseSettle, now, actions...)
@@ -135,7 +134,7 @@ func (s Source) fail(now time.Duration, reason string) (Source, []Action) {
 
 func (s Source) cancel(now time.Duration) (Source, []Action) {
 	switch {
-	case s.split: // the guest can only go on at the target: giving up would cost it its memory
+	case s.postcopy: // the guest can resume only on the target, so an abort would lose its memory
 		return s, []Action{report("too late to cancel: the guest is resuming on the target")}
 	case s.Phase == PhaseOwnership:
 		return s, []Action{report("too late to cancel: the memory has been transferred, and the " +
@@ -144,8 +143,8 @@ func (s Source) cancel(now time.Duration) (Source, []Action) {
 	return s.fail(now, "cancelled by the user")
 }
 
-func (s Source) gone(now time.Duration) (Source, []Action) {
-	s.ended = true
+func (s Source) qemuExited(now time.Duration) (Source, []Action) {
+	s.exited = true
 	if s.Phase == PhaseOwnership {
 		return s, []Action{report("QEMU on this node exited after the memory was sent; the target continues")}
 	}
@@ -153,30 +152,30 @@ func (s Source) gone(now time.Duration) (Source, []Action) {
 }
 
 func (s Source) progress(now time.Duration, p Progress) (Source, []Action) {
-	s.heard = now
-	s, actions := s.note(now, p)
+	s.respondedAt = now
+	s, actions := s.record(now, p)
 	if s.Phase != PhasePrecopy {
 		return s, actions
 	}
 	if s.meter.last.Round <= 1 {
-		s.first = now - s.since
+		s.firstPass = now - s.since
 	}
-	var pace Pace
+	var period Pace
 	var ended bool
-	if s.meter, pace, ended = s.meter.note(now, p); !ended {
+	if s.meter, period, ended = s.meter.record(now, p); !ended {
 		return s, actions
 	}
-	s, more := s.converge(now, pace)
+	s, more := s.converge(now, period)
 	return s, append(actions, more...)
 }
 
-// loggedRounds is how many rounds have a line in the log each; of later ones each tenth has.
+// loggedRounds is how many rounds are logged individually. After that, every tenth is.
 const loggedRounds = 20
 
-// note keeps what one look at the counters tells.
-func (s Source) note(now time.Duration, p Progress) (Source, []Action) {
+// record adds a sample of the counters to the journal, and logs the round that it ends.
+func (s Source) record(now time.Duration, p Progress) (Source, []Action) {
 	if p.Sent != s.sent {
-		s.sent, s.grew = p.Sent, now
+		s.sent, s.sentAt = p.Sent, now
 	}
 	var ended *model.MigrationRound
 	s.Journal, ended = s.Journal.Note(now, s.Phase, p)
@@ -206,9 +205,10 @@ func (s Source) FinalRounds() (lines []string) {
 	return lines
 }
 
-// Last takes the final figures of a copy that the store said to be over before QEMU did.
+// WithFinalProgress records the final counters, which are missing if the store reported the commit before QEMU reported
+// completion.
 func (s Source) Last(now time.Duration, p Progress) Source {
-	if !s.copied { // otherwise they are in the journal
+	if !s.copied { // otherwise the journal already has them
 		s.Journal, _ = s.Journal.Note(now, PhasePrecopy, p)
 	}
 	s.Journal = s.Journal.End(now, PhaseSwitchover)
@@ -237,8 +237,8 @@ func (s Source) migration(now time.Duration, m Migration) (Source, []Action) {
 		s, actions := s.enter(PhaseOwnership, now)
 		return s.confirm(now, actions)
 	case m.Status == "pre-switchover":
-		return s.paused(now)
-	case postcopying(m.Status) && s.split:
+		return s.preSwitchover(now)
+	case postcopying(m.Status) && s.postcopy:
 		return s.enter(PhaseOwnership, now)
 	case m.Status == "failed" || m.Status == "cancelled":
 		reason := "the memory transfer was interrupted"
@@ -250,24 +250,24 @@ func (s Source) migration(now time.Duration, m Migration) (Source, []Action) {
 	return s, nil
 }
 
-// confirmEvery is the pause between two words to a target that does not take the guest: the first may have been lost.
-const confirmEvery = time.Second
+// confirmInterval is the time between confirmations to a target that has not committed, since one can be lost.
+const confirmInterval = time.Second
 
-// confirm gives the target the word that it needs where QEMU has a return path. A copy can end without the switch that was
-// asked for, so that does not count.
+// confirm sends the confirmation that the target needs if the stream has a return path. It does so even if the switch
+// to post-copy was requested, because the copy can complete before the switch.
 func (s Source) confirm(now time.Duration, actions []Action) (Source, []Action) {
-	if !s.Config.Stream.Postcopy || !s.copied || now < s.retry {
+	if !s.Config.Stream.Postcopy || !s.copied || now < s.nextConfirm {
 		return s, actions
 	}
-	s.retry = now + confirmEvery
+	s.nextConfirm = now + confirmInterval
 	return s, append(actions, Confirm{})
 }
 
 func (s Source) decided(now time.Duration, f Fate) (Source, []Action) {
 	switch {
-	case f == Theirs && s.split && !s.copied && s.ended:
-		return s.forsake()
-	case f == Theirs && s.split && !s.copied:
+	case f == Theirs && s.postcopy && !s.copied && s.exited:
+		return s.abandon()
+	case f == Theirs && s.postcopy && !s.copied:
 		return s.enter(PhasePostcopy, now, report(
 			"the guest is running on the target and fetching its remaining memory from this node"))
 	case f == Theirs:
@@ -278,13 +278,13 @@ func (s Source) decided(now time.Duration, f Fate) (Source, []Action) {
 	return s, nil
 }
 
-// switchoverShare is the part of a copy's duration that its switchover may take.
+// switchoverShare lets a switchover take up to 1/switchoverShare of the migration's duration so far.
 const switchoverShare = 5
 
-// Limits returns how long the guest may be paused for the switchover that is under way, and then for the change of
-// ownership. A longer copy is worth a longer wait for a stalled storage or network, up to Config.StallLimit.
+// Limits returns how long the guest may be paused for the current switchover, and then for the commit. A longer copy
+// justifies a longer wait for a stalled storage or network, up to Config.StallLimit.
 func (s Source) Limits() (switchover, ownership time.Duration) {
-	if s.split {
+	if s.postcopy {
 		return s.Config.SplitLimit, s.Config.SplitLimit
 	}
 	earned := min((s.since-s.began)/switchoverShare, s.Config.StallLimit).Truncate(time.Second)
@@ -295,7 +295,7 @@ func (s Source) tick(now time.Duration) (Source, []Action) {
 	spent := now - s.since
 	switchover, ownership := s.Limits()
 	switch {
-	case s.deaf(now):
+	case s.qemuUnresponsive(now):
 		return s.fail(now, fmt.Sprintf(
 			"QEMU on this node has not responded for %s and may be waiting for disk writes on the target; "+
 				"check the network to the target and its storage", s.Config.StallLimit))
@@ -303,7 +303,7 @@ func (s Source) tick(now time.Duration) (Source, []Action) {
 		return s.fail(now, fmt.Sprintf(
 			"the disk copy made no progress for %s; check the network to the target and its storage",
 			s.Config.StallLimit))
-	case s.Phase == PhasePrecopy && now-s.grew >= s.Config.StallLimit:
+	case s.Phase == PhasePrecopy && now-s.sentAt >= s.Config.StallLimit:
 		return s.fail(now, fmt.Sprintf("the transfer made no progress for %s; check the network to the target",
 			s.Config.StallLimit))
 	case s.Phase == PhaseSwitchover && spent >= switchover:
@@ -317,15 +317,15 @@ func (s Source) tick(now time.Duration) (Source, []Action) {
 	return s, nil
 }
 
-func (s Source) settling(now time.Duration, ev Event) (Source, []Action) {
+func (s Source) stepReconcile(now time.Duration, ev Event) (Source, []Action) {
 	e, ok := ev.(Settled)
 	if !ok {
 		return s, nil
 	}
 	s.copied = s.copied || e.Copied
 	switch {
-	case e.Verdict == VerdictMoved && s.split && !s.copied:
-		return s.forsake()
+	case e.Verdict == VerdictMoved && s.postcopy && !s.copied:
+		return s.abandon()
 	case e.Verdict == VerdictSplit:
 		return s.enter(PhasePostcopy, now, report("the guest is running on the target despite the error (%s)",
 			s.Reason))
@@ -338,7 +338,7 @@ func (s Source) settling(now time.Duration, ev Event) (Source, []Action) {
 	}
 }
 
-func (s Source) cleaning(ev Event) (Source, []Action) {
+func (s Source) stepCleanup(ev Event) (Source, []Action) {
 	uncleaned := ""
 	switch e := ev.(type) {
 	case Done:
@@ -348,7 +348,7 @@ func (s Source) cleaning(ev Event) (Source, []Action) {
 		return s, nil
 	}
 	if s.Reason != "" {
-		return s.finish(false, s.Reason+anew+uncleaned)
+		return s.finish(false, s.Reason+restartSuffix+uncleaned)
 	}
 	return s.finish(true, "the guest is running on the target"+uncleaned)
 }

@@ -5,43 +5,44 @@ import (
 	"time"
 )
 
-// Target is the state of the side that gets the guest.
+// Target is the state machine of the node that receives the guest.
 type Target struct {
-	// Limit is how long it waits for the memory, from the start of QEMU on, before it asks the source whether that is still at work. Then it waits as long
-	// again. This is for a source that nobody hears of any more; any other says when it gives up.
+	// Limit is how long the target waits for the memory, from the start of QEMU, before it asks whether the source is
+	// still working on the migration. Each positive response restarts the wait. The limit matters only if the source
+	// has disappeared, because any other source reports its abort.
 	Limit time.Duration
-	// Word: QEMU's source could go on by itself although everything is here, so the guest is taken only after the source's word
-	// that it cannot. DESIGN.md says when that is so.
+	// NeedsConfirmation is set if the source's QEMU could resume by itself although the target has all of the memory.
+	// The target then commits only after Confirmed. That is the case with a return path; see DESIGN.md.
 	Word bool
-	// LostLimit is Config.LostLimit.
+	// PostcopyStallLimit is Config.PostcopyStallLimit.
 	LostLimit time.Duration
 	Phase     Phase
-	// Reason is why the migration does not go on; empty while it does.
+	// Reason is why the migration failed, or "" if it has not.
 	Reason string
 
-	since time.Duration
-	heard time.Duration // when QEMU last answered, in post-copy
-	sure  bool          // the word was given
-	whole bool          // all of the memory is here
-	split bool          // the guest can go on without all of its memory
+	since       time.Duration
+	respondedAt time.Duration // when QEMU last responded in post-copy
+	confirmed   bool          // the source has confirmed
+	complete    bool          // all of the memory has arrived
+	postcopy    bool          // QEMU has switched to post-copy
 }
 
-// Step is the target's machine; see Source.Step.
+// Step applies an event; see [Source.Step].
 func (t Target) Step(now time.Duration, ev Event) (Target, []Action) {
-	t = t.hear(ev)
+	t = t.latch(ev)
 	switch t.Phase {
 	case PhaseDone:
 		return t, nil
 	case PhaseSettle:
-		return t.settling(now, ev)
+		return t.stepReconcile(now, ev)
 	case PhasePostcopy:
-		return t.fetching(now, ev)
+		return t.stepPostcopy(now, ev)
 	case PhaseOwnership:
-		return t.owning(now, ev)
+		return t.stepOwnership(now, ev)
 	case PhaseCleanup:
-		return t.starting(now, ev)
+		return t.stepCleanup(now, ev)
 	case PhaseCheck, PhaseIntent, PhasePrepare, PhaseDisks, PhaseSetup, PhasePrecopy, PhaseSwitchover:
-		// under way: the event decides
+		// These phases share the event handling below.
 	}
 	switch e := ev.(type) {
 	case Begin:
@@ -57,26 +58,26 @@ func (t Target) Step(now time.Duration, ev Event) (Target, []Action) {
 	case Migration:
 		return t.migration(now, e)
 	case Confirmed:
-		return t.arrived(now)
+		return t.maybeCommit(now)
 	case Decided:
 		if e.Fate != Pending {
 			return t.fail(now, "the source cancelled the migration")
 		}
 	case Tick:
-		return t.waiting(now)
+		return t.tick(now)
 	case Alive:
 		t.since = now
 	}
 	return t, nil
 }
 
-// askPatience is how long a source that is asked may say nothing: its agent may just be starting.
-const askPatience = time.Minute
+// askTimeout is how long the source may leave AskSource unanswered. Its agent may be restarting.
+const askTimeout = time.Minute
 
-func (t Target) waiting(now time.Duration) (Target, []Action) {
+func (t Target) tick(now time.Duration) (Target, []Action) {
 	spent := now - t.since
 	switch {
-	case spent >= t.Limit+askPatience:
+	case spent >= t.Limit+askTimeout:
 		return t.fail(now, fmt.Sprintf("the memory was not received within %s, and the source is no longer sending it",
 			spent))
 	case spent >= t.Limit:
@@ -85,28 +86,28 @@ func (t Target) waiting(now time.Duration) (Target, []Action) {
 	return t, nil
 }
 
-// hear keeps what is true in any phase.
-func (t Target) hear(ev Event) Target {
+// latch records the events that matter in every phase.
+func (t Target) latch(ev Event) Target {
 	switch e := ev.(type) {
 	case Confirmed:
-		t.sure = true
+		t.confirmed = true
 	case Migration:
-		t.whole = t.whole || e.Status == "completed"
-		t.split = t.split || postcopying(e.Status)
+		t.complete = t.complete || e.Status == "completed"
+		t.postcopy = t.postcopy || postcopying(e.Status)
 	}
 	return t
 }
 
-// arrived takes the guest as soon as it can go on here and cannot go on at the source. A source that has switched to
-// post-copy never can.
-func (t Target) arrived(now time.Duration) (Target, []Action) {
-	if t.split || t.whole && (t.sure || !t.Word) {
+// maybeCommit commits as soon as the guest can resume here and cannot resume by itself on the source. A source that has
+// switched to post-copy never can.
+func (t Target) maybeCommit(now time.Duration) (Target, []Action) {
+	if t.postcopy || t.complete && (t.confirmed || !t.Word) {
 		return t.enter(PhaseOwnership, now, Commit{})
 	}
 	return t, nil
 }
 
-func (t Target) settling(now time.Duration, ev Event) (Target, []Action) {
+func (t Target) stepReconcile(now time.Duration, ev Event) (Target, []Action) {
 	e, ok := ev.(Settled)
 	switch {
 	case !ok:
@@ -129,7 +130,7 @@ func (t Target) fail(now time.Duration, reason string) (Target, []Action) {
 
 func (t Target) migration(now time.Duration, m Migration) (Target, []Action) {
 	if m.Status != "failed" && m.Status != "cancelled" {
-		return t.arrived(now)
+		return t.maybeCommit(now)
 	}
 	reason := "the target could not load the guest state"
 	if m.Reason != "" {
@@ -138,8 +139,8 @@ func (t Target) migration(now time.Duration, m Migration) (Target, []Action) {
 	return t.fail(now, reason)
 }
 
-// owning waits for the store alone: whatever else happens now, its answer decides.
-func (t Target) owning(now time.Duration, ev Event) (Target, []Action) {
+// stepOwnership waits for the outcome of the commit and ignores all other events.
+func (t Target) stepOwnership(now time.Duration, ev Event) (Target, []Action) {
 	e, ok := ev.(Decided)
 	switch {
 	case !ok || e.Fate == Pending:
@@ -151,15 +152,15 @@ func (t Target) owning(now time.Duration, ev Event) (Target, []Action) {
 	}
 }
 
-// starting: the guest is this node's own, what is left is to let it run, or, when its memory is lost, to end it.
-func (t Target) starting(now time.Duration, ev Event) (Target, []Action) {
+// stepCleanup handles the result of resuming a guest that this node owns, or of terminating it if its memory is lost.
+func (t Target) stepCleanup(now time.Duration, ev Event) (Target, []Action) {
 	lost := t.Reason != ""
 	switch e := ev.(type) {
 	case Done:
 		if lost {
 			return t.finish(true, t.Reason)
 		}
-		if t.split && !t.whole {
+		if t.postcopy && !t.complete {
 			return t.enter(PhasePostcopy, now, Announce{})
 		}
 		u, actions := t.finish(true, "")

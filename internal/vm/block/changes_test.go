@@ -36,7 +36,7 @@ func (d *daemon) newReplica() (block.Mirror, block.Changes) {
 		block.Changes{Bitmap: block.Bitmap{Node: "source", Name: "written"}, Target: "second", Socket: d.path("nbd")}
 }
 
-// plug is open for a guest, which leaves the node's name free for another export.
+// plug is like open, but leaves the node's name free for another export.
 func (d *daemon) plug(node string) *nbd.Conn {
 	ctx := d.t.Context()
 	conns := testutil.Value(d.Connect(ctx, d.path("nbd"), 1))(d.t)

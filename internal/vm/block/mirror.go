@@ -31,8 +31,8 @@ type Mirror struct {
 	Bandwidth int64
 	// Switch prepares the job for [Monitor.Complete]. Otherwise it ends with [Monitor.Detach].
 	Switch bool
-	// CatchUp says that the target has an older content of the source, so the mirror copies only new writes. It is
-	// called when the mirror has all of those, and sends the older ones with [Monitor.CopyChanges]. It may be nil.
+	// CatchUp is set if the target has older content of the source, so the mirror copies only new writes. It is called
+	// once the mirror records those, and sends the older ones with [Monitor.CopyChanges]. It may be nil.
 	CatchUp func(ctx context.Context) error
 	// HidesBase says that Source is a raw node above an image that may have a backing file. It must be small, because
 	// it is copied while the guest is paused.

@@ -37,7 +37,7 @@ func PassThrough(name, child string) map[string]any {
 // Attach makes each write and flush of a disk also wait for the relay at socket. The guest keeps running. The disk must
 // be detached, and after an error the caller detaches it.
 func (m Monitor) Attach(ctx context.Context, q Quorum, socket string, size int64) error {
-	if has, err := m.written(ctx, q); err != nil {
+	if has, err := m.topNode(ctx, q); err != nil {
 		return err
 	} else if has != q.Node {
 		return model.Errorf(model.ErrBusy, "disk %s is in use by another operation", q.Disk)
@@ -102,7 +102,7 @@ func (m Monitor) DetachRelay(ctx context.Context, q Quorum) error {
 			}
 		}
 	}
-	written, err := m.written(ctx, q)
+	written, err := m.topNode(ctx, q)
 	if err == nil && written == q.name("top") {
 		err = m.redirect(ctx, q, q.Node)
 	}
@@ -112,8 +112,8 @@ func (m Monitor) DetachRelay(ctx context.Context, q Quorum) error {
 	return m.RemoveNode(ctx, q.name("top"))
 }
 
-// written returns the node to which a disk's device or export sends its requests.
-func (m Monitor) written(ctx context.Context, q Quorum) (string, error) {
+// topNode returns the node to which a disk's device or export sends its requests.
+func (m Monitor) topNode(ctx context.Context, q Quorum) (string, error) {
 	if q.Exported == "" {
 		return m.drive(ctx, q.Object)
 	}
@@ -133,7 +133,7 @@ func (m Monitor) written(ctx context.Context, q Quorum) (string, error) {
 	return "", err
 }
 
-// redirect changes that node.
+// redirect changes the node that topNode returns.
 func (m Monitor) redirect(ctx context.Context, q Quorum, node string) error {
 	if q.Exported == "" {
 		return m.SetDrive(ctx, q.Object, node)

@@ -16,10 +16,10 @@ import (
 // watchInterval is the time between two checks of a live capture.
 const watchInterval = 250 * time.Millisecond
 
-var errHeldUp = errors.New("the process that reads the disks stopped responding and was disconnected, so that the " +
+var errReaderStalled = errors.New("the process that reads the disks stopped responding and was disconnected, so that the " +
 	"guest can continue; check the node's load and retry")
 
-// Live is a view of a running guest that gives way before it can harm the guest.
+// Live is a view of a running guest that is ended before it can harm the guest.
 type Live struct {
 	view  *dirty.View
 	space *Space
@@ -27,8 +27,8 @@ type Live struct {
 
 	stop    context.CancelFunc
 	watcher sync.WaitGroup
-	// gaveWay is why the watcher ended the view. It is read after the watcher has returned.
-	gaveWay error
+	// abortErr is why the watcher ended the view. It is read after the watcher has returned.
+	abortErr error
 }
 
 // Watch takes over a view whose scratch images are in space. End must follow.
@@ -38,14 +38,14 @@ func Watch(ctx context.Context, view *dirty.View, space *Space) *Live {
 	l.watcher.Go(func() {
 		tick := time.NewTicker(watchInterval)
 		defer tick.Stop()
-		for l.gaveWay == nil {
+		for l.abortErr == nil {
 			select {
 			case <-ctx.Done():
 				return
 			case <-tick.C:
 			}
-			if l.gaveWay = space.Check(ctx); view.HeldUp(ctx) {
-				l.gaveWay = errHeldUp
+			if l.abortErr = space.Check(ctx); view.HeldUp(ctx) {
+				l.abortErr = errReaderStalled
 			}
 		}
 		_ = view.End(context.WithoutCancel(ctx), false) // End repeats it, and reports the error
@@ -73,11 +73,11 @@ func (l *Live) Explain(ctx context.Context, err error) error {
 	}
 	l.stop()
 	l.watcher.Wait()
-	if l.gaveWay != nil {
-		return l.gaveWay
+	if l.abortErr != nil {
+		return l.abortErr
 	}
 	if i, device := l.view.Broken(ctx); device != "" {
-		return l.space.blame(ctx, i, device)
+		return l.space.explain(ctx, i, device)
 	}
 	return err
 }
@@ -88,5 +88,5 @@ func (l *Live) End(ctx context.Context, stored bool) error {
 	l.stop()
 	l.watcher.Wait()
 	sys.CloseAll(l.files)
-	return l.view.End(ctx, stored && l.gaveWay == nil)
+	return l.view.End(ctx, stored && l.abortErr == nil)
 }

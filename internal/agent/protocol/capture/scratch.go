@@ -92,7 +92,8 @@ func (s Scratch) Reserve(
 
 func (s Scratch) record(id model.VMID) string { return filepath.Join(s.Dir, id.String()+recordSuffix) }
 
-// Left reports the guests that may have scratch volumes on this node, even if they have since moved or been destroyed.
+// Left returns the guests that may have scratch volumes on this node, even if they have since migrated or been
+// destroyed.
 func (s Scratch) Left() (ids []model.VMID) {
 	entries, _ := os.ReadDir(s.Dir) // it exists after the first capture that needs it
 	for _, e := range entries {
@@ -252,9 +253,9 @@ func (sp *Space) Check(ctx context.Context) error {
 	return nil
 }
 
-// blame explains why QEMU could not copy the old data of the view's disk i, which QEMU does not report. A scratch image
-// is local, so one that has space is a less likely cause than the disk's storage.
-func (sp *Space) blame(ctx context.Context, i int, device string) error {
+// explain returns the likely reason why QEMU could not copy the old data of the view's disk i, which QEMU does not
+// report. A scratch image is local, so one that has space is a less likely cause than the disk's storage.
+func (sp *Space) explain(ctx context.Context, i int, device string) error {
 	ctx, cancel := context.WithTimeout(ctx, volumeInterval)
 	defer cancel()
 	img := sp.images[i]

@@ -1,10 +1,13 @@
-// Package dirty reads disks of running guests as they were at a moment, and what has changed since an earlier one, for replication,
-// backups and clones. QEMU notes that in dirty bitmaps.
+// Package dirty reads a point-in-time view of a running guest's disks, and the blocks that have changed since an
+// earlier view, for replication, backups and clones. QEMU tracks the changes in dirty bitmaps.
 //
-// It does not know where the content goes, and keeps nothing itself: all that there is to know is in the guest's QEMU, so a later agent goes on. Invariants: no write of a guest
-// waits for another node or fails for a copy's sake; what is written after a moment is in the next changes, whatever breaks off. agent/protocol/snapsync/DESIGN.md says how.
+// The package does not know where the data goes, and keeps no state: everything is in the guest's QEMU, so a restarted
+// agent can continue. Invariants: no write of a guest waits for another node or fails because of a copy; every write
+// after a snapshot is among the next changes, even after an interruption. agent/protocol/snapsync/DESIGN.md explains
+// how.
 //
-// Start reading with [Keep] for replication, and [Open] for backups and clones. [Tracker] is for the volumes of a container that migrates.
+// Start reading with [Snapshot] for replication, and [Open] for backups and clones. [Tracker] copies the volumes of a
+// migrating container.
 package dirty
 
 import (
@@ -25,26 +28,27 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// QEMU is a guest's; see qemu.Process. That of a VM is also a block.SocketTaker.
+// QEMU is a guest's process; see qemu.Process. That of a VM is also a block.SocketTaker.
 type QEMU interface {
 	Execute(ctx context.Context, command string, args, out any) error
 	Plug(ctx context.Context, command string, args any) error
 }
 
-// Disk is one that a running guest writes.
+// Disk is a writable disk of a running guest.
 type Disk struct {
 	QEMU QEMU
-	// Device is the id of the disk's device, Object where QEMU has that, and Node the id of the block node which it is given.
+	// Device is the ID of the disk's device, Object its QOM path, and Node the name of its block node.
 	Device, Object, Node string
 	// Shared means that something else may write the disk too, so a [View] does not track its changes.
 	Shared bool
-	// Scratch makes an empty file of a size, in bytes, for what the guest overwrites while the disk is read. release is called when QEMU has it open, or never will.
+	// Scratch creates an empty file of size bytes for the old data that the guest overwrites while the disk is read.
+	// release is called once QEMU has opened the file, or has failed to.
 	Scratch func(ctx context.Context, size int64) (path string, release func(), err error)
 	// Socket is a private path for the NBD server, which a [View] and replication share.
 	Socket string
 
-	// Under and Give are for a storage daemon, which has no devices. Under is the child of Node. A view goes between the
-	// two, and Give makes another node that child. Give is idempotent.
+	// Child and SetChild are for a storage daemon, which has no devices. Child is the child of Node. A view is inserted
+	// between the two, and SetChild replaces that child. SetChild is idempotent.
 	Under string
 	Give  func(ctx context.Context, node string) error
 
@@ -59,13 +63,14 @@ const (
 	// the scratch image. Then the view breaks. It outlasts a storage's failover. Older versions of QEMU keep only 32 bits
 	// of its nanoseconds, which for this value leaves 4 s, nearly the most that they can wait.
 	CopyTimeout = 47 * time.Second
-	// quick bounds a question to QEMU.
-	quick = 10 * time.Second
+	// queryTimeout limits a QMP command.
+	queryTimeout = 10 * time.Second
 	// capturedPrefix begins the names of a View's nodes.
 	capturedPrefix = "cap-"
 )
 
-// The nodes that make a view on a moment: the disk before it is written, what was overwritten, and both together.
+// The nodes of a view: the copy-before-write filter, the scratch image with the old data, and the snapshot-access node
+// that combines them.
 func (d Disk) before() string  { return d.nodeName("before") }
 func (d Disk) scratch() string { return d.nodeName("scratch") }
 func (d Disk) view() string    { return d.nodeName("view") }
@@ -77,8 +82,8 @@ func (d Disk) nodeName(role string) string {
 	return "rep-" + role + "-" + d.Device
 }
 
-// asked is the bitmap that is exported.
-func (d Disk) asked() string {
+// exportedBitmap returns the name of the bitmap that is exported.
+func (d Disk) exportedBitmap() string {
 	if d.captured {
 		return "sauh-changes"
 	}
@@ -92,7 +97,7 @@ func (d Disk) capture() Disk {
 }
 
 func (d Disk) do(ctx context.Context, command string, args, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	return d.QEMU.Execute(ctx, command, args, out)
 }
@@ -101,7 +106,7 @@ func (d Disk) block() block.Monitor { return block.Of(d.QEMU) }
 
 func (d Disk) bitmap(name string) block.Bitmap { return block.Bitmap{Node: d.Node, Name: name} }
 
-// graph is what QEMU has of a disk.
+// graph is a disk's part of QEMU's block graph.
 type graph struct {
 	block.Node
 	// viewed reports whether there is a view, and below is the node whose content a view has.
@@ -109,7 +114,7 @@ type graph struct {
 	below  string
 }
 
-func (d Disk) look(ctx context.Context) (graph, error) {
+func (d Disk) inspect(ctx context.Context) (graph, error) {
 	all, err := d.block().Nodes(ctx)
 	if err != nil {
 		return graph{}, err
@@ -134,9 +139,10 @@ func (d Disk) look(ctx context.Context) (graph, error) {
 	return g, nil
 }
 
-// Marks are the moments since which changes are known. A bitmap is named after the moment and its id.
+// Marks returns the snapshots since which QEMU tracks changes. Each has a bitmap that is named after the snapshot and
+// its ID.
 func (d Disk) Marks(ctx context.Context) (all []storage.Mark, err error) {
-	n, err := d.look(ctx)
+	n, err := d.inspect(ctx)
 	for _, b := range n.Bitmaps {
 		if snapshot, id, ok := strings.Cut(b.Name, "."); ok && b.Current() {
 			all = append(all, storage.Mark{Snapshot: snapshot, ID: id})
@@ -147,7 +153,7 @@ func (d Disk) Marks(ctx context.Context) (all []storage.Mark, err error) {
 
 func bitmapOf(m storage.Mark) string { return m.Snapshot + "." + m.ID }
 
-// mark finds one by name; storage.ErrNotFound.
+// mark returns the mark of a snapshot, or storage.ErrNotFound.
 func (d Disk) mark(ctx context.Context, snapshot string) (storage.Mark, error) {
 	all, err := d.Marks(ctx)
 	if err != nil {
@@ -160,7 +166,7 @@ func (d Disk) mark(ctx context.Context, snapshot string) (storage.Mark, error) {
 	return all[i], nil
 }
 
-// Forget has QEMU no longer note what changes since a moment. It is idempotent.
+// RemoveMark stops tracking the changes since a snapshot. It is idempotent.
 func (d Disk) Forget(ctx context.Context, snapshot string) error {
 	m, err := d.mark(ctx, snapshot)
 	if errors.Is(err, storage.ErrNotFound) {
@@ -172,18 +178,20 @@ func (d Disk) Forget(ctx context.Context, snapshot string) error {
 	return d.block().Apply(ctx, d.bitmap(bitmapOf(m)).Remove())
 }
 
-// Keep begins a moment: from now on Send can read the disks of a guest as they are now, until Release is called, and changes since then are known, until Forget. States are read.
-// After an error there may be something to release. still runs begin, and sees to it that the guest writes nothing meanwhile: without that each disk is of a moment of its own.
-func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string, still func(begin func(context.Context) error) error) error {
+// Snapshot takes a snapshot of a guest's disks for replication. Send can read their current content until Release, and
+// the changes from now on are tracked until RemoveMark. The states are read into memory. quiesce must run begin while
+// the guest writes nothing; otherwise the disks are not consistent with each other. After an error, the caller calls
+// Release.
+func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string, quiesce func(begin func(context.Context) error) error) error {
 	var all []Disk
 	var bitmaps []block.Action
 	for _, d := range disks {
 		all = append(all, d.Disk)
 		bitmaps = append(bitmaps, d.bitmap(bitmapOf(storage.Mark{Snapshot: snapshot, ID: rand.Text()})).Add())
 	}
-	return insert(ctx, all, still, func(ctx context.Context) error {
+	return insert(ctx, all, quiesce, func(ctx context.Context) error {
 		for _, x := range states {
-			if err := x.keep(ctx, snapshot); err != nil {
+			if err := x.snapshot(ctx, snapshot); err != nil {
 				return err
 			}
 		}
@@ -197,19 +205,19 @@ func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string,
 // insert gives each disk a view. first runs at the same instant, and adds the bitmaps: if the guest keeps writing, a
 // write between the two steps is known to have changed, and is in the view as well.
 func insert(
-	ctx context.Context, disks []Disk, still func(begin func(context.Context) error) error, first func(context.Context) error,
+	ctx context.Context, disks []Disk, quiesce func(begin func(context.Context) error) error, first func(context.Context) error,
 ) error {
 	for _, d := range disks {
 		if err := d.prepare(ctx); err != nil {
 			return err
 		}
 	}
-	err := still(func(ctx context.Context) error {
+	err := quiesce(func(ctx context.Context) error {
 		if err := first(ctx); err != nil {
 			return err
 		}
 		for _, d := range disks {
-			if err := d.give(ctx, d.before()); err != nil {
+			if err := d.setDrive(ctx, d.before()); err != nil {
 				return err
 			}
 		}
@@ -229,12 +237,12 @@ func insert(
 	return nil
 }
 
-// prepare makes the node that keeps what is overwritten, which nobody uses yet.
+// prepare adds the copy-before-write node, which no device uses yet.
 func (d Disk) prepare(ctx context.Context) error {
-	if err := d.Release(ctx); err != nil { // of an agent that died
+	if err := d.Release(ctx); err != nil { // left by an agent that exited
 		return err
 	}
-	own, err := d.look(ctx)
+	own, err := d.inspect(ctx)
 	if err != nil {
 		return err
 	}
@@ -277,21 +285,21 @@ func (d Disk) viewDiscard() string {
 	return "ignore"
 }
 
-// give has the device write to a node.
-func (d Disk) give(ctx context.Context, node string) error {
+// setDrive points the device at a node.
+func (d Disk) setDrive(ctx context.Context, node string) error {
 	if d.Give != nil {
 		return d.Give(ctx, node)
 	}
 	return d.block().SetDrive(ctx, d.Object, node)
 }
 
-// Release ends the view on a moment. It is idempotent.
+// Release removes the disk's view. It is idempotent.
 func (d Disk) Release(ctx context.Context) error {
-	g, err := d.look(ctx)
+	g, err := d.inspect(ctx)
 	if err != nil || !g.viewed {
 		return err
 	}
-	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.view()), d.give(ctx, g.below)); err != nil {
+	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.view()), d.setDrive(ctx, g.below)); err != nil {
 		return err
 	}
 	for _, n := range []string{d.before(), d.scratch()} {
@@ -299,49 +307,51 @@ func (d Disk) Release(ctx context.Context) error {
 			return err
 		}
 	}
-	if g, err = d.look(ctx); err == nil && g.viewed {
+	if g, err = d.inspect(ctx); err == nil && g.viewed {
 		err = model.Errorf(model.ErrBusy, "QEMU has not released the temporary snapshot of disk %s", d.Device)
 	}
 	return err
 }
 
-// Send writes to w what has changed between two moments, as storage.Changes; from "" is all of the disk. to is the moment that Keep has begun last.
+// Send writes the changes between two snapshots to w, as storage.Changes. If from is "", it sends the whole disk. to
+// must be the newest snapshot that [Snapshot] has taken.
 func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error) {
 	var c storage.Changes
 	if c.To, err = d.mark(ctx, to); err != nil {
 		return err
 	}
-	question, since := nbd.Allocation, ""
+	metaContext, since := nbd.Allocation, ""
 	if from != "" {
 		if c.From, err = d.mark(ctx, from); err != nil {
 			return err
 		}
-		question, since = nbd.Dirty(d.asked()), bitmapOf(c.From)
+		metaContext, since = nbd.Dirty(d.exportedBitmap()), bitmapOf(c.From)
 	}
-	image, err := d.open(ctx, since, question)
+	image, err := d.open(ctx, since, metaContext)
 	if err != nil {
 		return errors.Join(err, d.unexport(context.WithoutCancel(ctx)))
 	}
 	defer func() { err = errors.Join(err, d.unexport(context.WithoutCancel(ctx))) }()
 	defer image.Close() //nolint:errcheck // it was only read
-	if _, err := sendParts(ctx, image, c, question, w); err != nil {
+	if _, err := sendParts(ctx, image, c, metaContext, w); err != nil {
 		return fmt.Errorf("read disk %s: %w", d.Device, err)
 	}
 	return nil
 }
 
-// sendParts writes the parts of an image that question selects as a stream of changes, and returns their length.
-func sendParts(ctx context.Context, image *nbd.Conn, c storage.Changes, question string, w io.Writer) (int64, error) {
+// sendParts writes the parts of an image that an NBD metadata context selects as a stream of changes, and returns their
+// length.
+func sendParts(ctx context.Context, image *nbd.Conn, c storage.Changes, metaContext string, w io.Writer) (int64, error) {
 	defer context.AfterFunc(ctx, image.Break)()
 	c.Size = image.Size()
 	var sent int64
 	out, err := storage.WriteChanges(w, c)
 	for at := int64(0); err == nil && at < c.Size; {
 		var parts []nbd.Extent
-		parts, err = image.Status(question, at, c.Size-at)
+		parts, err = image.Status(metaContext, at, c.Size-at)
 		for _, p := range parts {
 			at += p.Length
-			wanted := question == nbd.Allocation && p.Flags&nbd.Zero == 0 || question != nbd.Allocation && p.Flags != 0
+			wanted := metaContext == nbd.Allocation && p.Flags&nbd.Zero == 0 || metaContext != nbd.Allocation && p.Flags != 0
 			if wanted && err == nil {
 				err = sendPart(image, out, p)
 				sent += p.Length

@@ -24,7 +24,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// machine is a qemu-system-x86_64 with one disk; its guest does nothing by itself.
+// machine is a qemu-system-x86_64 with one disk and an idle guest.
 type machine struct {
 	*qmp.Conn
 	cmd *exec.Cmd
@@ -38,7 +38,7 @@ func (m *machine) GiveSocket(ctx context.Context, f *os.File, name string) error
 	return m.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
 }
 
-// kill is a crash.
+// kill simulates a crash.
 func (m *machine) kill() {
 	_ = m.cmd.Process.Kill() // it may be gone
 	_ = m.cmd.Wait()
@@ -47,34 +47,34 @@ func (m *machine) kill() {
 
 const volume = "local:100/vm-100-disk-0."
 
-// room has a guest on one node, and the storage of another.
-type room struct {
-	t         *testing.T
-	near, far *dir.Driver
-	volume    string
-	more      []string // the guest's other volumes; the last is the flash memory of its firmware
-	guest     *machine
-	job       string
-	rate      int64
-	breaks    int // bytes after which the connection is cut, 0 for never
-	sent      int
-	log       []string
-	now       time.Time
+// fixture has a guest on one node, and the storage of another.
+type fixture struct {
+	t             *testing.T
+	local, remote *dir.Driver
+	volume        string
+	more          []string // the guest's other volumes; the last is the flash of its firmware
+	guest         *machine
+	job           string
+	rate          int64
+	failAfter     int // bytes after which the connection fails, 0 for never
+	sent          int
+	log           []string
+	now           time.Time
 
-	number, stood int // what a busy guest has written last, and when it stood still
+	number, pausedAt int // the last number that a busy guest wrote, and the last one before its pause
 }
 
-func (r *room) volumes() []string { return append([]string{r.volume}, r.more...) }
+func (r *fixture) volumes() []string { return append([]string{r.volume}, r.more...) }
 
-func newRoom(t *testing.T, format storage.Format, size int64) *room {
+func newFixture(t *testing.T, format storage.Format, size int64) *fixture {
 	testutil.NeedQEMU(t)
 	for _, program := range []string{"qemu-img", "qemu-nbd", "qemu-io"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s", program)
 		}
 	}
-	r := &room{t: t, near: newStorage(t), far: newStorage(t), volume: volume + string(format), job: "100-0", now: time.UnixMilli(1e12)}
-	if _, err := r.near.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: format, Size: size}); err != nil {
+	r := &fixture{t: t, local: newStorage(t), remote: newStorage(t), volume: volume + string(format), job: "100-0", now: time.UnixMilli(1e12)}
+	if _, err := r.local.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: format, Size: size}); err != nil {
 		t.Fatal(err)
 	}
 	r.boot()
@@ -89,9 +89,9 @@ func newStorage(t *testing.T) *dir.Driver {
 	return d
 }
 
-func (r *room) boot() {
+func (r *fixture) boot() {
 	r.t.Helper()
-	path, format, err := r.near.File(r.t.Context(), r.volume)
+	path, format, err := r.local.File(r.t.Context(), r.volume)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -119,13 +119,13 @@ func (r *room) boot() {
 	r.t.Cleanup(r.guest.kill)
 }
 
-// others are the arguments for the guest's other volumes.
-func (r *room) others() (board string, args []string) {
+// others returns the arguments for the guest's other volumes.
+func (r *fixture) others() (board string, args []string) {
 	if len(r.more) == 0 {
 		return "pc", nil
 	}
 	for _, v := range r.more {
-		path, format, err := r.near.File(r.t.Context(), v)
+		path, format, err := r.local.File(r.t.Context(), v)
 		if err != nil {
 			r.t.Fatal(err)
 		}
@@ -138,19 +138,19 @@ func (r *room) others() (board string, args []string) {
 	return "pc,pflash0=code,pflash1=drive-" + flash, append(args, "-blockdev", "driver=raw,node-name=code,read-only=on,file.driver=file,file.filename="+firmware)
 }
 
-// flash is what QEMU keeps the firmware's variables in, firmware one that has none.
+// flash is the disk with the firmware's variables, and firmware is a firmware image that uses none.
 const (
 	flash    = "efidisk0"
 	firmware = "/usr/share/seabios/bios-256k.bin"
 )
 
-// io has the guest do something with its disk.
-func (r *room) io(command string) {
+// io runs a qemu-io command on the guest's disk.
+func (r *fixture) io(command string) {
 	r.t.Helper()
 	r.ioOn("/machine/peripheral/virtio0/virtio-backend", command)
 }
 
-func (r *room) ioOn(device, command string) {
+func (r *fixture) ioOn(device, command string) {
 	r.t.Helper()
 	var said string
 	line := fmt.Sprintf("qemu-io -d %s %q", device, command)
@@ -159,9 +159,9 @@ func (r *room) ioOn(device, command string) {
 	}
 }
 
-func (r *room) disk() dirty.Volume { return r.diskOf(r.volume) }
+func (r *fixture) disk() dirty.Volume { return r.diskOf(r.volume) }
 
-func (r *room) diskOf(volume string) dirty.Volume {
+func (r *fixture) diskOf(volume string) dirty.Volume {
 	i := slices.Index(r.more, volume) + 1
 	id := fmt.Sprintf("virtio%d", i)
 	object := "/machine/peripheral/" + id
@@ -172,17 +172,17 @@ func (r *room) diskOf(volume string) dirty.Volume {
 	if len(r.more) > 0 {
 		guest = busy{r.guest, r}
 	}
-	return dirty.Volume{Storage: r.near, Disk: dirty.Disk{
+	return dirty.Volume{Storage: r.local, Disk: dirty.Disk{
 		QEMU: guest, Device: id, Object: object, Node: "drive-" + id,
 		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
-			return r.near.Scratch(ctx, volume, size)
+			return r.local.Scratch(ctx, volume, size)
 		},
 	}}
 }
 
-func (r *room) Storage(volume string) (snapsync.Storage, error) { return r.diskOf(volume), nil }
+func (r *fixture) Storage(volume string) (snapsync.Storage, error) { return r.diskOf(volume), nil }
 
-func (r *room) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
+func (r *fixture) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
 	var all []dirty.Volume
 	for _, v := range volumes {
 		all = append(all, r.diskOf(v))
@@ -192,63 +192,65 @@ func (r *room) Snapshot(ctx context.Context, _ model.VMID, volumes []string, nam
 			return begin(ctx)
 		}
 		err := r.guest.Execute(ctx, "stop", nil, nil)
-		r.stood = r.number
+		r.pausedAt = r.number
 		return errors.Join(err, begin(ctx), r.guest.Execute(ctx, "cont", nil, nil))
 	})
 }
 
-func (r *room) keeper() snapsync.Keeper {
-	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"local": r.far}, nil }}
+func (r *fixture) receiver() snapsync.Keeper {
+	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) {
+		return map[string]snapsync.Storage{"local": r.remote}, nil
+	}}
 }
 
-func (r *room) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	return r.keeper().Begun(ctx, volumes)
+func (r *fixture) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
+	return r.receiver().Begun(ctx, volumes)
 }
 
-var errCut = errors.New("the cable was cut")
+var errLinkDown = errors.New("the link is down")
 
-// cable counts, and breaks.
-type cable struct {
-	*room
+// flakyLink counts the bytes that are sent, and fails after the limit.
+type flakyLink struct {
+	*fixture
 	to io.Writer
 }
 
-func (c cable) Write(p []byte) (int, error) {
+func (c flakyLink) Write(p []byte) (int, error) {
 	c.sent += len(p)
-	if c.breaks > 0 && c.sent > c.breaks {
-		return 0, errCut
+	if c.failAfter > 0 && c.sent > c.failAfter {
+		return 0, errLinkDown
 	}
 	return c.to.Write(p)
 }
 
-func (r *room) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
+func (r *fixture) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
-		err := send(cable{r, out})
+		err := send(flakyLink{r, out})
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := r.keeper().Take(ctx, v, x, in)
+	err := r.receiver().Take(ctx, v, x, in)
 	in.CloseWithError(errors.Join(err, io.ErrClosedPipe))
 	return errors.Join(err, <-sent)
 }
 
-func (r *room) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
-	return r.keeper().Tidy(ctx, id, keep)
+func (r *fixture) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
+	return r.receiver().Tidy(ctx, id, keep)
 }
 
-func (r *room) work() snapsync.Cycle {
+func (r *fixture) work() snapsync.Cycle {
 	r.log, r.sent, r.now = nil, 0, r.now.Add(time.Minute)
 	return snapsync.Cycle{
-		Digests: r.keeper().Digests,
+		Digests: r.receiver().Digests,
 		Job:     r.job, Guest: 100, Volumes: r.volumes(), Near: r, Far: r, Rate: r.rate,
 		Now:  func() time.Time { return r.now },
 		Logf: func(f string, a ...any) { r.log = append(r.log, fmt.Sprintf(f, a...)) },
 	}
 }
 
-func (r *room) cycle() error {
+func (r *fixture) cycle() error {
 	_, err := r.work().Run(r.t.Context())
 	for _, v := range r.volumes() {
 		err = errors.Join(err, r.diskOf(v).Release(r.t.Context()))
@@ -256,8 +258,8 @@ func (r *room) cycle() error {
 	return err
 }
 
-// synced runs a cycle that must succeed, and says whether all was sent.
-func (r *room) synced() (full bool) {
+// synced runs a cycle that must succeed, and reports whether it was a full sync.
+func (r *fixture) synced() (full bool) {
 	r.t.Helper()
 	if err := r.cycle(); err != nil {
 		r.t.Fatalf("%v\n%s", err, strings.Join(r.log, "\n"))
@@ -269,20 +271,20 @@ func (r *room) synced() (full bool) {
 	return strings.Contains(said, ": full sync")
 }
 
-// adopted is the image that a guest would go on with at the target.
-func (r *room) adopted() string {
+// adopted returns the image from which the guest would start on the target.
+func (r *fixture) adopted() string {
 	r.t.Helper()
-	if _, err := r.keeper().Adopt(r.t.Context(), r.job, []string{r.volume}); err != nil {
+	if _, err := r.receiver().Adopt(r.t.Context(), r.job, []string{r.volume}); err != nil {
 		r.t.Fatal(err)
 	}
-	path, _, err := r.far.File(r.t.Context(), r.volume)
+	path, _, err := r.remote.File(r.t.Context(), r.volume)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	return path
 }
 
-func (r *room) has(image string, value, place int) {
+func (r *fixture) has(image string, value, place int) {
 	r.t.Helper()
 	format := strings.TrimPrefix(filepath.Ext(image), ".")
 	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", format, "-c", fmt.Sprintf("read -P %d %dM 64k", value, place), image).CombinedOutput()
@@ -294,7 +296,7 @@ func (r *room) has(image string, value, place int) {
 func TestOnlyWhatChangedIsSentAndTheCopyIsTheDisk(t *testing.T) {
 	for _, format := range []storage.Format{storage.QCOW2, storage.Raw} {
 		t.Run(string(format), func(t *testing.T) {
-			r := newRoom(t, format, 1<<30)
+			r := newFixture(t, format, 1<<30)
 			r.io("write -P 1 0 16M")
 			if !r.synced() {
 				t.Error("the first cycle did not send all")
@@ -315,7 +317,7 @@ func TestOnlyWhatChangedIsSentAndTheCopyIsTheDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			_ = r.guest.cmd.Wait()
-			here, _, err := r.near.File(t.Context(), r.volume)
+			here, _, err := r.local.File(t.Context(), r.volume)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -327,9 +329,9 @@ func TestOnlyWhatChangedIsSentAndTheCopyIsTheDisk(t *testing.T) {
 }
 
 func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
+	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.rate = 8e6
-	for i, size := range []int{8, 4} { // MiB: all, and what has changed
+	for i, size := range []int{8, 4} { // MiB of a full and of an incremental sync
 		r.io(fmt.Sprintf("write -P %d 0 %dM", i+1, size))
 		began := time.Now()
 		if full := r.synced(); full != (i == 0) {
@@ -342,9 +344,9 @@ func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
 	}
 }
 
-// An operation on the guest waits for the end of the cycle, and a slow one has a lot to send.
+// An operation on the guest waits for the end of the cycle, so a slow cycle must be interruptible.
 func TestASlowCycleEndsWhenItIsTold(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
+	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 32M")
 	r.rate = 1 // byte per second: a cycle that ignores the cancellation hangs
 	ctx, end := context.WithCancel(t.Context())
@@ -359,11 +361,11 @@ func TestASlowCycleEndsWhenItIsTold(t *testing.T) {
 }
 
 func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
-	targets := map[string]*dir.Driver{"100-0": r.far, "100-1": newStorage(t)}
+	r := newFixture(t, storage.QCOW2, 64<<20)
+	targets := map[string]*dir.Driver{"100-0": r.remote, "100-1": newStorage(t)}
 	copied := func(job string, full bool) {
 		t.Helper()
-		r.job, r.far = job, targets[job]
+		r.job, r.remote = job, targets[job]
 		if r.synced() != full {
 			t.Errorf("job %s sent all: %v", job, !full)
 		}
@@ -377,13 +379,13 @@ func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
 	r.io("write -P 4 2M 1M")
 	copied("100-1", false)
 
-	// The first job ends, and the other does not notice.
-	r.job, r.far = "100-0", targets["100-0"]
+	// Removing the first job does not affect the other.
+	r.job, r.remote = "100-0", targets["100-0"]
 	if err := errors.Join(r.work().Forget(t.Context()), r.Tidy(t.Context(), 100, snapsync.Keep{Job: r.job})); err != nil {
 		t.Fatal(err)
 	}
 	if marks, err := r.disk().Marks(t.Context()); err != nil || len(marks) != 1 || !strings.HasPrefix(marks[0].Snapshot, snapsync.Prefix("100-1")) {
-		t.Errorf("QEMU notes what was written since %v: %v", marks, err)
+		t.Errorf("QEMU tracks changes since %v: %v", marks, err)
 	}
 	r.io("write -P 5 3M 1M")
 	copied("100-1", false)
@@ -394,20 +396,20 @@ func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
 }
 
 func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
-	r, at := newRoom(t, storage.QCOW2, 64<<20), t.TempDir()
+	r, at := newFixture(t, storage.QCOW2, 64<<20), t.TempDir()
 	if err := syscall.Mount("tmpfs", at, "tmpfs", 0, "size=16m"); err != nil {
 		t.Skipf("needs a tmpfs: %v", err)
 	}
 	t.Cleanup(func() { _ = syscall.Unmount(at, syscall.MNT_DETACH) })
 	var err error
-	if r.far, err = dir.New(dir.Config{Name: "local", Path: at}); err != nil {
+	if r.remote, err = dir.New(dir.Config{Name: "local", Path: at}); err != nil {
 		t.Fatal(err)
 	}
 	r.io("write -P 1 0 10M")
 	r.synced()
 	r.io("write -P 2 0 30M")
 	free := func() int64 {
-		c, err := r.far.Capacity(t.Context())
+		c, err := r.remote.Capacity(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -433,25 +435,25 @@ func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
 }
 
 func TestACopyThatBreaksOffLeavesTheLastWholeOne(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 256<<20)
+	r := newFixture(t, storage.QCOW2, 256<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
 	r.io("write -P 2 0 4M")
 	for range 2 {
-		r.breaks = 2 << 20
-		if err := r.cycle(); !errors.Is(err, errCut) {
-			t.Fatalf("a cable that was cut: %v", err)
+		r.failAfter = 2 << 20
+		if err := r.cycle(); !errors.Is(err, errLinkDown) {
+			t.Fatalf("a failed link: %v", err)
 		}
 	}
-	r.breaks = 0
+	r.failAfter = 0
 	r.io("write -P 3 4M 1M")
 	if r.synced() {
-		t.Error("after a cable was cut all was sent")
+		t.Error("a failed link caused a full sync")
 	}
 	r.io("write -P 4 0 8M")
-	r.breaks = 2 << 20
-	if err := r.cycle(); !errors.Is(err, errCut) {
-		t.Fatalf("a cable that was cut: %v", err)
+	r.failAfter = 2 << 20
+	if err := r.cycle(); !errors.Is(err, errLinkDown) {
+		t.Fatalf("a failed link: %v", err)
 	}
 	image := r.adopted()
 	r.has(image, 2, 0)
@@ -460,7 +462,7 @@ func TestACopyThatBreaksOffLeavesTheLastWholeOne(t *testing.T) {
 }
 
 func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 256<<20)
+	r := newFixture(t, storage.QCOW2, 256<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
 	r.io("write -P 2 0 4M")
@@ -489,8 +491,8 @@ func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
 	if err := d.Release(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// The target has three moments by now, and can go back to each.
-	if err := r.far.Demote(t.Context(), r.volume, "rep_100-0_1"); err != nil {
+	// The target has three snapshots by now, and can be rolled back to each.
+	if err := r.remote.Demote(t.Context(), r.volume, "rep_100-0_1"); err != nil {
 		t.Fatal(err)
 	}
 	image := r.adopted()
@@ -499,7 +501,7 @@ func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
 }
 
 func TestADiskThatGrewOrHasASnapshotIsCopiedOn(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
+	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
 	for command, args := range map[string]any{
@@ -521,7 +523,7 @@ func TestADiskThatGrewOrHasASnapshotIsCopiedOn(t *testing.T) {
 }
 
 func TestADiskOnAnyControllerCanBeReadAsItWas(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 16<<20)
+	r := newFixture(t, storage.QCOW2, 16<<20)
 	for _, device := range []string{"scsi0", "sata0"} {
 		d := r.disk()
 		d.Device, d.Object, d.Node = device, "/machine/peripheral/"+device, "drive-"+device
@@ -538,31 +540,31 @@ func TestADiskOnAnyControllerCanBeReadAsItWas(t *testing.T) {
 
 func TestTheImageOfALostNodeIsSetAsideAsItIs(t *testing.T) {
 	for _, format := range []storage.Format{storage.QCOW2, storage.Raw} {
-		r := newRoom(t, format, 16<<20)
+		r := newFixture(t, format, 16<<20)
 		r.io("write -f -P 1 0 1M")
 		r.guest.kill()
 		k := snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) {
-			return map[string]snapsync.Storage{"local": r.near}, nil
+			return map[string]snapsync.Storage{"local": r.local}, nil
 		}}
-		for range 2 { // the node's agent may end before it has noted that
+		for range 2 { // the agent may exit before it has recorded the result
 			kept, err := k.SetAside(t.Context(), model.Failover{At: 7, Snapshot: "rep_100-0_1", Volumes: []string{r.volume}}, false, t.Logf)
 			if err != nil || len(kept) != 1 || kept[0].Bytes != -1 {
 				t.Fatalf("%+v, %v", kept, err)
 			}
-			path, _, err := r.near.File(t.Context(), kept[0].Volume)
+			path, _, err := r.local.File(t.Context(), kept[0].Volume)
 			if err != nil {
 				t.Fatal(err)
 			}
 			r.has(path, 1, 0)
 		}
-		if _, _, err := r.near.File(t.Context(), r.volume); !errors.Is(err, storage.ErrNotFound) {
+		if _, _, err := r.local.File(t.Context(), r.volume); !errors.Is(err, storage.ErrNotFound) {
 			t.Errorf("its old name: %v", err)
 		}
 	}
 }
 
 func TestAfterACrashAllIsSent(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
+	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
 	r.guest.kill()
@@ -586,7 +588,7 @@ func (m full) Plug(ctx context.Context, command string, args any) error {
 }
 
 func TestAGuestWritesOnWhenThereIsNoSpaceForWhatItOverwrites(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
+	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
 	d := r.disk()
 	d.QEMU = full{r.guest}

@@ -67,7 +67,7 @@ func (v Volume) SendSegments(ctx context.Context, to string, target snapsync.Tar
 
 // plan chooses between a log for the replica and a new image, and finds where to resume.
 func (t *transfer) plan(ctx context.Context, to string) error {
-	own, err := t.disk.look(ctx)
+	own, err := t.disk.inspect(ctx)
 	if err != nil {
 		return err
 	}
@@ -316,15 +316,15 @@ type reader struct {
 
 // read exports the disk's view for f, with the changes since a mark unless that is zero.
 func (d Disk) read(ctx context.Context, since storage.Mark, f func(reader) error) (err error) {
-	questions, bitmap := []string{nbd.Allocation}, ""
+	metaContexts, bitmap := []string{nbd.Allocation}, ""
 	if since.ID != "" {
-		questions, bitmap = append(questions, nbd.Dirty(d.asked())), bitmapOf(since)
+		metaContexts, bitmap = append(metaContexts, nbd.Dirty(d.exportedBitmap())), bitmapOf(since)
 	}
 	if err := d.unexport(ctx); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.unexport(context.WithoutCancel(ctx))) }()
-	sockets, err := d.block().Connect(ctx, d.Socket, len(questions))
+	sockets, err := d.block().Connect(ctx, d.Socket, len(metaContexts))
 	if err != nil {
 		return err
 	}
@@ -333,8 +333,8 @@ func (d Disk) read(ctx context.Context, since storage.Mark, f func(reader) error
 		return err
 	}
 	var conns [2]*nbd.Conn
-	for i, question := range questions {
-		if conns[i], err = nbd.Open(ctx, sockets[i], d.view(), question); err != nil {
+	for i, metaContext := range metaContexts {
+		if conns[i], err = nbd.Open(ctx, sockets[i], d.view(), metaContext); err != nil {
 			return err
 		}
 		defer conns[i].Close() //nolint:errcheck // it was only read
@@ -371,7 +371,7 @@ func (r reader) window(ctx context.Context, begin, end int64) (window, error) {
 	if r.changes == nil {
 		err = extents(r.image, nbd.Allocation, begin, end, add)
 	} else {
-		err = extents(r.changes, nbd.Dirty(r.disk.asked()), begin, end, func(e nbd.Extent) error {
+		err = extents(r.changes, nbd.Dirty(r.disk.exportedBitmap()), begin, end, func(e nbd.Extent) error {
 			switch {
 			case e.Flags == 0:
 				return nil
@@ -391,9 +391,9 @@ func (r reader) window(ctx context.Context, begin, end int64) (window, error) {
 }
 
 // extents calls f for the extents of a range, in order.
-func extents(image *nbd.Conn, question string, at, end int64, f func(nbd.Extent) error) error {
+func extents(image *nbd.Conn, metaContext string, at, end int64, f func(nbd.Extent) error) error {
 	for at < end {
-		all, err := image.Status(question, at, end-at)
+		all, err := image.Status(metaContext, at, end-at)
 		if err != nil {
 			return err
 		}

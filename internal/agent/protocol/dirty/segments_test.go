@@ -25,17 +25,17 @@ import (
 const overhead = 16 << 10
 
 // interrupt runs a sync whose link fails after a number of bytes.
-func (r *room) interrupt(after int) {
+func (r *fixture) interrupt(after int) {
 	r.t.Helper()
-	r.breaks = after
-	if err := r.cycle(); !errors.Is(err, errCut) {
+	r.failAfter = after
+	if err := r.cycle(); !errors.Is(err, errLinkDown) {
 		r.t.Fatalf("got %v, want the link's error\n%q", err, r.log)
 	}
-	r.breaks = 0
+	r.failAfter = 0
 }
 
 // restart replaces the guest's QEMU, which loses all bitmaps.
-func (r *room) restart() {
+func (r *fixture) restart() {
 	r.t.Helper()
 	r.io("flush")
 	r.guest.kill()
@@ -43,14 +43,14 @@ func (r *room) restart() {
 }
 
 // finish runs a sync that may send at most mib MiB, and compares the replica with the disk.
-func (r *room) finish(mib int) {
+func (r *fixture) finish(mib int) {
 	r.t.Helper()
 	r.synced()
 	if r.sent > mib<<20+overhead {
 		r.t.Errorf("sent %d bytes, want at most %d MiB\n%q", r.sent, mib, r.log)
 	}
 	r.io("flush")
-	here, _, err := r.near.File(r.t.Context(), r.volume)
+	here, _, err := r.local.File(r.t.Context(), r.volume)
 	testutil.Must(r.t, err)
 	there := r.adopted()
 	compare := exec.CommandContext(r.t.Context(), "qemu-img", "compare", "-U", here, there)
@@ -63,9 +63,9 @@ func (r *room) finish(mib int) {
 }
 
 // replicaHas checks the replica's image without promoting it.
-func (r *room) replicaHas(value byte, mib int) {
+func (r *fixture) replicaHas(value byte, mib int) {
 	r.t.Helper()
-	if got := testutil.Value(r.far.ReadRaw(r.t.Context(), r.volume, 64<<20))(r.t)[mib<<20]; got != value {
+	if got := testutil.Value(r.remote.ReadRaw(r.t.Context(), r.volume, 64<<20))(r.t)[mib<<20]; got != value {
 		r.t.Errorf("the replica has %d at %d MiB, want %d", got, mib, value)
 	}
 }
@@ -73,7 +73,7 @@ func (r *room) replicaHas(value byte, mib int) {
 func TestAnInterruptedFirstSyncResumes(t *testing.T) {
 	for name, restart := range map[string]bool{"bitmap": false, "restart": true} {
 		t.Run(name, func(t *testing.T) {
-			r := newRoom(t, storage.QCOW2, 64<<20)
+			r := newFixture(t, storage.QCOW2, 64<<20)
 			r.io("write -P 1 0 16M")
 			r.interrupt(8<<20 + overhead)
 			r.io("write -P 2 1M 2M")  // already sent
@@ -93,7 +93,7 @@ func TestAnInterruptedFirstSyncResumes(t *testing.T) {
 }
 
 func TestAFullSyncSendsOnlyTheDifferencesAndKeepsTheReplica(t *testing.T) {
-	r := newRoom(t, storage.Raw, 64<<20)
+	r := newFixture(t, storage.Raw, 64<<20)
 	r.io("write -P 1 0 16M")
 	r.synced()
 	r.io("write -P 2 2M 4M")
@@ -106,7 +106,7 @@ func TestAFullSyncSendsOnlyTheDifferencesAndKeepsTheReplica(t *testing.T) {
 }
 
 func TestAnInterruptedIncrementalSyncResumes(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
+	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.synced()
 	r.io("write -P 2 0 8M")
 	r.interrupt(6<<20 + overhead)
@@ -116,7 +116,7 @@ func TestAnInterruptedIncrementalSyncResumes(t *testing.T) {
 }
 
 func TestACancelledSyncOfASparseDiskReportsProgressAndResumes(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 1<<40)
+	r := newFixture(t, storage.QCOW2, 1<<40)
 	r.io("write -P 1 0 4M")
 	r.io("write -P 1 1000G 4M")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -138,12 +138,12 @@ func TestACancelledSyncOfASparseDiskReportsProgressAndResumes(t *testing.T) {
 }
 
 func TestTheJobsRemovalDeletesAPartialTransfer(t *testing.T) {
-	r := newRoom(t, storage.Raw, 64<<20)
+	r := newFixture(t, storage.Raw, 64<<20)
 	r.io("write -P 1 0 4M")
 	r.interrupt(2<<20 + overhead)
 	for _, keep := range [][]string{r.volumes(), nil} {
 		testutil.Must(t, r.Tidy(t.Context(), 100, snapsync.Keep{Job: r.job, Volumes: keep}))
-		if got := testutil.Value(r.far.Staging(t.Context(), r.volume))(t).Partial; (got.Offset > 0) != (keep != nil) {
+		if got := testutil.Value(r.remote.Staging(t.Context(), r.volume))(t).Partial; (got.Offset > 0) != (keep != nil) {
 			t.Errorf("keeping %q leaves %+v", keep, got)
 		}
 	}
@@ -161,8 +161,8 @@ func mounted(t *testing.T, args ...string) *dir.Driver {
 }
 
 func TestASyncChecksTheSpaceThatItNeeds(t *testing.T) {
-	r := newRoom(t, storage.Raw, 64<<20)
-	r.far = mounted(t, "-t", "tmpfs", "-o", "size=16m", "tmpfs")
+	r := newFixture(t, storage.Raw, 64<<20)
+	r.remote = mounted(t, "-t", "tmpfs", "-o", "size=16m", "tmpfs")
 	r.io("write -P 1 0 20M")
 	if err := r.cycle(); !errors.Is(err, storage.ErrNoSpace) || r.sent > overhead {
 		t.Errorf("20 MiB for 16: sent %d bytes: %v", r.sent, err)
@@ -182,23 +182,23 @@ func TestASyncChecksTheSpaceThatItNeeds(t *testing.T) {
 }
 
 // failOver moves the guest to its replica, and makes its old node the target.
-func (r *room) failOver() (kept string) {
+func (r *fixture) failOver() (kept string) {
 	r.t.Helper()
 	r.io("flush")
 	r.guest.kill()
 	r.adopted()
-	r.near, r.far = r.far, r.near
+	r.local, r.remote = r.remote, r.local
 	r.boot()
 	f := model.Failover{At: 7, Volumes: r.volumes()}
-	disks := testutil.Value(r.keeper().SetAside(r.t.Context(), f, false, r.t.Logf))(r.t)
-	r.keeper().Seed(r.t.Context(), disks, r.t.Errorf)
-	kept, _, err := r.far.File(r.t.Context(), disks[0].Volume)
+	disks := testutil.Value(r.receiver().SetAside(r.t.Context(), f, false, r.t.Logf))(r.t)
+	r.receiver().Seed(r.t.Context(), disks, r.t.Errorf)
+	kept, _, err := r.remote.File(r.t.Context(), disks[0].Volume)
 	testutil.Must(r.t, err)
 	return kept
 }
 
 func TestTheReverseSyncSendsOnlyTheDifferences(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
+	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 16M")
 	r.synced()
 	r.io("write -P 2 0 1M")
@@ -218,15 +218,15 @@ func TestASetAsideImageSharesItsBlocksWhereThereAreReflinks(t *testing.T) {
 	if out, err := mkfs.CombinedOutput(); err != nil {
 		t.Skipf("needs mkfs.xfs: %v: %s", err, out)
 	}
-	r := newRoom(t, storage.QCOW2, 64<<20)
-	r.far = mounted(t, "-o", "loop", device)
+	r := newFixture(t, storage.QCOW2, 64<<20)
+	r.remote = mounted(t, "-o", "loop", device)
 	r.io("write -P 1 0 32M")
 	r.synced()
 	r.failOver() // the guest is on XFS now
 	r.synced()
 	r.io("write -P 2 0 1M")
 	r.io("flush")
-	xfs := r.near
+	xfs := r.local
 	before := testutil.Value(xfs.Capacity(t.Context()))(t).Used
 	kept := r.failOver()
 	r.finish(1)
@@ -242,7 +242,7 @@ func TestAFullSyncOfSeveralDisksKeepsTheirCommonSnapshot(t *testing.T) {
 	r := newBusy(t)
 	r.io("write -P 7 128k 512k")
 	r.synced()
-	whole := r.stood
+	whole := r.pausedAt
 	r.interrupt(100 << 10) // the first disk has a newer snapshot than the others
 	r.restart()
 	r.interrupt(100 << 10)
@@ -250,12 +250,12 @@ func TestAFullSyncOfSeveralDisksKeepsTheirCommonSnapshot(t *testing.T) {
 	if r.synced(); r.sent > 3*64<<10+overhead {
 		t.Errorf("sent %d bytes for three blocks", r.sent)
 	}
-	r.copied(r.stood)
+	r.copied(r.pausedAt)
 }
 
 // killed is a target that has written parts for which it has no checkpoint.
 type killed struct {
-	*room
+	*fixture
 	at string // the replica's directory
 }
 
@@ -263,7 +263,7 @@ func (k killed) Take(
 	ctx context.Context, id model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	before, _ := filepath.Glob(filepath.Join(k.at, "partial.*"))
-	err := k.room.Take(ctx, id, v, x, send)
+	err := k.fixture.Take(ctx, id, v, x, send)
 	if after, _ := filepath.Glob(filepath.Join(k.at, "partial.*")); err != nil && len(before) == 1 && len(after) == 1 {
 		// The old checkpoint applies only if the file is still the same: an image, or a log that was resumed.
 		old, now := strings.Split(filepath.Base(before[0]), "."), strings.Split(filepath.Base(after[0]), ".")
@@ -274,15 +274,15 @@ func (k killed) Take(
 	return err
 }
 
-func (r *room) resumes() bool { return strings.Contains(strings.Join(r.log, "\n"), "resuming") }
+func (r *fixture) resumes() bool { return strings.Contains(strings.Join(r.log, "\n"), "resuming") }
 
 func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles with QEMU and qemu-nbd")
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
-	r, at := newRoom(t, storage.Raw, 8<<20), t.TempDir()
-	r.far = testutil.Value(dir.New(dir.Config{Name: "local", Path: at}))(t)
+	r, at := newFixture(t, storage.Raw, 8<<20), t.TempDir()
+	r.remote = testutil.Value(dir.New(dir.Config{Name: "local", Path: at}))(t)
 	read := func(d *dir.Driver) []byte { return testutil.Value(d.ReadRaw(t.Context(), r.volume, 8<<20))(t) }
 	r.io("write -P 1 0 7M")
 	var synced []byte
@@ -295,8 +295,8 @@ func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 			r.restart()
 		}
 		cycle := r.work()
-		if r.breaks = 1 + random.IntN(3<<20); i%20 == 19 {
-			r.breaks = 0
+		if r.failAfter = 1 + random.IntN(3<<20); i%20 == 19 {
+			r.failAfter = 0
 		}
 		if random.IntN(3) == 0 {
 			cycle.Far = killed{r, filepath.Join(at, "images", "100")}
@@ -304,11 +304,11 @@ func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 		_, err := cycle.Run(t.Context())
 		testutil.Must(t, r.disk().Release(t.Context()))
 		if err == nil {
-			synced = read(r.near)
-		} else if !errors.Is(err, errCut) {
+			synced = read(r.local)
+		} else if !errors.Is(err, errLinkDown) {
 			t.Fatalf("attempt %d: %v\n%q", i, err, r.log)
 		}
-		if synced != nil && !bytes.Equal(read(r.far), synced) {
+		if synced != nil && !bytes.Equal(read(r.remote), synced) {
 			t.Fatalf("attempt %d (%v): the replica is not the disk at the last sync\n%q", i, err, r.log)
 		}
 	}
@@ -316,7 +316,7 @@ func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 
 func TestADiskLargerThanASegmentIsResumedAndCompared(t *testing.T) {
 	testutil.Slow(t, "copies several hundred MiB")
-	r := newRoom(t, storage.QCOW2, 1<<30)
+	r := newFixture(t, storage.QCOW2, 1<<30)
 	r.io("write -P 1 0 300M")
 	r.interrupt(280<<20 + 4*overhead)
 	r.io("write -P 2 1M 1M")

@@ -38,24 +38,24 @@ func (d Disk) exportID() string { return "export-" + d.view() }
 func (d Disk) export(ctx context.Context, bitmap string) error {
 	e := block.Export{ID: d.exportID(), Node: d.view(), Writable: d.discards} // the node itself refuses writes
 	if bitmap != "" {
-		if err := d.block().Transaction(ctx, d.bitmap(bitmap).CopyTo(d.asked(), false)...); err != nil {
+		if err := d.block().Transaction(ctx, d.bitmap(bitmap).CopyTo(d.exportedBitmap(), false)...); err != nil {
 			return err
 		}
-		e.Bitmaps = []block.Bitmap{d.bitmap(d.asked())}
+		e.Bitmaps = []block.Bitmap{d.bitmap(d.exportedBitmap())}
 	}
 	return d.block().Export(ctx, e)
 }
 
 // open serves the disk's view to this process only.
-func (d Disk) open(ctx context.Context, bitmap, question string) (*nbd.Conn, error) {
+func (d Disk) open(ctx context.Context, bitmap, metaContext string) (*nbd.Conn, error) {
 	conns, err := serve(ctx, []Disk{d}, []string{bitmap})
 	if err != nil {
 		return nil, err
 	}
-	return nbd.Open(ctx, conns[0], d.view(), question)
+	return nbd.Open(ctx, conns[0], d.view(), metaContext)
 }
 
 // unexport undoes serve for one disk. It is idempotent.
 func (d Disk) unexport(ctx context.Context) error {
-	return errors.Join(d.block().Unexport(ctx, d.exportID()), d.block().RemoveBitmap(ctx, d.bitmap(d.asked())))
+	return errors.Join(d.block().Unexport(ctx, d.exportID()), d.block().RemoveBitmap(ctx, d.bitmap(d.exportedBitmap())))
 }

@@ -16,10 +16,10 @@ import (
 
 const diskSize = 4 << 20
 
-// busy is the QEMU of a guest that writes the next number to all its disks whenever QEMU is told something of them, unless it stands still.
+// busy is the QEMU of a guest that, unless it is paused, writes the next number to all its disks at every QMP command.
 type busy struct {
 	*machine
-	r *room
+	r *fixture
 }
 
 func (b busy) Execute(ctx context.Context, command string, args, out any) error {
@@ -29,7 +29,7 @@ func (b busy) Execute(ctx context.Context, command string, args, out any) error 
 	return b.machine.Execute(ctx, command, args, out)
 }
 
-func (r *room) count() {
+func (r *fixture) count() {
 	r.t.Helper()
 	var now struct{ Running bool }
 	if err := r.guest.Execute(r.t.Context(), "query-status", nil, &now); err != nil {
@@ -44,15 +44,15 @@ func (r *room) count() {
 	}
 }
 
-// newBusy has a guest with two disks and a flash memory.
-func newBusy(t *testing.T) *room {
+// newBusy returns a guest with two disks and a flash device.
+func newBusy(t *testing.T) *fixture {
 	if _, err := os.Stat(firmware); err != nil {
 		t.Skipf("needs the package seabios: %v", err)
 	}
-	r := newRoom(t, storage.Raw, diskSize)
+	r := newFixture(t, storage.Raw, diskSize)
 	r.guest.kill()
 	for _, size := range []int64{diskSize, 512 << 10} {
-		v, err := r.near.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw, Size: size})
+		v, err := r.local.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw, Size: size})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -63,16 +63,16 @@ func newBusy(t *testing.T) *room {
 	return r
 }
 
-// copied demands that all copies have the number of one moment.
-func (r *room) copied(number int) {
+// copied checks that all replicas have the given number.
+func (r *fixture) copied(number int) {
 	r.t.Helper()
 	for _, v := range r.volumes() {
-		content, err := r.far.ReadRaw(r.t.Context(), v, diskSize)
+		content, err := r.remote.ReadRaw(r.t.Context(), v, diskSize)
 		if err != nil {
 			r.t.Fatal(err)
 		}
 		if want := bytes.Repeat([]byte{byte(number)}, 64<<10); !bytes.Equal(content[:len(want)], want) {
-			r.t.Errorf("%s has %d, and the guest stood still at %d", v, content[0], number)
+			r.t.Errorf("%s has %d, and the guest was paused at %d", v, content[0], number)
 		}
 	}
 }
@@ -83,9 +83,9 @@ func TestCopiesOfSeveralDisksAreOfOneMoment(t *testing.T) {
 		if full := r.synced(); full != (i == 0) {
 			t.Errorf("cycle %d sent all: %v", i, full)
 		}
-		r.copied(r.stood)
-		if r.number == r.stood {
-			t.Error("the guest did not write on while its disks were read")
+		r.copied(r.pausedAt)
+		if r.number == r.pausedAt {
+			t.Error("the guest did not keep writing while its disks were read")
 		}
 	}
 }
@@ -96,25 +96,25 @@ func TestACopyThatBreaksOffBetweenTwoDisksLeavesTheLastWholeSet(t *testing.T) {
 	r.synced()
 	breakOff := func() {
 		t.Helper()
-		r.breaks = 100 << 10 // each disk has changed by 64 KiB
-		if err := r.cycle(); !errors.Is(err, errCut) {
-			t.Fatalf("a cable that was cut: %v", err)
+		r.failAfter = 100 << 10 // each disk has changed by 64 KiB
+		if err := r.cycle(); !errors.Is(err, errLinkDown) {
+			t.Fatalf("a failed link: %v", err)
 		}
-		r.breaks = 0
+		r.failAfter = 0
 	}
 	breakOff()
 	if r.synced() {
-		t.Error("after a cable was cut all was sent")
+		t.Error("a failed link caused a full sync")
 	}
-	whole := r.stood
+	whole := r.pausedAt
 	r.copied(whole)
 	breakOff()
-	l, err := r.keeper().Lineages(t.Context(), r.volumes())
+	l, err := r.receiver().Lineages(t.Context(), r.volumes())
 	if err != nil || len(l[r.volume].Marks) != 2 || len(l[r.more[0]].Marks) != 1 {
-		t.Fatalf("it did not break off between two disks: %+v, %v", l, err)
+		t.Fatalf("it was not interrupted between two disks: %+v, %v", l, err)
 	}
-	for range 2 { // the target may lose its power in it
-		if _, err := r.keeper().Adopt(t.Context(), r.job, r.volumes()); err != nil {
+	for range 2 { // the target may lose power meanwhile
+		if _, err := r.receiver().Adopt(t.Context(), r.job, r.volumes()); err != nil {
 			t.Fatal(err)
 		}
 		r.copied(whole)
@@ -129,11 +129,11 @@ func TestAMomentThatCannotBeHadLeavesTheGuestAsItWas(t *testing.T) {
 	for _, v := range r.volumes() {
 		all = append(all, r.diskOf(v))
 	}
-	for name, still := range map[string]func(begin func(context.Context) error) error{
-		"the guest is taken":           func(func(context.Context) error) error { return errCut },
-		"the agent dies in the moment": func(begin func(context.Context) error) error { return errors.Join(begin(t.Context()), errCut) },
+	for name, quiesce := range map[string]func(begin func(context.Context) error) error{
+		"the guest is taken":                 func(func(context.Context) error) error { return errLinkDown },
+		"the agent dies during the snapshot": func(begin func(context.Context) error) error { return errors.Join(begin(t.Context()), errLinkDown) },
 	} {
-		if err := dirty.Keep(t.Context(), all, nil, "rep_100-0_1", still); !errors.Is(err, errCut) {
+		if err := dirty.Keep(t.Context(), all, nil, "rep_100-0_1", quiesce); !errors.Is(err, errLinkDown) {
 			t.Errorf("%s: %v", name, err)
 		}
 		r.count()
@@ -145,6 +145,6 @@ func TestAMomentThatCannotBeHadLeavesTheGuestAsItWas(t *testing.T) {
 		if r.synced() {
 			t.Errorf("after that all is sent: %s", name)
 		}
-		r.copied(r.stood)
+		r.copied(r.pausedAt)
 	}
 }

@@ -12,10 +12,11 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// State is a small volume for snapsync.Cycle that another program than QEMU writes, as a TPM does: nobody knows what has changed in it, so each cycle sends all. [Keep] reads it.
+// State adapts a small volume that QEMU does not write, such as a TPM's state, to snapsync.Cycle. Its changes are not
+// tracked, so each cycle sends all of it. [Snapshot] reads it.
 type State struct {
 	snapsync.Storage
-	// Read returns all that is in the volume.
+	// Read returns the volume's whole content.
 	Read func(ctx context.Context) ([]byte, error)
 
 	at      storage.Mark
@@ -24,15 +25,16 @@ type State struct {
 
 var _ snapsync.Storage = (*State)(nil)
 
-func (s *State) keep(ctx context.Context, snapshot string) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, quick) // the guest stands still
+func (s *State) snapshot(ctx context.Context, snapshot string) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout) // the guest is paused
 	defer cancel()
 	s.at = storage.Mark{Snapshot: snapshot, ID: rand.Text()}
 	s.content, err = ReadStable(ctx, s.Read)
 	return err
 }
 
-// ReadStable repeats read until it returns the same twice, because another program may be in the middle of a write.
+// ReadStable repeats read until it returns the same content twice, because another program may be in the middle of a
+// write.
 func ReadStable(ctx context.Context, read func(context.Context) ([]byte, error)) ([]byte, error) {
 	content, err := read(ctx)
 	for before := []byte(nil); err == nil && !bytes.Equal(before, content); {
@@ -42,12 +44,12 @@ func ReadStable(ctx context.Context, read func(context.Context) ([]byte, error))
 	return content, err
 }
 
-// Lineage implements storage.Replicator: there is no moment since which changes are known.
+// Lineage implements storage.Replicator. It is empty, because no changes are tracked.
 func (s *State) Lineage(context.Context, string) (storage.Lineage, error) {
 	return storage.Lineage{}, nil
 }
 
-// SendSince implements storage.Replicator for the moment that was kept last.
+// SendSince implements storage.Replicator for the newest snapshot.
 func (s *State) SendSince(_ context.Context, volume, _, to string, w io.Writer) error {
 	if to != s.at.Snapshot {
 		return model.Errorf(storage.ErrNotFound, "the content of %s at %s is no longer known", volume, to)

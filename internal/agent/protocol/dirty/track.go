@@ -76,7 +76,7 @@ func (v *View) commit(ctx context.Context) error {
 		if !v.tracks(d) {
 			continue
 		}
-		own, err := d.look(ctx)
+		own, err := d.inspect(ctx)
 		if err != nil {
 			return err
 		}

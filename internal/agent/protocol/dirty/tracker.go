@@ -63,7 +63,7 @@ func (t Tracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
 	return t.send(ctx, nbd.Dirty(sending), []block.Bitmap{t.bitmap(sending)}, w)
 }
 
-func (t Tracker) send(ctx context.Context, question string, bitmaps []block.Bitmap, w io.Writer) (_ int64, err error) {
+func (t Tracker) send(ctx context.Context, metaContext string, bitmaps []block.Bitmap, w io.Writer) (_ int64, err error) {
 	defer func() { err = errors.Join(err, t.endPass(ctx)) }()
 	conns, err := t.block().Connect(ctx, t.Socket, 1)
 	if err != nil {
@@ -73,28 +73,28 @@ func (t Tracker) send(ctx context.Context, question string, bitmaps []block.Bitm
 	if err := t.block().Export(ctx, block.Export{ID: passExport, Node: t.overlay(), Bitmaps: bitmaps}); err != nil {
 		return 0, err
 	}
-	image, err := nbd.Open(ctx, conns[0], t.overlay(), question)
+	image, err := nbd.Open(ctx, conns[0], t.overlay(), metaContext)
 	if err != nil {
 		return 0, err
 	}
 	defer image.Close() //nolint:errcheck // it was only read
-	total, err := selectedBytes(ctx, image, question)
+	total, err := selectedBytes(ctx, image, metaContext)
 	if err != nil {
 		return 0, err
 	}
 	storage.Expect(w, total)
-	read, err := sendParts(ctx, image, storage.Changes{To: storage.Mark{ID: tracked}}, question, w)
+	read, err := sendParts(ctx, image, storage.Changes{To: storage.Mark{ID: tracked}}, metaContext, w)
 	if err == nil {
 		storage.Expect(w, 0) // zeroes take no space in the stream
 	}
 	return read, err
 }
 
-// selectedBytes returns how many bytes sendParts reads for a question.
-func selectedBytes(ctx context.Context, image *nbd.Conn, question string) (sum int64, err error) {
+// selectedBytes returns how many bytes sendParts reads for a metadata context.
+func selectedBytes(ctx context.Context, image *nbd.Conn, metaContext string) (sum int64, err error) {
 	defer context.AfterFunc(ctx, image.Break)()
-	err = extents(image, question, 0, image.Size(), func(e nbd.Extent) error {
-		if question == nbd.Allocation && e.Flags&nbd.Zero == 0 || question != nbd.Allocation && e.Flags != 0 {
+	err = extents(image, metaContext, 0, image.Size(), func(e nbd.Extent) error {
+		if metaContext == nbd.Allocation && e.Flags&nbd.Zero == 0 || metaContext != nbd.Allocation && e.Flags != 0 {
 			sum += e.Length
 		}
 		storage.Advanced(ctx)

@@ -41,11 +41,11 @@ type Export struct {
 	Discards bool
 }
 
-// Open starts a view. still runs begin while the guest writes nothing. If track is not "", changes are tracked under
+// Open starts a view. quiesce runs begin while the guest writes nothing. If track is not "", changes are tracked under
 // that name from one view to the next. After an error, the caller calls [Release].
 func Open(
 	ctx context.Context, syncs *arbiter.Disks, disks []Disk, track string,
-	still func(begin func(context.Context) error) error,
+	quiesce func(begin func(context.Context) error) error,
 ) (*View, error) {
 	disks = slices.Clone(disks)
 	for i, d := range disks {
@@ -56,19 +56,19 @@ func Open(
 	if err := Release(ctx, disks); err != nil {
 		return nil, err
 	}
-	if err := insert(ctx, disks, still, v.beginTracking); err != nil {
+	if err := insert(ctx, disks, quiesce, v.beginTracking); err != nil {
 		return nil, err
 	}
 	bases := make([]string, len(disks))
 	for i, d := range disks {
-		own, err := d.look(ctx)
+		own, err := d.inspect(ctx)
 		if err != nil {
 			return nil, err
 		}
 		e := &v.Exports[i]
 		e.Name, e.Size, e.Discards = d.view(), own.Image.Size, d.discards
 		if base, ok := v.base(d, own.Node); ok {
-			bases[i], e.Bitmap, e.Base = base.name(), d.asked(), base.mark
+			bases[i], e.Bitmap, e.Base = base.name(), d.exportedBitmap(), base.mark
 		}
 	}
 	conns, err := serve(ctx, disks, bases)
@@ -146,7 +146,7 @@ func control(conn *net.UnixConn, f func(fd int)) {
 // holdTimeout is how long QEMU may wait for a reader.
 const holdTimeout = 2 * time.Second
 
-// HeldUp reports whether QEMU is blocked by a reader that stopped in the middle of a reply. QEMU completes all replies
+// Blocked reports whether QEMU is blocked by a reader that stopped in the middle of a reply. QEMU completes all replies
 // before it resets a disk or pauses, and the guest stalls meanwhile. Disconnect frees it.
 func (v *View) HeldUp(ctx context.Context) bool {
 	before := v.unread()
@@ -176,7 +176,7 @@ func (v *View) unread() (sum int) {
 // device is "" if there is none. It disconnects the readers.
 func (v *View) Broken(ctx context.Context) (i int, device string) {
 	v.Disconnect()
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	release, err := v.syncs.Exclusive(ctx)
 	if err != nil {

@@ -8,7 +8,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Volume is that of a disk for snapsync.Cycle: what its storage does not know, the guest's QEMU does.
+// Volume adapts a running guest's disk to snapsync.Cycle. QEMU provides the snapshots and the change tracking that the
+// storage lacks.
 type Volume struct {
 	snapsync.Storage
 	Disk

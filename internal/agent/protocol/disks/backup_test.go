@@ -33,7 +33,7 @@ import (
 
 const firstDisk = "drive-virtio0"
 
-// capture begins one of guest 100, which is an HA resource.
+// capture begins a capture of guest 100, which is an HA resource.
 func (b *bench) capture(r capture.Request) *capture.Capture {
 	b.t.Helper()
 	r.ID, r.Config, r.Logf = 100, b.conf(100), b.t.Logf
@@ -296,7 +296,7 @@ func TestAFullScratchImageBreaksTheCaptureAndNotTheGuest(t *testing.T) {
 	image := b.connect(c.Exports[firstDisk])
 	fillUp(b.ScratchDir)
 	var readErr error
-	testutil.Eventually(t, "the capture gives way", func() bool {
+	testutil.Eventually(t, "the capture is aborted", func() bool {
 		_, readErr = image.Read(make([]byte, 512), 0)
 		return readErr != nil
 	})

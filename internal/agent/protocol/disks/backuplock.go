@@ -30,7 +30,7 @@ func (s *Service) ownsBackupLock(id model.VMID, conf *pveconf.Guest) bool {
 	return err == nil
 }
 
-// Unsettled is the function of that name, and also reports the lock of one of this node's backups.
+// NeedsReconcile is the function of that name, and also reports the lock of one of this node's backups.
 func (s *Service) Unsettled(id model.VMID, conf *pveconf.Guest, running bool) bool {
 	return Unsettled(conf, running) || s.ownsBackupLock(id, conf)
 }

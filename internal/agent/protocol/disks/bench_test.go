@@ -23,7 +23,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// bench has the service on real storages and real QEMUs, with files in memory. Its guests run no further than their firmware.
+// bench runs the service on real storages and real QEMUs, with the configurations in memory. Its guests run only their
+// firmware.
 type bench struct {
 	*disks.Service
 	t        *testing.T
@@ -34,9 +35,9 @@ type bench struct {
 	mu      sync.Mutex
 	files   map[model.VMID]string
 	running map[model.VMID]*qemu.Process
-	// fail is asked before each write of a file.
+	// fail is called before each write of a configuration.
 	fail func(what string) error
-	// dies is before or after which write the agent dies, "before record the new virtio0 volume"; it does so once.
+	// dies is the write before or after which the agent dies once, such as "before record the new virtio0 volume".
 	dies string
 }
 
@@ -115,7 +116,7 @@ func cgroupRoot(t *testing.T) string {
 	return root
 }
 
-// guest makes a guest with disks, each a format on the storage nas, of 1 MiB, whose first bytes are 1.
+// guest creates a guest with a disk of 1 MiB on the storage nas for each format. The first bytes of each are 1.
 func (b *bench) guest(id model.VMID, formats ...storage.Format) {
 	b.t.Helper()
 	text := "memory: 32\nname: web\nnet0: virtio=BC:24:11:00:00:AA,bridge=vmbr0\n"
@@ -132,7 +133,7 @@ func (b *bench) guest(id model.VMID, formats ...storage.Format) {
 	b.write(id, 1)
 }
 
-// conf is a guest's configuration as it is now.
+// conf returns a guest's current configuration.
 func (b *bench) conf(id model.VMID) *pveconf.Guest {
 	b.t.Helper()
 	conf, err := b.Read(b.t.Context(), id)
@@ -160,7 +161,7 @@ func (b *bench) write(id model.VMID, value int) {
 		if p := b.process(id); p != nil {
 			var out string
 			err := p.Execute(b.t.Context(), "human-monitor-command", map[string]string{"command-line": fmt.Sprintf("qemu-io -d /machine/peripheral/%s/virtio-backend %q", d.Key, command)}, &out)
-			if err != nil || out != "" { // it says on its standard output what it wrote
+			if err != nil || out != "" { // qemu-io reports the write on its standard output
 				b.t.Fatalf("%s: %s %v", d.Key, out, err)
 			}
 			continue
@@ -178,7 +179,7 @@ func (b *bench) io(path string, format storage.Format, command string) {
 	}
 }
 
-// holds checks what write wrote. The guest must not run.
+// holds checks what write wrote. The guest must be stopped.
 func (b *bench) holds(id model.VMID, value int) {
 	b.t.Helper()
 	for i, d := range b.conf(id).OwnDisks() {
@@ -206,7 +207,7 @@ func (b *bench) start(id model.VMID) {
 	b.must(b.Start(b.t.Context(), id, nil, b.t.Logf))
 }
 
-// adopt has a new agent find a guest that runs.
+// adopt makes a new agent adopt a running guest.
 func (b *bench) adopt(id model.VMID) {
 	b.t.Helper()
 	b.must(b.process(id).Close())
@@ -217,7 +218,7 @@ func (b *bench) adopt(id model.VMID) {
 	b.running[id] = p
 }
 
-// stop ends a guest as a person does.
+// stop stops a guest as a user would.
 func (b *bench) stop(id model.VMID) {
 	b.t.Helper()
 	b.must(running{b, id, b.process(id)}.End(b.t.Context()))

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Size is what a disk is to have: so much, or so much more.
+// Size is the requested size of a disk: Bytes, or an increase by Bytes if More is set.
 type Size struct {
 	Bytes int64
 	More  bool
@@ -21,7 +21,7 @@ type Size struct {
 	SkipLock bool
 }
 
-// ParseSize reads "20G", or "+4G"; a number alone is bytes, as in Proxmox VE.
+// ParseSize parses "20G" or "+4G". A number without a unit is in bytes, as in Proxmox VE.
 func ParseSize(text string) (Size, error) {
 	number, more := strings.CutPrefix(text, "+")
 	n, err := units.ParseBytes(number)
@@ -31,7 +31,7 @@ func ParseSize(text string) (Size, error) {
 	return Size{Bytes: n, More: more}, nil
 }
 
-// findDisk finds a disk by its key in a guest's file.
+// findDisk finds a disk by its key in a guest's configuration.
 func findDisk(conf *pveconf.Guest, key string) (disk, error) {
 	all := disksOf(conf)
 	if i := slices.IndexFunc(all, func(d disk) bool { return d.key == key }); i >= 0 {
@@ -50,16 +50,16 @@ func findDisk(conf *pveconf.Guest, key string) (disk, error) {
 	return disk{}, model.Invalidf("disk", "%s is the host path %s, not a storage volume; manage it directly on the node", key, drives[i].Volume)
 }
 
-// sizeNow is a volume's size as its storage says.
-func (s *Service) sizeNow(ctx context.Context, volume string) (int64, error) {
-	src, err := s.sourceNow(ctx, volume)
+// volumeSize returns a volume's size according to its storage.
+func (s *Service) volumeSize(ctx context.Context, volume string) (int64, error) {
+	src, err := s.inspectVolume(ctx, volume)
 	return src.Size, err
 }
 
-// sourceNow describes a volume. Only the sizes remain valid.
-func (s *Service) sourceNow(ctx context.Context, volume string) (now storage.Source, err error) {
-	err = on(s, volume, "be inspected", func(c storage.Copier) error {
-		ctx, cancel := context.WithTimeout(ctx, quick)
+// inspectVolume describes a volume. Only the sizes remain valid.
+func (s *Service) inspectVolume(ctx context.Context, volume string) (now storage.Source, err error) {
+	err = withCapability(s, volume, "be inspected", func(c storage.Copier) error {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
 		src, release, err := c.Source(ctx, volume, "")
 		if err == nil {
@@ -71,13 +71,13 @@ func (s *Service) sourceNow(ctx context.Context, volume string) (now storage.Sou
 	return now, err
 }
 
-// CheckResize says at once what speaks against another size, and which one it would be.
+// CheckResize validates a resize, and returns the volume and its new size.
 func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, want Size) (volume string, size int64, err error) {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return "", 0, err
 	}
-	if err := unlocked(conf); err != nil && !want.SkipLock {
+	if err := checkUnlocked(conf); err != nil && !want.SkipLock {
 		return "", 0, err
 	} else if err != nil && Unsettled(conf, false) {
 		return "", 0, fmt.Errorf("%w by an interrupted operation, which skiplock cannot skip; run `%s unlock %s` first",
@@ -88,11 +88,11 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 		return "", 0, err
 	}
 	if conf.Kind() == model.CT { // growing the file system would damage it while another guest has it mounted
-		if err := s.onlyOf(id, d); err != nil {
+		if err := s.checkExclusive(id, d); err != nil {
 			return "", 0, err
 		}
 	}
-	now, err := s.sizeNow(ctx, d.volume)
+	now, err := s.volumeSize(ctx, d.volume)
 	if err != nil {
 		return "", 0, err
 	}
@@ -107,11 +107,11 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 	return d.volume, size, s.checkQuota(ctx, resized(id, conf, key, size))
 }
 
-// sizeUnit is what the size of a raw image must be a multiple of for QEMU to open it past the kernel's cache: a page at most.
+// sizeUnit is the alignment that the size of a raw image needs for direct I/O, which is at most a page.
 const sizeUnit = 4 * units.KiB
 
-// Resize makes a disk larger, and for a container also its file system. A guest that runs sees it at once.
-// The guest's file has the size that was asked for, in whole KiB; the volume may have a little more.
+// Resize enlarges a disk, and for a container also its file system. A running guest sees the new size at once. The
+// configuration gets the requested size in whole KiB; the volume may be slightly larger.
 func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Size, logf Logf) error {
 	volume, size, err := s.CheckResize(ctx, id, key, want)
 	if err != nil {
@@ -140,15 +140,15 @@ func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Si
 	}
 	logf("resized %s (%s) to %s", key, volume, units.FormatBytes(size))
 	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the size of "+key, func(conf *pveconf.Guest) error {
-		note := func(conf *pveconf.Guest, key string) error {
+		record := func(conf *pveconf.Guest, key string) error {
 			return setOption(conf, key, "size", units.FormatSize(storage.RoundUp(size, units.KiB)))
 		}
-		return errors.Join(note(conf, key), editWaiting(conf, volume, note))
+		return errors.Join(record(conf, key), editPending(conf, volume, record))
 	})
 }
 
-// editWaiting changes the disks that wait to be a volume from the guest's next start on.
-func editWaiting(conf *pveconf.Guest, volume string, f func(next *pveconf.Guest, key string) error) error {
+// editPending calls f for each pending disk that uses a volume.
+func editPending(conf *pveconf.Guest, volume string, f func(next *pveconf.Guest, key string) error) error {
 	p, err := conf.Pending()
 	if err != nil {
 		return err
@@ -165,11 +165,11 @@ func editWaiting(conf *pveconf.Guest, volume string, f func(next *pveconf.Guest,
 	return nil
 }
 
-// grow makes a volume larger, of which the guest's process p hears, if there is one that has it.
+// grow enlarges a volume, and resizes it in the guest's process p if that has it open. p may be nil.
 func (s *Service) grow(ctx context.Context, p Process, volume string, size int64, logf Logf) error {
 	node := ""
 	if p != nil {
-		if (machine{p}).cut(volume) {
+		if (machine{p}).truncated(volume) {
 			return model.Errorf(model.ErrBusy, "the guest was migrated with a disk that is smaller than its volume %s, and QEMU cannot resize it; "+
 				"stop and start the guest first", volume)
 		}
@@ -187,7 +187,7 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 func (s *Service) growVolume(ctx context.Context, volume string, size int64, open bool) error {
 	storage.Phase(ctx, model.PhaseAllocate)
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
-		return on(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
+		return withCapability(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
 	})
 }
 
@@ -216,7 +216,7 @@ func printDisk(key string, props pveconf.Props) string {
 	return props.Print(pveconf.DiskFormat())
 }
 
-// withVolume is setOption for the volume itself; what the value says of the old one's format is forgotten.
+// withVolume replaces a disk's volume and size, and drops the options that describe the old volume.
 func withVolume(conf *pveconf.Guest, key string, v storage.Volume) error {
 	text, _ := conf.Get(key)
 	d, err := pveconf.ParseDisk(key, text)
@@ -227,13 +227,13 @@ func withVolume(conf *pveconf.Guest, key string, v storage.Volume) error {
 	return conf.Set(key, printDisk(key, props))
 }
 
-// CheckTemplate says at once what speaks against turning a guest into a template.
+// CheckTemplate returns an error if a guest cannot be converted to a template.
 func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
 	}
-	if err := unlocked(conf); err != nil {
+	if err := checkUnlocked(conf); err != nil {
 		return err
 	}
 	h, err := s.holder(id)
@@ -253,10 +253,10 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 			"snapshots: delete them first with `%s snapshots delete`", kind.Noun(), kind.Command()))
 	}
 	for _, d := range disksOf(conf) {
-		if err := s.onlyOf(id, d); err != nil {
+		if err := s.checkExclusive(id, d); err != nil {
 			return err
 		}
-		if err := on(s, d.volume, "be converted to base volumes", func(storage.Cloner) error { return nil }); err != nil {
+		if err := withCapability(s, d.volume, "be converted to base volumes", func(storage.Cloner) error { return nil }); err != nil {
 			return err
 		}
 		if err := s.noSnapshots(ctx, id, d.volume); err != nil {
@@ -276,7 +276,7 @@ func (s *Service) notOpen(ctx context.Context, volume string) error {
 	if !ok || storage.IsBase(volume) {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	if err := checker.CheckUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
 		return err
@@ -284,8 +284,8 @@ func (s *Service) notOpen(ctx context.Context, volume string) error {
 	return nil
 }
 
-// Template turns a guest into a template, which never starts again, and its disks, or one of them alone, into bases that nothing writes any more and that
-// clones share. Done twice it is done once, so one that was cut short is repeated.
+// Template converts a guest to a template, which can never start again. Its disks, or only the one named, become
+// read-only base volumes that clones share. It is idempotent, so an interrupted conversion can be repeated.
 func (s *Service) Template(ctx context.Context, id model.VMID, only string, logf Logf) error {
 	if err := s.CheckTemplate(ctx, id); err != nil {
 		return err
@@ -299,7 +299,7 @@ func (s *Service) Template(ctx context.Context, id model.VMID, only string, logf
 			}
 			all = []disk{d}
 		}
-		return conf.Set("template", "1") // first: from here on nobody starts it
+		return conf.Set("template", "1") // first, so that the guest cannot start any more
 	})
 	if err != nil {
 		return err
@@ -316,7 +316,7 @@ func (s *Service) makeBase(ctx context.Context, id model.VMID, d disk, logf Logf
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	var base storage.Volume
-	err := on(s, d.volume, "be converted to base volumes", func(c storage.Cloner) (err error) {
+	err := withCapability(s, d.volume, "be converted to base volumes", func(c storage.Cloner) (err error) {
 		base, err = c.MakeBase(ctx, d.volume)
 		return err
 	})

@@ -16,30 +16,30 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// CloneRequest asks for another guest like one there is.
+// CloneRequest describes the clone of a guest.
 type CloneRequest struct {
 	NewID model.VMID
-	Pool  string            // that the clone gets into, "" for none
+	Pool  string            // the clone's pool, "" for none
 	Set   map[string]string // name or hostname, and description
 	// CapCores gives a container one core if it has no cores limit.
 	CapCores bool
-	// Full copies all data. Otherwise disks of a template share it with their clones.
+	// Full copies all data. Otherwise the clone of a template shares the data of its disks.
 	Full bool
-	// Linked refuses what would be a copy.
+	// Linked refuses to fall back to a full clone.
 	Linked bool
-	// Snapshot is what is cloned; "" is the guest as it is.
+	// Snapshot is the snapshot to clone, or "" for the current state.
 	Snapshot string
-	Storage  string         // "" is where each disk is; only for a full clone
-	Format   storage.Format // "" is each disk's own; only for a full clone
+	Storage  string         // "" keeps each disk's storage; only for a full clone
+	Format   storage.Format // "" keeps each disk's format; only for a full clone
 }
 
-// cloned is one disk of a clone that is to be made.
+// cloned is a planned disk of a clone.
 type cloned struct {
 	disk
 	linked bool
 }
 
-// CheckClone says at once what speaks against a clone.
+// CheckClone returns an error if the clone cannot be created.
 func (s *Service) CheckClone(ctx context.Context, id model.VMID, r CloneRequest) error {
 	conf, all, err := s.planClone(ctx, id, r)
 	if err != nil {
@@ -48,13 +48,13 @@ func (s *Service) CheckClone(ctx context.Context, id model.VMID, r CloneRequest)
 	return s.checkQuota(ctx, s.clonedGuest(id, r, conf, all))
 }
 
-// planClone returns the configuration of the clone, without its disks, and these.
+// planClone returns the clone's configuration without its disks, and the disks to clone.
 func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) (*pveconf.Guest, []cloned, error) {
 	from, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := unlocked(from); err != nil {
+	if err := checkUnlocked(from); err != nil {
 		return nil, nil, err
 	}
 	template := from.Template()
@@ -83,10 +83,10 @@ func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) 
 	}
 	var all []cloned
 	for _, d := range disksOf(from) {
-		linked := !full && storage.IsBase(d.volume) && d.key != tpmState // whose program reads the state alone, and not what it was cloned from
+		linked := !full && storage.IsBase(d.volume) && d.key != tpmState // swtpm does not read backing images
 		all = append(all, cloned{d, linked})
 	}
-	conf, err := s.likeness(from, id, r)
+	conf, err := s.cloneConfig(from, id, r)
 	if err == nil {
 		err = s.canCopy(all, r.Storage)
 	}
@@ -98,11 +98,11 @@ func (s *Service) canCopy(all []cloned, to string) error {
 		if d.linked {
 			continue
 		}
-		if err := on(s, d.volume, "be copied", func(storage.Copier) error { return nil }); err != nil {
+		if err := withCapability(s, d.volume, "be copied", func(storage.Copier) error { return nil }); err != nil {
 			return err
 		}
 		if to != "" {
-			if err := on(s, to+":", "be copied", func(storage.Copier) error { return nil }); err != nil {
+			if err := withCapability(s, to+":", "be copied", func(storage.Copier) error { return nil }); err != nil {
 				return err
 			}
 			if err := s.usable(d.disk, to); err != nil {
@@ -113,8 +113,8 @@ func (s *Service) canCopy(all []cloned, to string) error {
 	return nil
 }
 
-// likeness is the configuration of a clone: as the guest's, with an identity of its own.
-func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (*pveconf.Guest, error) {
+// cloneConfig returns the configuration of a clone: that of its source, with a new identity.
+func (s *Service) cloneConfig(from *pveconf.Guest, id model.VMID, r CloneRequest) (*pveconf.Guest, error) {
 	conf := from.Likeness()
 	var set map[string]string
 	if conf.Kind() == model.CT {
@@ -131,7 +131,7 @@ func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (
 		conf.Delete(d.key)
 	}
 	for _, d := range conf.Drives() {
-		if d.CloudInit() { // its start makes the volume
+		if d.CloudInit() { // the clone's first start creates the volume
 			value, err := s.clonedCloudInit(d, r)
 			if err != nil {
 				return nil, err
@@ -178,8 +178,8 @@ func (s *Service) clonedCloudInit(d pveconf.Disk, r CloneRequest) (string, error
 	return d.Props.Without("format").Set("file", r.Storage+":"+name).Print(pveconf.DiskFormat()), nil
 }
 
-// Clone makes the guest r.NewID on this node, with the disks of another one as they are now or were at a snapshot. The caller holds the locks of
-// both. On an error nothing is left of it.
+// Clone creates the guest r.NewID on this node from the current disks or a snapshot of another guest. The caller holds
+// the locks of both. After an error, the clone is removed.
 func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf Logf) error {
 	release, err := s.hold(ctx, "clone of guest "+id.String(), r.Storage)
 	if err != nil {
@@ -232,7 +232,7 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 		from = snap.Config
 	}
 	ctx = storage.WithNaming(ctx, s.reserveName(ctx, r.NewID))
-	note := func(d disk, v storage.Volume) error {
+	record := func(d disk, v storage.Volume) error {
 		logf("%s: created %s as a clone of %s", d.key, v.ID, d.volume)
 		value, _ := from.Get(d.key)
 		err := s.Files.Edit(ctx, r.NewID, "record a cloned disk", func(conf *pveconf.Guest) error {
@@ -242,7 +242,7 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 			}
 			return withVolume(conf, d.key, v)
 		})
-		if err != nil { // nobody would find it
+		if err != nil { // nothing would refer to the volume
 			return errors.Join(err, s.delete(ctx, v.ID))
 		}
 		return nil
@@ -255,13 +255,13 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 		}
 		v, err := s.cloneDisk(ctx, d, r, logf)
 		if err == nil {
-			err = note(d.disk, v)
+			err = record(d.disk, v)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
 	}
-	return s.copyLive(ctx, live, liveCopy{CloneRequest: r, from: from, process: p, note: note, logf: logf})
+	return s.copyLive(ctx, live, liveCopy{CloneRequest: r, from: from, process: p, record: record, logf: logf})
 }
 
 // reserveName records each new volume of a clone as an unused disk before it exists, so that removeClone finds it after
@@ -297,26 +297,26 @@ func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest, logf 
 		storage.Phase(ctx, model.PhaseAllocate)
 		ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 		defer cancel()
-		err = on(s, d.volume, "have linked clones", func(c storage.Cloner) error {
+		err = withCapability(s, d.volume, "have linked clones", func(c storage.Cloner) error {
 			v, err = c.Clone(ctx, d.volume, a)
 			return err
 		})
 		return v, err
 	}
-	a.Format, a.Size = s.formatOn(d.disk, r.Storage, r.Format, logf), leastSize(d.key)
+	a.Format, a.Size = s.formatOn(d.disk, r.Storage, r.Format, logf), minSize(d.key)
 	return s.copyVolume(ctx, d.volume, r.Snapshot, r.Storage, a)
 }
 
-// leastSize is the smallest size of a disk's copy. swtpm shrinks its file, and could not grow a block volume again.
-func leastSize(key string) int64 {
+// minSize returns the minimum size of a disk's copy. swtpm shrinks its file, and could not grow a block volume again.
+func minSize(key string) int64 {
 	if key == tpmState {
 		return qemu.TPMStateSize
 	}
 	return 0
 }
 
-// copyVolume copies a volume that nobody writes, or a snapshot, to a storage, "" for its own. a.Format "" is the volume's.
-// a.Size is a minimum.
+// copyVolume copies a snapshot, or a volume that nothing writes, to a storage. "" selects the volume's own storage, and
+// an empty a.Format its format. a.Size is a minimum.
 func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a storage.Allocation) (v storage.Volume, err error) {
 	storage.Phase(ctx, model.PhaseCopy)
 	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
@@ -329,13 +329,13 @@ func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a
 func (s *Service) copyTo(
 	ctx context.Context, volume, snapshot, to string, a storage.Allocation,
 ) (v storage.Volume, err error) {
-	err = on(s, volume, "be copied", func(from storage.Copier) error {
+	err = withCapability(s, volume, "be copied", func(from storage.Copier) error {
 		src, release, err := from.Source(ctx, volume, snapshot)
 		if err != nil {
 			return err
 		}
 		defer release()
-		return on(s, to+":", "be the target of a copy", func(into storage.Copier) error {
+		return withCapability(s, to+":", "be the target of a copy", func(into storage.Copier) error {
 			if a.Format == "" {
 				a.Format = storage.FormatOn(into, storage.FormatOf(volume, src.Format))
 			}
@@ -349,8 +349,8 @@ func (s *Service) copyTo(
 	return v, err
 }
 
-// RemovePartialCopies deletes what an interrupted clone was writing on any of the storages, which is no volume yet. It
-// does nothing for any other guest. The caller holds the guest's lock, and calls Settle afterwards.
+// RemovePartialCopies deletes the unfinished copies that an interrupted clone has left on any of the storages. It does
+// nothing for any other guest. The caller holds the guest's lock, and calls Reconcile afterwards.
 func (s *Service) RemovePartialCopies(ctx context.Context, id model.VMID, storages []string, logf Logf) {
 	if conf, err := s.Files.Read(ctx, id); err != nil || !pveconf.IsIncompleteClone(conf) {
 		return
@@ -358,7 +358,7 @@ func (s *Service) RemovePartialCopies(ctx context.Context, id model.VMID, storag
 	for _, name := range storages {
 		drv, _ := s.Storage(name) // nil if this node does not have it
 		if remover, ok := drv.(storage.PartRemover); ok {
-			limited, cancel := context.WithTimeout(ctx, quick)
+			limited, cancel := context.WithTimeout(ctx, queryTimeout)
 			if err := remover.RemoveParts(limited, id); err != nil {
 				logf("WARN: cannot delete partial copies on storage %s: %v", name, err)
 			}
@@ -367,7 +367,7 @@ func (s *Service) RemovePartialCopies(ctx context.Context, id model.VMID, storag
 	}
 }
 
-// removeClone deletes a guest whose clone was not finished, with the volumes that its file names. It may be called again.
+// removeClone deletes an incomplete clone and the volumes in its configuration. It can be repeated after a failure.
 func (s *Service) removeClone(ctx context.Context, id model.VMID, logf Logf) error {
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()

@@ -98,7 +98,7 @@ func (c container) volumes(writable bool) (all []string) {
 	return all
 }
 
-// pause freezes the file systems. The container's processes run on until they write.
+// pause freezes the file systems. The container's processes keep running until they write.
 func (c container) pause(ctx context.Context) (resume func() error, err error) {
 	resume = func() error { return c.thaw(ctx) }
 	short, cancel := context.WithTimeout(ctx, pauseTimeout)
@@ -110,7 +110,7 @@ func (c container) pause(ctx context.Context) (resume func() error, err error) {
 }
 
 func (c container) thaw(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout)
 	defer cancel()
 	if err := c.Thaw(ctx); err != nil {
 		return fmt.Errorf("thaw the container's file systems: %w", err)

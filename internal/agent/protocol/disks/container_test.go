@@ -16,10 +16,10 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// firstContainer is the lowest ID that a bench with containers takes for one.
+// firstContainer is the lowest ID that a bench treats as a container.
 const firstContainer = 200
 
-// fakeContainers records what is asked of the container runtime. Only container 200 can run.
+// fakeContainers records the calls of the container runtime. Only container 200 can run.
 type fakeContainers struct {
 	b       *bench
 	running bool

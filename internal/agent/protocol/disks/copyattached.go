@@ -29,12 +29,12 @@ func (s *Service) CopyAttached(
 	if p == nil || i < 0 || !(machine{p}).writes(all[i]) {
 		return v, model.Errorf(model.ErrNotFound, "guest %s does not run with %s", id, volume)
 	}
-	if err := unlocked(conf); err != nil {
+	if err := checkUnlocked(conf); err != nil {
 		return v, err
 	}
 	err = s.copyLive(ctx, all[i:i+1], liveCopy{
 		CloneRequest: CloneRequest{NewID: a.VMID}, name: a.Name, from: conf, process: p, logf: logf,
-		note: func(_ disk, made storage.Volume) error {
+		record: func(_ disk, made storage.Volume) error {
 			logf("guest %s is running, so %s is copied to %s first", id, all[i].key, made.ID)
 			v = made
 			return nil

@@ -17,7 +17,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// The locks that operations of this package leave in a guest's file while they work, by Proxmox VE's names.
+// The values of `lock` that this package's operations set in a guest's configuration. The names are those of Proxmox
+// VE.
 const (
 	LockSnapshot   = "snapshot"
 	LockDelete     = "snapshot-delete"
@@ -27,13 +28,15 @@ const (
 	LockSuspended  = pveconf.LockSuspended
 )
 
-// Files are the guests' files in the store.
+// Files gives access to the guests' configurations in the store.
 type Files interface {
-	// Read returns a guest's file as the majority has it. model.ErrNotFound if it is not this node's.
+	// Read reads a guest's configuration linearizably. It returns model.ErrNotFound if this node does not own the
+	// guest.
 	Read(ctx context.Context, id model.VMID) (*pveconf.Guest, error)
-	// Edit changes it by compare and write; f is called again if somebody else was faster.
+	// Edit changes it with compare-and-swap, and calls f again after a conflict.
 	Edit(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error
-	// Create makes the first file of a guest that does not exist, on this node and in a pool, "" for none, with a firewall like that of another. model.ErrExists.
+	// Create creates a new guest's configuration on this node, with a copy of the firewall of the guest like. pool may
+	// be "". It returns model.ErrExists if the ID is taken.
 	Create(ctx context.Context, id, like model.VMID, conf *pveconf.Guest, pool string) error
 	// Remove undoes Create.
 	Remove(ctx context.Context, id model.VMID) error
@@ -44,20 +47,20 @@ type Process interface {
 	Spec() qemu.Spec
 	PID() int
 	QMP(ctx context.Context) (*qmp.Conn, error)
-	// Plug is a QMP command that names files in its arguments: they are made the guest's to use first.
+	// Plug runs a QMP command whose arguments name files, after giving the process access to them.
 	Plug(ctx context.Context, command string, args any) error
-	// End ends it at once and returns when nothing of it is left.
+	// End stops the process at once, and returns when it has been cleaned up.
 	End(ctx context.Context) error
 	GiveSocket(ctx context.Context, socket *os.File, name string) error
 	Running() bool
 	Done() <-chan struct{}
-	// Capture is what NoteCapture has recorded last, by this agent or an earlier one.
+	// Capture returns what NoteCapture has last recorded, in this agent or an earlier one.
 	Capture() qemu.Capture
 	NoteCapture(c qemu.Capture) error
 	Mover
 }
 
-// Mover has a running QEMU take another image for a disk; see qemu.Process.
+// Mover switches a disk of a running QEMU to another image; see qemu.Process.
 type Mover interface {
 	Moving() *qemu.Move
 	BeginMove(ctx context.Context, to qemu.Disk) error
@@ -69,12 +72,12 @@ type Mover interface {
 
 // Guests starts and finds the guests of this node.
 type Guests interface {
-	// Process is nil for a guest that does not run here. It returns an error if that is not known, and for a running
-	// guest that is no VM.
+	// Process returns nil for a guest that is not running here. It returns an error if that is unknown, and for a
+	// running guest that is not a VM.
 	Process(id model.VMID) (Process, error)
-	// Start starts a guest; with a memory it goes on from there.
+	// Start starts a guest, from a saved memory state unless from is nil.
 	Start(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf Logf) error
-	// Guard tells this node's guard, if the guest is under it, which storages its process writes to by now.
+	// Guard tells this node's guard which storages the guest's process now writes to, if the guest is under the guard.
 	Guard(ctx context.Context, id model.VMID) error
 }
 
@@ -85,10 +88,10 @@ type Synchronous interface {
 	Suspend(ctx context.Context, id model.VMID) error
 }
 
-// Logf adds a line to the log of the task that an operation is.
+// Logf writes a line to the log of the operation's task.
 type Logf = func(format string, args ...any)
 
-// Service does it. All fields must be set, unless their comment says otherwise.
+// Service performs the operations. All fields must be set, unless their comment says otherwise.
 type Service struct {
 	Files  Files
 	Guests Guests
@@ -102,9 +105,10 @@ type Service struct {
 	ScratchDir string
 	// Storage opens a storage that this node may use.
 	Storage func(name string) (storage.Driver, error)
-	// Shared reports whether other nodes have a storage, too.
+	// Shared reports whether a storage is shared with other nodes.
 	Shared func(name string) bool
-	// UserOf says what needs a volume, but for one guest: "virtio0 of guest 101 on n2", or "".
+	// UserOf describes a user of a volume other than the given guest, such as "virtio0 of guest 101 on n2", or returns
+	// "".
 	UserOf func(volume string, except model.VMID) string
 	// Unresponsive returns those of the storages that do not respond before ctx ends.
 	Unresponsive func(ctx context.Context, storages []string) []string
@@ -114,13 +118,13 @@ type Service struct {
 	Hold func(ctx context.Context, what string, storages ...string) (release func(), err error)
 	// Quotas may be nil.
 	Quotas quota.Gate
-	// NewUUID and NewMAC give a guest an identity of its own.
+	// NewUUID and NewMAC generate a guest's new identity.
 	NewUUID, NewMAC func() string
 }
 
 const (
-	// quick bounds a question to a storage or to QEMU.
-	quick = 10 * time.Second
+	// queryTimeout limits a query of a storage or of QEMU.
+	queryTimeout = 10 * time.Second
 	// pauseTimeout bounds a pause, for which QEMU completes and flushes the writes to all disks.
 	pauseTimeout = time.Minute
 )
@@ -138,7 +142,7 @@ func (s *Service) replicates(id model.VMID) bool {
 	return s.Synchronous != nil && s.Synchronous.Replicates(id)
 }
 
-// suspendReplication comes before QEMU creates or deletes a snapshot, which it cannot do below a quorum node.
+// suspendReplication must be called before QEMU creates or deletes a snapshot, which it cannot do below a quorum node.
 func (s *Service) suspendReplication(ctx context.Context, h holder) error {
 	if h != nil && s.Synchronous != nil {
 		return s.Synchronous.Suspend(ctx, h.guest())
@@ -158,7 +162,8 @@ func disksOf(conf *pveconf.Guest) []disk {
 	return out
 }
 
-// onlyVolumes refuses a guest with a disk that is a device or a file of the node: a snapshot would lack it, and a clone would write the same one.
+// onlyVolumes refuses a guest with a disk that is a host device or file. A snapshot would not cover that disk, and a
+// clone would share it.
 func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		if !d.CDROM && strings.HasPrefix(d.Volume, "/") {
@@ -169,22 +174,23 @@ func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 	return nil
 }
 
-// onlyOf refuses to change for good what another guest has as a disk, too.
-func (s *Service) onlyOf(id model.VMID, d disk) error {
+// checkExclusive refuses a disk that another guest also uses. It precedes irreversible changes.
+func (s *Service) checkExclusive(id model.VMID, d disk) error {
 	if other := s.UserOf(d.volume, id); other != "" {
 		return model.Errorf(model.ErrBusy, "%s of guest %s (%s) is also in use as %s; detach it from one of the guests first", d.key, id, d.volume, other)
 	}
 	return nil
 }
 
-// storageOf is the storage's name in a volume's id.
+// storageOf returns the storage name in a volume ID.
 func storageOf(volume string) string {
 	name, _, _ := strings.Cut(volume, ":")
 	return name
 }
 
-// on calls f with the ability T of the storage that has a volume. missing says what cannot be done, "have snapshots".
-func on[T any](s *Service, volume, missing string, f func(T) error) error {
+// withCapability calls f with a volume's storage driver as a T. If the driver is not one, missing completes the error
+// "volumes cannot ...", as in "have snapshots".
+func withCapability[T any](s *Service, volume, missing string, f func(T) error) error {
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
 		return err
@@ -211,7 +217,7 @@ func (s *Service) delete(ctx context.Context, volume string) error {
 	return nil
 }
 
-// unlock takes the name of an operation out of a guest's file, with what f does besides.
+// unlock applies f to a guest's configuration and removes its lock, in one transaction.
 func (s *Service) unlock(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error {
 	return s.Files.Edit(context.WithoutCancel(ctx), id, what, func(conf *pveconf.Guest) error {
 		if err := f(conf); err != nil {
@@ -222,10 +228,11 @@ func (s *Service) unlock(ctx context.Context, id model.VMID, what string, f func
 	})
 }
 
-// unlocked refuses a guest that an operation works on, or that a broken one has left. but is a lock that does not count.
-func unlocked(conf *pveconf.Guest, but ...string) error {
+// checkUnlocked refuses a guest whose configuration is locked by a running or interrupted operation, unless the lock is
+// one of except.
+func checkUnlocked(conf *pveconf.Guest, except ...string) error {
 	lock := conf.Lock()
-	for _, b := range but {
+	for _, b := range except {
 		if lock == b {
 			return nil
 		}

@@ -76,7 +76,7 @@ func TestAGuestGoesBackToEachOfItsSnapshots(t *testing.T) {
 	}
 }
 
-// What replication has made is all that a node has which goes on from copies.
+// After a failover, the volumes have only the snapshots of replication.
 func TestAVolumeWithoutTheSnapshotKeepsThoseOfReplication(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
@@ -127,7 +127,7 @@ func TestASnapshotIsDeletedWhereNoOtherCouldBeMade(t *testing.T) {
 	b.snapshot(100, "one", false)
 	volume := b.conf(100).OwnDisks()[0].Value
 	raw, _ := b.path(volume)
-	b.must(os.Truncate(raw, 8<<20)) // only small ones are copied where files share no blocks
+	b.must(os.Truncate(raw, 8<<20)) // without reflinks, only small files are copied for snapshots
 	b.must(b.DeleteSnapshot(t.Context(), 100, "one", false, t.Logf))
 	if left, err := b.storages["nas"].(storage.Snapshotter).Snapshots(t.Context(), volume); err != nil || len(left) > 0 {
 		t.Errorf("left are %v, %v", left, err)
@@ -153,7 +153,7 @@ func TestAGuestGoesOnFromItsMemory(t *testing.T) {
 	b.onlyVolumes(100, 1)
 }
 
-// An imported guest has them: its file came from there, with the snapshots.
+// An imported guest can have snapshots with a memory state of Proxmox VE.
 func TestAMemoryThatProxmoxVEKeptIsNotGoneOnFrom(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
@@ -172,7 +172,7 @@ func TestAMemoryThatProxmoxVEKeptIsNotGoneOnFrom(t *testing.T) {
 	b.unlocked(100)
 }
 
-// onlyVolumes checks that a guest has so many volumes on all storages.
+// onlyVolumes checks the number of a guest's volumes on all storages.
 func (b *bench) onlyVolumes(id model.VMID, want int) {
 	b.t.Helper()
 	var got []string
@@ -211,12 +211,12 @@ func TestADiskGrows(t *testing.T) {
 		}
 	}
 	if text := string(b.conf(100).Bytes()); !strings.Contains(text, "size=3M") || !strings.Contains(text, "size=4M") {
-		t.Errorf("the file says\n%s", text)
+		t.Errorf("the configuration is\n%s", text)
 	}
-	for _, kib := range []int64{4097, 4098} { // the image has 4100 from the first time on
+	for _, kib := range []int64{4097, 4098} { // the first resize rounds the image up to 4100
 		b.must(b.Resize(t.Context(), 100, "virtio1", disks.Size{Bytes: kib << 10}, t.Logf))
 		if text := string(b.conf(100).Bytes()); !strings.Contains(text, fmt.Sprintf("size=%dK", kib)) {
-			t.Errorf("asked for %d KiB, the file says\n%s", kib, text)
+			t.Errorf("asked for %d KiB, the configuration is\n%s", kib, text)
 		}
 	}
 	_, _, err := b.CheckResize(t.Context(), 100, "virtio0", disks.Size{Bytes: 2})
@@ -231,7 +231,7 @@ func TestADiskGrows(t *testing.T) {
 	}
 }
 
-// QEMU cannot make a disk larger of which the guest sees only the beginning, so its volume must not grow either.
+// QEMU cannot enlarge a disk of which the guest sees only the beginning, so its volume must not grow either.
 func TestADiskThatIsShorterThanItsVolumeDoesNotGrowWhileItsGuestRuns(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.Raw)
@@ -246,7 +246,7 @@ func TestADiskThatIsShorterThanItsVolumeDoesNotGrowWhileItsGuestRuns(t *testing.
 	}
 }
 
-// Of a device there are no snapshots, and a clone would write the same one.
+// A host device has no snapshots, and a clone would share it.
 func TestWhatIsNoVolumeIsRefusedWithWhatItIs(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
@@ -299,9 +299,9 @@ func TestAGuestWhoseVolumeHasSnapshotsOfOthersIsNoHalfTemplate(t *testing.T) {
 		t.Error("the guest never starts again, and is no template")
 	}
 	b.must(b.storages["nas"].(storage.Snapshotter).DeleteSnapshot(t.Context(), disk, "x1"))
-	b.breaks("record the base volume of virtio0")
+	b.failStep("record the base volume of virtio0")
 	if err := b.Template(t.Context(), 100, "", t.Logf); err == nil {
-		t.Error("it was not cut short")
+		t.Error("it was not interrupted")
 	}
 	b.must(b.Template(t.Context(), 100, "", t.Logf))
 	if now := b.conf(100).OwnDisks()[0].Value; !storage.IsBase(now) {
@@ -376,7 +376,7 @@ func TestACloneIsAnotherGuestWithTheSameDisks(t *testing.T) {
 		b.unlocked(r.NewID)
 	}
 	if err := b.CheckClone(t.Context(), 100, disks.CloneRequest{NewID: 101, Linked: true}); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a linked clone of what is no template: %v", err)
+		t.Errorf("a linked clone of a regular guest: %v", err)
 	}
 	clone(disks.CloneRequest{NewID: 101, Set: map[string]string{"name": "web-2"}})
 	b.start(100)
@@ -406,7 +406,7 @@ func TestACloneIsAnotherGuestWithTheSameDisks(t *testing.T) {
 	}
 }
 
-// timed is a storage that asks how long its copies may take.
+// timed is a storage that records whether its copies have a deadline.
 type timed struct {
 	*dir.Driver
 	bounded bool
@@ -433,26 +433,26 @@ func TestASnapshotLeavesAGuestHeld(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.must(b.process(100).Execute(t.Context(), "stop", nil, nil))
-	held := func(when string) {
+	wasPaused := func(when string) {
 		t.Helper()
 		if s, err := b.process(100).Status(t.Context()); err != nil || s.Status != "paused" {
 			t.Errorf("%s the guest is %+v, %v", when, s, err)
 		}
 	}
 	b.snapshot(100, "disks", false)
-	held("after a snapshot of its disks")
+	wasPaused("after a snapshot of its disks")
 	b.snapshot(100, "live", true)
-	held("after one with its memory")
-	b.breaks("finish the snapshot")
+	wasPaused("after one with its memory")
+	b.failStep("finish the snapshot")
 	if err := b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "never", Memory: true}, t.Logf); err == nil {
 		t.Error("the snapshot was made")
 	}
-	held("after one that was taken back")
+	wasPaused("after one that was taken back")
 	b.must(b.process(100).Continue(t.Context()))
 }
 
-// breaks has one step of an operation fail, by the words with which it writes the guest's file.
-func (b *bench) breaks(step string) {
+// failStep makes the configuration write with that description fail.
+func (b *bench) failStep(step string) {
 	b.fail = func(what string) error {
 		if what != step {
 			return nil
@@ -479,20 +479,20 @@ func TestAResumedGuestRunsOnIfItsMemoryCannotBeForgotten(t *testing.T) {
 	b.start(100)
 	b.must(b.Suspend(t.Context(), 100, "", t.Logf))
 	b.must(b.Start(t.Context(), 100, b.conf(100).Suspended(), t.Logf))
-	b.breaks("discard the saved memory state")
+	b.failStep("discard the saved memory state")
 	b.must(b.Resume(t.Context(), 100, running{b, 100, b.process(100)}, t.Logf))
 	b.onlyVolumes(100, 1)
 	b.must(b.Settle(t.Context(), 100, t.Logf))
 	b.unlocked(100)
 	if _, ok := b.conf(100).Get("vmstate"); ok {
-		t.Error("the file names the memory still")
+		t.Error("the configuration still names the memory")
 	}
 }
 
 func TestACloneThatFailsLeavesNothing(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
-	b.breaks("record a cloned disk")
+	b.failStep("record a cloned disk")
 	if err := b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf); err == nil {
 		t.Error("the clone was made")
 	}
@@ -519,7 +519,7 @@ func TestALinkedCloneHasAllOfItsTPMsState(t *testing.T) {
 	b.holds(101, 1)
 }
 
-// fileless is a storage that only QEMU reaches.
+// fileless is a storage that only QEMU can open.
 type fileless struct {
 	storage.Driver
 	storage.Copier
@@ -560,7 +560,7 @@ func TestTheStateOfATPMGoesToNoStorageWithoutFiles(t *testing.T) {
 	b.must(b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "ceph"}))
 }
 
-// onDevice is a storage whose volumes for memories are a block device.
+// onDevice is a storage whose memory state volumes are a block device.
 type onDevice struct {
 	storage.Driver
 	device string

@@ -1,9 +1,10 @@
-// Package disks does what concerns all disks of a guest at once: snapshots with and without its memory, the way back, sleep on a
-// disk, templates and clones; and what changes one disk as a whole: its size, its storage.
+// Package disks implements the operations on a guest's disks: snapshots with and without memory, rollbacks,
+// hibernation, templates, clones, resizes, moves and reassignments.
 //
-// It does not start guests, knows no storage by its type, and takes no guest's lock: whoever calls holds it.
+// It does not start guests itself, and knows no storage by its type. It does not take the guest's lock in the agent;
+// the caller holds it.
 //
-// Invariant: each operation that has several steps writes its name into the guest's file first (lock) and takes it out last, so that a
-// lock which nobody works under tells [Service.Settle] what was cut short. DESIGN.md has the table of what each crash leaves. Start
-// reading with [Service.Snapshot].
+// Invariant: an operation with several steps sets `lock` in the guest's configuration first and removes it last, so a
+// `lock` without a running operation tells [Service.Reconcile] what was interrupted. DESIGN.md lists what each crash
+// leaves. Start reading with [Service.Snapshot].
 package disks

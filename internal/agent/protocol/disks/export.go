@@ -15,15 +15,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// ExportRequest asks for a disk's content in a file of this node.
+// ExportRequest describes the export of a disk to a file on this node.
 type ExportRequest struct {
 	Disk     string
-	Snapshot string // "" is the disk as it is, of a guest that is off
+	Snapshot string // "" is the current content, which requires a stopped guest
 	File     string // absolute; it must not exist
 	Format   string // "raw", "qcow2" or "vmdk"
 }
 
-// CheckExport says at once what speaks against an export.
+// CheckExport returns an error if the disk cannot be exported.
 func (s *Service) CheckExport(ctx context.Context, id model.VMID, r ExportRequest) error {
 	_, err := s.planExport(ctx, id, r)
 	return err
@@ -50,7 +50,7 @@ func (s *Service) planExport(ctx context.Context, id model.VMID, r ExportRequest
 	if err != nil {
 		return d, err
 	}
-	if err := unlocked(conf); err != nil {
+	if err := checkUnlocked(conf); err != nil {
 		return d, err
 	}
 	if r.Snapshot != "" {
@@ -78,7 +78,7 @@ func exportExists(file string) error {
 	return model.Errorf(model.ErrExists, "%s already exists and will not be overwritten; choose another name", file)
 }
 
-// Export writes a disk's content into a new file, which is removed again if that fails.
+// Export writes a disk's content to a new file, and removes the file after a failure.
 func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, logf Logf) error {
 	d, err := s.planExport(ctx, id, r)
 	if err != nil {
@@ -87,7 +87,7 @@ func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, lo
 	storage.Phase(ctx, model.PhaseCopy)
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	return on(s, d.volume, "be exported", func(from storage.Copier) error {
+	return withCapability(s, d.volume, "be exported", func(from storage.Copier) error {
 		src, release, err := from.Source(ctx, d.volume, r.Snapshot)
 		if err != nil {
 			return err
@@ -105,10 +105,11 @@ func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, lo
 	})
 }
 
-// fileTimeout bounds what is done with the name of an export, which can be on a mount that hangs.
+// fileTimeout limits an operation on an export's path, which may be on a hung mount.
 const fileTimeout = 10 * time.Second
 
-// onFile calls f, and returns without it if the file's directory does not answer in time: the guest is locked meanwhile. f's context is over then.
+// onFile calls f, and stops waiting for it if the file's directory does not respond in time, because the guest is
+// locked meanwhile. f's context is then cancelled.
 func onFile(ctx context.Context, file string, f func(context.Context) (bool, error)) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fileTimeout)
 	defer cancel()
@@ -117,8 +118,8 @@ func onFile(ctx context.Context, file string, f func(context.Context) (bool, err
 	})
 }
 
-// newFile takes the name: of two that want it one gets it. A vmdk says its own name inside, so it is written under no other. Who comes too
-// late, because the directory hung, leaves nothing.
+// newFile creates the file exclusively. The export cannot use a temporary name, because a vmdk contains its own name.
+// If the directory hung until ctx ended, the file is removed again.
 func newFile(ctx context.Context, file string) error {
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	switch {

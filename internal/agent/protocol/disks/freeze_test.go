@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qga/qgatest"
 )
 
-// withAgent is a machine of which only the way to its guest's agent is known.
+// withAgent is a process that has only the socket of its guest agent.
 type withAgent struct {
 	Process
 	spec qemu.Spec
@@ -58,7 +58,7 @@ func TestASilentAgentKeepsNobodyWaitingForAsLongAsACopyMayTake(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Hour)
 				defer cancel()
 				began := time.Now()
-				asked := hold(ctx, inside.Client(), t.Logf)
+				asked := tryFreeze(ctx, inside.Client(), t.Logf)
 				if took := time.Since(began); asked == silent || took > 2*time.Minute {
 					t.Errorf("asked: %v, after %s", asked, took)
 				}

@@ -44,8 +44,7 @@ func vmOf(h holder) Process {
 	return m.Process
 }
 
-// snapshotInside creates snapshots inside the images of disks, all at one moment, or none. QEMU cannot be
-// interrupted meanwhile.
+// snapshotInside creates internal snapshots of disks in one QEMU transaction, which cannot be interrupted.
 func snapshotInside(ctx context.Context, h holder, all []disk, name string, logf Logf) error {
 	var actions []any
 	for _, d := range all {

@@ -18,14 +18,14 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// instant is disks of a running VM at one instant, for a backup or a clone.
+// instant is a point-in-time view of a running VM's disks, for a backup or a clone.
 type instant struct {
 	*capture.Live
 	view *dirty.View
 	// index has the position of each disk in the view, by key. The TPM's state is not among them.
 	index map[string]int
 	tpm   []byte
-	// end ends it. stored is as in capture.Capture.End.
+	// end releases the view. stored is as in capture.Capture.End.
 	end func(ctx context.Context, stored bool) error
 }
 
@@ -128,7 +128,7 @@ func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f f
 	}
 	defer func() { err = errors.Join(err, m.NoteCapture(m.unquiesce(ctx, c, logf))) }()
 	if freeze {
-		c.Frozen = hold(ctx, agentOf(m), logf)
+		c.Frozen = tryFreeze(ctx, agentOf(m), logf)
 	}
 	if pause {
 		short, cancel := context.WithTimeout(ctx, pauseTimeout)
@@ -197,7 +197,7 @@ func (s *Service) Scratch() capture.Scratch {
 // readTPM returns the state of a TPM, at the full size of its volume: swtpm shrinks a file, and could not grow a block
 // volume that the state is restored to.
 func readTPM(ctx context.Context, path string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	read := func() ([]byte, error) {
 		f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)

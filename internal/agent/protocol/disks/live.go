@@ -19,13 +19,13 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// liveCopy is a clone of a guest that runs.
+// liveCopy describes the clone of a running guest.
 type liveCopy struct {
 	CloneRequest
 	name    string // of the only new volume; "" for the next free disk name
 	from    *pveconf.Guest
 	process Process
-	note    func(disk, storage.Volume) error // puts a volume into the clone's file
+	record  func(disk, storage.Volume) error // records a volume in the clone's configuration
 	logf    Logf
 }
 
@@ -35,17 +35,17 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	if len(all) == 0 {
 		return nil
 	}
-	ctx, cancel := copying(ctx)
+	ctx, cancel := copyContext(ctx)
 	defer cancel()
 	m := machine{c.process}
 	targets := make([]string, len(all))
 	for i, d := range all {
 		a := storage.Allocation{
-			VMID: c.NewID, Name: c.name, Format: s.formatOn(d, c.Storage, c.Format, c.logf), Size: leastSize(d.key),
+			VMID: c.NewID, Name: c.name, Format: s.formatOn(d, c.Storage, c.Format, c.logf), Size: minSize(d.key),
 		}
 		v, err := s.emptyLike(ctx, d.volume, c.Storage, a)
 		if err == nil {
-			err = c.note(d, v) // before it is filled, so that it is never lost
+			err = c.record(d, v) // before it is filled, so that it is never lost
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
@@ -60,7 +60,7 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	// A target that hangs can block the copy beyond ctx, and the capture must not wait for that.
 	_, err = storage.Within(ctx, func() (bool, error) { return true, s.copyInstant(ctx, in, all, targets, c.logf) },
 		func(error) error { return context.Cause(ctx) })
-	// The short timeouts apply again: a capture that does not end in time is left to Settle.
+	// The short timeouts apply again: a capture that does not end in time is left to Reconcile.
 	ctx = qmp.WithCommandTimeout(ctx, 0)
 	if err != nil {
 		return errors.Join(in.explain(ctx, m, err), in.end(ctx, false))
@@ -176,7 +176,7 @@ func writeData(to *nbd.Image, data []byte, offset int64) error {
 
 // emptyLike allocates a volume as large as another one, on a storage, "" for its own. a.Size is a minimum.
 func (s *Service) emptyLike(ctx context.Context, volume, to string, a storage.Allocation) (storage.Volume, error) {
-	src, err := s.sourceNow(ctx, volume)
+	src, err := s.inspectVolume(ctx, volume)
 	if err != nil {
 		return storage.Volume{}, err
 	}

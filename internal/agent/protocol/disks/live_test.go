@@ -35,7 +35,7 @@ func whileCopying(t *testing.T, f func()) context.Context {
 	})
 }
 
-// mountSmall mounts a file system of so many MiB on a new directory of the bench.
+// mountSmall mounts a file system of sizeMiB on a new directory of the bench.
 func (b *bench) mountSmall(name string, sizeMiB int) string {
 	b.t.Helper()
 	path := filepath.Join(b.dir, name)
@@ -52,7 +52,7 @@ func fillUp(path string) {
 	_ = os.WriteFile(filepath.Join(path, "other"), make([]byte, 8<<20), 0o600) // fails when it is full
 }
 
-// viewless checks that QEMU has nothing of a capture, and no scratch image remains.
+// viewless checks that QEMU has no nodes of a capture, and that no scratch image remains.
 func (b *bench) viewless(id model.VMID) {
 	b.t.Helper()
 	var nodes json.RawMessage

@@ -13,15 +13,16 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// This file has what the operations share whose time grows with the size of a disk.
+// This file has helpers for operations whose duration grows with the size of a disk.
 
-// copying returns the context for a copy of a running guest's data. It ends only after a stall, and its QMP commands
-// wait just as long: QEMU answers nothing while it flushes or drains a slow disk.
-func copying(ctx context.Context) (context.Context, func()) {
+// copyContext returns the context for a copy of a running guest's data. It ends only after a stall, and its QMP
+// commands wait just as long, because QEMU does not respond while it flushes or drains a slow disk.
+func copyContext(ctx context.Context) (context.Context, func()) {
 	return storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, storage.StallTimeout), storage.StallTimeout)
 }
 
-// uninterrupted runs f to its end or to a stall, even if ctx ends. It then logs that what cannot be cancelled.
+// uninterrupted runs f until it returns or stalls. If ctx ends meanwhile, it only logs that the operation, named by
+// what, cannot be cancelled.
 func uninterrupted(ctx context.Context, what string, logf Logf, f func(context.Context) error) error {
 	logged := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
@@ -45,8 +46,8 @@ func indivisible(ctx context.Context, logf Logf, f func(context.Context) error) 
 	return uninterrupted(ctx, "this step", logf, f)
 }
 
-// commitTo writes the lock of an operation that Settle completes, unless ctx has ended. A write that was interrupted
-// could still succeed, and the operation would then run although its task was cancelled.
+// commitTo writes the lock of an operation that Reconcile completes, unless ctx has ended. The write itself cannot be
+// cancelled: it could still succeed, and the operation would then run although its task was cancelled.
 func (s *Service) commitTo(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("%s: %w; no disk was changed", what, context.Cause(ctx))
@@ -54,7 +55,7 @@ func (s *Service) commitTo(ctx context.Context, id model.VMID, what string, f fu
 	return s.Files.Edit(context.WithoutCancel(ctx), id, what, f)
 }
 
-// doLong sends a command that QEMU answers only when it has done all the work, and waits while QEMU does I/O.
+// doLong sends a command to which QEMU responds only when it has done all the work, and waits while QEMU does I/O.
 func doLong(ctx context.Context, h holder, command string, args any) error {
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
 		defer storage.WatchProcess(ctx, h.pid())()
@@ -74,8 +75,8 @@ func syncImage(ctx context.Context, path string) error {
 	})
 }
 
-// awaitQuorum comes between a long copy and the change of the configuration that makes it count, so that a short loss
-// of quorum does not discard the copy.
+// awaitQuorum is called between a long copy and the configuration change that commits it, so that a short loss of
+// quorum does not discard the copy.
 func (s *Service) awaitQuorum(ctx context.Context, id model.VMID) error {
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
 		for {

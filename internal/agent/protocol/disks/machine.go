@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// machine gives what is asked of a running QEMU names. Its questions last as long as ctx allows.
+// machine wraps the QMP commands for a running VM. Unless a method says otherwise, only ctx limits them.
 type machine struct{ Process }
 
 func (m machine) do(ctx context.Context, command string, args, out any) error {
@@ -52,12 +52,12 @@ func (m machine) nodeOf(volume string) string {
 	return ""
 }
 
-// cut reports whether the guest sees only the beginning of a volume.
-func (m machine) cut(volume string) bool {
+// truncated reports whether the guest sees only the beginning of a volume.
+func (m machine) truncated(volume string) bool {
 	return slices.ContainsFunc(m.Spec().Disks, func(d qemu.Disk) bool { return d.Volume == volume && d.Bytes > 0 })
 }
 
-// tpmState is the disk that its own program writes, and not QEMU.
+// tpmState is the disk that swtpm writes instead of QEMU.
 const tpmState = "tpmstate0"
 
 func (m machine) has(d disk) bool { return m.nodeOf(d.volume) != "" }
@@ -79,9 +79,9 @@ func (m machine) status(ctx context.Context) (string, error) {
 	return s.Status, err
 }
 
-// responds is status for a QEMU that has no reason to be busy. One that waits for a storage answers nothing.
+// responds is status with a short timeout. A QEMU that is blocked on a storage does not respond.
 func (m machine) responds(ctx context.Context) (status string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	if status, err = m.status(ctx); errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("QEMU is not responding; check the storages of the guest with `sauh doctor`: %w", err)
@@ -107,12 +107,12 @@ func (m machine) pause(ctx context.Context) (resume func() error, err error) {
 
 // resume continues a paused guest, even after ctx has ended.
 func (m machine) resume(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout)
 	defer cancel()
 	return m.do(ctx, "cont", nil, nil)
 }
 
-// transfer is what query-migrate says of memory on its way to a file, or from there.
+// transfer is the result of query-migrate while memory is saved to a file or loaded from one.
 type transfer struct {
 	Status string `json:"status"`
 	Error  string `json:"error-desc"`
@@ -124,8 +124,8 @@ type transfer struct {
 	} `json:"ram"`
 }
 
-// await polls until the transfer is in one of the states, or over.
-func (m machine) await(ctx context.Context, look func(transfer) error, states ...string) error {
+// await polls until the transfer is in one of the states or has ended, and calls onPoll in between.
+func (m machine) await(ctx context.Context, onPoll func(transfer) error, states ...string) error {
 	for {
 		var t transfer
 		if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
@@ -139,17 +139,17 @@ func (m machine) await(ctx context.Context, look func(transfer) error, states ..
 		if t.Status == "failed" || t.Status == "cancelled" || t.Status == "completed" {
 			return fmt.Errorf("QEMU memory transfer failed (%s): %s", t.Status, t.Error)
 		}
-		if err := look(t); err != nil {
+		if err := onPoll(t); err != nil {
 			return err
 		}
-		if err := sleep(ctx, pollPace); err != nil {
+		if err := sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// pollPace is how often a transfer is looked at; the guest stands still while its end is waited for.
-const pollPace = 10 * time.Millisecond
+// pollInterval is short because the guest is paused at the end of a transfer.
+const pollInterval = 10 * time.Millisecond
 
 func sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
@@ -162,13 +162,14 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// pauseBeforeEnd says whether a transfer waits at its end, with the guest still, until it is told to go on. Live migration does without.
-func (m machine) pauseBeforeEnd(ctx context.Context, on bool) error {
-	return m.can(ctx, map[string]bool{"pause-before-switchover": on})
+// setPauseBeforeSwitchover sets whether QEMU pauses the guest before the end of a transfer and waits for
+// migrate-continue.
+func (m machine) setPauseBeforeSwitchover(ctx context.Context, on bool) error {
+	return m.setCapabilities(ctx, map[string]bool{"pause-before-switchover": on})
 }
 
-// can sets capabilities of migrations.
-func (m machine) can(ctx context.Context, wanted map[string]bool) error {
+// setCapabilities sets migration capabilities.
+func (m machine) setCapabilities(ctx context.Context, wanted map[string]bool) error {
 	var all []any
 	for name, on := range wanted {
 		all = append(all, map[string]any{"capability": name, "state": on})
@@ -176,17 +177,19 @@ func (m machine) can(ctx context.Context, wanted map[string]bool) error {
 	return m.do(ctx, "migrate-set-capabilities", map[string]any{"capabilities": all}, nil)
 }
 
-// toFile prepares a transfer into a file. A process that has migrated, or tried to, keeps how: with a key, on several connections.
-func (m machine) toFile(ctx context.Context) error {
-	err := m.can(ctx, map[string]bool{"pause-before-switchover": true, "multifd": false, "postcopy-ram": false, "auto-converge": false})
+// prepareSave configures a transfer to a file. A process keeps the settings of an earlier migration, such as TLS and
+// multifd, so they are reset.
+func (m machine) prepareSave(ctx context.Context) error {
+	err := m.setCapabilities(ctx, map[string]bool{"pause-before-switchover": true, "multifd": false, "postcopy-ram": false, "auto-converge": false})
 	if err != nil {
 		return err
 	}
 	return m.do(ctx, "migrate-set-parameters", map[string]any{"max-bandwidth": 0, "downtime-limit": shortPause, "tls-creds": ""}, nil)
 }
 
-// held reports whether somebody or something has a guest stand still, so that it must not go on by itself. p may be nil.
-func held(ctx context.Context, p Process) (bool, error) {
+// isPaused reports whether a guest is paused for any reason, in which case an operation must not resume it. p may be
+// nil.
+func isPaused(ctx context.Context, p Process) (bool, error) {
 	if p == nil {
 		return false, nil
 	}
@@ -194,8 +197,8 @@ func held(ctx context.Context, p Process) (bool, error) {
 	return status != "running", err
 }
 
-// wake gives up a transfer that is under way and lets the guest run, but for one that was held before.
-func (m machine) wake(ctx context.Context, held bool) error {
+// restoreRunState cancels a transfer in progress, and resumes the guest unless it was paused before.
+func (m machine) restoreRunState(ctx context.Context, wasPaused bool) error {
 	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	var t transfer
@@ -212,15 +215,15 @@ func (m machine) wake(ctx context.Context, held bool) error {
 			return err
 		}
 	}
-	if err := m.pauseBeforeEnd(ctx, false); err != nil {
+	if err := m.setPauseBeforeSwitchover(ctx, false); err != nil {
 		return err
 	}
 	status, err := m.status(ctx)
-	if err != nil || status == "running" || held && status != "postmigrate" {
+	if err != nil || status == "running" || wasPaused && status != "postmigrate" {
 		return err
 	}
-	if err := m.do(ctx, "cont", nil, nil); err != nil || !held {
+	if err := m.do(ctx, "cont", nil, nil); err != nil || !wasPaused {
 		return err
 	}
-	return m.do(ctx, "stop", nil, nil) // after a transfer there is no other way back to a pause that can be ended
+	return m.do(ctx, "stop", nil, nil) // cont and stop is the only way from "postmigrate" back to "paused"
 }

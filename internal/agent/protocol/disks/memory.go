@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// DropMemory takes the memory that a guest would go on from out of its configuration, and returns these lines.
+// DropMemory removes the keys of the saved memory state from a configuration, and returns them with their values.
 func DropMemory(conf *pveconf.Guest) map[string]string {
 	dropped := map[string]string{}
 	for _, key := range []string{"vmstate", "runningmachine", "runningcpu", "running-nets-host-mtu"} {
@@ -30,8 +30,8 @@ func DropMemory(conf *pveconf.Guest) map[string]string {
 	return dropped
 }
 
-// newMemory makes the volume for the memory of a guest that runs, and has note write it into the guest's file.
-func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, note func(*pveconf.Guest, pveconf.SavedMemory) error) (pveconf.SavedMemory, error) {
+// newMemory allocates the volume for a running guest's memory, and calls record to add it to the configuration.
+func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, record func(*pveconf.Guest, pveconf.SavedMemory) error) (pveconf.SavedMemory, error) {
 	where = cmp.Or(where, s.memoryStorage(conf))
 	if where == "" {
 		return pveconf.SavedMemory{}, model.Invalidf("vmstatestorage", "guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
@@ -66,7 +66,7 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 			"storage %s is not file-based and cannot hold the memory state; specify another storage with vmstatestorage", where))
 	}
 	m := pveconf.SavedMemory{Volume: v.ID, Machine: p.Spec().Machine, CPU: p.Spec().CPU}
-	err = s.Files.Edit(ctx, id, "record the memory state volume", func(conf *pveconf.Guest) error { return note(conf, m) })
+	err = s.Files.Edit(ctx, id, "record the memory state volume", func(conf *pveconf.Guest) error { return record(conf, m) })
 	if err != nil {
 		return pveconf.SavedMemory{}, errors.Join(err, s.delete(ctx, v.ID))
 	}
@@ -75,7 +75,8 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 
 func memoryName(id model.VMID, name string) string { return fmt.Sprintf("vm-%s-state-%s", id, name) }
 
-// memoryStorage is where the memory goes if nobody says: to a storage of the guest's disks, one that other nodes have if there is one.
+// memoryStorage returns the default storage for a memory state: vmstatestorage, or else a storage of the guest's disks,
+// preferably a shared one.
 func (s *Service) memoryStorage(conf *pveconf.Guest) string {
 	if name, ok := conf.Get("vmstatestorage"); ok {
 		return name
@@ -93,10 +94,11 @@ func (s *Service) memoryStorage(conf *pveconf.Guest) string {
 		}
 		first = cmp.Or(first, name)
 	}
-	return cmp.Or(first, unusable) // newMemory says why that cannot hold it
+	return cmp.Or(first, unusable) // newMemory reports why that one is unusable
 }
 
-// deleteMemory deletes the volume of a memory. Where the file does not name one yet, it is looked for by its name.
+// deleteMemory deletes the volume of a memory state. If the configuration does not name it yet, volume is "" and it is
+// found by name.
 func (s *Service) deleteMemory(ctx context.Context, id model.VMID, volume, name string) error {
 	if volume != "" {
 		return s.delete(ctx, volume)
@@ -113,7 +115,7 @@ func (s *Service) deleteMemory(ctx context.Context, id model.VMID, volume, name 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	all, err := drv.List(ctx)
 	for _, v := range all {
@@ -125,9 +127,9 @@ func (s *Service) deleteMemory(ctx context.Context, id model.VMID, volume, name 
 }
 
 const (
-	// liveRounds is how often memory that the guest writes to again is saved again while it runs. Then it stands still for the rest.
+	// liveRounds is how many rounds are saved while the guest runs. It is paused for the remaining memory.
 	liveRounds = 4
-	// shortPause is the pause in milliseconds that is short enough to end sooner.
+	// shortPause is the downtime limit in milliseconds, with which QEMU may finish earlier.
 	shortPause = 50
 	// headerShare is the memory's size divided by the space for page headers: QEMU adds 8 bytes to each page of 4 KiB,
 	// and two passes are written.
@@ -137,7 +139,8 @@ const (
 	memoryReserve = 400 * units.MiB
 )
 
-// memoryVolumeSize has space for a memory, for what the guest rewrites meanwhile, and for the devices.
+// memoryVolumeSize returns a size that fits the memory, the pages that the guest rewrites meanwhile, and the device
+// state.
 func memoryVolumeSize(memory int64) int64 {
 	return storage.RoundUp(2*memory+memory/headerShare+500*units.MiB, units.MiB)
 }
@@ -148,7 +151,7 @@ func (t transfer) mustPause(capacity int64) bool {
 	if t.RAM.Rounds >= liveRounds {
 		return true
 	}
-	firstPass := t.RAM.Rounds <= 1 // the volume is made for two
+	firstPass := t.RAM.Rounds <= 1 // the volume is sized for two passes
 	return capacity > 0 && !firstPass && t.RAM.Transferred+t.RAM.Remaining+t.RAM.Total > capacity-memoryReserve
 }
 
@@ -177,11 +180,12 @@ func (s *Service) syncMemory(ctx context.Context, m pveconf.SavedMemory) error {
 	return nil
 }
 
-// save writes the memory of a guest into its volume. The guest runs on for most of it. still is called when it stands still, so
-// that disks are of the same moment. It stays so after success; after an error the guest runs, unless it was held.
-func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.SavedMemory, logf Logf, still func(context.Context) error) (err error) {
+// save writes a guest's memory to its volume, mostly while the guest runs. It calls whilePaused once the guest is
+// paused, so that disk snapshots match the memory. After success, the guest stays paused. After an error, it runs
+// unless it was paused before.
+func (s *Service) save(ctx context.Context, p Process, wasPaused bool, to pveconf.SavedMemory, logf Logf, whilePaused func(context.Context) error) (err error) {
 	m := machine{p}
-	ctx, cancel := copying(ctx)
+	ctx, cancel := copyContext(ctx)
 	defer cancel()
 	path, _, err := s.file(ctx, to.Volume)
 	if err != nil {
@@ -198,16 +202,16 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.Sav
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, m.wake(context.WithoutCancel(ctx), held))
+			err = errors.Join(err, m.restoreRunState(context.WithoutCancel(ctx), wasPaused))
 		}
 	}()
-	if err := m.toFile(ctx); err != nil {
+	if err := m.prepareSave(ctx); err != nil {
 		return err
 	}
 	if err := m.begin(ctx, "migrate", path, os.O_WRONLY); err != nil {
 		return err
 	}
-	stopped := held
+	stopped := wasPaused
 	err = m.await(ctx, func(t transfer) error {
 		if stopped || !t.mustPause(capacity) {
 			return report(t)
@@ -219,7 +223,7 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.Sav
 	if err != nil {
 		return err
 	}
-	if err := still(ctx); err != nil {
+	if err := whilePaused(ctx); err != nil {
 		return err
 	}
 	storage.Phase(ctx, model.PhaseSaveMemory)
@@ -235,7 +239,7 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.Sav
 	}
 	storage.Progress(ctx, t.RAM.Transferred, t.RAM.Transferred)
 	logf("saved %s of memory to %s", units.FormatBytes(t.RAM.Transferred), to.Volume)
-	return m.pauseBeforeEnd(ctx, false)
+	return m.setPauseBeforeSwitchover(ctx, false)
 }
 
 // begin starts to write the memory to path (migrate) or to read it from there (migrate-incoming). QEMU gets the
@@ -265,10 +269,10 @@ func (m machine) begin(ctx context.Context, command, path string, flag int) erro
 	return m.do(ctx, command, map[string]string{"uri": "fd:" + name}, nil)
 }
 
-// Load gives a machine that waits for it a memory. The guest does not run yet when it returns.
+// Load loads a saved memory state into a QEMU that waits for an incoming migration. The guest stays paused.
 func (s *Service) Load(ctx context.Context, p Process, from pveconf.SavedMemory, logf Logf) error {
 	m := machine{p}
-	ctx, cancel := copying(ctx)
+	ctx, cancel := copyContext(ctx)
 	defer cancel()
 	path, _, err := s.file(ctx, from.Volume)
 	if err != nil {

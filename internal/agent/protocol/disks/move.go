@@ -14,15 +14,15 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// MoveRequest asks for a disk to be on another storage, or in another format.
+// MoveRequest describes the move of a disk to another storage or format.
 type MoveRequest struct {
 	Disk    string
-	Storage string         // "" is where it is
-	Format  storage.Format // "" is its own
-	Delete  bool           // the old volume goes; otherwise it is kept as unused[n]
+	Storage string         // "" keeps the storage
+	Format  storage.Format // "" keeps the format
+	Delete  bool           // delete the old volume instead of keeping it as unused[n]
 }
 
-// CheckMove says at once what speaks against a move.
+// CheckMove returns an error if the disk cannot be moved.
 func (s *Service) CheckMove(ctx context.Context, id model.VMID, r MoveRequest) error {
 	d, err := s.planMove(ctx, id, r)
 	if err != nil {
@@ -36,7 +36,7 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	if err != nil {
 		return disk{}, err
 	}
-	if err := unlocked(conf); err != nil {
+	if err := checkUnlocked(conf); err != nil {
 		return disk{}, err
 	}
 	d, err := findVolume(conf, r.Disk)
@@ -59,7 +59,7 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 		return d, model.Errorf(model.ErrBusy, "cannot move volumes of a running container; stop CT %s first", id)
 	}
 	if r.Delete {
-		if err := s.onlyOf(id, d); err != nil {
+		if err := s.checkExclusive(id, d); err != nil {
 			return d, err
 		}
 	}
@@ -74,7 +74,7 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	return d, err
 }
 
-// usable refuses a storage on which a guest could not have a disk; "" is where it is.
+// usable refuses a storage that cannot hold a disk. "" is the disk's current storage.
 func (s *Service) usable(d disk, to string) error {
 	if to == "" {
 		return nil
@@ -86,7 +86,7 @@ func (s *Service) usable(d disk, to string) error {
 	return qemu.CheckStorage(d.key, to, drv)
 }
 
-// Move brings a disk to another storage or into another format, while the guest runs or not.
+// Move moves a disk of a running or stopped guest to another storage or format.
 func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf Logf) error {
 	release, err := s.hold(ctx, "move of a disk of guest "+id.String(), r.Storage)
 	if err != nil {
@@ -110,7 +110,7 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if p := vmOf(h); p != nil && opened(h, d) {
 		return s.moveLive(ctx, id, p, d, r, a, logf)
 	}
-	a.Size = leastSize(d.key)
+	a.Size = minSize(d.key)
 	logf("copying %s (%s) to storage %s", d.key, d.volume, cmp.Or(r.Storage, storageOf(d.volume)))
 	v, err := s.createAsUnused(ctx, id, func(ctx context.Context) (storage.Volume, error) {
 		return s.copyVolume(ctx, d.volume, "", r.Storage, a)
@@ -122,18 +122,18 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if err = s.awaitQuorum(ctx, id); err == nil {
 		err = s.switchTo(ctx, id, d, v)
 	}
-	if errors.Is(err, model.ErrNoQuorum) { // the answer may have been lost, and not the question
+	if errors.Is(err, model.ErrNoQuorum) { // the transaction may have committed nevertheless
 		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, it is listed as unused", err, v.ID)
 	}
 	if err != nil {
-		return errors.Join(err, s.letGo(ctx, id, disk{d.key, v.ID}, true, logf))
+		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	if storage.IsBase(d.volume) && !isUnused(d.key) {
 		if err := s.makeBase(ctx, id, disk{d.key, v.ID}, logf); err != nil {
 			logf("WARN: %s is not a base volume, so new clones of the template copy it: %v", v.ID, err)
 		}
 	}
-	return s.letGo(ctx, id, d, r.Delete, logf)
+	return s.dispose(ctx, id, d, r.Delete, logf)
 }
 
 // createAsUnused records the volume that create makes as an unused disk before it exists, so that no crash leaves a
@@ -160,11 +160,11 @@ func (s *Service) createAsUnused(
 	return v, err
 }
 
-// formatOn returns the requested format of a disk's copy on a storage, "" for the disk's own. As in Proxmox VE, a format
-// that the storage does not have gives way to the storage's own, with a warning.
+// formatOn returns the requested format of a disk's copy on a storage, "" for the disk's own. As in Proxmox VE, a
+// format that the storage does not support is replaced by its default, with a warning.
 func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) storage.Format {
 	if d.key == tpmState {
-		return storage.Raw // the emulator reads nothing else
+		return storage.Raw // swtpm reads no other format
 	}
 	to = cmp.Or(to, storageOf(d.volume))
 	drv, err := s.Storage(to)
@@ -175,7 +175,7 @@ func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) st
 	return ""
 }
 
-// switchTo has the guest's file name the new volume, and the old one as unused.
+// switchTo puts the new volume into the configuration, and lists the old one as unused.
 func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage.Volume) error {
 	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the new "+d.key+" volume", func(conf *pveconf.Guest) error {
 		if isUnused(d.key) {
@@ -185,7 +185,7 @@ func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage
 		if err := withVolume(conf, d.key, v); err != nil {
 			return err
 		}
-		err := editWaiting(conf, d.volume, func(next *pveconf.Guest, key string) error { return withVolume(next, key, v) })
+		err := editPending(conf, d.volume, func(next *pveconf.Guest, key string) error { return withVolume(next, key, v) })
 		if err != nil {
 			return err
 		}
@@ -194,9 +194,9 @@ func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage
 	})
 }
 
-// letGo deletes the old volume if that was asked for; until then the file names it as unused.
-func (s *Service) letGo(ctx context.Context, id model.VMID, d disk, gone bool, logf Logf) error {
-	if !gone {
+// dispose deletes an unused volume and its entry in the configuration if remove is set, and otherwise keeps both.
+func (s *Service) dispose(ctx context.Context, id model.VMID, d disk, remove bool, logf Logf) error {
+	if !remove {
 		logf("keeping %s as an unused disk", d.volume)
 		return nil
 	}
@@ -222,7 +222,7 @@ func (s *Service) awaitUnwatched(ctx context.Context, volume string) bool {
 	type watcher interface {
 		Watched(ctx context.Context, volume string) (bool, error)
 	}
-	return on(s, volume, "be watched", func(w watcher) error {
+	return withCapability(s, volume, "be watched", func(w watcher) error {
 		for {
 			if watched, err := w.Watched(ctx, volume); err != nil || !watched {
 				return err

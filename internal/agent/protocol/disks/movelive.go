@@ -15,16 +15,17 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// opened reports whether a process has a disk's volume.
+// opened reports whether a process has a disk's volume open.
 func opened(h holder, d disk) bool { return slices.Contains(h.volumes(false), d.volume) }
 
-// moveLive is for a disk that a running guest has. DESIGN.md says why its file always names an image that has all that was written.
+// moveLive moves a disk that a running guest has open. DESIGN.md explains why the configuration always names an image
+// that has every acknowledged write.
 func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk, r MoveRequest, a storage.Allocation, logf Logf) error {
 	from, ok := p.Spec().Disk(d.key)
 	if !ok || from.Volume != d.volume || !(machine{p}).has(d) || d.key == "tpmstate0" {
 		return model.Errorf(model.ErrBusy, "%s is in use and cannot be moved while the guest is running; stop the guest first", d.key)
 	}
-	ctx, cancel := copying(ctx)
+	ctx, cancel := copyContext(ctx)
 	defer cancel()
 	a.Mirrored = true
 	v, err := s.createAsUnused(ctx, id, func(ctx context.Context) (storage.Volume, error) {
@@ -35,7 +36,7 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	}
 	err = s.Files.Edit(ctx, id, "record the new volume of "+d.key, func(conf *pveconf.Guest) error { return conf.AddUnused(v.ID) })
 	if err != nil {
-		return errors.Join(err, s.letGo(ctx, id, disk{d.key, v.ID}, true, logf))
+		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	logf("mirroring %s to %s while the guest is running", d.volume, v.ID)
 	storage.Phase(ctx, model.PhaseCopy)
@@ -44,21 +45,21 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 		err = p.BeginMove(ctx, to)
 	}
 	if p.Moving() == nil { // nothing has begun
-		return errors.Join(err, s.letGo(ctx, id, disk{d.key, v.ID}, true, logf))
+		return errors.Join(err, s.dispose(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	if err == nil {
-		err = s.fill(ctx, p, d.key, logf)
+		err = s.awaitMirror(ctx, p, d.key, logf)
 	}
 	if err == nil && !to.Direct { // or the guest would be paused while the page cache is written back
 		err = syncImage(ctx, to.Path)
 	}
 	if err == nil {
-		err = s.exchange(ctx, id, p, d, v)
+		err = s.commitMove(ctx, id, p, d, v)
 	}
 	if err != nil && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)) {
 		err = fmt.Errorf("%w (%w)", context.Cause(ctx), err)
 	}
-	moved, undone := s.settleInTime(ctx, id, p, logf)
+	moved, undone := s.reconcileMoveWithRetry(ctx, id, p, logf)
 	switch {
 	case undone != nil:
 		return errors.Join(err, fmt.Errorf("cleanup is incomplete and will be retried: %w", undone))
@@ -67,10 +68,10 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	case !moved:
 		return fmt.Errorf("%s remains on %s: %w", d.key, d.volume, err)
 	}
-	return s.letGo(ctx, id, d, r.Delete, logf)
+	return s.dispose(ctx, id, d, r.Delete, logf)
 }
 
-// imageOf is a disk of a machine that runs, on another volume.
+// imageOf returns a running VM's disk as it would be on another volume.
 func (s *Service) imageOf(ctx context.Context, from qemu.Disk, v storage.Volume) (qemu.Disk, error) {
 	drv, err := s.Storage(storageOf(v.ID))
 	if err != nil {
@@ -80,12 +81,12 @@ func (s *Service) imageOf(ctx context.Context, from qemu.Disk, v storage.Volume)
 	return from.At(v.ID, path, format), err
 }
 
-// fillPace is how often a copy is looked at.
-const fillPace = 200 * time.Millisecond
+// mirrorPollInterval is how often a mirror's progress is read.
+const mirrorPollInterval = 200 * time.Millisecond
 
-// fill waits until the new image has all but what the guest writes at this moment, and says each tenth.
-func (s *Service) fill(ctx context.Context, p Process, key string, logf Logf) error {
-	said := int64(0)
+// awaitMirror waits until the new image lacks only the writes in flight, and logs the progress every 10 %.
+func (s *Service) awaitMirror(ctx context.Context, p Process, key string, logf Logf) error {
+	logged := int64(0)
 	for {
 		job, err := p.MoveJob(ctx)
 		switch {
@@ -98,19 +99,20 @@ func (s *Service) fill(ctx context.Context, p Process, key string, logf Logf) er
 			return fmt.Errorf("copy failed: %s", job.Error)
 		}
 		storage.Progress(ctx, job.Done, job.Total)
-		if tenth := 10 * job.Done / max(job.Total, 1); tenth > said {
-			said = tenth
+		if tenth := 10 * job.Done / max(job.Total, 1); tenth > logged {
+			logged = tenth
 			logf("%s: %s of %s copied", key, units.FormatBytes(job.Done), units.FormatBytes(job.Total))
 		}
-		if err := sleep(ctx, fillPace); err != nil {
+		if err := sleep(ctx, mirrorPollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// exchange has the guest stand still and its file name the new volume. settleMove does the rest, also after an error.
-func (s *Service) exchange(ctx context.Context, id model.VMID, p Process, d disk, v storage.Volume) error {
-	if err := s.awaitQuorum(ctx, id); err != nil { // without a quorum the guest need not be paused
+// commitMove pauses the guest and puts the new volume into its configuration. reconcileMove does the rest, also after
+// an error.
+func (s *Service) commitMove(ctx context.Context, id model.VMID, p Process, d disk, v storage.Volume) error {
+	if err := s.awaitQuorum(ctx, id); err != nil { // do not pause the guest while there is no quorum
 		return err
 	}
 	if err := s.Guests.Guard(ctx, id); err != nil {
@@ -123,26 +125,27 @@ func (s *Service) exchange(ctx context.Context, id model.VMID, p Process, d disk
 	return s.switchTo(ctx, id, d, v)
 }
 
-// settleLimit is how long a move is settled by the task that began it. Afterwards it is Settle's.
-const settleLimit = time.Minute
+// reconcileTimeout is how long a move's own task tries to complete or undo it. After that, it is left to Reconcile.
+const reconcileTimeout = time.Minute
 
-func (s *Service) settleInTime(ctx context.Context, id model.VMID, p Process, logf Logf) (moved bool, err error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleLimit)
+func (s *Service) reconcileMoveWithRetry(ctx context.Context, id model.VMID, p Process, logf Logf) (moved bool, err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reconcileTimeout)
 	defer cancel()
 	for {
-		if moved, err = s.settleMove(ctx, id, p, logf); err == nil || sleep(ctx, fillPace) != nil {
+		if moved, err = s.reconcileMove(ctx, id, p, logf); err == nil || sleep(ctx, mirrorPollInterval) != nil {
 			return moved, err
 		}
 	}
 }
 
-// settleMove ends or takes back the move of a disk, by what the guest's file says, and lets the guest go on. It may be called again.
-func (s *Service) settleMove(ctx context.Context, id model.VMID, p Process, logf Logf) (moved bool, err error) {
+// reconcileMove completes or undoes a disk move, depending on the volume in the configuration, and resumes the guest.
+// It is idempotent.
+func (s *Service) reconcileMove(ctx context.Context, id model.VMID, p Process, logf Logf) (moved bool, err error) {
 	m := p.Moving()
 	if m == nil {
 		return false, nil
 	}
-	// It is written to be read: a change whose answer was lost can come late, and must not come after this.
+	// Read by writing: an earlier change whose response was lost may still be in flight, and must fail after this.
 	var conf *pveconf.Guest
 	err = s.Files.Edit(ctx, id, "check the volume "+m.To.ID, func(now *pveconf.Guest) error {
 		conf = now.Clone()
@@ -155,31 +158,33 @@ func (s *Service) settleMove(ctx context.Context, id model.VMID, p Process, logf
 	if err == nil && d.volume == m.To.Volume {
 		exchanged, err := p.EndMove(ctx)
 		if exchanged {
-			return true, ended(err)
+			return true, ignoreExited(err)
 		}
 		logf("%v", err)
 		if err := s.switchBack(ctx, id, p, d); err != nil {
 			return false, err
 		}
 	}
-	if err := ended(p.DropMove(ctx)); err != nil {
+	if err := ignoreExited(p.DropMove(ctx)); err != nil {
 		return false, err
 	}
-	return false, s.letGo(ctx, id, disk{m.To.ID, m.To.Volume}, true, logf)
+	return false, s.dispose(ctx, id, disk{m.To.ID, m.To.Volume}, true, logf)
 }
 
-// switchBack has the file name the volume that the process has, after QEMU refused the new one.
+// switchBack puts the volume that the process still uses back into the configuration, after QEMU has refused the new
+// one.
 func (s *Service) switchBack(ctx context.Context, id model.VMID, p Process, now disk) error {
 	old, _ := p.Spec().Disk(now.key)
-	size, err := s.sizeNow(ctx, old.Volume)
+	size, err := s.volumeSize(ctx, old.Volume)
 	if err != nil {
 		return err
 	}
 	return s.switchTo(ctx, id, now, storage.Volume{ID: old.Volume, Size: size})
 }
 
-// ended takes the end of a process for success: nothing writes any more, and the file names what is to be read.
-func ended(err error) error {
+// ignoreExited treats the exit of the process as success: nothing writes any more, and the configuration names the
+// right image.
+func ignoreExited(err error) error {
 	if errors.Is(err, model.ErrNotFound) {
 		return nil
 	}

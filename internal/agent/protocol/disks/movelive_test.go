@@ -53,8 +53,8 @@ func TestADiskMovesWhileItsGuestWrites(t *testing.T) {
 	b.onlyVolumes(100, 3)
 }
 
-// An agent that dies before or after any write of the guest's file leaves a guest whose next agent ends the move or takes it back, and nothing
-// that the guest wrote is lost.
+// If an agent dies before or after any write of the configuration, the next agent completes or undoes the move, and no
+// write of the guest is lost.
 func TestADiskHasAllThatWasWrittenWhereverAnAgentDiesWhileItMoves(t *testing.T) {
 	for _, when := range []string{"before record the new volume", "after record the new volume", "before record the new virtio0 volume", "after record the new virtio0 volume", "before remove the reference", "after remove the reference"} {
 		t.Run(when, func(t *testing.T) {
@@ -177,7 +177,7 @@ func TestADiskStaysWhereItIsIfTheOtherStorageGetsFull(t *testing.T) {
 	b.io(file, format, "write -P 9 0 1M")
 	b.start(100)
 	b.fail = func(what string) error {
-		if strings.Contains(what, "record the new volume") { // there was room for it until now
+		if strings.Contains(what, "record the new volume") { // there was enough space until now
 			b.must(os.WriteFile(filepath.Join(path, "other"), make([]byte, 1536<<10), 0o600))
 		}
 		return nil
@@ -214,7 +214,7 @@ func TestADiskIsCopiedToALongerVolumeWhileItsGuestWrites(t *testing.T) {
 	b.holds(101, 1)
 }
 
-// thinPool has room for a disk's data, but not for its zeroes.
+// thinPool has space for a disk's data, but not for its zeroes.
 type thinPool struct{ *dir.Driver }
 
 func (p thinPool) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {

@@ -26,12 +26,12 @@ func (s *Service) reserve(ctx context.Context, c quota.Change) (release func(), 
 // copyOf describes a guest that gets a volume as large as another one.
 func (s *Service) copyOf(id model.VMID, volume string) quota.Change {
 	return quota.Change{ID: id, NewVolumes: func(ctx context.Context) ([]int64, error) {
-		size, err := s.sizeNow(ctx, volume)
+		size, err := s.volumeSize(ctx, volume)
 		return []int64{size}, err
 	}}
 }
 
-// moved describes a move. One that deletes the old volume needs no room, although both exist for a while.
+// moved describes a move. One that deletes the old volume needs no quota, although both exist for a while.
 func (s *Service) moved(id model.VMID, d disk, r MoveRequest) quota.Change {
 	if r.Delete {
 		return quota.Change{ID: id}
@@ -54,7 +54,7 @@ func (s *Service) clonedGuest(id model.VMID, r CloneRequest, conf *pveconf.Guest
 		}
 		named := quota.Volumes(id, from) // a snapshot can be larger than its volume is now
 		for _, d := range all {
-			size, err := s.sizeNow(ctx, d.volume)
+			size, err := s.volumeSize(ctx, d.volume)
 			if err != nil {
 				return nil, err
 			}

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// ReassignRequest asks for a disk to belong to another guest of this node.
+// ReassignRequest describes the reassignment of a disk to another guest on this node.
 type ReassignRequest struct {
 	Disk       string
 	Target     model.VMID
@@ -74,7 +74,7 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 	if err := checkKinds(from, to, r); err != nil {
 		return plan, err
 	}
-	if err := s.mayGiveAway(id, from, d); err != nil {
+	if err := s.checkReassignable(id, from, d); err != nil {
 		return plan, err
 	}
 	next, err := pending.Merged(to)
@@ -128,14 +128,14 @@ func (s *Service) reassignable(ctx context.Context, id model.VMID) (*pveconf.Gue
 		return nil, model.Errorf(model.ErrInvalid, "Can't move disks from or to template %ss: guest %s is a template",
 			conf.Kind().Noun(), id)
 	}
-	if err := unlocked(conf); err != nil {
+	if err := checkUnlocked(conf); err != nil {
 		return nil, fmt.Errorf("guest %s: %w", id, err)
 	}
 	return conf, nil
 }
 
-// mayGiveAway refuses a disk that the guest, or anything else, still needs under its present name.
-func (s *Service) mayGiveAway(id model.VMID, conf *pveconf.Guest, d disk) error {
+// checkReassignable refuses a disk that the guest, or anything else, still needs under its present name.
+func (s *Service) checkReassignable(id model.VMID, conf *pveconf.Guest, d disk) error {
 	h, err := s.holder(id)
 	if err != nil {
 		return err
@@ -160,19 +160,19 @@ func (s *Service) mayGiveAway(id model.VMID, conf *pveconf.Guest, d disk) error 
 		return model.Invalidf("disk", "%s does not belong to guest %s; detach it, and attach it to the other guest "+
 			"with `%s set`", d.volume, id, kind.Command())
 	}
-	return s.onlyOf(id, d)
+	return s.checkExclusive(id, d)
 }
 
 // hasReplicationSnapshots inspects a volume. A missing volume, a replica and users' snapshots are errors.
 func (s *Service) hasReplicationSnapshots(ctx context.Context, volume string) (bool, error) {
-	if _, err := s.sizeNow(ctx, volume); err != nil {
+	if _, err := s.volumeSize(ctx, volume); err != nil {
 		return false, err
 	}
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	if isReplica(ctx, drv, volume) {
 		return false, model.Invalidf("disk", "%s is a replica and cannot be reassigned", volume)
@@ -240,7 +240,7 @@ func (s *Service) reassignCopy(ctx context.Context, r Reassignment, logf Logf) (
 	if _, err := s.referenceBoth(ctx, r, v.ID); err != nil {
 		return "", fmt.Errorf("%w; the copy %s has been kept", err, v.ID)
 	}
-	if err := s.letGo(ctx, r.source, disk{r.Disk, r.Volume}, true, logf); err != nil {
+	if err := s.dispose(ctx, r.source, disk{r.Disk, r.Volume}, true, logf); err != nil {
 		logf("WARN: %v", err)
 	}
 	return v.ID, nil
@@ -252,7 +252,7 @@ func (s *Service) freeDiskID(ctx context.Context, drv storage.Driver, r Reassign
 	if err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	all, err := drv.List(ctx)
 	if err != nil {

@@ -12,17 +12,20 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Keep makes snapshots of some of a guest's volumes, all at one moment, of which the guest's file does not know: whoever asks for them deletes them. with belongs to the same
-// moment, nil for nothing. A guest that runs with several of them stands still meanwhile, under the lock of a snapshot, so that it goes on also if the agent ends. Its own file systems
-// are not written out first: what is kept is what a power cut would leave. Those of a container are, and stay frozen
-// meanwhile. The caller holds the guest's lock, or has borrowed it from a backup.
+// SnapshotForSync takes a consistent snapshot of some of a guest's volumes for replication. The snapshot is not
+// recorded in the configuration, so the caller must delete it. with, unless it is nil, runs at the same point in time.
+//
+// A running VM is paused unless one volume is all there is to snapshot. The pause is under `lock: snapshot`, so that
+// the next agent resumes the guest if this one exits. A VM's file systems are not flushed, so its snapshot is
+// crash-consistent. Those of a container are flushed and frozen. The caller holds the guest's lock, or has borrowed it
+// from a backup.
 func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error) error {
 	quiet := func(string, ...any) {}
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
 	}
-	if err := unlocked(conf, pveconf.LockBackup); err != nil {
+	if err := checkUnlocked(conf, pveconf.LockBackup); err != nil {
 		return err
 	}
 	all := slices.DeleteFunc(disksOf(conf), func(d disk) bool { return !slices.Contains(volumes, d.volume) })
@@ -33,7 +36,8 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 	if err != nil {
 		return err
 	}
-	if with == nil && (h == nil || len(all) == 1 && vmOf(h) != nil) { // a snapshot of one volume is of one moment
+	// the snapshot of a single volume is consistent by itself
+	if with == nil && (h == nil || len(all) == 1 && vmOf(h) != nil) {
 		return s.takeAll(ctx, all, name, quiet)
 	}
 	if h == nil {
@@ -46,14 +50,14 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 		return with(ctx)
 	}
 	if conf.Lock() == pveconf.LockBackup {
-		return keepDuringBackup(ctx, h, take)
+		return snapshotDuringBackup(ctx, h, take)
 	}
-	held, err := held(ctx, vmOf(h))
+	wasPaused, err := isPaused(ctx, vmOf(h))
 	if err != nil {
 		return err
 	}
 	err = s.Files.Edit(ctx, id, "start the snapshot", func(conf *pveconf.Guest) error {
-		if err := unlocked(conf); err != nil {
+		if err := checkUnlocked(conf); err != nil {
 			return err
 		}
 		return conf.Set("lock", LockSnapshot)
@@ -66,14 +70,14 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 		err = errors.Join(take(), resume())
 	}
 	if err != nil {
-		return errors.Join(err, s.undoSnapshot(ctx, id, h, held, quiet))
+		return errors.Join(err, s.undoSnapshot(ctx, id, h, wasPaused, quiet))
 	}
 	return s.unlock(ctx, id, "finish the snapshot", func(*pveconf.Guest) error { return nil })
 }
 
-// keepDuringBackup pauses a guest for take without the lock of a snapshot. A VM's pause is recorded like the backup's
-// own, and a container thaws by itself when the agent exits.
-func keepDuringBackup(ctx context.Context, h holder, take func() error) error {
+// snapshotDuringBackup pauses a guest for take without the lock of a snapshot. A VM's pause is recorded like the
+// backup's own, and a container thaws by itself when the agent exits.
+func snapshotDuringBackup(ctx context.Context, h holder, take func() error) error {
 	if m, ok := h.(machine); ok {
 		return m.quiesce(ctx, false, true, func(string, ...any) {}, take)
 	}
@@ -84,8 +88,9 @@ func keepDuringBackup(ctx context.Context, h holder, take func() error) error {
 	return errors.Join(take(), resume())
 }
 
-// makeWay deletes what replication has made of a volume since a snapshot: some storages go back to their newest alone.
-func makeWay(ctx context.Context, snaps storage.Snapshotter, volume, name string) error {
+// deleteLaterSyncs deletes a volume's replication snapshots that are newer than the named one, because some storages
+// can roll back only to their newest snapshot.
+func deleteLaterSyncs(ctx context.Context, snaps storage.Snapshotter, volume, name string) error {
 	all, err := snaps.Snapshots(ctx, volume)
 	if err != nil {
 		return err
@@ -120,8 +125,8 @@ func noSnapshot(volume, name string) error {
 	return model.Errorf(model.ErrNotFound, "volume %s no longer has snapshot %s", volume, name)
 }
 
-// noSnapshots refuses a volume with snapshots of which the guest's file knows nothing: a job needs them that copies it to other nodes, or another program made them. The base
-// of clones has one of its own.
+// noSnapshots refuses a volume with snapshots that are not in the configuration, such as those of a replication job or
+// another program. A base volume has a snapshot of its own, and is accepted.
 func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string) error {
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
@@ -131,12 +136,12 @@ func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string)
 	if !ok || storage.IsBase(volume) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	have, err := ownSnapshots(ctx, snaps, volume, "")
 	switch {
 	case errors.Is(err, storage.ErrNotFound):
-		return nil // it became a base before this was cut short
+		return nil // an interrupted conversion has already renamed it
 	case err != nil || len(have) == 0:
 		return err
 	case slices.ContainsFunc(have, snapsync.Made):
@@ -145,7 +150,7 @@ func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string)
 	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that do not belong to the guest; delete %s on the storage first", volume, strings.Join(have, ", "))
 }
 
-// isReplica reports whether a volume is another node's copy.
+// isReplica reports whether a volume is the replica of a disk on another node.
 func isReplica(ctx context.Context, drv storage.Driver, volume string) bool {
 	copies, ok := drv.(storage.Replicator)
 	if !ok {

@@ -12,30 +12,30 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Rescan compares a guest's file with what storages hold: volumes made for the guest that the file does not name become unused[n], and sizes are
-// noted. It says what it changed; a storage that does not answer is said, too.
-func (s *Service) Rescan(ctx context.Context, id model.VMID, storages []string) (said []string, err error) {
+// Rescan compares a guest's configuration with the content of the storages. It adds the guest's unreferenced volumes as
+// unused[n], and updates the sizes. It returns a line for each change, and for each storage that cannot be listed.
+func (s *Service) Rescan(ctx context.Context, id model.VMID, storages []string) (lines []string, err error) {
 	var all []storage.Volume
 	for _, name := range storages {
 		drv, err := s.Storage(name)
 		if err != nil {
-			continue // not for this node
+			continue // not available on this node
 		}
-		lctx, cancel := context.WithTimeout(ctx, quick)
+		lctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		vols, err := drv.List(lctx)
 		vols = slices.DeleteFunc(vols, func(v storage.Volume) bool {
 			return v.VMID != id || v.Content != storage.Images || isReplica(lctx, drv, v.ID)
 		})
 		cancel()
 		if err != nil {
-			said = append(said, fmt.Sprintf("cannot scan storage %s: %v", name, err))
+			lines = append(lines, fmt.Sprintf("cannot scan storage %s: %v", name, err))
 		}
 		all = append(all, vols...)
 	}
-	before := said
+	before := lines
 	err = s.Files.Edit(ctx, id, "rescan", func(conf *pveconf.Guest) error {
-		said = append([]string(nil), before...)
-		if err := unlocked(conf); err != nil {
+		lines = append([]string(nil), before...)
+		if err := checkUnlocked(conf); err != nil {
 			return err
 		}
 		for _, v := range all {
@@ -44,15 +44,15 @@ func (s *Service) Rescan(ctx context.Context, id model.VMID, storages []string) 
 				return err
 			}
 			if line != "" {
-				said = append(said, line)
+				lines = append(lines, line)
 			}
 		}
 		return nil
 	})
-	return said, err
+	return lines, err
 }
 
-// compare makes a guest's file say the truth of one volume.
+// compare updates a configuration to match one volume, and describes the change.
 func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error) {
 	for _, d := range disksOf(conf) {
 		if !pveconf.SameVolume(d.volume, v.ID) {
@@ -60,8 +60,8 @@ func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error)
 		}
 		text, _ := conf.Get(d.key)
 		disk, err := pveconf.ParseDisk(d.key, text)
-		if err != nil || disk.Size == v.Size || v.Size == 0 || v.Size < leastSize(d.key) {
-			return "", nil //nolint:nilerr // a disk on no bus, whose size nobody changes
+		if err != nil || disk.Size == v.Size || v.Size == 0 || v.Size < minSize(d.key) {
+			return "", nil //nolint:nilerr // a disk that cannot be parsed keeps its size
 		}
 		size := units.FormatSize(v.Size)
 		return fmt.Sprintf("updated the size of %s (%s) to %s", d.key, v.ID, size), setOption(conf, d.key, "size", size)
@@ -72,7 +72,7 @@ func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error)
 	return fmt.Sprintf("added unreferenced volume %s as an unused disk", v.ID), conf.AddUnused(v.ID)
 }
 
-// Unlock finishes or takes back what an operation has left that broke off, and takes the lock out in any case.
+// Unlock completes or undoes an interrupted operation, and removes the lock even if that fails.
 func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
 	if err := s.Settle(ctx, id, logf); err != nil {
 		logf("WARN: cannot clean up after the interrupted operation: %v", err)
@@ -97,7 +97,7 @@ func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
 	}
 }
 
-// Unsettled reports whether a guest's file has something for Settle, if nobody works on it.
+// NeedsReconcile reports whether a configuration has work for Reconcile, provided that no operation is running.
 func Unsettled(conf *pveconf.Guest, running bool) bool {
 	switch conf.Lock() {
 	case LockSnapshot, LockDelete, LockSuspending:

@@ -13,10 +13,11 @@ import (
 // for the requests to all disks, so it would hang the whole guest until that storage returns. Read-only
 // drives are left out: they are rarely busy, and a lost ISO storage must not stop replication.
 func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
-	return s.checkResponsive(ctx, id, 2) // the operation itself uses an only storage before it pauses the guest
+	// with a single storage, the operation itself uses it before it pauses the guest
+	return s.checkResponsive(ctx, id, 2)
 }
 
-// checkResponsive is CheckResponsive for a guest that uses at least so many storages.
+// checkResponsive is CheckResponsive for a guest that uses at least the given number of storages.
 func (s *Service) checkResponsive(ctx context.Context, id model.VMID, least int) error {
 	h, err := s.holder(id)
 	if err != nil || h == nil {
@@ -32,7 +33,7 @@ func (s *Service) checkResponsive(ctx context.Context, id model.VMID, least int)
 	if len(names) < least {
 		return nil
 	}
-	short, cancel := context.WithTimeout(ctx, quick)
+	short, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	if names = s.Unresponsive(short, names); len(names) == 0 || ctx.Err() != nil {
 		return ctx.Err()

@@ -80,8 +80,8 @@ func TestASyncGivesUpAQEMUThatHangsAndTheLockIsClearedLater(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "sauh vm stop 100 --skiplock") {
 		t.Errorf("got %v", err)
 	}
-	if held := b.conf(100).Lock(); held != disks.LockSnapshot {
-		t.Errorf("the lock is %q", held)
+	if wasPaused := b.conf(100).Lock(); wasPaused != disks.LockSnapshot {
+		t.Errorf("the lock is %q", wasPaused)
 	}
 	b.must(b.Settle(t.Context(), 100, t.Logf))
 	b.wantRunning(100)

@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// CheckRollback says at once what speaks against going back to a snapshot: above all that a disk has it no more.
+// CheckRollback returns an error if a guest cannot be rolled back to a snapshot, for example because a disk no longer
+// has it.
 func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -30,19 +31,19 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 	if snap.State != "" {
 		return model.Errorf(model.ErrBusy, "snapshot '%s' is incomplete (%s); delete it", name, snap.State)
 	}
-	if err := unlocked(conf, LockRollback); err != nil { // one that was cut short is repeated
+	if err := checkUnlocked(conf, LockRollback); err != nil { // an interrupted rollback may be repeated
 		return err
 	}
 	if err := s.checkQuota(ctx, rolledBack(id, conf, name)); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	for _, d := range disksOf(snap.Config) {
-		if err := s.onlyOf(id, d); err != nil {
+		if err := s.checkExclusive(id, d); err != nil {
 			return err
 		}
-		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			have, err := ownSnapshots(ctx, snaps, d.volume, name)
 			if err == nil && !slices.Contains(have, name) {
 				err = noSnapshot(d.volume, name)
@@ -50,7 +51,7 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 			if err != nil {
 				return err
 			}
-			return nothingLater(snaps, d.volume, have[slices.Index(have, name)+1:])
+			return checkNewest(snaps, d.volume, have[slices.Index(have, name)+1:])
 		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
@@ -59,8 +60,8 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 	return nil
 }
 
-// Rollback gives a guest the disks and the configuration that it had at a snapshot, and goes on from its memory if that was kept. A
-// guest that runs is ended first. start also starts one whose memory was not kept.
+// Rollback restores a guest's disks and configuration from a snapshot. A running guest is stopped first. The guest is
+// resumed if the snapshot includes its memory, and otherwise started only if start is set.
 func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool, logf Logf) error {
 	if err := s.CheckRollback(ctx, id, name); err != nil {
 		return err
@@ -85,7 +86,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w; the guest was not changed", context.Cause(ctx))
 	}
-	// The guest ends before the file says anything: whoever finds the lock of a rollback may finish it.
+	// Stop the guest before writing the lock, because Reconcile completes a rollback whose lock it finds.
 	if err := s.end(ctx, id, logf); err != nil {
 		return err
 	}
@@ -131,11 +132,11 @@ func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name strin
 		return errors.Join(err, missing(ok, name))
 	}
 	for _, d := range disksOf(snap.Config) {
-		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			if _, only := snaps.(storage.NewestOnly); !only {
 				return nil
 			}
-			return makeWay(ctx, snaps, d.volume, name)
+			return deleteLaterSyncs(ctx, snaps, d.volume, name)
 		})
 		if err != nil {
 			return fmt.Errorf("%s: %w; the guest was not changed; retry when no program sends or holds the "+
@@ -154,9 +155,9 @@ func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
 	return h.End(ctx)
 }
 
-// finishRollback goes back to the snapshot that the file names as parent. The guest does not run. It may be called again.
-// It ignores a cancellation, which would leave disks that are partly old and partly new until Settle, a moment
-// later, resumes the rollback without a task.
+// finishRollback rolls the stopped guest back to the snapshot that its configuration names as parent. It is idempotent.
+// It ignores a cancellation, which would leave disks that are partly old and partly new until Reconcile, shortly
+// afterwards, resumes the rollback without a task.
 func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) (snap pveconf.Snapshot, err error) {
 	err = uninterrupted(ctx, "a rollback", logf, func(ctx context.Context) (err error) {
 		snap, err = s.rollBackDisks(ctx, id, logf)
@@ -177,8 +178,8 @@ func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (
 	for _, d := range disksOf(snap.Config) {
 		logf("rolling back %s (%s) to %s", d.key, d.volume, snap.Name)
 		storage.Phase(ctx, model.PhaseRollback)
-		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
-			if err := makeWay(ctx, snaps, d.volume, snap.Name); err != nil {
+		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+			if err := deleteLaterSyncs(ctx, snaps, d.volume, snap.Name); err != nil {
 				return err
 			}
 			return snaps.Rollback(ctx, d.volume, snap.Name)
@@ -195,11 +196,12 @@ func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (
 		if conf.VMGenID() == "" {
 			return nil
 		}
-		return conf.Set("vmgenid", s.NewUUID()) // the guest learns that it is in another life
+		return conf.Set("vmgenid", s.NewUUID()) // tells the guest that it was rolled back
 	})
 }
 
-// dropCloudInit deletes what cloud-init read in drives that the guest does not have at a snapshot: it is not kept as unused, and would be in the way of the next such drive.
+// dropCloudInit deletes the cloud-init volumes that the snapshot does not have. They are not kept as unused, and would
+// conflict with the next cloud-init drive.
 func (s *Service) dropCloudInit(ctx context.Context, conf, snap *pveconf.Guest, logf Logf) {
 	drives := conf.Drives()
 	if p, err := conf.Pending(); err == nil {
@@ -215,9 +217,9 @@ func (s *Service) dropCloudInit(ctx context.Context, conf, snap *pveconf.Guest, 
 	}
 }
 
-// nothingLater refuses, before the guest is ended for it, to go back to a snapshot that is not the newest where the storage cannot do that. What
-// replication has made does not count: see makeWay.
-func nothingLater(snaps storage.Snapshotter, volume string, later []string) error {
+// checkNewest refuses a rollback past later snapshots on a storage that cannot do that, before the guest is stopped.
+// Replication snapshots do not count; see deleteLaterSyncs.
+func checkNewest(snaps storage.Snapshotter, volume string, later []string) error {
 	later = slices.DeleteFunc(slices.Clone(later), snapsync.Made)
 	if _, only := snaps.(storage.NewestOnly); !only || len(later) == 0 {
 		return nil

@@ -12,20 +12,20 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// SnapshotRequest asks for a snapshot.
+// SnapshotRequest describes a new snapshot.
 type SnapshotRequest struct {
 	Name        string
 	Description string
-	Memory      bool // keep the memory of a guest that runs, too
+	Memory      bool // include the memory of a running guest
 }
 
-// CheckSnapshot says at once what speaks against a snapshot.
+// CheckSnapshot returns an error if the snapshot cannot be taken.
 func (s *Service) CheckSnapshot(ctx context.Context, id model.VMID, r SnapshotRequest) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
 	}
-	if err := unlocked(conf); err != nil {
+	if err := checkUnlocked(conf); err != nil {
 		return err
 	}
 	if conf.Template() {
@@ -47,15 +47,16 @@ func (s *Service) CheckSnapshot(ctx context.Context, id model.VMID, r SnapshotRe
 	if err := s.checkMounts(id, conf, by); err != nil {
 		return err
 	}
-	return s.unnamed(ctx, conf, r.Name)
+	return s.checkNameFree(ctx, conf, r.Name)
 }
 
-// unnamed refuses a name that a disk's volume has for a snapshot already, which the guest's file does not list: taking the new one back would delete it.
-func (s *Service) unnamed(ctx context.Context, conf *pveconf.Guest, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, quick)
+// checkNameFree refuses a name that a volume already uses for a snapshot outside the configuration. Undoing the new
+// snapshot would delete that one.
+func (s *Service) checkNameFree(ctx context.Context, conf *pveconf.Guest, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	for _, d := range disksOf(conf) {
-		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			have, err := snaps.Snapshots(ctx, d.volume)
 			if err == nil && slices.Contains(have, name) {
 				err = model.Errorf(storage.ErrExists, "volume %s already has a snapshot '%s' that does not belong to the guest; use another name", d.volume, name)
@@ -69,13 +70,13 @@ func (s *Service) unnamed(ctx context.Context, conf *pveconf.Guest, name string)
 	return nil
 }
 
-// makers says of each disk who makes its snapshots while the guest runs.
+// makers returns, for each disk, whether QEMU or the storage driver takes its snapshots while the guest runs.
 func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]storage.Maker, error) {
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	by := map[string]storage.Maker{}
 	for _, d := range disksOf(conf) {
-		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) (err error) {
+		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) (err error) {
 			by[d.key], err = snaps.SnapshotMaker(ctx, d.volume)
 			return err
 		})
@@ -91,8 +92,9 @@ func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]s
 	return by, nil
 }
 
-// Snapshot keeps all disks of a guest as they are at one moment, and its memory if that is asked for and it runs. Where the guest has an
-// agent, its file systems are written out first. On an error or a cancellation nothing is left of it.
+// Snapshot takes a consistent snapshot of all disks of a guest, and of its memory if that is requested and the guest is
+// running. Without the memory, a guest agent first freezes the file systems. After an error or a cancellation, the
+// snapshot is removed.
 func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest, logf Logf) error {
 	if err := s.CheckSnapshot(ctx, id, r); err != nil {
 		return err
@@ -104,12 +106,12 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err := s.CheckResponsive(ctx, id); err != nil {
 		return err
 	}
-	held, err := held(ctx, vmOf(h))
+	wasPaused, err := isPaused(ctx, vmOf(h))
 	if err != nil {
 		return err
 	}
 	err = s.Files.Edit(ctx, id, "start the snapshot", func(conf *pveconf.Guest) error {
-		if err := unlocked(conf); err != nil {
+		if err := checkUnlocked(conf); err != nil {
 			return err
 		}
 		if err := conf.AddSnapshot(r.Name, s.Now(), r.Description); err != nil {
@@ -120,7 +122,7 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err != nil {
 		return err
 	}
-	if err = s.take(ctx, id, r, h, held, logf); err == nil {
+	if err = s.take(ctx, id, r, h, wasPaused, logf); err == nil {
 		err = context.Cause(ctx) // the last step may have been indivisible
 	}
 	if err == nil {
@@ -128,13 +130,13 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	}
 	if err != nil {
 		logf("rolling back: %v", err)
-		return errors.Join(err, s.undoSnapshot(ctx, id, h, held, logf))
+		return errors.Join(err, s.undoSnapshot(ctx, id, h, wasPaused, logf))
 	}
 	return nil
 }
 
-// take makes the snapshots of the disks, and the memory's file before them.
-func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h holder, held bool, logf Logf) error {
+// take creates the snapshots of the disks, and saves the memory if requested.
+func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h holder, wasPaused bool, logf Logf) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
@@ -173,12 +175,12 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h 
 	if err != nil {
 		return err
 	}
-	err = s.save(ctx, p, held, memory, logf, func(ctx context.Context) error {
+	err = s.save(ctx, p, wasPaused, memory, logf, func(ctx context.Context) error {
 		storage.Phase(ctx, model.PhaseSnapshot)
-		return s.takeStanding(ctx, m, all, by, r.Name, logf)
+		return s.takeConsistent(ctx, m, all, by, r.Name, logf)
 	})
 	if err == nil {
-		err = m.wake(context.WithoutCancel(ctx), held)
+		err = m.restoreRunState(context.WithoutCancel(ctx), wasPaused)
 	}
 	if err != nil {
 		return err
@@ -186,13 +188,13 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h 
 	return s.syncMemory(ctx, memory)
 }
 
-// takeAll is for a guest that does not run.
+// takeAll snapshots the disks through their storage drivers, one after another.
 func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Logf) error {
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	for _, d := range all {
 		logf("creating snapshot of %s (%s)", d.key, d.volume)
-		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error { return snaps.Snapshot(ctx, d.volume, name) })
+		err := withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error { return snaps.Snapshot(ctx, d.volume, name) })
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
@@ -221,17 +223,17 @@ func (s *Service) takeEach(ctx context.Context, all []disk, name string, logf Lo
 	return nil
 }
 
-// takeRunning takes those that QEMU makes in one transaction, which is one moment. The guest is paused only if drivers
-// or a synchronous replica make some.
+// takeRunning snapshots a running VM. QEMU takes its snapshots in one transaction, so the guest is paused only if a
+// driver or a synchronous replica takes some too.
 func (s *Service) takeRunning(ctx context.Context, m machine, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
 	byDriver := slices.ContainsFunc(all, func(d disk) bool { return by[d.key] == storage.ByDriver })
 	if !byDriver && !s.replicates(m.Spec().VMID) {
-		return s.takeStanding(ctx, m, all, by, name, logf)
+		return s.takeConsistent(ctx, m, all, by, name, logf)
 	}
 	return s.takePaused(ctx, m, all, by, name, logf)
 }
 
-// takePaused takes them while the guest's writes are held back.
+// takePaused takes the snapshots while the guest's writes are held back.
 func (s *Service) takePaused(
 	ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf,
 ) error {
@@ -239,11 +241,11 @@ func (s *Service) takePaused(
 	if err != nil {
 		return err
 	}
-	return errors.Join(s.takeStanding(ctx, h, all, by, name, logf), resume())
+	return errors.Join(s.takeConsistent(ctx, h, all, by, name, logf), resume())
 }
 
-// takeStanding takes them all while the guest writes nothing, or QEMU makes them all.
-func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
+// takeConsistent takes the snapshots. They are consistent only if the guest writes nothing, or QEMU takes them all.
+func (s *Service) takeConsistent(ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
 	var inside, outside []disk
 	for _, d := range all {
 		if by[d.key] == storage.ByQEMU && h.nodeOf(d.volume) != "" {
@@ -268,14 +270,14 @@ func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map
 	return s.takeEach(ctx, outside, name, logf, func(d disk) bool { return by[d.key] == storage.ByQEMU })
 }
 
-// freeze has the guest write out and hold its file systems, if it has an agent that may be asked for that. An agent that does not answer keeps nobody from a
-// snapshot, which is then what a power cut would leave.
+// freeze freezes the guest's file systems if its guest agent is enabled for that. If the guest agent does not respond,
+// the snapshot is still taken, and is crash-consistent.
 func freeze(ctx context.Context, conf *pveconf.Guest, p Process, logf Logf) (end func()) {
 	if !mayFreeze(conf, p) {
 		return func() {}
 	}
 	resume := suspendThaws(p)
-	if !hold(ctx, agentOf(p), logf) {
+	if !tryFreeze(ctx, agentOf(p), logf) {
 		return resume
 	}
 	return func() {
@@ -288,9 +290,9 @@ func mayFreeze(conf *pveconf.Guest, p Process) bool {
 	return conf.Agent() && conf.AgentOptions().FreezeFS && p.Spec().GuestAgent
 }
 
-// hold is freeze for a guest that allows it. It gives up soon after the guest stops writing, however long ctx lasts. Unless it
-// returns false the file systems may hold still.
-func hold(ctx context.Context, agent *qga.Client, logf Logf) bool {
+// tryFreeze asks the guest agent to freeze the file systems. It gives up soon after the guest stops writing, however
+// long ctx lasts. It reports whether the file systems may be frozen.
+func tryFreeze(ctx context.Context, agent *qga.Client, logf Logf) bool {
 	short, cancel := context.WithTimeout(ctx, qga.DefaultTimeout)
 	err := agent.Ping(short)
 	cancel()
@@ -306,8 +308,8 @@ func hold(ctx context.Context, agent *qga.Client, logf Logf) bool {
 	return true
 }
 
-// undoSnapshot takes back a snapshot that was not finished; the guest's file says which. It may be called again.
-func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, held bool, logf Logf) error {
+// undoSnapshot removes the snapshots that the configuration lists as being prepared. It is idempotent.
+func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, wasPaused bool, logf Logf) error {
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	if c, ok := h.(container); ok {
@@ -320,7 +322,7 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, hel
 			return fmt.Errorf("%w; guest %s is unlocked when QEMU responds again, or stop it with "+
 				"`sauh vm stop %[2]s --skiplock`", err, id)
 		}
-		if err := (machine{p}).wake(ctx, held); err != nil {
+		if err := (machine{p}).restoreRunState(ctx, wasPaused); err != nil {
 			return err
 		}
 	}
@@ -336,7 +338,7 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, hel
 		if snap.State != pveconf.SnapshotPrepare {
 			continue
 		}
-		if err := s.forget(ctx, id, snap, h, false, logf); err != nil {
+		if err := s.deleteSnapshotData(ctx, id, snap, h, false, logf); err != nil {
 			return err
 		}
 	}
@@ -352,9 +354,9 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, hel
 	})
 }
 
-// forget deletes what a snapshot has on storages. With force what cannot be deleted is left. A cancellation
+// deleteSnapshotData deletes a snapshot from the storages. With force, it skips what cannot be deleted. A cancellation
 // takes effect between the disks, and is an error even with force.
-func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapshot, h holder, force bool, logf Logf) error {
+func (s *Service) deleteSnapshotData(ctx context.Context, id model.VMID, snap pveconf.Snapshot, h holder, force bool, logf Logf) error {
 	var errs []error
 	for _, d := range disksOf(snap.Config) {
 		if ctx.Err() != nil {
@@ -380,12 +382,13 @@ func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapsh
 	return err
 }
 
-// deleteSnapshot has QEMU do it if the image is open there. Whether the volume could have another snapshot does not matter: on a full file system it could not.
+// deleteSnapshot deletes one disk's snapshot, through QEMU if that has the image open. It must work even if the volume
+// could not get a new snapshot, as on a full file system.
 func (s *Service) deleteSnapshot(ctx context.Context, h holder, d disk, name string) error {
 	if storage.IsBase(d.volume) {
 		return nil // it never had one
 	}
-	return on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+	return withCapability(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 		by, err := snaps.SnapshotMaker(ctx, d.volume)
 		if err == nil && h != nil && by == storage.ByQEMU && h.nodeOf(d.volume) != "" {
 			if err := s.suspendReplication(ctx, h); err != nil {
@@ -397,7 +400,7 @@ func (s *Service) deleteSnapshot(ctx context.Context, h holder, d disk, name str
 	})
 }
 
-// CheckDelete says at once what speaks against the deletion of a snapshot.
+// CheckDelete returns an error if the snapshot cannot be deleted.
 func (s *Service) CheckDelete(ctx context.Context, id model.VMID, name string) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -406,7 +409,7 @@ func (s *Service) CheckDelete(ctx context.Context, id model.VMID, name string) e
 	if _, ok, err := conf.Snapshot(name); err != nil || !ok {
 		return errors.Join(err, missing(ok, name))
 	}
-	return unlocked(conf)
+	return checkUnlocked(conf)
 }
 
 func missing(ok bool, name string) error {
@@ -416,8 +419,9 @@ func missing(ok bool, name string) error {
 	return pveconf.NoSnapshot(name)
 }
 
-// DeleteSnapshot deletes a snapshot, wherever it is in the tree: what came after it comes after its parent then. With force what a storage
-// does not delete stays there. After an error or a cancellation it is still listed and may be deleted again.
+// DeleteSnapshot deletes a snapshot anywhere in the tree, and attaches its children to its parent. With force, data
+// that a storage fails to delete is left there. After an error or a cancellation, the snapshot is still listed and the
+// deletion can be repeated.
 func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string, force bool, logf Logf) error {
 	if err := s.CheckDelete(ctx, id, name); err != nil {
 		return err
@@ -434,7 +438,7 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 	return s.finishDelete(ctx, id, force, logf)
 }
 
-// finishDelete deletes the snapshots whose deletion has begun. It may be called again.
+// finishDelete deletes the snapshots whose deletion has begun. It is idempotent.
 func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, logf Logf) error {
 	h, err := s.holder(id)
 	if err != nil {
@@ -454,7 +458,7 @@ func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, l
 		if snap.State != pveconf.SnapshotDelete {
 			continue
 		}
-		if err := s.forget(ctx, id, snap, h, force, logf); err != nil {
+		if err := s.deleteSnapshotData(ctx, id, snap, h, force, logf); err != nil {
 			remedy := "retry the deletion"
 			if ctx.Err() == nil {
 				remedy += ", or use --force"

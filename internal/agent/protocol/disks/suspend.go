@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CheckSuspend says at once what speaks against a guest's sleep on a disk.
+// CheckSuspend returns an error if a guest cannot be hibernated.
 func (s *Service) CheckSuspend(ctx context.Context, id model.VMID) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -25,10 +25,11 @@ func (s *Service) CheckSuspend(ctx context.Context, id model.VMID) error {
 	if p == nil {
 		return model.Errorf(model.ErrBusy, "VM %s not running", id)
 	}
-	return unlocked(conf)
+	return checkUnlocked(conf)
 }
 
-// Suspend saves a guest's memory on a storage, "" for one of the guest's own, and ends it. Its next start goes on from there.
+// Suspend hibernates a guest: it saves the memory to a storage, or to the default one for "", and stops the process.
+// The next start resumes from that state.
 func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf Logf) error {
 	if err := s.CheckSuspend(ctx, id); err != nil {
 		return err
@@ -40,21 +41,21 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 	if err != nil {
 		return err
 	}
-	held, err := held(ctx, p)
+	wasPaused, err := isPaused(ctx, p)
 	if err != nil {
 		return err
 	}
 	var conf *pveconf.Guest
 	err = s.Files.Edit(ctx, id, "start the hibernation", func(c *pveconf.Guest) error {
 		conf = c
-		return errors.Join(unlocked(c), c.Set("lock", LockSuspending))
+		return errors.Join(checkUnlocked(c), c.Set("lock", LockSuspending))
 	})
 	if err != nil {
 		return err
 	}
-	memory, err := s.newMemory(ctx, id, conf, p, sleepName(s), where, func(conf *pveconf.Guest, m pveconf.SavedMemory) error { return conf.SetSavedMemory(m) })
+	memory, err := s.newMemory(ctx, id, conf, p, hibernationName(s), where, func(conf *pveconf.Guest, m pveconf.SavedMemory) error { return conf.SetSavedMemory(m) })
 	if err == nil {
-		err = s.save(ctx, p, held, memory, logf, func(context.Context) error { return nil })
+		err = s.save(ctx, p, wasPaused, memory, logf, func(context.Context) error { return nil })
 	}
 	if err == nil {
 		err = s.syncMemory(ctx, memory)
@@ -64,16 +65,17 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 	}
 	if err != nil {
 		logf("rolling back: %v", err)
-		return errors.Join(err, s.undoSuspend(ctx, id, p, held))
+		return errors.Join(err, s.undoSuspend(ctx, id, p, wasPaused))
 	}
-	return p.End(context.WithoutCancel(ctx)) // from here on the guest is the one in the volume
+	return p.End(context.WithoutCancel(ctx)) // the saved state is now authoritative
 }
 
-func sleepName(s *Service) string { return "suspend-" + s.Now().UTC().Format("2006-01-02") }
+func hibernationName(s *Service) string { return "suspend-" + s.Now().UTC().Format("2006-01-02") }
 
-// undoSuspend lets the guest run, if it is there and was not held, and forgets what was saved. It may be called again. Before the guest runs its file says for
-// certain that the memory saved is not to be gone on from: the last write may have been committed although its answer was lost.
-func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, held bool) error {
+// undoSuspend resumes the guest, if it has a process and was not paused before, and discards the saved state. It is
+// idempotent. It first rewrites the lock to mark that state as invalid, because the final write of Suspend may have
+// committed although its response was lost.
+func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, wasPaused bool) error {
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	err := s.Files.Edit(ctx, id, "undo the hibernation", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspending) })
@@ -81,15 +83,15 @@ func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, hel
 		return err
 	}
 	if p != nil {
-		if err := (machine{p}).wake(ctx, held); err != nil {
+		if err := (machine{p}).restoreRunState(ctx, wasPaused); err != nil {
 			return err
 		}
 	}
-	return s.ForgetMemory(ctx, id, sleepName(s))
+	return s.ForgetMemory(ctx, id, hibernationName(s))
 }
 
-// Resume lets a guest go on whose memory was loaded. Before it writes anything its file says that the memory saved is the past. After an
-// error the guest does not run.
+// Resume resumes a guest whose memory was loaded. It first removes `lock: suspended`, so that the saved state is
+// invalid before the guest writes anything. After an error, the guest is not running.
 func (s *Service) Resume(ctx context.Context, id model.VMID, p Process, logf Logf) error {
 	ctx = context.WithoutCancel(ctx)
 	if err := s.unlock(ctx, id, "resume", func(*pveconf.Guest) error { return nil }); err != nil {
@@ -99,13 +101,13 @@ func (s *Service) Resume(ctx context.Context, id model.VMID, p Process, logf Log
 		return err
 	}
 	if err := s.ForgetMemory(ctx, id, ""); err != nil {
-		logf("WARN: the saved memory state will be deleted later: %v", err) // Settle finds it in the file
+		logf("WARN: the saved memory state will be deleted later: %v", err) // Reconcile finds it in the configuration
 	}
 	return nil
 }
 
-// ForgetMemory deletes the memory that a guest's file names, and the lock. A volume that its storage does not delete is kept as unused[n]; one
-// that the file does not name yet is found by its name, if one is given.
+// DiscardMemory deletes a guest's saved memory state and removes the lock. A volume that cannot be deleted is kept as
+// unused[n]. If the configuration does not name the volume yet, it is found by name, unless that is "".
 func (s *Service) ForgetMemory(ctx context.Context, id model.VMID, name string) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 // Thawer is a [Process] whose thaw can be retried in the background, without the guest's lock. A guest agent answers
 // only when an abandoned freeze is complete, which can take an hour, and the file systems are frozen from then on.
 type Thawer interface {
-	// ThawLater has the thaw retried until the guest agent responds, also by later agents and on other nodes.
-	// It reports whether the request is in the store; if not, only this agent knows of it.
+	// ThawLater arranges for the thaw to be retried until the guest agent responds, also by later agents and on other
+	// nodes. It reports whether the request is in the store; if not, only this agent knows of it.
 	ThawLater(ctx context.Context) (recorded bool)
 	// SuspendThaws keeps those retries from undoing a new freeze, until resume is called.
 	SuspendThaws() (resume func())
@@ -33,7 +33,7 @@ func thawerOf(p Process) (Thawer, bool) {
 	return t, ok
 }
 
-// suspendThaws comes before a freeze, and resume after its thaw.
+// suspendThaws is called before a freeze, and resume after its thaw.
 func suspendThaws(p Process) (resume func()) {
 	if t, ok := thawerOf(p); ok {
 		return t.SuspendThaws()
@@ -41,8 +41,8 @@ func suspendThaws(p Process) (resume func()) {
 	return func() {}
 }
 
-// thaw undoes a freeze, whoever requested that, also if ctx has ended. It returns within seconds, and leaves a guest
-// agent that has not responded by then to [Thawer]. open means that a later agent would not know of that.
+// thaw undoes any freeze, even if ctx has ended. It returns within seconds, and leaves a guest agent that has not
+// responded by then to [Thawer]. open means that a later agent would not know of the pending thaw.
 func thaw(ctx context.Context, p Process, logf Logf) (open bool) {
 	err := tryThaw(ctx, qga.Open(p.Spec().AgentSocket()))
 	_, refused := errors.AsType[*qga.Error](err)

@@ -50,7 +50,7 @@ func between(t testing.TB, stop, resume <-chan time.Time) float64 {
 }
 
 func pauseOwned(t testing.TB) float64 {
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	defer r.destroy()
 	a, d := r.pair(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -78,7 +78,7 @@ func (p onPrepared) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswe
 }
 
 func pausePlain(t testing.TB) float64 {
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	defer r.destroy()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -95,7 +95,7 @@ func pausePlain(t testing.TB) float64 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = monitor{a.conn}.offer(ctx, a, "", migrate.Config{Downtime: migrate.Defaults().Downtime})
+	err = monitor{a.conn}.setUpSource(ctx, a, "", migrate.Config{Downtime: migrate.Defaults().Downtime})
 	if err == nil {
 		err = monitor{a.conn}.transfer(ctx, address(qmp.Version{Major: 10}, to.Host, to.Port, false))
 	}

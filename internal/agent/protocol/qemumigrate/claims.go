@@ -6,15 +6,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Claims says which guests of this node are being moved or recovered, so that at
-// most one of Source, Target and Recover handles a guest, and whoever else acts on guests can keep
-// away. One agent has one. The zero value is ready.
+// Claims tracks the guests of this node that are being migrated or recovered, so that at most one of Source, Target and
+// Recover handles a guest, and other operations can avoid it. Each agent has one. The zero value is ready to use.
 type Claims struct {
 	mu    sync.Mutex
 	taken map[model.VMID]bool
 }
 
-// Claim takes the guest until release is called; model.ErrBusy if it is taken.
+// Claim reserves a guest until release is called. It returns model.ErrBusy if the guest is already claimed.
 func (c *Claims) Claim(id model.VMID) (release func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -32,7 +31,7 @@ func (c *Claims) Claim(id model.VMID) (release func(), err error) {
 	}, nil
 }
 
-// Busy reports whether the guest is taken.
+// Busy reports whether a guest is claimed.
 func (c *Claims) Busy(id model.VMID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,19 +11,18 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// errGone: the guest's memory is on the source alone.
-var errGone = errors.New("QEMU has exited")
+// errExited means that the target's QEMU has exited, so only the source has the guest's memory.
+var errExited = errors.New("QEMU has exited")
 
-// errFenced: this node is not any more the one that the intent names.
+// errFenced means that this node's epoch is no longer the one in the migration record.
 var errFenced = errors.New("this node was fenced during the migration")
 
-// committer makes the transaction that gives the guest to this node. What the
-// transaction compares is read ahead, so that nothing but the transaction itself costs time
-// while the guest stands still.
+// committer sends the transaction that makes this node the guest's owner. It reads the compared keys in advance, so
+// that only the transaction itself adds to the downtime.
 type committer struct {
 	TargetDeps
 	id      model.VMID
-	note    Note
+	local   Note
 	guarded bool // the process is under the guard
 	gone    <-chan struct{}
 
@@ -31,14 +30,14 @@ type committer struct {
 	intentKV, conf, protect store.KV
 }
 
-// load reads what is compared; store.ErrConflict when the intent is gone. On an
-// error everything stays as it was read before, and the transaction will not match.
+// load reads the keys that the commit compares. It returns store.ErrConflict if the migration record is gone. After an
+// error, the previous values remain, so a commit still fails if one of the keys has changed.
 func (c *committer) load(ctx context.Context) error {
 	intent, kv, err := getJSON[model.Intent](ctx, c.Deps, intentKey(c.id), store.Linearizable)
 	if err != nil {
 		return err
 	}
-	if kv.ModRevision == 0 || kv.ModRevision != c.note.IntentRevision || intent.Task != c.note.Task || intent.Target != c.Node {
+	if kv.ModRevision == 0 || kv.ModRevision != c.local.IntentRevision || intent.Task != c.local.Task || intent.Target != c.Node {
 		return fmt.Errorf("this task is not migrating guest %s to this node: %w", c.id, store.ErrConflict)
 	}
 	conf, err := c.Store.Get(ctx, model.GuestConfigKey(intent.Source, c.id), store.Linearizable)
@@ -53,7 +52,7 @@ func (c *committer) load(ctx context.Context) error {
 	return nil
 }
 
-// guard makes sure that what the transaction says about protection is true.
+// guard puts the process under the guard if the guest has a protection record, which the commit assigns to this node.
 func (c *committer) guard(ctx context.Context) error {
 	if c.protect.ModRevision == 0 || c.guarded {
 		return nil
@@ -68,7 +67,8 @@ func (c *committer) guard(ctx context.Context) error {
 	return nil
 }
 
-// once does everything from the start; a conflict is no error, the caller looks again anyway.
+// once reads the keys and makes one attempt to commit. A conflict is not an error, because the caller reads the state
+// again.
 func (c *committer) once(ctx context.Context) error {
 	err := c.load(ctx)
 	if err == nil {
@@ -83,11 +83,12 @@ func (c *committer) once(ctx context.Context) error {
 	return err
 }
 
-// try sends the transaction. It compares the node's own liveness record too: who is
-// fenced between the reading and the transaction does not become an owner.
+// try sends the commit. It also compares this node's liveness record, so a node that is fenced between the read and the
+// transaction does not become the owner.
 func (c *committer) try(ctx context.Context, fresh store.Read) error {
 	if c.intentKV.ModRevision == 0 {
-		// Revision 0 in a compare would mean "there is no intent", which is when this node has no right to the guest.
+		// Comparing with revision 0 would match a missing record, which is exactly when this node must not take the
+		// guest.
 		return fmt.Errorf("guest %s has no migration record: %w", c.id, store.ErrConflict)
 	}
 	if c.Ready != nil {
@@ -111,7 +112,7 @@ func (c *committer) try(ctx context.Context, fresh store.Read) error {
 	}
 	select {
 	case <-c.gone:
-		return errGone
+		return errExited
 	default:
 	}
 	_, err = c.Store.Txn(ctx, t)
@@ -128,7 +129,7 @@ func (c *committer) txn(live store.KV) (store.Txn, error) {
 			{Key: c.protect.Key, Revision: c.protect.ModRevision},
 			{Key: live.Key, Revision: live.ModRevision},
 		},
-		Then: []store.Op{store.Delete(c.conf.Key), store.Put(to, c.moved()), store.Delete(c.intentKV.Key)},
+		Then: []store.Op{store.Delete(c.conf.Key), store.Put(to, c.targetConfig()), store.Delete(c.intentKV.Key)},
 	}
 	if c.protect.ModRevision == 0 {
 		return t, nil
@@ -138,19 +139,19 @@ func (c *committer) txn(live store.KV) (store.Txn, error) {
 	return t, err
 }
 
-// decide sends the transaction until it is known who owns the guest. gone ends the
-// wish to own it: the process died.
+// decide retries the commit until the outcome is known. It stops trying when gone is closed, which means that QEMU has
+// exited.
 func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Fate {
 	c.gone = gone
-	pause := settleFirst
+	pause := minBackoff
 	for fresh := store.Local; ; fresh = store.Linearizable {
 		err := c.try(ctx, fresh)
 		if err == nil {
 			return migrate.Mine
 		}
-		fate, ferr := c.fate(ctx, c.id, c.note)
-		if ferr == nil && fate != migrate.Pending {
-			return fate
+		outcome, ferr := c.outcome(ctx, c.id, c.local)
+		if ferr == nil && outcome != migrate.Pending {
+			return outcome
 		}
 		c.log(c.id, fmt.Sprintf("cannot take ownership of the guest: %v; retrying", err))
 		select {
@@ -165,7 +166,7 @@ func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Fa
 			if sleep(ctx, pause) != nil {
 				return migrate.Pending
 			}
-			pause = min(2*pause, settleMost)
+			pause = min(2*pause, maxBackoff)
 		}
 		if err := c.load(ctx); err == nil {
 			err = c.guard(ctx)

@@ -16,48 +16,52 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Disk is one that only the source's node has. The target makes an empty one like it, which the source's QEMU fills while the guest writes.
+// Disk is a local disk of the source. The target allocates an empty volume for it, which the source's QEMU fills while
+// the guest runs.
 type Disk struct {
 	// Node is the disk's block node, which has the same name on both sides.
 	Node string `json:"node"`
-	// Volume is its id at the source, Storage the one that it goes to.
+	// Volume is its ID on the source, and Storage the storage on the target.
 	Volume  string `json:"volume"`
 	Storage string `json:"storage"`
 	Format  string `json:"format"`
 	Size    int64  `json:"size"` // bytes
 	// Used is how many bytes of data the disk has; 0 if that is unknown.
 	Used int64 `json:"used,omitempty"`
-	// Discard says that zeroes become holes at the target.
+	// Discard says that zeroes become holes on the target.
 	Discard bool `json:"discard,omitempty"`
 	// HidesBase is block.Mirror.HidesBase. Only the source needs it.
 	HidesBase bool `json:"-"`
-	// Since names what the target has of the disk already: its content at a moment after [NoteWrites]. "" is nothing.
+	// Since names the snapshot of the disk that the target already has, which was taken after [TrackWrites]. "" means
+	// that the target has nothing.
 	Since string `json:"since,omitempty"`
 	// Track names a dirty bitmap in which the target records the guest's writes from its arrival on, so that the
 	// source's volume can become a replica. The bitmap may be missing, but it never lacks a write. "" is none.
 	Track string `json:"track,omitempty"`
 	// Final is the mark that Track stands for. Only the source needs it.
 	Final storage.Mark `json:"-"`
-	// Medium: the guest only reads it. The target makes one with the content that comes with the request, and QEMU copies nothing.
+	// ReadOnly marks a volume that the guest only reads. The target creates it from the content in the request, and
+	// QEMU copies nothing.
 	Medium bool `json:"medium,omitempty"`
-	// State: it is that of a TPM, which comes with the memory. The target's TPM writes it into the empty volume before the guest changes hands.
+	// TPMState marks the state of a TPM, which is part of the memory stream. The target's TPM writes it to the empty
+	// volume before the commit.
 	State bool `json:"state,omitempty"`
-	// Idle: no process has it open. The source's agent sends it before QEMU copies anything.
+	// Unused marks a volume that no process has open. The source's agent sends it before QEMU copies anything.
 	Idle bool `json:"idle,omitempty"`
 }
 
-// Written are the disks that the source's QEMU copies.
+// MirroredDisks returns the disks that the source's QEMU mirrors.
 func Written(disks []Disk) []Disk {
 	return slices.DeleteFunc(slices.Clone(disks), func(d Disk) bool { return d.Medium || d.State || d.Idle })
 }
 
-// What QEMU calls the parts of a copy: the object with the key, the socket, and before the name of each disk's node the connection and the job.
+// The names in QEMU of the TLS object and the socket, and the prefixes of each disk's NBD node and mirror job.
 const (
 	disksKeys   = "sauh-disks"
 	disksSocket = "sauh-disks"
 	copyNode    = "to-"
 	copyJob     = "copy-"
-	// changesNode begins the name of a disk's second connection; see block.Changes.
+	// changesNode is the prefix of a disk's second connection; see block.Changes.
 	changesNode = copyNode + "old-"
 )
 
@@ -67,7 +71,7 @@ func (m monitor) putDiskKeys(ctx context.Context, q QEMU, key, endpoint string) 
 	if err != nil {
 		return fmt.Errorf("disk connection key: %w", err)
 	}
-	if err := m.unless(ctx, "object-del", map[string]any{"id": disksKeys}); err != nil {
+	if err := m.doIgnoringRefusal(ctx, "object-del", map[string]any{"id": disksKeys}); err != nil {
 		return err
 	}
 	object := map[string]any{"qom-type": "tls-creds-psk", "id": disksKeys, "dir": dir, "endpoint": endpoint, "priority": Ciphers}
@@ -77,8 +81,8 @@ func (m monitor) putDiskKeys(ctx context.Context, q QEMU, key, endpoint string) 
 	return m.do(ctx, "object-add", object, nil)
 }
 
-// unless does what QEMU may refuse because it is done already.
-func (m monitor) unless(ctx context.Context, command string, args any) error {
+// doIgnoringRefusal runs a command that QEMU refuses if there is nothing left to do.
+func (m monitor) doIgnoringRefusal(ctx context.Context, command string, args any) error {
 	var refusal *qmp.Error
 	if err := m.do(ctx, command, args, nil); err != nil && !errors.As(err, &refusal) {
 		return err
@@ -86,8 +90,8 @@ func (m monitor) unless(ctx context.Context, command string, args any) error {
 	return nil
 }
 
-// takeDisks has the target's process take what the source writes to its disks, and returns the port.
-func (m monitor) takeDisks(ctx context.Context, q QEMU, host string, disks []Disk, key string) (port string, err error) {
+// exportDisks exports the target's disks over NBD for the source's mirrors, and returns the port.
+func (m monitor) exportDisks(ctx context.Context, q QEMU, host string, disks []Disk, key string) (port string, err error) {
 	port, err = q.Listen(ctx, host, disksSocket)
 	if err != nil {
 		return "", err
@@ -110,12 +114,12 @@ func (m monitor) takeDisks(ctx context.Context, q QEMU, host string, disks []Dis
 	return port, nil
 }
 
-// keepDisks ends what takeDisks began: from now on nobody but this process writes to the disks.
-func (m monitor) keepDisks(ctx context.Context) error {
-	return errors.Join(m.block().StopServer(ctx), m.unless(ctx, "object-del", map[string]any{"id": disksKeys}))
+// unexportDisks undoes exportDisks. Afterwards, only this process can write to the disks.
+func (m monitor) unexportDisks(ctx context.Context) error {
+	return errors.Join(m.block().StopServer(ctx), m.doIgnoringRefusal(ctx, "object-del", map[string]any{"id": disksKeys}))
 }
 
-// connectDisk adds a node for a disk at the target, and returns its options.
+// connectDisk adds an NBD node for a disk on the target, and returns its options.
 func (s *source) connectDisk(ctx context.Context, prefix string, d Disk) (map[string]any, error) {
 	node := map[string]any{
 		"driver": "nbd", "node-name": prefix + d.Node, "export": d.Node, "open-timeout": 5,
@@ -128,16 +132,16 @@ func (s *source) connectDisk(ctx context.Context, prefix string, d Disk) (map[st
 	return node, block.Of(s.qemu.QMP()).AddNode(ctx, node)
 }
 
-// startMirrors begins to copy the disks to where the target takes them.
+// startMirrors starts mirroring the disks to the target's exports.
 func (s *source) startMirrors(ctx context.Context, bandwidth int64) error {
-	m, n := monitor{s.qemu.QMP()}, int64(len(s.written))
+	m, n := monitor{s.qemu.QMP()}, int64(len(s.mirrored))
 	if s.key != "" {
 		if err := m.putDiskKeys(ctx, s.qemu, s.key, "client"); err != nil {
 			return err
 		}
 	}
 	var jobs []block.Mirror
-	for _, d := range s.written {
+	for _, d := range s.mirrored {
 		node, err := s.connectDisk(ctx, copyNode, d)
 		if err != nil {
 			return err
@@ -160,14 +164,15 @@ func (s *source) startMirrors(ctx context.Context, bandwidth int64) error {
 	return m.block().StartMirrors(working, jobs...)
 }
 
-// copies are the jobs that copy disks.
-func (m monitor) copies(ctx context.Context) ([]block.Job, error) {
+// mirrors returns the mirror jobs of a migration.
+func (m monitor) mirrors(ctx context.Context) ([]block.Job, error) {
 	return m.block().Jobs(ctx, copyJob)
 }
 
-// endCopies ends copies that are whole because the guest stands still. It fails unless each of n has written all that the guest wrote.
-func (m monitor) endCopies(ctx context.Context, n int) error {
-	all, err := m.copies(ctx)
+// completeMirrors ends the mirrors while the guest is paused. It fails unless there are n, and each has copied all of
+// the guest's writes.
+func (m monitor) completeMirrors(ctx context.Context, n int) error {
+	all, err := m.mirrors(ctx)
 	if err != nil {
 		return err
 	}
@@ -177,9 +182,9 @@ func (m monitor) endCopies(ctx context.Context, n int) error {
 	return m.block().Detach(ctx, all)
 }
 
-// dropCopies ends all copies at once, whole or not, and forgets them. It may be called again.
-func (m monitor) dropCopies(ctx context.Context) error {
-	if err := m.breakCopies(ctx); err != nil {
+// dropMirrors cancels all mirrors, complete or not, and removes their nodes. It is idempotent.
+func (m monitor) dropMirrors(ctx context.Context) error {
+	if err := m.yankMirrors(ctx); err != nil {
 		return err
 	}
 	if err := m.block().DropChanges(ctx); err != nil {
@@ -191,13 +196,14 @@ func (m monitor) dropCopies(ctx context.Context) error {
 	if err := m.block().RemoveNodes(ctx, copyNode); err != nil {
 		return err
 	}
-	return m.unless(ctx, "object-del", map[string]any{"id": disksKeys})
+	return m.doIgnoringRefusal(ctx, "object-del", map[string]any{"id": disksKeys})
 }
 
-// breakCopies breaks the connections to the target's disks, also while QEMU waits for them and takes no other command. If the target is silent and they stand, then a copy does not end
-// before what is on its way has arrived, and the guest's writes wait as long. No proof is needed: a target without all of the disks never gets the end
-// of the memory, and when QEMU is told to send that the copies are over.
-func (m monitor) breakCopies(ctx context.Context) error {
+// yankMirrors breaks the connections to the target's disks, even while QEMU is blocked on them and accepts no other
+// command. As long as connections to an unresponsive target exist, a mirror cannot end and the guest's writes wait for
+// the requests in flight. This needs no proof of ownership: a target with incomplete disks never gets the end of the
+// memory, and the mirrors have ended by the time of migrate-continue.
+func (m monitor) yankMirrors(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	var all []struct {
@@ -213,17 +219,18 @@ func (m monitor) breakCopies(ctx context.Context) error {
 			continue
 		}
 		which := map[string]any{"instances": []any{c}}
-		if err := m.ExecuteNow(ctx, "yank", which, nil); err != nil && !errors.As(err, &refusal) { // it may be gone meanwhile
+		// the connection may have ended meanwhile
+		if err := m.ExecuteNow(ctx, "yank", which, nil); err != nil && !errors.As(err, &refusal) {
 			return err
 		}
 	}
 	return nil
 }
 
-// mirror carries migrate.Mirror out.
+// mirror executes migrate.Mirror.
 func (s *source) mirror(ctx context.Context, how migrate.Mirror) error {
 	m := monitor{s.qemu.QMP()}
-	if err := m.dropCopies(ctx); err != nil { // of an earlier migration
+	if err := m.dropMirrors(ctx); err != nil { // left by an earlier migration
 		return err
 	}
 	starting, cancel := context.WithCancel(ctx) // the start waits for the target
@@ -233,36 +240,37 @@ func (s *source) mirror(ctx context.Context, how migrate.Mirror) error {
 	if err := s.startMirrors(starting, how.Bandwidth); err != nil {
 		return err
 	}
-	s.subscribe(ctx) // not earlier: the guest may have stood still for a moment, which is no switch
+	s.subscribe(ctx) // not earlier: starting a mirror can pause the guest briefly, which is not the switchover
 	return nil
 }
 
-// handDisks carries migrate.HandDisks out. The guest stands still, so a copy that ends in order has all that it was told is written.
-func (s *source) handDisks(ctx context.Context) error {
+// completeMirrors executes migrate.CompleteMirrors. The guest is paused, so a mirror that ends cleanly has every
+// acknowledged write.
+func (s *source) completeMirrors(ctx context.Context) error {
 	limit, _ := s.state.Limits()
 	ctx, cancel := context.WithTimeout(qmp.WithCommandTimeout(ctx, limit), limit)
 	defer cancel()
 	m := monitor{s.qemu.QMP()}
-	if err := m.endCopies(ctx, len(s.written)); err != nil {
+	if err := m.completeMirrors(ctx, len(s.mirrored)); err != nil {
 		return err
 	}
 	return m.do(ctx, "migrate-continue", map[string]any{"state": "pre-switchover"}, nil)
 }
 
-// lookAtDisks says how far the copies are, or that one broke off.
-func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
-	if s.events == nil || len(s.written) == 0 || s.state.Phase != migrate.PhaseDisks && s.state.Phase != migrate.PhasePrecopy {
+// pollMirrors reports the progress of the mirrors, or the failure of one.
+func (s *source) pollMirrors(ctx context.Context) []migrate.Event {
+	if s.events == nil || len(s.mirrored) == 0 || s.state.Phase != migrate.PhaseDisks && s.state.Phase != migrate.PhasePrecopy {
 		return nil
 	}
-	soon, cancel := context.WithTimeout(ctx, lookTimeout)
+	soon, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	all, err := monitor{s.qemu.QMP()}.copies(soon)
+	all, err := monitor{s.qemu.QMP()}.mirrors(soon)
 	if err != nil {
-		s.silent = errors.Is(err, context.DeadlineExceeded)
-		return nil // it is asked again soon
+		s.unresponsive = errors.Is(err, context.DeadlineExceeded)
+		return nil // the next poll retries
 	}
-	s.silent = false
-	seen := migrate.Mirrored{Ready: len(all) == len(s.written)}
+	s.unresponsive = false
+	seen := migrate.Mirrored{Ready: len(all) == len(s.mirrored)}
 	total := int64(0)
 	for _, j := range all {
 		if j.Status == block.Concluded || j.Status == block.Aborting {
@@ -288,7 +296,7 @@ func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
 func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool) {
 	if s.firstPass == nil {
 		s.firstPass = map[string]int64{}
-		for _, d := range s.written {
+		for _, d := range s.mirrored {
 			i := slices.IndexFunc(jobs, func(j block.Job) bool { return j.ID == copyJob+d.Node })
 			if s.firstPass[copyJob+d.Node] = d.Size; d.Since != "" && i >= 0 {
 				s.firstPass[copyJob+d.Node] = jobs[i].Total // what the guest wrote during catchUp
@@ -314,23 +322,23 @@ func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool
 	return identical
 }
 
-// takes prepares the target for the disks that come.
-func (r *target) takeDisks(ctx context.Context, host string) (err error) {
-	r.answer.Sent = len(r.sent)
+// exportDisks prepares the target for the source's mirrors.
+func (r *target) exportDisks(ctx context.Context, host string) (err error) {
+	r.response.Sent = len(r.sent)
 	if written := Written(r.disks); len(written) > 0 {
-		r.answer.DisksPort, err = monitor{r.qemu.QMP()}.takeDisks(ctx, r.qemu, host, written, r.key)
+		r.response.DisksPort, err = monitor{r.qemu.QMP()}.exportDisks(ctx, r.qemu, host, written, r.key)
 	}
 	return err
 }
 
-// sendIdle sends the disks that no process has open, and returns their ids at the target by those here.
-func (s *source) sendIdle() (sent map[string]string, err error) {
+// sendUnused sends the unused volumes, and returns their IDs on the target by their IDs on the source.
+func (s *source) sendUnused() (sent map[string]string, err error) {
 	ctx, end := context.WithCancel(s.user)
 	defer end()
 	gone := s.qemu.QMP().Done()
 	go func() {
 		select {
-		case <-gone: // the guest has ended, and starts when this is over
+		case <-gone: // the guest has stopped, and cannot start until the migration has ended
 			end()
 		case <-ctx.Done():
 		}
@@ -349,9 +357,9 @@ func (s *source) sendIdle() (sent map[string]string, err error) {
 	return sent, nil
 }
 
-// allocate makes the volumes for the disks that come, and notes those that are here.
+// allocate creates the volumes for the incoming disks, and records them together with those that were already sent.
 func (r *target) allocate(ctx context.Context) (err error) {
-	r.note.Volumes = r.sent
+	r.local.Volumes = r.sent
 	if len(r.disks) == 0 {
 		return nil
 	}
@@ -361,16 +369,16 @@ func (r *target) allocate(ctx context.Context) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(r.aborted, cancel)()
-	if r.note.Volumes, err = r.Allocate(ctx, r.id, r.disks, r.content); err == nil {
-		maps.Copy(r.note.Volumes, r.sent)
+	if r.local.Volumes, err = r.Allocate(ctx, r.id, r.disks, r.content); err == nil {
+		maps.Copy(r.local.Volumes, r.sent)
 	}
 	return err
 }
 
-// moved is the guest's file as it is to be at the target.
-func (c *committer) moved() []byte {
-	if len(c.note.Volumes) == 0 {
+// targetConfig returns the guest's configuration with the target's volumes.
+func (c *committer) targetConfig() []byte {
+	if len(c.local.Volumes) == 0 {
 		return c.conf.Value
 	}
-	return pveconf.RenameVolumes(c.conf.Value, c.note.Volumes)
+	return pveconf.RenameVolumes(c.conf.Value, c.local.Volumes)
 }

@@ -12,28 +12,28 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// ownDisks is a world in which each node has a disk for itself.
+// ownDisks sets up a world in which the guest has a local disk.
 func ownDisks(f func(w *world)) func(w *world) {
 	return func(w *world) {
 		w.conf = "name: probe\nvirtio0: local:100/vm-100-disk-0.raw,size=1G\n"
 		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
 		w.disks = []Disk{{Node: "drive-virtio0", Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw", Size: 1 << 30}}
 		w.config.Disks = true
-		w.room.SetLocal()
+		w.lab.SetLocal()
 		f(w)
 	}
 }
 
-// knownDisks is ownDisks where the target has a copy of the disk that was brought up to date just now.
-func knownDisks(f func(w *world)) func(w *world) {
+// replicatedDisks is like ownDisks, but the target has a replica that was just synced.
+func replicatedDisks(f func(w *world)) func(w *world) {
 	return ownDisks(func(w *world) {
 		w.disks[0].Since = "rep_100-0_1"
 		f(w)
 	})
 }
 
-// idleDisks is a world in which a volume that the guest does not use is its source's alone.
-func idleDisks(f func(w *world)) func(w *world) {
+// unusedDisks sets up a world in which the guest has an unused local volume.
+func unusedDisks(f func(w *world)) func(w *world) {
 	return func(w *world) {
 		w.conf = "name: probe\nunused0: local:100/vm-100-disk-0.raw\n"
 		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
@@ -43,7 +43,7 @@ func idleDisks(f func(w *world)) func(w *world) {
 }
 
 func TestOnlyWhatTheTargetLacksOfADiskIsCopied(t *testing.T) {
-	in(t, knownDisks(func(w *world) {
+	in(t, replicatedDisks(func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -68,7 +68,7 @@ func TestOnlyWhatTheTargetLacksOfADiskIsCopied(t *testing.T) {
 }
 
 func TestTheTargetTracksWritesFromBeforeTheGuestRuns(t *testing.T) {
-	in(t, knownDisks(func(w *world) {
+	in(t, replicatedDisks(func(w *world) {
 		w.disks[0].Track = "rep_100-0_2.A"
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -88,7 +88,7 @@ func TestAMigrationOutlastsSlowAllocationAndAStalledQEMU(t *testing.T) {
 	} {
 		in(t, ownDisks(func(w *world) {
 			began := time.Now()
-			w.strikeAt(point, func() { time.Sleep(delay) })
+			w.injectAt(point, func() { time.Sleep(delay) })
 			w.migrate(w.ctx)
 			if err := <-w.result; err != nil || time.Since(began) < delay {
 				t.Errorf("%s: after %s: %v", point, time.Since(began), err)
@@ -109,12 +109,12 @@ func TestAGuestTakesItsDisksAlong(t *testing.T) {
 		if err := w.verify(false); err != nil {
 			t.Error(err)
 		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("runs on %q", got)
 		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		// That the guest stands still before its copy ends is verify's business: else the target would lack what it writes.
+		// verify checks that the guest is paused before its mirror ends. Otherwise the target would miss writes.
 		order := []string{
 			"n2 command nbd-server-start", "n1 command blockdev-mirror", "n1 disk copied", "n1 command migrate", "n1 command block-job-cancel",
 			"n1 command migrate-continue", "n1 received", "n2 txn", "n2 command nbd-server-stop", "n2 command cont",
@@ -161,7 +161,7 @@ func TestWhatAGuestOnlyReadsComesWithTheRequest(t *testing.T) {
 }
 
 func TestWhatNoProcessHasOpenIsSentFirst(t *testing.T) {
-	in(t, idleDisks(func(w *world) {
+	in(t, unusedDisks(func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -179,33 +179,33 @@ func TestWhatNoProcessHasOpenIsSentFirst(t *testing.T) {
 }
 
 func TestNoGuestIsLostWhateverFailsWhereverWhileWhatNoProcessHasOpenMoves(t *testing.T) {
-	strikeAll(t, idleDisks, []string{"send #1", "prepare #1", "prepare answer #1", "n2 start #1", "n1 received #1", "n2 txn #1"})
+	injectAll(t, unusedDisks, []string{"send #1", "prepare #1", "prepare answer #1", "n2 start #1", "n1 received #1", "n2 txn #1"})
 }
 
-// Neither may two guests run, nor one on a disk that lacks what the guest was told is written, or that something else writes to. A node that lost its
-// power for good took the guest's disks along, so it is not among the faults.
+// The guest must never run twice, nor on a disk that lacks an acknowledged write or has another writer. A permanent
+// power loss is not among the faults, because it destroys the local disks.
 func TestNoWriteIsLostWhateverFailsWhereverWhileDisksMove(t *testing.T) {
-	strikeAll(t, ownDisks, journeyOf(t, paces()["target first"], ownDisks))
+	injectAll(t, ownDisks, faultPointsOf(t, paces()["target first"], ownDisks))
 }
 
 func TestNoWriteIsLostWhateverFailsWhereverWhileWhatTheTargetLacksMoves(t *testing.T) {
 	pace := paces()["target first"]
-	usual := journeyOf(t, pace, ownDisks) // what fails there fails in the test above
-	strikeAll(t, knownDisks, slices.DeleteFunc(journeyOf(t, pace, knownDisks), func(p string) bool { return slices.Contains(usual, p) }))
+	usual := faultPointsOf(t, pace, ownDisks) // the test above covers these points
+	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, pace, replicatedDisks), func(p string) bool { return slices.Contains(usual, p) }))
 }
 
-func strikeAll(t *testing.T, kind func(f func(w *world)) func(w *world), points []string) {
+func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points []string) {
 	pace := paces()["target first"]
 	t.Logf("%d points: %q", len(points), points)
 	if len(points) < 5 {
 		t.Fatal("these are too few")
 	}
-	full := fault{"the target's storage gets full", func(w *world, _ context.CancelFunc) { w.room.BreakCopies() }, false}
+	full := fault{"the target's storage gets full", func(w *world, _ context.CancelFunc) { w.lab.BreakCopies() }, false}
 	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool { return strings.Contains(f.name, "loses power") })
 	sweep(t, pace, all, points, kind)
 }
 
-// Ceph takes a process that was killed for one that still has the image.
+// Ceph keeps the image lock of a killed process.
 func TestAQEMUWhoseGuestHasLeftEndsByItself(t *testing.T) {
 	in(t, func(w *world) {
 		w.migrate(w.ctx)
@@ -248,13 +248,14 @@ func TestWritesWaitForTheTargetOnlyAfterTheFirstPass(t *testing.T) {
 	}))
 }
 
-// Whoever waits for the process while its unused disks are sent knows it from the beginning: its connection is the agent's, who may make a new one.
+// The source must keep the QMP connection that it had at the start while it sends unused volumes, because the agent may
+// replace it.
 func TestNothingLooksForTheProcessWhenItsDisksAreSent(t *testing.T) {
 	q := &realQEMU{conn: new(qmp.Conn)}
 	s := &source{user: t.Context(), qemu: q}
-	if _, err := s.sendIdle(); err != nil {
+	if _, err := s.sendUnused(); err != nil {
 		t.Fatal(err)
 	}
 	q.conn = nil
-	time.Sleep(time.Millisecond) // it would look now, and the race detector would see it
+	time.Sleep(time.Millisecond) // a lookup would happen now, and the race detector would see it
 }

@@ -12,25 +12,25 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// observer tells one side what the store says: the intent's fate, the other
-// node's end, a lost quorum. It watches, and asks once a second besides.
+// observer turns the store's state into events for one side: the migration's outcome, the fencing of the other node,
+// and the loss of quorum. It watches the migration record, and also polls once a second.
 type observer struct {
-	deps Deps
-	id   model.VMID
-	note Note
-	out  chan migrate.Event
+	deps  Deps
+	id    model.VMID
+	local Note
+	out   chan migrate.Event
 
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
 
 func (d Deps) observe(ctx context.Context, id model.VMID, n Note) *observer {
-	return begin(ctx, &observer{deps: d, id: id, note: n, out: make(chan migrate.Event)}, (*observer).run)
+	return begin(ctx, &observer{deps: d, id: id, local: n, out: make(chan migrate.Event)}, (*observer).run)
 }
 
-// observeNode looks after the other node alone.
+// observeNode starts an observer that only checks the other node's liveness.
 func (d Deps) observeNode(ctx context.Context, n Note) *observer {
-	return begin(ctx, &observer{deps: d, note: n, out: make(chan migrate.Event)}, (*observer).follow)
+	return begin(ctx, &observer{deps: d, local: n, out: make(chan migrate.Event)}, (*observer).runNodeOnly)
 }
 
 func begin(ctx context.Context, o *observer, f func(*observer, context.Context)) *observer {
@@ -43,7 +43,7 @@ func begin(ctx context.Context, o *observer, f func(*observer, context.Context))
 	return o
 }
 
-// stop ends the observer and waits for it. On nil it does nothing.
+// stop ends the observer and waits for it. It does nothing on a nil observer.
 func (o *observer) stop() {
 	if o != nil {
 		o.cancel()
@@ -51,7 +51,7 @@ func (o *observer) stop() {
 	}
 }
 
-// events is nil, and so never ready, for an observer that was not started.
+// events returns the observer's channel. For a nil observer it returns nil, which is never ready.
 func (o *observer) events() <-chan migrate.Event {
 	if o == nil {
 		return nil
@@ -59,11 +59,11 @@ func (o *observer) events() <-chan migrate.Event {
 	return o.out
 }
 
-func (o *observer) follow(ctx context.Context) {
-	ticker := time.NewTicker(storeEvery)
+func (o *observer) runNodeOnly(ctx context.Context) {
+	ticker := time.NewTicker(storeInterval)
 	defer ticker.Stop()
 	for {
-		o.look(ctx)
+		o.checkPeer(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -73,52 +73,52 @@ func (o *observer) follow(ctx context.Context) {
 }
 
 func (o *observer) run(ctx context.Context) {
-	watch := o.deps.Store.Watch(ctx, intentKey(o.id), o.note.IntentRevision+1)
-	ticker := time.NewTicker(storeEvery)
+	watch := o.deps.Store.Watch(ctx, intentKey(o.id), o.local.IntentRevision+1)
+	ticker := time.NewTicker(storeInterval)
 	defer ticker.Stop()
-	silent := 0
+	failures := 0
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case b, ok := <-watch:
 			if !ok || b.Err != nil {
-				watch = nil // the question once a second remains
+				watch = nil // polling continues
 				continue
 			}
 		case <-ticker.C:
-			o.look(ctx)
+			o.checkPeer(ctx)
 		}
-		fate, err := o.deps.fate(ctx, o.id, o.note)
+		outcome, err := o.deps.outcome(ctx, o.id, o.local)
 		switch {
 		case errors.Is(err, store.ErrNoQuorum):
-			if silent++; silent == storeLost {
-				o.tell(ctx, migrate.NoQuorum{})
+			if failures++; failures == noQuorumPolls {
+				o.send(ctx, migrate.NoQuorum{})
 			}
 		case err == nil:
-			silent = 0
-			if fate != migrate.Pending {
-				o.tell(ctx, migrate.Decided{Fate: fate})
+			failures = 0
+			if outcome != migrate.Pending {
+				o.send(ctx, migrate.Decided{Fate: outcome})
 				return
 			}
 		}
 	}
 }
 
-// look reports that the other node was fenced or began anew since the intent was written.
-func (o *observer) look(ctx context.Context) {
-	epoch, kv, err := o.deps.epoch(ctx, o.note.Other, store.Local)
+// checkPeer reports a failure if the other node is fenced or has another epoch than in the migration record.
+func (o *observer) checkPeer(ctx context.Context) {
+	epoch, kv, err := o.deps.epoch(ctx, o.local.Other, store.Local)
 	if kv.ModRevision == 0 {
-		return // not known here, or the context ended
+		return // the record is unknown here, or the context has ended
 	}
 	if err != nil {
-		o.tell(ctx, migrate.Failed{Reason: err.Error()})
-	} else if epoch != o.note.OtherEpoch {
-		o.tell(ctx, migrate.Failed{Reason: fmt.Sprintf("node %s was fenced during the migration", o.note.Other)})
+		o.send(ctx, migrate.Failed{Reason: err.Error()})
+	} else if epoch != o.local.OtherEpoch {
+		o.send(ctx, migrate.Failed{Reason: fmt.Sprintf("node %s was fenced during the migration", o.local.Other)})
 	}
 }
 
-func (o *observer) tell(ctx context.Context, ev migrate.Event) {
+func (o *observer) send(ctx context.Context, ev migrate.Event) {
 	select {
 	case o.out <- ev:
 	case <-ctx.Done():

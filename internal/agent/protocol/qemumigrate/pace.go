@@ -18,7 +18,7 @@ const (
 	minPace = 128 << 10
 	// coarseBelow is the limit below which QEMU's own rate limiting is noticeably exceeded.
 	coarseBelow = 64 << 20
-	// connectPoll is how often QEMU's connections are looked for until it has opened all of them.
+	// connectPoll is the interval between searches for QEMU's connections, until it has opened all of them.
 	connectPoll = 10 * time.Millisecond
 )
 
@@ -36,14 +36,15 @@ func (s *source) pace(ctx context.Context) {
 		}
 		return
 	}
-	channels := int64(max(stream.Channels, 1)) // beside them, the first connection carries next to nothing
+	channels := int64(max(stream.Channels, 1)) // the main connection then carries almost nothing
 	if limit < channels*minPace {
 		s.log(s.VMID, fmt.Sprintf("NOTE: memory is sent at up to %d KiB/s, because a lower limit would lengthen "+
 			"the downtime", channels*minPace>>10))
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	events, done := s.qemu.QMP().Subscribe(ctx), make(chan error, 1)
-	// QEMU does not answer the source's loop while it waits for the connections in the switchover.
+	// This needs its own goroutine: the source's loop is blocked while QEMU waits for the connections in the
+	// switchover.
 	go func() {
 		done <- paceUntilSwitchover(events, s.PID, peer, stream.Channels+1, max(limit/channels, minPace))
 	}()

@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// leaping is the pace of a guest that writes as fast as its memory is copied.
-func leaping() qmptest.Pace {
+// nonConverging is the pace of a guest that dirties memory as fast as it is copied.
+func nonConverging() qmptest.Pace {
 	return qmptest.Pace{
 		Round: 700 * time.Millisecond, Rounds: 3, Downtime: time.Minute,
 		Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond, Slack: 2 * time.Millisecond,
@@ -29,9 +29,9 @@ func postcopy(f func(w *world)) func(w *world) {
 
 func TestAGuestThatWritesTooFastGoesOnAtTheTargetAndFetchesTheRest(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.room.SetPace(leaping())
-		w.strikeAt("n1 page #1", func() {
-			if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+		w.lab.SetPace(nonConverging())
+		w.injectAt("n1 page #1", func() {
+			if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
 				t.Errorf("runs on %q while its memory is fetched", got)
 			}
 		})
@@ -49,44 +49,44 @@ func TestAGuestThatWritesTooFastGoesOnAtTheTargetAndFetchesTheRest(t *testing.T)
 		if at("n1 command stop #1") < 0 || at("n1 command stop #1") > at("n1 command migrate-start-postcopy #1") {
 			t.Errorf("the guest was not stopped before the switch: %q", w.points)
 		}
-		if !w.struck {
+		if !w.injected {
 			t.Error("no memory was fetched")
 		}
 	}))
 }
 
-// With a return path QEMU's source can go on by itself after the target has everything.
+// With a return path, the source's QEMU can resume by itself after the target has everything.
 func TestWithAReturnPathTheTargetWaitsForTheSourcesWord(t *testing.T) {
 	in(t, postcopy(func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
 		}
-		time.Sleep(time.Second) // the source is done as soon as the store says who has the guest
+		time.Sleep(time.Second) // the source finishes as soon as it sees the commit
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		word, cont := slices.Index(w.points, "confirm #1"), slices.Index(w.points, "n2 command cont #1")
 		if word < 0 || cont < word {
-			t.Errorf("the guest went on without the word: %q", w.points)
+			t.Errorf("the guest resumed without the confirmation: %q", w.points)
 		}
 	}))
 }
 
-// A guest that stands still writes nothing, so the rest may be copied before QEMU switches.
+// A paused guest writes nothing, so the copy can complete before QEMU switches.
 func TestAGuestWhoseCopyEndsBeforeTheSwitchGoesOnAtTheTarget(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.room.SetPace(leaping())
-		w.strikeAt("n1 command migrate-start-postcopy #1", func() { time.Sleep(2 * leaping().Round) })
+		w.lab.SetPace(nonConverging())
+		w.injectAt("n1 command migrate-start-postcopy #1", func() { time.Sleep(2 * nonConverging().Round) })
 		began := time.Now()
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
 		}
 		if spent := time.Since(began); spent > 10*time.Second {
-			t.Errorf("the guest stood still until somebody gave up: %v", spent)
+			t.Errorf("the guest was paused until a timeout: %v", spent)
 		}
-		time.Sleep(time.Second) // the source is done as soon as the store says who has the guest
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+		time.Sleep(time.Second) // the source finishes as soon as it sees the commit
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("runs on %q", got)
 		}
 		w.mu.Lock()
@@ -99,8 +99,8 @@ func TestAGuestWhoseCopyEndsBeforeTheSwitchGoesOnAtTheTarget(t *testing.T) {
 
 func TestAGuestWhoseMemoryIsLostOnTheWayIsStartedAnew(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.room.SetPace(leaping())
-		w.strikeAt("n1 page #1", w.room.Snap)
+		w.lab.SetPace(nonConverging())
+		w.injectAt("n1 page #1", w.lab.Snap)
 		w.migrate(w.ctx)
 		if err := <-w.result; err == nil || !strings.Contains(err.Error(), "the guest is restarted on the target") {
 			t.Error(err)
@@ -109,32 +109,32 @@ func TestAGuestWhoseMemoryIsLostOnTheWayIsStartedAnew(t *testing.T) {
 		if err := w.verify(true); err != nil {
 			t.Error(err)
 		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("runs on %q", got)
 		}
 	}))
 }
 
-// Every fault at every point again, where the guest goes on before its memory is there, and where it might have. Who is
-// lost while the two nodes need one another may cost the guest its memory, and never more.
+// This injects every fault at every point of a migration that switches to post-copy, and of one that could have. A
+// failure while the guest needs both nodes may cost it its memory, but nothing more.
 func TestAGuestRunsExactlyOnceWhateverFailsInPostcopy(t *testing.T) {
-	for name, pace := range map[string]qmptest.Pace{"leaps": leaping(), "converges": paces()["target first"]} {
-		points := journeyOf(t, pace, postcopy)
-		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.room.Snap() }, true}
+	for name, pace := range map[string]qmptest.Pace{"leaps": nonConverging(), "converges": paces()["target first"]} {
+		points := faultPointsOf(t, pace, postcopy)
+		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.lab.Snap() }, true}
 		t.Run(name, func(t *testing.T) { sweep(t, pace, append(faults(), lost), points, postcopy) })
 	}
 }
 
 func TestACancelComesTooLateOnceTheGuestRunsOnTheTarget(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.room.SetPace(leaping())
+		w.lab.SetPace(nonConverging())
 		ctx, cancel := context.WithCancel(w.ctx)
-		w.strikeAt("n1 page #1", cancel)
+		w.injectAt("n1 page #1", cancel)
 		w.migrate(ctx)
 		if err := <-w.result; err != nil && !errors.Is(err, context.Canceled) || err != nil && !strings.Contains(err.Error(), "too late") {
 			t.Errorf("got %v", err)
 		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("runs on %q", got)
 		}
 	}))

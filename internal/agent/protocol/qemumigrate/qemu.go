@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// counters are what the source's machine decides by.
+// counters returns the sample for the source's state machine.
 func (i info) counters() migrate.Progress {
 	return migrate.Progress{
 		Round: i.RAM.Rounds, Sent: i.RAM.Transferred, Remaining: i.RAM.Remaining,
@@ -20,7 +20,7 @@ func (i info) counters() migrate.Progress {
 	}
 }
 
-// monitor gives each QMP command used here a name and a deadline.
+// monitor wraps the QMP commands of a migration, and gives each a deadline.
 type monitor struct {
 	*qmp.Conn
 }
@@ -56,7 +56,7 @@ func (m monitor) status(ctx context.Context) (string, error) {
 	return s.Status, err
 }
 
-// info is query-migrate's answer.
+// info is the response of query-migrate.
 type info struct {
 	Status string `json:"status"`
 	Error  string `json:"error-desc"`
@@ -65,7 +65,7 @@ type info struct {
 		Remaining   int64   `json:"remaining"`
 		Transferred int64   `json:"transferred"`
 		Rounds      int     `json:"dirty-sync-count"`
-		DirtyPages  int64   `json:"dirty-pages-rate"` // a second
+		DirtyPages  int64   `json:"dirty-pages-rate"` // per second
 		Normal      int64   `json:"normal"`           // pages
 		Zero        int64   `json:"duplicate"`
 		PageSize    int64   `json:"page-size"`
@@ -82,7 +82,7 @@ type info struct {
 }
 
 func (m monitor) info(ctx context.Context) (info, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	var i info
 	err := m.Execute(ctx, "query-migrate", nil, &i)
@@ -106,8 +106,9 @@ func (i info) progress(p migrate.Phase) model.MigrationProgress {
 
 func (m monitor) cont(ctx context.Context) error { return m.do(ctx, "cont", nil, nil) }
 
-// takeImages opens the images of a guest that stays paused, as cont does for one that goes on. Without them QEMU ends at the first thing that is done with a disk.
-func (m monitor) takeImages(ctx context.Context) error {
+// activateImages activates the images of a guest that stays paused, as cont does for one that resumes. Otherwise QEMU
+// exits at the next operation on a disk.
+func (m monitor) activateImages(ctx context.Context) error {
 	if m.Version().AtLeast(10, 0) {
 		return m.do(ctx, "blockdev-set-active", map[string]any{"active": true}, nil)
 	}
@@ -117,16 +118,16 @@ func (m monitor) takeImages(ctx context.Context) error {
 	return m.do(ctx, "stop", nil, nil)
 }
 
-// announce has the guest's network cards tell the switches where they are: at once and, should
-// a frame get lost, four more times within a second. Nobody waits long for the answer: a QEMU whose guest waits for memory that never comes has none, and whoever
-// asked it has to find that out.
+// announce makes the guest's NICs announce their location to the switches: at once, and four more times within a second
+// in case a frame is lost. The timeout is short, because a QEMU whose guest waits for a page that never arrives does
+// not respond, and the caller must be free to detect that.
 func (m monitor) announce(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	return m.do(ctx, "announce-self", map[string]int{"initial": 50, "max": 550, "rounds": 5, "step": 100}, nil)
 }
 
-// translate turns QEMU's events into the machines'; ok is false for those that concern nobody here.
+// translate converts a QMP event into an event for the state machines. ok is false for irrelevant events.
 func translate(ev qmp.Event) (_ migrate.Event, ok bool) {
 	switch ev.Name {
 	case "STOP":

@@ -18,17 +18,17 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// in runs f in a world of its own, in a bubble where time costs nothing.
+// in runs f in a new world, inside a synctest bubble.
 func in(t *testing.T, f func(w *world)) {
 	t.Helper()
 	synctest.Test(t, func(b *testing.T) {
 		failed := t.Failed()
 		w := newWorld(b)
 		defer w.close()
-		time.Sleep(100 * time.Millisecond) // the agents' first looks are over, the next are not due
+		time.Sleep(100 * time.Millisecond) // between the agents' first and second polls
 		f(w)
 		if t.Failed() && !failed {
-			t.Log(w.story())
+			t.Log(w.trace())
 		}
 	})
 }
@@ -43,20 +43,20 @@ func TestARunningGuestMoves(t *testing.T) {
 		if err := w.verify(false); err != nil {
 			t.Error(err)
 		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("runs on %q", got)
 		}
-		kv, err := w.judge.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)
+		kv, err := w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)
 		if err != nil || string(kv.Value) != `{"node":"n2"}` {
 			t.Errorf("protected is %s, %v", kv.Value, err)
 		}
 	})
 }
 
-// The target can own the guest before the source's QEMU says that the copy is over, which is when its last figures are known.
+// The target can commit before the source's QEMU reports completion and its final counters.
 func TestAMoveThatTheStoreKnowsFirstHasItsFiguresToo(t *testing.T) {
 	in(t, func(w *world) {
-		w.room.SetPace(qmptest.Pace{Round: time.Millisecond, Rounds: 1, Slack: 100 * time.Millisecond})
+		w.lab.SetPace(qmptest.Pace{Round: time.Millisecond, Rounds: 1, Slack: 100 * time.Millisecond})
 		var last model.MigrationProgress
 		var rounds []model.MigrationRound
 		w.progress = func(p model.MigrationProgress, now []model.MigrationRound) { last, rounds = p, now }
@@ -72,19 +72,19 @@ func TestAMoveThatTheStoreKnowsFirstHasItsFiguresToo(t *testing.T) {
 
 func TestWhatOfAMoveOverBothNetworksTakesOneIsSaid(t *testing.T) {
 	in(t, func(w *world) {
-		w.config.Stream.MPTCP = true // which the fake does not have
+		w.config.Stream.MPTCP = true // which the fake does not support
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
 		}
-		if !w.said("Multipath TCP is missing or disabled on n2; the migration uses one network") {
-			t.Error("nobody says that it took one network")
+		if !w.logged("Multipath TCP is missing or disabled on n2; the migration uses one network") {
+			t.Error("the log does not mention the fallback to one network")
 		}
 	})
 	in(t, func(w *world) {
 		w.config.Stream.MPTCP, w.multipathErr = true, map[string]error{nodeA: errors.ErrUnsupported}
 		w.migrate(w.ctx)
-		if err := <-w.result; err != nil || !w.said("Multipath TCP is missing or disabled on n1;") {
+		if err := <-w.result; err != nil || !w.logged("Multipath TCP is missing or disabled on n1;") {
 			t.Errorf("the log does not name the source, or the migration failed: %v", err)
 		}
 	})
@@ -100,15 +100,15 @@ func TestWhatOfAMoveOverBothNetworksTakesOneIsSaid(t *testing.T) {
 		{migrate.Stream{MPTCP: true}, true, disks, "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"},
 		{migrate.Stream{MPTCP: true, Postcopy: true}, false, nil, ""},
 	} {
-		s := &source{written: c.disk, to: PrepareAnswer{MPTCP: c.has}}
+		s := &source{mirrored: c.disk, to: PrepareAnswer{MPTCP: c.has}}
 		s.Config.Stream = c.s
-		if got := s.onePath(); got != c.want {
+		if got := s.singlePathNote(); got != c.want {
 			t.Errorf("%+v: %q, want %q", c, got, c.want)
 		}
 	}
 }
 
-// Its images are open there as well: QEMU ends at the first thing that is done with one that is not.
+// Its images must be active too, because QEMU exits at the first operation on an inactive one.
 func TestAPausedGuestStaysPausedWhereverItEndsUp(t *testing.T) {
 	for _, c := range []struct {
 		at   string
@@ -120,23 +120,23 @@ func TestAPausedGuestStaysPausedWhereverItEndsUp(t *testing.T) {
 		{"n1 received #1", loseQuorum(nodeB), nodeA},
 	} {
 		in(t, func(w *world) {
-			q, err := w.nodes[nodeA].life().hold(w.ctx, w.nodes[nodeA].process())
+			q, err := w.nodes[nodeA].currentAgent().hold(w.ctx, w.nodes[nodeA].process())
 			if err != nil {
 				t.Fatal(err)
 			}
 			if err := q.QMP().Execute(w.ctx, "stop", nil, nil); err != nil {
 				t.Fatal(err)
 			}
-			w.strikeAt(c.at, func() { c.what(w, nil) })
+			w.injectAt(c.at, func() { c.what(w, nil) })
 			w.migrate(w.ctx)
 			if err := <-w.result; (err == nil) != (c.node == nodeB) {
 				t.Errorf("%s: %v", c.at, err)
 			}
 			time.Sleep(20 * time.Second)
 			if p := w.nodes[c.node].process(); p == nil || p.Status() == "running" || !p.HasImages() {
-				t.Errorf("%s: the guest runs, or has no images: %s", c.at, w.story())
+				t.Errorf("%s: the guest runs, or has no images: %s", c.at, w.trace())
 			}
-			if v := w.room.Violations(); len(v) > 0 {
+			if v := w.lab.Violations(); len(v) > 0 {
 				t.Error(v)
 			}
 		})
@@ -147,7 +147,7 @@ func TestTheTargetContinuesOnlyAfterItIsTheOwner(t *testing.T) {
 	in(t, func(w *world) {
 		w.migrate(w.ctx)
 		<-w.result
-		synctest.Wait() // the source ends when the file has moved; the target continues then
+		synctest.Wait() // the source finishes at the commit, and the target resumes the guest after it
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		at := func(p string) int { return slices.Index(w.points, p+" #1") }
@@ -160,10 +160,10 @@ func TestTheTargetContinuesOnlyAfterItIsTheOwner(t *testing.T) {
 	})
 }
 
-// fault is something that goes wrong, and how the world gets over it.
+// fault is an injected failure, together with the recovery from it.
 type fault struct {
 	name    string
-	strike  func(w *world, cancel context.CancelFunc)
+	inject  func(w *world, cancel context.CancelFunc)
 	reboots bool // it costs the guest its memory
 }
 
@@ -180,7 +180,7 @@ func later(w *world, d time.Duration, f func()) {
 func killAgent(name string) func(*world, context.CancelFunc) {
 	return func(w *world, _ context.CancelFunc) {
 		m := w.nodes[name]
-		m.life().kill()
+		m.currentAgent().kill()
 		later(w, 2*time.Second, m.startAgent)
 	}
 }
@@ -196,7 +196,7 @@ func killQEMU(name string) func(*world, context.CancelFunc) {
 // breakMonitor closes an agent's connections to QEMU, which keeps running.
 func breakMonitor(name string) func(*world, context.CancelFunc) {
 	return func(w *world, _ context.CancelFunc) {
-		a := w.nodes[name].life()
+		a := w.nodes[name].currentAgent()
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		for _, c := range a.conns {
@@ -219,7 +219,7 @@ func powerOff(name string) func(*world, context.CancelFunc) {
 		m := w.nodes[name]
 		w.mu.Lock()
 		a := m.agent
-		m.off, m.silent = true, time.Now()
+		m.off, m.isolatedAt = true, time.Now()
 		w.mu.Unlock()
 		a.kill()
 		if p := m.process(); p != nil {
@@ -229,12 +229,12 @@ func powerOff(name string) func(*world, context.CancelFunc) {
 	}
 }
 
-// cutNetwork parts the two nodes, not the store, for a while.
-func cutNetwork(w *world, _ context.CancelFunc) {
+// partition disconnects the two nodes from each other for a while. Both still reach the store.
+func partition(w *world, _ context.CancelFunc) {
 	set := func(cut bool) {
-		w.room.Cut(cut)
+		w.lab.Cut(cut)
 		w.mu.Lock()
-		w.rpcCut = cut
+		w.partitioned = cut
 		w.mu.Unlock()
 	}
 	set(true)
@@ -254,16 +254,16 @@ func loseQuorum(names ...string) func(*world, context.CancelFunc) {
 	}
 }
 
-// isolate cuts a node off from everything until it is fenced: its guard ends its
-// guests at the deadline, and half a minute later it is back.
+// isolate disconnects a node completely until it is fenced. Its guard kills its guests at the deadline, and it returns
+// half a minute later.
 func isolate(name string) func(*world, context.CancelFunc) {
 	return func(w *world, _ context.CancelFunc) {
 		m := w.nodes[name]
 		m.store.SetQuorum(false)
-		w.room.Cut(true)
+		w.lab.Cut(true)
 		w.mu.Lock()
-		w.rpcCut = true
-		m.silent = time.Now()
+		w.partitioned = true
+		m.isolatedAt = time.Now()
 		w.mu.Unlock()
 		later(w, 9*time.Second, func() {
 			if p := m.process(); p != nil {
@@ -272,16 +272,16 @@ func isolate(name string) func(*world, context.CancelFunc) {
 		})
 		later(w, 30*time.Second, func() {
 			m.store.SetQuorum(true)
-			w.room.Cut(false)
+			w.lab.Cut(false)
 			w.mu.Lock()
-			w.rpcCut = false
-			m.silent = time.Time{}
+			w.partitioned = false
+			m.isolatedAt = time.Time{}
 			w.mu.Unlock()
 		})
 	}
 }
 
-func loseAnswers(name string) func(*world, context.CancelFunc) {
+func loseResponses(name string) func(*world, context.CancelFunc) {
 	return func(w *world, _ context.CancelFunc) { w.nodes[name].store.LoseNextAnswers(2) }
 }
 
@@ -304,12 +304,12 @@ func faults() []fault {
 		{"the target node loses power", powerOff(nodeB), true},
 		{"the source node is isolated", isolate(nodeA), true},
 		{"the target node is isolated", isolate(nodeB), true},
-		{"the network between the nodes is cut", cutNetwork, false},
+		{"the nodes are partitioned", partition, false},
 		{"the source has no quorum", loseQuorum(nodeA), false},
 		{"the target has no quorum", loseQuorum(nodeB), false},
-		{"nobody has a quorum", loseQuorum(nodeA, nodeB), false},
-		{"answers to the source are lost", loseAnswers(nodeA), false},
-		{"answers to the target are lost", loseAnswers(nodeB), false},
+		{"no node has quorum", loseQuorum(nodeA, nodeB), false},
+		{"answers to the source are lost", loseResponses(nodeA), false},
+		{"answers to the target are lost", loseResponses(nodeB), false},
 		{"the user cancels", func(_ *world, cancel context.CancelFunc) { cancel() }, false},
 	}
 }
@@ -322,19 +322,19 @@ func paces() map[string]qmptest.Pace {
 	return map[string]qmptest.Pace{"target first": p, "source first": q}
 }
 
-// journey lists the points of an undisturbed migration.
-func journey(t *testing.T, pace qmptest.Pace) (points []string) {
+// faultPoints lists the points of an undisturbed migration.
+func faultPoints(t *testing.T, pace qmptest.Pace) (points []string) {
 	t.Helper()
-	return journeyOf(t, pace, asUsual)
+	return faultPointsOf(t, pace, defaultSetup)
 }
 
-func asUsual(f func(w *world)) func(w *world) { return f }
+func defaultSetup(f func(w *world)) func(w *world) { return f }
 
-// journeyOf is that of a migration in worlds that are made another way.
-func journeyOf(t *testing.T, pace qmptest.Pace, way func(func(w *world)) func(w *world)) (points []string) {
+// faultPointsOf is faultPoints for a world with another setup.
+func faultPointsOf(t *testing.T, pace qmptest.Pace, setup func(func(w *world)) func(w *world)) (points []string) {
 	t.Helper()
-	in(t, way(func(w *world) {
-		w.room.SetPace(pace)
+	in(t, setup(func(w *world) {
+		w.lab.SetPace(pace)
 		w.migrate(w.ctx)
 		<-w.result
 		time.Sleep(2 * time.Second)
@@ -342,7 +342,7 @@ func journeyOf(t *testing.T, pace qmptest.Pace, way func(func(w *world)) func(w 
 		defer w.mu.Unlock()
 		seen := map[string]bool{}
 		for _, p := range w.points {
-			// The looks at QEMU's counters are many and alike: two of each are enough.
+			// The many polls of QEMU's counters are alike, so two of each are enough.
 			if (strings.Contains(p, "query-migrate") || strings.Contains(p, "query-jobs")) && !strings.HasSuffix(p, "#1") && !strings.HasSuffix(p, "#2") {
 				continue
 			}
@@ -356,65 +356,65 @@ func journeyOf(t *testing.T, pace qmptest.Pace, way func(func(w *world)) func(w 
 }
 
 // sweep injects each fault at one point, spread evenly over the migration, and in the full tier at every point.
-func sweep(t *testing.T, pace qmptest.Pace, faults []fault, points []string, way func(func(w *world)) func(w *world)) {
+func sweep(t *testing.T, pace qmptest.Pace, faults []fault, points []string, setup func(func(w *world)) func(w *world)) {
 	t.Run("one point", func(t *testing.T) {
-		struck := 0
+		injected := 0
 		for i, f := range faults {
-			if sufferIn(t, pace, f, points[i*len(points)/len(faults)], way) {
-				struck++
+			if runWithFault(t, pace, f, points[i*len(points)/len(faults)], setup) {
+				injected++
 			}
 		}
-		if struck < len(faults)/2 {
-			t.Errorf("only %d of %d faults struck", struck, len(faults))
+		if injected < len(faults)/2 {
+			t.Errorf("only %d of %d faults were injected", injected, len(faults))
 		}
 	})
 	t.Run("every point", func(t *testing.T) {
 		testutil.Slow(t, "injects every fault at every point of a migration")
 		for _, f := range faults {
 			t.Run(f.name, func(t *testing.T) {
-				struck := 0
+				injected := 0
 				for _, p := range points {
-					if sufferIn(t, pace, f, p, way) {
-						struck++
+					if runWithFault(t, pace, f, p, setup) {
+						injected++
 					}
 				}
-				if struck < len(points)*8/10 {
-					t.Errorf("the fault struck at %d of %d points only", struck, len(points))
+				if injected < len(points)*8/10 {
+					t.Errorf("the fault was injected at only %d of %d points", injected, len(points))
 				}
 			})
 		}
 	})
 }
 
-// Every fault at every point of the protocol: each command, its answer, each
-// transaction before and after, each call to the target, each step of QEMU. At no instant may two
-// guests run, and in the end exactly one does, where its file is, with nothing left over.
+// This injects every fault at every point of the protocol: each command and its response, before and after each
+// transaction, each call to the target, and each step of QEMU. The guest must never run twice. In the end it runs on
+// its owner, and nothing is left over.
 func TestAGuestRunsExactlyOnceWhateverFailsWherever(t *testing.T) {
 	for order, pace := range paces() {
-		points := journey(t, pace)
+		points := faultPoints(t, pace)
 		if len(points) < 25 {
 			t.Fatalf("only %d points: %q", len(points), points)
 		}
-		t.Run(order, func(t *testing.T) { sweep(t, pace, faults(), points, asUsual) })
+		t.Run(order, func(t *testing.T) { sweep(t, pace, faults(), points, defaultSetup) })
 	}
 }
 
-func sufferIn(t *testing.T, pace qmptest.Pace, f fault, point string, way func(func(w *world)) func(w *world)) (struck bool) {
+func runWithFault(t *testing.T, pace qmptest.Pace, f fault, point string, setup func(func(w *world)) func(w *world)) (injected bool) {
 	t.Helper()
-	in(t, way(func(w *world) {
-		w.room.SetPace(pace)
+	in(t, setup(func(w *world) {
+		w.lab.SetPace(pace)
 		ctx, cancel := context.WithCancel(w.ctx)
 		defer cancel()
-		w.strikeAt(point, func() { f.strike(w, cancel) })
+		w.injectAt(point, func() { f.inject(w, cancel) })
 		w.migrate(ctx)
 		time.Sleep(60 * time.Second)
 		select {
 		case err := <-w.result:
 			w.mu.Lock()
-			struck = w.struck
+			injected = w.injected
 			w.mu.Unlock()
-			if err == nil && !slices.Equal(w.room.Running(), []string{nodeB}) && !f.reboots {
-				t.Errorf("%s at %q: success was told, and the guest runs on %q", f.name, point, w.room.Running())
+			if err == nil && !slices.Equal(w.lab.Running(), []string{nodeB}) && !f.reboots {
+				t.Errorf("%s at %q: success was reported, and the guest runs on %q", f.name, point, w.lab.Running())
 			}
 		default:
 			t.Errorf("%s at %q: the migration did not end", f.name, point)
@@ -422,37 +422,37 @@ func sufferIn(t *testing.T, pace qmptest.Pace, f fault, point string, way func(f
 		if err := w.verify(f.reboots); err != nil {
 			t.Errorf("%s at %q: %v", f.name, point, err)
 		}
-		for _, wrong := range []string{"cannot resolve the migration: " + errGone.Error(), "QEMU on the target exited"} {
-			if strings.Contains(f.name, "monitor") && w.said(wrong) {
+		for _, wrong := range []string{"cannot resolve the migration: " + errExited.Error(), "QEMU on the target exited"} {
+			if strings.Contains(f.name, "monitor") && w.logged(wrong) {
 				t.Errorf("%s at %q: the log says %q", f.name, point, wrong)
 			}
 		}
 	}))
-	return struck
+	return injected
 }
 
 func TestACancelIsToldToTheCaller(t *testing.T) {
 	in(t, func(w *world) {
 		ctx, cancel := context.WithCancel(w.ctx)
-		w.strikeAt("n1 migrating #1", cancel)
+		w.injectAt("n1 migrating #1", cancel)
 		w.migrate(ctx)
 		err := <-w.result
 		if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "the guest stays on this node") {
 			t.Errorf("got %v", err)
 		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeA}) {
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) {
 			t.Errorf("runs on %q", got)
 		}
 	})
 }
 
-// The guest's file comes back to a node that still has the memory of before: it must not run again.
+// The guest's configuration returns to a node that still has a process with old memory, which must not resume.
 
 func TestASourceDoesNotRunMemoryThatTheTargetOutran(t *testing.T) {
 	in(t, func(w *world) {
-		w.strikeAt("n2 txn answer #1", func() {
+		w.injectAt("n2 txn answer #1", func() {
 			m := w.nodes[nodeA]
-			m.life().kill()
+			m.currentAgent().kill()
 			later(w, 3*time.Second, func() { powerOff(nodeB)(w, nil) })
 			later(w, 20*time.Second, m.startAgent)
 		})
@@ -461,7 +461,7 @@ func TestASourceDoesNotRunMemoryThatTheTargetOutran(t *testing.T) {
 		if err := w.verify(true); err != nil {
 			t.Error(err)
 		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeA}) || w.booted() != 2 {
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) || w.booted() != 2 {
 			t.Errorf("runs on %q after %d boots", got, w.booted())
 		}
 	})
@@ -474,13 +474,13 @@ func TestATargetDoesNotRunMemoryThatTheSourceOutran(t *testing.T) {
 			later(w, 40*time.Second, func() { w.nodes[nodeB].store.SetQuorum(true) })
 		},
 		"without its agent": func(w *world) {
-			w.nodes[nodeB].life().kill()
+			w.nodes[nodeB].currentAgent().kill()
 			later(w, 40*time.Second, w.nodes[nodeB].startAgent)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(w *world) {
-				w.strikeAt("n1 received #1", func() {
+				w.injectAt("n1 received #1", func() {
 					strike(w)
 					later(w, 10*time.Second, func() { powerOff(nodeA)(w, nil) })
 				})
@@ -489,7 +489,7 @@ func TestATargetDoesNotRunMemoryThatTheSourceOutran(t *testing.T) {
 				if err := w.verify(true); err != nil {
 					t.Error(err)
 				}
-				if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) || w.booted() != 2 {
+				if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) || w.booted() != 2 {
 					t.Errorf("runs on %q after %d boots", got, w.booted())
 				}
 			})
@@ -499,12 +499,12 @@ func TestATargetDoesNotRunMemoryThatTheSourceOutran(t *testing.T) {
 
 func TestAGuestThatDoesNotConvergeGetsALongerPause(t *testing.T) {
 	in(t, func(w *world) {
-		w.room.SetPace(qmptest.Pace{Round: 350 * time.Millisecond, Rounds: 3, Downtime: 350 * time.Millisecond})
+		w.lab.SetPace(qmptest.Pace{Round: 350 * time.Millisecond, Rounds: 3, Downtime: 350 * time.Millisecond})
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
 		}
-		if !w.said("raising the downtime limit to 500 ms") {
+		if !w.logged("raising the downtime limit to 500 ms") {
 			t.Errorf("log: %q", w.lines)
 		}
 	})
@@ -512,7 +512,7 @@ func TestAGuestThatDoesNotConvergeGetsALongerPause(t *testing.T) {
 
 func TestAGuestThatNeverConvergesStays(t *testing.T) {
 	in(t, func(w *world) {
-		w.room.SetPace(qmptest.Pace{Round: time.Second, Rounds: 3, Downtime: time.Minute})
+		w.lab.SetPace(qmptest.Pace{Round: time.Second, Rounds: 3, Downtime: time.Minute})
 		w.migrate(w.ctx)
 		err := <-w.result
 		if err == nil || !strings.Contains(err.Error(), "throttled by 95 %") {
@@ -522,7 +522,7 @@ func TestAGuestThatNeverConvergesStays(t *testing.T) {
 		if err := w.verify(false); err != nil {
 			t.Error(err)
 		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeA}) {
+		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) {
 			t.Errorf("runs on %q", got)
 		}
 	})
@@ -542,7 +542,7 @@ func TestWithoutAQuorumAMigrationIsRefusedWithinASecond(t *testing.T) {
 
 func TestAGuestIsMovedByOneTaskAtATime(t *testing.T) {
 	in(t, func(w *world) {
-		a := w.nodes[nodeA].life()
+		a := w.nodes[nodeA].currentAgent()
 		w.migrate(w.ctx)
 		time.Sleep(30 * time.Millisecond)
 		err := Source(w.ctx, SourceDeps{Deps: a.deps(), Peer: peer{w}}, Request{VMID: guest, Target: nodeB, Task: "UPID:2"})
@@ -555,15 +555,15 @@ func TestAGuestIsMovedByOneTaskAtATime(t *testing.T) {
 	})
 }
 
-// A transaction that compares with revision 0 asks for a missing intent: that must never be the one that moves the guest.
+// A comparison with revision 0 matches a missing migration record, so the commit must never use it.
 func TestACommitterWithoutAnIntentTakesNothing(t *testing.T) {
 	in(t, func(w *world) {
-		c := committer{TargetDeps: w.nodes[nodeB].life().targetDeps(), id: guest, note: Note{Task: "UPID:1"}}
+		c := committer{TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: Note{Task: "UPID:1"}}
 		if err := c.load(w.ctx); !errors.Is(err, store.ErrConflict) {
 			t.Errorf("load: %v", err)
 		}
-		c.conf, _ = w.judge.Get(w.ctx, model.GuestConfigKey(nodeA, guest), store.Linearizable)
-		c.protect, _ = w.judge.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Linearizable)
+		c.conf, _ = w.managerStore.Get(w.ctx, model.GuestConfigKey(nodeA, guest), store.Linearizable)
+		c.protect, _ = w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Linearizable)
 		c.intentKV.Key, c.intent.TargetEpoch = intentKey(guest), 1
 		if err := c.try(w.ctx, store.Linearizable); !errors.Is(err, store.ErrConflict) {
 			t.Errorf("try: %v", err)
@@ -576,13 +576,13 @@ func TestACommitterWithoutAnIntentTakesNothing(t *testing.T) {
 
 func TestATargetThatWasFencedTakesNothing(t *testing.T) {
 	in(t, func(w *world) {
-		d := w.nodes[nodeA].life().deps()
+		d := w.nodes[nodeA].currentAgent().deps()
 		_, rev, _, err := d.writeIntent(w.ctx, Request{VMID: guest, Target: nodeB, Task: "UPID:1"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		n := Note{Role: migrate.RoleTarget, Task: "UPID:1", IntentRevision: rev}
-		c := committer{TargetDeps: w.nodes[nodeB].life().targetDeps(), id: guest, note: n}
+		c := committer{TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: n}
 		if err := c.load(w.ctx); err != nil {
 			t.Fatal(err)
 		}
@@ -603,14 +603,14 @@ func TestATargetThatWasFencedTakesNothing(t *testing.T) {
 			t.Errorf("fenced and back: %v", err)
 		}
 		if _, err := c.Store.Txn(w.ctx, late); !errors.Is(err, store.ErrConflict) {
-			t.Errorf("fenced between the look and the transaction: %v", err)
+			t.Errorf("fenced between the read and the transaction: %v", err)
 		}
 		w.put(model.LivePrefix+nodeB, model.Live{Epoch: 1})
 		c.Ready = func(context.Context, model.VMID) error { return errDead }
 		if err := c.try(w.ctx, store.Linearizable); !errors.Is(err, errDead) {
 			t.Errorf("without a lease: %v", err)
 		}
-		if err := d.release(w.ctx, guest, rev); err != nil {
+		if err := d.deleteIntent(w.ctx, guest, rev); err != nil {
 			t.Error(err)
 		}
 	})
@@ -618,19 +618,19 @@ func TestATargetThatWasFencedTakesNothing(t *testing.T) {
 
 func TestAGuestThatBecomesProtectedUnderWayIsProtectedBeforeItMoves(t *testing.T) {
 	in(t, func(w *world) {
-		d := w.nodes[nodeA].life().deps()
+		d := w.nodes[nodeA].currentAgent().deps()
 		_, rev, _, err := d.writeIntent(w.ctx, Request{VMID: guest, Target: nodeB, Task: "UPID:1"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		protected := 0
-		deps := w.nodes[nodeB].life().targetDeps()
+		deps := w.nodes[nodeB].currentAgent().targetDeps()
 		deps.Protect = func(context.Context, model.VMID) error { protected++; return nil }
-		c := committer{TargetDeps: deps, id: guest, note: Note{Task: "UPID:1", IntentRevision: rev}}
+		c := committer{TargetDeps: deps, id: guest, local: Note{Task: "UPID:1", IntentRevision: rev}}
 		if err := c.once(w.ctx); err != nil || protected != 1 {
 			t.Errorf("protected %d times, %v", protected, err)
 		}
-		kv, err := w.judge.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)
+		kv, err := w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)
 		if err != nil || string(kv.Value) != `{"node":"n2"}` {
 			t.Errorf("protected is %s, %v", kv.Value, err)
 		}

@@ -33,7 +33,7 @@ type realQEMU struct {
 	conn *qmp.Conn
 	gone chan struct{}
 	keys string
-	// socket is its monitor's.
+	// socket is the path of its monitor.
 	socket string
 }
 
@@ -93,20 +93,20 @@ func (q *realQEMU) Destroy(context.Context) error {
 	return q.conn.Close()
 }
 
-// room of real processes: one shared image, sockets and the guests' RAM in a directory.
-type realRoom struct {
+// realLab runs real QEMU processes. One directory has their shared image, sockets and RAM.
+type realLab struct {
 	t   testing.TB
 	dir string
 
 	mu    sync.Mutex
 	procs map[string]*realQEMU
 	lines []string
-	own   bool // each node has an image for itself
-	// memory is a file whose content the guest has in its memory; "" for next to nothing.
+	own   bool // each node has its own image
+	// memory is a file that is loaded into the guest's memory. With "", the memory is almost empty.
 	memory string
 }
 
-func newRealRoom(t testing.TB) *realRoom {
+func newRealLab(t testing.TB) *realLab {
 	t.Helper()
 	testutil.NeedQEMU(t)
 	for _, program := range []string{"qemu-img"} {
@@ -114,7 +114,7 @@ func newRealRoom(t testing.TB) *realRoom {
 			t.Skipf("needs %s", program)
 		}
 	}
-	r := &realRoom{t: t, dir: t.TempDir(), procs: map[string]*realQEMU{}}
+	r := &realLab{t: t, dir: t.TempDir(), procs: map[string]*realQEMU{}}
 	out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.image(), "64M").CombinedOutput()
 	if err != nil {
 		t.Fatalf("qemu-img: %v: %s", err, out)
@@ -124,16 +124,16 @@ func newRealRoom(t testing.TB) *realRoom {
 }
 
 // destroy kills all QEMU processes. It is idempotent.
-func (r *realRoom) destroy() {
+func (r *realLab) destroy() {
 	for _, q := range r.procs {
 		_ = q.Destroy(context.Background())
 	}
 }
 
-func (r *realRoom) image() string { return filepath.Join(r.dir, "disk.qcow2") }
+func (r *realLab) image() string { return filepath.Join(r.dir, "disk.qcow2") }
 
 // drive is the guest's disk on a node.
-func (r *realRoom) drive(name string) []string {
+func (r *realLab) drive(name string) []string {
 	if !r.own {
 		return []string{"-drive", "file=" + r.image() + ",format=qcow2,if=virtio"}
 	}
@@ -143,7 +143,7 @@ func (r *realRoom) drive(name string) []string {
 	}
 }
 
-func (r *realRoom) start(ctx context.Context, name string, args ...string) (*realQEMU, error) {
+func (r *realLab) start(ctx context.Context, name string, args ...string) (*realQEMU, error) {
 	socket := filepath.Join(r.dir, fmt.Sprintf("%s-%d.qmp", name, len(r.procs)))
 	args = append([]string{
 		"-machine", "pc", "-accel", "tcg", "-m", "64", "-nodefaults", "-display", "none",
@@ -182,20 +182,20 @@ func (r *realRoom) start(ctx context.Context, name string, args ...string) (*rea
 }
 
 // locked reports whether some process holds the image for writing.
-func (r *realRoom) locked() bool {
+func (r *realLab) locked() bool {
 	return exec.Command("qemu-img", "info", "-q", r.image()).Run() != nil
 }
 
 // log is what was logged until now.
-func (r *realRoom) log() string {
+func (r *realLab) log() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return strings.Join(r.lines, "\n")
 }
 
-func (r *realRoom) deps(c *mem.Cluster, name string) Deps {
+func (r *realLab) deps(c *mem.Cluster, name string) Deps {
 	return Deps{
-		Node: name, Store: c.Open(name), Notes: &memNotes{}, Claims: &Claims{}, Config: migrate.Defaults(),
+		Node: name, Store: c.Open(name), Notes: &memStates{}, Claims: &Claims{}, Config: migrate.Defaults(),
 		CheckMultipath: network.CheckMultipath,
 		Log: func(_ model.VMID, line string) {
 			r.mu.Lock()
@@ -249,7 +249,7 @@ func status(t testing.TB, q *realQEMU) string {
 }
 
 // pair starts a running source and the Target of the other node.
-func (r *realRoom) pair(t testing.TB) (*realQEMU, SourceDeps) {
+func (r *realLab) pair(t testing.TB) (*realQEMU, SourceDeps) {
 	t.Helper()
 	c := mem.New()
 	seed(t, c)
@@ -271,7 +271,7 @@ func (r *realRoom) pair(t testing.TB) (*realQEMU, SourceDeps) {
 }
 
 func TestRealQEMUMovesWithItsImageLock(t *testing.T) {
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	a, d := r.pair(t)
 	if !r.locked() {
 		t.Fatal("the running source holds no image lock")
@@ -293,7 +293,7 @@ func TestRealQEMUMovesWithItsImageLock(t *testing.T) {
 }
 
 func TestRealQEMUCanChangeTheDisksOfAPausedGuestThatHasMoved(t *testing.T) {
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	a, d := r.pair(t)
 	snapshot := map[string]string{"device": "virtio0", "name": "one"}
 	for _, err := range []error{a.conn.Execute(t.Context(), "blockdev-snapshot-internal-sync", snapshot, nil), a.conn.Execute(t.Context(), "stop", nil, nil)} {
@@ -315,7 +315,7 @@ func TestRealQEMUCanChangeTheDisksOfAPausedGuestThatHasMoved(t *testing.T) {
 	}
 }
 
-// Every way that the memory can travel is one that this QEMU takes.
+// The installed QEMU must accept every combination of stream settings.
 func TestRealQEMUTakesEveryStream(t *testing.T) {
 	for name, s := range map[string]migrate.Stream{
 		"in the clear":           {},
@@ -328,7 +328,7 @@ func TestRealQEMUTakesEveryStream(t *testing.T) {
 			if s.Postcopy && !testutil.Privileged() {
 				t.Skip("needs privileges to use userfaultfd")
 			}
-			r := newRealRoom(t)
+			r := newRealLab(t)
 			_, d := r.pair(t)
 			d.Config.Stream = s
 			var rounds []model.MigrationRound
@@ -349,7 +349,7 @@ func TestRealQEMUTakesEveryStream(t *testing.T) {
 }
 
 func TestRealQEMUReportsWhyItCannotListen(t *testing.T) {
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	b := testutil.Value(r.start(t.Context(), nodeB, "-incoming", "defer"))(t)
 	taken := testutil.Value(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer taken.Close()
@@ -361,7 +361,7 @@ func TestRealQEMUReportsWhyItCannotListen(t *testing.T) {
 }
 
 func TestRealQEMUStaysWhenCancelledMidWay(t *testing.T) {
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	a, d := r.pair(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -53,9 +53,9 @@ func (q *realQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
 	return block.Of(q).CopyChanges(ctx, c)
 }
 
-func (r *realRoom) imageOf(name string) string { return filepath.Join(r.dir, name+".qcow2") }
+func (r *realLab) imageOf(name string) string { return filepath.Join(r.dir, name+".qcow2") }
 
-// write has the guest on q write a byte to a place of its disk.
+// write makes the guest on q write a byte value at an offset of its disk.
 func write(t *testing.T, q *realQEMU, value, place int) {
 	t.Helper()
 	writeBytes(t, q, value, place, 64<<10)
@@ -72,7 +72,7 @@ func writeBytes(t *testing.T, q *realQEMU, value, place, length int) {
 	}
 }
 
-func (r *realRoom) holds(node string, value, place int) {
+func (r *realLab) holds(node string, value, place int) {
 	r.t.Helper()
 	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", "qcow2", "-c", fmt.Sprintf("read -P %d %dM 64k", value, place), r.imageOf(node)).CombinedOutput()
 	if err != nil || strings.Contains(string(out), "failed") {
@@ -80,8 +80,8 @@ func (r *realRoom) holds(node string, value, place int) {
 	}
 }
 
-// disks makes an image of that size for each node; what is in the source's has to be copied.
-func (r *realRoom) disks(t *testing.T, size string) {
+// disks creates an image of that size for each node. The source's has data to copy.
+func (r *realLab) disks(t *testing.T, size string) {
 	t.Helper()
 	for _, node := range []string{nodeA, nodeB} {
 		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), size).CombinedOutput(); err != nil {
@@ -96,7 +96,7 @@ func (r *realRoom) disks(t *testing.T, size string) {
 func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
 	for name, stream := range map[string]migrate.Stream{"encrypted": {Secure: true}, "in the clear": {}} {
 		t.Run(name, func(t *testing.T) {
-			r := newRealRoom(t)
+			r := newRealLab(t)
 			r.own = true
 			for _, node := range []string{nodeA, nodeB} {
 				if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), "64M").CombinedOutput(); err != nil {
@@ -113,7 +113,7 @@ func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
 					write(t, a, 2, 8)
 				}
 			}
-			d.Config.Bandwidth = 1 << 20 // or the memory is over before anybody looks
+			d.Config.Bandwidth = 1 << 20 // otherwise the copy completes before the first poll
 			err := Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}}})
 			if err != nil {
 				t.Fatalf("%v\n%s", err, r.log())
@@ -136,8 +136,8 @@ func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
 	}
 }
 
-// A target that is silent while its connections stand holds nobody up: neither who cancels nor the guest, whose writes wait for it. Nor does a guest that resets its devices
-// then: QEMU waits for the disk's copy, and hears nothing meanwhile.
+// An unresponsive target whose connections stay open must block neither a cancellation nor the guest, whose writes wait
+// for it. That also holds if the guest resets its devices, which blocks QEMU on the mirror.
 func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	for name, does := range map[string]func(ctx context.Context, guest monitor, cancel func()) error{
@@ -155,7 +155,7 @@ func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRealRoom(t)
+			r := newRealLab(t)
 			r.own = true
 			r.disks(t, "256M")
 			a, d := r.pair(t)
@@ -168,7 +168,7 @@ func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
 				ended <- Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}}})
 			}()
 			testutil.Eventually(t, "a disk is copied", func() bool {
-				all, err := monitor{a.conn}.copies(t.Context())
+				all, err := monitor{a.conn}.mirrors(t.Context())
 				return err == nil && len(all) == 1 && all[0].Done > 0
 			})
 			b := r.procs[nodeB]
@@ -204,14 +204,14 @@ func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
 }
 
 func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	r.own = true
 	for _, node := range []string{nodeA, nodeB} {
 		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), "64M").CombinedOutput(); err != nil {
 			t.Fatalf("qemu-img: %v: %s", err, out)
 		}
 	}
-	// Nobody has asked to send this place, so it stays as it is.
+	// The source has not written this block, so it must stay unchanged.
 	if out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", "qcow2", "-c", "write -P 9 40M 64k", r.imageOf(nodeB)).CombinedOutput(); err != nil {
 		t.Fatalf("qemu-io: %v: %s", err, out)
 	}
@@ -230,7 +230,7 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 			write(t, a, 2, 16)
 		}
 	}
-	d.Config.Bandwidth = 1 << 20 // or the memory is over before anybody looks
+	d.Config.Bandwidth = 1 << 20 // otherwise the copy completes before the first poll
 	if err := Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: disks}); err != nil {
 		t.Fatalf("%v\n%s", err, r.log())
 	}
@@ -250,7 +250,7 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 
 func TestRealQEMUCatchesUpAfterAStallAndACancellation(t *testing.T) {
 	testutil.Slow(t, "stops a real QEMU for 30 s")
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	r.own = true
 	r.disks(t, "64M")
 	a, d := r.pair(t)

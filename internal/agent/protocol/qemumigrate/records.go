@@ -13,7 +13,7 @@ import (
 
 func intentKey(id model.VMID) string { return model.IntentPrefix + id.String() }
 
-// get reads a key that may be missing: then the KV is empty, which is revision 0.
+// get reads a key. For a missing key, it returns a KV with revision 0.
 func (d Deps) get(ctx context.Context, key string, r store.Read) (store.KV, error) {
 	kv, err := d.Store.Get(ctx, key, r)
 	if errors.Is(err, store.ErrNotFound) {
@@ -22,8 +22,8 @@ func (d Deps) get(ctx context.Context, key string, r store.Read) (store.KV, erro
 	return kv, err
 }
 
-// guestFile reads this node's configuration of a guest of any kind, linearizably. A missing one has revision 0.
-func (d Deps) guestFile(ctx context.Context, id model.VMID) (kv store.KV, err error) {
+// guestConfig reads this node's configuration of a guest of any kind, linearizably. A missing one has revision 0.
+func (d Deps) guestConfig(ctx context.Context, id model.VMID) (kv store.KV, err error) {
 	for _, kind := range model.GuestKinds() {
 		if kv, err = d.get(ctx, kind.ConfigKey(d.Node, id), store.Linearizable); err != nil || kv.ModRevision != 0 {
 			break
@@ -43,7 +43,7 @@ func getJSON[T any](ctx context.Context, d Deps, key string, r store.Read) (v T,
 	return v, kv, nil
 }
 
-// epoch returns a node's epoch, and an error when the node was fenced or never lived.
+// epoch returns a node's epoch and liveness record. It returns an error if the node is fenced or has never registered.
 func (d Deps) epoch(ctx context.Context, node string, r store.Read) (uint64, store.KV, error) {
 	live, kv, err := getJSON[model.Live](ctx, d, model.LivePrefix+node, r)
 	switch {
@@ -57,8 +57,8 @@ func (d Deps) epoch(ctx context.Context, node string, r store.Read) (uint64, sto
 	return live.Epoch, kv, nil
 }
 
-// same reports whether node still lives in the epoch given.
-func (d Deps) same(ctx context.Context, node string, epoch uint64) (bool, error) {
+// hasEpoch reports whether a node has the given epoch and is not fenced.
+func (d Deps) hasEpoch(ctx context.Context, node string, epoch uint64) (bool, error) {
 	now, kv, err := d.epoch(ctx, node, store.Linearizable)
 	if err != nil && kv.ModRevision == 0 && !errors.Is(err, model.ErrUnavailable) {
 		return false, err
@@ -66,8 +66,8 @@ func (d Deps) same(ctx context.Context, node string, epoch uint64) (bool, error)
 	return err == nil && now == epoch, nil
 }
 
-// writeIntent announces the migration and returns the intent and its revision.
-// sent with model.ErrNoQuorum means that it may have been written all the same.
+// writeIntent writes the migration record, and returns it with its revision. If sent is true and the error is
+// store.ErrNoQuorum, the record may have been written nevertheless.
 func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revision int64, sent bool, err error) {
 	in = model.Intent{VMID: r.VMID, Source: d.Node, Target: r.Target, Task: r.Task}
 	if in.SourceEpoch, _, err = d.epoch(ctx, d.Node, store.Linearizable); err != nil {
@@ -76,7 +76,7 @@ func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revi
 	if in.TargetEpoch, _, err = d.epoch(ctx, r.Target, store.Linearizable); err != nil {
 		return in, 0, false, err
 	}
-	conf, err := d.guestFile(ctx, r.VMID)
+	conf, err := d.guestConfig(ctx, r.VMID)
 	if err == nil && conf.ModRevision == 0 {
 		return in, 0, false, model.Errorf(model.ErrNotFound, "guest %s is not on node %s", r.VMID, d.Node)
 	}
@@ -98,8 +98,9 @@ func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revi
 	return in, revision, true, err
 }
 
-// release deletes the intent of the revision given. A conflict means that somebody else decided.
-func (d Deps) release(ctx context.Context, id model.VMID, revision int64) error {
+// deleteIntent is the abort: it deletes the migration record if that has the given revision. store.ErrConflict means
+// that another party has already committed or aborted.
+func (d Deps) deleteIntent(ctx context.Context, id model.VMID, revision int64) error {
 	key := intentKey(id)
 	_, err := d.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Delete(key)}})
 	return err
@@ -107,18 +108,19 @@ func (d Deps) release(ctx context.Context, id model.VMID, revision int64) error 
 
 // ownership is what the store says about a guest and this node.
 type ownership struct {
-	intent bool // ours, and still there
-	owner  bool // the file is under this node's path
+	intent bool // this task's migration record still exists
+	owner  bool // the configuration is under this node's path
 	proven bool // migrate.Facts.Proven
 }
 
-// ownership reads it, linearizably. The intent is read first: once it is gone, only the file counts.
+// ownership reads the guest's ownership linearizably. It reads the migration record first: once that is gone, the
+// configuration shows the final outcome.
 func (d Deps) ownership(ctx context.Context, id model.VMID, n Note) (ownership, error) {
 	in, kv, err := getJSON[model.Intent](ctx, d, intentKey(id), store.Linearizable)
 	if err != nil {
 		return ownership{}, err
 	}
-	conf, err := d.guestFile(ctx, id)
+	conf, err := d.guestConfig(ctx, id)
 	if err != nil {
 		return ownership{}, err
 	}
@@ -133,15 +135,15 @@ func (d Deps) ownership(ctx context.Context, id model.VMID, n Note) (ownership, 
 	deleted, err := d.deletion(ctx, id, n.IntentRevision)
 	o.proven = err == nil && conf.CreateRevision == deleted
 	if errors.Is(err, store.ErrCompacted) {
-		err = nil // too long ago to be proved
+		err = nil // without the history, there is no proof
 	}
 	return o, err
 }
 
-// deletion returns the revision that deleted the intent of the revision given,
-// which must be gone; store.ErrCompacted when that is not known any more.
+// deletion returns the revision that deleted the migration record of the given revision, which must be gone. It returns
+// store.ErrCompacted if the store no longer has that history.
 func (d Deps) deletion(ctx context.Context, id model.VMID, revision int64) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	key := intentKey(id)
 	for b := range d.Store.Watch(ctx, key, revision+1) {
@@ -157,8 +159,8 @@ func (d Deps) deletion(ctx context.Context, id model.VMID, revision int64) (int6
 	return 0, fmt.Errorf("watch %s: %w", key, store.ErrClosed)
 }
 
-// fate says what became of the intent, for the side that the note is of.
-func (d Deps) fate(ctx context.Context, id model.VMID, n Note) (migrate.Fate, error) {
+// outcome returns the migration's outcome for the side that n describes.
+func (d Deps) outcome(ctx context.Context, id model.VMID, n Note) (migrate.Fate, error) {
 	o, err := d.ownership(ctx, id, n)
 	switch {
 	case err != nil:

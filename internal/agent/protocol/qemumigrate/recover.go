@@ -11,13 +11,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Recover settles what an agent before this one left of a migration of the guest,
-// and returns when nothing is left to do, or model.ErrNotFound when there was
-// nothing. It may take long: a target waits for the rest of the memory, and
-// nothing can be decided without a quorum. Call it for each guest with a note or
-// an intent that names this node, before anything else acts on the guest. It returns model.ErrBusy
-// while the guest is claimed, and claims it itself. When ctx ends it returns and
-// has changed nothing more.
+// Recover resolves a guest's migration that a previous agent left unfinished, and returns model.ErrNotFound if there is
+// none. It can take long, because a target waits for the remaining memory, and no decision is possible without quorum.
+//
+// Call it for each guest that has a state file or a migration record that names this node, before anything else acts on
+// the guest. It claims the guest, and returns model.ErrBusy if that fails. When ctx ends, it returns without further
+// changes.
 func (t *Target) Recover(ctx context.Context, id model.VMID) (migrate.Verdict, error) {
 	free, err := t.deps.Claims.Claim(id)
 	if err != nil {
@@ -46,13 +45,13 @@ func (t *Target) recover(ctx context.Context, id model.VMID) (migrate.Verdict, e
 	if err != nil {
 		q = nil
 	}
-	n, err := d.recall(ctx, id, q)
+	n, err := d.loadState(ctx, id, q)
 	if err != nil {
 		return "", err
 	}
-	s := &settling{
-		deps: d.Deps, id: id, note: n, qemu: q, grace: d.Config.OwnershipLimit,
-		commit: &committer{TargetDeps: d, id: id, note: n},
+	s := &resolver{
+		deps: d.Deps, id: id, local: n, qemu: q, grace: d.Config.OwnershipLimit,
+		commit: &committer{TargetDeps: d, id: id, local: n},
 	}
 	v, err := s.run(ctx)
 	switch {
@@ -64,22 +63,24 @@ func (t *Target) recover(ctx context.Context, id model.VMID) (migrate.Verdict, e
 		return migrate.VerdictHere, t.fetch(ctx, id, n, s.qemu)
 	}
 	if s.qemu != nil {
-		d.forgetKeys(ctx, id, s.qemu)
+		d.dropKeyFiles(ctx, id, s.qemu)
 	}
 	return v, d.Notes.Remove(id)
 }
 
-// unblock frees the source's process of a guest that stands still for the last part of its memory while the target, or the network, is silent. It takes no new client then, so
-// nobody can ask it for anything. It does what resolveSilent of core/migrate says: only once the store has given the guest to this node for good may its connections
-// be broken, upon which it goes on by itself. false means that this was not so, or is not known.
+// unblock frees a source's QEMU that is blocked in the switchover by an unresponsive target or network. Such a QEMU
+// accepts no new QMP client. QEMU resumes the guest by itself when its connections break, so unblock breaks them only
+// after the abort, and with proof that the memory is current; compare resolveUnresponsive in core/migrate. It returns
+// false if those conditions do not hold or cannot be checked.
 func (d TargetDeps) unblock(ctx context.Context, id model.VMID) (freed bool, err error) {
 	n, err := d.Notes.Load(id)
 	if err != nil || n.Role != migrate.RoleSource || len(n.Peers) == 0 || d.BreakConnections == nil {
-		return false, nil //nolint:nilerr // without a note nothing is known of a migration
+		return false, nil //nolint:nilerr // without a state file, there is no known migration
 	}
 	o, err := d.ownership(ctx, id, n)
 	if err == nil && o.intent {
-		if err = d.release(ctx, id, n.IntentRevision); err == nil || errors.Is(err, store.ErrConflict) { // somebody else may have decided
+		// another party may have decided
+		if err = d.deleteIntent(ctx, id, n.IntentRevision); err == nil || errors.Is(err, store.ErrConflict) {
 			o, err = d.ownership(ctx, id, n)
 		}
 	}
@@ -106,19 +107,19 @@ func addresses(all []string) ([]netip.AddrPort, error) {
 	return out, nil
 }
 
-func (d Deps) forgetKeys(ctx context.Context, id model.VMID, q QEMU) {
+func (d Deps) dropKeyFiles(ctx context.Context, id model.VMID, q QEMU) {
 	if err := q.DropKeys(ctx); err != nil {
 		d.log(id, err.Error())
 	}
 }
 
-// serve goes on as the source of a guest that fetches its memory from here.
+// serve continues as the source of a migration in post-copy.
 func (t *Target) serve(ctx context.Context, id model.VMID, n Note, q QEMU) error {
 	s := newSource(ctx, SourceDeps{Deps: t.deps.Deps, Peer: t.deps.Peer(n.Other), Stopping: ctx}, Request{VMID: id, Target: n.Other, Task: n.Task})
-	s.note, s.qemu = n, q
+	s.local, s.qemu = n, q
 	s.state = s.state.Resume(0)
 	s.subscribe(ctx)
-	err := s.toEnd(ctx)
+	err := s.runToEnd(ctx)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -128,7 +129,7 @@ func (t *Target) serve(ctx context.Context, id model.VMID, n Note, q QEMU) error
 	return nil
 }
 
-// fetch goes on as the target of a guest that fetches its memory.
+// fetch continues as the target of a migration in post-copy.
 func (t *Target) fetch(ctx context.Context, id model.VMID, n Note, q QEMU) error {
 	run := t.newRun(id, n)
 	run.state = run.state.Resume(0)
@@ -136,16 +137,16 @@ func (t *Target) fetch(ctx context.Context, id model.VMID, n Note, q QEMU) error
 	t.mu.Lock()
 	t.runs[id] = run
 	t.mu.Unlock()
-	tell := run.run(ctx)
+	notify := run.run(ctx)
 	t.forget(run)
-	tell()
-	close(run.over)
+	notify()
+	close(run.done)
 	return context.Cause(ctx)
 }
 
-// recall returns the note, or what it would say if the agent had come to write
-// it: the intent is written first.
-func (d Deps) recall(ctx context.Context, id model.VMID, q QEMU) (Note, error) {
+// loadState returns the migration's state file. The migration record is written first, so if the agent exited before it
+// wrote the file, loadState derives the state from the record.
+func (d Deps) loadState(ctx context.Context, id model.VMID, q QEMU) (Note, error) {
 	n, err := d.Notes.Load(id)
 	if err != nil && !errors.Is(err, model.ErrNotFound) {
 		return Note{}, err

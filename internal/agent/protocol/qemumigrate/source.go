@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// failure is a migration's end that is not the one wished for.
+// failure is the error of a migration that did not succeed.
 type failure struct {
 	text  string
 	cause error // may be nil
@@ -24,16 +24,15 @@ type failure struct {
 func (f *failure) Error() string { return f.text }
 func (f *failure) Unwrap() error { return f.cause }
 
-// Source moves a guest of this node to another one and returns when that is over:
-// nil if the guest now belongs to the target, otherwise an error that says why not and where
-// the guest is. When ctx ends the migration is cancelled and the guest stays, unless the
-// memory is already on the target: then the store decides and Source waits for it. An error wraps
-// the first thing that went wrong, such as an error of Check, of Peer, or ctx's; ErrAbandoned
-// means that nothing is settled.
+// Source migrates a guest from this node to another one. It returns nil if the target now owns the guest, and otherwise
+// an error that says why not and where the guest is. The error wraps the first cause, such as an error of Check, Peer
+// or ctx. It wraps model.ErrBusy if another migration has claimed the guest, and ErrAbandoned if the migration is left
+// unresolved.
 //
-// It returns model.ErrBusy while the guest is claimed by another migration.
+// When ctx ends, the migration is cancelled and the guest stays, unless the target already has the memory. In that case
+// the store decides.
 //
-// Source returns only when it is known where the guest is, so without a quorum it may take long.
+// Unless the agent stops, Source returns only when the outcome is known, which can take long without quorum.
 func Source(ctx context.Context, d SourceDeps, r Request) error {
 	free, err := d.Claims.Claim(r.VMID)
 	if err != nil {
@@ -44,17 +43,17 @@ func Source(ctx context.Context, d SourceDeps, r Request) error {
 	defer abandon(nil)
 	defer context.AfterFunc(d.Stopping, func() { abandon(ErrAbandoned) })()
 	s := newSource(ctx, d, r)
-	return s.toEnd(base)
+	return s.runToEnd(base)
 }
 
 func newSource(user context.Context, d SourceDeps, r Request) *source {
-	s := &source{SourceDeps: d, Request: r, written: Written(r.Disks), user: user, state: migrate.Source{Config: d.Config}}
+	s := &source{SourceDeps: d, Request: r, mirrored: Written(r.Disks), user: user, state: migrate.Source{Config: d.Config}}
 	s.driver = driver{began: time.Now(), step: s.step, do: s.do}
 	return s
 }
 
-// toEnd runs the machine and says how it ended.
-func (s *source) toEnd(ctx context.Context) error {
+// runToEnd runs the state machine, cleans up, and returns the result.
+func (s *source) runToEnd(ctx context.Context) error {
 	defer s.stop()
 	r := s.Request
 	fin, err := s.run(ctx)
@@ -68,11 +67,11 @@ func (s *source) toEnd(ctx context.Context) error {
 		s.logSummary()
 	}
 	s.log(r.VMID, fin.Reason)
-	if s.note.Task != "" {
-		s.mention(s.Notes.Remove(r.VMID))
+	if s.local.Task != "" {
+		s.logError(s.Notes.Remove(r.VMID))
 	}
 	if s.qemu != nil {
-		s.forgetKeys(ctx, r.VMID, s.qemu)
+		s.dropKeyFiles(ctx, r.VMID, s.qemu)
 	}
 	if !fin.OK {
 		return &failure{text: fmt.Sprintf("migrate guest %s to %s: %s", r.VMID, r.Target, fin.Reason), cause: s.cause}
@@ -90,23 +89,23 @@ func (s *source) logSummary() {
 	}
 }
 
-// source is one run of the source's machine.
+// source is one run of the source's state machine.
 type source struct {
 	SourceDeps
 	Request
-	written []Disk // of the request's disks
+	mirrored []Disk // the request's disks that QEMU mirrors
 	driver
 	user  context.Context // ends when the user cancels
 	state migrate.Source
-	note  Note
+	local Note
 	qemu  QEMU
-	key   string // of the stream
+	key   string // the stream's key
 	to    PrepareAnswer
 	cause error // the first error
 
-	seen    model.MigrationProgress // the newest
-	follows bool                    // the observer looks after the target node alone
-	silent  bool                    // QEMU did not answer when it was looked at last
+	seen         model.MigrationProgress // the latest sample
+	nodeOnly     bool                    // the observer only checks the target's liveness
+	unresponsive bool                    // QEMU did not respond to the last poll
 	// firstPass is how many bytes each mirror copies before the guest's writes wait for the target.
 	firstPass map[string]int64
 
@@ -134,7 +133,7 @@ func (s *source) stop() {
 
 func (s *source) run(ctx context.Context) (*migrate.Finish, error) {
 	fin, err := s.feed(ctx, migrate.Begin{})
-	ticker := time.NewTicker(lookEvery)
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	cancelled := s.user.Done()
 	for fin == nil && err == nil {
@@ -147,33 +146,34 @@ func (s *source) run(ctx context.Context) (*migrate.Finish, error) {
 				return nil, ErrAbandoned
 			}
 			cancelled = nil
-			s.blame(context.Cause(s.user))
+			s.setCause(context.Cause(s.user))
 			evs = []migrate.Event{migrate.Cancel{}}
 		case ev, ok := <-s.events:
-			evs = s.heard(ctx, ev, ok)
+			evs = s.qemuEvent(ctx, ev, ok)
 		case ev := <-s.observer.events():
 			evs = []migrate.Event{ev}
 		case <-ticker.C:
-			evs = append(s.lookAtDisks(ctx), s.look(ctx)...)
+			evs = append(s.pollMirrors(ctx), s.poll(ctx)...)
 		}
 		fin, err = s.feed(ctx, evs...)
-		s.follow(ctx)
+		s.maybeObserveNode(ctx)
 	}
 	return fin, err
 }
 
-// follow has the target node alone observed once the store has decided: while the guest fetches its memory from here, that node's end is the end
-// of it.
-func (s *source) follow(ctx context.Context) {
-	if s.state.Phase != migrate.PhasePostcopy || s.follows {
+// maybeObserveNode switches the observer to the target's liveness when post-copy begins. The migration record is gone
+// by then, and the fencing of the target ends the migration.
+func (s *source) maybeObserveNode(ctx context.Context) {
+	if s.state.Phase != migrate.PhasePostcopy || s.nodeOnly {
 		return
 	}
 	s.observer.stop()
-	s.observer, s.follows = s.observeNode(ctx, s.note), true
+	s.observer, s.nodeOnly = s.observeNode(ctx, s.local), true
 }
 
-// heard turns an event of QEMU into the machine's. MIGRATION does not say why it failed: that is asked for.
-func (s *source) heard(ctx context.Context, ev qmp.Event, ok bool) []migrate.Event {
+// qemuEvent converts a QMP event into events for the state machine. A MIGRATION event lacks the reason for a failure,
+// so that is queried.
+func (s *source) qemuEvent(ctx context.Context, ev qmp.Event, ok bool) []migrate.Event {
 	if !ok {
 		q, gone := s.reconnect(ctx, s.VMID, s.qemu)
 		if gone {
@@ -183,10 +183,10 @@ func (s *source) heard(ctx context.Context, ev qmp.Event, ok bool) []migrate.Eve
 			return nil
 		}
 		s.resubscribe(ctx, q)
-		return s.look(ctx)
+		return s.poll(ctx)
 	}
 	if ev.Name == "MIGRATION_PASS" { // a round begins
-		return s.look(ctx)
+		return s.poll(ctx)
 	}
 	e, ok := translate(ev)
 	if !ok {
@@ -195,21 +195,21 @@ func (s *source) heard(ctx context.Context, ev qmp.Event, ok bool) []migrate.Eve
 	m, ok := e.(migrate.Migration)
 	switch {
 	case ok && m.Status == "failed":
-		return s.look(ctx)
+		return s.poll(ctx)
 	case ok && m.Status == "completed":
-		// The last figures, the downtime among them, are known only now.
-		return append(s.look(ctx), e)
+		// The final counters, including the downtime, are available only now.
+		return append(s.poll(ctx), e)
 	}
 	return []migrate.Event{e}
 }
 
-// look asks QEMU how far it is. A QEMU that does not answer in time is asked again soon.
-func (s *source) look(ctx context.Context) []migrate.Event {
-	if s.events == nil || s.state.Phase == migrate.PhaseDisks { // what QEMU says is of an earlier migration
+// poll samples QEMU's progress. If QEMU does not respond in time, the next poll retries.
+func (s *source) poll(ctx context.Context) []migrate.Event {
+	if s.events == nil || s.state.Phase == migrate.PhaseDisks { // query-migrate would describe an earlier migration
 		return []migrate.Event{migrate.Tick{}}
 	}
 	i, err := monitor{s.qemu.QMP()}.info(ctx)
-	s.silent = errors.Is(err, context.DeadlineExceeded)
+	s.unresponsive = errors.Is(err, context.DeadlineExceeded)
 	if err != nil {
 		return []migrate.Event{migrate.Tick{}}
 	}
@@ -224,19 +224,19 @@ func (s *source) look(ctx context.Context) []migrate.Event {
 	}
 }
 
-func (s *source) blame(err error) {
+func (s *source) setCause(err error) {
 	if s.cause == nil {
 		s.cause = err
 	}
 }
 
-// failed is the event for an error; what fails because the user cancelled is a cancel.
+// failed returns the event for an error. An error that the user's cancellation caused becomes Cancel.
 func (s *source) failed(err error) migrate.Event {
 	if s.user.Err() != nil && errors.Is(err, s.user.Err()) {
-		s.blame(context.Cause(s.user))
+		s.setCause(context.Cause(s.user))
 		return migrate.Cancel{}
 	}
-	s.blame(err)
+	s.setCause(err)
 	return migrate.Failed{Reason: err.Error()}
 }
 
@@ -260,19 +260,19 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 	case migrate.Mirror:
 		return s.result(s.mirror(ctx, a))
 	case migrate.HandDisks:
-		return s.result(s.handDisks(ctx))
+		return s.result(s.completeMirrors(ctx))
 	case migrate.Transfer:
 		return s.result(s.transfer(ctx))
 	case migrate.SetDowntime:
-		s.mention(monitor{s.qemu.QMP()}.setDowntime(ctx, a.Downtime))
+		s.logError(monitor{s.qemu.QMP()}.setDowntime(ctx, a.Downtime))
 	case migrate.SetThrottle:
-		s.mention(monitor{s.qemu.QMP()}.setThrottle(ctx, a.Percent))
+		s.logError(monitor{s.qemu.QMP()}.setThrottle(ctx, a.Percent))
 	case migrate.Brake:
-		s.brake(ctx)
+		s.slowCopy(ctx)
 	case migrate.Confirm:
 		s.confirm(ctx)
 	case migrate.Split:
-		return s.result(monitor{s.qemu.QMP()}.split(ctx, s.Config.Bandwidth > 0))
+		return s.result(monitor{s.qemu.QMP()}.switchToPostcopy(ctx, s.Config.Bandwidth > 0))
 	case migrate.Forsake:
 		s.abort(ctx, a.Reason)
 	case migrate.Remove:
@@ -285,38 +285,44 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 		}
 		return s.result(s.qemu.Destroy(ctx))
 	case migrate.Settle:
-		return s.settle(ctx)
+		return s.reconcile(ctx)
 	}
 	return nil
 }
 
-// brake does not wait long: a QEMU that waits for the target's disks is freed first, and one that waits for something else takes the command later.
-func (s *source) brake(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+// slowCopy executes migrate.SlowCopy with a short timeout. A QEMU that is blocked on the target's disks is freed first,
+// and one that is blocked on something else executes the command later.
+func (s *source) slowCopy(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	m := monitor{s.qemu.QMP()}
-	if s.silent && s.Config.Disks {
-		s.mention(m.breakCopies(ctx))
+	if s.unresponsive && s.Config.Disks {
+		s.logError(m.yankMirrors(ctx))
 	}
-	s.mention(m.brake(ctx))
+	s.logError(m.slowCopy(ctx))
 }
 
 const (
-	// closeTimeout bounds the end that a QEMU makes by itself.
+	// closeTimeout limits the wait for QEMU to quit cleanly.
 	closeTimeout = 2 * time.Second
-	// wordTimeout is how long a source may take to see that the target has everything, which has just been said here.
-	wordTimeout = 200 * time.Millisecond
-	wordPoll    = 2 * time.Millisecond
+	// completedTimeout is how long the source's QEMU may take to report "completed" after the store has reported the
+	// commit.
+	completedTimeout = 200 * time.Millisecond
+	completedPoll    = 2 * time.Millisecond
 )
 
-// closeImages lets a QEMU whose guest has left end by itself. It writes nothing any more, and takes leave of Ceph, which keeps the image of one that was killed for it for half a
-// minute: the guest could write nothing so long. One that does not know that its guest has left may have something to write, or run it again, and is killed. ok means
-// that last is how the copy ended, which is known here first when the store was quicker than QEMU's event.
+// closeImages lets the source's QEMU quit cleanly after the commit, if it reports "completed". Such a process writes
+// nothing more, and it releases its Ceph images. Ceph would keep the lock of a killed client for half a minute, during
+// which the guest could not write. A process in any other state could still write or resume the guest, so the caller
+// kills it.
+//
+// If ok is true, last has the final counters, which the caller lacks if the store reported the commit before QEMU's
+// event arrived.
 func (s *source) closeImages(ctx context.Context) (last info, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	m := monitor{s.qemu.QMP()}
-	for end := time.Now().Add(wordTimeout); ; {
+	for end := time.Now().Add(completedTimeout); ; {
 		i, err := m.info(ctx)
 		if err != nil || time.Now().After(end) {
 			return info{}, false
@@ -325,12 +331,12 @@ func (s *source) closeImages(ctx context.Context) (last info, ok bool) {
 			last = i
 			break
 		}
-		if err := sleep(ctx, wordPoll); err != nil {
+		if err := sleep(ctx, completedPoll); err != nil {
 			return info{}, false
 		}
 	}
 	if err := m.do(ctx, "quit", nil, nil); err != nil {
-		return last, true // it is killed, or gone before it answered
+		return last, true // it has exited without responding, or the caller kills it
 	}
 	select {
 	case <-s.qemu.QMP().Done():
@@ -339,20 +345,20 @@ func (s *source) closeImages(ctx context.Context) (last info, ok bool) {
 	return last, true
 }
 
-// confirm does not keep the machine waiting: it is repeated as long as it matters.
+// confirm uses a short timeout, because the state machine repeats the confirmation as needed.
 func (s *source) confirm(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	s.mention(s.Peer.Confirm(ctx, ConfirmRequest{VMID: s.VMID, Task: s.note.Task}))
+	s.logError(s.Peer.Confirm(ctx, ConfirmRequest{VMID: s.VMID, Task: s.local.Task}))
 }
 
 func (s *source) abort(ctx context.Context, reason string) {
 	ctx, cancel := context.WithTimeout(ctx, abortTimeout)
 	defer cancel()
-	s.mention(s.Peer.Abort(ctx, AbortRequest{VMID: s.VMID, Task: s.note.Task, Reason: reason}))
+	s.logError(s.Peer.Abort(ctx, AbortRequest{VMID: s.VMID, Task: s.local.Task, Reason: reason}))
 }
 
-func (s *source) mention(err error) {
+func (s *source) logError(err error) {
 	if err != nil {
 		s.log(s.VMID, err.Error())
 	}
@@ -374,7 +380,7 @@ func (s *source) check() error {
 	if status != "running" && !paused(status) {
 		return model.Errorf(model.ErrBusy, "cannot migrate guest %s while QEMU is in state %q", s.VMID, status)
 	}
-	s.note = Note{Role: migrate.RoleSource, WasRunning: status == "running"}
+	s.local = Note{Role: migrate.RoleSource, WasRunning: status == "running"}
 	if s.Check == nil {
 		return nil
 	}
@@ -387,44 +393,44 @@ func paused(status string) bool { return status == "paused" || status == "prelau
 func (s *source) writeIntent(ctx context.Context) migrate.Event {
 	in, rev, sent, err := s.Deps.writeIntent(ctx, s.Request)
 	if err != nil {
-		s.blame(err)
+		s.setCause(err)
 		uncertain := sent && errors.Is(err, store.ErrNoQuorum)
 		if uncertain {
-			s.note.Task = s.Task
+			s.local.Task = s.Task
 		}
 		return migrate.Failed{Reason: err.Error(), Uncertain: uncertain}
 	}
-	s.note.Task, s.note.IntentRevision = s.Task, rev
-	s.note.Other, s.note.OtherEpoch, s.note.Postcopy = s.Target, in.TargetEpoch, s.Config.Stream.Postcopy
-	s.note.Disks = s.Config.Disks
-	if err := s.Notes.Save(s.VMID, s.note); err != nil {
-		s.blame(err)
+	s.local.Task, s.local.IntentRevision = s.Task, rev
+	s.local.Other, s.local.OtherEpoch, s.local.Postcopy = s.Target, in.TargetEpoch, s.Config.Stream.Postcopy
+	s.local.Disks = s.Config.Disks
+	if err := s.Notes.Save(s.VMID, s.local); err != nil {
+		s.setCause(err)
 		return migrate.Failed{Reason: err.Error(), Uncertain: true}
 	}
-	s.observer = s.observe(ctx, s.VMID, s.note)
+	s.observer = s.observe(ctx, s.VMID, s.local)
 	return migrate.Done{}
 }
 
 func (s *source) prepare() error {
-	sent, err := s.sendIdle()
+	sent, err := s.sendUnused()
 	if err != nil {
 		return err
 	}
 	storage.Phase(s.user, string(migrate.PhasePrepare))
-	ctx, cancel := s.preparing()
+	ctx, cancel := s.prepareContext()
 	defer cancel()
 	if s.Config.Stream.Secure || s.Config.Stream.Postcopy {
 		s.key = newKey()
 	}
-	// This side is made ready while the target starts its QEMU, which takes longer.
-	offered := make(chan error, 1)
-	go func() { offered <- monitor{s.qemu.QMP()}.offer(ctx, s.qemu, s.key, s.Config) }()
+	// Configure this side while the target starts its QEMU, which takes longer.
+	configured := make(chan error, 1)
+	go func() { configured <- monitor{s.qemu.QMP()}.setUpSource(ctx, s.qemu, s.key, s.Config) }()
 	asked := time.Now()
 	s.to, err = s.Peer.Prepare(ctx, PrepareRequest{
-		VMID: s.VMID, Task: s.Task, IntentRevision: s.note.IntentRevision, WasRunning: s.note.WasRunning, Machine: s.Machine,
+		VMID: s.VMID, Task: s.Task, IntentRevision: s.local.IntentRevision, WasRunning: s.local.WasRunning, Machine: s.Machine,
 		Stream: s.usable(s.Config.Stream), Key: s.key, Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Idle }), Content: s.Content, Sent: sent,
 	})
-	if refused := <-offered; err == nil {
+	if refused := <-configured; err == nil {
 		err = refused
 	}
 	if err != nil && ctx.Err() != nil && s.user.Err() == nil {
@@ -434,20 +440,20 @@ func (s *source) prepare() error {
 		return err
 	}
 	s.log(s.VMID, fmt.Sprintf("target %s is ready after %d ms", s.Target, time.Since(asked).Milliseconds()))
-	if line := s.onePath(); line != "" {
+	if line := s.singlePathNote(); line != "" {
 		s.log(s.VMID, "NOTE: "+line)
 	}
-	if s.note.Peers = s.to.peers(); len(s.note.Peers) == 0 {
+	if s.local.Peers = s.to.peers(); len(s.local.Peers) == 0 {
 		return nil
 	}
-	return s.Notes.Save(s.VMID, s.note)
+	return s.Notes.Save(s.VMID, s.local)
 }
 
-// preparing limits the wait for the target. The time to allocate disks grows with their size and is limited there, so
-// it counts only while the target does not confirm that it is at work.
-func (s *source) preparing() (context.Context, func()) {
+// prepareContext limits the wait for the target. The time to allocate volumes grows with their size, and the target
+// limits it, so the timeout restarts whenever the target confirms that it is working.
+func (s *source) prepareContext() (context.Context, func()) {
 	limit := max(prepareTimeout, s.StartTimeout)
-	if len(s.written) > 0 {
+	if len(s.mirrored) > 0 {
 		limit = max(limit, s.Config.StallLimit)
 	}
 	ctx, cancel := context.WithCancelCause(s.user)
@@ -457,7 +463,7 @@ func (s *source) preparing() (context.Context, func()) {
 	})
 	var asking sync.WaitGroup
 	asking.Go(func() {
-		for len(s.written) > 0 && sleep(ctx, askEvery) == nil {
+		for len(s.mirrored) > 0 && sleep(ctx, askInterval) == nil {
 			if alive(ctx, s.Peer, s.VMID) != nil {
 				timeout.Reset(limit)
 			}
@@ -470,8 +476,9 @@ func (s *source) preparing() (context.Context, func()) {
 	}
 }
 
-// onePath says what takes one network alone although both were asked for, "" if nothing does. Post-copy has a way of its own to go over either.
-func (s *source) onePath() string {
+// singlePathNote returns a log line if part of the migration uses one network although multipath was requested, and
+// otherwise "". Post-copy has its own tunnel, which uses either network.
+func (s *source) singlePathNote() string {
 	switch stream := s.Config.Stream; {
 	case !stream.MPTCP || stream.Postcopy:
 		return ""
@@ -482,14 +489,14 @@ func (s *source) onePath() string {
 		}
 		return fmt.Sprintf("multipath: Multipath TCP is missing or disabled on %s; the migration uses one network "+
 			"and fails if that network goes down", node)
-	case len(s.written) > 0:
+	case len(s.mirrored) > 0:
 		return "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"
 	}
 	return ""
 }
 
-// transfer listens to QEMU before it begins, so that nothing of this migration is
-// missed and nothing of an earlier one heard.
+// transfer starts the memory copy. It subscribes to QEMU's events just before, so that it gets all events of this
+// migration and none of an earlier one.
 func (s *source) transfer(ctx context.Context) error {
 	s.subscribe(ctx)
 	s.pace(ctx)
@@ -505,7 +512,7 @@ func (s *source) transfer(ctx context.Context) error {
 
 func (s *source) subscribe(ctx context.Context) {
 	if s.events != nil {
-		return // since the disks are copied
+		return // subscribed when the mirrors started
 	}
 	sub, cancel := context.WithCancel(ctx)
 	s.unsubscribe = cancel
@@ -521,10 +528,10 @@ func (s *source) resubscribe(ctx context.Context, q QEMU) {
 	s.subscribe(ctx)
 }
 
-func (s *source) settle(ctx context.Context) migrate.Event {
+func (s *source) reconcile(ctx context.Context) migrate.Event {
 	s.observer.stop()
 	s.observer = nil
-	run := &settling{deps: s.Deps, id: s.VMID, note: s.note, qemu: s.qemu, silent: s.silent}
+	run := &resolver{deps: s.Deps, id: s.VMID, local: s.local, qemu: s.qemu, unresponsive: s.unresponsive}
 	v, err := run.run(ctx)
 	if err != nil {
 		return nil // ctx ended

@@ -6,15 +6,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Announce writes the intent to move a guest that does not run, and returns its revision. While it is there nobody starts or moves the guest; whoever
-// moves the file deletes it in the same transaction. Errors as Source; after one the intent may be there all the same, and an agent that sees it without
-// a task takes it back.
+// BeginOffline writes the migration record for a stopped guest, and returns its revision. While the record exists, no
+// node starts or migrates the guest. The transaction that moves the configuration must also delete it. The errors are
+// those of Source. After an error the record may exist nevertheless; an agent that finds it without a task aborts the
+// migration.
 func (d Deps) Announce(ctx context.Context, r Request) (revision int64, err error) {
 	_, revision, _, err = d.writeIntent(ctx, r)
 	return revision, err
 }
 
-// Withdraw takes back what Announce wrote. A conflict means that the guest moved, or that somebody else was faster.
+// AbortOffline deletes the record that BeginOffline wrote. store.ErrConflict means that the migration was already
+// committed or aborted.
 func (d Deps) Withdraw(ctx context.Context, id model.VMID, revision int64) error {
-	return d.release(ctx, id, revision)
+	return d.deleteIntent(ctx, id, revision)
 }

@@ -15,16 +15,17 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// keysID is the id of QEMU's object that holds the key of a stream.
+// keysID is the ID of the QEMU object that holds the stream's key.
 const keysID = "sauh-migration"
 
-// keyUser is the name under which the source shows the key. Both sides know but one.
+// keyUser is the PSK identity that the source presents. Each side has only this one.
 const keyUser = "sauh"
 
-// Ciphers are the fastest that are safe: with the cipher that QEMU takes by itself, AES-256, a stream is half as fast again.
+// Ciphers selects the fastest secure ciphers. QEMU's default, AES-256, makes a stream considerably slower.
 const Ciphers = "NORMAL:-CIPHER-ALL:+AES-128-GCM:+CHACHA20-POLY1305"
 
-// DHParams are ffdhe2048 of RFC 7919. The connections do without it, but a QEMU that finds no group makes one of its own, which takes from 150 ms to seconds.
+// DHParams is the group ffdhe2048 of RFC 7919. The connections do not use it, but a QEMU that finds no group generates
+// one, which takes from 150 ms to several seconds.
 const DHParams = `-----BEGIN DH PARAMETERS-----
 MIIBCAKCAQEA//////////+t+FRYortKmq/cViAnPTzx2LnFg84tNpWp4TZBFGQz
 +8yTnc4kmz75fS/jY2MMddj2gbICrsRhetPfHtXV/WVhJDP1H18GbtCFY2VVPe0a
@@ -35,15 +36,15 @@ ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
 -----END DH PARAMETERS-----
 `
 
-// newKey makes the key of one migration's stream. The two agents exchange it over their own connection, which the cluster's
-// certificates protect, so that no guest's process ever holds a certificate of its node.
+// newKey generates the key for one migration's stream. The agents exchange it over their own TLS connection, so that no
+// guest's process ever holds a certificate of its node.
 func newKey() string {
 	b := make([]byte, 32)
 	_, _ = rand.Read(b) // it never fails
 	return hex.EncodeToString(b)
 }
 
-// side is what one end of a stream needs besides what both agreed on.
+// side has the settings of one end of a stream.
 type side struct {
 	migrate.Stream
 	key      string
@@ -52,10 +53,10 @@ type side struct {
 	params   map[string]any // further parameters
 }
 
-// setUp prepares either side. After the stream's end mark QEMU would send a description
-// of it, which the target may miss without noticing while the source fails and resumes: without
-// the description, the end mark is the last byte, and a target that has it has a source that cannot fail.
-// A process keeps capabilities and parameters of an earlier attempt, so all are set.
+// setUp configures either side. It suppresses the description that QEMU would send after the stream's end mark: if that
+// were cut off, the source would fail and resume while the target completes. Without it, the end mark is the last byte,
+// so once the target has read it, the source can no longer fail. A process keeps the capabilities and parameters of an
+// earlier attempt, so setUp sets all of them.
 func (m monitor) setUp(ctx context.Context, q QEMU, s side) error {
 	err := m.do(ctx, "qom-set", map[string]any{"path": "/machine", "property": "suppress-vmdesc", "value": true}, nil)
 	if err != nil {
@@ -63,15 +64,15 @@ func (m monitor) setUp(ctx context.Context, q QEMU, s side) error {
 	}
 	caps := map[string]any{
 		"events": true, "multifd": s.Channels > 0, "postcopy-ram": s.Postcopy,
-		// With a return path the source could fail, and resume by itself, after the target has everything. Post-copy needs one, and the
-		// target then waits for the source's word.
+		// With a return path, the source could fail and resume by itself after the target has everything. Post-copy
+		// needs one, so the target then waits for the source's confirmation.
 		"return-path": false,
 	}
 	params := map[string]any{"multifd-channels": max(s.Channels, 1), "multifd-compression": "none", "tls-creds": ""}
 	if s.Compression != "" {
 		params["multifd-compression"] = s.Compression
 	}
-	if s.Secure && !s.Postcopy { // or the stream is encrypted on its way
+	if s.Secure && !s.Postcopy { // in post-copy, the tunnel encrypts
 		if err := m.putKeys(ctx, q, s); err != nil {
 			return err
 		}
@@ -104,7 +105,7 @@ func capabilities(all ...map[string]any) []map[string]any {
 	return list
 }
 
-// putKeys gives QEMU the stream's key, in place of that of an earlier attempt.
+// putKeys gives QEMU the stream's key, replacing that of an earlier attempt.
 func (m monitor) putKeys(ctx context.Context, q QEMU, s side) error {
 	dir, err := q.PutKeys(ctx, keyUser+":"+s.key+"\n")
 	if err != nil {
@@ -120,7 +121,7 @@ func (m monitor) putKeys(ctx context.Context, q QEMU, s side) error {
 	return m.do(ctx, "object-add", object, nil)
 }
 
-// dropKeys has QEMU forget the key, if it has one.
+// dropKeys deletes QEMU's key object, if it exists.
 func (m monitor) dropKeys(ctx context.Context) error {
 	var refusal *qmp.Error
 	err := m.do(ctx, "object-del", map[string]any{"id": keysID}, nil)
@@ -130,7 +131,7 @@ func (m monitor) dropKeys(ctx context.Context) error {
 	return err
 }
 
-// address is the argument of migrate and migrate-incoming for a TCP or MPTCP connection.
+// address returns the arguments of migrate and migrate-incoming for a TCP or MPTCP connection.
 func address(v qmp.Version, host, port string, mptcp bool) map[string]any {
 	if !v.AtLeast(8, 2) { // a source that still runs on a version without channels
 		uri := "tcp:" + net.JoinHostPort(host, port)
@@ -146,12 +147,12 @@ func address(v qmp.Version, host, port string, mptcp bool) map[string]any {
 	return channel(addr)
 }
 
-// channel has everything go over one address.
+// channel returns the arguments that send the whole stream to one address.
 func channel(addr map[string]any) map[string]any {
 	return map[string]any{"channels": []any{map[string]any{"channel-type": "main", "addr": addr}}}
 }
 
-// anyAddress stands for all addresses of a node, in the family of host.
+// anyAddress returns the wildcard address in the family of host.
 func anyAddress(host string) string {
 	if strings.Contains(host, ":") {
 		return "::"
@@ -169,7 +170,7 @@ func (d Deps) usable(s migrate.Stream) migrate.Stream {
 // listenAt tries multipath TCP if wanted, then plain TCP where QEMU lacks it, and reports which one was taken.
 func (m monitor) listenAt(ctx context.Context, host string, wanted bool) (mptcp bool, err error) {
 	var refusal *qmp.Error
-	if wanted { // a second path is joined at another address of this node
+	if wanted { // a second subflow joins at another address of this node
 		if err = m.incoming(ctx, address(m.Version(), anyAddress(host), "0", true)); !errors.As(err, &refusal) {
 			return true, err
 		}
@@ -181,16 +182,17 @@ func (m monitor) listenAt(ctx context.Context, host string, wanted bool) (mptcp 
 	return false, err
 }
 
-// incoming has QEMU wait for a guest. It stays after a failure, so that it can say why.
+// incoming makes QEMU wait for a migration. QEMU keeps running after a failure, so that it can report the reason.
 func (m monitor) incoming(ctx context.Context, from map[string]any) error {
 	from = maps.Clone(from)
 	from["exit-on-error"] = false
 	return m.do(ctx, "migrate-incoming", from, nil)
 }
 
-// listen has a process that waits for a guest listen at the first of hosts, in post-copy at all of them, and returns where it does.
+// listen makes the target's QEMU listen on the first of hosts, or on all of them for post-copy, and returns the
+// addresses.
 func (m monitor) listen(ctx context.Context, q QEMU, hosts []string, s migrate.Stream, key string) (PrepareAnswer, error) {
-	// Late activation: the images are taken, and locked, by cont, that is after the guest changed hands.
+	// With late activation, only cont activates and locks the images, which is after the commit.
 	err := m.setUp(ctx, q, side{Stream: s, key: key, endpoint: "server", caps: map[string]any{"late-block-activate": true}})
 	if err != nil {
 		return PrepareAnswer{}, err
@@ -202,11 +204,11 @@ func (m monitor) listen(ctx context.Context, q QEMU, hosts []string, s migrate.S
 	if err != nil {
 		return PrepareAnswer{}, err
 	}
-	return m.listens(ctx, hosts[0], mptcp)
+	return m.listenAddress(ctx, hosts[0], mptcp)
 }
 
-// listens is the port that was opened last.
-func (m monitor) listens(ctx context.Context, host string, mptcp bool) (PrepareAnswer, error) {
+// listenAddress returns the address on which QEMU has just begun to listen.
+func (m monitor) listenAddress(ctx context.Context, host string, mptcp bool) (PrepareAnswer, error) {
 	i, err := m.info(ctx)
 	if err != nil {
 		return PrepareAnswer{}, err
@@ -219,8 +221,8 @@ func (m monitor) listens(ctx context.Context, host string, mptcp bool) (PrepareA
 	return PrepareAnswer{}, fmt.Errorf("QMP query-migrate: QEMU reported no listening port")
 }
 
-// offer sets a source up to copy. Until transfer nothing is copied.
-func (m monitor) offer(ctx context.Context, q QEMU, key string, c migrate.Config) error {
+// setUpSource configures a source. It does not start the copy.
+func (m monitor) setUpSource(ctx context.Context, q QEMU, key string, c migrate.Config) error {
 	return m.setUp(ctx, q, side{
 		Stream: c.Stream, key: key, endpoint: "client",
 		caps: map[string]any{"auto-converge": c.Converge == migrate.Throttle, "pause-before-switchover": c.Disks},
@@ -230,13 +232,14 @@ func (m monitor) offer(ctx context.Context, q QEMU, key string, c migrate.Config
 	})
 }
 
-// transfer begins to copy to an address.
+// transfer starts the memory copy to an address.
 func (m monitor) transfer(ctx context.Context, to map[string]any) error {
 	return m.do(ctx, "migrate", to, nil)
 }
 
-// throttle adds the parameters that slow a guest's processors down by percent. QEMU does it by itself, in steps of its own, as soon as a
-// guest writes fast for two rounds: so the step is the whole way, and at first there is next to none.
+// throttle adds the parameters that throttle a guest's vCPUs by percent. QEMU's auto-converge throttles in its own
+// steps as soon as a guest writes fast for two rounds. So the parameters make it reach the maximum in one step, and
+// that maximum is initially 1 %.
 func throttle(percent int, params map[string]any) map[string]any {
 	percent = max(percent, 1)
 	params["cpu-throttle-initial"], params["max-cpu-throttle"] = percent, percent
@@ -252,20 +255,20 @@ func (m monitor) setDowntime(ctx context.Context, d time.Duration) error {
 	return m.do(ctx, "migrate-set-parameters", map[string]any{"downtime-limit": d.Milliseconds()}, nil)
 }
 
-// breakOff breaks the connections to the target. QEMU does that also while it sends the last part of the memory, when it hears nothing else; to a target that
-// is silent that part never goes out.
-func (m monitor) breakOff(ctx context.Context) error {
+// yankMigration breaks the connections to the target. It works even in the switchover, when QEMU accepts no other
+// command, and which never ends if the target is unresponsive.
+func (m monitor) yankMigration(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	var refusal *qmp.Error
 	err := m.ExecuteNow(ctx, "yank", map[string]any{"instances": []any{map[string]any{"type": "migration"}}}, nil)
 	if errors.As(err, &refusal) {
-		return nil // there is none any more
+		return nil // there is no connection any more
 	}
 	return err
 }
 
-// brake lets the copy go on so slowly that the rest never fits into the limit.
-func (m monitor) brake(ctx context.Context) error {
+// slowCopy slows the copy down so that the remaining memory never fits into the downtime limit.
+func (m monitor) slowCopy(ctx context.Context) error {
 	return m.do(ctx, "migrate-set-parameters", map[string]any{"max-bandwidth": 4096, "downtime-limit": 0}, nil)
 }

@@ -18,7 +18,7 @@ func TestStatusAndLogAccountForEveryRoundAndTheDowntime(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(w *world) {
-				w.room.SetPace(pace)
+				w.lab.SetPace(pace)
 				var last model.MigrationProgress
 				var rounds []model.MigrationRound
 				w.progress = func(p model.MigrationProgress, now []model.MigrationRound) { last, rounds = p, now }
@@ -29,7 +29,7 @@ func TestStatusAndLogAccountForEveryRoundAndTheDowntime(t *testing.T) {
 					if r.Round != next {
 						t.Errorf("round %d is missing from %+v", next, rounds)
 					}
-					if !w.said(fmt.Sprintf("round %d", r.Round)) {
+					if !w.logged(fmt.Sprintf("round %d", r.Round)) {
 						t.Errorf("round %d is missing from the log", r.Round)
 					}
 					next = max(r.Round, r.LastRound) + 1
@@ -37,7 +37,7 @@ func TestStatusAndLogAccountForEveryRoundAndTheDowntime(t *testing.T) {
 				if last.Round == 0 || next-1 != last.Round {
 					t.Errorf("the progress shows %d rounds, the status %+v", last.Round, rounds)
 				}
-				if want := fmt.Sprintf("rounds: %d; downtime: %d ms", last.Round, last.DowntimeMS); !w.said(want) {
+				if want := fmt.Sprintf("rounds: %d; downtime: %d ms", last.Round, last.DowntimeMS); !w.logged(want) {
 					t.Errorf("the log lacks %q", want)
 				}
 			})

@@ -32,19 +32,19 @@ func NewTarget(d TargetDeps) *Target {
 	return t
 }
 
-// Close leaves every guest that is arriving as it is, for Recover of the next agent, and waits for what runs.
+// Close stops all incoming migrations without resolving them, and waits for their goroutines. The next agent resolves
+// them in Recover.
 func (t *Target) Close() {
-	t.mu.Lock() // or a guest that begins to arrive would not be waited for
+	t.mu.Lock() // so that a migration that is just beginning is waited for
 	t.end(ErrAbandoned)
 	t.mu.Unlock()
 	t.wg.Wait()
 }
 
-// Prepare starts the process that waits for the guest and returns where it
-// listens. The rest happens in the background: when the memory is here the guest becomes
-// this node's own and goes on; when it does not arrive the process is removed. It
-// returns model.ErrBusy while the guest is claimed or a process of it is here, store.ErrConflict when
-// the intent is not there, and the errors of Start.
+// Prepare starts the QEMU for an incoming guest, and returns where it listens. The migration continues in the
+// background: when the memory has arrived, this node commits and resumes the guest; if it does not arrive, the process
+// is removed. Prepare returns model.ErrBusy if the guest is claimed or has a process here, store.ErrConflict if there
+// is no matching migration record, and the errors of Start.
 func (t *Target) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, error) {
 	run, err := t.begin(r)
 	if err != nil {
@@ -55,15 +55,15 @@ func (t *Target) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, 
 		if run.cause != nil {
 			return PrepareAnswer{}, fmt.Errorf("receive guest %s: %w", r.VMID, run.cause)
 		}
-		return run.answer, nil
+		return run.response, nil
 	case <-ctx.Done():
 		run.abort("the source stopped waiting for the target")
 		return PrepareAnswer{}, fmt.Errorf("receive guest %s: %w", r.VMID, ctx.Err())
 	}
 }
 
-// Abort gives up receiving the guest and waits until that is settled, at most as
-// long as ctx lasts. A guest that has changed hands stays, and an unknown one is no error.
+// Abort stops receiving a guest, and waits until the migration is resolved or ctx ends. If the commit has succeeded,
+// the guest stays on this node. An unknown migration is not an error.
 func (t *Target) Abort(ctx context.Context, r AbortRequest) error {
 	run := t.run(r.VMID, r.Task)
 	if run == nil {
@@ -71,34 +71,34 @@ func (t *Target) Abort(ctx context.Context, r AbortRequest) error {
 	}
 	run.abort(r.Reason)
 	select {
-	case <-run.over:
+	case <-run.done:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("stop receiving guest %s: %w", r.VMID, ctx.Err())
 	}
 }
 
-// Confirm takes the source's word that its QEMU cannot go on by itself. For a guest that nobody receives it is no news.
+// Confirm receives the source's confirmation that its QEMU cannot resume by itself. It ignores an unknown migration.
 func (t *Target) Confirm(_ context.Context, r ConfirmRequest) error {
 	if run := t.run(r.VMID, r.Task); run != nil {
 		select {
-		case run.words <- struct{}{}:
-		default: // one is there already
+		case run.confirms <- struct{}{}:
+		default: // one is already pending
 		}
 	}
 	return nil
 }
 
-// Busy says whether this node is at work on the move of a guest, on whichever side.
+// Busy reports whether this node is working on a guest's migration, as either side.
 func (t *Target) Busy(_ context.Context, r BusyRequest) (bool, error) {
 	return t.deps.Claims.Busy(r.VMID), nil
 }
 
-// run is the one that receives the guest by the task given, or nil.
+// run returns the incoming migration of a guest that belongs to task, or nil.
 func (t *Target) run(id model.VMID, task string) *target {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if run := t.runs[id]; run != nil && run.note.Task == task {
+	if run := t.runs[id]; run != nil && run.local.Task == task {
 		return run
 	}
 	return nil
@@ -122,11 +122,11 @@ func (t *Target) begin(r PrepareRequest) (*target, error) {
 	t.wg.Add(1)
 	go func() {
 		defer t.wg.Done()
-		tell := run.run(t.ctx)
+		notify := run.run(t.ctx)
 		t.forget(run)
 		free()
-		tell()
-		close(run.over)
+		notify()
+		close(run.done)
 	}()
 	return run, nil
 }
@@ -139,45 +139,46 @@ func (t *Target) forget(run *target) {
 
 func (t *Target) newRun(id model.VMID, n Note) *target {
 	run := &target{
-		committer: committer{TargetDeps: t.deps, id: id, note: n},
-		state:     migrate.Target{Limit: sourceSilent, Word: n.Postcopy, LostLimit: t.deps.Config.LostLimit},
+		committer: committer{TargetDeps: t.deps, id: id, local: n},
+		state:     migrate.Target{Limit: sourceTimeout, Word: n.Postcopy, LostLimit: t.deps.Config.LostLimit},
 		aborts:    make(chan string, 1),
-		words:     make(chan struct{}, 1),
+		confirms:  make(chan struct{}, 1),
 		prepared:  make(chan struct{}),
-		over:      make(chan struct{}),
+		done:      make(chan struct{}),
 	}
 	run.aborted, run.stopWork = context.WithCancel(context.Background())
 	run.driver = driver{began: time.Now(), step: run.step, do: run.do}
 	return run
 }
 
-// sourceSilent is how long a process waits for a guest before the source is asked whether it is still at work. One that gives up deletes the intent, so only an agent that is off is
-// silent for so long.
-const sourceSilent = 24 * time.Hour
+// sourceTimeout is how long a target waits for a guest before it asks whether the source is still working. A source
+// that gives up deletes the migration record, so this matters only if its agent is down.
+const sourceTimeout = 24 * time.Hour
 
-// mostDeaf is how often QEMU is asked for ten seconds in all, when the source has given up, whether it has everything.
-const mostDeaf = int(10 * time.Second / lookTimeout)
+// maxUnanswered limits the queries, ten seconds in total, that check whether QEMU has all of the memory after the
+// source has given up.
+const maxUnanswered = int(10 * time.Second / pollTimeout)
 
-// target is one run of the target's machine.
+// target is one run of the target's state machine.
 type target struct {
 	committer
 	driver
-	state    migrate.Target
-	machine  []byte
-	stream   migrate.Stream
-	key      string
-	disks    []Disk
-	content  map[string][]byte // PrepareRequest.Content
-	sent     map[string]string // PrepareRequest.Sent
-	qemu     QEMU
-	answer   PrepareAnswer
-	cause    error         // why Prepare failed
-	prepared chan struct{} // answer and cause are final
-	aborts   chan string
-	words    chan struct{}
-	over     chan struct{}
-	deaf     int  // how often QEMU did not answer when the source had given up
-	follows  bool // the observer looks after the source node alone
+	state      migrate.Target
+	machine    []byte
+	stream     migrate.Stream
+	key        string
+	disks      []Disk
+	content    map[string][]byte // PrepareRequest.Content
+	sent       map[string]string // PrepareRequest.Sent
+	qemu       QEMU
+	response   PrepareAnswer
+	cause      error         // why Prepare failed
+	prepared   chan struct{} // closed when response and cause are final
+	aborts     chan string
+	confirms   chan struct{}
+	done       chan struct{}
+	unanswered int  // counts the queries after the source has given up; see maxUnanswered
+	nodeOnly   bool // the observer only checks the source's liveness
 
 	aborted  context.Context //nolint:containedctx // ends with the first call of abort
 	stopWork context.CancelFunc
@@ -193,7 +194,7 @@ func (r *target) step(now time.Duration, ev migrate.Event) (actions []migrate.Ac
 	return actions
 }
 
-// abort asks once; further reasons add nothing.
+// abort requests an abort. While one request is pending, further ones are dropped.
 func (r *target) abort(reason string) {
 	r.stopWork()
 	select {
@@ -202,8 +203,8 @@ func (r *target) abort(reason string) {
 	}
 }
 
-// run returns what tells the end, to be called when the claim is free again.
-func (r *target) run(ctx context.Context) (tell func()) {
+// run runs the state machine. The caller calls notify, which reports the result, after it has released the claim.
+func (r *target) run(ctx context.Context) (notify func()) {
 	fin, err := r.loop(ctx)
 	r.observer.stop()
 	if r.unsubscribe != nil {
@@ -227,7 +228,7 @@ func (r *target) run(ctx context.Context) (tell func()) {
 	}
 }
 
-// dropKeys removes the stream's secret from a process that lives on.
+// dropKeys removes the stream's key from the process, if that is still running.
 func (r *target) dropKeys(ctx context.Context) {
 	if r.qemu == nil {
 		return
@@ -241,7 +242,7 @@ func (r *target) dropKeys(ctx context.Context) {
 	}
 }
 
-// ready answers Prepare, once.
+// ready releases the call of Prepare. Only the first call has an effect.
 func (r *target) ready(cause error) {
 	select {
 	case <-r.prepared:
@@ -253,7 +254,7 @@ func (r *target) ready(cause error) {
 
 func (r *target) loop(ctx context.Context) (*migrate.Finish, error) {
 	fin, err := r.feed(ctx, migrate.Begin{})
-	ticker := time.NewTicker(storeEvery)
+	ticker := time.NewTicker(storeInterval)
 	defer ticker.Stop()
 	for fin == nil && err == nil {
 		var evs []migrate.Event
@@ -261,40 +262,40 @@ func (r *target) loop(ctx context.Context) (*migrate.Finish, error) {
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		case reason := <-r.aborts:
-			evs = r.look(ctx) // the last page may just have come
-			if r.deaf++; len(evs) == 0 && r.events != nil && r.state.Phase == migrate.PhasePostcopy && r.deaf < mostDeaf {
-				r.abort(reason) // a guest that is whole is not ended for an answer that is late
+			evs = r.poll(ctx) // the last page may just have arrived
+			if r.unanswered++; len(evs) == 0 && r.events != nil && r.state.Phase == migrate.PhasePostcopy && r.unanswered < maxUnanswered {
+				r.abort(reason) // do not terminate a guest that may be complete because of one late response
 				continue
 			}
 			evs = append(evs, migrate.Abort{Reason: reason})
-		case <-r.words:
+		case <-r.confirms:
 			evs = []migrate.Event{migrate.Confirmed{}}
 		case ev, ok := <-r.events:
-			evs = r.heard(ctx, ev, ok)
+			evs = r.qemuEvent(ctx, ev, ok)
 		case ev := <-r.observer.events():
 			evs = []migrate.Event{ev}
 		case <-ticker.C:
-			evs = append(r.look(ctx), migrate.Tick{})
+			evs = append(r.poll(ctx), migrate.Tick{})
 			if len(evs) == 1 && r.Ready != nil && r.Ready(ctx, r.id) != nil {
 				evs = []migrate.Event{migrate.Frozen{}}
 			}
 		}
 		fin, err = r.feed(ctx, evs...)
-		r.follow(ctx)
+		r.maybeObserveNode(ctx)
 	}
 	return fin, err
 }
 
-// follow is source.follow of this side.
-func (r *target) follow(ctx context.Context) {
-	if r.state.Phase != migrate.PhasePostcopy || r.follows {
+// maybeObserveNode is the target's version of source.maybeObserveNode.
+func (r *target) maybeObserveNode(ctx context.Context) {
+	if r.state.Phase != migrate.PhasePostcopy || r.nodeOnly {
 		return
 	}
 	r.observer.stop()
-	r.observer, r.follows = r.observeNode(ctx, r.note), true
+	r.observer, r.nodeOnly = r.observeNode(ctx, r.local), true
 }
 
-func (r *target) heard(ctx context.Context, ev qmp.Event, ok bool) []migrate.Event {
+func (r *target) qemuEvent(ctx context.Context, ev qmp.Event, ok bool) []migrate.Event {
 	if !ok {
 		q, gone := r.reconnect(ctx, r.id, r.qemu)
 		if gone {
@@ -304,20 +305,20 @@ func (r *target) heard(ctx context.Context, ev qmp.Event, ok bool) []migrate.Eve
 			return nil
 		}
 		r.subscribe(ctx, q)
-		return r.look(ctx)
+		return r.poll(ctx)
 	}
 	e, ok := translate(ev)
 	if !ok {
 		return nil
 	}
 	if m, ok := e.(migrate.Migration); ok && m.Status == "failed" {
-		return r.look(ctx)
+		return r.poll(ctx)
 	}
 	return []migrate.Event{e}
 }
 
-// look is the safety net below the events.
-func (r *target) look(ctx context.Context) []migrate.Event {
+// poll queries QEMU's migration status, in case an event was missed.
+func (r *target) poll(ctx context.Context) []migrate.Event {
 	if r.events == nil {
 		return nil
 	}
@@ -343,20 +344,20 @@ func (r *target) do(ctx context.Context, a migrate.Action) migrate.Event {
 		r.arrived = time.Now()
 		return migrate.Decided{Fate: r.decide(ctx, r.qemu.QMP().Done())}
 	case migrate.Continue:
-		return r.proceed(ctx)
+		return r.resume(ctx)
 	case migrate.Announce:
 		if err := (monitor{r.qemu.QMP()}).announce(ctx); err != nil {
 			r.log(r.id, fmt.Sprintf("cannot announce the guest's location to the network: %v", err))
 		}
 	case migrate.Ask:
-		return alive(ctx, r.Peer(r.note.Other), r.id)
+		return alive(ctx, r.Peer(r.local.Other), r.id)
 	case migrate.Remove:
 		if err := r.qemu.Destroy(ctx); err != nil {
 			return migrate.Failed{Reason: err.Error()}
 		}
 		return migrate.Done{}
 	case migrate.Settle:
-		return r.settle(ctx)
+		return r.reconcile(ctx)
 	}
 	return nil
 }
@@ -381,26 +382,26 @@ func (r *target) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.note.Other, r.note.OtherEpoch = r.intent.Source, r.intent.SourceEpoch
+	r.local.Other, r.local.OtherEpoch = r.intent.Source, r.intent.SourceEpoch
 	if err := r.allocate(ctx); err != nil {
 		return err
 	}
-	if err := r.Notes.Save(r.id, r.note); err != nil {
+	if err := r.Notes.Save(r.id, r.local); err != nil {
 		return err
 	}
 	r.guarded = r.protect.ModRevision != 0
-	q, err := r.Start(ctx, StartRequest{VMID: r.id, Config: r.conf.Value, Machine: r.machine, Protected: r.guarded, Volumes: r.note.Volumes, Disks: r.disks})
+	q, err := r.Start(ctx, StartRequest{VMID: r.id, Config: r.conf.Value, Machine: r.machine, Protected: r.guarded, Volumes: r.local.Volumes, Disks: r.disks})
 	if err != nil {
 		return err
 	}
 	r.subscribe(ctx, q)
-	if r.answer, err = (monitor{q.QMP()}).listen(ctx, q, hosts, r.usable(r.stream), r.key); err != nil {
+	if r.response, err = (monitor{q.QMP()}).listen(ctx, q, hosts, r.usable(r.stream), r.key); err != nil {
 		return err
 	}
-	if err := r.takeDisks(ctx, hosts[0]); err != nil {
+	if err := r.exportDisks(ctx, hosts[0]); err != nil {
 		return err
 	}
-	r.observer = r.observe(ctx, r.id, r.note)
+	r.observer = r.observe(ctx, r.id, r.local)
 	return nil
 }
 
@@ -413,7 +414,7 @@ func (r *target) subscribe(ctx context.Context, q QEMU) {
 	r.qemu, r.events = q, q.QMP().Subscribe(sub)
 }
 
-// hosts are where the memory may come to, the one that is wished for first.
+// hosts returns the addresses to listen on, with the one in the requested network first.
 func (r *target) hosts() ([]string, error) {
 	if r.stream.Network == "" {
 		return r.Listen, nil
@@ -423,18 +424,18 @@ func (r *target) hosts() ([]string, error) {
 	return append([]string{first}, others...), err
 }
 
-// proceed lets the guest go on, unless its user had paused it before the migration.
-func (r *target) proceed(ctx context.Context) migrate.Event {
+// resume resumes the guest, unless it was paused before the migration.
+func (r *target) resume(ctx context.Context) migrate.Event {
 	owned := time.Now()
-	if err := claimDisks(ctx, r.qemu, r.note); err != nil {
+	if err := claimDisks(ctx, r.qemu, r.local); err != nil {
 		return migrate.Failed{Reason: err.Error()}
 	}
 	r.track(ctx)
-	goOn := monitor{r.qemu.QMP()}.cont
-	if !r.note.WasRunning {
-		goOn = monitor{r.qemu.QMP()}.takeImages
+	activate := monitor{r.qemu.QMP()}.cont
+	if !r.local.WasRunning {
+		activate = monitor{r.qemu.QMP()}.activateImages
 	}
-	if err := goOn(ctx); err != nil {
+	if err := activate(ctx); err != nil {
 		return migrate.Failed{Reason: err.Error()}
 	}
 	r.log(r.id, fmt.Sprintf("guest resumed on this node: ownership transfer %.1f ms, resume %.1f ms",
@@ -445,7 +446,8 @@ func (r *target) proceed(ctx context.Context) migrate.Event {
 	return migrate.Done{}
 }
 
-// alive asks the other node's agent whether it is still at work on a guest's move; nil if it is not, or does not say.
+// alive asks the other agent whether it is still working on a guest's migration. It returns nil if it is not, or does
+// not respond.
 func alive(ctx context.Context, other Peer, id model.VMID) migrate.Event {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
@@ -457,10 +459,10 @@ func alive(ctx context.Context, other Peer, id model.VMID) migrate.Event {
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-func (r *target) settle(ctx context.Context) migrate.Event {
+func (r *target) reconcile(ctx context.Context) migrate.Event {
 	r.observer.stop()
 	r.observer = nil
-	run := &settling{deps: r.Deps, id: r.id, note: r.note, qemu: r.qemu, giveUp: true, commit: &r.committer}
+	run := &resolver{deps: r.Deps, id: r.id, local: r.local, qemu: r.qemu, giveUp: true, commit: &r.committer}
 	v, err := run.run(ctx)
 	if err != nil {
 		return nil // ctx ended

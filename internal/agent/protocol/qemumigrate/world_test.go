@@ -25,57 +25,57 @@ import (
 )
 
 const (
-	guest model.VMID = 100
-	nodeA            = "n1" // the source
-	nodeB            = "n2" // the target
-	judge            = "n3" // a third node, which never fails and decides about HA
+	guest       model.VMID = 100
+	nodeA                  = "n1" // the source
+	nodeB                  = "n2" // the target
+	managerNode            = "n3" // a third node, which never fails and runs the HA manager
 )
 
-// world is three nodes with one guest, whose agents do as the real ones: they
-// recover what was interrupted, start a guest of theirs that has no process, and the third fences the silent.
+// world is a cluster of three nodes with one guest. Like real agents, its agents recover interrupted migrations and
+// start an owned guest that has no process. The third node fences unresponsive nodes.
 type world struct {
-	t       *testing.T
-	room    *qmptest.Room
-	cluster *mem.Cluster
-	nodes   map[string]*machine
-	judge   *mem.Store
-	wg      sync.WaitGroup
-	ctx     context.Context
-	end     context.CancelFunc
-	result  chan error
+	t            *testing.T
+	lab          *qmptest.Room
+	cluster      *mem.Cluster
+	nodes        map[string]*machine
+	managerStore *mem.Store
+	wg           sync.WaitGroup
+	ctx          context.Context
+	end          context.CancelFunc
+	result       chan error
 
 	multipathErr map[string]error // by node
 
-	mu      sync.Mutex
-	points  []string // what happened, in order
-	at      string   // where the fault strikes: a point and its number
-	strike  func()
-	struck  bool
-	count   map[string]int
-	boots   int
-	lines   []string
-	rpcCut  bool
-	config  migrate.Config
-	conf    string // the guest's file at first
-	disks   []Disk // those that each node has for itself
-	content map[string][]byte
-	// progress is the source's, nil for none.
+	mu          sync.Mutex
+	points      []string // what happened, in order
+	at          string   // where the fault is injected: a point and its number
+	inject      func()
+	injected    bool
+	count       map[string]int
+	boots       int
+	lines       []string
+	partitioned bool
+	config      migrate.Config
+	conf        string // the guest's initial configuration
+	disks       []Disk // the guest's local disks
+	content     map[string][]byte
+	// progress is SourceDeps.Progress. It may be nil.
 	progress func(model.MigrationProgress, []model.MigrationRound)
 }
 
 // machine is a node: its processes outlive its agent.
 type machine struct {
-	w     *world
-	name  string
-	store *mem.Store
-	notes *memNotes
-	busy  atomic.Bool // its QEMU accepts no connection
+	w      *world
+	name   string
+	store  *mem.Store
+	states *memStates
+	busy   atomic.Bool // its QEMU accepts no connection
 
 	// Guarded by w.mu.
-	off    bool
-	silent time.Time // since when it does not reach the store; zero if it does
-	procs  []*process
-	agent  *agent
+	off        bool
+	isolatedAt time.Time // when it lost contact with the store, or zero
+	procs      []*process
+	agent      *agent
 }
 
 type process struct {
@@ -85,7 +85,7 @@ type process struct {
 	stale bool
 }
 
-// agent is one life of a node's agent.
+// agent is one run of a node's agent.
 type agent struct {
 	m      *machine
 	ctx    context.Context
@@ -100,21 +100,21 @@ type agent struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{
-		t: t, room: qmptest.NewRoom(), cluster: mem.New(), nodes: map[string]*machine{}, count: map[string]int{},
+		t: t, lab: qmptest.NewRoom(), cluster: mem.New(), nodes: map[string]*machine{}, count: map[string]int{},
 		result: make(chan error, 1), config: migrate.Defaults(), conf: "name: probe\n",
 	}
 	w.ctx, w.end = context.WithCancel(context.Background())
-	w.judge = w.cluster.Open(judge)
-	for _, name := range []string{nodeA, nodeB, judge} {
+	w.managerStore = w.cluster.Open(managerNode)
+	for _, name := range []string{nodeA, nodeB, managerNode} {
 		w.put(model.LivePrefix+name, model.Live{Epoch: 1})
 	}
 	w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
 	w.put(model.ProtectedPrefix+guest.String(), model.Protected{Node: nodeA})
 	for _, name := range []string{nodeA, nodeB} {
-		w.nodes[name] = &machine{w: w, name: name, store: w.cluster.Open(name), notes: &memNotes{}}
+		w.nodes[name] = &machine{w: w, name: name, store: w.cluster.Open(name), states: &memStates{}}
 	}
 	w.nodes[nodeA].boot()
-	w.room.SetHook(func(q *qmptest.QEMU, point string) { w.point(q.Name + " " + point) })
+	w.lab.SetHook(func(q *qmptest.QEMU, point string) { w.point(q.Name + " " + point) })
 	for _, m := range w.nodes {
 		m.startAgent()
 	}
@@ -125,11 +125,11 @@ func newWorld(t *testing.T) *world {
 
 func (w *world) putRaw(key, value string) {
 	w.t.Helper()
-	kv, err := w.judge.Get(w.ctx, key, store.Linearizable)
+	kv, err := w.managerStore.Get(w.ctx, key, store.Linearizable)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		w.t.Fatal(err)
 	}
-	_, err = w.judge.Txn(w.ctx, store.Txn{
+	_, err = w.managerStore.Txn(w.ctx, store.Txn{
 		If:   []store.Cond{{Key: key, Revision: kv.ModRevision}},
 		Then: []store.Op{store.Put(key, []byte(value))},
 	})
@@ -146,17 +146,17 @@ func (w *world) put(key string, v any) {
 	w.putRaw(key, string(b))
 }
 
-// point marks a place where a fault can strike.
+// point marks a place where a fault can be injected.
 func (w *world) point(name string) {
 	w.mu.Lock()
 	w.count[name]++
 	id := fmt.Sprintf("%s #%d", name, w.count[name])
 	w.points = append(w.points, id)
-	strike := w.strike
-	if id != w.at || w.struck || strike == nil {
+	strike := w.inject
+	if id != w.at || w.injected || strike == nil {
 		strike = nil
 	} else {
-		w.struck = true
+		w.injected = true
 	}
 	w.mu.Unlock()
 	if strike != nil {
@@ -164,15 +164,15 @@ func (w *world) point(name string) {
 	}
 }
 
-// boot starts the guest anew on m.
+// boot starts the guest on m with fresh memory.
 func (m *machine) boot() {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
 	m.w.boots++
-	m.procs = append(m.procs, &process{QEMU: m.w.room.Start(m.name), node: m})
+	m.procs = append(m.procs, &process{QEMU: m.w.lab.Start(m.name), node: m})
 }
 
-// process returns the node's living process of the guest.
+// process returns the guest's live process on the node.
 func (m *machine) process() *process {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
@@ -261,7 +261,7 @@ func (w *world) logf(format string, args ...any) {
 	w.lines = append(w.lines, fmt.Sprintf(format, args...))
 }
 
-// gate is the agent's view of the store: with points, and shut when the agent is dead.
+// gate is the agent's view of the store. It has fault points, and fails once the agent is dead.
 type gate struct {
 	store.Store
 	a *agent
@@ -320,7 +320,7 @@ func (h *handle) RefreshImages(context.Context) error {
 		return errDead
 	}
 	w := h.a.m.w
-	if running := w.room.Running(); h.p.isStale() && slices.Contains(running, nodeA) && w.booted() == 1 {
+	if running := w.lab.Running(); h.p.isStale() && slices.Contains(running, nodeA) && w.booted() == 1 {
 		w.t.Errorf("%s refreshed its images while the guest ran on %q", h.a.m.name, running)
 	}
 	w.mu.Lock()
@@ -373,7 +373,7 @@ func (a *agent) hold(ctx context.Context, p *process) (QEMU, error) {
 
 func (a *agent) deps() Deps {
 	return Deps{
-		Node: a.m.name, Store: gate{a.m.store, a}, Notes: notesOf{a}, Claims: &a.claims, Config: a.m.w.config,
+		Node: a.m.name, Store: gate{a.m.store, a}, Notes: agentStates{a}, Claims: &a.claims, Config: a.m.w.config,
 		CheckMultipath: func() error { return a.m.w.multipathErr[a.m.name] },
 		Log:            func(_ model.VMID, line string) { a.m.w.logf("%s %s", a.m.name, line) },
 		Find: func(ctx context.Context, _ model.VMID) (QEMU, error) {
@@ -394,7 +394,7 @@ func (a *agent) startIncoming() *process {
 	if a.dead {
 		return nil
 	}
-	p := &process{QEMU: a.m.w.room.StartIncoming(a.m.name), node: a.m, stale: true}
+	p := &process{QEMU: a.m.w.lab.StartIncoming(a.m.name), node: a.m, stale: true}
 	a.m.procs = append(a.m.procs, p)
 	return p
 }
@@ -428,7 +428,7 @@ func (a *agent) targetDeps() TargetDeps {
 	}
 }
 
-// send has the target take a disk that no process has open.
+// send copies an unused volume to the target.
 func (a *agent) send(ctx context.Context, _ Disk) (string, error) {
 	a.m.w.point("send")
 	if _, err := (peer{a.m.w}).reach(); err != nil {
@@ -437,14 +437,14 @@ func (a *agent) send(ctx context.Context, _ Disk) (string, error) {
 	return "fast:100/vm-100-disk-7.raw", ctx.Err()
 }
 
-// peer is the source's way to the target's agent of this moment.
+// peer calls the target's current agent.
 type peer struct{ w *world }
 
 func (p peer) reach() (*Target, error) {
 	p.w.mu.Lock()
 	defer p.w.mu.Unlock()
 	a := p.w.nodes[nodeB].agent
-	if p.w.rpcCut || a.dead {
+	if p.w.partitioned || a.dead {
 		return nil, model.Errorf(model.ErrUnavailable, "node %s does not answer", nodeB)
 	}
 	return a.target, nil
@@ -489,7 +489,7 @@ func (p peer) Abort(ctx context.Context, r AbortRequest) error {
 	return t.Abort(ctx, r)
 }
 
-// migrate has the source's agent of this moment move the guest.
+// migrate makes the source's current agent migrate the guest.
 func (w *world) migrate(ctx context.Context) {
 	m := w.nodes[nodeA]
 	w.mu.Lock()
@@ -516,30 +516,29 @@ func (w *world) migrate(ctx context.Context) {
 	}()
 }
 
-// manage is the HA manager on the third node: it fences who is silent and gives
-// the guest of a fenced node to a living one.
+// manage is the HA manager on the third node. It fences unresponsive nodes and recovers their guest on a live one.
 func (w *world) manage() {
 	defer w.wg.Done()
 	for w.ctx.Err() == nil {
 		_ = sleep(w.ctx, 500*time.Millisecond)
 		for _, name := range []string{nodeA, nodeB} {
-			w.judgeNode(name)
+			w.checkNode(name)
 		}
 	}
 }
 
-func (w *world) judgeNode(name string) {
+func (w *world) checkNode(name string) {
 	w.mu.Lock()
-	silent := w.nodes[name].silent
+	silent := w.nodes[name].isolatedAt
 	w.mu.Unlock()
-	d := Deps{Node: judge, Store: w.judge}
+	d := Deps{Node: managerNode, Store: w.managerStore}
 	live, kv, err := getJSON[model.Live](w.ctx, d, model.LivePrefix+name, store.Linearizable)
 	if err != nil {
 		return
 	}
 	switch {
 	case !silent.IsZero() && !live.Fenced && time.Since(silent) > 12*time.Second:
-		w.write(kv, model.Live{Epoch: live.Epoch + 1, Fenced: true, By: judge})
+		w.write(kv, model.Live{Epoch: live.Epoch + 1, Fenced: true, By: managerNode})
 	case !silent.IsZero() && live.Fenced:
 		w.takeOver(d, name)
 	case silent.IsZero() && live.Fenced:
@@ -549,7 +548,7 @@ func (w *world) judgeNode(name string) {
 
 func (w *world) write(kv store.KV, v any) {
 	b, _ := json.Marshal(v)
-	_, _ = w.judge.Txn(w.ctx, store.Txn{
+	_, _ = w.managerStore.Txn(w.ctx, store.Txn{
 		If:   []store.Cond{{Key: kv.Key, Revision: kv.ModRevision}},
 		Then: []store.Op{store.Put(kv.Key, b)},
 	})
@@ -557,7 +556,7 @@ func (w *world) write(kv store.KV, v any) {
 
 func (w *world) takeOver(d Deps, from string) {
 	if w.disks != nil {
-		return // nobody else could start it
+		return // no other node could start it
 	}
 	to := nodeA
 	if from == nodeA {
@@ -568,7 +567,7 @@ func (w *world) takeOver(d Deps, from string) {
 	if err != nil || err2 != nil || in.ModRevision != 0 || conf.ModRevision == 0 {
 		return
 	}
-	_, _ = w.judge.Txn(w.ctx, store.Txn{
+	_, _ = w.managerStore.Txn(w.ctx, store.Txn{
 		If: []store.Cond{
 			{Key: in.Key}, {Key: conf.Key, Revision: conf.ModRevision}, {Key: model.GuestConfigKey(to, guest)},
 		},
@@ -578,76 +577,75 @@ func (w *world) takeOver(d Deps, from string) {
 
 // close ends the world and waits for all of it.
 func (w *world) close() {
-	w.room.SetHook(nil)
+	w.lab.SetHook(nil)
 	for _, m := range w.nodes {
-		m.life().kill()
+		m.currentAgent().kill()
 	}
 	w.end()
-	w.room.Close()
+	w.lab.Close()
 	w.wg.Wait()
 	for _, m := range w.nodes {
 		_ = m.store.Close()
 	}
-	_ = w.judge.Close()
+	_ = w.managerStore.Close()
 }
 
-// verify says what is wrong with where the world ended up; reboots tells whether
-// the fault may cost the guest its memory.
+// verify checks the world's final state. reboots says whether the fault may cost the guest its memory.
 func (w *world) verify(reboots bool) error {
-	if v := w.room.Violations(); len(v) > 0 {
+	if v := w.lab.Violations(); len(v) > 0 {
 		return fmt.Errorf("two writers: %q", v)
 	}
-	if r := w.room.Running(); len(r) != 1 {
-		return fmt.Errorf("running at the end: %q, alive %q", r, w.room.Alive())
+	if r := w.lab.Running(); len(r) != 1 {
+		return fmt.Errorf("running at the end: %q, alive %q", r, w.lab.Alive())
 	}
-	if a := w.room.Alive(); len(a) != 1 {
-		return fmt.Errorf("processes left over: %q, running %q", a, w.room.Running())
+	if a := w.lab.Alive(); len(a) != 1 {
+		return fmt.Errorf("processes left over: %q, running %q", a, w.lab.Running())
 	}
 	if w.booted() > 1 && !reboots {
 		return errors.New("the guest was booted anew")
 	}
-	if _, err := w.judge.Get(context.Background(), intentKey(guest), store.Local); !errors.Is(err, store.ErrNotFound) {
+	if _, err := w.managerStore.Get(context.Background(), intentKey(guest), store.Local); !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("the intent is left over: %w", err)
 	}
-	if h := w.room.Hollow(); len(h) > 0 {
+	if h := w.lab.Hollow(); len(h) > 0 {
 		return fmt.Errorf("memory is missing for ever on %q", h)
 	}
-	owner := w.room.Running()[0]
+	owner := w.lab.Running()[0]
 	if w.nodes[owner].process().isStale() {
 		return fmt.Errorf("the guest runs on %s without refreshed images", owner)
 	}
-	kv, err := w.judge.Get(context.Background(), model.GuestConfigKey(owner, guest), store.Local)
+	kv, err := w.managerStore.Get(context.Background(), model.GuestConfigKey(owner, guest), store.Local)
 	if err != nil {
-		return fmt.Errorf("the guest runs on %s and its file is elsewhere: %w", owner, err)
+		return fmt.Errorf("the guest runs on %s and its configuration is elsewhere: %w", owner, err)
 	}
 	if want := map[string]string{nodeA: "local:100/vm-100-disk-0.raw", nodeB: "fast:100/vm-100-disk-7.raw"}[owner]; w.disks != nil && !strings.Contains(string(kv.Value), want) {
-		return fmt.Errorf("the guest runs on %s and its file says %q", owner, kv.Value)
+		return fmt.Errorf("the guest runs on %s and its configuration is %q", owner, kv.Value)
 	}
 	for name, m := range w.nodes {
-		if n := m.notes.list(); len(n) > 0 && !m.isOff() {
-			return fmt.Errorf("a note is left on %s: %v", name, n)
+		if n := m.states.list(); len(n) > 0 && !m.isOff() {
+			return fmt.Errorf("a state file is left on %s: %v", name, n)
 		}
 	}
 	return nil
 }
 
-// booted counts how often the guest was started anew, the first time included.
+// booted returns how often the guest has booted, including the first time.
 func (w *world) booted() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.boots
 }
 
-// strikeAt has f happen at a point.
-func (w *world) strikeAt(point string, f func()) {
+// injectAt runs f at a point.
+func (w *world) injectAt(point string, f func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.count = map[string]int{}
-	w.at, w.strike = point, f
+	w.at, w.inject = point, f
 }
 
-// said reports whether a line of the log contains text.
-func (w *world) said(text string) bool {
+// logged reports whether a line of the log contains text.
+func (w *world) logged(text string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.ContainsFunc(w.lines, func(l string) bool { return strings.Contains(l, text) })
@@ -659,27 +657,26 @@ func (m *machine) isOff() bool {
 	return m.off
 }
 
-// life is the node's agent of this moment.
-func (m *machine) life() *agent {
+func (m *machine) currentAgent() *agent {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
 	return m.agent
 }
 
-// story is what to read when a test failed.
-func (w *world) story() string {
+// trace returns the history of the world, for the message of a failed test.
+func (w *world) trace() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return fmt.Sprintf("room %q\nlog %q\npoints %q", w.room.Log(), w.lines, w.points[max(0, len(w.points)-60):])
+	return fmt.Sprintf("room %q\nlog %q\npoints %q", w.lab.Log(), w.lines, w.points[max(0, len(w.points)-60):])
 }
 
-// memNotes keeps notes in memory.
-type memNotes struct {
+// memStates is a StateStore in memory.
+type memStates struct {
 	mu sync.Mutex
 	m  map[model.VMID]Note
 }
 
-func (n *memNotes) Save(id model.VMID, note Note) error {
+func (n *memStates) Save(id model.VMID, note Note) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.m == nil {
@@ -689,7 +686,7 @@ func (n *memNotes) Save(id model.VMID, note Note) error {
 	return nil
 }
 
-func (n *memNotes) Load(id model.VMID) (Note, error) {
+func (n *memStates) Load(id model.VMID) (Note, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	note, ok := n.m[id]
@@ -699,14 +696,14 @@ func (n *memNotes) Load(id model.VMID) (Note, error) {
 	return note, nil
 }
 
-func (n *memNotes) Remove(id model.VMID) error {
+func (n *memStates) Remove(id model.VMID) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.m, id)
 	return nil
 }
 
-func (n *memNotes) list() []model.VMID {
+func (n *memStates) list() []model.VMID {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var ids []model.VMID
@@ -717,26 +714,26 @@ func (n *memNotes) list() []model.VMID {
 	return ids
 }
 
-// notesOf are a node's notes as one life of its agent has them.
-type notesOf struct{ a *agent }
+// agentStates is a node's StateStore as one run of its agent sees it.
+type agentStates struct{ a *agent }
 
-func (n notesOf) Save(id model.VMID, note Note) error {
+func (n agentStates) Save(id model.VMID, note Note) error {
 	if n.a.isDead() {
 		return errDead
 	}
-	return n.a.m.notes.Save(id, note)
+	return n.a.m.states.Save(id, note)
 }
 
-func (n notesOf) Load(id model.VMID) (Note, error) {
+func (n agentStates) Load(id model.VMID) (Note, error) {
 	if n.a.isDead() {
 		return Note{}, errDead
 	}
-	return n.a.m.notes.Load(id)
+	return n.a.m.states.Load(id)
 }
 
-func (n notesOf) Remove(id model.VMID) error {
+func (n agentStates) Remove(id model.VMID) error {
 	if n.a.isDead() {
 		return errDead
 	}
-	return n.a.m.notes.Remove(id)
+	return n.a.m.states.Remove(id)
 }

@@ -1,8 +1,9 @@
-// Package snapsync keeps copies of guests' disks on other nodes: what a job does in a cycle, when the next one is due, and what the target does.
+// Package snapsync implements scheduled replication of guests' disks to other nodes: the sync cycle of a job, its
+// schedule, the target's side, and failover to the replicas.
 //
-// It does not know how nodes speak to one another, and not how a guest's disks are kept at one moment. Invariants: the target has each disk as it
-// was at a moment, whatever breaks off when; both sides keep the newest snapshot that they have in common; what belongs together is told by the snapshots' ids,
-// never by names; nothing is deleted on a target that is no replica.
+// It does not know how nodes communicate, or how a consistent snapshot of a guest's disks is taken. Invariants: after
+// any interruption, each replica equals its disk at some snapshot; both sides keep their newest common snapshot;
+// snapshots are matched by ID, never by name; the target deletes only volumes that are replicas.
 //
 // Start reading with [Cycle.Run].
 package snapsync
@@ -22,38 +23,39 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Storage is what a storage must be able to do for its volumes to be replicated.
+// Storage is a storage whose volumes can be replicated.
 type Storage interface {
 	storage.Driver
 	storage.Snapshotter
 	storage.Replicator
 }
 
-// Near is the guest's node.
+// Local is the guest's node.
 type Near interface {
 	// Storage returns model.ErrInvalid for a volume that cannot be replicated.
 	Storage(volume string) (Storage, error)
-	// Snapshot keeps volumes of a guest as they are at one moment. model.ErrBusy if something else is being done with the guest.
+	// Snapshot takes a consistent snapshot of a guest's volumes. It returns model.ErrBusy if another operation is using
+	// the guest.
 	Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error
 }
 
-// Far is the target. See [Keeper], which does it there.
+// Remote is the target, where a [Receiver] serves the calls.
 type Far interface {
-	// Lineages are those that Keeper.Begun returns.
+	// Lineages calls Receiver.LineagesWithPartials.
 	Lineages(ctx context.Context, id model.VMID, volumes []string) (map[string]storage.Lineage, error)
-	// Take has the target receive what send writes.
+	// Receive makes the target receive the stream that send writes.
 	Take(ctx context.Context, id model.VMID, volume string, t Transfer, send func(io.Writer) error) error
 	Tidy(ctx context.Context, id model.VMID, keep Keep) error
 }
 
 // Cycle brings a target up to date.
 type Cycle struct {
-	Job     string // its id
+	Job     string // the job's ID
 	Guest   model.VMID
 	Volumes []string
 	Near    Near
 	Far     Far
-	Rate    int64 // bytes a second at most, 0 for no limit
+	Rate    int64 // bytes per second, 0 for no limit
 	Now     func() time.Time
 	Logf    func(format string, args ...any)
 	// Snapshots returns the names of the guest's snapshots, which are replicated too. It is nil for a target that
@@ -63,28 +65,30 @@ type Cycle struct {
 	Complete bool
 	// Invalidate is called when a replica loses its last sync before the new one arrives. It may be nil.
 	Invalidate func(ctx context.Context) error
-	// Digests calls [Keeper.Digests] on the target. Without it, no volume is sent in segments.
+	// Digests calls [Receiver.Digests] on the target. Without it, no volume is sent in segments.
 	Digests func(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error)
 	// Synced is the recorded time of the last sync, or zero.
 	Synced time.Time
 }
 
-// Prefix is how the names of a job's snapshots begin.
+// Prefix returns the prefix of the names of a job's snapshots.
 func Prefix(job string) string { return "rep_" + job + "_" }
 
-var made = regexp.MustCompile(`^rep_[0-9]+-[0-9]+_[0-9]+$`)
+var jobSnapshotPattern = regexp.MustCompile(`^rep_[0-9]+-[0-9]+_[0-9]+$`)
 
-// SnapshotAt is the name of a job's snapshot of the moment that [Cycle.Run] has returned.
+// SnapshotAt returns the name of a job's snapshot for a time that [Cycle.Run] has returned.
 func SnapshotAt(job string, at time.Time) string {
 	return Prefix(job) + strconv.FormatInt(at.UnixMilli(), 10)
 }
 
-// Made reports whether a snapshot of that name is a job's, so that it may go when it is in the way: the next cycle then sends all.
-func Made(snapshot string) bool { return made.MatchString(snapshot) }
+// IsJobSnapshot reports whether a snapshot belongs to a replication job. Such a snapshot may be deleted if it is in the
+// way, at the cost of a full sync.
+func Made(snapshot string) bool { return jobSnapshotPattern.MatchString(snapshot) }
 
-// Run returns the moment that the target has afterwards. Everything that it leaves when it breaks off is used or removed by the next one.
+// Run performs one sync, and returns the time of the snapshot that the target then has. The next cycle reuses or
+// removes whatever an interrupted one leaves.
 func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
-	there, err := c.finish(ctx)
+	there, err := c.resumeInterrupted(ctx)
 	if err != nil {
 		return at, err
 	}
@@ -110,15 +114,15 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 	storage.Phase(ctx, model.PhaseApplyLog)
 	keep := Keep{Job: c.Job, Snapshot: name, Volumes: c.Volumes}
 	newest := func(_, snapshot string) bool { return snapshot == name }
-	if err := errors.Join(c.Far.Tidy(ctx, c.Guest, keep), c.tidy(ctx, newest)); err != nil {
+	if err := errors.Join(c.Far.Tidy(ctx, c.Guest, keep), c.prune(ctx, newest)); err != nil {
 		c.Logf("NOTE: cannot delete old snapshots until the next sync: %v", err)
 	}
 	c.bookmark(ctx, name)
 	return at, nil
 }
 
-// finish sends the rest of what was on its way when an earlier cycle broke off, and returns what the target has then.
-func (c Cycle) finish(ctx context.Context) (there map[string]storage.Lineage, err error) {
+// resumeInterrupted completes the partial transfers of an earlier cycle, and returns the target's lineages afterwards.
+func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.Lineage, err error) {
 	there, err = c.Far.Lineages(ctx, c.Guest, c.Volumes)
 	if err != nil {
 		return nil, err
@@ -165,7 +169,8 @@ func (c Cycle) finish(ctx context.Context) (there map[string]storage.Lineage, er
 	return c.Far.Lineages(ctx, c.Guest, c.Volumes)
 }
 
-// bookmark notes what the target has, so that changes can be sent since then also if somebody deletes the snapshot here.
+// bookmark creates a bookmark of the snapshot that the target has, so that the next sync is incremental even if the
+// snapshot is deleted here.
 func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 	for _, v := range c.Volumes {
 		s, err := c.Near.Storage(v)
@@ -191,8 +196,8 @@ func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (m
 		if err != nil {
 			return nil, err
 		}
-		if l, ok := there[v]; ok && !l.Replica { // before anything is removed that the two may have in common
-			return nil, noCopy(v)
+		if l, ok := there[v]; ok && !l.Replica { // checked before deleting a snapshot that the two may have in common
+			return nil, notAReplica(v)
 		}
 		all[v], needed[v] = here, []string{common(here, there[v])}
 		if staging := there[v].Staging; staging != nil {
@@ -201,7 +206,7 @@ func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (m
 			}
 		}
 	}
-	if err := c.tidy(ctx, func(v, name string) bool { return slices.Contains(needed[v], name) }); err != nil {
+	if err := c.prune(ctx, func(v, name string) bool { return slices.Contains(needed[v], name) }); err != nil {
 		c.Logf("NOTE: cannot delete the snapshot of an earlier sync until the next sync: %v", err)
 	}
 	return all, nil
@@ -252,15 +257,15 @@ func (c Cycle) before(ctx context.Context, volume, snapshot string) (storage.Lin
 	return l, err
 }
 
-func noCopy(volume string) error {
+func notAReplica(volume string) error {
 	return model.Errorf(model.ErrConflict, "volume %s exists on the target and is not a replica, so it was left "+
 		"unchanged. After a migration or failover, the target converts it and the job retries by itself. If this "+
 		"persists, the volume may have data that the guest lacks; inspect it before you delete it there", volume)
 }
 
-// common is the snapshot here that a replica has as its newest, or a bookmark of it, "" for none.
+// common returns the local snapshot or bookmark that matches a replica's newest job snapshot, or "".
 func common(here, there storage.Lineage) string {
-	last := lastMade(there.Marks)
+	last := lastJobSnapshot(there.Marks)
 	if !there.Replica || last < 0 {
 		return ""
 	}
@@ -273,9 +278,9 @@ func common(here, there storage.Lineage) string {
 	return ""
 }
 
-// lastMade is where the newest snapshot of a job is, -1 if there is none. Later ones on a replica are from other
-// programs, or guest snapshots that an interrupted cycle has sent.
-func lastMade(marks []storage.Mark) int {
+// lastJobSnapshot returns the index of the newest job snapshot, or -1. Later ones on a replica are from other programs,
+// or guest snapshots that an interrupted cycle has sent.
+func lastJobSnapshot(marks []storage.Mark) int {
 	for i, m := range slices.Backward(marks) {
 		if Made(m.Snapshot) {
 			return i
@@ -317,7 +322,7 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, t
 	}
 	from, t, discards := r.since, r.first, r.discards && c.Invalidate != nil
 	for _, to := range append(r.via, until) {
-		if discards && !t.Whole { // the old replica lasts until a whole one has arrived
+		if discards && !t.Whole { // the old replica is kept until the full stream has arrived
 			if err := c.Invalidate(ctx); err != nil {
 				return err
 			}
@@ -349,8 +354,8 @@ func (c Cycle) metered(ctx context.Context, w io.Writer, total int64) io.Writer 
 	}), w), c.Rate)
 }
 
-// tidy removes the job's snapshots here, except those for which keep returns true.
-func (c Cycle) tidy(ctx context.Context, keep func(volume, snapshot string) bool) error {
+// prune deletes the job's local snapshots, except those for which keep returns true.
+func (c Cycle) prune(ctx context.Context, keep func(volume, snapshot string) bool) error {
 	var errs []error
 	for _, v := range c.Volumes {
 		s, err := c.Near.Storage(v)
@@ -364,9 +369,9 @@ func (c Cycle) tidy(ctx context.Context, keep func(volume, snapshot string) bool
 	return errors.Join(errs...)
 }
 
-// Forget removes all snapshots of the job here.
+// DeleteSnapshots deletes all local snapshots of the job.
 func (c Cycle) Forget(ctx context.Context) error {
-	return c.tidy(ctx, func(_, _ string) bool { return false })
+	return c.prune(ctx, func(_, _ string) bool { return false })
 }
 
 func dropSnapshots(ctx context.Context, s Storage, volume string, drop func(name string) bool) error {

@@ -18,15 +18,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// pool is a storage whose volumes are nothing but their snapshots; the real one is tried in the machine room.
+// pool is a fake storage whose volumes consist only of their snapshots. The lab tests the real one.
 type pool struct {
 	snapsync.Storage
-	volumes map[string]storage.Lineage
-	made    *int
-	breaks  string            // the volume at which a promotion breaks off
-	written map[string]bool   // since their newest snapshots
-	forgets bool              // a volume that is no replica does not go back
-	parts   map[string]string // of what broke off on the way, the stream
+	volumes    map[string]storage.Lineage
+	made       *int
+	failAt     string            // the volume whose promotion fails
+	written    map[string]bool   // since their newest snapshots
+	noRollback bool              // a volume that is not a replica cannot be rolled back
+	parts      map[string]string // the streams of interrupted transfers
 }
 
 func (p *pool) Parts(context.Context) (map[string]string, error) { return p.parts, nil }
@@ -96,7 +96,7 @@ func (p *pool) Rename(_ context.Context, v, to string) error {
 }
 
 func (p *pool) Promote(_ context.Context, v string) error {
-	if v == p.breaks {
+	if v == p.failAt {
 		return errors.New("the agent was killed")
 	}
 	l := p.volumes[v]
@@ -107,7 +107,7 @@ func (p *pool) Promote(_ context.Context, v string) error {
 
 func (p *pool) Demote(_ context.Context, v, snapshot string) error {
 	l := p.volumes[v]
-	if p.forgets && !l.Replica {
+	if p.noRollback && !l.Replica {
 		return model.Errorf(storage.ErrNotFound, "%s does not know what it was", v)
 	}
 	delete(p.written, v)
@@ -145,36 +145,37 @@ func (p *pool) ReceiveInto(_ context.Context, v string, r io.Reader) error {
 	return nil
 }
 
-// nodes are both: the one with the guest and the target.
+// nodes are the guest's node and the target.
 type nodes struct {
-	near, far *pool
-	breaks    string // the volume that does not arrive
-	halves    bool   // but a part of it does
-	log       []string
-	now       time.Time
-	// snapshots, complete and invalidated are for snapsync.Cycle; after is how many streams arrive before breaks.
+	local, remote *pool
+	failAt        string // the volume whose transfer fails
+	partial       bool   // a part of it still arrives
+	log           []string
+	now           time.Time
+	// snapshots, complete and invalidated are for snapsync.Cycle; after is how many streams arrive before failAt
+	// applies.
 	snapshots          func() []string
 	complete           bool
 	invalidated, after int
 }
 
-func (n *nodes) Storage(string) (snapsync.Storage, error) { return n.near, nil }
+func (n *nodes) Storage(string) (snapsync.Storage, error) { return n.local, nil }
 
 func (n *nodes) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
 	for _, v := range volumes {
-		if err := n.near.Snapshot(ctx, v, name); err != nil {
+		if err := n.local.Snapshot(ctx, v, name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (n *nodes) keeper() snapsync.Keeper {
-	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": n.far}, nil }}
+func (n *nodes) receiver() snapsync.Keeper {
+	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": n.remote}, nil }}
 }
 
 func (n *nodes) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	return n.keeper().Begun(ctx, volumes)
+	return n.receiver().Begun(ctx, volumes)
 }
 
 func (n *nodes) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
@@ -182,17 +183,17 @@ func (n *nodes) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Tra
 	if err := send(&stream); err != nil {
 		return err
 	}
-	if n.after--; v == n.breaks && n.after < 0 {
-		if n.halves {
-			n.far.parts[v] = strings.TrimSpace(stream.String())
+	if n.after--; v == n.failAt && n.after < 0 {
+		if n.partial {
+			n.remote.parts[v] = strings.TrimSpace(stream.String())
 		}
 		return errors.New("the cable was cut")
 	}
-	return n.keeper().Take(ctx, v, x, strings.NewReader(stream.String()))
+	return n.receiver().Take(ctx, v, x, strings.NewReader(stream.String()))
 }
 
 func (n *nodes) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
-	return n.keeper().Tidy(ctx, id, keep)
+	return n.receiver().Tidy(ctx, id, keep)
 }
 
 func (n *nodes) cycle(t *testing.T, volumes ...string) error {
@@ -213,9 +214,9 @@ func (n *nodes) full() int {
 func newNodes() *nodes {
 	made := 0
 	return &nodes{
-		now:  time.Unix(1e9, 0),
-		near: &pool{made: &made, volumes: map[string]storage.Lineage{"tank:a": {}, "tank:b": {}}},
-		far:  &pool{made: &made, volumes: map[string]storage.Lineage{}, parts: map[string]string{}},
+		now:    time.Unix(1e9, 0),
+		local:  &pool{made: &made, volumes: map[string]storage.Lineage{"tank:a": {}, "tank:b": {}}},
+		remote: &pool{made: &made, volumes: map[string]storage.Lineage{}, parts: map[string]string{}},
 	}
 }
 
@@ -224,48 +225,48 @@ func TestACycleThatBrokeOffIsMadeGoodByTheNext(t *testing.T) {
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 2 {
 		t.Fatalf("first cycle: %v: %q", err, n.log)
 	}
-	n.breaks = "tank:b"
+	n.failAt = "tank:b"
 	for range 3 {
 		if err := n.cycle(t, "tank:a", "tank:b"); err == nil {
 			t.Fatal("a volume that did not arrive was not noticed")
 		}
 	}
-	if here := len(n.near.volumes["tank:b"].Marks); here != 2 {
+	if here := len(n.local.volumes["tank:b"].Marks); here != 2 {
 		t.Errorf("%d snapshots are kept after failures, want the common one and the last", here)
 	}
-	n.breaks = ""
+	n.failAt = ""
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 0 {
 		t.Fatalf("cycle after failures: %v: %q", err, n.log)
 	}
-	for v := range n.near.volumes {
-		here, there := n.near.volumes[v].Marks, n.far.volumes[v].Marks
+	for v := range n.local.volumes {
+		here, there := n.local.volumes[v].Marks, n.remote.volumes[v].Marks
 		if len(here) != 1 || !slices.Equal(here, there) {
 			t.Errorf("%s has the snapshots %v here and %v there", v, here, there)
 		}
 	}
 }
 
-func (n *nodes) rests() int {
+func (n *nodes) resumed() int {
 	return strings.Count(strings.Join(n.log, "\n"), "resuming interrupted transfer")
 }
 
 func TestACycleFirstSendsTheRestOfWhatBrokeOff(t *testing.T) {
 	n := newNodes()
-	n.breaks, n.halves = "tank:b", true
-	for range 3 { // it breaks off again and again
+	n.failAt, n.partial = "tank:b", true
+	for range 3 { // it is interrupted repeatedly
 		if err := n.cycle(t, "tank:a", "tank:b"); err == nil {
 			t.Fatal("a volume that did not arrive was not noticed")
 		}
 	}
-	if n.rests() != 1 || n.full() != 0 {
+	if n.resumed() != 1 || n.full() != 0 {
 		t.Errorf("after the first time it said %q", n.log)
 	}
-	n.breaks = ""
-	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.rests() != 1 || n.full() != 0 {
+	n.failAt = ""
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.resumed() != 1 || n.full() != 0 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
-	for v := range n.near.volumes {
-		if here, there := n.near.volumes[v].Marks, n.far.volumes[v].Marks; len(here) != 1 || !slices.Equal(here, there) {
+	for v := range n.local.volumes {
+		if here, there := n.local.volumes[v].Marks, n.remote.volumes[v].Marks; len(here) != 1 || !slices.Equal(here, there) {
 			t.Errorf("%s has the snapshots %v here and %v there", v, here, there)
 		}
 	}
@@ -273,11 +274,11 @@ func TestACycleFirstSendsTheRestOfWhatBrokeOff(t *testing.T) {
 
 func TestWhatBrokeOffIsSentAnewIfItsSnapshotIsGone(t *testing.T) {
 	n := newNodes()
-	n.breaks, n.halves = "tank:a", true
+	n.failAt, n.partial = "tank:a", true
 	if err := n.cycle(t, "tank:a"); err == nil {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
-	n.breaks, n.near.volumes["tank:a"] = "", storage.Lineage{}
+	n.failAt, n.local.volumes["tank:a"] = "", storage.Lineage{}
 	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 1 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
@@ -285,17 +286,17 @@ func TestWhatBrokeOffIsSentAnewIfItsSnapshotIsGone(t *testing.T) {
 
 func TestWhatHasComeGoesWithTheCopies(t *testing.T) {
 	n := newNodes()
-	n.breaks, n.halves = "tank:a", true
+	n.failAt, n.partial = "tank:a", true
 	if err := n.cycle(t, "tank:a"); err == nil {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
-	n.far.parts["tank:vm-101-disk-0"] = "another guest's"
-	n.far.parts["tank:vm-100-disk-0"] = n.far.parts["tank:a"]
+	n.remote.parts["tank:vm-101-disk-0"] = "another guest's"
+	n.remote.parts["tank:vm-100-disk-0"] = n.remote.parts["tank:a"]
 	if err := n.Tidy(t.Context(), 100, snapsync.Keep{Job: "100-0"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, left := n.far.parts["tank:vm-100-disk-0"]; left || n.far.parts["tank:vm-101-disk-0"] == "" {
-		t.Errorf("what is left is %v", n.far.parts)
+	if _, left := n.remote.parts["tank:vm-100-disk-0"]; left || n.remote.parts["tank:vm-101-disk-0"] == "" {
+		t.Errorf("what is left is %v", n.remote.parts)
 	}
 }
 
@@ -304,13 +305,13 @@ func TestABookmarkStandsForASnapshotThatSomebodyHasDeleted(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	l := n.near.volumes["tank:a"]
+	l := n.local.volumes["tank:a"]
 	l.Marks = nil
-	n.near.volumes["tank:a"] = l
+	n.local.volumes["tank:a"] = l
 	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 0 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
-	if here, there := n.near.volumes["tank:a"], n.far.volumes["tank:a"]; !slices.Equal(here.Marks, there.Marks) || here.Bookmarks[0].ID != there.Marks[0].ID {
+	if here, there := n.local.volumes["tank:a"], n.remote.volumes["tank:a"]; !slices.Equal(here.Marks, there.Marks) || here.Bookmarks[0].ID != there.Marks[0].ID {
 		t.Errorf("there is %v here and %v there", here, there)
 	}
 }
@@ -320,14 +321,14 @@ func TestWhatHasNothingInCommonIsSentInFull(t *testing.T) {
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
 		t.Fatal(err)
 	}
-	mark := n.near.volumes["tank:a"].Marks[0]
+	mark := n.local.volumes["tank:a"].Marks[0]
 	mark.ID = "of another life"
-	n.near.volumes["tank:a"] = storage.Lineage{Marks: []storage.Mark{mark}} // the same name
+	n.local.volumes["tank:a"] = storage.Lineage{Marks: []storage.Mark{mark}} // the same name
 	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 1 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
-	if _, left := n.far.volumes["tank:b"]; left {
-		t.Error("the copy of a disk that the guest has no more is left")
+	if _, left := n.remote.volumes["tank:b"]; left {
+		t.Error("the replica of a removed disk is left")
 	}
 }
 
@@ -336,27 +337,27 @@ func TestACopyStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.keeper().Take(t.Context(), "tank:a", snapsync.Transfer{Whole: true}, strings.NewReader("")); err == nil {
+	if err := n.receiver().Take(t.Context(), "tank:a", snapsync.Transfer{Whole: true}, strings.NewReader("")); err == nil {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
-	if here, there := n.near.volumes["tank:a"].Marks, n.far.volumes["tank:a"].Marks; !slices.Equal(here, there) {
+	if here, there := n.local.volumes["tank:a"].Marks, n.remote.volumes["tank:a"].Marks; !slices.Equal(here, there) {
 		t.Errorf("the old copy has the snapshots %v, want %v", there, here)
 	}
 }
 
-// One that is sent in full replaces the old copy, and its moment with it.
+// A full sync replaces the old replica, together with its snapshots.
 func TestTheTargetHasAMomentOfAllDisksWhileOneOfThemIsReplaced(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
 		t.Fatal(err)
 	}
-	n.near.volumes["tank:a"] = storage.Lineage{}
+	n.local.volumes["tank:a"] = storage.Lineage{}
 	for _, v := range []string{"tank:b", "tank:a"} {
-		n.breaks = v
+		n.failAt = v
 		if err := n.cycle(t, "tank:a", "tank:b"); err == nil {
 			t.Fatal("a volume that did not arrive was not noticed")
 		}
-		if _, err := n.keeper().Common(t.Context(), "100-0", []string{"tank:a", "tank:b"}); err != nil {
+		if _, err := n.receiver().Common(t.Context(), "100-0", []string{"tank:a", "tank:b"}); err != nil {
 			t.Errorf("after %s did not arrive: %v", v, err)
 		}
 	}
@@ -364,15 +365,15 @@ func TestTheTargetHasAMomentOfAllDisksWhileOneOfThemIsReplaced(t *testing.T) {
 
 func TestAVolumeThatIsNoReplicaIsNeverReplaced(t *testing.T) {
 	n := newNodes()
-	n.far.volumes["tank:a"] = storage.Lineage{}
+	n.remote.volumes["tank:a"] = storage.Lineage{}
 	if err := n.cycle(t, "tank:a"); !errors.Is(err, model.ErrConflict) {
-		t.Errorf("a guest's own volume was taken for a copy: %v", err)
+		t.Errorf("a guest's own volume was treated as a replica: %v", err)
 	}
 	if err := n.Tidy(t.Context(), 100, snapsync.Keep{Job: "100-0"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, left := n.far.volumes["tank:a"]; !left {
-		t.Error("a guest's own volume was deleted with the copies")
+	if _, left := n.remote.volumes["tank:a"]; !left {
+		t.Error("a guest's own volume was deleted with the replicas")
 	}
 }
 
@@ -420,15 +421,15 @@ func TestTheCopyOfALinkedCloneStays(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	keep := snapsync.Keep{Job: "100-0", Snapshot: n.far.volumes["tank:a"].Marks[0].Snapshot, Volumes: []string{"tank:base-900-disk-0/a"}}
-	if err := n.Tidy(t.Context(), 100, keep); err != nil || len(n.far.volumes) != 1 {
-		t.Errorf("%v: %v", err, n.far.volumes)
+	keep := snapsync.Keep{Job: "100-0", Snapshot: n.remote.volumes["tank:a"].Marks[0].Snapshot, Volumes: []string{"tank:base-900-disk-0/a"}}
+	if err := n.Tidy(t.Context(), 100, keep); err != nil || len(n.remote.volumes) != 1 {
+		t.Errorf("%v: %v", err, n.remote.volumes)
 	}
 }
 
 func TestThePartOfALinkedCloneIsFoundByItsOtherName(t *testing.T) {
 	n := newNodes()
-	n.far.parts["tank:a"] = "half"
+	n.remote.parts["tank:a"] = "half"
 	const clone = "tank:base-900-disk-0/a"
 	if l, err := n.Lineages(t.Context(), 100, []string{clone}); err != nil || l[clone].Part != "half" {
 		t.Errorf("%v, %v", l, err)

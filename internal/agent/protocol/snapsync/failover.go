@@ -18,15 +18,17 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Copy is what a job's target has of a guest whose node is lost.
+// ReplicaSet describes the replicas that a job's target has of a guest, for a failover.
 type Copy struct {
 	Job   pveconf.Replication
 	State model.ReplicationState
-	// Lost is for how long at most the guest wrote after the copies' moment, until its node fell silent; Bound is how much the job lets be lost.
+	// Lost is the longest time for which the guest can have written after the last sync, until its node became
+	// unresponsive. Bound is the loss that the job allows.
 	Lost, Bound time.Duration
 }
 
-// Missing says what keeps the copies of a job from standing in for disks of a guest that node had, "" for nothing. How old they are is no part of it.
+// Unusable returns the reason why a job's replicas cannot replace the disks of a guest that node owned, or "" if they
+// can. It ignores their age.
 func Missing(job pveconf.Replication, s model.ReplicationState, node string, disks []pveconf.Disk) string {
 	switch {
 	case job.Remove != "":
@@ -52,7 +54,8 @@ func Missing(job pveconf.Replication, s model.ReplicationState, node string, dis
 	return ""
 }
 
-// CopyOf weighs a job's copies: live is the record of the guest's node, as it was when that was lost or as it is now.
+// ReplicaSetOf computes the data loss of a failover to a job's replicas. live is the liveness record of the guest's
+// node, either the current one or that from the time of its failure.
 func CopyOf(job pveconf.Replication, s model.ReplicationState, live model.Live, now time.Time) Copy {
 	if job.Synchronous { // it allows no loss
 		c := Copy{Job: job, State: s}
@@ -61,11 +64,12 @@ func CopyOf(job pveconf.Replication, s model.ReplicationState, live model.Live, 
 		}
 		return c
 	}
-	return Copy{Job: job, State: s, Lost: max(0, lost(s, live, now)+unheard), Bound: job.MayLose(time.Unix(s.Sync, 0))}
+	return Copy{Job: job, State: s, Lost: max(0, lost(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0))}
 }
 
-// unheard is how long a node may have lived after its last renewal without being late with the next: a second, and half of one for that to arrive.
-const unheard = 1500 * time.Millisecond
+// renewalSlack is how long a node may have run after its last renewal without being late for the next: the interval of
+// a second, and half a second for delivery.
+const renewalSlack = 1500 * time.Millisecond
 
 // lost is the time from the last sync to the last renewal, by the boot clock of the guest's node. If that has rebooted
 // since, its wall clock gives the time until its agent started. The result is at least the time for which that agent
@@ -82,7 +86,7 @@ func lost(s model.ReplicationState, live model.Live, now time.Time) time.Duratio
 	return max(ran, last.Sub(time.Unix(s.Sync, 0)))
 }
 
-// Moment is when a job's snapshot was made, zero for any other.
+// SnapshotTime returns when a job's snapshot was taken, or zero for any other snapshot.
 func Moment(snapshot string) time.Time {
 	ms, err := strconv.ParseInt(snapshot[strings.LastIndex(snapshot, "_")+1:], 10, 64)
 	if !Made(snapshot) || err != nil {
@@ -91,12 +95,12 @@ func Moment(snapshot string) time.Time {
 	return time.UnixMilli(ms)
 }
 
-// Common is the newest snapshot of a job that all volumes have here. model.ErrConflict if there is none, and for a volume that is no copy, unless an Adopt
-// that broke off has made it one.
+// Common returns the newest snapshot of a job that all volumes have on this node, or model.ErrConflict if there is
+// none. It also accepts volumes that an interrupted Adopt has promoted.
 func (k Keeper) Common(ctx context.Context, job string, volumes []string) (snapshot string, err error) {
 	var all []string
 	for i, v := range volumes {
-		s, err := k.of(v)
+		s, err := k.storageOf(v)
 		if err != nil {
 			return "", err
 		}
@@ -117,19 +121,20 @@ func (k Keeper) Common(ctx context.Context, job string, volumes []string) (snaps
 	return all[len(all)-1], nil
 }
 
-// Adopt makes a guest's own disks of its copies here, all as they were at the newest moment that all have, and returns the snapshot of that. It may be
-// repeated until the guest has been started, and not after that. The caller has made sure that the guest's old node writes nothing.
+// Adopt rolls a guest's replicas back to their newest common snapshot, promotes them to writable disks, and returns
+// that snapshot. It may be repeated only until the guest has been started. The caller has ensured that the guest's old
+// node can no longer write.
 func (k Keeper) Adopt(ctx context.Context, job string, volumes []string) (snapshot string, err error) {
 	if snapshot, err = k.Common(ctx, job, volumes); err != nil {
 		return "", err
 	}
-	for _, v := range volumes { // all go back before one can be written
-		if err := k.goBack(ctx, v, snapshot); err != nil {
+	for _, v := range volumes { // roll all back before any becomes writable
+		if err := k.rollBack(ctx, v, snapshot); err != nil {
 			return "", fmt.Errorf("%s: %w", v, err)
 		}
 	}
 	for _, v := range volumes {
-		s, err := k.of(v)
+		s, err := k.storageOf(v)
 		if err == nil {
 			err = s.Promote(ctx, v)
 		}
@@ -140,8 +145,8 @@ func (k Keeper) Adopt(ctx context.Context, job string, volumes []string) (snapsh
 	return snapshot, nil
 }
 
-func (k Keeper) goBack(ctx context.Context, volume, snapshot string) error {
-	s, err := k.of(volume)
+func (k Keeper) rollBack(ctx context.Context, volume, snapshot string) error {
+	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
 	}
@@ -156,31 +161,33 @@ func (k Keeper) goBack(ctx context.Context, volume, snapshot string) error {
 	case !l.Replica && !newest:
 		return model.Errorf(model.ErrConflict, "the volume is not a replica and is newer than the replicas of the guest's other disks; inspect it manually")
 	}
-	// A guest that was on its way here may have written a part of its disk into the copy, so that goes back as well. A storage that cannot do that has no
-	// copies while one is written: the job says so.
+	// An interrupted incoming migration may have written to the promoted replica, so that is rolled back too. On a
+	// storage that cannot do that, the job's record lists no usable replica during a migration.
 	if err := s.Demote(ctx, volume, snapshot); l.Replica || !errors.Is(err, storage.ErrNotFound) {
 		return err
 	}
 	return nil
 }
 
-// keptName is the name under which a disk is set aside: the guest's own, so that it is found with its disks. What a clone's id says of its base stays.
-func keptName(volume string, at time.Time) string {
+// setAsideName returns the new name of a disk that is set aside. It keeps the guest's ID, so that the disk is listed
+// with the guest's volumes, and the base in the ID of a linked clone.
+func setAsideName(volume string, at time.Time) string {
 	name := storage.BaseName(volume)
 	kind, rest, _ := strings.Cut(name, "-")
 	vmid, rest, _ := strings.Cut(rest, "-")
 	return fmt.Sprintf("%s%s-%s-lost-%d-%s", strings.TrimSuffix(volume, name), kind, vmid, at.Unix(), rest)
 }
 
-// lastSnapshot is made of a disk that is set aside, to see what was written after the copy.
+// lastSnapshot is taken of a set-aside disk, to measure what was written after the last sync.
 const lastSnapshot = "lost"
 
-// SetAside gives the disks that a lost node has of a guest other names, which say when the failover was, and makes copies in their place of what they were at
-// the snapshot from which the guest went on elsewhere. It may be repeated until it succeeds. Nothing is deleted. storage.ErrNotFound for a disk that is not there,
-// unless gone says that it will not come any more. The caller has made sure that nothing here writes the disks.
+// SetAside runs on a node that has returned after a failover. It renames the guest's old disks, with the time of the
+// failover in their names, and creates replicas in their place, at the snapshot from which the guest was started
+// elsewhere. It deletes nothing, and may be repeated until it succeeds. A missing disk is storage.ErrNotFound, unless
+// gone says that it will not reappear. The caller has ensured that nothing on this node writes the disks.
 func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf func(string, ...any)) (kept []model.KeptDisk, err error) {
 	for _, v := range f.Volumes {
-		s, err := k.of(v)
+		s, err := k.storageOf(v)
 		if err != nil {
 			return kept, err
 		}
@@ -192,12 +199,12 @@ func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf 
 		if err != nil {
 			return kept, fmt.Errorf("set aside %s: %w", v, err)
 		}
-		logf("kept %s as %s: %s", v, disk.Volume, written(disk))
+		logf("kept %s as %s: %s", v, disk.Volume, describeLoss(disk))
 		kept = append(kept, disk)
 		if _, seeded := s.(storage.Stager); seeded {
 			continue
 		}
-		if err := again(ctx, s, v, disk.Volume, f.Snapshot); err != nil {
+		if err := recreateReplica(ctx, s, v, disk.Volume, f.Snapshot); err != nil {
 			logf("WARN: cannot create the replica of %s from local data, so the next sync will be a full sync: %v", v, err)
 		}
 	}
@@ -208,7 +215,7 @@ func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf 
 // with them. Failures only make that sync send more.
 func (k Keeper) Seed(ctx context.Context, kept []model.KeptDisk, logf func(string, ...any)) {
 	for _, disk := range kept {
-		s, err := k.of(disk.Of)
+		s, err := k.storageOf(disk.Of)
 		if stager, ok := s.(storage.Stager); ok {
 			storage.Phase(ctx, model.PhaseCopy)
 			err = stager.Seed(ctx, disk.Of, disk.Volume)
@@ -219,14 +226,14 @@ func (k Keeper) Seed(ctx context.Context, kept []model.KeptDisk, logf func(strin
 	}
 }
 
-// SetAsideVolumes lists the set-aside disks on the storages that are available. It goes by their names, which outlast
+// SetAsideVolumes lists the set-aside disks on the available storages. It recognizes them by their names, which outlast
 // the record of the failover.
 func (k Keeper) SetAsideVolumes(ctx context.Context) (kept []storage.Volume) {
 	all, _ := k.Storages()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		volumes, _ := all[name].List(ctx)
 		for _, v := range volumes {
-			if v.VMID != 0 && keptPattern.MatchString(storage.BaseName(v.ID)) {
+			if v.VMID != 0 && setAsidePattern.MatchString(storage.BaseName(v.ID)) {
 				kept = append(kept, v)
 			}
 		}
@@ -234,9 +241,9 @@ func (k Keeper) SetAsideVolumes(ctx context.Context) (kept []storage.Volume) {
 	return kept
 }
 
-var keptPattern = regexp.MustCompile(`^[a-z]+-[0-9]+-lost-[0-9]+-`)
+var setAsidePattern = regexp.MustCompile(`^[a-z]+-[0-9]+-lost-[0-9]+-`)
 
-func written(d model.KeptDisk) string {
+func describeLoss(d model.KeptDisk) string {
 	if d.Bytes < 0 {
 		return "the amount of data written since the last sync is unknown"
 	}
@@ -245,7 +252,7 @@ func written(d model.KeptDisk) string {
 
 // setAside renames one disk, unless that was done before.
 func setAside(ctx context.Context, s Storage, volume string, f model.Failover) (model.KeptDisk, error) {
-	disk := model.KeptDisk{Volume: keptName(volume, time.Unix(f.At, 0)), Of: volume}
+	disk := model.KeptDisk{Volume: setAsideName(volume, time.Unix(f.At, 0)), Of: volume}
 	l, err := s.Lineage(ctx, volume)
 	if err == nil && !l.Replica {
 		err = s.Rename(ctx, volume, disk.Volume)
@@ -258,21 +265,23 @@ func setAside(ctx context.Context, s Storage, volume string, f model.Failover) (
 	}
 	if !slices.ContainsFunc(l.Marks, func(m storage.Mark) bool { return m.Snapshot == lastSnapshot }) {
 		err := s.Snapshot(ctx, disk.Volume, lastSnapshot)
-		if err != nil && !errors.Is(err, model.ErrInvalid) && !errors.Is(err, storage.ErrExists) { // an image has one that is no mark, or can have none
+		// an image may have one that is not a mark, or support none
+		if err != nil && !errors.Is(err, model.ErrInvalid) && !errors.Is(err, storage.ErrExists) {
 			return disk, err
 		}
 	}
 	var n counter
 	storage.Phase(ctx, model.PhaseSnapshot)
 	if err := sendWithProgress(ctx, s, disk.Volume, f.Snapshot, lastSnapshot, &n); err != nil {
-		n = -1 // the snapshot is gone, say
+		n = -1 // for example, the snapshot no longer exists
 	}
 	disk.Bytes = int64(n)
 	return disk, nil
 }
 
-// again makes a copy under the old name, as it was at a snapshot. What is there already stays.
-func again(ctx context.Context, s Storage, volume, kept, snapshot string) error {
+// recreateReplica creates a replica under the old name from a snapshot of the set-aside disk, unless that volume
+// exists.
+func recreateReplica(ctx context.Context, s Storage, volume, kept, snapshot string) error {
 	if _, err := s.Lineage(ctx, volume); !errors.Is(err, storage.ErrNotFound) {
 		return err
 	}
@@ -301,7 +310,7 @@ func sendWithProgress(ctx context.Context, s Storage, volume, from, to string, w
 	return nil
 }
 
-// pipe has to read what from writes.
+// pipe runs from and to concurrently, and connects them.
 func pipe(from func(io.Writer) error, to func(io.Reader) error) error {
 	r, w := io.Pipe()
 	sent := make(chan error, 1)
@@ -311,14 +320,14 @@ func pipe(from func(io.Writer) error, to func(io.Reader) error) error {
 		sent <- err
 	}()
 	err := to(r)
-	_ = r.CloseWithError(errors.Join(err, io.ErrClosedPipe)) // ends from if to wants no more
+	_ = r.CloseWithError(errors.Join(err, io.ErrClosedPipe)) // unblocks from if to has stopped reading
 	if own := <-sent; own != nil && !errors.Is(own, io.ErrClosedPipe) {
 		return own
 	}
 	return err
 }
 
-// counter counts what is written.
+// counter counts the bytes that are written.
 type counter int64
 
 func (c *counter) Write(b []byte) (int, error) {

@@ -14,14 +14,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// turned are the nodes with their roles changed: what kept the copies has the guest.
-func (n *nodes) turned() *nodes {
-	return &nodes{near: n.far, far: n.near, now: n.now}
+// reversed returns the nodes with their roles swapped.
+func (n *nodes) reversed() *nodes {
+	return &nodes{local: n.remote, remote: n.local, now: n.now}
 }
 
 func (n *nodes) failover(t *testing.T, volumes ...string) model.Failover {
 	t.Helper()
-	snapshot, err := n.keeper().Adopt(t.Context(), "100-0", volumes)
+	snapshot, err := n.receiver().Adopt(t.Context(), "100-0", volumes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func (n *nodes) failover(t *testing.T, volumes ...string) model.Failover {
 }
 
 func (n *nodes) setAside(t *testing.T, f model.Failover, gone bool) ([]model.KeptDisk, error) {
-	return n.turned().keeper().SetAside(t.Context(), f, gone, func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) })
+	return n.reversed().receiver().SetAside(t.Context(), f, gone, func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) })
 }
 
 func TestAGuestGoesOnFromTheNewestMomentOfWhichAllDisksHaveCopies(t *testing.T) {
@@ -37,40 +37,41 @@ func TestAGuestGoesOnFromTheNewestMomentOfWhichAllDisksHaveCopies(t *testing.T) 
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
 		t.Fatal(err)
 	}
-	want := n.far.volumes["tank:a"].Marks[0].Snapshot
-	n.breaks = "tank:b"
-	if err := n.cycle(t, "tank:a", "tank:b"); err == nil || len(n.far.volumes["tank:a"].Marks) != 2 {
-		t.Fatalf("the cycle did not break off between the disks: %v", err)
+	want := n.remote.volumes["tank:a"].Marks[0].Snapshot
+	n.failAt = "tank:b"
+	if err := n.cycle(t, "tank:a", "tank:b"); err == nil || len(n.remote.volumes["tank:a"].Marks) != 2 {
+		t.Fatalf("the cycle was not interrupted between the disks: %v", err)
 	}
-	n.far.breaks = "tank:b" // the agent dies when one disk is promoted
-	if _, err := n.keeper().Adopt(t.Context(), "100-0", []string{"tank:a", "tank:b"}); err == nil {
+	n.remote.failAt = "tank:b" // the agent dies when one disk is promoted
+	if _, err := n.receiver().Adopt(t.Context(), "100-0", []string{"tank:a", "tank:b"}); err == nil {
 		t.Fatal("a disk that was not promoted was not noticed")
 	}
-	n.far.breaks = ""
+	n.remote.failAt = ""
 	if f := n.failover(t, "tank:a", "tank:b"); f.Snapshot != want {
-		t.Errorf("it goes on from %s, want %s", f.Snapshot, want)
+		t.Errorf("it adopts %s, want %s", f.Snapshot, want)
 	}
-	for v, l := range n.far.volumes {
+	for v, l := range n.remote.volumes {
 		if l.Replica || len(l.Marks) != 1 || l.Marks[0].Snapshot != want {
 			t.Errorf("%s is %+v", v, l)
 		}
 	}
 }
 
-// A guest that was on its way here has written a part of its disk into the copy when its node is lost.
+// The guest's node fails during a migration, which has already written to the replica.
 func TestAGuestDoesNotGoOnFromAHalfWrittenCopy(t *testing.T) {
 	for _, back := range []bool{true, false} {
 		n := newNodes()
 		if err := n.cycle(t, "tank:a"); err != nil {
 			t.Fatal(err)
 		}
-		if err := n.keeper().Own(t.Context(), "tank:a"); err != nil {
+		if err := n.receiver().Own(t.Context(), "tank:a"); err != nil {
 			t.Fatal(err)
 		}
-		n.far.written, n.far.forgets = map[string]bool{"tank:a": back}, !back // what cannot go back was not written
+		// a replica that cannot be rolled back was not written
+		n.remote.written, n.remote.noRollback = map[string]bool{"tank:a": back}, !back
 		n.failover(t, "tank:a")
-		if l := n.far.volumes["tank:a"]; n.far.written["tank:a"] || l.Replica {
-			t.Errorf("it is %+v, with what was written: %v", l, n.far.written)
+		if l := n.remote.volumes["tank:a"]; n.remote.written["tank:a"] || l.Replica {
+			t.Errorf("it is %+v, with what was written: %v", l, n.remote.written)
 		}
 	}
 }
@@ -81,48 +82,48 @@ func TestWhatWasWrittenIsNeverTakenForACopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.failover(t, "tank:a", "tank:b")
-	if err := n.far.Snapshot(t.Context(), "tank:a", "rep_100-0_9999999999999"); err != nil {
+	if err := n.remote.Snapshot(t.Context(), "tank:a", "rep_100-0_9999999999999"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.keeper().Adopt(t.Context(), "100-0", []string{"tank:a", "tank:b"}); !errors.Is(err, model.ErrConflict) {
+	if _, err := n.receiver().Adopt(t.Context(), "100-0", []string{"tank:a", "tank:b"}); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a disk that was written went back: %v", err)
 	}
-	if _, err := n.keeper().Adopt(t.Context(), "100-1", []string{"tank:a"}); !errors.Is(err, model.ErrConflict) {
-		t.Errorf("another job's copies were taken: %v", err)
+	if _, err := n.receiver().Adopt(t.Context(), "100-1", []string{"tank:a"}); !errors.Is(err, model.ErrConflict) {
+		t.Errorf("another job's replicas were adopted: %v", err)
 	}
 }
 
 func TestWhatALostNodeHadIsSetAsideAndReplicationTurnsRound(t *testing.T) {
 	n := newNodes()
-	n.near.volumes = map[string]storage.Lineage{"tank:vm-100-disk-0": {}, "tank:vm-100-disk-1": {}}
+	n.local.volumes = map[string]storage.Lineage{"tank:vm-100-disk-0": {}, "tank:vm-100-disk-1": {}}
 	disks := []string{"tank:vm-100-disk-0", "tank:vm-100-disk-1"}
 	if err := n.cycle(t, disks...); err != nil {
 		t.Fatal(err)
 	}
 	f := n.failover(t, disks...)
-	if err := n.turned().cycle(t, disks...); !errors.Is(err, model.ErrConflict) {
-		t.Fatalf("the lost node's disks were taken for copies before they were set aside: %v", err)
+	if err := n.reversed().cycle(t, disks...); !errors.Is(err, model.ErrConflict) {
+		t.Fatalf("the lost node's disks were treated as replicas before they were set aside: %v", err)
 	}
-	had := n.near.volumes[disks[0]].Marks
+	had := n.local.volumes[disks[0]].Marks
 	for range 2 { // it may be repeated
 		kept, err := n.setAside(t, f, false)
 		if err != nil || len(kept) != 2 || kept[0].Volume != "tank:vm-100-lost-1000000000-disk-0" || kept[0].Of != disks[0] || kept[0].Bytes <= 0 {
 			t.Fatalf("kept %+v: %v", kept, err)
 		}
-		l := n.near.volumes[kept[0].Volume]
+		l := n.local.volumes[kept[0].Volume]
 		if l.Replica || len(l.Marks) != 2 || l.Marks[0] != had[0] {
 			t.Errorf("it is kept with %+v, and had %+v", l, had)
 		}
 	}
-	back := n.turned()
+	back := n.reversed()
 	if err := back.cycle(t, disks...); err != nil || back.full() != 0 {
 		t.Fatalf("%v: %q", err, back.log)
 	}
-	if len(n.near.volumes) != 4 {
-		t.Errorf("the lost node has %v", n.near.volumes)
+	if len(n.local.volumes) != 4 {
+		t.Errorf("the lost node has %v", n.local.volumes)
 	}
 	for _, v := range disks {
-		if here, there := n.near.volumes[v], n.far.volumes[v]; !here.Replica || !slices.Equal(here.Marks, there.Marks) {
+		if here, there := n.local.volumes[v], n.remote.volumes[v]; !here.Replica || !slices.Equal(here.Marks, there.Marks) {
 			t.Errorf("%s is %+v, and its copy %+v", v, there, here)
 		}
 	}
@@ -131,13 +132,13 @@ func TestWhatALostNodeHadIsSetAsideAndReplicationTurnsRound(t *testing.T) {
 func TestSetAsideDisksAreFoundByTheirNames(t *testing.T) {
 	n := newNodes()
 	const kept = "tank:100/vm-100-lost-1797614302-disk-0.qcow2"
-	n.far.volumes = map[string]storage.Lineage{kept: {}, "tank:vm-100-disk-0": {}, "tank:vm-100-lost-and-found": {}}
-	if got := n.keeper().SetAsideVolumes(t.Context()); len(got) != 1 || got[0].ID != kept {
+	n.remote.volumes = map[string]storage.Lineage{kept: {}, "tank:vm-100-disk-0": {}, "tank:vm-100-lost-and-found": {}}
+	if got := n.receiver().SetAsideVolumes(t.Context()); len(got) != 1 || got[0].ID != kept {
 		t.Errorf("got %v, want %s", got, kept)
 	}
 }
 
-// The id of a clone that shares a template's data begins with that of the template's disk.
+// The ID of a linked clone begins with that of the template's disk.
 func TestACloneIsSetAsideUnderANameOfItsOwn(t *testing.T) {
 	for disk, want := range map[string]string{
 		"tank:100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2": "tank:100/base-100-disk-0.raw/101/vm-101-lost-1000000000-disk-0.qcow2",
@@ -145,7 +146,7 @@ func TestACloneIsSetAsideUnderANameOfItsOwn(t *testing.T) {
 		"tank:101/vm-101-disk-0.raw":                           "tank:101/vm-101-lost-1000000000-disk-0.raw",
 	} {
 		n := newNodes()
-		n.near.volumes = map[string]storage.Lineage{disk: {}}
+		n.local.volumes = map[string]storage.Lineage{disk: {}}
 		kept, err := n.setAside(t, model.Failover{At: 1e9, Volumes: []string{disk}, Snapshot: "rep_101-0_1"}, false)
 		if err != nil || len(kept) != 1 || kept[0].Volume != want {
 			t.Errorf("%s is kept as %+v, want %s: %v", disk, kept, want, err)
@@ -153,7 +154,7 @@ func TestACloneIsSetAsideUnderANameOfItsOwn(t *testing.T) {
 	}
 }
 
-// A pool that is just being imported is there before its volumes are.
+// A pool that is being imported appears before its volumes do.
 func TestADiskThatIsNotThereIsWaitedFor(t *testing.T) {
 	n := newNodes()
 	f := model.Failover{At: 1e9, Volumes: []string{"tank:vm-100-disk-0"}, Snapshot: "rep_100-0_1"}
@@ -177,7 +178,7 @@ func TestWhatIsLostAtMostIsCountedByTheLostNodesOwnClock(t *testing.T) {
 		live model.Live
 		want time.Duration
 	}{
-		"it was cut off soon after":     {model.Live{BootID: "b", Seq: 58 * second}, 9500 * time.Millisecond},
+		"it was fenced soon after":      {model.Live{BootID: "b", Seq: 58 * second}, 9500 * time.Millisecond},
 		"it ended before it could tell": {model.Live{BootID: "b", Seq: 49 * second}, 500 * time.Millisecond},
 		"it was booted since":           {model.Live{BootID: "c", Online: 1e9 - 60, Seq: 20 * second}, time.Minute + 2500*time.Millisecond},
 		"its agent started long after the boot": {

@@ -8,7 +8,7 @@ import (
 
 // Transfer describes one stream to a replica.
 type Transfer struct {
-	// Whole is set if the stream has the entire volume.
+	// Whole is set for a full stream.
 	Whole bool
 	// Base is the snapshot to which the replica is rolled back first. If it is empty, the stream follows the newest
 	// replication snapshot.
@@ -35,7 +35,7 @@ func findRoute(here, there storage.Lineage, snapshots []string, complete bool) r
 			return m.ID == "" || !slices.Contains(snapshots, m.Snapshot)
 		})
 	}
-	last := lastMade(there.Marks)
+	last := lastJobSnapshot(there.Marks)
 	for i, base := range slices.Backward(there.Marks) {
 		if i != last && indexOf(guests(here.Marks), base) < 0 {
 			continue
@@ -63,7 +63,7 @@ func findRoute(here, there storage.Lineage, snapshots []string, complete bool) r
 // resumption describes the stream that completes an interrupted transfer. ok is false if the replica must first be
 // rolled back to a guest snapshot, which discards the partial transfer.
 func resumption(here, there storage.Lineage) (t Transfer, ok bool) {
-	later := there.Marks[lastMade(there.Marks)+1:]
+	later := there.Marks[lastJobSnapshot(there.Marks)+1:]
 	shared := func(m storage.Mark) bool { return indexOf(here.Marks, m) >= 0 }
 	if n := len(later); n > 0 && shared(later[n-1]) {
 		return Transfer{Base: later[n-1].Snapshot}, true

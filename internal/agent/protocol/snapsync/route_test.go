@@ -23,7 +23,7 @@ func withSnapshots() *nodes {
 func (n *nodes) take(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {
-		testutil.Must(t, n.near.Snapshot(t.Context(), disk, name))
+		testutil.Must(t, n.local.Snapshot(t.Context(), disk, name))
 	}
 }
 
@@ -32,8 +32,8 @@ func (n *nodes) synced(t *testing.T, full int, want string) {
 	t.Helper()
 	testutil.Must(t, n.cycle(t, disk))
 	var got []string
-	for _, m := range n.far.volumes[disk].Marks {
-		if !slices.Contains(n.near.volumes[disk].Marks, m) {
+	for _, m := range n.remote.volumes[disk].Marks {
+		if !slices.Contains(n.local.volumes[disk].Marks, m) {
 			t.Errorf("the replica has %v, which the source lacks", m)
 		}
 		if snapsync.Made(m.Snapshot) {
@@ -52,8 +52,8 @@ func TestAReplicaFollowsTheGuestsSnapshots(t *testing.T) {
 	n.synced(t, 1, "s1 rep")
 	n.take(t, "s2", "s3")
 	n.synced(t, 0, "s1 s2 s3 rep")
-	testutil.Must(t, n.near.DeleteSnapshot(t.Context(), disk, "s1"))
-	testutil.Must(t, n.near.DeleteSnapshot(t.Context(), disk, "s2"))
+	testutil.Must(t, n.local.DeleteSnapshot(t.Context(), disk, "s1"))
+	testutil.Must(t, n.local.DeleteSnapshot(t.Context(), disk, "s2"))
 	n.take(t, "s1")
 	n.synced(t, 0, "s3 s1 rep")
 	if n.invalidated != 0 {
@@ -66,14 +66,14 @@ func TestAnInterruptedCycleContinuesAfterTheLastSnapshotThatArrived(t *testing.T
 		n := withSnapshots()
 		n.synced(t, 1, "rep")
 		n.take(t, "s1", "s2")
-		n.breaks, n.after, n.halves = disk, 1, resumable
+		n.failAt, n.after, n.partial = disk, 1, resumable
 		if err := n.cycle(t, disk); err == nil {
 			t.Fatal("the interruption was not noticed")
 		}
-		if _, err := n.keeper().Common(t.Context(), "100-0", []string{disk}); err != nil {
+		if _, err := n.receiver().Common(t.Context(), "100-0", []string{disk}); err != nil {
 			t.Errorf("the previous sync is not usable: %v", err)
 		}
-		n.breaks = ""
+		n.failAt = ""
 		n.synced(t, 0, "s1 s2 rep")
 	}
 }
@@ -82,12 +82,12 @@ func TestATransferIsNotResumedOverAnotherProgramsSnapshot(t *testing.T) {
 	n := withSnapshots()
 	n.synced(t, 1, "rep")
 	n.take(t, "s1")
-	n.breaks, n.after, n.halves = disk, 1, true
+	n.failAt, n.after, n.partial = disk, 1, true
 	if err := n.cycle(t, disk); err == nil {
 		t.Fatal("the interruption was not noticed")
 	}
-	testutil.Must(t, n.far.Snapshot(t.Context(), disk, "hourly"))
-	n.breaks = ""
+	testutil.Must(t, n.remote.Snapshot(t.Context(), disk, "hourly"))
+	n.failAt = ""
 	n.synced(t, 0, "s1 rep")
 }
 
@@ -95,7 +95,7 @@ func TestASyncAfterARollbackStartsFromThatSnapshot(t *testing.T) {
 	n := withSnapshots()
 	n.take(t, "s1", "s2")
 	n.synced(t, 1, "s1 s2 rep")
-	n.near.volumes[disk] = storage.Lineage{Marks: n.near.volumes[disk].Marks[:1]}
+	n.local.volumes[disk] = storage.Lineage{Marks: n.local.volumes[disk].Marks[:1]}
 	n.synced(t, 0, "s1 rep")
 	if n.invalidated != 1 {
 		t.Errorf("the replica lost its last sync, and was invalidated %d times", n.invalidated)
@@ -118,7 +118,7 @@ func TestOnlyAMigrationSendsSnapshotsOlderThanTheLastSync(t *testing.T) {
 
 func TestAMigrationRefusesASnapshotThatCannotBeReplicated(t *testing.T) {
 	n := withSnapshots()
-	n.near.volumes[disk] = storage.Lineage{Marks: []storage.Mark{{Snapshot: "s1"}}}
+	n.local.volumes[disk] = storage.Lineage{Marks: []storage.Mark{{Snapshot: "s1"}}}
 	n.synced(t, 1, "rep")
 	n.complete = true
 	if err := n.cycle(t, disk); !errors.Is(err, model.ErrInvalid) {

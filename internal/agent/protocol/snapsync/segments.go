@@ -20,9 +20,9 @@ type Target struct {
 	storage.Staging
 	// Base is the replica's snapshot that can be changed, or zero if there is none.
 	Base storage.Mark
-	// Take has the target receive one segment.
+	// Receive makes the target receive one segment.
 	Take func(ctx context.Context, c storage.Changes, parts func(storage.ChangesWriter) error) error
-	// Digests is storage.Stager's.
+	// Digests calls storage.Stager.Digests on the target.
 	Digests func(ctx context.Context, base string, ranges []storage.Range) ([]byte, error)
 	Logf    func(format string, args ...any)
 }

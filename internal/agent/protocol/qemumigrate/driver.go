@@ -7,15 +7,16 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 )
 
-// driver runs one of the machines: it feeds an event, carries out what comes of
-// it, feeds the results, until nothing is left.
+// driver runs a state machine. It feeds it an event, executes the resulting actions, and feeds back their results until
+// there are none.
 type driver struct {
 	began time.Time
 	step  func(now time.Duration, ev migrate.Event) []migrate.Action
-	do    func(ctx context.Context, a migrate.Action) migrate.Event // nil: no result
+	do    func(ctx context.Context, a migrate.Action) migrate.Event // returns nil for no result
 }
 
-// feed returns the Finish when the machine ended, and ErrAbandoned or ctx's cause when ctx did.
+// feed returns the Finish action if the state machine has ended, and the cause of ctx, such as ErrAbandoned, if ctx
+// has.
 func (d *driver) feed(ctx context.Context, evs ...migrate.Event) (*migrate.Finish, error) {
 	for len(evs) > 0 {
 		ev := evs[0]

@@ -12,14 +12,14 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// DirNotes keeps notes as files <vmid>.move in a directory.
+// StateDir is a StateStore that keeps each state in a file <vmid>.move in a directory.
 type DirNotes struct {
 	Dir string
 }
 
 func (d DirNotes) file(id model.VMID) string { return filepath.Join(d.Dir, id.String()+".move") }
 
-// Save writes the note so that Load sees the old or the new one, never half of it.
+// Save writes a guest's state atomically.
 func (d DirNotes) Save(id model.VMID, n Note) error {
 	b, err := json.Marshal(n)
 	if err != nil {
@@ -31,7 +31,7 @@ func (d DirNotes) Save(id model.VMID, n Note) error {
 	return nil
 }
 
-// Load reads it; model.ErrNotFound.
+// Load reads a guest's state. It returns model.ErrNotFound if there is none.
 func (d DirNotes) Load(id model.VMID) (Note, error) {
 	b, err := os.ReadFile(d.file(id))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -47,7 +47,7 @@ func (d DirNotes) Load(id model.VMID) (Note, error) {
 	return n, nil
 }
 
-// Remove forgets it.
+// Remove deletes a guest's state, if it exists.
 func (d DirNotes) Remove(id model.VMID) error {
 	if err := os.Remove(d.file(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove migration state of guest %s: %w", id, err)

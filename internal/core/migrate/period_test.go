@@ -10,7 +10,7 @@ import (
 // link copies a guest of 64 GiB at about 1 Gbit/s, as QEMU 10 does with auto-converge: after the first pass, it
 // synchronizes its bitmap every five seconds.
 type link struct {
-	// dirty is the guest's dirty rate as a part of the throughput, in the first pass and later.
+	// first and later are the guest's dirty rate as a fraction of the throughput, in the first pass and afterwards.
 	first, later float64
 	// stall is when the network stops for 30 s; 0 is never.
 	stall time.Duration
@@ -79,9 +79,9 @@ func TestALargeGuestThatConvergesOnASlowLinkIsLeftAlone(t *testing.T) {
 
 func TestALargeGuestThatDoesNotConvergeGetsItsPolicy(t *testing.T) {
 	for policy, want := range map[Policy][]string{
-		Throttle: {"SetThrottle{Percent:95}", "SetDowntime{Downtime:500ms}", "Brake", "Settle"},
-		Postcopy: {"Split"},
-		Patience: {"SetDowntime{Downtime:500ms}", "Brake", "Settle"},
+		Throttle: {"SetThrottle{Percent:95}", "SetDowntime{Downtime:500ms}", "SlowCopy", "Reconcile"},
+		Postcopy: {"SwitchToPostcopy"},
+		Patience: {"SetDowntime{Downtime:500ms}", "SlowCopy", "Reconcile"},
 	} {
 		c := Defaults()
 		c.Converge = policy
@@ -98,10 +98,10 @@ func TestALongCopyMayWaitLongerInItsSwitchover(t *testing.T) {
 	for copied, limit := range map[time.Duration]time.Duration{
 		10 * time.Second: 5 * time.Second, 5 * time.Minute: time.Minute, 5 * time.Hour: 90 * time.Second,
 	} {
-		converse(t, sourceStepper(Defaults()), append(toPrecopy(),
-			talk{copied, Stopped{}, "switchover:"},
-			talk{copied + limit - ms, Tick{}, "switchover:"},
-			talk{copied + limit, Tick{}, "settle: Settle"},
+		runDialogue(t, sourceStepper(Defaults()), append(toPrecopy(),
+			exchange{copied, Stopped{}, "switchover:"},
+			exchange{copied + limit - ms, Tick{}, "switchover:"},
+			exchange{copied + limit, Tick{}, "settle: Reconcile"},
 		))
 	}
 }

@@ -12,25 +12,27 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Keep is what a target keeps of a guest: these volumes, and of the snapshots that jobs have made this one. No volumes means that all replicas of the guest go.
+// Retention says which of a guest's replicas a target keeps: these volumes, each with only this one of the job
+// snapshots. Without volumes, all replicas of the guest are deleted.
 type Keep struct {
 	Job      string   `json:"job"`
 	Snapshot string   `json:"snapshot"`
 	Volumes  []string `json:"volumes"`
 }
 
-// has: the guest's file may name a clone behind its base, which its copy does not have.
+// has reports whether a volume is kept. It ignores the base in the ID of a linked clone, which its replica does not
+// have.
 func (k Keep) has(volume string) bool {
 	return slices.ContainsFunc(k.Volumes, func(v string) bool { return pveconf.SameVolume(v, volume) })
 }
 
-// Keeper has the replicas on a target's storages.
+// Receiver manages the replicas on a target's storages.
 type Keeper struct {
-	// Storages are those of this node that can have replicas, by name.
+	// Storages returns this node's storages that can hold replicas, by name.
 	Storages func() (map[string]Storage, error)
 }
 
-func (k Keeper) of(volume string) (Storage, error) {
+func (k Keeper) storageOf(volume string) (Storage, error) {
 	all, err := k.Storages()
 	if err != nil {
 		return nil, err
@@ -42,11 +44,11 @@ func (k Keeper) of(volume string) (Storage, error) {
 	return nil, model.Errorf(model.ErrUnavailable, "the target has no storage %s that can hold a replica of %s", name, volume)
 }
 
-// Lineages are those of the volumes that are there.
+// Lineages returns the lineages of those volumes that exist.
 func (k Keeper) Lineages(ctx context.Context, volumes []string) (map[string]storage.Lineage, error) {
 	out := map[string]storage.Lineage{}
 	for _, v := range volumes {
-		s, err := k.of(v)
+		s, err := k.storageOf(v)
 		if err != nil {
 			return nil, err
 		}
@@ -62,14 +64,14 @@ func (k Keeper) Lineages(ctx context.Context, volumes []string) (map[string]stor
 	return out, nil
 }
 
-// Begun is Lineages, and says also what has come of volumes when a stream broke off.
+// LineagesWithPartials is like Lineages, but also reports the partial transfers of interrupted streams.
 func (k Keeper) Begun(ctx context.Context, volumes []string) (map[string]storage.Lineage, error) {
 	out, err := k.Lineages(ctx, volumes)
 	if err != nil {
 		return nil, err
 	}
 	for _, v := range volumes {
-		s, err := k.of(v)
+		s, err := k.storageOf(v)
 		if err != nil {
 			return nil, err
 		}
@@ -98,9 +100,9 @@ func (k Keeper) Begun(ctx context.Context, volumes []string) (map[string]storage
 	return out, nil
 }
 
-// Digests is that of storage.Stager.
+// Digests calls storage.Stager.Digests on the volume's storage.
 func (k Keeper) Digests(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error) {
-	s, err := k.of(volume)
+	s, err := k.storageOf(volume)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +113,7 @@ func (k Keeper) Digests(ctx context.Context, volume, base string, ranges []stora
 	return stager.Digests(ctx, volume, base, ranges)
 }
 
-// partOf is what has come of a volume, under whichever of its names.
+// partOf returns the partial transfer of a volume under any of its names, or "".
 func partOf(parts map[string]string, volume string) string {
 	for v, part := range parts {
 		if pveconf.SameVolume(v, volume) {
@@ -121,9 +123,10 @@ func partOf(parts map[string]string, volume string) string {
 	return ""
 }
 
-// Take receives a volume, or its changes. A whole volume replaces the replica that is there, which stays until the new one has arrived.
+// Receive receives a full or incremental stream. A full one replaces the existing replica, but only once it has arrived
+// completely.
 func (k Keeper) Take(ctx context.Context, volume string, t Transfer, from io.Reader) error {
-	s, err := k.of(volume)
+	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
 	}
@@ -133,7 +136,7 @@ func (k Keeper) Take(ctx context.Context, volume string, t Transfer, from io.Rea
 	case err != nil:
 		return err
 	case !l.Replica:
-		return noCopy(volume)
+		return notAReplica(volume)
 	}
 	there := err == nil
 	if !t.Whole {
@@ -152,7 +155,7 @@ func (k Keeper) Take(ctx context.Context, volume string, t Transfer, from io.Rea
 // rewind makes the snapshot that an incremental stream follows the replica's newest.
 func rewind(ctx context.Context, s Storage, volume string, marks []storage.Mark, t Transfer) error {
 	if t.Base == "" {
-		for _, m := range marks[lastMade(marks)+1:] {
+		for _, m := range marks[lastJobSnapshot(marks)+1:] {
 			if err := s.DeleteSnapshot(ctx, volume, m.Snapshot); err != nil {
 				return err
 			}
@@ -168,7 +171,8 @@ func rewind(ctx context.Context, s Storage, volume string, marks []storage.Mark,
 	return s.Demote(ctx, volume, t.Base) // unlike deleting the later snapshots, this also reverts their data
 }
 
-// Tidy removes the replicas of a guest that are not to be kept, and other jobs' snapshots and older ones of the rest.
+// Prune deletes the replicas of a guest that keep does not list, and all job snapshots of the others except
+// keep.Snapshot.
 func (k Keeper) Tidy(ctx context.Context, id model.VMID, keep Keep) error {
 	all, err := k.Storages()
 	if err != nil {
@@ -180,12 +184,12 @@ func (k Keeper) Tidy(ctx context.Context, id model.VMID, keep Keep) error {
 		errs = append(errs, err)
 		for _, v := range volumes {
 			if v.VMID == id {
-				errs = append(errs, tidyVolume(ctx, s, v.ID, keep))
+				errs = append(errs, pruneVolume(ctx, s, v.ID, keep))
 				storage.Advanced(ctx)
 			}
 		}
 		if r, ok := s.(storage.Resumer); ok {
-			errs = append(errs, tidyParts(ctx, r, id, keep))
+			errs = append(errs, pruneParts(ctx, r, id, keep))
 		}
 		if stager, ok := s.(storage.Stager); ok {
 			errs = append(errs, stager.DropPartials(ctx, id, keep.has))
@@ -194,7 +198,7 @@ func (k Keeper) Tidy(ctx context.Context, id model.VMID, keep Keep) error {
 	return errors.Join(errs...)
 }
 
-func tidyParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Keep) error {
+func pruneParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Keep) error {
 	parts, err := r.Parts(ctx)
 	errs := []error{err}
 	for v := range parts {
@@ -206,44 +210,46 @@ func tidyParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Keep)
 	return errors.Join(errs...)
 }
 
-func tidyVolume(ctx context.Context, s Storage, volume string, keep Keep) error {
+func pruneVolume(ctx context.Context, s Storage, volume string, keep Keep) error {
 	l, err := s.Lineage(ctx, volume)
 	if err != nil || !l.Replica {
 		return err
 	}
 	if keep.has(volume) {
-		// Also those of jobs to other nodes: the guest was here once, and what it has here now is this job's.
+		// This includes the snapshots of jobs to other nodes, which are left from the time when this node owned the
+		// guest.
 		return dropSnapshots(ctx, s, volume, func(name string) bool { return name != keep.Snapshot && Made(name) })
 	}
 	return s.Delete(ctx, volume)
 }
 
-// At returns model.ErrConflict unless there is a copy of a volume, as it was at a snapshot.
+// CheckAt returns model.ErrConflict unless a volume is a replica whose last sync is the given snapshot.
 func (k Keeper) At(ctx context.Context, volume, snapshot string) error {
-	s, err := k.of(volume)
+	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
 	}
 	l, err := s.Lineage(ctx, volume)
-	if last := lastMade(l.Marks); err == nil && (!l.Replica || last < 0 || l.Marks[last].Snapshot != snapshot) {
+	if last := lastJobSnapshot(l.Marks); err == nil && (!l.Replica || last < 0 || l.Marks[last].Snapshot != snapshot) {
 		err = model.Errorf(model.ErrConflict, "there is no replica of %s at snapshot %s", volume, snapshot)
 	}
 	return err
 }
 
-// Own makes a guest's own disk of a copy. It may be repeated.
+// Promote turns a replica into a writable disk. It is idempotent.
 func (k Keeper) Own(ctx context.Context, volume string) error {
-	s, err := k.of(volume)
+	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
 	}
 	return s.Promote(ctx, volume)
 }
 
-// Return makes a copy again of a disk that is its guest's no more, as it was at a snapshot; a copy stays as it is. What was written since is on the guest's new disk.
-// storage.ErrNotFound if the disk cannot go back there. It may be repeated.
+// Demote turns a disk that its guest no longer uses back into a replica at a snapshot. The later writes are on the
+// guest's new disk. It returns storage.ErrNotFound if the disk cannot be rolled back to the snapshot, and does nothing
+// for a replica.
 func (k Keeper) Return(ctx context.Context, volume, snapshot string) error {
-	s, err := k.of(volume)
+	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
 	}

@@ -8,8 +8,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Settle finishes or takes back what an operation of this package has left in a guest's file when its agent or its node ended. The caller
-// holds the guest's lock, so nobody works on it any more. It may be called again, and for any guest: locks of others it leaves.
+// Reconcile completes or undoes an operation of this package that was interrupted by the exit of its agent or the
+// failure of its node. The caller holds the guest's lock, so the operation is no longer running. Reconcile is
+// idempotent, and leaves other values of `lock` alone.
 func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 	h, holderErr := s.holder(id)
 	p := vmOf(h)
@@ -24,7 +25,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		return err
 	}
 	if p != nil && p.Moving() != nil {
-		if _, err := s.settleMove(ctx, id, p, logf); err != nil {
+		if _, err := s.reconcileMove(ctx, id, p, logf); err != nil {
 			return err
 		}
 	}
@@ -51,7 +52,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		err = s.undoSuspend(ctx, id, p, false)
 	case LockSuspended:
 		if p == nil {
-			return nil // it sleeps
+			return nil // it is hibernated
 		}
 		err = p.End(ctx) // its memory is saved, and it has not run since
 	case LockClone:
@@ -63,9 +64,9 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		if conf.SavedMemory() == nil {
 			return nil
 		}
-		// It was about to go on, and may have.
+		// A resume was interrupted, and the guest may already have run.
 		if p != nil {
-			err = (machine{p}).wake(ctx, false)
+			err = (machine{p}).restoreRunState(ctx, false)
 		}
 		if err == nil {
 			err = s.ForgetMemory(ctx, id, "")

@@ -23,7 +23,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// wire is the network between a source and its target. After some bytes it is silent: the connections stand, and nothing comes over any more.
+// wire is the network between a source and its target. After some bytes it stops forwarding, and keeps the connections
+// open.
 type wire struct {
 	Peer
 	l    net.Listener
@@ -87,8 +88,8 @@ func (w wire) carry(to, from net.Conn) {
 	}
 }
 
-// fill gives the guests of r 40 MiB of memory that are worth sending.
-func (r *realRoom) fill() {
+// fill gives the guests of r 40 MiB of memory that is not empty.
+func (r *realLab) fill() {
 	r.t.Helper()
 	r.memory = filepath.Join(r.dir, "memory")
 	f, err := os.Create(r.memory)
@@ -101,15 +102,16 @@ func (r *realRoom) fill() {
 	}
 }
 
-// While QEMU sends the last part of the memory the guest stands still and QEMU answers nothing. A target that falls silent in that moment must not keep it there.
+// In the switchover, the guest is paused and QEMU does not respond. A target that becomes unresponsive at that point
+// must not keep the guest paused.
 func TestRealQEMUGoesOnWhenTheTargetFallsSilentInTheSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	for name, s := range map[string]migrate.Stream{"in the clear": {}, "encrypted": migrate.Defaults().Stream} {
 		t.Run(name, func(t *testing.T) {
-			r := newRealRoom(t)
+			r := newRealLab(t)
 			r.fill()
 			a, d := r.pair(t)
-			// QEMU sends half a megabyte before it finds that the rest may be sent while the guest stands still.
+			// QEMU sends half a megabyte before it starts the switchover.
 			d.Peer, d.Config.Stream = newWire(t, d.Peer, 4<<20), s
 			d.Config.Bandwidth, d.Config.Downtime = 5<<20, time.Minute
 			ended := make(chan error, 1)
@@ -121,7 +123,7 @@ func TestRealQEMUGoesOnWhenTheTargetFallsSilentInTheSwitchover(t *testing.T) {
 				}
 				t.Logf("%v\n%s", err, r.log())
 			case <-time.After(time.Minute):
-				t.Fatal("the guest stands still for ever")
+				t.Fatal("the guest stays paused")
 			}
 			if s := status(t, a); s != "running" {
 				t.Errorf("the source is %s", s)
@@ -130,10 +132,10 @@ func TestRealQEMUGoesOnWhenTheTargetFallsSilentInTheSwitchover(t *testing.T) {
 	}
 }
 
-// The agent dies meanwhile. QEMU answers nobody who connects to its monitor now, so the next agent has to free it without a word.
+// The agent dies in the switchover. QEMU accepts no new QMP client then, so the next agent must free it without QMP.
 func TestRealQEMUGoesOnWhenItsAgentDiesAndTheTargetFallsSilentInTheSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
-	r := newRealRoom(t)
+	r := newRealLab(t)
 	r.fill()
 	a, d := r.pair(t)
 	w := newWire(t, d.Peer, 4<<20)
@@ -142,7 +144,7 @@ func TestRealQEMUGoesOnWhenItsAgentDiesAndTheTargetFallsSilentInTheSwitchover(t 
 	d.Config.Bandwidth, d.Config.Downtime, d.Config.SwitchoverLimit = 5<<20, time.Minute, time.Minute
 	ended := make(chan error, 1)
 	go func() { ended <- Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1"}) }()
-	testutil.Eventually(t, "the target is silent and so is QEMU", func() bool {
+	testutil.Eventually(t, "the target and QEMU are unresponsive", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := monitor{a.conn}.status(ctx)
@@ -186,19 +188,19 @@ func TestRealQEMUGoesOnWhenItsAgentDiesAndTheTargetFallsSilentInTheSwitchover(t 
 	if s := status(t, a); s != "running" {
 		t.Errorf("the source is %s", s)
 	}
-	t.Logf("the guest goes on %s after the next agent came\n%s", time.Since(began), r.log())
+	t.Logf("the guest resumed %s after the next agent started\n%s", time.Since(began), r.log())
 }
 
-// Connections are broken only where QEMU may go on: on the node whose the guest is for good.
+// The connections are broken only if QEMU may resume: on the guest's owner, after the abort.
 func TestASilentSourceIsFreedOnlyIfTheGuestIsItsNodes(t *testing.T) {
 	for name, c := range map[string]struct {
-		file   string // under whose path it is
-		back   bool   // it was away meanwhile
+		file   string // the node whose path has the configuration
+		back   bool   // the configuration has left and returned
 		intent bool
 		freed  bool
 	}{
 		"the migration was under way":    {file: nodeA, intent: true, freed: true},
-		"it was called off already":      {file: nodeA, freed: true},
+		"it was already aborted":         {file: nodeA, freed: true},
 		"the guest is the target's":      {file: nodeB},
 		"the guest was away and is back": {file: nodeA, back: true},
 	} {
@@ -220,13 +222,13 @@ func TestASilentSourceIsFreedOnlyIfTheGuestIsItsNodes(t *testing.T) {
 			}
 			n := Note{Role: migrate.RoleSource, Task: "UPID:1", Peers: []string{"127.0.0.1:7"}}
 			n.IntentRevision = write(intentKey(guest), model.Intent{VMID: guest, Source: nodeA, Target: nodeB, Task: n.Task})
-			notes, freed := &memNotes{}, false
+			notes, freed := &memStates{}, false
 			d := TargetDeps{Deps: Deps{Node: nodeA, Store: s, Notes: notes}, BreakConnections: func(model.VMID, []netip.AddrPort) error {
 				freed = true
 				return nil
 			}}
 			if !c.intent {
-				if err := d.release(t.Context(), guest, n.IntentRevision); err != nil {
+				if err := d.deleteIntent(t.Context(), guest, n.IntentRevision); err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// fakeGuest runs in a fake QEMU; nobody starts or ends it.
+// fakeGuest runs in a fake QEMU, and is never started or stopped.
 type fakeGuest struct {
 	disks.Process
 	spec qemu.Spec
@@ -32,7 +32,7 @@ func (g fakeGuest) Moving() *qemu.Move { return nil }
 
 func (g fakeGuest) Capture() qemu.Capture { return qemu.Capture{} }
 
-// fakeGuests has one.
+// fakeGuests has one fakeGuest.
 type fakeGuests struct {
 	disks.Guests
 	guest fakeGuest

@@ -11,34 +11,35 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// Disks of which the target has an older content: of those only what was written since goes over the network.
+// If the target has an older replica of a disk, only the writes since then are sent.
 
-// written is the bitmap in which QEMU notes what a guest writes after the target's content was kept.
-func written(d Disk) block.Bitmap { return block.Bitmap{Node: d.Node, Name: "sauh-written"} }
+// writesBitmap returns the dirty bitmap that records the guest's writes since before the target's last sync.
+func writesBitmap(d Disk) block.Bitmap { return block.Bitmap{Node: d.Node, Name: "sauh-written"} }
 
-// NoteWrites has a guest's QEMU note what is written to disks from now on. Whatever content the target gets after that may be named in [Disk.Since].
+// TrackWrites makes a guest's QEMU record the writes to disks from now on. Any snapshot that is taken afterwards and
+// sent to the target may be named in [Disk.Since].
 func NoteWrites(ctx context.Context, q QEMU, disks []Disk) error {
 	if err := ForgetWrites(ctx, q, disks); err != nil {
 		return err
 	}
 	for _, d := range disks {
-		if err := block.Of(q.QMP()).Apply(ctx, written(d).Add()); err != nil {
+		if err := block.Of(q.QMP()).Apply(ctx, writesBitmap(d).Add()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// ForgetWrites ends that. It may be called again.
+// StopTrackingWrites undoes TrackWrites. It is idempotent.
 func ForgetWrites(ctx context.Context, q QEMU, disks []Disk) error {
 	var errs []error
 	for _, d := range disks {
-		errs = append(errs, block.Of(q.QMP()).RemoveBitmap(ctx, written(d)))
+		errs = append(errs, block.Of(q.QMP()).RemoveBitmap(ctx, writesBitmap(d)))
 	}
 	return errors.Join(errs...)
 }
 
-// catchUp sends what the guest wrote to a disk between NoteWrites and the start of its mirror.
+// catchUp sends what the guest wrote to a disk between TrackWrites and the start of its mirror.
 func (s *source) catchUp(ctx context.Context, d Disk, bandwidth int64) error {
 	storage.Phase(ctx, string(migrate.PhaseDisks))
 	sent := int64(0)
@@ -47,7 +48,7 @@ func (s *source) catchUp(ctx context.Context, d Disk, bandwidth int64) error {
 		storage.Progress(ctx, done, total)
 	})
 	err := s.qemu.CopyChanges(counting, block.Changes{
-		Bitmap: written(d), Target: changesNode + d.Node, Bandwidth: bandwidth,
+		Bitmap: writesBitmap(d), Target: changesNode + d.Node, Bandwidth: bandwidth,
 	})
 	if err == nil {
 		s.log(s.VMID, fmt.Sprintf("%s: sent %s that changed since its last sync", d.Volume, units.FormatBytes(sent)))
