@@ -12,7 +12,7 @@ import (
 
 func TestBackupCreateReportsOnceThatItCannotFollowATask(t *testing.T) {
 	h := server.New(demotest.New(t).Backend, server.Options{})
-	m, out, errOut := agentOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	m, out, errOut := newProgram(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case strings.HasSuffix(r.URL.Path, "/vzdump"):
 			fmt.Fprint(w, `{"data":"UPID:n1:00000001:00000001:00000001:vzdump:100:root@pam:"}`)

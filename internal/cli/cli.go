@@ -58,14 +58,14 @@ func (p *Program) Run(ctx context.Context, args []string) int {
 	root := p.root()
 	args, ambiguous := pve.Expand(root, pve.CalledAs(p.Name, args))
 	root.SetArgs(args)
-	root.SetIn(env.Stdin) // for the agent's children, which end with their input and not with a signal
+	root.SetIn(env.Stdin) // for the agent's child processes, which exit on EOF and not on a signal
 	env.Stdin = command.CancelableReader(ctx, env.Stdin)
 	root.SetOut(env.Stdout)
 	root.SetErr(env.Stderr)
 	var noTopic error
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
-		// cobra shows a group's help for whatever follows its name.
+		// cobra would show a group's help for any unknown subcommand.
 		if topic := cmd.Flags().Args(); cmd.HasSubCommands() && len(topic) > 0 && topic[0] != "help" {
 			noTopic = noCommand(cmd, topic[0])
 			return
@@ -83,7 +83,7 @@ func (p *Program) Run(ctx context.Context, args []string) int {
 	case errors.As(err, &program):
 		return int(program)
 	}
-	fmt.Fprintln(env.Stderr, "sauh: "+output.Escape(sentence(err)))
+	fmt.Fprintln(env.Stderr, "sauh: "+output.Escape(errorMessage(err)))
 	if ctx.Err() != nil {
 		return interrupted
 	}
@@ -100,11 +100,11 @@ func (p *Program) dispatch(ctx context.Context, args ...string) error {
 	return root.ExecuteContext(ctx)
 }
 
-// interrupted is the exit status after Ctrl-C, as a shell gives it: 128 and the number of SIGINT.
+// interrupted is the exit status after Ctrl-C, by shell convention: 128 + SIGINT.
 const interrupted = 130
 
-// sentence makes sure that an error is one line.
-func sentence(err error) string {
+// errorMessage formats an error as one line, and replaces cryptic messages of cobra and the API.
+func errorMessage(err error) string {
 	if errors.Is(err, context.Canceled) {
 		return "interrupted"
 	}
@@ -114,17 +114,17 @@ func sentence(err error) string {
 	}
 	text = shortName.ReplaceAllString(text, "name '$1' is too short: it must have at least two characters")
 	text = badName.ReplaceAllString(text, "invalid name '$1': it must start with a letter and contain only letters, digits, - and _")
-	const said = ": value does not match the regex pattern"
+	const regexMismatch = ": value does not match the regex pattern"
 	return strings.NewReplacer(
 		"invalid token value!", "your login has ended; run 'sauh logout', and log in again",
-		"size"+said, "size: expected a number with an uppercase M or G, such as 20G; resize also accepts an increment such as +4G, but cannot shrink a disk",
-		"remove-vanished"+said, "remove-vanished: use none, or any of acl, entry and properties, as in 'acl;entry'",
-		"tokenid"+said, "tokenid: a token name must have at least two characters, start with a letter and contain only "+
+		"size"+regexMismatch, "size: expected a number with an uppercase M or G, such as 20G; resize also accepts an increment such as +4G, but cannot shrink a disk",
+		"remove-vanished"+regexMismatch, "remove-vanished: use none, or any of acl, entry and properties, as in 'acl;entry'",
+		"tokenid"+regexMismatch, "tokenid: a token name must have at least two characters, start with a letter and contain only "+
 			"letters, digits, '.', '-' and '_'",
 	).Replace(text)
 }
 
-// What the API says of names in Proxmox VE's words, from which nobody learns the rule.
+// These match the API's errors about names, whose Proxmox VE wording does not state the rule.
 var (
 	shortName = regexp.MustCompile(`(?:invalid format - )?(?:invalid configuration ID|storage ID) '(.)'(?: contains illegal characters)?`)
 	badName   = regexp.MustCompile(`(?:invalid format - )?invalid configuration ID '([^']*)'`)
@@ -149,14 +149,14 @@ func (p *Program) root() *cobra.Command {
 	root.SetHelpCommand(helpCommand())
 	root.SetHelpCommandGroupID("help")
 	addWatch(env, root)
-	completes(env, root, "")
-	sameVerbs(root)
+	addCompletions(env, root, "")
+	addVerbAliases(root)
 	refuseUnknown(root)
 	root.Long = root.Short + ".\n\nExit status:\n" + exitStatuses
 	root.Version = env.Version.Version
 	root.SetVersionTemplate("sauh {{.Version}}\n")
 	root.SilenceErrors, root.SilenceUsage = true, true
-	root.CompletionOptions.DisableDefaultCmd = true // completionCommand is ours
+	root.CompletionOptions.DisableDefaultCmd = true // replaced by completionCommand
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return command.UsageError(cmd, "%s", flagProblem(cmd, err)) })
 	return root

@@ -34,16 +34,17 @@ import (
 func now() time.Time { return time.Unix(demotest.Start+7200, 0).UTC() }
 
 func TestMain(m *testing.M) {
-	time.Local = time.UTC // the names of backups have local times
+	time.Local = time.UTC // backup names contain local times
 	run := func() { os.Exit(sauh()) }
 	names := map[string]func(){"sauh": run}
-	for _, name := range []string{"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"} { // as which links call it
+	// the names of the compatibility links
+	for _, name := range []string{"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"} {
 		names[name] = run
 	}
 	testscript.Main(m, names)
 }
 
-// sauh is the program as cmd/sauh makes it, with daemons that only say how they were called.
+// sauh runs the program as cmd/sauh does, with fake daemons that print their arguments.
 func sauh() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -112,13 +113,14 @@ func serve(env *testscript.Env, handler http.Handler) error {
 		_ = srv.Serve(ln)
 	}()
 	remote := httptest.NewUnstartedServer(handler)
-	remote.Config.ErrorLog = log.New(io.Discard, "", 0) // of certificates that were not trusted
+	remote.Config.ErrorLog = log.New(io.Discard, "", 0) // hides the errors about untrusted certificates
 	remote.StartTLS()
 	env.Defer(remote.Close)
 	env.Setenv("REMOTE", remote.URL)
 	env.Setenv("SAUH_SOCKET", socket)
 	env.Setenv("TWO_LINES", "a\n\tnodes n3")
-	env.Setenv("GORACE", "atexit_sleep_ms=0") // with the race detector each of the many commands would end a second late
+	// with the race detector, each of the many commands would exit a second late
+	env.Setenv("GORACE", "atexit_sleep_ms=0")
 	env.Defer(func() {
 		_ = srv.Close()
 		<-served

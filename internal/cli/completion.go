@@ -32,7 +32,8 @@ func completionCommand(env *command.Env) *cobra.Command {
 					if err := cmd.Root().GenBashCompletionV2(w, true); err != nil {
 						return err
 					}
-					_, err := fmt.Fprintf(w, "complete -o default -F __start_sauh %s\n", strings.Join(pve.Programs(), " ")) // as which it may be called
+					// the names of the compatibility links
+					_, err := fmt.Fprintf(w, "complete -o default -F __start_sauh %s\n", strings.Join(pve.Programs(), " "))
 					return err
 				},
 				"zsh":  cmd.Root().GenZshCompletion,
@@ -47,20 +48,21 @@ func completionCommand(env *command.Env) *cobra.Command {
 	}
 }
 
-// completionTime bounds how long somebody who presses Tab waits for the agent.
-const completionTime = time.Second
+// completionTimeout bounds how long Tab completion waits for the agent.
+const completionTimeout = time.Second
 
-// lister finds what can stand at one place of a command line; args are those before it, word is what was typed of it. An answer may have an
-// explanation behind a tab. An error means that there is nothing to offer.
+// lister returns the completions for one position in a command line. args are the preceding arguments, and word is the
+// typed prefix. A completion may have a description after a tab. An error means that there are no completions.
 type lister func(ctx context.Context, c *client.Client, args []string, word string) ([]string, error)
 
-// completes has every command below cmd complete its arguments by their names in the usage line, and its flags by theirs.
-func completes(env *command.Env, cmd *cobra.Command, path string) {
+// addCompletions sets up completion for every command below cmd. Arguments are identified by their names in the usage
+// line, and flags by their own names.
+func addCompletions(env *command.Env, cmd *cobra.Command, path string) {
 	for _, sub := range cmd.Commands() {
 		if path == "" && slices.Contains([]string{"lab", "sim", "bench"}, sub.Name()) {
-			continue // their nodes and guests are others
+			continue // their nodes and guests are not the cluster's
 		}
-		completes(env, sub, strings.TrimSpace(path+" "+sub.Name()))
+		addCompletions(env, sub, strings.TrimSpace(path+" "+sub.Name()))
 	}
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		list := flagLister(path, f.Name)
@@ -68,7 +70,7 @@ func completes(env *command.Env, cmd *cobra.Command, path string) {
 			return
 		}
 		if err := cmd.RegisterFlagCompletionFunc(f.Name, complete(env, list)); err != nil {
-			panic(err) // the flag is there, and nobody else registers any
+			panic(err) // the flag exists, and only this function registers completions
 		}
 	})
 	arguments := strings.Fields(cmd.Use)[1:]
@@ -91,13 +93,14 @@ func completes(env *command.Env, cmd *cobra.Command, path string) {
 	}
 }
 
-// complete offers what list finds. It is silent when that fails: there is no place for a sentence in a line that somebody writes.
+// complete turns a lister into a completion function. It ignores errors, because a message would garble the line being
+// typed.
 func complete(env *command.Env, list lister) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 		if list == nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		ctx, stop := context.WithTimeout(cmd.Context(), completionTime)
+		ctx, stop := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer stop()
 		c, err := env.Client()
 		if err != nil {
@@ -111,18 +114,18 @@ func complete(env *command.Env, list lister) cobra.CompletionFunc {
 		found = slices.DeleteFunc(found, func(s string) bool { return !strings.HasPrefix(s, word) })
 		directive := cobra.ShellCompDirectiveNoFileComp
 		if len(found) > 0 && !slices.ContainsFunc(found, func(s string) bool { return !strings.HasSuffix(s, ":") && !strings.HasSuffix(s, "=") }) {
-			directive |= cobra.ShellCompDirectiveNoSpace // "nas:" and "crs=" go on
+			directive |= cobra.ShellCompDirectiveNoSpace // "nas:" and "crs=" are only prefixes
 		}
 		return found, directive
 	}
 }
 
-// words offers the same to everybody.
+// words returns a lister for a fixed list.
 func words(list ...string) lister {
 	return func(context.Context, *client.Client, []string, string) ([]string, error) { return list, nil }
 }
 
-// each turns what a method of the client lists into a lister.
+// each turns a list method of the client into a lister.
 func each[T any](all func(*client.Client, context.Context) ([]T, error), name func(T) string) lister {
 	return func(ctx context.Context, c *client.Client, _ []string, _ string) ([]string, error) {
 		list, err := all(c, ctx)
@@ -134,8 +137,8 @@ func each[T any](all func(*client.Client, context.Context) ([]T, error), name fu
 	}
 }
 
-// together offers what any of the lists has.
-func together(lists ...lister) lister {
+// union returns a lister that combines the results of lists.
+func union(lists ...lister) lister {
 	return func(ctx context.Context, c *client.Client, args []string, word string) ([]string, error) {
 		var out []string
 		for _, list := range lists {
@@ -149,7 +152,7 @@ func together(lists ...lister) lister {
 	}
 }
 
-// prefixed puts before every word of list what it is called elsewhere.
+// prefixed adds a prefix to each completion of list.
 func prefixed(prefix string, list lister) lister {
 	return func(ctx context.Context, c *client.Client, args []string, word string) ([]string, error) {
 		found, err := list(ctx, c, args, strings.TrimPrefix(word, prefix))
@@ -168,10 +171,10 @@ func commaList(list lister) lister {
 	}
 }
 
-// explained is a name with what it is, for shells that show that.
-func explained(name, what string) string {
-	if what == "" {
+// described appends a description to a completion, for shells that show one.
+func described(name, description string) string {
+	if description == "" {
 		return name
 	}
-	return name + "\t" + output.OneLine(what)
+	return name + "\t" + output.OneLine(description)
 }

@@ -17,7 +17,8 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// argumentLister finds what the argument called name can be in the command at path; nil if nobody knows, as of what is to be made.
+// argumentLister returns the lister for the named argument of the command at path. It returns nil if there is none, as
+// for the name of a new object.
 func argumentLister(path, name string) lister {
 	if strings.ToLower(name) == name && strings.Contains(name, "|") {
 		return words(strings.Split(name, "|")...)
@@ -55,31 +56,31 @@ func argumentLister(path, name string) lister {
 	case "realm set NAME", "realm remove NAME", "realm sync NAME":
 		return realmNames()
 	case "realm job set ID", "realm job remove ID":
-		return each((*client.Client).SyncJobs, func(j api.RealmSyncJob) string { return explained(j.ID, j.Realm) })
+		return each((*client.Client).SyncJobs, func(j api.RealmSyncJob) string { return described(j.ID, j.Realm) })
 	case "role set NAME", "role remove NAME":
 		return roleNames()
 	case "pool list NAME", "pool add NAME", "pool take NAME", "pool remove NAME":
 		return poolNames()
 	case "acl add PATH", "acl remove PATH":
-		return together(words("/", "/vms", "/storage", "/nodes", "/pool", "/access"), prefixed("/vms/", guestNumbers()), prefixed("/storage/", storageNames()),
+		return union(words("/", "/vms", "/storage", "/nodes", "/pool", "/access"), prefixed("/vms/", guestNumbers()), prefixed("/storage/", storageNames()),
 			prefixed("/nodes/", nodeNames()), prefixed("/pool/", poolNames()))
 	}
 	return map[string]lister{
 		"VMID": guestsOf(path), "SID": resourceNames(),
 		"NODE": nodeNames(), "NODE[,NODE": commaList(nodeNames()), "STORAGE": storageNames(), "VOLUME": volumeNames, "DISK": diskNames, "TASK": taskNames(),
-		"NAME@REALM": userNames(), "NAME@pve": userNames(), "NAME@REALM!TOKEN": tokenNames, "WHO": together(userNames(), prefixed("@", groupNames()), tokenNames),
+		"NAME@REALM": userNames(), "NAME@pve": userNames(), "NAME@REALM!TOKEN": tokenNames, "WHO": union(userNames(), prefixed("@", groupNames()), tokenNames),
 		"TARGET": nodeNames(), "SNAPNAME": snapshotNames, "USERID": userNames(), "GROUPID": groupNames(), "ROLEID": roleNames(), "POOLID": poolNames(),
 		"BACKUP": backupNames,
 		"ROLE":   roleNames(), "JOB": jobNames(), "RULE": ruleNames, "METHOD": methodNames(), "RESOURCE-MODE": words("freeze", "ignore"),
 	}[name]
 }
 
-// flagLister is the same for the value of a flag.
+// flagLister returns the lister for a flag's value, or nil.
 func flagLister(path, name string) lister {
-	if path+" "+name == "storage add rbd pool" { // elsewhere it is a pool of ZFS, or one that is yet to be made
+	if path+" "+name == "storage add rbd pool" { // elsewhere it is a ZFS pool or a new pool
 		return cephPoolNames
 	}
-	if strings.HasPrefix(path, "ct push") { // its users are the container's
+	if strings.HasPrefix(path, "ct push") { // --user names a user in the container
 		return nil
 	}
 	if path+" "+name == "backup prune type" {
@@ -108,7 +109,7 @@ func guestNumbers(kinds ...model.GuestKind) lister {
 		other := func(g model.Guest) bool { return len(kinds) > 0 && !slices.Contains(kinds, g.Kind()) }
 		return slices.DeleteFunc(all, other), err
 	}, func(g model.Guest) string {
-		return explained(g.VMID.String(), strings.TrimSpace(fmt.Sprintf("%s %s on %s", g.Name, g.Status, g.Node)))
+		return described(g.VMID.String(), strings.TrimSpace(fmt.Sprintf("%s %s on %s", g.Name, g.Status, g.Node)))
 	})
 }
 
@@ -124,7 +125,7 @@ func guestsOf(path string) lister {
 }
 
 func resourceNames() lister {
-	return together(prefixed("vm:", guestNumbers(model.VM)), prefixed("ct:", guestNumbers(model.CT)))
+	return union(prefixed("vm:", guestNumbers(model.VM)), prefixed("ct:", guestNumbers(model.CT)))
 }
 
 // templateNames is volumeNames for container templates.
@@ -133,49 +134,49 @@ func templateNames(ctx context.Context, c *client.Client, args []string, word st
 	return slices.DeleteFunc(all, func(v string) bool { return !strings.HasSuffix(v, ":") && !strings.Contains(v, ":vztmpl/") }), err
 }
 
-// nodeNames asks the store alone: nodes that are away would take their time.
 func networkNames() lister {
-	return each((*client.Client).Networks, func(n api.GuestNetwork) string { return explained(n.Name, n.Subnet) })
+	return each((*client.Client).Networks, func(n api.GuestNetwork) string { return described(n.Name, n.Subnet) })
 }
 
+// nodeNames reads only the store, because querying offline nodes would be slow.
 func nodeNames() lister {
 	return each(func(c *client.Client, ctx context.Context) ([]api.NodeStatus, error) {
 		st, err := c.ClusterStatus(ctx)
 		return st.Nodes, err
-	}, func(n api.NodeStatus) string { return explained(n.Name, cluster.NodeState(n)) })
+	}, func(n api.NodeStatus) string { return described(n.Name, cluster.NodeState(n)) })
 }
 
-// interfaceNames lists those of the local node.
+// interfaceNames lists the interfaces of the local node.
 func interfaceNames() lister {
 	return each(func(c *client.Client, ctx context.Context) ([]client.Interface, error) {
 		return c.Interfaces(ctx, client.LocalNode)
-	}, func(i client.Interface) string { return explained(fmt.Sprint(i["iface"]), fmt.Sprint(i["type"])) })
+	}, func(i client.Interface) string { return described(fmt.Sprint(i["iface"]), fmt.Sprint(i["type"])) })
 }
 
 func storageNames() lister {
 	return each(func(c *client.Client, ctx context.Context) ([]api.StorageInfo, error) {
 		return c.Storages(ctx, client.LocalNode)
 	},
-		func(s api.StorageInfo) string { return explained(s.Storage, s.Type) })
+		func(s api.StorageInfo) string { return described(s.Storage, s.Type) })
 }
 
 func taskNames() lister {
 	return each(func(c *client.Client, ctx context.Context) ([]model.Task, error) {
 		return c.Tasks(ctx, client.LocalNode)
 	},
-		func(t model.Task) string { return explained(t.UPID, output.TaskState(t)) })
+		func(t model.Task) string { return described(t.UPID, output.TaskState(t)) })
 }
 
 func userNames() lister {
-	return each((*client.Client).Users, func(u client.User) string { return explained(u.ID, u.Comment) })
+	return each((*client.Client).Users, func(u client.User) string { return described(u.ID, u.Comment) })
 }
 
 func groupNames() lister {
-	return each((*client.Client).Groups, func(g client.Group) string { return explained(g.Name, g.Comment) })
+	return each((*client.Client).Groups, func(g client.Group) string { return described(g.Name, g.Comment) })
 }
 
 func realmNames() lister {
-	return each((*client.Client).Realms, func(r api.Realm) string { return explained(r.Name, r.Comment) })
+	return each((*client.Client).Realms, func(r api.Realm) string { return described(r.Name, r.Comment) })
 }
 
 func roleNames() lister {
@@ -183,7 +184,7 @@ func roleNames() lister {
 }
 
 func poolNames() lister {
-	return each((*client.Client).Pools, func(p client.Pool) string { return explained(p.Name, p.Comment) })
+	return each((*client.Client).Pools, func(p client.Pool) string { return described(p.Name, p.Comment) })
 }
 
 func cephPoolNames(ctx context.Context, c *client.Client, _ []string, _ string) ([]string, error) {
@@ -203,13 +204,13 @@ func cephPoolNames(ctx context.Context, c *client.Client, _ []string, _ string) 
 }
 
 func jobNames() lister {
-	return each((*client.Client).Replications, func(r api.Replication) string { return explained(r.ID, r.Source+" to "+r.Target) })
+	return each((*client.Client).Replications, func(r api.Replication) string { return described(r.ID, r.Source+" to "+r.Target) })
 }
 
 func methodNames() lister {
 	return each((*client.Client).FenceMethods, func(f api.HAFenceMethod) string {
 		_, name, _ := strings.Cut(f.Method, ": ")
-		return explained(name, f.Node)
+		return described(name, f.Node)
 	})
 }
 
@@ -217,7 +218,7 @@ func ruleNames(ctx context.Context, c *client.Client, _ []string, _ string) ([]s
 	rules, err := c.Rules(ctx)
 	var out []string
 	for _, r := range rules.List {
-		out = append(out, explained(r.ID, r.Type))
+		out = append(out, described(r.ID, r.Type))
 	}
 	return out, err
 }
@@ -234,13 +235,13 @@ func tokenNames(ctx context.Context, c *client.Client, _ []string, _ string) ([]
 			return nil, err
 		}
 		for _, t := range tokens {
-			out = append(out, explained(u.ID+"!"+t.Name, t.Comment))
+			out = append(out, described(u.ID+"!"+t.Name, t.Comment))
 		}
 	}
 	return out, nil
 }
 
-// volumeNames offers the storages first, and behind "nas:" what is there.
+// volumeNames lists the storages or, after a prefix such as "nas:", that storage's volumes.
 func volumeNames(ctx context.Context, c *client.Client, args []string, word string) ([]string, error) {
 	storage, _, chosen := strings.Cut(word, ":")
 	if !chosen {
@@ -254,7 +255,7 @@ func volumeNames(ctx context.Context, c *client.Client, args []string, word stri
 	volumes, err := c.Content(ctx, client.LocalNode, storage)
 	var out []string
 	for _, v := range volumes {
-		out = append(out, explained(v.ID, units.FormatBytes(v.Size)))
+		out = append(out, described(v.ID, units.FormatBytes(v.Size)))
 	}
 	return out, err
 }
@@ -267,12 +268,12 @@ func backupNames(ctx context.Context, c *client.Client, _ []string, word string)
 	all, _, err := c.Backups(ctx, f)
 	var out []string
 	for _, b := range all {
-		out = append(out, explained(b.ID, b.Notes))
+		out = append(out, described(b.ID, b.Notes))
 	}
 	return out, err
 }
 
-// ofGuest lists what the guest named first has.
+// ofGuest calls list for the guest in the first argument.
 func ofGuest[T any](ctx context.Context, c *client.Client, args []string, list func(c *client.Client, ctx context.Context, node string, id model.VMID) (T, error)) (found T, err error) {
 	if len(args) == 0 {
 		return found, nil
@@ -292,8 +293,8 @@ func snapshotNames(ctx context.Context, c *client.Client, args []string, _ strin
 	list, err := ofGuest(ctx, c, args, (*client.Client).Snapshots)
 	var out []string
 	for _, s := range list {
-		if s.Name != "current" { // the guest itself
-			out = append(out, explained(s.Name, s.Description))
+		if s.Name != "current" { // the running state, not a snapshot
+			out = append(out, described(s.Name, s.Description))
 		}
 	}
 	return out, err
@@ -304,13 +305,13 @@ func diskNames(ctx context.Context, c *client.Client, args []string, _ string) (
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(cfg.Values)) {
 		if slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "rootfs", "mp"}, strings.TrimRight(key, "0123456789")) {
-			out = append(out, explained(key, cfg.Values[key]))
+			out = append(out, described(key, cfg.Values[key]))
 		}
 	}
 	return out, err
 }
 
-// optionWords are the options as a command line has them, up to their values.
+// optionWords returns "NAME=" for each cluster option.
 func optionWords() []string {
 	words := api.OptionKeys()
 	for i := range words {
@@ -319,7 +320,7 @@ func optionWords() []string {
 	return words
 }
 
-// factorNames are the ids of the second factors of the user named first.
+// factorNames lists the IDs of the second factors of the user in the first argument.
 func factorNames(ctx context.Context, c *client.Client, args []string, _ string) ([]string, error) {
 	if len(args) == 0 {
 		return nil, nil
@@ -327,7 +328,7 @@ func factorNames(ctx context.Context, c *client.Client, args []string, _ string)
 	list, err := c.Factors(ctx, args[0])
 	var out []string
 	for _, f := range list {
-		out = append(out, explained(f.ID, f.Description))
+		out = append(out, described(f.ID, f.Description))
 	}
 	return out, err
 }

@@ -15,9 +15,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// answered runs a command, and returns its status and standard error. Unless typed is "-", it runs on a terminal.
-func answered(t *testing.T, b server.Backend, line, typed string) (status int, stderr string) {
-	m, _, errOut := agentOf(t, server.New(b, server.Options{}), 0)
+// runWithInput runs a command, and returns its status and standard error. Unless typed is "-", it runs on a terminal.
+func runWithInput(t *testing.T, b server.Backend, line, typed string) (status int, stderr string) {
+	m, _, errOut := newProgram(t, server.New(b, server.Options{}), 0)
 	if m.Env.Stdin = strings.NewReader("no\n"); typed != "-" {
 		master, slave := ptytest.Open(t)
 		testutil.Value(master.WriteString(typed + "\n"))(t)
@@ -26,7 +26,7 @@ func answered(t *testing.T, b server.Backend, line, typed string) (status int, s
 	return m.Run(t.Context(), strings.Fields(line)), errOut.String()
 }
 
-// answers are the flags and what is typed, and whether the command then deletes.
+// answers lists flags and typed input, and whether the command then deletes.
 var answers = []struct {
 	flags, typed string
 	deletes      bool
@@ -45,10 +45,10 @@ Destroy guest 240 (shop)? (yes/no): `
 		n.Put(state.UserCfgKey, "pool:web::240::\n")
 		n.Put(backupjobs.JobsKey, "vzdump: own\n\tschedule 2060-01-01\n\tvmid 240\n")
 		n.Put(state.HAResourcesKey, "ct: 240\n\tstate stopped\n")
-		if _, stderr := answered(t, n.Backend, "ct destroy 240", "no"); !strings.Contains(stderr, "web\nOnly --purge") {
+		if _, stderr := runWithInput(t, n.Backend, "ct destroy 240", "no"); !strings.Contains(stderr, "web\nOnly --purge") {
 			t.Errorf("without --purge: %s", stderr)
 		}
-		status, stderr := answered(t, n.Backend, "ct destroy 240 --purge"+a.flags, a.typed)
+		status, stderr := runWithInput(t, n.Backend, "ct destroy 240 --purge"+a.flags, a.typed)
 		asks := a.flags == "" && a.typed != "-"
 		if (status == 0) != a.deletes || (n.Get(key) == "") != a.deletes || strings.HasPrefix(stderr, question) != asks {
 			t.Errorf("%+v: status %d, %s", a, status, stderr)
@@ -64,7 +64,7 @@ func TestDeletingABackupAsksOnATerminal(t *testing.T) {
 	} {
 		for _, a := range answers {
 			n.AddBackups()
-			status, stderr := answered(t, n.Backend, line+a.flags, a.typed)
+			status, stderr := runWithInput(t, n.Backend, line+a.flags, a.typed)
 			_, err := os.Stat(filepath.Join(n.Dir, "nas", "dump", demotest.MiddleOf100))
 			asks := a.flags == "" && a.typed != "-"
 			if (status == 0) != a.deletes || (err != nil) != a.deletes || strings.Contains(stderr, "(yes/no)") != asks {

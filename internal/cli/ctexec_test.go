@@ -28,7 +28,7 @@ func TestACommandInAContainerFollowsTheTerminalAndRestoresIt(t *testing.T) {
 	master, slave := ptytest.Open(t)
 	fd, n := int(slave.Fd()), demotest.New(t)
 	n.BootContainer()
-	m, _, errOut := agentOf(t, server.New(n.Backend, server.Options{}), 0)
+	m, _, errOut := newProgram(t, server.New(n.Backend, server.Options{}), 0)
 	m.Env.Stdin, m.Env.Stdout = fixedFd{slave, slave.Fd()}, slave
 	before := testutil.Value(unix.IoctlGetTermios(fd, unix.TCGETS))(t)
 	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 100, Row: 30}))

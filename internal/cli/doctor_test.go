@@ -51,7 +51,7 @@ func TestTheCommandsThatFindingsRecommendExist(t *testing.T) {
 		for _, match := range regexp.MustCompile(`'sauh ([^']+)'`).FindAllStringSubmatch(p.Do, -1) {
 			words := strings.Fields(match[1])
 			if i := slices.IndexFunc(words, func(w string) bool { return strings.ToLower(w) != w }); i >= 0 {
-				words = words[:i] // what follows are arguments
+				words = words[:i] // the rest are arguments
 			}
 			flag := ""
 			if i := slices.IndexFunc(words, func(w string) bool { return w[0] == '-' }); i >= 0 {

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-// flagProblem says what a flag takes; pflag's own words are those of Go's parsers.
+// flagProblem describes the value that a flag expects. pflag would print the errors of Go's parsers.
 func flagProblem(cmd *cobra.Command, err error) string {
 	if name, unknown := strings.CutPrefix(err.Error(), "unknown flag: --"); unknown {
 		return command.UnknownFlag(cmd, name)
@@ -34,12 +34,13 @@ func flagProblem(cmd *cobra.Command, err error) string {
 	return fmt.Sprintf("--%s must be %s, not %q", name, takes, value)
 }
 
-// sameVerbs lets every noun be made, deleted and listed by the words that others have for it. Where a noun has two of them they mean different things.
-func sameVerbs(cmd *cobra.Command) {
+// addVerbAliases adds the common synonyms of create, remove and list as aliases. It skips a group that has two synonyms
+// as commands, because they then have different meanings.
+func addVerbAliases(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
-		sameVerbs(sub)
+		addVerbAliases(sub)
 	}
-	if !cmd.HasParent() || cmd.Name() == "cluster" { // to add something to a cluster is not to make one
+	if !cmd.HasParent() || cmd.Name() == "cluster" { // "cluster add" would not mean "cluster create"
 		return
 	}
 	for _, verbs := range [][]string{{"create", "add"}, {"remove", "delete", "destroy"}, {"list", "ls"}} {
@@ -55,7 +56,7 @@ func sameVerbs(cmd *cobra.Command) {
 	}
 }
 
-// refuseUnknown makes every group below cmd refuse a command that it does not have; cobra alone would print its help and be content.
+// refuseUnknown makes every group below cmd reject unknown subcommands. By default, cobra prints the help and succeeds.
 func refuseUnknown(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		refuseUnknown(sub)
@@ -67,7 +68,7 @@ func refuseUnknown(cmd *cobra.Command) {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
 		case len(args) > 0 && args[0] == "help": // 'qm help start'
-			return explain(cmd, args[1:])
+			return showHelp(cmd, args[1:])
 		case len(args) > 0:
 			return noCommand(cmd, args[0])
 		}
@@ -76,38 +77,38 @@ func refuseUnknown(cmd *cobra.Command) {
 }
 
 func noCommand(group *cobra.Command, name string) error {
-	meant := further(group, name)
-	if meant == nil {
-		meant = command.SimilarCommands(group, name)
+	suggestions := nestedCommands(group, name)
+	if suggestions == nil {
+		suggestions = command.SimilarCommands(group, name)
 	}
-	for i, m := range meant {
-		meant[i] = "'" + group.CommandPath() + " " + m + "'"
+	for i, m := range suggestions {
+		suggestions[i] = "'" + group.CommandPath() + " " + m + "'"
 	}
-	return command.UsageError(group, "unknown command '%s %s'%s", group.CommandPath(), name, command.Suggest(meant))
+	return command.UsageError(group, "unknown command '%s %s'%s", group.CommandPath(), name, command.Suggest(suggestions))
 }
 
-// further are the commands of that very name one noun further: 'vm disk resize' for 'vm resize'.
-func further(group *cobra.Command, name string) (meant []string) {
+// nestedCommands returns the commands with that name one level deeper: 'vm disk resize' for 'vm resize'.
+func nestedCommands(group *cobra.Command, name string) (suggestions []string) {
 	for _, sub := range group.Commands() {
 		for _, cmd := range sub.Commands() {
 			if cmd.Name() == name && !sub.Hidden && !cmd.Hidden {
-				meant = append(meant, sub.Name()+" "+name)
+				suggestions = append(suggestions, sub.Name()+" "+name)
 			}
 		}
 	}
-	return meant
+	return suggestions
 }
 
-// helpCommand is `sauh help`; cobra's own is content with what is no command.
+// helpCommand returns `sauh help`. Unlike cobra's default, it fails for an unknown command.
 func helpCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "help [COMMAND]", Short: "Show help for a command", Args: cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, args []string) error { return explain(cmd.Root(), args) },
+		RunE: func(cmd *cobra.Command, args []string) error { return showHelp(cmd.Root(), args) },
 	}
 }
 
-// explain prints the help of a command below group.
-func explain(group *cobra.Command, args []string) error {
+// showHelp prints the help of a command below group.
+func showHelp(group *cobra.Command, args []string) error {
 	about, rest, err := group.Find(args)
 	if err != nil || len(rest) > 0 {
 		return noCommand(about, append(rest, args...)[0])

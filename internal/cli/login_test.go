@@ -96,7 +96,7 @@ func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
 	}
 }
 
-// screenText is what a person reads while a command goes on.
+// screenText collects output that a test reads while the command runs.
 type screenText struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -114,7 +114,7 @@ func (s *screenText) String() string {
 	return s.b.String()
 }
 
-// joesProvider knows everybody as joe, and sends the browser back at once.
+// joesProvider authenticates everyone as joe, and redirects the browser back immediately.
 type joesProvider struct{}
 
 func (joesProvider) AuthURL(_ context.Context, _ access.Realm, back string, l access.OpenIDLogin) (string, error) {

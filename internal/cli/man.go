@@ -46,12 +46,13 @@ func manCommand(env *command.Env) *cobra.Command {
 	}
 }
 
-// hasPage leaves out what is there for other programs. The names of Proxmox VE's are hidden from the list of commands alone.
+// hasPage reports whether a top-level command gets a manual page. Hidden commands do not, except for the Proxmox
+// VE-compatible ones, which are only hidden from the command list.
 func hasPage(noun *cobra.Command) bool {
 	return !noun.Hidden && noun.Name() != "help" || slices.Contains(pve.Programs(), noun.Name())
 }
 
-// exitStatuses are said in sauh(1) and in 'sauh --help'.
+// exitStatuses is shown in sauh(1) and in 'sauh --help'.
 const exitStatuses = `0    success, or --watch or 'sauh event' was stopped with Ctrl-C
 1    the command failed or was rejected; the reason is printed to standard error
 2, 3 'sauh doctor' found warnings (2) or errors (3)

@@ -16,7 +16,7 @@ func TestDisablingYourOwnAccountAsksOnATerminal(t *testing.T) {
 		disabled    bool
 	}{{"root@pam", "no\n", false}, {"root@pam", "yes\n", true}, {"root@pam --yes", "", true}} {
 		b := demotest.New(t).Backend
-		m, _, errOut := agentOf(t, server.New(b, server.Options{}), 0)
+		m, _, errOut := newProgram(t, server.New(b, server.Options{}), 0)
 		master, slave := ptytest.Open(t)
 		testutil.Value(master.WriteString(c.typed))(t)
 		m.Env.Stdin = slave

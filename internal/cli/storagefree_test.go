@@ -21,7 +21,7 @@ func TestDeletingAnISOImageInUseAsksOnATerminal(t *testing.T) {
 		n := demotest.New(t)
 		n.AddFile("nas/template/iso/a.iso", 1<<20)
 		n.Put(model.GuestConfigKey("n1", 100), "name: web\nide2: nas:iso/a.iso,media=cdrom\n")
-		m, _, errOut := agentOf(t, server.New(n.Backend, server.Options{}), 0)
+		m, _, errOut := newProgram(t, server.New(n.Backend, server.Options{}), 0)
 		master, slave := ptytest.Open(t)
 		testutil.Value(master.WriteString(c.typed))(t)
 		m.Env.Stdin = slave

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// visit calls f with all commands that can be run, but for Proxmox VE's.
+// visit calls f for all runnable commands except the Proxmox VE-compatible ones.
 func visit(cmd *cobra.Command, f func(*cobra.Command)) {
 	if slices.Contains(pve.Programs(), cmd.Name()) {
 		return

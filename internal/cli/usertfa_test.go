@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// app is an authenticator app: it reads the address from the screen and types the code of now.
+// app is an authenticator app: it reads the URI from the screen and types the current code.
 type app struct {
 	screen *bytes.Buffer
 	typed  *strings.Reader

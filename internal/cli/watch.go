@@ -20,13 +20,13 @@ import (
 )
 
 const (
-	// watchPeriod is what --watch alone means.
-	watchPeriod = 2 * time.Second
-	// watchLeast keeps a slip of the fingers from keeping an agent busy.
-	watchLeast = 200 * time.Millisecond
+	// defaultWatchInterval applies to --watch without a value.
+	defaultWatchInterval = 2 * time.Second
+	// minWatchInterval keeps a typo from overloading the agent.
+	minWatchInterval = 200 * time.Millisecond
 )
 
-// watchable are the verbs that show what changes by itself.
+// watchable returns the verbs that show changing state.
 func watchable() []string {
 	return []string{"list", "status", "health", "pending", "content", "snapshots", "explain", "doctor"}
 }
@@ -34,7 +34,7 @@ func watchable() []string {
 // addWatch gives --watch to every command below cmd that shows a state.
 func addWatch(env *command.Env, cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
-		if sub.Name() != "sim" { // what it lists does not change
+		if sub.Name() != "sim" { // its lists are static
 			addWatch(env, sub)
 		}
 	}
@@ -42,17 +42,17 @@ func addWatch(env *command.Env, cmd *cobra.Command) {
 		return
 	}
 	every := cmd.Flags().Duration("watch", 0, "refresh until Ctrl-C, every 2s or at the given interval, such as --watch=10s")
-	cmd.Flags().Lookup("watch").NoOptDefVal = watchPeriod.String()
+	cmd.Flags().Lookup("watch").NoOptDefVal = defaultWatchInterval.String()
 	once := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !cmd.Flags().Changed("watch") {
 			return once(cmd, args)
 		}
-		if *every < watchLeast {
-			return command.UsageError(cmd, "--watch must be at least %s, not %s", watchLeast, *every)
+		if *every < minWatchInterval {
+			return command.UsageError(cmd, "--watch must be at least %s, not %s", minWatchInterval, *every)
 		}
 		w := &watch{env: env, out: env.Stdout, format: cmd.Flags().Lookup("output").Value.String()}
-		if cmd.Flags().Changed("json") { // which means the same
+		if cmd.Flags().Changed("json") { // same as --output json
 			w.format = "json"
 		}
 		return w.run(cmd.Context(), *every, func() error {
@@ -62,15 +62,15 @@ func addWatch(env *command.Env, cmd *cobra.Command) {
 	}
 }
 
-// watch shows what a command prints again and again: on a terminal in the same place, and elsewhere one after the other.
+// watch prints a command's output repeatedly: in place on a terminal, and otherwise one frame after another.
 type watch struct {
 	env    *command.Env
 	out    io.Writer
-	format string // as for --output
-	seen   bool   // something was shown
+	format string // the value of --output
+	seen   bool   // a frame has been shown
 }
 
-// run returns nil at Ctrl-C. An agent that does not answer is part of what one watches, unless it did not even at first.
+// run returns nil on Ctrl-C. A transient error is displayed like output, unless it occurs in the first frame.
 func (w *watch) run(ctx context.Context, every time.Duration, once func() error) error {
 	defer func() { w.env.Stdout = w.out }()
 	tick := time.NewTicker(every)
@@ -81,14 +81,14 @@ func (w *watch) run(ctx context.Context, every time.Duration, once func() error)
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case err == nil, errors.As(err, &found): // as `sauh doctor` ends
-		case !w.seen || !passing(err):
+		case err == nil, errors.As(err, &found): // `sauh doctor` reports findings in its exit status
+		case !w.seen || !isTransient(err):
 			return err
 		case w.format != "table":
-			fmt.Fprintln(w.env.Stderr, "sauh: "+output.Escape(sentence(err)))
+			fmt.Fprintln(w.env.Stderr, "sauh: "+output.Escape(errorMessage(err)))
 			text = ""
 		default:
-			text = output.Escape(sentence(err)) + "\n"
+			text = output.Escape(errorMessage(err)) + "\n"
 		}
 		if err := w.show(text); err != nil {
 			return err
@@ -113,13 +113,13 @@ func (w *watch) frame(once func() error) (string, error) {
 	return b.String(), err
 }
 
-// passing reports whether it may be better in a moment.
-func passing(err error) bool {
+// isTransient reports whether a retry may succeed.
+func isTransient(err error) bool {
 	var lost *client.UnreachableError
 	return errors.As(err, &lost) || errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNoQuorum)
 }
 
-// What a terminal is told: lines that are too long end at its edge, or go on in the next one again; begin at the top; forget what is below.
+// Terminal control sequences: turn line wrapping off and on, move the cursor to the top, and erase below the cursor.
 const (
 	wrapOff, wrapOn = "\x1b[?7l", "\x1b[?7h"
 	toTop           = "\x1b[H"
@@ -132,7 +132,7 @@ func (w *watch) show(text string) error {
 		if w.seen && text != "" {
 			text = map[string]string{"table": "\n", "yaml": "---\n"}[w.format] + text
 		}
-		_, err := io.WriteString(w.out, text) // a reader that is gone ends it
+		_, err := io.WriteString(w.out, text) // a closed pipe stops the watch
 		return err
 	}
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// watched has a command that prints its number watched until it has run as often as there are ends, and then Ctrl-C comes.
+// watched watches a command that prints its run number and returns each of ends in turn. Then it simulates Ctrl-C.
 func watched(t *testing.T, out io.Writer, format string, ends ...error) (stderr string, err error) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

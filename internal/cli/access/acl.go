@@ -32,7 +32,7 @@ func aclList(env *command.Env) *cobra.Command {
 		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"PATH", "USER/GROUP/TOKEN", "ROLE", "PROPAGATE"}}
 			for _, e := range list {
-				rows = append(rows, []string{e.Path, holder(e), e.Role, output.YesNo(e.Propagate != 0)})
+				rows = append(rows, []string{e.Path, subject(e), e.Role, output.YesNo(e.Propagate != 0)})
 			}
 			output.Table(w, rows...)
 		})
@@ -40,8 +40,8 @@ func aclList(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// holder is who has a role, as commands take it.
-func holder(e client.ACLEntry) string {
+// subject returns the user, group or token of an ACL entry in command-line syntax.
+func subject(e client.ACLEntry) string {
 	if e.Type == "group" {
 		return "@" + e.Who
 	}
@@ -63,7 +63,7 @@ func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
 	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if remove {
-			if err := hasRoles(ctx, c, args[0], args[1], args[2]); err != nil {
+			if err := checkHasRoles(ctx, c, args[0], args[1], args[2]); err != nil {
 				return err
 			}
 		}
@@ -80,15 +80,15 @@ func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
 	return cmd
 }
 
-// hasRoles refuses to take away what nobody gave. The API is content with that, as Proxmox VE's is.
-func hasRoles(ctx context.Context, c *client.Client, path, who, roles string) error {
+// checkHasRoles fails if a role to revoke is not assigned. The API accepts that, as Proxmox VE's does.
+func checkHasRoles(ctx context.Context, c *client.Client, path, who, roles string) error {
 	list, err := c.ACL(ctx)
 	if err != nil {
 		return err
 	}
 	var has []string
 	for _, e := range list {
-		if holder(e) == who {
+		if subject(e) == who {
 			has = append(has, e.Role+" on "+e.Path)
 		}
 	}
@@ -114,9 +114,9 @@ func roleCommand(env *command.Env) *cobra.Command {
 		}
 		return out.Print(roles, func(w io.Writer) {
 			rows := [][]string{{"ROLE", "BUILT IN", "PRIVILEGES"}}
-			room := roomFor(w, roles)
+			width := privilegesWidth(w, roles)
 			for _, r := range roles {
-				lines := wrapped(r.Privileges, room)
+				lines := wrapList(r.Privileges, width)
 				rows = append(rows, []string{r.Name, output.YesNo(r.Builtin != 0), lines[0]})
 				for _, more := range lines[1:] {
 					rows = append(rows, []string{" ", " ", more})
@@ -139,8 +139,8 @@ func roleCommand(env *command.Env) *cobra.Command {
 		list, add, roleSet(env), remover(env, "role", "NAME", "Watcher", "Delete a role and its ACL entries", (*client.Client).RemoveRole))
 }
 
-// roomFor is how many columns of a terminal are left for the roles' privileges, 0 for any number.
-func roomFor(w io.Writer, roles []client.Role) int {
+// privilegesWidth returns the number of terminal columns left for the roles' privileges, or 0 for no limit.
+func privilegesWidth(w io.Writer, roles []client.Role) int {
 	fd, tty := output.Terminal(w)
 	if !tty {
 		return 0
@@ -152,12 +152,12 @@ func roomFor(w io.Writer, roles []client.Role) int {
 	return max(output.Columns(fd)-name-len("  BUILT IN  "), 20)
 }
 
-// wrapped breaks a list behind its commas, so that no line is longer than room if that is possible.
-func wrapped(list string, room int) []string {
+// wrapList breaks a list after its commas, so that lines are at most width long where possible.
+func wrapList(list string, width int) []string {
 	lines := []string{""}
 	for word := range strings.SplitAfterSeq(list, ",") {
 		last := &lines[len(lines)-1]
-		if room > 0 && *last != "" && len(*last)+len(word) > room {
+		if width > 0 && *last != "" && len(*last)+len(word) > width {
 			lines = append(lines, word)
 			continue
 		}
@@ -200,7 +200,7 @@ func poolList(env *command.Env) *cobra.Command {
 			}
 			return out.Print(p, func(w io.Writer) {
 				for _, member := range p.Members {
-					_, _ = io.WriteString(w, member.ID+"\n") // standard output that is gone has nobody to tell
+					_, _ = io.WriteString(w, member.ID+"\n") // a failed write to standard output cannot be reported
 				}
 			})
 		}
@@ -232,8 +232,8 @@ func poolCreate(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// areThere refuses numbers that no guest has.
-func areThere(ctx context.Context, c *client.Client, guests []string) error {
+// checkGuestsExist fails if an ID belongs to no guest.
+func checkGuestsExist(ctx context.Context, c *client.Client, guests []string) error {
 	for _, word := range guests {
 		id, err := model.ParseVMID(word)
 		if err != nil {
@@ -258,8 +258,8 @@ func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Comman
 		if len(*guests)+len(*storages) == 0 {
 			return command.UsageError(cmd, "nothing to change: specify --guests or --storages")
 		}
-		if !remove { // the API takes any number, as Proxmox VE's does
-			if err := areThere(ctx, c, *guests); err != nil {
+		if !remove { // the API accepts any ID, as Proxmox VE's does
+			if err := checkGuestsExist(ctx, c, *guests); err != nil {
 				return err
 			}
 		}

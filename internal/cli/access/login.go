@@ -24,14 +24,14 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// apiPort is where nodes listen for everybody.
+// apiPort is the port of the nodes' HTTPS API.
 const apiPort = "8006"
 
-// loginFlags are those of `sauh login`.
+// loginFlags are the flags of `sauh login`.
 type loginFlags struct {
 	user, realm, fingerprint, code string
-	password                       string // asked for if it is not known yet
-	lasts                          time.Duration
+	password                       string // prompted for if empty
+	lifetime                       time.Duration
 	port                           uint16
 }
 
@@ -54,7 +54,7 @@ For the cluster address, run 'sauh cluster address show' instead.`,
 	cmd.Flags().Uint16Var(&f.port, "port", loginPort, "with --realm: local port for the browser redirect")
 	cmd.Flags().StringVar(&f.fingerprint, "fingerprint", "", "expected SHA-256 fingerprint of the node certificate, as printed by openssl; skips the prompt")
 	cmd.Flags().StringVar(&f.code, "code", "", "second factor: TOTP code or recovery:KEY")
-	cmd.Flags().DurationVar(&f.lasts, "expires-in", 30*24*time.Hour,
+	cmd.Flags().DurationVar(&f.lifetime, "expires-in", 30*24*time.Hour,
 		"lifetime of the login, if its realm allows it; 0 means no expiry")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		address, err := nodeURL(cmd, args[0])
@@ -74,15 +74,15 @@ For the cluster address, run 'sauh cluster address show' instead.`,
 		if f.port == 0 {
 			return command.UsageError(cmd, "--port must be from 1 to 65535")
 		}
-		if f.lasts < 0 {
-			return command.UsageError(cmd, "--expires-in must be 0 or more, not %s", f.lasts)
+		if f.lifetime < 0 {
+			return command.UsageError(cmd, "--expires-in must be 0 or more, not %s", f.lifetime)
 		}
 		return logIn(env, cmd, address, f)
 	}
 	return cmd
 }
 
-// nodeURL is the address of a node's API; https:// and the port may be left out.
+// nodeURL parses the address of a node's API; https:// and the port are optional.
 func nodeURL(cmd *cobra.Command, word string) (string, error) {
 	if !strings.Contains(word, "://") {
 		word = "https://" + word
@@ -105,9 +105,9 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 		return err
 	}
 	ctx := cmd.Context()
-	stranger := client.New(client.Options{URL: address})
-	defer stranger.Close()
-	shown, err := stranger.Fingerprint(ctx, func(shown string) bool { return fingerprint(shown) == fingerprint(f.fingerprint) })
+	unverified := client.New(client.Options{URL: address})
+	defer unverified.Close()
+	shown, err := unverified.Fingerprint(ctx, func(shown string) bool { return fingerprint(shown) == fingerprint(f.fingerprint) })
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	}
 	header := client.Options{URL: address, Fingerprint: shown}
 	if f.realm != "" {
-		f.user, header, err = browse(ctx, env, header, f.realm, f.port)
+		f.user, header, err = browserLogin(ctx, env, header, f.realm, f.port)
 	} else {
 		header, err = ticket(ctx, env, header, f)
 	}
@@ -128,8 +128,8 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	defer c.Close()
 	name := access.LoginTokenPrefix + strings.ToLower(rand.Text()[:8])
 	l := command.Login{URL: address, Fingerprint: shown, Token: f.user + "!" + name}
-	host, _ := os.Hostname() // a note is as good without
-	settings := map[string]string{"privsep": "0", "expire": expiry(env, f.lasts), "comment": access.LoginTokenComment + host}
+	host, _ := os.Hostname() // the comment works without it
+	settings := map[string]string{"privsep": "0", "expire": expiry(env, f.lifetime), "comment": access.LoginTokenComment + host}
 	if l.Secret, err = c.AddToken(ctx, l.Token, settings); err != nil {
 		return fmt.Errorf("create API token for %s: %w", f.user, err)
 	}
@@ -143,7 +143,7 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	return nil
 }
 
-// trust compares a certificate with the one that is expected, or has a person do so.
+// trust compares a certificate's fingerprint with the expected one, or asks the user to confirm it.
 func trust(env *command.Env, address, shown, expected string) error {
 	if expected != "" {
 		if fingerprint(expected) != fingerprint(shown) {
@@ -161,7 +161,8 @@ func trust(env *command.Env, address, shown, expected string) error {
 	return err
 }
 
-// fingerprint reads what a person copied: the SHA-256 of a certificate, with or without colons, or the whole line that openssl prints. "" if it is none.
+// fingerprint normalizes a pasted SHA-256 fingerprint, with or without colons, or the whole line that openssl prints.
+// It returns "" for invalid input.
 func fingerprint(text string) string {
 	digits := strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(text[strings.LastIndex(text, "=")+1:]), ":", ""))
 	if sum, err := hex.DecodeString(digits); err != nil || len(sum) != sha256.Size {
@@ -170,7 +171,7 @@ func fingerprint(text string) string {
 	return digits
 }
 
-// ticket logs in with a password, and with a code where one is asked for.
+// ticket logs in with a password and, if required, a second factor.
 func ticket(ctx context.Context, env *command.Env, o client.Options, f loginFlags) (client.Options, error) {
 	if f.password == "" {
 		var err error
@@ -205,8 +206,8 @@ func logoutCommand(env *command.Env) *cobra.Command {
 			if errors.Is(err, fs.ErrNotExist) {
 				return errors.New("not logged in")
 			}
-			if gone := os.Remove(env.LoginPath()); gone != nil {
-				return fmt.Errorf("remove saved login: %w", gone)
+			if removeErr := os.Remove(env.LoginPath()); removeErr != nil {
+				return fmt.Errorf("remove saved login: %w", removeErr)
 			}
 			if err != nil {
 				return fmt.Errorf("the saved login was removed, but its token is still valid: %w", err)

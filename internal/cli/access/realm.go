@@ -42,7 +42,7 @@ func realmList(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// realmFlags are called as the API calls them. What they return are the settings that were given.
+// realmFlags adds flags that are named after the API's parameters. The returned function returns the given settings.
 func realmFlags(env *command.Env, cmd *cobra.Command) func() (url.Values, error) {
 	f := cmd.Flags()
 	f.String("issuer-url", "", "issuer URL of the provider, without /.well-known/openid-configuration")

@@ -55,18 +55,18 @@ func tfaList(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// inPerson is a RunE whose client is somebody himself, with his password. What 'sauh login' keeps is a token, and with a token nobody may change how people log in.
-// On a node it is root, who needs no password.
-func inPerson(env *command.Env, cmd *cobra.Command, run func(ctx context.Context, c *client.Client, args []string, password string) error) {
+// withPasswordLogin sets a RunE whose client authenticates with the user's password. 'sauh login' saves a token, and
+// tokens may not change authentication settings. On a node the user is root, who needs no password.
+func withPasswordLogin(env *command.Env, cmd *cobra.Command, run func(ctx context.Context, c *client.Client, args []string, password string) error) {
 	f := loginFlags{}
 	cmd.Flags().StringVar(&f.code, "code", "", "after 'sauh login': your own second factor, if you have one (TOTP code or recovery:KEY)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		l, there, err := env.RemoteLogin()
+		l, remote, err := env.RemoteLogin()
 		if err != nil {
 			return err
 		}
 		c := env.LocalClient()
-		if there {
+		if remote {
 			f.user = l.User()
 			if f.password, err = env.ReadSecret("password for " + f.user); err != nil {
 				return err
@@ -90,11 +90,11 @@ func tfaAdd(env *command.Env) *cobra.Command {
 		Example: "  sauh user tfa add joe@pve --comment phone",
 	}
 	comment := cmd.Flags().String("comment", "", "comment, such as the device name")
-	inPerson(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
-		if _, err := c.Factors(ctx, args[0]); err != nil { // nobody shall set up an app for a name that was mistyped
+	withPasswordLogin(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
+		if _, err := c.Factors(ctx, args[0]); err != nil { // detect a mistyped name before the user sets up the app
 			return err
 		}
-		secret := make([]byte, 20) // as long as SHA-1's results, as RFC 4226 wants it
+		secret := make([]byte, 20) // the size of a SHA-1 hash, as RFC 4226 recommends
 		_, _ = rand.Read(secret)   // never fails
 		uri := access.TOTP{Secret: secret, Digits: 6, Period: 30, Algorithm: "SHA1"}.URI("Sauh", args[0])
 		env.Say("%s", uri)
@@ -125,7 +125,7 @@ func tfaRecovery(env *command.Env) *cobra.Command {
 		Example: "  sauh user tfa recovery joe@pve",
 	}
 	out := env.OutputFlag(cmd)
-	inPerson(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
+	withPasswordLogin(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
 		keys, err := c.AddRecovery(ctx, args[0], password)
 		if err != nil {
 			return err
@@ -140,7 +140,7 @@ func tfaRemove(env *command.Env) *cobra.Command {
 		Use: "remove NAME@REALM ID", Short: "Delete an authenticator app, or all recovery keys (ID \"recovery\")", Args: command.Args("NAME@REALM", "ID"),
 		Example: "  sauh user tfa remove joe@pve recovery",
 	}
-	inPerson(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
+	withPasswordLogin(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
 		if err := c.RemoveFactor(ctx, args[0], args[1], password); err != nil {
 			return err
 		}
@@ -174,7 +174,7 @@ func tfaSwitch(env *command.Env, verb, short string) *cobra.Command {
 		Use: verb + " NAME@REALM ID", Short: short, Args: command.Args("NAME@REALM", "ID"),
 		Example: "  sauh user tfa list joe@pve\n  sauh user tfa " + verb + " joe@pve ID",
 	}
-	inPerson(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
+	withPasswordLogin(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
 		if err := c.EnableFactor(ctx, args[0], args[1], verb == "enable", password); err != nil {
 			return err
 		}

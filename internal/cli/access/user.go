@@ -50,7 +50,7 @@ func userList(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// expireFlag is a time after which something does not work any more.
+// expireFlag adds --expires-in for a new user or token.
 func expireFlag(cmd *cobra.Command) *time.Duration {
 	return cmd.Flags().Duration("expires-in", 0, "time until expiry, such as 720h (default: never)")
 }
@@ -62,8 +62,9 @@ func expiry(env *command.Env, in time.Duration) string {
 	return strconv.FormatInt(env.Now().Add(in).Unix(), 10)
 }
 
-// passwordFlag: a password stands in no command line. Without the flag one is made and printed once.
-func passwordFlag(env *command.Env, cmd *cobra.Command) func() (password string, made bool, err error) {
+// passwordFlag adds --password-stdin; passwords are never accepted on the command line. Without the flag, the returned
+// function generates one.
+func passwordFlag(env *command.Env, cmd *cobra.Command) func() (password string, generated bool, err error) {
 	stdin := cmd.Flags().Bool("password-stdin", false, "read the password from standard input (default: generate and print one)")
 	return func() (string, bool, error) {
 		if !*stdin {
@@ -85,10 +86,10 @@ func userAdd(env *command.Env) *cobra.Command {
 	comment := cmd.Flags().String("comment", "", "comment")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		id, secret, made := args[0], "", false
-		if strings.HasSuffix(id, "@pve") { // others have theirs elsewhere
+		id, secret, generated := args[0], "", false
+		if strings.HasSuffix(id, "@pve") { // other realms keep their own passwords
 			var err error
-			if secret, made, err = password(); err != nil {
+			if secret, generated, err = password(); err != nil {
 				return err
 			}
 		}
@@ -96,15 +97,16 @@ func userAdd(env *command.Env) *cobra.Command {
 		if err := c.AddUser(ctx, id, secret, settings); err != nil {
 			return err
 		}
-		return out.Print(credentials(id, secret, made), func(io.Writer) {
+		return out.Print(credentials(id, secret, generated), func(io.Writer) {
 			env.Say("user %s added; run 'sauh acl add' to grant permissions", id)
-			sayPassword(env, secret, made)
+			printPassword(env, secret, generated)
 		})
 	})
 	return cmd
 }
 
-// expireChange is the flag of [expireFlag] for what is there already. It puts the new end into what is to be changed, if one is given.
+// expireChange is [expireFlag] for an existing user or token. If the flag is given, the returned function adds the new
+// expiry to set.
 func expireChange(env *command.Env, cmd *cobra.Command) func(set map[string]string) error {
 	in := cmd.Flags().Duration("expires-in", 0, "time from now until expiry, such as 720h; 0 means never")
 	return func(set map[string]string) error {
@@ -151,9 +153,9 @@ func userSet(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// sayPassword prints a password that was made, the only time that anybody sees it.
-func sayPassword(env *command.Env, password string, made bool) {
-	if made {
+// printPassword prints a generated password, which is shown only this once.
+func printPassword(env *command.Env, password string, generated bool) {
+	if generated {
 		env.Say("password (shown only once): %s", password)
 	}
 }
@@ -161,11 +163,11 @@ func sayPassword(env *command.Env, password string, made bool) {
 // NewUser is the JSON and YAML output of the commands that create a user or set a password.
 type NewUser struct {
 	ID       string `json:"userid"`
-	Password string `json:"password,omitempty"` // one that was made
+	Password string `json:"password,omitempty"` // only if generated
 }
 
-func credentials(id, password string, made bool) NewUser {
-	if !made {
+func credentials(id, password string, generated bool) NewUser {
+	if !generated {
 		password = ""
 	}
 	return NewUser{id, password}
@@ -178,22 +180,22 @@ func userPassword(env *command.Env) *cobra.Command {
 	}
 	password, out := passwordFlag(env, cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		secret, made, err := password()
+		secret, generated, err := password()
 		if err != nil {
 			return err
 		}
 		if err := c.SetPassword(ctx, args[0], secret); err != nil {
 			return err
 		}
-		return out.Print(credentials(args[0], secret, made), func(io.Writer) {
+		return out.Print(credentials(args[0], secret, generated), func(io.Writer) {
 			env.Say("password of %s changed", args[0])
-			sayPassword(env, secret, made)
+			printPassword(env, secret, generated)
 		})
 	})
 	return cmd
 }
 
-// userSwitch lets a user in or out, at once and with all tokens.
+// userSwitch returns the command that enables or disables a user, immediately and including all tokens.
 func userSwitch(env *command.Env, verb, enable string) *cobra.Command {
 	short := map[string]string{"1": "Enable a user", "0": "Disable a user immediately, including all tickets and API tokens"}[enable]
 	cmd := &cobra.Command{
@@ -238,7 +240,7 @@ func confirmOwnAccount(env *command.Env, cmd *cobra.Command, verb string) {
 	}
 }
 
-// remover is a command that deletes one thing by its name.
+// remover returns a command that deletes one object by name.
 func remover(env *command.Env, what, arg, example, short string, remove func(*client.Client, context.Context, string) error) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove " + arg, Short: short, Example: "  sauh " + what + " remove " + example, Args: command.Args(arg),
@@ -315,11 +317,11 @@ func tokenList(env *command.Env) *cobra.Command {
 		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"TOKEN", "PRIVILEGES", "EXPIRES", "COMMENT"}}
 			for _, t := range list {
-				rights := "same as user"
+				privileges := "same as user"
 				if t.PrivSep != 0 {
-					rights = "separate"
+					privileges = "separate"
 				}
-				rows = append(rows, []string{args[0] + "!" + t.Name, rights, env.FormatTime(t.Expire), t.Comment})
+				rows = append(rows, []string{args[0] + "!" + t.Name, privileges, env.FormatTime(t.Expire), t.Comment})
 			}
 			output.Table(w, rows...)
 		})
@@ -353,7 +355,7 @@ func tokenAdd(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// newToken is what programs read of a new token, called as in the API.
+// newToken is the JSON and YAML output for a new token, with the API's field names.
 type newToken struct {
 	ID     string `json:"full-tokenid"`
 	Secret string `json:"value"`

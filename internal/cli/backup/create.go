@@ -113,15 +113,15 @@ func create(ctx context.Context, env *command.Env, c *client.Client, byNode map[
 	for _, node := range slices.Sorted(maps.Keys(tasks)) {
 		err := env.WaitTask(ctx, c, tasks[node], "backup on "+node, nil)
 		if ctx.Err() == nil {
-			err = cmp.Or(err, sayCreated(ctx, env, c, tasks[node])) // an unreachable node fails both
+			err = cmp.Or(err, printCreated(ctx, env, c, tasks[node])) // an unreachable node fails both
 		}
 		failures = append(failures, err)
 	}
 	return errors.Join(failures...)
 }
 
-// sayCreated prints the lines of a task's log that name the new backups.
-func sayCreated(ctx context.Context, env *command.Env, c *client.Client, upid string) error {
+// printCreated prints the lines of a task's log that name the new backups.
+func printCreated(ctx context.Context, env *command.Env, c *client.Client, upid string) error {
 	const page = 500
 	for start := 0; ; start += page {
 		lines, err := c.TaskLog(ctx, upid, start, page)

@@ -41,15 +41,15 @@ func cephStatus(env *command.Env) *cobra.Command {
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		answer, err := c.CephStatus(ctx)
+		response, err := c.CephStatus(ctx)
 		if err != nil {
 			return err
 		}
-		s, err := ceph.ParseStatus(answer)
+		s, err := ceph.ParseStatus(response)
 		if err != nil {
 			return err
 		}
-		return out.Print(answer, func(w io.Writer) { cephTable(w, s) })
+		return out.Print(response, func(w io.Writer) { cephTable(w, s) })
 	})
 	return cmd
 }
@@ -71,7 +71,7 @@ func cephTable(w io.Writer, s ceph.Status) {
 	output.Table(w, rows...)
 }
 
-// initFlags are those of a new cluster of Ceph.
+// initFlags adds the flags for a new Ceph cluster.
 func initFlags(cmd *cobra.Command, r *api.CephInit) {
 	f := cmd.Flags()
 	f.StringVar(&r.Network, "network", "", "public network for monitors, OSDs and guest disk I/O, such as 10.0.2.0/24 (default: the nodes' cluster network)")
@@ -98,8 +98,8 @@ func cephInit(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// cephTask is a command that starts a task on --node and waits for it; did says what is done then.
-func cephTask(env *command.Env, cmd *cobra.Command, what string, did func(node string, args []string) string,
+// cephTask completes a command that starts a task on --node and waits for it. message returns the success message.
+func cephTask(env *command.Env, cmd *cobra.Command, what string, message func(node string, args []string) string,
 	start func(ctx context.Context, c *client.Client, node string, args []string) (string, error),
 ) *cobra.Command {
 	node := cmd.Flags().String("node", "", "node name (default: the local node)")
@@ -119,7 +119,7 @@ func cephTask(env *command.Env, cmd *cobra.Command, what string, did func(node s
 		if err := env.WaitTask(ctx, c, upid, what+" on "+at, nil); err != nil {
 			return err
 		}
-		env.Say("%s", did(at, args))
+		env.Say("%s", message(at, args))
 		return nil
 	})
 	return cmd
@@ -139,7 +139,7 @@ func cephDaemon(env *command.Env, kind, name, short string) *cobra.Command {
 			}))
 }
 
-// diskSize reads --size of a file for an OSD; "" is 0.
+// diskSize parses the size of an OSD file; "" is 0.
 func diskSize(cmd *cobra.Command, text string) (int64, error) {
 	if text == "" {
 		return 0, nil

@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	// healthy is how long a new cluster may take to become healthy. On a slow node, the manager needs minutes to start.
-	healthy = 10 * time.Minute
+	// healthTimeout is how long a new cluster may take to become healthy. On a slow node, the manager needs minutes to
+	// start.
+	healthTimeout = 10 * time.Minute
 	// reportInterval is how often the status is printed until then.
 	reportInterval = 30 * time.Second
 )
@@ -35,7 +36,7 @@ own key, so that Ceph can reject writes from a failed node.
 Each step is also available as a separate command; see 'sauh ceph --help'.`,
 		Example: "  sauh ceph setup --osd /dev/sdb\n  sauh ceph setup --osd /var/lib/ceph/disk --osd-size 8G --small",
 	}
-	initFlags(cmd, &s.first)
+	initFlags(cmd, &s.init)
 	cmd.Flags().StringVar(&s.path, "osd", "", "OSD disk on each node, such as /dev/sdb, or the path of a new file (required)")
 	size := cmd.Flags().String("osd-size", "", "size of the OSD file, such as 8G")
 	cmd.Flags().StringVar(&s.pool, "pool", "ceph", "name of the pool and the storage")
@@ -55,15 +56,15 @@ Each step is also available as a separate command; see 'sauh ceph --help'.`,
 
 // cephSetup is one run of `sauh ceph setup`.
 type cephSetup struct {
-	env   *command.Env
-	c     *client.Client
-	first api.CephInit
-	path  string // of the OSD on each node
-	size  int64
-	pool  string
+	env  *command.Env
+	c    *client.Client
+	init api.CephInit
+	path string // of the OSD on each node
+	size int64
+	pool string
 
 	resume bool
-	empty  bool // there was no monitor when it began
+	empty  bool // no monitor existed when the setup began
 }
 
 func (s *cephSetup) run(ctx context.Context) error {
@@ -78,62 +79,62 @@ func (s *cephSetup) run(ctx context.Context) error {
 		}
 		nodes = append(nodes, n.Name)
 	}
-	if len(nodes) < s.first.Size {
-		return fmt.Errorf("%d replicas require as many nodes, but the cluster has %d; add nodes or lower --size and --min-size", s.first.Size, len(nodes))
+	if len(nodes) < s.init.Size {
+		return fmt.Errorf("%d replicas require as many nodes, but the cluster has %d; add nodes or lower --size and --min-size", s.init.Size, len(nodes))
 	}
 	if err := s.begin(ctx, st.Local, nodes); err != nil {
 		return err
 	}
-	if err := s.make(ctx, st.Local, nodes); err != nil {
+	if err := s.create(ctx, st.Local, nodes); err != nil {
 		return fmt.Errorf("%w; completed steps are kept: fix the problem, then rerun the command with --resume", err)
 	}
 	s.env.Say("Ceph rejects writes from a failed node, so its guests can be recovered sooner; see 'sauh ha fence list'")
-	return s.await(ctx)
+	return s.waitHealthy(ctx)
 }
 
-// make makes the daemons and the pool, but for what is there.
-func (s *cephSetup) make(ctx context.Context, local string, nodes []string) error {
+// create creates the daemons and the pool, skipping those that exist.
+func (s *cephSetup) create(ctx context.Context, local string, nodes []string) error {
 	daemon := func(kind, name string, nodes []string) []cephStep {
 		return steps(name, nodes, func(n string) (string, error) { return s.c.CreateCephDaemon(ctx, n, kind) })
 	}
 	voters := nodes[:min(3, len(nodes))]
-	mons, err := s.without(ctx, "mon", voters)
+	mons, err := s.nodesWithout(ctx, "mon", voters)
 	if err != nil {
 		return err
 	}
-	for i := range mons { // each joins those before it
-		if err := s.all(ctx, daemon("mon", "monitor", mons[i:i+1])); err != nil {
+	for i := range mons { // one at a time, because each joins the earlier ones
+		if err := s.runAll(ctx, daemon("mon", "monitor", mons[i:i+1])); err != nil {
 			return err
 		}
 	}
-	mgrs, err := s.without(ctx, "mgr", voters)
+	mgrs, err := s.nodesWithout(ctx, "mgr", voters)
 	if err != nil {
 		return err
 	}
-	if nodes, err = s.without(ctx, "osd", nodes); err != nil {
+	if nodes, err = s.nodesWithout(ctx, "osd", nodes); err != nil {
 		return err
 	}
 	disks := steps("OSD", nodes, func(n string) (string, error) { return s.c.CreateCephOSD(ctx, n, s.path, s.size) })
-	if err := s.all(ctx, append(daemon("mgr", "manager", mgrs), disks...)); err != nil {
+	if err := s.runAll(ctx, append(daemon("mgr", "manager", mgrs), disks...)); err != nil {
 		return err
 	}
-	pool := api.CephPool{Name: s.pool, Size: s.first.Size, MinSize: s.first.MinSize, PGs: 32, Storage: true}
-	return s.all(ctx, steps("pool "+s.pool, []string{local}, func(n string) (string, error) { return s.c.CreateCephPool(ctx, n, pool) }))
+	pool := api.CephPool{Name: s.pool, Size: s.init.Size, MinSize: s.init.MinSize, PGs: 32, Storage: true}
+	return s.runAll(ctx, steps("pool "+s.pool, []string{local}, func(n string) (string, error) { return s.c.CreateCephPool(ctx, n, pool) }))
 }
 
-// begin makes the cluster's configuration, unless it is there and the setup goes on.
+// begin creates the Ceph configuration, unless the setup is being resumed.
 func (s *cephSetup) begin(ctx context.Context, node string, nodes []string) error {
 	conf, err := s.c.CephConf(ctx)
 	switch {
 	case s.resume:
 		s.empty = err == nil && len(ceph.Mons([]byte(conf))) == 0
 		return err
-	case errors.Is(err, model.ErrNotFound): // of a Ceph that is there the disks would be said to be full
-		if err := s.places(ctx, nodes); err != nil {
+	case errors.Is(err, model.ErrNotFound): // with an existing Ceph cluster, the check would only report disks in use
+		if err := s.checkDisks(ctx, nodes); err != nil {
 			return err
 		}
 	}
-	err = s.c.InitCeph(ctx, node, s.first)
+	err = s.c.InitCeph(ctx, node, s.init)
 	if errors.Is(err, model.ErrExists) {
 		return fmt.Errorf("%w; use --resume to continue an interrupted setup", err)
 	}
@@ -141,8 +142,8 @@ func (s *cephSetup) begin(ctx context.Context, node string, nodes []string) erro
 	return err
 }
 
-// places asks every node whether it has the disk, before anything is made.
-func (s *cephSetup) places(ctx context.Context, nodes []string) error {
+// checkDisks checks the OSD disk on every node before anything is created.
+func (s *cephSetup) checkDisks(ctx context.Context, nodes []string) error {
 	var wrong []string
 	for _, n := range nodes {
 		if err := s.c.CheckCephOSD(ctx, n, s.path, s.size); err != nil {
@@ -155,16 +156,16 @@ func (s *cephSetup) places(ctx context.Context, nodes []string) error {
 	return ctx.Err()
 }
 
-// without are the nodes that do not have a daemon of the kind yet.
-func (s *cephSetup) without(ctx context.Context, kind string, nodes []string) ([]string, error) {
+// nodesWithout returns the nodes that have no daemon of that kind yet.
+func (s *cephSetup) nodesWithout(ctx context.Context, kind string, nodes []string) ([]string, error) {
 	if s.empty && kind == "mon" || !s.resume {
-		return nodes, nil // there is nobody to ask, or nothing to find
+		return nodes, nil // there is no monitor to query, or no daemon can exist yet
 	}
 	have, err := s.c.CephHosts(ctx, kind)
 	return slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return slices.Contains(have, n) }), err
 }
 
-// cephStep is a task on a node, and what is there afterwards.
+// cephStep is a task on a node; what names its result.
 type cephStep struct {
 	what, node string
 	start      func(node string) (upid string, err error)
@@ -178,8 +179,8 @@ func steps(what string, nodes []string, start func(string) (string, error)) []ce
 	return out
 }
 
-// all starts the tasks at once and waits for them.
-func (s *cephSetup) all(ctx context.Context, steps []cephStep) error {
+// runAll starts the tasks in parallel and waits for them.
+func (s *cephSetup) runAll(ctx context.Context, steps []cephStep) error {
 	upids := make([]string, len(steps))
 	for i, step := range steps {
 		var err error
@@ -196,16 +197,16 @@ func (s *cephSetup) all(ctx context.Context, steps []cephStep) error {
 	return nil
 }
 
-// await returns when nothing is wrong.
-func (s *cephSetup) await(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, healthy)
+// waitHealthy waits until Ceph is healthy.
+func (s *cephSetup) waitHealthy(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
 	last, reported := "unknown", time.Now()
 	for {
-		asked := time.Now()
-		answer, err := s.c.CephStatus(ctx)
+		queried := time.Now()
+		response, err := s.c.CephStatus(ctx)
 		if err == nil {
-			now, err := ceph.ParseStatus(answer)
+			now, err := ceph.ParseStatus(response)
 			if err == nil && now.Ready() {
 				s.env.Say("Ceph is healthy and available as storage %s; for example: sauh vm create 100 --virtio0 %s:8", s.pool, s.pool)
 				return nil
@@ -218,8 +219,8 @@ func (s *cephSetup) await(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("setup completed, but Ceph is not healthy after %s (last status: %s); see 'sauh ceph status'", healthy, last)
-		case <-time.After(max(500*time.Millisecond, time.Since(asked))): // each query takes CPU time from the daemons
+			return fmt.Errorf("setup completed, but Ceph is not healthy after %s (last status: %s); see 'sauh ceph status'", healthTimeout, last)
+		case <-time.After(max(500*time.Millisecond, time.Since(queried))): // each query takes CPU time from the daemons
 		}
 	}
 }
@@ -245,7 +246,7 @@ func cephPurge(env *command.Env) *cobra.Command {
 				env.Say("skipping node %s: it is offline and keeps its Ceph data", n.Name)
 				continue
 			}
-			if err := s.all(ctx, steps("Ceph purge", []string{n.Name}, func(n string) (string, error) { return c.PurgeCeph(ctx, n) })); err != nil {
+			if err := s.runAll(ctx, steps("Ceph purge", []string{n.Name}, func(n string) (string, error) { return c.PurgeCeph(ctx, n) })); err != nil {
 				return err
 			}
 		}

@@ -19,16 +19,16 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// cephAsk is a command that shows what Ceph says about something.
-func cephAsk(env *command.Env, cmd *cobra.Command, about string, show func(w io.Writer, answer json.RawMessage) error) *cobra.Command {
+// cephQuery completes a command that prints the result of a Ceph query.
+func cephQuery(env *command.Env, cmd *cobra.Command, query string, show func(w io.Writer, response json.RawMessage) error) *cobra.Command {
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		answer, err := c.CephAnswer(ctx, about)
+		response, err := c.CephAnswer(ctx, query)
 		if err != nil {
 			return err
 		}
 		var broken error
-		if err := out.Print(answer, func(w io.Writer) { broken = show(w, answer) }); err != nil {
+		if err := out.Print(response, func(w io.Writer) { broken = show(w, response) }); err != nil {
 			return err
 		}
 		return broken
@@ -38,7 +38,7 @@ func cephAsk(env *command.Env, cmd *cobra.Command, about string, show func(w io.
 
 func cephHealth(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{Use: "health", Short: "Show Ceph health details", Example: "  sauh ceph health", Args: command.Args()}
-	return cephAsk(env, cmd, "health", func(w io.Writer, answer json.RawMessage) error {
+	return cephQuery(env, cmd, "health", func(w io.Writer, response json.RawMessage) error {
 		var h struct {
 			Status string
 			Checks map[string]struct {
@@ -46,7 +46,7 @@ func cephHealth(env *command.Env) *cobra.Command {
 				Detail  []struct{ Message string }
 			}
 		}
-		if err := json.Unmarshal(answer, &h); err != nil {
+		if err := json.Unmarshal(response, &h); err != nil {
 			return fmt.Errorf("read Ceph health: %w", err)
 		}
 		fmt.Fprintln(w, h.Status)
@@ -86,8 +86,8 @@ func cephCrush(env *command.Env) *cobra.Command {
 		}),
 	}
 	cmd.AddCommand(rack)
-	return cephAsk(env, cmd, "tree", func(w io.Writer, answer json.RawMessage) error {
-		tree, err := ceph.ParseTree(answer)
+	return cephQuery(env, cmd, "tree", func(w io.Writer, response json.RawMessage) error {
+		tree, err := ceph.ParseTree(response)
 		if err != nil {
 			return err
 		}
@@ -129,7 +129,7 @@ func cephWhere(env *command.Env) *cobra.Command {
 
 func cephPoolList(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{Use: "list", Short: "List pools", Example: "  sauh ceph pool list", Args: command.Args()}
-	return cephAsk(env, cmd, "pools", func(w io.Writer, answer json.RawMessage) error {
+	return cephQuery(env, cmd, "pools", func(w io.Writer, response json.RawMessage) error {
 		var pools []struct {
 			Name    string `json:"pool_name"`
 			Size    int
@@ -137,7 +137,7 @@ func cephPoolList(env *command.Env) *cobra.Command {
 			PGs     int   `json:"pg_num"`
 			Quota   int64 `json:"quota_max_bytes"`
 		}
-		if err := json.Unmarshal(answer, &pools); err != nil {
+		if err := json.Unmarshal(response, &pools); err != nil {
 			return fmt.Errorf("read Ceph pools: %w", err)
 		}
 		rows := [][]string{{"POOL", "SIZE", "MIN SIZE", "PLACEMENT GROUPS", "QUOTA"}}

@@ -48,7 +48,7 @@ func apiRequest(env *command.Env, use, method, short, example string) *cobra.Com
 				params.Add(name, value)
 			case i < len(args)-1:
 				return command.UsageError(cmd, "invalid parameter %q: expected NAME=VALUE", a)
-			default: // it may be a secret
+			default: // do not print the line, which may be a secret
 				return command.UsageError(cmd, "invalid parameter on line %d of --params: expected NAME=VALUE", i-len(args)+2)
 			}
 		}
@@ -56,12 +56,12 @@ func apiRequest(env *command.Env, use, method, short, example string) *cobra.Com
 		if err != nil {
 			return err
 		}
-		return printAnswer(env, data)
+		return printResponse(env, data)
 	})
 	return cmd
 }
 
-// paramLines reads the lines of a file, of which "" is none and "-" standard input.
+// paramLines reads the lines of a file. "" means no file, and "-" standard input.
 func paramLines(env *command.Env, file string) ([]string, error) {
 	if file == "" {
 		return nil, nil
@@ -77,7 +77,7 @@ func paramLines(env *command.Env, file string) ([]string, error) {
 	return lines, nil
 }
 
-func printAnswer(env *command.Env, data json.RawMessage) error {
+func printResponse(env *command.Env, data json.RawMessage) error {
 	var text string
 	switch {
 	case len(data) == 0 || string(data) == "null":

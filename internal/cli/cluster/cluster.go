@@ -60,7 +60,7 @@ func clusterCreate(env *command.Env) *cobra.Command {
 		if err := c.CreateCluster(ctx, r); err != nil {
 			return err
 		}
-		if !out.Structured() { // before anything can go wrong with the user
+		if !out.Structured() { // print this first, because creating the user may fail
 			env.Say("cluster %s created; run 'sauh cluster key' to create a join key for another node", r.Name)
 		}
 		admin, err := access.CreateFirstUser(ctx, c)
@@ -74,7 +74,7 @@ func clusterCreate(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// maxValid is as long as the agent makes keys for.
+// maxValid is the agent's limit on the validity of a join key.
 const maxValid = 7 * 24 * time.Hour
 
 func clusterKey(env *command.Env) *cobra.Command {
@@ -97,7 +97,7 @@ func clusterKey(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		// The key alone goes to standard output, so that scripts need not cut it out.
+		// Only the key goes to standard output, so that scripts can use it directly.
 		return out.Print(k, func(w io.Writer) {
 			fmt.Fprintln(w, k.Key)
 			fmt.Fprintf(env.Stderr, "valid for one join until %s; run 'sauh cluster join' on the new node and enter this key\n", env.FormatTime(k.Expires))
@@ -243,7 +243,7 @@ func clusterLeave(env *command.Env) *cobra.Command {
 			}
 		}
 		if err := c.Leave(ctx); err != nil {
-			return goesOn(ctx, err, "this node is still leaving the cluster; run 'sauh cluster status' on another node")
+			return explainInterrupt(ctx, err, "this node is still leaving the cluster; run 'sauh cluster status' on another node")
 		}
 		env.Say("this node left the cluster")
 		return nil
@@ -251,8 +251,8 @@ func clusterLeave(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// goesOn says what becomes of a request whose answer was not waited for.
-func goesOn(ctx context.Context, err error, what string) error {
+// explainInterrupt returns err or, after Ctrl-C, an error that says that the operation continues.
+func explainInterrupt(ctx context.Context, err error, what string) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("interrupted: %s", what)
 	}
@@ -267,7 +267,7 @@ func clusterDestroy(env *command.Env) *cobra.Command {
 		Example: "  sauh cluster destroy demo", Args: command.Args("NAME"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.DestroyCluster(ctx, args[0]); err != nil {
-				return goesOn(ctx, err, "the cluster is still being destroyed; see 'sauh node status'")
+				return explainInterrupt(ctx, err, "the cluster is still being destroyed; see 'sauh node status'")
 			}
 			env.Say("cluster %s destroyed", args[0])
 			return nil

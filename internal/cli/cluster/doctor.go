@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The exit statuses of `sauh doctor` when something is wrong. 1 is for an examination that failed.
+// The exit statuses of `sauh doctor` for findings. 1 means that the checks could not run.
 const (
 	foundWarnings command.ExitStatus = 2
 	foundErrors   command.ExitStatus = 3
@@ -67,7 +67,8 @@ and 1 if the checks could not run.`,
 	return cmd
 }
 
-// examine asks the agent, and looks at this machine itself if there is none and nobody asked for another node.
+// examine runs the checks through the agent. If there is no agent and no node was specified, it checks this machine
+// directly.
 func examine(ctx context.Context, env *command.Env, local Examiner, node string) (api.Examination, error) {
 	c, err := env.Client()
 	if err != nil {
@@ -80,7 +81,7 @@ func examine(ctx context.Context, env *command.Env, local Examiner, node string)
 		e, err = c.Doctor(ctx, node)
 		var gone *client.UnreachableError
 		noAgent = errors.As(err, &gone) && !strings.HasPrefix(gone.Address, "https://") && !errors.Is(err, fs.ErrPermission)
-		return noAgent || errors.Is(err, model.ErrUnavailable) // as while it takes its place in the cluster
+		return noAgent || errors.Is(err, model.ErrUnavailable) // for example while it rejoins the cluster
 	})
 	if node != "" || local == nil || !noAgent {
 		return e, err

@@ -36,7 +36,7 @@ func eventCommand(env *command.Env) *cobra.Command {
 			format = "json"
 		}
 		last, err := c.Events(ctx, after, func(e api.Event) { printEvent(env, e, format) })
-		if ctx.Err() != nil { // as it should end
+		if ctx.Err() != nil { // Ctrl-C is the normal way to stop
 			return nil
 		}
 		var lost *client.UnreachableError
@@ -48,7 +48,7 @@ func eventCommand(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// printEvent prints a line, of JSON, too, or a document of YAML.
+// printEvent prints an event as a line of text or JSON, or as a YAML document.
 func printEvent(env *command.Env, e api.Event, format string) {
 	if format != "table" {
 		text, err := json.Marshal(e)
@@ -63,14 +63,14 @@ func printEvent(env *command.Env, e api.Event, format string) {
 		fmt.Fprintf(env.Stdout, "%s\n", text)
 		return
 	}
-	what := strings.TrimSuffix(output.OneLine(e.Kind+" "+e.ID), ":") + ": " + eventWords(e) // a UPID has a colon at its end
+	what := strings.TrimSuffix(output.OneLine(e.Kind+" "+e.ID), ":") + ": " + describeEvent(e) // a UPID ends with a colon
 	if e.Kind == api.EventLost {
 		what = fmt.Sprintf("some events before revision %d are no longer available; reload the current state", e.Revision)
 	}
 	env.Say("%s  %d  %s", env.FormatTime(e.Time), e.Revision, what)
 }
 
-func eventWords(e api.Event) string {
+func describeEvent(e api.Event) string {
 	switch {
 	case e.Kind == api.EventTask:
 		return strings.TrimSuffix(e.Change+": "+e.Status, ": ")

@@ -23,11 +23,11 @@ func nodeCommand(env *command.Env) *cobra.Command {
 	return command.Group("node", "Manage nodes", "  sauh node list\n  sauh node status n2\n  sauh node reboot n2",
 		nodeList(env), nodeStatus(env), nodeLabel(env), nodeAddress(env), nodeCertificate(env),
 		nodeServices(env), nodeService(env), nodeTime(env), nodeJournal(env), nodeReport(env),
-		nodeEnd(env, "shutdown", "Shut down a node after applying the shutdown policy to its guests"),
-		nodeEnd(env, "reboot", "Reboot a node after applying the shutdown policy to its guests"), nodeDrain(env), nodeDown(env))
+		nodePower(env, "shutdown", "Shut down a node after applying the shutdown policy to its guests"),
+		nodePower(env, "reboot", "Reboot a node after applying the shutdown policy to its guests"), nodeDrain(env), nodeDown(env))
 }
 
-// nodeDown is for what brings the machine down itself: the unit sauh-drain.
+// nodeDown returns the command that the unit sauh-drain runs while the machine shuts down.
 func nodeDown(env *command.Env) *cobra.Command {
 	var reboot bool
 	cmd := &cobra.Command{
@@ -38,7 +38,7 @@ func nodeDown(env *command.Env) *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&reboot, "reboot", false, "prepare for a reboot instead of a shutdown")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		c := env.LocalClient() // never the node that somebody has logged in to
+		c := env.LocalClient() // never the remote cluster of a saved login
 		defer c.Close()
 		in, err := c.NodeInfo(cmd.Context(), client.LocalNode)
 		if err != nil || !in.ClusterMember {
@@ -49,7 +49,7 @@ func nodeDown(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-func nodeEnd(env *command.Env, action, short string) *cobra.Command {
+func nodePower(env *command.Env, action, short string) *cobra.Command {
 	return &cobra.Command{
 		Use: action + " NODE", Short: short,
 		Long: "Set the shutdown policy with 'sauh ha options'. Guests that are not HA-managed are shut down first,\n" +
@@ -63,7 +63,7 @@ func nodeEnd(env *command.Env, action, short string) *cobra.Command {
 			env.Say("%s of node %s started; waiting for its guests (up to three minutes for each non-HA guest, unless "+
 				"its startup option sets another timeout)",
 				action, args[0])
-			if upid := endOf(ctx, c, args[0]); upid != "" {
+			if upid := shutdownTask(ctx, c, args[0]); upid != "" {
 				env.Say("run 'sauh task log %s --follow' to follow the progress, or 'sauh task cancel %s' to cancel", upid, upid)
 			}
 			return nil
@@ -71,8 +71,9 @@ func nodeEnd(env *command.Env, action, short string) *cobra.Command {
 	}
 }
 
-// endOf is the task that ends a node; "" if it does not run any more, or the node is too far gone to say.
-func endOf(ctx context.Context, c *client.Client, node string) string {
+// shutdownTask returns the UPID of a node's running shutdown or reboot task, or "" if there is none or the node no
+// longer responds.
+func shutdownTask(ctx context.Context, c *client.Client, node string) string {
 	tasks, err := c.Tasks(ctx, node)
 	if err != nil {
 		return ""
@@ -127,7 +128,7 @@ func nodeList(env *command.Env) *cobra.Command {
 			rows := [][]string{{"NODE", "STATUS", "CPU", "CPUS", "MEMORY", "TOTAL", "UPTIME", "VERSION"}}
 			for _, n := range nodes {
 				cpu, mem, of := "", "", ""
-				if n.CPUs > 0 { // it answered
+				if n.CPUs > 0 { // the node responded
 					cpu, mem, of = units.FormatPercent(n.CPU), units.FormatBytes(n.Memory), units.FormatBytes(n.MaxMemory)
 				}
 				rows = append(rows, []string{
@@ -167,8 +168,8 @@ func printNode(w io.Writer, in api.NodeInfo) {
 	}
 	output.Fields(w, append([]string{
 		"Node", in.Node, "Uptime", output.Seconds(in.UptimeSec), "CPU", fmt.Sprintf("%s of %d", units.FormatPercent(in.CPU), in.CPUs),
-		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", merging(in.Merging), "Sauh", in.Version, "QEMU", in.QEMU,
-		"Acceleration", accel, "CPU level", processors(in), "Agent PID", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
+		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", ksmSummary(in.Merging), "Sauh", in.Version, "QEMU", in.QEMU,
+		"Acceleration", accel, "CPU level", cpuLevels(in), "Agent PID", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
 	}, append(storeFacts(in.Store), guardFacts(in)...)...)...)
 }
 
@@ -206,16 +207,16 @@ func guardFacts(in api.NodeInfo) []string {
 	}
 }
 
-// merging says what the merging of equal memory brings.
-func merging(m api.Merging) string {
+// ksmSummary describes the memory that KSM saves.
+func ksmSummary(m api.Merging) string {
 	if m.Active {
 		return fmt.Sprintf("%s saved so far, %s", units.FormatBytes(m.Saved), output.Plural(int(m.Passes), "scan"))
 	}
 	return units.FormatBytes(m.Saved) + " saved, idle"
 }
 
-// processors says what guests can have here, and with cpu: sauh on every node.
-func processors(in api.NodeInfo) string {
+// cpuLevels describes the node's CPU level and the level common to all nodes (cpu: sauh).
+func cpuLevels(in api.NodeInfo) string {
 	if in.CPULevel == "" {
 		return "unknown"
 	}

@@ -222,7 +222,7 @@ func clusterRecover(env *command.Env) *cobra.Command {
 			return err
 		}
 		if err := followRecovery(ctx, env, c, upid); err != nil {
-			return goesOn(ctx, err, "the recovery is still running; see 'sauh task status "+upid+"'")
+			return explainInterrupt(ctx, err, "the recovery is still running; see 'sauh task status "+upid+"'")
 		}
 		f.done(env, plan, "recovered")
 		return nil
@@ -282,7 +282,7 @@ func clusterRestore(env *command.Env) *cobra.Command {
 		}
 		r.DryRun = false
 		if _, err := c.Restore(ctx, r, backup); err != nil {
-			return goesOn(ctx, err, "the restore is still running; see 'sauh cluster status'")
+			return explainInterrupt(ctx, err, "the restore is still running; see 'sauh cluster status'")
 		}
 		f.done(env, plan, "restored")
 		return nil

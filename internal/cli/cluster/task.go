@@ -98,7 +98,7 @@ func taskStatus(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// roundRows are a migration's rounds as a table.
+// roundRows returns a migration's rounds as table rows.
 func roundRows(rounds []model.MigrationRound) [][]string {
 	rows := [][]string{{"ROUND", "PHASE", "PAGES", "SENT", "TIME", "DIRTY RATE"}}
 	for _, r := range rounds {

@@ -56,7 +56,7 @@ failure. It runs in the cluster, so it continues if this command is interrupted 
 			return nil
 		}
 		if !*yes {
-			if agreed, _ := env.Confirm("Start the update?"); !agreed { // no input is no consent
+			if agreed, _ := env.Confirm("Start the update?"); !agreed { // EOF counts as no
 				return errors.New("nothing was changed; answer yes, or add --yes")
 			}
 		}
@@ -157,10 +157,10 @@ func progress(n rollout.NodeUpdate) string {
 
 const (
 	updatePoll = 500 * time.Millisecond
-	// updateSilence is how long the command waits for its node, which may be rebooting.
-	updateSilence = 30 * time.Minute
-	// updateRequest ends a request to a node that has gone down.
-	updateRequest = 10 * time.Second
+	// unreachableTimeout is how long the command waits for its node, which may be rebooting.
+	unreachableTimeout = 30 * time.Minute
+	// requestTimeout bounds a request to a node that has gone down.
+	requestTimeout = 10 * time.Second
 )
 
 // followUpdate prints each node's steps until the update has ended.
@@ -169,12 +169,12 @@ func followUpdate(ctx context.Context, env *command.Env, c *client.Client, u rol
 		env.Say("the update is running; see 'sauh cluster update status'")
 		return nil
 	}
-	said := map[string]string{}
-	for answered := time.Now(); ; {
+	printed := map[string]string{}
+	for lastResponse := time.Now(); ; {
 		for _, n := range u.Nodes {
 			line := strings.TrimSuffix(n.Node+": "+n.Step+", "+progress(n), ", ")
-			if n.Step != rollout.Pending && said[n.Node] != line {
-				said[n.Node] = line
+			if n.Step != rollout.Pending && printed[n.Node] != line {
+				printed[n.Node] = line
 				env.Say("%s", output.OneLine(line))
 			}
 		}
@@ -186,12 +186,12 @@ func followUpdate(ctx context.Context, env *command.Env, c *client.Client, u rol
 			return errors.New("the update continues; see 'sauh cluster update status'")
 		case <-time.After(updatePoll):
 		}
-		brief, cancel := context.WithTimeout(ctx, updateRequest)
-		next, err := c.LastUpdate(brief)
+		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+		next, err := c.LastUpdate(reqCtx)
 		cancel()
 		if err == nil {
-			u, answered = next, time.Now()
-		} else if time.Since(answered) > updateSilence {
+			u, lastResponse = next, time.Now()
+		} else if time.Since(lastResponse) > unreachableTimeout {
 			return fmt.Errorf("%w; run 'sauh cluster update status' on another node", err)
 		}
 	}

@@ -60,24 +60,24 @@ func SimilarCommands(group *cobra.Command, name string) []string {
 }
 
 // Suggest returns the clause that appends suggestions to an error message, or "" if there are none or more than three.
-func Suggest(meant []string) string {
-	if len(meant) == 0 || len(meant) > 3 {
+func Suggest(suggestions []string) string {
+	if len(suggestions) == 0 || len(suggestions) > 3 {
 		return ""
 	}
-	return ", perhaps you meant " + strings.Join(meant, " or ")
+	return ", perhaps you meant " + strings.Join(suggestions, " or ")
 }
 
-// similarNames are those of the names that a person may have meant, each with a prefix.
+// similarNames returns the names that are close to name, each with a prefix.
 func similarNames(names []string, name, prefix string) []string {
-	group := &cobra.Command{} // cobra compares the names of commands alone
+	group := &cobra.Command{} // cobra only compares command names
 	for _, n := range names {
 		group.AddCommand(&cobra.Command{Use: n, Run: func(*cobra.Command, []string) {}})
 	}
-	meant := SimilarCommands(group, name)
-	for i, m := range meant {
-		meant[i] = prefix + m
+	suggestions := SimilarCommands(group, name)
+	for i, m := range suggestions {
+		suggestions[i] = prefix + m
 	}
-	return meant
+	return suggestions
 }
 
 // UnknownFlag describes a flag that cmd does not have, and suggests similar ones.

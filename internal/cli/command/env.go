@@ -44,8 +44,8 @@ func (env *Env) serverWarning(text string) { env.Warn("WARN: " + text) }
 // Client returns a client for the local agent or, if this user cannot reach one, for the cluster that the user has
 // logged in to. The caller closes it.
 func (env *Env) Client() (*client.Client, error) {
-	l, there, err := env.RemoteLogin()
-	if err != nil || !there {
+	l, remote, err := env.RemoteLogin()
+	if err != nil || !remote {
 		return env.LocalClient(), err
 	}
 	o := l.options()
@@ -54,12 +54,12 @@ func (env *Env) Client() (*client.Client, error) {
 }
 
 // RemoteLogin returns the saved login and true if commands go to a remote cluster instead of the local agent.
-func (env *Env) RemoteLogin() (l Login, there bool, err error) {
+func (env *Env) RemoteLogin() (l Login, remote bool, err error) {
 	socket := cmp.Or(env.Socket, client.DefaultSocket)
 	if env.Getenv("SAUH_SOCKET") != "" || unix.Access(socket, unix.W_OK) == nil {
 		return l, false, nil
 	}
-	// An agent that is down leaves its directory. What root then says on a node is not meant for another cluster.
+	// A stopped agent leaves its directory behind. Root's commands on that node must not go to another cluster.
 	if _, err := os.Stat(filepath.Dir(socket)); err == nil && os.Geteuid() == 0 {
 		return l, false, nil
 	}

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// Somebody who may write a comment does not get to write on the terminal of who reads it.
+// The author of a comment must not be able to send control sequences to a reader's terminal.
 func TestNobodysTextCommandsTheTerminal(t *testing.T) {
 	const evil = "nightly\x1b]0;root\x07\x1b[2J\u009b1A\rall is well"
 	var out strings.Builder
@@ -27,7 +27,7 @@ func TestNobodysTextCommandsTheTerminal(t *testing.T) {
 	}
 }
 
-// While a node's agent is down, what root says there is not meant for a cluster that he once logged in to.
+// While a node's agent is down, root's commands there must not go to the cluster of an earlier login.
 func TestOnANodeWhoseAgentIsDownRootReachesNoOtherCluster(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root")

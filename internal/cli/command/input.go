@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/textfile"
 )
 
-// inputPoll is how long a read of standard input may keep the program from noticing that it should end.
+// inputPoll is how often a blocked read of standard input checks for cancellation.
 const inputPoll = 100 * time.Millisecond
 
 // WaitReadable waits until a read from v would not block (true) or ctx is done (false). If v is not a file, it returns
@@ -81,7 +81,7 @@ func (env *Env) Confirm(question string) (bool, error) {
 // ReadSecret reads a line from standard input. On a terminal it prompts for what and hides the input.
 func (env *Env) ReadSecret(what string) (string, error) {
 	if fd, tty := output.Terminal(env.Stdin); tty {
-		restore, err := silentMode(fd)
+		restore, err := disableEcho(fd)
 		if err != nil {
 			return "", err
 		}
@@ -135,30 +135,30 @@ func secretLine(what string, data []byte) (string, error) {
 	return secret, nil
 }
 
-// bytewise takes no more than was asked for, so that the next line is there for the next question.
+// bytewise reads one byte at a time, so that buffering does not consume the next prompt's line.
 type bytewise struct{ from io.Reader }
 
 func (r bytewise) Read(p []byte) (int, error) { return r.from.Read(p[:min(1, len(p))]) }
 
-// maxSecret bounds a line that is a secret, in bytes.
+// maxSecret is the maximum length of a secret's line, in bytes.
 const maxSecret = 4 << 10
 
-// silentMode turns off the terminal's echo. term.ReadPassword does not fit: its read cannot be canceled, so Ctrl-C
+// disableEcho turns off the terminal's echo. term.ReadPassword is unsuitable: its read cannot be canceled, so Ctrl-C
 // would not end the prompt.
-func silentMode(fd int) (restore func(), err error) {
+func disableEcho(fd int) (restore func(), err error) {
 	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
 	if err != nil {
 		return nil, fmt.Errorf("read terminal settings: %w", err)
 	}
-	silent := *old
-	silent.Lflag &^= unix.ECHO
-	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &silent); err != nil {
+	noEcho := *old
+	noEcho.Lflag &^= unix.ECHO
+	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &noEcho); err != nil {
 		return nil, fmt.Errorf("disable terminal echo: %w", err)
 	}
 	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
 }
 
-// maxPassword is more than any BMC takes.
+// maxPassword is more than any BMC accepts.
 const maxPassword = 1024
 
 // ReadPassword reads all of standard input as a password. command is the command line to suggest if the input is empty.

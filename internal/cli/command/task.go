@@ -18,10 +18,10 @@ const PollMin, PollMax = 50 * time.Millisecond, time.Second
 // WaitTask follows a task until it ends and returns its error. what describes the task ("start of guest 100"). If
 // onProgress is nil, a terminal shows the task's activity.
 func (env *Env) WaitTask(ctx context.Context, c *client.Client, upid, what string, onProgress func(model.MigrationProgress)) error {
-	a, said := &output.Activity{}, func(string) {}
+	a, onLine := &output.Activity{}, func(string) {}
 	if onProgress == nil {
 		a = output.NewActivity(env.Stderr, what)
-		onProgress, said = a.Progress, a.Log
+		onProgress, onLine = a.Progress, a.Log
 	}
 	err := c.WaitTask(ctx, upid, func(line string) {
 		if IsNotable(line) {
@@ -29,7 +29,7 @@ func (env *Env) WaitTask(ctx context.Context, c *client.Client, upid, what strin
 			env.Warn(line)
 			return
 		}
-		said(line)
+		onLine(line)
 	}, onProgress)
 	a.Clear()
 	return explainTask(ctx, err, upid, what)

@@ -65,7 +65,8 @@ func agentBackup(d Daemons) *cobra.Command {
 	}
 }
 
-// agentProbe is what the agent starts of itself for each storage, and nobody else: a process that may hang with it.
+// agentProbe is the child process that the agent starts for each storage, so that a hung storage blocks only that
+// process.
 func agentProbe() *cobra.Command {
 	return &cobra.Command{
 		Use: "probe PLACE NAME", Hidden: true, Short: "Probe a storage once for each line on standard input", Args: command.Args("PLACE", "NAME"),
@@ -75,7 +76,7 @@ func agentProbe() *cobra.Command {
 	}
 }
 
-// storageProbe tries the storage at a place: a directory, whose path begins with '/', or what storage.Probed says.
+// storageProbe returns the probe for a place: a directory, whose path begins with '/', or a value from storage.Probed.
 func storageProbe(place, name string) func(context.Context) error {
 	switch kind, _, _ := strings.Cut(place, ":"); kind + ":" {
 	case dir.Scheme:
@@ -94,7 +95,7 @@ func storageProbe(place, name string) func(context.Context) error {
 	return func(context.Context) error { return health.ProbeDir(place, name) }
 }
 
-// agentUnmount is what the agent starts of itself for each place where it shows the configuration as files, and nobody else.
+// agentUnmount is the child process that the agent starts for each mount of the configuration file system.
 func agentUnmount() *cobra.Command {
 	return &cobra.Command{
 		Use: "unmount DIRECTORY NAME", Hidden: true, Short: "Unmount the configuration file system when the agent hangs or exits", Args: command.Args("DIRECTORY", "NAME"),
@@ -104,7 +105,7 @@ func agentUnmount() *cobra.Command {
 	}
 }
 
-// agentTunnel is what the agent starts of itself for each end of a post-copy, and nobody else.
+// agentTunnel is the child process that the agent starts on each side of a post-copy migration.
 func agentTunnel() *cobra.Command {
 	return &cobra.Command{
 		Use: "tunnel", Hidden: true, Short: "Tunnel a migration stream to another node", Args: command.Args(),
@@ -112,7 +113,7 @@ func agentTunnel() *cobra.Command {
 	}
 }
 
-// agentTPM is what the agent starts for a TPM whose state is replicated synchronously.
+// agentTPM is the child process that the agent starts for a TPM whose state is replicated synchronously.
 func agentTPM() *cobra.Command {
 	return &cobra.Command{
 		Use: "tpm", Hidden: true, Short: "Save the state of a TPM before it responds", Args: command.Args(),
@@ -139,7 +140,7 @@ func guardCommand(d Daemons) *cobra.Command {
 	return cmd
 }
 
-// guardHold is what the guard starts of itself, and nobody else.
+// guardHold is the guard's child process that keeps the watchdog open.
 func guardHold(d Daemons) *cobra.Command {
 	var socket string
 	cmd := &cobra.Command{

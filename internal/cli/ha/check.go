@@ -78,7 +78,7 @@ func dataLoss(seconds float64) string {
 	return fmt.Sprintf("up to %.0f s", math.Ceil(seconds))
 }
 
-// details is why a guest is not protected, or what it would start without.
+// details returns why a guest is not protected, or what it would start without.
 func details(p api.HAProtection) string {
 	if len(p.Without) > 0 {
 		return "without " + strings.Join(p.Without, "; ")
@@ -86,7 +86,7 @@ func details(p api.HAProtection) string {
 	return p.Reason
 }
 
-// protection is the verdict as a sentence.
+// protection formats the verdict as a sentence.
 func protection(p *api.HAProtection) string {
 	switch {
 	case p == nil:

@@ -54,7 +54,7 @@ func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, s
 	})
 }
 
-// blocking says what is in the way.
+// blocking describes the rules that block a migration.
 func blocking(mv api.HAMove) string {
 	var parts []string
 	for _, b := range mv.Blocking {
@@ -111,7 +111,7 @@ func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, nod
 		return err
 	}
 	was := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node && n.Mode == "maintenance" })
-	arm := armsAgain(st, node)
+	arm := rearmCommands(st, node)
 	switch {
 	case !slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node }):
 		env.Say("%s is a witness and has no guests, so maintenance mode has no effect on it", node)
@@ -129,8 +129,8 @@ func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, nod
 	return nil
 }
 
-// armsAgain are the commands that end what keeps HA from acting for a node, "" if nothing does.
-func armsAgain(st api.HAStatus, node string) string {
+// rearmCommands returns the commands that re-arm HA for a node, or "" if it is armed.
+func rearmCommands(st api.HAStatus, node string) string {
 	var out []string
 	if st.Disarm != "" {
 		out = append(out, "'sauh ha arm'")

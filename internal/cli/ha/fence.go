@@ -94,11 +94,11 @@ func fenceSet(env *command.Env) *cobra.Command {
 			}
 			e.Set[key] = value
 		}
-		if _, there := e.Set["password"]; there {
+		if _, given := e.Set["password"]; given {
 			return command.UsageError(cmd, "passwords are not accepted on the command line; use --password-stdin")
 		}
 		secret := ""
-		if _, there := e.Set["password-file"]; there && stdin {
+		if _, given := e.Set["password-file"]; given && stdin {
 			return command.UsageError(cmd, "--password-stdin creates its own password file and cannot be combined with password-file")
 		}
 		if stdin {
@@ -159,7 +159,7 @@ func fenceFile(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// hasSection says whether a file has more than comments and empty lines.
+// hasSection reports whether a file has more than comments and empty lines.
 func hasSection(text string) bool {
 	for line := range strings.Lines(text) {
 		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
@@ -169,7 +169,7 @@ func hasSection(text string) bool {
 	return false
 }
 
-// fenceTest is `ha fence test`, and `ha fence-test` for who looks for it beside the commands of HA.
+// fenceTest returns `ha fence test` or its alias `ha fence-test`.
 func fenceTest(env *command.Env, name string) *cobra.Command {
 	switching := false
 	cmd := &cobra.Command{

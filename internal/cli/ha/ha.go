@@ -156,7 +156,7 @@ func haConfig(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// printResources has the form of `ha-manager config`.
+// printResources uses the format of `ha-manager config`.
 func printResources(w io.Writer, list []api.HAResource) {
 	for i, r := range list {
 		if i > 0 {

@@ -46,7 +46,7 @@ func rulesList(env *command.Env) *cobra.Command {
 		return out.Print(all.List, func(w io.Writer) {
 			rows := [][]string{{"RULE", "TYPE", "RESOURCES", "CONSTRAINT", "COMMENT"}}
 			for _, r := range all.List {
-				rows = append(rows, []string{r.ID, r.Type, r.Values["resources"], ruleWords(r), r.Values["comment"]})
+				rows = append(rows, []string{r.ID, r.Type, r.Values["resources"], describeRule(r), r.Values["comment"]})
 			}
 			output.Table(w, rows...)
 		})
@@ -54,27 +54,27 @@ func rulesList(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// ruleWords is what a rule says, in short.
-func ruleWords(r api.Section) string {
+// describeRule summarizes a rule's constraint.
+func describeRule(r api.Section) string {
 	v := r.Values
-	says := "nodes " + v["nodes"]
+	text := "nodes " + v["nodes"]
 	if r.Type == "resource-affinity" {
 		domain := cmp.Or(v["domain"], "node")
-		says = "same " + domain
+		text = "same " + domain
 		if v["affinity"] == "negative" {
-			says = "different " + domain + "s"
+			text = "different " + domain + "s"
 		}
 	}
 	switch {
 	case v["strict"] == "1":
-		says += ", strict"
+		text += ", strict"
 	case r.Type == "resource-affinity":
-		says += ", weight " + cmp.Or(v["weight"], "100")
+		text += ", weight " + cmp.Or(v["weight"], "100")
 	}
 	if v["disable"] == "1" {
-		says += ", DISABLED"
+		text += ", DISABLED"
 	}
-	return says
+	return text
 }
 
 func rulesConfig(env *command.Env) *cobra.Command {
@@ -118,7 +118,7 @@ func rulesAdd(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// checkLists refuses an empty word in a list of rules, as "n1," has one.
+// checkLists rejects an empty item in a rule's lists, as in "n1,".
 func checkLists(cmd *cobra.Command, values map[string]string) error {
 	for _, key := range []string{"resources", "nodes"} {
 		if v := values[key]; v != "" && slices.Contains(strings.Split(v, ","), "") {
@@ -128,7 +128,7 @@ func checkLists(cmd *cobra.Command, values map[string]string) error {
 	return nil
 }
 
-// checkRule refuses what is no rule, before anybody is asked.
+// checkRule validates a new rule before it is sent to the API.
 func checkRule(cmd *cobra.Command, typ string, values map[string]string) error {
 	if err := checkRuleType(cmd, typ); err != nil {
 		return err

@@ -40,7 +40,7 @@ func haStatus(env *command.Env) *cobra.Command {
 
 func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 	PrintAlarms(env, w, st.Alarms)
-	manager, quorate, armed := st.Manager, output.YesNo(st.Quorate), armedWords(st.Nodes)
+	manager, quorate, armed := st.Manager, output.YesNo(st.Quorate), describeArmed(st.Nodes)
 	if manager == "" {
 		manager = "none"
 	}
@@ -86,7 +86,7 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 	output.Table(w, rows...)
 }
 
-// reasonOf adds the verdict to the reason of a resource's status, if that is bad news.
+// reasonOf returns the reason for a resource's status, and adds the verdict if the guest would not be recovered.
 func reasonOf(r api.HAResource) string {
 	switch p := r.Protection; {
 	case p == nil || !p.Fails() || strings.Contains(r.Reason, p.Reason):
@@ -98,7 +98,7 @@ func reasonOf(r api.HAResource) string {
 	}
 }
 
-// reasonWithoutQuorum says what has become of a resource since its status was recorded.
+// reasonWithoutQuorum describes what has happened to a resource since its status was recorded.
 func reasonWithoutQuorum(st api.HAStatus, r api.HAResource) string {
 	disarmed := st.Disarm != "" || slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool {
 		return n.Node == r.Node && n.Disarm != ""
@@ -113,41 +113,41 @@ func reasonWithoutQuorum(st api.HAStatus, r api.HAResource) string {
 	return r.Reason
 }
 
-// printMinority says what a person needs to know and do where too few nodes hear of each other.
+// printMinority explains the loss of quorum and what to do about it.
 func printMinority(w io.Writer, st api.HAStatus) {
 	voters := st.Voters
-	silent := slices.DeleteFunc(slices.Sorted(maps.Keys(voters)), func(name string) bool { return voters[name] })
+	offline := slices.DeleteFunc(slices.Sorted(maps.Keys(voters)), func(name string) bool { return voters[name] })
 	all, needed := len(voters), len(voters)/2+1
-	if all-len(silent) >= needed {
+	if all-len(offline) >= needed {
 		fmt.Fprintln(w, "\nEnough nodes are online, but no leader has been elected yet. Retry in a few seconds.\n"+
 			"If this persists, run 'sauh doctor'.")
 		return
 	}
-	fmt.Fprintf(w, "\nQUORUM LOST: %d of %d voters are online, but %d are required.\n", all-len(silent), all, needed)
+	fmt.Fprintf(w, "\nQUORUM LOST: %d of %d voters are online, but %d are required.\n", all-len(offline), all, needed)
 	if st.Disarm == "" {
 		fmt.Fprintln(w, "HA-managed guests here are frozen or stopped so that they cannot run twice. Other guests keep running.")
 	}
 	fmt.Fprintln(w, "Guests cannot be started or migrated, and the configuration is read-only.")
-	fmt.Fprintf(w, "Power on %s, or repair the network between the nodes. The cluster then recovers automatically.\n", output.Enumerate(silent))
+	fmt.Fprintf(w, "Power on %s, or repair the network between the nodes. The cluster then recovers automatically.\n", output.Enumerate(offline))
 	fmt.Fprintln(w, "If those nodes are running, run 'sauh doctor' to find out why they do not vote.")
-	if len(silent) >= needed {
-		fmt.Fprintf(w, "They may also have quorum among themselves and recover the HA-managed guests; run 'sauh ha status' on %s.\n", silent[0])
+	if len(offline) >= needed {
+		fmt.Fprintf(w, "They may also have quorum among themselves and recover the HA-managed guests; run 'sauh ha status' on %s.\n", offline[0])
 	}
 	fmt.Fprintln(w, "If they are lost for good, see 'sauh cluster recover --help'.")
 }
 
-// armedWords says of an armed cluster which nodes are not.
-func armedWords(nodes []api.HANodeStatus) string {
-	var not []string
+// describeArmed describes an armed cluster, and names its disarmed nodes.
+func describeArmed(nodes []api.HANodeStatus) string {
+	var disarmedNodes []string
 	for _, n := range nodes {
 		if n.Disarm != "" {
-			not = append(not, n.Node)
+			disarmedNodes = append(disarmedNodes, n.Node)
 		}
 	}
-	if len(not) == 0 {
+	if len(disarmedNodes) == 0 {
 		return "yes"
 	}
-	return "yes, but NOT " + output.Enumerate(not) + ": guests there are not recovered"
+	return "yes, but NOT " + output.Enumerate(disarmedNodes) + ": guests there are not recovered"
 }
 
 // PrintAlarms writes HA alarms in a frame and in capitals, so that they cannot be overlooked.
@@ -173,7 +173,7 @@ func disarmed(env *command.Env, mode string, until int64) string {
 	return mode + " until " + env.FormatTime(until)
 }
 
-// tolerance is how many node failures the cluster can take, as a sentence.
+// tolerance describes how many node failures the cluster can tolerate.
 func tolerance(t *api.HATolerance) string {
 	if t == nil {
 		return ""
@@ -204,21 +204,21 @@ func printHANodes(env *command.Env, w io.Writer, st api.HAStatus) {
 	}
 	var methods []api.HAFenceMethod
 	for _, n := range st.Nodes {
-		heard := (time.Duration(n.SilenceMS) * time.Millisecond).String() + " ago"
+		lastSeen := (time.Duration(n.SilenceMS) * time.Millisecond).String() + " ago"
 		switch {
 		case n.Node == st.Local && !st.Quorate:
-			n.State, heard = "no quorum", "now"
+			n.State, lastSeen = "no quorum", "now"
 		case n.MustJoin:
-			n.State, heard = "lost (must join again)", "unknown"
+			n.State, lastSeen = "lost (must join again)", "unknown"
 		case n.Unseen:
-			heard = "unknown"
+			lastSeen = "unknown"
 		}
-		ways := "lease"
+		fencing := "lease"
 		if len(n.Fencing) > 0 {
-			ways += " and " + output.Plural(len(n.Fencing), "fence device")
+			fencing += " and " + output.Plural(len(n.Fencing), "fence device")
 		}
 		methods = append(methods, n.Fencing...)
-		row := []string{n.Node, haNodeState(env, n), strconv.FormatUint(n.Epoch, 10), heard, strings.Trim(n.Site+"/"+n.Rack, "/"), ways}
+		row := []string{n.Node, haNodeState(env, n), strconv.FormatUint(n.Epoch, 10), lastSeen, strings.Trim(n.Site+"/"+n.Rack, "/"), fencing}
 		if measured {
 			row = append(row, haLoad(n.Load))
 		}
@@ -231,7 +231,7 @@ func printHANodes(env *command.Env, w io.Writer, st api.HAStatus) {
 	}
 }
 
-// haLoad is what is used of a node.
+// haLoad formats a node's CPU and memory usage.
 func haLoad(l *api.HALoad) string {
 	switch {
 	case l == nil:

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// errBench means that a number is worse than its target.
+// errBench means that a result missed its target.
 var errBench = errors.New("some targets were missed; see the table for details")
 
 func benchCommand(env *command.Env) *cobra.Command {
@@ -107,16 +107,16 @@ func printBench(w io.Writer, r preset.BenchResult, insecure bool) {
 	printFailures(w, r.Failures)
 }
 
-// printRatioVerdict counts the outcomes of the ratios, and says how to settle the inconclusive ones.
+// printRatioVerdict counts the outcomes of the ratios, and shows how to resolve the inconclusive ones.
 func printRatioVerdict(w io.Writer, rows []preset.BenchRow, insecure bool) {
 	outcomes, pairs := map[result.Outcome]int{}, 0
-	var unsettled, counts []string
+	var inconclusive, counts []string
 	for _, b := range rows {
 		if b.Paired == nil {
 			continue
 		}
 		if outcomes[b.Paired.Outcome]++; b.Paired.Outcome == result.Inconclusive {
-			unsettled, pairs = append(unsettled, b.Workload), max(pairs, b.Paired.Pairs)
+			inconclusive, pairs = append(inconclusive, b.Workload), max(pairs, b.Paired.Pairs)
 		}
 	}
 	for _, o := range []result.Outcome{result.Met, result.Missed, result.Inconclusive} {
@@ -128,9 +128,9 @@ func printRatioVerdict(w io.Writer, rows []preset.BenchRow, insecure bool) {
 		fmt.Fprintf(w, "\nThe target of %g applies to the second ratio, that of the pairs with equal priority: %s.\n",
 			result.BaselineRatio, strings.Join(counts, ", "))
 	}
-	if unsettled != nil {
+	if inconclusive != nil {
 		fmt.Fprintf(w, "This run cannot tell whether the inconclusive ratios are within it. For more pairs, run:\n  %s\n",
-			report.BenchCommand(slices.Compact(unsettled), result.MorePairs(pairs), insecure))
+			report.BenchCommand(slices.Compact(inconclusive), result.MorePairs(pairs), insecure))
 	}
 }
 
@@ -140,7 +140,7 @@ func printFailures(w io.Writer, all []journal.Failure) {
 	}
 }
 
-// errStorages means that the comparison has holes.
+// errStorages means that the comparison is incomplete.
 var errStorages = errors.New("the benchmark did not complete on every storage; see the report for details")
 
 func benchStorage(env *command.Env) *cobra.Command {

@@ -72,7 +72,7 @@ func imageBuildCommand() *cobra.Command {
 	return cmd
 }
 
-// imageConfig reads the flags; without an address there is nothing to write.
+// imageConfig parses the flags. It returns nil if no address is given.
 func imageConfig(ip, gateway, hostname string) (*image.Config, error) {
 	if ip == "" {
 		return nil, nil

@@ -33,7 +33,7 @@ func Commands(env *command.Env, enter EnterSystem) []*cobra.Command {
 	return all
 }
 
-// labCommand is `sauh lab`: the machine room on one Linux box.
+// labCommand is `sauh lab`: a test cluster on one Linux host.
 func labCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lab",
@@ -131,14 +131,14 @@ func labStatus(name *string) *cobra.Command {
 			if format != "table" {
 				return output.Encode(cmd.OutOrStdout(), format, st)
 			}
-			return printRoom(cmd.OutOrStdout(), st)
+			return printLab(cmd.OutOrStdout(), st)
 		},
 	}
 	cmd.Flags().StringVarP(&format, "output", "o", "table", "output format: table, json or yaml")
 	return cmd
 }
 
-func printRoom(w io.Writer, st lab.Status) error {
+func printLab(w io.Writer, st lab.Status) error {
 	fmt.Fprintf(w, "lab %s, up since %s, supervisor %d, %s\n\n", st.Name, st.Since.Format(time.TimeOnly), st.PID, st.Dir)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tPOWER\tSINCE\tRESETS\tMGMT\tCLUSTER\tWATCHDOG\tINIT\tPROCESSES")
@@ -207,13 +207,13 @@ func labExec(name *string) *cobra.Command {
 			if err := os.Setenv("SUDO_HOME", command.SudoHome(os.Getenv)); err != nil {
 				return err
 			}
-			// Ctrl-C is the program's: it must not end this command before it.
+			// Ctrl-C goes to the program, and must not stop this command first.
 			code, err := r.RunIn(context.WithoutCancel(cmd.Context()), args[0], argv)
 			if err != nil {
 				return err
 			}
 			if code != 0 {
-				os.Exit(code) // the command's own status, for which it has already said why
+				os.Exit(code) // the program has printed its own error
 			}
 			return nil
 		},
@@ -423,7 +423,7 @@ func parseGroups(args []string) [][]string {
 	return groups
 }
 
-// labInternal is what the room starts of itself.
+// labInternal is the entry point of the lab's own child processes.
 func labInternal() *cobra.Command {
 	return &cobra.Command{
 		Use: "internal", Hidden: true, DisableFlagParsing: true,

@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// probeCommand is `sauh lab probe`: one program for each thing that is
-// measured at a probe guest. Each writes JSON lines until it gets SIGTERM or SIGINT, then a summary.
+// probeCommand is `sauh lab probe`, with one subcommand for each measurement of a probe guest. A probe writes JSON
+// lines until it gets SIGTERM or SIGINT, and then a summary.
 func probeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "probe", Short: "Run measurements against a probe guest"}
 	cmd.AddCommand(probeEcho(), probeStream(), probeVideo(), probeDownload(), probeLedger(), probeVerify(), probeDirty(), probeDisk())
@@ -30,7 +30,7 @@ type prober[S any] interface {
 	Run(ctx context.Context) (S, error)
 }
 
-// runProbe opens out ("" is the standard output), makes the probe and runs it until a signal comes.
+// runProbe opens out ("" is standard output), creates the probe and runs it until a signal arrives.
 func runProbe[S any, P prober[S]](cmd *cobra.Command, out string, prepare func(io.Writer) P) (err error) {
 	ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()

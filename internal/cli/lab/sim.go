@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/sim"
 )
 
-// simCommand simulates clusters: no agent is asked.
+// simCommand is `sauh sim`. It needs no agent.
 func simCommand(env *command.Env) *cobra.Command {
 	o := simOptions{env: env}
 	cmd := &cobra.Command{
@@ -44,9 +44,9 @@ func simCommand(env *command.Env) *cobra.Command {
 			return err
 		}
 		if o.seed >= 0 {
-			return o.one(cmd)
+			return o.runOne(cmd)
 		}
-		return o.many(cmd.Context())
+		return o.runMany(cmd.Context())
 	}
 	cmd.AddCommand(simScenarios(env), simMutations(env))
 	return cmd
@@ -63,7 +63,7 @@ type simOptions struct {
 	workers        int
 }
 
-// check refuses what would be lived otherwise than it was asked for.
+// check rejects invalid flags, and combinations in which a flag would be ignored.
 func (o *simOptions) check(cmd *cobra.Command) error {
 	given := cmd.Flags().Changed
 	for _, f := range []struct {
@@ -96,7 +96,7 @@ func (o *simOptions) check(cmd *cobra.Command) error {
 	return nil
 }
 
-// faults are those of the plan that --faults names: numbers separated by commas, or none.
+// faults returns the plan's faults that --faults selects: numbers separated by commas, or none.
 func (o *simOptions) faults(cmd *cobra.Command, plan sim.Plan) ([]sim.Fault, error) {
 	if o.keep == "none" {
 		return nil, nil
@@ -112,8 +112,8 @@ func (o *simOptions) faults(cmd *cobra.Command, plan sim.Plan) ([]sim.Fault, err
 	return out, nil
 }
 
-// one lives one life and shows it.
-func (o *simOptions) one(cmd *cobra.Command) error {
+// runOne runs one simulation and prints it.
+func (o *simOptions) runOne(cmd *cobra.Command) error {
 	opts := sim.Options{Seed: uint64(o.seed), Mutation: o.mutation}
 	if cmd.Flags().Changed("faults") {
 		var err error
@@ -126,18 +126,18 @@ func (o *simOptions) one(cmd *cobra.Command) error {
 		opts.Trace = o.env.Stdout
 	}
 	r := sim.Run(opts)
-	if err := o.out.Print(r, func(w io.Writer) { printLife(w, r) }); err != nil {
+	if err := o.out.Print(r, func(w io.Writer) { printRun(w, r) }); err != nil {
 		return err
 	}
 	if r.Violation == nil {
 		return nil
 	}
-	o.shrunk(opts, r)
+	o.printShrunk(opts, r)
 	return fmt.Errorf("seed %d: %s", r.Seed, r.Violation)
 }
 
-// shrunk prints the fewest faults with which the same rule breaks.
-func (o *simOptions) shrunk(opts sim.Options, r sim.Result) {
+// printShrunk prints a minimal set of faults that violates the same invariant.
+func (o *simOptions) printShrunk(opts sim.Options, r sim.Result) {
 	if !o.shrink || o.out.Structured() {
 		return
 	}
@@ -162,7 +162,7 @@ func (o *simOptions) shrunk(opts sim.Options, r sim.Result) {
 	o.env.Say("shrunk to %d of %d faults: %s\n  %s", len(s.Plan.Faults), len(r.Plan.Faults), replay, s.Violation)
 }
 
-func printLife(w io.Writer, r sim.Result) {
+func printRun(w io.Writer, r sim.Result) {
 	for i, f := range r.Plan.Faults {
 		fmt.Fprintf(w, "%3d %s\n", i, f)
 	}
@@ -174,8 +174,8 @@ func printLife(w io.Writer, r sim.Result) {
 		"Guest moves", output.Number(r.Moves), "Node resets", output.Number(r.Resets), "Verdict", verdict)
 }
 
-// many lives many lives.
-func (o *simOptions) many(ctx context.Context) error {
+// runMany runs simulations for a range of seeds and prints a summary.
+func (o *simOptions) runMany(ctx context.Context) error {
 	seeds := o.seeds
 	if o.seconds > 0 {
 		seeds = 0
@@ -184,18 +184,18 @@ func (o *simOptions) many(ctx context.Context) error {
 		defer cancel()
 	}
 	sum := sim.Many{First: o.first, Seeds: seeds, Workers: o.workers, Mutation: o.mutation, Now: o.env.Now}.Live(ctx)
-	if err := o.out.Print(sum, func(w io.Writer) { printLives(w, sum) }); err != nil {
+	if err := o.out.Print(sum, func(w io.Writer) { printRuns(w, sum) }); err != nil {
 		return err
 	}
 	if len(sum.Broken) == 0 {
 		return nil
 	}
 	r := sum.Broken[0]
-	o.shrunk(sim.Options{Seed: r.Seed, Mutation: o.mutation}, r)
+	o.printShrunk(sim.Options{Seed: r.Seed, Mutation: o.mutation}, r)
 	return fmt.Errorf("%d of %d runs violated an invariant; the first is seed %d: %s", len(sum.Broken), sum.Seeds, r.Seed, r.Violation)
 }
 
-func printLives(w io.Writer, s sim.Summary) {
+func printRuns(w io.Writer, s sim.Summary) {
 	output.Fields(w, "Runs", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.LivesPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
 		"Faults", output.Number(s.Faults), "Nodes fenced", output.Number(s.Cuts), "Fence device actions", output.Number(s.Shots), "Node resets", output.Number(s.Resets),
 		"Guest moves", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Failed runs", strconv.Itoa(len(s.Broken)))
@@ -290,7 +290,7 @@ func printVerdicts(w io.Writer, verdicts []sim.Verdict) {
 	}
 }
 
-// simMutations lists the planted bugs.
+// simMutations lists the bugs that can be injected.
 func simMutations(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "mutations", Short: "List the bugs that can be injected to test the simulator",
@@ -327,10 +327,11 @@ func simMutations(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// notFound stands in the place of the rule that a planted bug broke.
+// notFound replaces the violated invariant of a mutation that no run detected.
 const notFound = "not found"
 
-// findMutations fills in which seed finds each planted bug, and which rule that breaks; a bug that none finds is an error.
+// findMutations records the seed that detects each mutation, and the invariant that it violates. An undetected mutation
+// is an error.
 func findMutations(ctx context.Context, all []sim.Mutation, seeds int) error {
 	var missed []string
 	for i := range all {

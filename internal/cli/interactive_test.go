@@ -26,8 +26,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// agentOf serves h on a socket from after delay on, and returns a program that speaks to it.
-func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Program, out, errOut *screenText) {
+// newProgram serves h on a socket after delay, and returns a program that connects to it.
+func newProgram(t *testing.T, h http.Handler, delay time.Duration) (m *Program, out, errOut *screenText) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "sauh-person") // t.TempDir may be too long for a socket's path
 	if err != nil {
@@ -61,7 +61,7 @@ func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Program, out
 
 func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
 	n := demotest.New(t)
-	m, out, errOut := agentOf(t, server.New(n.Backend, server.Options{}), 300*time.Millisecond)
+	m, out, errOut := newProgram(t, server.New(n.Backend, server.Options{}), 300*time.Millisecond)
 	m.Examine = func(context.Context) doctor.Node { return doctor.Node{Name: "n1"} }
 	if status := m.Run(t.Context(), []string{"doctor"}); status != 3 || strings.Contains(out.String(), "agent-down") {
 		t.Errorf("status %d, %s%s", status, out, errOut)
@@ -76,7 +76,7 @@ func TestAnAgentThatTakesItsPlaceInTheClusterIsWaitedFor(t *testing.T) {
 		asked.Add(1)
 		return model.Errorf(model.ErrUnavailable, "its agent is just starting")
 	}}, server.Options{})
-	m, out, errOut := agentOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	m, out, errOut := newProgram(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if asked.Load() < 2 {
 			absent.ServeHTTP(w, r)
 			return
@@ -88,7 +88,7 @@ func TestAnAgentThatTakesItsPlaceInTheClusterIsWaitedFor(t *testing.T) {
 	}
 }
 
-// quiet reports that a stream waits for events.
+// quiet signals that a stream is waiting for events.
 type quiet struct {
 	api.Events
 	asked chan struct{}
@@ -105,7 +105,7 @@ func (q quiet) Next() <-chan struct{} {
 func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
 	b, asked := demotest.New(t).Backend, make(chan struct{}, 1)
 	b.Events = quiet{b.Events, asked}
-	m, _, errOut := agentOf(t, server.New(b, server.Options{}), 0)
+	m, _, errOut := newProgram(t, server.New(b, server.Options{}), 0)
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	ended := make(chan int)
@@ -130,7 +130,7 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 		{"cluster join", "KEY\n", "join key from 'sauh cluster key': \n", 0, []string{"Cluster.Join KEY"}},
 	} {
 		n := demotest.New(t)
-		m, _, errOut := agentOf(t, server.New(n.Backend, server.Options{}), 0)
+		m, _, errOut := newProgram(t, server.New(n.Backend, server.Options{}), 0)
 		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(c.typed); err != nil {
 			t.Fatal(err)
@@ -150,7 +150,7 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 }
 
 func TestTheListOfRolesFitsOnATerminal(t *testing.T) {
-	m, out, errOut := agentOf(t, server.New(demotest.New(t).Backend, server.Options{}), 0)
+	m, out, errOut := newProgram(t, server.New(demotest.New(t).Backend, server.Options{}), 0)
 	if m.Run(t.Context(), []string{"role", "list"}) != 0 {
 		t.Fatal(errOut)
 	}
@@ -162,7 +162,7 @@ func TestTheListOfRolesFitsOnATerminal(t *testing.T) {
 	seen := make(chan struct{})
 	go func() {
 		defer close(seen)
-		_, _ = io.Copy(&shown, master) // until nobody has the other end open
+		_, _ = io.Copy(&shown, master) // until the other end is closed
 	}()
 	m.Env.Stdout = slave
 	if m.Run(t.Context(), []string{"role", "list"}) != 0 {
@@ -170,7 +170,7 @@ func TestTheListOfRolesFitsOnATerminal(t *testing.T) {
 	}
 	_ = slave.Close()
 	<-seen
-	words := func(text string) []string { // a list that goes on in the next line is the same list
+	words := func(text string) []string { // ignore line breaks in lists
 		return strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,\r\n", r) })
 	}
 	if diff := cmp.Diff(words(out.String()), words(shown.String())); diff != "" {
