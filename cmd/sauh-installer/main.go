@@ -1,5 +1,5 @@
 // Command sauh-installer is the program that the ISO boots into. It installs from an answer file if one is attached,
-// and otherwise asks. On other machines it only checks answer files.
+// and otherwise interactively. On other machines it only checks answer files.
 package main
 
 import (
@@ -74,7 +74,7 @@ func install(ctx context.Context) error {
 		return sys.EndMachine(!file.PowerOff)
 	}
 	if !errors.Is(err, installer.ErrNoAnswer) {
-		text, reboot := stopped(err, file != nil && file.RebootOnError)
+		text, reboot := explainFailure(err, file != nil && file.RebootOnError)
 		fmt.Fprint(consoles, text)
 		if reboot {
 			time.Sleep(rebootDelay)
@@ -90,8 +90,9 @@ func install(ctx context.Context) error {
 // rebootDelay is the time to read an error.
 const rebootDelay = 30 * time.Second
 
-// stopped says why an unattended installation has stopped and what comes next, and decides whether to reboot.
-func stopped(err error, rebootOnError bool) (text string, reboot bool) {
+// explainFailure describes why an unattended installation has stopped and what happens next, and decides whether to
+// reboot.
+func explainFailure(err error, rebootOnError bool) (text string, reboot bool) {
 	text = fmt.Sprintf("The installation has stopped.\nerror: %v\n", err)
 	switch {
 	case errors.Is(err, answer.ErrInstalled):
@@ -102,7 +103,7 @@ func stopped(err error, rebootOnError bool) (text string, reboot bool) {
 	return text + "Correct this and restart the machine, or install without the file.\n", false
 }
 
-// unattended returns the file if it is valid, also with an error.
+// unattended installs from the answer file. If the file is valid, it is returned even with an error.
 func unattended(ctx context.Context, m installer.Machine, out io.Writer) (*answer.File, error) {
 	data, err := m.ReadAnswer(ctx)
 	if err != nil {

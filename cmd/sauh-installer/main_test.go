@@ -21,7 +21,7 @@ func TestAStoppedInstallationSaysWhatComesNext(t *testing.T) {
 		{installed, false, false, "/dev/sda\n"},
 		{installed, true, false, "/dev/sda\n"},
 	} {
-		text, reboot := stopped(c.err, c.rebootOnError)
+		text, reboot := explainFailure(c.err, c.rebootOnError)
 		if !strings.Contains(text, c.err.Error()) || !strings.HasSuffix(text, c.end) || reboot != c.reboot {
 			t.Errorf("%v with reboot-on-error=%v: reboot=%v, %q", c.err, c.rebootOnError, reboot, text)
 		}

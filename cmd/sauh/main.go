@@ -3,12 +3,12 @@
 // Samba's generated certificate often has a negative serial number, which Go refuses by default.
 //go:debug x509negativeserial=1
 
-// Sauh turns three or more Linux machines into a private cloud. This program is all of it: the node's agent, the
-// fencing guard, the command line and the laboratory, told apart by the first argument. Every connection that it
-// makes or accepts speaks multipath TCP where the kernel does, so that a cut link costs no connection.
+// Sauh turns three or more Linux machines into a private cloud. This one program is the node agent, the fencing guard,
+// the command line and the lab, selected by the first argument. All its connections use multipath TCP where the kernel
+// supports it, so that they survive the failure of a link.
 //
-// Here stands only what a program must do once: read the environment, turn signals into a context, choose the
-// exit status. Start reading at internal/cli.
+// This package only reads the environment, turns signals into a context, and sets the exit status. Start reading at
+// internal/cli.
 package main
 
 import (
@@ -36,7 +36,7 @@ import (
 	"sauh.dev/sauh/internal/lab/system"
 )
 
-// Set by the linker, which can set nothing but globals: -X main.version=… -X main.commit=…
+// Set by the linker, which can only set globals: -X main.version=… -X main.commit=…
 //
 //nolint:gochecknoglobals // see above
 var version, commit string
@@ -71,7 +71,7 @@ func run() int {
 	return p.Run(ctx, os.Args[1:])
 }
 
-// runGuard gives the guard this same program to keep the watchdog open with.
+// runGuard runs the guard, which starts this same program to keep the watchdog open.
 func runGuard(ctx context.Context, o daemon.GuardOptions) error {
 	return guard.Main(ctx, guard.Config{
 		Socket: o.Socket, Watchdog: o.Watchdog, CgroupRoot: o.CgroupRoot,
@@ -79,7 +79,7 @@ func runGuard(ctx context.Context, o daemon.GuardOptions) error {
 	}.WithMachineReset())
 }
 
-// buildVersion is what the linker was told, or else what the Go tool noted.
+// buildVersion returns the version from the linker flags or, without them, from Go's build information.
 func buildVersion() model.Version {
 	v := model.Version{Version: version, Commit: commit, Go: runtime.Version()}
 	if info, ok := debug.ReadBuildInfo(); ok {

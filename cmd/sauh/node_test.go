@@ -53,7 +53,7 @@ func unpack(t *testing.T, fixture string) {
 	for _, dir := range []string{"/var/lib", "/srv", "/run", "/sys/fs/cgroup", "/sys/kernel/mm"} {
 		testutil.Must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "mode=755"))
 	}
-	// This spares the agent its trial of KVM, which can take many seconds.
+	// This skips the agent's KVM probe, which can take many seconds.
 	if err := syscall.Mount("/dev/null", "/dev/kvm", "", syscall.MS_BIND, ""); !errors.Is(err, os.ErrNotExist) {
 		testutil.Must(t, err)
 	}

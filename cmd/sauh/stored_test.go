@@ -157,7 +157,7 @@ func checkContainers(t *testing.T, c *client.Client) {
 	}
 }
 
-// checkConfigurationBackup has a node that has lost its state read the backup. A real restore would wait for the
+// checkConfigurationBackup checks that a node without state can read the backup. A real restore would wait for the
 // leases of lost nodes.
 func checkConfigurationBackup(t *testing.T) {
 	testutil.Must(t, os.RemoveAll("/var/lib/sauh"))

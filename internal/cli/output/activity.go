@@ -11,7 +11,7 @@ import (
 // Activity shows what a task is doing on one terminal line: the progress of a copy, or the last line of the task log.
 // The zero value shows nothing.
 type Activity struct {
-	w       io.Writer // nil if nobody looks
+	w       io.Writer // nil unless the output is a terminal
 	width   int       // columns
 	what    string
 	copying bool // the line is a bar that the log must not replace
@@ -30,7 +30,8 @@ func NewActivity(w io.Writer, what string) *Activity {
 // Log shows a line of the task log, which begins with a date and a time.
 func (a *Activity) Log(line string) {
 	words := strings.SplitN(line, " ", 3)
-	if len(words) == 3 && words[0] != "TASK" && !strings.HasSuffix(words[0], ":") && !a.copying { // it has a time
+	// the line has a timestamp
+	if len(words) == 3 && words[0] != "TASK" && !strings.HasSuffix(words[0], ":") && !a.copying {
 		a.show(a.what + ": " + words[2])
 	}
 }

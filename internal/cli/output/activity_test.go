@@ -26,9 +26,9 @@ func TestAPersonSeesWhatATaskDoesAndNothingStays(t *testing.T) {
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Error(diff)
 	}
-	nobody := NewActivity(os.NewFile(^uintptr(0), ""), "clone")
-	nobody.Log("2026-01-02 03:04:05.000 x") // which writes nowhere
-	nobody.Clear()
+	hidden := NewActivity(os.NewFile(^uintptr(0), ""), "clone")
+	hidden.Log("2026-01-02 03:04:05.000 x") // must write nothing
+	hidden.Clear()
 }
 
 func TestACopyOfUnknownSizeShowsWhatWasCopied(t *testing.T) {

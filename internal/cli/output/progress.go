@@ -48,7 +48,7 @@ func ProgressLine(p model.MigrationProgress) string {
 	return s + memoryFigures(p) + speed(p)
 }
 
-// bar draws a part of a total that is above 0.
+// bar draws a progress bar. total must be positive.
 func bar(done, total int64, length int) string {
 	part := float64(min(max(done, 0), total)) / float64(total)
 	full := int(float64(length) * part)

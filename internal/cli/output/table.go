@@ -27,7 +27,7 @@ func Colored(w io.Writer, getenv func(string) string) io.Writer {
 	return Screen{w}
 }
 
-// colour is the number of a terminal's colour, 0 for that of all text.
+// colour is an ANSI colour code; "" is the default colour.
 type colour string
 
 const (
@@ -36,7 +36,7 @@ const (
 	yellow colour = "33"
 )
 
-// paint colours text on a screen, and leaves it as it is elsewhere.
+// paint colours text if w is a [Screen].
 func paint(w io.Writer, c colour, text string) string {
 	if _, ok := w.(Screen); !ok || c == "" {
 		return text
@@ -44,11 +44,12 @@ func paint(w io.Writer, c colour, text string) string {
 	return "\x1b[" + string(c) + "m" + text + "\x1b[0m"
 }
 
-// stateColour is how a person sees a state at a glance: as it should be, on its way or held, wrong. What is off on purpose has none.
+// stateColour returns green for a healthy state, yellow for a transitional or suspended one, and red for a failure.
+// States that are off on purpose have no colour.
 func stateColour(state string) colour {
 	word, rest, _ := strings.Cut(strings.ToLower(state), " ")
-	whole := strings.TrimRight(word, ",:;")
-	is := func(words string) bool { return slices.Contains(strings.Fields(words), whole) }
+	name := strings.TrimRight(word, ",:;")
+	is := func(words string) bool { return slices.Contains(strings.Fields(words), name) }
 	switch {
 	case strings.Contains(state, "DISARMED"), strings.Contains(state, "lost "):
 		return red
@@ -64,10 +65,10 @@ func stateColour(state string) colour {
 	case is("stopped disabled ignored deleting shutdown"), rest == "":
 		return ""
 	}
-	return red // a sentence in the place of a state says what went wrong
+	return red // a sentence in place of a state is an error message
 }
 
-// isState reports whether what a column or a line is called stands before a state.
+// isState reports whether a column or field with that name holds a state.
 func isState(name string) bool {
 	return slices.Contains([]string{"STATUS", "STATE", "Status", "State", "QEMU", "Quorate", "Armed", "Health"}, name)
 }
@@ -103,7 +104,7 @@ func Table(w io.Writer, rows ...[]string) {
 		}
 		b.WriteByte('\n')
 	}
-	_, _ = io.WriteString(w, b.String()) // standard output that is gone has nobody to tell
+	_, _ = io.WriteString(w, b.String()) // a failed write to standard output cannot be reported
 }
 
 // Fields writes "name: value" lines in two columns. It omits pairs with an empty value.

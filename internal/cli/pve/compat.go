@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-// compatDir is where a person's own programs lie that are for root.
+// compatDir is the standard directory for locally installed administration programs.
 const compatDir = "/usr/local/sbin"
 
 func compatCommand(env *command.Env) *cobra.Command {
@@ -44,7 +44,7 @@ func compatInstall(env *command.Env) *cobra.Command {
 	}
 }
 
-// link makes the links that are not there. It makes none if a name is taken.
+// link creates the missing symlinks. It creates none if a name is taken.
 func link(to, dir string, names []string) error {
 	var missing []string
 	for _, name := range names {

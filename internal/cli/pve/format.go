@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/cli/output"
 )
 
-// pveBool is a spelling of yes or no as the API has it; anything else stays, for whoever refuses it.
+// pveBool converts a spelling of yes or no to the API's form. Other values are returned unchanged, to be rejected
+// later.
 func pveBool(word string) string {
 	switch strings.ToLower(word) {
 	case "1", "yes", "on", "true":
@@ -25,7 +26,7 @@ func pveBool(word string) string {
 	return word
 }
 
-// pveFormat is how Proxmox VE's commands print rows.
+// pveFormat holds the output options of Proxmox VE's commands.
 type pveFormat struct{ format, noborder, noheader, quiet string }
 
 func (p *pveFormat) check(cmd *cobra.Command) error {
@@ -40,7 +41,7 @@ func (p *pveFormat) check(cmd *cobra.Command) error {
 	return nil
 }
 
-// print writes rows, as text sorted by the first of the columns.
+// print writes rows. Text output is sorted by the first column.
 func (p *pveFormat) print(env *command.Env, rows []map[string]any, columns []string) error {
 	switch {
 	case p.quiet == "1":
@@ -78,7 +79,7 @@ func (p *pveFormat) print(env *command.Env, rows []map[string]any, columns []str
 	return nil
 }
 
-// pretty writes JSON as Perl does.
+// pretty writes JSON in the format of Perl's pretty printer.
 func pretty(w io.Writer, v any) error {
 	enc := json.NewEncoder(w)
 	enc.SetIndent("", "   ")
@@ -86,7 +87,7 @@ func pretty(w io.Writer, v any) error {
 	return enc.Encode(v)
 }
 
-// localeIsUTF8 says whether the terminal shows the characters of lines.
+// localeIsUTF8 reports whether the terminal can show box-drawing characters.
 func localeIsUTF8(env *command.Env) bool {
 	for _, name := range []string{"LC_ALL", "LC_CTYPE", "LANG"} {
 		if v := strings.ToLower(env.Getenv(name)); v != "" {
@@ -96,7 +97,7 @@ func localeIsUTF8(env *command.Env) bool {
 	return false
 }
 
-// widths are those of the columns.
+// widths returns the width of each column.
 func widths(cells [][]string) []int {
 	out := make([]int, len(cells[0]))
 	for _, line := range cells {
@@ -111,7 +112,7 @@ func padded(s string, width int) string {
 	return s + strings.Repeat(" ", width-utf8.RuneCountInString(s))
 }
 
-// printPlain writes columns with a space between.
+// printPlain writes columns separated by spaces.
 func printPlain(w io.Writer, cells [][]string) {
 	width := widths(cells)
 	for _, line := range cells {

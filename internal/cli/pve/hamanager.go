@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/cli/output"
 )
 
-// groupsAreRules is said whoever wants to make or change a group.
+// groupsAreRules begins the error for commands that create or change an HA group.
 const groupsAreRules = "as in Proxmox VE 9, HA groups have been replaced by rules; "
 
 func haManagerCommand(env *command.Env) *cobra.Command {
@@ -75,7 +75,7 @@ func showHAStatus(r *pveRun, data json.RawMessage) error {
 	return showJSON(r, data)
 }
 
-// showSections prints a list as the file has it that it comes from; id is the key that has the name.
+// showSections prints a list in the format of its configuration file. id is the key that holds a section's name.
 func showSections(id, before string) func(*pveRun, json.RawMessage) error {
 	return func(r *pveRun, data json.RawMessage) error {
 		rows, err := pveRows(data)
@@ -103,7 +103,7 @@ func showGroups(r *pveRun, data json.RawMessage) error {
 	return showSections("group", "group: ")(r, data)
 }
 
-// showRules says of each rule whether it is in force.
+// showRules prints each rule and whether it is in effect.
 func showRules(r *pveRun) error {
 	format, err := r.format()
 	if err != nil {

@@ -76,7 +76,7 @@ func importDisk(r *pveRun) error {
 			return fmt.Errorf("the disk was imported as %s, but could not be detached: %w", disk, err)
 		}
 	}
-	return r.sayImported(g, before)
+	return r.printImported(g, before)
 }
 
 // spareSlot returns a free drive key. For a running guest it is on a bus without hotplug, so the guest notices nothing.
@@ -115,8 +115,8 @@ func (e slotError) Error() string { return strings.ReplaceAll(e.error.Error(), e
 
 func (e slotError) Unwrap() error { return e.error }
 
-// sayImported names what the configuration has now and did not have before.
-func (r *pveRun) sayImported(g model.Guest, before api.GuestConfig) error {
+// printImported prints the keys that the import has added to the configuration.
+func (r *pveRun) printImported(g model.Guest, before api.GuestConfig) error {
 	after, err := r.c.GuestConfig(r.ctx, g.Node, g.VMID, false)
 	if err != nil {
 		return err

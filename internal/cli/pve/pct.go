@@ -206,7 +206,7 @@ func showPCTList(r *pveRun, data json.RawMessage) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	slices.SortFunc(rows, func(a, b map[string]any) int { return cmp.Compare(whole(a["vmid"]), whole(b["vmid"])) })
+	slices.SortFunc(rows, func(a, b map[string]any) int { return cmp.Compare(intValue(a["vmid"]), intValue(b["vmid"])) })
 	const columns = "%-10s %-10s %-12s %s"
 	r.env.Say(columns, "VMID", "Status", "Lock", "Name")
 	for _, g := range rows {

@@ -31,42 +31,42 @@ func Commands(env *command.Env) []*cobra.Command {
 		pveshCommand(env), qmrestoreCommand(env), vzdumpCommand(env), pveversionCommand(env), pveamCommand(env),
 	}
 	for _, program := range hidden {
-		program.Hidden = true // 'sauh compat' names them
+		program.Hidden = true // 'sauh compat' lists them
 	}
 	return append(hidden, compatCommand(env), pvecmCommand(env), haManagerCommand(env))
 }
 
-// pveCommand is a command as Proxmox VE has it: a method of the API whose parameters are options, and some of them words without a name.
-// So it takes what the API takes, and what the API refuses is refused.
+// pveCommand describes a Proxmox VE command: an API method whose parameters are options or positional arguments. The
+// command accepts and rejects the same values as the API.
 type pveCommand struct {
 	name string // "disk resize"
-	old  string // what else it is called, as one word
-	// args are the parameters without a name: "VMID DISK [STORAGE]".
+	old  string // a one-word alias
+	// args are the positional parameters: "VMID DISK [STORAGE]".
 	args string
-	// call is the method, "PUT /nodes/{node}/qemu/{vmid}/resize". What stands behind a ? is always sent.
+	// call is the method: "PUT /nodes/{node}/qemu/{vmid}/resize". Parameters after a ? are always sent.
 	call    string
 	short   string
 	example string // its arguments
 	// options are the options that the command has in Proxmox VE apart from the parameters of call, with a question
 	// mark after each boolean: "format target-disk dryrun?". They are accepted as prefixes and in any letter case.
 	options string
-	// own are options that the command keeps to itself.
+	// own lists the options that the command handles itself and does not send.
 	own []string
-	// renamed are options that the API calls otherwise.
+	// renamed maps options to their names in the API.
 	renamed map[string]string
-	// columns have the answer printed as a table, with the options for that.
+	// columns prints the response as a table, and enables the format options.
 	columns []string
-	// show prints the answer in another way.
+	// show prints the response in a custom format.
 	show func(r *pveRun, data json.RawMessage) error
-	// do carries out what is more than a method; call then only says whose parameters the options are.
+	// do implements a command that is more than one API call. call then only defines the options.
 	do func(r *pveRun) error
-	// as is the command of sauh that takes the same words.
+	// as is the native command that takes the same arguments.
 	as string
-	// refuse says why there is no such command, and what to do.
+	// refuse explains why the command is unsupported, and what to do instead.
 	refuse string
 }
 
-// pveRun is one run of such a command.
+// pveRun is one run of a pveCommand.
 type pveRun struct {
 	ctx    context.Context
 	env    *command.Env
@@ -97,7 +97,7 @@ func CalledAs(name string, args []string) []string {
 	return append([]string{name}, args...)
 }
 
-// pveProgram is a program of Proxmox VE with its commands.
+// pveProgram returns a Proxmox VE tool with its subcommands.
 func pveProgram(env *command.Env, name, short, example string, list []pveCommand) *cobra.Command {
 	program := command.Group(name, short, "  sauh "+name+" "+example)
 	addPVE(env, program, list)
@@ -109,7 +109,7 @@ func addPVE(env *command.Env, program *cobra.Command, list []pveCommand) {
 		at := program
 		words := strings.Fields(p.name)
 		for _, word := range words[:len(words)-1] {
-			at = below(at, word)
+			at = subgroup(at, word)
 		}
 		at.AddCommand(newCommand(env, p, program.Name()+" "+p.name, words[len(words)-1]))
 		for _, old := range strings.Fields(p.old) {
@@ -120,8 +120,8 @@ func addPVE(env *command.Env, program *cobra.Command, list []pveCommand) {
 	}
 }
 
-// below finds or makes a group.
-func below(cmd *cobra.Command, name string) *cobra.Command {
+// subgroup finds or creates a command group.
+func subgroup(cmd *cobra.Command, name string) *cobra.Command {
 	for _, sub := range cmd.Commands() {
 		if sub.Name() == name {
 			return sub
@@ -186,11 +186,11 @@ func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) e
 	}
 	defer done()
 	if p.do != nil {
-		return r.refusal(p.do(r))
+		return r.explainRejection(p.do(r))
 	}
 	data, err := r.call(p.call)
 	if err != nil {
-		return r.refusal(err)
+		return r.explainRejection(err)
 	}
 	if p.columns != nil {
 		rows, err := pveRows(data)
@@ -202,10 +202,10 @@ func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) e
 	if p.show != nil {
 		return p.show(r, data)
 	}
-	return r.refusal(r.wait(data))
+	return r.explainRejection(r.wait(data))
 }
 
-// format takes the options for the form of an answer out of the parameters.
+// format extracts the output options from the parameters.
 func (r *pveRun) format() (*pveFormat, error) {
 	p := &pveFormat{format: "text", noborder: "0", noheader: "0", quiet: "0"}
 	for name, value := range map[string]*string{"output-format": &p.format, "noborder": &p.noborder, "noheader": &p.noheader, "quiet": &p.quiet} {
@@ -282,7 +282,7 @@ func (r *pveRun) runNative(p pveCommand, args []string) error {
 	return r.env.Dispatch(r.ctx, slices.Concat(native, []string{"--"}, line.rest)...)
 }
 
-// read takes the words of a command line apart.
+// read parses a command line into parameters.
 func (r *pveRun) read(p pveCommand, args []string) error {
 	line, err := r.parse(p.optionsOf(r.method()), p, args)
 	if err != nil {
@@ -307,7 +307,8 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 		name = strings.Trim(name, "[].")
 		switch {
 		case i < len(words):
-			if name = strings.ToLower(name); words[i] != "" || name != "filename" { // which may be empty: any name
+			// an empty filename is allowed, and selects any name
+			if name = strings.ToLower(name); words[i] != "" || name != "filename" {
 				r.params.Set(name, words[i])
 			}
 		case !optional && !r.params.Has(strings.ToLower(name)):
@@ -323,7 +324,7 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 	return r.readIndirect(line.prompts)
 }
 
-// method finds what the schema says of the command's method, nil for nothing.
+// method returns a function that looks up the command's method in the schema, or returns nil.
 func (p pveCommand) method(args []string) func() *schema.Method {
 	return sync.OnceValue(func() *schema.Method {
 		if p.call == "" {
@@ -341,7 +342,7 @@ func (p pveCommand) method(args []string) func() *schema.Method {
 	})
 }
 
-// call carries out a method. Parameters that its path names are taken out of the others.
+// call calls an API method. Parameters that appear in its path are removed from the others.
 func (r *pveRun) call(pattern string) (json.RawMessage, error) {
 	method, path, _ := strings.Cut(pattern, " ")
 	path, always, _ := strings.Cut(path, "?")
@@ -373,7 +374,8 @@ func (r *pveRun) call(pattern string) (json.RawMessage, error) {
 	return r.c.Call(r.ctx, method, path, params)
 }
 
-// node is where a method is carried out: Proxmox VE's programs know their own node alone, these find the guest.
+// node returns the node on which to call a method. Proxmox VE's tools only know their own node; these commands find the
+// guest's.
 func (r *pveRun) node(path string) (string, error) {
 	if !strings.Contains(path, "{vmid}") {
 		return client.LocalNode, nil
@@ -397,7 +399,7 @@ func (r *pveRun) guest() (model.Guest, error) {
 	return g, err
 }
 
-// wait follows the task that an answer names, if it does.
+// wait follows the task in a response, if there is one.
 func (r *pveRun) wait(data json.RawMessage) error {
 	var upid string
 	if json.Unmarshal(data, &upid) != nil || !strings.HasPrefix(upid, "UPID:") {
@@ -406,8 +408,8 @@ func (r *pveRun) wait(data json.RawMessage) error {
 	return r.env.WaitTask(r.ctx, r.c, upid, strings.TrimPrefix(r.cmd.CommandPath(), "sauh "), nil)
 }
 
-// refusal names options as they were written.
-func (r *pveRun) refusal(err error) error {
+// explainRejection rewrites an API error in terms of the options as they were typed.
+func (r *pveRun) explainRejection(err error) error {
 	unknown := command.RejectedParams(err, command.ReasonUndefined, command.ReasonUnsupported)
 	if len(unknown) == 0 {
 		return err
@@ -420,7 +422,7 @@ func (r *pveRun) unknown(names ...string) error {
 	return command.UsageError(r.cmd, "%s does not support --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(meant))
 }
 
-// pveRows reads a list, or one object as a list of keys and values. Numbers stay as they were written.
+// pveRows decodes a list, or one object as a list of keys and values. Numbers keep their original form.
 func pveRows(data json.RawMessage) ([]map[string]any, error) {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()
@@ -428,7 +430,7 @@ func pveRows(data json.RawMessage) ([]map[string]any, error) {
 	return rows, dec.Decode(&rows)
 }
 
-// text is a value of the API as a person reads it.
+// text formats an API value for display.
 func text(v any) string {
 	if v == nil {
 		return ""

@@ -106,7 +106,7 @@ func listTemplates(r *pveRun) error {
 	rows, err := pveRows(data)
 	r.env.Say("%-60s %-6s", "NAME", "SIZE")
 	for _, v := range rows {
-		r.env.Say("%-60s %-4.2fMB", text(v["volid"]), float64(whole(v["size"]))/(1<<20))
+		r.env.Say("%-60s %-4.2fMB", text(v["volid"]), float64(intValue(v["size"]))/(1<<20))
 	}
 	return err
 }

@@ -76,7 +76,7 @@ func certificateExpiry(r *pveRun) (int64, error) {
 	rows, err := pveRows(data)
 	for _, row := range rows {
 		if row["filename"] == "pve-ssl.pem" {
-			return whole(row["notafter"]), nil
+			return intValue(row["notafter"]), nil
 		}
 	}
 	return 0, err
@@ -96,7 +96,7 @@ func pvecm(env *command.Env, use, short string, print func(io.Writer, api.Cluste
 	}
 }
 
-// heading is a title with a line of its length below it.
+// heading prints an underlined title.
 func heading(w io.Writer, title string) {
 	fmt.Fprintf(w, "%s\n%s\n", title, strings.Repeat("-", len(title)))
 }
@@ -137,7 +137,7 @@ func printPvecmStatus(env *command.Env, w io.Writer, st api.ClusterStatus) {
 	membership(w, st, func(n api.NodeStatus) (string, string) { return fmt.Sprintf("0x%08x", n.ID), n.Mgmt })
 }
 
-// membership lists who is online, as corosync does.
+// membership lists the online nodes, as corosync does.
 func membership(w io.Writer, st api.ClusterStatus, row func(api.NodeStatus) (id, name string)) {
 	heading(w, "Membership information")
 	fmt.Fprintf(w, "%10s %10s %s\n", "Nodeid", "Votes", "Name")

@@ -17,12 +17,12 @@ import (
 	"sauh.dev/sauh/internal/core/schema"
 )
 
-// pveVerbs are what pvesh calls the methods of HTTP, in the order in which its lists name them.
+// pveVerbs returns pvesh's names for the HTTP methods, in the order of its listings.
 func pveVerbs() [][2]string {
 	return [][2]string{{"get", http.MethodGet}, {"set", http.MethodPut}, {"create", http.MethodPost}, {"delete", http.MethodDelete}}
 }
 
-// pveshPath stands for the path that is the first argument.
+// pveshPath is the name of the first argument.
 const pveshPath = "API_PATH"
 
 func pveshCommand(env *command.Env) *cobra.Command {
@@ -44,8 +44,9 @@ func pveshCommand(env *command.Env) *cobra.Command {
 	return pveProgram(env, "pvesh", "Send API requests (Proxmox VE-compatible)", "get /nodes", list)
 }
 
-// askedPath takes the path out of the parameters. Some methods have a parameter that is called path, so this one is not.
-func (r *pveRun) askedPath() ([]string, error) {
+// requestedPath extracts the API path from the parameters. It is not named "path", because some methods have a
+// parameter of that name.
+func (r *pveRun) requestedPath() ([]string, error) {
 	path := r.params.Get("api_path")
 	r.params.Del("api_path")
 	if strings.ContainsAny(path, "?#") {
@@ -54,13 +55,13 @@ func (r *pveRun) askedPath() ([]string, error) {
 	return command.PathSegments(path), nil
 }
 
-// pveshCall waits for the end of what it begins, as Proxmox VE's program does, and prints the task's id after it.
+// pveshCall calls a method. Like Proxmox VE's pvesh, it waits for a resulting task and then prints its ID.
 func pveshCall(r *pveRun, method string) error {
 	format, err := r.format()
 	if err != nil {
 		return err
 	}
-	path, err := r.askedPath()
+	path, err := r.requestedPath()
 	if err != nil {
 		return err
 	}
@@ -74,7 +75,8 @@ func pveshCall(r *pveRun, method string) error {
 	return format.printAny(r.env, data)
 }
 
-// printAny prints any answer: a list as a table of all that its rows have, an object as one of keys and values, and a text as it is.
+// printAny prints any response: a list as a table of all its fields, an object as a table of keys and values, and a
+// string unchanged.
 func (p *pveFormat) printAny(env *command.Env, data json.RawMessage) error {
 	if len(data) == 0 || string(data) == "null" || p.quiet == "1" {
 		return nil
@@ -97,7 +99,7 @@ func (p *pveFormat) printAny(env *command.Env, data json.RawMessage) error {
 	case map[string]any:
 		var rows []map[string]any
 		for key, value := range v {
-			rows = append(rows, map[string]any{"key": key, "value": inOneCell(value)})
+			rows = append(rows, map[string]any{"key": key, "value": cellText(value)})
 		}
 		return p.print(env, rows, []string{"key", "value"})
 	case []any:
@@ -118,19 +120,19 @@ func (p *pveFormat) printList(env *command.Env, list []any) error {
 	for _, one := range list {
 		row, ok := one.(map[string]any)
 		if !ok {
-			env.Say("%s", inOneCell(one))
+			env.Say("%s", cellText(one))
 			continue
 		}
 		for key := range row {
-			keys[key], row[key] = true, inOneCell(row[key])
+			keys[key], row[key] = true, cellText(row[key])
 		}
 		rows = append(rows, row)
 	}
 	return p.print(env, rows, slices.Sorted(maps.Keys(keys)))
 }
 
-// inOneCell is a value as text, and JSON if it has parts.
-func inOneCell(v any) string {
+// cellText formats a scalar as text, and a list or an object as JSON.
+func cellText(v any) string {
 	switch v.(type) {
 	case map[string]any, []any:
 		b, err := json.Marshal(v)
@@ -142,8 +144,8 @@ func inOneCell(v any) string {
 	return text(v)
 }
 
-// built are the methods that the agent has, as patterns: {"GET", "nodes", "{node}"}.
-func (r *pveRun) built() ([][]string, error) {
+// implemented returns the agent's methods as patterns: {"GET", "nodes", "{node}"}.
+func (r *pveRun) implemented() ([][]string, error) {
 	data, err := r.c.Ask(r.ctx, http.MethodGet, "/sauh/coverage", nil)
 	if err != nil {
 		return nil, err
@@ -172,13 +174,14 @@ func under(pattern, path []string) bool {
 	return true
 }
 
-// pveshList names what is below a path, with letters before it: D has more below, r can be got, w set, c created, d deleted.
+// pveshList lists the children of a path, each with flags: D has children, r supports get, w set, c create, and d
+// delete.
 func pveshList(r *pveRun) error {
-	path, err := r.askedPath()
+	path, err := r.requestedPath()
 	if err != nil {
 		return err
 	}
-	all, err := r.built()
+	all, err := r.implemented()
 	if err != nil {
 		return err
 	}
@@ -228,7 +231,7 @@ func abilities(may string) string {
 	return out
 }
 
-// children are the names that stand for a variable of a path: those of the rows that the path itself answers.
+// children returns the values of a path variable, taken from the rows that the path itself returns.
 func (r *pveRun) children(path []string, variable string) ([]string, error) {
 	data, err := r.c.Ask(r.ctx, http.MethodGet, "/"+strings.Join(path, "/"), nil)
 	if err != nil {
@@ -236,7 +239,7 @@ func (r *pveRun) children(path []string, variable string) ([]string, error) {
 	}
 	rows, err := pveRows(data)
 	if err != nil {
-		return nil, nil // it is no list
+		return nil, nil // the response is not a list
 	}
 	var names []string
 	for _, row := range rows {
@@ -251,17 +254,17 @@ func (r *pveRun) children(path []string, variable string) ([]string, error) {
 	return names, nil
 }
 
-// pveshUsage prints what Proxmox VE's schema says of the parameters that Sauh takes.
+// pveshUsage prints Proxmox VE's schema for the parameters that Sauh accepts.
 func pveshUsage(r *pveRun) error {
 	only := r.params.Get("command")
 	if err := r.allowed("api_path", "command", "verbose", "returns"); err != nil {
 		return err
 	}
-	path, err := r.askedPath()
+	path, err := r.requestedPath()
 	if err != nil {
 		return err
 	}
-	all, err := r.built()
+	all, err := r.implemented()
 	if err != nil {
 		return err
 	}

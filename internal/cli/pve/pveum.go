@@ -9,7 +9,8 @@ import (
 func pveumCommand(env *command.Env) *cobra.Command {
 	const user, token = "/access/users/{userid}", "/access/users/{userid}/token/{tokenid}"
 	const realm = "/access/domains/{realm}"
-	who := map[string]string{"user": "users", "group": "groups", "role": "roles", "token": "tokens"} // its old names, still in many instructions
+	// old option names, still common in tutorials
+	who := map[string]string{"user": "users", "group": "groups", "role": "roles", "token": "tokens"}
 	return pveProgram(env, "pveum", "Manage users and permissions (Proxmox VE-compatible)", "user list", []pveCommand{
 		{name: "user list", call: "GET /access/users?full=1", short: "List users", columns: []string{"userid", "comment", "email", "enable", "expire", "firstname", "groups", "lastname", "realm-type"}},
 		{name: "user add", old: "useradd", args: "USERID", call: "POST /access/users", short: "Create a user", example: "joe@pve --groups ops"},

@@ -13,7 +13,7 @@ import (
 // formatOptions are Proxmox VE's FORMAT_OPTIONS, for commands that do not print a list.
 const formatOptions = "human-readable? noborder? noheader? output-format quiet?"
 
-// callFormatted calls a method and prints its answer as JSON or, with --output-format text, as a table.
+// callFormatted calls a method and prints its response as JSON or, with --output-format text, as a table.
 func (r *pveRun) callFormatted(call string, table func(map[string]any) (rows []map[string]any, columns []string)) error {
 	if !r.params.Has("output-format") {
 		r.params.Set("output-format", "json-pretty")
@@ -100,11 +100,11 @@ func printTicket(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	var answer struct{ Ticket string }
-	if err := json.Unmarshal(data, &answer); err != nil {
+	var response struct{ Ticket string }
+	if err := json.Unmarshal(data, &response); err != nil {
 		return err
 	}
-	r.env.Say("%s", answer.Ticket) // empty if --path and --privs only verified a ticket
+	r.env.Say("%s", response.Ticket) // empty if --path and --privs only verified a ticket
 	return nil
 }
 
@@ -162,7 +162,7 @@ func deleteSecondFactors(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	slices.Reverse(factors) // recovery keys are listed last, and go with the last other factor
+	slices.Reverse(factors) // recovery keys are listed last, and are deleted with the last other factor
 	for _, f := range factors {
 		r.params.Set("id", f.ID)
 		if _, err := r.call(call); err != nil {

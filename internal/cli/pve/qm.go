@@ -104,17 +104,17 @@ func showQMList(r *pveRun, data json.RawMessage) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	slices.SortFunc(rows, func(a, b map[string]any) int { return int(whole(a["vmid"]) - whole(b["vmid"])) })
+	slices.SortFunc(rows, func(a, b map[string]any) int { return int(intValue(a["vmid"]) - intValue(b["vmid"])) })
 	r.env.Say("%10s %-20s %-10s %-10s %12s %s", "VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID")
 	for _, g := range rows {
-		r.env.Say("%10d %-20s %-10s %-10d %12.2f %d", whole(g["vmid"]), text(g["name"]), cmp.Or(text(g["qmpstatus"]), text(g["status"])), whole(g["maxmem"])>>20,
-			float64(whole(g["maxdisk"]))/(1<<30), whole(g["pid"]))
+		r.env.Say("%10d %-20s %-10s %-10d %12.2f %d", intValue(g["vmid"]), text(g["name"]), cmp.Or(text(g["qmpstatus"]), text(g["status"])), intValue(g["maxmem"])>>20,
+			float64(intValue(g["maxdisk"]))/(1<<30), intValue(g["pid"]))
 	}
 	return nil
 }
 
-// whole is a number of an answer, 0 if it is none.
-func whole(v any) int64 {
+// intValue returns a number from a response, or 0 if v is not a number.
+func intValue(v any) int64 {
 	n, err := strconv.ParseInt(text(v), 10, 64)
 	if err != nil {
 		return 0
@@ -142,7 +142,7 @@ func pveObject(data json.RawMessage) (map[string]any, error) {
 	return rows[0], nil
 }
 
-// showObject prints a line for each key; what is no text or number is left to programs that read JSON.
+// showObject prints one line per key. It skips values that are neither strings nor numbers.
 func showObject(r *pveRun, all map[string]any) error {
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		switch v := all[key].(type) {
@@ -198,7 +198,7 @@ func showSnapshots(r *pveRun, data json.RawMessage) error {
 				continue
 			}
 			name := text(row["name"])
-			r.env.Say("%s`-> %s", strings.Repeat(" ", depth+1), strings.TrimRight(fmt.Sprintf("%-*s %-19s %s", max(24-depth, 1), name, r.env.FormatTime(whole(row["snaptime"])), output.OneLine(text(row["description"]))), " "))
+			r.env.Say("%s`-> %s", strings.Repeat(" ", depth+1), strings.TrimRight(fmt.Sprintf("%-*s %-19s %s", max(24-depth, 1), name, r.env.FormatTime(intValue(row["snaptime"])), output.OneLine(text(row["description"]))), " "))
 			if name != "" {
 				below(name, depth+1)
 			}
@@ -213,7 +213,7 @@ func showJSON(r *pveRun, data json.RawMessage) error { return pretty(r.env.Stdou
 func showText(r *pveRun, data json.RawMessage) error {
 	var s string
 	err := json.Unmarshal(data, &s)
-	_, _ = io.WriteString(r.env.Stdout, s) // standard output that is gone has nobody to tell
+	_, _ = io.WriteString(r.env.Stdout, s) // a failed write to standard output cannot be reported
 	return err
 }
 
@@ -235,11 +235,11 @@ func guestCommand(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	answer, err := r.c.AgentCommand(r.ctx, g.Node, g.VMID, r.params.Get("command"))
-	if err != nil || string(answer) == "{}" || len(answer) == 0 {
+	response, err := r.c.AgentCommand(r.ctx, g.Node, g.VMID, r.params.Get("command"))
+	if err != nil || string(response) == "{}" || len(response) == 0 {
 		return err
 	}
-	return pretty(r.env.Stdout, answer)
+	return pretty(r.env.Stdout, response)
 }
 
 func guestPassword(r *pveRun) error {
@@ -257,7 +257,7 @@ func guestPassword(r *pveRun) error {
 // maxStdin is the most that --pass-stdin reads, as in Proxmox VE. The API has a limit of its own.
 const maxStdin = 1 << 20
 
-// guestExec answers as Proxmox VE does: with JSON, and status 0 whatever the program ended with.
+// guestExec behaves as in Proxmox VE: it prints JSON, and exits with status 0 regardless of the program's status.
 func guestExec(r *pveRun) error {
 	if err := r.allowed("vmid", "timeout", "synchronous", "pass-stdin"); err != nil {
 		return err
@@ -291,7 +291,7 @@ func guestExec(r *pveRun) error {
 	}
 	r.params = map[string][]string{"vmid": {g.VMID.String()}, "pid": {strconv.Itoa(pid)}}
 	var last json.RawMessage
-	err = r.until(limit, func() (bool, error) {
+	err = r.poll(limit, func() (bool, error) {
 		last, err = r.call("GET /nodes/{node}/qemu/{vmid}/agent/exec-status")
 		if err != nil {
 			return false, err
@@ -323,8 +323,8 @@ func (r *pveRun) seconds(name string, otherwise int) (time.Duration, error) {
 
 var errStillRunning = errors.New("still running")
 
-// until asks again and again; a limit of 0 is none.
-func (r *pveRun) until(limit time.Duration, done func() (bool, error)) error {
+// poll calls done until it returns true. A limit of 0 means no timeout.
+func (r *pveRun) poll(limit time.Duration, done func() (bool, error)) error {
 	begin, pause := time.Now(), command.PollMin
 	for {
 		if ok, err := done(); ok || err != nil {
@@ -350,7 +350,7 @@ func qmWait(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	err = r.until(limit, func() (bool, error) {
+	err = r.poll(limit, func() (bool, error) {
 		g, err := r.guest()
 		return g.Status == "stopped", err
 	})
@@ -378,7 +378,7 @@ func qmMonitor(r *pveRun) error {
 	lines := bufio.NewScanner(r.env.Stdin)
 	for ; lines.Scan(); prompt() {
 		line := strings.TrimSpace(lines.Text())
-		if line == "quit" || line == "q" { // QEMU itself would end
+		if line == "quit" || line == "q" { // these would terminate QEMU
 			return nil
 		}
 		if line == "" {
@@ -415,7 +415,7 @@ func rescanDisks(r *pveRun) error {
 	return err
 }
 
-// oneOrAll is the guest that --vmid names, or else all of this node.
+// oneOrAll returns the guest that --vmid names, or else all guests of this node.
 func (r *pveRun) oneOrAll() ([]model.Guest, error) {
 	if r.params.Has("vmid") {
 		g, err := r.guest()

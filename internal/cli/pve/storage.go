@@ -27,17 +27,17 @@ func showStorages(r *pveRun, data json.RawMessage) error {
 	}
 	r.env.Say("%-*s %10s %10s %15s %15s %15s %8s", width, "Name", "Type", "Status", "Total (KiB)", "Used (KiB)", "Available (KiB)", "%")
 	for _, s := range rows {
-		status, percent, total, used := "inactive", "N/A", whole(s["total"]), whole(s["used"])
+		status, percent, total, used := "inactive", "N/A", intValue(s["total"]), intValue(s["used"])
 		switch {
-		case whole(s["enabled"]) == 0:
+		case intValue(s["enabled"]) == 0:
 			status = "disabled"
-		case whole(s["active"]) == 1:
+		case intValue(s["active"]) == 1:
 			status = "active"
 		}
 		if total > 0 {
 			percent = fmt.Sprintf("%.2f%%", 100*float64(used)/float64(total))
 		}
-		r.env.Say("%-*s %10s %10s %15d %15d %15d %8s", width, text(s["storage"]), text(s["type"]), status, total>>10, used>>10, whole(s["avail"])>>10, percent)
+		r.env.Say("%-*s %10s %10s %15d %15d %15d %8s", width, text(s["storage"]), text(s["type"]), status, total>>10, used>>10, intValue(s["avail"])>>10, percent)
 	}
 	return nil
 }
@@ -53,7 +53,7 @@ func showVolumes(r *pveRun, data json.RawMessage) error {
 	}
 	r.env.Say("%-*s %-7s %-9s %10s %s", width, "Volid", "Format", "Type", "Size", "VMID")
 	for _, v := range rows {
-		r.env.Say("%s", strings.TrimRight(fmt.Sprintf("%-*s %-7s %-9s %10d %s", width, text(v["volid"]), text(v["format"]), text(v["content"]), whole(v["size"]), text(v["vmid"])), " "))
+		r.env.Say("%s", strings.TrimRight(fmt.Sprintf("%-*s %-7s %-9s %10d %s", width, text(v["volid"]), text(v["format"]), text(v["content"]), intValue(v["size"]), text(v["vmid"])), " "))
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func allocVolume(r *pveRun) error {
 	return nil
 }
 
-// storageOf is the storage that a volume's id names.
+// storageOf returns the storage of a volume ID.
 func (r *pveRun) storageOf(volid string) (string, error) {
 	name, volume, ok := strings.Cut(volid, ":")
 	if !ok || name == "" || volume == "" {
@@ -157,7 +157,7 @@ func showJobStates(r *pveRun, data json.RawMessage) error {
 		return err
 	}
 	const form = "%-10s %-10s %-20s %20s %20s %10s %10s %s"
-	stamp := func(v any) string { return cmp.Or(strings.ReplaceAll(r.env.FormatTime(whole(v)), " ", "_"), "-") }
+	stamp := func(v any) string { return cmp.Or(strings.ReplaceAll(r.env.FormatTime(intValue(v)), " ", "_"), "-") }
 	r.env.Say(form, "JobID", "Enabled", "Target", "LastSync", "NextSync", "Duration", "FailCount", "State")
 	for _, j := range rows {
 		enabled, state := "Yes", cmp.Or(text(j["error"]), "OK")

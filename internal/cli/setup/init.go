@@ -231,7 +231,7 @@ func (r *initRun) examine(ctx context.Context, member bool) error {
 		return nil
 	}
 	r.env.Say("The node is ready. Run 'sauh cluster create NAME' on the first node, or 'sauh cluster join' on another.")
-	// The commands suffice if the agent cannot say where its web UI is.
+	// The commands suffice if the agent cannot report the address of its web UI.
 	if info, err := c.NodeInfo(ctx, "localhost"); err == nil && info.Standalone != nil && !info.Standalone.Unavailable {
 		r.env.Say("Or do either in a browser: log in as root at %s", info.Standalone.URL)
 		r.env.Say("The SHA-256 fingerprint of its certificate is\n  %s", info.Standalone.Fingerprint)

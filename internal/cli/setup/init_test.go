@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// runInit runs the command with an agent that answers, and a doctor that ends with the given error.
+// runInit runs the command with a responsive agent, and a doctor that returns the given error.
 func runInit(t *testing.T, d *setuptest.Debian, stdin, args string, doctor error) (string, error) {
 	t.Helper()
 	var out strings.Builder

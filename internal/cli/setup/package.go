@@ -67,7 +67,7 @@ type dependents struct {
 	outdated error
 }
 
-// queryTimeout bounds the questions to a running agent or guard.
+// queryTimeout bounds the requests to a running agent or guard.
 const queryTimeout = 2 * time.Minute
 
 func (s services) dependents(ctx context.Context) (d dependents, err error) {
@@ -125,7 +125,7 @@ func (s services) released(ctx context.Context) error {
 	return err
 }
 
-// disarmFor ends the disarming if this command is killed.
+// disarmFor re-arms HA automatically if this command is killed.
 const disarmFor = 15 * time.Minute
 
 // restart never restarts the guard: some watchdogs cannot be stopped, and would reset the node in between.
@@ -211,7 +211,7 @@ func (s services) stop(ctx context.Context) error {
 	if _, err := s.run(ctx, "systemctl", "stop", "sauh-agent"); err != nil {
 		return err
 	}
-	// Only the agent hands guests to the guard, so this answer is final.
+	// Only the agent hands guests to the guard, so this result is final.
 	if err := s.released(ctx); err != nil {
 		_, startErr := s.run(context.WithoutCancel(ctx), "systemctl", "start", "sauh-agent")
 		return errors.Join(fmt.Errorf("%w; first run 'sauh node drain NODE'", err), startErr)

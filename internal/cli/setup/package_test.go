@@ -26,7 +26,7 @@ type node struct {
 	// noLease: the restarted agent cannot renew the lease.
 	noLease   bool
 	restarted time.Time
-	did       []string
+	actions   []string
 }
 
 func (n *node) NodeInfo(context.Context, string) (api.NodeInfo, error) {
@@ -49,12 +49,12 @@ func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
 func (n *node) HAStatus(context.Context) (api.HAStatus, error) { return n.ha, nil }
 
 func (n *node) HADisarm(_ context.Context, d api.HADisarm) error {
-	n.did, n.guarded = append(n.did, "disarm "+d.Node), n.stubborn
+	n.actions, n.guarded = append(n.actions, "disarm "+d.Node), n.stubborn
 	return nil
 }
 
 func (n *node) HAArm(_ context.Context, name string) error {
-	n.did = append(n.did, "arm "+name)
+	n.actions = append(n.actions, "arm "+name)
 	return nil
 }
 
@@ -69,7 +69,7 @@ func (n *node) services() services {
 		},
 		run: func(_ context.Context, argv ...string) ([]byte, error) {
 			if argv[1] != "is-active" {
-				n.did, n.restarted = append(n.did, strings.Join(argv[1:], " ")), time.Now()
+				n.actions, n.restarted = append(n.actions, strings.Join(argv[1:], " ")), time.Now()
 			}
 			return nil, nil
 		},
@@ -107,7 +107,7 @@ func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			err := c.do(c.node.services(), t.Context())
-			if did := strings.Join(c.node.did, ", "); did != c.did || !strings.Contains(fmt.Sprint(err), c.err) {
+			if did := strings.Join(c.node.actions, ", "); did != c.did || !strings.Contains(fmt.Sprint(err), c.err) {
 				t.Errorf("%s: did %q with %v, want %q with %q", name, did, err, c.did, c.err)
 			}
 		})

@@ -23,20 +23,20 @@ type storageType struct {
 
 // storageFlag is one key of a storage's section.
 type storageFlag struct {
-	name string // the flag's; the key's unless key says otherwise
-	key  string
-	help string
-	need bool
-	set  bool // it is there or not, and has no value
+	name     string // also the key, unless key is set
+	key      string
+	help     string
+	required bool
+	isBool   bool // a boolean flag without a value
 }
 
-// line adds the flag to a command.
-func (f storageFlag) line(flags *pflag.FlagSet) {
+// addTo adds the flag to a command.
+func (f storageFlag) addTo(flags *pflag.FlagSet) {
 	help := f.help
-	if f.need {
+	if f.required {
 		help += " (required)"
 	}
-	if f.set {
+	if f.isBool {
 		flags.Bool(f.name, false, help)
 		return
 	}
@@ -52,8 +52,8 @@ func storageTypes() map[string]storageType {
 				"writes queued in its kernel could still reach the storage.",
 			"sauh storage add dir nas --path /mnt/nas --shared --late-writes no",
 			append([]storageFlag{
-				{name: "path", help: "directory path; created if it is missing", need: true},
-				{name: "shared", help: "the directory is shared by all nodes", set: true},
+				{name: "path", help: "directory path; created if it is missing", required: true},
+				{name: "shared", help: "the directory is shared by all nodes", isBool: true},
 				{name: "mountpoint", key: "is_mountpoint", help: "yes or a mount point: use the directory only while a file system is mounted there"},
 			}, fileOptionFlags()...),
 		},
@@ -66,8 +66,8 @@ func storageTypes() map[string]storageType {
 				"their connections instead.",
 			"sauh storage add nfs nas --server 10.0.0.9 --export /srv/vms",
 			append([]storageFlag{
-				{name: "server", help: "server name or address", need: true},
-				{name: "export", help: "export path on the server", need: true},
+				{name: "server", help: "server name or address", required: true},
+				{name: "export", help: "export path on the server", required: true},
 				{name: "path", help: "mount point on the nodes (default: /mnt/pve/NAME)"},
 				{name: "options", help: "mount options, as for mount -o"},
 				{name: "client", help: "NFS client: kernel, or qemu for nodes that cannot mount the export (default: detected per node)"},
@@ -78,9 +78,9 @@ func storageTypes() map[string]storageType {
 			"Each node stores its own volumes in its local pool of that name.",
 			"sauh storage add zfspool tank --pool tank/vms --sparse",
 			[]storageFlag{
-				{name: "pool", help: "ZFS pool or dataset, such as tank/vms", need: true},
+				{name: "pool", help: "ZFS pool or dataset, such as tank/vms", required: true},
 				{name: "blocksize", help: "block size of new volumes, such as 16k (default: the ZFS default)"},
-				{name: "sparse", help: "create thin-provisioned volumes", set: true},
+				{name: "sparse", help: "create thin-provisioned volumes", isBool: true},
 			},
 		},
 		"lvm": {
@@ -90,8 +90,8 @@ func storageTypes() map[string]storageType {
 				"volume\ngroup that is visible to several nodes is rejected, because access without locking would corrupt it.",
 			"sauh storage add lvm vms --vgname vms --saferemove",
 			[]storageFlag{
-				{name: "vgname", help: "volume group name, as shown by vgs", need: true},
-				{name: "saferemove", help: "overwrite deleted volumes with zeroes", set: true},
+				{name: "vgname", help: "volume group name, as shown by vgs", required: true},
+				{name: "saferemove", help: "overwrite deleted volumes with zeroes", isBool: true},
 			},
 		},
 		"lvmthin": {
@@ -99,8 +99,8 @@ func storageTypes() map[string]storageType {
 			"Each node stores its own volumes. They are thin-provisioned and support snapshots and clones.",
 			"sauh storage add lvmthin local-lvm --vgname pve --thinpool data",
 			[]storageFlag{
-				{name: "vgname", help: "volume group name, as shown by vgs", need: true},
-				{name: "thinpool", help: "thin pool name, as shown by lvs", need: true},
+				{name: "vgname", help: "volume group name, as shown by vgs", required: true},
+				{name: "thinpool", help: "thin pool name, as shown by lvs", required: true},
 			},
 		},
 		"rbd": {
@@ -118,7 +118,7 @@ func storageTypes() map[string]storageType {
 	}
 }
 
-// fileOptionFlags are those of the types that keep files.
+// fileOptionFlags returns the flags of file-based storage types.
 func fileOptionFlags() []storageFlag {
 	return append([]storageFlag{
 		{name: "format", help: "format of new disks: raw (default) or qcow2"},
@@ -127,7 +127,7 @@ func fileOptionFlags() []storageFlag {
 	}, retentionFlags()...)
 }
 
-// commonFlags are those of every type.
+// commonFlags returns the flags of all storage types.
 func commonFlags() []storageFlag {
 	return []storageFlag{
 		{name: "nodes", help: "comma-separated list of nodes that can use the storage (default: all)"},
@@ -142,7 +142,7 @@ func storageAdd(env *command.Env) *cobra.Command {
 		types = append(types, storageAddType(env, name, described[name]))
 	}
 	add := command.Group("add", "Add a storage to the cluster", "  sauh storage add dir nas --path /mnt/nas --shared", types...)
-	// The flags of a type that is not there must not hide that it is not.
+	// Report an unknown storage type instead of its unknown flags.
 	add.FParseErrWhitelist.UnknownFlags = true
 	add.Args = cobra.ArbitraryArgs
 	add.RunE = func(cmd *cobra.Command, args []string) error {
@@ -162,23 +162,23 @@ func storageAddType(env *command.Env, name string, t storageType) *cobra.Command
 	if isRepository {
 		flags = slices.DeleteFunc(flags, func(f storageFlag) bool { return f.name == "late-writes" })
 		for _, f := range repositoryFiles() {
-			f.line(cmd.Flags())
+			f.addTo(cmd.Flags())
 		}
 	} else {
 		content = cmd.Flags().String("content", "images,rootdir", contentHelp)
 	}
 	for _, f := range flags {
-		f.line(cmd.Flags())
+		f.addTo(cmd.Flags())
 	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		params := map[string]string{"type": name, "content": *content}
 		for _, f := range flags {
 			given := cmd.Flags().Lookup(f.name)
 			switch {
-			case given.Value.String() == "" && f.need:
+			case given.Value.String() == "" && f.required:
 				return command.UsageError(cmd, "%s needs --%s", cmd.CommandPath(), f.name)
 			case !given.Changed:
-			case f.set:
+			case f.isBool:
 				if given.Value.String() == "true" {
 					params[f.name] = "1"
 				}
@@ -243,7 +243,7 @@ func storageSet(env *command.Env) *cobra.Command {
 		command.Setting{Flag: "host-key", Key: "host-key", Help: hostKeyHelp},
 	).WithEditFlags(cmd.Flags())
 	for _, f := range repositoryFiles() {
-		f.line(cmd.Flags())
+		f.addTo(cmd.Flags())
 	}
 	cmd.Flags().String(newPasswordFlag, "", "`file` with a new password for the repository; - to enter it")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -274,7 +274,7 @@ func AddCommandLine(s pveconf.Section) string {
 	words := []string{"sauh storage add", s.Type, s.ID}
 	for _, f := range storageTypes()[s.Type].flags {
 		switch value, ok := s.Get(cmp.Or(f.key, f.name)); {
-		case ok && f.set:
+		case ok && f.isBool:
 			words = append(words, "--"+f.name)
 		case ok:
 			words = append(words, "--"+f.name, output.ShellQuote(value))

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// fileFlags say what a file that is brought to a storage is.
+// fileFlags describe a file that is uploaded or downloaded to a storage.
 type fileFlags struct {
 	cmd                           *cobra.Command
 	content, name, checksum, node *string
@@ -37,7 +37,7 @@ func newFileFlags(cmd *cobra.Command) fileFlags {
 	}
 }
 
-// read is the file as the flags describe it; name is its own.
+// read returns the file that the flags describe. name is the source's file name.
 func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err error) {
 	file = storage.File{Content: *f.content, Name: name}
 	if *f.name != "" {
@@ -98,7 +98,7 @@ func storageUpload(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return brought(ctx, env, c, upid, "upload", args[0], file)
+		return awaitFile(ctx, env, c, upid, "upload", args[0], file)
 	})
 	return cmd
 }
@@ -134,7 +134,7 @@ func storageDownload(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return brought(ctx, env, c, upid, "download", args[0], file)
+		return awaitFile(ctx, env, c, upid, "download", args[0], file)
 	})
 	return cmd
 }
@@ -150,8 +150,8 @@ func splitCompression(name string) (plain, compression string) {
 	return name, ""
 }
 
-// brought waits for a file and says where it is.
-func brought(ctx context.Context, env *command.Env, c *client.Client, upid, what, name string, f storage.File) error {
+// awaitFile waits for an upload or download task and prints the new volume.
+func awaitFile(ctx context.Context, env *command.Env, c *client.Client, upid, what, name string, f storage.File) error {
 	if err := env.WaitTask(ctx, c, upid, what+" of "+f.Name, nil); err != nil {
 		return err
 	}

@@ -36,7 +36,7 @@ Run the command again to move the remaining disks.`,
 		if args[0] == args[1] {
 			return command.UsageError(cmd, "source and target are both %s: specify a different target storage", args[0])
 		}
-		l := &leaving{env: env, c: c, from: args[0], to: args[1]}
+		l := &evacuation{env: env, c: c, from: args[0], to: args[1]}
 		if !*dry {
 			if err := l.awaitOthers(ctx); err != nil {
 				return err
@@ -44,7 +44,7 @@ Run the command again to move the remaining disks.`,
 		}
 		disks, err := l.find(ctx)
 		if err == nil {
-			err = l.fits(ctx, disks)
+			err = l.checkTarget(ctx, disks)
 		}
 		if err != nil {
 			return err
@@ -57,25 +57,26 @@ Run the command again to move the remaining disks.`,
 	return cmd
 }
 
-// leaving is one run of `sauh storage migrate`. What is left to do is read from the guests' configurations each time.
-type leaving struct {
+// evacuation is one run of `sauh storage migrate`. It keeps no state: the remaining work is read from the guests'
+// configurations.
+type evacuation struct {
 	env      *command.Env
 	c        *client.Client
 	from, to string
 }
 
-// leftDisk is what a guest's configuration names on the storage that is left.
-type leftDisk struct {
+// sourceDisk is a guest's volume on the source storage.
+type sourceDisk struct {
 	guest             model.VMID
 	kind              model.GuestKind
 	node, key, volume string
-	why               string // it does not move; "" if nothing is known against it
+	obstacle          string // why it cannot be moved; "" if no obstacle is known
 }
 
-func (d leftDisk) String() string { return fmt.Sprintf("%s of guest %d", d.key, d.guest) }
+func (d sourceDisk) String() string { return fmt.Sprintf("%s of guest %d", d.key, d.guest) }
 
-// awaitOthers waits for moves that an earlier run began: its guests are locked.
-func (l *leaving) awaitOthers(ctx context.Context) error {
+// awaitOthers waits for disk moves that an earlier run started, because their guests are locked.
+func (l *evacuation) awaitOthers(ctx context.Context) error {
 	tasks, err := l.env.ListTasks(ctx, l.c, "")
 	if err != nil {
 		return err
@@ -92,14 +93,14 @@ func (l *leaving) awaitOthers(ctx context.Context) error {
 	return nil
 }
 
-// find lists what guests have on the storage, and has their nodes say what speaks against a move.
-func (l *leaving) find(ctx context.Context) ([]leftDisk, error) {
+// find lists the guests' volumes on the source storage, and asks their nodes whether each can be moved.
+func (l *evacuation) find(ctx context.Context) ([]sourceDisk, error) {
 	guests, err := l.c.Guests(ctx)
 	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(guests, func(a, b model.Guest) int { return cmp.Compare(a.VMID, b.VMID) })
-	var out, bases []leftDisk
+	var out, bases []sourceDisk
 	for _, g := range guests {
 		conf, err := l.c.For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
 		if errors.Is(err, model.ErrNotFound) {
@@ -113,8 +114,8 @@ func (l *leaving) find(ctx context.Context) ([]leftDisk, error) {
 			if name, _, ok := strings.Cut(volume, ":"); !ok || name != l.from {
 				continue
 			}
-			d := leftDisk{guest: g.VMID, kind: g.Kind(), node: g.Node, key: key, volume: volume}
-			d.why = l.against(ctx, d, medium)
+			d := sourceDisk{guest: g.VMID, kind: g.Kind(), node: g.Node, key: key, volume: volume}
+			d.obstacle = l.obstacle(ctx, d, medium)
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
@@ -137,7 +138,7 @@ func sortedNames(values map[string]string) []string {
 	return names
 }
 
-// volumeOf is the volume that a key of a guest's configuration names, "" for none, and whether it is a medium in a CD drive.
+// volumeOf returns the volume in a guest option, or "", and whether it is a CD medium.
 func volumeOf(key, value string) (volume string, medium bool) {
 	family, _, _ := pveconf.SplitIndex(key)
 	if key == "rootfs" || family == "mp" {
@@ -151,8 +152,8 @@ func volumeOf(key, value string) (volume string, medium bool) {
 	return volume, slices.Contains(strings.Split(options, ","), "media=cdrom")
 }
 
-// against says why a disk cannot move, "" if nothing is known.
-func (l *leaving) against(ctx context.Context, d leftDisk, medium bool) string {
+// obstacle returns why a disk cannot be moved, or "" if no reason is known.
+func (l *evacuation) obstacle(ctx context.Context, d sourceDisk, medium bool) string {
 	switch {
 	case strings.HasPrefix(d.key, "unused"):
 		return fmt.Sprintf("unused disk; attach it, or delete it with '%s set %d --delete %s'", d.kind.Command(), d.guest, d.key)
@@ -169,13 +170,14 @@ func (l *leaving) against(ctx context.Context, d leftDisk, medium bool) string {
 	return ""
 }
 
-func (l *leaving) request(d leftDisk) api.MoveDiskRequest {
+func (l *evacuation) request(d sourceDisk) api.MoveDiskRequest {
 	return api.MoveDiskRequest{Disk: d.key, Storage: l.to, Delete: true}
 }
 
-// fits refuses everything if the target cannot have the disks that would move, on a node that has them or for want of room.
-func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
-	going := slices.DeleteFunc(slices.Clone(disks), func(d leftDisk) bool { return d.why != "" })
+// checkTarget fails if the target storage cannot take the disks, because it is unavailable on their nodes or lacks
+// space.
+func (l *evacuation) checkTarget(ctx context.Context, disks []sourceDisk) error {
+	going := slices.DeleteFunc(slices.Clone(disks), func(d sourceDisk) bool { return d.obstacle != "" })
 	nodes := []string{}
 	for _, d := range going {
 		if !slices.Contains(nodes, d.node) {
@@ -183,9 +185,9 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 		}
 	}
 	if len(nodes) == 0 {
-		nodes = []string{client.LocalNode} // both storages must be there all the same
+		nodes = []string{client.LocalNode} // both storages must still exist
 	}
-	all := int64(0) // that a shared storage needs
+	all := int64(0) // the total for a shared storage
 	for _, node := range nodes {
 		list, err := l.c.Storages(ctx, node)
 		if err != nil {
@@ -207,7 +209,7 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 		case !to.Active:
 			return fmt.Errorf("nothing was moved because node %s cannot use storage %s: %s", node, l.to, to.Reason)
 		}
-		need, err := l.need(ctx, node, to, going)
+		need, err := l.spaceNeeded(ctx, node, to, going)
 		if err != nil {
 			return err
 		}
@@ -224,10 +226,10 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 }
 
 // missingContent lists the content types that a storage lacks for the disks. Without disks, it must allow those of VMs.
-func missingContent(to api.StorageInfo, disks []leftDisk) (missing []string) {
+func missingContent(to api.StorageInfo, disks []sourceDisk) (missing []string) {
 	allowed := strings.Split(to.Content, ",")
-	isContainer := func(d leftDisk) bool { return d.kind == model.CT }
-	isVM := func(d leftDisk) bool { return !isContainer(d) }
+	isContainer := func(d sourceDisk) bool { return d.kind == model.CT }
+	isVM := func(d sourceDisk) bool { return !isContainer(d) }
 	if (len(disks) == 0 || slices.ContainsFunc(disks, isVM)) && !slices.Contains(allowed, storage.Images) {
 		missing = append(missing, storage.Images)
 	}
@@ -237,8 +239,9 @@ func missingContent(to api.StorageInfo, disks []leftDisk) (missing []string) {
 	return missing
 }
 
-// need is the room that a node's disks take on the target: what they hold, or their whole size where volumes have all their space from the beginning.
-func (l *leaving) need(ctx context.Context, node string, to api.StorageInfo, disks []leftDisk) (int64, error) {
+// spaceNeeded returns the space that a node's disks need on the target: their used size, or their full size with thick
+// provisioning.
+func (l *evacuation) spaceNeeded(ctx context.Context, node string, to api.StorageInfo, disks []sourceDisk) (int64, error) {
 	volumes, err := l.c.Content(ctx, node, l.from)
 	if err != nil {
 		return 0, err
@@ -246,10 +249,10 @@ func (l *leaving) need(ctx context.Context, node string, to api.StorageInfo, dis
 	thick := pveconf.StorageTypeOf(to.Type).Reserves(to.Keys)
 	sum := int64(0)
 	for _, v := range volumes {
-		if !slices.ContainsFunc(disks, func(d leftDisk) bool { return d.node == node && d.volume == v.ID }) {
+		if !slices.ContainsFunc(disks, func(d sourceDisk) bool { return d.node == node && d.volume == v.ID }) {
 			continue
 		}
-		if thick || v.Used == 0 { // some storages do not say what a volume holds
+		if thick || v.Used == 0 { // some storages do not report a volume's used size
 			sum += v.Size
 		} else {
 			sum += min(v.Used, v.Size)
@@ -266,21 +269,21 @@ func storageIn(list []api.StorageInfo, name string) (api.StorageInfo, error) {
 	return list[i], nil
 }
 
-// show says what a run would do.
-func (l *leaving) show(disks []leftDisk) error {
+// show prints the plan of a dry run.
+func (l *evacuation) show(disks []sourceDisk) error {
 	rows := [][]string{{"GUEST", "NODE", "DISK", "VOLUME", "MOVABLE"}}
 	for _, d := range disks {
-		rows = append(rows, []string{d.guest.String(), d.node, d.key, d.volume, cmp.Or(d.why, "yes")})
+		rows = append(rows, []string{d.guest.String(), d.node, d.key, d.volume, cmp.Or(d.obstacle, "yes")})
 	}
 	output.Table(l.env.Stdout, rows...)
 	return nil
 }
 
-// run moves one disk after the other, and says in the end which have stayed.
-func (l *leaving) run(ctx context.Context, disks []leftDisk) error {
+// run moves the disks one at a time, and finally lists those that were not moved.
+func (l *evacuation) run(ctx context.Context, disks []sourceDisk) error {
 	for i := range disks {
 		d := &disks[i]
-		if d.why != "" {
+		if d.obstacle != "" {
 			continue
 		}
 		err := l.move(ctx, *d)
@@ -288,26 +291,27 @@ func (l *leaving) run(ctx context.Context, disks []leftDisk) error {
 			return fmt.Errorf("%w; run the command again to move the remaining disks", err)
 		}
 		if err != nil {
-			d.why = err.Error()
+			d.obstacle = err.Error()
 			continue
 		}
 		l.env.Say("%s moved to %s (%d of %d)", d, l.to, i+1, len(disks))
 	}
-	l.needlessJobs(ctx)
-	stay := slices.DeleteFunc(slices.Clone(disks), func(d leftDisk) bool { return d.why == "" })
+	l.reportObsoleteJobs(ctx)
+	stay := slices.DeleteFunc(slices.Clone(disks), func(d sourceDisk) bool { return d.obstacle == "" })
 	if len(stay) == 0 {
 		l.env.Say("no guest disks remain on %s; you can remove it with 'sauh storage remove %s'", l.from, l.from)
 		return nil
 	}
 	for _, d := range stay {
-		l.env.Say("%s was not moved (%s): %s", d, d.volume, d.why)
+		l.env.Say("%s was not moved (%s): %s", d, d.volume, d.obstacle)
 	}
 	return fmt.Errorf("%d of %d disks remain on storage %s; resolve the listed problems and run the command again", len(stay), len(disks), l.from)
 }
 
-// needlessJobs names the replication jobs that have nothing to copy, now that all nodes see the disks. Who may not see jobs is told of none.
-func (l *leaving) needlessJobs(ctx context.Context) {
-	all, _ := l.c.Replications(ctx) // the disks have moved all the same
+// reportObsoleteJobs lists the replication jobs that have nothing to replicate now that the disks are shared. It prints
+// nothing for a user who may not list jobs.
+func (l *evacuation) reportObsoleteJobs(ctx context.Context) {
+	all, _ := l.c.Replications(ctx) // the disks were moved regardless
 	for _, r := range all {
 		if r.Needless {
 			l.env.Say("replication job %s has no disks left to replicate; delete it with 'sauh replication remove %s'", r.ID, r.ID)
@@ -315,8 +319,8 @@ func (l *leaving) needlessJobs(ctx context.Context) {
 	}
 }
 
-// move moves a disk, unless somebody did so meanwhile. The guest may be on another node by now.
-func (l *leaving) move(ctx context.Context, d leftDisk) error {
+// move moves a disk, unless it was moved in the meantime. The guest may be on another node by now.
+func (l *evacuation) move(ctx context.Context, d sourceDisk) error {
 	g, err := l.c.Guest(ctx, d.guest)
 	if errors.Is(err, model.ErrNotFound) {
 		return nil

@@ -83,14 +83,14 @@ func addReplication(
 		return c.SetUpReplication(ctx, guest, moveTo, values)
 	}
 	all, err := c.Replications(ctx)
-	job := api.NewReplication{ID: freeReplication(all, guest), Target: values["target"]}
+	job := api.NewReplication{ID: freeJobID(all, guest), Target: values["target"]}
 	if err != nil {
 		return job, err
 	}
 	return job, c.AddReplication(ctx, job.ID, values)
 }
 
-// replicationSettings are those that can be changed later, too.
+// replicationSettings returns the settings that can also be changed later.
 func replicationSettings() []command.Setting {
 	return []command.Setting{
 		{Flag: "schedule", Key: "schedule", Help: "schedule of a scheduled job; a failover loses the writes since the last sync"},
@@ -104,7 +104,7 @@ func replicationSettings() []command.Setting {
 
 func replicationSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set JOB", Short: "Update or disable a replication job", Args: takesJob,
+		Use: "set JOB", Short: "Update or disable a replication job", Args: jobArg,
 		Long: "After a change of the mode, the guest cannot fail over until the job has synced in its new mode. Both\n" +
 			"nodes must be online for that change.",
 		Example: "  sauh replication set 100-0 --mode sync\n  sauh replication set 100-0 --mode scheduled --schedule '*/5'\n" +
@@ -129,8 +129,8 @@ func replicationSet(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// takesJob demands the name of a job.
-func takesJob(cmd *cobra.Command, args []string) error {
+// jobArg requires a job ID as the argument.
+func jobArg(cmd *cobra.Command, args []string) error {
 	if err := command.Args("JOB")(cmd, args); err != nil {
 		return err
 	}
@@ -144,8 +144,8 @@ func takesJob(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// freeReplication is the first name that no job of a guest has.
-func freeReplication(all []api.Replication, guest model.VMID) string {
+// freeJobID returns the first unused job ID of a guest.
+func freeJobID(all []api.Replication, guest model.VMID) string {
 	for n := 0; ; n++ {
 		id := fmt.Sprintf("%s-%d", guest, n)
 		if !slices.ContainsFunc(all, func(r api.Replication) bool { return r.ID == id }) {
@@ -256,7 +256,7 @@ func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
 
 func replicationRun(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "run JOB", Short: "Run a replication job now and wait for it to finish", Example: "  sauh replication run 100-0", Args: takesJob,
+		Use: "run JOB", Short: "Run a replication job now and wait for it to finish", Example: "  sauh replication run 100-0", Args: jobArg,
 		Long: "For a synchronous job, the command waits until the replica is in sync.",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			node, err := jobNode(ctx, c, args[0])
@@ -289,26 +289,26 @@ func jobNode(ctx context.Context, c *client.Client, id string) (string, error) {
 
 func replicationRemove(env *command.Env) *cobra.Command {
 	var keep, force bool
-	patience := 20 * time.Second // the copies are gone within a few, if the target answers
+	timeout := 20 * time.Second // the replicas are deleted within seconds if the target responds
 	cmd := &cobra.Command{
-		Use: "remove JOB", Short: "Delete a replication job and its replicas", Example: "  sauh replication remove 100-0", Args: takesJob,
+		Use: "remove JOB", Short: "Delete a replication job and its replicas", Example: "  sauh replication remove 100-0", Args: jobArg,
 		Long: "The guest's node removes the job within seconds, or as soon as the target node is reachable. Until\n" +
 			"then, the job remains listed and the guest cannot have another job to that node.",
 	}
 	cmd.Flags().BoolVar(&keep, "keep", false, "keep the replicas on the target node")
 	cmd.Flags().BoolVar(&force, "force", false, "remove the job immediately, without any cleanup")
-	cmd.Flags().DurationVar(&patience, "timeout", patience, "how long to wait for the removal, which continues in the background afterwards")
+	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "how long to wait for the removal, which continues in the background afterwards")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.RemoveReplication(ctx, args[0], keep, force); err != nil {
 			return err
 		}
-		left, there, err := stillThere(ctx, c, args[0], patience)
+		left, exists, err := awaitRemoval(ctx, c, args[0], timeout)
 		switch {
-		case errors.Is(err, model.ErrForbidden): // to look at jobs takes another right
+		case errors.Is(err, model.ErrForbidden): // listing jobs requires another privilege
 			env.Say("replication job %s is being removed", args[0])
 		case err != nil:
 			return err
-		case !there:
+		case !exists:
 			env.Say("replication job %s removed", args[0])
 		default:
 			env.Say("replication job %s is being removed and remains listed until then: %s", args[0], cmp.Or(left.State.Error, "waiting for its current operation to finish"))
@@ -318,10 +318,10 @@ func replicationRemove(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// stillThere waits until a job that is being removed is gone, and returns it if it is there after that time.
-func stillThere(ctx context.Context, c *client.Client, id string, patience time.Duration) (job api.Replication, there bool, err error) {
-	const pace = 200 * time.Millisecond // the node looks for jobs once a second
-	for deadline := time.Now().Add(patience); ; {
+// awaitRemoval waits until a job has been removed. It returns the job if it still exists after the timeout.
+func awaitRemoval(ctx context.Context, c *client.Client, id string, timeout time.Duration) (job api.Replication, exists bool, err error) {
+	const interval = 200 * time.Millisecond // the node looks for jobs once a second
+	for deadline := time.Now().Add(timeout); ; {
 		all, err := c.Replications(ctx)
 		if err != nil {
 			return job, false, err
@@ -336,7 +336,7 @@ func stillThere(ctx context.Context, c *client.Client, id string, patience time.
 		select {
 		case <-ctx.Done():
 			return job, false, ctx.Err()
-		case <-time.After(pace):
+		case <-time.After(interval):
 		}
 	}
 }

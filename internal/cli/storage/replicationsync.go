@@ -66,7 +66,7 @@ func printSynchronous(w io.Writer, jobs []api.Replication) {
 func replicationVerify(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "verify JOB", Short: "Compare a guest's disks with their synchronous replicas",
-		Example: "  sauh replication verify 100-0", Args: takesJob,
+		Example: "  sauh replication verify 100-0", Args: jobArg,
 		Long: "Both nodes read all replicated disks while the guest keeps running. If blocks differ, the command\n" +
 			"fails and the job resyncs the replica.",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

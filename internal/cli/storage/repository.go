@@ -24,7 +24,7 @@ func repositoryType() storageType {
 		append([]storageFlag{
 			{name: "backend", help: "dir (default), s3 or sftp"},
 			{name: "path", help: "dir and sftp: directory of the repository; created if it is missing"},
-			{name: "shared", help: "dir: the directory is shared by all nodes", set: true},
+			{name: "shared", help: "dir: the directory is shared by all nodes", isBool: true},
 			{name: "mountpoint", key: "is_mountpoint", help: "dir: yes or a mount point that must be mounted"},
 			{name: "endpoint", help: "s3: host and optional port"},
 			{name: "bucket", help: "s3: name of the bucket"},

@@ -39,7 +39,7 @@ func printAddresses(w io.Writer, guests []addressedGuest) {
 	rows := [][]string{{"VMID", "NAME", "NODE", "STATUS", "MAC", "IP"}}
 	for _, g := range guests {
 		rows = append(rows, []string{
-			g.VMID.String(), g.Name, g.Node, shown(g.Kind(), g.Status, g.QMPStatus, g.Frozen),
+			g.VMID.String(), g.Name, g.Node, displayStatus(g.Kind(), g.Status, g.QMPStatus, g.Frozen),
 			strings.Join(g.MACs, ","), strings.Join(g.IPs, ","),
 		})
 	}

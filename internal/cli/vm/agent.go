@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// agentInput is how much standard input a program inside a guest can be given, in bytes.
-	agentInput = 64 << 10
-	// agentPiece is how much of a file is written into a guest at once, in bytes. A form has four for each three of them, and up to three for each of these; the
-	// API takes 512 KiB.
-	agentPiece = 120 << 10
+	// maxAgentInput is the limit on the standard input of a program in a guest, in bytes.
+	maxAgentInput = 64 << 10
+	// agentChunkSize is the number of bytes written to a guest's file per request. Base64 expands them by 4/3 and URL
+	// encoding by up to 3, and the API accepts 512 KiB.
+	agentChunkSize = 120 << 10
 )
 
 // agentCall is one `sauh vm agent VMID …`.
@@ -94,11 +94,11 @@ func (a agentCall) run(ctx context.Context) error {
 	if len(a.args) > 0 {
 		return command.UsageError(a.cmd, "%s takes no arguments", name)
 	}
-	return a.ask(ctx, name)
+	return a.query(ctx, name)
 }
 
-// ask is a command without arguments.
-func (a agentCall) ask(ctx context.Context, name string) error {
+// query runs a command without arguments.
+func (a agentCall) query(ctx context.Context, name string) error {
 	short := map[string]string{
 		"osinfo": "get-osinfo", "interfaces": "network-get-interfaces", "freeze": "fsfreeze-freeze", "thaw": "fsfreeze-thaw", "trim": "fstrim",
 	}
@@ -106,7 +106,7 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 	if !known {
 		apiName = name
 	}
-	answer, err := a.c.AgentCommand(ctx, a.node, a.id, apiName)
+	response, err := a.c.AgentCommand(ctx, a.node, a.id, apiName)
 	var refused *client.Error
 	if errors.As(err, &refused) && refused.Errors["command"] != "" {
 		return command.UsageError(a.cmd, "unknown guest agent command %q", name)
@@ -115,37 +115,37 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 		return err
 	}
 	if apiName == "fstrim" {
-		if err := a.checkTrim(answer); err != nil {
+		if err := a.checkTrim(response); err != nil {
 			return err
 		}
 	}
 	if a.out.Structured() {
-		return a.out.Print(answer, nil)
+		return a.out.Print(response, nil)
 	}
 	switch name {
 	case "ping":
 		a.env.Say("the guest agent of guest %d is responding", a.id)
 	case "osinfo":
-		return a.osInfo(answer)
+		return a.osInfo(response)
 	case "interfaces":
-		return a.interfaces(answer)
+		return a.interfaces(response)
 	case "freeze", "thaw":
-		a.env.Say("guest %d: %s file systems %s", a.id, output.OneLine(string(answer)), map[string]string{"freeze": "frozen", "thaw": "thawed"}[name])
+		a.env.Say("guest %d: %s file systems %s", a.id, output.OneLine(string(response)), map[string]string{"freeze": "frozen", "thaw": "thawed"}[name])
 	case "trim":
 		a.env.Say("guest %d: unused disk blocks trimmed", a.id)
 	default:
-		return a.printJSON(answer)
+		return a.printJSON(response)
 	}
 	return nil
 }
 
 // checkTrim warns of the disks and file systems that were not trimmed, and fails if that is all file systems.
-func (a agentCall) checkTrim(answer json.RawMessage) error {
+func (a agentCall) checkTrim(response json.RawMessage) error {
 	var result struct {
 		Paths    []struct{ Path, Error string }
 		Warnings []string
 	}
-	if err := json.Unmarshal(answer, &result); err != nil {
+	if err := json.Unmarshal(response, &result); err != nil {
 		return fmt.Errorf("parse guest agent response: %w", err)
 	}
 	failed := 0
@@ -165,29 +165,29 @@ func (a agentCall) checkTrim(answer json.RawMessage) error {
 	return nil
 }
 
-func (a agentCall) printJSON(answer json.RawMessage) error {
+func (a agentCall) printJSON(response json.RawMessage) error {
 	var b bytes.Buffer
-	if err := json.Indent(&b, answer, "", "  "); err != nil {
+	if err := json.Indent(&b, response, "", "  "); err != nil {
 		return fmt.Errorf("parse guest agent response: %w", err)
 	}
 	fmt.Fprintln(a.env.Stdout, b.String())
 	return nil
 }
 
-func (a agentCall) osInfo(answer json.RawMessage) error {
+func (a agentCall) osInfo(response json.RawMessage) error {
 	var os struct {
 		Name    string `json:"pretty-name"`
 		Kernel  string `json:"kernel-release"`
 		Machine string `json:"machine"`
 	}
-	if err := json.Unmarshal(answer, &os); err != nil {
+	if err := json.Unmarshal(response, &os); err != nil {
 		return fmt.Errorf("parse guest agent response: %w", err)
 	}
 	output.Fields(a.env.Stdout, "System", output.OneLine(os.Name), "Kernel", output.OneLine(os.Kernel), "Machine", output.OneLine(os.Machine))
 	return nil
 }
 
-func (a agentCall) interfaces(answer json.RawMessage) error {
+func (a agentCall) interfaces(response json.RawMessage) error {
 	var all []struct {
 		Name      string `json:"name"`
 		MAC       string `json:"hardware-address"`
@@ -196,7 +196,7 @@ func (a agentCall) interfaces(answer json.RawMessage) error {
 			Prefix int    `json:"prefix"`
 		} `json:"ip-addresses"`
 	}
-	if err := json.Unmarshal(answer, &all); err != nil {
+	if err := json.Unmarshal(response, &all); err != nil {
 		return fmt.Errorf("parse guest agent response: %w", err)
 	}
 	rows := [][]string{{"INTERFACE", "MAC", "ADDRESSES"}}
@@ -211,7 +211,7 @@ func (a agentCall) interfaces(answer json.RawMessage) error {
 	return nil
 }
 
-// exec runs a program and ends as it did.
+// exec runs a program in the guest and returns its exit status.
 func (a agentCall) exec(ctx context.Context) error {
 	if len(a.args) == 0 {
 		return command.UsageError(a.cmd, "exec needs a command, such as exec -- /bin/ls -l")
@@ -219,10 +219,10 @@ func (a agentCall) exec(ctx context.Context) error {
 	var input []byte
 	if a.stdin {
 		var err error
-		if input, err = io.ReadAll(io.LimitReader(a.env.Stdin, agentInput+1)); err != nil {
+		if input, err = io.ReadAll(io.LimitReader(a.env.Stdin, maxAgentInput+1)); err != nil {
 			return fmt.Errorf("read standard input: %w", err)
 		}
-		if len(input) > agentInput {
+		if len(input) > maxAgentInput {
 			return fmt.Errorf("standard input exceeds 64 KiB; write it to a file in the guest first with 'sauh vm agent %d write FILE'", a.id)
 		}
 	}
@@ -241,7 +241,7 @@ func (a agentCall) exec(ctx context.Context) error {
 	}
 	switch {
 	case st.Signal != 0:
-		return command.ExitStatus(128 + st.Signal) // as a shell tells it
+		return command.ExitStatus(128 + st.Signal) // by shell convention
 	case st.Code != 0:
 		return command.ExitStatus(st.Code)
 	}
@@ -276,7 +276,7 @@ func (a agentCall) read(ctx context.Context, file string) error {
 }
 
 func (a agentCall) write(ctx context.Context, file string) error {
-	piece := make([]byte, agentPiece)
+	piece := make([]byte, agentChunkSize)
 	total := 0
 	for first := true; ; first = false {
 		n, err := io.ReadFull(a.env.Stdin, piece)

@@ -10,7 +10,7 @@ import (
 
 func TestATrimFailsIfTheGuestTrimmedNoFileSystem(t *testing.T) {
 	const good, bad = `{"path":"/","trimmed":4096}`, `{"path":"/srv","error":"Operation not supported"}`
-	for answer, want := range map[string]struct {
+	for response, want := range map[string]struct {
 		stderr string
 		fails  bool
 	}{
@@ -20,9 +20,9 @@ func TestATrimFailsIfTheGuestTrimmedNoFileSystem(t *testing.T) {
 		`{"paths":[` + bad + `]}`:                            {"warning: /srv: Operation not supported\n", true},
 	} {
 		var stderr strings.Builder
-		err := agentCall{env: &command.Env{Stderr: &stderr}}.checkTrim(json.RawMessage(answer))
+		err := agentCall{env: &command.Env{Stderr: &stderr}}.checkTrim(json.RawMessage(response))
 		if (err != nil) != want.fails || stderr.String() != want.stderr {
-			t.Errorf("%s: got %q, %v", answer, stderr.String(), err)
+			t.Errorf("%s: got %q, %v", response, stderr.String(), err)
 		}
 	}
 }

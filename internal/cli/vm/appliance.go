@@ -92,7 +92,7 @@ func vmImport(env noun) *cobra.Command {
 			return nil
 		}
 		request := api.CreateGuestRequest{VMID: id, Params: params, Start: *start}
-		return noSetting(env, cmd, createGuest(ctx, env, c, *node, request, "import", "imported"))
+		return explainUnknownKeys(env, cmd, createGuest(ctx, env, c, *node, request, "import", "imported"))
 	})
 	return cmd
 }
@@ -155,7 +155,7 @@ func (t *applianceTarget) fitFormat(ctx context.Context, env *command.Env, c *cl
 	}
 }
 
-// warnOfMissingBridges says nothing if the node's interfaces cannot be listed.
+// warnOfMissingBridges prints nothing if the node's interfaces cannot be listed.
 func warnOfMissingBridges(ctx context.Context, env *command.Env, c *client.Client, node string, bridges []string) {
 	var links []struct{ Iface string }
 	data, err := c.Call(ctx, http.MethodGet, "/nodes/"+url.PathEscape(node)+"/network", url.Values{"type": {"include_sdn"}})

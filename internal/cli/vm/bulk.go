@@ -183,7 +183,7 @@ func (s *selection) guests(ctx context.Context, c *client.Client, args []string)
 
 func (s *selection) matching(ctx context.Context, c *client.Client) ([]model.VMID, error) {
 	if s.node != "" {
-		if err := isNode(ctx, c, s.node); err != nil {
+		if err := checkNode(ctx, c, s.node); err != nil {
 			return nil, err
 		}
 	}

@@ -46,9 +46,9 @@ func consoleCommand(env noun) *cobra.Command {
 	}
 	escape := cmd.Flags().String("escape", "^]", "control key that detaches, such as ^O or 0x0f; 0 disables it")
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
-		leaveKey, ok := parseEscape(*escape)
-		if !ok && env.containers() { // pct also takes the letter alone
-			leaveKey, ok = parseEscape("^" + *escape)
+		escapeKey, ok := parseEscape(*escape)
+		if !ok && env.containers() { // pct also accepts the letter without ^
+			escapeKey, ok = parseEscape("^" + *escape)
 		}
 		if !ok {
 			return command.UsageError(cmd, "--escape must be a control key such as ^O or 0x0f, not %q", *escape)
@@ -62,14 +62,14 @@ func consoleCommand(env noun) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return console(ctx, env.Env, port, node, id, leaveKey)
+		return console(ctx, env.Env, port, node, id, escapeKey)
 	})
 	return cmd
 }
 
-// console joins the terminal and the port until the guest's end closes, the leave key is
-// pressed or ctx is done, all of which are good ends.
-func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID, leaveKey byte) error {
+// console connects the terminal to the port until the guest closes it, the escape key is pressed or ctx is done. None
+// of these is an error.
+func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID, escapeKey byte) error {
 	fd, tty := output.Terminal(env.Stdin)
 	if tty {
 		state, err := term.MakeRaw(fd)
@@ -80,14 +80,14 @@ func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, nod
 		}
 		defer func() { _ = term.Restore(fd, state) }()
 		how := ""
-		if leaveKey != 0 {
-			how = fmt.Sprintf("; press Ctrl-%c to detach", leaveKey+'@')
+		if escapeKey != 0 {
+			how = fmt.Sprintf("; press Ctrl-%c to detach", escapeKey+'@')
 		}
 		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s%s\r\n", id, node, how)
 		defer fmt.Fprintf(env.Stderr, "\r\ndetached from the console of guest %d\r\n", id)
 	}
 	if !tty {
-		leaveKey = 0
+		escapeKey = 0
 		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s until it stops; press Ctrl-C to detach\n", id, node)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -98,12 +98,12 @@ func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, nod
 		_ = port.Close()
 	})
 	wg.Go(func() {
-		if inErr = typeInto(ctx, env, port, leaveKey); inErr != nil || tty {
+		if inErr = forwardInput(ctx, env, port, escapeKey); inErr != nil || tty {
 			cancel()
 		}
 	})
 	_, outErr := io.Copy(env.Stdout, port)
-	ended := ctx.Err() != nil // by us: what the copy says of it means nothing
+	ended := ctx.Err() != nil // cancelled locally, so the copy's error is meaningless
 	cancel()
 	wg.Wait()
 	switch {
@@ -115,8 +115,8 @@ func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, nod
 	return nil
 }
 
-// typeInto copies standard input to the port until it ends or the leave key comes; 0 is no key.
-func typeInto(ctx context.Context, env *command.Env, port io.Writer, leaveKey byte) error {
+// forwardInput copies standard input to the port until EOF or the escape key; 0 means no key.
+func forwardInput(ctx context.Context, env *command.Env, port io.Writer, escapeKey byte) error {
 	buf := make([]byte, 4096)
 	for {
 		if ok, err := command.WaitReadable(ctx, env.Stdin); !ok {
@@ -125,15 +125,15 @@ func typeInto(ctx context.Context, env *command.Env, port io.Writer, leaveKey by
 		n, err := env.Stdin.Read(buf)
 		keys := buf[:n]
 		leave := -1
-		if leaveKey != 0 {
-			leave = bytes.IndexByte(keys, leaveKey)
+		if escapeKey != 0 {
+			leave = bytes.IndexByte(keys, escapeKey)
 		}
 		if leave >= 0 {
 			keys = keys[:leave]
 		}
 		if len(keys) > 0 {
 			if _, werr := port.Write(keys); werr != nil {
-				return nil // the other copy knows why
+				return nil // the other direction reports the error
 			}
 		}
 		if leave >= 0 || errors.Is(err, io.EOF) {

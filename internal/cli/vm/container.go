@@ -76,7 +76,7 @@ Deleting a mount point keeps its volume as unused[n]. To delete the volume, dele
 		Example: "  sauh ct set 200 --memory 1024 --set onboot=1\n  sauh ct set 200 --ip 192.0.2.21/24\n" +
 			"  sauh ct set 200 --mp0 nas:20,mp=/srv/data",
 	}
-	return editing(env, cmd, &api.GuestEdit{}, ctSettingFlags(cmd))
+	return editCommand(env, cmd, &api.GuestEdit{}, ctSettingFlags(cmd))
 }
 
 func ctMigrate(env noun) *cobra.Command {
@@ -97,7 +97,7 @@ down, the remaining changes are copied, and it starts on the target node.`,
 		}
 		return cmd.Root().FlagErrorFunc()(cmd, err)
 	})
-	return migrating(env, cmd, &r, func() { r.BandwidthKiB = limit() })
+	return migrationCommand(env, cmd, &r, func() { r.BandwidthKiB = limit() })
 }
 
 // interfaceRow is a row of `sauh ct interfaces`.

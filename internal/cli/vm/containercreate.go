@@ -76,7 +76,7 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 		if err := o.readCredentials(env, r.Container); err != nil {
 			return err
 		}
-		return noSetting(env, cmd, createGuest(ctx, env, c, o.node, r, "creation", "created"))
+		return explainUnknownKeys(env, cmd, createGuest(ctx, env, c, o.node, r, "creation", "created"))
 	})
 	return cmd
 }

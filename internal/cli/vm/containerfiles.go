@@ -27,7 +27,7 @@ import (
 // standardStream is the file name for standard input or output.
 const standardStream = "-"
 
-// permsFlag adds --perms. What it returns gives the mode, which is 0 without the flag.
+// permsFlag adds --perms. The returned function returns the mode, which is 0 without the flag.
 func permsFlag(cmd *cobra.Command, otherwise string) func() (fs.FileMode, error) {
 	text := cmd.Flags().String("perms", "", "permissions in octal, such as 0600 (default: "+otherwise+")")
 	return func() (fs.FileMode, error) {

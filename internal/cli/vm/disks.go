@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// diskCommands are what is done with a guest's disks as a whole.
+// diskCommands returns the commands that act on all disks of a guest.
 func diskCommands(env noun) []*cobra.Command {
 	return []*cobra.Command{
 		snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env),
@@ -27,9 +27,9 @@ func diskCommands(env noun) []*cobra.Command {
 	}
 }
 
-// diskTask is a command that starts a task on a guest and waits for it; more are its arguments behind VMID, which start is given. did
-// completes "guest 100 …".
-func diskTask(env noun, cmd *cobra.Command, verb string, more []string, did func(args []string) string,
+// diskTask completes a command that starts a task on a guest and waits for it. more names the arguments after VMID,
+// which are passed to start. result completes the message "guest 100 …".
+func diskTask(env noun, cmd *cobra.Command, verb string, more []string, result func(args []string) string,
 	start func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error),
 ) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "print the task ID and return without waiting")
@@ -47,14 +47,14 @@ func diskTask(env noun, cmd *cobra.Command, verb string, more []string, did func
 			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", verb, env.word(), id), nil); err != nil {
 				return err
 			}
-			env.Say("%s %d %s", env.word(), id, did(args[1:]))
+			env.Say("%s %d %s", env.word(), id, result(args[1:]))
 			return nil
 		})(cmd, args)
 	}
 	return cmd
 }
 
-func says(text string) func([]string) string { return func([]string) string { return text } }
+func fixedResult(text string) func([]string) string { return func([]string) string { return text } }
 
 func snapshotCommand(env noun) *cobra.Command {
 	var r api.SnapshotRequest
@@ -175,7 +175,7 @@ func templateCommand(env noun) *cobra.Command {
 	if !env.containers() {
 		cmd.Flags().StringVar(&disk, "disk", "", "convert only this disk to a base image for linked clones")
 	}
-	return diskTask(env, cmd, "template", nil, says("converted to a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	return diskTask(env, cmd, "template", nil, fixedResult("converted to a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.MakeTemplate(ctx, node, id, disk)
 	})
 }
@@ -187,7 +187,7 @@ func unlockCommand(env noun) *cobra.Command {
 			env.either(" A hibernated guest loses its saved memory and\nboots normally at its next start.", ""),
 		Example: "  sauh vm unlock 100",
 	}
-	return diskTask(env, cmd, "unlock", nil, says("unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	return diskTask(env, cmd, "unlock", nil, fixedResult("unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.UnlockGuest(ctx, node, id)
 	})
 }
@@ -244,7 +244,8 @@ func vmDiskExport(env noun) *cobra.Command {
 		})
 }
 
-// fileOn is the whole path of a file on a node. One that is not whole begins in the caller's directory, which means something on his own node alone.
+// fileOn returns the absolute path of a file on a node. A relative path starts in the caller's directory, which is
+// meaningful only on the local node.
 func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file string) (string, error) {
 	if filepath.IsAbs(file) {
 		return filepath.Clean(file), nil
@@ -315,8 +316,8 @@ func diskReassignCommand(env noun) *cobra.Command {
 		Example: "  sauh vm disk reassign 100 scsi1 101 --as scsi3",
 	}
 	cmd.Flags().StringVar(&r.TargetDisk, "as", "", "key of the disk in the target guest (default: DISK)")
-	did := func(args []string) string { return "disk " + args[0] + " reassigned to " + env.word() + " " + args[1] }
-	return diskTask(env, cmd, "disk reassignment", []string{"DISK", "TARGET-VMID"}, did,
+	result := func(args []string) string { return "disk " + args[0] + " reassigned to " + env.word() + " " + args[1] }
+	return diskTask(env, cmd, "disk reassignment", []string{"DISK", "TARGET-VMID"}, result,
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (upid string, err error) {
 			r.Disk = args[0]
 			if r.Target, err = model.ParseVMID(args[1]); err != nil {

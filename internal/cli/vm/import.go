@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveimport"
 )
 
-// importCommand is `sauh import`: taking over what another system ran.
+// importCommand is `sauh import`, which imports guests from another system.
 func importCommand(env *command.Env) *cobra.Command {
 	return command.Group("import", "Import guests from another platform", "  sauh import pve /root/etc-pve", importPVE(env))
 }

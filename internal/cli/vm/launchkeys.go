@@ -40,12 +40,12 @@ func findKeys(ctx context.Context, getenv func(string) string) *foundKeys {
 	}
 	found.addAgent(ctx, getenv("SSH_AUTH_SOCK"))
 	if home := getenv("HOME"); len(found.lines) == 0 && os.Geteuid() == 0 && home != "" {
-		found.addFile(filepath.Join(home, ".ssh", "authorized_keys")) // whoever has logged in to this node
+		found.addFile(filepath.Join(home, ".ssh", "authorized_keys")) // the keys that can log in to this node
 	}
 	return found
 }
 
-// addFile leaves out keys with options: they were meant to give less than a login.
+// addFile skips keys with options, which are meant to grant less than a full login.
 func (f *foundKeys) addFile(path string) {
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 		return

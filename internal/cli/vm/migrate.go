@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// cancelTimeout is how long a cancelled migration may take to put everything back.
+// cancelTimeout is how long a cancelled migration may take to roll back.
 const cancelTimeout = time.Minute
 
 func vmMigrate(env noun) *cobra.Command {
@@ -35,11 +35,11 @@ up to 500 ms. If the guest needs a longer pause, --convergence selects the strat
 			"  sauh vm migrate 100 --to n2 --online --convergence postcopy --bwlimit 500000",
 	}
 	cmd.Flags().BoolVar(&r.Online, "online", false, "live-migrate a running guest")
-	return migrating(env, cmd, &r, migrateFlags(cmd, &r))
+	return migrationCommand(env, cmd, &r, migrateFlags(cmd, &r))
 }
 
-// migrating completes a command that migrates a guest. r holds its other flags once wishes has been called.
-func migrating(env noun, cmd *cobra.Command, r *api.MigrateRequest, wishes func()) *cobra.Command {
+// migrationCommand completes a command that migrates a guest. r holds its other flags once applyFlags has been called.
+func migrationCommand(env noun, cmd *cobra.Command, r *api.MigrateRequest, applyFlags func()) *cobra.Command {
 	cmd.Args = command.ArgsWithTarget("VMID")
 	cmd.Flags().StringVar(&r.Target, "to", "", "target node (required without --check)")
 	check := cmd.Flags().Bool("check", false, "only report which nodes can take the guest, and why the others cannot")
@@ -51,7 +51,7 @@ func migrating(env noun, cmd *cobra.Command, r *api.MigrateRequest, wishes func(
 		if r.Target == node {
 			return fmt.Errorf("%s %d is already on node %s", env.word(), id, node)
 		}
-		wishes()
+		applyFlags()
 		if *check {
 			if *r != (api.MigrateRequest{Target: r.Target, Online: r.Online, Restart: r.Restart, TargetStorage: r.TargetStorage}) {
 				return command.UsageError(cmd, "--check uses the default migration settings; only --to and --targetstorage apply")
@@ -62,7 +62,7 @@ func migrating(env noun, cmd *cobra.Command, r *api.MigrateRequest, wishes func(
 		if err != nil {
 			return err
 		}
-		mv := &move{env: env, c: c, id: id, from: node, to: r.Target, upid: upid}
+		mv := &migration{env: env, c: c, id: id, from: node, to: r.Target, upid: upid}
 		mv.progress = newProgress(env.Env, out)
 		if err := mv.follow(ctx); err != nil {
 			return err
@@ -72,17 +72,18 @@ func migrating(env noun, cmd *cobra.Command, r *api.MigrateRequest, wishes func(
 	return cmd
 }
 
-// beginTimeout is how long the source may take to accept a migration: more than the 30 s after which the agent here says that it does not answer.
+// beginTimeout is how long the source may take to accept a migration. It exceeds the 30 s after which the local agent
+// reports the source as unresponsive.
 const beginTimeout = 35 * time.Second
 
-// begin starts the task. Ctrl-C waits until its id is known: without the id it could not be cancelled.
+// begin starts the task. Ctrl-C waits until the task ID is known, because cancelling requires it.
 func begin(ctx context.Context, c *client.Client, node string, id model.VMID, r api.MigrateRequest) (string, error) {
 	late, stop := context.WithTimeout(context.WithoutCancel(ctx), beginTimeout)
 	defer stop()
 	return c.Migrate(late, node, id, r)
 }
 
-// bandwidthFlag adds --bwlimit. What it returns gives the limit in KiB/s, 0 without the flag, or api.NoLimit.
+// bandwidthFlag adds --bwlimit. The returned function returns the limit in KiB/s, 0 without the flag, or api.NoLimit.
 func bandwidthFlag(cmd *cobra.Command, defaults string) func() int64 {
 	limit := cmd.Flags().Uint32("bwlimit", 0, "bandwidth limit in KiB/s; 0 means no limit (default: "+defaults+")")
 	return func() int64 {
@@ -98,7 +99,7 @@ func targetStorageFlag(cmd *cobra.Command, r *api.MigrateRequest) {
 		"target storage for local disks, or SOURCE:TARGET pairs separated by commas (default: the same names)")
 }
 
-// migrateFlags adds how the guest shall move. What it returns completes r once the flags are known.
+// migrateFlags adds the migration options. The returned function completes r after the flags are parsed.
 func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f := cmd.Flags()
 	limit := bandwidthFlag(cmd, "datacenter.cfg, storage.cfg, migrate_speed")
@@ -116,13 +117,13 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 			r.Multipath = map[bool]string{true: "1", false: "0"}[*multipath]
 		}
 		if r.Channels == 0 && f.Changed("channels") {
-			r.Channels = -1 // for the API to refuse, where 0 is what is usual
+			r.Channels = -1 // let the API reject it; 0 would select the default
 		}
 	}
 }
 
-// move is a migration that somebody watches.
-type move struct {
+// migration is a migration that the command follows.
+type migration struct {
 	env      noun
 	c        *client.Client
 	id       model.VMID
@@ -131,8 +132,8 @@ type move struct {
 	progress *progress
 }
 
-// follow waits for the end, and cancels the migration when ctx is done before.
-func (mv *move) follow(ctx context.Context) error {
+// follow waits for the migration to finish, and cancels it if ctx is done first.
+func (mv *migration) follow(ctx context.Context) error {
 	defer mv.progress.end()
 	what := fmt.Sprintf("migration of %s %d to node %s", mv.env.word(), mv.id, mv.to)
 	err := mv.env.WaitTask(ctx, mv.c, mv.upid, what, mv.progress.show)
@@ -158,7 +159,7 @@ func (mv *move) follow(ctx context.Context) error {
 	return fmt.Errorf("cancelled the %s, but could not confirm that it stopped: %w; see 'sauh task status %s'", what, err, mv.upid)
 }
 
-func (mv *move) report(out *command.Printer) error {
+func (mv *migration) report(out *command.Printer) error {
 	p := mv.progress.last
 	result := map[string]any{
 		"vmid": mv.id, "from": mv.from, "to": mv.to, "task": mv.upid, "total_ms": p.TotalMS, "downtime_ms": p.DowntimeMS,
@@ -174,12 +175,12 @@ func (mv *move) report(out *command.Printer) error {
 	})
 }
 
-// progress shows a migration: on a terminal as one line that is rewritten, else as
-// one line for each change, and not at all when JSON was asked for.
+// progress displays a migration's progress: as one rewritten line on a terminal, otherwise as one line per change, and
+// not at all with structured output.
 type progress struct {
 	w     io.Writer
 	width int  // of the terminal, 0 for none
-	dirty bool // an unfinished line stands on the terminal
+	dirty bool // the terminal has an unfinished line
 	last  model.MigrationProgress
 }
 

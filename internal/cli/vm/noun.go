@@ -45,10 +45,10 @@ func (n noun) reword(commands ...*cobra.Command) []*cobra.Command {
 	return commands
 }
 
-// guestRun does something with a guest on the node that owns it.
+// guestRun runs an operation on a guest, on the node that owns it.
 type guestRun func(ctx context.Context, c *client.Client, node string, id model.VMID) error
 
-// onGuest finds the guest's node first, and once more if the guest moved meanwhile.
+// onGuest looks up the guest's node first, and again if the guest migrated in the meantime.
 func onGuest(env noun, run guestRun) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		return env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

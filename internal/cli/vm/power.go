@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// vmPower are the commands that switch a guest.
+// vmPower returns the commands that change a guest's power state.
 func vmPower(env noun) []*cobra.Command {
 	return []*cobra.Command{
 		startCommand(env), stopCommand(env), shutdownCommand(env), rebootCommand(env),
@@ -73,26 +73,26 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 	return cmd
 }
 
-// switching is a command that switches a guest; r holds its flags.
-func switching(env noun, cmd *cobra.Command, verb, did string, r *api.PowerRequest) *cobra.Command {
+// powerCommand completes a command that changes a guest's power state; r holds its flags.
+func powerCommand(env noun, cmd *cobra.Command, verb, result string, r *api.PowerRequest) *cobra.Command {
 	if verb != "reboot" {
 		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	}
-	return guestTask(env, cmd, verb, did, func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
+	return guestTask(env, cmd, verb, result, func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
 		return c.SwitchGuest(ctx, node, id, verb, *r)
 	})
 }
 
-func switchCommand(env noun, verb, short, did string) *cobra.Command {
-	return switching(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}, verb, did, &api.PowerRequest{})
+func switchCommand(env noun, verb, short, result string) *cobra.Command {
+	return powerCommand(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}, verb, result, &api.PowerRequest{})
 }
 
 func startCommand(env noun) *cobra.Command {
 	return runCommand(env, "start", "Start a guest", "started")
 }
 
-// runCommand is a command after which a guest should run. HA may still have to find a place for one of its resources.
-func runCommand(env noun, verb, short, did string) *cobra.Command {
+// runCommand returns a command after which a guest should be running. HA may still have to place an HA-managed guest.
+func runCommand(env noun, verb, short, result string) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}
 	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
@@ -103,7 +103,7 @@ func runCommand(env noun, verb, short, did string) *cobra.Command {
 				if st, err := c.GuestStatus(ctx, node, id); err == nil && st.HA.Managed == 1 && st.Status == "stopped" {
 					return "start requested from HA; if it does not start, see `sauh ha explain " + env.kind.SID(id) + "`"
 				}
-				return did + " on node " + node
+				return result + " on node " + node
 			}
 			return c.SwitchGuest(ctx, node, id, verb, *r)
 		})
@@ -118,7 +118,7 @@ func stopCommand(env noun) *cobra.Command {
 		cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "time to wait for QEMU to exit before killing it")
 	}
 	cmd.Flags().BoolVar(&r.Overrule, "overrule-shutdown", false, "abort a running shutdown of the guest first")
-	return switching(env, cmd, "stop", "stopped", r)
+	return powerCommand(env, cmd, "stop", "stopped", r)
 }
 
 func shutdownCommand(env noun) *cobra.Command {
@@ -129,7 +129,7 @@ func shutdownCommand(env noun) *cobra.Command {
 	}
 	shutdownTime(cmd, r)
 	cmd.Flags().BoolVar(&r.Force, "force", false, "stop the guest when the timeout expires")
-	return switching(env, cmd, "shutdown", "shut down", r)
+	return powerCommand(env, cmd, "shutdown", "shut down", r)
 }
 
 func shutdownTime(cmd *cobra.Command, r *api.PowerRequest) {
@@ -142,7 +142,7 @@ func rebootCommand(env noun) *cobra.Command {
 		Use: "reboot VMID", Short: "Reboot a guest and apply pending changes", Example: "  sauh vm reboot 100",
 	}
 	shutdownTime(cmd, r)
-	return switching(env, cmd, "reboot", "rebooted", r)
+	return powerCommand(env, cmd, "reboot", "rebooted", r)
 }
 
 func vmSuspend(env noun) *cobra.Command {
@@ -237,7 +237,7 @@ func vmMonitor(env noun) *cobra.Command {
 	return cmd
 }
 
-// atLeast demands the arguments named; more of the last may follow.
+// atLeast requires the named arguments; the last one may be repeated.
 func atLeast(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		return command.Args(names...)(cmd, args[:min(len(args), len(names))])

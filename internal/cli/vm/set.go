@@ -36,11 +36,11 @@ Deleting a disk keeps its volume as unused[n]. To delete the volume, delete that
 	}
 	cmd.Flags().BoolVar(&e.Force, "force", false, "with --delete: also delete the disks' volumes")
 	cmd.Flags().BoolVar(&e.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
-	return editing(env, cmd, e, vmSettingFlags(cmd))
+	return editCommand(env, cmd, e, vmSettingFlags(cmd))
 }
 
-// editing completes a command that changes a guest's configuration; e holds its other flags.
-func editing(env noun, cmd *cobra.Command, e *api.GuestEdit, keys *settings) *cobra.Command {
+// editCommand completes a command that changes a guest's configuration; e holds its other flags.
+func editCommand(env noun, cmd *cobra.Command, e *api.GuestEdit, keys *settings) *cobra.Command {
 	cmd.Args = command.Args("VMID")
 	cmd.Flags().StringSliceVar(&e.Delete, "delete", nil, "options to delete")
 	cmd.Flags().StringSliceVar(&e.Revert, "revert", nil, "options whose pending changes to discard")
@@ -62,9 +62,9 @@ func editing(env noun, cmd *cobra.Command, e *api.GuestEdit, keys *settings) *co
 				env.word(), id, e.Digest, env.kind.Command(), id)
 		}
 		if err != nil {
-			return noSetting(env, cmd, err)
+			return explainUnknownKeys(env, cmd, err)
 		}
-		env.Say("%s %d updated%s", env.word(), id, laterNote(ctx, c, node, id, e.Edit))
+		env.Say("%s %d updated%s", env.word(), id, pendingHint(ctx, c, node, id, e.Edit))
 		return nil
 	})
 	return cmd
@@ -90,8 +90,9 @@ func checkEdit(cmd *cobra.Command, e pending.Edit) error {
 	return nil
 }
 
-// laterNote says what a guest that runs has by now of an edit, and what it has from its next start on; "" if it has everything.
-func laterNote(ctx context.Context, c *client.Client, node string, id model.VMID, e pending.Edit) string {
+// pendingHint describes which changes a running guest already has and which wait for its next start. It returns "" if
+// none is pending.
+func pendingHint(ctx context.Context, c *client.Client, node string, id model.VMID, e pending.Edit) string {
 	rows, err := c.PendingConfig(ctx, node, id)
 	if err != nil {
 		return "" // the change was made; this is only a hint
@@ -135,8 +136,8 @@ func pendingCommand(env noun) *cobra.Command {
 	return cmd
 }
 
-// waitingKey is one row of 'sauh vm pending' and 'sauh vm cloudinit' with --output json.
-type waitingKey struct {
+// pendingKey is one row of 'sauh vm pending' and 'sauh vm cloudinit' with --output json.
+type pendingKey struct {
 	Key     string `json:"key"`
 	Value   string `json:"value,omitempty"`
 	Pending string `json:"pending,omitempty"`
@@ -145,15 +146,15 @@ type waitingKey struct {
 	Why     string `json:"why,omitempty"`
 }
 
-func pendingJSON(rows []pending.Row) []waitingKey {
-	out := make([]waitingKey, len(rows))
+func pendingJSON(rows []pending.Row) []pendingKey {
+	out := make([]pendingKey, len(rows))
 	for i, r := range rows {
-		out[i] = waitingKey(r)
+		out[i] = pendingKey(r)
 	}
 	return out
 }
 
-// printPending prints rows under a word for their present values, or none in their place.
+// printPending prints rows, with now as the heading of the current values. If there are no rows, it prints none.
 func printPending(w io.Writer, rows []pending.Row, now, none string) {
 	if len(rows) == 0 {
 		fmt.Fprintln(w, none)
@@ -176,8 +177,8 @@ func printPending(w io.Writer, rows []pending.Row, now, none string) {
 	output.Table(w, lines...)
 }
 
-// noSetting says which keys of a guest's configuration there are not; any other error stays as it is.
-func noSetting(env noun, cmd *cobra.Command, err error) error {
+// explainUnknownKeys rewrites an error about unknown guest options. Other errors are returned unchanged.
+func explainUnknownKeys(env noun, cmd *cobra.Command, err error) error {
 	names := command.RejectedParams(err, command.ReasonUndefined)
 	if len(names) == 0 {
 		return err

@@ -50,10 +50,11 @@ func vmCommand(env noun) *cobra.Command {
 // taskRun starts a task for a guest and returns its id.
 type taskRun func(ctx context.Context, c *client.Client, node string, id model.VMID) (upid string, err error)
 
-// guestTask is a command that starts a task on a guest's node and waits for it. did completes "guest 100 …".
-func guestTask(env noun, cmd *cobra.Command, verb, did string, start taskRun) *cobra.Command {
+// guestTask completes a command that starts a task on a guest's node and waits for it. result completes the message
+// "guest 100 …".
+func guestTask(env noun, cmd *cobra.Command, verb, result string, start taskRun) *cobra.Command {
 	where := ""
-	return diskTask(env, cmd, verb, nil, func([]string) string { return did + " on node " + where },
+	return diskTask(env, cmd, verb, nil, func([]string) string { return result + " on node " + where },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			where = node
 			return start(ctx, c, node, id)
@@ -164,7 +165,7 @@ func vmCreate(env noun) *cobra.Command {
 			return err
 		}
 		request := api.CreateGuestRequest{VMID: id, Params: params, Start: start, HAManaged: ha, Pool: *pool}
-		return noSetting(env, cmd, createGuest(ctx, env, c, *node, request, "creation", "created"))
+		return explainUnknownKeys(env, cmd, createGuest(ctx, env, c, *node, request, "creation", "created"))
 	})
 	return cmd
 }
@@ -254,7 +255,7 @@ func statusCommand(env noun) *cobra.Command {
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
 			}
 			output.Fields(w, env.either("Guest", "Container"), id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node,
-				"Status", shown(env.kind, st.Status, st.QMPStatus, st.Frozen == 1), "QEMU", env.either(st.QMPStatus, ""), "Lock", st.Lock,
+				"Status", displayStatus(env.kind, st.Status, st.QMPStatus, st.Frozen == 1), "QEMU", env.either(st.QMPStatus, ""), "Lock", st.Lock,
 				"PID", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
 		})
 	})
@@ -269,7 +270,7 @@ func listCommand(env noun) *cobra.Command {
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if node != "" {
-			if err := isNode(ctx, c, node); err != nil {
+			if err := checkNode(ctx, c, node); err != nil {
 				return err
 			}
 		}
@@ -295,8 +296,8 @@ func listCommand(env noun) *cobra.Command {
 	return cmd
 }
 
-// isNode refuses what is no node's name.
-func isNode(ctx context.Context, c *client.Client, name string) error {
+// checkNode fails if name is not a node of the cluster.
+func checkNode(ctx context.Context, c *client.Client, name string) error {
 	st, err := c.ClusterStatus(ctx)
 	if err != nil {
 		return err
@@ -311,9 +312,9 @@ func isNode(ctx context.Context, c *client.Client, name string) error {
 	return nil
 }
 
-// shown is a guest's status, and whether the guard has frozen it or it is a container that is paused or has a disk
-// fault.
-func shown(kind model.GuestKind, status, detail string, frozen bool) string {
+// displayStatus returns a guest's status, and adds whether the guard has frozen it, or whether a container is paused or
+// has a disk fault.
+func displayStatus(kind model.GuestKind, status, detail string, frozen bool) string {
 	if frozen {
 		return status + " (frozen)"
 	}
@@ -330,7 +331,7 @@ func printGuests(w io.Writer, guests []model.Guest) {
 		if g.MemoryMiB > 0 {
 			mem = strconv.FormatInt(g.MemoryMiB, 10) + " MiB"
 		}
-		status := shown(g.Kind(), g.Status, g.QMPStatus, g.Frozen)
+		status := displayStatus(g.Kind(), g.Status, g.QMPStatus, g.Frozen)
 		rows = append(rows, []string{g.VMID.String(), g.Name, g.Node, status, mem, output.Number(g.CPUs), output.Seconds(g.Uptime), g.HA})
 	}
 	output.Table(w, rows...)
