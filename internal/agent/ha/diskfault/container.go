@@ -18,9 +18,9 @@ import (
 
 const (
 	pollInterval = time.Second
-	// reactInterval is the time between two reactions to a fault that lasts.
+	// reactInterval is the time between reactions to a persistent fault.
 	reactInterval = 5 * time.Second
-	// restartInterval keeps a file system that is damaged for good from restarting its container continuously.
+	// restartInterval keeps a permanently damaged file system from restarting its container continuously.
 	restartInterval = 10 * time.Minute
 )
 

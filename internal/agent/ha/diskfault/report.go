@@ -44,7 +44,7 @@ func codeOf(f guest.DiskFault) doctor.Code {
 // reporter is the state of the notifications with one code.
 type reporter struct {
 	code doctor.Code
-	// seen is when each guest had the fault last. unsent are the faults that have not been reported.
+	// seen is when each guest last had the fault. unsent are the faults that have not been reported.
 	seen   map[model.VMID]time.Time
 	unsent []doctor.Defect
 	next   time.Time

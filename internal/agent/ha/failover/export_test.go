@@ -13,7 +13,7 @@ import (
 func (f *Service) All() map[string]storecache.Record[model.Failover] { return f.all() }
 
 func (f *Service) Follow(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
-	return f.follow(ctx, id, lost, rec)
+	return f.reconcile(ctx, id, lost, rec)
 }
 
 func (f *Service) ReuseAnswersFor(d time.Duration) { f.reuseFor = d }

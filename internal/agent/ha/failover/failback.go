@@ -22,15 +22,16 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// What becomes of the disks of a node that was lost, when it is back.
+// This file handles the disks of a failed node after it has returned.
 
-// The wait after a try that failed grows from settlePause to settlePauseAtMost: each may be a task, and tasks are kept by their number.
+// The delay after a failed attempt grows from retryDelay to maxRetryDelay, because each attempt may create a task, and
+// only a limited number of tasks is kept.
 const (
-	settlePause       = 30 * time.Second
-	settlePauseAtMost = 5 * time.Minute
+	retryDelay    = 30 * time.Second
+	maxRetryDelay = 5 * time.Minute
 )
 
-// vanished says whether disks of a record that are not there now will not come any more.
+// vanished reports whether a record's disks have been missing for VanishAfter.
 func (f *Service) vanished(key string, missing bool) bool {
 	since, known := f.missing[key]
 	switch {
@@ -44,13 +45,14 @@ func (f *Service) vanished(key string, missing bool) bool {
 	return time.Since(since) >= f.VanishAfter
 }
 
-// all are the records of guests that went on from copies, by key.
+// all returns the failover records by key.
 func (f *Service) all() map[string]storecache.Record[model.Failover] {
-	out, _ := storecache.List[model.Failover](f.Mirror.Snapshot(), model.FailoverPrefix) // what cannot be read is in the log
+	// unreadable records are logged
+	out, _ := storecache.List[model.Failover](f.Mirror.Snapshot(), model.FailoverPrefix)
 	return out
 }
 
-// Run sets aside what this node had of guests that went on elsewhere, and has their jobs turn round, until ctx ends.
+// Run sets aside this node's old disks of guests that failed over, and reverses their replication jobs, until ctx ends.
 func (f *Service) Run(ctx context.Context) {
 	next, failures := map[string]time.Time{}, map[string]int{}
 	for ctx.Err() == nil {
@@ -60,15 +62,15 @@ func (f *Service) Run(ctx context.Context) {
 				if !ok || time.Now().Before(next[key]) {
 					continue
 				}
-				if err := f.follow(ctx, id, lost, rec); err != nil && ctx.Err() == nil {
+				if err := f.reconcile(ctx, id, lost, rec); err != nil && ctx.Err() == nil {
 					f.Log.Warn("cannot reconcile the guest's old disks or replication job after failover", "vmid", id, "lost", lost, "err", err)
-					next[key] = time.Now().Add(min(settlePause<<min(failures[key], 10), settlePauseAtMost))
+					next[key] = time.Now().Add(min(retryDelay<<min(failures[key], 10), maxRetryDelay))
 					failures[key]++
 					continue
 				}
 				delete(failures, key)
 				if rec.Value.Settled || rec.Value.Snapshot == "" && rec.Value.To == f.Node && f.Liveness.Online(lost) {
-					next[key] = time.Now().Add(settlePause) // what is left to do has time
+					next[key] = time.Now().Add(retryDelay) // the remaining steps are not urgent
 				}
 			}
 		}
@@ -76,38 +78,38 @@ func (f *Service) Run(ctx context.Context) {
 	}
 }
 
-// follow does what is this node's of one record.
-func (f *Service) follow(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
-	g, err := f.Files.Owner(id) // nobody's if it was destroyed since: its old disks are kept all the same
+// reconcile takes this node's next step for one failover record.
+func (f *Service) reconcile(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
+	g, err := f.Files.Owner(id) // fails if the guest was destroyed, but its old disks are still kept
 	_, gone := state.Roster{Mirror: f.Mirror}.Node(lost)
 	switch v := rec.Value; {
 	case errors.Is(gone, model.ErrNotFound) && v.Snapshot != "" && (g.Node == f.Node || err != nil && v.To == f.Node):
-		return f.write(ctx, id, lost, rec.Revision, nil) // it was taken out of the cluster, with its disks
+		return f.write(ctx, id, lost, rec.Revision, nil) // the failed node was removed from the cluster, with its disks
 	case err != nil && v.Snapshot == "" && lost == f.Node:
 		return f.write(ctx, id, f.Node, rec.Revision, nil)
 	case v.Snapshot == "" && v.To == f.Node && g.Node == f.Node && f.Liveness.Online(lost):
 		return f.giveBack(ctx, id, lost, rec)
 	case v.Snapshot == "":
-		return nil // the disks are the newest there are
+		return nil // the failed node's disks are still the newest
 	case lost == f.Node && g.Node != f.Node && !v.Settled:
 		return f.setAside(ctx, id, rec)
-	case lost == f.Node && v.Settled && (g.Node != v.To || !f.turns(id, lost, v)):
+	case lost == f.Node && v.Settled && (g.Node != v.To || !f.shouldReverse(id, lost, v)):
 		return f.forget(ctx, id, rec)
-	case v.Settled && g.Node == f.Node && v.To == f.Node && f.turns(id, lost, v):
-		return f.turn(ctx, lost, v)
+	case v.Settled && g.Node == f.Node && v.To == f.Node && f.shouldReverse(id, lost, v):
+		return f.reverse(ctx, lost, v)
 	}
 	return nil
 }
 
-// giveBack returns a guest that cannot go on from its copies here to the node that it was lost with, and that is back: its disks there have everything. Otherwise it would
-// run nowhere, and nobody could move it.
+// giveBack returns a guest that cannot start from its replicas here to its previous node, which is online again and has
+// all its data. Otherwise the guest could neither run nor migrate.
 func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
-	useless := f.CheckReplicas(ctx, rec.Value)
-	if useless == nil {
-		return nil // its next start goes on from them
+	unusable := f.CheckReplicas(ctx, rec.Value)
+	if unusable == nil {
+		return nil // its next start uses the replicas
 	}
 	upid, err := f.Tasks.Start(ctx, "failback", id, "failback to node "+lost, func(ctx context.Context, t *task.Task) error {
-		t.Logf("guest %s cannot start from its replicas on this node: %v", id, useless)
+		t.Logf("guest %s cannot start from its replicas on this node: %v", id, unusable)
 		if err := f.Processes.CheckAbsent(id); err != nil {
 			return err
 		}
@@ -158,7 +160,8 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 	return f.Tasks.List.Wait(ctx, upid)
 }
 
-// withLeft is a guest's file with the lines that it had before the guest's node was lost, but for those that somebody has written since.
+// withLeft returns a guest's configuration with the lines that the failover dropped, except for keys that were set
+// since.
 func withLeft(o guest.Ownership, left map[string]string) (*pveconf.Guest, error) {
 	conf, err := o.Parse()
 	if err != nil {
@@ -172,16 +175,17 @@ func withLeft(o guest.Ownership, left map[string]string) (*pveconf.Guest, error)
 	return conf, err
 }
 
-// setAside keeps what this node's disks of a guest have that the guest went on without.
+// setAside preserves this node's old disks of a guest, which have the writes that the failover lost.
 func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
 	if f.Processes.CheckAbsent(id) != nil {
-		return nil // it is being ended
+		return nil // the process is being killed
 	}
-	there, err := f.Keeper.Lineages(ctx, rec.Value.Volumes)
+	existing, err := f.Keeper.Lineages(ctx, rec.Value.Volumes)
 	if err != nil {
-		return err // their pool is not there, say: that is no task yet
+		return err // for example, the pool is missing; start no task yet
 	}
-	gone := f.vanished(id.String(), len(there) < len(rec.Value.Volumes)) // those that were renamed before count as missing, too, which does no harm
+	// disks that were already renamed count as missing too, which is harmless
+	gone := f.vanished(id.String(), len(existing) < len(rec.Value.Volumes))
 	upid, err := f.Tasks.Start(ctx, "setaside", id, "preserving old disks after failover", func(ctx context.Context, t *task.Task) error {
 		free, err := f.Replicas.Claim(ctx, id)
 		if err != nil {
@@ -211,7 +215,7 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 	return f.Tasks.List.Wait(ctx, upid)
 }
 
-// forget ends the report of disks that a person has deleted, or whose storage is none any more.
+// forget removes from the record the kept disks that the user has deleted, or whose storage was removed.
 func (f *Service) forget(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
@@ -225,11 +229,11 @@ func (f *Service) forget(ctx context.Context, id model.VMID, rec storecache.Reco
 			volumes = append(volumes, k.Volume)
 		}
 	}
-	there, err := f.Keeper.Lineages(ctx, volumes)
+	existing, err := f.Keeper.Lineages(ctx, volumes)
 	if err != nil {
 		return err
 	}
-	next.Kept = slices.DeleteFunc(slices.Clone(next.Kept), func(k model.KeptDisk) bool { _, ok := there[k.Volume]; return !ok })
+	next.Kept = slices.DeleteFunc(slices.Clone(next.Kept), func(k model.KeptDisk) bool { _, ok := existing[k.Volume]; return !ok })
 	switch missing := len(next.Kept) < len(rec.Value.Kept); {
 	case !f.vanished(id.String(), missing) && len(rec.Value.Kept) > 0:
 		return nil
@@ -253,9 +257,11 @@ func (f *Service) write(ctx context.Context, id model.VMID, lost string, revisio
 	return f.Mirror.Await(ctx, rev)
 }
 
-// turns says whether the job whose copies the guest went on from is to turn round: its target has the guest now, and no other job copies it to the lost node.
-func (f *Service) turns(id model.VMID, lost string, v model.Failover) bool {
-	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // one that cannot be read has none, and stays as it is
+// shouldReverse reports whether the job that the guest failed over with must be reversed: its target now owns the
+// guest, and no other job replicates it to the failed node.
+func (f *Service) shouldReverse(id model.VMID, lost string, v model.Failover) bool {
+	// an unreadable file counts as having no jobs
+	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	is := func(j pveconf.Replication) bool { return j.ID == v.Job && j.Target == v.To && j.Remove == "" }
 	taken := func(j pveconf.Replication) bool { return j.Guest == id && j.Target == lost }
 	return slices.ContainsFunc(jobs.Value, is) && !slices.ContainsFunc(jobs.Value, taken)
@@ -263,16 +269,18 @@ func (f *Service) turns(id model.VMID, lost string, v model.Failover) bool {
 
 // receives reports whether a job will replicate a guest to this node, which it failed over from.
 func (f *Service) receives(id model.VMID, v model.Failover) bool {
-	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // as in turns
-	return f.turns(id, f.Node, v) || slices.ContainsFunc(jobs.Value, func(j pveconf.Replication) bool {
+	// as in shouldReverse
+	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	return f.shouldReverse(id, f.Node, v) || slices.ContainsFunc(jobs.Value, func(j pveconf.Replication) bool {
 		return j.Guest == id && j.Target == f.Node && j.Remove == ""
 	})
 }
 
-// turn makes the lost node the target of that job. The record can predate a migration or another failover that has
+// reverse makes the failed node the target of that job. The record can predate a migration or another failover that has
 // brought the guest back. That one then reverses the job, and needs the job's state for it.
-func (f *Service) turn(ctx context.Context, lost string, v model.Failover) error {
-	job, _ := storecache.Get[model.ReplicationState](f.Mirror.Snapshot(), model.ReplicationPrefix+v.Job) // or has no sync
+func (f *Service) reverse(ctx context.Context, lost string, v model.Failover) error {
+	// unreadable counts as no sync
+	job, _ := storecache.Get[model.ReplicationState](f.Mirror.Snapshot(), model.ReplicationPrefix+v.Job)
 	fromElsewhere := !slices.Contains([]string{"", lost, f.Node}, job.Value.Source)
 	if fromElsewhere || job.Value.Migrating || job.Value.Synchronous.Status != "" {
 		return nil

@@ -54,18 +54,19 @@ type Deps struct {
 	Synchronous *syncrep.Service
 	// AskOwner calls [Service.Release] on another node.
 	AskOwner func(ctx context.Context, node string, r ReleaseRequest) (revision int64, err error)
-	// VanishAfter is how long a disk must not have been there to be gone: a pool that is just being imported is there before its volumes are.
+	// VanishAfter is how long a disk must be missing to count as deleted. A pool that is being imported appears before
+	// its volumes.
 	VanishAfter time.Duration
 }
 
-// Service bring guests of lost nodes to this one by a person's word, and have those that come by HA's go on from the copies of their disks. The protocol is in
-// agent/protocol/snapsync/DESIGN.md.
+// Service fails guests over to this node on a user's request, and promotes the replicas of guests that HA recovers
+// here. The protocol is described in agent/protocol/snapsync/DESIGN.md.
 type Service struct {
 	Deps
 
-	missing map[string]time.Time // by key of the record: since when a disk of it is; run's alone
+	missing map[string]time.Time // by guest: since when a disk has been missing; owned by Run
 
-	asking   sync.Mutex             // held during a query, because a fence device serves one at a time
+	queryMu  sync.Mutex             // held during a query, because a fence device serves one at a time
 	answers  map[string]powerAnswer // the latest of each node; guarded by asking
 	reuseFor time.Duration          // maxAnswerAge, except in tests
 }
@@ -106,7 +107,7 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 		state := f.Resources.States()[id]
 		if state == pveconf.HAStarted {
 			t.Logf("guest %s is an HA resource; HA will start it on this node", id)
-			return nil // which needs the lock that this task has
+			return nil // HA needs the lock that this task holds
 		}
 		if r.Start && (state == "" || state == pveconf.HAIgnored) {
 			return f.Starter.Start(ctx, lifecycle.Request{ID: id, Recovered: true, Log: t.Logf})
@@ -115,18 +116,18 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	})
 }
 
-// take brings the file of a lost node's guest here.
+// take reassigns a failed node's guest to this node.
 func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.FailoverRequest) error {
-	copied, uncopied, err := f.weigh(ctx, g, r.AcceptLoss, t.Logf)
+	replica, unreplicated, err := f.planReplicas(ctx, g, r.AcceptLoss, t.Logf)
 	if err != nil {
 		return err
 	}
-	move, err := f.gone(ctx, g, r.NodeIsOff, t.Logf)
+	move, err := f.fenceOwner(ctx, g, r.NodeIsOff, t.Logf)
 	if err != nil {
 		return err
 	}
-	move.Copy = copied
-	revision, err := MoveConfig(ctx, f.Store, move, uncopied, t.Logf)
+	move.Copy = replica
+	revision, err := MoveConfig(ctx, f.Store, move, unreplicated, t.Logf)
 	if errors.Is(err, store.ErrConflict) {
 		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `%s list`",
 			g.ID, g.Node, g.Kind().Command())
@@ -138,19 +139,20 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 	return f.Mirror.Await(ctx, revision)
 }
 
-// weigh finds the copies of what only the lost node has, nil if there is no such thing, and says how much is lost by them. The guest goes on without the disks whose keys are in uncopied.
-func (f *Service) weigh(ctx context.Context, g state.Guest, accept bool, logf func(string, ...any)) (copied *ha.Copy, uncopied []string, err error) {
+// planReplicas finds this node's replica of the guest's local disks, or nil if it needs none, and checks the data loss.
+// The guest continues without the disks whose keys are in unreplicated.
+func (f *Service) planReplicas(ctx context.Context, g state.Guest, accept bool, logf func(string, ...any)) (replica *ha.Copy, unreplicated []string, err error) {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	uncopied = f.uncopied(g, LocalDisks(g.Config, set.All))
-	if len(uncopied) > 0 && !accept {
+	unreplicated = f.unreplicated(g, LocalDisks(g.Config, set.All))
+	if len(unreplicated) > 0 && !accept {
 		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s; bring the node back online, or use --accept-loss to continue without that data",
-			g.Node, strings.Join(uncopied, ", "), g.ID)
+			g.Node, strings.Join(unreplicated, ", "), g.ID)
 	}
 	conf := g.Config.Clone()
-	if _, err := leaveBehind(conf, set.All, uncopied); err != nil {
+	if _, err := leaveBehind(conf, set.All, unreplicated); err != nil {
 		return nil, nil, err
 	}
 	for _, name := range set.NamesOf(state.EssentialDisks(conf.Disks(), set.All)) {
@@ -160,14 +162,14 @@ func (f *Service) weigh(ctx context.Context, g state.Guest, accept bool, logf fu
 	}
 	own := LocalDisks(conf, set.All)
 	if len(own) == 0 {
-		return nil, uncopied, nil
+		return nil, unreplicated, nil
 	}
-	copied, err = f.copied(ctx, g, own, accept, logf)
-	return copied, uncopied, err
+	replica, err = f.usableReplica(ctx, g, own, accept, logf)
+	return replica, unreplicated, err
 }
 
-// copied are the copies here of disks that only the lost node has, if no more is lost by them than may be.
-func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any)) (*ha.Copy, error) {
+// usableReplica returns this node's replica of the given local disks, if its data loss is allowed or accepted.
+func (f *Service) usableReplica(ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any)) (*ha.Copy, error) {
 	all, why := ReplicasOf(f.Mirror.Snapshot(), g.ID, g.Node, own, time.Now())
 	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
 	if i < 0 {
@@ -182,7 +184,7 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 		return nil, err
 	}
 	if c.Job.Synchronous {
-		return c.Replicas(), f.weighSynchronous(g, c, accept, logf)
+		return c.Replicas(), f.checkSynchronous(g, c, accept, logf)
 	}
 	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s was unresponsive)",
 		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
@@ -194,8 +196,8 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 	return c.Replicas(), nil
 }
 
-// weighSynchronous refuses a stale replica unless the loss is accepted.
-func (f *Service) weighSynchronous(g state.Guest, c VerifiedReplicas, accept bool, logf func(string, ...any)) error {
+// checkSynchronous refuses a stale replica unless the loss is accepted.
+func (f *Service) checkSynchronous(g state.Guest, c VerifiedReplicas, accept bool, logf func(string, ...any)) error {
 	if c.Lost == 0 {
 		logf("the replica is in sync, so no acknowledged write is lost")
 		return nil
@@ -212,7 +214,7 @@ func (f *Service) weighSynchronous(g state.Guest, c VerifiedReplicas, accept boo
 	return nil
 }
 
-// CheckReplicas says why a guest could not continue from the replicas on this node.
+// CheckReplicas returns an error if a guest could not start from the replicas on this node.
 func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
 	if v.Synchronous {
 		return f.Synchronous.CheckReplicas(ctx, v.Volumes)
@@ -221,9 +223,10 @@ func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
 	return err
 }
 
-// gone makes sure that the guest does not run on its node any more, cuts that off, and returns the move that this allows.
-func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) (m ha.Move, err error) {
-	v, silent := f.Liveness.Verdict(g.Node)
+// fenceOwner checks that the guest can no longer be running on its owner, fences that node, and returns the recovery
+// that this allows.
+func (f *Service) fenceOwner(ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any)) (m ha.Move, err error) {
+	v, sinceRenewal := f.Liveness.Verdict(g.Node)
 	if !v.May {
 		return m, model.Errorf(model.ErrBusy, "node %s may still be running guest %s: %s; retry later", g.Node, g.ID, v.Reason)
 	}
@@ -244,9 +247,9 @@ func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(
 	if err != nil {
 		return m, state.WriteError("look up guest "+g.ID.String(), err)
 	}
-	guarded := prot.Value.Node == g.Node && (live.CoversGuest(g.ID) || silent >= f.TakeAfter)
+	guarded := prot.Value.Node == g.Node && (live.CoversGuest(g.ID) || sinceRenewal >= f.TakeAfter)
 	if !live.Left && !guarded {
-		if err := f.PoweredOff(ctx, g, word, logf); err != nil {
+		if err := f.PoweredOff(ctx, g, confirmedOff, logf); err != nil {
 			return m, err
 		}
 	}
@@ -257,9 +260,10 @@ func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(
 	}, err
 }
 
-// PoweredOff says why a node that is silent may still run a guest that was under no guard: only without power it cannot.
-func (f *Service) PoweredOff(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) error {
-	out, err := f.queryPower(ctx, g.Node, word)
+// PoweredOff returns an error unless a fence device or the operator confirms that the guest's node is off. Nothing else
+// proves that a guest outside the guard has stopped.
+func (f *Service) PoweredOff(ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any)) error {
+	out, err := f.queryPower(ctx, g.Node, confirmedOff)
 	if err != nil {
 		return err
 	}
@@ -267,28 +271,29 @@ func (f *Service) PoweredOff(ctx context.Context, g state.Guest, word bool, logf
 		logf("%s confirms that node %s is powered off", out.Proof.Method, g.Node)
 		return nil
 	}
-	var said []string
+	var results []string
 	for _, s := range out.Said {
 		if deniesOff(s) {
 			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: %s reports: %v; power off the node", g.Node, g.ID, s.Method, s.Err)
 		}
-		said = append(said, fmt.Sprintf("%s: %s", s.Method, s.Reason))
+		results = append(results, fmt.Sprintf("%s: %s", s.Method, s.Reason))
 	}
 	for _, s := range f.Fencing.Signs(g.Node) {
 		if ago := sys.BootTime() - s.At; ago < f.TakeAfter {
 			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: the node was last seen %v ago; power it off", g.Node, g.ID, ago.Round(time.Millisecond))
 		}
 	}
-	if !word {
+	if !confirmedOff {
 		return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard, and the node is not "+
 			"confirmed to be powered off%s; power it off, then use --node-is-off",
-			g.Node, g.ID, strings.Join(append([]string{""}, said...), "; "))
+			g.Node, g.ID, strings.Join(append([]string{""}, results...), "; "))
 	}
 	logf("the operator confirmed that node %s is powered off", g.Node)
 	return nil
 }
 
-// LocalDisks lists the disks that only a guest's node has, but for what the guest does without elsewhere: CDs, and what cloud-init reads, which is written anew.
+// LocalDisks lists the disks that only a guest's node has. It omits CDs, which a recovery leaves behind, and cloud-init
+// drives, which are regenerated.
 func LocalDisks(conf *pveconf.Guest, all []pveconf.Storage) []pveconf.Disk {
 	var out []pveconf.Disk
 	for _, d := range conf.Disks() {
@@ -299,24 +304,26 @@ func LocalDisks(conf *pveconf.Guest, all []pveconf.Storage) []pveconf.Disk {
 	return out
 }
 
-// uncopied lists, by their keys, the disks among own of which this node can have no copy: they are left out of replication, or came after the last sync. There are none if the
-// guest could not boot without them, or would have no disk left.
-func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
+// unreplicated returns the keys of the disks in own that cannot have a replica here, because they are excluded from
+// replication or were added after the last sync. It returns none if the guest could not boot without them, or would
+// have no disk left.
+func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string) {
 	s := f.Mirror.Snapshot()
-	jobs, _ := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications) // ReplicasOf says what is wrong with it
-	copied := map[string]bool{}
+	// ReplicasOf reports a parse error
+	jobs, _ := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
+	hasReplica := map[string]bool{}
 	for _, job := range jobs.Value {
 		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		for _, d := range own {
 			if job.Guest == g.ID && job.Target == f.Node && snapsync.Missing(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
-				copied[d.Key] = true
+				hasReplica[d.Key] = true
 			}
 		}
 	}
 	replicated := slices.ContainsFunc(jobs.Value, func(job pveconf.Replication) bool { return job.Guest == g.ID })
 	for _, d := range own {
 		never := !replicated || d.NoReplicate || strings.HasPrefix(d.Volume, "/")
-		if !copied[d.Key] && (never || len(copied) > 0) {
+		if !hasReplica[d.Key] && (never || len(hasReplica) > 0) {
 			keys = append(keys, d.Key)
 		}
 	}
@@ -333,12 +340,12 @@ func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
 	return keys
 }
 
-// VerifiedReplicas are copies that a guest can go on from, and the revision of the record that says so.
+// VerifiedReplicas are replicas that a guest can fail over to, and the revision of the job's record that shows it.
 type VerifiedReplicas struct {
 	snapsync.Copy
 	revision int64
 	volumes  []string
-	before   storecache.Record[model.Failover] // of the same node, when it was lost before
+	before   storecache.Record[model.Failover] // from an earlier failure of the same node
 }
 
 // Replicas describes the replicas for the transaction that moves the guest.
@@ -349,7 +356,8 @@ func (c VerifiedReplicas) Replicas() *ha.Copy {
 	}}
 }
 
-// ReplicasOf lists the jobs whose copies can stand in for disks of a guest that node had, the least loss first; why says what is wrong with the others.
+// ReplicasOf lists the replicas that can replace the given disks of a guest on node, least loss first. why explains the
+// jobs that do not qualify.
 func ReplicasOf(s storecache.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time) (out []VerifiedReplicas, why string) {
 	jobs, err := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
@@ -365,7 +373,8 @@ func ReplicasOf(s storecache.Snapshot, id model.VMID, node string, own []pveconf
 		if job.Guest != id {
 			continue
 		}
-		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // one that cannot be read proves nothing
+		// an unreadable record proves nothing
+		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		if missing := snapsync.Missing(job, state.Value, node, own); missing != "" {
 			why = strings.TrimPrefix(why+"; ", "; ") + job.ID + ": " + missing
 			continue
@@ -376,7 +385,8 @@ func ReplicasOf(s storecache.Snapshot, id model.VMID, node string, own []pveconf
 	return out, why
 }
 
-// Adopt has a guest that was taken over go on from its copies here. It changes nothing once that is done, and for all other guests. The caller holds the guest's lock.
+// Adopt promotes this node's replicas of a guest that has failed over. It does nothing if that is done already, or for
+// any other guest. The caller holds the guest's lock.
 func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
 	kvs, _, err := f.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
 	if err != nil {

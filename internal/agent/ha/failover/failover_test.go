@@ -157,7 +157,7 @@ func TestAPersonsWordLeavesBehindWhatHasNoCopy(t *testing.T) {
 	}
 }
 
-// Its file systems would be those of the copy, and what it knows of them newer.
+// Its file systems would be those of the replica, and older than its saved memory.
 func TestAGuestThatSleptDoesNotGoOnFromItsMemoryWithCopiesOfItsDisks(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
@@ -171,7 +171,7 @@ func TestAGuestThatSleptDoesNotGoOnFromItsMemoryWithCopiesOfItsDisks(t *testing.
 	}
 }
 
-// An agent that died between the move and the first start leaves a guest whose copies are no disks yet.
+// If the agent dies between the reassignment and the first start, the replicas are not promoted yet.
 func TestNoGuestStartsFromCopiesThatAreNotAdopted(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
@@ -190,7 +190,7 @@ func TestNoGuestStartsFromCopiesThatAreNotAdopted(t *testing.T) {
 	}
 }
 
-// Otherwise the guest would run nowhere: its copies are gone, and what its node has is the newest.
+// Otherwise the guest could run nowhere: its replicas are gone, and its old node has the newest data.
 func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
 	n, h, k := agenttest.NewFailoverNode(t)
 	n.SetEpoch(5)
@@ -282,7 +282,7 @@ func TestHAKnowsTheCopiesThatAreNewEnough(t *testing.T) {
 	}
 }
 
-// Here n1 is the node that was lost, and is back.
+// Here n1 is the node that failed and has returned.
 func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.SetEpoch(5)
@@ -303,14 +303,14 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	f := failoverRecord(n, "n1")
 	f.Snapshot = "rep_300-0_1000"
 	n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(f)))
-	there := n.Member.Failovers.Keeper.Storages
+	existing := n.Member.Failovers.Keeper.Storages
 	tasks := func() int { all, _ := n.Agent.Tasks.ListTasks(t.Context()); return len(all) }
 	before := tasks()
 	n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return nil, errors.New("no pool") }
 	if err := n.Member.Failovers.Follow(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil || tasks() != before {
 		t.Errorf("%v; a task was started that can only fail", err)
 	}
-	n.Member.Failovers.Keeper.Storages = there
+	n.Member.Failovers.Keeper.Storages = existing
 	n.Put(model.GuestConfigKey("n2", 300), "memory: 256\n") // whose disk has moved
 	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"), model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since the failover of guest 300; power that node on, or remove it with `sauh cluster remove n1`")
 	follow()
@@ -324,7 +324,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 		t.Error("the report went before the disks did")
 	}
 	for i, vanish := range []func(){
-		func() { delete(k.Volumes, f.Kept[0].Volume) }, // by a person
+		func() { delete(k.Volumes, f.Kept[0].Volume) }, // by the user
 		func() { testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank")) },
 	} {
 		n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(f)))
@@ -387,7 +387,7 @@ func TestAnOldFailoverDoesNotReverseTheJobOfAGuestThatReturns(t *testing.T) {
 	}
 }
 
-// HA does not start it, so nothing else would make its copies its own before something is done with them.
+// HA does not start it, so nothing else would promote its replicas before they are used.
 func TestAStoppedHAGuestThatIsTakenOverByHandHasItsDisksAtOnce(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)

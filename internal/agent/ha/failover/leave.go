@@ -29,20 +29,20 @@ type Departure struct {
 }
 
 // Depart plans a recovery's change to a configuration, and does not modify conf. replica means that the guest continues
-// from replicas, and uncopied are the keys of the disks that it continues without.
-func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, uncopied []string) (Departure, error) {
+// from replicas, and unreplicated are the keys of the disks that it continues without.
+func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, unreplicated []string) (Departure, error) {
 	conf = conf.Clone()
-	left, err := leaveBehind(conf, all, uncopied)
+	left, err := leaveBehind(conf, all, unreplicated)
 	d := Departure{Config: conf, Left: left, undone: map[string]string{}}
 	lock := conf.Lock()
 	memory, _ := conf.Get("vmstate")
 	_, local := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
 	// Saved memory is newer than a replica of the disks, or on the old node.
-	awakened := lock == disks.LockSuspended && (replica || local != "")
-	if awakened {
+	dropMemory := lock == disks.LockSuspended && (replica || local != "")
+	if dropMemory {
 		d.undone, d.Left["vmstate"] = disks.DropMemory(conf), memory
 	}
-	if awakened || replica && lock == disks.LockRollback { // a replica may lack the snapshot to roll back to
+	if dropMemory || replica && lock == disks.LockRollback { // a replica may lack the snapshot to roll back to
 		d.undone["lock"] = lock
 		conf.Delete("lock")
 	}
@@ -60,9 +60,9 @@ func (d Departure) Without() (out []string) {
 	return out
 }
 
-// leaveBehind removes from conf what only the old node has: CDs, unused volumes, pending disks, and the disks whose keys
-// are in uncopied. It returns the lines as they were.
-func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) (left map[string]string, err error) {
+// leaveBehind removes from conf what only the old node has: CDs, unused volumes, pending disks, and the disks whose
+// keys are in unreplicated. It returns the original lines.
+func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, unreplicated []string) (left map[string]string, err error) {
 	left = map[string]string{}
 	for _, d := range append(conf.Disks(), provision.UnusedDisks(conf)...) {
 		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
@@ -72,7 +72,7 @@ func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) 
 			continue
 		case d.CDROM:
 			err = errors.Join(err, conf.Set(d.Key, state.EmptyDrive))
-		case strings.HasPrefix(d.Key, "unused") || slices.Contains(uncopied, d.Key):
+		case strings.HasPrefix(d.Key, "unused") || slices.Contains(unreplicated, d.Key):
 			conf.Delete(d.Key)
 		default:
 			continue
@@ -92,7 +92,7 @@ func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) 
 		}
 		key := d.Key
 		value, _ := next.Set.Get(key)
-		for n := 0; !d.CDROM && taken(key); n++ { // by the disk that it was to replace
+		for n := 0; !d.CDROM && taken(key); n++ { // the key is taken by the disk that it was to replace
 			key, value = "unused"+strconv.Itoa(n), d.Volume
 		}
 		left[key] = value
@@ -102,11 +102,11 @@ func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) 
 	return left, err
 }
 
-// MoveConfig takes a guest from a fenced node, without what only that node has. If anything that the move rests on has
-// changed, the error is store.ErrConflict.
-func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
+// MoveConfig reassigns a fenced node's guest and drops its node-local volumes. It returns store.ErrConflict if anything
+// that the decision was based on has changed.
+func MoveConfig(ctx context.Context, st store.Store, a ha.Move, unreplicated []string, logf func(string, ...any)) (int64, error) {
 	txn := state.Comparing(a.Compares(), protect(a.VMID, a.To))
-	d, err := reassign(ctx, st, &txn, a, uncopied)
+	d, err := reassign(ctx, st, &txn, a, unreplicated)
 	if err != nil {
 		return 0, err
 	}
@@ -119,7 +119,7 @@ func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []strin
 	}
 	revision, err := st.Txn(ctx, txn)
 	if err == nil {
-		d.log(a, uncopied, logf)
+		d.log(a, unreplicated, logf)
 	}
 	return revision, err
 }
@@ -149,7 +149,7 @@ func protect(id model.VMID, node string) store.Op {
 }
 
 // reassign adds to txn the move of a guest's configuration, and the record of what it leaves behind.
-func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, uncopied []string) (d Departure, err error) {
+func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, unreplicated []string) (d Departure, err error) {
 	kind := ha.GuestKind(a.Kind)
 	from := kind.ConfigKey(a.From, a.VMID)
 	file, err := state.ReadForMove(ctx, st, from)
@@ -160,8 +160,8 @@ func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, un
 	if err != nil {
 		return d, err
 	}
-	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // otherwise it moves as it is
-		if d, err = Depart(conf, all, a.Copy != nil, uncopied); err != nil {
+	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // an unreadable file moves unchanged
+		if d, err = Depart(conf, all, a.Copy != nil, unreplicated); err != nil {
 			return d, fmt.Errorf("move guest %s: %w", a.VMID, err)
 		}
 		file = d.Config.Bytes()
@@ -170,14 +170,14 @@ func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, un
 	return d, state.RecordLeft(ctx, st, txn, a.VMID, a.From, d.Left)
 }
 
-func (d Departure) log(a ha.Move, uncopied []string, logf func(string, ...any)) {
+func (d Departure) log(a ha.Move, unreplicated []string, logf func(string, ...any)) {
 	for _, key := range slices.Sorted(maps.Keys(d.Left)) {
 		const without = "guest %s continues without %s, which is available only on node %s: %s"
 		switch {
 		case key == "vmstate":
 			logf("WARN: guest %s will boot instead of resuming: its memory state (%s) does not match its disks or is "+
 				"available only on node %s", a.VMID, d.Left[key], a.From)
-		case slices.Contains(uncopied, key):
+		case slices.Contains(unreplicated, key):
 			logf("WARN: "+without, a.VMID, key, a.From, d.Left[key])
 		default:
 			logf("NOTE: "+without, a.VMID, key, a.From, d.Left[key])

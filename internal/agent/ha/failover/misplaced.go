@@ -60,7 +60,7 @@ func (f *Service) localVolumes(
 	return held, missing, nil
 }
 
-// checkMisplaced says why a guest of an online node cannot fail over to this one.
+// checkMisplaced returns an error unless a guest of an online node can fail over to this one.
 func (f *Service) checkMisplaced(ctx context.Context, g state.Guest, acceptMissing bool) error {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
@@ -84,7 +84,7 @@ func (f *Service) checkMisplaced(ctx context.Context, g state.Guest, acceptMissi
 	return err
 }
 
-// takeMisplaced brings a misplaced guest here.
+// takeMisplaced reassigns a misplaced guest to this node.
 func (f *Service) takeMisplaced(ctx context.Context, t *task.Task, g state.Guest, _ api.FailoverRequest) error {
 	revision, err := f.AskOwner(ctx, g.Node, ReleaseRequest{VMID: g.ID, Revision: g.Revision})
 	if err != nil {
@@ -95,7 +95,8 @@ func (f *Service) takeMisplaced(ctx context.Context, t *task.Task, g state.Guest
 		t.Logf("WARN: a migration can renumber disks; check in `%s config %s` that each drive has the right volume",
 			g.Kind().Command(), g.ID)
 	}
-	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // else none runs
+	// no job runs if the file is unreadable
+	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	for _, job := range jobs.Value {
 		if job.Guest != g.ID || job.Target != f.Node {
 			continue

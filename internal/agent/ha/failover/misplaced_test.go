@@ -53,9 +53,9 @@ func TestANodeReleasesOnlyAStoppedGuestWhoseDisksItLacks(t *testing.T) {
 				t.Fatalf("got %v, want %q", err, c.want)
 			}
 			n.Sync()
-			here, there := n.Get(model.GuestConfigKey("n1", 100)), n.Get(model.GuestConfigKey("n2", 100))
-			if (here == "") != (err == nil) || (there == c.conf) != (err == nil) {
-				t.Errorf("n1 has %q, and n2 has %q", here, there)
+			here, existing := n.Get(model.GuestConfigKey("n1", 100)), n.Get(model.GuestConfigKey("n2", 100))
+			if (here == "") != (err == nil) || (existing == c.conf) != (err == nil) {
+				t.Errorf("n1 has %q, and n2 has %q", here, existing)
 			}
 		})
 	}

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// maxAnswerAge is how long the answer of a node's fence devices serves further guests. It must be less than a machine
-// needs from power-on until it has rejoined the store and started a guest.
+// maxAnswerAge is how long the result of a power query is reused for other guests. It must be less than a machine needs
+// from power-on until it has rejoined the store and started a guest.
 const maxAnswerAge = 5 * time.Second
 
 // powerAnswer is the result of one query of a node's fence devices.
@@ -43,8 +43,8 @@ func deniesOff(s fence.Said) bool { return fencing.IsRefusal(s.Err) && !fencing.
 // remedy, such as powering the node off.
 func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (fence.Outcome, error) {
 	requested := sys.BootTime()
-	f.asking.Lock()
-	defer f.asking.Unlock()
+	f.queryMu.Lock()
+	defer f.queryMu.Unlock()
 	live, err := storecache.Read[model.Live](ctx, f.Store, model.LivePrefix+node)
 	if err != nil {
 		return fence.Outcome{}, state.WriteError("look up node "+node, err)

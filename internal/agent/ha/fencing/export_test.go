@@ -21,13 +21,13 @@ func (b *Heartbeats) AlarmLog() []api.HAAlarm { return b.alarms() }
 
 func (b *Heartbeats) Begin(ctx context.Context, cfg heartbeat.Config) bool { return b.begin(ctx, cfg) }
 
-func (b *Heartbeats) Rest(id model.VMID) { b.rest(id) }
+func (b *Heartbeats) Rest(id model.VMID) { b.backOff(id) }
 
 func (b *Heartbeats) MayOverlap(id model.VMID, now time.Duration) bool {
 	return b.mayOverlap(b.Mirror.Snapshot(), now)(id)
 }
 
-type Entitled = entitled
+type Entitled = leaseLiveness
 
 func (f *Fencer) Active() *atomic.Bool { return &f.active }
 
@@ -35,48 +35,48 @@ func (f *Fencer) Due(snap storecache.Snapshot, node string, now time.Time) []str
 	return f.due(snap, node, now)
 }
 
-func (f *Fencer) Freed() *map[string]uint64 { return &f.freed }
+func (f *Fencer) Freed() *map[string]uint64 { return &f.unblocked }
 
 func (f *Fencer) IsBack(ctx context.Context, node string, epoch uint64) error {
-	return f.isBack(ctx, node, epoch)
+	return f.checkReturned(ctx, node, epoch)
 }
 
 func (f *Fencer) Mu() *sync.Mutex { return &f.mu }
 
 func (f *Fencer) Occupy(node string) (func(), bool) { return f.occupy(node) }
 
-func (f *Fencer) RehearseDue(ctx context.Context) { f.rehearseDue(ctx) }
+func (f *Fencer) RehearseDue(ctx context.Context) { f.runDueTests(ctx) }
 
 func (f *Fencer) RehearseMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.Rehearsal, error) {
-	return f.rehearseMethods(ctx, node, ready, names)
+	return f.testMethods(ctx, node, ready, names)
 }
 
 func (f *Fencer) Release(ctx context.Context) { f.release(ctx) }
 
-func (f *Fencer) Said() *map[string]saying { return &f.said }
+func (f *Fencer) Said() *map[string]loggedResult { return &f.logged }
 
 func (f *Fencer) Serve(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
-	f.serve(ctx, snap, node, epoch)
+	f.unblock(ctx, snap, node, epoch)
 }
 
-func (f *Fencer) Shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) { return f.shoot(ctx, a) }
+func (f *Fencer) Shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) { return f.trigger(ctx, a) }
 
 func (f *Fencer) Take(node string, method string, out fence.Outcome) (corefence.Proof, error) {
-	return f.take(node, method, out)
+	return f.proofOf(node, method, out)
 }
 
-func (f *Fencer) Vacant(ctx context.Context, node string) error { return f.vacant(ctx, node) }
+func (f *Fencer) Vacant(ctx context.Context, node string) error { return f.checkVacant(ctx, node) }
 
 var GuestsToFence = guestsToFence
 
-var MergeRehearsals = mergeRehearsals
+var MergeRehearsals = mergeTestResults
 
-var RehearsalOrder = rehearsalOrder
+var RehearsalOrder = testOrder
 
-const RehearseAgain = rehearseAgain
+const RehearseAgain = retestInterval
 
-const ReleaseLook = releaseLook
+const ReleaseLook = releaseInterval
 
-const SayAgain = sayAgain
+const SayAgain = relogInterval
 
-type Saying = saying
+type Saying = loggedResult

@@ -34,60 +34,60 @@ type FencerDeps struct {
 	Log      *slog.Logger
 	Store    store.Store
 	Mirror   *storecache.Mirror
-	Liveness entitled
-	// Heartbeat is when the last one of a node arrived.
+	Liveness leaseLiveness
+	// Heartbeat returns a node's last heartbeat.
 	Heartbeat func(node string) (corefence.Sign, bool)
 	Quorate   func() bool
 	// Profile lengthens the time for restoring storage access on slow machines.
 	Profile lease.Params
 }
 
-// Fencer has the methods of ha/fence.cfg asked and fired when the manager says so, and rehearses them while nothing is wrong. What an answer proves,
-// and for how long, is the manager's to say.
+// Fencer queries and triggers the methods of ha/fence.cfg on the manager's behalf, and tests them periodically. The
+// manager decides what a result proves, and for how long.
 type Fencer struct {
 	FencerDeps
 
-	active atomic.Bool // this node's manager is the one that decides
+	active atomic.Bool // this node is the active manager
 
 	wg sync.WaitGroup
 	mu sync.Mutex
-	// sets are the methods, each alone and once a purpose: a BMC that hangs while it is asked keeps nobody from shooting.
-	sets  map[SetKey]builtSet // guarded by mu, as all below
-	said  map[string]saying   // by node and method: what it said last
-	freed map[string]uint64   // by node: the epoch up to which the storage serves it again
-	busy  map[string]bool     // nodes that are being shot, or served again: never both at once
+	// sets has a separate set per method and purpose, so that a hanging query does not block a power-off.
+	sets      map[SetKey]builtSet     // guarded by mu, as all below
+	logged    map[string]loggedResult // by node and method: the last logged result
+	unblocked map[string]uint64       // by node: one more than the last epoch in which it was removed from the blocklist
+	busy      map[string]bool         // nodes that are being added to or removed from the blocklist; never both at once
 }
 
 // NewFencer returns a new [Fencer]. It starts nothing.
 func NewFencer(d FencerDeps) *Fencer {
 	return &Fencer{
-		FencerDeps: d, sets: map[SetKey]builtSet{}, said: map[string]saying{},
-		freed: map[string]uint64{}, busy: map[string]bool{},
+		FencerDeps: d, sets: map[SetKey]builtSet{}, logged: map[string]loggedResult{},
+		unblocked: map[string]uint64{}, busy: map[string]bool{},
 	}
 }
 
-// saying is what a method said, and when it was logged.
-type saying struct {
-	Kind   string // ha.RefusalKind of it
+// loggedResult is a method's last logged result, and when it was logged.
+type loggedResult struct {
+	Kind   string // its ha.ErrorClass
 	Logged time.Duration
 }
 
-// sayAgain is the age at which a refusal is logged once more that has not changed.
-const sayAgain = time.Minute
+// relogInterval is how often an unchanged failure is logged again.
+const relogInterval = time.Minute
 
-// Liveness knows when other nodes were last heard of.
+// Liveness reports when other nodes last renewed their leases.
 type Liveness interface {
 	Online(node string) bool
 	Renewed(node string) (at time.Duration, ok bool)
 }
 
-// entitled knows beside that whether this node has a lease.
-type entitled interface {
+// leaseLiveness also reports whether this node has a valid lease.
+type leaseLiveness interface {
 	Liveness
 	Valid() (epoch uint64, ok bool)
 }
 
-// SetKey names a set; method "" is all of the node's.
+// SetKey identifies a set of methods. Method "" means all methods of the node.
 type SetKey struct{ Node, Method, Purpose string }
 
 // builtSet is a set and what it was built from.
@@ -96,7 +96,7 @@ type builtSet struct {
 	from string
 }
 
-// Wait returns when nothing of it runs any more.
+// Wait closes all methods and waits for their goroutines.
 func (f *Fencer) Wait() {
 	f.mu.Lock()
 	sets := f.sets
@@ -108,7 +108,7 @@ func (f *Fencer) Wait() {
 	f.wg.Wait()
 }
 
-// methodsFor lists the sections of ha/fence.cfg for a node; a file that cannot be read has none, and the lease goes on.
+// methodsFor lists the sections of ha/fence.cfg for a node. An unreadable file has none, which leaves fencing by lease.
 func methodsFor(s storecache.Snapshot, node string) ([]pveconf.FenceMethod, int64) {
 	cfg, err := storecache.Decode(s, state.FenceCfgKey, pveconf.ParseFence)
 	if err != nil {
@@ -123,9 +123,9 @@ func methodsFor(s storecache.Snapshot, node string) ([]pveconf.FenceMethod, int6
 	return out, cfg.Revision
 }
 
-// TestResultsOf are the last rehearsals of a node's methods.
+// TestResultsOf returns the last fence test of each of a node's methods.
 func TestResultsOf(s storecache.Snapshot, node string) (map[string]corefence.Rehearsal, int64) {
-	rec, _ := storecache.Get[[]corefence.Rehearsal](s, model.HARehearsals+node) // what cannot be read was never made
+	rec, _ := storecache.Get[[]corefence.Rehearsal](s, model.HARehearsals+node) // unreadable counts as untested
 	out := map[string]corefence.Rehearsal{}
 	for _, r := range rec.Value {
 		out[r.Method] = r
@@ -133,14 +133,15 @@ func TestResultsOf(s storecache.Snapshot, node string) (map[string]corefence.Reh
 	return out, rec.Revision
 }
 
-// Set is the methods of a node, or the one named, for a purpose: built anew when something that it rests on changed.
+// Set returns the methods that key names. It rebuilds them if their configuration or inputs have changed.
 func (f *Fencer) Set(snap storecache.Snapshot, key SetKey) *fence.Set {
 	cfg, rev := methodsFor(snap, key.Node)
-	rehearsals, tried := TestResultsOf(snap, key.Node)
+	tests, testsRevision := TestResultsOf(snap, key.Node)
 	node, _ := storecache.Get[model.Node](snap, model.NodePrefix+key.Node)
-	storages, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages) // one that cannot be read has none, and nobody is covered
+	// if unreadable, no guest is covered
+	storages, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	guests := guestsToFence(snap, key.Node, storages.Value)
-	from := fmt.Sprint(rev, tried, node.Revision, storages.Revision, guests, secretsOf(snap))
+	from := fmt.Sprint(rev, testsRevision, node.Revision, storages.Revision, guests, secretsOf(snap))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	old, ok := f.sets[key]
@@ -164,7 +165,7 @@ func (f *Fencer) Set(snap storecache.Snapshot, key SetKey) *fence.Set {
 			}
 			return string(kv.Value), nil
 		},
-		Rehearsal: func(method string) corefence.Rehearsal { return rehearsals[method] },
+		Rehearsal: func(method string) corefence.Rehearsal { return tests[method] },
 		Members:   func() []string { return memberAddresses(f.Mirror.Snapshot()) },
 		Run:       rados.Output, Now: sys.BootTime, Wall: time.Now, Profile: f.Profile,
 	})
@@ -172,16 +173,16 @@ func (f *Fencer) Set(snap storecache.Snapshot, key SetKey) *fence.Set {
 	return s
 }
 
-// memberAddresses are those of all nodes, in both networks.
+// memberAddresses returns all addresses of all nodes.
 func memberAddresses(s storecache.Snapshot) (all []string) {
-	nodes, _ := storecache.List[model.Node](s, model.NodePrefix) // one that cannot be read is no member to Ceph
+	nodes, _ := storecache.List[model.Node](s, model.NodePrefix) // unreadable records are skipped
 	for _, n := range nodes {
 		all = append(all, n.Value.AllAddresses()...)
 	}
 	return all
 }
 
-// secretsOf tells one state of the passwords from another.
+// secretsOf returns a number that changes when a password changes.
 func secretsOf(s storecache.Snapshot) (newest int64) {
 	for kv := range s.All(model.ConfigPrefix + "priv/fence/") {
 		newest += kv.ModRevision
@@ -189,7 +190,7 @@ func secretsOf(s storecache.Snapshot) (newest int64) {
 	return newest
 }
 
-// guestsToFence are the guests under a node's path with their disks.
+// guestsToFence returns a node's guests with their disks.
 func guestsToFence(s storecache.Snapshot, node string, storages []pveconf.Storage) []corefence.Guest {
 	var out []corefence.Guest
 	for kv := range s.All(model.ConfigPrefix + "nodes/" + node + "/") {
@@ -206,7 +207,7 @@ func UsableRBD(all []pveconf.Storage) []string {
 	return storages.OnRBD(usable)
 }
 
-// Signs are the last times that a node was heard of.
+// Signs returns a node's latest signs of life.
 func (f *Fencer) Signs(node string) []corefence.Sign {
 	var out []corefence.Sign
 	if at, ok := f.Liveness.Renewed(node); ok {
@@ -218,8 +219,8 @@ func (f *Fencer) Signs(node string) []corefence.Sign {
 	return out
 }
 
-// Silence is the time since another node's last sign of life. It is 0 unless this node has received heartbeats from it
-// and has quorum itself.
+// SinceContact returns the time since another node's last sign of life. It is 0 unless this node has received
+// heartbeats from it and has quorum itself.
 func (f *Fencer) Silence(node string) time.Duration {
 	last, ok := f.Heartbeat(node)
 	if !ok || node == f.Node || !f.Quorate() {
@@ -229,7 +230,7 @@ func (f *Fencer) Silence(node string) time.Duration {
 	return sys.BootTime() - max(last.At, renewed)
 }
 
-// Describe fills in what the manager has to know about the ways to prove a member dead.
+// Describe fills in a member's fence methods and signs of life for the manager.
 func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
 	now, heard := sys.BootTime(), time.Duration(-1)
 	for _, s := range f.Signs(m.Name) {
@@ -243,33 +244,33 @@ func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
 	if len(cfg) == 0 {
 		return
 	}
-	for _, said := range f.Set(snap, SetKey{Node: m.Name}).Methods() {
-		method := ha.FenceMethod{Name: said.Method, Blocklist: IsBlocklist(said.Method), Rehearsed: said.Grade != corefence.Worthless}
-		if i := slices.IndexFunc(cfg, func(c pveconf.FenceMethod) bool { return c.Name() == said.Method }); i >= 0 {
+	for _, info := range f.Set(snap, SetKey{Node: m.Name}).Methods() {
+		method := ha.FenceMethod{Name: info.Method, Blocklist: IsBlocklist(info.Method), Rehearsed: info.Grade != corefence.Worthless}
+		if i := slices.IndexFunc(cfg, func(c pveconf.FenceMethod) bool { return c.Name() == info.Method }); i >= 0 {
 			method.Order = cfg[i].Order
 		}
 		m.Fencing = append(m.Fencing, method)
 	}
 }
 
-// IsBlocklist tells by a method's name what it does.
+// IsBlocklist reports whether a method's name is that of a Ceph blocklist method.
 func IsBlocklist(method string) bool { return strings.HasPrefix(method, pveconf.FenceCeph+":") }
 
-// Answer carries out the manager's actions that are about a method: AskFence and Shoot.
+// Answer executes the manager's QueryPower and TriggerFence actions.
 func (f *Fencer) Answer(ctx context.Context, a ha.Action) (ha.Event, error) {
 	switch a := a.(type) {
 	case ha.AskFence:
-		return f.ask(ctx, a)
+		return f.query(ctx, a)
 	case ha.Shoot:
-		return f.shoot(ctx, a)
+		return f.trigger(ctx, a)
 	}
 	return nil, fmt.Errorf("unsupported fencing action %T", a)
 }
 
-// ask has one method asked whether the node has power.
-func (f *Fencer) ask(ctx context.Context, a ha.AskFence) (ha.Event, error) {
+// query asks one method for the node's power state.
+func (f *Fencer) query(ctx context.Context, a ha.AskFence) (ha.Event, error) {
 	s := f.Set(f.Mirror.Snapshot(), SetKey{a.Node, a.Method, "ask"})
-	proof, err := f.take(a.Node, a.Method, s.Ask(ctx, func() []corefence.Sign { return f.Signs(a.Node) }))
+	proof, err := f.proofOf(a.Node, a.Method, s.Ask(ctx, func() []corefence.Sign { return f.Signs(a.Node) }))
 	switch {
 	case err == nil:
 		return ha.FenceResult{Action: a, Off: proof.Kind == corefence.Power, Lasted: proof.Lasted}, nil
@@ -284,8 +285,8 @@ func IsRefusal(err error) bool {
 	return errors.Is(err, corefence.ErrNotOff) || errors.Is(err, corefence.ErrNotVerified) || errors.Is(err, corefence.ErrAlive)
 }
 
-// shoot has one method switch the node off, or its storage refuse it, if the manager's decision still holds.
-func (f *Fencer) shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) {
+// trigger makes one method power off or blocklist the node, if the manager's decision is still valid.
+func (f *Fencer) trigger(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 	begun := sys.BootTime()
 	if IsBlocklist(a.Method) {
 		done, ok := f.occupy(a.Node)
@@ -296,14 +297,14 @@ func (f *Fencer) shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 	}
 	s := f.Set(f.Mirror.Snapshot(), SetKey{a.Node, a.Method, "shoot"})
 	signs := func() []corefence.Sign { return f.signsSince(a) }
-	proof, err := f.take(a.Node, a.Method, s.Shoot(ctx, begun, signs, func(ctx context.Context) error {
-		if err := f.holds(ctx, a); err != nil {
+	proof, err := f.proofOf(a.Node, a.Method, s.Shoot(ctx, begun, signs, func(ctx context.Context) error {
+		if err := f.recheck(ctx, a); err != nil {
 			return err
 		}
 		f.Log.Warn("ha: "+a.Why(), "node", a.Node, "method", a.Method)
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		delete(f.freed, a.Node) // whatever comes of it, the storage may refuse it now
+		delete(f.unblocked, a.Node) // the node may be blocklisted now, whatever the result
 		return nil
 	}))
 	switch {
@@ -319,7 +320,8 @@ func (f *Fencer) shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 	return ha.ActionDone{Action: a}, nil
 }
 
-// signsSince are the node's signs of life for a shot: a record that is another one by now, a renewal or a cut on other proof, is one.
+// signsSince returns the node's signs of life for a TriggerFence. Any change of its liveness record counts as one,
+// whether by a renewal or by a fencing on another proof.
 func (f *Fencer) signsSince(a ha.Shoot) []corefence.Sign {
 	out := f.Signs(a.Node)
 	live, err := storecache.Get[model.Live](f.Mirror.Snapshot(), model.LivePrefix+a.Node)
@@ -329,24 +331,26 @@ func (f *Fencer) signsSince(a ha.Shoot) []corefence.Sign {
 	return out
 }
 
-// holdsLimit bounds the questions to the store whether a node may still be shot: what was read must not be old when the order goes out.
-const holdsLimit = 2 * time.Second
+// recheckTimeout bounds the store reads before a trigger, so that their result is still current when the command is
+// sent.
+const recheckTimeout = 2 * time.Second
 
-// holds says why a shot must not be fired any more, by what the store says now: the node has renewed, or this one is not the manager or has no lease.
-// A decision that waited, because this process stood still for example, would else shoot a node that is well.
-func (f *Fencer) holds(ctx context.Context, a ha.Shoot) error {
-	ctx, cancel := context.WithTimeout(ctx, holdsLimit)
+// recheck reads the store and returns an error if the trigger is no longer justified: the node has renewed or been
+// fenced, or this node is not the manager or has no lease. Otherwise a decision that was delayed, for example by a
+// pause of this process, could power off a healthy node.
+func (f *Fencer) recheck(ctx context.Context, a ha.Shoot) error {
+	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
 	var live model.Live
 	revision, err := readNow(ctx, f.Store, model.LivePrefix+a.Node, &live)
 	if err == nil && revision != a.LiveRevision {
 		err = model.Errorf(model.ErrBusy, "%s has responded or been fenced since fencing was requested", a.Node)
 	}
-	return cmp.Or(err, f.manages(ctx))
+	return cmp.Or(err, f.checkManager(ctx))
 }
 
-// manages says why this node must not act for the cluster now.
-func (f *Fencer) manages(ctx context.Context) error {
+// checkManager returns an error unless this node is the manager and has a valid lease.
+func (f *Fencer) checkManager(ctx context.Context) error {
 	var manager model.Manager
 	if _, err := readNow(ctx, f.Store, model.ManagerKey, &manager); err != nil {
 		return err
@@ -360,7 +364,8 @@ func (f *Fencer) manages(ctx context.Context) error {
 	return nil
 }
 
-// occupy keeps a node from being refused by its storage and served again at the same time, of which nobody would know the outcome.
+// occupy keeps a node from being added to and removed from the blocklist concurrently, which would have an undefined
+// result.
 func (f *Fencer) occupy(node string) (done func(), ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -375,8 +380,8 @@ func (f *Fencer) occupy(node string) (done func(), ok bool) {
 	}, true
 }
 
-// take returns the proof that a method brought, or says why it brought none, and logs what is new of it.
-func (f *Fencer) take(node, method string, out fence.Outcome) (corefence.Proof, error) {
+// proofOf returns a method's proof, or the reason why there is none. It logs the result if it has changed.
+func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proof, error) {
 	proof := out.Proof
 	if proof == nil && len(out.Partial) > 0 {
 		proof = &out.Partial[0]
@@ -396,8 +401,8 @@ func (f *Fencer) take(node, method string, out fence.Outcome) (corefence.Proof, 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now, key := sys.BootTime(), node+" "+method
-	if last, ok := f.said[key]; !ok || last.Kind != ha.RefusalKind(reason) || proof == nil && now-last.Logged >= sayAgain {
-		f.said[key] = saying{ha.RefusalKind(reason), now}
+	if last, ok := f.logged[key]; !ok || last.Kind != ha.RefusalKind(reason) || proof == nil && now-last.Logged >= relogInterval {
+		f.logged[key] = loggedResult{ha.RefusalKind(reason), now}
 		level := slog.LevelInfo
 		if proof == nil && !IsRefusal(err) {
 			level = slog.LevelWarn
@@ -410,7 +415,7 @@ func (f *Fencer) take(node, method string, out fence.Outcome) (corefence.Proof, 
 	return *proof, nil
 }
 
-// Methods says what is configured for a node and what it is worth.
+// Methods returns a node's configured methods and their grades.
 func (f *Fencer) Methods(node string) ([]fence.Said, error) {
 	snap := f.Mirror.Snapshot()
 	if _, err := storecache.Decode(snap, state.FenceCfgKey, pveconf.ParseFence); err != nil {
@@ -420,34 +425,35 @@ func (f *Fencer) Methods(node string) ([]fence.Said, error) {
 }
 
 const (
-	// rehearseEvery is the age at which a rehearsal is made again, rehearseAgain that of one that failed: whoever
-	// repairs a BMC need not wait long.
-	rehearseEvery = time.Hour
-	rehearseAgain = time.Minute
-	// rehearseLook is how often it is looked whether one is due.
-	rehearseLook = 10 * time.Second
+	// testInterval is how often a method is tested. retestInterval applies after a failure, so that a repaired BMC is
+	// soon used again.
+	testInterval   = time.Hour
+	retestInterval = time.Minute
+	// testPollInterval is how often due tests are checked for.
+	testPollInterval = 10 * time.Second
 )
 
-// releaseLook is how often is looked for nodes that are back: as long as their storage refuses them, the guests that another node's end brings there wait.
-const releaseLook = time.Second
+// releaseInterval is how often returned nodes are checked for. While such a node is blocklisted, guests that are
+// recovered there cannot start.
+const releaseInterval = time.Second
 
-// Run rehearses what is due while this node is the manager, without switching anything.
-func (f *Fencer) Run(ctx context.Context) { f.whileActive(ctx, rehearseLook, f.rehearseDue) }
+// Run runs the due fence tests while this node is the manager. These tests only query the devices.
+func (f *Fencer) Run(ctx context.Context) { f.whileActive(ctx, testPollInterval, f.runDueTests) }
 
-// Readmit lets the storage serve nodes again that are back from their death, while this node is the manager.
-func (f *Fencer) Readmit(ctx context.Context) { f.whileActive(ctx, releaseLook, f.release) }
+// Readmit removes returned nodes from the blocklist while this node is the manager.
+func (f *Fencer) Readmit(ctx context.Context) { f.whileActive(ctx, releaseInterval, f.release) }
 
-func (f *Fencer) whileActive(ctx context.Context, pace time.Duration, do func(context.Context)) {
+func (f *Fencer) whileActive(ctx context.Context, interval time.Duration, do func(context.Context)) {
 	for ctx.Err() == nil {
 		began := time.Now()
 		if f.active.Load() && f.Quorate() {
 			do(ctx)
 		}
-		state.Rest(ctx, began, pace, f.Profile.Stretch(rehearseLook))
+		state.Rest(ctx, began, interval, f.Profile.Stretch(testPollInterval))
 	}
 }
 
-func (f *Fencer) rehearseDue(ctx context.Context) {
+func (f *Fencer) runDueTests(ctx context.Context) {
 	snap := f.Mirror.Snapshot()
 	nodes, _ := storecache.List[model.Node](snap, model.NodePrefix)
 	for name := range nodes {
@@ -458,27 +464,27 @@ func (f *Fencer) rehearseDue(ctx context.Context) {
 		if len(due) == 0 {
 			continue
 		}
-		if _, err := f.rehearseMethods(ctx, name, nil, due); err != nil && ctx.Err() == nil {
+		if _, err := f.testMethods(ctx, name, nil, due); err != nil && ctx.Err() == nil {
 			f.Log.Warn("cannot record fence device test", "node", name, "err", err)
 		}
 	}
 }
 
-// due lists the methods of a node that were not rehearsed as they are now, or not for long. What cannot be tried without switching
-// is a person's to try.
+// due lists a node's methods that have no recent test of their current configuration. A failed power-off test is not
+// retried early, because only the operator can repeat it.
 func (f *Fencer) due(snap storecache.Snapshot, node string, now time.Time) []string {
 	cfg, _ := methodsFor(snap, node)
 	if len(cfg) == 0 {
 		return nil
 	}
-	rehearsals, _ := TestResultsOf(snap, node)
+	tests, _ := TestResultsOf(snap, node)
 	digests := f.Set(snap, SetKey{Node: node}).Digests()
 	var out []string
 	for _, m := range cfg {
-		r, made := rehearsals[m.Name()]
-		every := rehearseEvery
+		r, made := tests[m.Name()]
+		every := testInterval
 		if r.Failed != "" && !r.Refuted {
-			every = rehearseAgain
+			every = retestInterval
 		}
 		if !made || r.Digest != digests[m.Name()] || now.Sub(time.Unix(r.At, 0)) > every {
 			out = append(out, m.Name())
@@ -487,8 +493,8 @@ func (f *Fencer) due(snap storecache.Snapshot, node string, now time.Time) []str
 	return out
 }
 
-// Test tries the methods of a node and records how it went. With switching the node is really switched off, by one of them: it must be another
-// one than this, be there, be kept free of guests by a maintenance or while HA is disarmed, and have none.
+// Test tests a node's methods and records the results. With switching, one of them really powers the node off. That
+// requires another node that is online, has no guests, and is in maintenance mode or disarmed.
 func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]corefence.Rehearsal, error) {
 	snap := f.Mirror.Snapshot()
 	switch {
@@ -497,27 +503,28 @@ func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]coref
 	case switching && node == f.Node:
 		return nil, model.Errorf(model.ErrInvalid, "%s cannot test powering itself off; run the test on another node", node)
 	}
-	names := rehearsalOrder(snap, node)
+	names := testOrder(snap, node)
 	if len(names) == 0 {
 		return nil, model.Errorf(model.ErrNotFound, "ha/fence.cfg has no method for node %s", node)
 	}
 	if !switching {
-		return f.rehearseMethods(ctx, node, nil, names)
+		return f.testMethods(ctx, node, nil, names)
 	}
-	vacant := func(ctx context.Context) error { return f.vacant(ctx, node) }
+	vacant := func(ctx context.Context) error { return f.checkVacant(ctx, node) }
 	if err := vacant(ctx); err != nil {
 		return nil, err
 	}
-	return f.rehearseMethods(ctx, node, vacant, names)
+	return f.testMethods(ctx, node, vacant, names)
 }
 
-// rehearsalOrder names the methods of a node. One by switching ends with the first that switched, so those that nobody saw switching come
-// before those that failed in it, and these before those that passed: each has its turn if the rehearsal is repeated.
-func rehearsalOrder(snap storecache.Snapshot, node string) []string {
+// testOrder returns the names of a node's methods in test order. A power-off test ends with the first method that
+// switches, so methods without such a test come first, then those that failed it, then those that passed. Repeating the
+// test thus covers each of them.
+func testOrder(snap storecache.Snapshot, node string) []string {
 	cfg, _ := methodsFor(snap, node)
-	rehearsals, _ := TestResultsOf(snap, node)
+	tests, _ := TestResultsOf(snap, node)
 	rank := func(m pveconf.FenceMethod) int {
-		r := rehearsals[m.Name()]
+		r := tests[m.Name()]
 		switch {
 		case IsBlocklist(m.Name()):
 			return 0 // it switches nothing
@@ -536,12 +543,13 @@ func rehearsalOrder(snap storecache.Snapshot, node string) []string {
 	return names
 }
 
-// vacantLimit bounds the questions to the store whether a node may be switched off.
-const vacantLimit = 5 * time.Second
+// vacantTimeout bounds the store reads of checkVacant.
+const vacantTimeout = 5 * time.Second
 
-// vacant says why a node must not be switched off for a rehearsal, by what the store says now: it has guests, or HA may give it some.
-func (f *Fencer) vacant(ctx context.Context, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, vacantLimit)
+// checkVacant reads the store and returns an error if a test must not power the node off, because it has guests or HA
+// could give it some.
+func (f *Fencer) checkVacant(ctx context.Context, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, vacantTimeout)
 	defer cancel()
 	var request ha.NodeRequest
 	var mode ha.Mode
@@ -569,7 +577,7 @@ func (f *Fencer) vacant(ctx context.Context, node string) error {
 	return nil
 }
 
-// readNow reads a record linearizably into out and returns its revision, 0 if it is not there.
+// readNow reads a record linearizably into out and returns its revision, or 0 if it does not exist.
 func readNow(ctx context.Context, st store.Store, key string, out any) (int64, error) {
 	kv, err := st.Get(ctx, key, store.Linearizable)
 	switch {
@@ -584,8 +592,9 @@ func readNow(ctx context.Context, st store.Store, key string, out any) (int64, e
 	return kv.ModRevision, nil
 }
 
-// rehearseMethods tries these methods and records how it went; ready is fence.Rehearsing's Switch.
-func (f *Fencer) rehearseMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.Rehearsal, error) {
+// testMethods tests the named methods and records the results. ready is nil for a query-only test, and otherwise runs
+// right before the power-off.
+func (f *Fencer) testMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.Rehearsal, error) {
 	s := f.Set(f.Mirror.Snapshot(), SetKey{Node: node, Purpose: "rehearse"})
 	results := s.Rehearse(ctx, fence.Rehearsing{
 		At: time.Now().Unix(), Signs: func() []corefence.Sign { return f.Signs(node) }, Switch: ready, Names: names,
@@ -593,7 +602,7 @@ func (f *Fencer) rehearseMethods(ctx context.Context, node string, ready func(co
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	if failed := func(r corefence.Rehearsal) bool { return r.Failed != "" }; ready == nil && slices.ContainsFunc(results, failed) && f.silent(node) {
+	if failed := func(r corefence.Rehearsal) bool { return r.Failed != "" }; ready == nil && slices.ContainsFunc(results, failed) && f.unresponsive(node) {
 		return nil, model.Errorf(model.ErrUnavailable, "node %s became unresponsive during the test, so the result is inconclusive", node)
 	}
 	for _, r := range results {
@@ -607,22 +616,23 @@ func (f *Fencer) rehearseMethods(ctx context.Context, node string, ready func(co
 		if len(old) > 0 && json.Unmarshal(old, &before) != nil {
 			before = nil
 		}
-		out = mergeRehearsals(before, results)
+		out = mergeTestResults(before, results)
 		return state.MustJSON(out), nil
 	})
 	return out, err
 }
 
-// silent says that another node may be dying: nothing was heard of it for longer than it is ever quiet while it is well.
-func (f *Fencer) silent(node string) bool {
+// unresponsive reports whether another node may be failing: its last sign of life is older than a healthy node's would
+// be.
+func (f *Fencer) unresponsive(node string) bool {
 	const usual = 2 * time.Second
 	now := sys.BootTime()
 	return node != f.Node && !slices.ContainsFunc(f.Signs(node), func(s corefence.Sign) bool { return now-s.At <= usual })
 }
 
-// mergeRehearsals takes results in. What one by switching has found out stays known after one that only asked: a BMC that was caught lying is
-// not believed again because it answers, but when it was seen to switch.
-func mergeRehearsals(before, results []corefence.Rehearsal) []corefence.Rehearsal {
+// mergeTestResults adds results to the earlier ones. The findings of a power-off test survive a query-only test, so a
+// BMC that reported a false "off" is trusted again only after it passes a power-off test.
+func mergeTestResults(before, results []corefence.Rehearsal) []corefence.Rehearsal {
 	out := slices.Clone(before)
 	for _, r := range results {
 		i := slices.IndexFunc(out, func(o corefence.Rehearsal) bool { return o.Method == r.Method })
@@ -643,28 +653,30 @@ func mergeRehearsals(before, results []corefence.Rehearsal) []corefence.Rehearsa
 	return out
 }
 
-// release lets the storage serve nodes again that killed their guests and registered anew.
+// release removes from the blocklist the nodes that have killed their guests and registered again.
 func (f *Fencer) release(ctx context.Context) {
 	snap := f.Mirror.Snapshot()
-	lives, _ := storecache.List[model.Live](snap, model.LivePrefix)
-	for node, l := range lives {
+	records, _ := storecache.List[model.Live](snap, model.LivePrefix)
+	for node, l := range records {
 		cfg, _ := methodsFor(snap, node)
 		blocklist := slices.ContainsFunc(cfg, func(m pveconf.FenceMethod) bool { return IsBlocklist(m.Name()) })
 		f.mu.Lock()
-		done := f.freed[node]
+		done := f.unblocked[node]
 		f.mu.Unlock()
 		if !blocklist || l.Value.Fenced || l.Value.Left || !f.Liveness.Online(node) && node != f.Node || done > l.Value.Epoch {
 			continue
 		}
-		f.serve(ctx, snap, node, l.Value.Epoch)
+		f.unblock(ctx, snap, node, l.Value.Epoch)
 	}
 }
 
-// serveLimit bounds one release: monitors that do not answer must not keep other nodes waiting, nor this one from being shot if it dies now.
-const serveLimit = 6 * time.Second
+// unblockTimeout bounds one release, so that unresponsive Ceph monitors delay neither other nodes nor a new fencing of
+// this one.
+const unblockTimeout = 6 * time.Second
 
-// isBack says why the storage must not serve a node again now: it was fenced or shut out anew, or this node is not the manager any more.
-func (f *Fencer) isBack(ctx context.Context, node string, epoch uint64) error {
+// checkReturned returns an error if a node must stay on the blocklist: it is offline or was fenced again, or this node
+// is no longer the manager.
+func (f *Fencer) checkReturned(ctx context.Context, node string, epoch uint64) error {
 	var live model.Live
 	revision, err := readNow(ctx, f.Store, model.LivePrefix+node, &live)
 	switch {
@@ -673,46 +685,47 @@ func (f *Fencer) isBack(ctx context.Context, node string, epoch uint64) error {
 	case revision == 0 || live.Fenced || live.Left || live.Epoch != epoch || node != f.Node && !f.Liveness.Online(node):
 		return model.Errorf(model.ErrBusy, "%s is no longer online with epoch %d", node, epoch)
 	}
-	return f.manages(ctx)
+	return f.checkManager(ctx)
 }
 
-// noteServed tells a node that its storage had refused it, right before that ends: see cutOff.
-func (f *Fencer) noteServed(ctx context.Context, node string) error {
+// recordUnblock tells a node that it was blocklisted, right before the entry is removed. The node then restarts the
+// guests whose Ceph connections were affected.
+func (f *Fencer) recordUnblock(ctx context.Context, node string) error {
 	return state.EditRecord(ctx, f.Store, "record that "+node+" has storage access again", model.HAServedPrefix+node, func([]byte) ([]byte, error) {
 		return state.MustJSON(time.Now().UnixNano()), nil
 	})
 }
 
-// serve has the storage serve a node of this epoch again, if nobody is shooting it.
-func (f *Fencer) serve(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
+// unblock removes a node with this epoch from the blocklist, unless it is being blocklisted right now.
+func (f *Fencer) unblock(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
 	done, ok := f.occupy(node)
 	if !ok {
 		return
 	}
 	defer done()
-	ctx, cancel := context.WithTimeout(ctx, f.Profile.Stretch(serveLimit))
+	ctx, cancel := context.WithTimeout(ctx, f.Profile.Stretch(unblockTimeout))
 	defer cancel()
 	alive := func(ctx context.Context) error {
-		if err := f.noteServed(ctx, node); err != nil {
+		if err := f.recordUnblock(ctx, node); err != nil {
 			return err
 		}
-		return f.isBack(ctx, node, epoch) // last: nothing comes between this look and what it allows
+		return f.checkReturned(ctx, node, epoch) // last, so that nothing comes between this check and the removal
 	}
 	err := f.Set(snap, SetKey{Node: node, Purpose: "release"}).Release(ctx, corefence.Dead{Node: node, Epoch: epoch}, alive)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err == nil {
-		f.freed[node] = epoch + 1
+		f.unblocked[node] = epoch + 1
 		return
 	}
 	key, now := node+" is back", sys.BootTime()
-	if last, ok := f.said[key]; !ok || now-last.Logged >= sayAgain {
-		f.said[key] = saying{Logged: now}
+	if last, ok := f.logged[key]; !ok || now-last.Logged >= relogInterval {
+		f.logged[key] = loggedResult{Logged: now}
 		f.Log.Warn("cannot restore storage access for a returned node, retrying", "node", node, "err", err)
 	}
 }
 
-// DisksToFence are a guest's disks as fencing by their storage knows them.
+// DisksToFence describes a guest's disks for storage fencing.
 func DisksToFence(conf *pveconf.Guest, all []pveconf.Storage) []corefence.Disk {
 	var out []corefence.Disk
 	for _, d := range conf.Disks() {
@@ -726,9 +739,10 @@ func DisksToFence(conf *pveconf.Guest, all []pveconf.Storage) []corefence.Disk {
 	return out
 }
 
-// rbdImage is the name by which the program rbd knows an image: pool/name, or pool/namespace/name.
+// rbdImage returns an image's name for the rbd command: pool/name, or pool/namespace/name.
 func rbdImage(s pveconf.Section, image string) string {
-	parts := []string{"rbd", storage.BaseName(image)} // a clone's name may have its base's before it; and the pool where the line names none, as in Proxmox VE
+	// a clone's name may be prefixed with its base; "rbd" is the default pool, as in Proxmox VE
+	parts := []string{"rbd", storage.BaseName(image)}
 	if pool, ok := s.Get("pool"); ok {
 		parts[0] = pool
 	}

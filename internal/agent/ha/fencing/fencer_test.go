@@ -65,7 +65,7 @@ func TestAnAnswerSaysForHowLongOffWasRead(t *testing.T) {
 	}
 }
 
-// answer has the manager's shell carry out an action about a method.
+// answer executes a fence action as the manager would.
 func answer(n *agenttest.Node, a ha.Action) ha.Event {
 	n.T.Helper()
 	ev, err := n.Member.Fencing.Answer(n.T.Context(), a)
@@ -73,8 +73,8 @@ func answer(n *agenttest.Node, a ha.Action) ha.Event {
 	return ev
 }
 
-// shot is the order to shoot n2 by a method, as of now, by the manager n1.
-func shot(n *agenttest.Node, method string) ha.Shoot {
+// triggerAction returns the current TriggerFence of the manager n1 against n2.
+func triggerAction(n *agenttest.Node, method string) ha.Shoot {
 	n.T.Helper()
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
 	kv, err := n.Member.Store.Get(n.T.Context(), model.LivePrefix+"n2", store.Linearizable)
@@ -82,14 +82,14 @@ func shot(n *agenttest.Node, method string) ha.Shoot {
 	return ha.Shoot{Node: "n2", Method: method, Blocklist: fencing.IsBlocklist(method), LiveRevision: kv.ModRevision}
 }
 
-// armedNode is a agenttest.NewFencingNode whose manager is n1, with a lease.
+// armedNode returns an agenttest.NewFencingNode that is the manager and has a lease.
 func armedNode(t *testing.T) (*agenttest.Node, *agenttest.Machine, *bmc.Redfish) {
 	n, m, b := agenttest.NewFencingNode(t)
 	n.Member.Fencing.Liveness = leased{n.Member.Liveness, true}
 	return n, m, b
 }
 
-// leased is a node's view of the others with a lease of the test's.
+// leased is a Liveness whose lease the test controls.
 type leased struct {
 	fencing.Liveness
 	valid bool
@@ -102,7 +102,7 @@ func TestANodeIsShotByItsOwnBMCAlone(t *testing.T) {
 	other := &agenttest.Machine{SystemUUID: "99999999-2222-4333-8444-555555555555"}
 	b.Other = other
 	b.SetFault(bmc.Wrong)
-	shot := shot(n, n2BMC)
+	shot := triggerAction(n, n2BMC)
 	if _, err := n.Member.Fencing.Answer(t.Context(), shot); !errors.Is(err, corefence.ErrStranger) || hacontrol.FailKind(err) != ha.FailOther {
 		t.Error(err)
 	}
@@ -115,7 +115,7 @@ func TestANodeIsShotByItsOwnBMCAlone(t *testing.T) {
 	}
 }
 
-// A manager that stood still finds its decision to shoot where it left it.
+// A manager that was paused resumes with an outdated decision to fence.
 func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -133,7 +133,7 @@ func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			n, m, _ := armedNode(t)
-			shot := shot(n, n2BMC)
+			shot := triggerAction(n, n2BMC)
 			c.change(n)
 			if _, err := n.Member.Fencing.Answer(t.Context(), shot); hacontrol.FailKind(err) != ha.FailConflict || m.Shot.Load() != 0 {
 				t.Errorf("%v, shot %d times", err, m.Shot.Load())
@@ -185,17 +185,17 @@ func TestARehearsalIsRecordedAndAFailedOneEndsTheMethodsUse(t *testing.T) {
 	}
 }
 
-// unheard hears no renewal.
-type unheard struct{ fencing.Entitled }
+// noRenewals reports no renewal for any node.
+type noRenewals struct{ fencing.Entitled }
 
-func (unheard) Renewed(string) (time.Duration, bool) { return 0, false }
+func (noRenewals) Renewed(string) (time.Duration, bool) { return 0, false }
 
-// A node that dies while its methods are rehearsed is the one for which they are needed.
+// A node that dies during a fence test is exactly the one for which the methods are needed.
 func TestARehearsalThatANodesDeathBrokeOffDoesNotCount(t *testing.T) {
 	n, _, b := agenttest.NewFencingNode(t)
 	recorded := n.Get(model.HARehearsals + "n2")
 	f := n.Member.Fencing
-	f.Liveness, f.Heartbeat = unheard{f.Liveness}, func(string) (corefence.Sign, bool) { return corefence.Sign{}, false }
+	f.Liveness, f.Heartbeat = noRenewals{f.Liveness}, func(string) (corefence.Sign, bool) { return corefence.Sign{}, false }
 	b.User = "nobody"
 	if got, err := f.RehearseMethods(t.Context(), "n2", nil, []string{n2BMC}); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("%+v, %v", got, err)
@@ -325,7 +325,7 @@ func TestAStorageIsNotToldToRefuseANodeAndToServeItAtTheSameTime(t *testing.T) {
 	if _, again := f.Occupy("n2"); !ok || again {
 		t.Errorf("occupied %v, twice %v", ok, again)
 	}
-	shoot := shot(n, "ceph: rbd")
+	shoot := triggerAction(n, "ceph: rbd")
 	if _, err := f.Shoot(t.Context(), shoot); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("while it is served again: %v", err)
 	}
@@ -376,12 +376,13 @@ func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 	}
 }
 
-// Guests that another node's end brings to such a node wait until its storage serves it.
+// Guests that are recovered on such a node cannot start until it leaves the blocklist.
 func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
 	n, _, _ := armedNode(t)
 	f := n.Member.Fencing
 	programs := t.TempDir()
-	testutil.Must(t, os.WriteFile(filepath.Join(programs, "ceph"), []byte("#!/bin/sh\necho '[]'\n"), 0o755)) // refuses nobody
+	// an empty blocklist
+	testutil.Must(t, os.WriteFile(filepath.Join(programs, "ceph"), []byte("#!/bin/sh\necho '[]'\n"), 0o755))
 	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))
 	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages fast\n")
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1,"fenced":true}`)
@@ -407,7 +408,7 @@ func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
 
 func TestTheStorageServesANodeAgainOnlyWhileTheNodeIsThereAndThisOneManages(t *testing.T) {
 	n, _, _ := armedNode(t)
-	shot(n, n2BMC) // n1 manages
+	triggerAction(n, n2BMC) // makes n1 the manager
 	f := n.Member.Fencing
 	testutil.Must(t, f.IsBack(t.Context(), "n2", 3))
 	if err := f.IsBack(t.Context(), "n2", 2); hacontrol.FailKind(err) != ha.FailConflict {
@@ -417,7 +418,7 @@ func TestTheStorageServesANodeAgainOnlyWhileTheNodeIsThereAndThisOneManages(t *t
 	if err := f.IsBack(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("deposed: %v", err)
 	}
-	shot(n, n2BMC)
+	triggerAction(n, n2BMC)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1,"fenced":true}`)
 	if err := f.IsBack(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("fenced again: %v", err)

@@ -36,37 +36,38 @@ type HeartbeatsDeps struct {
 	TakeAfter time.Duration // how long a fenced node's lease can last
 }
 
-// Heartbeats tells the other members which guests run here and listens to them: for a guest that runs twice, and for how long each
-// member has been silent. It is a heartbeat.Source.
+// Heartbeats announces this node's running guests to the other members and receives their heartbeats, to detect guests
+// that run twice and unresponsive nodes. It is a heartbeat.Source.
 type Heartbeats struct {
 	HeartbeatsDeps
 
 	sender atomic.Pointer[heartbeat.Beacon] // nil until it runs
-	why    atomic.Pointer[string]           // why it does not run, nil if it does
+	why    atomic.Pointer[string]           // why it could not start, or nil
 	wg     sync.WaitGroup
 
-	mu   sync.Mutex
-	mute map[model.VMID]time.Time // those whose QEMU did not answer in time are not asked before; guarded by mu
-	// blocklisted has the other nodes that are fenced by their storage alone; guarded by mu.
+	mu        sync.Mutex
+	skipUntil map[model.VMID]time.Time // guests whose QEMU timed out, and when to query them again; guarded by mu
+	// blocklisted has the other nodes that are fenced only by their storage; guarded by mu.
 	blocklisted map[string]blocklisting
 }
 
 // NewHeartbeats returns a new [Heartbeats]. It starts nothing.
 func NewHeartbeats(d HeartbeatsDeps) *Heartbeats {
-	return &Heartbeats{HeartbeatsDeps: d, mute: map[model.VMID]time.Time{}}
+	return &Heartbeats{HeartbeatsDeps: d, skipUntil: map[model.VMID]time.Time{}}
 }
 
 const (
-	// QueryTimeout bounds the questions to the guests' QEMUs, of which there are four a second: who does not answer is left out.
+	// QueryTimeout bounds the status queries to QEMU, which run four times a second. A guest that does not respond is
+	// omitted.
 	QueryTimeout = 100 * time.Millisecond
-	// lookRest is how long a QEMU that did not answer is left in peace.
-	lookRest = 5 * time.Second
-	// startAgain is how often it is tried to begin where that failed: a port that is in use or a file that cannot be read.
-	startAgain = 5 * time.Second
+	// queryBackoff is how long an unresponsive QEMU is not queried.
+	queryBackoff = 5 * time.Second
+	// startRetryInterval is the delay after a failed start, such as a port in use or an unreadable file.
+	startRetryInterval = 5 * time.Second
 )
 
-// Start begins to send and to listen until ctx is done. Without beacons the node does everything else, so it goes on trying where it cannot, and
-// says so among the problems.
+// Start sends and receives heartbeats until ctx is done. The node works without them, so a failure is retried in the
+// background and reported by Problems.
 func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []netip.Addr) {
 	cfg := heartbeat.Config{Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "beacon"), OnAlarm: func(a heartbeat.Alarm) {
 		b.Log.Error("GUEST IS RUNNING ON TWO NODES", "vmid", a.VMID, "alarm", a.String())
@@ -79,7 +80,7 @@ func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []ne
 	}
 	b.wg.Go(func() {
 		for ctx.Err() == nil {
-			state.Sleep(ctx, startAgain)
+			state.Sleep(ctx, startRetryInterval)
 			if ctx.Err() == nil && b.begin(ctx, cfg) {
 				return
 			}
@@ -87,7 +88,7 @@ func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []ne
 	})
 }
 
-// begin reports whether the beacons run now; why not is logged once.
+// begin starts the heartbeats and reports success. Each distinct error is logged once.
 func (b *Heartbeats) begin(ctx context.Context, cfg heartbeat.Config) bool {
 	s, err := heartbeat.Start(ctx, cfg)
 	if err != nil {
@@ -102,18 +103,19 @@ func (b *Heartbeats) begin(ctx context.Context, cfg heartbeat.Config) bool {
 	return true
 }
 
-// ReportStray raises the alarm about a QEMU that runs a guest of owner's here; the caller ends it.
+// ReportStray raises an alarm for a local QEMU that runs a guest of owner. The caller kills it.
 func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time) {
 	b.Log.Error("A GUEST OWNED BY ANOTHER NODE WAS RUNNING ON THIS NODE", "vmid", id, "owner", owner, "started", started)
 	s := b.sender.Load()
 	if s == nil {
-		return // which is among the problems, and this is in the log
+		return // Problems reports that, and the stray process was logged above
 	}
 	since := max(sys.BootTime()-time.Since(started), 0)
 	s.Found(coreheartbeat.Found{VMID: id, Owner: owner, Epoch: b.Epoch(), Since: since})
 }
 
-// Problems say of whom this node hears no beacons: of those the silence is not certain, so this node does not shoot them.
+// Problems lists the online nodes from which no heartbeat has arrived. This node cannot be sure that they have failed,
+// so it never triggers their fence devices.
 func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Complaint {
 	if why := b.why.Load(); why != nil {
 		text := "heartbeats are not running on " + b.Node + ": " + *why + "; the node cannot detect duplicate guest instances or fence other nodes"
@@ -129,7 +131,7 @@ func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Complaint 
 	return out
 }
 
-// Wait returns when nothing of it runs any more, which takes start's context to be done.
+// Wait waits for all goroutines, which exit when the context of Start is done.
 func (b *Heartbeats) Wait() {
 	b.wg.Wait()
 	if s := b.sender.Load(); s != nil {
@@ -144,26 +146,26 @@ func (b *Heartbeats) OnlyClusterNetwork(limit time.Duration) (only bool) {
 		return false
 	}
 	for _, n := range b.Roster.Nodes() {
-		silence, ok := s.Heard(n.Name)
-		if ok && silence.Networks[0] < limit { // as in Members
+		since, ok := s.Heard(n.Name)
+		if ok && since.Networks[0] < limit { // as in Members
 			return false
 		}
-		only = only || ok && silence.Any < limit/2
+		only = only || ok && since.Any < limit/2
 	}
 	return only
 }
 
-// LastSeen is when the last beacon of a node arrived, on any network.
+// LastSeen returns a node's last heartbeat on any network.
 func (b *Heartbeats) LastSeen(node string) (corefence.Sign, bool) {
 	s := b.sender.Load()
 	if s == nil {
 		return corefence.Sign{}, false
 	}
-	silence, ok := s.Heard(node)
-	return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime() - silence.Any}, ok && silence.Ever
+	since, ok := s.Heard(node)
+	return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime() - since.Any}, ok && since.Ever
 }
 
-// alarms are those that nobody acknowledged on this node.
+// alarms returns this node's unacknowledged alarms.
 func (b *Heartbeats) alarms() []api.HAAlarm {
 	s := b.sender.Load()
 	if s == nil {
@@ -177,8 +179,8 @@ func (b *Heartbeats) alarms() []api.HAAlarm {
 	return out
 }
 
-// Running implements heartbeat.Source: each QEMU says itself whether it runs its guest, and its word counts for a while (see guest.RunStateCache). One that
-// is frozen, waits for a migration or does not answer at once is left out.
+// Running implements heartbeat.Source. It queries each QEMU's run state, and caches the result (see
+// guest.RunStateCache). Guests that are frozen, incoming or slow to respond are omitted.
 func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 	ctx, cancel := context.WithTimeout(ctx, b.Timeout)
 	defer cancel()
@@ -200,7 +202,7 @@ func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 	mayOverlap := b.mayOverlap(snap, now)
 	for id, p := range b.Processes.List() {
 		awake, known := p.Awake()
-		if p.Incoming.Load() || b.resting(id) || known && !awake || mayOverlap(id) {
+		if p.Incoming.Load() || b.backingOff(id) || known && !awake || mayOverlap(id) {
 			continue
 		}
 		if _, moves := snap.Get(model.IntentPrefix + id.String()); known && !moves && !b.Locks.IsHeld(id) && p.RunState.Running(now) {
@@ -211,7 +213,7 @@ func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 			heard := p.RunState.BeginQuery()
 			s, err := p.Status(ctx)
 			if err != nil {
-				b.rest(id)
+				b.backOff(id)
 			}
 			if err == nil && s == guest.StatusRunning {
 				heard(now)
@@ -223,18 +225,18 @@ func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 	return out
 }
 
-func (b *Heartbeats) rest(id model.VMID) {
+func (b *Heartbeats) backOff(id model.VMID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mute[id] = time.Now().Add(lookRest)
+	b.skipUntil[id] = time.Now().Add(queryBackoff)
 }
 
-func (b *Heartbeats) resting(id model.VMID) bool {
+func (b *Heartbeats) backingOff(id model.VMID) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	until, ok := b.mute[id]
+	until, ok := b.skipUntil[id]
 	if ok && time.Now().After(until) {
-		delete(b.mute, id)
+		delete(b.skipUntil, id)
 		return false
 	}
 	return ok
@@ -245,7 +247,7 @@ func (b *Heartbeats) Members() []heartbeat.Member {
 	var out []heartbeat.Member
 	for _, n := range b.Roster.Nodes() {
 		m := heartbeat.Member{Name: n.Name}
-		m.Addrs[0], _ = netip.ParseAddr(n.Mgmt) // one that is none is not used
+		m.Addrs[0], _ = netip.ParseAddr(n.Mgmt) // an invalid address is not used
 		m.Addrs[1], _ = netip.ParseAddr(n.Cluster)
 		out = append(out, m)
 	}
@@ -258,8 +260,8 @@ func (b *Heartbeats) Epoch() uint64 {
 	return epoch
 }
 
-// beaconKeyID is the number of the only key that there is.
-const beaconKeyID = 1
+// heartbeatKeyID is the ID of the only key.
+const heartbeatKeyID = 1
 
 // Keys implements heartbeat.Source.
 func (b *Heartbeats) Keys() []heartbeat.Key {
@@ -269,5 +271,5 @@ func (b *Heartbeats) Keys() []heartbeat.Key {
 	}
 	mac := hmac.New(sha256.New, secret)
 	mac.Write([]byte("sauh beacon"))
-	return []heartbeat.Key{{ID: beaconKeyID, Secret: mac.Sum(nil)}}
+	return []heartbeat.Key{{ID: heartbeatKeyID, Secret: mac.Sum(nil)}}
 }

@@ -38,7 +38,7 @@ func TestBeaconsGoToEveryMemberUnderTheClustersSecret(t *testing.T) {
 	}
 }
 
-// What is not certain is left out: a QEMU that waits for a migration, or that nobody can ask.
+// Uncertain guests are omitted: a QEMU that is incoming or cannot be queried.
 func TestABeaconNamesOnlyGuestsOfWhichItIsSure(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.AddRunning(100)

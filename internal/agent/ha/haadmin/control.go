@@ -25,7 +25,7 @@ type ManagerView struct {
 	View   func() ha.View
 }
 
-// Picture is the cluster as the manager would judge it now.
+// Assessment returns the manager's current assessment of the cluster.
 func (s ManagerView) Picture() ha.Picture { return s.of(s.View()) }
 
 func (s ManagerView) of(v ha.View) ha.Picture { return ha.Look(s.Node, s.Params, v) }
@@ -36,11 +36,11 @@ type ServicesDeps struct {
 	Store  store.Store
 	Roster state.Roster
 	ManagerView
-	// CheckRelocation says why a guest must not be stopped to start it on a node.
+	// CheckRelocation returns an error if a guest must not be stopped for a start on the node.
 	CheckRelocation func(ctx context.Context, id model.VMID, node string) error
 }
 
-// Services is what a person wants done with guests that are HA resources. It implements api.HAServices.
+// Services handles users' commands for HA resources. It implements api.HAServices.
 type Services struct{ ServicesDeps }
 
 // NewServices returns a new [Services]. It starts nothing.
@@ -52,15 +52,15 @@ func NewServices(d ServicesDeps) *Services {
 type NodesDeps struct {
 	Store  store.Store
 	Roster state.Roster
-	// End begins the orderly end of this node.
+	// End begins this node's graceful shutdown or reboot.
 	End func(ctx context.Context, reboot bool) error
-	// Drain is the same without the machine's own end; it returns when that may come.
+	// Drain is like End, but leaves the machine running, and returns when it may go down.
 	Drain func(ctx context.Context, reboot bool) error
 	// RackChanged tells Ceph in which rack a node is.
 	RackChanged func(ctx context.Context, node, rack string) error
 }
 
-// Nodes is what a person wants of nodes and of the cluster. It implements api.HANodes.
+// Nodes handles users' requests for nodes and for the whole cluster. It implements api.HANodes.
 type Nodes struct{ NodesDeps }
 
 // NewNodes returns a new [Nodes]. It starts nothing.
@@ -68,7 +68,7 @@ func NewNodes(d NodesDeps) *Nodes {
 	return &Nodes{NodesDeps: d}
 }
 
-// Move implements api.HAServices. The manager judges the wish anew when it acts on it.
+// Move implements api.HAServices. The manager checks the command again when it executes it.
 func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove, error) {
 	r, err := h.Resource(sid)
 	if err != nil {
@@ -104,7 +104,7 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+sid, func([]byte) ([]byte, error) { return state.MustJSON(c), nil })
 }
 
-// StopService implements api.HAServices: the requested state and the time that the stop may take are one transaction.
+// StopService implements api.HAServices. It writes the requested state and the stop timeout in one transaction.
 func (h *Services) StopService(ctx context.Context, sid string, timeout time.Duration) error {
 	r, err := h.Resource(sid)
 	if err != nil {
@@ -128,7 +128,7 @@ func (h *Services) StopService(ctx context.Context, sid string, timeout time.Dur
 	return state.EditSectionsAnd(ctx, h.Store, edit, model.HACommandPrefix+sid, command)
 }
 
-// request changes what persons want of a node; a record that asks for nothing is deleted.
+// request edits a node's ha.NodeRequest, and deletes the record if it becomes empty.
 func (h *Nodes) request(ctx context.Context, what, node string, change func(*ha.NodeRequest)) error {
 	if _, err := h.Roster.Node(node); err != nil {
 		return err
@@ -194,7 +194,7 @@ func IsLabel(s string) bool {
 	return len(s) <= maxLabel && !strings.ContainsFunc(s, odd)
 }
 
-// Label implements api.HANodes. Rules that contradict one another by it are dropped and shown by HAStatus.
+// Label implements api.HANodes. Rules that the new labels bring into conflict are dropped, and shown by HAStatus.
 func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) error {
 	for param, label := range map[string]*string{"rack": rack, "site": site} {
 		if label != nil && !IsLabel(*label) {
@@ -234,7 +234,7 @@ func (h *Nodes) DrainNode(ctx context.Context, reboot bool) error {
 	return h.Drain(ctx, reboot)
 }
 
-// commandOf is a command that waits, as a sentence; "" for none.
+// commandOf describes a resource's pending command, or returns "".
 func commandOf(s storecache.Snapshot, sid string) string {
 	c, err := storecache.Get[ha.Command](s, model.HACommandPrefix+sid)
 	switch {

@@ -2,6 +2,6 @@ package haadmin
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var MayFail = mayFail
+var MayFail = checkTolerance
 
 var NodeState = nodeState

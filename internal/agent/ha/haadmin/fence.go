@@ -20,11 +20,12 @@ import (
 	"sauh.dev/sauh/internal/ha/fence"
 )
 
-// fenceDrivers are the ways to fence a node as ha/fence.cfg configures them; *fencing is one.
+// fenceDrivers operates the methods of ha/fence.cfg; *fencing.Fencer implements it.
 type fenceDrivers interface {
-	// Methods are those of a node as they are worth now; nobody is asked.
+	// Methods returns a node's methods and their grades, without contacting a device.
 	Methods(node string) ([]fence.Said, error)
-	// Test tries each on a node that runs, and notes how it went. With switching the node is really switched off.
+	// Test tests each method against a running node and records the results. With switching, it really powers the node
+	// off.
 	Test(ctx context.Context, node string, switching bool) ([]corefence.Rehearsal, error)
 }
 
@@ -36,7 +37,7 @@ type FenceDevicesDeps struct {
 	Drivers fenceDrivers
 }
 
-// FenceDevices is ha/fence.cfg and what is behind it. It implements api.HAFencing.
+// FenceDevices manages ha/fence.cfg and its devices. It implements api.HAFencing.
 type FenceDevices struct{ FenceDevicesDeps }
 
 // NewFenceDevices returns a new [FenceDevices]. It starts nothing.
@@ -58,7 +59,7 @@ func (h *FenceDevices) FenceFile(context.Context) (api.HAFenceFile, error) {
 	return out, nil
 }
 
-// ValidateFile refuses what could not be used: a method that is silently none is worse than none.
+// ValidateFile refuses unusable methods, because one that is silently ignored is worse than none.
 func (h *FenceDevices) ValidateFile(old, next []byte) error {
 	all, err := pveconf.ParseFence(next)
 	if err != nil || old == nil {
@@ -117,10 +118,11 @@ func (h *FenceDevices) fenceEdit(what, digest string, change func(*pveconf.Secti
 	return state.SectionEdit{What: what, Key: state.FenceCfgKey, Digest: digest, Change: change, Check: h.ValidateFile}
 }
 
-// SetFenceMethod implements api.HAFencing. A rehearsal never sees the line without its password, or the other way round.
+// SetFenceMethod implements api.HAFencing. The method and its password are written atomically, so a fence test never
+// sees only one of them.
 func (h *FenceDevices) SetFenceMethod(ctx context.Context, id api.Section, e api.Edit, secret string) error {
 	if secret == "" {
-		if err := h.passwordThere(ctx, e.Set["password-file"]); err != nil {
+		if err := h.checkPasswordFile(ctx, e.Set["password-file"]); err != nil {
 			return err
 		}
 		return state.EditSections(ctx, h.Store, h.methodEdit(id, e))
@@ -159,8 +161,8 @@ func (h *FenceDevices) methodEdit(id api.Section, e api.Edit) state.SectionEdit 
 	})
 }
 
-// passwordThere refuses a file of the configuration that is not there; "" is none.
-func (h *FenceDevices) passwordThere(ctx context.Context, path string) error {
+// checkPasswordFile returns an error if path is set and no such configuration file exists.
+func (h *FenceDevices) checkPasswordFile(ctx context.Context, path string) error {
 	if path == "" {
 		return nil
 	}
@@ -171,7 +173,7 @@ func (h *FenceDevices) passwordThere(ctx context.Context, path string) error {
 	return err
 }
 
-// usableMethod reads one method, and refuses a node that is not there.
+// usableMethod parses one method, and refuses unknown nodes and unusable storages.
 func (h *FenceDevices) usableMethod(s pveconf.Section) (pveconf.FenceMethod, error) {
 	m, err := pveconf.FenceFromSection(s)
 	switch {
@@ -216,13 +218,13 @@ func (h *FenceDevices) RemoveFenceMethod(ctx context.Context, id string) error {
 		password, _ = f.Sections[i].Get("password-file")
 		f.Sections = slices.Delete(f.Sections, i, i+1)
 		if slices.ContainsFunc(f.Sections, func(s pveconf.Section) bool { p, _ := s.Get("password-file"); return p == password }) {
-			password = "" // another one's too
+			password = "" // another method uses it too
 		}
 		return nil
 	}))
 	name, ours := strings.CutPrefix(model.ConfigPrefix+password, FenceSecretKey)
 	if err != nil || !ours || name == "" {
-		return err // a file elsewhere was not put there for this alone
+		return err // a file elsewhere may have other uses
 	}
 	if err := h.SetFenceSecret(ctx, name, ""); err != nil {
 		return fmt.Errorf("%s was removed, but its password file %s could not be deleted: %w", id, password, err)
@@ -242,7 +244,7 @@ func (h *FenceDevices) SetFenceSecret(ctx context.Context, name, secret string) 
 	return state.EditRecord(ctx, h.Store, "update password file priv/fence/"+name, FenceSecretKey+name, func([]byte) ([]byte, error) { return file, nil })
 }
 
-// SecretFile is the content of the file for a password, nil for none.
+// SecretFile returns the content of a password file, or nil for an empty password.
 func SecretFile(name, secret string) ([]byte, error) {
 	if !IsLabel(name) || name == "" || strings.Trim(name, ".") == "" {
 		return nil, model.Invalidf("name", "%q is not a valid password file name; use letters, digits, '-', '_' and '.'", name)
@@ -270,16 +272,16 @@ func (h *FenceDevices) FenceMethods(context.Context) ([]api.HAFenceMethod, error
 	return out, nil
 }
 
-// MethodsOf are a node's methods and how they were tried last.
+// MethodsOf returns a node's methods and their last test results.
 func (h *FenceDevices) MethodsOf(node string) ([]api.HAFenceMethod, error) {
-	said, err := h.Drivers.Methods(node)
+	methods, err := h.Drivers.Methods(node)
 	if err != nil {
 		return nil, err
 	}
-	tried, _ := fencing.TestResultsOf(h.Mirror.Snapshot(), node)
-	out := make([]api.HAFenceMethod, 0, len(said))
-	for _, sd := range said {
-		out = append(out, fenceMethod(node, sd.Method, string(sd.Grade), sd.Reason, tried[sd.Method]))
+	tests, _ := fencing.TestResultsOf(h.Mirror.Snapshot(), node)
+	out := make([]api.HAFenceMethod, 0, len(methods))
+	for _, sd := range methods {
+		out = append(out, fenceMethod(node, sd.Method, string(sd.Grade), sd.Reason, tests[sd.Method]))
 	}
 	return out, nil
 }
@@ -300,17 +302,17 @@ func (h *FenceDevices) FenceTest(ctx context.Context, node string, switching boo
 	if err != nil {
 		return nil, err
 	}
-	h.awaitRehearsals(ctx, node, results)
+	h.awaitTestResults(ctx, node, results)
 	return h.MethodsOf(node)
 }
 
-// awaitRehearsals returns when the mirror shows the results, or does not for a second: the grades are made of them.
-func (h *FenceDevices) awaitRehearsals(ctx context.Context, node string, results []corefence.Rehearsal) {
+// awaitTestResults waits up to a second for the store cache to show the results, from which the grades are computed.
+func (h *FenceDevices) awaitTestResults(ctx context.Context, node string, results []corefence.Rehearsal) {
 	for range 100 {
-		tried, _ := fencing.TestResultsOf(h.Mirror.Snapshot(), node)
+		tests, _ := fencing.TestResultsOf(h.Mirror.Snapshot(), node)
 		missing := func(r corefence.Rehearsal) bool {
-			t := tried[r.Method]
-			return t.At < r.At || t.At == r.At && t != r // two rehearsals within a second differ otherwise
+			t := tests[r.Method]
+			return t.At < r.At || t.At == r.At && t != r // tells two tests within one second apart
 		}
 		if !slices.ContainsFunc(results, missing) {
 			return
@@ -319,11 +321,11 @@ func (h *FenceDevices) awaitRehearsals(ctx context.Context, node string, results
 	}
 }
 
-// CephMethod is what the method by the cluster's own Ceph is called, where nobody made one before.
+// CephMethod is the default name of the blocklist method for the cluster's own Ceph.
 const CephMethod = "blocklist"
 
-// AddCephStorage has the cluster's own Ceph refuse what a lost node still writes to a storage there, and returns the method's name. A method by that Ceph that is there already
-// stays as it is, with the storage added.
+// AddCephStorage configures blocklist fencing for a storage on the cluster's own Ceph, and returns the method's name.
+// If a method for that Ceph exists, the storage is added to it.
 func (h *FenceDevices) AddCephStorage(ctx context.Context, storage string) (name string, err error) {
 	err = state.EditSections(ctx, h.Store, h.fenceEdit("configure Ceph blocklist fencing for storage "+storage, "", func(f *pveconf.SectionFile) error {
 		for i, s := range f.Sections {
@@ -340,7 +342,7 @@ func (h *FenceDevices) AddCephStorage(ctx context.Context, storage string) (name
 			return nil
 		}
 		id := CephMethod
-		for state.FindSection(*f, "", id) >= 0 { // somebody's BMC
+		for state.FindSection(*f, "", id) >= 0 { // another method has that name
 			id += "-ceph"
 		}
 		made := pveconf.Section{Type: pveconf.FenceCeph, ID: id}.With("storages", storage)

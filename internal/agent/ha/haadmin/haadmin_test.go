@@ -26,7 +26,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// invalid checks that err refuses a parameter, with a line of a file or without (0), and that the sentence has the words.
+// invalid checks that err is an InvalidError for param and line (0 for none) whose message contains the words.
 func invalid(t *testing.T, err error, param string, line int, words ...string) {
 	t.Helper()
 	var inv *model.InvalidError
@@ -69,7 +69,7 @@ func TestSettingsOfAResourceAreCheckedByNameAndKeepTheFileAsItWas(t *testing.T) 
 	if diff := cmp.Diff(want, n.Get(state.HAResourcesKey)); diff != "" {
 		t.Errorf("a refusal changed the file: %s", diff)
 	}
-	// Whoever is removed is waited for no longer.
+	// A removed resource is dropped from the dependencies.
 	testutil.Must(t, h.HARemove(t.Context(), "vm:101", true))
 	if got := n.Get(state.HAResourcesKey); strings.Contains(got, "after") || strings.Contains(got, "vm: 101") {
 		t.Error(got)
@@ -214,7 +214,7 @@ func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
 	if st.Tolerance != nil {
 		t.Errorf("nobody knows who is protected, and the status says %+v", st.Tolerance)
 	}
-	// What is wrong in datacenter.cfg is mended by the same door.
+	// An invalid datacenter.cfg can be fixed through the same API.
 	testutil.Must(t, b.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")))
 }
 
@@ -261,7 +261,7 @@ func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 		invalid(t, haadmin.MayFail(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d", tt.most))
 	}
 	n := agenttest.NewAPINode(t)
-	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // it was more nodes once, or came from elsewhere
+	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // the cluster once had more nodes, or the file was imported
 	invalid(t, n.Member.Backend.Options.SetOptions(t.Context(), set("failures-to-tolerate", "9")), "failures-to-tolerate", 0, "loses quorum")
 	testutil.Must(t, n.Member.Backend.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")))
 }
@@ -303,7 +303,7 @@ func TestAMoveThatWaitsForItsNodeSaysSo(t *testing.T) {
 	}
 }
 
-// It would strike when the disarming ends, and nobody would think of it then.
+// The stop would take effect unexpectedly when HA is armed again.
 func TestNoStopIsTakenWhileHAIsDisarmed(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	before := n.Get(state.HAResourcesKey)
@@ -317,11 +317,11 @@ func TestNoStopIsTakenWhileHAIsDisarmed(t *testing.T) {
 	}
 }
 
-// With freeze everything stays as it is, whoever wants it otherwise; with ignore guests are everybody's.
+// With freeze, no request changes a guest. With ignore, users control the guests.
 func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	agenttest.ExitingQEMU(t)
-	n.Put(model.GuestConfigKey("n1", 300), "memory: 16\n") // no HA resource
+	n.Put(model.GuestConfigKey("n1", 300), "memory: 16\n") // not an HA resource
 	ctx, g, c, power := t.Context(), n.Member.Backend.Guests, n.Member.Backend.Nodes, n.Member.Backend.Power
 	commands := map[string]func(model.VMID) error{
 		"start": func(id model.VMID) error { _, err := power.Start(ctx, id, api.PowerRequest{}); return err },
@@ -378,7 +378,7 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 		"run `sauh ha arm --node n1` to rearm it, or `sauh ha disarm --mode ignore --node n1` to start, stop and migrate guests manually")
 }
 
-// The requested state and the time that the stop may take are written together, or not at all.
+// The requested state and the stop timeout are written atomically.
 func TestAStopIsOneTransactionAndRepeatedAfterAConflict(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	first := true
@@ -533,7 +533,7 @@ func TestAMethodAndItsPasswordAreOneTransaction(t *testing.T) {
 	if n.Get(haadmin.FenceSecretKey+"two") != "hush\n" || !strings.Contains(before, "password-file priv/fence/two\n") {
 		t.Errorf("the file is\n%s", before)
 	}
-	// Whatever is refused, both stay as they were.
+	// After a refusal, both are unchanged.
 	invalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "a\nb"), "secret", 0)
 	invalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "\n"), "secret", 0)
 	invalid(t, f.SetFenceMethod(t.Context(), two, set("address", "a b"), "new"), "address", 0, "address")
@@ -599,7 +599,7 @@ func TestAMajorityLimitsHowManyNodesMayFail(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	st, err := n.Member.Backend.HA.HAStatus(t.Context())
 	testutil.Must(t, err)
-	// Nothing is to be placed, and of three members one may fail.
+	// There is nothing to place, and one of three members may fail.
 	if tol := st.Tolerance; tol == nil || tol.Nodes != 1 || !tol.Exact || !tol.Quorum {
 		t.Errorf("%+v", tol)
 	}
@@ -641,18 +641,20 @@ func TestRemovingAMethodDeletesItsPasswordUnlessAnotherOneUsesIt(t *testing.T) {
 	}
 }
 
-// verdicts is embedded under this name because its own is that of a method.
+// verdicts is an alias for embedding, because the type's own name is that of a method.
 type verdicts = agenttest.LastSeen
 
-// fencedLately was heard of last a minute ago, and fenced a second ago.
-type fencedLately struct{ verdicts }
+// recentlyFenced was last seen a minute ago, and fenced a second ago.
+type recentlyFenced struct{ verdicts }
 
-func (fencedLately) Renewed(string) (time.Duration, bool) { return sys.BootTime() - time.Minute, true }
+func (recentlyFenced) Renewed(string) (time.Duration, bool) {
+	return sys.BootTime() - time.Minute, true
+}
 
-func (f *fencedLately) LastSeen(node string) (time.Duration, bool) { return f.Renewed(node) }
+func (f *recentlyFenced) LastSeen(node string) (time.Duration, bool) { return f.Renewed(node) }
 
 func TestAFencedNodeWasHeardOfLastBeforeItWasFenced(t *testing.T) {
-	n2 := &fencedLately{agenttest.LastSeen{Result: lease.Verdict{Live: model.Live{Fenced: true}}, Silent: time.Second}}
+	n2 := &recentlyFenced{agenttest.LastSeen{Result: lease.Verdict{Live: model.Live{Fenced: true}}, Silent: time.Second}}
 	if s := haadmin.NodeState(n2, "n2"); s.State != "fenced" || s.SilenceMS < time.Minute.Milliseconds() {
 		t.Errorf("%+v", s)
 	}

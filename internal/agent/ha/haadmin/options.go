@@ -24,7 +24,7 @@ type OptionsDeps struct {
 	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error
 }
 
-// Options are the lines of datacenter.cfg that work. It implements api.DatacenterOptions.
+// Options manages the supported settings of datacenter.cfg. It implements api.DatacenterOptions.
 type Options struct{ OptionsDeps }
 
 // NewOptions returns a new [Options]. It starts nothing.
@@ -85,7 +85,7 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 			if strings.ContainsAny(e.Set[key], "\r\n") || strings.TrimSpace(e.Set[key]) == "" {
 				return nil, model.Invalidf(key, "must be a single non-empty line; delete the option to use the default")
 			}
-			if err := judgeOption(d, key, e.Set[key]); err != nil {
+			if err := checkOption(d, key, e.Set[key]); err != nil {
 				return nil, err
 			}
 			d = d.With(key, e.Set[key])
@@ -100,20 +100,20 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 			}
 		}
 		if _, asked := e.Set[tolerateKey]; asked {
-			err = mayFail(h.Roster.Nodes(), hd.Tolerate)
+			err = checkTolerance(h.Roster.Nodes(), hd.Tolerate)
 		}
 		return d.Print(), err
 	})
 }
 
-// judgeOption refuses an invalid value, and a reason for having no effect that the file does not have yet.
-func judgeOption(d pveconf.Datacenter, key, value string) error {
+// checkOption refuses an invalid value, and a value without effect unless the file already has it.
+func checkOption(d pveconf.Datacenter, key, value string) error {
 	if err := pveconf.CheckDatacenterOption(key, value); err != nil {
 		return err
 	}
-	old, _, there := d.Get(key)
+	old, _, exists := d.Get(key)
 	why := pveconf.WhyIgnored(key, value)
-	if why == "" || there && (old == value || key == "tag-style" && pveconf.WhyIgnored(key, old) != "") {
+	if why == "" || exists && (old == value || key == "tag-style" && pveconf.WhyIgnored(key, old) != "") {
 		return nil
 	}
 	return model.Invalidf(key, "has no effect in this version: %s", why)
@@ -124,8 +124,8 @@ const (
 	descriptionKey = "description" // stored as the file's comments
 )
 
-// mayFail refuses more failures than leave a majority, whichever nodes fail: no room for guests could make up for that.
-func mayFail(nodes []model.Node, wanted int) error {
+// checkTolerance refuses a number of failures that could cost the quorum, which no spare capacity can make up for.
+func checkTolerance(nodes []model.Node, wanted int) error {
 	votes, left := make([]int, 0, len(nodes)), 0
 	for _, n := range nodes {
 		votes, left = append(votes, n.Votes), left+n.Votes

@@ -19,8 +19,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// High availability as a person sees and changes it has one part for each interface of the API: files are edited under their digest, wishes
-// are records that the manager and the workers read, and what is shown comes from the mirror. None of them decides anything.
+// Each HA interface of the API has its own type here. Files are edited under their digest, requests are records that
+// the manager and the workers read, and status comes from the store cache. None of these types makes HA decisions.
 
 // ResourceServiceDeps are the dependencies of [ResourceService].
 type ResourceServiceDeps struct {
@@ -31,11 +31,11 @@ type ResourceServiceDeps struct {
 	Mirror   *storecache.Mirror
 	Files    state.Guests
 	Storages *storages.Service
-	// Purge takes a resource that is none any more out of the rules.
+	// Purge removes a deleted resource from the rules.
 	Purge func(ctx context.Context, sid string) error
 }
 
-// ResourceService is ha/resources.cfg. With Status it implements api.HA.
+// ResourceService manages ha/resources.cfg. With Status it implements api.HA.
 type ResourceService struct{ ResourceServiceDeps }
 
 // NewResourceService returns a new [ResourceService]. It starts nothing.
@@ -43,7 +43,7 @@ func NewResourceService(d ResourceServiceDeps) *ResourceService {
 	return &ResourceService{ResourceServiceDeps: d}
 }
 
-// View is what is protected, and how it is. It implements api.HA.
+// View combines the HA resources and their status. It implements api.HA.
 type View struct {
 	*ResourceService
 	*Status
@@ -82,7 +82,7 @@ func (h *ResourceService) AddBeforeSync(ctx context.Context, r api.HAResource) e
 }
 
 func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync bool) error {
-	f, refusal := h.mayProtect(r.SID)
+	f, refusal := h.checkManageable(r.SID)
 	if missing, ok := errors.AsType[*api.NoReplicaError](refusal); !ok && refusal != nil {
 		return refusal
 	} else if ok && beforeSync && missing.Job != "" {
@@ -136,8 +136,8 @@ func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync 
 	return err
 }
 
-// mayProtect refuses a guest that no other node could start.
-func (h *ResourceService) mayProtect(sid string) (state.Guest, error) {
+// checkManageable refuses a guest that no other node could start.
+func (h *ResourceService) checkManageable(sid string) (state.Guest, error) {
 	id, err := pveconf.ParseSID(sid)
 	if err != nil {
 		return state.Guest{}, err
@@ -186,7 +186,7 @@ func resourcesEdit(what, digest string, change func(*pveconf.SectionFile) error)
 	return state.SectionEdit{What: what, Key: state.HAResourcesKey, Digest: digest, Change: change, Check: checkResources}
 }
 
-// checkResources refuses resources that would wait for one another, or for what nobody starts.
+// checkResources refuses circular dependencies, and dependencies on guests outside HA.
 func checkResources(old, next []byte) error {
 	all, err := pveconf.ParseHAResources(next)
 	if err != nil || old == nil {
@@ -202,22 +202,22 @@ func checkResources(old, next []byte) error {
 		}
 	}
 	for _, r := range all {
-		if circle := circleFrom(after, r.VMID); circle != nil {
-			return model.Invalidf("after", "circular dependency: %s", sids(all, circle, " after "))
+		if cycle := cycleFrom(after, r.VMID); cycle != nil {
+			return model.Invalidf("after", "circular dependency: %s", sids(all, cycle, " after "))
 		}
 	}
 	return nil
 }
 
-// circleFrom is the shortest way by which a resource waits for itself, nil if it does not.
-func circleFrom(after map[model.VMID][]model.VMID, from model.VMID) []model.VMID {
+// cycleFrom returns the shortest dependency cycle through a resource, or nil.
+func cycleFrom(after map[model.VMID][]model.VMID, from model.VMID) []model.VMID {
 	queue := [][]model.VMID{{from}}
 	seen := map[model.VMID]bool{}
 	for len(queue) > 0 {
-		way := queue[0]
+		path := queue[0]
 		queue = queue[1:]
-		for _, next := range after[way[len(way)-1]] {
-			longer := append(slices.Clone(way), next)
+		for _, next := range after[path[len(path)-1]] {
+			longer := append(slices.Clone(path), next)
 			if next == from {
 				return longer
 			}
@@ -261,7 +261,7 @@ func (h *ResourceService) HASet(ctx context.Context, sid string, e api.Edit) err
 	})
 }
 
-// HARemove implements api.HA. The guest runs on, unprotected.
+// HARemove implements api.HA. The guest keeps running, without HA.
 func (h *ResourceService) HARemove(ctx context.Context, sid string, purge bool) error {
 	id, err := pveconf.ParseSID(sid)
 	if err != nil {
@@ -291,7 +291,7 @@ func (h *ResourceService) HARemove(ctx context.Context, sid string, purge bool) 
 	return nil
 }
 
-// stopWaitingFor takes a resource that is gone out of the lists of those that start after it.
+// stopWaitingFor removes a deleted resource from the dependencies of the others.
 func stopWaitingFor(file *pveconf.SectionFile, id model.VMID) error {
 	for i, s := range file.Sections {
 		r, err := pveconf.HAResourceFromSection(s)
@@ -315,7 +315,7 @@ func stopWaitingFor(file *pveconf.SectionFile, id model.VMID) error {
 	return nil
 }
 
-// Forget deletes a record of a resource that is none any more; left behind it would only mislead.
+// Forget deletes a record of a removed resource, which would otherwise be misleading.
 func (h *ResourceService) Forget(ctx context.Context, key string) {
 	kv, err := h.Store.Get(ctx, key, store.Linearizable)
 	if err != nil {
@@ -327,20 +327,20 @@ func (h *ResourceService) Forget(ctx context.Context, key string) {
 	}
 }
 
-// ValidateFile passes what could be added resource by resource.
+// ValidateFile accepts a file whose new resources could each be added individually.
 func (h *ResourceService) ValidateFile(old, next []byte) error {
 	all, err := pveconf.ParseHAResources(next)
 	if err != nil {
 		return err
 	}
-	before, _ := pveconf.ParseHAResources(old) // what cannot be read protects nobody
+	before, _ := pveconf.ParseHAResources(old) // every resource is new if the old file is unreadable
 	for _, r := range all {
 		if r.Unsupported != "" || slices.ContainsFunc(before, func(b pveconf.HAResource) bool {
 			return b.VMID == r.VMID && b.Type == r.Type
 		}) {
 			continue
 		}
-		_, err := h.mayProtect(r.SID())
+		_, err := h.checkManageable(r.SID())
 		if missing, ok := errors.AsType[*api.NoReplicaError](err); err != nil && (!ok || missing.Job == "") {
 			return err
 		}

@@ -22,15 +22,15 @@ type RulesDeps struct {
 	Store  store.Store
 	Mirror *storecache.Mirror
 	Roster state.Roster
-	// Known are the HA resources.
+	// Known returns the HA resources.
 	Known func() ([]pveconf.HAResource, error)
-	// View says which rules have no effect.
+	// View is used to list the rules that have no effect.
 	View func() ha.View
 	// Recoverable refuses a change after which HA could not recover a guest.
 	Recoverable *recoverable.Checker
 }
 
-// Rules are ha/rules.cfg, and ha/groups.cfg to read. It implements api.HARules.
+// Rules manages ha/rules.cfg, and reads ha/groups.cfg. It implements api.HARules.
 type Rules struct{ RulesDeps }
 
 // NewRules returns a new [Rules]. It starts nothing.
@@ -48,7 +48,7 @@ func (h *Rules) Rules(context.Context) (api.Sections, error) {
 	for i, r := range all {
 		sections[i] = r.Section
 		if text := r.Comment; text != "" {
-			sections[i] = sections[i].With("comment", text) // as it was written, not as it is stored
+			sections[i] = sections[i].With("comment", text) // decoded, not in its stored form
 		}
 	}
 	out := state.APISections(sections, digest)
@@ -112,7 +112,8 @@ func (h *Rules) RemoveRule(ctx context.Context, id string) error {
 	})
 }
 
-// ruleSection is s with the edit made. What the edit names must be there: a word that is misspelt would silently be a rule about nothing.
+// ruleSection returns s with the edit applied. The resources and nodes that the edit names must exist, because a typo
+// would silently make the rule ineffective.
 func (h *Rules) ruleSection(s pveconf.Section, e api.Edit) (pveconf.Section, error) {
 	comment, commented := e.Set["comment"]
 	if commented {
@@ -175,7 +176,7 @@ func (h *Rules) knownResources(named []string) error {
 		}
 	}
 	for _, sid := range missing {
-		id, _ := pveconf.ParseSID(sid) // 0 is no guest
+		id, _ := pveconf.ParseSID(sid) // an invalid SID gives 0, which matches no guest
 		g, err := state.Guests{Mirror: h.Mirror}.Owner(id)
 		if err == nil && g.SID() != sid {
 			return model.Invalidf("resources", "cannot use %s: %s", sid, pveconf.WrongKind(id, g.Kind()))
@@ -208,8 +209,7 @@ func (h *Rules) editRules(ctx context.Context, what, digest string, change func(
 	})
 }
 
-// checkRules refuses a contradiction that was not there before: one that came with a file from elsewhere must not keep anybody
-// from mending it rule by rule.
+// checkRules refuses only new conflicts, so that those in an imported file can be fixed rule by rule.
 func (h *Rules) checkRules(old, next []byte) error {
 	after, err := h.conflicts(next)
 	if err != nil || old == nil {
@@ -232,7 +232,7 @@ func (h *Rules) checkRules(old, next []byte) error {
 	return nil
 }
 
-// conflicts are the contradictions in the rules of a file, with those that the groups stand for.
+// conflicts returns the conflicts among a file's rules and those converted from groups.
 func (h *Rules) conflicts(text []byte) ([]rules.Conflict, error) {
 	all, err := pveconf.ParseHARules(text)
 	if err != nil {
@@ -250,11 +250,11 @@ func (h *Rules) conflicts(text []byte) ([]rules.Conflict, error) {
 		}
 		all, _ = pveconf.GroupsToRules(groups.Value, all, resources)
 	}
-	return rules.Check(all, h.places()), nil
+	return rules.Check(all, h.ruleNodes()), nil
 }
 
-// places are the members and where they stand.
-func (h *Rules) places() []rules.Node {
+// ruleNodes returns the members with their failure domains.
+func (h *Rules) ruleNodes() []rules.Node {
 	var out []rules.Node
 	for _, n := range h.Roster.Hosts() {
 		out = append(out, rules.Node{Name: n.Name, Rack: n.Rack, Site: n.Site})
@@ -262,10 +262,10 @@ func (h *Rules) places() []rules.Node {
 	return out
 }
 
-// PurgeRules takes a resource that is none any more out of the rules. A rule that is left without any goes, and so does one between
-// resources that is left with one.
+// PurgeRules removes a deleted resource from the rules. It deletes a rule that is left with no resource, and a resource
+// affinity rule that is left with one.
 func (h *Rules) PurgeRules(ctx context.Context, sid string) error {
-	if _, there := h.Mirror.Snapshot().Get(state.HARulesKey); !there {
+	if _, exists := h.Mirror.Snapshot().Get(state.HARulesKey); !exists {
 		return nil
 	}
 	return h.editRules(ctx, "remove "+sid+" from the rules", "", func(f *pveconf.SectionFile) error {
@@ -288,7 +288,7 @@ func (h *Rules) PurgeRules(ctx context.Context, sid string) error {
 	})
 }
 
-// ValidateFile refuses a new contradiction, and a rule about what is not there.
+// ValidateFile refuses new conflicts, and new or changed rules with unknown resources or nodes.
 func (h *Rules) ValidateFile(old, next []byte) error {
 	all, err := pveconf.ParseHARules(next)
 	if err != nil {

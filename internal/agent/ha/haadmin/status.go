@@ -26,16 +26,16 @@ type StatusDeps struct {
 	ManagerView
 	Mirror     *storecache.Mirror
 	Roster     state.Roster
-	Liveness   witness
+	Liveness   nodeObserver
 	Quorate    func() bool
 	Heartbeats *fencing.Heartbeats
 	Configured *ResourceService
 	Verdicts   *verdict.Service
-	// Methods are those by which a node can be fenced.
+	// Methods returns a node's fence methods.
 	Methods func(node string) ([]api.HAFenceMethod, error)
 }
 
-// Status is how guests and nodes are. With ResourceService it implements api.HA.
+// Status reports the HA state of guests and nodes. With ResourceService it implements api.HA.
 type Status struct{ StatusDeps }
 
 // NewStatus returns a new [Status]. It starts nothing.
@@ -43,10 +43,10 @@ func NewStatus(d StatusDeps) *Status {
 	return &Status{StatusDeps: d}
 }
 
-// HAStatus implements api.HA. It answers without quorum, and with files that cannot be read.
+// HAStatus implements api.HA. It works without quorum, and with unreadable files.
 func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	snap, view := h.Mirror.Snapshot(), h.View()
-	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
+	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // omitted if unreadable
 	out := api.HAStatus{Alarms: []api.HAAlarm{}, Services: []api.HAResource{}, Local: h.Node, Manager: manager.Value.Node, Quorate: h.Quorate(), Problems: problems(snap)}
 	if out.Disarm = string(view.Mode.At(view.Unix)); out.Disarm != "" {
 		out.Until = view.Mode.Until
@@ -65,7 +65,7 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	}
 	services, err := h.Configured.HAResources(ctx)
 	if err != nil {
-		return out, nil //nolint:nilerr // it is among the problems, and without the resources nobody can say what may fail
+		return out, nil //nolint:nilerr // Problems reports it, and the tolerance needs the resources
 	}
 	owners := ownersIn(snap)
 	verdicts := map[string]*api.HAProtection{}
@@ -101,7 +101,7 @@ func (h *Status) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
 	return out, nil
 }
 
-// voters tells for each node with a vote whether it is online.
+// voters reports for each voting node whether it is online.
 func (h *Status) voters() map[string]bool {
 	out := map[string]bool{}
 	for _, n := range h.Roster.Nodes() {
@@ -112,27 +112,27 @@ func (h *Status) voters() map[string]bool {
 	return out
 }
 
-// problems are the files by which nothing is decided, because they cannot be read.
+// problems lists the HA configuration files that cannot be parsed.
 func problems(s storecache.Snapshot) []doctor.Complaint {
 	var out []doctor.Complaint
-	note := func(err error) {
+	report := func(err error) {
 		if err != nil {
 			text := strings.TrimPrefix(err.Error(), model.ConfigPrefix) + ": the previous version remains in effect; fix the file"
 			out = append(out, doctor.Complaint{Code: doctor.ConfigUnreadable, Text: text})
 		}
 	}
 	_, err := storecache.Decode(s, state.HAResourcesKey, pveconf.ParseHAResources)
-	note(err)
+	report(err)
 	_, err = storecache.Decode(s, state.HARulesKey, pveconf.ParseHARules)
-	note(err)
+	report(err)
 	_, err = storecache.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
-	note(err)
+	report(err)
 	_, err = state.PolicyIn(s)
-	note(err)
+	report(err)
 	_, err = storecache.Decode(s, state.StorageCfgKey, pveconf.ParseStorages)
-	note(err)
+	report(err)
 	_, err = storecache.Decode(s, state.FenceCfgKey, pveconf.ParseFence)
-	note(err)
+	report(err)
 	return out
 }
 
@@ -170,7 +170,7 @@ func (h *Status) nodeStatus(p ha.Picture, view ha.View, n model.Node) api.HANode
 	if np.Quarantined {
 		s.Quarantine = "the node was repeatedly unresponsive recently; guests are placed on it only if no other node is eligible"
 	}
-	s.Fencing, _ = h.Methods(n.Name) // what cannot be read is among the problems
+	s.Fencing, _ = h.Methods(n.Name) // Problems lists an unreadable file
 	return s
 }
 
@@ -185,7 +185,7 @@ func lost(h ha.NodeHealth) string {
 	return strings.Join(parts, ", ")
 }
 
-// serviceStatus adds to a resource what is.
+// serviceStatus adds the current status and node to a resource.
 func (h *Status) serviceStatus(s storecache.Snapshot, owners map[string]string, r api.HAResource) api.HAResource {
 	if rec, err := storecache.Get[ha.Status](s, model.HAStatusPrefix+r.SID); err == nil && rec.Revision != 0 {
 		r.Status, r.Reason, r.Target = string(rec.Value.State), rec.Value.Reason, rec.Value.Target
@@ -203,7 +203,7 @@ func (h *Status) serviceStatus(s storecache.Snapshot, owners map[string]string, 
 	return r
 }
 
-// withStay explains why a running guest does not leave a node that its guests are to leave.
+// withStay explains why a running guest stays on a node that is being evacuated.
 func withStay(p ha.Picture, r api.HAResource) api.HAResource {
 	id, err := pveconf.ParseSID(r.SID)
 	leaving := p.Node(r.Node).Leaving
@@ -216,19 +216,19 @@ func withStay(p ha.Picture, r api.HAResource) api.HAResource {
 	return r
 }
 
-// witness also knows when a node was heard of last, whatever others wrote about it since.
-type witness interface {
+// nodeObserver also knows when a node itself was last seen, regardless of later writes to its record by others.
+type nodeObserver interface {
 	guest.Observer
 	fencing.Liveness
 	LastSeen(node string) (at time.Duration, ok bool)
 }
 
-func nodeState(l witness, node string) api.HANodeStatus {
-	v, silence := l.Verdict(node)
+func nodeState(l nodeObserver, node string) api.HANodeStatus {
+	v, sinceRenewal := l.Verdict(node)
 	if at, ok := l.Renewed(node); ok {
-		silence = sys.BootTime() - at
+		sinceRenewal = sys.BootTime() - at
 	}
-	s := api.HANodeStatus{Node: node, State: "online", Epoch: v.Live.Epoch, SilenceMS: silence.Milliseconds()}
+	s := api.HANodeStatus{Node: node, State: "online", Epoch: v.Live.Epoch, SilenceMS: sinceRenewal.Milliseconds()}
 	switch {
 	case v.Live.Fenced:
 		s.State = "fenced"
@@ -347,7 +347,7 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 	return out, nil
 }
 
-// rulesAbout are the rules that name a resource, as sentences.
+// rulesAbout describes the enabled rules that name a resource.
 func rulesAbout(s storecache.Snapshot, sid string) []string {
 	all, err := state.Effective(s, state.HARulesKey, pveconf.ParseHARules)
 	if err != nil {

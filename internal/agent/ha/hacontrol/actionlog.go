@@ -14,7 +14,7 @@ const (
 	repeatAfter = 10 * time.Minute
 	// seriesGap ends a series of failures. It is longer than any backoff.
 	seriesGap = time.Minute
-	// usualConflicts is how many conflicts in a row are no more than races between nodes.
+	// usualConflicts is how many consecutive conflicts count as ordinary races between nodes.
 	usualConflicts = 8
 )
 
@@ -35,18 +35,18 @@ type failures struct {
 
 // LogAction returns a function that logs the outcome of an action, and each of its errors only once in a while.
 func LogAction(log *slog.Logger) func(ha.Action, error) {
-	return (&actionLog{log: log, failing: map[string]*failures{}}).note
+	return (&actionLog{log: log, failing: map[string]*failures{}}).record
 }
 
-func (l *actionLog) note(a ha.Action, err error) {
+func (l *actionLog) record(a ha.Action, err error) {
 	_, status := a.(ha.SetStatus)
-	_, question := a.(ha.AskFence) // the fencer logs its errors
-	switch attempts, news := l.count(a, err); {
-	case err == nil && (status || question):
+	_, query := a.(ha.AskFence) // the fencer logs its errors
+	switch attempts, warn := l.count(a, err); {
+	case err == nil && (status || query):
 		l.log.Debug("ha: action completed", "why", a.Why())
 	case err == nil:
 		l.log.Info("ha: action completed", "why", a.Why())
-	case news && !question:
+	case warn && !query:
 		l.log.Warn("ha: action failed", "why", a.Why(), "err", err, "attempts", attempts)
 	default:
 		l.log.Debug("ha: action failed", "why", a.Why(), "err", err, "attempts", attempts)
@@ -54,7 +54,7 @@ func (l *actionLog) note(a ha.Action, err error) {
 }
 
 // count returns how often the action has failed in a row, and whether its error is worth a warning.
-func (l *actionLog) count(a ha.Action, err error) (attempts int, news bool) {
+func (l *actionLog) count(a ha.Action, err error) (attempts int, warn bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {

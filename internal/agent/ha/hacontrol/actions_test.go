@@ -325,7 +325,7 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 	}
 }
 
-// Nothing in the store tells of a quorum or a lease that comes back.
+// No store event signals the return of quorum or the lease.
 func TestAQuorumThatReturnsHasManagerAndWorkerLook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewHANode(t)
@@ -359,7 +359,7 @@ func TestThePolicyOfAnEmptyFileIsProxmoxVEs(t *testing.T) {
 	}
 }
 
-// A person's start must not break the rules that HA keeps.
+// A user's start must not violate the HA rules.
 func TestAPersonsStartWaitsForHAWhereSomethingMaySpeakAgainstIt(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
@@ -387,7 +387,7 @@ func TestTheManagerIsToldWhenItsNodeHasRegistered(t *testing.T) {
 	if n.Member.Manager.View().LeaseValid {
 		t.Error("a lease before the node has registered")
 	}
-	n.RenewLease() // nobody watches, so it is the lease itself that tells
+	n.RenewLease() // nothing watches the store, so the signal comes from the lease
 	testutil.Eventually(t, "the manager looks", func() bool { return len(n.Member.Quorum) == 1 })
 	if !n.Member.Manager.View().LeaseValid {
 		t.Error("no lease after it")

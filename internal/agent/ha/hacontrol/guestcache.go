@@ -10,7 +10,7 @@ import (
 )
 
 // guestCache keeps the description of all guests while only leases are renewed, because the manager of an idle cluster
-// makes a view every few seconds. The zero value is ready.
+// builds a view every few seconds. The zero value is ready.
 type guestCache struct {
 	mu      sync.Mutex
 	changed int64 // of the snapshot that guests describes

@@ -30,19 +30,19 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// script is a machine whose step does what the test says.
+// script is a machine whose steps the test defines.
 type script struct {
 	hacontrol.Machine
 	mu     sync.Mutex
 	events []ha.Event // as they were fed
 	steps  []time.Duration
 	views  int
-	slow   time.Duration // what a view takes
+	slow   time.Duration // the time to build a view
 	cancel context.CancelFunc
 	ended  chan struct{}
 }
 
-// play runs a machine in a bubble. next answers event number i.
+// play runs a machine in a synctest bubble. next returns the actions for event number i.
 func play(t *testing.T, next func(i int, ev ha.Event) []ha.Action, do func(context.Context, ha.Action) (int64, error), changes ...<-chan struct{}) *script {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -256,7 +256,7 @@ func TestAMachineWaitsForWhatItHasBegun(t *testing.T) {
 	})
 }
 
-// plainConfig is what agenttest.NewHANode's resources say: nothing.
+// plainConfig is the configuration of agenttest.NewHANode's resources, which have only defaults.
 func plainConfig() map[model.VMID]ha.Resource {
 	return map[model.VMID]ha.Resource{100: {MaxRestart: 1, MaxRelocate: 1}, 200: {MaxRestart: 1, MaxRelocate: 1}}
 }
@@ -323,7 +323,7 @@ func TestAGuestThatOnlyItsNodeCanRunSaysWhy(t *testing.T) {
 	}
 }
 
-// Without these files guests would look unprotected, or tied to their node.
+// Without these files, guests would appear to be outside HA, or tied to their node.
 func TestHADecidesNothingWhileItsConfigurationCannotBeRead(t *testing.T) {
 	for _, key := range []string{
 		state.HAResourcesKey, state.StorageCfgKey, model.ProtectedPrefix + "100", model.IntentPrefix + "100", model.LivePrefix + "n2",
@@ -367,7 +367,7 @@ func TestTheManagerDecidesNothingWhileWhoIsManagerOrMemberCannotBeRead(t *testin
 	}
 }
 
-// Nothing rests on what HA last said, so a damaged status is written over and stops nobody.
+// Safety does not depend on a status, so a damaged one is overwritten and blocks nothing.
 func TestADamagedStatusStopsNobody(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	rev := n.Put(model.HAStatusPrefix+"vm:100", "{")
@@ -416,7 +416,7 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 	}
 }
 
-// The guard may have let go of a guest, or kept one, without this agent's doing.
+// The guard may have released or kept a guest independently of this agent.
 func TestTheWorkersViewShowsWhomTheGuardHas(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
@@ -435,7 +435,7 @@ func TestTheWorkersViewShowsWhomTheGuardHas(t *testing.T) {
 	}
 }
 
-// A machine in trouble has a guard that answers late or never; the worker must go on with what it knows.
+// On a failing machine the guard responds late or never, and the worker must continue with what it knows.
 func TestAViewDoesNotWaitForAGuardThatHangs(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
@@ -524,7 +524,7 @@ func TestAWorkersActionWaitsForNobodysLock(t *testing.T) {
 	}
 }
 
-// A QEMU that this node comes upon and ends may have run while the guest's owner ran it too.
+// A stray QEMU may have run at the same time as the guest on its owner.
 func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 	for name, c := range map[string]struct {
 		status    string

@@ -33,8 +33,8 @@ type History struct {
 	node   string
 	log    *slog.Logger
 	store  store.Store
-	mirror *storecache.Mirror
-	noted  chan struct{}
+	cache  *storecache.Mirror
+	queued chan struct{}
 
 	mu        sync.Mutex
 	unwritten []func(*ha.Failovers)
@@ -42,16 +42,15 @@ type History struct {
 
 // NewHistory returns the history recorder of a node. It starts nothing.
 func NewHistory(node string, log *slog.Logger, st store.Store, m *storecache.Mirror) *History {
-	return &History{node: node, log: log, store: st, mirror: m, noted: make(chan struct{}, 1)}
+	return &History{node: node, log: log, store: st, cache: m, queued: make(chan struct{}, 1)}
 }
 
-// Recording wraps the function that carries out the manager's actions, and notes each fencing and recovery that
-// succeeds.
+// Recording wraps the function that executes the manager's actions, and records each successful fencing and recovery.
 func (h *History) Recording(
 	do func(context.Context, ha.Action) (int64, error),
 ) func(context.Context, ha.Action) (int64, error) {
 	return func(ctx context.Context, a ha.Action) (int64, error) {
-		before, began := h.mirror.Snapshot(), time.Now()
+		before, began := h.cache.Snapshot(), time.Now()
 		revision, err := do(ctx, a)
 		if err != nil {
 			return revision, err
@@ -63,20 +62,20 @@ func (h *History) Recording(
 				Node: a.Node, Epoch: a.NewLive.Epoch, LastSeenMS: began.Add(-a.Silence).UnixMilli(), FencedMS: now,
 				Method: a.Method, Shutdown: a.Left,
 			}
-			h.note(func(all *ha.Failovers) { all.Fenced(f) })
+			h.enqueue(func(all *ha.Failovers) { all.Fenced(f) })
 		case ha.Move:
 			live, _ := storecache.Get[model.Live](before, model.LivePrefix+a.From) // the manager has just read it
 			r := ha.Recovery{VMID: a.VMID, Kind: a.Kind, To: a.To, Revision: revision, RecoveredMS: now}
 			if a.Copy != nil {
 				r.Replica, r.LostSeconds = true, a.Copy.Failover.Lost
 			}
-			h.note(func(all *ha.Failovers) { all.Recovered(a.From, live.Value.Epoch, r) })
+			h.enqueue(func(all *ha.Failovers) { all.Recovered(a.From, live.Value.Epoch, r) })
 		}
 		return revision, nil
 	}
 }
 
-func (h *History) note(event func(*ha.Failovers)) {
+func (h *History) enqueue(event func(*ha.Failovers)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.unwritten) >= maxUnwritten {
@@ -84,7 +83,7 @@ func (h *History) note(event func(*ha.Failovers)) {
 	}
 	h.unwritten = append(h.unwritten, event)
 	select {
-	case h.noted <- struct{}{}:
+	case h.queued <- struct{}{}:
 	default:
 	}
 }
@@ -95,10 +94,10 @@ func (h *History) pending() []func(*ha.Failovers) {
 	return slices.Clone(h.unwritten)
 }
 
-// Run writes what was noted and, while this node is the manager, adds the outcomes and the guests that stay down,
+// Run writes the queued events and, while this node is the manager, adds the outcomes and the guests that stay down,
 // until ctx is done.
 func (h *History) Run(ctx context.Context) {
-	changed, stop := h.mirror.SubscribeFunc(concernsHA)
+	changed, stop := h.cache.SubscribeFunc(concernsHA)
 	defer stop()
 	var due <-chan time.Time
 	for {
@@ -110,7 +109,7 @@ func (h *History) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-h.noted:
+		case <-h.queued:
 		case <-due:
 			due = nil
 			if err := h.write(ctx); err != nil {
@@ -142,10 +141,10 @@ func (h *History) write(ctx context.Context) error {
 	return err
 }
 
-// observe notes how failovers end, including those that an earlier manager recorded. The renewals of the leases
-// call it regularly.
+// observe records how failovers end, including those that an earlier manager began. Lease renewals trigger it
+// regularly.
 func (h *History) observe() {
-	snap := h.mirror.Snapshot()
+	snap := h.cache.Snapshot()
 	if manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey); manager.Value.Node != h.node {
 		return
 	}
@@ -154,8 +153,8 @@ func (h *History) observe() {
 	for _, apply := range h.pending() {
 		apply(&all)
 	}
-	h.noteOutcomes(snap, all)
-	h.noteStranded(snap, all, time.Now())
+	h.recordOutcomes(snap, all)
+	h.recordStranded(snap, all, time.Now())
 }
 
 // requestedStates is nil if the resources cannot be read.
@@ -167,8 +166,8 @@ func requestedStates(snap storecache.Snapshot) map[model.VMID]pveconf.HAState {
 	return guest.StatesOf(resources.Value)
 }
 
-// noteStranded notes the guests that should run and remain on a fenced node, with the manager's reason.
-func (h *History) noteStranded(snap storecache.Snapshot, all ha.Failovers, now time.Time) {
+// recordStranded records the guests that should run and remain on a fenced node, with the manager's reason.
+func (h *History) recordStranded(snap storecache.Snapshot, all ha.Failovers, now time.Time) {
 	requested := sync.OnceValue(func() map[model.VMID]pveconf.HAState { return requestedStates(snap) })
 	for i := range all {
 		f := &all[i]
@@ -184,14 +183,14 @@ func (h *History) noteStranded(snap storecache.Snapshot, all ha.Failovers, now t
 			if waits && !f.Has(g.ID) && requested()[g.ID] == pveconf.HAStarted {
 				node, epoch := f.Node, f.Epoch
 				s := ha.Stranded{VMID: g.ID, Kind: ha.KindOf(g.Kind()), SinceMS: now.UnixMilli(), Reason: st.Reason}
-				h.note(func(all *ha.Failovers) { all.StayedDown(node, epoch, s) })
+				h.enqueue(func(all *ha.Failovers) { all.StayedDown(node, epoch, s) })
 			}
 		}
 	}
 }
 
-// noteOutcomes notes the outcomes of open recoveries.
-func (h *History) noteOutcomes(snap storecache.Snapshot, all ha.Failovers) {
+// recordOutcomes records the outcomes of open recoveries.
+func (h *History) recordOutcomes(snap storecache.Snapshot, all ha.Failovers) {
 	var open []ha.Recovery
 	for _, f := range all {
 		for _, r := range f.Guests {
@@ -210,7 +209,7 @@ func (h *History) noteOutcomes(snap storecache.Snapshot, all ha.Failovers) {
 	for _, r := range open {
 		status, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
 		if outcome, node, at := outcomeOf(r, requested[r.VMID], status, time.Now()); outcome != "" {
-			h.note(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, status.Value.Reason, at.UnixMilli()) })
+			h.enqueue(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, status.Value.Reason, at.UnixMilli()) })
 		}
 	}
 }

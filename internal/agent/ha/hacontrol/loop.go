@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Params are the times of HA that fit those of the lease: with the default ones they are ha.DefaultParams.
+// Params derives the HA timings from those of the lease. The default lease gives ha.DefaultParams.
 func Params(l lease.Params) ha.Params {
 	p := ha.DefaultParams()
 	p.TakeAfter, p.Suspect, p.InFlight = l.TakeAfter(), l.SuspectAfter(), l.InFlight
@@ -24,18 +24,18 @@ func Params(l lease.Params) ha.Params {
 	return p
 }
 
-// machine is a state machine of core/ha in its loop: views and answers go in, actions come out.
+// machine runs a state machine of core/ha: it sends views and results, and executes the actions.
 type machine struct {
 	Step func(time.Duration, ha.Event) []ha.Action
 	View func() ha.Event
-	// Do carries one action out; it returns the transaction's revision, if it was one.
+	// Do executes an action, and returns the revision of its transaction if it has one.
 	Do func(context.Context, ha.Action) (int64, error)
-	// fence answers AskFence and Shoot; nil where there are none.
+	// fence executes QueryPower and TriggerFence; nil for the worker.
 	fence func(context.Context, ha.Action) (ha.Event, error)
 	Log   func(ha.Action, error)
 }
 
-// run feeds the machine until ctx is done, and waits for what it has begun.
+// run drives the machine until ctx is done, and then waits for the running actions.
 func (mc machine) run(ctx context.Context, changes ...<-chan struct{}) {
 	merged := make(chan struct{}, 1)
 	results := make(chan ha.Event, 16)
@@ -52,7 +52,7 @@ func (mc machine) run(ctx context.Context, changes ...<-chan struct{}) {
 				wake = time.After(max(w.At-sys.BootTime(), time.Millisecond))
 				continue
 			}
-			wg.Go(func() { mc.carryOut(ctx, a, results) })
+			wg.Go(func() { mc.execute(ctx, a, results) })
 		}
 	}
 	for {
@@ -69,12 +69,12 @@ func (mc machine) run(ctx context.Context, changes ...<-chan struct{}) {
 	}
 }
 
-// together bounds how many answers are fed without a view, so that actions which fail at once cannot keep one from being made.
-const together = 1000
+// maxResultBatch limits the results sent between two views, so that actions that fail at once cannot starve the views.
+const maxResultBatch = 1000
 
-// feedWaiting feeds the answers that have come in: one view is made after all of them, which may take longer than they do.
+// feedWaiting sends all pending results, so that they share one view. Building a view can take longer than an action.
 func feedWaiting(results <-chan ha.Event, feed func(ha.Event)) {
-	for range together {
+	for range maxResultBatch {
 		select {
 		case ev := <-results:
 			feed(ev)
@@ -98,8 +98,8 @@ func forward(ctx context.Context, from <-chan struct{}, to chan<- struct{}) {
 	}
 }
 
-// carryOut does an action and feeds its outcome back.
-func (mc machine) carryOut(ctx context.Context, a ha.Action, results chan<- ha.Event) {
+// execute executes an action and reports its result.
+func (mc machine) execute(ctx context.Context, a ha.Action, results chan<- ha.Event) {
 	var ev ha.Event
 	var err error
 	switch a.(type) {
@@ -120,17 +120,18 @@ func (mc machine) carryOut(ctx context.Context, a ha.Action, results chan<- ha.E
 	}
 }
 
-// awayError marks a start that failed because a storage of the guest is away. A migration's target may say the same of itself.
-type awayError struct{ error }
+// storageError marks a start that failed because a storage of the guest is unreachable. It is needed because a
+// migration can return the same error about its target.
+type storageError struct{ error }
 
-func (e *awayError) Unwrap() error { return e.error }
+func (e *storageError) Unwrap() error { return e.error }
 
 // refusedError marks a planned move that the target declined before the guest was disturbed.
 type refusedError struct{ error }
 
 // FailKind classifies the error of an action for the state machines.
 func FailKind(err error) ha.FailKind {
-	var away *awayError
+	var away *storageError
 	var locked *guest.LockedError
 	var config *guest.ConfigLockedError
 	var own *guest.NotReadyError

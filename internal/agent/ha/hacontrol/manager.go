@@ -34,10 +34,10 @@ type ManagerDeps struct {
 	Rules    *state.RuleCache
 	Fencing  *fencing.Fencer
 	Params   ha.Params
-	Woken    <-chan struct{} // has an element after the quorum came or went
+	Woken    <-chan struct{} // signalled when quorum is gained or lost
 }
 
-// Manager is the shell of ha.State: it shows it the cluster and carries its decisions out, each by one transaction.
+// Manager runs ha.State. It builds the cluster view, and executes each decision as one transaction.
 type Manager struct {
 	ManagerDeps
 
@@ -50,13 +50,13 @@ func NewManager(d ManagerDeps) *Manager {
 	return &Manager{ManagerDeps: d}
 }
 
-// watcher knows how other nodes are, and whether this one has a lease.
+// watcher reports the liveness of other nodes, and whether this one has a lease.
 type watcher interface {
 	guest.Observer
 	Valid() (epoch uint64, ok bool)
 }
 
-// Run minds the whole cluster's guests whenever this node is the manager.
+// Run runs the manager, active or on standby, until ctx is done.
 func (m *Manager) Run(ctx context.Context) {
 	if (state.Roster{Mirror: m.Mirror}).IsWitness(m.Node) {
 		return // it is not among the members that the other managers see
@@ -85,8 +85,8 @@ func (m *Manager) Run(ctx context.Context) {
 	}.run(ctx, changed, paced, m.Woken)
 }
 
-// View is what the manager decides from. A record that cannot be read must not look as if it were not there,
-// so then nothing is decided: the view has no quorum.
+// View returns the manager's current view. An unreadable record must not look like a missing one, so the view then has
+// no quorum, and nothing is decided.
 func (m *Manager) View() ha.View { return m.view(true) }
 
 // view leaves the guests out on a standby node, which only watches the active manager, unless complete is set.
@@ -103,7 +103,7 @@ func (m *Manager) view(complete bool) ha.View {
 	}
 	if complete || manager.Value.Node == m.Node {
 		v.Guests = m.guests.at(snap, c)
-		rest(v.Guests, m.idle(snap, c))
+		markIdle(v.Guests, m.idle(snap, c))
 	}
 	loads := m.measured(snap, c, v.Guests)
 	measure(v.Guests, loads)
@@ -131,11 +131,11 @@ func networksOf(guests []ha.Guest) []string {
 	return slices.Collect(maps.Keys(all))
 }
 
-// member is a member as this node sees it. A history that cannot be read is an empty one: it is written over.
+// member returns a member as this node sees it. An unreadable history counts as empty, and is overwritten.
 func (m *Manager) member(snap storecache.Snapshot, c ClusterRecords, name string, n storecache.Record[model.Node]) ha.Member {
 	verdict, _ := m.Liveness.Verdict(name)
 	if n.Value.Leaving {
-		verdict.Revision = 0 // it has no guests, and is no place for any
+		verdict.Revision = 0 // it has no guests, and accepts none
 	}
 	history, _ := storecache.Get[ha.History](snap, model.HAHistoryPrefix+name)
 	out := ha.Member{
@@ -153,7 +153,7 @@ func (m *Manager) member(snap storecache.Snapshot, c ClusterRecords, name string
 	return out
 }
 
-// Do carries out the manager's decisions: each is one transaction.
+// Do executes an action of the manager as one transaction.
 func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	switch a := a.(type) {
 	case ha.TakeManager:
@@ -177,7 +177,7 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	return 0, fmt.Errorf("unsupported HA manager action %T", a)
 }
 
-// setStatus writes a status, and deletes the command that it acts on.
+// setStatus writes a status, and deletes the command that it consumes.
 func setStatus(ctx context.Context, st store.Store, a ha.SetStatus) (int64, error) {
 	compares := a.Compares()
 	ops := []store.Op{store.Put(compares[0].Key, state.MustJSON(a.Status))}
@@ -187,11 +187,12 @@ func setStatus(ctx context.Context, st store.Store, a ha.SetStatus) (int64, erro
 	return state.Transact(ctx, st, compares, ops...)
 }
 
-// idle lists, by node, the guests that do not run as their node says. What a node says counts while it is there, in the boot in which it said it.
+// idle lists the stopped guests by node. A node's report counts only while it is online, and in the same boot.
 func (m *Manager) idle(snap storecache.Snapshot, c ClusterRecords) map[string][]model.VMID {
-	told, _ := storecache.List[ha.NodeIdle](snap, model.HAIdlePrefix) // of what cannot be read all guests may run
+	// without a readable record, all guests count as running
+	reported, _ := storecache.List[ha.NodeIdle](snap, model.HAIdlePrefix)
 	out := map[string][]model.VMID{}
-	for node, r := range told {
+	for node, r := range reported {
 		live := c.live[node].Value
 		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left && (node == m.Node || m.Liveness.Online(node)) {
 			out[node] = slices.Sorted(slices.Values(r.Value.Guests))
@@ -200,14 +201,14 @@ func (m *Manager) idle(snap storecache.Snapshot, c ClusterRecords) map[string][]
 	return out
 }
 
-// measured is what is known of the nodes' loads, if the guests are placed by it. A node that is silent is not known.
+// measured returns the loads of the online nodes, if placement uses them.
 func (m *Manager) measured(snap storecache.Snapshot, c ClusterRecords, guests []ha.Guest) load.Known {
 	if c.policy.Placing != place.Dynamic {
 		return load.Known{}
 	}
-	told, _ := storecache.List[load.Record](snap, model.HALoadPrefix) // what cannot be read was not measured
+	reported, _ := storecache.List[load.Record](snap, model.HALoadPrefix) // unreadable counts as not measured
 	records := map[string]load.Record{}
-	for node, r := range told {
+	for node, r := range reported {
 		if (node == m.Node || m.Liveness.Online(node)) && r.Value.Counts(c.live[node].Value) {
 			records[node] = r.Value
 		}
@@ -219,8 +220,8 @@ func (m *Manager) measured(snap storecache.Snapshot, c ClusterRecords, guests []
 	return load.Assign(records, owner)
 }
 
-// rest fills in which guests do not run.
-func rest(guests []ha.Guest, idle map[string][]model.VMID) {
+// markIdle marks the stopped guests.
+func markIdle(guests []ha.Guest, idle map[string][]model.VMID) {
 	for i := range guests {
 		g := &guests[i]
 		_, listed := slices.BinarySearch(idle[g.Node], g.VMID)
@@ -228,12 +229,12 @@ func rest(guests []ha.Guest, idle map[string][]model.VMID) {
 	}
 }
 
-// measure fills in what is known of the guests' loads.
+// measure fills in the guests' measured loads.
 func measure(guests []ha.Guest, k load.Known) {
 	for i := range guests {
 		g := &guests[i]
 		u, known := k.Guests[g.VMID]
-		_, told := k.Nodes[g.Node]
-		g.Load, g.Unmeasured = ha.Load(u), told && !known
+		_, reported := k.Nodes[g.Node]
+		g.Load, g.Unmeasured = ha.Load(u), reported && !known
 	}
 }

@@ -12,14 +12,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// KeepReadable keeps the records of what can be read, while this node is the manager.
+// KeepReadable saves the last valid version of each HA configuration file while this node is the manager.
 func (m *Manager) KeepReadable(ctx context.Context) {
 	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
 	defer stop()
 	retry := time.NewTicker(time.Second)
 	defer retry.Stop()
 	for ctx.Err() == nil {
-		m.noteReadable(ctx)
+		m.saveReadable(ctx)
 		select {
 		case <-ctx.Done():
 		case <-changed:
@@ -28,7 +28,7 @@ func (m *Manager) KeepReadable(ctx context.Context) {
 	}
 }
 
-func (m *Manager) noteReadable(ctx context.Context) {
+func (m *Manager) saveReadable(ctx context.Context) {
 	s := m.Mirror.Snapshot()
 	manager, err := storecache.Get[model.Manager](s, model.ManagerKey)
 	if err != nil || manager.Value.Node != m.Node || !m.Quorate() {
@@ -42,7 +42,7 @@ func (m *Manager) noteReadable(ctx context.Context) {
 		}
 		_, err := m.Store.Txn(ctx, store.Txn{
 			If:   []store.Cond{{Key: key, Revision: file.ModRevision}, {Key: state.ReadableKey(key), Revision: last.ModRevision}},
-			Then: []store.Op{store.Put(state.ReadableKey(key), file.Value)}, // empty where there is no file
+			Then: []store.Op{store.Put(state.ReadableKey(key), file.Value)}, // empty if the file does not exist
 		})
 		if err != nil && !errors.Is(err, store.ErrConflict) {
 			m.Log.Info("cannot save the last valid version of a configuration file yet", "file", key, "err", err)

@@ -22,7 +22,7 @@ func TestWhatAFileSaidBeforeStaysInForceAlsoAfterARestart(t *testing.T) {
 	for _, key := range []string{state.HAResourcesKey, state.StorageCfgKey, state.HARulesKey, state.HAGroupsKey, state.DatacenterKey} {
 		n.Put(key, "nothing: of\nthis can be read\n")
 	}
-	n.Member.Manager.NoteReadable(t.Context()) // what cannot be read is not kept
+	n.Member.Manager.NoteReadable(t.Context()) // an invalid file is not saved
 	got, err := hacontrol.ReadCluster(n.Member.Mirror.Snapshot(), &state.RuleCache{})
 	testutil.Must(t, err)
 	if diff := cmp.Diff(*want.States(), *got.States()); diff != "" {

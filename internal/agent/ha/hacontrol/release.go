@@ -8,8 +8,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// releaseExited takes the cgroups of exited guests from the guard until ctx is done. The guard refuses that without a
-// lease, so a guest that exits then leaves one behind. It would block the guest's handover, and could reset the node.
+// releaseExited releases the cgroups of exited guests from the guard until ctx is done. The guard refuses that without
+// a lease, so a guest that exits then leaves one behind. It would block the guest's handover, and could reset the node.
 func (w *Worker) releaseExited(ctx context.Context) {
 	for ; ctx.Err() == nil; state.Sleep(ctx, w.Params.Unable) {
 		if _, valid := w.Lease.Valid(); !valid {

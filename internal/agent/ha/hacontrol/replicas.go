@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// jobsByGuest indexes the replication jobs. A file that cannot be read has none, and none of them runs.
+// jobsByGuest indexes the replication jobs. An unreadable file has none, and no job runs then.
 func jobsByGuest(s storecache.Snapshot) map[model.VMID][]pveconf.Replication {
 	all, _ := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	jobs := map[model.VMID][]pveconf.Replication{}
@@ -80,7 +80,7 @@ func isSynchronous(job pveconf.Replication) bool {
 }
 
 // migrating reports whether a migration is using the replicas of a job that allows automatic failover. The guest stays
-// protected meanwhile, as it does when its replicas are behind.
+// under the guard meanwhile, as it does when its replicas are behind.
 func migrating(s storecache.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
 	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
 		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
@@ -88,7 +88,7 @@ func migrating(s storecache.Snapshot, jobs []pveconf.Replication, now time.Time)
 	})
 }
 
-// pinned names the CD image or pending disk that alone keeps a guest from migrating.
+// pinned names the CD image or pending disk that is the only obstacle to a guest's migration.
 func pinned(f state.Guest, c ClusterRecords, dispensable bool) string {
 	if why := localCD(f, c); why != "" || !dispensable {
 		return why

@@ -14,11 +14,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// This file limits the changes that wake the manager and the worker, and the guests that they look at, so that a change
-// to a guest outside HA costs the same in a cluster of any size.
+// This file limits the changes that wake the manager and the worker, and the guests that they evaluate, so that a
+// change to a guest outside HA costs the same in a cluster of any size.
 
-// capacityInterval is how often at most the manager reacts to guests outside HA. They matter only as used capacity, and
-// a view made for any other reason includes their current state.
+// capacityInterval is the minimum interval at which the manager reacts to guests outside HA. They matter only as used
+// capacity, and a view built for any other reason includes their current state.
 const capacityInterval = time.Second
 
 // concernsHA selects all keys except those of guests outside HA.

@@ -12,12 +12,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// mostSaid is how many different lines the log of a series of attempts has at most.
-const mostSaid = 500
+// maxLogLines limits the distinct lines in the log of a series of attempts.
+const maxLogLines = 500
 
-// startSeries gives all attempts of HA to start a guest that follow on each other one task: a guest that waits for a lock is tried hundreds of times,
-// and the history is to keep what else was done. A series ends with the guest's start, with a failure that is the guest's own, or when nobody
-// wants the guest started here any more. It is safe for concurrent use.
+// startSeries runs HA's consecutive attempts to start a guest in one task. A guest that waits for a lock is retried
+// hundreds of times, which would flood the task history. A series ends when the guest starts, when a failure counts
+// against it, or when it should no longer start here. It is safe for concurrent use.
 type startSeries struct {
 	tasks *task.List
 	mu    sync.Mutex
@@ -26,14 +26,14 @@ type startSeries struct {
 
 // series is the task of one guest.
 type series struct {
-	tries  chan attempt
-	ended  chan struct{} // the task takes no more attempts
-	giveUp context.CancelFunc
-	unless context.Context //nolint:containedctx // ends when nobody wants the guest started here any more
-	said   map[string]bool // of the task's goroutine alone
+	attempts chan attempt
+	ended    chan struct{} // closed when the task accepts no more attempts
+	giveUp   context.CancelFunc
+	wanted   context.Context //nolint:containedctx // cancelled when the guest should no longer start here
+	logged   map[string]bool // owned by the task's goroutine
 }
 
-// attempt is one of them, and who waits for it.
+// attempt is one start attempt and the channel for its result.
 type attempt struct {
 	start  func(context.Context, guest.Logf) error
 	result chan error
@@ -43,8 +43,8 @@ func newStartSeries(tasks *task.List) *startSeries {
 	return &startSeries{tasks: tasks, open: map[model.VMID]*series{}}
 }
 
-// try runs start in the task of the guest's series, which it begins if there is none, and returns what start returned. Attempts for one guest come one
-// after the other: the caller holds the guest's lock.
+// try runs start in the task of the guest's series, which it creates if necessary, and returns its result. The caller
+// holds the guest's lock, so attempts for one guest do not overlap.
 func (ss *startSeries) try(ctx context.Context, id model.VMID, start func(context.Context, guest.Logf) error) error {
 	a := attempt{start, make(chan error, 1)}
 	for {
@@ -53,8 +53,8 @@ func (ss *startSeries) try(ctx context.Context, id model.VMID, start func(contex
 			return err
 		}
 		select {
-		case s.tries <- a:
-		case <-s.ended: // somebody cancelled it a moment ago
+		case s.attempts <- a:
+		case <-s.ended: // it has just been cancelled
 			continue
 		case <-ctx.Done():
 			return ctx.Err()
@@ -68,15 +68,15 @@ func (ss *startSeries) try(ctx context.Context, id model.VMID, start func(contex
 	}
 }
 
-// of is the guest's series.
+// of returns the guest's series, and creates it if necessary.
 func (ss *startSeries) of(ctx context.Context, id model.VMID) (*series, error) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	if s := ss.open[id]; s != nil {
 		return s, nil
 	}
-	s := &series{tries: make(chan attempt), ended: make(chan struct{}), said: map[string]bool{}}
-	s.unless, s.giveUp = context.WithCancel(context.WithoutCancel(ctx))
+	s := &series{attempts: make(chan attempt), ended: make(chan struct{}), logged: map[string]bool{}}
+	s.wanted, s.giveUp = context.WithCancel(context.WithoutCancel(ctx))
 	_, err := ss.tasks.Start(ctx, "hastart", id.String(), func(ctx context.Context, t *task.Task) error {
 		defer s.giveUp()
 		defer ss.forget(id, s)
@@ -97,7 +97,7 @@ func (ss *startSeries) forget(id model.VMID, s *series) {
 	close(s.ended)
 }
 
-// endUnless ends the series of guests that are not to be started here any more.
+// endUnless ends the series of the guests that should no longer start here.
 func (ss *startSeries) endUnless(wanted func(model.VMID) bool) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -108,19 +108,19 @@ func (ss *startSeries) endUnless(wanted func(model.VMID) bool) {
 	}
 }
 
-// run makes one attempt after the other and returns what the last one did.
+// run executes attempts until the series ends, and returns the last result.
 func (s *series) run(ctx context.Context, t *task.Task) error {
 	last := lifecycle.ErrNotWanted
 	for n := 1; ; n++ {
 		select {
-		case a := <-s.tries:
-			last = a.start(ctx, s.sayer(t))
+		case a := <-s.attempts:
+			last = a.start(ctx, s.logf(t))
 			a.result <- last
 			if last == nil || FailKind(last) == ha.FailOther {
 				return last
 			}
-			s.note(t, n, last)
-		case <-s.unless.Done():
+			s.logFailure(t, n, last)
+		case <-s.wanted.Done():
 			return last
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -128,8 +128,8 @@ func (s *series) run(ctx context.Context, t *task.Task) error {
 	}
 }
 
-// note says how an attempt failed: what is as before only at the second, fourth, eighth …
-func (s *series) note(t *task.Task, n int, err error) {
+// logFailure logs a failed attempt. A repeated error is logged only at attempts 2, 4, 8 …
+func (s *series) logFailure(t *task.Task, n int, err error) {
 	switch why := err.Error(); {
 	case s.first(why):
 		t.Logf("attempt %d: %s", n, why)
@@ -138,8 +138,8 @@ func (s *series) note(t *task.Task, n int, err error) {
 	}
 }
 
-// sayer writes into the log what no earlier attempt has said.
-func (s *series) sayer(t *task.Task) guest.Logf {
+// logf returns a logger that omits the lines of earlier attempts.
+func (s *series) logf(t *task.Task) guest.Logf {
 	return func(format string, args ...any) {
 		if line := fmt.Sprintf(format, args...); s.first(line) {
 			t.Logf("%s", line)
@@ -147,11 +147,11 @@ func (s *series) sayer(t *task.Task) guest.Logf {
 	}
 }
 
-// first: the line is new, and there is room for it.
+// first records a line, and reports whether it is new and within the limit.
 func (s *series) first(line string) bool {
-	if s.said[line] || len(s.said) >= mostSaid {
+	if s.logged[line] || len(s.logged) >= maxLogLines {
 		return false
 	}
-	s.said[line] = true
+	s.logged[line] = true
 	return true
 }

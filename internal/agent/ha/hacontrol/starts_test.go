@@ -43,7 +43,7 @@ func tryStart(n *agenttest.Node, want ha.FailKind) {
 	}
 }
 
-// A node keeps 500 tasks, and a locked guest is tried again for hours.
+// A node keeps 500 tasks, and a locked guest is retried for hours.
 func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
@@ -62,7 +62,7 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 		t.Fatalf("%d tasks: %+v", len(tasks), tasks)
 	}
 	var text string
-	read := func(want string) bool { // the task writes what happened after it did
+	read := func(want string) bool { // the task logs an attempt after it has returned
 		log, _, err := n.Agent.Tasks.TaskLog(t.Context(), tasks[0].UPID, 0, 0)
 		testutil.Must(t, err)
 		text = ""
@@ -94,7 +94,7 @@ func TestAStartThatFailsForTheGuestsSakeEndsItsTask(t *testing.T) {
 	n.SetEpoch(1)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	for i := range 2 {
-		tryStart(n, ha.FailOther) // QEMU is out of luck
+		tryStart(n, ha.FailOther) // QEMU fails to start
 		tasks := hastarts(n)
 		if len(tasks) != i+1 {
 			t.Fatalf("%d tasks after %d failures", len(tasks), i+1)
@@ -105,7 +105,7 @@ func TestAStartThatFailsForTheGuestsSakeEndsItsTask(t *testing.T) {
 	}
 }
 
-// awaitEnd waits for a task that ends with an error of these words.
+// awaitEnd waits for a task to end with an error that contains words.
 func awaitEnd(n *agenttest.Node, upid, words string) {
 	n.T.Helper()
 	ctx, cancel := context.WithTimeout(n.T.Context(), time.Minute)
@@ -121,14 +121,15 @@ func TestHAsAttemptsToStartAGuestEndWithTheMembership(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nlock: backup\n")
 	tryStart(n, ha.FailConfigLocked)
-	*n.Lease = agenttest.HeldLease{Real: n.Member.Liveness} // without a lease nobody knows whether the guest is still to start here
+	// without a lease, it is unknown whether the guest should still start here
+	*n.Lease = agenttest.HeldLease{Real: n.Member.Liveness}
 	ctx, end := context.WithCancel(t.Context())
 	end()
 	n.Member.Worker.Run(ctx)
 	awaitEnd(n, hastarts(n)[0].UPID, "locked")
 }
 
-// The worker tries such a start again soon: the node that was fenced may hold the lock yet.
+// The worker retries such a start soon, because the fenced node may still hold the lock.
 func TestALockedImageIsToldFromOtherFailures(t *testing.T) {
 	testutil.NeedRoot(t)
 	if kind := hacontrol.FailKind(fmt.Errorf("task: %w", &guest.LockedError{Err: model.Errorf(model.ErrBusy, "in use")})); kind != ha.FailLocked {
@@ -142,7 +143,7 @@ func TestALockedImageIsToldFromOtherFailures(t *testing.T) {
 	}
 }
 
-// acknowledge, as the worker does it for a guest that runs or does not run when it becomes an HA resource.
+// This covers both a running and a stopped guest that becomes an HA resource.
 func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n")

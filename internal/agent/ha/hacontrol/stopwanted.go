@@ -10,12 +10,12 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// errStopNotWanted ends a stop that the requested state does not ask for any more.
+// errStopNotWanted cancels a stop that the requested state no longer asks for.
 var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state changed, so the guest will not be stopped by force; it keeps running unless it "+
 	"responds to the shutdown request")
 
-// whileStopWanted is ctx until the requested state of the guest is changed to one that does not ask for a stop. release ends it, and
-// must be called.
+// whileStopWanted returns a context that is cancelled when the guest's requested state changes to one that needs no
+// stop. The caller must call release.
 func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (while context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	changed, unsubscribe := w.Mirror.Subscribe(state.HAResourcesKey)
@@ -42,7 +42,8 @@ func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (while cont
 	}
 }
 
-// Requested is the state asked for, "" for a guest that is no HA resource; not ok while that cannot be read.
+// Requested returns a guest's requested state, or "" if it is not an HA resource. ok is false if the file is
+// unreadable.
 func (w *Worker) Requested(id model.VMID) (current pveconf.HAState, ok bool) {
 	all, err := storecache.Decode(w.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	return guest.StatesOf(all.Value)[id], err == nil

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// The guest does not listen to its power button, so it would be stopped hard after a minute.
+// The guest ignores its power button, so it would be forced off after a minute.
 func TestAStopThatIsNotWantedAnyMoreEndsAndTheGuestRunsOn(t *testing.T) {
 	for name, next := range map[string]string{
 		"started": "vm: 100\n\tstate started\n",
@@ -37,8 +37,8 @@ func TestAStopThatIsNotWantedAnyMoreEndsAndTheGuestRunsOn(t *testing.T) {
 				answer <- err
 			}()
 			<-pressed
-			n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n") // that changes nothing,
-			n.Put(state.HAResourcesKey, "vm: 7\n")                    // and what cannot be read says nothing
+			n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n") // no change
+			n.Put(state.HAResourcesKey, "vm: 7\n")                    // an unreadable file is ignored
 			select {
 			case err := <-answer:
 				t.Fatalf("the stop ended although it is still wanted: %v", err)

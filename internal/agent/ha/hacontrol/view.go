@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// ClusterRecords is what both HA views read of the store.
+// ClusterRecords holds the store records that both HA views need.
 type ClusterRecords struct {
 	storages  []pveconf.Storage
 	states    map[model.VMID]pveconf.HAState
@@ -41,9 +41,9 @@ type ClusterRecords struct {
 	unix      int64
 }
 
-// ReadCluster reads them; with an error nothing may be decided: without one of these records guests would look unprotected,
-// tied to their node, not under way, or armed where a person has disarmed them.
-func ReadCluster(s storecache.Snapshot, book *state.RuleCache) (ClusterRecords, error) {
+// ReadCluster reads the records. After an error, nothing may be decided: with a record missing, guests could appear
+// unguarded, tied to their node, not migrating, or armed although they were disarmed.
+func ReadCluster(s storecache.Snapshot, ruleCache *state.RuleCache) (ClusterRecords, error) {
 	storages, err1 := state.Effective(s, state.StorageCfgKey, pveconf.ParseStorages)
 	resources, err2 := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
 	current := state.WithoutStaleResources(s, resources.Value)
@@ -60,13 +60,13 @@ func ReadCluster(s storecache.Snapshot, book *state.RuleCache) (ClusterRecords, 
 	c.modes, err8 = storecache.List[ha.NodeMode](s, model.HANodePrefix)
 	mode, err9 := storecache.Get[ha.Mode](s, model.HAModeKey)
 	c.mode = mode.Value
-	c.health, _ = storecache.List[ha.NodeHealth](s, model.HAHealthPrefix) // what cannot be read has lost nothing
+	c.health, _ = storecache.List[ha.NodeHealth](s, model.HAHealthPrefix) // unreadable counts as healthy
 	var err10 error
-	c.policy, c.rules, err10 = book.Read(s, resources.Value, c.nodes)
+	c.policy, c.rules, err10 = ruleCache.Read(s, resources.Value, c.nodes)
 	return c, errors.Join(err1, err2, err3, err4, err5, err6, err7, err8, err9, err10)
 }
 
-// configOf is what ha/resources.cfg says of each resource beyond its requested state.
+// configOf returns each resource's settings other than its requested state.
 func configOf(all []pveconf.HAResource) map[model.VMID]ha.Resource {
 	out := map[model.VMID]ha.Resource{}
 	for _, r := range all {
@@ -88,7 +88,7 @@ func configOf(all []pveconf.HAResource) map[model.VMID]ha.Resource {
 	return out
 }
 
-// sharedOn lists the storages on which node finds other nodes' volumes.
+// sharedOn lists the usable shared storages of a node.
 func sharedOn(all []pveconf.Storage, node string) []string {
 	var out []string
 	for _, s := range all {
@@ -99,7 +99,7 @@ func sharedOn(all []pveconf.Storage, node string) []string {
 	return out
 }
 
-// Guests lists the guests' files as core/ha sees them; node "" means all.
+// Guests describes a node's guests for core/ha; node "" means all nodes.
 func Guests(s storecache.Snapshot, c ClusterRecords, node string) []ha.Guest {
 	if node != "" {
 		node += "/"
@@ -108,7 +108,7 @@ func Guests(s storecache.Snapshot, c ClusterRecords, node string) []ha.Guest {
 }
 
 func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha.Guest {
-	jobs, rehearsals := jobsByGuest(s), state.RehearsalsIn(s)
+	jobs, checks := jobsByGuest(s), state.RehearsalsIn(s)
 	var out []ha.Guest
 	for _, f := range files {
 		disks := f.Config.Disks()
@@ -130,17 +130,17 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(), CPUs: f.Config.Cores() * f.Config.Sockets(),
 			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
 			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()), Networks: state.NetworksOf(s, f.Config),
-			Media: media, Dispensable: local != "" && essential == "", Refusals: refusals(rehearsals, f),
+			Media: media, Dispensable: local != "" && essential == "", Refusals: refusals(checks, f),
 		}
 		if f.Kind() == model.CT {
-			g.CPUs = f.Config.Container().Cores // 0 is all of the node's, also to the placement
+			g.CPUs = f.Config.Container().Cores // 0 means unlimited, also in placement
 		}
 		if why := f.Config.HostAccess(); why != "" {
 			g.Local, g.Dispensable, local = why, false, "" // replicas do not help
 		}
 		_, managed := c.states[f.ID]
 		if managed && local != "" {
-			addCopies(s, c, f.Config, jobs[f.ID], &g)
+			addReplicas(s, c, f.Config, jobs[f.ID], &g)
 		}
 		if local != "" && (managed || len(jobs[f.ID]) > 0) {
 			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
@@ -154,8 +154,8 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 }
 
 // refusals are the other nodes' reasons for not being able to start a guest. A hook script may remove them.
-func refusals(rehearsals map[string]ha.Rehearsals, f state.Guest) (out map[string]place.Refusal) {
-	for node, r := range rehearsals {
+func refusals(checks map[string]ha.Rehearsals, f state.Guest) (out map[string]place.Refusal) {
+	for node, r := range checks {
 		if result := r.Guests[f.ID]; result.Error != "" && node != f.Node {
 			if out == nil {
 				out = map[string]place.Refusal{}
@@ -168,8 +168,8 @@ func refusals(rehearsals map[string]ha.Rehearsals, f state.Guest) (out map[strin
 	return out
 }
 
-// addCopies says what other nodes have of a guest's disks that only its own has.
-func addCopies(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest) {
+// addReplicas fills in the replicas of a guest's local disks.
+func addReplicas(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest) {
 	own := failover.LocalDisks(conf, c.storages)
 	if len(own) == 0 {
 		return
@@ -184,7 +184,7 @@ func addCopies(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, job
 			if !w.Job.Synchronous {
 				g.NoFailover = noFailover(w.Job)
 			}
-			continue // nothing may be lost without a person's word, or it is not kept up to date any more
+			continue // the job allows no loss, or no longer updates the replica
 		case w.Lost <= w.Bound:
 			r.Copies = append(r.Copies, *w.Replicas())
 		default:
@@ -192,7 +192,7 @@ func addCopies(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, job
 		}
 		g.Replicas = &r
 	}
-	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 { // it stays protected meanwhile
+	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 { // it stays under the guard meanwhile
 		r.Why, g.Replicas = "its replica on "+jobs[i].Target+" is not in sync; see `sauh replication list`", &r
 	}
 	if g.Replicas == nil && migrating(s, jobs, time.Unix(c.unix, 0)) {

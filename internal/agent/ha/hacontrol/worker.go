@@ -27,7 +27,7 @@ import (
 // WorkerDeps are the dependencies of [Worker].
 type WorkerDeps struct {
 	Node       string
-	BootID     string // boot id
+	BootID     string
 	Log        *slog.Logger
 	Store      store.Store
 	Quorate    func() bool
@@ -46,20 +46,20 @@ type WorkerDeps struct {
 	Migrations *migration.Source
 	Rules      *state.RuleCache
 	Params     ha.Params
-	Woken      <-chan struct{} // has an element after something of this node changed
-	// ReportStray raises the alarm about a QEMU, started then, that runs a guest of owner's here.
+	Woken      <-chan struct{} // signalled after a local change
+	// ReportStray raises an alarm for a local QEMU that runs a guest of owner.
 	ReportStray func(id model.VMID, owner string, started time.Time)
 }
 
-// Worker is the shell of ha.Worker: it shows it this node's guests and does with them what it says.
+// Worker runs ha.Worker. It builds the local view, and executes the actions on this node's guests.
 type Worker struct {
 	WorkerDeps
 
 	starts  *startSeries
 	tracked trackedGuests
 
-	// alone: this node ends, and nothing runs on it any more but HA resources.
-	alone atomic.Bool
+	// othersStopped means that the node is shutting down, and only HA resources are still running.
+	othersStopped atomic.Bool
 
 	mu    sync.Mutex
 	leave LeaveState // guarded by mu
@@ -70,15 +70,15 @@ func NewWorker(d WorkerDeps) *Worker {
 	return &Worker{WorkerDeps: d, starts: newStartSeries(d.Tasks)}
 }
 
-// LeaveState says whether a node that ends in order has nothing left to wait for, as of a view.
+// LeaveState is the result of ha.Worker.MayLeave for one view.
 type LeaveState struct {
 	Revision int64 // of the view
 	May      bool
-	Why      string // it may not
-	Lonely   bool   // there was no quorum, or no lease, in it
+	Why      string // the reason if May is false
+	Lonely   bool   // it may leave, but the view had no quorum or no lease
 }
 
-// Run keeps this node's HA resources in the state asked for.
+// Run keeps this node's HA resources in their requested state until ctx is done.
 func (w *Worker) Run(ctx context.Context) {
 	changed, stop := w.Mirror.SubscribeFunc(w.reads)
 	defer stop()
@@ -88,10 +88,10 @@ func (w *Worker) Run(ctx context.Context) {
 	state := ha.NewWorker(w.Node, w.Params)
 	machine{
 		Step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
-			state = w.feedEnds(state, now, &actions)
+			state = w.feedExits(state, now, &actions)
 			var more []ha.Action
 			state, more = state.Step(now, ev)
-			w.noteLeave(state, now, ev)
+			w.updateLeave(state, now, ev)
 			w.cancelUnguarded(ev)
 			w.starts.endUnless(state.ToStart)
 			return append(actions, more...)
@@ -100,11 +100,11 @@ func (w *Worker) Run(ctx context.Context) {
 		Do:   w.Do,
 		Log:  LogAction(w.Log),
 	}.run(ctx, changed, w.Woken)
-	w.starts.endUnless(func(model.VMID) bool { return false }) // nobody is left who would try again
+	w.starts.endUnless(func(model.VMID) bool { return false }) // no further attempts will come
 }
 
-// noteLeave keeps what the worker says after a step, for whoever waits for the node's orderly end.
-func (w *Worker) noteLeave(state ha.Worker, now time.Duration, ev ha.Event) {
+// updateLeave saves the worker's LeaveState after a step, for the graceful shutdown.
+func (w *Worker) updateLeave(state ha.Worker, now time.Duration, ev ha.Event) {
 	may, why := state.MayLeave(now)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -128,22 +128,22 @@ func (w *Worker) cancelUnguarded(ev ha.Event) {
 	}
 }
 
-// MayLeave says what the worker said last, and of which view.
+// MayLeave returns the latest LeaveState.
 func (w *Worker) MayLeave() LeaveState {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.leave
 }
 
-// feedEnds tells the worker of the processes that ended since it was asked last.
-func (w *Worker) feedEnds(state ha.Worker, now time.Duration, actions *[]ha.Action) ha.Worker {
+// feedExits sends the worker the process exits since the last step.
+func (w *Worker) feedExits(state ha.Worker, now time.Duration, actions *[]ha.Action) ha.Worker {
 	for {
 		select {
 		case gone := <-w.Processes.Exits():
 			var more []ha.Action
 			state, more = state.Step(now, gone)
 			for _, a := range more {
-				if _, wake := a.(ha.Wake); !wake { // the next step says when to wake
+				if _, wake := a.(ha.Wake); !wake { // the next step sets the wake
 					*actions = append(*actions, a)
 				}
 			}
@@ -153,7 +153,7 @@ func (w *Worker) feedEnds(state ha.Worker, now time.Duration, actions *[]ha.Acti
 	}
 }
 
-// View is what the worker decides from; as with the manager's, what cannot be read ends every decision.
+// View returns the worker's current view. As with the manager, an unreadable record prevents all decisions.
 func (w *Worker) View() ha.LocalView {
 	snap := w.Mirror.Snapshot()
 	_, valid := w.Lease.Valid()
@@ -167,7 +167,7 @@ func (w *Worker) View() ha.LocalView {
 		Request: c.requests[w.Node].Value, Health: c.health[w.Node].Value,
 	}
 	if mode := c.modes[w.Node].Value; mode.BootID == w.BootID {
-		v.NodeMode, v.OthersRun = mode, mode.Ends != "" && !w.alone.Load()
+		v.NodeMode, v.OthersRun = mode, mode.Ends != "" && !w.othersStopped.Load()
 	}
 	for name, l := range c.live {
 		if l.Value.Fenced {
@@ -190,14 +190,14 @@ func (w *Worker) View() ha.LocalView {
 	return v
 }
 
-// Resources says which guests are HA's; the error means that nobody knows.
+// Resources returns a predicate for HA-managed guests, which is unreliable if there is an error.
 func (w *Worker) Resources() (func(model.VMID) bool, error) {
 	c, err := ReadCluster(w.Mirror.Snapshot(), w.Rules)
 	return func(id model.VMID) bool { _, managed := c.states[id]; return managed }, err
 }
 
-// AwaitsManager says whether a guest starts by HA's word alone: it is an armed HA resource, and something may speak against its start that only the
-// manager knows.
+// AwaitsManager reports whether a guest may start only with the manager's permission: it is an armed HA resource, and
+// there are constraints that only the manager evaluates.
 func (w *Worker) AwaitsManager(id model.VMID) bool {
 	v := w.View()
 	_, managed := v.Resources[id]
@@ -210,10 +210,10 @@ func (w *Worker) Armed() bool {
 	return v.Mode.At(v.Unix) == ha.Armed && v.Request.DisarmAt(v.Unix) == ha.Armed
 }
 
-// LockStop holds a guest while the worker shuts it down.
+// LockStop is the holder of a guest's lock while the worker shuts it down.
 const LockStop = "HA: stop"
 
-// Do carries out the worker's decisions under the guest's lock.
+// Do executes an action of the worker under the guest's lock.
 func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	switch a := a.(type) {
 	case ha.SetStatus:
@@ -261,7 +261,7 @@ func (w *Worker) underLock(ctx context.Context, id model.VMID, what string, f fu
 	return f()
 }
 
-// besideBackup is underLock for what lets a backup continue.
+// besideBackup is underLock for actions that need not interrupt a backup.
 func (w *Worker) besideBackup(id model.VMID, what string, f func() (int64, error)) (int64, error) {
 	unlock, err := w.Locks.TryLockOrBorrow(id, what)
 	if err != nil {
@@ -307,11 +307,11 @@ func (w *Worker) doStart(ctx context.Context, a ha.Start) error {
 	if w.Processes.Get(a.VMID) != nil {
 		return nil
 	}
-	return w.starts.try(ctx, a.VMID, func(ctx context.Context, say guest.Logf) error {
-		say("%s", a.Reason)
-		err := w.Starter.Start(ctx, lifecycle.Request{ID: a.VMID, HAOnly: true, Markers: a.Pills, Log: say})
+	return w.starts.try(ctx, a.VMID, func(ctx context.Context, logf guest.Logf) error {
+		logf("%s", a.Reason)
+		err := w.Starter.Start(ctx, lifecycle.Request{ID: a.VMID, HAOnly: true, Markers: a.Pills, Log: logf})
 		if errors.Is(err, storage.ErrAway) {
-			return &awayError{err}
+			return &storageError{err}
 		}
 		return err
 	})
@@ -325,7 +325,7 @@ func (w *Worker) checkRelocation(ctx context.Context, a ha.Stop) error {
 	if err := w.Migrations.CheckRelocation(ctx, a.VMID, a.Target); err != nil {
 		return refusedError{err}
 	}
-	return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision) // the answer may have been slow
+	return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision) // the response may have been slow
 }
 
 // checkStatus returns a conflict if the status that asked for a move has changed.
@@ -358,7 +358,7 @@ func (w *Worker) doStop(ctx context.Context, a ha.Stop) error {
 	return w.Tasks.Wait(ctx, upid)
 }
 
-// resetDeadline bounds the question to QEMU.
+// resetDeadline bounds the request to QEMU.
 const resetDeadline = 5 * time.Second
 
 func (w *Worker) doReset(ctx context.Context, a ha.Reset) error {
@@ -378,7 +378,7 @@ func (w *Worker) doReset(ctx context.Context, a ha.Reset) error {
 	return nil
 }
 
-// doHandover gives a guest of which nothing is left here to another node, in one transaction.
+// doHandover assigns a guest that has no process or cgroup here to another node, in one transaction.
 func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 	if err := w.Processes.CheckAbsent(a.VMID); err != nil {
 		return 0, err
@@ -386,7 +386,7 @@ func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 	return failover.HandOver(ctx, w.Store, a, func(format string, args ...any) { w.Log.Info("ha: " + fmt.Sprintf(format, args...)) })
 }
 
-// migrate moves a guest by the one migration path, as a task.
+// migrate runs a migration task through the agent's only migration path.
 func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 	still := func(ctx context.Context) error {
 		return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision)
@@ -442,7 +442,7 @@ func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
 		return store.ErrConflict
 	}
 	if !mine {
-		w.judgeStray(ctx, a.VMID, p)
+		w.checkStray(ctx, a.VMID, p)
 	}
 	if err := p.Kill(ctx); err != nil {
 		return err
@@ -450,21 +450,22 @@ func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
 	return p.WaitCleaned(ctx)
 }
 
-// strayLimit bounds the question to a QEMU that is to be killed.
-const strayLimit = 500 * time.Millisecond
+// strayTimeout bounds each query about a QEMU that is about to be killed.
+const strayTimeout = 500 * time.Millisecond
 
-// judgeStray raises the alarm about a QEMU that is to be killed if it runs a guest that its owner may have run at the same time. What is
-// frozen, waits for a migration or has migrated away has not; and an owner waits while the guest's record names this node.
-func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process) {
+// checkStray raises an alarm if a QEMU that is about to be killed may have run at the same time as the guest on its
+// owner. That excludes a frozen, incoming or already migrated QEMU. It also excludes a guest whose protection record
+// names this node, because the owner waits for that.
+func (w *Worker) checkStray(ctx context.Context, id model.VMID, p *guest.Process) {
 	f, err := w.Files.Owner(id)
 	if err != nil || f.Node == w.Node || p.Incoming.Load() || w.Processes.Frozen(id) {
 		return
 	}
 	live, _ := storecache.Get[model.Live](w.Mirror.Snapshot(), model.LivePrefix+w.Node) // if unreadable, it exempts no guest
-	if live.Value.Blocklists(id) || w.holds(ctx, id) {
+	if live.Value.Blocklists(id) || w.protectedHere(ctx, id) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, strayLimit)
+	ctx, cancel := context.WithTimeout(ctx, strayTimeout)
 	defer cancel()
 	s, err := p.Status(ctx)
 	switch {
@@ -475,13 +476,14 @@ func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process
 	}
 }
 
-// holds: the guest's protection names this node, so nobody else runs it. What cannot be read in time does not say so.
-func (w *Worker) holds(ctx context.Context, id model.VMID) bool {
-	ctx, cancel := context.WithTimeout(ctx, strayLimit)
+// protectedHere reports whether the guest's protection record names this node, so that no other node runs it. It
+// returns false if the record cannot be read in time.
+func (w *Worker) protectedHere(ctx context.Context, id model.VMID) bool {
+	ctx, cancel := context.WithTimeout(ctx, strayTimeout)
 	defer cancel()
 	held, err := storecache.Read[model.Protected](ctx, w.Store, model.ProtectedPrefix+id.String())
 	return err == nil && held.Value.Node == w.Node
 }
 
-// SetAlone reports to the worker whether only HA resources still run on this node while it shuts down.
-func (w *Worker) SetAlone(alone bool) { w.alone.Store(alone) }
+// SetOthersStopped tells the worker whether only HA resources still run on this node while it shuts down.
+func (w *Worker) SetAlone(stopped bool) { w.othersStopped.Store(stopped) }

@@ -39,8 +39,8 @@ type DrainDeps struct {
 	Interrupt func(ctx context.Context, id model.VMID, by string) error
 }
 
-// Drain has all guests that run here leave while they run. It puts the node into maintenance, by which HA moves its resources and sends
-// nobody here, and moves the others itself; all of them go by the same lanes.
+// Drain migrates all running guests off this node. It puts the node into maintenance mode, so that HA moves its
+// resources and places none here, and migrates the other guests itself. All of them share one migration queue.
 type Drain struct {
 	DrainDeps
 
@@ -53,20 +53,24 @@ func NewDrain(d DrainDeps) *Drain {
 }
 
 const (
-	// gathering is how long the first guest waits for the others, so that they leave in order: HA decides within milliseconds, and a dirty rate takes a quarter of a second.
-	gathering = 400 * time.Millisecond
-	// settled is how long nothing may change before the guests that are left count as staying.
-	settled = 10 * time.Second
-	// unmoved is the same for guests that HA could move and does not: it may wait for others, or for a person.
-	unmoved = time.Minute
-	// unstarted is the same for guests that HA has moved and not started yet: one may wait five minutes for others.
-	unstarted = 6 * time.Minute
-	// maxChanges is how often a new reason for a guest counts as progress: HA retries a failing migration for ever.
+	// gatherDelay is how long the first guest waits for the others to be queued, so that they leave in order. HA
+	// decides within milliseconds, and measuring a dirty rate takes a quarter of a second.
+	gatherDelay = 400 * time.Millisecond
+	// stayTimeout is the time without progress after which the remaining guests count as staying.
+	stayTimeout = 10 * time.Second
+	// unmovedTimeout replaces it for guests that HA could move but does not, because it may be waiting for other guests
+	// or for a user.
+	unmovedTimeout = time.Minute
+	// startTimeout replaces it for guests that HA has moved but not started, which may wait five minutes for
+	// dependencies.
+	startTimeout = 6 * time.Minute
+	// maxChanges is how often a new reason for a guest counts as progress, because HA retries a failing migration
+	// forever.
 	maxChanges = 6
-	// emptyPace is how often it is looked who is left, besides when one has left.
-	emptyPace = 500 * time.Millisecond
-	// busyPace is how often a guest is tried again with which something else is being done.
-	busyPace = time.Second
+	// drainPollInterval is how often the remaining guests are checked, in addition to after each migration.
+	drainPollInterval = 500 * time.Millisecond
+	// busyRetryInterval is the delay before retrying a guest that another operation has locked.
+	busyRetryInterval = time.Second
 )
 
 // Empty implements api.Emptying.
@@ -91,7 +95,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	e.Queue.SetBudget(drain.Budget{})
 	defer e.Queue.SetBudget(drain.DefaultBudget())
 	stays, before := newOutcomes(e.Node), e.Picture()
-	for id := range e.Processes.List() { // HA may move one before the first look below
+	for id := range e.Processes.List() { // HA may move one before the first poll below
 		stays.follow(id, before)
 	}
 	if err := e.Maintain(ctx, e.Node, true); err != nil {
@@ -105,7 +109,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			}
 		}
 	}
-	open := time.AfterFunc(gathering, func() { e.Queue.SetBudget(b) })
+	open := time.AfterFunc(gatherDelay, func() { e.Queue.SetBudget(b) })
 	defer open.Stop()
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -128,16 +132,16 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			begun[id] = p
 			stays.begin(id)
 			wg.Go(func() {
-				stays.note(id, e.send(ctx, id, t))
+				stays.record(id, e.send(ctx, id, t))
 				select {
 				case sent <- struct{}{}:
-				default: // it is looked soon
+				default: // a poll is already due
 				}
 			})
 		}
-		picture := e.Picture()
-		here := e.left(picture, managed, stays)
-		off, starting := stays.down(picture, here)
+		assessment := e.Picture()
+		here := e.left(assessment, managed, stays)
+		off, starting := stays.down(assessment, here)
 		progress := len(here) != len(left)
 		for id, why := range here {
 			if before, known := left[id]; !known || why != before {
@@ -150,7 +154,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		}
 		left, down = here, off
 		empty := len(left) == 0 && err == nil
-		if (empty || e.over(left, time.Since(since))) && (!starting || time.Since(since) > unstarted) {
+		if (empty || e.over(left, time.Since(since))) && (!starting || time.Since(since) > startTimeout) {
 			if empty {
 				t.Logf("no running guests remain on %s", e.Node)
 			}
@@ -160,36 +164,36 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	return ctx.Err()
 }
 
-// awaitSent returns when a guest has been sent, or it is time to look at those that HA sends.
+// awaitSent waits until one of the drain's migrations has ended, or the next poll is due.
 func awaitSent(ctx context.Context, sent <-chan struct{}) {
 	select {
 	case <-sent:
-	case <-time.After(emptyPace):
+	case <-time.After(drainPollInterval):
 	case <-ctx.Done():
 	}
 }
 
-// over says whether nobody else will leave, nothing having changed for so long.
+// over reports whether no further guest will leave, given the time without progress.
 func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
-	patience := settled
+	timeout := stayTimeout
 	for id, why := range left {
 		holder := e.Locks.Holders()[id]
 		if e.Queue.Has(id) || holder != "" && e.Processes.Get(id) == nil || holder == hacontrol.LockStop {
 			return false // it is being migrated or relocated
 		}
 		if why == "" {
-			patience = unmoved
+			timeout = unmovedTimeout
 		}
 	}
-	return unchanged > patience
+	return unchanged > timeout
 }
 
-// left are the guests that run here or that HA is relocating, each with why it stays; "" for one that is on its way.
-func (e *Drain) left(picture ha.Picture, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
+// left maps the guests that run here, or that HA is relocating, to the reason why they stay; "" if they are leaving.
+func (e *Drain) left(assessment ha.Picture, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
 	out := map[model.VMID]string{}
-	for _, id := range picture.Departing(e.Node) {
+	for _, id := range assessment.Departing(e.Node) {
 		out[id] = ""
-		s.follow(id, picture)
+		s.follow(id, assessment)
 	}
 	for _, id := range s.inTransit() { // a container has no process while it is migrated
 		out[id] = ""
@@ -199,13 +203,13 @@ func (e *Drain) left(picture ha.Picture, managed func(model.VMID) bool, s *outco
 			out[id] = s.of(id)
 			continue
 		}
-		switch s.follow(id, picture); {
-		case picture.Disarmed(id):
+		switch s.follow(id, assessment); {
+		case assessment.Disarmed(id):
 			out[id] = "HA is disarmed"
 		case s.of(id) != "" || e.Queue.Has(id):
 			out[id] = s.of(id)
 		default:
-			out[id] = picture.Stays(id)
+			out[id] = assessment.Stays(id)
 		}
 	}
 	return out
@@ -214,20 +218,20 @@ func (e *Drain) left(picture ha.Picture, managed func(model.VMID) bool, s *outco
 // Stays returns why a drain would leave a running guest on this node, or "" if placement has a node for it.
 func (e *Drain) Stays(id model.VMID) string {
 	managed, err := e.Managed()
-	picture := e.Picture()
+	assessment := e.Picture()
 	switch {
 	case err != nil:
 		return err.Error()
 	case !managed(id):
-		_, why := picture.Leaves(id, nil)
+		_, why := assessment.Leaves(id, nil)
 		return why
-	case picture.Disarmed(id):
+	case assessment.Disarmed(id):
 		return "HA is disarmed"
 	}
-	return picture.Stays(id)
+	return assessment.Stays(id)
 }
 
-// send moves one guest to where it had better be, and to another node if that one does not take it.
+// send migrates one guest to the best target, and tries the next one if that fails.
 func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 	leave, err := e.Queue.Enter(ctx, id, func(context.Context) error { return nil })
 	if err != nil {
@@ -235,7 +239,7 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 	}
 	defer leave()
 	refused := map[string]string{}
-	idle := 0 // answers in a row that it is busy, while nobody works on it
+	idle := 0 // consecutive busy errors while no operation holds its lock
 	restart, kind, noun := e.Picture().IsContainer(id), model.VM, "VM"
 	if restart {
 		kind, noun = model.CT, "container"
@@ -265,7 +269,7 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 			if idle++; e.Locks.Holders()[id] != "" {
 				idle = 0
 			}
-			state.Sleep(ctx, busyPace) // something is being done with it, which comes first
+			state.Sleep(ctx, busyRetryInterval) // the other operation comes first
 		default:
 			t.Logf("cannot migrate guest %s to %s: %v", id, target, err)
 			refused[target], idle = err.Error(), 0

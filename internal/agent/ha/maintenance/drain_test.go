@@ -44,15 +44,15 @@ func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
 	}
 }
 
-// An import may leave such a lock, and no task will ever take it out.
+// An import may leave such a lock, and no task will ever remove it.
 func TestADrainDoesNotWaitForAGuestThatIsLockedForGood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewAPINode(t, 100)
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: create\n")
 		n.AddRunning(100)
 		e := n.Member.Backend.Emptying.(*maintenance.Drain)
-		picture := e.Picture() // in which the others are heard of
-		e.Picture = func() ha.Picture { return picture }
+		assessment := e.Picture() // in which the other nodes are online
+		e.Picture = func() ha.Picture { return assessment }
 		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }))
 		if err == nil || !strings.Contains(err.Error(), "VM is locked (create)") {
 			t.Error(err)
@@ -67,8 +67,8 @@ func TestADrainInterruptsABackup(t *testing.T) {
 		n.AddRunning(100)
 		backup := n.HoldForBackup(100)
 		e := n.Member.Backend.Emptying.(*maintenance.Drain)
-		picture := e.Picture()
-		e.Picture = func() ha.Picture { return picture }
+		assessment := e.Picture()
+		e.Picture = func() ha.Picture { return assessment }
 		interrupt, migrate := e.Interrupt, errors.New("the migration would begin")
 		e.Interrupt = func(ctx context.Context, id model.VMID, by string) error {
 			return errors.Join(interrupt(ctx, id, by), migrate)
@@ -88,13 +88,13 @@ func TestADrainReportsAContainerThatAFailedMigrationLeftStopped(t *testing.T) {
 		n.Put(model.CT.ConfigKey("n1", 200), "rootfs: nas:200/vm-200-disk-0.raw\n")
 		stop := n.AddRunning(200)
 		e := n.Member.Backend.Emptying.(*maintenance.Drain)
-		picture, calls := e.Picture(), 0
+		assessment, calls := e.Picture(), 0
 		e.Picture = func() ha.Picture {
 			if calls++; calls == 2 { // when the target is chosen
 				stop()
 				n.Delete(model.CT.ConfigKey("n1", 200)) // as after the change of ownership
 			}
-			return picture
+			return assessment
 		}
 		send := func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 200, task) }
 		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", send))

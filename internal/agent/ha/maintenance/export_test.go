@@ -19,27 +19,29 @@ func (e *Drain) Send(ctx context.Context, id model.VMID, t *task.Task) error {
 	return e.send(ctx, id, t)
 }
 
-type EndNote = endNote
+type EndNote = shutdownRecord
 
-const EndPace = endPace
+const EndPace = shutdownPollInterval
 
-func (e *Shutdown) AwaitWorker(ctx context.Context, rev int64, lonely bool, t *task.Task) error {
-	return e.awaitWorker(ctx, rev, lonely, t)
+func (e *Shutdown) AwaitWorker(ctx context.Context, rev int64, isolated bool, t *task.Task) error {
+	return e.awaitWorker(ctx, rev, isolated, t)
 }
 
-func (e *Shutdown) Begin(ctx context.Context, n endNote) (string, error) { return e.begin(ctx, n) }
+func (e *Shutdown) Begin(ctx context.Context, n shutdownRecord) (string, error) {
+	return e.begin(ctx, n)
+}
 
 func (e *Shutdown) Forget() { e.forget() }
 
-func (e *Shutdown) IsEnd(upid string) bool { return e.isEnd(upid) }
+func (e *Shutdown) IsEnd(upid string) bool { return e.isCurrent(upid) }
 
 func (e *Shutdown) Last(concerned func(model.VMID) bool) map[model.VMID]*guest.Process {
 	return e.last(concerned)
 }
 
-func (e *Shutdown) Ordinary() func(model.VMID) bool { return e.ordinary() }
+func (e *Shutdown) Ordinary() func(model.VMID) bool { return e.unmanaged() }
 
-func (e *Shutdown) ServeAgain(upid string) { e.serveAgain(upid) }
+func (e *Shutdown) ServeAgain(upid string) { e.returnToService(upid) }
 
 func (e *Shutdown) UPID() *string { return &e.upid }
 
@@ -49,10 +51,10 @@ var GoingDown = goingDown
 
 type Leaver = leaver
 
-var ReadEndNote = readEndNote
+var ReadEndNote = readShutdownRecord
 
-const Settled = settled
+const Settled = stayTimeout
 
 var Staying = staying
 
-const Unmoved = unmoved
+const Unmoved = unmovedTimeout

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// outcomes is what has become of the guests of one drain.
+// outcomes tracks the guests of one drain.
 type outcomes struct {
 	node string
 
@@ -47,7 +47,7 @@ func (s *outcomes) inTransit() []model.VMID {
 	return slices.Collect(maps.Keys(s.sending))
 }
 
-func (s *outcomes) note(id model.VMID, err error) {
+func (s *outcomes) record(id model.VMID, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.sending, id)
@@ -65,12 +65,12 @@ func (s *outcomes) of(id model.VMID) string {
 	return s.why[id]
 }
 
-// follow notes a guest that is still on the node, and why HA cannot move it. Failures from before the drain do
-// not count, because their cause may have been fixed. The reason is kept while HA tries again.
-func (s *outcomes) follow(id model.VMID, picture ha.Picture) {
+// follow records a guest that is still on the node, and why HA cannot move it. Failures from before the drain do not
+// count, because their cause may have been fixed. The reason is kept while HA retries.
+func (s *outcomes) follow(id model.VMID, assessment ha.Picture) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p := picture.Progress(id, s.node)
+	p := assessment.Progress(id, s.node)
 	if before, known := s.followed[id]; !known || p.MoveFailures < before {
 		s.followed[id] = p.MoveFailures
 	} else if p.MoveFailures > before && p.Stuck != "" {
@@ -80,7 +80,7 @@ func (s *outcomes) follow(id model.VMID, picture ha.Picture) {
 
 // down lists the guests that no longer run on the node, and not on another either. starting reports whether HA may
 // still start one of them.
-func (s *outcomes) down(picture ha.Picture, left map[model.VMID]string) (down map[model.VMID]string, starting bool) {
+func (s *outcomes) down(assessment ha.Picture, left map[model.VMID]string) (down map[model.VMID]string, starting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	down = maps.Clone(s.stopped)
@@ -88,7 +88,7 @@ func (s *outcomes) down(picture ha.Picture, left map[model.VMID]string) (down ma
 		if _, here := left[id]; here {
 			continue
 		}
-		if p := picture.Progress(id, s.node); p.Down != "" {
+		if p := assessment.Progress(id, s.node); p.Down != "" {
 			down[id], starting = fmt.Sprintf("guest %s: %s", id, p.Down), starting || !p.Final
 		}
 	}

@@ -11,20 +11,21 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 )
 
-// endNote is what an end of this node has still to do, for an agent that starts while it is under way: an end that was forgotten half way
-// would leave a node that serves again, or does not, without anybody having said so. It stands in a directory that a boot empties.
-type endNote struct {
+// shutdownRecord describes a shutdown in progress, so that a restarted agent can resume it. Otherwise the node would
+// silently stay half shut down, or return to service. The file is in a directory that a reboot clears.
+type shutdownRecord struct {
 	Ends   ha.NodeEnd `json:"ends"`
 	BootID string     `json:"boot_id"`
-	// Machine: the agent brings the machine down afterwards, not whoever asked.
+	// Machine means that the agent, not the caller, powers off or reboots the machine afterwards.
 	Machine bool `json:"machine,omitempty"`
-	// Again: an earlier agent began it.
+	// Resumed means that an earlier agent began the shutdown.
 	Again bool `json:"again,omitempty"`
 }
 
-// Resume has an end that an agent of this boot has begun and not ended go on, as a new task. Else it deletes what an earlier life said of one.
+// Resume continues, as a new task, a shutdown that an earlier agent of this boot left unfinished. If there is none, it
+// deletes any old shutdown records.
 func (e *Shutdown) Resume() {
-	n, err := readEndNote(e.StateFile)
+	n, err := readShutdownRecord(e.StateFile)
 	if err != nil {
 		e.Log.Error("cannot determine whether a node shutdown was in progress, returning the node to service; repeat the shutdown if needed", "err", err)
 	}
@@ -38,48 +39,48 @@ func (e *Shutdown) Resume() {
 		e.Log.Error("cannot resume node shutdown, returning the node to service; repeat the shutdown if needed", "end", n.Ends, "err", err)
 	}
 	e.mu.Lock()
-	e.strike()
+	e.clearRecord()
 	e.mu.Unlock()
 	e.wg.Go(e.forget)
 }
 
-// keep writes down what is still to be done; e.mu is held. Without the note the end is as good, unless the agent ends meanwhile.
-func (e *Shutdown) keep(n endNote) {
-	e.todo = n
+// saveRecord saves the shutdown record; e.mu must be held. A failure matters only if the agent restarts.
+func (e *Shutdown) saveRecord(n shutdownRecord) {
+	e.record = n
 	if err := nodeconfig.SaveJSON(e.StateFile, n); err != nil {
 		e.Log.Error("cannot record node shutdown; it will not resume if the agent restarts", "err", err)
 	}
 }
 
-// strike deletes the note, because nothing is to be done any more; e.mu is held.
-func (e *Shutdown) strike() {
-	e.todo = endNote{}
+// clearRecord deletes the shutdown record; e.mu must be held.
+func (e *Shutdown) clearRecord() {
+	e.record = shutdownRecord{}
 	if err := os.Remove(e.StateFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		e.Log.Error("cannot clear the node shutdown record; restarting the agent before the next boot will shut down the node again", "err", err)
 	}
 }
 
-// drained: this node is through with the end by that task. The machine's own end is still to come, if it is the agent's.
+// drained clears the record after that task has finished, unless the agent must still bring the machine down.
 func (e *Shutdown) drained(upid string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.upid == upid && !e.todo.Machine {
-		e.strike()
+	if e.upid == upid && !e.record.Machine {
+		e.clearRecord()
 	}
 }
 
-// told: the machine was told to go down after the end by that task.
-func (e *Shutdown) told(upid string) {
+// powerRequested clears the record after the power-off or reboot for that task was requested.
+func (e *Shutdown) powerRequested(upid string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.upid == upid {
-		e.strike()
+		e.clearRecord()
 	}
 }
 
-// readEndNote is the note that an earlier agent left, the zero one if there is none.
-func readEndNote(file string) (endNote, error) {
-	var n endNote
+// readShutdownRecord returns the record that an earlier agent left, or the zero value.
+func readShutdownRecord(file string) (shutdownRecord, error) {
+	var n shutdownRecord
 	data, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return n, nil

@@ -27,10 +27,10 @@ import (
 
 // ShutdownDeps are the dependencies of [Shutdown].
 type ShutdownDeps struct {
-	Ctx       context.Context // the membership's: whatever is under way ends with it
+	Ctx       context.Context // the membership's context, which cancels everything in progress
 	Mirror    *storecache.Mirror
 	Node      string
-	BootID    string // boot id
+	BootID    string
 	Log       *slog.Logger
 	Store     store.Store
 	Worker    *hacontrol.Worker
@@ -39,32 +39,34 @@ type ShutdownDeps struct {
 	Tasks     *task.List
 	Starter   *lifecycle.Starter
 	Liveness  leaver
-	// RefuseMigrations is told that nothing may come here from now on, or that it may again.
+	// RefuseMigrations sets whether incoming migrations are refused.
 	RefuseMigrations func(bool)
-	// Wake has the worker look.
+	// Wake wakes the worker.
 	Wake func()
-	// Power brings the machine down.
+	// Power powers off or reboots the machine.
 	Power func(ctx context.Context, reboot bool) error
-	// ShuttingDown says whether the machine is on its way down. When it has not been for patience, the node serves again.
+	// ShuttingDown reports whether the machine is going down. If it has not been for Timeout, the node returns to
+	// service.
 	ShuttingDown func(ctx context.Context) bool
 	Timeout      time.Duration
-	// Rank is a guest's place in the order in which guests start: those of the highest end first, and the next when they are gone.
+	// Rank is a guest's position in the start order. Guests are stopped rank by rank, highest first.
 	Rank func(id model.VMID) int64
-	// Stop ends a guest's process.
+	// Stop stops a guest's process.
 	Stop func(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error
-	// StateFile is where an end that is under way is written down, for the next agent.
+	// StateFile records a shutdown in progress for the next agent.
 	StateFile string
 }
 
-// Shutdown is this node's orderly end: it says so in the store before anything stops, its guests leave or stop by the policy
-// of datacenter.cfg, and then the node leaves, so that nobody need wait for its lease. An end of the agent alone is none: guests run on.
+// Shutdown shuts this node down gracefully. It announces the shutdown in the store before anything stops, lets the
+// guests migrate or stop according to the policy in datacenter.cfg, and then marks the node as left, so that no other
+// node has to wait for its lease. Stopping only the agent is not a shutdown: the guests keep running.
 type Shutdown struct {
 	ShutdownDeps
 
-	mu   sync.Mutex
-	upid string         // the task that ends the node, or has ended it; "" for none. guarded by mu
-	todo endNote        // what that has still to do, as it is in noteFile; guarded by mu
-	wg   sync.WaitGroup // the tasks too
+	mu     sync.Mutex
+	upid   string         // the running or finished shutdown task, or ""; guarded by mu
+	record shutdownRecord // the content of StateFile; guarded by mu
+	wg     sync.WaitGroup // includes the tasks
 }
 
 // NewShutdown returns a new [Shutdown]. It starts nothing.
@@ -72,49 +74,51 @@ func NewShutdown(d ShutdownDeps) *Shutdown {
 	return &Shutdown{ShutdownDeps: d}
 }
 
-// leaver has this node's liveness record say that it left in order; *liveness.Liveness is one.
+// leaver sets and clears Left in this node's liveness record; *liveness.Liveness implements it.
 type leaver interface {
 	Leave(ctx context.Context) error
 	Return()
 }
 
 const (
-	// endPace is how often it is looked whether the guests are gone.
-	endPace = 100 * time.Millisecond
-	// endRetry is the pace of writing the first word while there is no quorum.
-	endRetry = time.Second
-	// leaveLimit bounds the last word: without it the others wait for the lease.
-	leaveLimit = 10 * time.Second
-	// RecoveryTimeout is how long a machine whose node has ended may do nothing: whoever drained it has begun to bring it down by then.
+	// shutdownPollInterval is how often the remaining guests are checked.
+	shutdownPollInterval = 100 * time.Millisecond
+	// announceRetryInterval is the delay between writes of ha/node while there is no quorum.
+	announceRetryInterval = time.Second
+	// leaveTimeout bounds the write of Left. Without it, the other nodes wait for the lease.
+	leaveTimeout = 10 * time.Second
+	// RecoveryTimeout is how long a drained node waits for its machine to begin going down before it returns to
+	// service.
 	RecoveryTimeout = 5 * time.Minute
-	// standChecks is how often it is looked meanwhile.
-	standChecks = 20
+	// powerChecks is the number of checks during that time.
+	powerChecks = 20
 )
 
-// EndNode ends this node in order, and then the machine. It returns when that has begun.
+// EndNode shuts this node down gracefully, and then powers off or reboots the machine. It returns once that has begun.
 func (e *Shutdown) EndNode(ctx context.Context, reboot bool) error {
-	_, err := e.begin(ctx, endNote{Ends: endOf(reboot), Machine: true})
+	_, err := e.begin(ctx, shutdownRecord{Ends: shutdownKind(reboot), Machine: true})
 	return err
 }
 
-// DrainNode ends this node in order and returns when the machine may go down, which the caller sees to. A second call waits for
-// what the first has begun.
+// DrainNode shuts this node down gracefully, and returns when the caller may bring the machine down. A second call
+// waits for the same shutdown.
 func (e *Shutdown) DrainNode(ctx context.Context, reboot bool) error {
-	upid, err := e.begin(ctx, endNote{Ends: endOf(reboot)})
+	upid, err := e.begin(ctx, shutdownRecord{Ends: shutdownKind(reboot)})
 	if err != nil {
 		return err
 	}
 	return e.Tasks.Wait(ctx, upid)
 }
 
-func endOf(reboot bool) ha.NodeEnd {
+func shutdownKind(reboot bool) ha.NodeEnd {
 	if reboot {
 		return ha.EndsReboot
 	}
 	return ha.EndsShutdown
 }
 
-// finish brings the machine down when the node is through with its end. If the end was taken back the task has seen to that.
+// finish powers off or reboots the machine after the shutdown task. If the task was cancelled, it has already returned
+// the node to service.
 func (e *Shutdown) finish(upid string, reboot bool) {
 	if err := e.Tasks.Wait(e.Ctx, upid); err != nil {
 		e.Log.Info("not powering off or rebooting: node shutdown did not complete", "reboot", reboot, "err", err)
@@ -123,15 +127,15 @@ func (e *Shutdown) finish(upid string, reboot bool) {
 	err := e.Power(e.Ctx, reboot)
 	switch {
 	case err == nil:
-		e.told(upid)
+		e.powerRequested(upid)
 	case e.Ctx.Err() == nil:
 		e.Log.Error("cannot power off or reboot, returning the node to service", "reboot", reboot, "err", err)
-		e.serveAgain(upid)
+		e.returnToService(upid)
 	}
 }
 
-// begin starts the task, or finds the one that was started, and has the machine go down after it if n says so.
-func (e *Shutdown) begin(ctx context.Context, n endNote) (string, error) {
+// begin starts the shutdown task unless there is one, and brings the machine down afterwards if n.Machine is set.
+func (e *Shutdown) begin(ctx context.Context, n shutdownRecord) (string, error) {
 	n.BootID = e.BootID
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -140,7 +144,7 @@ func (e *Shutdown) begin(ctx context.Context, n endNote) (string, error) {
 			return "", err
 		}
 	} else if n.Machine {
-		e.keep(n)
+		e.saveRecord(n)
 	}
 	if upid := e.upid; n.Machine {
 		e.wg.Go(func() { e.finish(upid, n.Ends == ha.EndsReboot) })
@@ -149,12 +153,12 @@ func (e *Shutdown) begin(ctx context.Context, n endNote) (string, error) {
 }
 
 // beginTask starts the task; e.mu is held.
-func (e *Shutdown) beginTask(ctx context.Context, n endNote) error {
+func (e *Shutdown) beginTask(ctx context.Context, n shutdownRecord) error {
 	typ := "nodeshutdown"
 	if n.Ends == ha.EndsReboot {
 		typ = "nodereboot"
 	}
-	e.keep(n)
+	e.saveRecord(n)
 	e.wg.Add(1)
 	upid, err := e.Tasks.Start(ctx, typ, e.Node, func(ctx context.Context, t *task.Task) error {
 		defer e.wg.Done()
@@ -165,14 +169,15 @@ func (e *Shutdown) beginTask(ctx context.Context, n endNote) error {
 	})
 	if err != nil {
 		e.wg.Done()
-		e.strike()
+		e.clearRecord()
 		return err
 	}
 	e.upid = upid
 	return nil
 }
 
-// run is the task. It ends with the membership as it does with the agent: nobody's worker says any more when the node may go.
+// run is the shutdown task. It is abandoned when the membership or the agent ends, because no worker is left to allow
+// the node to leave.
 func (e *Shutdown) run(ctx context.Context, end ha.NodeEnd, t *task.Task) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -181,20 +186,20 @@ func (e *Shutdown) run(ctx context.Context, end ha.NodeEnd, t *task.Task) error 
 	switch {
 	case err == nil:
 		e.drained(t.UPID())
-		e.wg.Go(func() { e.stand(t.UPID()) })
+		e.wg.Go(func() { e.awaitPowerOff(t.UPID()) })
 	case errors.Is(context.Cause(ctx), qemumigrate.ErrAbandoned):
-		return qemumigrate.ErrAbandoned // the agent ends, and perhaps the machine with it
+		return qemumigrate.ErrAbandoned // the agent is exiting, and perhaps the machine too
 	default:
-		e.serveAgain(t.UPID()) // a person cancelled it
+		e.returnToService(t.UPID()) // a user cancelled it
 	}
 	return err
 }
 
-// stand has a node that ended serve again when its machine stays up.
-func (e *Shutdown) stand(upid string) {
-	for idle := 0; idle < standChecks; idle++ {
-		state.Sleep(e.Ctx, e.Timeout/standChecks)
-		if e.Ctx.Err() != nil || !e.isEnd(upid) {
+// awaitPowerOff returns a drained node to service if its machine stays up.
+func (e *Shutdown) awaitPowerOff(upid string) {
+	for idle := 0; idle < powerChecks; idle++ {
+		state.Sleep(e.Ctx, e.Timeout/powerChecks)
+		if e.Ctx.Err() != nil || !e.isCurrent(upid) {
 			return
 		}
 		if e.ShuttingDown(e.Ctx) {
@@ -202,44 +207,44 @@ func (e *Shutdown) stand(upid string) {
 		}
 	}
 	e.Log.Error("host did not power off or reboot, returning the node to service", "after", e.Timeout)
-	e.serveAgain(upid)
+	e.returnToService(upid)
 }
 
-// isEnd: that task is what ended the node, and was not taken back.
-func (e *Shutdown) isEnd(upid string) bool {
+// isCurrent reports whether upid is the current shutdown task; "" matches if there is none.
+func (e *Shutdown) isCurrent(upid string) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.upid == upid
 }
 
-// drain is the orderly end.
+// drain runs the steps of the graceful shutdown.
 func (e *Shutdown) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) error {
 	e.Log.Info("starting graceful node shutdown", "end", end)
 	e.RefuseMigrations(true)
 	e.Worker.SetAlone(false)
-	rev, lonely := e.announce(ctx, end, t)
-	e.giveUpCopies(ctx, t)
-	ordinary := make(chan error, 1)
+	rev, isolated := e.announce(ctx, end, t)
+	e.cancelDiskCopies(ctx, t)
+	unmanaged := make(chan error, 1)
 	e.wg.Go(func() {
-		err := e.stopAll(ctx, t, e.ordinary)
-		if err == nil { // an end that was taken back stops no protected guest
+		err := e.stopAll(ctx, t, e.unmanaged)
+		if err == nil { // a cancelled shutdown stops no HA-managed guest
 			e.Worker.SetAlone(true)
 		}
-		ordinary <- err
+		unmanaged <- err
 	})
-	err := e.awaitWorker(ctx, rev, lonely, t)
-	if err := errors.Join(err, <-ordinary); err != nil {
+	err := e.awaitWorker(ctx, rev, isolated, t)
+	if err := errors.Join(err, <-unmanaged); err != nil {
 		return err
 	}
 	e.Starter.RefuseStarts(true)
 	if err := e.stopAll(ctx, t, everyGuest); err != nil {
 		return err
 	}
-	if lonely {
+	if isolated {
 		t.Logf("no quorum; the other nodes will wait for this node's lease to expire")
 		return nil
 	}
-	leave, cancel := context.WithTimeout(ctx, leaveLimit)
+	leave, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 	if err := e.Liveness.Leave(leave); err != nil && ctx.Err() == nil {
 		t.Logf("cannot notify the cluster that all guests have stopped (%v); it will wait for the lease to expire", err)
@@ -256,8 +261,9 @@ func DiskCopies() []string {
 	return []string{"qmclone", "qmmove", "vzclone", "move_volume", "vzdump", "qmrestore", "vzrestore"}
 }
 
-// giveUpCopies cancels what copies disks: that may take hours, in which its guests are locked, and takes itself back.
-func (e *Shutdown) giveUpCopies(ctx context.Context, t *task.Task) {
+// cancelDiskCopies cancels the tasks that copy disks. They can lock their guests for hours, and roll back when
+// cancelled.
+func (e *Shutdown) cancelDiskCopies(ctx context.Context, t *task.Task) {
 	copies := append(DiskCopies(), "verify", "vzmount", "vzfstrim")
 	all, err := e.Tasks.ListTasks(ctx)
 	for _, c := range all {
@@ -276,8 +282,8 @@ func (e *Shutdown) giveUpCopies(ctx context.Context, t *task.Task) {
 	}
 }
 
-// announce writes how the node ends, and returns the revision. It is lonely if the lease ended before it could.
-func (e *Shutdown) announce(ctx context.Context, end ha.NodeEnd, t *task.Task) (rev int64, lonely bool) {
+// announce writes ha/node and returns the revision. isolated means that the lease expired before that succeeded.
+func (e *Shutdown) announce(ctx context.Context, end ha.NodeEnd, t *task.Task) (rev int64, isolated bool) {
 	key := model.HANodePrefix + e.Node
 	for ctx.Err() == nil {
 		rec, err := e.Store.Get(ctx, key, store.Linearizable)
@@ -296,46 +302,46 @@ func (e *Shutdown) announce(ctx context.Context, end ha.NodeEnd, t *task.Task) (
 		}
 		t.Logf("cannot notify the cluster yet: %v", err)
 		e.Wake()
-		state.Sleep(ctx, endRetry)
+		state.Sleep(ctx, announceRetryInterval)
 	}
 	return 0, false
 }
 
-// awaitWorker returns when HA has nothing left to do here, by a view of rev or later.
-func (e *Shutdown) awaitWorker(ctx context.Context, rev int64, lonely bool, t *task.Task) error {
-	said := map[string]bool{"": true} // a guest that no node takes alternates between two reasons
+// awaitWorker waits until the worker allows the node to leave, based on a view of rev or later.
+func (e *Shutdown) awaitWorker(ctx context.Context, rev int64, isolated bool, t *task.Task) error {
+	logged := map[string]bool{"": true} // a guest that no node accepts alternates between two reasons
 	for ctx.Err() == nil {
 		l := e.Worker.MayLeave()
-		if l.May && (l.Revision >= rev || l.Lonely || lonely) {
-			return nil // without a quorum no view of rev need ever come
+		if l.May && (l.Revision >= rev || l.Lonely || isolated) {
+			return nil // without quorum, a view of rev may never arrive
 		}
-		if !said[l.Why] {
+		if !logged[l.Why] {
 			t.Logf("waiting: %s", l.Why)
-			said[l.Why] = true
+			logged[l.Why] = true
 		}
 		e.Wake()
-		state.Sleep(ctx, endPace)
+		state.Sleep(ctx, shutdownPollInterval)
 	}
 	return ctx.Err()
 }
 
-// ordinary says which guests are not HA's to stop: none while nobody knows, because the configuration cannot be read.
-func (e *Shutdown) ordinary() func(model.VMID) bool {
+// unmanaged returns a predicate for the guests outside HA. It matches none if the configuration is unreadable.
+func (e *Shutdown) unmanaged() func(model.VMID) bool {
 	managed, err := e.Worker.Resources()
 	return func(id model.VMID) bool { return err == nil && !managed(id) }
 }
 
 func everyGuest() func(model.VMID) bool { return func(model.VMID) bool { return true } }
 
-// stopAll ends the guests of this node that which names, in the order of rank: each by a shutdown and, when that takes too long, hard.
-// which is asked again at each look.
+// stopAll stops the guests that which selects, in rank order. Each is shut down, and forced off after a timeout. which
+// is called again on each poll.
 func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(model.VMID) bool) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	begun := map[model.VMID]bool{}
 	for ctx.Err() == nil {
 		concerned := which()
-		for id := range e.Locks.Holders() { // a backup may have started since giveUpCopies
+		for id := range e.Locks.Holders() { // a backup may have started since cancelDiskCopies
 			e.Locks.Cancel(id, "node shutdown")
 		}
 		left := e.last(concerned)
@@ -345,7 +351,7 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(
 			}
 			unlock, err := e.Locks.TryLock(id, "node shutdown")
 			if err != nil {
-				continue // what is being done with it comes first
+				continue // the other operation comes first
 			}
 			begun[id] = true
 			t.Logf("stopping guest %s", id)
@@ -359,12 +365,12 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(
 		if len(left) == 0 && !e.starting(concerned) {
 			return nil
 		}
-		state.Sleep(ctx, endPace)
+		state.Sleep(ctx, shutdownPollInterval)
 	}
 	return ctx.Err()
 }
 
-// last are the processes of the highest rank among those that are concerned.
+// last returns the selected processes of the highest rank.
 func (e *Shutdown) last(concerned func(model.VMID) bool) map[model.VMID]*guest.Process {
 	out, highest := map[model.VMID]*guest.Process{}, int64(-1)
 	for id, p := range e.Processes.List() {
@@ -381,7 +387,7 @@ func (e *Shutdown) last(concerned func(model.VMID) bool) map[model.VMID]*guest.P
 	return out
 }
 
-// starting: something holds the lock of such a guest, and may be about to make a process.
+// starting reports whether a selected guest is locked, and so may be about to get a process.
 func (e *Shutdown) starting(which func(model.VMID) bool) bool {
 	for id := range e.Locks.Holders() {
 		if which(id) {
@@ -391,38 +397,39 @@ func (e *Shutdown) starting(which func(model.VMID) bool) bool {
 	return false
 }
 
-// serveAgain takes the end by that task back, once: the node's record lives, guests may come, and the word is deleted. An end that begins
-// meanwhile is another one.
-func (e *Shutdown) serveAgain(upid string) {
+// returnToService undoes that task's shutdown, at most once: it clears Left, accepts guests again and deletes ha/node.
+// A later shutdown is not affected.
+func (e *Shutdown) returnToService(upid string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.upid != upid {
 		return
 	}
 	e.upid = ""
-	e.strike()
+	e.clearRecord()
 	e.Starter.RefuseStarts(false)
 	e.RefuseMigrations(false)
 	e.Liveness.Return()
 	e.wg.Go(e.forget)
 }
 
-// forget deletes what an earlier life, or an end that was taken back, said of how this node ends, as soon as the node is registered again:
-// a node that left, and of which nothing says why, is one whose guests are taken. It tries until it can. The word of an end that
-// has begun meanwhile stays.
+// forget deletes the ha/node record of an earlier agent or a cancelled shutdown, and retries until it succeeds. It
+// first waits until the node has registered again, because the guests of a node that has left without that record are
+// recovered at once. The record of a newer shutdown stays.
 func (e *Shutdown) forget() {
 	key := model.HANodePrefix + e.Node
 	for e.Ctx.Err() == nil {
 		if !e.registered() {
-			if !e.isEnd("") {
+			if !e.isCurrent("") {
 				return
 			}
-			state.Sleep(e.Ctx, endPace)
+			state.Sleep(e.Ctx, shutdownPollInterval)
 			continue
 		}
 		rec, err := storecache.Read[ha.NodeMode](e.Ctx, e.Store, key)
-		// Whoever has written since then was seen by this look before it wrote, and whoever writes after it changes the revision.
-		if err == nil && (rec.Revision == 0 || !e.isEnd("")) {
+		// A shutdown sets upid before it writes. So one that wrote before the read is seen here, and a later write
+		// changes the revision.
+		if err == nil && (rec.Revision == 0 || !e.isCurrent("")) {
 			return
 		}
 		if err == nil {
@@ -431,20 +438,20 @@ func (e *Shutdown) forget() {
 		if err == nil {
 			return
 		}
-		state.Sleep(e.Ctx, endRetry)
+		state.Sleep(e.Ctx, announceRetryInterval)
 	}
 }
 
-// registered says whether the node's record is of this boot, and not the one with which it left.
+// registered reports whether the node's liveness record is from this boot, and neither left nor fenced.
 func (e *Shutdown) registered() bool {
 	live, err := storecache.Read[model.Live](e.Ctx, e.Store, model.LivePrefix+e.Node)
 	return err == nil && live.Value.BootID == e.BootID && !live.Value.Left && !live.Value.Fenced
 }
 
-// Wait returns when nothing of it runs any more; everything ends with the membership's context.
+// Wait waits for all goroutines, which exit when the membership's context is done.
 func (e *Shutdown) Wait() { e.wg.Wait() }
 
-// PowerOff has systemd bring the machine down, or does it itself where there is none.
+// PowerOff powers off or reboots the machine through systemd, or directly if there is none.
 func PowerOff(ctx context.Context, reboot bool) error {
 	verb := "poweroff"
 	if reboot {
@@ -461,11 +468,12 @@ func PowerOff(ctx context.Context, reboot bool) error {
 	return nil
 }
 
-// MachineShuttingDown says whether systemd is bringing the machine down, in the words by which the unit sauh-drain tells. Where that cannot be
-// asked, rather yes: a node that serves while its machine goes down is lost like one that crashed.
+// MachineShuttingDown reports whether systemd is bringing the machine down, by the same test as the unit sauh-drain. If
+// systemd cannot be queried it returns true, because a node that is in service while its machine goes down fails like
+// one that crashed.
 func MachineShuttingDown(ctx context.Context) bool {
 	if _, err := os.Stat("/run/systemd/system"); errors.Is(err, fs.ErrNotExist) {
-		return false // it would have gone at once
+		return false // it would have gone down at once
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -473,7 +481,7 @@ func MachineShuttingDown(ctx context.Context) bool {
 	return err != nil || goingDown(string(jobs))
 }
 
-// goingDown: systemd's jobs end the machine.
+// goingDown reports whether systemd's jobs include a power-off or reboot.
 func goingDown(jobs string) bool {
 	return slices.ContainsFunc([]string{"reboot.target", "kexec.target", "poweroff.target", "halt.target"}, func(t string) bool { return strings.Contains(jobs, t) })
 }

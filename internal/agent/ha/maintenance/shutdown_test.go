@@ -21,44 +21,45 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// endingNode is a node with a living record, a worker at work, a guest of HA's that is not to run and an ordinary one that runs.
-type endingNode struct {
+// shutdownNode is a node with a valid lease, a running worker, a stopped HA-managed guest and a running guest outside
+// HA.
+type shutdownNode struct {
 	*agenttest.Node
-	ended func() // the ordinary guest's process is gone
+	ended func() // ends the process of the guest outside HA
 	mu    sync.Mutex
 	did   []string
-	power error // what bringing the machine down says
+	power error // the result of Power
 }
 
-func (n *endingNode) note(what string) {
+func (n *shutdownNode) record(what string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.did = append(n.did, what)
 }
 
-func (n *endingNode) diary() []string {
+func (n *shutdownNode) events() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return append([]string(nil), n.did...)
 }
 
-func newEndingNode(t *testing.T) *endingNode { return endingNodeOf(t, agenttest.NewHANode(t)) }
+func newShutdownNode(t *testing.T) *shutdownNode { return shutdownNodeOf(t, agenttest.NewHANode(t)) }
 
 // shortTakeover replaces the hour for which a node with testLease would wait without a quorum.
 const shortTakeover = 1500 * time.Millisecond
 
-// newIsolatedEndingNode is an endingNode that has just lost its quorum.
-func newIsolatedEndingNode(t *testing.T) *endingNode {
+// newIsolatedShutdownNode returns a shutdownNode that has just lost its quorum.
+func newIsolatedShutdownNode(t *testing.T) *shutdownNode {
 	base := agenttest.NewHANode(t)
 	base.Member.Worker.Params.TakeAfter = shortTakeover
-	n := endingNodeOf(t, base)
+	n := shutdownNodeOf(t, base)
 	testutil.Eventually(t, "the worker has seen the lease", func() bool { return !n.Member.Worker.MayLeave().Lonely })
 	n.Store.SetQuorate(false)
 	return n
 }
 
-func endingNodeOf(t *testing.T, base *agenttest.Node) *endingNode {
-	n := &endingNode{Node: base}
+func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
+	n := &shutdownNode{Node: base}
 	n.StartGuard()
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	n.Put(model.GuestConfigKey("n1", 300), "memory: 16\n")
@@ -66,20 +67,20 @@ func endingNodeOf(t *testing.T, base *agenttest.Node) *endingNode {
 	e := n.Member.Shutdown
 	e.Stop = func(context.Context, model.VMID, *guest.Process, func(string, ...any)) error {
 		if n.Get(model.HANodePrefix+"n1") == "" {
-			n.note("a guest is stopped before the cluster knows why")
+			n.record("a guest is stopped before the cluster knows why")
 		}
 		if n.Live().Left {
-			n.note("the node left with a guest")
+			n.record("the node left with a guest")
 		}
-		n.note("stopped")
+		n.record("stopped")
 		n.ended()
 		return nil
 	}
 	e.Power = func(_ context.Context, reboot bool) error {
 		if !n.Live().Left {
-			n.note("the machine goes down before the node left")
+			n.record("the machine goes down before the node left")
 		}
-		n.note(map[bool]string{true: "reboot", false: "poweroff"}[reboot])
+		n.record(map[bool]string{true: "reboot", false: "poweroff"}[reboot])
 		return n.power
 	}
 	n.RenewLease()
@@ -92,10 +93,10 @@ func endingNodeOf(t *testing.T, base *agenttest.Node) *endingNode {
 }
 
 func TestANodeThatEndsSaysSoFirstAndLeavesLast(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), true))
-	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.diary()) == 2 })
-	if diff := cmp.Diff([]string{"stopped", "reboot"}, n.diary()); diff != "" {
+	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 2 })
+	if diff := cmp.Diff([]string{"stopped", "reboot"}, n.events()); diff != "" {
 		t.Error(diff)
 	}
 	want := string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: n.Agent.BootID}))
@@ -110,9 +111,9 @@ func TestANodeThatEndsSaysSoFirstAndLeavesLast(t *testing.T) {
 	}
 }
 
-// An ordinary guest may take minutes to shut down, and HA's would be off meanwhile for nothing.
+// A guest outside HA may take minutes to shut down, and HA's guests would be down needlessly meanwhile.
 func TestHAKeepsItsGuestsRunningUntilTheOrdinaryOnesAreGone(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	stop := n.Member.Shutdown.Stop
 	n.Member.Shutdown.Stop = func(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
 		testutil.Eventually(t, "the worker knows that the node ends", func() bool { return n.Member.Worker.View().NodeMode.Ends != "" })
@@ -128,12 +129,13 @@ func TestHAKeepsItsGuestsRunningUntilTheOrdinaryOnesAreGone(t *testing.T) {
 }
 
 func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	unlock := n.occupy(100)
 	done := make(chan error, 2)
 	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }()
-	testutil.Eventually(t, "the ordinary guest is stopped meanwhile", func() bool { return len(n.diary()) == 1 })
-	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }() // who asks again waits for the same
+	testutil.Eventually(t, "the ordinary guest is stopped meanwhile", func() bool { return len(n.events()) == 1 })
+	// a second caller waits for the same shutdown
+	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }()
 	select {
 	case err := <-done:
 		t.Fatalf("it is through: %v", err)
@@ -143,30 +145,30 @@ func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
 	for range 2 {
 		testutil.Must(t, <-done)
 	}
-	if diff := cmp.Diff([]string{"stopped"}, n.diary()); diff != "" || !n.Live().Left {
+	if diff := cmp.Diff([]string{"stopped"}, n.events()); diff != "" || !n.Live().Left {
 		t.Errorf("left: %v\n%s", n.Live().Left, diff)
 	}
 }
 
 func TestANodeWhoseMachineDoesNotGoDownServesAgain(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	n.power = errors.New("systemd is in trouble")
 	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false))
-	testutil.Eventually(t, "the machine was to go down", func() bool { return len(n.diary()) == 2 })
-	testutil.Eventually(t, "the node serves again", n.serves)
+	testutil.Eventually(t, "the machine was to go down", func() bool { return len(n.events()) == 2 })
+	testutil.Eventually(t, "the node serves again", n.inService)
 	n.power = nil
-	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false)) // and can end
-	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.diary()) == 3 })
+	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false)) // and can be shut down again
+	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 3 })
 }
 
-// nextAgent stops the agent while its node ends, and is what an agent that starts in the boot named has of that.
-func (n *endingNode) nextAgent(boot string) *maintenance.Shutdown {
+// nextAgent stops the agent during a shutdown, and returns the Shutdown of a new agent in the given boot.
+func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
 	n.T.Helper()
 	old := n.Member.Shutdown
 	n.Agent.Tasks.Stop(qemumigrate.ErrAbandoned)
 	old.Wait()
-	if n.Get(model.HANodePrefix+"n1") == "" || n.Live().Left || len(n.diary()) > 1 {
-		n.T.Errorf("it did %v, the word is %q, left %v", n.diary(), n.Get(model.HANodePrefix+"n1"), n.Live().Left)
+	if n.Get(model.HANodePrefix+"n1") == "" || n.Live().Left || len(n.events()) > 1 {
+		n.T.Errorf("it did %v, the word is %q, left %v", n.events(), n.Get(model.HANodePrefix+"n1"), n.Live().Left)
 	}
 	tasks, err := task.Open(n.T.Context(), n.Paths.Tasks(), func() string { return "n1" }, n.Agent.Log)
 	testutil.Must(n.T, err)
@@ -181,9 +183,9 @@ func (n *endingNode) nextAgent(boot string) *maintenance.Shutdown {
 	return next
 }
 
-// interrupted begins an end with f and stops the agent when the cluster knows of it.
-func interrupted(t *testing.T, f func(*maintenance.Shutdown) error, boot string) (n *endingNode, next *maintenance.Shutdown, unlock func()) {
-	n = newEndingNode(t)
+// interrupted begins a shutdown with f, and stops the agent once it is announced.
+func interrupted(t *testing.T, f func(*maintenance.Shutdown) error, boot string) (n *shutdownNode, next *maintenance.Shutdown, unlock func()) {
+	n = newShutdownNode(t)
 	unlock = n.occupy(100)
 	testutil.Must(t, f(n.Member.Shutdown))
 	testutil.Eventually(t, "the cluster knows", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
@@ -200,7 +202,7 @@ func TestAnEndGoesOnWhenItsAgentStartsAgain(t *testing.T) {
 		t.Fatal("the end is forgotten")
 	}
 	unlock()
-	testutil.Eventually(t, "the machine goes down", func() bool { d := n.diary(); return len(d) > 0 && d[len(d)-1] == "reboot" })
+	testutil.Eventually(t, "the machine goes down", func() bool { d := n.events(); return len(d) > 0 && d[len(d)-1] == "reboot" })
 	if !n.Live().Left {
 		t.Error("the node has not left")
 	}
@@ -215,7 +217,7 @@ func TestAnEndGoesOnWhenItsAgentStartsAgain(t *testing.T) {
 	})
 }
 
-// Whoever drains a node brings the machine down himself, and may have given up when the agent ended.
+// The caller of a drain brings the machine down itself, and may have given up when the agent exited.
 func TestADrainGoesOnWhenItsAgentStartsAgainAndTheMachineStaysUp(t *testing.T) {
 	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
 		_, err := e.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsShutdown})
@@ -223,25 +225,25 @@ func TestADrainGoesOnWhenItsAgentStartsAgainAndTheMachineStaysUp(t *testing.T) {
 	}, "")
 	next.Timeout, next.ShuttingDown = 100*time.Millisecond, func(context.Context) bool { return false }
 	left := make(chan struct{})
-	next.Liveness = noticing{n.Member.Liveness, left}
+	next.Liveness = notifyingLeaver{n.Member.Liveness, left}
 	next.Resume()
 	unlock()
 	<-left
-	testutil.Eventually(t, "the node serves again", n.serves)
-	for _, what := range n.diary() {
+	testutil.Eventually(t, "the node serves again", n.inService)
+	for _, what := range n.events() {
 		if what != "stopped" {
-			t.Errorf("it did %v", n.diary())
+			t.Errorf("it did %v", n.events())
 		}
 	}
 }
 
-// noticing tells that the node has left.
-type noticing struct {
+// notifyingLeaver signals when the node has left.
+type notifyingLeaver struct {
 	maintenance.Leaver
 	left chan struct{}
 }
 
-func (l noticing) Leave(ctx context.Context) error {
+func (l notifyingLeaver) Leave(ctx context.Context) error {
 	defer close(l.left)
 	return l.Leaver.Leave(ctx)
 }
@@ -259,24 +261,24 @@ func TestAnEndOfAnotherBootIsForgotten(t *testing.T) {
 	}
 }
 
-// What was through with its end when the agent ended serves again, as does a node whose end was taken back.
+// A node whose shutdown had completed or was cancelled before the agent exited returns to service.
 func TestAnEndThatIsOverDoesNotGoOn(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	e := n.Member.Shutdown
 	testutil.Must(t, e.DrainNode(t.Context(), false))
 	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
 		t.Errorf("after the drain it says %+v, %v", left, err)
 	}
 	n.power = errors.New("systemd is in trouble")
-	testutil.Must(t, e.EndNode(t.Context(), true)) // whose drain is done already
-	testutil.Eventually(t, "the node serves again", n.serves)
+	testutil.Must(t, e.EndNode(t.Context(), true)) // its drain is already done
+	testutil.Eventually(t, "the node serves again", n.inService)
 	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
 		t.Errorf("after it was taken back it says %+v, %v", left, err)
 	}
 }
 
-// occupy locks a guest as a migration does, when HA is through with it.
-func (n *endingNode) occupy(id model.VMID) (unlock func()) {
+// occupy locks a guest as a migration does, once HA has released it.
+func (n *shutdownNode) occupy(id model.VMID) (unlock func()) {
 	n.T.Helper()
 	testutil.Eventually(n.T, "the guest is free", func() bool {
 		var err error
@@ -286,9 +288,9 @@ func (n *endingNode) occupy(id model.VMID) (unlock func()) {
 	return unlock
 }
 
-// A node that has left, and of which nothing says that it reboots, is one whose guests are taken.
+// The guests of a node that has left are recovered unless its record says that it is rebooting.
 func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	key, live := model.HANodePrefix+"n7", model.LivePrefix+"n7"
 	n.Put(key, string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: "b1"})))
 	for _, left := range []model.Live{{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"}} {
@@ -307,15 +309,16 @@ func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
 	}
 }
 
-// serves: the node is as if nobody had ended it.
-func (n *endingNode) serves() bool {
+// inService reports whether the node is back in service.
+func (n *shutdownNode) inService() bool {
 	_, valid := n.Member.Liveness.Valid()
 	return valid && !n.Live().Left && n.Get(model.HANodePrefix+"n1") == "" && n.Member.Starter.CheckOpen() == nil && !n.Member.MigrationTarget.Leaving.Load()
 }
 
-// An agent that starts without a quorum tries to delete the word of its life before until it can, and by then the node may be ending.
+// An agent that starts without quorum keeps trying to delete its predecessor's record, and a new shutdown may begin
+// meanwhile.
 func TestTheWordOfAnEndThatHasBegunIsNotTakenForAnOldOne(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	key := model.HANodePrefix + "n1"
 	n.Put(key, string(state.MustJSON(ha.NodeMode{Ends: ha.EndsShutdown, BootID: "the boot before"})))
 	unlock := n.occupy(100)
@@ -337,7 +340,7 @@ func TestTheWordOfAnEndThatHasBegunIsNotTakenForAnOldOne(t *testing.T) {
 }
 
 func TestANodeWhoseMachineStaysUpServesAgain(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	var down atomic.Bool
 	down.Store(true)
 	e := n.Member.Shutdown
@@ -350,10 +353,11 @@ func TestANodeWhoseMachineStaysUpServesAgain(t *testing.T) {
 		state.Sleep(t.Context(), 10*time.Millisecond)
 	}
 	down.Store(false)
-	testutil.Eventually(t, "the node serves again", n.serves)
-	down.Store(true)                                // else the short timeout can expire before the machine is told
-	testutil.Must(t, e.EndNode(t.Context(), false)) // and can end, by another task
-	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.diary()) == 2 })
+	testutil.Eventually(t, "the node serves again", n.inService)
+	// otherwise the short timeout can expire before the power-off is requested
+	down.Store(true)
+	testutil.Must(t, e.EndNode(t.Context(), false)) // and can be shut down by another task
+	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 2 })
 }
 
 func TestSystemdsJobsTellThatTheMachineGoesDown(t *testing.T) {
@@ -368,30 +372,30 @@ func TestSystemdsJobsTellThatTheMachineGoesDown(t *testing.T) {
 }
 
 func TestAnEndThatWasCancelledIsTakenBackOnce(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	unlock := n.occupy(100)
 	e := n.Member.Shutdown
 	testutil.Must(t, e.EndNode(t.Context(), true))
 	first := *e.UPID()
 	testutil.Must(t, n.Agent.Tasks.CancelTask(t.Context(), first))
-	testutil.Eventually(t, "the node serves again", func() bool { return e.IsEnd("") && n.serves() })
+	testutil.Eventually(t, "the node serves again", func() bool { return e.IsEnd("") && n.inService() })
 	second, err := e.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsShutdown})
 	testutil.Must(t, err)
 	testutil.Eventually(t, "it has begun", n.Member.MigrationTarget.Leaving.Load)
-	e.ServeAgain(first) // a late word about the first
+	e.ServeAgain(first) // a late call for the first shutdown
 	if !e.IsEnd(second) || !n.Member.MigrationTarget.Leaving.Load() {
 		t.Error("the end of the first took the second back")
 	}
 	unlock()
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), second))
-	if got := n.diary(); !n.Live().Left || len(got) > 1 {
+	if got := n.events(); !n.Live().Left || len(got) > 1 {
 		t.Errorf("left %v after %v: the machine was to stay up", n.Live().Left, got)
 	}
 }
 
-// A node may be taken out of the cluster while it is draining: then nobody's worker says any more when it may go.
+// A node may be removed from the cluster while it is draining. No worker is left then to allow it to leave.
 func TestAMembershipThatEndsWaitsForNoDrain(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	defer n.occupy(100)()
 	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false))
 	testutil.Eventually(t, "the cluster knows", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
@@ -406,30 +410,30 @@ func TestAMembershipThatEndsWaitsForNoDrain(t *testing.T) {
 }
 
 func TestNoGuestIsTakenForAnOrdinaryOneWhileNobodyKnows(t *testing.T) {
-	n := newEndingNode(t)
-	ordinary := func(id model.VMID) bool { return n.Member.Shutdown.Ordinary()(id) }
-	if ordinary(100) || !ordinary(300) {
-		t.Errorf("got %v for a resource, %v for an ordinary guest", ordinary(100), ordinary(300))
+	n := newShutdownNode(t)
+	unmanaged := func(id model.VMID) bool { return n.Member.Shutdown.Ordinary()(id) }
+	if unmanaged(100) || !unmanaged(300) {
+		t.Errorf("got %v for a resource, %v for an ordinary guest", unmanaged(100), unmanaged(300))
 	}
 	n.Put(model.ProtectedPrefix+"100", "{")
-	if ordinary(100) || ordinary(300) {
-		t.Errorf("with a record that cannot be read: got %v for a resource, %v for an ordinary guest", ordinary(100), ordinary(300))
+	if unmanaged(100) || unmanaged(300) {
+		t.Errorf("with a record that cannot be read: got %v for a resource, %v for an ordinary guest", unmanaged(100), unmanaged(300))
 	}
 }
 
-// Without a quorum the word cannot be written, and the lease cannot be given back: it ends by itself.
+// Without quorum, the shutdown cannot be announced and the lease cannot be released, so it expires.
 func TestANodeWithoutAQuorumEndsWhenItsLeaseIsOver(t *testing.T) {
 	start := time.Now()
-	n := newIsolatedEndingNode(t)
+	n := newIsolatedShutdownNode(t)
 	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
 	if took := time.Since(start); took < shortTakeover || n.Live().Left {
 		t.Errorf("after %v, left %v", took, n.Live().Left)
 	}
 }
 
-// The word is committed, and then the node is cut off: no view ever shows it the revision of its own word.
+// The announcement is committed and then the node is isolated, so no view ever has that revision.
 func TestANodeThatLosesTheQuorumAfterItsWordEndsAllTheSame(t *testing.T) {
-	n := newIsolatedEndingNode(t)
+	n := newIsolatedShutdownNode(t)
 	upid, err := n.Agent.Tasks.Start(t.Context(), "nodeshutdown", "n1", func(ctx context.Context, task *task.Task) error {
 		return n.Member.Shutdown.AwaitWorker(ctx, 1<<40, false, task)
 	})
@@ -440,7 +444,7 @@ func TestANodeThatLosesTheQuorumAfterItsWordEndsAllTheSame(t *testing.T) {
 }
 
 func TestANodeThatEndsDoesNotWaitForCopiesOfDisks(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmclone", 101, "clone", func(ctx context.Context, _ *task.Task) error {
 		<-ctx.Done()
 		return ctx.Err()
@@ -453,10 +457,10 @@ func TestANodeThatEndsDoesNotWaitForCopiesOfDisks(t *testing.T) {
 }
 
 func TestANodeThatEndsInterruptsBackups(t *testing.T) {
-	n := newEndingNode(t)
+	n := newShutdownNode(t)
 	backup := n.HoldForBackup(300)
 	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
-	if diff := cmp.Diff([]string{"stopped"}, n.diary()); diff != "" || backup.Err() == nil {
+	if diff := cmp.Diff([]string{"stopped"}, n.events()); diff != "" || backup.Err() == nil {
 		t.Errorf("the backup ends with %v; %s", backup.Err(), diff)
 	}
 }

@@ -29,26 +29,27 @@ type HealthDeps struct {
 	Store    store.Store
 	Mirror   *storecache.Mirror
 	Liveness fencing.Liveness
-	Bridge   string // that of guests whose configuration names none
+	Bridge   string // the default bridge of guests
 	ProbeDir string // directory of the probes' locks
-	// Command probes the storage at the place that is added to it; nil probes none.
+	// Command probes a storage, whose location is appended to it; nil disables probes.
 	Command []string
-	// Place is where this node has a storage: a directory, or what a driver's Place says; "" if it is not to be probed.
+	// Place returns a storage's location on this node: a directory, or the result of its driver's Place. "" means that
+	// it is not probed.
 	Place func(pveconf.Storage) string
 	// Activate mounts the named storage, if it needs that.
 	Activate func(context.Context, string) error
-	// Mark tells this node's probes from those of others on the same storage.
+	// Mark distinguishes this node's probes from those of other nodes on the same storage.
 	Mark string
 	Held func(model.VMID) string
 	// NetworkChanging reports whether a network change is on trial. Its rollback repairs what it breaks, so no guest
 	// should leave for that.
 	NetworkChanging func() bool
-	// Settled says why it is open on which node the guest goes on; nil if it is this one.
+	// Settled returns an error if it is still undecided whether the guest continues on this node.
 	Settled func(model.VMID, *guest.Process) error
 	Retry   time.Duration // RetryInterval
 	Renew   time.Duration // the lease's renewal interval
 	Wake    func()
-	// NoSpace is told of a guest that stands still because its storage has no space; nil for nobody. It does not block.
+	// NoSpace, if set, is called for a guest that is paused because its storage is full. It must not block.
 	NoSpace func(model.VMID)
 	// LostLocks is sys.HasLostLocks, and Restart restarts a guest for which it is true.
 	LostLocks func(pid int, path string) bool
@@ -57,17 +58,17 @@ type HealthDeps struct {
 	Clock     func() time.Duration
 }
 
-// Health watches what guests need, and tells the manager in ha/health/<node> what is lost. It also watches
-// each guest's QEMU and guest agent, for the worker.
+// Health watches the storages and bridges that guests need, and publishes their faults in ha/health/<node> for the
+// manager. It also watches each guest's QEMU and guest agent for the worker.
 type Health struct {
 	HealthDeps
 
-	needs  *needs
-	watch  *health.Node
-	state  func() health.State // watch's
-	doubts func() []string     // likewise
-	back   func() []string     // likewise: what is lost and may be back
-	alone  time.Duration       // when it was last seen that this node could not reach the cluster, on clock
+	needs      *needs
+	watch      *health.Node
+	state      func() health.State // watch.State
+	doubts     func() []string     // watch.Doubts
+	returning  func() []string     // watch.Returning
+	isolatedAt time.Duration       // when this node was last seen to be isolated, on Clock
 }
 
 // NewHealth returns a new [Health]. It starts nothing.
@@ -81,18 +82,18 @@ func NewHealth(d HealthDeps) *Health {
 	})
 	return &Health{
 		HealthDeps: d, needs: newNeeds(d.Node, d.Bridge),
-		watch: watch, state: watch.State, doubts: watch.Doubts, back: watch.Returning,
+		watch: watch, state: watch.State, doubts: watch.Doubts, returning: watch.Returning,
 	}
 }
 
 const (
-	// healthPace is how often it is looked what is to be watched, and whether the record says what is so.
-	healthPace = time.Second
-	// healthAfter is how long the node's renewals must have come through before a loss is told: a node that was cut off sees
-	// its own cables as down for ten seconds more after they are back. healthAlone is the age of the last renewal that says that it is
-	// cut off; a link counts as down after three seconds.
-	healthAfter = 15 * time.Second
-	healthAlone = 2 * time.Second
+	// healthInterval is how often the targets and the record are updated.
+	healthInterval = time.Second
+	// confirmAfter is how long the node's renewals must have been succeeding before it reports a loss, because a node
+	// that was isolated sees its links as down for ten more seconds. isolatedAfter is the age of the last renewal at
+	// which the node counts as isolated. It is below the three seconds after which a link counts as down.
+	confirmAfter  = 15 * time.Second
+	isolatedAfter = 2 * time.Second
 )
 
 // Run watches until ctx is done.
@@ -100,11 +101,11 @@ func (h *Health) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { h.watch.Run(ctx) })
-	h.alone = h.Clock()
+	h.isolatedAt = h.Clock()
 	h.setTargets() // so that the first record keeps what an earlier agent reported as lost
 	for ctx.Err() == nil {
 		h.step(ctx)
-		state.Sleep(ctx, healthPace)
+		state.Sleep(ctx, healthInterval)
 	}
 }
 
@@ -122,24 +123,25 @@ func (h *Health) setTargets() {
 	}
 }
 
-// sure says whether what is seen as lost is no trace of this node's own absence. It is asked all the time.
+// sure reports whether observed losses cannot be an effect of this node's own isolation. It must be called at every
+// step.
 func (h *Health) sure() bool {
 	now := h.Clock()
-	if at, ok := h.Liveness.Renewed(h.Node); !ok || now-at > max(healthAlone, 2*h.Renew) || h.NetworkChanging() {
-		h.alone = now
+	if at, ok := h.Liveness.Renewed(h.Node); !ok || now-at > max(isolatedAfter, 2*h.Renew) || h.NetworkChanging() {
+		h.isolatedAt = now
 	}
-	return now-h.alone >= healthAfter
+	return now-h.isolatedAt >= confirmAfter
 }
 
-// wanted lists the storages that this node may use and any guest of the cluster does, so that what is lost is known before a guest is sent
-// here and after the last one left, and the bridges of this node's guests.
+// wanted lists what to watch: the bridges of this node's guests, and this node's storages that any guest of the cluster
+// uses. A loss is thus known before a guest is sent here, and after the last one has left.
 func (h *Health) wanted() (targets []health.Target, bridges []string, err error) {
 	snap := h.Mirror.Snapshot()
 	cfg, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil || (state.Roster{Mirror: h.Mirror}).IsWitness(h.Node) {
 		return nil, nil, err
 	}
-	said, _ := storecache.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // what cannot be read has lost nothing
+	stored, _ := storecache.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // unreadable counts as healthy
 	used, bridges := h.needs.at(snap)
 	for _, s := range cfg.Value {
 		if h.Command == nil || !used[s.ID] || s.Unsupported != "" || s.Disable || !s.OnNode(h.Node) {
@@ -147,22 +149,22 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 		}
 		if place := h.Place(s); place != "" {
 			targets = append(targets, health.Target{
-				Name: s.ID, Command: append(slices.Clone(h.Command), place, h.Mark), Lost: slices.Contains(said.Value.Lost, s.ID),
+				Name: s.ID, Command: append(slices.Clone(h.Command), place, h.Mark), Lost: slices.Contains(stored.Value.Lost, s.ID),
 			})
 		}
 	}
 	return targets, bridges, nil
 }
 
-// publish has the record say what is so. Of a storage a doubt is told at once, and its loss if sure; what is on record as lost stays that until there is no
-// doubt of it. A network is told only if sure.
+// publish updates the record. Doubt about a storage is reported at once, and a lost storage or network only if sure is
+// set. A storage that is recorded as lost stays so while it is in doubt.
 func (h *Health) publish(ctx context.Context, sure bool) {
 	key := model.HAHealthPrefix + h.Node
 	rec, err := storecache.Get[ha.NodeHealth](h.Mirror.Snapshot(), key)
-	said := rec.Value
-	is, doubts := h.state(), h.doubts()
+	stored := rec.Value
+	current, doubts := h.state(), h.doubts()
 	want := ha.NodeHealth{}
-	for _, s := range is.Storages {
+	for _, s := range current.Storages {
 		if sure {
 			want.Lost = append(want.Lost, s.Name)
 		}
@@ -170,25 +172,25 @@ func (h *Health) publish(ctx context.Context, sure bool) {
 	for _, s := range doubts {
 		switch {
 		case slices.Contains(want.Lost, s):
-		case slices.Contains(said.Lost, s):
+		case slices.Contains(stored.Lost, s):
 			want.Lost = append(want.Lost, s)
 		default:
 			want.Doubt = append(want.Doubt, s)
 		}
 	}
 	slices.Sort(want.Lost)
-	for _, s := range h.back() {
+	for _, s := range h.returning() {
 		if slices.Contains(want.Lost, s) {
 			want.Returning = append(want.Returning, s)
 		}
 	}
 	switch {
 	case !sure:
-		want.NetworkDown = said.NetworkDown
-	case len(is.Networks) > 0:
-		want.NetworkDown = is.Networks[0].Name
+		want.NetworkDown = stored.NetworkDown
+	case len(current.Networks) > 0:
+		want.NetworkDown = current.Networks[0].Name
 	}
-	if err == nil && reflect.DeepEqual(said, want) {
+	if err == nil && reflect.DeepEqual(stored, want) {
 		return
 	}
 	op := store.Put(key, state.MustJSON(want))
@@ -196,23 +198,23 @@ func (h *Health) publish(ctx context.Context, sure bool) {
 		op = store.Delete(key)
 	}
 	if _, err := h.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{op}}); err != nil {
-		return // it is tried again
+		return // retried at the next step
 	}
-	if !slices.Equal(said.Lost, want.Lost) || said.NetworkDown != want.NetworkDown {
-		h.Log.Warn("node health changed", "lost", want.Lost, "network_down", want.NetworkDown, "findings", is)
+	if !slices.Equal(stored.Lost, want.Lost) || stored.NetworkDown != want.NetworkDown {
+		h.Log.Warn("node health changed", "lost", want.Lost, "network_down", want.NetworkDown, "findings", current)
 	}
 }
 
-// WatchGuest watches one guest until ctx is done or its process ended.
+// WatchGuest watches one guest until ctx is done or its process exits.
 func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 	ctx, cancel := context.WithCancel(ctx)
 	failed := make(chan struct{}, 1)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	wg.Go(func() { h.halted(ctx, id, p, failed) })
+	wg.Go(func() { h.resumeAfterErrors(ctx, id, p, failed) })
 	g := health.Guest{
-		Params: corehealth.DefaultParams(), QEMU: remembering{qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource}, Held: func() string { return h.excuse(id) },
+		Params: corehealth.DefaultParams(), QEMU: panicFollower{qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource}, Held: func() string { return h.holdReason(id) },
 		Changed: func(c corehealth.Condition) {
 			p.Entry.Condition.Store(&c)
 			if c.Sick != corehealth.Well {
@@ -230,11 +232,11 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 	}
 	g.Run(ctx)
 	if !p.Running() {
-		_ = h.Panics.set(id, p.Facts(), false) // what stays behind is about a process that is no more
+		_ = h.Panics.set(id, p.Facts(), false) // a leftover record would refer to an exited process
 	}
 }
 
-// GuestError counts an I/O error of a guest against its storage, and has that probed at once.
+// GuestError counts a guest's I/O error against its storage, and triggers a probe.
 func (h *Health) GuestError(storage, guest, reason string) {
 	h.watch.GuestError(storage, guest, reason)
 }
@@ -242,8 +244,8 @@ func (h *Health) GuestError(storage, guest, reason string) {
 // Current returns the storages and networks that this node has lost.
 func (h *Health) Current() health.State { return h.state() }
 
-// excuse returns why a guest's silence does not count, or "".
-func (h *Health) excuse(id model.VMID) string {
+// holdReason returns why a guest's missed pings do not count, or "".
+func (h *Health) holdReason(id model.VMID) string {
 	if h.NetworkChanging() {
 		return "network change"
 	}

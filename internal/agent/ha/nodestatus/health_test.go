@@ -25,8 +25,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// feel makes the node's health what a test wants; what is lost is doubted, too.
-func feel(n *agenttest.Node, s health.State, doubts ...string) {
+// setHealth sets the node's health. Lost storages are also in doubt.
+func setHealth(n *agenttest.Node, s health.State, doubts ...string) {
 	for _, f := range s.Storages {
 		doubts = append(doubts, f.Name)
 	}
@@ -45,7 +45,7 @@ func TestALossIsToldWhenItIsSureAndItsEndAtOnce(t *testing.T) {
 	if got := publish(true); got != "" {
 		t.Errorf("a node that is well says %s", got)
 	}
-	feel(n, health.State{Storages: []health.Finding{{Name: "nas", Reason: "no response for 15s"}}, Networks: []health.Finding{{Name: "vmbr0"}}})
+	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas", Reason: "no response for 15s"}}, Networks: []health.Finding{{Name: "vmbr0"}}})
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Doubt: []string{"nas"}})); got != want {
 		t.Errorf("a node that was just cut off says %s, want %s", got, want)
 	}
@@ -57,11 +57,11 @@ func TestALossIsToldWhenItIsSureAndItsEndAtOnce(t *testing.T) {
 	if n.Cluster.Revision() != rev {
 		t.Error("what is said is said again")
 	}
-	feel(n, health.State{Storages: []health.Finding{{Name: "nas"}}, Networks: []health.Finding{{Name: "vmbr0"}}}, "other")
+	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas"}}, Networks: []health.Finding{{Name: "vmbr0"}}}, "other")
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, Doubt: []string{"other"}, NetworkDown: "vmbr0"})); got != want {
 		t.Errorf("it says %s, want %s", got, want)
 	}
-	feel(n, health.State{})
+	setHealth(n, health.State{})
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{NetworkDown: "vmbr0"})); got != want {
 		t.Errorf("it says %s, want %s", got, want)
 	}
@@ -74,7 +74,7 @@ func TestALossIsToldWhenItIsSureAndItsEndAtOnce(t *testing.T) {
 	}
 }
 
-// Before anything was probed, and before anybody has looked.
+// This holds before the first probe and the first evaluation.
 func TestAnAgentThatStartsKeepsWhatIsOnRecordAsLost(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
@@ -87,7 +87,7 @@ func TestAnAgentThatStartsKeepsWhatIsOnRecordAsLost(t *testing.T) {
 	(*h.Watch()).Set(targets, bridges)
 	h.Publish(t.Context(), false)
 	n.Sync()
-	// Nobody leaves until it is found lost anew.
+	// No guest leaves until the loss is detected again.
 	if got, want := n.Get(key), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})); got != want {
 		t.Errorf("it says %q, want %s", got, want)
 	}
@@ -165,7 +165,7 @@ func TestTheWorkerSeesWhatIsWrongWithAGuest(t *testing.T) {
 	}
 }
 
-// watched is what an agent that watches the guest's process from now on thinks of it. stop has it stop.
+// watched starts watching the guest's process as a new agent would, until stop is called.
 func watched(n *agenttest.Node, id model.VMID) (p *qemuvm.VM, stop func()) {
 	n.T.Helper()
 	q, err := qemu.Adopt(n.T.Context(), n.Paths.QEMURun(), id)
@@ -177,7 +177,7 @@ func watched(n *agenttest.Node, id model.VMID) (p *qemuvm.VM, stop func()) {
 	return p, func() { cancel(); <-done; _ = q.Close() }
 }
 
-// QEMU tells of a panic once, and the guest goes on "running".
+// QEMU reports a panic only once, and the guest's status stays "running".
 func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Member.Processes.Watch = nil
@@ -236,18 +236,18 @@ func TestASilentGuestIsExcusedDuringANetworkChange(t *testing.T) {
 	}
 }
 
-// heardOf is when this node's last renewal came through.
-type heardOf time.Duration
+// renewedAt is the time of this node's last successful renewal.
+type renewedAt time.Duration
 
-func (heardOf) Online(string) bool { return true }
+func (renewedAt) Online(string) bool { return true }
 
-func (h heardOf) Renewed(string) (time.Duration, bool) { return time.Duration(h), h >= 0 }
+func (h renewedAt) Renewed(string) (time.Duration, bool) { return time.Duration(h), h >= 0 }
 
 func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
 	changing := false
 	h := nodestatus.NewHealth(nodestatus.HealthDeps{Node: "n1", Log: slog.Default(), NetworkChanging: func() bool { return changing }})
 	at := func(now, renewed time.Duration) bool {
-		h.Clock, h.Liveness = func() time.Duration { return now }, heardOf(renewed)
+		h.Clock, h.Liveness = func() time.Duration { return now }, renewedAt(renewed)
 		return h.Sure()
 	}
 	for _, c := range []struct {
@@ -256,7 +256,7 @@ func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
 	}{
 		{nodestatus.HealthAfter, nodestatus.HealthAfter, true},
 		{20 * time.Second, 19 * time.Second, true},
-		{28 * time.Second, 20 * time.Second, false}, // eight seconds without a cable, shorter than the lease
+		{28 * time.Second, 20 * time.Second, false}, // eight seconds without a link, shorter than the lease
 		{29 * time.Second, 29 * time.Second, false},
 		{40 * time.Second, 40 * time.Second, false},
 		{43 * time.Second, 43 * time.Second, true},
@@ -278,7 +278,7 @@ func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
 
 func TestAStorageThatIsLostAndAnswersAgainIsToldAsThat(t *testing.T) {
 	n := agenttest.NewHANode(t)
-	feel(n, health.State{Storages: []health.Finding{{Name: "nas"}, {Name: "old"}}})
+	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas"}, {Name: "old"}}})
 	*n.Member.Health.Back() = func() []string { return []string{"nas", "never lost"} }
 	n.Member.Health.Publish(t.Context(), true)
 	n.Sync()

@@ -25,8 +25,8 @@ type IdleDeps struct {
 	Locks        *guest.Locks
 }
 
-// Idle tells the manager in ha/idle/<node> which of this node's guests do not run, so that their memory keeps no HA guest away. HA resources
-// are listed separately, for the status of their replication jobs.
+// Idle publishes this node's stopped guests in ha/idle/<node>, so that placement does not count their memory. HA
+// resources are listed separately, for the status of their replication jobs.
 type Idle struct{ IdleDeps }
 
 // NewIdle returns a new [Idle]. It starts nothing.
@@ -34,39 +34,39 @@ func NewIdle(d IdleDeps) *Idle {
 	return &Idle{IdleDeps: d}
 }
 
-// idlePace is how often it is looked who runs: a guest that is started counts again no later.
-const idlePace = time.Second
+// idleInterval is how often the list is updated, and so how long a started guest can remain uncounted.
+const idleInterval = time.Second
 
-// Run tells until ctx is done.
+// Run keeps the record current until ctx is done.
 func (i *Idle) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		i.look(ctx)
-		state.Sleep(ctx, idlePace)
+		i.update(ctx)
+		state.Sleep(ctx, idleInterval)
 	}
 }
 
-// look has the record say what is so.
-func (i *Idle) look(ctx context.Context) {
+// update writes the record if it has changed.
+func (i *Idle) update(ctx context.Context) {
 	snap := i.Mirror.Snapshot()
 	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
-		return // who is an HA resource is not known, so the record stays
+		return // the HA resources are unknown, so keep the record
 	}
 	key := model.HAIdlePrefix + i.Node
-	said, err := storecache.Get[ha.NodeIdle](snap, key)
-	is := i.idle(snap, guest.StatesOf(resources.Value))
-	empty := len(is.Guests)+len(is.Managed) == 0
-	same := slices.Equal(said.Value.Guests, is.Guests) && slices.Equal(said.Value.Managed, is.Managed)
-	if err == nil && said.Value.BootID == is.BootID && same || empty && said.Revision == 0 {
+	stored, err := storecache.Get[ha.NodeIdle](snap, key)
+	current := i.idle(snap, guest.StatesOf(resources.Value))
+	empty := len(current.Guests)+len(current.Managed) == 0
+	same := slices.Equal(stored.Value.Guests, current.Guests) && slices.Equal(stored.Value.Managed, current.Managed)
+	if err == nil && stored.Value.BootID == current.BootID && same || empty && stored.Revision == 0 {
 		return
 	}
-	op := store.Put(key, state.MustJSON(is))
+	op := store.Put(key, state.MustJSON(current))
 	if empty {
 		op = store.Delete(key)
 	}
-	// What fails is told at the next look.
-	_, err = i.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: said.Revision}}, Then: []store.Op{op}})
-	i.Log.Debug("published the list of stopped guests", "idle", is, "err", err)
+	// A failed write is retried at the next update.
+	_, err = i.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: stored.Revision}}, Then: []store.Op{op}})
+	i.Log.Debug("published the list of stopped guests", "idle", current, "err", err)
 }
 
 // idle lists the guests that are certainly stopped, and that no operation has locked.

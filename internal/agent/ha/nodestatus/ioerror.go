@@ -14,13 +14,13 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// RetryInterval is the time after which a guest that stands still for an I/O error makes its request again. Each time costs QEMU one
-// request, and a person who made room on a full storage waits no longer than this.
+// RetryInterval is how often a guest that is paused by an I/O error retries its request. Each retry costs one request,
+// and the guest resumes within this time after space is freed on a full storage.
 const RetryInterval = 5 * time.Second
 
-// halted has a guest that stands still for an I/O error go on once its storage takes what it writes: QEMU keeps the request that failed and makes it
-// again when the guest is continued. Each error is a token in failed. It ends with ctx.
-func (h *Health) halted(ctx context.Context, id model.VMID, p *qemuvm.VM, failed <-chan struct{}) {
+// resumeAfterErrors resumes a guest that an I/O error has paused, until its storage accepts the request. QEMU keeps the
+// failed request and repeats it on each resume. failed signals each error. It returns when ctx is done.
+func (h *Health) resumeAfterErrors(ctx context.Context, id model.VMID, p *qemuvm.VM, failed <-chan struct{}) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -41,11 +41,11 @@ func (h *Health) halted(ctx context.Context, id model.VMID, p *qemuvm.VM, failed
 	}
 }
 
-// tryAgain continues the guest if it stands still for an I/O error, and says whether it did, as far as is known.
+// tryAgain resumes the guest if an I/O error has paused it, and reports whether it may still be paused.
 func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (still bool) {
 	lost := h.lostLocks(ctx, p) // first, because it can block
 	if h.Held(id) != "" || h.Settled(id, p.Entry) != nil {
-		return true // whoever has it in hand may need it to stand still
+		return true // the operation in progress may need it paused
 	}
 	s, err := p.Status(ctx)
 	if err != nil || s.Status != "io-error" {
@@ -59,7 +59,7 @@ func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (sti
 	} else if err := p.Continue(ctx); err != nil {
 		h.Log.Warn("cannot resume guest paused by an I/O error", "vmid", id, "err", err)
 	}
-	return true // the next look tells
+	return true // the next check shows the result
 }
 
 // lostLocks reports whether no retry on the failed disk can succeed. It does not outlast ctx, even if the server hangs.
@@ -79,16 +79,16 @@ func (h *Health) lostLocks(ctx context.Context, p *qemuvm.VM) bool {
 	}
 }
 
-// ioError takes in that a request of a guest's disk failed. The errors of requests that were made again are no news.
+// ioError handles a failed disk request. Errors of retried requests are not logged again.
 func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, failed chan<- struct{}) {
-	stands := i.Action == "stop"
-	if again := stands && p.Halted.Swap(true); !again {
+	paused := i.Action == "stop"
+	if again := paused && p.Halted.Swap(true); !again {
 		h.Log.Warn("guest disk I/O error", "vmid", id, "disk", i.Disk, "volume", i.Volume, "why", i.Reason, "action", i.Action)
 	}
 	if name, ok := state.VolumeStorage(i.Volume); ok && !i.NoSpace {
 		h.watch.GuestError(name, id.String(), i.Reason)
 	}
-	if !stands {
+	if !paused {
 		return
 	}
 	p.Failure.Store(&i)
@@ -98,6 +98,6 @@ func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, fai
 	}
 	select {
 	case failed <- struct{}{}:
-	default: // it is looked after already
+	default: // a retry is already pending
 	}
 }

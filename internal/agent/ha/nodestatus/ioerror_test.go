@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// What failed for want of room is made again until there is some, and not while it is open where the guest goes on.
+// A request that failed for lack of space is retried until it succeeds, but not while the guest's node is undecided.
 func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Member.Processes.Watch = nil

@@ -26,21 +26,21 @@ type LoadDeps struct {
 	Mirror       *storecache.Mirror
 	Paths        nodeconfig.Paths
 	Processes    *guest.Table
-	// Machine is the cgroup of all that runs here.
+	// Machine is the cgroup that contains everything on this node.
 	Machine sys.Cgroup
 	Memory  func() (total, available int64, err error)
 	Clock   func() time.Duration
-	// Merge is told of the memory that is left; nil for nobody.
+	// Merge, if set, receives the memory readings for KSM.
 	Merge func(corememory.Reading)
 }
 
-// Load measures what this node and its guests use, and tells it in ha/load/<node> where the guests are placed by it.
+// Load measures the usage of this node and its guests, and publishes it in ha/load/<node> if placement uses it.
 type Load struct {
 	LoadDeps
 
 	meter  load.Meter
-	before map[model.VMID]load.Use // what guests that are on their way to this node use where they are
-	failed bool                    // the last reading
+	before map[model.VMID]load.Use // the usage of incoming guests on their source nodes
+	failed bool                    // the last reading failed
 }
 
 // NewLoad returns a new [Load]. It starts nothing.
@@ -51,13 +51,13 @@ func NewLoad(d LoadDeps) *Load {
 // Run measures until ctx is done.
 func (l *Load) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		l.look(ctx)
+		l.update(ctx)
 		state.Sleep(ctx, load.Pace)
 	}
 }
 
-// look reads the counters once, and tells what is worth telling.
-func (l *Load) look(ctx context.Context) {
+// update reads the counters once, and publishes significant changes.
+func (l *Load) update(ctx context.Context) {
 	for id, p := range l.Processes.List() {
 		vm := qemuvm.Of(p)
 		if vm == nil {
@@ -76,23 +76,23 @@ func (l *Load) look(ctx context.Context) {
 		return
 	}
 	l.meter.Read(l.Clock(), r)
-	l.tellMerging(r)
-	is, known := l.meter.Record(l.BootID)
+	l.reportMemory(r)
+	current, known := l.meter.Record(l.BootID)
 	policy, err := state.PolicyIn(snap)
 	if !known || err != nil || policy.Placing != place.Dynamic {
 		return
 	}
 	key := model.HALoadPrefix + l.Node
-	said, _ := storecache.Get[load.Record](snap, key) // one that cannot be read is written over
-	if said.Value.Worth(is) {
-		// What fails is told at the next look.
-		_, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: said.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(is))}})
-		l.Log.Debug("published node load", "load", is, "err", err)
+	stored, _ := storecache.Get[load.Record](snap, key) // an unreadable record is overwritten
+	if stored.Value.Worth(current) {
+		// A failed write is retried at the next update.
+		_, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: stored.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(current))}})
+		l.Log.Debug("published node load", "load", current, "err", err)
 	}
 }
 
-// tellMerging hands on what was read anyway.
-func (l *Load) tellMerging(r load.Reading) {
+// reportMemory passes the memory readings to Merge.
+func (l *Load) reportMemory(r load.Reading) {
 	total, available, err := l.Memory()
 	if l.Merge == nil || err != nil {
 		return
@@ -104,8 +104,8 @@ func (l *Load) tellMerging(r load.Reading) {
 	l.Merge(m)
 }
 
-// read reads all counters. A guest whose cgroup goes at the moment is left out. The memory of a guest is what its process
-// has in RAM: that of the cgroup would count the pages of the images that the kernel keeps and can drop.
+// read reads all counters, and skips a guest whose cgroup is being removed. A guest's memory is the resident memory of
+// its processes, because the cgroup's figure would include the reclaimable page cache of its images.
 func (l *Load) read(snap storecache.Snapshot) (load.Reading, error) {
 	cpu, err := l.Machine.CPUTime()
 	if err != nil {
@@ -119,7 +119,7 @@ func (l *Load) read(snap storecache.Snapshot) (load.Reading, error) {
 	l.before = map[model.VMID]load.Use{}
 	for id, p := range l.Processes.List() {
 		if p.Incoming.Load() {
-			if u, ok := used(snap, id); ok {
+			if u, ok := sourceUsage(snap, id); ok {
 				l.before[id] = u
 			}
 			continue
@@ -142,13 +142,13 @@ func (l *Load) read(snap storecache.Snapshot) (load.Reading, error) {
 	return r, nil
 }
 
-// used is what a guest that comes here uses where it is, as told.
-func used(snap storecache.Snapshot, id model.VMID) (load.Use, bool) {
+// sourceUsage returns an incoming guest's usage as published by its source node.
+func sourceUsage(snap storecache.Snapshot, id model.VMID) (load.Use, bool) {
 	intent, err := storecache.Get[model.Intent](snap, model.IntentPrefix+id.String())
 	if err != nil {
 		return load.Use{}, false
 	}
-	there, _ := storecache.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // a guess at most
+	there, _ := storecache.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // only an estimate
 	u, ok := there.Value.Guests[id]
 	return u, ok
 }

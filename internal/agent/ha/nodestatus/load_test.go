@@ -31,21 +31,21 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// machine3 is a node whose cgroups are files of the test's, with the shell that measures it.
-type machine3 struct {
+// fakeMachine is a node whose cgroups are test files, with its Load.
+type fakeMachine struct {
 	t    testing.TB
 	l    *nodestatus.Load
 	dir  string
 	now  time.Duration // the node's boot clock
-	cpu  time.Duration // used by all that runs there
+	cpu  time.Duration // total usage
 	mib  int64         // used of 8 GiB
 	used map[model.VMID]time.Duration
 }
 
-// measuredNode has node name measured with files instead of cgroups.
-func measuredNode(n *agenttest.Node, name string) *machine3 {
+// measuredNode returns a node that is measured from files instead of cgroups.
+func measuredNode(n *agenttest.Node, name string) *fakeMachine {
 	n.T.Helper()
-	m := &machine3{t: n.T, dir: n.T.TempDir(), now: time.Hour, mib: 1024, used: map[model.VMID]time.Duration{}}
+	m := &fakeMachine{t: n.T, dir: n.T.TempDir(), now: time.Hour, mib: 1024, used: map[model.VMID]time.Duration{}}
 	m.l = nodestatus.NewLoad(nodestatus.LoadDeps{
 		Node: name, BootID: "boot-" + name, Log: slog.New(slog.NewTextHandler(io.Discard, nil)), Store: n.Store.Store, Mirror: n.Member.Mirror,
 		Processes: guest.NewTable(guest.TableDeps{Log: n.Agent.Log}), Paths: nodeconfig.Paths{CgroupRoot: m.dir, Run: m.dir},
@@ -55,16 +55,16 @@ func measuredNode(n *agenttest.Node, name string) *machine3 {
 	return m
 }
 
-// write makes a file of the node's.
-func (m *machine3) write(text string, path ...string) {
+// write creates one of the node's files.
+func (m *fakeMachine) write(text string, path ...string) {
 	m.t.Helper()
 	file := filepath.Join(append([]string{m.dir}, path...)...)
 	testutil.Must(m.t, os.MkdirAll(filepath.Dir(file), 0o755))
 	testutil.Must(m.t, os.WriteFile(file, []byte(text), 0o600))
 }
 
-// pass lets time go by once, in which the node's own processes and the guests that run there use so many processors.
-func (m *machine3) pass(host float64, guests map[model.VMID]float64) {
+// pass advances one interval, during which the host and its guests use the given numbers of CPUs.
+func (m *fakeMachine) pass(host float64, guests map[model.VMID]float64) {
 	m.now += load.Pace
 	m.cpu += time.Duration(host * float64(load.Pace))
 	for id := range m.l.Processes.List() {
@@ -86,15 +86,15 @@ func (m *machine3) pass(host float64, guests map[model.VMID]float64) {
 	m.write(fmt.Sprintf("usage_usec %d\n", m.cpu.Microseconds()), "cpu.stat")
 }
 
-// look has the node measure, and waits until the mirror has what it told.
-func look(n *agenttest.Node, m *machine3) {
+// measure runs one update, and waits until the store cache has the result.
+func measure(n *agenttest.Node, m *fakeMachine) {
 	m.l.Look(n.T.Context())
 	n.Sync()
 }
 
 const dynamic = "crs: ha=dynamic\n"
 
-func told(n *agenttest.Node, name string) (r load.Record) {
+func published(n *agenttest.Node, name string) (r load.Record) {
 	n.T.Helper()
 	if v := n.Get(model.HALoadPrefix + name); v != "" {
 		testutil.Must(n.T, json.Unmarshal([]byte(v), &r))
@@ -108,17 +108,17 @@ func TestANodeTellsWhatItAndItsGuestsUse(t *testing.T) {
 	m := measuredNode(n, "n1")
 	guests := map[model.VMID]float64{100: 1.5, 101: 0}
 	m.pass(0.5, guests)
-	look(n, m)
+	measure(n, m)
 	if got := n.Get(model.HALoadPrefix + "n1"); got != "" {
 		t.Errorf("after one look it tells %s", got)
 	}
 	m.pass(0.5, guests)
-	look(n, m)
+	measure(n, m)
 	want := load.Record{
 		BootID: "boot-n1", At: uint64(m.now.Microseconds()), Rest: load.Use{CPU: 0.5, MemoryMiB: 1024},
 		Guests: map[model.VMID]load.Use{100: {CPU: 1.5}, 101: {}},
 	}
-	if diff := cmp.Diff(want, told(n, "n1")); diff != "" {
+	if diff := cmp.Diff(want, published(n, "n1")); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -127,13 +127,14 @@ func TestTheMemoryOfAGuestIsThatOfItsProcesses(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	m := measuredNode(n, "n1")
 	m.pass(0, map[model.VMID]float64{100: 1})
-	m.write(fmt.Sprintf("%d\n%d\n", os.Getpid(), 1<<30), "sauh", "guests", "100", "cgroup.procs") // the second has just ended
+	// the second has just exited
+	m.write(fmt.Sprintf("%d\n%d\n", os.Getpid(), 1<<30), "sauh", "guests", "100", "cgroup.procs")
 	r, err := m.l.Read(n.Member.Mirror.Snapshot())
 	testutil.Must(t, err)
 	bytes, err := sys.ProcessMemory(os.Getpid())
 	testutil.Must(t, err)
-	if got, is := r.Guests[100].MemoryMiB, bytes>>20; got < is/2 || got > is {
-		t.Errorf("got %d MiB, the process has %d", got, is)
+	if got, current := r.Guests[100].MemoryMiB, bytes>>20; got < current/2 || got > current {
+		t.Errorf("got %d MiB, the process has %d", got, current)
 	}
 	m.l.Processes.Set(200, qemuvm.NewVM(&qemu.Process{}, false, m.l.Log).Entry) // its cgroup is gone
 	if r, err := m.l.Read(n.Member.Mirror.Snapshot()); err != nil || len(r.Guests) != 1 {
@@ -150,7 +151,7 @@ func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
 		for i := range looks {
 			change(i)
 			m.pass(0.1, guests)
-			look(n, m)
+			measure(n, m)
 		}
 		return int(n.Cluster.Revision() - before)
 	}
@@ -176,7 +177,7 @@ func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
 	}
 	testutil.Must(t, os.Remove(filepath.Join(m.dir, "cpu.stat")))
 	before := n.Cluster.Revision()
-	look(n, m)
+	measure(n, m)
 	if n.Cluster.Revision() != before || !*m.l.Failed() {
 		t.Error("what was not measured is told")
 	}
@@ -188,21 +189,21 @@ func TestAGuestThatComesHereGoesOnWithItsUse(t *testing.T) {
 	m := measuredNode(n, "n1")
 	for range 2 {
 		m.pass(0, nil)
-		look(n, m)
+		measure(n, m)
 	}
 	n.Put(model.HALoadPrefix+"n2", string(state.MustJSON(load.Record{BootID: "b", Guests: map[model.VMID]load.Use{200: {CPU: 0.5, MemoryMiB: 300}}})))
 	n.Put(model.IntentPrefix+"200", `{"vmid":200,"source":"n2","target":"n1"}`)
 	m.pass(0, map[model.VMID]float64{200: 1})
 	m.l.Processes.Get(200).Incoming.Store(true)
-	look(n, m)
-	if got := told(n, "n1").Guests; len(got) != 0 {
+	measure(n, m)
+	if got := published(n, "n1").Guests; len(got) != 0 {
 		t.Errorf("a guest that is not here yet is told: %v", got)
 	}
 	n.Delete(model.IntentPrefix + "200")
 	m.l.Processes.Get(200).Incoming.Store(false)
 	m.pass(0, map[model.VMID]float64{200: 2})
-	look(n, m)
-	if got, want := told(n, "n1").Guests[200], (load.Use{CPU: 0.5}); got != want {
+	measure(n, m)
+	if got, want := published(n, "n1").Guests[200], (load.Use{CPU: 0.5}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
@@ -282,28 +283,28 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 	wants("a guest that has moved", all)
 }
 
-// room is three nodes with four processors and 8 GiB each, in which what the manager wants moved moves.
-type room struct {
+// balancedCluster is three nodes with four CPUs and 8 GiB each, in which the manager's migrations are simulated.
+type balancedCluster struct {
 	*agenttest.Node
-	machines map[string]*machine3
-	s        ha.State
-	now      time.Duration
-	moves    []string // "vm:100 n1 n2"
-	flying   map[model.VMID]string
-	arrives  map[model.VMID]time.Duration
+	machines  map[string]*fakeMachine
+	s         ha.State
+	now       time.Duration
+	moves     []string // "vm:100 n1 n2"
+	migrating map[model.VMID]string
+	arrives   map[model.VMID]time.Duration
 }
 
-// startRoom has HA resources, by node.
-func startRoom(t testing.TB, on map[string][]model.VMID) *room {
+// startCluster creates the given HA resources, by node.
+func startCluster(t testing.TB, on map[string][]model.VMID) *balancedCluster {
 	t.Helper()
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Put(state.DatacenterKey, "crs: ha=dynamic,ha-auto-rebalance=1\n")
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
-	r := &room{
-		Node: n, machines: map[string]*machine3{}, s: ha.New("n1", n.Member.Manager.Params), now: time.Hour,
-		flying: map[model.VMID]string{}, arrives: map[model.VMID]time.Duration{},
+	r := &balancedCluster{
+		Node: n, machines: map[string]*fakeMachine{}, s: ha.New("n1", n.Member.Manager.Params), now: time.Hour,
+		migrating: map[model.VMID]string{}, arrives: map[model.VMID]time.Duration{},
 	}
 	resources := ""
 	for i, name := range []string{"n1", "n2", "n3"} {
@@ -319,12 +320,12 @@ func startRoom(t testing.TB, on map[string][]model.VMID) *room {
 	return r
 }
 
-// run lets time go by; use says what a guest uses at the moment.
-func (r *room) run(d time.Duration, use func(model.VMID) float64) {
+// run advances time. use returns a guest's current CPU usage.
+func (r *balancedCluster) run(d time.Duration, use func(model.VMID) float64) {
 	r.T.Helper()
 	for end := r.now + d; r.now < end; {
 		r.now += load.Pace
-		r.land()
+		r.finishMigrations()
 		on := map[string]map[model.VMID]float64{}
 		for _, f := range state.GuestsIn(r.Member.Mirror.Snapshot()) {
 			if on[f.Node] == nil {
@@ -348,8 +349,8 @@ func (r *room) run(d time.Duration, use func(model.VMID) float64) {
 	}
 }
 
-// do carries an action out, and lets a guest fly for ten seconds.
-func (r *room) do(a ha.Action) {
+// do executes an action. A migration takes ten seconds.
+func (r *balancedCluster) do(a ha.Action) {
 	r.T.Helper()
 	if _, ok := a.(ha.Wake); ok {
 		return
@@ -363,16 +364,16 @@ func (r *room) do(a ha.Action) {
 	r.Sync()
 	r.s, _ = r.s.Step(r.now, ha.ActionDone{Action: a, Revision: rev})
 	r.moves = append(r.moves, fmt.Sprintf("%s %s %s", st.VMID.SID(), st.Status.Node, st.Status.Target))
-	r.flying[st.VMID], r.arrives[st.VMID] = st.Status.Target, r.now+10*time.Second
+	r.migrating[st.VMID], r.arrives[st.VMID] = st.Status.Target, r.now+10*time.Second
 }
 
-func (r *room) land() {
+func (r *balancedCluster) finishMigrations() {
 	r.T.Helper()
-	for id, to := range r.flying {
+	for id, to := range r.migrating {
 		if r.now < r.arrives[id] {
 			continue
 		}
-		delete(r.flying, id)
+		delete(r.migrating, id)
 		from, file := r.where(id)
 		_, err := r.Other.Txn(r.T.Context(), store.Txn{
 			If:   []store.Cond{{Key: model.GuestConfigKey(from, id), Revision: file.ModRevision}, {Key: model.GuestConfigKey(to, id)}},
@@ -383,7 +384,7 @@ func (r *room) land() {
 	}
 }
 
-func (r *room) where(id model.VMID) (string, store.KV) {
+func (r *balancedCluster) where(id model.VMID) (string, store.KV) {
 	for kv := range r.Member.Mirror.Snapshot().All(model.ConfigPrefix + "nodes/") {
 		if node, got, ok := model.ParseGuestConfigKey(kv.Key); ok && got == id {
 			return node, kv
@@ -398,7 +399,7 @@ func TestABusyGuestLeavesALoadedNodeAndNothingGoesBackAndForth(t *testing.T) {
 		seed := testutil.Seed(t)
 		t.Logf("seed %d", seed)
 		noise := rand.New(rand.NewPCG(seed, 0))
-		r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
+		r := startCluster(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
 		busy := map[model.VMID]float64{100: 2, 101: 1, 102: 0.8, 103: 1.4}
 		noisy := func(id model.VMID) float64 { return busy[id] * (0.7 + 0.6*noise.Float64()) }
 		r.run(50*time.Second, noisy)
@@ -417,9 +418,9 @@ func TestAnIdleClusterStaysAsItIs(t *testing.T) {
 		seed := testutil.Seed(t)
 		t.Logf("seed %d", seed)
 		noise := rand.New(rand.NewPCG(seed, 0))
-		r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
+		r := startCluster(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
 		spikes := map[model.VMID]int{}
-		r.run(time.Hour, func(id model.VMID) float64 { // a job for a quarter of a minute, once in a while
+		r.run(time.Hour, func(id model.VMID) float64 { // an occasional job of 15 seconds
 			if spikes[id]--; noise.IntN(120) == 0 {
 				spikes[id] = 3
 			}

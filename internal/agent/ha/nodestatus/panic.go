@@ -17,37 +17,37 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// PanicRecords keep, beside a guest's other files, that its kernel has panicked and was not reset since: QEMU tells of it once, and an agent
-// that starts later would take the guest for well. A note is about one process.
+// PanicRecords remember, next to a guest's other files, that its kernel has panicked and has not been reset since. QEMU
+// reports a panic only once, so a later agent would consider the guest healthy. Each record refers to one process.
 type PanicRecords struct{ Dir string }
 
-// panicNote names the process.
-type panicNote struct {
+// panicRecord identifies the process.
+type panicRecord struct {
 	PID        int    `json:"pid"`
 	StartTicks uint64 `json:"start_ticks"`
 	BootID     string `json:"boot_id"`
 }
 
-func noteOf(f qemu.Facts) panicNote { return panicNote{f.PID, f.StartTicks, f.BootID} }
+func panicRecordOf(f qemu.Facts) panicRecord { return panicRecord{f.PID, f.StartTicks, f.BootID} }
 
 func (d PanicRecords) file(id model.VMID) string {
 	return filepath.Join(d.Dir, id.String()+".panicked")
 }
 
-// has reports whether the guest of that process has panicked. A note that cannot be read says nothing.
+// has reports whether the guest of that process has panicked. An unreadable record is ignored.
 func (d PanicRecords) has(id model.VMID, f qemu.Facts) bool {
 	data, err := os.ReadFile(d.file(id))
 	if err != nil {
 		return false
 	}
-	var n panicNote
-	return json.Unmarshal(data, &n) == nil && n == noteOf(f)
+	var n panicRecord
+	return json.Unmarshal(data, &n) == nil && n == panicRecordOf(f)
 }
 
-// set has the note say whether it has panicked. The note about another process is left to that.
+// set writes or removes the record. It does not remove the record of another process.
 func (d PanicRecords) set(id model.VMID, f qemu.Facts, panicked bool) error {
 	if panicked {
-		return nodeconfig.SaveJSON(d.file(id), noteOf(f))
+		return nodeconfig.SaveJSON(d.file(id), panicRecordOf(f))
 	}
 	if !d.has(id, f) {
 		return nil
@@ -58,17 +58,17 @@ func (d PanicRecords) set(id model.VMID, f qemu.Facts, panicked bool) error {
 	return nil
 }
 
-// remembering tells first what was noted of a guest, and then what its QEMU tells and what the node says from which it came.
-type remembering struct {
+// panicFollower reports a recorded panic first, and then the events from QEMU and from the migration's source node.
+type panicFollower struct {
 	health.Follower
 	panicked  bool
 	elsewhere <-chan struct{}
 }
 
 // Follow implements health.Follower.
-func (r remembering) Follow(ctx context.Context, tell func(corehealth.Incident)) {
+func (r panicFollower) Follow(ctx context.Context, report func(corehealth.Incident)) {
 	if r.panicked {
-		tell(corehealth.Incident{Kind: corehealth.PanickedBefore, Time: time.Now()})
+		report(corehealth.Incident{Kind: corehealth.PanickedBefore, Time: time.Now()})
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -80,9 +80,9 @@ func (r remembering) Follow(ctx context.Context, tell func(corehealth.Incident))
 			case <-ctx.Done():
 				return
 			case <-r.elsewhere:
-				tell(corehealth.Incident{Kind: corehealth.PanickedElsewhere, Time: time.Now()})
+				report(corehealth.Incident{Kind: corehealth.PanickedElsewhere, Time: time.Now()})
 			}
 		}
 	})
-	r.Follower.Follow(ctx, tell)
+	r.Follower.Follow(ctx, report)
 }

@@ -1,8 +1,10 @@
-// Package verdict says for each HA resource where it would be recovered, with what loss, or why it would stay down.
+// Package verdict reports for each HA resource where it would be recovered and with what loss, or why it would stay
+// down.
 //
-// It predicts nothing by rules of its own. Each node plans the start of the other nodes' guests with the code of a real
-// recovery and start, and publishes what fails ([Rehearser]). The manager places guests by these records, and [Service]
-// runs the manager's planning for a failure of each node. So the verdict and a recovery rest on the same facts.
+// It has no prediction rules of its own. Each node plans the start of the other nodes' guests with the code of a real
+// recovery and start, and publishes what fails ([StartChecker]). The manager places guests by these records, and
+// [Service] runs the manager's planning for a failure of each node. So the verdict and a recovery are based on the same
+// facts.
 //
 // Invariant: nothing here changes a guest, a volume or a replica. Start reading with [Service.Of].
 package verdict

@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// refreshTimeout bounds the wait for the nodes' rehearsals. It outlasts a storage that does not respond.
+// refreshTimeout bounds the wait for the nodes' start checks. It outlasts a storage that does not respond.
 const refreshTimeout = 25 * time.Second
 
 // Deps are the dependencies of [Service].
@@ -58,7 +58,7 @@ func (s *Service) HACheck(ctx context.Context, fresh bool) (api.HACheck, error) 
 	return api.HACheck{Guests: s.Of(view), Unchecked: s.unchecked(view, request)}, nil
 }
 
-// refresh has all online nodes rehearse every guest again, and returns the revision of that request.
+// refresh makes all online nodes check every guest again, and returns the revision of that request.
 func (s *Service) refresh(ctx context.Context) (int64, error) {
 	changed, stop := s.Mirror.Subscribe(model.HAStartablePrefix, model.HACheckKey)
 	defer stop()
@@ -76,7 +76,7 @@ func (s *Service) refresh(ctx context.Context) (int64, error) {
 	if err != nil {
 		return 0, state.WriteError("check the HA resources", err)
 	}
-	timeout, poll := time.After(refreshTimeout), time.Tick(time.Second) // no event tells that a node went offline
+	timeout, poll := time.After(refreshTimeout), time.Tick(time.Second) // no event signals that a node went offline
 	for {
 		behind := false
 		for node, r := range state.RehearsalsIn(s.Mirror.Snapshot()) {
@@ -98,7 +98,7 @@ func (s *Service) refresh(ctx context.Context) (int64, error) {
 
 func (s *Service) online(node string) bool { return node == s.Node || s.Liveness.Online(node) }
 
-// unchecked lists the online nodes that have no rehearsals, or none since a request.
+// unchecked lists the online nodes that have no start checks, or none since a request.
 func (s *Service) unchecked(view ha.View, request int64) (nodes []string) {
 	records := state.RehearsalsIn(s.Mirror.Snapshot())
 	for _, m := range view.Members {
@@ -157,7 +157,7 @@ func (s *Service) Forecast(view ha.View, nodes ...string) []ha.Forecast {
 // judge returns the function that turns the forecast for a failure of a guest's node into its verdict.
 func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 	snap := s.Mirror.Snapshot()
-	rehearsals, quorate := state.RehearsalsIn(snap), map[string]bool{}
+	checks, quorate := state.RehearsalsIn(snap), map[string]bool{}
 	all, _ := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages) // the view has read it
 	for _, m := range view.Members {
 		quorate[m.Name] = s.SpareVotes(m.Name) >= 0
@@ -191,7 +191,7 @@ func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 			if f.Copy != nil {
 				p.Replica, p.LossSeconds = true, f.Copy.Failover.Lost
 			}
-			p.Without = append(leaves(snap, all.Value, f), rehearsals[f.To].Guests[g.VMID].Without...)
+			p.Without = append(leaves(snap, all.Value, f), checks[f.To].Guests[g.VMID].Without...)
 		}
 		return p
 	}

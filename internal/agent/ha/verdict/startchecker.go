@@ -29,7 +29,7 @@ const (
 	roundInterval = 5 * time.Second
 	// changeInterval batches the changes of a busy cluster.
 	changeInterval = 500 * time.Millisecond
-	// repeatAfter is how soon a guest that passed is rehearsed again, and a CD image is looked for again.
+	// repeatAfter is how soon a guest that passed, or a CD image, is checked again.
 	repeatAfter = 30 * time.Second
 	// roundBudget bounds the time that a round spends on repeating passed guests, and again on refused ones. Changed
 	// guests do not count, and a round in which a result changes has no bound.
@@ -38,7 +38,7 @@ const (
 	maxText = 300
 )
 
-// RehearserDeps are the dependencies of [Rehearser].
+// StartCheckerDeps are the dependencies of [StartChecker].
 type RehearserDeps struct {
 	Node, BootID string
 	Log          *slog.Logger
@@ -49,7 +49,7 @@ type RehearserDeps struct {
 	Failovers    *failover.Service
 }
 
-// Rehearser keeps this node's record of which HA guests of other nodes it could not start.
+// StartChecker maintains this node's record of which HA guests of other nodes it could not start.
 type Rehearser struct {
 	RehearserDeps
 
@@ -69,11 +69,11 @@ type candidate struct {
 	replica *model.Failover
 
 	result ha.Rehearsal
-	// at is the time of the last rehearsal, or zero if the guest has changed since.
+	// at is the time of the last check, or zero if the guest has changed since.
 	at time.Time
 }
 
-// NewRehearser returns a new [Rehearser]. It starts nothing.
+// NewStartChecker returns a new [StartChecker]. It starts nothing.
 func NewRehearser(d RehearserDeps) *Rehearser { return &Rehearser{RehearserDeps: d} }
 
 // Run keeps the record current until ctx is done.
@@ -105,7 +105,7 @@ func (r *Rehearser) Run(ctx context.Context) {
 	}
 }
 
-// Round rehearses the guests that are due, and publishes the results. It is not safe for concurrent use.
+// Round checks the guests that are due, and publishes the results. It is not safe for concurrent use.
 func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
 	snap := r.Mirror.Snapshot()
 	set, err := r.Storages.In(snap)
@@ -122,7 +122,7 @@ func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
 	var changed, refused, passed []*candidate
 	for _, c := range r.guests {
 		switch age := now.Sub(c.at); {
-		case c.replica == nil && len(c.local) > 0: // the placement knows that
+		case c.replica == nil && len(c.local) > 0: // no replica here, which placement already knows
 		case c.at.IsZero():
 			changed = append(changed, c)
 		case c.result.Error != "" && age >= roundInterval:
@@ -133,18 +133,18 @@ func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
 	}
 	away := map[string]bool{}
 	for _, c := range changed {
-		r.rehearse(ctx, c, set, now, away)
+		r.check(ctx, c, set, now, away)
 	}
 	for _, due := range [][]*candidate{refused, passed} {
 		slices.SortFunc(due, func(a, b *candidate) int { return a.at.Compare(b.at) })
 		differs := false // then its cause may concern the others too
 		for began := time.Now(); len(due) > 0 && (differs || time.Since(began) < roundBudget); due = due[1:] {
 			passed := due[0].result.Error == ""
-			r.rehearse(ctx, due[0], set, now, away)
+			r.check(ctx, due[0], set, now, away)
 			differs = differs || passed != (due[0].result.Error == "")
 		}
 	}
-	if ctx.Err() != nil { // the results are its errors
+	if ctx.Err() != nil { // the results would only be cancellation errors
 		return ctx.Err()
 	}
 	return r.publish(ctx)
@@ -221,9 +221,9 @@ func (r *Rehearser) searchImages(ctx context.Context, set storages.Set) {
 	r.images = found
 }
 
-// rehearse updates a candidate's result. away has the sets of storages that this round has waited for in
-// vain, so that it waits only once for each.
-func (r *Rehearser) rehearse(ctx context.Context, c *candidate, set storages.Set, now time.Time, away map[string]bool) {
+// check updates a candidate's result. away has the sets of storages that have timed out in this round, so that it waits
+// only once for each.
+func (r *Rehearser) check(ctx context.Context, c *candidate, set storages.Set, now time.Time, away map[string]bool) {
 	volumes := c.Config.Disks()
 	for _, snippet := range pending.Snippets(c.Config) {
 		volumes = append(volumes, pveconf.Disk{Volume: snippet})
