@@ -27,7 +27,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// AddRunningVM gives the guest a process on this node that was started with spec; it only sleeps.
+// AddRunningVM adds a process for a guest on this node, as if it had been started with spec. The process only sleeps.
 func (n *Node) AddRunningVM(spec qemu.Spec) {
 	n.T.Helper()
 	spec = spec.ForQEMU(cmp.Or(spec.QEMU, qemubug.Parse("10.0.13"))) // as a start records it
@@ -45,7 +45,8 @@ func (n *Node) AddRunningVM(spec qemu.Spec) {
 	}
 }
 
-// RunningSpec is what the QEMU of guest 100 was started with, and runs with whatever became of its file.
+// RunningSpec returns the spec with which guest 100's QEMU was started, regardless of later changes to its
+// configuration.
 func RunningSpec(disks ...qemu.Disk) qemu.Spec {
 	return qemu.Spec{
 		VMID: 100, Name: "web", Accel: qemu.TCG, Machine: "pc-i440fx-10.0", CPU: "qemu64", Sockets: 1, Cores: 2, MemoryMiB: 48,
@@ -53,7 +54,8 @@ func RunningSpec(disks ...qemu.Disk) qemu.Spec {
 	}
 }
 
-// Filters has the node's filter note in words what it wants of the kernel, and answer with err.
+// Filters replaces the node's NIC filter with one that fails with *err. The returned string describes the rules that it
+// was last given.
 func (n *Node) Filters(err *error) *string {
 	said := new(string)
 	n.Member.Filter.Set = func(_ context.Context, cluster *firewall.File, guests []firewall.Guest) error {
@@ -77,7 +79,7 @@ func (n *Node) Filters(err *error) *string {
 	return said
 }
 
-// Run waits for the task that a method of the API began and returns its error.
+// Run waits for the task that an API method has started, and returns its error.
 func (n *Node) Run(upid string, err error) error {
 	n.T.Helper()
 	if err != nil {
@@ -105,7 +107,7 @@ func (n *Node) GuestConfig(id model.VMID) map[string]string {
 	return g.Values()
 }
 
-// Volumes lists the names of what a storage holds.
+// Volumes lists the names of a storage's volumes.
 func (n *Node) Volumes(name string) []string {
 	n.T.Helper()
 	d, err := n.Member.Storages.Driver(name)
@@ -161,8 +163,8 @@ func (n *Node) BootVM(conf string) *qemuvm.VM {
 	return qemuvm.Of(n.Member.Processes.Get(100))
 }
 
-// MachineOf runs guest 100 as a process that does nothing, with a monitor that behaves like QEMU's: it ends when QEMU is told to quit, and when its
-// power button is pressed, if it obeys.
+// FakeVM runs guest 100 as an idle process with a fake QMP monitor. The process exits on quit and, if obeys is set,
+// when its power button is pressed.
 func (n *Node) MachineOf(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
 	n.T.Helper()
 	room := qmptest.NewRoom()
@@ -183,7 +185,7 @@ func (n *Node) MachineOf(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
 	return q
 }
 
-// KillGuest ends the process that stands for a guest's.
+// KillGuest kills a guest's fake process.
 func (n *Node) KillGuest(id model.VMID) {
 	_ = syscall.Kill(n.Member.Processes.Get(id).Info().PID, syscall.SIGKILL)
 }

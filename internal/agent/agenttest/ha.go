@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// NewHANode is a node with a shared storage, an HA resource of its own and one of n2's.
+// NewHANode returns a node with a shared storage and two HA resources, one on this node and one on n2.
 func NewHANode(t *testing.T) *Node {
 	t.Helper()
 	n := NewNode(t)
@@ -29,8 +29,9 @@ func NewHANode(t *testing.T) *Node {
 	return n
 }
 
-// NewAPINode is a cluster of the members n1, which answers, n2 and n3, with guests on n1 and a shared storage. The guests of protect are HA resources.
-func NewAPINode(t *testing.T, protect ...model.VMID) *Node {
+// NewAPINode returns n1 of a cluster of n1, n2 and n3, with guests on n1 and a shared storage. The guests in managed
+// are HA resources.
+func NewAPINode(t *testing.T, managed ...model.VMID) *Node {
 	t.Helper()
 	n := NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
@@ -41,7 +42,7 @@ func NewAPINode(t *testing.T, protect ...model.VMID) *Node {
 		n.Put(model.LivePrefix+name, string(state.MustJSON(model.Live{BootID: "b-" + name, Epoch: 1, Seq: 1})))
 	}
 	resources := ""
-	for _, id := range protect {
+	for _, id := range managed {
 		n.Put(model.GuestConfigKey("n1", id), "memory: 1024\nvirtio0: nas:"+id.String()+"/disk.raw,size=1G\n")
 		resources += "vm: " + id.String() + "\n\tstate started\n\n"
 	}
@@ -51,7 +52,7 @@ func NewAPINode(t *testing.T, protect ...model.VMID) *Node {
 
 const N2UUID = "11111111-2222-4333-8444-555555555555"
 
-// Machine is n2 as its BMC switches it.
+// Machine is n2 as its BMC controls it.
 type Machine struct {
 	Off        atomic.Bool
 	Shot       atomic.Int32
@@ -82,7 +83,7 @@ func (n *Node) StartBMC(id string, m *Machine, more string) (*bmc.Redfish, strin
 		id, ln.Addr(), id, fingerprint, more)
 }
 
-// NewFencingNode has a node n2 with a BMC, which was heard of once.
+// NewFencingNode returns a node whose peer n2 has a BMC and has been seen alive once.
 func NewFencingNode(t *testing.T) (*Node, *Machine, *bmc.Redfish) {
 	n := NewHANode(t)
 	m := &Machine{SystemUUID: N2UUID}
@@ -94,7 +95,7 @@ func NewFencingNode(t *testing.T) (*Node, *Machine, *bmc.Redfish) {
 	return n, m, b
 }
 
-// AllOnline hears of every node all the time.
+// AllOnline reports every node as online, except the one in Unresponsive.
 type AllOnline struct {
 	*storecache.Mirror
 	Silent string

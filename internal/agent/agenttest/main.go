@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Main runs the tests of a package that starts processes, and fails it if one of them is left over.
+// Main runs the tests of a package that starts processes, and fails if a process is left over.
 func Main(m *testing.M) {
 	mark := fmt.Sprintf("SAUH_TEST_OF=%d", os.Getpid()) // its processes inherit it
 	name, value, _ := strings.Cut(mark, "=")
@@ -18,7 +18,7 @@ func Main(m *testing.M) {
 	code := m.Run()
 	left := processesWith(mark)
 	for until := time.Now().Add(time.Minute); len(left) > 0 && time.Now().Before(until); left = processesWith(mark) {
-		time.Sleep(50 * time.Millisecond) // one that is being killed
+		time.Sleep(50 * time.Millisecond) // a process may still be exiting
 	}
 	if len(left) > 0 {
 		fmt.Fprintln(os.Stderr, "the tests have left these processes:", strings.Join(left, "; "))
@@ -27,7 +27,7 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// processesWith lists other processes that have a variable in their environment, by their command lines.
+// processesWith returns the command lines of the other processes that have a variable in their environment.
 func processesWith(mark string) (found []string) {
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {

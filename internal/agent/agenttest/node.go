@@ -35,7 +35,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// Store is a store in memory with a list of its keepers, and places for faults.
+// Store is an in-memory store with a member list and hooks for fault injection.
 type Store struct {
 	*mem.Store
 
@@ -44,12 +44,14 @@ type Store struct {
 	removeErr  error
 	nextID     int
 	noQuorum   bool
-	AddLost    bool                                                   // AddLearner does it and answers addErr
-	addErr     error                                                  // AddLearner's answer
-	beforeTxn  func(store.Txn) error                                  // sees each transaction first; its error is the answer
-	NextWatch  func(ctx context.Context, from int64) chan store.Batch // takes the place of the next Watch
-	Promoted   chan struct{}                                          // closed: learners may vote
-	Removed    chan struct{}                                          // closed: the others took this node out
+	AddLost    bool  // AddLearner takes effect, but returns addErr
+	addErr     error // returned by AddLearner
+	// called before each transaction; an error fails the transaction
+	beforeTxn func(store.Txn) error
+	NextWatch func(ctx context.Context, from int64) chan store.Batch // replaces the next Watch
+	Promoted  chan struct{}                                          // close it to let learners be promoted
+	// close it to simulate this node's removal by the others
+	Removed chan struct{}
 }
 
 var _ membership.Store = (*Store)(nil)
@@ -73,7 +75,7 @@ func (s *Store) Txn(ctx context.Context, t store.Txn) (int64, error) {
 	return s.Store.Txn(ctx, t)
 }
 
-// OnTxn has f see each transaction first, except those that only hold or release storages.
+// OnTxn calls f before each transaction, except those that only hold or release storages.
 func (s *Store) OnTxn(f func(store.Txn) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -110,7 +112,7 @@ func (s *Store) TransferLeadership(context.Context) error { return nil }
 
 func (s *Store) Done() <-chan struct{} { return s.Removed }
 
-func (s *Store) Err() error { return etcd.ErrRemoved } // only asked once Done is closed
+func (s *Store) Err() error { return etcd.ErrRemoved } // only called after Done is closed
 
 func (s *Store) MemberID() string { return "1" }
 
@@ -179,7 +181,7 @@ func (s *Store) RemoveMember(_ context.Context, id string) error {
 	return nil
 }
 
-// Node is an agent that is a member of a cluster of its own, named n1, whose store is in memory.
+// Node is the agent of n1, the only member of a cluster with an in-memory store.
 type Node struct {
 	T       testing.TB
 	Agent   *agent.Agent
@@ -193,7 +195,7 @@ type Node struct {
 	CA      certs.Pair
 }
 
-// otherView is the store as another node has it open.
+// otherView is another node's handle on the store.
 type otherView interface {
 	store.Store
 	Close() error
@@ -207,7 +209,7 @@ func testLease() lease.Params {
 	}
 }
 
-// NewAgentAt makes an agent in a directory of its own, short enough for the paths of sockets.
+// NewAgentAt creates an agent in a temporary directory whose path is short enough for unix sockets.
 func NewAgentAt(t testing.TB) *agent.Agent {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "sauh")
@@ -257,7 +259,7 @@ func (n *Node) HoldLease() {
 	m.Protector.Lease, m.Worker.Lease, m.MigrationTarget.Lease, m.Failovers.Lease = n.Lease, n.Lease, n.Lease, n.Lease
 }
 
-// StartCache lets the node see its store, and makes it a member.
+// StartCache starts the node's store cache, and makes the node a member.
 func (n *Node) StartCache() {
 	n.Member.Routines.Go(func() { n.Member.Mirror.Run(n.Member.Ctx) })
 	<-n.Member.Mirror.Loaded()
@@ -282,7 +284,7 @@ func (n *Node) Close() {
 	}
 }
 
-// Put writes a key, whatever is in it, and waits until the mirror has it.
+// Put writes a key unconditionally, and waits until the store cache has it.
 func (n *Node) Put(key, value string) int64 {
 	n.T.Helper()
 	rev := PutKey(n.T, n.Other, key, value)
@@ -318,7 +320,7 @@ func (n *Node) Delete(key string) {
 	n.Sync()
 }
 
-// Sync waits until the mirror shows the store as it is.
+// Sync waits until the store cache is up to date.
 func (n *Node) Sync() {
 	n.T.Helper()
 	_, want, err := n.Other.List(n.T.Context(), "none/", store.Linearizable)
@@ -336,7 +338,7 @@ func (n *Node) Get(key string) string {
 	return string(kv.Value)
 }
 
-// dump is everything that the store holds, and who keeps it.
+// dump is the store's content and its members.
 type dump struct {
 	Keys    map[string]string
 	Members []etcd.Member
@@ -355,7 +357,7 @@ func (n *Node) Dump() dump {
 	return d
 }
 
-// Storage makes the storage named over a directory of the test's and returns that.
+// Storage adds a directory storage, and returns its temporary directory.
 func (n *Node) Storage(name, more string) (dir string) {
 	n.T.Helper()
 	dir = n.T.TempDir()
@@ -368,14 +370,14 @@ func (n *Node) SetEpoch(epoch uint64) {
 	*n.Lease = HeldLease{epoch: epoch, held: true, Real: n.Member.Liveness}
 }
 
-// HeldLease is the node's own lease until a test says otherwise.
+// HeldLease passes the node's real lease through until a test overrides it.
 type HeldLease struct {
 	Real  guest.Lease
 	epoch uint64
 	held  bool
 }
 
-// Valid implements leaseholder.
+// Valid implements guest.Lease.
 func (l *HeldLease) Valid() (uint64, bool) {
 	if l.held {
 		return l.epoch, true
@@ -383,7 +385,7 @@ func (l *HeldLease) Valid() (uint64, bool) {
 	return l.Real.Valid()
 }
 
-// AddRunning makes the node believe that the guest runs here, until the function returned is called.
+// AddRunning marks the guest as running on this node until the returned function is called.
 func (n *Node) AddRunning(id model.VMID) (ended func()) {
 	n.Member.Processes.Set(id, qemuvm.NewVM(&qemu.Process{}, false, n.Member.Log).Entry)
 	ended = func() {
@@ -412,12 +414,12 @@ type GuardCall struct {
 	Name       string       `json:"name"`
 }
 
-// fakeGuard speaks the guard's protocol, writes down what it is asked and protects nothing.
+// fakeGuard speaks the guard's protocol and records the requests, but enforces nothing.
 type fakeGuard struct {
-	mu     sync.Mutex
-	asked  []GuardCall             // all but questions for the status
-	answer func(c GuardCall) error // nil: yes to everything
-	status guard.Status
+	mu       sync.Mutex
+	requests []GuardCall             // all except status requests
+	respond  func(c GuardCall) error // nil accepts every request
+	status   guard.Status
 }
 
 // StartGuard serves the node's guard socket.
@@ -461,9 +463,9 @@ func (g *fakeGuard) handle(c GuardCall) any {
 		Status *guard.Status `json:"status,omitempty"`
 	}
 	g.mu.Lock()
-	answer, status := g.answer, g.status
+	answer, status := g.respond, g.status
 	if c.Op != "status" {
-		g.asked = append(g.asked, c)
+		g.requests = append(g.requests, c)
 	}
 	g.mu.Unlock()
 	if answer != nil {
@@ -480,10 +482,10 @@ func (g *fakeGuard) handle(c GuardCall) any {
 func (g *fakeGuard) Answers(f func(GuardCall) error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.answer = f
+	g.respond = f
 }
 
-// Has says which groups are in the guard's status.
+// SetGroups sets the groups in the guard's status.
 func (g *fakeGuard) Has(groups ...lease.GroupStatus) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -494,7 +496,7 @@ func (g *fakeGuard) Calls(ops ...string) []GuardCall {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	var out []GuardCall
-	for _, c := range g.asked {
+	for _, c := range g.requests {
 		for _, op := range ops {
 			if c.Op == op {
 				out = append(out, c)
@@ -510,11 +512,11 @@ func (n *Node) WaitForTasks() {
 	list, err := n.Agent.Tasks.ListTasks(n.T.Context())
 	testutil.Must(n.T, err)
 	for _, t := range list {
-		_ = n.Agent.Tasks.Wait(n.T.Context(), t.UPID) // whether it failed is not the question
+		_ = n.Agent.Tasks.Wait(n.T.Context(), t.UPID) // the task's result does not matter
 	}
 }
 
-// RenewLease keeps the node's record alive until the test's end.
+// RenewLease keeps renewing the node's lease until the test ends.
 func (n *Node) RenewLease() {
 	ctx, cancel := context.WithCancel(n.Member.Ctx)
 	var wg sync.WaitGroup
@@ -531,7 +533,7 @@ func (n *Node) Live() model.Live {
 	return l
 }
 
-// Fence cuts the node off, as another node's manager does, however often it renews meanwhile.
+// Fence fences the node as another node's HA manager would, despite concurrent renewals.
 func (n *Node) Fence() model.Live {
 	n.T.Helper()
 	key := model.LivePrefix + "n1"

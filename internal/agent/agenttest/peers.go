@@ -24,7 +24,7 @@ func TestKey() joinkey.Key {
 	return joinkey.Key{Cluster: "test", Fingerprint: "ab", Addresses: []string{"10.0.0.1:8006"}, ID: "id", Secret: "s", Expires: 7}
 }
 
-// JoinRequest makes a new key and the request with which node number i joins by it.
+// JoinRequest creates a join key, and returns the request with which node number i uses it.
 func (n *Node) JoinRequest(i int, now time.Time) membership.JoinRequest {
 	n.T.Helper()
 	text, err := n.Agent.Key(n.T.Context(), time.Hour)
@@ -38,7 +38,7 @@ func (n *Node) JoinRequest(i int, now time.Time) membership.JoinRequest {
 	return membership.JoinRequest{ID: k.ID, Secret: k.Secret, Node: self, CSR: string(csr), Time: now.UnixNano()}
 }
 
-// RouteTo has a server answer for node n2.
+// RouteTo routes the requests for node n2 to server.
 func RouteTo(t testing.TB, p *peer.Client, server *httptest.Server) http.RoundTripper {
 	t.Helper()
 	rt, err := p.RoundTripper("n2")
@@ -51,7 +51,7 @@ func RouteTo(t testing.TB, p *peer.Client, server *httptest.Server) http.RoundTr
 	return rt
 }
 
-// Receiver is a node n2 that answers as f does.
+// Receiver returns a peer client whose requests to n2 are served by f.
 func (n *Node) Receiver(f http.HandlerFunc) *peer.Client {
 	n.T.Helper()
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))

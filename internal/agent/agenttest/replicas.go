@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// ReplicaStorage is a storage that has nothing but the names of volumes and their snapshots.
+// ReplicaStorage is a fake storage that holds only the names of volumes and their snapshots.
 type ReplicaStorage struct {
 	snapsync.Storage
 	Volumes map[string]storage.Lineage
@@ -68,7 +68,7 @@ func (k *ReplicaStorage) ReceiveInto(_ context.Context, v string, r io.Reader) e
 	return err
 }
 
-// LastSeen answers for the liveness of all other nodes.
+// LastSeen reports a fixed liveness state for all other nodes.
 type LastSeen struct {
 	Result lease.Verdict
 	Silent time.Duration
@@ -81,7 +81,8 @@ func (h *LastSeen) Verdict(string) (lease.Verdict, time.Duration) { return h.Res
 
 const DiskOf300 = "tank:vm-300-disk-0"
 
-// NewFailoverNode is a node that has copies of guest 300's disk, as it was 30 s before its node n2 was heard of last.
+// NewFailoverNode returns a node with a replica of guest 300's disk, from 30 s before the guest's node n2 was last
+// seen.
 func NewFailoverNode(t *testing.T) (*Node, *LastSeen, *ReplicaStorage) {
 	t.Helper()
 	n := NewNode(t)

@@ -21,14 +21,14 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// diary is what happened in a start, in order.
-type diary struct {
+// eventLog records the steps of a guest start, in order.
+type eventLog struct {
 	mu    sync.Mutex
 	lines []string
-	qemu  string // a file that exists once QEMU was run
+	qemu  string // a file that exists once QEMU has run
 }
 
-func (d *diary) Note(line string) {
+func (d *eventLog) Note(line string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if _, err := os.Stat(d.qemu); err == nil && !slices.Contains(d.lines, "qemu") {
@@ -39,8 +39,8 @@ func (d *diary) Note(line string) {
 	}
 }
 
-// Take returns the lines and begins anew.
-func (d *diary) Take() []string {
+// Take returns the lines and clears the log.
+func (d *eventLog) Take() []string {
 	d.Note("")
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -50,18 +50,17 @@ func (d *diary) Take() []string {
 	return lines
 }
 
-// NewStartNode is a node with one guest, a guard that keeps a diary, and in QEMU's place a program that
-// knows one machine type, notes that it was run and fails with what the test says.
-func NewStartNode(t *testing.T) (*Node, *fakeGuard, *diary) {
+// NewStartNode returns a node with one guest, a guard that logs its requests, and a fake QEMU; see [ExitingQEMU].
+func NewStartNode(t *testing.T) (*Node, *fakeGuard, *eventLog) {
 	t.Helper()
 	n := NewNode(t)
-	d := &diary{qemu: ExitingQEMU(t)}
+	d := &eventLog{qemu: ExitingQEMU(t)}
 	g := n.StartGuard()
 	g.Answers(func(c GuardCall) error {
 		if c.Op != "status" {
 			d.Note("guard " + c.Op)
 		}
-		if c.Op == "protect" { // the guard, and nobody else, makes a protected guest's cgroup
+		if c.Op == "protect" { // only the guard creates a protected guest's cgroup
 			return os.MkdirAll(c.Group.Cgroup, 0o700)
 		}
 		return nil
@@ -76,11 +75,13 @@ func NewStartNode(t *testing.T) (*Node, *fakeGuard, *diary) {
 	return n, g, d
 }
 
-// ExitingQEMU has a QEMU that knows one machine and ends at once be the one that is found. It writes the file that is returned when it is to run a guest.
+// ExitingQEMU puts a fake QEMU on PATH that supports one machine type and exits at once. It creates the returned file
+// when it is asked to run a guest.
 func ExitingQEMU(t *testing.T) (ran string) {
 	t.Helper()
 	bin := t.TempDir()
-	testutil.Must(t, errors.Join(os.Chmod(filepath.Dir(bin), 0o711), os.Chmod(bin, 0o777))) // QEMU is a user without rights
+	// QEMU runs as an unprivileged user
+	testutil.Must(t, errors.Join(os.Chmod(filepath.Dir(bin), 0o711), os.Chmod(bin, 0o777)))
 	ran = filepath.Join(bin, "was-run")
 	program := "#!/bin/sh\nif [ \"$1\" = -machine ] && [ \"$2\" = help ]; then echo 'pc  PC (alias of pc-i440fx-10.0)'; echo 'pc-i440fx-10.0  PC'; exit 0; fi\n" +
 		"if [ \"$1\" = --version ]; then echo 'QEMU emulator version 10.0.13'; exit 0; fi\n" +

@@ -16,7 +16,7 @@ func RBDStorages(names ...string) string {
 	return b.String()
 }
 
-// StorageFor configures a directory for some contents and returns it.
+// StorageFor adds a directory storage for the given content types, and returns its directory.
 func (n *Node) StorageFor(name, content string) string {
 	n.T.Helper()
 	dir := n.T.TempDir()

@@ -48,7 +48,7 @@ type Deps struct {
 // Service implements api.ACME.
 type Service struct {
 	d Deps
-	// ordering has an element during an order, because they share the HTTP port.
+	// ordering is a semaphore that serializes orders, because they share the HTTP port.
 	ordering chan struct{}
 	// reported has the time of the last notification, by certificate. Only RenewDue uses it.
 	reported map[string]time.Time

@@ -26,8 +26,8 @@ import (
 	"sauh.dev/sauh/internal/core/textfile"
 )
 
-// fileDeadline bounds a change that somebody makes by a file: whoever waits for close(2) cannot give up.
-const fileDeadline = 10 * time.Second
+// writeTimeout bounds a change that is written as a file, because a process that waits in close(2) cannot cancel it.
+const writeTimeout = 10 * time.Second
 
 // Deps are the dependencies of [Service].
 type Deps struct {
@@ -38,12 +38,12 @@ type Deps struct {
 	Mirror      *storecache.Mirror
 	Roster      state.Roster
 	Peers       *peer.Client
-	Writable    func() error // why nothing is to be changed through this node
+	Writable    func() error // returns an error if this node must not change the configuration
 	Online      func(node string) bool
 	Guests      *provision.FileWriter
 	Storages    *storages.Service
 	Replication *replication.Scheduler
-	// SDNWarnings says why a file of guest networks cannot be applied.
+	// SDNWarnings returns the problems that prevent an SDN file from being applied.
 	SDNWarnings func(file string) []string
 	// CheckMigrationNetwork names the nodes without an address in the migration network.
 	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error
@@ -51,8 +51,8 @@ type Deps struct {
 	Recoverable *recoverable.Checker
 }
 
-// Service changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in
-// internal/cluster/configfs/DESIGN.md, and is what the API refuses.
+// Service applies changes that users write to the configuration files. It implements configfs.Changer. It rejects what
+// the API rejects; internal/cluster/configfs/DESIGN.md lists the checks.
 type Service struct{ Deps }
 
 // New returns a new [Service]. It starts nothing.
@@ -60,7 +60,7 @@ func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// HA changes the files of HA.
+// HA holds the services that validate and change the HA files.
 type HA struct {
 	Resources *haadmin.ResourceService
 	Rules     *haadmin.Rules
@@ -69,7 +69,7 @@ type HA struct {
 
 var _ configfs.Changer = (*Service)(nil)
 
-// guestFile reports whether a path is that of a guest's file, or would become one.
+// guestFile reports whether path is a guest's configuration file, or would become one.
 func (c *Service) guestFile(path string) (node string, id model.VMID, ok bool) {
 	node, id, ok = model.ParseGuestConfigKey(model.ConfigPrefix + path)
 	return node, id, ok && !state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+path)
@@ -79,9 +79,9 @@ func kindAt(path string) model.GuestKind { return model.KindOfKey(model.ConfigPr
 
 // Put implements configfs.Changer.
 func (c *Service) Put(ctx context.Context, path string, data []byte, over int64) (revision int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, fileDeadline)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	defer func() { c.note(err, "PUT", path) }()
+	defer func() { c.audit(err, "PUT", path) }()
 	if strings.ContainsFunc(path, unicode.IsControl) {
 		return 0, model.Invalidf("name", "a file name must not contain control characters")
 	}
@@ -98,16 +98,17 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 		}
 		revision, err = c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Data: data, Over: over})
 	} else {
-		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil }) // an empty file is one
+		// an empty file still exists
+		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil })
 	}
 	return revision, textfile.Explain(data, err)
 }
 
 // Delete implements configfs.Changer.
 func (c *Service) Delete(ctx context.Context, path string, over int64) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, fileDeadline)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	defer func() { c.note(err, "DELETE", path) }()
+	defer func() { c.audit(err, "DELETE", path) }()
 	if err := c.Writable(); err != nil {
 		return err
 	}
@@ -131,11 +132,11 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 	switch {
 	case isGuest && toGuest && id == same && kindAt(from) == kindAt(to):
 		err := c.moveGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(from), To: target})
-		c.note(err, "PUT", to)
+		c.audit(err, "PUT", to)
 		return err
 	case isGuest:
 		err := model.Errorf(configfs.ErrFixed, "cannot rename the configuration file of guest %s: the guest would temporarily cease to exist", id)
-		c.note(err, "DELETE", from)
+		c.audit(err, "DELETE", from)
 		return err
 	case c.rule(from) != nil:
 		return configfs.ErrCopy
@@ -151,7 +152,7 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 }
 
 func (c *Service) moveGuest(ctx context.Context, node string, change provision.FileChange) error {
-	ctx, cancel := context.WithTimeout(ctx, fileDeadline)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	if err := c.Writable(); err != nil {
 		return err
@@ -160,22 +161,23 @@ func (c *Service) moveGuest(ctx context.Context, node string, change provision.F
 	return err
 }
 
-// note writes down a change that was made or refused, as the API does. Only root can write these files.
-func (c *Service) note(err error, method, path string) {
+// audit logs a change and its result, as the API does. Only root can write these files.
+func (c *Service) audit(err error, method, path string) {
 	result := "OK"
 	switch {
 	case err != nil && method == "PUT":
-		result = "rejected, see .errors" // which may quote a secret
+		result = "rejected, see .errors" // the error itself may quote a secret
 	case err != nil:
 		result, _, _ = strings.Cut(err.Error(), "\n")
 	}
 	c.Log.Info("audit", "user", access.Root, "from", "file", "method", method, "path", path, "result", result)
 }
 
-// edit changes a file that is no guest's, in one transaction that compares it; f returns nil for none. With over it must be at that revision.
+// edit changes a file other than a guest configuration by compare-and-swap. f returns nil to delete it. Unless over is
+// configfs.Any, the file must be at that revision.
 func (c *Service) edit(ctx context.Context, path string, over int64, f func(old []byte) ([]byte, error)) (revision int64, err error) {
 	key, rule := model.ConfigPrefix+path, c.rule(path)
-	old, _ := c.Mirror.Snapshot().Get(key) // the transaction compares it, so nothing need be asked first
+	old, _ := c.Mirror.Snapshot().Get(key) // the transaction compares the revision, so a cached read is enough
 	for range state.EditTries {
 		if over != configfs.Any && old.ModRevision != over {
 			break
@@ -209,8 +211,8 @@ func (c *Service) edit(ctx context.Context, path string, over int64, f func(old 
 		}
 		revision, err = c.Store.Txn(ctx, store.Txn{If: conds, Then: []store.Op{op}})
 		if err == nil {
-			c.follow(ctx, revision)
-			c.settled(ctx, key, old.Value, next)
+			c.awaitCache(ctx, revision)
+			c.afterEdit(ctx, key, old.Value, next)
 			return revision, nil
 		}
 		if !errors.Is(err, store.ErrConflict) {
@@ -230,20 +232,20 @@ func notNil(file []byte) []byte {
 	return file
 }
 
-// follow returns when this node shows a revision. If it does not in time, what was written is written all the same.
-func (c *Service) follow(ctx context.Context, revision int64) {
+// awaitCache waits until the store cache has a revision. A timeout is not an error, because the write has succeeded.
+func (c *Service) awaitCache(ctx context.Context, revision int64) {
 	if err := c.Mirror.Await(ctx, revision); err != nil {
 		c.Log.Info("file was written but is not yet visible on this node", "err", err)
 	}
 }
 
-// settled does what the API does after such a change.
-func (c *Service) settled(ctx context.Context, key string, old, next []byte) {
+// afterEdit performs the same follow-up work as the API does after such a change.
+func (c *Service) afterEdit(ctx context.Context, key string, old, next []byte) {
 	if key != state.HAResourcesKey {
 		return
 	}
-	before, _ := pveconf.ParseHAResources(old) // what cannot be read has left no records
-	after, _ := pveconf.ParseHAResources(next) // it was judged
+	before, _ := pveconf.ParseHAResources(old) // an invalid file has left no records
+	after, _ := pveconf.ParseHAResources(next) // already validated
 	for _, r := range before {
 		if guest.FindResource(after, r.VMID) < 0 {
 			c.Resources.Forget(ctx, model.HAStatusPrefix+r.SID())
@@ -252,9 +254,9 @@ func (c *Service) settled(ctx context.Context, key string, old, next []byte) {
 	}
 }
 
-// changeGuest has the node do it under whose path the file is: it knows whether the guest runs, and has its lock.
+// changeGuest sends the change to the guest's owner, which knows whether the guest is running and has its lock.
 func (c *Service) changeGuest(ctx context.Context, node string, r provision.FileChange) (revision int64, err error) {
-	if revision, err = c.askOwner(ctx, node, r); err != nil {
+	if revision, err = c.callOwner(ctx, node, r); err != nil {
 		return 0, err
 	}
 	if revision == 0 { // several transactions
@@ -262,16 +264,16 @@ func (c *Service) changeGuest(ctx context.Context, node string, r provision.File
 			return 0, state.WriteError("reload guest "+r.VMID.String()+" configuration", err)
 		}
 	}
-	c.follow(ctx, revision)
+	c.awaitCache(ctx, revision)
 	kv, _ := c.Mirror.Snapshot().Get(r.Kind.ConfigKey(node, r.VMID))
 	return kv.ModRevision, nil
 }
 
-func (c *Service) askOwner(ctx context.Context, node string, r provision.FileChange) (revision int64, err error) {
+func (c *Service) callOwner(ctx context.Context, node string, r provision.FileChange) (revision int64, err error) {
 	if node == c.Node {
 		return c.Guests.Change(ctx, r)
 	}
-	// A node that is cut off says so at once, and does not wait for the other.
+	// A node without quorum fails at once, instead of waiting for the owner.
 	if _, err := state.Read(ctx, c.Store, model.ClusterKey); err != nil {
 		return 0, state.WriteError("write the configuration of guest "+r.VMID.String(), err)
 	}

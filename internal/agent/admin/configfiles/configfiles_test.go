@@ -25,9 +25,10 @@ import (
 
 const conf100 = "nodes/n1/qemu-server/100.conf"
 
-// write is what close(2) does with a file that was emptied and written.
+// write stores a file as close(2) does after it was truncated and written.
 func write(n *agenttest.Node, path, text string) error {
-	_, err := n.Member.ConfigFiles.Put(n.T.Context(), path, append([]byte(nil), text...), configfs.Any) // nil for nothing, as there
+	// nil for an empty file, as in configfs
+	_, err := n.Member.ConfigFiles.Put(n.T.Context(), path, append([]byte(nil), text...), configfs.Any)
 	return err
 }
 
@@ -66,7 +67,7 @@ func TestAGuestThatIsOffHasTheFileThatIsWritten(t *testing.T) {
 		t.Errorf("what was refused changed it to\n%s", got)
 	}
 	n.Put(key, "memory: much\n")
-	testutil.Must(t, write(n, conf100, "memory: 64\n")) // a file that cannot be read is mended
+	testutil.Must(t, write(n, conf100, "memory: 64\n")) // repairs an invalid file
 }
 
 func TestWhatIsWrittenWhileAGuestIsOffHoldsAtItsNextStart(t *testing.T) {
@@ -260,7 +261,7 @@ func TestAFileIsJudgedAsTheChangeByACommandIs(t *testing.T) {
 	}
 }
 
-// errStorage stands for any that a storage gives.
+// errStorage stands for any error from a storage.
 var errStorage = errors.New("the storage's own")
 
 func TestAWriteLosesAgainstOneThatItHasNotSeen(t *testing.T) {
@@ -273,7 +274,7 @@ func TestAWriteLosesAgainstOneThatItHasNotSeen(t *testing.T) {
 	if _, err := n.Member.ConfigFiles.Put(t.Context(), "notes", nil, 0); !errors.Is(err, model.ErrConflict) {
 		t.Error(err)
 	}
-	// The mirror may be behind: then the transaction fails, and who replaces the file tries again.
+	// The store cache may lag. The transaction then fails, and an unconditional write is retried.
 	once := sync.OnceValue(func() error { agenttest.PutKey(t, n.Other, "config/notes", "three\n"); return nil })
 	n.Store.OnTxn(func(store.Txn) error { return once() })
 	testutil.Must(t, write(n, "notes", "four\n"))
@@ -286,7 +287,7 @@ func TestAWriteLosesAgainstOneThatItHasNotSeen(t *testing.T) {
 	}
 }
 
-// sh runs a line in a directory that this process serves, which must not touch it itself.
+// sh runs a shell command in a mount that this process serves and therefore must not access itself.
 func sh(t *testing.T, dir, line string) (string, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

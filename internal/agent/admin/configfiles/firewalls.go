@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Firewalls implements api.Firewalls. What is changed here is judged as a file that somebody writes.
+// Firewalls implements api.Firewalls. Its changes are validated like writes to the firewall files.
 type Firewalls struct{ Service *Service }
 
 func (w Firewalls) keyOf(owner firewall.Owner) (string, error) {

@@ -192,7 +192,7 @@ func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
 	return out
 }
 
-// whyUnread says why a file that Sauh does not read has no effect, or returns "" if nobody would expect one.
+// whyUnread explains why a file that Sauh does not read has no effect. It returns "" if users would not expect one.
 func whyUnread(file string) string {
 	switch dir := path.Dir(file); {
 	case file == "status.cfg":

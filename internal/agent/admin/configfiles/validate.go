@@ -22,10 +22,11 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// fileRule judges a configuration file that was written by hand; a file that is not there is empty. What it said before is not judged again.
+// fileRule validates a hand-written configuration file. A missing file is empty. Content that old already had is not
+// validated again.
 type fileRule func(ctx context.Context, old, next []byte) error
 
-// rule is that of a path, nil for a file that nothing reads.
+// rule returns the rule for a path, or nil for a file that Sauh does not read.
 func (c *Service) rule(path string) fileRule {
 	key := model.ConfigPrefix + path
 	plain := func(check func(old, next []byte) error) fileRule {
@@ -58,7 +59,7 @@ func (c *Service) rule(path string) fileRule {
 	case nicfilter.IsNodeKey(key):
 		return plain(func(_, next []byte) error { return nicfilter.ValidateNode(c.Mirror.Snapshot(), next) })
 	case key == state.DatacenterKey:
-		return plain(judgeDatacenter)
+		return plain(validateDatacenter)
 	case key == state.ReplicationCfgKey:
 		return plain(c.Replication.ValidateFile)
 	case path == vzdump.JobsFile:
@@ -81,8 +82,8 @@ func (c *Service) rule(path string) fileRule {
 	return nil
 }
 
-// judgeDatacenter refuses invalid values. Options without effect are kept, and reported as warnings.
-func judgeDatacenter(old, next []byte) error {
+// validateDatacenter rejects invalid values. Options without effect are kept, and reported as warnings.
+func validateDatacenter(old, next []byte) error {
 	d, err := pveconf.ParseDatacenter(next)
 	if err != nil {
 		return err

@@ -28,7 +28,7 @@ import (
 const (
 	// basePrefix + a hash of the image, the storage and the size is the key of a baseRecord.
 	basePrefix = "launch/base/"
-	// Templates get IDs far above those that people use.
+	// Templates get IDs far above those that users choose.
 	firstTemplateID, templateIDs = 900_000_000, 90_000_000
 )
 
@@ -36,7 +36,7 @@ const (
 // create a template with any ID and name.
 type baseRecord struct {
 	VMID model.VMID `json:"vmid,omitempty"`
-	// Created is the revision that created the ID's key. It tells the template from a later guest with its ID.
+	// Created is the revision that created the ID's key. It distinguishes the template from a later guest with its ID.
 	Created int64  `json:"created,omitempty"`
 	Volume  string `json:"volume,omitempty"`
 	// Claim and Until, in Unix seconds, are set instead while a launch prepares the template.
@@ -81,9 +81,9 @@ func (j *job) findBase(ctx context.Context) (base, error) {
 		if j.isOCI(ctx) { // only now, so that a launch with a template does not read the image
 			break
 		}
-		settle, err := j.claim(ctx, kv)
+		endClaim, err := j.claim(ctx, kv)
 		if err == nil {
-			return j.createBase(ctx, key, settle)
+			return j.createBase(ctx, key, endClaim)
 		} else if !errors.Is(err, store.ErrConflict) {
 			return base{}, state.WriteError("prepare the image's template", err)
 		}
@@ -180,7 +180,7 @@ func (j *job) templateRequest() (r api.CreateGuestRequest, disk string) {
 
 // createBase creates the template for a claimed key. If that fails, the guest gets a full copy:
 // its own disk may be large enough, and otherwise it reports the same error.
-func (j *job) createBase(ctx context.Context, key string, settle settleFunc) (base, error) {
+func (j *job) createBase(ctx context.Context, key string, endClaim releaseFunc) (base, error) {
 	r, disk := j.templateRequest()
 	j.step("preparing the image for linked clones, as template %s", r.VMID)
 	record := baseRecord{VMID: r.VMID}
@@ -203,14 +203,14 @@ func (j *job) createBase(ctx context.Context, key string, settle settleFunc) (ba
 	undo, err := j.Provisioner.Build(api.WithUser(ctx, access.Root), blueprint, j.task)
 	if err != nil {
 		j.task.Logf("the guest gets a full copy: %v", err)
-		_ = settle(ctx, store.Delete(key)) // the claim also expires
+		_ = endClaim(ctx, store.Delete(key)) // the claim also expires
 		return existing(nil), ctx.Err()
 	}
 	return base{
 		template: template,
-		publish:  func(ctx context.Context) error { return settle(ctx, store.Put(key, state.MustJSON(record))) },
+		publish:  func(ctx context.Context) error { return endClaim(ctx, store.Put(key, state.MustJSON(record))) },
 		abandon: func(ctx context.Context) error {
-			_ = settle(ctx, store.Delete(key)) // the claim also expires
+			_ = endClaim(ctx, store.Delete(key)) // the claim also expires
 			return undo(ctx)
 		},
 	}, nil

@@ -16,11 +16,11 @@ const (
 	claimPoll    = 100 * time.Millisecond
 )
 
-// settleFunc ends a claim with a change of its key. store.ErrConflict if another launch has taken the key.
-type settleFunc func(context.Context, store.Op) error
+// releaseFunc ends a claim with a change of its key. It returns store.ErrConflict if another launch has taken the key.
+type releaseFunc func(context.Context, store.Op) error
 
-// claim takes a template's key if it is unchanged, and renews the claim until it is settled.
-func (s *Service) claim(ctx context.Context, kv store.KV) (settleFunc, error) {
+// claim takes a template's key if it is unchanged, and renews the claim until it is released.
+func (s *Service) claim(ctx context.Context, kv store.KV) (releaseFunc, error) {
 	token := state.NewUUID()
 	renewal := func() store.Op {
 		return store.Put(kv.Key, state.MustJSON(baseRecord{Claim: token, Until: time.Now().Add(claimTime).Unix()}))

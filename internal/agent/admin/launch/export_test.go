@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// AwaitLogin is the end of the launch of a VM that runs.
+// AwaitLogin runs the last step of a launch for a running VM.
 func (s *Service) AwaitLogin(ctx context.Context, l api.Launch, t *task.Task) string {
 	j := &job{Service: s, Launch: l, task: t, id: l.Guest.VMID, kind: model.VM, hasSSH: !l.Image.NoSSH}
 	return j.awaitLogin(ctx)

@@ -159,7 +159,7 @@ func (j *job) create(ctx context.Context) (err error) {
 	j.step("creating %s %s on node %s and storage %s%s", j.kind.Noun(), j.id, j.Node, j.Storage, how)
 	undo, err := j.Provisioner.Build(ctx, b, j.task)
 	if err == nil {
-		if err = j.protectReplicated(ctx); err != nil {
+		if err = j.addHAResource(ctx); err != nil {
 			err = errors.Join(err, undo(ctx))
 		}
 	}
@@ -183,7 +183,7 @@ func (j *job) withLeftover(ctx context.Context, cause error) error {
 	return fmt.Errorf("%s: %w", api.LaunchLeftover, cause)
 }
 
-// request is what the provisioner is to do. A replicated guest gets its HA resource later.
+// request returns the creation request for the provisioner. A replicated guest gets its HA resource later.
 func (j *job) request() api.CreateGuestRequest {
 	r := j.Guest
 	r.HAManaged = r.HAManaged && !j.replicated

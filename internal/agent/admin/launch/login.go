@@ -22,7 +22,7 @@ import (
 const (
 	// A container boots in about a second, so the port is polled closely, and a lost SYN is not waited for.
 	poll, dialTimeout = 25 * time.Millisecond, 250 * time.Millisecond
-	// retryPause follows a handshake. OpenSSH blocks a client that leaves without a login more than once a second.
+	// retryPause follows a handshake. OpenSSH blocks a client that disconnects without a login more than once a second.
 	retryPause = 2 * time.Second
 	// handshakeTimeout allows for an emulated VM that is busy booting.
 	handshakeTimeout = 30 * time.Second

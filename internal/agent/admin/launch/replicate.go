@@ -36,8 +36,8 @@ func (j *job) addReplication(ctx context.Context) error {
 	return err
 }
 
-// protectReplicated adds the HA resource.
-func (j *job) protectReplicated(ctx context.Context) error {
+// addHAResource adds the HA resource of a replicated guest.
+func (j *job) addHAResource(ctx context.Context) error {
 	if !j.replicated {
 		return nil
 	}
@@ -65,7 +65,7 @@ func (j *job) awaitReplica(ctx context.Context) error {
 	return nil
 }
 
-// removeReplication has the job of a failed launch removed with its replicas.
+// removeReplication removes the job of a failed launch, with its replicas.
 func (j *job) removeReplication(ctx context.Context) error {
 	if j.replication.ID == "" {
 		return nil

@@ -86,7 +86,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumberin
 	for line := range strings.Lines(netconf.Diff(f.current, f.staged)) {
 		t.Logf("%s", strings.TrimRight(line, "\r\n"))
 	}
-	note(t, f.staged.Notes(host))
+	logWarnings(t, f.staged.Notes(host))
 	check, err := s.check(ctx, f.staged)
 	if err != nil {
 		return fmt.Errorf("the syntax check failed, and nothing was changed: %w", err)
@@ -162,8 +162,8 @@ func (s *Service) check(ctx context.Context, c *netconf.Config) (time.Duration, 
 	return time.Since(began), err
 }
 
-// critical reports whether HA-managed guests would freeze if this node were cut off: its own, or those of other nodes
-// that have no quorum without it.
+// critical reports whether HA-managed guests would freeze if this node were partitioned: its own, or those of other
+// nodes that have no quorum without it.
 func (s *Service) critical() bool {
 	local, all := s.HAGuests()
 	votes, others := 0, 0
@@ -187,7 +187,7 @@ func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, 
 	began, events := time.Now(), make(chan nettrial.Observation)
 	wg.Go(func() {
 		warnings, err := reload(ctx)
-		note(t, warnings)
+		logWarnings(t, warnings)
 		targets := since(targets, time.Now().Add(s.Lease.Lease/10)) // a link can work for a moment at first
 		for o := (nettrial.Observation{Reloaded: true, Err: err}); ; o.Probed = true {
 			select {
@@ -244,7 +244,7 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-func note(t *task.Task, warnings []string) {
+func logWarnings(t *task.Task, warnings []string) {
 	for _, w := range warnings {
 		t.Logf("NOTE: %s", w)
 	}
@@ -284,7 +284,7 @@ func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netcon
 		t.Logf("retrying the rollback: %v", err)
 		warnings, err = s.Machine.Reload(ctx, tried, old, host)
 	}
-	note(t, warnings)
+	logWarnings(t, warnings)
 	s.announce(old)
 	for _, bridge := range netconf.Removals(tried, old).Links {
 		if taps := host.Guests[bridge]; len(taps) > 0 {

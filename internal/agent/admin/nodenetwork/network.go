@@ -1,5 +1,5 @@
 // Package nodenetwork stages changes to this node's /etc/network/interfaces, applies them, and rolls them back if they
-// cut the node off. Package netconf edits the text and package nettrial makes the decision.
+// disconnect the node. Package netconf edits the text and package nettrial makes the decision.
 //
 // Invariant: /etc/network/interfaces is replaced only after the new configuration has passed its trial, so a node that
 // resets in between boots with the old one. Start reading with [Service.ApplyNetwork].
@@ -35,7 +35,7 @@ type Machine interface {
 	Reload(ctx context.Context, from, to *netconf.Config, h netconf.Host) (warnings []string, err error)
 	// Announce tells the neighbors the current MAC address of one of this node's addresses.
 	Announce(addr netip.Addr)
-	// MTU returns that of the interface with the address, 0 if none has it.
+	// MTU returns the MTU of the interface with the address, or 0 if there is none.
 	MTU(addr netip.Addr) int
 	// Probe reports whether a target answers before ctx ends.
 	Probe(ctx context.Context, t Target) bool
@@ -47,7 +47,7 @@ type Deps struct {
 	Paths nodeconfig.Paths
 	Tasks *task.List
 	Lease lease.Params
-	// Left returns the rest of this node's lease as its guard knows it.
+	// LeaseRemaining returns the remaining time of this node's lease, according to its guard.
 	Left  func(ctx context.Context) (time.Duration, error)
 	Nodes func() []model.Node
 	// Online reports whether a node renews its lease.

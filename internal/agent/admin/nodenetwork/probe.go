@@ -153,7 +153,8 @@ func (s *Service) unreachable(ctx context.Context, targets []Target) []Target {
 	return out
 }
 
-// reachable returns the targets that answer in one of two rounds, so that one lost packet does not excuse a target.
+// reachable returns the targets that answer in one of two rounds, so that one lost packet does not exempt a target from
+// the trial.
 func (s *Service) reachable(ctx context.Context, targets []Target) (up, down []Target) {
 	down = s.unreachable(ctx, s.unreachable(ctx, targets))
 	return without(targets, down), down

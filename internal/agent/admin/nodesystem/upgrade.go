@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// jobScript runs a command in the directory of a job. The lock tells whether it still runs.
+// jobScript runs a command in the directory of a job. The lock shows whether it is still running.
 const jobScript = `cd "$1" || exit
 exec 9>lock >log 2>&1 </dev/null
 flock 9

@@ -138,7 +138,7 @@ func (s *Service) roundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// dial opens a connection that is closed when ctx is done, whatever waits for it then.
+// dial opens a connection that is closed when ctx is done, which interrupts any blocked call.
 func dial(ctx context.Context, dialer *net.Dialer, address string) (net.Conn, error) {
 	conn, err := dialer.DialContext(ctx, "tcp", address)
 	if err == nil {

@@ -34,7 +34,7 @@ func listen(t *testing.T) (l net.Listener, port string) {
 	return l, port
 }
 
-func silentServer(t *testing.T) (port string) {
+func unresponsiveServer(t *testing.T) (port string) {
 	l, port := listen(t)
 	notifytest.Accept(t, l, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
 	return port
@@ -119,7 +119,7 @@ func TestOneBadRecipientDoesNotKeepMailFromTheOthers(t *testing.T) {
 }
 
 func TestASilentServerEndsInATimeout(t *testing.T) {
-	n, port := newCluster(t).node("n1"), silentServer(t)
+	n, port := newCluster(t).node("n1"), unresponsiveServer(t)
 	n.Timing.Send = 50 * time.Millisecond
 	n.addSMTP(port, "mode", "insecure", "mailto", "ops@example.com")
 	n.add(core.TypeWebhook, "http", "method", "post", "url", "http://127.0.0.1:"+port)

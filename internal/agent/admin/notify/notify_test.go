@@ -283,7 +283,7 @@ func TestASilentTargetOrARejectedNotificationHoldsUpNothingElse(t *testing.T) {
 	c := newCluster(t)
 	n := c.node("n1").start()
 	c.configure(n)
-	n.add(core.TypeWebhook, "silent", "method", "post", "url", "http://127.0.0.1:"+silentServer(t))
+	n.add(core.TypeWebhook, "silent", "method", "post", "url", "http://127.0.0.1:"+unresponsiveServer(t))
 	n.add(core.TypeMatcher, "too", "target", "silent")
 	c.hook.Refuse(func(r notifytest.Request) int {
 		return map[bool]int{true: http.StatusBadRequest}[strings.Contains(r.Body, "100-0")]

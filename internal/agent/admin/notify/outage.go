@@ -10,8 +10,8 @@ import (
 	core "sauh.dev/sauh/internal/core/notify"
 )
 
-// askTimeout limits the question to another node whether it reports an outage.
-const askTimeout = 5 * time.Second
+// queryTimeout bounds the request that asks another node whether it reports an outage.
+const queryTimeout = 5 * time.Second
 
 // outage is the state of reporting that the store has lost quorum or refuses writes, so it is kept in memory. Only an
 // agent that had a working store reports its loss, so a restart does not repeat the notification.
@@ -66,7 +66,7 @@ func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time,
 
 // reportedByAnother asks the nodes with lower names, so that each side of a partition sends one notification.
 func (s *Service) reportedByAnother(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	var found atomic.Bool
 	var wg sync.WaitGroup

@@ -297,8 +297,8 @@ func (l *loop) examine(ctx context.Context, record *core.State, now time.Time) {
 	})
 }
 
-// relay returns the node that makes an attempt after so many failures. Every other retry goes through one of the other
-// nodes, in case only this one cannot reach the target.
+// relay returns the node that makes the next attempt, given the number of failures. Every other retry goes through one
+// of the other nodes, in case only this one cannot reach the target.
 func (l *loop) relay(snap storecache.Snapshot, failures int) string {
 	others := slices.DeleteFunc(members(snap), func(node string) bool { return node == l.Node || !l.Online(node) })
 	if failures%2 == 0 || len(others) == 0 {

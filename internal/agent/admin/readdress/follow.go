@@ -34,7 +34,7 @@ func (s *Service) Run(ctx context.Context) {
 	}
 	for logged := ""; ctx.Err() == nil; {
 		var again <-chan time.Time
-		switch settled, err := s.reconcile(ctx); {
+		switch done, err := s.reconcile(ctx); {
 		case errors.Is(err, errSwitched):
 			s.restartWhenIdle(ctx)
 			return
@@ -43,7 +43,7 @@ func (s *Service) Run(ctx context.Context) {
 				logged = err.Error()
 				s.Log.Warn("cannot record this node's addresses yet", "err", err)
 			}
-		case !settled:
+		case !done:
 			again = time.After(aliasEvery)
 		}
 		select {
@@ -116,7 +116,7 @@ func (s *Service) own() (self model.Node, err error) {
 }
 
 // reconcile reports whether nothing is left to do or to watch.
-func (s *Service) reconcile(ctx context.Context) (settled bool, err error) {
+func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
 	self, err := s.own()
 	if err != nil {
 		return false, err

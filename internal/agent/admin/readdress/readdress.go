@@ -364,7 +364,7 @@ func (s *Service) nudge() {
 func (s *Service) has(address string) bool   { return s.Machine.Has(parse(address)) }
 func (s *Service) lacks(address string) bool { return !s.has(address) }
 
-// parse returns the zero address for text that is none.
+// parse returns the zero address for invalid text.
 func parse(text string) netip.Addr {
 	addr, _ := netip.ParseAddr(text)
 	return addr.Unmap()

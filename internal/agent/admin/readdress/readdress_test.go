@@ -44,7 +44,7 @@ type node struct {
 	*readdress.Service
 	t     *testing.T
 	paths nodeconfig.Paths
-	seen  *storecache.Mirror
+	cache *storecache.Mirror
 	stop  func()
 
 	mu sync.Mutex
@@ -61,9 +61,9 @@ func newNode(t *testing.T) *node {
 	n.put(model.NodePrefix+"n2", state.MustJSON(model.Node{Name: "n2", Mgmt: "10.0.1.2", Cluster: "10.0.2.2", Aliases: "10.0.1.20"}))
 	n.configure("10.0.1.1", -time.Hour)
 	testutil.Must(t, nodeconfig.SaveJSON(n.paths.Membership(), nodeconfig.Membership{Node: self}))
-	n.seen = storecache.New(n.Store, slog.New(slog.DiscardHandler), func([]store.Event) {})
-	go n.seen.Run(t.Context())
-	<-n.seen.Loaded()
+	n.cache = storecache.New(n.Store, slog.New(slog.DiscardHandler), func([]store.Event) {})
+	go n.cache.Run(t.Context())
+	<-n.cache.Loaded()
 	t.Cleanup(func() { n.stop() })
 	n.start()
 	return n
@@ -98,7 +98,7 @@ func (n *node) now() world { return n.with(func(*world) {}) }
 func (n *node) start() {
 	n.stop()
 	n.Service = readdress.New(readdress.Deps{
-		Node: "n1", Paths: n.paths, Log: slog.New(slog.DiscardHandler), Store: n, Mirror: n.seen, Machine: n,
+		Node: "n1", Paths: n.paths, Log: slog.New(slog.DiscardHandler), Store: n, Mirror: n.cache, Machine: n,
 		Online:      func(string) bool { return !n.now().offline },
 		Tasks:       func(context.Context) ([]model.Task, error) { return n.now().tasks, nil },
 		Certify:     func(a []string) error { n.with(func(w *world) { w.Certified = a }); return nil },
@@ -143,7 +143,7 @@ func (n *node) assign(addresses ...string) { n.with(func(w *world) { w.Assigned 
 func (n *node) wantRecord(name, want string) {
 	n.t.Helper()
 	time.Sleep(time.Minute)
-	r, err := state.Roster{Mirror: n.seen}.Node(name)
+	r, err := state.Roster{Mirror: n.cache}.Node(name)
 	if got := strings.TrimSpace(r.Mgmt + " " + r.Cluster + " " + r.Aliases); got != want || err != nil {
 		n.t.Errorf("record of %s: got %q and %v, want %q", name, got, err, want)
 	}

@@ -98,7 +98,7 @@ type Attempt struct {
 	Self model.Node
 	// Survivors are the other nodes that may be running.
 	Survivors []string
-	// Restore means that Source is a backup. It may be old, so it says nothing about what runs where.
+	// Restore means that Source is a backup. It may be old, so it does not show which guests run where.
 	Restore bool
 	// Damaged means that the node's store is damaged. Unless Restore is set, Source is its last saved copy.
 	Damaged  bool
@@ -129,9 +129,9 @@ func (a *Attempt) lost() []model.Node {
 	return slices.DeleteFunc(a.others(), func(n model.Node) bool { return slices.Contains(a.Survivors, n.Name) })
 }
 
-func (a *Attempt) board() board {
+func (a *Attempt) markers() sharedMarkers {
 	set, _ := a.Storages.In(a.snap) // without a readable storage.cfg, no guest starts
-	return board{a.Cluster.UUID, set}
+	return sharedMarkers{a.Cluster.UUID, set}
 }
 
 // Plan describes the attempt and checks the network once. Its error is for an invalid request.
@@ -200,7 +200,7 @@ func (s *Source) nodeNames() string {
 	return strings.Join(names, ", ")
 }
 
-// ageWarnings says what follows from a Source that may be out of date.
+// ageWarnings returns the warnings for a Source that may be out of date.
 func (a *Attempt) ageWarnings() (warnings []string) {
 	if a.Damaged && !a.Restore {
 		warnings = append(warnings, "this node's store is damaged, so the configuration comes from its last "+
@@ -232,8 +232,8 @@ func (a *Attempt) knowsGuestsOf(survivor string) bool {
 
 // guests predicts what becomes of the other nodes' guests.
 func (a *Attempt) guests() []api.RecoveryGuest {
-	all := a.board().set.All
-	// What cannot be read moves no guest.
+	all := a.markers().set.All
+	// An unreadable file causes no guest to be recovered.
 	resources, _ := state.Effective(a.snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	protected, _ := state.ProtectedIn(a.snap)
 	states := guest.StatesOf(resources.Value)
@@ -270,7 +270,7 @@ func (a *Attempt) waitsFor(node string) bool {
 	return a.Restore || !known || slices.Contains(a.Survivors, node)
 }
 
-// checkNetwork returns the nodes that respond, and why the attempt must not go on.
+// checkNetwork returns the nodes that respond, and the reason why the attempt must not continue.
 func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal error) {
 	refuse := func(format string, args ...any) {
 		if refusal == nil {
@@ -285,14 +285,14 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 	if n, ok := a.Node(a.Self.Name); ok && !slices.ContainsFunc(n.Addresses(), func(x string) bool {
 		return slices.Contains(a.Self.Addresses(), x)
 	}) {
-		nodes = append(nodes, n) // the machine whose place this one takes
+		nodes = append(nodes, n) // the machine that this one replaces
 	}
 	reachable = []string{}
 	if a.answered == nil {
 		a.answered = map[string]Status{}
 	}
-	asker := Asker{Cluster: a.Cluster.UUID, CA: cmp.Or(a.formerCA, a.CA.Cert), Slowdown: a.Profile.Slowdown}
-	contacts, newest, newestOn := asker.askAll(ctx, nodes), statusOf(a.snap), ""
+	querier := Asker{Cluster: a.Cluster.UUID, CA: cmp.Or(a.formerCA, a.CA.Cert), Slowdown: a.Profile.Slowdown}
+	contacts, newest, newestOn := querier.queryAll(ctx, nodes), statusOf(a.snap), ""
 	for i := 0; i < len(nodes); i++ {
 		name, c := nodes[i].Name, contacts[i]
 		if !c.Heard && (a.Heartbeat == nil || !a.Heartbeat(name)) {
@@ -313,7 +313,7 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 			joined := slices.DeleteFunc(slices.Clone(newest.Nodes), func(n model.Node) bool {
 				return n.Name == a.Self.Name || hasNode(nodes, n.Name)
 			})
-			nodes, contacts = append(nodes, joined...), append(contacts, asker.askAll(ctx, joined)...)
+			nodes, contacts = append(nodes, joined...), append(contacts, querier.queryAll(ctx, joined)...)
 		}
 	}
 	if a.outdated = newestOn != ""; a.outdated {
@@ -342,7 +342,7 @@ func recoverCommand(node string, s Status, running []string) string {
 // Observe watches the network and the shared storages for as long as a lease can last. It fails if a lost node shows any
 // sign of life.
 func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
-	b := a.board()
+	b := a.markers()
 	probes := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
 	logf("checking for %s that the lost nodes are silent", a.Profile.TakeAfter().Round(time.Second))
 	before, _ := fromEach(b.names(), probes) // the takeover reports storages that do not respond
@@ -358,12 +358,12 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 	responding := slices.Sorted(maps.Keys(before))
 	after, _ := fromEach(responding, probes)
 	claims, _ := fromEach(responding, func(name string) ([]generation.Marker, error) { return b.claims(ctx, name) })
-	silent := a.lost()
+	unresponsive := a.lost()
 	if a.Quorate == nil {
-		silent = append(silent, a.Self) // this machine runs no probes
+		unresponsive = append(unresponsive, a.Self) // this machine runs no probes
 	}
 	for _, name := range responding {
-		for _, n := range silent {
+		for _, n := range unresponsive {
 			probe := healthGroup + b.nameOf(n.Name)
 			if now, ok := after[name][probe]; ok && !bytes.Equal(now, before[name][probe]) {
 				return model.Errorf(model.ErrBusy, "node %s is running: it cannot be reached, but still writes to storage %s; "+

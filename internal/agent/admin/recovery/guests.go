@@ -37,7 +37,7 @@ func (w *Watcher) stopSharedGuests() {
 	if slices.Contains(w.Successor().Survivors, w.Node) {
 		return
 	}
-	b, unreadable := w.board()
+	b, unreadable := w.markers()
 	ids := slices.AppendSeq(w.Processes.UnknownIDs(), maps.Keys(w.Processes.List()))
 	for _, id := range (state.Guests{Node: w.Node, Mirror: w.Mirror}).Of(w.Node) {
 		if !slices.Contains(ids, id) { // a stopped container may be mounted
@@ -56,7 +56,7 @@ func (w *Watcher) stopSharedGuests() {
 	}
 }
 
-// Guarded is what the guard says before the node's first renewal in a new generation.
+// Guarded is the guard's state before the node's first renewal in a new generation.
 type Guarded struct {
 	Epoch uint64
 	// Has reports whether a guest is under the guard, and so may be frozen.
@@ -72,12 +72,13 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, log
 	if err != nil {
 		return err
 	}
-	b, unreadable := w.board()
+	b, unreadable := w.markers()
 	fences, failed := fromEach(b.names(), func(name string) (uint64, error) {
 		if _, err := w.step(ctx, b, name); err != nil {
 			return 0, err
 		}
-		if _, err := w.step(ctx, b, name); err != nil { // the claim first, then what others have written
+		// write the claim first, then read the other generations' markers
+		if _, err := w.step(ctx, b, name); err != nil {
 			return 0, err
 		}
 		return b.fencedAt(ctx, name, w.Node)
@@ -134,7 +135,7 @@ func (w *Watcher) setEpoch(ctx context.Context, own generation.Generation, guard
 		_, err = w.Store.Txn(ctx, store.Txn{
 			If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))},
 		})
-		if errors.Is(err, store.ErrConflict) { // with an attempt whose answer was lost
+		if errors.Is(err, store.ErrConflict) { // with an attempt whose response was lost
 			return store.ErrNoQuorum
 		}
 		return err

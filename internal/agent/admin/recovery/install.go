@@ -83,7 +83,7 @@ func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.L
 // discard deletes a store that was staged but not committed.
 func discard(paths nodeconfig.Paths) error { return os.RemoveAll(staged(paths)) }
 
-// Commit decides for the new generation.
+// Commit writes the journal, which commits the node to the new generation.
 func (p *Pending) Commit(paths nodeconfig.Paths) error {
 	// Saving the journal syncs the parent directory, but not those in the staged store.
 	err := filepath.WalkDir(staged(paths), func(path string, _ fs.DirEntry, err error) error {

@@ -22,21 +22,21 @@ const (
 	healthGroup = "health/"
 )
 
-// board is the markers of one cluster on the shared storages, as one node reaches them.
-type board struct {
+// sharedMarkers gives one node access to a cluster's markers on the shared storages.
+type sharedMarkers struct {
 	cluster string // UUID
 	set     storages.Set
 }
 
 // nameOf returns a node's name in markers, and for "" the cluster's.
-func (b board) nameOf(node string) string {
+func (b sharedMarkers) nameOf(node string) string {
 	return guest.NewProtector(guest.ProtectorDeps{Cluster: b.cluster}).MarkerName(node)
 }
 
-func (b board) claimPrefix() string { return fenceGroup + "generation-" + b.nameOf("") + "-" }
+func (b sharedMarkers) claimPrefix() string { return fenceGroup + "generation-" + b.nameOf("") + "-" }
 
 // names lists the shared storages for guest disks that this node may use.
-func (b board) names() (names []string) {
+func (b sharedMarkers) names() (names []string) {
 	for _, s := range b.set.All {
 		disks := slices.Contains(s.Content, storage.Images) || slices.Contains(s.Content, storage.RootDir)
 		if s.Shared && s.Unsupported == "" && !s.Disable && s.OnNode(b.set.Node) && disks {
@@ -47,15 +47,15 @@ func (b board) names() (names []string) {
 }
 
 // writtenBy lists the shared storages that hold one of the writable disks.
-func (b board) writtenBy(disks []pveconf.Disk) []string {
+func (b sharedMarkers) writtenBy(disks []pveconf.Disk) []string {
 	writable := slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool { return d.CDROM || d.ReadOnly })
 	return slices.DeleteFunc(b.set.NamesOf(writable), func(name string) bool {
 		return !slices.ContainsFunc(b.set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Shared })
 	})
 }
 
-// fromEach calls f for all storages at once, so that one that hangs delays no other. It returns the results of the calls
-// that succeeded, and the errors of the others, by storage.
+// fromEach calls f for all storages in parallel, so that one that hangs delays no other. It returns the results of the
+// calls that succeeded, and the errors of the others, by storage.
 func fromEach[T any](names []string, f func(name string) (T, error)) (map[string]T, map[string]error) {
 	results, failed := map[string]T{}, map[string]error{}
 	var wg sync.WaitGroup
@@ -76,7 +76,7 @@ func fromEach[T any](names []string, f func(name string) (T, error)) (map[string
 	return results, failed
 }
 
-func (b board) open(name string) (storage.MarkerStore, error) {
+func (b sharedMarkers) open(name string) (storage.MarkerStore, error) {
 	d, err := b.set.Driver(name)
 	if err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func (b board) open(name string) (storage.MarkerStore, error) {
 	return markers, nil
 }
 
-func (b board) read(ctx context.Context, name, prefix string) (map[string][]byte, error) {
+func (b sharedMarkers) read(ctx context.Context, name, prefix string) (map[string][]byte, error) {
 	s, err := b.open(name)
 	if err != nil {
 		return nil, err
@@ -98,7 +98,7 @@ func (b board) read(ctx context.Context, name, prefix string) (map[string][]byte
 	return s.Markers(ctx, prefix)
 }
 
-func (b board) write(ctx context.Context, name, marker string, value []byte) error {
+func (b sharedMarkers) write(ctx context.Context, name, marker string, value []byte) error {
 	s, err := b.open(name)
 	if err != nil {
 		return err
@@ -109,7 +109,7 @@ func (b board) write(ctx context.Context, name, marker string, value []byte) err
 }
 
 // claims reads the generation markers of a storage.
-func (b board) claims(ctx context.Context, name string) ([]generation.Marker, error) {
+func (b sharedMarkers) claims(ctx context.Context, name string) ([]generation.Marker, error) {
 	values, err := b.read(ctx, name, b.claimPrefix())
 	if err != nil {
 		return nil, err
@@ -126,24 +126,24 @@ func (b board) claims(ctx context.Context, name string) ([]generation.Marker, er
 	return markers, nil
 }
 
-func (b board) claim(ctx context.Context, name string, m generation.Marker) error {
+func (b sharedMarkers) claim(ctx context.Context, name string, m generation.Marker) error {
 	return b.write(ctx, name, fmt.Sprintf("%s%d-%s", b.claimPrefix(), m.Number, m.Node), state.MustJSON(m))
 }
 
 // fencedAt returns the epoch in a node's fence marker, 0 if there is none.
-func (b board) fencedAt(ctx context.Context, name, node string) (uint64, error) {
+func (b sharedMarkers) fencedAt(ctx context.Context, name, node string) (uint64, error) {
 	marker := fenceGroup + b.nameOf(node)
 	values, err := b.read(ctx, name, marker)
 	epoch, _ := lease.ParsePill(values[marker]) // the guard, too, ignores what it cannot parse
 	return epoch, err
 }
 
-func (b board) fence(ctx context.Context, name, node string, epoch uint64) error {
+func (b sharedMarkers) fence(ctx context.Context, name, node string, epoch uint64) error {
 	return b.write(ctx, name, fenceGroup+b.nameOf(node), lease.FormatPill(epoch))
 }
 
 // hasFiles reports whether a storage has a path for fence markers, to which every release writes them.
-func (b board) hasFiles(name string) bool {
+func (b sharedMarkers) hasFiles(name string) bool {
 	d, err := b.set.Driver(name)
 	return err == nil && d.Pill(b.nameOf("")) != ""
 }

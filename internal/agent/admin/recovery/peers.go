@@ -25,13 +25,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Question asks a node for its [Status]. It is sent without a certificate, because nodes of different generations do not
-// accept each other's. The UUID keeps strangers from getting an answer.
+// StatusQuery asks a node for its [Status]. It is sent without a certificate, because nodes of different generations do
+// not accept each other's. The UUID keeps outsiders from getting a response.
 type Question struct {
 	Cluster string `json:"cluster"` // UUID
 }
 
-// Status is the answer to a [Question].
+// Status is the response to a [StatusQuery].
 type Status struct {
 	Generation generation.Generation `json:"generation"`
 	Quorate    bool                  `json:"quorate"`
@@ -76,22 +76,22 @@ func hasNode(nodes []model.Node, name string) bool {
 	return slices.ContainsFunc(nodes, func(n model.Node) bool { return n.Name == name })
 }
 
-// Contact is what came of a [Question].
+// Contact is the result of a [StatusQuery].
 type Contact struct {
-	// Heard means that the address accepted a connection, and did not prove to be outside the cluster.
+	// Connected means that the address accepted a connection, and did not prove to be outside the cluster.
 	Heard bool
 	// Cert is the node's certificate, signed by the cluster's CA; nil if the handshake failed.
 	Cert *x509.Certificate
-	// Status is nil if the node gave no answer.
+	// Status is nil if the node did not respond.
 	Status *Status
 }
 
-// askTimeout bounds a question to one address, before the lease profile stretches it.
-const askTimeout = 3 * time.Second
+// queryTimeout bounds a query to one address, before the lease profile scales it.
+const queryTimeout = 3 * time.Second
 
 var errOtherCluster = errors.New("the certificate is not signed by the cluster CA")
 
-// Asker sends questions to the nodes of one cluster.
+// Querier sends status queries to the nodes of one cluster.
 type Asker struct {
 	Cluster string // UUID
 	CA      *x509.Certificate
@@ -99,13 +99,13 @@ type Asker struct {
 	Slowdown int
 }
 
-// Ask tries all endpoints (host and port) of a node at once, and returns the most telling contact.
+// Query tries all endpoints (host and port) of a node in parallel, and returns the most informative result.
 func (a Asker) Ask(ctx context.Context, endpoints []string) (best Contact) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout*time.Duration(max(a.Slowdown, 1)))
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout*time.Duration(max(a.Slowdown, 1)))
 	defer cancel()
 	contacts := make(chan Contact, len(endpoints))
 	for _, endpoint := range endpoints {
-		go func() { contacts <- a.askAt(ctx, endpoint) }()
+		go func() { contacts <- a.queryAt(ctx, endpoint) }()
 	}
 	for range endpoints {
 		switch c := <-contacts; {
@@ -120,7 +120,7 @@ func (a Asker) Ask(ctx context.Context, endpoints []string) (best Contact) {
 	return best
 }
 
-func (a Asker) askAt(ctx context.Context, endpoint string) (c Contact) {
+func (a Asker) queryAt(ctx context.Context, endpoint string) (c Contact) {
 	raw, err := new(net.Dialer).DialContext(ctx, "tcp", endpoint)
 	if err != nil {
 		return c
@@ -167,8 +167,8 @@ func (a Asker) post(ctx context.Context, conn net.Conn) *Status {
 	return out.Data
 }
 
-// askAll returns a contact for each node, in the same order.
-func (a Asker) askAll(ctx context.Context, nodes []model.Node) []Contact {
+// queryAll returns a contact for each node, in the same order.
+func (a Asker) queryAll(ctx context.Context, nodes []model.Node) []Contact {
 	contacts := make([]Contact, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {

@@ -26,8 +26,8 @@ func (a *Attempt) next(now time.Time) generation.Generation {
 	if a.newest.After(newest) {
 		newest = a.newest
 	}
-	lives, _ := storecache.List[model.Live](a.snap, model.LivePrefix) // records drops those that cannot be read
-	for _, live := range lives {
+	liveRecords, _ := storecache.List[model.Live](a.snap, model.LivePrefix) // Attempt.records drops the unreadable ones
+	for _, live := range liveRecords {
 		epoch = max(epoch, live.Value.Epoch)
 	}
 	g := generation.Next(a.Self.Name, now.Unix(), newest, epoch)

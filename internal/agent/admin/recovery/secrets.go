@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/notify"
 )
 
-// withoutSecretsWarning is what a restore says about a backup without secrets.
+// withoutSecretsWarning is shown when a backup without secrets is restored.
 const withoutSecretsWarning = "this backup is from an unencrypted storage and has no secrets, so the cluster gets a " +
 	"new certificate authority: reinstall the other nodes before you reconnect them, and then set the passwords, " +
 	"API tokens and second factors of users, and the credentials of storages, Ceph, realms, fence devices, " +
@@ -30,7 +30,7 @@ const withoutSecretsWarning = "this backup is from an unencrypted storage and ha
 	"passwords of Windows VMs"
 
 // ClusterDump returns the configuration for a backup job, in the format that [Service.Restore] reads. Only a dump for
-// an encrypted target has the secrets: with them, whoever can read the storage would be root on every node.
+// an encrypted target has the secrets: they would give anyone who can read the storage root access to every node.
 func (s *Service) ClusterDump(ctx context.Context, encrypted bool) ([]byte, error) {
 	d, err := s.current(ctx)
 	if err != nil {

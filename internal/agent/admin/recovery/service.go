@@ -211,8 +211,8 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 	return plan, s.Tasks.Wait(context.WithoutCancel(ctx), upid)
 }
 
-// restorable refuses a restore on a member whose own store works. absent says why m is nil. It returns the node's name in
-// the cluster, if it has one.
+// restorable refuses a restore on a member whose own store works. absent is the reason why m is nil. It returns the
+// node's name in the cluster, if it has one.
 func (s *Service) restorable(m *Member, absent error, backup model.Cluster) (string, error) {
 	ms, err := nodeconfig.LoadMembership(s.Paths.Membership())
 	switch {

@@ -42,8 +42,8 @@ const (
 	beforeRecovery = "before-recovery"
 )
 
-// transient reports whether a key describes what happens now. Such keys change all the time, and mislead once they are
-// old: they cause no snapshot, and a restore drops them.
+// transient reports whether a key holds runtime state. Such keys change all the time, and mislead once they are old:
+// they cause no snapshot, and a restore drops them.
 func transient(key string) bool {
 	return hasPrefix(key, model.LivePrefix, model.IntentPrefix, model.HAStatusPrefix, model.HACommandPrefix,
 		model.HANodePrefix, model.HAHistoryPrefix, model.HARehearsals, model.ReplicationPrefix,

@@ -84,7 +84,7 @@ func (w *Watcher) yield(to generation.Generation, source string) {
 	}
 }
 
-// Answer answers another node's question. It needs no quorum.
+// ServeStatus responds to another node's [StatusQuery]. It needs no quorum.
 func (w *Watcher) Answer(_ context.Context, _ string, q Question) (*Status, error) {
 	if q.Cluster != w.Cluster.UUID {
 		return nil, model.Invalidf("cluster", "this node is in another cluster")
@@ -114,7 +114,7 @@ func (w *Watcher) Run(ctx context.Context) {
 			return n.Name == w.Node || !first && w.Online(n.Name)
 		})
 		wg.Go(func() { w.pollNodes(ctx, absent) })
-		if b, err := w.board(); err == nil { // otherwise no guest starts, and the log says why
+		if b, err := w.markers(); err == nil { // otherwise no guest starts, and the reason is logged
 			for _, name := range w.toPoll(b, first || len(absent) > 0) {
 				wg.Go(func() { w.pollStorage(ctx, b, name) })
 			}
@@ -123,13 +123,13 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 }
 
-func (w *Watcher) board() (board, error) {
+func (w *Watcher) markers() (sharedMarkers, error) {
 	set, err := w.Storages.In(w.Mirror.Snapshot())
-	return board{w.Cluster.UUID, set}, err
+	return sharedMarkers{w.Cluster.UUID, set}, err
 }
 
 // toPoll lists the storages that this node's guests write to or that are still to be claimed, or all.
-func (w *Watcher) toPoll(b board, all bool) []string {
+func (w *Watcher) toPoll(b sharedMarkers, all bool) []string {
 	own, _ := generationIn(w.Mirror.Snapshot()) // step reports it
 	w.mu.Lock()
 	names := slices.DeleteFunc(b.names(), func(name string) bool { return !all && (own.Number == 0 || w.settled[name]) })
@@ -158,7 +158,7 @@ func (w *Watcher) disksOf(id model.VMID) (disks []pveconf.Disk) {
 	return disks
 }
 
-func (w *Watcher) pollStorage(ctx context.Context, b board, name string) {
+func (w *Watcher) pollStorage(ctx context.Context, b sharedMarkers, name string) {
 	if _, busy := w.polling.LoadOrStore(name, true); busy {
 		return
 	}
@@ -168,7 +168,7 @@ func (w *Watcher) pollStorage(ctx context.Context, b board, name string) {
 	}
 }
 
-func (w *Watcher) asker() (Asker, error) {
+func (w *Watcher) querier() (Asker, error) {
 	ca, err := storecache.Decode(w.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
 	if err == nil && ca.Revision == 0 {
 		err = store.ErrNotFound
@@ -177,13 +177,13 @@ func (w *Watcher) asker() (Asker, error) {
 }
 
 func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
-	asker, err := w.asker()
+	querier, err := w.querier()
 	own, ownErr := generationIn(w.Mirror.Snapshot())
 	if err != nil || ownErr != nil {
 		return
 	}
 	var rivals []model.Node
-	for i, c := range asker.askAll(ctx, nodes) {
+	for i, c := range querier.queryAll(ctx, nodes) {
 		later := c.Status != nil && c.Status.Generation.After(own)
 		switch {
 		// A restored node has a new key. Removed nodes know the CA's key too, so that alone ends no working cluster.
@@ -215,13 +215,13 @@ func (w *Watcher) Rivals() (names []string) {
 // YieldTo reports whether one of the endpoints, which an administrator vouches for, belongs to a later generation of this
 // cluster. The node is superseded then.
 func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
-	asker, err := w.asker()
+	querier, err := w.querier()
 	own, ownErr := generationIn(w.Mirror.Snapshot())
 	if err != nil || ownErr != nil {
 		return false
 	}
 	_, _ = fromEach(endpoints, func(endpoint string) (struct{}, error) {
-		if c := asker.Ask(ctx, []string{endpoint}); c.Status != nil && c.Status.Generation.After(own) {
+		if c := querier.Ask(ctx, []string{endpoint}); c.Status != nil && c.Status.Generation.After(own) {
 			w.yield(c.Status.Generation, "join key")
 		}
 		return struct{}{}, nil
@@ -231,7 +231,7 @@ func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 
 // step reads a storage's markers, and does what they call for. It returns how long to wait before the next step, or 0 if
 // guests may start on the storage.
-func (w *Watcher) step(ctx context.Context, b board, name string) (wait time.Duration, err error) {
+func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (wait time.Duration, err error) {
 	own, err := generationIn(w.Mirror.Snapshot())
 	if err != nil {
 		return 0, err
@@ -248,7 +248,7 @@ func (w *Watcher) step(ctx context.Context, b board, name string) (wait time.Dur
 	if err == nil && (step == generation.Claim || step == generation.Settle) {
 		err = b.claim(ctx, name, generation.Marker{Generation: own, Settled: step == generation.Settle})
 	}
-	w.note(name, step, err)
+	w.recordStep(name, step, err)
 	switch {
 	case err != nil:
 		return 0, err
@@ -265,9 +265,9 @@ func (w *Watcher) step(ctx context.Context, b board, name string) (wait time.Dur
 	return 0, nil
 }
 
-// note records the outcome of a step. After an error the wait begins again: a storage that was away for this node may
-// have been away for the earlier generation, too.
-func (w *Watcher) note(name string, step generation.Step, err error) {
+// recordStep records the outcome of a step. After an error the wait restarts: a storage that was unavailable to this
+// node may have been unavailable to the earlier generation, too.
+func (w *Watcher) recordStep(name string, step generation.Step, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	_, seen := w.seen[name]
@@ -282,7 +282,7 @@ func (w *Watcher) note(name string, step generation.Step, err error) {
 
 // dropStaleFence resets a fence marker for this node that an earlier generation left on a storage which was unavailable
 // during the recovery. The guard would otherwise take it for a fencing at the next freeze.
-func (w *Watcher) dropStaleFence(ctx context.Context, b board, name string) {
+func (w *Watcher) dropStaleFence(ctx context.Context, b sharedMarkers, name string) {
 	fenced, err := b.fencedAt(ctx, name, w.Node)
 	if epoch, valid := w.Lease.Valid(); err == nil && valid && fenced > epoch {
 		err = b.fence(ctx, name, w.Node, epoch)
@@ -308,7 +308,7 @@ const fenceTimeout = 2 * time.Second
 // Admit returns when a guest may write to its shared storages. fenced are the nodes that the guest may come from; the
 // caller has written their fence markers to the storages with files.
 func (w *Watcher) Admit(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.Pill, logf guest.Logf) error {
-	b := board{w.Cluster.UUID, set}
+	b := sharedMarkers{w.Cluster.UUID, set}
 	names := b.writtenBy(conf.Disks())
 	_, failed := fromEach(names, func(name string) (struct{}, error) {
 		w.writeFences(ctx, b, name, fenced)
@@ -323,7 +323,7 @@ func (w *Watcher) Admit(ctx context.Context, conf *pveconf.Guest, set storages.S
 }
 
 // writeFences writes fence markers to a storage without files. No guard reads them there, but a recovery does.
-func (w *Watcher) writeFences(ctx context.Context, b board, name string, fenced []ha.Pill) {
+func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string, fenced []ha.Pill) {
 	if b.hasFiles(name) {
 		return
 	}
@@ -343,13 +343,13 @@ func (w *Watcher) writeFences(ctx context.Context, b board, name string, fenced 
 }
 
 // await returns when guests may start on a storage.
-func (w *Watcher) await(ctx context.Context, b board, name string, logf guest.Logf) error {
-	for told := false; ; told = true {
+func (w *Watcher) await(ctx context.Context, b sharedMarkers, name string, logf guest.Logf) error {
+	for logged := false; ; logged = true {
 		wait, err := w.step(ctx, b, name)
 		if err != nil || wait == 0 {
 			return err
 		}
-		if !told {
+		if !logged {
 			logf("waiting %s for nodes from before the recovery to release storage %s", wait.Round(time.Second), name)
 		}
 		if state.Sleep(ctx, wait); ctx.Err() != nil {
@@ -361,7 +361,7 @@ func (w *Watcher) await(ctx context.Context, b board, name string, logf guest.Lo
 
 // AwaitStorages returns when guests may start on all shared storages that respond.
 func (w *Watcher) AwaitStorages(ctx context.Context, logf guest.Logf) error {
-	b, err := w.board()
+	b, err := w.markers()
 	if err != nil {
 		return err
 	}

@@ -1,8 +1,8 @@
 // Package removal removes a lost node that still owns guests, and restores or discards the orphaned guests.
 //
-// Invariant: a removal starts nothing, so it is safe even if the node is only cut off. It records for each guest whether
-// the guest is known to have stopped. A restore that could create a second writer needs that record or the operator's
-// confirmation. Neither step deletes a volume. Start reading with [Service.ForceRemove].
+// Invariant: a removal starts nothing, so it is safe even if the node is only partitioned. It records for each guest
+// whether the guest is known to have stopped. A restore that could create a second writer needs that record or the
+// operator's confirmation. Neither step deletes a volume. Start reading with [Service.ForceRemove].
 package removal
 
 import (
@@ -150,7 +150,7 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 		}
 		recovering := silent < 2*s.TakeAfter && ownsGuarded(s.Mirror.Snapshot(), node)
 		// The last heartbeat of a node that was powered off can be later than its last renewal.
-		sign := s.lastSign(node)
+		sign := s.lastSeen(node)
 		heard := sign != 0 && sys.BootTime()-sign < s.TakeAfter
 		if heard && sign > began && !v.Live.Left {
 			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; power it off, or "+
@@ -177,8 +177,8 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 	}
 }
 
-// lastSign is when the node last sent a heartbeat or renewed its lease, 0 if never.
-func (s *Service) lastSign(node string) (at time.Duration) {
+// lastSeen returns when the node last sent a heartbeat or renewed its lease, or 0 if it never has.
+func (s *Service) lastSeen(node string) (at time.Duration) {
 	for _, sign := range s.Signs(node) {
 		at = max(at, sign.At)
 	}
@@ -195,7 +195,7 @@ func ownsGuarded(snap storecache.Snapshot, node string) bool {
 }
 
 // batch returns the transaction that orphans as many of the node's guests as fit, provided that the node stays fenced.
-// off says that none of its guests runs.
+// off means that none of its guests is running.
 func batch(snap storecache.Snapshot, node string, live storecache.Record[model.Live], off bool) (txn store.Txn, ids []model.VMID) {
 	txn.If = []store.Cond{{Key: model.LivePrefix + node, Revision: live.Revision}}
 	size, now := 0, time.Now().Unix()

@@ -23,7 +23,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// lost is n1 in a cluster whose node n2 has been silent for a minute. n2 owns guest 300, which n1 has a replica of.
+// lost is n1 in a cluster whose node n2 has been unresponsive for a minute. n2 owns guest 300, which n1 has a replica
+// of.
 type lost struct {
 	*agenttest.Node
 	seen *agenttest.LastSeen

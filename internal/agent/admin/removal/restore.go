@@ -143,7 +143,7 @@ type survey struct {
 	unavailable  bool           // a local storage could not be listed
 }
 
-// listError means that a storage has not said which volumes it has.
+// listError means that a storage could not list its volumes.
 type listError struct {
 	error
 	storage string
@@ -222,7 +222,7 @@ type volumeFinder struct {
 	listed map[string][]storage.Volume
 }
 
-// find says why a guest on this node cannot use a volume.
+// find returns an error if a guest on this node cannot use a volume.
 func (f volumeFinder) find(ctx context.Context, volume string) error {
 	name, ok := state.VolumeStorage(volume)
 	if !ok {

@@ -165,8 +165,8 @@ func (s *Service) create(
 	return job, err
 }
 
-// AwaitReplica returns when a job of this node has a replica. If that has to wait until the guest is started, it says
-// so and returns nil.
+// AwaitReplica returns when a job of this node has a replica. If that has to wait until the guest is started, it logs
+// that and returns nil.
 func (s *Service) AwaitReplica(ctx context.Context, job pveconf.Replication, logf guest.Logf) error {
 	if (job.Synchronous || s.Jobs.Live(job.Guest)) && !s.awaitProcess(ctx, job.Guest) {
 		when := "when it runs"

@@ -189,13 +189,13 @@ func (n *Node) replicaObstacle(ctx context.Context, repair bool) (why string) {
 		if current || j.Rests != "" {
 			continue
 		}
-		request, resting := replicaRequest{j.ID, repair}, false
+		request, idle := replicaRequest{j.ID, repair}, false
 		if j.Source == n.d.Node {
-			resting, err = n.checkReplica(ctx, n.d.Node, request)
+			idle, err = n.checkReplica(ctx, n.d.Node, request)
 		} else {
-			resting, err = peer.Call[bool](ctx, n.d.Peers, j.Source, replicaPath, request)
+			idle, err = peer.Call[bool](ctx, n.d.Peers, j.Source, replicaPath, request)
 		}
-		if !resting || err != nil {
+		if !idle || err != nil {
 			why = cmp.Or(why, "the replica of job "+j.ID+" is not current; see 'sauh replication list'")
 		}
 	}
@@ -207,9 +207,9 @@ type replicaRequest struct {
 	Retry bool   `json:"retry"`
 }
 
-// checkReplica reports whether a job of this node cannot run, such as that of a stopped guest, which other nodes
-// may not know yet. It also retries the job, which would otherwise wait for its schedule.
-func (n *Node) checkReplica(ctx context.Context, _ string, r replicaRequest) (resting bool, err error) {
+// checkReplica reports whether a job of this node cannot run, such as that of a stopped guest, which other nodes may
+// not know yet. It also retries the job, which would otherwise wait for its schedule.
+func (n *Node) checkReplica(ctx context.Context, _ string, r replicaRequest) (idle bool, err error) {
 	jobs, _, err := n.d.Replications.Replications(ctx)
 	i := slices.IndexFunc(jobs, func(j api.Replication) bool { return j.ID == r.Job })
 	if err != nil || i < 0 || jobs[i].Rests != "" {

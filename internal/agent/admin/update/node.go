@@ -115,7 +115,7 @@ func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
 	check, err := n.d.Checks.CheckMigration(ctx, id, "", "")
 	var reasons []string
 	for _, issue := range check.Blockers {
-		if issue.Code != api.IssueGuest { // a lock passes
+		if issue.Code != api.IssueGuest { // a lock is temporary
 			reasons = append(reasons, issue.Message)
 		}
 	}
@@ -195,7 +195,7 @@ func (n *Node) CancelReboot(ctx context.Context) error {
 const (
 	// returnPoll is the interval at which a guest's return is checked.
 	returnPoll = 500 * time.Millisecond
-	// haTimeout is how long HA may leave a guest unmoved before the guest counts as staying where it is.
+	// haTimeout is how long HA may take to migrate a guest before the guest counts as staying where it is.
 	haTimeout = 15 * time.Second
 	// busyTimeout is how long the return waits for a lock on a guest, such as a backup's, or for its node.
 	busyTimeout = time.Hour
@@ -235,7 +235,7 @@ func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) erro
 	return n.awaitHA(ctx, byHA, logf)
 }
 
-// whileBusy repeats f while it fails for a reason that passes.
+// whileBusy repeats f while it fails with a temporary error.
 func whileBusy(ctx context.Context, f func() error) error {
 	for began := time.Now(); ; state.Sleep(ctx, returnPoll) {
 		if err := f(); !errors.Is(err, model.ErrBusy) || time.Since(began) > busyTimeout || ctx.Err() != nil {
@@ -261,7 +261,7 @@ func (n *Node) start(ctx context.Context, id model.VMID, logf Logf) error {
 	})
 }
 
-// sendBack starts the migration of a guest to the node that asks.
+// sendBack starts the migration of a guest to the requesting node.
 func (n *Node) sendBack(ctx context.Context, to string, id model.VMID) (upid string, err error) {
 	running, container := n.d.Processes.Get(id) != nil, n.guests().Kind(id) == model.CT
 	return n.d.Migrate(ctx, id, api.MigrateRequest{Target: to, Online: running && !container, Restart: running && container})

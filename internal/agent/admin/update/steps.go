@@ -172,7 +172,7 @@ func (w *worker) run(ctx context.Context, upid string) error {
 	}
 	steps := map[string]func(context.Context) (next string, err error){
 		rollout.Pending: w.begin, rollout.Download: w.download, rollout.Drain: w.drain, rollout.Upgrade: w.upgrade,
-		rollout.Reboot: w.reboot, rollout.Verify: w.verify, rollout.Return: w.giveBack,
+		rollout.Reboot: w.reboot, rollout.Verify: w.verify, rollout.Return: w.returnGuests,
 	}
 	for err == nil && w.node.Step != rollout.Done {
 		step, next := steps[w.node.Step], ""
@@ -338,6 +338,6 @@ func (w *worker) verify(ctx context.Context) (string, error) {
 	return rollout.Return, w.awaitHealth(ctx)
 }
 
-func (w *worker) giveBack(ctx context.Context) (string, error) {
+func (w *worker) returnGuests(ctx context.Context) (string, error) {
 	return rollout.Done, w.d.Machine.Return(ctx, w.node, w.logf)
 }

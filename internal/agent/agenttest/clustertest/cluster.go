@@ -90,7 +90,7 @@ func Run(t *testing.T, machines []Machine, test func(*Cluster)) {
 				n.PowerOff()
 			}
 			c.Close()
-			time.Sleep(time.Hour) // requests that nobody waits for run into their timeouts
+			time.Sleep(time.Hour) // let abandoned requests time out
 		}()
 		for _, n := range c.Nodes {
 			n.PowerOn()
@@ -168,7 +168,7 @@ func (c *Cluster) Await(limit time.Duration, ok func() bool) bool {
 	return true
 }
 
-// Put writes a key, whatever is in it.
+// Put writes a key unconditionally.
 func (c *Cluster) Put(key, value string) {
 	c.T.Helper()
 	agenttest.PutKey(c.T, c.Store, key, value)

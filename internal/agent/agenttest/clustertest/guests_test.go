@@ -94,8 +94,8 @@ func (g *guest) either(vm, container string) string {
 	return container
 }
 
-// note adds an event to the guest's history, with its error if it was refused.
-func (g *guest) note(err error, format string, args ...any) error {
+// record adds an event to the guest's history, with its error if it was refused.
+func (g *guest) record(err error, format string, args ...any) error {
 	line := fmt.Sprintf(format, args...)
 	if err != nil {
 		line += ": REFUSED: " + err.Error()
@@ -117,7 +117,7 @@ func (g *guest) create(n *clustertest.Node, memoryMiB int, format storage.Format
 		file := "arch: amd64\nmemory: " + memory + "\nostype: unmanaged\nrootfs: " + g.allocate(n, g.storage(), format) + "\n"
 		_, err = state.NewGuest{Node: n.Name, ID: g.id, Kind: model.CT, File: []byte(file)}.Commit(g.ctx(), g.c.Store)
 	}
-	testutil.Must(g.c.T, g.note(err, "create on %s with %s MiB and a %s disk on %s", n.Name, memory, format, g.storage()))
+	testutil.Must(g.c.T, g.record(err, "create on %s with %s MiB and a %s disk on %s", n.Name, memory, format, g.storage()))
 }
 
 func (g *guest) allocate(n *clustertest.Node, name string, format storage.Format) string {
@@ -136,12 +136,12 @@ func toMap(pairs []string) map[string]string {
 
 func (g *guest) set(pairs ...string) error {
 	err := g.node().API().Edits.EditGuest(g.ctx(), g.id, api.GuestEdit{Edit: pending.Edit{Set: toMap(pairs)}})
-	return g.note(err, "set %s", strings.Join(pairs, " "))
+	return g.record(err, "set %s", strings.Join(pairs, " "))
 }
 
 func (g *guest) delete(key string) error {
 	err := g.node().API().Edits.EditGuest(g.ctx(), g.id, api.GuestEdit{Edit: pending.Edit{Delete: []string{key}}})
-	return g.note(err, "delete %s", key)
+	return g.record(err, "delete %s", key)
 }
 
 // addDisk adds disk number i on a storage, and returns its key.
@@ -155,12 +155,12 @@ func (g *guest) addDisk(i int, name, options string) (string, error) {
 
 func (g *guest) moveDisk(key, to string, deleteOld bool) error {
 	n, r := g.node(), api.MoveDiskRequest{Disk: key, Storage: to, Delete: deleteOld}
-	return g.note(n.Task(n.API().Disks.MoveDisk(g.ctx(), g.id, r)), "move %s to %s, delete=%t", key, to, deleteOld)
+	return g.record(n.Task(n.API().Disks.MoveDisk(g.ctx(), g.id, r)), "move %s to %s, delete=%t", key, to, deleteOld)
 }
 
 func (g *guest) snapshot(name string) error {
 	n := g.node()
-	return g.note(n.Task(n.API().Snapshots.CreateSnapshot(g.ctx(), g.id, api.SnapshotRequest{Name: name})), "snapshot %s", name)
+	return g.record(n.Task(n.API().Snapshots.CreateSnapshot(g.ctx(), g.id, api.SnapshotRequest{Name: name})), "snapshot %s", name)
 }
 
 func (g *guest) start() error {
@@ -169,22 +169,22 @@ func (g *guest) start() error {
 	if err == nil && !g.c.Await(time.Minute, func() bool { return g.runsOn() != "" }) {
 		err = errors.New("it does not run")
 	}
-	return g.note(err, "start on %s", n.Name)
+	return g.record(err, "start on %s", n.Name)
 }
 
 func (g *guest) stop() error {
 	n := g.node()
-	return g.note(n.Task(n.API().Power.Stop(g.ctx(), g.id, api.PowerRequest{})), "stop")
+	return g.record(n.Task(n.API().Power.Stop(g.ctx(), g.id, api.PowerRequest{})), "stop")
 }
 
 func (g *guest) hibernate(to string) error {
 	n := g.node()
-	return g.note(n.Task(n.API().Disks.SuspendToDisk(g.ctx(), g.id, to)), "hibernate to %s", to)
+	return g.record(n.Task(n.API().Disks.SuspendToDisk(g.ctx(), g.id, to)), "hibernate to %s", to)
 }
 
 func (g *guest) migrate(to string) error {
 	n, r := g.node(), api.MigrateRequest{Target: to, Online: g.isVM(), Restart: !g.isVM()}
-	return g.note(n.Task(n.API().Guests.Migrate(g.ctx(), g.id, r)), "migrate to %s", to)
+	return g.record(n.Task(n.API().Guests.Migrate(g.ctx(), g.id, r)), "migrate to %s", to)
 }
 
 // replicate creates the guest's replication job.
@@ -194,26 +194,26 @@ func (g *guest) replicate(to string) error {
 		values = map[string]string{"target": to, "schedule": "*/1", "max-loss": fmt.Sprint(maxLoss.Seconds())}
 	}
 	g.replica = to
-	return g.note(g.node().API().Replications.AddReplication(g.ctx(), g.id.String()+"-0", values), "replicate %v", values)
+	return g.record(g.node().API().Replications.AddReplication(g.ctx(), g.id.String()+"-0", values), "replicate %v", values)
 }
 
 func (g *guest) enableHA() error {
 	err := g.node().API().HA.HAAdd(g.ctx(), api.HAResource{SID: g.sid()})
 	g.managed = err == nil
-	return g.note(err, "ha add")
+	return g.record(err, "ha add")
 }
 
 func (g *guest) failover(to *clustertest.Node, r api.FailoverRequest) error {
-	return g.note(to.Task(to.API().Failovers.Failover(g.ctx(), g.id, r)), "fail over to %s with %+v", to.Name, r)
+	return g.record(to.Task(to.API().Failovers.Failover(g.ctx(), g.id, r)), "fail over to %s with %+v", to.Name, r)
 }
 
-// lock leaves the lock of a task that the power cut is about to interrupt.
+// lock leaves the lock of a task that the power loss is about to interrupt.
 func (g *guest) lock(name string) error {
 	n := g.node()
 	err := state.GuestEditor{Node: n.Name, Store: g.c.Store}.Edit(g.ctx(), g.id, "lock", func(conf *pveconf.Guest) error {
 		return conf.Set("lock", name)
 	})
-	return g.note(err, "a task sets the lock %s", name)
+	return g.record(err, "a task sets the lock %s", name)
 }
 
 // file writes a file of this guest to a directory of a storage, and returns its path.

@@ -91,14 +91,14 @@ var diskEvents = []event{
 			return err
 		}
 		n := g.node()
-		return g.note(n.Task(n.API().Snapshots.Rollback(g.ctx(), g.id, "back", false)), "roll back")
+		return g.record(n.Task(n.API().Snapshots.Rollback(g.ctx(), g.id, "back", false)), "roll back")
 	}},
 	{"pending disk", running, nil, addDisk(5, "")},
 	{"pending disk on shared storage", running, nil, addDisk(6, shared)},
 	{"pending disk on local storage", running, nil, addDisk(7, local)},
 	{"stale replica", running, (*guest).replicated, risking(func(g *guest) error {
 		g.c.StallReplication(g.id)
-		return g.note(nil, "its replication stalls")
+		return g.record(nil, "its replication stalls")
 	})},
 }
 
@@ -121,7 +121,7 @@ var fileEvents = []event{
 		if err == nil && g.runsOn() != "" && g.rand.IntN(3) > 0 { // the change is no longer pending
 			err = cmp.Or(g.stop(), g.start())
 		}
-		return cmp.Or(err, g.note(os.Remove(path), "the image is deleted from the share"))
+		return cmp.Or(err, g.record(os.Remove(path), "the image is deleted from the share"))
 	}},
 	{"cloud-init", stopped, isVM, func(g *guest) error { return g.set("ide1", pick(g.rand, shared, local)+":cloudinit") }},
 	{"hook script on shared storage", stopped, nil, func(g *guest) error { return g.setHookScript(shared) }},
@@ -174,5 +174,5 @@ var otherEvents = []event{
 
 func (g *guest) addRule(kind string, pairs ...string) error {
 	rule := api.Section{Type: kind, ID: fmt.Sprintf("rule%s-%d", g.id, len(g.history)), Values: toMap(pairs)}
-	return g.note(g.node().API().Rules.AddRule(g.ctx(), rule), "add %s rule %v", kind, rule.Values)
+	return g.record(g.node().API().Rules.AddRule(g.ctx(), rule), "add %s rule %v", kind, rule.Values)
 }

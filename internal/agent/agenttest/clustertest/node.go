@@ -33,7 +33,7 @@ import (
 
 const qemuVersion = "10.0.13"
 
-// Node is a machine of a cluster. Its files survive a power cut.
+// Node is a machine of a cluster. Its files survive a power loss.
 type Node struct {
 	Name string
 	Machine
@@ -60,7 +60,7 @@ func (n *Node) Member() *agent.Member { return n.current.Load().member }
 // API returns the backends of a node that has power.
 func (n *Node) API() server.Backend { return n.Member().Backend }
 
-// OnTxn has f see each transaction of the node first, until it loses power. An error from f fails the transaction.
+// OnTxn calls f before each transaction of the node, until it loses power. An error from f fails the transaction.
 func (n *Node) OnTxn(f func(store.Txn) error) { n.current.Load().store.OnTxn(f) }
 
 // Dir returns the directory of a storage on this node.

@@ -45,7 +45,7 @@ func (b before) startedOn() []string { return b.c.Starts(b.id)[b.starts:] }
 func (w *world) interruptTasks(n *clustertest.Node) {
 	for _, g := range w.on(n) {
 		if g.runsOn() != "" && g.rand.IntN(6) == 0 {
-			w.live(g, last, 1)
+			w.runEvents(g, last, 1)
 		}
 	}
 	w.Wait(time.Second) // the verdict follows
@@ -79,7 +79,7 @@ func (w *world) promise(n *clustertest.Node) map[string]api.HAProtection {
 		whatIf[p.SID] = p.To
 	}
 	for _, g := range w.on(n) {
-		_ = g.note(nil, "%s is about to lose power; the promise is %+v", n.Name, promise[g.sid()])
+		_ = g.record(nil, "%s is about to lose power; the promise is %+v", n.Name, promise[g.sid()])
 		if to := whatIf[g.sid()]; to != promise[g.sid()].To {
 			w.fail(g, "would be recovered on %q according to what-if, but on %q according to check", to, promise[g.sid()].To)
 		}
@@ -130,7 +130,7 @@ func (w *world) failNode(n *clustertest.Node) {
 	}
 }
 
-// checkReported requires that a recovered guest has lost no volume without a word, before or afterwards.
+// checkReported requires that every volume that a recovered guest has lost is reported, before or afterwards.
 func (w *world) checkReported(b before, promise, now api.HAProtection) {
 	has := pending.Volumes(b.config())
 	for _, volume := range b.volumes {
@@ -204,7 +204,7 @@ func TestADrainLeavesNoGuestDownAndFailsIfOneStays(t *testing.T) {
 		w.Wait(aftermath)
 		for _, b := range all {
 			if b.ranOn == n.Name {
-				_ = b.note(nil, "%s is drained with the result: %v", n.Name, err)
+				_ = b.record(nil, "%s is drained with the result: %v", n.Name, err)
 				w.tally.add("outcome: drained", errorIf(b.runsOn() == n.Name))
 			}
 			switch {

@@ -26,7 +26,7 @@ const syncInterval = 10 * time.Second
 func (c *Cluster) StallReplication(id model.VMID) { c.stalled.Store(id, true) }
 
 // replicate stands in for the data path of replication until ctx ends. It leaves the files and records that a sync or a
-// session leaves, and like them only for guests that run.
+// session leaves, and like them only for running guests.
 func (c *Cluster) replicate(ctx context.Context) {
 	for ; ctx.Err() == nil; state.Sleep(ctx, time.Second) {
 		jobs, _ := pveconf.ParseReplications([]byte(c.Get(state.ReplicationCfgKey))) // the backends have checked it

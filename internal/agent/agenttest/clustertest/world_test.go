@@ -98,9 +98,9 @@ func (w *world) populate(managed int) {
 		g.create(home, pick(g.rand, 128, 256, 512, 1024), pick(g.rand, storage.Raw, storage.Raw, storage.QCOW2))
 		w.guests = append(w.guests, g)
 		if g.layout == onLocal && g.rand.IntN(4) > 0 {
-			w.happen(g, diskEvents[0])
+			w.runEvent(g, diskEvents[0])
 		}
-		w.live(g, stopped, g.rand.IntN(4))
+		w.runEvents(g, stopped, g.rand.IntN(4))
 		if err := g.start(); err != nil && !g.atRisk {
 			w.fail(g, "does not start")
 		}
@@ -116,7 +116,7 @@ func (w *world) populate(managed int) {
 	}
 	w.addResourceRules()
 	for _, g := range w.guests {
-		w.live(g, running, g.rand.IntN(3))
+		w.runEvents(g, running, g.rand.IntN(3))
 	}
 	for _, g := range w.guests {
 		outdated := g.replicated() && g.runsOn() == "" // replicas on a directory are updated only while the guest runs
@@ -138,25 +138,25 @@ func (w *world) addResourceRules() {
 		a, b := all[0], all[1]
 		all = all[2:]
 		err := a.addRule("resource-affinity", "affinity", affinity, "resources", a.sid()+","+b.sid())
-		w.tally.add(affinity+" affinity", b.note(err, "gets a rule of %s affinity with %s", affinity, a.sid()))
+		w.tally.add(affinity+" affinity", b.record(err, "gets a rule of %s affinity with %s", affinity, a.sid()))
 		a.atRisk, b.atRisk = true, true
 	}
 }
 
-// live lets n different events of a phase happen to a guest.
-func (w *world) live(g *guest, p phase, n int) {
+// runEvents applies n different events of a phase to a guest.
+func (w *world) runEvents(g *guest, p phase, n int) {
 	events := slices.DeleteFunc(slices.Concat(diskEvents[1:], fileEvents, otherEvents), func(e event) bool {
 		return e.phase != p
 	})
 	for _, i := range g.rand.Perm(len(events)) {
 		if e := events[i]; n > 0 && (e.fits == nil || e.fits(g)) {
-			w.happen(g, e)
+			w.runEvent(g, e)
 			n--
 		}
 	}
 }
 
-func (w *world) happen(g *guest, e event) { w.tally.add(e.name, e.do(g)) }
+func (w *world) runEvent(g *guest, e event) { w.tally.add(e.name, e.do(g)) }
 
 // on returns the guests that a node owns.
 func (w *world) on(n *clustertest.Node) []*guest {

@@ -18,11 +18,11 @@ func (r cephCluster) AskCeph(_ context.Context, question ...string) (json.RawMes
 	if what == "status" && r.n.CephHealthy.Load() {
 		what = "status whole"
 	}
-	return json.RawMessage(cephAnswers()[what]), r.n.failure("Ceph.AskCeph")
+	return json.RawMessage(cephResponses()[what]), r.n.failure("Ceph.AskCeph")
 }
 
-// cephAnswers are what Ceph 16 says, without what nobody reads.
-func cephAnswers() map[string]string {
+// cephResponses are responses of Ceph 16, without the fields that Sauh ignores.
+func cephResponses() map[string]string {
 	const daemon = `"hostname":"n1","ceph_release":"pacific","ceph_version_short":"16.2.15","mem_total_kb":"8192",` +
 		`"ceph_version":"ceph version 16.2.15 (618f44) pacific (stable)","mem_swap_kb":"0"`
 	return map[string]string{

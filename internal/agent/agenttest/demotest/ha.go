@@ -83,7 +83,7 @@ func (r *HAReports) HAWhatIf(ctx context.Context, nodes []string) (plan api.HAPl
 	return plan, err
 }
 
-// haStatus is a cluster with all that a status can have but an alarm.
+// haStatus returns a status with every kind of entry except an alarm.
 func haStatus() api.HAStatus {
 	return api.HAStatus{
 		Alarms: []api.HAAlarm{}, Manager: "n1", Quorate: true,

@@ -21,14 +21,15 @@ var ErrNoPower = errors.New("the node has no power")
 // firstPID is above the kernel's highest process ID, so that nothing is ever done to a real process.
 const firstPID = 1 << 23
 
-// Processes are the fake processes of all guests on all nodes. Each guest has a room, which sees when two of them run.
+// Processes are the fake processes of all guests on all nodes. A checker for each guest detects when two of its
+// processes run at once.
 type Processes struct {
 	// Store is a view of the store that never loses its quorum.
 	Store store.Store
 
-	mu    sync.Mutex
-	rooms map[model.VMID]*qmptest.Room
-	all   []process
+	mu       sync.Mutex
+	checkers map[model.VMID]*qmptest.Room
+	all      []process
 }
 
 type process struct {
@@ -39,36 +40,36 @@ type process struct {
 	incoming bool
 }
 
-// start adds a process that runs, or with incoming one that waits for a live migration.
+// start adds a running process or, with incoming, one that waits for a live migration.
 func (ps *Processes) start(n Host, id model.VMID, incoming bool) (process, error) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if !n.IsOn() {
 		return process{}, ErrNoPower
 	}
-	start := ps.roomLocked(id).Start
+	start := ps.checkerLocked(id).Start
 	if incoming {
-		start = ps.roomLocked(id).StartIncoming
+		start = ps.checkerLocked(id).StartIncoming
 	}
 	p := process{QEMU: start(n.Name), id: id, pid: firstPID + len(ps.all), started: time.Now(), incoming: incoming}
 	ps.all = append(ps.all, p)
 	return p, nil
 }
 
-func (ps *Processes) room(id model.VMID) *qmptest.Room {
+func (ps *Processes) checker(id model.VMID) *qmptest.Room {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	return ps.roomLocked(id)
+	return ps.checkerLocked(id)
 }
 
-func (ps *Processes) roomLocked(id model.VMID) *qmptest.Room {
-	if ps.rooms == nil {
-		ps.rooms = map[model.VMID]*qmptest.Room{}
+func (ps *Processes) checkerLocked(id model.VMID) *qmptest.Room {
+	if ps.checkers == nil {
+		ps.checkers = map[model.VMID]*qmptest.Room{}
 	}
-	if ps.rooms[id] == nil {
-		ps.rooms[id] = qmptest.NewRoom()
+	if ps.checkers[id] == nil {
+		ps.checkers[id] = qmptest.NewRoom()
 	}
-	return ps.rooms[id]
+	return ps.checkers[id]
 }
 
 func (ps *Processes) list() []process {
@@ -77,7 +78,7 @@ func (ps *Processes) list() []process {
 	return slices.Clone(ps.all)
 }
 
-// KillAll ends the processes of a node.
+// KillAll kills the processes of a node.
 func (ps *Processes) KillAll(node string) {
 	for _, p := range ps.list() {
 		if p.Name == node {
@@ -86,22 +87,22 @@ func (ps *Processes) KillAll(node string) {
 	}
 }
 
-// Close ends all processes.
+// Close kills all processes.
 func (ps *Processes) Close() {
 	for _, p := range ps.list() {
-		ps.room(p.id).Close()
+		ps.checker(p.id).Close()
 	}
 }
 
 // RunsOn returns the node on which a guest runs, or "".
 func (ps *Processes) RunsOn(id model.VMID) string {
-	if nodes := ps.room(id).Running(); len(nodes) > 0 {
+	if nodes := ps.checker(id).Running(); len(nodes) > 0 {
 		return nodes[0]
 	}
 	return ""
 }
 
-// Starts lists the nodes on which a guest was started, in order. A live migration is no start.
+// Starts lists the nodes on which a guest was started, in order. A live migration does not count as a start.
 func (ps *Processes) Starts(id model.VMID) (nodes []string) {
 	for _, p := range ps.list() {
 		if p.id == id && !p.incoming {
@@ -112,7 +113,7 @@ func (ps *Processes) Starts(id model.VMID) (nodes []string) {
 }
 
 // Violations describes each instant at which a guest ran twice, or with memory that is older than its disks.
-func (ps *Processes) Violations(id model.VMID) []string { return ps.room(id).Violations() }
+func (ps *Processes) Violations(id model.VMID) []string { return ps.checker(id).Violations() }
 
 // QEMU returns the newest process of a guest that was started.
 func (ps *Processes) QEMU(id model.VMID) (newest *qmptest.QEMU) {

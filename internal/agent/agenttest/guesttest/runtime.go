@@ -85,7 +85,7 @@ func (n host) launchVM(_ context.Context, spec qemu.Spec, group sys.Cgroup, _ gu
 	if spec.Incoming && !migrating {
 		loadsMemory(p.QEMU)
 	}
-	n.processes.room(spec.VMID).SetHook(func(q *qmptest.QEMU, point string) {
+	n.processes.checker(spec.VMID).SetHook(func(q *qmptest.QEMU, point string) {
 		if point != "command migrate" {
 			return
 		}

@@ -67,7 +67,7 @@ type Deps struct {
 // Service implements api.BackupJobs.
 type Service struct {
 	Deps
-	// woken has an element when Run has something to do that the store does not show.
+	// woken signals Run that there is work which the store does not show.
 	woken chan struct{}
 
 	mu      sync.Mutex

@@ -52,7 +52,8 @@ func holdersIn(snap storecache.Snapshot, id model.VMID) holders {
 	return h
 }
 
-// assign sets whose backup b is. One without an identity stays unassigned until [Catalog.Adopt] gives it one.
+// assign sets the guest that b belongs to. A backup without an identity stays unassigned until [Catalog.Adopt] gives it
+// one.
 func (h holders) assign(b *backup.Info) {
 	switch {
 	case b.Identity == "":
@@ -78,7 +79,7 @@ func (h holders) comparison(storage string, b backup.Info) comparison {
 	return comparison{storage, b.Name, strings.Join(h.traits, ",")}
 }
 
-// assigned returns a copy of a listing that says whose each backup is now.
+// assigned returns a copy of a listing in which each backup is assigned to its guest.
 func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
 	all, snap, byID := slices.Clone(listed), c.Mirror.Snapshot(), map[model.VMID]holders{}
 	for i, b := range all {
@@ -116,7 +117,7 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 		}
 		snap := c.Mirror.Snapshot()
 		h := holdersIn(snap, b.VMID)
-		// Whoever creates a guest chooses its configuration, so that proves nothing about the time before.
+		// The creator of a guest chooses its configuration, so a match proves nothing about earlier backups.
 		plausible := h.identity.Covers(b.Time) || b.Time.Unix() > h.identity.Assigned
 		_, differs := c.foreign.Load(h.comparison(at.Storage, b))
 		if b.Type != h.typ || differs || !plausible && !h.identity.Older {

@@ -144,7 +144,7 @@ sauh acl add /storage/nas joe@pve PVEDatastoreUser`)
 	want("after the guest's end", false, true)
 }
 
-// readOnly is a storage that cannot record whose its backups are.
+// readOnly is a storage that cannot record the identities of its backups.
 type readOnly struct{ backup.Engine }
 
 func (readOnly) Annotate(context.Context, backup.Location, string, backup.Annotation) error {

@@ -38,9 +38,9 @@ type Deps struct {
 	Post func(ctx context.Context, n notify.Notification) error
 }
 
-// Lease says which nodes have a lease.
+// Lease reports which nodes have a lease.
 type Lease interface {
-	// Valid is about this node.
+	// Valid reports on this node's lease.
 	Valid() (epoch uint64, ok bool)
 	Verdict(node string) (lease.Verdict, time.Duration)
 }

@@ -38,7 +38,7 @@ type Deps struct {
 // Service implements api.BackupFiles. It is safe for concurrent use.
 type Service struct {
 	Deps
-	life     context.Context //nolint:containedctx // sessions and listings outlive their requests
+	ctx      context.Context //nolint:containedctx // sessions and listings outlive their requests
 	stop     func()
 	routines sync.WaitGroup
 	// listingSlots has a value for each of listings.
@@ -52,7 +52,7 @@ type Service struct {
 // New returns a new [Service]. See [Service.Run].
 func New(d Deps) *Service {
 	s := &Service{Deps: d, listingSlots: make(chan struct{}, maxListings), listings: map[listingKey]*listing{}}
-	s.life, s.stop = context.WithCancel(context.Background())
+	s.ctx, s.stop = context.WithCancel(context.Background())
 	return s
 }
 
@@ -129,7 +129,7 @@ func (s *Service) listingOf(ctx context.Context, key listingKey) (*listing, erro
 	l = &listing{done: done}
 	s.listings[key] = l
 	go func() { // it ends with its session, for which Run waits
-		l.err = s.use(s.life, key.volid, func(ctx context.Context, b backup.Browser) (err error) {
+		l.err = s.use(s.ctx, key.volid, func(ctx context.Context, b backup.Browser) (err error) {
 			l.entries, err = b.List(ctx, key.path)
 			return err
 		})

@@ -71,7 +71,7 @@ func (s *Service) use(ctx context.Context, volid string, f func(context.Context,
 func (s *Service) acquire(at backup.Location, name string) (*session, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.life.Err() != nil {
+	if s.ctx.Err() != nil {
 		return nil, model.Errorf(model.ErrUnavailable, "the agent is stopping; retry later")
 	}
 	slot, oldest := -1, time.Now()
@@ -93,13 +93,13 @@ func (s *Service) acquire(at backup.Location, name string) (*session, error) {
 	previous := s.sessions[slot]
 	open := &session{at: at, name: name, calls: 1, ready: make(chan struct{}), closed: make(chan struct{})}
 	var ctx context.Context
-	ctx, open.cancel = context.WithCancel(s.life)
+	ctx, open.cancel = context.WithCancel(s.ctx)
 	s.sessions[slot] = open
 	s.routines.Go(func() { s.run(ctx, open, previous, slot) })
 	return open, nil
 }
 
-// run is the life of a session. previous had the slot before, and may be nil.
+// run opens a session and closes it when it ends. previous had the slot before, and may be nil.
 func (s *Service) run(ctx context.Context, open, previous *session, slot int) {
 	defer close(open.closed)
 	if previous != nil {

@@ -20,8 +20,8 @@ import (
 
 // Each function in this file requires the privileges of the API route that creates its setting.
 
-// errRemoved is for a job or a rule that had other guests. It was not deleted with this guest alone, so somebody may
-// have wanted it gone.
+// errRemoved is for a job or a rule that had other guests. Destroying this guest did not delete it, so a user may have
+// removed it on purpose.
 var errRemoved = errors.New("it no longer exists")
 
 func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
@@ -142,7 +142,7 @@ func (p *Plan) addDefaultHAResource(ctx context.Context, saved map[string]string
 		return err
 	}
 	r := api.HAResource{SID: p.request.Kind.SID(p.request.VMID), State: string(p.haState(pveconf.HAState(saved["state"])))}
-	err := p.protect(ctx, r, logf)
+	err := p.enableHA(ctx, r, logf)
 	if lost := slices.Sorted(maps.Keys(state.Without(saved, "state"))); err == nil && len(lost) > 0 {
 		logf("WARN: its HA resource has default settings; ask an administrator to set %q again", strings.Join(lost, ", "))
 	}
@@ -161,10 +161,10 @@ func (p *Plan) addHAResource(ctx context.Context, values map[string]string, logf
 	if !p.sameCluster() {
 		delete(r.Values, "after")
 	}
-	err := p.protect(ctx, r, logf)
+	err := p.enableHA(ctx, r, logf)
 	if invalid, ok := errors.AsType[*model.InvalidError](err); ok && invalid.Param == "after" {
 		delete(r.Values, "after")
-		err = p.protect(ctx, r, logf)
+		err = p.enableHA(ctx, r, logf)
 	}
 	if err == nil && after != r.Values["after"] {
 		logf("WARN: %s no longer starts after %s; set that again with `sauh ha set %[1]s --after`", r.SID, after)
@@ -184,8 +184,8 @@ func (p *Plan) haState(saved pveconf.HAState) pveconf.HAState {
 	return pveconf.HAStopped
 }
 
-// protect adds an HA resource, with a replication job if the guest has local disks and none.
-func (p *Plan) protect(ctx context.Context, r api.HAResource, logf guest.Logf) error {
+// enableHA adds an HA resource, with a replication job if the guest has local disks and no job.
+func (p *Plan) enableHA(ctx context.Context, r api.HAResource, logf guest.Logf) error {
 	err := p.Protect(ctx, r)
 	missing, ok := errors.AsType[*api.NoReplicaError](err)
 	if !ok {

@@ -20,7 +20,7 @@ const stepTimeout = time.Minute
 // Names mean other objects in another cluster, where a pool of the same name would admit other users.
 var errOtherCluster = errors.New("the backup is from another cluster")
 
-// Plan says what a restore does with the references in its backup.
+// Plan describes what a restore does with the references in its backup.
 type Plan struct {
 	*Service
 	request api.GuestRestoreRequest
@@ -102,7 +102,7 @@ func (p *Plan) need(path, privilege string) error {
 	return p.request.Caller.Need(path, privilege)
 }
 
-// needOnGuest also counts the pool, which the guest joined after the caller's rights were read.
+// needOnGuest also counts the pool, which the guest joined after the caller's privileges were read.
 func (p *Plan) needOnGuest(privilege string) error {
 	if pool := p.request.Pool; pool != "" && p.need("/pool/"+pool, privilege) == nil {
 		return nil

@@ -43,7 +43,7 @@ type Deps struct {
 	Forwards   api.PortForwards
 	Jobs       api.BackupJobs
 	Rules      api.HARules
-	// Protect adds an HA resource.
+	// AddHAResource adds an HA resource.
 	Protect          func(ctx context.Context, r api.HAResource) error
 	SetUpReplication func(ctx context.Context, r api.ReplicationSetup) (api.NewReplication, error)
 }
@@ -60,7 +60,7 @@ type record struct {
 	// Generation changes with each recovery or restore of the cluster.
 	Generation int64      `json:"generation,omitempty"`
 	VMID       model.VMID `json:"vmid"`
-	// UID tells the guest from later ones with its ID.
+	// UID distinguishes the guest from later ones with its ID.
 	UID        string      `json:"uid"`
 	References []reference `json:"references"`
 }
@@ -72,7 +72,7 @@ type reference struct {
 	// RuleType and Values are those of a section. A job or a rule that outlives the guest has no values.
 	RuleType string            `json:"rule_type,omitempty"`
 	Values   map[string]string `json:"values,omitempty"`
-	// Holders tell a pool from a later one with its name; see [holdersOf].
+	// Holders distinguish a pool from a later one with its name; see [holdersOf].
 	Holders []string `json:"holders,omitempty"`
 }
 

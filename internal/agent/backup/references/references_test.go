@@ -165,8 +165,8 @@ sauh acl add /sdn joe@pve PVESDNUser
 sauh acl add /vms ann@pve PVEVMAdmin
 sauh user add eve@pve`)
 	for user, want := range map[string]string{"joe@pve": "pool:shop forward:tcp/22100 ha", "ann@pve": "ha", "eve@pve": ""} {
-		rights := testutil.Value(f.Member.Accounts.Book())(t).Rights(user)
-		r := api.GuestRestoreRequest{Kind: model.VM, VMID: 100, Archive: f.volume, Caller: rights}
+		privileges := testutil.Value(f.Member.Accounts.Book())(t).Rights(user)
+		r := api.GuestRestoreRequest{Kind: model.VM, VMID: 100, Archive: f.volume, Caller: privileges}
 		upid, err := f.Member.Restores.RestoreBackup(t.Context(), r)
 		testutil.Must(t, f.Run(upid, err))
 		warning := "its HA resource has default settings.*after, comment, max_restart"

@@ -40,7 +40,7 @@ func (r *record) key() string { return IncompletePrefix + r.Token }
 
 func (s *Service) roster() state.Roster { return state.Roster{Mirror: s.Files.Mirror} }
 
-// claim returns the value with which this node answers for the shared volumes of a record.
+// claim returns the value that makes this node responsible for the shared volumes of a record.
 func (s *Service) claim(rec *record) ([]byte, error) {
 	self, err := s.roster().Node(s.Node)
 	return state.MustJSON(incomplete{
@@ -142,7 +142,7 @@ func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left 
 			if v.ID != id || s.isOverwritten(rec, v) {
 				continue
 			}
-			// A removed node may only be cut off, and not every storage has locks that would show its writer.
+			// A removed node may only be partitioned, and not every storage has locks that would show its writer.
 			if left = true; time.Since(time.Unix(v.Changed, 0)) < storage.StallTimeout {
 				return model.Errorf(model.ErrBusy, "volume %s was written recently", id)
 			}

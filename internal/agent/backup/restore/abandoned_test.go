@@ -111,8 +111,8 @@ func replace(t *testing.T, dir, volid string) {
 		os.Chtimes(file, old.ModTime(), old.ModTime())))
 }
 
-// cutOffAfter lets transactions fail after the first one that writes text, as if the node were lost there.
-func (n *vmNode) cutOffAfter(text string) {
+// disconnectAfter fails all transactions after the first one that writes text, as if the node were lost there.
+func (n *vmNode) disconnectAfter(text string) {
 	lost := false
 	n.Store.OnTxn(func(txn store.Txn) error {
 		if lost {
@@ -184,7 +184,7 @@ func TestAVolumeIsDeletedIfItsRestoreCannotListItInTheStore(t *testing.T) {
 	n := newVMNode(t)
 	n.Storage("all", "\tshared 1\n")
 	archive := n.save(oneDisk, "drive-scsi0")
-	n.cutOffAfter("being restored")
+	n.disconnectAfter("being restored")
 	_, err := n.restore(api.GuestRestoreRequest{VMID: 100, Archive: archive, Storage: "all"})
 	wantError(t, err, "record the new volumes")
 	n.Store.OnTxn(nil)
@@ -203,7 +203,7 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
 		dir := n.Storage("all", c.options)
 		testutil.Must(t, n.Create(100, "scsi0", "all:0.001,format=raw"))
 		old, archive := n.Volumes("all")[0], n.save(oneDisk, "drive-scsi0")
-		n.cutOffAfter("name: saved")
+		n.disconnectAfter("name: saved")
 		_, _ = n.restore(api.GuestRestoreRequest{VMID: 100, Archive: archive, Storage: "all", Force: true})
 		n.Store.OnTxn(nil)
 		if got := n.Volumes("all"); len(got) != 2 {

@@ -115,7 +115,7 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 	}
 	temporary := rec.marks(file.Value)
 	if temporary {
-		if rec.release == nil && s.Processes.Get(rec.VMID) != nil { // a boot test's guest has gone on writing
+		if rec.release == nil && s.Processes.Get(rec.VMID) != nil { // a boot test's guest has continued to write
 			rec.Active = time.Now()
 		}
 		if err := s.stop(ctx, rec.VMID); err != nil {
@@ -204,7 +204,7 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 	return errors.Join(errs...)
 }
 
-// whyKeep says why a volume may not be the one that the record means, or returns "".
+// whyKeep returns why a volume may not be the one that the record means, or "".
 func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id string) (string, error) {
 	identity, known := rec.Identities[id]
 	evidence := storages.ByName

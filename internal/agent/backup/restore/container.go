@@ -96,7 +96,7 @@ func (s containers) chooseFormats(j *job) error {
 	return nil
 }
 
-// hasImages tells a backup in a repository from an archive, which has files.
+// hasImages distinguishes a backup in a repository from an archive, which has files.
 func hasImages(j *job) bool { return len(j.manifest.Disks) > 0 }
 
 func (s containers) renewAddresses(j *job) error {

@@ -59,7 +59,7 @@ func mapsNodeIDs(p pveconf.Prop) bool {
 	return p.Key == "lxc.idmap" && (err != nil || r.Host < lxc.DefaultIDMap()[0].Host)
 }
 
-// systemdInterval is the time between two questions to a container's systemd.
+// systemdInterval is the polling interval for a container's systemd.
 const systemdInterval = 500 * time.Millisecond
 
 // awaitBoot trusts systemd if the container has it. Any other init has to keep running.

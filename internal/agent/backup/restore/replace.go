@@ -222,7 +222,7 @@ func (s *Service) whenQuorate(ctx context.Context, f func() error) error {
 	return state.RetryNoQuorum(ctx, state.QuorumTimeout, f)
 }
 
-// commitOnce is idempotent, so that it can be repeated when its answer was lost.
+// commitOnce is idempotent, so that it can be repeated after a lost response.
 func (s *Service) commitOnce(ctx context.Context, j *job, rec *record, file []byte) error {
 	now, err := state.Read(ctx, s.Store, j.Kind.ConfigKey(s.Node, j.VMID))
 	switch {

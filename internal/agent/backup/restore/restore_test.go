@@ -399,8 +399,8 @@ func (n *vmNode) sweep() {
 	<-done
 }
 
-// A restore is cut off from the store at each of its transactions, before or after that takes effect. It then cannot
-// clean up, like an agent that was killed there.
+// The restore loses its connection to the store at each of its transactions in turn, before or after that takes effect.
+// It then cannot clean up, like an agent that was killed there.
 func TestAnInterruptedRestoreLeavesTheOldOrTheNewGuest(t *testing.T) {
 	testutil.Slow(t, "sets up a node for each step")
 	for _, id := range []model.VMID{100, 200} {

@@ -55,7 +55,7 @@ type Deps struct {
 	Engine     backup.Engine
 	Arbiters   *arbiter.Guests
 	References *references.Service
-	// Protect adds an HA resource.
+	// AddHAResource adds an HA resource.
 	Protect func(ctx context.Context, r api.HAResource) error
 	// Forget deletes the guest's metrics history.
 	Forget func(model.VMID)

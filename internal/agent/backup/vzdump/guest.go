@@ -25,7 +25,7 @@ import (
 const (
 	// busyTimeout is how long a job waits for another operation on a guest, such as a start or a snapshot.
 	busyTimeout = 5 * time.Minute
-	// cleanupTimeout bounds each step that returns a guest to its normal state. What is left is settled later.
+	// cleanupTimeout bounds each step that returns a guest to its normal state. What is left is cleaned up later.
 	cleanupTimeout = 10 * time.Second
 	// confirmTimeout is how long a finished backup waits for quorum.
 	confirmTimeout = time.Minute
@@ -48,7 +48,7 @@ type guestBackup struct {
 	target, logFile string
 	// stored is the name of the backup once it is complete.
 	stored string
-	// down is why the guest does not run again after the mode stop.
+	// down is why the guest is not running again after a backup in stop mode.
 	down error
 }
 
@@ -187,10 +187,10 @@ func (b *guestBackup) check(ctx context.Context) (err error) {
 	return nil
 }
 
-// store makes the backup. captured is called when the guest may change again.
+// store creates the backup. captured is called when the guest may change again.
 //
 // Discarding what has been read keeps the scratch images small, but a repository that finds damage reads everything
-// again. That takes a new capture, which the mode stop cannot have without another restart.
+// again. That takes a new capture, which stop mode cannot provide without another restart.
 func (b *guestBackup) store(ctx context.Context, captured func()) (backup.Result, error) {
 	res, err := b.attempt(ctx, captured, b.at.Repository == nil || b.o.Mode != vzdump.Stop)
 	if errors.Is(err, backup.ErrDiscarded) && ctx.Err() == nil {

@@ -17,7 +17,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// A guest that the mode stop has to restart has a file in Deps.Restarts, which contains one of these phases.
+// A guest that must be restarted after a stop-mode backup has a file in Deps.Restarts, which contains one of these
+// phases.
 const (
 	stopping = "stopping"
 	starting = "starting"
@@ -41,7 +42,7 @@ func (s *Service) clearRestart(id model.VMID) {
 
 // ResumeRestarts starts the guests that an earlier agent has shut down for a backup. It returns when they run.
 func (s *Service) ResumeRestarts(ctx context.Context) {
-	files, _ := os.ReadDir(s.Restarts) // it exists only after a backup in the mode stop
+	files, _ := os.ReadDir(s.Restarts) // it exists only after a stop-mode backup
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for _, f := range files {

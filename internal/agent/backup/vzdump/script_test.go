@@ -69,14 +69,14 @@ func (n *scripted) wantLines(text string, patterns ...string) {
 	}
 }
 
-// noting adds its captures to the script's calls.
-type noting struct {
+// recording adds its captures to the script's calls.
+type recording struct {
 	discarding
 	n   *scripted
 	err error
 }
 
-func (c noting) Begin(ctx context.Context, r capture.Request) (*capture.Capture, error) {
+func (c recording) Begin(ctx context.Context, r capture.Request) (*capture.Capture, error) {
 	if c.n.write("calls", c.n.read("calls")+"CAPTURE\n"); c.err != nil {
 		return nil, c.err
 	}
@@ -104,7 +104,7 @@ func TestTheScriptRunsInEveryPhase(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newScripted(t, `test $1 != "`+c.failIn+`"`)
-			capturer, arguments := noting{n: n}, " stop 100"
+			capturer, arguments := recording{n: n}, " stop 100"
 			if c.failIn == "CAPTURE" {
 				capturer.err = errors.New("no scratch space")
 			}

@@ -25,13 +25,13 @@ type Deps struct {
 	*Sessions
 }
 
-// Service keeps who may do what among the configuration files. It implements api.Access.
+// Service stores users and permissions in the cluster configuration. It implements api.Access.
 type Service struct {
 	Deps
 
 	mu        sync.Mutex
 	book      *access.Book // guarded by mu
-	revisions []int64      // guarded by mu; of the files that book was read from
+	revisions []int64      // guarded by mu; revisions of the files that book was parsed from
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -39,7 +39,7 @@ func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// Book implements api.Access. The files are read anew when one of them changed.
+// Book implements api.Access. It parses the files again when one of them has changed.
 func (a *Service) Book() (*access.Book, error) {
 	snap := a.Mirror.Snapshot()
 	files := map[string][]byte{}
@@ -64,10 +64,11 @@ func (a *Service) Book() (*access.Book, error) {
 	return book, nil
 }
 
-// ChangeBook implements api.Access. This node knows the change when it returns, so that whoever was just given a ticket can use it.
+// ChangeBook implements api.Access. It returns once the store cache has the change, so that a newly issued ticket is
+// valid at once.
 func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) error {
 	paths := access.Files()
-	// The realms determine which files a book has. If it has more than were read, the change starts again with those.
+	// The realms determine which files the database consists of. If it needs more than were read, retry with those.
 	errMoreFiles := errors.New("more files")
 	extend := func(printed map[string][]byte) (err error) {
 		for path := range printed {
@@ -125,7 +126,7 @@ func (a *Service) HostPassword(ctx context.Context, name, password string) error
 	return sys.CheckPassword(ctx, name, password)
 }
 
-// ValidateFile refuses content of one of [access.Files] that cannot be read, or would lock everybody out.
+// ValidateFile rejects new content for one of [access.Files] that cannot be parsed or would lock out all users.
 func ValidateFile(path string, old, next []byte) error {
 	switch path {
 	case access.RealmsFile, access.ClientKeysFile:
@@ -146,7 +147,8 @@ func ValidateFile(path string, old, next []byte) error {
 	return nil
 }
 
-// RemovePermissions adds to txn that nobody has rights on a guest any more, or the next one of that number would begin with them.
+// RemovePermissions adds the removal of all permissions on a guest to txn, so that the next guest with its ID does not
+// inherit them.
 func RemovePermissions(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
 	kv, err := state.Read(ctx, st, state.UserCfgKey)
 	if err != nil {

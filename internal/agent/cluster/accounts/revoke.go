@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// loginFiles decide who can log in.
+// loginFiles returns the files that determine which users can log in.
 func loginFiles() []string {
 	return []string{access.UsersFile, access.PasswordsFile, access.TokensFile, access.RealmsFile}
 }
@@ -72,7 +72,7 @@ func withRevocations(ctx context.Context, st store.Store, txn store.Txn, given [
 	return txn, nil
 }
 
-// removeTokens deletes only the lines of the tokens, so that a file which is being written by hand keeps its form.
+// removeTokens deletes only the tokens' lines, so that a hand-edited file keeps its formatting.
 func removeTokens(txn *store.Txn, files map[string][]byte, tokens map[string]bool) {
 	for path, format := range map[string]struct{ before, after string }{
 		access.UsersFile: {"token:", ":"}, access.TokensFile: {"", " "},

@@ -51,7 +51,7 @@ type SessionsDeps struct {
 // file; the other revocations are found again after a restart.
 type Sessions struct {
 	SessionsDeps
-	saving chan struct{} // has an element during a save
+	saving chan struct{} // semaphore held during a save
 
 	mu       sync.Mutex
 	unsaved  []revocation
@@ -196,7 +196,7 @@ func (s *Sessions) Run(ctx context.Context, book func() (*access.Book, error)) {
 // Step looks for changed system passwords, and stores what only this node knows.
 func (s *Sessions) Step(ctx context.Context, book *access.Book) error {
 	for id := range s.Shadow.Digests() {
-		// An earlier release did not record the node at which these logged in.
+		// An earlier release did not record the node on which these users logged in.
 		if u := book.Users[id]; u != nil && len(u.LoginTokens()) > 0 {
 			s.watchHostPassword(id)
 		}
@@ -248,7 +248,7 @@ func (s *Sessions) save(ctx context.Context) error {
 }
 
 // Guard returns a store in which a transaction that deletes or disables a user, or changes a password, also ends that
-// user's sessions. Whatever changes users must write through it.
+// user's sessions. All changes to users must be written through it.
 func (s *Sessions) Guard(st store.Store) store.Store { return guardedStore{st, s} }
 
 type guardedStore struct {

@@ -34,8 +34,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// hang ends a test in which a stream stays open.
-const hang = 4 * time.Minute
+// streamTimeout is the timeout for a stream that should have been closed.
+const streamTimeout = 4 * time.Minute
 
 // pair has the accounts of two nodes on one store. Each console on n2 is that of guest 102.
 type pair struct {
@@ -112,7 +112,7 @@ func (p *pair) addUser(id string) {
 func (p *pair) request(srv *httptest.Server, line string, h http.Header, form url.Values) *http.Response {
 	p.t.Helper()
 	method, path, _ := strings.Cut(line, " ")
-	r := testutil.Value(http.NewRequestWithContext(testutil.Context(p.t, hang), method, srv.URL+api.Prefix+path,
+	r := testutil.Value(http.NewRequestWithContext(testutil.Context(p.t, streamTimeout), method, srv.URL+api.Prefix+path,
 		strings.NewReader(form.Encode())))(p.t)
 	if h != nil {
 		r.Header = h
@@ -178,7 +178,7 @@ func (p *pair) want(what string, h http.Header, n1, n2 bool) {
 // openStreams opens a console on n2 through n1, and an event stream. The result waits until the server ends both.
 func (p *pair) openStreams(what string, h http.Header) (await func()) {
 	p.t.Helper()
-	ctx := testutil.Context(p.t, hang)
+	ctx := testutil.Context(p.t, streamTimeout)
 	ws, _, err := websocket.Dial(ctx, p.n1.URL+api.Prefix+"/sauh/nodes/n2/qemu/102/console",
 		&websocket.DialOptions{HTTPClient: p.n1.Client(), HTTPHeader: h})
 	testutil.Must(p.t, err)

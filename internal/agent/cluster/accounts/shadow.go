@@ -8,10 +8,10 @@ import (
 	"sync"
 )
 
-// ShadowFile has the passwords of the realm pam.
+// ShadowFile holds the passwords of the pam realm.
 const ShadowFile = "/etc/shadow"
 
-// Shadow shows when the passwords of a node's system users change. It is safe for concurrent use.
+// Shadow detects password changes of a node's system users. It is safe for concurrent use.
 type Shadow struct {
 	Path string
 

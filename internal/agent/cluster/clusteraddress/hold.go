@@ -25,7 +25,7 @@ const (
 	storeTimeout = time.Second
 	// announceInterval repairs the ARP tables of neighbors that missed the first announcements.
 	announceInterval = 10 * time.Second
-	// retryAfter is how long a node stays unable after it could not use the address.
+	// retryAfter is how long a node stays ineligible after it failed to use the address.
 	retryAfter = 30 * time.Second
 	// certificateInterval is how soon a missing or expiring certificate is replaced.
 	certificateInterval = time.Minute
@@ -41,7 +41,7 @@ type runner struct {
 	placeDue  time.Duration
 	failure   error // why the node could not use the address
 	failedAt  time.Duration
-	watched   sighting
+	watched   renewalID
 	watchedAt time.Duration
 
 	// owned is the revision at which this agent wrote itself as the holder, or 0.
@@ -52,8 +52,8 @@ type runner struct {
 	since, announced, verified time.Duration
 }
 
-// sighting identifies one renewal of the holder.
-type sighting struct {
+// renewalID identifies one lease renewal of the holder.
+type renewalID struct {
 	node, boot string
 	seq        uint64
 }
@@ -101,7 +101,7 @@ func (r *runner) step(ctx context.Context) error {
 	}
 	holder, _ := storecache.Get[floating.Holder](snap, floating.HolderKey) // a damaged record is replaced
 	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+holder.Value.Node)
-	if now := (sighting{holder.Value.Node, live.Value.BootID, live.Value.Seq}); now != r.watched {
+	if now := (renewalID{holder.Value.Node, live.Value.BootID, live.Value.Seq}); now != r.watched {
 		r.watched, r.watchedAt = now, r.d.Clock()
 	}
 	own := r.rank(snap)
@@ -165,7 +165,7 @@ func (r *runner) rank(snap storecache.Snapshot) floating.Candidate {
 	return floating.Candidate{}
 }
 
-// fail makes the node unable for a while, so that another one gets the address.
+// fail makes the node ineligible for a while, so that another node gets the address.
 func (r *runner) fail(err error) error {
 	r.d.Log.Warn("this node cannot hold the cluster address", "err", err)
 	r.failure, r.failedAt = err, r.d.Clock()
@@ -181,7 +181,7 @@ func (r *runner) write(ctx context.Context, key string, revision int64, value []
 }
 
 // take writes this node as the holder, unless the previous one has renewed its lease since.
-func (r *runner) take(ctx context.Context, revision int64, silent store.Cond) (err error) {
+func (r *runner) take(ctx context.Context, revision int64, notRenewed store.Cond) (err error) {
 	if r.d.Clock() >= r.d.Renewed()+r.d.Timing.Hold {
 		return r.drop() // it could not hold the address
 	}
@@ -190,7 +190,7 @@ func (r *runner) take(ctx context.Context, revision int64, silent store.Cond) (e
 			return r.fail(err)
 		}
 	}
-	conds := []store.Cond{silent}
+	conds := []store.Cond{notRenewed}
 	if r.watched.node == "" || r.watched.node == r.d.Node {
 		conds = nil
 	}
@@ -264,7 +264,7 @@ func (r *runner) keepCertificate(ctx context.Context) error {
 	return err
 }
 
-// drop closes the connections first, so that their clients are told and reconnect.
+// drop closes the connections first, so that their clients notice and reconnect.
 func (r *runner) drop() error {
 	if r.stop == nil {
 		return nil

@@ -55,7 +55,7 @@ type Deps struct {
 	// Clock is the lease's clock, and Renewed the time on it at which this node sent its latest committed renewal.
 	Clock, Renewed func() time.Duration
 	Online         func(node string) bool
-	// Unheard reports whether the other nodes' heartbeats arrive only in the cluster network.
+	// MgmtIsolated reports whether the other nodes' heartbeats arrive only on the cluster network.
 	Unheard func() bool
 	// Serve serves the API on the address, which no interface needs to have, until stop is called.
 	Serve func(netip.Addr) (stop func(), err error)
@@ -101,7 +101,7 @@ func (s *Service) ClusterAddress() (st api.ClusterAddressStatus) {
 	return st
 }
 
-// place returns where this node's management address is.
+// place returns the interface and subnet of this node's management address.
 func (s *Service) place() (network.Place, error) {
 	self, err := state.Roster{Mirror: s.d.Mirror}.Node(s.d.Node)
 	if err != nil {
@@ -153,7 +153,7 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 	keys := []string{floating.ConfigKey, floating.HolderKey, CertificateKey}
 	err = state.EditKeys(ctx, s.d.Store, "set the cluster address", keys, func(old [][]byte) ([][]byte, error) {
 		holder := old[1]
-		if holder == nil { // which spares the first holder another check for the address
+		if holder == nil { // saves the first holder a second check for an address conflict
 			holder = state.MustJSON(floating.Holder{})
 		}
 		cert, err := s.currentCertificate(old[2], next)
@@ -169,7 +169,7 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 	return err
 }
 
-// checkNew also refuses a further address of this node, which no neighbor would report.
+// checkNew also rejects another address of this node, which no neighbor would report.
 func (s *Service) checkNew(ctx context.Context, iface string, addr netip.Addr) error {
 	if own, err := s.d.Host.Place(addr); err == nil && own.Interface != "" {
 		return model.Invalidf("address", "%s is in use on %s of node %s; use another one", addr, own.Interface, s.d.Node)

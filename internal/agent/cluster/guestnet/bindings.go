@@ -102,14 +102,14 @@ func (s *Service) markBound(id model.VMID) error {
 	return os.WriteFile(filepath.Join(s.BoundDir, id.String()), nil, 0o600)
 }
 
-// predatesBinding reports whether Sauh 0.2.0 has connected a port. The upgrade must not cut off such a guest, because
+// predatesBinding reports whether Sauh 0.2.0 connected a port. The upgrade must not disconnect such a guest, because
 // that release could not turn the binding off beforehand.
 func (s *Service) predatesBinding(id model.VMID, p port) bool {
 	_, err := os.Stat(filepath.Join(s.BoundDir, id.String()))
 	return s.BoundDir != "" && errors.Is(err, fs.ErrNotExist) && s.BridgeOf(p.name) != ""
 }
 
-// bindings returns those of the guests that are on this node, or may be on their way to it.
+// bindings returns the NIC bindings of the guests that are on this node or may be migrating to it.
 func (s *Service) bindings(v view) (out []vnet.Binding) {
 	shared := map[string][]netip.Addr{} // by network, the addresses that are reserved for no particular NIC
 	for _, l := range v.leases {

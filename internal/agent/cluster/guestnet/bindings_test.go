@@ -83,7 +83,7 @@ func TestANICSendsOnlyWithItsOwnAddresses(t *testing.T) {
 	sender, neighbor := s.boot("n1", 100, "a", "net", ""), s.boot("n1", 101, "b", "net", "")
 	shared, gateway := netip.MustParseAddr("10.50.0.2"), n.Subnets[0].Gateway
 	testutil.Must(t, s.nodes["n1"].Reserve(t.Context(), sdn.Lease{Network: "net", Address: shared}))
-	s.settle()
+	s.reconcile()
 	own, other := testutil.Value(net.ParseMAC(macOf(100)))(t), testutil.Value(net.ParseMAC(macOf(102)))(t)
 	none := netip.IPv4Unspecified()
 	cases := []struct {

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// CheckEdit refuses a guest's first or next configuration if a new or changed NIC could not have its address. The guest
-// would otherwise be cut off, or fail at its next start, which may be a recovery.
+// CheckEdit rejects a new or edited guest configuration if a new or changed NIC could not get its address. The guest
+// would otherwise lose connectivity, or fail at its next start, which may be a recovery.
 func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 	v := s.view()
 	merged, err := pending.Merged(next)

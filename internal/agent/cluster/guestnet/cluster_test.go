@@ -27,7 +27,7 @@ type cluster struct {
 	bridges sync.Map
 }
 
-// newCluster starts the services. set, if not nil, stands for the nodes' kernels.
+// newCluster starts the services. set, if not nil, replaces the nodes' kernels.
 func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.Spec) map[string]error) *cluster {
 	stores := mem.New()
 	c := &cluster{t: t, store: stores.Open("test"), nodes: map[string]*Service{}}
@@ -99,12 +99,12 @@ func (c *cluster) apply(networks ...sdn.Network) {
 	c.t.Helper()
 	c.put(sdn.AppliedKey, sdn.Applied{Networks: networks})
 	for _, s := range c.nodes {
-		testutil.Must(c.t, s.tend(c.t.Context()))
+		testutil.Must(c.t, s.reconcileLeases(c.t.Context()))
 	}
-	c.settle()
+	c.reconcile()
 }
 
-func (c *cluster) settle() {
+func (c *cluster) reconcile() {
 	c.t.Helper()
 	c.sync()
 	for name, s := range c.nodes {

@@ -26,10 +26,10 @@ func (s *Service) Forwards() []sdn.Forward {
 // AddForward stores a forward and returns it. Port 0 picks a free port, and Network "" the guest's first NIC in a
 // routed network. A forward that the guest already has is returned as it is.
 // Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
-func (s *Service) AddForward(ctx context.Context, asked sdn.Forward) (f sdn.Forward, err error) {
-	asked.Source = asked.Source.Masked()
+func (s *Service) AddForward(ctx context.Context, requested sdn.Forward) (f sdn.Forward, err error) {
+	requested.Source = requested.Source.Masked()
 	err = s.request(ctx, "add the port forward", func(v view, c *changes) error {
-		f = asked
+		f = requested
 		if err := f.Check(v.applied); err != nil {
 			return err
 		}
@@ -88,7 +88,7 @@ func pickPort(v view, c *changes, f *sdn.Forward) error {
 // planForwards makes a guest's forwards follow their NICs, and deletes those that can no longer reach it.
 func (v view) planForwards(g guest, c *changes) {
 	for _, f := range v.forwards {
-		if f.VMID != g.id || g.unsettled {
+		if f.VMID != g.id || g.inFlux {
 			continue
 		}
 		if next, ok := f.Follow(g.nics); !ok {

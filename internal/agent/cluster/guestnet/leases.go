@@ -55,7 +55,7 @@ func (s *Service) leaseFor(ctx context.Context, id model.VMID) error {
 
 func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
 	for _, l := range v.leases {
-		if l.VMID == g.id && !g.unsettled && !g.uses(l) {
+		if l.VMID == g.id && !g.inFlux && !g.uses(l) {
 			release(l, c)
 		}
 	}
@@ -127,7 +127,7 @@ func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {
 			return v.errTaken(next.Key())
 		}
 	case nic.Static.IsValid() || !n.DHCP:
-		next.Address = netip.Addr{} // it is the guest's own matter
+		next.Address = netip.Addr{} // the guest manages this address itself
 	default:
 		for _, subnet := range n.Routed() {
 			if !next.Address.IsValid() {
@@ -152,8 +152,8 @@ func (c *changes) leased(network string) func(netip.Addr) bool {
 	return func(a netip.Addr) bool { return c.exists(sdn.Lease{Network: network, Address: a}.Key()) }
 }
 
-// tend takes the leases of this node and its guests, and deletes what has lost its owner.
-func (s *Service) tend(ctx context.Context) error {
+// reconcileLeases allocates the leases of this node and its guests, and deletes records whose owner no longer exists.
+func (s *Service) reconcileLeases(ctx context.Context) error {
 	v := s.view()
 	if v.revision == 0 {
 		return nil
@@ -175,7 +175,7 @@ func (s *Service) tend(ctx context.Context) error {
 	}
 	errs := []error{full}
 	for _, id := range slices.Sorted(maps.Keys(v.guests)) {
-		if g := v.guests[id]; g.node == s.Node && !g.unsettled {
+		if g := v.guests[id]; g.node == s.Node && !g.inFlux {
 			c := changes{seen: v.Snapshot}
 			err := s.planLeases(v, g, &c)
 			if len(c.Then) > 0 {

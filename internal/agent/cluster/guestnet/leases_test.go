@@ -55,7 +55,7 @@ func TestAnAddressStaysWithItsNIC(t *testing.T) {
 	key := model.VM.ConfigKey("n2", 100)
 	for _, placeholder := range []string{"lock: create\n", "net0: virtio=" + macOf(100) + ",bridge=net\n[PENDING]\ndelete: net0\n"} {
 		c.write(map[string][]byte{key: []byte(placeholder)})
-		testutil.Must(t, c.nodes["n2"].tend(t.Context()))
+		testutil.Must(t, c.nodes["n2"].reconcileLeases(t.Context()))
 		c.create("n2", 100, "web", "net", "lock: backup\n")
 		if got := c.nodes["n2"].AddressesOf(100); len(got) != 1 || got[0].Address != first {
 			t.Fatalf("after %q, the guest has %v, want %s", placeholder, got, first)
@@ -179,7 +179,7 @@ func TestAForwardFollowsItsNIC(t *testing.T) {
 	n1, second := c.nodes["n1"], "net1: virtio="+macOf(200)+",bridge=second\n"
 	want := func(networks ...string) {
 		t.Helper()
-		testutil.Must(t, n1.tend(t.Context()))
+		testutil.Must(t, n1.reconcileLeases(t.Context()))
 		var got []string
 		for _, f := range n1.Forwards() {
 			got = append(got, f.Network)

@@ -29,7 +29,7 @@ func TestAGuestKeepsItsNameAndItsConnectionsWhenItMigrates(t *testing.T) {
 	}
 	s.outside.serve(80)
 	forward := testutil.Value(s.nodes["n1"].AddForward(t.Context(), sdn.Forward{Protocol: "tcp", VMID: 100, GuestPort: 22}))(t)
-	s.settle()
+	s.reconcile()
 	var open []net.Conn
 	for i, node := range []string{"n1", "n2", "n3"} {
 		if i > 0 {
@@ -83,7 +83,7 @@ func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
 	for port, to := range map[int]int{2222: 22, 8080: 80} {
 		testutil.Value(s.nodes["n1"].AddForward(t.Context(), sdn.Forward{Protocol: "tcp", Port: port, VMID: 100, GuestPort: to}))(t)
 	}
-	s.settle()
+	s.reconcile()
 	for client, address := range map[*machine]string{g.machine: "192.0.2.10:80", s.outside: "10.10.1.1:2222", s.router: "10.10.1.2:2222"} {
 		c, _ := client.connect(address)
 		echoes(t, c)
@@ -212,7 +212,7 @@ func TestANodeReportsProblemsRepairsDamageAndRemovesEverything(t *testing.T) {
 	s.boot("n2", 102, "c", "net", "") // a change, so that the node looks again
 	testutil.Eventually(t, "the overlap is reported", func() bool { return len(s.nodes["n1"].Apply(t.Context()).Problems) > 0 })
 	n1.sh("ip addr del 10.50.7.1/16 dev eth1")
-	s.settle()
+	s.reconcile()
 	a.connect(b.server())
 	n1.connect(a.server())
 

@@ -67,7 +67,8 @@ func (s *Service) Release(ctx context.Context, network string, address netip.Add
 	})
 }
 
-// inUse reports whether a node or a guest may be using the address. A guest keeps an address until it asks again.
+// inUse reports whether a node or a guest may be using the address. A guest keeps an address until its next DHCP
+// request.
 func (s *Service) inUse(v view, l sdn.Lease) bool {
 	g := v.guests[l.VMID]
 	return l.Node != "" || g.uses(l) && (g.node != s.Node || s.Running(g.id))

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// This file finds the machines that may trust a node's address, which NAT would lend to guests.
+// This file finds the servers that may trust a node's address, which guests would share through NAT.
 
 const (
 	cephKey = model.ConfigPrefix + daemons.Conf

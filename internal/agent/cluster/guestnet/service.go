@@ -105,7 +105,7 @@ func (s *Service) Run(ctx context.Context) {
 	logged := ""
 	for ctx.Err() == nil {
 		s.Apply(ctx) // first, because the store may be without quorum
-		err := s.tend(ctx)
+		err := s.reconcileLeases(ctx)
 		err = errors.Join(err, s.publish(ctx, s.Apply(ctx)))
 		if err == nil {
 			logged = ""
@@ -153,7 +153,7 @@ func (s *Service) Apply(ctx context.Context) sdn.Status {
 	s.setting.Lock()
 	defer s.setting.Unlock()
 	v := s.view()
-	if v.err != nil { // what is built stays
+	if v.err != nil { // keep the existing networks
 		return s.status
 	}
 	spec := s.specOf(v)

@@ -193,7 +193,7 @@ type fakeGuest struct {
 	id      model.VMID
 	address netip.Addr
 	network string
-	options string // what DHCP said
+	options string // the options in the DHCP reply
 }
 
 func (g fakeGuest) server() string { return g.address.String() + ":22" }

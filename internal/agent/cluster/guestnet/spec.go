@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/host/vnet"
 )
 
-// specOf returns what this node is to have.
+// specOf returns the desired network state of this node.
 func (s *Service) specOf(v view) vnet.Spec {
 	spec := vnet.Spec{Node: s.Node}
 	for _, n := range v.applied.Networks {
@@ -61,7 +61,7 @@ func (s *Service) networkOf(v view, n sdn.Network) vnet.Network {
 			}
 		}
 	}
-	// Of guests with the same name, the one with the lowest ID has it.
+	// If guests share a name, the one with the lowest ID gets it.
 	named := map[string]model.VMID{}
 	for _, id := range slices.Backward(slices.Sorted(maps.Keys(v.guests))) {
 		if g := v.guests[id]; slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == n.Name }) {
@@ -86,7 +86,7 @@ func (s *Service) networkOf(v view, n sdn.Network) vnet.Network {
 	return out
 }
 
-// parseAll returns those of the texts that are IP addresses.
+// parseAll returns the texts that parse as IP addresses.
 func parseAll(texts ...string) (out []netip.Addr) {
 	for _, text := range texts {
 		if a, err := netip.ParseAddr(text); err == nil {

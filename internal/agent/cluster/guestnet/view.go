@@ -28,15 +28,15 @@ type view struct {
 	byMAC    map[[2]string]sdn.Lease
 }
 
-// guest is what the networks need to know of one.
+// guest holds the network-related parts of a guest's configuration.
 type guest struct {
 	id        model.VMID
 	key, node string
 	name      string // its DNS name, or ""
 	nics      []sdn.NIC
 	ports     []port
-	// unsettled: its configuration is unreadable or being replaced, so its leases stay as they are.
-	unsettled bool
+	// inFlux is set if the configuration is unreadable or being replaced. The guest's leases then stay unchanged.
+	inFlux bool
 }
 
 func (s *Service) view() view {
@@ -86,7 +86,7 @@ func (v view) addressesOf(id model.VMID) (out []sdn.Lease) {
 var dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 func guestOf(applied sdn.Applied, g state.Guest) guest {
-	out := guest{id: g.ID, key: g.Key(), node: g.Node, unsettled: g.Err != nil || g.Config.Lock() != ""}
+	out := guest{id: g.ID, key: g.Key(), node: g.Node, inFlux: g.Err != nil || g.Config.Lock() != ""}
 	if label, _, _ := strings.Cut(strings.ToLower(g.Config.Name()), "."); dnsLabel.MatchString(label) {
 		out.name = label
 	}

@@ -34,7 +34,7 @@ func (Settings) BlockDevices(ctx context.Context) ([]api.BlockDevice, error) {
 	return parseBlockDevices(out, nodes, func(d *blockDevice) { d.probe(ctx) })
 }
 
-// blockDevice is one of lsblk's, with what is on it: partitions, volumes of LVM, and so on.
+// blockDevice is a device in lsblk's output. Its children are partitions, LVM volumes and the like.
 type blockDevice struct {
 	Path, Type, Model, Vendor, Serial, WWN, FSType, PTType string
 	PartType                                               string
@@ -60,9 +60,9 @@ func (d *blockDevice) probe(ctx context.Context) {
 	}
 }
 
-// diskPath returns the device node of a disk, or "" for what is not a disk of this node: memory, an optical drive, a
-// volume, or a disk of the host that a container has no device node for. A loop device counts as a disk only if it was
-// given another name, as in the lab.
+// diskPath returns the device node of a disk. It returns "" for RAM disks, optical drives, volumes, and host disks for
+// which a container has no device node. A loop device counts as a disk only if it was given another name, as in the
+// lab.
 func (d blockDevice) diskPath(nodes []string) string {
 	virtual := slices.ContainsFunc([]string{"/dev/zram", "/dev/zd", "/dev/rbd", "/dev/nbd"}, func(prefix string) bool {
 		return strings.HasPrefix(d.Path, prefix)
@@ -125,7 +125,7 @@ func (d blockDevice) mounted() bool {
 	return slices.ContainsFunc(d.Mountpoints, func(at string) bool { return at != "" })
 }
 
-// use has the words of Proxmox VE.
+// use describes what the device is used for, in Proxmox VE's wording.
 func (d blockDevice) use() string {
 	switch d.FSType {
 	case "LVM2_member":

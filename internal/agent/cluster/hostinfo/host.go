@@ -17,28 +17,28 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// Host is what this machine is and measures of itself.
+// Host holds this machine's virtualization capabilities and measures its resource usage.
 type Host struct {
-	probed chan struct{} // closed when the search for an accelerator is over, also in vain
-	slow   chan struct{} // closed when that search first reports a delay
+	probed chan struct{} // closed when the accelerator probe has finished, even without success
+	slow   chan struct{} // closed when the probe first reports a delay
 	lxc    lxcVersion
 
-	mu      sync.Mutex
-	version string // QEMU's; guarded by mu
-	can     qemu.Host
-	accel   qemu.Accel
-	// features are what guests can have of cpu.Features; nil if QEMU does not tell.
+	mu           sync.Mutex
+	version      string // QEMU version; guarded by mu
+	capabilities qemu.Host
+	accel        qemu.Accel
+	// features is the subset of cpu.Features that guests can use; nil if QEMU does not report it.
 	features      []string
-	last          Ticks   // at the last question; guarded by mu
+	last          Ticks   // counters at the last measurement; guarded by mu
 	busy, waiting float64 // the last measurement of measureCPULocked
 }
 
-// ProbeAccel finds out what accelerator really boots something here, unless SetProbed has been called.
+// ProbeAccel determines which accelerator can boot a guest on this machine, unless SetProbed has been called.
 func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
 	if closed(h.probed) {
 		return
 	}
-	can := qemu.ProbeHost()
+	capabilities := qemu.ProbeHost()
 	accel, err := qemu.WatchAccel(ctx, cache, func(reason string) {
 		log.Warn("accelerator is undecided, guest starts wait", "reason", reason)
 		h.SetUndecided(reason)
@@ -57,10 +57,10 @@ func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
 	if err != nil {
 		log.Warn("guests with cpu: sauh are limited to "+cpu.Floor, "err", err)
 	}
-	h.SetProbed(accel, can, features)
+	h.SetProbed(accel, capabilities, features)
 }
 
-// SetUndecided records why the probe has no verdict yet.
+// SetUndecided records why the probe has no result yet.
 func (h *Host) SetUndecided(reason string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -81,19 +81,18 @@ func closed(c chan struct{}) bool {
 // ErrUndecided means that the accelerator probe is still running.
 var ErrUndecided = model.Errorf(model.ErrUnavailable, "the accelerator of this node is not known yet")
 
-// SetProbed records the result of the probe and wakes those who wait for it. An accel without a name means that none
-// works.
-func (h *Host) SetProbed(accel qemu.Accel, can qemu.Host, features []string) {
+// SetProbed records the result of the probe and wakes the waiters. An accel without a name means that none works.
+func (h *Host) SetProbed(accel qemu.Accel, capabilities qemu.Host, features []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.accel, h.can, h.features = accel, can, features
+	h.accel, h.capabilities, h.features = accel, capabilities, features
 	if !closed(h.probed) {
 		close(h.probed)
 	}
 }
 
-// AwaitAccel returns when the search for an accelerator is over. It takes some seconds after an agent's start, which is
-// when the guests of a node that was reset are to be started. They wait, because a guest that started under TCG by
+// AwaitAccel blocks until the accelerator probe has finished. The probe takes a few seconds after the agent starts,
+// which is also when the guests of a rebooted node start. They must wait, because a guest that started under TCG by
 // accident would stay slow until it is stopped.
 func (h *Host) AwaitAccel(ctx context.Context) error {
 	select {
@@ -104,7 +103,7 @@ func (h *Host) AwaitAccel(ctx context.Context) error {
 	}
 }
 
-// SetVersion notes QEMU's version; without one no guest can be started here.
+// SetVersion records QEMU's version. Without one, no guest can start on this node.
 func (h *Host) SetVersion(v string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -132,7 +131,7 @@ func (h *Host) QEMU() (qemu.Accel, string, error) {
 	return h.accel, h.version, nil
 }
 
-// CPUFeatures returns what guests can have of cpu.Features under accel; nil if that is not known.
+// CPUFeatures returns the subset of cpu.Features that guests can use under accel, or nil if it is unknown.
 func (h *Host) CPUFeatures(accel string) []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -142,21 +141,21 @@ func (h *Host) CPUFeatures(accel string) []string {
 	return h.features
 }
 
-// QEMUVersion is QEMU's, "" if it is not installed. It is known before it is known what can run guests.
+// QEMUVersion returns QEMU's version, or "" if it is not installed. It is available before the probe has finished.
 func (h *Host) QEMUVersion() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.version
 }
 
-// Capabilities are what the node can do for guests beside its accelerator.
+// Capabilities returns what the node supports for guests, apart from its accelerator.
 func (h *Host) Capabilities() qemu.Host {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.can
+	return h.capabilities
 }
 
-// Describe fills in what a node's record says of the machine.
+// Describe fills in the machine's properties in a node record.
 func (h *Host) Describe(n *model.Node) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -208,7 +207,8 @@ func (h *Host) measureCPULocked() {
 	}
 }
 
-// AwaitQEMU is what the agent found when it started. It does not wait for a slow probe, but returns [ErrUndecided].
+// AwaitQEMU returns QEMU's version and the probed accelerator. It does not wait for a slow probe, but returns
+// [ErrUndecided].
 func (h *Host) AwaitQEMU(ctx context.Context) (string, qemu.Accel, error) {
 	select {
 	case <-h.probed:

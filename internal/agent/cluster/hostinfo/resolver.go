@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// resolverFile is where the C library and Go look whom to ask for names.
+// resolverFile is where the C library and Go read their DNS servers.
 const resolverFile = "/etc/resolv.conf"
 
 // Resolver implements api.Surroundings.
@@ -28,7 +28,7 @@ func (Settings) SetResolver(servers []string, search string) error {
 	return changeResolver(resolverFile, servers, search)
 }
 
-// parseResolver reads resolv.conf(5), of which the last search or domain counts.
+// parseResolver parses resolv.conf(5). The last search or domain line wins.
 func parseResolver(text string) (servers []string, search string) {
 	for line := range strings.Lines(text) {
 		f := strings.Fields(line)
@@ -43,15 +43,15 @@ func parseResolver(text string) (servers []string, search string) {
 	return servers, search
 }
 
-// isResolverSetting says whether the API shows and changes a line, by its words.
+// isResolverSetting reports whether the API manages the line with these fields.
 func isResolverSetting(words []string) bool {
 	return len(words) > 1 && (words[0] == "nameserver" || words[0] == "search" || words[0] == "domain")
 }
 
-// changeResolver leaves a file alone that another program writes: the change would be gone with that one's next.
+// changeResolver updates the file. It refuses one that another program manages, which would overwrite the change.
 func changeResolver(file string, servers []string, search string) error {
 	if target, err := os.Readlink(file); err == nil {
-		return fmt.Errorf("%s is a symbolic link to %s, which is managed by %s; change the settings there, or replace the link with a regular file", file, target, writerOf(target))
+		return fmt.Errorf("%s is a symbolic link to %s, which is managed by %s; change the settings there, or replace the link with a regular file", file, target, managerOf(target))
 	}
 	old, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -60,8 +60,8 @@ func changeResolver(file string, servers []string, search string) error {
 	return sys.WritePublicFile(file, []byte(withResolver(string(old), servers, search)))
 }
 
-// writerOf knows the programs that put such links there.
-func writerOf(target string) string {
+// managerOf names the program that manages a resolv.conf symlink with this target.
+func managerOf(target string) string {
 	for _, p := range [][2]string{{"systemd/resolve/", "systemd-resolved"}, {"resolvconf/", "resolvconf"}, {"NetworkManager/", "NetworkManager"}} {
 		if strings.Contains(target, p[0]) {
 			return p[1]
@@ -70,7 +70,7 @@ func writerOf(target string) string {
 	return "another program"
 }
 
-// withResolver has the new settings where the first of the old ones was, and every other line as it is.
+// withResolver puts the new settings in place of the first old one, and keeps all other lines.
 func withResolver(text string, servers []string, search string) string {
 	settings := ""
 	if search != "" {

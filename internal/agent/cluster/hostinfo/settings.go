@@ -20,13 +20,13 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// thisMachine is what can be found out of the hardware and the kernel; what cannot is left out.
+// thisMachine describes the hardware and the kernel. It omits what cannot be determined.
 func thisMachine() api.Machine {
-	m := parseProcessors(firstOf("/proc/cpuinfo"))
-	if f := strings.Fields(firstOf("/proc/loadavg")); len(f) > 3 {
+	m := parseCPUInfo(readKernelFile("/proc/cpuinfo"))
+	if f := strings.Fields(readKernelFile("/proc/loadavg")); len(f) > 3 {
 		m.Load = f[:3]
 	}
-	m.Kernel, m.KernelOf = strings.TrimSpace(firstOf("/proc/sys/kernel/osrelease")), strings.TrimSpace(firstOf("/proc/sys/kernel/version"))
+	m.Kernel, m.KernelOf = strings.TrimSpace(readKernelFile("/proc/sys/kernel/osrelease")), strings.TrimSpace(readKernelFile("/proc/sys/kernel/version"))
 	_, err := os.Stat("/sys/firmware/efi")
 	m.EFI = err == nil
 	if root, err := sys.StatFS("/"); err == nil {
@@ -38,14 +38,14 @@ func thisMachine() api.Machine {
 	return m
 }
 
-// firstOf is a file of the kernel's, "" for none.
-func firstOf(path string) string {
+// readKernelFile returns the content of a file in /proc or /sys, or "" if it cannot be read.
+func readKernelFile(path string) string {
 	text, _ := os.ReadFile(path)
 	return string(text)
 }
 
-// parseProcessors reads /proc/cpuinfo. A virtual machine may not say how its processors are arranged: then they are cores of one socket.
-func parseProcessors(text string) api.Machine {
+// parseCPUInfo parses /proc/cpuinfo. If a virtual machine reports no topology, its CPUs count as cores of one socket.
+func parseCPUInfo(text string) api.Machine {
 	m, sockets := api.Machine{Load: []string{"0.00", "0.00", "0.00"}}, map[string]bool{}
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(line, ":")

@@ -12,10 +12,10 @@ func TestProcessorsAreCountedBySocket(t *testing.T) {
 	one := "model name\t: Xeon\ncpu MHz\t\t: 2100.000\nphysical id\t: 0\ncpu cores\t: 8\n\n"
 	other := "model name\t: Xeon\ncpu MHz\t\t: 2100.000\nphysical id\t: 1\ncpu cores\t: 8\n\n"
 	want := api.Machine{Processor: "Xeon", MHz: "2100.000", Sockets: 2, Cores: 8, Load: []string{"0.00", "0.00", "0.00"}}
-	if diff := cmp.Diff(want, parseProcessors(one+one+other)); diff != "" {
+	if diff := cmp.Diff(want, parseCPUInfo(one+one+other)); diff != "" {
 		t.Error(diff)
 	}
-	if m := parseProcessors("model name\t: QEMU\n"); m.Sockets != 1 || m.Cores < 1 {
+	if m := parseCPUInfo("model name\t: QEMU\n"); m.Sockets != 1 || m.Cores < 1 {
 		t.Errorf("without an arrangement there are %d sockets of %d cores", m.Sockets, m.Cores)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Ticks are what all processors have spent since the boot, in hundredths of a second.
+// Ticks is the time that all CPUs have spent since boot, in hundredths of a second.
 type Ticks struct{ Busy, Waiting, total uint64 }
 
 // ReadTicks reads the CPU time counters from /proc/stat.
@@ -41,8 +41,8 @@ func Memory() (total, available int64, err error) {
 	return m["MemTotal"], m["MemAvailable"], err
 }
 
-// Meminfo is what the kernel tells of the machine's memory, in bytes, by the names in /proc/meminfo. MemAvailable
-// includes what ZFS can release of its cache.
+// Meminfo returns the values in /proc/meminfo by name, in bytes. MemAvailable includes the reclaimable part of the ZFS
+// cache.
 func Meminfo() (map[string]int64, error) {
 	data, err := os.ReadFile("/proc/meminfo")
 	if err != nil {

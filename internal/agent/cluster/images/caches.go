@@ -19,7 +19,7 @@ import (
 type cache struct {
 	pveconf.Storage
 	volumes []storage.Volume
-	err     error // of listing them
+	err     error // from listing the volumes
 }
 
 // caches lists the storages that allow one of the kinds of images, shared ones first.
@@ -44,7 +44,7 @@ func (s *Service) caches(ctx context.Context, kinds ...string) ([]cache, error) 
 	}
 	all := append(shared, local...)
 	var wg sync.WaitGroup
-	for i := range all { // at once, because one may hang
+	for i := range all { // in parallel, because one may hang
 		wg.Go(func() { all[i].volumes, all[i].err = s.Storages.Content(ctx, all[i].ID) })
 	}
 	wg.Wait()
@@ -78,9 +78,9 @@ func copiesOf(image catalog.Image, caches []cache) []string {
 	return ids
 }
 
-// choose returns the storage for a download: wish if it is usable, and otherwise the first that is.
-func (s *Service) choose(caches []cache, kind, wish string) (string, error) {
-	for _, wanted := range []string{wish, ""} {
+// choose returns the storage for a download: preferred if it is usable, and otherwise the first usable one.
+func (s *Service) choose(caches []cache, kind, preferred string) (string, error) {
+	for _, wanted := range []string{preferred, ""} {
 		for _, c := range caches {
 			if c.err == nil && (c.ID == wanted || wanted == "") {
 				return c.ID, nil

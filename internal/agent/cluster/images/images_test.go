@@ -56,8 +56,8 @@ func (s *site) add(name, typ, file string) error {
 		map[string]string{"url": s.URL + "/" + file, "key": base64.StdEncoding.EncodeToString(s.Key)})
 }
 
-func (s *site) ensure(on *images.Service, wish string) (string, error) {
-	return on.Ensure(s.t.Context(), images.Request{Name: "a:1", Kind: model.VM, Storage: wish}, s.t.Logf)
+func (s *site) ensure(on *images.Service, preferred string) (string, error) {
+	return on.Ensure(s.t.Context(), images.Request{Name: "a:1", Kind: model.VM, Storage: preferred}, s.t.Logf)
 }
 
 func (s *site) pull() error {
@@ -166,16 +166,16 @@ func TestAFailedPullLeavesNothing(t *testing.T) {
 }
 
 func TestADownloadGoesToTheWishedStorageOrElseASharedOne(t *testing.T) {
-	for wish, want := range map[string]string{"local": "local:", "disks": "shared:"} {
+	for preferred, want := range map[string]string{"local": "local:", "disks": "shared:"} {
 		s := newSite(t)
 		disks := "dir: disks\n\tpath " + t.TempDir() + "\n\tcontent images\n"
 		s.Node.Put(state.StorageCfgKey, disks)
-		_, err := s.ensure(s.images, wish)
+		_, err := s.ensure(s.images, preferred)
 		testutil.WantErrorWith(t, err, model.ErrInvalid, "`sauh pvesm set disks --content images,import`")
 		s.Node.Put(state.StorageCfgKey, fmt.Sprintf("%sdir: local\n\tpath %s\n\tcontent import\n"+
 			"dir: shared\n\tpath %s\n\tcontent import\n\tshared 1\n", disks, t.TempDir(), t.TempDir()))
-		if got, err := s.ensure(s.images, wish); !strings.HasPrefix(got, want) {
-			t.Errorf("wish %s: got %s: %v", wish, got, err)
+		if got, err := s.ensure(s.images, preferred); !strings.HasPrefix(got, want) {
+			t.Errorf("wish %s: got %s: %v", preferred, got, err)
 		}
 		_, err = s.images.PullImage(t.Context(), api.ImagePull{Name: "a:1", Kind: catalog.VM, Storage: "disks"})
 		testutil.WantErrorWith(t, err, model.ErrInvalid, "does not allow content type import")

@@ -19,7 +19,7 @@ const (
 	maxListed = 256 << 10
 )
 
-// listedImage is what a launch needs to know of a cached image.
+// listedImage is what a launch needs to know about a cached image.
 type listedImage struct {
 	Name  string `json:"name"`
 	Kind  string `json:"kind"`
@@ -46,7 +46,7 @@ func (s *Service) listed(source catalog.Source) []catalog.Image {
 	return images
 }
 
-// share tells the other nodes what an index lists. If that fails, the next read of the index retries.
+// share publishes the images of an index to the other nodes. If that fails, the next read of the index retries.
 func (s *Service) share(ctx context.Context, source catalog.Source, images []catalog.Image) {
 	rows := make([]listedImage, len(images))
 	for n, i := range images {
@@ -62,7 +62,7 @@ func (s *Service) share(ctx context.Context, source catalog.Source, images []cat
 	}
 }
 
-// swap changes a key that is still at a revision, and waits until this node sees that.
+// swap writes a key if it is still at a revision, and waits until the store cache has the write.
 func (s *Service) swap(ctx context.Context, revision int64, op store.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, state.QuorumTimeout)
 	defer cancel()

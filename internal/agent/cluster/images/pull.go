@@ -36,7 +36,7 @@ func (s *Service) Ensure(ctx context.Context, r Request, logf logFunc) (string, 
 		if locked {
 			return s.pull(ctx, image, target, logf)
 		}
-		// Only now, so that a guest need not wait for a newer version.
+		// Lock only now, so that a guest with a cached copy does not wait for the pull of a newer version.
 		unlock, err := s.lock(ctx, image, logf)
 		if err != nil {
 			return "", err

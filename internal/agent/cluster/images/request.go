@@ -17,7 +17,7 @@ type Request struct {
 
 // Catalog is what other components use of this package. The agent's member has it as Images.
 type Catalog interface {
-	// Find returns an image's row. model.ErrNotFound, with the names that exist.
+	// Find returns an image, or a model.ErrNotFound that lists the existing names.
 	Find(ctx context.Context, name string, kind model.GuestKind) (api.Image, error)
 	// Ensure returns the volume ID of a verified copy that this node can read: "nas:import/NAME.qcow2" for
 	// import-from, or "nas:vztmpl/NAME.tar.zst" for ostemplate. It contacts the source only if no storage has a copy.

@@ -156,7 +156,7 @@ func apply(section *pveconf.Section, e api.Edit) error {
 	return state.ApplyEdit(section, e, catalog.SourceOf)
 }
 
-// edit changes images.cfg after it has tried the source that results.
+// edit changes images.cfg after it has tested the resulting source.
 func (s *Service) edit(ctx context.Context, what, name string, change func(*pveconf.SectionFile) error) error {
 	e := state.SectionEdit{What: what, Key: SourcesKey, Change: change, Check: func(_, next []byte) error {
 		_, err := catalog.ParseSources(next, s.Builtin)

@@ -23,7 +23,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// ParseKey is the guest whose firewall's file a key is.
+// ParseKey returns the guest ID in the key of a guest's firewall file.
 func ParseKey(key string) (id model.VMID, ok bool) {
 	name, below := strings.CutPrefix(key, state.FirewallPrefix)
 	name, isFile := strings.CutSuffix(name, ".fw")
@@ -41,42 +41,43 @@ type Deps struct {
 	Set func(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error
 }
 
-// Filter has this node's kernel filter the cards of its guests as the files say, and of those that come, so that the rules are there before a guest is.
+// Filter keeps the kernel's rules for guest NICs equal to the firewall files. It also covers guests that are migrating
+// to this node, so that their rules are installed before they arrive.
 type Filter struct {
 	Deps
 
 	mu      sync.Mutex
-	arrived map[model.VMID]time.Time       // when guests that are here came from other nodes, for as long as it matters; guarded by mu
-	cards   map[model.VMID][]firewall.Card // that the file said when it could be read last; guarded by mu
+	arrived map[model.VMID]time.Time       // when guests migrated here, kept for firewall.ArrivalLasts; guarded by mu
+	nics    map[model.VMID][]firewall.Card // from each guest's last valid configuration; guarded by mu
 	local   state.GuestIndex[state.Guest]  // this node's guests that have filtered NICs; guarded by mu
-	said    string                         // what was logged last; guarded by mu
+	lastErr string                         // the last logged error; guarded by mu
 }
 
 // New returns a new [Filter]. It starts nothing.
 func New(d Deps) *Filter {
-	f := &Filter{Deps: d, cards: map[model.VMID][]firewall.Card{}}
-	f.local = state.GuestIndex[state.Guest]{Path: d.Node + "/", Derive: f.noteCards}
+	f := &Filter{Deps: d, nics: map[model.VMID][]firewall.Card{}}
+	f.local = state.GuestIndex[state.Guest]{Path: d.Node + "/", Derive: f.recordNICs}
 	return f
 }
 
-// noteCards records the filtered NICs of a guest, and reports whether it has any.
-func (f *Filter) noteCards(g state.Guest) (state.Guest, bool) {
+// recordNICs records the filtered NICs of a guest, and reports whether it has any.
+func (f *Filter) recordNICs(g state.Guest) (state.Guest, bool) {
 	if g.Err == nil {
-		f.cards[g.ID] = filteredCards(g.ID, g.Config)
+		f.nics[g.ID] = filteredNICs(g.ID, g.Config)
 	}
-	return g, len(f.cards[g.ID]) > 0
+	return g, len(f.nics[g.ID]) > 0
 }
 
-// filterPace is how often it is seen to that the kernel still filters.
-const filterPace = 10 * time.Second
+// repairInterval is how often the rules are reapplied, in case they were removed from the kernel.
+const repairInterval = 10 * time.Second
 
-// Run keeps the kernel's rules as they are wanted until ctx is done.
+// Run keeps the kernel's rules current until ctx is done.
 func (f *Filter) Run(ctx context.Context) {
-	follow(ctx, f.Mirror, f.reads, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
+	follow(ctx, f.Mirror, f.isInput, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
 }
 
-// reads reports whether the rules can depend on a key.
-func (f *Filter) reads(s storecache.Snapshot, key string) bool {
+// isInput reports whether the rules can depend on a key.
+func (f *Filter) isInput(s storecache.Snapshot, key string) bool {
 	if node, id, ok := model.ParseGuestConfigKey(key); ok {
 		_, migrating := s.Get(model.IntentPrefix + id.String())
 		return node == f.Node || migrating
@@ -84,7 +85,7 @@ func (f *Filter) reads(s storecache.Snapshot, key string) bool {
 	return strings.HasPrefix(key, state.FirewallPrefix) || strings.HasPrefix(key, model.IntentPrefix)
 }
 
-// Ready returns when the cards of a guest are filtered as the store says at this moment, or says why they cannot be.
+// Ready returns once a guest's NICs are filtered according to the latest configuration, or an error if they cannot be.
 func (f *Filter) Ready(ctx context.Context, id model.VMID) error {
 	if err := state.AwaitCached(ctx, f.Store, f.Mirror, state.ClusterFirewallKey); err != nil {
 		return err
@@ -96,7 +97,7 @@ func (f *Filter) Ready(ctx context.Context, id model.VMID) error {
 	return fmt.Errorf("guest %s has NICs with firewall=1: %w", id, err)
 }
 
-// apply returns the guests whose cards are to be filtered.
+// apply installs the rules, and returns the guests whose NICs must be filtered.
 func (f *Filter) apply(ctx context.Context) (filtered []firewall.Guest, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -109,26 +110,27 @@ func (f *Filter) apply(ctx context.Context) (filtered []firewall.Guest, err erro
 	if err == nil {
 		err = f.Set(ctx, cluster, filtered)
 	}
-	f.say(cmp.Or(err, unreadable))
+	f.logOnce(cmp.Or(err, unreadable))
 	return filtered, err
 }
 
-// say logs what is wrong, once.
-func (f *Filter) say(wrong error) {
-	said := ""
-	if wrong != nil {
-		said = wrong.Error()
+// logOnce logs an error unless it repeats the previous one.
+func (f *Filter) logOnce(err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
 	}
-	if said != f.said && said != "" {
-		f.Log.Warn("cannot apply firewall rules to guest NICs", "err", said)
+	if text != f.lastErr && text != "" {
+		f.Log.Warn("cannot apply firewall rules to guest NICs", "err", text)
 	}
-	f.said = said
+	f.lastErr = text
 }
 
-// guests are those that have cards with firewall=1. One whose rules cannot be read is closed, and unreadable says why.
+// guests returns the guests that have NICs with firewall=1. New connections of a guest with invalid rules are blocked,
+// and unreadable gives the reason.
 func (f *Filter) guests(s storecache.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
-	for _, g := range f.here(s) {
-		next := firewall.Guest{VMID: g.ID, Cards: f.cards[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
+	for _, g := range f.localAndIncoming(s) {
+		next := firewall.Guest{VMID: g.ID, Cards: f.nics[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
 		file, err := guestFirewall(s, g.ID)
 		if err == nil && file.Options["enable"] != "1" {
 			continue
@@ -145,8 +147,8 @@ func (f *Filter) guests(s storecache.Snapshot, cluster *firewall.File) (out []fi
 	return out, unreadable
 }
 
-// here returns the guests with filtered NICs that are on this node or on their way to it.
-func (f *Filter) here(s storecache.Snapshot) []state.Guest {
+// localAndIncoming returns the guests with filtered NICs that are on this node or migrating to it.
+func (f *Filter) localAndIncoming(s storecache.Snapshot) []state.Guest {
 	local, _ := f.local.At(s)
 	all := slices.SortedFunc(maps.Values(local), func(a, b state.Guest) int { return cmp.Compare(a.ID, b.ID) })
 	arrived := map[model.VMID]time.Time{}
@@ -155,11 +157,11 @@ func (f *Filter) here(s storecache.Snapshot) []state.Guest {
 			arrived[id] = at
 		}
 	}
-	coming, _ := state.IntentsIn(s) // one that cannot be read brings nobody
-	for id, in := range coming {
+	intents, _ := state.IntentsIn(s) // an unreadable record is ignored
+	for id, in := range intents {
 		if g, ok := state.GuestOn(s, in.Source, id); ok && in.Target == f.Node {
 			arrived[id] = time.Now()
-			if _, filtered := f.noteCards(g); filtered {
+			if _, filtered := f.recordNICs(g); filtered {
 				all = append(all, g)
 			}
 		}
@@ -168,8 +170,8 @@ func (f *Filter) here(s storecache.Snapshot) []state.Guest {
 	return all
 }
 
-// filteredCards are the cards with firewall=1, those included that wait to be plugged in.
-func filteredCards(id model.VMID, conf *pveconf.Guest) []firewall.Card {
+// filteredNICs returns the NICs with firewall=1, including pending ones.
+func filteredNICs(id model.VMID, conf *pveconf.Guest) []firewall.Card {
 	all := conf.Nets()
 	if next, err := pending.Merged(conf); err == nil {
 		for _, n := range next.Nets() {
@@ -181,11 +183,11 @@ func filteredCards(id model.VMID, conf *pveconf.Guest) []firewall.Card {
 	var out []firewall.Card
 	for _, n := range all {
 		if _, i, ok := pveconf.SplitIndex(n.Key); ok && n.Firewall && n.Bridge != "" {
-			card := firewall.Card{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil}
+			nic := firewall.Card{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil}
 			if conf.Kind() == model.CT {
-				card.Tap, card.IP, card.IP6 = netconf.VethName(id, i), staticAddress(n, "ip"), staticAddress(n, "ip6")
+				nic.Tap, nic.IP, nic.IP6 = netconf.VethName(id, i), staticAddress(n, "ip"), staticAddress(n, "ip6")
 			}
-			out = append(out, card)
+			out = append(out, nic)
 		}
 	}
 	return out
@@ -201,12 +203,12 @@ func staticAddress(n pveconf.Net, option string) netip.Addr {
 	return netip.Addr{}
 }
 
-// clusterFirewall is what cluster.fw says; nobody changes it.
+// clusterFirewall returns the parsed cluster.fw. The caller must not modify it.
 func clusterFirewall(s storecache.Snapshot) (*firewall.File, error) {
 	return ParseFile(s, state.ClusterFirewallKey, firewall.OfCluster)
 }
 
-// guestFirewall is what a guest's file says; nobody changes it.
+// guestFirewall returns a guest's parsed firewall file. The caller must not modify it.
 func guestFirewall(s storecache.Snapshot, id model.VMID) (*firewall.File, error) {
 	return ParseFile(s, state.GuestFirewallKey(id), firewall.OfGuest)
 }

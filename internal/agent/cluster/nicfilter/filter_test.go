@@ -43,12 +43,13 @@ func TestTheCardsWithAFirewallAreFilteredAsTheFilesSay(t *testing.T) {
 	}
 }
 
-// From before its first packet here until its connections are known, a guest that moves has rules that let them go on.
+// From before its first packet on this node until its connections are tracked, a migrating guest has rules that keep
+// those connections open.
 func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
 	n := agenttest.NewNode(t)
 	var fails error
 	wanted := n.Filters(&fails)
-	const on, card = "[OPTIONS]\nenable: 1\n", "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\n"
+	const on, nic = "[OPTIONS]\nenable: 1\n", "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\n"
 	n.Put(state.ClusterFirewallKey, on)
 	n.Put(state.GuestFirewallKey(100), on)
 	look := func(what, want string) {
@@ -58,7 +59,7 @@ func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
 			t.Errorf("%s: %q, want %q", what, *wanted, want)
 		}
 	}
-	n.Put(model.GuestConfigKey("n2", 100), card)
+	n.Put(model.GuestConfigKey("n2", 100), nic)
 	look("on another node", "")
 	intent := model.IntentPrefix + "100"
 	n.Put(intent, string(state.MustJSON(model.Intent{VMID: 100, Source: "n2", Target: "n1"})))
@@ -68,7 +69,7 @@ func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
 	n.Put(intent, string(state.MustJSON(model.Intent{VMID: 100, Source: "n2", Target: "n1"})))
 	look("on its way again", "100 tap100i0 on vmbr0 arrived\n")
 	n.Delete(model.GuestConfigKey("n2", 100))
-	n.Put(model.GuestConfigKey("n1", 100), card)
+	n.Put(model.GuestConfigKey("n1", 100), nic)
 	n.Delete(intent)
 	look("when it is here", "100 tap100i0 on vmbr0 arrived\n")
 	(*n.Member.Filter.Arrived())[100] = time.Now().Add(-firewall.ArrivalLasts)
@@ -79,7 +80,7 @@ func TestAGuestsRulesGoWithItAndComeWithItsClone(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	const rules = "[RULES]\nIN SSH(ACCEPT)\n"
 	n.Put(state.GuestFirewallKey(100), rules)
-	n.Put(state.GuestFirewallKey(200), "[OPTIONS]\nenable: 0\n") // left by another one
+	n.Put(state.GuestFirewallKey(200), "[OPTIONS]\nenable: 0\n") // left by an earlier guest
 	testutil.Must(t, n.Run(n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 200, Full: true})))
 	if got := n.Get(state.GuestFirewallKey(200)); got != rules {
 		t.Errorf("the clone has\n%s", got)

@@ -49,7 +49,7 @@ func (l *PacketLog) Run(ctx context.Context) {
 		if before == nil && ctx.Err() == nil {
 			l.Log.Warn("cannot read the firewall log", "err", err)
 		}
-		state.Sleep(ctx, filterPace)
+		state.Sleep(ctx, repairInterval)
 	})
 }
 

@@ -24,7 +24,7 @@ type NodeDeps struct {
 	Mirror *storecache.Mirror
 	// Networks is network.LocalNetworks.
 	Networks func(addresses ...string) ([]netip.Prefix, error)
-	// Moved, if not nil, returns addresses of members that their records lack.
+	// Moved, if not nil, returns new addresses of members that their node records do not have yet.
 	Moved func() []netip.Addr
 	// Set is network.NodeFilter.Set.
 	Set func(ctx context.Context, cluster *firewall.File, node firewall.Node) error
@@ -84,7 +84,7 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 	}
 	members, err := storecache.List[model.Node](s, model.NodePrefix)
 	if err != nil {
-		return err // rules without one of the members would cut it off
+		return err // rules that omit a member would block its traffic
 	}
 	for _, m := range members {
 		for _, text := range m.Value.AllAddresses() {
@@ -117,7 +117,7 @@ func serviceNetworks(s storecache.Snapshot) (migration, storage []netip.Prefix) 
 	return []netip.Prefix{network}, ceph.Networks(conf.Value)
 }
 
-// follow calls do now, after each change of its inputs, and every filterPace, until ctx is done.
+// follow calls do now, after each change of its inputs, and every repairInterval, until ctx is done.
 func follow(ctx context.Context, m *storecache.Mirror, inputs storecache.Filter, do func()) {
 	changed, stop := m.SubscribeFunc(inputs)
 	defer stop()
@@ -126,7 +126,7 @@ func follow(ctx context.Context, m *storecache.Mirror, inputs storecache.Filter,
 		select {
 		case <-ctx.Done():
 		case <-changed:
-		case <-time.After(filterPace):
+		case <-time.After(repairInterval):
 		}
 	}
 }

@@ -26,7 +26,8 @@ type Config struct {
 	Cluster string `json:"cluster"`
 	// Bridge is the bridge that guests use when their configuration names none.
 	Bridge string `json:"bridge"`
-	// Mounts are the directories where the cluster's configuration is shown as files. Without the key it is the usual one, with an empty list none.
+	// Mounts are the directories at which the cluster configuration is mounted. If the key is absent, the default
+	// applies; an empty list disables the mount.
 	Mounts []string `json:"mounts"`
 	// WebURL is where browsers reach this node, if not at port 8006 of Mgmt. The other nodes' web UIs link to it.
 	WebURL string `json:"web_url"`
@@ -43,22 +44,22 @@ type Config struct {
 // The smallest quota holds a few of the largest transactions, and the largest is the most that etcd recommends.
 const minStoreQuotaMiB, maxStoreQuotaMiB = 16, 8192
 
-// Paths says where the agent keeps things. DefaultPaths is what everybody uses; tests have their own.
+// Paths holds the locations of the agent's files. Only tests use anything but DefaultPaths.
 type Paths struct {
 	Config     string // agent.json
 	State      string // certificates, the store's data, tasks
 	Run        string // sockets and pid files
 	CgroupRoot string // mount point of cgroup v2
-	Files      string // where the configuration is shown as files unless agent.json says otherwise; "" for nowhere
+	Files      string // default mount point of the cluster configuration; "" for none
 	VZDump     string // the node's defaults for backups; "" for none
-	// PVEFiles shows the configuration too, unless agent.json says otherwise or the directory is in use. Only the
+	// PVEFiles is a second mount point, used unless agent.json sets the mounts or the directory is in use. Only the
 	// service of an installed node sets it, to /etc/pve.
 	PVEFiles string
 	// AgettyReload is the file whose change makes agetty read the console banner again; "" for none.
 	AgettyReload string
 }
 
-// DefaultPaths are the places on a node.
+// DefaultPaths returns the paths on a node.
 func DefaultPaths() Paths {
 	return Paths{
 		Config: "/etc/sauh/agent.json", State: "/var/lib/sauh", Run: "/run/sauh", CgroupRoot: "/sys/fs/cgroup",
@@ -100,7 +101,7 @@ func (p Paths) ShutdownState() string { return filepath.Join(p.Run, "ending.json
 // SyncRun has the sockets of synchronous replication. It is beside Run, because the guests' users must reach them.
 func (p Paths) SyncRun() string { return filepath.Clean(p.Run) + "-sync" }
 
-// SyncReplicas has the files that say which volumes are synchronous replicas.
+// SyncReplicas has the files that mark volumes as synchronous replicas.
 func (p Paths) SyncReplicas() string { return filepath.Join(p.State, "replicas") }
 
 // GuestsCgroup is the parent cgroup of all guests.
@@ -166,12 +167,12 @@ func (p Paths) StandaloneKey() string { return filepath.Join(p.State, "standalon
 // Banner is the text for the console's login prompt.
 func (p Paths) Banner() string { return filepath.Join(p.Run, "issue") }
 
-// Membership is what a node must remember to find its cluster again; it is
-// written last when the node creates or joins one, and removed first when it leaves.
+// Membership is what a node needs to reconnect to its cluster. It is written last when the node creates or joins a
+// cluster, and removed first when it leaves.
 type Membership struct {
 	Node     model.Node          `json:"node"`
 	Cluster  model.Cluster       `json:"cluster"`
-	Initial  map[string][]string `json:"initial"` // peer URLs by node name, as at the start
+	Initial  map[string][]string `json:"initial"` // initial peer URLs by node name
 	Existing bool                `json:"existing"`
 }
 

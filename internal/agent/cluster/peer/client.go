@@ -34,7 +34,7 @@ type Deps struct {
 	Transport func(node string) http.RoundTripper
 }
 
-// Client reaches the other members' agents and answers them; it implements api.Peers.
+// Client sends requests to the other members' agents and serves theirs. It implements api.Peers.
 type Client struct {
 	Deps
 
@@ -50,10 +50,10 @@ func New(d Deps) *Client {
 	return &Client{Deps: d, mux: http.NewServeMux(), transports: map[string]connections{}}
 }
 
-// connections are those to one life of a member at its addresses.
+// connections is the connection pool for one member. key combines the member's addresses, boot ID and epoch.
 type connections struct {
-	of string
-	tr *http.Transport
+	key string
+	tr  *http.Transport
 }
 
 // LocalNode implements api.Peers.
@@ -67,17 +67,17 @@ func (p *Client) RoundTripper(node string) (http.RoundTripper, error) {
 // Handler implements api.Peers.
 func (p *Client) Handler() http.Handler { return p.mux }
 
-// Response is the envelope of what agents tell each other.
+// Response is the envelope of a response between agents.
 type Response[T any] struct {
 	Data  T      `json:"data"`
 	Kind  string `json:"kind,omitempty"`
 	Error string `json:"error,omitempty"`
 }
 
-// The longest requests, in bytes. That for a guest that arrives has what its cloud-init reads, 4 MiB at most, in base64.
+// Request size limits in bytes. An incoming migration's request contains up to 4 MiB of cloud-init data in base64.
 const (
-	strangerRequest = 1 << 20
-	memberRequest   = 8 << 20
+	maxNonMemberRequest = 1 << 20
+	maxMemberRequest    = 8 << 20
 )
 
 // The requests that a node may send without being a member.
@@ -87,8 +87,8 @@ const (
 	GenerationPath = "generation" // whether the cluster was recovered without the node
 )
 
-// Handle serves a path below /api2/json/sauh/ by f; peer, the caller's node name, comes from its certificate. Only the
-// paths above are open to others than members.
+// Handle registers f for a path below /api2/json/sauh/. peer is the caller's node name, taken from its certificate.
+// Only the paths above are open to non-members.
 func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, peer string, r Req) (Resp, error)) {
 	open := path == JoinPath || path == StandingPath || path == GenerationPath
 	p.mux.HandleFunc("POST /api2/json/sauh/"+path, func(w http.ResponseWriter, r *http.Request) {
@@ -99,9 +99,9 @@ func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, p
 				return model.Errorf(model.ErrInvalid, "only cluster members may call this method")
 			}
 			var req Req
-			limit := int64(memberRequest)
+			limit := int64(maxMemberRequest)
 			if open {
-				limit = strangerRequest
+				limit = maxNonMemberRequest
 			}
 			if err := json.NewDecoder(io.LimitReader(r.Body, limit)).Decode(&req); err != nil {
 				return model.Invalidf("body", "%v", err)
@@ -110,13 +110,13 @@ func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, p
 			return err
 		}()
 		if err != nil {
-			if !open || path == JoinPath { // nodes without quorum ask each other all the time
+			if !open || path == JoinPath { // nodes without quorum poll each other constantly
 				p.Log.Info("peer request refused", "path", r.URL.Path, "from", r.RemoteAddr, "err", err)
 			}
 			out.Kind, out.Error = model.KindOf(err), err.Error()
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
+		_ = json.NewEncoder(w).Encode(out) // the caller detects a truncated response
 	})
 }
 
@@ -142,10 +142,10 @@ func request[Resp any](ctx context.Context, p *Client, method, node, path string
 	}
 	resp, err := (&http.Client{Transport: tr}).Do(hr)
 	if errors.Is(err, context.Canceled) {
-		return out.Data, fmt.Errorf("request to node %s: %w", node, err) // whoever asked gave up: that says nothing of the node
+		return out.Data, fmt.Errorf("request to node %s: %w", node, err) // a cancellation is not the node's fault
 	}
 	if post := new(url.Error); errors.As(err, &post) {
-		err = post.Err // the address in it is none that a person knows
+		err = post.Err // the internal URL means nothing to the user
 	}
 	if err != nil {
 		return out.Data, model.Errorf(model.ErrUnavailable, "node %s is not responding: %s", node, strings.ReplaceAll(err.Error(), "\n", "; "))
@@ -166,24 +166,26 @@ func request[Resp any](ctx context.Context, p *Client, method, node, path string
 	return out.Data, nil
 }
 
-// lastPatience is how long a node may write down what it has taken: its kernel can have a fifth of its memory that is not on the disks yet.
-const lastPatience = time.Hour
+// flushTimeout is how long a receiver may take to flush a stream to disk. Dirty pages can fill a fifth of its memory.
+const flushTimeout = time.Hour
 
-// WipeTimeout is how long a node may take nothing while it clears a volume for what comes. A thick volume of 4 TB at 200 MB/s takes as long.
+// WipeTimeout is how long a receiver may stall while it zeroes the target volume. That is enough for a thick volume of
+// 4 TB at 200 MB/s.
 const WipeTimeout = 6 * time.Hour
 
-// Stream posts what send writes to another member's agent, which answers when it has all. send gets io.ErrClosedPipe once the other end wants no more, or is silent for
-// longer than patience. How long send needs between two writes does not count. what is the name of it in errors.
-func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.Values, what string, patience time.Duration, send func(io.Writer) error) (Resp, error) {
+// Stream posts the data that send writes to another member's agent, which responds when it has received everything.
+// send gets io.ErrClosedPipe once the receiver stops reading or a write blocks for longer than timeout. The time
+// between two writes does not count. what names the data in errors.
+func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.Values, what string, timeout time.Duration, send func(io.Writer) error) (Resp, error) {
 	var out Response[Resp]
 	tr, err := p.transport(node)
 	if err != nil {
 		return out.Data, err
 	}
-	silent := model.Errorf(model.ErrUnavailable, "node %s stopped responding while receiving %s; check the node and its storages", node, what)
+	errStalled := model.Errorf(model.ErrUnavailable, "node %s stopped responding while receiving %s; check the node and its storages", node, what)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stall := time.AfterFunc(patience, func() { cancel(silent) })
+	stall := time.AfterFunc(timeout, func() { cancel(errStalled) })
 	defer stall.Stop()
 	stall.Stop() // until something is written
 	body, w := io.Pipe()
@@ -193,8 +195,8 @@ func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.V
 	}
 	sent := make(chan error, 1)
 	go func() {
-		err := send(patientWriter{w, stall, patience})
-		stall.Reset(max(lastPatience, patience))
+		err := send(timeoutWriter{w, stall, timeout})
+		stall.Reset(max(flushTimeout, timeout))
 		w.CloseWithError(err)
 		sent <- err
 	}()
@@ -203,13 +205,13 @@ func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.V
 		err = json.NewDecoder(resp.Body).Decode(&out)
 		resp.Body.Close()
 	}
-	_ = body.Close() // ends send if the other end wants no more
-	own := <-sent
+	_ = body.Close() // unblocks send if the receiver has stopped reading
+	sendErr := <-sent
 	switch {
-	case (own != nil || err != nil) && errors.Is(context.Cause(ctx), silent):
-		return out.Data, silent
-	case own != nil && !errors.Is(own, io.ErrClosedPipe):
-		return out.Data, own
+	case (sendErr != nil || err != nil) && errors.Is(context.Cause(ctx), errStalled):
+		return out.Data, errStalled
+	case sendErr != nil && !errors.Is(sendErr, io.ErrClosedPipe):
+		return out.Data, sendErr
 	case err != nil:
 		return out.Data, model.Errorf(model.ErrUnavailable, "node %s did not receive %s: %v", node, what, err)
 	case out.Error != "":
@@ -218,21 +220,21 @@ func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.V
 	return out.Data, nil
 }
 
-// patientWriter lets a timer run while a write waits.
-type patientWriter struct {
-	to       io.Writer
-	stall    *time.Timer
-	patience time.Duration
+// timeoutWriter runs a timer while a write blocks.
+type timeoutWriter struct {
+	to      io.Writer
+	stall   *time.Timer
+	timeout time.Duration
 }
 
-func (w patientWriter) Write(b []byte) (int, error) {
-	w.stall.Reset(w.patience)
+func (w timeoutWriter) Write(b []byte) (int, error) {
+	w.stall.Reset(w.timeout)
 	defer w.stall.Stop()
 	return w.to.Write(b)
 }
 
-// transport returns the connections to a member's API; they are kept and shared while the member lives. Those to a node that
-// was booted or cut off since are given up: nobody is at their other end, and who used one would wait for seconds until that is noticed.
+// transport returns the shared connection pool for a member's API. The pool is replaced after the node has rebooted or
+// been fenced: its connections are dead, and a request on one would take seconds to fail.
 func (p *Client) transport(node string) (http.RoundTripper, error) {
 	n, err := p.Roster.Node(node)
 	if err != nil {
@@ -243,13 +245,13 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 	}
 	live, err := storecache.Get[model.Live](p.Mirror.Snapshot(), model.LivePrefix+node)
 	if err != nil {
-		live.Value = model.Live{} // what cannot be read is one life
+		live.Value = model.Live{} // all unreadable records count as the same boot
 	}
-	of := fmt.Sprint(n.Mgmt, " ", n.Cluster, " ", live.Value.BootID, " ", live.Value.Epoch)
+	key := fmt.Sprint(n.Mgmt, " ", n.Cluster, " ", live.Value.BootID, " ", live.Value.Epoch)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	old := p.transports[node]
-	if old.tr != nil && old.of == of {
+	if old.tr != nil && old.key == key {
 		return old.tr, nil
 	}
 	if old.tr != nil {
@@ -269,12 +271,12 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 			return p.dialer.DialAny(ctx, "tcp", []string{net.JoinHostPort(n.Cluster, APIPort), net.JoinHostPort(n.Mgmt, APIPort)})
 		},
 		MaxIdleConnsPerHost: 8, IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 3 * time.Second,
-		DisableCompression: true, // what a client asked for is passed on as it is
+		DisableCompression: true, // pass the client's Accept-Encoding through unchanged
 	}
 	if len(n.Addresses()) > 1 {
 		tr.DialContext = network.Redialer{Dial: tr.DialContext, TLS: conf, Replace: func(net.Conn) { p.retire(node, tr) }}.DialContext
 	}
-	p.transports[node] = connections{of, tr}
+	p.transports[node] = connections{key, tr}
 	return tr, nil
 }
 
@@ -293,7 +295,7 @@ func (p *Client) HandleStream(path string, h http.HandlerFunc) {
 	p.mux.HandleFunc("POST /api2/json/sauh/peer/"+path, h)
 }
 
-// HandleMember serves a path with a format of its own to members; node is the caller's name.
+// HandleMember serves a path with a custom format to members only. node is the caller's name.
 func (p *Client) HandleMember(path string, h func(w http.ResponseWriter, r *http.Request, node string)) {
 	p.HandleStream(path, func(w http.ResponseWriter, r *http.Request) {
 		node := certs.PeerName(r.TLS)

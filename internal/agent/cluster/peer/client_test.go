@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// A node that was booted anew has no end of the connections to its life before, and may not even refuse them.
+// A rebooted node has lost its earlier connections, and may not even reset them.
 func TestConnectionsToAPeersLifeBeforeAreGivenUp(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
@@ -77,7 +77,7 @@ func TestANodeIsNotBlamedForWhoGaveUpAsking(t *testing.T) {
 	}
 }
 
-// A guest whose disks are being sent can neither start nor stop until that is over.
+// A guest can neither start nor stop while its disks are being sent.
 func TestNobodyWaitsForANodeThatTakesNothing(t *testing.T) {
 	over := make(chan struct{})
 	p := agenttest.NewNode(t).Receiver(func(http.ResponseWriter, *http.Request) { <-over })
@@ -105,7 +105,7 @@ type endless struct{}
 func (endless) Read(b []byte) (int, error) { return len(b), nil }
 
 func TestWhoSendsMayReadForLongAndWhoTakesMayWriteForLong(t *testing.T) {
-	const patience = time.Second
+	const timeout = time.Second
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	synctest.Test(t, func(t *testing.T) {
@@ -118,16 +118,16 @@ func TestWhoSendsMayReadForLongAndWhoTakesMayWriteForLong(t *testing.T) {
 				return
 			}
 			_, _ = io.Copy(io.Discard, r.Body)
-			time.Sleep(2 * patience)
+			time.Sleep(2 * timeout)
 			_, _ = io.WriteString(far, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}")
 		}()
 		p := n.Peers(&tls.Config{})
 		rt := testutil.Value(p.RoundTripper("n2"))(t)
 		rt.(*http.Transport).DialTLSContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
-		_, err := peer.Stream[struct{}](t.Context(), p, "n2", "volume", nil, "it", patience, func(w io.Writer) error {
-			time.Sleep(2 * patience)
+		_, err := peer.Stream[struct{}](t.Context(), p, "n2", "volume", nil, "it", timeout, func(w io.Writer) error {
+			time.Sleep(2 * timeout)
 			_, err := io.WriteString(w, "something")
-			time.Sleep(2 * patience)
+			time.Sleep(2 * timeout)
 			return err
 		})
 		testutil.Must(t, err)

@@ -7,8 +7,8 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// MembersStore returns the store for those who edit user.cfg. Its transactions refuse to move guests into a pool that
-// has no room for them.
+// MembersStore returns the store through which user.cfg must be edited. Its transactions refuse to add guests to a pool
+// whose limits they would exceed.
 func (s *Service) MembersStore() store.Store { return membersStore{s.Store, s} }
 
 type membersStore struct {

@@ -123,13 +123,13 @@ func (s *Service) Reserve(ctx context.Context, c quota.Change) (release func(), 
 		}
 	}
 	if err != nil {
-		s.hold(r.key, false) // Sweep deletes a claim whose answer was lost
+		s.hold(r.key, false) // Sweep deletes a claim whose response was lost
 		return nil, err
 	}
 	return func() { s.release(context.WithoutCancel(ctx), r) }, nil
 }
 
-// ReserveTemporary is Reserve for a temporary guest that is made from the guest of. It counts in that guest's pool,
+// ReserveTemporary is Reserve for a temporary guest that is derived from guest of. It counts in that guest's pool,
 // unless the user could create it anywhere.
 func (s *Service) ReserveTemporary(ctx context.Context, of model.VMID, c quota.Change) (release func(), err error) {
 	config := s.configIn(s.Mirror.Snapshot())
@@ -162,7 +162,7 @@ func (s *Service) release(ctx context.Context, r *request) {
 	}
 }
 
-// request is a change with what was found out about it, which a retry does not ask the storages again.
+// request is a change together with its measured sizes, so that a retry need not query the storages again.
 type request struct {
 	quota.Change
 	key    string
@@ -218,7 +218,7 @@ func (s *Service) admit(ctx context.Context, r *request) (txn store.Txn, err err
 	return txn, nil
 }
 
-// check refuses a request that gives its guest the usage want, if a pool has no room for that.
+// check rejects a request if the guest's resulting usage, want, would exceed a pool's limits.
 func (l *ledger) check(pool string, r *request, want quota.Usage) error {
 	members := l.members(pool)
 	if _, ok := members[r.From]; ok { // the volumes stay in the pool

@@ -25,7 +25,7 @@ const sweepInterval = 10 * time.Second
 // nodes cannot ask its local storages.
 type measurement struct {
 	Sizes quota.Sizes `json:"sizes"`
-	// Of is what the configuration said when all volumes were last measured.
+	// Of has the sizes in the configuration when all volumes were last measured.
 	Of quota.Sizes `json:"of,omitempty"`
 }
 

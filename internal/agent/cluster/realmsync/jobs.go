@@ -72,7 +72,7 @@ func parseJob(s pveconf.Section) (job, error) {
 	return j, err
 }
 
-// CheckJobs returns the first error in those sync jobs of next that old does not have in the same words.
+// CheckJobs returns the first error in the sync jobs that next adds or changes relative to old.
 func CheckJobs(old, next vzdump.JobFile) error {
 	for _, s := range next.Sections(vzdump.RealmSyncType) {
 		known := slices.ContainsFunc(old.Sections(vzdump.RealmSyncType), func(o pveconf.Section) bool {

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/notify"
 )
 
-// syncTimeout ends the sync with a server that sends pages forever.
+// syncTimeout aborts a sync with a server that sends pages forever.
 const syncTimeout = 30 * time.Minute
 
 // Deps are the dependencies of [Service].

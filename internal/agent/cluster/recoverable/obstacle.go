@@ -76,7 +76,8 @@ func (o overlay) parse[T any](key string, parse func([]byte) ([]T, error)) []T {
 	return r.Value
 }
 
-// obstacle keeps other nodes from taking a guest over. Its remedy is for a change of the guest's own configuration.
+// obstacle is a reason why no other node could recover a guest. Its remedy applies to a change of the guest's own
+// configuration.
 type obstacle struct{ why, remedy string }
 
 func (o *obstacle) refusal(g state.Guest, remedy string) error {
@@ -87,7 +88,7 @@ func (o *obstacle) refusal(g state.Guest, remedy string) error {
 	return refusedError{model.Errorf(model.ErrInvalid, "HA could no longer recover %s: %s; %s", g.SID(), o.why, ignore)}
 }
 
-// obstacle says why no other node could take a guest over with a configuration. It is nil if one could.
+// obstacle returns why no other node could recover a guest with this configuration, or nil if one could.
 func (c cluster) obstacle(g state.Guest, conf *pveconf.Guest) *obstacle {
 	nodes, o := c.candidates(g, conf)
 	if len(nodes) > 0 {
@@ -180,7 +181,7 @@ func (c cluster) protects(job pveconf.Replication, g state.Guest, own []pveconf.
 	return !target.Value.Fenced && snapsync.Missing(job, last.Value, g.Node, own) == ""
 }
 
-// obstacleOn says why a node that has the guest's local disks could not take it over. It is nil if it could.
+// obstacleOn returns why a node that has the guest's local disks could not recover it, or nil if it could.
 func (c cluster) obstacleOn(node string, g state.Guest, conf *pveconf.Guest) *obstacle {
 	if a := c.strictAffinity(g); a != nil {
 		if _, listed := a.Priority[node]; !listed {
@@ -221,8 +222,8 @@ func (c cluster) strictAffinity(g state.Guest) *rules.NodeAffinity {
 	return nil
 }
 
-// pinned reports whether a strict rule names one node for a guest. Such a rule is never refused: it can only mean that
-// the guest must rather stay down than run elsewhere.
+// pinned reports whether a strict rule names one node for a guest. Such a rule is never rejected: it can only mean that
+// the guest should stay down rather than run elsewhere.
 func (c cluster) pinned(g state.Guest) bool {
 	a := c.strictAffinity(g)
 	return a != nil && len(a.Priority) == 1

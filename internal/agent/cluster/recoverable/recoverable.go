@@ -37,7 +37,7 @@ const cacheTimeout = 5 * time.Second
 type Checker struct {
 	Store  store.Store
 	Mirror *storecache.Mirror
-	// Replicable says why a job cannot replicate the disks of a configuration.
+	// Replicable returns an error if a job cannot replicate the disks of a configuration.
 	Replicable func(pveconf.Replication, *pveconf.Guest) error
 }
 
@@ -138,7 +138,7 @@ func (k *Checker) confirmed(check func(storecache.Snapshot) error) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), cacheTimeout)
 	defer cancel()
-	_ = state.AwaitCached(ctx, k.Store, k.Mirror, state.HAResourcesKey) // otherwise the cache decides as it is
+	_ = state.AwaitCached(ctx, k.Store, k.Mirror, state.HAResourcesKey) // on failure, use the cache as it is
 	return check(k.Mirror.Snapshot())
 }
 

@@ -69,7 +69,7 @@ type update struct {
 	snap storecache.Snapshot
 	// apply writes the applied record even if it is unchanged, which makes the nodes try again.
 	apply bool
-	// also are further writes.
+	// also holds additional writes.
 	also []store.Op
 }
 
@@ -221,7 +221,7 @@ func (s *Service) SDNProblems() ([]sdn.Problem, error) {
 	return problems, err
 }
 
-// Warnings says what keeps the pending changes in a configuration file from being applied.
+// Warnings returns the problems that prevent the pending changes in a configuration file from being applied.
 func (s *Service) Warnings(file string) (out []string) {
 	k, isSDN := sdn.KindOfFile(file)
 	if !isSDN {

@@ -19,7 +19,7 @@ const (
 	// applyTimeout is how long the task of an apply waits for a node. requestTimeout is shorter than clients' timeouts.
 	applyTimeout   = time.Minute
 	requestTimeout = 10 * time.Second
-	// statusInterval is how often a wait looks again. A node that goes offline changes no key.
+	// statusInterval is the polling interval of a wait. A node that goes offline changes no key.
 	statusInterval = 20 * time.Millisecond
 )
 
@@ -94,7 +94,7 @@ func (s *Service) report(ctx context.Context, revision int64, logf func(string, 
 	return nil
 }
 
-// Failures says, for doctor, which networks do not work on this node and why.
+// Failures lists, for the doctor, the networks that do not work on this node and why.
 func (s *Service) Failures() (out []string) {
 	problems := statusOf(s.Mirror.Snapshot(), s.Node).Problems
 	for _, network := range state.SortedKeys(problems) {

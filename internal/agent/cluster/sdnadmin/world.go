@@ -15,25 +15,25 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// askTimeout is how long a change waits for a node's interfaces. A node that misses it reports a conflict in its
+// queryTimeout is how long a change waits for a node's interfaces. A node that misses it reports a conflict in its
 // status.
-const askTimeout = 3 * time.Second
+const queryTimeout = 3 * time.Second
 
-// interfaces asks the online nodes for their interfaces. Of the others, it knows only the addresses.
+// interfaces queries the online nodes for their interfaces. For offline nodes, it returns only the known addresses.
 func (s *Service) interfaces(ctx context.Context) []sdn.Interface {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	nodes := state.Roster{Mirror: s.Mirror}.Nodes()
 	lists := make([][]sdn.Interface, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
-		wg.Go(func() { lists[i] = append(s.ask(ctx, n), knownAddresses(n)) })
+		wg.Go(func() { lists[i] = append(s.queryInterfaces(ctx, n), knownAddresses(n)) })
 	}
 	wg.Wait()
 	return append(slices.Concat(lists...), sdn.Interface{Addresses: s.Servers(ctx)})
 }
 
-func (s *Service) ask(ctx context.Context, n model.Node) (out []sdn.Interface) {
+func (s *Service) queryInterfaces(ctx context.Context, n model.Node) (out []sdn.Interface) {
 	if n.Witness || !s.online(n.Name) {
 		return nil
 	}

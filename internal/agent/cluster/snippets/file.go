@@ -34,9 +34,9 @@ type cachedFile struct {
 	changed time.Time
 }
 
-// settled is the age from which a file's change time proves that it is unchanged: two writes within one tick of the
+// stableAge is the age from which a file's change time proves that it is unchanged: two writes within one tick of the
 // file system's clock leave the same time.
-const settled = 2 * time.Second
+const stableAge = 2 * time.Second
 
 // find returns a snippet's storage and its name there, or zero values.
 func find(set storages.Set, volume string) (pveconf.Storage, string) {
@@ -73,7 +73,7 @@ func (s *Service) inspect(ctx context.Context, set storages.Set, volume string) 
 		if was, ok := entry.(cachedFile); ok && was.inode == now.inode && was.changed.Equal(now.changed) {
 			return was.file, nil
 		}
-		cacheable := time.Since(now.changed) > settled
+		cacheable := time.Since(now.changed) > stableAge
 		now.content = content{Size: info.Size(), Executable: info.Mode()&0o111 != 0}
 		if !now.tooLarge() {
 			data, err := readFile(path)

@@ -48,7 +48,7 @@ type record struct {
 	OwnerStamp string `json:"owner_stamp,omitempty"`
 }
 
-// follow takes over an edit of the original, wherever the guest is. A deleted original changes nothing.
+// follow adopts an edit of the original, wherever the guest is. A deleted original changes nothing.
 func (r record) follow(node string, f file) record {
 	if r.Source == node {
 		return r.take(node, f)

@@ -171,7 +171,8 @@ func (s *Service) save(ctx context.Context, id model.VMID, volume string) error 
 	})
 }
 
-// transact commits what build makes of the mirror, unless that is nothing, and waits until the mirror shows it.
+// transact commits the transaction that build derives from the store cache, unless it is empty, and waits until the
+// cache has it.
 func (s *Service) transact(ctx context.Context, build func(storecache.Snapshot) (store.Txn, error)) (err error) {
 	for range attempts {
 		var t store.Txn

@@ -155,7 +155,7 @@ func (s *Service) CatchUp(ctx context.Context, conf *pveconf.Guest, set storages
 	if len(localVolumes(conf, set)) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
-		_ = state.AwaitCached(ctx, s.Store, s.Mirror, sequenceKey) // otherwise the cache decides as it is
+		_ = state.AwaitCached(ctx, s.Store, s.Mirror, sequenceKey) // on failure, use the cache as it is
 	}
 }
 

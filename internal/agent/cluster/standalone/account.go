@@ -16,7 +16,7 @@ type rootAccount struct {
 	shadow accounts.Shadow
 
 	mu      sync.Mutex
-	files   map[string][]byte // of the book
+	files   map[string][]byte // of the access database
 	revoked *access.Revocations
 }
 

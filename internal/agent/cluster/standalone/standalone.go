@@ -64,8 +64,8 @@ func (s *Server) addresses() []string {
 	return slices.Compact([]string{s.Config.Mgmt, s.Config.Cluster})
 }
 
-// Open listens on each of the node's addresses where it does not yet, until Release or the end of ctx, which must be
-// the same in all calls. An address that fails is logged once, and tried again by the next call.
+// Open starts listening on each of the node's addresses that has no listener yet, until Release or the end of ctx,
+// which must be the same in all calls. An address that fails is logged once, and retried by the next call.
 func (s *Server) Open(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -136,7 +136,8 @@ func (s *Server) Unavailable() bool {
 	return s.failure != "" && s.release[s.Config.Mgmt] == nil
 }
 
-// detached completes a create or join although the browser reloads the page, which could leave half a member.
+// detached completes a create or join even if the browser reloads the page, which could otherwise leave a partial
+// membership.
 type detached struct {
 	api.Cluster
 	agent context.Context //nolint:containedctx // ends when the agent stops

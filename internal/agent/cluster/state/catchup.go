@@ -9,11 +9,12 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// catchUpTimeout bounds one wait for the mirror, which stops before the lease does when the agent exits.
+// catchUpTimeout bounds one wait for the store cache, which stops before the lease does when the agent exits.
 const catchUpTimeout = 5 * time.Second
 
-// AfterCatchUp is a store whose first Get succeeds only when the mirror is up to date. An agent can start with a saved
-// copy of the configuration, and must not get its lease, which lets HA stop guests, while the mirror still shows that.
+// AfterCatchUp is a store whose first Get succeeds only when the store cache is up to date. An agent can start with a
+// saved copy of the configuration, and must not get its lease, which lets HA stop guests, while the cache still has
+// that copy.
 type AfterCatchUp struct {
 	store.Store
 	Mirror *storecache.Mirror

@@ -15,18 +15,18 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Guest is a guest's file as the mirror has it.
+// Guest is a guest's configuration file in the store cache.
 type Guest struct {
 	ID     model.VMID
 	Node   string
-	Config *pveconf.Guest // shared: nobody changes it; empty if the file cannot be read
-	Err    error          // why it cannot be read
+	Config *pveconf.Guest // shared and read-only; empty if the file cannot be parsed
+	Err    error          // the parse error
 	Raw    []byte
-	// Revision is the file's, to be compared.
+	// Revision is the file's revision, for compare-and-swap.
 	Revision int64
 }
 
-// Kind returns the guest's kind, also if its file cannot be read.
+// Kind returns the guest's kind, even if its configuration cannot be parsed.
 func (g Guest) Kind() model.GuestKind {
 	if g.Config == nil {
 		return model.VM
@@ -49,16 +49,16 @@ func KindIn(s storecache.Snapshot, id model.VMID) model.GuestKind {
 // Kind is [KindIn] for the current configuration.
 func (f Guests) Kind(id model.VMID) model.GuestKind { return KindIn(f.Mirror.Snapshot(), id) }
 
-// Guests reads the guests' files from the mirror.
+// Guests reads guest configurations from the store cache.
 type Guests struct {
 	Node   string // this node
 	Mirror *storecache.Mirror
 }
 
-// List returns all guests' files by id. One that cannot be read still says who owns the guest.
+// List returns all guests, sorted by ID. A guest whose configuration cannot be parsed still has its owner set.
 func (f Guests) List() []Guest { return GuestsIn(f.Mirror.Snapshot()) }
 
-// Local is list of this node's guests alone.
+// Local is List for this node's guests.
 func (f Guests) Local() []Guest { return GuestsBelow(f.Mirror.Snapshot(), f.Node+"/") }
 
 // GuestsIn returns all guests of the cluster.
@@ -89,7 +89,7 @@ func GuestOf(s storecache.Snapshot, key string, raw []byte, node string, id mode
 	return Guest{ID: id, Node: node, Config: r.Value, Err: err, Raw: raw, Revision: r.Revision}
 }
 
-// Owner says under whose path a guest's file is.
+// Owner returns a guest of any node. The path of its configuration determines the owner.
 func (f Guests) Owner(id model.VMID) (Guest, error) {
 	s := f.Mirror.Snapshot()
 	if g, ok := OwnerIn(s, id); ok {
@@ -125,7 +125,7 @@ func NoGuest(id model.VMID) error {
 	return model.Errorf(model.ErrNotFound, "guest %s does not exist; run `sauh vm list` to list guests", id)
 }
 
-// Own is owner for a guest that must be this node's. Its file may be one that cannot be read.
+// Own is Owner for a guest that must belong to this node. Its configuration may be invalid.
 func (f Guests) Own(id model.VMID) (Guest, error) {
 	g, err := f.Owner(id)
 	if err == nil && g.Node != f.Node {
@@ -134,7 +134,7 @@ func (f Guests) Own(id model.VMID) (Guest, error) {
 	return g, err
 }
 
-// Readable is own for a guest whose configuration is needed.
+// Readable is Own, but also fails if the configuration cannot be parsed.
 func (f Guests) Readable(id model.VMID) (Guest, error) {
 	g, err := f.Own(id)
 	if err == nil {
@@ -143,7 +143,7 @@ func (f Guests) Readable(id model.VMID) (Guest, error) {
 	return g, err
 }
 
-// CheckWritable says why nothing that needs a quorum can be done with a guest here.
+// CheckWritable returns an error unless this node owns the guest, can parse its configuration and has quorum.
 func (f Guests) CheckWritable(id model.VMID, quorate bool) error {
 	if _, err := f.Readable(id); err != nil {
 		return err
@@ -166,7 +166,7 @@ func (f Guests) Of(node string) []model.VMID {
 	return out
 }
 
-// JoinIDs formats a list of guests for a message, in numeric order. Of a long list it shows the start and the count.
+// JoinIDs formats a list of guests for a message, in numeric order. A long list is truncated, with its total count.
 func JoinIDs(ids []model.VMID) string {
 	const shown = 10
 	var words []string
@@ -179,7 +179,8 @@ func JoinIDs(ids []model.VMID) string {
 	return strings.Join(words, ", ")
 }
 
-// DisksWithPending are the disks of a guest and those that it gets at its next start, wherever that is, but for what cloud-init reads, which is made there.
+// DisksWithPending returns a guest's disks and the pending ones that its next start adds. Pending cloud-init drives are
+// omitted, because the starting node creates them.
 func DisksWithPending(conf *pveconf.Guest) []pveconf.Disk {
 	p, err := conf.Pending()
 	if err != nil {
@@ -188,8 +189,8 @@ func DisksWithPending(conf *pveconf.Guest) []pveconf.Disk {
 	return append(conf.Disks(), slices.DeleteFunc(p.Set.Disks(), pveconf.Disk.CloudInit)...)
 }
 
-// RequiredDisks are the disks without which no node can run the guest. What cloud-init reads is written anew at each start, so a drive for it on a storage that only one node has does not tie
-// the guest there.
+// RequiredDisks returns the disks that a node needs to run the guest. A cloud-init drive is regenerated at each start,
+// so one on local storage does not tie the guest to its node.
 func RequiredDisks(disks []pveconf.Disk, all []pveconf.Storage) []pveconf.Disk {
 	return slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool {
 		_, local := VolumesOf([]pveconf.Disk{d}, all)
@@ -197,8 +198,7 @@ func RequiredDisks(disks []pveconf.Disk, all []pveconf.Storage) []pveconf.Disk {
 	})
 }
 
-// VolumesOf splits disks into the storages they are on and, in
-// local, one that no other node has ("" if there is none).
+// VolumesOf returns the storages of the disks. local describes one disk that no other node can access, or is "".
 func VolumesOf(disks []pveconf.Disk, all []pveconf.Storage) (storages []string, local string) {
 	for _, d := range disks {
 		if d.Volume == "none" {
@@ -268,19 +268,19 @@ func EditGuestFile(ctx context.Context, st store.Store, what, node string, id mo
 	})
 }
 
-// VolumeStorage is the storage's name in a volume id; ok is false for a path.
+// VolumeStorage returns the storage name in a volume ID, or false for a path.
 func VolumeStorage(volid string) (string, bool) {
 	name, _, ok := strings.Cut(volid, ":")
 	return name, ok && !strings.HasPrefix(volid, "/")
 }
 
-// OwnsVolume reports whether a volume was made for the guest itself, by its name.
+// OwnsVolume reports whether a volume's name marks it as belonging to the guest.
 func OwnsVolume(id model.VMID, volume string) bool {
 	owner, ok := pveconf.OwnerOf(volume)
 	return ok && owner == id && !storage.IsForAll(volume)
 }
 
-// ApplyPending moves everything that waits up.
+// ApplyPending applies all pending changes to conf, and returns the volumes to free.
 func ApplyPending(id model.VMID, conf *pveconf.Guest) (free []string, err error) {
 	keys, err := pending.Keys(conf)
 	if err != nil {

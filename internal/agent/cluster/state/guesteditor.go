@@ -27,7 +27,7 @@ func (f GuestEditor) Read(ctx context.Context, id model.VMID) (*pveconf.Guest, e
 	return pveconf.ParseAt(kv.Key, kv.Value)
 }
 
-// Edit implements disks.Files. It waits for a quorum for a while: much was done before, and would have to go back.
+// Edit implements disks.Files. It waits a while for quorum, because a failure would undo the work that preceded it.
 func (f GuestEditor) Edit(ctx context.Context, id model.VMID, what string, change func(*pveconf.Guest) error) error {
 	return RetryNoQuorum(ctx, QuorumTimeout, func() error {
 		return EditGuestFile(ctx, f.Store, what+" of guest "+id.String(), f.Node, id, change)
@@ -36,7 +36,7 @@ func (f GuestEditor) Edit(ctx context.Context, id model.VMID, what string, chang
 
 // Create implements disks.Files.
 func (f GuestEditor) Create(ctx context.Context, id, like model.VMID, conf *pveconf.Guest, pool string) error {
-	_, err := NewGuest{Node: f.Node, ID: id, Kind: conf.Kind(), File: conf.Bytes(), Pool: pool, like: like}.Commit(ctx, f.Store)
+	_, err := NewGuest{Node: f.Node, ID: id, Kind: conf.Kind(), File: conf.Bytes(), Pool: pool, firewallFrom: like}.Commit(ctx, f.Store)
 	return err
 }
 

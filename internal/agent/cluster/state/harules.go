@@ -20,11 +20,11 @@ const (
 	DatacenterKey = model.ConfigPrefix + "datacenter.cfg"
 )
 
-// RuleCache keeps what datacenter.cfg and the rules mean, compiled once a change. A file that cannot be read leaves
-// what it said before in force; only where nothing was known before, nothing may be decided.
+// RuleCache caches the HA policy in datacenter.cfg and the compiled HA rules. If a file cannot be parsed, its last
+// valid version stays in force. Only if there is none does Read fail, and HA then decides nothing.
 type RuleCache struct {
 	mu     sync.Mutex
-	policy ha.Policy // guarded by mu, as all below
+	policy ha.Policy // guarded by mu, like all fields below
 	known  bool      // policy was read
 	parsed bool      // rules were read
 	last   ruleSource
@@ -37,7 +37,7 @@ type ruleSource struct {
 	nodes                    string
 }
 
-// Read is the policy and the rules in force.
+// Read returns the policy and the rules in force.
 func (b *RuleCache) Read(s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node]) (ha.Policy, *rules.Set, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -58,7 +58,7 @@ func (b *RuleCache) Read(s storecache.Snapshot, res []pveconf.HAResource, nodes 
 	return b.policy, b.set, nil
 }
 
-// compile compiles the rules if something that they rest on changed.
+// compile recompiles the rules if one of their inputs has changed.
 func (b *RuleCache) compile(s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node]) error {
 	written, err := Effective(s, HARulesKey, pveconf.ParseHARules)
 	if err != nil {
@@ -70,7 +70,7 @@ func (b *RuleCache) compile(s storecache.Snapshot, res []pveconf.HAResource, nod
 	}
 	src := ruleSource{rules: written.Revision, groups: groups.Revision}
 	if groups.Revision != 0 {
-		kv, _ := s.Get(HAResourcesKey) // says who is in which group
+		kv, _ := s.Get(HAResourcesKey) // assigns the resources to groups
 		src.resources = kv.ModRevision
 	}
 	var members []rules.Node
@@ -86,7 +86,7 @@ func (b *RuleCache) compile(s storecache.Snapshot, res []pveconf.HAResource, nod
 	if len(groups.Value) > 0 {
 		all, _ = pveconf.GroupsToRules(groups.Value, all, res)
 	}
-	b.set = nil // without a rule in effect guests start without the manager's word
+	b.set = nil // without an enabled rule, guests start without the manager's approval
 	for _, r := range all {
 		if !r.Disabled {
 			b.set = rules.Compile(all, members)
@@ -97,19 +97,19 @@ func (b *RuleCache) compile(s storecache.Snapshot, res []pveconf.HAResource, nod
 	return nil
 }
 
-// PolicyIn is what datacenter.cfg says about HA.
+// PolicyIn returns the HA policy in datacenter.cfg.
 func PolicyIn(s storecache.Snapshot) (ha.Policy, error) {
 	p, err := policyOf(s, DatacenterKey)
 	return p.policy, err
 }
 
-// foundPolicy is a policy, and whether there was a file that says so.
+// foundPolicy is a policy, and whether its file exists.
 type foundPolicy struct {
 	policy ha.Policy
 	known  bool
 }
 
-// policyOf is what the datacenter.cfg under that key says about HA.
+// policyOf returns the HA policy in the version of datacenter.cfg under key.
 func policyOf(s storecache.Snapshot, key string) (foundPolicy, error) {
 	d, err := storecache.Decode(s, key, pveconf.ParseDatacenter)
 	if err != nil {

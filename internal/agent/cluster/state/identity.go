@@ -76,15 +76,15 @@ func creationTime(conf *pveconf.Guest) int64 {
 	return 0
 }
 
-// IdentifyForBackup returns the UID for a guest's backups, which seen knows by then. It records that there may be such
-// backups, and gives a guest of an earlier release its identity. Errors: model.ErrNotFound, model.ErrNoQuorum.
-func IdentifyForBackup(ctx context.Context, st store.Store, seen *storecache.Mirror, id model.VMID) (string, error) {
+// IdentifyForBackup returns the UID for a guest's backups, once the store cache has it. It records that there may be
+// such backups, and gives a guest of an earlier release its identity. Errors: model.ErrNotFound, model.ErrNoQuorum.
+func IdentifyForBackup(ctx context.Context, st store.Store, cache *storecache.Mirror, id model.VMID) (string, error) {
 	key := model.VMIDPrefix + id.String()
 	for range EditTries {
-		if err := AwaitCached(ctx, st, seen, key); err != nil {
+		if err := AwaitCached(ctx, st, cache, key); err != nil {
 			return "", err
 		}
-		s := seen.Snapshot()
+		s := cache.Snapshot()
 		g, exists := OwnerIn(s, id)
 		if !exists {
 			return "", NoGuest(id)
@@ -102,7 +102,7 @@ func IdentifyForBackup(ctx context.Context, st store.Store, seen *storecache.Mir
 			Then: []store.Op{store.Put(key, g.Kind().IdentifiedRecord(g.Node, i))},
 		})
 		if err == nil {
-			return i.UID, AwaitCached(ctx, st, seen, key)
+			return i.UID, AwaitCached(ctx, st, cache, key)
 		} else if !errors.Is(err, store.ErrConflict) {
 			return "", WriteError("record the identity of guest "+id.String(), err)
 		}

@@ -5,7 +5,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Keys of the cluster CA among the configuration files, as Proxmox VE keeps its own.
+// Keys of the cluster CA. It is stored among the configuration files, as in Proxmox VE.
 const (
 	CACertKey = model.ConfigPrefix + "priv/sauh-ca.pem"
 	CAKeyKey  = model.ConfigPrefix + "priv/sauh-ca.key"

@@ -26,14 +26,14 @@ func (n NewGuest) CheckContainer(ctx context.Context, st store.Store) error {
 func (n NewGuest) checkNoResource(ctx context.Context, st store.Store) error {
 	all, err := ReadEffective(ctx, st, HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil && !errors.Is(err, model.ErrInvalid) { // without a valid version, HA starts nothing
-		return n.said(err)
+		return n.wrapError(err)
 	}
 	sid := model.CT.SID(n.ID)
 	if !slices.ContainsFunc(all, func(r pveconf.HAResource) bool { return r.SID() == sid }) {
 		return nil
 	}
 	if record, err := Read(ctx, st, model.VMIDPrefix+n.ID.String()); err != nil || record.ModRevision != 0 {
-		return n.said(err) // the transaction finds that the ID is taken
+		return n.wrapError(err) // the transaction finds that the ID is taken
 	}
 	return model.Errorf(model.ErrExists, "unable to create CT %s: the HA resource %s exists and would start it; run "+
 		"`sauh ha remove %[2]s`, or choose another ID", n.ID, sid)

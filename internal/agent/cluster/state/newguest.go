@@ -13,25 +13,27 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// NewGuest is a guest that is nobody's yet.
+// NewGuest is a guest that is about to be created.
 type NewGuest struct {
-	Node string // that gets it
+	Node string // the future owner
 	ID   model.VMID
 	Kind model.GuestKind
 	File []byte
 	Pool string // "" for none
-	// Traits give the guest the identity of one with these traits and its ID, if only that one's configuration was
-	// deleted. Whoever creates a guest chooses its traits, so set them only for root.
+	// Traits give the guest the identity of a former guest with these traits and the same ID, if only that guest's
+	// configuration was deleted. The creator of a guest chooses its traits, so set them only for root.
 	Traits pveconf.Traits
-	// like is the guest whose firewall's rules it gets, 0 for none: then it has those that were written for it before.
-	like model.VMID
+	// firewallFrom is the guest whose firewall rules are copied. If it is 0, the guest keeps any rules that were
+	// written for its ID beforehand.
+	firewallFrom model.VMID
 }
 
 // createTimeout is how long the transaction is retried while other changes conflict with it.
 const createTimeout = 30 * time.Second
 
-// Commit gives a node its guest, and the pool's users theirs, in one transaction: nobody sees it without the rights that it is to have. unknown says that
-// the answer was lost, so that it may be there. Errors: model.ErrExists, model.ErrNotFound for a pool that is not there.
+// Commit creates the guest and adds it to its pool in one transaction, so that it never exists without the pool's
+// permissions. unknown means that the response was lost and the guest may exist. Errors: model.ErrExists, and
+// model.ErrNotFound for a missing pool.
 func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err error) {
 	if err := n.CheckContainer(ctx, st); err != nil {
 		return false, err
@@ -43,14 +45,14 @@ func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err
 		}
 		_, err = st.Txn(ctx, txn)
 		if !errors.Is(err, store.ErrConflict) {
-			return errors.Is(err, store.ErrNoQuorum), n.said(err)
+			return errors.Is(err, store.ErrNoQuorum), n.wrapError(err)
 		}
 		// The conflict can also come from the node's record, user.cfg or a firewall file.
 		if err := n.checkFree(ctx, st); err != nil {
 			return false, err
 		}
 		if time.Now().After(end) {
-			return false, n.said(err)
+			return false, n.wrapError(err)
 		}
 	}
 }
@@ -58,15 +60,15 @@ func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err
 func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	node, err := st.Get(ctx, model.NodePrefix+n.Node, store.Linearizable)
 	if err != nil {
-		return store.Txn{}, n.said(err)
+		return store.Txn{}, n.wrapError(err)
 	}
 	var record model.Node
 	_ = json.Unmarshal(node.Value, &record) // an unreadable record refuses nothing
 	if record.Witness {
-		return store.Txn{}, n.said(WitnessError(n.Node))
+		return store.Txn{}, n.wrapError(WitnessError(n.Node))
 	}
 	if record.Leaving {
-		return store.Txn{}, n.said(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
+		return store.Txn{}, n.wrapError(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
 	}
 	number, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
 	txn := store.Txn{
@@ -75,7 +77,7 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	}
 	identity, err := n.identity(ctx, st, &txn)
 	if err != nil {
-		return txn, n.said(err)
+		return txn, n.wrapError(err)
 	}
 	txn.Then = slices.Insert(txn.Then, 0, store.Put(number, n.Kind.IdentifiedRecord(n.Node, identity)))
 	if err := n.withFirewall(ctx, st, &txn); err != nil || n.Pool == "" {
@@ -83,10 +85,10 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	}
 	users, err := Read(ctx, st, UserCfgKey)
 	if err != nil {
-		return txn, n.said(err)
+		return txn, n.wrapError(err)
 	}
 	c, _ := access.Parse(users.Value)
-	if c.PoolOf(n.ID) == n.Pool { // the number was put there before there was a guest
+	if c.PoolOf(n.ID) == n.Pool { // the ID was added to the pool before the guest existed
 		return txn, nil
 	}
 	if err := c.AddToPool(n.Pool, []model.VMID{n.ID}, nil, false); err != nil {
@@ -98,16 +100,16 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 }
 
 func (n NewGuest) withFirewall(ctx context.Context, st store.Store, txn *store.Txn) error {
-	if n.like == 0 {
+	if n.firewallFrom == 0 {
 		return nil
 	}
-	from, err := Read(ctx, st, GuestFirewallKey(n.like))
+	from, err := Read(ctx, st, GuestFirewallKey(n.firewallFrom))
 	if err != nil {
-		return n.said(err)
+		return n.wrapError(err)
 	}
 	old, err := Read(ctx, st, GuestFirewallKey(n.ID))
 	if err != nil || from.ModRevision+old.ModRevision == 0 {
-		return n.said(err)
+		return n.wrapError(err)
 	}
 	op := store.Put(old.Key, from.Value)
 	if from.ModRevision == 0 {
@@ -125,7 +127,7 @@ func (n NewGuest) checkFree(ctx context.Context, st store.Store) error {
 	for _, key := range []string{model.VMIDPrefix + n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)} {
 		kv, err := Read(ctx, st, key)
 		if err != nil {
-			return n.said(err)
+			return n.wrapError(err)
 		}
 		if kv.ModRevision != 0 {
 			return model.Errorf(model.ErrExists, "unable to create %s %s - %[1]s %[2]s already exists", n.Kind.Noun(), n.ID)
@@ -134,4 +136,4 @@ func (n NewGuest) checkFree(ctx context.Context, st store.Store) error {
 	return nil
 }
 
-func (n NewGuest) said(err error) error { return WriteError("create guest "+n.ID.String(), err) }
+func (n NewGuest) wrapError(err error) error { return WriteError("create guest "+n.ID.String(), err) }

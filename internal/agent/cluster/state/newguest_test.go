@@ -70,7 +70,7 @@ func TestACloneGetsIntoItsPoolAndOutOfItWhenItFails(t *testing.T) {
 	testutil.Must(t, n.Run(n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101, Pool: "shop"})))
 	seen := ""
 	n.Store.OnTxn(func(txn store.Txn) error {
-		if n.Sync(); poolOf(n, 102) != "" { // it is there: now its disks fail
+		if n.Sync(); poolOf(n, 102) != "" { // the guest exists: now make its disks fail
 			seen = poolOf(n, 102)
 			if len(txn.Then) == 1 {
 				return errors.New("the disk is not noted")

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// WriteError turns the store's errors into sentences.
+// WriteError turns an error of the store into a message for the user.
 func WriteError(what string, err error) error {
 	switch {
 	case err == nil:
@@ -29,10 +29,10 @@ func WriteError(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// EditTries is how often an edit is repeated when somebody else was faster.
+// EditTries is how often an edit is attempted when it conflicts with other writes.
 const EditTries = 5
 
-// Read is a linearizable Get for which a key that is not there is an empty one of revision 0.
+// Read is a linearizable Get that returns a missing key as an empty value with revision 0.
 func Read(ctx context.Context, st store.Store, key string) (store.KV, error) {
 	kv, err := st.Get(ctx, key, store.Linearizable)
 	if errors.Is(err, store.ErrNotFound) {
@@ -41,8 +41,8 @@ func Read(ctx context.Context, st store.Store, key string) (store.KV, error) {
 	return kv, err
 }
 
-// EditKeys changes keys in one transaction by read, change, compare and write, again when somebody else was faster. f is given their values, nil for
-// one that is not there, and returns the new ones in the same order, nil for one that is not to be there.
+// EditKeys updates keys in one compare-and-swap transaction, and retries after a conflict. f receives their values and
+// returns the new ones in the same order. nil stands for a key that is missing or is to be deleted.
 func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f func(old [][]byte) ([][]byte, error)) error {
 	for range EditTries {
 		txn, old := store.Txn{}, make([][]byte, len(keys))
@@ -63,7 +63,8 @@ func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f
 				return err
 			}
 			switch {
-			case len(keys) > 1 && txn.If[i].Revision != 0 && next[i] != nil && bytes.Equal(next[i], old[i]): // of several files those that change
+			// with several keys, skip the unchanged ones
+			case len(keys) > 1 && txn.If[i].Revision != 0 && next[i] != nil && bytes.Equal(next[i], old[i]):
 			case next[i] != nil:
 				txn.Then = append(txn.Then, store.Put(key, next[i]))
 			case txn.If[i].Revision != 0:
@@ -71,7 +72,7 @@ func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f
 			}
 		}
 		if len(txn.Then) == 0 {
-			return nil // they are so already
+			return nil // nothing to change
 		}
 		if _, err = st.Txn(ctx, txn); !errors.Is(err, store.ErrConflict) {
 			return WriteError(what, err)
@@ -100,7 +101,7 @@ func EditFiles(ctx context.Context, st store.Store, what string, paths []string,
 	})
 }
 
-// EditFile changes one configuration file, which may become empty and stays.
+// EditFile changes one configuration file. A file that becomes empty is kept.
 func EditFile(ctx context.Context, st store.Store, what, key string, f func(old []byte) ([]byte, error)) error {
 	return EditRecord(ctx, st, what, key, func(old []byte) ([]byte, error) {
 		next, err := f(old)
@@ -114,8 +115,8 @@ func EditFile(ctx context.Context, st store.Store, what, key string, f func(old 
 	})
 }
 
-// MaxGuestBytes bounds a guest's file, which every node keeps in memory some two thousand times while it is changed again and again. A snapshot
-// takes about a kilobyte of it.
+// MaxGuestBytes limits a guest's configuration, because every node keeps up to about two thousand revisions of a
+// frequently changed file in memory. A snapshot adds about a kilobyte.
 const MaxGuestBytes = 128 << 10
 
 // CheckGuestSize rejects a guest configuration that is larger than MaxGuestBytes.
@@ -148,13 +149,13 @@ func EditRecord(ctx context.Context, st store.Store, what, key string, f func(ol
 	})
 }
 
-// AwaitCached returns when this node knows what was just written to key, so that whoever asked for it finds it.
-func AwaitCached(ctx context.Context, st store.Store, seen *storecache.Mirror, key string) error {
+// AwaitCached waits until the store cache has the latest write to key, so that the client can read its own write.
+func AwaitCached(ctx context.Context, st store.Store, cache *storecache.Mirror, key string) error {
 	_, revision, err := st.List(ctx, key, store.Linearizable)
 	if err != nil {
 		return WriteError("read back "+strings.TrimPrefix(key, model.ConfigPrefix), err)
 	}
-	return seen.Await(ctx, revision)
+	return cache.Await(ctx, revision)
 }
 
 // RetryNoQuorum repeats f while it reports that there is no quorum, for at most limit.
@@ -188,8 +189,8 @@ func Sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// Rest pauses a loop for twice as long as its last attempt took, within the given limits. On an overloaded node,
-// attempts that time out and are repeated at once would keep each other from ever succeeding.
+// SleepAfterAttempt pauses a loop for twice as long as its last attempt took, within the given limits. On an overloaded
+// node, attempts that time out and are repeated at once would keep each other from ever succeeding.
 func Rest(ctx context.Context, began time.Time, least, most time.Duration) {
 	Sleep(ctx, max(least, min(2*time.Since(began), most)))
 }

@@ -10,10 +10,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Roster says who the members are, as the mirror has it.
+// Roster reads the cluster's members from the store cache.
 type Roster struct{ Mirror *storecache.Mirror }
 
-// Nodes lists the members by number. What cannot be read is in the log and not in the list.
+// Nodes lists the members by node ID. Unreadable records are logged and omitted.
 func (r Roster) Nodes() []model.Node {
 	records, _ := storecache.List[model.Node](r.Mirror.Snapshot(), model.NodePrefix)
 	out := make([]model.Node, 0, len(records))
@@ -49,7 +49,7 @@ func WitnessError(node string) error {
 	return model.Errorf(model.ErrInvalid, "%s is a witness, which has neither guests nor storages; use another node", node)
 }
 
-// CommonCPU is what guests under accel can have on every node to which they can move.
+// CommonCPU returns the CPU features that guests under accel can use on every node to which they can migrate.
 func (r Roster) CommonCPU(accel string) []string {
 	var offers []cpu.Node
 	for _, n := range r.Hosts() {

@@ -14,21 +14,21 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// SectionEdit is one change of a section file. A file that cannot be read is not written over.
+// SectionEdit is one change of a section file. A file that cannot be parsed is never overwritten.
 type SectionEdit struct {
 	What, Key, Digest string
-	// Change does it. check judges the file before, with old nil, and after.
+	// Change makes the edit. Check validates the file before the edit, with old nil, and after it.
 	Change func(*pveconf.SectionFile) error
 	Check  func(old, next []byte) error
 }
 
-// Apply is the file with the change made.
+// Apply returns the edited file.
 func (e SectionEdit) Apply(old []byte) ([]byte, error) {
 	if err := pveconf.CheckDigest(old, e.Digest); err != nil {
 		return nil, err
 	}
 	if old == nil {
-		old = []byte{} // there is none yet
+		old = []byte{} // the file does not exist yet
 	}
 	f, err := pveconf.ParseSections(old)
 	if err != nil {
@@ -47,7 +47,7 @@ func (e SectionEdit) Apply(old []byte) ([]byte, error) {
 	return next, e.Check(old, next)
 }
 
-// DecodeConfig is a file of the mirror that was read, and its digest.
+// DecodeConfig returns a parsed file from the store cache, and its digest.
 func DecodeConfig[T any](s storecache.Snapshot, key string, parse func([]byte) (T, error)) (value T, digest string, err error) {
 	rec, err := storecache.Decode(s, key, parse)
 	kv, _ := s.Get(key)
@@ -59,7 +59,7 @@ func EditSections(ctx context.Context, st store.Store, e SectionEdit) error {
 	return EditFile(ctx, st, e.What, e.Key, e.Apply)
 }
 
-// EditSectionsAnd has another key say value in the same transaction.
+// EditSectionsAnd is [EditSections] that also sets key to value in the same transaction.
 func EditSectionsAnd(ctx context.Context, st store.Store, e SectionEdit, key string, value []byte) error {
 	return EditKeys(ctx, st, e.What, []string{e.Key, key}, func(old [][]byte) ([][]byte, error) {
 		next, err := e.Apply(old[0])
@@ -67,7 +67,7 @@ func EditSectionsAnd(ctx context.Context, st store.Store, e SectionEdit, key str
 	})
 }
 
-// InFile names the file whose line cannot be read; that is no parameter of the person who asks.
+// InFile attributes a validation error to the stored file under key, instead of to a request parameter.
 func InFile(key string, err error) error {
 	var inv *model.InvalidError
 	if !errors.As(err, &inv) {
@@ -78,7 +78,7 @@ func InFile(key string, err error) error {
 	}
 }
 
-// ApplyEdit makes the edit in a section and has one that results read by parse.
+// ApplyEdit applies an edit to a section, and validates the result with parse.
 func ApplyEdit[T any](s *pveconf.Section, e api.Edit, parse func(pveconf.Section) (T, error)) error {
 	out := *s
 	for _, key := range e.Delete {
@@ -102,7 +102,8 @@ func ApplyEdit[T any](s *pveconf.Section, e api.Edit, parse func(pveconf.Section
 	return nil
 }
 
-// WithoutLines is a section that somebody asks for: what is wrong with it is the parameter that was given, not a line of a file that nobody has seen yet.
+// WithoutLines returns s without line numbers, so that errors name the request's parameter instead of a line of a file
+// that has not been written yet.
 func WithoutLines(s pveconf.Section) pveconf.Section {
 	s.Line, s.Options = 0, slices.Clone(s.Options)
 	for i := range s.Options {
@@ -121,12 +122,12 @@ func SortedKeys(m map[string]string) []string {
 	return keys
 }
 
-// FindSection is where the section with that id is, -1 for nowhere; typ "" is any.
+// FindSection returns the index of the section with that ID, or -1. An empty typ matches any type.
 func FindSection(f pveconf.SectionFile, typ, id string) int {
 	return slices.IndexFunc(f.Sections, func(s pveconf.Section) bool { return (typ == "" || s.Type == typ) && s.ID == id })
 }
 
-// APISections are a file's sections for the API.
+// APISections converts a file's sections to their form in the API.
 func APISections(all []pveconf.Section, digest string) api.Sections {
 	out := api.Sections{List: make([]api.Section, 0, len(all)), Digest: digest}
 	for _, s := range all {
@@ -155,7 +156,7 @@ func Without(m map[string]string, key string) map[string]string {
 	return out
 }
 
-// SectionText is what a section says, wherever it stands and whatever is remarked there.
+// SectionText returns a section's type and options as text, independent of its position and comments.
 func SectionText(s pveconf.Section) []byte {
 	var b bytes.Buffer
 	b.WriteString(s.Type + "\n")

@@ -35,14 +35,16 @@ func ProtectedIn(s storecache.Snapshot) (map[model.VMID]ha.Protected, error) {
 	})
 }
 
-// StatusesIn lists what HA last said. Nothing is decided by it alone, so one that cannot be read is an empty one: it is written over.
+// StatusesIn returns the HA statuses. No decision depends on a status by itself, so an unreadable one counts as empty
+// and is overwritten.
 func StatusesIn(s storecache.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.StatusRecord {
 	return bySID(s, model.HAStatusPrefix, resources, func(_ string, r storecache.Record[ha.Status]) ha.StatusRecord {
 		return ha.StatusRecord{Status: r.Value, Revision: r.Revision}
 	})
 }
 
-// CommandsIn lists what persons want done once. One that cannot be read is one of no known kind, which is refused and deleted.
+// CommandsIn returns the pending one-time HA commands of users. An unreadable one has no known kind, so it is rejected
+// and deleted.
 func CommandsIn(s storecache.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.CommandRecord {
 	return bySID(s, model.HACommandPrefix, resources, func(kind string, r storecache.Record[ha.Command]) ha.CommandRecord {
 		return ha.CommandRecord{Command: r.Value, Revision: r.Revision, ResourceKind: kind}
@@ -61,13 +63,14 @@ func bySID[T, U any](
 		if r, managed := resources[id]; err != nil || managed && r.Kind != kind {
 			continue
 		}
-		r, _ := storecache.Get[T](s, kv.Key) // what cannot be read is in the log
+		r, _ := storecache.Get[T](s, kv.Key) // unreadable records are logged
 		out[id] = f(kind, r)
 	}
 	return out
 }
 
-// FailoverPending says why nobody may change the copies of a guest here: there are none yet, but what this node had when it was lost.
+// FailoverPending returns an error if a guest's volumes on node must not be used as replicas yet, because they are
+// still the disks that the node had when it failed.
 func FailoverPending(s storecache.Snapshot, id model.VMID, node string) error {
 	rec, err := storecache.Get[model.Failover](s, model.FailoverKey(id, node))
 	if err != nil || rec.Revision == 0 || rec.Value.Settled {

@@ -35,14 +35,14 @@ func IsStray(s storecache.Snapshot, key string) bool {
 func (n NewGuest) checkNoStray(ctx context.Context, st store.Store) error {
 	all, _, err := st.List(ctx, NodesPrefix, store.Linearizable)
 	if err != nil {
-		return n.said(err)
+		return n.wrapError(err)
 	}
 	for _, kv := range all {
 		if _, id, ok := model.ParseGuestConfigKey(kv.Key); !ok || id != n.ID || model.KindOfKey(kv.Key) != model.CT {
 			continue
 		}
 		if record, err := Read(ctx, st, model.VMIDPrefix+n.ID.String()); err != nil || record.ModRevision != 0 {
-			return n.said(err) // the transaction finds that the ID is taken
+			return n.wrapError(err) // the transaction finds that the ID is taken
 		}
 		return model.Errorf(model.ErrExists, "unable to create CT %s: the unused file %s has that ID; delete it from "+
 			"/etc/sauh/cluster, or choose another ID", n.ID, strings.TrimPrefix(kv.Key, model.ConfigPrefix))

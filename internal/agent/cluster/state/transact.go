@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 )
 
-// Transact writes what an action says, comparing what it says and nothing else.
+// Transact commits ops under exactly the comparisons that an HA action specifies.
 func Transact(ctx context.Context, st store.Store, compares []ha.Compare, ops ...store.Op) (int64, error) {
 	return st.Txn(ctx, Comparing(compares, ops...))
 }
@@ -22,7 +22,8 @@ func Comparing(compares []ha.Compare, ops ...store.Op) store.Txn {
 	return t
 }
 
-// ReadForMove reads the guest's file that is to stand under another path; one that is not there any more is a conflict.
+// ReadForMove reads a guest configuration that is about to move to another node's path. A missing file is reported as
+// store.ErrConflict.
 func ReadForMove(ctx context.Context, st store.Store, key string) ([]byte, error) {
 	kv, err := st.Get(ctx, key, store.Linearizable)
 	if errors.Is(err, store.ErrNotFound) {

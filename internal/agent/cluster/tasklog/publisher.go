@@ -22,12 +22,12 @@ type Deps struct {
 	Tasks  *task.List
 }
 
-// Publisher tells the cluster in task/<node> which of this node's tasks have begun and ended, so that whoever follows events hears of it on any node. Each
-// record takes the place of the last one: it is for those who see it come.
+// Publisher writes the starts and ends of this node's tasks to task/<node>, so that event streams on any node can
+// report them. Each record replaces the previous one, so only watchers see all events.
 type Publisher struct {
 	Deps
 
-	told map[string]bool // by UPID, whether the end was told, too
+	published map[string]bool // by UPID; true if the end was published, too
 }
 
 // New returns a new [Publisher]. It starts nothing.
@@ -36,15 +36,15 @@ func New(d Deps) *Publisher {
 }
 
 const (
-	// taskNewsPace bounds what tasks cost the store: what happens meanwhile is told at once.
-	taskNewsPace = time.Second
-	// taskNewsStatus is how many letters of an exit status are told; the task's own route has the rest.
-	taskNewsStatus = 200
+	// publishInterval limits the writes to the store. Events in between are published together.
+	publishInterval = time.Second
+	// maxStatusRunes truncates a published exit status. The task's status route returns all of it.
+	maxStatusRunes = 200
 )
 
-// Runner tells until ctx is done. What the list has by now is no news.
+// Runner returns a function that publishes events until ctx is done. Events from before the call are not published.
 func (n *Publisher) Runner(ctx context.Context) func() {
-	_, n.told = n.since(ctx)
+	_, n.published = n.unpublished(ctx)
 	return func() {
 		for {
 			select {
@@ -52,45 +52,45 @@ func (n *Publisher) Runner(ctx context.Context) func() {
 				return
 			case <-n.Tasks.News():
 			}
-			for !n.tell(ctx) && ctx.Err() == nil {
-				state.Sleep(ctx, taskNewsPace)
+			for !n.publish(ctx) && ctx.Err() == nil {
+				state.Sleep(ctx, publishInterval)
 			}
-			state.Sleep(ctx, taskNewsPace)
+			state.Sleep(ctx, publishInterval)
 		}
 	}
 }
 
-// tell reports whether all is told.
-func (n *Publisher) tell(ctx context.Context) bool {
-	news, told := n.since(ctx)
-	if len(news) == 0 {
+// publish writes the unpublished events, and reports whether it succeeded.
+func (n *Publisher) publish(ctx context.Context) bool {
+	events, published := n.unpublished(ctx)
+	if len(events) == 0 {
 		return true
 	}
 	key := model.TaskPrefix + n.Node
-	last, _ := storecache.Get[[]model.TaskNews](n.Mirror.Snapshot(), key) // what cannot be read is replaced as well
-	_, err := n.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: last.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(news))}})
+	last, _ := storecache.Get[[]model.TaskNews](n.Mirror.Snapshot(), key) // an unreadable record is replaced too
+	_, err := n.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: last.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(events))}})
 	if err != nil {
 		n.Log.Debug("cannot publish task events yet", "err", err)
 		return false
 	}
-	n.told = told
+	n.published = published
 	return true
 }
 
-// since lists what is not told, the oldest first, and what is when that is.
-func (n *Publisher) since(ctx context.Context) (news []model.TaskNews, told map[string]bool) {
+// unpublished returns the unpublished events, oldest first, and the value of n.published after they are written.
+func (n *Publisher) unpublished(ctx context.Context) (events []model.TaskNews, published map[string]bool) {
 	all, _ := n.Tasks.ListTasks(ctx) // never fails
-	told = map[string]bool{}
+	published = map[string]bool{}
 	for _, t := range slices.Backward(all) {
-		ended, begun := n.told[t.UPID]
+		ended, begun := n.published[t.UPID]
 		if !begun {
-			news = append(news, model.TaskNews{UPID: t.UPID})
+			events = append(events, model.TaskNews{UPID: t.UPID})
 		}
 		if t.End != 0 && !ended {
 			status := []rune(t.ExitStatus)
-			news = append(news, model.TaskNews{UPID: t.UPID, Ended: true, ExitStatus: string(status[:min(len(status), taskNewsStatus)])})
+			events = append(events, model.TaskNews{UPID: t.UPID, Ended: true, ExitStatus: string(status[:min(len(status), maxStatusRunes)])})
 		}
-		told[t.UPID] = t.End != 0
+		published[t.UPID] = t.End != 0
 	}
-	return news, told
+	return events, published
 }

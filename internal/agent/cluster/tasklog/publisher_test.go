@@ -24,11 +24,11 @@ func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
 	}
 	old := started(nil)
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), old))
-	news := tasklog.New(tasklog.Deps{Node: "n1", Log: n.Agent.Log, Store: n.Member.Store, Mirror: n.Member.Mirror, Tasks: n.Agent.Tasks})
-	news.Runner(t.Context())
-	tells := func(want ...model.TaskNews) {
+	events := tasklog.New(tasklog.Deps{Node: "n1", Log: n.Agent.Log, Store: n.Member.Store, Mirror: n.Member.Mirror, Tasks: n.Agent.Tasks})
+	events.Runner(t.Context())
+	publishes := func(want ...model.TaskNews) {
 		t.Helper()
-		if !news.Tell(t.Context()) {
+		if !events.Tell(t.Context()) {
 			t.Fatal("not told")
 		}
 		n.Sync()
@@ -39,15 +39,15 @@ func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
 	end := make(chan struct{})
 	slow, err := n.Agent.Tasks.Start(t.Context(), "test", "2", func(context.Context, *task.Task) error { <-end; return errors.New("it burns") })
 	testutil.Must(t, err)
-	tells(model.TaskNews{UPID: slow})
+	publishes(model.TaskNews{UPID: slow})
 	close(end)
 	_ = n.Agent.Tasks.Wait(t.Context(), slow)
-	tells(model.TaskNews{UPID: slow, Ended: true, ExitStatus: "it burns"})
+	publishes(model.TaskNews{UPID: slow, Ended: true, ExitStatus: "it burns"})
 	quick := started(nil)
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), quick))
-	tells(model.TaskNews{UPID: quick}, model.TaskNews{UPID: quick, Ended: true, ExitStatus: "OK"})
+	publishes(model.TaskNews{UPID: quick}, model.TaskNews{UPID: quick, Ended: true, ExitStatus: "OK"})
 	before := n.Cluster.Revision()
-	if !news.Tell(t.Context()) || n.Cluster.Revision() != before {
+	if !events.Tell(t.Context()) || n.Cluster.Revision() != before {
 		t.Error("what was told is told again")
 	}
 }

@@ -50,8 +50,8 @@ func (v Verifier) Peer(cert *x509.Certificate) error {
 	return err
 }
 
-// StorePeer is Peer for the store's port. listed says that the store has a member of the certificate's name: a node that
-// leaves deletes its record first, and is needed for the store's quorum until it is out of the store, too.
+// StorePeer is Peer for the store's port. listed means that the store has a member with the certificate's name: a
+// leaving node deletes its record first, and is needed for the store's quorum until it has left the store, too.
 func (v Verifier) StorePeer(cert *x509.Certificate, listed bool) error {
 	if _, exists := v.Mirror.Snapshot().Get(model.NodePrefix + cert.Subject.CommonName); listed && !exists {
 		return nil

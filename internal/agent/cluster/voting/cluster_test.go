@@ -49,8 +49,8 @@ type node struct {
 	wg                sync.WaitGroup
 	stop, stopControl func()
 
-	cut  atomic.Bool  // its requests fail
-	lose atomic.Int32 // so many answers to attempts are lost
+	partitioned atomic.Bool  // its requests fail
+	lose        atomic.Int32 // the number of responses to drop
 }
 
 // newCluster returns nodes of which the first is the only voter. It is running, and the others are not.
@@ -96,7 +96,7 @@ type faultyNetwork struct {
 
 func (f faultyNetwork) Post(ctx context.Context, node string, body io.Reader) (*http.Response, error) {
 	text, err := io.ReadAll(body)
-	if err != nil || f.n.cut.Load() {
+	if err != nil || f.n.partitioned.Load() {
 		return nil, errors.New("no route to host")
 	}
 	resp, err := f.Directory.Post(ctx, node, bytes.NewReader(text))
@@ -153,7 +153,7 @@ func (n *node) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	n.ctx = ctx
 	n.wg.Go(func() { _ = srv.Serve(ln) })
-	m := n.mirror()
+	m := n.cache()
 	n.wg.Go(func() { dir.Follow(ctx, m, n.log()) })
 	n.stop = sync.OnceFunc(func() {
 		cancel()
@@ -164,7 +164,7 @@ func (n *node) start() {
 	})
 }
 
-func (n *node) mirror() *storecache.Mirror {
+func (n *node) cache() *storecache.Mirror {
 	m, ctx := storecache.New(n.Store, slog.New(slog.DiscardHandler), nil), n.ctx
 	n.wg.Go(func() { m.Run(ctx) })
 	return m
@@ -175,7 +175,7 @@ func (n *node) control(offline func(node string) bool) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	n.stopControl = cancel
 	c := voting.New(voting.Deps{
-		Node: n.Name, Log: n.log(), Store: n.Store, Mirror: n.mirror(), Every: 50 * time.Millisecond,
+		Node: n.Name, Log: n.log(), Store: n.Store, Mirror: n.cache(), Every: 50 * time.Millisecond,
 		ReplaceAfter: time.Second, Online: func(node string) bool { return !offline(node) },
 	})
 	n.wg.Go(func() { c.Run(ctx) })

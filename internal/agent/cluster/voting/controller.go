@@ -251,7 +251,7 @@ func (c *Controller) due(now time.Time, d voters.Decision) bool {
 	return !now.Before(c.paused) && now.Sub(c.wanted) >= time.Duration(turns)*c.ReplaceAfter
 }
 
-// observe describes the nodes, and notes since when they have been offline.
+// observe describes the nodes, and records since when they have been offline.
 func (c *Controller) observe(now time.Time, records map[string]storecache.Record[model.Node]) []voters.Node {
 	for name := range c.offline {
 		if _, ok := records[name]; !ok {

@@ -20,15 +20,15 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Question asks whether a node is still in the cluster. It is sent without a certificate, which a removed node could not
-// use; the cluster's UUID keeps strangers from probing for node names.
+// MembershipQuery asks whether a node is still in the cluster. It is sent without a certificate, which a removed node
+// could not use; the cluster's UUID keeps outsiders from probing for node names.
 type Question struct {
 	Cluster string `json:"cluster"` // UUID
 	Node    string `json:"node"`
-	Joined  int64  `json:"joined"` // tells the node from a later one of the same name
+	Joined  int64  `json:"joined"` // distinguishes the node from a later one of the same name
 }
 
-// Standing is the answer to a [Question].
+// MembershipStatus is the response to a [MembershipQuery].
 type Standing struct {
 	Removed bool     `json:"removed"`
 	Members []string `json:"members,omitempty"` // the IDs of the store's members
@@ -40,7 +40,7 @@ type members interface {
 	Members(ctx context.Context) ([]etcd.Member, error)
 }
 
-// Answer answers a [Question] for the cluster with that UUID. It needs quorum.
+// CheckMembership answers a [MembershipQuery] for the cluster with that UUID. It needs quorum.
 func Answer(ctx context.Context, st members, cluster string, q Question) (Standing, error) {
 	if q.Cluster != cluster {
 		return Standing{}, model.Invalidf("cluster", "this node is in another cluster")
@@ -61,9 +61,10 @@ func Answer(ctx context.Context, st members, cluster string, q Question) (Standi
 }
 
 const (
-	// askNodes is how many nodes one call of Verify asks, so that a large cluster without quorum stays quiet.
-	askNodes   = 2
-	askTimeout = 3 * time.Second
+	// queryNodes is how many nodes one call of Verify queries, which limits the traffic in a large cluster without
+	// quorum.
+	queryNodes   = 2
+	queryTimeout = 3 * time.Second
 )
 
 // Verify implements hybrid.Config.Verify.
@@ -72,8 +73,8 @@ func (d *Directory) Verify(ctx context.Context) ([]string, error) {
 	nodes := append(voters, others...)                                                   //nolint:gocritic // both slices are copies
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] }) //nolint:gosec // spreads the load
 	errs := []error{store.ErrNoQuorum}
-	for _, node := range nodes[:min(askNodes, len(nodes))] {
-		s, err := d.ask(ctx, node)
+	for _, node := range nodes[:min(queryNodes, len(nodes))] {
+		s, err := d.query(ctx, node)
 		switch {
 		case err != nil:
 			errs = append(errs, err)
@@ -86,8 +87,8 @@ func (d *Directory) Verify(ctx context.Context) ([]string, error) {
 	return nil, errors.Join(errs...)
 }
 
-func (d *Directory) ask(ctx context.Context, node string) (Standing, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+func (d *Directory) query(ctx context.Context, node string) (Standing, error) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	tr := d.newTransport(node, &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: d.tls.RootCAs, VerifyConnection: d.tls.VerifyConnection})
 	defer tr.CloseIdleConnections()

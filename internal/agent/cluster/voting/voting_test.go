@@ -30,7 +30,7 @@ func (c clients) Stores() []store.Store { return []store.Store{c[1].Store, c[2].
 func (c clients) LoseNextAnswers(n int) { c[1].lose.Store(int32(n)) }
 
 func (c clients) SetQuorum(t *testing.T, ok bool) {
-	c[1].cut.Store(!ok)
+	c[1].partitioned.Store(!ok)
 	testutil.Eventually(t, "the client notices", func() bool { return c[1].Quorate() == ok })
 }
 

@@ -6,7 +6,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// RehearsalsIn returns, by node, the rehearsals that each node has published in its current boot.
+// StartChecksIn returns, by node, the results of the guest start checks that each node has published in its current
+// boot.
 func RehearsalsIn(s storecache.Snapshot) map[string]ha.Rehearsals {
 	records, _ := storecache.List[ha.Rehearsals](s, model.HAStartablePrefix) // a damaged one refuses no guest
 	out := map[string]ha.Rehearsals{}

@@ -9,16 +9,16 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// A configuration file may come from elsewhere, and not be readable. What it said before stays in force: the manager keeps the last content
-// that could be read in a record beside it, so that a restart, or another node, knows it too.
+// A configuration file can be written by hand and be invalid. Its last valid version then stays in force. The HA
+// manager keeps that version in a separate record, so that it survives restarts and is available on all nodes.
 
-// readablePrefix + a file's path: the last content of it that could be read.
-const readablePrefix = "ha/readable/"
+// lastValidPrefix + a file's path holds the file's last valid content.
+const lastValidPrefix = "ha/readable/"
 
-// ReadableKey is the key of the last valid content of a configuration file.
-func ReadableKey(file string) string { return readablePrefix + file[len(model.ConfigPrefix):] }
+// LastValidKey returns the key of the last valid content of a configuration file.
+func ReadableKey(file string) string { return lastValidPrefix + file[len(model.ConfigPrefix):] }
 
-// Effective is a file of the mirror as [storecache.Decode] reads it, or, if it cannot be read, what it said before. The error means that nobody knows.
+// Effective is [storecache.Decode], but falls back to the file's last valid version. It fails only if there is none.
 func Effective[T any](s storecache.Snapshot, key string, parse func([]byte) (T, error)) (storecache.Record[T], error) {
 	rec, err := storecache.Decode(s, key, parse)
 	if err == nil {
@@ -31,7 +31,7 @@ func Effective[T any](s storecache.Snapshot, key string, parse func([]byte) (T, 
 	return last, nil
 }
 
-// ReadEffective is the same by linearizable reads.
+// ReadEffective is [Effective] with linearizable reads.
 func ReadEffective[T any](ctx context.Context, st store.Store, key string, parse func([]byte) (T, error)) (T, error) {
 	var none T
 	file, err := Read(ctx, st, key)
@@ -52,18 +52,18 @@ func ReadEffective[T any](ctx context.Context, st store.Store, key string, parse
 	return value, nil
 }
 
-// HAInputFiles are those by which HA decides, each with whether it can be read.
+// HAInputFiles returns the keys of the files that HA depends on, each with a function that validates the file.
 func HAInputFiles() map[string]func(storecache.Snapshot) error {
 	return map[string]func(storecache.Snapshot) error{
-		HAResourcesKey: readableBy(HAResourcesKey, pveconf.ParseHAResources),
-		StorageCfgKey:  readableBy(StorageCfgKey, pveconf.ParseStorages),
-		HARulesKey:     readableBy(HARulesKey, pveconf.ParseHARules),
-		HAGroupsKey:    readableBy(HAGroupsKey, pveconf.ParseHAGroups),
+		HAResourcesKey: validator(HAResourcesKey, pveconf.ParseHAResources),
+		StorageCfgKey:  validator(StorageCfgKey, pveconf.ParseStorages),
+		HARulesKey:     validator(HARulesKey, pveconf.ParseHARules),
+		HAGroupsKey:    validator(HAGroupsKey, pveconf.ParseHAGroups),
 		DatacenterKey:  func(s storecache.Snapshot) error { _, err := policyOf(s, DatacenterKey); return err },
 	}
 }
 
-func readableBy[T any](key string, parse func([]byte) (T, error)) func(storecache.Snapshot) error {
+func validator[T any](key string, parse func([]byte) (T, error)) func(storecache.Snapshot) error {
 	return func(s storecache.Snapshot) error {
 		_, err := storecache.Decode(s, key, parse)
 		return err
