@@ -13,7 +13,7 @@ var (
 	ErrCorrupt = errors.New("backup is corrupt")
 	// ErrPassword means that the password does not open the repository.
 	ErrPassword = errors.New("wrong repository password")
-	// ErrDiscarded means that a target has returned to a part of a disk that [Export.Discard] had given up.
+	// ErrDiscarded means that a target tried to read a part of a disk that [Export.Discard] had already discarded.
 	ErrDiscarded = errors.New("this part of the disk was already discarded")
 )
 
@@ -66,7 +66,7 @@ type Info struct {
 	Owners   *access.FormerOwners `json:"-"`
 }
 
-// Relation says whose a backup is.
+// Relation describes which guest a backup belongs to.
 type Relation int
 
 // The relations.

@@ -70,7 +70,7 @@ func (r *runner) containerIO(ctx context.Context) error {
 
 // overhead compares a node's memory while its containers run with that while they are stopped.
 func (r *runner) overhead(ctx context.Context) error {
-	return r.withCrowd(ctx, r.MemoryMiB, func(node string, all []*testbed.Guest) error {
+	return r.withIdenticalGuests(ctx, r.MemoryMiB, func(node string, all []*testbed.Guest) error {
 		after := func(change func(context.Context, *testbed.Guest) error) (testbed.Footprint, error) {
 			for _, g := range all {
 				if err := change(ctx, g); err != nil {

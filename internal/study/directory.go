@@ -144,7 +144,7 @@ func merge(s *result.Study, site testbed.Site, specs []result.Spec) (todo []*res
 		case e.Spec != spec:
 			e.Skipped = "it was started with other settings, on storage " + e.Storage
 		default:
-			e.Skipped = obstacle(site, spec)
+			e.Skipped = skipReason(site, spec)
 		}
 		todo = append(todo, e)
 	}

@@ -179,7 +179,7 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 		m, err = r.bed.Migrate(ctx, g, t.Node, t.Target, e.Insecure)
 	}
 	if err != nil {
-		r.recordSilence(g, m, t)
+		r.recordFailedDowntime(g, m, t)
 		return m, errors.Join(err, measureLoad(ctx, m))
 	}
 	if e.Container {
@@ -196,8 +196,8 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 	return m, measureLoad(ctx, m)
 }
 
-// recordSilence records the downtime of a live migration that has failed, if it already misses the criterion.
-func (r *runner) recordSilence(g *testbed.Guest, m journal.Move, t *result.Trial) {
+// recordFailedDowntime records the downtime of a live migration that has failed, if it already misses the criterion.
+func (r *runner) recordFailedDowntime(g *testbed.Guest, m journal.Move, t *result.Trial) {
 	if !r.experiment.Container {
 		t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
 	}

@@ -68,9 +68,9 @@ func plan(site testbed.Site, o Options) []result.Spec {
 			recoveries(base, method)
 		}
 	}
-	crowd := pick(10, 3)
+	groupSize := pick(10, 3)
 	if o.Image != "" { // each needs four times the memory, and minutes to boot
-		crowd = 3
+		groupSize = 3
 	}
 	// The integrity workload has experiments of its own, so that it does not affect the times of the others.
 	integrity := func(migration, recovery string, s result.Storage, container bool) {
@@ -105,7 +105,7 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	availability.Name, availability.Container = "container-availability", true
 	all = append(all, availability)
 	integrity("container-integrity-migration", "container-integrity-recovery", storages[0], true)
-	all = append(all, result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: crowd, Runs: 1})
+	all = append(all, result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: groupSize, Runs: 1})
 	for _, s := range storages {
 		if !compared(s) {
 			continue
@@ -155,8 +155,8 @@ func choose(all []result.Spec, only []string) ([]result.Spec, error) {
 	}), nil
 }
 
-// obstacle says why an experiment cannot run, or is "".
-func obstacle(site testbed.Site, s result.Spec) string {
+// skipReason returns why an experiment cannot run, or "".
+func skipReason(site testbed.Site, s result.Spec) string {
 	err := site.Check(s)
 	if err == nil && s.Load == result.Video {
 		err = provision.CheckPrograms(provision.Program{Name: "ffmpeg", Package: "ffmpeg"})

@@ -70,7 +70,7 @@ func (r *runner) checkBystanders(ctx context.Context, failed *testbed.Guest, t *
 	return nil
 }
 
-// prepareFault returns the node that is to fail, at the moment at which it should.
+// prepareFault waits until the fault is due, and returns the node that is to fail.
 func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, error) {
 	node, err := r.bed.PrepareFault(ctx, g, r.experiment.Leader)
 	if err != nil {
@@ -247,7 +247,7 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		if event(m.Begin, result.EventMigration); err == nil {
 			t.SetMS(r.experiment.DowntimeMetric(), m.Gap)
 		} else {
-			r.recordSilence(g, m, t)
+			r.recordFailedDowntime(g, m, t)
 		}
 		return err
 	}

@@ -235,7 +235,7 @@ func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	if r.preset.Bystander && e.InjectsFaults() {
 		spec.Slot, spec.Calm = 1, true
 	} else if r.preset.Bystander && spec.Integrity {
-		spec.Slot = 3 // after the twin's: the journal tells ledgers apart by their guest
+		spec.Slot = 3 // after the twin's: the journal identifies ledgers by their guest
 	}
 	g, err := r.bed.Guest(ctx, spec, e.Baseline && !e.Container)
 	if err != nil {

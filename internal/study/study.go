@@ -23,7 +23,7 @@ import (
 	"sauh.dev/sauh/internal/study/testbed"
 )
 
-// Options say what to run.
+// Options select what to run.
 type Options struct {
 	// Out is the directory for the results. A study in it is resumed.
 	Out string
@@ -78,7 +78,7 @@ type Outcome struct {
 }
 
 const (
-	// The probe guest needs room for the 128 MiB that it dirties, and a cloud image for its own system.
+	// The probe guest needs memory for the 128 MiB that it dirties, and a cloud image for its own system.
 	probeMemoryMiB, cloudMemoryMiB = 512, 1024
 	minMemoryMiB                   = 256
 )

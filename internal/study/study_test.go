@@ -106,7 +106,7 @@ func TestSynchronousReplicationMayLoseNothingAndSkipsNoExperiment(t *testing.T) 
 	for _, s := range specs {
 		scheduled := s
 		scheduled.Storage = "zfs"
-		if why := obstacle(site, s); s.Storage == "zfs-sync" && why != obstacle(site, scheduled) {
+		if why := skipReason(site, s); s.Storage == "zfs-sync" && why != skipReason(site, scheduled) {
 			t.Errorf("%s: the obstacle is %q", s.Name, why)
 		}
 	}

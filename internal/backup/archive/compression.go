@@ -110,7 +110,7 @@ type plainReader struct {
 	err error
 }
 
-// decompress goes by the content and not by the name, which a user may have changed.
+// decompress detects the format from the content, because a user may have changed the name.
 func decompress(ctx context.Context, file io.Reader) (*plainReader, error) {
 	const longestMagic = 9
 	r := bufio.NewReaderSize(file, bufferSize/4)

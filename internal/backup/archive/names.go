@@ -25,7 +25,7 @@ var (
 	guestPattern  = regexp.MustCompile(`^vzdump-(?:qemu|lxc|openvz)-([1-9][0-9]{2,8})-(.+)$`)
 )
 
-// name is what the name of an archive says.
+// name is the parsed file name of an archive.
 type name struct {
 	file string
 	// stem is file without its extensions.

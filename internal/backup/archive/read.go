@@ -41,7 +41,7 @@ func (d *directory) Manifest(ctx context.Context, volume string) (backup.Manifes
 		})
 	case backup.Cluster:
 		if a.size > maxClusterDump {
-			return backup.Manifest{}, blame(a, model.Errorf(backup.ErrCorrupt, "it exceeds %d MiB", maxClusterDump>>20))
+			return backup.Manifest{}, contentError(a, model.Errorf(backup.ErrCorrupt, "it exceeds %d MiB", maxClusterDump>>20))
 		}
 		err = d.readAll(ctx, a, func(plain io.Reader) error {
 			dump, err := io.ReadAll(io.LimitReader(plain, maxClusterDump))
@@ -139,23 +139,23 @@ func decode(ctx context.Context, a entry, file io.Reader, consume func(*plainRea
 	}
 	plain, err := decompress(ctx, file)
 	if err != nil {
-		return blame(a, err)
+		return contentError(a, err)
 	}
 	defer plain.Close()
 	switch err := consume(plain); {
 	case err == nil:
 		return nil
 	case plain.err != nil:
-		return blame(a, plain.err)
+		return contentError(a, plain.err)
 	case a.typ == backup.Container: // the errors of tree have a remedy
 		return fmt.Errorf("backup %s: %w", a.file, err)
 	default:
-		return blame(a, err)
+		return contentError(a, err)
 	}
 }
 
-// blame names the archive and a remedy in an error about its content.
-func blame(a entry, err error) error {
+// contentError adds the archive's name and a remedy to an error about its content.
+func contentError(a entry, err error) error {
 	if !errors.Is(err, backup.ErrCorrupt) {
 		return err
 	}

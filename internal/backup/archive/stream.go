@@ -76,7 +76,7 @@ func streamEntry(typ backup.Type) entry {
 	return entry{name: name{file: "on standard input", typ: typ}}
 }
 
-// Manifest reads only Head. It tells the type by the content, and does not know the guest's ID.
+// Manifest reads only Head. It detects the type from the content, and does not know the guest's ID.
 func (s Stream) Manifest(ctx context.Context, _ string) (m backup.Manifest, err error) {
 	err = decode(ctx, streamEntry(backup.VM), bytes.NewReader(s.Head), func(plain *plainReader) error {
 		start, err := io.ReadAll(io.LimitReader(plain, int64(len(vma.Magic))))

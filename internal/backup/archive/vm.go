@@ -32,7 +32,7 @@ func writeVM(ctx context.Context, w io.Writer, src backup.Source) (read int64, e
 		h.Devices = append(h.Devices, vma.Device{Name: d.Device, Size: roundUp(d.Size, vma.SectorSize)})
 		v.total += d.Size
 	}
-	if v.archive, err = vma.NewWriter(advancing{ctx, w}, h); err != nil {
+	if v.archive, err = vma.NewWriter(progressWriter{ctx, w}, h); err != nil {
 		return 0, err
 	}
 	for i, d := range src.Disks {
@@ -43,14 +43,14 @@ func writeVM(ctx context.Context, w io.Writer, src backup.Source) (read int64, e
 	return v.read, v.archive.Close()
 }
 
-// advancing reports each write as progress, and ends with its context. VMA lists every cluster of a hole, so a hole of
-// terabytes is a long run of writes without any read.
-type advancing struct {
+// progressWriter reports each write as progress, and fails when its context ends. VMA lists every cluster of a hole, so
+// a hole of terabytes is a long run of writes without any read.
+type progressWriter struct {
 	ctx context.Context
 	to  io.Writer
 }
 
-func (a advancing) Write(p []byte) (int, error) {
+func (a progressWriter) Write(p []byte) (int, error) {
 	if a.ctx.Err() != nil {
 		return 0, context.Cause(a.ctx)
 	}

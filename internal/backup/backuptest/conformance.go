@@ -29,7 +29,7 @@ type Place struct {
 	Open func() (backup.Target, error)
 	// Compression goes into each backup's options.
 	Compression string
-	// Incremental says that the target reads only the changes of an image if it can.
+	// Incremental means that the target reads only the changes of an image if it can.
 	Incremental bool
 }
 

@@ -28,22 +28,22 @@ type Archive interface {
 
 // Indexed returns the files of an archive. The first call reads and checks all of it, and keeps an index in memory. A
 // download reads the archive again, up to the last file that it needs.
-func Indexed(a Archive) Source { return &indexed{archive: a, turn: NewTurn()} }
+func Indexed(a Archive) Source { return &indexed{archive: a, lock: NewTurn()} }
 
 type indexed struct {
 	archive Archive
-	turn    Turn
-	index   *index // guarded by turn
+	lock    Turn
+	index   *index // guarded by lock
 }
 
 func (s *indexed) Close() error { return nil }
 
 // find builds the index if it is missing or outdated.
 func (s *indexed) find(ctx context.Context, name string) (*index, node, error) {
-	if err := s.turn.Take(ctx); err != nil {
+	if err := s.lock.Take(ctx); err != nil {
 		return nil, node{}, err
 	}
-	defer s.turn.Release()
+	defer s.lock.Release()
 	version, err := s.archive.Version()
 	if err != nil {
 		return nil, node{}, err

@@ -22,13 +22,13 @@ func memberName(top, name string) string {
 	return strings.TrimPrefix(strings.TrimPrefix(name, path.Dir(top)), "/")
 }
 
-// advancing reports progress for each write, because much input can compress to no output yet.
-type advancing struct {
+// progressWriter reports progress for each write, because much input can compress to no output yet.
+type progressWriter struct {
 	ctx context.Context //nolint:containedctx // io.Writer has no place for it
 	to  io.Writer
 }
 
-func (w advancing) Write(p []byte) (int, error) {
+func (w progressWriter) Write(p []byte) (int, error) {
 	if w.ctx.Err() != nil {
 		return 0, context.Cause(w.ctx)
 	}
@@ -41,7 +41,7 @@ func (b browser) writeTar(ctx context.Context, top string, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	out := tar.NewWriter(advancing{ctx, compressed})
+	out := tar.NewWriter(progressWriter{ctx, compressed})
 	err = b.Walk(ctx, top, false, func(h *tar.Header, content io.Reader) error {
 		if h.Name == "/" {
 			return nil
@@ -99,7 +99,7 @@ func (b browser) writeZip(ctx context.Context, top string, w io.Writer) error {
 	})
 	add := func(h *tar.Header) (io.Writer, error) {
 		member, err := out.CreateHeader(zipMember(top, h))
-		return advancing{ctx, member}, err
+		return progressWriter{ctx, member}, err
 	}
 	var links []*tar.Header
 	err = b.Walk(ctx, top, true, func(h *tar.Header, content io.Reader) error {

@@ -28,14 +28,14 @@ func Open(disks []backup.DiskReader, o backup.BrowseOptions) files.Source {
 	disks = slices.DeleteFunc(slices.Clone(disks), func(d backup.DiskReader) bool {
 		return strings.HasPrefix(d.Device, "drive-efidisk") || strings.HasPrefix(d.Device, "drive-tpmstate")
 	})
-	return &source{disks: disks, options: o, turn: files.NewTurn()}
+	return &source{disks: disks, options: o, lock: files.NewTurn()}
 }
 
 type source struct {
 	disks   []backup.DiskReader
 	options backup.BrowseOptions
 
-	turn        files.Turn // guards the fields below
+	lock        files.Turn // guards the fields below
 	appliance   *appliance
 	fileSystems []fileSystem
 	mounted     string // a device
@@ -43,10 +43,10 @@ type source struct {
 
 // Close waits for the call in progress.
 func (s *source) Close() error {
-	if err := s.turn.Take(context.Background()); err != nil {
+	if err := s.lock.Take(context.Background()); err != nil {
 		return err
 	}
-	defer s.turn.Release()
+	defer s.lock.Release()
 	if s.appliance != nil {
 		s.appliance.close()
 	}
@@ -77,10 +77,10 @@ type file struct {
 
 // with calls f with the file at a path of the backup.
 func (s *source) with(ctx context.Context, name string, f func(file) error) error {
-	if err := s.turn.Take(ctx); err != nil {
+	if err := s.lock.Take(ctx); err != nil {
 		return err
 	}
-	defer s.turn.Release()
+	defer s.lock.Release()
 	if err := s.start(ctx); err != nil {
 		return err
 	}

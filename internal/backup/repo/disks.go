@@ -97,7 +97,7 @@ func (r *randomAccess) explainDamage(ctx context.Context, cause error) error {
 	if _, err := r.target.findRecord(ctx, r.name); errors.Is(err, model.ErrNotFound) {
 		return model.Errorf(model.ErrNotFound, "backup %s has been deleted; use another backup", r.name)
 	}
-	return r.target.noteDamage(ctx, r.name, cause)
+	return r.target.recordDamage(ctx, r.name, cause)
 }
 
 // fill reads p at an offset in the object of s.

@@ -32,7 +32,7 @@ func (t *target) Manifest(ctx context.Context, name string) (m backup.Manifest, 
 		m.Files, err = t.loadFiles(ctx, r)
 		return err
 	})
-	return m, t.noteDamage(ctx, name, err)
+	return m, t.recordDamage(ctx, name, err)
 }
 
 func (t *target) loadFiles(ctx context.Context, r record) (map[string][]byte, error) {
@@ -70,18 +70,18 @@ func (t *target) Read(ctx context.Context, name string, dst backup.Destination) 
 		})
 	}
 	if len(dst.Disks) > 0 {
-		return t.noteDamage(ctx, name, read(t))
+		return t.recordDamage(ctx, name, read(t))
 	}
 	// A restore may profit from a cached index or catalog. A verification must not.
 	err := t.store.run(ctx, func(ctx context.Context) error {
 		operationOf(ctx).meter(ctx, model.PhaseLoadIndex)
 		return t.withoutCache(ctx, read)
 	})
-	return t.noteDamage(ctx, name, err)
+	return t.recordDamage(ctx, name, err)
 }
 
-// noteDamage passes on the error of a read. If data is corrupt, it first makes later backups check what they reuse.
-func (t *target) noteDamage(ctx context.Context, name string, cause error) error {
+// recordDamage passes on the error of a read. If data is corrupt, it first makes later backups check what they reuse.
+func (t *target) recordDamage(ctx context.Context, name string, cause error) error {
 	if !errors.Is(cause, backup.ErrCorrupt) {
 		return cause
 	}

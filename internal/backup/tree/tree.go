@@ -140,7 +140,7 @@ func (s *source) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// explain tells a stream that cannot be read from one that is damaged.
+// explain distinguishes a stream that cannot be read from one that is damaged.
 func (s *source) explain(err error) error {
 	if s.failure != nil {
 		return s.failure

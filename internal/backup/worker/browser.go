@@ -70,7 +70,7 @@ func (r *request) browse(ctx context.Context) error {
 	for _, err = control.Write([]byte{0}); err == nil; {
 		var conn net.Conn
 		if conn, err = receiveSocket(control); err == nil {
-			calls.Go(func() { answer(serving, b, conn) })
+			calls.Go(func() { serveCall(serving, b, conn) })
 		}
 	}
 	cancel()
@@ -95,8 +95,8 @@ func receiveSocket(control *net.UnixConn) (net.Conn, error) {
 	return unixConn(os.NewFile(uintptr(fds[0]), "call"))
 }
 
-// answer serves one call. If it cannot respond, the agent has cancelled the call.
-func answer(ctx context.Context, b backup.Browser, conn net.Conn) {
+// serveCall serves one call. If it cannot respond, the agent has cancelled the call.
+func serveCall(ctx context.Context, b backup.Browser, conn net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { conn.Close() })

@@ -17,23 +17,23 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// flow applies one bandwidth limit to all disks of an operation.
-type flow struct {
+// limiter applies one bandwidth limit to all disks of an operation.
+type limiter struct {
 	mu    sync.Mutex
 	paced io.Writer // guarded by mu
 	// advanced reports progress that moves no data.
 	advanced func()
 }
 
-func newFlow(ctx context.Context) *flow {
-	return &flow{
+func newLimiter(ctx context.Context) *limiter {
+	return &limiter{
 		paced:    storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx)),
 		advanced: func() { storage.Advanced(ctx) },
 	}
 }
 
-// pass returns when the limit allows for p.
-func (f *flow) pass(p []byte) error {
+// wait blocks until the limit allows p.
+func (f *limiter) wait(p []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	_, err := f.paced.Write(p)
@@ -47,7 +47,7 @@ type image interface {
 	close()
 }
 
-func openExport(ctx context.Context, device string, e backup.Export, f *flow, d *discarder) (image, error) {
+func openExport(ctx context.Context, device string, e backup.Export, f *limiter, d *discarder) (image, error) {
 	switch {
 	case e.Socket != nil:
 		conn, err := net.FileConn(e.Socket)
@@ -62,7 +62,7 @@ func openExport(ctx context.Context, device string, e backup.Export, f *flow, d 
 		if err != nil {
 			return nil, err
 		}
-		s := &served{Conn: c, device: device, export: e, flow: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break)}
+		s := &nbdImage{Conn: c, device: device, export: e, limiter: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break)}
 		if e.Discard {
 			s.cursor = d.add(c)
 		}
@@ -76,30 +76,30 @@ func openExport(ctx context.Context, device string, e backup.Export, f *flow, d 
 		if err != nil {
 			return nil, err
 		}
-		return &served{Conn: i.Conn, device: device, flow: f, end: i.Close, stop: context.AfterFunc(ctx, i.Break)}, nil
+		return &nbdImage{Conn: i.Conn, device: device, limiter: f, end: i.Close, stop: context.AfterFunc(ctx, i.Break)}, nil
 	}
-	return small{bytes.NewReader(e.Data)}, nil
+	return memoryImage{bytes.NewReader(e.Data)}, nil
 }
 
-// served is a disk that an NBD server exports.
-type served struct {
+// nbdImage is a disk that an NBD server exports.
+type nbdImage struct {
 	*nbd.Conn
-	device string
-	export backup.Export
-	flow   *flow
-	end    func() error
-	stop   func() bool
-	cursor *cursor
+	device  string
+	export  backup.Export
+	limiter *limiter
+	end     func() error
+	stop    func() bool
+	cursor  *cursor
 }
 
-func (s *served) size() int64 { return s.Size() }
+func (s *nbdImage) size() int64 { return s.Size() }
 
-func (s *served) close() {
+func (s *nbdImage) close() {
 	s.stop()
 	_ = s.end() // it was only read
 }
 
-func (s *served) ReadAt(p []byte, offset int64) (n int, err error) {
+func (s *nbdImage) ReadAt(p []byte, offset int64) (n int, err error) {
 	wanted := len(p)
 	p = p[:max(0, min(int64(wanted), s.Size()-offset))]
 	if err := s.cursor.read(offset); err != nil {
@@ -111,7 +111,7 @@ func (s *served) ReadAt(p []byte, offset int64) (n int, err error) {
 			return n, fmt.Errorf("read disk %s: %w", s.device, err)
 		}
 		n += len(part)
-		if err := s.flow.pass(part); err != nil {
+		if err := s.limiter.wait(part); err != nil {
 			return n, err
 		}
 	}
@@ -121,22 +121,22 @@ func (s *served) ReadAt(p []byte, offset int64) (n int, err error) {
 	return n, nil
 }
 
-func (s *served) Base() string {
+func (s *nbdImage) Base() string {
 	if s.export.Bitmap == "" {
 		return ""
 	}
 	return s.export.Base
 }
 
-func (s *served) Data() iter.Seq2[backup.Extent, error] {
+func (s *nbdImage) Data() iter.Seq2[backup.Extent, error] {
 	return s.extents(nbd.Allocation, func(flags uint32) bool { return flags&nbd.Zero == 0 })
 }
 
-func (s *served) Changes() iter.Seq2[backup.Extent, error] {
+func (s *nbdImage) Changes() iter.Seq2[backup.Extent, error] {
 	return s.extents(nbd.Dirty(s.export.Bitmap), func(flags uint32) bool { return flags != 0 })
 }
 
-func (s *served) extents(metaContext string, wanted func(flags uint32) bool) iter.Seq2[backup.Extent, error] {
+func (s *nbdImage) extents(metaContext string, wanted func(flags uint32) bool) iter.Seq2[backup.Extent, error] {
 	return func(yield func(backup.Extent, error) bool) {
 		for at := int64(0); at < s.Size(); {
 			var parts []nbd.Extent
@@ -148,7 +148,7 @@ func (s *served) extents(metaContext string, wanted func(flags uint32) bool) ite
 				yield(backup.Extent{}, fmt.Errorf("read the block status of disk %s: %w", s.device, err))
 				return
 			}
-			s.flow.advanced()
+			s.limiter.advanced()
 			for _, p := range parts {
 				at += p.Length
 				if wanted(p.Flags) && !yield(backup.Extent{Offset: p.Offset, Length: p.Length}, nil) {
@@ -160,14 +160,14 @@ func (s *served) extents(metaContext string, wanted func(flags uint32) bool) ite
 	}
 }
 
-// small is a disk in memory.
-type small struct{ *bytes.Reader }
+// memoryImage is a disk in memory.
+type memoryImage struct{ *bytes.Reader }
 
-func (s small) size() int64 { return s.Size() }
-func (small) close()        {}
-func (small) Base() string  { return "" }
+func (s memoryImage) size() int64 { return s.Size() }
+func (memoryImage) close()        {}
+func (memoryImage) Base() string  { return "" }
 
-func (s small) Data() iter.Seq2[backup.Extent, error] {
+func (s memoryImage) Data() iter.Seq2[backup.Extent, error] {
 	return func(yield func(backup.Extent, error) bool) {
 		if s.Size() > 0 {
 			yield(backup.Extent{Length: s.Size()}, nil)
@@ -175,7 +175,7 @@ func (s small) Data() iter.Seq2[backup.Extent, error] {
 	}
 }
 
-func (s small) Changes() iter.Seq2[backup.Extent, error] { return s.Data() }
+func (s memoryImage) Changes() iter.Seq2[backup.Extent, error] { return s.Data() }
 
 // flushEvery bounds the data that a restore leaves in the page cache, and so the time that its last flush takes.
 const flushEvery = 128 << 20
@@ -184,17 +184,17 @@ const flushEvery = 128 << 20
 type volume struct {
 	image     *nbd.Image
 	device    string
-	flow      *flow
+	limiter   *limiter
 	unflushed int
 	stop      func() bool
 }
 
-func openVolume(ctx context.Context, device string, v backup.Volume, f *flow) (*volume, error) {
+func openVolume(ctx context.Context, device string, v backup.Volume, f *limiter) (*volume, error) {
 	i, err := nbd.OpenImage(ctx, v.Path, v.Format)
 	if err != nil {
 		return nil, fmt.Errorf("open the new volume of %s: %w", device, err)
 	}
-	return &volume{image: i, device: device, flow: f, stop: context.AfterFunc(ctx, i.Break)}, nil
+	return &volume{image: i, device: device, limiter: f, stop: context.AfterFunc(ctx, i.Break)}, nil
 }
 
 func (v *volume) WriteAt(p []byte, offset int64) (n int, err error) {
@@ -207,7 +207,7 @@ func (v *volume) WriteAt(p []byte, offset int64) (n int, err error) {
 			return n, v.explain(err)
 		}
 		n += len(part)
-		if err := v.flow.pass(part); err != nil {
+		if err := v.limiter.wait(part); err != nil {
 			return n, err
 		}
 	}

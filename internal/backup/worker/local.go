@@ -95,7 +95,7 @@ func (Local) Maintain(ctx context.Context, at backup.Location) error {
 func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (res backup.Result, err error) {
 	src := backup.Source{Manifest: r.Manifest, Images: map[string]backup.Image{}, Tree: r.Tree}
 	src.Disks = slices.Clone(r.Disks)
-	flow, discards := newFlow(ctx), &discarder{}
+	flow, discards := newLimiter(ctx), &discarder{}
 	for i, d := range src.Disks {
 		export, ok := r.Exports[d.Device]
 		if !ok {
@@ -125,7 +125,7 @@ func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (
 func (Local) Restore(ctx context.Context, at backup.Location, name string, r backup.RestoreRequest) error {
 	return withMover(ctx, at, func(t mover) (err error) {
 		dst := backup.Destination{Disks: map[string]io.WriterAt{}, Tree: r.Tree}
-		flow := newFlow(ctx)
+		flow := newLimiter(ctx)
 		var volumes []*volume
 		defer func() {
 			for _, v := range volumes {

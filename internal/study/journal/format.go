@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// Value prints a measured figure with its unit, "not measured" for nil.
+// Value formats a measured value with its unit, or returns "not measured" for nil.
 func Value(v *float64, unit string) string {
 	if v == nil {
 		return "not measured"
 	}
-	return strings.TrimSpace(figure(*v) + " " + unit)
+	return strings.TrimSpace(formatNumber(*v) + " " + unit)
 }
 
-// figure prints a number with three or four significant digits and groups of thousands.
-func figure(v float64) string {
+// formatNumber formats a number with three or four significant digits and thousands separators.
+func formatNumber(v float64) string {
 	digits := 0
 	switch a := math.Abs(v); {
 	case a == math.Trunc(a):

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// DescribeHost reads what kind of machine this is. What cannot be read stays empty. QEMU and
-// accelerator are what the agents say later.
+// DescribeHost describes this machine. Fields that cannot be read stay empty. The caller adds QEMU and Accel later,
+// from the agents.
 func DescribeHost(v model.Version) Host {
 	name, _ := os.Hostname()
 	h := Host{
@@ -44,7 +44,7 @@ func fieldOf(file, key, separator string) string {
 
 func unquote(s string) string { return strings.Trim(s, `"`) }
 
-// LoadAverage is the mean number of tasks that ran or wanted to over the last minute.
+// LoadAverage returns the one-minute load average.
 func LoadAverage() float64 {
 	text, err := os.ReadFile("/proc/loadavg")
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Run is everything that one run measured. Moments are times since its beginning.
+// Run holds all measurements of one run. Times are offsets from Begin.
 type Run struct {
 	Begin  time.Time
 	Length time.Duration
@@ -15,7 +15,7 @@ type Run struct {
 	Nodes  []string // names, in order
 	// Parameters are the verdicts, in the order in which they are shown.
 	Parameters []Parameter
-	// Failures are the steps that went wrong; with one of them the run has failed.
+	// Failures are the failed steps. Any failure fails the run.
 	Failures []Failure
 	// Warnings are problems that do not affect the verdict, such as a failure of the bare-QMP comparison guest.
 	Warnings   []Failure
@@ -32,11 +32,11 @@ type Run struct {
 	Windows         []Window
 	Timeline        []Lane
 	Load            []NodeLoad
-	// Definitions say exactly what was measured.
+	// Definitions describe exactly what was measured.
 	Definitions []Definition
 }
 
-// Passed says that every parameter was met and no step failed. A run without parameters has not passed.
+// Passed reports whether every parameter was met and no step failed. A run without parameters has not passed.
 func (r *Run) Passed() bool {
 	unmet := func(p Parameter) bool { return !p.Pass }
 	return len(r.Parameters) > 0 && len(r.Failures) == 0 && !slices.ContainsFunc(r.Parameters, unmet)
@@ -59,21 +59,21 @@ type Host struct {
 	Go        string  `json:"go"`
 }
 
-// Parameter is one of the success parameters.
+// Parameter is one success criterion with its result.
 type Parameter struct {
 	Name   string `json:"name"`
 	Target string `json:"target"`
-	// Measured is the figure that stands for the parameter; nil if it could not be measured.
+	// Measured is the parameter's headline value, or nil if it could not be measured.
 	Measured *float64 `json:"measured"`
 	Unit     string   `json:"unit"`
-	What     string   `json:"what"` // is measured, in two or three words
+	What     string   `json:"what"` // what is measured, in two or three words
 	Pass     bool     `json:"pass"`
-	Checks   []Check  `json:"checks"` // what the parameter consists of
+	Checks   []Check  `json:"checks"` // the parameter's conditions
 	// Decisive is the figure that Target applies to, if that is not Measured.
 	Decisive *Figure `json:"decisive,omitempty"`
 }
 
-// Figure is a measured value, nil if it could not be measured, and what it is.
+// Figure is a labeled value. Measured is nil if it could not be measured.
 type Figure struct {
 	What     string   `json:"what"`
 	Measured *float64 `json:"measured"`
@@ -88,7 +88,7 @@ type Check struct {
 	Unit     string   `json:"unit"`
 	Pass     bool     `json:"pass"`
 	Note     string   `json:"note,omitempty"`
-	// Values are what Measured is the median of, in the order in which they were measured.
+	// Values are the samples whose median is Measured, in the order of measurement.
 	Values []float64 `json:"values,omitempty"`
 	// Low and High are the 95 % confidence interval of Measured, if it has one.
 	Low  *float64 `json:"low,omitempty"`
@@ -109,29 +109,29 @@ func (c Check) ReferenceText() string {
 	return c.Reference
 }
 
-// Failure is a step that went wrong.
+// Failure is a failed step.
 type Failure struct {
 	At     time.Duration `json:"-"`
 	Step   string        `json:"step"`
 	Reason string        `json:"reason"`
 }
 
-// Migration is a pair of moves, one by Sauh and one by hand, made one after the other.
+// Migration compares consecutive migrations by Sauh and by bare QMP.
 type Migration struct {
 	Sauh Move
-	Hand Move
+	Hand Move `json:"Hand"` // run.json keeps the released name
 	// Tuned is a migration by bare QMP with the CPU priority that Sauh gives to its guests.
 	Tuned Move
 }
 
-// Move is one live migration of one guest. The zero Move was not made.
+// MigrationResult is one live migration of one guest. The zero value means that it did not run.
 type Move struct {
 	From, To   string
 	Begin, End time.Duration
-	// Gap is the longest gap of the echo over the move and GapAt the moment it began.
+	// Gap is the longest gap between echo replies during the migration, and GapAt is when it began.
 	Gap, GapAt time.Duration
-	Sent, Lost int           // echoes sent during the move, and those never answered
-	Downtime   time.Duration // as the source's QEMU counts: from the stop until it has sent everything
+	Sent, Lost int           // echo requests sent during the migration, and those without a reply
+	Downtime   time.Duration // as reported by the source's QEMU: from the stop until everything was sent
 	Err        string        // why it failed
 	Echo       []Echo
 	// Copy is the time for which QEMU copied memory, the downtime included, and Rounds are its passes.
@@ -139,46 +139,50 @@ type Move struct {
 	Rounds []model.MigrationRound
 }
 
-// Made says that the move was made and went well.
+// Succeeded reports whether the migration ran and succeeded.
 func (m Move) Made() bool { return m.End > 0 && m.Err == "" }
 
-// Total is how long the move took.
+// Total returns the duration of the migration.
 func (m Move) Total() time.Duration { return m.End - m.Begin }
 
-// Echo is one echo: when it was sent, and after which time it was answered (negative: never).
+// Echo is one echo request: when it was sent, and its round-trip time, which is negative without a reply.
 type Echo struct {
 	At, Trip time.Duration
 }
 
-// Transfer is what one stream or one download came to.
+// Transfer is the result of one stream or download.
 type Transfer struct {
 	Kind       string // "stream", "download"
 	Guest      string
 	Begin, End time.Duration
 	Bytes      int64
 	Stall      time.Duration // the longest time without a byte
-	OK         bool          // unbroken, with the right content
-	Reason     string        // why not
+	OK         bool          // uninterrupted, with the right content
+	Reason     string        // why it is not OK
 }
 
-// Lasted is the time from begin to end.
+// Duration returns the time from Begin to End.
 func (t Transfer) Lasted() time.Duration { return t.End - t.Begin }
 
-// Failover is a power cut of a node that runs a guest. Moments are 0 if they did not come.
+// Failover is a power loss of a node with a running guest. The time of a step that was not reached is 0.
 type Failover struct {
 	Kind  string // "worker", "manager and leader"
 	Node  string
 	To    string // where the guest was started
 	Guest string
-	Roles string // what the node was when it was cut, for a person
-	// Cut, Fenced (as seen by polling), Started (QEMU's process), Answered (the first echo), PowerOn, Member.
-	Cut, Fenced, Started, Answered, PowerOn, Member time.Duration
+	Roles string // the node's roles at the time of the fault, for display
+	// Fault is when the node failed. run.json keeps the released name.
+	Cut time.Duration `json:"Cut"`
+	// The times of the steps. Fenced is seen by polling, Started is the start of QEMU, and Answered the first echo
+	// reply.
+	Fenced, Started, Answered, PowerOn, Member time.Duration
 	// Detected is when another node first listed the node as offline.
 	Detected time.Duration
-	// FencedBy is the method that fenced the node and FenceReason the HA manager's own words; empty if unknown.
+	// FencedBy is the method that fenced the node, and FenceReason the reason in the HA manager's log; empty if
+	// unknown.
 	FencedBy    FenceMethod
 	FenceReason string
-	// StartLimit and AnswerLimit are reference times, counted from the cut; 0 has none. They are not targets.
+	// StartLimit and AnswerLimit are reference times, counted from the fault; 0 means none. They are not targets.
 	StartLimit, AnswerLimit time.Duration
 	Echo                    []Echo
 	Bystanders              []Bystander
@@ -207,10 +211,10 @@ func (m FenceMethod) String() string {
 	return "unknown"
 }
 
-// ToStart is Sauh's part of the recovery, from the cut until QEMU was started elsewhere; false if it was not.
+// ToStart returns Sauh's part of the recovery, from the fault until QEMU was started elsewhere; false if it was not.
 func (f Failover) ToStart() (time.Duration, bool) { return f.Started - f.Cut, f.Started > 0 }
 
-// ToAnswer is the time from the cut until the guest answered; false if it did not.
+// ToAnswer returns the time from the fault until the guest replied; false if it did not.
 func (f Failover) ToAnswer() (time.Duration, bool) { return f.Answered - f.Cut, f.Answered > 0 }
 
 // Boot is the guest's part of the recovery, from the start of QEMU until the guest answered; false if it did not.
@@ -222,22 +226,22 @@ func (f Failover) Boot() (time.Duration, bool) {
 type Bystander struct {
 	Guest string
 	Node  string
-	Gap   time.Duration // longest gap of its echo
+	Gap   time.Duration // longest gap between its echo replies
 }
 
-// LedgerCheck is one comparison of a guest's ledger with what its client was told.
+// LedgerCheck is one comparison of a guest's ledger with the writes that were acknowledged to its client.
 type LedgerCheck struct {
 	At           time.Duration
 	Guest        string
-	After        string // what had happened
+	After        string // the preceding event
 	Acknowledged int
 	Lost         int
-	Wrong        int // another content, written twice, or a broken chain
-	Unknown      int // not acknowledged and there: allowed
+	Wrong        int // wrong content, written twice, or a broken chain
+	Unknown      int // present but not acknowledged, which is allowed
 	Err          string
 }
 
-// OK says that nothing is missing or wrong.
+// OK reports whether the check completed and found no lost or wrong records.
 func (c LedgerCheck) OK() bool { return c.Err == "" && c.Lost == 0 && c.Wrong == 0 }
 
 // IntegrityCheck is one comparison of a disk with what the integrity workload has acknowledged since the previous one.
@@ -256,7 +260,7 @@ type IntegrityCheck struct {
 	Err string `json:"error,omitempty"`
 }
 
-// Poll is one question to a node whether it is quorate.
+// Poll is one query of a node's quorum state.
 type Poll struct {
 	Node    string
 	At      time.Duration
@@ -266,7 +270,7 @@ type Poll struct {
 	Reason  string // why not quorate
 }
 
-// Window is a time in which a fault was made and repaired.
+// Window is the period from the injection of a fault until its repair.
 type Window struct {
 	From, To time.Duration
 	Label    string
@@ -292,12 +296,12 @@ type NodeLoad struct {
 	Samples []LoadSample
 }
 
-// LoadSample is what a node's processes used: cores over the time since the sample before, and memory.
+// LoadSample is the usage of a node's processes: CPU cores since the previous sample, and memory.
 type LoadSample struct {
 	At         time.Duration
 	SauhCPU    float64 // cores, of all processes but QEMU
 	GuestCPU   float64 // cores, of QEMU
-	SauhBytes  int64   // resident and no other's: without the program's own file
+	SauhBytes  int64   // private resident memory, without the executable
 	GuestBytes int64
 }
 

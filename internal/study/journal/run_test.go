@@ -30,7 +30,7 @@ func echoAround(at, gap time.Duration) []Echo {
 	return out
 }
 
-func move(from, to string, at, gap, total time.Duration) Move {
+func migrationResult(from, to string, at, gap, total time.Duration) Move {
 	return Move{
 		From: from, To: to, Begin: at, End: at + total, Gap: gap, GapAt: at + total/2, Sent: 120, Lost: 1,
 		Downtime: 12 * time.Millisecond, Echo: echoAround(at+total/2, gap),
@@ -63,13 +63,13 @@ func good() *Run {
 			},
 		},
 		Migrations: []Migration{
-			{Sauh: move("n2", "n1", sec(30), sec(0.143), sec(1.1)), Hand: move("n2", "n1", sec(32), sec(0.131), sec(0.9))},
+			{Sauh: migrationResult("n2", "n1", sec(30), sec(0.143), sec(1.1)), Hand: migrationResult("n2", "n1", sec(32), sec(0.131), sec(0.9))},
 			{
-				Sauh: move("n1", "n2", sec(36), sec(0.16), sec(1.2)), Hand: move("n1", "n2", sec(34), sec(0.149), sec(1)),
-				Tuned: move("n1", "n2", sec(38), sec(0.122), sec(1)),
+				Sauh: migrationResult("n1", "n2", sec(36), sec(0.16), sec(1.2)), Hand: migrationResult("n1", "n2", sec(34), sec(0.149), sec(1)),
+				Tuned: migrationResult("n1", "n2", sec(38), sec(0.122), sec(1)),
 			},
 		},
-		SetupMigrations: []Move{move("n1", "n3", sec(75), sec(0.15), sec(1))},
+		SetupMigrations: []Move{migrationResult("n1", "n3", sec(75), sec(0.15), sec(1))},
 		Warnings:        []Failure{{At: sec(40), Step: "comparison with bare QMP", Reason: "a download broke"}},
 		Transfers: []Transfer{
 			{Kind: "stream", Guest: "guest 100", Begin: sec(25), End: sec(70), Bytes: 5 << 20, Stall: sec(0.17), OK: true},
@@ -109,7 +109,7 @@ func good() *Run {
 	return r
 }
 
-// bad is a run in which much went wrong, with texts that need escaping.
+// bad is a run with many failures, and with texts that need escaping.
 func bad() *Run {
 	r := good()
 	r.Parameters[1].Pass, r.Parameters[1].Checks[0].Pass, r.Parameters[1].Measured = false, false, nil
@@ -189,7 +189,7 @@ func TestLedgersAddUpOverGuestsAndNotOverChecks(t *testing.T) {
 
 func TestFiguresHaveThreeDigitsAndGroupsOfThousands(t *testing.T) {
 	for v, want := range map[float64]string{0: "0", 1.0834: "1.08", 10.43: "10.4", 548.02: "548", 1432: "1\u2009432", 1234567: "1\u2009234\u2009567", -1500: "-1\u2009500"} {
-		if got := figure(v); got != want {
+		if got := formatNumber(v); got != want {
 			t.Errorf("figure(%v) = %q, want %q", v, got, want)
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// Comparison compares storages by the same guest and the same work.
+// Comparison compares storages with the same guest and workload.
 type Comparison struct {
 	Begin    time.Time     `json:"begin"`
 	Length   time.Duration `json:"length_ns"`
@@ -13,38 +13,38 @@ type Comparison struct {
 	Failures []Failure     `json:"failures,omitempty"`
 }
 
-// Storage is one of them, and what was measured of it.
+// Storage holds the measurements of one storage.
 type Storage struct {
 	Name    string `json:"name"`
 	Type    string `json:"type"`              // in storage.cfg
-	GoodFor string `json:"good_for"`          // in words
-	Missing string `json:"missing,omitempty"` // what was not measured as on the others, and why
-	// Load is the machine's one-minute load average when its measurement began: the same machine ran all of it.
+	GoodFor string `json:"good_for"`          // recommended use, as text
+	Missing string `json:"missing,omitempty"` // what could not be measured as on the other storages, and why
+	// Load is the one-minute load average when the measurement began. One machine runs all nodes.
 	Load float64 `json:"load"`
-	// Figures by the key of their measure. One that is missing was not measured.
+	// Figures are keyed by StorageMeasure.Key. A missing one was not measured.
 	Figures map[string]float64 `json:"figures,omitempty"`
-	// Words stand where there is no figure and yet something to say, by the same keys.
+	// Notes explain missing figures, by the same keys.
 	Words map[string]string `json:"words,omitempty"`
 }
 
-// Cell is the text for a measure: its figure, or why there is none.
+// Cell returns the text for a measure: its figure, or why there is none.
 func (s *Storage) Cell(key string) string {
 	v, ok := s.Figures[key]
 	switch {
 	case ok:
-		return figure(v)
+		return formatNumber(v)
 	case s.Words[key] != "":
 		return s.Words[key]
 	}
 	return "not measured"
 }
 
-// StorageMeasure is one thing that is measured of each storage.
+// StorageMeasure is a metric that is measured for each storage.
 type StorageMeasure struct {
 	Key, Name, Unit string
 }
 
-// StorageMeasures in the order in which they are shown.
+// StorageMeasures returns the measures in display order.
 func StorageMeasures() []StorageMeasure {
 	return []StorageMeasure{
 		{"sync_write_ms", "4 KiB write + fsync, median", "ms"},

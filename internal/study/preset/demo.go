@@ -29,12 +29,12 @@ import (
 
 const (
 	demoMemoryMiB = 256
-	// moves is the number of the demo's migrations on shared storage.
-	moves = 6
+	// demoMigrations is the number of the demo's migrations on shared storage.
+	demoMigrations = 6
 	// The demo's guests, as the journal calls them: one migrates, and the other loses its node.
-	movingName, failingName = "guest 100", "guest 101"
-	kindWorker, kindLeader  = testbed.Worker, testbed.ManagerAndLeader
-	sharedDirectory         = "dir"
+	migratingName, failingName = "guest 100", "guest 101"
+	kindWorker, kindLeader     = testbed.Worker, testbed.ManagerAndLeader
+	sharedDirectory            = "dir"
 )
 
 // ErrVerdict means that the demo ran, and a target was missed or an experiment failed.
@@ -54,7 +54,7 @@ func Demo(ctx context.Context, o study.Options) error {
 	o.Preset = &study.Preset{
 		Name: "demo", Bystander: true, Everyday: true, OptionalBaseline: true, AfterTrial: addFenceReason,
 		Experiments: []result.Spec{
-			{Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers, Baseline: true, Runs: moves},
+			{Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers, Baseline: true, Runs: demoMigrations},
 			cut("recovery-power-redfish", pveconf.FenceRedfish, false),
 			cut("recovery-leader-lease", result.FenceLease, true),
 			{Name: "storage-local-integrity-migration", Kind: result.Migration, Storage: "local", Load: result.Scattered, Runs: 1},

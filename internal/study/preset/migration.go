@@ -16,11 +16,12 @@ import (
 
 const (
 	benchMemoryMiB = 512
-	longMoves      = 100
-	// warmMoves is the number of migrations after which the agents' memory must no longer grow, beyond the noise growth.
-	warmMoves = 20
-	growth    = 1.1
-	drained   = 10
+	longMigrations = 100
+	// warmupMigrations is the number of migrations after which the agents' memory must not grow by more than the factor
+	// growth, which allows for noise.
+	warmupMigrations = 20
+	growth           = 1.1
+	drained          = 10
 )
 
 // migrationBenchmarks lists the experiments in their order. The drain is last, because its node stays in maintenance.
@@ -30,7 +31,7 @@ func migrationBenchmarks(runs int, insecure bool) []result.Spec {
 		{Name: "transfers", Load: result.Transfers},
 		{Name: "dirty-50", Load: result.Dirty, DirtyMiBPS: 50},
 		{Name: "dirty-200", Load: result.Dirty, DirtyMiBPS: 200},
-		{Name: "to-and-fro", Kind: result.Stress, Load: result.Writes, Runs: longMoves},
+		{Name: "to-and-fro", Kind: result.Stress, Load: result.Writes, Runs: longMigrations},
 		{Name: "drain", Kind: result.Drain, Guests: drained, Runs: 1},
 	}
 	for i := range all {
@@ -89,7 +90,7 @@ func benchRows(s *result.Study) (rows []BenchRow) {
 				compareRuns(e, "longest gap", result.DowntimeMS, result.QMPDowntimeMS, result.TunedDowntimeMS),
 				compareRuns(e, "total time", result.TotalMS, result.QMPTotalMS, result.TunedTotalMS))
 		case e.Kind == result.Stress:
-			rows = append(rows, judgeToAndFro(e)...)
+			rows = append(rows, judgeBackAndForth(e)...)
 		case e.Status() == result.Done:
 			rows = append(rows, judgeDrain(median(result.TotalMS), median(result.SingleMS), median(result.DowntimeMS))...)
 		}
@@ -104,13 +105,13 @@ type BenchResult struct {
 	Failures []journal.Failure `json:"failures,omitempty"`
 }
 
-// Passed says that something was measured, nothing missed its target and nothing went wrong. An inconclusive ratio
-// does not miss it.
+// Passed reports whether something was measured, no target was missed and no step failed. An inconclusive ratio does
+// not count as a miss.
 func (r BenchResult) Passed() bool {
 	return len(r.Rows) > 0 && len(r.Failures) == 0 && !slices.ContainsFunc(r.Rows, func(r BenchRow) bool { return !r.Pass })
 }
 
-// BenchRow is one number beside its target.
+// BenchRow is one measured value with its target.
 type BenchRow struct {
 	Workload string   `json:"workload"`
 	What     string   `json:"what"`
@@ -122,7 +123,7 @@ type BenchRow struct {
 	Pass     bool     `json:"pass"`
 	SauhRuns []int64  `json:"sauh_runs,omitempty"`
 	HandRuns []int64  `json:"hand_runs,omitempty"`
-	// Tuned is Hand with the CPU priority that Sauh gives to its guests. Ratio and TunedRatio divide the medians.
+	// Tuned is Bare with the CPU priority that Sauh gives to its guests. Ratio and TunedRatio divide the medians.
 	Tuned      *float64 `json:"tuned,omitempty"`
 	TunedRatio *float64 `json:"tuned_ratio,omitempty"`
 	TunedRuns  []int64  `json:"tuned_runs,omitempty"`
@@ -154,20 +155,20 @@ func compareRuns(e *result.Experiment, what, metric, plain, tuned string) BenchR
 	return r
 }
 
-func judgeToAndFro(e *result.Experiment) []BenchRow {
+func judgeBackAndForth(e *result.Experiment) []BenchRow {
 	const workload = "to-and-fro"
 	failed, checks := len(e.Errors()), result.Observed(result.Lost, e)
 	lost := checks.Sum + result.Observed(result.Wrong, e).Sum
 	var before, after float64
-	if memory := e.Values(result.AgentsMiB); len(memory) >= warmMoves {
-		before, after = memory[warmMoves-1], memory[len(memory)-1]
+	if memory := e.Values(result.AgentsMiB); len(memory) >= warmupMigrations {
+		before, after = memory[warmupMigrations-1], memory[len(memory)-1]
 	}
 	rows := []BenchRow{
 		{Workload: workload, What: "moves that failed", Sauh: number(float64(failed)), Target: "0", Pass: e.Status() == result.Done},
 		{Workload: workload, What: "acknowledged records missing or wrong", Sauh: number(lost), Target: "0", Pass: lost == 0 && checks.N > 0},
 		{
 			Workload: workload, What: "memory of all agents", Unit: "MiB", Sauh: number(math.Floor(after)),
-			Target: fmt.Sprintf("%.0f MiB after %d migrations, no growth", before, warmMoves), Pass: before > 0 && after <= growth*before,
+			Target: fmt.Sprintf("%.0f MiB after %d migrations, no growth", before, warmupMigrations), Pass: before > 0 && after <= growth*before,
 		},
 	}
 	if gaps := e.Stats(result.DowntimeMS); gaps.N > 0 {
@@ -178,7 +179,7 @@ func judgeToAndFro(e *result.Experiment) []BenchRow {
 	return rows
 }
 
-// judgeDrain compares the time that a drain took with the sum of as many single moves.
+// judgeDrain compares the duration of a drain with that of as many consecutive migrations.
 func judgeDrain(took, single, gap time.Duration) []BenchRow {
 	workload := fmt.Sprintf("drain of %d guests", drained)
 	return []BenchRow{

@@ -41,7 +41,7 @@ func printTable(w io.Writer, r *journal.Run) {
 		fmt.Fprintf(t, "%s, %s\t%s\t%s\t%s\t%s\n",
 			f.Node, f.Kind, f.FencedBy, formatSeconds(f.ToStart()), formatSeconds(f.Boot()), formatSeconds(f.ToAnswer()))
 	}
-	_ = t.Flush() // standard output that is gone has nobody to tell
+	_ = t.Flush() // a failure to write to standard output cannot be reported
 	fmt.Fprintln(w, "\nOnly the targets decide the verdict. Reference values are what a fast, idle machine achieves.")
 	if ratio := gapRatio(r); ratio != nil {
 		fmt.Fprintf(w, "The ratio is %s.\nFor a more precise one, run `%s`.\n", checkRatio(ratio).Note,

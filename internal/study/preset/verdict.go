@@ -20,21 +20,21 @@ const (
 // The references: what a fast, idle machine reaches. They depend on the emulator's speed, so they are only shown.
 const (
 	medianGap       = 250 * time.Millisecond
-	handRatio       = 1.5
+	bareRatio       = 1.5
 	startByLease    = 14 * time.Second
 	startByBMC      = 4 * time.Second // the target of the row power-off in docs/reference/performance.md
 	answerReference = 20 * time.Second
 	leaderExtra     = 2 * time.Second // when manager and store leader die with the node
 )
 
-// judge makes the verdicts from what was measured. Nothing measured is not met.
+// judge derives the verdicts from the measurements. A target that was not measured is not met.
 func judge(r *journal.Run) []journal.Parameter {
 	return []journal.Parameter{
 		judgeStability(r.Polls), judgeMigration(r), judgeFailover(r.Failovers), judgeData(r),
 	}
 }
 
-// parameter puts checks together; it is met if all are.
+// parameter combines checks. It is met if all of them pass.
 func parameter(name, target, what, unit string, measured *float64, checks ...journal.Check) journal.Parameter {
 	failed := func(c journal.Check) bool { return !c.Pass }
 	return journal.Parameter{
@@ -94,7 +94,7 @@ func judgeMigration(r *journal.Run) journal.Parameter {
 		}
 	}
 	median, longest := checkMedian(sauh), checkLongest(slices.Concat(paired, r.SetupMigrations))
-	longest.Pass = longest.Pass && len(paired) >= moves
+	longest.Pass = longest.Pass && len(paired) >= demoMigrations
 	local := checkLongest(r.LocalMigrations)
 	local.Name = "downtime with a local disk"
 	p := parameter("live migration", "every downtime < 1000 ms, no stream or download broken", "median gap", "ms",
@@ -108,7 +108,7 @@ func checkMedian(gaps []time.Duration) journal.Check {
 	c := informational("median gap of the 10 ms echo", "ms", fmt.Sprintf("≤ %d ms", medianGap.Milliseconds()))
 	c.Note = fmt.Sprintf("%d migrations", len(gaps))
 	if len(gaps) > 0 {
-		c.Measured, c.WithinReference = ms(middle(gaps)), new(middle(gaps) <= medianGap)
+		c.Measured, c.WithinReference = ms(medianOf(gaps)), new(medianOf(gaps) <= medianGap)
 	}
 	return c
 }
@@ -145,9 +145,9 @@ func gapRatio(r *journal.Run) *result.Ratio {
 }
 
 func checkRatio(r *result.Ratio) journal.Check {
-	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", handRatio))
+	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", bareRatio))
 	if r != nil {
-		c.Measured, c.Low, c.High, c.WithinReference = &r.Median, r.Low, r.High, new(r.Median <= handRatio)
+		c.Measured, c.Low, c.High, c.WithinReference = &r.Median, r.Low, r.High, new(r.Median <= bareRatio)
 		spread := "95 % interval " + r.Interval()
 		if r.Low == nil {
 			spread = fmt.Sprintf("too few pairs for an interval, range %.2f–%.2f", r.Min, r.Max)
@@ -157,12 +157,12 @@ func checkRatio(r *result.Ratio) journal.Check {
 	return c
 }
 
-// checkTransfers judges those of the guest that Sauh moved.
+// checkTransfers judges the transfers of the guest that Sauh migrated.
 func checkTransfers(all []journal.Transfer) journal.Check {
 	c := journal.Check{Name: "streams and downloads broken or with a wrong hash", Target: "0", Unit: ""}
 	streams, files, broken := 0, 0, 0
 	for _, t := range all {
-		if t.Guest != movingName {
+		if t.Guest != migratingName {
 			continue
 		}
 		if t.Kind == "stream" {
@@ -214,7 +214,7 @@ func maxSeconds(all []time.Duration) *float64 {
 	return number(slices.Max(all).Seconds())
 }
 
-// references of a failover, by what dies with the node and how it was fenced.
+// references returns the reference times of a failover, which depend on the node's roles and the fence method.
 func references(f journal.Failover) (start, answer time.Duration) {
 	start, answer = startByLease, answerReference
 	if f.FencedBy == journal.FencedByBMC {
@@ -293,14 +293,14 @@ func checkLedger(checks []journal.LedgerCheck) journal.Check {
 	return c
 }
 
-// middle is the median: of an even number the mean of the two in the middle.
-func middle(d []time.Duration) time.Duration {
+// medianOf returns the median. For an even count, that is the mean of the two middle values.
+func medianOf(d []time.Duration) time.Duration {
 	s := slices.Sorted(slices.Values(d))
 	n := len(s)
 	return (s[(n-1)/2] + s[n/2]) / 2
 }
 
-// number rounds to thousandths: nothing here is known any better.
+// number rounds to thousandths, which is the precision of the measurements.
 func number(v float64) *float64 {
 	v = math.Round(v*1000) / 1000
 	return &v

@@ -13,15 +13,15 @@ import (
 
 func milli(n int) time.Duration { return time.Duration(n) * time.Millisecond }
 
-func pairs(sauh, hand []int) []journal.Migration {
+func pairs(sauh, bare []int) []journal.Migration {
 	var out []journal.Migration
-	for i := range max(len(sauh), len(hand)) {
+	for i := range max(len(sauh), len(bare)) {
 		var p journal.Migration
 		if i < len(sauh) {
 			p.Sauh = journal.Move{End: time.Second, Gap: milli(sauh[i])}
 		}
-		if i < len(hand) {
-			p.Tuned = journal.Move{End: time.Second, Gap: milli(hand[i])}
+		if i < len(bare) {
+			p.Tuned = journal.Move{End: time.Second, Gap: milli(bare[i])}
 			p.Hand = journal.Move{End: time.Second, Gap: 3 * p.Tuned.Gap} // flatters Sauh
 		}
 		out = append(out, p)
@@ -32,7 +32,7 @@ func pairs(sauh, hand []int) []journal.Migration {
 func sixTimes(ms int) []int { return []int{ms, ms, ms, ms, ms, ms} }
 
 func transfers(ok bool) []journal.Transfer {
-	return []journal.Transfer{{Kind: "stream", Guest: movingName, OK: true}, {Kind: "download", Guest: movingName, OK: ok}}
+	return []journal.Transfer{{Kind: "stream", Guest: migratingName, OK: true}, {Kind: "download", Guest: migratingName, OK: ok}}
 }
 
 func failovers(worker, leader [2]float64) []journal.Failover {
@@ -52,7 +52,7 @@ func goodRun() *journal.Run {
 		Failovers:       failovers([2]float64{10.4, 13}, [2]float64{10.9, 14}),
 		LocalMigrations: []journal.Move{{End: 1, Gap: milli(300)}},
 		Integrity:       []journal.IntegrityCheck{{Acknowledged: 9}, {Acknowledged: 9}, {Acknowledged: 9}},
-		Ledger:          []journal.LedgerCheck{{Guest: movingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 20}},
+		Ledger:          []journal.LedgerCheck{{Guest: migratingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 20}},
 	}
 }
 
@@ -239,11 +239,11 @@ func TestTheTableSaysWhenTheRatioHasTooFewPairs(t *testing.T) {
 }
 
 func TestTheMedianOfAnEvenNumberIsTheMeanOfTheTwoInTheMiddle(t *testing.T) {
-	got := middle([]time.Duration{milli(400), milli(100), milli(200), milli(300)})
+	got := medianOf([]time.Duration{milli(400), milli(100), milli(200), milli(300)})
 	if got != milli(250) {
 		t.Errorf("got %v, want 250 ms", got)
 	}
-	if got := middle([]time.Duration{milli(9), milli(1), milli(5)}); got != milli(5) {
+	if got := medianOf([]time.Duration{milli(9), milli(1), milli(5)}); got != milli(5) {
 		t.Errorf("got %v, want 5 ms", got)
 	}
 }

@@ -10,7 +10,7 @@ import (
 // area is a part of a canvas.
 type area struct{ x, y, w, h float64 }
 
-// axisHeight is the room for the ticks and the name of a horizontal axis.
+// axisHeight is the space for the ticks and the name of a horizontal axis.
 const axisHeight = 40
 
 // xAxis draws grid lines from top to bottom, and the axis below them.

@@ -50,10 +50,10 @@ func (d *document) container(all []*result.Experiment) section {
 		if vm := p.vm.Stats(result.RecoveryS); vm.N > 0 {
 			answer += d.t(", and the VM in %s s", ", dan VM dalam %s s", vm.Median)
 		}
-		sec.say(answer + " (" + d.storageName(p.container.Storage) + ").")
+		sec.addAnswer(answer + " (" + d.storageName(p.container.Storage) + ").")
 	}
 	if restarts := result.Observed(result.RestartDowntimeMS, all...); restarts.N > 0 {
-		sec.say(d.restartRemark(restarts))
+		sec.addAnswer(d.restartRemark(restarts))
 	}
 	d.answerLoss(&sec, all)
 	if d.study.Preset == "" { // the benchmark has no VM
@@ -84,7 +84,7 @@ func (d *document) answerLoss(sec *section, all []*result.Experiment) {
 		}
 	}
 	if parts != nil {
-		sec.say(d.t("Acknowledged writes that the container lost: %s.", "Penulisan terkonfirmasi kontainer yang hilang: %s.", d.join(parts)))
+		sec.addAnswer(d.t("Acknowledged writes that the container lost: %s.", "Penulisan terkonfirmasi kontainer yang hilang: %s.", d.join(parts)))
 	}
 }
 
@@ -155,11 +155,11 @@ func (d *document) compareAvailability(sec *section, p pair) {
 	// On the user's cluster, the schedule depends on the faults that each run allowed.
 	if vm != nil && slices.EqualFunc(vm.Events, own.Events, func(a, b result.Event) bool { return a.What == b.What }) {
 		lanes = append([]lane{{"VM", vm.Series[result.GuestSeries]}}, lanes...)
-		sec.say(d.t("Under the same schedule of %d s with %s and one migration, the VM was available for %s of the time, and the container for %s.",
+		sec.addAnswer(d.t("Under the same schedule of %d s with %s and one migration, the VM was available for %s of the time, and the container for %s.",
 			"Pada jadwal yang sama selama %d s dengan %s dan satu migrasi, VM tersedia %s dari seluruh waktu, dan kontainer %s.",
 			p.container.Seconds, failures, share(p.vm), share(p.container)))
 	} else {
-		sec.say(d.t("Under a schedule of %d s with %s and one migration, the container was available for %s of the time. No VM was measured under the same schedule.",
+		sec.addAnswer(d.t("Under a schedule of %d s with %s and one migration, the container was available for %s of the time. No VM was measured under the same schedule.",
 			"Pada jadwal selama %d s dengan %s dan satu migrasi, kontainer tersedia %s dari seluruh waktu. Tidak ada VM yang diukur pada jadwal yang sama.",
 			p.container.Seconds, failures, share(p.container)))
 	}
@@ -203,17 +203,17 @@ func (d *document) containerCost(sec *section, all []*result.Experiment) {
 		return d.outcome(map[bool]result.Outcome{true: result.Met, false: result.Missed}[value <= limit])
 	}
 	if own, bare := result.Pooled(result.StartMS, costs...), result.Pooled(result.Bare(result.StartMS), costs...); own.N > 0 && bare.N > 0 {
-		sec.say(d.t("A start took %s ms, and %s ms with bare lxc-start. Sauh's own target of at most %d ms more was %s.",
+		sec.addAnswer(d.t("A start took %s ms, and %s ms with bare lxc-start. Sauh's own target of at most %d ms more was %s.",
 			"Start memakan waktu %s ms, dan %s ms dengan lxc-start murni. Target Sauh sendiri, paling banyak %d ms lebih lama, %s.",
 			own.Median, bare.Median, result.ContainerStartLimitMS, judge(own.Median-bare.Median, result.ContainerStartLimitMS)))
 	}
 	if own := result.Pooled(result.OverheadMiB, costs...); own.N > 0 {
-		sec.say(d.t("The node needed %s MiB for each container, besides the container's own processes. Sauh's own target of %d MiB was %s.",
+		sec.addAnswer(d.t("The node needed %s MiB for each container, besides the container's own processes. Sauh's own target of %d MiB was %s.",
 			"Node membutuhkan %s MiB untuk setiap kontainer, di luar proses milik kontainer itu. Target Sauh sendiri, %d MiB, %s.",
 			own.Median, result.ContainerOverheadLimitMiB, judge(own.Median, result.ContainerOverheadLimitMiB)))
 	}
 	if own, bare := result.Pooled(result.WriteMiBPS, costs...), result.Pooled(result.Bare(result.WriteMiBPS), costs...); own.N > 0 && bare.N > 0 {
-		sec.say(d.t("The container wrote %s MiB/s sequentially, and %s MiB/s on a plain loop mount.",
+		sec.addAnswer(d.t("The container wrote %s MiB/s sequentially, and %s MiB/s on a plain loop mount.",
 			"Kontainer menulis secara berurutan %s MiB/s, dan %s MiB/s pada loop mount biasa.", own.Median, bare.Median))
 	}
 	sec.table(d.t("The cost of a container", "Biaya sebuah kontainer"), d.t(

@@ -56,7 +56,7 @@ func (s *section) table(title, caption string, rows [][]string) {
 	}
 }
 
-func (s *section) say(sentence string) { s.answer = append(s.answer, sentence) }
+func (s *section) addAnswer(sentence string) { s.answer = append(s.answer, sentence) }
 
 func newDocument(s *result.Study) *document {
 	d := &document{language: language{indonesian: s.Language == "id"}, study: s}
@@ -89,10 +89,10 @@ func newDocument(s *result.Study) *document {
 		}
 		sec := q.build(all)
 		if len(sec.answer) == 0 {
-			sec.say(d.t("This run has no measurement that answers the question.", "Studi ini tidak memiliki pengukuran yang menjawab pertanyaan tersebut."))
+			sec.addAnswer(d.t("This run has no measurement that answers the question.", "Studi ini tidak memiliki pengukuran yang menjawab pertanyaan tersebut."))
 		}
 		if gaps := d.gaps(all); gaps != "" {
-			sec.say(gaps)
+			sec.addAnswer(gaps)
 		}
 		questions = append(questions, sec)
 	}

@@ -173,7 +173,7 @@ func (d *document) slides() []byte {
 				b.text, notes = notes+strings.TrimPrefix(b.text, b.title+"."), ""
 				p.slide(b)
 			case b.rows != nil:
-				tables += spoken(b.rows)
+				tables += speakerNotes(b.rows)
 			case b.text != "":
 				notes += b.text + " "
 			}
@@ -185,8 +185,8 @@ func (d *document) slides() []byte {
 	return p.end()
 }
 
-// spoken puts a table into speaker notes, one line for each row, to answer the audience's questions from.
-func spoken(rows [][]string) (text string) {
+// speakerNotes formats a table as speaker notes, one line for each row, to help answer the audience's questions.
+func speakerNotes(rows [][]string) (text string) {
 	for _, row := range rows[1:] {
 		var cells []string
 		for i, cell := range row[1:] {

@@ -157,26 +157,26 @@ func (d *document) answerIntegrity(sec *section, all []*result.Experiment) {
 		return d.join(names)
 	}
 	if w.Corrupt > 0 {
-		sec.say(d.t("No: %s found %s (%s).", "Tidak: %s menemukan %s (%s).",
+		sec.addAnswer(d.t("No: %s found %s (%s).", "Tidak: %s menemukan %s (%s).",
 			checks, d.count(w.Corrupt, "corrupt block", "blok rusak"), where(result.IntegrityCorrupt)))
 	}
 	switch {
 	case w.Corrupt > 0:
 	case w.Lost > 0:
-		sec.say(d.t("%s found no corruption, but the last writes were lost (%s): %s of the integrity workload.",
+		sec.addAnswer(d.t("%s found no corruption, but the last writes were lost (%s): %s of the integrity workload.",
 			"%s tidak menemukan kerusakan, tetapi penulisan terakhir hilang (%s): %s pada beban integritas.",
 			checks, where(result.IntegrityLost), float64(w.Lost)))
 	case w.Outcome == result.Inconclusive:
-		sec.say(d.t("The run does not show it: a trial failed before its disk had been read back.",
+		sec.addAnswer(d.t("The run does not show it: a trial failed before its disk had been read back.",
 			"Studi ini tidak membuktikannya: ada percobaan yang gagal sebelum disknya dibaca kembali."))
 	case w.Outcome == result.Met:
-		sec.say(d.t("Yes, in the cases tested. In %s, none of %s acknowledged scattered writes was lost, and no block "+
+		sec.addAnswer(d.t("Yes, in the cases tested. In %s, none of %s acknowledged scattered writes was lost, and no block "+
 			"was corrupt.",
 			"Ya, untuk kasus yang diuji. Dalam %s, tidak satu pun dari %s penulisan tersebar yang terkonfirmasi hilang, dan "+
 				"tidak ada blok yang rusak.", checks, float64(w.Acknowledged)))
 	}
 	if downtime := result.Observed(result.DowntimeMS, all...); downtime.N > 0 {
-		sec.say(d.t("In %s under this workload, the longest downtime was %s ms; the limit is 1 s.",
+		sec.addAnswer(d.t("In %s under this workload, the longest downtime was %s ms; the limit is 1 s.",
 			"Dalam %s dengan beban ini, waktu henti terlama adalah %s ms; batasnya 1 s.",
 			d.count(downtime.N, "live migration", "migrasi langsung"), downtime.Max))
 	}

@@ -44,7 +44,7 @@ func (d *document) migration(all []*result.Experiment) section {
 	return sec
 }
 
-// loadName also tells apart the experiments of the baseline, which have the same workload.
+// loadName also distinguishes the experiments of the baseline, which have the same workload.
 func (d *document) loadName(e *result.Experiment) string {
 	if e.Insecure {
 		return d.load(e) + d.t(", unencrypted", ", tanpa enkripsi")
@@ -62,28 +62,28 @@ func (d *document) answerMigration(sec *section, all, loads []*result.Experiment
 	if others := result.Observed(result.DowntimeMS, measured(all, result.TunedDowntimeMS)...).N; others > 0 && others < downtime.N {
 		count += d.t(" (%d of them for the comparison with bare QEMU)", " (%d di antaranya untuk perbandingan dengan QEMU murni)", others)
 	}
-	sec.say(d.t("In %s, the longest downtime was %s ms, %s.", "Dalam %s, waktu henti terlama adalah %s ms, %s.", count, downtime.Max, against))
+	sec.addAnswer(d.t("In %s, the longest downtime was %s ms, %s.", "Dalam %s, waktu henti terlama adalah %s ms, %s.", count, downtime.Max, against))
 	if len(loads) == 1 {
-		sec.say(d.t("The median downtime was %s ms.", "Median waktu hentinya %s ms.", loads[0].Stats(result.DowntimeMS).Median))
+		sec.addAnswer(d.t("The median downtime was %s ms.", "Median waktu hentinya %s ms.", loads[0].Stats(result.DowntimeMS).Median))
 	}
 	if len(loads) > 1 {
 		short, long := slices.MinFunc(loads, byMedian(result.DowntimeMS)), slices.MaxFunc(loads, byMedian(result.DowntimeMS))
-		sec.say(d.t("The median downtime ranged from %s ms (%s) to %s ms (%s).", "Median waktu henti berkisar dari %s ms (%s) hingga %s ms (%s).",
+		sec.addAnswer(d.t("The median downtime ranged from %s ms (%s) to %s ms (%s).", "Median waktu henti berkisar dari %s ms (%s) hingga %s ms (%s).",
 			short.Stats(result.DowntimeMS).Median, lower(d.loadName(short)), long.Stats(result.DowntimeMS).Median, lower(d.loadName(long))))
 		fast, slow := slices.MinFunc(loads, byMedian(result.TotalMS)), slices.MaxFunc(loads, byMedian(result.TotalMS))
-		sec.say(d.t("The median total time ranged from %s s (%s) to %s s (%s).", "Median waktu total berkisar dari %s s (%s) hingga %s s (%s).",
+		sec.addAnswer(d.t("The median total time ranged from %s s (%s) to %s s (%s).", "Median waktu total berkisar dari %s s (%s) hingga %s s (%s).",
 			fast.Stats(result.TotalMS).Median/1000, lower(d.loadName(fast)), slow.Stats(result.TotalMS).Median/1000, lower(d.loadName(slow))))
 	}
 	for _, e := range measured(loads, result.Frames) {
 		lost := e.Stats(result.LostFrames).Sum
-		sec.say(d.t("The video lost %s of %s frames in %s, with %s; the longest pause was %s ms.",
+		sec.addAnswer(d.t("The video lost %s of %s frames in %s, with %s; the longest pause was %s ms.",
 			"Video kehilangan %s dari %s frame dalam %s dan tersendat %s; jeda terlama %s ms.",
 			lost, lost+e.Stats(result.Frames).Sum, d.count(e.Stats(result.Frames).N, "migration", "migrasi"),
 			d.count(int(e.Stats(result.Stalls).Sum), "stall", "kali"), e.Stats(result.VideoPauseMS).Max))
 	}
 	for _, e := range measured(loads, result.FileMiBPS) {
 		if e.Status() == result.Done {
-			sec.say(d.t("Every download arrived intact, at a median of %s MiB/s; the longest pause was %s ms.",
+			sec.addAnswer(d.t("Every download arrived intact, at a median of %s MiB/s; the longest pause was %s ms.",
 				"Setiap unduhan tiba dengan utuh, dengan median %s MiB/s; jeda terlama %s ms.",
 				e.Stats(result.FileMiBPS).Median, e.Stats(result.FilePauseMS).Max))
 		}
@@ -231,5 +231,5 @@ func (d *document) stress(sec *section, e *result.Experiment) {
 		len(e.Errors()), d.count(len(e.Trials), "migration", "migrasi"), d.lost(e))
 	sec.figure("stress", d.t("Migrating back and forth", "Migrasi bolak-balik"),
 		d.t("The downtime of consecutive migrations. ", "Waktu henti pada migrasi berturut-turut. ")+finding, c)
-	sec.say(finding)
+	sec.addAnswer(finding)
 }

@@ -117,18 +117,18 @@ func (d *document) answerQuorum(sec *section, all, done []*result.Experiment) {
 	case trials == 0:
 		return
 	case writers.Max > 1 || wrong.Sum > 0 || changes.Sum > 0:
-		sec.say(d.t("No. The study saw up to %s writers on one disk, %s overwritten records and %s changes without a majority.",
+		sec.addAnswer(d.t("No. The study saw up to %s writers on one disk, %s overwritten records and %s changes without a majority.",
 			"Tidak. Studi menemukan hingga %s proses penulis pada satu disk, %s record yang tertimpa, dan %s perubahan tanpa mayoritas.",
 			writers.Max, wrong.Sum, changes.Sum))
 	case failed > 0:
-		sec.say(d.t("The run does not show it: %d of %s failed, although none revealed a split brain.",
+		sec.addAnswer(d.t("The run does not show it: %d of %s failed, although none revealed a split brain.",
 			"Studi ini belum membuktikannya: %d dari %s gagal, meskipun tidak satu pun menunjukkan split brain.", failed, count))
 	case writers.N > 0:
-		sec.say(d.t("Yes, for the faults tested. In %s, the guest's disk never had two writers, and %s acknowledged writes were lost.",
+		sec.addAnswer(d.t("Yes, for the faults tested. In %s, the guest's disk never had two writers, and %s acknowledged writes were lost.",
 			"Ya, untuk gangguan yang diuji. Dalam %s, disk guest tidak pernah memiliki dua proses penulis, dan %s penulisan terkonfirmasi hilang.",
 			count, d.lost(all...)))
 	default:
-		sec.say(d.t("Yes, for the faults tested. In %s, there was no sign of a second writer, and %s acknowledged writes were lost.",
+		sec.addAnswer(d.t("Yes, for the faults tested. In %s, there was no sign of a second writer, and %s acknowledged writes were lost.",
 			"Ya, untuk gangguan yang diuji. Dalam %s, tidak ada tanda proses penulis kedua, dan %s penulisan terkonfirmasi hilang.",
 			count, d.lost(all...)))
 	}
@@ -136,13 +136,13 @@ func (d *document) answerQuorum(sec *section, all, done []*result.Experiment) {
 		name, majority, readOnly := d.quorumName(e), d.percent(e.Stats(result.MajorityPct).Min, 1), e.Stats(result.ReadOnlyS)
 		switch {
 		case e.Fault == result.LinkCut:
-			sec.say(d.t("%s: all nodes kept quorum over the second network.", "%s: semua node tetap berkuorum melalui jaringan kedua.", name))
+			sec.addAnswer(d.t("%s: all nodes kept quorum over the second network.", "%s: semua node tetap berkuorum melalui jaringan kedua.", name))
 		case e.Fault == result.MajorityOff:
-			sec.say(d.t("%s: after %s s, the last node reported no quorum; it refused changes and still served reads. Its HA guest was paused for %s s.",
+			sec.addAnswer(d.t("%s: after %s s, the last node reported no quorum; it refused changes and still served reads. Its HA guest was paused for %s s.",
 				"%s: setelah %s s, node terakhir melaporkan hilangnya kuorum; perubahan ditolak dan pembacaan tetap dilayani. Guest HA-nya dijeda selama %s s.",
 				name, d.median(readOnly), e.Stats(result.OutageS).Median))
 		default:
-			sec.say(d.t("%s: the majority had quorum in %s of the polls, and the guest was down for %s s.",
+			sec.addAnswer(d.t("%s: the majority had quorum in %s of the polls, and the guest was down for %s s.",
 				"%s: mayoritas berkuorum pada %s pemeriksaan, dan guest terhenti selama %s s.", name, majority, e.Stats(result.OutageS).Median))
 		}
 	}

@@ -65,7 +65,7 @@ func (d *document) recovery(all []*result.Experiment) section {
 		if good := result.Pooled(result.RecoveryS, all...); good.N > 0 {
 			answer += " " + d.t("Ping returned after a median of %s s.", "Ping kembali dibalas setelah %s s (median).", good.Median)
 		}
-		sec.say(answer)
+		sec.addAnswer(answer)
 	}
 	single := slices.DeleteFunc(measured(all, result.RecoveryS), func(e *result.Experiment) bool { return e.Kind != result.Recovery })
 	if len(single) > 0 {
@@ -106,11 +106,11 @@ func (d *document) recoveries(sec *section, all []*result.Experiment) {
 	}
 	byOwn := func(a, b *result.Experiment) int { return cmp.Compare(own(a), own(b)) }
 	if fast, slow := slices.MinFunc(all, byOwn), slices.MaxFunc(all, byOwn); fast != slow {
-		sec.say(d.t("Sauh's part, until QEMU starts elsewhere, took from %s s (%s) to %s s (%s).",
+		sec.addAnswer(d.t("Sauh's part, until QEMU starts elsewhere, took from %s s (%s) to %s s (%s).",
 			"Waktu yang dibutuhkan Sauh hingga QEMU dimulai di node lain berkisar antara %s s (%s) dan %s s (%s).",
 			own(fast), lower(d.recoveryName(fast)), own(slow), lower(d.recoveryName(slow))))
 	}
-	sec.say(d.t("The guest's own boot took a median of %s s.", "Boot guest itu sendiri memakan waktu median %s s.", result.Observed(result.BootS, all...).Median))
+	sec.addAnswer(d.t("The guest's own boot took a median of %s s.", "Boot guest itu sendiri memakan waktu median %s s.", result.Observed(result.BootS, all...).Median))
 	sec.paragraph(d.t(
 		"Before HA restarts a guest, it must be certain that the failed node can no longer write to the guest's disk. Without a "+
 			"fence device, it waits for the node's lease to expire. A BMC (Redfish, IPMI) or a Ceph blocklist entry gives that "+
@@ -151,11 +151,11 @@ func (d *document) availability(sec *section, e *result.Experiment) {
 		"Availability under this schedule: %s (fencing: %s). Each fault is repaired after the recovery. Pauses over 100 ms count as outages.",
 		"Ketersediaan pada jadwal berikut: %s (fencing: %s). Setiap gangguan diperbaiki setelah pemulihan. Jeda di atas 100 ms dihitung sebagai gangguan layanan.",
 		d.join(events), d.fencing(e.Fencing)), c)
-	sec.say(d.t("Over %s s with %s and one migration, the guest was available for %s of the time (n = %d).",
+	sec.addAnswer(d.t("Over %s s with %s and one migration, the guest was available for %s of the time (n = %d).",
 		"Selama %s s dengan %s dan satu migrasi, guest tersedia %s dari seluruh waktu (n = %d).",
 		period, d.count(len(t.Events)-1, "node failure", "kegagalan node"), d.percent(e.Stats(result.UptimePct).Median, 1), e.Stats(result.UptimePct).N))
 	const month = 30 * 24 * 3600
-	sec.say(d.t("By extrapolation, one such failure per month would leave an availability of %s.",
+	sec.addAnswer(d.t("By extrapolation, one such failure per month would leave an availability of %s.",
 		"Berdasarkan ekstrapolasi, satu kegagalan seperti itu per bulan menghasilkan ketersediaan %s.",
 		d.percent(100*(1-e.Stats(result.RecoveryS).Max/month), 4)))
 }

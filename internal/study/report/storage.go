@@ -130,9 +130,9 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	if lossy != nil {
 		answer += " " + d.t("%s lost acknowledged writes.", "%s kehilangan penulisan yang sudah terkonfirmasi.", d.join(lossy))
 	}
-	sec.say(answer)
+	sec.addAnswer(answer)
 	if !d.study.BothWorkloads {
-		sec.say(d.t("Data loss was judged only by the ledger.", "Kehilangan data hanya dinilai dengan ledger."))
+		sec.addAnswer(d.t("Data loss was judged only by the ledger.", "Kehilangan data hanya dinilai dengan ledger."))
 	}
 	for _, c := range all {
 		others := d.study.Select(func(e *result.Experiment) bool {
@@ -140,13 +140,13 @@ func (d *document) answerStorage(sec *section, all []compared) {
 			return e.Storage == c.Name && len(e.Trials) > 0 && !onEach
 		})
 		if len(others) > 0 && !slices.Contains(met, c.label) {
-			sec.say(d.t("The verdict on %s includes %s that the other storages did not undergo.",
+			sec.addAnswer(d.t("The verdict on %s includes %s that the other storages did not undergo.",
 				"Penilaian terhadap %s mencakup %s yang tidak dijalankan pada penyimpanan lain.", c.label, d.count(len(others), "experiment", "eksperimen")))
 		}
 	}
 	for _, c := range all {
 		if lost := c.stats(result.Lost); c.Scheduled() && lost.Max > 0 {
-			sec.say(d.t("A failover on %s lost up to the last %s s of writes, so it suits only guests that can afford that.",
+			sec.addAnswer(d.t("A failover on %s lost up to the last %s s of writes, so it suits only guests that can afford that.",
 				"Failover pada %s menyebabkan hilangnya data yang ditulis hingga %s s terakhir, sehingga hanya cocok untuk guest yang dapat menoleransinya.",
 				c.label, c.stats(result.LostS).Max))
 		}
@@ -160,27 +160,27 @@ func (d *document) answerStorage(sec *section, all []compared) {
 		return have[0], have[len(have)-1], true
 	}
 	if low, high, ok := extremes(result.SyncWriteMS); ok {
-		sec.say(d.t("A synchronous write was fastest on %s (%s ms) and slowest on %s (%s ms).", "Penulisan sinkron paling cepat pada %s (%s ms) dan paling lambat pada %s (%s ms).",
+		sec.addAnswer(d.t("A synchronous write was fastest on %s (%s ms) and slowest on %s (%s ms).", "Penulisan sinkron paling cepat pada %s (%s ms) dan paling lambat pada %s (%s ms).",
 			low.label, low.stats(result.SyncWriteMS).Median, high.label, high.stats(result.SyncWriteMS).Median))
 	}
 	if low, high, ok := extremes(result.DaemonMiB); ok {
-		sec.say(d.t("The daemons needed from %s MiB of memory (%s) to %s MiB (%s).", "Daemon membutuhkan memori dari %s MiB (%s) hingga %s MiB (%s).",
+		sec.addAnswer(d.t("The daemons needed from %s MiB of memory (%s) to %s MiB (%s).", "Daemon membutuhkan memori dari %s MiB (%s) hingga %s MiB (%s).",
 			low.stats(result.DaemonMiB).Median, low.label, high.stats(result.DaemonMiB).Median, high.label))
 	}
 	for _, c := range all {
 		switch {
 		case !slices.Contains(met, c.label):
 		case c.Synchronous:
-			sec.say(d.t(
+			sec.addAnswer(d.t(
 				"%s lost no write and needs no shared storage, but it protects only VMs, and fails over "+
 					"automatically only while the replica is in sync.",
 				"%s tidak kehilangan data dan tidak memerlukan penyimpanan bersama, tetapi hanya melindungi VM, dan "+
 					"failover otomatis hanya terjadi selama replikanya mutakhir.", c.label))
 		case c.Type == "rbd":
-			sec.say(d.t("%s lost no write and needs no separate server, so it is the first choice if the nodes can spare its memory.",
+			sec.addAnswer(d.t("%s lost no write and needs no separate server, so it is the first choice if the nodes can spare its memory.",
 				"%s tidak kehilangan data dan tidak memerlukan server terpisah, sehingga menjadi pilihan pertama jika memori node mencukupi.", c.label))
 		case c.Type == "nfs":
-			sec.say(d.t("%s works as a fallback, but all guests depend on its server, whose failure was not tested.",
+			sec.addAnswer(d.t("%s works as a fallback, but all guests depend on its server, whose failure was not tested.",
 				"%s layak sebagai alternatif, tetapi semua guest bergantung pada servernya, yang kegagalannya tidak diuji.", c.label))
 		}
 	}
@@ -194,18 +194,18 @@ func (d *document) ksm(all []*result.Experiment) section {
 	for _, e := range measured(all, result.SavedMiB) {
 		saved, guests := e.Stats(result.SavedMiB), e.Stats(result.GuestsMiB).Median
 		if !d.study.Lab() {
-			sec.say(d.t("KSM was saving %s MiB on all nodes, while running guests had %s MiB configured.",
+			sec.addAnswer(d.t("KSM was saving %s MiB on all nodes, while running guests had %s MiB configured.",
 				"KSM menghemat %s MiB di semua node, sementara guest yang berjalan dikonfigurasi dengan %s MiB.", saved.Median, guests))
-			sec.say(d.t("Sauh starts KSM only when a node runs short of memory, which the study does not provoke.",
+			sec.addAnswer(d.t("Sauh starts KSM only when a node runs short of memory, which the study does not provoke.",
 				"Sauh menjalankan KSM hanya ketika memori node menipis, dan studi ini tidak memicu keadaan itu."))
 			continue
 		}
-		sec.say(d.t("With %s of %s MiB on one node, KSM saved %s MiB, or %s\u00a0%% of their memory (n = %d).",
+		sec.addAnswer(d.t("With %s of %s MiB on one node, KSM saved %s MiB, or %s\u00a0%% of their memory (n = %d).",
 			"Dengan %s bermemori %s MiB pada satu node, KSM menghemat %s MiB, atau %s\u00a0%% dari seluruh memorinya (n = %d).",
 			d.count(e.Guests, "identical guest", "guest identik"), guests/float64(max(1, e.Guests)), d.spread(saved), e.Stats(result.SavedPct).Median, saved.N))
-		sec.say(d.t("Kernel samepage merging (KSM) stores identical memory pages of guests only once.",
+		sec.addAnswer(d.t("Kernel samepage merging (KSM) stores identical memory pages of guests only once.",
 			"Kernel samepage merging (KSM) menyimpan halaman memori guest yang identik hanya satu kali."))
-		sec.say(d.t("The node was made to report a memory shortage, which starts KSM, and the scan was accelerated.",
+		sec.addAnswer(d.t("The node was made to report a memory shortage, which starts KSM, and the scan was accelerated.",
 			"Node dibuat melaporkan kekurangan memori agar KSM berjalan, dan pemindaiannya dipercepat."))
 		sec.paragraph(d.t("The saving is the kernel's count for the whole machine, so it would include other virtual machines that ran there.",
 			"Penghematan ini dihitung oleh kernel untuk seluruh mesin, sehingga mesin virtual lain yang berjalan di sana ikut terhitung."))

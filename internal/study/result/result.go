@@ -122,7 +122,7 @@ type Storage struct {
 	Options map[string]string `json:"options,omitempty"`
 }
 
-// SyncSuffix tells a pool with a synchronous job from the same pool with a scheduled one.
+// SyncSuffix distinguishes a pool with a synchronous job from the same pool with a scheduled one.
 const SyncSuffix = "-sync"
 
 // Scheduled reports whether the guest's replica is updated at intervals, so that a failover may lose the last writes.
@@ -180,7 +180,7 @@ const (
 	Scattered = "scattered"
 )
 
-// Spec says what an experiment does.
+// Spec describes an experiment.
 type Spec struct {
 	// Name begins with the question: quorum, migration, recovery, storage, container or ksm.
 	Name    string `json:"name"`

@@ -19,7 +19,7 @@ var bareScript string
 // prepareBare mounts a root file system in a node, as an administrator would without Sauh. start runs lxc-start on it
 // and does not wait. The caller calls stop, which returns when the file system is unmounted.
 func (l *Lab) prepareBare(ctx context.Context, node, disk, mac string) (start, stop func() error, err error) {
-	cmd := l.room.Exec(ctx, node, "unshare", "--mount", "sh", "-c", bareScript, "sh", disk, mac)
+	cmd := l.lab.Exec(ctx, node, "unshare", "--mount", "sh", "-c", bareScript, "sh", disk, mac)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	in, inErr := cmd.StdinPipe()

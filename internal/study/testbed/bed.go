@@ -1,9 +1,10 @@
 // Package testbed gives experiments a cluster, guests, probes and faults, in the lab or on the user's own hardware.
 //
-// It knows no experiment and judges nothing. It measures from outside: it uses the public API, and believes the probes
-// where both could answer. All times count from the start of the [Recorder].
+// It knows no experiment and judges nothing. It measures from outside: it uses the public API, and prefers the probes
+// where both could provide a value. All times count from the start of the [Recorder].
 //
-// Invariant: after [Bed.Close], no guest, file, process or fault of the study is left. Start reading with [Bed] and [Site].
+// Invariant: after [Bed.Close], no guest, file, process or fault of the study is left. Start reading with [Bed] and
+// [Site].
 package testbed
 
 import (
@@ -41,7 +42,7 @@ type Site interface {
 	Storages() []result.Storage
 	// FenceMethods are those whose recovery can be measured.
 	FenceMethods() []string
-	// Check says why an experiment cannot run here.
+	// Check returns an error if an experiment cannot run here.
 	Check(result.Spec) error
 
 	machines
@@ -132,8 +133,8 @@ type Bed struct {
 	unswept map[model.VMID]bool
 	// probeImage is the path of the probe guest's image, once it is built.
 	probeImage string
-	// everydays counts the everyday guests so far.
-	everydays model.VMID
+	// everydayCount counts the everyday guests so far.
+	everydayCount model.VMID
 
 	background context.Context
 	cancel     context.CancelFunc
@@ -270,7 +271,7 @@ func (b *Bed) DescribeStorages(env *result.Environment) {
 // LogDirs returns the directories to which the lab's nodes log.
 func (b *Bed) LogDirs() (dirs []string) {
 	for _, n := range b.Nodes() {
-		dirs = append(dirs, b.lab.room.Log(n))
+		dirs = append(dirs, b.lab.lab.Log(n))
 	}
 	return dirs
 }
@@ -285,7 +286,7 @@ func Await(ctx context.Context, what string, timeout time.Duration, check func(c
 		if err == nil {
 			return nil
 		}
-		if reason == nil || limited.Err() == nil { // an attempt that was cut short says less than the one before
+		if reason == nil || limited.Err() == nil { // a cancelled attempt is less informative than the previous one
 			reason = err
 		}
 		if Sleep(limited, pollInterval) == nil {

@@ -28,7 +28,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// firstID is where the search for an unused guest ID begins, far from those that people count up from 100.
+// firstID is where the search for an unused guest ID begins, far from those that users count up from 100.
 const firstID model.VMID = 9000
 
 // ClusterConfig says how to use the user's own cluster.
@@ -55,7 +55,7 @@ type ClusterConfig struct {
 
 // Operator is the person who runs the study.
 type Operator interface {
-	// Tell prints a message that requires attention.
+	// Notify prints a message that requires attention.
 	Tell(format string, args ...any)
 	Secret(what string) (string, error)
 	Confirm(question string) (bool, error)

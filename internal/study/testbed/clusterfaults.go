@@ -212,14 +212,14 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 		defer cancel()
 		refused = c.setPower(ctx, false) // a BMC can carry out a command whose response is lost
 	}
-	at, err := c.awaitSilence(ctx, nodes)
+	at, err := c.awaitUnreachable(ctx, nodes)
 	if err != nil {
 		return 0, cmp.Or(refused, fmt.Errorf("%s did not fail: %w", strings.Join(nodes, " and "), err))
 	}
 	c.bed.Logf("%s has failed", strings.Join(nodes, " and "))
 	// The guest's last echo is more precise than the polls, and is what a user would notice.
 	if now := c.bed.Now(); fault != result.MajorityOff && fault != result.Hang {
-		if last := g.echo.lastReply(now); last > begin-time.Second && now-last > silence/2 {
+		if last := g.echo.lastReply(now); last > begin-time.Second && now-last > unreachableAfter/2 {
 			at = last
 		}
 	}
@@ -229,21 +229,21 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 // ErrAborted means that the study must not continue until the operator has run it again.
 var ErrAborted = errors.New("run the same command again to continue")
 
-// silence is how long a node must be unreachable before its fault is taken to have happened.
-const silence = 2 * time.Second
+// unreachableAfter is how long a node must be unreachable before its fault is taken to have happened.
+const unreachableAfter = 2 * time.Second
 
-// awaitSilence returns when the last of the nodes last responded.
-func (c *Cluster) awaitSilence(ctx context.Context, nodes []string) (at time.Duration, err error) {
+// awaitUnreachable waits until the nodes are unreachable, and returns the time of their last response.
+func (c *Cluster) awaitUnreachable(ctx context.Context, nodes []string) (at time.Duration, err error) {
 	at = c.bed.Now()
 	err = Await(ctx, strings.Join(nodes, " and ")+" to fail", longTimeout, func(ctx context.Context) error {
 		for _, n := range nodes {
-			limited, cancel := context.WithTimeout(ctx, silence/2)
+			limited, cancel := context.WithTimeout(ctx, unreachableAfter/2)
 			if _, err := c.api(n).Version(limited); err == nil {
 				at = c.bed.Now()
 			}
 			cancel()
 		}
-		if c.bed.Now()-at < silence {
+		if c.bed.Now()-at < unreachableAfter {
 			return errors.New("the API still responds")
 		}
 		return ctx.Err()
@@ -332,7 +332,7 @@ func (c *Cluster) repair(ctx context.Context) error {
 }
 
 func (c *Cluster) checkReturned(ctx context.Context, node string) error {
-	limited, cancel := context.WithTimeout(ctx, silence)
+	limited, cancel := context.WithTimeout(ctx, unreachableAfter)
 	defer cancel()
 	st, err := c.api(node).ClusterStatus(limited)
 	rejoined := slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == node && n.Online && !n.Fenced })

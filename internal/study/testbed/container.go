@@ -123,7 +123,7 @@ func (b *Bed) WithContainer(ctx context.Context, g *Guest, bare bool, f func(sta
 	if err != nil {
 		return err
 	}
-	// ARP asks for a silent address once per second, which would round the time up to that.
+	// ARP retries an unanswered address once per second, which would round the time up to that.
 	release, err := b.lab.pinNeighbor(ctx, g)
 	if err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 const (
 	// EchoInterval is the time between two echo requests to a guest.
 	EchoInterval = 10 * time.Millisecond
-	// calmEchoInterval spares the CPU where many guests run.
-	calmEchoInterval = 50 * time.Millisecond
+	// slowEchoInterval saves CPU time where many guests run.
+	slowEchoInterval = 50 * time.Millisecond
 	// echoNice puts the echo probe ahead of a migration's target QEMU, which runs at -15 during the switchover. The
 	// probe takes its timestamps in user space, so any time that it waits for a CPU would count as downtime.
 	echoNice = -20
@@ -35,7 +35,7 @@ type echo struct {
 func (b *Bed) startEcho(g *Guest) (err error) {
 	e := &echo{zero: b.Recorder.zero, interval: EchoInterval}
 	if g.spec.Calm {
-		e.interval = calmEchoInterval
+		e.interval = slowEchoInterval
 	}
 	if e.prober, err = b.startProber(g, e.line, "echo", "--interval", e.interval.String()); err != nil {
 		return err
@@ -88,8 +88,8 @@ func (e *echo) lastReply(before time.Duration) time.Duration {
 	return 0
 }
 
-// Silence is the longest time without a reply since a moment, even if it still lasts. It is 0 if that moment is 0, or
-// the probe has failed.
+// LongestOutage returns the longest time without a reply after since, including an outage that still lasts. It returns
+// 0 if since is 0 or the probe has failed.
 func (b *Bed) Silence(g *Guest, since time.Duration) time.Duration {
 	if since == 0 || g.echo.exited() != nil {
 		return 0

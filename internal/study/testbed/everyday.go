@@ -35,8 +35,8 @@ type Everyday struct {
 
 // AddEveryday starts an everyday guest on a node, with its disk on the storage of another guest.
 func (b *Bed) AddEveryday(ctx context.Context, node string, beside *Guest) (*Everyday, error) {
-	g := &Everyday{ID: firstEverydayID + b.everydays, bed: b, home: node}
-	b.everydays++
+	g := &Everyday{ID: firstEverydayID + b.everydayCount, bed: b, home: node}
+	b.everydayCount++
 	if err := g.create(ctx, beside.volume.id); err != nil {
 		return nil, fmt.Errorf("create guest %s with local files on %s: %w", g.ID, node, err)
 	}

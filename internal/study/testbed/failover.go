@@ -198,7 +198,7 @@ func (b *Bed) Bystanders(g *Guest) (all []*Guest) {
 	return all
 }
 
-// observe records the first sight of each step of a recovery, and reports whether the guest has been started.
+// observe records when each step of a recovery is first seen, and reports whether the guest has been started.
 func (b *Bed) observe(ctx context.Context, g *Guest, witness, node string, since time.Duration, f *journal.Failover) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -45,12 +45,12 @@ func (b *Bed) Footprint(ctx context.Context, node string) (least Footprint, err 
 func (l *Lab) footprint(node string) (f Footprint, err error) {
 	namespace := func(pid int) (string, error) { return os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", pid)) }
 	own, ownErr := namespace(l.node(node).pid)
-	all, allErr := sys.CgroupProcesses(l.room.Cgroup(node))
+	all, allErr := sys.CgroupProcesses(l.lab.Cgroup(node))
 	meminfo, infoErr := os.ReadFile("/proc/meminfo")
 	if err := cmp.Or(ownErr, allErr, infoErr); err != nil {
 		return f, err
 	}
-	guests, _ := sys.CgroupProcesses(filepath.Join(l.room.Cgroup(node), "sauh", "guests")) // it is missing before the first guest
+	guests, _ := sys.CgroupProcesses(filepath.Join(l.lab.Cgroup(node), "sauh", "guests")) // it is missing before the first guest
 	for _, pid := range all {
 		ns, nsErr := namespace(pid)
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))

@@ -15,7 +15,7 @@ import (
 
 // GuestSpec describes a guest that an experiment needs.
 type GuestSpec struct {
-	// Slot tells apart guests that exist at the same time. The user's cluster has only slot 0.
+	// Slot distinguishes guests that exist at the same time. The user's cluster has only slot 0.
 	Slot      int
 	Storage   string
 	MemoryMiB int
@@ -25,7 +25,7 @@ type GuestSpec struct {
 	Container bool
 	// Integrity adds a used disk, or in a container a file, for the integrity workload.
 	Integrity bool
-	// Calm sends it fewer echo requests.
+	// SlowEcho sends the guest fewer echo requests.
 	Calm bool
 }
 
@@ -40,7 +40,7 @@ type Guest struct {
 	echo       *echo
 	ledger     ledger
 	scatter    scatter
-	// spent: its ledger is overwritten, or it is being created or removed.
+	// spent is set if the guest cannot be reused: its ledger is overwritten, or it is being created or removed.
 	spent bool
 }
 
@@ -144,7 +144,7 @@ func (b *Bed) where(ctx context.Context, witness string, g *Guest) (string, erro
 // Where returns the node that owns the guest, while all nodes are up.
 func (b *Bed) Where(ctx context.Context, g *Guest) (string, error) { return b.where(ctx, g.away, g) }
 
-// Protect makes the guest HA-managed, and waits until it can be recovered. It is idempotent.
+// EnableHA makes the guest HA-managed, and waits until it can be recovered. It is idempotent.
 func (b *Bed) Protect(ctx context.Context, g *Guest) error {
 	return Await(ctx, "HA to manage "+g.Name(), stepTimeout, func(ctx context.Context) error {
 		st, err := b.anyAPI().HAStatus(ctx)

@@ -15,9 +15,9 @@ import (
 	"sauh.dev/sauh/internal/lab/provision"
 )
 
-// MergeMemory makes a lab node believe that 4 % of its memory is available, so that its agent starts KSM, and returns
-// the bytes saved after three passes. It raises the scan rate, because the agent takes a minute for each pass. KSM is
-// one service of this machine's kernel, whose settings are restored.
+// RunKSM makes a lab node believe that 4 % of its memory is available, so that its agent starts KSM, and returns the
+// bytes saved after three passes. It raises the scan rate, because the agent takes a minute for each pass. KSM is one
+// service of this machine's kernel, whose settings are restored.
 func (b *Bed) MergeMemory(ctx context.Context, node string) (saved int64, err error) {
 	restore, err := saveKSM()
 	if err != nil {
@@ -93,13 +93,13 @@ func (l *Lab) fakeShortage(ctx context.Context, node string) error {
 		return fmt.Errorf("read /proc/meminfo: %w", err)
 	}
 	text = regexp.MustCompile(`(?m)^MemAvailable:.*$`).ReplaceAll(text, fmt.Appendf(nil, "MemAvailable: %d kB", total*4/100))
-	if err := os.WriteFile(filepath.Join(l.room.NAS(), "meminfo"), text, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(l.lab.NAS(), "meminfo"), text, 0o644); err != nil {
 		return err
 	}
 	return l.run(ctx, node, "mount", "--bind", provision.NAS+"/meminfo", "/proc/meminfo")
 }
 
-// CurrentMerging returns the configured memory of the running guests and KSM's saving on all nodes, in bytes.
+// CurrentKSM returns the configured memory of the running guests and KSM's saving on all nodes, in bytes.
 func (b *Bed) CurrentMerging(ctx context.Context) (guests, saved int64, err error) {
 	all, err := b.anyAPI().Guests(ctx)
 	for _, g := range all {

@@ -40,7 +40,7 @@ type Lab struct {
 	backends []provision.Backend
 
 	bed    *Bed
-	room   *lab.Room
+	lab    *lab.Room
 	faulty []string       // nodes with a fault
 	hung   map[string]int // the number of boots of each hung node
 	// namespace is the path of the network namespace from which the guests are reachable.
@@ -158,12 +158,12 @@ func (l *Lab) Lock(ctx context.Context) (io.Closer, error) {
 }
 
 func (l *Lab) start(ctx context.Context, b *Bed) (members []model.Node, err error) {
-	l.bed, l.room, l.faulty, l.hung, l.nodes = b, nil, nil, map[string]int{}, map[string]labNode{}
+	l.bed, l.lab, l.faulty, l.hung, l.nodes = b, nil, nil, map[string]int{}, map[string]labNode{}
 	b.Logf("starting the three-node lab %s", l.name)
 	if _, err := lab.Down(ctx, l.name, false); err != nil { // what a killed or kept run left
 		return nil, err
 	}
-	if l.room, err = lab.Up(ctx, lab.Config{Name: l.name}); err != nil {
+	if l.lab, err = lab.Up(ctx, lab.Config{Name: l.name}); err != nil {
 		return nil, err
 	}
 	st, err := l.refresh(ctx)
@@ -203,7 +203,7 @@ func (l *Lab) stop(ctx context.Context) error {
 	for _, n := range l.nodes {
 		n.client.Close()
 	}
-	if l.room == nil {
+	if l.lab == nil {
 		return nil
 	}
 	if l.keep {
@@ -212,7 +212,7 @@ func (l *Lab) stop(ctx context.Context) error {
 			"remove it with `%[1]s down`", command)
 		return nil
 	}
-	if _, err := l.room.Down(ctx, false); err != nil {
+	if _, err := l.lab.Down(ctx, false); err != nil {
 		return fmt.Errorf("remove the lab: %w", err)
 	}
 	return nil
@@ -222,7 +222,7 @@ func (l *Lab) stop(ctx context.Context) error {
 func (l *Lab) refresh(ctx context.Context) (lab.Status, error) {
 	l.refreshing.Lock() // an older status must not replace a newer one
 	defer l.refreshing.Unlock()
-	st, err := l.room.Status(ctx)
+	st, err := l.lab.Status(ctx)
 	if err != nil {
 		return st, fmt.Errorf("read the lab's status: %w", err)
 	}
@@ -255,7 +255,7 @@ func (l *Lab) path(node, file string) string {
 }
 
 func (l *Lab) command(ctx context.Context, args ...string) *exec.Cmd {
-	return l.room.Exec(ctx, lab.RoomName, append([]string{"sauh"}, args...)...)
+	return l.lab.Exec(ctx, lab.RoomName, append([]string{"sauh"}, args...)...)
 }
 
 // dial lends its thread to the lab's network namespace: for a numeric address, the dialer creates the socket on it.
@@ -281,7 +281,7 @@ func (l *Lab) dial(ctx context.Context, address string) (net.Conn, error) {
 
 // run runs a program in a node.
 func (l *Lab) run(ctx context.Context, node string, argv ...string) error {
-	if out, err := l.room.Exec(ctx, node, argv...).CombinedOutput(); err != nil {
+	if out, err := l.lab.Exec(ctx, node, argv...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%s on %s: %w: %s", argv[0], node, err, bytes.TrimSpace(out))
 	}
 	return nil
@@ -291,7 +291,7 @@ func (l *Lab) run(ctx context.Context, node string, argv ...string) error {
 func (l *Lab) saveLogs(_ context.Context, dir string) error {
 	var errs []error
 	for node := range l.nodes {
-		errs = append(errs, os.CopyFS(freeName(filepath.Join(dir, node)), os.DirFS(l.room.Log(node))))
+		errs = append(errs, os.CopyFS(freeName(filepath.Join(dir, node)), os.DirFS(l.lab.Log(node))))
 	}
 	return errors.Join(errs...)
 }
@@ -331,11 +331,11 @@ func (l *Lab) prepareStorage(ctx context.Context, name string) (volume, error) {
 		if errors.Is(find(ctx, c), model.ErrNotFound) {
 			l.bed.Logf("setting up storage %s", b.Name)
 			if b.Serve != nil {
-				if err := b.Serve(ctx, l.room); err != nil {
+				if err := b.Serve(ctx, l.lab); err != nil {
 					return v, err
 				}
 			}
-			if err := b.Add(ctx, l.room, c); err != nil {
+			if err := b.Add(ctx, l.lab, c); err != nil {
 				return v, err
 			}
 			l.bed.fencing = "" // `sauh ceph setup` adds a fence method

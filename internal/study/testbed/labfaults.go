@@ -30,7 +30,7 @@ func (l *Lab) setFencing(ctx context.Context, method string) error {
 	case cephFencing:
 		err = c.SetFenceFile(ctx, "ceph: blocklist\n\tstorages "+l.backend("ceph").Storage+"\n", "")
 	default:
-		err = provision.SetFenceDevices(ctx, l.room, c, method)
+		err = provision.SetFenceDevices(ctx, l.lab, c, method)
 	}
 	if err != nil {
 		return err
@@ -55,17 +55,17 @@ func (l *Lab) inject(ctx context.Context, fault result.Fault, _ *Guest, nodes []
 	node, at := nodes[0], l.bed.Now()
 	switch fault {
 	case result.LinkCut:
-		return at, l.room.Link(ctx, node, lab.Cluster, false)
+		return at, l.lab.Link(ctx, node, lab.Cluster, false)
 	case result.CablePull:
-		return at, l.room.Link(ctx, node, lab.AllNetworks, false)
+		return at, l.lab.Link(ctx, node, lab.AllNetworks, false)
 	case result.OneWay:
-		return at, l.room.Partition(ctx, lab.Partition{Groups: [][]string{nodes, l.bed.Others(node)}, OneWay: true})
+		return at, l.lab.Partition(ctx, lab.Partition{Groups: [][]string{nodes, l.bed.Others(node)}, OneWay: true})
 	case result.Hang:
 		return l.hang(ctx, node)
 	case result.PowerCut, result.MajorityOff:
 	}
 	for _, n := range nodes {
-		off, err := l.room.Power(ctx, n, lab.PowerOff)
+		off, err := l.lab.Power(ctx, n, lab.PowerOff)
 		if err != nil {
 			return 0, err
 		}
@@ -90,7 +90,7 @@ func (l *Lab) hang(ctx context.Context, node string) (time.Duration, error) {
 			_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have exited
 		}
 	}
-	return at, l.room.Partition(ctx, lab.Partition{Groups: [][]string{{node}, l.bed.Others(node)}})
+	return at, l.lab.Partition(ctx, lab.Partition{Groups: [][]string{{node}, l.bed.Others(node)}})
 }
 
 func (l *Lab) repair(ctx context.Context) error {
@@ -101,16 +101,16 @@ func (l *Lab) repair(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	errs := []error{l.room.Heal(ctx)}
+	errs := []error{l.lab.Heal(ctx)}
 	for _, n := range st.Nodes {
 		if !n.Mgmt || !n.Cluster {
-			errs = append(errs, l.room.Link(ctx, n.Node, lab.AllNetworks, true))
+			errs = append(errs, l.lab.Link(ctx, n.Node, lab.AllNetworks, true))
 		}
 		if boots, hung := l.hung[n.Node]; n.Power != lab.StateOn || hung && boots == n.Boots {
 			at := l.bed.Now()
-			_, err := l.room.Power(ctx, n.Node, lab.PowerOff)
+			_, err := l.lab.Power(ctx, n.Node, lab.PowerOff)
 			if err == nil {
-				_, err = l.room.Power(ctx, n.Node, lab.PowerOn)
+				_, err = l.lab.Power(ctx, n.Node, lab.PowerOn)
 			}
 			errs = append(errs, err)
 			l.bed.Recorder.setPower(n.Node, true, at)
@@ -138,7 +138,7 @@ func (l *Lab) processes(g *Guest) []qemuProcess {
 		program = "qemu-storage-daemon"
 	}
 	for _, node := range l.bed.Nodes() {
-		group := sys.Cgroup(filepath.Join(l.room.Cgroup(node), "sauh", "guests", g.ID.String()))
+		group := sys.Cgroup(filepath.Join(l.lab.Cgroup(node), "sauh", "guests", g.ID.String()))
 		pids, _ := sys.CgroupProcesses(string(group)) // there is no cgroup without the guest
 		for _, pid := range pids {
 			args, argsErr := sys.ProcessArgs(pid)

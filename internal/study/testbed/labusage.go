@@ -18,10 +18,10 @@ import (
 
 // usage adds up a node's processes. They share this machine's cores, so /proc/stat cannot tell the nodes apart.
 func (l *Lab) usage(_ context.Context, node string) (u Usage, err error) {
-	if u.CPU, err = sys.Cgroup(l.room.Cgroup(node)).CPUTime(); err != nil {
+	if u.CPU, err = sys.Cgroup(l.lab.Cgroup(node)).CPUTime(); err != nil {
 		return u, err
 	}
-	pids, err := sys.CgroupProcesses(l.room.Cgroup(node))
+	pids, err := sys.CgroupProcesses(l.lab.Cgroup(node))
 	for _, pid := range pids {
 		if p, err := readProcess(pid); err == nil {
 			u.MemoryBytes += p.rss - p.shared
@@ -136,14 +136,14 @@ func (l *Lab) recordLoad(ctx context.Context, meters map[string]*meter) {
 // ticksPerSecond is the unit of /proc/PID/stat, 100 on every Linux that Go runs on.
 const ticksPerSecond = 100
 
-// meter remembers a node's processes from one look to the next.
+// meter remembers the CPU time of a node's processes between samples.
 type meter struct {
 	at    time.Duration
 	ticks map[int]uint64 // CPU time by process
 }
 
-// measure is false at the first look, which has nothing to compare with. What a process
-// used after the last look and before its end is not seen.
+// measure returns false for the first sample, which has no predecessor. It misses the CPU time that a process used
+// between the last sample and its exit.
 func (m *meter) measure(now time.Duration, n lab.NodeStatus) (journal.LoadSample, bool) {
 	s := journal.LoadSample{At: now}
 	ticks := map[int]uint64{}
@@ -151,7 +151,7 @@ func (m *meter) measure(now time.Duration, n lab.NodeStatus) (journal.LoadSample
 	for _, pid := range n.PIDs {
 		p, err := readProcess(pid)
 		if err != nil {
-			continue // it has ended
+			continue // it has exited
 		}
 		ticks[pid] = p.ticks
 		used := p.ticks - min(m.ticks[pid], p.ticks)
@@ -160,7 +160,7 @@ func (m *meter) measure(now time.Duration, n lab.NodeStatus) (journal.LoadSample
 			s.GuestBytes += p.rss
 		} else {
 			sauh += used
-			s.SauhBytes += p.rss - p.shared // the program's file is there once, however many run it
+			s.SauhBytes += p.rss - p.shared // the executable is in memory only once, however many processes run it
 		}
 	}
 	span := (now - m.at).Seconds() * ticksPerSecond
@@ -170,12 +170,12 @@ func (m *meter) measure(now time.Duration, n lab.NodeStatus) (journal.LoadSample
 	return s, !first
 }
 
-// process is what /proc/PID/stat says of a process, and /proc/PID/statm of its memory.
+// process holds values from /proc/PID/stat and /proc/PID/statm.
 type process struct {
 	name   string
 	ticks  uint64
 	rss    int64
-	shared int64 // of rss what comes from files, or from other processes
+	shared int64 // the part of rss that is file-backed or shared
 }
 
 func readProcess(pid int) (process, error) {
@@ -201,7 +201,7 @@ func parseStat(text []byte) (process, error) {
 	if open < 0 || end < open {
 		return process{}, fmt.Errorf("parse process stat: %q", text)
 	}
-	// The name may hold blanks and parentheses; the fields after it are counted from 3.
+	// The name may contain spaces and parentheses; the fields after it are counted from 3.
 	f := strings.Fields(string(text[end+1:]))
 	if len(f) < 22 {
 		return process{}, fmt.Errorf("parse process stat: %d fields", len(f))

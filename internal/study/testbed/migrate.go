@@ -18,7 +18,7 @@ const (
 	Lead = 500 * time.Millisecond
 )
 
-// Ends returns the guest's node and the node to which it migrates next.
+// MigrationNodes returns the guest's node and the node to which it migrates next.
 func (b *Bed) Ends(ctx context.Context, g *Guest) (from, to string, err error) {
 	from, err = b.Where(ctx, g)
 	if from == g.home {
@@ -60,7 +60,7 @@ func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Move, i
 	return err
 }
 
-// measure completes a migration that has ended with err by what the echo probe saw.
+// measure adds the echo probe's measurements to a migration that has ended with err.
 func (b *Bed) measure(ctx context.Context, g *Guest, m journal.Move, err error) (journal.Move, error) {
 	m.End = cmp.Or(m.End, b.Now())
 	label := fmt.Sprintf("%s %s → %s", g.Name(), m.From, m.To)
@@ -82,7 +82,7 @@ func (b *Bed) measure(ctx context.Context, g *Guest, m journal.Move, err error) 
 	return m, nil
 }
 
-// Bring migrates a guest to a node, unless it is there.
+// MigrateTo migrates a guest to a node, unless it is there.
 func (b *Bed) Bring(ctx context.Context, g *Guest, node string) error {
 	at, err := b.Where(ctx, g)
 	if err != nil || at == node {

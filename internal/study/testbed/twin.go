@@ -58,7 +58,7 @@ func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
 	if t.qemu, err = b.lab.twinSpec(g, t.Guest, node, provision.NAS+"/"+disk); err != nil {
 		return nil, fmt.Errorf("read the QEMU configuration of %s: %w", g.Name(), err)
 	}
-	disk = filepath.Join(b.lab.room.NAS(), disk)
+	disk = filepath.Join(b.lab.lab.NAS(), disk)
 	if err := cmp.Or(os.RemoveAll(disk), b.writeDisk(ctx, t.Guest, disk)); err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func otherID(id string) string {
 // launch starts QEMU on a node. It returns the process, and the moment at which the helper in the node was ready: its
 // own start is no part of a migration.
 func (l *Lab) launch(ctx context.Context, node string, s qemu.Spec) (pid int, ready time.Duration, err error) {
-	cmd := l.room.Exec(ctx, node, "sauh", "study", "launch")
+	cmd := l.lab.Exec(ctx, node, "sauh", "study", "launch")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	in, inErr := cmd.StdinPipe()
@@ -148,7 +148,7 @@ func (l *Lab) launch(ctx context.Context, node string, s qemu.Spec) (pid int, re
 }
 
 func (l *Lab) twinPID(node string) (int, error) {
-	pids, err := sys.CgroupProcesses(l.room.Cgroup(node))
+	pids, err := sys.CgroupProcesses(l.lab.Cgroup(node))
 	for _, pid := range pids {
 		args, _ := sys.ProcessArgs(pid) // it may have exited
 		if len(args) > 0 && strings.Contains(args[0], "qemu-system") && strings.Contains(strings.Join(args, " "), twinDir+"/") {

@@ -13,23 +13,23 @@ import (
 )
 
 const (
-	// firstCrowdSlot is beyond the guests that other experiments use.
-	firstCrowdSlot = 10
+	// firstGroupSlot is the first slot for identical guests, beyond the slots that other experiments use.
+	firstGroupSlot = 10
 	ksmMemoryMiB   = 256
 	drainMemoryMiB = 128
 	// drainParallel is the default of `sauh node drain`.
 	drainParallel = 3
 )
 
-// withCrowd calls f while the experiment's identical guests run alone in the lab, on one node.
-func (r *runner) withCrowd(ctx context.Context, memoryMiB int, f func(node string, all []*testbed.Guest) error) error {
+// withIdenticalGuests calls f while the experiment's identical guests run on one node, with no other guests in the lab.
+func (r *runner) withIdenticalGuests(ctx context.Context, memoryMiB int, f func(node string, all []*testbed.Guest) error) error {
 	if err := r.bed.RemoveGuests(ctx); err != nil {
 		return err
 	}
 	var all []*testbed.Guest
 	for i := range r.experiment.Guests {
 		spec := testbed.GuestSpec{
-			Slot: firstCrowdSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, Calm: true, Container: r.experiment.Container,
+			Slot: firstGroupSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, Calm: true, Container: r.experiment.Container,
 		}
 		g, err := r.bed.StartGuest(ctx, spec)
 		if err != nil {
@@ -69,7 +69,7 @@ func (r *runner) ksm(ctx context.Context) error {
 		if r.Image != "" {
 			memory = r.MemoryMiB
 		}
-		return r.withCrowd(ctx, memory, func(node string, all []*testbed.Guest) error {
+		return r.withIdenticalGuests(ctx, memory, func(node string, all []*testbed.Guest) error {
 			saved, err := r.bed.MergeMemory(ctx, node)
 			for _, g := range all {
 				err = cmp.Or(err, r.bed.AwaitResponse(ctx, g))
@@ -82,7 +82,7 @@ func (r *runner) ksm(ctx context.Context) error {
 // drain migrates guests to a node one by one, and then drains that node: together, they should take no longer.
 func (r *runner) drain(ctx context.Context) error {
 	return r.repeat(ctx, func(t *result.Trial) error {
-		return r.withCrowd(ctx, drainMemoryMiB, func(from string, all []*testbed.Guest) error {
+		return r.withIdenticalGuests(ctx, drainMemoryMiB, func(from string, all []*testbed.Guest) error {
 			node := r.bed.Others(from)[0]
 			var single, gap time.Duration
 			for _, g := range all {

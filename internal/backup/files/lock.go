@@ -7,13 +7,13 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Turn lets the calls of a [Source] run one at a time.
+// Lock is a cancellable mutex that serializes the calls of a [Source].
 type Turn chan struct{}
 
-// NewTurn returns a Turn that is free.
+// NewLock returns an unlocked Lock.
 func NewTurn() Turn { return make(Turn, 1) }
 
-// Take waits for the turn. Waiting counts as progress, because the holder has a stall timeout of its own.
+// Take waits for the lock. Waiting counts as progress, because the holder has a stall timeout of its own.
 func (t Turn) Take(ctx context.Context) error {
 	for {
 		select {
@@ -27,5 +27,5 @@ func (t Turn) Take(ctx context.Context) error {
 	}
 }
 
-// Release frees the turn.
+// Release releases the lock.
 func (t Turn) Release() { <-t }
