@@ -132,7 +132,7 @@ func (d Disk) Contents() string {
 	return strings.Join(kinds, ", ")
 }
 
-// String names the disk for a person.
+// String describes the disk for display.
 func (d Disk) String() string {
 	text := fmt.Sprintf("%s  %.0f GiB  %s  %s", d.Path(), float64(d.SizeBytes)/float64(units.GiB), d.Model, d.Serial)
 	return strings.TrimSpace(strings.Map(func(r rune) rune {

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/netconf"
 )
 
-// Plan describes one installation. Its Set methods validate what a person wrote, and return a *[Problem].
+// Plan describes one installation. Its Set methods validate user input, and return a *[Problem].
 type Plan struct {
 	Disk         Disk
 	Node, Domain string

@@ -59,7 +59,7 @@ type quorumTrial struct {
 	*runner
 	guest *testbed.Guest
 	trial *result.Trial
-	node  string // that runs the guest
+	node  string // the guest's node
 	// majority are the nodes that must keep quorum, from the moment at until repaired.
 	majority     []string
 	at, repaired time.Duration

@@ -57,7 +57,7 @@ func RunningSpec(disks ...qemu.Disk) qemu.Spec {
 // Filters replaces the node's NIC filter with one that fails with *err. The returned string describes the rules that it
 // was last given.
 func (n *Node) Filters(err *error) *string {
-	said := new(string)
+	rules := new(string)
 	n.Member.Filter.Set = func(_ context.Context, cluster *firewall.File, guests []firewall.Guest) error {
 		var b strings.Builder
 		for _, g := range firewall.Filtered(cluster, guests) {
@@ -73,10 +73,10 @@ func (n *Node) Filters(err *error) *string {
 			}
 			b.WriteString("\n")
 		}
-		*said = b.String()
+		*rules = b.String()
 		return *err
 	}
-	return said
+	return rules
 }
 
 // Run waits for the task that an API method has started, and returns its error.
@@ -167,9 +167,9 @@ func (n *Node) BootVM(conf string) *qemuvm.VM {
 // when its power button is pressed.
 func (n *Node) MachineOf(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
 	n.T.Helper()
-	room := qmptest.NewRoom()
-	n.T.Cleanup(room.Close)
-	q := room.Start("n1")
+	checker := qmptest.NewRoom()
+	n.T.Cleanup(checker.Close)
+	q := checker.Start("n1")
 	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true, Disks: disks}
 	testutil.Must(n.T, q.Listen(n.T.Context(), spec.QMPSocket()))
 	testutil.Must(n.T, q.Listen(n.T.Context(), spec.SpareSocket()))

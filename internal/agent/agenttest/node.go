@@ -325,7 +325,7 @@ func (n *Node) Sync() {
 	n.T.Helper()
 	_, want, err := n.Other.List(n.T.Context(), "none/", store.Linearizable)
 	testutil.Must(n.T, err)
-	testutil.Eventually(n.T, "the mirror follows", func() bool { return n.Member.Mirror.Snapshot().Revision() >= want })
+	testutil.Eventually(n.T, "the store cache is current", func() bool { return n.Member.Mirror.Snapshot().Revision() >= want })
 }
 
 // Get returns a key's value, "" if there is none.

@@ -128,15 +128,15 @@ func TestTheCacheMayBeDeletedOrDamaged(t *testing.T) {
 }
 
 func TestAnUnresponsiveServerIsUnavailable(t *testing.T) {
-	silent := testutil.Value(net.Listen("tcp", "127.0.0.1:0"))(t)
-	defer silent.Close()
+	unresponsive := testutil.Value(net.Listen("tcp", "127.0.0.1:0"))(t)
+	defer unresponsive.Close()
 	private, public := repotest.NewKey(t)
 	set := defaults()
 	set.timeout, set.pause = 20*time.Millisecond, time.Millisecond
 	for _, at := range []backup.Repository{
-		{S3: &backup.S3{Endpoint: silent.Addr().String(), Bucket: "bucket", AccessKey: "a", SecretKey: "s"}},
+		{S3: &backup.S3{Endpoint: unresponsive.Addr().String(), Bucket: "bucket", AccessKey: "a", SecretKey: "s"}},
 		{SFTP: &backup.SFTP{
-			Host: "127.0.0.1", Port: silent.Addr().(*net.TCPAddr).Port, User: "u", Path: "/p",
+			Host: "127.0.0.1", Port: unresponsive.Addr().(*net.TCPAddr).Port, User: "u", Path: "/p",
 			PrivateKey: private, HostKey: public,
 		}},
 	} {

@@ -154,7 +154,7 @@ func pinCPUs(group sys.Cgroup, cores int) error {
 	return writeCgroup(payload, "cpuset.cpus", strings.Join(list, ","))
 }
 
-// parseCPUs reads a list of the kernel's, such as "0-3,8".
+// parseCPUs parses the kernel's CPU list format, such as "0-3,8".
 func parseCPUs(list string) []int {
 	var cpus []int
 	for part := range strings.SplitSeq(list, ",") {

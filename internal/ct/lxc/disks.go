@@ -51,7 +51,7 @@ func (p *Process) QMP(ctx context.Context) (*qmp.Conn, error) {
 	case <-ctx.Done():
 		return nil, p.explain(ctx.Err())
 	}
-	if p.life.Err() != nil {
+	if p.ctx.Err() != nil {
 		return nil, p.explain(os.ErrClosed)
 	}
 	if p.conn != nil {
@@ -244,7 +244,7 @@ func (f *freezer) thaw() error {
 			errs = append(errs, err)
 		}
 	}
-	_, _ = io.WriteString(f.pipe, "\n") // if the child has died, there is nothing to tell
+	_, _ = io.WriteString(f.pipe, "\n") // the write fails only if the child has died
 	_ = f.child.Wait()
 	sys.CloseAll(f.roots)
 	return errors.Join(errs...)

@@ -28,8 +28,8 @@ type Command struct {
 	Env []string
 }
 
-// checkAwake refuses what would hang until the container is resumed.
-func (p *Process) checkAwake() error {
+// checkNotPaused refuses an operation that would hang until the container is resumed.
+func (p *Process) checkNotPaused() error {
 	id := p.state.Spec.VMID
 	if p.Paused() {
 		return model.Errorf(model.ErrBusy, "container %s is paused; resume it with `sauh ct resume %[1]s`", id)
@@ -47,7 +47,7 @@ func (p *Process) tool(name string, args ...string) []string {
 }
 
 func (p *Process) attachArgs(c Command, defaults ...string) ([]string, error) {
-	if err := p.checkAwake(); err != nil {
+	if err := p.checkNotPaused(); err != nil {
 		return nil, err
 	}
 	argv := p.tool("lxc-attach", "--clear-env", "-u", "0", "-g", "0")
@@ -178,7 +178,7 @@ func (p *Process) Console(mode string) (*sys.Terminal, error) {
 		return nil, model.Invalidf("cmode", "container %s was started without a %s; "+
 			"set cmode to shell, or use `sauh ct exec`", s.VMID, mode)
 	}
-	if err := p.checkAwake(); err != nil {
+	if err := p.checkNotPaused(); err != nil {
 		return nil, err
 	}
 	return startTerminal(argv, columns, rows)

@@ -224,7 +224,7 @@ func (p *Process) asRoot(name string, f func(access) error) error {
 		return model.Invalidf("path", "%q is not an absolute path", name)
 	}
 	if p.Frozen() {
-		return p.checkAwake()
+		return p.checkNotPaused()
 	}
 	root, err := p.openOfInit("root", unix.O_PATH)
 	if err != nil {

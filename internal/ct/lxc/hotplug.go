@@ -271,7 +271,7 @@ func (p *Process) WithRoot(f func(root *os.File) error) error {
 		defer root.Close()
 		result <- f(root)
 	}()
-	ctx, cancel := context.WithTimeout(p.life, openTimeout)
+	ctx, cancel := context.WithTimeout(p.ctx, openTimeout)
 	defer cancel()
 	if poll(ctx, func() bool { err = p.checkStorage(); return err != nil || len(result) > 0 }) != nil {
 		return storage.Away("the storage of container %s is not responding", p.Spec().VMID)

@@ -32,7 +32,7 @@ func (e *export) attach(pid int) (*os.File, error) {
 	}
 	file := os.NewFile(uintptr(fd), e.Image.Path)
 	defer file.Close()
-	// Before Linux 6.17, a loop device takes the cached size of its file, which is 0 until somebody has asked for it.
+	// Before Linux 6.17, a loop device takes the cached size of its file, which is 0 until the first stat.
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, fmt.Errorf("get the size of %s: %w", e.Key, err)

@@ -49,7 +49,7 @@ func (v Maintenance) with(ctx context.Context, m Mount, exited func(), f func(mo
 // cloneVolume returns a detached mount of a volume. Only the namespace that has a mount can clone it.
 func (p *Process) cloneVolume(key string) (mount *os.File, err error) {
 	if p.Frozen() {
-		return nil, p.checkAwake()
+		return nil, p.checkNotPaused()
 	}
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", p.PID()))
 	if err != nil {
@@ -181,7 +181,7 @@ func (v Maintenance) Fsck(ctx context.Context, m Mount, o FsckOptions) (output s
 var errDaemonExited = errors.New("the storage daemon was killed, as happens when the node is fenced; recent writes " +
 	"may have been lost")
 
-// explainLoss does not blame the storage for the errors that follow a daemon's exit.
+// explainLoss attributes the errors that follow a daemon's exit to that exit, not to the storage.
 func explainLoss(err, cause error) error {
 	if errors.Is(cause, errDaemonExited) && !errors.Is(err, storage.ErrAway) {
 		return cause

@@ -149,7 +149,7 @@ func (p *Process) syncVolume(ctx context.Context, key string, root *os.File) err
 // unwritable says why writes to a volume do not reach its storage now.
 func (p *Process) unwritable(key string) error {
 	if p.Frozen() {
-		return p.checkAwake()
+		return p.checkNotPaused()
 	}
 	for _, f := range p.Faults() {
 		if f.Mount.Key == key && f.Held != nil {

@@ -31,8 +31,8 @@ type Process struct {
 	// exporting is held while NBD exports of volumes are added or removed.
 	exporting sync.Mutex
 
-	// life ends with Close.
-	life  context.Context
+	// ctx is cancelled by Close.
+	ctx   context.Context
 	close context.CancelFunc
 	wg    sync.WaitGroup
 	// unmounted is closed when the container has stopped and unmountErr is set.
@@ -73,13 +73,13 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 		dialing:   make(chan struct{}, 1),
 		unmounted: make(chan struct{}), done: make(chan struct{}), files: map[*os.File]bool{},
 	}
-	p.life, p.close = context.WithCancel(context.Background())
-	serving, daemonExited := context.WithCancel(p.life)
+	p.ctx, p.close = context.WithCancel(context.Background())
+	serving, daemonExited := context.WithCancel(p.ctx)
 	p.wg.Go(func() {
 		defer daemonExited()
 		if daemon.Wait() == nil {
 			_ = st.Cgroup.Kill() // the container has lost its volumes
-			_ = p.ThawFilesystems(p.life)
+			_ = p.ThawFilesystems(p.ctx)
 		}
 	})
 	p.wg.Go(func() {
@@ -118,13 +118,13 @@ func (p *Process) finish(serving context.Context) {
 	if conn, err := p.QMP(ctx); err == nil && quit(ctx, conn) == nil {
 		<-ctx.Done()
 	}
-	if p.life.Err() != nil {
+	if p.ctx.Err() != nil {
 		return
 	}
 	_ = p.daemon.ForgetConnections(p.state.Daemon.PID) // it has usually exited
-	for killCgroup(p.life, p.state.Cgroup) != nil {
+	for killCgroup(p.ctx, p.state.Cgroup) != nil {
 		select {
-		case <-p.life.Done():
+		case <-p.ctx.Done():
 			return
 		case <-time.After(time.Second):
 		}
@@ -171,7 +171,7 @@ func (p *Process) Running() bool { return !p.daemon.Ended() }
 
 // Close detaches from the container, which keeps running. It thaws frozen file systems.
 func (p *Process) Close() error {
-	err := p.ThawFilesystems(p.life)
+	err := p.ThawFilesystems(p.ctx)
 	p.close()
 	_, _, _ = p.monitor.Close(), p.daemon.Close(), p.server.Close() // closing twice is harmless
 	p.wg.Wait()

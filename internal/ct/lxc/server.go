@@ -86,7 +86,7 @@ func (l *launch) startServer(ctx context.Context) error {
 			return err
 		}
 	}
-	spare(l.Server.PID)
+	avoidOOMKill(l.Server.PID)
 	return nil
 }
 

@@ -94,7 +94,7 @@ func TestParallelWritesSurviveErrorsAndReconnects(t *testing.T) {
 		})
 	}
 	for i := range 10 {
-		testutil.Eventually(t, "the writes go on", func() bool { return requests.Load() > int32(i+1)*100 })
+		testutil.Eventually(t, "the writes continue", func() bool { return requests.Load() > int32(i+1)*100 })
 		testutil.Must(t, p.resize(t.Context(), p.exports()[0], int64(33+i)<<20))
 	}
 	stop.Store(true)

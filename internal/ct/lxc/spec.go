@@ -17,7 +17,7 @@ import (
 // Spec is everything that a container starts with, resolved for this node. It is stored as JSON for later agents.
 type Spec struct {
 	VMID model.VMID `json:"vmid"`
-	// RunDir holds one directory per container. Everybody must be able to traverse it and its parents.
+	// RunDir holds one directory per container. All users must be able to traverse it and its parents.
 	RunDir   string `json:"run_dir"`
 	Hostname string `json:"hostname"`
 	Arch     string `json:"arch,omitempty"`

@@ -35,10 +35,10 @@ type StartOptions struct {
 	Paused bool
 }
 
-// Start runs a container, which outlives this process. cgroupDir must exist and is the guest's alone; it is never
+// Start runs a container, which outlives this process. cgroupDir must exist and belong only to this guest; it is never
 // created here. The NICs must exist. When Start returns, the container's init has been executed.
 //
-// Errors: model.ErrBusy (which is storage.ErrInUse) if the container runs or a volume is in use, storage.ErrAway,
+// Errors: model.ErrBusy (which is storage.ErrInUse) if the container is running or a volume is in use, storage.ErrAway,
 // model.ErrInvalid, model.ErrNotFound and model.ErrUnavailable. After an error, only cgroupDir and an application's
 // output are left.
 func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Process, error) {
@@ -125,7 +125,7 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := l.write(); err != nil { // so that the next agent finds a start that is cut short
+	if err := l.write(); err != nil { // so that the next agent finds an interrupted start
 		return nil, err
 	}
 	if err := createCgroups(s.VMID, l.Cgroup); err != nil {
@@ -216,13 +216,15 @@ func (l *launch) startDaemon(ctx context.Context) error {
 	if l.conn, err = qmp.Dial(ctx, s.qmpSocket()); err != nil {
 		return d.explain(ctx, err)
 	}
-	spare(l.Daemon.PID)
+	avoidOOMKill(l.Daemon.PID)
 	return nil
 }
 
-// spare makes the OOM killer avoid a process that has little memory and that the whole container needs. That takes
-// CAP_SYS_RESOURCE.
-func spare(pid int) { _ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("-500"), 0) }
+// avoidOOMKill makes the OOM killer avoid a process that has little memory and that the whole container needs. That
+// takes CAP_SYS_RESOURCE.
+func avoidOOMKill(pid int) {
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("-500"), 0)
+}
 
 func listen(path string) (*os.File, error) {
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})

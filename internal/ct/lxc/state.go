@@ -38,7 +38,7 @@ func (st state) write() error {
 	return sys.WriteFile(st.Spec.path(stateFile), text)
 }
 
-// identity tells a process from a later one with the same ID.
+// identity distinguishes a process from a later one with the same ID.
 type identity struct {
 	PID   int    `json:"pid"`
 	Ticks uint64 `json:"start_ticks"`

@@ -243,7 +243,7 @@ func waitFor(ctx context.Context, done <-chan struct{}) error {
 	}
 }
 
-// explainWrite tells a full storage from other errors. ext4 reports most failed writes as EIO or EROFS.
+// explainWrite distinguishes a full storage from other errors. ext4 reports most failed writes as EIO or EROFS.
 func explainWrite(img Image, err error) error {
 	if !errors.Is(err, unix.EIO) && !errors.Is(err, unix.EROFS) && !errors.Is(err, unix.ENOSPC) {
 		return err

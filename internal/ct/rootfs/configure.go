@@ -40,7 +40,7 @@ func (t tree) configure(s Settings, node fs.FS) error {
 	}
 	s = withNodeResolver(s, node)
 	if system.OSType == NixOS && s.Timezone != "" {
-		s.note("timezone has no effect on NixOS; set time.timeZone in its configuration")
+		s.log("timezone has no effect on NixOS; set time.timeZone in its configuration")
 		s.Timezone = ""
 	}
 	for _, step := range []struct {

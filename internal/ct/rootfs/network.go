@@ -130,7 +130,7 @@ func (t tree) setNetwork(system System, links []link, s Settings) error {
 func (t tree) claimed(file string, l link, s Settings) bool {
 	ignored := t.ignored(file)
 	if ignored && l.configured() {
-		s.note("the addresses of %s have no effect, because a .pve-ignore file protects %s in the container",
+		s.log("the addresses of %s have no effect, because a .pve-ignore file protects %s in the container",
 			l.name, file)
 	}
 	return ignored
@@ -139,7 +139,7 @@ func (t tree) claimed(file string, l link, s Settings) bool {
 // withoutDHCPv6 is for the services that have no DHCPv6 client. Router advertisements still apply.
 func withoutDHCPv6(l link, s Settings) link {
 	if l.v6.method == dhcp {
-		s.note("ip6=dhcp has no effect on %s, because the container has no DHCPv6 client; use ip6=auto or a static "+
+		s.log("ip6=dhcp has no effect on %s, because the container has no DHCPv6 client; use ip6=auto or a static "+
 			"address", l.name)
 		l.v6.method = slaac
 	}
@@ -172,7 +172,7 @@ func (t tree) peek(file string) string {
 	return string(text)
 }
 
-func (s Settings) note(format string, args ...any) {
+func (s Settings) log(format string, args ...any) {
 	if s.Logf != nil {
 		s.Logf("NOTE: %s", fmt.Sprintf(format, args...))
 	}

@@ -105,7 +105,7 @@ func (t tree) putFirst(name string, s Settings) error {
 		return t.Symlink(name+".network.d", first+".d")
 	}
 	if _, notLink := t.Readlink(first + ".d"); notLink != nil && t.Exists(file+".d") {
-		s.note("the container's %s.d has no effect, because %s.d exists; move that directory's files there, and "+
+		s.log("the container's %s.d has no effect, because %s.d exists; move that directory's files there, and "+
 			"remove it", file, first)
 	}
 	return nil

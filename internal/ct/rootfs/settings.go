@@ -22,7 +22,7 @@ type Settings struct {
 	// TTYs is the number of terminals, and Console says whether /dev/console is one too. Each gets a login prompt.
 	TTYs    int
 	Console bool
-	// Logf is told of settings that have no effect. It may be nil.
+	// Logf reports settings that have no effect. It may be nil.
 	Logf func(format string, args ...any)
 	// NetworkOnly limits the changes to the NICs and the hostname, for a running container. AlsoResolver adds the DNS
 	// servers to them.

@@ -147,7 +147,7 @@ func (f *file) reply(id uint64, data []byte, err error) {
 		header.Status, data = -int32(errno), nil //nolint:gosec // a small number
 	}
 	header.Length = uint32(unsafe.Sizeof(header)) + uint32(len(data)) //nolint:gosec // at most maxRequest
-	_ = f.quick.WriteAll([][]byte{bytesOf(&header), data})            // it fails if nobody waits any more
+	_ = f.quick.WriteAll([][]byte{bytesOf(&header), data})            // it fails if the request is no longer awaited
 }
 
 // within reports whether a range is part of the disk. The daemon would refuse any other for ever.

@@ -62,15 +62,15 @@ type request struct {
 
 // Add makes the server that listens on socket present v.
 func Add(ctx context.Context, socket string, v Volume) error {
-	return ask(ctx, socket, request{Volume: v})
+	return send(ctx, socket, request{Volume: v})
 }
 
 // Remove undoes [Add]. Requests that are in flight or held fail.
 func Remove(ctx context.Context, socket string, v Volume) error {
-	return ask(ctx, socket, request{Volume: v, Remove: true})
+	return send(ctx, socket, request{Volume: v, Remove: true})
 }
 
-func ask(ctx context.Context, socket string, r request) error {
+func send(ctx context.Context, socket string, r request) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if err != nil {
 		return fmt.Errorf("connect to the volume server: %w", err)
@@ -114,7 +114,7 @@ func serve(daemonPID string) error {
 				s.ended <- err
 				return
 			}
-			go s.answer(conn)
+			go s.handle(conn)
 		}
 	}()
 	return <-s.ended
@@ -127,7 +127,7 @@ type server struct {
 	stops sync.Map
 }
 
-func (s *server) answer(conn net.Conn) {
+func (s *server) handle(conn net.Conn) {
 	defer conn.Close()
 	var r request
 	err := json.NewDecoder(conn).Decode(&r)

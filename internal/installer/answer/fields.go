@@ -83,7 +83,7 @@ func (f *fields) flatten(prefix string, table map[string]any) {
 }
 
 func (f *fields) check(name string, err error) {
-	if invalid := new(model.InvalidError); errors.As(err, &invalid) { // its own name for the field is another
+	if invalid := new(model.InvalidError); errors.As(err, &invalid) { // the error names the field differently
 		err = errors.New(invalid.Msg)
 	}
 	if f.err == nil && err != nil {

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/installer"
 )
 
-// dhcpTimeout is as long as a person will wait on a network without a DHCP server.
+// dhcpTimeout is as long as a user will wait on a network without a DHCP server.
 const dhcpTimeout = 10 * time.Second
 
 // chooseNIC offers the NICs other than taken. If there is such a NIC, the user may also choose none, which is "".

@@ -190,7 +190,7 @@ func TestLedgersAddUpOverGuestsAndNotOverChecks(t *testing.T) {
 func TestFiguresHaveThreeDigitsAndGroupsOfThousands(t *testing.T) {
 	for v, want := range map[float64]string{0: "0", 1.0834: "1.08", 10.43: "10.4", 548.02: "548", 1432: "1\u2009432", 1234567: "1\u2009234\u2009567", -1500: "-1\u2009500"} {
 		if got := formatNumber(v); got != want {
-			t.Errorf("figure(%v) = %q, want %q", v, got, want)
+			t.Errorf("formatNumber(%v) = %q, want %q", v, got, want)
 		}
 	}
 	if got := Value(nil, "ms"); got != "not measured" {

@@ -90,9 +90,9 @@ func NewLab(name string, storages []string, keep bool) (*Lab, error) {
 	return l, nil
 }
 
-func addLocal(ctx context.Context, room *lab.Room, c *client.Client) error {
+func addLocal(ctx context.Context, l *lab.Room, c *client.Client) error {
 	for i := range lab.DefaultNodes {
-		if err := os.MkdirAll(filepath.Join(room.StateDir(lab.NodeName(i+1)), "own"), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(l.StateDir(lab.NodeName(i+1)), "own"), 0o755); err != nil {
 			return err
 		}
 	}

@@ -15,7 +15,7 @@ func TestWhatIsWrittenByAFileIsInTheLogOfChanges(t *testing.T) {
 	n.Member.ConfigFiles.Log = slog.New(slog.NewTextHandler(log, nil))
 	testutil.Must(t, write(n, "user.cfg", "user:joe@pve:1:0::::::\n"))
 	if err := write(n, "storage.cfg", "dir nas"); err == nil {
-		t.Error("nonsense was written")
+		t.Error("invalid content was written")
 	}
 	if strings.Contains(log.String(), "dir nas") {
 		t.Errorf("the log quotes what was written:\n%s", log)

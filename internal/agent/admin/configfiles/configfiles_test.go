@@ -41,7 +41,7 @@ func TestAGuestThatIsOffHasTheFileThatIsWritten(t *testing.T) {
 	text := "#by hand\n\ncores:   2\nvirtio0: " + disk + "\n"
 	testutil.Must(t, write(n, conf100, text))
 	if got := n.Get(key); got != text+"unused0: "+second+"\n" {
-		t.Errorf("it says\n%s", got)
+		t.Errorf("the file has\n%s", got)
 	}
 	foreign := n.Allocate("nas", 101)
 	n.Put(model.GuestConfigKey("n1", 101), "virtio0: "+foreign+"\n")
@@ -64,7 +64,7 @@ func TestAGuestThatIsOffHasTheFileThatIsWritten(t *testing.T) {
 	err := write(n, conf100, text)
 	testutil.WantError(t, err, model.ErrInvalid, "unused0: volume "+second+" would be orphaned; delete it with `sauh vm set 100 --delete unused0`")
 	if got := n.Get(key); got != before {
-		t.Errorf("what was refused changed it to\n%s", got)
+		t.Errorf("a refused write changed the file to\n%s", got)
 	}
 	n.Put(key, "memory: much\n")
 	testutil.Must(t, write(n, conf100, "memory: 64\n")) // repairs an invalid file
@@ -78,7 +78,7 @@ func TestWhatIsWrittenWhileAGuestIsOffHoldsAtItsNextStart(t *testing.T) {
 	n.Put(key, "cores: 1\nvirtio1: "+old+"\n"+waits)
 	testutil.Must(t, write(n, conf100, "cores: 4\nvirtio1: "+disk+"\n"+waits))
 	if got, want := n.Get(key), "cores: 4\nvirtio1: "+disk+"\nunused0: "+old+"\n\n[PENDING]\nmemory: 128\n"; got != want {
-		t.Errorf("it says\n%s\nwant\n%s", got, want)
+		t.Errorf("the file has\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestACloudInitDriveThatAFileNamesNoMoreMakesRoomForTheNext(t *testing.T) {
 	testutil.Must(t, n.Create(100, "memory", "64", "ide2", "nas:cloudinit"))
 	testutil.Must(t, write(n, conf100, "memory: 64\n"))
 	if got := n.Get(model.GuestConfigKey("n1", 100)); got != "memory: 64\n" || len(n.Volumes("nas")) != 0 {
-		t.Errorf("there are %v, and it says\n%s", n.Volumes("nas"), got)
+		t.Errorf("the volumes are %v, and the file has\n%s", n.Volumes("nas"), got)
 	}
 	testutil.Must(t, n.Set("", "", "ide2", "nas:cloudinit"))
 }
@@ -133,7 +133,7 @@ func TestTheFileOfAGuestThatRunsIsMended(t *testing.T) {
 	text := "memory: 64\nvirtio0: " + disk + "\n"
 	testutil.Must(t, write(n, conf100, text))
 	if got := n.Get(key); got != text {
-		t.Errorf("it says\n%s", got)
+		t.Errorf("the file has\n%s", got)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestWhatIsWrittenWaitsWhileTheGuestRuns(t *testing.T) {
 	unused := "unused3: " + n.Allocate("nas", 100) + "\n"
 	testutil.Must(t, write(n, conf100, "memory: 64\ncores: 2\nname: web\n"+unused))
 	if got := n.Get(key); got != "cores: 1\nmemory: 64\nname: web\n"+unused+"\n[PENDING]\ncores: 2\n" {
-		t.Errorf("it says\n%s", got)
+		t.Errorf("the file has\n%s", got)
 	}
 	if err := n.Member.ConfigFiles.Delete(t.Context(), conf100, configfs.Any); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("deleting it: %v", err)
@@ -187,7 +187,7 @@ func TestAGuestsFileThatIsDeletedAndWrittenAgainHasItsDisksStill(t *testing.T) {
 		t.Errorf("the file was stored as %q", got)
 	}
 	if err := write(n, "nodes/n9/qemu-server/100.conf", text); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("for a node that there is not: %v", err)
+		t.Errorf("for a node that does not exist: %v", err)
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), conf100, "100.old"); !errors.Is(err, configfs.ErrFixed) {
 		t.Errorf("renamed away: %v", err)
@@ -241,23 +241,23 @@ func TestAFileIsJudgedAsTheChangeByACommandIs(t *testing.T) {
 			t.Errorf("%s, %q: %v, want %v", c.path, c.text, err, c.want)
 		}
 		if want := map[bool]string{true: c.text, false: before}[c.want == nil]; n.Get("config/"+c.path) != want {
-			t.Errorf("%s, %q: it says %q", c.path, c.text, n.Get("config/"+c.path))
+			t.Errorf("%s, %q: the file has %q", c.path, c.text, n.Get("config/"+c.path))
 		}
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), "storage.cfg", "storage.old"); !errors.Is(err, configfs.ErrCopy) {
 		t.Errorf("renamed away: %v", err)
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), "notes", "datacenter.cfg"); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("renamed to what is read: %v", err)
+		t.Errorf("renamed to a file that Sauh reads: %v", err)
 	}
 	testutil.Must(t, write(n, "notes", ""))
 	if kv, ok := n.Member.Mirror.Snapshot().Get("config/notes"); !ok || len(kv.Value) > 0 {
-		t.Errorf("an emptied file is there: %v, and says %q", ok, kv.Value)
+		t.Errorf("the emptied file exists: %v, and has %q", ok, kv.Value)
 	}
 	testutil.Must(t, write(n, "notes", "keyboard: fr\n"))
 	testutil.Must(t, n.Member.ConfigFiles.Rename(t.Context(), "notes", "datacenter.cfg"))
 	if got := n.Get(state.DatacenterKey) + n.Get("config/notes"); got != "keyboard: fr\n" {
-		t.Errorf("after the renaming they say %q", got)
+		t.Errorf("after the rename, the files have %q", got)
 	}
 }
 

@@ -216,7 +216,7 @@ func haReports(snap storecache.Snapshot, now time.Time) []core.Report {
 
 // values returns the records below prefix that can be decoded.
 func values[T any](snap storecache.Snapshot, prefix string) map[string]T {
-	records, _ := storecache.List[T](snap, prefix) // the mirror logs the others
+	records, _ := storecache.List[T](snap, prefix) // the store cache logs the others
 	out := make(map[string]T, len(records))
 	for key, r := range records {
 		out[key] = r.Value

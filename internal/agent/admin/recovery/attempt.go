@@ -344,7 +344,7 @@ func recoverCommand(node string, s Status, running []string) string {
 func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 	b := a.markers()
 	probes := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
-	logf("checking for %s that the lost nodes are silent", a.Profile.TakeAfter().Round(time.Second))
+	logf("checking for %s that the lost nodes stay unresponsive", a.Profile.TakeAfter().Round(time.Second))
 	before, _ := fromEach(b.names(), probes) // the takeover reports storages that do not respond
 	for end, last := time.Now().Add(a.Profile.TakeAfter()), false; !last; {
 		last = time.Now().After(end)

@@ -144,19 +144,19 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 		if err := s.checkOffline(node); err != nil {
 			return live, err
 		}
-		v, silent := s.Liveness.Verdict(node)
+		v, unresponsiveFor := s.Liveness.Verdict(node)
 		if ctx.Err() != nil {
 			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later", node, v.Reason)
 		}
-		recovering := silent < 2*s.TakeAfter && ownsGuarded(s.Mirror.Snapshot(), node)
+		recovering := unresponsiveFor < 2*s.TakeAfter && ownsGuarded(s.Mirror.Snapshot(), node)
 		// The last heartbeat of a node that was powered off can be later than its last renewal.
-		sign := s.lastSeen(node)
-		heard := sign != 0 && sys.BootTime()-sign < s.TakeAfter
-		if heard && sign > began && !v.Live.Left {
+		lastSeen := s.lastSeen(node)
+		seenRecently := lastSeen != 0 && sys.BootTime()-lastSeen < s.TakeAfter
+		if seenRecently && lastSeen > began && !v.Live.Left {
 			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; power it off, or "+
 				"repair its connection to the cluster", node)
 		}
-		if !v.May || !v.Live.Left && (silent < s.TakeAfter || recovering || heard) {
+		if !v.May || !v.Live.Left && (unresponsiveFor < s.TakeAfter || recovering || seenRecently) {
 			if !waiting {
 				logf("waiting for the lease of node %s to expire, and for HA to recover its guests", node)
 			}

@@ -55,11 +55,11 @@ func (n *Node) awaitRenewals(ctx context.Context) string {
 				renewed[name] = true
 			}
 		}
-		silent := slices.DeleteFunc(n.roster().Nodes(), func(node model.Node) bool { return renewed[node.Name] })
-		if len(silent) == 0 {
+		unresponsive := slices.DeleteFunc(n.roster().Nodes(), func(node model.Node) bool { return renewed[node.Name] })
+		if len(unresponsive) == 0 {
 			return ""
 		}
-		if name := silent[0].Name; !n.d.Online(name) || ctx.Err() != nil {
+		if name := unresponsive[0].Name; !n.d.Online(name) || ctx.Err() != nil {
 			return offline(name)
 		}
 	}

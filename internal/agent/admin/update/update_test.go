@@ -24,10 +24,10 @@ import (
 
 // cluster is three services on one store, with machines that record what is done to them.
 type cluster struct {
-	t      *testing.T
-	store  store.Store
-	mirror *storecache.Mirror
-	admin  *Service // of n1, so the order is n2, n3, n1
+	t     *testing.T
+	store store.Store
+	cache *storecache.Mirror
+	admin *Service // of n1, so the order is n2, n3, n1
 
 	mu       sync.Mutex
 	machines map[string]*machine
@@ -56,10 +56,10 @@ type machine struct {
 
 func newCluster(t *testing.T) *cluster {
 	st := mem.New().Open("n1")
-	c := &cluster{t: t, store: st, mirror: storecache.New(st, slog.New(slog.DiscardHandler), func([]store.Event) {})}
+	c := &cluster{t: t, store: st, cache: storecache.New(st, slog.New(slog.DiscardHandler), func([]store.Event) {})}
 	c.machines, c.before = map[string]*machine{}, func(context.Context, string) error { return nil }
 	var wg sync.WaitGroup
-	wg.Go(func() { c.mirror.Run(t.Context()) })
+	wg.Go(func() { c.cache.Run(t.Context()) })
 	t.Cleanup(wg.Wait)
 	for i, name := range []string{"n1", "n2", "n3"} {
 		c.machines[name] = &machine{cluster: c, name: name, guests: []model.VMID{model.VMID(101 + i)}}
@@ -67,7 +67,7 @@ func newCluster(t *testing.T) *cluster {
 			return state.MustJSON(model.Node{Name: name, ID: i + 1}), nil
 		}))
 	}
-	testutil.Must(t, state.AwaitCached(t.Context(), st, c.mirror, model.NodePrefix+"n3"))
+	testutil.Must(t, state.AwaitCached(t.Context(), st, c.cache, model.NodePrefix+"n3"))
 	c.admin = c.machines["n1"].service(nil)
 	for _, m := range c.machines {
 		m.start()
@@ -84,7 +84,7 @@ func (c *cluster) locked(f func()) {
 
 func (m *machine) service(tasks *task.List) *Service {
 	return New(Deps{
-		Node: m.name, BootID: fmt.Sprint("boot", m.boots), Log: slog.New(slog.DiscardHandler), Store: m.store, Mirror: m.mirror,
+		Node: m.name, BootID: fmt.Sprint("boot", m.boots), Log: slog.New(slog.DiscardHandler), Store: m.store, Mirror: m.cache,
 		Tasks: tasks, Machine: m, Noout: m,
 		Online: func(node string) (on bool) { m.locked(func() { on = !m.machines[node].off }); return on },
 		Post: func(_ context.Context, n notify.Notification) error {
@@ -456,7 +456,7 @@ func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
 		polls := uint64(0)
 		renew("n2", model.Live{})
 		renew("n3", model.Live{})
-		n := &Node{d: NodeDeps{Node: "n1", Store: c.store, Mirror: c.mirror, Online: func(string) bool {
+		n := &Node{d: NodeDeps{Node: "n1", Store: c.store, Mirror: c.cache, Online: func(string) bool {
 			polls++
 			if renew("n2", model.Live{Seq: polls}); n3.renews {
 				renew("n3", model.Live{Seq: polls, Fenced: n3.fenced})

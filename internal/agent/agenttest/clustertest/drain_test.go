@@ -95,7 +95,7 @@ func TestADrainStopsNoContainerWhoseHookScriptIsGone(t *testing.T) {
 		err = r.drain()
 		r.wantError(err, "2 guest(s) remain on n1", "guest 200: ", "guest 201: ", "hook.sh")
 		if !maintenance.OnlyGuestsRemain(err) {
-			r.T.Errorf("an update could not go on after: %v", err)
+			r.T.Errorf("an update could not continue after: %v", err)
 		}
 		r.wantStarts("n1")
 	})
@@ -124,7 +124,7 @@ func TestADrainFailsIfAContainerDoesNotStartOnItsTarget(t *testing.T) {
 		r.wantError(err, "2 guest(s) are down after the drain of n1", "guest 200: its HA state on n", "is error",
 			"container 201 is stopped after a failed migration")
 		if maintenance.OnlyGuestsRemain(err) {
-			r.T.Errorf("an update would go on after: %v", err)
+			r.T.Errorf("an update would continue after: %v", err)
 		}
 	})
 }

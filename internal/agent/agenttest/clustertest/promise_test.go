@@ -110,7 +110,7 @@ func (w *world) failNode(n *clustertest.Node) {
 		case to != "" && started[0] != to:
 			w.fail(b.guest, "was promised to run on %s, but was started on %v", to, started)
 		case to == "" && len(started) > 0:
-			w.fail(b.guest, "was said to stay down, but was started on %v", started)
+			w.fail(b.guest, "was predicted to stay down, but was started on %v", started)
 		case to == "" && b.managed && !b.atRisk && b.ranOn != "":
 			w.fail(b.guest, "stays down, although HA has accepted it and it needs nothing that only %s has", n.Name)
 		case to != "":

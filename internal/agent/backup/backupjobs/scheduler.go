@@ -36,7 +36,7 @@ type scheduler struct {
 	outbox []notify.Notification
 	// offline has the time since when each node has been offline.
 	offline map[string]time.Time
-	// caughtUp means that the mirror has been current since the agent started or regained quorum.
+	// caughtUp means that the store cache has been current since the agent started or regained quorum.
 	caughtUp bool
 }
 
@@ -140,11 +140,11 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 	}
 	due, missed := p.Tick(j, now)
 	overdue := now.Sub(time.Unix(p.Start, 0)).Abs() >= vzdump.StartTimeout
-	patient := vzdump.View{Progress: v.Progress, Online: func(node string) bool { return l.reachable(node, now) }}
+	tolerant := vzdump.View{Progress: v.Progress, Online: func(node string) bool { return l.reachable(node, now) }}
 	if due || missed {
-		patient = v
+		tolerant = v
 	}
-	lost := p.GiveUp(patient, overdue || due || missed)
+	lost := p.GiveUp(tolerant, overdue || due || missed)
 	previous := p.Clone()
 	switch {
 	case missed:

@@ -36,7 +36,7 @@ type Deps struct {
 	// Cluster is the cluster's UUID.
 	Cluster string
 	Mirror  *storecache.Mirror
-	// AwaitCache returns when Mirror has this node's writes.
+	// AwaitCache returns when Cache has this node's writes.
 	AwaitCache func(ctx context.Context)
 	Users      func() (*access.Book, error)
 	Networks   api.GuestNetworks

@@ -115,7 +115,7 @@ func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) er
 func (a *Service) Since(user string) int64 {
 	book, err := a.Book()
 	if err != nil {
-		return 0 // nobody can log in
+		return 0 // no user can log in
 	}
 	return book.Since(user)
 }

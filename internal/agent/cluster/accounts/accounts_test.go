@@ -70,7 +70,7 @@ func TestARefusedChangeOfUsersChangesNothing(t *testing.T) {
 			t.Errorf("without a quorum: %v", err)
 		}
 		if b, err := a.Book(); err != nil || b.Users[access.Root] == nil {
-			t.Errorf("who may do what is not known without a quorum: %v", err)
+			t.Errorf("permissions are unavailable without a quorum: %v", err)
 		}
 	})
 }

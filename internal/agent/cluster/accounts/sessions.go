@@ -86,7 +86,7 @@ func logOut(session access.Session) revocation {
 
 func parseRevocations(data []byte) *access.Revocations {
 	r := new(access.Revocations)
-	_ = json.Unmarshal(data, r) // a damaged record must not lock everybody out, and is replaced
+	_ = json.Unmarshal(data, r) // a damaged record must not lock out all users, and is replaced
 	return r
 }
 

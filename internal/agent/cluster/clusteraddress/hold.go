@@ -109,7 +109,7 @@ func (r *runner) step(ctx context.Context) error {
 		Self: r.d.Node, Own: own.Rank, Holder: holder.Value.Node, Owned: r.owned != 0 && holder.Revision <= r.owned,
 		HolderLive: live.Value, Silent: r.d.Clock() - r.watchedAt,
 	}
-	if v.Owned { // the mirror may not have the record yet
+	if v.Owned { // the store cache may not have the record yet
 		v.Holder, holder.Revision = r.d.Node, r.owned
 	}
 	candidates, _ := storecache.List[floating.Candidate](snap, floating.CandidatePrefix) // a damaged one is replaced by its node

@@ -40,7 +40,7 @@ func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 
 // CheckJoin refuses a node with an address that the members route to guests.
 func CheckJoin(s storecache.Snapshot, node model.Node) error {
-	applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
+	applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // the store cache logs an unreadable record
 	for _, n := range applied.Value.Networks {
 		for _, subnet := range n.Routed() {
 			if slices.ContainsFunc(parseAll(node.Addresses()...), subnet.Prefix.Contains) {

@@ -25,7 +25,7 @@ func TestAGuestKeepsItsNameAndItsConnectionsWhenItMigrates(t *testing.T) {
 	s.apply(private("net", 7, "10.50.0.0/24"))
 	web, db := s.boot("n1", 100, "Web.example.org", "net", ""), s.boot("n2", 101, "db", "net", "")
 	if want := "router=10.50.0.1 dns=10.50.0.1 domain=net.internal mtu=1450"; web.options != want {
-		t.Errorf("DHCP said %q, want %q", web.options, want)
+		t.Errorf("DHCP offered %q, want %q", web.options, want)
 	}
 	s.outside.serve(80)
 	forward := testutil.Value(s.nodes["n1"].AddForward(t.Context(), sdn.Forward{Protocol: "tcp", VMID: 100, GuestPort: 22}))(t)
@@ -71,11 +71,11 @@ func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
 	s.apply(n)
 	cluster := testutil.Value(firewall.Parse(firewall.OfCluster, []byte("[OPTIONS]\nenable: 1\npolicy_in: DROP\n")))(t)
 	rules := testutil.Value(firewall.Parse(firewall.OfGuest, []byte("[OPTIONS]\nenable: 1\n[RULES]\nIN ACCEPT -p tcp -dport 22\n")))(t)
-	card := firewall.Card{Name: "net0", Tap: "tap100i0", Bridge: "net", MAC: macOf(100)}
+	nic := firewall.Card{Name: "net0", Tap: "tap100i0", Bridge: "net", MAC: macOf(100)}
 	node := firewall.Node{Members: parseAll("10.10.1.1", "10.10.1.2", "10.10.1.3"), Guests: []sdn.Network{n}}
 	testutil.Must(t, s.machines["n1"].do(func() error {
 		return errors.Join(new(network.NodeFilter).Set(t.Context(), cluster, node),
-			new(network.Filter).Set(t.Context(), cluster, []firewall.Guest{{VMID: 100, Cards: []firewall.Card{card}, File: rules}}))
+			new(network.Filter).Set(t.Context(), cluster, []firewall.Guest{{VMID: 100, Cards: []firewall.Card{nic}, File: rules}}))
 	}))
 	g := s.boot("n1", 100, "web", "net", "")
 	g.serve(80)
@@ -100,7 +100,7 @@ func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
 	s.apply(closed, open)
 	a, b := s.boot("n1", 100, "a", "open", ""), s.boot("n1", 101, "b", "closed", "")
 	if !strings.HasPrefix(b.options, "router= ") {
-		t.Errorf("without NAT, DHCP said %q", b.options)
+		t.Errorf("without NAT, DHCP offered %q", b.options)
 	}
 	b.sh("ip route add default via 10.51.0.1")
 	for _, m := range []*machine{s.outside, s.router, s.machines["n1"], s.machines["n2"]} {
@@ -149,7 +149,7 @@ func TestATunnelOverIPv6CarriesFullPacketsOnlyBetweenItsPeers(t *testing.T) {
 	s.apply(n)
 	a, b := s.boot("n1", 100, "a", "net", ""), s.boot("n2", 101, "b", "net", "")
 	if !strings.HasSuffix(a.options, "mtu=1430") {
-		t.Errorf("DHCP said %q", a.options)
+		t.Errorf("DHCP offered %q", a.options)
 	}
 	c, _ := a.connect(b.server())
 	echoes(t, c)

@@ -85,7 +85,7 @@ func (s *Service) Servers(ctx context.Context) []netip.Prefix {
 		}
 	}
 	addresses := s.serverAddresses(snapshot)
-	applied, _ := s.Applied() // the mirror logs an unreadable record
+	applied, _ := s.Applied() // the store cache logs an unreadable record
 	for _, n := range applied.Networks {
 		addresses = append(addresses, n.Peers...)
 	}
@@ -103,7 +103,7 @@ func (s *Service) resolveServers(ctx context.Context, changed chan<- struct{}) {
 	})
 	defer stop()
 	for ctx.Err() == nil {
-		applied, _ := s.Applied() // the mirror logs an unreadable record
+		applied, _ := s.Applied() // the store cache logs an unreadable record
 		for _, host := range servers(s.Mirror.Snapshot()) {
 			if len(applied.Networks) > 0 && len(parseAll(host)) == 0 && s.resolve(ctx, host) {
 				select {

@@ -83,14 +83,14 @@ func (s *Service) Applied() (sdn.Applied, error) {
 
 // Network returns a network in force, or the zero value for another bridge.
 func (s *Service) Network(name string) sdn.Network {
-	applied, _ := s.Applied() // the mirror logs an unreadable record
+	applied, _ := s.Applied() // the store cache logs an unreadable record
 	n, _ := applied.Network(name)
 	return n
 }
 
 // Resolver is [sdn.Applied.Resolver] for the networks in force.
 func (s *Service) Resolver(conf *pveconf.Guest) (server netip.Addr, domain string, ok bool) {
-	applied, _ := s.Applied() // the mirror logs an unreadable record
+	applied, _ := s.Applied() // the store cache logs an unreadable record
 	return applied.Resolver(conf)
 }
 

@@ -27,7 +27,7 @@ import (
 type machine struct {
 	t  testing.TB
 	ns *os.File
-	// using keeps ns open. A name lookup can go on after its timeout.
+	// using keeps ns open. A name lookup can continue after its timeout.
 	using sync.RWMutex
 }
 

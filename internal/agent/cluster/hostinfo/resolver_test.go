@@ -39,7 +39,7 @@ func TestAChangeOfTheResolverKeepsWhatElseTheFileSays(t *testing.T) {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 		if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o644 {
-			t.Errorf("%s: not everybody can read it: %v, %v", name, info.Mode(), err)
+			t.Errorf("%s: not world-readable: %v, %v", name, info.Mode(), err)
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestProcessorsAreCountedBySocket(t *testing.T) {
 		t.Error(diff)
 	}
 	if m := parseCPUInfo("model name\t: QEMU\n"); m.Sockets != 1 || m.Cores < 1 {
-		t.Errorf("without an arrangement there are %d sockets of %d cores", m.Sockets, m.Cores)
+		t.Errorf("without a topology there are %d sockets of %d cores", m.Sockets, m.Cores)
 	}
 }
 

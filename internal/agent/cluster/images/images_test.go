@@ -175,7 +175,7 @@ func TestADownloadGoesToTheWishedStorageOrElseASharedOne(t *testing.T) {
 		s.Node.Put(state.StorageCfgKey, fmt.Sprintf("%sdir: local\n\tpath %s\n\tcontent import\n"+
 			"dir: shared\n\tpath %s\n\tcontent import\n\tshared 1\n", disks, t.TempDir(), t.TempDir()))
 		if got, err := s.ensure(s.images, preferred); !strings.HasPrefix(got, want) {
-			t.Errorf("wish %s: got %s: %v", preferred, got, err)
+			t.Errorf("preferred storage %s: got %s: %v", preferred, got, err)
 		}
 		_, err = s.images.PullImage(t.Context(), api.ImagePull{Name: "a:1", Kind: catalog.VM, Storage: "disks"})
 		testutil.WantErrorWith(t, err, model.ErrInvalid, "does not allow content type import")

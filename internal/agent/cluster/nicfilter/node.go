@@ -103,7 +103,7 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 		node.Members = append(node.Members, f.Moved()...)
 	}
 	node.Migration, node.Ceph = serviceNetworks(s)
-	applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
+	applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // the store cache logs an unreadable record
 	node.Guests = applied.Value.Networks
 	return f.Set(ctx, cluster, node)
 }
@@ -118,8 +118,8 @@ func serviceNetworks(s storecache.Snapshot) (migration, storage []netip.Prefix) 
 }
 
 // follow calls do now, after each change of its inputs, and every repairInterval, until ctx is done.
-func follow(ctx context.Context, m *storecache.Mirror, inputs storecache.Filter, do func()) {
-	changed, stop := m.SubscribeFunc(inputs)
+func follow(ctx context.Context, cache *storecache.Mirror, inputs storecache.Filter, do func()) {
+	changed, stop := cache.SubscribeFunc(inputs)
 	defer stop()
 	for ctx.Err() == nil {
 		do()

@@ -54,14 +54,14 @@ func TestConnectionsToAPeersLifeBeforeAreGivenUp(t *testing.T) {
 	live(model.Live{Epoch: 1, BootID: "a", Seq: 2}) // a renewal
 	ask()
 	if len(opened) != 1 || len(closed) != 0 {
-		t.Errorf("%d connections, %d closed, in one life", len(opened), len(closed))
+		t.Errorf("%d connections, %d closed, in one boot", len(opened), len(closed))
 	}
 	for i, next := range []model.Live{{Epoch: 1, BootID: "b"}, {Epoch: 2, BootID: "b"}} {
 		live(next)
 		ask()
 		<-closed
 		if len(opened) != i+2 {
-			t.Errorf("%d connections in life %d", len(opened), i+2)
+			t.Errorf("%d connections in boot %d", len(opened), i+2)
 		}
 	}
 }
@@ -93,10 +93,10 @@ func TestNobodyWaitsForANodeThatTakesNothing(t *testing.T) {
 	select {
 	case err := <-ended:
 		if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "node n2 stopped responding while receiving own:100/vm-100-disk-0.raw") {
-			t.Errorf("it ended with %v", err)
+			t.Errorf("the stream ended with %v", err)
 		}
 	case <-time.After(time.Minute):
-		t.Error("it is sent for ever")
+		t.Error("the stream did not time out")
 	}
 }
 

@@ -46,7 +46,7 @@ func newLedger(snap storecache.Snapshot, config *access.Config) *ledger {
 	for _, g := range state.GuestsIn(snap) {
 		l.guests[g.ID] = g
 	}
-	claims, _ := storecache.List[claim](snap, claimPrefix) // the mirror logs a record that cannot be read
+	claims, _ := storecache.List[claim](snap, claimPrefix) // the store cache logs a record that cannot be read
 	for key, c := range claims {
 		if isMember(snap, path.Dir(key)) {
 			l.claims = append(l.claims, c.Value)

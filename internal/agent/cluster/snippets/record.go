@@ -58,7 +58,7 @@ func (r record) follow(node string, f file) record {
 
 // next is follow on the node that owns the guest. That node's file also becomes the original if there is no stored
 // copy, or if it was created or changed while the guest was there. A file that an arriving guest finds there becomes
-// the original unless keep is set: it may be outdated or another guest's, and nobody reviews a failover.
+// the original unless keep is set: it may be outdated or another guest's, and no user reviews a failover.
 func (r record) next(node string, f file, stored, keep bool) record {
 	arrived := r.Owner != node
 	if !stored || arrived && !keep || !arrived && f.stamp != r.OwnerStamp {

@@ -19,7 +19,7 @@ import (
 const (
 	// pollInterval is how long an edited file can go unnoticed.
 	pollInterval = 2 * time.Second
-	// storeTimeout bounds a request to the store and the wait for its result in the mirror.
+	// storeTimeout bounds a request to the store and the wait for its result in the store cache.
 	storeTimeout = 5 * time.Second
 	// attempts is how often a write is tried while other nodes or an editor interfere. The next round tries again.
 	attempts = 5

@@ -24,7 +24,7 @@ func TestOnlyTheFirstReadOfTheLeaseWaitsForTheMirror(t *testing.T) {
 		put("live/n1")
 		s := &state.AfterCatchUp{Store: st, Mirror: storecache.New(st, slog.New(slog.DiscardHandler), nil)}
 		if _, err := s.Get(t.Context(), "live/n1", store.Linearizable); !errors.Is(err, store.ErrNoQuorum) {
-			t.Errorf("a read with an outdated mirror: %v", err)
+			t.Errorf("a read with an outdated cache: %v", err)
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		go s.Mirror.Run(ctx)

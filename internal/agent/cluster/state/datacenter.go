@@ -26,6 +26,6 @@ func RandomMAC(d pveconf.Datacenter) string {
 
 // ClusterAddressIn returns the cluster address. It is the zero value if there is none, or if its record is damaged.
 func ClusterAddressIn(s storecache.Snapshot) floating.Config {
-	c, _ := storecache.Get[floating.Config](s, floating.ConfigKey) // the mirror logs an unreadable record
+	c, _ := storecache.Get[floating.Config](s, floating.ConfigKey) // the store cache logs an unreadable record
 	return c.Value
 }

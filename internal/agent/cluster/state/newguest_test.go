@@ -79,7 +79,7 @@ func TestACloneGetsIntoItsPoolAndOutOfItWhenItFails(t *testing.T) {
 		return nil
 	})
 	if err := n.Run(n.Member.Backend.Disks.Clone(context.WithoutCancel(t.Context()), 100, api.CloneRequest{NewID: 102, Pool: "shop"})); err == nil || seen != "shop" {
-		t.Errorf("it was in %q, and ended with %v", seen, err)
+		t.Errorf("the clone was in pool %q, and ended with %v", seen, err)
 	}
 	n.Store.OnTxn(nil)
 	n.Sync()

@@ -29,7 +29,7 @@ func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
 	publishes := func(want ...model.TaskNews) {
 		t.Helper()
 		if !events.Tell(t.Context()) {
-			t.Fatal("not told")
+			t.Fatal("the events were not published")
 		}
 		n.Sync()
 		if diff := cmp.Diff(string(state.MustJSON(want)), n.Get(model.TaskPrefix+"n1")); diff != "" {
@@ -48,6 +48,6 @@ func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
 	publishes(model.TaskNews{UPID: quick}, model.TaskNews{UPID: quick, Ended: true, ExitStatus: "OK"})
 	before := n.Cluster.Revision()
 	if !events.Tell(t.Context()) || n.Cluster.Revision() != before {
-		t.Error("what was told is told again")
+		t.Error("published events are published again")
 	}
 }
