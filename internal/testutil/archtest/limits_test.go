@@ -24,12 +24,12 @@ import (
 // with an optional unit, a parameter of the API schema, or a family of numbered guest options.
 func limitSources() [][2]string {
 	return [][2]string{
-		{"URL and headers together", "{api.MaxHeadBytes bytes}, within {agent.headTime time}"},
-		{"Body, except for a file", "{api/rest.MaxBody bytes}, within {api/rest.bodyTime time}"},
-		{"Body before login", "{api/rest.strangersBody bytes}"},
+		{"URL and headers together", "{api.MaxHeadBytes bytes}, within {agent.headerTimeout time}"},
+		{"Body, except for a file", "{api/rest.MaxBody bytes}, within {api/rest.bodyTimeout time}"},
+		{"Body before login", "{api/rest.maxAnonymousBody bytes}"},
 		{"Parameters in a URL or a body", "{api/rest.maxParams}"},
-		{"Pause while sending a file", "{api/rest.silence time}"},
-		{"Time to read a response", "{api/rest.answerTime time}"},
+		{"Pause while sending a file", "{api/rest.uploadIdleTimeout time}"},
+		{"Time to read a response", "{api/rest.responseTimeout time}"},
 		{"Wait for another node, for most requests", "{api/rest.forwardTimeout time}"},
 		{"Journal entries in one response", "{api.MaxJournalEntries}"},
 		{"Parallel workers of a bulk action", "{api/server/bulk.maxWorkers}"},
@@ -38,17 +38,17 @@ func limitSources() [][2]string {
 			"Connections without a request, for each address of a node",
 			"{agent/node/apiport.MostWaiting}; the oldest is closed",
 		},
-		{"Idle time of a connection", "{agent.idleTime time}"},
+		{"Idle time of a connection", "{agent.idleTimeout time}"},
 		{
 			"Time to finish sending a refused body",
 			"{api/rest.drainTime time}, or {api/rest.errorWriteTimeout time} before login",
 		},
 		{
 			"Failed logins from one address",
-			"{core/access.freeTries}, then a delay that doubles up to {core/access.longestWait time}",
+			"{core/access.freeAttempts}, then a delay that doubles up to {core/access.maxDelay time}",
 		},
-		{"Time until failed logins are forgotten", "{core/access.forgive time}"},
-		{"Password checks at once on a node", "{api/server/access.hashesAtOnce}, and {api/server/access.directoryLoginsAtOnce} by directories; others wait"},
+		{"Time until failed logins are forgotten", "{core/access.resetAfter time}"},
+		{"Password checks at once on a node", "{api/server/access.maxConcurrentHashes}, and {api/server/access.maxDirectoryLogins} by directories; others wait"},
 		{"Wrong TOTP codes in a row", "{core/access.maxWrongCodes}, then TOTP is locked"},
 		{"Lifetime of a ticket, and of its session", "{core/access.TicketLife time} and {core/access.SessionLife time}"},
 		{
@@ -56,7 +56,7 @@ func limitSources() [][2]string {
 			"{core/access.maxLogoutsOfUser} for a user, {core/access.maxLogouts} in all; another one ends all sessions of its user",
 		},
 		{"Users whose sessions have ended in a day", "{core/access.maxRevokedUsers}; another one ends all sessions of its realm"},
-		{"Event streams of a user on a node", "{api/server/cluster.mostFollowers}"},
+		{"Event streams of a user on a node", "{api/server/cluster.maxStreams}"},
 		{"Consoles of a user on a node", "{api/server/console.maxConsoles}"},
 		{"Console message", "{api/server/console.maxMessage bytes}"},
 		{
@@ -65,7 +65,7 @@ func limitSources() [][2]string {
 		},
 		{
 			"Unread large guest responses of each kind",
-			"{api/rest.longAnswers} on a node, {api/rest.longAnswersOne} for a user",
+			"{api/rest.maxLargeResponses} on a node, {api/rest.maxLargePerUser} for a user",
 		},
 		{
 			"Backups open for single files on a node",
@@ -79,7 +79,7 @@ func limitSources() [][2]string {
 		},
 		{
 			"Replication syncs at once on a node",
-			"{agent/transfer/replication.replicationsAtOnce}; others wait, except those of migrations",
+			"{agent/transfer/replication.maxConcurrentSyncs}; others wait, except those of migrations",
 		},
 		{"Finished tasks that a node keeps", "The last {agent/node/task.kept}, and each user's last " +
 			"{agent/node/task.keptPerUser}; at most {agent/node/task.maxKept}"},
@@ -106,7 +106,7 @@ func limitSources() [][2]string {
 		{"Guest agent: file read in one request", "{api/server/guest.maxAgentRead bytes}"},
 		{"Guest agent: file written in one request", "{api/server/guest.maxAgentWrite} characters"},
 		{"Guest agent: input of a program", "{api/server/guest.maxAgentInput} characters"},
-		{"Guest agent: response to a command", "{vm/qga.maxAnswer bytes}"},
+		{"Guest agent: response to a command", "{vm/qga.maxResponse bytes}"},
 		{"API tokens of a user", "{core/access.maxTokens}"},
 		{"Comments of all tokens of a user", "{core/access.maxComments bytes}"},
 		{"Comment of a user, group, pool or token", "{core/limits.MaxComment} characters"},
