@@ -1,16 +1,16 @@
-// Package calendar says when a job runs that has a schedule, in the words of Proxmox VE's calendar events:
+// Package calendar computes when a scheduled job runs. Schedules use the syntax of Proxmox VE's calendar events:
 //
 //	[WEEKDAYS] [[YEARS-]MONTHS-DAYS] [[HOURS:]MINUTES[:SECONDS]] [UTC]
 //
 //	*/15                    every 15 minutes
-//	22:30                   every day at half past ten in the evening
+//	22:30                   every day at 22:30
 //	mon..fri 8..18/2:0/10   on workdays, in every second hour from 8 to 18, every 10 minutes
 //	sat *-1..7 3:15         on the first Saturday of each month
-//	hourly, daily, weekly … as their names say
-//	every 10s               so long after the last time; Proxmox VE does not have this one
+//	hourly, daily, weekly … shorthands
+//	every 10s               at an interval after the last run; not in Proxmox VE
 //
-// It runs nothing and has no clock. Invariant: an event is never earlier than asked for, and one that the clock jumps over comes when it jumps.
-// Start reading with [Parse] and [Event.Next].
+// The package runs nothing and has no clock. Invariant: an event never occurs earlier than specified, and one that a
+// daylight saving change skips occurs at the change. Start reading at [Parse] and [Event.Next].
 package calendar
 
 import (
@@ -20,28 +20,29 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Event is a time that comes again and again. Parse makes it.
+// Event is a recurring schedule. Create one with Parse.
 type Event struct {
-	every                         time.Duration // 0 for one that follows the clock
+	every                         time.Duration // 0 for a wall-clock schedule
 	weekdays, years, months, days field
 	hours, minutes, seconds       field
 	utc                           bool // instead of the local zone
 }
 
-// The bounds of `every`. Nothing that is scheduled is done more often than once a second.
+// The bounds of `every`. No job runs more often than once a second.
 const (
-	shortest = time.Second
-	longest  = 366 * 24 * time.Hour
+	minInterval = time.Second
+	maxInterval = 366 * 24 * time.Hour
 )
 
-// Every is the pause between two times of an event that counts from the last one, and 0 for one that follows the clock.
+// Every returns the interval of an `every` schedule, or 0 for a wall-clock schedule.
 func (e Event) Every() time.Duration { return e.every }
 
-// horizon is how far Next looks: a 29th of February is a given day of the week every 28 years, and every 40 over a century's end.
+// horizon is how many years Next searches: February 29 falls on a given weekday every 28 years, or after 40 across the
+// end of a century.
 const horizon = 41
 
-// Next is the first time of the event after a moment, by the clock of that moment's zone. It is zero for an event that never comes.
-// What the clock shows twice, when it is set back, comes twice.
+// Next returns the first occurrence after the given time, in that time's zone, or the zero time if there is none. A
+// wall-clock time that repeats when the clock is set back occurs twice.
 func (e Event) Next(after time.Time) time.Time {
 	if e.every > 0 {
 		return after.Add(e.every)
@@ -57,11 +58,11 @@ func (e Event) Next(after time.Time) time.Time {
 	for from, in := after, after; in.Before(last); {
 		zone, offset := in.Zone()
 		_, end := in.ZoneBounds()
-		if !end.IsZero() && !end.After(in) { // so it is on the last day of leap years
+		if !end.IsZero() && !end.After(in) { // this happens on the last day of a leap year
 			end = in.AddDate(0, 0, 1)
 		}
 		limit := last
-		var skipped time.Duration // what the clock does not show when it is set forward
+		var skipped time.Duration // the time skipped when the clock is set forward
 		if !end.IsZero() && end.Before(last) {
 			_, then := end.In(after.Location()).Zone()
 			skipped = max(0, time.Duration(then-offset)*time.Second)
@@ -82,7 +83,7 @@ func (e Event) Next(after time.Time) time.Time {
 	return time.Time{}
 }
 
-// within is the first time after a moment and before limit, in a zone that does not change.
+// within returns the first occurrence between after and limit, in a zone with a fixed offset.
 func (e Event) within(after, limit time.Time) time.Time {
 	y, m, d := after.Date()
 	for day := time.Date(y, m, d, 0, 0, 0, 0, after.Location()); day.Before(limit); day = day.AddDate(0, 0, 1) {
@@ -101,7 +102,7 @@ func (e Event) on(day time.Time) bool {
 	return e.weekdays.has(int(day.Weekday())) && e.years.has(y) && e.months.has(int(m)) && e.days.has(d)
 }
 
-// at is the first time of a day that is after a moment, zero if there is none.
+// at returns the first occurrence on a day that is later than after, or the zero time.
 func (e Event) at(day, after time.Time) time.Time {
 	for h := range 24 {
 		hour := day.Add(time.Duration(h) * time.Hour)
@@ -117,23 +118,23 @@ func (e Event) at(day, after time.Time) time.Time {
 	return time.Time{}
 }
 
-// named are the words that stand for a whole event.
-func named() map[string]string {
+// shorthands maps the keywords to their full schedules.
+func shorthands() map[string]string {
 	return map[string]string{
 		"minutely": "*:*", "hourly": "*:0", "daily": "0:0", "weekly": "mon 0:0", "monthly": "*-1 0:0", "quarterly": "1,4,7,10-1 0:0",
 		"semiannually": "1,7-1 0:0", "semi-annually": "1,7-1 0:0", "yearly": "1-1 0:0", "annually": "1-1 0:0",
 	}
 }
 
-// Parse reads an event. Errors are model.ErrInvalid and say what to write.
+// Parse parses a schedule. Errors match model.ErrInvalid and describe the expected syntax.
 func Parse(text string) (Event, error) {
 	text, utc := strings.CutSuffix(strings.TrimSpace(strings.ToLower(text)), "utc")
 	words := strings.Fields(text)
 	if len(words) == 2 && words[0] == "every" {
 		return parseEvery(words[1])
 	}
-	if len(words) == 1 && named()[words[0]] != "" {
-		words = strings.Fields(named()[words[0]])
+	if len(words) == 1 && shorthands()[words[0]] != "" {
+		words = strings.Fields(shorthands()[words[0]])
 	}
 	if len(words) == 0 {
 		return Event{}, invalid("must not be empty; use a value such as */15, 22:30, mon..fri 8:00 or daily")
@@ -160,7 +161,7 @@ func invalid(format string, args ...any) error { return model.Invalidf("schedule
 
 func parseEvery(text string) (Event, error) {
 	d, err := time.ParseDuration(text)
-	if err != nil || d < shortest || d > longest {
+	if err != nil || d < minInterval || d > maxInterval {
 		return Event{}, invalid("invalid interval %q; use at least one second, as in every 10s, every 5m or every 2h", text)
 	}
 	return Event{every: d}, nil

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// field says which numbers a part of an event allows; an empty one allows all.
+// field is the set of values that one part of a schedule allows; an empty field allows all.
 type field []span
 
 // span is every step-th number from first to last.
@@ -21,7 +21,7 @@ func (f field) has(n int) bool {
 	return len(f) == 0
 }
 
-// parseField reads "*", "5", "8..18", "0/10" and "8..18/2", several of them with commas between.
+// parseField parses a comma-separated list of "*", "5", "8..18", "0/10" and "8..18/2".
 func parseField(what, text string, low, high int, number func(string) (int, bool)) (field, error) {
 	var f field
 	for part := range strings.SplitSeq(text, ",") {
@@ -81,7 +81,7 @@ func (e *Event) readWeekdays(text string) (err error) {
 		return invalid("weekdays do not support repetition in %q; list the days, as in mon,wed,fri", text)
 	}
 	parts := strings.Split(text, ",")
-	for i, part := range parts { // a range may run over the end of the week
+	for i, part := range parts { // a range may wrap around the end of the week
 		from, to, _ := strings.Cut(part, "..")
 		first, _ := weekday(from)
 		if last, ok := weekday(to); ok && last < first {
@@ -121,7 +121,7 @@ func (e *Event) readTime(text string) (err error) {
 	if len(parts) > 3 {
 		return invalid("invalid time %q; use hour:minute, or only minutes, as in */15", text)
 	}
-	e.hours = nil // minutes alone are those of every hour
+	e.hours = nil // minutes without an hour apply to every hour
 	if len(parts) > 1 {
 		if e.hours, err = parseField("hour", parts[0], 0, 23, decimal); err != nil {
 			return err

@@ -15,11 +15,11 @@ import (
 
 func now() time.Time { return time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC) }
 
-// healthy is a cluster of three nodes of which there is nothing to say.
+// healthy returns a three-node cluster without findings.
 func healthy() Facts {
 	f := Facts{Now: now(), Cluster: &Cluster{
 		Quorate: true, Votes: 3, Online: 3, Quorum: 2, Tolerance: &Tolerance{Nodes: 1, Wanted: 1},
-		Copies: []Copy{{Job: "100-0", From: "n1", To: "n2", Synced: now().Add(-time.Hour), Due: now().Add(-lateCopy)}},
+		Copies: []Copy{{Job: "100-0", From: "n1", To: "n2", Synced: now().Add(-time.Hour), Due: now().Add(-maxSyncDelay)}},
 	}}
 	names := []string{"n1", "n2", "n3"}
 	for _, name := range names {
@@ -40,7 +40,7 @@ func healthy() Facts {
 	return f
 }
 
-// machine is one that has all it needs.
+// machine returns a healthy node.
 func machine(name string) Node {
 	address := "10.0.1." + name[1:]
 	return Node{
@@ -57,20 +57,20 @@ func machine(name string) Node {
 	}
 }
 
-// A sign is a change of a healthy cluster that shows a problem, and one much like it that does not.
-type sign struct {
-	code   Code
-	sick   func(f *Facts)
-	nodes  string // who has it
-	reason string
-	well   func(f *Facts)
+// A symptom is a change to a healthy cluster that causes a finding, and a similar change that does not.
+type symptom struct {
+	code     Code
+	faulty   func(f *Facts)
+	nodes    string // the affected nodes
+	reason   string
+	harmless func(f *Facts)
 }
 
-// first changes n1 alone.
+// first changes only n1.
 func first(change func(n *Node)) func(*Facts) { return func(f *Facts) { change(&f.Nodes[0]) } }
 
-// configured is a complaint about the cluster's files. All nodes report it, and it is shown once.
-func configured(code Code) sign {
+// configured is a problem in the cluster's files. All nodes report it, and it is shown once.
+func configured(code Code) symptom {
 	report := func(c Code) func(*Facts) {
 		return func(f *Facts) {
 			for i := range f.Nodes {
@@ -78,24 +78,24 @@ func configured(code Code) sign {
 			}
 		}
 	}
-	return sign{code, report(code), "", "jobs.cfg: ignored", report("of-a-later-release")}
+	return symptom{code, report(code), "", "jobs.cfg: ignored", report("of-a-later-release")}
 }
 
-func signs() []sign {
-	return slices.Concat(clusterSigns(), togetherSigns(), machineSigns(), guestSigns(), haSigns())
+func symptoms() []symptom {
+	return slices.Concat(clusterSymptoms(), crossNodeSymptoms(), machineSymptoms(), guestSymptoms(), haSymptoms())
 }
 
-func clusterSigns() []sign {
+func clusterSymptoms() []symptom {
 	cluster := func(change func(c *Cluster)) func(*Facts) { return func(f *Facts) { change(f.Cluster) } }
-	return []sign{
+	return []symptom{
 		{
 			GuestTwice, cluster(func(c *Cluster) { c.Alarms = []string{"vm:100: on n1 and n2"} }), "", "vm:100: on n1 and n2",
 			cluster(func(c *Cluster) { c.Alarms = []string{} }),
 		},
-		complained(NotificationsFail),
-		complained(ConfigUnreadable), complained(RuleIdle), complained(BeaconsOff), complained(BeaconsUnheard),
-		complained(GuestsOrphaned),
-		ownSign(HeartbeatLinkDown), ownSign(HeartbeatRejected), ownSign(MigrationNetwork),
+		reported(NotificationsFail),
+		reported(ConfigUnreadable), reported(RuleIdle), reported(BeaconsOff), reported(BeaconsUnheard),
+		reported(GuestsOrphaned),
+		nodeSymptom(HeartbeatLinkDown), nodeSymptom(HeartbeatRejected), nodeSymptom(MigrationNetwork),
 		configured(SettingIgnored), configured(BackupsIgnored), configured(BackupFails), configured(SSHKeyInvalid),
 		{
 			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
@@ -171,7 +171,7 @@ func clusterSigns() []sign {
 			cluster(func(c *Cluster) { c.Members = c.Members[:1]; c.Members[0].Unproven = true }),
 		},
 		{
-			CopiesLate, cluster(func(c *Cluster) { c.Copies[0].Due = now().Add(-lateCopy - time.Second) }), "n1",
+			CopiesLate, cluster(func(c *Cluster) { c.Copies[0].Due = now().Add(-maxSyncDelay - time.Second) }), "n1",
 			"job 100-0 to n2: the sync was due at 2026-03-01 11:49 UTC; last synced at 2026-03-01 11:00 UTC",
 			cluster(func(c *Cluster) { c.Copies[0].Due = time.Time{} }),
 		},
@@ -206,23 +206,23 @@ func clusterSigns() []sign {
 	}
 }
 
-// complained is a sign that others have found.
-func complained(c Code) sign {
-	return sign{c, func(f *Facts) { f.Cluster.Problems = []Complaint{{c, "line 3"}} }, "", "line 3", func(f *Facts) { f.Cluster.Problems = []Complaint{} }}
+// reported is a symptom that another component has found.
+func reported(c Code) symptom {
+	return symptom{c, func(f *Facts) { f.Cluster.Problems = []Complaint{{c, "line 3"}} }, "", "line 3", func(f *Facts) { f.Cluster.Problems = []Complaint{} }}
 }
 
-func ownSign(code Code) sign {
+func nodeSymptom(code Code) symptom {
 	report := func(c Code) func(*Facts) { return first(func(n *Node) { n.Complaints = []Complaint{{c, "details"}} }) }
-	return sign{code, report(code), "n1", "details", report("of-a-later-release")}
+	return symptom{code, report(code), "n1", "details", report("of-a-later-release")}
 }
 
-func storeSign(c Code) sign {
-	return sign{c, first(func(n *Node) { n.Store = &Complaint{c, "details"} }), "n1", "details", first(func(*Node) {})}
+func storeSymptom(c Code) symptom {
+	return symptom{c, first(func(n *Node) { n.Store = &Complaint{c, "details"} }), "n1", "details", first(func(*Node) {})}
 }
 
-// togetherSigns take several nodes to be seen.
-func togetherSigns() []sign {
-	// between changes the ways in the cluster network between n3 and all others.
+// crossNodeSymptoms are visible only across several nodes.
+func crossNodeSymptoms() []symptom {
+	// between changes the paths in the cluster network between n3 and all others.
 	between := func(change func(p *Path)) func(*Facts) {
 		return func(f *Facts) {
 			for i, n := range f.Nodes {
@@ -237,8 +237,8 @@ func togetherSigns() []sign {
 	ahead := func(d time.Duration) func(*Facts) {
 		return first(func(n *Node) { n.Offsets[1].Ahead = d })
 	}
-	return []sign{
-		{ClocksApart, ahead(-3 * time.Second), "n3", "the clock of n3 is 3s behind that of n1 and n2", ahead(clocksApart)},
+	return []symptom{
+		{ClocksApart, ahead(-3 * time.Second), "n3", "the clock of n3 is 3s behind that of n1 and n2", ahead(maxClockSkew)},
 		{
 			PathDown, between(func(p *Path) { *p = Path{To: p.To, Network: p.Network, MTU: 9000, Lost: true} }), "n3", "between n3 and n1 and n2 on the cluster network",
 			between(func(*Path) {}),
@@ -255,15 +255,15 @@ func togetherSigns() []sign {
 	}
 }
 
-func machineSigns() []sign {
+func machineSymptoms() []symptom {
 	address := func(change func(a *Address)) func(*Facts) { return first(func(n *Node) { change(&n.Addresses[1]) }) }
 	disk := func(change func(d *Disk)) func(*Facts) { return first(func(n *Node) { change(&n.Disks[0]) }) }
 	certificate := func(change func(c *Certificate)) func(*Facts) {
 		return first(func(n *Node) { change(&n.Certificates[0]) })
 	}
-	return []sign{
+	return []symptom{
 		{AgentDown, first(func(n *Node) { n.Agent = false }), "n1", "", first(func(*Node) {})},
-		storeSign(StoreDamaged), storeSign(StoreNoSpace), storeSign(StoreFull),
+		storeSymptom(StoreDamaged), storeSymptom(StoreNoSpace), storeSymptom(StoreFull),
 		{AgentStarting, first(func(n *Node) { n.Starting = true }), "n1", "", first(func(n *Node) { n.Agent, n.Starting = false, true })},
 		{NoCluster, first(func(n *Node) { n.Member = false }), "n1", "", first(func(n *Node) { n.Agent, n.Member = false, false })},
 		{
@@ -291,7 +291,7 @@ func machineSigns() []sign {
 		{OneNetwork, address(func(a *Address) { a.Interface = "vmbr0" }), "n1", "both are on vmbr0", first(func(n *Node) { n.Addresses[0].Interface, n.Addresses[1].Interface = "", "" })},
 		{DiskFails, disk(func(d *Disk) { d.Failed = "input/output error" }), "n1", "/var/lib/sauh: input/output error", disk(func(d *Disk) { d.Took = 0 })},
 		{DiskFull, disk(func(d *Disk) { d.Available = 2 << 30 }), "n1", "/var/lib/sauh: 2.0 GiB of 100.0 GiB free", disk(func(d *Disk) { d.Available = 4 << 30 })},
-		{DiskFull, disk(func(d *Disk) { d.Total, d.Available = 1<<30, 200<<20 }), "n1", "/var/lib/sauh: 200.0 MiB of 1.0 GiB free", disk(func(d *Disk) { d.Total, d.Available = 1<<30, fullState })},
+		{DiskFull, disk(func(d *Disk) { d.Total, d.Available = 1<<30, 200<<20 }), "n1", "/var/lib/sauh: 200.0 MiB of 1.0 GiB free", disk(func(d *Disk) { d.Total, d.Available = 1<<30, minStateSpace })},
 		{DiskFilling, disk(func(d *Disk) { d.Available = 9 << 30 }), "n1", "/var/lib/sauh: 9.0 GiB of 100.0 GiB free", disk(func(d *Disk) { d.Available = 10 << 30 })},
 		{DiskSlow, disk(func(d *Disk) { d.Took = 123456 * time.Microsecond }), "n1", "/var/lib/sauh: 120ms per block", disk(func(d *Disk) { d.Took = slowDisk })},
 		{CertificateBad, certificate(func(c *Certificate) { c.Bad = "not of this CA" }), "n1", "node.pem: not of this CA", certificate(func(*Certificate) {})},
@@ -305,14 +305,14 @@ func machineSigns() []sign {
 		},
 		{
 			OwnCertAging, certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(24*time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
-			certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(agingOwn) }),
+			certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(agingCustom) }),
 		},
 	}
 }
 
-// guestSigns are of what guests need of a node.
-func guestSigns() []sign {
-	return []sign{
+// guestSymptoms concern what guests need from a node.
+func guestSymptoms() []symptom {
+	return []symptom{
 		{
 			StorageLost, first(func(n *Node) { n.Storages[0] = Storage{Name: "nas", Failed: "not mounted", Total: 100} }), "n1", "nas: not mounted",
 			first(func(n *Node) { n.Storages = nil }),
@@ -417,11 +417,11 @@ func TestOfAHealthyClusterThereIsNothingToSay(t *testing.T) {
 }
 
 func TestEachProblemIsFoundWhereItIsAndNotWhereItIsNot(t *testing.T) {
-	for _, s := range signs() {
+	for _, s := range symptoms() {
 		t.Run(string(s.code), func(t *testing.T) {
 			sick, well := healthy(), healthy()
-			s.sick(&sick)
-			s.well(&well)
+			s.faulty(&sick)
+			s.harmless(&well)
 			got := find(Judge(sick), s.code)
 			if got == nil {
 				t.Fatalf("it is not found; there are %+v", Judge(sick))
@@ -443,7 +443,7 @@ func TestEveryProblemOfTheTableHasASign(t *testing.T) {
 			t.Errorf("%s is in the table twice", p.Code)
 		}
 		seen[p.Code] = true
-		if !slices.ContainsFunc(signs(), func(s sign) bool { return s.code == p.Code }) {
+		if !slices.ContainsFunc(symptoms(), func(s symptom) bool { return s.code == p.Code }) {
 			t.Errorf("no test shows %s", p.Code)
 		}
 		if p.Severity.rank() < 0 || !strings.HasSuffix(p.Says, ".") || !strings.HasSuffix(p.Do, ".") {

@@ -2,11 +2,12 @@ package doctor
 
 import "time"
 
-// Facts are what was seen. Each part may be missing.
+// Facts are the results of the checks. Any part may be missing.
 type Facts struct {
-	// Cluster is what the node that was asked knows of the whole; nil if it is no member, or its agent does not run.
+	// Cluster is the queried node's view of the cluster. It is nil if that node is not a member or its agent is not
+	// running.
 	Cluster *Cluster
-	// Nodes are those that looked at themselves.
+	// Nodes are the nodes that ran their own checks.
 	Nodes []Node
 	Now   time.Time
 }
@@ -14,19 +15,19 @@ type Facts struct {
 // Cluster is a cluster as one of its nodes sees it.
 type Cluster struct {
 	Quorate bool
-	// Votes are those of all nodes, Online those of the nodes that are there, Quorum how many are needed.
+	// Votes counts all votes, Online those of the online nodes, and Quorum those required.
 	Votes, Online, Quorum int
 	Members               []Member
-	// OneNode: only one member was asked about, so the votes are not judged.
+	// OneNode is set if only one member was checked, so the votes are not evaluated.
 	OneNode bool
 	// Departing are former members that still have a vote.
 	Departing []string
 	// Alarms are about guests that run twice.
 	Alarms []string
-	// Problems are what high availability complains of, Unseen what could not be looked at.
+	// Problems are the problems that HA reports, and Unchecked the checks that could not run.
 	Problems []Complaint
 	Unseen   []Unseen
-	// Fencing are the ways to prove a node dead sooner than its lease does.
+	// Fencing lists the fence methods, which confirm that a node is down before its lease expires.
 	Fencing []Fencing
 	// Verdicts are those on the HA resources that are down or unprotected.
 	Verdicts []Verdict
@@ -36,24 +37,26 @@ type Cluster struct {
 	Replicas  []Replica
 }
 
-// Tolerance is how many nodes may be lost, whichever they are, while every protected guest still finds a place and there is a majority.
+// Tolerance is how many arbitrary nodes may fail while the cluster keeps quorum and can still place every HA-managed
+// guest.
 type Tolerance struct {
-	Nodes, Wanted int // Wanted is what a person asked for, 0 if nobody did
-	// More: it may be more than Nodes, which was not tried.
+	Nodes, Wanted int // Wanted is failures-to-tolerate, or 0 if unset
+	// More is set if the tolerance may exceed Nodes, because larger failures were not evaluated.
 	More bool
-	// Homeless are protected guests that would find no place without the nodes Failed.
+	// Unplaceable are the HA-managed guests that no node could take if the nodes in Failed were lost.
 	Failed, Homeless []string
 }
 
-// Copy is a replication job that should run by its schedule, or is needless.
+// ReplicationJob is a scheduled replication job that should be running, or is obsolete.
 type Copy struct {
 	Job, From, To string
-	// Synced is the moment whose content the copies have, zero if there are none.
+	// Synced is the time of the replicas' sync point, or zero if there are no replicas.
 	Synced time.Time
-	// Due is when the job runs next; it is past if the job should have run. Zero: never, or it runs just now.
+	// Due is the time of the next run, which is in the past if the job is overdue. It is zero if the job never runs or
+	// is running now.
 	Due    time.Time
-	Failed string // why there are no new copies, "" if nothing failed
-	// Needless: there is nothing to copy any more.
+	Failed string // why the last sync failed, or ""
+	// Obsolete is set if the job has nothing left to replicate.
 	Needless bool
 }
 
@@ -66,54 +69,55 @@ type Replica struct {
 	Paused        bool      // strict mode has paused the guest
 }
 
-// Member is a node as the cluster's records have it.
+// Member is a node according to the cluster's records.
 type Member struct {
 	Name   string
 	Online bool
-	Lost   bool // since a recovery
-	Local  bool // the node that was asked
-	// AwaitsVote: the node is due a vote and has none.
+	Lost   bool // has not rejoined since a cluster recovery
+	Local  bool // the queried node
+	// AwaitsVote is set if the node should have a vote but has none yet.
 	AwaitsVote bool
-	// Silence is the time since the node was heard of last, 0 if that is not known.
+	// SinceSeen is the time since the node was last seen, or 0 if unknown.
 	Silence       time.Duration
-	Quarantine    string // why it gets no guests, "" if it does
-	Unproven      bool   // no method of Fencing is configured for it
-	Version, QEMU string // "" where the node has not told
+	Quarantine    string // why it accepts no guests, or ""
+	Unproven      bool   // no fence method is configured for it
+	Version, QEMU string // "" if the node has not reported them
 }
 
-// Fencing is one method for one node.
+// Fencing is one fence method of one node.
 type Fencing struct {
 	Node, Method string
-	Grade        string // as of core/fence: rehearsed, untried, unidentified or worthless
-	Reason       string // why it is worthless
+	Grade        string // the API's words for core/fence's grades: rehearsed, untried, unidentified or worthless
+	Reason       string // why the method is unusable
 }
 
-// Node is what a node saw of itself and of the way to others. What is nil was not looked at, and Unseen says why.
+// Node is the result of a node's checks of itself and of its connections to the others. A nil field was not checked,
+// and Unchecked has the reason. Several JSON names keep older words, for compatibility.
 type Node struct {
 	Name string `json:"node"`
-	// Agent: its agent runs. Member: it belongs to a cluster.
+	// Agent is set if its agent is running, and Member if it belongs to a cluster.
 	Agent  bool `json:"agent"`
 	Member bool `json:"member"`
-	// Starting: its agent is about to take its place in the cluster, or to leave it.
+	// Starting is set while its agent is rejoining or leaving the cluster.
 	Starting bool `json:"starting,omitempty"`
 	// Lab is set if the node runs in a lab, on one host with the others.
 	Lab bool `json:"lab,omitempty"`
-	// Former says how the node lost its membership, if it did not ask to leave.
+	// Former describes how the node lost its membership, if it did not leave on request.
 	Former string `json:"former,omitempty"`
-	// Unseen is what could not be looked at.
+	// Unchecked lists the checks that could not run.
 	Unseen []Unseen `json:"unseen,omitempty"`
 
 	Clock        *Clock        `json:"clock,omitempty"`
 	Offsets      []Offset      `json:"offsets,omitempty"`
 	Names        []Name        `json:"names,omitempty"`
-	NamesSilent  string        `json:"names_silent,omitempty"` // why no name server answered
+	NamesSilent  string        `json:"names_silent,omitempty"` // why no name server responded
 	Addresses    []Address     `json:"addresses,omitempty"`
 	Paths        []Path        `json:"paths,omitempty"`
 	Disks        []Disk        `json:"disks,omitempty"`
 	Storages     []Storage     `json:"storages,omitempty"`
-	Ceph         *Ceph         `json:"ceph,omitempty"`           // nil where the cluster has none of its own
-	CutOff       string        `json:"guests_cut_off,omitempty"` // the guests' network without a way out, and why
-	Firewall     string        `json:"firewall,omitempty"`       // why the node's own rules are not in force
+	Ceph         *Ceph         `json:"ceph,omitempty"`           // nil unless Sauh manages a Ceph cluster
+	CutOff       string        `json:"guests_cut_off,omitempty"` // the guest network that has no uplink, and why
+	Firewall     string        `json:"firewall,omitempty"`       // why the node's own rules are not in effect
 	Networks     []string      `json:"networks,omitempty"`       // why guest networks do not work on the node
 	QEMU         *QEMU         `json:"qemu,omitempty"`
 	Guard        *Guard        `json:"guard,omitempty"`
@@ -133,44 +137,44 @@ type Node struct {
 	Defects []Defect `json:"qemu_defects,omitempty"`
 	// SetAside are the disks that the node has kept after failovers.
 	SetAside []Volume `json:"set_aside,omitempty"`
-	// Settings are complaints about agent.json, the cluster's files and those of the node's guests.
+	// Settings are problems in agent.json, the cluster's files and the configurations of the node's guests.
 	Settings []Complaint `json:"settings,omitempty"`
-	// Complaints are further problems that the node has found in itself.
+	// Issues are further problems that the node has found in itself.
 	Complaints []Complaint `json:"complaints,omitempty"`
 }
 
-// Volume is one on a node's storage.
+// Volume is a volume on a node's storage.
 type Volume struct {
 	ID   string `json:"volid"`
-	Size int64  `json:"size"` // bytes, as a guest sees it
+	Size int64  `json:"size"` // virtual size in bytes
 	Used int64  `json:"used"` // bytes on the storage
 }
 
-// Containers says whether a node can run containers.
+// Containers describes whether a node can run containers.
 type Containers struct {
 	// Count is the number of containers on the node, and Total that in the cluster.
 	Count int `json:"count"`
 	Total int `json:"total"`
-	// Missing says why no container can start, or is "".
+	// Missing is the reason why no container can start, or "".
 	Missing  string `json:"missing,omitempty"`
 	AppArmor bool   `json:"apparmor"`
 }
 
-// Unseen is something that could not be looked at, and why.
+// Unchecked is a check that could not run, with the reason.
 type Unseen struct {
 	What string `json:"what"`
 	Why  string `json:"why"`
 }
 
-// Clock says who keeps a node's clock right.
+// Clock is the state of a node's time synchronization.
 type Clock struct {
 	Kept bool   `json:"kept"`
-	By   string `json:"by"` // "chrony" or "the kernel": who was asked
-	// Says is what it said, a part of a sentence.
+	By   string `json:"by"` // who reported it: "chrony" or "the kernel"
+	// Status is the reported state, as a sentence fragment.
 	Says string `json:"says,omitempty"`
 }
 
-// Offset is how far the clock of another node is ahead of this one's; it is exact to Within.
+// Offset is how far another node's clock is ahead of this node's, with an error of at most Within.
 type Offset struct {
 	Node   string        `json:"node"`
 	Ahead  time.Duration `json:"ahead_ns"`
@@ -180,7 +184,7 @@ type Offset struct {
 // Name is a node's name as this node resolves it.
 type Name struct {
 	Name string `json:"name"`
-	// Leads are its addresses, none if nobody knows it; Known those that the node has.
+	// Resolved are the addresses that the name resolves to, if any. Known are the node's actual addresses.
 	Leads []string `json:"leads,omitempty"`
 	Known []string `json:"known"`
 }
@@ -191,72 +195,72 @@ const (
 	ClusterNetwork = "cluster"
 )
 
-// Address is one of the node's own.
+// Address is one of the node's own addresses.
 type Address struct {
 	Network string `json:"network"` // Management or ClusterNetwork
 	Address string `json:"address"`
-	// Interface has it; "" if none does.
+	// Interface is the interface that has the address, or "".
 	Interface string `json:"interface,omitempty"`
 	Subnet    string `json:"subnet,omitempty"`
 	MTU       int    `json:"mtu,omitempty"`
 	Up        bool   `json:"up"`
-	// Taken is the hardware address of another machine that has the address, too.
+	// Taken is the MAC address of another machine that also uses the address.
 	Taken string `json:"taken,omitempty"`
 }
 
-// Path is the way to another node in one network.
+// Path is the connection to another node over one network.
 type Path struct {
 	To      string `json:"to"`
 	Network string `json:"network"`
-	Lost    bool   `json:"lost,omitempty"` // no packet came back
+	Lost    bool   `json:"lost,omitempty"` // no reply arrived
 	// RoundTrip is the median.
 	RoundTrip time.Duration `json:"round_trip_ns,omitempty"`
-	// MTU is this node's, Passes the longest packet tried that came back, in bytes.
+	// MTU is this node's MTU, and Passes the largest tested packet that got a reply, in bytes.
 	MTU    int `json:"mtu,omitempty"`
 	Passes int `json:"passes,omitempty"`
 }
 
-// Disk is one on which something was written and read back.
+// Disk is the result of a write and read-back test of a file system.
 type Disk struct {
-	Name string `json:"name"` // what it is for: "/var/lib/sauh", "storage nas"
-	// Failed is why it could not be written, "" if it could.
+	Name string `json:"name"` // its purpose: "/var/lib/sauh", "storage nas"
+	// Failed is the write error, or "".
 	Failed string `json:"failed,omitempty"`
-	// Took is the median time until a block was kept for good and read back, 0 if that is not known.
+	// Took is the median time to write a block durably and read it back, or 0 if unknown.
 	Took time.Duration `json:"took_ns,omitempty"`
-	// Total and Available are bytes; 0 and 0 if they are not known.
+	// Total and Available are in bytes; both are 0 if unknown.
 	Total     int64 `json:"total,omitempty"`
 	Available int64 `json:"available,omitempty"`
 }
 
-// Storage is one that this node is to use.
+// Storage is a storage that is enabled on this node.
 type Storage struct {
 	Name   string `json:"name"`
 	Failed string `json:"failed,omitempty"` // why it cannot be used
 	Total  int64  `json:"total,omitempty"`
-	// Available are the bytes left.
+	// Available is the free space in bytes.
 	Available int64 `json:"available,omitempty"`
 	// NeedsBlock: the guard must block the connections of guests on it, or else reset the node.
 	NeedsBlock bool `json:"needs_block,omitempty"`
-	// Took is as that of a Disk.
+	// Took is the latency, as in Disk.
 	Took time.Duration `json:"took_ns,omitempty"`
 }
 
-// Ceph is the cluster's own, as it answers this node.
+// Ceph is the state of the Ceph cluster that Sauh manages, as this node sees it.
 type Ceph struct {
-	// Health is "HEALTH_OK", "HEALTH_WARN" or "HEALTH_ERR", "" if it does not answer.
+	// Health is "HEALTH_OK", "HEALTH_WARN" or "HEALTH_ERR", or "" if Ceph does not respond.
 	Health  string   `json:"health,omitempty"`
 	Reasons []string `json:"reasons,omitempty"`
-	// Filling are those of the reasons that say that room runs out.
+	// Filling are the reasons that concern low free space.
 	Filling []string `json:"filling,omitempty"`
 }
 
-// QEMU is what starts guests here.
+// QEMU describes the node's QEMU installation.
 type QEMU struct {
 	Version string `json:"version,omitempty"` // "" if there is none
 	Accel   string `json:"accel,omitempty"`   // "kvm" or "tcg"; "" if no guest can be started
-	// Reason says why it is that.
+	// Reason explains the value of Accel.
 	Reason string `json:"reason,omitempty"`
-	// Undecided says that the accelerator probe is still running.
+	// Undecided is set while the accelerator probe is running.
 	Undecided bool `json:"undecided,omitempty"`
 	// Vhost is nil without KVM.
 	Vhost *Vhost `json:"vhost,omitempty"`
@@ -269,7 +273,7 @@ type Vhost struct {
 	Wanted  int `json:"wanted"`
 }
 
-// KSM is the kernel's merging of equal memory.
+// KSM is the state of kernel samepage merging.
 type KSM struct {
 	There bool `json:"there"`
 }
@@ -278,18 +282,18 @@ type KSM struct {
 type Guard struct {
 	Answers bool   `json:"answers"`
 	Grade   string `json:"grade,omitempty"` // of its watchdog: hardware, software or none
-	// Weak lists what it lacks.
+	// Weak lists the protections that it lacks.
 	Weak []string `json:"weak,omitempty"`
-	// CannotBlock says why it cannot block a guest's connections; "" if it can.
+	// CannotBlock is the reason why it cannot block a guest's connections, or "".
 	CannotBlock string `json:"cannot_block,omitempty"`
 }
 
-// Certificate is the node's own, or that of the CA which signed it.
+// Certificate is the node's certificate, or that of the CA which signed it.
 type Certificate struct {
 	Name string    `json:"name"`
 	Ends time.Time `json:"ends,omitzero"`
-	// Bad is why others refuse it, "" if they do not.
+	// Bad is the reason why others reject it, or "".
 	Bad string `json:"bad,omitempty"`
-	// Own: somebody gave it to the node, for browsers that ask for it by a name in a domain.
+	// Custom is set for a certificate that was installed for browsers, which request it by its domain name.
 	Own bool `json:"own,omitempty"`
 }

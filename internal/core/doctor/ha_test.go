@@ -8,16 +8,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func haSigns() []sign {
+func haSymptoms() []symptom {
 	verdict := func(down bool) func(*Facts) {
 		return func(f *Facts) {
 			f.Cluster.Verdicts = []Verdict{{SID: "vm:100", Down: down, Reason: "why"}, {SID: "ct:101", Down: down, Reason: "why"}}
 		}
 	}
-	return []sign{
+	return []symptom{
 		{HAGuestDown, verdict(true), "", "vm:100 and ct:101: why", verdict(false)},
 		{HAUnprotected, verdict(false), "", "vm:100 and ct:101: why", verdict(true)},
-		ownSign(VolumeLeft),
+		nodeSymptom(VolumeLeft),
 	}
 }
 

@@ -5,23 +5,23 @@ import (
 	"slices"
 )
 
-// Severity says how bad a problem is.
+// Severity is how serious a problem is.
 type Severity string
 
 // The severities, the worst first.
 const (
 	Error   Severity = "error"   // something does not work, or will not when it is needed
-	Warning Severity = "warning" // it works and will not for long, or is slower or weaker than it should be
+	Warning Severity = "warning" // it works but will fail soon, or is slower or less safe than it should be
 	Note    Severity = "note"    // worth knowing; nothing is wrong
 )
 
 // rank orders severities, the worst first.
 func (s Severity) rank() int { return slices.Index([]Severity{Error, Warning, Note}, s) }
 
-// Code names a problem, for programs. It does not change from one version to the next.
+// Code is the machine-readable name of a problem. It is stable across releases, so some codes keep older words.
 type Code string
 
-// The problems; what each means stands in [Problems].
+// The problem codes; [Problems] describes them.
 const (
 	AgentDown         Code = "agent-down"
 	AgentStarting     Code = "agent-starting"
@@ -117,26 +117,26 @@ const (
 	NotificationsFail Code = "notifications-fail"
 )
 
-// known reports whether this release has the problem. A newer node has more.
+// known reports whether this release knows the code. A newer node may report others.
 func (c Code) known() bool {
 	return slices.ContainsFunc(Problems(), func(p Problem) bool { return p.Code == c })
 }
 
-// Complaint is a problem that was found elsewhere.
+// Issue is a problem that another component has found.
 type Complaint struct {
 	Code Code   `json:"code"`
-	Text string `json:"text"` // what was seen, a sentence
+	Text string `json:"text"` // the observation, as a sentence
 }
 
-// Problem is what can be wrong.
+// Problem describes one kind of finding.
 type Problem struct {
 	Code     Code
 	Severity Severity
-	Says     string // what is wrong, a sentence
-	Do       string // what to do about it, sentences
+	Says     string // what is wrong, as a sentence
+	Do       string // how to fix it
 }
 
-// Problems are all that can be found, in the order in which findings of one severity are shown.
+// Problems returns all problems, in the order in which findings of one severity are shown.
 func Problems() []Problem {
 	return []Problem{
 		{
@@ -641,22 +641,23 @@ func Problems() []Problem {
 	}
 }
 
-// Finding is a problem that is there.
+// Finding is an occurrence of a problem.
 type Finding struct {
 	Code     Code     `json:"code"`
 	Severity Severity `json:"severity"`
-	// Nodes are those that have it; none if it is the cluster's.
+	// Nodes are the affected nodes. It is empty for a cluster-wide problem.
 	Nodes []string `json:"nodes,omitempty"`
 	Says  string   `json:"says"`
-	// Reason is what was seen, "" where Says is all there is to say.
+	// Reason is the observation, or "" if Summary suffices.
 	Reason string `json:"reason,omitempty"`
 	Do     string `json:"do"`
 }
 
-// findings collects them.
+// findings collects the findings of one evaluation.
 type findings []Finding
 
-// add notes a problem of one node, or of the cluster with node "". Nodes that have the same for the same reason share a finding.
+// add records a problem of one node, or of the cluster if node is "". Nodes with the same problem and reason share a
+// finding.
 func (f *findings) add(node string, c Code, format string, args ...any) {
 	reason := fmt.Sprintf(format, args...)
 	i := slices.IndexFunc(*f, func(x Finding) bool { return x.Code == c && x.Reason == reason })
@@ -680,7 +681,7 @@ func (f findings) advise(c Code, do string) {
 	}
 }
 
-// sorted has the worst first, then the order of the table.
+// sorted returns the findings by severity, and then in the order of the table.
 func (f findings) sorted() []Finding {
 	order := map[Code]int{}
 	for i, p := range Problems() {

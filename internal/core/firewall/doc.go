@@ -15,7 +15,7 @@ type File struct {
 	Aliases []Alias
 	Sets    []Set
 	Rules   []Rule  // in cluster.fw, they apply to all nodes
-	Groups  []Group // in cluster.fw alone
+	Groups  []Group // only in cluster.fw
 }
 
 // Alias is a name for an address or a network.
@@ -27,7 +27,7 @@ type Set struct {
 	Entries       []Entry
 }
 
-// Entry is one line of a Set. Not takes it out of a wider one.
+// Entry is one line of a Set. Not excludes it from a wider entry.
 type Entry struct {
 	CIDR    string
 	Not     bool
@@ -40,10 +40,10 @@ type Group struct {
 	Rules         []Rule
 }
 
-// Rule is a line of [RULES] or of a group, with the words of the file.
+// Rule is a line of [RULES] or of a group, with its fields as written in the file.
 type Rule struct {
 	Disabled bool
-	// Type is in, out or group; of a group Action is the name.
+	// Type is in, out or group. For a group, Action is the group's name.
 	Type, Action, Macro string
 	Iface               string
 	Source, Dest        string
@@ -53,7 +53,7 @@ type Rule struct {
 	Comment             string
 }
 
-// Kind is whose file it is.
+// Kind is the kind of a firewall file's owner.
 type Kind int
 
 // The kinds of files.
@@ -85,7 +85,7 @@ func (o Owner) Kind() Kind {
 	return OfCluster
 }
 
-// The answers to a packet that a rule and a policy can give.
+// The verdicts of rules and policies.
 const (
 	Accept = "ACCEPT"
 	Drop   = "DROP"

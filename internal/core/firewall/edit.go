@@ -18,7 +18,7 @@ func optionNames(kind Kind) []string {
 	}[kind])
 }
 
-// SetOption checks and sets one. Errors: model.ErrInvalid.
+// SetOption validates and sets an option. Errors: model.ErrInvalid.
 func (f *File) SetOption(kind Kind, key, value string) error {
 	if !slices.Contains(optionNames(kind), key) {
 		return noOption(kind, key)
@@ -55,7 +55,7 @@ func noOption(kind Kind, key string) error {
 // rateLimit bounds how many packets are logged.
 type rateLimit struct{ rate, burst string }
 
-// parseRateLimit reads log_ratelimit; "" is the default, and one that is off has no rate.
+// parseRateLimit parses log_ratelimit. "" is the default, and a disabled limit has no rate.
 func parseRateLimit(s string) (l rateLimit, ok bool) {
 	l, on := rateLimit{"1/second", "5"}, true
 	for item := range strings.SplitSeq(s, ",") {
@@ -90,22 +90,22 @@ func parseRateLimit(s string) (l rateLimit, ok bool) {
 	return l, true
 }
 
-// Alias finds one by its name in any case, -1 if there is none.
+// Alias returns the index of the named alias, ignoring case, or -1.
 func (f *File) Alias(name string) int {
 	return slices.IndexFunc(f.Aliases, func(a Alias) bool { return strings.EqualFold(a.Name, name) })
 }
 
-// Set finds one by its name in any case, -1 if there is none.
+// Set returns the index of the named IP set, ignoring case, or -1.
 func (f *File) Set(name string) int {
 	return slices.IndexFunc(f.Sets, func(s Set) bool { return strings.EqualFold(s.Name, name) })
 }
 
-// Group finds one by its name in any case, -1 if there is none.
+// Group returns the index of the named group, ignoring case, or -1.
 func (f *File) Group(name string) int {
 	return slices.IndexFunc(f.Groups, func(g Group) bool { return strings.EqualFold(g.Name, name) })
 }
 
-// AddAlias adds one whose name is free. Errors: model.ErrInvalid.
+// AddAlias adds an alias with an unused name. Errors: model.ErrInvalid.
 func (f *File) AddAlias(a Alias) error {
 	if !isName(a.Name) {
 		return model.Invalidf("name",
@@ -123,7 +123,7 @@ func (f *File) AddAlias(a Alias) error {
 	return nil
 }
 
-// AddSet adds an empty one whose name is free. Errors: model.ErrInvalid.
+// AddSet adds an empty IP set with an unused name. Errors: model.ErrInvalid.
 func (f *File) AddSet(s Set) error {
 	if !isName(s.Name) {
 		return model.Invalidf("name",
@@ -137,10 +137,10 @@ func (f *File) AddSet(s Set) error {
 	return nil
 }
 
-// maxGroupName is what Proxmox VE takes.
+// maxGroupName is Proxmox VE's limit.
 const maxGroupName = 18
 
-// AddGroup adds one whose name is free. Errors: model.ErrInvalid.
+// AddGroup adds a group with an unused name. Errors: model.ErrInvalid.
 func (f *File) AddGroup(g Group) error {
 	if !isName(g.Name) || len(g.Name) > maxGroupName {
 		return model.Invalidf("group",
@@ -155,7 +155,7 @@ func (f *File) AddGroup(g Group) error {
 	return nil
 }
 
-// Add adds an entry that is not there yet. Errors: model.ErrInvalid.
+// Add adds a new entry. Errors: model.ErrInvalid.
 func (s *Set) Add(e Entry) error {
 	p, isNetwork := parseNetwork(e.CIDR)
 	t, err := parseTarget("cidr", e.CIDR)
@@ -177,12 +177,12 @@ func (s *Set) Add(e Entry) error {
 	return nil
 }
 
-// Find is where an entry stands, -1 if it is none.
+// Find returns the index of an entry, or -1.
 func (s *Set) Find(cidr string) int {
 	return slices.IndexFunc(s.Entries, func(e Entry) bool { return strings.EqualFold(e.CIDR, cidr) })
 }
 
-// Field is where a rule keeps what the API calls name, nil for what is no text of a rule.
+// Field returns the rule's string field for an API parameter, or nil if there is none.
 func (r *Rule) Field(name string) *string {
 	switch name {
 	case "type":
@@ -214,11 +214,11 @@ func CheckRule(kind Kind, inGroup bool, r *Rule) error {
 // oneLine keeps a comment from becoming a line of its own.
 func oneLine(comment string) string { return strings.Join(strings.Fields(comment), " ") }
 
-// Bytes prints a file as Proxmox VE does; what was remarked on lines of its own is gone. nil if it says nothing.
+// Bytes formats the file as Proxmox VE does, which drops comments on their own lines. It returns nil for an empty file.
 func (f *File) Bytes() []byte {
 	var b strings.Builder
 	section := func(name, comment string) {
-		b.WriteString("[" + name + "]" + remark(comment) + "\n\n")
+		b.WriteString("[" + name + "]" + formatComment(comment) + "\n\n")
 	}
 	if len(f.Options) > 0 {
 		section("OPTIONS", "")
@@ -230,7 +230,7 @@ func (f *File) Bytes() []byte {
 	if len(f.Aliases) > 0 {
 		section("ALIASES", "")
 		for _, a := range f.Aliases {
-			b.WriteString(a.Name + " " + a.CIDR + remark(a.Comment) + "\n")
+			b.WriteString(a.Name + " " + a.CIDR + formatComment(a.Comment) + "\n")
 		}
 		b.WriteString("\n")
 	}
@@ -240,7 +240,7 @@ func (f *File) Bytes() []byte {
 			if e.Not {
 				b.WriteString("!")
 			}
-			b.WriteString(e.CIDR + remark(e.Comment) + "\n")
+			b.WriteString(e.CIDR + formatComment(e.Comment) + "\n")
 		}
 		b.WriteString("\n")
 	}
@@ -258,7 +258,7 @@ func (f *File) Bytes() []byte {
 	return []byte(b.String())
 }
 
-func remark(comment string) string {
+func formatComment(comment string) string {
 	if comment == "" {
 		return ""
 	}
@@ -272,7 +272,7 @@ func printRules(b *strings.Builder, rules []Rule) {
 	b.WriteString("\n")
 }
 
-// String is the rule's line.
+// String returns the rule's line.
 func (r Rule) String() string {
 	var b strings.Builder
 	if r.Disabled {
@@ -298,5 +298,5 @@ func (r Rule) String() string {
 			b.WriteString(" -" + a.name + " " + a.value)
 		}
 	}
-	return b.String() + remark(r.Comment)
+	return b.String() + formatComment(r.Comment)
 }

@@ -13,8 +13,8 @@ import (
 	"sauh.dev/sauh/internal/testutil/golden"
 )
 
-// cards are those of guest 100 in the tests.
-func cards() []firewall.Card {
+// nics returns the NICs of guest 100 in the tests.
+func nics() []firewall.Card {
 	return []firewall.Card{
 		{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", ID: 0x101},
 		{Name: "net1", Tap: "tap100i1", Bridge: "vmbr1", MAC: "BC:24:11:00:00:02", Tagged: true, ID: 0x102},
@@ -46,7 +46,7 @@ func TestAGuestsFileBecomesARuleset(t *testing.T) {
 			t.Errorf("%s: %v", file, err)
 			continue
 		}
-		guests := []firewall.Guest{{VMID: 100, File: f, Cards: cards()}}
+		guests := []firewall.Guest{{VMID: 100, File: f, Cards: nics()}}
 		got := "# " + "the file as it is printed\n" + string(f.Bytes()) +
 			"# in a kernel that follows connections in bridges\n" + firewall.Ruleset(cluster, guests, firewall.InBridge) +
 			"# in another one\n" + firewall.Ruleset(cluster, guests, firewall.ByMark)
@@ -71,7 +71,7 @@ func TestWhatIsPrintedSaysTheSame(t *testing.T) {
 	}
 }
 
-// Each block of the file is one wrong file, and the golden says what is said about it.
+// Each block of the file is one invalid file, and the golden file has its error.
 func TestALineThatIsNotUnderstoodIsRefusedWithASentence(t *testing.T) {
 	text, err := os.ReadFile("testdata/wrong.txt")
 	if err != nil {
@@ -116,10 +116,10 @@ func TestNothingIsFilteredUnlessClusterAndGuestAndCardSaySo(t *testing.T) {
 		cards          []firewall.Card
 		want           int
 	}{
-		{on, on, cards(), 1},
-		{"", on, cards(), 0},
-		{on, "", cards(), 0},
-		{on, "[OPTIONS]\nenable: 0\n", cards(), 0},
+		{on, on, nics(), 1},
+		{"", on, nics(), 0},
+		{on, "", nics(), 0},
+		{on, "[OPTIONS]\nenable: 0\n", nics(), 0},
 		{on, on, nil, 0},
 	} {
 		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{{VMID: 100, File: parse(firewall.OfGuest, c.guest), Cards: c.cards}})
@@ -127,12 +127,12 @@ func TestNothingIsFilteredUnlessClusterAndGuestAndCardSaySo(t *testing.T) {
 			t.Errorf("cluster %q, guest %q, %d cards: %d guests are filtered", c.cluster, c.guest, len(c.cards), len(got))
 		}
 	}
-	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{{VMID: 100, Cards: cards()}}); len(got) != 1 {
+	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{{VMID: 100, Cards: nics()}}); len(got) != 1 {
 		t.Error("a guest whose file cannot be read is open")
 	}
 }
 
-// What passes is printed so that it passes again, says the same, and compiles.
+// A valid file is still valid and equal after printing and parsing, and it compiles.
 func FuzzFiles(f *testing.F) {
 	for _, name := range []string{"cluster.fw", "guest-web.fw", "guest-names.fw"} {
 		data, err := os.ReadFile("testdata/" + name)
@@ -163,7 +163,7 @@ func FuzzFiles(f *testing.F) {
 		}
 		if firewall.Check(cluster, nil) == nil && firewall.Check(cluster, guest) == nil {
 			cluster.Options["enable"], guest.Options["enable"] = "1", "1"
-			_ = firewall.Ruleset(cluster, []firewall.Guest{{VMID: 100, File: guest, Cards: cards()}}, firewall.ByMark)
+			_ = firewall.Ruleset(cluster, []firewall.Guest{{VMID: 100, File: guest, Cards: nics()}}, firewall.ByMark)
 			_ = firewall.NodeRuleset(cluster, firewall.Node{})
 		}
 	})

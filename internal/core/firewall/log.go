@@ -16,7 +16,7 @@ import (
 const LogGroup = 8006
 
 // log writes a rule that logs matching packets, to the kernel log and to [LogGroup].
-func (b *builder) log(match, level, who, way, action string) {
+func (b *builder) log(match, level, owner, dir, action string) {
 	if level == "" || level == "nolog" {
 		return
 	}
@@ -28,7 +28,7 @@ func (b *builder) log(match, level, who, way, action string) {
 	}
 	priority := slices.Index(strings.Split(logLevels, ", "), level)
 	b.line(2, `%slog prefix "sauh %s %s %s: " level %s log prefix "%d %s %s" group %d`,
-		match, who, way, action, strings.TrimSuffix(level, "ing"), priority, way, action, LogGroup)
+		match, owner, dir, action, strings.TrimSuffix(level, "ing"), priority, dir, action, LogGroup)
 }
 
 // LoggedPacket is a message in [LogGroup].
@@ -46,7 +46,7 @@ type LogEntry struct {
 	Time time.Time
 	// VMID is 0 for the node's own traffic.
 	VMID model.VMID
-	// Incarnation tells the guest from others that had the same ID.
+	// Incarnation distinguishes the guest from others that had the same ID.
 	Incarnation int64
 	Text        string
 }
@@ -59,7 +59,7 @@ func (p LoggedPacket) Entry(at time.Time) (e LogEntry, ok bool) {
 		return e, false
 	}
 	e.Time = at
-	chain, way := "host", strings.ToUpper(words[1])
+	chain, dir := "host", strings.ToUpper(words[1])
 	if p.Bridged {
 		id, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(p.Interface, "tap"), "veth"), "i")
 		var err error
@@ -68,8 +68,8 @@ func (p LoggedPacket) Entry(at time.Time) (e LogEntry, ok bool) {
 		}
 		chain = p.Interface
 	}
-	e.Text = fmt.Sprintf("%d %s %s-%s %s %s: %s=%s%s", e.VMID, words[0], chain, way,
-		at.Format("02/Jan/2006:15:04:05 -0700"), words[2], way, p.Interface, describe(p.Data))
+	e.Text = fmt.Sprintf("%d %s %s-%s %s %s: %s=%s%s", e.VMID, words[0], chain, dir,
+		at.Format("02/Jan/2006:15:04:05 -0700"), words[2], dir, p.Interface, describe(p.Data))
 	return e, true
 }
 

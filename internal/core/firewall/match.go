@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// match is text for nft that ends with a blank, "" for all, and the family that it is about, 0 for both.
+// match is an nft expression with a trailing space ("" matches all packets), and its IP family (0 for both).
 type match struct {
 	family int
 	text   string
 }
 
-// String names the family first: what nft adds by itself for ICMP and ARP does not see packets of a VLAN.
+// String puts the family first, because nft's implicit dependencies for ICMP and ARP do not match VLAN packets.
 func (m match) String() string {
 	switch m.family {
 	case 4:
@@ -22,7 +22,7 @@ func (m match) String() string {
 	return m.text
 }
 
-// is and isNot stand between a field and its values.
+// The operators between a field and its values.
 const (
 	is    = " "
 	isNot = " != "
@@ -48,14 +48,14 @@ func addresses(field, op string, spans []span) []match {
 	return out
 }
 
-// matches are the packets that a rule is about, in words of nft.
+// matches returns the nft expressions for the packets that a rule applies to.
 func matches(n names, r Rule) []string {
 	whole := []match{{}}
 	for _, a := range []struct{ field, value string }{{"saddr", r.Source}, {"daddr", r.Dest}} {
 		if a.value == "" {
 			continue
 		}
-		spans, _ := n.resolve(a.field, a.value) // it was checked
+		spans, _ := n.resolve(a.field, a.value) // validated by Check
 		whole = both(whole, addresses(a.field, is, spans))
 	}
 	packets, _ := r.packets()
@@ -66,7 +66,7 @@ func matches(n names, r Rule) []string {
 	return out
 }
 
-// both are the matches of one list and the other, as far as they can be of one packet.
+// both returns the conjunctions of two lists of matches, skipping pairs with different families.
 func both(a, b []match) []match {
 	var out []match
 	for _, x := range a {

@@ -10,21 +10,22 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// names are what a rule or a set can refer to. guest is nil for what stands in cluster.fw.
+// names resolves the aliases and IP sets that a rule or a set refers to. guest is nil for references in cluster.fw.
 type names struct {
 	cluster, guest *File
-	// found is what names stand for. Each is looked up once, however many rules and cards have it.
+	// found caches resolved names, so that each is looked up once for all rules and NICs.
 	found map[reference][]span
 }
 
-// reference is a name as guest's file has it, or cluster.fw if that is nil.
+// reference is a name used in a guest's file, or in cluster.fw if guest is nil.
 type reference struct {
 	guest       *File
 	scope, name string
 	isSet       bool
 }
 
-// Check finds the first alias, set or group that is named and does not exist; guest is nil to look at cluster.fw alone. Errors: model.ErrInvalid.
+// Check returns an error for the first reference to a missing alias, set or group. If guest is nil, it checks only
+// cluster.fw. Errors: model.ErrInvalid.
 func Check(cluster, guest *File) error {
 	n, f := names{cluster, guest, map[reference][]span{}}, guest
 	if guest == nil {
@@ -46,8 +47,9 @@ func Check(cluster, guest *File) error {
 	return nil
 }
 
-// mostAddresses that the rules of a guest or a group may name, those of a set each time that it is named: each card of the guest has them all, in the node's memory.
-const mostAddresses = 1 << 14
+// maxAddresses limits the addresses in the rules of a guest or a group; a set counts once per reference. The node keeps
+// a copy of all of them in memory for each of the guest's NICs.
+const maxAddresses = 1 << 14
 
 func (n names) rules(rules []Rule) error {
 	named := 0
@@ -71,16 +73,16 @@ func (n names) rules(rules []Rule) error {
 		if err != nil {
 			return err
 		}
-		if named > mostAddresses {
+		if named > maxAddresses {
 			return model.Invalidf("rules",
 				"the rules reference more than %d addresses (an IP set counts once for each rule that uses it); "+
-					"reference large IP sets only once", mostAddresses)
+					"reference large IP sets only once", maxAddresses)
 		}
 	}
 	return nil
 }
 
-// in is the file in which a name is found: the guest's own comes first.
+// in returns the file that defines a name, and its index there. The guest's file takes precedence.
 func (n names) in(scope string, find func(f *File) int) (*File, int) {
 	for _, s := range []struct {
 		scope string
@@ -96,7 +98,7 @@ func (n names) in(scope string, find func(f *File) int) (*File, int) {
 	return nil, -1
 }
 
-// resolve is whom a rule means, nobody for a set that is empty.
+// resolve returns the addresses of a rule's source or destination, which are none for an empty set.
 func (n names) resolve(param, value string) (spans []span, err error) {
 	t, err := parseTarget(param, value)
 	if err != nil || t.name == "" {
@@ -132,7 +134,7 @@ func (n names) lookUp(param, value string, t target) ([]span, error) {
 	return n.entries(f.Sets[i].Entries)
 }
 
-// entries are the addresses of a set. Where one holds another, the narrower says what is so, whatever their order.
+// entries returns the addresses of a set. Where entries nest, the narrowest one decides, regardless of their order.
 func (n names) entries(all []Entry) ([]span, error) {
 	type network struct {
 		span
@@ -151,11 +153,11 @@ func (n names) entries(all []Entry) ([]span, error) {
 		}
 		nets = append(nets, network{spans[0], e.Not})
 	}
-	// Of two networks one holds the other, or they have nothing in common. So, in order, those around an address are a stack.
+	// Two networks are either nested or disjoint. After sorting, the networks that contain an address form a stack.
 	slices.SortStableFunc(nets, func(a, b network) int { return cmp.Or(a.first.Compare(b.first), b.last.Compare(a.last)) })
 	var out []span
 	var around []network
-	var at netip.Addr // up to where it is known what is so
+	var at netip.Addr // the first address not yet decided
 	upTo := func(last netip.Addr) {
 		if !around[len(around)-1].not && at.IsValid() && !last.Less(at) {
 			out = append(out, span{at, last})

@@ -40,7 +40,7 @@ func TestTheNarrowestEntryOfASetSaysWhatIsSo(t *testing.T) {
 	}
 }
 
-// allocatedFor is how many bytes it takes to check and compile a firewall whose rules all name one large set.
+// allocatedFor returns the bytes allocated to check and compile a firewall whose rules all refer to one large set.
 func allocatedFor(t *testing.T, rules int) uint64 {
 	text := "[OPTIONS]\nenable: 1\n[IPSET many]\n10.0.0.0/8\n"
 	for i := range 5000 {
@@ -60,7 +60,7 @@ func allocatedFor(t *testing.T, rules int) uint64 {
 	})
 }
 
-// Every change of any firewall waits while a node makes its rules. Allocated bytes measure that work on any machine.
+// Every firewall change waits while a node compiles its rules. Allocated bytes measure that work on any machine.
 func TestALargeSetIsReadOnceForAllRulesAndCards(t *testing.T) {
 	if one, many := allocatedFor(t, 1), allocatedFor(t, 400); many > 10*one {
 		t.Errorf("400 rules allocate %d bytes and one rule %d: the set is read for each rule", many, one)

@@ -93,7 +93,7 @@ func NodeRuleset(cluster *File, n Node) string {
 			if c.way == "in" {
 				b.blacklist()
 			}
-			b.needed(host, c.way)
+			b.essentials(host, c.way)
 			b.rules(names{cluster, nil, b.found}, rules, c.way, "", "node")
 			if c.way == "in" {
 				b.management(n.Networks)
@@ -120,9 +120,9 @@ func (b *builder) service(peer string, n Node, networks []netip.Prefix, ports st
 }
 
 // guestNetworks accepts the tunnels and the node's services in guest networks, which have rules of their own.
-func (b *builder) guestNetworks(peer, way string, networks []sdn.Network) {
+func (b *builder) guestNetworks(peer, dir string, networks []sdn.Network) {
 	if len(networks) > 0 {
-		b.line(2, "%cifname \"%s*\" accept", way[0], sdn.GatewayDevice)
+		b.line(2, "%cifname \"%s*\" accept", dir[0], sdn.GatewayDevice)
 	}
 	for _, n := range networks {
 		var peers []span

@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Parse reads a file. The first line that is wrong is the error, a *model.InvalidError with its number; an empty file filters nothing. Names
-// of aliases, sets and groups are looked for by [Check].
+// Parse parses a file; an empty file filters nothing. The first invalid line is returned as a *model.InvalidError with
+// its number. [Check] validates the references to aliases, sets and groups.
 func Parse(kind Kind, data []byte) (*File, error) {
 	p := &parser{kind: kind, file: &File{Options: map[string]string{}}}
 	if !utf8.Valid(data) {
@@ -123,13 +123,13 @@ func (p *parser) begin(line string) error {
 		"unknown section %s; use [OPTIONS], [RULES], [ALIASES], [IPSET name] or, in cluster.fw, [group name]", text)
 }
 
-// splitComment takes what follows a # off.
+// splitComment splits a line at #.
 func splitComment(line string) (text, comment string) {
 	text, comment, _ = strings.Cut(line, "#")
 	return strings.TrimSpace(text), strings.TrimSpace(comment)
 }
 
-// argument is where an argument of a rule goes, nil if there is none of that name.
+// argument returns the rule's field for a named argument, or nil if there is none.
 func (r *Rule) argument(name string) *string {
 	switch name {
 	case "i", "iface":
@@ -231,7 +231,7 @@ func (r *Rule) checkIface(in Kind, inGroup bool) error {
 				"specify the NIC in the rule that references the group")
 	case in != OfGuest && !interfaceForm.MatchString(r.Iface):
 		return model.Invalidf("iface", "invalid interface %q; use the name of a node's interface, such as vmbr0", r.Iface)
-	case in == OfGuest && !isCard(r.Iface):
+	case in == OfGuest && !isNIC(r.Iface):
 		return model.Invalidf("iface", "invalid guest NIC %q; use net0, net1, …", r.Iface)
 	}
 	return nil
@@ -245,7 +245,7 @@ func isLogLevel(s string) bool {
 	return !strings.ContainsAny(s, ", ") && slices.Contains(strings.Split(logLevels, ", "), s)
 }
 
-func isCard(s string) bool {
+func isNIC(s string) bool {
 	n, ok := strings.CutPrefix(s, "net")
 	return ok && number(n, 31) >= 0
 }
@@ -254,13 +254,13 @@ var interfaceForm = regexp.MustCompile(`^[A-Za-z][\w.-]{0,14}$`)
 
 var nameForm = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_-]+$`)
 
-// isName is the form that aliases, sets and groups share.
+// isName reports whether s is a valid name for an alias, a set or a group.
 func isName(s string) bool { return len(s) <= 64 && nameForm.MatchString(s) }
 
-// target is whom a rule means: nobody in particular, spans, or a name.
+// target is a rule's source or destination: any address, a list of spans, or a name.
 type target struct {
 	spans []span
-	// name is of an alias, or of a set; scope is "dc" or "guest" if only that file's counts.
+	// name is an alias or a set. scope is "dc" or "guest" if the lookup is limited to that file.
 	name, scope string
 	isSet       bool
 }
@@ -297,7 +297,7 @@ func parseTarget(param, s string) (target, error) {
 	return t, nil
 }
 
-// packets is one kind of packets that a rule is about.
+// packets is one class of packets that a rule matches.
 type packets struct {
 	family       int // 4, 6, or 0 for both
 	proto        int // -1 for all
@@ -305,7 +305,7 @@ type packets struct {
 	icmp         string // type, or type/code
 }
 
-// packets takes a rule's macro apart.
+// packets returns the classes of packets that a rule matches, with its macro expanded.
 func (r *Rule) packets() ([]packets, error) {
 	if r.Macro == "" {
 		p, err := r.one(r.Proto, r.DPort, r.SPort, r.ICMPType)
@@ -360,7 +360,7 @@ func (r *Rule) one(proto, dport, sport, icmp string) (packets, error) {
 		if icmp != "" && dport != "" || sport != "" {
 			return p, model.Invalidf("dport", "ICMP has no ports; use icmp-type")
 		}
-		if icmp = cmp.Or(icmp, dport); icmp == "" { // the type used to be kept as dport
+		if icmp = cmp.Or(icmp, dport); icmp == "" { // older files have the type in dport
 			return p, nil
 		}
 		var ok bool

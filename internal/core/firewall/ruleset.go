@@ -12,33 +12,34 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Table is the name of the tables that are Sauh's own.
+// Table is the name of Sauh's tables for guests.
 const Table = "sauh"
 
-// Tracking is where a node's kernel tells the packets of known connections.
+// Tracking is where a node's kernel tracks connections.
 type Tracking int
 
 const (
-	// InBridge: the kernel follows connections in bridges (nf_conntrack_bridge).
+	// InBridge: the kernel tracks connections in bridges (nf_conntrack_bridge).
 	InBridge Tracking = iota
-	// ByMark: it does so only where it routes. A second table marks the packets there, which takes br_netfilter on the guests' bridges.
+	// ByMark: the kernel tracks them only in the IP stack. A second table marks the packets there, which requires
+	// br_netfilter on the guests' bridges.
 	ByMark
 )
 
-// Guest is one whose cards may have to be filtered.
+// Guest is a guest whose NICs may need filtering.
 type Guest struct {
 	VMID model.VMID
-	// File is what its firewall file says. nil if nobody knows: then nothing new passes.
+	// File is its firewall file. If it is unknown (nil), no new connection passes.
 	File  *File
 	Cards []Card
-	// Arrived: it came from another node a short while ago, which knew its connections.
+	// Arrived is set if the guest recently migrated from another node, which tracked its connections.
 	Arrived bool
 }
 
-// ArrivalLasts is how long a guest counts as [Guest.Arrived].
+// ArrivalPeriod is how long a guest counts as [Guest.Arrived].
 const ArrivalLasts = 10 * time.Minute
 
-// Card is a network card with firewall=1.
+// NIC is a guest's NIC with firewall=1.
 type Card struct {
 	Name, Tap, Bridge string // "net0", "tap100i0", "vmbr0"
 	MAC               string
@@ -48,7 +49,7 @@ type Card struct {
 	IP, IP6 netip.Addr
 }
 
-// Filtered are the guests of which the ruleset filters any card, and none if the cluster's firewall is off.
+// Filtered returns the guests with at least one filtered NIC, and none if the cluster's firewall is off.
 func Filtered(cluster *File, guests []Guest) []Guest {
 	if cluster.Options["enable"] != "1" {
 		return nil
@@ -58,7 +59,7 @@ func Filtered(cluster *File, guests []Guest) []Guest {
 	})
 }
 
-// Ruleset is what `nft -f` makes true in one step: Sauh's tables are as wanted, whatever was there, and no other is touched. The files must
+// Ruleset returns the input for `nft -f` that atomically replaces Sauh's tables and touches no others. The files must
 // have passed [Check].
 func Ruleset(cluster *File, guests []Guest, t Tracking) string {
 	b := newBuilder(cluster, t)
@@ -86,11 +87,12 @@ func Ruleset(cluster *File, guests []Guest, t Tracking) string {
 	b.established()
 	for _, g := range guests {
 		for _, c := range g.Cards {
-			b.card(g, c)
+			b.nic(g, c)
 		}
 	}
 	b.zones(guests)
-	// What a guest sends is judged once, where it enters the bridge; what it gets, where it leaves it.
+	// A guest's outgoing packets are filtered once, where they enter the bridge, and its incoming packets where they
+	// leave it.
 	b.hook("from-guests", "prerouting", 10, "iifname "+dispatch(guests, "out"))
 	b.hook("accepted-from-guests", "prerouting", 11, "iifname "+dispatch(guests, "out-claim"))
 	b.hook("to-guests", "postrouting", 10, "oifname "+dispatch(guests, "in"))
@@ -138,7 +140,7 @@ func (b *builder) chain(name string, body func()) {
 	b.line(1, "}")
 }
 
-// groups makes a pair of chains for each group that is used.
+// groups writes a pair of chains for each group that is used.
 func (b *builder) groups(rules []Rule) {
 	used := map[string]bool{}
 	for _, r := range rules {
@@ -150,41 +152,41 @@ func (b *builder) groups(rules []Rule) {
 		if !used[strings.ToLower(g.Name)] {
 			continue
 		}
-		for _, way := range []string{"in", "out"} {
-			b.chain(groupChain(g.Name, way), func() {
-				b.rules(names{b.cluster, nil, b.found}, g.Rules, way, "", "group "+g.Name)
+		for _, dir := range []string{"in", "out"} {
+			b.chain(groupChain(g.Name, dir), func() {
+				b.rules(names{b.cluster, nil, b.found}, g.Rules, dir, "", "group "+g.Name)
 			})
 		}
 	}
 }
 
-func groupChain(name, way string) string { return "group-" + strings.ToLower(name) + "-" + way }
+func groupChain(name, dir string) string { return "group-" + strings.ToLower(name) + "-" + dir }
 
-// card makes the two chains of one: what comes to the guest, and what comes from it.
-func (b *builder) card(g Guest, c Card) {
+// nic writes a NIC's two chains, for incoming and outgoing packets.
+func (b *builder) nic(g Guest, c Card) {
 	f := g.File
 	if f == nil {
 		f = &File{Options: map[string]string{"policy_out": Drop}}
 	}
-	who := "guest " + g.VMID.String() + " " + c.Name
+	owner := "guest " + g.VMID.String() + " " + c.Name
 	own := names{b.cluster, f, b.found}
 	b.chain(c.Tap+"-in", func() {
-		b.line(2, "meta protocol { 8021q, 8021ad } drop") // a second tag, under which nobody could look
+		b.line(2, "meta protocol { 8021q, 8021ad } drop") // a second VLAN tag would hide the packet from the rules
 		b.line(2, "meta protocol != { ip, ip6 } accept")
 		b.connections(c.ID, "in", g.Arrived)
 		b.blacklist()
-		b.needed(f, "in")
-		b.rules(own, f.Rules, "in", c.Name, who)
-		b.policy(cmp.Or(f.Options["policy_in"], Drop), f.Options["log_level_in"], who, "in")
+		b.essentials(f, "in")
+		b.rules(own, f.Rules, "in", c.Name, owner)
+		b.policy(cmp.Or(f.Options["policy_in"], Drop), f.Options["log_level_in"], owner, "in")
 	})
 	b.chain(c.Tap+"-out", func() {
-		b.identity(own, c)
+		b.antiSpoofing(own, c)
 		b.line(2, "meta protocol { 8021q, 8021ad } drop")
 		b.line(2, "meta protocol != { ip, ip6 } accept")
 		b.connections(c.ID, "out", g.Arrived)
-		b.needed(f, "out")
-		b.rules(own, f.Rules, "out", c.Name, who)
-		b.policy(cmp.Or(f.Options["policy_out"], Accept), f.Options["log_level_out"], who, "out")
+		b.essentials(f, "out")
+		b.rules(own, f.Rules, "out", c.Name, owner)
+		b.policy(cmp.Or(f.Options["policy_out"], Accept), f.Options["log_level_out"], owner, "out")
 	})
 	if spans, filtered := ownAddresses(own, c); filtered {
 		b.advertisements(c, spans)
@@ -193,8 +195,8 @@ func (b *builder) card(g Guest, c Card) {
 	b.claim(c, "out")
 }
 
-// identity keeps a guest from sending in another's name.
-func (b *builder) identity(own names, c Card) {
+// antiSpoofing keeps a guest from sending with addresses that are not its own.
+func (b *builder) antiSpoofing(own names, c Card) {
 	f := own.guest
 	if mac := strings.ToLower(c.MAC); mac != "" && f.Options["macfilter"] != "0" {
 		if b.cluster.Options["ebtables"] == "0" {
@@ -214,15 +216,15 @@ func (b *builder) identity(own names, c Card) {
 	if f.Options["dhcp"] != "0" {
 		b.line(2, "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept")
 	}
-	asked := append(spans, span{netip.IPv4Unspecified(), netip.IPv4Unspecified()}) // who has an address may be asked before one is taken
-	for _, m := range addresses("saddr", isNot, merge(asked)) {
+	arpSenders := append(spans, span{netip.IPv4Unspecified(), netip.IPv4Unspecified()}) // ARP probes have no sender address
+	for _, m := range addresses("saddr", isNot, merge(arpSenders)) {
 		if m.family == 4 && b.cluster.Options["ebtables"] != "0" {
 			b.line(2, "meta protocol arp arp saddr ip != %sdrop", strings.TrimPrefix(m.text, "ip saddr != "))
 		}
 	}
 	matches := addresses("saddr", isNot, merge(spans))
 	for _, family := range []int{4, 6} {
-		m := match{family: family} // of which it has no address
+		m := match{family: family} // the NIC has no address in this family
 		if i := slices.IndexFunc(matches, func(m match) bool { return m.family == family }); i >= 0 {
 			m = matches[i]
 		}
@@ -264,7 +266,7 @@ func (b *builder) advertisements(c Card, own []span) {
 	})
 }
 
-// linkLocal is the address that IPv6 makes of a card's own.
+// linkLocal returns the IPv6 link-local address derived from a MAC address.
 func linkLocal(mac string) (netip.Addr, bool) {
 	out := [16]byte{0: 0xfe, 1: 0x80, 11: 0xff, 12: 0xfe}
 	parts := strings.Split(mac, ":")
@@ -282,22 +284,23 @@ func linkLocal(mac string) (netip.Addr, bool) {
 	return netip.AddrFrom16(out), true
 }
 
-// needed passes what a guest needs to have a network at all.
-func (b *builder) needed(f *File, way string) {
+// essentials accepts the traffic that a guest needs for basic connectivity.
+func (b *builder) essentials(f *File, dir string) {
 	if f.Options["dhcp"] != "0" {
 		from, to := 67, 68
 		from6, to6 := 547, 546
-		if way == "out" {
+		if dir == "out" {
 			from, to, from6, to6 = to, from, to6, from6
 		}
 		b.line(2, "meta protocol ip udp sport %d udp dport %d accept", from, to)
 		b.line(2, "meta protocol ip6 udp sport %d udp dport %d accept", from6, to6)
 	}
-	if f.Options["ndp"] != "0" { // a guest's own advertisements as a router were judged before
+	if f.Options["ndp"] != "0" { // a guest's own router advertisements were filtered earlier
 		b.line(2, "meta protocol ip6 icmpv6 type { nd-router-solicit, nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert } accept")
-		// Bridges send a group's packets, with which IPv6 finds a guest, to those who say that they are in it, and ask for that.
+		// IPv6 neighbor discovery uses multicast, which bridges forward only to group members, so MLD reports and
+		// queries must pass.
 		groups := "mld-listener-report, mld-listener-reduction, mld2-listener-report"
-		if way == "in" { // the reports of neighbors would otherwise fill the log
+		if dir == "in" { // the reports of neighbors would otherwise fill the log
 			groups = "mld-listener-query, " + groups
 		}
 		b.line(2, "meta protocol ip6 icmpv6 type { %s } accept", groups)
@@ -323,29 +326,29 @@ func (b *builder) verdict(action string) string {
 	return strings.ToLower(action)
 }
 
-func (b *builder) policy(action, level, who, way string) {
+func (b *builder) policy(action, level, owner, dir string) {
 	if action != Accept {
-		b.log("", level, who, way, "policy "+action)
+		b.log("", level, owner, dir, "policy "+action)
 	}
 	b.line(2, "%s", b.verdict(action))
 }
 
-// rules writes the rules of one direction. card is the guest NIC that they must apply to, and "" for a group or a node.
-func (b *builder) rules(n names, rules []Rule, way, card, who string) {
+// rules writes the rules of one direction. nic is the guest NIC that they must apply to, and "" for a group or a node.
+func (b *builder) rules(n names, rules []Rule, dir, nic, owner string) {
 	for _, r := range rules {
-		if r.Disabled || !b.onNode && r.Iface != "" && r.Iface != card {
+		if r.Disabled || !b.onNode && r.Iface != "" && r.Iface != nic {
 			continue
 		}
 		iface := ""
 		if b.onNode && r.Iface != "" {
-			iface = fmt.Sprintf("%cifname %q ", way[0], r.Iface)
+			iface = fmt.Sprintf("%cifname %q ", dir[0], r.Iface)
 		}
 		switch r.Type {
 		case "group":
-			b.line(2, "%sjump %s", iface, groupChain(r.Action, way))
-		case way:
+			b.line(2, "%sjump %s", iface, groupChain(r.Action, dir))
+		case dir:
 			for _, m := range matches(n, r) {
-				b.log(iface+m, r.Log, who, way, r.Action)
+				b.log(iface+m, r.Log, owner, dir, r.Action)
 				b.line(2, "%s%s%s", iface, m, b.verdict(r.Action))
 			}
 		}

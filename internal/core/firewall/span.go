@@ -13,7 +13,7 @@ type span struct{ first, last netip.Addr }
 
 func (s span) v6() bool { return s.first.Is6() }
 
-// String is the shortest form that nft reads.
+// String returns the shortest form that nft accepts.
 func (s span) String() string {
 	if s.first == s.last {
 		return s.first.String()
@@ -37,7 +37,7 @@ func lastOf(p netip.Prefix) netip.Addr {
 	return last
 }
 
-// parseNetwork reads an address or a network, of which the host's bits may be set as in Proxmox VE.
+// parseNetwork parses an address or a network. As in Proxmox VE, host bits may be set.
 func parseNetwork(s string) (netip.Prefix, bool) {
 	if a, err := netip.ParseAddr(s); err == nil && a.Zone() == "" && !a.Is4In6() {
 		return netip.PrefixFrom(a, a.BitLen()), true
@@ -46,7 +46,7 @@ func parseNetwork(s string) (netip.Prefix, bool) {
 	return p, err == nil && !p.Addr().Is4In6()
 }
 
-// parseSpan reads what parseNetwork does, and a range of two addresses.
+// parseSpan is parseNetwork, but also accepts a range of two addresses.
 func parseSpan(s string) (span, bool) {
 	if p, ok := parseNetwork(s); ok {
 		return spanOf(p), true
@@ -59,7 +59,7 @@ func parseSpan(s string) (span, bool) {
 	return out, ok
 }
 
-// merge sorts spans and joins those that overlap or touch, which nft asks for.
+// merge sorts spans and joins those that overlap or touch, as nft requires.
 func merge(in []span) []span {
 	in = slices.Clone(in)
 	slices.SortFunc(in, func(a, b span) int { return cmp.Or(a.first.Compare(b.first), a.last.Compare(b.last)) })
@@ -76,7 +76,7 @@ func merge(in []span) []span {
 	return out
 }
 
-// without cuts a span out of others.
+// without removes a span from a list of spans.
 func without(in []span, cut span) []span {
 	var out []span
 	for _, s := range in {
@@ -94,7 +94,7 @@ func without(in []span, cut span) []span {
 	return out
 }
 
-// ports reads a list of ports and ranges, and gives it to nft without overlaps; "" if it cannot be read.
+// ports converts a list of ports and ranges to nft syntax, without overlaps. It returns "" if the list is invalid.
 func ports(list string) string {
 	type ports struct{ first, last int }
 	var all []ports
@@ -128,7 +128,7 @@ func ports(list string) string {
 	return braces(out)
 }
 
-// braces writes a set of one element without them.
+// braces formats an nft set, and omits the braces for a single element.
 func braces(of []string) string {
 	if len(of) == 1 {
 		return of[0]

@@ -41,7 +41,7 @@ const (
 	reply     = 0x80000000
 	flags     = known | invalid | claimable | reply
 
-	// Before a packet is tracked, two otherwise impossible combinations say where it goes.
+	// Before a packet is tracked, two otherwise impossible combinations encode its destination.
 	bridged     = reply
 	guestToNode = reply | invalid
 )
@@ -73,22 +73,22 @@ type direction struct {
 }
 
 // directions returns both directions for packets that go "in" to a guest or come "out" of it.
-func directions(way string) []direction {
-	if way == "out" {
+func directions(dir string) []direction {
+	if dir == "out" {
 		return []direction{{"original", 0, initiator}, {"reply", reply, responder}}
 	}
 	return []direction{{"original", 0, responder}, {"reply", reply, initiator}}
 }
 
 // connections accepts packets of the NIC's own connections, and drops those that cannot belong to any.
-func (b *builder) connections(id NICID, way string, arrived bool) {
+func (b *builder) connections(id NICID, dir string, arrived bool) {
 	if arrived {
 		// The other node accepted the connection. Here, the NIC claims it with its next packet.
 		b.line(2, "tcp flags & syn == 0 accept")
 	}
 	if b.tracking == InBridge {
 		b.line(2, "ct state invalid drop")
-		for _, d := range directions(way) {
+		for _, d := range directions(dir) {
 			b.line(2, "ct state established,related ct direction %s ct mark & 0x%08x == 0x%08x jump established",
 				d.name, d.end.mask(), d.end.value(id))
 		}
@@ -98,9 +98,9 @@ func (b *builder) connections(id NICID, way string, arrived bool) {
 	owned := func(d direction, id NICID) {
 		b.line(2, "meta mark & 0x%08x == 0x%08x jump established", known|reply|d.end.mask(), known|d.flag|d.end.value(id))
 	}
-	for _, d := range directions(way) {
+	for _, d := range directions(dir) {
 		owned(d, id)
-		if way == "out" && d.end == responder {
+		if dir == "out" && d.end == responder {
 			owned(d, routed)
 		}
 	}
@@ -116,15 +116,15 @@ func (b *builder) established() {
 }
 
 // claim writes the chain that records a NIC in the connections of the packets that its rules have accepted.
-func (b *builder) claim(c Card, way string) {
-	b.chain(c.Tap+"-"+way+"-claim", func() {
-		for _, d := range directions(way) {
+func (b *builder) claim(c Card, dir string) {
+	b.chain(c.Tap+"-"+dir+"-claim", func() {
+		for _, d := range directions(dir) {
 			set := fmt.Sprintf("& 0x%08x | 0x%08x", ^d.end.mask(), d.end.value(c.ID))
 			mark, match := "ct mark", "ct state new,established ct direction "+d.name
 			if b.tracking != InBridge {
 				mark, match = "meta mark", fmt.Sprintf("meta mark & 0x%08x == 0x%08x", uint32(claimable|reply), claimable|d.flag)
 			}
-			if way == "out" || c.MAC == "" {
+			if dir == "out" || c.MAC == "" {
 				b.line(2, "%s %s set %[2]s %s", match, mark, set)
 				continue
 			}

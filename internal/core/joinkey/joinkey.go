@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/textfile"
 )
 
-// Key is what a person carries from a member to the machine that joins:
-// where to ask, whom to trust, and a secret that works once.
+// Key is the join key that a user copies from a member to the joining machine: the members' addresses, the CA to trust,
+// and a single-use secret.
 type Key struct {
 	Cluster     string   `json:"cluster"`
 	Fingerprint string   `json:"fingerprint"` // SHA-256 of the cluster CA

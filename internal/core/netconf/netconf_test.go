@@ -345,7 +345,8 @@ func TestAnyFileSurvivesAnEdit(t *testing.T) {
 				return i.Name == name || i.Name == "eno2" // the port of vmbr0 may get a stanza
 			})
 			for n := range list {
-				list[n].Comment, list[n].Comment6 = "", "" // a deleted "auto" line can change whose a comment is
+				// deleting an "auto" line can attach a comment to another stanza
+				list[n].Comment, list[n].Comment6 = "", ""
 			}
 			return list
 		}

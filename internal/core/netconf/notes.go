@@ -103,7 +103,7 @@ func (i Interface) addressNotes() (notes []string) {
 	return notes
 }
 
-// sharedAddresses passes over an address without a subnet, which a routed bridge shares with the uplink.
+// sharedAddresses ignores an address without a subnet, which a routed bridge shares with the uplink.
 func sharedAddresses(a, b Interface) (notes []string) {
 	for _, x := range a.Addresses {
 		for _, y := range b.Addresses {

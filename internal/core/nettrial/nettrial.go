@@ -37,7 +37,7 @@ type Conditions struct {
 	Critical bool
 }
 
-// Observation is what the caller knows at one moment.
+// Observation is the caller's view at one point in time.
 type Observation struct {
 	// Elapsed counts from the start of the reload.
 	Elapsed  time.Duration
@@ -46,8 +46,8 @@ type Observation struct {
 	// Reloaded is set from the end of the reload on, and Err if it failed.
 	Reloaded bool
 	Err      error
-	// Probed is set if a round of probes has just ended. Lost names the targets that did not answer in it, among those
-	// that answered before the change.
+	// Probed is set if a round of probes has just ended. Lost names the targets that responded before the change, but
+	// not in this round.
 	Probed bool
 	Lost   []string
 }

@@ -15,7 +15,7 @@ const (
 )
 
 // builtins are the entries that exist without being created. Unlike in Proxmox VE, the matcher has no target: a cluster
-// sends nothing until it is told to.
+// sends nothing until it is configured to.
 func builtins() []pveconf.Section {
 	return []pveconf.Section{
 		{Type: TypeSendmail, ID: "mail-to-root", Options: []pveconf.Option{

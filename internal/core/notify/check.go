@@ -36,8 +36,9 @@ func invalid(key, prefix string, err error) error {
 	return model.Invalidf(key, "%s%v", prefix, err)
 }
 
-// gravest returns the first error, but a missing secret only if there is no other: a file may be saved with that one.
-func gravest(errs ...error) (first error) {
+// mostSevere returns the first error, but a missing secret only if there is no other: a file may be saved with that
+// one.
+func mostSevere(errs ...error) (first error) {
 	for _, err := range errs {
 		if err != nil && (first == nil || lacksSecret(first) && !lacksSecret(err)) {
 			first = err
@@ -74,7 +75,7 @@ func (c *Config) Check(e Entry) error {
 			errs = append(errs, secretError{err})
 		}
 	}
-	return gravest(append(errs, c.checkValues(e))...)
+	return mostSevere(append(errs, c.checkValues(e))...)
 }
 
 func (c *Config) checkValues(e Entry) (err error) {

@@ -20,7 +20,7 @@ const (
 	listedGuests = 50
 )
 
-func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
 // Fencings reports the nodes that were fenced, except after an orderly shutdown.
 func Fencings(history ha.Failovers, live map[string]model.Live, now time.Time) Report {
@@ -47,7 +47,7 @@ func Fencings(history ha.Failovers, live map[string]model.Live, now time.Time) R
 			method = "fence device " + f.Method
 		}
 		add(f.Node, f.Epoch, 0, fmt.Sprintf("\n\nLast seen: %s\nFenced: %s\nConfirmed by: %s",
-			moment(time.UnixMilli(f.LastSeenMS)), moment(time.UnixMilli(f.FencedMS)), method))
+			formatTime(time.UnixMilli(f.LastSeenMS)), formatTime(time.UnixMilli(f.FencedMS)), method))
 	}
 	for _, node := range slices.Sorted(maps.Keys(live)) {
 		if l := live[node]; l.Fenced && !l.Left {
@@ -75,7 +75,7 @@ func Replications(jobs map[string]model.ReplicationState, now time.Time) Report 
 				vmid, _, _ := strings.Cut(id, "-")
 				last := "none"
 				if job.Sync != 0 {
-					last = moment(time.Unix(job.Sync, 0))
+					last = formatTime(time.Unix(job.Sync, 0))
 				}
 				return Notification{
 					Severity: Error, Title: "Replication job " + id + " failed",
@@ -114,7 +114,7 @@ func synchronousFailure(id string, job model.ReplicationState) Condition {
 			title, p = title+", and guest "+vmid+" is paused", problem(doctor.ReplicaPaused)
 		}
 		if s.Since != 0 {
-			last = moment(time.Unix(s.Since, 0))
+			last = formatTime(time.Unix(s.Since, 0))
 		}
 		return Notification{
 			Severity: Error, Title: title,
@@ -201,12 +201,12 @@ func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.D
 	return r
 }
 
-// aboutAgent reports whether any answer of the node shows that the error with this key has ended.
+// aboutAgent reports whether any response of the node shows that the error with this key has ended.
 func aboutAgent(key string) bool {
 	return strings.Contains(key, "/"+string(doctor.NodeOff)+"/") || strings.Contains(key, "/"+string(doctor.NodeSilent)+"/")
 }
 
-// subject tells apart findings with the same code on one node. The rest of a reason has figures that change.
+// subject distinguishes findings with the same code on one node. The rest of a reason has figures that change.
 func subject(f doctor.Finding) string {
 	switch f.Code {
 	case doctor.StorageLost, doctor.DiskFull, doctor.DiskFails, doctor.NotificationsFail:
@@ -246,7 +246,7 @@ func QuorumLost(node string, since, now time.Time) Report {
 			return describeFinding(doctor.Finding{
 				Code: p.Code, Nodes: []string{node}, Says: p.Says, Do: p.Do,
 				Reason: fmt.Sprintf("%s has not reached a majority since %s; if only it is cut off, the other nodes continue",
-					node, moment(since)),
+					node, formatTime(since)),
 			})
 		},
 	}}}
@@ -261,7 +261,7 @@ func WritesRefused(node string, refusal error, since, now time.Time) Report {
 				Severity: Error, Title: node + ": The configuration store refuses changes.",
 				Fields: map[string]string{FieldHostname: node},
 				Message: fmt.Sprintf("Node %s has been unable to write to the configuration store since %s: %v\n\n"+
-					"Other notifications wait until it can. Run 'sauh doctor' for the cause.", node, moment(since), refusal),
+					"Other notifications wait until it can. Run 'sauh doctor' for the cause.", node, formatTime(since), refusal),
 			}
 		},
 	}}}

@@ -14,7 +14,7 @@ import (
 // outcomeWait is how long a failover's notification waits for its guests to start.
 const outcomeWait = time.Minute
 
-// Failovers reports the guests that HA moved away from fenced nodes and those that stayed down, in one notification for
+// Failovers reports the guests that HA recovered from fenced nodes and those that stayed down, in one notification for
 // each node. name returns a guest's name, or "".
 func Failovers(history ha.Failovers, name func(model.VMID) string, now time.Time) Report {
 	r := Report{Type: Failover, At: now}

@@ -26,7 +26,7 @@ const (
 type Operation struct {
 	Node  string
 	Guest model.VMID
-	// Kind tells apart the operations on a node, each of which has its own time limit.
+	// Kind distinguishes the operations on a node, each of which has its own time limit.
 	Kind string
 }
 

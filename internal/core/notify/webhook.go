@@ -105,7 +105,7 @@ func (e Entry) webhook(s *scope) (Request, error) {
 	r.URL, urlErr = s.url(e.Get("url"))
 	r.Headers, headerErr = s.headers(e.Values["header"])
 	r.Body, err = s.render(string(body), bodyEncoding(r.Headers))
-	return r, gravest(urlErr, headerErr, invalid("body", "", err))
+	return r, mostSevere(urlErr, headerErr, invalid("body", "", err))
 }
 
 // completeHost matches a URL up to the character after its host.

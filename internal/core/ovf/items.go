@@ -91,7 +91,7 @@ func number(s string) int {
 	return int(n)
 }
 
-// maxBytes is far above any real disk, and leaves room for rounding.
+// maxBytes is far above any real disk, and leaves a margin for rounding.
 const maxBytes = 1 << 60
 
 // byteCount converts a quantity. The unit is a product such as "byte * 2^20", or a word such as "MegaBytes", which

@@ -177,7 +177,7 @@ func (d disk) nameOn(t Target, stem string) string {
 	return d.owner + "/" + stem + ".raw"
 }
 
-// uniqueStem tells the copy from that of a volume of the same name on another storage.
+// uniqueStem distinguishes the copy from that of a volume of the same name on another storage.
 func (d disk) uniqueStem() string { return d.stem + "-" + d.storage }
 
 // find returns the ID of the volume or its copy on a storage, or "".

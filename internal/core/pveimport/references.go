@@ -51,7 +51,7 @@ func (r Reference) InSnapshot() bool {
 var (
 	sectionLine = regexp.MustCompile(`^\[([^\]]*)\]\s*$`)
 	driveKey    = regexp.MustCompile(`^((scsi|virtio|ide|sata|efidisk|tpmstate|unused|mp)\d+|cdrom|rootfs)$`)
-	// driveVolume is the option of a drive that names its volume, wherever it stands.
+	// driveVolume matches the option of a drive that names its volume, in any position.
 	driveVolume = regexp.MustCompile(`^(file=|volume=)?((?:[A-Za-z][\w.-]*:|/).*)$`)
 )
 
@@ -134,7 +134,7 @@ func rewriteDrive(r Reference, options []string, to func(Reference) string) stri
 			return "none,media=cdrom"
 		case next == "":
 			return ""
-		case next != r.Volume: // the new name tells the format, which may have changed
+		case next != r.Volume: // the new name determines the format, which may have changed
 			options[i] = m[1] + next
 			options = slices.DeleteFunc(options, func(o string) bool {
 				return strings.HasPrefix(o, "format=") && !strings.HasPrefix(next, "/")

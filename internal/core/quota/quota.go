@@ -153,7 +153,7 @@ func Describe(r Resource, u Usage, l Limits) string {
 	return fmt.Sprintf("%s of %s", r.Format(u.Of(r)), r.Format(l[r]))
 }
 
-// Change is what an operation is about to make of a guest.
+// Change is what an operation is about to change in a guest.
 type Change struct {
 	ID model.VMID
 	// Pool is the pool that the guest joins, or "".

@@ -106,8 +106,8 @@ func (n Network) Served() bool { return n.DHCP && len(n.Routed()) > 0 }
 // BindsNICs reports whether guests can send only with their own MAC addresses and leases.
 func (n Network) BindsNICs() bool { return n.Served() && !n.Unbound }
 
-// Resolver returns the DNS server and the search domain of a guest that has none of its own. The first NIC with a way
-// out decides. ok is false if the node's settings apply.
+// Resolver returns the DNS server and the search domain of a guest that has none of its own. The first NIC with outside
+// access decides. ok is false if the node's settings apply.
 func (a Applied) Resolver(conf *pveconf.Guest) (server netip.Addr, domain string, ok bool) {
 	for _, nic := range conf.Nets() {
 		n, _ := a.Network(nic.Bridge)
@@ -148,7 +148,7 @@ type Range struct {
 	End   netip.Addr `json:"end"`
 }
 
-// Status is what a node has made of the configuration.
+// Status is the result of applying the configuration on one node.
 type Status struct {
 	// Revision is that of the [Applied] record.
 	Revision int64 `json:"revision"`

@@ -103,7 +103,7 @@ func (w World) stranded(was, n Network) (users []string) {
 	return slices.Compact(users)
 }
 
-// attached tells leases and forwards that are in use from those that the nodes have yet to delete.
+// attached distinguishes leases and forwards that are in use from those that the nodes have yet to delete.
 func (w World) attached(id model.VMID, network string) bool {
 	return slices.ContainsFunc(w.NICs, func(a Attachment) bool { return a.VMID == id && a.Network == network })
 }

@@ -1,9 +1,7 @@
-// Package units reads and prints the quantities that people write: bytes and
-// percent. It is pure, knows no clock and no locale.
+// Package units parses and formats byte sizes and percentages. It is pure and locale-independent.
 //
-// It is not a general parser: what Proxmox VE's configuration and command line
-// write is read, and nothing else. Invariant: ParseBytes(FormatSize(n)) == n for
-// every n ≥ 0. Start reading with [ParseBytes].
+// It is not a general parser: it accepts only the forms of Proxmox VE's configuration and command line. Invariant:
+// ParseBytes(FormatSize(n)) == n for every n ≥ 0. Start reading at [ParseBytes].
 package units
 
 import (
@@ -15,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Powers of 1024, the only multiples that the configuration format knows.
+// Powers of 1024, the only multiples in the configuration format.
 const (
 	KiB int64 = 1 << 10
 	MiB int64 = 1 << 20
@@ -33,14 +31,14 @@ func ParseBytes(s string) (int64, error) {
 			num, unit = s[:n-1], u
 		}
 	}
-	if whole, err := strconv.ParseInt(num, 10, 64); err == nil && plain(num) {
+	if whole, err := strconv.ParseInt(num, 10, 64); err == nil && isDecimal(num) {
 		if whole > math.MaxInt64/unit {
 			return 0, tooBig(s)
 		}
 		return whole * unit, nil
 	}
 	f, err := strconv.ParseFloat(num, 64)
-	if err != nil || !plain(num) {
+	if err != nil || !isDecimal(num) {
 		return 0, model.Invalidf("size", "invalid size %q; use a number followed by K, M, G or T, such as 4G", s)
 	}
 	if f*float64(unit) >= math.MaxInt64 {
@@ -53,8 +51,8 @@ func tooBig(s string) error {
 	return model.Invalidf("size", "size %q is too large; the limit is %d bytes", s, int64(math.MaxInt64))
 }
 
-// plain is true for digits with at most one point between them.
-func plain(s string) bool {
+// isDecimal reports whether s consists of digits with at most one decimal point between them.
+func isDecimal(s string) bool {
 	whole, frac, point := strings.Cut(s, ".")
 	return digits(whole) && (!point || digits(frac))
 }

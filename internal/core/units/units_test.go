@@ -13,7 +13,7 @@ import (
 func TestSizesAreReadAsProxmoxVEWritesThem(t *testing.T) {
 	for text, want := range map[string]int64{
 		"0": 0, "1": 1, "4G": 4 << 30, "512M": 512 << 20, "3K": 3072, "2T": 2 << 40, "0.5T": 512 << 30, "1.5K": 1536,
-		"9007199254740993": 9007199254740993, // more than a float64 can tell apart
+		"9007199254740993": 9007199254740993, // beyond the precision of a float64
 	} {
 		if got, err := units.ParseBytes(text); err != nil || got != want {
 			t.Errorf("ParseBytes(%q) = %d, %v, want %d", text, got, err, want)

@@ -10,7 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// ownMark tells Sauh's backups of VMs from Proxmox VE's, whose defaults differ. Proxmox VE drops the line on restore.
+// ownMark distinguishes Sauh's backups of VMs from Proxmox VE's, whose defaults differ. Proxmox VE drops the line on
+// restore.
 const ownMark = "#vzdump#origin:sauh"
 
 var mapLine = regexp.MustCompile(`^#qmdump#map:([^\s:]+):([^\s:]+):([^\s:]*):([^\s:]*):$`)
@@ -127,7 +128,7 @@ func isHint(line string) bool {
 	return strings.HasPrefix(line, "#qmdump#") || strings.HasPrefix(line, "#vzdump#")
 }
 
-// current returns the settings of a guest without its history and without what is being done with it.
+// current returns a guest's settings without snapshots and without the state of operations in progress.
 func current(conf *pveconf.Guest) *pveconf.Guest {
 	out := conf.Likeness()
 	for _, key := range []string{"description", "template"} {

@@ -73,7 +73,7 @@ type Options struct {
 	Elsewhere []model.VMID
 }
 
-// Notification says who learns the result of a run.
+// Notification specifies who is notified of the result of a run.
 type Notification struct {
 	// NotificationMode is "auto", "legacy-sendmail" or "notification-system".
 	NotificationMode string

@@ -255,7 +255,7 @@ func (r *reader) compression() (name string, threads int) {
 	return "", 0
 }
 
-// ParseProperties takes apart the value of a parameter of the kind [Properties].
+// ParseProperties parses the value of a parameter of the kind [Properties].
 func ParseProperties(key, value string) (pveconf.Props, error) {
 	f := map[string]pveconf.Format{
 		"fleecing":    {Default: "enabled", Keys: []string{"enabled", "storage"}},

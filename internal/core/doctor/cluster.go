@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// cluster judges what the cluster's records say; looked are the nodes that looked at themselves.
-func (f *findings) cluster(c Cluster, looked []Node) {
+// cluster evaluates the cluster's records. checked are the nodes that ran their own checks.
+func (f *findings) cluster(c Cluster, checked []Node) {
 	for _, a := range c.Alarms {
 		f.add("", GuestTwice, "%s", a)
 	}
@@ -23,7 +23,7 @@ func (f *findings) cluster(c Cluster, looked []Node) {
 	}
 	f.votes(c)
 	for _, m := range c.Members {
-		f.member(m, looked)
+		f.member(m, checked)
 	}
 	if !c.Quorate {
 		f.advise(NodeOff, "Power it on, or repair its network. Without quorum, it cannot be removed and its guests "+
@@ -56,9 +56,9 @@ func (f *findings) votes(c Cluster) {
 	}
 }
 
-// member judges one node by the records, and by whether it looked at itself.
-func (f *findings) member(m Member, looked []Node) {
-	i := slices.IndexFunc(looked, func(n Node) bool { return n.Name == m.Name })
+// member evaluates one node by its records, and by whether it ran its own checks.
+func (f *findings) member(m Member, checked []Node) {
+	i := slices.IndexFunc(checked, func(n Node) bool { return n.Name == m.Name })
 	switch {
 	case m.Lost:
 		f.add(m.Name, NodeLost, "")
@@ -68,7 +68,7 @@ func (f *findings) member(m Member, looked []Node) {
 		f.add(m.Name, NodeOff, "")
 	case i < 0:
 		f.add(m.Name, NodeOff, "last seen %s ago", m.Silence.Round(time.Second))
-	case looked[i].Store != nil: // the node itself says why it has no lease or no vote
+	case checked[i].Store != nil: // the node itself reports why it has no lease or no vote
 	case !m.Online && !m.Local:
 		f.add(m.Name, NodeNoLease, "")
 	case m.AwaitsVote:
@@ -79,7 +79,7 @@ func (f *findings) member(m Member, looked []Node) {
 	}
 }
 
-// fencing judges the ways to prove a node dead. A cluster of one has nobody who would need the proof.
+// fencing evaluates the fence methods. A single-node cluster needs none.
 func (f *findings) fencing(c Cluster) {
 	for _, m := range c.Fencing {
 		switch m.Grade {
@@ -96,7 +96,7 @@ func (f *findings) fencing(c Cluster) {
 	}
 }
 
-// tolerance judges failures-to-tolerate. Without that option, the verdicts and VotesTight cover one failure.
+// tolerance evaluates failures-to-tolerate. Without that option, the verdicts and VotesTight cover one failure.
 func (f *findings) tolerance(t Tolerance) {
 	switch {
 	case t.More || t.Nodes >= t.Wanted:
@@ -107,22 +107,22 @@ func (f *findings) tolerance(t Tolerance) {
 	}
 }
 
-func (f *findings) copies(all []Copy, now time.Time) {
+func (f *findings) replicationJobs(all []Copy, now time.Time) {
 	for _, c := range all {
 		if c.Needless {
 			f.add(c.From, CopiesNeedless, "job %s to %s", c.Job, c.To)
 			continue
 		}
 		why := c.Failed
-		if why == "" && !c.Due.IsZero() && now.Sub(c.Due) > lateCopy {
-			why = "the sync was due at " + moment(c.Due)
+		if why == "" && !c.Due.IsZero() && now.Sub(c.Due) > maxSyncDelay {
+			why = "the sync was due at " + formatTime(c.Due)
 		}
 		if why == "" {
 			continue
 		}
 		last := "never synced"
 		if !c.Synced.IsZero() {
-			last = "last synced at " + moment(c.Synced)
+			last = "last synced at " + formatTime(c.Synced)
 		}
 		f.add(c.From, CopiesLate, "job %s to %s: %s; %s", c.Job, c.To, why, last)
 	}
@@ -138,7 +138,7 @@ func (f *findings) replicas(all []Replica) {
 			status += ": " + r.Cause
 		}
 		if !r.Since.IsZero() {
-			last = "last in sync at " + moment(r.Since)
+			last = "last in sync at " + formatTime(r.Since)
 		}
 		f.add(r.From, code, "job %s to %s is %s; %s", r.Job, r.To, status, last)
 	}
@@ -151,9 +151,9 @@ func (f *findings) setAside(n Node) {
 	}
 }
 
-func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
 
-// versions notes that members have different ones of something.
+// versions reports members that have different versions of a component.
 func (f *findings) versions(all []Member, c Code, of func(Member) string) {
 	by := map[string][]string{}
 	for _, m := range all {
@@ -171,17 +171,17 @@ func (f *findings) versions(all []Member, c Code, of func(Member) string) {
 	f.add("", c, "%s", enumerate(parts))
 }
 
-// clocks compares all clocks with the middle one, as the node saw them that saw the most.
+// clocks compares all clocks with the median, using the node that measured the most offsets.
 func (f *findings) clocks(nodes []Node) {
 	if len(nodes) == 0 {
 		return
 	}
-	seer := slices.MaxFunc(nodes, func(a, b Node) int { return cmp.Compare(len(a.Offsets), len(b.Offsets)) })
-	all := append([]Offset{{Node: seer.Name}}, seer.Offsets...)
+	observer := slices.MaxFunc(nodes, func(a, b Node) int { return cmp.Compare(len(a.Offsets), len(b.Offsets)) })
+	all := append([]Offset{{Node: observer.Name}}, observer.Offsets...)
 	slices.SortStableFunc(all, func(a, b Offset) int { return cmp.Compare(a.Ahead, b.Ahead) })
-	middle := all[(len(all)-1)/2]
+	median := all[(len(all)-1)/2]
 	var right []string
-	off := func(o Offset) bool { return (o.Ahead - middle.Ahead).Abs() > clocksApart+o.Within+middle.Within }
+	off := func(o Offset) bool { return (o.Ahead - median.Ahead).Abs() > maxClockSkew+o.Within+median.Within }
 	for _, o := range all {
 		if !off(o) {
 			right = append(right, o.Node)
@@ -189,7 +189,7 @@ func (f *findings) clocks(nodes []Node) {
 	}
 	slices.Sort(right)
 	for _, o := range all {
-		if d := o.Ahead - middle.Ahead; off(o) {
+		if d := o.Ahead - median.Ahead; off(o) {
 			word := "ahead of"
 			if d < 0 {
 				word = "behind"
@@ -199,13 +199,13 @@ func (f *findings) clocks(nodes []Node) {
 	}
 }
 
-// pair is two nodes between which something is wrong, and what.
+// pair is a problem between two nodes.
 type pair struct {
 	a, b string
 	what string
 }
 
-// paths judges the ways between nodes. What is wrong with one node is seen by all others, and told once.
+// paths evaluates the connections between nodes. All other nodes see one node's fault, but it is reported once.
 func (f *findings) paths(nodes []Node) {
 	for _, network := range []string{Management, ClusterNetwork} {
 		var down, short, slow []pair
@@ -216,7 +216,7 @@ func (f *findings) paths(nodes []Node) {
 				case p.Lost:
 					down = append(down, of)
 				case p.Passes < p.MTU:
-					of.what = lost(p)
+					of.what = describeMTULoss(p)
 					short = append(short, of)
 				case p.RoundTrip > slowPath:
 					of.what = ": " + round(p.RoundTrip).String() + " round trip"
@@ -224,14 +224,14 @@ func (f *findings) paths(nodes []Node) {
 				}
 			}
 		}
-		f.blame(PathDown, network, down)
-		f.blame(PathMTU, network, short)
-		f.blame(PathSlow, network, slow)
+		f.attribute(PathDown, network, down)
+		f.attribute(PathMTU, network, short)
+		f.attribute(PathSlow, network, slow)
 	}
 }
 
-// lost says how long packets may be on a path that loses those of this node's MTU.
-func lost(p Path) string {
+// describeMTULoss describes which packet sizes pass a path that drops packets of this node's MTU.
+func describeMTULoss(p Path) string {
 	s := fmt.Sprintf(": packets of %d bytes are dropped", p.MTU)
 	if p.Passes > 0 {
 		s += fmt.Sprintf(", packets of %d bytes arrive", p.Passes)
@@ -239,18 +239,18 @@ func lost(p Path) string {
 	return s
 }
 
-// blame tells of pairs by the fewest nodes that are in all of them: the one that is in the most first.
-func (f *findings) blame(c Code, network string, pairs []pair) {
+// attribute greedily attributes the pairs to few nodes, starting with the node that is in the most pairs.
+func (f *findings) attribute(c Code, network string, pairs []pair) {
 	for len(pairs) > 0 {
 		others := map[string][]string{}
-		note := func(node, other string) {
+		link := func(node, other string) {
 			if !slices.Contains(others[node], other) {
 				others[node] = append(others[node], other)
 			}
 		}
 		for _, p := range pairs {
-			note(p.a, p.b)
-			note(p.b, p.a)
+			link(p.a, p.b)
+			link(p.b, p.a)
 		}
 		names := slices.Sorted(maps.Keys(others))
 		worst := slices.MaxFunc(names, func(a, b string) int { return cmp.Compare(len(others[a]), len(others[b])) })

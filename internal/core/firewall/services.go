@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// macros are common services: name, what passes as protocol/destination ports/source ports, and a description. The names and ports are
-// those of Proxmox VE.
+// macros lists common services: name, matches as protocol/destination ports/source ports, and a description. The names
+// and ports are those of Proxmox VE.
 const macros = `Amanda|udp/10080 tcp/10080|Amanda backup
 Auth|tcp/113|Identification (ident)
 BGP|tcp/179|Border Gateway Protocol
@@ -97,7 +97,7 @@ Whois|tcp/43|Whois`
 // Macro is a name for a common service.
 type Macro struct{ Name, Description, parts string }
 
-// Macros are all there are, by name.
+// Macros returns all macros, sorted by name.
 func Macros() []Macro {
 	var out []Macro
 	for line := range strings.SplitSeq(macros, "\n") {
@@ -107,7 +107,7 @@ func Macros() []Macro {
 	return out
 }
 
-// findMacro looks for one whatever the case of its name.
+// findMacro looks up a macro, ignoring case.
 func findMacro(name string) (Macro, bool) {
 	for _, m := range Macros() {
 		if strings.EqualFold(m.Name, name) {
@@ -117,16 +117,16 @@ func findMacro(name string) (Macro, bool) {
 	return Macro{}, false
 }
 
-// protocols are those of /etc/protocols, by which a file may name them.
+// protocols are the names from /etc/protocols that a file may use.
 const protocols = ` icmp=1 igmp=2 ipencap=4 tcp=6 egp=8 igp=9 udp=17 dccp=33 ipv6=41 ipv6-route=43 ipv6-frag=44 rsvp=46 gre=47 esp=50 ah=51 ipv6-icmp=58 icmpv6=58 ` +
 	`ipv6-nonxt=59 ipv6-opts=60 eigrp=88 ospf=89 ipip=94 etherip=97 encap=98 pim=103 ipcomp=108 vrrp=112 l2tp=115 isis=124 sctp=132 udplite=136 mpls-in-ip=137 hip=139 `
 
-// services are the names of ports that are used in such files; the others have numbers.
+// services are the port names that firewall files commonly use; other ports must be numbers.
 const services = ` ftp-data=20 ftp=21 ssh=22 telnet=23 smtp=25 domain=53 bootps=67 bootpc=68 tftp=69 http=80 www=80 kerberos=88 pop3=110 sunrpc=111 ntp=123 ` +
 	`imap=143 imap2=143 snmp=161 snmp-trap=162 bgp=179 ldap=389 https=443 microsoft-ds=445 submissions=465 syslog=514 submission=587 ldaps=636 rsync=873 imaps=993 pop3s=995 ` +
 	`openvpn=1194 ms-sql-s=1433 nfs=2049 iscsi-target=3260 mysql=3306 ms-wbt-server=3389 sip=5060 xmpp-client=5222 postgresql=5432 http-alt=8080 `
 
-// icmpTypes and icmpv6Types are type and code, as iptables names them.
+// icmpTypes and icmpv6Types map the iptables names to type and code.
 const (
 	icmpTypes = ` any= echo-reply=0 destination-unreachable=3 network-unreachable=3/0 host-unreachable=3/1 protocol-unreachable=3/2 port-unreachable=3/3 ` +
 		`fragmentation-needed=3/4 source-route-failed=3/5 network-unknown=3/6 host-unknown=3/7 network-prohibited=3/9 host-prohibited=3/10 ` +
@@ -150,7 +150,7 @@ func lookUp(list, name string) (value string, ok bool) {
 	return value, ok
 }
 
-// protocol is the number of a protocol that is named or numbered, -1 for one that does not exist.
+// protocol returns the number of a protocol given by name or number, or -1 if it is unknown.
 func protocol(name string) int {
 	if value, ok := lookUp(protocols, strings.ToLower(name)); ok {
 		name = value
@@ -158,7 +158,7 @@ func protocol(name string) int {
 	return number(name, 255)
 }
 
-// number reads one from 0 to limit, -1 if it is none.
+// number parses an integer from 0 to limit, or returns -1.
 func number(s string, limit int) int {
 	n, err := strconv.Atoi(s)
 	if err != nil || n < 0 || n > limit || strconv.Itoa(n) != s {
@@ -177,7 +177,7 @@ func hasPorts(proto int) bool {
 	return proto == 6 || proto == 17 || proto == 33 || proto == 132 || proto == 136
 }
 
-// icmpType is type and code of a message that is named or numbered, "" for any.
+// icmpType returns the type and code of an ICMP message given by name or number, or "" for any.
 func icmpType(proto int, name string) (string, bool) {
 	list := icmpTypes
 	if proto == protoICMPv6 {

@@ -10,37 +10,38 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// From when on something is a problem.
+// Thresholds of findings.
 const (
-	// clocksApart is where logs of several nodes cannot be read side by side any more. chrony keeps a thousandth of it; a node whose clock is
-	// off by 2 s may not join.
-	clocksApart = 500 * time.Millisecond
-	// slowPath is a tenth of the heartbeat of the store.
+	// maxClockSkew is the offset at which logs of different nodes can no longer be correlated. chrony stays within a
+	// thousandth of it; a node whose clock is off by 2 s may not join.
+	maxClockSkew = 500 * time.Millisecond
+	// slowPath is a tenth of the store's heartbeat interval.
 	slowPath = 10 * time.Millisecond
-	// slowDisk is what the makers of etcd allow for its log, with some room for a disk that is busy just now.
+	// slowDisk is the log latency that etcd recommends, plus a margin for a busy disk.
 	slowDisk = 25 * time.Millisecond
-	// lateCopy is a while for which a job may wait for those before it.
-	lateCopy = 10 * time.Minute
-	// agingCertificate is time enough for a planned absence of the node.
+	// maxSyncDelay is how long a replication job may wait for earlier jobs.
+	maxSyncDelay = 10 * time.Minute
+	// agingCertificate leaves enough time for a planned absence of the node.
 	agingCertificate = 60 * 24 * time.Hour
-	// agingOwn is past the day on which programs renew the certificates of public authorities by themselves, a third of their time before the end.
-	agingOwn = 10 * 24 * time.Hour
+	// agingCustom is after the day on which ACME clients renew public certificates, when a third of the lifetime is
+	// left.
+	agingCustom = 10 * 24 * time.Hour
 )
 
-// Shares of a disk that are available, below which it gets full or is. fullState is what the store needs at the least: its log is cut in pieces
-// of 64 MiB, and one is made in advance.
+// The free shares below which a disk counts as filling or full. minStateSpace is the least that the store needs: its
+// log has segments of 64 MiB, and one is preallocated.
 const (
-	fillingShare = 0.10
-	fullShare    = 0.03
-	fullState    = 256 << 20
+	fillingShare  = 0.10
+	fullShare     = 0.03
+	minStateSpace = 256 << 20
 )
 
-// Judge says what is wrong, the worst first. nil: nothing, and there is nothing to note.
+// Evaluate returns the findings, the most severe first. It returns nil if there are none, not even notes.
 func Judge(f Facts) []Finding {
 	var out findings
 	if f.Cluster != nil {
 		out.cluster(*f.Cluster, f.Nodes)
-		out.copies(f.Cluster.Copies, f.Now)
+		out.replicationJobs(f.Cluster.Copies, f.Now)
 		out.replicas(f.Cluster.Replicas)
 	}
 	out.clocks(f.Nodes)
@@ -55,13 +56,13 @@ func Judge(f Facts) []Finding {
 		out.certificates(n, f.Now)
 	}
 	if len(f.Nodes) > 0 && !slices.ContainsFunc(f.Nodes, func(n Node) bool { return !n.Lab }) {
-		out.excuseLab()
+		out.downgradeForLab()
 	}
 	return out.sorted()
 }
 
-// excuseLab turns the warnings about what a lab's nodes cannot have into notes.
-func (f findings) excuseLab() {
+// downgradeForLab turns the warnings about what a lab's nodes cannot have into notes.
+func (f findings) downgradeForLab() {
 	usual := []Code{ClockFree, NamesSilent, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}
 	for i := range f {
 		if slices.Contains(usual, f[i].Code) {
@@ -107,7 +108,7 @@ func (f *findings) node(n Node) {
 		f.add(n.Name, ClockFree, "%s reports: %s", n.Clock.By, n.Clock.Says)
 	}
 	for _, name := range n.Names {
-		if wrong := strangers(n.Name, name); len(wrong) > 0 {
+		if wrong := foreignAddresses(n.Name, name); len(wrong) > 0 {
 			f.add(n.Name, NameWrong, "%s resolves to %s; the node has %s",
 				name.Name, enumerate(wrong), enumerate(name.Known))
 		}
@@ -117,9 +118,9 @@ func (f *findings) node(n Node) {
 	}
 }
 
-// strangers are the addresses to which a name leads on a node, and which its bearer does not have. A machine's own name may lead to a loopback address: Debian's
-// installer writes 127.0.1.1.
-func strangers(node string, n Name) []string {
+// foreignAddresses returns the addresses that a name resolves to on a node, but that the named node does not have. A
+// machine's own name may resolve to a loopback address: Debian's installer writes 127.0.1.1.
+func foreignAddresses(node string, n Name) []string {
 	return slices.DeleteFunc(slices.Clone(n.Leads), func(s string) bool {
 		a, err := netip.ParseAddr(s)
 		return slices.Contains(n.Known, s) || err == nil && a.IsLoopback() && n.Name == node
@@ -166,7 +167,7 @@ func (f *findings) disks(n Node) {
 		if d.Failed != "" {
 			f.add(n.Name, DiskFails, "%s: %s", d.Name, d.Failed)
 		}
-		f.space(n.Name, d.Name, d.Available, d.Total, fullState)
+		f.space(n.Name, d.Name, d.Available, d.Total, minStateSpace)
 		f.latency(n.Name, d.Name, d.Took)
 	}
 	for _, s := range n.Storages {
@@ -192,7 +193,7 @@ func (f *findings) disks(n Node) {
 	}
 }
 
-// space judges what is left of a disk that needs so much at the least.
+// space checks the free space of a disk that requires at least need bytes.
 func (f *findings) space(node, name string, left, total, need int64) {
 	if total == 0 {
 		return
@@ -272,7 +273,7 @@ func (f *findings) certificates(n Node, now time.Time) {
 	for _, c := range n.Certificates {
 		bad, aging, enough := CertificateBad, CertificateAging, agingCertificate
 		if c.Own {
-			bad, aging, enough = OwnCertBad, OwnCertAging, agingOwn
+			bad, aging, enough = OwnCertBad, OwnCertAging, agingCustom
 		}
 		switch left, day := c.Ends.Sub(now), c.Ends.UTC().Format("2006-01-02"); {
 		case c.Bad != "":
@@ -285,7 +286,7 @@ func (f *findings) certificates(n Node, now time.Time) {
 	}
 }
 
-// round leaves two digits that count.
+// round rounds to two significant digits.
 func round(d time.Duration) time.Duration {
 	for unit := time.Second; unit > time.Microsecond; unit /= 10 {
 		if d >= unit {
@@ -295,7 +296,7 @@ func round(d time.Duration) time.Duration {
 	return d
 }
 
-// enumerate joins words as a sentence does: "n1, n2 and n3".
+// enumerate joins words as in a sentence: "n1, n2 and n3".
 func enumerate(list []string) string {
 	if len(list) < 2 {
 		return strings.Join(list, "")
