@@ -166,7 +166,7 @@ func (d Disk) mark(ctx context.Context, snapshot string) (storage.Mark, error) {
 	return all[i], nil
 }
 
-// RemoveMark stops tracking the changes since a snapshot. It is idempotent.
+// Forget stops tracking the changes since a snapshot. It is idempotent.
 func (d Disk) Forget(ctx context.Context, snapshot string) error {
 	m, err := d.mark(ctx, snapshot)
 	if errors.Is(err, storage.ErrNotFound) {
@@ -179,7 +179,7 @@ func (d Disk) Forget(ctx context.Context, snapshot string) error {
 }
 
 // Snapshot takes a snapshot of a guest's disks for replication. Send can read their current content until Release, and
-// the changes from now on are tracked until RemoveMark. The states are read into memory. quiesce must run begin while
+// the changes from now on are tracked until Forget. The states are read into memory. quiesce must run begin while
 // the guest writes nothing; otherwise the disks are not consistent with each other. After an error, the caller calls
 // Release.
 func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string, quiesce func(begin func(context.Context) error) error) error {

@@ -152,10 +152,10 @@ func (r *fixture) io(command string) {
 
 func (r *fixture) ioOn(device, command string) {
 	r.t.Helper()
-	var said string
+	var output string
 	line := fmt.Sprintf("qemu-io -d %s %q", device, command)
-	if err := r.guest.Execute(r.t.Context(), "human-monitor-command", map[string]string{"command-line": line}, &said); err != nil || said != "" {
-		r.t.Errorf("%s: %s %v", command, said, err)
+	if err := r.guest.Execute(r.t.Context(), "human-monitor-command", map[string]string{"command-line": line}, &output); err != nil || output != "" {
+		r.t.Errorf("%s: %s %v", command, output, err)
 	}
 }
 
@@ -264,11 +264,11 @@ func (r *fixture) synced() (full bool) {
 	if err := r.cycle(); err != nil {
 		r.t.Fatalf("%v\n%s", err, strings.Join(r.log, "\n"))
 	}
-	said := strings.Join(r.log, "\n")
-	if strings.Contains(said, "WARN") {
-		r.t.Error(said)
+	output := strings.Join(r.log, "\n")
+	if strings.Contains(output, "WARN") {
+		r.t.Error(output)
 	}
-	return strings.Contains(said, ": full sync")
+	return strings.Contains(output, ": full sync")
 }
 
 // adopted returns the image from which the guest would start on the target.

@@ -27,8 +27,8 @@ func TestWhatATPMKeepsIsCopiedAsItWasWhileTheGuestStoodStill(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	moments := []string{"rep_100-0_1", "rep_100-0_2"}
-	for i, now := range moments {
+	snapshots := []string{"rep_100-0_1", "rep_100-0_2"}
+	for i, now := range snapshots {
 		want := make([]byte, size)
 		copy(want[i*size/2:], bytes.Repeat([]byte{byte(i + 1)}, 70<<10))
 		state := &dirty.State{Storage: near, Read: func(ctx context.Context) ([]byte, error) { return near.ReadRaw(ctx, v.ID, size) }}
@@ -38,7 +38,7 @@ func TestWhatATPMKeepsIsCopiedAsItWasWhileTheGuestStoodStill(t *testing.T) {
 		var sent bytes.Buffer
 		err = errors.Join(err, state.SendSince(t.Context(), v.ID, "", now, &sent), far.ReceiveInto(t.Context(), v.ID, &sent))
 		if i > 0 {
-			err = errors.Join(err, far.DeleteSnapshot(t.Context(), v.ID, moments[i-1]))
+			err = errors.Join(err, far.DeleteSnapshot(t.Context(), v.ID, snapshots[i-1]))
 		}
 		if err != nil {
 			t.Fatal(err)

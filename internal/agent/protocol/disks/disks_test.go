@@ -344,8 +344,8 @@ func TestTheCopyOfAShrunkTPMStateHasItsFullSize(t *testing.T) {
 	v, err := b.storages["nas"].Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw, Size: 4096})
 	b.must(err)
 	b.files[100] += "tpmstate0: " + v.ID + ",size=4M,version=v2.0\n"
-	if said, err := b.Rescan(t.Context(), 100, []string{"nas"}); err != nil || len(said) > 0 {
-		t.Errorf("rescan: %q, %v", said, err)
+	if lines, err := b.Rescan(t.Context(), 100, []string{"nas"}); err != nil || len(lines) > 0 {
+		t.Errorf("rescan: %q, %v", lines, err)
 	}
 	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 	b.must(b.Move(t.Context(), 100, disks.MoveRequest{Disk: "tpmstate0", Storage: "fast"}, t.Logf))

@@ -48,18 +48,18 @@ func TestFileSystemsAreHeldIfTheGuestAllowsIt(t *testing.T) {
 }
 
 func TestASilentAgentKeepsNobodyWaitingForAsLongAsACopyMayTake(t *testing.T) {
-	for name, silent := range map[string]bool{"it says nothing": true, "it says nothing once it is to hold its file systems": false} {
+	for name, unresponsive := range map[string]bool{"it says nothing": true, "it says nothing once it is to hold its file systems": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				inside := qgatest.Start()
 				defer inside.Close()
-				inside.Silence(silent)
+				inside.Silence(unresponsive)
 				inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) { return nil, qga.ErrNoAnswer })
 				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Hour)
 				defer cancel()
 				began := time.Now()
 				asked := tryFreeze(ctx, inside.Client(), t.Logf)
-				if took := time.Since(began); asked == silent || took > 2*time.Minute {
+				if took := time.Since(began); asked == unresponsive || took > 2*time.Minute {
 					t.Errorf("asked: %v, after %s", asked, took)
 				}
 			})

@@ -67,11 +67,11 @@ func TestARollbackTakesAsLongAsItAdvancesAndIgnoresACancellation(t *testing.T) {
 		b := slowBench(t, false, withSnapshot)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Minute)
 		defer cancel()
-		var said atomic.Value
-		logf := func(format string, args ...any) { said.Store(fmt.Sprintf(format, args...)) }
+		var lines atomic.Value
+		logf := func(format string, args ...any) { lines.Store(fmt.Sprintf(format, args...)) }
 		b.must(b.Rollback(ctx, 100, "one", false, logf))
 		b.unlocked(100)
-		if last := said.Load().(string); !strings.Contains(last, "a rollback cannot be cancelled") {
+		if last := lines.Load().(string); !strings.Contains(last, "a rollback cannot be cancelled") {
 			t.Errorf("the log ends with %q", last)
 		}
 	})

@@ -177,11 +177,11 @@ func (s *Service) hasReplicationSnapshots(ctx context.Context, volume string) (b
 	if isReplica(ctx, drv, volume) {
 		return false, model.Invalidf("disk", "%s is a replica and cannot be reassigned", volume)
 	}
-	keeper, ok := drv.(storage.Snapshotter)
+	snaps, ok := drv.(storage.Snapshotter)
 	if !ok {
 		return false, nil
 	}
-	names, err := ownSnapshots(ctx, keeper, volume, "")
+	names, err := ownSnapshots(ctx, snaps, volume, "")
 	for _, name := range names {
 		if !strings.HasPrefix(name, "_") && !snapsync.Made(name) {
 			return false, model.Invalidf("disk", "%s has the snapshot %q, which is not in the guest's configuration; "+

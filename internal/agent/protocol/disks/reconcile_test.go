@@ -42,12 +42,12 @@ func (g fakeGuests) Process(model.VMID) (disks.Process, error) { return g.guest,
 
 func TestFileSystemsGoOnWhenAnAgentWasKilledWhileTheyHeldStill(t *testing.T) {
 	const file = "agent: 1\nlock: snapshot\n\n[one]\nagent: 1\nsnapstate: prepare\n"
-	room := qmptest.NewRoom()
-	t.Cleanup(room.Close)
+	lab := qmptest.NewRoom()
+	t.Cleanup(lab.Close)
 	guest := fakeGuest{spec: qemu.Spec{VMID: 100, RunDir: t.TempDir(), GuestAgent: true}}
 	socket := filepath.Join(guest.spec.RunDir, "qmp")
 	b := &bench{t: t, files: map[model.VMID]string{100: file}}
-	machine := room.Start("n1")
+	machine := lab.Start("n1")
 	b.must(machine.Listen(t.Context(), socket))
 	var err error
 	guest.conn, err = qmp.Dial(t.Context(), socket)

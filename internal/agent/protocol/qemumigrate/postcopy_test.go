@@ -65,8 +65,8 @@ func TestWithAReturnPathTheTargetWaitsForTheSourcesWord(t *testing.T) {
 		time.Sleep(time.Second) // the source finishes as soon as it sees the commit
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		word, cont := slices.Index(w.points, "confirm #1"), slices.Index(w.points, "n2 command cont #1")
-		if word < 0 || cont < word {
+		confirm, cont := slices.Index(w.points, "confirm #1"), slices.Index(w.points, "n2 command cont #1")
+		if confirm < 0 || cont < confirm {
 			t.Errorf("the guest resumed without the confirmation: %q", w.points)
 		}
 	}))

@@ -231,10 +231,10 @@ func powerOff(name string) func(*world, context.CancelFunc) {
 
 // partition disconnects the two nodes from each other for a while. Both still reach the store.
 func partition(w *world, _ context.CancelFunc) {
-	set := func(cut bool) {
-		w.lab.Cut(cut)
+	set := func(partitioned bool) {
+		w.lab.Cut(partitioned)
 		w.mu.Lock()
-		w.partitioned = cut
+		w.partitioned = partitioned
 		w.mu.Unlock()
 	}
 	set(true)
@@ -468,7 +468,7 @@ func TestASourceDoesNotRunMemoryThatTheTargetOutran(t *testing.T) {
 }
 
 func TestATargetDoesNotRunMemoryThatTheSourceOutran(t *testing.T) {
-	for name, strike := range map[string]func(w *world){
+	for name, inject := range map[string]func(w *world){
 		"without a quorum": func(w *world) {
 			w.nodes[nodeB].store.SetQuorum(false)
 			later(w, 40*time.Second, func() { w.nodes[nodeB].store.SetQuorum(true) })
@@ -481,7 +481,7 @@ func TestATargetDoesNotRunMemoryThatTheSourceOutran(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(w *world) {
 				w.injectAt("n1 received #1", func() {
-					strike(w)
+					inject(w)
 					later(w, 10*time.Second, func() { powerOff(nodeA)(w, nil) })
 				})
 				w.migrate(w.ctx)

@@ -63,12 +63,12 @@ func write(t *testing.T, q *realQEMU, value, place int) {
 
 func writeBytes(t *testing.T, q *realQEMU, value, place, length int) {
 	t.Helper()
-	var said string
+	var output string
 	command := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d %dM %d"`,
 		value, place, length)
-	err := q.conn.Execute(t.Context(), "human-monitor-command", map[string]string{"command-line": command}, &said)
-	if err != nil || said != "" {
-		t.Errorf("write: %s %v", said, err)
+	err := q.conn.Execute(t.Context(), "human-monitor-command", map[string]string{"command-line": command}, &output)
+	if err != nil || output != "" {
+		t.Errorf("write: %s %v", output, err)
 	}
 }
 

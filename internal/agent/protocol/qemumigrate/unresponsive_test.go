@@ -222,8 +222,8 @@ func TestASilentSourceIsFreedOnlyIfTheGuestIsItsNodes(t *testing.T) {
 			}
 			n := Note{Role: migrate.RoleSource, Task: "UPID:1", Peers: []string{"127.0.0.1:7"}}
 			n.IntentRevision = write(intentKey(guest), model.Intent{VMID: guest, Source: nodeA, Target: nodeB, Task: n.Task})
-			notes, freed := &memStates{}, false
-			d := TargetDeps{Deps: Deps{Node: nodeA, Store: s, Notes: notes}, BreakConnections: func(model.VMID, []netip.AddrPort) error {
+			states, freed := &memStates{}, false
+			d := TargetDeps{Deps: Deps{Node: nodeA, Store: s, Notes: states}, BreakConnections: func(model.VMID, []netip.AddrPort) error {
 				freed = true
 				return nil
 			}}
@@ -235,7 +235,7 @@ func TestASilentSourceIsFreedOnlyIfTheGuestIsItsNodes(t *testing.T) {
 			if c.back {
 				write(model.GuestConfigKey(c.file, guest), "name: probe\n")
 			}
-			if err := notes.Save(guest, n); err != nil {
+			if err := states.Save(guest, n); err != nil {
 				t.Fatal(err)
 			}
 			got, err := d.unblock(t.Context(), guest)

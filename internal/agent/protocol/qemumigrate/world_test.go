@@ -152,15 +152,15 @@ func (w *world) point(name string) {
 	w.count[name]++
 	id := fmt.Sprintf("%s #%d", name, w.count[name])
 	w.points = append(w.points, id)
-	strike := w.inject
-	if id != w.at || w.injected || strike == nil {
-		strike = nil
+	inject := w.inject
+	if id != w.at || w.injected || inject == nil {
+		inject = nil
 	} else {
 		w.injected = true
 	}
 	w.mu.Unlock()
-	if strike != nil {
-		strike()
+	if inject != nil {
+		inject()
 	}
 }
 
@@ -458,8 +458,8 @@ func (p peer) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, err
 	}
 	answer, err := t.Prepare(ctx, r)
 	p.w.point("prepare answer")
-	if _, cut := p.reach(); cut != nil {
-		return PrepareAnswer{}, cut
+	if _, unreachable := p.reach(); unreachable != nil {
+		return PrepareAnswer{}, unreachable
 	}
 	return answer, err
 }
@@ -529,7 +529,7 @@ func (w *world) manage() {
 
 func (w *world) checkNode(name string) {
 	w.mu.Lock()
-	silent := w.nodes[name].isolatedAt
+	isolatedAt := w.nodes[name].isolatedAt
 	w.mu.Unlock()
 	d := Deps{Node: managerNode, Store: w.managerStore}
 	live, kv, err := getJSON[model.Live](w.ctx, d, model.LivePrefix+name, store.Linearizable)
@@ -537,11 +537,11 @@ func (w *world) checkNode(name string) {
 		return
 	}
 	switch {
-	case !silent.IsZero() && !live.Fenced && time.Since(silent) > 12*time.Second:
+	case !isolatedAt.IsZero() && !live.Fenced && time.Since(isolatedAt) > 12*time.Second:
 		w.write(kv, model.Live{Epoch: live.Epoch + 1, Fenced: true, By: managerNode})
-	case !silent.IsZero() && live.Fenced:
+	case !isolatedAt.IsZero() && live.Fenced:
 		w.takeOver(d, name)
-	case silent.IsZero() && live.Fenced:
+	case isolatedAt.IsZero() && live.Fenced:
 		w.write(kv, model.Live{Epoch: live.Epoch}) // it is back and registers again
 	}
 }
@@ -676,24 +676,24 @@ type memStates struct {
 	m  map[model.VMID]Note
 }
 
-func (n *memStates) Save(id model.VMID, note Note) error {
+func (n *memStates) Save(id model.VMID, local Note) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.m == nil {
 		n.m = map[model.VMID]Note{}
 	}
-	n.m[id] = note
+	n.m[id] = local
 	return nil
 }
 
 func (n *memStates) Load(id model.VMID) (Note, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	note, ok := n.m[id]
+	local, ok := n.m[id]
 	if !ok {
 		return Note{}, model.ErrNotFound
 	}
-	return note, nil
+	return local, nil
 }
 
 func (n *memStates) Remove(id model.VMID) error {
@@ -717,11 +717,11 @@ func (n *memStates) list() []model.VMID {
 // agentStates is a node's StateStore as one run of its agent sees it.
 type agentStates struct{ a *agent }
 
-func (n agentStates) Save(id model.VMID, note Note) error {
+func (n agentStates) Save(id model.VMID, local Note) error {
 	if n.a.isDead() {
 		return errDead
 	}
-	return n.a.m.states.Save(id, note)
+	return n.a.m.states.Save(id, local)
 }
 
 func (n agentStates) Load(id model.VMID) (Note, error) {

@@ -81,7 +81,7 @@ func TestWhatWaitedForItsNextStartIsInATemplate(t *testing.T) {
 	}
 }
 
-// What speaks against the node is said before hours of copying.
+// The target must refuse before the copy, which can take hours.
 func TestACloneForANodeThatDoesNotTakeItIsNotMade(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")

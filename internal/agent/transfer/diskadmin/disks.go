@@ -52,7 +52,7 @@ type Deps struct {
 	Recoverable *recoverable.Checker
 }
 
-// Service offers what package disks does as tasks; it implements api.GuestSnapshots and api.GuestDisks.
+// Service runs the operations of package disks as tasks. It implements api.GuestSnapshots and api.GuestDisks.
 type Service struct{ Deps }
 
 // New returns a new [Service]. It starts nothing.
@@ -60,28 +60,30 @@ func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// settlePace is how often locks are looked for under which nobody works.
-const settlePace = 10 * time.Second
+// reconcileInterval is how often the node looks for interrupted operations.
+const reconcileInterval = 10 * time.Second
 
-// settling is how it goes with one guest. While it is busy the other fields are those of who works on it.
-type settling struct {
-	busy     atomic.Bool
-	next     time.Time
-	patience time.Duration
+// reconcileState is the retry state of one guest. While busy is set, the other fields belong to the goroutine that
+// works on the guest.
+type reconcileState struct {
+	busy    atomic.Bool
+	next    time.Time
+	backoff time.Duration
 }
 
-// RecoverInterrupted settles what earlier agents have left, and what could not be taken back at once: all guests beside each other, since a QEMU or a storage may hang.
-// It tries each guest less and less often.
+// RecoverInterrupted completes or undoes the operations that earlier agents have left, and those that could not be
+// undone at once, until ctx ends. It handles guests concurrently, since a QEMU or a storage may hang, and retries each
+// with a backoff.
 func (g *Service) RecoverInterrupted(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { g.sweepBackups(ctx) })
-	all := map[model.VMID]*settling{}
+	all := map[model.VMID]*reconcileState{}
 	for ctx.Err() == nil {
 		for _, f := range g.Files.List() {
 			s := all[f.ID]
 			if s == nil {
-				s = &settling{}
+				s = &reconcileState{}
 				all[f.ID] = s
 			}
 			if s.busy.Load() {
@@ -89,7 +91,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 			}
 			entry := g.Processes.Get(f.ID)
 			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Capture().Active) { // the guest may be paused, or its file systems frozen
-				s.next, s.patience = time.Time{}, 0
+				s.next, s.backoff = time.Time{}, 0
 			} else if !g.Disks.Unsettled(f.ID, f.Config, entry != nil) {
 				continue
 			}
@@ -99,28 +101,28 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 			s.busy.Store(true)
 			wg.Go(func() {
 				defer s.busy.Store(false)
-				if err := g.settle(ctx, f.ID); err != nil {
+				if err := g.reconcile(ctx, f.ID); err != nil {
 					g.Log.Warn("cannot clean up after an interrupted operation yet", "vmid", f.ID, "err", err)
-					s.patience = min(max(2*s.patience, settlePace), time.Hour)
-					s.next = time.Now().Add(s.patience)
+					s.backoff = min(max(2*s.backoff, reconcileInterval), time.Hour)
+					s.next = time.Now().Add(s.backoff)
 				}
 			})
 		}
-		state.Sleep(ctx, settlePace)
+		state.Sleep(ctx, reconcileInterval)
 	}
 }
 
 // sweepBackups deletes what interrupted backups have left on this node, until ctx ends.
 func (g *Service) sweepBackups(ctx context.Context) {
 	for ctx.Err() == nil {
-		pause := settlePace
+		pause := reconcileInterval
 		for _, id := range g.Disks.BackupsLeft() {
 			if p := qemuvm.Of(g.Processes.Get(id)); g.Processes.Unknown(id) != nil || p != nil && p.Capture().Active {
 				continue // QEMU may have them open
 			}
 			if f, err := g.Files.Own(id); err == nil && f.Config.Lock() == pveconf.LockBackup &&
 				g.Disks.Unsettled(id, f.Config, false) {
-				continue // Settle comes first, and needs the same lock
+				continue // Reconcile comes first, and needs the same lock
 			}
 			ctx, unlock, err := g.Tasks.Locks.TryLockInterruptible(ctx, id, "cleanup of an interrupted backup")
 			if err != nil {
@@ -128,7 +130,7 @@ func (g *Service) sweepBackups(ctx context.Context) {
 			}
 			if err := g.Disks.SweepBackup(ctx, id); err != nil {
 				g.Log.Warn("cannot clean up after an interrupted backup yet", "vmid", id, "err", err)
-				pause = 30 * settlePace
+				pause = 30 * reconcileInterval
 			}
 			unlock()
 		}
@@ -136,10 +138,10 @@ func (g *Service) sweepBackups(ctx context.Context) {
 	}
 }
 
-func (g *Service) settle(ctx context.Context, id model.VMID) error {
+func (g *Service) reconcile(ctx context.Context, id model.VMID) error {
 	unlock, err := g.Tasks.Locks.TryLock(id, "cleanup of an interrupted operation")
 	if err != nil {
-		return nil //nolint:nilerr // somebody works on it
+		return nil //nolint:nilerr // another operation is running
 	}
 	defer unlock()
 	logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
@@ -158,7 +160,7 @@ func (g *Service) storageNames() (names []string, err error) {
 	return names, err
 }
 
-// begin starts a task on a guest after check has found nothing against it.
+// begin starts a task on a guest if check succeeds.
 func (g *Service) begin(ctx context.Context, typ string, id model.VMID, what string, check func() error, f func(context.Context, *task.Task) error) (string, error) {
 	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
 		return "", err
@@ -254,7 +256,7 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 		if err := g.Disks.CheckDelete(ctx, id, name); !errors.Is(err, model.ErrNotFound) {
 			return err
 		}
-		return nil // clients look for that in the end of a task
+		return nil // clients expect this error as the task's result
 	}
 	return g.begin(ctx, g.taskType(id, "delsnapshot"), id, "snapshot deletion", check,
 		func(ctx context.Context, t *task.Task) error {
@@ -262,7 +264,8 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 		})
 }
 
-// Rollback implements api.GuestSnapshots. An HA resource that is to run is started by HA afterwards, whatever start says.
+// Rollback implements api.GuestSnapshots. HA afterwards starts a resource whose requested state is started, regardless
+// of start.
 func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool) (string, error) {
 	return g.begin(ctx, g.taskType(id, "rollback"), id, "rollback", func() error {
 		if err := errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckRollback(ctx, id, name)); err != nil {
@@ -281,12 +284,12 @@ func (g *Service) ResizeDisk(ctx context.Context, id model.VMID, r api.ResizeDis
 	want.SkipLock = r.SkipLock
 	return g.begin(ctx, "resize", id, guest.LockResize, func() error {
 		_, _, err := g.Disks.CheckResize(ctx, id, r.Disk, want)
-		return errors.Join(g.sameDigest(id, r.Digest), err)
+		return errors.Join(g.checkDigest(id, r.Digest), err)
 	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Resize(ctx, id, r.Disk, want, t.Logf) })
 }
 
-// sameDigest refuses a change that was decided by an older file.
-func (g *Service) sameDigest(id model.VMID, digest string) error {
+// checkDigest refuses a change that is based on an older configuration.
+func (g *Service) checkDigest(id model.VMID, digest string) error {
 	f, err := g.Files.Readable(id)
 	if err != nil {
 		return err
@@ -301,7 +304,7 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	}
 	want := disks.MoveRequest{Disk: r.Disk, Storage: r.Storage, Format: storage.Format(r.Format), Delete: r.Delete}
 	check := func() error {
-		return cmp.Or(g.sameDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.checkMoveRecoverable(id, r))
+		return cmp.Or(g.checkDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.checkMoveRecoverable(id, r))
 	}
 	if r.Check {
 		return "", check()
@@ -327,7 +330,7 @@ func (g *Service) ExportDisk(ctx context.Context, id model.VMID, r api.ExportDis
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Export(ctx, id, want, t.Logf) })
 }
 
-// Clone implements api.GuestDisks. A template never changes, so any number of its clones are made at once.
+// Clone implements api.GuestDisks. A template never changes, so any number of its clones can be created concurrently.
 func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) (string, error) {
 	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
 		return "", err
@@ -350,7 +353,7 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	if err := g.Disks.CheckClone(ctx, id, want); err != nil {
 		return "", err
 	}
-	if err := g.mayGo(ctx, id, r); err != nil {
+	if err := g.checkCloneTarget(ctx, id, r); err != nil {
 		return "", err
 	}
 	limit, err := g.cloneBandwidth(id, r)
@@ -374,8 +377,8 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	return upid, err
 }
 
-// mayGo refuses a clone for another node that would be on a storage which that one does not have, or that it cannot take.
-func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) error {
+// checkCloneTarget refuses a clone for another node if that node lacks one of its storages or cannot accept it.
+func (g *Service) checkCloneTarget(ctx context.Context, id model.VMID, r api.CloneRequest) error {
 	if r.Target == "" || r.Target == g.Node {
 		return nil
 	}
@@ -396,7 +399,7 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	}
 	clone := from.Likeness()
 	for _, d := range from.OwnDisks() {
-		clone.Delete(d.Key) // it is yet to be made
+		clone.Delete(d.Key) // the volume does not exist yet
 		name, _ := state.VolumeStorage(d.Value)
 		if r.Storage != "" {
 			name = r.Storage
@@ -410,7 +413,7 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 		}
 	}
 	for _, d := range clone.Disks() {
-		clone.Delete(d.Key) // a CD can be taken out, and what cloud-init reads is made anew
+		clone.Delete(d.Key) // a CD can be ejected, and the cloud-init drive is regenerated
 	}
 	if f.Kind() == model.CT {
 		clone = from.Likeness() // a container needs its rootfs, so the check uses the source's
@@ -428,7 +431,7 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	})
 }
 
-// lockBoth takes the lock of a guest that is cloned, unless it is a template, and that of the clone. Clones of a guest that is off share its lock.
+// lockBoth locks the clone and, unless that is a template, its source. Clones of a stopped guest share its lock.
 func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 	to, err := g.Tasks.Locks.TryLock(clone, "clone of "+id.String())
 	if err != nil {
@@ -438,7 +441,8 @@ func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 		return to, nil
 	}
 	from, err := g.Tasks.Locks.TryLock(id, guest.LockClone)
-	if err == nil && (g.Processes.Get(id) != nil || g.Processes.Unknown(id) != nil) { // asked under the lock: nobody starts it now
+	// checked under the lock, so it cannot start now
+	if err == nil && (g.Processes.Get(id) != nil || g.Processes.Unknown(id) != nil) {
 		from()
 		from, err = g.Tasks.Locks.TryLock(id, "live clone")
 	}
@@ -451,17 +455,18 @@ func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 
 // MakeTemplate implements api.GuestDisks.
 func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) (string, error) {
-	return g.begin(ctx, g.taskType(id, "template"), id, "template", func() error { return cmp.Or(g.noResource(id), g.Disks.CheckTemplate(ctx, id)) },
+	return g.begin(ctx, g.taskType(id, "template"), id, "template", func() error { return cmp.Or(g.checkNotManaged(id), g.Disks.CheckTemplate(ctx, id)) },
 		func(ctx context.Context, t *task.Task) error {
-			if err := g.Editor.EditLocked(ctx, id, api.GuestEdit{}, t.Logf); err != nil { // what waits for the next start holds now: a template has none
+			// apply pending changes, since a template never starts
+			if err := g.Editor.EditLocked(ctx, id, api.GuestEdit{}, t.Logf); err != nil {
 				return err
 			}
 			return g.Disks.Template(ctx, id, disk, t.Logf)
 		})
 }
 
-// noResource refuses what HA would fight against.
-func (g *Service) noResource(id model.VMID) error {
+// checkNotManaged refuses an HA resource.
+func (g *Service) checkNotManaged(id model.VMID) error {
 	if g.Resources.IsManaged(id) {
 		return model.Errorf(model.ErrBusy, "guest %s is an HA resource; run `sauh ha remove %s` first",
 			id, g.Files.Kind(id).SID(id))
@@ -469,7 +474,7 @@ func (g *Service) noResource(id model.VMID) error {
 	return nil
 }
 
-// SuspendToDisk implements api.GuestDisks. An HA resource is asked to stay stopped first, or HA would start it again.
+// SuspendToDisk implements api.GuestDisks. It first sets an HA resource to stopped, so that HA does not start it again.
 func (g *Service) SuspendToDisk(ctx context.Context, id model.VMID, where string) (string, error) {
 	return g.begin(ctx, "qmsuspend", id, "hibernation", func() error {
 		return errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckSuspend(ctx, id))

@@ -20,7 +20,8 @@ func TestHAKeepsAGuestThatCouldNotBeSuspended(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
 	q := n.MachineOf(true)
-	err := n.Run(n.Member.Backend.Disks.SuspendToDisk(t.Context(), 100, "")) // it has no disk, so its memory has no place
+	// without a disk, there is no storage for its memory
+	err := n.Run(n.Member.Backend.Disks.SuspendToDisk(t.Context(), 100, ""))
 	if err == nil || !strings.Contains(err.Error(), "vmstatestorage") {
 		t.Error(err)
 	}
@@ -44,7 +45,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 	check := func() error {
 		upid, err := n.Member.Backend.Disks.MoveDisk(t.Context(), 101, api.MoveDiskRequest{Disk: "virtio0", Storage: "own", Check: true})
 		if upid != "" {
-			t.Errorf("a question began the task %s", upid)
+			t.Errorf("a check started the task %s", upid)
 		}
 		return err
 	}
@@ -75,7 +76,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 	n.Sync()
 	testutil.Must(t, check())
 	if disk := n.GuestConfig(101)["virtio0"]; !strings.HasPrefix(disk, "fast:") {
-		t.Errorf("a question moved the disk: %s", disk)
+		t.Errorf("a check moved the disk: %s", disk)
 	}
 	testutil.Must(t, move())
 }

@@ -53,10 +53,10 @@ func (g *Service) planReassign(ctx context.Context, id model.VMID, r api.Reassig
 		err = model.Invalidf("target-vmid", "Both %ss need to be on the same node (%s != %s); migrate one of them first",
 			g.Files.Kind(id).Noun(), g.Node, target.Node)
 	}
-	if err := cmp.Or(err, g.sameDigest(id, r.Digest)); err != nil {
+	if err := cmp.Or(err, g.checkDigest(id, r.Digest)); err != nil {
 		return disks.Reassignment{}, err
 	}
-	if err := cmp.Or(g.Files.CheckWritable(r.Target, g.Quorate()), g.sameDigest(r.Target, r.TargetDigest)); err != nil {
+	if err := cmp.Or(g.Files.CheckWritable(r.Target, g.Quorate()), g.checkDigest(r.Target, r.TargetDigest)); err != nil {
 		return disks.Reassignment{}, fmt.Errorf("%s %s: %w", target.Kind().Noun(), r.Target, err)
 	}
 	want := disks.ReassignRequest{Disk: r.Disk, Target: r.Target, TargetDisk: cmp.Or(r.TargetDisk, r.Disk)}

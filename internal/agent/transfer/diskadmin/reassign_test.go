@@ -24,7 +24,7 @@ const (
 	diskLine = "scsi0: " + ownDisk + ",discard=on,size=1M,ssd=1\n"
 )
 
-// twoGuests has guest 100 with a disk that starts with "data", and guest 101 with a disk of its own.
+// twoGuests has guest 100 with a disk that starts with "data", and guest 101 with its own disk.
 func twoGuests(t *testing.T) (n *agenttest.Node, dir string) {
 	t.Helper()
 	agenttest.RequireQEMUImg(t)
@@ -114,7 +114,7 @@ func TestReassignRefusesWithoutChangingAnything(t *testing.T) {
 	}
 }
 
-// Failing every write from one on leaves the store as a crash at that point does.
+// Failing all writes from some point on leaves the store as a crash at that point would.
 func TestAnInterruptedReassignLeavesTheDataWithExactlyOneGuest(t *testing.T) {
 	for allowed := 0; ; allowed++ {
 		n, dir := twoGuests(t)
@@ -198,8 +198,8 @@ func TestResizeSkipsALockButNotAnInterruptedOperation(t *testing.T) {
 func TestADryRescanChangesNothing(t *testing.T) {
 	n, _ := twoGuests(t)
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
-	said := testutil.Value(n.Member.Backend.Disks.Rescan(t.Context(), 100, true))(t)
-	if len(said) != 1 || !strings.Contains(said[0], ownDisk) || len(n.GuestConfig(100)) != 1 {
-		t.Errorf("the rescan said %q and left %v", said, n.GuestConfig(100))
+	lines := testutil.Value(n.Member.Backend.Disks.Rescan(t.Context(), 100, true))(t)
+	if len(lines) != 1 || !strings.Contains(lines[0], ownDisk) || len(n.GuestConfig(100)) != 1 {
+		t.Errorf("the rescan said %q and left %v", lines, n.GuestConfig(100))
 	}
 }

@@ -57,7 +57,7 @@ func (g *Service) Reattach(ctx context.Context, id model.VMID, r api.ReattachReq
 	return p.apply(ctx, r.Allow)
 }
 
-// reattachPlan decides under which keys a guest gets the lines back that it has left behind.
+// reattachPlan decides under which keys a guest gets back the configuration lines that a recovery has left behind.
 type reattachPlan struct {
 	*Service
 	guest    state.Guest
@@ -137,7 +137,7 @@ func (p *reattachPlan) taken(key string, cd bool) bool {
 	return slices.ContainsFunc(values, func(v string) bool { return v != "" && (!cd || state.LeftVolume(v) != "none") })
 }
 
-// checkVolume says why the guest cannot have the volume of a line on this node.
+// checkVolume returns an error if the guest cannot use the volume of a line on this node.
 func (p *reattachPlan) checkVolume(ctx context.Context, l state.LeftLine) error {
 	volume := l.Volume()
 	if l.IsCD() {
@@ -148,10 +148,10 @@ func (p *reattachPlan) checkVolume(ctx context.Context, l state.LeftLine) error 
 		case l.Node == p.Node || p.storages.LocalReason([]pveconf.Disk{{Volume: volume}}) == "":
 			return fmt.Errorf("%w; restore the image, or drop this line with --discard", err)
 		}
-		return fmt.Errorf("node %s does not have this image; upload it there, or %s", p.Node, p.wayBack(l.Node))
+		return fmt.Errorf("node %s does not have this image; upload it there, or %s", p.Node, p.migrateHint(l.Node))
 	}
 	if !l.IsOn(p.Node, p.storages.All) {
-		return fmt.Errorf("only node %s has it; %s", l.Node, p.wayBack(l.Node))
+		return fmt.Errorf("only node %s has it; %s", l.Node, p.migrateHint(l.Node))
 	}
 	if _, onStorage := state.VolumeStorage(volume); !onStorage {
 		return nil
@@ -166,8 +166,8 @@ func (p *reattachPlan) checkVolume(ctx context.Context, l state.LeftLine) error 
 	return err
 }
 
-// wayBack says how the guest gets to a node.
-func (p *reattachPlan) wayBack(node string) string {
+// migrateHint tells the user how to bring the guest to a node.
+func (p *reattachPlan) migrateHint(node string) string {
 	migrate := fmt.Sprintf("%s migrate %s --to %s", p.guest.Kind().Command(), p.guest.ID, node)
 	switch {
 	case p.Processes.Get(p.guest.ID) == nil:

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// checkRecoverable refuses a change of a guest's configuration that takes away its protection by HA.
+// checkRecoverable refuses a configuration change after which HA could not recover the guest.
 func (g *Service) checkRecoverable(id model.VMID, change func(*pveconf.Guest) error) error {
 	f, err := g.Files.Readable(id)
 	if err != nil {

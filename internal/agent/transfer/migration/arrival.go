@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// What the source of a restart migration asks of the target.
+// The peer requests of a restart migration.
 const (
 	changesPath = "migrate/changes"
 	startPath   = "migrate/start"
@@ -31,7 +31,7 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := a.expects(ctx, certs.PeerName(r.TLS), id); err != nil {
+	if err := a.checkMigrationFrom(ctx, certs.PeerName(r.TLS), id); err != nil {
 		return "", err
 	}
 	drv, err := a.Storages.Driver(q.Get("storage"))
@@ -52,7 +52,7 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 			return "", fmt.Errorf("allocate a volume on node %s: %w", a.Node, err)
 		}
 		volume = v.ID
-	} else if noted, err := a.Leftovers.hasPlain(id, volume); !noted {
+	} else if recorded, err := a.Leftovers.hasPlain(id, volume); !recorded {
 		return "", errors.Join(err, model.Errorf(model.ErrConflict, "%s was not created by this migration", volume))
 	}
 	file, format, err := drv.File(ctx, volume)
@@ -87,14 +87,14 @@ func (a *Target) start(ctx context.Context, _ string, id model.VMID) (log []stri
 			err := a.startHere(ctx, id, func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) })
 			return log, err
 		}
-		if state.Sleep(ctx, lockPace); ctx.Err() != nil { // HA may be starting it
+		if state.Sleep(ctx, lockInterval); ctx.Err() != nil { // HA may be starting it
 			return nil, busy
 		}
 	}
 }
 
-// lockPace is how often a lock is tried while a container is down.
-const lockPace = 50 * time.Millisecond
+// lockInterval is how often a lock is retried while a container is down.
+const lockInterval = 50 * time.Millisecond
 
 // clear deletes the copies of a migration that failed, without waiting for [Leftovers.Run].
 func (a *Target) clear(ctx context.Context, _ string, id model.VMID) (none struct{}, err error) {
@@ -108,6 +108,6 @@ func (a *Target) clear(ctx context.Context, _ string, id model.VMID) (none struc
 		if !errors.Is(err, storage.ErrInUse) || ctx.Err() != nil {
 			return none, err
 		}
-		state.Sleep(ctx, lockPace)
+		state.Sleep(ctx, lockInterval)
 	}
 }

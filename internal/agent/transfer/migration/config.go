@@ -15,10 +15,11 @@ import (
 	hostnetwork "sauh.dev/sauh/internal/host/network"
 )
 
-// moveConfig is how a guest is moved: by what the person says now, else by the guest's file, else by datacenter.cfg, else as usual. disks: it runs and
-// takes disks along. old is why the two nodes cannot do post-copy, nil if they can. instead is what the task's log has to say of a wish of datacenter.cfg
-// that cannot be, "" if there is none.
-func moveConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, old error) (c migrate.Config, instead string, err error) {
+// migrationConfig returns the settings of a migration. The request takes precedence over the guest's configuration,
+// that over datacenter.cfg, and that over the defaults. disks is set for a live migration with local disks. old is why
+// QEMU cannot do post-copy, or nil. instead is a line for the task's log if a setting of datacenter.cfg had to be
+// replaced, and otherwise "".
+func migrationConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, old error) (c migrate.Config, instead string, err error) {
 	c = migrate.Defaults()
 	c.Disks = disks
 	c.Bandwidth = withGuestLimit(r.Bandwidth().Limit(pveconf.TransferMigration, dc.LimitKiB), guest)
@@ -42,16 +43,16 @@ func moveConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.Datacente
 	}
 	c.Stream = withChannels(c.Stream, r)
 	c, instead, err = withConvergence(c, r, dc, old)
-	return allowPause(c, r, guest), instead, err
+	return withDowntime(c, r, guest), instead, err
 }
 
-// withConvergence adds what is done for a guest that writes too fast. Post-copy could lose a source with disks that the target needs, and an old QEMU
-// cannot do it: then it is refused if the person asks for it, and the guest gets the usual if only datacenter.cfg does, which must not keep drains and
-// HA from moving it.
+// withConvergence adds the convergence policy. Post-copy is impossible with an old QEMU, and with local disks, because
+// the source could fail with data that the target needs. It is then refused if the request asks for it. If only
+// datacenter.cfg does, throttling is used, so that drains and HA can still migrate the guest.
 func withConvergence(c migrate.Config, r api.MigrateRequest, dc pveconf.DatacenterMigration, old error) (_ migrate.Config, instead string, err error) {
 	if r.Convergence != "" {
 		c.Converge = migrate.Policy(r.Convergence)
-	} else if dc.Convergence != "" && r.Channels == 0 && r.Compression == "" { // somebody who asks for these does not mean post-copy
+	} else if dc.Convergence != "" && r.Channels == 0 && r.Compression == "" { // these options rule out post-copy
 		c.Converge = migrate.Policy(dc.Convergence)
 	}
 	switch {
@@ -74,16 +75,16 @@ func withConvergence(c migrate.Config, r api.MigrateRequest, dc pveconf.Datacent
 	return c, "", nil
 }
 
-// withChannels adds the connections beside the first and what is done to what they carry. They are there for what encryption costs, so a copy in the clear has none
-// unless somebody asks: it was as fast as bare QEMU's without, and a fifth slower with them.
+// withChannels sets the multifd channels and their compression. They offset the cost of encryption, so an unencrypted
+// stream has none unless they are requested: without them it was as fast as bare QEMU, and with them a fifth slower.
 func withChannels(s migrate.Stream, r api.MigrateRequest) migrate.Stream {
-	usual := max(s.Channels, 1)
+	channels := max(s.Channels, 1)
 	if !s.Secure {
 		s.Channels, s.Compression = 0, ""
 	}
 	switch r.Compression {
 	case "zstd":
-		s.Channels, s.Compression = usual, r.Compression
+		s.Channels, s.Compression = channels, r.Compression
 	case "none":
 		s.Compression = ""
 	}
@@ -96,11 +97,11 @@ func withChannels(s migrate.Stream, r api.MigrateRequest) migrate.Stream {
 // withGuestLimit lowers a limit in bytes per second to the guest's migrate_speed, which no request overrides.
 func withGuestLimit(limit int64, guest *pveconf.Guest) int64 {
 	text, _ := guest.Get("migrate_speed")
-	speed, _ := strconv.ParseInt(text, 10, 64) // MB/s; the file was checked
+	speed, _ := strconv.ParseInt(text, 10, 64) // MB/s; the configuration was validated
 	return pveconf.LowerLimit(limit, min(max(speed, 0), 1<<30)<<20)
 }
 
-// diskBandwidth returns the limit for the disks that move with a guest, in bytes per second; 0 is none.
+// diskBandwidth returns the limit for the disks that migrate with a guest, in bytes per second; 0 is none.
 func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, along []qemumigrate.Disk) (int64, error) {
 	if len(along) == 0 {
 		return 0, nil
@@ -122,10 +123,10 @@ const oneChannelBelow = 1 << 20
 // pace it, and QEMU lets each channel exceed the limit by up to 5 MiB/s.
 const unpacedChannelsFrom = 64 << 20
 
-// pauses is how much longer than a pause that somebody asks for the limits are that go with it.
-const pauses = 5
+// switchoverFactor is the minimum switchover limit, as a multiple of the requested downtime.
+const switchoverFactor = 5
 
-func allowPause(c migrate.Config, r api.MigrateRequest, guest *pveconf.Guest) migrate.Config {
+func withDowntime(c migrate.Config, r api.MigrateRequest, guest *pveconf.Guest) migrate.Config {
 	pause := r.Downtime
 	if text, ok := guest.Get("migrate_downtime"); ok && pause == 0 {
 		seconds, _ := strconv.ParseFloat(text, 64)
@@ -134,12 +135,12 @@ func allowPause(c migrate.Config, r api.MigrateRequest, guest *pveconf.Guest) mi
 	if pause > 0 {
 		c.Downtime = pause
 		c.MaxDowntime = max(c.MaxDowntime, pause)
-		c.SwitchoverLimit = max(c.SwitchoverLimit, pauses*pause)
+		c.SwitchoverLimit = max(c.SwitchoverLimit, switchoverFactor*pause)
 	}
 	return c
 }
 
-// addressIn is this node's address in a network in CIDR form.
+// addressIn returns this node's address in a network, which is given in CIDR form.
 func addressIn(node, network string) (string, error) {
 	want, err := netip.ParsePrefix(network)
 	if err != nil {

@@ -28,12 +28,12 @@ func TestAMigrationGoesByWhatIsSaidNearest(t *testing.T) {
 		dc    pveconf.DatacenterMigration
 		want  func(*migrate.Config)
 	}{
-		"nothing is said": {want: func(*migrate.Config) {}},
+		"defaults": {want: func(*migrate.Config) {}},
 		"by datacenter": {dc: dc, want: func(c *migrate.Config) {
 			c.Stream, c.Bandwidth = migrate.Stream{Network: dc.Network}, 2<<20
 		}},
 		"by the guest":    {guest: "migrate_speed: 1\nmigrate_downtime: 2\n", dc: pveconf.DatacenterMigration{LimitKiB: 2048}, want: twoSeconds},
-		"by the person":   {r: api.MigrateRequest{Type: "secure", Network: "10.2.0.0/16", BandwidthKiB: api.NoLimit}, dc: dc, want: func(c *migrate.Config) { c.Stream.Network = "10.2.0.0/16" }},
+		"by the request":  {r: api.MigrateRequest{Type: "secure", Network: "10.2.0.0/16", BandwidthKiB: api.NoLimit}, dc: dc, want: func(c *migrate.Config) { c.Stream.Network = "10.2.0.0/16" }},
 		"not compressed":  {r: api.MigrateRequest{Compression: "none"}, want: func(c *migrate.Config) { c.Stream.Compression = "" }},
 		"a shorter pause": {r: api.MigrateRequest{Downtime: 50 * time.Millisecond}, guest: "migrate_downtime: 2\n", want: func(c *migrate.Config) { c.Downtime = 50 * time.Millisecond }},
 		"zstd, one way":   {r: api.MigrateRequest{Compression: "zstd", Channels: 1}, want: func(c *migrate.Config) { c.Stream.Compression, c.Stream.Channels = "zstd", 1 }},

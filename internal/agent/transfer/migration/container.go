@@ -22,7 +22,7 @@ import (
 type Containers interface {
 	// Running returns nil unless the guest is a container that runs here.
 	Running(id model.VMID) disks.Container
-	// CheckNode says why a container could not start here, whatever its volumes.
+	// CheckNode returns an error if a container could not start here for a reason other than its volumes.
 	CheckNode(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
 }
 
@@ -57,8 +57,8 @@ func isBindMount(d pveconf.Disk) bool {
 	return pveconf.IsMountKey(d.Key) && strings.HasPrefix(d.Volume, "/")
 }
 
-// containerDisks lists a container's volumes that only this node has, each with its target storage. Node is set for
-// those that can be copied while they are in use.
+// containerDisks lists a container's local volumes, each with its target storage. Node is set for those that can be
+// copied while they are in use.
 func (d *Source) containerDisks(
 	ctx context.Context, f state.Guest, set storages.Set, to pveconf.StorageMap,
 ) ([]qemumigrate.Disk, error) {
@@ -79,7 +79,7 @@ func (d *Source) containerDisks(
 		if i >= 0 && !slices.Contains(kept, x.Volume) {
 			one, err = tracked(ctx, served[i], set, to)
 		} else {
-			one, err = parcel(model.CT, f.ID, x, set, to)
+			one, err = offlineDisk(model.CT, f.ID, x, set, to)
 		}
 		if err != nil {
 			return nil, err
@@ -95,7 +95,7 @@ func tracked(ctx context.Context, v disks.ServedVolume, set storages.Set, to pve
 	out := qemumigrate.Disk{
 		Node: v.Node, Volume: v.Volume, Storage: to.Target(name), Format: strings.TrimPrefix(path.Ext(v.Volume), "."),
 	}
-	if err := ownStorage(set, out.Storage, model.CT, v.Key); err != nil {
+	if err := checkNotShared(set, out.Storage, model.CT, v.Key); err != nil {
 		return out, err
 	}
 	src, err := sourceOf(ctx, qemu.Disk{ID: v.Key, Volume: v.Volume}, set)
@@ -105,7 +105,7 @@ func tracked(ctx context.Context, v disks.ServedVolume, set storages.Set, to pve
 
 const checkContainerPath = "migrate/check-container"
 
-// checkContainer says why this node cannot take a container.
+// checkContainer returns an error if this node cannot accept a container.
 func (a *Target) checkContainer(ctx context.Context, r CheckRequest, set storages.Set) error {
 	conf, err := pveconf.ParseContainer(r.Config)
 	if err != nil {
@@ -139,7 +139,7 @@ func (a *Target) checkContainer(ctx context.Context, r CheckRequest, set storage
 	}
 	admitted, err := a.Memory.Admit(r.VMID, conf.MemoryMiB())
 	if err == nil {
-		admitted() // its start asks again
+		admitted() // the start admits it again
 	}
 	return err
 }

@@ -20,7 +20,7 @@ func (a *Target) Allocate(ctx context.Context, id model.VMID, disks []qemumigrat
 }
 
 func (a *Target) AdoptCopy(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
-	return a.adoptCopy(ctx, id, x)
+	return a.adoptReplica(ctx, id, x)
 }
 
 func (a *Target) CatchUp(p *qemuvm.VM) { a.catchUp(p) }
@@ -41,26 +41,26 @@ func (a *Target) StartIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 	return a.startIncoming(ctx, r)
 }
 
-var AsLong = asLong
+var AsLong = limitDiskSizes
 
 func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (migrate.Config, string, error) {
 	return d.config(r, f, p, along)
 }
 
 func (d *Source) DisksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]qemumigrate.Disk, error) {
-	return d.disksAlong(ctx, f, p, set, to)
+	return d.localDisksToMigrate(ctx, f, p, set, to)
 }
 
-func (d *Source) HandOver(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, say func(format string, args ...any)) {
-	d.handOver(ctx, id, p, target, say)
+func (d *Source) HandOver(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any)) {
+	d.notifyPanic(ctx, id, p, target, logf)
 }
 
 func (d *Source) Leave(id model.VMID, disks []qemumigrate.Disk, left bool) error {
-	return d.leave(id, disks, left)
+	return d.recordLeftovers(id, disks, left)
 }
 
 func (d *Source) StillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []qemumigrate.Disk) (state.Guest, error) {
-	return d.stillAlong(ctx, f, p, api.MigrateRequest{TargetStorage: to}, along)
+	return d.recheckDisks(ctx, f, p, api.MigrateRequest{TargetStorage: to}, along)
 }
 
 func (l *Queue) ShareMiB() int64 { return l.shareMiB() }
@@ -73,9 +73,9 @@ func (l *Leftovers) Clear(ctx context.Context, id model.VMID, logf func(string, 
 
 func (l *Leftovers) Volumes(id model.VMID) ([]string, error) { return l.volumes(id) }
 
-var LengthOf = lengthOf
+var LengthOf = volumeSize
 
-var MoveConfig = moveConfig
+var MoveConfig = migrationConfig
 
 func (m *Shared) Find(ctx context.Context, id model.VMID) (qemumigrate.QEMU, error) {
 	return m.find(ctx, id)
@@ -102,4 +102,4 @@ func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []qemum
 	return l.reattached(ctx, id, disks)
 }
 
-func (l *Leftovers) Forget(ctx context.Context) { l.forget(ctx) }
+func (l *Leftovers) Forget(ctx context.Context) { l.pruneLeftBehind(ctx) }

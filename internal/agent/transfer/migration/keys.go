@@ -12,14 +12,14 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// keysLabel marks what QEMU was handed for the secret of a migration's stream.
+// keysLabel labels the directory with the stream's key that is passed to QEMU.
 const keysLabel = "sauh-migration-key"
 
-// diskKeysLabel is that of the disks' connections.
+// diskKeysLabel does the same for the disks' connections.
 const diskKeysLabel = "sauh-disks-key"
 
-// keysDir is where the secret lies as long as QEMU may need it.
-func (q moveQEMU) keysDir(label string) string {
+// keysDir returns the directory that holds a key while QEMU may need it.
+func (q migratingVM) keysDir(label string) string {
 	s := q.Spec()
 	if label == diskKeysLabel {
 		return filepath.Join(s.RunDir, s.VMID.String()+".diskkeys")
@@ -27,17 +27,17 @@ func (q moveQEMU) keysDir(label string) string {
 	return filepath.Join(s.RunDir, s.VMID.String()+".keys")
 }
 
-// PutKeys implements qemumigrate.QEMU. The directory is below one that is closed to guests, so QEMU gets it open.
-func (q moveQEMU) PutKeys(ctx context.Context, text string) (string, error) {
+// PutKeys implements qemumigrate.QEMU. Guests cannot access the parent directory, so QEMU gets an open descriptor.
+func (q migratingVM) PutKeys(ctx context.Context, text string) (string, error) {
 	return q.putKeys(ctx, keysLabel, text)
 }
 
 // PutDiskKeys implements qemumigrate.QEMU.
-func (q moveQEMU) PutDiskKeys(ctx context.Context, text string) (string, error) {
+func (q migratingVM) PutDiskKeys(ctx context.Context, text string) (string, error) {
 	return q.putKeys(ctx, diskKeysLabel, text)
 }
 
-func (q moveQEMU) putKeys(ctx context.Context, label, text string) (string, error) {
+func (q migratingVM) putKeys(ctx context.Context, label, text string) (string, error) {
 	if err := q.dropKeys(ctx, label); err != nil {
 		return "", err
 	}
@@ -67,15 +67,15 @@ func (q moveQEMU) putKeys(ctx context.Context, label, text string) (string, erro
 }
 
 // DropKeys implements qemumigrate.QEMU.
-func (q moveQEMU) DropKeys(ctx context.Context) error {
+func (q migratingVM) DropKeys(ctx context.Context) error {
 	return errors.Join(q.dropKeys(ctx, keysLabel), q.dropKeys(ctx, diskKeysLabel))
 }
 
-func (q moveQEMU) dropKeys(ctx context.Context, label string) error {
+func (q migratingVM) dropKeys(ctx context.Context, label string) error {
 	if err := os.RemoveAll(q.keysDir(label)); err != nil {
 		return fmt.Errorf("remove the migration key: %w", err)
 	}
-	if q.gone() {
+	if q.exited() {
 		return nil
 	}
 	if err := q.TakeDirectory(ctx, label); err != nil && !errors.Is(err, qmp.ErrClosed) {
@@ -85,7 +85,7 @@ func (q moveQEMU) dropKeys(ctx context.Context, label string) error {
 }
 
 // Listen implements qemumigrate.QEMU.
-func (q moveQEMU) Listen(ctx context.Context, host, name string) (port string, err error) {
+func (q migratingVM) Listen(ctx context.Context, host, name string) (port string, err error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
@@ -101,8 +101,8 @@ func (q moveQEMU) Listen(ctx context.Context, host, name string) (port string, e
 	return port, errors.Join(err, q.GiveSocket(ctx, f, name))
 }
 
-// gone reports that the process ended.
-func (q moveQEMU) gone() bool {
+// exited reports whether the process has exited.
+func (q migratingVM) exited() bool {
 	select {
 	case <-q.Done():
 		return true

@@ -12,9 +12,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// forget ends the report of what recoveries have left behind, for each line that this node knows to be obsolete: its
-// guest has the volume again or no longer exists, or the volume was deleted.
-func (l *Leftovers) forget(ctx context.Context) {
+// pruneLeftBehind removes the records of what recoveries have left behind, for each line that this node knows to be
+// obsolete: its guest has the volume again or no longer exists, or the volume was deleted.
+func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 	snap := l.Storages.Mirror.Snapshot()
 	set, err := l.Storages.In(snap)
 	if err != nil {
@@ -41,7 +41,7 @@ func (l *Leftovers) forget(ctx context.Context) {
 				return !mine || !volumes.lack(ctx, line.Volume())
 			}
 		})
-		if len(obsolete) > 0 || len(lines) == 0 { // an empty record goes, too
+		if len(obsolete) > 0 || len(lines) == 0 { // an empty record is deleted too
 			_ = state.ForgetLeft(ctx, l.Store, id, obsolete) // the next round retries
 		}
 	}

@@ -37,23 +37,28 @@ type LeftoversDeps struct {
 	Locks     *guest.Locks
 }
 
-// Leftovers are volumes of storages that only this node has, and of which there are two while their guest moves: the source notes its own before
-// a move, and unused ones after it (leave), the target those that it makes. One rule holds for both, whatever ended when: such a volume is its guest's as long as the guest's file is under this
-// node's path and names it. Otherwise nobody can ever use it, and it is deleted, or becomes a copy again if it was noted with the moment of one (leftCopy). What the guest went on without when this node was lost is kept. While a migration is under way nothing is decided.
+// Leftovers cleans up the local volumes of which two copies exist during a migration. The source records its volumes
+// before the migration, and unused ones after it (see Source.recordLeftovers). The target records the volumes that it
+// creates.
 //
-// The notes are files that outlast a boot.
+// Both apply one rule, whichever process failed: a recorded volume is kept if the guest's configuration is under this
+// node's path and names it. Otherwise nothing can use it any more, so it is deleted, or becomes a replica again if it
+// was recorded with a snapshot (see leftoverEntry). Volumes that the guest left behind in a failover are kept. Nothing
+// is decided while a migration record exists.
+//
+// The entries are kept in one file for each guest, which survives a reboot.
 type Leftovers struct {
 	LeftoversDeps
 
-	mu sync.Mutex // held while a note is read and written
+	mu sync.Mutex // held while a file of entries is read and written
 	// guests are read-locked while a volume arrives, and locked by clear.
 	guests map[model.VMID]*sync.RWMutex
-	// final names the content with which volumes have left, by "VOLUME@MOMENT". A later agent does not know it, because a
-	// crash may have cost the volume its last writes.
+	// final has the marks that describe the content of volumes at the switchover, by "VOLUME@SNAPSHOT". It is not
+	// persistent, because a crash may have cost the volume its last writes.
 	final map[string]storage.Mark
-	// moving are the guests whose migration this agent has noted and not yet seen end. The modification time of a file of
-	// notes says when that was last so; a volume that was written later has a user's data.
-	moving map[model.VMID]bool
+	// migrating has the guests whose migration this agent has recorded and not yet seen end. The modification time of a
+	// file of entries says when that was last true; a volume that was written later has a user's data.
+	migrating map[model.VMID]bool
 }
 
 var errReceiving = model.Errorf(storage.ErrInUse, "a volume of the guest is still being received")
@@ -62,7 +67,7 @@ var errReceiving = model.Errorf(storage.ErrInUse, "a volume of the guest is stil
 func NewLeftovers(d LeftoversDeps) *Leftovers {
 	return &Leftovers{
 		LeftoversDeps: d, guests: map[model.VMID]*sync.RWMutex{}, final: map[string]storage.Mark{},
-		moving: map[model.VMID]bool{},
+		migrating: map[model.VMID]bool{},
 	}
 }
 
@@ -75,34 +80,34 @@ func (l *Leftovers) guest(id model.VMID) *sync.RWMutex {
 	return l.guests[id]
 }
 
-// receiving keeps clear from a guest's volumes until done is called. The clear of a failed migration would otherwise
-// act on a volume of the next attempt, which has the same name.
+// receiving blocks clear for a guest until done is called. The cleanup of a failed migration would otherwise act on a
+// volume of the next attempt, which has the same name.
 func (l *Leftovers) receiving(id model.VMID) (done func()) {
 	g := l.guest(id)
 	g.RLock()
 	return g.RUnlock
 }
 
-// leftAt says that a noted volume has the content of a mark, and can be a replica if its guest has left with it.
-func (l *Leftovers) leftAt(noted string, at storage.Mark) {
+// leftAt records that the volume of an entry has the content of a mark, and can become a replica if its guest has left.
+func (l *Leftovers) leftAt(entry string, at storage.Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.final[noted] = at
+	l.final[entry] = at
 }
 
-// remove forgets a note.
-func (l *Leftovers) remove(id model.VMID, noted string) error {
+// remove deletes an entry.
+func (l *Leftovers) remove(id model.VMID, entry string) error {
 	defer l.keepTime(id)()
 	return l.edit(id, func(all []string) []string {
-		volume, moment := splitLeft(noted)
-		delete(l.final, volume+"@"+moment)
-		return slices.DeleteFunc(all, func(v string) bool { return v == noted })
+		volume, snapshot := splitEntry(entry)
+		delete(l.final, volume+"@"+snapshot)
+		return slices.DeleteFunc(all, func(v string) bool { return v == entry })
 	})
 }
 
 func (l *Leftovers) file(id model.VMID) string { return filepath.Join(l.Dir, id.String()+".json") }
 
-// volumes are those noted for a guest.
+// volumes returns the entries of a guest.
 func (l *Leftovers) volumes(id model.VMID) (all []string, err error) {
 	text, err := os.ReadFile(l.file(id))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -117,21 +122,21 @@ func (l *Leftovers) volumes(id model.VMID) (all []string, err error) {
 	return all, nil
 }
 
-// add notes a volume. The caller holds the guest's lock, or has called receiving.
+// add records a volume. The caller holds the guest's lock, or has called receiving.
 func (l *Leftovers) add(id model.VMID, volume string) error {
 	return l.edit(id, func(all []string) []string {
-		if l.moving[id] = true; slices.Contains(all, volume) {
+		if l.migrating[id] = true; slices.Contains(all, volume) {
 			return all
 		}
 		return append(all, volume)
 	})
 }
 
-// replace puts a note in the place of another, in one write.
-func (l *Leftovers) replace(id model.VMID, old, noted string) error {
+// replace replaces an entry atomically.
+func (l *Leftovers) replace(id model.VMID, old, entry string) error {
 	return l.edit(id, func(all []string) []string {
-		l.moving[id] = true
-		return append(slices.DeleteFunc(all, func(v string) bool { return v == old || v == noted }), noted)
+		l.migrating[id] = true
+		return append(slices.DeleteFunc(all, func(v string) bool { return v == old || v == entry }), entry)
 	})
 }
 
@@ -151,7 +156,8 @@ func (l *Leftovers) edit(id model.VMID, f func([]string) []string) error {
 	return sys.WriteFile(l.file(id), state.MustJSON(all))
 }
 
-// clear deletes what a guest has left here, and forgets what it still has. The caller holds the guest's lock.
+// clear applies the rule of [Leftovers] to each of a guest's entries, and removes those that it has handled. The caller
+// holds the guest's lock.
 func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
 	g := l.guest(id)
 	if !g.TryLock() {
@@ -166,7 +172,7 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	ctx, cancel := context.WithTimeout(unlimited, l.Storages.Timeout())
 	defer cancel()
 	if _, err := l.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable); !errors.Is(err, store.ErrNotFound) {
-		return err // it is moving
+		return err // nil if the guest is migrating
 	}
 	l.markActive(id, false)
 	conf, err := state.GuestEditor{Node: l.Node, Store: l.Store}.Read(ctx, id)
@@ -182,22 +188,23 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 		return err
 	}
 	var errs []error
-	for _, noted := range all {
-		volume, _ := splitLeft(noted)
-		// The guest did not take it along but went on from a copy when this node was lost: it has more than any other, and failover.Service.setAside keeps it.
+	for _, entry := range all {
+		volume, _ := splitEntry(entry)
+		// The guest did not migrate with this volume, but failed over without it when this node was lost. It has writes
+		// that exist nowhere else, and failover.Service.setAside keeps it.
 		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) || isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
 		if newest {
 			logf("keeping %s: it contains writes that the guest's current disk does not have", volume)
-		} else if err := l.settle(unlimited, id, conf, noted, logf); err != nil {
-			errs = append(errs, fmt.Errorf("cannot clean up %s: %w", noted, err))
+		} else if err := l.cleanVolume(unlimited, id, conf, entry, logf); err != nil {
+			errs = append(errs, fmt.Errorf("cannot clean up %s: %w", entry, err))
 			continue
 		}
-		errs = append(errs, l.remove(id, noted))
+		errs = append(errs, l.remove(id, entry))
 	}
 	return errors.Join(errs...)
 }
 
-// isLeft reports whether a volume is in one of the lines that a guest went on without.
+// isLeft reports whether a volume is in one of the configuration lines that a recovery has left behind.
 func isLeft(lines map[string]string, volume string) bool {
 	for _, line := range lines {
 		if state.LeftVolume(line) == volume {
@@ -207,11 +214,12 @@ func isLeft(lines map[string]string, volume string) bool {
 	return false
 }
 
-// settle deletes a volume, or makes it a copy again, unless conf, the guest's file on this node or nil, names it, or another guest's does.
-func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Guest, noted string, logf func(string, ...any)) error {
+// cleanVolume deletes the volume of an entry or turns it back into a replica, unless conf or another guest's
+// configuration names it. conf is the guest's configuration on this node, or nil.
+func (l *Leftovers) cleanVolume(ctx context.Context, id model.VMID, conf *pveconf.Guest, entry string, logf func(string, ...any)) error {
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	volume, moment := splitLeft(noted)
+	volume, snapshot := splitEntry(entry)
 	if conf != nil && conf.Names(volume) || l.Storages.UserOf(volume, id) != "" {
 		return nil
 	}
@@ -220,7 +228,7 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 	if err != nil {
 		return err
 	}
-	switch moment {
+	switch snapshot {
 	case leftParts:
 		if r, ok := drv.(storage.PartRemover); ok && !drv.Features().Shared {
 			return r.RemoveParts(ctx, id)
@@ -230,17 +238,17 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 		if created, err := isCreated(ctx, drv, volume); !created {
 			return err
 		}
-		moment = ""
+		snapshot = ""
 	}
-	if moment == leftState {
+	if snapshot == leftState {
 		if needed, err := l.namedAnywhere(ctx, id, volume); err != nil || needed {
 			return err
 		}
-		moment = ""
-	} else if drv.Features().Shared { // since it was noted: another node may use it by now
+		snapshot = ""
+	} else if drv.Features().Shared { // it has become shared since, so another node may use it
 		return nil
 	}
-	if replaced, err := l.isReplaced(ctx, id, drv, noted, moment); err != nil {
+	if replaced, err := l.isReplaced(ctx, id, drv, entry, snapshot); err != nil {
 		return err
 	} else if replaced {
 		if own, err := isCreated(ctx, drv, volume); !own { // a replica needs no warning
@@ -250,8 +258,8 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 			"needed, run `sauh storage free %[1]s` on node %s", volume, l.Node)
 		return nil
 	}
-	if moment != "" {
-		err := l.keepAsReplica(ctx, drv, noted, logf)
+	if snapshot != "" {
+		err := l.keepAsReplica(ctx, drv, entry, logf)
 		if err == nil {
 			logf("keeping %s as a replica of the guest's disk", volume)
 		}
@@ -275,13 +283,14 @@ type retirer interface {
 	Retire(ctx context.Context, volid string, at storage.Mark) error
 }
 
-// keepAsReplica makes a replica of a volume that was noted with a sync. It returns storage.ErrNotFound if it cannot.
+// keepAsReplica makes a replica of a volume that was recorded with a snapshot. It returns storage.ErrNotFound if it
+// cannot.
 func (l *Leftovers) keepAsReplica(
-	ctx context.Context, drv storage.Driver, noted string, logf func(string, ...any),
+	ctx context.Context, drv storage.Driver, entry string, logf func(string, ...any),
 ) error {
-	volume, moment := splitLeft(noted)
+	volume, snapshot := splitEntry(entry)
 	l.mu.Lock()
-	at, known := l.final[volume+"@"+moment]
+	at, known := l.final[volume+"@"+snapshot]
 	l.mu.Unlock()
 	if r, ok := drv.(retirer); ok && known {
 		err := r.Retire(ctx, volume, at)
@@ -290,7 +299,7 @@ func (l *Leftovers) keepAsReplica(
 		}
 		logf("NOTE: the next sync is a full one, because %v", err)
 	}
-	return snapsync.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, moment)
+	return snapsync.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, snapshot)
 }
 
 // reattached removes volumes that a guest on this node has again from the records of what it once left here. Those
@@ -321,7 +330,7 @@ func (l *Leftovers) reattached(ctx context.Context, id model.VMID, disks []qemum
 	return err
 }
 
-// namedAnywhere reports whether the guest's file names a volume, whichever node has it.
+// namedAnywhere reports whether the guest's configuration names a volume, on whichever node.
 func (l *Leftovers) namedAnywhere(ctx context.Context, id model.VMID, volume string) (bool, error) {
 	all, _, err := l.Store.List(ctx, model.ConfigPrefix+"nodes/", store.Linearizable)
 	if err != nil {
@@ -339,10 +348,10 @@ func (l *Leftovers) namedAnywhere(ctx context.Context, id model.VMID, volume str
 	return false, nil
 }
 
-// Run clears what could not be cleared at once, until ctx ends.
+// Run retries the cleanups that could not be done at once, until ctx ends.
 func (l *Leftovers) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		files, _ := filepath.Glob(filepath.Join(l.Dir, "*.json")) // the pattern is right
+		files, _ := filepath.Glob(filepath.Join(l.Dir, "*.json")) // the pattern is valid
 		for _, f := range files {
 			id, err := model.ParseVMID(filepath.Base(f[:len(f)-len(".json")]))
 			if err != nil {
@@ -351,7 +360,7 @@ func (l *Leftovers) Run(ctx context.Context) {
 			l.markActive(id, true)
 			unlock, err := l.Locks.TryLock(id, guest.LockCleanup)
 			if err != nil {
-				continue // it may be moving
+				continue // it may be migrating
 			}
 			err = l.clear(ctx, id, func(format string, args ...any) { l.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
 			unlock()
@@ -359,10 +368,10 @@ func (l *Leftovers) Run(ctx context.Context) {
 				l.Log.Warn("cannot clean up volumes of a migrated guest", "vmid", id, "err", err)
 			}
 		}
-		l.forget(ctx)
-		state.Sleep(ctx, leftoversPace)
+		l.pruneLeftBehind(ctx)
+		state.Sleep(ctx, leftoversInterval)
 	}
 }
 
-// leftoversPace is how often that is tried.
-const leftoversPace = 10 * time.Second
+// leftoversInterval is the time between the rounds of Run.
+const leftoversInterval = 10 * time.Second

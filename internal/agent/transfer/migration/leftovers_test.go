@@ -24,19 +24,19 @@ func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
 	here, there, intent := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100), model.IntentPrefix+"100"
 	for name, c := range map[string]struct {
 		store       map[string]string
-		stays, open bool // the volume; its note
+		stays, open bool // whether the volume and its entry remain
 	}{
-		"the guest moved here, or stayed": {map[string]string{here: "virtio0: " + volume + "\n"}, true, false},
-		"a snapshot has it":               {map[string]string{here: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false},
-		"the guest is elsewhere":          {map[string]string{there: "virtio0: " + volume + "\n"}, false, false},
-		"the guest came back without it":  {map[string]string{here: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false},
-		"the guest is gone":               {nil, false, false},
-		"another guest has it":            {map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false},
-		"the guest went on from a copy":   {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`}, true, false},
-		"it did so long ago":              {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`}, false, false},
-		"the guest went on without it":    {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`}, true, false},
-		"it left it and has no copies":    {map[string]string{there: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`}, true, false},
-		"it is on its way":                {map[string]string{there: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true},
+		"the guest moved here, or stayed":    {map[string]string{here: "virtio0: " + volume + "\n"}, true, false},
+		"a snapshot has it":                  {map[string]string{here: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false},
+		"the guest is elsewhere":             {map[string]string{there: "virtio0: " + volume + "\n"}, false, false},
+		"the guest came back without it":     {map[string]string{here: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false},
+		"the guest is gone":                  {nil, false, false},
+		"another guest has it":               {map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false},
+		"the guest failed over to a replica": {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`}, true, false},
+		"it did so long ago":                 {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`}, false, false},
+		"the guest was recovered without it": {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`}, true, false},
+		"it left it and has no replicas":     {map[string]string{there: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`}, true, false},
+		"it is migrating":                    {map[string]string{there: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewNode(t)
@@ -53,7 +53,7 @@ func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
 				t.Errorf("the volume: %v", err)
 			}
 			if all, err := l.Volumes(100); err != nil || (len(all) > 0) != c.open {
-				t.Errorf("noted are %q, %v", all, err)
+				t.Errorf("the entries are %q, %v", all, err)
 			}
 		})
 	}
@@ -74,7 +74,8 @@ func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n\n[one]\nvirtio0: own:100/vm-100-disk-0.raw\nsnaptime: 1\n")
 	now, err := d.StillAlong(t.Context(), f, nil, "", along)
 	testutil.Must(t, err)
-	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 { // else the guest would go on from a copy, which has none
+	// otherwise the guest would continue on a replica without it
+	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 {
 		t.Errorf("a snapshot that was made meanwhile is not seen: %v, %v", all, err)
 	}
 	along[0].Used += 1 << 20

@@ -17,10 +17,11 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// travelling lists the disks of a guest that runs which only this node has, each with the storage that it goes to.
-// What ties the guest to this node is an error. The file may say something else than the process: both must come along whole.
-func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
-	stays := func(key, volume, todo string) error {
+// runningDisks lists the local disks of a running VM, each with its target storage. It returns an error for anything
+// that ties the guest to this node. The configuration can differ from the process, and the volumes of both must be
+// migrated.
+func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
+	refuse := func(key, volume, todo string) error {
 		return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s (%s) is on a storage that is not shared: %s", s.VMID, key, volume, todo)
 	}
 	local := func(key, volume string) bool {
@@ -34,43 +35,43 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 		if name, ok := state.VolumeStorage(d.Volume); !ok || name == "" {
 			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which is not a storage volume", s.VMID, d.ID, d.Volume)
 		}
-		medium := pveconf.IsCloudInit(d.Volume)
-		if !medium && (d.CDROM || d.ReadOnly) {
-			return nil, stays(d.ID, d.Volume, "only writable disks are migrated; detach it or move it to a shared storage first")
+		cloudInit := pveconf.IsCloudInit(d.Volume)
+		if !cloudInit && (d.CDROM || d.ReadOnly) {
+			return nil, refuse(d.ID, d.Volume, "only writable disks are migrated; detach it or move it to a shared storage first")
 		}
-		if !conf.Names(d.Volume) { // whoever clears up after the move would take it for nobody's
-			return nil, stays(d.ID, d.Volume, "it is no longer in the guest configuration; stop and start the guest first")
+		if !conf.Names(d.Volume) { // the cleanup after the migration would delete it as unreferenced
+			return nil, refuse(d.ID, d.Volume, "it is no longer in the guest configuration; stop and start the guest first")
 		}
 		if d.TPM != "" {
-			one, err := travellingTPM(conf, d, set, to)
+			one, err := tpmDisk(conf, d, set, to)
 			if err != nil {
 				return nil, fmt.Errorf("cannot migrate guest %s online: %w", s.VMID, err)
 			}
 			out = append(out, one)
 			continue
 		}
-		one, err := travels(ctx, d, set, to)
+		one, err := mirroredDisk(ctx, d, set, to)
 		if err != nil {
 			return nil, err
 		}
-		if one.Medium = medium; medium && one.Size > mediumSize {
-			return nil, stays(d.ID, d.Volume, "it is too large for a cloud-init drive; stop the guest and recreate the drive")
+		if one.Medium = cloudInit; cloudInit && one.Size > maxCloudInitSize {
+			return nil, refuse(d.ID, d.Volume, "it is too large for a cloud-init drive; stop the guest and recreate the drive")
 		}
-		if medium { // the target writes its content; QEMU copies nothing
+		if cloudInit { // the target writes its content; QEMU copies nothing
 			one.Used, one.Discard = 0, false
 		}
 		out = append(out, one)
 	}
 	for _, d := range state.DisksWithPending(conf) {
 		if local(d.Key, d.Volume) && !slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
-			return nil, stays(d.Key, d.Volume, "it is a pending change; stop and start the guest first")
+			return nil, refuse(d.Key, d.Volume, "it is a pending change; stop and start the guest first")
 		}
 	}
 	for _, d := range storages.SnapshotDisks(conf) { // saved memory and detached disks; for the rest see checkSnapshots
 		if !local(d.Key, d.Volume) || slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
-		one, err := parcel(model.VM, s.VMID, d, set, to)
+		one, err := offlineDisk(model.VM, s.VMID, d, set, to)
 		if err != nil {
 			return nil, err
 		}
@@ -93,8 +94,8 @@ func checkTies(f state.Guest) error {
 	return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s; detach it first", f.ID, ties[0].Why)
 }
 
-// cdStays says which image of a CD ties a guest to its node: it belongs to no guest, so none takes it along.
-func cdStays(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
+// checkCDs refuses a guest with a CD image on a local storage. An image belongs to no guest, so it is not migrated.
+func checkCDs(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 	for _, x := range disks {
 		if storage.IsForAll(x.Volume) && set.LocalReason([]pveconf.Disk{x}) != "" {
 			return model.Errorf(model.ErrBusy, "cannot migrate guest %s with CD image %s, which is on a storage that is not shared; eject it with "+
@@ -104,8 +105,9 @@ func cdStays(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 	return nil
 }
 
-// travellingTPM is the state of a TPM on its way. Two TPMs never write one volume, so it gets a new one wherever it lies; a shared storage keeps it.
-func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
+// tpmDisk describes the TPM state for a live migration. Two TPMs must never write one volume, so it always gets a new
+// one, even on a shared storage, where it then stays.
+func tpmDisk(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
 	out := qemumigrate.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, State: true}
 	if TPMInSnapshots(conf) {
@@ -115,10 +117,10 @@ func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pvecon
 		return out, nil
 	}
 	out.Storage = to.Target(name)
-	return out, ownStorage(set, out.Storage, model.VM, d.ID)
+	return out, checkNotShared(set, out.Storage, model.VM, d.ID)
 }
 
-// NoLiveTPM says why a guest with snapshots of its TPM does not move while it runs.
+// NoLiveTPM is the reason why a guest with snapshots of its TPM state cannot be migrated live.
 const NoLiveTPM = "live migration replaces its TPM state volume, which its snapshots depend on"
 
 // TPMInSnapshots reports whether a snapshot has the state of the guest's TPM.
@@ -127,11 +129,13 @@ func TPMInSnapshots(conf *pveconf.Guest) bool {
 	return ok && slices.Contains(conf.KeptVolumes(), t.Volume)
 }
 
-// mediumSize bounds the volume that a guest's cloud-init reads, which has a size of its own and is rounded up by some storages. In bytes.
-const mediumSize = 64 << 20
+// maxCloudInitSize limits the volume of a cloud-init drive, in bytes. The drive has a fixed size, which some storages
+// round up.
+const maxCloudInitSize = 64 << 20
 
-// ownStorage refuses a shared storage as the place of a disk that comes along: who clears up after a move knows those of its own node alone.
-func ownStorage(set storages.Set, name string, kind model.GuestKind, key string) error {
+// checkNotShared refuses a shared storage as the target of a local disk, because [Leftovers] handles only local
+// volumes.
+func checkNotShared(set storages.Set, name string, kind model.GuestKind, key string) error {
 	if slices.ContainsFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Shared }) {
 		return model.Invalidf("targetstorage", "storage '%s' is shared; move %s there with `%s disk move` first, then "+
 			"migrate the guest", name, key, kind.Command())
@@ -139,10 +143,10 @@ func ownStorage(set storages.Set, name string, kind model.GuestKind, key string)
 	return nil
 }
 
-func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
+func mirroredDisk(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
 	out := qemumigrate.Disk{Node: d.Node(), Volume: d.Volume, Storage: to.Target(name), Format: string(d.Format)}
-	if err := ownStorage(set, out.Storage, model.VM, d.ID); err != nil {
+	if err := checkNotShared(set, out.Storage, model.VM, d.ID); err != nil {
 		return out, err
 	}
 	src, err := sourceOf(ctx, d, set)
@@ -151,8 +155,8 @@ func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.Stor
 	return out, err
 }
 
-// lengthOf is how long the volume of a disk is, in bytes.
-func lengthOf(ctx context.Context, d qemu.Disk, set storages.Set) (int64, error) {
+// volumeSize returns the size of a disk's volume in bytes.
+func volumeSize(ctx context.Context, d qemu.Disk, set storages.Set) (int64, error) {
 	src, err := sourceOf(ctx, d, set)
 	return src.Size, err
 }
@@ -178,15 +182,15 @@ func sourceOf(ctx context.Context, d qemu.Disk, set storages.Set) (src storage.S
 	return src, nil
 }
 
-// asLong has a guest that arrives see no more of its new volumes than it had at the source: QEMU copies only to a disk of the same length, and LVM makes whole extents. From its next
-// start on the guest sees all.
-func asLong(ctx context.Context, s qemu.Spec, r qemumigrate.StartRequest, set storages.Set) error {
+// limitDiskSizes limits the disks of an incoming guest to their sizes on the source. QEMU mirrors only to a disk of the
+// same size, and LVM allocates whole extents. After its next start, the guest sees the whole volumes.
+func limitDiskSizes(ctx context.Context, s qemu.Spec, r qemumigrate.StartRequest, set storages.Set) error {
 	for _, x := range qemumigrate.Written(r.Disks) {
 		i := slices.IndexFunc(s.Disks, func(d qemu.Disk) bool { return d.Volume == r.Volumes[x.Volume] })
 		if i < 0 || s.Disks[i].Bytes != 0 {
 			continue
 		}
-		length, err := lengthOf(ctx, s.Disks[i], set)
+		length, err := volumeSize(ctx, s.Disks[i], set)
 		if err != nil {
 			return err
 		}
@@ -197,19 +201,19 @@ func asLong(ctx context.Context, s qemu.Spec, r qemumigrate.StartRequest, set st
 	return nil
 }
 
-// withVolumes is a machine, as its source describes it, on the volumes that take the place of the source's own.
+// withVolumes replaces the source's volumes in its machine description with those of the target.
 func withVolumes(machine []byte, volumes map[string]string) ([]byte, error) {
 	return editMachine(machine, func(s *qemu.Spec) {
 		for i, d := range s.Disks {
 			if to := volumes[d.Volume]; to != "" {
 				s.Disks[i].Volume = to
-				s.Disks[i].Discard = s.Disks[i].Discard || !d.CDROM // or what is empty would be filled while it is copied
+				s.Disks[i].Discard = s.Disks[i].Discard || !d.CDROM // otherwise the mirror would allocate the holes
 			}
 		}
 	})
 }
 
-// withoutDisks is a machine without the disks that are copied, which the target does not have yet.
+// withoutDisks removes the disks that are copied from a machine description, because the target does not have them yet.
 func withoutDisks(machine []byte, disks []qemumigrate.Disk) ([]byte, error) {
 	return editMachine(machine, func(s *qemu.Spec) {
 		s.Disks = slices.DeleteFunc(s.Disks, func(d qemu.Disk) bool {
@@ -227,7 +231,7 @@ func editMachine(machine []byte, f func(*qemu.Spec)) ([]byte, error) {
 	return state.MustJSON(s), nil
 }
 
-// checkDisks says why disks cannot come here.
+// checkDisks returns an error if this node cannot receive the disks.
 func (a *Target) checkDisks(disks []qemumigrate.Disk, set storages.Set) error {
 	for _, d := range disks {
 		drv, err := set.Driver(d.Storage)
@@ -246,7 +250,7 @@ func (a *Target) checkDisks(disks []qemumigrate.Disk, set storages.Set) error {
 	return nil
 }
 
-// allocate makes the volumes for the disks of a guest that arrives.
+// allocate creates the volumes for the disks of an incoming guest.
 func (a *Target) allocate(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, content map[string][]byte) (map[string]string, error) {
 	set, err := a.Storages.Read(ctx)
 	if err != nil {
@@ -255,7 +259,7 @@ func (a *Target) allocate(ctx context.Context, id model.VMID, disks []qemumigrat
 	made := map[string]string{}
 	for _, d := range disks {
 		if d.Since != "" {
-			if made[d.Volume], err = a.adoptCopy(ctx, id, d); err != nil {
+			if made[d.Volume], err = a.adoptReplica(ctx, id, d); err != nil {
 				return nil, err
 			}
 			continue
@@ -281,7 +285,7 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d qemumigrate.D
 			want.Data = d.Size
 		}
 	}
-	if d.Medium { // a cloud-init drive, whose name says that it is one
+	if d.Medium { // a cloud-init drive is recognized by its name
 		want.Name = qemuvm.CloudInitVolume(id, want.Format).Name
 		if err := qemuvm.DropCloudInit(ctx, id, drv); err != nil {
 			return "", err
@@ -300,13 +304,14 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d qemumigrate.D
 	return v.ID, qemu.WriteImage(ctx, file, format, content, a.Runtime.CloudInitFile(id))
 }
 
-// leave notes the disks that leave with a guest, for whoever clears up after it. It is called before the move, and once more when the guest has left: unused volumes are noted only then, because a guest that
-// comes back elsewhere when this node is lost in between has no other ones.
-func (d *Source) leave(id model.VMID, disks []qemumigrate.Disk, left bool) error {
+// recordLeftovers adds the disks that migrate with a guest to [Leftovers]. It is called before the migration, and again
+// with left set after the commit. Unused volumes are recorded only then: if this node fails in between, the guest can
+// be recovered elsewhere, and these are the only copies.
+func (d *Source) recordLeftovers(id model.VMID, disks []qemumigrate.Disk, left bool) error {
 	var errs []error
 	for _, x := range disks {
 		if x.Idle == left {
-			errs = append(errs, d.Leftovers.add(id, d.Leftovers.noteOf(context.Background(), x)))
+			errs = append(errs, d.Leftovers.add(id, d.Leftovers.entryOf(context.Background(), x)))
 		}
 	}
 	return errors.Join(errs...)

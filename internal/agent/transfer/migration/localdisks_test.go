@@ -26,7 +26,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// The node is both sides of the move here, one after the other.
+// The node acts as both sides of the migration, one after the other.
 func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
@@ -64,7 +64,7 @@ func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 	n.Delete(model.GuestConfigKey("n1", 100))
 	n.Put(model.GuestConfigKey("n2", 100), file)
 	a := n.Member.MigrationTarget
-	for range 2 { // an earlier try may have left something
+	for range 2 { // an earlier attempt may have left something
 		write(volume, told+told)
 		made, err := a.Allocate(t.Context(), 100, along, content)
 		testutil.Must(t, err)
@@ -181,7 +181,7 @@ func TestACloneMovesBeforeItsFirstStart(t *testing.T) {
 	d := n.Member.MigrationSource
 	d.Liveness = agenttest.AllOnline{}
 	const volume = "own:100/vm-100-cloudinit.raw"
-	leadsTo(n, d.Peers, "n9", func(w http.ResponseWriter, r *http.Request) {
+	routeTo(n, d.Peers, "n9", func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		if strings.HasSuffix(r.URL.Path, migration.VolumePath) {
 			_, _ = w.Write(state.MustJSON(peer.Response[string]{Data: volume}))
@@ -196,7 +196,7 @@ func TestACloneMovesBeforeItsFirstStart(t *testing.T) {
 	n.Sync()
 	testutil.Must(t, n.Run(d.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n9"})))
 	if got := n.Get(model.GuestConfigKey("n9", 100)); got != file {
-		t.Errorf("its file there is %q", got)
+		t.Errorf("its configuration there is %q", got)
 	}
 }
 
@@ -223,7 +223,7 @@ func TestADiskThatWaitsForTheNextStartIsNotForgottenElsewhere(t *testing.T) {
 	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: sata1 ("+waits+") is on a storage that is not shared: it is a pending change; stop and start the guest first")
 }
 
-// The source is lost in the middle of a move, and the guest starts on a third node, where its other disks are.
+// The source fails during a migration, and the guest starts on a third node that has its other disks.
 func TestAnUnusedVolumeStaysUntilItsGuestHasLeftWithACopy(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
@@ -256,7 +256,7 @@ func TestAGuestIsToldWhichCDKeepsItFromMoving(t *testing.T) {
 	const inDrive = "ide2: own:iso/a.iso,media=cdrom\n"
 	const told = "cannot migrate guest 100 with CD image own:iso/a.iso, which is on a storage that is not shared; eject it with `sauh vm set 100 --set ide2=none,media=cdrom`"
 	testutil.Must(t, moves("ide2: nas:iso/a.iso,media=cdrom\n"))
-	testutil.Must(t, moves("\n[one]\nsnaptime: 1\n"+inDrive)) // it may be missing there when the guest goes back to that
+	testutil.Must(t, moves("\n[one]\nsnaptime: 1\n"+inDrive)) // it may be missing after a rollback on the target
 	testutil.WantError(t, moves(inDrive), model.ErrBusy, told)
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "ide2", Volume: "own:iso/a.iso", Format: storage.Raw, CDROM: true, ReadOnly: true}))
 	testutil.WantError(t, moves(inDrive), model.ErrBusy, told)

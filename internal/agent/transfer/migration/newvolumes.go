@@ -16,21 +16,21 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// These are noted while a volume is being created; no snapshot is called so.
+// These take the place of the snapshot in an entry while a volume is being created. They are not valid snapshot names.
 const (
 	leftNew   = "!new"   // with the ID that it is about to get
 	leftParts = "!parts" // with its storage, which may have an incomplete image
 )
 
-// create makes the volume for an arriving disk with build, and notes it. Its notes precede what they describe, so an
-// agent that is killed leaves nothing behind. Only Storage and State of the disk are used.
+// create calls build to create the volume for an incoming disk, and records it. Each entry is written before what it
+// describes exists, so a killed agent leaks nothing. Only Storage and TPMState of the disk are used.
 func (l *Leftovers) create(
 	ctx context.Context, id model.VMID, drv storage.Driver, d qemumigrate.Disk,
 	build func(context.Context) (storage.Volume, error),
 ) (storage.Volume, error) {
 	defer l.receiving(id)()
 	parts := d.Storage + ":@" + leftParts
-	if !drv.Features().Shared { // where another node may take the name
+	if !drv.Features().Shared { // on a shared storage, another node may take the name
 		if err := l.add(id, parts); err != nil {
 			return storage.Volume{}, err
 		}
@@ -43,33 +43,34 @@ func (l *Leftovers) create(
 	}
 	v, err := build(ctx)
 	if err == nil {
-		err = l.replace(id, v.ID+"@"+leftNew, l.noteOf(ctx, qemumigrate.Disk{Volume: v.ID, State: d.State}))
+		err = l.replace(id, v.ID+"@"+leftNew, l.entryOf(ctx, qemumigrate.Disk{Volume: v.ID, State: d.State}))
 	}
 	return v, errors.Join(err, l.remove(id, parts))
 }
 
-// noteOf is leftCopy with the volume's identity, if it has one: "VOLUME@[MOMENT]=IDENTITY". A user may reuse the name
-// before the cleanup runs. If the lookup fails, IDENTITY is empty, and the volume is kept.
-func (l *Leftovers) noteOf(ctx context.Context, x qemumigrate.Disk) string {
+// entryOf is leftoverEntry with the volume's identity, if it has one: "VOLUME@[SNAPSHOT]=IDENTITY". A user may reuse
+// the name before the cleanup runs. If the lookup fails, IDENTITY is empty, and the volume is kept.
+func (l *Leftovers) entryOf(ctx context.Context, x qemumigrate.Disk) string {
 	identity, err := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume)
 	if identity == "" && err == nil {
-		return leftCopy(x)
+		return leftoverEntry(x)
 	}
-	volume, moment := splitLeft(leftCopy(x))
-	return volume + "@" + moment + "=" + identity
+	volume, snapshot := splitEntry(leftoverEntry(x))
+	return volume + "@" + snapshot + "=" + identity
 }
 
-// splitLeft returns the volume and the moment of a note.
-func splitLeft(noted string) (volume, moment string) {
-	volume, moment, _ = strings.Cut(noted, "@")
-	moment, _, _ = strings.Cut(moment, "=")
-	return volume, moment
+// splitEntry returns the volume and the snapshot of an entry.
+func splitEntry(entry string) (volume, snapshot string) {
+	volume, snapshot, _ = strings.Cut(entry, "@")
+	snapshot, _, _ = strings.Cut(snapshot, "=")
+	return volume, snapshot
 }
 
-// isReplaced reports whether the volume of a note may be another one of the same name, or have been overwritten. If the
-// note has no identity, that is assumed on shared storage, where other nodes can reuse the name while this one is down.
-func (l *Leftovers) isReplaced(ctx context.Context, id model.VMID, drv storage.Driver, noted, moment string) (bool, error) {
-	volume, rest, _ := strings.Cut(noted, "@")
+// isReplaced reports whether the volume of an entry may be another one of the same name, or have been overwritten. If
+// the entry has no identity, that is assumed on shared storage, where other nodes can reuse the name while this one is
+// down.
+func (l *Leftovers) isReplaced(ctx context.Context, id model.VMID, drv storage.Driver, entry, snapshot string) (bool, error) {
+	volume, rest, _ := strings.Cut(entry, "@")
 	_, identity, known := strings.Cut(rest, "=")
 	if known || drv.Features().Shared {
 		if replaced, err := l.Storages.IsReplaced(ctx, volume, identity); replaced || err != nil {
@@ -81,7 +82,7 @@ func (l *Leftovers) isReplaced(ctx context.Context, id model.VMID, drv storage.D
 		return false, err
 	}
 	evidence := storages.ByName
-	if moment != "" {
+	if snapshot != "" {
 		evidence = storages.BySync
 	} else if known {
 		evidence = storages.ByIdentity
@@ -89,19 +90,19 @@ func (l *Leftovers) isReplaced(ctx context.Context, id model.VMID, drv storage.D
 	return l.Storages.IsForeign(ctx, volume, info.ModTime(), evidence)
 }
 
-// markActive records that a migration which this agent has noted lasted until now, and whether it may go on.
+// markActive records that a migration of this agent lasted until now, and whether it may continue.
 func (l *Leftovers) markActive(id model.VMID, continues bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.moving[id] {
+	if l.migrating[id] {
 		_ = unix.Utimes(l.file(id), nil) // by the volumes' clock; a failure only keeps more
 	}
 	if !continues {
-		delete(l.moving, id)
+		delete(l.migrating, id)
 	}
 }
 
-// keepTime returns a function that gives a guest's file of notes its present modification time again.
+// keepTime returns a function that restores the current modification time of a guest's file of entries.
 func (l *Leftovers) keepTime(id model.VMID) (restore func()) {
 	info, err := os.Stat(l.file(id))
 	return func() {
@@ -111,12 +112,12 @@ func (l *Leftovers) keepTime(id model.VMID) (restore func()) {
 	}
 }
 
-// hasPlain reports whether a volume is noted for a guest, without a moment.
+// hasPlain reports whether a volume is recorded for a guest, without a snapshot.
 func (l *Leftovers) hasPlain(id model.VMID, volume string) (bool, error) {
 	all, err := l.volumes(id)
-	return slices.ContainsFunc(all, func(noted string) bool {
-		v, moment := splitLeft(noted)
-		return v == volume && moment == ""
+	return slices.ContainsFunc(all, func(entry string) bool {
+		v, snapshot := splitEntry(entry)
+		return v == volume && snapshot == ""
 	}), err
 }
 

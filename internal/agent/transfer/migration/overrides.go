@@ -6,8 +6,8 @@ import (
 	"sauh.dev/sauh/internal/core/qemubug"
 )
 
-// streamFor returns the stream that a process of QEMU version v sends in place of s, and a warning if the request asks
-// for what that leaves out.
+// streamFor returns the stream that a process of QEMU version v sends in place of s, and a warning if that drops an
+// option of the request.
 func streamFor(s migrate.Stream, r api.MigrateRequest, v qemubug.Version) (_ migrate.Stream, warning string) {
 	safe := s.ForQEMU(v)
 	if safe != s && (r.Channels != 0 || r.Compression == "zstd") {

@@ -21,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// leadsTo has calls to node go to a server, which is closed at the test's end.
-func leadsTo(n *agenttest.Node, p *peer.Client, name string, h http.HandlerFunc) {
+// routeTo directs the calls to a node to a test server, which is closed at the end of the test.
+func routeTo(n *agenttest.Node, p *peer.Client, name string, h http.HandlerFunc) {
 	n.T.Helper()
 	n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: 9})))
 	srv := httptest.NewTLSServer(h)
@@ -32,15 +32,15 @@ func leadsTo(n *agenttest.Node, p *peer.Client, name string, h http.HandlerFunc)
 	tr.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", srv.Listener.Addr().String())
 	}
-	tr.TLSClientConfig.ServerName = "example.com" // whom the server's certificate names
+	tr.TLSClientConfig.ServerName = "example.com" // the name in the server's certificate
 }
 
-// The panic comes while the memory is copied, after the target was asked: its QEMU never hears of it.
+// The guest panics during the memory copy, after the target's check. The target's QEMU does not report that.
 func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	var asked []string
 	peers := n.Peers(nil)
-	leadsTo(n, peers, "n9", func(w http.ResponseWriter, r *http.Request) {
+	routeTo(n, peers, "n9", func(w http.ResponseWriter, r *http.Request) {
 		var body [64]byte
 		k, _ := r.Body.Read(body[:])
 		asked = append(asked, r.URL.Path+" "+string(body[:k]))
@@ -49,14 +49,14 @@ func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
 	d := migration.NewSource(migration.SourceDeps{Peers: peers})
 	p := qemuvm.NewVM(&qemu.Process{}, false, n.Agent.Log)
 	var log []string
-	say := func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) }
-	d.HandOver(t.Context(), 100, p, "n9", say)
+	logf := func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) }
+	d.HandOver(t.Context(), 100, p, "n9", logf)
 	if len(asked)+len(log) != 0 {
-		t.Errorf("a guest that is well is spoken of: %q, %q", asked, log)
+		t.Errorf("a healthy guest was reported: %q, %q", asked, log)
 	}
 	p.Entry.Condition.Store(&corehealth.Condition{Sick: corehealth.SickPanicked})
-	d.HandOver(t.Context(), 100, p, "n9", say)
-	d.HandOver(t.Context(), 100, p, "n8", say)
+	d.HandOver(t.Context(), 100, p, "n9", logf)
+	d.HandOver(t.Context(), 100, p, "n8", logf)
 	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(asked) != 1 || asked[0] != want {
 		t.Errorf("the target was told %q, want %s", asked, want)
 	}
@@ -67,8 +67,8 @@ func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
 
 func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	room := qmptest.NewRoom()
-	t.Cleanup(room.Close)
+	lab := qmptest.NewRoom()
+	t.Cleanup(lab.Close)
 	n.Member.Processes.Watch = nil
 	spec := agenttest.RunningSpec()
 	n.AddRunningVM(spec)
@@ -81,7 +81,7 @@ func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
 	spec.Incoming = true
 	n.AddRunningVM(spec)
 	p := qemuvm.Of(n.Member.Processes.Get(100))
-	testutil.Must(t, room.Start("n1").Listen(t.Context(), p.Spec().QMPSocket()))
+	testutil.Must(t, lab.Start("n1").Listen(t.Context(), p.Spec().QMPSocket()))
 	done := make(chan struct{})
 	n.Member.Routines.Go(func() { defer close(done); n.Member.Health.WatchGuest(n.Member.Ctx, 100, p) })
 	testutil.Must(t, told())

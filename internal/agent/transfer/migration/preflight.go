@@ -83,17 +83,17 @@ func (d *Source) candidates(target string) ([]model.Node, error) {
 	return []model.Node{to}, nil
 }
 
-// checkGuest returns what keeps the guest from migrating at all, and determines the disks to copy.
+// checkGuest returns the reasons why the guest cannot migrate at all, and determines the disks to copy.
 func (pf *preflight) checkGuest(ctx context.Context) (blockers []api.MigrationIssue) {
 	id := pf.guest.ID
-	_, locked := pf.departing(pf.guest, true)
+	_, locked := pf.checkState(pf.guest, true)
 	paused := pf.checkRestart(ctx, pf.guest, true)
 	for _, err := range []error{pf.Allowed(pf.Node, id), pf.needQuorum(id), locked, paused, pf.busy()} {
 		if err != nil {
 			blockers = append(blockers, issue(api.IssueGuest, err))
 		}
 	}
-	along, err := pf.disksAlong(ctx, pf.guest, pf.process, pf.set, pf.storage)
+	along, err := pf.localDisksToMigrate(ctx, pf.guest, pf.process, pf.set, pf.storage)
 	invalid := new(model.InvalidError)
 	switch {
 	case errors.As(err, &invalid) && invalid.Param == "targetstorage":
@@ -168,7 +168,7 @@ func (pf *preflight) checkStorages(t *api.MigrationTarget) {
 	}
 }
 
-// ask has the node run its own checks.
+// ask makes the node run its own checks.
 func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTarget) {
 	r := api.MigrateRequest{Target: to.Name, Online: true, TargetStorage: pf.storage}
 	along, err := pf.withoutReplicated(ctx, pf.guest.ID, to.Name, pf.along)

@@ -60,7 +60,7 @@ func (d *Source) rulesOf(id model.VMID) haRules {
 	return r
 }
 
-// undone is Undone, which takes a look at the whole cluster, only for a guest that has rules.
+// undone calls Undone, which examines the whole cluster, only for a guest that has rules.
 func (d *Source) undone(id model.VMID, target string) string {
 	if r := d.rulesOf(id); r.Affinity == nil && len(r.Together) == 0 || target == d.Node {
 		return ""
@@ -68,9 +68,9 @@ func (d *Source) undone(id model.VMID, target string) string {
 	return d.Undone(id, target)
 }
 
-// check adds the rules that forbid the target. undone says why HA would move the guest away from it.
+// check adds the rules that forbid the target. undone says why HA would migrate the guest away from it.
 func (r haRules) check(t *api.MigrationTarget, undone string) {
-	sayf := func(format string, args ...any) api.MigrationIssue {
+	issuef := func(format string, args ...any) api.MigrationIssue {
 		return api.MigrationIssue{Code: api.IssueHARule, Message: fmt.Sprintf(format, args...)}
 	}
 	if a := r.Affinity; a != nil && a.Strict {
@@ -80,12 +80,12 @@ func (r haRules) check(t *api.MigrationTarget, undone string) {
 	}
 	if undone != "" {
 		t.Blocking = append(t.Blocking, api.HABlocking{SID: r.sid, Cause: "node-affinity"})
-		t.Reasons = append(t.Reasons, sayf("%s", undone))
+		t.Reasons = append(t.Reasons, issuef("%s", undone))
 	}
 	for _, a := range r.Apart {
 		if r.running[a.SID] == t.Node {
 			t.Blocking = append(t.Blocking, api.HABlocking{SID: a.SID, Cause: "resource-affinity"})
-			t.Reasons = append(t.Reasons, sayf(
+			t.Reasons = append(t.Reasons, issuef(
 				"HA rule '%s' keeps the guest apart from %s, which runs on node %s", a.Rule, a.SID, t.Node))
 		}
 	}
@@ -93,9 +93,9 @@ func (r haRules) check(t *api.MigrationTarget, undone string) {
 		switch why := r.violation(g, t.Node); {
 		case why == "":
 		case g.Strict:
-			t.Reasons = append(t.Reasons, sayf("HA rule '%s' does not allow node %s: %s", g.Rule, t.Node, why))
+			t.Reasons = append(t.Reasons, issuef("HA rule '%s' does not allow node %s: %s", g.Rule, t.Node, why))
 		default:
-			t.Warnings = append(t.Warnings, sayf("HA rule '%s' prefers another node: %s", g.Rule, why))
+			t.Warnings = append(t.Warnings, issuef("HA rule '%s' prefers another node: %s", g.Rule, why))
 		}
 	}
 }

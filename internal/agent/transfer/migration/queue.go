@@ -19,31 +19,32 @@ type QueueDeps struct {
 	Processes *guest.Table
 }
 
-// Queue let guests leave this node while they run in an order and within a budget, whoever sends them. Only a person who names one guest does not wait.
+// Queue orders the live migrations away from this node and keeps them within a budget. It applies to drains and HA; a
+// user's migration of a single guest does not wait.
 type Queue struct {
 	QueueDeps
 
 	mu     sync.Mutex
 	budget drain.Budget
-	// waiting and moving are those that leave; guarded by mu. A guest's turn is closed when it moves over.
-	waiting, moving map[model.VMID]*traveller
+	// waiting and active are guarded by mu. A guest's turn is closed when it becomes active.
+	waiting, active map[model.VMID]*queuedGuest
 }
 
 // NewQueue returns a new [Queue]. It starts nothing.
 func NewQueue(d QueueDeps) *Queue {
 	return &Queue{
-		QueueDeps: d, budget: drain.DefaultBudget(), waiting: map[model.VMID]*traveller{}, moving: map[model.VMID]*traveller{},
+		QueueDeps: d, budget: drain.DefaultBudget(), waiting: map[model.VMID]*queuedGuest{}, active: map[model.VMID]*queuedGuest{},
 	}
 }
 
-// traveller is a guest that leaves, whoever sends it.
-type traveller struct {
+// queuedGuest is a guest in the queue.
+type queuedGuest struct {
 	drain.Guest
 	turn    chan struct{}
-	senders int // who have entered and not left; guarded by lanes.mu
+	callers int // callers of Enter that have not left; guarded by Queue.mu
 }
 
-// SetBudget sets the budget for all that have not begun.
+// SetBudget sets the budget for the migrations that have not begun.
 func (l *Queue) SetBudget(b drain.Budget) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -51,21 +52,22 @@ func (l *Queue) SetBudget(b drain.Budget) {
 	l.admitLocked()
 }
 
-// shareMiB is what one move may send a second, 0 for no bound.
+// shareMiB returns the bandwidth of one migration in MiB/s, or 0 for no limit.
 func (l *Queue) shareMiB() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.budget.ShareMiB()
 }
 
-// stillPace is how often a guest that waits is asked whether it is still to go.
-const stillPace = time.Second
+// recheckInterval is how often Enter checks whether a waiting guest still has to migrate.
+const recheckInterval = time.Second
 
-// Enter returns when it is the guest's turn. Then leave must be called when its move is over. still ends the waiting by its error.
-func (l *Queue) Enter(ctx context.Context, id model.VMID, still func(context.Context) error) (leave func(), err error) {
+// Enter blocks until it is the guest's turn. The caller must call leave when the migration has ended. recheck is called
+// periodically meanwhile, and its error ends the wait.
+func (l *Queue) Enter(ctx context.Context, id model.VMID, recheck func(context.Context) error) (leave func(), err error) {
 	p := l.Processes.Get(id)
 	if p == nil {
-		return func() {}, nil // whoever moves it will find that out
+		return func() {}, nil // the migration will notice that it is not running
 	}
 	t := l.join(drain.Guest{VMID: id, MemoryMiB: p.Info().MemoryMiB})
 	leave = func() { l.leave(t) }
@@ -81,8 +83,8 @@ func (l *Queue) Enter(ctx context.Context, id model.VMID, still func(context.Con
 		select {
 		case <-t.turn:
 			return leave, nil
-		case <-time.After(stillPace):
-			err = still(ctx)
+		case <-time.After(recheckInterval):
+			err = recheck(ctx)
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -93,8 +95,8 @@ func (l *Queue) Enter(ctx context.Context, id model.VMID, still func(context.Con
 	}
 }
 
-// measure finds out how much a guest that waits writes, until stop is called. Without that it counts as one that rests.
-func (l *Queue) measure(ctx context.Context, p *qemuvm.VM, t *traveller) (stop func()) {
+// measure measures the dirty rate of a waiting guest until stop is called. Without a result, the guest counts as idle.
+func (l *Queue) measure(ctx context.Context, p *qemuvm.VM, t *queuedGuest) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -110,46 +112,46 @@ func (l *Queue) measure(ctx context.Context, p *qemuvm.VM, t *traveller) (stop f
 	}
 }
 
-// join puts a guest into the queue. One that a drain and HA send at the same time is there once, and has its turn for both.
-func (l *Queue) join(g drain.Guest) *traveller {
+// join adds a guest to the queue. If a drain and HA both add it, they share one entry and one turn.
+func (l *Queue) join(g drain.Guest) *queuedGuest {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := cmp.Or(l.waiting[g.VMID], l.moving[g.VMID])
+	t := cmp.Or(l.waiting[g.VMID], l.active[g.VMID])
 	if t == nil {
-		t = &traveller{Guest: g, turn: make(chan struct{})}
+		t = &queuedGuest{Guest: g, turn: make(chan struct{})}
 		l.waiting[g.VMID] = t
 	}
-	t.senders++
+	t.callers++
 	l.admitLocked()
 	return t
 }
 
-func (l *Queue) leave(t *traveller) {
+func (l *Queue) leave(t *queuedGuest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if t.senders--; t.senders > 0 {
+	if t.callers--; t.callers > 0 {
 		return
 	}
 	delete(l.waiting, t.VMID)
-	delete(l.moving, t.VMID)
+	delete(l.active, t.VMID)
 	l.admitLocked()
 }
 
-// admitLocked lets go who may.
+// admitLocked activates as many waiting guests as the budget allows.
 func (l *Queue) admitLocked() {
 	for {
-		id, ok := l.budget.Next(guestsOf(l.waiting), guestsOf(l.moving))
+		id, ok := l.budget.Next(guestsOf(l.waiting), guestsOf(l.active))
 		if !ok {
 			return
 		}
 		t := l.waiting[id]
 		delete(l.waiting, id)
-		l.moving[id] = t
+		l.active[id] = t
 		close(t.turn)
 	}
 }
 
-func guestsOf(m map[model.VMID]*traveller) []drain.Guest {
+func guestsOf(m map[model.VMID]*queuedGuest) []drain.Guest {
 	var out []drain.Guest
 	for _, id := range slices.Sorted(maps.Keys(m)) {
 		out = append(out, m[id].Guest)
@@ -157,9 +159,9 @@ func guestsOf(m map[model.VMID]*traveller) []drain.Guest {
 	return out
 }
 
-// Has says whether a guest waits for its turn or is on its way.
+// Has reports whether a guest is waiting or migrating.
 func (l *Queue) Has(id model.VMID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.waiting[id] != nil || l.moving[id] != nil
+	return l.waiting[id] != nil || l.active[id] != nil
 }

@@ -30,7 +30,7 @@ func TestGuestsThatLeaveWaitForTheirTurn(t *testing.T) {
 	}
 	gone := errors.New("it is not to go any more")
 	if _, err := l.Enter(t.Context(), 102, func(context.Context) error { return gone }); !errors.Is(err, gone) || l.Has(102) {
-		t.Errorf("a guest that is not to go any more: %v", err)
+		t.Errorf("a guest that no longer has to migrate: %v", err)
 	}
 	second := make(chan error, 1)
 	go func() {
@@ -49,7 +49,7 @@ func TestGuestsThatLeaveWaitForTheirTurn(t *testing.T) {
 	first()
 	testutil.Must(t, <-second)
 	if l.Has(100) || l.Has(101) {
-		t.Error("somebody is still on the way")
+		t.Error("a guest is still in the queue")
 	}
 }
 
@@ -66,7 +66,7 @@ func TestAGuestThatTwoSendHasItsTurnWhenOneGivesUp(t *testing.T) {
 	first, err := l.Enter(t.Context(), 100, wanted)
 	testutil.Must(t, err)
 	type sender struct {
-		asked chan struct{} // it waits, and has asked whether the guest is still to go
+		asked chan struct{} // it is waiting, and has called recheck
 		done  chan error
 	}
 	send := func(ctx context.Context) sender {
@@ -98,6 +98,6 @@ func TestAGuestThatTwoSendHasItsTurnWhenOneGivesUp(t *testing.T) {
 		t.Fatal("the other waits for ever")
 	}
 	if l.Has(100) || l.Has(101) {
-		t.Error("somebody is still on the way")
+		t.Error("a guest is still in the queue")
 	}
 }

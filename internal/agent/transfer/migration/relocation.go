@@ -11,10 +11,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// This file asks the target whether it could start a guest, before the guest is stopped to move there.
+// This file checks whether the target could start a guest, before the guest is stopped for a relocation.
 
-// CheckRelocation says why HA must not stop a guest to start it on target. Any node can call it, but only the owner
-// checks a guest with local disks.
+// CheckRelocation returns an error if HA must not stop a guest to start it on target. Any node can call it, but only
+// the owner checks a guest with local disks.
 func (d *Source) CheckRelocation(ctx context.Context, id model.VMID, target string) error {
 	f, err := d.Files.Owner(id)
 	if err != nil || f.Err != nil {
@@ -36,7 +36,7 @@ func (d *Source) CheckRelocation(ctx context.Context, id model.VMID, target stri
 	case f.Node != d.Node:
 		return nil
 	default: // an offline migration follows the stop
-		if r.Disks, err = d.disksAlong(ctx, f, nil, set, ""); err == nil {
+		if r.Disks, err = d.localDisksToMigrate(ctx, f, nil, set, ""); err == nil {
 			r.Disks, err = d.withoutReplicated(ctx, id, target, r.Disks)
 		}
 		if err != nil {
@@ -46,7 +46,7 @@ func (d *Source) CheckRelocation(ctx context.Context, id model.VMID, target stri
 	return d.AskTarget(ctx, target, r)
 }
 
-// checkStart says why this node could not start the guest.
+// checkStart returns an error if this node could not start the guest.
 func (m *Shared) checkStart(ctx context.Context, r CheckRequest) error {
 	conf, err := pveconf.ParseKind(cmp.Or(r.Kind, model.VM), r.Config)
 	if err == nil {
@@ -62,7 +62,7 @@ func refusalPrefix(node string, id model.VMID) string {
 	return fmt.Sprintf("node %s cannot accept guest %s: ", node, id)
 }
 
-// IsRefusal reports whether an error is a target's answer that it cannot take a guest.
+// IsRefusal reports whether an error is a target's refusal to accept a guest.
 func IsRefusal(err error, target string, id model.VMID) bool {
 	return err != nil && strings.HasPrefix(err.Error(), refusalPrefix(target, id))
 }

@@ -25,12 +25,13 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/protocol/snapsync/DESIGN.md says how.
+// A guest that migrates to a node with replicas of its disks continues on those, and its old volumes become the
+// replicas. See agent/protocol/snapsync/DESIGN.md.
 
-// bringCopies updates the replicas that target has of a guest's disks, and returns the disks with the snapshot that it
-// has of each. p is the guest's process or nil. No other sync touches the replicas until free is called, which the
+// prepareReplicas updates the replicas that target has of a guest's disks, and returns the disks with the snapshot that
+// it has of each. p is the guest's process or nil. No other sync touches the replicas until free is called, which the
 // caller must do also after an error. Disks without a usable replica are sent in full, unless that loses snapshots.
-func (d *Source) bringCopies(
+func (d *Source) prepareReplicas(
 	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, disks []qemumigrate.Disk, t *task.Task,
 ) (with []qemumigrate.Disk, free func(), err error) {
 	free = func() {}
@@ -50,7 +51,7 @@ func (d *Source) bringCopies(
 	unclaim, err := d.Replication.AwaitClaim(ctx, job)
 	if err == nil {
 		free = unclaim
-		with, err = d.bring(ctx, job, p, replicated, t.Logf)
+		with, err = d.syncForMigration(ctx, job, p, replicated, t.Logf)
 	}
 	if err == nil && (p != nil || d.container(f.ID) == nil) { // a running container is synced again
 		err = d.Replication.BeginMigration(ctx, job)
@@ -63,7 +64,7 @@ func (d *Source) bringCopies(
 		return append(with, others...), free, nil
 	}
 	if p != nil {
-		forgetWrites(ctx, p, replicated, t.Logf)
+		stopTrackingWrites(ctx, p, replicated, t.Logf)
 		if len(withSnapshots(f.Config, disks)) > 0 {
 			return nil, free, fmt.Errorf("replicate the snapshots of guest %s to node %s: %w", f.ID, target, err)
 		}
@@ -107,7 +108,7 @@ func (d *Source) track(job pveconf.Replication, disks []qemumigrate.Disk) {
 func (d *Source) retire(disks []qemumigrate.Disk) {
 	for _, x := range disks {
 		if x.Track != "" {
-			d.Leftovers.leftAt(leftCopy(x), x.Final)
+			d.Leftovers.leftAt(leftoverEntry(x), x.Final)
 		}
 	}
 }
@@ -121,21 +122,22 @@ func (d *Source) replicasOn(f state.Guest, target string, disks []qemumigrate.Di
 	})
 }
 
-// forgetWrites ends what noteWrites began, in a guest that has stayed.
-func forgetWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any)) {
+// stopTrackingWrites undoes trackWrites for a guest that stays on this node.
+func stopTrackingWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any)) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
 	defer cancel()
 	conn, err := p.Process.QMP(ctx)
 	if err == nil {
-		err = qemumigrate.ForgetWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
+		err = qemumigrate.ForgetWrites(ctx, migratingVM{VM: p, conn: conn}, disks)
 	}
 	if err != nil {
 		logf("WARN: cannot stop dirty block tracking in QEMU: %v", err)
 	}
 }
 
-// leftCopy is how a volume is noted that becomes a copy again, or stays one, if it is not its guest's own: with the moment to which it goes back.
-func leftCopy(x qemumigrate.Disk) string {
+// leftoverEntry returns a volume's entry in [Leftovers]. A replicated volume is recorded as "VOLUME@SNAPSHOT", and
+// becomes a replica at that snapshot if its guest ends up on the other node.
+func leftoverEntry(x qemumigrate.Disk) string {
 	if x.State {
 		return x.Volume + "@" + leftState
 	}
@@ -145,11 +147,11 @@ func leftCopy(x qemumigrate.Disk) string {
 	return x.Volume + "@" + x.Since
 }
 
-// leftState is noted with the state of a TPM, which may lie on a shared storage; no snapshot is called so.
+// leftState marks the entry of a TPM state, which may be on a shared storage. It is not a valid snapshot name.
 const leftState = "!tpm"
 
-// adoptCopy makes a guest's disk of the copy that is here.
-func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
+// adoptReplica promotes a local replica to a disk of an incoming guest.
+func (a *Target) adoptReplica(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
 	defer a.Leftovers.receiving(id)()
 	free, err := a.Replicas.Claim(ctx, id)
 	if err != nil {
@@ -159,34 +161,34 @@ func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x qemumigrate.Dis
 	if err := a.Keeper.At(ctx, x.Volume, x.Since); err != nil {
 		return "", err
 	}
-	if err := a.Leftovers.add(id, leftCopy(x)); err != nil {
+	if err := a.Leftovers.add(id, leftoverEntry(x)); err != nil {
 		return "", err
 	}
 	if err := a.Keeper.Own(ctx, x.Volume); err != nil {
 		return "", err
 	}
 	// Only now, because the promotion of an image can replace its file.
-	return x.Volume, a.Leftovers.replace(id, leftCopy(x), a.Leftovers.noteOf(ctx, x))
+	return x.Volume, a.Leftovers.replace(id, leftoverEntry(x), a.Leftovers.entryOf(ctx, x))
 }
 
-// copyRequest has a target take the copy of a disk for a guest that is off.
-type copyRequest struct {
+// adoptRequest asks a target to promote a replica for a stopped guest.
+type adoptRequest struct {
 	VMID model.VMID       `json:"vmid"`
 	Disk qemumigrate.Disk `json:"disk"`
 }
 
 const adoptPath = "migrate/copy"
 
-// adopt answers Source.hand.
-func (a *Target) adopt(ctx context.Context, peer string, r copyRequest) (string, error) {
-	if err := a.expects(ctx, peer, r.VMID); err != nil {
+// adopt serves the request of Source.transferVolume.
+func (a *Target) adopt(ctx context.Context, peer string, r adoptRequest) (string, error) {
+	if err := a.checkMigrationFrom(ctx, peer, r.VMID); err != nil {
 		return "", err
 	}
-	return a.adoptCopy(ctx, r.VMID, r.Disk)
+	return a.adoptReplica(ctx, r.VMID, r.Disk)
 }
 
-// expects refuses a node that is not moving a guest here.
-func (a *Target) expects(ctx context.Context, peer string, id model.VMID) error {
+// checkMigrationFrom returns an error unless a migration record says that peer is migrating a guest to this node.
+func (a *Target) checkMigrationFrom(ctx context.Context, peer string, id model.VMID) error {
 	kv, err := a.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable)
 	var in model.Intent
 	if err == nil {
@@ -198,8 +200,9 @@ func (a *Target) expects(ctx context.Context, peer string, id model.VMID) error 
 	return nil
 }
 
-// hand gives a volume of a guest that is off to the target, which may have a copy of it, and returns its id there.
-func (d *Source) hand(ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64, t *task.Task) (string, error) {
+// transferVolume sends a volume that no process has open to the target, or has the target promote its replica. It
+// returns the volume's ID there.
+func (d *Source) transferVolume(ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64, t *task.Task) (string, error) {
 	if x.Since == "" {
 		t.Logf("copying %s to storage %s on %s", x.Volume, x.Storage, target)
 		return d.send(ctx, id, target, x, bandwidth)
@@ -207,25 +210,25 @@ func (d *Source) hand(ctx context.Context, id model.VMID, target string, x qemum
 	t.Logf("%s replaces its replica on %s", x.Volume, target)
 	ctx, cancel := context.WithTimeout(ctx, replication.ReplicaTimeout)
 	defer cancel()
-	return peer.Call[string](ctx, d.Peers, target, adoptPath, copyRequest{id, x})
+	return peer.Call[string](ctx, d.Peers, target, adoptPath, adoptRequest{id, x})
 }
 
-func noteWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk) error {
+func trackWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk) error {
 	conn, err := p.Process.QMP(ctx)
 	if err != nil {
 		return err
 	}
-	return qemumigrate.NoteWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
+	return qemumigrate.NoteWrites(ctx, migratingVM{VM: p, conn: conn}, disks)
 }
 
-// bring syncs the replicas. The caller holds the guest's lock and has claimed it.
-func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any)) ([]qemumigrate.Disk, error) {
+// syncForMigration syncs the replicas. The caller holds the guest's lock and has claimed it.
+func (d *Source) syncForMigration(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any)) ([]qemumigrate.Disk, error) {
 	disks = slices.Clone(disks)
 	if limit := storage.Bandwidth(ctx); limit > 0 {
 		job.Rate = float64(pveconf.LowerLimit(int64(job.Rate*1e6), limit)) / 1e6
 	}
 	if p != nil {
-		if err := noteWrites(ctx, p, disks); err != nil {
+		if err := trackWrites(ctx, p, disks); err != nil {
 			return nil, err
 		}
 	}

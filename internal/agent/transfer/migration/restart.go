@@ -33,8 +33,8 @@ const defaultShutdownTimeout = 180 * time.Second
 type restart struct {
 	*transfer
 	container disks.Container
-	note      restartNote
-	// disks move with the container. Those with Since continue from the replicas of job.
+	saved     restartState
+	// disks migrate with the container. Those with Since continue from the replicas of job.
 	disks []qemumigrate.Disk
 	job   pveconf.Replication
 	// inSync are the volumes of which the target has a synchronous replica.
@@ -51,13 +51,13 @@ func (d *Source) migrateRestart(
 	bandwidth := pveconf.LowerLimit(how.DiskBandwidth, d.Queue.shareMiB()<<20)
 	m := &restart{
 		transfer: d.newTransfer(f.ID, r.Target, bandwidth, t), container: c,
-		note: restartNote{Target: r.Target, PID: c.PID(), Timeout: cmp.Or(r.ShutdownTimeout, defaultShutdownTimeout)},
+		saved: restartState{Target: r.Target, PID: c.PID(), Timeout: cmp.Or(r.ShutdownTimeout, defaultShutdownTimeout)},
 	}
 	var err error
 	if m.inSync, err = d.Synchronous.Replicated(ctx, f.ID, r.Target); err != nil {
 		return err
 	}
-	if err := d.saveRestart(f.ID, m.note); err != nil {
+	if err := d.saveRestart(f.ID, m.saved); err != nil {
 		return err
 	}
 	if bandwidth > 0 {
@@ -65,7 +65,7 @@ func (d *Source) migrateRestart(
 	}
 	began := time.Now()
 	m.job, _ = d.replicasOn(f, r.Target, check.Disks)
-	along, free, err := d.bringCopies(storage.WithBandwidth(ctx, bandwidth), f, nil, r.Target, check.Disks, t)
+	along, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, bandwidth), f, nil, r.Target, check.Disks, t)
 	defer free()
 	if m.disks = along; err == nil {
 		err = m.copyAhead(ctx, began)
@@ -77,7 +77,7 @@ func (d *Source) migrateRestart(
 		err = m.switchOver(ctx)
 	}
 	if err != nil {
-		m.withdraw(ctx)
+		m.abort(ctx)
 	}
 	return m.finish(ctx, err)
 }
@@ -86,9 +86,9 @@ func (d *Source) migrateRestart(
 func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.Duration) error {
 	for end := time.Now().Add(limit); ; state.Sleep(ctx, time.Second) {
 		err := m.AskTarget(ctx, m.target, check)
-		silent := errors.Is(err, context.DeadlineExceeded) ||
+		unresponsive := errors.Is(err, context.DeadlineExceeded) ||
 			errors.Is(err, model.ErrUnavailable) && !IsRefusal(err, m.target, m.id)
-		if !silent || ctx.Err() != nil || m.online(m.target) != nil || time.Now().After(end) {
+		if !unresponsive || ctx.Err() != nil || m.online(m.target) != nil || time.Now().After(end) {
 			return err
 		}
 	}
@@ -96,8 +96,8 @@ func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.D
 
 // finish starts the container on the node that owns it, and then deletes the other node's volumes.
 func (m *restart) finish(ctx context.Context, failure error) error {
-	node, err := m.resume(m.task.Stopping(), m.id, m.note, m.task.Logf)
-	if err == nil && m.note.Down {
+	node, err := m.resume(m.task.Stopping(), m.id, m.saved, m.task.Logf)
+	if err == nil && m.saved.Down {
 		m.task.Logf("downtime: %.1f s, from the shutdown request until the start on %s", time.Since(m.down).Seconds(), node)
 	}
 	m.cleanUp(ctx, failure)
@@ -121,7 +121,7 @@ func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
 			closed = append(closed, x)
 		}
 	}
-	if err := m.handAll(ctx, closed); err != nil {
+	if err := m.transferAll(ctx, closed); err != nil {
 		return err
 	}
 	if err := m.sendTracked(ctx, m.bandwidth, "while the container runs"); err != nil {
@@ -141,7 +141,7 @@ func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
 
 // switchOver shuts the container down, sends the last changes without a bandwidth limit, and changes its owner.
 func (m *restart) switchOver(ctx context.Context) error {
-	if c := m.transfer.container(m.id); c == nil || c.PID() != m.note.PID {
+	if c := m.transfer.container(m.id); c == nil || c.PID() != m.saved.PID {
 		return model.Errorf(model.ErrConflict,
 			"CT %s stopped while its volumes were being copied, and stays on %s; migrate it again", m.id, m.Node)
 	}
@@ -149,15 +149,15 @@ func (m *restart) switchOver(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	next := m.note
+	next := m.saved
 	next.Down = true
 	if err := m.saveRestart(m.id, next); err != nil {
 		return err
 	}
-	m.note, m.down = next, time.Now()
+	m.saved, m.down = next, time.Now()
 	storage.Phase(ctx, string(migrate.PhaseSwitchover))
-	m.task.Logf("shutting down CT %s; it is stopped after %s", m.id, m.note.Timeout)
-	if err := m.container.Halt(m.task.Stopping(), m.note.Timeout); err != nil { // a shutdown cannot be cancelled
+	m.task.Logf("shutting down CT %s; it is stopped after %s", m.id, m.saved.Timeout)
+	if err := m.container.Halt(m.task.Stopping(), m.saved.Timeout); err != nil { // a shutdown cannot be cancelled
 		return err
 	}
 	m.task.Logf("CT %s is down after %.1f s", m.id, time.Since(m.down).Seconds())
@@ -194,7 +194,7 @@ func (m *restart) syncReplicas(ctx context.Context) error {
 	if i < 0 {
 		return nil
 	}
-	synced, err := m.bring(ctx, m.job, nil, m.disks[i:i+1], m.task.Logf) // a sync covers all volumes of the job
+	synced, err := m.syncForMigration(ctx, m.job, nil, m.disks[i:i+1], m.task.Logf) // a sync covers all volumes of the job
 	if err != nil {
 		return fmt.Errorf("update the replicas on node %s: %w", m.target, err)
 	}
@@ -209,7 +209,7 @@ func (m *restart) syncReplicas(ctx context.Context) error {
 // sendTracked makes one pass over the tracked volumes. when is for the log.
 func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string) error {
 	for _, x := range m.tracked() {
-		if err := m.announce(ctx); err != nil {
+		if err := m.writeIntent(ctx); err != nil {
 			return err
 		}
 		tracker := trackerOf(m.container, x.Node)
@@ -222,7 +222,7 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 			"vmid": {m.id.String()}, "storage": {x.Storage}, "format": {x.Format}, "volume": {into},
 			"used": {strconv.FormatInt(x.Used, 10)},
 		}
-		timeout, err := m.patienceFor(x.Storage)
+		timeout, err := m.streamTimeout(x.Storage)
 		if err != nil {
 			return err
 		}

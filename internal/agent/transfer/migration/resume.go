@@ -20,8 +20,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// restartNote lets a later agent finish a restart migration. It does not outlast a boot.
-type restartNote struct {
+// restartState is the state file with which a later agent finishes a restart migration. It does not survive a reboot.
+type restartState struct {
 	Target string `json:"target"`
 	// PID identifies the run of the container that was being migrated.
 	PID int `json:"pid"`
@@ -36,7 +36,7 @@ func (m *Shared) restartFile(id model.VMID) string {
 	return filepath.Join(m.Dir, id.String()+restartSuffix)
 }
 
-func (m *Shared) saveRestart(id model.VMID, n restartNote) error {
+func (m *Shared) saveRestart(id model.VMID, n restartState) error {
 	if err := sys.WriteFile(m.restartFile(id), state.MustJSON(n)); err != nil {
 		return fmt.Errorf("save migration state of guest %s: %w", id, err)
 	}
@@ -47,8 +47,9 @@ func (m *Shared) saveRestart(id model.VMID, n restartNote) error {
 var errUndecided = errors.New("the container is started when the cluster has decided which node owns it")
 
 // resume ends a restart migration, successful or not: if the container was shut down, it starts it on the node that
-// owns it, and returns that node. The note stays only with errUndecided. The caller holds the guest's lock.
-func (d *Source) resume(ctx context.Context, id model.VMID, n restartNote, logf guest.Logf) (node string, err error) {
+// owns it, and returns that node. The state file is kept only with errUndecided, or if ctx has ended. The caller holds
+// the guest's lock.
+func (d *Source) resume(ctx context.Context, id model.VMID, n restartState, logf guest.Logf) (node string, err error) {
 	defer func() {
 		if !errors.Is(err, errUndecided) && ctx.Err() == nil {
 			err = errors.Join(err, os.Remove(d.restartFile(id)))
@@ -81,8 +82,8 @@ func (d *Source) resume(ctx context.Context, id model.VMID, n restartNote, logf 
 	return d.Node, nil
 }
 
-// release ends the tracking in a container that runs on, or completes its shutdown.
-func release(ctx context.Context, c disks.Container, n restartNote) error {
+// release ends the tracking in a container that keeps running, or completes its shutdown.
+func release(ctx context.Context, c disks.Container, n restartState) error {
 	if n.Down {
 		halted := c.Halt(ctx, n.Timeout)
 		if err := c.End(ctx); err != nil {
@@ -128,7 +129,7 @@ func (d *Source) startOnTarget(ctx context.Context, id model.VMID, target string
 func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for ; ctx.Err() == nil; state.Sleep(ctx, recoverAgain) {
+	for ; ctx.Err() == nil; state.Sleep(ctx, recoverInterval) {
 		files, _ := filepath.Glob(filepath.Join(d.Dir, "*"+restartSuffix)) // the pattern is valid
 		for _, file := range files {
 			id, err := model.ParseVMID(strings.TrimSuffix(filepath.Base(file), restartSuffix))
@@ -142,7 +143,7 @@ func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 			wg.Go(func() {
 				defer unlock()
 				logf := func(format string, args ...any) { log.Info(fmt.Sprintf(format, args...), "vmid", id) }
-				if err := d.resumeNoted(ctx, id, logf); err != nil {
+				if err := d.resumeSaved(ctx, id, logf); err != nil {
 					log.Warn("cannot finish an interrupted restart migration", "vmid", id, "err", err)
 				}
 			})
@@ -150,18 +151,19 @@ func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 	}
 }
 
-// hasIntent reports an intent, which [Target.ResolveInterrupted] needs the guest's lock to delete.
+// hasIntent reports whether a guest has a migration record. [Target.ResolveInterrupted] needs the guest's lock to
+// delete it.
 func (d *Source) hasIntent(id model.VMID) bool {
 	_, ok := d.Mirror.Snapshot().Get(model.IntentPrefix + id.String())
 	return ok
 }
 
-func (d *Source) resumeNoted(ctx context.Context, id model.VMID, logf guest.Logf) error {
+func (d *Source) resumeSaved(ctx context.Context, id model.VMID, logf guest.Logf) error {
 	text, err := os.ReadFile(d.restartFile(id))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil // its task has just ended
 	}
-	var n restartNote
+	var n restartState
 	if err == nil {
 		err = json.Unmarshal(text, &n)
 	}

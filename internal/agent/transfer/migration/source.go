@@ -36,17 +36,17 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Shared is what both sides of a migration on this node share.
+// Shared has the dependencies of both [Source] and [Target].
 type Shared struct {
 	Node      string
-	Dir       string // notes and QEMU's sockets
+	Dir       string // state files and QEMU's sockets
 	Store     store.Store
 	Processes *guest.Table
 	Storages  *storages.Service
 	Host      *hostinfo.Host
 	Runtime   *qemuvm.Runtime
 	Claims    *qemumigrate.Claims
-	// Leftovers are the volumes of guests that move with their disks.
+	// Leftovers cleans up the volumes of guests that migrate with local disks.
 	Leftovers *Leftovers
 	// Synchronous has the replicas that need no copy.
 	Synchronous *syncrep.Service
@@ -54,29 +54,30 @@ type Shared struct {
 	Containers Containers
 	// Start enters the start path for a container after a restart migration. The caller holds the guest's lock.
 	Start func(ctx context.Context, id model.VMID, logf guest.Logf) error
-	// Rehearse says why this node could not start a guest of another node now. It changes nothing.
+	// DryRunStart returns an error if this node could not start a guest of another node now. It changes nothing.
 	Rehearse func(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
 }
 
-// moveQEMU lends a process to the migration.
-type moveQEMU struct {
+// migratingVM implements qemumigrate.QEMU.
+type migratingVM struct {
 	*qemuvm.VM
 	conn        *qmp.Conn
 	synchronous *syncrep.Service
 }
 
 // QMP implements qemumigrate.QEMU.
-func (q moveQEMU) QMP() *qmp.Conn { return q.conn }
+func (q migratingVM) QMP() *qmp.Conn { return q.conn }
 
 // CopyChanges implements qemumigrate.QEMU.
-func (q moveQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
+func (q migratingVM) CopyChanges(ctx context.Context, c block.Changes) error {
 	c.Socket = q.Spec().NBDSocket()
 	return block.Of(q.VM).CopyChanges(ctx, c)
 }
 
-// Destroy implements qemumigrate.QEMU. What ends here must not take the processors from what goes on: the memory of a guest takes a while to be given back.
-func (q moveQEMU) Destroy(ctx context.Context) error {
-	_ = q.SetPrecedence(qemu.Last) // it ends all the same
+// Destroy implements qemumigrate.QEMU. Freeing a guest's memory takes a while, so the process first gets the lowest CPU
+// priority.
+func (q migratingVM) Destroy(ctx context.Context) error {
+	_ = q.SetPrecedence(qemu.Last) // best effort
 	if err := q.Kill(ctx); err != nil {
 		return err
 	}
@@ -86,7 +87,7 @@ func (q moveQEMU) Destroy(ctx context.Context) error {
 	return q.DropKeys(ctx)
 }
 
-// deps is what both sides of a migration on this node need.
+// deps returns the dependencies of both sides of a live migration on this node.
 func (m *Shared) deps(log func(model.VMID, string)) qemumigrate.Deps {
 	return qemumigrate.Deps{
 		Node: m.Node, Store: m.Store, Notes: qemumigrate.DirNotes{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
@@ -106,7 +107,7 @@ func (m *Shared) find(ctx context.Context, id model.VMID) (qemumigrate.QEMU, err
 	if err != nil {
 		return nil, err
 	}
-	return moveQEMU{p, conn, m.Synchronous}, nil
+	return migratingVM{p, conn, m.Synchronous}, nil
 }
 
 // SourceDeps are the dependencies of [Source].
@@ -119,21 +120,21 @@ type SourceDeps struct {
 	Liveness guest.Observer
 	Tasks    guest.Tasks
 	Peers    *peer.Client
-	// Queue order those that HA or a drain sends.
+	// Queue orders the migrations of HA and of drains.
 	Queue *Queue
-	// Replication knows which nodes have copies of guests' disks.
+	// Replication knows which nodes have replicas of guests' disks.
 	Replication *replication.Scheduler
 	History     *history.Book
 	Hooks       *guest.Hooks
-	// Allowed says why a person may not move a guest.
+	// Allowed returns an error if a user may not migrate a guest.
 	Allowed func(node string, id model.VMID) error
-	// Undone says why HA would at once move a guest away from a target; "" if it would not.
+	// Undone returns the reason why HA would at once migrate a guest away from a target again, or "".
 	Undone func(id model.VMID, target string) string
 	// SaveSnippets makes a guest's local snippets available to other nodes.
 	SaveSnippets func(ctx context.Context, id model.VMID)
 }
 
-// Source are the migrations of this node's guests to others.
+// Source migrates this node's guests to other nodes.
 type Source struct{ SourceDeps }
 
 // NewSource returns a new [Source]. It starts nothing.
@@ -141,31 +142,31 @@ func NewSource(d SourceDeps) *Source {
 	return &Source{SourceDeps: d}
 }
 
-// movePeer is a target's agent, seen from here.
-type movePeer struct {
+// remoteAgent implements qemumigrate.Peer with peer requests.
+type remoteAgent struct {
 	peers *peer.Client
 	node  string
 }
 
 // Prepare implements qemumigrate.Peer.
-func (p movePeer) Prepare(ctx context.Context, r qemumigrate.PrepareRequest) (qemumigrate.PrepareAnswer, error) {
+func (p remoteAgent) Prepare(ctx context.Context, r qemumigrate.PrepareRequest) (qemumigrate.PrepareAnswer, error) {
 	return peer.Call[qemumigrate.PrepareAnswer](ctx, p.peers, p.node, "migrate/prepare", r)
 }
 
 // Abort implements qemumigrate.Peer.
-func (p movePeer) Abort(ctx context.Context, r qemumigrate.AbortRequest) error {
+func (p remoteAgent) Abort(ctx context.Context, r qemumigrate.AbortRequest) error {
 	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/abort", r)
 	return err
 }
 
 // Confirm implements qemumigrate.Peer.
-func (p movePeer) Confirm(ctx context.Context, r qemumigrate.ConfirmRequest) error {
+func (p remoteAgent) Confirm(ctx context.Context, r qemumigrate.ConfirmRequest) error {
 	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/confirm", r)
 	return err
 }
 
 // Busy implements qemumigrate.Peer.
-func (p movePeer) Busy(ctx context.Context, r qemumigrate.BusyRequest) (bool, error) {
+func (p remoteAgent) Busy(ctx context.Context, r qemumigrate.BusyRequest) (bool, error) {
 	return peer.Call[bool](ctx, p.peers, p.node, "migrate/busy", r)
 }
 
@@ -183,7 +184,7 @@ func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateReques
 	return d.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
 }
 
-// CheckTarget refuses a node to which nobody is to bring guests.
+// CheckTarget refuses a witness and a node in maintenance mode.
 func (d *Source) CheckTarget(target string) error {
 	if d.Roster.IsWitness(target) {
 		return state.WitnessError(target)
@@ -195,7 +196,8 @@ func (d *Source) CheckTarget(target string) error {
 	return nil
 }
 
-// Begin begins a migration; its task runs first with the guest's lock, and ends the migration with an error.
+// Begin checks a migration and starts its task. The task first calls first under the guest's lock, and fails if that
+// does.
 func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest, first func(context.Context, *task.Task) error) (string, error) {
 	target := r.Target
 	f, err := d.Files.Readable(id)
@@ -211,7 +213,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if _, err := d.Roster.Host(target); err != nil {
 		return "", model.Invalidf("target", "%v", err)
 	}
-	p, err := d.departing(f, r.Online)
+	p, err := d.checkState(f, r.Online)
 	if err != nil {
 		return "", err
 	}
@@ -222,7 +224,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", err
 	}
-	along, err := d.disksAlong(ctx, f, p, set, r.TargetStorage)
+	along, err := d.localDisksToMigrate(ctx, f, p, set, r.TargetStorage)
 	if err == nil {
 		along, err = d.withoutReplicated(ctx, id, target, along)
 	}
@@ -247,7 +249,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 			return err
 		}
 		defer release()
-		f, err := d.stillAlong(ctx, f, p, r, along)
+		f, err := d.recheckDisks(ctx, f, p, r, along)
 		if err == nil { // it may have been started before the lock was taken
 			err = d.checkRestart(ctx, f, r.Restart)
 		}
@@ -269,7 +271,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 			err = d.migrateOnline(ctx, f, p, target, how, accepted, t)
 		}
 		if err == nil {
-			d.handHistory(ctx, id, target, t.Logf)
+			d.sendHistory(ctx, id, target, t.Logf)
 		}
 		if len(along) > 0 && !errors.Is(err, qemumigrate.ErrAbandoned) {
 			d.Replication.EndMigration(ctx, id, target)
@@ -292,9 +294,9 @@ func (d *Source) needQuorum(id model.VMID) error {
 	return nil
 }
 
-// departing returns the process of a running VM, nil for any other guest, or why the guest's state does not allow a
+// checkState returns the process of a running VM, nil for any other guest, or why the guest's state does not allow a
 // migration. For a container, see also checkRestart.
-func (d *Source) departing(f state.Guest, online bool) (*qemuvm.VM, error) {
+func (d *Source) checkState(f state.Guest, online bool) (*qemuvm.VM, error) {
 	if err := d.Processes.Unknown(f.ID); err != nil {
 		return nil, err
 	}
@@ -343,8 +345,9 @@ func (d *Source) negotiate(
 	return how, instead, check, d.AskTarget(ctx, r.Target, check)
 }
 
-// disksAlong are the disks that only this node has and that move with the guest; see travelling. Unused volumes keep no guest waiting whose other disks stay where they are.
-func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string) ([]qemumigrate.Disk, error) {
+// localDisksToMigrate returns the local disks that migrate with the guest; see runningDisks. If all attached disks are
+// shared, unused local volumes stay behind, so that they do not delay the migration.
+func (d *Source) localDisksToMigrate(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string) ([]qemumigrate.Disk, error) {
 	to, err := pveconf.ParseStorageMap(targets)
 	if err != nil {
 		return nil, err
@@ -354,7 +357,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 		all = append(all, qemuvm.DisksOf(p.Spec())...)
 		tpm = slices.ContainsFunc(p.Spec().Disks, func(d qemu.Disk) bool { return d.TPM != "" })
 	}
-	if err := cmp.Or(checkTies(f), cdStays(f.ID, all, set)); err != nil {
+	if err := cmp.Or(checkTies(f), checkCDs(f.ID, all, set)); err != nil {
 		return nil, err
 	}
 	if set.LocalReason(all) == "" && !tpm {
@@ -365,11 +368,11 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 	case f.Kind() == model.CT:
 		along, err = d.containerDisks(ctx, f, set, to)
 	case p == nil:
-		along, err = resting(f.ID, f.Config, set, to)
+		along, err = stoppedDisks(f.ID, f.Config, set, to)
 	default:
-		along, err = travelling(ctx, f.Config, p.Spec(), set, to)
+		along, err = runningDisks(ctx, f.Config, p.Spec(), set, to)
 	}
-	for _, x := range along { // whoever clears up after the move deletes it here
+	for _, x := range along { // the cleanup after the migration deletes it here
 		if user := d.Storages.UserOf(x.Volume, f.ID); user != "" {
 			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s with %s, which is also in use as %s; detach it from one of the guests first", f.ID, x.Volume, user)
 		}
@@ -377,9 +380,9 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 	return along, err
 }
 
-// stillAlong returns a guest's file as it is now that its lock is held: somebody may have made a snapshot since f was read. It refuses to go on with along if the guest's disks are
-// others by now.
-func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []qemumigrate.Disk) (state.Guest, error) {
+// recheckDisks reads a guest's configuration again under its lock, because it may have got a snapshot since f was read.
+// It returns an error if the local disks no longer match along.
+func (d *Source) recheckDisks(ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []qemumigrate.Disk) (state.Guest, error) {
 	conf, err := state.GuestEditor{Node: d.Node, Store: d.Store}.Read(ctx, f.ID)
 	if err != nil {
 		return f, err
@@ -389,7 +392,7 @@ func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, r 
 	if err != nil {
 		return f, err
 	}
-	now, err := d.disksAlong(ctx, f, p, set, r.TargetStorage)
+	now, err := d.localDisksToMigrate(ctx, f, p, set, r.TargetStorage)
 	if err == nil {
 		now, err = d.withoutReplicated(ctx, f.ID, r.Target, now)
 	}
@@ -405,8 +408,9 @@ func sameDisk(a, b qemumigrate.Disk) bool {
 	return a == b
 }
 
-// config is how the guest is moved, with the disks along, by the process p or, if that is nil, while it is off; instead is moveConfig's.
-// What cannot be read in datacenter.cfg is said rather than passed over: it may ask for more than is usual.
+// config returns the settings for migrating a guest with the disks along. p is its process, or nil if it is stopped.
+// instead is as in migrationConfig. An unreadable datacenter.cfg is an error, because it may require more than the
+// defaults.
 func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (how migrate.Config, instead string, err error) {
 	dc, _, err := state.DecodeConfig(d.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
@@ -416,8 +420,8 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 	if err != nil {
 		return migrate.Config{}, "", state.InFile(state.DatacenterKey, err)
 	}
-	if p == nil { // its memory does not move
-		return moveConfig(r, f.Config, wanted, false, nil)
+	if p == nil { // no memory is migrated
+		return migrationConfig(r, f.Config, wanted, false, nil)
 	}
 	var old error
 	if s := p.Spec(); s.QEMU.Known() && !s.QEMU.Supported() {
@@ -427,7 +431,7 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 				"restart it with `sauh vm reboot`, or migrate it offline", old)
 		}
 	}
-	how, instead, err = moveConfig(r, f.Config, wanted, len(qemumigrate.Written(along)) > 0, old)
+	how, instead, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.Written(along)) > 0, old)
 	var overridden string
 	how.Stream, overridden = streamFor(how.Stream, r, p.Spec().QEMU)
 	return how, cmp.Or(overridden, instead), err // a request for channels rules out post-copy, so only one is set
@@ -435,7 +439,7 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 
 func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance, t *task.Task) error {
 	id, check := f.ID, accepted.request
-	// It arrives with the devices that it has at this moment.
+	// The target must get the devices that the guest has now.
 	if err := p.Look(ctx); err != nil {
 		return err
 	}
@@ -445,7 +449,7 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	share := d.Queue.shareMiB() << 20
 	deps.Config.Bandwidth = pveconf.LowerLimit(how.Bandwidth, share)
 	deps.Config.DiskBandwidth = pveconf.LowerLimit(how.DiskBandwidth, share)
-	along, free, err := d.bringCopies(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target, check.Disks, t)
+	along, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target, check.Disks, t)
 	defer free()
 	if err != nil {
 		return err
@@ -459,12 +463,12 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	if err != nil {
 		return err
 	}
-	if err := d.leave(id, check.Disks, false); err != nil {
+	if err := d.recordLeftovers(id, check.Disks, false); err != nil {
 		return err
 	}
 	err = qemumigrate.Source(ctx, qemumigrate.SourceDeps{
 		Deps:     deps,
-		Peer:     movePeer{d.Peers, target},
+		Peer:     remoteAgent{d.Peers, target},
 		Stopping: t.Stopping(),
 		Check: func(ctx context.Context, _ qemumigrate.Request) error {
 			if accepted.covers(check, time.Now()) {
@@ -473,7 +477,7 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 			return d.AskTarget(ctx, target, check)
 		},
 		Send: func(ctx context.Context, x qemumigrate.Disk) (string, error) {
-			return d.hand(ctx, id, target, x, deps.Config.DiskBandwidth, t)
+			return d.transferVolume(ctx, id, target, x, deps.Config.DiskBandwidth, t)
 		},
 		PID:      p.PID(),
 		Progress: t.Progress,
@@ -482,11 +486,11 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 		StartTimeout: p.Spec().StartTimeout(),
 	})
 	if err != nil && slices.ContainsFunc(check.Disks, func(x qemumigrate.Disk) bool { return x.Since != "" }) {
-		forgetWrites(ctx, p, check.Disks, t.Logf)
+		stopTrackingWrites(ctx, p, check.Disks, t.Logf)
 	}
 	if err == nil {
 		d.retire(check.Disks)
-		if left := d.leave(id, check.Disks, true); left != nil {
+		if left := d.recordLeftovers(id, check.Disks, true); left != nil {
 			t.Logf("WARN: unused volumes also remain on this node: %v", left)
 		}
 	}
@@ -496,23 +500,23 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 		}
 	}
 	if err == nil {
-		d.handOver(ctx, id, p, target, t.Logf)
+		d.notifyPanic(ctx, id, p, target, t.Logf)
 	}
 	return err
 }
 
-// MigrateOffline moves the file of a guest that does not run.
+// MigrateOffline moves the configuration of a stopped guest to target.
 func (d *Source) MigrateOffline(ctx context.Context, id model.VMID, target string, t *task.Task) error {
-	if err := d.moveFile(ctx, id, target, 0, nil); err != nil {
+	if err := d.moveConfigFile(ctx, id, target, 0, nil); err != nil {
 		return err
 	}
 	t.Logf("guest %s is stopped; moved its configuration to %s", id, target)
 	return nil
 }
 
-// moveFile gives a guest that does not run to another node. intent is the revision of the one that announces it, 0 for none, and volumes are the
-// new names of those that came along.
-func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string) error {
+// moveConfigFile moves a stopped guest's configuration to another node. intent is the revision of the migration record,
+// which the transaction deletes, or 0 for none. volumes has the new IDs of the copied volumes.
+func (d *Source) moveConfigFile(ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string) error {
 	if d.Processes.Get(id) != nil {
 		return model.Errorf(model.ErrBusy, "guest %s has been started in the meantime; retry the migration", id)
 	}
@@ -544,7 +548,7 @@ func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, int
 	return d.Synchronous.CommitStopped(ctx, txn, id, o.Config, target)
 }
 
-// CheckRequest asks a target whether it can take a guest.
+// CheckRequest asks a target whether it can accept a guest.
 type CheckRequest struct {
 	VMID    model.VMID         `json:"vmid"`
 	Kind    model.GuestKind    `json:"kind,omitempty"` // "" is a VM
@@ -553,10 +557,11 @@ type CheckRequest struct {
 	Machine []byte             `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
 	Accel   string             `json:"accel,omitempty"`   // of the running QEMU
 	QEMU    string             `json:"qemu,omitempty"`    // the source's version, which a target with 0.2.0 checks
-	CPU     []string           `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
+	CPU     []string           `json:"cpu,omitempty"`     // the features of cpu.Features that the guest's vCPUs have
 	Stream  migrate.Stream     `json:"stream"`
-	Disks   []qemumigrate.Disk `json:"disks,omitempty"` // that come along
-	// InUse is what the guest's process has of the source's memory and swap space, in bytes; 0 if that is not known. Huge pages do not count.
+	Disks   []qemumigrate.Disk `json:"disks,omitempty"` // the local disks that migrate
+	// InUse is how much memory and swap space the guest's process uses on the source, in bytes, or 0 if that is
+	// unknown. Huge pages do not count.
 	InUse int64 `json:"in_use,omitempty"`
 	// Clone means that the guest is yet to be created, and will have other volumes than those in Config.
 	Clone bool `json:"clone,omitempty"`
@@ -593,7 +598,7 @@ func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) 
 		r.Running, r.Machine, r.Accel, r.QEMU = true, state.MustJSON(s), s.Accel, d.Host.QEMUVersion()
 		resident, merr := sys.ProcessMemory(p.PID())
 		swapped, serr := sys.ProcessSwap(p.PID())
-		if merr == nil && serr == nil { // else the target counts all that the guest may use
+		if merr == nil && serr == nil { // otherwise the target counts the guest's whole memory
 			r.InUse = resident + swapped
 		}
 		r.CPU, err = p.CPUFeatures(ctx)
@@ -608,7 +613,7 @@ func (d *Source) online(target string) error {
 	return nil
 }
 
-// AskTarget has the target check, and refuses one that is not there.
+// AskTarget asks the target whether it accepts a guest. It fails if the target is offline.
 func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) error {
 	if err := d.online(target); err != nil {
 		return err

@@ -29,14 +29,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// resting lists the volumes of a guest that does not run which only this node has, each with the storage that it goes to.
-func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
+// stoppedDisks lists the local volumes of a stopped guest, each with its target storage.
+func stoppedDisks(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
 	var out []qemumigrate.Disk
 	for _, d := range append(state.DisksWithPending(conf), storages.SnapshotDisks(conf)...) {
 		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
-		one, err := parcel(conf.Kind(), id, d, set, to)
+		one, err := offlineDisk(conf.Kind(), id, d, set, to)
 		if err != nil {
 			return nil, err
 		}
@@ -45,7 +45,7 @@ func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.St
 	return withUnused(id, conf, set, to, out)
 }
 
-// withUnused adds the guest's own unused volumes that only this node has to the disks that move with it.
+// withUnused adds the guest's own unused local volumes to the disks that migrate with it.
 func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []qemumigrate.Disk) ([]qemumigrate.Disk, error) {
 	conf = conf.Clone()
 	pending.KeepOwn(conf, id, nil)
@@ -53,7 +53,7 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf
 		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(along, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
-		one, err := parcel(conf.Kind(), id, d, set, to)
+		one, err := offlineDisk(conf.Kind(), id, d, set, to)
 		if err != nil {
 			return nil, err
 		}
@@ -63,21 +63,21 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf
 	return along, nil
 }
 
-// parcel is a volume that no process has open on its way to its target storage.
-func parcel(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (qemumigrate.Disk, error) {
+// offlineDisk describes a volume that is copied while no process has it open.
+func offlineDisk(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, ok := state.VolumeStorage(d.Volume)
 	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
 		return qemumigrate.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
 	}
 	to := targets.Target(name)
-	if err := cmp.Or(ownStorage(set, to, kind, d.Key), sameStream(set, name, to, kind, id, d)); err != nil {
+	if err := cmp.Or(checkNotShared(set, to, kind, d.Key), checkSameStream(set, name, to, kind, id, d)); err != nil {
 		return qemumigrate.Disk{}, err
 	}
 	return qemumigrate.Disk{Volume: d.Volume, Storage: to, Format: strings.TrimPrefix(path.Ext(d.Volume), ".")}, nil
 }
 
-// sameStream refuses a volume the way to a storage that does not understand what its own one sends.
-func sameStream(set storages.Set, from, to string, kind model.GuestKind, id model.VMID, d pveconf.Disk) error {
+// checkSameStream refuses a target storage that cannot receive the stream format of the volume's storage.
+func checkSameStream(set storages.Set, from, to string, kind model.GuestKind, id model.VMID, d pveconf.Disk) error {
 	if set.TypeOf(from).Stream == set.TypeOf(to).Stream {
 		return nil
 	}
@@ -94,7 +94,7 @@ func sameStream(set storages.Set, from, to string, kind model.GuestKind, id mode
 	return model.Invalidf("targetstorage", "%s (%s) cannot be migrated to storage '%s', which is of a different type; %s", d.Key, d.Volume, to, first)
 }
 
-// confWithout is a configuration without the disks given, which the target does not have yet.
+// confWithout returns a configuration without the given disks, which the target does not have yet.
 func confWithout(conf *pveconf.Guest, disks []qemumigrate.Disk) *pveconf.Guest {
 	conf = conf.Clone()
 	for _, d := range conf.Disks() {
@@ -105,24 +105,25 @@ func confWithout(conf *pveconf.Guest, disks []qemumigrate.Disk) *pveconf.Guest {
 	return conf
 }
 
-// migrateStopped moves a guest that does not run with volumes that only this node has.
+// migrateStopped migrates a stopped guest with local volumes.
 func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target string, how migrate.Config, disks []qemumigrate.Disk, t *task.Task) error {
 	id := f.ID
 	set, err := d.Storages.Cached()
 	if err == nil {
-		err = qemuvm.EnsureCloudInit(ctx, id, f.Config, set) // a clone that has never started names a volume that its start would make
+		// a clone that has never started does not have this volume yet
+		err = qemuvm.EnsureCloudInit(ctx, id, f.Config, set)
 	}
 	if err != nil {
 		return err
 	}
-	disks, free, err := d.bringCopies(storage.WithBandwidth(ctx, how.DiskBandwidth), f, nil, target, disks, t)
+	disks, free, err := d.prepareReplicas(storage.WithBandwidth(ctx, how.DiskBandwidth), f, nil, target, disks, t)
 	defer free()
 	if err != nil {
 		return err
 	}
 	x := d.newTransfer(id, target, how.DiskBandwidth, t)
 	if err = x.commit(ctx, disks); err != nil {
-		x.withdraw(ctx)
+		x.abort(ctx)
 	}
 	x.cleanUp(ctx, err)
 	if err == nil {
@@ -131,10 +132,10 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	return err
 }
 
-// volumePath is where an agent takes a volume.
+// volumePath is the peer request that streams a volume.
 const volumePath = "migrate/volume"
 
-// send copies a volume to another node and returns its id there.
+// send copies a volume to another node and returns its ID there.
 func (d *Source) send(ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64) (string, error) {
 	name, _ := state.VolumeStorage(x.Volume)
 	drv, err := d.Storages.Driver(name)
@@ -146,18 +147,18 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x qemum
 		return "", model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be sent to other nodes; move %s to another storage first", name, x.Volume)
 	}
 	q := url.Values{"vmid": {id.String()}, "storage": {x.Storage}, "format": {x.Format}, "name": {keptName(x.Volume)}}
-	patience, err := d.patienceFor(x.Storage)
+	timeout, err := d.streamTimeout(x.Storage)
 	if err != nil {
 		return "", err
 	}
 	storage.Phase(ctx, model.PhaseCopy)
-	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, patience, func(w io.Writer) error {
+	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, timeout, func(w io.Writer) error {
 		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
 	})
 }
 
-// patienceFor is how long a target may take nothing of a volume for a storage.
-func (d *Source) patienceFor(name string) (time.Duration, error) {
+// streamTimeout returns how long a stream to a storage on the target may stall.
+func (d *Source) streamTimeout(name string) (time.Duration, error) {
 	set, err := d.Storages.Cached()
 	if err == nil && set.TypeOf(name).Wipes {
 		return peer.WipeTimeout, nil
@@ -165,7 +166,8 @@ func (d *Source) patienceFor(name string) (time.Duration, error) {
 	return replication.ReplicaTimeout, err
 }
 
-// keptName is what of a volume's name says what it is for, "" for a disk, which is numbered anew.
+// keptName returns the name that a volume keeps on the target because it identifies its purpose. It returns "" for a
+// disk, which is renumbered.
 func keptName(volume string) string {
 	name := storage.BaseName(volume)
 	if strings.Contains(name, "-disk-") {
@@ -174,8 +176,8 @@ func keptName(volume string) string {
 	return name
 }
 
-// take serves a request that streams a volume. receive returns the volume's ID here.
-func (a *Target) take(receive func(*http.Request) (string, error)) http.HandlerFunc {
+// streamHandler serves a request that streams a volume. receive returns the volume's ID here.
+func (a *Target) streamHandler(receive func(*http.Request) (string, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var out peer.Response[string]
 		volume, err := receive(r)
@@ -184,7 +186,7 @@ func (a *Target) take(receive func(*http.Request) (string, error)) http.HandlerF
 			out.Kind, out.Error = model.KindOf(err), err.Error()
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
+		_ = json.NewEncoder(w).Encode(out) // the caller notices a truncated response
 	}
 }
 
@@ -194,7 +196,7 @@ func (a *Target) receive(r *http.Request) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := a.expects(r.Context(), peer, id); err != nil {
+	if err := a.checkMigrationFrom(r.Context(), peer, id); err != nil {
 		return "", err
 	}
 	set, err := a.Storages.Read(r.Context())

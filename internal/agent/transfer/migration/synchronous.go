@@ -33,7 +33,7 @@ func (d *Source) withoutReplicated(
 
 // RefreshImages implements qemumigrate.QEMU. It comes directly before the guest takes its disks, so it also prepares them if
 // they are replicas.
-func (q moveQEMU) RefreshImages(ctx context.Context) error {
+func (q migratingVM) RefreshImages(ctx context.Context) error {
 	if err := q.VM.RefreshImages(ctx); err != nil {
 		return err
 	}

@@ -30,15 +30,15 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// recoverAgain is how long an interrupted migration that could not be settled rests before the next try.
-const recoverAgain = 2 * time.Second
+// recoverInterval is the time between attempts to resolve an interrupted migration.
+const recoverInterval = 2 * time.Second
 
 // TargetDeps are the dependencies of [Target].
 type TargetDeps struct {
 	*Shared
 	Keeper    snapsync.Keeper
 	Log       *slog.Logger
-	Addresses []netip.Addr // this node's addresses, that in the cluster network first
+	Addresses []netip.Addr // this node's addresses, with the cluster network's first
 	Peers     *peer.Client
 	Files     state.Guests
 	Mirror    *storecache.Mirror
@@ -48,33 +48,33 @@ type TargetDeps struct {
 	Lease     guest.Lease
 	Protector *guest.Protector
 	Memory    *guest.Memory
-	// Replicas are the copies of other nodes' disks here.
+	// Replicas manages the replicas of other nodes' disks on this node.
 	Replicas *replication.Replicas
-	Leaving  *atomic.Bool    // nothing may come here any more
-	Ctx      context.Context //nolint:containedctx // the life of the membership
+	Leaving  *atomic.Bool    // set while this node leaves the cluster
+	Ctx      context.Context //nolint:containedctx // ends when the node leaves the cluster or the agent stops
 }
 
-// Target are the migrations of guests to this node, and what became of those that an earlier agent left.
+// Target receives guests on this node, and resolves the migrations that an earlier agent has left.
 type Target struct {
 	TargetDeps
 
-	moves *qemumigrate.Target
-	wg    sync.WaitGroup
+	live *qemumigrate.Target
+	wg   sync.WaitGroup
 
 	mu       sync.Mutex
-	arriving map[model.VMID]func() // unlocks guests that are being received; guarded by mu
+	arriving map[model.VMID]func() // unlock functions of the incoming guests; guarded by mu
 }
 
 // NewTarget returns a new [Target]. It starts nothing.
 func NewTarget(d TargetDeps) *Target {
 	a := &Target{TargetDeps: d, arriving: map[model.VMID]func(){}}
-	a.moves = qemumigrate.NewTarget(a.targetDeps())
+	a.live = qemumigrate.NewTarget(a.targetDeps())
 	return a
 }
 
-// Wait returns when nothing of it runs any more; those that settle end with their context.
+// Wait stops the incoming migrations and waits for all goroutines. Those of ResolveInterrupted end with its context.
 func (a *Target) Wait() {
-	a.moves.Close()
+	a.live.Close()
 	a.wg.Wait()
 }
 
@@ -89,7 +89,7 @@ func (a *Target) targetDeps() qemumigrate.TargetDeps {
 		}),
 		Listen:  listen,
 		Address: func(network string) (string, error) { return addressIn(a.Node, network) },
-		Peer:    func(node string) qemumigrate.Peer { return movePeer{a.Peers, node} },
+		Peer:    func(node string) qemumigrate.Peer { return remoteAgent{a.Peers, node} },
 		BreakConnections: func(id model.VMID, peers []netip.AddrPort) error {
 			if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
 				return p.Process.BreakConnections(peers)
@@ -102,7 +102,7 @@ func (a *Target) targetDeps() qemumigrate.TargetDeps {
 		Ready:     a.readyFor,
 		Commit:    a.Synchronous.CommitLive,
 		Continued: a.continued,
-		Finished:  a.ended,
+		Finished:  a.finished,
 	}
 }
 
@@ -125,7 +125,7 @@ func (a *Target) startIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 	if err != nil {
 		return nil, err
 	}
-	if err := asLong(ctx, spec, r, set); err != nil {
+	if err := limitDiskSizes(ctx, spec, r, set); err != nil {
 		return nil, err
 	}
 	admitted, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
@@ -150,12 +150,12 @@ func (a *Target) startIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 		q, err = a.find(ctx, r.VMID)
 	}
 	if err != nil {
-		return nil, errors.Join(err, moveQEMU{VM: qemuvm.Of(p)}.Destroy(context.WithoutCancel(ctx)))
+		return nil, errors.Join(err, migratingVM{VM: qemuvm.Of(p)}.Destroy(context.WithoutCancel(ctx)))
 	}
 	return q, nil
 }
 
-// protectIncoming puts a guest under the guard that became an HA resource while it moved.
+// protectIncoming puts a guest under the guard if it became an HA resource during its migration.
 func (a *Target) protectIncoming(ctx context.Context, id model.VMID) error {
 	f, err := a.Files.Owner(id)
 	if err != nil {
@@ -172,27 +172,27 @@ func (a *Target) protectIncoming(ctx context.Context, id model.VMID) error {
 	return a.Protector.Protect(ctx, id, f.Config, set, at)
 }
 
-// readyFor says why a guest must not go on here now. From here on it stands still, so it goes before others; not earlier, since its
-// process would take the processors from guests that run, itself at the source among them.
+// readyFor returns an error if a guest must not resume here now. The guest is paused from here on, so its process gets
+// the highest CPU priority. Any earlier, it would take CPU time from running guests, possibly including its own source.
 func (a *Target) readyFor(_ context.Context, id model.VMID) error {
 	if _, ok := a.Lease.Valid(); !ok {
 		return model.Errorf(model.ErrUnavailable, "node %s has no valid lease, so guest %s cannot run there", a.Node, id)
 	}
 	if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
-		a.prefer(p.Process, qemu.First)
+		a.setPriority(p.Process, qemu.First)
 	}
 	return nil
 }
 
-// continued: from now on the process is like any other, although some of its memory may still be elsewhere.
+// continued marks a process as no longer incoming, although in post-copy part of its memory is still on the source.
 func (a *Target) continued(id model.VMID) {
-	if p := qemuvm.Of(a.Processes.Get(id)); p != nil && p.Entry.Incoming.Swap(false) { // also if its user had paused it before
+	if p := qemuvm.Of(a.Processes.Get(id)); p != nil && p.Entry.Incoming.Swap(false) { // also if it stays paused
 		a.wg.Go(func() { a.catchUp(p) })
 	}
 }
 
-// ended undoes what prepare has begun.
-func (a *Target) ended(id model.VMID, owner bool, _ string) {
+// finished undoes Prepare when a migration has ended.
+func (a *Target) finished(id model.VMID, owner bool, _ string) {
 	if owner {
 		a.continued(id)
 	}
@@ -209,27 +209,27 @@ func (a *Target) ended(id model.VMID, owner bool, _ string) {
 	}
 }
 
-// CatchUp is how long a guest that has arrived goes before others: what it was asked meanwhile waits, and its code is translated, or its memory
-// mapped, anew.
+// CatchUp is how long a resumed guest keeps its CPU priority. It has queued requests to process, and its code must be
+// translated or its memory mapped again.
 const CatchUp = time.Second
 
 func (a *Target) catchUp(p *qemuvm.VM) {
 	select {
 	case <-time.After(CatchUp):
 	case <-p.Done():
-	case <-a.Ctx.Done(): // the agent ends: it does not last longer because of this
+	case <-a.Ctx.Done(): // do not delay the agent's shutdown
 	}
-	a.prefer(p.Process, qemu.Usual)
+	a.setPriority(p.Process, qemu.Usual)
 }
 
-// prefer is a help and no more: a guest that arrives without it is late by what the others take.
-func (a *Target) prefer(p *qemu.Process, to qemu.Precedence) {
+// setPriority is best effort. Without it, other guests can only lengthen the downtime.
+func (a *Target) setPriority(p *qemu.Process, to qemu.Precedence) {
 	if err := p.SetPrecedence(to); err != nil {
 		a.Log.Warn("cannot raise the scheduling priority of an incoming guest", "err", err)
 	}
 }
 
-// Prepare is the target's answer to a source; the guest's lock is held until the migration ended here.
+// Prepare serves a source's request to prepare. The guest's lock is held until the migration has ended on this node.
 func (a *Target) Prepare(ctx context.Context, peer string, r qemumigrate.PrepareRequest) (qemumigrate.PrepareAnswer, error) {
 	if a.Leaving.Load() {
 		return qemumigrate.PrepareAnswer{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster", a.Node)
@@ -241,35 +241,36 @@ func (a *Target) Prepare(ctx context.Context, peer string, r qemumigrate.Prepare
 	a.mu.Lock()
 	a.arriving[r.VMID] = unlock
 	a.mu.Unlock()
-	answer, err := a.moves.Prepare(ctx, r)
+	answer, err := a.live.Prepare(ctx, r)
 	if err != nil && !a.Claims.Busy(r.VMID) {
-		a.ended(r.VMID, false, "")
+		a.finished(r.VMID, false, "")
 	}
 	return answer, err
 }
 
 func (a *Target) abort(ctx context.Context, _ string, r qemumigrate.AbortRequest) (struct{}, error) {
-	return struct{}{}, a.moves.Abort(ctx, r)
+	return struct{}{}, a.live.Abort(ctx, r)
 }
 
 func (a *Target) busy(ctx context.Context, _ string, r qemumigrate.BusyRequest) (bool, error) {
-	return a.moves.Busy(ctx, r)
+	return a.live.Busy(ctx, r)
 }
 
 func (a *Target) confirm(ctx context.Context, _ string, r qemumigrate.ConfirmRequest) (struct{}, error) {
-	return struct{}{}, a.moves.Confirm(ctx, r)
+	return struct{}{}, a.live.Confirm(ctx, r)
 }
 
-// readyPatience is given to a node that has just come back: guests return to it as soon as its record is written, which is
-// before it knows itself.
-const readyPatience = 5 * time.Second
+// readyTimeout is how long a check waits for a node that has just returned. Guests migrate back as soon as its liveness
+// record is written, which is before the node itself knows that it is ready.
+const readyTimeout = 5 * time.Second
 
-// awaitReady says why no guest can run here, once that has been so for a while.
+// awaitReady waits up to readyTimeout until guests can run here. It returns the reason if they cannot, and otherwise
+// "".
 func (a *Target) awaitReady(ctx context.Context) string {
 	if a.Host.AwaitAccel(ctx) != nil {
 		return "accelerator detection is still in progress"
 	}
-	for end := time.Now().Add(readyPatience); ; state.Sleep(ctx, readyPatience/100) {
+	for end := time.Now().Add(readyTimeout); ; state.Sleep(ctx, readyTimeout/100) {
 		_, leased := a.Lease.Valid()
 		quorate := a.Quorate()
 		over := ctx.Err() != nil || time.Now().After(end)
@@ -284,9 +285,10 @@ func (a *Target) awaitReady(ctx context.Context) string {
 	}
 }
 
-// hasLeft waits for the end of a guest's process. The guest may come back as soon as it runs elsewhere, which is before its old process has ended.
-func (a *Target) hasLeft(ctx context.Context, id model.VMID) bool {
-	for end := time.Now().Add(readyPatience); a.Processes.Get(id) != nil; state.Sleep(ctx, readyPatience/100) {
+// awaitExit reports whether a guest's process exits within readyTimeout. A guest can migrate back as soon as it runs
+// elsewhere, which is before its old process has exited.
+func (a *Target) awaitExit(ctx context.Context, id model.VMID) bool {
+	for end := time.Now().Add(readyTimeout); a.Processes.Get(id) != nil; state.Sleep(ctx, readyTimeout/100) {
 		if ctx.Err() != nil || time.Now().After(end) {
 			return false
 		}
@@ -294,7 +296,7 @@ func (a *Target) hasLeft(ctx context.Context, id model.VMID) bool {
 	return true
 }
 
-// check says why this node cannot take a guest.
+// check returns an error if this node cannot accept a guest.
 func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (none struct{}, err error) {
 	if _, err = a.checkArrival(ctx, peer, r); err == nil && r.Start {
 		err = a.checkStart(ctx, r)
@@ -310,7 +312,7 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 	if why := a.awaitReady(ctx); why != "" {
 		return refuse("%s", why)
 	}
-	if !a.hasLeft(ctx, r.VMID) {
+	if !a.awaitExit(ctx, r.VMID) {
 		return refuse("a process of the guest is still running there")
 	}
 	if r.Handover {
@@ -331,8 +333,8 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 		if err != nil {
 			return none, err
 		}
-		asleep := conf.Suspended()
-		if asleep == nil { // what waits is not in the machine that a memory fits
+		hibernated := conf.Suspended()
+		if hibernated == nil { // a saved memory state belongs to the machine without the pending changes
 			if conf, err = pending.Merged(conf); err != nil {
 				return none, err
 			}
@@ -341,8 +343,8 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 			return refuse("%v", err)
 		}
 		spec, err := a.Runtime.Spec(ctx, r.VMID, qemuvm.Startable(confWithout(conf, r.Disks)), set)
-		if err == nil && asleep != nil {
-			err = a.wakes(ctx, peer, *asleep, spec, set)
+		if err == nil && hibernated != nil {
+			err = a.checkHibernated(ctx, peer, *hibernated, spec, set)
 		}
 		if err != nil {
 			return refuse("%v", err)
@@ -360,7 +362,7 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 	if err != nil {
 		return refuse("%v", err)
 	}
-	if err := a.carries(r); err != nil {
+	if err := a.checkStream(r); err != nil {
 		return refuse("%v", err)
 	}
 	if offers := a.Host.CPUFeatures(spec.Accel); offers != nil {
@@ -373,20 +375,20 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 	if err != nil {
 		return refuse("%v", err)
 	}
-	admitted() // the guest comes with the next question
+	admitted() // startIncoming admits it again
 	if err := a.Memory.CheckFree(spec.MemoryMiB, spec.HugePagesMiB, r.InUse); err != nil {
 		return refuse("%v", err)
 	}
 	return none, nil
 }
 
-// wakes says why a guest that sleeps at peer could not go on here from its memory.
-func (a *Target) wakes(ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set) error {
+// checkHibernated returns an error if a guest that was hibernated on peer could not resume here.
+func (a *Target) checkHibernated(ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set) error {
 	there := state.Roster{Mirror: a.Mirror}
 	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{Set: set, Info: a.Host, Roster: there}); err != nil {
 		return err
 	}
-	if typ, _, _ := strings.Cut(m.CPU, ","); typ != "host" { // which needs KVM, and is whatever the node has
+	if typ, _, _ := strings.Cut(m.CPU, ","); typ != "host" { // host needs KVM, and has the features of the node
 		return nil
 	}
 	if spec.Accel != qemu.KVM {
@@ -404,49 +406,48 @@ func (a *Target) wakes(ctx context.Context, peer string, m pveconf.SavedMemory, 
 	return nil
 }
 
-// carries says why the memory cannot come the way that the source wants.
-func (a *Target) carries(r CheckRequest) (err error) {
+// checkStream returns an error if this node has no address in the requested migration network.
+func (a *Target) checkStream(r CheckRequest) (err error) {
 	if r.Stream.Network != "" {
 		_, err = addressIn(a.Node, r.Stream.Network)
 	}
 	return err
 }
 
-// ResolveInterrupted settles migrations that an earlier agent of this node left.
-// It takes the locks of all that are known at the start before it returns,
-// so that nothing else touches those guests first, and looks for others as long as ctx lasts:
-// an intent of this node as the source whose guest nobody holds was left by somebody dead. A guest whose process could not be adopted is
-// held the same way until it is.
+// ResolveInterrupted resolves the migrations that an earlier agent of this node has left. Before it returns, it locks
+// all guests that are known to be affected, so that nothing else touches them first. It then keeps looking until ctx
+// ends: a migration record that names this node as the source, and whose guest is not locked, has no task any more. A
+// guest whose process could not be adopted stays locked in the same way until it is.
 func (a *Target) ResolveInterrupted(ctx context.Context) {
-	notes := qemumigrate.DirNotes{Dir: a.Dir}
+	states := qemumigrate.DirNotes{Dir: a.Dir}
 	for id := range a.Processes.List() {
-		if _, err := notes.Load(id); err == nil {
-			a.settle(ctx, id)
+		if _, err := states.Load(id); err == nil {
+			a.resolve(ctx, id)
 		}
 	}
 	for _, id := range a.Processes.UnknownIDs() {
-		a.settle(ctx, id)
+		a.resolve(ctx, id)
 	}
 	for id, in := range a.intents() {
 		if in.Source == a.Node || in.Target == a.Node {
-			a.settle(ctx, id)
+			a.resolve(ctx, id)
 		}
 	}
 	a.wg.Go(func() {
 		for ctx.Err() == nil {
-			state.Sleep(ctx, recoverAgain)
+			state.Sleep(ctx, recoverInterval)
 			for id, in := range a.intents() {
 				if in.Source == a.Node {
-					a.settle(ctx, id)
+					a.resolve(ctx, id)
 				}
 			}
 		}
 	})
 }
 
-// settle adopts a guest's process if that is still to be done, and recovers its migration if there is one, in the
-// background, unless something has the guest's lock.
-func (a *Target) settle(ctx context.Context, id model.VMID) {
+// resolve adopts a guest's process if necessary, and resolves its migration if there is one, in the background. It does
+// nothing if the guest is locked.
+func (a *Target) resolve(ctx context.Context, id model.VMID) {
 	unlock, err := a.Locks.TryLock(id, guest.LockInterrupted)
 	if err != nil {
 		return
@@ -455,10 +456,10 @@ func (a *Target) settle(ctx context.Context, id model.VMID) {
 		defer unlock()
 		for ctx.Err() == nil {
 			if a.Processes.Unknown(id) != nil && !a.Processes.Adopt(ctx, id) {
-				state.Sleep(ctx, recoverAgain)
+				state.Sleep(ctx, recoverInterval)
 				continue
 			}
-			v, err := a.moves.Recover(ctx, id)
+			v, err := a.live.Recover(ctx, id)
 			if err == nil || errors.Is(err, model.ErrNotFound) {
 				if err == nil {
 					a.Log.Info("interrupted migration resolved", "vmid", id, "verdict", v)
@@ -469,12 +470,12 @@ func (a *Target) settle(ctx context.Context, id model.VMID) {
 				return
 			}
 			a.Log.Warn("cannot resolve interrupted migration yet", "vmid", id, "err", err)
-			state.Sleep(ctx, recoverAgain)
+			state.Sleep(ctx, recoverInterval)
 		}
 	})
 }
 
-// intents are the migrations under way. One whose record cannot be read is nobody's to settle.
+// intents returns the migration records. It omits unreadable ones, which no node can resolve.
 func (a *Target) intents() map[model.VMID]ha.Intent {
 	all, _ := state.IntentsIn(a.Mirror.Snapshot())
 	return all
@@ -485,8 +486,8 @@ func (a *Target) Register(p *peer.Client) {
 	peer.Handle(p, "peer/migrate/check", a.check)
 	peer.Handle(p, "peer/"+adoptPath, a.adopt)
 	peer.Handle(p, "peer/migrate/prepare", a.Prepare)
-	p.HandleStream(volumePath, a.take(a.receive))
-	p.HandleStream(changesPath, a.take(a.receiveChanges))
+	p.HandleStream(volumePath, a.streamHandler(a.receive))
+	p.HandleStream(changesPath, a.streamHandler(a.receiveChanges))
 	peer.Handle(p, "peer/"+checkContainerPath, a.check)
 	peer.Handle(p, "peer/"+startPath, a.start)
 	peer.Handle(p, "peer/"+clearPath, a.clear)

@@ -29,7 +29,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// What the file says is for the next start: its memory is more than anybody has, and its disk and its bridge are nowhere.
+// The configuration is for the next start: no node has that much memory, or its disk or bridge.
 func TestAGuestArrivesAsItRunsAndNotAsItsFileSays(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	bin := filepath.Dir(testutil.Value(exec.LookPath(qemu.Binary))(t))
@@ -129,7 +129,8 @@ func TestAGuardIsToldOfTheStoragesThatTheProcessWritesTo(t *testing.T) {
 	n.Storage("nas", "\tshared 1\n\tlate-writes yes\n")
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "virtio1", Volume: "nas:100/vm-100-disk-1.raw"}))
 	n.SetEpoch(1)
-	testutil.Must(t, n.Member.MigrationTarget.ProtectIncoming(t.Context(), 100)) // its file names no disk any more
+	// its configuration no longer has a disk
+	testutil.Must(t, n.Member.MigrationTarget.ProtectIncoming(t.Context(), 100))
 	calls := g.Calls("protect")
 	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.Pills) != 1 {
 		t.Errorf("the guard was asked %s", testutil.Value(json.Marshal(calls))(t))
@@ -214,7 +215,7 @@ func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
 	})
 }
 
-// A node of 8 GiB on which a guest of 4 GiB runs is asked for 4 GiB more, by a start, by a migration, and for a guest that grows.
+// A node of 8 GiB with a running guest of 4 GiB is asked for 4 GiB more: by a start, a migration and a memory increase.
 func TestMemoryThatOthersHaveIsRefusedInTheSameWordsEverywhere(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
@@ -266,7 +267,7 @@ func TestMemoryThatOthersHaveIsRefusedInTheSameWordsEverywhere(t *testing.T) {
 	}
 }
 
-// A process of which only broken traces are there may run: nobody may take the guest for stopped.
+// A process whose state is damaged may still be running, so the guest must not count as stopped.
 func TestAGuestThatCannotBeAdoptedIsUnknownUntilItIs(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")

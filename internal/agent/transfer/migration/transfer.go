@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// transfer gives a guest and its local volumes to a node without moving a process. The intent keeps the guest from
-// being started meanwhile, and [Leftovers] decides which of the two copies of each volume stays.
+// transfer moves a guest and its local volumes to a node without migrating a process. The migration record keeps the
+// guest from being started meanwhile, and [Leftovers] decides which of the two copies of each volume stays.
 type transfer struct {
 	*Source
 	id     model.VMID
@@ -21,7 +21,7 @@ type transfer struct {
 	// bandwidth is in bytes per second; 0 is no limit.
 	bandwidth int64
 
-	intent  int64             // its revision; 0 before announce
+	intent  int64             // the migration record's revision; 0 before writeIntent
 	volumes map[string]string // the target's volumes by the source's
 }
 
@@ -29,26 +29,26 @@ func (d *Source) newTransfer(id model.VMID, target string, bandwidth int64, t *t
 	return &transfer{Source: d, id: id, target: target, task: t, bandwidth: bandwidth, volumes: map[string]string{}}
 }
 
-func (x *transfer) moves() qemumigrate.Deps { return x.deps(func(model.VMID, string) {}) }
+func (x *transfer) protocol() qemumigrate.Deps { return x.deps(func(model.VMID, string) {}) }
 
-// announce writes the intent, without which the target accepts no volume. It is idempotent.
-func (x *transfer) announce(ctx context.Context) (err error) {
+// writeIntent writes the migration record, without which the target accepts no volume. It is idempotent.
+func (x *transfer) writeIntent(ctx context.Context) (err error) {
 	if x.intent == 0 {
-		x.intent, err = x.moves().Announce(ctx, qemumigrate.Request{VMID: x.id, Target: x.target, Task: x.task.UPID()})
+		x.intent, err = x.protocol().Announce(ctx, qemumigrate.Request{VMID: x.id, Target: x.target, Task: x.task.UPID()})
 	}
 	return err
 }
 
-// handAll gives the target the volumes that it does not have yet. No process may have them open.
-func (x *transfer) handAll(ctx context.Context, disks []qemumigrate.Disk) error {
+// transferAll gives the target the volumes that it does not have yet. No process may have them open.
+func (x *transfer) transferAll(ctx context.Context, disks []qemumigrate.Disk) error {
 	for _, d := range disks {
 		if x.volumes[d.Volume] != "" {
 			continue
 		}
-		if err := x.announce(ctx); err != nil {
+		if err := x.writeIntent(ctx); err != nil {
 			return err
 		}
-		volume, err := x.hand(ctx, x.id, x.target, d, x.bandwidth, x.task)
+		volume, err := x.transferVolume(ctx, x.id, x.target, d, x.bandwidth, x.task)
 		if err != nil {
 			if set, unread := x.Storages.Cached(); unread == nil && !d.Idle {
 				err = set.ExplainMissing(ctx, d.Volume, err)
@@ -60,31 +60,31 @@ func (x *transfer) handAll(ctx context.Context, disks []qemumigrate.Disk) error 
 	return nil
 }
 
-// commit hands over the remaining volumes of the stopped guest, and then its ownership.
+// commit transfers the remaining volumes of the stopped guest, and then its ownership.
 func (x *transfer) commit(ctx context.Context, disks []qemumigrate.Disk) error {
-	if err := x.leave(x.id, disks, false); err != nil {
+	if err := x.recordLeftovers(x.id, disks, false); err != nil {
 		return err
 	}
-	if err := x.handAll(ctx, disks); err != nil {
+	if err := x.transferAll(ctx, disks); err != nil {
 		return err
 	}
-	if err := x.moveFile(ctx, x.id, x.target, x.intent, x.volumes); err != nil {
+	if err := x.moveConfigFile(ctx, x.id, x.target, x.intent, x.volumes); err != nil {
 		return err
 	}
-	if err := x.leave(x.id, disks, true); err != nil {
+	if err := x.recordLeftovers(x.id, disks, true); err != nil {
 		x.task.Logf("WARN: unused volumes also remain on this node: %v", err)
 	}
 	return nil
 }
 
-// withdraw deletes the intent after a failure. If it cannot, an agent that sees the intent does.
-func (x *transfer) withdraw(ctx context.Context) {
+// abort deletes the migration record after a failure. If it cannot, [Target.ResolveInterrupted] does so later.
+func (x *transfer) abort(ctx context.Context) {
 	if x.intent == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), x.Storages.Timeout())
 	defer cancel()
-	if err := x.moves().Withdraw(ctx, x.id, x.intent); err != nil && !errors.Is(err, store.ErrConflict) {
+	if err := x.protocol().Withdraw(ctx, x.id, x.intent); err != nil && !errors.Is(err, store.ErrConflict) {
 		x.task.Logf("WARN: the guest cannot be started until the migration is rolled back: %v", err)
 	}
 }

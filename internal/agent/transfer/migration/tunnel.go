@@ -12,18 +12,18 @@ import (
 	"sauh.dev/sauh/internal/host/tunnel"
 )
 
-// Connect implements move.QEMU.
-func (q moveQEMU) Connect(ctx context.Context, name, key string, addresses []string) error {
+// Connect implements qemumigrate.QEMU.
+func (q migratingVM) Connect(ctx context.Context, name, key string, addresses []string) error {
 	return q.tunnel(ctx, name, tunnel.Order{Key: []byte(key), Addresses: addresses}, nil)
 }
 
-// Accept implements move.QEMU.
-func (q moveQEMU) Accept(ctx context.Context, name, key string, hosts []string) ([]string, error) {
+// Accept implements qemumigrate.QEMU.
+func (q migratingVM) Accept(ctx context.Context, name, key string, hosts []string) ([]string, error) {
 	var addresses []string
 	var listeners []*os.File
 	defer func() { sys.CloseAll(listeners) }()
 	for _, host := range hosts {
-		f, address, err := listening(ctx, host)
+		f, address, err := listenOn(ctx, host)
 		if err != nil {
 			return nil, fmt.Errorf("listen for memory migration: %w", err)
 		}
@@ -32,8 +32,8 @@ func (q moveQEMU) Accept(ctx context.Context, name, key string, hosts []string) 
 	return addresses, q.tunnel(ctx, name, tunnel.Order{Key: []byte(key)}, listeners)
 }
 
-// listening is a socket that listens at a free port of host.
-func listening(ctx context.Context, host string) (*os.File, string, error) {
+// listenOn returns a socket that listens on a free port of host, and its address.
+func listenOn(ctx context.Context, host string) (*os.File, string, error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
@@ -44,8 +44,9 @@ func listening(ctx context.Context, host string) (*os.File, string, error) {
 	return f, l.Addr().String(), err
 }
 
-// tunnel starts an end for the guest. It is no part of this agent, because the guest needs it when the agent is gone.
-func (q moveQEMU) tunnel(ctx context.Context, name string, o tunnel.Order, listeners []*os.File) error {
+// tunnel starts this side of the post-copy tunnel. That is a separate process, because the guest needs it even if the
+// agent exits.
+func (q migratingVM) tunnel(ctx context.Context, name string, o tunnel.Order, listeners []*os.File) error {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("create socket for memory migration: %w", err)

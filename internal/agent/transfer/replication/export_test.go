@@ -25,7 +25,7 @@ func (t *replicaTarget) Call(ctx context.Context, request func(context.Context) 
 func (r *Scheduler) Claim(job pveconf.Replication) (func(), error) { return r.claim(job) }
 
 func (r *Scheduler) Follow(ctx context.Context, job pveconf.Replication) (func(), error) {
-	return r.follow(ctx, job, replicationsAtOnce)
+	return r.follow(ctx, job, maxConcurrentSyncs)
 }
 
 func (r *Scheduler) Observed(ctx context.Context, id model.VMID) context.Context {
@@ -49,10 +49,10 @@ func (r *Replicas) Receive(w http.ResponseWriter, req *http.Request, peer string
 }
 
 func (r *Replicas) Tidy(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
-	return r.tidy(ctx, peer, q)
+	return r.prune(ctx, peer, q)
 }
 
-func (r *Scheduler) Rests(job pveconf.Replication) string { return r.rests(job) }
+func (r *Scheduler) Rests(job pveconf.Replication) string { return r.idleReason(job) }
 
 func (r *Scheduler) StartIfDue(ctx context.Context, job pveconf.Replication) { r.startIfDue(ctx, job) }
 

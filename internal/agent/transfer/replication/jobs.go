@@ -34,7 +34,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 		job = r.reversing(job)
 		row := api.Replication{
 			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target, Values: state.Without(state.APISection(job.Section).Values, "target"),
-			Rests: r.rests(job), Needless: r.Needless(job), State: r.State(job.ID),
+			Rests: r.idleReason(job), Needless: r.Needless(job), State: r.State(job.ID),
 		}
 		if job.Comment != "" {
 			row.Values["comment"] = job.Comment // as it was written, not as it is stored
@@ -63,22 +63,22 @@ func (r *Scheduler) jobsEdit(what, digest string, change func(*pveconf.SectionFi
 	}
 }
 
-// edit changes replication.cfg, and by went the job's record.
+// edit changes replication.cfg with change, and the job's record with editRecord, in one transaction.
 func (r *Scheduler) edit(
-	ctx context.Context, what, id string, went func(old []byte) []byte, change func(f *pveconf.SectionFile) error,
+	ctx context.Context, what, id string, editRecord func(old []byte) []byte, change func(f *pveconf.SectionFile) error,
 ) error {
 	e := r.jobsEdit(what, "", change)
 	return state.EditKeys(ctx, r.Store, e.What, []string{e.Key, model.ReplicationPrefix + id}, func(old [][]byte) ([][]byte, error) {
 		next, err := e.Apply(old[0])
-		return [][]byte{next, went(old[1])}, err
+		return [][]byte{next, editRecord(old[1])}, err
 	})
 }
 
-// forgotten is what is known of a job that is new, or gone.
-func forgotten([]byte) []byte { return nil }
+// clearRecord deletes the record of a new or removed job.
+func clearRecord([]byte) []byte { return nil }
 
-// unpaused is how a job went, without its failures: what comes next does not wait for their pause to end.
-func unpaused(old []byte) []byte {
+// clearFailures removes the failures from a job's record, so that the next run does not wait for their backoff.
+func clearFailures(old []byte) []byte {
 	var s model.ReplicationState
 	if json.Unmarshal(old, &s) != nil {
 		return nil
@@ -125,7 +125,7 @@ func (r *Scheduler) JobWith(guest model.VMID, values map[string]string) string {
 	return ""
 }
 
-// CheckJobs says why an active job of a guest could not replicate the disks of conf.
+// CheckJobs returns an error if an active job of a guest could not replicate the disks of conf.
 func (r *Scheduler) CheckJobs(guest model.VMID, conf *pveconf.Guest) error {
 	jobs, err := r.Jobs()
 	if err != nil {
@@ -141,7 +141,7 @@ func (r *Scheduler) CheckJobs(guest model.VMID, conf *pveconf.Guest) error {
 	return nil
 }
 
-// checkDisks says why a job cannot replicate the disks of conf. nil stands for the guest's configuration.
+// checkDisks returns an error if a job cannot replicate the disks of conf. nil stands for the guest's configuration.
 func (r *Scheduler) checkDisks(job pveconf.Replication, conf *pveconf.Guest) error {
 	if conf == nil {
 		_, _, err := r.Volumes(job)
@@ -167,7 +167,7 @@ func (r *Scheduler) add(
 	if source, given := values["source"]; given && source != f.Node {
 		return model.Invalidf("source", "guest %s is on node %s; omit this option, the job follows the guest", guest, f.Node)
 	}
-	return r.edit(ctx, "add replication job "+id, id, forgotten, func(all *pveconf.SectionFile) error {
+	return r.edit(ctx, "add replication job "+id, id, clearRecord, func(all *pveconf.SectionFile) error {
 		if state.FindSection(*all, "", id) >= 0 {
 			return model.Errorf(model.ErrExists, "replication job '%s' already exists", id)
 		}
@@ -189,7 +189,7 @@ func (r *Scheduler) add(
 	})
 }
 
-// section is s with the edit made, if the job can do what it says. conf is that of checkDisks.
+// section applies an edit to s, and validates the resulting job. conf is as in checkDisks.
 func (r *Scheduler) section(s pveconf.Section, e api.Edit, conf *pveconf.Guest) (pveconf.Section, error) {
 	comment, commented := e.Set["comment"]
 	if commented {
@@ -274,7 +274,7 @@ func (r *Scheduler) RemoveReplication(ctx context.Context, id string, keep, forc
 	if keep {
 		how = pveconf.RemoveLocal
 	}
-	return r.edit(ctx, "remove replication job "+id, id, unpaused, func(all *pveconf.SectionFile) error {
+	return r.edit(ctx, "remove replication job "+id, id, clearFailures, func(all *pveconf.SectionFile) error {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
 			return noJob(id)
@@ -284,9 +284,9 @@ func (r *Scheduler) RemoveReplication(ctx context.Context, id string, keep, forc
 	})
 }
 
-// drop takes a job out of the file, with what is known of it.
+// drop removes a job from replication.cfg, together with its record.
 func (r *Scheduler) drop(ctx context.Context, id string) error {
-	return r.edit(ctx, "remove replication job "+id, id, forgotten, func(all *pveconf.SectionFile) error {
+	return r.edit(ctx, "remove replication job "+id, id, clearRecord, func(all *pveconf.SectionFile) error {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
 			return noJob(id)
@@ -312,13 +312,13 @@ func (r *Scheduler) Job(id string) (job pveconf.Replication, err error) {
 	return jobs[i], nil
 }
 
-// runnable is a job that this node can sync now.
+// runnable returns a job if this node can sync it now.
 func (r *Scheduler) runnable(id string) (pveconf.Replication, error) {
 	job, err := r.Job(id)
 	if err != nil {
 		return job, err
 	}
-	if why := r.rests(job); why != "" {
+	if why := r.idleReason(job); why != "" {
 		return job, model.Errorf(model.ErrBusy, "cannot run replication job %s: %s", id, why)
 	}
 	return job, nil
@@ -344,7 +344,7 @@ func (r *Scheduler) AwaitSync(ctx context.Context, job pveconf.Replication, logf
 	free, err := r.claim(job)
 	if err != nil {
 		logf("waiting for a running sync to finish")
-		if free, err = r.follow(ctx, job, replicationsAtOnce); err != nil {
+		if free, err = r.follow(ctx, job, maxConcurrentSyncs); err != nil {
 			return ctx.Err()
 		}
 	}
@@ -375,13 +375,13 @@ func (r *Scheduler) ReplicationLog(_ context.Context, id string) ([]string, erro
 	return slices.Clone(r.logs[id]), nil
 }
 
-// ValidateFile passes jobs that could be added one by one.
+// ValidateFile checks each new or changed job in replication.cfg as if it were added separately.
 func (r *Scheduler) ValidateFile(old, next []byte) error {
 	all, err := pveconf.ParseReplications(next)
 	if err != nil {
 		return err
 	}
-	before, _ := pveconf.ParseReplications(old) // one that cannot be read copies nothing
+	before, _ := pveconf.ParseReplications(old) // an unreadable file has no jobs
 	for _, job := range all {
 		var was pveconf.Section
 		if i := slices.IndexFunc(before, func(b pveconf.Replication) bool { return b.ID == job.ID }); i >= 0 {

@@ -16,17 +16,19 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// scratcher is a storage that does not know what has changed in its volumes. The QEMU of a guest that runs does, and keeps beside the volume what the guest
-// overwrites while it is read. What a TPM keeps is not QEMU's to write, and is read whole.
+// scratcher is a storage that does not track the changes to its volumes. A running guest's QEMU does that instead, and
+// saves what the guest overwrites during a sync in a scratch file next to the volume. QEMU does not write a TPM's
+// state, so that is read in full.
 type scratcher interface {
 	Scratch(ctx context.Context, volid string, size int64) (path string, release func(), err error)
 	ReadRaw(ctx context.Context, volid string, most int64) ([]byte, error)
 }
 
-// viewPatience bounds the removal of a view.
-const viewPatience = 10 * time.Second
+// releaseTimeout limits the removal of a view.
+const releaseTimeout = 10 * time.Second
 
-// live is a volume as the guest's QEMU knows it, or what its TPM keeps. model.ErrBusy while the guest is off.
+// live returns the snapsync.Storage for a volume whose changes QEMU tracks, or for a TPM's state. It returns
+// model.ErrBusy while the guest is stopped.
 func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratcher) (snapsync.Storage, error) {
 	if err := s.Processes.Unknown(s.guest); err != nil {
 		s.busy = true
@@ -38,7 +40,7 @@ func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratche
 	p := qemuvm.Of(s.Processes.Get(s.guest))
 	if p == nil {
 		s.busy = true
-		return nil, isOff(s.guest)
+		return nil, errStopped(s.guest)
 	}
 	i := slices.IndexFunc(p.Spec().Disks, func(d qemu.Disk) bool { return d.Volume == volume })
 	if i < 0 {
@@ -60,18 +62,18 @@ func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratche
 	}}, nil
 }
 
-func isOff(id model.VMID) error {
+func errStopped(id model.VMID) error {
 	return model.Errorf(model.ErrBusy, "guest %s is stopped, and changes to disks on directory storages are tracked only while it is running; start it", id)
 }
 
-// liveVolumes are those of a guest's volumes of whose changes its storage knows nothing.
+// liveVolumes are a guest's volumes, grouped by how their snapshots are taken.
 type liveVolumes struct {
 	disks  []dirty.Volume
 	states []*dirty.State
-	others []string // which can have snapshots
+	others []string // their storage takes the snapshots
 }
 
-func (s *replicaSource) sort(volumes []string) (all liveVolumes, err error) {
+func (s *replicaSource) classify(volumes []string) (all liveVolumes, err error) {
 	for _, v := range volumes {
 		on, err := s.Storage(v)
 		if err != nil {
@@ -82,7 +84,7 @@ func (s *replicaSource) sort(volumes []string) (all liveVolumes, err error) {
 			all.disks = append(all.disks, on)
 		case *dirty.State:
 			all.states = append(all.states, on)
-			s.states[v] = on // which has what is sent
+			s.states[v] = on // it holds the content that is sent
 		default:
 			all.others = append(all.others, v)
 		}
@@ -90,8 +92,8 @@ func (s *replicaSource) sort(volumes []string) (all liveVolumes, err error) {
 	return all, nil
 }
 
-// keepLive begins a view of all disks as they are at one moment, which release ends. The caller holds the guest's lock.
-func (s *replicaSource) keepLive(ctx context.Context, all liveVolumes, name string) error {
+// snapshotLive creates a consistent view of all disks, which release removes. The caller holds the guest's lock.
+func (s *replicaSource) snapshotLive(ctx context.Context, all liveVolumes, name string) error {
 	ended := s.Arbiters.Of(s.guest).BeginView(s.end)
 	s.release = func() {
 		gone := true
@@ -100,30 +102,30 @@ func (s *replicaSource) keepLive(ctx context.Context, all liveVolumes, name stri
 		}
 		ended(gone)
 		if p := qemuvm.Of(s.Processes.Get(s.guest)); p == nil || !p.Running() {
-			s.busy = true // it went off by itself
+			s.busy = true // the guest has stopped meanwhile
 		}
 	}
 	return dirty.Keep(ctx, all.disks, all.states, name, func(begin func(context.Context) error) error {
 		if len(all.disks) == 1 && len(all.states)+len(all.others) == 0 {
-			return begin(ctx) // one disk is of one moment
+			return begin(ctx) // the view of a single disk is consistent by itself
 		}
 		return s.Disks.Keep(ctx, s.guest, all.others, name, begin)
 	})
 }
 
-// releaseLive reports whether a volume's QEMU has no view on it any more.
+// releaseLive removes a volume's view, and reports whether it is gone.
 func (r *Scheduler) releaseLive(ctx context.Context, v dirty.Volume) bool {
-	ctx, cancel := context.WithTimeout(ctx, viewPatience)
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	err := v.Release(ctx)
-	if err != nil && !errors.Is(err, model.ErrNotFound) { // with its QEMU all is gone
+	if err != nil && !errors.Is(err, model.ErrNotFound) { // the view has ended with QEMU
 		r.Log.Warn("a disk's replication snapshot still uses space and will be released when QEMU responds", "disk", v.Device, "err", err)
 		return false
 	}
 	return true
 }
 
-// Live reports whether only the QEMU of a guest of this node knows what has changed on a disk that is copied.
+// Live reports whether a guest has a replicated disk whose changes only its running QEMU can track.
 func (r *Scheduler) Live(id model.VMID) bool {
 	f, err := r.Files.Owner(id)
 	if err != nil || f.Err != nil || f.Kind() == model.CT {
@@ -133,7 +135,7 @@ func (r *Scheduler) Live(id model.VMID) bool {
 	if err != nil {
 		return false
 	}
-	left := leftOut(f.Config)
+	left := excludedDisks(f.Config)
 	return slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
 		name, _ := state.VolumeStorage(d.Value)
 		drv, err := set.On(f.Node).Driver(name)
@@ -142,11 +144,11 @@ func (r *Scheduler) Live(id model.VMID) bool {
 	})
 }
 
-// leftPause is the time between two tries to end a view.
-const leftPause = 10 * time.Second
+// releaseInterval is the time between two attempts to remove a view.
+const releaseInterval = 10 * time.Second
 
-// endLeft ends the view that an earlier agent has left in the QEMU of a job's guest, or that did not end when it should.
-func (r *Scheduler) endLeft(ctx context.Context, job pveconf.Replication) {
+// releaseStaleViews removes the views that an earlier agent or a failed sync has left in the QEMU of a job's guest.
+func (r *Scheduler) releaseStaleViews(ctx context.Context, job pveconf.Replication) {
 	free, err := r.claim(job)
 	if err != nil {
 		return
@@ -157,21 +159,21 @@ func (r *Scheduler) endLeft(ctx context.Context, job pveconf.Replication) {
 		if err != nil {
 			return
 		}
-		gone := r.endAll(ctx, job)
+		gone := r.releaseViews(ctx, job)
 		unlock()
 		r.Arbiters.Of(job.Guest).SetClean(gone)
 		if !gone {
-			state.Sleep(ctx, leftPause)
+			state.Sleep(ctx, releaseInterval)
 		}
 	})
 }
 
-func (r *Scheduler) endAll(ctx context.Context, job pveconf.Replication) (gone bool) {
+func (r *Scheduler) releaseViews(ctx context.Context, job pveconf.Replication) (gone bool) {
 	if r.Processes.Unknown(job.Guest) != nil {
 		return false
 	}
 	gone = true
-	volumes, _, _ := r.Volumes(job) // what is wrong with them the cycle says
+	volumes, _, _ := r.Volumes(job) // the cycle reports the error
 	for _, volume := range volumes {
 		on, err := (&replicaSource{Scheduler: r, guest: job.Guest}).Storage(volume)
 		if v, ok := on.(dirty.Volume); ok && err == nil && !r.releaseLive(ctx, v) {

@@ -36,7 +36,7 @@ func (r *Scheduler) JobFor(f state.Guest, target string, disks []qemumigrate.Dis
 
 // WhyNoReplica says why a migration cannot use a job's replica for a disk, or returns "".
 func (r *Scheduler) WhyNoReplica(job pveconf.Replication, x qemumigrate.Disk) string {
-	if why := r.rests(job); why != "" {
+	if why := r.idleReason(job); why != "" {
 		return why
 	}
 	volumes, _, err := r.Volumes(job)
@@ -141,7 +141,7 @@ func (r *Scheduler) editState(ctx context.Context, job pveconf.Replication, edit
 	return state.AwaitCached(ctx, r.Store, r.Mirror, key)
 }
 
-// reversing returns a job as it will be in a moment, if its guest has just migrated to its target.
+// reversing returns a job with its future direction, if its guest has just migrated to its target.
 func (r *Scheduler) reversing(job pveconf.Replication) pveconf.Replication {
 	f, err := r.Files.Owner(job.Guest)
 	if s := r.State(job.ID); err == nil && f.Node == job.Target && s.Migrating && s.Source != f.Node {
@@ -221,22 +221,22 @@ func (r *Scheduler) awaitReplicas(
 func (r *Scheduler) commonSync(
 	ctx context.Context, job pveconf.Replication, volumes []string, there map[string]storage.Lineage,
 ) (at time.Time, ok bool) {
-	near := &replicaSource{Scheduler: r, guest: job.Guest}
+	local := &replicaSource{Scheduler: r, guest: job.Guest}
 	for i, v := range volumes {
 		marks := there[v].Marks
 		if len(marks) == 0 {
 			return at, false
 		}
 		newest := marks[len(marks)-1]
-		moment := snapsync.Moment(newest.Snapshot)
-		on, err := near.Storage(v)
-		if err != nil || moment.IsZero() || newest.ID == "" || i > 0 && !moment.Equal(at) {
+		taken := snapsync.Moment(newest.Snapshot)
+		on, err := local.Storage(v)
+		if err != nil || taken.IsZero() || newest.ID == "" || i > 0 && !taken.Equal(at) {
 			return at, false
 		}
 		if here, err := on.Lineage(ctx, v); err != nil || !slices.Contains(here.Marks, newest) {
 			return at, false
 		}
-		at = moment
+		at = taken
 	}
 	return at, len(volumes) > 0
 }
@@ -251,7 +251,7 @@ func (r *Scheduler) syncedAt(job pveconf.Replication, at time.Time, volumes, key
 }
 
 // forgetReplicas invalidates a job that cannot reverse while its guest is here with other volumes than the replicas.
-// Back on its old node, the guest may have other disks with the names of these.
+// Back on its old node, the guest may have other disks with the same names.
 func (r *Scheduler) forgetReplicas(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
 	volumes, _, err := r.Volumes(job)
 	if err != nil || s.Sync == 0 {
@@ -288,7 +288,7 @@ func (r *Scheduler) dropUnused(ctx context.Context, job pveconf.Replication, rep
 	return r.Replicas.Keeper.Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
 }
 
-// ReverseJob makes a job that copied to one node copy to another.
+// ReverseJob changes a job's target from one node to another.
 func ReverseJob(ctx context.Context, st store.Store, id, from, to string) error {
 	return reverseJob(ctx, st, id, from, to, nil)
 }
@@ -320,8 +320,8 @@ const (
 	// reversalTimeout is how long a migration waits for its job to reverse, which usually takes one Interval.
 	reversalTimeout = 10 * time.Second
 	reversalPoll    = 100 * time.Millisecond
-	// ShortSync is one in which a guest writes so little that no further one is worth its time.
+	// ShortSync is the duration of a sync in which a guest writes so little that another one is not worth its time.
 	ShortSync = 2 * time.Second
-	// MaxSyncs bounds those before a move.
+	// MaxSyncs limits the syncs before a migration.
 	MaxSyncs = 3
 )

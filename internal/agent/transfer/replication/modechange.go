@@ -57,7 +57,7 @@ func modeOf(s pveconf.Section) string {
 	return pveconf.ModeScheduled
 }
 
-// requestMode has the guest's node make an edit that changes the mode. While that node is down, the replicas may be
+// requestMode asks the guest's node to make an edit that changes the mode. While that node is down, the replicas may be
 // all that is left of the guest, so the job stays as it is.
 func (r *Scheduler) requestMode(ctx context.Context, id string, e api.Edit) error {
 	guest, _, err := pveconf.ParseReplicationID(id)
@@ -140,7 +140,7 @@ func (r *Scheduler) quiesce(ctx context.Context, job pveconf.Replication) (free 
 	if job.Synchronous {
 		return free, nil
 	}
-	if r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() && !r.endAll(ctx, job) {
+	if r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() && !r.releaseViews(ctx, job) {
 		free()
 		return nil, model.Errorf(model.ErrBusy, "guest %s has not released its last sync yet; retry", job.Guest)
 	}

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// followInterval is how often a waiting task looks at the running sync.
+// followInterval is how often a waiting task polls the running sync.
 const followInterval = 100 * time.Millisecond
 
 // step is the progress of a sync.

@@ -7,7 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Replicable says why a job could not replicate the local disks of a configuration. Having none is no error.
+// Replicable returns an error if a job could not replicate the local disks of a configuration. Having none is not an
+// error.
 func (r *Scheduler) Replicable(job pveconf.Replication, conf *pveconf.Guest) error {
 	set, err := r.Storages.Cached()
 	if err == nil {

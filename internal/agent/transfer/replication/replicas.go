@@ -20,11 +20,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// What a guest's node asks of the node that keeps replicas.
+// The requests of a guest's node to the node with its replicas.
 const (
 	replicaLineages = "replica/lineages"
-	replicaTidy     = "replica/tidy"
-	replicaTake     = "replica/take"
+	replicaPrune    = "replica/tidy"
+	replicaReceive  = "replica/take"
 	replicaDigests  = "replica/digests"
 	replicaPrepare  = "replica/prepare"
 )
@@ -50,15 +50,15 @@ type ReplicasDeps struct {
 	Keeper snapsync.Keeper
 	// Synchronous has the replicas of jobs that were synchronous before.
 	Synchronous *syncrep.Service
-	Ctx         context.Context //nolint:containedctx // its life, which what a copy is brought up to date with outlasts its request by
+	Ctx         context.Context //nolint:containedctx // for work that outlasts its request
 }
 
-// Replicas answers the nodes whose guests' disks are copied here.
+// Replicas serves the nodes that replicate their guests' disks to this one.
 type Replicas struct {
 	ReplicasDeps
 
 	mu   sync.Mutex
-	held map[model.VMID]holder // who changes a guest's replicas; guarded by mu
+	held map[model.VMID]holder // the current user of each guest's replicas; guarded by mu
 }
 
 // NewReplicas returns a new [Replicas]. It starts nothing.
@@ -66,18 +66,20 @@ func NewReplicas(d ReplicasDeps) *Replicas {
 	return &Replicas{ReplicasDeps: d, held: map[model.VMID]holder{}}
 }
 
-// holder has a guest's replicas in hand. end breaks off what comes from another node, nil for what does not wait for one.
+// holder is an operation that is changing a guest's replicas. end interrupts its incoming stream, and is nil if it has
+// none.
 type holder struct {
 	done chan struct{}
 	end  func()
 }
 
-// Claim waits until nobody else changes a guest's replicas: a node that died may have left a stream that is still being ended.
+// Claim waits for exclusive access to a guest's replicas. A failed node may have left a stream that has not ended yet.
 func (r *Replicas) Claim(ctx context.Context, id model.VMID) (free func(), err error) {
 	return r.hold(ctx, id, false, nil)
 }
 
-// Seize is claim for who knows that nothing may come any more: what another node still sends ends at once. From a node without power nothing would ever come, not even an end.
+// Seize is like Claim, but interrupts an incoming stream at once. It is for a caller that knows the stream to be
+// obsolete. A node that has lost power would never close it.
 func (r *Replicas) Seize(ctx context.Context, id model.VMID) (free func(), err error) {
 	return r.hold(ctx, id, true, nil)
 }
@@ -98,7 +100,7 @@ func (r *Replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 			}, nil
 		}
 		if seize && other.end != nil {
-			other.end() // under mu: the request that it ends is not over yet
+			other.end() // under mu, so that its request is still running
 		}
 		r.mu.Unlock()
 		select {
@@ -109,7 +111,7 @@ func (r *Replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 	}
 }
 
-// MayChange refuses a node that does not have the guest: it may not know yet that the guest has moved.
+// MayChange refuses a peer that does not own the guest. It may not know yet that the guest has changed nodes.
 func (r *Replicas) MayChange(peer string, id model.VMID) error {
 	if f, err := r.Files.Owner(id); err == nil && f.Node == peer {
 		return state.FailoverPending(r.Mirror.Snapshot(), id, r.Node)
@@ -117,12 +119,12 @@ func (r *Replicas) MayChange(peer string, id model.VMID) error {
 	return model.Errorf(model.ErrConflict, "guest %s is no longer on node %s", id, peer)
 }
 
-// lineages begins a cycle. A node has one at a time for a guest, so what it still sends of an earlier one has broken off.
+// lineages begins a cycle. A node runs one at a time for a guest, so any stream of an earlier cycle is obsolete.
 func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) (map[string]storage.Lineage, error) {
 	if err := r.MayChange(peer, q.VMID); err != nil {
 		return nil, err
 	}
-	soon, cancel := context.WithTimeout(ctx, ReplicaTimeout/2) // so that the caller hears why
+	soon, cancel := context.WithTimeout(ctx, ReplicaTimeout/2) // so that the caller gets the reason before it times out
 	defer cancel()
 	free, err := r.Seize(soon, q.VMID)
 	if err != nil {
@@ -135,7 +137,7 @@ func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) 
 	return r.Keeper.Begun(ctx, q.Volumes)
 }
 
-// prepare comes before a job changes its mode. It returns when no scheduled sync changes the replicas any more, and
+// prepare is called before a job changes its mode. It returns when no scheduled sync changes the replicas any more, and
 // when they no longer depend on the job's record.
 func (r *Replicas) prepare(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
 	if err := r.MayChange(peer, q.VMID); err != nil {
@@ -149,8 +151,9 @@ func (r *Replicas) prepare(ctx context.Context, peer string, q replicaRequest) (
 	return struct{}{}, r.Synchronous.ClaimFormer(ctx, q.VMID, peer)
 }
 
-// tidy goes on when nobody waits for it any more: what has come for an image in a directory is written into it here, which takes long if it is much and would begin anew each time.
-func (r *Replicas) tidy(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
+// prune continues even if the caller stops waiting. It applies the log of an image in a directory, which can take long,
+// and would otherwise start over each time.
+func (r *Replicas) prune(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
 	if err := r.MayChange(peer, q.VMID); err != nil {
 		return struct{}{}, err
 	}
@@ -172,14 +175,14 @@ func (r *Replicas) digests(ctx context.Context, peer string, q digestsRequest) (
 	return r.Keeper.Digests(ctx, q.Volume, q.Base, q.Ranges)
 }
 
-// take answers replicaTarget.Take.
-func (r *Replicas) take(w http.ResponseWriter, req *http.Request) {
+// serveReceive serves replicaTarget.Receive.
+func (r *Replicas) serveReceive(w http.ResponseWriter, req *http.Request) {
 	var out peer.Response[struct{}]
 	if err := r.receive(w, req, certs.PeerName(req.TLS)); err != nil {
 		out.Kind, out.Error = model.KindOf(err), err.Error()
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
+	_ = json.NewEncoder(w).Encode(out) // the caller notices a truncated response
 }
 
 func (r *Replicas) receive(w http.ResponseWriter, req *http.Request, peer string) error {
@@ -200,19 +203,19 @@ func (r *Replicas) receive(w http.ResponseWriter, req *http.Request, peer string
 	return r.Keeper.Take(req.Context(), q.Get("volume"), t, req.Body)
 }
 
-// replicaTarget implements snapsync.Far by another node's replicas.
+// replicaTarget implements snapsync.Remote with requests to another node's [Replicas].
 type replicaTarget struct {
 	Peers *peer.Client
 	Node  string
-	Bytes int64 // that were sent
+	Bytes int64 // sent so far
 	// Await is set if the caller needs the replica with its log applied, however long that takes.
 	Await bool
 }
 
-// ReplicaTimeout is how long a target is waited for that does something at once, and how long one may take nothing of what is sent to it.
+// ReplicaTimeout limits a short request to a target, and the time for which a stream to it may stall.
 const ReplicaTimeout = 2 * time.Minute
 
-// Lineages implements snapsync.Far.
+// Lineages implements snapsync.Remote.
 func (t *replicaTarget) Lineages(
 	ctx context.Context, id model.VMID, volumes []string,
 ) (all map[string]storage.Lineage, err error) {
@@ -224,10 +227,10 @@ func (t *replicaTarget) Lineages(
 	return all, err
 }
 
-// Tidy implements snapsync.Far.
+// Prune implements snapsync.Remote.
 func (t *replicaTarget) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
 	return t.call(ctx, func(ctx context.Context) error {
-		_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaTidy, replicaRequest{VMID: id, Keep: keep})
+		_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaPrune, replicaRequest{VMID: id, Keep: keep})
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return model.Errorf(model.ErrBusy, "node %s did not finish within %s and continues in the background",
 				t.Node, ReplicaTimeout)
@@ -251,7 +254,7 @@ func (t *replicaTarget) call(ctx context.Context, request func(context.Context) 
 	}
 }
 
-// Take implements snapsync.Far.
+// Receive implements snapsync.Remote.
 func (t *replicaTarget) Take(
 	ctx context.Context, id model.VMID, volume string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
@@ -263,7 +266,7 @@ func (t *replicaTarget) Take(
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	defer stop()
-	_, err := peer.Stream[struct{}](ctx, t.Peers, t.Node, replicaTake, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {
+	_, err := peer.Stream[struct{}](ctx, t.Peers, t.Node, replicaReceive, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {
 		err := send(&countingWriter{ctx, w, &t.Bytes})
 		waiting.Go(func() { // the target writes out its cache without a sign of progress; Stream limits that
 			for answered.Err() == nil {
@@ -299,8 +302,8 @@ func (w *countingWriter) Write(b []byte) (int, error) {
 // Register serves the requests of replication sources.
 func (r *Replicas) Register(p *peer.Client) {
 	peer.Handle(p, "peer/"+replicaLineages, r.lineages)
-	peer.Handle(p, "peer/"+replicaTidy, r.tidy)
+	peer.Handle(p, "peer/"+replicaPrune, r.prune)
 	peer.Handle(p, "peer/"+replicaDigests, r.digests)
 	peer.Handle(p, "peer/"+replicaPrepare, r.prepare)
-	p.HandleStream(replicaTake, r.take)
+	p.HandleStream(replicaReceive, r.serveReceive)
 }

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// slowImage is a copy in a directory into which much has to be written.
+// slowImage is a replica in a directory whose log takes long to apply.
 type slowImage struct {
 	*agenttest.ReplicaStorage
 	begun, written chan struct{}
@@ -52,15 +52,15 @@ func TestWhatHasComeIsPutIntoACopyAlsoWhenNobodyWaitsForIt(t *testing.T) {
 	<-s.begun
 	giveUp()
 	if _, err := r.Lineages(asked, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); !errors.Is(err, model.ErrBusy) {
-		t.Errorf("the next cycle hears %v", err)
+		t.Errorf("the next cycle gets %v", err)
 	}
 	close(s.written)
 	if err := <-done; err != nil {
-		t.Errorf("it broke off: %v", err)
+		t.Errorf("it was interrupted: %v", err)
 	}
 }
 
-// A node that lost its power never ends what it was sending.
+// A node that has lost power never closes its stream.
 func TestACycleEndsWhatItsNodeStillSendsOfAnEarlierOne(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	r := n.Member.Replication.Replicas
@@ -77,7 +77,7 @@ func TestACycleEndsWhatItsNodeStillSendsOfAnEarlierOne(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if there, err := r.Lineages(ctx, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); err != nil || !there[agenttest.DiskOf300].Replica {
-		t.Errorf("the node's next cycle hears %v: %v", there, err)
+		t.Errorf("the node's next cycle gets %v: %v", there, err)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestACycleTellsHowMuchItHasSent(t *testing.T) {
 	}
 }
 
-// What a node without power was sending has no end: nobody tells the target that it is gone.
+// A node that has lost power never closes its stream, and the target is not notified.
 func TestAGuestDoesNotWaitForWhatItsLostNodeWasSending(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	r := n.Member.Failovers.Replicas

@@ -30,16 +30,16 @@ import (
 )
 
 const (
-	// Interval is how often is looked for jobs that are due.
+	// Interval is how often the scheduler looks for jobs that are due.
 	Interval = time.Second
-	// replicationsAtOnce bounds the cycles of a node: more would only share its disks and its network.
-	replicationsAtOnce = 3
+	// maxConcurrentSyncs limits the syncs of a node. More would only compete for its disks and network.
+	maxConcurrentSyncs = 3
 )
 
 // SchedulerDeps are the dependencies of [Scheduler].
 type SchedulerDeps struct {
 	Node      string
-	BootID    string // boot id
+	BootID    string
 	Log       *slog.Logger
 	Store     store.Store
 	Mirror    *storecache.Mirror
@@ -53,20 +53,20 @@ type SchedulerDeps struct {
 	Peers     *peer.Client
 	Replicas  *Replicas
 	Arbiters  *arbiter.Guests
-	// Synchronous runs the jobs that are.
+	// Synchronous runs the synchronous jobs.
 	Synchronous *syncrep.Service
 	// Recoverable refuses a change after which HA could not recover a guest.
 	Recoverable *recoverable.Checker
 }
 
-// Scheduler runs the jobs of replication.cfg whose guests this node has.
+// Scheduler runs the jobs of replication.cfg whose guests this node owns.
 type Scheduler struct {
 	SchedulerDeps
 
 	wg      sync.WaitGroup
 	mu      sync.Mutex
 	running map[model.VMID]string // the job that works on a guest; guarded by mu
-	logs    map[string][]string   // what each job's last cycle said; guarded by mu
+	logs    map[string][]string   // the log of each job's last cycle; guarded by mu
 	// steps has the progress of the running syncs that are not tasks; guarded by mu.
 	steps map[model.VMID]step
 }
@@ -86,11 +86,12 @@ func (r *Scheduler) Jobs() ([]pveconf.Replication, error) {
 
 // State returns what is recorded about a job's last sync.
 func (r *Scheduler) State(id string) model.ReplicationState {
-	rec, _ := storecache.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id) // one that cannot be read is written anew
+	// an unreadable record is overwritten
+	rec, _ := storecache.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id)
 	return rec.Value
 }
 
-// Run starts what is due until ctx ends, and waits for it.
+// Run starts the jobs that are due until ctx ends, and then waits for them.
 func (r *Scheduler) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if jobs, err := r.Jobs(); err == nil && r.Quorate() {
@@ -108,14 +109,14 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 		return
 	}
 	if !job.Synchronous && r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
-		r.endLeft(ctx, job)
+		r.releaseStaleViews(ctx, job)
 		return
 	}
 	if job.Target == r.Node && job.Remove == "" {
 		r.startReversal(ctx, job)
 		return
 	}
-	if job.Remove == "" && r.rests(job) != "" {
+	if job.Remove == "" && r.idleReason(job) != "" {
 		return
 	}
 	now, state := time.Now(), r.State(job.ID)
@@ -131,11 +132,12 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 	}
 	r.wg.Go(func() {
 		defer free()
-		_, _ = r.Sync(r.observed(ctx, job.Guest), job, false, r.logf(job.ID)) // it is noted
+		_, _ = r.Sync(r.observed(ctx, job.Guest), job, false, r.logf(job.ID)) // Sync records the error
 	})
 }
 
-// mine reports whether a job is this node's: it has the guest. Of a guest that is no more, the target removes the replicas.
+// mine reports whether this node runs a job, which it does if it owns the guest. If the guest no longer exists, the
+// target removes the job and its replicas.
 func (r *Scheduler) mine(job pveconf.Replication) bool {
 	f, err := r.Files.Owner(job.Guest)
 	if errors.Is(err, model.ErrNotFound) {
@@ -144,8 +146,8 @@ func (r *Scheduler) mine(job pveconf.Replication) bool {
 	return err == nil && f.Node == r.Node
 }
 
-// rests says why a job does not run, "" if it does.
-func (r *Scheduler) rests(job pveconf.Replication) string {
+// idleReason returns the reason why a job does not run, or "" if it does.
+func (r *Scheduler) idleReason(job pveconf.Replication) string {
 	f, err := r.Files.Owner(job.Guest)
 	switch {
 	case job.Remove != "":
@@ -160,9 +162,9 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node, "+
 			"or after a failover when its old node is back", job.Guest, job.Target)
 	case r.Needless(job):
-		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
+		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToReplicate(job), job.ID)
 	case !job.Synchronous && r.stopped(f) && r.Live(job.Guest):
-		return isOff(job.Guest).Error()
+		return errStopped(job.Guest).Error()
 	}
 	return ""
 }
@@ -180,7 +182,8 @@ func (r *Scheduler) stopped(g state.Guest) bool {
 		(slices.Contains(idle.Value.Guests, g.ID) || slices.Contains(idle.Value.Managed, g.ID))
 }
 
-// Needless reports whether a job has nothing to copy any more: its guest's disks have gone to storages that all nodes see, or are left out.
+// Needless reports whether a job has nothing left to replicate, because all of its guest's disks are shared or
+// excluded.
 func (r *Scheduler) Needless(job pveconf.Replication) bool {
 	_, _, err := r.Volumes(job)
 	var nothing needlessError
@@ -189,7 +192,7 @@ func (r *Scheduler) Needless(job pveconf.Replication) bool {
 
 // claim lets one job at a time work on a guest.
 func (r *Scheduler) claim(job pveconf.Replication) (free func(), err error) {
-	return r.claimWithin(job, replicationsAtOnce)
+	return r.claimWithin(job, maxConcurrentSyncs)
 }
 
 // claimWithin is claim for a node that may work on limit guests at once.
@@ -211,7 +214,7 @@ func (r *Scheduler) claimWithin(job pveconf.Replication, limit int) (free func()
 	}, nil
 }
 
-// logf keeps what a cycle says for those who ask.
+// logf returns a function that appends to a job's log.
 func (r *Scheduler) logf(id string) func(string, ...any) {
 	return func(format string, args ...any) {
 		line := fmt.Sprintf(format, args...)
@@ -222,21 +225,22 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 	}
 }
 
-// Sync does what is due of a job, notes how it went, and returns the moment that the target has. The caller has claimed the guest; locked says that it holds the guest's lock as well,
-// for a migration: the target then gets all of the guest's snapshots.
+// Sync runs or removes a job, records the result, and returns the time of the snapshot that the target has. The caller
+// has claimed the guest. locked says that it also holds the guest's lock, for a migration; the target then gets all of
+// the guest's snapshots.
 func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
 	working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	if now, err := r.Job(job.ID); err == nil && now.Synchronous != job.Synchronous {
 		return at, model.Errorf(model.ErrBusy, "the mode of job %s has just changed; retry", job.ID)
 	}
-	if job.Synchronous { // nothing else is due for it
+	if job.Synchronous { // a synchronous job gets here only for its removal
 		return at, r.removeSynchronous(working, job)
 	}
 	if job.Remove != "" {
 		err := r.remove(working, job, logf)
 		if err != nil {
-			r.note(ctx, job, failed(r.State(job.ID), r.Node, time.Now(), err))
+			r.record(ctx, job, failed(r.State(job.ID), r.Node, time.Now(), err))
 		}
 		return at, err
 	}
@@ -244,27 +248,28 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 	volumes, keys, err := r.Volumes(job)
 	if err == nil {
 		var busy bool
-		if at, busy, err = r.copyOnce(working, job, locked, volumes, to, logf); busy {
+		if at, busy, err = r.syncOnce(working, job, locked, volumes, to, logf); busy {
 			return at, err
 		}
 	}
 	if err != nil {
 		logf("sync failed: %v", err)
 		r.Log.Warn("replication failed", "job", job.ID, "err", err)
-		r.note(ctx, job, failed(r.State(job.ID), r.Node, began, err))
+		r.record(ctx, job, failed(r.State(job.ID), r.Node, began, err))
 		return at, err
 	}
 	took := time.Since(began)
 	logf("replicas on node %s are current as of %s: sent %d bytes in %.1f s", job.Target, at.UTC().Format("15:04:05"), to.Bytes, took.Seconds())
-	r.note(ctx, job, model.ReplicationState{
+	r.record(ctx, job, model.ReplicationState{
 		Source: r.Node, Target: job.Target, Try: began.Unix(), Sync: at.Unix(), Seconds: took.Seconds(), Bytes: to.Bytes, Volumes: volumes, Keys: keys,
 		BootID: r.BootID, Clock: uint64((sys.BootTime() - time.Since(at)).Microseconds()), //nolint:gosec // after the boot
 	})
 	return at, nil
 }
 
-// copyOnce brings a target up to date. busy says that nothing has failed but that the guest was not free, or went off: it is done as soon as that is over.
-func (r *Scheduler) copyOnce(
+// syncOnce runs one cycle. busy means that the error is not a failure: the guest was in use or has stopped, and the
+// sync is repeated as soon as that ends.
+func (r *Scheduler) syncOnce(
 	ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to *replicaTarget,
 	logf func(string, ...any),
 ) (at time.Time, busy bool, err error) {
@@ -292,7 +297,8 @@ func (r *Scheduler) copyOnce(
 	return at, err != nil && (source.busy || errors.Is(err, arbiter.ErrWanted)), err
 }
 
-// failed is how a job went whose cycle on a node broke off. The copies are of what the guest had on the node of its last cycle, whose names may be other disks' on this one.
+// failed returns a job's state after a failed cycle on node. If the last cycle ran on another node, its replicas are
+// dropped from the state, because their names may refer to other disks on this one.
 func failed(s model.ReplicationState, node string, began time.Time, err error) model.ReplicationState {
 	if s.Source != node {
 		s = model.ReplicationState{Target: s.Target}
@@ -301,7 +307,8 @@ func failed(s model.ReplicationState, node string, began time.Time, err error) m
 	return s
 }
 
-// Invalidate notes that a job has no copies to go on from, although there are volumes: they are about to be written. The next cycle makes them anew, at once.
+// Invalidate records that a job's replicas cannot be used for a failover, because they are about to be overwritten. The
+// next cycle is due at once.
 func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) error {
 	s := r.State(job.ID)
 	next := model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
@@ -318,10 +325,10 @@ func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) err
 	return r.Mirror.Await(ctx, kv.ModRevision) // a failure is recorded on top of the cached state
 }
 
-// note records how a job went, unless the guest has left: then its new node does.
-func (r *Scheduler) note(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
+// record writes a job's state, unless the guest has left this node, whose successor then does.
+func (r *Scheduler) record(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
 	if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) || !r.mine(job) {
-		return // the agent ends: nothing has failed
+		return // the agent is stopping, which is not a failure
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
 	defer cancel()
@@ -333,7 +340,7 @@ func (r *Scheduler) note(ctx context.Context, job pveconf.Replication, s model.R
 	}
 }
 
-// remove ends a job: its snapshots, its replicas unless they are to stay, and then its entry.
+// remove deletes a job's snapshots, its replicas unless they are to be kept, and then the job itself.
 func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf func(string, ...any)) error {
 	if job.Target == r.Node {
 		free, err := r.Replicas.Seize(ctx, job.Guest)
@@ -341,7 +348,7 @@ func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf fu
 			return err
 		}
 		defer free()
-		if err := r.adopted(ctx, job.Guest); err != nil {
+		if err := r.checkAdopted(ctx, job.Guest); err != nil {
 			return err
 		}
 	}
@@ -376,8 +383,9 @@ func (r *Scheduler) forgetSnapshots(ctx context.Context, job pveconf.Replication
 	}
 }
 
-// adopted refuses to touch the copies here from which a guest is to go on, and has not yet: they are all that it has.
-func (r *Scheduler) adopted(ctx context.Context, id model.VMID) error {
+// checkAdopted returns an error if a guest has failed over to the replicas on this node and has not adopted them yet.
+// They are its only disks.
+func (r *Scheduler) checkAdopted(ctx context.Context, id model.VMID) error {
 	if _, err := r.Files.Owner(id); errors.Is(err, model.ErrNotFound) {
 		return nil
 	}
@@ -397,7 +405,7 @@ func (r *Scheduler) adopted(ctx context.Context, id model.VMID) error {
 	return nil
 }
 
-// discard deletes all replicas of a job's guest on its target. A target that is no node any more has none.
+// discard deletes all replicas of a job's guest on its target. It does nothing if the target has left the cluster.
 func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error {
 	if job.Target == r.Node {
 		return r.Replicas.Keeper.Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
@@ -408,7 +416,7 @@ func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error 
 	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
 }
 
-// Volumes are those of a job's guest that only its node has, and their keys in its file.
+// Volumes returns the local volumes that a job replicates, and their keys in the guest's configuration.
 func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, err error) {
 	f, err := r.Files.Owner(job.Guest)
 	if err == nil {
@@ -424,13 +432,13 @@ func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, er
 	return replicated(job, f.Config, set)
 }
 
-// replicated lists them, or says why one cannot be replicated.
+// replicated is Volumes for a given configuration. It returns an error if a volume cannot be replicated.
 func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
 	if conf.Template() {
 		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template and does not need replication; copy it with `%s clone`",
 			job.Guest, conf.Kind().Command())
 	}
-	left := leftOut(conf)
+	left := excludedDisks(conf)
 	for _, d := range conf.Drives() {
 		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !left[d.Key] {
 			if conf.Kind() == model.CT {
@@ -470,13 +478,13 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 		volumes, keys = append(volumes, d.Value), append(keys, d.Key)
 	}
 	if len(volumes) == 0 {
-		return nil, nil, nothingToCopy(job)
+		return nil, nil, nothingToReplicate(job)
 	}
 	return volumes, keys, nil
 }
 
-// leftOut has the keys of a guest's disks that nobody copies.
-func leftOut(conf *pveconf.Guest) map[string]bool {
+// excludedDisks returns the keys of the disks that are excluded from replication.
+func excludedDisks(conf *pveconf.Guest) map[string]bool {
 	out := map[string]bool{}
 	for _, d := range conf.Drives() {
 		out[d.Key] = d.NoReplicate || d.Shared
@@ -484,12 +492,12 @@ func leftOut(conf *pveconf.Guest) map[string]bool {
 	return out
 }
 
-// needlessError: a job has nothing to copy.
+// needlessError means that a job has nothing to replicate.
 type needlessError struct{ error }
 
 func (e needlessError) Unwrap() error { return e.error }
 
-func nothingToCopy(job pveconf.Replication) error {
+func nothingToReplicate(job pveconf.Replication) error {
 	return needlessError{model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest)}
 }
 
@@ -498,7 +506,7 @@ func cannotReplicate(job pveconf.Replication, conf *pveconf.Guest, key, why stri
 		"or exclude it with replicate=0", job.Guest, key, why, key, conf.Kind().Command())
 }
 
-// BeforeDestroy refuses the end of a guest that is replicated, or has its jobs removed first.
+// BeforeDestroy refuses to destroy a replicated guest or, with purge, requests the removal of its jobs.
 func (r *Scheduler) BeforeDestroy(ctx context.Context, id model.VMID, purge bool) error {
 	jobs, err := r.Jobs()
 	if err != nil {
@@ -518,18 +526,18 @@ func (r *Scheduler) BeforeDestroy(ctx context.Context, id model.VMID, purge bool
 	return nil
 }
 
-// replicaSource implements snapsync.Near by this node.
+// replicaSource implements snapsync.Local.
 type replicaSource struct {
 	*Scheduler
 	guest   model.VMID
-	locked  bool                    // the caller has the guest's lock
-	busy    bool                    // the guest was
-	end     context.CancelCauseFunc // of the cycle
-	release func()                  // of what is kept for the cycle
-	states  map[string]*dirty.State // what was read of TPMs, by volume
+	locked  bool                    // the caller holds the guest's lock
+	busy    bool                    // the guest was in use or stopped
+	end     context.CancelCauseFunc // cancels the cycle
+	release func()                  // removes the cycle's views
+	states  map[string]*dirty.State // the TPM states that were read, by volume
 }
 
-// Storage implements snapsync.Near.
+// Storage implements snapsync.Local.
 func (s *replicaSource) Storage(volume string) (snapsync.Storage, error) {
 	name, _ := state.VolumeStorage(volume)
 	drv, err := s.Storages.Driver(name)
@@ -546,7 +554,7 @@ func (s *replicaSource) Storage(volume string) (snapsync.Storage, error) {
 	return can, nil
 }
 
-// Snapshot implements snapsync.Near.
+// Snapshot implements snapsync.Local.
 func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error {
 	if len(volumes) > 1 || s.Live(id) { // otherwise QEMU takes no part
 		if err := s.Disks.CheckResponsive(ctx, id); err != nil {
@@ -561,12 +569,12 @@ func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []s
 		}
 		defer unlock()
 	}
-	all, err := s.sort(volumes)
+	all, err := s.classify(volumes)
 	if err != nil {
 		return err
 	}
 	if len(all.disks)+len(all.states) > 0 {
-		return s.keepLive(ctx, all, name)
+		return s.snapshotLive(ctx, all, name)
 	}
 	return s.Disks.Keep(ctx, id, volumes, name, nil)
 }

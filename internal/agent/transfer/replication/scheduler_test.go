@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// due does what the loop of the jobs does once, and waits for it.
+// due runs one round of the scheduler, and waits for it.
 func due(n *agenttest.Node) {
 	n.T.Helper()
 	jobs, err := n.Member.Replication.Jobs()
@@ -40,7 +40,7 @@ func TestTheTargetRemovesTheCopiesOfAGuestThatIsGone(t *testing.T) {
 	n.Put(state.ReplicationCfgKey, removed300)
 	due(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 0 {
-		t.Errorf("the job is still there (%q), or its copies are: %v", left, k.Volumes)
+		t.Errorf("the job is still there (%q), or its replicas are: %v", left, k.Volumes)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestARemovalDoesNotWaitForThePauseAfterAFailure(t *testing.T) {
 	testutil.Must(t, n.Member.Replication.RemoveReplication(t.Context(), "300-0", false, false))
 	n.Sync()
 	if s := n.Member.Replication.State("300-0"); s.Failures != 0 || s.Sync != 1 {
-		t.Errorf("the copies that there are are not known any more, or a pause is: %+v", s)
+		t.Errorf("the record lacks the replicas, or still has a backoff: %+v", s)
 	}
 	due(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") {
@@ -102,7 +102,8 @@ func TestAJobWithNothingToCopyRestsAndSaysHowToEndIt(t *testing.T) {
 	}
 }
 
-// Its disks have the names there that others had where it was, so a guest that went on from these copies would have them in the wrong places.
+// On the new node, the guest's disks can have the names that other disks had on the old one. A failover to these
+// replicas would swap them.
 func TestCopiesOfWhatAGuestHadElsewhereStandInForNothingAfterACycleThatFailed(t *testing.T) {
 	old := model.ReplicationState{Source: "n2", Target: "n3", Try: 1, Sync: 1, Volumes: []string{agenttest.DiskOf300}, Failures: 7}
 	now := time.Unix(1000, 0)
@@ -196,7 +197,7 @@ func TestAJobThatCannotReverseForgetsItsReplicas(t *testing.T) {
 	arrived(n, k)
 	due(n)
 	if s := n.Member.Replication.State("300-0"); s.Sync != 0 || s.Source != "n2" {
-		t.Errorf("back on n2 it could go on from them: %+v", s)
+		t.Errorf("back on n2 it could fail over to them: %+v", s)
 	}
 	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n1") {
 		t.Errorf("the job reversed to a node without the storage: %s", jobs)

@@ -19,7 +19,7 @@ import (
 
 // This file has the administration of synchronous jobs. agent/transfer/syncrep runs them.
 
-// checkSynchronous says why a disk of a guest cannot be replicated synchronously.
+// checkSynchronous returns an error if a disk of a guest cannot be replicated synchronously.
 func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Prop) error {
 	var drive pveconf.Disk
 	if i := slices.IndexFunc(conf.Drives(), func(x pveconf.Disk) bool { return x.Key == d.Key }); i >= 0 {
@@ -64,7 +64,7 @@ func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bo
 	if err != nil || f.Err != nil || unread != nil {
 		return false
 	}
-	left := leftOut(f.Config)
+	left := excludedDisks(f.Config)
 	return !slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
 		local := set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) != ""
 		return local && !left[d.Key] && !slices.Contains(s.Volumes, d.Value)

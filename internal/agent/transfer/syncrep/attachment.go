@@ -95,8 +95,8 @@ func (l *link) has(volumes []string) bool {
 	return slices.EqualFunc(l.attached, volumes, func(d disk, volume string) bool { return d.volume == volume })
 }
 
-// attach makes the volumes with some keys write to the relay, and no others. The relay is released, and the caller
-// holds the guest's lock.
+// attach makes exactly the given volumes write to the relay. The relay must be released, and the caller holds the
+// guest's lock.
 func (s *Service) attach(ctx context.Context, l *link, volumes, keys []string) error {
 	id, has := l.guest.id, l.guest.disks()
 	all := make([]disk, len(keys))
@@ -142,7 +142,7 @@ func (s *Service) detachAll(ctx context.Context, l *link) error {
 		if d.unsuitable != nil {
 			continue
 		}
-		if err := d.endScan(ctx); err != nil { // of an agent that exited during a resync
+		if err := d.endScan(ctx); err != nil { // left by an agent that exited during a resync
 			return err
 		}
 		if err := d.qemu.DetachRelay(ctx, d.Quorum); err != nil {

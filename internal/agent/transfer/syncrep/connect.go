@@ -49,8 +49,8 @@ func (s *session) connect(ctx context.Context) error {
 	if err := s.refuseWriters(s.id, s.volumes); err != nil {
 		return err
 	}
-	if rest := s.link.guest.rest(); rest != nil {
-		if err := s.openDisks(ctx, rest); err != nil {
+	if stopped := s.link.guest.stopped(); stopped != nil {
+		if err := s.openDisks(ctx, stopped); err != nil {
 			return err
 		}
 	}
@@ -66,12 +66,13 @@ func (s *session) connect(ctx context.Context) error {
 	return s.openStreams(ctx, openRequest{})
 }
 
-// rejoin is [replica.Rejoin]. It waits for an agent that restarts for as long as a write waits for a replica that is
-// silent. Without quorum, the writes of a running guest could not be released anyway, so that time does not count.
+// rejoin is [replica.Rejoin]. It waits for a restarting agent as long as a write waits for an unresponsive replica.
+// Without quorum, the writes of a running guest could not be released anyway, so that time does not count.
 func (s *session) rejoin(ctx context.Context) error {
 	request := openRequest{Rejoin: true, Unflushed: !s.starting && !s.link.unwritten}
 	for end := time.Now().Add(s.Timeout); ; state.Sleep(ctx, poll) {
-		live, _ := storecache.Get[model.Live](s.Mirror.Snapshot(), model.LivePrefix+s.job.Target) // or it is waited for
+		// if it is unreadable, keep waiting
+		live, _ := storecache.Get[model.Live](s.Mirror.Snapshot(), model.LivePrefix+s.job.Target)
 		switch {
 		case !replica.Current(s.cached(s.id), s.Node):
 			return errChanged
@@ -83,8 +84,8 @@ func (s *session) rejoin(ctx context.Context) error {
 		try, cancel := context.WithDeadline(ctx, end)
 		err := s.openStreams(try, request)
 		cancel()
-		passing := errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrBusy) || errors.Is(err, store.ErrNoQuorum)
-		if err == nil || ctx.Err() != nil || (s.starting || s.Quorate()) && (!passing || time.Now().After(end)) {
+		transient := errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrBusy) || errors.Is(err, store.ErrNoQuorum)
+		if err == nil || ctx.Err() != nil || (s.starting || s.Quorate()) && (!transient || time.Now().After(end)) {
 			return err
 		}
 		s.disconnect()
@@ -106,18 +107,18 @@ func (s *session) recheck(ctx context.Context, c *connection) error {
 	return nil
 }
 
-// openStreams has the target open the replicas of the attached disks, and connects to each.
+// openStreams asks the target to open the replicas of the attached disks, and connects to each.
 func (s *session) openStreams(ctx context.Context, request openRequest) (err error) {
 	s.began, s.sent = time.Now(), 0
 	request.VMID, request.Disks = s.id, s.link.wanted()
-	if s.answer, err = call[opened](ctx, s.Service, s.job.Target, openPath, request); err != nil {
+	if s.response, err = call[opened](ctx, s.Service, s.job.Target, openPath, request); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	s.streams = map[string]io.ReadWriteCloser{}
 	for _, d := range s.link.attached {
-		query := url.Values{"vmid": {s.id.String()}, "token": {s.answer.Token}, "disk": {d.Disk}}
+		query := url.Values{"vmid": {s.id.String()}, "token": {s.response.Token}, "disk": {d.Disk}}
 		stream, err := peer.Upgrade(ctx, s.Peers, s.job.Target, streamPath, query)
 		if err != nil {
 			return err
@@ -135,8 +136,8 @@ func errStarting(node string) error {
 	return model.Errorf(model.ErrUnavailable, "the agent of node %s is starting", node)
 }
 
-// clearOutdatedError removes from the record of a guest of this node that its target is offline, once it is not. The
-// next attempt may have to wait for an operation, or never come.
+// clearOutdatedError removes the error that the target is offline from the record of a guest of this node, once the
+// target is back. The next attempt may have to wait for an operation, or never come.
 func (s *Service) clearOutdatedError(ctx context.Context, id model.VMID) {
 	outdated := func(r replica.Record) bool {
 		return r.Error != "" && r.Error == errOffline(r.Target).Error() && s.Online(r.Target)
@@ -153,9 +154,9 @@ func (s *Service) clearOutdatedError(ctx context.Context, id model.VMID) {
 }
 
 // call makes a request that may take as long as the target's storage does. It ends when that node goes offline.
-func call[T any](ctx context.Context, s *Service, node, path string, request any) (answer T, err error) {
+func call[T any](ctx context.Context, s *Service, node, path string, request any) (response T, err error) {
 	if !s.Online(node) {
-		return answer, errOffline(node)
+		return response, errOffline(node)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -166,12 +167,12 @@ func call[T any](ctx context.Context, s *Service, node, path string, request any
 			}
 		}
 	}()
-	answer, err = peer.Call[T](ctx, s.Peers, node, path, request)
+	response, err = peer.Call[T](ctx, s.Peers, node, path, request)
 	switch {
 	case err == nil:
-		return answer, nil
+		return response, nil
 	case strings.HasPrefix(err.Error(), "node "+node+" returned 501 "): // it serves peers only when it has started
-		return answer, errStarting(node)
+		return response, errStarting(node)
 	}
-	return answer, cmp.Or(context.Cause(ctx), err)
+	return response, cmp.Or(context.Cause(ctx), err)
 }

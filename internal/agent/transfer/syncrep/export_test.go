@@ -22,7 +22,7 @@ func (s *Service) OpenSized(ctx context.Context, volume string, format storage.F
 	return err
 }
 
-// CloseReplicas is the end of a connection.
+// CloseReplicas simulates the end of a connection.
 func (s *Service) CloseReplicas(ctx context.Context, id model.VMID) error {
 	return s.with(ctx, id, func(e *entry) error { return s.closeIntact(ctx, e) })
 }

@@ -39,7 +39,7 @@ func (s *Service) HasFallback(id model.VMID) bool {
 	return err == nil && m.Fallback.Complete
 }
 
-// prepareFallback comes before a resync. The replicas are closed.
+// prepareFallback is called before a resync, while the replicas are closed.
 func (s *Service) prepareFallback(ctx context.Context, e *entry, m marker, r replica.Record, disks []wantedDisk) error {
 	if r.Synchronous.Partial && m.Fallback.Complete && replica.NeedsFallback(r, s.Node) {
 		return nil
@@ -60,7 +60,7 @@ func (s *Service) prepareFallback(ctx context.Context, e *entry, m marker, r rep
 func (s *Service) takeFallback(ctx context.Context, e *entry, m marker, r replica.Record, disks []wantedDisk) error {
 	f := fallback{Name: "resync_" + strings.ToLower(rand.Text()[:12])}
 	for _, d := range disks {
-		if !slices.Contains(r.Volumes, d.Volume) { // a failover goes without a disk that was added since
+		if !slices.Contains(r.Volumes, d.Volume) { // a failover omits a disk that was added since
 			continue
 		}
 		if id := m.Volumes[d.Volume]; id == "" || id != r.Synchronous.Copies[d.Volume] {
@@ -90,7 +90,7 @@ func (s *Service) takeFallback(ctx context.Context, e *entry, m marker, r replic
 	return s.save(e.id, m)
 }
 
-// dropFallback deletes the fallback, if there is one. It may be repeated.
+// dropFallback deletes the fallback, if there is one. It is idempotent.
 func (s *Service) dropFallback(ctx context.Context, e *entry, m marker) error {
 	f := m.Fallback
 	if f.Name == "" {
@@ -169,8 +169,8 @@ func (s *Service) rollBack(ctx context.Context, m marker) error {
 	return nil
 }
 
-// tendFallback deletes a fallback that the record no longer needs.
-func (s *Service) tendFallback(ctx context.Context, e *entry) {
+// cleanFallback deletes a fallback that the record no longer needs.
+func (s *Service) cleanFallback(ctx context.Context, e *entry) {
 	if e.noFallback || time.Now().Before(e.fallbackDue) || replica.NeedsFallback(s.cached(e.id), s.Node) {
 		return
 	}
@@ -184,7 +184,7 @@ func (s *Service) tendFallback(ctx context.Context, e *entry) {
 		}
 	}
 	if e.noFallback = err == nil; err != nil && ctx.Err() == nil {
-		e.fallbackDue = time.Now().Add(tendInterval)
+		e.fallbackDue = time.Now().Add(maintainInterval)
 		s.Log.Warn("cannot delete the snapshot that a resync has left; will retry", "vmid", e.id, "err", err)
 	}
 }

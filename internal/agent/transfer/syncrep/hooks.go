@@ -13,14 +13,14 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// effect is what an operation on a guest means to its replication.
+// effect is how an operation on a guest affects its replication.
 type effect int
 
 const (
-	// suspends is that of any operation that is not known to be harmless: it may write a disk without QEMU, or need the
-	// guest's plain disks.
+	// suspends is the effect of any operation that is not known to be harmless: it may write a disk without QEMU, or
+	// need the guest's plain disks.
 	suspends effect = iota
-	// interrupts needs a resync to wait, because it may make QEMU close its images.
+	// interrupts makes a resync wait, because the operation may make QEMU close its images.
 	interrupts
 	// edits may change which disks the guest has.
 	edits
@@ -28,7 +28,8 @@ const (
 	harmless
 )
 
-// effectOf goes by the name of the operation that locks the guest. target is the node of the replica.
+// effectOf returns the effect of an operation, by the name with which it locks the guest. target is the node of the
+// replica.
 func effectOf(what, target string) effect {
 	switch what {
 	case guest.LockMigration + target, "hibernation", "snapshot", "snapshot deletion":
@@ -70,7 +71,7 @@ func (s *Service) isUnattached(id model.VMID) bool {
 // must not run.
 func (s *Service) BeforeOperation(id model.VMID, what string) error {
 	if what != guest.LockReplication {
-		if err := s.endRest(id); err != nil {
+		if err := s.endOfflineSync(id); err != nil {
 			return err
 		}
 	}
@@ -81,11 +82,11 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 				"strict; to resume it with one copy, run `sauh replication set %s --strict=false`", id, job.ID)
 		}
 	}
-	does := effectOf(what, job.Target)
-	if (does == interrupts || what == "resume" || what == "monitor command") && s.isUnattached(id) {
-		does = suspends
+	eff := effectOf(what, job.Target)
+	if (eff == interrupts || what == "resume" || what == "monitor command") && s.isUnattached(id) {
+		eff = suspends
 	}
-	if does == harmless || !s.involved(id) {
+	if eff == harmless || !s.involved(id) {
 		return nil
 	}
 	f, err := s.Files.Own(id)
@@ -94,7 +95,7 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), qemuTimeout)
 	defer cancel()
-	switch does {
+	switch eff {
 	case suspends:
 		return s.Suspend(ctx, id)
 	case interrupts:
@@ -161,7 +162,7 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID) error {
 	})
 }
 
-// BeforeDiskChange comes before a running guest gets the disks of conf.
+// BeforeDiskChange is called before a running guest gets the disks of conf.
 func (s *Service) BeforeDiskChange(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	if err := s.refuseOthers(id, conf); err != nil {
 		return err
@@ -210,7 +211,7 @@ func (s *Service) covers(job pveconf.Replication, r replica.Record) bool {
 	return err == nil && replica.Current(r, s.Node) && r.Target == job.Target
 }
 
-// Snapshot gives the replica a snapshot that the guest is getting, if it is in sync. The guest is stopped or paused.
+// Snapshot also takes a guest's new snapshot on the replica, if that is in sync. The guest is stopped or paused.
 func (s *Service) Snapshot(ctx context.Context, id model.VMID, name string, logf func(string, ...any)) {
 	job, exists := s.job(id)
 	if !exists {

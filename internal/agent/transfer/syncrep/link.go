@@ -30,9 +30,9 @@ type link struct {
 	listener net.Listener
 	wg       sync.WaitGroup
 
-	// session is nil while none runs. alone is set if the record is stale then, and the relay is released.
-	session *session
-	alone   bool
+	// session is nil while none runs. released is set if the record is then stale and the relay is released.
+	session  *session
+	released bool
 	// attached are the disks that are known to write to the relay. unwritten says that it has acknowledged none of the
 	// process's writes. A running session owns both.
 	attached  []disk
@@ -137,7 +137,7 @@ func (s *Service) finish(e *entry) {
 		}
 	}
 	l.close()
-	if e.resting.Swap(false) {
+	if e.offline.Swap(false) {
 		e.busy = time.Now()
 	}
 	if e.link = nil; exited {
@@ -148,7 +148,7 @@ func (s *Service) finish(e *entry) {
 
 // release ends a running guest's session, and lets it write without its replica.
 func (s *Service) release(ctx context.Context, e *entry, p process) error {
-	if err := s.listen(ctx, e, p); err != nil || e.link.alone {
+	if err := s.listen(ctx, e, p); err != nil || e.link.released {
 		return err
 	}
 	if !s.Quorate() { // a session that works is better than writes that wait
@@ -162,7 +162,7 @@ func (s *Service) release(ctx context.Context, e *entry, p process) error {
 		return err
 	}
 	e.link.relay.Release()
-	e.link.alone = true
+	e.link.released = true
 	return nil
 }
 
@@ -196,7 +196,7 @@ func (l *link) watch(ctx context.Context, w *writer) {
 	}
 }
 
-// resume resumes a guest that replication has paused, if there is no reason for that any more.
+// resume resumes a guest that replication has paused, if the reason no longer applies.
 func (s *Service) resume(ctx context.Context, p process) error {
 	id := p.id
 	job, _ := s.job(id)

@@ -19,8 +19,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// marker says which of this node's volumes are replicas of a guest's disks. Only those are overwritten, and no guest
-// starts on them. It is a file of the node, so it stays true when the cluster returns to an older configuration.
+// marker lists the volumes of this node that are replicas of a guest's disks. Only those are overwritten, and no guest
+// starts on them. It is a local file, so it stays true if an older cluster configuration is restored.
 type marker struct {
 	// Volumes has the ID of each replica.
 	Volumes map[string]string `json:"volumes"`
@@ -103,7 +103,8 @@ func (s *Service) refuseOthers(id model.VMID, conf *pveconf.Guest) error {
 	return nil
 }
 
-// refuseWriters fails if another guest has one of a guest's volumes open for writing, as it may from before the job.
+// refuseWriters fails if another guest has one of a guest's volumes open for writing, which it may have done since
+// before the job existed.
 func (s *Service) refuseWriters(id model.VMID, volumes []string) error {
 	for other, p := range s.Processes.List() {
 		for _, d := range p.Info().Disks {
@@ -116,7 +117,7 @@ func (s *Service) refuseWriters(id model.VMID, volumes []string) error {
 	return nil
 }
 
-// Forget notes that a volume of this node has been deleted, so that another one can have its name.
+// Forget records that a volume of this node has been deleted, so that another one can have its name.
 func (s *Service) Forget(ctx context.Context, volume string) error {
 	id, _ := pveconf.OwnerOf(volume)
 	if !s.IsReplica(id, volume) {
@@ -125,7 +126,7 @@ func (s *Service) Forget(ctx context.Context, volume string) error {
 	return s.with(ctx, id, func(*entry) error { return s.unlist(id, func(v string) bool { return v == volume }) })
 }
 
-// unlist makes ordinary volumes of the replicas that selected accepts.
+// unlist turns the replicas that selected accepts into ordinary volumes.
 func (s *Service) unlist(id model.VMID, selected func(volume string) bool) error {
 	m, err := s.marker(id)
 	before := len(m.Volumes)
@@ -152,12 +153,12 @@ func (s *Service) claimFormer(id model.VMID, r record) (marker, error) {
 	return m, s.save(id, m)
 }
 
-// tendInterval is how often the replicas of a guest on another node are looked after.
-const tendInterval = 10 * time.Second
+// maintainInterval is how often maintainReplicas runs for a guest on another node.
+const maintainInterval = 10 * time.Second
 
-// tendReplicas marks former disks, and deletes snapshots that the guest no longer has.
-func (s *Service) tendReplicas(ctx context.Context, e *entry) error {
-	if time.Since(e.pruned) < tendInterval {
+// maintainReplicas marks former disks as replicas, and deletes snapshots that the guest no longer has.
+func (s *Service) maintainReplicas(ctx context.Context, e *entry) error {
+	if time.Since(e.pruned) < maintainInterval {
 		return nil
 	}
 	e.pruned = time.Now()

@@ -44,8 +44,8 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 	return volumes, err
 }
 
-// Settle waits until the record says how a guest has stopped that was running when its migration began, and returns
-// what Replicated does then.
+// AwaitStopped is for a guest that was running when its migration began. It waits until the record says how the guest
+// has stopped, and then returns the result of Replicated.
 func (s *Service) Settle(ctx context.Context, id model.VMID, target string) ([]string, error) {
 	if !s.involved(id) {
 		return nil, nil
@@ -56,8 +56,8 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, target string) ([]s
 	return s.Replicated(ctx, id, target)
 }
 
-// Admit checks the process of an incoming migration, after the intent was written. If it has replicas as its disks,
-// they must be in sync; the source cancels the migration before they fall behind.
+// Admit checks the process of an incoming migration, after the migration record was written. If it has replicas as its
+// disks, they must be in sync; the source aborts the migration before they fall behind.
 func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 	id := vm.Spec().VMID
 	m, err := s.listed(ctx, id)
@@ -82,7 +82,7 @@ func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 		if err != nil {
 			return err
 		}
-		s.beginBitmaps(ctx, process{life: vm.Entry, id: id, vm: vm}, r.Synchronous.Copies)
+		s.beginBitmaps(ctx, process{lifetime: vm.Entry, id: id, vm: vm}, r.Synchronous.Copies)
 		return s.saveAttachment(id, attachment{Arriving: true})
 	})
 }
@@ -116,7 +116,7 @@ func (s *Service) prepareArrival(ctx context.Context, e *entry, owner string, vo
 	return r, s.dropFallback(ctx, e, m)
 }
 
-// expect answers [Service.CommitStopped].
+// expect serves the request of [Service.CommitStopped].
 func (s *Service) expect(ctx context.Context, peer string, id model.VMID) (struct{}, error) {
 	return struct{}{}, s.with(ctx, id, func(e *entry) error {
 		r, err := s.prepareArrival(ctx, e, peer, nil)
@@ -152,7 +152,7 @@ func (s *Service) CommitStopped(ctx context.Context, txn store.Txn, id model.VMI
 			return err
 		}
 	}
-	for try := 1; ; try++ { // any other job may change the file of the jobs meanwhile
+	for try := 1; ; try++ { // another job may change replication.cfg meanwhile
 		whole := store.Txn{If: slices.Clone(txn.If), Then: slices.Clone(txn.Then)}
 		var err error
 		if swaps {
@@ -190,8 +190,8 @@ func (s *Service) swapWith(
 	return s.reverseJob(ctx, txn, r, fresh)
 }
 
-// Arrive comes after a live migration has made a guest this node's, and before its process runs. It closes the replicas
-// that the process takes over, and returns nil when that may write. It is idempotent.
+// Arrive is called after a live migration has made this node the guest's owner, and before its process runs. It closes
+// the replicas that the process takes over, and returns nil once the process may write. It is idempotent.
 func (s *Service) Arrive(ctx context.Context, id model.VMID) error {
 	m, err := s.marker(id)
 	a, unread := s.attachment(id)
@@ -212,7 +212,7 @@ func (s *Service) Arrive(ctx context.Context, id model.VMID) error {
 		if err := s.takeOver(ctx, e); err != nil {
 			return err
 		}
-		if err := s.runAlone(ctx, e); err != nil {
+		if err := s.runWithoutReplica(ctx, e); err != nil {
 			return err
 		}
 		return s.forgetAttachment(id)

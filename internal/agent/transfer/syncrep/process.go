@@ -18,9 +18,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// process is a running guest. This file has all that differs between a VM and a container.
+// process is a running guest. This file has all the differences between a VM and a container.
 type process struct {
-	life
+	lifetime
 	id model.VMID
 	// A VM has vm, and a container volumes. It also has ct, unless it is still starting.
 	vm      *qemuvm.VM
@@ -28,13 +28,13 @@ type process struct {
 	ct      *lxcct.Container
 }
 
-// life is a *guest.Process, the start of a container, or an [atRest].
-type life interface {
+// lifetime is a *guest.Process, the start of a container, or a [stoppedGuest].
+type lifetime interface {
 	Running() bool
 	Done() <-chan struct{}
 }
 
-// span is a life that ends when it is closed.
+// span is a lifetime that ends when it is closed.
 type span chan struct{}
 
 func (s span) Done() <-chan struct{} { return s }
@@ -51,10 +51,10 @@ func (s span) Running() bool {
 // incoming reports whether a VM waits for its memory, and has not run here.
 func (p process) incoming() bool { return p.vm != nil && p.vm.Entry.Incoming.Load() }
 
-// process returns false if the guest does not run.
+// process returns false if the guest is not running.
 func (s *Service) process(id model.VMID) (process, bool) {
 	running := s.Processes.Get(id)
-	p := process{life: running, id: id, vm: qemuvm.Of(running), ct: lxcct.Of(running)}
+	p := process{lifetime: running, id: id, vm: qemuvm.Of(running), ct: lxcct.Of(running)}
 	if p.ct != nil {
 		p.volumes = p.ct
 	}
@@ -100,7 +100,7 @@ type disk struct {
 
 var errRestart = errors.New("the guest was started without support for this; stop and start it")
 
-// disks returns them as they are now.
+// disks returns the guest's current writable disks.
 func (p process) disks() (all []disk) {
 	if p.volumes != nil {
 		return p.mounts()
@@ -159,7 +159,7 @@ func (p process) attach(ctx context.Context, d *disk, socket string) (err error)
 	return d.qemu.Attach(ctx, d.Quorum, socket, d.size)
 }
 
-// writersOf returns the programs that have some disks open.
+// writersOf returns the programs that have the given disks open.
 func writersOf(disks []disk) (all []*writer) {
 	for _, d := range disks {
 		if d.unsuitable == nil && !slices.Contains(all, d.qemu) {
@@ -169,7 +169,7 @@ func writersOf(disks []disk) (all []*writer) {
 	return all
 }
 
-// user is who connects to the relay, besides root.
+// user returns the UID that may connect to the relay, besides root.
 func (p process) user() int {
 	if p.volumes != nil {
 		return 0
@@ -213,7 +213,7 @@ func (p process) pause(ctx context.Context) {
 	events := conn.Subscribe(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		_ = conn.Execute(ctx, "stop", nil, nil) // QEMU carries it out even if nobody waits
+		_ = conn.Execute(ctx, "stop", nil, nil) // QEMU executes it even if the caller stops waiting
 		cancel()
 	})
 	for ev := range events {

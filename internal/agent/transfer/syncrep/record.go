@@ -21,7 +21,8 @@ const commitTimeout = 10 * time.Second
 var errDeposed = model.Errorf(model.ErrConflict, "the guest belongs to another node")
 
 func (s *Service) jobs() []pveconf.Replication {
-	all, _ := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // or none runs
+	// if it is unreadable, no job runs
+	all, _ := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return all.Value
 }
 
@@ -73,7 +74,7 @@ func (s *Service) read(ctx context.Context, id model.VMID) (record, error) {
 	return newest(synchronous(kvs)), state.WriteError("read the replication state of guest "+id.String(), err)
 }
 
-// commit changes the record of a guest's job, if the guest is this node's, and returns when the store cache has it. It
+// commit changes the record of a guest's job, if this node owns the guest, and returns when the store cache has it. It
 // deletes the records of the guest's former synchronous jobs, which are all of them if job has no ID. change may be
 // called repeatedly.
 func (s *Service) commit(
@@ -112,7 +113,7 @@ func (s *Service) awaitCache(ctx context.Context, revision int64) error {
 func (s *Service) prepare(
 	ctx context.Context, id model.VMID, job pveconf.Replication, change func(replica.Record) (replica.Record, error),
 ) (txn store.Txn, err error) {
-	// The intent is read first: a migration that commits after the owner was read then fails the comparison.
+	// The migration record is read first: a migration that commits after the owner was read then fails the comparison.
 	intent, err := storecache.Read[model.Intent](ctx, s.Store, model.IntentPrefix+id.String())
 	if err != nil {
 		return txn, err

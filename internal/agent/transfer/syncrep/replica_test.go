@@ -151,7 +151,7 @@ func TestOnlyTheResyncThatASlowDeletionCausesHasNoFallback(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		s := n.Member.Synchronous
 		s.Timeout = 0                                                        // every deletion outlasts it
-		for i, want := range []bool{true, n.format != storage.QCOW2, true} { // only qcow2 holds up the writes
+		for i, want := range []bool{true, n.format != storage.QCOW2, true} { // only qcow2 blocks the writes
 			n.fallBehind()
 			testutil.Must(t, n.open(false, false))
 			if s.HasFallback(300) != want {

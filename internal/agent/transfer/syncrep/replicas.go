@@ -33,9 +33,9 @@ type wantedDisk struct {
 	Size   int64          `json:"size"` // bytes
 }
 
-// opened is the answer to an openRequest.
+// opened is the response to an openRequest.
 type opened struct {
-	// Token names this opening in later requests.
+	// Token identifies this connection in later requests.
 	Token string `json:"token"`
 	// Copies has the ID of each volume's replica.
 	Copies map[string]string `json:"copies"`
@@ -59,13 +59,13 @@ func (s *Service) replicaOf(
 }
 
 // open creates the replicas that are missing, and serves them to the guest's node.
-func (s *Service) open(ctx context.Context, peer string, q openRequest) (answer opened, err error) {
+func (s *Service) open(ctx context.Context, peer string, q openRequest) (response opened, err error) {
 	// The process of an incoming migration takes the images only after Arrive has closed them.
-	a, _ := s.attachment(q.VMID) // otherwise it is waited for
+	a, _ := s.attachment(q.VMID) // if it is unreadable, wait for the process
 	harmless := q.Rejoin && a.Arriving
 	for end := time.Now().Add(exitTimeout); !harmless && s.Processes.CheckAbsent(q.VMID) != nil; state.Sleep(ctx, poll) {
 		if time.Now().After(end) || ctx.Err() != nil {
-			return answer, model.Errorf(model.ErrBusy, "node %s still has a process of guest %s", s.Node, q.VMID)
+			return response, model.Errorf(model.ErrBusy, "node %s still has a process of guest %s", s.Node, q.VMID)
 		}
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
@@ -76,7 +76,7 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (answer 
 			return err
 		}
 		if q.Rejoin {
-			answer, err = s.reopen(ctx, e, r, m, q)
+			response, err = s.reopen(ctx, e, r, m, q)
 			return err
 		}
 		if r.Synchronous.Status != model.SyncStale {
@@ -102,31 +102,31 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (answer 
 		if err := errors.Join(s.deleteReplicas(ctx, q.VMID, m, wanted), s.prune(ctx, e, m, conf)); err != nil {
 			s.Log.Warn("cannot delete an obsolete replica or snapshot", "vmid", q.VMID, "err", err)
 		}
-		answer = opened{Token: rand.Text(), Copies: map[string]string{}}
+		response = opened{Token: rand.Text(), Copies: map[string]string{}}
 		for _, d := range q.Disks {
-			answer.Copies[d.Volume] = m.Volumes[d.Volume]
+			response.Copies[d.Volume] = m.Volumes[d.Volume]
 		}
-		return s.serve(ctx, e, answer.Token, q.Disks, images)
+		return s.serve(ctx, e, response.Token, q.Disks, images)
 	})
-	return answer, err
+	return response, err
 }
 
 // reopen serves replicas that are in sync.
 func (s *Service) reopen(ctx context.Context, e *entry, r record, m marker, q openRequest) (opened, error) {
-	answer := opened{Token: rand.Text(), Copies: r.Synchronous.Copies}
+	response := opened{Token: rand.Text(), Copies: r.Synchronous.Copies}
 	if r.Synchronous.Status != model.SyncInSync {
-		return answer, model.Errorf(model.ErrConflict, "the replica of guest %s is no longer in sync", q.VMID)
+		return response, model.Errorf(model.ErrConflict, "the replica of guest %s is no longer in sync", q.VMID)
 	}
 	if err := s.closeIntact(ctx, e); err != nil {
-		return answer, err
+		return response, err
 	}
 	if q.Unflushed && !s.isIntact(q.VMID) {
-		return answer, model.Errorf(model.ErrConflict, "node %s may have lost writes that were not flushed yet", s.Node)
+		return response, model.Errorf(model.ErrConflict, "node %s may have lost writes that were not flushed yet", s.Node)
 	}
 	var images []qemu.Disk
 	for _, d := range q.Disks {
-		if id := m.Volumes[d.Volume]; id == "" || id != answer.Copies[d.Volume] {
-			return answer, model.Errorf(model.ErrConflict, "%s on node %s is not the replica that was in sync", d.Volume, s.Node)
+		if id := m.Volumes[d.Volume]; id == "" || id != response.Copies[d.Volume] {
+			return response, model.Errorf(model.ErrConflict, "%s on node %s is not the replica that was in sync", d.Volume, s.Node)
 		}
 		drv, err := s.driver(d.Volume)
 		image := qemu.Disk{ID: d.Key, Volume: d.Volume}
@@ -134,14 +134,14 @@ func (s *Service) reopen(ctx context.Context, e *entry, r record, m marker, q op
 			image.Path, image.Format, err = drv.File(ctx, d.Volume)
 		}
 		if err != nil {
-			return answer, err
+			return response, err
 		}
 		images = append(images, image)
 	}
-	return answer, s.serve(ctx, e, answer.Token, q.Disks, images)
+	return response, s.serve(ctx, e, response.Token, q.Disks, images)
 }
 
-// provide returns the replica of a disk, which is at least as large.
+// provide returns the replica of a disk, which it creates or enlarges if necessary.
 func (s *Service) provide(ctx context.Context, id model.VMID, m marker, d wantedDisk) (image qemu.Disk, err error) {
 	drv, err := s.driver(d.Volume)
 	if err != nil {

@@ -119,7 +119,7 @@ func (s *scan) clear(ctx context.Context, w *nbd.Window, zeroes []byte, offset i
 // has discarded stays zero, unlike on some physical disks.
 func (s *Service) needsDiscards(volume string) bool {
 	name, _ := state.VolumeStorage(volume)
-	set, _ := s.Storages.Cached() // zeroes are right in any case
+	set, _ := s.Storages.Cached() // writing zeroes is always correct
 	return set.TypeOf(name).StoresZeroes
 }
 
@@ -132,7 +132,7 @@ func (l *link) size() (sum int64) {
 
 func (d disk) bitmap(name string) block.Bitmap { return block.Bitmap{Node: d.Node, Name: name} }
 
-// bitmaps returns the names of those that record.
+// bitmaps returns the names of the disk's bitmaps that are recording.
 func (d disk) bitmaps(ctx context.Context) (names []string, err error) {
 	nodes, err := d.qemu.Nodes(ctx)
 	for _, n := range nodes {

@@ -60,13 +60,13 @@ func (s *scan) run(ctx context.Context) (err error) {
 		defer cancel()
 		_ = s.disk.endScan(short)
 	}()
-	export, questions := block.Export{ID: readExport, Node: s.disk.Node}, []string{nbd.Allocation}
+	export, metaContexts := block.Export{ID: readExport, Node: s.disk.Node}, []string{nbd.Allocation}
 	if s.bitmap != "" {
 		// A transaction drains first, so the bitmap has every write that the relay acknowledged without the replica.
 		if err := qemu.Transaction(ctx, s.disk.bitmap(s.bitmap).CopyTo(scanBitmap, false)...); err != nil {
 			return err
 		}
-		export.Bitmaps, questions = []block.Bitmap{frozen}, append(questions, nbd.Dirty(scanBitmap))
+		export.Bitmaps, metaContexts = []block.Bitmap{frozen}, append(metaContexts, nbd.Dirty(scanBitmap))
 	} else if err := qemu.Drain(ctx); err != nil { // or such a write could still fill what is mapped as a hole
 		return err
 	}
@@ -87,7 +87,7 @@ func (s *scan) run(ctx context.Context) (err error) {
 	}
 	images := make([]*nbd.Conn, len(conns))
 	for i, conn := range conns {
-		if images[i], err = nbd.Open(ctx, conn, export.Node, questions...); err != nil {
+		if images[i], err = nbd.Open(ctx, conn, export.Node, metaContexts...); err != nil {
 			return err
 		}
 	}
@@ -157,7 +157,7 @@ func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
 	return s.spanDone(ctx, w)
 }
 
-// digests returns those of the replica's blocks at some offsets.
+// digests returns the digests of the replica's blocks at the given offsets.
 func (s *scan) digests(ctx context.Context, offsets []int64) (all []digest, err error) {
 	joined, err := call[[]byte](ctx, s.Service, s.job.Target, digestsPath, s.request(offsets))
 	if err != nil {

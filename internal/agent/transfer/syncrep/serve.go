@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// What the guest's node asks of the replica's.
+// The requests of the primary to the replica's node.
 const (
 	openPath     = "syncrep/open"
 	streamPath   = "syncrep/stream"
@@ -41,7 +41,7 @@ func (s *Service) Register(p *peer.Client) {
 	p.HandleMember(streamPath, s.stream)
 }
 
-// readRequest is about the blocks of a replica at some offsets, or about the span at one.
+// readRequest selects the blocks of a replica at some offsets, or the span at one offset.
 type readRequest struct {
 	VMID    model.VMID `json:"vmid"`
 	Token   string     `json:"token"`

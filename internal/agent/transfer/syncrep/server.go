@@ -26,7 +26,7 @@ type served struct {
 
 func (s *Service) serve(ctx context.Context, e *entry, token string, disks []wantedDisk, images []qemu.Disk) error {
 	socket := filepath.Join(s.Paths.Run, "replica-"+e.id.String()+".sock")
-	_ = os.Remove(socket) // of a server that was killed
+	_ = os.Remove(socket) // left by a server that was killed
 	// The kernel has each acknowledged write to a raw image, but the daemon caches the metadata of a qcow2 image.
 	cached := slices.ContainsFunc(images, func(d qemu.Disk) bool { return d.Format != storage.Raw })
 	server, err := qemu.ServeImages(ctx, images, socket)
@@ -100,7 +100,7 @@ func (v *served) flush(ctx context.Context, d wantedDisk) error {
 	if err != nil {
 		return err
 	}
-	defer image.Close() //nolint:errcheck // the flush has told what matters
+	defer image.Close() //nolint:errcheck // the flush has reported any error
 	defer context.AfterFunc(ctx, image.Break)()
 	return image.Flush()
 }

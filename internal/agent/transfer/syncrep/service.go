@@ -75,22 +75,22 @@ type Service struct {
 	wake chan struct{}
 	wg   sync.WaitGroup
 	// closed ends when the agent stops, and with it the store cache.
-	closed    context.Context //nolint:containedctx // the life of the service
+	closed    context.Context //nolint:containedctx // the lifetime of the service
 	setClosed context.CancelFunc
 
 	mu     sync.Mutex
 	guests map[model.VMID]*entry
 }
 
-// entry is what this node has of one guest.
+// entry is this node's state for one guest.
 type entry struct {
 	id model.VMID
-	// lock has an element while someone uses link or served.
+	// lock is a mutex for link and served, whose acquisition can be cancelled.
 	lock   chan struct{}
 	link   *link   // as the primary
 	served *served // as the replica
 	pruned time.Time
-	// fallbackDue is when the replicas' fallback may be looked at again. noFallback is set while there is none.
+	// fallbackDue is when the replicas' fallback may be checked again. noFallback is set while there is none.
 	fallbackDue time.Time
 	noFallback  bool
 	// slowDeletion is when a deletion of the fallback ended that may have made the replicas stale.
@@ -99,9 +99,9 @@ type entry struct {
 	// start is set from BeforeStart until its outcome. Meanwhile, only the start changes link.
 	start atomic.Pointer[start]
 
-	// resting is set while link is that of a stopped guest. busy is when the guest was last seen running or locked, and
+	// offline is set while link is that of a stopped guest. busy is when the guest was last seen running or locked, and
 	// covered the revision of a configuration whose disks were all in sync.
-	resting atomic.Bool
+	offline atomic.Bool
 	busy    time.Time
 	covered int64
 
@@ -157,7 +157,7 @@ func (s *Service) logf(id model.VMID, format string, args ...any) {
 	e.log = append(e.log[max(0, len(e.log)+1-logLines):], time.Now().UTC().Format(time.DateTime)+" "+line)
 }
 
-// JobLog returns what has happened to a guest's replication since this agent started.
+// JobLog returns the log of a guest's replication since this agent started.
 func (s *Service) JobLog(id model.VMID) []string {
 	e := s.entry(id)
 	s.mu.Lock()
@@ -165,7 +165,7 @@ func (s *Service) JobLog(id model.VMID) []string {
 	return slices.Clone(e.log)
 }
 
-// Wake makes Run look at the guests again.
+// Wake makes Run reconcile the guests again.
 func (s *Service) Wake() {
 	select {
 	case s.wake <- struct{}{}:
@@ -173,7 +173,7 @@ func (s *Service) Wake() {
 	}
 }
 
-// Run keeps a session for each guest whose synchronous job needs one, and looks after the replicas, until ctx ends.
+// Run keeps a session for each guest whose synchronous job needs one, and maintains the replicas, until ctx ends.
 func (s *Service) Run(ctx context.Context) {
 	changed, unsubscribe := s.Mirror.Subscribe(state.ReplicationCfgKey, model.ReplicationPrefix)
 	defer unsubscribe()
@@ -231,12 +231,12 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 		e.busy = time.Now()
 	}
 	f, err := s.Files.Own(e.id)
-	if staysAtRest := e.resting.Load() && !running && err == nil; e.link != nil && e.link.guest != p && !staysAtRest {
+	if staysStopped := e.offline.Load() && !running && err == nil; e.link != nil && e.link.guest != p && !staysStopped {
 		s.finish(e)
 	}
-	s.tendFallback(ctx, e)
+	s.cleanFallback(ctx, e)
 	if err != nil {
-		return s.tendReplicas(ctx, e)
+		return s.maintainReplicas(ctx, e)
 	}
 	if running && p.incoming() && e.link == nil { // the guest's downtime must not include the promotion
 		return nil
@@ -294,7 +294,7 @@ func (s *Service) retire(ctx context.Context, e *entry, p process) error {
 	return errors.Join(s.unlist(e.id, uses), s.resume(ctx, p))
 }
 
-// locked calls f under a guest's lock, unless an operation has that.
+// locked calls f under a guest's lock. It returns errLocked if an operation holds that.
 func (s *Service) locked(id model.VMID, f func() error) error {
 	if s.Locks.IsHeld(id) {
 		return errLocked
@@ -320,7 +320,7 @@ func (s *Service) close(ctx context.Context) {
 		wg.Go(func() {
 			e.lock <- struct{}{}
 			defer func() { <-e.lock }()
-			running := e.link != nil && e.link.guest.Running() && !e.resting.Load()
+			running := e.link != nil && e.link.guest.Running() && !e.offline.Load()
 			if job, _ := s.job(e.id); running && !job.Strict && !s.Guards(e.id) {
 				err := s.release(ctx, e, e.link.guest)
 				if err == nil {

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// poll is how often a session looks whether it may proceed.
+	// poll is how often a session checks whether it may proceed.
 	poll = 50 * time.Millisecond
 	// The wait after a failed attempt doubles from firstRetry to lastRetry.
 	firstRetry, lastRetry = 250 * time.Millisecond, 30 * time.Second
@@ -53,8 +53,8 @@ type session struct {
 	// The rest belongs to run.
 	// starting is set until mayRun has its value, and rejoined while the connection is that of a Rejoin.
 	starting, rejoined bool
-	// answer and streams are what Connect or Rejoin has opened, until the next step uses them.
-	answer   opened
+	// response and streams are what Connect or Rejoin has opened, until the next step uses them.
+	response opened
 	streams  map[string]io.ReadWriteCloser
 	cause    error // of the last failure
 	failures int
@@ -75,7 +75,7 @@ func (s *Service) startSession(
 	ctx context.Context, l *link, job pveconf.Replication, volumes, keys []string, unfit error, starting bool,
 ) {
 	ctx, cancel := context.WithCancel(qmp.WithCommandTimeout(context.WithoutCancel(ctx), qemuTimeout))
-	l.alone, l.session = false, &session{
+	l.released, l.session = false, &session{
 		Service: s, link: l, id: job.Guest, job: job, volumes: volumes, keys: keys, unfit: unfit, cancel: cancel,
 		ended: make(chan struct{}), retry: make(chan struct{}, 1), verify: make(chan verification),
 		starting: starting, mayRun: make(chan error, 1),
@@ -134,8 +134,8 @@ func (s *session) letRun(err error) {
 	}
 }
 
-// fail notes why a step has failed. A rejoin that fails is no failure of the job; if the reason lasts, Connect finds
-// it.
+// fail records why a step has failed. A failed rejoin does not count as a failure of the job; if its cause persists,
+// Connect reports it.
 func (s *session) fail(ctx context.Context, step replica.Step, err error) replica.Result {
 	switch {
 	case step == replica.MarkStale:
@@ -153,9 +153,9 @@ func (s *session) fail(ctx context.Context, step replica.Step, err error) replic
 	return replica.Failed
 }
 
-// exit says how the guest has exited.
+// exit returns the result for a guest that has exited.
 func (s *session) exit() replica.Result {
-	if s.link.guest.rest() != nil { // it ends only in Watch
+	if s.link.guest.stopped() != nil { // it ends only in Watch
 		return replica.Stopped
 	}
 	if c := s.open.Load(); c == nil || !c.Finish() || s.distrusted {
@@ -178,7 +178,7 @@ func (s *session) disconnect() {
 	s.closeDisks()
 }
 
-// do carries out a step. It ends early if the guest exits, or if the step needs the connection and that fails.
+// do executes a step. It ends early if the guest exits, or if the step needs the connection and that fails.
 func (s *session) do(ctx context.Context, step replica.Step) error {
 	if step == replica.MarkClean {
 		return s.advance(context.WithoutCancel(ctx), model.SyncInSync, replica.Clean)
@@ -187,7 +187,7 @@ func (s *session) do(ctx context.Context, step replica.Step) error {
 		s.disconnect()
 	}
 	if step == replica.Copy || step == replica.Recheck {
-		s.open.Store(&connection{s.link.relay.Forward(s.streams, s.Timeout), s.answer})
+		s.open.Store(&connection{s.link.relay.Forward(s.streams, s.Timeout), s.response})
 		s.streams, s.link.unwritten, s.rejoined = nil, false, step == replica.Recheck
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -227,15 +227,15 @@ func (s *session) step(ctx context.Context, step replica.Step, c *connection) er
 		return s.connect(ctx)
 	case replica.MarkSyncing:
 		return s.advance(ctx, model.SyncStale, func(r replica.Record) replica.Record {
-			return replica.Syncing(r, s.answer.Copies)
+			return replica.Syncing(r, s.response.Copies)
 		})
 	case replica.Copy:
 		return s.resync(ctx, c)
 	case replica.MarkInSync:
 		return s.caughtUp(ctx)
 	default:
-		if rest := s.link.guest.rest(); rest != nil {
-			close(rest.span)
+		if stopped := s.link.guest.stopped(); stopped != nil {
+			close(stopped.span)
 			return nil
 		}
 		return s.watch(ctx, c)
@@ -299,7 +299,8 @@ func (s *session) caughtUp(ctx context.Context) error {
 	return err
 }
 
-// watch waits for a failure, and meanwhile does what needs a replica that is in sync.
+// watch waits for a failure. Meanwhile it does the work that needs a replica in sync: it resumes the guest, renews the
+// bitmaps and runs verifications.
 func (s *session) watch(ctx context.Context, c *connection) error {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()

@@ -41,7 +41,7 @@ func obsolete(m marker, conf *pveconf.Guest) (names []string) {
 	return names
 }
 
-// prune deletes them, and removes them from m.
+// prune deletes the obsolete snapshots, and removes them from m.
 func (s *Service) prune(ctx context.Context, e *entry, m marker, conf *pveconf.Guest) error {
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
@@ -94,7 +94,7 @@ func (s *Service) changeSnapshot(ctx context.Context, e *entry, volume, name str
 	return take()
 }
 
-// snapshot answers [Service.Snapshot].
+// snapshot serves the request of [Service.Snapshot].
 func (s *Service) snapshot(ctx context.Context, peer string, q snapshotRequest) (struct{}, error) {
 	return struct{}{}, s.with(ctx, q.VMID, func(e *entry) error {
 		r, conf, m, err := s.replicaOf(ctx, q.VMID, peer)

@@ -21,12 +21,13 @@ type start struct {
 	rejoins, prepared bool
 	// tracks says that the copies are identical, and that the process waits for its bitmaps.
 	tracks bool
-	// done is the life of a container until it has a process.
+	// done is the lifetime of a container until it has a process.
 	done span
 }
 
-// BeforeStart comes directly before a guest's process is created. paused says that the guest will not run by itself,
-// and resume that replication is to resume it. The caller holds the guest's lock, and calls after with the outcome.
+// BeforeStart is called directly before a guest's process is created. paused says that the guest will not run by
+// itself, and resume that replication must resume it. The caller holds the guest's lock, and calls after with the
+// outcome.
 func (s *Service) BeforeStart(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
 ) (after func(started bool, logf guest.Logf) error, err error) {
@@ -90,7 +91,7 @@ func (s *Service) recordStart(ctx context.Context, id model.VMID, st *start, pau
 			*next = replica.Started(old)
 		}
 		next.Synchronous.Paused = resume
-		next.Failures, next.Error = 0, "" // they were those of the last process
+		next.Failures, next.Error = 0, "" // they belong to the previous process
 	})
 }
 
@@ -102,7 +103,7 @@ func (s *Service) BeforeMount(ctx context.Context, d lxc.Daemon) error {
 		return nil
 	}
 	if st := e.start.Load(); st != nil {
-		return s.prepareProcess(ctx, st, process{life: st.done, id: id, volumes: d})
+		return s.prepareProcess(ctx, st, process{lifetime: st.done, id: id, volumes: d})
 	}
 	return nil
 }
@@ -128,7 +129,7 @@ func (s *Service) prepareProcess(ctx context.Context, st *start, p process) erro
 		}
 		if why != nil {
 			s.logf(p.id, "the replica cannot stay in sync: %v", why)
-			return s.runAlone(ctx, e)
+			return s.runWithoutReplica(ctx, e)
 		}
 		s.startSession(ctx, e.link, st.job, r.Volumes, r.Keys, nil, true)
 		return <-e.link.session.mayRun // each step until then has a timeout
@@ -137,8 +138,8 @@ func (s *Service) prepareProcess(ctx context.Context, st *start, p process) erro
 	return err
 }
 
-// runAlone lets a process that has not run yet write without its replica.
-func (s *Service) runAlone(ctx context.Context, e *entry) error {
+// runWithoutReplica lets a process that has not run yet write without its replica.
+func (s *Service) runWithoutReplica(ctx context.Context, e *entry) error {
 	if e.link != nil { // some disks may be attached
 		return s.release(ctx, e, e.link.guest)
 	}

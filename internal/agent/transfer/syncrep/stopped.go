@@ -19,20 +19,21 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// RestTime is the usual [Deps.RestTime]. Operations often follow each other, and each of them would interrupt a sync.
+// RestTime is the default of [Deps.RestTime]. Operations often follow each other, and each of them would interrupt a
+// sync.
 const RestTime = 3 * time.Second
 
-// atRest takes the place of the process while the replica of a stopped guest is synced. Nothing writes its disks,
-// because each operation that locks the guest ends the sync first. It counts as stopped in order once it is in sync.
-type atRest struct {
+// stoppedGuest takes the place of the process while the replica of a stopped guest is synced. Nothing writes its disks,
+// because each operation that locks the guest ends the sync first. It counts as stopped cleanly once it is in sync.
+type stoppedGuest struct {
 	span
 	// server reads the disks while the session has a connection.
 	server *qemu.ImageServer
 }
 
-// rest returns nil for a process.
-func (p process) rest() *atRest {
-	r, _ := p.life.(*atRest)
+// stopped returns nil for a real process.
+func (p process) stopped() *stoppedGuest {
+	r, _ := p.lifetime.(*stoppedGuest)
 	return r
 }
 
@@ -42,7 +43,7 @@ func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) erro
 	if e.link == nil && replica.Current(s.cached(e.id), s.Node) && e.covered == f.Revision {
 		return nil
 	}
-	if !s.runs(job) || checkRest(f) != nil {
+	if !s.runs(job) || checkIdle(f) != nil {
 		s.finish(e)
 		return nil
 	}
@@ -65,50 +66,50 @@ func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) erro
 		if s.Processes.CheckAbsent(e.id) != nil {
 			return errLocked
 		}
-		e.resting.Store(true)
-		e.link = &link{guest: process{life: &atRest{span: make(span)}, id: e.id}, relay: nbd.NewRelay(), unwatch: func() {}}
+		e.offline.Store(true)
+		e.link = &link{guest: process{lifetime: &stoppedGuest{span: make(span)}, id: e.id}, relay: nbd.NewRelay(), unwatch: func() {}}
 		s.startSession(ctx, e.link, job, volumes, keys, nil, false)
 		return nil
 	})
 }
 
-// checkRest says why the disks of a stopped guest may be in the middle of a change.
-func checkRest(f state.Guest) error {
+// checkIdle returns an error if the disks of a stopped guest may be in the middle of a change.
+func checkIdle(f state.Guest) error {
 	if f.Err == nil && f.Config.Lock() != "" && f.Config.Suspended() == nil {
 		return model.Errorf(model.ErrBusy, "guest %s is locked (%s); retry later", f.ID, f.Config.Lock())
 	}
 	return f.Err
 }
 
-// whyNotAtRest says why waiting for the sync of a stopped guest would be in vain.
-func (s *Service) whyNotAtRest(job pveconf.Replication) error {
+// checkOfflineSync returns an error if the sync of a stopped guest cannot start, so that waiting for it is pointless.
+func (s *Service) checkOfflineSync(job pveconf.Replication) error {
 	f, err := s.Files.Own(job.Guest)
 	if err == nil && !s.Locks.IsHeld(job.Guest) {
 		_, _, unfit := s.Volumes(job)
-		if err = cmp.Or(checkRest(f), unfit); err == nil && s.cached(f.ID).Target != s.Node {
+		if err = cmp.Or(checkIdle(f), unfit); err == nil && s.cached(f.ID).Target != s.Node {
 			err = s.refuseReplicas(f.ID, f.Config)
 		}
 	}
 	return err
 }
 
-// endRest ends the sync of a stopped guest, if one runs, for an operation that has locked the guest.
-func (s *Service) endRest(id model.VMID) error {
-	if e := s.known(id); e == nil || !e.resting.Load() {
+// endOfflineSync ends the sync of a stopped guest, if one runs, for an operation that has locked the guest.
+func (s *Service) endOfflineSync(id model.VMID) error {
+	if e := s.known(id); e == nil || !e.offline.Load() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), qemuTimeout)
 	defer cancel()
 	return s.with(ctx, id, func(e *entry) error {
-		if e.resting.Load() {
+		if e.offline.Load() {
 			s.finish(e)
 		}
 		return nil
 	})
 }
 
-// openDisks opens those of a stopped guest for reading, in place of attaching them.
-func (s *session) openDisks(ctx context.Context, rest *atRest) error {
+// openDisks opens the disks of a stopped guest for reading, instead of attaching them.
+func (s *session) openDisks(ctx context.Context, stopped *stoppedGuest) error {
 	if !s.Online(s.job.Target) {
 		return errOffline(s.job.Target)
 	}
@@ -128,12 +129,12 @@ func (s *session) openDisks(ctx context.Context, rest *atRest) error {
 		images = append(images, image)
 	}
 	socket := filepath.Join(s.Paths.Run, "stopped-"+s.id.String()+".sock")
-	_ = os.Remove(socket) // of a server that was killed
+	_ = os.Remove(socket) // left by a server that was killed
 	server, err := qemu.ServeImages(ctx, images, socket)
 	if err != nil {
 		return err
 	}
-	rest.server, s.link.attached = server, nil
+	stopped.server, s.link.attached = server, nil
 	reader := &writer{Monitor: block.Of(server), socket: socket}
 	for _, image := range images {
 		d := disk{
@@ -158,12 +159,12 @@ func flushDisk(ctx context.Context, path string) error {
 
 // closeDisks undoes openDisks. If the storage hangs, the operation that follows finds the disks in use.
 func (s *session) closeDisks() {
-	if rest := s.link.guest.rest(); rest != nil && rest.server != nil {
+	if stopped := s.link.guest.stopped(); stopped != nil && stopped.server != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), s.Storages.Timeout())
 		defer cancel()
-		if err := rest.server.Stop(ctx); err != nil {
+		if err := stopped.server.Stop(ctx); err != nil {
 			s.Log.Warn("cannot close the disks of a stopped guest", "vmid", s.id, "err", err)
 		}
-		rest.server = nil
+		stopped.server = nil
 	}
 }

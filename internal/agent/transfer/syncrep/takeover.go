@@ -19,7 +19,7 @@ import (
 // promoted is the model.Failover.Snapshot of a guest that has continued from its synchronous replica.
 const promoted = "sync"
 
-// CheckReplicas says why a guest could not continue from replicas on this node.
+// CheckReplicas returns an error if this node lacks the replica of one of the volumes.
 func (s *Service) CheckReplicas(ctx context.Context, volumes []string) error {
 	for _, v := range volumes {
 		if err := s.exists(ctx, v); err != nil {
@@ -29,7 +29,7 @@ func (s *Service) CheckReplicas(ctx context.Context, volumes []string) error {
 	return nil
 }
 
-// Promote makes the replicas of a guest that has become this node's its disks. It is idempotent.
+// Promote turns the replicas of a guest that this node now owns into its disks. It is idempotent.
 func (s *Service) Promote(ctx context.Context, id model.VMID) error {
 	return s.with(ctx, id, func(e *entry) error { return s.takeOver(ctx, e) })
 }
@@ -111,7 +111,7 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	return s.Mirror.Await(ctx, revision)
 }
 
-// unmark closes the replicas that the guest uses, and makes ordinary volumes of them.
+// unmark closes the replicas that the guest uses, and turns them into ordinary volumes.
 func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.Guest) error {
 	if err := s.fence(ctx, e); err != nil {
 		return err
@@ -120,7 +120,7 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 	if err != nil {
 		return err
 	}
-	if s.Processes.Get(e.id) == nil { // a migration has seen to all of this
+	if s.Processes.Get(e.id) == nil { // a migration has already done all of this
 		if err := s.restoreFallback(ctx, e.id, m, r.Record); err != nil {
 			return err
 		}
@@ -151,7 +151,7 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 	return s.save(e.id, m)
 }
 
-// reverseJob adds to txn that the job's target becomes the node that the guest came from.
+// reverseJob adds to txn that the job's target becomes the guest's previous node.
 func (s *Service) reverseJob(ctx context.Context, txn *store.Txn, r record, fresh store.Read) error {
 	file, err := s.Store.Get(ctx, state.ReplicationCfgKey, fresh)
 	if file.Key = state.ReplicationCfgKey; err != nil && !errors.Is(err, store.ErrNotFound) {

@@ -26,7 +26,7 @@ type verification struct {
 }
 
 func (s *Service) sessionOf(ctx context.Context, id model.VMID) (found *session) {
-	_ = s.with(ctx, id, func(e *entry) error { // or there is none to be had
+	_ = s.with(ctx, id, func(e *entry) error { // after an error, the result is nil
 		if e.link != nil {
 			found = e.link.session
 		}
@@ -52,7 +52,7 @@ func (s *Service) Verify(ctx context.Context, id model.VMID, logf func(string, .
 	}
 }
 
-// compare answers a verification. It returns an error if the replica differs.
+// compare runs a verification. It returns an error if the replica differs.
 func (s *session) compare(ctx context.Context, c *connection, v verification) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -143,7 +143,7 @@ func (s *Service) Await(ctx context.Context, id model.VMID) error {
 		case !s.runs(job):
 			return model.Errorf(model.ErrBusy, "the job of guest %s no longer runs; see `sauh replication list`", id)
 		case running == nil && s.Processes.Get(id) == nil:
-			if err := s.whyNotAtRest(job); err != nil {
+			if err := s.checkOfflineSync(job); err != nil {
 				return err
 			}
 		case running == nil:

@@ -40,8 +40,8 @@ func TestWhatWasMeasuredOfAGuestGoesWithIt(t *testing.T) {
 			_, _ = w.Write([]byte("{}"))
 		}
 	}
-	leadsTo(n, d.Peers, "n8", answers(false))
-	leadsTo(n, d.Peers, "n9", answers(true))
+	routeTo(n, d.Peers, "n8", answers(false))
+	routeTo(n, d.Peers, "n9", answers(true))
 	now := time.Now()
 	measured := func(m *metrics.Collector, id model.VMID) (rows int) {
 		for _, r := range m.History.Rows(now, metrics.GuestHistory(id), rrd.Frames()["hour"], false) {
