@@ -37,13 +37,13 @@ func watched(t *testing.T, out io.Writer, format string, ends ...error) (stderr 
 		return ends[n-1]
 	})
 	if env.Stdout != out {
-		t.Error("what comes next is printed nowhere")
+		t.Error("standard output was not restored")
 	}
 	return errOut.String(), err
 }
 
 func TestWhatIsWatchedComesAgainAndAgainUntilCtrlC(t *testing.T) {
-	away := &client.UnreachableError{Address: "/run/sauh/api.sock", Err: io.EOF}
+	unreachable := &client.UnreachableError{Address: "/run/sauh/api.sock", Err: io.EOF}
 	const gone = "the Sauh agent on /run/sauh/api.sock closed the connection without responding; check that it is running and retry\n"
 	for format, want := range map[string][2]string{
 		"table": {"time 1\n\n" + gone + "\ntime 3\n", ""},
@@ -51,7 +51,7 @@ func TestWhatIsWatchedComesAgainAndAgainUntilCtrlC(t *testing.T) {
 		"yaml":  {"time 1\n---\ntime 3\n", "sauh: " + gone},
 	} {
 		var out bytes.Buffer
-		stderr, err := watched(t, &out, format, nil, away, nil)
+		stderr, err := watched(t, &out, format, nil, unreachable, nil)
 		if diff := cmp.Diff(want, [2]string{out.String(), stderr}); diff != "" || err != nil {
 			t.Errorf("%s: %v %s", format, err, diff)
 		}
@@ -64,10 +64,10 @@ func TestWhatCannotBecomeRightIsNotWatched(t *testing.T) {
 		t.Errorf("it goes on after %v", err)
 	}
 	if _, err := watched(t, io.Discard, "table", &client.UnreachableError{Err: io.EOF}, nil); err == nil {
-		t.Error("it waits for an agent that was never there")
+		t.Error("watch waits for an agent that never responded")
 	}
 	if _, err := watched(t, io.Discard, "table", command.ExitStatus(3), nil); err != nil {
-		t.Errorf("what `sauh doctor` finds ends it: %v", err)
+		t.Errorf("findings of `sauh doctor` ended the watch: %v", err)
 	}
 }
 

@@ -138,8 +138,8 @@ func (c *controller) serve(ctx context.Context, other *node) error {
 func (c *controller) reconcile() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	silent := c.redfish.Silent()
-	if !silent {
+	unpowered := c.redfish.Silent()
+	if !unpowered {
 		if err := c.setAddress(true); err != nil {
 			return err
 		}

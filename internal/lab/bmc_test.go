@@ -145,10 +145,10 @@ func switchByBMC(t *testing.T, r *Room, typ string) {
 		t.Errorf("after power on: %s", got)
 	}
 	if err := r.BMC(t.Context(), "n2", "sleepy"); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a fault that there is not: %v", err)
+		t.Errorf("unknown fault: %v", err)
 	}
 	if err := r.BMC(t.Context(), "n9", "hang"); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("a node that there is not: %v", err)
+		t.Errorf("unknown node: %v", err)
 	}
 }
 
@@ -159,7 +159,7 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 	}
 	r := newLab(t, 2)
 	const on = "power state is on"
-	says := func(what, want string) {
+	checkReport := func(what, want string) {
 		t.Helper()
 		if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "ask", "n2"); !strings.Contains(got, want) {
 			t.Errorf("%s: %s", what, got)
@@ -167,14 +167,14 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 	}
 	_ = r.Exec(t.Context(), "n2", "sauh", "helper", "poweroff").Run()
 	testutil.Eventually(t, "off", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
-	says("powered itself off", "proof")
+	checkReport("powered itself off", "proof")
 	power(t, r, "n2", PowerOn)
-	says("switched on by hand", on)
+	checkReport("switched on by hand", on)
 	_ = r.Exec(t.Context(), "n2", "sauh", "helper", "reboot").Run()
 	awaitBoot(t, r, "n2", 3)
-	says("rebooted itself", on)
+	checkReport("rebooted itself", on)
 	setFault(t, r, "n2", "lie")
-	says("a liar", "proof") // a cluster's fence tests exist to detect this
+	checkReport("a liar", "proof") // a cluster's fence tests exist to detect this
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" || nodeStatus(t, r, "n2").Power != StateOn {
 		t.Errorf("shot by a liar: %s", got)
 	}
@@ -195,7 +195,7 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 		t.Errorf("get power: %q, %v", got, err)
 	}
 	if _, err := chassis("set", "identify", "15 0"); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("what a chassis cannot: %v", err)
+		t.Errorf("unsupported chassis command: %v", err)
 	}
 }
 

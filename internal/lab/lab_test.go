@@ -80,7 +80,7 @@ func TestNodesReachOneAnotherUntilALinkIsDown(t *testing.T) {
 		t.Errorf("n2's NIC has carrier %s", got)
 	}
 	if n := nodeStatus(t, r, "n2"); n.Mgmt || !n.Cluster {
-		t.Errorf("status says %+v", n)
+		t.Errorf("status is %+v", n)
 	}
 	power(t, r, "n2", PowerCycle)
 	check("mgmt down, after a power cycle", [2]bool{false, true})
@@ -315,7 +315,7 @@ func TestUnitsRestartAsTheyAreTold(t *testing.T) {
 		return sh(t, r, "n1", "pgrep -x -a -f 'sleep 500[12]' | cut -d' ' -f3") == "5001"
 	})
 	if got := sh(t, r, "n1", "pgrep -c -x -f 'sleep 5000' || true"); got != "0" && got != "1" {
-		t.Errorf("%s leftovers of the unit's earlier lives", got)
+		t.Errorf("%s leftover processes from the unit's earlier runs", got)
 	}
 }
 

@@ -23,7 +23,7 @@ func TestNobodysTextCommandsTheTerminal(t *testing.T) {
 		t.Errorf("printed %q", got)
 	}
 	if got := output.Escape("a\tb\nwürzig"); got != "a\tb\nwürzig" {
-		t.Errorf("what is harmless became %q", got)
+		t.Errorf("harmless text became %q", got)
 	}
 }
 

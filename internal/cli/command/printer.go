@@ -43,7 +43,7 @@ func CheckOutput(cmd *cobra.Command, format string) error {
 // Structured reports whether the format is JSON or YAML.
 func (o *Printer) Structured() bool { return o.Format != "table" }
 
-// Print writes v as JSON or YAML, or calls table to write it for a person.
+// Print writes v as JSON or YAML, or calls table for human-readable output.
 func (o *Printer) Print(v any, table func(w io.Writer)) error {
 	if !o.Structured() {
 		table(o.Env.Stdout)

@@ -418,8 +418,8 @@ func (r *pveRun) explainRejection(err error) error {
 }
 
 func (r *pveRun) unknown(names ...string) error {
-	meant := command.SimilarParams(r.method(), names[0], "--")
-	return command.UsageError(r.cmd, "%s does not support --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(meant))
+	suggestions := command.SimilarParams(r.method(), names[0], "--")
+	return command.UsageError(r.cmd, "%s does not support --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(suggestions))
 }
 
 // pveRows decodes a list, or one object as a list of keys and values. Numbers keep their original form.

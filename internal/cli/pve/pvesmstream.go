@@ -154,18 +154,18 @@ func importVolume(r *pveRun) error {
 	}
 	name, _ := r.storageOf(volid) // checked above
 	a := storage.Allocation{VMID: id, Name: storage.BaseName(volid), Format: format, Size: size}
-	made, err := r.c.AllocateVolume(r.ctx, client.LocalNode, name, a)
+	created, err := r.c.AllocateVolume(r.ctx, client.LocalNode, name, a)
 	if errors.Is(err, storage.ErrExists) && r.params.Get("allow-rename") == "1" {
 		a.Name = ""
-		made, err = r.c.AllocateVolume(r.ctx, client.LocalNode, name, a)
+		created, err = r.c.AllocateVolume(r.ctx, client.LocalNode, name, a)
 	}
 	if err != nil {
 		return err
 	}
-	if err := r.fillVolume(made, format, in, size); err != nil {
-		return errors.Join(err, r.c.DeleteVolume(context.WithoutCancel(r.ctx), client.LocalNode, made))
+	if err := r.fillVolume(created, format, in, size); err != nil {
+		return errors.Join(err, r.c.DeleteVolume(context.WithoutCancel(r.ctx), client.LocalNode, created))
 	}
-	r.env.Say("successfully imported '%s'", made)
+	r.env.Say("successfully imported '%s'", created)
 	return nil
 }
 

@@ -384,12 +384,12 @@ func qmMonitor(r *pveRun) error {
 		if line == "" {
 			continue
 		}
-		said, err := r.c.Monitor(r.ctx, g.Node, g.VMID, line)
+		reply, err := r.c.Monitor(r.ctx, g.Node, g.VMID, line)
 		if err != nil {
 			return err
 		}
-		if said = strings.TrimRight(strings.ReplaceAll(said, "\r\n", "\n"), "\n"); said != "" {
-			r.env.Say("%s", said)
+		if reply = strings.TrimRight(strings.ReplaceAll(reply, "\r\n", "\n"), "\n"); reply != "" {
+			r.env.Say("%s", reply)
 		}
 	}
 	return lines.Err()
@@ -406,8 +406,8 @@ func rescanDisks(r *pveRun) error {
 	}
 	guests, err := r.oneOrAll()
 	for _, g := range guests {
-		said, failed := rescan(r.ctx, g.Node, g.VMID)
-		for _, line := range said {
+		reply, failed := rescan(r.ctx, g.Node, g.VMID)
+		for _, line := range reply {
 			r.env.Say("%s", line)
 		}
 		err = errors.Join(err, failed)

@@ -46,12 +46,12 @@ at every start.`,
 			if err != nil {
 				return err
 			}
-			told := make([]pending.Row, len(rows))
+			shown := make([]pending.Row, len(rows))
 			for i, r := range rows {
-				told[i] = pending.Row{Key: r.Key, Value: r.Value, Pending: r.Pending, Delete: r.Delete}
+				shown[i] = pending.Row{Key: r.Key, Value: r.Value, Pending: r.Pending, Delete: r.Delete}
 			}
-			return out.Print(pendingJSON(told), func(w io.Writer) {
-				printPending(w, told, "CURRENT", fmt.Sprintf("guest %d has no cloud-init options", id))
+			return out.Print(pendingJSON(shown), func(w io.Writer) {
+				printPending(w, shown, "CURRENT", fmt.Sprintf("guest %d has no cloud-init options", id))
 			})
 		})(cmd, args[:1])
 	}

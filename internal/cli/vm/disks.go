@@ -333,14 +333,14 @@ func diskRescanCommand(env noun) *cobra.Command {
 		Example: "  sauh vm disk rescan 100", Args: command.Args("VMID"),
 	}
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
-		said, err := c.RescanGuest(ctx, node, id)
+		reply, err := c.RescanGuest(ctx, node, id)
 		if err != nil {
 			return err
 		}
-		if len(said) == 0 {
+		if len(reply) == 0 {
 			env.Say("the configuration of guest %d already references all its volumes", id)
 		}
-		for _, line := range said {
+		for _, line := range reply {
 			env.Say("%s", line)
 		}
 		return nil

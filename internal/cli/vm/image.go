@@ -44,12 +44,12 @@ func imageDebian(env *command.Env) *cobra.Command {
 				}
 				build, export = osimage.DebianTemplate, osimage.CopyTemplate
 			}
-			begun := env.Now()
+			start := env.Now()
 			path, err := build(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
-			if took := env.Now().Sub(begun); took > time.Second {
+			if took := env.Now().Sub(start); took > time.Second {
 				fmt.Fprintf(env.Stderr, "built in %s\n", took.Round(time.Second))
 			}
 			if out != "" {

@@ -224,12 +224,12 @@ func vmMonitor(env noun) *cobra.Command {
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
-			said, err := c.Monitor(ctx, node, id, strings.Join(args[1:], " "))
-			if unknown, ok := strings.CutPrefix(said, "unknown command: "); ok && err == nil {
+			reply, err := c.Monitor(ctx, node, id, strings.Join(args[1:], " "))
+			if unknown, ok := strings.CutPrefix(reply, "unknown command: "); ok && err == nil {
 				return fmt.Errorf("unknown QEMU monitor command %s; run 'sauh vm monitor %d help' to list the commands", strings.TrimSpace(unknown), id)
 			}
-			if err == nil && said != "" {
-				env.Say("%s", strings.TrimRight(strings.ReplaceAll(said, "\r\n", "\n"), "\n"))
+			if err == nil && reply != "" {
+				env.Say("%s", strings.TrimRight(strings.ReplaceAll(reply, "\r\n", "\n"), "\n"))
 			}
 			return err
 		})(cmd, args[:1])

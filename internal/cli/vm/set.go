@@ -184,6 +184,6 @@ func explainUnknownKeys(env noun, cmd *cobra.Command, err error) error {
 		return err
 	}
 	path := command.PathSegments("/nodes/{node}/" + env.kind.Type() + "/{vmid}/config")
-	meant := command.SimilarParams(schema.Load().Find(http.MethodPut, path), names[0], "")
-	return command.UsageError(cmd, "unknown %s option '%s'%s", env.word(), names[0], command.Suggest(meant))
+	suggestions := command.SimilarParams(schema.Load().Find(http.MethodPut, path), names[0], "")
+	return command.UsageError(cmd, "unknown %s option '%s'%s", env.word(), names[0], command.Suggest(suggestions))
 }

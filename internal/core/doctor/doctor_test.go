@@ -419,17 +419,17 @@ func TestOfAHealthyClusterThereIsNothingToSay(t *testing.T) {
 func TestEachProblemIsFoundWhereItIsAndNotWhereItIsNot(t *testing.T) {
 	for _, s := range symptoms() {
 		t.Run(string(s.code), func(t *testing.T) {
-			sick, well := healthy(), healthy()
-			s.faulty(&sick)
-			s.harmless(&well)
-			got := find(Judge(sick), s.code)
+			faulty, harmless := healthy(), healthy()
+			s.faulty(&faulty)
+			s.harmless(&harmless)
+			got := find(Judge(faulty), s.code)
 			if got == nil {
-				t.Fatalf("it is not found; there are %+v", Judge(sick))
+				t.Fatalf("problem not found; findings: %+v", Judge(faulty))
 			}
 			if diff := cmp.Diff([]string{s.nodes, s.reason}, []string{strings.Join(got.Nodes, " "), got.Reason}); diff != "" {
 				t.Error(diff)
 			}
-			if got := find(Judge(well), s.code); got != nil {
+			if got := find(Judge(harmless), s.code); got != nil {
 				t.Errorf("found where it is not: %+v", got)
 			}
 		})

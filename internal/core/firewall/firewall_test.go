@@ -124,7 +124,7 @@ func TestNothingIsFilteredUnlessClusterAndGuestAndCardSaySo(t *testing.T) {
 	} {
 		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{{VMID: 100, File: parse(firewall.OfGuest, c.guest), Cards: c.cards}})
 		if len(got) != c.want {
-			t.Errorf("cluster %q, guest %q, %d cards: %d guests are filtered", c.cluster, c.guest, len(c.cards), len(got))
+			t.Errorf("cluster %q, guest %q, %d NICs: %d guests are filtered", c.cluster, c.guest, len(c.cards), len(got))
 		}
 	}
 	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{{VMID: 100, Cards: nics()}}); len(got) != 1 {

@@ -51,12 +51,12 @@ func allocatedFor(t *testing.T, rules int) uint64 {
 		t.Fatal(err)
 	}
 	cluster := &File{Options: map[string]string{"enable": "1"}}
-	cards := []Card{{Name: "net0", Tap: "tap100i0"}, {Name: "net1", Tap: "tap100i1"}}
+	guestNICs := []Card{{Name: "net0", Tap: "tap100i0"}, {Name: "net1", Tap: "tap100i1"}}
 	return testutil.Allocated(func() {
 		if err := Check(cluster, f); err != nil {
 			t.Fatal(err)
 		}
-		Ruleset(cluster, []Guest{{VMID: 100, File: f, Cards: cards}}, InBridge)
+		Ruleset(cluster, []Guest{{VMID: 100, File: f, Cards: guestNICs}}, InBridge)
 	})
 }
 

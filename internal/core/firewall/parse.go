@@ -101,12 +101,12 @@ func (p *parser) begin(line string) error {
 	inner, ok := strings.CutSuffix(strings.TrimPrefix(text, "["), "]")
 	name, what, _ := strings.Cut(strings.TrimSpace(inner), " ")
 	name, what = strings.ToLower(name), strings.ToLower(strings.TrimSpace(what))
-	alone := name == "options" || name == "aliases" || name == "rules"
+	unnamed := name == "options" || name == "aliases" || name == "rules"
 	switch {
 	case !ok:
 	case p.kind == OfNode && (name == "aliases" || name == "ipset"):
 		return model.Invalidf("section", "a node's file cannot define aliases or IP sets; move %s to cluster.fw", text)
-	case alone && what == "":
+	case unnamed && what == "":
 		p.section = name
 		return nil
 	case name == "ipset":

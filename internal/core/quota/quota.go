@@ -41,7 +41,7 @@ func (r Resource) unit() int64 {
 	return max(1, map[Resource]int64{Memory: units.MiB, Disk: units.GiB}[r])
 }
 
-// Format prints an amount for a person.
+// Format returns an amount in human-readable form.
 func (r Resource) Format(n int64) string {
 	if r.unit() == 1 {
 		return strconv.FormatInt(n, 10)

@@ -19,7 +19,7 @@ type Problem struct {
 	Key  string
 	Line int
 	Text string
-	// Local problems are visible in their section alone. InUse ones are about guests that a change would cut off.
+	// Local problems are visible within their own section. InUse ones are about guests that a change would disconnect.
 	Local, InUse bool
 }
 

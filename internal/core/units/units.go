@@ -89,7 +89,7 @@ func FormatSize(n int64) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// FormatBytes prints n bytes for a person, rounded: "1.5 GiB", "512 B".
+// FormatBytes prints n bytes in rounded, human-readable form: "1.5 GiB", "512 B".
 func FormatBytes(n int64) string {
 	for _, u := range []struct {
 		size int64

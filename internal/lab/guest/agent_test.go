@@ -84,7 +84,7 @@ func TestTheGuestAgentGoesSilentWhenToldTo(t *testing.T) {
 func TestAFaultStrikesAfterItWasAnswered(t *testing.T) {
 	g := newGuest(t)
 	if w := get(t, g, "/hang"); w.Code != http.StatusNotImplemented {
-		t.Errorf("what is no guest answers %d", w.Code)
+		t.Errorf("a guest that is not init responds with %d", w.Code)
 	}
 	struck := make(chan string, 2)
 	g.faults = Faults{

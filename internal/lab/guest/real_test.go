@@ -239,7 +239,7 @@ func (r *real) must(err error) {
 
 func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	r := bootReal(t)
-	r.await("the agent in the guest answers", r.responds)
+	r.await("the guest agent responds", r.responds)
 	info, err := r.qga.Info(t.Context())
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
@@ -248,7 +248,7 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 		t.Errorf("%q %v", s, err)
 	}
 
-	r.await("the watch has its first answer", func() bool { return r.is(health.Condition{Answers: true}) })
+	r.await("the watcher has its first response", func() bool { return r.is(health.Condition{Answers: true}) })
 
 	r.request("/agent?silent=1")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -265,16 +265,16 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	r.request("/panic")
 	r.await("the panic is seen", func() bool { return r.reported(health.Panicked) })
 	r.await("the guest resets itself, as without the device", func() bool { return r.reported(health.Reset) })
-	r.await("it answers after its reset", r.responds)
+	r.await("it responds after its reset", r.responds)
 
 	r.must(r.p.Execute(t.Context(), "set-action", map[string]string{"panic": "pause"}, nil))
 	r.request("/panic")
-	r.await("it stands still after a panic", func() bool { return r.status() == "guest-panicked" })
+	r.await("it is stopped after a panic", func() bool { return r.status() == "guest-panicked" })
 	r.await("the panicked guest is sick", func() bool {
 		return r.is(health.Condition{Answers: true, Sick: health.SickPanicked}) || r.is(health.Condition{Sick: health.SickPanicked})
 	})
 	r.must(r.p.Reset(t.Context()))
-	r.await("it answers after a reset from outside", r.responds)
+	r.await("it responds after an external reset", r.responds)
 	r.await("it is well after the reset", func() bool { return r.is(health.Condition{Answers: true}) })
 
 	r.request("/hang")
