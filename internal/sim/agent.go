@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// agent is one life of a node's agent: the shell of the core, as internal/agent is.
+// agent is one process of a node's agent. It executes the core's actions as internal/agent does.
 type agent struct {
 	s    *sim
 	node *node
@@ -19,27 +19,27 @@ type agent struct {
 	renewer  lease.Renewer
 	observer *lease.Observer
 	epoch    uint64
-	deadline time.Duration // local; 0 when there is none
-	renewing time.Duration // when the renewal under way was sent, local
+	deadline time.Duration // on the local clock; 0 without a lease
+	renewing time.Duration // local send time of the pending renewal
 
 	view  views
 	ha    machines
-	procs []*qemu // those that it knows, by guest
+	procs []*qemu // known processes, sorted by guest
 	locks map[model.VMID]string
 	moves map[model.VMID]*targetRun
 	moved map[model.VMID]*sourceRun
 	claim map[model.VMID]bool
-	// arriving: the locks that are held for guests on their way here.
-	arriving map[model.VMID]bool
-	watchers []*moveWatch
-	telling  bool    // its health
-	end      *ending // the node ends in order; nil if not
-	closed   bool    // and no guest starts any more
-	forgot   bool    // what an earlier life said of the node's end
-	looked   int64   // the revision of the view at which the worker looked last
+	// arriving marks the locks that are held for incoming guests.
+	arriving       map[model.VMID]bool
+	watchers       []*moveWatch
+	publishing     bool      // a health update is in progress
+	shutdown       *shutdown // the graceful shutdown in progress, or nil
+	closed         bool      // starts are refused
+	forgot         bool      // an earlier agent's shutdown record was deleted
+	workerRevision int64     // the revision of the worker's last view
 }
 
-// startAgent begins a life of the agent.
+// startAgent starts a new agent process.
 func (n *node) startAgent() {
 	if n.agentProc.up || !n.machine.up {
 		return
@@ -63,7 +63,7 @@ func (n *node) startAgent() {
 	n.s.after(loading, &n.agentProc, a.open)
 }
 
-// killAgent ends the agent's process; QEMUs and guard run on.
+// killAgent kills the agent. The QEMUs and the guard keep running.
 func (n *node) killAgent() {
 	if !n.agentProc.up {
 		return
@@ -78,11 +78,11 @@ func (n *node) killAgent() {
 	n.s.store.topology()
 }
 
-// open loads the copy of the store, adopts what runs, and begins to live.
+// open loads the store cache, adopts the running guests, and starts the lease and HA.
 func (a *agent) open() {
 	a.view.load(a)
-	for _, rec := range sortedPrefix(a.node.mirror, model.LivePrefix) {
-		a.noteLive(rec)
+	for _, rec := range sortedPrefix(a.node.cache, model.LivePrefix) {
+		a.recordLive(rec)
 	}
 	a.adopt(func() {
 		a.recoverMoves()
@@ -96,14 +96,14 @@ func (a *agent) open() {
 		if a.s.mut == mutForgetsEarly {
 			a.forget()
 		}
-		a.tellHealth()
+		a.publishHealth()
 		a.startOnBoot()
 	})
 }
 
 func (a *agent) bootID() string { return a.node.name + "." + strconv.Itoa(a.node.boots) }
 
-// adopt takes over the processes that an earlier agent started; a group without one leaves the guard.
+// adopt takes over an earlier agent's processes, and releases empty groups from the guard.
 func (a *agent) adopt(done func()) {
 	n := a.node
 	var names []string
@@ -119,7 +119,7 @@ func (a *agent) adopt(done func()) {
 			if a.s.mut == mutThawUnchecked {
 				q.cg.thaw()
 			}
-			_, noted := n.notes[q.g.id]
+			_, noted := n.migrations[q.g.id]
 			q.guarded = contains(names, q.g.id.String())
 			q.waits = q.incoming && (noted || q.state == "inmigrate")
 			a.addProc(q)
@@ -164,8 +164,8 @@ func (a *agent) addProc(q *qemu) {
 	a.kick()
 }
 
-// noticeEnd is told that a process of this machine ended: clean up, then tell the worker.
-func (a *agent) noticeEnd(q *qemu) {
+// onExit cleans up after a guest process has exited, and then tells the worker.
+func (a *agent) onExit(q *qemu) {
 	a.s.after(time.Millisecond, &a.node.agentProc, func() {
 		a.unguard(q.g.id, func() {
 			for i, o := range a.procs {
@@ -179,7 +179,7 @@ func (a *agent) noticeEnd(q *qemu) {
 	})
 }
 
-// unguard takes a group out of the guard's care if nothing runs in it.
+// unguard releases a group from the guard if it is empty.
 func (a *agent) unguard(id model.VMID, done func()) {
 	if cg := a.node.group(id.String()); cg != nil && cg.q != nil {
 		done()
@@ -211,7 +211,7 @@ func (a *agent) releaseLater(id model.VMID) {
 	})
 }
 
-// live feeds the renewer and does what it says, in order.
+// live steps the renewer and executes its actions in order.
 func (a *agent) live(ev lease.Event) {
 	r, actions := a.renewer.Step(a.node.local(), ev)
 	a.renewer = r
@@ -271,7 +271,7 @@ func readAnswer(rep reply) lease.Event {
 	return lease.ReadBack{Live: live, Revision: rep.rec.mod}
 }
 
-// writeLive writes the record if the guard answers.
+// writeLive writes the liveness record, but only if the guard responds.
 func (a *agent) writeLive(live model.Live, rev int64, done func(lease.Event)) {
 	sent := a.node.local()
 	write := func(err error) {
@@ -313,7 +313,7 @@ func (a *agent) writeLive(live model.Live, rev int64, done func(lease.Event)) {
 
 func replyNil(_ *guardDaemon, reply func(error)) { reply(nil) }
 
-// extend tells the guard the deadline; what it has confirmed counts as a lease.
+// extend sends the deadline to the guard. The lease counts only once the guard has confirmed it.
 func (a *agent) extend(act lease.Extend, done func()) {
 	n := a.node
 	switch a.s.mut {
@@ -342,12 +342,12 @@ func (a *agent) extend(act lease.Extend, done func()) {
 	})
 }
 
-// valid reports whether this node's lease is not over.
+// valid reports whether this node's lease is valid.
 func (a *agent) valid() bool {
 	return a.deadline-a.s.params.FreezeMargin > a.node.local()
 }
 
-// killBefore returns when the guard has confirmed that no protected guest of an earlier epoch lives.
+// killBefore calls done when the guard has confirmed that all protected guests of earlier epochs are dead.
 func (a *agent) killBefore(epoch uint64, done func()) {
 	a.deadline = 0
 	a.kick()
@@ -368,7 +368,7 @@ func (a *agent) killBefore(epoch uint64, done func()) {
 	})
 }
 
-// firstEpoch is the epoch for a record that does not exist. It waits for the guard.
+// firstEpoch determines the epoch for a new liveness record. It waits for the guard.
 func (a *agent) firstEpoch(done func(uint64)) {
 	var epoch uint64
 	a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
@@ -379,11 +379,11 @@ func (a *agent) firstEpoch(done func(uint64)) {
 			a.s.after(a.s.params.Renew, &a.node.agentProc, func() { a.firstEpoch(done) })
 			return
 		}
-		done(max(epoch+1, uint64(a.node.mirror[model.NodePrefix+a.node.name].create)))
+		done(max(epoch+1, uint64(a.node.cache[model.NodePrefix+a.node.name].create)))
 	})
 }
 
-// observe takes in a change that has arrived here.
+// observe applies a change that has arrived from the store.
 func (a *agent) observe(ch *change) {
 	if a.view.prot == nil {
 		return // open loads everything at once
@@ -391,7 +391,7 @@ func (a *agent) observe(ch *change) {
 	quiet := true
 	for _, rec := range ch.recs {
 		if strings.HasPrefix(rec.key, model.LivePrefix) {
-			a.noteLive(rec)
+			a.recordLive(rec)
 			if !a.view.live(rec) {
 				continue
 			}
@@ -409,7 +409,7 @@ func (a *agent) observe(ch *change) {
 	}
 }
 
-func (a *agent) noteLive(rec record) {
+func (a *agent) recordLive(rec record) {
 	name := rec.key[len(model.LivePrefix):]
 	live, ok := rec.val.(model.Live)
 	if !ok {
@@ -426,14 +426,14 @@ func (a *agent) noteLive(rec record) {
 // get reads a key linearizably.
 func (a *agent) get(key string, done func(reply)) {
 	if a.s.mut == mutLocalReads {
-		rec := a.node.mirror[key]
+		rec := a.node.cache[key]
 		a.s.after(30*time.Microsecond, &a.node.agentProc, func() { done(reply{rev: a.view.rev, rec: rec}) })
 		return
 	}
 	a.s.store.submit(&request{a: a, read: key, done: done})
 }
 
-// txn makes a transaction.
+// txn submits a transaction.
 func (a *agent) txn(conds []cond, ops []op, done func(reply)) {
 	if err := validate(conds, ops); err != nil {
 		a.s.check.broken(ruleCompared, "the store refused a transaction of %s: %v", a.node.name, err)
@@ -443,7 +443,7 @@ func (a *agent) txn(conds []cond, ops []op, done func(reply)) {
 	a.s.store.submit(&request{a: a, conds: conds, ops: ops, done: done})
 }
 
-// kick makes the worker look again.
+// kick wakes the worker.
 func (a *agent) kick() { a.ha.kick(a) }
 
 // lock takes a guest's lock.
@@ -461,5 +461,6 @@ func (a *agent) unlock(id model.VMID) {
 	a.kick()
 }
 
-// quorate is what the agent believes. A scenario may keep it from the store while its member goes on.
+// quorate reports whether the agent believes that it has quorum. A scenario can deny it access to the store while its
+// member keeps running.
 func (a *agent) quorate() bool { return a.s.store.quorate(a.node) && !a.node.cfsFails }

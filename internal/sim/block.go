@@ -27,7 +27,7 @@ func (s *sim) drawClients() {
 }
 
 // holds reports whether the block stops a write that would arrive now, and keeps it. A packet that left before the
-// block is under way for at most InFlight.
+// block is in flight for at most InFlight.
 func (g *cgroup) holds(write func()) bool {
 	s := g.n.s
 	if !g.block.on || s.now <= g.block.since+s.params.InFlight {

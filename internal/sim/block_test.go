@@ -8,14 +8,14 @@ import (
 // onCeph is the cluster of a seed with one fault. All guests are on storages that QEMU reaches by itself, and that
 // accept whatever arrives.
 func onCeph(seed uint64, cannotBlock bool, f Fault) *sim {
-	s := newLife(Options{Seed: seed, Given: true, Faults: []Fault{f}})
+	s := newSim(Options{Seed: seed, Given: true, Faults: []Fault{f}})
 	for _, st := range s.storages {
 		st.lateWrites, st.userSpace, st.locks = true, true, false
 	}
 	for _, n := range s.nodes {
 		n.quirks.cannotBlock = cannotBlock
 	}
-	s.live()
+	s.run()
 	return s
 }
 

@@ -7,36 +7,36 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// bmc is a node's own small computer, on the management network.
+// bmc is a node's baseboard management controller.
 type bmc struct {
-	power   bool
-	methods []ha.FenceMethod
-	silent  bool          // a fault: it does not answer
-	lies    time.Duration // a fault: it says "off" so long before it is
-	wrong   *bmc          // a fault: whoever answers is another machine's; its system UUID shows that
-	saysOff time.Duration // since when it says so; 0 for not
+	power        bool
+	methods      []ha.FenceMethod
+	unresponsive bool          // fault: it does not respond
+	earlyOff     time.Duration // fault: it reports "off" this long before the power is off
+	wrong        *bmc          // fault: another machine's BMC responds, as its system UUID shows
+	offSince     time.Duration // since when it has reported "off", or 0
 }
 
 func (b *bmc) off(now time.Duration) {
 	b.power = false
-	if b.saysOff == 0 {
-		b.saysOff = now
+	if b.offSince == 0 {
+		b.offSince = now
 	}
 }
 
-func (b *bmc) on(time.Duration) { b.power, b.saysOff = true, 0 }
+func (b *bmc) on(time.Duration) { b.power, b.offSince = true, 0 }
 
-// askFence asks a BMC whether its node has power.
-func (a *agent) askFence(act ha.AskFence, done func(int64, error)) {
+// queryPower asks a BMC for its node's power state.
+func (a *agent) queryPower(act ha.AskFence, done func(int64, error)) {
 	s, n := a.s, a.s.nodeNamed(act.Node)
-	if s.mut == mutBMCErrorIsOff && n.bmc.silent {
+	if s.mut == mutBMCErrorIsOff && n.bmc.unresponsive {
 		s.after(time.Second, &a.node.agentProc, func() {
 			a.stepManager(ha.FenceResult{Action: act, Off: true})
 			a.stepManager(a.managerView())
 		})
 		return
 	}
-	if n.bmc.silent || n.bmc.wrong != nil && s.mut != mutBMCUUIDIgnored {
+	if n.bmc.unresponsive || n.bmc.wrong != nil && s.mut != mutBMCUUIDIgnored {
 		s.after(time.Second, &a.node.agentProc, func() { done(0, model.ErrUnavailable) })
 		return
 	}
@@ -45,39 +45,39 @@ func (a *agent) askFence(act ha.AskFence, done func(int64, error)) {
 		if n.bmc.wrong != nil {
 			b = n.bmc.wrong
 		}
-		off := b.saysOff != 0
+		off := b.offSince != 0
 		a.s.trace(a.node, "fence: the BMC of %s reports power off: %v", act.Node, off)
 		a.stepManager(ha.FenceResult{Action: act, Off: off})
 		a.stepManager(a.managerView())
 	})
 }
 
-// shoot has a method switch the node off, or blocklist it.
-func (a *agent) shoot(act ha.Shoot, done func(int64, error)) {
+// triggerFence powers the node off or blocklists it.
+func (a *agent) triggerFence(act ha.Shoot, done func(int64, error)) {
 	s, n := a.s, a.s.nodeNamed(act.Node)
 	s.result.Shots++
 	if act.Blocklist {
 		a.blocklist(act, n, done)
 		return
 	}
-	if n.bmc.silent || n.bmc.wrong != nil {
+	if n.bmc.unresponsive || n.bmc.wrong != nil {
 		s.after(2*time.Second, &a.node.agentProc, func() { done(0, model.ErrUnavailable) })
 		return
 	}
 	s.after(s.rng.between(50*time.Millisecond, 500*time.Millisecond), nil, func() {
-		if n.bmc.lies > 0 {
-			n.bmc.saysOff = s.now
+		if n.bmc.earlyOff > 0 {
+			n.bmc.offSince = s.now
 		}
-		s.after(n.bmc.lies, nil, func() { n.powerOff("fenced by " + a.node.name) })
+		s.after(n.bmc.earlyOff, nil, func() { n.powerOff("fenced by " + a.node.name) })
 	})
 	s.after(600*time.Millisecond, &a.node.agentProc, func() { done(0, nil) })
 }
 
-// blocklist has every RBD storage refuse what the node has open.
+// blocklist makes every RBD storage refuse the node's open images.
 func (a *agent) blocklist(act ha.Shoot, n *node, done func(int64, error)) {
 	s := a.s
 	confirm := func() {
-		a.stepManager(ha.FenceResult{Action: act, Guests: a.refusable(n)})
+		a.stepManager(ha.FenceResult{Action: act, Guests: a.blocklistedGuests(n)})
 		a.stepManager(a.managerView())
 	}
 	if s.mut == mutBlocklistEarly {
@@ -91,7 +91,7 @@ func (a *agent) blocklist(act ha.Shoot, n *node, done func(int64, error)) {
 					done(0, model.ErrUnavailable)
 					return
 				}
-				st.refused[n.i] = s.now
+				st.blocklisted[n.i] = s.now
 			}
 		}
 		s.trace(a.node, "fence: %s is blocklisted", n.name)
@@ -99,8 +99,8 @@ func (a *agent) blocklist(act ha.Shoot, n *node, done func(int64, error)) {
 	})
 }
 
-// refusable are the node's guests that RBD storages keep from writing.
-func (a *agent) refusable(n *node) []model.VMID {
+// blocklistedGuests returns the node's guests that RBD storages keep from writing.
+func (a *agent) blocklistedGuests(n *node) []model.VMID {
 	var out []model.VMID
 	for _, g := range a.managerView().Guests {
 		if g.Node == n.name && g.RBD {

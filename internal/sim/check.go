@@ -11,33 +11,33 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Rule names what was broken.
+// Rule names an invariant.
 type Rule string
 
-// The rules that a life is checked for.
+// The invariants that every run is checked for.
 const (
 	ruleOneWriter Rule = "one-writer"     // at each instant at most one process can write a disk
-	ruleOldMemory Rule = "old-memory"     // nobody goes on with memory from before another one wrote
+	ruleOldMemory Rule = "old-memory"     // no process resumes with memory from before another one wrote
 	ruleLateWrite Rule = "late-write"     // no write arrives after a successor has written
 	ruleLease     Rule = "lease"          // no protected guest runs without a lease of the current epoch
-	ruleFile      Rule = "file"           // no guest begins to run where its file is not
-	ruleTwoFiles  Rule = "two-files"      // a guest has exactly one file
-	ruleGuarded   Rule = "guarded"        // what is acknowledged is under the guard
-	ruleProof     Rule = "proof"          // nobody is cut off, and nothing taken over, before it cannot write any more
-	ruleNeedless  Rule = "needless-fence" // nobody is cut off who renews
+	ruleFile      Rule = "file"           // a guest starts running only on its owner
+	ruleTwoFiles  Rule = "two-files"      // a guest has exactly one configuration file
+	ruleGuarded   Rule = "guarded"        // an acknowledged guest is under the guard
+	ruleProof     Rule = "proof"          // no node is fenced, and no guest reassigned, while it can still write
+	ruleNeedless  Rule = "needless-fence" // a node that renews its lease is not fenced
 	ruleMove      Rule = "needless-move"  // no guest moves without a reason
-	ruleEpoch     Rule = "epoch"          // a node's epoch never goes down, and a cut raises it
-	ruleRest      Rule = "rest"           // once the faults are over, everything that can run runs
-	ruleRules     Rule = "rules"          // and the rules for placement hold
-	ruleQuiet     Rule = "quiet"          // and nothing changes any more
-	ruleGuardless Rule = "guardless"      // a node renews only while its guard answers
+	ruleEpoch     Rule = "epoch"          // a node's epoch never decreases, and fencing raises it
+	ruleConverged Rule = "rest"           // after the faults, every guest that can run does
+	ruleRules     Rule = "rules"          // after the faults, the placement rules hold
+	ruleQuiet     Rule = "quiet"          // after the faults, the state stops changing
+	ruleGuardless Rule = "guardless"      // a node renews only while its guard responds
 	ruleClean     Rule = "clean"          // a fenced node registers only after its old guests are dead
 	ruleCompared  Rule = "compared"       // a transaction compares each key that it writes
-	ruleBackoff   Rule = "backoff"        // an action that keeps failing is repeated rarely
+	ruleBackoff   Rule = "backoff"        // an action that keeps failing backs off
 	ruleReset     Rule = "needless-reset" // no machine is reset without a fault
 )
 
-// Violation is a rule that was broken.
+// Violation is a violated invariant.
 type Violation struct {
 	Rule Rule          `json:"rule"`
 	At   time.Duration `json:"at_ns"`
@@ -48,14 +48,14 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s at %.3fs: %s", v.Rule, v.At.Seconds(), v.What)
 }
 
-// checks is what the rules need to remember.
+// checks holds the state that the invariants need.
 type checks struct {
 	s       *sim
-	renewed []time.Duration // by node: when its last committed renewal was sent, true time
+	renewed []time.Duration // by node: true send time of its last committed renewal
 	sentAt  []time.Duration // the same on its own clock
-	boot    []int           // and in which boot
-	watch   []bool          // an event is out for the end of its lease
-	quietAt time.Duration   // the last write that was no renewal
+	boot    []int           // the boot in which it was sent
+	watch   []bool          // a check is scheduled for the end of its lease
+	quietAt time.Duration   // time of the last write other than a renewal
 	quietBy string
 }
 
@@ -64,7 +64,7 @@ func newChecks(s *sim) *checks {
 	return &checks{s: s, renewed: make([]time.Duration, n), sentAt: make([]time.Duration, n), boot: make([]int, n), watch: make([]bool, n)}
 }
 
-// broken notes a violation; the first one ends the life.
+// broken records a violation. The first one ends the run.
 func (c *checks) broken(r Rule, format string, args ...any) {
 	if c.s.violation != nil {
 		return
@@ -73,7 +73,7 @@ func (c *checks) broken(r Rule, format string, args ...any) {
 	c.s.trace(nil, "VIOLATION %s", c.s.violation)
 }
 
-// wrote is told of each record that was committed.
+// wrote is called for each committed record.
 func (c *checks) wrote(r *request, old, rec record) {
 	if strings.HasPrefix(rec.key, model.LivePrefix) {
 		c.liveWritten(r, old, rec)
@@ -98,7 +98,7 @@ func (c *checks) liveWritten(r *request, old, rec record) {
 	}
 	if live.Fenced {
 		c.quietAt, c.quietBy = c.s.now, rec.key
-		c.cut(n, was, live)
+		c.fenced(n, was, live)
 		return
 	}
 	if r.a.node == n && live.BootID == r.a.bootID() {
@@ -113,14 +113,14 @@ func (c *checks) liveWritten(r *request, old, rec record) {
 			}
 		}
 		if live.Left {
-			n.ended.left = c.s.now
+			n.lastShutdown.left = c.s.now
 		}
 		c.renewed[n.i], c.sentAt[n.i], c.boot[n.i] = r.sent, n.clk.read(r.sent), n.boots
 		c.watchLease(n)
 	}
 }
 
-// watchLease keeps one event out for the end of the node's lease.
+// watchLease keeps one check scheduled for the end of the node's lease.
 func (c *checks) watchLease(n *node) {
 	if c.watch[n.i] {
 		return
@@ -143,17 +143,17 @@ func (c *checks) watchLease(n *node) {
 	})
 }
 
-// leased reports whether the node's lease holds, counted from the sending of the last renewal that was committed.
+// leased reports whether the node's lease is valid, counted from the send time of its last committed renewal.
 func (c *checks) leased(n *node) bool {
 	return c.boot[n.i] == n.boots && n.local() < c.sentAt[n.i]+c.s.params.Lease
 }
 
-// cut checks that the node cannot write any more, and that it was silent.
-func (c *checks) cut(n *node, was, live model.Live) {
+// fenced checks that a fenced node can no longer write, and had stopped renewing.
+func (c *checks) fenced(n *node, was, live model.Live) {
 	s := c.s
 	s.result.Cuts++
 	if s.scenario != nil && !was.Left {
-		s.scenario.cut[n.name] = true
+		s.scenario.fenced[n.name] = true
 	}
 	s.trace(n, "fenced by %s in epoch %d", live.By, live.Epoch)
 	if live.Epoch <= was.Epoch {
@@ -162,8 +162,8 @@ func (c *checks) cut(n *node, was, live model.Live) {
 	if !was.Left && n.machine.up && n.agentProc.runs() && s.now-c.renewed[n.i] < 2*s.params.Renew {
 		c.broken(ruleNeedless, "%s was fenced although it renewed its lease %v ago", n.name, s.now-c.renewed[n.i])
 	}
-	if why := s.endExcuses(n, was); why != "" {
-		c.broken(ruleNeedless, "%s was fenced although it stopped cleanly (%s) and %s", n.name, n.ended.how, why)
+	if why := s.fenceExemption(n, was); why != "" {
+		c.broken(ruleNeedless, "%s was fenced although it stopped cleanly (%s) and %s", n.name, n.lastShutdown.how, why)
 	}
 	for _, q := range n.qemus {
 		if q.protect && q.writes() && !q.g.storage.refuses(n, q.started) && live.CoversGuest(q.g.id) {
@@ -172,7 +172,7 @@ func (c *checks) cut(n *node, was, live model.Live) {
 	}
 }
 
-// fileWritten checks a guest's file where it appears.
+// fileWritten checks a write of a guest's configuration.
 func (c *checks) fileWritten(r *request, rec record) {
 	s := c.s
 	name, id, ok := model.ParseGuestConfigKey(rec.key)
@@ -203,7 +203,7 @@ func (c *checks) fileWritten(r *request, rec record) {
 	c.moved(r, g, from, name)
 }
 
-// after reports whether r deletes the file of from after it wrote key; such a file is still there when key is checked.
+// after reports whether r deletes the configuration on from before it writes key.
 func after(r *request, from, key string) bool {
 	for _, o := range r.ops {
 		if o.key == key {
@@ -225,7 +225,7 @@ func boolInt(b bool) int {
 	return 0
 }
 
-// moved checks that nobody writes where the guest left, and that there was a reason.
+// moved checks that the guest no longer writes on another node, and that the move had a reason.
 func (c *checks) moved(r *request, g *guest, from, to string) {
 	s := c.s
 	s.result.Moves++
@@ -238,17 +238,17 @@ func (c *checks) moved(r *request, g *guest, from, to string) {
 	live, _ := s.store.data[model.LivePrefix+from].val.(model.Live)
 	recovery := live.Fenced && r.a.node.name != from
 	if from == "" || r.a.leavesAlone(g) {
-		return // a person's own doing
+		return // a user's own action
 	}
 	g.moves = append(g.moves, move{s.now, from, to, recovery})
-	errand, back := s.nodeNamed(from).errands > s.now, 1<<s.nodeNamed(to).i
+	errand, back := s.nodeNamed(from).movesAllowedUntil > s.now, 1<<s.nodeNamed(to).i
 	if errand {
 		g.homes |= 1 << s.nodeNamed(from).i
 	}
 	switch {
-	case recovery || s.scenario != nil || s.ruled() && g.id <= 101 || s.nodeNamed(from).unwell():
+	case recovery || s.scenario != nil || s.hasRule() && g.id <= 101 || s.nodeNamed(from).unhealthy():
 	case errand:
-	case g.homes&back != 0: // it returns, however late its node does
+	case g.homes&back != 0: // it returns to its previous node, however late that is back
 		g.homes &^= back
 	case g.movesAllowed > 0:
 		g.movesAllowed--
@@ -268,7 +268,7 @@ func (c *checks) acknowledged(rec record) {
 	}
 }
 
-// runs is told when a process can write from now on.
+// runs is called when a process becomes able to write.
 func (c *checks) runs(g *guest, q *qemu) {
 	s, n := c.s, q.n
 	if !hasKey(s.store.data, s.fileKey(n.name, g.id)) {
@@ -299,7 +299,7 @@ func (c *checks) reset(n *node, why string) {
 	}
 }
 
-// resetOrdered checks that the guard does not reset the node for a group that was frozen when it last looked.
+// resetOrdered checks that the guard does not reset the node for a group that was frozen at its last check.
 func (c *checks) resetOrdered(n *node, why string) {
 	for _, g := range n.groups {
 		if g.frozen && g.seenFrozen && why == "guest "+g.name+" cannot be frozen" {
@@ -308,8 +308,8 @@ func (c *checks) resetOrdered(n *node, why string) {
 	}
 }
 
-// rest checks the cluster after the faults: everything that is to run runs, once, and thawed.
-func (c *checks) rest() {
+// converged checks the cluster after the faults: every guest that should run has exactly one running process.
+func (c *checks) converged() {
 	s := c.s
 	res, _ := s.store.data[haResourcesKey].val.(*resources)
 	for _, g := range s.guests {
@@ -318,29 +318,29 @@ func (c *checks) rest() {
 			if q.writes() {
 				running++
 			}
-			if res.states[g.id] == pveconf.HAStarted && slices.Contains(g.resetOn(), q.sick) {
-				c.broken(ruleRest, "%s is %s and should have been reset", q, q.sick)
+			if res.states[g.id] == pveconf.HAStarted && slices.Contains(g.resetOn(), q.fault) {
+				c.broken(ruleConverged, "%s is %s and should have been reset", q, q.fault)
 			}
 		}
 		state := res.states[g.id]
 		switch {
 		case state == pveconf.HAStarted && running != 1 && !s.gaveUp(g) && !s.lostFor(g):
-			c.broken(ruleRest, "%s should be running but has %d running processes; %s", g.sid, running, s.describe(g))
+			c.broken(ruleConverged, "%s should be running but has %d running processes; %s", g.sid, running, s.describe(g))
 		case (state == pveconf.HAStopped || state == pveconf.HADisabled) && running != 0:
-			c.broken(ruleRest, "%s should be stopped but has %d running processes", g.sid, running)
+			c.broken(ruleConverged, "%s should be stopped but has %d running processes", g.sid, running)
 		}
 		if hasKey(s.store.data, model.IntentPrefix+g.id.String()) {
-			c.broken(ruleRest, "%s: a migration is still unresolved", g.sid)
+			c.broken(ruleConverged, "%s: a migration is still unresolved", g.sid)
 		}
 	}
 }
 
-// ruled: a rule is there, or was, or is to be.
-func (s *sim) ruled() bool {
-	return s.result.Placement != "" || slices.ContainsFunc(s.plan.Faults, func(f Fault) bool { return f.Kind == faultPersonRules })
+// hasRule reports whether the run has a placement rule at any time.
+func (s *sim) hasRule() bool {
+	return s.result.Placement != "" || slices.ContainsFunc(s.plan.Faults, func(f Fault) bool { return f.Kind == faultUserRules })
 }
 
-// placed checks the one rule that a cluster may have, once everybody is there.
+// placed checks the cluster's placement rule, if any, at the end of the run.
 func (c *checks) placed() {
 	s := c.s
 	where := func(g *guest) string {
@@ -366,14 +366,14 @@ func (c *checks) placed() {
 	}
 }
 
-// quiet checks that nothing changed in the last while.
+// quiet checks that nothing but renewals was written after since.
 func (c *checks) quiet(since time.Duration) {
 	if c.quietAt > since {
 		c.broken(ruleQuiet, "%s is still being written at %.1fs", c.quietBy, c.quietAt.Seconds())
 	}
 }
 
-// leavesAlone reports whether HA has nothing to do with the guest, so that whoever moves it is a person.
+// leavesAlone reports whether the guest is outside HA, so that only a user can move it.
 func (a *agent) leavesAlone(g *guest) bool {
 	res, _ := a.s.store.data[haResourcesKey].val.(*resources)
 	mode, _ := a.s.store.data[model.HAModeKey].val.(ha.Mode)

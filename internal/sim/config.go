@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// datacenter is datacenter.cfg, read.
+// datacenter is the parsed datacenter.cfg.
 type datacenter struct{ policy ha.Policy }
 
 // readDatacenter turns the file into the manager's policy.
@@ -67,7 +67,7 @@ func compileRules(all []pveconf.HARule, nodes []*node) *ruleSet {
 	return &ruleSet{set: rules.Compile(all, names)}
 }
 
-// loads is the guests with what they use at the moment.
+// loads returns the guests with their current load.
 func (a *agent) loads(guests []ha.Guest) []ha.Guest {
 	if a.s.scenario == nil {
 		return guests
@@ -80,7 +80,7 @@ func (a *agent) loads(guests []ha.Guest) []ha.Guest {
 	return out
 }
 
-// nodeLoad is what a node's guests use at the moment.
+// nodeLoad returns the current load of a node's guests.
 func (s *sim) nodeLoad(n *node) ha.Load {
 	var l ha.Load
 	for _, q := range n.qemus {
@@ -90,7 +90,7 @@ func (s *sim) nodeLoad(n *node) ha.Load {
 	return l
 }
 
-// gaveUp says that HA has given the guest up for a reason that is the guest's own: it was told not to start.
+// gaveUp reports whether the guest is in the error state because of injected start failures.
 func (s *sim) gaveUp(g *guest) bool {
 	st, ok := s.store.data[model.HAStatusPrefix+g.sid].val.(ha.Status)
 	return ok && st.State == ha.StatusError && strings.Contains(st.Reason, errFailed.Error())

@@ -7,17 +7,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// A container is a [qemu] too: the process stands for its storage daemon. Beside it, the node's kernel has the
-// container's page cache, which no freeze or kill stops. See "Containers" in internal/ha/guard/DESIGN.md.
+// A container is a [qemu] too: the process represents its storage daemon. The node's kernel also has the container's
+// page cache, which no freeze or kill stops. See "Containers" in internal/ha/guard/DESIGN.md.
 
 // Linux writes dirty data back between one flusher interval and dirty_expire_centisecs plus two intervals later.
 const (
-	writebackLeast = 5 * time.Second
-	writebackMost  = 40 * time.Second
+	minWritebackDelay = 5 * time.Second
+	maxWritebackDelay = 40 * time.Second
 )
 
-// unmountMost is how long an unmount may take to write back the cache.
-const unmountMost = 2 * time.Second
+// maxUnmountTime is how long an unmount may take to write back the cache.
+const maxUnmountTime = 2 * time.Second
 
 // drawContainers turns some guests of some clusters into containers. It has its own random numbers, so that it changes
 // nothing about the other clusters.
@@ -46,7 +46,7 @@ func (q *qemu) freezePayload() {
 	s := q.n.s
 	q.waitsForDaemon = !q.g.storage.reachable(q.n) || s.rng.chance(50)
 	stops := q.stops
-	s.after(s.rng.between(writebackLeast, writebackMost), &q.n.machine, func() {
+	s.after(s.rng.between(minWritebackDelay, maxWritebackDelay), &q.n.machine, func() {
 		if q.proc.up && q.frozen && q.stops == stops {
 			q.writeBack()
 		}
@@ -60,7 +60,7 @@ func (q *qemu) unmount() {
 		q.writeBack()
 		return
 	}
-	q.n.s.after(q.n.s.rng.between(0, unmountMost), &q.n.machine, q.writeBack)
+	q.n.s.after(q.n.s.rng.between(0, maxUnmountTime), &q.n.machine, q.writeBack)
 }
 
 // writeBack hands the cached data of a frozen or killed container to its loop device.
@@ -75,8 +75,8 @@ func (q *qemu) writeBack() {
 	}
 }
 
-// personRelocates has a person ask HA to migrate a container.
-func (s *sim) personRelocates(a *agent, g *guest, target *node) {
+// userRelocates makes a user ask HA to migrate a container.
+func (s *sim) userRelocates(a *agent, g *guest, target *node) {
 	if a.view.res.states[g.id] == "" {
 		return
 	}
@@ -84,5 +84,5 @@ func (s *sim) personRelocates(a *agent, g *guest, target *node) {
 	g.movesAllowed++
 	s.trace(a.node, "a user migrates %s to %s", g.sid, target.name)
 	command := ha.Command{Kind: ha.CommandMigrate, Target: target.name}
-	a.txn([]cond{{key, a.node.mirror[key].mod}}, []op{{key, command}}, func(reply) {})
+	a.txn([]cond{{key, a.node.cache[key].mod}}, []op{{key, command}}, func(reply) {})
 }

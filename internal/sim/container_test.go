@@ -7,11 +7,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// isolatedContainers cuts a node off for a minute in a cluster that has only containers. Their storage has no late
+// isolatedContainers isolates a node for a minute in a cluster that has only containers. Their storage has no late
 // writes, locks or fencing of its own.
 func isolatedContainers(seed uint64, mutation string) *sim {
 	outage := Fault{At: time.Minute, Kind: faultIsolate, Node: int(seed % 2), For: time.Minute}
-	s := newLife(Options{Seed: seed, Given: true, Faults: []Fault{outage}, Mutation: mutation})
+	s := newSim(Options{Seed: seed, Given: true, Faults: []Fault{outage}, Mutation: mutation})
 	for _, st := range s.storages {
 		st.lateWrites, st.locks = false, false
 	}
@@ -20,7 +20,7 @@ func isolatedContainers(seed uint64, mutation string) *sim {
 	}
 	s.fencing = false
 	s.makeStore()
-	s.live()
+	s.run()
 	return s
 }
 

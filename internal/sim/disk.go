@@ -8,30 +8,30 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// storage is what disks stand on, reachable from every node.
+// storage is a shared storage.
 type storage struct {
 	s    *sim
 	name string
-	// lateWrites: what a node has handed to the network may arrive long after its process was frozen or died,
-	// as long as the node's kernel lives. Such a storage says so, and its guests' nodes are reset at the deadline.
+	// lateWrites means that a write can arrive long after its process was frozen or died, as long as the node's kernel
+	// runs. Such a storage is declared that way, so its guests' nodes are reset at the deadline.
 	lateWrites bool
-	// userSpace: QEMU is the client, so the guard can block the guest's connections in place of the reset.
+	// userSpace means that QEMU is the client, so the guard can block the guest's connections instead of resetting the
+	// node.
 	userSpace bool
-	// locks: an image is locked by the QEMU that has it open.
-	locks bool
-	// rbd: it can refuse a node (a blocklist).
-	cut   []int          // by node: how many faults keep it from the storage
-	pills map[int]uint64 // by node: the epoch written for its guard
-	// refused is how long a node's writes have been refused (a blocklist): by node, true time of the entry.
-	refused map[int]time.Duration
-	rbd     bool
+	// locks means that an image is locked by the QEMU that has it open.
+	locks        bool
+	disconnected []int          // by node: the number of faults that disconnect it from the storage
+	markers      map[int]uint64 // by node: the epoch in its fence marker
+	// blocklisted has the true time of each node's blocklist entry. Only an rbd storage has any.
+	blocklisted map[int]time.Duration
+	rbd         bool
 }
 
 func (st *storage) reachable(n *node) bool {
-	return n.machine.up && st.cut[n.i] == 0
+	return n.machine.up && st.disconnected[n.i] == 0
 }
 
-// storage finds a storage by its name, or the pill's path, which is the same here.
+// storage finds a storage by its name, which is also the path of its fence markers.
 func (s *sim) storage(name string) *storage {
 	for _, st := range s.storages {
 		if st.name == name {
@@ -48,26 +48,26 @@ type guest struct {
 	sid     string
 	conf    *guestConf
 	storage *storage
-	// qemus are its processes anywhere, in the order of their start.
+	// qemus are its processes on all nodes, in start order.
 	qemus []*qemu
-	// newest is the process that wrote last: nobody else's memory goes with the disk.
+	// newest is the process that wrote last. Only its memory matches the disk.
 	newest *qemu
-	locked *qemu // who has the image open
-	// faults
-	failStarts   int // so many starts fail yet
-	failMoves    int
-	failsOn      string // starts fail there alone; "" for everywhere
-	wontStop     bool
-	downAt       time.Duration // when it stopped running; 0 while it runs
-	strike       *moveStrike   // a fault that waits for a phase of a migration
-	movesAllowed int           // by people; each allows one
-	homes        int           // bits of the nodes that it left because of what people did there
-	moves        []move
-	load         ha.Load
-	outages      []outage
+	locked *qemu // the process that has the image open
+	// Injected faults.
+	failStarts     int // the number of starts that will still fail
+	failMoves      int
+	failsOn        string // the only node where starts fail; "" for all
+	wontStop       bool
+	downAt         time.Duration   // when it stopped running; 0 while it runs
+	migrationFault *migrationFault // a fault that waits for a phase of a migration
+	movesAllowed   int             // the number of moves that users or failed starts justify
+	homes          int             // bitmap of the nodes that it left for maintenance or a shutdown
+	moves          []move
+	load           ha.Load
+	outages        []outage
 }
 
-// guestConf is a guest's file.
+// guestConf is a guest's configuration.
 type guestConf struct {
 	memoryMiB int64
 	cpus      int
@@ -75,7 +75,7 @@ type guestConf struct {
 	lock      string
 }
 
-// canWrite is called when q can write from now on, and asks the disk whether anybody else can.
+// canWrite is called when q becomes able to write, and checks that no other process can.
 func (g *guest) canWrite(q *qemu) {
 	if g.storage.refuses(q.n, q.started) {
 		return
@@ -102,24 +102,24 @@ func (g *guest) canWrite(q *qemu) {
 	g.s.check.runs(g, q)
 }
 
-// stopsWriting is called when q, which wrote, cannot any more; unclean says that writes may be under way.
+// stopsWriting is called when q can no longer write. unclean means that writes may be in flight.
 func (g *guest) stopsWriting(q *qemu, unclean bool) {
 	if res, ok := g.s.store.data[haResourcesKey].val.(*resources); ok && res.states[g.id] == pveconf.HAStarted {
-		g.downAt = g.s.now // who is to stand still is not down
+		g.downAt = g.s.now // only a guest that should run counts as down
 	}
 	if unclean {
 		g.inFlight(q)
 	}
 }
 
-// swept is the longest that what a dead process or a dead machine had handed out is under way while nothing is wrong with the network.
-const swept = 50 * time.Millisecond
+// maxDeadWriteDelay is how long the writes of a dead process or machine stay in flight on a healthy network.
+const maxDeadWriteDelay = 50 * time.Millisecond
 
-// inFlight delivers a write of q that was under way when q was frozen or died. How long it takes is the storage's worst: what a
-// frozen node's kernel has is sent again when the network heals, as long as the kernel lives.
+// inFlight delivers a write that was in flight when q was frozen or died, with up to the storage's worst delay. A
+// frozen guest's kernel retransmits when the network heals, as long as the kernel runs.
 func (g *guest) inFlight(q *qemu) {
 	s, n := g.s, q.n
-	boots, most := n.boots, swept
+	boots, most := n.boots, maxDeadWriteDelay
 	switch {
 	case !q.frozen || !n.machine.up:
 	case g.storage.lateWrites && !s.store.quorate(n):
@@ -131,14 +131,14 @@ func (g *guest) inFlight(q *qemu) {
 	stops := q.stops
 	var deliver func()
 	deliver = func() {
-		if most == swept || n.machine.up && n.boots == boots && q.stops == stops && !q.cg.holds(deliver) {
+		if most == maxDeadWriteDelay || n.machine.up && n.boots == boots && q.stops == stops && !q.cg.holds(deliver) {
 			g.arrives(q)
 		}
 	}
 	s.after(s.rng.between(0, most), nil, deliver)
 }
 
-// arrives is a late write at the disk.
+// arrives applies a late write to the disk.
 func (g *guest) arrives(q *qemu) {
 	if g.storage.refuses(q.n, q.started) {
 		return
@@ -149,8 +149,8 @@ func (g *guest) arrives(q *qemu) {
 	}
 }
 
-// refuses reports whether the storage takes nothing from what the node had open before the entry was made.
+// refuses reports whether the node's blocklist entry covers a connection that was opened at since.
 func (st *storage) refuses(n *node, since time.Duration) bool {
-	at, ok := st.refused[n.i]
+	at, ok := st.blocklisted[n.i]
 	return ok && since <= at
 }

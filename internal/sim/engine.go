@@ -5,41 +5,41 @@ import (
 	"time"
 )
 
-// process is something that can die and stand still: an agent, a guard, a QEMU, a machine's store member.
+// process is something that can die or be paused: an agent, a guard, a QEMU or a machine.
 type process struct {
-	up      bool
-	life    uint32 // counts its lives; events of an earlier one are dropped
-	stopped int    // how many reasons there are for it to stand still
-	waiting []func()
+	up          bool
+	incarnation uint32 // changes with each start and exit; events of another incarnation are dropped
+	stopped     int    // the number of active pauses
+	waiting     []func()
 }
 
-// runs reports whether the process would carry out an event now.
+// runs reports whether the process would execute an event now.
 func (p *process) runs() bool { return p.up && p.stopped == 0 }
 
 func (p *process) begin() {
 	p.up, p.stopped, p.waiting = true, 0, nil
-	p.life++
+	p.incarnation++
 }
 
 func (p *process) end() {
 	p.up, p.waiting = false, nil
-	p.life++
+	p.incarnation++
 }
 
-// event is something that happens at a time, to a process or (nil) to the world.
+// event is scheduled work of a process or, if p is nil, of the world.
 type event struct {
-	at   time.Duration
-	seq  uint64
-	p    *process
-	life uint32
-	do   func()
+	at          time.Duration
+	seq         uint64
+	p           *process
+	incarnation uint32
+	do          func()
 }
 
 func (e *event) before(o *event) bool {
 	return e.at < o.at || e.at == o.at && e.seq < o.seq
 }
 
-// queue is a binary heap: events of the same time keep their order.
+// queue is a 4-ary heap. Events of the same time keep their order.
 type queue struct {
 	heap []event
 	seq  uint64
@@ -73,7 +73,7 @@ func (q *queue) pop() event {
 	return top
 }
 
-// sink puts e in from the top. The heap has four children a node: half as deep as with two.
+// sink sifts e down from the root. With four children per node, the heap is half as deep as a binary one.
 func (q *queue) sink(e event) {
 	h, i := q.heap, 0
 	for {
@@ -104,18 +104,18 @@ type engine struct {
 	rng    rng
 }
 
-// at has do happen to p at a time; p nil is the world.
+// at schedules do for p at time t; a nil p is the world.
 func (e *engine) at(t time.Duration, p *process, do func()) {
 	ev := event{at: max(t, e.now), p: p, do: do}
 	if p != nil {
-		ev.life = p.life
+		ev.incarnation = p.incarnation
 	}
 	e.queue.push(ev)
 }
 
 func (e *engine) after(d time.Duration, p *process, do func()) { e.at(e.now+d, p, do) }
 
-// step carries out the next event and reports false when there is none before end.
+// step executes the next event, and returns false if there is none before end.
 func (e *engine) step(end time.Duration) bool {
 	if len(e.queue.heap) == 0 || e.queue.heap[0].at > end {
 		return false
@@ -124,7 +124,7 @@ func (e *engine) step(end time.Duration) bool {
 	e.now = ev.at
 	e.events++
 	if p := ev.p; p != nil {
-		if !p.up || p.life != ev.life {
+		if !p.up || p.incarnation != ev.incarnation {
 			return true
 		}
 		if p.stopped > 0 {
@@ -136,10 +136,10 @@ func (e *engine) step(end time.Duration) bool {
 	return true
 }
 
-// stop has a process stand still until it was resumed as often.
+// stop pauses a process until a matching resume.
 func (e *engine) stop(p *process) { p.stopped++ }
 
-// resume lets it go on: what happened to it meanwhile happens now, in order.
+// resume ends one pause. After the last, the deferred events run in order.
 func (e *engine) resume(p *process) {
 	if p.stopped == 0 {
 		return
@@ -155,7 +155,7 @@ func (e *engine) resume(p *process) {
 	}
 }
 
-// rng is a splitmix64: small, fast, and the same everywhere.
+// rng is a splitmix64 generator: small, fast and portable.
 type rng struct{ state uint64 }
 
 func newRNG(seed uint64) rng { return rng{state: seed*0x9e3779b97f4a7c15 + 0x1234567} }
@@ -182,7 +182,7 @@ func (r *rng) between(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(r.n(int(hi-lo)))
 }
 
-// chance is true in percent of all cases.
+// chance returns true with a probability of percent.
 func (r *rng) chance(percent int) bool { return r.n(100) < percent }
 
 // clock is a node's CLOCK_BOOTTIME: it starts at boot and runs faster than true time by ppm.
@@ -196,7 +196,7 @@ func (c clock) read(now time.Duration) time.Duration {
 	return d + time.Duration(int64(d)/1000*c.ppm/1000)
 }
 
-// when is the true time at which the clock shows local, or the moment after.
+// when returns the true time at which the clock reaches local, rounded up.
 func (c clock) when(local time.Duration) time.Duration {
 	d := time.Duration(int64(local) / (1_000_000 + c.ppm) * 1_000_000)
 	d += time.Duration(int64(local) % (1_000_000 + c.ppm) * 1_000_000 / (1_000_000 + c.ppm))

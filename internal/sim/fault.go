@@ -13,57 +13,57 @@ type Kind string
 
 // The kinds of faults.
 const (
-	faultCrash         Kind = "node-crash"
-	faultPower         Kind = "power-loss"
-	faultReboot        Kind = "reboot"
-	faultAgentKill     Kind = "agent-kill"
-	faultAgentPause    Kind = "agent-pause"
-	faultGuardKill     Kind = "guard-kill"
-	faultGuardPause    Kind = "guard-pause"
-	faultIsolate       Kind = "partition-node"
-	faultSplit         Kind = "partition-split"
-	faultPair          Kind = "partition-pair"
-	faultOneWay        Kind = "partition-one-way"
-	faultFlap          Kind = "partition-flapping"
-	faultLoss          Kind = "loss"
-	faultDelay         Kind = "delay-and-reorder"
-	faultDuplicate     Kind = "duplicate"
-	faultWallClock     Kind = "wall-clock-jump"
-	faultLeader        Kind = "store-leader-lost"
-	faultSlowDisk      Kind = "store-slow-disk"
-	faultLostAnswer    Kind = "store-lost-answer"
-	faultBMCSilent     Kind = "bmc-silent"
-	faultBMCLies       Kind = "bmc-off-too-early"
-	faultBMCWrong      Kind = "bmc-of-another-node"
-	faultDogLate       Kind = "watchdog-late"
-	faultDogDead       Kind = "watchdog-never"
-	faultBlocklistLate Kind = "blocklist-late"
-	faultStorageCut    Kind = "storage-cut"
-	faultSlowKill      Kind = "process-slow-to-die"
-	faultQEMUCrash     Kind = "qemu-crash"
-	faultStartFails    Kind = "start-fails"
-	faultMoveFails     Kind = "migration-fails"
-	faultPersonStart   Kind = "person-starts"
-	faultPersonStop    Kind = "person-stops"
-	faultPersonMove    Kind = "person-moves"
-	faultPersonHA      Kind = "person-edits-resources"
-	faultIsolateMove   Kind = "partition-during-migration"
-	faultMovePhase     Kind = "migration-struck-at-a-phase"
-	faultSlowApply     Kind = "store-member-lags"
-	faultCutSlowFreeze Kind = "partition-and-slow-freeze"
-	faultWhole         Kind = "partition-whole"
-	faultPersonRules   Kind = "person-edits-rules"
-	faultPersonCommand Kind = "person-commands"
-	faultPanic         Kind = "guest-panics"
-	faultSilent        Kind = "guest-agent-silent"
-	faultGuestNetwork  Kind = "guest-network-down"
-	faultOrderly       Kind = "orderly-end"
-	faultMaintenance   Kind = "maintenance"
-	faultDisarm        Kind = "disarm"
-	faultActionFails   Kind = "action-keeps-failing"
+	faultCrash             Kind = "node-crash"
+	faultPower             Kind = "power-loss"
+	faultReboot            Kind = "reboot"
+	faultAgentKill         Kind = "agent-kill"
+	faultAgentPause        Kind = "agent-pause"
+	faultGuardKill         Kind = "guard-kill"
+	faultGuardPause        Kind = "guard-pause"
+	faultIsolate           Kind = "partition-node"
+	faultSplit             Kind = "partition-split"
+	faultPair              Kind = "partition-pair"
+	faultOneWay            Kind = "partition-one-way"
+	faultFlap              Kind = "partition-flapping"
+	faultLoss              Kind = "loss"
+	faultDelay             Kind = "delay-and-reorder"
+	faultDuplicate         Kind = "duplicate"
+	faultWallClock         Kind = "wall-clock-jump"
+	faultLeader            Kind = "store-leader-lost"
+	faultSlowDisk          Kind = "store-slow-disk"
+	faultLostAnswer        Kind = "store-lost-answer"
+	faultBMCUnresponsive   Kind = "bmc-silent"
+	faultBMCEarlyOff       Kind = "bmc-off-too-early"
+	faultBMCWrong          Kind = "bmc-of-another-node"
+	faultWatchdogLate      Kind = "watchdog-late"
+	faultWatchdogDead      Kind = "watchdog-never"
+	faultBlocklistLate     Kind = "blocklist-late"
+	faultStorageLoss       Kind = "storage-cut"
+	faultSlowKill          Kind = "process-slow-to-die"
+	faultQEMUCrash         Kind = "qemu-crash"
+	faultStartFails        Kind = "start-fails"
+	faultMoveFails         Kind = "migration-fails"
+	faultUserStart         Kind = "person-starts"
+	faultUserStop          Kind = "person-stops"
+	faultUserMigrate       Kind = "person-moves"
+	faultUserHA            Kind = "person-edits-resources"
+	faultIsolateMove       Kind = "partition-during-migration"
+	faultMovePhase         Kind = "migration-struck-at-a-phase"
+	faultSlowApply         Kind = "store-member-lags"
+	faultIsolateSlowFreeze Kind = "partition-and-slow-freeze"
+	faultWhole             Kind = "partition-whole"
+	faultUserRules         Kind = "person-edits-rules"
+	faultUserCommand       Kind = "person-commands"
+	faultPanic             Kind = "guest-panics"
+	faultGuestAgentHangs   Kind = "guest-agent-silent"
+	faultGuestNetwork      Kind = "guest-network-down"
+	faultShutdown          Kind = "orderly-end"
+	faultMaintenance       Kind = "maintenance"
+	faultDisarm            Kind = "disarm"
+	faultActionFails       Kind = "action-keeps-failing"
 )
 
-// Fault is one thing that goes wrong, or that a person does.
+// Fault is one injected fault or user action.
 type Fault struct {
 	At   time.Duration `json:"at_ns"`
 	Kind Kind          `json:"kind"`
@@ -73,7 +73,7 @@ type Fault struct {
 	Node  int `json:"node"`
 	Peer  int `json:"peer,omitempty"`
 	Guest int `json:"guest,omitempty"`
-	// Seed is of the fault's own random numbers.
+	// Seed seeds the fault's own random numbers.
 	Seed uint64 `json:"seed,omitempty"`
 }
 
@@ -81,10 +81,10 @@ func (f Fault) String() string {
 	return fmt.Sprintf("%8.3fs %-27s n%d peer n%d guest %d for %.3fs", f.At.Seconds(), f.Kind, f.Node+1, f.Peer+1, f.Guest, f.For.Seconds())
 }
 
-// Plan is all that goes wrong in a life.
+// Plan holds all faults of a run.
 type Plan struct {
 	Faults []Fault `json:"faults"`
-	// Over is when everything is healed, and Bound how long the cluster then has to come to rest.
+	// Over is when all faults are healed, and Bound how long the cluster then has to converge.
 	Over  time.Duration `json:"over_ns"`
 	Bound time.Duration `json:"bound_ns"`
 }
@@ -117,39 +117,39 @@ func weighted() []struct {
 		{faultLeader, 5},
 		{faultSlowDisk, 4},
 		{faultLostAnswer, 8},
-		{faultBMCSilent, 4},
-		{faultBMCLies, 3},
+		{faultBMCUnresponsive, 4},
+		{faultBMCEarlyOff, 3},
 		{faultBMCWrong, 6},
-		{faultDogLate, 3},
-		{faultDogDead, 4},
+		{faultWatchdogLate, 3},
+		{faultWatchdogDead, 4},
 		{faultBlocklistLate, 2},
-		{faultStorageCut, 3},
+		{faultStorageLoss, 3},
 		{faultSlowKill, 3},
 		{faultQEMUCrash, 6},
 		{faultStartFails, 4},
 		{faultMoveFails, 2},
-		{faultPersonStart, 4},
-		{faultPersonStop, 4},
-		{faultPersonMove, 16},
-		{faultPersonHA, 9},
+		{faultUserStart, 4},
+		{faultUserStop, 4},
+		{faultUserMigrate, 16},
+		{faultUserHA, 9},
 		{faultIsolateMove, 6},
 		{faultMovePhase, 14},
 		{faultSlowApply, 8},
-		{faultCutSlowFreeze, 4},
+		{faultIsolateSlowFreeze, 4},
 		{faultWhole, 3},
 		{faultAgentKill, 8}, // a second share, since each upgrade restarts all agents
-		{faultPersonRules, 5},
-		{faultPersonCommand, 8},
+		{faultUserRules, 5},
+		{faultUserCommand, 8},
 		{faultPanic, 3},
-		{faultSilent, 3},
+		{faultGuestAgentHangs, 3},
 		{faultGuestNetwork, 4},
-		{faultOrderly, 16},
+		{faultShutdown, 16},
 		{faultMaintenance, 6},
 		{faultDisarm, 6},
 	}
 }
 
-// makePlan draws the faults of a life: none in a few, many at once in some.
+// makePlan draws the faults of a run. A few runs have none, and some have many at once.
 func makePlan(s *sim, r *rng) Plan {
 	p := Plan{Over: s.end - 210*time.Second, Bound: 150 * time.Second}
 	if p.Over < 60*time.Second {
@@ -190,7 +190,7 @@ func makePlan(s *sim, r *rng) Plan {
 	return p
 }
 
-// lengthOf draws how long a fault lasts: often about as long as a lease, where everything is decided.
+// lengthOf draws a fault's duration. It is often close to the lease, where the critical races are.
 func lengthOf(r *rng) time.Duration {
 	switch x := r.n(100); {
 	case x < 30:
@@ -202,13 +202,13 @@ func lengthOf(r *rng) time.Duration {
 	}
 }
 
-// inject does one fault, and schedules its end.
+// inject applies one fault, and schedules its end.
 func (s *sim) inject(f *Fault) {
 	n := s.nodes[f.Node%len(s.nodes)]
 	r := newRNG(f.Seed)
 	s.count(f.Kind)
 	s.trace(nil, "FAULT %s", f)
-	undo := s.strike(f, n, &r)
+	undo := s.applyFault(f, n, &r)
 	if undo == nil {
 		return
 	}
@@ -218,8 +218,8 @@ func (s *sim) inject(f *Fault) {
 	})
 }
 
-// strike does a fault and returns what undoes it, nil if nothing need be.
-func (s *sim) strike(f *Fault, n *node, r *rng) (undo func()) {
+// applyFault applies a fault, and returns the function that undoes it, or nil.
+func (s *sim) applyFault(f *Fault, n *node, r *rng) (undo func()) {
 	switch f.Kind {
 	case faultCrash:
 		n.crash()
@@ -242,41 +242,41 @@ func (s *sim) strike(f *Fault, n *node, r *rng) (undo func()) {
 		}
 		return s.pause(&n.agentProc, true)
 	case faultGuardKill:
-		if n.dog.dead || n.dog.late > 0 {
+		if n.watchdog.dead || n.watchdog.late > 0 {
 			return nil // as below
 		}
 		n.killGuard()
 		s.after(r.between(200*time.Millisecond, 8*time.Second), &n.machine, n.startGuard)
 	case faultGuardPause:
-		if n.dog.dead || n.dog.late > 0 {
+		if n.watchdog.dead || n.watchdog.late > 0 {
 			return nil // more than the design promises to survive
 		}
 		return s.pause(&n.guardProc, false)
-	case faultDogLate, faultDogDead:
-		return s.strikeDog(f, n, r)
-	case faultBMCSilent, faultBMCLies, faultBMCWrong, faultBlocklistLate:
-		return s.strikeFence(f, n, r)
-	case faultQEMUCrash, faultStartFails, faultMoveFails, faultPersonStart, faultPersonStop, faultPersonMove, faultPersonHA, faultIsolateMove, faultMovePhase,
-		faultPersonCommand, faultPanic, faultSilent:
-		return s.strikeGuest(f, r)
-	case faultPersonRules:
-		s.personRules(f, r)
+	case faultWatchdogLate, faultWatchdogDead:
+		return s.faultWatchdog(f, n, r)
+	case faultBMCUnresponsive, faultBMCEarlyOff, faultBMCWrong, faultBlocklistLate:
+		return s.faultFence(f, n, r)
+	case faultQEMUCrash, faultStartFails, faultMoveFails, faultUserStart, faultUserStop, faultUserMigrate, faultUserHA, faultIsolateMove, faultMovePhase,
+		faultUserCommand, faultPanic, faultGuestAgentHangs:
+		return s.faultGuest(f, r)
+	case faultUserRules:
+		s.userSetsRule(f, r)
 	case faultGuestNetwork:
 		return n.lose(&n.lost.network)
-	case faultOrderly:
-		s.endNode(f, n, r)
+	case faultShutdown:
+		s.userShutsDown(f, n, r)
 	case faultMaintenance:
 		return s.maintain(f, n)
 	case faultActionFails:
 		return s.sabotage(f, r)
 	case faultDisarm:
 		return s.disarm(f, n, r)
-	case faultStorageCut, faultSlowKill, faultCutSlowFreeze:
-		return s.strikeStorage(f, n, r)
+	case faultStorageLoss, faultSlowKill, faultIsolateSlowFreeze:
+		return s.faultStorage(f, n, r)
 	case faultLeader, faultSlowDisk, faultLostAnswer, faultDuplicate, faultWallClock, faultSlowApply:
-		return s.strikeStore(f, n, r)
+		return s.faultStore(f, n, r)
 	default:
-		return s.strikeNet(f, n, r)
+		return s.faultNetwork(f, n, r)
 	}
 	return nil
 }
@@ -286,13 +286,13 @@ func (s *sim) pause(p *process, member bool) func() {
 	if !p.up {
 		return nil
 	}
-	life := p.life
+	incarnation := p.incarnation
 	s.stop(p)
 	if member {
 		s.changed()
 	}
 	return func() {
-		if p.up && p.life == life {
+		if p.up && p.incarnation == incarnation {
 			s.resume(p)
 			if member {
 				s.changed()
@@ -301,7 +301,7 @@ func (s *sim) pause(p *process, member bool) func() {
 	}
 }
 
-// pauseAtCommit stops the agent at the worst moment: its next renewal is committed, and it has not got the answer.
+// pauseAtCommit pauses the agent at the worst moment: after its next renewal commits, and before the response arrives.
 func (s *sim) pauseAtCommit(n *node) func() {
 	var undo func()
 	n.atCommit = func() { undo = s.pause(&n.agentProc, true) }
@@ -313,7 +313,7 @@ func (s *sim) pauseAtCommit(n *node) func() {
 	}
 }
 
-// changed tells whoever looks at who lives and who is linked.
+// changed must be called when a process or link changes state.
 func (s *sim) changed() { s.store.topology() }
 
 func (n *node) killGuard() {
@@ -326,61 +326,61 @@ func (n *node) killGuard() {
 	n.guard = nil
 }
 
-func (s *sim) strikeDog(f *Fault, n *node, r *rng) func() {
+func (s *sim) faultWatchdog(f *Fault, n *node, r *rng) func() {
 	if n.guardProc.stopped > 0 || !n.guardProc.up {
 		return nil
 	}
-	if f.Kind == faultDogLate {
-		n.dog.late = r.between(10*time.Millisecond, 400*time.Millisecond)
-		return func() { n.dog.late = 0 }
+	if f.Kind == faultWatchdogLate {
+		n.watchdog.late = r.between(10*time.Millisecond, 400*time.Millisecond)
+		return func() { n.watchdog.late = 0 }
 	}
-	n.dog.dead = true
+	n.watchdog.dead = true
 	heal := func() {}
 	if r.chance(80) {
-		heal = s.cutLinks(func(a, b *node) bool { return a == n || b == n })
+		heal = s.partition(func(a, b *node) bool { return a == n || b == n })
 	}
 	return func() {
-		n.dog.dead = false
+		n.watchdog.dead = false
 		n.watchDog()
 		heal()
 	}
 }
 
-func (s *sim) strikeFence(f *Fault, n *node, r *rng) func() {
+func (s *sim) faultFence(f *Fault, n *node, r *rng) func() {
 	switch f.Kind {
-	case faultBMCSilent, faultBMCWrong:
-		return s.strikeBMC(f, n, r)
-	case faultBMCLies:
-		n.bmc.lies = r.between(50*time.Millisecond, 400*time.Millisecond)
-		return func() { n.bmc.lies = 0 }
+	case faultBMCUnresponsive, faultBMCWrong:
+		return s.faultBMC(f, n, r)
+	case faultBMCEarlyOff:
+		n.bmc.earlyOff = r.between(50*time.Millisecond, 400*time.Millisecond)
+		return func() { n.bmc.earlyOff = 0 }
 	default:
 		s.blocklistLate = r.between(time.Second, 8*time.Second)
 		return func() { s.blocklistLate = 0 }
 	}
 }
 
-// strikeBMC takes a node's BMC away, or puts one in its place that belongs to a machine outside the cluster which is off; in half of all
-// cases the node cannot be heard either.
-func (s *sim) strikeBMC(f *Fault, n *node, r *rng) func() {
+// faultBMC makes a node's BMC unresponsive, or replaces it with that of a powered-off machine outside the cluster. In
+// half of the cases, the node is also isolated.
+func (s *sim) faultBMC(f *Fault, n *node, r *rng) func() {
 	heal := func() {}
 	if r.chance(50) {
-		heal = s.cutLinks(func(a, b *node) bool { return a == n || b == n })
+		heal = s.partition(func(a, b *node) bool { return a == n || b == n })
 	}
-	if f.Kind == faultBMCSilent {
-		n.bmc.silent = true
+	if f.Kind == faultBMCUnresponsive {
+		n.bmc.unresponsive = true
 	} else {
-		n.bmc.wrong = &bmc{saysOff: max(1, s.now)}
+		n.bmc.wrong = &bmc{offSince: max(1, s.now)}
 	}
 	return func() {
-		n.bmc.silent, n.bmc.wrong = false, nil
+		n.bmc.unresponsive, n.bmc.wrong = false, nil
 		heal()
 	}
 }
 
-func (s *sim) strikeStorage(f *Fault, n *node, r *rng) func() {
-	if f.Kind == faultCutSlowFreeze {
+func (s *sim) faultStorage(f *Fault, n *node, r *rng) func() {
+	if f.Kind == faultIsolateSlowFreeze {
 		n.freezeSlow = r.between(500*time.Millisecond, 3*time.Second)
-		heal := s.cutLinks(func(a, b *node) bool { return a == n || b == n })
+		heal := s.partition(func(a, b *node) bool { return a == n || b == n })
 		return func() {
 			n.freezeSlow = 0
 			heal()
@@ -394,15 +394,15 @@ func (s *sim) strikeStorage(f *Fault, n *node, r *rng) func() {
 		return func() { n.killSlow, n.freezeSlow = 0, 0 }
 	}
 	st := s.storages[f.Peer%len(s.storages)]
-	st.cut[n.i]++
+	st.disconnected[n.i]++
 	back := n.lose(&n.lost.storage)
 	return func() {
-		st.cut[n.i]--
+		st.disconnected[n.i]--
 		back()
 	}
 }
 
-func (s *sim) strikeStore(f *Fault, n *node, r *rng) func() {
+func (s *sim) faultStore(f *Fault, n *node, r *rng) func() {
 	st := s.store
 	switch f.Kind {
 	case faultLeader:
@@ -427,26 +427,26 @@ func (s *sim) strikeStore(f *Fault, n *node, r *rng) func() {
 	return nil
 }
 
-func (s *sim) strikeNet(f *Fault, n *node, r *rng) func() {
+func (s *sim) faultNetwork(f *Fault, n *node, r *rng) func() {
 	peer := s.nodes[f.Peer%len(s.nodes)]
 	switch f.Kind {
 	case faultIsolate:
-		return s.cutLinks(func(a, b *node) bool { return a == n || b == n })
+		return s.partition(func(a, b *node) bool { return a == n || b == n })
 	case faultWhole:
-		return s.cutLinks(func(a, b *node) bool { return true })
+		return s.partition(func(a, b *node) bool { return true })
 	case faultSplit:
 		side := make([]bool, len(s.nodes))
 		for i := range side {
 			side[i] = r.chance(50)
 		}
-		return s.cutLinks(func(a, b *node) bool { return side[a.i] != side[b.i] })
+		return s.partition(func(a, b *node) bool { return side[a.i] != side[b.i] })
 	case faultPair:
-		return s.cutLinks(func(a, b *node) bool { return a == n && b == peer || a == peer && b == n })
+		return s.partition(func(a, b *node) bool { return a == n && b == peer || a == peer && b == n })
 	case faultOneWay:
 		if r.chance(50) {
-			return s.cutLinks(func(a, _ *node) bool { return a == n })
+			return s.partition(func(a, _ *node) bool { return a == n })
 		}
-		return s.cutLinks(func(_, b *node) bool { return b == n })
+		return s.partition(func(_, b *node) bool { return b == n })
 	case faultFlap:
 		s.flap(n, s.now+f.For, r)
 	case faultLoss, faultDelay:
@@ -471,14 +471,14 @@ func (s *sim) strikeNet(f *Fault, n *node, r *rng) func() {
 	return nil
 }
 
-// cutLinks cuts the directions chosen and returns what heals them.
-func (s *sim) cutLinks(which func(from, to *node) bool) func() {
+// partition disconnects the selected directions, and returns the function that heals them.
+func (s *sim) partition(which func(from, to *node) bool) func() {
 	var cut []*link
 	for _, a := range s.nodes {
 		for _, b := range s.nodes {
 			if a != b && which(a, b) {
 				l := s.link(a, b)
-				l.cut++
+				l.down++
 				cut = append(cut, l)
 			}
 		}
@@ -486,26 +486,26 @@ func (s *sim) cutLinks(which func(from, to *node) bool) func() {
 	s.changed()
 	return func() {
 		for _, l := range cut {
-			l.cut--
+			l.down--
 		}
 		s.changed()
 	}
 }
 
-// flap cuts a node off and lets it back, over and over.
+// flap repeatedly isolates and reconnects a node.
 func (s *sim) flap(n *node, until time.Duration, r *rng) {
 	if s.now >= min(until, s.plan.Over) {
 		return
 	}
-	heal := s.cutLinks(func(a, b *node) bool { return a == n || b == n })
+	heal := s.partition(func(a, b *node) bool { return a == n || b == n })
 	s.after(r.between(200*time.Millisecond, 4*time.Second), nil, func() {
 		heal()
 		s.after(r.between(100*time.Millisecond, 3*time.Second), nil, func() { s.flap(n, until, r) })
 	})
 }
 
-// strikeGuest is what happens to a guest, and what people do.
-func (s *sim) strikeGuest(f *Fault, r *rng) func() {
+// faultGuest applies a guest's fault or a user's action.
+func (s *sim) faultGuest(f *Fault, r *rng) func() {
 	g := s.guests[f.Guest%len(s.guests)]
 	switch f.Kind {
 	case faultQEMUCrash:
@@ -513,39 +513,39 @@ func (s *sim) strikeGuest(f *Fault, r *rng) func() {
 			q.end("crashed")
 			break
 		}
-	case faultPersonCommand:
-		s.personCommands(f, g, r)
+	case faultUserCommand:
+		s.userCommands(f, g, r)
 	case faultPanic:
-		g.sicken(ha.SickPanicked, 50*time.Millisecond)
-	case faultSilent:
-		g.sicken(ha.SickSilent, r.between(time.Second, 10*time.Second))
+		g.injectFault(ha.SickPanicked, 50*time.Millisecond)
+	case faultGuestAgentHangs:
+		g.injectFault(ha.SickSilent, r.between(time.Second, 10*time.Second))
 	case faultStartFails:
 		g.failStarts += 1 + r.n(3)
 	case faultMoveFails:
 		g.failMoves++
-		s.personMoves(g, r)
-	case faultPersonMove:
-		s.personMoves(g, r)
+		s.userMigrates(g, r)
+	case faultUserMigrate:
+		s.userMigrates(g, r)
 	case faultMovePhase:
-		g.strike = &moveStrike{phase: movePhase(r.n(int(phases))), seed: r.next(), length: f.For}
-		s.personMoves(g, r)
+		g.migrationFault = &migrationFault{phase: movePhase(r.n(int(phases))), seed: r.next(), length: f.For}
+		s.userMigrates(g, r)
 	case faultIsolateMove:
-		s.personMoves(g, r)
+		s.userMigrates(g, r)
 		n := s.nodes[f.Node]
 		if owner := s.owner(g); owner != nil && r.chance(50) {
 			n = owner
 		}
 		s.after(r.between(10*time.Millisecond, 3*time.Second), nil, func() {
-			heal := s.cutLinks(func(a, b *node) bool { return a == n || b == n })
+			heal := s.partition(func(a, b *node) bool { return a == n || b == n })
 			s.at(min(s.now+f.For, max(s.plan.Over, s.now)), nil, heal)
 		})
 	default:
-		s.personWrites(f, g, r)
+		s.userSetsState(f, g, r)
 	}
 	return nil
 }
 
-// owner is the node whose path the guest's file is under.
+// owner returns the node that owns the guest, or nil.
 func (s *sim) owner(g *guest) *node {
 	for _, n := range s.nodes {
 		if hasKey(s.store.data, s.fileKey(n.name, g.id)) {
@@ -555,19 +555,19 @@ func (s *sim) owner(g *guest) *node {
 	return nil
 }
 
-// heal ends everything that is still wrong.
+// heal ends all remaining faults.
 func (s *sim) heal() {
 	s.trace(nil, "all faults cleared")
 	for i := range s.links {
 		s.links[i].loss, s.links[i].extra = 0, 0
 	}
 	for _, g := range s.guests {
-		g.failStarts, g.failMoves, g.strike = 0, 0, nil
+		g.failStarts, g.failMoves, g.migrationFault = 0, 0, nil
 	}
 	for _, n := range s.nodes {
 		n.loseAnswers = 0
 		switch {
-		case n == s.dark:
+		case n == s.poweredOff:
 		case !n.machine.up && !n.bmc.power:
 			n.bmc.on(s.now)
 			n.boot()
@@ -579,7 +579,7 @@ func (s *sim) heal() {
 	s.changed()
 }
 
-// movePhase is a moment of a migration.
+// movePhase is a phase of a migration.
 type movePhase int
 
 const (
@@ -590,20 +590,20 @@ const (
 	phases
 )
 
-// moveStrike is a fault that strikes when a migration comes to its phase.
-type moveStrike struct {
+// migrationFault is a fault that is injected when a migration reaches its phase.
+type migrationFault struct {
 	phase  movePhase
 	seed   uint64
 	length time.Duration
 }
 
-// phase is told where a migration is; q is its source.
+// phase is called at each phase of a migration; q is its source.
 func (s *sim) phase(q *qemu, p movePhase) {
-	st := q.g.strike
+	st := q.g.migrationFault
 	if st == nil || st.phase != p || q.peer == nil && p < phaseReceived {
 		return
 	}
-	q.g.strike = nil
+	q.g.migrationFault = nil
 	r := newRNG(st.seed)
 	n := q.n
 	if r.chance(60) {
@@ -618,7 +618,7 @@ func (s *sim) phase(q *qemu, p movePhase) {
 	undo := func() {}
 	switch r.n(6) {
 	case 0, 1:
-		undo = s.cutLinks(func(a, b *node) bool { return a == n || b == n })
+		undo = s.partition(func(a, b *node) bool { return a == n || b == n })
 	case 2:
 		n.killAgent()
 		s.after(r.between(200*time.Millisecond, 8*time.Second), &n.machine, n.startAgent)

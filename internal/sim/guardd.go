@@ -9,13 +9,13 @@ import (
 
 // guardDaemon is the guard's process around lease.Guard; see internal/ha/guard.
 type guardDaemon struct {
-	n          *node
-	state      lease.Guard
-	wake       time.Duration // local time of the next step
-	pending    time.Duration // true time of the event that is out for it
-	fences     []fenceCall
-	thawFailed []string
-	lastPill   map[string]time.Duration
+	n              *node
+	state          lease.Guard
+	wake           time.Duration // local time of the next step
+	pending        time.Duration // true time of the scheduled event for it
+	fences         []fenceCall
+	thawFailed     []string
+	lastMarkerRead map[string]time.Duration
 }
 
 type fenceCall struct {
@@ -23,15 +23,15 @@ type fenceCall struct {
 	reply func(error)
 }
 
-// The guard's times; see internal/ha/guard and internal/agent.
+// The guard's timings; see internal/ha/guard and internal/agent.
 const (
-	localWay      = 60 * time.Microsecond
-	pillPace      = 250 * time.Millisecond
-	guardDeadline = 500 * time.Millisecond
-	killDeadline  = 5 * time.Second
+	localDelay     = 60 * time.Microsecond
+	markerInterval = 250 * time.Millisecond
+	guardDeadline  = 500 * time.Millisecond
+	killDeadline   = 5 * time.Second
 )
 
-// startGuard starts the guard; groups that are marked were protected by an earlier one.
+// startGuard starts the guard, which adopts the groups that an earlier one has marked.
 func (n *node) startGuard() {
 	if n.guardProc.up {
 		return
@@ -43,7 +43,7 @@ func (n *node) startGuard() {
 			found = append(found, *g.mark)
 		}
 	}
-	g := &guardDaemon{n: n, lastPill: map[string]time.Duration{}}
+	g := &guardDaemon{n: n, lastMarkerRead: map[string]time.Duration{}}
 	if n.s.mut == mutGuardForgetsFound {
 		found = nil
 	}
@@ -63,7 +63,7 @@ func (g *guardDaemon) tick() {
 	_ = g.step(lease.Tick{})
 }
 
-// step tells the machine ev and does what it says until there is nothing left to do now.
+// step applies ev and executes the resulting actions until they make no more progress.
 func (g *guardDaemon) step(ev lease.GuardEvent) error {
 	n := g.n
 	next, actions, refused := g.state.Step(n.local(), ev)
@@ -81,12 +81,12 @@ func (g *guardDaemon) step(ev lease.GuardEvent) error {
 	if len(g.fences) > 0 {
 		g.answerFences()
 	}
-	g.readPills()
+	g.readMarkers()
 	g.schedule()
 	return refused
 }
 
-// schedule keeps an event out for the time that the machine named.
+// schedule keeps an event scheduled for the state machine's next step.
 func (g *guardDaemon) schedule() {
 	n := g.n
 	g.wake = g.state.Next(n.local())
@@ -110,7 +110,7 @@ func (g *guardDaemon) woken() {
 	g.tick()
 }
 
-// perform does the actions in order; progress is false if nothing came of them yet.
+// perform executes the actions in order; progress is false if none has a result yet.
 func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, progress bool) {
 	n := g.n
 	for _, a := range actions {
@@ -160,7 +160,7 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 	return done, done.Fed || len(done.Frozen)+len(done.Dead) > 0
 }
 
-// kill says whether the group is dead: its process gone, its cgroup removed.
+// kill kills a group, and reports whether its process is gone and its cgroup removed.
 func (g *guardDaemon) kill(gr lease.Group) bool {
 	n := g.n
 	cg := n.group(gr.Name)
@@ -197,21 +197,21 @@ func (g *guardDaemon) answerFences() {
 	g.fences = waiting
 }
 
-// readPills looks at the pills of frozen groups; the pill's path is "storage/node".
-func (g *guardDaemon) readPills() {
+// readMarkers reads the fence markers of frozen groups. A marker's path is the name of its storage.
+func (g *guardDaemon) readMarkers() {
 	n := g.n
 	paths := g.state.Pills()
 	for _, path := range paths {
-		last, read := g.lastPill[path]
-		if read && n.s.now-last < pillPace {
+		last, read := g.lastMarkerRead[path]
+		if read && n.s.now-last < markerInterval {
 			continue
 		}
-		g.lastPill[path] = n.s.now
+		g.lastMarkerRead[path] = n.s.now
 		st := n.s.storage(path)
 		if st == nil || !st.reachable(n) {
 			continue
 		}
-		if epoch, ok := st.pills[n.i]; ok && n.s.mut != mutPillIgnored {
+		if epoch, ok := st.markers[n.i]; ok && n.s.mut != mutMarkerIgnored {
 			n.s.after(time.Millisecond, &n.guardProc, func() {
 				if n.guard == g {
 					_ = g.step(lease.PillRead{Epoch: epoch})
@@ -221,7 +221,7 @@ func (g *guardDaemon) readPills() {
 	}
 }
 
-// protect is the request: the mark comes before the protection.
+// protect marks the cgroup, and then protects the group.
 func (g *guardDaemon) protect(gr lease.Group) error {
 	n := g.n
 	gr.BlockNetwork = gr.BlockNetwork && !n.quirks.cannotBlock
@@ -250,26 +250,26 @@ func (g *guardDaemon) unprotect(name string) error {
 	return nil
 }
 
-// errGuard is what a caller gets when the guard does not answer.
+// errGuard is the error when the guard does not respond.
 func errGuard() error { return model.Errorf(model.ErrUnavailable, "the guard does not respond") }
 
-// ask has the guard do something; do must call reply exactly once, at once or later. done gets the answer
-// or, after the deadline, an error.
+// ask sends a request to the guard. do must call reply exactly once, now or later. done receives the response, or an
+// error after the deadline.
 func (a *agent) ask(deadline time.Duration, do func(g *guardDaemon, reply func(error)), done func(error)) {
 	n := a.node
 	s := n.s
 	until := s.now + deadline
-	s.after(localWay, nil, func() {
+	s.after(localDelay, nil, func() {
 		switch {
 		case !n.guardProc.up:
-			s.after(localWay, &n.agentProc, func() { done(errGuard()) })
+			s.after(localDelay, &n.agentProc, func() { done(errGuard()) })
 			return
 		case n.guardProc.stopped == 0:
 			a.serve(until, do, done)
 			return
 		}
 		n.guardProc.waiting = append(n.guardProc.waiting, func() {
-			if s.now < until { // else the guard refuses: the caller has given up
+			if s.now < until { // otherwise the guard refuses, because the caller has given up
 				do(n.guard, func(error) {})
 			}
 		})
@@ -287,7 +287,7 @@ func (a *agent) serve(until time.Duration, do func(g *guardDaemon, reply func(er
 			return
 		}
 		over = true
-		s.after(localWay, &n.agentProc, func() { done(err) })
+		s.after(localDelay, &n.agentProc, func() { done(err) })
 	})
 	if !over {
 		s.at(until, &n.agentProc, func() {

@@ -10,21 +10,21 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// shutdownPatience is how long an HA resource that is asked to stop has; see internal/agent.
-const shutdownPatience = time.Minute
+// shutdownTimeout is how long an HA resource may take to shut down; see internal/agent.
+const shutdownTimeout = time.Minute
 
-// machines are the agent's two state machines of core/ha in their loops: views and answers go in, actions come out.
+// machines runs the agent's two state machines of core/ha.
 type machines struct {
 	running bool
 
 	manager  ha.State
 	mgrDirty bool
-	mgrWake  int // counts wakes: an earlier one is void
+	mgrWake  int // incremented to cancel the previous wake
 
 	worker  ha.Worker
-	wrkBusy bool // it asks the guard
-	wrkDue  bool // a look is scheduled
-	wrkAgn  bool // look again afterwards
+	wrkBusy bool // the worker is querying the guard
+	wrkDue  bool // a worker step is scheduled
+	wrkAgn  bool // another step must follow
 	wrkWake int
 	results []ha.Event
 	ended   []model.VMID
@@ -40,19 +40,19 @@ func (m *machines) start(a *agent) {
 	m.changed(a)
 }
 
-// changed has both look anew.
+// changed wakes both state machines.
 func (m *machines) changed(a *agent) {
 	if !m.running {
 		return
 	}
 	if !m.mgrDirty {
 		m.mgrDirty = true
-		a.s.after(50*time.Microsecond, &a.node.agentProc, a.lookManager)
+		a.s.after(50*time.Microsecond, &a.node.agentProc, a.refreshManager)
 	}
 	m.kick(a)
 }
 
-// kick has the worker look anew.
+// kick wakes the worker.
 func (m *machines) kick(a *agent) {
 	if !m.running || m.wrkDue {
 		return
@@ -62,16 +62,16 @@ func (m *machines) kick(a *agent) {
 		return
 	}
 	m.wrkDue = true
-	a.s.after(50*time.Microsecond, &a.node.agentProc, a.lookWorker)
+	a.s.after(50*time.Microsecond, &a.node.agentProc, a.refreshWorker)
 }
 
-// gone tells the worker that a process ended.
+// gone tells the worker that a process has exited.
 func (m *machines) gone(a *agent, q *qemu) {
 	m.ended = append(m.ended, q.g.id)
 	m.kick(a)
 }
 
-func (a *agent) lookManager() {
+func (a *agent) refreshManager() {
 	a.ha.mgrDirty = false
 	a.stepManager(a.managerView())
 }
@@ -87,13 +87,13 @@ func (a *agent) stepManager(ev ha.Event) {
 	m.mgrWake++
 	for _, act := range actions {
 		if w, ok := act.(ha.Wake); ok {
-			if a.s.mut == mutEndingExcused && a.excusesNow() {
+			if a.s.mut == mutShutdownExcused && a.excusesNow() {
 				continue
 			}
 			wake := m.mgrWake
 			a.node.onNode(max(w.At, a.node.local()+time.Millisecond), &a.node.agentProc, func() {
 				if m.mgrWake == wake && !m.mgrDirty {
-					a.lookManager()
+					a.refreshManager()
 				}
 			})
 			continue
@@ -109,7 +109,7 @@ func (a *agent) stepManager(ev ha.Event) {
 	}
 }
 
-// why is the action's sentence; it is not made where nobody reads it.
+// why returns the action's log message, and skips building it unless tracing is on.
 func why(a *agent, act ha.Action) string {
 	if !a.s.tracing() {
 		return ""
@@ -135,7 +135,7 @@ func outcome(act ha.Action, rev int64, err error) ha.Event {
 	return ha.ActionFailed{Action: act, Kind: kind, Reason: err.Error()}
 }
 
-// doManager carries out the manager's decisions: each is one transaction, or a word with a BMC.
+// doManager executes a manager action: a transaction, or a request to a fence device.
 func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 	if a.sabotaged("manager", act, done) {
 		return
@@ -144,10 +144,10 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 	case ha.TakeManager:
 		a.transact(act.Compares(), done, op{model.ManagerKey, act.Manager})
 	case ha.Cut:
-		if a.s.mut == mutCutUncompared {
+		if a.s.mut == mutFenceUncompared {
 			act.LiveRevision = anyRevision
 		}
-		if a.s.mut == mutCutSameEpoch {
+		if a.s.mut == mutFenceSameEpoch {
 			act.NewLive.Epoch--
 		}
 		a.transact(act.Compares(), done, op{model.LivePrefix + act.Node, act.NewLive})
@@ -162,15 +162,15 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 	case ha.NoteHistory:
 		a.transact(act.Compares(), done, op{model.HAHistoryPrefix + act.Node, act.History})
 	case ha.AskFence:
-		a.askFence(act, done)
+		a.queryPower(act, done)
 	case ha.Shoot:
-		a.shoot(act, done)
+		a.triggerFence(act, done)
 	default:
 		panic("sim: unsupported manager action " + act.Key())
 	}
 }
 
-// transact makes a transaction of what an action compares.
+// transact submits a transaction with an action's comparisons.
 func (a *agent) transact(compares []ha.Compare, done func(int64, error), ops ...op) {
 	conds := make([]cond, 0, len(compares))
 	for _, c := range compares {
@@ -219,8 +219,8 @@ func (a *agent) moveFile(act ha.Move, done func(int64, error)) {
 	})
 }
 
-// lookWorker asks the guard what it has, and then has the worker look.
-func (a *agent) lookWorker() {
+// refreshWorker queries the guard's groups, and then sends the worker a view.
+func (a *agent) refreshWorker() {
 	m := &a.ha
 	m.wrkDue = false
 	if m.wrkBusy {
@@ -238,7 +238,7 @@ func (a *agent) lookWorker() {
 		reply(nil)
 	}, func(err error) {
 		view := a.workerView(names, err == nil)
-		a.looked = view.Revision
+		a.workerRevision = view.Revision
 		a.stepWorker(view)
 		m.wrkBusy = false
 		if len(m.results) > 0 {
@@ -292,7 +292,7 @@ func withoutWake(actions []ha.Action) []ha.Action {
 	})
 }
 
-// doWorker carries out the worker's decisions under the guest's lock.
+// doWorker executes a worker action under the guest's lock.
 func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
 	if a.sabotaged("worker", act, done) {
 		return
@@ -324,7 +324,7 @@ func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
 
 func (a *agent) underLock(id model.VMID, what string, done func(int64, error), do func(func(int64, error))) {
 	if !a.lock(id, what) {
-		// Not at once: the machine that asked is in the middle of a step.
+		// Deferred, because the state machine is in the middle of a step.
 		a.s.after(0, &a.node.agentProc, func() { done(0, model.ErrBusy) })
 		return
 	}
@@ -346,7 +346,7 @@ func (a *agent) doAcknowledge(act ha.Acknowledge, done func(int64, error)) {
 		}
 		a.transact(act.Compares(), done, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: a.node.name}})
 	}
-	if _, mine := a.node.mirror[a.s.fileKey(a.node.name, act.VMID)]; !mine {
+	if _, mine := a.node.cache[a.s.fileKey(a.node.name, act.VMID)]; !mine {
 		done(0, model.ErrNotFound)
 		return
 	}
@@ -388,7 +388,7 @@ func (a *agent) doStart(act ha.Start, done func(int64, error)) {
 		done(0, nil)
 		return
 	}
-	a.startGuest(startRequest{id: act.VMID, haOnly: true, pills: act.Pills}, func(err error) { done(0, err) })
+	a.startGuest(startRequest{id: act.VMID, haOnly: true, markers: act.Pills}, func(err error) { done(0, err) })
 }
 
 func (a *agent) doStop(act ha.Stop, done func(int64, error)) {
@@ -401,17 +401,17 @@ func (a *agent) doStop(act ha.Stop, done func(int64, error)) {
 		done(0, errDeclined)
 		return
 	}
-	patience := shutdownPatience
+	timeout := shutdownTimeout
 	if act.Timeout > 0 {
-		patience = act.Timeout
+		timeout = act.Timeout
 	}
 	if act.Hard {
-		patience = 0
+		timeout = 0
 	}
-	a.stopGuest(q, patience, func(err error) { done(0, err) })
+	a.stopGuest(q, timeout, func(err error) { done(0, err) })
 }
 
-// couldStart is the answer of a relocation's target.
+// couldStart is the response of a relocation's target.
 func (a *agent) couldStart(g *guest, to *node) bool {
 	return to.agentProc.runs() && a.s.linked(a.node, to) && g.storage.reachable(to)
 }
@@ -440,7 +440,7 @@ func (a *agent) doDiscard(act ha.Discard, done func(int64, error)) {
 	})
 }
 
-// doHandover gives a guest that does not run to another node.
+// doHandover assigns a stopped guest to another node.
 func (a *agent) doHandover(act ha.Handover, done func(int64, error)) {
 	if g := a.s.guest(act.VMID); g.failMoves > 0 {
 		g.failMoves--
@@ -470,7 +470,7 @@ func (a *agent) doHandover(act ha.Handover, done func(int64, error)) {
 	})
 }
 
-// doMigrate moves a guest that runs.
+// doMigrate migrates a running guest.
 func (a *agent) doMigrate(act ha.Migrate, done func(int64, error)) {
 	a.get(model.HAStatusPrefix+a.s.guest(act.VMID).sid, func(rep reply) {
 		switch {

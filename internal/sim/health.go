@@ -12,47 +12,47 @@ import (
 const guestNetwork = "vmbr0"
 
 const (
-	// lossSeen is how long something must be gone before its node is sure; see internal/agent.
+	// lossSeen is how long a node needs to be sure of a loss; see internal/agent.
 	lossSeen = 6 * time.Second
-	// lossOver is for how long after its end a loss is still a reason to move: a decision made before the quorum was lost is carried out
-	// when it is back.
+	// lossOver is how long after its end a loss still justifies a move. A decision made before a loss of quorum is
+	// executed afterwards.
 	lossOver = 150 * time.Second
 )
 
-// wellness is what a node has lost.
-type wellness struct {
-	network int           // so many faults have its guests' network down
-	storage int           // and keep it from a storage
-	until   time.Duration // guests may leave it until then for what it had lost
+// losses counts a node's storage and network faults.
+type losses struct {
+	network int           // active faults of its guest network
+	storage int           // active faults of its storages
+	until   time.Duration // until then, a past loss justifies moves
 }
 
-// lose notes that the node loses something, and returns what gives it back.
+// lose records a loss, and returns the function that ends it.
 func (n *node) lose(count *int) (back func()) {
 	*count++
-	n.lookAfterHealth(lossSeen)
+	n.scheduleHealthCheck(lossSeen)
 	return func() {
 		*count--
 		n.lost.until = n.s.now + lossOver
-		n.lookAfterHealth(time.Second)
+		n.scheduleHealthCheck(time.Second)
 	}
 }
 
-// unwell: guests have a reason to leave.
-func (n *node) unwell() bool {
+// unhealthy reports whether a loss gives guests a reason to leave.
+func (n *node) unhealthy() bool {
 	return n.lost.network+n.lost.storage > 0 || n.lost.until > n.s.now
 }
 
-// lookAfterHealth has the agent look what the node has, a while from now.
-func (n *node) lookAfterHealth(in time.Duration) {
+// scheduleHealthCheck makes the agent publish the node's health after a delay.
+func (n *node) scheduleHealthCheck(in time.Duration) {
 	if a := n.agent; a != nil {
-		n.s.after(in, &n.agentProc, a.tellHealth)
+		n.s.after(in, &n.agentProc, a.publishHealth)
 	}
 }
 
-// tellHealth has the node's record say what it has lost.
-func (a *agent) tellHealth() {
+// publishHealth updates the node's health record.
+func (a *agent) publishHealth() {
 	n := a.node
-	if a.telling || a.view.prot == nil {
+	if a.publishing || a.view.prot == nil {
 		return
 	}
 	var want ha.NodeHealth
@@ -60,31 +60,31 @@ func (a *agent) tellHealth() {
 		want.NetworkDown = guestNetwork
 	}
 	for _, st := range a.s.storages {
-		if st.cut[n.i] > 0 {
+		if st.disconnected[n.i] > 0 {
 			want.Lost = append(want.Lost, st.name)
 		}
 	}
 	key := model.HAHealthPrefix + n.name
-	rec := n.mirror[key]
-	said, _ := rec.val.(ha.NodeHealth)
-	if said.NetworkDown == want.NetworkDown && slices.Equal(said.Lost, want.Lost) {
+	rec := n.cache[key]
+	stored, _ := rec.val.(ha.NodeHealth)
+	if stored.NetworkDown == want.NetworkDown && slices.Equal(stored.Lost, want.Lost) {
 		return
 	}
 	var val any = want
 	if want.NetworkDown == "" && len(want.Lost) == 0 {
 		val = nil
 	}
-	a.telling = true
+	a.publishing = true
 	a.s.trace(n, "agent: health is %+v", want)
 	a.txn([]cond{{key, rec.mod}}, []op{{key, val}}, func(reply) {
-		a.s.after(time.Second, &n.agentProc, func() { // until the record says so
-			a.telling = false
-			a.tellHealth()
+		a.s.after(time.Second, &n.agentProc, func() { // repeat until the record is current
+			a.publishing = false
+			a.publishHealth()
 		})
 	})
 }
 
-// resetOn is which sicknesses reset a guest: those of every other one.
+// resetOn returns the faults on which a guest is reset. Only VMs with even IDs have any.
 func (g *guest) resetOn() []ha.Sickness {
 	if g.id%2 == 0 && !g.isContainer() {
 		return []ha.Sickness{ha.SickPanicked, ha.SickSilent}
@@ -92,15 +92,15 @@ func (g *guest) resetOn() []ha.Sickness {
 	return nil
 }
 
-// sicken lets a guest that runs panic, or its agent fall silent; its node's agent learns of it a while later.
-func (g *guest) sicken(with ha.Sickness, in time.Duration) {
+// injectFault makes a running guest panic, or its guest agent hang. The node's agent notices after a delay.
+func (g *guest) injectFault(with ha.Sickness, in time.Duration) {
 	s := g.s
 	for _, q := range g.qemus {
 		if q.state != "running" {
 			continue
 		}
 		s.after(in, &q.proc, func() {
-			q.sick = with
+			q.fault = with
 			s.trace(q.n, "qemu: %s is %s", q, with)
 			if q.n.agent != nil {
 				q.n.agent.kick()
@@ -120,7 +120,7 @@ func (a *agent) doReset(act ha.Reset, done func(int64, error)) {
 	a.command(q, 5*time.Second, func() {
 		a.s.check.guestReset(q)
 		if a.s.mut != mutResetNothing {
-			q.sick = ""
+			q.fault = ""
 		}
 	}, func(ok bool) {
 		if !ok {
@@ -134,7 +134,7 @@ func (a *agent) doReset(act ha.Reset, done func(int64, error)) {
 // guestReset checks that a guest is reset only for a reason.
 func (c *checks) guestReset(q *qemu) {
 	c.s.trace(q.n, "qemu: %s was reset", q)
-	if q.sick == "" || !slices.Contains(q.g.resetOn(), q.sick) {
-		c.broken(ruleReset, "%s was reset although its health state is %q", q, q.sick)
+	if q.fault == "" || !slices.Contains(q.g.resetOn(), q.fault) {
+		c.broken(ruleReset, "%s was reset although its health state is %q", q, q.fault)
 	}
 }

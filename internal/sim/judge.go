@@ -13,18 +13,18 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// Verdict is what came of a scenario.
+// Verdict is the result of a scenario.
 type Verdict struct {
 	Name  string `json:"name"`
 	Class string `json:"class"`
 	OK    bool   `json:"ok"`
-	// Differs says each thing that is not as it must be.
+	// Differs lists each deviation from the expected outcome.
 	Differs []string `json:"differs,omitempty"`
-	// Accepted is the reason why ours is right all the same; then Differs is exactly what is expected, and OK is set.
+	// Accepted is why the deviations are correct. Differs then matches an Exception exactly, and OK is set.
 	Accepted string `json:"accepted,omitempty"`
-	// Balance says how a placement that is another one than the reference's compares with it, in a scenario that is about balance.
+	// Balance compares a different placement with the reference's, in a scenario about balance.
 	Balance string `json:"balance,omitempty"`
-	// Recovery is the longest recovery as a part of the reference's, in percent; 0 where there was none.
+	// Recovery is the longest recovery as a percentage of the reference's; 0 if there was none.
 	Recovery int `json:"recovery_percent,omitempty"`
 }
 
@@ -49,12 +49,13 @@ func runScenario(sc *Scenario, planted mutation, trace io.Writer) Verdict {
 	for s.violation == nil && s.step(s.end) {
 	}
 	s.judge(&v)
-	v.settle(s.violation != nil)
+	v.decide(s.violation != nil)
 	return v
 }
 
-// settle says whether the scenario passes: it differs in nothing, or in exactly what an exception expects. No exception is for a broken rule.
-func (v *Verdict) settle(broken bool) {
+// decide sets OK if the scenario has no deviations, or exactly those of its exception. No exception covers a violated
+// invariant.
+func (v *Verdict) decide(broken bool) {
 	i := slices.IndexFunc(Exceptions(), func(e Exception) bool { return e.Name == v.Name })
 	if i < 0 {
 		v.OK = len(v.Differs) == 0
@@ -99,7 +100,7 @@ func (s *sim) judge(v *Verdict) {
 		}
 		most, ok := sc.Expect.MaxMoves[g.sid]
 		if sc.Inputs.Manager.Services[g.sid].Target != "" {
-			most++ // what an earlier manager had begun
+			most++ // a move that an earlier manager had begun
 		}
 		if ok && len(g.moves) > most {
 			v.differs("%s moved %d times, expected at most %d", g.sid, len(g.moves), most)
@@ -113,13 +114,13 @@ func (s *sim) judge(v *Verdict) {
 		}
 	}
 	for _, name := range sc.Expect.NotFenced {
-		if sc.cut[name] {
+		if sc.fenced[name] {
 			v.differs("%s was fenced", name)
 		}
 	}
 }
 
-// judgeBalance: where the reference's own scores decided, another placement is as good if it is as well balanced.
+// judgeBalance accepts a placement that differs from the reference's if it is as well balanced.
 func (s *sim) judgeBalance(v *Verdict, elsewhere []string) {
 	if len(elsewhere) == 0 {
 		return
@@ -135,7 +136,7 @@ func (s *sim) judgeBalance(v *Verdict, elsewhere []string) {
 	}
 }
 
-// imbalance is that of a placement, by the scheduler's own measure.
+// imbalance returns a placement's imbalance as package place measures it.
 func (s *sim) imbalance(where func(*guest) string) float64 {
 	center, _ := s.store.data[datacenterKey].val.(*datacenter)
 	c := place.Cluster{Mode: center.policy.Placing, Memory: place.Memory{Percent: place.Unbounded}}
@@ -160,7 +161,7 @@ func (s *sim) imbalance(where func(*guest) string) float64 {
 	return place.NewPlanner(c).Imbalance()
 }
 
-// final is where a guest ends, in which class, and whether it runs.
+// final returns a guest's final node and state class, and whether it runs.
 func (s *sim) final(g *guest) (node, class string, running bool) {
 	if n := s.owner(g); n != nil {
 		node = n.name
@@ -175,7 +176,7 @@ func (s *sim) final(g *guest) (node, class string, running bool) {
 	return node, classOf(string(st.State)), running
 }
 
-// classOf is the class of a state, the reference's or ours.
+// classOf maps a state of Sauh or the reference to a common class.
 func classOf(state string) string {
 	switch state {
 	case "started", "starting", "migrate", "relocate", "request_start", "request_start_balance":
@@ -190,7 +191,8 @@ func classOf(state string) string {
 	return state
 }
 
-// judgeOutages: no service is down longer than in the reference, and one whose node died at most 15 % as long.
+// judgeOutages checks that no service is down longer than in the reference, and that a recovery takes at most 15% of
+// the reference's time.
 func (s *sim) judgeOutages(v *Verdict, g *guest) {
 	var ours, longest, recovery float64
 	history := s.scenario.Outcome.Services[g.sid]
@@ -217,7 +219,7 @@ func (s *sim) judgeOutages(v *Verdict, g *guest) {
 	}
 }
 
-// waits reports whether the guest's way back waited for a person or a node.
+// waits reports whether the guest's recovery had to wait for a user or a node.
 func (s *sim) waits(g *guest) bool {
 	for _, c := range s.scenario.commands {
 		if c.at > 120*time.Second && (strings.HasPrefix(c.command, "power") || strings.HasPrefix(c.command, "crm") || strings.Contains(c.command, g.sid)) {
@@ -227,14 +229,15 @@ func (s *sim) waits(g *guest) bool {
 	return false
 }
 
-// Exception is a scenario whose outcome differs from the reference's, rightly.
+// Exception is a scenario whose outcome rightly differs from the reference's.
 type Exception struct {
 	Name, Reason string
-	// Differs is all in which it differs, in the words of a verdict. Anything else is a failure, and so is one of these that does not happen.
+	// Differs lists all expected deviations as a Verdict words them. Any other deviation, or a missing one, is a
+	// failure.
 	Differs []string
 }
 
-// Exceptions lists them all.
+// Exceptions lists all exceptions.
 func Exceptions() []Exception {
 	return []Exception{
 		{

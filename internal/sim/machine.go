@@ -8,12 +8,13 @@ import (
 
 // quirks are the ways in which a node's kernel and watchdog differ from the ideal ones.
 type quirks struct {
-	// kernelThreads: as with KVM on Linux 6.1, a guest's cgroup has a kernel thread and never reports "frozen 1".
+	// kernelThreads puts a kernel thread into each guest's cgroup, as KVM does on Linux 6.1, so it never reports
+	// "frozen 1".
 	kernelThreads bool
-	// countdowns: the watchdog is an iTCO, which resets after one or two countdowns, depending on the board. It is 0
+	// countdowns is set for an iTCO watchdog, which resets after one or two countdowns, depending on the board. It is 0
 	// for other devices.
 	countdowns int
-	// cannotBlock: the guard is of an earlier release, or the kernel has no cgroup BPF programs.
+	// cannotBlock means that the guard is from an earlier release, or that the kernel has no cgroup BPF programs.
 	cannotBlock bool
 }
 
@@ -43,7 +44,7 @@ func (n *node) guardParams() lease.Params {
 	return n.s.params.WithWatchdog(iTCOTimeout, 2*iTCOTimeout)
 }
 
-// watchdogFires is how long after its last feeding the watchdog really resets the machine.
+// watchdogFires returns the real time from the last feed until the watchdog resets the machine.
 func (n *node) watchdogFires() time.Duration {
 	if n.quirks.countdowns == 0 {
 		return n.s.params.Watchdog
@@ -62,7 +63,7 @@ func (n *node) confirmsFrozen(g *cgroup) bool {
 // reboot is reboot(2): the kernel stops the watchdog and then shuts down each device, which can take long. The calling
 // guard never returns, and the kernel can still send the writes that it has queued.
 func (n *node) reboot(why string) {
-	n.dog.armed = false
+	n.watchdog.armed = false
 	n.s.stop(&n.guardProc)
 	n.s.after(n.s.rng.between(time.Second, time.Minute), &n.machine, func() { n.reset(why) })
 }

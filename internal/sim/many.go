@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Summary is what came of many lives.
+// Summary is the result of many runs.
 type Summary struct {
 	Seeds    int          `json:"seeds"`
 	First    uint64       `json:"first_seed"`
@@ -27,7 +27,7 @@ type Summary struct {
 	LateWrites     int     `json:"late_writes"`
 }
 
-// Many says which lives to live.
+// Many describes a batch of runs.
 type Many struct {
 	First    uint64
 	Seeds    int // 0: until ctx is done
@@ -37,9 +37,9 @@ type Many struct {
 	Now func() time.Time
 }
 
-// Live lives them, each seed by itself, several at a time, and returns when all are done or ctx is. Broken lives are in the order of their seeds.
+// Simulate executes the runs concurrently, and returns when all are done or ctx is. Failed runs are sorted by seed.
 func (m Many) Live(ctx context.Context) Summary {
-	// A life is 10 MB of garbage and a heap of one: collecting it seldom costs nothing but that.
+	// A run creates 10 MB of garbage with a live heap of 1 MB, so collecting rarely costs little memory.
 	defer debug.SetGCPercent(debug.SetGCPercent(800))
 	sum := Summary{First: m.First, Injected: map[Kind]int{}}
 	began := m.Now()
@@ -97,7 +97,7 @@ func (s *Summary) add(r Result) {
 	}
 }
 
-// Shrink leaves out faults of a broken life as long as the same rule breaks, and returns the life with the fewest.
+// Shrink removes faults from a failed run as long as the same invariant is violated, and returns the smallest run.
 func Shrink(o Options, r Result) Result {
 	if r.Violation == nil {
 		return r
@@ -121,7 +121,8 @@ func Shrink(o Options, r Result) Result {
 	return best
 }
 
-// Find plants a bug and returns the first life that finds it: the seed of the table, else the first of seeds.
+// Find applies a mutation and returns the first run that detects it. It tries the mutation's known seed, and then the
+// given number of seeds.
 func Find(ctx context.Context, m Mutation, seeds, workers int) (Result, bool) {
 	if r := Run(Options{Seed: m.Seed, Mutation: m.Name}); r.Violation != nil {
 		return r, true

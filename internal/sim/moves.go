@@ -9,28 +9,30 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// moveNote is what a node remembers of a migration across a restart of its agent; see internal/agent/protocol/qemumigrate.
-type moveNote struct {
+// migrationRecord is what a node remembers of a migration across an agent restart; see
+// internal/agent/protocol/qemumigrate.
+type migrationRecord struct {
 	role    migrate.Role
 	task    string
 	intent  int64
 	running bool
 }
 
-// Deadlines and paces of a migration; see internal/agent/protocol/qemumigrate.
+// The timeouts and intervals of a migration; see internal/agent/protocol/qemumigrate.
 const (
-	lookEvery      = 100 * time.Millisecond
-	prepareTimeout = 30 * time.Second
-	abortTimeout   = 2 * time.Second
-	storeEvery     = time.Second
-	settleFirst    = 20 * time.Millisecond
-	settleMost     = 500 * time.Millisecond
-	recoverAgain   = 2 * time.Second
+	pollInterval    = 100 * time.Millisecond
+	prepareTimeout  = 30 * time.Second
+	abortTimeout    = 2 * time.Second
+	storeEvery      = time.Second
+	minResolveDelay = 20 * time.Millisecond
+	maxResolveDelay = 500 * time.Millisecond
+	recoverAgain    = 2 * time.Second
 )
 
 var errFenced = errors.New("this node was fenced during the migration")
 
-// driver runs one of the machines: an event, what comes of it, the results, until nothing is left.
+// driver runs a migration state machine. It executes each event's actions, and sends their results before any external
+// event.
 type driver struct {
 	a       *agent
 	began   time.Duration
@@ -43,7 +45,7 @@ type driver struct {
 	over    bool
 }
 
-// feed takes an event from outside.
+// feed queues an external event.
 func (d *driver) feed(ev migrate.Event) {
 	if !d.over {
 		d.outside = append(d.outside, ev)
@@ -86,21 +88,22 @@ func (d *driver) run(actions []migrate.Action) {
 	})
 }
 
-// moveWatch tells one side what the store says: the intent's fate, the other node's end, a lost quorum.
+// moveWatch reports store events to one side of a migration: the intent's fate, a fencing of the other node, and a loss
+// of quorum.
 type moveWatch struct {
-	a      *agent
-	id     model.VMID
-	note   moveNote
-	other  string
-	epoch  uint64
-	tell   func(migrate.Event)
-	silent int
-	over   bool
-	asking bool
+	a        *agent
+	id       model.VMID
+	record   migrationRecord
+	other    string
+	epoch    uint64
+	notify   func(migrate.Event)
+	noQuorum int
+	over     bool
+	asking   bool
 }
 
-func (a *agent) watchMove(id model.VMID, n moveNote, other string, epoch uint64, tell func(migrate.Event)) *moveWatch {
-	w := &moveWatch{a: a, id: id, note: n, other: other, epoch: epoch, tell: tell}
+func (a *agent) watchMove(id model.VMID, n migrationRecord, other string, epoch uint64, tell func(migrate.Event)) *moveWatch {
+	w := &moveWatch{a: a, id: id, record: n, other: other, epoch: epoch, notify: tell}
 	a.watchers = append(a.watchers, w)
 	a.s.after(storeEvery, &a.node.agentProc, w.tick)
 	return w
@@ -133,9 +136,9 @@ func (w *moveWatch) tick() {
 	if n := w.a.view.node(w.other); n.liveRev != 0 {
 		switch {
 		case n.live.Fenced:
-			w.tell(migrate.Failed{Reason: "node " + w.other + " was fenced"})
+			w.notify(migrate.Failed{Reason: "node " + w.other + " was fenced"})
 		case n.live.Epoch != w.epoch:
-			w.tell(migrate.Failed{Reason: "node " + w.other + " was fenced during the migration"})
+			w.notify(migrate.Failed{Reason: "node " + w.other + " was fenced during the migration"})
 		}
 	}
 	if !w.over {
@@ -148,35 +151,35 @@ func (w *moveWatch) ask() {
 		return
 	}
 	w.asking = true
-	w.a.fate(w.id, w.note, func(f migrate.Fate, err error) {
+	w.a.fate(w.id, w.record, func(f migrate.Fate, err error) {
 		w.asking = false
 		switch {
 		case w.over:
 		case errors.Is(err, model.ErrNoQuorum):
-			if w.silent++; w.silent == 3 {
-				w.tell(migrate.NoQuorum{})
+			if w.noQuorum++; w.noQuorum == 3 {
+				w.notify(migrate.NoQuorum{})
 			}
 		case err == nil:
-			w.silent = 0
+			w.noQuorum = 0
 			if f != migrate.Pending {
-				w.tell(migrate.Decided{Fate: f})
+				w.notify(migrate.Decided{Fate: f})
 			}
 		}
 	})
 }
 
-// holding is what the store says about a guest and this node.
-type holding struct {
+// migrationState is what the store says about a migrating guest and this node.
+type migrationState struct {
 	intent, owner, proven bool
 	revision              int64 // of the intent, if there is any
 	in                    model.Intent
 }
 
-// holding reads it, the intent first: once it is gone, only the file counts.
-func (a *agent) holding(id model.VMID, n moveNote, done func(holding, error)) {
+// readMigrationState reads the intent first, because only the ownership counts once that is gone.
+func (a *agent) readMigrationState(id model.VMID, n migrationRecord, done func(migrationState, error)) {
 	a.get(model.IntentPrefix+id.String(), func(rep reply) {
 		in, _ := rep.rec.val.(model.Intent)
-		h := holding{in: in, revision: rep.rec.mod, intent: rep.rec.mod != 0 && in.Task == n.task}
+		h := migrationState{in: in, revision: rep.rec.mod, intent: rep.rec.mod != 0 && in.Task == n.task}
 		if rep.err != nil {
 			done(h, rep.err)
 			return
@@ -197,7 +200,7 @@ func (a *agent) holding(id model.VMID, n moveNote, done func(holding, error)) {
 	})
 }
 
-// deletion is the revision that deleted a key after the revision given.
+// deletion returns the first revision after the given one that deleted a key, or 0.
 func (st *store) deletion(key string, after int64) int64 {
 	for _, ch := range st.log[after:] {
 		for _, rec := range ch.recs {
@@ -209,9 +212,9 @@ func (st *store) deletion(key string, after int64) int64 {
 	return 0
 }
 
-// fate says what became of the intent, for the side that the note is of.
-func (a *agent) fate(id model.VMID, n moveNote, done func(migrate.Fate, error)) {
-	a.holding(id, n, func(h holding, err error) {
+// fate determines the intent's outcome for the record's side of the migration.
+func (a *agent) fate(id model.VMID, n migrationRecord, done func(migrate.Fate, error)) {
+	a.readMigrationState(id, n, func(h migrationState, err error) {
 		switch {
 		case err != nil:
 			done(migrate.Pending, err)
@@ -225,7 +228,7 @@ func (a *agent) fate(id model.VMID, n moveNote, done func(migrate.Fate, error)) 
 	})
 }
 
-// liveEpoch reads a node's epoch; err when it was fenced or never lived.
+// liveEpoch reads a node's epoch. It fails if the node is fenced or never registered.
 func (a *agent) liveEpoch(node string, local bool, done func(epoch uint64, mod int64, err error)) {
 	answer := func(rep reply) {
 		live, _ := rep.rec.val.(model.Live)
@@ -241,7 +244,7 @@ func (a *agent) liveEpoch(node string, local bool, done func(epoch uint64, mod i
 		}
 	}
 	if local {
-		answer(reply{rec: a.node.mirror[model.LivePrefix+node]})
+		answer(reply{rec: a.node.cache[model.LivePrefix+node]})
 		return
 	}
 	a.get(model.LivePrefix+node, answer)
@@ -253,11 +256,11 @@ func (a *agent) release(id model.VMID, revision int64, done func(error)) {
 	a.txn([]cond{{key, revision}}, []op{{key, nil}}, func(rep reply) { done(rep.err) })
 }
 
-// settling is one run of migrate.Resolve to its end.
-type settling struct {
+// resolver applies migrate.Resolve until it reaches a verdict.
+type resolver struct {
 	a       *agent
 	id      model.VMID
-	note    moveNote
+	record  migrationRecord
 	q       *qemu
 	giveUp  bool
 	commit  *committer
@@ -268,15 +271,15 @@ type settling struct {
 	done    func(migrate.Verdict)
 }
 
-func (st *settling) run() {
-	st.began, st.pause = st.a.node.local(), settleFirst
+func (st *resolver) run() {
+	st.began, st.pause = st.a.node.local(), minResolveDelay
 	st.once()
 }
 
-func (st *settling) once() {
+func (st *resolver) once() {
 	st.facts(func(f migrate.Facts, rev int64, err error) {
 		if err != nil {
-			st.rest()
+			st.retryLater()
 			return
 		}
 		f.Waited = st.a.node.local() - st.began
@@ -286,35 +289,35 @@ func (st *settling) once() {
 			return
 		}
 		if st.a.s.tracing() {
-			st.a.s.trace(st.a.node, "reconcile vm:%s as %s: %s: %s", st.id, st.note.role, d.Step, d.Reason)
+			st.a.s.trace(st.a.node, "reconcile vm:%s as %s: %s: %s", st.id, st.record.role, d.Step, d.Reason)
 		}
 		st.do(d.Step, rev, func(err error) {
 			if err == nil && d.Step != migrate.StepWait && d.Step != migrate.StepCancel && d.Step != migrate.StepBreak {
-				st.pause = settleFirst
+				st.pause = minResolveDelay
 				st.a.s.after(0, &st.a.node.agentProc, st.once)
 				return
 			}
-			st.rest()
+			st.retryLater()
 		})
 	})
 }
 
-func (st *settling) rest() {
+func (st *resolver) retryLater() {
 	st.a.s.after(st.pause, &st.a.node.agentProc, st.once)
-	st.pause = min(2*st.pause, settleMost)
+	st.pause = min(2*st.pause, maxResolveDelay)
 }
 
-// facts of this moment, and the intent's revision if there is one.
-func (st *settling) facts(done func(migrate.Facts, int64, error)) {
+// facts gathers the current facts, and the intent's revision if there is one.
+func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 	a := st.a
-	f := migrate.Facts{Role: st.note.role, GiveUp: st.giveUp, WasRunning: st.note.running, Grace: st.grace, Refused: st.refused}
-	a.holding(st.id, st.note, func(h holding, err error) {
+	f := migrate.Facts{Role: st.record.role, GiveUp: st.giveUp, WasRunning: st.record.running, Grace: st.grace, Refused: st.refused}
+	a.readMigrationState(st.id, st.record, func(h migrationState, err error) {
 		if err != nil {
 			done(f, 0, err)
 			return
 		}
 		if h.intent {
-			st.note.intent = h.revision
+			st.record.intent = h.revision
 		}
 		f.Intent, f.Owner, f.Proven = h.intent, h.owner, h.proven
 		ask := func() { st.ask(f, h.revision, done) }
@@ -340,15 +343,15 @@ func (st *settling) facts(done func(migrate.Facts, int64, error)) {
 	})
 }
 
-// ask adds what QEMU says; a process that is gone is cleaned up.
-func (st *settling) ask(f migrate.Facts, rev int64, done func(migrate.Facts, int64, error)) {
+// ask adds QEMU's state, and cleans up if the process is gone.
+func (st *resolver) ask(f migrate.Facts, rev int64, done func(migrate.Facts, int64, error)) {
 	q := st.q
 	if q == nil {
 		done(f, rev, nil)
 		return
 	}
 	var state, mig string
-	st.a.command(q, lookWait, func() { state, mig = q.state, q.mig }, func(ok bool) {
+	st.a.command(q, queryTimeout, func() { state, mig = q.state, q.mig }, func(ok bool) {
 		if !q.proc.up {
 			f.QEMU, f.Migration = "", ""
 			st.a.destroy(q, func() { done(f, rev, nil) })
@@ -359,13 +362,13 @@ func (st *settling) ask(f migrate.Facts, rev int64, done func(migrate.Facts, int
 	})
 }
 
-func (st *settling) do(step migrate.Step, rev int64, done func(error)) {
+func (st *resolver) do(step migrate.Step, rev int64, done func(error)) {
 	a := st.a
 	switch step {
 	case migrate.StepRelease:
 		a.release(st.id, rev, func(err error) {
 			if errors.Is(err, model.ErrConflict) {
-				err = nil // somebody else decided: look again
+				err = nil // another party decided first; resolve again
 			}
 			done(err)
 		})
@@ -393,17 +396,17 @@ func (st *settling) do(step migrate.Step, rev int64, done func(error)) {
 	}
 }
 
-// recoverMoves settles migrations that an earlier agent of this node left, now and as long as there are any.
+// recoverMoves reconciles the migrations that an earlier agent of this node left, now and periodically.
 func (a *agent) recoverMoves() {
 	n := a.node
 	for _, q := range a.procs {
-		if _, ok := n.notes[q.g.id]; ok {
-			a.settle(q.g.id)
+		if _, ok := n.migrations[q.g.id]; ok {
+			a.reconcile(q.g.id)
 		}
 	}
 	for _, g := range a.s.guests {
 		if in, ok := a.view.intents[g.id]; ok && (in.Source == n.name || in.Target == n.name) {
-			a.settle(g.id)
+			a.reconcile(g.id)
 		}
 	}
 	a.s.after(recoverAgain, &n.agentProc, a.recoverAgain)
@@ -412,21 +415,21 @@ func (a *agent) recoverMoves() {
 func (a *agent) recoverAgain() {
 	for _, g := range a.s.guests {
 		if in, ok := a.view.intents[g.id]; ok && in.Source == a.node.name {
-			a.settle(g.id)
+			a.reconcile(g.id)
 		}
 	}
 	a.s.after(recoverAgain, &a.node.agentProc, a.recoverAgain)
 }
 
-// settle recovers one guest's migration, unless something has the guest's lock.
-func (a *agent) settle(id model.VMID) {
+// reconcile resolves one guest's interrupted migration, unless the guest is locked.
+func (a *agent) reconcile(id model.VMID) {
 	if a.locks[id] != "" || a.claim[id] {
 		return
 	}
 	a.lock(id, "reconciling an interrupted migration")
 	a.claim[id] = true
 	q := a.proc(id)
-	a.recall(id, q, func(n moveNote, found bool, err error) {
+	a.recall(id, q, func(n migrationRecord, found bool, err error) {
 		end := func() {
 			a.claim[id] = false
 			a.unlock(id)
@@ -434,7 +437,7 @@ func (a *agent) settle(id model.VMID) {
 		if err != nil {
 			a.s.after(recoverAgain, &a.node.agentProc, func() {
 				end()
-				a.settle(id)
+				a.reconcile(id)
 			})
 			return
 		}
@@ -442,12 +445,12 @@ func (a *agent) settle(id model.VMID) {
 			end()
 			return
 		}
-		st := &settling{a: a, id: id, note: n, q: q, grace: migrate.Defaults().OwnershipLimit, commit: &committer{a: a, id: id, note: n}}
+		st := &resolver{a: a, id: id, record: n, q: q, grace: migrate.Defaults().OwnershipLimit, commit: &committer{a: a, id: id, record: n}}
 		st.done = func(v migrate.Verdict) {
 			if a.s.tracing() {
 				a.s.trace(a.node, "reconciled vm:%s: %s", id, v)
 			}
-			delete(a.node.notes, id)
+			delete(a.node.migrations, id)
 			if p := a.proc(id); p != nil {
 				p.waits = p.incoming && p.state == "inmigrate"
 			}
@@ -457,9 +460,9 @@ func (a *agent) settle(id model.VMID) {
 	})
 }
 
-// recall returns the note, or what it would say if the agent had come to write it.
-func (a *agent) recall(id model.VMID, q *qemu, done func(n moveNote, found bool, err error)) {
-	n, noted := a.node.notes[id]
+// recall returns the migration record, or reconstructs it if the agent died before writing it.
+func (a *agent) recall(id model.VMID, q *qemu, done func(n migrationRecord, found bool, err error)) {
+	n, noted := a.node.migrations[id]
 	a.get(model.IntentPrefix+id.String(), func(rep reply) {
 		in, _ := rep.rec.val.(model.Intent)
 		concerned := rep.rec.mod != 0 && (in.Source == a.node.name || in.Target == a.node.name)
@@ -471,7 +474,7 @@ func (a *agent) recall(id model.VMID, q *qemu, done func(n moveNote, found bool,
 		case !concerned:
 			done(n, false, nil)
 		default:
-			n = moveNote{role: migrate.RoleTarget, task: in.Task, intent: rep.rec.mod, running: true}
+			n = migrationRecord{role: migrate.RoleTarget, task: in.Task, intent: rep.rec.mod, running: true}
 			if in.Source != a.node.name || q == nil {
 				if in.Source == a.node.name {
 					n.role = migrate.RoleSource

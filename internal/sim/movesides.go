@@ -8,20 +8,20 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// sourceRun is one run of the source's machine.
+// sourceRun is one run of the source's state machine.
 type sourceRun struct {
 	driver
 	id     model.VMID
 	target *node
 	task   string
 	state  migrate.Source
-	note   moveNote
+	record migrationRecord
 	q, dst *qemu
 	watch  *moveWatch
 	done   func(error)
 }
 
-// migrate moves a guest of this node that runs. The caller holds the guest's lock.
+// migrate migrates a running guest of this node. The caller holds the guest's lock.
 func (a *agent) migrate(id model.VMID, target string, done func(error)) {
 	to := a.s.nodeNamed(target)
 	if a.claim[id] || to == nil {
@@ -32,7 +32,7 @@ func (a *agent) migrate(id model.VMID, target string, done func(error)) {
 	r := &sourceRun{id: id, target: to, task: a.s.newTask(a.node), done: done}
 	r.state = migrate.Source{Config: migrate.Defaults()}
 	r.driver = driver{
-		a: a, began: a.node.local(), do: r.carryOut, finish: r.ended,
+		a: a, began: a.node.local(), do: r.execute, finish: r.ended,
 		step: func(now time.Duration, ev migrate.Event) (acts []migrate.Action) {
 			r.state, acts = r.state.Step(now, ev)
 			return acts
@@ -40,7 +40,7 @@ func (a *agent) migrate(id model.VMID, target string, done func(error)) {
 	}
 	a.moved[id] = r
 	r.feed(migrate.Begin{})
-	a.s.after(lookEvery, &a.node.agentProc, r.look)
+	a.s.after(pollInterval, &a.node.agentProc, r.poll)
 }
 
 func (r *sourceRun) ended(fin migrate.Finish) {
@@ -50,8 +50,8 @@ func (r *sourceRun) ended(fin migrate.Finish) {
 		r.q.listen = nil
 	}
 	delete(a.moved, r.id)
-	if r.note.task != "" {
-		delete(a.node.notes, r.id)
+	if r.record.task != "" {
+		delete(a.node.migrations, r.id)
 	}
 	a.claim[r.id] = false
 	a.s.trace(a.node, "migration of vm:%s: %v %s", r.id, fin.OK, fin.Reason)
@@ -62,11 +62,11 @@ func (r *sourceRun) ended(fin migrate.Finish) {
 	r.done(errors.New(fin.Reason))
 }
 
-func (r *sourceRun) look() {
+func (r *sourceRun) poll() {
 	if r.over {
 		return
 	}
-	r.a.s.after(lookEvery, &r.a.node.agentProc, r.look)
+	r.a.s.after(pollInterval, &r.a.node.agentProc, r.poll)
 	if r.busy || r.q == nil || r.q.listen == nil {
 		r.feed(migrate.Tick{})
 		return
@@ -74,7 +74,7 @@ func (r *sourceRun) look() {
 	var p migrate.Progress
 	var st migrate.Migration
 	q := r.q
-	r.a.command(q, lookWait, func() {
+	r.a.command(q, queryTimeout, func() {
 		p = migrate.Progress{Round: q.rounds, Sent: q.sent}
 		st.Status = q.mig
 	}, func(ok bool) {
@@ -91,7 +91,7 @@ func (r *sourceRun) look() {
 	})
 }
 
-func (r *sourceRun) carryOut(act migrate.Action, done func(migrate.Event)) {
+func (r *sourceRun) execute(act migrate.Action, done func(migrate.Event)) {
 	a := r.a
 	result := func(err error) {
 		if err != nil {
@@ -123,7 +123,7 @@ func (r *sourceRun) carryOut(act migrate.Action, done func(migrate.Event)) {
 	case migrate.Remove:
 		a.destroy(r.q, func() { done(migrate.Done{}) })
 	case migrate.Settle:
-		r.settle(done)
+		r.resolve(done)
 	default:
 		done(nil)
 	}
@@ -143,14 +143,14 @@ func (r *sourceRun) check(result func(error)) {
 			result(model.ErrBusy)
 			return
 		}
-		r.note = moveNote{role: migrate.RoleSource, running: state == "running"}
+		r.record = migrationRecord{role: migrate.RoleSource, running: state == "running"}
 		if !a.observer.Online(r.target.name, a.node.local()) {
 			result(model.ErrUnavailable)
 			return
 		}
 		call(a, r.target, 5*time.Second, func(t *agent, answer func(error)) {
 			switch {
-			case !a.s.store.quorate(t.node) || !t.valid() || t.proc(r.id) != nil || t.end != nil || !a.s.guest(r.id).storage.reachable(t.node):
+			case !a.s.store.quorate(t.node) || !t.valid() || t.proc(r.id) != nil || t.shutdown != nil || !a.s.guest(r.id).storage.reachable(t.node):
 				answer(model.ErrUnavailable)
 			default:
 				answer(nil)
@@ -164,7 +164,7 @@ func (r *sourceRun) check(result func(error)) {
 	})
 }
 
-// writeIntent is S1.
+// writeIntent writes the migration intent.
 func (r *sourceRun) writeIntent(done func(migrate.Event)) {
 	a := r.a
 	refuse := func(err error) { done(migrate.Failed{Reason: err.Error()}) }
@@ -199,14 +199,14 @@ func (r *sourceRun) putIntent(in model.Intent, conf record, done func(migrate.Ev
 		if rep.err != nil {
 			uncertain := errors.Is(rep.err, model.ErrNoQuorum)
 			if uncertain {
-				r.note.task = r.task
+				r.record.task = r.task
 			}
 			done(migrate.Failed{Reason: rep.err.Error(), Uncertain: uncertain})
 			return
 		}
-		r.note.task, r.note.intent = r.task, rep.rev
-		a.node.notes[r.id] = r.note
-		r.watch = a.watchMove(r.id, r.note, r.target.name, in.TargetEpoch, r.feed)
+		r.record.task, r.record.intent = r.task, rep.rev
+		a.node.migrations[r.id] = r.record
+		r.watch = a.watchMove(r.id, r.record, r.target.name, in.TargetEpoch, r.feed)
 		done(migrate.Done{})
 	})
 }
@@ -217,9 +217,9 @@ type prepareAnswer struct {
 }
 
 func (r *sourceRun) prepare(result func(error)) {
-	note := moveNote{role: migrate.RoleTarget, task: r.task, intent: r.note.intent, running: r.note.running}
+	rec := migrationRecord{role: migrate.RoleTarget, task: r.task, intent: r.record.intent, running: r.record.running}
 	call(r.a, r.target, prepareTimeout, func(t *agent, answer func(prepareAnswer)) {
-		t.servePrepare(r.id, note, answer)
+		t.servePrepare(r.id, rec, answer)
 	}, func(ans prepareAnswer, ok bool) {
 		if !ok {
 			ans.err = model.ErrUnavailable
@@ -229,11 +229,11 @@ func (r *sourceRun) prepare(result func(error)) {
 	})
 }
 
-func (r *sourceRun) settle(done func(migrate.Event)) {
+func (r *sourceRun) resolve(done func(migrate.Event)) {
 	a := r.a
 	r.watch.stop()
 	r.watch = nil
-	st := &settling{a: a, id: r.id, note: r.note, q: r.q}
+	st := &resolver{a: a, id: r.id, record: r.record, q: r.q}
 	st.done = func(v migrate.Verdict) {
 		end := func() { done(migrate.Settled{Verdict: v}) }
 		if v == migrate.VerdictMoved {
@@ -242,7 +242,7 @@ func (r *sourceRun) settle(done func(migrate.Event)) {
 		}
 		call(a, r.target, abortTimeout, func(t *agent, answer func(bool)) {
 			run := t.moves[r.id]
-			if run == nil || run.note.task != r.note.task {
+			if run == nil || run.record.task != r.record.task {
 				answer(true)
 				return
 			}
@@ -253,7 +253,7 @@ func (r *sourceRun) settle(done func(migrate.Event)) {
 	st.run()
 }
 
-// targetRun is one run of the target's machine.
+// targetRun is one run of the target's state machine.
 type targetRun struct {
 	driver
 	committer
@@ -264,9 +264,9 @@ type targetRun struct {
 	waiting  []func()
 }
 
-// servePrepare starts the process that waits for a guest; its lock is held until the migration ended here.
-func (a *agent) servePrepare(id model.VMID, note moveNote, answer func(prepareAnswer)) {
-	if a.end != nil || !a.lock(id, "arriving") {
+// servePrepare starts an incoming QEMU, and holds the guest's lock until the migration has ended here.
+func (a *agent) servePrepare(id model.VMID, rec migrationRecord, answer func(prepareAnswer)) {
+	if a.shutdown != nil || !a.lock(id, "arriving") {
 		answer(prepareAnswer{err: model.ErrBusy})
 		return
 	}
@@ -277,10 +277,10 @@ func (a *agent) servePrepare(id model.VMID, note moveNote, answer func(prepareAn
 	}
 	a.claim[id] = true
 	c := migrate.Defaults()
-	t := &targetRun{committer: committer{a: a, id: id, note: note}, prepared: answer}
+	t := &targetRun{committer: committer{a: a, id: id, record: rec}, prepared: answer}
 	t.state = migrate.Target{Limit: c.Limit + c.SwitchoverLimit + c.OwnershipLimit + prepareTimeout}
 	t.driver = driver{
-		a: a, began: a.node.local(), do: t.carryOut, finish: t.ended,
+		a: a, began: a.node.local(), do: t.execute, finish: t.ended,
 		step: func(now time.Duration, ev migrate.Event) (acts []migrate.Action) {
 			t.state, acts = t.state.Step(now, ev)
 			return acts
@@ -288,7 +288,7 @@ func (a *agent) servePrepare(id model.VMID, note moveNote, answer func(prepareAn
 	}
 	a.moves[id] = t
 	t.feed(migrate.Begin{})
-	a.s.after(storeEvery, &a.node.agentProc, t.look)
+	a.s.after(storeEvery, &a.node.agentProc, t.poll)
 }
 
 func (t *targetRun) ended(fin migrate.Finish) {
@@ -299,7 +299,7 @@ func (t *targetRun) ended(fin migrate.Finish) {
 	}
 	t.ready(errors.New(fin.Reason))
 	delete(a.moves, t.id)
-	delete(a.node.notes, t.id)
+	delete(a.node.migrations, t.id)
 	a.claim[t.id] = false
 	if p := a.proc(t.id); fin.OK && p != nil {
 		p.waits = false
@@ -317,19 +317,19 @@ func (t *targetRun) ready(err error) {
 	}
 }
 
-func (t *targetRun) look() {
+func (t *targetRun) poll() {
 	if t.over {
 		return
 	}
 	a := t.driver.a
-	a.s.after(storeEvery, &a.node.agentProc, t.look)
+	a.s.after(storeEvery, &a.node.agentProc, t.poll)
 	if t.busy || t.q == nil || t.q.listen == nil {
 		t.feed(migrate.Tick{})
 		return
 	}
 	q := t.q
 	var st migrate.Migration
-	a.command(q, lookWait, func() { st.Status = q.mig }, func(ok bool) {
+	a.command(q, queryTimeout, func() { st.Status = q.mig }, func(ok bool) {
 		switch {
 		case ok:
 			t.feed(st)
@@ -340,7 +340,7 @@ func (t *targetRun) look() {
 	})
 }
 
-func (t *targetRun) carryOut(act migrate.Action, done func(migrate.Event)) {
+func (t *targetRun) execute(act migrate.Action, done func(migrate.Event)) {
 	a := t.driver.a
 	switch act.(type) {
 	case migrate.Start:
@@ -357,13 +357,13 @@ func (t *targetRun) carryOut(act migrate.Action, done func(migrate.Event)) {
 			q := t.q
 			a.command(q, qmpTimeout, func() { q.cont() }, func(bool) {})
 		}
-		t.decide(true, settleFirst, func() bool { return !t.q.proc.up }, func(f migrate.Fate) { done(migrate.Decided{Fate: f}) })
+		t.decide(true, minResolveDelay, func() bool { return !t.q.proc.up }, func(f migrate.Fate) { done(migrate.Decided{Fate: f}) })
 	case migrate.Continue:
 		t.proceed(done)
 	case migrate.Settle:
 		t.watch.stop()
 		t.watch = nil
-		st := &settling{a: a, id: t.id, note: t.note, q: t.q, giveUp: true, commit: &t.committer}
+		st := &resolver{a: a, id: t.id, record: t.record, q: t.q, giveUp: true, commit: &t.committer}
 		st.done = func(v migrate.Verdict) { done(migrate.Settled{Verdict: v}) }
 		st.run()
 	default:
@@ -388,7 +388,7 @@ func (t *targetRun) start(done func(error)) {
 				done(errFenced)
 				return
 			}
-			a.node.notes[t.id] = t.note
+			a.node.migrations[t.id] = t.record
 			t.guarded = t.protect.mod != 0
 			g := a.s.guest(t.id)
 			a.prepareGroup(g, t.guarded, a.term(), func(err error) {
@@ -409,15 +409,15 @@ func (t *targetRun) started(err error, done func(error)) {
 	if err == nil {
 		t.q = a.proc(t.id)
 		t.q.listen = t.feed
-		t.watch = a.watchMove(t.id, t.note, t.intent.Source, t.intent.SourceEpoch, t.feed)
+		t.watch = a.watchMove(t.id, t.record, t.intent.Source, t.intent.SourceEpoch, t.feed)
 	}
 	done(err)
 }
 
-// proceed lets the guest go on, unless it was paused before.
+// proceed resumes the guest, unless it was paused before the migration.
 func (t *targetRun) proceed(done func(migrate.Event)) {
 	a, q := t.driver.a, t.q
-	if !t.note.running {
+	if !t.record.running {
 		done(migrate.Done{})
 		return
 	}
@@ -431,11 +431,11 @@ func (t *targetRun) proceed(done func(migrate.Event)) {
 	})
 }
 
-// committer makes the transaction that gives the guest to this node.
+// committer runs the transaction that makes this node the owner.
 type committer struct {
 	a       *agent
 	id      model.VMID
-	note    moveNote
+	record  migrationRecord
 	guarded bool
 
 	intent        model.Intent
@@ -443,7 +443,7 @@ type committer struct {
 	conf, protect record
 }
 
-// load reads what is compared.
+// load reads the records that the transaction compares.
 func (c *committer) load(done func(error)) {
 	a := c.a
 	a.get(model.IntentPrefix+c.id.String(), func(rep reply) {
@@ -452,7 +452,7 @@ func (c *committer) load(done func(error)) {
 		case rep.err != nil:
 			done(rep.err)
 			return
-		case rep.rec.mod == 0 || rep.rec.mod != c.note.intent || in.Task != c.note.task || in.Target != a.node.name:
+		case rep.rec.mod == 0 || rep.rec.mod != c.record.intent || in.Task != c.record.task || in.Target != a.node.name:
 			done(model.ErrConflict)
 			return
 		}
@@ -480,7 +480,7 @@ func orNotFound(err error) error {
 	return err
 }
 
-// guard makes sure that what the transaction says about protection is true.
+// guard registers the guest with the guard if the transaction will record it as protected.
 func (c *committer) guard(done func(error)) {
 	if c.protect.mod == 0 || c.guarded {
 		done(nil)
@@ -492,7 +492,7 @@ func (c *committer) guard(done func(error)) {
 	})
 }
 
-// once does everything from the start; a conflict is no error, the caller looks again anyway.
+// once makes one complete attempt. A conflict is not an error, because the caller checks again anyway.
 func (c *committer) once(done func(error)) {
 	end := func(err error) {
 		if errors.Is(err, model.ErrConflict) {
@@ -551,7 +551,7 @@ func (c *committer) try(local bool, done func(error)) {
 	})
 }
 
-// decide sends the transaction until it is known who owns the guest.
+// decide repeats the transaction until the guest's owner is known.
 func (c *committer) decide(local bool, pause time.Duration, gone func() bool, done func(migrate.Fate)) {
 	a := c.a
 	c.try(local, func(err error) {
@@ -559,7 +559,7 @@ func (c *committer) decide(local bool, pause time.Duration, gone func() bool, do
 			done(migrate.Mine)
 			return
 		}
-		a.fate(c.id, c.note, func(f migrate.Fate, ferr error) {
+		a.fate(c.id, c.record, func(f migrate.Fate, ferr error) {
 			switch {
 			case a.s.mut == mutCommitUnknownIsMine && errors.Is(err, model.ErrNoQuorum):
 				done(migrate.Mine)
@@ -575,7 +575,7 @@ func (c *committer) decide(local bool, pause time.Duration, gone func() bool, do
 			if errors.Is(err, model.ErrConflict) {
 				wait = 0
 			} else {
-				pause = min(2*pause, settleMost)
+				pause = min(2*pause, maxResolveDelay)
 			}
 			a.s.after(wait, &a.node.agentProc, func() {
 				c.load(func(err error) {

@@ -10,7 +10,7 @@ import (
 // mutation is a planted bug.
 type mutation int
 
-// The planted bugs; [Mutations] says what each does.
+// The planted bugs; [Mutations] describes each.
 const (
 	mutNone mutation = iota
 	mutDeadlineFromAck
@@ -23,8 +23,8 @@ const (
 	mutNoWait
 	mutShortWait
 	mutDriftSign
-	mutCutUncompared
-	mutCutSameEpoch
+	mutFenceUncompared
+	mutFenceSameEpoch
 	mutFreezeNothing
 	mutFreezeUnconfirmed
 	mutKillNothing
@@ -33,7 +33,7 @@ const (
 	mutLateWritesFreeze
 	mutBlockNothing
 	mutBlockLifted
-	mutPillIgnored
+	mutMarkerIgnored
 	mutGuardForgetsFound
 	mutNoMark
 	mutThawUnchecked
@@ -59,7 +59,7 @@ const (
 	mutArrivalBackdated
 	mutWatchdogUnarmed
 	mutResetNothing
-	mutEndingExcused
+	mutShutdownExcused
 	mutForgetsEarly
 	mutEventsOnly
 	mutResetByReboot
@@ -93,11 +93,11 @@ const (
 	mutLast
 )
 
-// Mutation describes a planted bug: what is falsified at which seam.
+// Mutation describes a planted bug, which falsifies an input or output of the core.
 type Mutation struct {
 	Name string `json:"name"`
 	What string `json:"what"`
-	// Seed is one that finds it, and Rule what it breaks then.
+	// Seed is a seed that detects it, and Rule the invariant that is then violated.
 	Seed uint64 `json:"seed"`
 	Rule Rule   `json:"rule"`
 	is   mutation
@@ -113,8 +113,8 @@ func KnownMutation(name string) bool {
 	return false
 }
 
-// PlanOf is the plan of faults that a seed makes.
-func PlanOf(seed uint64) Plan { return newLife(Options{Seed: seed}).plan }
+// PlanOf returns the fault plan of a seed.
+func PlanOf(seed uint64) Plan { return newSim(Options{Seed: seed}).plan }
 
 // Mutations lists the planted bugs.
 func Mutations() []Mutation {
@@ -150,18 +150,18 @@ func Mutations() []Mutation {
 		},
 		{
 			"cut-uncompared", "the fencing transaction does not compare the liveness record",
-			443, ruleEpoch, mutCutUncompared,
+			443, ruleEpoch, mutFenceUncompared,
 		},
-		{"cut-same-epoch", "fencing does not increment the epoch", 0, ruleEpoch, mutCutSameEpoch},
+		{"cut-same-epoch", "fencing does not increment the epoch", 0, ruleEpoch, mutFenceSameEpoch},
 		{"freeze-nothing", "the guard reports guests as frozen without freezing them", 0, ruleLease, mutFreezeNothing},
 		{
 			"freeze-unconfirmed", "the guard treats a freeze request as confirmed without checking",
 			133, ruleLease, mutFreezeUnconfirmed,
 		},
-		{"kill-nothing", "the guard reports guests as dead without killing them", 54, ruleRest, mutKillNothing},
+		{"kill-nothing", "the guard reports guests as dead without killing them", 54, ruleConverged, mutKillNothing},
 		{
 			"kill-unconfirmed", "the guard treats a kill request as confirmed without checking",
-			492, ruleRest, mutKillUnconfirmed,
+			492, ruleConverged, mutKillUnconfirmed,
 		},
 		{"reset-skipped", "the guard does not reset the machine", 1029, ruleLateWrite, mutNoReset},
 		{
@@ -173,7 +173,7 @@ func Mutations() []Mutation {
 			71, ruleLateWrite, mutBlockNothing,
 		},
 		{"block-lifted", "the guard lifts the block when it kills the guest", 71, ruleLateWrite, mutBlockLifted},
-		{"pill-ignored", "the guard does not read fence markers", 54, ruleRest, mutPillIgnored},
+		{"pill-ignored", "the guard does not read fence markers", 54, ruleConverged, mutMarkerIgnored},
 		{
 			"guard-forgets", "a restarted guard does not look for the groups of its predecessor",
 			562, ruleLease, mutGuardForgetsFound,
@@ -246,11 +246,11 @@ func Mutations() []Mutation {
 			"watchdog-slow", "the watchdog timeout is three times as long as the guard assumes",
 			271, ruleLease, mutWatchdogSlow,
 		},
-		{"reset-nothing", "a guest is reported as reset without being reset", 305, ruleRest, mutResetNothing},
+		{"reset-nothing", "a guest is reported as reset without being reset", 305, ruleConverged, mutResetNothing},
 		{
 			"ending-excused",
 			"a node that loses power during a clean shutdown is exempted from fencing and never checked again",
-			280, ruleRest, mutEndingExcused,
+			280, ruleConverged, mutShutdownExcused,
 		},
 		{
 			"forgets-early", "a booting node deletes its shutdown record before it has registered",
@@ -346,7 +346,7 @@ func Mutations() []Mutation {
 		},
 		{
 			"sync-former-never", "the old primary never becomes the replica",
-			1, ruleSyncRest, mutSyncFormerNever,
+			1, ruleSyncConverged, mutSyncFormerNever,
 		},
 		{
 			"sync-rejoin-lossy", "a running guest rejoins a replica that has lost unflushed writes",
@@ -375,7 +375,7 @@ func Mutations() []Mutation {
 	}
 }
 
-// observerParams are the taker's times.
+// observerParams returns the lease timings of an observing node.
 func (s *sim) observerParams() lease.Params {
 	p := s.params
 	switch s.mut {
@@ -390,7 +390,7 @@ func (s *sim) observerParams() lease.Params {
 	return p
 }
 
-// leftOut says that a mutation leaves the compare of a key out.
+// leftOut reports whether a mutation omits the comparison of a key.
 func (s *sim) leftOut(key string) bool {
 	return s.mut == mutMoveLiveUncompared && strings.HasPrefix(key, model.LivePrefix)
 }

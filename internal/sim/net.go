@@ -4,22 +4,22 @@ import "time"
 
 // link is one direction between two nodes.
 type link struct {
-	cut   int           // how many faults cut it
+	down  int           // nonzero while a fault disconnects it
 	loss  int           // percent of the messages
-	extra time.Duration // added to each message's way
+	extra time.Duration // maximum additional delay per message
 }
 
-// The way of a message in a quiet network.
+// The delay of a message in a healthy network.
 const (
-	wayLeast = 80 * time.Microsecond
-	wayMost  = 400 * time.Microsecond
+	minDelay = 80 * time.Microsecond
+	maxDelay = 400 * time.Microsecond
 )
 
 func (s *sim) link(from, to *node) *link { return &s.links[from.i*len(s.nodes)+to.i] }
 
 // linked reports whether messages get from one node to the other.
 func (s *sim) linked(from, to *node) bool {
-	return from == to || s.link(from, to).cut == 0 && from.machine.up && to.machine.up
+	return from == to || s.link(from, to).down == 0 && from.machine.up && to.machine.up
 }
 
 // lost reports whether this one message is lost.
@@ -31,20 +31,20 @@ func (s *sim) lost(from, to *node) bool {
 	return l.loss > 0 && s.rng.chance(l.loss)
 }
 
-// delay is the way of one message.
+// delay draws the delay of one message.
 func (s *sim) delay(from, to *node) time.Duration {
 	if from == to {
 		return 30 * time.Microsecond
 	}
-	d := s.rng.between(wayLeast, wayMost)
+	d := s.rng.between(minDelay, maxDelay)
 	if l := s.link(from, to); l.extra > 0 {
 		d += s.rng.between(0, l.extra)
 	}
 	return d
 }
 
-// call asks the agent of another node. serve runs there and answers through its parameter, once; done gets
-// the answer here, or ok false when none came within the deadline.
+// call sends a request to another node's agent. serve runs there and responds once through its parameter. done receives
+// the response here, or ok false after the deadline.
 func call[T any](a *agent, to *node, deadline time.Duration, serve func(*agent, func(T)), done func(answer T, ok bool)) {
 	s, from := a.s, a.node
 	over := false

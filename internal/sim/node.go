@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// node is a machine with what runs on it.
+// node is a machine and its processes.
 type node struct {
 	s       *sim
 	i       int
@@ -17,46 +17,46 @@ type node struct {
 	boots   int
 	clk     clock
 	ppm     int64
-	crashed bool // the kernel is dead, the power on
+	crashed bool // the kernel is dead, but the power is on
 
 	agentProc process
-	agent     *agent // of the present life, or the last one
+	agent     *agent // nil while no agent runs
 	guardProc process
 	guard     *guardDaemon
 
-	// The member of the store: a copy of the log up to applied, which outlives the agent.
-	mirror    map[string]record
-	wall      time.Duration // how far its wall clock is off
+	// cache is the store member's state up to the log entry applied. It outlives the agent.
+	cache     map[string]record
+	wall      time.Duration // offset of its wall clock
 	applied   int
 	lagging   bool
-	atCommit  func()        // a fault: done once when the node's next renewal is committed
-	slowApply time.Duration // a fault: added to each delivery
+	atCommit  func()        // fault: called once when the node's next renewal commits
+	slowApply time.Duration // fault: added to each delivery
 	guardDied time.Duration
 	quorate   bool // as it was when the topology last changed
 	deliverAt time.Duration
 	deliver   func()
 
-	groups []*cgroup // sorted by name
-	qemus  []*qemu   // processes of this boot that have not ended, in the order of their start
-	notes  map[model.VMID]moveNote
-	dog    watchdog
-	bmc    bmc
-	spec   nodeSpec
-	quirks quirks
+	groups     []*cgroup // sorted by name
+	qemus      []*qemu   // live processes of this boot, in start order
+	migrations map[model.VMID]migrationRecord
+	watchdog   watchdog
+	bmc        bmc
+	spec       nodeSpec
+	quirks     quirks
 
-	booted      int  // the boot whose guests were started
-	cfsFails    bool // a scenario keeps its agent from the store
-	noManager   bool // a scenario stopped its manager
-	loseAnswers int
-	killSlow    time.Duration // added to the death of a process: one that waits for a storage
-	freezeSlow  time.Duration // added to each freeze
-	lost        wellness
-	wanted      ha.NodeRequest // what people ask of it
-	ended       lastEnd
-	errands     time.Duration // until then guests may leave it because of what people do with it
+	booted            int  // the boot whose guests were started
+	cfsFails          bool // a scenario denies its agent access to the store
+	noManager         bool // a scenario stopped its manager
+	loseAnswers       int
+	killSlow          time.Duration // added to the time that a killed process needs to exit, as if it waited for a storage
+	freezeSlow        time.Duration // added to each freeze
+	lost              losses
+	wanted            ha.NodeRequest // what users have requested for it
+	lastShutdown      lastShutdown
+	movesAllowedUntil time.Duration // until then, a user's maintenance or shutdown justifies moves away from it
 }
 
-// nodeSpec is what a node tells of itself.
+// nodeSpec is a node's hardware and storages.
 type nodeSpec struct {
 	memoryMiB int64
 	cpus      int
@@ -64,23 +64,23 @@ type nodeSpec struct {
 	watchdog  bool
 }
 
-// watchdog is the timer in the hardware: its clock is true time.
+// watchdog is the hardware watchdog. It runs on true time.
 type watchdog struct {
 	armed bool
 	fed   time.Duration
-	watch bool          // an event is out that looks at it
-	late  time.Duration // a fault: it fires so much later
-	dead  bool          // a fault: it never fires
+	watch bool          // a check is scheduled
+	late  time.Duration // fault: it fires this much later
+	dead  bool          // fault: it never fires
 }
 
 // cgroup holds at most one QEMU.
 type cgroup struct {
 	n          *node
 	name       string
-	mark       *lease.Group // the guard's, for a guard that starts later
+	mark       *lease.Group // the guard's mark, for a later guard
 	wantFrozen bool
 	frozen     bool
-	seenFrozen bool // it was frozen at the guard's last look
+	seenFrozen bool // it was frozen at the guard's last check
 	orders     int  // counts changes of wantFrozen, so that a late freeze does not undo a thaw
 	q          *qemu
 	gone       bool
@@ -90,10 +90,10 @@ type cgroup struct {
 // local is the node's CLOCK_BOOTTIME.
 func (n *node) local() time.Duration { return n.clk.read(n.s.now) }
 
-// onNode has do happen to a process of n when its clock shows local.
+// onNode schedules do for a process of n at the local time.
 func (n *node) onNode(local time.Duration, p *process, do func()) { n.s.at(n.clk.when(local), p, do) }
 
-// boot switches the machine on; its processes follow.
+// boot starts the machine, and then its processes.
 func (n *node) boot() {
 	s := n.s
 	if n.machine.up {
@@ -103,7 +103,7 @@ func (n *node) boot() {
 	n.boots++
 	n.crashed = false
 	n.clk = clock{boot: s.now, ppm: n.ppm}
-	n.dog.armed, n.dog.fed = false, 0
+	n.watchdog.armed, n.watchdog.fed = false, 0
 	n.lagging = true
 	s.trace(n, "booting (boot %d)", n.boots)
 	if s.scenario != nil { // all at once, in the order of their names
@@ -116,7 +116,7 @@ func (n *node) boot() {
 	s.store.topology()
 }
 
-// die ends everything on the machine at once: power cut, reset, or a crash of the kernel.
+// die ends everything on the machine at once, as in a power loss, reset or kernel crash.
 func (n *node) die(why string) {
 	s := n.s
 	if !n.machine.up {
@@ -132,16 +132,16 @@ func (n *node) die(why string) {
 		q.vanish(true)
 	}
 	n.qemus, n.groups = nil, nil
-	clear(n.notes)
+	clear(n.migrations)
 	n.lagging = true
 	s.store.topology()
 }
 
-// powerOff is the power supply going away.
+// powerOff removes the power.
 func (n *node) powerOff(why string) {
 	n.die(why)
 	n.crashed = false
-	n.dog.armed = false
+	n.watchdog.armed = false
 	n.bmc.off(n.s.now)
 }
 
@@ -154,13 +154,13 @@ func (n *node) reset(why string) {
 	n.s.check.reset(n, why)
 	n.die(why)
 	n.crashed = false
-	n.dog.armed = false
+	n.watchdog.armed = false
 	n.bootLater()
 }
 
-// bootLater has the machine boot, unless somebody switches it off meanwhile.
+// bootLater boots the machine after a delay, unless it is powered off meanwhile.
 func (n *node) bootLater() {
-	if n == n.s.dark {
+	if n == n.s.poweredOff {
 		return
 	}
 	boots := n.boots
@@ -176,7 +176,7 @@ func (n *node) bootLater() {
 	})
 }
 
-// crash is a kernel that stands still: nothing on the machine runs any more, and only the watchdog ends that.
+// crash hangs the kernel. Nothing runs on the machine until it is reset.
 func (n *node) crash() {
 	n.die("kernel crash")
 	n.crashed = true
@@ -184,25 +184,25 @@ func (n *node) crash() {
 
 // feed feeds the watchdog, which arms it.
 func (n *node) feed() {
-	n.dog.armed, n.dog.fed = n.s.mut != mutWatchdogUnarmed, n.s.now
+	n.watchdog.armed, n.watchdog.fed = n.s.mut != mutWatchdogUnarmed, n.s.now
 	n.watchDog()
 }
 
-// watchDog keeps one event out that looks whether the watchdog was fed.
+// watchDog keeps one check scheduled for the watchdog's expiry.
 func (n *node) watchDog() {
-	if n.dog.watch {
+	if n.watchdog.watch {
 		return
 	}
-	n.dog.watch = true
+	n.watchdog.watch = true
 	timeout := n.watchdogFires()
 	if n.s.mut == mutWatchdogSlow {
 		timeout *= 3
 	}
-	n.s.at(n.dog.fed+timeout+n.dog.late, nil, func() {
-		n.dog.watch = false
+	n.s.at(n.watchdog.fed+timeout+n.watchdog.late, nil, func() {
+		n.watchdog.watch = false
 		switch {
-		case !n.dog.armed || n.dog.dead:
-		case n.s.now >= n.dog.fed+timeout+n.dog.late:
+		case !n.watchdog.armed || n.watchdog.dead:
+		case n.s.now >= n.watchdog.fed+timeout+n.watchdog.late:
 			n.reset("watchdog reset")
 		default:
 			n.watchDog()
@@ -219,7 +219,7 @@ func (n *node) group(name string) *cgroup {
 	return nil
 }
 
-// makeGroup creates the cgroup, or returns the one that is there.
+// makeGroup creates the cgroup, or returns the existing one.
 func (n *node) makeGroup(name string) *cgroup {
 	if g := n.group(name); g != nil {
 		return g
@@ -250,7 +250,7 @@ func (n *node) removeGroup(g *cgroup) bool {
 	return true
 }
 
-// freeze orders the group to freeze and reports whether it is frozen.
+// freeze requests a freeze of the group, and reports whether it is frozen.
 func (g *cgroup) freeze() bool {
 	if g.wantFrozen {
 		return g.frozen
@@ -285,7 +285,7 @@ func (g *cgroup) thaw() {
 	}
 }
 
-// kill has the group's process die soon.
+// kill kills the group's process after a short delay.
 func (g *cgroup) kill() {
 	q := g.q
 	if q == nil || q.dying {

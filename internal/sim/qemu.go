@@ -20,23 +20,23 @@ type qemu struct {
 	cg      *cgroup
 	dying   bool
 	frozen  bool
-	stops   int // counts freezes: what was under way at one is delivered before anything that is written after its thaw
+	stops   int // counts freezes and thaws; a write in flight at a freeze is ordered before any write after the thaw
 	images  bool
-	// incoming: it was started to receive a migration.
+	// incoming means that it was started to receive a migration.
 	incoming bool
 	peer     *qemu // the other side of a migration
-	copying  int   // counts copies, so that events of an earlier one are void
+	copying  int   // counts migrations, so that events of an earlier one are ignored
 	fresh    bool  // it has just booted
-	memoryOf *qemu // whose memory it received
-	wasRun   bool  // it ran when the copy began
+	memoryOf *qemu // the process whose memory it received
+	wasRun   bool  // it was running when the migration began
 	brake    bool
 	sent     int64
 	rounds   int
-	listen   func(migrate.Event) // what the agent's migration hears
-	guarded  bool                // the agent's note that the guard has it
-	waits    bool                // the agent's note that it waits for a migration
+	listen   func(migrate.Event) // receives its migration events
+	guarded  bool                // the agent's record that the guard has it
+	waits    bool                // the agent's record that it is waiting for a migration
 	protect  bool                // it was started under the guard
-	sick     ha.Sickness         // as its node's agent can tell
+	fault    ha.Sickness         // as detected by its node's agent
 	epoch    uint64
 
 	waitsForDaemon bool // a thread of a frozen container waits in the kernel, so it does not count as frozen
@@ -47,17 +47,17 @@ func (q *qemu) String() string { return fmt.Sprintf("%s/%s#%d", q.n.name, q.g.si
 // writes reports whether the process can write to its disk now.
 func (q *qemu) writes() bool { return q.proc.up && q.state == "running" && !q.frozen }
 
-// QEMU's times.
+// QEMU's timings.
 const (
-	qmpWay     = 300 * time.Microsecond
-	qmpTimeout = 10 * time.Second
-	lookWait   = 2 * time.Second
-	startLeast = 60 * time.Millisecond
-	startMost  = 300 * time.Millisecond
+	qmpDelay     = 300 * time.Microsecond
+	qmpTimeout   = 10 * time.Second
+	queryTimeout = 2 * time.Second
+	startLeast   = 60 * time.Millisecond
+	startMost    = 300 * time.Millisecond
 )
 
-// launch makes the process in the cgroup. An image that another process has open, or a storage that
-// cannot be reached, lets it fail; so does a guest that is told to.
+// launch creates the process in its cgroup. It fails if the image is locked, the storage is unreachable, or a start
+// failure is injected.
 func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 	s := n.s
 	cg := n.group(g.id.String())
@@ -107,7 +107,7 @@ const (
 	startLocked
 )
 
-// open takes the images.
+// open opens and locks the images.
 func (q *qemu) open() {
 	q.images = true
 	q.g.locked = q
@@ -125,7 +125,7 @@ func (q *qemu) run() {
 	}
 }
 
-// halt has the guest stand still with everything written.
+// halt pauses the guest with all its writes complete.
 func (q *qemu) halt(state string) {
 	wrote := q.writes()
 	q.state = state
@@ -163,7 +163,7 @@ func (q *qemu) thaw() {
 	q.n.s.resume(&q.proc)
 }
 
-// end is the death of the process, by itself or by a signal.
+// end makes the process exit, by itself or by a signal.
 func (q *qemu) end(why string) {
 	if !q.proc.up {
 		return
@@ -181,11 +181,11 @@ func (q *qemu) end(why string) {
 		q.cg.q = nil
 	}
 	if n.agent != nil {
-		n.agent.noticeEnd(q)
+		n.agent.onExit(q)
 	}
 }
 
-// vanish is the end as the world sees it.
+// vanish applies the effects of the process's exit on its disk and its migration peer.
 func (q *qemu) vanish(unclean bool) {
 	wrote := q.writes()
 	q.proc.end()
@@ -210,30 +210,30 @@ func (q *qemu) vanish(unclean bool) {
 	}
 }
 
-// command has the process do something; done hears whether it did, or false after the deadline. What a frozen process was
-// told it does when it is thawed.
+// command sends a QMP command. done receives true after it has run, or false if the process is gone or the deadline
+// passes. A frozen process executes the command when it is thawed.
 func (a *agent) command(q *qemu, deadline time.Duration, do func(), done func(ok bool)) {
 	s, n := a.s, a.node
-	s.after(qmpWay, nil, func() {
+	s.after(qmpDelay, nil, func() {
 		switch {
 		case !q.proc.up:
-			s.after(qmpWay, &n.agentProc, func() { done(false) })
+			s.after(qmpDelay, &n.agentProc, func() { done(false) })
 		case q.proc.stopped > 0:
 			q.proc.waiting = append(q.proc.waiting, do)
 			s.after(deadline, &n.agentProc, func() { done(false) })
 		default:
 			do()
-			s.after(qmpWay, &n.agentProc, func() { done(true) })
+			s.after(qmpDelay, &n.agentProc, func() { done(true) })
 		}
 	})
 }
 
-// tell passes an event on to the agent's migration.
-func (q *qemu) tell(ev migrate.Event) {
+// notify sends an event to the agent's migration.
+func (q *qemu) notify(ev migrate.Event) {
 	if q.listen == nil {
 		return
 	}
-	q.n.s.after(qmpWay, &q.n.agentProc, func() {
+	q.n.s.after(qmpDelay, &q.n.agentProc, func() {
 		if q.listen != nil {
 			q.listen(ev)
 		}
@@ -282,7 +282,7 @@ func (q *qemu) round(copying int) {
 		s.phase(q, phaseSwitchover)
 		q.halt("finish-migrate")
 		if wrote {
-			q.tell(migrate.Stopped{})
+			q.notify(migrate.Stopped{})
 		}
 		s.after(s.rng.between(3*time.Millisecond, 25*time.Millisecond), &q.proc, func() { q.finish(copying) })
 		return
@@ -290,14 +290,14 @@ func (q *qemu) round(copying int) {
 	s.after(s.rng.between(50*time.Millisecond, 400*time.Millisecond), &q.proc, func() { q.round(copying) })
 }
 
-// finish sends the last byte: from then on the source cannot fail.
+// finish sends the last byte. After that, the migration cannot fail on the source.
 func (q *qemu) finish(copying int) {
 	if q.copying != copying || q.mig != "active" {
 		return
 	}
 	s, dst := q.n.s, q.peer
 	if !s.linked(q.n, dst.n) && s.rng.chance(50) {
-		// The kernel does not take the last byte; the stream waits.
+		// The kernel does not accept the last byte, so the stream waits.
 		s.after(100*time.Millisecond, &q.proc, func() { q.finish(copying) })
 		return
 	}
@@ -306,12 +306,12 @@ func (q *qemu) finish(copying int) {
 	if q.g.locked == q {
 		q.g.locked = nil
 	}
-	q.tell(migrate.Migration{Status: "completed"})
+	q.notify(migrate.Migration{Status: "completed"})
 	s.phase(q, phaseCompleted)
 	dst.receive(q, dst.copying)
 }
 
-// receive brings the last byte to the target, as long as TCP tries.
+// receive delivers the last byte to the target, retrying as TCP would.
 func (q *qemu) receive(src *qemu, copying int) {
 	s := q.n.s
 	if !q.proc.up || q.copying != copying || q.mig != "active" {
@@ -328,14 +328,14 @@ func (q *qemu) receive(src *qemu, copying int) {
 			return
 		}
 		q.mig, q.state, q.memoryOf = "completed", "paused", src
-		q.sick = src.sick
+		q.fault = src.fault
 		q.peer, src.peer = nil, nil
 		s.phase(src, phaseReceived)
-		q.tell(migrate.Migration{Status: "completed"})
+		q.notify(migrate.Migration{Status: "completed"})
 	})
 }
 
-// fail ends the copy at the source: QEMU goes on by itself.
+// fail ends the migration on the source, where QEMU resumes by itself.
 func (q *qemu) fail(copying int) {
 	if q.copying != copying || q.mig == "completed" {
 		return
@@ -350,14 +350,14 @@ func (q *qemu) fail(copying int) {
 			q.state = "paused"
 		}
 	}
-	q.tell(migrate.Migration{Status: "failed"})
+	q.notify(migrate.Migration{Status: "failed"})
 	if dst != nil && dst.peer == q && dst.mig == "active" {
 		dst.peer, dst.mig = nil, "failed"
-		dst.tell(migrate.Migration{Status: "failed"})
+		dst.notify(migrate.Migration{Status: "failed"})
 	}
 }
 
-// lostPeer: the other side's process ended.
+// lostPeer handles the exit of the other side's process.
 func (q *qemu) lostPeer() {
 	s, copying := q.n.s, q.copying
 	s.after(s.rng.between(100*time.Microsecond, 300*time.Microsecond), &q.proc, func() {
@@ -368,7 +368,7 @@ func (q *qemu) lostPeer() {
 			q.peer = nil
 			if q.mig == "active" {
 				q.mig = "failed"
-				q.tell(migrate.Migration{Status: "failed"})
+				q.notify(migrate.Migration{Status: "failed"})
 			}
 			return
 		}
@@ -386,7 +386,7 @@ func (q *qemu) cancel() {
 	}
 }
 
-// cont lets the guest go on; it is refused without the image.
+// cont resumes the guest. It fails if another process has locked the image.
 func (q *qemu) cont() bool {
 	if q.state == "running" {
 		return true

@@ -12,7 +12,7 @@ import (
 )
 
 // A recovery gives a cluster several stores, which the main simulation does not have. This one reduces each store with
-// its nodes to a side that starts every guest as soon as core/generation lets it. No side ever hears another, and the
+// its nodes to a side that starts every guest as soon as core/generation lets it. The sides never communicate, and the
 // checks before a recovery are left out, so the markers on the storage are the only protection.
 
 type recoveryBug string
@@ -54,13 +54,13 @@ type side struct {
 	runs    [recoveryGuests]bool
 }
 
-// io runs one request to the storage: it takes effect after a delay, and its answer arrives after another.
+// io runs one request to the storage: it takes effect after a delay, and its response arrives after another.
 func (s *side) io(effect, then func()) {
-	w, life := s.w, s.agent.life
+	w, incarnation := s.w, s.agent.incarnation
 	w.after(w.rng.between(0, w.timing.Poll/5), nil, func() {
 		effect()
 		w.after(w.rng.between(0, w.timing.Poll/5), &s.agent, func() {
-			if s.agent.life == life {
+			if s.agent.incarnation == incarnation {
 				then()
 			}
 		})

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// sabotage makes one type of action fail on all nodes for a while, and checks how HA takes that.
+// sabotage makes one type of action fail on all nodes for a while, and checks that HA backs off.
 type sabotage struct {
 	action string // the type's name
 	err    error
@@ -58,7 +58,7 @@ func (s *sim) sabotage(f *Fault, r *rng) (undo func()) {
 	}
 	action, errs := actions[r.n(len(actions))], []error{model.ErrConflict, model.ErrUnavailable, model.ErrInvalid}
 	if _, stop := action.(ha.Stop); stop {
-		errs = errs[:2] // three real failures are the error state
+		errs = errs[:2] // three real failures would cause the error state
 	}
 	s.sabotaged = &sabotage{
 		action: fmt.Sprintf("%T", action), err: fmt.Errorf("%w: %w", errSabotage, errs[r.n(len(errs))]),
@@ -73,7 +73,7 @@ func (s *sim) sabotage(f *Fault, r *rng) (undo func()) {
 		s.requestMove(owner, g, ha.Command{Kind: ha.CommandMigrate, Target: target.name})
 	case ha.Acknowledge:
 		for range 2 { // which may remove the resource and add it again
-			s.after(r.between(0, 5*time.Second), nil, func() { s.personWrites(&Fault{Kind: faultPersonHA}, g, r) })
+			s.after(r.between(0, 5*time.Second), nil, func() { s.userSetsState(&Fault{Kind: faultUserHA}, g, r) })
 		}
 	default:
 		owner.powerOff("power loss")
@@ -87,10 +87,10 @@ func (s *sim) sabotage(f *Fault, r *rng) (undo func()) {
 
 // requestMove has a user request a move, if the node responds.
 func (s *sim) requestMove(n *node, g *guest, c ha.Command) {
-	if a := s.atDesk(&Fault{Node: n.i}); a != nil && a.view.res.states[g.id] != "" {
+	if a := s.userAgent(&Fault{Node: n.i}); a != nil && a.view.res.states[g.id] != "" {
 		key := model.HACommandPrefix + g.sid
 		g.movesAllowed++
-		a.txn([]cond{{key, n.mirror[key].mod}}, []op{{key, c}}, func(reply) {})
+		a.txn([]cond{{key, n.cache[key].mod}}, []op{{key, c}}, func(reply) {})
 	}
 }
 
@@ -107,7 +107,7 @@ func (a *agent) sabotaged(machine string, act ha.Action, done func(int64, error)
 		f.series[who] = t
 	}
 	t.count++
-	// A move that is given up and requested again starts over, which this rate allows for.
+	// This rate allows for a move that is abandoned and requested again, which restarts its backoff.
 	if lasted := s.now - t.first; t.count > 30+int(lasted/time.Second) {
 		s.check.broken(ruleBackoff, "the %s of %s tried %q %d times in %v", machine, a.node.name, act.Key(), t.count, lasted)
 	}

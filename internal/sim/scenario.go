@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Scenario is one test of the reference's suite: what goes in, and what must come out.
+// Scenario is one test from the suite of the reference, Proxmox VE's HA manager: its inputs and expected outcome.
 type Scenario struct {
 	Name   string `json:"name"`
 	Inputs struct {
@@ -90,7 +90,7 @@ type scenarioHistory struct {
 	Stops   [][]any          `json:"stops"`  // second, node, cause
 }
 
-// down is how long the service stood still between a stop and the next start, in seconds, and when it last started.
+// down returns the service's total downtime between stops and starts, and the time of its last start, in seconds.
 func (h scenarioHistory) down() (sum, last float64) {
 	for _, stop := range h.Stops {
 		from, _ := stop[0].(float64)
@@ -112,7 +112,8 @@ type scenarioOutage struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// ReadScenarios reads a file of scenarios: {"scenarios": […]}, or the list alone. One that has nothing to check, or a key that nobody reads, is refused.
+// ReadScenarios reads a file of scenarios: {"scenarios": […]}, or only the list. It refuses a scenario with nothing to
+// check, or with an unknown key.
 func ReadScenarios(r io.Reader) ([]Scenario, error) {
 	text, err := io.ReadAll(r)
 	if err != nil {
@@ -134,7 +135,7 @@ func ReadScenarios(r io.Reader) ([]Scenario, error) {
 // scenarioRun is a scenario being run.
 type scenarioRun struct {
 	*Scenario
-	cut      map[string]bool
+	fenced   map[string]bool
 	commands []scheduled
 }
 
@@ -143,7 +144,7 @@ type scheduled struct {
 	command string
 }
 
-// outage is a time that a guest did not run, between two that it did.
+// outage is a period in which a guest was down, between two in which it ran.
 type outage struct{ from, to time.Duration }
 
 // The reference's defaults.
@@ -153,9 +154,9 @@ const (
 	guestMemory    = 512       // MiB
 )
 
-// newScenario makes the world of a scenario.
+// newScenario creates the world of a scenario.
 func newScenario(sc *Scenario, trace io.Writer) (*sim, error) {
-	s := &sim{out: trace, byName: map[string]*node{}, scenario: &scenarioRun{Scenario: sc, cut: map[string]bool{}}}
+	s := &sim{out: trace, byName: map[string]*node{}, scenario: &scenarioRun{Scenario: sc, fenced: map[string]bool{}}}
 	s.rng = newRNG(1)
 	s.params, s.haParams = lease.DefaultParams(), haParams()
 	s.haParams.TakeAfter = s.params.TakeAfter()
@@ -245,7 +246,7 @@ func (s *sim) seedScenario(sc *Scenario) error {
 	return nil
 }
 
-// seedStatus writes what an earlier manager left.
+// seedStatus writes the state that an earlier manager left.
 func (s *sim) seedStatus(sc *Scenario) {
 	for _, sid := range slices.Sorted(maps.Keys(sc.Inputs.Manager.Services)) {
 		st := sc.Inputs.Manager.Services[sid]
@@ -264,7 +265,7 @@ func splitSID(sid string) (kind string, id model.VMID, err error) {
 	return kind, id, err
 }
 
-// writeSection writes a resource as ha/resources.cfg has it.
+// writeSection formats a resource as in ha/resources.cfg.
 func writeSection(b *strings.Builder, sid string, svc scenarioService) {
 	kind, id, _ := strings.Cut(sid, ":")
 	fmt.Fprintf(b, "%s: %s\n", kind, id)
@@ -281,14 +282,14 @@ func writeSection(b *strings.Builder, sid string, svc scenarioService) {
 		val any
 	}{{"group", svc.Group}, {"failback", svc.Failback}, {"max_restart", svc.MaxRestart}, {"max_relocate", svc.MaxMove}} {
 		if kv.val != nil && kv.val != "" {
-			fmt.Fprintf(b, "\t%s %s\n", kv.key, word(kv.val))
+			fmt.Fprintf(b, "\t%s %s\n", kv.key, configValue(kv.val))
 		}
 	}
 	b.WriteString("\n")
 }
 
-// word is a JSON value as it stands in a configuration file.
-func word(v any) string {
+// configValue formats a JSON value as in a configuration file.
+func configValue(v any) string {
 	switch v := v.(type) {
 	case float64:
 		return strconv.FormatFloat(v, 'f', -1, 64)
@@ -301,14 +302,14 @@ func word(v any) string {
 	return fmt.Sprint(v)
 }
 
-// sections writes rules or groups as their files have them.
+// sections formats rules or groups as in their files.
 func sections(list []map[string]any) string {
 	var b strings.Builder
 	for _, sec := range list {
-		fmt.Fprintf(&b, "%s: %s\n", word(sec["type"]), word(sec["id"]))
+		fmt.Fprintf(&b, "%s: %s\n", configValue(sec["type"]), configValue(sec["id"]))
 		for _, key := range slices.Sorted(maps.Keys(sec)) {
 			if key != "type" && key != "id" {
-				fmt.Fprintf(&b, "\t%s %s\n", key, word(sec[key]))
+				fmt.Fprintf(&b, "\t%s %s\n", key, configValue(sec[key]))
 			}
 		}
 		b.WriteString("\n")
@@ -321,14 +322,14 @@ func centerText(center map[string]map[string]any) string {
 	for _, name := range slices.Sorted(maps.Keys(center)) {
 		var props []string
 		for _, key := range slices.Sorted(maps.Keys(center[name])) {
-			props = append(props, key+"="+word(center[name][key]))
+			props = append(props, key+"="+configValue(center[name][key]))
 		}
 		fmt.Fprintf(&b, "%s: %s\n", name, strings.Join(props, ","))
 	}
 	return b.String()
 }
 
-// resourcesOf is ha/resources.cfg as the core wants it.
+// resourcesOf converts ha/resources.cfg into the core's types.
 func resourcesOf(all []pveconf.HAResource) *resources {
 	r := &resources{states: map[model.VMID]pveconf.HAState{}, config: map[model.VMID]ha.Resource{}}
 	for _, res := range all {
@@ -352,8 +353,9 @@ func (l scenarioLoad) apply(c *guestConf) {
 	}
 }
 
-// encodeFailures reads what is to go wrong from the number of a service of type fa: index, failing starts, failing moves, cannot be
-// stopped, exists, and the only node on which starts fail: that is what the outcomes of the reference show.
+// encodeFailures reads the injected failures from the digits of a service of type fa: index, failing starts, failing
+// moves, cannot be stopped, exists, and the only node on which starts fail. The format is inferred from the reference's
+// outcomes.
 func (g *guest) encodeFailures(digits string) {
 	d := make([]int, 6)
 	for i := range min(len(digits), len(d)) {
@@ -365,7 +367,8 @@ func (g *guest) encodeFailures(digits string) {
 	}
 }
 
-// scheduleScenario says when each command runs: as the outcome has it, else the first list at 20 s and each further one 100 s later.
+// scheduleScenario schedules the commands at the times in the outcome. Without those, the first list runs at 20 s and
+// each further one 100 s later.
 func (s *sim) scheduleScenario(sc *Scenario) {
 	run := s.scenario
 	last := 20 * time.Second
@@ -385,7 +388,7 @@ func (s *sim) scheduleScenario(sc *Scenario) {
 	}
 }
 
-// computeSchedule follows the reference's clock, which looks every 20 s.
+// computeSchedule follows the reference's clock, which ticks every 20 s.
 func (run *scenarioRun) computeSchedule() (last time.Duration) {
 	at := 20 * time.Second
 	for _, list := range run.Inputs.Commands {

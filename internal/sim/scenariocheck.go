@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// scenarioKeys are those that an entry may have: what is read, and what the reference's own tool notes beside it.
+// scenarioKeys returns the keys that an entry may have: those that are read, and those that the reference's tool adds.
 func scenarioKeys() map[string][]string {
 	return map[string][]string{
 		"":       strings.Fields("name group inputs expect outcome log_lines"),
@@ -19,8 +19,8 @@ func scenarioKeys() map[string][]string {
 	}
 }
 
-// checkScenario refuses an entry that would agree with anything: one with a key that nobody reads, which may be a slip of the pen, and one
-// without nodes, or without both guests and nodes that must stay. An *model.InvalidError.
+// checkScenario returns a *model.InvalidError for an entry that could pass vacuously: one with an unknown key, which
+// may be a typo, one without nodes, and one with neither guests nor nodes that must not be fenced.
 func checkScenario(sc *Scenario, text json.RawMessage) error {
 	refuse := func(format string, args ...any) error {
 		return model.Invalidf("scenario "+sc.Name, format, args...)

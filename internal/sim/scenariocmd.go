@@ -11,7 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// command carries out one command of a scenario. What is only the reference's plumbing (skip-round, versions) does nothing.
+// command executes one command of a scenario. Commands that only control the reference's harness (skip-round, versions)
+// are ignored.
 func (s *sim) command(text string) error {
 	w := strings.Fields(text)
 	s.trace(nil, "COMMAND %s", text)
@@ -34,9 +35,9 @@ func (s *sim) command(text string) error {
 	case "network":
 		s.network(n, len(w) > 2 && w[2] == "on")
 	case "reboot":
-		n.endInOrder(ha.EndsReboot)
+		n.shutDown(ha.EndsReboot)
 	case "shutdown":
-		n.endInOrder(ha.EndsShutdown)
+		n.shutDown(ha.EndsShutdown)
 	case "restart-lrm":
 		n.killAgent()
 		s.after(2*time.Second, &n.machine, n.startAgent)
@@ -53,7 +54,7 @@ func (s *sim) command(text string) error {
 	return nil
 }
 
-// power switches a node on or off; its network comes with it.
+// power switches a node on or off. Switching it on also connects its network.
 func (s *sim) power(n *node, on bool) {
 	if !on {
 		n.powerOff("power off")
@@ -64,7 +65,7 @@ func (s *sim) power(n *node, on bool) {
 	n.boot()
 }
 
-// network plugs the node's network in or out.
+// network connects or disconnects the node's network.
 func (s *sim) network(n *node, on bool) {
 	for _, o := range s.nodes {
 		if o == n {
@@ -73,16 +74,16 @@ func (s *sim) network(n *node, on bool) {
 		for _, l := range []*link{s.link(n, o), s.link(o, n)} {
 			bit := 1 << n.i
 			if on {
-				l.cut &^= bit
+				l.down &^= bit
 			} else {
-				l.cut |= bit
+				l.down |= bit
 			}
 		}
 	}
 	s.changed()
 }
 
-// managerCommand is what the reference asks of its manager.
+// managerCommand executes one of the reference's crm commands.
 func (s *sim) managerCommand(n *node, w []string) error {
 	switch strings.Join(w, " ") {
 	case "stop":
@@ -108,10 +109,10 @@ func (s *sim) managerCommand(n *node, w []string) error {
 	return nil
 }
 
-// write is what a person writes through any node; it waits for a leader.
+// write commits a user's writes through any node, once there is a leader.
 func (s *sim) write(ops ...op) { s.edit(func() []op { return ops }) }
 
-// edit writes what make returns at that moment.
+// edit commits the writes that mk returns at that time.
 func (s *sim) edit(mk func() []op) {
 	l := s.store.leader
 	if l == nil || l.agent == nil || !s.store.majority(l) {
@@ -123,13 +124,13 @@ func (s *sim) edit(mk func() []op) {
 	}
 }
 
-// present is ha/resources.cfg as the store has it.
+// present returns the store's current ha/resources.cfg.
 func (s *sim) present() *resources {
 	res, _ := s.store.data[haResourcesKey].val.(*resources)
 	return res
 }
 
-// setState writes a requested state, and more with it.
+// setState writes a requested state, together with further writes.
 func (s *sim) setState(g *guest, state pveconf.HAState, more ...op) {
 	s.edit(func() []op {
 		res := s.present()
@@ -184,15 +185,15 @@ func (s *sim) serviceCommand(w []string) error {
 		s.setStatic(g, w[3:])
 	case "set-dynamic-stats":
 		setDynamic(g, w[3:])
-		s.lookAnew()
+		s.wakeAll()
 	default:
 		return fmt.Errorf("unknown command %q", text)
 	}
 	return nil
 }
 
-// lookAnew is the summary that each node gets every few seconds.
-func (s *sim) lookAnew() {
+// wakeAll wakes HA on each node, as a new load report would.
+func (s *sim) wakeAll() {
 	for _, n := range s.nodes {
 		if a := n.agent; a != nil {
 			s.after(time.Second, &n.agentProc, func() { a.ha.changed(a) })
@@ -200,7 +201,7 @@ func (s *sim) lookAnew() {
 	}
 }
 
-// addService makes a service: NODE [STATE] [running].
+// addService adds a service: NODE [STATE] [running].
 func (s *sim) addService(kind string, id model.VMID, w []string) error {
 	if len(w) == 0 {
 		return fmt.Errorf("service %s:%s add: no node specified", kind, id)
@@ -282,7 +283,7 @@ func (s *sim) setLock(g *guest, lock bool, name string) {
 	})
 }
 
-// manualMove is a person's own migration, around HA where HA leaves the guest alone.
+// manualMove is a user's migration. It bypasses HA if HA does not manage the guest.
 func (s *sim) manualMove(g *guest, target string) {
 	state := s.present().states[g.id]
 	mode, _ := s.store.data[model.HAModeKey].val.(ha.Mode)

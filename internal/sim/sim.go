@@ -1,10 +1,12 @@
-// Package sim lives simulated clusters: the real core of HA, lease, guard, migration and placement on simulated time, network,
-// store, disks, watchdogs, BMCs and QEMUs, with faults, and checks that no disk ever has two writers.
+// Package sim simulates clusters under injected faults, and checks that no disk ever has two writers. It runs the real
+// HA, lease, guard, migration and placement code against simulated time, network, store, disks, watchdogs, BMCs and
+// QEMUs.
 //
-// It is not a model of the core: that is called as the agent calls it, and this package is the agent. It knows no real clock, network or file.
+// It does not model the core. It replaces the agent, and calls the core as the agent does. It uses no real clock,
+// network or file.
 //
-// Invariant: a life is a function of its seed. One queue of events, one generator of random numbers, no goroutine within a life, no loop over a map whose order
-// could be seen. Start reading with DESIGN.md, [Run] and check.go.
+// Invariant: a run is a function of its seed. It has one event queue and seeded random numbers, and no goroutine or
+// observable map iteration order. Start reading with DESIGN.md, [Run] and check.go.
 package sim
 
 import (
@@ -20,26 +22,26 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Options say which lives to live.
+// Options describe one simulation run.
 type Options struct {
 	Seed uint64
-	// Length of the life; 0 is ten minutes.
+	// Length is the simulated time; 0 means ten minutes.
 	Length time.Duration
-	// Faults replaces the plan that the seed makes, if Given is set.
+	// Faults replaces the seed's plan if Given is set.
 	Faults []Fault
 	Given  bool
 	// Mutation plants the bug of that name; "" plants none.
 	Mutation string
-	// Trace gets a line for each thing of note; nil for none.
+	// Trace, if set, receives a line for each notable event.
 	Trace io.Writer
 }
 
-// Result is what came of a life.
+// Result is the result of a run.
 type Result struct {
 	Seed      uint64     `json:"seed"`
 	Violation *Violation `json:"violation,omitempty"`
 	Plan      Plan       `json:"plan"`
-	// Placement is the cluster's one rule for placement, "" for none.
+	// Placement is the cluster's placement rule, or "".
 	Placement string        `json:"placement,omitempty"`
 	Injected  map[Kind]int  `json:"injected,omitempty"`
 	Length    time.Duration `json:"length_ns"`
@@ -49,35 +51,35 @@ type Result struct {
 	Moves     int           `json:"moves"`
 	Resets    int           `json:"resets"`
 	Shots     int           `json:"shots"`
-	// LateWrites arrived after their process was frozen or dead.
+	// LateWrites counts the writes that arrived after their process was frozen or dead.
 	LateWrites   int `json:"late_writes"`
 	ManagerSteps int `json:"manager_steps"`
-	// MaxOutage is the longest time that an HA guest that was to run did not, ended by its running again.
+	// MaxOutage is the longest completed outage of an HA guest that was requested to run.
 	MaxOutage time.Duration `json:"max_outage_ns"`
 }
 
-// sim is one life: the world and everything in it.
+// sim is the world of one run.
 type sim struct {
 	engine
-	seed      uint64
-	params    lease.Params
-	haParams  ha.Params
-	nodes     []*node
-	byName    map[string]*node
-	guests    []*guest // by id
-	storages  []*storage
-	links     []link
-	store     *store
-	check     *checks
-	plan      Plan
-	mut       mutation
-	fencing   bool // beacons and BMCs are configured
-	contacts  []contact
-	mode      ha.Mode // that people want; the store says so as soon as somebody can write it
-	dark      *node   // it stays without power to the end; nil for none
-	sabotaged *sabotage
-	processes int
-	tasks     int
+	seed       uint64
+	params     lease.Params
+	haParams   ha.Params
+	nodes      []*node
+	byName     map[string]*node
+	guests     []*guest // by id
+	storages   []*storage
+	links      []link
+	store      *store
+	check      *checks
+	plan       Plan
+	mut        mutation
+	fencing    bool // heartbeats and BMCs are configured
+	contacts   []contact
+	mode       ha.Mode // the users' request, which is written as soon as the store allows
+	poweredOff *node   // the node that stays powered off until the end, or nil
+	sabotaged  *sabotage
+	processes  int
+	tasks      int
 
 	blocklistLate  time.Duration
 	heldWrites     int // late writes that a guard's block stopped
@@ -89,7 +91,7 @@ type sim struct {
 	scenario       *scenarioRun
 }
 
-// contact is when one node last could hear another one's beacon.
+// contact is when one node could last receive another's heartbeats.
 type contact struct {
 	up   bool
 	last time.Duration
@@ -98,13 +100,13 @@ type contact struct {
 // Run simulates the cluster, and then synchronous replication with the same seed. Given faults select only the first
 // model, and a mutation selects the model that it belongs to.
 func Run(o Options) Result {
-	s := newLife(o)
+	s := newSim(o)
 	if strings.HasPrefix(o.Mutation, SyncPrefix) {
 		s.result.Length, s.result.Placement = syncRunEnd, ""
 		s.result.Violation = runSync(o.Seed, s.mut, o.Trace, s.result.Injected)
 		return s.result
 	}
-	s.live()
+	s.run()
 	if s.violation == nil && !o.Given && o.Mutation == "" {
 		s.violation = runSync(o.Seed, mutNone, o.Trace, s.result.Injected)
 	}
@@ -114,8 +116,8 @@ func Run(o Options) Result {
 	return s.result
 }
 
-// newLife makes the world of a seed.
-func newLife(o Options) *sim {
+// newSim creates the world of a seed.
+func newSim(o Options) *sim {
 	s := &sim{seed: o.Seed, out: o.Trace, byName: map[string]*node{}}
 	s.rng = newRNG(o.Seed)
 	s.end = o.Length
@@ -184,7 +186,7 @@ func (s *sim) makeNodes(r *rng) {
 }
 
 func (s *sim) addNode(name string, spec nodeSpec, ppm int64) *node {
-	n := &node{s: s, i: len(s.nodes), name: name, mirror: map[string]record{}, notes: map[model.VMID]moveNote{}, spec: spec, ppm: ppm}
+	n := &node{s: s, i: len(s.nodes), name: name, cache: map[string]record{}, migrations: map[model.VMID]migrationRecord{}, spec: spec, ppm: ppm}
 	n.deliver = n.deliverNext
 	n.bmc.power = true
 	s.nodes = append(s.nodes, n)
@@ -192,14 +194,14 @@ func (s *sim) addNode(name string, spec nodeSpec, ppm int64) *node {
 	return n
 }
 
-// linkUp makes the network once all nodes are there.
+// linkUp creates the network, after all nodes were added.
 func (s *sim) linkUp() {
 	s.links = make([]link, len(s.nodes)*len(s.nodes))
 	s.contacts = make([]contact, len(s.links))
 }
 
 func (s *sim) addStorage(st *storage) {
-	st.cut, st.pills, st.refused = make([]int, len(s.nodes)), map[int]uint64{}, map[int]time.Duration{}
+	st.disconnected, st.markers, st.blocklisted = make([]int, len(s.nodes)), map[int]uint64{}, map[int]time.Duration{}
 	s.storages = append(s.storages, st)
 }
 
@@ -218,7 +220,7 @@ func (s *sim) addGuest(kind string, id model.VMID, conf *guestConf) *guest {
 	return g
 }
 
-// makeStore writes what the cluster begins with: members, files, resources.
+// makeStore writes the initial state: members, guest configurations and resources.
 func (s *sim) makeStore() {
 	s.store = &store{s: s, data: map[string]record{}}
 	s.check = newChecks(s)
@@ -234,7 +236,7 @@ func (s *sim) makeStore() {
 		n := s.nodes[i%homes]
 		s.store.seed(s.fileKey(n.name, g.id), g.conf)
 		if i == len(s.guests)-1 && i > 2 {
-			continue // one guest that is no HA resource
+			continue // one guest stays outside HA
 		}
 		res.states[g.id] = pveconf.HAStarted
 		res.config[g.id] = g.resource()
@@ -259,7 +261,7 @@ func (s *sim) seedRule() {
 	s.store.seed(haRulesKey, set)
 }
 
-// seedPolicy says what becomes of guests when their node ends in order.
+// seedPolicy draws the shutdown policy.
 func (s *sim) seedPolicy() {
 	r := newRNG(s.seed ^ 0xe4d)
 	policies := []ha.ShutdownPolicy{ha.ShutdownConditional, ha.ShutdownFreeze, ha.ShutdownFailover, ha.ShutdownMigrate}
@@ -270,8 +272,8 @@ func (s *sim) seedPolicy() {
 	s.store.seed(datacenterKey, center)
 }
 
-// live runs the life to its end or to the first broken rule.
-func (s *sim) live() {
+// run simulates until the end or the first violation.
+func (s *sim) run() {
 	for _, n := range s.nodes {
 		s.after(s.rng.between(0, 500*time.Millisecond), nil, n.boot)
 	}
@@ -280,9 +282,9 @@ func (s *sim) live() {
 		s.at(f.At, nil, func() { s.inject(f) })
 	}
 	s.at(s.plan.Over, nil, s.heal)
-	s.at(s.plan.Over+s.plan.Bound, nil, s.check.rest)
+	s.at(s.plan.Over+s.plan.Bound, nil, s.check.converged)
 	s.at(s.end-time.Millisecond, nil, func() {
-		s.check.rest()
+		s.check.converged()
 		s.check.placed()
 		s.check.quiet(s.end - 20*time.Second)
 	})
@@ -290,8 +292,8 @@ func (s *sim) live() {
 	}
 }
 
-// heard is how long ago a could last hear the beacon of n.
-func (s *sim) heard(a, n *node) time.Duration {
+// sinceHeartbeat returns the time since a could last receive heartbeats from n.
+func (s *sim) sinceHeartbeat(a, n *node) time.Duration {
 	c := &s.contacts[a.i*len(s.nodes)+n.i]
 	if c.up {
 		return 0
@@ -299,7 +301,7 @@ func (s *sim) heard(a, n *node) time.Duration {
 	return s.now - c.last
 }
 
-// quorumKick has the agents look anew whose member hears a leader again, or none any more.
+// quorumKick wakes HA on the nodes that have gained or lost quorum.
 func (s *sim) quorumKick() {
 	for _, n := range s.nodes {
 		q := s.store.quorate(n)
@@ -311,7 +313,7 @@ func (s *sim) quorumKick() {
 	}
 }
 
-// topology is told of every change of who lives and who can speak to whom.
+// topology updates the heartbeat contacts after a process or link has changed state.
 func (s *sim) topology() {
 	for _, a := range s.nodes {
 		for _, n := range s.nodes {
@@ -338,7 +340,7 @@ func (s *sim) guest(id model.VMID) *guest {
 
 func (s *sim) tracing() bool { return s.out != nil }
 
-// trace writes a line of what happened. n nil is the world.
+// trace writes a trace line; a nil n is the world.
 func (s *sim) trace(n *node, format string, args ...any) {
 	if s.out == nil {
 		return
@@ -350,7 +352,7 @@ func (s *sim) trace(n *node, format string, args ...any) {
 	fmt.Fprintf(s.out, "%11.6f %-5s %s\n", s.now.Seconds(), name, fmt.Sprintf(format, args...))
 }
 
-// describe says where a guest is, for a person.
+// describe summarizes a guest's state for a violation message.
 func (s *sim) describe(g *guest) string {
 	var b strings.Builder
 	for _, n := range s.nodes {
@@ -392,7 +394,8 @@ func (g *guest) noLive() string {
 	return ""
 }
 
-// haParams are those of production, but for the patience with a locked image: no storage here keeps a dead node's locks, and a life lasts ten minutes.
+// haParams returns the production values with a shorter LockTimeout, because no storage here keeps a dead node's locks,
+// and a run lasts ten minutes.
 func haParams() ha.Params {
 	p := ha.DefaultParams()
 	p.LockPatience = 30 * time.Second

@@ -18,8 +18,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// lives is the number of simulation runs in a unit test; `make test-full AREA=sim` does 10,000.
-const lives = 300
+// runCount is the number of simulation runs in a unit test; `make test-full AREA=sim` does 10,000.
+const runCount = 300
 
 func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {
 	for seed := range uint64(40) {
@@ -28,7 +28,7 @@ func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {
 			t.Fatalf("seed %d: %s", seed, r.Violation)
 		}
 		if r.Placement != "" {
-			r.Moves = 0 // the rule may want some
+			r.Moves = 0 // the rule may require some moves
 		}
 		if r.Cuts+r.Moves+r.Resets > 0 {
 			t.Errorf("seed %d: %d cuts, %d moves, %d resets in a life without faults", seed, r.Cuts, r.Moves, r.Resets)
@@ -61,7 +61,7 @@ func TestTracingChangesNothing(t *testing.T) {
 
 func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
-	sum := Many{Seeds: lives, Workers: 2, Now: time.Now}.Live(t.Context())
+	sum := Many{Seeds: runCount, Workers: 2, Now: time.Now}.Live(t.Context())
 	for _, r := range sum.Broken {
 		t.Errorf("seed %d: %s\n  sauh sim --seed %d --trace", r.Seed, r.Violation, r.Seed)
 	}
@@ -69,11 +69,11 @@ func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 		t.Errorf("the faults do nothing: %+v", sum)
 	}
 	if sum.Injected[faultActionFails] == 0 {
-		t.Errorf("%s was never injected in %d lives", faultActionFails, lives)
+		t.Errorf("%s was never injected in %d lives", faultActionFails, runCount)
 	}
 	for _, k := range weighted() {
 		if sum.Injected[k.kind] == 0 {
-			t.Errorf("%s was never injected in %d lives", k.kind, lives)
+			t.Errorf("%s was never injected in %d lives", k.kind, runCount)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestWorkersDoNotChangeTheResult(t *testing.T) {
 	}
 }
 
-// plans reports whether a fault of the kind is to happen.
+// plans reports whether the plan has a fault of the kind.
 func (s *sim) plans(kind Kind) bool {
 	return slices.ContainsFunc(s.plan.Faults, func(f Fault) bool { return f.Kind == kind })
 }
@@ -95,18 +95,18 @@ func (s *sim) plans(kind Kind) bool {
 func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	struck := map[Kind]int{}
-	dark := 0
+	stayOff := 0
 	for seed := range uint64(100) {
-		s := newLife(Options{Seed: seed})
-		if !s.plans(faultOrderly) && !s.plans(faultMaintenance) && !s.plans(faultDisarm) {
+		s := newSim(Options{Seed: seed})
+		if !s.plans(faultShutdown) && !s.plans(faultMaintenance) && !s.plans(faultDisarm) {
 			continue
 		}
-		s.live()
+		s.run()
 		for kind, n := range s.result.Injected {
 			struck[kind] += n
 		}
-		if s.dark != nil {
-			dark++
+		if s.poweredOff != nil {
+			stayOff++
 		}
 		if mode, _ := s.store.data[model.HAModeKey].val.(ha.Mode); mode != (ha.Mode{}) {
 			t.Errorf("seed %d: the cluster is still disarmed: %+v", seed, mode)
@@ -117,8 +117,8 @@ func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
 			}
 		}
 	}
-	if struck[faultOrderly] == 0 || struck[faultMaintenance] == 0 || struck[faultDisarm] == 0 || dark == 0 {
-		t.Errorf("too few faults to say so: %v, %d nodes without power", struck, dark)
+	if struck[faultShutdown] == 0 || struck[faultMaintenance] == 0 || struck[faultDisarm] == 0 || stayOff == 0 {
+		t.Errorf("too few faults to say so: %v, %d nodes without power", struck, stayOff)
 	}
 }
 
@@ -126,18 +126,18 @@ func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	left := map[ha.ShutdownPolicy]map[ha.NodeEnd]bool{}
 	for seed := range uint64(200) {
-		s := newLife(Options{Seed: seed})
-		if !s.plans(faultOrderly) {
+		s := newSim(Options{Seed: seed})
+		if !s.plans(faultShutdown) {
 			continue
 		}
-		s.live()
+		s.run()
 		policy := s.shutdownPolicy()
 		for _, n := range s.nodes {
-			if n.ended.left > 0 {
+			if n.lastShutdown.left > 0 {
 				if left[policy] == nil {
 					left[policy] = map[ha.NodeEnd]bool{}
 				}
-				left[policy][n.ended.how] = true
+				left[policy][n.lastShutdown.how] = true
 			}
 		}
 	}
@@ -149,8 +149,8 @@ func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
 	}
 }
 
-// seedsCommand is what finds the seeds of the table anew.
-const seedsCommand = "`sauh sim mutations --find` finds seeds anew: write them into Mutations() and into the table of docs/explanation/simulator.md"
+// seedsCommand explains how to regenerate the seeds of the mutations.
+const seedsCommand = "`sauh sim mutations --find` finds new seeds: write them into Mutations() and into the table of docs/explanation/simulator.md"
 
 func TestPlantedBugsAreFound(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
@@ -187,7 +187,7 @@ func TestShrinkingKeepsTheRuleAndLosesFaults(t *testing.T) {
 	t.Fatal("none of 200 seeds with three faults or more finds the planted bug: freeze-nothing is found no more")
 }
 
-// scenarios are the reference's own, trimmed to what is read.
+// scenarios returns the reference's scenarios, trimmed to the fields that are read.
 func scenarios(t *testing.T) []Scenario {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", "scenarios.json"))
@@ -272,7 +272,7 @@ func TestAnExceptionThatDiffersInMoreOrInLessFails(t *testing.T) {
 			t.Errorf("%s is accepted with a command that is not known", sc.Name)
 		}
 		before := RunScenario(&sc, nil)
-		for _, g := range before.Differs { // the reference as ours
+		for _, g := range before.Differs { // make the reference's outcome equal to Sauh's
 			sid, _, _ := strings.Cut(g, " ")
 			f := sc.Outcome.Final[sid]
 			f.Node, f.State, f.Running = map[string]string{"vm:103": "node3", "fa:109": "node3"}[sid], "started", true

@@ -10,11 +10,11 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// startRequest says which guest to start and in what way.
+// startRequest describes a start of a guest.
 type startRequest struct {
-	id     model.VMID
-	haOnly bool
-	pills  []ha.Pill
+	id      model.VMID
+	haOnly  bool
+	markers []ha.Pill
 }
 
 // ownership is what the store says of a guest, read linearizably.
@@ -66,7 +66,7 @@ func (a *agent) readOwnership(id model.VMID, done func(ownership, error)) {
 	})
 }
 
-// term is the node's lease as it was at one moment.
+// term is a snapshot of the node's lease.
 type term struct {
 	epoch uint64
 	valid bool
@@ -74,7 +74,7 @@ type term struct {
 
 func (a *agent) term() term { return term{a.epoch, a.valid()} }
 
-// startGuest is the one way to a running guest. The caller holds the guest's lock.
+// startGuest is the only start path. The caller holds the guest's lock.
 func (a *agent) startGuest(r startRequest, done func(error)) {
 	if a.proc(r.id) != nil {
 		done(model.ErrBusy)
@@ -98,20 +98,20 @@ func (a *agent) startGuest(r startRequest, done func(error)) {
 			done(model.ErrConflict)
 			return
 		case !ok:
-			conf = a.s.guest(r.id).conf // a mutation starts without the file
+			conf = a.s.guest(r.id).conf // a mutation starts without the configuration
 		}
 		if conf.lock != "" {
 			done(errFailed)
 			return
 		}
-		a.writePills(conf, r.pills, func() { a.launch(r.id, o, at, done) })
+		a.writeMarkers(conf, r.markers, func() { a.launch(r.id, o, at, done) })
 	})
 }
 
-// writePills tells the guards of fenced nodes, through the guest's storage.
-func (a *agent) writePills(conf *guestConf, pills []ha.Pill, done func()) {
+// writeMarkers writes fence markers to the guest's storage.
+func (a *agent) writeMarkers(conf *guestConf, markers []ha.Pill, done func()) {
 	st := a.s.storage(conf.storage)
-	if len(pills) == 0 || st == nil {
+	if len(markers) == 0 || st == nil {
 		done()
 		return
 	}
@@ -121,9 +121,9 @@ func (a *agent) writePills(conf *guestConf, pills []ha.Pill, done func()) {
 	}
 	a.s.after(wait, &a.node.agentProc, func() {
 		if st.reachable(a.node) {
-			for _, p := range pills {
+			for _, p := range markers {
 				if n := a.s.nodeNamed(p.Node); n != nil {
-					st.pills[n.i] = max(st.pills[n.i], p.Epoch)
+					st.markers[n.i] = max(st.markers[n.i], p.Epoch)
 				}
 			}
 		}
@@ -131,7 +131,7 @@ func (a *agent) writePills(conf *guestConf, pills []ha.Pill, done func()) {
 	})
 }
 
-// launch protects the guest if it must be, and starts QEMU.
+// launch registers the guest with the guard if necessary, and starts QEMU.
 func (a *agent) launch(id model.VMID, o ownership, at term, done func(error)) {
 	p, _ := o.protected.val.(model.Protected)
 	mine := o.protected.mod != 0 && p.Node == a.node.name
@@ -159,7 +159,7 @@ func (a *agent) launch(id model.VMID, o ownership, at term, done func(error)) {
 	})
 }
 
-// exec makes the process.
+// exec creates the process.
 func (a *agent) exec(g *guest, protect, incoming bool, done func(error)) {
 	q, why := a.node.launch(g, incoming)
 	if why != startOK {
@@ -178,7 +178,7 @@ func (a *agent) exec(g *guest, protect, incoming bool, done func(error)) {
 	done(nil)
 }
 
-// prepareGroup makes the cgroup of a guest: by the guard, if the guest is protected.
+// prepareGroup creates a guest's cgroup, through the guard if the guest is protected.
 func (a *agent) prepareGroup(g *guest, protect bool, at term, done func(error)) {
 	if protect && a.s.mut != mutStartUnguarded {
 		a.guardGuest(g, at, done)
@@ -227,21 +227,21 @@ func (a *agent) guardGuest(g *guest, at term, done func(error)) {
 	})
 }
 
-// acknowledge writes that every QEMU of the guest on this node is under the guard.
+// acknowledge writes the guest's protection record.
 func (a *agent) acknowledge(id model.VMID, protectedRev, confRev int64, done func(reply)) {
 	key := model.ProtectedPrefix + id.String()
 	a.txn([]cond{{key, protectedRev}, {a.s.fileKey(a.node.name, id), confRev}},
 		[]op{{key, model.Protected{Node: a.node.name}}}, done)
 }
 
-// stopGuest ends a guest: it is asked first, and killed when it does not listen.
-func (a *agent) stopGuest(q *qemu, patience time.Duration, done func(error)) {
-	until := a.s.now + patience
+// stopGuest shuts a guest down, and kills it after the timeout.
+func (a *agent) stopGuest(q *qemu, timeout time.Duration, done func(error)) {
+	until := a.s.now + timeout
 	if q.g.wontStop {
 		a.s.after(2*time.Second, &a.node.agentProc, func() { done(errFailed) })
 		return
 	}
-	if patience > 0 {
+	if timeout > 0 {
 		a.command(q, qmpTimeout, func() {
 			a.s.after(a.s.rng.between(200*time.Millisecond, 3*time.Second), &q.proc, func() { q.end("quit") })
 		}, func(bool) {})
@@ -257,7 +257,7 @@ func (a *agent) stopGuest(q *qemu, patience time.Duration, done func(error)) {
 			a.s.after(100*time.Millisecond, &a.node.agentProc, wait)
 		}
 	}
-	if patience > 0 {
+	if timeout > 0 {
 		a.s.at(until, &a.node.agentProc, func() {
 			if q.proc.up {
 				q.cg.kill()
@@ -287,7 +287,7 @@ func (a *agent) destroy(q *qemu, done func()) {
 	wait()
 }
 
-// startOnBoot starts this node's guests that are no HA resources, once after each boot.
+// startOnBoot starts this node's guests outside HA, once after each boot.
 func (a *agent) startOnBoot() {
 	n := a.node
 	if n.booted == n.boots {
@@ -299,7 +299,7 @@ func (a *agent) startOnBoot() {
 	}
 	n.booted = n.boots
 	for _, g := range a.s.guests {
-		if _, mine := n.mirror[a.s.fileKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" || a.proc(g.id) != nil {
+		if _, mine := n.cache[a.s.fileKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" || a.proc(g.id) != nil {
 			continue
 		}
 		if a.lock(g.id, "start at boot") {

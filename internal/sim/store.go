@@ -7,14 +7,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// record is a key of the store with its value, which nobody changes once it is written.
+// record is a key of the store with its immutable value.
 type record struct {
 	key         string
 	val         any
 	create, mod int64
 }
 
-// cond and op are a transaction's compare and write; mod 0 demands that there is no key, val nil deletes.
+// cond and op are a transaction's comparison and write. mod 0 requires a missing key, and a nil val deletes.
 type cond struct {
 	key string
 	mod int64
@@ -31,11 +31,11 @@ type op struct {
 // change is one entry of the log.
 type change struct {
 	rev  int64
-	by   *node // who asked for it
+	by   *node // the requesting node
 	recs []record
 }
 
-// store is the replicated memory: one log, kept by whoever leads. The members are the nodes' agents.
+// store models the replicated store as a single log with a leader. Its members are the nodes' agents.
 type store struct {
 	s          *sim
 	data       map[string]record
@@ -43,13 +43,13 @@ type store struct {
 	log        []change
 	leader     *node // nil while there is none
 	term       int
-	voting     bool       // an election is under way
-	limbo      []*request // proposals of a leader that lost its majority: each may be committed yet
+	voting     bool       // an election is in progress
+	limbo      []*request // proposals of a leader that lost its majority; each may still be committed
 	slow       time.Duration
-	duplicates int // so many proposals arrive twice
+	duplicates int // the number of proposals that will arrive twice
 }
 
-// The store's times, from measurements of three embedded members.
+// The store's timings, from measurements of three embedded members.
 const (
 	commitLeast     = 1500 * time.Microsecond
 	commitMost      = 4 * time.Millisecond
@@ -57,7 +57,7 @@ const (
 	readMost        = 1200 * time.Microsecond
 	electionLeast   = time.Second
 	electionMost    = 2 * time.Second
-	attemptTime     = 400 * time.Millisecond // until an attempt without an answer is repeated
+	attemptTime     = 400 * time.Millisecond // until an attempt without a response is repeated
 	requestDeadline = time.Second            // until the client is told that there is no quorum
 	leaderDeadline  = 5 * time.Second        // the same while the disk is slow and the client's member knows a leader
 )
@@ -70,8 +70,8 @@ type request struct {
 	ops       []op
 	done      func(reply)
 	deadline  time.Duration
-	sent      time.Duration // when the first attempt left, true time
-	committed int64         // the revision, once it is
+	sent      time.Duration // true time of the first attempt
+	committed int64         // the revision, once committed
 }
 
 // reply is what a client gets. err is nil, model.ErrConflict or model.ErrNoQuorum; a missing key is a record with mod 0.
@@ -81,10 +81,10 @@ type reply struct {
 	err error
 }
 
-// member reports whether n's member of the store takes part.
+// member reports whether n's store member is running.
 func (n *node) member() bool { return n.agentProc.runs() }
 
-// hears reports whether n's member can keep leader company, in both directions.
+// hears reports whether n's member is running and connected to leader in both directions.
 func (st *store) hears(leader, n *node) bool {
 	return n.member() && (leader == n || st.s.linked(leader, n) && st.s.linked(n, leader))
 }
@@ -103,7 +103,7 @@ func (st *store) majority(leader *node) bool {
 	return count > len(st.s.nodes)/2
 }
 
-// topology is told of every change of who can speak to whom.
+// topology must be called after a process or link has changed state.
 func (st *store) topology() {
 	st.s.topology()
 	defer st.s.quorumKick()
@@ -119,7 +119,7 @@ func (st *store) topology() {
 	st.elect()
 }
 
-// elect finds a leader after a while, if there can be one.
+// elect chooses a leader after a delay, if any node has a majority.
 func (st *store) elect() {
 	if st.voting {
 		return
@@ -156,7 +156,7 @@ func (st *store) resolveLimbo() {
 	}
 }
 
-// catchUp delivers to members that missed something and can be reached again.
+// catchUp delivers the missed entries to members that are reachable again.
 func (st *store) catchUp() {
 	for _, n := range st.s.nodes {
 		if n.lagging && st.leader != nil && st.hears(st.leader, n) {
@@ -170,7 +170,7 @@ func (st *store) catchUp() {
 	}
 }
 
-// quorate is what n's agent believes: that it hears a leader.
+// quorate reports whether n's member is connected to a leader.
 func (st *store) quorate(n *node) bool {
 	return st.leader != nil && st.hears(st.leader, n)
 }
@@ -194,7 +194,7 @@ func validate(conds []cond, ops []op) error {
 	return nil
 }
 
-// submit carries a request to the leader and its answer back, with retries until the deadline.
+// submit sends a request to the leader and delivers its response, with retries until the deadline.
 func (st *store) submit(r *request) {
 	s, n := st.s, r.a.node
 	if r.deadline == 0 {
@@ -215,7 +215,7 @@ func (st *store) submit(r *request) {
 	term := st.term
 	d := s.delay(n, l)
 	if r.read != "" {
-		d += s.rng.between(readLeast, readMost) + st.slow // the leader answers from the loop that syncs its log
+		d += s.rng.between(readLeast, readMost) + st.slow // the leader responds from the loop that syncs its log
 	} else {
 		d += s.rng.between(commitLeast, commitMost) + st.slow
 	}
@@ -262,7 +262,7 @@ func (st *store) arrive(r *request, term int) {
 			n.loseAnswers--
 			s.count(faultLostAnswer)
 			s.trace(n, "store: response lost")
-			// The connection broke: this client is told that nobody knows.
+			// The connection broke, so the client learns only that the outcome is unknown.
 			s.at(s.now+attemptTime, &n.agentProc, func() { r.done(reply{err: model.ErrNoQuorum}) })
 			return
 		}
@@ -276,7 +276,7 @@ func (st *store) arrive(r *request, term int) {
 	s.after(s.delay(st.leader, n), &n.agentProc, func() { r.done(rep) })
 }
 
-// apply makes the transaction, or reports false when a compare does not hold.
+// apply commits the transaction, or returns false if a comparison fails.
 func (st *store) apply(r *request) bool {
 	for _, c := range r.conds {
 		if c.mod != anyRevision && st.data[c.key].mod != c.mod {
@@ -322,7 +322,7 @@ func (st *store) replicate() {
 	}
 }
 
-// deliverNext applies the next entry of the log to n's copy.
+// deliverNext applies the next log entry to n's cache.
 func (n *node) deliverNext() {
 	st := n.s.store
 	if n.applied >= len(st.log) {
@@ -332,9 +332,9 @@ func (n *node) deliverNext() {
 	n.applied++
 	for _, rec := range ch.recs {
 		if rec.val == nil {
-			delete(n.mirror, rec.key)
+			delete(n.cache, rec.key)
 		} else {
-			n.mirror[rec.key] = rec
+			n.cache[rec.key] = rec
 		}
 	}
 	if n.agent != nil {
@@ -342,14 +342,14 @@ func (n *node) deliverNext() {
 	}
 }
 
-// seed writes what the cluster begins with, before anybody lives.
+// seed writes initial state, before any node runs.
 func (st *store) seed(key string, val any) {
 	st.rev++
 	rec := record{key: key, val: val, create: st.rev, mod: st.rev}
 	st.data[key] = rec
 	st.log = append(st.log, change{rev: st.rev, recs: []record{rec}})
 	for _, n := range st.s.nodes {
-		n.mirror[key] = rec
+		n.cache[key] = rec
 		n.applied = len(st.log)
 	}
 }

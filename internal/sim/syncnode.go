@@ -41,8 +41,9 @@ type syncNode struct {
 	volumeID string
 	vm       *syncVM
 
-	agent   process
-	locked  bool         // the guest's lock: a start, an arrival and the acceptance of a connection exclude each other
+	agent process
+	// the guest's lock: a start, an incoming migration and the acceptance of a connection exclude each other
+	locked  bool
 	step    replica.Step // of the primary; "" if there is none
 	serving *syncConn    // the only connection whose requests reach the disk
 	intact  bool         // the replica has every write that it acknowledged on its last connection
@@ -148,7 +149,7 @@ func (n *syncNode) reconcile() {
 			n.deposed = false
 		case s.owner != n:
 			if n.fallback != nil && s.revision == w.revision && !replica.NeedsFallback(s.record, n.name) {
-				n.fallback = nil // under its lock, nothing makes the node take one between the read and this
+				n.fallback = nil // the node's lock prevents a new fallback between the read and this
 			}
 			if n.lossy && !n.marked && n.replaceable() && !w.unlucky(90) {
 				w.count(n, "disks-freed")

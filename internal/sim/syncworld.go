@@ -25,7 +25,7 @@ const (
 	ruleSyncPartial   Rule = "sync-partial"   // a replica that mixes old and new blocks is recorded as partial
 	// a replica that is current or promoted has no write without those that the guest relied on for it
 	ruleSyncConsistent Rule = "sync-consistent"
-	ruleSyncRest       Rule = "sync-rest" // the pair returns to in-sync
+	ruleSyncConverged  Rule = "sync-rest" // the pair returns to in-sync
 )
 
 // The times are compressed, so that faults often overlap with the protocol's steps.
@@ -73,7 +73,7 @@ type syncWorld struct {
 	follows map[int]blocks
 }
 
-// consistent reports whether a power cut could have left a disk with this content.
+// consistent reports whether a power loss could have left a disk with this content.
 func (w *syncWorld) consistent(content blocks) bool {
 	return !slices.ContainsFunc(content[:], func(write int) bool { return !content.has(w.follows[write]) })
 }
@@ -96,7 +96,7 @@ func runSync(seed uint64, mut mutation, trace io.Writer, injected map[Kind]int) 
 		w.check()
 	}
 	if !replica.Current(w.record, w.owner.name) || w.owner.vm == nil || w.owner.step != replica.Watch {
-		w.violate(ruleSyncRest, "the replica is %s, and the primary at %q", w.record.Synchronous.Status, w.owner.step)
+		w.violate(ruleSyncConverged, "the replica is %s, and the primary at %q", w.record.Synchronous.Status, w.owner.step)
 	}
 	return w.violation
 }
@@ -132,7 +132,7 @@ func (w *syncWorld) count(n *syncNode, k Kind) {
 	w.trace(n.name, "%s", k)
 }
 
-// unlucky is true in percent of all cases until the faults end.
+// unlucky returns true with a probability of percent until the faults end.
 func (w *syncWorld) unlucky(percent int) bool { return w.now < syncFaultsEnd && w.rng.chance(percent) }
 
 // latency is usually short, and long in slowPercent of all cases.

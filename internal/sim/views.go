@@ -16,13 +16,13 @@ const (
 	datacenterKey  = model.ConfigPrefix + "datacenter.cfg"
 )
 
-// resources is ha/resources.cfg, read.
+// resources is the parsed ha/resources.cfg.
 type resources struct {
 	states map[model.VMID]pveconf.HAState
 	config map[model.VMID]ha.Resource
 }
 
-// with is a copy with one resource changed; state "" removes it.
+// with returns a copy with one resource changed; state "" removes it.
 func (r *resources) with(id model.VMID, state pveconf.HAState, conf ha.Resource) *resources {
 	n := &resources{maps.Clone(r.states), maps.Clone(r.config)}
 	if state == "" {
@@ -47,8 +47,8 @@ type nodeRecord struct {
 	histRev  int64
 }
 
-// views is an agent's copy of the store as the core reads it. Maps and slices that the core got are never changed: each change makes a
-// new one, which costs little because changes other than renewals are rare.
+// views is an agent's cache of the store in the core's types. Maps and slices that the core has received are never
+// modified. Each change makes a copy, which is cheap because changes other than renewals are rare.
 type views struct {
 	s        *sim
 	rev      int64
@@ -60,7 +60,7 @@ type views struct {
 	res      *resources
 	nodes    []nodeRecord // by name
 	guests   []ha.Guest   // by id
-	own      []ha.Guest   // those under this node's path
+	own      []ha.Guest   // those that this node owns
 	prot     map[model.VMID]ha.Protected
 	intents  map[model.VMID]ha.Intent
 	statuses map[model.VMID]ha.StatusRecord
@@ -70,7 +70,7 @@ type views struct {
 	self     string
 }
 
-// load takes everything in anew.
+// load rebuilds the views from the node's cache.
 func (v *views) load(a *agent) {
 	*v = views{
 		s: a.s, rev: a.s.store.log[a.node.applied-1].rev, self: a.node.name,
@@ -78,7 +78,7 @@ func (v *views) load(a *agent) {
 		prot: map[model.VMID]ha.Protected{}, intents: map[model.VMID]ha.Intent{}, statuses: map[model.VMID]ha.StatusRecord{},
 		commands: map[model.VMID]ha.CommandRecord{}, fenced: map[string]uint64{}, members: map[string]int64{},
 	}
-	for _, rec := range sortedPrefix(a.node.mirror, "") {
+	for _, rec := range sortedPrefix(a.node.cache, "") {
 		if strings.HasPrefix(rec.key, model.LivePrefix) {
 			v.live(rec)
 		} else {
@@ -106,7 +106,7 @@ func (v *views) node(name string) *nodeRecord {
 	return &v.nodes[i]
 }
 
-// live takes in a liveness record and reports whether more than its number changed.
+// live applies a liveness record, and reports whether more than its Seq has changed.
 func (v *views) live(rec record) (changed bool) {
 	n := v.node(rec.key[len(model.LivePrefix):])
 	old := n.live
@@ -126,7 +126,7 @@ func (v *views) live(rec record) (changed bool) {
 	return live != old
 }
 
-// put is a copy of m with one entry changed.
+// put returns a copy of m with one entry set or deleted.
 func put[V any](m map[model.VMID]V, id model.VMID, val V, there bool) map[model.VMID]V {
 	m = maps.Clone(m)
 	if there {
@@ -137,7 +137,7 @@ func put[V any](m map[model.VMID]V, id model.VMID, val V, there bool) map[model.
 	return m
 }
 
-// changed takes in any other record.
+// changed applies any other record.
 func (v *views) changed(rec record) {
 	there := rec.val != nil
 	if node, id, ok := model.ParseGuestConfigKey(rec.key); ok {
@@ -178,7 +178,7 @@ func (v *views) changed(rec record) {
 	}
 }
 
-// single takes in a record of which there is one.
+// single applies a singleton record.
 func (v *views) single(rec record) {
 	switch val := rec.val.(type) {
 	case model.Manager:
@@ -206,7 +206,7 @@ func vmid(s string) model.VMID {
 	return id
 }
 
-// guest takes in a guest's file.
+// guest applies a guest's configuration.
 func (v *views) guest(node string, id model.VMID, rec record) {
 	if conf, ok := rec.val.(*guestConf); ok {
 		g := v.s.guest(id)
@@ -238,7 +238,7 @@ func setGuest(list []ha.Guest, g ha.Guest) []ha.Guest {
 	return slices.Insert(list, i, g)
 }
 
-// dropGuest leaves a guest's file of node out; one of another node stays.
+// dropGuest removes a guest from the list if node owns it.
 func dropGuest(list []ha.Guest, node string, id model.VMID) []ha.Guest {
 	i := slices.IndexFunc(list, func(g ha.Guest) bool { return g.VMID == id && g.Node == node })
 	if i < 0 {
@@ -247,7 +247,7 @@ func dropGuest(list []ha.Guest, node string, id model.VMID) []ha.Guest {
 	return slices.Delete(slices.Clone(list), i, i+1)
 }
 
-// managerView is what the manager looks at.
+// managerView builds the manager's view.
 func (a *agent) managerView() ha.View {
 	v := &a.view
 	view := ha.View{
@@ -278,7 +278,7 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 	present := a.observer.Present(now)
 	m.Silence, _ = a.observer.Silence(r.name, now)
 	m.Silence = min(m.Silence, present)
-	// The observer is asked only where its answer can be yes: an easy case costs no sentence.
+	// The observer is asked only if it could allow a takeover, which avoids formatting its reason.
 	if live.Fenced || live.Left || m.Silence >= a.s.params.SuspectAfter() || a.s.mut == mutNoWait {
 		v := a.observer.MayTake(r.name, now)
 		m.MayTake, m.Why = v.May, v.Reason
@@ -287,16 +287,16 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 		}
 		m.LiveRevision = v.Revision
 	}
-	if a.s.mut == mutEndingExcused && a.excuses(r) {
+	if a.s.mut == mutShutdownExcused && a.excuses(r) {
 		m.Silence = 0
 	}
 	if a.s.scenario != nil {
 		m.Load = a.s.nodeLoad(n)
-		m.Load.MemoryMiB++ // 0 is "not known"
+		m.Load.MemoryMiB++ // 0 would mean unknown
 	}
 	if a.s.fencing {
 		m.Beacons = true
-		m.Heard, m.Fencing = min(m.Silence, present, a.s.heard(a.node, n)), n.bmc.methods
+		m.Heard, m.Fencing = min(m.Silence, present, a.s.sinceHeartbeat(a.node, n)), n.bmc.methods
 	}
 	return m
 }
@@ -304,7 +304,7 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 // unix is the node's wall clock.
 func (a *agent) unix() int64 { return a.node.unix(a.s.now) }
 
-// workerView is what the worker looks at; guarded are the groups that the guard has.
+// workerView builds the worker's view; guarded are the guard's groups.
 func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 	v := &a.view
 	self := v.node(v.self)
@@ -321,7 +321,7 @@ func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 		if known {
 			q.guarded = contains(guarded, q.g.id.String())
 		}
-		p := ha.Process{Guarded: q.guarded, Answers: true, Sick: q.sick}
+		p := ha.Process{Guarded: q.guarded, Answers: true, Sick: q.fault}
 		if q.waits {
 			p.State = ha.ProcessIncoming
 		}

@@ -7,16 +7,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// endTime is how long people give a node to end, and to come back, at least.
-const endTime = 20 * time.Second
+// minShutdownTime is the minimum time that a user allows a node to shut down and return.
+const minShutdownTime = 20 * time.Second
 
-// request has a person ask something of a node. What is written is what is wanted by then, so the order of writing does not matter.
+// request changes a user's request for a node. The write uses the latest request, so the order of writes does not
+// matter.
 func (s *sim) request(n *node, change func(*ha.NodeRequest)) {
 	change(&n.wanted)
 	s.edit(func() []op { return []op{{model.HARequestPrefix + n.name, n.wanted}} })
 }
 
-// setMode has a person disarm the cluster, or arm it.
+// setMode makes a user disarm or arm the cluster.
 func (s *sim) setMode(mode ha.Mode) {
 	s.mode = mode
 	s.edit(func() []op { return []op{{model.HAModeKey, s.mode}} })
@@ -24,12 +25,12 @@ func (s *sim) setMode(mode ha.Mode) {
 
 // maintain puts a node in maintenance.
 func (s *sim) maintain(f *Fault, n *node) func() {
-	n.errand(min(s.now+f.For, max(s.plan.Over, s.now)))
+	n.allowMoves(min(s.now+f.For, max(s.plan.Over, s.now)))
 	s.request(n, func(q *ha.NodeRequest) { q.Maintenance = true })
 	return func() { s.request(n, func(q *ha.NodeRequest) { q.Maintenance = false }) }
 }
 
-// disarm disarms the cluster or one node, until a person arms it or for a time.
+// disarm disarms the cluster or one node, either for a time or until a user arms it.
 func (s *sim) disarm(f *Fault, n *node, r *rng) func() {
 	how, until := ha.DisarmFreeze, int64(0)
 	if r.chance(50) {
@@ -49,31 +50,32 @@ func (s *sim) disarm(f *Fault, n *node, r *rng) func() {
 	if !timed {
 		return arm
 	}
-	s.at(max(s.plan.Over, s.now), nil, arm) // clocks may have been set
+	s.at(max(s.plan.Over, s.now), nil, arm) // the wall clocks may have jumped
 	return nil
 }
 
-// endNode has a person end a node in order. Some nodes lose their power meanwhile, or their agent; some do not come back.
-func (s *sim) endNode(f *Fault, n *node, r *rng) {
+// userShutsDown makes a user shut a node down gracefully. Some nodes lose their power or their agent meanwhile, and
+// some never return.
+func (s *sim) userShutsDown(f *Fault, n *node, r *rng) {
 	a := n.agent
-	if a == nil || !n.agentProc.runs() || !a.ha.running || a.end != nil {
+	if a == nil || !n.agentProc.runs() || !a.ha.running || a.shutdown != nil {
 		return
 	}
 	how, boots := ha.EndsReboot, n.boots
 	if r.chance(50) {
 		how = ha.EndsShutdown
 	}
-	over := min(s.now+max(f.For, endTime), max(s.plan.Over, s.now))
-	n.errand(over)
+	over := min(s.now+max(f.For, minShutdownTime), max(s.plan.Over, s.now))
+	n.allowMoves(over)
 	s.trace(n, "a user stops the node: %s, policy %s", how, s.shutdownPolicy())
-	n.endInOrder(how)
-	in, dark, power := r.between(0, 6*time.Second), r.chance(50), r.chance(40)
+	n.shutDown(how)
+	in, stayOff, power := r.between(0, 6*time.Second), r.chance(50), r.chance(40)
 	switch {
 	case power:
 		s.after(in, nil, func() {
 			if n.boots == boots {
 				n.powerOff("power loss during a clean shutdown")
-				n.darken(dark)
+				n.keepOff(stayOff)
 			}
 		})
 	case r.chance(30):
@@ -85,10 +87,10 @@ func (s *sim) endNode(f *Fault, n *node, r *rng) {
 	s.at(over, nil, func() {
 		switch {
 		case n.boots != boots:
-		case n.agent != nil && n.agent.end != nil:
+		case n.agent != nil && n.agent.shutdown != nil:
 			n.reset("manual reset")
 		case !n.machine.up && how == ha.EndsShutdown && !power:
-			n.darken(dark && r.chance(30))
+			n.keepOff(stayOff && r.chance(30))
 		}
 		if !n.machine.up && !n.bmc.power {
 			n.bootLater()
@@ -96,29 +98,31 @@ func (s *sim) endNode(f *Fault, n *node, r *rng) {
 	})
 }
 
-// lastEnd is how a node was ended last, and in which boot.
-type lastEnd struct {
+// lastShutdown is a node's last graceful shutdown and its boot.
+type lastShutdown struct {
 	how  ha.NodeEnd
 	boot string
-	left time.Duration // when it said goodbye
+	left time.Duration // when it set Left
 }
 
-// darken leaves a node without power for the rest of the life: what can run has to run without it. One may be.
-func (n *node) darken(dark bool) {
+// keepOff leaves at most one node powered off for the rest of the run, so that its guests must be recovered without it.
+func (n *node) keepOff(stayOff bool) {
 	s := n.s
-	if dark && s.dark == nil && s.now < s.plan.Over+time.Second {
-		s.dark = n
+	if stayOff && s.poweredOff == nil && s.now < s.plan.Over+time.Second {
+		s.poweredOff = n
 		s.trace(n, "remains powered off")
 	}
 }
 
-// errand notes that people give guests a reason to leave the node until then, and some time after.
-func (n *node) errand(until time.Duration) { n.errands = max(n.errands, until+lossOver) }
+// allowMoves records that a user's action justifies moves away from the node until the given time, and a while longer.
+func (n *node) allowMoves(until time.Duration) {
+	n.movesAllowedUntil = max(n.movesAllowedUntil, until+lossOver)
+}
 
-// lostFor says that a guest cannot be brought back from the node that has no power: it waits for its node, or nobody can know by a lease
-// that it does not run there.
+// lostFor reports whether a guest cannot be recovered from the node that stays off: it waits for that node by policy,
+// or it was not acknowledged there.
 func (s *sim) lostFor(g *guest) bool {
-	n := s.dark
+	n := s.poweredOff
 	if n == nil || s.owner(g) != n {
 		return false
 	}
@@ -127,14 +131,14 @@ func (s *sim) lostFor(g *guest) bool {
 	return s.awaited(n, live) || p.Node != n.name
 }
 
-// endExcuses says why a node that was ended in order must not be cut yet, "" if it may be.
-func (s *sim) endExcuses(n *node, was model.Live) string {
+// fenceExemption returns why a node that has shut down gracefully must not be fenced yet, or "".
+func (s *sim) fenceExemption(n *node, was model.Live) string {
 	switch {
-	case !was.Left || n.ended.boot != was.BootID:
+	case !was.Left || n.lastShutdown.boot != was.BootID:
 		return ""
-	case s.freezes(n.ended.how):
+	case s.freezes(n.lastShutdown.how):
 		return "its guests are waiting for it"
-	case n.ended.how == ha.EndsReboot && s.now-n.ended.left < s.haParams.RebootPatience*99/100:
+	case n.lastShutdown.how == ha.EndsReboot && s.now-n.lastShutdown.left < s.haParams.RebootPatience*99/100:
 		return "it has only just started rebooting"
 	}
 	return ""

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// ruleTexts are the rules that a cluster may have: about the first two guests.
+// ruleTexts returns the placement rules that a cluster may have. They concern the first two guests.
 func (s *sim) ruleTexts() []string {
 	first, both := s.guests[0].sid, s.guests[0].sid+","+s.guests[1].sid
 	return []string{
@@ -16,8 +16,8 @@ func (s *sim) ruleTexts() []string {
 	}
 }
 
-// personMoves has a person move a guest that runs, at its node.
-func (s *sim) personMoves(g *guest, r *rng) {
+// userMigrates makes a user migrate a running guest through its own node.
+func (s *sim) userMigrates(g *guest, r *rng) {
 	n := s.owner(g)
 	target := s.nodes[r.n(len(s.nodes))]
 	if n == nil || n == target || n.agent == nil || !n.agentProc.runs() {
@@ -25,10 +25,10 @@ func (s *sim) personMoves(g *guest, r *rng) {
 	}
 	a := n.agent
 	if g.isContainer() && a.view.res != nil {
-		s.personRelocates(a, g, target)
+		s.userRelocates(a, g, target)
 		return
 	}
-	if a.view.prot != nil && s.ruled() {
+	if a.view.prot != nil && s.hasRule() {
 		if why := ha.Look(n.name, s.haParams, a.managerView()).Undone(g.id, target.name); why != "" {
 			s.trace(n, "a user's migration is refused: %s", why)
 			return
@@ -42,8 +42,8 @@ func (s *sim) personMoves(g *guest, r *rng) {
 	a.migrate(g.id, target.name, func(error) { a.unlock(g.id) })
 }
 
-// atDesk is the agent through which a person works, nil if it does not answer.
-func (s *sim) atDesk(f *Fault) *agent {
+// userAgent returns the agent that a user connects to, or nil if it does not respond.
+func (s *sim) userAgent(f *Fault) *agent {
 	n := s.nodes[f.Node%len(s.nodes)]
 	if n.agent == nil || !n.agentProc.runs() || n.agent.view.res == nil {
 		return nil
@@ -51,18 +51,18 @@ func (s *sim) atDesk(f *Fault) *agent {
 	return n.agent
 }
 
-// resource is what ha/resources.cfg says of a guest beyond its state.
+// resource returns a guest's settings in ha/resources.cfg, other than its state.
 func (g *guest) resource() ha.Resource {
 	return ha.Resource{Kind: g.kind(), MaxRestart: 1, MaxRelocate: 1, ResetOn: g.resetOn()}
 }
 
-// personWrites has a person change what is asked of a guest.
-func (s *sim) personWrites(f *Fault, g *guest, r *rng) {
-	a := s.atDesk(f)
+// userSetsState makes a user change a guest's requested state.
+func (s *sim) userSetsState(f *Fault, g *guest, r *rng) {
+	a := s.userAgent(f)
 	if a == nil {
 		return
 	}
-	rec := a.node.mirror[haResourcesKey]
+	rec := a.node.cache[haResourcesKey]
 	res, ok := rec.val.(*resources)
 	if !ok {
 		return
@@ -70,27 +70,27 @@ func (s *sim) personWrites(f *Fault, g *guest, r *rng) {
 	state := pveconf.HAStarted
 	old := res.states[g.id]
 	switch f.Kind {
-	case faultPersonStop:
+	case faultUserStop:
 		state = pveconf.HAStopped
-	case faultPersonHA:
+	case faultUserHA:
 		state = []pveconf.HAState{pveconf.HAIgnored, pveconf.HADisabled, "", pveconf.HAStopped, pveconf.HAStarted}[r.n(5)]
 	default:
 	}
-	if old == "" && f.Kind != faultPersonHA {
+	if old == "" && f.Kind != faultUserHA {
 		return
 	}
 	s.trace(a.node, "a user sets the requested state of %s to %q", g.sid, state)
 	a.txn([]cond{{haResourcesKey, rec.mod}}, []op{{haResourcesKey, res.with(g.id, state, g.resource())}}, func(reply) {})
 }
 
-// personCommands has a person command HA to move a guest, or to stop it in so many seconds.
-func (s *sim) personCommands(f *Fault, g *guest, r *rng) {
-	a := s.atDesk(f)
+// userCommands makes a user send HA a command to move or stop a guest.
+func (s *sim) userCommands(f *Fault, g *guest, r *rng) {
+	a := s.userAgent(f)
 	if a == nil {
 		return
 	}
 	key := model.HACommandPrefix + g.sid
-	rec, conf := a.node.mirror[key], a.node.mirror[haResourcesKey]
+	rec, conf := a.node.cache[key], a.node.cache[haResourcesKey]
 	res, ok := conf.val.(*resources)
 	if !ok || res.states[g.id] == "" {
 		return
@@ -114,9 +114,9 @@ func (s *sim) personCommands(f *Fault, g *guest, r *rng) {
 	a.txn(conds, ops, func(reply) {})
 }
 
-// personRules has a person write another rule for placement, or none.
-func (s *sim) personRules(f *Fault, r *rng) {
-	a := s.atDesk(f)
+// userSetsRule makes a user replace or remove the placement rule.
+func (s *sim) userSetsRule(f *Fault, r *rng) {
+	a := s.userAgent(f)
 	if a == nil || len(s.guests) < 3 {
 		return
 	}
@@ -129,5 +129,5 @@ func (s *sim) personRules(f *Fault, r *rng) {
 		panic("sim: " + err.Error())
 	}
 	s.trace(a.node, "a user sets rule %q", set.name)
-	a.txn([]cond{{haRulesKey, a.node.mirror[haRulesKey].mod}}, []op{{haRulesKey, set}}, func(reply) {})
+	a.txn([]cond{{haRulesKey, a.node.cache[haRulesKey].mod}}, []op{{haRulesKey, set}}, func(reply) {})
 }

@@ -10,24 +10,25 @@ import (
 )
 
 const (
-	// endPace is how often a node that ends looks whether its guests are gone; see internal/agent, as for the next one.
-	endPace = 100 * time.Millisecond
-	// leaveLimit bounds the last word.
-	leaveLimit = 10 * time.Second
+	// shutdownPollInterval is how often a node that is shutting down checks its guests; see internal/agent.
+	shutdownPollInterval = 100 * time.Millisecond
+	// leaveTimeout bounds the write of Left; see internal/agent.
+	leaveTimeout = 10 * time.Second
 )
 
-// ending is a node's orderly end, step by step as internal/agent has it. It dies with its agent.
-type ending struct {
-	a      *agent
-	how    ha.NodeEnd
-	rev    int64 // at which the cluster was told
-	lonely bool  // it could not be
-	begun  map[model.VMID]bool
-	leftAt time.Duration
+// shutdown is a node's graceful shutdown, with the same steps as in internal/agent. It dies with its agent.
+type shutdown struct {
+	a        *agent
+	how      ha.NodeEnd
+	rev      int64 // the revision of the announcement
+	isolated bool  // the announcement failed for lack of quorum
+	begun    map[model.VMID]bool
+	leftAt   time.Duration
 }
 
-// endInOrder is a shutdown or reboot by command: the node says so, its guests leave or stop, it leaves, and the power goes.
-func (n *node) endInOrder(how ha.NodeEnd) {
+// shutDown shuts down or reboots a node gracefully: it announces that, waits for its guests to move or stop, sets Left
+// and powers off.
+func (n *node) shutDown(how ha.NodeEnd) {
 	a := n.agent
 	if a == nil || !n.agentProc.runs() {
 		n.die("powered off")
@@ -37,24 +38,24 @@ func (n *node) endInOrder(how ha.NodeEnd) {
 		return
 	}
 	n.s.trace(n, "agent: stopping cleanly: %s", how)
-	n.ended = lastEnd{how: how, boot: a.bootID()}
-	a.end = &ending{a: a, how: how, begun: map[model.VMID]bool{}}
-	a.end.announce()
+	n.lastShutdown = lastShutdown{how: how, boot: a.bootID()}
+	a.shutdown = &shutdown{a: a, how: how, begun: map[model.VMID]bool{}}
+	a.shutdown.announce()
 }
 
-func (e *ending) in(d time.Duration, do func()) { e.a.s.after(d, &e.a.node.agentProc, do) }
+func (e *shutdown) in(d time.Duration, do func()) { e.a.s.after(d, &e.a.node.agentProc, do) }
 
-// announce tells the cluster, unless the lease ends before that can be done.
-func (e *ending) announce() {
+// announce writes ha/node, unless the lease expires first.
+func (e *shutdown) announce() {
 	a, n := e.a, e.a.node
 	key := model.HANodePrefix + n.name
-	a.txn([]cond{{key, n.mirror[key].mod}}, []op{{key, ha.NodeMode{Ends: e.how, BootID: a.bootID()}}}, func(rep reply) {
+	a.txn([]cond{{key, n.cache[key].mod}}, []op{{key, ha.NodeMode{Ends: e.how, BootID: a.bootID()}}}, func(rep reply) {
 		switch {
 		case rep.err == nil:
 			e.rev = rep.rev
 			e.awaitWorker()
-		case e.alone():
-			e.lonely = true
+		case e.timedOut():
+			e.isolated = true
 			e.awaitWorker()
 		default:
 			e.in(time.Second, e.announce)
@@ -62,26 +63,26 @@ func (e *ending) announce() {
 	})
 }
 
-// alone: the worker lets the node go because it has had no quorum or no lease for so long.
-func (e *ending) alone() bool {
+// timedOut reports whether the worker lets the node leave because it has lacked quorum or a lease for long enough.
+func (e *shutdown) timedOut() bool {
 	may, _ := e.a.ha.worker.MayLeave(e.a.node.local())
 	return may && !(e.a.quorate() && e.a.valid())
 }
 
-// awaitWorker waits until HA has nothing left to do here, by a view in which the node ends.
-func (e *ending) awaitWorker() {
+// awaitWorker waits until the worker lets the node leave, based on a view with the announcement.
+func (e *shutdown) awaitWorker() {
 	a := e.a
 	may, _ := a.ha.worker.MayLeave(a.node.local())
-	if !may || a.looked < e.rev && !e.alone() {
-		e.in(endPace, e.awaitWorker)
+	if !may || a.workerRevision < e.rev && !e.timedOut() {
+		e.in(shutdownPollInterval, e.awaitWorker)
 		return
 	}
 	a.closed = true
 	e.stopAll()
 }
 
-// stopAll ends what still runs: what HA does not care for.
-func (e *ending) stopAll() {
+// stopAll stops the remaining guests, which HA does not manage.
+func (e *shutdown) stopAll() {
 	a := e.a
 	for _, q := range a.procs {
 		id := q.g.id
@@ -89,7 +90,7 @@ func (e *ending) stopAll() {
 			continue
 		}
 		e.begun[id] = true
-		a.stopGuest(q, shutdownPatience, func(err error) {
+		a.stopGuest(q, shutdownTimeout, func(err error) {
 			if err == nil {
 				a.unlock(id)
 				return
@@ -98,15 +99,15 @@ func (e *ending) stopAll() {
 		})
 	}
 	if len(a.procs)+len(a.locks) > 0 {
-		e.in(endPace, e.stopAll)
+		e.in(shutdownPollInterval, e.stopAll)
 		return
 	}
 	e.leave()
 }
 
-// leave says goodbye. Without a quorum nobody can be told.
-func (e *ending) leave() {
-	if e.lonely {
+// leave sets Left in the liveness record, unless there is no quorum.
+func (e *shutdown) leave() {
+	if e.isolated {
 		e.down()
 		return
 	}
@@ -115,16 +116,16 @@ func (e *ending) leave() {
 	e.awaitLeft()
 }
 
-func (e *ending) awaitLeft() {
-	if live, ok := e.a.renewer.Live(); (!ok || !live.Left) && e.a.s.now < e.leftAt+leaveLimit {
-		e.in(endPace, e.awaitLeft)
+func (e *shutdown) awaitLeft() {
+	if live, ok := e.a.renewer.Live(); (!ok || !live.Left) && e.a.s.now < e.leftAt+leaveTimeout {
+		e.in(shutdownPollInterval, e.awaitLeft)
 		return
 	}
 	e.down()
 }
 
 // down brings the machine down, which takes a while.
-func (e *ending) down() {
+func (e *shutdown) down() {
 	n := e.a.node
 	wait := time.Duration(0)
 	if n.s.scenario == nil {
@@ -138,10 +139,10 @@ func (e *ending) down() {
 	})
 }
 
-// forget deletes what an earlier life said of how this node ends. It is called once the node is registered: a node that left, and of which
-// nothing says why, is one whose guests are taken.
+// forget deletes an earlier agent's shutdown record. It must be called only after the node has registered, because the
+// guests of a node that has left without that record are recovered at once.
 func (a *agent) forget() {
-	if a.forgot || a.end != nil || a.node.ended.boot == "" { // it never said anything
+	if a.forgot || a.shutdown != nil || a.node.lastShutdown.boot == "" { // it has never shut down gracefully
 		return
 	}
 	a.forgot = true
@@ -156,7 +157,7 @@ func (a *agent) forget() {
 		switch {
 		case rep.err != nil:
 			again()
-		case rep.rec.mod != 0 && a.end == nil:
+		case rep.rec.mod != 0 && a.shutdown == nil:
 			a.txn([]cond{{key, rep.rec.mod}}, []op{{key, nil}}, func(rep reply) {
 				if rep.err != nil {
 					again()
@@ -166,7 +167,7 @@ func (a *agent) forget() {
 	})
 }
 
-// shutdownPolicy is datacenter.cfg's.
+// shutdownPolicy returns the policy from datacenter.cfg.
 func (s *sim) shutdownPolicy() ha.ShutdownPolicy {
 	center, ok := s.store.data[datacenterKey].val.(*datacenter)
 	if !ok {
@@ -175,13 +176,13 @@ func (s *sim) shutdownPolicy() ha.ShutdownPolicy {
 	return center.policy.Shutdown
 }
 
-// awaited: by the records the guests of a node wait for it, because it ended in order and left.
+// awaited reports whether, by the records, a node has shut down gracefully and its guests wait for it.
 func (s *sim) awaited(n *node, live model.Live) bool {
 	mode, _ := s.store.data[model.HANodePrefix+n.name].val.(ha.NodeMode)
 	return live.Left && mode.BootID == live.BootID && s.freezes(mode.Ends)
 }
 
-// freezes says whether the guests of a node that ends so wait for it.
+// freezes reports whether guests wait for their node during this kind of shutdown.
 func (s *sim) freezes(how ha.NodeEnd) bool {
 	switch s.shutdownPolicy() {
 	case ha.ShutdownFreeze:
@@ -193,14 +194,15 @@ func (s *sim) freezes(how ha.NodeEnd) bool {
 	}
 }
 
-// excuses is a planted bug: a node that falls silent while it ends in order is excused until its lease is over,
+// excuses implements a planted bug: a node that stops responding during its shutdown counts as responsive until its
+// lease expires.
 func (a *agent) excuses(r *nodeRecord) bool {
 	m := r.mode
 	return m.Ends != "" && m.BootID == r.live.BootID && !r.live.Left && !r.live.Fenced && a.s.freezes(m.Ends) &&
 		!a.observer.MayTake(r.name, a.node.local()).May
 }
 
-// excusesNow: and nobody looks then, unless guests of a third node are watched.
+// excusesNow is the second half of that bug: the manager gets no wake, unless it watches guests of a third node.
 func (a *agent) excusesNow() bool {
 	for i := range a.view.nodes {
 		r := &a.view.nodes[i]
