@@ -21,7 +21,7 @@ const (
 	noStartCheck     recoveryBug = "a start does not read the markers"
 	noPolling        recoveryBug = "a node with running guests does not poll"
 	noSettling       recoveryBug = "a new generation does not wait"
-	noFenceCheck     recoveryBug = "frozen guests resume without a look at the fence marker"
+	noFenceCheck     recoveryBug = "frozen guests resume without checking the fence marker"
 	fenceAfterClaims recoveryBug = "a takeover reads the markers before it writes the fence marker"
 )
 

@@ -31,7 +31,7 @@ func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {
 			r.Moves = 0 // the rule may require some moves
 		}
 		if r.Cuts+r.Moves+r.Resets > 0 {
-			t.Errorf("seed %d: %d cuts, %d moves, %d resets in a life without faults", seed, r.Cuts, r.Moves, r.Resets)
+			t.Errorf("seed %d: %d fences, %d recoveries, %d resets in a run without faults", seed, r.Cuts, r.Moves, r.Resets)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestALifeIsTheSameEachTime(t *testing.T) {
 		Run(Options{Seed: seed, Trace: &a})
 		Run(Options{Seed: seed, Trace: &b})
 		if !bytes.Equal(a.Bytes(), b.Bytes()) {
-			t.Errorf("seed %d has two lives", seed)
+			t.Errorf("seed %d is not deterministic", seed)
 		}
 	}
 }
@@ -69,11 +69,11 @@ func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 		t.Errorf("the faults do nothing: %+v", sum)
 	}
 	if sum.Injected[faultActionFails] == 0 {
-		t.Errorf("%s was never injected in %d lives", faultActionFails, runCount)
+		t.Errorf("%s was never injected in %d runs", faultActionFails, runCount)
 	}
 	for _, k := range weighted() {
 		if sum.Injected[k.kind] == 0 {
-			t.Errorf("%s was never injected in %d lives", k.kind, runCount)
+			t.Errorf("%s was never injected in %d runs", k.kind, runCount)
 		}
 	}
 }
@@ -118,7 +118,7 @@ func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
 		}
 	}
 	if struck[faultShutdown] == 0 || struck[faultMaintenance] == 0 || struck[faultDisarm] == 0 || stayOff == 0 {
-		t.Errorf("too few faults to say so: %v, %d nodes without power", struck, stayOff)
+		t.Errorf("too few faults to be meaningful: %v, %d nodes without power", struck, stayOff)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
 	want := map[ha.NodeEnd]bool{ha.EndsReboot: true, ha.EndsShutdown: true}
 	for _, p := range []ha.ShutdownPolicy{ha.ShutdownConditional, ha.ShutdownFreeze, ha.ShutdownFailover, ha.ShutdownMigrate} {
 		if diff := cmp.Diff(want, left[p]); diff != "" {
-			t.Errorf("policy %s, ends after which a node said goodbye (-want +got):\n%s", p, diff)
+			t.Errorf("policy %s, shutdowns after which a node left cleanly (-want +got):\n%s", p, diff)
 		}
 	}
 }
@@ -160,7 +160,7 @@ func TestPlantedBugsAreFound(t *testing.T) {
 		case r.Violation == nil:
 			t.Errorf("%s (%s): seed %d finds it no more; %s", m.Name, m.What, m.Seed, seedsCommand)
 		case r.Violation.Rule != m.Rule:
-			t.Errorf("%s (%s): seed %d breaks %s by it, the table says %s; %s", m.Name, m.What, m.Seed, r.Violation.Rule, m.Rule, seedsCommand)
+			t.Errorf("%s (%s): seed %d violates %s, but the table expects %s; %s", m.Name, m.What, m.Seed, r.Violation.Rule, m.Rule, seedsCommand)
 		}
 		if sound := Run(Options{Seed: m.Seed}); sound.Violation != nil {
 			t.Errorf("seed %d breaks a rule without %s too: %s", m.Seed, m.Name, sound.Violation)

@@ -79,7 +79,7 @@ func TestWhatIsNoProof(t *testing.T) {
 		{"another machine", bmc(), named(other), nil, fence.ErrStranger},
 		{"a machine without name", bmc(), named(""), nil, fence.ErrUnidentified},
 		{"a board without one", bmc(), named("00000000-0000-0000-0000-000000000000"), nil, fence.ErrUnidentified},
-		{"a node whose UUID nobody knows", with(func(m *fence.Method) { m.UUID = "" }), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
+		{"unknown node UUID", with(func(m *fence.Method) { m.UUID = "" }), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
 		{"a node with a board without one", with(func(m *fence.Method) {
 			m.UUID = "03000200-0400-0500-0006-000700080009"
 		}), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
@@ -87,13 +87,13 @@ func TestWhatIsNoProof(t *testing.T) {
 		{"any, only asked", with(func(m *fence.Method) {
 			m.UUID, m.AnyUUID, m.Rehearsal = "", true, fence.Rehearsal{Digest: "d1", At: 5}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrRehearsalFailed},
-		{"a rehearsal that failed", with(func(m *fence.Method) { m.Rehearsal = failed }), off(1000*ms, 2000*ms), nil, fence.ErrRehearsalFailed},
-		{"a beacon after it", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Beacon, At: 1001 * ms}}, fence.ErrAlive},
+		{"failed fence test", with(func(m *fence.Method) { m.Rehearsal = failed }), off(1000*ms, 2000*ms), nil, fence.ErrRehearsalFailed},
+		{"heartbeat after the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Beacon, At: 1001 * ms}}, fence.ErrAlive},
 		{"a renewal at that instant", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Renewal, At: 1000 * ms}}, fence.ErrAlive},
 		{"a BMC that was seen to be early", with(func(m *fence.Method) {
 			m.Rehearsal = fence.Rehearsal{Digest: "d1", At: 5, Switched: true, Early: 700 * ms}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrNotVerified},
-		{"a storage that serves it", fence.Method{Kind: fence.Storage}, fence.Evidence{}, nil, fence.ErrNotOff},
+		{"storage does not refuse the node", fence.Method{Kind: fence.Storage}, fence.Evidence{}, nil, fence.ErrNotOff},
 		{"a storage without its guests", fence.Method{Kind: fence.Storage}, fence.Evidence{Refusal: &fence.Refusal{At: 1}}, nil, fence.ErrNotCovered},
 	} {
 		got, err := fence.Judge(c.method, c.ev, c.signs)
@@ -116,12 +116,12 @@ func TestWhatIsAProofAllTheSame(t *testing.T) {
 		grade  fence.Grade
 	}{
 		{"on, then off long enough", bmc(), read(reading(0, fence.On), reading(1000*ms, fence.Off), reading(1500*ms, fence.Off)), nil, fence.Rehearsed},
-		{"heard of before it", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Beacon, At: 999 * ms}}, fence.Rehearsed},
+		{"heartbeat before the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Beacon, At: 999 * ms}}, fence.Rehearsed},
 		{"untried, off for long", with(func(m *fence.Method) { m.Rehearsal = fence.Rehearsal{} }), off(1000*ms, 3010*ms), nil, fence.Untried},
-		{"a rehearsal of another configuration that failed", with(func(m *fence.Method) {
+		{"failed test of another configuration", with(func(m *fence.Method) {
 			m.Rehearsal = fence.Rehearsal{Digest: "d0", At: 5, Failed: "old"}
 		}), off(1000*ms, 3010*ms), nil, fence.Untried},
-		{"any, rehearsed by switching", with(func(m *fence.Method) {
+		{"uuid any, tested by powering off", with(func(m *fence.Method) {
 			m.UUID, m.AnyUUID, m.Rehearsal = "", true, fence.Rehearsal{Digest: "d1", At: 5, Switched: true}
 		}), off(1000*ms, 2000*ms), nil, fence.Unidentified},
 	} {
@@ -154,7 +154,7 @@ func TestOffMustLastLongerUntilARehearsalSawTheMachineSwitched(t *testing.T) {
 		m := bmc()
 		m.Gap, m.Rehearsal = c.gap, c.rehearsal
 		if got := m.OffFor(); got != c.want {
-			t.Errorf("gap %v, rehearsal %+v: %v, want %v", c.gap, c.rehearsal, got, c.want)
+			t.Errorf("gap %v, test result %+v: %v, want %v", c.gap, c.rehearsal, got, c.want)
 		}
 	}
 }

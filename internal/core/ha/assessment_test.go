@@ -44,7 +44,7 @@ func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
 			c.prepare(s)
 			got, _ := s.assess().Refusal(100, ha.Command{Kind: ha.CommandMigrate, Target: c.target})
 			if got != c.want {
-				t.Errorf("the picture says %q, want %q", got, c.want)
+				t.Errorf("assessment = %q, want %q", got, c.want)
 			}
 			if c.want != "" {
 				return

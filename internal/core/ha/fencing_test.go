@@ -214,14 +214,14 @@ func TestAMethodThatRefusesQuestionsIsToldToShootInTime(t *testing.T) {
 				actions = append(actions, d.step(now, ha.ActionFailed{Action: a, Kind: ha.FailOther, Reason: "timeout"})...)
 			case ha.Shoot:
 				if now != 6*second {
-					t.Errorf("shot at %s", now)
+					t.Errorf("fencing was triggered at %s", now)
 				}
 				return
 			}
 		}
 		now = next
 	}
-	t.Error("nobody looked again when it was time to shoot")
+	t.Error("the manager did not wake up when fencing was due")
 }
 
 func TestWithoutAnAnswerTheLeaseDecides(t *testing.T) {
@@ -280,7 +280,7 @@ func TestASignOfLifeAfterAShotWasGivenOutVoidsWhatComesOfIt(t *testing.T) {
 		d.view("wake 8.06s")
 		d.blocklisted([]model.VMID{100}, "wake 8.06s")
 	})
-	t.Run("a beacon", func(t *testing.T) {
+	t.Run("heartbeat", func(t *testing.T) {
 		d := fenceDialogue(t, ceph)
 		d.v.Guests[0].RBD = true
 		d.noContact(6 * second)
@@ -419,7 +419,7 @@ func TestAMethodOfAHigherOrderShootsWhenTheLowerOnesHaveFailedOrAreOfNoUse(t *te
 		d.noContact(7100 * time.Millisecond)
 		d.view("shoot n3 pdu", "wake 7.2s")
 	})
-	t.Run("worthless", func(t *testing.T) {
+	t.Run("unusable method", func(t *testing.T) {
 		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ipmi"})
 		d.noContact(6 * second)
 		d.view("shoot n3 pdu", "ask n3 pdu", "wake 6.1s")

@@ -98,7 +98,7 @@ func (w *tracked) actions() map[string]func(*rapid.T) {
 				w.start(m, id)
 			}
 		},
-		"a person changes maintenance": func(rt *rapid.T) {
+		"a user changes maintenance mode": func(rt *rapid.T) {
 			w.store.set(model.HARequestPrefix+node(rt).name, ha.NodeRequest{Maintenance: rapid.Bool().Draw(rt, "maintenance")})
 		},
 		"guests must leave a node": func(rt *rapid.T) { w.maintain(rt, node(rt)) },
@@ -294,6 +294,6 @@ func TestTwoManagersWithStaleViewsNeverMakeTwoOwners(t *testing.T) {
 	t.Logf("%d cuts, %d of them by a proof, %d guests handed over, %d moves, %d migrations ended by a manager, %d by their target, %d actions refused by their compares",
 		total.cuts, total.early, total.handed, total.moves, total.cleared, total.commits, total.refused)
 	if total.cuts == 0 || total.early == 0 || total.handed == 0 || total.moves == 0 || total.cleared == 0 || total.commits == 0 || total.refused == 0 {
-		t.Error("the test tried too little to say anything")
+		t.Error("the test covered too few cases to be meaningful")
 	}
 }

@@ -418,7 +418,7 @@ func (s *stage) is(want ...string) {
 		got = append(got, l)
 	}
 	if !slices.Equal(got, want) {
-		s.t.Fatalf("at %s:\n got %s\nwant %s\nlog: %s\nmanager's word: %+v", s.now, strings.Join(got, ", "), strings.Join(want, ", "), strings.Join(s.log, "; "), s.words())
+		s.t.Fatalf("at %s:\n got %s\nwant %s\nlog: %s\nmanager status: %+v", s.now, strings.Join(got, ", "), strings.Join(want, ", "), strings.Join(s.log, "; "), s.words())
 	}
 }
 

@@ -291,7 +291,7 @@ func TestWorkerSaysWhetherAGuestIsStillToBeStartedHere(t *testing.T) {
 		want   bool
 	}{
 		"it is":               {func(*ha.LocalView) {}, true},
-		"nobody knows":        {func(v *ha.LocalView) { v.Quorate, v.Guests = false, nil }, true},
+		"no quorum":           {func(v *ha.LocalView) { v.Quorate, v.Guests = false, nil }, true},
 		"it runs":             {func(v *ha.LocalView) { v.Processes[100] = ha.Process{} }, false},
 		"it has moved":        {func(v *ha.LocalView) { v.Guests = nil }, false},
 		"it is to be stopped": {func(v *ha.LocalView) { v.Resources[100] = pveconf.HAStopped }, false},

@@ -379,7 +379,7 @@ func TestTheSilenceOfAGuestThatCannotAnswerDoesNotCount(t *testing.T) {
 			wantCondition(t, g, Condition{Answers: true})
 			ping(g, 1, "timeout")
 			if g.Condition().Sick != SickSilent {
-				t.Error("it is not silent when it could answer again")
+				t.Error("the guest does not count as unresponsive after the count restarted")
 			}
 		})
 	}
@@ -507,7 +507,7 @@ func TestALostStorageIsReturningWhileItAnswers(t *testing.T) {
 		}
 	}
 	if st.probe("input/output error"); st.s.Returning() {
-		t.Error("one that is lost anew")
+		t.Error("a storage that is lost again counts as returning")
 	}
 	for range 12 {
 		st.probe("")
@@ -523,7 +523,7 @@ func TestAStorageThatWasLostBeforeHasToBeFoundLostAnew(t *testing.T) {
 	st.s = LostStorage(DefaultParams())
 	st.s.Asked()
 	if st.pass(st.s.p.LostAfter / 2); !st.s.Returning() {
-		t.Error("nothing was heard of it yet")
+		t.Error("the storage does not count as returning before its first probe result")
 	}
 	if st.s.Untried(); !st.s.Returning() {
 		t.Error("it cannot be tried")

@@ -75,20 +75,20 @@ func TestSilenceIsCountedPerNetworkAndOnlyWhileAwake(t *testing.T) {
 		t.Error(diff)
 	}
 	if got, _ := g.d.Silence(g.now, "n3"); got.Ever || got.Any != 15*sec {
-		t.Errorf("a node never heard of is silent since the beginning, 15s: %+v", got)
+		t.Errorf("a node that was never seen should be unresponsive for all 15s: %+v", got)
 	}
 	for _, name := range []string{"n1", "n9"} {
 		if _, ok := g.d.Silence(g.now, name); ok {
-			t.Errorf("%s has a silence", name)
+			t.Errorf("Silence reports a result for %s", name)
 		}
 	}
 	g.now += 60 * sec // this node is paused
 	if got, _ := g.d.Silence(g.now, "n2"); got.Any > sec+heartbeat.Gap {
-		t.Errorf("just awake: n2 was silent for %v, which this node did not see", got.Any)
+		t.Errorf("right after a pause: n2 counts as unresponsive for %v, which this node did not observe", got.Any)
 	}
 	g.pass(sec)
 	if got, _ := g.d.Silence(g.now, "n2"); got.Any > sec {
-		t.Errorf("a second after waking: n2 was silent for %v", got.Any)
+		t.Errorf("a second after a pause: n2 counts as unresponsive for %v", got.Any)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestForeignStaleAndUnprovedDatagramsAreDroppedAndCounted(t *testing.T) {
 	g.hear(future)
 	g.counters(heartbeat.Counters{Unconfirmed: 3})
 	if s, _ := g.d.Silence(g.now, "n2"); s.Ever {
-		t.Error("n2 was heard of by a message that may be a recording")
+		t.Error("a message that may be a replay counted as a sign of life from n2")
 	}
 
 	good := g.message("n2")
@@ -141,14 +141,14 @@ func TestARecordingOfAnOldBootNeitherCountsNorDisturbs(t *testing.T) {
 	g.hear(recorded)
 	g.counters(heartbeat.Counters{Boots: 2, Accepted: 2, Unconfirmed: 1})
 	if e := g.d.Echo("n2"); e.Boot != present.Boot {
-		t.Errorf("n2 is told of %q, want %q: it would never prove its boot", e.Boot, present.Boot)
+		t.Errorf("the echo to n2 has boot %q, want %q: n2 could never prove its boot", e.Boot, present.Boot)
 	}
 	g.pass(3 * heartbeat.Beat)
 	again := g.message("n2")
 	again.Boot, again.Echo = "a newer boot", heartbeat.Echo{}
 	g.hear(again)
 	if e := g.d.Echo("n2"); e.Boot != again.Boot || e.Arrived != g.now {
-		t.Errorf("a node that booted anew is told of %+v", e)
+		t.Errorf("echo to a rebooted node = %+v", e)
 	}
 }
 
@@ -177,7 +177,7 @@ func TestAnAlarmStaysUntilItIsAcknowledged(t *testing.T) {
 	a := raised[0]
 	for _, words := range []string{"guest 100", "n2 and n3", "epoch 3, revision 41", "acknowledge alarm " + a.ID} {
 		if !strings.Contains(a.String(), words) {
-			t.Errorf("the alarm does not say %q: %s", words, a.String())
+			t.Errorf("the alarm does not contain %q: %s", words, a.String())
 		}
 	}
 	if a.Raised != g.now-heartbeat.SampleEvery {
@@ -298,7 +298,7 @@ func TestWhoIsNoMemberAnyMoreIsForgotten(t *testing.T) {
 	g.pass(heartbeat.SampleEvery, claim(g.now-5*sec, g.now)) // suspected
 	g.d.Step(g.now, heartbeat.Members{Names: []string{"n1", "n3"}})
 	if _, ok := g.d.Silence(g.now, "n2"); ok {
-		t.Error("n2 has a silence")
+		t.Error("Silence reports a result for n2")
 	}
 	if raised := g.pass(2*sec, claim(g.now-5*sec, g.now+sec)); raised != nil {
 		t.Errorf("compared with a guest of no member: %v", raised)
@@ -355,7 +355,7 @@ func TestNothingFromBeforeTheFirstExchangeIsCompared(t *testing.T) {
 	g.pass(heartbeat.SampleEvery, both)
 	g.hear(g.message("n2", both))
 	if raised := g.pass(2*sec, both); raised != nil {
-		t.Errorf("nobody knows whether its clock stood still before: %v", raised)
+		t.Errorf("alarm although its clock may have been stopped earlier: %v", raised)
 	}
 }
 

@@ -60,7 +60,7 @@ func TestEachOverlapOfTwoSecondsRaisesAnAlarm(t *testing.T) {
 		for _, alarms := range w.alarms {
 			for _, al := range alarms {
 				if al.VMID != 100 || al.Runs[0].Node != "n1" || al.Runs[1].Node != "n2" || al.Overlap > both+50*ms {
-					t.Fatalf("seed %d: overlap was %v on n1 and n2, alarm says %s", seed, both, al.String())
+					t.Fatalf("seed %d: overlap was %v on n1 and n2, alarm is %s", seed, both, al.String())
 				}
 			}
 		}

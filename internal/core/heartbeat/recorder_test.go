@@ -24,17 +24,17 @@ func TestAClaimSaysNoMoreThanWasSeen(t *testing.T) {
 		looks []look
 		want  []heartbeat.Claim
 	}{
-		"the first look knows nothing of the past": {
+		"the first sample has no history": {
 			[]look{{20 * sec, []heartbeat.Guest{g}}}, []heartbeat.Claim{run(20*sec, 20*sec, false)},
 		},
-		"a start between two looks, rounded up": {
+		"a start between two samples, rounded up": {
 			[]look{{9900 * ms, nil}, {10150 * ms, []heartbeat.Guest{g}}, {10400 * ms, []heartbeat.Guest{g}}},
 			[]heartbeat.Claim{run(10*sec+ms, 10400*ms, false)},
 		},
-		"an end between two looks": {
+		"an end between two samples": {
 			[]look{{9900 * ms, nil}, {10150 * ms, []heartbeat.Guest{g}}, {10400 * ms, nil}}, []heartbeat.Claim{run(10*sec+ms, 10150*ms, true)},
 		},
-		"a start from before a look that did not find it is not believed": {
+		"a start time before a sample that lacked the guest is not trusted": {
 			[]look{{20 * sec, nil}, {20250 * ms, []heartbeat.Guest{g}}}, []heartbeat.Claim{run(20*sec, 20250*ms, false)},
 		},
 		"a start after the question waits": {
@@ -70,7 +70,7 @@ func TestARunThatEndedIsToldForTwentySeconds(t *testing.T) {
 	for at := 101 * sec; at <= 120*sec; at += sec {
 		r.Sample(at, nil)
 		if n := len(r.Beat()); n != 1 {
-			t.Fatalf("%v after the end: told %d times", at-100*sec, n)
+			t.Fatalf("%v after the end: reported %d times", at-100*sec, n)
 		}
 	}
 	r.Sample(121*sec, nil)

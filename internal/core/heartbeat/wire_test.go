@@ -39,10 +39,10 @@ func TestADatagramThatWasTouchedIsRefused(t *testing.T) {
 		bad := append([]byte(nil), good...)
 		bad[i] ^= 0x40
 		if _, err := heartbeat.Open(bad, keys); err == nil {
-			t.Errorf("byte %d was changed, and nobody noticed", i)
+			t.Errorf("a change to byte %d was not detected", i)
 		}
 		if _, err := heartbeat.Open(good[:i], keys); err == nil {
-			t.Errorf("cut after %d bytes, and nobody noticed", i)
+			t.Errorf("truncation after %d bytes was not detected", i)
 		}
 	}
 	if _, err := heartbeat.Open(good, []heartbeat.Key{secret(2)}); !errors.Is(err, heartbeat.ErrUnknownKey) {
@@ -65,9 +65,9 @@ func TestSignedNonsenseIsRefused(t *testing.T) {
 		"a time of centuries": func(m *heartbeat.Message) {
 			m.Echo.Arrived = math.MaxInt64
 		},
-		"a look after the message": func(m *heartbeat.Message) { m.Sampled = m.Sent + 1 },
-		"guest 99":                 func(m *heartbeat.Message) { m.Claims[0].VMID = 99 },
-		"ended before boot":        func(m *heartbeat.Message) { m.Claims[0].Until = -sec },
+		"sampled after it was sent": func(m *heartbeat.Message) { m.Sampled = m.Sent + 1 },
+		"guest 99":                  func(m *heartbeat.Message) { m.Claims[0].VMID = 99 },
+		"ended before boot":         func(m *heartbeat.Message) { m.Claims[0].Until = -sec },
 	} {
 		m := sample()
 		spoil(&m)
@@ -144,7 +144,7 @@ func TestEachGuestHasItsTurnAndChangesComeAtOnce(t *testing.T) {
 			}
 		}
 		if changes != 2 {
-			t.Errorf("beat %d tells %d of the 2 changes", beat, changes)
+			t.Errorf("heartbeat %d carries %d of the 2 changes", beat, changes)
 		}
 	}
 	if len(said) != 1001 {
@@ -164,7 +164,7 @@ func TestTheUsualNodeIsToldInASecond(t *testing.T) {
 		}
 	}
 	if len(said) != 78 {
-		t.Errorf("two beats tell of %d of 78 guests", len(said))
+		t.Errorf("two heartbeats cover %d of 78 guests", len(said))
 	}
 }
 
@@ -190,7 +190,7 @@ func TestSteadyGuestsHaveTheirTurnHoweverMuchChanges(t *testing.T) {
 	}
 	for _, g := range steady {
 		if !said[g.VMID] {
-			t.Errorf("guest %d was not told in 5 s", g.VMID)
+			t.Errorf("guest %d was not reported within 5 s", g.VMID)
 		}
 	}
 }

@@ -132,7 +132,7 @@ func TestAnOldPillKillsNothing(t *testing.T) {
 
 func TestPillsAreReadOnlyWhileAGroupIsFrozen(t *testing.T) {
 	if got := protected(t).g.Pills(); len(got) != 0 {
-		t.Errorf("pills of a running group: %v", got)
+		t.Errorf("fence markers of a running group: %v", got)
 	}
 }
 

@@ -50,7 +50,7 @@ func TestValidateRefusesWhatBreaksTheArgument(t *testing.T) {
 		{"no margin", func(p *lease.Params) { p.FreezeMargin = 0 }, "lease"},
 		{"lease of a day", func(p *lease.Params) { p.Lease = 24 * time.Hour }, "lease"},
 		{"negative writes in flight", func(p *lease.Params) { p.InFlight = -1 }, "in-flight"},
-		{"clock that nobody would own", func(p *lease.Params) { p.ClockErrorPPM = 200_000 }, "clock-error"},
+		{"implausible clock error", func(p *lease.Params) { p.ClockErrorPPM = 200_000 }, "clock-error"},
 		{"renewals too far apart", func(p *lease.Params) { p.Renew = 4 * time.Second }, "renew"},
 		{"watchdog as long as the lease", func(p *lease.Params) { p.Watchdog = 9 * time.Second }, "watchdog"},
 		{"drift that the wait does not cover", func(p *lease.Params) { p.ClockErrorPPM, p.InFlight = 100_000, 0 }, "in-flight"},

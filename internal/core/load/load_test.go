@@ -110,7 +110,7 @@ func TestAGuestThatIsNewWaitsForItsSecondReading(t *testing.T) {
 	}
 	n.pass(Pace, 0, use{})
 	if r := n.record(t); len(r.Guests) != 0 {
-		t.Errorf("a guest that ended is told: %+v", r)
+		t.Errorf("a stopped guest is still reported: %+v", r)
 	}
 }
 
@@ -135,7 +135,7 @@ func TestACounterThatWentBackBeginsAnew(t *testing.T) {
 	n.r.Node.CPU += 20 * sec
 	n.m.Read(n.now+Pace, n.r)
 	if got := n.record(t).Guests[100].CPU; got != 1 {
-		t.Errorf("a guest that was started anew uses %v", got)
+		t.Errorf("a restarted guest uses %v", got)
 	}
 	before := n.record(t)
 	n.m.Read(n.now+2*Pace, Reading{})
@@ -165,13 +165,13 @@ func TestWhatIsWorthTelling(t *testing.T) {
 		"more memory":                       {time.Minute, func(r *Record) { r.Guests[100] = Use{0.5, 565} }, true},
 		"much less memory":                  {time.Minute, func(r *Record) { r.Guests[101] = Use{4, 7000} }, true},
 		"the host's own":                    {time.Minute, func(r *Record) { r.Rest = Use{2.3, 1000} }, true},
-		"a guest went":                      {time.Minute, func(r *Record) { delete(r.Guests, 100) }, true},
+		"a guest disappeared":               {time.Minute, func(r *Record) { delete(r.Guests, 100) }, true},
 		"a guest came":                      {time.Minute, func(r *Record) { r.Guests[102] = Use{} }, true},
-		"one came and one went":             {time.Minute, func(r *Record) { delete(r.Guests, 100); r.Guests[102] = Use{0.5, 500} }, true},
+		"one guest replaced another":        {time.Minute, func(r *Record) { delete(r.Guests, 100); r.Guests[102] = Use{0.5, 500} }, true},
 		"much, less than ten seconds after": {10*sec - 1000, func(r *Record) { r.Rest = Use{9, 9000} }, false},
 		"much, ten seconds after":           {10 * sec, func(r *Record) { r.Rest = Use{9, 9000} }, true},
 		"another boot":                      {0, func(r *Record) { r.BootID = "c" }, true},
-		"a clock that went back":            {-sec, func(*Record) {}, true},
+		"the clock jumped back":             {-sec, func(*Record) {}, true},
 	}
 	for name, tc := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -183,7 +183,7 @@ func TestWhatIsWorthTelling(t *testing.T) {
 		})
 	}
 	if !(Record{}).Worth(stored) {
-		t.Error("the first record is not told")
+		t.Error("the first record is not published")
 	}
 }
 
@@ -197,8 +197,8 @@ func TestWhenARecordCounts(t *testing.T) {
 		"the node renewed since":                {model.Live{BootID: "b", Seq: minutes(4.9)}, true},
 		"it renewed for long without measuring": {model.Live{BootID: "b", Seq: minutes(5)}, false},
 		"it has not renewed since":              {model.Live{BootID: "b", Seq: stored.At - 1}, true},
-		"it was booted anew":                    {model.Live{BootID: "c", Seq: minutes(0.1)}, false},
-		"it was cut off":                        {model.Live{BootID: "b", Seq: minutes(0.1), Fenced: true}, false},
+		"it was rebooted":                       {model.Live{BootID: "c", Seq: minutes(0.1)}, false},
+		"it was fenced":                         {model.Live{BootID: "b", Seq: minutes(0.1), Fenced: true}, false},
 		"it is not known":                       {model.Live{}, false},
 	}
 	for name, tc := range tests {

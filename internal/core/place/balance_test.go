@@ -98,7 +98,7 @@ func TestAModeThatLacksNumbersFallsBack(t *testing.T) {
 	c.Nodes[2].CPUs = 0
 	node, verdicts := choose(place.Request{VMID: 100, MemoryMiB: 1024, CPUs: 1}, c)
 	if node != "n2" || strings.Contains(verdicts[0].Reason, "cpu") {
-		t.Errorf("a node has not told its cpus: %s", verdicts[0].Reason)
+		t.Errorf("a node has not reported its CPUs: %s", verdicts[0].Reason)
 	}
 }
 
@@ -187,14 +187,14 @@ func TestWhatKeepsTheBalancerFromMoving(t *testing.T) {
 		"the move costs more":            func(_ *place.Cluster, p *place.BalanceParams) { p.CostPerGiB = 0.06 },
 		"no move is allowed":             func(_ *place.Cluster, p *place.BalanceParams) { p.Moves = 0 },
 		"mode basic":                     func(c *place.Cluster, _ *place.BalanceParams) { c.Mode = place.Basic },
-		"nobody needs much":              func(_ *place.Cluster, p *place.BalanceParams) { p.MinSpread = 0.26 },
+		"spread below the minimum":       func(_ *place.Cluster, p *place.BalanceParams) { p.MinSpread = 0.26 },
 		"they are no HA resources":       func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.HA = false }) },
 		"the guests are not to be moved": func(c *place.Cluster, _ *place.BalanceParams) { all(c, func(g *place.Guest) { g.NoRebalance = true }) },
 		"they are on their way": func(c *place.Cluster, _ *place.BalanceParams) {
 			all(c, target("n1x"))
 			all(c, func(g *place.Guest) { g.Starting = true })
 		},
-		"the other nodes have no room": func(c *place.Cluster, _ *place.BalanceParams) { c.Memory.ReserveMiB = 42000 },
+		"the other nodes have no free memory": func(c *place.Cluster, _ *place.BalanceParams) { c.Memory.ReserveMiB = 42000 },
 		"the others lack their storage": func(c *place.Cluster, _ *place.BalanceParams) {
 			all(c, func(g *place.Guest) { g.Storages = []string{"nas"} })
 		},
@@ -336,7 +336,7 @@ func TestAGuestGoesBackOnlyIfItsOwnLoadChanged(t *testing.T) {
 	load(&c, "vm:3", "", 5, 8000)
 	load(&c, "vm:4", "", 5, 8000)
 	if got := steps(&b, &c, p, 2*time.Minute, 5*time.Minute); len(got) > 0 {
-		t.Errorf("went back: %v", got)
+		t.Errorf("a guest was moved back: %v", got)
 	}
 	load(&c, "vm:1", "", 8, 8000)
 	if diff := cmp.Diff([]string{"5m0s vm:1 n2 n1"}, steps(&b, &c, p, 5*time.Minute, 6*time.Minute)); diff != "" {

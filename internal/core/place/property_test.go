@@ -284,7 +284,7 @@ func TestBalancingNeverMakesItWorseAndNeverGoesBackAndForth(t *testing.T) {
 			for _, m := range done {
 				f := strings.Fields(m)
 				if slices.Contains(history, f[0]+" "+f[2]+" "+f[1]) {
-					t.Errorf("%s went back: %v then %s", f[0], history, m)
+					t.Errorf("%s was moved back: %v then %s", f[0], history, m)
 				}
 			}
 			history = append(history, done...)

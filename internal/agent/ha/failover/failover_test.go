@@ -44,7 +44,7 @@ func TestAGuestOfALostNodeGoesOnFromItsCopies(t *testing.T) {
 		t.Errorf("its file is %q", got)
 	}
 	if got := n.Get(model.LivePrefix + "n2"); !strings.Contains(got, `"epoch":4`) || !strings.Contains(got, "fenced") {
-		t.Errorf("the lost node was not cut off: %s", got)
+		t.Errorf("the lost node was not fenced: %s", got)
 	}
 	f := failoverRecord(n, "n2")
 	if f.To != "n1" || f.Job != "300-0" || f.Snapshot != "rep_300-0_1000" || f.Lost != 31.5 || f.At == 0 || k.Volumes[agenttest.DiskOf300].Replica {
@@ -64,7 +64,7 @@ func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
 		"it was under no guard": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
 		}, api.FailoverRequest{}, "--node-is-off"},
-		"it was under no guard, and its node was heard of": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"the guest was unguarded and its node has been seen": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
 			n.Member.Failovers.TakeAfter = time.Hour
 		}, api.FailoverRequest{NodeIsOff: true}, "ago; power it off"},
@@ -92,13 +92,13 @@ func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
 				Source: "n2", Target: "n1", Sync: time.Now().Unix(), BootID: "b", Volumes: []string{agenttest.DiskOf300, "tank:vm-300-disk-1"}, Keys: []string{"virtio0", "virtio1"},
 			})))
 		}, api.FailoverRequest{AcceptLoss: true}, "was created when it was attached as virtio"},
-		"a disk has no copy": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"a disk has no replica": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
 		}, api.FailoverRequest{}, "only node n2 has virtio1 of guest 300"},
 		"it would have no disk": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "efidisk0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
 		}, api.FailoverRequest{AcceptLoss: true}, "there is no replica of tank:vm-300-disk-1"},
-		"the copy is not there": {func(_ *agenttest.Node, _ *agenttest.LastSeen, k *agenttest.ReplicaStorage) { clear(k.Volumes) }, api.FailoverRequest{AcceptLoss: true}, "no tank:vm-300-disk-0"},
+		"the replica is missing": {func(_ *agenttest.Node, _ *agenttest.LastSeen, k *agenttest.ReplicaStorage) { clear(k.Volumes) }, api.FailoverRequest{AcceptLoss: true}, "no tank:vm-300-disk-0"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, h, k := agenttest.NewFailoverNode(t)
@@ -186,7 +186,7 @@ func TestNoGuestStartsFromCopiesThatAreNotAdopted(t *testing.T) {
 	k.Broken = nil
 	_ = start() // there is no ZFS here
 	if failoverRecord(n, "n2").Snapshot == "" || k.Volumes[agenttest.DiskOf300].Replica {
-		t.Error("the next start did not go on from the copies")
+		t.Error("the next start did not resume from the replicas")
 	}
 }
 
@@ -199,7 +199,7 @@ func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
 	before := n.Get(model.GuestConfigKey("n2", 300))
 	k.Broken = errors.New("the agent was killed")
 	if err := n.Failover(api.FailoverRequest{}); err == nil {
-		t.Fatal("it goes on from nothing")
+		t.Fatal("the failover succeeded although the storage failed")
 	}
 	follow := func() {
 		t.Helper()
@@ -209,7 +209,7 @@ func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
 	h.Back = true
 	follow()
 	if n.Get(model.GuestConfigKey("n1", 300)) == "" {
-		t.Fatal("it goes back although it could go on from its copies")
+		t.Fatal("the guest was handed back although it could resume from its replicas")
 	}
 	clear(k.Volumes)
 	h.Back = false
@@ -240,7 +240,7 @@ func TestANewGuestIsNotTakenForTheOneThatWasLost(t *testing.T) {
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	k.Broken = errors.New("the agent was killed")
 	if err := n.Failover(api.FailoverRequest{}); err == nil || failoverRecord(n, "n2").To == "" {
-		t.Fatalf("it went on: %v", err)
+		t.Fatalf("the failover continued: %v", err)
 	}
 	n.Delete(state.ReplicationCfgKey)
 	n.Sync()
@@ -261,7 +261,7 @@ func TestCopiesThatAreAboutToBeWrittenAreNoneToGoOnFrom(t *testing.T) {
 		t.Errorf("%+v: %s", all, why)
 	}
 	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !snapsync.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
-		t.Errorf("%+v: the next cycle does not make them anew", s)
+		t.Errorf("%+v: the next cycle does not recreate the replicas", s)
 	}
 }
 
@@ -278,7 +278,7 @@ func TestHAKnowsTheCopiesThatAreNewEnough(t *testing.T) {
 	}
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
 	if g := guest(); g.Replicas != nil {
-		t.Errorf("%+v, although nothing may be lost without a word", g.Replicas)
+		t.Errorf("%+v, although no data loss was accepted", g.Replicas)
 	}
 }
 
@@ -298,7 +298,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 		t.Fatalf("the newest disks there are were set aside: %v", k.Volumes)
 	}
 	if err := n.Member.Replication.Replicas.MayChange("n2", 300); !errors.Is(err, model.ErrBusy) {
-		t.Errorf("copies are taken before the disks are set aside: %v", err)
+		t.Errorf("replicas are accepted before the disks are set aside: %v", err)
 	}
 	f := failoverRecord(n, "n1")
 	f.Snapshot = "rep_300-0_1000"
@@ -321,7 +321,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	testutil.Must(t, n.Member.Replication.Replicas.MayChange("n2", 300))
 	follow()
 	if !failoverRecord(n, "n1").Settled {
-		t.Error("the report went before the disks did")
+		t.Error("the failover record was deleted while the set-aside disks still exist")
 	}
 	for i, vanish := range []func(){
 		func() { delete(k.Volumes, f.Kept[0].Volume) }, // by the user

@@ -49,7 +49,7 @@ func TestAnAnswerSaysForHowLongOffWasRead(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	before := member(n, "n2")
 	if diff := cmp.Diff([]ha.FenceMethod{{Name: n2BMC, Rehearsed: true}}, before.Fencing); diff != "" || before.Heard <= 0 || before.Beacons {
-		t.Errorf("heard of %v ago, by beacons %v\n%s", before.Heard, before.Beacons, diff)
+		t.Errorf("last contact %v ago, heartbeats %v\n%s", before.Heard, before.Beacons, diff)
 	}
 	if len(member(n, "n1").Fencing) != 0 {
 		t.Error("another node has its method")
@@ -107,11 +107,11 @@ func TestANodeIsShotByItsOwnBMCAlone(t *testing.T) {
 		t.Error(err)
 	}
 	if other.Shot.Load()+m.Shot.Load() != 0 {
-		t.Error("somebody was switched off")
+		t.Error("a node was powered off")
 	}
 	b.SetFault(bmc.Healthy)
 	if ev := answer(n, shot); ev != (ha.ActionDone{Action: shot}) || m.Shot.Load() == 0 {
-		t.Errorf("shot %d times: %+v", m.Shot.Load(), ev)
+		t.Errorf("powered off %d times: %+v", m.Shot.Load(), ev)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
 		{"the node was removed", func(n *agenttest.Node) { n.Delete(model.LivePrefix + "n2") }},
 		{"another manager", func(n *agenttest.Node) { n.Put(model.ManagerKey, `{"node":"n3","term":2}`) }},
 		{"no lease", func(n *agenttest.Node) { n.Member.Fencing.Liveness = leased{n.Member.Liveness, false} }},
-		{"a beacon", func(n *agenttest.Node) {
+		{"a heartbeat", func(n *agenttest.Node) {
 			n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
 				return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime()}, true
 			}
@@ -136,7 +136,7 @@ func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
 			shot := triggerAction(n, n2BMC)
 			c.change(n)
 			if _, err := n.Member.Fencing.Answer(t.Context(), shot); hacontrol.FailKind(err) != ha.FailConflict || m.Shot.Load() != 0 {
-				t.Errorf("%v, shot %d times", err, m.Shot.Load())
+				t.Errorf("%v, powered off %d times", err, m.Shot.Load())
 			}
 		})
 	}
@@ -164,7 +164,7 @@ func TestARehearsalIsRecordedAndAFailedOneEndsTheMethodsUse(t *testing.T) {
 	recorded := n.Get(model.HARehearsals + "n2")
 	n.Member.Fencing.RehearseDue(t.Context())
 	if got := n.Get(model.HARehearsals + "n2"); got != recorded {
-		t.Error("what was rehearsed a moment ago is rehearsed again")
+		t.Error("a method that was just tested was tested again")
 	}
 	b.User = "nobody"
 	if _, err := n.Member.Fencing.Test(t.Context(), "n2", false); err != nil {
@@ -172,7 +172,7 @@ func TestARehearsalIsRecordedAndAFailedOneEndsTheMethodsUse(t *testing.T) {
 	}
 	n.Sync()
 	if got := member(n, "n2").Fencing; len(got) != 1 || got[0].Rehearsed {
-		t.Errorf("after a failed rehearsal: %+v", got)
+		t.Errorf("after a failed fence test: %+v", got)
 	}
 	m.Off.Store(true)
 	b.User = "sauh"
@@ -210,7 +210,7 @@ func TestARehearsalThatSwitchesIsRefusedWhereItWouldHarm(t *testing.T) {
 	refused := func(what, node string, kind error) {
 		t.Helper()
 		if _, err := n.Member.Fencing.Test(t.Context(), node, true); !errors.Is(err, kind) || m.Shot.Load() != 0 {
-			t.Errorf("%s: %v, shot %d times", what, err, m.Shot.Load())
+			t.Errorf("%s: %v, powered off %d times", what, err, m.Shot.Load())
 		}
 	}
 	refused("this node", "n1", model.ErrInvalid)
@@ -224,7 +224,7 @@ func TestARehearsalThatSwitchesIsRefusedWhereItWouldHarm(t *testing.T) {
 	n.Put(model.HARequestPrefix+"n2", `{}`)
 	refused("neither maintenance nor disarmed", "n2", model.ErrBusy)
 	if err := n.Member.Fencing.Vacant(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) {
-		t.Errorf("not looked at again before the order: %v", err)
+		t.Errorf("the node was not checked again before the power-off: %v", err)
 	}
 	n.Put(model.HARequestPrefix+"n2", `{"disarm":"freeze"}`)
 	testutil.Must(t, n.Member.Fencing.Vacant(t.Context(), "n2"))
@@ -245,7 +245,7 @@ func TestARehearsalThatSwitchesLooksForGuestsRightBeforeTheOrder(t *testing.T) {
 	}
 	got, err := f.RehearseMethods(t.Context(), "n2", arrived, []string{n2BMC})
 	if err != nil || len(got) != 1 || got[0].Failed == "" || m.Shot.Load() != 0 {
-		t.Errorf("%+v, %v, shot %d times", got, err, m.Shot.Load())
+		t.Errorf("%+v, %v, powered off %d times", got, err, m.Shot.Load())
 	}
 }
 
@@ -311,7 +311,7 @@ func TestAFenceFileThatCannotBeReadLeavesTheLease(t *testing.T) {
 		t.Errorf("%+v", m.Fencing)
 	}
 	if _, err := n.Member.Fencing.Methods("n2"); err == nil {
-		t.Error("the file's error is not told")
+		t.Error("the file's error is not returned")
 	}
 	if _, err := n.Member.Fencing.Answer(t.Context(), ha.AskFence{Node: "n2", Method: n2BMC}); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
@@ -327,16 +327,16 @@ func TestAStorageIsNotToldToRefuseANodeAndToServeItAtTheSameTime(t *testing.T) {
 	}
 	shoot := triggerAction(n, "ceph: rbd")
 	if _, err := f.Shoot(t.Context(), shoot); hacontrol.FailKind(err) != ha.FailConflict {
-		t.Errorf("while it is served again: %v", err)
+		t.Errorf("while the node is being unblocked: %v", err)
 	}
 	f.Serve(t.Context(), n.Member.Mirror.Snapshot(), "n2", 3)
 	if (*f.Freed())["n2"] != 0 {
-		t.Error("it is served while it is shot")
+		t.Error("the node was unblocked while it was being fenced")
 	}
 	done()
 	f.Serve(t.Context(), n.Member.Mirror.Snapshot(), "n2", 3)
 	if (*f.Freed())["n2"] != 4 {
-		t.Errorf("served up to epoch %d", (*f.Freed())["n2"])
+		t.Errorf("unblocked up to epoch %d", (*f.Freed())["n2"])
 	}
 	if _, err := f.Shoot(t.Context(), shoot); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
@@ -392,7 +392,7 @@ func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
 		return (*f.Freed())["n2"] == 5
 	}
 	if f.Release(t.Context()); served() {
-		t.Error("a node that is fenced is served")
+		t.Error("a fenced node was unblocked")
 	}
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":4,"seq":2}`)
 	f.Active().Store(true)
@@ -400,7 +400,7 @@ func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
 	ended := make(chan struct{})
 	go func() { f.Readmit(ctx); close(ended) }()
 	defer func() { cancel(); <-ended }()
-	testutil.Eventually(t, "the node is served", served)
+	testutil.Eventually(t, "the node is unblocked", served)
 	if fencing.ReleaseLook > 5*time.Second {
 		t.Errorf("a node that is back waits up to %v for its storage, want at most 5s", fencing.ReleaseLook)
 	}
@@ -412,7 +412,7 @@ func TestTheStorageServesANodeAgainOnlyWhileTheNodeIsThereAndThisOneManages(t *t
 	f := n.Member.Fencing
 	testutil.Must(t, f.IsBack(t.Context(), "n2", 3))
 	if err := f.IsBack(t.Context(), "n2", 2); hacontrol.FailKind(err) != ha.FailConflict {
-		t.Errorf("of an earlier life: %v", err)
+		t.Errorf("for an earlier epoch: %v", err)
 	}
 	n.Put(model.ManagerKey, `{"node":"n3","term":2}`)
 	if err := f.IsBack(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
@@ -441,13 +441,13 @@ func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 	if member(n, "n2").Beacons {
-		t.Error("it may be shot")
+		t.Error("device fencing is allowed")
 	}
 	n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
 		return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime()}, true
 	}
 	if !member(n, "n2").Beacons {
-		t.Error("it may not be shot though it is heard")
+		t.Error("device fencing is not allowed although heartbeats arrive")
 	}
 }
 
@@ -486,7 +486,7 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 	log.Reset()
 	hacontrol.LogAction(f.Log)(ha.AskFence{Node: "n2", Method: "bmc"}, stranger)
 	if log.Len() > 0 {
-		t.Errorf("said twice: %s", log.String())
+		t.Errorf("logged twice: %s", log.String())
 	}
 }
 

@@ -69,7 +69,7 @@ const (
 // Start sends and receives heartbeats until ctx is done. The node works without them, so a failure is retried in the
 // background and reported by Problems.
 func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []netip.Addr) {
-	cfg := heartbeat.Config{Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "beacon"), OnAlarm: func(a heartbeat.Alarm) {
+	cfg := heartbeat.Config{Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "heartbeat"), OnAlarm: func(a heartbeat.Alarm) {
 		b.Log.Error("GUEST IS RUNNING ON TWO NODES", "vmid", a.VMID, "alarm", a.String())
 	}}
 	if len(addresses) > 0 {

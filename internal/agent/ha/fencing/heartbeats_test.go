@@ -56,7 +56,7 @@ func TestABeaconNamesOnlyGuestsOfWhichItIsSure(t *testing.T) {
 func TestANodeWithoutBeaconsIsHeardOfByItsRenewals(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	if _, ok := n.Member.Heartbeats.LastSeen("n2"); ok || len(n.Member.Heartbeats.AlarmLog()) != 0 {
-		t.Error("beacons are heard before there are any")
+		t.Error("heartbeats are reported before any were sent")
 	}
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1}`)
 	if signs := n.Member.Fencing.Signs("n2"); len(signs) != 1 {

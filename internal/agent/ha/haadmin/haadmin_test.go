@@ -36,7 +36,7 @@ func invalid(t *testing.T, err error, param string, line int, words ...string) {
 	}
 	for _, w := range words {
 		if !strings.Contains(inv.Msg, w) {
-			t.Errorf("%q does not say %q", inv.Msg, w)
+			t.Errorf("%q does not contain %q", inv.Msg, w)
 		}
 	}
 }
@@ -111,7 +111,7 @@ func TestAGuestIsNotDestroyedAndProtectedAtTheSameMoment(t *testing.T) {
 	})
 	err := n.DestroyGuest(100)
 	if !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "used in HA resources") || n.Get(key) != file {
-		t.Errorf("%v, and its file says %q", err, n.Get(key))
+		t.Errorf("%v, and its file contains %q", err, n.Get(key))
 	}
 }
 
@@ -212,7 +212,7 @@ func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
 		}
 	}
 	if st.Tolerance != nil {
-		t.Errorf("nobody knows who is protected, and the status says %+v", st.Tolerance)
+		t.Errorf("the HA-managed guests are unknown, but the status has %+v", st.Tolerance)
 	}
 	// An invalid datacenter.cfg can be fixed through the same API.
 	testutil.Must(t, b.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")))

@@ -18,7 +18,7 @@ func TestNotesAreStoredAsCommentsAndDisplayOptionsAreValidated(t *testing.T) {
 	if got := n.Get(state.DatacenterKey); got != "#Rack 4\n#\n#ha%3A caf%C3%A9\ntag-style: color-map=prod:c92a2a\n" {
 		t.Error(got)
 	}
-	testutil.Eventually(t, "the notes are read back", func() bool {
+	testutil.Eventually(t, "the records are read back", func() bool {
 		values, _, _ := o.Options(t.Context())
 		return values["description"] == notes
 	})

@@ -130,10 +130,10 @@ func TestRulesThatCannotBeReadLeaveTheOldOnesInForce(t *testing.T) {
 	n.Put(state.HARulesKey, aRule)
 	v := n.Member.Manager.View()
 	if of := v.Rules.Of("vm:100"); of == nil || len(of.Apart) != 1 || !n.Member.Worker.View().AwaitManager {
-		t.Fatalf("the rule says %+v", of)
+		t.Fatalf("rules = %+v", of)
 	}
 	if again := n.Member.Manager.View(); again.Rules != v.Rules {
-		t.Error("rules that did not change are compiled anew")
+		t.Error("unchanged rules were compiled again")
 	}
 	n.Put(state.DatacenterKey, "ha: shutdown_policy=freeze\n")
 	_ = n.Member.Manager.View()
@@ -183,13 +183,13 @@ func TestAStatusIsWrittenTogetherWithTheEndOfTheCommandThatItActsOn(t *testing.T
 	_, err := n.Member.Manager.Do(t.Context(), a)
 	testutil.Must(t, err)
 	if n.Get(model.HACommandPrefix+"vm:100") != "" || n.Get(model.HAStatusPrefix+"vm:100") == "" {
-		t.Error("the command stands")
+		t.Error("the command was not deleted")
 	}
 	rev := n.Put(model.HACommandPrefix+"vm:100", `{"kind":"migrate","target":"n9"}`)
 	_, err = n.Member.Manager.Do(t.Context(), ha.DropCommand{VMID: 100, Revision: rev})
 	testutil.Must(t, err)
 	if n.Get(model.HACommandPrefix+"vm:100") != "" {
-		t.Error("the refused command stands")
+		t.Error("the refused command was not deleted")
 	}
 	_, err = n.Member.Manager.Do(t.Context(), ha.NoteHistory{Node: "n2", History: ha.History{Silences: []ha.Silence{{Revision: 1, Unix: 2}}}})
 	testutil.Must(t, err)
@@ -242,7 +242,7 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	ended()
 	n.Member.Processes.SetUnknown(100, errors.New("its monitor does not answer"))
 	if _, err := n.Member.Worker.Do(t.Context(), good); !errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("nobody knows whether it runs: %v", err)
+		t.Errorf("with an unknown run state: %v", err)
 	}
 	n.Member.Processes.SetUnknown(100, nil)
 	g := n.StartGuard()
@@ -292,7 +292,7 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 	}{
 		"no quorum":           {state.WriteError("x", store.ErrNoQuorum), ha.FailUnready},
 		"no lease":            {model.Errorf(model.ErrNoQuorum, "no valid lease"), ha.FailUnready},
-		"guard silent":        {guest.NotReady(model.Errorf(model.ErrUnavailable, "the guard does not answer")), ha.FailUnready},
+		"guard unresponsive":  {guest.NotReady(model.Errorf(model.ErrUnavailable, "the guard does not answer")), ha.FailUnready},
 		"guard, older epoch":  {guest.NotReady(model.Errorf(model.ErrConflict, "epoch 1 is over")), ha.FailConflict},
 		"target cannot":       {model.Errorf(model.ErrUnavailable, "node n2 cannot take guest 100"), ha.FailOther},
 		"overtaken":           {store.ErrConflict, ha.FailConflict},
@@ -344,7 +344,7 @@ func TestAQuorumThatReturnsHasManagerAndWorkerLook(t *testing.T) {
 			drained(n.Member.Woken)
 			drained(n.Member.Quorum)
 			n.Store.SetQuorate(quorum)
-			testutil.Eventually(t, "both look", func() bool { return len(n.Member.Woken) == 1 && len(n.Member.Quorum) == 1 })
+			testutil.Eventually(t, "manager and worker are woken", func() bool { return len(n.Member.Woken) == 1 && len(n.Member.Quorum) == 1 })
 		}
 	})
 }
@@ -373,7 +373,7 @@ func TestAPersonsStartWaitsForHAWhereSomethingMaySpeakAgainstIt(t *testing.T) {
 	testutil.Must(t, n.Run(n.Member.Power.Start(t.Context(), 100, api.PowerRequest{})))
 	n.Sync()
 	if n.Member.Processes.Get(100) != nil || n.Member.Power.Resources.States()[100] != pveconf.HAStarted {
-		t.Error("the guest was started, or nobody asked for it")
+		t.Error("the guest was started, or its requested state is not started")
 	}
 	n.Put(model.HAModeKey, `{"disarm":"ignore"}`)
 	if n.Member.Worker.AwaitsManager(100) {
@@ -388,7 +388,7 @@ func TestTheManagerIsToldWhenItsNodeHasRegistered(t *testing.T) {
 		t.Error("a lease before the node has registered")
 	}
 	n.RenewLease() // nothing watches the store, so the signal comes from the lease
-	testutil.Eventually(t, "the manager looks", func() bool { return len(n.Member.Quorum) == 1 })
+	testutil.Eventually(t, "the manager is woken", func() bool { return len(n.Member.Quorum) == 1 })
 	if !n.Member.Manager.View().LeaseValid {
 		t.Error("no lease after it")
 	}

@@ -503,12 +503,12 @@ func TestTheRecordGoesBeforeTheGuardIsTold(t *testing.T) {
 		t.Error(err)
 	}
 	if calls := g.Calls("unprotect"); len(calls) > 0 {
-		t.Errorf("the guard was told although the record changed: %v", calls)
+		t.Errorf("the guard was called although the record changed: %v", calls)
 	}
 	_, err := n.Member.Worker.Do(t.Context(), ha.Unacknowledge{VMID: 100, Revision: rev})
 	testutil.Must(t, err)
 	if calls := g.Calls("unprotect"); len(calls) != 1 || calls[0].Name != "100" || n.Get(model.ProtectedPrefix+"100") != "" {
-		t.Errorf("the guard was told %v", calls)
+		t.Errorf("guard calls = %v", calls)
 	}
 }
 
@@ -534,16 +534,16 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 		covers    string
 		want      bool
 	}{
-		"running":                                   {status: "running", want: true},
-		"running, and protected there":              {status: "running", protected: "n2", want: true},
-		"running, and the owner waits for this":     {status: "running", protected: "n1"},
-		"running, and blocklisted":                  {status: "running", covers: "100"},
-		"running, and another guest is blocklisted": {status: "running", covers: "101", want: true},
-		"a source whose guest has migrated":         {status: "postmigrate"},
-		"a target that waits":                       {status: "inmigrate"},
-		"a target that nobody has settled yet":      {status: "running", incoming: true},
-		"frozen, whatever QEMU would say of that":   {status: "running", frozen: true},
-		"paused": {status: "paused"},
+		"running":                                       {status: "running", want: true},
+		"running, and protected there":                  {status: "running", protected: "n2", want: true},
+		"running, and the owner waits for this":         {status: "running", protected: "n1"},
+		"running, and blocklisted":                      {status: "running", covers: "100"},
+		"running, and another guest is blocklisted":     {status: "running", covers: "101", want: true},
+		"a source whose guest has migrated":             {status: "postmigrate"},
+		"a target that waits":                           {status: "inmigrate"},
+		"a migration target that is not reconciled yet": {status: "running", incoming: true},
+		"frozen, whatever QEMU reports":                 {status: "running", frozen: true},
+		"paused":                                        {status: "paused"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _, _ := agenttest.NewStartNode(t)

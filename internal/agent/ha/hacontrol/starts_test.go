@@ -39,7 +39,7 @@ func hastarts(n *agenttest.Node) []model.Task {
 func tryStart(n *agenttest.Node, want ha.FailKind) {
 	n.T.Helper()
 	if _, err := n.Member.Worker.Do(n.T.Context(), ha.Start{VMID: 100, Reason: "a test"}); err == nil || hacontrol.FailKind(err) != want {
-		n.T.Fatalf("the start says %v, want kind %v", err, want)
+		n.T.Fatalf("start error = %v, want kind %v", err, want)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 		return strings.Contains(text, want)
 	}
 	for _, want := range []string{"a test", "attempt 1: VM is locked (backup)", "attempt 32, as before: VM is locked (backup)", "attempt 41: "} {
-		testutil.Eventually(t, "the log says "+want, func() bool { return read(want) })
+		testutil.Eventually(t, "the log contains "+want, func() bool { return read(want) })
 	}
 	if lines := strings.Count(text, "\n"); lines > 20 {
 		t.Errorf("the log has %d lines:\n%s", lines, text)

@@ -101,7 +101,7 @@ func TestANodeThatEndsSaysSoFirstAndLeavesLast(t *testing.T) {
 	}
 	want := string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: n.Agent.BootID}))
 	if got := n.Get(model.HANodePrefix + "n1"); got != want {
-		t.Errorf("the node says %s, want %s", got, want)
+		t.Errorf("node mode = %s, want %s", got, want)
 	}
 	if _, ok := n.Member.Liveness.Valid(); ok || !n.Member.MigrationTarget.Leaving.Load() {
 		t.Errorf("a node that left: lease %v", ok)
@@ -155,7 +155,7 @@ func TestANodeWhoseMachineDoesNotGoDownServesAgain(t *testing.T) {
 	n.power = errors.New("systemd is in trouble")
 	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false))
 	testutil.Eventually(t, "the machine was to go down", func() bool { return len(n.events()) == 2 })
-	testutil.Eventually(t, "the node serves again", n.inService)
+	testutil.Eventually(t, "the node is back in service", n.inService)
 	n.power = nil
 	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false)) // and can be shut down again
 	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 3 })
@@ -168,7 +168,7 @@ func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
 	n.Agent.Tasks.Stop(qemumigrate.ErrAbandoned)
 	old.Wait()
 	if n.Get(model.HANodePrefix+"n1") == "" || n.Live().Left || len(n.events()) > 1 {
-		n.T.Errorf("it did %v, the word is %q, left %v", n.events(), n.Get(model.HANodePrefix+"n1"), n.Live().Left)
+		n.T.Errorf("events %v, announcement %q, left %v", n.events(), n.Get(model.HANodePrefix+"n1"), n.Live().Left)
 	}
 	tasks, err := task.Open(n.T.Context(), n.Paths.Tasks(), func() string { return "n1" }, n.Agent.Log)
 	testutil.Must(n.T, err)
@@ -229,7 +229,7 @@ func TestADrainGoesOnWhenItsAgentStartsAgainAndTheMachineStaysUp(t *testing.T) {
 	next.Resume()
 	unlock()
 	<-left
-	testutil.Eventually(t, "the node serves again", n.inService)
+	testutil.Eventually(t, "the node is back in service", n.inService)
 	for _, what := range n.events() {
 		if what != "stopped" {
 			t.Errorf("it did %v", n.events())
@@ -255,9 +255,9 @@ func TestAnEndOfAnotherBootIsForgotten(t *testing.T) {
 	n.Put(model.HANodePrefix+"n7", n.Get(model.HANodePrefix+"n1"))
 	next.Node = "n7"
 	next.Resume()
-	testutil.Eventually(t, "the word is forgotten", func() bool { return n.Get(model.HANodePrefix+"n7") == "" })
+	testutil.Eventually(t, "the announcement is deleted", func() bool { return n.Get(model.HANodePrefix+"n7") == "" })
 	if left, err := maintenance.ReadEndNote(next.StateFile); err != nil || left != (maintenance.EndNote{}) || !next.IsEnd("") {
-		t.Errorf("the note says %+v, %v", left, err)
+		t.Errorf("shutdown record = %+v, %v", left, err)
 	}
 }
 
@@ -267,13 +267,13 @@ func TestAnEndThatIsOverDoesNotGoOn(t *testing.T) {
 	e := n.Member.Shutdown
 	testutil.Must(t, e.DrainNode(t.Context(), false))
 	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
-		t.Errorf("after the drain it says %+v, %v", left, err)
+		t.Errorf("shutdown record after the drain = %+v, %v", left, err)
 	}
 	n.power = errors.New("systemd is in trouble")
 	testutil.Must(t, e.EndNode(t.Context(), true)) // its drain is already done
-	testutil.Eventually(t, "the node serves again", n.inService)
+	testutil.Eventually(t, "the node is back in service", n.inService)
 	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
-		t.Errorf("after it was taken back it says %+v, %v", left, err)
+		t.Errorf("shutdown record after the cancellation = %+v, %v", left, err)
 	}
 }
 
@@ -299,13 +299,13 @@ func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
 		maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store}).Forget()
 		cancel()
 		if n.Get(key) == "" {
-			t.Errorf("nothing says any more how the node ends while its record is %+v", left)
+			t.Errorf("the announcement is gone while the liveness record is %+v", left)
 		}
 	}
 	n.Put(live, string(state.MustJSON(model.Live{BootID: "b2", Epoch: 3})))
 	maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: t.Context(), Node: "n7", BootID: "b2", Store: n.Store}).Forget()
 	if got := n.Get(key); got != "" {
-		t.Errorf("it still says %s", got)
+		t.Errorf("the announcement is still %s", got)
 	}
 }
 
@@ -330,10 +330,10 @@ func TestTheWordOfAnEndThatHasBegunIsNotTakenForAnOldOne(t *testing.T) {
 	n.Store.SetQuorate(true)
 	wg.Wait()
 	want := string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: n.Agent.BootID}))
-	testutil.Eventually(t, "the node has said how it ends", func() bool { return n.Get(key) == want })
+	testutil.Eventually(t, "the node has announced its shutdown", func() bool { return n.Get(key) == want })
 	n.Member.Shutdown.Forget() // however late it comes
 	if got := n.Get(key); got != want {
-		t.Errorf("the node says %q, want %s", got, want)
+		t.Errorf("node mode = %q, want %s", got, want)
 	}
 	unlock()
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), upid))
@@ -348,12 +348,12 @@ func TestANodeWhoseMachineStaysUpServesAgain(t *testing.T) {
 	testutil.Must(t, e.DrainNode(t.Context(), false))
 	for range 30 {
 		if !n.Live().Left {
-			t.Fatal("it serves while the machine goes down")
+			t.Fatal("the node is in service while the machine shuts down")
 		}
 		state.Sleep(t.Context(), 10*time.Millisecond)
 	}
 	down.Store(false)
-	testutil.Eventually(t, "the node serves again", n.inService)
+	testutil.Eventually(t, "the node is back in service", n.inService)
 	// otherwise the short timeout can expire before the power-off is requested
 	down.Store(true)
 	testutil.Must(t, e.EndNode(t.Context(), false)) // and can be shut down by another task
@@ -378,7 +378,7 @@ func TestAnEndThatWasCancelledIsTakenBackOnce(t *testing.T) {
 	testutil.Must(t, e.EndNode(t.Context(), true))
 	first := *e.UPID()
 	testutil.Must(t, n.Agent.Tasks.CancelTask(t.Context(), first))
-	testutil.Eventually(t, "the node serves again", func() bool { return e.IsEnd("") && n.inService() })
+	testutil.Eventually(t, "the node is back in service", func() bool { return e.IsEnd("") && n.inService() })
 	second, err := e.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsShutdown})
 	testutil.Must(t, err)
 	testutil.Eventually(t, "it has begun", n.Member.MigrationTarget.Leaving.Load)
@@ -405,7 +405,7 @@ func TestAMembershipThatEndsWaitsForNoDrain(t *testing.T) {
 	select {
 	case <-over:
 	case <-time.After(time.Minute):
-		t.Fatal("the drain goes on")
+		t.Fatal("the drain was not abandoned")
 	}
 }
 

@@ -43,34 +43,34 @@ func TestALossIsToldWhenItIsSureAndItsEndAtOnce(t *testing.T) {
 		return n.Get(key)
 	}
 	if got := publish(true); got != "" {
-		t.Errorf("a node that is well says %s", got)
+		t.Errorf("a healthy node publishes %s", got)
 	}
 	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas", Reason: "no response for 15s"}}, Networks: []health.Finding{{Name: "vmbr0"}}})
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Doubt: []string{"nas"}})); got != want {
-		t.Errorf("a node that was just cut off says %s, want %s", got, want)
+		t.Errorf("a node with unconfirmed findings publishes %s, want %s", got, want)
 	}
 	if got, want := publish(true), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, NetworkDown: "vmbr0"})); got != want {
-		t.Errorf("it says %s, want %s", got, want)
+		t.Errorf("health record = %s, want %s", got, want)
 	}
 	rev := n.Cluster.Revision()
 	publish(true)
 	if n.Cluster.Revision() != rev {
-		t.Error("what is said is said again")
+		t.Error("an unchanged record was written again")
 	}
 	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas"}}, Networks: []health.Finding{{Name: "vmbr0"}}}, "other")
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, Doubt: []string{"other"}, NetworkDown: "vmbr0"})); got != want {
-		t.Errorf("it says %s, want %s", got, want)
+		t.Errorf("health record = %s, want %s", got, want)
 	}
 	setHealth(n, health.State{})
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{NetworkDown: "vmbr0"})); got != want {
-		t.Errorf("it says %s, want %s", got, want)
+		t.Errorf("health record = %s, want %s", got, want)
 	}
 	if got := publish(true); got != "" {
-		t.Errorf("what is over is still said: %s", got)
+		t.Errorf("a resolved problem is still published: %s", got)
 	}
 	n.Put(key, "{")
 	if got := publish(true); got != "" {
-		t.Errorf("a record that cannot be read stands: %s", got)
+		t.Errorf("an unreadable record was kept: %s", got)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestAnAgentThatStartsKeepsWhatIsOnRecordAsLost(t *testing.T) {
 	n.Sync()
 	// No guest leaves until the loss is detected again.
 	if got, want := n.Get(key), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})); got != want {
-		t.Errorf("it says %q, want %s", got, want)
+		t.Errorf("health record = %q, want %s", got, want)
 	}
 }
 
@@ -204,7 +204,7 @@ func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
 	})
 	stop()
 	if n.Member.Health.Panics.Has(100, p.Facts()) {
-		t.Error("the note outlives the reset")
+		t.Error("the panic record survives the reset")
 	}
 
 	testutil.Must(t, n.Member.Health.Panics.Set(100, qemu.Facts{PID: 1, StartTicks: 7, BootID: n.Agent.BootID}, true))
@@ -283,12 +283,12 @@ func TestAStorageThatIsLostAndAnswersAgainIsToldAsThat(t *testing.T) {
 	n.Member.Health.Publish(t.Context(), true)
 	n.Sync()
 	if got, want := n.Get(model.HAHealthPrefix+"n1"), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas", "old"}, Returning: []string{"nas"}})); got != want {
-		t.Errorf("it says %s, want %s", got, want)
+		t.Errorf("health record = %s, want %s", got, want)
 	}
 	rev := n.Cluster.Revision()
 	n.Member.Health.Publish(t.Context(), true)
 	if n.Cluster.Revision() != rev {
-		t.Error("what is said is said again")
+		t.Error("an unchanged record was written again")
 	}
 }
 

@@ -38,7 +38,7 @@ func TestANodeTellsWhichGuestsOutsideHADoNotRun(t *testing.T) {
 	before := n.Cluster.Revision()
 	tells("nothing new", 100, 101)
 	if after := n.Cluster.Revision(); after != before {
-		t.Error("what the record says already is written again")
+		t.Error("an unchanged record was written again")
 	}
 
 	unlock, err := n.Member.Power.Tasks.Locks.TryLock(101, "start")
@@ -82,16 +82,16 @@ func TestTheManagerBelievesWhoDoesNotRun(t *testing.T) {
 			t.Errorf("%s: %s", why, diff)
 		}
 	}
-	sees("nobody has told anything, and a template never runs", 102)
+	sees("no node has reported yet, and a template never runs", 102)
 	n.Put(model.HAIdlePrefix+"n2", `{"boot_id":"b2","guests":[101,201]}`)
-	sees("the owner says it, and of another node's guest it knows nothing", 102, 201)
+	sees("only the owner's report about a guest counts", 102, 201)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror, Silent: "n2"}
-	sees("a silent node", 102)
+	sees("an unresponsive node", 102)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
 	for why, live := range map[string]string{
-		"a node that was booted anew": `{"boot_id":"b3","epoch":1}`,
-		"one that was cut off":        `{"boot_id":"b2","epoch":1,"fenced":true}`,
-		"one that left":               `{"boot_id":"b2","epoch":1,"left":true}`,
+		"a rebooted node": `{"boot_id":"b3","epoch":1}`,
+		"a fenced node":   `{"boot_id":"b2","epoch":1,"fenced":true}`,
+		"one that left":   `{"boot_id":"b2","epoch":1,"left":true}`,
 	} {
 		n.Put(model.LivePrefix+"n2", live)
 		sees(why, 102)

@@ -49,7 +49,7 @@ func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
 	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
 	p, stop := watched(n, 100)
 	defer stop()
-	testutil.Eventually(t, "it is seen that the guest stands still", p.Halted.Load)
+	testutil.Eventually(t, "the guest is seen to be halted", p.Halted.Load)
 	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy, "guest 100 is paused by a disk I/O error and resumes automatically when its storage accepts writes again")
 	if slices.Contains(q.Commands(), "cont") {
 		t.Error("a guest that migrates was continued")
@@ -58,7 +58,7 @@ func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
 	n.Delete(model.IntentPrefix + "100")
 	testutil.Eventually(t, "its request is made again and again", func() bool { return tries.Load() > 2 })
 	full.Store(false)
-	testutil.Eventually(t, "it goes on", func() bool { return !p.Halted.Load() && p.Entry.DiskStatus() == "" })
+	testutil.Eventually(t, "the guest resumes", func() bool { return !p.Halted.Load() && p.Entry.DiskStatus() == "" })
 	done := tries.Load()
 	<-time.After(20 * n.Member.Health.Retry)
 	if now := tries.Load(); now != done {

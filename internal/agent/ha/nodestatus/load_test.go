@@ -110,7 +110,7 @@ func TestANodeTellsWhatItAndItsGuestsUse(t *testing.T) {
 	m.pass(0.5, guests)
 	measure(n, m)
 	if got := n.Get(model.HALoadPrefix + "n1"); got != "" {
-		t.Errorf("after one look it tells %s", got)
+		t.Errorf("published after one sample: %s", got)
 	}
 	m.pass(0.5, guests)
 	measure(n, m)
@@ -173,13 +173,13 @@ func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
 		t.Errorf("for a small change %d writes", got)
 	}
 	if got := writes(24, func(i int) { guests[100] = float64(i%2) * 8; m.mib = 1024 + 512*int64(i%2) }); got < 6 || got > 12 {
-		t.Errorf("for a great change at each look, in two minutes %d writes", got)
+		t.Errorf("%d writes in two minutes with a large change in every sample", got)
 	}
 	testutil.Must(t, os.Remove(filepath.Join(m.dir, "cpu.stat")))
 	before := n.Cluster.Revision()
 	measure(n, m)
 	if n.Cluster.Revision() != before || !*m.l.Failed() {
-		t.Error("what was not measured is told")
+		t.Error("load was published although the measurement failed")
 	}
 }
 
@@ -197,7 +197,7 @@ func TestAGuestThatComesHereGoesOnWithItsUse(t *testing.T) {
 	m.l.Processes.Get(200).Incoming.Store(true)
 	measure(n, m)
 	if got := published(n, "n1").Guests; len(got) != 0 {
-		t.Errorf("a guest that is not here yet is told: %v", got)
+		t.Errorf("a guest that has not arrived yet is reported: %v", got)
 	}
 	n.Delete(model.IntentPrefix + "200")
 	m.l.Processes.Get(200).Incoming.Store(false)
@@ -261,13 +261,13 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror, Silent: "n2"}
 	without2 := all
 	without2.N2 = ha.Load{}
-	wants("a silent node", without2)
+	wants("an unresponsive node", without2)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
 
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b3","epoch":1,"seq":60000000}`)
-	wants("a node that was booted anew", without2)
+	wants("a rebooted node", without2)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1,"seq":360000000}`)
-	wants("a node that has renewed for five minutes and told nothing", without2)
+	wants("a node that has renewed for five minutes without a report", without2)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1,"seq":60000000}`)
 	n.Put(model.HALoadPrefix+"n2", `{`)
 	wants("a record that cannot be read", without2)

@@ -125,7 +125,7 @@ func (c *cluster) allAgree(want api.HAProtection) {
 	}
 	explained := testutil.Value(b.HAExplain(ctx, "vm:100"))(t)
 	if diff := cmp.Diff(&want, explained.Protection); diff != "" || explained.Protected != protected {
-		t.Errorf("explain says protected = %v, and its verdict differs:\n%s", explained.Protected, diff)
+		t.Errorf("explain reports protected = %v, and its verdict differs:\n%s", explained.Protected, diff)
 	}
 	plan := testutil.Value(b.HAWhatIf(ctx, []string{"n2"}))(t)
 	if all := slices.Concat(plan.Moves, plan.Down); len(all) != 1 || all[0].To != want.To || !all[0].Wanted {
