@@ -25,7 +25,7 @@ LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)$(DIRTY)
 	distclean uninstall setup fuzz soak lab-soak setup-go setup-web setup-lint setup-test setup-study \
 	setup-file-restore setup-full
 
-# scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
+# scripts/runtests defines the tiers and their areas; docs/development/testing.md describes them.
 RUNTESTS = $(GO) tool runtests
 # Runs a command with the programs of the lab's Debian system. The lab's commands and runtests enter it themselves.
 IN_SYSTEM = bin/sauh lab system --

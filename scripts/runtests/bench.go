@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// benchAreas are sized for the time budgets in docs/testing.md.
+// benchAreas are sized for the time budgets in docs/development/testing.md.
 func benchAreas(src source) []area {
 	benchmarks := func(name string, dirs []string, pattern, benchtime string) []step {
 		s := goTest(name, dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", pattern, "-benchtime", benchtime)

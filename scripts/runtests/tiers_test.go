@@ -156,14 +156,14 @@ func TestTheLinterKnowsEveryBuildTag(t *testing.T) {
 }
 
 func TestTheManualListsEveryArea(t *testing.T) {
-	manual, err := os.ReadFile("../../docs/testing.md")
+	manual, err := os.ReadFile("../../docs/development/testing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	src := repository(t)
 	for _, a := range slices.Concat(fullAreas(src), raceAreas(src), benchAreas(src)) {
 		if !strings.Contains(string(manual), "| `"+a.name+"` |") {
-			t.Errorf("docs/testing.md has no row for the area %s", a.name)
+			t.Errorf("docs/development/testing.md has no row for the area %s", a.name)
 		}
 	}
 }
