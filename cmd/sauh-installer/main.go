@@ -71,20 +71,20 @@ func install(ctx context.Context) error {
 	}
 	file, err := unattended(ctx, m, consoles)
 	if err == nil {
-		return sys.EndMachine(!file.PowerOff)
+		return sys.ShutDownMachine(!file.PowerOff)
 	}
 	if !errors.Is(err, installer.ErrNoAnswer) {
 		text, reboot := explainFailure(err, file != nil && file.RebootOnError)
 		fmt.Fprint(consoles, text)
 		if reboot {
 			time.Sleep(rebootDelay)
-			return sys.EndMachine(true)
+			return sys.ShutDownMachine(true)
 		}
 	}
 	if err := consoles.Run(ctx, m); err != nil {
 		return err
 	}
-	return sys.EndMachine(true)
+	return sys.ShutDownMachine(true)
 }
 
 // rebootDelay is the time to read an error.

@@ -15,20 +15,20 @@ import (
 )
 
 // The guard and the agent each have their own constant.
-func TestAgentAndGuardMeetAtTheSameSocket(t *testing.T) {
+func TestAgentAndGuardUseSameSocket(t *testing.T) {
 	if got := nodeconfig.DefaultPaths().GuardSocket(); got != guard.DefaultSocket {
 		t.Errorf("the agent uses %s and the guard %s", got, guard.DefaultSocket)
 	}
 }
 
-func TestANodeThatIsNoMemberShowsItsGuard(t *testing.T) {
+func TestNonMemberShowsGuardStatus(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Agent.Current.Store(nil)
 	in, err := n.Agent.Info(t.Context())
 	if err != nil || in.Guard.Connected || in.ClusterMember {
 		t.Errorf("without a guard: %+v %v", in.Guard, err)
 	}
-	n.StartGuard().Has()
+	n.StartGuard().SetGroups()
 	in, err = n.Agent.Info(t.Context())
 	if err != nil || !in.Guard.Connected {
 		t.Errorf("with one: %+v %v", in.Guard, err)
@@ -36,7 +36,7 @@ func TestANodeThatIsNoMemberShowsItsGuard(t *testing.T) {
 }
 
 // The previous agent exited in the middle of a wipe.
-func TestTheRestOfAMembershipThatWasBeingWipedIsWiped(t *testing.T) {
+func TestInterruptedWipeIsCompleted(t *testing.T) {
 	a := agenttest.NewAgentAt(t)
 	p := a.Opts.Paths
 	rest := filepath.Join(p.StoreData(), "member", "snap")

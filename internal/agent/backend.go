@@ -61,7 +61,7 @@ type guests struct {
 func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 	files, view := m.HAFiles, haadmin.ManagerView{Node: m.Name, Params: hacontrol.Params(timings), View: m.Manager.View}
 	nodes := haadmin.NewNodes(haadmin.NodesDeps{
-		Store: m.Store, Roster: m.Roster, End: m.Shutdown.EndNode, Drain: m.Shutdown.DrainNode,
+		Store: m.Store, Roster: m.Roster, End: m.Shutdown.ShutdownNode, Drain: m.Shutdown.DrainNode,
 		RackChanged: m.Ceph.RackChanged,
 	})
 	m.ContainerVolumes = lxcct.NewVolumes(lxcct.VolumesDeps{
@@ -73,18 +73,18 @@ func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 	})
 	drain := maintenance.NewDrain(maintenance.DrainDeps{
 		Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue,
-		Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: view.Picture,
+		Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Assessment: view.Assessment,
 		Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
 	})
-	m.wireUpdates(a, system, drain, nodes, view.Picture)
+	m.wireUpdates(a, system, drain, nodes, view.Assessment)
 	m.ReplicaSetup = replicasetup.New(replicasetup.Deps{
-		Node: m.Name, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages, Tasks: m.Tasks, Processes: m.Processes,
-		Peers: m.Peers, Disks: m.DiskOps, Jobs: m.Replication, HA: files.Resources, Picture: view.Picture,
+		Node: m.Name, Cache: m.Cache, Files: m.Guests, Storages: m.Storages, Tasks: m.Tasks, Processes: m.Processes,
+		Peers: m.Peers, Disks: m.DiskOps, Jobs: m.Replication, HA: files.Resources, Picture: view.Assessment,
 	})
 	return server.Backend{
 		Cluster:       a,
 		Recovery:      a.Recovery,
-		Follow:        m.Tasks.AwaitCache,
+		AwaitWrites:   m.Tasks.AwaitCache,
 		Tasks:         a.Tasks,
 		Peers:         m.Peers,
 		ReadOnly:      func() error { return cmp.Or(m.Membership.Writable(), m.Membership.AwaitsUpgrade()) },
@@ -95,7 +95,7 @@ func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 		Quotas:        m.Quotas,
 		OpenID:        openid.New(),
 		Login:         func(user string) (api.Terminal, error) { return sys.Login(user) },
-		Surroundings:  hostinfo.Settings{Paths: a.Opts.Paths, Own: m.Own},
+		HostSettings:  hostinfo.Settings{Paths: a.Opts.Paths, Own: m.CustomCert},
 		NodeConfig:    m.nodeConfig(),
 		System:        system,
 		NodeDisks:     nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
@@ -108,7 +108,7 @@ func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 		Hardware:      hardware.New(hardware.Deps{Root: os.DirFS("/"), Nodes: m.Roster.Nodes, QEMU: a.Host.AwaitQEMU}),
 		TaskRunner:    a.Tasks,
 		Measurements:  m.Metrics,
-		Doctor:        &checkup{Look: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
+		Doctor:        &checkup{Check: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
 
 		Guests:     guests{m.Inventory, m.Provisioner, m.MigrationSource},
 		Power:      m.Power,
@@ -167,10 +167,10 @@ func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 		ACME:           m.ACME,
 
 		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
-			ManagerView: view, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
+			ManagerView: view, Cache: m.Cache, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
 			Verdicts: verdict.New(verdict.Deps{
-				Node: m.Name, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Params: view.Params, View: view.View,
+				Node: m.Name, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness, Params: view.Params, View: view.View,
 			}),
 		})},
 		Notifications: m.Notifications,
@@ -185,18 +185,18 @@ func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 			CheckRelocation: m.MigrationSource.CheckRelocation,
 		}),
 		Options: haadmin.NewOptions(haadmin.OptionsDeps{
-			Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, CheckMigrationNetwork: m.migrationNetwork().Check,
+			Store: m.Store, Cache: m.Cache, Roster: m.Roster, CheckMigrationNetwork: m.migrationNetwork().Check,
 		}),
-		Emptying: drain,
-		Updates:  m.Updates,
+		Drainer: drain,
+		Updates: m.Updates,
 	}
 }
 
 func (m *Member) newLaunch(view haadmin.ManagerView) *launch.Service {
 	return launch.New(launch.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Tasks: m.Tasks,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Tasks: m.Tasks,
 		Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
-		GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: view.Picture,
+		GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: view.Assessment,
 		Neighbors: network.Neighbors, SSHPort: 22, Replication: m.ReplicaSetup,
 	})
 }
@@ -207,7 +207,7 @@ func (m *Member) nodeNetwork(a *Agent, timings lease.Params) *nodenetwork.Servic
 		Storages: m.Health.ConfirmStorages, Addresses: m.Readdress,
 		CheckBridges:   func(removed []string) error { return m.Recoverable.CheckBridges(m.Name, removed) },
 		PublishBridges: func(ctx context.Context) error { return m.Bridges.Flush(ctx) },
-		Left: func(ctx context.Context) (time.Duration, error) {
+		LeaseRemaining: func(ctx context.Context) (time.Duration, error) {
 			st, err := guard.New(a.Opts.Paths.GuardSocket()).Status(ctx)
 			if err != nil || !st.Leased {
 				return 0, err
@@ -231,13 +231,13 @@ func (m *Member) registerPeers() {
 	peer.Handle(m.Peers, peer.JoinPath, func(ctx context.Context, _ string, r membership.JoinRequest) (membership.JoinReply, error) {
 		return m.Membership.Admit(ctx, r, time.Now())
 	})
-	peer.Handle(m.Peers, peer.StandingPath, func(ctx context.Context, _ string, q voting.Question) (voting.Standing, error) {
-		return voting.Answer(ctx, m.Store, m.Cluster.UUID, q)
+	peer.Handle(m.Peers, peer.MembershipPath, func(ctx context.Context, _ string, q voting.MembershipQuery) (voting.MembershipStatus, error) {
+		return voting.CheckMembership(ctx, m.Store, m.Cluster.UUID, q)
 	})
 	if m.Hybrid != nil {
 		m.Peers.HandleMember(remote.Path, m.Hybrid.Serve)
 	}
-	peer.Handle(m.Peers, peer.GenerationPath, m.Generation.Answer)
+	peer.Handle(m.Peers, peer.GenerationPath, m.Generation.ServeStatus)
 	peer.Handle(m.Peers, "peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
 	peer.Handle(m.Peers, "peer/migrate/history", m.Metrics.ReceiveHistory)
 	peer.Handle(m.Peers, "peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {
@@ -260,7 +260,7 @@ var errRestart = errors.New("restarting")
 
 func (m *Member) newReaddress(a *Agent) *readdress.Service {
 	return readdress.New(readdress.Deps{
-		Node: m.Name, Paths: a.Opts.Paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Online: m.Liveness.Online,
+		Node: m.Name, Paths: a.Opts.Paths, Log: m.Log, Store: m.Store, Cache: m.Cache, Online: m.Liveness.Online,
 		Tasks: a.Tasks.ListTasks, Certify: m.certify, Redirect: m.redirect, CephClients: m.hasCephClients,
 		Restart: func() { a.fail(errRestart) },
 	})
@@ -283,7 +283,7 @@ func (m *Member) redirect(node string, addresses []string) error {
 
 // hasCephClients errs on the safe side: any guest counts if the cluster has an RBD storage.
 func (m *Member) hasCephClients(before time.Time) bool {
-	all, err := storecache.Decode(m.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	all, err := storecache.Decode(m.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	if err == nil && len(storages.OnRBD(all.Value)) == 0 {
 		return false
 	}

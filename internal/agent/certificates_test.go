@@ -85,7 +85,7 @@ func (n *certNode) mustWrite() {
 }
 
 func (n *certNode) caKey() []byte {
-	kv, _ := n.member().Mirror.Snapshot().Get(state.CAKeyKey)
+	kv, _ := n.member().Cache.Snapshot().Get(state.CAKeyKey)
 	return kv.Value
 }
 

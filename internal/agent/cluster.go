@@ -99,7 +99,7 @@ func (a *Agent) Status(ctx context.Context) (api.ClusterStatus, error) {
 	if err != nil {
 		return api.ClusterStatus{}, err
 	}
-	snap := m.Mirror.Snapshot()
+	snap := m.Cache.Snapshot()
 	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // an invalid record is not shown
 	s := api.ClusterStatus{
 		Name: m.Cluster.Name, UUID: m.Cluster.UUID, Local: m.Name, Quorate: m.Store.Quorate(),

@@ -32,8 +32,8 @@ func secured(n *agenttest.Node) (address string, client *tls.Config) {
 	testutil.Must(n.T, os.WriteFile(files.CA, certs.EncodeCert(ca.Cert), 0o600))
 	n.Member.Certs = testutil.Value(certs.Open(files))(n.T)
 	n.Member.Server = certs.ServerOptionalClient(self, ca.Cert, nil)
-	n.Member.Own = testutil.Value(certs.LoadOwn(filepath.Join(n.T.TempDir(), "own.pem"), self.Cert))(n.T)
-	n.Member.Server.GetCertificate = n.Member.Own.For
+	n.Member.CustomCert = testutil.Value(certs.LoadCustom(filepath.Join(n.T.TempDir(), "own.pem"), self.Cert))(n.T)
+	n.Member.Server.GetCertificate = n.Member.CustomCert.For
 	var lc net.ListenConfig
 	ln := testutil.Value(lc.Listen(n.T.Context(), "tcp", "127.0.0.1:0"))(n.T)
 	srv := n.Agent.HTTPServer()
@@ -42,7 +42,7 @@ func secured(n *agenttest.Node) (address string, client *tls.Config) {
 	return ln.Addr().String(), &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}
 }
 
-func TestAThousandConnectionsThatSendNothingKeepNobodyOut(t *testing.T) {
+func TestIdleConnectionsDoNotLockOutClients(t *testing.T) {
 	n := agenttest.NewNode(t)
 	address, secure := secured(n)
 	ask := func(c *http.Client) {
@@ -73,16 +73,16 @@ func TestAThousandConnectionsThatSendNothingKeepNobodyOut(t *testing.T) {
 			closed.Add(1)
 		}()
 	}
-	testutil.Eventually(t, "the excess is closed", func() bool { return len(silent)-int(closed.Load()) <= agent.MostWaiting })
+	testutil.Eventually(t, "the excess is closed", func() bool { return len(silent)-int(closed.Load()) <= agent.MaxIdle })
 }
 
-func TestAHeadOfARequestIsNoPlaceForMegabytes(t *testing.T) {
+func TestOversizedHeaderIsRejected(t *testing.T) {
 	n := agenttest.NewNode(t)
 	address, secure := secured(n)
 	transport := &http.Transport{TLSClientConfig: secure}
 	defer transport.CloseIdleConnections()
 	req := testutil.Value(http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+address+"/api2/json/access/domains", http.NoBody))(t)
-	req.Header.Set("X", strings.Repeat("x", 2*agent.LongestHead))
+	req.Header.Set("X", strings.Repeat("x", 2*agent.MaxHeaderBytes))
 	resp, err := transport.RoundTrip(req)
 	if err == nil {
 		resp.Body.Close()
@@ -92,7 +92,7 @@ func TestAHeadOfARequestIsNoPlaceForMegabytes(t *testing.T) {
 	}
 }
 
-func TestTheNodeRemembersWhatChanged(t *testing.T) {
+func TestNodeRecordsEvents(t *testing.T) {
 	n := agenttest.NewNode(t)
 	_, before, _ := n.Member.Backend.Events.Since(0)
 	n.Put(model.GuestConfigKey("n2", 100), "name: web\n")
@@ -107,12 +107,12 @@ func TestTheNodeRemembersWhatChanged(t *testing.T) {
 	}
 }
 
-func TestANodeShowsItsOwnCertificateToWhoAsksByItsName(t *testing.T) {
+func TestCustomCertificateIsServedForItsName(t *testing.T) {
 	n := agenttest.NewNode(t)
 	address, secure := secured(n)
 	ca := testutil.Value(certs.NewCA("authority", time.Now()))(t)
 	p := testutil.Value(ca.Issue("cloud.example.org", nil, time.Now()))(t)
-	out := hostinfo.Settings{Paths: n.Agent.Opts.Paths, Own: n.Member.Own}
+	out := hostinfo.Settings{Paths: n.Agent.Opts.Paths, Own: n.Member.CustomCert}
 	testutil.Must(t, out.SetOwnCertificate(string(certs.EncodeCert(p.Cert)), string(testutil.Value(certs.EncodeKey(p.Key))(t))))
 	for name, want := range map[string]string{"cloud.example.org": "cloud.example.org", "n1": "n1", "": "n1"} {
 		c := secure.Clone()

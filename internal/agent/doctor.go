@@ -34,7 +34,7 @@ import (
 // checkup implements api.Doctor. It runs one examination at a time, and callers that arrive during one share its
 // result.
 type checkup struct {
-	Look func(context.Context) core.Node
+	Check func(context.Context) core.Node
 
 	mu   sync.Mutex
 	last core.Node // guarded by mu, like done
@@ -49,7 +49,7 @@ func (c *checkup) Examine(ctx context.Context) core.Node {
 	if !c.done.Before(requested) {
 		return c.last
 	}
-	n := c.Look(ctx)
+	n := c.Check(ctx)
 	if ctx.Err() == nil { // a cancelled examination is incomplete
 		c.last, c.done = n, time.Now()
 	}
@@ -74,15 +74,15 @@ func Examine(ctx context.Context, o Options) core.Node {
 	})
 	checks = append(checks, doctor.Containers(0, 0))
 	if self.Name != "" {
-		checks = append(checks, o.machine(self, ms != nil).Looks()...)
+		checks = append(checks, o.machine(self, ms != nil).Checks()...)
 	}
-	n := doctor.Examine(ctx, doctor.Limit, checks)
+	n := doctor.Examine(ctx, doctor.Timeout, checks)
 	n.Name, n.Member, n.Settings = self.Name, ms != nil, unknownKeys(o.Paths, self.Name)
 	if ms != nil {
 		n.Store = storeFacts(stoppedStoreStatus(o.Paths, true))
 	}
 	if err := errors.Join(err, merr); err != nil {
-		n.Unseen = append(n.Unseen, core.Unseen{What: "agent configuration", Why: err.Error()})
+		n.Unchecked = append(n.Unchecked, core.Unchecked{What: "agent configuration", Why: err.Error()})
 	}
 	return n
 }
@@ -91,7 +91,7 @@ func Examine(ctx context.Context, o Options) core.Node {
 func (a *Agent) examine(ctx context.Context) core.Node {
 	self := doctor.Peer{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster}
 	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Containers(0, 0))
-	n := doctor.Examine(ctx, doctor.Limit, append(checks, a.Opts.machine(self, false).Looks()...))
+	n := doctor.Examine(ctx, doctor.Timeout, append(checks, a.Opts.machine(self, false).Checks()...))
 	n.Name, n.Agent, n.Settings = self.Name, true, unknownKeys(a.Opts.Paths, self.Name)
 	if end := a.former(); end.Involuntary() {
 		n.Former = string(end)
@@ -110,25 +110,25 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[len(m.addresses)-1].String()}
 	}
 	machine := a.Opts.machine(peerOf(self), true)
-	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Look{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
+	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Check{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
 		return m.checkStorages(ctx, stores)
 	}})
 	checks = append(checks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
-	checks = append(checks, doctor.Look{What: "set-aside disks", Do: m.checkSetAside})
-	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
-		checks = append(checks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return checkCeph(ctx, ceph.DefaultConf) }})
+	checks = append(checks, doctor.Check{What: "set-aside disks", Do: m.checkSetAside})
+	if _, ours := m.Cache.Snapshot().Get(cephadmin.ConfKey); ours {
+		checks = append(checks, doctor.Check{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return checkCeph(ctx, ceph.DefaultConf) }})
 	}
 	for _, n := range m.Roster.Nodes() {
 		if n.Name == m.Name || !m.Liveness.Online(n.Name) {
 			continue
 		}
 		machine.Peers = append(machine.Peers, peerOf(n))
-		checks = append(checks, doctor.Look{What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
+		checks = append(checks, doctor.Check{What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
 			o, err := offset(ctx, others, n.Name)
 			return func(x *core.Node) { x.Offsets = append(x.Offsets, o) }, err
 		}})
 	}
-	n := doctor.Examine(ctx, doctor.Limit, append(checks, machine.Looks()...))
+	n := doctor.Examine(ctx, doctor.Timeout, append(checks, machine.Checks()...))
 	if self.Witness {
 		n = n.WithoutGuests()
 	}
@@ -138,15 +138,15 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	n.Settings = append(n.Settings, m.BackupJobs.Complaints()...)
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)
 	n.Networks = m.SDN.Failures()
-	n.Complaints = append(m.Heartbeats.Faults(m.Liveness.Online), m.migrationNetwork().Complaints()...)
+	n.Issues = append(m.Heartbeats.Faults(m.Liveness.Online), m.migrationNetwork().Complaints()...)
 	m.addQEMUDefects(&n)
 	if err := m.Membership.AwaitsUpgrade(); err != nil {
-		n.Complaints = append(n.Complaints, core.Complaint{Code: core.VersionsDiffer, Text: err.Error()})
+		n.Issues = append(n.Issues, core.Issue{Code: core.VersionsDiffer, Text: err.Error()})
 	}
-	n.Complaints = append(n.Complaints, m.leftBehind()...)
+	n.Issues = append(n.Issues, m.leftBehind()...)
 	n.Rivals, n.DiskFaults = m.Generation.Rivals(), m.DiskFaults.Findings()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
-		n.CutOff = cut[0].Name + ": " + cut[0].Reason
+		n.NoUplink = cut[0].Name + ": " + cut[0].Reason
 	}
 	return n
 }
@@ -166,7 +166,7 @@ func (m *Member) addQEMUDefects(n *core.Node) {
 
 // checkSetAside lists the disks that were kept after failovers.
 func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
-	ctx, cancel := context.WithTimeout(ctx, doctor.Limit/2) // leaves time to report a hung storage
+	ctx, cancel := context.WithTimeout(ctx, doctor.Timeout/2) // leaves time to report a hung storage
 	defer cancel()
 	var found []core.Volume
 	for _, v := range m.Failovers.Keeper.SetAsideVolumes(ctx) {
@@ -178,8 +178,8 @@ func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
 }
 
 // leftBehind reports the volumes that this node's guests were recovered without.
-func (m *Member) leftBehind() (out []core.Complaint) {
-	snap := m.Mirror.Snapshot()
+func (m *Member) leftBehind() (out []core.Issue) {
+	snap := m.Cache.Snapshot()
 	for _, g := range m.Guests.Local() {
 		var volumes []string
 		for node, lines := range state.LeftBy(snap, g.ID) {
@@ -191,7 +191,7 @@ func (m *Member) leftBehind() (out []core.Complaint) {
 			slices.Sort(volumes)
 			text := fmt.Sprintf("guest %s left %s; see '%s reattach %[1]s'",
 				g.ID, strings.Join(volumes, ", "), g.Kind().Command())
-			out = append(out, core.Complaint{Code: core.VolumeLeft, Text: text})
+			out = append(out, core.Issue{Code: core.VolumeLeft, Text: text})
 		}
 	}
 	return out
@@ -207,11 +207,11 @@ func countContainers(guests []state.Guest) (n int) {
 }
 
 // unknownKeys reports the keys of agent.json that have no effect.
-func unknownKeys(p nodeconfig.Paths, node string) (out []core.Complaint) {
+func unknownKeys(p nodeconfig.Paths, node string) (out []core.Issue) {
 	cfg, _ := nodeconfig.LoadConfig(p.Config) // the keys are listed even if a value is invalid
 	for _, key := range cfg.UnknownKeys {
 		text := fmt.Sprintf("agent.json of node %s: %q has no effect: unknown key", node, key)
-		out = append(out, core.Complaint{Code: core.SettingIgnored, Text: text})
+		out = append(out, core.Issue{Code: core.SettingIgnored, Text: text})
 	}
 	return out
 }
@@ -232,8 +232,8 @@ func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 
 // machineChecks returns the checks of what guests need from the machine. found returns the QEMU version and the
 // accelerator.
-func (o Options) machineChecks(found func(context.Context) (version string, accel qemu.Accel, err error)) []doctor.Look {
-	return []doctor.Look{
+func (o Options) machineChecks(found func(context.Context) (version string, accel qemu.Accel, err error)) []doctor.Check {
+	return []doctor.Check{
 		{What: "QEMU", Do: func(ctx context.Context) (func(*core.Node), error) {
 			version, accel, err := found(ctx)
 			if ctx.Err() != nil {
@@ -253,14 +253,14 @@ func (o Options) machineChecks(found func(context.Context) (version string, acce
 		{What: "guard", Do: func(ctx context.Context) (func(*core.Node), error) {
 			var s guard.Status
 			var err error
-			doctor.Patiently(ctx, func() bool {
+			doctor.Retry(ctx, func() bool {
 				s, err = guard.New(o.Paths.GuardSocket()).Status(ctx)
 				return errors.Is(err, model.ErrUnavailable)
 			})
 			if err != nil && !errors.Is(err, model.ErrUnavailable) {
 				return nil, err
 			}
-			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weak, CannotBlock: s.CannotBlock}
+			g := core.Guard{Responds: err == nil, Grade: s.Grade, Weak: s.Weaknesses, CannotBlock: s.CannotBlock}
 			return func(n *core.Node) { n.Guard = &g }, nil
 		}},
 		{What: "LVM filter", Do: func(context.Context) (func(*core.Node), error) {
@@ -273,7 +273,7 @@ func (o Options) machineChecks(found func(context.Context) (version string, acce
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return nil, err
 			}
-			return func(n *core.Node) { n.KSM = &core.KSM{There: err == nil} }, nil
+			return func(n *core.Node) { n.KSM = &core.KSM{Available: err == nil} }, nil
 		}},
 	}
 }
@@ -323,7 +323,7 @@ func checkCeph(ctx context.Context, conf string) (func(*core.Node), error) {
 	switch {
 	case errors.Is(err, ceph.ErrNotInstalled): // a node without Ceph storages does not need it
 		return func(*core.Node) {}, nil
-	case errors.Is(err, ceph.ErrSilent):
+	case errors.Is(err, ceph.ErrUnresponsive):
 		return func(n *core.Node) { n.Ceph = &core.Ceph{Reasons: []string{err.Error()}} }, nil
 	case err != nil:
 		return nil, err

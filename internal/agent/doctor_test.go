@@ -32,7 +32,7 @@ func TestAMemberExaminesItself(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	got := n.Member.Backend.Doctor.Examine(t.Context())
-	if got.Name != "n1" || !got.Agent || !got.Member || got.QEMU == nil || got.QEMU.Version != "10.0.13" || got.Guard == nil || !got.Guard.Answers {
+	if got.Name != "n1" || !got.Agent || !got.Member || got.QEMU == nil || got.QEMU.Version != "10.0.13" || got.Guard == nil || !got.Guard.Responds {
 		t.Errorf("%+v", got)
 	}
 	if len(got.Storages) != 1 || got.Storages[0].Name != "nas" || got.Storages[0].Failed != "" || got.Storages[0].Total == 0 {
@@ -71,13 +71,13 @@ func TestDoctorReportsHAGuestsByTheirVerdictAndWhatAnyGuestLeftBehind(t *testing
 	}
 }
 
-func TestAMachineWithoutAnAgentIsExaminedAsFarAsItIsKnown(t *testing.T) {
+func TestExamineWorksWithoutAgent(t *testing.T) {
 	agenttest.ExitingQEMU(t) // a real one would boot to probe the accelerator
 	a := agenttest.NewAgentAt(t)
 	testutil.Must(t, os.Remove(a.Opts.Paths.Config))
 	unknown := agent.Examine(t.Context(), a.Opts)
-	if unknown.Agent || unknown.Member || unknown.Guard == nil || unknown.Guard.Answers || len(unknown.Unseen) == 0 ||
-		!strings.HasPrefix(unknown.Unseen[len(unknown.Unseen)-1].Why, "configuration file "+a.Opts.Paths.Config+" does not exist") {
+	if unknown.Agent || unknown.Member || unknown.Guard == nil || unknown.Guard.Responds || len(unknown.Unchecked) == 0 ||
+		!strings.HasPrefix(unknown.Unchecked[len(unknown.Unchecked)-1].Why, "configuration file "+a.Opts.Paths.Config+" does not exist") {
 		t.Errorf("%+v", unknown)
 	}
 	testutil.Must(t, os.WriteFile(a.Opts.Paths.Config, []byte(`{"node": "n1", "mgmt": "10.0.0.1", "cluster": "10.0.1.1"}`), 0o600))
@@ -86,10 +86,10 @@ func TestAMachineWithoutAnAgentIsExaminedAsFarAsItIsKnown(t *testing.T) {
 	}
 }
 
-func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
+func TestConcurrentCallersShareExamination(t *testing.T) {
 	var checks atomic.Int32
 	begun, end := make(chan struct{}), make(chan struct{})
-	c := &agent.Checkup{Look: func(context.Context) core.Node {
+	c := &agent.Checkup{Check: func(context.Context) core.Node {
 		if checks.Add(1) == 1 {
 			close(begun)
 			<-end
@@ -114,19 +114,19 @@ func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
 	}
 }
 
-func TestCephIsAskedHowItIs(t *testing.T) {
+func TestCephHealthIsChecked(t *testing.T) {
 	dir := t.TempDir()
 	conf, program := filepath.Join(dir, "ceph.conf"), filepath.Join(dir, "ceph")
 	testutil.Must(t, os.WriteFile(conf, nil, 0o600))
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	for script, want := range map[string]*core.Ceph{
 		`echo '{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}}}'`: {Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}},
-		`echo "RADOS timed out" >&2; exit 1`:          {Reasons: []string{ceph.ErrSilent.Error()}},
+		`echo "RADOS timed out" >&2; exit 1`:          {Reasons: []string{ceph.ErrUnresponsive.Error()}},
 		`echo "RADOS permission denied" >&2; exit 13`: nil, // unrelated to Ceph's health
 	} {
 		testutil.Must(t, os.WriteFile(program, []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 		var n core.Node
-		note, err := agent.LookAtCeph(t.Context(), conf)
+		note, err := agent.CheckCeph(t.Context(), conf)
 		if err == nil {
 			note(&n)
 		}
@@ -135,7 +135,7 @@ func TestCephIsAskedHowItIs(t *testing.T) {
 		}
 	}
 	t.Setenv("PATH", t.TempDir())
-	note, err := agent.LookAtCeph(t.Context(), conf)
+	note, err := agent.CheckCeph(t.Context(), conf)
 	testutil.Must(t, err)
 	var n core.Node
 	if note(&n); n.Ceph != nil {

@@ -30,7 +30,7 @@ func interfere(n *agenttest.Node, key string, timings int) {
 	})
 }
 
-func TestAnEditIsRepeatedWhenSomebodyElseWasFaster(t *testing.T) {
+func TestEditIsRetriedAfterConflict(t *testing.T) {
 	n := agenttest.NewNode(t)
 	interfere(n, "config/x", 4)
 	tries := 0
@@ -43,7 +43,7 @@ func TestAnEditIsRepeatedWhenSomebodyElseWasFaster(t *testing.T) {
 	}
 }
 
-func TestAnEditGivesUpWithASentence(t *testing.T) {
+func TestEditGivesUpWithReadableError(t *testing.T) {
 	n := agenttest.NewNode(t)
 	interfere(n, "config/x", 100)
 	tries := 0
@@ -100,7 +100,7 @@ func TestAConfigurationIsChangedUnderItsDigest(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "cores", "8"))
 }
 
-func TestADiskThatIsTakenAwayKeepsItsVolume(t *testing.T) {
+func TestDetachedDiskKeepsItsVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "virtio0: nas:100/a.raw,size=1G\nunused0: nas:100/b.raw\nscsi0: none,media=cdrom\n")

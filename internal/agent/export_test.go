@@ -40,13 +40,13 @@ type Checkup = checkup
 
 type Guests = guests
 
-const LongestHead = maxHeaderBytes
+const MaxHeaderBytes = maxHeaderBytes
 
 var ErrRestart = errRestart
 
-var LookAtCeph = checkCeph
+var CheckCeph = checkCeph
 
-const MostWaiting = apiport.MostWaiting
+const MaxIdle = apiport.MaxIdle
 
 var Offset = offset
 

@@ -15,7 +15,7 @@ import (
 )
 
 // A guest must not be able to write to a CD image from which others install.
-func TestTheImageOfACDBecomesNoDisk(t *testing.T) {
+func TestCDImageCannotBecomeDisk(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := filepath.Join(n.Storage("nas", "\tshared 1\n"), "template", "iso")
 	testutil.Must(t, os.MkdirAll(dir, 0o755))
@@ -38,7 +38,7 @@ func TestTheImageOfACDBecomesNoDisk(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "ide3", "nas:iso/a.iso,media=cdrom"))
 }
 
-func TestNobodyMakesAGuestsFileLong(t *testing.T) {
+func TestGuestConfigSizeIsLimited(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\n")
@@ -52,9 +52,9 @@ func TestNobodyMakesAGuestsFileLong(t *testing.T) {
 	testutil.Must(t, n.Set("", "sshkeys", "cores", "2"))
 }
 
-func TestOneChangedFileOfWhoMayDoWhatIsWrittenAlone(t *testing.T) {
+func TestOnlyChangedAccessFileIsWritten(t *testing.T) {
 	n := agenttest.NewNode(t)
-	testutil.Must(t, n.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error {
+	testutil.Must(t, n.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error {
 		b.Passwords["joe"] = "x"
 		return b.AddUser("joe@pve", access.User{Enabled: true}, nil)
 	}))
@@ -65,7 +65,7 @@ func TestOneChangedFileOfWhoMayDoWhatIsWrittenAlone(t *testing.T) {
 		}
 		return nil
 	})
-	testutil.Must(t, n.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error { return b.AddGroup("ops", "") }))
+	testutil.Must(t, n.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error { return b.AddGroup("ops", "") }))
 	if len(wrote) != 1 || wrote[0] != "config/user.cfg" {
 		t.Errorf("written: %q", wrote)
 	}

@@ -58,12 +58,12 @@ func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, erro
 
 // Renewer returns the component that replaces this node's certificate.
 func (m *Member) Renewer() trust.Renewer {
-	return trust.Renewer{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Certs: m.Certs, Now: time.Now}
+	return trust.Renewer{Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Certs: m.Certs, Now: time.Now}
 }
 
 // verifier returns the component that checks whether a certificate is a member's.
 func (m *Member) verifier() trust.Verifier {
-	return trust.Verifier{Mirror: m.Mirror, Own: m.Certs.Cert}
+	return trust.Verifier{Cache: m.Cache, Own: m.Certs.Cert}
 }
 
 // secureConnections makes the API check its clients' membership, and present a custom certificate. Call it after Wire.
@@ -83,7 +83,7 @@ func (m *Member) namedCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate,
 	if cert := m.ACME.ForName(hello.ServerName); cert != nil {
 		return cert, nil
 	}
-	return m.Own.For(hello)
+	return m.CustomCert.For(hello)
 }
 
 // verifyServer checks the agents that this node calls. A client of the store needs one to get its first view.
@@ -123,7 +123,7 @@ func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, erro
 
 func (m *Member) browserCertificate() tls.Certificate {
 	cert, err := m.Certs.Browser().Certificate(time.Now(), func() []byte {
-		kv, _ := m.Mirror.Snapshot().Get(state.CAKeyKey) // the local copy, which needs no quorum
+		kv, _ := m.Cache.Snapshot().Get(state.CAKeyKey) // the local copy, which needs no quorum
 		return kv.Value
 	})
 	if err != nil {
@@ -134,13 +134,13 @@ func (m *Member) browserCertificate() tls.Certificate {
 
 // loadCustomCertificate loads the certificate for clients that connect by a domain name. If that fails, they get the
 // cluster's.
-func (m *Member) loadCustomCertificate(p nodeconfig.Paths) *certs.Own {
+func (m *Member) loadCustomCertificate(p nodeconfig.Paths) *certs.Custom {
 	cluster, err := certs.LoadCert(p.NodeCert())
 	if err != nil {
 		m.Log.Warn("custom certificates are unavailable on this node", "err", err)
-		return new(certs.Own)
+		return new(certs.Custom)
 	}
-	own, err := certs.LoadOwn(p.OwnCert(), cluster)
+	own, err := certs.LoadCustom(p.OwnCert(), cluster)
 	if err != nil {
 		m.Log.Warn("serving the cluster certificate instead of the custom certificate", "err", err)
 	}

@@ -30,7 +30,7 @@ func TestAGuestWithAnInvalidConfigurationCanBeStopped(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewNode(t)
 			n.Put(model.GuestConfigKey("n1", 100), "cores: 1\n")
-			n.MachineOf(true)
+			n.FakeVM(true)
 			n.Put(state.HAResourcesKey, c.resources)
 			n.Put(model.GuestConfigKey("n1", 100), "cores: many\n")
 			root := rootClient(n)
@@ -38,7 +38,7 @@ func TestAGuestWithAnInvalidConfigurationCanBeStopped(t *testing.T) {
 			if s := testutil.Value(root.GuestStatus(t.Context(), g.Node, 100))(t); s.Status != "running" {
 				t.Errorf("the guest is shown as %s", s.Status)
 			}
-			testutil.Must(t, n.Run(root.SwitchGuest(t.Context(), g.Node, 100, c.verb, api.PowerRequest{})))
+			testutil.Must(t, n.Run(root.PowerAction(t.Context(), g.Node, 100, c.verb, api.PowerRequest{})))
 			if n.Member.Processes.Get(100) != nil {
 				t.Error("the guest still runs")
 			}

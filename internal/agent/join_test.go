@@ -28,7 +28,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAKeyIsMadeForOneSecondToSevenDays(t *testing.T) {
+func TestJoinKeyLifetimeIsOneSecondToSevenDays(t *testing.T) {
 	n := agenttest.NewNode(t)
 	for _, valid := range []time.Duration{-time.Second, time.Millisecond, 7*24*time.Hour + 1} {
 		if _, err := n.Agent.Key(t.Context(), valid); !errors.Is(err, model.ErrInvalid) {
@@ -213,7 +213,7 @@ func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
 	one := n.Member.Membership
 	other := membership.New(membership.Deps{
 		Node: one.Node, Cluster: one.Cluster, Log: one.Log, Store: one.Store, Roster: one.Roster, Quorate: one.Quorate,
-		Mirror: n.Member.Mirror, Leaving: one.Leaving, Ctx: t.Context(),
+		Cache: n.Member.Cache, Leaving: one.Leaving, Ctx: t.Context(),
 	})
 	t.Cleanup(other.Wait)
 	for i, m := range []*membership.Service{one, other} {
@@ -240,7 +240,7 @@ func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
 	}
 }
 
-func TestAJoinThatTheStoreRefusesIsTakenBack(t *testing.T) {
+func TestJoinRefusedByStoreIsRolledBack(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	r := n.JoinRequest(2, now)
@@ -274,7 +274,7 @@ func TestTheListOfMembersNamesOneThatHasNotStarted(t *testing.T) {
 	}
 }
 
-func TestAJoinIsTakenBackWhenTheMemberEndsBeforeTheVote(t *testing.T) {
+func TestJoinIsRolledBackIfMemberStopsBeforePromotion(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	r := n.JoinRequest(2, now)
@@ -288,7 +288,7 @@ func TestAJoinIsTakenBackWhenTheMemberEndsBeforeTheVote(t *testing.T) {
 	})
 }
 
-func TestAJoinThatTheLeaderHasCompletedIsNotTakenBack(t *testing.T) {
+func TestJoinCompletedByLeaderIsNotRolledBack(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	reply := testutil.Value(n.Member.Membership.Admit(t.Context(), n.JoinRequest(2, now), now))(t)
@@ -301,7 +301,7 @@ func TestAJoinThatTheLeaderHasCompletedIsNotTakenBack(t *testing.T) {
 	}
 }
 
-func TestANodeThatIsOutOfTheRecordsCanStillBeTakenOutOfTheStore(t *testing.T) {
+func TestNodeWithoutRecordCanBeRemovedFromStore(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "2", Name: "n2"})
@@ -321,7 +321,7 @@ func TestTheLastNodeDoesNotLeave(t *testing.T) {
 	testutil.WantError(t, err, model.ErrBusy, "n1 is the last node of cluster test and cannot leave; run `sauh cluster destroy test` to delete the cluster permanently")
 }
 
-func TestANodeLeavesOnlyWithoutGuestsAndWithoutWorkInHand(t *testing.T) {
+func TestLeaveRequiresNoGuestsOrOperations(t *testing.T) {
 	n := agenttest.NewNode(t)
 	g := n.StartGuard()
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
@@ -368,7 +368,7 @@ func TestAMemberCreatesAndJoinsNoOtherCluster(t *testing.T) {
 }
 
 // The store added the learner, but the response was lost. The learner has no name by which it could be removed.
-func TestALearnerWhoseAnswerWasLostIsTakenBack(t *testing.T) {
+func TestLearnerWithLostResponseIsRolledBack(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
 	r := n.JoinRequest(2, now)
@@ -411,7 +411,7 @@ func TestAVoteIsRecordedAlthoughTheRecordChangesMeanwhile(t *testing.T) {
 	}
 }
 
-func TestAMemberThatIsStartingIsNoFreshNode(t *testing.T) {
+func TestStartingMemberIsNotTreatedAsFreshNode(t *testing.T) {
 	a := agenttest.NewAgentAt(t)
 	p := a.Opts.Paths
 	testutil.Must(t, os.MkdirAll(p.StoreData(), 0o700))

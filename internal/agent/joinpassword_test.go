@@ -128,7 +128,7 @@ func useCustomCertificate(t *testing.T, m *agent.Member, name, address string) {
 	testutil.Must(t, syscall.Mount(hosts, "/etc/hosts", "", syscall.MS_BIND, ""))
 	ca := testutil.Value(certs.NewCA("public", time.Now()))(t)
 	pair := testutil.Value(ca.Issue(name, nil, time.Now()))(t)
-	testutil.Must(t, m.Own.Set(certs.EncodeCert(pair.Cert), testutil.Value(certs.EncodeKey(pair.Key))(t)))
+	testutil.Must(t, m.CustomCert.Set(certs.EncodeCert(pair.Cert), testutil.Value(certs.EncodeKey(pair.Key))(t)))
 }
 
 // startImpostor serves HTTPS on the API's port with an unrelated certificate, and counts requests.

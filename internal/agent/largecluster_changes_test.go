@@ -35,7 +35,7 @@ type changing struct {
 }
 
 // The list caches unchanged entries. After each of many changes, it must equal that of a fresh server, for every user.
-func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
+func TestCachedResourceListEqualsFreshOne(t *testing.T) {
 	const nodes, count = 4, 40
 	seed := testutil.Seed(t)
 	c := &changing{newLargeCluster(t, nodes, count), rand.New(rand.NewPCG(seed, 0)), map[model.VMID]string{}}
@@ -43,7 +43,7 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 		c.where[model.MinVMID+model.VMID(i)] = simNode(1 + i%nodes)
 	}
 	users := []string{"mon@pve!tk", "some@pve!tk", "few@pve!tk"}
-	testutil.Must(t, c.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error {
+	testutil.Must(t, c.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error {
 		for _, user := range users[1:] {
 			name, _, _ := strings.Cut(user, "!")
 			b.Users[name] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
@@ -113,7 +113,7 @@ func (c *changing) change() string {
 		c.Put(state.HAResourcesKey, fmt.Sprintf("vm: %s\n\tstate %s\n", id, []string{"started", "stopped"}[c.IntN(2)]))
 		return fmt.Sprintf("HA has guest %s alone", id)
 	case 5:
-		c.book(func(b *access.Book) error {
+		c.book(func(b *access.Database) error {
 			if b.PoolOf(id) != "" {
 				return nil
 			}
@@ -121,7 +121,7 @@ func (c *changing) change() string {
 		})
 		return fmt.Sprintf("guest %s is in a pool", id)
 	case 6:
-		c.book(func(b *access.Book) error {
+		c.book(func(b *access.Database) error {
 			if b.PoolOf(id) == "" {
 				return nil
 			}
@@ -139,15 +139,15 @@ func (c *changing) change() string {
 	}
 }
 
-func (c *changing) book(f func(*access.Book) error) {
+func (c *changing) book(f func(*access.Database) error) {
 	c.T.Helper()
-	testutil.Must(c.T, c.Member.Backend.Access.ChangeBook(c.T.Context(), f))
+	testutil.Must(c.T, c.Member.Backend.Access.UpdateAccessDB(c.T.Context(), f))
 }
 
 func (c *changing) grant(path, user, role string) {
 	c.T.Helper()
-	c.book(func(b *access.Book) error {
-		return b.Grant(b.Rights(access.Root), access.Granting{Path: path, Users: []string{user}, Roles: []string{role}, Propagate: true})
+	c.book(func(b *access.Database) error {
+		return b.Grant(b.Privileges(access.Root), access.ACLChange{Path: path, Users: []string{user}, Roles: []string{role}, Propagate: true})
 	})
 }
 
@@ -214,11 +214,11 @@ func vmids(rows []string) []string {
 
 func (c *changing) mayBeSeen(user string) []string {
 	c.T.Helper()
-	book, err := c.Member.Backend.Access.Book()
+	book, err := c.Member.Backend.Access.AccessDB()
 	testutil.Must(c.T, err)
 	out := []string{}
 	for id := range c.where {
-		if book.Rights(user).Has("/vms/"+id.String(), "VM.Audit") {
+		if book.Privileges(user).Has("/vms/"+id.String(), "VM.Audit") {
 			out = append(out, id.String())
 		}
 	}

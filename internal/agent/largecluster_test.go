@@ -100,10 +100,10 @@ func largeClusterOf(n *agenttest.Node, nodes, guests int) *largeCluster {
 	}
 	c.commit(ops)
 	b.Cleanup(c.others(nodes, guests))
-	testutil.Must(b, c.Member.Backend.Access.ChangeBook(b.Context(), func(book *access.Book) error {
+	testutil.Must(b, c.Member.Backend.Access.UpdateAccessDB(b.Context(), func(book *access.Database) error {
 		book.Users["mon@pve"] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
 		book.Secrets["mon@pve!tk"] = access.HashToken(simSecret)
-		return book.Grant(book.Rights(access.Root), access.Granting{Path: "/", Users: []string{"mon@pve"}, Roles: []string{"PVEAuditor"}, Propagate: true})
+		return book.Grant(book.Privileges(access.Root), access.ACLChange{Path: "/", Users: []string{"mon@pve"}, Roles: []string{"PVEAuditor"}, Propagate: true})
 	}))
 	c.Sync()
 	c.srv = httptest.NewTLSServer(c.Member.Handler)
@@ -221,7 +221,7 @@ func (c *largeCluster) resourcesOf() map[string]map[string]any {
 	return out
 }
 
-func TestWhoLooksOftenSeesWhatIsConfiguredAtOnce(t *testing.T) {
+func TestPolledResourceListShowsChangesAtOnce(t *testing.T) {
 	c := newLargeCluster(t, 3, 6) // two guests per node
 	want := func(when, id string, values map[string]any) {
 		t.Helper()
@@ -240,8 +240,8 @@ func TestWhoLooksOftenSeesWhatIsConfiguredAtOnce(t *testing.T) {
 	want("after it was created", "qemu/200", map[string]any{"node": "n1", "status": "stopped", "name": "new", "maxmem": float64(512 << 20)})
 	c.Delete(model.GuestConfigKey("n1", 200))
 	want("after it was destroyed", "qemu/200", map[string]any{"node": nil})
-	testutil.Must(t, c.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error {
-		return b.Grant(b.Rights(access.Root), access.Granting{Path: "/vms/104", Users: []string{"mon@pve"}, Roles: []string{"NoAccess"}, Propagate: true})
+	testutil.Must(t, c.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error {
+		return b.Grant(b.Privileges(access.Root), access.ACLChange{Path: "/vms/104", Users: []string{"mon@pve"}, Roles: []string{"NoAccess"}, Propagate: true})
 	}))
 	want("after the user lost the privileges", "qemu/104", map[string]any{"node": nil})
 	want("after the user lost the privileges", "qemu/101", map[string]any{"node": "n2"})

@@ -67,7 +67,7 @@ func marked(n *agenttest.Node) {
 	n.Put(model.NodePrefix+"n1", string(state.MustJSON(self)))
 }
 
-func TestALeaveGoesOnWithoutItsClient(t *testing.T) {
+func TestLeaveContinuesAfterClientDisconnects(t *testing.T) {
 	n := ofTwo(t)
 	ctx, hangUp := context.WithCancel(t.Context())
 	n.Store.OnTxn(func(store.Txn) error { hangUp(); return nil }) // as the first write begins
@@ -78,7 +78,7 @@ func TestALeaveGoesOnWithoutItsClient(t *testing.T) {
 }
 
 // The next agent completes a leave that crashed after the mark, or after the deletion of the records.
-func TestALeaveThatBrokeOffIsCompleted(t *testing.T) {
+func TestInterruptedLeaveIsCompleted(t *testing.T) {
 	for name, crash := range map[string]func(*agenttest.Node){
 		"after the mark":              marked,
 		"after the records' deletion": func(n *agenttest.Node) { n.Delete(model.NodePrefix + "n1") },
@@ -99,7 +99,7 @@ func TestALeaveThatBrokeOffIsCompleted(t *testing.T) {
 	}
 }
 
-func TestAMemberThatStaysIsNotTakenOut(t *testing.T) {
+func TestUnmarkedMemberIsNotRemoved(t *testing.T) {
 	n := ofTwo(t)
 	if _, err := n.Member.Membership.CompleteLeave(t.Context()); !errors.Is(err, membership.ErrStays) || n.Member.MigrationTarget.Leaving.Load() {
 		t.Error(err)
@@ -107,7 +107,7 @@ func TestAMemberThatStaysIsNotTakenOut(t *testing.T) {
 }
 
 // HA or a migration moved a guest here between the first check and the mark.
-func TestAGuestThatCameBeforeTheMarkKeepsTheNode(t *testing.T) {
+func TestGuestArrivingBeforeMarkCancelsLeave(t *testing.T) {
 	n := ofTwo(t)
 	first := true
 	n.Store.OnTxn(func(store.Txn) error {
@@ -147,7 +147,7 @@ func TestOfTwoNodesThatLeaveAtOnceOneStays(t *testing.T) {
 	}
 }
 
-func TestNothingIsChangedThroughANodeThatIsOutOrOnItsWay(t *testing.T) {
+func TestLeavingOrRemovedNodeRefusesChanges(t *testing.T) {
 	n := ofTwo(t)
 	now := time.Now()
 	request := n.JoinRequest(3, now)
@@ -170,7 +170,7 @@ func TestNothingIsChangedThroughANodeThatIsOutOrOnItsWay(t *testing.T) {
 	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, "n1 is no longer a member of cluster test and is removing itself; it cannot accept changes")
 }
 
-func TestTheLastNodeEndsItsClusterByName(t *testing.T) {
+func TestLastNodeDestroysClusterByName(t *testing.T) {
 	n := ofTwo(t)
 	end := func(name string) error { return n.Agent.Leave(t.Context(), name) }
 	testutil.WantError(t, end("test"), model.ErrBusy, "cluster test has other nodes (n2); run `sauh cluster leave` on each of them first")
@@ -187,7 +187,7 @@ func TestTheLastNodeEndsItsClusterByName(t *testing.T) {
 }
 
 // A store that is catching up replays old records first.
-func TestAVoteOfAnEarlierMembershipIsNone(t *testing.T) {
+func TestVoteOfEarlierMembershipDoesNotCount(t *testing.T) {
 	n := agenttest.NewNode(t)
 	old := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "of old"}
 	n.Put(model.NodePrefix+"n1", string(state.MustJSON(old)))

@@ -71,7 +71,7 @@ func (a *Agent) completeLeave(m *Member) error {
 
 // watchLeaving completes a leave that an earlier agent, or another node's `cluster remove`, has begun.
 func (a *Agent) watchLeaving(m *Member) {
-	changed, stop := m.Mirror.Subscribe(model.NodePrefix + m.Name)
+	changed, stop := m.Cache.Subscribe(model.NodePrefix + m.Name)
 	defer stop()
 	for m.Ctx.Err() == nil {
 		if m.Membership.Writable() == nil {

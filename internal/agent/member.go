@@ -92,7 +92,7 @@ type Member struct {
 	Voting    *voting.Controller
 
 	// The cluster's state.
-	Mirror      *storecache.Mirror
+	Cache       *storecache.Cache
 	Roster      state.Roster
 	Guests      state.Guests
 	Liveness    *liveness.Liveness
@@ -130,7 +130,7 @@ type Member struct {
 	Hotplug     *qemuvm.Hotplug
 	Thaws       *qemuvm.Thaws
 	Balloons    *qemuvm.Balloons
-	History     *history.Book
+	History     *history.DB
 	Metrics     *metrics.Collector
 	Inventory   *inventory.Inventory
 	Addresses   *addresses.Observer
@@ -190,13 +190,13 @@ type Member struct {
 	Backend server.Backend
 
 	GuestNetworks    *guestnet.Service
-	Verdicts         *verdict.Rehearser
+	Verdicts         *verdict.StartChecker
 	ContainerVolumes *lxcct.Volumes
 	Handler          http.Handler  // the API on top of Backend
-	Woken            chan struct{} // wakes the HA worker after a local change
-	Quorum           chan struct{} // wakes the HA manager after a change of the quorum or the lease
+	WorkerWake       chan struct{} // wakes the HA worker after a local change
+	ManagerWake      chan struct{} // wakes the HA manager after a change of the quorum or the lease
 	servers          []*http.Server
-	Own              *certs.Own
+	CustomCert       *certs.Custom
 	// viewLoaded is set once Cache has read the store.
 	viewLoaded atomic.Bool
 
@@ -211,7 +211,7 @@ type Member struct {
 
 // NewMember returns a member without any components.
 func NewMember(id Identity, log *slog.Logger) *Member {
-	m := &Member{Identity: id, Log: log, Woken: make(chan struct{}, 1), Quorum: make(chan struct{}, 1)}
+	m := &Member{Identity: id, Log: log, WorkerWake: make(chan struct{}, 1), ManagerWake: make(chan struct{}, 1)}
 	m.Ctx, m.Cancel = context.WithCancel(context.Background())
 	m.leaseCtx, m.cancelLease = context.WithCancel(context.Background())
 	return m
@@ -220,7 +220,7 @@ func NewMember(id Identity, log *slog.Logger) *Member {
 // firstEpoch returns the revision at which the node's record was created. It exceeds the epochs of every earlier member
 // with this name.
 func (m *Member) firstEpoch() uint64 {
-	kv, _ := m.Mirror.Snapshot().Get(model.NodePrefix + m.Name)
+	kv, _ := m.Cache.Snapshot().Get(model.NodePrefix + m.Name)
 	return uint64(kv.CreateRevision)
 }
 
@@ -257,9 +257,9 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	}
 	m.Wire(a, m.Hybrid, timings)
 	m.secureConnections()
-	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Cache.Run(m.Ctx) })
 	select {
-	case <-m.Mirror.Loaded():
+	case <-m.Cache.Loaded():
 		m.useView()
 		return m, nil
 	case <-m.Store.Done():
@@ -273,13 +273,13 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 
 // wakeWorker makes the HA worker run another pass.
 func (m *Member) wakeWorker() {
-	nudge(m.Woken)
+	nudge(m.WorkerWake)
 }
 
 // leaseChanged wakes the HA manager and worker.
 func (m *Member) leaseChanged() {
 	m.wakeWorker()
-	nudge(m.Quorum)
+	nudge(m.ManagerWake)
 }
 
 func nudge(c chan<- struct{}) {
@@ -290,10 +290,10 @@ func nudge(c chan<- struct{}) {
 }
 
 // QuorumPollInterval is how often the quorum and the lease are polled, since no store event reports their changes.
-const AblePace = 100 * time.Millisecond
+const QuorumPollInterval = 100 * time.Millisecond
 
 // WatchQuorum wakes the HA manager and worker when the quorum or the lease is gained or lost.
-func (m *Member) WatchAble(ctx context.Context) {
+func (m *Member) WatchQuorum(ctx context.Context) {
 	var quorate, leased bool
 	for ctx.Err() == nil {
 		_, valid := m.Liveness.Valid()
@@ -301,7 +301,7 @@ func (m *Member) WatchAble(ctx context.Context) {
 			quorate, leased = q, valid
 			m.leaseChanged()
 		}
-		state.Sleep(ctx, AblePace)
+		state.Sleep(ctx, QuorumPollInterval)
 	}
 }
 
@@ -362,7 +362,7 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Manager.KeepReadable(m.Ctx) })
 	m.Routines.Go(func() { m.Worker.Run(m.Ctx) })
-	m.Routines.Go(func() { m.WatchAble(m.Ctx) })
+	m.Routines.Go(func() { m.WatchQuorum(m.Ctx) })
 	m.Routines.Go(func() { m.Fencing.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Fencing.Readmit(m.Ctx) })
 	m.Routines.Go(func() { m.Power.RestartBlocklisted(m.Ctx) })
@@ -383,7 +383,7 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.BackupFiles.Run(m.Ctx) })
 	m.Routines.Go(func() { m.BackupRuns.ResumeRestarts(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
-	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
+	m.Routines.Go(func() { m.Ceph.MaintainKeys(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.ReportFailures(m.Ctx) })
 	m.Routines.Go(func() { m.Storages.MaintainMounts(m.Ctx, m.Log, storages.MountInterval) })
 	m.Routines.Go(func() { zfs.ResolveStalls(m.Ctx) })
@@ -392,13 +392,13 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.Bridges.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Verdicts.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Readdress.Run(m.Ctx) })
-	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
+	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: a.Tasks}).Runner(m.Ctx))
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
 	m.Routines.Go(func() { m.BackupJobs.Run(m.Ctx) })
 	m.Routines.Go(func() { m.RealmSync.Run(m.Ctx) })
-	m.Routines.Go(func() { m.Sessions.Run(m.Ctx, m.Accounts.Book) })
+	m.Routines.Go(func() { m.Sessions.Run(m.Ctx, m.Accounts.AccessDB) })
 	m.Routines.Go(func() { m.ClusterAddress.Run(m.Ctx) })
 	m.Routines.Go(func() { m.ACME.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Updates.Run(m.Ctx) })
@@ -411,7 +411,7 @@ func (a *Agent) startWork(m *Member) {
 // MountConfig mounts the configuration on the directories that agent.json selects.
 func (m *Member) MountConfig(a *Agent) {
 	cfg := configfs.Config{
-		Node: m.Name, Cluster: m.Cluster.Name, Local: a.Opts.Paths.LocalFiles(), Snapshot: func() configfs.Snapshot { return m.Mirror.Snapshot() },
+		Node: m.Name, Cluster: m.Cluster.Name, Local: a.Opts.Paths.LocalFiles(), Snapshot: func() configfs.Snapshot { return m.Cache.Snapshot() },
 		Changer: m.ConfigFiles, Quorate: m.Store.Quorate, Online: m.Liveness.Online, Journal: m.Journal, Log: m.Log.With("part", "files"),
 	}
 	for _, dir := range a.mounts() {

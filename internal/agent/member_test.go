@@ -100,7 +100,7 @@ func TestAJoinAgainstARealStore(t *testing.T) {
 	}
 }
 
-func TestTheFirstRecordsAreWrittenThoughTheAnswersAreLost(t *testing.T) {
+func TestBootstrapSurvivesLostResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := agenttest.NewStore(mem.New())
 		defer st.Close()

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestANodesNoteLeavesWhatElseItsFileSays(t *testing.T) {
+func TestNodeNotesKeepOtherSettings(t *testing.T) {
 	n := agenttest.NewNode(t)
 	config := n.Member.Backend.NodeConfig
 	describe := func(text, digest string) error {

@@ -129,6 +129,6 @@ func (a *Agent) yieldToKey(ctx context.Context, text string) {
 		return
 	}
 	for a.Current.Load() == m && ctx.Err() == nil {
-		state.Sleep(ctx, AblePace)
+		state.Sleep(ctx, QuorumPollInterval)
 	}
 }

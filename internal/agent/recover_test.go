@@ -238,7 +238,7 @@ func (m *machine) put(key, value string) {
 }
 
 func (m *machine) get(key string) string {
-	kv, _ := testutil.Value(m.agent.Member())(m.t).Mirror.Snapshot().Get(key)
+	kv, _ := testutil.Value(m.agent.Member())(m.t).Cache.Snapshot().Get(key)
 	return string(kv.Value)
 }
 
@@ -266,7 +266,7 @@ func TestARestoreRepeatsNoRollbackAndDeletesNoClone(t *testing.T) {
 	n2.awaitMember(true)
 	for key, want := range map[string]string{rolledBack: "guest 100 was being rolled back", cloned: "sauh vm unlock 101"} {
 		conf := testutil.Value(pveconf.ParseGuest([]byte(n2.get(key))))(t)
-		if disks.Unsettled(conf, false) || len(conf.Keys()) == 0 || !strings.Contains(strings.Join(plan.Warnings, "\n"), want) {
+		if disks.NeedsReconcile(conf, false) || len(conf.Keys()) == 0 || !strings.Contains(strings.Join(plan.Warnings, "\n"), want) {
 			t.Errorf("%s is %q, and the warnings are %q", key, n2.get(key), plan.Warnings)
 		}
 	}

@@ -45,7 +45,7 @@ func (m *Member) runVoting() {
 	if m.Hybrid == nil {
 		return
 	}
-	m.Routines.Go(func() { m.Directory.Follow(m.Ctx, m.Mirror, m.Log) })
+	m.Routines.Go(func() { m.Directory.Follow(m.Ctx, m.Cache, m.Log) })
 	m.Routines.Go(func() { m.Voting.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Membership.Sweep(m.Ctx, m.Voting.ReplaceAfter/voting.ReplaceLeases) })
 }
@@ -55,7 +55,7 @@ func (m *Member) leaseStore() store.Store {
 	if m.Hybrid == nil {
 		return m.Store
 	}
-	return &state.AfterCatchUp{Store: m.Store, Mirror: m.Mirror}
+	return &state.AfterCatchUp{Store: m.Store, Cache: m.Cache}
 }
 
 // votesOf returns the votes that an online node contributes to the quorum. This node cannot record a stopped member
@@ -127,12 +127,12 @@ func storeRefusal(p nodeconfig.Paths) error {
 }
 
 // storeFacts is the store's status for the doctor.
-func storeFacts(s *api.StoreStatus) *core.Complaint {
+func storeFacts(s *api.StoreStatus) *core.Issue {
 	if s == nil || s.State == api.StoreOK {
 		return nil
 	}
 	codes := map[string]core.Code{
 		api.StoreResynchronizing: core.StoreDamaged, api.StoreNoSpace: core.StoreNoSpace, api.StoreFull: core.StoreFull,
 	}
-	return &core.Complaint{Code: codes[s.State], Text: s.Problem}
+	return &core.Issue{Code: codes[s.State], Text: s.Problem}
 }

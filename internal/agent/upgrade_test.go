@@ -65,7 +65,7 @@ func (m *machine) wantWait(names string) {
 		_, err := m.Call(m.t.Context(), http.MethodPut, "/cluster/options", url.Values{"description": {"too early"}})
 		return strings.Contains(fmt.Sprint(err), "waits for an upgrade: "+names+" last ran a release before Sauh 0.2.0")
 	})
-	if m.member().Heartbeats.Beacon() != nil {
+	if m.member().Heartbeats.Sender() != nil {
 		m.t.Error("the node has started its work")
 	}
 }
@@ -84,7 +84,7 @@ func TestNodesThatWereUpgradedTogetherWorkOnceAllHaveStarted(t *testing.T) {
 	n2.awaitMember(true)
 	n1.wantWait("n3")
 	n2.wantWait("n3")
-	if !slices.ContainsFunc(n1.member().Backend.Doctor.Examine(t.Context()).Complaints, func(c doctor.Complaint) bool {
+	if !slices.ContainsFunc(n1.member().Backend.Doctor.Examine(t.Context()).Issues, func(c doctor.Issue) bool {
 		return c.Code == doctor.VersionsDiffer && strings.Contains(c.Text, "n3 last ran")
 	}) {
 		t.Error("doctor does not name n3")
@@ -94,7 +94,7 @@ func TestNodesThatWereUpgradedTogetherWorkOnceAllHaveStarted(t *testing.T) {
 	n3.awaitMember(true)
 	for _, n := range nodes {
 		n.setNotes("after")
-		if n.member().Heartbeats.Beacon() == nil {
+		if n.member().Heartbeats.Sender() == nil {
 			t.Error("a node accepts changes, but has not started its work")
 		}
 	}

@@ -76,7 +76,7 @@ import (
 // for a network change, and metrics and purges use the backup jobs. They are closures over m, which are not called
 // before Wire has returned.
 func (m *Member) Wire(a *Agent, st membership.Store, timings lease.Params) {
-	m.Store, m.Own = st, m.loadCustomCertificate(a.Opts.Paths)
+	m.Store, m.CustomCert = st, m.loadCustomCertificate(a.Opts.Paths)
 	m.wireState(a, timings)
 	m.wireImages(a)
 	m.Readdress = m.newReaddress(a)
@@ -102,7 +102,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, timings lease.Params) {
 // wireState creates the lease, the cache of the store and the components that only read and write the store.
 func (m *Member) wireState(a *Agent, timings lease.Params) {
 	m.Journal, m.Events = configfs.NewJournal(time.Now()), events.New(m.Ctx.Done())
-	m.Mirror = storecache.New(m.Store, m.Log, func(batch []store.Event) {
+	m.Cache = storecache.New(m.Store, m.Log, func(batch []store.Event) {
 		m.Liveness.Observe(batch)
 		m.Journal.Observe(time.Now(), batch)
 		m.Events.Observe(time.Now(), batch)
@@ -111,16 +111,16 @@ func (m *Member) wireState(a *Agent, timings lease.Params) {
 		Node: m.Name, BootID: a.BootID, Params: timings, Store: m.leaseStore(), Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(m.Cluster.HAProfile),
 		Clock: sys.BootTime, FirstEpoch: m.firstEpoch, Changed: m.leaseChanged, Log: m.Log,
 	})
-	m.Roster, m.Guests = state.Roster{Mirror: m.Mirror}, state.Guests{Node: m.Name, Mirror: m.Mirror}
-	m.Peers = peer.New(peer.Deps{Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, TLS: m.client})
+	m.Roster, m.Guests = state.Roster{Cache: m.Cache}, state.Guests{Node: m.Name, Cache: m.Cache}
+	m.Peers = peer.New(peer.Deps{Node: m.Name, Log: m.Log, Cache: m.Cache, Roster: m.Roster, TLS: m.client})
 	m.Recoverable = &recoverable.Checker{
-		Store: m.Store, Mirror: m.Mirror,
+		Store: m.Store, Cache: m.Cache,
 		Replicable: func(job pveconf.Replication, conf *pveconf.Guest) error {
 			return m.Replication.Replicable(job, conf)
 		},
 	}
 	m.Storages = storages.New(storages.Deps{
-		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
+		Node: m.Name, Store: m.Store, Cache: m.Cache, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
 		Profile: timings, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
 		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine, Recoverable: m.Recoverable,
 		Admit:      func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
@@ -128,11 +128,11 @@ func (m *Member) wireState(a *Agent, timings lease.Params) {
 		Deleted:    func(ctx context.Context, volid string) error { return m.Synchronous.Forget(ctx, volid) },
 	})
 	m.Snippets = snippets.New(snippets.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Quorate: m.Store.Quorate,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Storages: m.Storages, Quorate: m.Store.Quorate,
 	})
-	m.Quotas = quotas.New(quotas.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages})
+	m.Quotas = quotas.New(quotas.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Storages: m.Storages})
 	m.Sessions = accounts.NewSessions(accounts.SessionsDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Shadow: &accounts.Shadow{Path: accounts.ShadowFile},
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Shadow: &accounts.Shadow{Path: accounts.ShadowFile},
 		File: a.Opts.Paths.Logouts(),
 	})
 	m.Arbiters = new(arbiter.Guests)
@@ -145,18 +145,18 @@ func (m *Member) wireState(a *Agent, timings lease.Params) {
 			return m.Synchronous.BeforeOperation(id, what)
 		},
 	})
-	m.Tasks = guest.Tasks{Locks: locks, List: a.Tasks, Store: m.Store, Mirror: m.Mirror}
+	m.Tasks = guest.Tasks{Locks: locks, List: a.Tasks, Store: m.Store, Cache: m.Cache}
 	m.Resources = guest.NewResources(guest.ResourcesDeps{
-		Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Quorate: m.Store.Quorate,
+		Store: m.Store, Cache: m.Cache, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 	})
 	m.Membership = membership.New(membership.Deps{
-		Node: m.Name, Cluster: m.Cluster, CAFingerprint: m.CAFingerprint, Certs: m.Certs, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
+		Node: m.Name, Cluster: m.Cluster, CAFingerprint: m.CAFingerprint, Certs: m.Certs, Log: m.Log, Store: m.Store, Cache: m.Cache,
 		Roster: m.Roster, Files: m.Guests, Locks: locks, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 		Leaving: &m.leaving, Ctx: m.Ctx, Responds: m.responds,
 	})
 	if m.Hybrid != nil {
 		m.Voting = voting.New(voting.Deps{
-			Node: m.Name, Log: m.Log, Store: m.Hybrid, Mirror: m.Mirror, Online: m.Liveness.Online,
+			Node: m.Name, Log: m.Log, Store: m.Hybrid, Cache: m.Cache, Online: m.Liveness.Online,
 			Every: 2 * timings.Renew, ReplaceAfter: voting.ReplaceLeases * timings.Lease,
 		})
 	}
@@ -170,14 +170,14 @@ func (m *Member) wireStartPath(a *Agent, timings lease.Params) {
 		Snippets: m.Snippets, Dir: filepath.Join(paths.State, "hookscripts"),
 	})
 	m.Filter = nicfilter.New(nicfilter.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Set: new(network.Filter).Set,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Set: new(network.Filter).Set,
 	})
 	m.NodeFilter = nicfilter.NewNodeFilter(nicfilter.NodeDeps{
-		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Networks: network.LocalNetworks, Set: new(network.NodeFilter).Set,
+		Node: m.Name, Log: m.Log, Cache: m.Cache, Networks: network.LocalNetworks, Set: new(network.NodeFilter).Set,
 		Moved: m.Readdress.Moved,
 	})
 	m.GuestNetworks = m.newGuestNetworks(a)
-	m.FirewallLog = nicfilter.NewPacketLog(nicfilter.LogDeps{Log: m.Log, Mirror: m.Mirror, Read: network.ReadPacketLog})
+	m.FirewallLog = nicfilter.NewPacketLog(nicfilter.LogDeps{Log: m.Log, Cache: m.Cache, Read: network.ReadPacketLog})
 	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
 		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, PrepareNICs: m.prepareNICs,
 		Snippets: m.Snippets, Networks: m.GuestNetworks, Delegated: m.isDelegated,
@@ -198,7 +198,7 @@ func (m *Member) wireStartPath(a *Agent, timings lease.Params) {
 		After: m.Hooks.PostStop, Watch: m.watchGuest,
 	})
 	m.Memory = guest.NewMemory(guest.MemoryDeps{
-		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Processes: m.Processes, Total: hostinfo.Memory,
+		Node: m.Name, Paths: paths, Log: m.Log, Cache: m.Cache, Processes: m.Processes, Total: hostinfo.Memory,
 		FreePages: sys.FreeHugePages, KSM: sys.DefaultKSM,
 	})
 	m.Protector = guest.NewProtector(guest.ProtectorDeps{
@@ -209,7 +209,7 @@ func (m *Member) wireStartPath(a *Agent, timings lease.Params) {
 		Node: m.Name, Store: m.Store, Storages: m.Storages, Processes: m.Processes,
 	})
 	m.Synchronous = syncrep.New(syncrep.Deps{
-		Node: m.Name, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
+		Node: m.Name, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Cache, Files: m.Guests, Storages: m.Storages,
 		Processes: m.Processes, Locks: m.Tasks.Locks, Arbiters: m.Arbiters, Peers: m.Peers, Quorate: m.Store.Quorate,
 		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: timings.Lease, RestTime: syncrep.RestTime,
 		Volumes:  func(job pveconf.Replication) ([]string, []string, error) { return m.Replication.Volumes(job) },
@@ -221,7 +221,7 @@ func (m *Member) wireStartPath(a *Agent, timings lease.Params) {
 	})
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.Thaws = qemuvm.NewThaws(qemuvm.ThawsDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Processes: m.Processes,
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Cache, Processes: m.Processes,
 	})
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
@@ -237,9 +237,9 @@ func (m *Member) wireStartPath(a *Agent, timings lease.Params) {
 		}),
 	}
 	m.Generation = recovery.NewWatcher(recovery.WatcherDeps{
-		Node: m.Name, Cluster: m.Cluster, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages,
+		Node: m.Name, Cluster: m.Cluster, Paths: paths, Log: m.Log, Store: m.Store, Cache: m.Cache, Storages: m.Storages,
 		Processes: m.Processes, Lease: m.Liveness, Profile: timings, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
-		IsMember: trust.Verifier{Mirror: m.Mirror}.Member,
+		IsMember: trust.Verifier{Cache: m.Cache}.Member,
 	})
 	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
 		Profile: timings, Admit: m.Generation.Admit, Synchronous: m.Synchronous,
@@ -272,7 +272,7 @@ func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		m.Runtime.LeaveKSM(ctx, id, vm, func(id model.VMID) bool {
-			book, err := m.Accounts.Book()
+			book, err := m.Accounts.AccessDB()
 			return err == nil && book.Delegated(id)
 		})
 	})
@@ -285,7 +285,7 @@ func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process
 func (m *Member) wireGuests(a *Agent) {
 	paths := a.Opts.Paths
 	m.Inventory = inventory.New(inventory.Deps{
-		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Files: m.Guests, Resources: m.Resources,
+		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Cache, Files: m.Guests, Resources: m.Resources,
 		Roster: m.Roster, Liveness: m.Liveness, Processes: m.Processes, Peers: m.Peers,
 		ContainerPending: m.Containers.PendingReason, Store: m.Store, Storages: m.Storages,
 		BackupIDs: func(ctx context.Context, name string) ([]model.VMID, error) { return m.Backups.GuestIDs(ctx, name) },
@@ -298,7 +298,7 @@ func (m *Member) wireGuests(a *Agent) {
 		Log: m.Log, Version: a.Opts.Version.Version, Paths: paths, Files: m.Guests, Processes: m.Processes,
 		Storages: m.Storages, Quorate: m.Store.Quorate, History: m.History,
 		BackupJobs: func() ([]api.BackupJob, error) { return m.BackupJobs.BackupJobs() },
-		Heartbeats: func() *heartbeat.Beacon { return m.Heartbeats.Beacon() },
+		Heartbeats: func() *heartbeat.Service { return m.Heartbeats.Sender() },
 		HAStatus:   func(ctx context.Context) (api.HAStatus, error) { return m.Backend.HA.HAStatus(ctx) },
 	})
 	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{
@@ -330,10 +330,10 @@ func (m *Member) wireGuests(a *Agent) {
 func (m *Member) wireMigration(a *Agent) {
 	paths := a.Opts.Paths
 	m.Replicas = replication.NewReplicas(replication.ReplicasDeps{
-		Ctx: m.Ctx, Node: m.Name, Mirror: m.Mirror, Files: m.Guests, Keeper: m.replicaKeeper(), Synchronous: m.Synchronous,
+		Ctx: m.Ctx, Node: m.Name, Mirror: m.Cache, Files: m.Guests, Keeper: m.replicaKeeper(), Synchronous: m.Synchronous,
 	})
 	m.Replication = replication.NewScheduler(replication.SchedulerDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Files: m.Guests,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Cache, Roster: m.Roster, Files: m.Guests,
 		Storages: m.Storages, Quorate: m.Store.Quorate, Tasks: m.Tasks, Disks: m.DiskOps, Processes: m.Processes,
 		Peers: m.Peers, Replicas: m.Replicas, Arbiters: m.Arbiters, Synchronous: m.Synchronous,
 		Recoverable: m.Recoverable,
@@ -345,19 +345,19 @@ func (m *Member) wireMigration(a *Agent) {
 	both := &migration.Shared{
 		Node: m.Name, Dir: paths.QEMURun(), Store: m.Store, Processes: m.Processes, Storages: m.Storages, Host: a.Host,
 		Runtime: m.Runtime, Claims: &qemumigrate.Claims{}, Leftovers: m.Leftovers,
-		Containers: m.containerDisks(), Start: m.startMigrated, Rehearse: m.checkArrival, Synchronous: m.Synchronous,
+		Containers: m.containerDisks(), Start: m.startMigrated, DryRunStart: m.checkArrival, Synchronous: m.Synchronous,
 	}
 	m.MigrationTarget = migration.NewTarget(migration.TargetDeps{
-		Shared: both, Log: m.Log, Addresses: m.addresses, Peers: m.Peers, Files: m.Guests, Mirror: m.Mirror,
+		Shared: both, Log: m.Log, Addresses: m.addresses, Peers: m.Peers, Files: m.Guests, Mirror: m.Cache,
 		Quorate: m.Store.Quorate, Locks: m.Tasks.Locks, Paths: paths, Lease: m.Liveness, Protector: m.Protector,
 		Memory: m.Memory, Replicas: m.Replicas, Keeper: m.replicaKeeper(), Leaving: &m.leaving, Ctx: m.Ctx,
 	})
 	m.MigrationSource = migration.NewSource(migration.SourceDeps{
-		Shared: both, Files: m.Guests, Roster: m.Roster, Quorate: m.Store.Quorate, Mirror: m.Mirror,
+		Shared: both, Files: m.Guests, Roster: m.Roster, Quorate: m.Store.Quorate, Mirror: m.Cache,
 		Liveness: m.Liveness, Tasks: m.Tasks, Peers: m.Peers, Allowed: m.Resources.CheckNotFrozen, Queue: m.Queue,
 		Replication: m.Replication, History: m.History, Hooks: m.Hooks, SaveSnippets: m.Snippets.Save,
 		Undone: func(id model.VMID, target string) string {
-			return ha.Look(m.Name, m.Manager.Params, m.Manager.View()).Undone(id, target)
+			return ha.Assess(m.Name, m.Manager.Params, m.Manager.View()).Undone(id, target)
 		},
 	})
 }
@@ -384,13 +384,13 @@ func (m *Member) wireConfiguration(a *Agent, timings lease.Params) {
 	})
 	cephLog := m.Log.With("part", "ceph")
 	m.Ceph = cephadmin.New(cephadmin.Deps{
-		Node: m.Name, Roster: m.Roster, Log: cephLog, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks,
-		Storages: m.Storages, Profile: timings, Silence: m.Fencing.Silence,
-		Keeper:  daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
-		Fencing: m.HAFiles.Fencing,
+		Node: m.Name, Roster: m.Roster, Log: cephLog, Store: m.Store, Cache: m.Cache, Tasks: a.Tasks,
+		Storages: m.Storages, Profile: timings, Silence: m.Fencing.SinceContact,
+		Supervisor: daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
+		Fencing:    m.HAFiles.Fencing,
 	})
 	m.ConfigFiles = configfiles.New(configfiles.Deps{
-		HA: m.HAFiles, Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
+		HA: m.HAFiles, Node: m.Name, Log: m.Log, Cache: m.Cache, Roster: m.Roster, Peers: m.Peers,
 		Store:    m.usersStore(),
 		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
 		SDNWarnings: m.SDN.Warnings, CheckMigrationNetwork: m.migrationNetwork().Check, Recoverable: m.Recoverable,
@@ -401,24 +401,24 @@ func (m *Member) wireConfiguration(a *Agent, timings lease.Params) {
 	})
 }
 
-func (m *Member) replicaKeeper() snapsync.Keeper {
-	return snapsync.Keeper{Storages: m.Storages.ReplicaStorages}
+func (m *Member) replicaKeeper() snapsync.Receiver {
+	return snapsync.Receiver{Storages: m.Storages.ReplicaStorages}
 }
 
 // wireNotifications creates the notification service. It runs doctor through m.Backend, which is set afterwards.
 func (m *Member) wireNotifications() {
 	m.Notifications = notify.New(notify.Deps{
-		Node: m.Name, Cluster: m.Cluster.Name, Log: m.Log.With("part", "notify"), Store: m.Store, Mirror: m.Mirror,
+		Node: m.Name, Cluster: m.Cluster.Name, Log: m.Log.With("part", "notify"), Store: m.Store, Cache: m.Cache,
 		Peers: notify.Agents{Client: m.Peers}, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
 		Alarms: m.Heartbeats.Alarms, Timing: notify.DefaultTiming(),
-		Users:   func() (*access.Book, error) { return m.Accounts.Book() },
+		Users:   func() (*access.Database, error) { return m.Accounts.AccessDB() },
 		Check:   func(ctx context.Context) (api.HACheck, error) { return m.Backend.HA.HACheck(ctx, false) },
 		Examine: func(ctx context.Context) (api.Examination, error) { return server.Examine(ctx, m.Backend) },
 	})
 	m.Notifications.Register(m.Peers)
 }
 
-func (m *Member) datacenter() pveconf.Datacenter { return state.DatacenterIn(m.Mirror.Snapshot()) }
+func (m *Member) datacenter() pveconf.Datacenter { return state.DatacenterIn(m.Cache.Snapshot()) }
 
 func (m *Member) containerDisks() lxcct.Disks {
 	return lxcct.Disks{Runtime: m.Containers.Runtime, Storages: m.Storages, Processes: m.Processes}
@@ -443,9 +443,9 @@ func (m *Member) checkArrival(ctx context.Context, id model.VMID, conf *pveconf.
 	}
 	m.Snippets.CatchUp(ctx, conf, set)
 	if requested, managed := m.Resources.States()[id]; managed && requested != pveconf.HAIgnored {
-		_, err = m.Starter.RehearseRecovery(ctx, id, conf)
+		_, err = m.Starter.DryRunRecovery(ctx, id, conf)
 	} else {
-		err = m.Starter.Rehearse(ctx, id, conf)
+		err = m.Starter.DryRun(ctx, id, conf)
 	}
 	if err != nil {
 		return err
@@ -463,7 +463,7 @@ func networkHost(p nodeconfig.Paths) *vnet.Host {
 
 func (m *Member) newGuestNetworks(a *Agent) *guestnet.Service {
 	return guestnet.New(guestnet.Deps{
-		Node: m.Name, Log: m.Log.With("part", "guest networks"), Store: m.Store, Mirror: m.Mirror,
+		Node: m.Name, Log: m.Log.With("part", "guest networks"), Store: m.Store, Cache: m.Cache,
 		Set:            networkHost(a.Opts.Paths).Set,
 		BridgeOf:       network.BridgeOf,
 		BoundDir:       filepath.Join(a.Opts.Paths.Run, "bound-guests"),
@@ -485,10 +485,10 @@ func (m *Member) prepareNICs(ctx context.Context, id model.VMID) error {
 
 // isDelegated evaluates [access.Config.Delegated] on the current state of the store. After an error, it returns true.
 func (m *Member) isDelegated(ctx context.Context, id model.VMID) bool {
-	if state.AwaitCached(ctx, m.Store, m.Mirror, state.UserCfgKey) != nil {
+	if state.AwaitCached(ctx, m.Store, m.Cache, state.UserCfgKey) != nil {
 		return true
 	}
-	book, err := m.Accounts.Book()
+	book, err := m.Accounts.AccessDB()
 	return err != nil || book.Delegated(id)
 }
 
@@ -500,7 +500,7 @@ func (m *Member) wireSDN(a *Agent) {
 		return local(ctx)
 	})
 	m.SDN = sdnadmin.New(sdnadmin.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Online: m.Liveness.Online,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: a.Tasks, Online: m.Liveness.Online,
 		Servers: m.GuestNetworks.Servers, Recoverable: m.Recoverable,
 		Interfaces: func(ctx context.Context, node string) ([]api.Interface, error) {
 			if node == m.Name {
@@ -515,7 +515,7 @@ func (m *Member) wireSDN(a *Agent) {
 func (m *Member) wireImages(a *Agent) {
 	m.Images = images.New(images.Deps{
 		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "catalog"), Builtin: a.Opts.ImageSources,
-		Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Storages: m.Storages, Build: images.BuildDebian,
+		Store: m.Store, Cache: m.Cache, Tasks: a.Tasks, Storages: m.Storages, Build: images.BuildDebian,
 		Files: storages.NewFiles(storages.FilesDeps{Storages: m.Storages, Tasks: a.Tasks}),
 	})
 }

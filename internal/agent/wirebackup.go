@@ -39,9 +39,9 @@ func (m *Member) wireBackups(a *Agent) {
 	containers := lxcct.Capturer{Disks: m.containerDisks(), Scratch: m.DiskOps.Scratch(), Idle: vms}
 	m.DiskOps.ReleaseContainer = containers.Release
 	m.Backups = backups.New(backups.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Storages: m.Storages, Tasks: a.Tasks,
 		Engine: m.backupEngine, Lease: m.Liveness, Post: m.Notifications.Post,
-		Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
+		Users: func() (*access.Database, error) { return m.Backend.Access.AccessDB() },
 	})
 	m.wireFileRestore(a)
 	m.BackupRuns = vzdump.New(vzdump.Deps{
@@ -61,15 +61,15 @@ func (m *Member) wireBackups(a *Agent) {
 		},
 	})
 	m.BackupJobs = backupjobs.New(backupjobs.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
 		Task: a.Tasks.Task, Start: m.BackupRuns.Run, Resolve: m.Backups.Resolve, Engine: m.BackupEngine,
-		Post: m.Notifications.Post, Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
+		Post: m.Notifications.Post, Users: func() (*access.Database, error) { return m.Backend.Access.AccessDB() },
 		DefaultsFile: a.Opts.Paths.VZDump,
 	})
 	m.References = references.New(references.Deps{
-		Cluster: m.Cluster.UUID, Mirror: m.Mirror, AwaitCache: m.Tasks.AwaitCache, Users: m.Accounts.Book,
+		Cluster: m.Cluster.UUID, Cache: m.Cache, AwaitCache: m.Tasks.AwaitCache, Users: m.Accounts.AccessDB,
 		Networks: m.SDN, Forwards: m.GuestNetworks, Jobs: m.BackupJobs, Rules: m.HAFiles.Rules,
-		Protect: m.HAFiles.Resources.HAAdd,
+		AddHAResource: m.HAFiles.Resources.HAAdd,
 		SetUpReplication: func(ctx context.Context, r api.ReplicationSetup) (api.NewReplication, error) {
 			return m.ReplicaSetup.SetUpReplication(ctx, r)
 		},
@@ -79,7 +79,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Storages: m.Storages, Volumes: m.Volumes,
 		Processes: m.Processes, Resources: m.Resources, Creator: m.Creator, Starter: m.Starter, Disks: m.DiskOps,
-		Catalog: m.Backups, Engine: m.BackupEngine, Arbiters: m.Arbiters, Protect: m.HAFiles.Resources.HAAdd,
+		Catalog: m.Backups, Engine: m.BackupEngine, Arbiters: m.Arbiters, AddHAResource: m.HAFiles.Resources.HAAdd,
 		Forget: m.Metrics.Forget, Quotas: m.Quotas,
 	})
 }

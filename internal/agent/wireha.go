@@ -32,16 +32,16 @@ import (
 func (m *Member) wireFencing(a *Agent, timings lease.Params) {
 	paths := a.Opts.Paths
 	m.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
-		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks,
+		Node: m.Name, Log: m.Log, Cache: m.Cache, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks,
 		Lease:   m.Liveness,
 		Timeout: fencing.QueryTimeout, TakeAfter: timings.TakeAfter(),
 	})
 	m.Fencing = fencing.NewFencer(fencing.FencerDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness,
 		Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate, Profile: timings,
 	})
 	m.Failovers = failover.New(failover.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Storages: m.Storages,
 		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks,
 		Processes: m.Processes, Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(),
 		Resources: m.Resources, TakeAfter: timings.TakeAfter(), VanishAfter: time.Minute, Synchronous: m.Synchronous,
@@ -52,7 +52,7 @@ func (m *Member) wireFencing(a *Agent, timings lease.Params) {
 		},
 	})
 	m.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Clock: sys.BootTime,
+		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness, Clock: sys.BootTime,
 		Bridge: a.Cfg.Bridge, ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe,
 		Place: m.Storages.Place, Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.wakeWorker,
 		Retry: nodestatus.RetryInterval, Renew: timings.Renew, Activate: m.Storages.Activate,
@@ -65,16 +65,16 @@ func (m *Member) wireFencing(a *Agent, timings lease.Params) {
 		},
 	})
 	m.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Paths: paths,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Paths: paths,
 		Processes: m.Processes, Machine: sys.Cgroup(paths.CgroupRoot), Memory: hostinfo.Memory, Clock: sys.BootTime,
 		Merge: m.Memory.TuneKSM,
 	})
 	m.Idle = nodestatus.NewIdle(nodestatus.IdleDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Processes: m.Processes,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Processes: m.Processes,
 		Locks: m.Tasks.Locks,
 	})
 	m.Bridges = nodestatus.Bridges{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, List: network.Bridges,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, List: network.Bridges,
 	}
 }
 
@@ -93,43 +93,43 @@ func (m *Member) held(id model.VMID) string {
 func (m *Member) wireHA(a *Agent, timings lease.Params) {
 	book, params := new(state.RuleCache), hacontrol.Params(timings)
 	m.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness,
-		Rules: book, Fencing: m.Fencing, Params: params, Woken: m.Quorum,
+		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Cache: m.Cache, Liveness: m.Liveness,
+		Rules: book, Fencing: m.Fencing, Params: params, Woken: m.ManagerWake,
 	})
-	m.Verdicts = verdict.NewRehearser(verdict.RehearserDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages,
+	m.Verdicts = verdict.NewStartChecker(verdict.StartCheckerDeps{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Storages: m.Storages,
 		Starter: m.Starter, Failovers: m.Failovers,
 	})
 	m.Worker = hacontrol.NewWorker(hacontrol.WorkerDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Cache: m.Cache,
 		Files: m.Guests, Lease: m.Liveness, Guard: m.Liveness, Processes: m.Processes, Locks: m.Tasks.Locks,
 		Tasks: a.Tasks, Starter: m.Starter, Protector: m.Protector, Storages: m.Storages, Hooks: m.Hooks,
-		Queue: m.Queue, Migrations: m.MigrationSource, Rules: book, Params: params, Woken: m.Woken,
+		Queue: m.Queue, Migrations: m.MigrationSource, Rules: book, Params: params, Woken: m.WorkerWake,
 		ReportStray: m.Heartbeats.ReportStray,
 	})
 	m.Power = lifecycle.NewPower(lifecycle.PowerDeps{
-		Node: m.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
+		Node: m.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache,
 		Quorate: m.Store.Quorate, Files: m.Guests, Resources: m.Resources, Storages: m.Storages, Processes: m.Processes,
 		Tasks: m.Tasks, Hooks: m.Hooks, Starter: m.Starter, AwaitsManager: m.Worker.AwaitsManager, HAArmed: m.Worker.Armed,
 	})
 	m.Shutdown = maintenance.NewShutdown(maintenance.ShutdownDeps{
-		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Worker: m.Worker,
+		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Worker: m.Worker,
 		Processes: m.Processes, Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter, Liveness: m.Liveness,
 		RefuseMigrations: m.leaving.Store, Wake: m.wakeWorker, Power: maintenance.PowerOff, Rank: m.Power.StartRank,
 		Stop: m.Power.StopForShutdown, ShuttingDown: maintenance.MachineShuttingDown,
 		Timeout: maintenance.RecoveryTimeout, StateFile: a.Opts.Paths.ShutdownState(),
 	})
 	rules := haadmin.NewRules(haadmin.RulesDeps{
-		Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Known: m.Resources.List, View: m.Manager.View,
+		Store: m.Store, Cache: m.Cache, Roster: m.Roster, Known: m.Resources.List, View: m.Manager.View,
 		Recoverable: m.Recoverable,
 	})
 	m.HAFiles = configfiles.HA{
 		Rules: rules,
 		Fencing: haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{
-			Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Drivers: m.Fencing,
+			Store: m.Store, Cache: m.Cache, Roster: m.Roster, Drivers: m.Fencing,
 		}),
 		Resources: haadmin.NewResourceService(haadmin.ResourceServiceDeps{
-			Resources: m.Resources, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
+			Resources: m.Resources, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Storages: m.Storages,
 			Purge: rules.PurgeRules, Snippets: m.Snippets,
 		}),
 	}
@@ -138,7 +138,7 @@ func (m *Member) wireHA(a *Agent, timings lease.Params) {
 // newRemoval creates the component that removes lost nodes. It needs the HA components.
 func (m *Member) newRemoval(a *Agent, timings lease.Params) *removal.Service {
 	return removal.New(removal.Deps{
-		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Liveness: m.Liveness, Signs: m.Fencing.Signs,
+		Node: m.Name, Store: m.Store, Cache: m.Cache, Storages: m.Storages, Liveness: m.Liveness, Signs: m.Fencing.Signs,
 		Failovers: m.Failovers, Protector: m.Protector, Resources: m.Resources, Tasks: m.Tasks, TakeAfter: timings.TakeAfter(),
 		Drop: a.Remove, RemoveHA: m.HAFiles.Resources.HARemove, RemoveJob: m.Replication.RemoveReplication,
 	})

@@ -10,10 +10,10 @@ import (
 type Access interface {
 	Sessions
 	// AccessDB returns this node's copy of the access database, even without quorum. The caller must not modify it.
-	Book() (*access.Book, error)
+	AccessDB() (*access.Database, error)
 	// UpdateAccessDB applies f to the latest access database and commits the result atomically if f returns nil. It
 	// calls f again after a concurrent update.
-	ChangeBook(ctx context.Context, f func(*access.Book) error) error
+	UpdateAccessDB(ctx context.Context, f func(*access.Database) error) error
 	// HostPassword returns nil if this node's operating system accepts the user's password.
 	HostPassword(ctx context.Context, name, password string) error
 }

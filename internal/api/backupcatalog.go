@@ -84,7 +84,7 @@ func MarkBackups(
 // storage. As in Proxmox VE, that requires Datastore.Allocate, or Datastore.AllocateSpace and VM.Backup for the guest.
 // Privileges on a later guest with the same ID do not count. A backup of the cluster's configuration contains all
 // secrets, and is only for root.
-func MayUseBackup(caller *access.Rights, storage string, b backup.Info) error {
+func MayUseBackup(caller *access.Privileges, storage string, b backup.Info) error {
 	path := "/storage/" + storage
 	switch {
 	case b.Type == backup.Cluster:

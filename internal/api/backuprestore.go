@@ -36,7 +36,7 @@ type GuestRestoreRequest struct {
 	// GuestOnly leaves out the [GuestReference]s that the backup has recorded.
 	GuestOnly bool
 	// Caller decides which of them are restored. nil is root.
-	Caller *access.Rights
+	Caller *access.Privileges
 	// Params override settings of the backup.
 	Params map[string]string
 	// Container has the parameters that only a container has. Its Template and Storage are not used.

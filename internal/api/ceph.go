@@ -12,10 +12,10 @@ type Ceph interface {
 	CephMaintenance
 
 	// QueryCeph returns the JSON output of a `ceph` query such as "osd", "tree". Errors: ErrUnavailable.
-	AskCeph(ctx context.Context, question ...string) (json.RawMessage, error)
+	QueryCeph(ctx context.Context, question ...string) (json.RawMessage, error)
 	// CephDistribution reports which OSDs hold a volume's objects. Errors: ErrNotFound, and ErrInvalid for a volume
 	// outside Ceph.
-	CephSpread(ctx context.Context, volid string) ([]ceph.Share, error)
+	CephDistribution(ctx context.Context, volid string) ([]ceph.Share, error)
 	// CephConf returns the cluster's ceph.conf, or ErrNotFound if Sauh does not manage a Ceph cluster.
 	CephConf(ctx context.Context) (string, error)
 	// SetCephConf replaces ceph.conf, which daemons read when they start. Errors: ErrInvalid.

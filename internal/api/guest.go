@@ -34,7 +34,7 @@ type DestroyRequest struct {
 	// refused.
 	Purge bool
 	// Unreferenced also deletes volumes that belong to the guest but are missing from its configuration.
-	Lost bool
+	Unreferenced bool
 	// SkipLock destroys a guest whose configuration has a lock. It does not interrupt a running operation.
 	SkipLock bool
 	// Force stops a running guest first, if nothing else prevents its destruction.
@@ -48,7 +48,7 @@ type Guests interface {
 	// PollRunState queries all nodes for their guests' run state, and returns a cheaper List for frequent callers. That
 	// function combines the current configuration with the polled state, and polls a node again only if one of its
 	// guests' configurations has changed since.
-	Hear(ctx context.Context) func(context.Context) []*GuestRows
+	PollRunState(ctx context.Context) func(context.Context) []*GuestRows
 	// Changed returns a number that changes with every configuration change.
 	Changed() int64
 	// ListLocal returns this node's guests.

@@ -31,8 +31,8 @@ type ExecStatus struct {
 	Code   int  `json:"exitcode"`
 	Signal int  `json:"signal,omitempty"` // the terminating signal; 0 for none
 	// Out and Err are the program's output. OutTruncated and ErrTruncated mean that the agent kept only a part.
-	Out    []byte `json:"out-data,omitempty"`
-	Err    []byte `json:"err-data,omitempty"`
-	OutCut bool   `json:"out-truncated,omitempty"`
-	ErrCut bool   `json:"err-truncated,omitempty"`
+	Out          []byte `json:"out-data,omitempty"`
+	Err          []byte `json:"err-data,omitempty"`
+	OutTruncated bool   `json:"out-truncated,omitempty"`
+	ErrTruncated bool   `json:"err-truncated,omitempty"`
 }

@@ -56,5 +56,5 @@ type CloudInit interface {
 	// CloudInitText returns the generated "user", "network" or "meta" data.
 	CloudInitText(ctx context.Context, id model.VMID, kind string) (string, error)
 	// RegenerateCloudInit rebuilds the drive from the configuration, as every start does. It refuses a running guest.
-	RemakeCloudInit(ctx context.Context, id model.VMID) error
+	RegenerateCloudInit(ctx context.Context, id model.VMID) error
 }

@@ -37,7 +37,7 @@ type HAStatus struct {
 	Alarms []HAAlarm `json:"alarms"`
 	// Problems are unreadable configuration files, on which HA bases no decisions, rules without effect, and nodes
 	// whose heartbeats are not received.
-	Problems []doctor.Complaint `json:"problems,omitempty"`
+	Problems []doctor.Issue `json:"problems,omitempty"`
 	// Local is the responding node. Without quorum, its own state is also suspect, because it cannot renew its lease.
 	Local   string `json:"local,omitempty"`
 	Manager string `json:"manager"`
@@ -156,10 +156,10 @@ type HAFenceMethod struct {
 	Reason string `json:"reason,omitempty"`
 	// TestedAt is the time of the last fence test in Unix seconds, or 0. TestError is why that test failed. PoweredOff
 	// reports whether it powered the node off.
-	Tried    int64  `json:"tried,omitempty"`
-	Failed   string `json:"failed,omitempty"`
-	Switched bool   `json:"switched,omitempty"`
-	TookMS   int64  `json:"took_ms,omitempty"`
+	TestedAt   int64  `json:"tried,omitempty"`
+	TestError  string `json:"failed,omitempty"`
+	PoweredOff bool   `json:"switched,omitempty"`
+	TookMS     int64  `json:"took_ms,omitempty"`
 }
 
 // HATolerance is how many nodes may fail.
@@ -294,7 +294,7 @@ type HAMove struct {
 	// With are the resources that move too, because of an affinity rule.
 	With []string `json:"with,omitempty"`
 	// WaitReason is why the move is delayed, or "".
-	Waits string `json:"waits,omitempty"`
+	WaitReason string `json:"waits,omitempty"`
 	// Blocking are the resources that prevent the move. If there are any, no request was queued.
 	Blocking []HABlocking `json:"blocking,omitempty"`
 }
@@ -330,7 +330,7 @@ type HANodes interface {
 	Label(ctx context.Context, node string, rack, site *string) error
 	// ShutdownNode starts a graceful shutdown or reboot of this node, and does not wait for it. The guests are first
 	// handled according to the shutdown policy of datacenter.cfg.
-	EndNode(ctx context.Context, reboot bool) error
+	ShutdownNode(ctx context.Context, reboot bool) error
 	// DrainNode is like ShutdownNode, but returns when the machine may be powered off, and leaves that to the caller.
 	DrainNode(ctx context.Context, reboot bool) error
 }
@@ -368,15 +368,15 @@ type HAFencing interface {
 }
 
 // DrainOptions limit the total resources that the migrations of a drain use.
-type EmptyOptions struct {
+type DrainOptions struct {
 	Parallel     int   // concurrent migrations
 	MemoryMiB    int64 // total of the guests that migrate concurrently; 0 is unlimited
 	BandwidthMiB int64 // per second; 0 is unlimited
 }
 
 // Drainer live-migrates all guests off this node.
-type Emptying interface {
+type Drainer interface {
 	// DrainGuests puts this node into maintenance mode and migrates its running guests to other nodes. The task
 	// finishes when no guest runs here, or fails with the guests that remain.
-	Empty(ctx context.Context, o EmptyOptions) (upid string, err error)
+	DrainGuests(ctx context.Context, o DrainOptions) (upid string, err error)
 }

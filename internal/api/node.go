@@ -20,7 +20,7 @@ type GuardStatus struct {
 }
 
 // KSMStatus has a node's kernel same-page merging (KSM) counters.
-type Merging struct {
+type KSMStatus struct {
 	Active bool  `json:"active"`
 	Saved  int64 `json:"saved"` // bytes saved by sharing
 	Kept   int64 `json:"kept"`  // bytes in shared pages
@@ -29,16 +29,16 @@ type Merging struct {
 
 // Machine describes a node's hardware and kernel.
 type Machine struct {
-	Processor string           `json:"processor"`
-	MHz       string           `json:"mhz"`
-	Sockets   int              `json:"sockets"`
-	Cores     int              `json:"cores"` // per socket
-	Load      []string         `json:"load"`  // load averages over 1, 5 and 15 minutes
-	Kernel    string           `json:"kernel"`
-	KernelOf  string           `json:"kernel_of"` // when and how the kernel was built
-	EFI       bool             `json:"efi"`
-	Root      storage.Capacity `json:"root"` // the file system of /
-	Swap      storage.Capacity `json:"swap"`
+	CPUModel    string           `json:"processor"`
+	MHz         string           `json:"mhz"`
+	Sockets     int              `json:"sockets"`
+	Cores       int              `json:"cores"` // per socket
+	Load        []string         `json:"load"`  // load averages over 1, 5 and 15 minutes
+	Kernel      string           `json:"kernel"`
+	KernelBuild string           `json:"kernel_of"` // when and how the kernel was built
+	EFI         bool             `json:"efi"`
+	Root        storage.Capacity `json:"root"` // the file system of /
+	Swap        storage.Capacity `json:"swap"`
 }
 
 // NodeInfo is a node's self-reported status.
@@ -50,7 +50,7 @@ type NodeInfo struct {
 	CPUs          int         `json:"cpus"`
 	MemoryTotal   int64       `json:"memory_total"` // bytes
 	MemoryUsed    int64       `json:"memory_used"`
-	Merging       Merging     `json:"merging"`
+	KSM           KSMStatus   `json:"merging"`
 	Version       string      `json:"version"`
 	QEMU          string      `json:"qemu"`
 	LXC           string      `json:"lxc,omitempty"` // its version; "" if it is not installed
@@ -100,7 +100,7 @@ type Interface struct {
 }
 
 // HostSettings gives access to this node's host configuration, which Sauh changes only on request.
-type Surroundings interface {
+type HostSettings interface {
 	// Interfaces are sorted by name.
 	Interfaces(ctx context.Context) ([]Interface, error)
 	// Resolver returns the node's DNS servers and search domain.
@@ -123,7 +123,7 @@ type BlockDevice struct {
 	Path, Parent               string // Parent is a partition's disk
 	Size                       int64  // bytes
 	Model, Vendor, Serial, WWN string // "" is unknown
-	Rotates, GPT               bool
+	Rotational, GPT            bool
 	Mounted                    bool   // the device itself, not one of its partitions
 	Use                        string // what is on it, such as "LVM", "ext4" or "partitions"; "" for nothing
 	Partitions                 []BlockDevice

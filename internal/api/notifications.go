@@ -83,14 +83,14 @@ func NotificationStatusOf(c *notify.Config, s *notify.State) NotificationStatus 
 }
 
 // Complaints returns what doctor reports: configuration errors, and targets that keep failing.
-func (s NotificationStatus) Complaints() (out []doctor.Complaint) {
+func (s NotificationStatus) Complaints() (out []doctor.Issue) {
 	for _, text := range s.Problems {
-		out = append(out, doctor.Complaint{Code: doctor.NotificationsFail, Text: text})
+		out = append(out, doctor.Issue{Code: doctor.NotificationsFail, Text: text})
 	}
 	for _, t := range s.Targets {
 		// With nothing queued, no retry follows that could clear the failure.
 		if t.State == TargetFailing && (t.Failures >= notify.FailingAfter || t.Failures > 0 && t.Queued == 0) {
-			out = append(out, doctor.Complaint{Code: doctor.NotificationsFail, Text: "target " + t.Name + ": " + t.Error})
+			out = append(out, doctor.Issue{Code: doctor.NotificationsFail, Text: "target " + t.Name + ": " + t.Error})
 		}
 	}
 	return out

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAMatcherWithAMisspelledTypeIsReported(t *testing.T) {
+func TestMisspelledMatcherTypeIsReported(t *testing.T) {
 	c := testutil.Value(notify.Parse([]byte("matcher: ops\n\tmatch-field exact:type=failovr\n"), nil))(t)
 	got := strings.Join(api.NotificationStatusOf(c, &notify.State{}).Problems, "\n")
 	if !strings.Contains(got, `matcher ops: no notification has the type "failovr"; the types are `) {

@@ -13,8 +13,8 @@ type CoveredMethod struct {
 	Path   string `json:"path"`
 	// Unsupported are the Proxmox VE parameters for which only the default is accepted, and Extra those that only Sauh
 	// has. Both are set only for implemented methods.
-	Lacks []string `json:"lacks,omitempty"`
-	More  []string `json:"more,omitempty"`
+	Unsupported []string `json:"lacks,omitempty"`
+	Extra       []string `json:"more,omitempty"`
 }
 
 // The Proxmox VE API level that this server implements. Clients select features by it, so Sauh's own version is

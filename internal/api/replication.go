@@ -15,9 +15,9 @@ type Replication struct {
 	Target string            `json:"target"`
 	Values map[string]string `json:"values"` // the other keys of its section
 	// IdleReason is why the job does not run, or "".
-	Rests string `json:"rests,omitempty"`
+	IdleReason string `json:"rests,omitempty"`
 	// Obsolete is set if the job is idle because it has nothing left to replicate.
-	Needless bool `json:"needless,omitempty"`
+	Obsolete bool `json:"needless,omitempty"`
 	// Next is the time of the next run, in Unix seconds; 0 for never.
 	Next int64 `json:"next_sync,omitempty"`
 	// Running is set during a run.

@@ -71,7 +71,7 @@ type FileUse struct {
 
 // StorageFiles transfers files, such as ISO images and disk images to import, to this node's storages.
 type StorageFiles interface {
-	// CheckFile validates an upload before any data is sent. Its errors are those of [storage.Keeper].
+	// CheckFile validates an upload before any data is sent. Its errors are those of [storage.FileStore].
 	CheckFile(ctx context.Context, name string, f storage.File) error
 	// Upload starts a task that writes r to a storage. It returns when r is exhausted or the task stops reading.
 	// Without f.Replace, an existing file must have the same content.
@@ -79,7 +79,7 @@ type StorageFiles interface {
 	// Download starts a task that fetches a file.
 	Download(ctx context.Context, name string, f storage.File, sum Checksum, from Source) (upid string, err error)
 	// QuerySource returns the metadata that a server reports for a file.
-	AskSource(ctx context.Context, from Source) (SourceInfo, error)
+	QuerySource(ctx context.Context, from Source) (SourceInfo, error)
 	// CopyVolume starts a task that copies a disk volume. Errors: ErrNotFound, ErrExists, ErrInvalid.
 	CopyVolume(ctx context.Context, c VolumeCopy) (upid string, err error)
 }

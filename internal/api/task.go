@@ -22,6 +22,6 @@ type Tasks interface {
 
 // TaskList has the tasks of all responsive nodes, newest first.
 type TaskList struct {
-	Tasks  []model.Task `json:"tasks"`
-	Silent []string     `json:"silent,omitempty"`
+	Tasks        []model.Task `json:"tasks"`
+	Unresponsive []string     `json:"silent,omitempty"`
 }

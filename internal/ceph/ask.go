@@ -17,7 +17,7 @@ import (
 const DefaultConf = "/etc/ceph/ceph.conf"
 
 // ErrUnresponsive means that no monitor responds, or that the monitors have no quorum.
-var ErrSilent = errors.New("no Ceph monitor is responding: check that the monitor nodes are up")
+var ErrUnresponsive = errors.New("no Ceph monitor is responding: check that the monitor nodes are up")
 
 // ErrNotInstalled means that the `ceph` program is missing on this node.
 var ErrNotInstalled = errors.New("Ceph is not installed on this node: run `sauh ceph install`")
@@ -38,19 +38,19 @@ func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
 	began := time.Now()
 	output, err := sys.Output(ctx, append([]string{"ceph", "--conf", conf, "--connect-timeout", "5", "--format", "json"}, command...)...)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil, &slowError{sys.NoAnswerError{Program: "ceph", Waited: time.Since(began)}}
+		return nil, &slowError{sys.TimeoutError{Program: "ceph", Waited: time.Since(began)}}
 	}
 	return output, explain(err)
 }
 
 // slowError is an ErrUnresponsive for a command that was killed before it gave up, so the monitors may well be running.
-type slowError struct{ cause sys.NoAnswerError }
+type slowError struct{ cause sys.TimeoutError }
 
 func (e *slowError) Error() string {
 	return e.cause.Error() + ": the node may be overloaded, or the monitors may have no quorum"
 }
 
-func (e *slowError) Unwrap() error { return ErrSilent }
+func (e *slowError) Unwrap() error { return ErrUnresponsive }
 
 // errorPrefix matches the error message of `ceph`.
 var errorPrefix = regexp.MustCompile(`(?s)Error (E[A-Z]+):(.*)`)
@@ -67,7 +67,7 @@ func explain(err error) error {
 		return ErrNotInstalled
 	case errors.Is(err, context.DeadlineExceeded), strings.Contains(text, "RADOS timed out"),
 		strings.HasSuffix(text, ": timed out"):
-		return ErrSilent
+		return ErrUnresponsive
 	case strings.Contains(text, "RADOS permission"), strings.Contains(text, "access denied"):
 		return errors.New("Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or " +
 			"lacks the required capabilities")

@@ -20,7 +20,7 @@ func TestASlowCommandIsNotReportedAsMonitorsThatAreDown(t *testing.T) {
 	defer cancel()
 	_, err := Ask(ctx, os.DevNull, "status")
 	want := regexp.MustCompile("^the `ceph` command gave no answer within \\d+ seconds?: the node may be overloaded")
-	if !errors.Is(err, ErrSilent) || !want.MatchString(err.Error()) {
+	if !errors.Is(err, ErrUnresponsive) || !want.MatchString(err.Error()) {
 		t.Errorf("got %v, want ErrSilent that matches %s", err, want)
 	}
 }

@@ -34,7 +34,7 @@ func command(t *testing.T, r *cephtest.Runner, argv ...string) {
 	}
 }
 
-func TestThreeNodesLoseOneAndTakeItBack(t *testing.T) {
+func TestClusterSurvivesLossAndReturnOfNode(t *testing.T) {
 	begin := time.Now()
 	r := cluster.Get(t)
 	t.Logf("healthy after %s", time.Since(begin).Round(time.Millisecond))
@@ -62,7 +62,7 @@ func TestThreeNodesLoseOneAndTakeItBack(t *testing.T) {
 	}
 }
 
-func TestAClientAsksHowTheClusterIs(t *testing.T) {
+func TestAskReturnsClusterStatus(t *testing.T) {
 	r := cluster.Get(t)
 	output, err := ceph.Ask(t.Context(), r.Nodes[1].Conf(), "status")
 	if err != nil {
@@ -73,7 +73,7 @@ func TestAClientAsksHowTheClusterIs(t *testing.T) {
 	}
 }
 
-func TestAnObjectLiesWhereCephPutsIt(t *testing.T) {
+func TestComputedPlacementMatchesCeph(t *testing.T) {
 	conf := cluster.Get(t).Nodes[0].Conf()
 	var pgs ceph.PGs
 	for until := time.Now().Add(time.Minute); ; time.Sleep(time.Second) { // a manager that has just started has no list yet

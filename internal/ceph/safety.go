@@ -31,7 +31,7 @@ func Objection(ctx context.Context, ask func(context.Context, ...string) ([]byte
 	if refusal, ok := errors.AsType[*Refusal](err); ok {
 		return refusal.Reason, nil
 	}
-	if errors.Is(err, ErrSilent) && kind == "osd" {
+	if errors.Is(err, ErrUnresponsive) && kind == "osd" {
 		return "", fmt.Errorf("%w, and that a manager is running", err)
 	}
 	return "", err

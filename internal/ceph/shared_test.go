@@ -17,7 +17,7 @@ func shared(small bool) []byte {
 	return []byte(Shared{FSID: "f5", Public: net, Private: net, Size: 3, MinSize: 2, Small: small}.Text())
 }
 
-func TestTheMonitorsOfAClustersConfigurationChangeAndNothingElse(t *testing.T) {
+func TestSetMonsChangesOnlyMonitors(t *testing.T) {
 	conf := shared(false)
 	next := SetMons(conf, []string{"10.0.2.1", "10.0.2.2"})
 	if diff := cmp.Diff([]string{"10.0.2.1", "10.0.2.2"}, Mons(next)); diff != "" || len(Mons(conf)) != 0 {
@@ -31,7 +31,7 @@ func TestTheMonitorsOfAClustersConfigurationChangeAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestEveryOptionThatTunesSaysWhy(t *testing.T) {
+func TestEveryTuningOptionHasReason(t *testing.T) {
 	before := ""
 	for line := range strings.Lines(string(shared(false))) {
 		name, _, _ := strings.Cut(line, " = ")
@@ -44,7 +44,7 @@ func TestEveryOptionThatTunesSaysWhy(t *testing.T) {
 	}
 }
 
-func TestSmallOnesAloneBoundTheirMemory(t *testing.T) {
+func TestOnlySmallClustersLimitMemory(t *testing.T) {
 	for small, want := range map[bool]bool{true: true, false: false} {
 		if got := strings.Contains(string(shared(small)), "bluestore_cache_size"); got != want {
 			t.Errorf("small %v: %v", small, got)
@@ -52,17 +52,17 @@ func TestSmallOnesAloneBoundTheirMemory(t *testing.T) {
 	}
 }
 
-func TestAnotherCephsConfigurationIsToldFromOurs(t *testing.T) {
+func TestForeignConfigurationIsDetected(t *testing.T) {
 	if !IsShared(SetMons(shared(true), []string{"10.0.2.1"})) || IsShared([]byte("[global]\nfsid = x\n")) {
 		t.Error("they are taken for one another")
 	}
 }
 
-func TestWhatCephRefusesIsASentence(t *testing.T) {
+func TestCephErrorsAreExplained(t *testing.T) {
 	for text, want := range map[string]string{
 		"ceph osd pool rm x: exit status 2: Error ENOENT: unrecognized pool 'x'\n":                  "unrecognized pool 'x'",
 		"ceph status: exit status 1: [errno 13] RADOS permission denied (error connecting)":         "Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or lacks the required capabilities",
-		"ceph status: exit status 1: [errno 110] RADOS timed out (error connecting to the cluster)": ErrSilent.Error(),
+		"ceph status: exit status 1: [errno 110] RADOS timed out (error connecting to the cluster)": ErrUnresponsive.Error(),
 		"ceph status: exit status 1: [errno 2] RADOS object not found (error connecting)":           "the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node",
 		"ceph config-key get x: exit status 2: Error ENOENT:":                                       "ENOENT",
 		"ceph status: exit status 9: what nobody has seen":                                          "ceph status: exit status 9: what nobody has seen",
@@ -71,7 +71,7 @@ func TestWhatCephRefusesIsASentence(t *testing.T) {
 			t.Errorf("%q gives %q, want %q", text, got, want)
 		}
 	}
-	if explain(nil) != nil || !errors.Is(explain(context.DeadlineExceeded), ErrSilent) || !strings.Contains(explain(sys.ErrNoProgram).Error(), "sauh ceph install") {
+	if explain(nil) != nil || !errors.Is(explain(context.DeadlineExceeded), ErrUnresponsive) || !strings.Contains(explain(sys.ErrNoProgram).Error(), "sauh ceph install") {
 		t.Error("invalid output is parsed wrongly")
 	}
 }

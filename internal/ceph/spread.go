@@ -118,10 +118,10 @@ func Spread(objects []string, pgs PGs, tree Tree) []Share {
 			continue
 		}
 		s := Share{OSD: p.ID, Copies: copies[p.ID], First: first[p.ID]}
-		if host := tree.In(p.ID, "host"); host != nil {
+		if host := tree.Ancestor(p.ID, "host"); host != nil {
 			s.Host = host.Name
 		}
-		if rack := tree.In(p.ID, "rack"); rack != nil {
+		if rack := tree.Ancestor(p.ID, "rack"); rack != nil {
 			s.Rack = rack.Name
 		}
 		shares = append(shares, s)

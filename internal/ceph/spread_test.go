@@ -16,15 +16,15 @@ const twoRacks = `{"nodes":[{"id":-1,"name":"default","type":"root","children":[
 	{"id":-5,"name":"r2","type":"rack","children":[-3]},{"id":-3,"name":"n2","type":"host","children":[2]},
 	{"id":2,"name":"osd.2","type":"osd","status":"down","reweight":0},{"id":-6,"name":"n3","type":"host"}],"stray":[]}`
 
-func TestAPlaceKnowsWhatItIsIn(t *testing.T) {
+func TestTreeFindsAncestors(t *testing.T) {
 	tree, err := ParseTree([]byte(twoRacks))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rack := tree.In(2, "rack"); rack == nil || rack.Name != "r2" || tree.In(2, "room") != nil {
+	if rack := tree.Ancestor(2, "rack"); rack == nil || rack.Name != "r2" || tree.Ancestor(2, "room") != nil {
 		t.Errorf("osd.2 is in %v", rack)
 	}
-	if hosts, racks := tree.With("host"), tree.With("rack"); hosts != 2 || racks != 2 {
+	if hosts, racks := tree.CountWithOSDs("host"), tree.CountWithOSDs("rack"); hosts != 2 || racks != 2 {
 		t.Errorf("%d hosts and %d racks have OSDs", hosts, racks)
 	}
 }
@@ -50,7 +50,7 @@ func TestRacksCountWhenTheyTakeDataAndEveryOSDIsInOne(t *testing.T) {
 	}
 }
 
-func TestTheCopiesOfADiskAreCounted(t *testing.T) {
+func TestSpreadCountsReplicas(t *testing.T) {
 	tree, _ := ParseTree([]byte(twoRacks))
 	pgs, err := ParsePGs([]byte(`{"pg_num":3}`), []byte(`{"pg_stats":[{"pgid":"2.0","acting":[0,2]},{"pgid":"2.1","acting":[2,1]},{"pgid":"2.2","acting":[1,2]}]}`))
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 )
 
 // CRUSHNode is a node of the CRUSH tree, which determines where replicas are placed: a root, a rack, a host or an OSD.
-type Place struct {
+type CRUSHNode struct {
 	ID       int     `json:"id"` // an OSD's number; negative for buckets
 	Name     string  `json:"name"`
 	Type     string  `json:"type"` // "root", "rack", "host", "osd"
@@ -18,7 +18,7 @@ type Place struct {
 }
 
 // Tree lists all CRUSH nodes, each before its children.
-type Tree []Place
+type Tree []CRUSHNode
 
 // ParseTree parses the output of `ceph osd tree --format json`.
 func ParseTree(output []byte) (Tree, error) {
@@ -30,7 +30,7 @@ func ParseTree(output []byte) (Tree, error) {
 }
 
 // Ancestor returns the ancestor of a given type of the node with this ID, or nil.
-func (t Tree) In(id int, typ string) *Place {
+func (t Tree) Ancestor(id int, typ string) *CRUSHNode {
 	for i := range t {
 		if !slices.Contains(t[i].Children, id) {
 			continue
@@ -38,16 +38,16 @@ func (t Tree) In(id int, typ string) *Place {
 		if t[i].Type == typ {
 			return &t[i]
 		}
-		return t.In(t[i].ID, typ)
+		return t.Ancestor(t[i].ID, typ)
 	}
 	return nil
 }
 
 // CountWithOSDs counts the buckets of a type that contain an OSD.
-func (t Tree) With(typ string) int {
+func (t Tree) CountWithOSDs(typ string) int {
 	have := map[int]bool{}
 	for _, p := range t {
-		if at := t.In(p.ID, typ); p.Type == "osd" && at != nil {
+		if at := t.Ancestor(p.ID, typ); p.Type == "osd" && at != nil {
 			have[at.ID] = true
 		}
 	}
@@ -60,10 +60,10 @@ func (t Tree) With(typ string) int {
 func (t Tree) Racks() int {
 	have := map[int]bool{}
 	for _, p := range t {
-		if root := t.In(p.ID, "root"); p.Type != "osd" || root == nil || root.Name != "default" {
+		if root := t.Ancestor(p.ID, "root"); p.Type != "osd" || root == nil || root.Name != "default" {
 			continue
 		}
-		rack := t.In(p.ID, "rack")
+		rack := t.Ancestor(p.ID, "rack")
 		if rack == nil {
 			return 0
 		}

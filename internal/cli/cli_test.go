@@ -129,7 +129,7 @@ func serve(env *testscript.Env, handler http.Handler) error {
 	return nil
 }
 
-func TestWhatWasInterruptedEndsWithTheStatusThatAShellGivesIt(t *testing.T) {
+func TestInterruptedCommandExitsWith130(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var stderr strings.Builder

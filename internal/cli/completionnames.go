@@ -188,7 +188,7 @@ func poolNames() lister {
 }
 
 func cephPoolNames(ctx context.Context, c *client.Client, _ []string, _ string) ([]string, error) {
-	answer, err := c.CephAnswer(ctx, "pools")
+	answer, err := c.QueryCeph(ctx, "pools")
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,7 @@ var answers = []struct {
 	deletes      bool
 }{{"", "no", false}, {"", "", false}, {"", "yes", true}, {" --yes", "no", true}, {"", "-", true}}
 
-func TestDestroyingAGuestAsksOnATerminalAndNamesWhatGoesWithIt(t *testing.T) {
+func TestDestroyPromptNamesWhatIsDeleted(t *testing.T) {
 	n, key := demotest.New(t), model.CT.ConfigKey("n1", 240)
 	const question = `Destroying guest 240 (shop) deletes:
   - its disks and snapshots

@@ -40,7 +40,7 @@ func findings() string {
 	var out strings.Builder
 	out.WriteString("| Code | Severity | Problem | Remedy |\n|---|---|---|---|\n")
 	for _, p := range all {
-		fmt.Fprintf(&out, "| `%s` | %s | %s | %s |\n", p.Code, p.Severity, p.Says, regexp.MustCompile(`\B'([^']+)'\B`).ReplaceAllString(p.Do, "`$1`"))
+		fmt.Fprintf(&out, "| `%s` | %s | %s | %s |\n", p.Code, p.Severity, p.Summary, regexp.MustCompile(`\B'([^']+)'\B`).ReplaceAllString(p.Remedy, "`$1`"))
 	}
 	return out.String()
 }
@@ -48,7 +48,7 @@ func findings() string {
 func TestTheCommandsThatFindingsRecommendExist(t *testing.T) {
 	named := 0
 	for _, p := range doctor.Problems() {
-		for _, match := range regexp.MustCompile(`'sauh ([^']+)'`).FindAllStringSubmatch(p.Do, -1) {
+		for _, match := range regexp.MustCompile(`'sauh ([^']+)'`).FindAllStringSubmatch(p.Remedy, -1) {
 			words := strings.Fields(match[1])
 			if i := slices.IndexFunc(words, func(w string) bool { return strings.ToLower(w) != w }); i >= 0 {
 				words = words[:i] // the rest are arguments

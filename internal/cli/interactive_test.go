@@ -59,7 +59,7 @@ func newProgram(t *testing.T, h http.Handler, delay time.Duration) (m *Program, 
 	}}, out, errOut
 }
 
-func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
+func TestCommandWaitsForStartingAgent(t *testing.T) {
 	n := demotest.New(t)
 	m, out, errOut := newProgram(t, server.New(n.Backend, server.Options{}), 300*time.Millisecond)
 	m.Examine = func(context.Context) doctor.Node { return doctor.Node{Name: "n1"} }
@@ -68,11 +68,11 @@ func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
 	}
 }
 
-func TestAnAgentThatTakesItsPlaceInTheClusterIsWaitedFor(t *testing.T) {
+func TestCommandWaitsForAgentToRejoinCluster(t *testing.T) {
 	b := demotest.New(t).Backend
 	var asked atomic.Int32
 	h := server.New(b, server.Options{})
-	absent := server.New(server.Backend{Cluster: b.Cluster, Tasks: b.Tasks, Doctor: b.Doctor, Absent: func() error {
+	absent := server.New(server.Backend{Cluster: b.Cluster, Tasks: b.Tasks, Doctor: b.Doctor, NotMember: func() error {
 		asked.Add(1)
 		return model.Errorf(model.ErrUnavailable, "its agent is just starting")
 	}}, server.Options{})
@@ -102,7 +102,7 @@ func (q quiet) Next() <-chan struct{} {
 	return nil
 }
 
-func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
+func TestCtrlCEndsEventStreamWithoutError(t *testing.T) {
 	b, asked := demotest.New(t).Backend, make(chan struct{}, 1)
 	b.Events = quiet{b.Events, asked}
 	m, _, errOut := newProgram(t, server.New(b, server.Options{}), 0)
@@ -117,7 +117,7 @@ func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
 	}
 }
 
-func TestAtATerminalAPersonIsAsked(t *testing.T) {
+func TestCommandsPromptOnTerminal(t *testing.T) {
 	const leave = "Remove node n1 from cluster test and delete its copy of the cluster configuration? (yes/no): "
 	for _, c := range []struct {
 		args, typed, wants string

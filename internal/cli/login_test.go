@@ -57,7 +57,7 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 	}
 }
 
-func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
+func TestCtrlCCancelsLoginPrompt(t *testing.T) {
 	srv := httptest.NewUnstartedServer(server.New(demotest.New(t).Backend, server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
@@ -125,14 +125,14 @@ func (joesProvider) Claims(context.Context, access.Realm, string, string, access
 	return map[string]any{"sub": "joe"}, nil
 }
 
-func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
+func TestBrowserLoginLogsInCommandLine(t *testing.T) {
 	n := demotest.New(t)
 	n.Backend.OpenID = joesProvider{}
 	srv := httptest.NewUnstartedServer(server.New(n.Backend, server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
-	n.ChangeUsers(func(b *access.Book) {
+	n.ChangeUsers(func(b *access.Database) {
 		_ = b.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: map[string]string{"issuer-url": "https://x", "client-id": "y", "autocreate": "1"}})
 	})
 	shown, err := client.New(client.Options{URL: srv.URL}).Fingerprint(t.Context(), nil)

@@ -21,7 +21,7 @@ func TestDisablingYourOwnAccountAsksOnATerminal(t *testing.T) {
 		testutil.Value(master.WriteString(c.typed))(t)
 		m.Env.Stdin = slave
 		status := m.Run(t.Context(), strings.Fields("user disable "+c.args))
-		enabled := testutil.Value(b.Access.Book())(t).Users["root@pam"].Enabled
+		enabled := testutil.Value(b.Access.AccessDB())(t).Users["root@pam"].Enabled
 		asked := strings.Contains(errOut.String(), "your own account")
 		if enabled == c.disabled || (status == 0) != c.disabled || asked != (c.typed != "") {
 			t.Errorf("%+v: status %d, enabled %t, %q", c, status, enabled, errOut)

@@ -30,7 +30,7 @@ func tree() *cobra.Command {
 	return p.root()
 }
 
-func TestWhatShowsSomethingShowsItToProgramsToo(t *testing.T) {
+func TestReadCommandsHaveOutputFlag(t *testing.T) {
 	shows := strings.Fields("list status config pending content health explain what-if snapshots doctor options crush where version")
 	visit(tree(), func(cmd *cobra.Command) {
 		if slices.Contains(shows, cmd.Name()) && !cmd.HasSubCommands() && cmd.Flags().Lookup("output") == nil {
@@ -44,7 +44,7 @@ func TestWhatShowsSomethingShowsItToProgramsToo(t *testing.T) {
 	}
 }
 
-func TestWhatShowsAStateCanBeWatched(t *testing.T) {
+func TestStatusCommandsHaveWatchFlag(t *testing.T) {
 	for line, want := range map[string]bool{
 		"vm list": true, "vm status": true, "cluster status": true, "ha status": true, "task list": true, "doctor": true, "ceph status": true, "storage list": true, "lab status": true,
 		"vm config": false, "vm start": false, "vm migrate": false, "sim list": false, "version": false,
@@ -64,7 +64,7 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 	})
 }
 
-func TestWhatCanBeAddedAndChangedHasSet(t *testing.T) {
+func TestEditableObjectsHaveSetCommand(t *testing.T) {
 	for _, noun := range strings.Fields("user group role token storage replication realm") {
 		if cmd, _, err := tree().Find([]string{noun, "set"}); err != nil || cmd.Name() != "set" {
 			t.Errorf("there is no 'sauh %s set'", noun)

@@ -34,7 +34,7 @@ func (a *app) Read(p []byte) (int, error) {
 	return a.typed.Read(p)
 }
 
-func TestAnAuthenticatorAppIsAddedByTheCodeThatItShows(t *testing.T) {
+func TestAddingAuthenticatorAppRequiresItsCode(t *testing.T) {
 	dir, err := os.MkdirTemp("", "sauh-tfa") // t.TempDir may be too long for a socket's path
 	if err != nil {
 		t.Fatal(err)

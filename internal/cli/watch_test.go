@@ -42,7 +42,7 @@ func watched(t *testing.T, out io.Writer, format string, ends ...error) (stderr 
 	return errOut.String(), err
 }
 
-func TestWhatIsWatchedComesAgainAndAgainUntilCtrlC(t *testing.T) {
+func TestWatchRepeatsUntilCtrlC(t *testing.T) {
 	unreachable := &client.UnreachableError{Address: "/run/sauh/api.sock", Err: io.EOF}
 	const gone = "the Sauh agent on /run/sauh/api.sock closed the connection without responding; check that it is running and retry\n"
 	for format, want := range map[string][2]string{
@@ -58,7 +58,7 @@ func TestWhatIsWatchedComesAgainAndAgainUntilCtrlC(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBecomeRightIsNotWatched(t *testing.T) {
+func TestWatchStopsOnPermanentError(t *testing.T) {
 	no := model.Errorf(model.ErrNotFound, "guest 999 does not exist")
 	if _, err := watched(t, io.Discard, "table", nil, no, nil); !errors.Is(err, no) {
 		t.Errorf("it goes on after %v", err)
@@ -71,7 +71,7 @@ func TestWhatCannotBecomeRightIsNotWatched(t *testing.T) {
 	}
 }
 
-func TestOnATerminalWhatIsWatchedStaysInItsPlaceAndFits(t *testing.T) {
+func TestWatchRedrawsInPlaceAndFitsTerminal(t *testing.T) {
 	master, slave := ptytest.Open(t)
 	if err := unix.IoctlSetWinsize(int(slave.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 4, Col: 40}); err != nil {
 		t.Fatal(err)

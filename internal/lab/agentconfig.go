@@ -9,7 +9,7 @@ import (
 
 // SetAgentConfig sets keys of a node's agent.json to strings or booleans, and keeps the other keys. If that changed the
 // file, the node's agent must be restarted.
-func (r *Room) SetAgentConfig(node string, values map[string]any) (changed bool, err error) {
+func (r *Lab) SetAgentConfig(node string, values map[string]any) (changed bool, err error) {
 	file := filepath.Join(nodesPath(r.dir), node, "etc", "agent.json")
 	text, err := os.ReadFile(file)
 	if err != nil {

@@ -138,7 +138,7 @@ func (c *controller) serve(ctx context.Context, other *node) error {
 func (c *controller) reconcile() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	unpowered := c.redfish.Silent()
+	unpowered := c.redfish.Unpowered()
 	if !unpowered {
 		if err := c.setAddress(true); err != nil {
 			return err
@@ -178,7 +178,7 @@ func (c *controller) status() BMCStatus {
 
 // waitReady waits until the BMC responds, unless its fault prevents that.
 func (c *controller) waitReady(ctx context.Context) error {
-	if c.ipmi == nil || c.redfish.Silent() || c.redfish.Fault() == bmc.Hang {
+	if c.ipmi == nil || c.redfish.Unpowered() || c.redfish.Fault() == bmc.Hang {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, simTimeout)
@@ -225,7 +225,7 @@ func (m bmcMachine) PowerOn(ctx context.Context) error {
 func (m bmcMachine) UUID() string { return m.n.bmc.UUID }
 
 // BMC injects a fault into a node's BMC; the fault "none" clears it. Faults persist across power cycles of the node.
-func (r *Room) BMC(ctx context.Context, node string, f BMCFault) error {
+func (r *Lab) BMC(ctx context.Context, node string, f BMCFault) error {
 	_, err := r.call(ctx, request{Op: "bmc", Node: node, Fault: f})
 	return err
 }
@@ -233,7 +233,7 @@ func (r *Room) BMC(ctx context.Context, node string, f BMCFault) error {
 // FenceConfig returns an ha/fence.cfg for all nodes of the lab, with methods of the given types (pveconf.FenceRedfish,
 // pveconf.FenceIPMI), or of all available types if none is given. Each BMC has its own password file: BMCPasswordFile
 // with the node's name appended. It returns model.ErrUnavailable if the lab has no BMC of a requested type.
-func (r *Room) FenceConfig(ctx context.Context, types ...string) (string, error) {
+func (r *Lab) FenceConfig(ctx context.Context, types ...string) (string, error) {
 	st, err := r.Status(ctx)
 	if err != nil {
 		return "", err
@@ -291,7 +291,7 @@ func (b *BMCStatus) method(node, typ string) (pveconf.FenceMethod, error) {
 	}
 	m.Nodes, m.User, m.UUID = []string{node}, BMCUser, b.UUID
 	m.PasswordFile = BMCPasswordFile + "-" + node
-	m.VerifyGap = fence.RehearsedGap // see verifyGapComment; with this gap, core/ha accepts a single response
+	m.VerifyGap = fence.TestedGap // see verifyGapComment; with this gap, core/ha accepts a single response
 	return m, nil
 }
 

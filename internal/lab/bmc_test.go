@@ -46,11 +46,11 @@ func tryFence(what, node, password, timeout string) error {
 	signs := func() []core.Sign { return nil }
 	var out fence.Outcome
 	if what == "shoot" {
-		out = set.Shoot(context.Background(), sys.BootTime(), signs, nil)
+		out = set.Fence(context.Background(), sys.BootTime(), signs, nil)
 	} else {
-		out = set.Ask(context.Background(), signs)
+		out = set.Query(context.Background(), signs)
 	}
-	for _, s := range out.Said {
+	for _, s := range out.Results {
 		if s.Proof != nil {
 			fmt.Println("proof")
 		} else {
@@ -61,7 +61,7 @@ func tryFence(what, node, password, timeout string) error {
 }
 
 // fenceFrom runs tryFence in a node, with methods of one type.
-func fenceFrom(t *testing.T, r *Room, typ, from, what, node string) string {
+func fenceFrom(t *testing.T, r *Lab, typ, from, what, node string) string {
 	t.Helper()
 	cfg, err := r.FenceConfig(t.Context(), typ)
 	if err != nil {
@@ -85,7 +85,7 @@ func fenceFrom(t *testing.T, r *Room, typ, from, what, node string) string {
 	return strings.TrimSpace(string(out))
 }
 
-func TestANodesBMCSwitchesItFromAnotherNodeAndItsFaultsProveNothing(t *testing.T) {
+func TestBMCFencesNodeAndFaultyBMCDoesNotConfirm(t *testing.T) {
 	t.Parallel()
 	for _, typ := range []string{pveconf.FenceRedfish, pveconf.FenceIPMI} {
 		t.Run(typ, func(t *testing.T) {
@@ -98,14 +98,14 @@ func TestANodesBMCSwitchesItFromAnotherNodeAndItsFaultsProveNothing(t *testing.T
 	}
 }
 
-func setFault(t *testing.T, r *Room, node string, f BMCFault) {
+func setFault(t *testing.T, r *Lab, node string, f BMCFault) {
 	t.Helper()
 	if err := r.BMC(t.Context(), node, f); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func switchByBMC(t *testing.T, r *Room, typ string) {
+func switchByBMC(t *testing.T, r *Lab, typ string) {
 	if got := fenceFrom(t, r, typ, "n1", "ask", "n2"); !strings.Contains(got, "power state is on") {
 		t.Errorf("a node that is on: %s", got)
 	}
@@ -152,7 +152,7 @@ func switchByBMC(t *testing.T, r *Room, typ string) {
 	}
 }
 
-func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
+func TestIPMIReportsActualPowerState(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath(bmc.IPMISimProgram); err != nil {
 		t.Skip("needs the program ipmi_sim: install the package openipmi")
@@ -199,7 +199,7 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 	}
 }
 
-func TestTheRoomsFenceConfigNamesEachNodesBMC(t *testing.T) {
+func TestFenceConfigListsEachBMC(t *testing.T) {
 	pin := strings.Repeat("ab", 32)
 	got, err := fenceConfig(Status{Nodes: []NodeStatus{
 		{Node: "n1", BMC: &BMCStatus{Address: BMCAddress(1), UUID: "11111111-2222-4333-8444-555555555555", Fingerprint: pin}},

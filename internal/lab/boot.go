@@ -340,6 +340,6 @@ func writeNames(root string, spec bootSpec) error {
 	for i := range spec.Nodes {
 		fmt.Fprintf(&b, "%s %s\n", MgmtAddress(i+1), NodeName(i+1))
 	}
-	fmt.Fprintf(&b, "%s room\n", net.ParseIP(RoomAddress))
+	fmt.Fprintf(&b, "%s room\n", net.ParseIP(SupervisorAddress))
 	return os.WriteFile(filepath.Join(root, "etc/hosts"), []byte(b.String()), 0o644)
 }

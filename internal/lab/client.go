@@ -22,7 +22,7 @@ import (
 
 // Lab is a client of a running lab. It keeps no connection and is safe for concurrent use. Methods that take a node
 // name return model.ErrNotFound for an unknown node.
-type Room struct {
+type Lab struct {
 	name, dir, cgroup string
 	// started is the supervisor if this process started it, so that Down can reap it.
 	started *os.Process
@@ -60,7 +60,7 @@ func DataDir(name string) string {
 
 // Open connects to the named lab. It returns model.ErrNotFound if there is none, and model.ErrUnavailable if its
 // supervisor does not respond.
-func Open(ctx context.Context, name string) (*Room, error) {
+func Open(ctx context.Context, name string) (*Lab, error) {
 	if err := validateName(name); err != nil {
 		return nil, err
 	}
@@ -74,7 +74,7 @@ func Open(ctx context.Context, name string) (*Room, error) {
 	if !exists(p.Cgroup) {
 		return nil, model.Errorf(model.ErrNotFound, "lab %q does not exist: start it with `sauh lab up --name %s`", name, name)
 	}
-	r := &Room{name: name, dir: p.Dir, cgroup: p.Cgroup}
+	r := &Lab{name: name, dir: p.Dir, cgroup: p.Cgroup}
 	if _, err := r.Status(ctx); err != nil {
 		return nil, model.Errorf(model.ErrUnavailable, "lab %q is not responding (%v): remove it with `sauh lab down --name %s`", name, err, name)
 	}
@@ -94,28 +94,28 @@ func needRoot() error {
 }
 
 // Name returns the lab's name.
-func (r *Room) Name() string { return r.name }
+func (r *Lab) Name() string { return r.name }
 
 // Dir returns the lab's directory on the host.
-func (r *Room) Dir() string { return r.dir }
+func (r *Lab) Dir() string { return r.dir }
 
 // NAS is the directory on the host that every node sees as /srv/nas.
-func (r *Room) NAS() string { return nasPath(r.dir) }
+func (r *Lab) NAS() string { return nasPath(r.dir) }
 
 // SetupDir is a directory on the host for the files of a program that sets the lab up. It is kept and removed with the
 // nodes' data, and nodes do not see it.
-func (r *Room) SetupDir() string { return setupPath(r.dir) }
+func (r *Lab) SetupDir() string { return setupPath(r.dir) }
 
 // StateDir is the directory on the host that a node sees as /var/lib/sauh.
-func (r *Room) StateDir(node string) string { return filepath.Join(nodesPath(r.dir), node, "lib") }
+func (r *Lab) StateDir(node string) string { return filepath.Join(nodesPath(r.dir), node, "lib") }
 
 // Log is the directory on the host that a node sees as /var/log/sauh.
-func (r *Room) Log(node string) string { return filepath.Join(nodesPath(r.dir), node, "log") }
+func (r *Lab) Log(node string) string { return filepath.Join(nodesPath(r.dir), node, "log") }
 
 // Cgroup returns the host's path of a node's cgroup, or of the lab's own cgroup for SupervisorName.
-func (r *Room) Cgroup(node string) string { return filepath.Join(r.cgroup, node) }
+func (r *Lab) Cgroup(node string) string { return filepath.Join(r.cgroup, node) }
 
-func (r *Room) call(ctx context.Context, req request) (response, error) {
+func (r *Lab) call(ctx context.Context, req request) (response, error) {
 	resp, files, err := call(ctx, r.dir, req)
 	sys.CloseAll(files)
 	if err != nil {
@@ -125,14 +125,14 @@ func (r *Room) call(ctx context.Context, req request) (response, error) {
 }
 
 // Status queries the supervisor and adds the process IDs in the host's pid namespace.
-func (r *Room) Status(ctx context.Context) (Status, error) {
+func (r *Lab) Status(ctx context.Context) (Status, error) {
 	resp, err := r.call(ctx, request{Op: "status"})
 	if err != nil {
 		return Status{}, err
 	}
 	st := *resp.Status
-	st.Cgroup, st.Ports, st.Internet = r.cgroup, r.HostPorts(), r.ServiceRuns(internetService)
-	st.PID = first(r.pids(filepath.Join(RoomName, "supervisor")))
+	st.Cgroup, st.Ports, st.Internet = r.cgroup, r.HostPorts(), r.ServiceRunning(internetService)
+	st.PID = first(r.pids(filepath.Join(SupervisorName, "supervisor")))
 	for i := range st.Nodes {
 		n := &st.Nodes[i]
 		n.PIDs = r.pids(n.Node)
@@ -141,7 +141,7 @@ func (r *Room) Status(ctx context.Context) (Status, error) {
 	return st, nil
 }
 
-func (r *Room) pids(cgroup string) []int {
+func (r *Lab) pids(cgroup string) []int {
 	pids, err := sys.CgroupProcesses(filepath.Join(r.cgroup, cgroup))
 	if err != nil || pids == nil {
 		return []int{}
@@ -158,7 +158,7 @@ func first(pids []int) int {
 
 // Power acts on a node's power and returns when it is done: after PowerOff no
 // process of the node is left, after PowerOn its units are started.
-func (r *Room) Power(ctx context.Context, node string, a PowerAction) (PowerResult, error) {
+func (r *Lab) Power(ctx context.Context, node string, a PowerAction) (PowerResult, error) {
 	if err := r.drain(ctx, node, a); err != nil {
 		return PowerResult{}, err
 	}
@@ -171,7 +171,7 @@ func (r *Room) Power(ctx context.Context, node string, a PowerAction) (PowerResu
 
 // drain runs the command that a node's systemd would run before it stops the services. The command does nothing on a
 // node that is not a cluster member.
-func (r *Room) drain(ctx context.Context, node string, a PowerAction) error {
+func (r *Lab) drain(ctx context.Context, node string, a PowerAction) error {
 	argv := []string{"sauh", "node", "down"}
 	switch a {
 	case PowerReboot:
@@ -188,19 +188,19 @@ func (r *Room) drain(ctx context.Context, node string, a PowerAction) error {
 
 // Link connects or disconnects a node's cable at the switch, which changes the NIC's carrier. The setting persists
 // across power cycles.
-func (r *Room) Link(ctx context.Context, node string, n Network, up bool) error {
+func (r *Lab) Link(ctx context.Context, node string, n Network, up bool) error {
 	_, err := r.call(ctx, request{Op: "link", Node: node, Network: n, Up: up})
 	return err
 }
 
 // Partition adds drop rules between nodes to the switches. The supervisor's own traffic is never dropped.
-func (r *Room) Partition(ctx context.Context, p Partition) error {
+func (r *Lab) Partition(ctx context.Context, p Partition) error {
 	_, err := r.call(ctx, request{Op: "partition", Partition: &p})
 	return err
 }
 
 // Heal removes all partitions. Disconnected links stay disconnected.
-func (r *Room) Heal(ctx context.Context) error {
+func (r *Lab) Heal(ctx context.Context) error {
 	_, err := r.call(ctx, request{Op: "heal"})
 	return err
 }
@@ -208,7 +208,7 @@ func (r *Room) Heal(ctx context.Context) error {
 // Exec returns a command that runs argv in the namespaces and cgroup of a node, or of the lab itself for
 // SupervisorName. The command has the program's standard streams and exit status. The program is killed when ctx is
 // done.
-func (r *Room) Exec(ctx context.Context, node string, argv ...string) *exec.Cmd {
+func (r *Lab) Exec(ctx context.Context, node string, argv ...string) *exec.Cmd {
 	args := append([]string{"lab", "internal", "exec", r.dir, node}, argv...)
 	cmd := exec.CommandContext(ctx, binaryPath(r.dir), args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
@@ -217,7 +217,7 @@ func (r *Room) Exec(ctx context.Context, node string, argv ...string) *exec.Cmd 
 }
 
 // Down removes the lab and everything in it; see [Down].
-func (r *Room) Down(ctx context.Context, keepData bool) ([]string, error) {
+func (r *Lab) Down(ctx context.Context, keepData bool) ([]string, error) {
 	removed, err := Down(ctx, r.name, keepData)
 	if r.started != nil && err == nil {
 		_, err = r.started.Wait()

@@ -20,9 +20,9 @@ const (
 	// StateRoot is the default parent of a lab's directory.
 	StateRoot = "/var/lib/sauh-lab"
 	// SupervisorAddress is the lab's own address in the management network. Probes use it.
-	RoomAddress = "10.10.1.254"
+	SupervisorAddress = "10.10.1.254"
 	// SupervisorName selects the lab's own namespaces in place of a node name.
-	RoomName = "room"
+	SupervisorName = "room"
 )
 
 // Config describes the lab to create. The zero value of each field selects its default.
@@ -50,14 +50,14 @@ type Unit struct {
 	Restart bool `json:"restart"`
 	// KeepChildren is systemd's KillMode=process: the unit's other processes outlive its main process. Otherwise they
 	// are killed, as with KillMode=control-group.
-	KeepRest bool `json:"keep_rest,omitempty"`
+	KeepChildren bool `json:"keep_rest,omitempty"`
 }
 
 // DefaultUnits returns the units of an installed node. The guard is never restarted: its watchdog resets the machine
 // instead. The guard's child process holds the watchdog open, and killing it would feed the watchdog once more.
 func DefaultUnits() []Unit {
 	return []Unit{
-		{Name: "sauh-guard", Argv: []string{"sauh", "guard"}, KeepRest: true},
+		{Name: "sauh-guard", Argv: []string{"sauh", "guard"}, KeepChildren: true},
 		{Name: "sauh-agent", Argv: []string{"sauh", "agent"}, Restart: true},
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil/golden"
 )
 
-func TestTheRulesDropExactlyThePartition(t *testing.T) {
+func TestRulesDropExactlyThePartition(t *testing.T) {
 	for name, p := range map[string]Partition{
 		"groups":  {Groups: [][]string{{"n1"}, {"n2", "n3"}}},
 		"one-way": {Groups: [][]string{{"n1"}, {"n2"}}, OneWay: true, Network: Cluster},
@@ -35,7 +35,7 @@ func TestTheRulesDropExactlyThePartition(t *testing.T) {
 	}
 }
 
-func TestANodeSeesTheHostsDisksAndNothingElseOfIt(t *testing.T) {
+func TestHostLayersIncludeOnlyDiskFileSystems(t *testing.T) {
 	table := strings.Join([]string{
 		"27 1 254:0 / / rw,relatime - ext4 /dev/vda rw",
 		"22 27 0:21 / /proc rw - proc proc rw",
@@ -56,7 +56,7 @@ func TestANodeSeesTheHostsDisksAndNothingElseOfIt(t *testing.T) {
 	}
 }
 
-func TestAUnitIsReadFromNameAndCommand(t *testing.T) {
+func TestParseUnit(t *testing.T) {
 	for s, want := range map[string]Unit{
 		"web=sleep 10": {Name: "web", Argv: []string{"sleep", "10"}, Restart: true},
 		"guard!=true":  {Name: "guard", Argv: []string{"true"}},
@@ -76,7 +76,7 @@ func TestAUnitIsReadFromNameAndCommand(t *testing.T) {
 	}
 }
 
-func TestAConfigIsCompletedOrRefusedWithASentence(t *testing.T) {
+func TestConfigDefaultsAndValidation(t *testing.T) {
 	c, err := Config{}.complete()
 	if err != nil {
 		t.Fatal(err)

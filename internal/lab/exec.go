@@ -21,7 +21,7 @@ import (
 // RunIn runs argv in a node, or in the lab itself for SupervisorName, with this process's standard streams and
 // terminal. It returns the exit status by shell convention: 127 if the program does not exist, and 128+n if signal n
 // killed it. SIGTERM and SIGHUP to this process kill the program.
-func (r *Room) RunIn(ctx context.Context, node string, argv []string) (int, error) {
+func (r *Lab) RunIn(ctx context.Context, node string, argv []string) (int, error) {
 	return runIn(ctx, r.dir, node, argv)
 }
 
@@ -45,7 +45,7 @@ func runIn(ctx context.Context, dir, node string, argv []string) (int, error) {
 	done := make(chan result)
 	go func() { // a dedicated goroutine, because its thread stays in the node's namespaces
 		path := nodePath
-		if node == RoomName {
+		if node == SupervisorName {
 			path = dir + ":" + nodePath // the lab's sauh is not installed in the host's directories
 		}
 		code, err := runInside(ctx, files, path, argv)

@@ -63,7 +63,7 @@ func (ls Listeners) Close() {
 // Forward makes the lab relay connections from the i-th listener to the API port of the i-th node, across power
 // cycles and until the lab is removed. One more listener leads to [FloatingAddress]. It replaces earlier
 // listeners; nil only closes those.
-func (r *Room) Forward(ctx context.Context, listeners Listeners) error {
+func (r *Lab) Forward(ctx context.Context, listeners Listeners) error {
 	var files []*os.File
 	defer func() { sys.CloseAll(files) }()
 	for _, l := range listeners {

@@ -168,12 +168,12 @@ func tryWatchdog() error {
 var labCount atomic.Int32
 
 // newLab creates a lab with one idle unit per node. It is removed when the test ends.
-func newLab(t *testing.T, nodes int, units ...Unit) *Room {
+func newLab(t *testing.T, nodes int, units ...Unit) *Lab {
 	t.Helper()
 	return startLab(t, labConfig(t, nodes, units...))
 }
 
-func startLab(t *testing.T, c Config) *Room {
+func startLab(t *testing.T, c Config) *Lab {
 	t.Helper()
 	r, err := Up(t.Context(), c)
 	if err != nil {
@@ -217,7 +217,7 @@ func labConfig(t *testing.T, nodes int, units ...Unit) Config {
 }
 
 // sh runs a shell line in a node and returns its output; it must succeed.
-func sh(t *testing.T, r *Room, node, line string) string {
+func sh(t *testing.T, r *Lab, node, line string) string {
 	t.Helper()
 	out, err := r.Exec(t.Context(), node, "sh", "-c", line).CombinedOutput()
 	if err != nil {
@@ -227,7 +227,7 @@ func sh(t *testing.T, r *Room, node, line string) string {
 }
 
 // start starts a helper in a node and waits for its first line, which it returns.
-func start(t *testing.T, r *Room, node string, argv ...string) (cmd *exec.Cmd, in io.WriteCloser, out *bufio.Reader) {
+func start(t *testing.T, r *Lab, node string, argv ...string) (cmd *exec.Cmd, in io.WriteCloser, out *bufio.Reader) {
 	t.Helper()
 	cmd = r.Exec(t.Context(), node, append([]string{"sauh", "helper"}, argv...)...)
 	in, err := cmd.StdinPipe()
@@ -255,7 +255,7 @@ func start(t *testing.T, r *Room, node string, argv ...string) (cmd *exec.Cmd, i
 
 // checkReaches checks whether a ping gets a reply. The kernel replies within microseconds, unless it is still waiting
 // for an ARP request that a fault has dropped.
-func checkReaches(t *testing.T, r *Room, from, address string, want bool) {
+func checkReaches(t *testing.T, r *Lab, from, address string, want bool) {
 	t.Helper()
 	ping := func() bool { return r.Exec(t.Context(), from, "ping", "-c1", "-W0.3", address).Run() == nil }
 	if want {
@@ -265,7 +265,7 @@ func checkReaches(t *testing.T, r *Room, from, address string, want bool) {
 	}
 }
 
-func nodeStatus(t *testing.T, r *Room, node string) NodeStatus {
+func nodeStatus(t *testing.T, r *Lab, node string) NodeStatus {
 	t.Helper()
 	st, err := r.Status(t.Context())
 	if err != nil {
@@ -280,7 +280,7 @@ func nodeStatus(t *testing.T, r *Room, node string) NodeStatus {
 	return NodeStatus{}
 }
 
-func power(t *testing.T, r *Room, node string, a PowerAction) PowerResult {
+func power(t *testing.T, r *Lab, node string, a PowerAction) PowerResult {
 	t.Helper()
 	res, err := r.Power(t.Context(), node, a)
 	if err != nil {

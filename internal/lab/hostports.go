@@ -27,10 +27,10 @@ func (p HostPort) String() string {
 	return fmt.Sprintf("%s port %d is forwarded from 127.0.0.1", p.Protocol, p.Port)
 }
 
-func (r *Room) hostPortsPath() string { return filepath.Join(r.SetupDir(), "ports.json") }
+func (r *Lab) hostPortsPath() string { return filepath.Join(r.SetupDir(), "ports.json") }
 
 // SetHostPorts records what [Lab.HostPorts] returns.
-func (r *Room) SetHostPorts(ports []HostPort) error {
+func (r *Lab) SetHostPorts(ports []HostPort) error {
 	text, err := json.Marshal(ports)
 	if err != nil {
 		return err
@@ -39,9 +39,9 @@ func (r *Room) SetHostPorts(ports []HostPort) error {
 }
 
 // HostPorts returns the last report of PortsService, or nil if it does not run.
-func (r *Room) HostPorts() (ports []HostPort) {
+func (r *Lab) HostPorts() (ports []HostPort) {
 	text, err := os.ReadFile(r.hostPortsPath())
-	if err != nil || !r.ServiceRuns(PortsService) || json.Unmarshal(text, &ports) != nil {
+	if err != nil || !r.ServiceRunning(PortsService) || json.Unmarshal(text, &ports) != nil {
 		return nil
 	}
 	return ports

@@ -39,7 +39,7 @@ table ip sauh_lab_internet {
 // SetInternet enables or disables connections from nodes and guests to the networks that the host can reach. The host's
 // loopback and link-local addresses, where clouds serve credentials, stay unreachable. It is idempotent, and the
 // setting lasts until the lab stops.
-func (r *Room) SetInternet(ctx context.Context, on bool) error {
+func (r *Lab) SetInternet(ctx context.Context, on bool) error {
 	if !on {
 		return errors.Join(r.StopService(ctx, internetService), r.setUplink(ctx, nil))
 	}
@@ -50,10 +50,10 @@ func (r *Room) SetInternet(ctx context.Context, on bool) error {
 	if err != nil {
 		return err
 	}
-	if err := r.InNetwork(ctx, RoomName, func() error { return prepareRouter(ctx) }); err != nil {
+	if err := r.InNetwork(ctx, SupervisorName, func() error { return prepareRouter(ctx) }); err != nil {
 		return fmt.Errorf("make the lab a router: %w", err)
 	}
-	if !r.ServiceRuns(internetService) {
+	if !r.ServiceRunning(internetService) {
 		err := r.StartService(ctx, internetService, "slirp4netns", "--configure", "--cidr="+internetNetwork,
 			"--disable-host-loopback", "--enable-sandbox", "--enable-seccomp", "--ready-fd=3", "--netns-type=path",
 			fmt.Sprintf("/proc/%d/ns/net", st.PID), internetPort)

@@ -104,7 +104,7 @@ func (s *ipmiSim) start(uuid string) error {
 		return err
 	}
 	// Use a sibling cgroup, so that the supervisor stays alone in its own.
-	group := filepath.Join(s.node.supervisor.cgroup, RoomName, "bmc")
+	group := filepath.Join(s.node.supervisor.cgroup, SupervisorName, "bmc")
 	if err := os.MkdirAll(group, 0o755); err != nil {
 		return err
 	}
@@ -197,7 +197,7 @@ func (c *controller) chassis(ctx context.Context, a PowerAction) (PowerResult, e
 		}
 		return res, nil
 	}
-	order, ok := map[PowerAction]bmc.Order{PowerOff: bmc.ForceOff, PowerOn: bmc.PowerOn, PowerReset: bmc.ForceRestart}[a]
+	order, ok := map[PowerAction]bmc.Command{PowerOff: bmc.ForceOff, PowerOn: bmc.PowerOn, PowerReset: bmc.ForceRestart}[a]
 	if !ok {
 		return res, model.Errorf(model.ErrInvalid, "unknown chassis action %q: use off, on or reset", a)
 	}

@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestANodeIsAMachineOfItsOwn(t *testing.T) {
+func TestNodeIsIsolated(t *testing.T) {
 	t.Parallel()
 	r := newLab(t, 2)
 	for line, want := range map[string]string{
@@ -106,12 +106,12 @@ func TestPartitionsWorkWithoutNftablesForBridges(t *testing.T) {
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	checkOneWayPartition(t)
 	r := checkPartitions(t)
-	if got := sh(t, r, RoomName, nft+" list tables"); got != "table netdev sauh" {
+	if got := sh(t, r, SupervisorName, nft+" list tables"); got != "table netdev sauh" {
 		t.Errorf("the tables are %q, want only the one for network devices", got)
 	}
 }
 
-func checkPartitions(t *testing.T) *Room {
+func checkPartitions(t *testing.T) *Lab {
 	r := newLab(t, 3)
 	partition := func(p Partition) {
 		t.Helper()
@@ -137,7 +137,7 @@ func checkPartitions(t *testing.T) *Room {
 	checkReaches(t, r, "n2", "10.10.1.1", false)
 	checkReaches(t, r, "n2", "10.10.1.3", true)
 	for i := range 3 {
-		checkReaches(t, r, RoomName, MgmtAddress(i+1), true)
+		checkReaches(t, r, SupervisorName, MgmtAddress(i+1), true)
 	}
 	power(t, r, "n1", PowerOff) // which removes its ports
 	partition(Partition{Groups: [][]string{{"n1", "n2"}, {"n3"}}, Network: Cluster})
@@ -218,11 +218,11 @@ func TestPowerOffKillsEverythingAtOnce(t *testing.T) {
 	}
 }
 
-func TestPeersOfANodeWithoutPowerHearNothing(t *testing.T) {
+func TestPowerOffSendsNothingToPeers(t *testing.T) {
 	t.Parallel()
 	r := newLab(t, 1)
 	start(t, r, "n1", "serve", ":7000")
-	_, in, out := start(t, r, RoomName, "dial", "10.10.1.1:7000")
+	_, in, out := start(t, r, SupervisorName, "dial", "10.10.1.1:7000")
 	power(t, r, "n1", PowerOff)
 	_, _ = in.Write([]byte("\n"))
 	if got, _ := out.ReadString('\n'); got != "silent\n" {
@@ -262,7 +262,7 @@ func TestAWatchdogThatIsNotFedResetsTheNode(t *testing.T) {
 }
 
 // awaitBoot waits until the node is on after the given number of boots. The count changes before the state does.
-func awaitBoot(t *testing.T, r *Room, node string, boots int) {
+func awaitBoot(t *testing.T, r *Lab, node string, boots int) {
 	t.Helper()
 	testutil.Eventually(t, node+" has booted again", func() bool {
 		n := nodeStatus(t, r, node)
@@ -294,12 +294,12 @@ func TestANodeRebootsItselfAndPowersItselfOff(t *testing.T) {
 	}
 }
 
-func TestUnitsRestartAsTheyAreTold(t *testing.T) {
+func TestUnitsRestartAsConfigured(t *testing.T) {
 	t.Parallel()
 	r := newLab(t, 1,
 		Unit{Name: "always", Argv: []string{"sh", "-c", "echo began; sleep 5000 & sleep 0.1"}, Restart: true},
 		Unit{Name: "once", Argv: []string{"sh", "-c", "echo began; exit 3"}},
-		Unit{Name: "keeps", Argv: []string{"sh", "-c", "sleep 5001 & exit 0"}, KeepRest: true},
+		Unit{Name: "keeps", Argv: []string{"sh", "-c", "sleep 5001 & exit 0"}, KeepChildren: true},
 		Unit{Name: "clears", Argv: []string{"sh", "-c", "sleep 5002 & exit 0"}},
 	)
 	began := func(unit string) int {
@@ -322,7 +322,7 @@ func TestUnitsRestartAsTheyAreTold(t *testing.T) {
 func TestExecPassesStreamsAndStatus(t *testing.T) {
 	t.Parallel()
 	r := newLab(t, 1)
-	for _, node := range []string{"n1", RoomName} {
+	for _, node := range []string{"n1", SupervisorName} {
 		cmd := r.Exec(t.Context(), node, "sh", "-c", "cat; echo err >&2; exit 7")
 		var errOut strings.Builder
 		cmd.Stdin, cmd.Stderr = strings.NewReader("in"), &errOut
@@ -423,7 +423,7 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			bmcs, err := sys.CgroupProcesses(filepath.Join(r.Cgroup(RoomName), "bmc"))
+			bmcs, err := sys.CgroupProcesses(filepath.Join(r.Cgroup(SupervisorName), "bmc"))
 			if _, missing := exec.LookPath(bmc.IPMISimProgram); missing == nil && (err != nil || len(bmcs) != 2) {
 				t.Errorf("the processes %v are BMCs of two nodes: %v", bmcs, err)
 			}
@@ -470,7 +470,7 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-func TestARoomComesBackWithItsData(t *testing.T) {
+func TestLabRestartsWithKeptData(t *testing.T) {
 	t.Parallel()
 	c := labConfig(t, 1)
 	for round := range 2 {

@@ -26,13 +26,13 @@ type Outside struct{ namespace *os.File }
 
 // AddOutside connects an [Outside] to the lab and gives the nodes a default route, also after a power cycle. A lab can
 // have one. The caller closes it.
-func (r *Room) AddOutside(ctx context.Context) (*Outside, error) {
+func (r *Lab) AddOutside(ctx context.Context) (*Outside, error) {
 	namespace, err := newNetworkNamespace()
 	if err != nil {
 		return nil, fmt.Errorf("create the outside: %w", err)
 	}
 	o := &Outside{namespace}
-	err = r.InNetwork(ctx, RoomName, func() error {
+	err = r.InNetwork(ctx, SupervisorName, func() error {
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name = outsidePort
 		veth := netlink.NewVeth(attrs)

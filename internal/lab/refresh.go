@@ -11,7 +11,7 @@ import (
 
 // RefreshRoot makes a running node see what was installed in its system since the node booted. Its overlays cache
 // lookups, including those of files that did not exist; a remount drops that cache.
-func (r *Room) RefreshRoot(ctx context.Context, node string) error {
+func (r *Lab) RefreshRoot(ctx context.Context, node string) error {
 	_, err := r.call(ctx, request{Op: "refresh", Node: node})
 	return err
 }

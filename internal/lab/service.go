@@ -17,22 +17,22 @@ import (
 // A service is a program that works for a lab in the host's namespaces, and so has the host's network. It is in the
 // lab's cgroup, so Down ends it.
 
-func (r *Room) serviceCgroup(name string) string {
-	return filepath.Join(r.cgroup, RoomName, name+".service")
+func (r *Lab) serviceCgroup(name string) string {
+	return filepath.Join(r.cgroup, SupervisorName, name+".service")
 }
 
 // ServiceLog is the file with a service's output.
-func (r *Room) ServiceLog(name string) string { return filepath.Join(r.SetupDir(), name+".log") }
+func (r *Lab) ServiceLog(name string) string { return filepath.Join(r.SetupDir(), name+".log") }
 
 // ServiceRunning reports whether a service has a process.
-func (r *Room) ServiceRuns(name string) bool {
+func (r *Lab) ServiceRunning(name string) bool {
 	pids, err := sys.CgroupProcesses(r.serviceCgroup(name))
 	return err == nil && len(pids) > 0
 }
 
 // StartService replaces the service of that name, and returns when the program has written a byte to its file
 // descriptor 3. Nothing restarts it.
-func (r *Room) StartService(ctx context.Context, name string, argv ...string) error {
+func (r *Lab) StartService(ctx context.Context, name string, argv ...string) error {
 	err := r.StopService(ctx, name)
 	if err == nil {
 		err = r.startService(ctx, name, argv)
@@ -44,7 +44,7 @@ func (r *Room) StartService(ctx context.Context, name string, argv ...string) er
 	return nil
 }
 
-func (r *Room) startService(ctx context.Context, name string, argv []string) error {
+func (r *Lab) startService(ctx context.Context, name string, argv []string) error {
 	if err := os.Mkdir(r.serviceCgroup(name), 0o755); err != nil {
 		return err
 	}
@@ -88,17 +88,17 @@ func ServiceReady() {
 }
 
 // StopService kills a service, if it runs.
-func (r *Room) StopService(ctx context.Context, name string) error {
+func (r *Lab) StopService(ctx context.Context, name string) error {
 	_, err := removeCgroup(ctx, r.serviceCgroup(name))
 	return err
 }
 
 // Binary is the lab's own copy of sauh.
-func (r *Room) Binary() string { return binaryPath(r.dir) }
+func (r *Lab) Binary() string { return binaryPath(r.dir) }
 
 // InNetwork calls f in the network namespace of a node, or of the lab itself for SupervisorName. The sockets that f
 // opens and the programs that it starts stay there.
-func (r *Room) InNetwork(ctx context.Context, node string, f func() error) error {
+func (r *Lab) InNetwork(ctx context.Context, node string, f func() error) error {
 	resp, files, err := call(ctx, r.dir, request{Op: "exec", Node: node})
 	defer sys.CloseAll(files)
 	if err == nil {

@@ -85,7 +85,7 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 		}
 	}
 	order("unit")
-	if err := r.SetBootScript(t.Context(), RoomName, "echo lab >>"+file); err != nil {
+	if err := r.SetBootScript(t.Context(), SupervisorName, "echo lab >>"+file); err != nil {
 		t.Fatal(err)
 	}
 	script := "sleep 4714 >/dev/null 2>&1 & echo node >>/srv/nas/order; echo broken; exit 3"
@@ -119,7 +119,7 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 	r.started = again.started
 }
 
-func TestUpWorksOnWhatARebootOfTheHostLeaves(t *testing.T) {
+func TestUpWorksAfterHostReboot(t *testing.T) {
 	t.Parallel()
 	c := labConfig(t, 1)
 	r := startLab(t, c)

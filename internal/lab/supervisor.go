@@ -83,7 +83,7 @@ func runSupervisor(dir string, ready *os.File) error {
 		wg.Go(func() { n.run(ctx) })
 	}
 	script := filepath.Join(setupPath(dir), bootScriptName)
-	if err := runBootScript(s.reaper, script, filepath.Join(s.cgroup, RoomName, sessionSlice), os.Stderr); err != nil {
+	if err := runBootScript(s.reaper, script, filepath.Join(s.cgroup, SupervisorName, sessionSlice), os.Stderr); err != nil {
 		s.log.Print(err)
 	}
 	if err := s.bootAll(ctx); err != nil {
@@ -255,8 +255,8 @@ func (s *supervisor) status() Status {
 
 // openNode returns the namespaces of a node or of the supervisor, followed by the cgroup for a program there.
 func (s *supervisor) openNode(ctx context.Context, name string) ([]*os.File, error) {
-	if name == RoomName {
-		return openInside(os.Getpid(), filepath.Join(s.cgroup, RoomName, sessionSlice))
+	if name == SupervisorName {
+		return openInside(os.Getpid(), filepath.Join(s.cgroup, SupervisorName, sessionSlice))
 	}
 	n, err := s.node(name)
 	if err != nil {

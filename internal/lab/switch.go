@@ -63,7 +63,7 @@ func (s *switches) setUp() error {
 			return err
 		}
 	}
-	return addAddress(string(Mgmt), RoomAddress)
+	return addAddress(string(Mgmt), SupervisorAddress)
 }
 
 // plug creates a node's two NICs, eth0 and eth1, in the network namespace of pid, and their switch ports.

@@ -108,7 +108,7 @@ func (u *units) shutdown(reboot bool) {
 			u.log.Printf("%s did not stop within %v", unit.Name, stopTimeout)
 		}
 	}
-	u.log.Printf("shutting down: %v", sys.EndMachine(reboot))
+	u.log.Printf("shutting down: %v", sys.ShutDownMachine(reboot))
 }
 
 // recordExit records the exit of a unit's main process, and reports whether the unit must be restarted.
@@ -132,7 +132,7 @@ func (u *units) watch(ctx context.Context, unit Unit, ended <-chan unix.WaitStat
 			u.log.Printf("%s exited: %s", unit.Name, describe(st))
 		}
 		again := u.recordExit(unit)
-		if !unit.KeepRest {
+		if !unit.KeepChildren {
 			if err := clearUnit(ctx, sys.Cgroup(unitCgroup(unit))); err != nil {
 				u.log.Printf("kill leftover processes of %s: %v", unit.Name, err)
 			}

@@ -27,7 +27,7 @@ const upTimeout = 60 * time.Second
 
 // Up creates a lab and returns when all its nodes have booted and started their units. It requires root, and returns
 // model.ErrExists if the lab exists. On failure, it leaves nothing behind. The lab outlives this process.
-func Up(ctx context.Context, c Config) (*Room, error) {
+func Up(ctx context.Context, c Config) (*Lab, error) {
 	c, err := c.complete()
 	if err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Room{name: c.Name, dir: c.Dir, cgroup: filepath.Join(root, cgroupName(c.Name))}
+	r := &Lab{name: c.Name, dir: c.Dir, cgroup: filepath.Join(root, cgroupName(c.Name))}
 	if exists(r.cgroup) {
 		return nil, model.Errorf(model.ErrExists, "lab %q already exists: inspect it with `sauh lab status --name %s` or remove it with `sauh lab down --name %s`", c.Name, c.Name, c.Name)
 	}
@@ -63,7 +63,7 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 // Restart is Up for a lab that [Open] cannot reach: it was never created, has crashed, or was stopped by a reboot of
 // the host. Its remaining processes are killed. An earlier lab of that name keeps its data, directory and number of
 // nodes.
-func Restart(ctx context.Context, c Config) (*Room, error) {
+func Restart(ctx context.Context, c Config) (*Lab, error) {
 	c, err := c.complete()
 	if err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func checkDir(dir string) (hadData bool, err error) {
 }
 
 // start creates the directories and the cgroup, and starts the supervisor.
-func (r *Room) start(ctx context.Context, c Config) error {
+func (r *Lab) start(ctx context.Context, c Config) error {
 	if err := sys.MakeCgroup(r.cgroup); errors.Is(err, fs.ErrExist) {
 		return model.Errorf(model.ErrExists, "lab %q already exists", c.Name)
 	} else if err != nil {
@@ -133,7 +133,7 @@ func (r *Room) start(ctx context.Context, c Config) error {
 	if err := r.prepareDir(c); err != nil {
 		return err
 	}
-	supervisor := filepath.Join(r.cgroup, RoomName, "supervisor")
+	supervisor := filepath.Join(r.cgroup, SupervisorName, "supervisor")
 	if err := os.MkdirAll(supervisor, 0o755); err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (r *Room) start(ctx context.Context, c Config) error {
 }
 
 // supervise starts the supervisor and waits until it is ready.
-func (r *Room) supervise(ctx context.Context, cgroup *os.File) error {
+func (r *Lab) supervise(ctx context.Context, cgroup *os.File) error {
 	logFile, err := os.OpenFile(logPath(r.dir), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
@@ -197,7 +197,7 @@ func waitReady(ctx context.Context, pipe *os.File, timeout time.Duration, exitMe
 	return errors.New(string(text))
 }
 
-func (r *Room) prepareDir(c Config) error {
+func (r *Lab) prepareDir(c Config) error {
 	// Write the configuration first, so that Down recognizes the directory even if a later step fails.
 	if err := writeJSON(configPath(r.dir), c); err != nil {
 		return err
@@ -231,7 +231,7 @@ type agentConfig struct {
 	Bridge  string `json:"bridge"`
 }
 
-func (r *Room) prepareNode(i int) error {
+func (r *Lab) prepareNode(i int) error {
 	dir := filepath.Join(nodesPath(r.dir), NodeName(i))
 	for _, d := range []string{"lib", "log", "log/ceph", "etc", "ceph"} {
 		if err := os.MkdirAll(filepath.Join(dir, d), 0o755); err != nil {

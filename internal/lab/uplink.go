@@ -26,7 +26,7 @@ type uplink struct {
 const uplinkFile = "lab-uplink.json"
 
 // setUplink configures the running nodes now and the others when they boot. nil removes the uplink.
-func (r *Room) setUplink(ctx context.Context, u *uplink) error {
+func (r *Lab) setUplink(ctx context.Context, u *uplink) error {
 	st, err := r.Status(ctx)
 	if err != nil {
 		return err
@@ -57,7 +57,7 @@ func (r *Room) setUplink(ctx context.Context, u *uplink) error {
 // applyUplink runs in a node and makes its default route and its name server match uplinkFile.
 func applyUplink() error {
 	var u uplink
-	route := &netlink.Route{Gw: net.ParseIP(RoomAddress)}
+	route := &netlink.Route{Gw: net.ParseIP(SupervisorAddress)}
 	text, err := os.ReadFile(filepath.Join("/etc/sauh", uplinkFile))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

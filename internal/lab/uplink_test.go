@@ -33,7 +33,7 @@ func servePeerAddress(t *testing.T, l net.Listener) string {
 }
 
 // seenAs returns the address that a servePeerAddress server sees, or "" if the node cannot reach it.
-func seenAs(t *testing.T, r *Room, node, address string) (peer string) {
+func seenAs(t *testing.T, r *Lab, node, address string) (peer string) {
 	t.Helper()
 	testutil.Must(t, r.InNetwork(t.Context(), node, func() error {
 		if c, err := net.DialTimeout("tcp4", address, 2*time.Second); err == nil {
@@ -68,7 +68,7 @@ func TestNodesReachTheOutsideOnlyOnceItIsAdded(t *testing.T) {
 }
 
 // A namespace without any connection plays the host, so that nothing leaves the test.
-func TestTheWayOutLeadsToTheHostsNetworkButNotItsLoopback(t *testing.T) {
+func TestUplinkReachesHostNetworkButNotLoopback(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("slirp4netns"); err != nil {
 		t.Skip("needs slirp4netns")
@@ -104,7 +104,7 @@ func TestTheWayOutLeadsToTheHostsNetworkButNotItsLoopback(t *testing.T) {
 		return err
 	})
 	testutil.Must(t, r.SetInternet(t.Context(), false))
-	if r.ServiceRuns(internetService) || seenAs(t, r, "n1", hostAddress+":"+port) != "" {
+	if r.ServiceRunning(internetService) || seenAs(t, r, "n1", hostAddress+":"+port) != "" {
 		t.Error("the way out is still open")
 	}
 	if got := sh(t, r, "n1", "ip route show default; cat /etc/resolv.conf || true"); got != resolver {

@@ -200,7 +200,7 @@ func (a *agent) unguard(id model.VMID, done func()) {
 
 // releaseLater repeats the release of an exited guest's group, which the guard refuses without a lease.
 func (a *agent) releaseLater(id model.VMID) {
-	a.s.after(a.s.haParams.Unable, &a.node.agentProc, func() {
+	a.s.after(a.s.haParams.NoQuorumPoll, &a.node.agentProc, func() {
 		switch cg := a.node.group(id.String()); {
 		case cg == nil || cg.mark == nil || cg.q != nil:
 		case !a.valid() || a.proc(id) != nil || !a.lock(id, "HA: unprotect"):
@@ -420,7 +420,7 @@ func (a *agent) recordLive(rec record) {
 	if a.s.mut == mutArrivalBackdated {
 		at -= 4 * time.Second
 	}
-	a.observer.Note(name, live, rec.mod, at)
+	a.observer.Record(name, live, rec.mod, at)
 }
 
 // get reads a key linearizably.

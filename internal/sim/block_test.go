@@ -22,8 +22,8 @@ func onCeph(seed uint64, cannotBlock bool, f Fault) *sim {
 func TestTwoMinutesWithoutAnyNetworkResetOnlyNodesThatCannotBlock(t *testing.T) {
 	outage := Fault{At: time.Minute, Kind: faultWhole, For: 2 * time.Minute}
 	for seed := range uint64(20) {
-		if s := onCeph(seed, false, outage); s.violation != nil || s.result.Resets+s.result.Cuts > 0 {
-			t.Errorf("seed %d: %d resets, %d nodes fenced, violation %v", seed, s.result.Resets, s.result.Cuts, s.violation)
+		if s := onCeph(seed, false, outage); s.violation != nil || s.result.Resets+s.result.Fencings > 0 {
+			t.Errorf("seed %d: %d resets, %d nodes fenced, violation %v", seed, s.result.Resets, s.result.Fencings, s.violation)
 		}
 		if s := onCeph(seed, true, outage); s.violation != nil || s.result.Resets == 0 {
 			t.Errorf("seed %d without the block: %d resets, violation %v", seed, s.result.Resets, s.violation)
@@ -38,7 +38,7 @@ func TestTheWritesOfAnIsolatedOwnerAreHeldBackWithoutAReset(t *testing.T) {
 		if s.violation != nil || s.result.Resets > 0 {
 			t.Errorf("seed %d: %d resets, violation %v", seed, s.result.Resets, s.violation)
 		}
-		held, fenced = held+s.heldWrites, fenced+s.result.Cuts
+		held, fenced = held+s.heldWrites, fenced+s.result.Fencings
 	}
 	if held == 0 || fenced == 0 {
 		t.Errorf("%d writes were held back and %d nodes fenced, so the test shows nothing", held, fenced)

@@ -27,7 +27,7 @@ func (b *bmc) off(now time.Duration) {
 func (b *bmc) on(time.Duration) { b.power, b.offSince = true, 0 }
 
 // queryPower asks a BMC for its node's power state.
-func (a *agent) queryPower(act ha.AskFence, done func(int64, error)) {
+func (a *agent) queryPower(act ha.QueryPower, done func(int64, error)) {
 	s, n := a.s, a.s.nodeNamed(act.Node)
 	if s.mut == mutBMCErrorIsOff && n.bmc.unresponsive {
 		s.after(time.Second, &a.node.agentProc, func() {
@@ -53,9 +53,9 @@ func (a *agent) queryPower(act ha.AskFence, done func(int64, error)) {
 }
 
 // triggerFence powers the node off or blocklists it.
-func (a *agent) triggerFence(act ha.Shoot, done func(int64, error)) {
+func (a *agent) triggerFence(act ha.TriggerFence, done func(int64, error)) {
 	s, n := a.s, a.s.nodeNamed(act.Node)
-	s.result.Shots++
+	s.result.FenceTriggers++
 	if act.Blocklist {
 		a.blocklist(act, n, done)
 		return
@@ -74,7 +74,7 @@ func (a *agent) triggerFence(act ha.Shoot, done func(int64, error)) {
 }
 
 // blocklist makes every RBD storage refuse the node's open images.
-func (a *agent) blocklist(act ha.Shoot, n *node, done func(int64, error)) {
+func (a *agent) blocklist(act ha.TriggerFence, n *node, done func(int64, error)) {
 	s := a.s
 	confirm := func() {
 		a.stepManager(ha.FenceResult{Action: act, Guests: a.blocklistedGuests(n)})

@@ -151,7 +151,7 @@ func (c *checks) leased(n *node) bool {
 // fenced checks that a fenced node can no longer write, and had stopped renewing.
 func (c *checks) fenced(n *node, was, live model.Live) {
 	s := c.s
-	s.result.Cuts++
+	s.result.Fencings++
 	if s.scenario != nil && !was.Left {
 		s.scenario.fenced[n.name] = true
 	}

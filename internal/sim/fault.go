@@ -516,9 +516,9 @@ func (s *sim) faultGuest(f *Fault, r *rng) func() {
 	case faultUserCommand:
 		s.userCommands(f, g, r)
 	case faultPanic:
-		g.injectFault(ha.SickPanicked, 50*time.Millisecond)
+		g.injectFault(ha.FaultPanicked, 50*time.Millisecond)
 	case faultGuestAgentHangs:
-		g.injectFault(ha.SickSilent, r.between(time.Second, 10*time.Second))
+		g.injectFault(ha.FaultUnresponsive, r.between(time.Second, 10*time.Second))
 	case faultStartFails:
 		g.failStarts += 1 + r.n(3)
 	case faultMoveFails:

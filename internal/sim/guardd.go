@@ -200,7 +200,7 @@ func (g *guardDaemon) answerFences() {
 // readMarkers reads the fence markers of frozen groups. A marker's path is the name of its storage.
 func (g *guardDaemon) readMarkers() {
 	n := g.n
-	paths := g.state.Pills()
+	paths := g.state.FenceMarkers()
 	for _, path := range paths {
 		last, read := g.lastMarkerRead[path]
 		if read && n.s.now-last < markerInterval {
@@ -214,7 +214,7 @@ func (g *guardDaemon) readMarkers() {
 		if epoch, ok := st.markers[n.i]; ok && n.s.mut != mutMarkerIgnored {
 			n.s.after(time.Millisecond, &n.guardProc, func() {
 				if n.guard == g {
-					_ = g.step(lease.PillRead{Epoch: epoch})
+					_ = g.step(lease.FenceMarkerRead{Epoch: epoch})
 				}
 			})
 		}

@@ -143,7 +143,7 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 	switch act := act.(type) {
 	case ha.TakeManager:
 		a.transact(act.Compares(), done, op{model.ManagerKey, act.Manager})
-	case ha.Cut:
+	case ha.FenceNode:
 		if a.s.mut == mutFenceUncompared {
 			act.LiveRevision = anyRevision
 		}
@@ -151,7 +151,7 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 			act.NewLive.Epoch--
 		}
 		a.transact(act.Compares(), done, op{model.LivePrefix + act.Node, act.NewLive})
-	case ha.Move:
+	case ha.Recover:
 		a.moveFile(act, done)
 	case ha.ClearIntent:
 		a.transact(act.Compares(), done, op{model.IntentPrefix + act.VMID.String(), nil})
@@ -159,11 +159,11 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 		a.setStatus(act, done)
 	case ha.DropCommand:
 		a.transact(act.Compares(), done, op{act.Compares()[0].Key, nil})
-	case ha.NoteHistory:
+	case ha.WriteHistory:
 		a.transact(act.Compares(), done, op{model.HAHistoryPrefix + act.Node, act.History})
-	case ha.AskFence:
+	case ha.QueryPower:
 		a.queryPower(act, done)
-	case ha.Shoot:
+	case ha.TriggerFence:
 		a.triggerFence(act, done)
 	default:
 		panic("sim: unsupported manager action " + act.Key())
@@ -190,7 +190,7 @@ func (a *agent) setStatus(act ha.SetStatus, done func(int64, error)) {
 	a.transact(act.Compares(), done, ops...)
 }
 
-func (a *agent) moveFile(act ha.Move, done func(int64, error)) {
+func (a *agent) moveFile(act ha.Recover, done func(int64, error)) {
 	from := a.s.fileKey(act.From, act.VMID)
 	a.get(from, func(rep reply) {
 		conf, ok := rep.rec.val.(*guestConf)
@@ -388,7 +388,7 @@ func (a *agent) doStart(act ha.Start, done func(int64, error)) {
 		done(0, nil)
 		return
 	}
-	a.startGuest(startRequest{id: act.VMID, haOnly: true, markers: act.Pills}, func(err error) { done(0, err) })
+	a.startGuest(startRequest{id: act.VMID, haOnly: true, markers: act.FenceMarkers}, func(err error) { done(0, err) })
 }
 
 func (a *agent) doStop(act ha.Stop, done func(int64, error)) {

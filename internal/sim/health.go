@@ -85,15 +85,15 @@ func (a *agent) publishHealth() {
 }
 
 // resetOn returns the faults on which a guest is reset. Only VMs with even IDs have any.
-func (g *guest) resetOn() []ha.Sickness {
+func (g *guest) resetOn() []ha.GuestFault {
 	if g.id%2 == 0 && !g.isContainer() {
-		return []ha.Sickness{ha.SickPanicked, ha.SickSilent}
+		return []ha.GuestFault{ha.FaultPanicked, ha.FaultUnresponsive}
 	}
 	return nil
 }
 
 // injectFault makes a running guest panic, or its guest agent hang. The node's agent notices after a delay.
-func (g *guest) injectFault(with ha.Sickness, in time.Duration) {
+func (g *guest) injectFault(with ha.GuestFault, in time.Duration) {
 	s := g.s
 	for _, q := range g.qemus {
 		if q.state != "running" {

@@ -61,9 +61,9 @@ func (s *sim) userShutsDown(f *Fault, n *node, r *rng) {
 	if a == nil || !n.agentProc.runs() || !a.ha.running || a.shutdown != nil {
 		return
 	}
-	how, boots := ha.EndsReboot, n.boots
+	how, boots := ha.NodeReboot, n.boots
 	if r.chance(50) {
-		how = ha.EndsShutdown
+		how = ha.NodeShutdown
 	}
 	over := min(s.now+max(f.For, minShutdownTime), max(s.plan.Over, s.now))
 	n.allowMoves(over)
@@ -89,7 +89,7 @@ func (s *sim) userShutsDown(f *Fault, n *node, r *rng) {
 		case n.boots != boots:
 		case n.agent != nil && n.agent.shutdown != nil:
 			n.reset("manual reset")
-		case !n.machine.up && how == ha.EndsShutdown && !power:
+		case !n.machine.up && how == ha.NodeShutdown && !power:
 			n.keepOff(stayOff && r.chance(30))
 		}
 		if !n.machine.up && !n.bmc.power {
@@ -100,7 +100,7 @@ func (s *sim) userShutsDown(f *Fault, n *node, r *rng) {
 
 // lastShutdown is a node's last graceful shutdown and its boot.
 type lastShutdown struct {
-	how  ha.NodeEnd
+	how  ha.ShutdownKind
 	boot string
 	left time.Duration // when it set Left
 }
@@ -138,7 +138,7 @@ func (s *sim) fenceExemption(n *node, was model.Live) string {
 		return ""
 	case s.freezes(n.lastShutdown.how):
 		return "its guests are waiting for it"
-	case n.lastShutdown.how == ha.EndsReboot && s.now-n.lastShutdown.left < s.haParams.RebootPatience*99/100:
+	case n.lastShutdown.how == ha.NodeReboot && s.now-n.lastShutdown.left < s.haParams.RebootTimeout*99/100:
 		return "it has only just started rebooting"
 	}
 	return ""

@@ -17,13 +17,13 @@ type Summary struct {
 	Hours    float64      `json:"simulated_hours"`
 	// HoursPerSecond is simulated time per second of the wall clock.
 	HoursPerSecond float64 `json:"simulated_hours_per_second"`
-	LivesPerSecond float64 `json:"lives_per_second"`
+	RunsPerSecond  float64 `json:"lives_per_second"`
 	Seconds        float64 `json:"seconds"`
 	Events         int     `json:"events"`
-	Cuts           int     `json:"cuts"`
+	Fencings       int     `json:"cuts"`
 	Moves          int     `json:"moves"`
 	Resets         int     `json:"resets"`
-	Shots          int     `json:"shots"`
+	FenceTriggers  int     `json:"shots"`
 	LateWrites     int     `json:"late_writes"`
 }
 
@@ -38,7 +38,7 @@ type Many struct {
 }
 
 // Simulate executes the runs concurrently, and returns when all are done or ctx is. Failed runs are sorted by seed.
-func (m Many) Live(ctx context.Context) Summary {
+func (m Many) Simulate(ctx context.Context) Summary {
 	// A run creates 10 MB of garbage with a live heap of 1 MB, so collecting rarely costs little memory.
 	defer debug.SetGCPercent(debug.SetGCPercent(800))
 	sum := Summary{First: m.First, Injected: map[Kind]int{}}
@@ -68,7 +68,7 @@ feed:
 	wg.Wait()
 	sum.Seconds = m.Now().Sub(began).Seconds()
 	if sum.Seconds > 0 {
-		sum.HoursPerSecond, sum.LivesPerSecond = sum.Hours/sum.Seconds, float64(sum.Seeds)/sum.Seconds
+		sum.HoursPerSecond, sum.RunsPerSecond = sum.Hours/sum.Seconds, float64(sum.Seeds)/sum.Seconds
 	}
 	return sum
 }
@@ -81,10 +81,10 @@ func (s *Summary) add(r Result) {
 	}
 	s.Hours += r.Length.Hours()
 	s.Events += r.Events
-	s.Cuts += r.Cuts
+	s.Fencings += r.Fencings
 	s.Moves += r.Moves
 	s.Resets += r.Resets
-	s.Shots += r.Shots
+	s.FenceTriggers += r.FenceTriggers
 	s.LateWrites += r.LateWrites
 	if r.Violation != nil {
 		i := len(s.Broken)
@@ -129,7 +129,7 @@ func Find(ctx context.Context, m Mutation, seeds, workers int) (Result, bool) {
 	}
 	const batch = 64
 	for first := 0; first < seeds && ctx.Err() == nil; first += batch {
-		sum := Many{First: uint64(first), Seeds: min(batch, seeds-first), Workers: workers, Mutation: m.Name, Now: time.Now}.Live(ctx)
+		sum := Many{First: uint64(first), Seeds: min(batch, seeds-first), Workers: workers, Mutation: m.Name, Now: time.Now}.Simulate(ctx)
 		if len(sum.Broken) > 0 {
 			return sum.Broken[0], true
 		}

@@ -151,7 +151,7 @@ func (w *moveWatch) ask() {
 		return
 	}
 	w.asking = true
-	w.a.fate(w.id, w.record, func(f migrate.Fate, err error) {
+	w.a.fate(w.id, w.record, func(f migrate.Outcome, err error) {
 		w.asking = false
 		switch {
 		case w.over:
@@ -162,7 +162,7 @@ func (w *moveWatch) ask() {
 		case err == nil:
 			w.noQuorum = 0
 			if f != migrate.Pending {
-				w.notify(migrate.Decided{Fate: f})
+				w.notify(migrate.Decided{Outcome: f})
 			}
 		}
 	})
@@ -213,7 +213,7 @@ func (st *store) deletion(key string, after int64) int64 {
 }
 
 // fate determines the intent's outcome for the record's side of the migration.
-func (a *agent) fate(id model.VMID, n migrationRecord, done func(migrate.Fate, error)) {
+func (a *agent) fate(id model.VMID, n migrationRecord, done func(migrate.Outcome, error)) {
 	a.readMigrationState(id, n, func(h migrationState, err error) {
 		switch {
 		case err != nil:
@@ -292,7 +292,7 @@ func (st *resolver) once() {
 			st.a.s.trace(st.a.node, "reconcile vm:%s as %s: %s: %s", st.id, st.record.role, d.Step, d.Reason)
 		}
 		st.do(d.Step, rev, func(err error) {
-			if err == nil && d.Step != migrate.StepWait && d.Step != migrate.StepCancel && d.Step != migrate.StepBreak {
+			if err == nil && d.Step != migrate.StepWait && d.Step != migrate.StepCancel && d.Step != migrate.StepYank {
 				st.pause = minResolveDelay
 				st.a.s.after(0, &st.a.node.agentProc, st.once)
 				return
@@ -357,7 +357,7 @@ func (st *resolver) ask(f migrate.Facts, rev int64, done func(migrate.Facts, int
 			st.a.destroy(q, func() { done(f, rev, nil) })
 			return
 		}
-		f.QEMU, f.Migration, f.Silent = state, mig, !ok
+		f.QEMU, f.Migration, f.Unresponsive = state, mig, !ok
 		done(f, rev, nil)
 	})
 }
@@ -365,7 +365,7 @@ func (st *resolver) ask(f migrate.Facts, rev int64, done func(migrate.Facts, int
 func (st *resolver) do(step migrate.Step, rev int64, done func(error)) {
 	a := st.a
 	switch step {
-	case migrate.StepRelease:
+	case migrate.StepAbort:
 		a.release(st.id, rev, func(err error) {
 			if errors.Is(err, model.ErrConflict) {
 				err = nil // another party decided first; resolve again
@@ -374,7 +374,7 @@ func (st *resolver) do(step migrate.Step, rev int64, done func(error)) {
 		})
 	case migrate.StepCommit:
 		st.commit.once(done)
-	case migrate.StepCancel, migrate.StepBreak:
+	case migrate.StepCancel, migrate.StepYank:
 		a.command(st.q, qmpTimeout, st.q.cancel, func(bool) { done(nil) })
 	case migrate.StepResume:
 		q, went := st.q, false

@@ -80,7 +80,7 @@ func (r *sourceRun) poll() {
 	}, func(ok bool) {
 		if !ok {
 			if !q.proc.up {
-				r.feed(migrate.Gone{})
+				r.feed(migrate.Exited{})
 			}
 			r.feed(migrate.Tick{})
 			return
@@ -117,12 +117,12 @@ func (r *sourceRun) execute(act migrate.Action, done func(migrate.Event)) {
 			}
 			result(nil)
 		})
-	case migrate.Brake:
+	case migrate.SlowCopy:
 		q := r.q
 		a.command(q, qmpTimeout, func() { q.brake = true }, func(bool) { done(nil) })
 	case migrate.Remove:
 		a.destroy(r.q, func() { done(migrate.Done{}) })
-	case migrate.Settle:
+	case migrate.Reconcile:
 		r.resolve(done)
 	default:
 		done(nil)
@@ -235,7 +235,7 @@ func (r *sourceRun) resolve(done func(migrate.Event)) {
 	r.watch = nil
 	st := &resolver{a: a, id: r.id, record: r.record, q: r.q}
 	st.done = func(v migrate.Verdict) {
-		end := func() { done(migrate.Settled{Verdict: v}) }
+		end := func() { done(migrate.Reconciled{Verdict: v}) }
 		if v == migrate.VerdictMoved {
 			end()
 			return
@@ -334,7 +334,7 @@ func (t *targetRun) poll() {
 		case ok:
 			t.feed(st)
 		case !q.proc.up:
-			t.feed(migrate.Gone{})
+			t.feed(migrate.Exited{})
 		}
 		t.feed(migrate.Tick{})
 	})
@@ -357,14 +357,14 @@ func (t *targetRun) execute(act migrate.Action, done func(migrate.Event)) {
 			q := t.q
 			a.command(q, qmpTimeout, func() { q.cont() }, func(bool) {})
 		}
-		t.decide(true, minResolveDelay, func() bool { return !t.q.proc.up }, func(f migrate.Fate) { done(migrate.Decided{Fate: f}) })
+		t.decide(true, minResolveDelay, func() bool { return !t.q.proc.up }, func(f migrate.Outcome) { done(migrate.Decided{Outcome: f}) })
 	case migrate.Continue:
 		t.proceed(done)
-	case migrate.Settle:
+	case migrate.Reconcile:
 		t.watch.stop()
 		t.watch = nil
 		st := &resolver{a: a, id: t.id, record: t.record, q: t.q, giveUp: true, commit: &t.committer}
-		st.done = func(v migrate.Verdict) { done(migrate.Settled{Verdict: v}) }
+		st.done = func(v migrate.Verdict) { done(migrate.Reconciled{Verdict: v}) }
 		st.run()
 	default:
 		done(nil)
@@ -552,14 +552,14 @@ func (c *committer) try(local bool, done func(error)) {
 }
 
 // decide repeats the transaction until the guest's owner is known.
-func (c *committer) decide(local bool, pause time.Duration, gone func() bool, done func(migrate.Fate)) {
+func (c *committer) decide(local bool, pause time.Duration, gone func() bool, done func(migrate.Outcome)) {
 	a := c.a
 	c.try(local, func(err error) {
 		if err == nil {
 			done(migrate.Mine)
 			return
 		}
-		a.fate(c.id, c.record, func(f migrate.Fate, ferr error) {
+		a.fate(c.id, c.record, func(f migrate.Outcome, ferr error) {
 			switch {
 			case a.s.mut == mutCommitUnknownIsMine && errors.Is(err, model.ErrNoQuorum):
 				done(migrate.Mine)

@@ -36,7 +36,7 @@ type qemu struct {
 	guarded  bool                // the agent's record that the guard has it
 	waits    bool                // the agent's record that it is waiting for a migration
 	protect  bool                // it was started under the guard
-	fault    ha.Sickness         // as detected by its node's agent
+	fault    ha.GuestFault       // as detected by its node's agent
 	epoch    uint64
 
 	waitsForDaemon bool // a thread of a frozen container waits in the kernel, so it does not count as frozen

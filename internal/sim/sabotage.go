@@ -46,11 +46,11 @@ func (s *sim) sabotage(f *Fault, r *rng) (undo func()) {
 	g := s.guests[f.Guest%len(s.guests)]
 	owner, target := s.owner(g), s.nodes[r.n(len(s.nodes))]
 	actions := []ha.Action{
-		ha.Cut{},
-		ha.Move{},
+		ha.FenceNode{},
+		ha.Recover{},
 		ha.SetStatus{},
 		ha.TakeManager{},
-		ha.NoteHistory{},
+		ha.WriteHistory{},
 		ha.Stop{},
 		ha.Handover{},
 		ha.Migrate{},

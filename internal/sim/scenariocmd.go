@@ -35,9 +35,9 @@ func (s *sim) command(text string) error {
 	case "network":
 		s.network(n, len(w) > 2 && w[2] == "on")
 	case "reboot":
-		n.shutDown(ha.EndsReboot)
+		n.shutDown(ha.NodeReboot)
 	case "shutdown":
-		n.shutDown(ha.EndsShutdown)
+		n.shutDown(ha.NodeShutdown)
 	case "restart-lrm":
 		n.killAgent()
 		s.after(2*time.Second, &n.machine, n.startAgent)

@@ -19,7 +19,7 @@ const (
 // shutdown is a node's graceful shutdown, with the same steps as in internal/agent. It dies with its agent.
 type shutdown struct {
 	a        *agent
-	how      ha.NodeEnd
+	how      ha.ShutdownKind
 	rev      int64 // the revision of the announcement
 	isolated bool  // the announcement failed for lack of quorum
 	begun    map[model.VMID]bool
@@ -28,11 +28,11 @@ type shutdown struct {
 
 // shutDown shuts down or reboots a node gracefully: it announces that, waits for its guests to move or stop, sets Left
 // and powers off.
-func (n *node) shutDown(how ha.NodeEnd) {
+func (n *node) shutDown(how ha.ShutdownKind) {
 	a := n.agent
 	if a == nil || !n.agentProc.runs() {
 		n.die("powered off")
-		if how == ha.EndsReboot {
+		if how == ha.NodeReboot {
 			n.bootLater()
 		}
 		return
@@ -49,7 +49,7 @@ func (e *shutdown) in(d time.Duration, do func()) { e.a.s.after(d, &e.a.node.age
 func (e *shutdown) announce() {
 	a, n := e.a, e.a.node
 	key := model.HANodePrefix + n.name
-	a.txn([]cond{{key, n.cache[key].mod}}, []op{{key, ha.NodeMode{Ends: e.how, BootID: a.bootID()}}}, func(rep reply) {
+	a.txn([]cond{{key, n.cache[key].mod}}, []op{{key, ha.NodeMode{Shutdown: e.how, BootID: a.bootID()}}}, func(rep reply) {
 		switch {
 		case rep.err == nil:
 			e.rev = rep.rev
@@ -133,7 +133,7 @@ func (e *shutdown) down() {
 	}
 	n.s.after(wait, &n.machine, func() {
 		n.powerOff("clean shutdown")
-		if e.how == ha.EndsReboot {
+		if e.how == ha.NodeReboot {
 			n.bootLater()
 		}
 	})
@@ -179,18 +179,18 @@ func (s *sim) shutdownPolicy() ha.ShutdownPolicy {
 // awaited reports whether, by the records, a node has shut down gracefully and its guests wait for it.
 func (s *sim) awaited(n *node, live model.Live) bool {
 	mode, _ := s.store.data[model.HANodePrefix+n.name].val.(ha.NodeMode)
-	return live.Left && mode.BootID == live.BootID && s.freezes(mode.Ends)
+	return live.Left && mode.BootID == live.BootID && s.freezes(mode.Shutdown)
 }
 
 // freezes reports whether guests wait for their node during this kind of shutdown.
-func (s *sim) freezes(how ha.NodeEnd) bool {
+func (s *sim) freezes(how ha.ShutdownKind) bool {
 	switch s.shutdownPolicy() {
 	case ha.ShutdownFreeze:
 		return how != ""
 	case ha.ShutdownFailover, ha.ShutdownMigrate:
-		return how == ha.EndsRestart
+		return how == ha.AgentRestart
 	default:
-		return how != "" && how != ha.EndsShutdown
+		return how != "" && how != ha.NodeShutdown
 	}
 }
 
@@ -198,7 +198,7 @@ func (s *sim) freezes(how ha.NodeEnd) bool {
 // lease expires.
 func (a *agent) excuses(r *nodeRecord) bool {
 	m := r.mode
-	return m.Ends != "" && m.BootID == r.live.BootID && !r.live.Left && !r.live.Fenced && a.s.freezes(m.Ends) &&
+	return m.Shutdown != "" && m.BootID == r.live.BootID && !r.live.Left && !r.live.Fenced && a.s.freezes(m.Shutdown) &&
 		!a.observer.MayTake(r.name, a.node.local()).May
 }
 
@@ -206,7 +206,7 @@ func (a *agent) excuses(r *nodeRecord) bool {
 func (a *agent) excusesNow() bool {
 	for i := range a.view.nodes {
 		r := &a.view.nodes[i]
-		silence, known := a.observer.Silence(r.name, a.node.local())
+		silence, known := a.observer.SinceRenewal(r.name, a.node.local())
 		if !known || r.name == a.node.name || silence < a.s.params.SuspectAfter() || !a.excuses(r) {
 			continue
 		}

@@ -42,15 +42,15 @@ type Result struct {
 	Violation *Violation `json:"violation,omitempty"`
 	Plan      Plan       `json:"plan"`
 	// Placement is the cluster's placement rule, or "".
-	Placement string        `json:"placement,omitempty"`
-	Injected  map[Kind]int  `json:"injected,omitempty"`
-	Length    time.Duration `json:"length_ns"`
-	Events    int           `json:"events"`
-	Commits   int64         `json:"commits"`
-	Cuts      int           `json:"cuts"`
-	Moves     int           `json:"moves"`
-	Resets    int           `json:"resets"`
-	Shots     int           `json:"shots"`
+	Placement     string        `json:"placement,omitempty"`
+	Injected      map[Kind]int  `json:"injected,omitempty"`
+	Length        time.Duration `json:"length_ns"`
+	Events        int           `json:"events"`
+	Commits       int64         `json:"commits"`
+	Fencings      int           `json:"cuts"`
+	Moves         int           `json:"moves"`
+	Resets        int           `json:"resets"`
+	FenceTriggers int           `json:"shots"`
 	// LateWrites counts the writes that arrived after their process was frozen or dead.
 	LateWrites   int `json:"late_writes"`
 	ManagerSteps int `json:"manager_steps"`
@@ -177,9 +177,9 @@ func (s *sim) makeNodes(r *rng) {
 			n.spec.storages = append(n.spec.storages, st.name)
 		}
 		if s.fencing {
-			n.bmc.methods = []ha.FenceMethod{{Name: "ipmi", Rehearsed: true}}
+			n.bmc.methods = []ha.FenceMethod{{Name: "ipmi", Usable: true}}
 			if len(s.storages) > 1 {
-				n.bmc.methods = append(n.bmc.methods, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+				n.bmc.methods = append(n.bmc.methods, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 			}
 		}
 	}
@@ -398,6 +398,6 @@ func (g *guest) noLive() string {
 // and a run lasts ten minutes.
 func haParams() ha.Params {
 	p := ha.DefaultParams()
-	p.LockPatience = 30 * time.Second
+	p.LockTimeout = 30 * time.Second
 	return p
 }

@@ -21,7 +21,7 @@ import (
 // runCount is the number of simulation runs in a unit test; `make test-full AREA=sim` does 10,000.
 const runCount = 300
 
-func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {
+func TestRunWithoutFaultsViolatesNothing(t *testing.T) {
 	for seed := range uint64(40) {
 		r := Run(Options{Seed: seed, Given: true})
 		if r.Violation != nil {
@@ -30,13 +30,13 @@ func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {
 		if r.Placement != "" {
 			r.Moves = 0 // the rule may require some moves
 		}
-		if r.Cuts+r.Moves+r.Resets > 0 {
-			t.Errorf("seed %d: %d fences, %d recoveries, %d resets in a run without faults", seed, r.Cuts, r.Moves, r.Resets)
+		if r.Fencings+r.Moves+r.Resets > 0 {
+			t.Errorf("seed %d: %d fences, %d recoveries, %d resets in a run without faults", seed, r.Fencings, r.Moves, r.Resets)
 		}
 	}
 }
 
-func TestALifeIsTheSameEachTime(t *testing.T) {
+func TestRunIsDeterministic(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	for seed := range uint64(20) {
 		var a, b bytes.Buffer
@@ -61,11 +61,11 @@ func TestTracingChangesNothing(t *testing.T) {
 
 func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
-	sum := Many{Seeds: runCount, Workers: 2, Now: time.Now}.Live(t.Context())
+	sum := Many{Seeds: runCount, Workers: 2, Now: time.Now}.Simulate(t.Context())
 	for _, r := range sum.Broken {
 		t.Errorf("seed %d: %s\n  sauh sim --seed %d --trace", r.Seed, r.Violation, r.Seed)
 	}
-	if sum.Cuts == 0 || sum.Resets == 0 || sum.LateWrites == 0 || sum.Moves == 0 {
+	if sum.Fencings == 0 || sum.Resets == 0 || sum.LateWrites == 0 || sum.Moves == 0 {
 		t.Errorf("the faults do nothing: %+v", sum)
 	}
 	if sum.Injected[faultActionFails] == 0 {
@@ -80,8 +80,8 @@ func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 
 // The workers are the simulator's only concurrency, so this is its one test that also runs with the race detector.
 func TestWorkersDoNotChangeTheResult(t *testing.T) {
-	one := Many{Seeds: 6, Workers: 1, Now: time.Now}.Live(t.Context())
-	three := Many{Seeds: 6, Workers: 3, Now: time.Now}.Live(t.Context())
+	one := Many{Seeds: 6, Workers: 1, Now: time.Now}.Simulate(t.Context())
+	three := Many{Seeds: 6, Workers: 3, Now: time.Now}.Simulate(t.Context())
 	if diff := cmp.Diff(one.Injected, three.Injected); diff != "" || len(one.Injected) == 0 || one.Moves != three.Moves {
 		t.Errorf("%d migrations with one worker, %d with three; faults (-one +three):\n%s", one.Moves, three.Moves, diff)
 	}
@@ -122,9 +122,9 @@ func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
 	}
 }
 
-func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
+func TestGracefulShutdownUnderEachPolicy(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
-	left := map[ha.ShutdownPolicy]map[ha.NodeEnd]bool{}
+	left := map[ha.ShutdownPolicy]map[ha.ShutdownKind]bool{}
 	for seed := range uint64(200) {
 		s := newSim(Options{Seed: seed})
 		if !s.plans(faultShutdown) {
@@ -135,13 +135,13 @@ func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
 		for _, n := range s.nodes {
 			if n.lastShutdown.left > 0 {
 				if left[policy] == nil {
-					left[policy] = map[ha.NodeEnd]bool{}
+					left[policy] = map[ha.ShutdownKind]bool{}
 				}
 				left[policy][n.lastShutdown.how] = true
 			}
 		}
 	}
-	want := map[ha.NodeEnd]bool{ha.EndsReboot: true, ha.EndsShutdown: true}
+	want := map[ha.ShutdownKind]bool{ha.NodeReboot: true, ha.NodeShutdown: true}
 	for _, p := range []ha.ShutdownPolicy{ha.ShutdownConditional, ha.ShutdownFreeze, ha.ShutdownFailover, ha.ShutdownMigrate} {
 		if diff := cmp.Diff(want, left[p]); diff != "" {
 			t.Errorf("policy %s, shutdowns after which a node left cleanly (-want +got):\n%s", p, diff)
@@ -215,7 +215,7 @@ func TestTheReferencesScenariosAgree(t *testing.T) {
 	}
 }
 
-func TestAScenarioThatEndsOtherwiseIsToldApart(t *testing.T) {
+func TestDifferentOutcomeIsReported(t *testing.T) {
 	sc := scenarios(t)[0]
 	for sid, f := range sc.Outcome.Final {
 		f.Node = "node9"
@@ -226,7 +226,7 @@ func TestAScenarioThatEndsOtherwiseIsToldApart(t *testing.T) {
 	}
 }
 
-func TestACommandThatIsNotKnownIsADifference(t *testing.T) {
+func TestUnknownCommandIsReported(t *testing.T) {
 	sc := scenarios(t)[0]
 	sc.Outcome.Commands = append(sc.Outcome.Commands, [2]any{130.0, "service vm:101 dance"})
 	v := RunScenario(&sc, nil)
@@ -264,7 +264,7 @@ func TestAnExceptionThatBreaksARuleFails(t *testing.T) {
 	}
 }
 
-func TestAnExceptionThatDiffersInMoreOrInLessFails(t *testing.T) {
+func TestExceptionMustMatchExactly(t *testing.T) {
 	for _, sc := range exceptions(t) {
 		more := sc
 		more.Outcome.Commands = append(slices.Clone(sc.Outcome.Commands), [2]any{130.0, "service vm:101 dance"})

@@ -14,7 +14,7 @@ import (
 type startRequest struct {
 	id      model.VMID
 	haOnly  bool
-	markers []ha.Pill
+	markers []ha.FenceMarker
 }
 
 // ownership is what the store says of a guest, read linearizably.
@@ -109,7 +109,7 @@ func (a *agent) startGuest(r startRequest, done func(error)) {
 }
 
 // writeMarkers writes fence markers to the guest's storage.
-func (a *agent) writeMarkers(conf *guestConf, markers []ha.Pill, done func()) {
+func (a *agent) writeMarkers(conf *guestConf, markers []ha.FenceMarker, done func()) {
 	st := a.s.storage(conf.storage)
 	if len(markers) == 0 || st == nil {
 		done()
@@ -210,7 +210,7 @@ func (a *agent) guardGuest(g *guest, at term, done func(error)) {
 	if g.storage.lateWrites && a.s.mut != mutLateWritesFreeze {
 		gr.OnDeadline, gr.BlockNetwork = lease.ResetMachine, g.storage.userSpace
 	}
-	gr.Pills = append(gr.Pills, g.storage.name)
+	gr.FenceMarkers = append(gr.FenceMarkers, g.storage.name)
 	a.ask(guardDeadline, func(d *guardDaemon, reply func(error)) {
 		reply(d.protect(gr))
 	}, func(err error) {

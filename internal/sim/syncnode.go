@@ -222,7 +222,7 @@ func (n *syncNode) promote(r replica.Record) {
 		n.w.count(n, "fallback")
 		n.cache, n.durable = *f, *f
 	}
-	if r.Target == n.name && r.Synchronous.Since != 0 && n.marked && n.volumeID == r.Synchronous.Copies[syncVolume] &&
+	if r.Target == n.name && r.Synchronous.Since != 0 && n.marked && n.volumeID == r.Synchronous.Replicas[syncVolume] &&
 		!n.w.consistent(n.cache) {
 		n.w.violate(ruleSyncConsistent, "%s promotes %v, which mixes old and new blocks", n.name, n.cache)
 	}
@@ -376,7 +376,7 @@ func (n *syncNode) connect(v *syncVM, rejoin bool, done func(replica.Result)) {
 			return
 		}
 		if !p.marked {
-			p.marked, p.volumeID = true, state.Copies[syncVolume]
+			p.marked, p.volumeID = true, state.Replicas[syncVolume]
 		}
 		if rejoin {
 			w.count(n, "rejoin")

@@ -276,27 +276,27 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 	}
 	m.Live, m.LiveRevision = live, rev
 	present := a.observer.Present(now)
-	m.Silence, _ = a.observer.Silence(r.name, now)
-	m.Silence = min(m.Silence, present)
+	m.SinceRenewal, _ = a.observer.SinceRenewal(r.name, now)
+	m.SinceRenewal = min(m.SinceRenewal, present)
 	// The observer is asked only if it could allow a takeover, which avoids formatting its reason.
-	if live.Fenced || live.Left || m.Silence >= a.s.params.SuspectAfter() || a.s.mut == mutNoWait {
+	if live.Fenced || live.Left || m.SinceRenewal >= a.s.params.SuspectAfter() || a.s.mut == mutNoWait {
 		v := a.observer.MayTake(r.name, now)
 		m.MayTake, m.Why = v.May, v.Reason
-		if a.s.mut == mutNoWait && m.Silence >= a.s.params.SuspectAfter() {
+		if a.s.mut == mutNoWait && m.SinceRenewal >= a.s.params.SuspectAfter() {
 			m.MayTake = true
 		}
 		m.LiveRevision = v.Revision
 	}
 	if a.s.mut == mutShutdownExcused && a.excuses(r) {
-		m.Silence = 0
+		m.SinceRenewal = 0
 	}
 	if a.s.scenario != nil {
 		m.Load = a.s.nodeLoad(n)
 		m.Load.MemoryMiB++ // 0 would mean unknown
 	}
 	if a.s.fencing {
-		m.Beacons = true
-		m.Heard, m.Fencing = min(m.Silence, present, a.s.sinceHeartbeat(a.node, n)), n.bmc.methods
+		m.Heartbeats = true
+		m.SinceContact, m.Fencing = min(m.SinceRenewal, present, a.s.sinceHeartbeat(a.node, n)), n.bmc.methods
 	}
 	return m
 }
@@ -321,7 +321,7 @@ func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 		if known {
 			q.guarded = contains(guarded, q.g.id.String())
 		}
-		p := ha.Process{Guarded: q.guarded, Answers: true, Sick: q.fault}
+		p := ha.Process{Guarded: q.guarded, AgentReady: true, Fault: q.fault}
 		if q.waits {
 			p.State = ha.ProcessIncoming
 		}

@@ -33,7 +33,7 @@ func (r trickle) Read(p []byte) (int, error) {
 	}
 }
 
-func TestASilentProgramAdvancesWhileItTransfersData(t *testing.T) {
+func TestProgramIOCountsAsProgress(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -82,9 +82,9 @@ func TestTheErrorOfStalledWorkNamesTheStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		err := storage.UntilStalled(t.Context(), func(ctx context.Context) error {
 			<-ctx.Done()
-			return storage.Away("storage nas is not responding: %v", ctx.Err())
+			return storage.Unreachablef("storage nas is not responding: %v", ctx.Err())
 		})
-		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "no progress for 3m") {
+		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "no progress for 3m") {
 			t.Errorf("got %v", err)
 		}
 	})

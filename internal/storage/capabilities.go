@@ -57,7 +57,7 @@ type Snapshotter interface {
 }
 
 // NewestOnly is a Snapshotter that can only roll back to a volume's newest snapshot.
-type NewestOnly interface{ GoesBackToNewestOnly() }
+type NewestOnly interface{ RollsBackToNewestOnly() }
 
 // Fileless is a Driver whose volumes have no path on the node: QEMU accesses them through a built-in client, and other
 // programs cannot open them.
@@ -140,8 +140,8 @@ type Probed interface {
 
 // WriteChecker is a Driver whose storage may be readable but not writable. The check runs when the storage is added, so
 // that the first guest does not discover the problem.
-type Tried interface {
+type WriteChecker interface {
 	// CheckWritable writes a small object and removes it. On failure it returns model.ErrUnavailable and names what is
 	// missing.
-	TryWriting(ctx context.Context) error
+	CheckWritable(ctx context.Context) error
 }

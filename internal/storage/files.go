@@ -17,7 +17,7 @@ type File struct {
 }
 
 // FileStore is a Driver that accepts uploaded files.
-type Keeper interface {
+type FileStore interface {
 	// CheckFile validates a file before its upload starts. Errors: model.ErrInvalid, ErrExists, ErrNoSpace,
 	// ErrUnavailable.
 	CheckFile(ctx context.Context, f File) error

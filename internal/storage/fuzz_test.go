@@ -24,7 +24,7 @@ func FuzzQcow2Header(f *testing.F) {
 		}
 		head := append(bytes.Clone(data), make([]byte, 20)...)
 		namesFile := binary.BigEndian.Uint64(head[8:]) != 0 && binary.BigEndian.Uint32(head[16:]) != 0
-		if h.Is && err == nil && namesFile != (h.Backing != "") {
+		if h.IsQCOW2 && err == nil && namesFile != (h.Backing != "") {
 			t.Errorf("got the backing file %q from %q", h.Backing, head[:20])
 		}
 	})

@@ -13,7 +13,7 @@ import (
 
 // Locked reports whether a QEMU tool failed because of QEMU's image lock.
 func (e *ToolError) Locked() bool {
-	return e.Says("Is another process using the image", "Failed to lock byte")
+	return e.StderrContains("Is another process using the image", "Failed to lock byte")
 }
 
 // checkSelfContained rejects a qcow2 import image that refers to other files, before qemu-img can open them. file is
@@ -26,7 +26,7 @@ func checkSelfContained(file string, image io.ReaderAt) error {
 		return model.Invalidf("import-from", "image %s is corrupt or incomplete: copy it again", file)
 	case err != nil:
 		return model.Errorf(ErrUnavailable, "image %s: %v", file, err)
-	case h.DataElsewhere:
+	case h.ExternalData:
 		other = "external data file"
 	case other == "":
 		return nil
@@ -36,12 +36,12 @@ func checkSelfContained(file string, image io.ReaderAt) error {
 
 // DataSize returns the number of data bytes in an image after decompression. It measures a conversion to qcow2, because
 // for raw qemu-img counts the whole size. Errors are those of Run.
-func DataOf(ctx context.Context, src Source) (int64, error) {
+func DataSize(ctx context.Context, src Source) (int64, error) {
 	if src.Used > 0 && strings.HasPrefix(src.File, "/dev/") { // qemu-img finds no holes in a block device
 		return src.Used, nil
 	}
 	var out bytes.Buffer
-	if err := src.run(ctx, &out, nil, append([]string{"qemu-img", "measure", "--output=json", "-O", "qcow2"}, src.Reading()...)...); err != nil {
+	if err := src.run(ctx, &out, nil, append([]string{"qemu-img", "measure", "--output=json", "-O", "qcow2"}, src.ReadArgs()...)...); err != nil {
 		return 0, err
 	}
 	var n struct{ Required int64 }
@@ -50,7 +50,7 @@ func DataOf(ctx context.Context, src Source) (int64, error) {
 }
 
 // ReadArgs returns the qemu-img arguments that read the source. A snapshot never changes, so its image may be in use.
-func (s Source) Reading() []string {
+func (s Source) ReadArgs() []string {
 	args := []string{"-f", string(s.Format)}
 	if s.Snapshot != "" {
 		args = append(args, "-U", "-l", "snapshot.name="+s.Snapshot)

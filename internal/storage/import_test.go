@@ -34,10 +34,10 @@ func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 			t.Errorf("%s: %+v, %v", format, src, err)
 			continue
 		}
-		if _, err := storage.DataOf(t.Context(), src); err != nil {
+		if _, err := storage.DataSize(t.Context(), src); err != nil {
 			t.Errorf("%s: %v", format, err)
 		}
-		if err := storage.QemuImg(t.Context(), nil, append(append([]string{"convert", "-O", "raw"}, src.Reading()...), out)...); err != nil {
+		if err := storage.QemuImg(t.Context(), nil, append(append([]string{"convert", "-O", "raw"}, src.ReadArgs()...), out)...); err != nil {
 			t.Errorf("%s: %v", format, err)
 		}
 		if got, err := os.ReadFile(out); err != nil || !bytes.Equal(got, want) {
@@ -88,7 +88,7 @@ func TestACopyReadsNoOtherFileThatAnImageNames(t *testing.T) {
 	}
 }
 
-func TestAProgramThatCouldNotRunIsToldFromOneThatFailed(t *testing.T) {
+func TestNotRunDistinguishesStartFailures(t *testing.T) {
 	for script, want := range map[string]bool{"exit 0": false, "exit 1": false, "exit 127": true, "kill -9 $$": false} {
 		if err := storage.Run(t.Context(), nil, nil, "sh", "-c", script); storage.NotRun(err) != want {
 			t.Errorf("%s: %v", script, err)

@@ -7,13 +7,13 @@ import (
 
 // KeyedMutex serializes operations that have the same key. All drivers of a storage share one. The zero value is ready
 // to use.
-type Turns struct {
+type KeyedMutex struct {
 	mu   sync.Mutex
 	held map[string]chan struct{} // by key, closed on release; guarded by mu
 }
 
 // Acquire blocks until it holds the lock for key, or returns ctx's error. done releases the lock.
-func (t *Turns) Take(ctx context.Context, key string) (done func(), err error) {
+func (t *KeyedMutex) Acquire(ctx context.Context, key string) (done func(), err error) {
 	for {
 		ended, acquired := t.try(key)
 		if acquired {
@@ -28,7 +28,7 @@ func (t *Turns) Take(ctx context.Context, key string) (done func(), err error) {
 }
 
 // try acquires the lock if it is free. Otherwise it returns a channel that is closed on release.
-func (t *Turns) try(key string) (ended <-chan struct{}, acquired bool) {
+func (t *KeyedMutex) try(key string) (ended <-chan struct{}, acquired bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if ended, taken := t.held[key]; taken {
@@ -41,7 +41,7 @@ func (t *Turns) try(key string) (ended <-chan struct{}, acquired bool) {
 	return nil, true
 }
 
-func (t *Turns) release(key string) {
+func (t *KeyedMutex) release(key string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	close(t.held[key])

@@ -11,14 +11,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestOneAfterTheOtherHasItsTurn(t *testing.T) {
+func TestKeyedMutexSerializesHolders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var turns storage.Turns
+		var turns storage.KeyedMutex
 		var wg sync.WaitGroup
 		began, at := time.Now(), 0
 		for range 5 {
 			wg.Go(func() {
-				done, err := turns.Take(t.Context(), "image")
+				done, err := turns.Acquire(t.Context(), "image")
 				if at++; err != nil || at != 1 {
 					t.Errorf("%d at once, %v", at, err)
 				}
@@ -30,10 +30,10 @@ func TestOneAfterTheOtherHasItsTurn(t *testing.T) {
 		synctest.Wait()
 		short, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		if _, err := turns.Take(short, "image"); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := turns.Acquire(short, "image"); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a caller with a short timeout got %v", err)
 		}
-		if done, err := turns.Take(t.Context(), "another"); err != nil || time.Since(began) > time.Second {
+		if done, err := turns.Acquire(t.Context(), "another"); err != nil || time.Since(began) > time.Second {
 			t.Errorf("another thing had to wait: %v", err)
 		} else {
 			done()

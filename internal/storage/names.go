@@ -20,7 +20,7 @@ func IsBase(volid string) bool { return strings.HasPrefix(BaseName(volid), "base
 
 // IsMedia reports whether a volume ID names a file that all guests may use and none writes: an ISO image, an import
 // image or a container template.
-func IsForAll(volid string) bool {
+func IsMedia(volid string) bool {
 	return hasContentType(volid, ISO) || IsImport(volid) || IsTemplate(volid)
 }
 
@@ -96,7 +96,7 @@ func CheckSnapshot(name string) error {
 
 // CheckContent returns an error unless content is among the types that storage.cfg allows. A nil list allows every
 // type.
-func MayHold(id string, allowed []string, content string) error {
+func CheckContent(id string, allowed []string, content string) error {
 	if allowed != nil && !slices.Contains(allowed, content) {
 		return model.Invalidf("content", "storage %s does not allow content type %s: its content types are %s", id, content, cmp.Or(strings.Join(allowed, ","), "none"))
 	}

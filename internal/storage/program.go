@@ -36,7 +36,7 @@ func (e *ToolError) Reason() string {
 }
 
 // StderrContains reports whether stderr contains any of texts.
-func (e *ToolError) Says(texts ...string) bool {
+func (e *ToolError) StderrContains(texts ...string) bool {
 	return slices.ContainsFunc(texts, func(t string) bool { return strings.Contains(e.Stderr, t) })
 }
 
@@ -81,7 +81,7 @@ func Convert(ctx context.Context, out io.Writer, src Source, target string, file
 		command = append(command, "-r", strconv.FormatInt(limit, 10))
 	}
 	defer WatchDevice(ctx, target)()
-	return src.run(ctx, out, files, slices.Concat(command, options, src.Reading(), []string{target})...)
+	return src.run(ctx, out, files, slices.Concat(command, options, src.ReadArgs(), []string{target})...)
 }
 
 // run runs a program that may open only the source and the given files.

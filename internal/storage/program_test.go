@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestALongCopyDoesNotWeighAsMuchAsTheAgent(t *testing.T) {
+func TestProgramRunsInOwnSession(t *testing.T) {
 	var seen bytes.Buffer
 	if err := storage.Run(t.Context(), nil, &seen, "sh", "-c", "read -r pid _ _ _ _ session _ </proc/$$/stat; echo $pid $session"); err != nil {
 		t.Fatal(err)

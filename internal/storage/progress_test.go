@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestACopyTellsHowFarItIs(t *testing.T) {
+func TestCopyReportsProgress(t *testing.T) {
 	var told [][2]int64
 	ctx := storage.WithProgress(t.Context(), func(done, total int64) { told = append(told, [2]int64{done, total}) })
 	option, out := storage.ConvertProgress(ctx, 1000)
@@ -37,7 +37,7 @@ func TestACopyTellsHowFarItIs(t *testing.T) {
 	}
 }
 
-func TestACopyTakesAsLongAsItAdvances(t *testing.T) {
+func TestCopyDoesNotTimeOutWhileAdvancing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var told int64
 		ctx, cancel := storage.WhileAdvancing(storage.WithProgress(t.Context(), func(done, _ int64) { told = done }), time.Hour)
@@ -81,7 +81,7 @@ func TestProgressWithoutBytesRestartsEveryTimeoutAbove(t *testing.T) {
 }
 
 // qemu-img's progress format is undocumented, so this test runs the real program.
-func TestQemuImgSaysHowFarItIsInAFormThatIsUnderstood(t *testing.T) {
+func TestQemuImgProgressIsParsed(t *testing.T) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {
 		t.Skip("needs qemu-img")
 	}

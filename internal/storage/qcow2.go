@@ -10,11 +10,11 @@ import (
 // Header holds the qcow2 header fields that determine which files QEMU and qemu-img open. They are untrusted: the
 // guest's QEMU or the author of an uploaded image wrote them.
 type Header struct {
-	Is            bool   // the file has the qcow2 magic
+	IsQCOW2       bool   // the file has the qcow2 magic
 	Size          int64  // virtual size in bytes; 0 if it is out of range
 	Backing       string // name of the backing file
 	BackingFormat string // "" lets QEMU probe the backing file's format
-	DataElsewhere bool   // the image names an external data file
+	ExternalData  bool   // the image names an external data file
 }
 
 // The limits, in bytes, of QEMU's caches for the tables of a qcow2 image. They hold the tables of 2 TiB of allocated
@@ -51,13 +51,13 @@ func ReadHeader(r io.ReaderAt) (h Header, err error) {
 	if string(head[:4]) != qcow2Magic || version < 2 {
 		return h, nil
 	}
-	h.Is = true
+	h.IsQCOW2 = true
 	if size := binary.BigEndian.Uint64(head[24:]); size <= uint64(MaxSize) {
 		h.Size = int64(size)
 	}
 	extensions := uint64(72)
 	if version > 2 { // in version 2, the extensions start where these fields are
-		h.DataElsewhere = binary.BigEndian.Uint64(head[72:])&externalDataBit != 0
+		h.ExternalData = binary.BigEndian.Uint64(head[72:])&externalDataBit != 0
 		extensions = uint64(binary.BigEndian.Uint32(head[100:]))
 	}
 	at, length := binary.BigEndian.Uint64(head[8:]), uint64(binary.BigEndian.Uint32(head[16:]))

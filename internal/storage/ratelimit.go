@@ -11,7 +11,7 @@ const burstWindow = 100 * time.Millisecond
 
 // RateLimited returns a writer that passes at most limit bytes per second to w, even after a pause; 0 means unlimited.
 // A waiting Write returns as soon as ctx is done.
-func Paced(ctx context.Context, w io.Writer, limit int64) io.Writer {
+func RateLimited(ctx context.Context, w io.Writer, limit int64) io.Writer {
 	if limit <= 0 {
 		return w
 	}

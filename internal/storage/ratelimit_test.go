@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestAPacedWriterTakesItsTime(t *testing.T) {
+func TestRateLimitedWriterEnforcesLimit(t *testing.T) {
 	for name, tt := range map[string]struct {
 		limit int64
 		size  int
@@ -25,7 +25,7 @@ func TestAPacedWriterTakesItsTime(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var to bytes.Buffer
-			began, w := time.Now(), storage.Paced(t.Context(), &to, tt.limit)
+			began, w := time.Now(), storage.RateLimited(t.Context(), &to, tt.limit)
 			for range 10_000_000 / tt.size {
 				if n, err := w.Write(make([]byte, tt.size)); n != tt.size || err != nil {
 					t.Fatalf("%s: %d, %v", name, n, err)
@@ -38,9 +38,9 @@ func TestAPacedWriterTakesItsTime(t *testing.T) {
 	}
 }
 
-func TestAPauseIsNotMadeUpFor(t *testing.T) {
+func TestRateLimitedWriterDoesNotBurstAfterPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := storage.Paced(t.Context(), io.Discard, 1e6)
+		w := storage.RateLimited(t.Context(), io.Discard, 1e6)
 		time.Sleep(time.Minute)
 		began := time.Now()
 		_, _ = w.Write(make([]byte, 2e6))
@@ -56,7 +56,7 @@ func TestASlowWriterEndsWithItsContext(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer time.AfterFunc(time.Second, cancel).Stop()
 		began := time.Now()
-		if _, err := storage.Paced(ctx, io.Discard, 1000).Write(make([]byte, 1e6)); !errors.Is(err, context.Canceled) || time.Since(began) != time.Second {
+		if _, err := storage.RateLimited(ctx, io.Discard, 1000).Write(make([]byte, 1e6)); !errors.Is(err, context.Canceled) || time.Since(began) != time.Second {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})

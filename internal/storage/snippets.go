@@ -10,7 +10,7 @@ const MaxSnippet = 1 << 20
 
 // SnippetStore is a Driver that holds snippets: small user-provided files that guest configurations refer to, such as
 // "local:snippets/user.yaml".
-type Snippeter interface {
+type SnippetStore interface {
 	// Snippet returns a snippet's content, which is never nil. Errors: ErrNotFound, ErrUnavailable, model.ErrInvalid.
 	Snippet(ctx context.Context, volid string) ([]byte, error)
 }

@@ -166,5 +166,5 @@ type Driver interface {
 	File(ctx context.Context, volid string) (path string, f Format, err error)
 	// FenceMarkerPath returns the path of a node's fence marker: the node that takes over writes the new epoch there,
 	// and the guard of the frozen node reads it. It returns "" if the storage is not shared or has no files.
-	Pill(node string) string
+	FenceMarkerPath(node string) string
 }

@@ -16,18 +16,18 @@ import (
 const tempPrefix = "sauh-part-"
 
 // TempName returns a new temporary name owned by this process.
-func PassingName() (string, error) {
+func TempName() (string, error) {
 	start, err := sys.ProcessStart(os.Getpid())
 	return fmt.Sprintf("%s%d-%d-%s", tempPrefix, os.Getpid(), start, rand.Text()), err
 }
 
 // IsTempName reports whether name is a temporary name.
-func IsPassing(name string) bool { return strings.HasPrefix(name, tempPrefix) }
+func IsTempName(name string) bool { return strings.HasPrefix(name, tempPrefix) }
 
 // IsStaleTempName reports whether name is a temporary name whose process has exited.
-func IsLeft(name string) bool {
+func IsStaleTempName(name string) bool {
 	f := strings.Split(strings.TrimPrefix(name, tempPrefix), "-")
-	if !IsPassing(name) || len(f) != 3 {
+	if !IsTempName(name) || len(f) != 3 {
 		return false
 	}
 	pid, err := strconv.Atoi(f[0])

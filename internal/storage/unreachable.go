@@ -11,26 +11,26 @@ import (
 // ErrUnreachable means that this node currently cannot reach the storage at all: it does not respond, is not mounted,
 // or has lost its connection. Every such error also matches ErrUnavailable. The guest is not at fault, and its volume
 // may be available later or on another node.
-var ErrAway = errors.New("storage is unreachable")
+var ErrUnreachable = errors.New("storage is unreachable")
 
 type unreachableError struct{ error }
 
 func (e *unreachableError) Unwrap() error        { return e.error }
-func (e *unreachableError) Is(target error) bool { return target == ErrAway }
+func (e *unreachableError) Is(target error) bool { return target == ErrUnreachable }
 
 // Unreachablef is like model.Errorf, and returns an error that matches ErrUnreachable.
-func Away(format string, args ...any) error {
+func Unreachablef(format string, args ...any) error {
 	return &unreachableError{model.Errorf(ErrUnavailable, format, args...)}
 }
 
 // IsUnreachable reports whether a system call error concerns the whole storage rather than one file.
-func IsAway(err error) bool {
+func IsUnreachable(err error) bool {
 	var errno syscall.Errno
 	return errors.As(err, &errno) && isUnreachableErrno(errno)
 }
 
 // IsUnreachableText is IsUnreachable for an error string printed by another program.
-func SaysAway(text string) bool {
+func IsUnreachableText(text string) bool {
 	for errno := syscall.Errno(1); errno < 134; errno++ { // all Linux error numbers
 		if isUnreachableErrno(errno) && strings.EqualFold(text, errno.Error()) {
 			return true

@@ -58,10 +58,10 @@ func explainVHDX(file string, failed *ToolError) error {
 	switch {
 	case strings.EqualFold(filepath.Ext(file), ".avhdx"):
 		return differencing(file)
-	case failed.Says("log that needs to be replayed"):
+	case failed.StderrContains("log that needs to be replayed"):
 		return model.Invalidf("import-from", "%s was copied while it was in use: shut down its machine and copy it "+
 			"again, or replay its log with `qemu-img check -f vhdx -r all`", file)
-	case failed.Says("Operation not supported"):
+	case failed.StderrContains("Operation not supported"):
 		return model.Invalidf("import-from", "%s is a differencing disk or has 4 KiB logical sectors, which QEMU "+
 			"cannot read: merge a differencing disk with Merge-VHD, and import the result", file)
 	}

@@ -16,13 +16,13 @@ const overdue = 2 * time.Second
 
 // BlockedCalls tracks abandoned operations that are still blocked in the kernel. Each holds a thread, and Go allows
 // 10,000 threads. All drivers of a storage share one. The zero value is ready to use, and nil tracks nothing.
-type Waits struct {
+type BlockedCalls struct {
 	mu    sync.Mutex
 	since map[string]time.Time // start time of the abandoned call, by storage and operation; guarded by mu
 }
 
 // isHung reports whether an operation of that kind is overdue.
-func (w *Waits) isHung(kind string) bool {
+func (w *BlockedCalls) isHung(kind string) bool {
 	if w == nil {
 		return false
 	}
@@ -33,7 +33,7 @@ func (w *Waits) isHung(kind string) bool {
 }
 
 // abandon records an operation until ended is closed.
-func (w *Waits) abandon(kind string, began time.Time, ended <-chan struct{}) {
+func (w *BlockedCalls) abandon(kind string, began time.Time, ended <-chan struct{}) {
 	if w == nil {
 		return
 	}
@@ -69,7 +69,7 @@ func (errHung) Error() string { return "an earlier request is still blocked" }
 
 // WithinOne is Within for one storage and kind of operation. While an abandoned call of that kind is hung, further
 // calls fail immediately.
-func WithinOne[T any](ctx context.Context, w *Waits, kind string, f func() (T, error), onTimeout func(cause error) error) (T, error) {
+func WithinOne[T any](ctx context.Context, w *BlockedCalls, kind string, f func() (T, error), onTimeout func(cause error) error) (T, error) {
 	type result struct {
 		value T
 		err   error

@@ -12,9 +12,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestAStorageThatHangsIsAskedOnceAndNotByEachWhoWantsToKnow(t *testing.T) {
+func TestHungStorageBlocksOnlyOneCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var waits storage.Waits
+		var waits storage.BlockedCalls
 		back := make(chan struct{})
 		var calls atomic.Int32
 		ask := func(kind string) (took time.Duration, err error) {
@@ -48,9 +48,9 @@ func TestAStorageThatHangsIsAskedOnceAndNotByEachWhoWantsToKnow(t *testing.T) {
 }
 
 // A client that retries with short timeouts must not fill the agent with hung calls.
-func TestImpatientClientsLeaveFewCallsBehind(t *testing.T) {
+func TestShortTimeoutsLeaveFewBlockedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var waits storage.Waits
+		var waits storage.BlockedCalls
 		var calls atomic.Int32
 		back := make(chan struct{})
 		for range 200 {
@@ -70,9 +70,9 @@ func TestImpatientClientsLeaveFewCallsBehind(t *testing.T) {
 }
 
 // A call that is merely slow to finish after its cancellation does not block others.
-func TestACallThatWasCancelledSoonKeepsNobodyOut(t *testing.T) {
+func TestQuicklyCancelledCallDoesNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var waits storage.Waits
+		var waits storage.BlockedCalls
 		onTimeout := func(cause error) error { return cause }
 		gone, cancel := context.WithCancel(t.Context())
 		cancel()

@@ -29,7 +29,7 @@ func (r *runner) withIdenticalGuests(ctx context.Context, memoryMiB int, f func(
 	var all []*testbed.Guest
 	for i := range r.experiment.Guests {
 		spec := testbed.GuestSpec{
-			Slot: firstGroupSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, Calm: true, Container: r.experiment.Container,
+			Slot: firstGroupSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, SlowEcho: true, Container: r.experiment.Container,
 		}
 		g, err := r.bed.StartGuest(ctx, spec)
 		if err != nil {
@@ -40,7 +40,7 @@ func (r *runner) withIdenticalGuests(ctx context.Context, memoryMiB int, f func(
 	node, err := r.bed.Where(ctx, all[0])
 	for _, g := range all {
 		if err == nil {
-			err = cmp.Or(r.bed.AwaitResponse(ctx, g), r.bed.Bring(ctx, g, node))
+			err = cmp.Or(r.bed.AwaitResponse(ctx, g), r.bed.MigrateTo(ctx, g, node))
 		}
 	}
 	if err == nil {
@@ -63,14 +63,14 @@ func (r *runner) ksm(ctx context.Context) error {
 			return err
 		}
 		if r.Cluster != nil {
-			return record(r.bed.CurrentMerging(ctx))
+			return record(r.bed.CurrentKSM(ctx))
 		}
 		memory := ksmMemoryMiB
 		if r.Image != "" {
 			memory = r.MemoryMiB
 		}
 		return r.withIdenticalGuests(ctx, memory, func(node string, all []*testbed.Guest) error {
-			saved, err := r.bed.MergeMemory(ctx, node)
+			saved, err := r.bed.RunKSM(ctx, node)
 			for _, g := range all {
 				err = cmp.Or(err, r.bed.AwaitResponse(ctx, g))
 			}
@@ -94,7 +94,7 @@ func (r *runner) drain(ctx context.Context) error {
 			}
 			begin := r.bed.Now()
 			took, err := r.bed.TimeTask(ctx, node, testbed.SlowPoll, func(c *client.Client) (string, error) {
-				return c.EmptyNode(ctx, node, api.EmptyOptions{Parallel: drainParallel})
+				return c.DrainNode(ctx, node, api.DrainOptions{Parallel: drainParallel})
 			})
 			if err = cmp.Or(err, testbed.Sleep(ctx, testbed.Settle)); err != nil {
 				return fmt.Errorf("drain %s: %w", node, err)

@@ -124,7 +124,7 @@ func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workloa
 	var pair journal.Migration
 	defer r.recorder.Edit(func(run *journal.Run) { run.Migrations = append(run.Migrations, pair) })
 	var twinErr error // a failed migration leaves the twin unable to migrate again
-	bare := func(m *journal.Move, prioritized bool, downtime, total string) error {
+	bare := func(m *journal.MigrationResult, prioritized bool, downtime, total string) error {
 		if r.noBaseline || twinErr != nil {
 			return nil
 		}
@@ -150,19 +150,19 @@ func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workloa
 		case byTuned:
 			errs[i] = bare(&pair.Tuned, true, result.TunedDowntimeMS, result.TunedTotalMS)
 		case byPlain:
-			errs[i] = bare(&pair.Hand, false, result.QMPDowntimeMS, result.QMPTotalMS)
+			errs[i] = bare(&pair.Bare, false, result.QMPDowntimeMS, result.QMPTotalMS)
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // migrateOnce migrates the guest with Sauh and records what that cost.
-func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) (m journal.Move, err error) {
+func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) (m journal.MigrationResult, err error) {
 	e := r.experiment
 	if err := r.bed.AwaitInSync(ctx, g); err != nil {
 		return m, err
 	}
-	if t.Node, t.Target, err = r.bed.Ends(ctx, g); err != nil {
+	if t.Node, t.Target, err = r.bed.MigrationNodes(ctx, g); err != nil {
 		return m, err
 	}
 	// The sampling would put Sauh at a disadvantage against the baseline, and a stress test has no pauses.
@@ -197,14 +197,14 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 }
 
 // recordFailedDowntime records the downtime of a live migration that has failed, if it already misses the criterion.
-func (r *runner) recordFailedDowntime(g *testbed.Guest, m journal.Move, t *result.Trial) {
+func (r *runner) recordFailedDowntime(g *testbed.Guest, m journal.MigrationResult, t *result.Trial) {
 	if !r.experiment.Container {
-		t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
+		t.SetIfExceeded(result.DowntimeMS, r.bed.LongestOutage(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
 	}
 }
 
 // recordMigration splits the total time into the three phases of pre-copy and the rest.
-func recordMigration(t *result.Trial, m journal.Move) {
+func recordMigration(t *result.Trial, m journal.MigrationResult) {
 	t.SetMS(result.DowntimeMS, m.Gap)
 	t.SetMS(result.TotalMS, m.Total())
 	t.Set(result.PingLossPct, 100*float64(m.Lost)/float64(m.Sent))
@@ -231,7 +231,7 @@ func recordMigration(t *result.Trial, m journal.Move) {
 	t.SetMS(result.OverheadMS, max(0, m.Total()-m.Copy))
 }
 
-func recordPing(t *result.Trial, m journal.Move) {
+func recordPing(t *result.Trial, m journal.MigrationResult) {
 	var before, during, all []float64
 	var series []result.Point
 	for _, e := range m.Echo {
@@ -258,7 +258,7 @@ func recordPing(t *result.Trial, m journal.Move) {
 }
 
 // recordUsage records a node's CPU load in percent of one core, and its peak memory, as values and as series.
-func recordUsage(t *result.Trial, m journal.Move, samples []testbed.Usage, cpuName, memoryName string) {
+func recordUsage(t *result.Trial, m journal.MigrationResult, samples []testbed.Usage, cpuName, memoryName string) {
 	var cpu, memory []result.Point
 	var busy, span time.Duration
 	for i := 1; i < len(samples); i++ {

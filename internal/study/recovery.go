@@ -35,7 +35,7 @@ func (r *runner) recovery(ctx context.Context) error {
 		watch := r.bed.Watch(g)
 		defer watch.Stop()
 		f, err := r.failover(ctx, g, e.Fault, node, t, nil)
-		err = errors.Join(err, recordWriters(t, watch.Stop(), f.Cut))
+		err = errors.Join(err, recordWriters(t, watch.Stop(), f.Fault))
 		if err == nil && r.everyday != nil {
 			err = r.everyday.Remove(ctx)
 		}
@@ -91,17 +91,17 @@ func (r *runner) failover(
 ) (f journal.Failover, err error) {
 	t.Node = node
 	f, err = r.bed.Failover(ctx, g, fault, node, during)
-	if f.Cut > 0 {
+	if f.Fault > 0 {
 		defer r.recorder.Edit(func(run *journal.Run) { run.Failovers = append(run.Failovers, f) })
 	}
 	if err != nil {
-		t.SetIfExceeded(result.RecoveryS, r.bed.Silence(g, f.Cut).Seconds(), result.RecoveryLimitS)
+		t.SetIfExceeded(result.RecoveryS, r.bed.LongestOutage(g, f.Fault).Seconds(), result.RecoveryLimitS)
 		return f, err
 	}
-	if took := (f.Answered - f.Cut).Seconds(); took > t.Values[result.RecoveryS] {
+	if took := (f.Answered - f.Fault).Seconds(); took > t.Values[result.RecoveryS] {
 		t.Target, t.FencedBy = f.To, string(f.FencedBy)
 		t.Set(result.RecoveryS, took)
-		t.Set(result.DetectionS, (f.Detected - f.Cut).Seconds())
+		t.Set(result.DetectionS, (f.Detected - f.Fault).Seconds())
 		t.Set(result.FencingS, (f.Fenced - f.Detected).Seconds())
 		t.Set(result.StartS, (f.Started - f.Fenced).Seconds())
 		t.Set(result.BootS, (f.Answered - f.Started).Seconds())
@@ -239,7 +239,7 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		t.Events = append(t.Events, result.Event{At: result.Round((at - begin).Seconds()), What: what})
 	}
 	if s.fault == "" {
-		from, to, err := r.bed.Ends(ctx, g)
+		from, to, err := r.bed.MigrationNodes(ctx, g)
 		if err = cmp.Or(err, testbed.Sleep(ctx, begin+s.at-r.bed.Now())); err != nil {
 			return err
 		}
@@ -256,6 +256,6 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		return err
 	}
 	f, err := r.failover(ctx, g, s.fault, node, t, nil)
-	event(f.Cut, string(s.fault))
+	event(f.Fault, string(s.fault))
 	return err
 }

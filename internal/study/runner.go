@@ -233,7 +233,7 @@ func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	spec := testbed.GuestSpec{Storage: e.Storage, MemoryMiB: r.MemoryMiB, Container: e.Container}
 	spec.Integrity = e.Load == result.Scattered
 	if r.preset.Bystander && e.InjectsFaults() {
-		spec.Slot, spec.Calm = 1, true
+		spec.Slot, spec.SlowEcho = 1, true
 	} else if r.preset.Bystander && spec.Integrity {
 		spec.Slot = 3 // after the twin's: the journal identifies ledgers by their guest
 	}
@@ -246,7 +246,7 @@ func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 		return g, r.bed.SetFencing(ctx, e.Fencing)
 	}
 	if r.preset.Bystander && spec.Slot == 0 {
-		return g, r.bed.Protect(ctx, g)
+		return g, r.bed.EnableHA(ctx, g)
 	}
 	return g, nil
 }

@@ -304,7 +304,7 @@ func TestAnyFourTrialsHaveEachOrderOfThePairInEachDirection(t *testing.T) {
 func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 	const ms = time.Millisecond
 	var trial result.Trial
-	recordMigration(&trial, journal.Move{
+	recordMigration(&trial, journal.MigrationResult{
 		Begin: time.Second, End: 2 * time.Second, Gap: 90 * ms, Sent: 200, Lost: 1, Copy: 800 * ms, Downtime: 30 * ms,
 		Rounds: []model.MigrationRound{
 			{Round: 1, Phase: "precopy", MS: 600, Bytes: 8 << 20, DirtyBytesPerSec: 7 << 20},

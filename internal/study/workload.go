@@ -74,13 +74,13 @@ func (w *workload) abort(ctx context.Context) {
 }
 
 // watch is called before a migration. The returned function records how the workload fared during it.
-func (w *workload) watch(t *result.Trial) func(context.Context, journal.Move) error {
+func (w *workload) watch(t *result.Trial) func(context.Context, journal.MigrationResult) error {
 	var downloads func(context.Context) []journal.Transfer
 	if w.experiment.Load == result.Download {
 		downloads = w.bed.StartDownloads(w.guest, fileMiB, 0)
 	}
-	return func(ctx context.Context, m journal.Move) error {
-		if w.video != nil && m.Made() {
+	return func(ctx context.Context, m journal.MigrationResult) error {
+		if w.video != nil && m.Succeeded() {
 			sum := w.video.Count(m.Begin, m.End+testbed.Settle)
 			t.Set(result.Frames, float64(sum.Frames))
 			t.Set(result.LostFrames, float64(sum.Lost))
@@ -94,7 +94,7 @@ func (w *workload) watch(t *result.Trial) func(context.Context, journal.Move) er
 		var took, pause time.Duration
 		all := downloads(ctx)
 		for _, d := range all {
-			bytes, took, pause = bytes+d.Bytes, took+d.Lasted(), max(pause, d.Stall)
+			bytes, took, pause = bytes+d.Bytes, took+d.Duration(), max(pause, d.Stall)
 		}
 		t.Set(result.FileMiBPS, mib(bytes)/took.Seconds())
 		t.SetMS(result.FilePauseMS, pause)

@@ -98,7 +98,7 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 	r := open(t)
 	r.Refused("n1", "cluster address set 10.10.2.250/24", "outside", "10.10.1.0/24")
 	r.Refused("n1", "cluster address set "+lab.MgmtAddress(2), "belongs to node n2")
-	r.Refused("n1", "cluster address set "+lab.RoomAddress, "in use by the machine")
+	r.Refused("n1", "cluster address set "+lab.SupervisorAddress, "in use by the machine")
 	r.Refused("n1", "cluster address remove", "has no address")
 	network := r.Must("n1", "api get /nodes/n1/network").out
 	set := r.HowTo("cluster-address.md", "Set the address")

@@ -87,7 +87,7 @@ func (c *probeContainer) Power(action string) {
 }
 
 func (c *probeContainer) tryPower(action string) error {
-	upid, err := c.client().SwitchGuest(c.r.ctx(patience), c.node, c.id, action, api.PowerRequest{})
+	upid, err := c.client().PowerAction(c.r.ctx(patience), c.node, c.id, action, api.PowerRequest{})
 	if err != nil {
 		return err
 	}

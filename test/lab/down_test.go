@@ -39,7 +39,7 @@ func TestARoomLeavesNothingBehindAlsoAfterACrash(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		bmcs, err := sys.CgroupProcesses(filepath.Join(r.world.Cgroup(lab.RoomName), "bmc"))
+		bmcs, err := sys.CgroupProcesses(filepath.Join(r.world.Cgroup(lab.SupervisorName), "bmc"))
 		if err != nil || len(bmcs) != 1 {
 			t.Errorf("the processes %v are the BMC of one node, %v: install the package openipmi (make setup)", bmcs, err)
 		}

@@ -66,7 +66,7 @@ func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
 	}
 	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own") // goes along
 	begin := time.Now()
-	upid, err := r.API("n1").EmptyNode(r.ctx(patience), "n2", api.EmptyOptions{Parallel: 2})
+	upid, err := r.API("n1").DrainNode(r.ctx(patience), "n2", api.DrainOptions{Parallel: 2})
 	if err != nil {
 		t.Fatal(err)
 	}

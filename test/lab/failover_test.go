@@ -85,12 +85,12 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	took := time.Since(cut)
 	g.MustAnswer(patience)
 	answered := time.Since(cut)
-	lost, span := l.MustBeWholeUntil(snapsync.Moment(f.Snapshot))
+	lost, span := l.MustBeWholeUntil(snapsync.SnapshotTime(f.Snapshot))
 	t.Logf("runs %.1f s after the cut, answers after %.1f s; %d of %d acknowledged records are lost, those of the last %.1f s; Sauh says %.1f s",
 		took.Seconds(), answered.Seconds(), lost, l.Acknowledged(), span.Seconds(), f.Lost)
 	// The reported loss is an upper bound that cannot reach beyond the recovery itself.
 	said := time.Duration(f.Lost * float64(time.Second))
-	if lost == 0 || span > said || snapsync.Moment(f.Snapshot).Add(said).After(cut.Add(took)) {
+	if lost == 0 || span > said || snapsync.SnapshotTime(f.Snapshot).Add(said).After(cut.Add(took)) {
 		t.Errorf("%v are lost, and Sauh says %v", span, said)
 	}
 	r.Record("loss overstated", said-span)

@@ -197,7 +197,7 @@ func (g *guest) disk(c image.Config) string {
 	if err := image.Copy(file, src); err != nil {
 		g.r.t.Fatal(err)
 	}
-	c.IP, c.Gateway, c.Hostname = netip.MustParsePrefix(g.ip+"/24"), netip.MustParseAddr(lab.RoomAddress), g.name()
+	c.IP, c.Gateway, c.Hostname = netip.MustParsePrefix(g.ip+"/24"), netip.MustParseAddr(lab.SupervisorAddress), g.name()
 	if err := image.Personalize(file, c); err != nil {
 		g.r.t.Fatal(err)
 	}

@@ -97,7 +97,7 @@ func binary(env, name string) (string, error) {
 
 // world is a machine room with what watches it.
 type world struct {
-	*lab.Room
+	*lab.Lab
 	names   []string // of the nodes
 	profile string   // the HA profile; "" is the default
 	sampler *sampler
@@ -115,7 +115,7 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	}
 	// Not in a node's private directories, and short: sockets are below it.
 	name := fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), kind)
-	var r *lab.Room
+	var r *lab.Lab
 	unlessExiting(func() { r, err = lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh}) })
 	if err != nil {
 		return nil, err
@@ -128,7 +128,7 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &world{Room: r, netns: ns, apis: map[string]nodeAPI{}}
+	w := &world{Lab: r, netns: ns, apis: map[string]nodeAPI{}}
 	for i := range n {
 		w.names = append(w.names, lab.NodeName(i+1))
 	}

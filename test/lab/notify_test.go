@@ -21,7 +21,7 @@ import (
 func (r *room) listenInLab() (l net.Listener, host, port string) {
 	r.t.Helper()
 	testutil.Must(r.t, r.inNetwork(func() (err error) {
-		l, err = new(net.ListenConfig).Listen(r.t.Context(), "tcp", lab.RoomAddress+":0")
+		l, err = new(net.ListenConfig).Listen(r.t.Context(), "tcp", lab.SupervisorAddress+":0")
 		return err
 	}))
 	host, port, _ = net.SplitHostPort(l.Addr().String())

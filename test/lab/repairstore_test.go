@@ -152,7 +152,7 @@ func (r *room) churn(node, id string, done func(err error) bool) {
 	r.t.Helper()
 	for i := 0; ; i++ {
 		params := url.Values{"description": {strings.Repeat(fmt.Sprintf("%09d ", i), 800)}}
-		_, err := r.API(node).Ask(r.ctx(patience), "PUT", "/nodes/"+node+"/qemu/"+id+"/config", params)
+		_, err := r.API(node).Request(r.ctx(patience), "PUT", "/nodes/"+node+"/qemu/"+id+"/config", params)
 		if done(err) {
 			return
 		}
@@ -206,7 +206,7 @@ func TestAStoreThatIsFullOfCurrentDataGetsALargerLimit(t *testing.T) {
 	since := time.Now()
 	for id := 100; ; id++ {
 		params := url.Values{"vmid": {fmt.Sprint(id)}, "memory": {"64"}, "description": {strings.Repeat("x", 8000)}}
-		_, err := r.API("n1").Ask(r.ctx(patience), "POST", "/nodes/n1/qemu", params)
+		_, err := r.API("n1").Request(r.ctx(patience), "POST", "/nodes/n1/qemu", params)
 		if _, stuck := first(r.LogOf("n1", agentUnit, since), "its current data fills the quota"); stuck {
 			break
 		}

@@ -62,7 +62,7 @@ func (g *guest) cutFromItsCopy(l *ledger) (f api.Failover) {
 		return err
 	})
 	g.MustAnswer(patience)
-	lost, span := l.MustBeWholeUntil(snapsync.Moment(f.Snapshot))
+	lost, span := l.MustBeWholeUntil(snapsync.SnapshotTime(f.Snapshot))
 	r.t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
 
 	after := g.Ledger()

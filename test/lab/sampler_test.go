@@ -72,7 +72,7 @@ type doubleRun struct {
 // processes of one guest run at the same time: of two that are there, one is frozen, or one waits for a
 // migration and only one has virtual CPUs that use CPU time.
 type sampler struct {
-	room   *lab.Room
+	room   *lab.Lab
 	nodes  []string
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -86,7 +86,7 @@ type sampler struct {
 	longest time.Duration       // between two samples; guarded by mu
 }
 
-func newSampler(r *lab.Room, nodes int) *sampler {
+func newSampler(r *lab.Lab, nodes int) *sampler {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &sampler{room: r, cancel: cancel, done: make(chan struct{}), live: map[string]*process{}, spared: map[model.VMID]bool{}}
 	for i := range nodes {

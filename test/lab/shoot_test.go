@@ -19,7 +19,7 @@ func (r *room) Fenced() { r.t.Helper(); r.FencedBy(pveconf.FenceRedfish) }
 // FencedBy is Fenced with a choice of Redfish or IPMI.
 func (r *room) FencedBy(typ string) {
 	r.t.Helper()
-	if err := provision.SetFenceDevices(r.ctx(patience), r.Room, r.API("n1"), typ); err != nil {
+	if err := provision.SetFenceDevices(r.ctx(patience), r.Lab, r.API("n1"), typ); err != nil {
 		r.t.Fatal(err)
 	}
 	r.Rehearsed()

@@ -166,9 +166,9 @@ func (s *soak) provide(row soakRow) {
 			continue
 		}
 		if b.Serve != nil {
-			testutil.Must(s.t, b.Serve(s.ctx(patience), s.Room))
+			testutil.Must(s.t, b.Serve(s.ctx(patience), s.Lab))
 		}
-		testutil.Must(s.t, b.Add(s.t.Context(), s.Room, s.API("n1")))
+		testutil.Must(s.t, b.Add(s.t.Context(), s.Lab, s.API("n1")))
 		options := " --content images,rootdir"
 		if b.Format == "qcow2" {
 			options += " --format qcow2"
@@ -238,7 +238,7 @@ func (s *soak) prepare(g *soakGuest, seed uint64, host string) {
 	// The guest's clone starts with its node too, and has the same IP address.
 	mac := regexp.MustCompile(`(\w\w:){5}\w\w`).FindString(testutil.Value(s.config(g.id))(s.t)["net0"])
 	const pin = "ip neigh replace %s lladdr %s nud permanent $(ip route get %[1]s | grep -o 'dev [^ ]*')"
-	s.Shell(lab.RoomName, fmt.Sprintf(pin, g.ip, mac))
+	s.Shell(lab.SupervisorName, fmt.Sprintf(pin, g.ip, mac))
 }
 
 func (s *soak) nodeAfter(node string, steps int) string {

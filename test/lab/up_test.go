@@ -248,7 +248,7 @@ func (u *upLab) tryPrintedCommands(storage string) {
 		}
 		jobs, jobsErr := c.Replications(ctx)
 		for _, j := range jobs { // the old disk becomes the replica
-			if j.Rests != "" || j.State.Synchronous.Status != model.SyncInSync {
+			if j.IdleReason != "" || j.State.Synchronous.Status != model.SyncInSync {
 				return fmt.Errorf("job %+v", j)
 			}
 		}

@@ -62,7 +62,7 @@ func (n *Node) Filters(err *error) *string {
 		var b strings.Builder
 		for _, g := range firewall.Filtered(cluster, guests) {
 			fmt.Fprintf(&b, "%s", g.VMID)
-			for _, c := range g.Cards {
+			for _, c := range g.NICs {
 				fmt.Fprintf(&b, " %s on %s", c.Tap, c.Bridge)
 			}
 			if g.File == nil {
@@ -165,9 +165,9 @@ func (n *Node) BootVM(conf string) *qemuvm.VM {
 
 // FakeVM runs guest 100 as an idle process with a fake QMP monitor. The process exits on quit and, if obeys is set,
 // when its power button is pressed.
-func (n *Node) MachineOf(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
+func (n *Node) FakeVM(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
 	n.T.Helper()
-	checker := qmptest.NewRoom()
+	checker := qmptest.NewCluster()
 	n.T.Cleanup(checker.Close)
 	q := checker.Start("n1")
 	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true, Disks: disks}

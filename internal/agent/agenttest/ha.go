@@ -55,13 +55,13 @@ const N2UUID = "11111111-2222-4333-8444-555555555555"
 // Machine is n2 as its BMC controls it.
 type Machine struct {
 	Off        atomic.Bool
-	Shot       atomic.Int32
+	PowerOffs  atomic.Int32
 	SystemUUID string
 }
 
 func (m *Machine) On() bool { return !m.Off.Load() }
 
-func (m *Machine) PowerOff(context.Context) error { m.Shot.Add(1); m.Off.Store(true); return nil }
+func (m *Machine) PowerOff(context.Context) error { m.PowerOffs.Add(1); m.Off.Store(true); return nil }
 
 func (m *Machine) PowerOn(context.Context) error { m.Off.Store(false); return nil }
 
@@ -97,11 +97,11 @@ func NewFencingNode(t *testing.T) (*Node, *Machine, *bmc.Redfish) {
 
 // AllOnline reports every node as online, except the one in Unresponsive.
 type AllOnline struct {
-	*storecache.Mirror
-	Silent string
+	*storecache.Cache
+	Unresponsive string
 }
 
-func (o AllOnline) Online(node string) bool { return node != o.Silent }
+func (o AllOnline) Online(node string) bool { return node != o.Unresponsive }
 
 func (o AllOnline) Valid() (uint64, bool) { return 1, true }
 

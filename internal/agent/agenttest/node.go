@@ -261,8 +261,8 @@ func (n *Node) HoldLease() {
 
 // StartCache starts the node's store cache, and makes the node a member.
 func (n *Node) StartCache() {
-	n.Member.Routines.Go(func() { n.Member.Mirror.Run(n.Member.Ctx) })
-	<-n.Member.Mirror.Loaded()
+	n.Member.Routines.Go(func() { n.Member.Cache.Run(n.Member.Ctx) })
+	<-n.Member.Cache.Loaded()
 	n.Agent.Current.Store(n.Member)
 }
 
@@ -325,7 +325,7 @@ func (n *Node) Sync() {
 	n.T.Helper()
 	_, want, err := n.Other.List(n.T.Context(), "none/", store.Linearizable)
 	testutil.Must(n.T, err)
-	testutil.Eventually(n.T, "the store cache is current", func() bool { return n.Member.Mirror.Snapshot().Revision() >= want })
+	testutil.Eventually(n.T, "the store cache is current", func() bool { return n.Member.Cache.Snapshot().Revision() >= want })
 }
 
 // Get returns a key's value, "" if there is none.
@@ -479,14 +479,14 @@ func (g *fakeGuard) handle(c GuardCall) any {
 	return response{OK: true}
 }
 
-func (g *fakeGuard) Answers(f func(GuardCall) error) {
+func (g *fakeGuard) SetHandler(f func(GuardCall) error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.respond = f
 }
 
 // SetGroups sets the groups in the guard's status.
-func (g *fakeGuard) Has(groups ...lease.GroupStatus) {
+func (g *fakeGuard) SetGroups(groups ...lease.GroupStatus) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.status.Groups = groups
@@ -542,7 +542,7 @@ func (n *Node) Fence() model.Live {
 		testutil.Must(n.T, err)
 		var l model.Live
 		testutil.Must(n.T, json.Unmarshal(kv.Value, &l))
-		cut := lease.Cut(l, "n2")
+		cut := lease.Fence(l, "n2")
 		_, err = n.Other.Txn(n.T.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, state.MustJSON(cut))}})
 		if !errors.Is(err, store.ErrConflict) {
 			testutil.Must(n.T, err)
@@ -553,7 +553,7 @@ func (n *Node) Fence() model.Live {
 
 // Peers returns a peer client of the node that uses these TLS settings.
 func (n *Node) Peers(config *tls.Config) *peer.Client {
-	return peer.New(peer.Deps{Node: "n1", Log: n.Agent.Log, Mirror: n.Member.Mirror, Roster: n.Member.Roster, TLS: config})
+	return peer.New(peer.Deps{Node: "n1", Log: n.Agent.Log, Cache: n.Member.Cache, Roster: n.Member.Roster, TLS: config})
 }
 
 // UpdateMember implements membership.Store. Tests with this store never change addresses.

@@ -70,14 +70,14 @@ func (k *ReplicaStorage) ReceiveInto(_ context.Context, v string, r io.Reader) e
 
 // LastSeen reports a fixed liveness state for all other nodes.
 type LastSeen struct {
-	Result lease.Verdict
-	Silent time.Duration
-	Back   bool
+	Result       lease.Verdict
+	Unresponsive time.Duration
+	Back         bool
 }
 
 func (h *LastSeen) Online(string) bool { return h.Back }
 
-func (h *LastSeen) Verdict(string) (lease.Verdict, time.Duration) { return h.Result, h.Silent }
+func (h *LastSeen) Verdict(string) (lease.Verdict, time.Duration) { return h.Result, h.Unresponsive }
 
 const DiskOf300 = "tank:vm-300-disk-0"
 
@@ -96,7 +96,7 @@ func NewFailoverNode(t *testing.T) (*Node, *LastSeen, *ReplicaStorage) {
 	})))
 	live := model.Live{BootID: "b", Epoch: 3, Seq: 130e6}
 	rev := n.Put(model.LivePrefix+"n2", string(state.MustJSON(live)))
-	h := &LastSeen{Result: lease.Verdict{May: true, Reason: "silent for 1m0s", Live: live, Revision: rev}, Silent: time.Minute}
+	h := &LastSeen{Result: lease.Verdict{May: true, Reason: "silent for 1m0s", Live: live, Revision: rev}, Unresponsive: time.Minute}
 	k := &ReplicaStorage{Volumes: map[string]storage.Lineage{DiskOf300: {Replica: true, Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}}}}
 	f := n.Member.Failovers
 	f.Liveness, f.TakeAfter, f.VanishAfter = h, 0, 0
@@ -117,7 +117,7 @@ func (n *Node) Failover(r api.FailoverRequest) error {
 
 func (n *Node) ClusterRecords() hacontrol.ClusterRecords {
 	n.T.Helper()
-	c, err := hacontrol.ReadCluster(n.Member.Mirror.Snapshot(), n.Member.Worker.Rules)
+	c, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), n.Member.Worker.Rules)
 	testutil.Must(n.T, err)
 	return c
 }

@@ -28,7 +28,7 @@ type eventLog struct {
 	qemu  string // a file that exists once QEMU has run
 }
 
-func (d *eventLog) Note(line string) {
+func (d *eventLog) Record(line string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if _, err := os.Stat(d.qemu); err == nil && !slices.Contains(d.lines, "qemu") {
@@ -41,7 +41,7 @@ func (d *eventLog) Note(line string) {
 
 // Take returns the lines and clears the log.
 func (d *eventLog) Take() []string {
-	d.Note("")
+	d.Record("")
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	lines := d.lines
@@ -56,9 +56,9 @@ func NewStartNode(t *testing.T) (*Node, *fakeGuard, *eventLog) {
 	n := NewNode(t)
 	d := &eventLog{qemu: ExitingQEMU(t)}
 	g := n.StartGuard()
-	g.Answers(func(c GuardCall) error {
+	g.SetHandler(func(c GuardCall) error {
 		if c.Op != "status" {
-			d.Note("guard " + c.Op)
+			d.Record("guard " + c.Op)
 		}
 		if c.Op == "protect" { // only the guard creates a protected guest's cgroup
 			return os.MkdirAll(c.Group.Cgroup, 0o700)
@@ -67,7 +67,7 @@ func NewStartNode(t *testing.T) (*Node, *fakeGuard, *eventLog) {
 	})
 	n.Store.OnTxn(func(tx store.Txn) error {
 		for _, op := range tx.Then {
-			d.Note("write " + op.Key)
+			d.Record("write " + op.Key)
 		}
 		return nil
 	})

@@ -255,4 +255,6 @@ func (c *Client) OnlyPool(ctx context.Context, id model.VMID) (string, error) {
 }
 
 // RevokeOwnToken deletes the token that this client authenticates with.
-func (c *Client) GiveUpToken(ctx context.Context) error { return c.del(ctx, "/sauh/token", nil, nil) }
+func (c *Client) RevokeOwnToken(ctx context.Context) error {
+	return c.del(ctx, "/sauh/token", nil, nil)
+}

@@ -61,14 +61,14 @@ func (c *Client) PurgeCeph(ctx context.Context, node string) (upid string, err e
 }
 
 // QueryCeph returns Ceph's "health", CRUSH "tree" or "pools" as JSON.
-func (c *Client) CephAnswer(ctx context.Context, topic string) (result json.RawMessage, err error) {
+func (c *Client) QueryCeph(ctx context.Context, topic string) (result json.RawMessage, err error) {
 	return result, c.get(ctx, "/sauh/ceph/"+topic, nil, &result)
 }
 
 // CephHosts returns the nodes that have a monitor ("mon"), a manager ("mgr") or an OSD ("osd").
 func (c *Client) CephHosts(ctx context.Context, kind string) (nodes []string, err error) {
 	if kind == "osd" {
-		result, err := c.CephAnswer(ctx, "tree")
+		result, err := c.QueryCeph(ctx, "tree")
 		if err != nil {
 			return nil, err
 		}
@@ -84,7 +84,7 @@ func (c *Client) CephHosts(ctx context.Context, kind string) (nodes []string, er
 }
 
 // CephDistribution reports which OSDs hold a volume's objects.
-func (c *Client) CephWhere(ctx context.Context, volid string) (shares []ceph.Share, err error) {
+func (c *Client) CephDistribution(ctx context.Context, volid string) (shares []ceph.Share, err error) {
 	return shares, c.get(ctx, "/sauh/ceph/where", values("volume", volid), &shares)
 }
 

@@ -150,7 +150,7 @@ func (e *UnreachableError) Error() string {
 	case errors.As(e.Err, &other):
 		return fmt.Sprintf("%s presented a certificate that differs from the trusted one, so nothing was sent; if the change is "+
 			"expected, run 'sauh logout' and log in again (%s)",
-			e.Address, other.Shown)
+			e.Address, other.Presented)
 	case errors.Is(e.Err, syscall.EACCES):
 		return fmt.Sprintf("permission denied for %s; run sauh as root, or log in with 'sauh login https://localhost:8006'", e.Address)
 	case errors.Is(e.Err, io.EOF), errors.Is(e.Err, syscall.ECONNRESET), errors.Is(e.Err, syscall.EPIPE):

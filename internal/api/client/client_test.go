@@ -54,7 +54,7 @@ func assertSame[T any](t *testing.T, client, backend func(context.Context) (T, e
 	}
 }
 
-func TestWhatTheBackendSaysArrivesUnchanged(t *testing.T) {
+func TestBackendResultsArriveUnchanged(t *testing.T) {
 	n := demotest.New(t)
 	n.ShowHAHistory()
 	n.AddFile("nas/images/100/vm-100-disk-0.raw", 1<<20)
@@ -91,7 +91,7 @@ func TestChangesReachTheBackendUnchanged(t *testing.T) {
 	}
 }
 
-func TestARefusalIsTheSentinelItStandsFor(t *testing.T) {
+func TestErrorResponseMatchesItsSentinel(t *testing.T) {
 	for _, kind := range []error{model.ErrNoQuorum, model.ErrBusy, model.ErrConflict, model.ErrUnavailable, model.ErrExists, model.ErrInvalid, model.ErrNotFound} {
 		n := demotest.New(t)
 		n.Fail("Power.Start", model.Errorf(kind, "a sentence"))
@@ -106,14 +106,14 @@ func TestARefusalIsTheSentinelItStandsFor(t *testing.T) {
 	}
 }
 
-func TestARefusalWithParametersNamesThemAll(t *testing.T) {
+func TestErrorListsAllInvalidParameters(t *testing.T) {
 	_, err := agent(t, demotest.New(t)).CreateGuest(t.Context(), "n1", api.CreateGuestRequest{VMID: 200, Params: map[string]string{"cores": "x", "acpi": "y"}})
 	if want := "acpi: type check ('boolean') failed - got 'y'; cores: type check ('integer') failed - got 'x'"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
 
-func TestARefusalWithoutABodyIsThePhraseOfTheStatusLine(t *testing.T) {
+func TestErrorWithoutBodyUsesStatusLine(t *testing.T) {
 	c := dial(t, server.New(demotest.New(t).Backend, server.Options{Local: func(*http.Request) bool { return false }}))
 	_, err := c.ClusterStatus(t.Context())
 	want := &client.Error{Status: 401, Message: "No ticket"}
@@ -123,7 +123,7 @@ func TestARefusalWithoutABodyIsThePhraseOfTheStatusLine(t *testing.T) {
 	}
 }
 
-func TestAnAgentThatIsNotThereIsNamedByItsSocket(t *testing.T) {
+func TestMissingAgentErrorNamesSocket(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "none")
 	_, err := client.New(client.Options{Socket: socket}).ClusterStatus(t.Context())
 	want := fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent', "+
@@ -134,7 +134,7 @@ func TestAnAgentThatIsNotThereIsNamedByItsSocket(t *testing.T) {
 	}
 }
 
-func TestAnAgentThatDiesMeanwhileIsNotCalledAbsent(t *testing.T) {
+func TestAgentCrashIsNotReportedAsMissingAgent(t *testing.T) {
 	c := dial(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
 	if _, err := c.StartGuest(t.Context(), "n1", 100); err == nil || !strings.Contains(err.Error(), "closed the connection without responding") {
 		t.Errorf("got %v", err)
@@ -177,7 +177,7 @@ func TestWaitTaskReturnsTheTasksOwnError(t *testing.T) {
 	}
 }
 
-func TestWaitTaskEndsWithItsContextAndLeavesTheTaskAlone(t *testing.T) {
+func TestCancellingWaitTaskDoesNotCancelTask(t *testing.T) {
 	n := demotest.New(t)
 	n.StallMigrations()
 	c := agent(t, n)
@@ -195,7 +195,7 @@ func TestWaitTaskEndsWithItsContextAndLeavesTheTaskAlone(t *testing.T) {
 	}
 }
 
-func TestWaitTaskOutlastsAShortSilence(t *testing.T) {
+func TestWaitTaskToleratesShortOutage(t *testing.T) {
 	n := demotest.New(t)
 	n.PlanOnly = true
 	inner := server.New(n.Backend, server.Options{})
@@ -215,7 +215,7 @@ func TestWaitTaskOutlastsAShortSilence(t *testing.T) {
 	}
 }
 
-func TestTheConsoleEndsInOrderWhenTheGuestEnds(t *testing.T) {
+func TestConsoleReturnsEOFWhenGuestExits(t *testing.T) {
 	n := demotest.New(t)
 	n.Console = func(port net.Conn) { _, _ = io.WriteString(port, "login: ") }
 	n.Boot(100)
@@ -231,7 +231,7 @@ func TestTheConsoleEndsInOrderWhenTheGuestEnds(t *testing.T) {
 	n.WaitForConsoles()
 }
 
-func TestOverHTTPSTheURLAndTheTransportAreUsed(t *testing.T) {
+func TestHTTPSUsesURLAndTransport(t *testing.T) {
 	n := demotest.New(t)
 	srv := httptest.NewTLSServer(server.New(n.Backend, server.Options{Local: func(*http.Request) bool { return true }}))
 	t.Cleanup(srv.Close)

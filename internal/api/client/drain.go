@@ -8,7 +8,7 @@ import (
 )
 
 // DrainNode starts a task that live-migrates all running guests off a node.
-func (c *Client) EmptyNode(ctx context.Context, node string, o api.EmptyOptions) (upid string, err error) {
+func (c *Client) DrainNode(ctx context.Context, node string, o api.DrainOptions) (upid string, err error) {
 	v := values("parallel", strconv.Itoa(o.Parallel))
 	if o.MemoryMiB != 0 {
 		v.Set("memory", strconv.FormatInt(o.MemoryMiB, 10))

@@ -125,12 +125,12 @@ func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuest
 // DestroyGuest deletes a guest and its volumes. purge also removes it from HA, and unreferenced deletes its volumes
 // that are missing from its configuration.
 func (c *Client) DestroyGuest(ctx context.Context, node string, id model.VMID, purge, unreferenced bool) (upid string, err error) {
-	return c.Destroy(ctx, node, id, api.DestroyRequest{Purge: purge, Lost: unreferenced})
+	return c.Destroy(ctx, node, id, api.DestroyRequest{Purge: purge, Unreferenced: unreferenced})
 }
 
 // Destroy deletes a guest with the options in r. Only containers support Force.
 func (c *Client) Destroy(ctx context.Context, node string, id model.VMID, r api.DestroyRequest) (upid string, err error) {
-	v := values("purge", b01(r.Purge), "destroy-unreferenced-disks", b01(r.Lost), "skiplock", b01(r.SkipLock),
+	v := values("purge", b01(r.Purge), "destroy-unreferenced-disks", b01(r.Unreferenced), "skiplock", b01(r.SkipLock),
 		"force", b01(r.Force))
 	return upid, c.del(ctx, c.guestPath(node, id), v, &upid)
 }

@@ -15,10 +15,10 @@ import (
 )
 
 // CertificateError means that a server presented a certificate other than the trusted one.
-type CertificateError struct{ Trusted, Shown string }
+type CertificateError struct{ Trusted, Presented string }
 
 func (e *CertificateError) Error() string {
-	return fmt.Sprintf("the server presented certificate %s instead of the trusted certificate %s", e.Shown, e.Trusted)
+	return fmt.Sprintf("the server presented certificate %s instead of the trusted certificate %s", e.Presented, e.Trusted)
 }
 
 // errSeen aborts a handshake once the certificate has been received.
@@ -101,7 +101,7 @@ func pinnedTLS(trusted string) *tls.Config {
 		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection is stricter
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if shown := fingerprint(s); shown != trusted {
-				return &CertificateError{Trusted: trusted, Shown: shown}
+				return &CertificateError{Trusted: trusted, Presented: shown}
 			}
 			return nil
 		},

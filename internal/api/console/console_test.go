@@ -26,7 +26,7 @@ func scripted(parts ...string) *scriptedPeer {
 }
 
 // OpenSSL gives the same for DES with the key 0e86ceceeef64e26.
-func TestAPasswordIsShownAsClientsDo(t *testing.T) {
+func TestChallengeResponseMatchesClients(t *testing.T) {
 	challenge, err := hex.DecodeString("000102030405060708090a0b0c0d0e0f")
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func view(conn net.Conn, version byte, password string) (result []byte, err erro
 	return io.ReadAll(conn)
 }
 
-func TestAViewerOfEachVersionLogsInByItsPassword(t *testing.T) {
+func TestPasswordLoginForEachRFBVersion(t *testing.T) {
 	for _, tc := range []struct {
 		version         byte
 		password, heard string
@@ -98,7 +98,7 @@ func TestAViewerOfEachVersionLogsInByItsPassword(t *testing.T) {
 	}
 }
 
-func TestAViewerThatDoesNotKeepToTheProtocolIsRefused(t *testing.T) {
+func TestProtocolViolationsAreRejected(t *testing.T) {
 	for data, want := range map[string]string{
 		"":                                   "EOF",
 		"GET / HTTP/1.1\r\n":                 `the client sent "GET / HTTP/1", which is not an RFB protocol version`,
@@ -113,9 +113,9 @@ func TestAViewerThatDoesNotKeepToTheProtocolIsRefused(t *testing.T) {
 	}
 }
 
-func TestADisplayIsAskedWithoutAPassword(t *testing.T) {
+func TestConnectDisplayWithoutPassword(t *testing.T) {
 	display := scripted(greeting, "\x02\x13\x01", "\x00\x00\x00\x00", "what it shows")
-	if err := AskDisplay(display); err != nil {
+	if err := ConnectDisplay(display); err != nil {
 		t.Fatal(err)
 	}
 	if rest, err := io.ReadAll(display); string(rest) != "what it shows" || err != nil {
@@ -130,7 +130,7 @@ func TestADisplayIsAskedWithoutAPassword(t *testing.T) {
 		"RFB 004.000\n\x01\x01":               `unsupported display server (version "RFB 004.000\n", security types [1])`,
 		greeting + "\x01\x01\x00\x00\x00\x01": "the server requires a password",
 	} {
-		if err := AskDisplay(scripted(data)); err == nil || err.Error() != want {
+		if err := ConnectDisplay(scripted(data)); err == nil || err.Error() != want {
 			t.Errorf("%q: got %v, want %s", data, err, want)
 		}
 	}
@@ -138,7 +138,7 @@ func TestADisplayIsAskedWithoutAPassword(t *testing.T) {
 
 const login = "joe@pve:s3cret..:PVEVNC:12345678::c2ln"
 
-func TestATerminalGetsWhatIsTyped(t *testing.T) {
+func TestTerminalDecodesInput(t *testing.T) {
 	client := scripted(login+"\n", "1:80:24:", "1:-1:-1:", "0:3:ls\r", "2", "0:0:", "0:5:0:1:2", "2", "0:2:é", "0:4:rest")
 	client.Reader = iotest.OneByteReader(client.Reader) // simulate maximal fragmentation
 	var sizes [][2]uint16
@@ -157,7 +157,7 @@ func TestATerminalGetsWhatIsTyped(t *testing.T) {
 	}
 }
 
-func TestATerminalOpensToNobodyElse(t *testing.T) {
+func TestTerminalRejectsWrongLogin(t *testing.T) {
 	for _, data := range []string{"\n", login[:len(login)-1] + "\n", "x" + login + "\n", login + "\r\n", strings.Repeat("x", 1<<20)} {
 		client := scripted(data)
 		if _, err := ServeTerminal(client, login, nil); !errors.Is(err, ErrLogin) || client.received.Len() > 0 {
@@ -166,7 +166,7 @@ func TestATerminalOpensToNobodyElse(t *testing.T) {
 	}
 }
 
-func TestATerminalEndsAtAMessageThatMeansNothing(t *testing.T) {
+func TestTerminalFailsOnInvalidMessage(t *testing.T) {
 	for data, want := range map[string]string{
 		"ls\r":              `invalid terminal message prefix "ls"`,
 		"3:1:x":             `unknown terminal message type '3'`,
@@ -226,6 +226,6 @@ func FuzzDisplay(f *testing.F) {
 		if err := ServeDisplay(scripted(string(data)), "s3cret.."); err == nil {
 			t.Errorf("%q was accepted", data) // a guess is right once in 2^128
 		}
-		_ = AskDisplay(scripted(string(data)))
+		_ = ConnectDisplay(scripted(string(data)))
 	})
 }

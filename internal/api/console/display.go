@@ -121,7 +121,7 @@ func encrypt(password string, challenge []byte) []byte {
 }
 
 // ConnectDisplay performs the client side of the RFB handshake with a display that needs no password, such as QEMU's.
-func AskDisplay(display io.ReadWriter) error {
+func ConnectDisplay(display io.ReadWriter) error {
 	data, err := read(display, len(greeting))
 	if err != nil {
 		return err

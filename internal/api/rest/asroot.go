@@ -29,7 +29,7 @@ func (c *Call) ReadAsRoot(ctx context.Context, path string, params url.Values, i
 	if err != nil {
 		return err
 	}
-	body, err := c.server.sendAs(r, splitPath(path), new(access.Config).Rights(access.Root), c.From)
+	body, err := c.server.sendAs(r, splitPath(path), new(access.Config).Privileges(access.Root), c.From)
 	if err != nil {
 		return err
 	}

@@ -35,8 +35,8 @@ func (c *Call) Audit(r *http.Request, err error) {
 func (c *Call) auditUser(err error) string {
 	var e *Error
 	switch {
-	case c.Who != nil:
-		return c.Who.ID()
+	case c.Caller != nil:
+		return c.Caller.ID()
 	case errors.As(err, &e):
 		return e.user
 	}

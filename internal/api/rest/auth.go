@@ -39,17 +39,17 @@ func (s *Server) isMember(r *http.Request) bool {
 
 // authenticate returns the privileges of a request's sender, or an error for missing or invalid credentials. session is
 // the result of [Server.sessionOf].
-func (s *Server) authenticate(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
+func (s *Server) authenticate(r *http.Request, path []string, session *access.Session) (*access.Privileges, error) {
 	if s.isMember(r) {
 		named := r.Header.Values(userHeader)
 		if s.cfg.Local(r) || len(named) == 0 || named[0] == access.Root {
-			return s.root.Rights(access.Root), nil // works even if the user files cannot be read
+			return s.root.Privileges(access.Root), nil // works even if the user files cannot be read
 		}
-		db, err := LoadBook(s.cfg.Access)
+		db, err := LoadAccessDB(s.cfg.Access)
 		if err != nil {
 			return nil, err
 		}
-		return db.Rights(named[0]), nil
+		return db.Privileges(named[0]), nil
 	}
 	if r.TLS == nil {
 		return nil, notLoggedIn("No ticket")
@@ -65,11 +65,11 @@ func (s *Server) authenticate(r *http.Request, path []string, session *access.Se
 }
 
 // LoadAccessDB returns the users and permissions, or a 401 error if accounts is nil because the node is not a member.
-func LoadBook(accounts api.Access) (*access.Book, error) {
+func LoadAccessDB(accounts api.Access) (*access.Database, error) {
 	if accounts == nil {
 		return nil, notLoggedIn("No ticket")
 	}
-	return accounts.Book()
+	return accounts.AccessDB()
 }
 
 const (
@@ -104,8 +104,8 @@ func decoded(s string) string {
 	return s
 }
 
-func (s *Server) authenticateTicket(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
-	db, err := LoadBook(s.cfg.Access)
+func (s *Server) authenticateTicket(r *http.Request, path []string, session *access.Session) (*access.Privileges, error) {
+	db, err := LoadAccessDB(s.cfg.Access)
 	if err != nil {
 		return nil, err
 	}
@@ -114,18 +114,18 @@ func (s *Server) authenticateTicket(r *http.Request, path []string, session *acc
 	}
 	user, now := session.User, time.Now()
 	if r.Method == http.MethodGet && r.Header.Get("Upgrade") == "" || db.Keys.VerifyCSRF(r.Header.Get(csrfHeader), user, now) {
-		return db.Rights(user), nil
+		return db.Privileges(user), nil
 	}
 	// Clients upload files and open consoles without the CSRF token. Browsers mark cross-origin requests, which are
 	// refused.
 	exempt := r.Method == http.MethodGet || r.Method == http.MethodPost && isUpload(path)
 	if r.Method == http.MethodGet && len(path) > 0 && path[len(path)-1] == "vncwebsocket" {
-		return db.Rights(user), nil // it requires a console ticket, which another site cannot know
+		return db.Privileges(user), nil // it requires a console ticket, which another site cannot know
 	}
 	if !exempt || http.NewCrossOriginProtection().Check(asPost(r)) != nil {
 		return nil, &Error{status: http.StatusUnauthorized, message: "Permission denied - invalid csrf token", noBody: true, user: user}
 	}
-	return db.Rights(user), nil
+	return db.Privileges(user), nil
 }
 
 // isUpload tells /nodes/n1/storage/nas/upload from a token or another object named "upload".
@@ -140,8 +140,8 @@ func asPost(r *http.Request) *http.Request {
 	return post
 }
 
-func (s *Server) authenticateToken(credentials string) (*access.Rights, error) {
-	db, err := LoadBook(s.cfg.Access)
+func (s *Server) authenticateToken(credentials string) (*access.Privileges, error) {
+	db, err := LoadAccessDB(s.cfg.Access)
 	if err != nil {
 		return nil, err
 	}
@@ -150,7 +150,7 @@ func (s *Server) authenticateToken(credentials string) (*access.Rights, error) {
 		db.MayLogIn(id, time.Now()) != nil || s.cfg.Access.Revocations().Disabled(id) {
 		return nil, notLoggedIn("invalid token value!")
 	}
-	return db.Rights(id), nil
+	return db.Privileges(id), nil
 }
 
 // clientAddress returns a request's original source address. For IPv6 it is the /64, which one customer controls
@@ -177,12 +177,12 @@ func (s *Server) clientAddress(r *http.Request) string {
 
 // SigningKeys returns the ticket signing keys and rotates them when due. Without quorum the old keys stay in use.
 func SigningKeys(ctx context.Context, accounts api.Access) (access.Keys, error) {
-	db, err := LoadBook(accounts)
+	db, err := LoadAccessDB(accounts)
 	if err != nil || !db.Keys.Due(time.Now()) {
 		return keysOf(db), err
 	}
 	var keys access.Keys
-	err = accounts.ChangeBook(ctx, func(b *access.Book) error {
+	err = accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		if now := time.Now(); b.Keys.Due(now) {
 			secret := make([]byte, access.KeySize)
 			_, _ = rand.Read(secret) // never fails
@@ -197,7 +197,7 @@ func SigningKeys(ctx context.Context, accounts api.Access) (access.Keys, error) 
 	return keys, err
 }
 
-func keysOf(b *access.Book) access.Keys {
+func keysOf(b *access.Database) access.Keys {
 	if b == nil {
 		return nil
 	}

@@ -27,7 +27,7 @@ func coverage(all *schema.API, routes []Route) api.Coverage {
 		method, path, _ := strings.Cut(m.Name, " ")
 		one := api.CoveredMethod{Method: method, Path: path}
 		if rt := built[m]; rt != nil {
-			one.Lacks, one.More = rt.Params.differences()
+			one.Unsupported, one.Extra = rt.Params.differences()
 			c.Built = append(c.Built, one)
 		} else {
 			c.Missing = append(c.Missing, one)

@@ -29,7 +29,7 @@ const forwardTimeout = 30 * time.Second
 
 // remote reports whether a request for node must be forwarded.
 func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
-	if node == Localhost || s.cfg.Peers == nil && s.cfg.Absent == nil || s.cfg.Peers != nil && node == s.cfg.Peers.LocalNode() {
+	if node == Localhost || s.cfg.Peers == nil && s.cfg.NotMember == nil || s.cfg.Peers != nil && node == s.cfg.Peers.LocalNode() {
 		return "", false, nil
 	}
 	if model.ValidateNodeName(node) != nil {
@@ -40,7 +40,7 @@ func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
 		if info, err := s.cfg.Cluster.Info(r.Context()); err == nil && info.Node == node {
 			return "", false, nil
 		}
-		return "", false, s.cfg.Absent()
+		return "", false, s.cfg.NotMember()
 	}
 	if by := r.Header.Get(forwardedHeader); by != "" {
 		return "", false, Errorf(api.StatusUnreachable,
@@ -72,7 +72,7 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, c *Call, node s
 			}
 			p.Out.URL.RawQuery = p.In.URL.RawQuery // the other node validates it
 			p.Out.Header.Set(forwardedHeader, s.cfg.Peers.LocalNode())
-			p.Out.Header.Set(userHeader, c.Who.ID())
+			p.Out.Header.Set(userHeader, c.Caller.ID())
 			p.Out.Header.Set(fromHeader, s.clientAddress(r))
 			p.Out.Header.Del(sessionHeader)
 			if c.session != nil { // so that the other node closes a console when the session ends
@@ -97,7 +97,7 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, c *Call, node s
 				e = s.unreachable(r, node, err)
 			}
 			_ = body.Close() // never fails
-			s.failFor(w, r, c.Who, e)
+			s.failFor(w, r, c.Caller, e)
 		},
 		FlushInterval: -1,
 	}

@@ -52,7 +52,7 @@ func WaitForGuestLock(rt Route, locks api.GuestLocks) Route {
 			case <-timeout.C:
 				return nil, withLockPhrase(err, "can't lock file '"+fmt.Sprintf(lockFile, id)+"' - got timeout")
 			}
-			if await := c.server.cfg.Follow; await != nil {
+			if await := c.server.cfg.AwaitWrites; await != nil {
 				await(ctx)
 			}
 		}

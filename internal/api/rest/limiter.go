@@ -35,7 +35,7 @@ func (t *Limiter) acquire(ctx context.Context, id string) (release func(), err e
 // Hold takes a slot until c's response is written, for a handler that finds its response to be large. It waits only
 // briefly, because the response is already in memory. Errors: model.ErrBusy.
 func (t *Limiter) Hold(ctx context.Context, c *Call) (err error) {
-	c.release, err = t.acquireWithin(ctx, c.Who.ID(), holdTimeout)
+	c.release, err = t.acquireWithin(ctx, c.Caller.ID(), holdTimeout)
 	return err
 }
 

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestOneUsersLongAnswersKeepNobodyElseWaiting(t *testing.T) {
+func TestOneUsersLargeResponsesDoNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := NewLimiter()
 		var last func()

@@ -70,14 +70,14 @@ func (m *Members) get(ctx context.Context, limit time.Duration, node, path strin
 }
 
 // QueryAll queries nodes concurrently, this one through local. A node that does not respond within a second is omitted.
-func AskAll[T any](ctx context.Context, m *Members, nodes []string, path func(node string) string,
+func QueryAll[T any](ctx context.Context, m *Members, nodes []string, path func(node string) string,
 	local func(context.Context) (T, error),
 ) map[string]T {
-	return AskAllWithin(ctx, queryTimeout, m, nodes, path, local)
+	return QueryAllWithin(ctx, queryTimeout, m, nodes, path, local)
 }
 
 // QueryAllWithin is [QueryAll] with a different timeout.
-func AskAllWithin[T any](ctx context.Context, limit time.Duration, m *Members, nodes []string, path func(node string) string,
+func QueryAllWithin[T any](ctx context.Context, limit time.Duration, m *Members, nodes []string, path func(node string) string,
 	local func(context.Context) (T, error),
 ) map[string]T {
 	var mu sync.Mutex

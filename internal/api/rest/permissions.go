@@ -45,11 +45,11 @@ func permissionOf(m *schema.Method, own access.Check) Permission {
 
 // allow returns nil if the caller may send this request.
 func (rt *Route) allow(c *Call) error {
-	if c.Who == nil {
+	if c.Caller == nil {
 		return access.Allow(rt.Permission.Check, nil, c.Args)
 	}
 	check := rt.Permission.Check
-	_, _, isToken := access.SplitToken(c.Who.ID())
+	_, _, isToken := access.SplitToken(c.Caller.ID())
 	// Anybody who could create a token or set a password for root would be root.
 	modifiesRoot := c.Args["userid"] == access.Root && rt.Method != http.MethodGet
 	if isToken && rt.Permission.noToken || c.Args.Bool("skiplock") || modifiesRoot {
@@ -59,7 +59,7 @@ func (rt *Route) allow(c *Call) error {
 	if _, onNode := params["node"]; onNode {
 		params["node"] = c.Node // the request may have said localhost
 	}
-	if err := access.Allow(check, c.Who, params); err != nil || rt.Condition == nil || c.Who.ID() == access.Root {
+	if err := access.Allow(check, c.Caller, params); err != nil || rt.Condition == nil || c.Caller.ID() == access.Root {
 		return err
 	}
 	return rt.Condition(c)
@@ -94,7 +94,7 @@ func NewOwnerCheck(guests api.Guests, peers api.Peers) OwnerCheck {
 
 // StartedTask reports whether the user, or one of the user's tokens, started the task. A deleted user of the
 // same name does not count.
-func StartedTask(caller *access.Rights, upid string) bool {
+func StartedTask(caller *access.Privileges, upid string) bool {
 	by := model.UserOfTask(upid)
 	owner, _, _ := access.SplitToken(by)
 	return by != "" && (by == caller.ID() || owner == caller.ID()) && model.TimeOfTask(upid) >= caller.Since()

@@ -21,7 +21,7 @@ type Call struct {
 	// Kind is the kind of guest that the path is about: below /nodes/{node}/qemu or /nodes/{node}/lxc. Otherwise it is "".
 	Kind     model.GuestKind
 	From     string // the client's address
-	Who      *access.Rights
+	Caller   *access.Privileges
 	LogAttrs []slog.Attr // the parameters as they appear in the audit log
 	// LoggedIn is the user whom this request has just logged in, for the audit log; "" for none.
 	LoggedIn string
@@ -148,7 +148,7 @@ func Index(path string) Handler {
 	at := splitPath(path)
 	return func(ctx context.Context, c *Call) (any, error) {
 		if c.Args.Has("vmid") {
-			if _, err := c.server.cfg.Owned(ctx, c); err != nil {
+			if _, err := c.server.cfg.CheckOwner(ctx, c); err != nil {
 				return nil, err
 			}
 		}

@@ -24,12 +24,12 @@ type Sender func(ctx context.Context, method, path string, params url.Values, in
 // permissions, and fails once the user can no longer log in with the same credentials. A logout does not stop the tasks
 // that use it.
 func (c *Call) Sender() (Sender, error) {
-	user := &Call{Who: c.Who, From: c.From, server: c.server}
-	if _, err := user.CurrentRights(); err != nil { // records the credential, so that later calls only read
+	user := &Call{Caller: c.Caller, From: c.From, server: c.server}
+	if _, err := user.CurrentPrivileges(); err != nil { // records the credential, so that later calls only read
 		return nil, err
 	}
 	return func(ctx context.Context, method, path string, params url.Values, into any) error {
-		caller, err := user.CurrentRights()
+		caller, err := user.CurrentPrivileges()
 		if err != nil {
 			return err
 		}
@@ -55,7 +55,7 @@ func (c *Call) Sender() (Sender, error) {
 }
 
 // sendAs returns the body of the response to r.
-func (s *Server) sendAs(r *http.Request, path []string, caller *access.Rights, from string) ([]byte, error) {
+func (s *Server) sendAs(r *http.Request, path []string, caller *access.Privileges, from string) ([]byte, error) {
 	rt, vars := s.match(r.Method, path)
 	if rt == nil || rt.Stream != nil {
 		return nil, s.notImplemented(r.Method, path)
@@ -79,7 +79,7 @@ func (s *Server) sendAs(r *http.Request, path []string, caller *access.Rights, f
 		return nil, err
 	}
 	c := &Call{
-		Args: a, Node: s.members.LocalName(vars["node"]), From: from, Who: caller, LogAttrs: rt.auditAttrs(a, vars), server: s,
+		Args: a, Node: s.members.LocalName(vars["node"]), From: from, Caller: caller, LogAttrs: rt.auditAttrs(a, vars), server: s,
 	}
 	c.Kind, _ = guestKind(rt.segments)
 	w := &responseBuffer{header: http.Header{}}
@@ -91,7 +91,7 @@ func (s *Server) sendAs(r *http.Request, path []string, caller *access.Rights, f
 }
 
 // sendTo forwards r to another node, which checks the permissions.
-func (s *Server) sendTo(r *http.Request, node string, caller *access.Rights, from string) ([]byte, error) {
+func (s *Server) sendTo(r *http.Request, node string, caller *access.Privileges, from string) ([]byte, error) {
 	transport, err := s.members.transport(node)
 	if err != nil {
 		return nil, err

@@ -39,19 +39,19 @@ type Config struct {
 	// Networks tells VNets from bridges. It may be nil.
 	Networks api.GuestNetworks
 	// CheckOwner is used by [Index] for paths below a guest.
-	Owned OwnerCheck
+	CheckOwner OwnerCheck
 	// Cluster tells whether an unreachable node is known to be offline, and the name of a node that is not a member.
 	Cluster api.Cluster
 	// ReadOnly returns the reason why changes are refused, or nil. It may be nil.
 	ReadOnly func() error
 	// NotMember returns the error for [MemberOnly] routes. It is nil on a cluster member.
-	Absent func() error
+	NotMember func() error
 	// NoRoute returns the error for a request that matches no route. If nil, that is "not implemented".
 	NoRoute func() error
 	// SessionCookie is the name of the web UI's ticket cookie. "" means PVEAuthCookie, which is always accepted too.
 	SessionCookie string
 	// AwaitWrites waits until this node's reads reflect its writes. It may be nil.
-	Follow func(ctx context.Context)
+	AwaitWrites func(ctx context.Context)
 	// Logger receives the audit log and server errors.
 	Logger *slog.Logger
 	// Local reports whether a request came over root's Unix socket. If nil, the mark of [WithLocal] decides.
@@ -78,8 +78,8 @@ func NewServer(cfg Config, table *Table) *Server {
 	s := &Server{cfg: cfg, table: table, members: NewMembers(cfg.Peers), log: cfg.Logger}
 	s.root, _ = access.Parse(nil)
 	for i := range table.Routes {
-		if rt := &table.Routes[i]; rt.memberOnly && cfg.Absent != nil {
-			rt.do, rt.Stream = func(context.Context, *Call) (any, error) { return nil, cfg.Absent() }, nil
+		if rt := &table.Routes[i]; rt.memberOnly && cfg.NotMember != nil {
+			rt.do, rt.Stream = func(context.Context, *Call) (any, error) { return nil, cfg.NotMember() }, nil
 		}
 	}
 	return s
@@ -125,7 +125,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	c := &Call{From: s.clientAddress(r), server: s}
 	if err := s.dispatch(w, r, path, c); err != nil {
-		s.failFor(w, r, c.Who, err)
+		s.failFor(w, r, c.Caller, err)
 	}
 }
 
@@ -164,7 +164,7 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request, path []string, c
 	if err != nil {
 		r.Body = http.MaxBytesReader(w, r.Body, maxAnonymousBody)
 	}
-	c.Who = caller
+	c.Caller = caller
 	r.Body = &idleTimeoutBody{r.Body, http.NewResponseController(w)}
 	if rt == nil && s.cfg.NoRoute != nil {
 		return s.cfg.NoRoute()
@@ -204,8 +204,8 @@ func (s *Server) execute(w http.ResponseWriter, r *http.Request, rt *Route, c *C
 	if err := rt.allow(c); err != nil {
 		return err
 	}
-	if c.Who != nil { // in place, because a handler that refuses a file marks r.Body as read
-		*r = *r.WithContext(api.WithUser(r.Context(), c.Who.ID()))
+	if c.Caller != nil { // in place, because a handler that refuses a file marks r.Body as read
+		*r = *r.WithContext(api.WithUser(r.Context(), c.Caller.ID()))
 	}
 	if errs := rt.Params.Check(c.Args); len(errs) > 0 {
 		return InvalidParams(errs)
@@ -217,7 +217,7 @@ func (s *Server) execute(w http.ResponseWriter, r *http.Request, rt *Route, c *C
 		return rt.Stream(w, r, c)
 	}
 	if rt.limiter != nil {
-		release, err := rt.limiter.acquire(r.Context(), c.Who.ID())
+		release, err := rt.limiter.acquire(r.Context(), c.Caller.ID())
 		if err != nil {
 			return err
 		}
@@ -227,8 +227,8 @@ func (s *Server) execute(w http.ResponseWriter, r *http.Request, rt *Route, c *C
 	if c.release != nil {
 		defer c.release()
 	}
-	if r.Method != http.MethodGet && s.cfg.Follow != nil {
-		s.cfg.Follow(r.Context())
+	if r.Method != http.MethodGet && s.cfg.AwaitWrites != nil {
+		s.cfg.AwaitWrites(r.Context())
 	}
 	if err != nil {
 		return err
@@ -313,7 +313,7 @@ func setHeaders(h http.Header, length int) {
 func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) { s.failFor(w, r, nil, err) }
 
 // failFor is fail for a client that may have authenticated. caller is nil if it has not.
-func (s *Server) failFor(w http.ResponseWriter, r *http.Request, caller *access.Rights, err error) {
+func (s *Server) failFor(w http.ResponseWriter, r *http.Request, caller *access.Privileges, err error) {
 	if errors.Is(err, context.Canceled) && r.Context().Err() != nil {
 		return // the client has gone
 	}

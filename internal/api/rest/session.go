@@ -11,7 +11,7 @@ import (
 
 // VerifyTicket returns the session of a ticket, unless the ticket is invalid or the session has ended.
 func VerifyTicket(accounts api.Access, ticket string) (access.Session, error) {
-	db, err := LoadBook(accounts)
+	db, err := LoadAccessDB(accounts)
 	if err != nil {
 		return access.Session{}, err
 	}
@@ -22,7 +22,7 @@ func VerifyTicket(accounts api.Access, ticket string) (access.Session, error) {
 	return s, checkSession(accounts, db, s)
 }
 
-func checkSession(accounts api.Access, db *access.Book, s access.Session) error {
+func checkSession(accounts api.Access, db *access.Database, s access.Session) error {
 	now := time.Now()
 	return cmp.Or(db.CheckSession(accounts.Revocations(), s, now), db.MayLogIn(s.User, now))
 }
@@ -35,7 +35,7 @@ func (s *Server) sessionOf(r *http.Request) *access.Session {
 	if s.isMember(r) {
 		session, err = access.DecodeSession(r.Header.Get(sessionHeader))
 	} else if kind, ticket := s.credentials(r); kind == ticketCookie {
-		if db, unreadable := LoadBook(s.cfg.Access); unreadable == nil {
+		if db, unreadable := LoadAccessDB(s.cfg.Access); unreadable == nil {
 			session, err = db.Keys.Verify(ticket, db.Password, time.Now())
 		}
 	}
@@ -47,7 +47,7 @@ func (s *Server) sessionOf(r *http.Request) *access.Session {
 
 // Session returns the session of the request's ticket, unless it has ended. It needs no CSRF token.
 func (c *Call) Session() (s access.Session, ok bool) {
-	db, err := LoadBook(c.server.cfg.Access)
+	db, err := LoadAccessDB(c.server.cfg.Access)
 	if err != nil || c.session == nil || checkSession(c.server.cfg.Access, db, *c.session) != nil {
 		return s, false
 	}
@@ -55,12 +55,12 @@ func (c *Call) Session() (s access.Session, ok bool) {
 }
 
 // CurrentPrivileges authenticates the user of a long-running request again, and returns the user's current privileges.
-func (c *Call) CurrentRights() (*access.Rights, error) {
-	id, accounts := c.Who.ID(), c.server.cfg.Access
+func (c *Call) CurrentPrivileges() (*access.Privileges, error) {
+	id, accounts := c.Caller.ID(), c.server.cfg.Access
 	if id == access.Root && c.session == nil { // on the local socket, or a member
-		return c.Who, nil
+		return c.Caller, nil
 	}
-	db, err := LoadBook(accounts)
+	db, err := LoadAccessDB(accounts)
 	if err != nil {
 		return nil, err
 	}
@@ -78,5 +78,5 @@ func (c *Call) CurrentRights() (*access.Rights, error) {
 	if *c.credential != now { // changing a stolen credential must end the requests that use it
 		return nil, notLoggedIn("the password or token secret has changed; log in again")
 	}
-	return db.Rights(id), nil
+	return db.Privileges(id), nil
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestAConnectionThatIsPassedOnEndsWhenNobodyReads(t *testing.T) {
+func TestProxiedConnectionTimesOutWithoutReader(t *testing.T) {
 	near, far := net.Pipe()
 	defer far.Close()
 	defer near.Close()

@@ -14,18 +14,18 @@ import (
 
 const (
 	// FreshFor is the age up to which a result is returned without a new query.
-	Fresh = time.Second
+	FreshFor = time.Second
 	// MaxAge is the age at which a result is no longer returned.
-	Old = 10 * time.Second
+	MaxAge = 10 * time.Second
 	// RefreshWait is how long Get waits for a newer result while it has a usable one: too short to notice.
-	Patience = 10 * time.Millisecond
+	RefreshWait = 10 * time.Millisecond
 	// RefreshDelay postpones a background query that is slower than RefreshWait, so that the caller can first process
 	// the previous result.
-	Rest = 100 * time.Millisecond
+	RefreshDelay = 100 * time.Millisecond
 )
 
 // Cache holds the latest result of one query. The zero value is ready to use. It is safe for concurrent use.
-type Answer[T any] struct {
+type Cache[T any] struct {
 	mu      sync.Mutex
 	last    T
 	queried time.Time // when the query for last started; zero for never
@@ -42,12 +42,12 @@ type flight[T any] struct {
 
 // Get returns the cached result if valid accepts it, and otherwise the result of query. query continues after ctx is
 // cancelled, for later callers, so it must time out on its own. The result is shared and must not be modified.
-func (a *Answer[T]) Get(ctx context.Context, valid func(T) bool, query func(context.Context) (T, error)) (T, error) {
+func (a *Cache[T]) Get(ctx context.Context, valid func(T) bool, query func(context.Context) (T, error)) (T, error) {
 	for {
 		a.mu.Lock()
-		last, age, slow := a.last, time.Since(a.queried), a.took > Patience
-		usable := !a.queried.IsZero() && age < Old && valid(last)
-		if usable && age < Fresh {
+		last, age, slow := a.last, time.Since(a.queried), a.took > RefreshWait
+		usable := !a.queried.IsZero() && age < MaxAge && valid(last)
+		if usable && age < FreshFor {
 			a.mu.Unlock()
 			return last, nil
 		}
@@ -57,12 +57,12 @@ func (a *Answer[T]) Get(ctx context.Context, valid func(T) bool, query func(cont
 			a.next = next
 			delay := time.Duration(0)
 			if usable && slow {
-				delay = Rest
+				delay = RefreshDelay
 			}
 			go a.refresh(context.WithoutCancel(ctx), next, query, delay)
 		}
 		a.mu.Unlock()
-		if usable && (slow || !within(next.done, Patience)) { // assume that a slow query stays slow
+		if usable && (slow || !within(next.done, RefreshWait)) { // assume that a slow query stays slow
 			return last, nil
 		}
 		select {
@@ -76,7 +76,7 @@ func (a *Answer[T]) Get(ctx context.Context, valid func(T) bool, query func(cont
 	}
 }
 
-func (a *Answer[T]) refresh(ctx context.Context, next *flight[T], query func(context.Context) (T, error), delay time.Duration) {
+func (a *Cache[T]) refresh(ctx context.Context, next *flight[T], query func(context.Context) (T, error), delay time.Duration) {
 	time.Sleep(delay)
 	start := time.Now()
 	next.result, next.err = query(ctx)

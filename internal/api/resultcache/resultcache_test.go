@@ -40,9 +40,9 @@ func (c *counter) take(d time.Duration) {
 	c.takes = d
 }
 
-func TestManyWhoAskGetOneAnswer(t *testing.T) {
+func TestConcurrentCallersShareOneQuery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var a Answer[int]
+		var a Cache[int]
 		c := counter{takes: 5 * time.Second}
 		var all sync.WaitGroup
 		for range 100 {
@@ -56,21 +56,21 @@ func TestManyWhoAskGetOneAnswer(t *testing.T) {
 	})
 }
 
-func TestAnAnswerIsAskedForAnewWhenItAges(t *testing.T) {
+func TestResultIsRefreshedAsItAges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var a Answer[int]
+		var a Cache[int]
 		c := counter{}
 		for i, step := range []struct {
 			rests, takes time.Duration
 			want         int
 		}{
 			{0, 0, 1},
-			{Fresh / 2, 0, 1},
-			{Fresh, 0, 2},                     // fast, so Get waits for it
-			{2 * Fresh, 4 * time.Second, 2},   // Get does not wait for the third query
-			{4*time.Second + Fresh/2, 0, 3},   // that was slow, so Get does not wait for the fourth
-			{Old + Rest, 4 * time.Second, 5},  // the fourth has expired
-			{4 * time.Second, time.Second, 5}, // the fifth has not
+			{FreshFor / 2, 0, 1},
+			{FreshFor, 0, 2},                            // fast, so Get waits for it
+			{2 * FreshFor, 4 * time.Second, 2},          // Get does not wait for the third query
+			{4*time.Second + FreshFor/2, 0, 3},          // that was slow, so Get does not wait for the fourth
+			{MaxAge + RefreshDelay, 4 * time.Second, 5}, // the fourth has expired
+			{4 * time.Second, time.Second, 5},           // the fifth has not
 		} {
 			time.Sleep(step.rests)
 			c.take(step.takes)
@@ -83,17 +83,17 @@ func TestAnAnswerIsAskedForAnewWhenItAges(t *testing.T) {
 	})
 }
 
-func TestTheNextQuestionLeavesTheOldAnswerTimeToGoOut(t *testing.T) {
+func TestSlowRefreshIsDelayed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var a Answer[int]
-		c := counter{takes: Fresh}
+		var a Cache[int]
+		c := counter{takes: FreshFor}
 		_, _ = a.Get(t.Context(), always, c.query)
-		time.Sleep(Fresh)
+		time.Sleep(FreshFor)
 		got, _ := a.Get(t.Context(), always, c.query)
 		if synctest.Wait(); got != 1 || c.times() != 1 {
 			t.Errorf("got %d after %d concurrent queries", got, c.times())
 		}
-		time.Sleep(Rest)
+		time.Sleep(RefreshDelay)
 		if synctest.Wait(); c.times() != 2 {
 			t.Errorf("queried %d times shortly afterwards", c.times())
 		}
@@ -101,9 +101,9 @@ func TestTheNextQuestionLeavesTheOldAnswerTimeToGoOut(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatDoesNotHoldIsGivenToNobody(t *testing.T) {
+func TestInvalidResultIsNotReturned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var a Answer[int]
+		var a Cache[int]
 		c := counter{takes: 3 * time.Second}
 		go func() { _, _ = a.Get(t.Context(), always, c.query) }()
 		time.Sleep(time.Second)
@@ -116,9 +116,9 @@ func TestAnAnswerThatDoesNotHoldIsGivenToNobody(t *testing.T) {
 	})
 }
 
-func TestAnErrorIsNotKeptAndWhoGoesGetsHisOwn(t *testing.T) {
+func TestErrorsAreNotCachedAndCancellationIsPerCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var a Answer[int]
+		var a Cache[int]
 		c := counter{err: errors.New("no answer")}
 		if _, err := a.Get(t.Context(), always, c.query); err == nil {
 			t.Error("no error")

@@ -31,7 +31,7 @@ func newAuthServer(t *testing.T, lines string) (*httptest.Server, *demotest.Node
 	t.Helper()
 	n, log := demotest.New(t), &strings.Builder{}
 	db := newAccessDB(t, lines)
-	n.ChangeUsers(func(b *access.Book) { b.Config, b.Passwords, b.Secrets = db.Config, db.Passwords, db.Secrets })
+	n.ChangeUsers(func(b *access.Database) { b.Config, b.Passwords, b.Secrets = db.Config, db.Passwords, db.Secrets })
 	n.PlanOnly = true
 	n.EndEvents()
 	opts := server.StopLoginClock(server.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
@@ -41,13 +41,13 @@ func newAuthServer(t *testing.T, lines string) (*httptest.Server, *demotest.Node
 }
 
 // newAccessDB returns a database with these lines in user.cfg, joe's password, and the same secret for each token.
-func newAccessDB(t *testing.T, lines string) *access.Book {
+func newAccessDB(t *testing.T, lines string) *access.Database {
 	t.Helper()
 	c, warnings := access.Parse([]byte(lines))
 	if len(warnings) > 0 {
 		t.Fatal(warnings)
 	}
-	db := &access.Book{Config: c, Passwords: access.Secrets{"joe": joesHash()}, Secrets: access.Secrets{}}
+	db := &access.Database{Config: c, Passwords: access.Secrets{"joe": joesHash()}, Secrets: access.Secrets{}}
 	for id, u := range c.Users {
 		for name := range u.Tokens {
 			db.Secrets[id+"!"+name] = access.HashToken(tokenSecret)
@@ -131,7 +131,7 @@ func TestUsersOfBothRealmsLogIn(t *testing.T) {
 	}
 }
 
-func TestATicketOpensWhatItsUserMay(t *testing.T) {
+func TestTicketHasItsUsersPrivileges(t *testing.T) {
 	srv, n, log := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	header := "Authorization: " + strings.TrimPrefix(cookie, "Cookie: ")
@@ -160,7 +160,7 @@ func TestATicketOpensWhatItsUserMay(t *testing.T) {
 	if want := `msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/nodes/n1/qemu/101/status/start result=OK`; !strings.Contains(log.String(), want) {
 		t.Errorf("no %q in\n%s", want, log)
 	}
-	n.ChangeUsers(func(b *access.Book) { b.Users["joe@pve"].Enabled = false })
+	n.ChangeUsers(func(b *access.Database) { b.Users["joe@pve"].Enabled = false })
 	if r := doRequest(t, srv, "GET /version", cookie); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("a disabled user still has access: %s", r.status)
 	}
@@ -178,7 +178,7 @@ func TestAnotherSitesPageCannotUpload(t *testing.T) {
 	}
 }
 
-func TestATokenOpensWhatItMay(t *testing.T) {
+func TestTokenHasItsOwnPrivileges(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	for _, tc := range []struct{ token, line, want string }{
 		{"joe@pve!ci=" + tokenSecret, "GET /nodes/n1/qemu/100/config", "200 OK"},
@@ -203,10 +203,10 @@ func TestATokenOpensWhatItMay(t *testing.T) {
 	}
 }
 
-func TestASecondFactorIsAskedFor(t *testing.T) {
+func TestSecondFactorIsRequired(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
-	n.ChangeUsers(func(b *access.Book) {
+	n.ChangeUsers(func(b *access.Database) {
 		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "a", URI: app.URI("Sauh", "joe@pve")}}}}
 	})
 	r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password")
@@ -252,7 +252,7 @@ func TestSecondFactorsAreAddedWithTheOldPassword(t *testing.T) {
 	}
 }
 
-func TestWhoGuessesHasToWait(t *testing.T) {
+func TestFailedLoginsAreThrottled(t *testing.T) {
 	srv, _, _ := newAuthServer(t, joe)
 	for range 5 {
 		doRequest(t, srv, "POST /access/ticket username=joe@pve&password=PVE:guess")
@@ -262,11 +262,11 @@ func TestWhoGuessesHasToWait(t *testing.T) {
 	}
 }
 
-func TestARightSecondFactorWithoutAQuorumIsNoGuess(t *testing.T) {
+func TestValidSecondFactorWithoutQuorumIsNotThrottled(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	login(t, srv, "joe@pve", "joes password")
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
-	n.ChangeUsers(func(b *access.Book) {
+	n.ChangeUsers(func(b *access.Database) {
 		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "a", URI: app.URI("Sauh", "joe@pve")}}}}
 	})
 	n.Store.SetQuorate(false)
@@ -296,7 +296,7 @@ func (h slowHost) HostPassword(ctx context.Context, name, password string) error
 	return h.Access.HostPassword(ctx, name, password)
 }
 
-func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
+func TestCancelledQueuedLoginIsNotAFailure(t *testing.T) {
 	_, n, _ := newAuthServer(t, joe)
 	b := n.Backend
 	host := slowHost{b.Access, make(chan struct{}), make(chan struct{})}
@@ -325,7 +325,7 @@ func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
 	}
 }
 
-func TestAnothersLoginForgivesNoGuesses(t *testing.T) {
+func TestOtherUsersLoginDoesNotResetThrottle(t *testing.T) {
 	srv, _, _ := newAuthServer(t, joe)
 	for range 5 {
 		doRequest(t, srv, "POST /access/ticket username=root@pam&password=PVE:guess")
@@ -338,7 +338,7 @@ func TestAnothersLoginForgivesNoGuesses(t *testing.T) {
 	}
 }
 
-func TestGuessesThatComeTogetherAreNotAllTried(t *testing.T) {
+func TestConcurrentGuessesAreThrottled(t *testing.T) {
 	srv, _, log := newAuthServer(t, joe)
 	var all sync.WaitGroup
 	for range 30 {
@@ -350,7 +350,7 @@ func TestGuessesThatComeTogetherAreNotAllTried(t *testing.T) {
 	}
 }
 
-func TestWhoMigratesDecidesNeitherForTheNetworkNorForOthersStorages(t *testing.T) {
+func TestMigrationNetworkAndStorageNeedPrivileges(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	for more, ok := range map[string]bool{
 		"": true, "&targetstorage=1": true, "&targetstorage=nas": true, "&targetstorage=ssd": false,
@@ -364,7 +364,7 @@ func TestWhoMigratesDecidesNeitherForTheNetworkNorForOthersStorages(t *testing.T
 	}
 }
 
-func TestWhatARequestDoesBesidesTakesItsOwnRight(t *testing.T) {
+func TestSideEffectsNeedTheirOwnPrivileges(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\nrole:Keeper:VM.Allocate,VM.Migrate,VM.Snapshot.Rollback:\n"+
 		"acl:1:/vms/100:joe@pve:Keeper:\nacl:1:/vms/101:joe@pve:Keeper,PVEVMAdmin:\nacl:1:/vms/200:joe@pve:Keeper:\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	for line, want := range map[string]string{
@@ -383,7 +383,7 @@ func TestWhatARequestDoesBesidesTakesItsOwnRight(t *testing.T) {
 	}
 }
 
-func TestWhereTheFilesOfAStorageAreIsRootsToSay(t *testing.T) {
+func TestOnlyRootSetsStorageLocation(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/:joe@pve:PVEAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreAdmin:\n")
 	for line, want := range map[string]string{
 		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x&path=/root/.ssh": "403 Permission check failed (only root can set 'path' of a storage)",
@@ -404,7 +404,7 @@ func TestWhereTheFilesOfAStorageAreIsRootsToSay(t *testing.T) {
 	}
 }
 
-func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
+func TestPoolAdminCreatesGuestsInPool(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs:::\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
 		"acl:1:/vms/250:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	n.Storage("old", "\tdisable 1\n")
@@ -433,7 +433,7 @@ func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
 	}
 }
 
-func TestAPoolTakesInWhatOneMayGiveAway(t *testing.T) {
+func TestAddingPoolMemberNeedsGrantPrivilege(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs::102::\nacl:1:/pool/mine:joe@pve:PVEPoolAdmin:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\n")
 	for _, tc := range []struct{ form, want string }{
 		{"vms=100", "200 OK"},
@@ -451,7 +451,7 @@ func TestAPoolTakesInWhatOneMayGiveAway(t *testing.T) {
 	}
 }
 
-func TestListsShowWhatOneMaySee(t *testing.T) {
+func TestListsAreFilteredByPrivileges(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n")
 	header := "Authorization: PVEAPIToken=joe@pve!tk=" + tokenSecret
 	for line, want := range map[string]string{
@@ -478,11 +478,11 @@ func TestListsShowWhatOneMaySee(t *testing.T) {
 }
 
 // Each of these lists has an entry that joe may see and one that he may not.
-func TestListsShowNothingOfOthers(t *testing.T) {
+func TestListsHideOtherUsersObjects(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
 		"acl:1:/pool/mine:joe@pve:PVEPoolUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	joe, _ := login(t, srv, "joe@pve", "joes password")
-	n.ChangeUsers(func(b *access.Book) {
+	n.ChangeUsers(func(b *access.Database) {
 		b.Factors = access.Factors{
 			"joe@pve": {TOTP: []access.TOTPEntry{{ID: "joes-app"}}}, "ann@pve": {TOTP: []access.TOTPEntry{{ID: "anns-app"}}},
 		}
@@ -508,7 +508,7 @@ func TestListsShowNothingOfOthers(t *testing.T) {
 	}
 }
 
-func TestATaskIsSeenByWhoBeganIt(t *testing.T) {
+func TestTaskIsVisibleToItsUser(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms:ann@pve,joe@pve:PVEVMUser:\n")
 	of := func(user string) string { return "Authorization: PVEAPIToken=" + user + "@pve!tk=" + tokenSecret }
 	r := doRequest(t, srv, "POST /nodes/n1/qemu/101/status/start", of("joe"))
@@ -527,7 +527,7 @@ func TestATaskIsSeenByWhoBeganIt(t *testing.T) {
 	}
 }
 
-func TestAGuestsConfigurationReachesNothingElse(t *testing.T) {
+func TestGuestConfigCannotReferenceForbiddenResources(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	for value, ok := range map[string]bool{
 		"cores=2": true, "scsi1=nas:5": true, "scsi1=nas:100/vm-100-disk-1.qcow2": true, "scsi1=nas:vm-100-disk-1": true,

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/testutil/golden"
 )
 
-func TestTheLogOfChangesSaysWhatWasChangedAndNoSecret(t *testing.T) {
+func TestAuditLogRecordsChangesWithoutSecrets(t *testing.T) {
 	srv, _, log := newAuthServer(t, "user:joe@pve:1:0::::::\nuser:ann@pve:1:0::::::\nacl:1:/:joe@pve:Administrator:\n")
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	for _, tc := range []struct{ line, want string }{
@@ -38,7 +38,7 @@ func TestTheLogOfChangesSaysWhatWasChangedAndNoSecret(t *testing.T) {
 	}
 }
 
-func TestTheLogOfChangesSaysWhoLoggedIn(t *testing.T) {
+func TestAuditLogRecordsLogins(t *testing.T) {
 	srv, _, log := newAuthServer(t, joe)
 	login(t, srv, "joe@pve", "joes password")
 	if want := "msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/access/ticket result=OK\n"; !strings.Contains(log.String(), want) {
@@ -52,11 +52,11 @@ func TestTheLogOfChangesSaysWhoLoggedIn(t *testing.T) {
 }
 
 // A new parameter is logged unless it is marked with rest.Secret. After -update, check that none can contain a secret.
-func TestTheParametersThatTheLogHasAreKnown(t *testing.T) {
-	golden.Check(t, "testdata/audit.txt", server.ToldParameters())
+func TestAuditedParametersMatchGoldenFile(t *testing.T) {
+	golden.Check(t, "testdata/audit.txt", server.AuditedParameters())
 }
 
-func TestTheLogOfChangesHasWhatWasRefused(t *testing.T) {
+func TestAuditLogRecordsRefusedRequests(t *testing.T) {
 	srv, n, log := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	const start = "POST /nodes/n1/qemu/101/status/start"

@@ -13,10 +13,10 @@ type Backend struct {
 	ReadOnly func() error
 	// NotMember returns the error for a node without a cluster, on which all roles except Cluster, Recovery, Tasks and
 	// Doctor are nil. The field is nil on a member.
-	Absent func() error
+	NotMember func() error
 	// AwaitWrites waits until this node's reads reflect its writes, because clients read back their changes
 	// immediately. It is nil if they always do.
-	Follow        func(ctx context.Context)
+	AwaitWrites   func(ctx context.Context)
 	Cluster       api.Cluster
 	Recovery      api.Recovery
 	Guests        api.Guests
@@ -51,7 +51,7 @@ type Backend struct {
 	Rules        api.HARules
 	Services     api.HAServices
 	Nodes        api.HANodes
-	Emptying     api.Emptying
+	Drainer      api.Drainer
 	Fencing      api.HAFencing
 	Options      api.DatacenterOptions
 	Peers        api.Peers
@@ -70,7 +70,7 @@ type Backend struct {
 	RealmSync      api.RealmSync
 	Measurements   api.Measurements
 	Events         api.Events
-	Surroundings   api.Surroundings
+	HostSettings   api.HostSettings
 	NodeConfig     api.NodeConfig
 	Firewalls      api.Firewalls
 	FirewallLog    api.FirewallLog

@@ -123,7 +123,7 @@ func serverWithACL(t *testing.T, n *demotest.Node, lines string) http.Handler {
 		t.Fatal(warnings)
 	}
 	b := n.Backend
-	b.Access = readOnlyAccess{b.Access, &access.Book{Config: config}}
+	b.Access = readOnlyAccess{b.Access, &access.Database{Config: config}}
 	return server.New(b, server.Options{})
 }
 

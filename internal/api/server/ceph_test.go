@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestTheStatusOfCephIsWhatCephSays(t *testing.T) {
+func TestCephStatusIsPassedThrough(t *testing.T) {
 	transcript(t, "ceph", demotest.New(t), `
 GET /cluster/ceph/status
 GET /nodes/n1/ceph/status
@@ -19,13 +19,13 @@ GET /nodes/n1/ceph/cfg/raw
 GET /sauh/ceph/where?volume=vms:vm-100-disk-0`)
 }
 
-func TestACephThatDoesNotAnswerIsAnErrorWithItsReason(t *testing.T) {
+func TestUnresponsiveCephReturnsCause(t *testing.T) {
 	n := demotest.New(t)
 	n.Fail("Ceph.AskCeph", model.Errorf(model.ErrUnavailable, "get Ceph status: no monitor is responding"))
 	transcript(t, "cephaway", n, "GET /nodes/n1/ceph/status")
 }
 
-func TestTheStepsOfACephAreThoseOfProxmoxVE(t *testing.T) {
+func TestCephSetupEndpoints(t *testing.T) {
 	transcript(t, "cephsteps", demotest.New(t), `
 POST /nodes/n1/ceph/init network=10.10.2.0/24
 POST /nodes/n1/ceph/mon/n1

@@ -22,7 +22,7 @@ type pastTasks struct {
 
 func (p pastTasks) ListTasks(context.Context) ([]model.Task, error) { return slices.Clone(p.list), nil }
 
-func TestTheClustersLogTellsWhenTasksBeganAndEnded(t *testing.T) {
+func TestClusterLogHasTaskStartsAndEnds(t *testing.T) {
 	const good, bad, runs = "UPID:n1:00000001:00000001:00000001:qmstart:100:root@pam:", "UPID:n1:00000001:00000002:00000002:qmstop:101:joe@pve:",
 		"UPID:n1:00000001:00000003:00000005:qmigrate:100:root@pam:"
 	n := demotest.New(t)
@@ -66,7 +66,7 @@ func TestTheClustersLogTellsWhenTasksBeganAndEnded(t *testing.T) {
 	}
 }
 
-func TestWhoMayAuditNothingListsHisOwnTasks(t *testing.T) {
+func TestUserWithoutAuditListsOwnTasks(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\n")
 	his, others := startTask(t, n, "joe@pve!tk", "qmstart", 100, nil), startTask(t, n, "root@pam", "qmstop", 101, nil)
 	for _, path := range []string{"/sauh/tasks", "/sauh/nodes/n1/tasks"} {

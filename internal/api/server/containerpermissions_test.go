@@ -36,13 +36,13 @@ type containerBench struct {
 // bench is a server whose user joe@pve has the privileges that a test grants.
 type bench struct {
 	srv http.Handler
-	db  *access.Book
+	db  *access.Database
 	// changes returns a value that differs after each change.
 	changes func() string
 }
 
 func newBench(backend server.Backend, changes func() string) *bench {
-	db := &access.Book{}
+	db := &access.Database{}
 	backend.Access = readOnlyAccess{backend.Access, db}
 	return &bench{srv: server.New(backend, server.Options{}), db: db, changes: changes}
 }

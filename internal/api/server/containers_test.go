@@ -85,7 +85,7 @@ func TestARouteOfOneKindDoesNotFindAGuestOfTheOther(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(model.CT.ConfigKey("n1", 200), demotest.ContainerConfig)
 	srv, before := serve(t, n), n.Fingerprint()
-	for pattern := range server.AskedByRoute() {
+	for pattern := range server.RequirementsByRoute() {
 		id := "200"
 		if strings.Contains(pattern, "/lxc/{vmid}") {
 			id = "100"

@@ -39,7 +39,7 @@ func containerOnN2(t *testing.T, role string, opts server.Options) (*consoles, *
 // setRole changes eve's role.
 func (c *consoles) setRole(role string) {
 	config, _ := access.Parse([]byte(consoleUsers + "acl:1:/:eve@pve:" + role + ":\n"))
-	c.n1.ChangeUsers(func(b *access.Book) { b.ACL = config.ACL })
+	c.n1.ChangeUsers(func(b *access.Database) { b.ACL = config.ACL })
 }
 
 // signal is a writer that reports its first write.

@@ -14,7 +14,7 @@ import (
 )
 
 // `go test ./internal/api/server -run TheDocument -update` regenerates the API reference.
-func TestTheDocumentOfWhatIsBuiltIsTrue(t *testing.T) {
+func TestTheDocumentedCoverageIsCurrent(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	resp, err := http.Get(srv.URL + api.Prefix + "/sauh/coverage")
 	if err != nil {
@@ -160,7 +160,7 @@ func document(c api.Coverage) string {
 	var b strings.Builder
 	b.WriteString(strings.ReplaceAll(fmt.Sprintf(introduction, len(c.Built), len(c.Built)+len(c.Missing), c.Version), "~", "`"))
 	for _, m := range c.Built {
-		fmt.Fprintf(&b, "| `%s %s` | %s | %s |\n", m.Method, m.Path, strings.Join(m.Lacks, ", "), strings.Join(m.More, ", "))
+		fmt.Fprintf(&b, "| `%s %s` | %s | %s |\n", m.Method, m.Path, strings.Join(m.Unsupported, ", "), strings.Join(m.Extra, ", "))
 	}
 	b.WriteString("\n### Unimplemented endpoints\n\n| Path | Methods |\n|---|---|\n")
 	for i, m := range c.Missing {
@@ -179,7 +179,7 @@ func document(c api.Coverage) string {
 	return b.String()
 }
 
-func TestWhatIsNotBuiltAnswersWithItsName(t *testing.T) {
+func TestUnimplementedMethodIsNamedInError(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	for line, want := range map[string]string{
 		"GET /nodes/n1/lxc/100/rrd":    "501 Method 'GET /nodes/n1/lxc/100/rrd' not implemented: Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/rrd yet",

@@ -17,8 +17,8 @@ import (
 func TestDoctorEndpoints(t *testing.T) {
 	n1, n2, _ := pair(t)
 	n1.SetOnline("n3")
-	n1.Seen.Guard = &doctor.Guard{Answers: true, Grade: "none"}
-	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, CutOff: "vmbr0: no carrier"}
+	n1.Seen.Guard = &doctor.Guard{Responds: true, Grade: "none"}
+	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, NoUplink: "vmbr0: no carrier"}
 	transcript(t, "doctor", n1, `
 GET /sauh/doctor
 GET /sauh/doctor?node=n2
@@ -32,11 +32,11 @@ GET /sauh/nodes/n9/doctor
 }
 
 // Guest 101 is on the target of its only job, guest 102 has another one as well.
-func TestAGuestThatNoJobCopiesIsNamed(t *testing.T) {
+func TestDoctorReportsUnreplicatedGuest(t *testing.T) {
 	n1, _, front := pair(t)
 	n1.ShowJobs([]api.Replication{
-		{ID: "101-0", Guest: 101, Source: "n2", Target: "n2", Rests: "it is there"},
-		{ID: "102-0", Guest: 102, Source: "n2", Target: "n2", Rests: "it is there"},
+		{ID: "101-0", Guest: 101, Source: "n2", Target: "n2", IdleReason: "it is there"},
+		{ID: "102-0", Guest: 102, Source: "n2", Target: "n2", IdleReason: "it is there"},
 		{ID: "102-1", Guest: 102, Source: "n2", Target: "n1"},
 	}...)
 	got := exchange(t, front, "GET /sauh/doctor")
@@ -53,7 +53,7 @@ func TestSynchronousJobsAreJudgedByTheirStatus(t *testing.T) {
 	n1.ShowJobs(append(jobs, disabled)...)
 	got := exchange(t, front, "GET /sauh/doctor")
 	for text, want := range map[string]bool{
-		"job 110-0": false, "job 114-0": false, string(doctor.CopiesLate): false,
+		"job 110-0": false, "job 114-0": false, string(doctor.ReplicationLate): false,
 		"job 111-0 to n2 is syncing; last in sync":            true,
 		"job 112-0 to n2 is stale: node n2 is not responding": true,
 		"job 113-0 to n2 is stale: guest 113 is stopped":      true,
@@ -65,12 +65,12 @@ func TestSynchronousJobsAreJudgedByTheirStatus(t *testing.T) {
 	}
 }
 
-func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
+func TestDoctorExaminesStandaloneNode(t *testing.T) {
 	n := demotest.New(t)
 	n.Seen = doctor.Node{Name: "n1", Agent: true}
 	h := server.New(server.Backend{
 		Cluster: n.Backend.Cluster, Tasks: n.Backend.Tasks, Doctor: n.Backend.Doctor,
-		Absent: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
+		NotMember: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
 	}, server.Options{Local: func(*http.Request) bool { return true }})
 	for _, path := range []string{"/sauh/doctor", "/sauh/nodes/localhost/doctor"} {
 		w := httptest.NewRecorder()
@@ -84,7 +84,7 @@ func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
 func TestANodeWithoutALeaseIsStillExamined(t *testing.T) {
 	n1, n2, front := pair(t)
 	n1.Delete(model.LivePrefix + "n2")
-	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, Store: &doctor.Complaint{Code: doctor.StoreDamaged}}
+	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, Store: &doctor.Issue{Code: doctor.StoreDamaged}}
 	got := exchange(t, front, "GET /sauh/doctor?node=n2")
 	if !strings.Contains(got, string(doctor.StoreDamaged)) || strings.Contains(got, string(doctor.NodeOff)) {
 		t.Error(got)

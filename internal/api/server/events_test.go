@@ -14,16 +14,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestEventsTellWhatOneMaySee(t *testing.T) {
+func TestEventsAreFilteredByPrivileges(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/:ann@pve:PVEAuditor:\n")
-	upid, after := startTask(t, n, "joe@pve!tk", "qmstart", 100, nil), fmt.Sprint(n.Member.Mirror.Snapshot().Revision())
+	upid, after := startTask(t, n, "joe@pve!tk", "qmstart", 100, nil), fmt.Sprint(n.Member.Cache.Snapshot().Revision())
 	for _, key := range []string{
 		model.GuestConfigKey("n1", 100), model.GuestConfigKey("n1", 101), state.StorageCfgKey, model.NodePrefix + "n3",
 		model.ConfigPrefix + "priv/token.cfg",
 	} {
 		n.Put(key, n.Get(key)+"\n")
 	}
-	end := n.Put(model.TaskPrefix+"n1", string(state.MustJSON([]model.TaskNews{{UPID: upid}, {UPID: upid, Ended: true}})))
+	end := n.Put(model.TaskPrefix+"n1", string(state.MustJSON([]model.TaskEvent{{UPID: upid}, {UPID: upid, Ended: true}})))
 	his := `"kind":"task","id":"` + upid + `"`
 	for user, want := range map[string][]string{
 		"joe@pve": {`"kind":"guest","id":"100"`, his, his},
@@ -57,7 +57,7 @@ func TestEventsTellWhatOneMaySee(t *testing.T) {
 	}
 }
 
-func TestOneUserDoesNotTakeAllPlaces(t *testing.T) {
+func TestEventStreamsAreLimitedPerUser(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	for i := range 33 {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+api.Prefix+"/sauh/events", http.NoBody)

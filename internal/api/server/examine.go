@@ -17,6 +17,6 @@ func Examine(ctx context.Context, b Backend) (api.Examination, error) {
 func newDoctor(b Backend) *cluster.Doctor {
 	members := rest.NewMembers(b.Peers)
 	haStatus := ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
-	return cluster.NewDoctor(b.Doctor, b.Cluster, b.Replications, b.Notifications, b.Removal, b.Addresses, b.Absent,
+	return cluster.NewDoctor(b.Doctor, b.Cluster, b.Replications, b.Notifications, b.Removal, b.Addresses, b.NotMember,
 		members, haStatus.Current)
 }

@@ -33,7 +33,7 @@ func allRoutes() []rest.Route {
 }
 
 // AuditedParameters lists the parameters of all changing routes, by whether the audit log has their values.
-func ToldParameters() string {
+func AuditedParameters() string {
 	told, hidden := map[string]bool{}, map[string]bool{}
 	for _, rt := range allRoutes() {
 		for _, p := range rt.Params.Params {
@@ -51,10 +51,10 @@ func ToldParameters() string {
 }
 
 // Requirement is what a route requires of its caller.
-type Asked struct {
-	Schema  string   // the check in Proxmox VE's schema as JSON; "" for Sauh's own routes
-	Own     []string // privileges that Sauh requires instead, or RootOnly or LoggedIn
-	Further bool     // a further check depends on the parameters
+type Requirement struct {
+	Schema      string   // the check in Proxmox VE's schema as JSON; "" for Sauh's own routes
+	Own         []string // privileges that Sauh requires instead, or RootOnly or LoggedIn
+	Conditional bool     // a further check depends on the parameters
 }
 
 // The values of Own that are not privileges.
@@ -64,10 +64,10 @@ const (
 )
 
 // RequirementsByRoute returns the requirements of all routes by pattern.
-func AskedByRoute() map[string]Asked {
-	own, out := ownChecks(), map[string]Asked{}
+func RequirementsByRoute() map[string]Requirement {
+	own, out := ownChecks(), map[string]Requirement{}
 	for _, rt := range allRoutes() {
-		a := Asked{Further: rt.Condition != nil}
+		a := Requirement{Conditional: rt.Condition != nil}
 		if rt.Params.Method != nil {
 			a.Schema = rt.Params.Method.Permissions
 		}

@@ -21,7 +21,7 @@ func extjs(t *testing.T, srv *httptest.Server, line string) string {
 	return strings.TrimPrefix(status, "HTTP/1.1 ") + " " + got
 }
 
-func TestBelowExtjsTheBodySaysWhetherItWentWell(t *testing.T) {
+func TestExtjsBodyReportsSuccess(t *testing.T) {
 	_, _, front := pair(t)
 	for _, tc := range []struct{ request, want string }{
 		{"GET /cluster/nextid", `200 OK {"data":"103","success":1}`},
@@ -54,7 +54,7 @@ func TestBelowExtjsTheBodySaysWhetherItWentWell(t *testing.T) {
 }
 
 // This status tells a web interface to prompt for a password.
-func TestBelowExtjsWhoHasNotLoggedInGets401(t *testing.T) {
+func TestExtjsReturns401WithoutLogin(t *testing.T) {
 	srv := httptest.NewServer(server.New(demotest.New(t).Backend, server.Options{}))
 	t.Cleanup(srv.Close)
 	if got := extjs(t, srv, "GET /version"); got != "401 No ticket " {

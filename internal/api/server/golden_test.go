@@ -462,7 +462,7 @@ GET /nodes/n1/qemu/999/firewall/rules
 `)
 }
 
-func TestWhatThereIsNoneOf(t *testing.T) {
+func TestUnsupportedFeatureEndpoints(t *testing.T) {
 	transcript(t, "none", demotest.New(t), `
 GET /nodes/n1/lxc
 GET /nodes/n1/lxc/200/config

@@ -214,7 +214,7 @@ func TestATerminalTalksToTheSerialPort(t *testing.T) {
 	c.n2.WaitForConsoles()
 }
 
-func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
+func TestInvalidTerminalMessageClosesWithReason(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
 	data := c.proxy("termproxy", as("joe"))
 	ws, status := c.dial(address("102", data), as("joe"))
@@ -228,7 +228,7 @@ func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
 	c.n2.WaitForConsoles()
 }
 
-func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
+func TestMissingConsoleIsRefusedBeforeUpgrade(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
 	for line, want := range map[string]string{
 		"999/vncproxy":               "500 Configuration file 'nodes/n2/qemu-server/999.conf' does not exist",
@@ -246,7 +246,7 @@ func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
 	}
 }
 
-func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
+func TestConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
 	if r := doRequest(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
 		t.Errorf("a user without the privilege requests a ticket: %s", r.status)
@@ -270,7 +270,7 @@ func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 	if r := doRequest(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
-	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms") })
+	c.n1.ChangeUsers(func(b *access.Database) { delete(b.ACL, "/vms") })
 	if ws, got := c.dial(address("102", data), as("joe")); ws != nil || !strings.HasPrefix(got, "403 ") {
 		t.Errorf("a user who has since lost the privilege: %s", got)
 	}
@@ -284,10 +284,10 @@ func (frozen) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, 
 	return near, nil
 }
 
-func TestADisplayThatSaysNothingIsNotWaitedFor(t *testing.T) {
+func TestUnresponsiveDisplayTimesOut(t *testing.T) {
 	b := demotest.New(t).Backend
 	b.Guests = frozen{b.Guests}
-	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }, ConsolePatience: 10 * time.Millisecond}))
+	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }, StreamTimeout: 10 * time.Millisecond}))
 	defer srv.Close()
 	if r := doRequest(t, srv, "POST /nodes/n1/qemu/100/vncproxy"); r.status != "500 cannot open the display of VM 100: no response within 10ms" {
 		t.Errorf("got %s", r.status)
@@ -309,33 +309,33 @@ func readUntilClosed(t *testing.T, ws *websocket.Conn) error {
 	}
 }
 
-func TestAConsoleEndsWithTheRightToIt(t *testing.T) {
+func TestConsoleClosesWhenPrivilegeIsRevoked(t *testing.T) {
 	c := bootConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
 	}
-	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms") })
+	c.n1.ChangeUsers(func(b *access.Database) { delete(b.ACL, "/vms") })
 	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), "Permission check failed (/vms/102, VM.Console)") {
 		t.Errorf("it ends with %v", err)
 	}
 	c.n2.WaitForConsoles()
 }
 
-func TestAConsoleEndsWithWhatItWasOpenedWith(t *testing.T) {
+func TestConsoleClosesWhenCredentialChanges(t *testing.T) {
 	c := bootConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
 	}
-	c.n1.ChangeUsers(func(b *access.Book) { b.Secrets["joe@pve!all"] = access.HashToken("another") })
+	c.n1.ChangeUsers(func(b *access.Database) { b.Secrets["joe@pve!all"] = access.HashToken("another") })
 	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), "log in again") {
 		t.Errorf("it ends with %v", err)
 	}
 	c.n2.WaitForConsoles()
 }
 
-func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
+func TestIdleConsoleClientTimesOut(t *testing.T) {
 	c := bootConsoles(t, server.ConsoleLoginTimeout(10*time.Millisecond))
 	for _, what := range []string{"vncproxy", "termproxy"} {
 		ws, status := c.dial(address("102", c.proxy(what, as("joe"))), as("joe"))
@@ -347,15 +347,15 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 		}
 	}
 	c.n2.WaitForConsoles()
-	c = bootConsoles(t, server.Options{ConsolePatience: 50 * time.Millisecond})
+	c = bootConsoles(t, server.Options{StreamTimeout: 50 * time.Millisecond})
 	if _, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe")); status != "101 Switching Protocols" {
 		t.Fatal(status)
 	}
 	c.n2.WaitForConsoles() // the client does not read, so it never answers pings
 }
 
-func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) {
-	c := bootConsoles(t, server.Options{ConsolePatience: 200 * time.Millisecond})
+func TestConsoleClosesWhenClientStopsReading(t *testing.T) {
+	c := bootConsoles(t, server.Options{StreamTimeout: 200 * time.Millisecond})
 	c.n2.Console = func(port net.Conn) {
 		for line := []byte(strings.Repeat("and so on ", 10000)); ; {
 			if _, err := port.Write(line); err != nil {

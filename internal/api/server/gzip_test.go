@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestAnswersAreCompressedForWhoAsks(t *testing.T) {
+func TestResponsesAreCompressedOnRequest(t *testing.T) {
 	n := demotest.New(t)
 	for i := range 50 {
 		n.Put(model.GuestConfigKey("n1", model.VMID(1000+i)), "memory: 64\n")

@@ -163,7 +163,7 @@ POST /nodes/n1/status
 `)
 }
 
-func TestAMoveNamesThoseThatGoAlongAndThoseInTheWay(t *testing.T) {
+func TestHAMoveListsComigratedAndBlockingResources(t *testing.T) {
 	n := newHANode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\nvm: 101\n\nvm: 102\n")
 	n.Put(model.ConfigPrefix+"ha/rules.cfg", "resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\n"+

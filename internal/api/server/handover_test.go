@@ -87,7 +87,7 @@ func TestARestoredGuestRejoinsNoPoolWithANICInAnotherPoolsNetwork(t *testing.T) 
 		testutil.Must(t, json.Unmarshal([]byte(listing), &backups))
 		w.must(access.Root, "POST /nodes/n1/qemu vmid="+formerVM+" archive="+backups.Data[0].VolID)
 		id := testutil.Value(model.ParseVMID(formerVM))(t)
-		if got := testutil.Value(w.Backend.Access.Book())(t).PoolOf(id); got != want {
+		if got := testutil.Value(w.Backend.Access.AccessDB())(t).PoolOf(id); got != want {
 			t.Errorf("with a NIC in %s, the guest is in pool %q, want %q", network, got, want)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 const hostileToken = "Authorization: PVEAPIToken=joe@pve!tk=" + tokenSecret
 
-func TestWhoMayChangeCDsTakesNoDiskAway(t *testing.T) {
+func TestCDROMPrivilegeCannotRemoveDisk(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	n.Put(model.GuestConfigKey("n1", 100), "ide0: nas:100/vm-100-disk-0.qcow2\nide2: none,media=cdrom\n")
 	const disk = "403 Permission check failed (/vms/100, VM.Config.Disk)"
@@ -56,7 +56,7 @@ func TestWhoMayChangeCDsTakesNoDiskAway(t *testing.T) {
 	}
 }
 
-func TestWhoConfiguresAGuestHoldsUpNoOthers(t *testing.T) {
+func TestGuestConfigCannotDelayOtherGuests(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\n")
 	const start = "403 Permission check failed (/, Sys.Modify)"
 	for line, want := range map[string]string{
@@ -73,7 +73,7 @@ func TestWhoConfiguresAGuestHoldsUpNoOthers(t *testing.T) {
 	}
 }
 
-func TestACloneIsOnNoBridgeThatOneMayNotUse(t *testing.T) {
+func TestCloneNeedsBridgePrivilege(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n"+
 		"acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	for card, want := range map[string]string{
@@ -87,7 +87,7 @@ func TestACloneIsOnNoBridgeThatOneMayNotUse(t *testing.T) {
 	}
 }
 
-func TestACardIsInNoVLANThatOneMayNotUse(t *testing.T) {
+func TestNICNeedsVLANPrivilege(t *testing.T) {
 	const on = "acl:1:/sdn/zones/localnetwork/"
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\n"+
 		on+"vmbr0:joe@pve:PVESDNUser:\n"+on+"vmbr0/66:joe@pve:NoAccess:\n"+on+"vmbr1/5:joe@pve:PVESDNUser:\n")
@@ -110,7 +110,7 @@ func TestACardIsInNoVLANThatOneMayNotUse(t *testing.T) {
 	}
 }
 
-func TestAPoolThatIsNotFilledGivesNoRightOnANewGuest(t *testing.T) {
+func TestMissingPoolGrantsNothingOnNewGuest(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\nacl:1:/pool:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n")
 	for _, pool := range []string{"", "&pool=", "&pool=0", "&pool=mine"} {
 		if r := doRequest(t, srv, "POST /nodes/n1/qemu/100/clone newid=300"+pool, hostileToken); strings.HasPrefix(r.status, "200") {
@@ -123,14 +123,14 @@ func TestAPoolThatIsNotFilledGivesNoRightOnANewGuest(t *testing.T) {
 }
 
 // The CLI uses this list to find guests, and waits for tasks.
-func TestWhoMayUseOneGuestSeesThatOneAndHisTasks(t *testing.T) {
+func TestSingleGuestUserSeesOwnGuestAndTasks(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n")
 	if r := doRequest(t, srv, "GET /sauh/guests", hostileToken); r.status != "200 OK" || !strings.Contains(r.body, `"vmid":100`) || strings.Count(r.body, `"vmid"`) != 1 {
 		t.Errorf("%s: %s", r.status, r.body)
 	}
 }
 
-func TestADiskGrowsWhereOneMayTakeSpace(t *testing.T) {
+func TestDiskResizeNeedsAllocateSpace(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	n.Put(model.GuestConfigKey("n1", 100), "scsi0: nas:100/vm-100-disk-0.qcow2,size=1G\nscsi1: ssd:vm-100-disk-1,size=1G\n")
 	for disk, want := range map[string]string{"scsi0": "200 OK", "scsi1": "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"} {
@@ -140,7 +140,7 @@ func TestADiskGrowsWhereOneMayTakeSpace(t *testing.T) {
 	}
 }
 
-func TestWhoHasThePowerButtonAloneFillsNoStorage(t *testing.T) {
+func TestPowerPrivilegeCannotFillStorage(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n"+
 		"user:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:ann@pve:PVEVMAdmin:\nacl:1:/storage/nas:ann@pve:PVEDatastoreUser:\n")
 	for _, tc := range []struct{ who, form, want string }{
@@ -157,7 +157,7 @@ func TestWhoHasThePowerButtonAloneFillsNoStorage(t *testing.T) {
 	}
 }
 
-func TestATokenCalledUploadIsMadeByNoOtherSitesPage(t *testing.T) {
+func TestTokenNamedUploadNeedsCSRFToken(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	const line = "POST /access/users/joe@pve/token/upload"
@@ -187,7 +187,7 @@ func TestNoNameReachesTheHeaders(t *testing.T) {
 	}
 }
 
-func TestStrangersFillNoMemory(t *testing.T) {
+func TestUnauthenticatedBodyIsLimited(t *testing.T) {
 	srv, _, _ := newAuthServer(t, joe)
 	if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password="+strings.Repeat("x", 100<<10)); !strings.HasPrefix(r.status, "400 read the request body: http: request body too large") {
 		t.Errorf("a long login: %s", r.status)

@@ -129,7 +129,7 @@ func TestAGuestInheritsNoBackupsWithItsID(t *testing.T) {
 	p.wantBackups(bobID, "b3")
 }
 
-func TestAUserInheritsNothingOfADeletedNamesake(t *testing.T) {
+func TestRecreatedUserInheritsNothing(t *testing.T) {
 	p := newPoolUsers(t)
 	for range 2 { // the first ann is one of an earlier release
 		p.must(annID, "POST /nodes/n1/qemu vmid=200&pool=a")
@@ -153,7 +153,7 @@ func TestAUserInheritsNothingOfADeletedNamesake(t *testing.T) {
 	}
 }
 
-func TestTheTasksOfAGuestAreNotThoseOfItsID(t *testing.T) {
+func TestGuestInheritsNoTasksWithItsID(t *testing.T) {
 	p := newPoolUsers(t)
 	p.must(annID, "POST /nodes/n1/qemu vmid=200&pool=a")
 	p.must(annID, "DELETE /nodes/n1/qemu/200")

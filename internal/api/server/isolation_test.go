@@ -49,7 +49,7 @@ const (
 
 // TestTenantIsolation has B send requests to every route of the table. Their parameters come from the route's
 // declaration, so a new route needs no change here.
-func TestATenantSeesAndChangesNothingOfAnothers(t *testing.T) {
+func TestTenantIsolation(t *testing.T) {
 	for name, prepare := range map[string]func(*tenants){
 		"the guest exists": func(w *tenants) {
 			w.createVM(userA, poolA, vmA)
@@ -187,8 +187,8 @@ func (w *tenants) createOwnVM(id string) {
 // checkNetworks looks for NICs, leases and forwards that a tenant's guests have in the other's network.
 func (w *tenants) checkNetworks(request string) {
 	w.t.Helper()
-	db, networks := testutil.Value(w.Backend.Access.Book())(w.t), w.Member.GuestNetworks
-	for _, g := range state.GuestsIn(w.Member.Mirror.Snapshot()) {
+	db, networks := testutil.Value(w.Backend.Access.AccessDB())(w.t), w.Member.GuestNetworks
+	for _, g := range state.GuestsIn(w.Member.Cache.Snapshot()) {
 		other := map[string]string{poolA: netB, poolB: netA}[db.PoolOf(g.ID)]
 		if other == "" || g.Err != nil {
 			continue
@@ -280,7 +280,7 @@ func (w *tenants) checkStateOfA(request string) {
 
 // resetGuests reverts a request's changes to B's guests, so that the next one meets no lock and no quota.
 func (w *tenants) resetGuests(before storecache.Snapshot) {
-	now := w.Member.Mirror.Snapshot()
+	now := w.Member.Cache.Snapshot()
 	for _, g := range state.GuestsIn(now) {
 		old, existed := before.Get(g.Key())
 		if kv, _ := now.Get(g.Key()); !existed {
@@ -405,7 +405,7 @@ func (w *tenants) request(rt rest.Route, args rest.Args) (code int) {
 		form.Del(name)
 		return url.PathEscape(args[name])
 	})
-	before := w.Member.Mirror.Snapshot()
+	before := w.Member.Cache.Snapshot()
 	r := requestAs(w.t, w.api, userB, rt.Method, path, form)
 	response := fmt.Sprint(r.Header(), r.Body)
 	if r.Code == http.StatusOK && rt.Method != http.MethodGet {

@@ -24,7 +24,7 @@ func (s stalledReader) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestFewLargeGuestAgentResponsesWaitToBeRead(t *testing.T) {
+func TestUnreadLargeGuestAgentResponsesAreLimited(t *testing.T) {
 	n := demotest.New(t)
 	n.AddDisk()
 	n.Boot(100).Handle("guest-get-users", func(json.RawMessage) (any, error) { return strings.Repeat("x", 100<<10), nil })

@@ -26,11 +26,11 @@ import (
 // readOnlyAccess serves an access database that cannot be changed.
 type readOnlyAccess struct {
 	api.Access
-	db *access.Book
+	db *access.Database
 }
 
-func (s readOnlyAccess) Book() (*access.Book, error) { return s.db, nil }
-func (readOnlyAccess) ChangeBook(context.Context, func(*access.Book) error) error {
+func (s readOnlyAccess) AccessDB() (*access.Database, error) { return s.db, nil }
+func (readOnlyAccess) UpdateAccessDB(context.Context, func(*access.Database) error) error {
 	return errors.New("nothing is changed here")
 }
 
@@ -43,13 +43,13 @@ type testUser struct {
 }
 
 // concerns reports whether the route's checks name the privilege that sets p apart.
-func (p testUser) concerns(asked server.Asked) bool {
+func (p testUser) concerns(asked server.Requirement) bool {
 	return strings.Contains(asked.Schema, p.privilege) || slices.Contains(asked.Own, p.privilege)
 }
 
 // matrixUsers returns two users for each privilege, one with only it and one with all others, a user without any, and
 // one with all privileges on unrelated objects.
-func matrixUsers(t *testing.T) ([]testUser, *access.Book) {
+func matrixUsers(t *testing.T) ([]testUser, *access.Database) {
 	t.Helper()
 	people := []testUser{{name: "nothing@pve"}, {name: "elsewhere@pve"}}
 	empty, _ := access.Parse(nil)
@@ -73,7 +73,7 @@ func matrixUsers(t *testing.T) ([]testUser, *access.Book) {
 	if len(warnings) > 0 {
 		t.Fatal(warnings)
 	}
-	return people, &access.Book{Config: c}
+	return people, &access.Database{Config: c}
 }
 
 var placeholder = regexp.MustCompile(`\{[^}]*\}`)
@@ -122,7 +122,7 @@ func grants(t *testing.T, check []any, form map[string]string, has func(any) boo
 }
 
 // isAllowed reports whether p may send a request, according to the schema and to Sauh's own checks.
-func isAllowed(t *testing.T, asked server.Asked, form map[string]string, p testUser) bool {
+func isAllowed(t *testing.T, asked server.Requirement, form map[string]string, p testUser) bool {
 	t.Helper()
 	has := func(privilege any) bool {
 		return slices.ContainsFunc(p.has, func(h string) bool { return any(h) == privilege })
@@ -174,7 +174,7 @@ func callRoute(srv http.Handler, user, pattern string) *httptest.ResponseRecorde
 }
 
 // Every route is called without authentication and as each of matrixUsers.
-func TestNoRouteAnswersWithoutTheRightThatItNeeds(t *testing.T) {
+func TestEveryRouteEnforcesItsPrivileges(t *testing.T) {
 	t.Run("privileges that the route names", func(t *testing.T) { callEveryRoute(t, true) })
 	t.Run("other privileges", func(t *testing.T) {
 		testutil.Slow(t, "sends a request for every pair of route and privilege")
@@ -206,7 +206,7 @@ func callEveryRoute(t *testing.T, concerned bool) {
 	backend.Access = readOnlyAccess{backend.Access, db}
 	srv, before := server.New(backend, server.Options{}), n.Fingerprint()
 	var permitted []func()
-	for pattern, asked := range server.AskedByRoute() {
+	for pattern, asked := range server.RequirementsByRoute() {
 		if got := callRoute(srv, "", pattern).Code; got != http.StatusUnauthorized && asked.Schema != `{"user":"world"}` {
 			t.Errorf("%s returns %d without authentication", pattern, got)
 		}
@@ -216,7 +216,7 @@ func callEveryRoute(t *testing.T, concerned bool) {
 			case p.concerns(asked) != concerned:
 			case isAllowed(t, asked, form, p):
 				permitted = append(permitted, func() {
-					if got := callRoute(srv, p.name, pattern); got.Code == http.StatusForbidden && !asked.Further {
+					if got := callRoute(srv, p.name, pattern); got.Code == http.StatusForbidden && !asked.Conditional {
 						t.Errorf("%s refuses %s, who has %q: %s", pattern, p.name, p.has, got.Body)
 					}
 				})

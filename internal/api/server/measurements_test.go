@@ -52,7 +52,7 @@ GET /nodes/n1/storage/none/rrddata?timeframe=hour
 `)
 }
 
-func TestPrometheusFindsTheMetricsWhereItLooksForThem(t *testing.T) {
+func TestMetricsAreServedAtPrometheusPath(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	for _, path := range []string{"/metrics", "/api2/json/sauh/metrics"} {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+path, nil)

@@ -59,7 +59,7 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 	}
 }
 
-func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
+func TestNodeConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 	c := bootConsoles(t, server.Options{})
 	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy", as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
 		t.Errorf("a user without the privilege requests a ticket: %s", r.status)
@@ -82,7 +82,7 @@ func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 	if r := doRequest(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
-	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/nodes/n2") })
+	c.n1.ChangeUsers(func(b *access.Database) { delete(b.ACL, "/nodes/n2") })
 	if ws, got := c.dial(nodeAddress("n2", data), as("sam")); ws != nil || !strings.HasPrefix(got, "403 ") {
 		t.Errorf("a user who has since lost the privilege: %s", got)
 	}

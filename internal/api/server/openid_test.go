@@ -52,7 +52,7 @@ func newOpenIDEnv(t *testing.T) *openIDEnv {
 func (w *openIDEnv) realm(options map[string]string) {
 	w.t.Helper()
 	options["issuer-url"], options["client-id"], options["client-key"] = w.provider.URL, "sauh", "of the cluster"
-	w.n.ChangeUsers(func(b *access.Book) {
+	w.n.ChangeUsers(func(b *access.Database) {
 		if err := b.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: options}); err != nil {
 			w.t.Fatal(err)
 		}
@@ -131,7 +131,7 @@ func (w *openIDEnv) login(redirect url.Values) (status int, user, ticket string)
 	return status, answer.Username, answer.Ticket
 }
 
-func TestWhoTheProviderKnowsGetsATicketWithWhichHeIsKnown(t *testing.T) {
+func TestOpenIDLoginIssuesValidTicket(t *testing.T) {
 	w := newOpenIDEnv(t)
 	w.realm(map[string]string{"username-claim": "username", "autocreate": "1"})
 	redirect := w.browse(w.begin())
@@ -159,7 +159,7 @@ func TestWhoTheProviderKnowsGetsATicketWithWhichHeIsKnown(t *testing.T) {
 	}
 }
 
-func TestNobodyLogsInWithWhatBelongsToAnotherLogin(t *testing.T) {
+func TestOpenIDRejectsCodeOfAnotherLogin(t *testing.T) {
 	w := newOpenIDEnv(t)
 	w.realm(map[string]string{"username-claim": "username", "autocreate": "1"})
 	mine, other := w.browse(w.begin()), w.begin()
@@ -228,17 +228,19 @@ func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
 	}
 }
 
-func TestWhoIsNoUserStaysOutsideUnlessTheRealmMakesUsers(t *testing.T) {
+func TestUnknownOpenIDUserNeedsAutocreate(t *testing.T) {
 	w := newOpenIDEnv(t)
 	w.realm(map[string]string{"username-claim": "username"})
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusUnauthorized {
 		t.Errorf("a stranger: %d", status)
 	}
-	w.n.ChangeUsers(func(b *access.Book) { _ = b.AddUser("test-user2@corp", access.User{Enabled: true}, nil) })
+	w.n.ChangeUsers(func(b *access.Database) { _ = b.AddUser("test-user2@corp", access.User{Enabled: true}, nil) })
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusOK {
 		t.Errorf("a user: %d", status)
 	}
-	w.n.ChangeUsers(func(b *access.Book) { _ = b.ChangeUser("test-user2@corp", func(u *access.User) { u.Enabled = false }) })
+	w.n.ChangeUsers(func(b *access.Database) {
+		_ = b.ChangeUser("test-user2@corp", func(u *access.User) { u.Enabled = false })
+	})
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusUnauthorized {
 		t.Errorf("a disabled user: %d", status)
 	}

@@ -225,7 +225,7 @@ func conditions() map[string]func(*rest.Call) error {
 		"POST /sauh/cluster/update/resume": mayMigrateAll,
 
 		"POST /nodes/{node}/storage/{storage}/content": func(c *rest.Call) error {
-			return c.Who.MayAllocateVolume(c.Args["storage"], c.Args.VMID())
+			return c.Caller.MayAllocateVolume(c.Args["storage"], c.Args.VMID())
 		},
 
 		"POST /storage":           storage.MaySetLocation,
@@ -254,15 +254,15 @@ func conditions() map[string]func(*rest.Call) error {
 	}
 }
 
-func mayActAs(c *rest.Call) error { return c.Who.MayActAs(c.Args["userid"]) }
+func mayActAs(c *rest.Call) error { return c.Caller.MayActAs(c.Args["userid"]) }
 
 func mayJoin(c *rest.Call) error {
-	return c.Who.MayJoin(c.Args["userid"], pveconf.SplitList(c.Args["groups"]))
+	return c.Caller.MayJoin(c.Args["userid"], pveconf.SplitList(c.Args["groups"]))
 }
 
 // mayMigrateAll requires VM.Migrate on every guest, because a drain migrates whatever runs on the node.
 func mayMigrateAll(c *rest.Call) error {
-	if !c.Who.On("/vms")["VM.Migrate"] {
+	if !c.Caller.On("/vms")["VM.Migrate"] {
 		return model.Errorf(model.ErrForbidden, "Permission check failed (/vms, VM.Migrate with propagate)")
 	}
 	return nil

@@ -48,7 +48,7 @@ GET /nodes/n1/replication/112-0/status
 POST /sauh/nodes/n1/replication/110-0/verify`)
 }
 
-func TestAReplicationIsSeenByWhoSeesItsGuest(t *testing.T) {
+func TestReplicationJobIsVisibleWithItsGuest(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nuser:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
 	n.AddReplication()
 	for _, path := range []string{"/cluster/replication", "/nodes/n1/replication"} {

@@ -44,10 +44,10 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		// Polling has its own limiter, so that it does not wait for downloads of files and screenshots.
 		reads, polls    = rest.NewLimiter(), rest.NewLimiter()
 		consoleTimeouts = console.Timeouts{
-			Idle:  opts.ConsolePatience,
-			Login: cmp.Or(opts.consoleLoginTimeout, opts.ConsolePatience),
+			Idle:  opts.StreamTimeout,
+			Login: cmp.Or(opts.consoleLoginTimeout, opts.StreamTimeout),
 			Check: cmp.Or(opts.consoleCheckInterval, time.Second),
-			Ping:  cmp.Or(opts.consoleCheckInterval, opts.ConsolePatience),
+			Ping:  cmp.Or(opts.consoleCheckInterval, opts.StreamTimeout),
 		}
 		spice = console.NewSPICE(b.Access, b.SPICE, b.Peers, checkOwner, consoleTimeouts)
 	)
@@ -100,7 +100,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		haStatus.Routes(),
 		ha.NewRules(b.Rules).Routes(),
 		ha.NewControl(b.Nodes, b.Services, members).Routes(),
-		ha.NewDrain(b.Emptying).Routes(),
+		ha.NewDrain(b.Drainer).Routes(),
 		ha.NewFencing(b.Fencing, members).Routes(),
 		ha.NewFailover(b.Failovers, b.Guests).Routes(),
 
@@ -118,9 +118,9 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		cluster.UpdateRoutes(b.Updates),
 		node.RenewalRoutes(b.Certificates),
 		cluster.NewOptions(b.Options).Routes(),
-		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
-		node.NewHost(b.Surroundings, b.NodeDisks).Routes(),
-		node.NewNetwork(b.Surroundings, b.Network, b.Networks).Routes(),
+		cluster.NewEvents(b.Events, opts.StreamTimeout).Routes(),
+		node.NewHost(b.HostSettings, b.NodeDisks).Routes(),
+		node.NewNetwork(b.HostSettings, b.Network, b.Networks).Routes(),
 		node.NewAddresses(b.NodeAddresses).Routes(),
 		node.NewSystem(b.System).Routes(),
 		node.NewDisks(b.NodeDisks).Routes(),

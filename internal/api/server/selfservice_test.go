@@ -45,7 +45,7 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 		for _, network := range n.Backend.Networks.Networks() {
 			all = append(all, network.Name)
 		}
-		files := testutil.Value(n.Backend.Access.Book())(t).Print()
+		files := testutil.Value(n.Backend.Access.AccessDB())(t).Print()
 		return append(all, string(files[access.UsersFile]), string(files[access.PoolsFile]))
 	}
 	same := func(what string, before []string) {
@@ -134,7 +134,7 @@ func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
 	as("ada", "PUT /nodes/n1/qemu/100/config net0=virtio,bridge=student1")
 }
 
-func TestPoolsAreListedForWhoMayCreateGuestsInThem(t *testing.T) {
+func TestPoolsAreListedForUsersWhoMayCreateGuests(t *testing.T) {
 	srv, _, _ := newAuthServer(t, school+"pool:mine:secret:::\npool:theirs::::\nacl:1:/pool/mine:ada@pve:PVEVMAdmin:\n")
 	r := doRequest(t, srv, "GET /pools", "Authorization: PVEAPIToken=ada@pve!tk="+tokenSecret)
 	if !strings.Contains(r.body, `[{"poolid":"mine"}]`) {

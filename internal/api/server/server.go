@@ -25,7 +25,7 @@ type Options struct {
 	// If nil, the mark that [LocalConnContext] leaves decides.
 	Local func(*http.Request) bool
 	// StreamTimeout is how long the client of a console or another stream may be unresponsive; 0 means 30 s.
-	ConsolePatience time.Duration
+	StreamTimeout time.Duration
 
 	// Tests shorten these without shortening every other console timeout; 0 is the default.
 	consoleLoginTimeout, consoleCheckInterval time.Duration
@@ -37,8 +37,8 @@ func (o Options) withDefaults() Options {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.ConsolePatience <= 0 {
-		o.ConsolePatience = defaultStreamTimeout
+	if o.StreamTimeout <= 0 {
+		o.StreamTimeout = defaultStreamTimeout
 	}
 	if o.loginClock == nil {
 		o.loginClock = time.Now
@@ -56,14 +56,14 @@ func New(b Backend, opts Options) http.Handler {
 		Access:       b.Access,
 		Peers:        b.Peers,
 		Networks:     b.Networks,
-		Owned:        rest.NewOwnerCheck(b.Guests, b.Peers),
+		CheckOwner:   rest.NewOwnerCheck(b.Guests, b.Peers),
 		Cluster:      b.Cluster,
 		ReadOnly:     b.ReadOnly,
-		Absent:       b.Absent,
-		Follow:       b.Follow,
+		NotMember:    b.NotMember,
+		AwaitWrites:  b.AwaitWrites,
 		Logger:       opts.Logger,
 		Local:        opts.Local,
-		WriteTimeout: opts.ConsolePatience,
+		WriteTimeout: opts.StreamTimeout,
 	}, routes)))
 }
 

@@ -52,7 +52,7 @@ func raw(t *testing.T, srv *httptest.Server, request string) string {
 	return string(b)
 }
 
-func TestAnErrorStandsInTheStatusLineAndClosesTheConnection(t *testing.T) {
+func TestErrorIsInStatusLineAndClosesConnection(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	got := raw(t, srv, "GET /api2/json/nodes/n1/qemu/999/config HTTP/1.1\r\nHost: x\r\n\r\n")
 	head, body, _ := strings.Cut(got, "\r\n\r\n")
@@ -82,7 +82,7 @@ func TestAnErrorArrivesAlthoughTheBodyWasNotRead(t *testing.T) {
 	}
 }
 
-func TestOnlyTheFirstLineOfAMessageStandsInTheStatusLine(t *testing.T) {
+func TestStatusLineHasOnlyFirstLineOfMessage(t *testing.T) {
 	n := demotest.New(t)
 	n.Fail("Power.Start", errors.New("first\tline\nInjected: header\r\n\r\nbody"))
 	got := raw(t, serve(t, n), "POST /api2/json/nodes/n1/qemu/101/status/start HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
@@ -106,7 +106,7 @@ func TestABodyWithoutAContentTypeIsAForm(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoRequestOfTheAPIIsRefused(t *testing.T) {
+func TestNonAPIRequestsAreRefused(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	for _, tc := range []struct{ request, want string }{
 		{"PATCH /api2/json/version HTTP/1.1\r\nHost: x\r\n\r\n", "501 method 'PATCH' not available"},
@@ -131,7 +131,7 @@ func TestWhatIsNoRequestOfTheAPIIsRefused(t *testing.T) {
 	}
 }
 
-func TestErrorsOfTheBackendHaveTheirFormOnTheWire(t *testing.T) {
+func TestBackendErrorWireFormat(t *testing.T) {
 	const start = "POST /nodes/n1/qemu/101/status/start"
 	for _, tc := range []struct {
 		method, request string
@@ -169,7 +169,7 @@ func TestErrorsOfTheBackendHaveTheirFormOnTheWire(t *testing.T) {
 	}
 }
 
-func TestAGuestWithoutANameIsCalledByItsNumber(t *testing.T) {
+func TestUnnamedGuestIsNamedAfterItsID(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 64\n")
 	srv := serve(t, n)
@@ -180,7 +180,7 @@ func TestAGuestWithoutANameIsCalledByItsNumber(t *testing.T) {
 	}
 }
 
-func TestDestroyTakesAProtectedGuestOutOfHAOnlyWithPurge(t *testing.T) {
+func TestDestroyingHAGuestRequiresPurge(t *testing.T) {
 	n := demotest.New(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	srv := serve(t, n)
@@ -202,7 +202,7 @@ func (d *deadlines) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, model.ErrUnavailable
 }
 
-func TestAnotherNodeHasTheTimeToCopyAnImage(t *testing.T) {
+func TestForwardTimeoutAllowsImageCopy(t *testing.T) {
 	n := demotest.New(t)
 	d := &deadlines{}
 	n.SetOnline("n2")
@@ -214,7 +214,7 @@ func TestAnotherNodeHasTheTimeToCopyAnImage(t *testing.T) {
 	}
 }
 
-func TestANodeHasTheTimeToSayThatOneOfItsStoragesHangs(t *testing.T) {
+func TestQueryTimeoutAllowsHungStorageReport(t *testing.T) {
 	n := demotest.New(t)
 	d := &deadlines{}
 	n.SetOnline("n2")
@@ -272,7 +272,7 @@ func TestARequestForAnotherNodeIsAnsweredThere(t *testing.T) {
 	}
 }
 
-func TestARefusalOfAnotherNodeKeepsItsPhraseItsBodyAndItsKind(t *testing.T) {
+func TestForwardedErrorKeepsPhraseBodyAndKind(t *testing.T) {
 	_, _, front := pair(t)
 	got := raw(t, front, "GET /api2/json/nodes/n2/qemu/100/config HTTP/1.1\r\nHost: x\r\n\r\n")
 	for _, want := range []string{
@@ -289,7 +289,7 @@ func TestARefusalOfAnotherNodeKeepsItsPhraseItsBodyAndItsKind(t *testing.T) {
 	}
 }
 
-func TestANodeThatDoesNotAnswerIsStatus595(t *testing.T) {
+func TestUnresponsiveNodeReturns595(t *testing.T) {
 	n1, _, front := pair(t)
 	n1.SetOnline("n3")
 	got := exchange(t, front, "GET /nodes/n3/qemu")
@@ -298,7 +298,7 @@ func TestANodeThatDoesNotAnswerIsStatus595(t *testing.T) {
 	}
 }
 
-func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
+func TestOfflineNodeIsReportedAsOffline(t *testing.T) {
 	n1, _, front := pair(t)
 	for request, want := range map[string]string{
 		"POST /nodes/n3/qemu vmid=300":         "check 'sauh cluster status'",
@@ -329,7 +329,7 @@ func TestAForwardedRequestIsNotForwardedAgain(t *testing.T) {
 	}
 }
 
-func TestNodesShowsTheLoadOfThoseThatAnswer(t *testing.T) {
+func TestNodeListShowsLoadOfResponsiveNodes(t *testing.T) {
 	n1, _, front := pair(t)
 	n1.SetOnline("n3")
 	got := exchange(t, front, "GET /nodes")
@@ -433,7 +433,7 @@ func (anyPeerRequest) Handler() http.Handler {
 	return http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
 }
 
-func TestOnTCPOnlyACertificateOfTheClusterOpensMoreThanTheJoinPath(t *testing.T) {
+func TestPeerPathsExceptJoinNeedClusterCertificate(t *testing.T) {
 	ours, theirs := newCA(t), newCA(t)
 	n := demotest.New(t)
 	n.Backend.Peers = anyPeerRequest{n.Backend.Peers}
@@ -515,11 +515,11 @@ func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
 }
 
 // A node without a cluster has none of the roles behind these paths; every request gets an error that says so.
-func TestANodeThatIsNoMemberSaysSo(t *testing.T) {
+func TestNonMemberReturnsMembershipError(t *testing.T) {
 	n := demotest.New(t)
 	b := server.Backend{
 		Cluster: n.Backend.Cluster, Tasks: n.Backend.Tasks,
-		Absent: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
+		NotMember: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
 	}
 	h := server.New(b, server.Options{Local: func(*http.Request) bool { return true }})
 	for _, c := range []struct{ method, path string }{
@@ -549,7 +549,7 @@ func TestANodeThatIsNoMemberSaysSo(t *testing.T) {
 	}
 }
 
-func TestAMemberThatMayChangeNothingShowsEverythingAndLeaves(t *testing.T) {
+func TestReadOnlyMemberServesReadsAndCanLeave(t *testing.T) {
 	n := demotest.New(t)
 	b := n.Backend
 	before := n.Fingerprint()

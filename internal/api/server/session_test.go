@@ -116,10 +116,10 @@ func TestAdministratorsDrainAndTestFencingButDoNotCutPower(t *testing.T) {
 	}
 }
 
-func TestASecondFactorIsAskedForUntilItIsDisabled(t *testing.T) {
+func TestSecondFactorIsRequiredUntilDisabled(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
-	n.ChangeUsers(func(b *access.Book) {
+	n.ChangeUsers(func(b *access.Database) {
 		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "app", Description: "phone"}}}}
 	})
 	if set, body := changeSession(t, srv, "POST", joesLogin); set != nil || !strings.Contains(body, `"tfa-challenge":"PVE:`) {

@@ -17,11 +17,11 @@ import (
 func loginWithOldKey(t *testing.T, n *demotest.Node, logIn func() (string, string)) (cookie string, old access.Key) {
 	t.Helper()
 	cookie, _ = logIn()
-	n.ChangeUsers(func(b *access.Book) {
+	n.ChangeUsers(func(b *access.Database) {
 		if len(b.Keys) != 1 {
 			t.Fatalf("the first login has made %d keys", len(b.Keys))
 		}
-		b.Keys[0].Created = time.Now().Add(-access.KeyLife).Unix()
+		b.Keys[0].Created = time.Now().Add(-access.KeyLifetime).Unix()
 		old = b.Keys[0]
 	})
 	return cookie, old
@@ -47,7 +47,7 @@ func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
 	}
 }
 
-func TestWithoutAQuorumTheOldKeySignsOn(t *testing.T) {
+func TestOldKeyKeepsSigningWithoutQuorum(t *testing.T) {
 	srv, n, _ := newAuthServer(t, joe)
 	logIn := func() (string, string) { return login(t, srv, "joe@pve", "joes password") }
 	_, old := loginWithOldKey(t, n, logIn)

@@ -40,7 +40,7 @@ func (p pipeListener) client(t *testing.T, n *demotest.Node) net.Conn {
 	return near
 }
 
-func TestWhoSendsSlowlyIsAnsweredAllTheSame(t *testing.T) {
+func TestSlowSenderGetsResponse(t *testing.T) {
 	for _, tc := range []struct{ head, body, want string }{
 		{"POST /api2/json/nodes/n1/qemu/100/config", "cores=2", "HTTP/1.1 400 read the request body: "},
 		{"POST /api2/json/nodes/n1/storage/nas/upload", "--border\r\n", "HTTP/1.1 400 the upload was interrupted: "},
@@ -66,7 +66,7 @@ func (zeroFiles) AgentReadFile(context.Context, model.VMID, string, int64, int) 
 	return make([]byte, 10_000), false, nil
 }
 
-func TestWhoReadsNoFilesOfGuestsGetsNoMoreOfThem(t *testing.T) {
+func TestUnreadGuestFilesBlockFurtherReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := demotest.New(t)
 		n.Backend.Agent = zeroFiles{}
@@ -95,7 +95,7 @@ func TestWhoReadsNoFilesOfGuestsGetsNoMoreOfThem(t *testing.T) {
 	})
 }
 
-func TestWhoReadsNothingLosesTheConnection(t *testing.T) {
+func TestStalledReaderIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := demotest.New(t)
 		for i := range 1000 {

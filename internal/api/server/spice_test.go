@@ -23,7 +23,7 @@ import (
 func openSPICE(t *testing.T, opts server.Options) *consoles {
 	t.Helper()
 	c := bootConsoles(t, opts)
-	c.n1.ChangeUsers(func(b *access.Book) { b.Keys = b.Keys.Rotate(time.Now(), make([]byte, access.KeySize)) })
+	c.n1.ChangeUsers(func(b *access.Database) { b.Keys = b.Keys.Rotate(time.Now(), make([]byte, access.KeySize)) })
 	return c
 }
 
@@ -116,7 +116,7 @@ func TestASPICESessionEndsWhenThePrivilegeIsRevoked(t *testing.T) {
 	c := openSPICE(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	config := c.proxy("spiceproxy", as("eve"))
 	channel := c.spiceChannel(config)
-	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms/102") })
+	c.n1.ChangeUsers(func(b *access.Database) { delete(b.ACL, "/vms/102") })
 	if n, err := channel.Read(make([]byte, 1)); err == nil {
 		t.Errorf("read %d bytes from a revoked session", n)
 	}

@@ -28,7 +28,7 @@ type Standalone struct {
 	// Access must have no user except root@pam.
 	Access api.Access
 	// NotMember returns the error for every request that is not served.
-	Absent func() error
+	NotMember func() error
 }
 
 // NewStandalone returns the handler for the network port of a node without a cluster: the web UI, the login, and the
@@ -49,7 +49,7 @@ func NewStandalone(b Standalone, opts Options) http.Handler {
 		return !slices.Contains(standaloneRoutes(), rt.Pattern())
 	})
 	return webui.New(rest.NewServer(rest.Config{
-		Access: b.Access, Cluster: b.Cluster, Absent: b.Absent, NoRoute: b.Absent, Logger: opts.Logger,
+		Access: b.Access, Cluster: b.Cluster, NotMember: b.NotMember, NoRoute: b.NotMember, Logger: opts.Logger,
 		// Cookies ignore ports. Behind port forwards on one host, this login must not replace the member's, from which
 		// the user copies the join key.
 		SessionCookie: "SauhSetup-" + b.Node,

@@ -31,7 +31,7 @@ func form(parts ...string) string {
 	return b.String() + "--border--\r\n"
 }
 
-func TestAFileIsUploadedAsItComes(t *testing.T) {
+func TestUploadIsStreamed(t *testing.T) {
 	n := demotest.New(t)
 	srv := serve(t, n)
 	upload := func(query, body string) string {
@@ -88,7 +88,7 @@ func (u unread) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-func TestARefusedFileIsNotSentByWhoeverAsksBefore(t *testing.T) {
+func TestExpectContinueSkipsRefusedUpload(t *testing.T) {
 	srv := serve(t, demotest.New(t))
 	body := io.MultiReader(bytes.NewReader(nil), unread{t})
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+api.Prefix+"/nodes/n1/storage/tank/upload?content=iso&filename=a.iso", body)

@@ -62,7 +62,7 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 }
 
 // Python libraries send a list as a repeated parameter.
-func TestListsOfANewStorageMayComeInPieces(t *testing.T) {
+func TestStorageListsAcceptRepeatedParameters(t *testing.T) {
 	n := demotest.New(t)
 	r := doRequest(t, serve(t, n), "POST /storage storage=s1&type=dir&nodes=n3&nodes=n2&content=images&content=iso&path=/x")
 	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "\tcontent images,iso\n\tnodes n3,n2\n") {

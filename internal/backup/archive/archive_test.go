@@ -271,7 +271,7 @@ func TestDamageIsDetectedInEveryFormat(t *testing.T) {
 	}
 }
 
-func TestAVerificationEndsWithTheFileThatItWasOf(t *testing.T) {
+func TestVerificationIsDroppedWhenTheFileChanges(t *testing.T) {
 	d := openAt(t, t.TempDir())
 	volume, path := write(t, d, vm(0), backup.WriteOptions{})
 	verify := func(state string) {

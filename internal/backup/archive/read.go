@@ -68,7 +68,7 @@ func (d *directory) Read(ctx context.Context, volume string, dst backup.Destinat
 		switch a.typ {
 		case backup.VM:
 			if len(dst.Disks) == 0 { // otherwise, the disks apply the limit
-				plain = io.TeeReader(plain, storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx)))
+				plain = io.TeeReader(plain, storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx)))
 			}
 			return readVM(ctx, plain, dst.Disks)
 		case backup.Container:

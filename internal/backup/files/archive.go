@@ -28,11 +28,11 @@ type Archive interface {
 
 // Indexed returns the files of an archive. The first call reads and checks all of it, and keeps an index in memory. A
 // download reads the archive again, up to the last file that it needs.
-func Indexed(a Archive) Source { return &indexed{archive: a, lock: NewTurn()} }
+func Indexed(a Archive) Source { return &indexed{archive: a, lock: NewLock()} }
 
 type indexed struct {
 	archive Archive
-	lock    Turn
+	lock    Lock
 	index   *index // guarded by lock
 }
 

@@ -8,13 +8,13 @@ import (
 )
 
 // Lock is a cancellable mutex that serializes the calls of a [Source].
-type Turn chan struct{}
+type Lock chan struct{}
 
 // NewLock returns an unlocked Lock.
-func NewTurn() Turn { return make(Turn, 1) }
+func NewLock() Lock { return make(Lock, 1) }
 
 // Take waits for the lock. Waiting counts as progress, because the holder has a stall timeout of its own.
-func (t Turn) Take(ctx context.Context) error {
+func (t Lock) Take(ctx context.Context) error {
 	for {
 		select {
 		case t <- struct{}{}:
@@ -28,4 +28,4 @@ func (t Turn) Take(ctx context.Context) error {
 }
 
 // Release releases the lock.
-func (t Turn) Release() { <-t }
+func (t Lock) Release() { <-t }

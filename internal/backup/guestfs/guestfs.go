@@ -28,14 +28,14 @@ func Open(disks []backup.DiskReader, o backup.BrowseOptions) files.Source {
 	disks = slices.DeleteFunc(slices.Clone(disks), func(d backup.DiskReader) bool {
 		return strings.HasPrefix(d.Device, "drive-efidisk") || strings.HasPrefix(d.Device, "drive-tpmstate")
 	})
-	return &source{disks: disks, options: o, lock: files.NewTurn()}
+	return &source{disks: disks, options: o, lock: files.NewLock()}
 }
 
 type source struct {
 	disks   []backup.DiskReader
 	options backup.BrowseOptions
 
-	lock        files.Turn // guards the fields below
+	lock        files.Lock // guards the fields below
 	appliance   *appliance
 	fileSystems []fileSystem
 	mounted     string // a device

@@ -76,7 +76,7 @@ func Files(r io.Reader) (map[string][]byte, error) {
 // Extract reads r to its end and creates the files in t, without the configuration. If t is nil, it only checks the
 // stream. Errors: backup.ErrCorrupt, storage.ErrNoSpace, model.ErrInvalid for an unsafe entry, and those of r.
 func Extract(ctx context.Context, r io.Reader, t *backup.Tree) error {
-	in := &source{ctx: ctx, r: io.TeeReader(r, storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx)))}
+	in := &source{ctx: ctx, r: io.TeeReader(r, storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx)))}
 	if t == nil {
 		return check(in)
 	}

@@ -29,7 +29,7 @@ const bufferSize = 256 << 10
 // t must not change meanwhile; file systems that are mounted in it are included. It respects storage.Bandwidth, and
 // returns the number of bytes read from files.
 func Write(ctx context.Context, w io.Writer, t backup.Tree, files map[string][]byte) (read int64, err error) {
-	w = storage.Paced(ctx, w, storage.Bandwidth(ctx))
+	w = storage.RateLimited(ctx, w, storage.Bandwidth(ctx))
 	a := &archiver{
 		ctx: ctx, out: bufio.NewWriterSize(w, bufferSize), buffer: make([]byte, bufferSize), links: map[inode]string{},
 	}

@@ -27,7 +27,7 @@ type limiter struct {
 
 func newLimiter(ctx context.Context) *limiter {
 	return &limiter{
-		paced:    storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx)),
+		paced:    storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx)),
 		advanced: func() { storage.Advanced(ctx) },
 	}
 }

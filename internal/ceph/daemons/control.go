@@ -18,14 +18,16 @@ import (
 )
 
 // stopMarker is the file that keeps a daemon stopped, also across restarts of the agent and the node.
-func (k *Keeper) stopMarker(d Daemon) string { return filepath.Join(k.records, "stopped-"+d.Name()) }
+func (k *Supervisor) stopMarker(d Daemon) string {
+	return filepath.Join(k.records, "stopped-"+d.Name())
+}
 
-func (k *Keeper) stopped(d Daemon) bool {
+func (k *Supervisor) stopped(d Daemon) bool {
 	_, err := os.Stat(k.stopMarker(d))
 	return err == nil
 }
 
-func (k *Keeper) unmark(d Daemon) error {
+func (k *Supervisor) unmark(d Daemon) error {
 	if err := os.Remove(k.stopMarker(d)); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -34,7 +36,7 @@ func (k *Keeper) unmark(d Daemon) error {
 
 // Select returns the daemons of this node that a service names, monitors first: one ("osd.2"), those of a kind ("osd"
 // or "osd.target"), or all ("", "ceph" or "ceph.target"). It returns model.ErrNotFound if there is none.
-func (k *Keeper) Select(service string) ([]Daemon, error) {
+func (k *Supervisor) Select(service string) ([]Daemon, error) {
 	kind := strings.TrimSuffix(service, ".target")
 	var found []Daemon
 	var names []string
@@ -56,7 +58,7 @@ func (k *Keeper) Select(service string) ([]Daemon, error) {
 
 // Stop stops the daemons that service selects, and keeps them stopped until [Supervisor.Start]. Without force it stops
 // none of them unless Ceph confirms that the monitors keep their quorum and all data stays available.
-func (k *Keeper) Stop(ctx context.Context, service string, force bool, logf func(string, ...any)) error {
+func (k *Supervisor) Stop(ctx context.Context, service string, force bool, logf func(string, ...any)) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	selected, err := k.Select(service)
@@ -85,7 +87,7 @@ const absenceTimeout = 45 * time.Second
 
 // awaitAbsence waits until Ceph no longer counts on a stopped daemon, and reports whether that happened in time. Until
 // then, Ceph would confirm that the next daemon is safe to stop.
-func (k *Keeper) awaitAbsence(ctx context.Context, d Daemon) bool {
+func (k *Supervisor) awaitAbsence(ctx context.Context, d Daemon) bool {
 	ctx, cancel := context.WithTimeout(ctx, absenceTimeout)
 	defer cancel()
 	switch d.Kind {
@@ -107,7 +109,7 @@ func (k *Keeper) awaitAbsence(ctx context.Context, d Daemon) bool {
 	return true
 }
 
-func (k *Keeper) checkStop(ctx context.Context, selected []Daemon) error {
+func (k *Supervisor) checkStop(ctx context.Context, selected []Daemon) error {
 	for _, kind := range []string{"mon", "osd"} { // guest I/O does not depend on managers
 		var ids, names []string
 		for _, d := range selected {
@@ -131,7 +133,7 @@ func (k *Keeper) checkStop(ctx context.Context, selected []Daemon) error {
 	return nil
 }
 
-func (k *Keeper) stop(ctx context.Context, d Daemon) error {
+func (k *Supervisor) stop(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if err := sys.WriteFile(k.stopMarker(d), nil); err != nil {
@@ -146,7 +148,7 @@ func (k *Keeper) stop(ctx context.Context, d Daemon) error {
 
 // Start starts the daemons that service selects and waits until they are ready. Starting does not depend on a
 // monitor, so it also brings back a cluster whose monitors were all stopped.
-func (k *Keeper) Start(ctx context.Context, service string, logf func(string, ...any)) error {
+func (k *Supervisor) Start(ctx context.Context, service string, logf func(string, ...any)) error {
 	selected, err := k.Select(service)
 	if err != nil {
 		return err
@@ -165,7 +167,7 @@ func (k *Keeper) Start(ctx context.Context, service string, logf func(string, ..
 	return nil
 }
 
-func (k *Keeper) start(ctx context.Context, d Daemon) error {
+func (k *Supervisor) start(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if err := k.has(d); err != nil { // it may have been destroyed since it was selected
@@ -179,7 +181,7 @@ func (k *Keeper) start(ctx context.Context, d Daemon) error {
 
 // Restart restarts the daemons that service selects, each when the previous one is ready. A stopped daemon stays
 // stopped unless service is its own name.
-func (k *Keeper) Restart(ctx context.Context, service string, logf func(string, ...any)) error {
+func (k *Supervisor) Restart(ctx context.Context, service string, logf func(string, ...any)) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	selected, err := k.Select(service)
@@ -214,7 +216,7 @@ func (k *Keeper) Restart(ctx context.Context, service string, logf func(string, 
 }
 
 // removed reports whether d is an OSD whose ID Ceph has released or given to another one.
-func (k *Keeper) removed(ctx context.Context, d Daemon) (bool, error) {
+func (k *Supervisor) removed(ctx context.Context, d Daemon) (bool, error) {
 	if d.Kind != "osd" {
 		return false, nil
 	}
@@ -222,7 +224,7 @@ func (k *Keeper) removed(ctx context.Context, d Daemon) (bool, error) {
 	return !known, err
 }
 
-func (k *Keeper) restart(ctx context.Context, d Daemon) error {
+func (k *Supervisor) restart(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if err := errors.Join(k.unmark(d), k.service.stop(ctx, d)); err != nil {
@@ -247,7 +249,7 @@ type State struct {
 }
 
 // States returns the state of each of this node's daemons, monitors first.
-func (k *Keeper) States(ctx context.Context) []State {
+func (k *Supervisor) States(ctx context.Context) []State {
 	var states []State
 	for _, d := range k.List() {
 		s := State{Daemon: d, Stopped: k.stopped(d), PID: k.service.pid(ctx, d)}

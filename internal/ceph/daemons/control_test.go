@@ -16,7 +16,7 @@ import (
 )
 
 // runningNode has a monitor, a manager and two OSDs. Commands that start with refused fail with reply.
-func runningNode(t *testing.T, refused string, reply error) (*Keeper, *fakeService) {
+func runningNode(t *testing.T, refused string, reply error) (*Supervisor, *fakeService) {
 	t.Helper()
 	k, f := newSupervisor(t, "mon.n1", "mgr.n1", "osd.0", "osd.1")
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
@@ -57,7 +57,7 @@ func TestNothingIsStoppedUnlessCephAgrees(t *testing.T) {
 	for refused, reply := range map[string]error{
 		"osd ok-to-stop 0 1": &ceph.Refusal{Reason: "32 PGs would become offline"},
 		"mon ok-to-stop n1":  &ceph.Refusal{Reason: "not enough monitors would be available"},
-		"":                   ceph.ErrSilent,
+		"":                   ceph.ErrUnresponsive,
 	} {
 		k, f := runningNode(t, refused, reply)
 		err := k.Stop(t.Context(), "ceph.target", false, t.Logf)
@@ -123,7 +123,7 @@ func TestAStopReturnsOnlyWhenCephHasNoticedIt(t *testing.T) {
 }
 
 func TestANewMonitorDoesNotInheritAnOldClusterLog(t *testing.T) {
-	k, _ := runningNode(t, "mon getmap", ceph.ErrSilent)
+	k, _ := runningNode(t, "mon getmap", ceph.ErrUnresponsive)
 	testutil.Must(t, os.WriteFile(k.logFile, []byte("another cluster"), 0o600))
 	if err := k.makeMon(t.Context(), Daemon{"mon", "n1"}, Mon{}); err == nil {
 		t.Error("a monitor was created without a monitor map")

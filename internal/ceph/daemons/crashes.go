@@ -16,7 +16,7 @@ const postedDir = "posted"
 
 // PostCrashes sends this node's crash reports to the managers, for `ceph crash ls`. It does the work of ceph-crash,
 // which has no key.
-func (k *Keeper) PostCrashes(ctx context.Context) error {
+func (k *Supervisor) PostCrashes(ctx context.Context) error {
 	lib, err := os.OpenRoot(k.lib) // Ceph's user can create symbolic links in it
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -33,7 +33,7 @@ func (k *Keeper) PostCrashes(ctx context.Context) error {
 	return nil
 }
 
-func (k *Keeper) postCrash(ctx context.Context, lib *os.Root, dir string) error {
+func (k *Supervisor) postCrash(ctx context.Context, lib *os.Root, dir string) error {
 	report, err := lib.ReadFile(path.Join(dir, "meta"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

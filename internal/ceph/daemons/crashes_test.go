@@ -37,8 +37,8 @@ func TestCompleteCrashReportsArePostedOnce(t *testing.T) {
 		testutil.Must(t, os.MkdirAll(filepath.Dir(file), 0o700))
 		testutil.Must(t, os.WriteFile(file, []byte(text), 0o600))
 	}
-	k.ask = func(context.Context, ...string) ([]byte, error) { return nil, ceph.ErrSilent }
-	testutil.WantErrorWith(t, k.PostCrashes(t.Context()), ceph.ErrSilent, "crash/osd")
+	k.ask = func(context.Context, ...string) ([]byte, error) { return nil, ceph.ErrUnresponsive }
+	testutil.WantErrorWith(t, k.PostCrashes(t.Context()), ceph.ErrUnresponsive, "crash/osd")
 
 	var posted []string
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {

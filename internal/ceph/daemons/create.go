@@ -28,7 +28,7 @@ type Mon struct {
 
 // CreateMon creates this node's monitor and waits until it has joined the quorum. On a timeout the monitor stays,
 // because the others may already count it, and the next call resumes the wait.
-func (k *Keeper) CreateMon(ctx context.Context, m Mon) error {
+func (k *Supervisor) CreateMon(ctx context.Context, m Mon) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	d := Daemon{"mon", k.node}
@@ -47,7 +47,7 @@ func (k *Keeper) CreateMon(ctx context.Context, m Mon) error {
 	return k.ready(ctx, d)
 }
 
-func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
+func (k *Supervisor) makeMon(ctx context.Context, d Daemon, m Mon) error {
 	// A log that exists already may be another cluster's, and the new monitor may be unable to write to it.
 	if err := os.Rename(k.logFile, k.logFile+".old"); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -80,7 +80,7 @@ func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
 }
 
 // ready waits until a monitor is in the quorum, or an OSD is up.
-func (k *Keeper) ready(ctx context.Context, d Daemon) error {
+func (k *Supervisor) ready(ctx context.Context, d Daemon) error {
 	if k.stopped(d) {
 		return fmt.Errorf("%[1]s is stopped: run `sauh ceph start %[1]s --node %[2]s`", d.Name(), k.node)
 	}
@@ -119,7 +119,7 @@ func quorum(answer []byte) []string {
 }
 
 // DestroyMon removes this node's monitor. It refuses if that is the last one, or if the others would have no majority.
-func (k *Keeper) DestroyMon(ctx context.Context) error {
+func (k *Supervisor) DestroyMon(ctx context.Context) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	d := Daemon{"mon", k.node}
@@ -146,7 +146,7 @@ func (k *Keeper) DestroyMon(ctx context.Context) error {
 	return k.drop(ctx, d)
 }
 
-func (k *Keeper) has(d Daemon) error {
+func (k *Supervisor) has(d Daemon) error {
 	if !slices.Contains(k.List(), d) {
 		return fmt.Errorf("node %s has no %s: run `sauh ceph status` or `sauh ceph crush` to list the daemons of each node", k.node, d.Name())
 	}
@@ -154,7 +154,7 @@ func (k *Keeper) has(d Daemon) error {
 }
 
 // CreateMgr creates this node's manager.
-func (k *Keeper) CreateMgr(ctx context.Context) (err error) {
+func (k *Supervisor) CreateMgr(ctx context.Context) (err error) {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	d := Daemon{"mgr", k.node}
@@ -177,7 +177,7 @@ func (k *Keeper) CreateMgr(ctx context.Context) (err error) {
 
 // configureManagers turns off the monitoring of disks and the deprecated REST module, which Sauh does not use and which
 // cannot load on Debian 13. It does so once per cluster, so an administrator can turn them on again.
-func (k *Keeper) configureManagers(ctx context.Context) error {
+func (k *Supervisor) configureManagers(ctx context.Context) error {
 	const option = "mgr/devicehealth/enable_monitoring"
 	answer, err := k.askWithRetry(ctx, "config", "dump")
 	if err != nil || strings.Contains(string(answer), option) {
@@ -193,7 +193,7 @@ func (k *Keeper) configureManagers(ctx context.Context) error {
 }
 
 // createKey creates d's key and writes its keyring.
-func (k *Keeper) createKey(ctx context.Context, d Daemon, caps ...string) error {
+func (k *Supervisor) createKey(ctx context.Context, d Daemon, caps ...string) error {
 	answer, err := k.askWithRetry(ctx, append([]string{"auth", "get-or-create", d.Name()}, caps...)...)
 	if err != nil {
 		return err
@@ -219,7 +219,7 @@ func ParseKey(name string, answer []byte) ([]byte, error) {
 }
 
 // DestroyMgr removes this node's manager.
-func (k *Keeper) DestroyMgr(ctx context.Context) error {
+func (k *Supervisor) DestroyMgr(ctx context.Context) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	d := Daemon{"mgr", k.node}
@@ -238,7 +238,7 @@ const minOSDSize = 2 * units.GiB
 
 // CreateOSD creates an OSD on a device, or in a new file of size bytes at path, waits until it is up, and returns its
 // number. On a timeout the OSD stays, and the next call for the same path resumes the wait.
-func (k *Keeper) CreateOSD(ctx context.Context, path string, size int64) (id int, _ error) {
+func (k *Supervisor) CreateOSD(ctx context.Context, path string, size int64) (id int, _ error) {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	if err := k.undoBegun(ctx); err != nil {
@@ -285,13 +285,13 @@ func (k *Keeper) CreateOSD(ctx context.Context, path string, size int64) (id int
 }
 
 // recordIdentity writes an OSD's UUID and device link to its directory. Both Ceph and undo need them.
-func (k *Keeper) recordIdentity(d Daemon, uuid, path string) error {
+func (k *Supervisor) recordIdentity(d Daemon, uuid, path string) error {
 	fsid := filepath.Join(d.dir(k.lib), "fsid")
 	return errors.Join(sys.WriteFile(fsid, []byte(uuid+"\n")), chownToCeph(fsid), os.Symlink(stableName(path), filepath.Join(d.dir(k.lib), "block")))
 }
 
 // makeOSD initializes and starts an OSD. It first creates a file unless size is 0.
-func (k *Keeper) makeOSD(ctx context.Context, d Daemon, uuid, path string, size int64) error {
+func (k *Supervisor) makeOSD(ctx context.Context, d Daemon, uuid, path string, size int64) error {
 	if size > 0 {
 		if err := createSparse(path, size); err != nil {
 			return err
@@ -309,7 +309,7 @@ func (k *Keeper) makeOSD(ctx context.Context, d Daemon, uuid, path string, size 
 }
 
 // osdAt returns this node's OSD whose device or file is at path.
-func (k *Keeper) osdAt(path string) (d Daemon, ok bool) {
+func (k *Supervisor) osdAt(path string) (d Daemon, ok bool) {
 	at, err := os.Stat(path)
 	if err != nil {
 		return d, false
@@ -324,7 +324,7 @@ func (k *Keeper) osdAt(path string) (d Daemon, ok bool) {
 
 // undoBegun rolls back the OSDs that a crash left partially created. Otherwise their numbers would count as lost
 // forever, and their disks as used.
-func (k *Keeper) undoBegun(ctx context.Context) error {
+func (k *Supervisor) undoBegun(ctx context.Context) error {
 	for _, d := range k.partial() {
 		if d.Kind != "osd" {
 			continue // the next attempt has the same name and cleans up
@@ -340,7 +340,7 @@ func (k *Keeper) undoBegun(ctx context.Context) error {
 const undoTimeout = 30 * time.Second
 
 // undo rolls back a partially created OSD. Ceph verifies that it has never run.
-func (k *Keeper) undo(ctx context.Context, d Daemon) error {
+func (k *Supervisor) undo(ctx context.Context, d Daemon) error {
 	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
 	defer cancel()
 	k.mu.Lock()
@@ -371,7 +371,7 @@ func (k *Keeper) undo(ctx context.Context, d Daemon) error {
 	return k.remove(ctx, d)
 }
 
-func (k *Keeper) purgeNew(ctx context.Context, d Daemon) error {
+func (k *Supervisor) purgeNew(ctx context.Context, d Daemon) error {
 	ctx, cancel := context.WithTimeout(ctx, undoTimeout)
 	defer cancel()
 	_, err := k.ask(ctx, "osd", "purge-new", d.ID, "--yes-i-really-mean-it")
@@ -386,7 +386,7 @@ func isUp(answer []byte, id int) bool {
 }
 
 // CheckOSDPath returns the error that CreateOSD would return for an unsuitable path or size.
-func CheckPlace(ctx context.Context, path string, size int64) error {
+func CheckOSDPath(ctx context.Context, path string, size int64) error {
 	_, err := checkOSDPath(ctx, path, size)
 	return err
 }
@@ -446,7 +446,7 @@ func stableName(path string) string {
 // DestroyOSD removes an OSD of this node and, with wipe, erases its device. Without force, it refuses an OSD that holds
 // data with no other replicas. An interrupted call can be retried. If Ceph no longer knows the OSD, only the local data
 // is removed. logf receives notes about what remains.
-func (k *Keeper) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf func(string, ...any)) error {
+func (k *Supervisor) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf func(string, ...any)) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	d := Daemon{"osd", strconv.Itoa(id)}
@@ -491,7 +491,7 @@ func (k *Keeper) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf 
 
 // known reports whether Ceph's OSD with d's number is this node's. Ceph reuses the number of a removed OSD, on any
 // node.
-func (k *Keeper) known(ctx context.Context, d Daemon) (bool, error) {
+func (k *Supervisor) known(ctx context.Context, d Daemon) (bool, error) {
 	answer, err := k.ask(ctx, "osd", "dump")
 	if err != nil {
 		return false, err
@@ -515,7 +515,7 @@ func (k *Keeper) known(ctx context.Context, d Daemon) (bool, error) {
 
 // Purge removes all daemons of this node with their data, and the cluster's files from /etc/ceph. It contacts no
 // monitor. logf receives notes about what remains.
-func (k *Keeper) Purge(ctx context.Context, logf func(string, ...any)) error {
+func (k *Supervisor) Purge(ctx context.Context, logf func(string, ...any)) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	for _, d := range append(k.List(), k.partial()...) {
@@ -536,7 +536,7 @@ func (k *Keeper) Purge(ctx context.Context, logf func(string, ...any)) error {
 	return nil
 }
 
-func (k *Keeper) purge(ctx context.Context, d Daemon, logf func(string, ...any)) error {
+func (k *Supervisor) purge(ctx context.Context, d Daemon, logf func(string, ...any)) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if err := k.service.stop(ctx, d); err != nil {

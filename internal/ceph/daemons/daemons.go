@@ -50,7 +50,7 @@ func (d Daemon) Name() string { return d.Kind + "." + d.ID }
 func (d Daemon) dir(lib string) string { return filepath.Join(lib, d.Kind, "ceph-"+d.ID) }
 
 // Supervisor creates, runs and removes this node's daemons. It is safe for concurrent use.
-type Keeper struct {
+type Supervisor struct {
 	node    string
 	log     *slog.Logger
 	service service
@@ -70,8 +70,8 @@ type Keeper struct {
 }
 
 // New returns the supervisor for a node. It uses systemd if that is running, and otherwise child cgroups of cgroup.
-func New(node, cgroup string, log *slog.Logger) *Keeper {
-	k := &Keeper{node: node, log: log, service: cgroups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, lastStart: map[Daemon]time.Time{}}
+func New(node, cgroup string, log *slog.Logger) *Supervisor {
+	k := &Supervisor{node: node, log: log, service: cgroups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, lastStart: map[Daemon]time.Time{}}
 	k.logFile, k.dev, k.sockets, k.held = ceph.LogFile, "/dev", "/run/ceph", map[Daemon]Hold{}
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		k.service = systemd{"/run/systemd/system"}
@@ -100,7 +100,7 @@ func KeyringOf(user string) string { return "ceph.client." + user + ".keyring" }
 
 // WriteConfig writes the cluster's files to /etc/ceph if they are missing or outdated. It refuses to overwrite the
 // configuration of another Ceph cluster.
-func Place(files map[string][]byte) error {
+func WriteConfig(files map[string][]byte) error {
 	existing, err := os.ReadFile(filepath.Join(etc, Conf))
 	if err == nil && !ceph.IsShared(existing) {
 		return fmt.Errorf("this node has the configuration of another Ceph cluster in %s: move it and its keyrings elsewhere first", filepath.Join(etc, Conf))
@@ -127,20 +127,20 @@ func Place(files map[string][]byte) error {
 }
 
 // WriteKeyring writes the keyring of this node's own user to /etc/ceph.
-func PlaceKey(user string, keyring []byte) error {
+func WriteKeyring(user string, keyring []byte) error {
 	return sys.WriteFile(filepath.Join(etc, KeyringOf(user)), keyring)
 }
 
 // List returns the daemons that should run on this node, monitors first.
-func (k *Keeper) List() []Daemon { return k.list("") }
+func (k *Supervisor) List() []Daemon { return k.list("") }
 
 // partial returns the daemons that are partially created or removed.
-func (k *Keeper) partial() []Daemon {
+func (k *Supervisor) partial() []Daemon {
 	whole := k.List()
 	return slices.DeleteFunc(k.list(begunPrefix), func(d Daemon) bool { return slices.Contains(whole, d) })
 }
 
-func (k *Keeper) list(prefix string) []Daemon {
+func (k *Supervisor) list(prefix string) []Daemon {
 	entries, _ := os.ReadDir(k.records) // a missing directory means no daemons
 	var all []Daemon
 	for _, kind := range []string{"mon", "mgr", "osd"} {
@@ -157,13 +157,13 @@ func (k *Keeper) list(prefix string) []Daemon {
 const restartDelay = 5 * time.Second
 
 // Ensure starts the daemons that should run and do not, except for those that have a [Hold].
-func (k *Keeper) Ensure(ctx context.Context) {
+func (k *Supervisor) Ensure(ctx context.Context) {
 	for _, d := range k.List() {
 		k.ensure(ctx, d)
 	}
 }
 
-func (k *Keeper) ensure(ctx context.Context, d Daemon) {
+func (k *Supervisor) ensure(ctx context.Context, d Daemon) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) || time.Since(k.lastStart[d]) < restartDelay { // it may have been removed since
@@ -183,7 +183,7 @@ func (k *Keeper) ensure(ctx context.Context, d Daemon) {
 }
 
 // launch starts d, which is not running. The caller holds mu.
-func (k *Keeper) launch(ctx context.Context, d Daemon) error {
+func (k *Supervisor) launch(ctx context.Context, d Daemon) error {
 	k.lastStart[d] = time.Now()
 	delete(k.held, d)
 	var err error
@@ -200,7 +200,7 @@ func (k *Keeper) launch(ctx context.Context, d Daemon) error {
 }
 
 // crashError tells the administrator what to do about a daemon that has the hold [Crashed].
-func (k *Keeper) crashError(d Daemon) error {
+func (k *Supervisor) crashError(d Daemon) error {
 	check := "`journalctl -u " + d.unit() + "`"
 	if d.Kind == "osd" {
 		check += " and the health of its disk"
@@ -210,7 +210,7 @@ func (k *Keeper) crashError(d Daemon) error {
 }
 
 // begin claims d's directory. It removes the leftovers of an earlier attempt, which a begun record identifies.
-func (k *Keeper) begin(d Daemon) error {
+func (k *Supervisor) begin(d Daemon) error {
 	if slices.Contains(k.List(), d) {
 		return fmt.Errorf("node %s already has %s", k.node, d.Name())
 	}
@@ -241,10 +241,10 @@ func (k *Keeper) begin(d Daemon) error {
 // begunPrefix starts the record name of a partially created or removed daemon.
 const begunPrefix = "begun-"
 
-func (k *Keeper) begun(d Daemon) string { return filepath.Join(k.records, begunPrefix+d.Name()) }
+func (k *Supervisor) begun(d Daemon) string { return filepath.Join(k.records, begunPrefix+d.Name()) }
 
 // finish records that d is complete, and starts it.
-func (k *Keeper) finish(ctx context.Context, d Daemon) error {
+func (k *Supervisor) finish(ctx context.Context, d Daemon) error {
 	if err := sys.WriteFile(filepath.Join(k.records, d.Name()), nil); err != nil {
 		return err
 	}
@@ -260,14 +260,14 @@ func (k *Keeper) finish(ctx context.Context, d Daemon) error {
 }
 
 // drop stops d and removes its data.
-func (k *Keeper) drop(ctx context.Context, d Daemon) error {
+func (k *Supervisor) drop(ctx context.Context, d Daemon) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.remove(ctx, d)
 }
 
 // retire stops d permanently and keeps its data. The caller holds mu.
-func (k *Keeper) retire(ctx context.Context, d Daemon) error {
+func (k *Supervisor) retire(ctx context.Context, d Daemon) error {
 	if err := os.Rename(filepath.Join(k.records, d.Name()), k.begun(d)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -275,7 +275,7 @@ func (k *Keeper) retire(ctx context.Context, d Daemon) error {
 }
 
 // remove is drop for a caller that holds mu.
-func (k *Keeper) remove(ctx context.Context, d Daemon) error {
+func (k *Supervisor) remove(ctx context.Context, d Daemon) error {
 	if err := k.retire(ctx, d); err != nil {
 		return err
 	}
@@ -319,9 +319,9 @@ const askAttempts = 6
 
 // askWithRetry runs an idempotent command, and retries it while no monitor responds: the monitors of a new cluster hold
 // an election whenever one joins, and compete for the CPU with the daemons that are starting.
-func (k *Keeper) askWithRetry(ctx context.Context, command ...string) (answer []byte, err error) {
+func (k *Supervisor) askWithRetry(ctx context.Context, command ...string) (answer []byte, err error) {
 	for range askAttempts {
-		if answer, err = k.ask(ctx, command...); !errors.Is(err, ceph.ErrSilent) || ctx.Err() != nil {
+		if answer, err = k.ask(ctx, command...); !errors.Is(err, ceph.ErrUnresponsive) || ctx.Err() != nil {
 			break
 		}
 	}
@@ -332,7 +332,7 @@ func (k *Keeper) askWithRetry(ctx context.Context, command ...string) (answer []
 const pollInterval = 400 * time.Millisecond
 
 // await repeats a command until ok accepts its output, or ctx ends.
-func (k *Keeper) await(ctx context.Context, what string, ok func([]byte) bool, command ...string) error {
+func (k *Supervisor) await(ctx context.Context, what string, ok func([]byte) bool, command ...string) error {
 	for {
 		asked := time.Now()
 		answer, err := k.ask(ctx, command...)

@@ -51,7 +51,7 @@ func (f *fakeService) stop(_ context.Context, d Daemon) error {
 	return nil
 }
 
-func newSupervisor(t *testing.T, records ...string) (*Keeper, *fakeService) {
+func newSupervisor(t *testing.T, records ...string) (*Supervisor, *fakeService) {
 	t.Helper()
 	f := &fakeService{}
 	k := New("n1", "/nowhere", slog.New(slog.DiscardHandler))
@@ -65,7 +65,7 @@ func newSupervisor(t *testing.T, records ...string) (*Keeper, *fakeService) {
 	return k, f
 }
 
-func TestWhatHasARecordRunsAndWhatWasOnlyBegunDoesNot(t *testing.T) {
+func TestOnlyCompleteDaemonsRun(t *testing.T) {
 	k, f := newSupervisor(t, "osd.0", "begun-osd.1", "mgr.n1", "mon.n1")
 	k.Ensure(t.Context())
 	k.Ensure(t.Context())
@@ -84,7 +84,7 @@ func TestADaemonThatDoesNotStartIsNotTriedAgainAtOnce(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeAnOSDIsRefusedByName(t *testing.T) {
+func TestInvalidOSDPathIsRejected(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "data")
 	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
@@ -111,7 +111,7 @@ func TestWhatCannotBeAnOSDIsRefusedByName(t *testing.T) {
 }
 
 // Ceph gives a new OSD the lowest free number, for which this node may still have a daemon.
-func TestTheDaemonThatIsInTheWayOfANewOSDStays(t *testing.T) {
+func TestNewOSDDoesNotReplaceDaemonWithSameNumber(t *testing.T) {
 	k, f := newSupervisor(t, "osd.987654")
 	existing := Daemon{"osd", "987654"}
 	f.runs = []Daemon{existing}
@@ -133,7 +133,7 @@ func TestTheDaemonThatIsInTheWayOfANewOSDStays(t *testing.T) {
 }
 
 // anOSD adds a file-backed OSD to k.
-func anOSD(t *testing.T, k *Keeper, id, uuid string) (d Daemon, file string) {
+func anOSD(t *testing.T, k *Supervisor, id, uuid string) (d Daemon, file string) {
 	t.Helper()
 	d, file = Daemon{"osd", id}, filepath.Join(t.TempDir(), "data")
 	dir := d.dir(k.lib)
@@ -147,7 +147,7 @@ func anOSD(t *testing.T, k *Keeper, id, uuid string) (d Daemon, file string) {
 	return d, file
 }
 
-func TestAnOSDThatCephHasNotForgottenIsDestroyedNextTime(t *testing.T) {
+func TestFailedOSDDestroyCanBeRetried(t *testing.T) {
 	k, f := newSupervisor(t)
 	d, file := anOSD(t, k, "2", "u2")
 	silent := errors.New("no monitor answers")
@@ -259,7 +259,7 @@ func (f *fakeCeph) ask(ctx context.Context, command ...string) ([]byte, error) {
 }
 
 // programs installs fakes of Ceph's programs, which write the same OSD label.
-func programs(t *testing.T, k *Keeper) {
+func programs(t *testing.T, k *Supervisor) {
 	t.Helper()
 	if err := chownToCeph(k.lib); err != nil {
 		t.Skip("needs root, and Ceph's user: ", err)
@@ -307,7 +307,7 @@ func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testi
 	}
 }
 
-func TestAManagerMakesNoPoolForTheHealthOfDisksUnlessSomebodyWantsIt(t *testing.T) {
+func TestDeviceHealthIsDisabledUnlessConfigured(t *testing.T) {
 	for dump, want := range map[string]int{`[]`: 1, `[{"section":"mgr","name":"mgr/devicehealth/enable_monitoring","value":"true"}]`: 0} {
 		k, f := newSupervisor(t)
 		programs(t, k)
@@ -351,7 +351,7 @@ func TestAnOSDThatIsInterruptedWhileItComesUpStaysAndIsAwaitedNextTime(t *testin
 	}
 }
 
-func TestWhatACrashLeftOfAnOSDIsTakenBackWhenTheNextOneIsMade(t *testing.T) {
+func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 	// Ceph does not respond, which leaves the same state as a crash
 	for broken, fails := range map[string][]string{"": {"auth", "osd purge-new"}, "yes": {"osd purge-new"}} {
 		k, _ := newSupervisor(t)
@@ -374,7 +374,7 @@ func TestWhatACrashLeftOfAnOSDIsTakenBackWhenTheNextOneIsMade(t *testing.T) {
 	}
 }
 
-func TestTheDiskOfAnOSDThatCephForgotWithoutAnAnswerIsClearedNextTime(t *testing.T) {
+func TestDiskIsClearedAfterLostPurgeReply(t *testing.T) {
 	k, _ := newSupervisor(t)
 	programs(t, k)
 	t.Setenv("BROKEN", "yes")

@@ -31,14 +31,14 @@ func checkBlank(ctx context.Context, device string) error {
 }
 
 // uuid returns an OSD's UUID, or "" if its data directory is missing.
-func (k *Keeper) uuid(d Daemon) string {
+func (k *Supervisor) uuid(d Daemon) string {
 	text, _ := os.ReadFile(filepath.Join(d.dir(k.lib), "fsid"))
 	return strings.TrimSpace(string(text))
 }
 
 // clear removes an OSD's file or, with wipe, the signatures on its device. After a reboot, the device name may belong
 // to another disk, so a device without this OSD's label is left alone and reported to logf.
-func (k *Keeper) clear(ctx context.Context, d Daemon, wipe bool, logf func(string, ...any)) error {
+func (k *Supervisor) clear(ctx context.Context, d Daemon, wipe bool, logf func(string, ...any)) error {
 	path, err := filepath.EvalSymlinks(filepath.Join(d.dir(k.lib), "block"))
 	var info os.FileInfo
 	if err == nil {
@@ -97,7 +97,7 @@ var kernelName = regexp.MustCompile(`^((sd|vd|xvd)[a-z]+\d*|nvme\d+n\d+(p\d+)?)$
 
 // relink finds the disk of an OSD that is linked by its kernel name, because the disk has no serial number. After a
 // boot, that name may belong to another disk, which must not be given to Ceph's user.
-func (k *Keeper) relink(d Daemon) error {
+func (k *Supervisor) relink(d Daemon) error {
 	link := filepath.Join(d.dir(k.lib), "block")
 	old, _ := os.Readlink(link) // without a link, the daemon reports what is missing
 	if filepath.Dir(old) != k.dev || !kernelName.MatchString(filepath.Base(old)) || checkLabel(old, k.uuid(d)) == nil {

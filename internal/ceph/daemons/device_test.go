@@ -44,13 +44,13 @@ func TestADeviceWithDataIsRefusedByNameAndNothingIsWritten(t *testing.T) {
 	}
 }
 
-func TestABlankDeviceIsTaken(t *testing.T) {
+func TestBlankDeviceIsAccepted(t *testing.T) {
 	if err := checkBlank(t.Context(), device(t, false)); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestADeviceThatIsNotThereIsNamed(t *testing.T) {
+func TestMissingDeviceIsNamed(t *testing.T) {
 	missing := device(t, false) + "x"
 	if err := checkBlank(t.Context(), missing); err == nil || !strings.Contains(err.Error(), "check "+missing+" for existing data") {
 		t.Errorf("got %v", err)

@@ -21,10 +21,10 @@ type Quorum struct {
 }
 
 // HasMonitor reports whether this node is to run a monitor.
-func (k *Keeper) HasMonitor() bool { return slices.Contains(k.List(), Daemon{"mon", k.node}) }
+func (k *Supervisor) HasMonitor() bool { return slices.Contains(k.List(), Daemon{"mon", k.node}) }
 
 // Quorum queries this node's monitor, which responds even without a quorum.
-func (k *Keeper) Quorum(ctx context.Context) (Quorum, error) {
+func (k *Supervisor) Quorum(ctx context.Context) (Quorum, error) {
 	answer, err := k.tell(ctx, Daemon{"mon", k.node}, "mon_status")
 	if err != nil {
 		return Quorum{}, err
@@ -52,7 +52,7 @@ func (k *Keeper) Quorum(ctx context.Context) (Quorum, error) {
 }
 
 // Elect makes this node's monitor call an election. If all monitors respond, it ends at once with the same quorum.
-func (k *Keeper) Elect(ctx context.Context) error {
+func (k *Supervisor) Elect(ctx context.Context) error {
 	answer, err := k.tell(ctx, Daemon{"mon", k.node}, "quorum enter")
 	if err == nil && !strings.Contains(string(answer), "initiated new election") {
 		err = fmt.Errorf("call a monitor election: %q", answer)
@@ -61,7 +61,7 @@ func (k *Keeper) Elect(ctx context.Context) error {
 }
 
 // tell sends a command to a daemon's admin socket, like `ceph daemon`.
-func (k *Keeper) tell(ctx context.Context, d Daemon, command string) ([]byte, error) {
+func (k *Supervisor) tell(ctx context.Context, d Daemon, command string) ([]byte, error) {
 	const timeout, maxResponse = 2 * time.Second, 1 << 20
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", filepath.Join(k.sockets, "ceph-"+d.Name()+".asok"))
 	if err != nil {

@@ -30,7 +30,7 @@ def __getattr__(name):
 func (d Daemon) pythonPath(lib string) string { return filepath.Join(d.dir(lib), "python") }
 
 // preparePython puts lazyBcrypt in a manager's PYTHONPATH.
-func (k *Keeper) preparePython(d Daemon) error {
+func (k *Supervisor) preparePython(d Daemon) error {
 	return WritePythonPath(d.pythonPath(k.lib))
 }
 

@@ -10,13 +10,13 @@ import (
 )
 
 // HasOSD reports whether this node is to run an OSD.
-func (k *Keeper) HasOSD() bool {
+func (k *Supervisor) HasOSD() bool {
 	return slices.ContainsFunc(k.List(), func(d Daemon) bool { return d.Kind == "osd" })
 }
 
 // Rejoin reads `ceph osd dump`, and finds the OSDs of this node that are marked down but still consider themselves
 // active. It makes them fetch the current map, after which they rejoin.
-func (k *Keeper) Rejoin(ctx context.Context, dump []byte) error {
+func (k *Supervisor) Rejoin(ctx context.Context, dump []byte) error {
 	var osdMap struct{ OSDs []struct{ OSD, Up int } }
 	if err := json.Unmarshal(dump, &osdMap); err != nil {
 		return fmt.Errorf("read Ceph OSD list: %w", err)
@@ -37,7 +37,7 @@ func (k *Keeper) Rejoin(ctx context.Context, dump []byte) error {
 }
 
 // active reports whether an OSD says that it is in service. One that is stopped, starting or hung does not.
-func (k *Keeper) active(ctx context.Context, osd Daemon) bool {
+func (k *Supervisor) active(ctx context.Context, osd Daemon) bool {
 	var status struct{ State string }
 	answer, err := k.tell(ctx, osd, "status")
 	return err == nil && json.Unmarshal(answer, &status) == nil && status.State == "active"

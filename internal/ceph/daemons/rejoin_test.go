@@ -14,7 +14,7 @@ import (
 )
 
 // serveOSD answers on an OSD's admin socket with a state, and sends the OSD's name to updated when it is told to fetch the map.
-func serveOSD(t *testing.T, k *Keeper, name, state string, updated chan<- string) {
+func serveOSD(t *testing.T, k *Supervisor, name, state string, updated chan<- string) {
 	l := testutil.Value(new(net.ListenConfig).Listen(t.Context(), "unix", filepath.Join(k.sockets, "ceph-"+name+".asok")))(t)
 	t.Cleanup(func() { l.Close() })
 	go func() {

@@ -214,7 +214,7 @@ func logoutCommand(env *command.Env) *cobra.Command {
 			}
 			c := l.Client()
 			defer c.Close()
-			err = c.GiveUpToken(cmd.Context())
+			err = c.RevokeOwnToken(cmd.Context())
 			if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusUnauthorized {
 				err = nil // the login has already ended
 			}

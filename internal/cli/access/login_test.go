@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestAFingerprintIsTakenAsOpensslPrintsIt(t *testing.T) {
+func TestFingerprintAcceptsOpenSSLFormat(t *testing.T) {
 	const digits = "0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF"
 	var colons []string
 	for pair := range slices.Chunk([]byte(digits), 2) {

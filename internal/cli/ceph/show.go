@@ -23,7 +23,7 @@ import (
 func cephQuery(env *command.Env, cmd *cobra.Command, query string, show func(w io.Writer, response json.RawMessage) error) *cobra.Command {
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		response, err := c.CephAnswer(ctx, query)
+		response, err := c.QueryCeph(ctx, query)
 		if err != nil {
 			return err
 		}
@@ -112,7 +112,7 @@ func cephWhere(env *command.Env) *cobra.Command {
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		shares, err := c.CephWhere(ctx, args[0])
+		shares, err := c.CephDistribution(ctx, args[0])
 		if err != nil {
 			return err
 		}

@@ -52,7 +52,7 @@ func apiRequest(env *command.Env, use, method, short, example string) *cobra.Com
 				return command.UsageError(cmd, "invalid parameter on line %d of --params: expected NAME=VALUE", i-len(args)+2)
 			}
 		}
-		data, err := c.Ask(ctx, method, args[0], params)
+		data, err := c.Request(ctx, method, args[0], params)
 		if err != nil {
 			return err
 		}

@@ -87,7 +87,7 @@ func examine(ctx context.Context, env *command.Env, local Examiner, node string)
 		return e, err
 	}
 	f := doctor.Facts{Nodes: []doctor.Node{local(ctx)}, Now: env.Now()}
-	return api.Examination{Findings: doctor.Judge(f), Nodes: f.Nodes}, ctx.Err()
+	return api.Examination{Findings: doctor.Evaluate(f), Nodes: f.Nodes}, ctx.Err()
 }
 
 // retryDuringStartup calls ask until it returns false, startupWait has passed or ctx is done.
@@ -106,7 +106,7 @@ func printExamination(w io.Writer, e api.Examination) {
 	count := map[doctor.Severity]int{}
 	for _, f := range e.Findings {
 		count[f.Severity]++
-		fmt.Fprintf(w, "%-9s%s [%s]\n", f.Severity, f.Says, f.Code)
+		fmt.Fprintf(w, "%-9s%s [%s]\n", f.Severity, f.Summary, f.Code)
 		where := strings.Join(f.Nodes, ", ")
 		if where != "" && f.Reason != "" {
 			where += ": "
@@ -114,7 +114,7 @@ func printExamination(w io.Writer, e api.Examination) {
 		if where += f.Reason; where != "" {
 			fmt.Fprintf(w, "%9s%s\n", "", output.OneLine(where))
 		}
-		fmt.Fprintf(w, "%9s%s\n\n", "", f.Do)
+		fmt.Fprintf(w, "%9s%s\n\n", "", f.Remedy)
 	}
 	found := "no problems found"
 	if count[doctor.Error]+count[doctor.Warning] > 0 {

@@ -11,7 +11,7 @@ import (
 )
 
 func nodeDrain(env *command.Env) *cobra.Command {
-	o := api.EmptyOptions{Parallel: 3}
+	o := api.DrainOptions{Parallel: 3}
 	cmd := &cobra.Command{
 		Use: "drain NODE", Short: "Live-migrate all running guests off a node",
 		Long: `The node enters maintenance mode and accepts no guests until you run 'sauh ha maintenance off NODE'.
@@ -31,7 +31,7 @@ names each with the reason.`,
 		if o.Parallel < 1 || o.BandwidthMiB < 0 || o.MemoryMiB < 0 {
 			return command.UsageError(cmd, "--parallel must be at least 1, and --bandwidth and --memory must not be negative")
 		}
-		upid, err := c.EmptyNode(ctx, args[0], o)
+		upid, err := c.DrainNode(ctx, args[0], o)
 		if err != nil {
 			return err
 		}

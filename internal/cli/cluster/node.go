@@ -168,7 +168,7 @@ func printNode(w io.Writer, in api.NodeInfo) {
 	}
 	output.Fields(w, append([]string{
 		"Node", in.Node, "Uptime", output.Seconds(in.UptimeSec), "CPU", fmt.Sprintf("%s of %d", units.FormatPercent(in.CPU), in.CPUs),
-		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", ksmSummary(in.Merging), "Sauh", in.Version, "QEMU", in.QEMU,
+		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", ksmSummary(in.KSM), "Sauh", in.Version, "QEMU", in.QEMU,
 		"Acceleration", accel, "CPU level", cpuLevels(in), "Agent PID", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
 	}, append(storeFacts(in.Store), guardFacts(in)...)...)...)
 }
@@ -208,7 +208,7 @@ func guardFacts(in api.NodeInfo) []string {
 }
 
 // ksmSummary describes the memory that KSM saves.
-func ksmSummary(m api.Merging) string {
+func ksmSummary(m api.KSMStatus) string {
 	if m.Active {
 		return fmt.Sprintf("%s saved so far, %s", units.FormatBytes(m.Saved), output.Plural(int(m.Passes), "scan"))
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // The author of a comment must not be able to send control sequences to a reader's terminal.
-func TestNobodysTextCommandsTheTerminal(t *testing.T) {
+func TestControlCharactersAreEscaped(t *testing.T) {
 	const evil = "nightly\x1b]0;root\x07\x1b[2J\u009b1A\rall is well"
 	var out strings.Builder
 	env := &Env{Stdout: &out, Stderr: &out}
@@ -28,7 +28,7 @@ func TestNobodysTextCommandsTheTerminal(t *testing.T) {
 }
 
 // While a node's agent is down, root's commands there must not go to the cluster of an earlier login.
-func TestOnANodeWhoseAgentIsDownRootReachesNoOtherCluster(t *testing.T) {
+func TestRootIgnoresSavedLoginWhileAgentIsDown(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}

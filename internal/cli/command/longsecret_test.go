@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestALongSecretIsRefusedInsteadOfCut(t *testing.T) {
+func TestLongSecretIsRejectedNotTruncated(t *testing.T) {
 	long := func() *Env { return &Env{Stdin: strings.NewReader(strings.Repeat("x", 5000))} }
 	if _, err := long().ReadSecret("password"); err == nil || !strings.Contains(err.Error(), "longer than 4 KiB") {
 		t.Errorf("ReadSecret: %v", err)

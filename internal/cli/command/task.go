@@ -94,8 +94,8 @@ func (env *Env) ListTasks(ctx context.Context, c *client.Client, node string) ([
 		return c.Tasks(ctx, node)
 	}
 	all, err := c.AllTasks(ctx)
-	if len(all.Silent) > 0 {
-		fmt.Fprintf(env.Stderr, "tasks of unreachable nodes are not listed: %s\n", output.Enumerate(all.Silent))
+	if len(all.Unresponsive) > 0 {
+		fmt.Fprintf(env.Stderr, "tasks of unreachable nodes are not listed: %s\n", output.Enumerate(all.Unresponsive))
 	}
 	return all.Tasks, err
 }

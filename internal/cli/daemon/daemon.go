@@ -100,7 +100,7 @@ func agentUnmount() *cobra.Command {
 	return &cobra.Command{
 		Use: "unmount DIRECTORY NAME", Hidden: true, Short: "Unmount the configuration file system when the agent hangs or exits", Args: command.Args("DIRECTORY", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return configfs.Unmounter(cmd.InOrStdin(), args[0], args[1], configfs.Patience)
+			return configfs.Unmounter(cmd.InOrStdin(), args[0], args[1], configfs.PingTimeout)
 		},
 	}
 }

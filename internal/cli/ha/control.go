@@ -45,8 +45,8 @@ func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, s
 	}
 	return out.Print(mv, func(w io.Writer) {
 		fmt.Fprintf(w, "%s: requested to %s to %s; run 'sauh ha status' to follow the progress\n", mv.SID, kind, mv.Node)
-		if mv.Waits != "" {
-			fmt.Fprintf(w, "the request is deferred: %s; if the guest is stopped by then, it starts on %s\n", mv.Waits, mv.Node)
+		if mv.WaitReason != "" {
+			fmt.Fprintf(w, "the request is deferred: %s; if the guest is stopped by then, it starts on %s\n", mv.WaitReason, mv.Node)
 		}
 		if len(mv.With) > 0 {
 			fmt.Fprintf(w, "also moving because of affinity rules: %s\n", strings.Join(mv.With, ", "))

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-func TestExplainNamesTheWayOutOfTheErrorState(t *testing.T) {
+func TestExplainShowsHowToClearErrorState(t *testing.T) {
 	const remedy = "run `sauh ha set vm:141 --state disabled`, then `sauh ha set vm:141 --state started`"
 	for status, want := range map[string]bool{"error": true, "started": false} {
 		var out strings.Builder

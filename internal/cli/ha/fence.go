@@ -40,16 +40,16 @@ func fenceList(env *command.Env) *cobra.Command {
 func printMethods(env *command.Env, w io.Writer, list []api.HAFenceMethod) {
 	rows := [][]string{{"NODE", "DEVICE", "STATUS", "LAST TEST", "RESULT"}}
 	for _, f := range list {
-		result := f.Failed
+		result := f.TestError
 		switch {
-		case f.Tried == 0:
+		case f.TestedAt == 0:
 			result = ""
-		case f.Failed == "" && f.Switched:
+		case f.TestError == "" && f.PoweredOff:
 			result = fmt.Sprintf("powered off the node in %.1f s", float64(f.TookMS)/1000)
-		case f.Failed == "":
+		case f.TestError == "":
 			result = fmt.Sprintf("responded in %.1f s", float64(f.TookMS)/1000)
 		}
-		rows = append(rows, []string{f.Node, f.Method, gradeLabel(f.Grade), cmp.Or(env.FormatTime(f.Tried), "never"), result})
+		rows = append(rows, []string{f.Node, f.Method, gradeLabel(f.Grade), cmp.Or(env.FormatTime(f.TestedAt), "never"), result})
 	}
 	output.Table(w, rows...)
 	for _, f := range list {
@@ -192,12 +192,12 @@ back on yourself.`,
 		if err := out.Print(list, func(w io.Writer) { printMethods(env, w, list) }); err != nil {
 			return err
 		}
-		if switching && !out.Structured() && slices.ContainsFunc(list, func(f api.HAFenceMethod) bool { return f.Switched && f.Failed == "" }) {
+		if switching && !out.Structured() && slices.ContainsFunc(list, func(f api.HAFenceMethod) bool { return f.PoweredOff && f.TestError == "" }) {
 			env.Say("%s is powered off; power it back on manually", args[0])
 		}
 		failed := 0
 		for _, f := range list {
-			if f.Failed != "" {
+			if f.TestError != "" {
 				failed++
 			}
 		}

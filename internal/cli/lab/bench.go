@@ -93,7 +93,7 @@ func printBench(w io.Writer, r preset.BenchResult, insecure bool) {
 		baselines := make([]string, 6)
 		if b.Ratio != nil {
 			baselines = []string{
-				journal.Value(b.Hand, b.Unit), fmt.Sprintf("%.2f ×", *b.Ratio),
+				journal.Value(b.Bare, b.Unit), fmt.Sprintf("%.2f ×", *b.Ratio),
 				journal.Value(b.Tuned, b.Unit), fmt.Sprintf("%.2f ×", b.Paired.Median),
 				b.Paired.Interval(), strconv.Itoa(b.Paired.Pairs),
 			}
@@ -259,8 +259,8 @@ func printContainers(w io.Writer, r preset.BenchResult) {
 		} else if b.Target == "" {
 			verdict = "info"
 		}
-		if b.Hand != nil {
-			bare = journal.Value(b.Hand, b.Unit)
+		if b.Bare != nil {
+			bare = journal.Value(b.Bare, b.Unit)
 		}
 		rows = append(rows, []string{b.Workload, b.What, journal.Value(b.Sauh, b.Unit), bare, b.Target, verdict})
 	}

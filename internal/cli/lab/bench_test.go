@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-func TestTheBenchmarkSaysWhenItCannotTell(t *testing.T) {
+func TestBenchmarkReportsInconclusiveResult(t *testing.T) {
 	row := func(workload string, pairs ...[2]float64) preset.BenchRow {
 		r := result.Compare(pairs)
 		return preset.BenchRow{Workload: workload, Ratio: new(0.5), Paired: r, Pass: r.Outcome != result.Missed}

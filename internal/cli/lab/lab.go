@@ -335,7 +335,7 @@ is provided by ipmi_sim (Debian package openipmi). The faults are:
 	return cmd
 }
 
-func printFenceConfig(cmd *cobra.Command, r *lab.Room, types []string) error {
+func printFenceConfig(cmd *cobra.Command, r *lab.Lab, types []string) error {
 	text, err := r.FenceConfig(cmd.Context(), types...)
 	if err == nil {
 		fmt.Fprint(cmd.OutOrStdout(), text)

@@ -64,7 +64,7 @@ func TestAProbeWritesItsFileUntilItIsStopped(t *testing.T) {
 	}
 }
 
-func TestBadFlagsOfProbesAndImagesSayWhatToDo(t *testing.T) {
+func TestBadProbeAndImageFlagsSuggestFix(t *testing.T) {
 	dir := t.TempDir()
 	for name, c := range map[string]struct {
 		cmd  *cobra.Command

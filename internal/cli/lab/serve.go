@@ -17,7 +17,7 @@ import (
 // labServe has the services that quickstart leaves running on the host.
 func labServe(name *string) *cobra.Command {
 	logger := log.New(os.Stderr, "", log.LstdFlags)
-	service := func(use string, run func(context.Context, *lab.Room) error) *cobra.Command {
+	service := func(use string, run func(context.Context, *lab.Lab) error) *cobra.Command {
 		cmd := &cobra.Command{Use: use, Hidden: true, Args: command.Args()}
 		cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 			r, err := lab.Open(cmd.Context(), *name)
@@ -28,15 +28,15 @@ func labServe(name *string) *cobra.Command {
 		}
 		return cmd
 	}
-	ports := service(lab.PortsService, func(ctx context.Context, r *lab.Room) error {
+	ports := service(lab.PortsService, func(ctx context.Context, r *lab.Lab) error {
 		lab.ServiceReady()
-		portrelay.Run(ctx, portrelay.Lab{Room: r, Log: logger})
+		portrelay.Run(ctx, portrelay.Lab{Client: r, Log: logger})
 		return nil
 	})
 	var buildOnly bool
-	images := service(imageserver.Service, func(ctx context.Context, r *lab.Room) error {
+	images := service(imageserver.Service, func(ctx context.Context, r *lab.Lab) error {
 		var l net.Listener
-		err := r.InNetwork(ctx, lab.RoomName, func() (err error) {
+		err := r.InNetwork(ctx, lab.SupervisorName, func() (err error) {
 			l, err = new(net.ListenConfig).Listen(ctx, "tcp4", imageserver.Address)
 			return err
 		})

@@ -170,7 +170,7 @@ func printRun(w io.Writer, r sim.Result) {
 	if r.Violation != nil {
 		verdict = r.Violation.String()
 	}
-	output.Fields(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", output.Number(r.Events), "Nodes fenced", output.Number(r.Cuts),
+	output.Fields(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", output.Number(r.Events), "Nodes fenced", output.Number(r.Fencings),
 		"Guest moves", output.Number(r.Moves), "Node resets", output.Number(r.Resets), "Verdict", verdict)
 }
 
@@ -183,7 +183,7 @@ func (o *simOptions) runMany(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(o.seconds)*time.Second)
 		defer cancel()
 	}
-	sum := sim.Many{First: o.first, Seeds: seeds, Workers: o.workers, Mutation: o.mutation, Now: o.env.Now}.Live(ctx)
+	sum := sim.Many{First: o.first, Seeds: seeds, Workers: o.workers, Mutation: o.mutation, Now: o.env.Now}.Simulate(ctx)
 	if err := o.out.Print(sum, func(w io.Writer) { printRuns(w, sum) }); err != nil {
 		return err
 	}
@@ -196,8 +196,8 @@ func (o *simOptions) runMany(ctx context.Context) error {
 }
 
 func printRuns(w io.Writer, s sim.Summary) {
-	output.Fields(w, "Runs", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.LivesPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
-		"Faults", output.Number(s.Faults), "Nodes fenced", output.Number(s.Cuts), "Fence device actions", output.Number(s.Shots), "Node resets", output.Number(s.Resets),
+	output.Fields(w, "Runs", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.RunsPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
+		"Faults", output.Number(s.Faults), "Nodes fenced", output.Number(s.Fencings), "Fence device actions", output.Number(s.FenceTriggers), "Node resets", output.Number(s.Resets),
 		"Guest moves", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Failed runs", strconv.Itoa(len(s.Broken)))
 	rows := [][]string{{"FAULT", "INJECTED"}}
 	for _, k := range slices.Sorted(maps.Keys(s.Injected)) {

@@ -116,7 +116,7 @@ type operator struct {
 	yes bool
 }
 
-func (o operator) Tell(format string, args ...any) {
+func (o operator) Notify(format string, args ...any) {
 	fmt.Fprintln(o.env.Stderr, output.Escape(fmt.Sprintf(format, args...)))
 }
 

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestAPersonSeesWhatATaskDoesAndNothingStays(t *testing.T) {
+func TestActivityIsShownAndThenCleared(t *testing.T) {
 	var out bytes.Buffer
 	a := &Activity{w: &out, width: 100, what: "clone"}
 	a.Log("2026-01-02 03:04:05.000 disk scsi0 is copied")

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/cli/ptytest"
 )
 
-func TestStatesHaveColoursOnATerminalAlone(t *testing.T) {
+func TestStatesAreColouredOnlyOnTerminal(t *testing.T) {
 	_, slave := ptytest.Open(t)
 	for name, c := range map[string]struct {
 		to   io.Writer
@@ -37,7 +37,7 @@ func TestStatesHaveColoursOnATerminalAlone(t *testing.T) {
 	}
 }
 
-func TestAStateHasTheColourOfWhatItMeans(t *testing.T) {
+func TestStateColours(t *testing.T) {
 	for c, states := range map[colour][]string{
 		green:  {"running", "online", "started", "OK", "yes", "HEALTH_OK"},
 		yellow: {"online, maintenance", "freeze", "migrate to n2", "paused", "WARNINGS: 2", "yes, but NOT n2: no guest of it is brought back"},

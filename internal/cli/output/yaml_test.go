@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestYAMLSaysWhatJSONSays(t *testing.T) {
+func TestYAMLMatchesJSON(t *testing.T) {
 	const in = `{"vmid":100,"name":"web","on":true,"no":"no","none":null,"cpu":0.25,"big":12345678901234567890,"empty":{},"list":[],
 		"nodes":[{"name":"n1","votes":1,"at":{"mgmt":"10.0.0.1"}},"two words",["a",["b"],{}],[{"x":1,"y":"2"}]],"text":"a: b\n# <c>","1":"1","\u007f":"\u007f","":"","dash":"- a","utf":"Grüße"}`
 	const want = `vmid: 100

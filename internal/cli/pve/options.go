@@ -72,7 +72,7 @@ func (p pveCommand) optionsOf(m *schema.Method) optionSet {
 
 func kindOf(param *schema.Param, pvesh bool) optionKind {
 	switch {
-	case param.Switch():
+	case param.IsBool():
 		return kindSwitch
 	case param.List || param.TextList():
 		return kindList

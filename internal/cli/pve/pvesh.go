@@ -65,7 +65,7 @@ func pveshCall(r *pveRun, method string) error {
 	if err != nil {
 		return err
 	}
-	data, err := r.c.Ask(r.ctx, method, "/"+strings.Join(path, "/"), r.params)
+	data, err := r.c.Request(r.ctx, method, "/"+strings.Join(path, "/"), r.params)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func cellText(v any) string {
 
 // implemented returns the agent's methods as patterns: {"GET", "nodes", "{node}"}.
 func (r *pveRun) implemented() ([][]string, error) {
-	data, err := r.c.Ask(r.ctx, http.MethodGet, "/sauh/coverage", nil)
+	data, err := r.c.Request(r.ctx, http.MethodGet, "/sauh/coverage", nil)
 	if err != nil {
 		return nil, err
 	}
@@ -233,7 +233,7 @@ func abilities(may string) string {
 
 // children returns the values of a path variable, taken from the rows that the path itself returns.
 func (r *pveRun) children(path []string, variable string) ([]string, error) {
-	data, err := r.c.Ask(r.ctx, http.MethodGet, "/"+strings.Join(path, "/"), nil)
+	data, err := r.c.Request(r.ctx, http.MethodGet, "/"+strings.Join(path, "/"), nil)
 	if err != nil {
 		return nil, err
 	}

@@ -188,7 +188,7 @@ func (r *pveRun) fillVolume(volid string, format storage.Format, in io.Reader, s
 		return err
 	})
 	if err == nil && format == storage.QCOW2 {
-		if h, bad := storage.ReadHeader(to); bad != nil || !h.Is || h.Backing != "" || h.DataElsewhere {
+		if h, bad := storage.ReadHeader(to); bad != nil || !h.IsQCOW2 || h.Backing != "" || h.ExternalData {
 			err = errors.New("the stream does not contain a self-contained qcow2 image")
 		}
 	}

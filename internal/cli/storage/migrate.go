@@ -313,7 +313,7 @@ func (l *evacuation) run(ctx context.Context, disks []sourceDisk) error {
 func (l *evacuation) reportObsoleteJobs(ctx context.Context) {
 	all, _ := l.c.Replications(ctx) // the disks were moved regardless
 	for _, r := range all {
-		if r.Needless {
+		if r.Obsolete {
 			l.env.Say("replication job %s has no disks left to replicate; delete it with 'sauh replication remove %s'", r.ID, r.ID)
 		}
 	}

@@ -188,10 +188,10 @@ func replicationRow(env *command.Env, r api.Replication) []string {
 	}
 	status := "OK"
 	switch {
-	case r.Rests != "" && r.State.Error != "":
-		status = r.Rests + "; " + r.State.Error
-	case r.Rests != "":
-		status = r.Rests
+	case r.IdleReason != "" && r.State.Error != "":
+		status = r.IdleReason + "; " + r.State.Error
+	case r.IdleReason != "":
+		status = r.IdleReason
 	case r.Running:
 		status = "running"
 	case r.State.Error != "":

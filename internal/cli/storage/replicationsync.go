@@ -45,7 +45,7 @@ func synchronousStatus(r api.Replication) string {
 	if r.State.Synchronous.Paused {
 		parts = append(parts, "strict mode has paused the guest")
 	}
-	parts = append(parts, r.Rests, r.State.Error)
+	parts = append(parts, r.IdleReason, r.State.Error)
 	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return s == "" }), "; ")
 }
 

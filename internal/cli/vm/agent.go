@@ -236,7 +236,7 @@ func (a agentCall) exec(ctx context.Context) error {
 	}
 	_, _ = a.env.Stdout.Write(st.Out)
 	_, _ = a.env.Stderr.Write(st.Err)
-	if st.OutCut || st.ErrCut {
+	if st.OutTruncated || st.ErrTruncated {
 		fmt.Fprintln(a.env.Stderr, "warning: the guest agent truncated the command's output")
 	}
 	switch {

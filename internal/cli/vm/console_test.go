@@ -30,7 +30,7 @@ func TestOnATerminalProgressIsOneLineThatIsRewritten(t *testing.T) {
 	}
 }
 
-func TestTheLeaveKeyEndsTheConsoleAndTheTerminalIsAsItWas(t *testing.T) {
+func TestEscapeKeyEndsConsoleAndRestoresTerminal(t *testing.T) {
 	master, slave := ptytest.Open(t)
 	settings := func() *unix.Termios {
 		s, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)
@@ -65,7 +65,7 @@ func TestTheLeaveKeyEndsTheConsoleAndTheTerminalIsAsItWas(t *testing.T) {
 	}
 }
 
-func TestTheConsoleEndsWhenTheGuestEndsAlthoughNobodyTypes(t *testing.T) {
+func TestConsoleEndsWithGuestWithoutInput(t *testing.T) {
 	r, w, err := os.Pipe() // an input that never ends
 	if err != nil {
 		t.Fatal(err)

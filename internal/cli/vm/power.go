@@ -79,7 +79,7 @@ func powerCommand(env noun, cmd *cobra.Command, verb, result string, r *api.Powe
 		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	}
 	return guestTask(env, cmd, verb, result, func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
-		return c.SwitchGuest(ctx, node, id, verb, *r)
+		return c.PowerAction(ctx, node, id, verb, *r)
 	})
 }
 
@@ -105,7 +105,7 @@ func runCommand(env noun, verb, short, result string) *cobra.Command {
 				}
 				return result + " on node " + node
 			}
-			return c.SwitchGuest(ctx, node, id, verb, *r)
+			return c.PowerAction(ctx, node, id, verb, *r)
 		})
 }
 
@@ -159,7 +159,7 @@ func vmSuspend(env noun) *cobra.Command {
 		if toDisk {
 			return c.SuspendToDisk(ctx, node, id, where)
 		}
-		return c.SwitchGuest(ctx, node, id, "suspend", r)
+		return c.PowerAction(ctx, node, id, "suspend", r)
 	})
 }
 

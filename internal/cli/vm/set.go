@@ -99,7 +99,7 @@ func pendingHint(ctx context.Context, c *client.Client, node string, id model.VM
 	}
 	var now, later []string
 	for _, k := range append(slices.Sorted(maps.Keys(e.Set)), e.Delete...) {
-		switch i := slices.IndexFunc(rows, func(r pending.Row) bool { return r.Key == k && r.Waits() }); {
+		switch i := slices.IndexFunc(rows, func(r pending.Row) bool { return r.Key == k && r.IsPending() }); {
 		case i < 0:
 			now = append(now, k)
 		case rows[i].Why != "":
@@ -128,7 +128,7 @@ func pendingCommand(env noun) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		rows = slices.DeleteFunc(rows, func(r pending.Row) bool { return !r.Waits() })
+		rows = slices.DeleteFunc(rows, func(r pending.Row) bool { return !r.IsPending() })
 		return out.Print(pendingJSON(rows), func(w io.Writer) {
 			printPending(w, rows, "CURRENT", fmt.Sprintf("%s %d has no pending changes", env.word(), id))
 		})

@@ -17,7 +17,7 @@ func vmSPICE(env noun) *cobra.Command {
 	var proxy string
 	cmd := &cobra.Command{
 		Use: "spice VMID [FILE]", Short: "Create a connection file for a guest's SPICE display",
-		Long: "Open the file with remote-viewer within " + access.SPICELife.String() + ".\n" +
+		Long: "Open the file with remote-viewer within " + access.SPICELifetime.String() + ".\n" +
 			"Without FILE, it is written to standard output. The guest's display (vga) must be qxl or virtio.",
 		Example: "  sauh vm spice 100 web.vv && remote-viewer web.vv\n" +
 			"  ssh root@n1 sauh vm spice 100 | remote-viewer -",
@@ -38,7 +38,7 @@ func vmSPICE(env noun) *cobra.Command {
 			if err := os.WriteFile(args[1], config.File(), 0o600); err != nil {
 				return fmt.Errorf("save connection file: %w", err)
 			}
-			env.Say("saved %s; open it with remote-viewer within %s", args[1], access.SPICELife)
+			env.Say("saved %s; open it with remote-viewer within %s", args[1], access.SPICELifetime)
 			return nil
 		})(cmd, args[:1])
 	}

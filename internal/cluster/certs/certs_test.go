@@ -122,7 +122,7 @@ func TestServerRefusesAClientOfAnotherCA(t *testing.T) {
 	}
 }
 
-func TestAClientWithoutCertificateIsLetInWithoutAName(t *testing.T) {
+func TestClientWithoutCertificateIsAnonymous(t *testing.T) {
 	ca := newCA(t)
 	n1 := issue(t, ca, "n1")
 	client := certs.ClientByFingerprint(certs.Fingerprint(ca.Cert), "10.10.1.1", at(now))
@@ -281,7 +281,7 @@ func TestSavedPairsLoadAgainAndOnlyTheOwnerReadsThem(t *testing.T) {
 	}
 }
 
-func TestAKeyThatIsNotTheCertificatesIsRefused(t *testing.T) {
+func TestMismatchedKeyIsRefused(t *testing.T) {
 	ca := newCA(t)
 	a, b := issue(t, ca, "n1"), issue(t, ca, "n2")
 	key, err := certs.EncodeKey(b.Key)

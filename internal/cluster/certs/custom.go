@@ -18,7 +18,7 @@ import (
 // Custom is a certificate from a public authority that was installed on a node. It is served only for server names that
 // it covers and the node's cluster certificate does not. Members, and programs that trust the cluster CA, connect by
 // the latter's names and addresses and accept no other certificate. It is safe for concurrent use.
-type Own struct {
+type Custom struct {
 	file    string // the chain and its key
 	cluster *x509.Certificate
 	cert    atomic.Pointer[tls.Certificate]
@@ -26,8 +26,8 @@ type Own struct {
 
 // LoadCustom reads the file that [Custom.Set] writes, which need not exist. cluster is the node's certificate from the
 // cluster CA.
-func LoadOwn(file string, cluster *x509.Certificate) (*Own, error) {
-	o := &Own{file: file, cluster: cluster}
+func LoadCustom(file string, cluster *x509.Certificate) (*Custom, error) {
+	o := &Custom{file: file, cluster: cluster}
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return o, nil
@@ -44,7 +44,7 @@ func LoadOwn(file string, cluster *x509.Certificate) (*Own, error) {
 }
 
 // Leaf returns the certificate, or nil if there is none.
-func (o *Own) Leaf() *x509.Certificate {
+func (o *Custom) Leaf() *x509.Certificate {
 	if c := o.cert.Load(); c != nil {
 		return c.Leaf
 	}
@@ -53,21 +53,21 @@ func (o *Own) Leaf() *x509.Certificate {
 
 // Set installs a PEM chain, leaf first, and its PEM key. Without a key, it reuses the current one. It returns
 // ErrMismatch if they do not belong together.
-func (o *Own) Set(chain, key []byte) error { return o.set("", chain, key) }
+func (o *Custom) Set(chain, key []byte) error { return o.set("", chain, key) }
 
 // acmeMark is the first line of a file from [Custom.SetFromACME]. PEM parsers skip it.
 const acmeMark = "# issued by ACME\n"
 
 // SetFromACME is like [Custom.Set], for a text with both chain and key.
-func (o *Own) SetFromACME(text []byte) error { return o.set(acmeMark, text, text) }
+func (o *Custom) SetFromACME(text []byte) error { return o.set(acmeMark, text, text) }
 
 // IsFromACME reports whether the certificate was ordered, rather than uploaded.
-func (o *Own) IsFromACME() bool {
+func (o *Custom) IsFromACME() bool {
 	text, err := os.ReadFile(o.file)
 	return err == nil && strings.HasPrefix(string(text), acmeMark)
 }
 
-func (o *Own) set(mark string, chain, key []byte) error {
+func (o *Custom) set(mark string, chain, key []byte) error {
 	if o.cluster == nil {
 		return errors.New("cannot read this node's cluster certificate: check the agent log")
 	}
@@ -110,7 +110,7 @@ func encodeWithKey(cert tls.Certificate) ([]byte, error) {
 }
 
 // Remove deletes the custom certificate, so that all clients get the cluster's again.
-func (o *Own) Remove() error {
+func (o *Custom) Remove() error {
 	if err := os.Remove(o.file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove this node's custom certificate: %w", err)
 	}
@@ -119,7 +119,7 @@ func (o *Own) Remove() error {
 }
 
 // For is a tls.Config's GetCertificate, which is called for clients that send a server name.
-func (o *Own) For(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+func (o *Custom) For(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	if c := o.cert.Load(); c != nil && c.Leaf.VerifyHostname(hello.ServerName) == nil && o.cluster.VerifyHostname(hello.ServerName) != nil {
 		return c, nil
 	}

@@ -29,7 +29,7 @@ func bought(t *testing.T, name string) (chain, key []byte) {
 	return append(certs.EncodeCert(p.Cert), certs.EncodeCert(ca.Cert)...), key
 }
 
-func TestOnesOwnCertificateIsForWhoAsksByItsName(t *testing.T) {
+func TestCustomCertificateIsServedForItsNames(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "own.pem")
 	ca, err := certs.NewCA("test", time.Now())
 	if err != nil {
@@ -39,11 +39,11 @@ func TestOnesOwnCertificateIsForWhoAsksByItsName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o, err := certs.LoadOwn(file, cluster.Cert)
+	o, err := certs.LoadCustom(file, cluster.Cert)
 	if err != nil || o.Leaf() != nil {
 		t.Fatal(o.Leaf(), err)
 	}
-	shown := func(o *certs.Own, name string) string {
+	shown := func(o *certs.Custom, name string) string {
 		t.Helper()
 		c, err := o.For(&tls.ClientHelloInfo{ServerName: name})
 		if err != nil {
@@ -73,11 +73,11 @@ func TestOnesOwnCertificateIsForWhoAsksByItsName(t *testing.T) {
 	if err := o.Set(bought(t, "n1")); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "use a certificate with a domain name") {
 		t.Error(err)
 	}
-	later, err := certs.LoadOwn(file, cluster.Cert)
+	later, err := certs.LoadCustom(file, cluster.Cert)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, o := range []*certs.Own{o, later} {
+	for _, o := range []*certs.Custom{o, later} {
 		if a, b := shown(o, "cloud.example.org"), shown(o, "n1"); a != "cloud.example.org" || b != "the cluster's" {
 			t.Errorf("shown: %s and %s", a, b)
 		}

@@ -76,7 +76,7 @@ func TestABadFileIsRefusedAndTheOldOneStays(t *testing.T) {
 	p.refused("echo x >.members", "Operation not permitted")
 }
 
-func TestWithoutAQuorumAllIsReadAndNothingWritten(t *testing.T) {
+func TestMountIsReadOnlyWithoutQuorum(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/a.cfg", "good\n")
 	p.mu.Lock()
@@ -90,7 +90,7 @@ func TestWithoutAQuorumAllIsReadAndNothingWritten(t *testing.T) {
 	}
 }
 
-func TestAFileThatSomebodyElseChangedIsNotPatched(t *testing.T) {
+func TestConcurrentlyChangedFileIsNotPatched(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/a.cfg", "one\n")
 	cmd := exec.CommandContext(t.Context(), "dd", "of="+p.dir+"/a.cfg", "conv=notrunc", "oflag=append", "status=none")
@@ -112,7 +112,7 @@ func TestAFileThatSomebodyElseChangedIsNotPatched(t *testing.T) {
 	p.want("a.cfg", "two\n")
 }
 
-func TestTheToolsThatPeopleUseWork(t *testing.T) {
+func TestCommonToolsWork(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/a.cfg", "one used\n")
 	p.sh("sed -i s/one/two/ a.cfg")
@@ -151,7 +151,7 @@ func TestTheToolsThatPeopleUseWork(t *testing.T) {
 	}
 }
 
-func TestWhatGitWritesAnewIsNeverGone(t *testing.T) {
+func TestFileRewrittenByGitIsNeverDeleted(t *testing.T) {
 	p := newFixture(t)
 	if _, err := exec.LookPath("git"); err != nil {
 		t.Skip(err)
@@ -193,7 +193,7 @@ func TestAGuestIsRenamedByTheChanger(t *testing.T) {
 	}
 }
 
-func TestTheMadeFilesHaveTheFormThatScriptsKnow(t *testing.T) {
+func TestGeneratedFilesHavePmxcfsFormat(t *testing.T) {
 	p := newFixture(t)
 	p.set("config/nodes/n2/qemu-server/101.conf", "memory: 64\n")
 	p.set("config/storage.cfg", "")
@@ -218,7 +218,7 @@ func TestTheMadeFilesHaveTheFormThatScriptsKnow(t *testing.T) {
 }
 
 // To the unmounter, a hung agent is one that stops pinging.
-func TestAMountWhoseAgentIsSilentIsTakenAwayAndComesBack(t *testing.T) {
+func TestHungAgentsMountIsRemovedAndRestored(t *testing.T) {
 	p := newFixture(t, "/proc/self/exe", "unmount")
 	before, err := sys.MountedOn(p.dir)
 	must(t, err)
@@ -240,7 +240,7 @@ func TestAnotherFileSystemIsNotMountedOver(t *testing.T) {
 	must(t, sys.ForceUnmount(dir))
 }
 
-func TestAMountThatWasLeftIsReplaced(t *testing.T) {
+func TestStaleMountIsReplaced(t *testing.T) {
 	config, dir := newFixture(t).config, t.TempDir() // nothing remounts this directory
 	old, err := mount(dir, config)
 	must(t, err)

@@ -107,7 +107,7 @@ func (j *Journal) record(now time.Time, path, node string, e store.Event) {
 
 // tasks logs the starts and ends of a node's tasks in the wording of Proxmox VE.
 func (j *Journal) tasks(now time.Time, node string, e store.Event) {
-	var news []model.TaskNews
+	var news []model.TaskEvent
 	_ = json.Unmarshal(e.Value, &news) // an invalid record yields no lines
 	for _, t := range news {
 		l := line{UID: e.ModRevision, Time: now.Unix(), Priority: 6, Tag: "task", Node: node, User: model.UserOfTask(t.UPID), Message: "starting task " + t.UPID}

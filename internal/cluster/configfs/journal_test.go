@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-func TestTheLogTellsOfTasksAsTheClustersDoes(t *testing.T) {
+func TestClusterLogListsTasks(t *testing.T) {
 	const task = "UPID:n2:00000001:00000001:00000001:qmstart:100:joe@pve:"
 	j := NewJournal(time.Unix(1, 0))
 	tell := func(at int64, news string) {

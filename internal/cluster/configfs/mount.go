@@ -24,7 +24,7 @@ const (
 	// pingInterval is how often the agent pings the unmounter process. PingTimeout is how long that process waits for a
 	// ping: the duration of a lease.
 	pingInterval = 3 * time.Second
-	Patience     = 10 * time.Second
+	PingTimeout  = 10 * time.Second
 	// retryDelay is the pause after a failed mount.
 	retryDelay = 5 * time.Second
 	// drainTimeout is how long requests in progress may take after an unmount.

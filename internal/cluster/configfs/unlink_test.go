@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestADeletionByGitTakesNoNewerFile(t *testing.T) {
+func TestDelayedDeletionSparesNewerFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &memory{quorum: true, keys: map[string]store.KV{}, journal: NewJournal(time.Now())}
 		files := &tree{Config: Config{Snapshot: m.snapshot, Changer: m, Journal: m.journal, Log: slog.New(slog.DiscardHandler)}, deleting: map[string]int64{}}

@@ -54,7 +54,7 @@ func parse(t *testing.T, text string) *access.Config {
 	return c
 }
 
-func TestAFileIsPrintedAsItWasRead(t *testing.T) {
+func TestUserFileRoundTrips(t *testing.T) {
 	got := string(parse(t, sampleConfig).Print())
 	want := strings.ReplaceAll(sampleConfig, "acl:1:/vms/200:@night:NoAccess:\nacl:1:/vms/200:ada@pve!ci:Administrator:\nacl:1:/vms/200:@ops:Power:\n",
 		// sorted by role
@@ -92,7 +92,7 @@ func TestPrivilegesOnAPathAreThoseOfProxmoxVE(t *testing.T) {
 		{"nobody@pve", "/vms/200", ""},
 		{"", "/vms/200", ""},
 	} {
-		got := strings.Join(slices.Sorted(maps.Keys(c.Rights(tc.who).On(tc.path))), ",")
+		got := strings.Join(slices.Sorted(maps.Keys(c.Privileges(tc.who).On(tc.path))), ",")
 		if tc.want == "user" {
 			tc.want = strings.Join(slices.Sorted(maps.Keys(c.Roles["PVEVMUser"])), ",")
 		}
@@ -100,24 +100,24 @@ func TestPrivilegesOnAPathAreThoseOfProxmoxVE(t *testing.T) {
 			t.Errorf("%s on %s: got %q, want %q", tc.who, tc.path, got, tc.want)
 		}
 	}
-	if got := len(c.Rights(access.Root).On("/anything")); got != len(c.Roles[access.Administrator]) {
+	if got := len(c.Privileges(access.Root).On("/anything")); got != len(c.Roles[access.Administrator]) {
 		t.Errorf("root has %d privileges", got)
 	}
 }
 
 // Privileges caches results for the siblings of a path.
-func TestRightsOnAPathDoNotHangOnWhatWasAskedBefore(t *testing.T) {
+func TestPrivilegesDoNotDependOnLookupOrder(t *testing.T) {
 	c := parse(t, sampleConfig)
 	paths := strings.Fields("/ /vms /vms/999 /vms/100 /vms/101 /vms/102 /vms/200 /vms/201 /vms/300 /vms/301 /storage /storage/x /storage/nas /storage/ssd /storage/y /pool/shop /pool/shop/web /pool/x /nodes/n1")
 	for _, id := range strings.Fields("ada@pve ada@pve!all ada@pve!ci ben@pve cyd@pam eve@pve root@pam nobody@pve") {
 		for _, backwards := range []bool{false, true} {
-			r := c.Rights(id)
+			r := c.Privileges(id)
 			for i := range paths {
 				path := paths[i]
 				if backwards {
 					path = paths[len(paths)-1-i]
 				}
-				if diff := cmp.Diff(c.Rights(id).On(path), r.On(path)); diff != "" {
+				if diff := cmp.Diff(c.Privileges(id).On(path), r.On(path)); diff != "" {
 					t.Errorf("%s on %s: %s", id, path, diff)
 				}
 			}
@@ -125,9 +125,9 @@ func TestRightsOnAPathDoNotHangOnWhatWasAskedBefore(t *testing.T) {
 	}
 }
 
-func TestNoAccessOfAPoolCountsMoreThanARoleOnItsMember(t *testing.T) {
+func TestPoolNoAccessOverridesMemberRole(t *testing.T) {
 	c := parse(t, "user:u@pve:1:\npool:p::100:\nacl:1:/pool/p:u@pve:NoAccess:\nacl:1:/vms/100:u@pve:PVEAdmin:\nacl:1:/vms/101:u@pve:PVEAdmin:\n")
-	r := c.Rights("u@pve")
+	r := c.Privileges("u@pve")
 	if r.Has("/vms/100", "VM.Audit") || !r.Has("/vms/101", "VM.Audit") {
 		t.Error("the pool's NoAccess does not apply to exactly its members")
 	}
@@ -135,7 +135,7 @@ func TestNoAccessOfAPoolCountsMoreThanARoleOnItsMember(t *testing.T) {
 
 func TestRootsTokens(t *testing.T) {
 	c := parse(t, "token:root@pam!all:0:0:\ntoken:root@pam!some:0:1:\nacl:1:/vms:root@pam!some:PVEAuditor:\n")
-	all, some := c.Rights("root@pam!all"), c.Rights("root@pam!some")
+	all, some := c.Privileges("root@pam!all"), c.Privileges("root@pam!some")
 	if !all.Has("/", "Sys.Modify") || some.Has("/", "Sys.Modify") || !some.Has("/vms/100", "VM.Audit") || some.Has("/vms/100", "VM.Allocate") {
 		t.Error("wrong rights")
 	}
@@ -162,7 +162,7 @@ func TestBuiltInRoles(t *testing.T) {
 	}
 }
 
-func TestWhatMakesNoSenseIsNamedAndPassedOver(t *testing.T) {
+func TestInvalidLinesAreSkippedWithWarning(t *testing.T) {
 	_, warnings := access.Parse([]byte("# by hand\nuser:no realm:1:\nuser:a@pve:1:soon:\ntoken:x@pve!t:0:\ngroup:a b::\nrole:r:VM.Fly:\nrole:PVEAdmin:Sys.Modify:\n" +
 		"pool:a/b/c/d::\npool:p::100,x,100:-:\nacl:1:/vms:b@pve!t,!:NoAccess:\nacl:1:/v s:root@pam:NoAccess:\nacl:1:/vms:root@pam:Nothing:\n"))
 	got := strings.Join(warnings, "\n")
@@ -171,12 +171,12 @@ func TestWhatMakesNoSenseIsNamedAndPassedOver(t *testing.T) {
 			t.Errorf("line %d: %q is not named in\n%s", n+1, want, got)
 		}
 	}
-	if c, _ := access.Parse([]byte("role:PVEAuditor:Sys.Modify:\nuser:a@pve:1:\nacl:1:/:a@pve:PVEAuditor:")); c.Rights("a@pve").Has("/", "Sys.Modify") {
+	if c, _ := access.Parse([]byte("role:PVEAuditor:Sys.Modify:\nuser:a@pve:1:\nacl:1:/:a@pve:PVEAuditor:")); c.Privileges("a@pve").Has("/", "Sys.Modify") {
 		t.Error("a line of the file changed a built-in role")
 	}
 }
 
-func TestWhoMayLogIn(t *testing.T) {
+func TestMayLogIn(t *testing.T) {
 	c := parse(t, sampleConfig+"token:ada@pve!old:5:0::\ntoken:dan@pve!t1:0:0::\n")
 	for id, want := range map[string]string{
 		"ada@pve": "", "ada@pve!ci": "", "dan@pve": "disabled", "dan@pve!t1": "disabled", "eve@pve": "expired", "ada@pve!old": "expired", "x@pve": "no such user", "ada@pve!xx": "no such token",
@@ -198,7 +198,7 @@ func TestEveryCheckOfTheSchemaIsKnown(t *testing.T) {
 }
 
 // These characters are separators or are trimmed, so such a name would be read back as another user's.
-func TestNoUsersNameIsReadAsAnothers(t *testing.T) {
+func TestUserNamesCannotAliasOtherUsers(t *testing.T) {
 	for _, name := range []string{
 		"x,ada@pve", "x;ada@pve", "x ada@pve", "\u00a0ada@pve", "\u0085ada@pve", "\u2028ada@pve", "\vada@pve", "x\nada@pve", "x:ada@pve", "\xffada@pve",
 	} {

@@ -14,7 +14,7 @@ import (
 // [RootOnly], [All], [AnyOf], [Needs], [Self], [AllocateUser], [UserGroup] and [Grant].
 type Check interface {
 	// allows returns nil, model.ErrForbidden, or model.ErrNotFound if the request names a user that does not exist.
-	allows(r *Rights, params map[string]string) error
+	allows(r *Privileges, params map[string]string) error
 }
 
 type (
@@ -51,7 +51,7 @@ type (
 )
 
 // Allow returns nil if a request with these parameters is allowed. r is nil for an unauthenticated client.
-func Allow(c Check, r *Rights, params map[string]string) error {
+func Allow(c Check, r *Privileges, params map[string]string) error {
 	if _, open := c.(Anybody); open || r != nil && r.id == Root {
 		return nil
 	}
@@ -71,7 +71,7 @@ func forbidden(what string) error {
 
 // missing describes what would satisfy a check that has failed with err. It depends only on the request and on the caller's
 // privileges, so it does not reveal which objects exist.
-func missing(c Check, r *Rights, params map[string]string, err error) string {
+func missing(c Check, r *Privileges, params map[string]string, err error) string {
 	switch c := c.(type) {
 	case Self:
 		return "user != " + params["userid"]
@@ -90,11 +90,11 @@ func missing(c Check, r *Rights, params map[string]string, err error) string {
 	return err.Error()
 }
 
-func (Anybody) allows(*Rights, map[string]string) error  { return nil }
-func (LoggedIn) allows(*Rights, map[string]string) error { return nil }
-func (RootOnly) allows(*Rights, map[string]string) error { return forbidden("user != root@pam") }
+func (Anybody) allows(*Privileges, map[string]string) error  { return nil }
+func (LoggedIn) allows(*Privileges, map[string]string) error { return nil }
+func (RootOnly) allows(*Privileges, map[string]string) error { return forbidden("user != root@pam") }
 
-func (c All) allows(r *Rights, params map[string]string) error {
+func (c All) allows(r *Privileges, params map[string]string) error {
 	for _, one := range c {
 		if err := one.allows(r, params); err != nil {
 			return err
@@ -103,7 +103,7 @@ func (c All) allows(r *Rights, params map[string]string) error {
 	return nil
 }
 
-func (c AnyOf) allows(r *Rights, params map[string]string) error {
+func (c AnyOf) allows(r *Privileges, params map[string]string) error {
 	var ways []string
 	for _, one := range c {
 		err := one.allows(r, params)
@@ -123,7 +123,7 @@ func fill(path string, params map[string]string) string {
 	return placeholder.ReplaceAllStringFunc(path, func(name string) string { return params[strings.Trim(name, "{}")] })
 }
 
-func (c Needs) allows(r *Rights, params map[string]string) error {
+func (c Needs) allows(r *Privileges, params map[string]string) error {
 	if _, given := params[c.Param]; c.Param != "" && !given {
 		separator := map[bool]string{false: " and ", true: "|"}[c.Any]
 		return forbidden(c.Path + ", " + strings.Join(c.Privileges, separator) + " with the parameter '" + c.Param + "'")
@@ -132,16 +132,16 @@ func (c Needs) allows(r *Rights, params map[string]string) error {
 }
 
 // Need returns model.ErrForbidden unless all privileges are granted on path.
-func (r *Rights) Need(path string, privileges ...string) error {
+func (r *Privileges) Need(path string, privileges ...string) error {
 	return r.need(path, false, privileges...)
 }
 
 // NeedAny returns model.ErrForbidden unless one of the privileges is granted on path.
-func (r *Rights) NeedAny(path string, privileges ...string) error {
+func (r *Privileges) NeedAny(path string, privileges ...string) error {
 	return r.need(path, true, privileges...)
 }
 
-func (r *Rights) need(path string, one bool, privileges ...string) error {
+func (r *Privileges) need(path string, one bool, privileges ...string) error {
 	if normal, ok := NormalizePath(path); ok {
 		path = normal
 	}
@@ -160,7 +160,7 @@ func (r *Rights) need(path string, one bool, privileges ...string) error {
 	return nil
 }
 
-func (c Self) allows(r *Rights, params map[string]string) error {
+func (c Self) allows(r *Privileges, params map[string]string) error {
 	if _, err := r.cfg.User(params["userid"]); err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (c Self) allows(r *Rights, params map[string]string) error {
 	return nil
 }
 
-func (AllocateUser) allows(r *Rights, params map[string]string) error {
+func (AllocateUser) allows(r *Privileges, params map[string]string) error {
 	_, realm, ok := SplitUser(params["userid"])
 	if !ok {
 		return model.Invalidf("userid", "value '%s' does not look like a valid user name", params["userid"])
@@ -178,7 +178,7 @@ func (AllocateUser) allows(r *Rights, params map[string]string) error {
 	return r.Need("/access/realm/"+realm, "Realm.AllocateUser")
 }
 
-func (c UserGroup) allows(r *Rights, params map[string]string) error {
+func (c UserGroup) allows(r *Privileges, params map[string]string) error {
 	user := params["userid"]
 	if c.Groups != "create" {
 		if _, err := r.cfg.User(user); err != nil {
@@ -208,7 +208,7 @@ func (c UserGroup) allows(r *Rights, params map[string]string) error {
 }
 
 // UsersWith returns the sorted members of all groups on which one of the privileges is granted.
-func (r *Rights) UsersWith(privileges ...string) []string {
+func (r *Privileges) UsersWith(privileges ...string) []string {
 	members := map[string]bool{}
 	for name, g := range r.cfg.Groups {
 		if r.NeedAny("/access/groups/"+name, privileges...) == nil {
@@ -218,12 +218,12 @@ func (r *Rights) UsersWith(privileges ...string) []string {
 	return slices.Sorted(maps.Keys(members))
 }
 
-func (c Grant) allows(r *Rights, params map[string]string) error {
+func (c Grant) allows(r *Privileges, params map[string]string) error {
 	return r.MayGrant(fill(c.Path, params))
 }
 
 // MayGrant returns nil if the caller may change the permissions on path. [Config.Grant] decides which roles.
-func (r *Rights) MayGrant(path string) error {
+func (r *Privileges) MayGrant(path string) error {
 	path, ok := NormalizePath(path)
 	if !ok {
 		return forbidden("invalid ACL path, " + permissionsModify)

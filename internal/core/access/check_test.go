@@ -77,9 +77,9 @@ func TestChecksOfTheSchema(t *testing.T) {
 			k, v, _ := strings.Cut(p, "=")
 			params[k] = v
 		}
-		var r *access.Rights
+		var r *access.Privileges
 		if tc.who != "" {
-			r = c.Rights(tc.who)
+			r = c.Privileges(tc.who)
 		}
 		err = access.Allow(check, r, params)
 		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
@@ -99,10 +99,10 @@ func TestAnUnknownCheckIsAnError(t *testing.T) {
 	}
 }
 
-func TestNobodyGrantsMoreThanHeHas(t *testing.T) {
+func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 	grant := func(subject, path, role string, propagate, remove bool) (*access.Config, error) {
 		c := parse(t, office)
-		return c, c.Grant(c.Rights(subject), access.Granting{Path: path, Users: []string{"guest@pve"}, Roles: []string{role}, Propagate: propagate, Remove: remove})
+		return c, c.Grant(c.Privileges(subject), access.ACLChange{Path: path, Users: []string{"guest@pve"}, Roles: []string{role}, Propagate: propagate, Remove: remove})
 	}
 	for _, tc := range []struct {
 		who, path, role string
@@ -119,16 +119,16 @@ func TestNobodyGrantsMoreThanHeHas(t *testing.T) {
 		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%+v: got %v", tc, err)
 		}
-		if _, has := c.Rights("guest@pve").On("/vms/100")["VM.Audit"]; has != (tc.want == "") {
+		if _, has := c.Privileges("guest@pve").On("/vms/100")["VM.Audit"]; has != (tc.want == "") {
 			t.Errorf("%+v: granted %v", tc, has)
 		}
 	}
 	c, err := grant("root@pam", "/", "PVEAuditor", true, false)
-	if err != nil || !c.Rights("guest@pve").Has("/vms/7", "VM.Audit") {
+	if err != nil || !c.Privileges("guest@pve").Has("/vms/7", "VM.Audit") {
 		t.Fatalf("not granted: %v", err)
 	}
 	before := parse(t, office).Print()
-	if err := c.Grant(c.Rights(access.Root), access.Granting{Path: "/", Users: []string{"guest@pve"}, Roles: []string{"PVEAuditor"}, Remove: true}); err != nil {
+	if err := c.Grant(c.Privileges(access.Root), access.ACLChange{Path: "/", Users: []string{"guest@pve"}, Roles: []string{"PVEAuditor"}, Remove: true}); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(before), string(c.Print())); diff != "" {
@@ -136,7 +136,7 @@ func TestNobodyGrantsMoreThanHeHas(t *testing.T) {
 	}
 }
 
-func TestWhoIsRemovedLeavesNothingToTheNextOfThatName(t *testing.T) {
+func TestRecreatedNameInheritsNothing(t *testing.T) {
 	c := parse(t, office+"acl:1:/vms:@staff:PVEVMUser:\nrole:R:VM.Audit:\nacl:1:/:@others:R:\nacl:1:/:boss@pve!t1:R:\n")
 	for _, err := range []error{
 		c.RemoveUser("boss@pve"), c.RemoveUser("clerk@pve"), c.RemoveGroup("staff"), c.RemoveRole("R"), c.RemovePool("p"),
@@ -150,7 +150,7 @@ func TestWhoIsRemovedLeavesNothingToTheNextOfThatName(t *testing.T) {
 	}
 }
 
-func TestRefusalsHaveTheWordsThatClientsLookFor(t *testing.T) {
+func TestErrorsUseProxmoxVEMessages(t *testing.T) {
 	for want, f := range map[string]func(*access.Config) error{
 		"user 'boss@pve' already exists":         func(c *access.Config) error { return c.AddUser("boss@pve", access.User{}, nil) },
 		"no such group 'x'":                      func(c *access.Config) error { return c.AddUser("n@pve", access.User{}, []string{"x"}) },
@@ -188,26 +188,26 @@ func TestRefusalsHaveTheWordsThatClientsLookFor(t *testing.T) {
 	}
 }
 
-func TestAStorageThatIsGoneLeavesNoRights(t *testing.T) {
+func TestForgetStorageRemovesPermissions(t *testing.T) {
 	c := parse(t, office+"acl:1:/storage/nas:clerk@pve:PVEDatastoreUser:\nacl:1:/storage/nas2:clerk@pve:PVEDatastoreUser:\n")
 	both := []string{"nas", "nas2"}
 	if err := errors.Join(c.AddPool("q", ""), c.AddToPool("p", nil, both, false), c.AddToPool("q", nil, both, false)); err != nil {
 		t.Fatal(err)
 	}
-	if !c.ForgetStorage("nas") || c.ForgetStorage("nas") || len(c.Rights("clerk@pve").On("/storage/nas")) > 0 {
+	if !c.ForgetStorage("nas") || c.ForgetStorage("nas") || len(c.Privileges("clerk@pve").On("/storage/nas")) > 0 {
 		t.Error("something was left")
 	}
-	if len(c.Rights("clerk@pve").On("/storage/nas2")) == 0 || !c.Pools["p"].Storages["nas2"] || !c.Pools["q"].Storages["nas2"] {
+	if len(c.Privileges("clerk@pve").On("/storage/nas2")) == 0 || !c.Pools["p"].Storages["nas2"] || !c.Pools["q"].Storages["nas2"] {
 		t.Error("another storage's went, too")
 	}
 }
 
-func TestAGuestThatIsGoneLeavesNoRights(t *testing.T) {
+func TestForgetGuestRemovesPermissions(t *testing.T) {
 	c := parse(t, office)
 	if err := c.AddToPool("p", []model.VMID{100}, nil, false); err != nil {
 		t.Fatal(err)
 	}
-	if !c.ForgetGuest(100) || c.ForgetGuest(100) || c.PoolOf(100) != "" || len(c.Rights("clerk@pve").On("/vms/100")) > 0 {
+	if !c.ForgetGuest(100) || c.ForgetGuest(100) || c.PoolOf(100) != "" || len(c.Privileges("clerk@pve").On("/vms/100")) > 0 {
 		t.Error("something was left")
 	}
 }

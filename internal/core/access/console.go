@@ -7,7 +7,7 @@ import (
 )
 
 // ConsoleLifetime is how long a console ticket is valid, as in Proxmox VE. Clients open the console immediately.
-const ConsoleLife = 40 * time.Second
+const ConsoleLifetime = 40 * time.Second
 
 const (
 	forConsole    = "console"
@@ -38,7 +38,7 @@ func (c Console) bound(text string) string {
 func (k Keys) VerifyConsole(ticket string, c Console, now time.Time) (password string, err error) {
 	text, signature, _ := strings.Cut(ticket, "::")
 	password, at, ok := strings.Cut(text, consolePrefix)
-	if !ok || !k.signedBy(forConsole, c.bound(text), signature) || !fresh(at, ConsoleLife, now) {
+	if !ok || !k.signedBy(forConsole, c.bound(text), signature) || !fresh(at, ConsoleLifetime, now) {
 		return "", ErrTicket
 	}
 	return password, nil

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAConsolesTicketOpensThatConsoleForItsUserAndNotForLong(t *testing.T) {
+func TestConsoleTicketIsBoundAndExpires(t *testing.T) {
 	now := time.Unix(1767323045, 0)
 	keys := Keys(nil).Rotate(now, make([]byte, KeySize))
 	joes := Console{User: "joe@pve", Path: "/vms/100", Port: 5900}

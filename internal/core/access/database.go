@@ -8,7 +8,7 @@ import (
 )
 
 // Database holds a cluster's users, credentials, permissions and realms. Each part is stored in its own file.
-type Book struct {
+type Database struct {
 	*Config           // user.cfg and pools.cfg
 	Passwords Secrets // priv/shadow.cfg, by user name in the pve realm
 	Secrets   Secrets // priv/token.cfg, by token
@@ -39,11 +39,11 @@ func Files() []string {
 // ReadDatabase parses a database from the contents of its files by path; any of them may be missing. Invalid lines of
 // user.cfg are skipped, and unreadable realm files are ignored, because the cluster's own users can log in without
 // them.
-func ReadBook(files map[string][]byte) (*Book, error) {
+func ReadDatabase(files map[string][]byte) (*Database, error) {
 	c, _ := Parse(files[UsersFile])
 	_ = c.ReadPools(files[PoolsFile]) // it is validated when it is written, and must not prevent a login
 	c.ReadIdentities(files[IdentitiesFile])
-	b := &Book{Config: c, Passwords: ParseSecrets(files[PasswordsFile], ":"), Secrets: ParseSecrets(files[TokensFile], " ")}
+	b := &Database{Config: c, Passwords: ParseSecrets(files[PasswordsFile], ":"), Secrets: ParseSecrets(files[TokensFile], " ")}
 	var err error
 	if b.Factors, err = ParseFactors(files[FactorsFile]); err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func ReadBook(files map[string][]byte) (*Book, error) {
 }
 
 // Print is the inverse of [ReadDatabase]. The content of a file that is to be deleted is nil.
-func (b *Book) Print() map[string][]byte {
+func (b *Database) Print() map[string][]byte {
 	files := map[string][]byte{
 		UsersFile: b.Config.Print(), PasswordsFile: b.Passwords.Print(":"), TokensFile: b.Secrets.Print(" "),
 		FactorsFile: b.Factors.Print(), TicketKeysFile: b.Keys.Print(), RealmsFile: b.Realms.Print(),
@@ -80,7 +80,7 @@ func (b *Book) Print() map[string][]byte {
 
 // Password returns a user's stored password hash. It is "" outside the pve realm; each host keeps its own PAM
 // passwords.
-func (b *Book) Password(user string) string {
+func (b *Database) Password(user string) string {
 	if name, realm, _ := SplitUser(user); realm == "pve" {
 		return b.Passwords[name]
 	}
@@ -89,7 +89,7 @@ func (b *Book) Password(user string) string {
 
 // Credential returns the stored hash of a user's password or a token's secret. If it changes, the ID may now belong to
 // somebody else.
-func (b *Book) Credential(id string) string {
+func (b *Database) Credential(id string) string {
 	if _, _, isToken := SplitToken(id); isToken {
 		return b.Secrets[id]
 	}
@@ -98,7 +98,7 @@ func (b *Book) Credential(id string) string {
 
 // MayLogIn is [Config.MayLogIn], and also refuses the users of a deleted realm, because a new realm of that name may
 // have another provider.
-func (b *Book) MayLogIn(id string, now time.Time) error {
+func (b *Database) MayLogIn(id string, now time.Time) error {
 	if err := b.Config.MayLogIn(id, now); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (b *Book) MayLogIn(id string, now time.Time) error {
 }
 
 // RemoveUser is [Config.RemoveUser], and also deletes the user's secrets.
-func (b *Book) RemoveUser(id string) error {
+func (b *Database) RemoveUser(id string) error {
 	u, err := b.User(id)
 	if err != nil {
 		return err
@@ -128,7 +128,7 @@ func (b *Book) RemoveUser(id string) error {
 }
 
 // RemoveToken is [Config.RemoveToken], and also deletes the token's secret.
-func (b *Book) RemoveToken(id string) error {
+func (b *Database) RemoveToken(id string) error {
 	delete(b.Secrets, id)
 	return b.Config.RemoveToken(id)
 }

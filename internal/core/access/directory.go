@@ -214,7 +214,7 @@ func (d Directory) Warnings() (out []string) {
 }
 
 // LoginName returns the ID of the user who logs in as id. They differ only in a realm that ignores case.
-func (b *Book) LoginName(id string) string {
+func (b *Database) LoginName(id string) string {
 	_, realm, _ := SplitUser(id)
 	x, err := b.Realms.Realm(realm)
 	if err != nil || !x.IsDirectory() || x.Options["case-sensitive"] != "0" || b.Users[id] != nil {
@@ -234,7 +234,7 @@ func (b *Book) LoginName(id string) string {
 
 // RequiresFactor reports whether a user's directory realm has Proxmox VE's option tfa. A password alone must not admit
 // those who needed more there.
-func (b *Book) RequiresFactor(id string) bool {
+func (b *Database) RequiresFactor(id string) bool {
 	_, realm, _ := SplitUser(id)
 	x, err := b.Realms.Realm(realm)
 	return err == nil && x.IsDirectory() && x.Options["tfa"] != ""

@@ -233,7 +233,7 @@ func (c *Config) pruneACL(f func(*Entry)) {
 }
 
 // ACLChange grants or revokes all of Roles for all listed users, groups and tokens on one path.
-type Granting struct {
+type ACLChange struct {
 	Path                  string
 	Users, Groups, Tokens []string
 	Roles                 []string
@@ -243,7 +243,7 @@ type Granting struct {
 
 // Grant applies an ACL change on behalf of by. Without Permissions.Modify on the path, a caller can grant and revoke
 // only its own privileges.
-func (c *Config) Grant(by *Rights, g Granting) error {
+func (c *Config) Grant(by *Privileges, g ACLChange) error {
 	path, ok := NormalizePath(g.Path)
 	if !ok || !g.Remove && !grantable.MatchString(path) {
 		return model.Invalidf("path", "invalid ACL path '%s'", g.Path)
@@ -271,7 +271,7 @@ func (c *Config) Grant(by *Rights, g Granting) error {
 	return nil
 }
 
-func (c *Config) grantees(g Granting) ([]string, error) {
+func (c *Config) grantees(g ACLChange) ([]string, error) {
 	var out []string
 	for _, name := range g.Groups {
 		if c.Groups[name] == nil {
@@ -297,7 +297,7 @@ func (c *Config) grantees(g Granting) ([]string, error) {
 	return out, nil
 }
 
-func (c *Config) mayGrantRole(own Grants, role string, g Granting) error {
+func (c *Config) mayGrantRole(own Grants, role string, g ACLChange) error {
 	if _, all := own[permissionsModify]; all {
 		return nil
 	}
@@ -320,7 +320,7 @@ func (c *Config) mayGrantRole(own Grants, role string, g Granting) error {
 	return nil
 }
 
-func (c *Config) revoke(path string, g Granting) {
+func (c *Config) revoke(path string, g ACLChange) {
 	e := c.ACL[path]
 	if e == nil {
 		return

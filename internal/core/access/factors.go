@@ -29,7 +29,7 @@ type UserFactors struct {
 	TOTP     []TOTPEntry `json:"totp,omitempty"`
 	Recovery *Recovery   `json:"recovery,omitempty"`
 	// Failures counts the wrong codes since the last correct one.
-	Wrong int `json:"wrong,omitempty"`
+	Failures int `json:"wrong,omitempty"`
 }
 
 // TOTPEntry is one authenticator app.
@@ -98,7 +98,7 @@ func (f Factors) Challenge(user string) (c Challenge, needed bool) {
 
 // Verify checks "totp:<code>", "recovery:<key>" or a bare code. It modifies f either way, to consume the code or count
 // the failure, so f must be stored before the login continues. The error is for the log and must not reach the client.
-func (f Factors) Answer(user, response string, now time.Time) error {
+func (f Factors) Verify(user, response string, now time.Time) error {
 	u := f[user]
 	if u == nil {
 		return errors.New("no second factor is configured")
@@ -106,7 +106,7 @@ func (f Factors) Answer(user, response string, now time.Time) error {
 	if key, isKey := strings.CutPrefix(response, "recovery:"); isKey {
 		return u.recover(strings.TrimSpace(key))
 	}
-	if u.Wrong >= maxWrongCodes {
+	if u.Failures >= maxWrongCodes {
 		return errors.New(
 			"locked after too many incorrect codes; use a recovery key or ask an administrator to unlock it")
 	}
@@ -117,11 +117,11 @@ func (f Factors) Answer(user, response string, now time.Time) error {
 			continue
 		}
 		if period, ok := t.Check(strings.TrimPrefix(response, "totp:"), now, e.Used); ok {
-			e.Used, u.Wrong = period, 0
+			e.Used, u.Failures = period, 0
 			return nil
 		}
 	}
-	u.Wrong++
+	u.Failures++
 	return errors.New("incorrect code")
 }
 
@@ -129,7 +129,7 @@ func (u *UserFactors) recover(key string) error {
 	if u.Recovery != nil && key != "" {
 		for i, h := range u.Recovery.Hashes {
 			if hmac.Equal([]byte(h), []byte(HashToken(key))) {
-				u.Recovery.Hashes[i], u.Wrong = "", 0
+				u.Recovery.Hashes[i], u.Failures = "", 0
 				return nil
 			}
 		}
@@ -189,10 +189,10 @@ func (f Factors) Remove(user, id string) error {
 // Unlock lifts a user's TOTP lockout, and reports whether there was one.
 func (f Factors) Unlock(user string) bool {
 	u := f[user]
-	if u == nil || u.Wrong < maxWrongCodes {
+	if u == nil || u.Failures < maxWrongCodes {
 		return false
 	}
-	u.Wrong = 0
+	u.Failures = 0
 	return true
 }
 

@@ -32,7 +32,7 @@ func FuzzSecondFactors(f *testing.F) {
 			if _, got := again.Challenge(user); got != want {
 				t.Errorf("%q needs a second factor: got %v, want %v", user, got, want)
 			}
-			if factors.Answer(user, "", time.Unix(1e9, 0)) == nil {
+			if factors.Verify(user, "", time.Unix(1e9, 0)) == nil {
 				t.Errorf("%q logs in without a code", user)
 			}
 		}

@@ -60,16 +60,16 @@ func FuzzRealms(f *testing.F) {
 		if diff := cmp.Diff(string(r.Print()), string(again.Print())); diff != "" {
 			t.Errorf("it is read as another:\n%s", diff)
 		}
-		p, err := x.Person(map[string]any{"sub": claimed, "email": option, "g": []any{claimed, option}})
+		p, err := x.UserFromClaims(map[string]any{"sub": claimed, "email": option, "g": []any{claimed, option}})
 		if err != nil {
 			return
 		}
-		b, err := access.ReadBook(nil)
+		b, err := access.ReadDatabase(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		x.Options["autocreate"], x.Options["groups-autocreate"] = "1", "1"
-		if err := b.Welcome(x, p); err != nil {
+		if err := b.ProvisionUser(x, p); err != nil {
 			t.Fatalf("%+v: %v", p, err)
 		}
 		c, warnings := access.Parse(b.Config.Print())
@@ -108,7 +108,7 @@ func FuzzUserFile(f *testing.F) {
 	})
 }
 
-func TestWhoCanLogInFillsNoFile(t *testing.T) {
+func TestUserCannotFillConfigFiles(t *testing.T) {
 	c := parse(t, office)
 	var err error
 	for i := range 100 {

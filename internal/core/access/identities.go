@@ -34,7 +34,7 @@ func (c *Config) printIdentities() (out []byte) {
 func (c *Config) Since(id string) int64 { return c.identities[userOf(id)] }
 
 // Since is [Config.Since] for the holder of the privileges.
-func (r *Rights) Since() int64 { return r.cfg.Since(r.id) }
+func (r *Privileges) Since() int64 { return r.cfg.Since(r.id) }
 
 func userOf(id string) string {
 	if user, _, isToken := SplitToken(id); isToken {
@@ -59,7 +59,7 @@ func (c *Config) RenewIdentities(before map[string]*User, now time.Time) {
 
 // AddUser is [Config.AddUser], but first deletes the secrets and permissions of an earlier user of that name, which
 // remain if that user was removed by editing user.cfg.
-func (b *Book) AddUser(id string, u User, groups []string) error {
+func (b *Database) AddUser(id string, u User, groups []string) error {
 	if b.Users[id] == nil && b.Config.AddUser(id, User{}, nil) == nil {
 		if err := b.RemoveUser(id); err != nil {
 			return err

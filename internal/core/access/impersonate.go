@@ -10,14 +10,14 @@ import (
 // MayActAs allows changing a user's password, tokens or second factors, with which the caller could log in as that
 // user. The user must have no privilege that the caller lacks, apart from what [Privileges.MayJoin] lets the caller
 // have through the user's groups.
-func (r *Rights) MayActAs(user string) error {
+func (r *Privileges) MayActAs(user string) error {
 	if r.id == Root || r.id == user {
 		return nil
 	}
 	managed := slices.DeleteFunc(r.cfg.GroupsOf(user), func(group string) bool {
 		return !r.Has("/access/groups/"+group, "User.Modify") && !r.Has("/access/groups", "User.Modify")
 	})
-	if !r.covers(r.cfg.Rights(user), r.cfg.memberOf(managed)) {
+	if !r.covers(r.cfg.Privileges(user), r.cfg.memberOf(managed)) {
 		return model.Errorf(model.ErrForbidden, "%s (%s has privileges that you lack); ask an administrator who has them",
 			permissionDenied, user)
 	}
@@ -26,7 +26,7 @@ func (r *Rights) MayActAs(user string) error {
 
 // MayJoin allows adding a user to groups that the caller manages. That grants the group's privileges, so the caller
 // must have those that even PVEAdmin lacks, such as Permissions.Modify.
-func (r *Rights) MayJoin(user string, groups []string) error {
+func (r *Privileges) MayJoin(user string, groups []string) error {
 	for _, group := range groups {
 		if g := r.cfg.Groups[group]; r.id == Root || g == nil || g.Members[user] {
 			continue
@@ -40,24 +40,24 @@ func (r *Rights) MayJoin(user string, groups []string) error {
 }
 
 // memberOf returns the privileges of a user who has only those of the given groups.
-func (c *Config) memberOf(groups []string) *Rights {
+func (c *Config) memberOf(groups []string) *Privileges {
 	const nobody = "member" // cannot be a real user, because it has no realm
 	with := &Config{Groups: map[string]*Group{}, Pools: c.Pools, Roles: c.Roles, ACL: c.ACL}
 	for _, group := range groups {
 		with.Groups[group] = &Group{Members: map[string]bool{nobody: true}}
 	}
-	return with.Rights(nobody)
+	return with.Privileges(nobody)
 }
 
 // covers reports whether r has or may grant each privilege of other. For those of PVEAdmin, delegated counts too.
-func (r *Rights) covers(other, delegated *Rights) bool {
+func (r *Privileges) covers(other, delegated *Privileges) bool {
 	if r.On("/")[permissionsModify] { // a narrower role further down does not limit who can grant everything
 		return true
 	}
 	for path, grants := range other.Everywhere() {
 		isLeaf := strings.HasPrefix(path, "/vms/") || strings.HasPrefix(path, "/storage/")
 		for privilege := range grants {
-			has := func(subject *Rights, name string) bool {
+			has := func(subject *Privileges, name string) bool {
 				propagates, ok := subject.On(path)[name]
 				return ok && (propagates || isLeaf || !grants[privilege])
 			}

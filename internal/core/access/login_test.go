@@ -20,7 +20,7 @@ var ada = access.Session{User: "ada@pve", ID: "first", Start: noon.Unix()}
 
 var noon = time.Unix(1_800_000_000, 0)
 
-func TestATicketHasTheFormThatClientsTakeApart(t *testing.T) {
+func TestTicketHasFormatThatClientsParse(t *testing.T) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	ticket := k.Ticket(ada, "", noon)
 	if !regexp.MustCompile(`^PVE:ada@pve:[A-F0-9]{8}::[^:\s]+$`).MatchString(ticket) {
@@ -31,7 +31,7 @@ func TestATicketHasTheFormThatClientsTakeApart(t *testing.T) {
 	}
 }
 
-func TestATicketIsValidForTwoHoursAndForItsUserAlone(t *testing.T) {
+func TestTicketIsValidForTwoHoursAndOneUser(t *testing.T) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	ticket, csrf := k.Ticket(ada, "", noon), k.CSRF("ada@pve", noon)
 	for _, tc := range []struct {
@@ -67,8 +67,8 @@ func TestATicketIsValidForTwoHoursAndForItsUserAlone(t *testing.T) {
 	}
 }
 
-func TestATicketEndsWithThePassword(t *testing.T) {
-	b, err := access.ReadBook(map[string][]byte{access.PasswordsFile: []byte("ada:old:\n")})
+func TestPasswordChangeInvalidatesTicket(t *testing.T) {
+	b, err := access.ReadDatabase(map[string][]byte{access.PasswordsFile: []byte("ada:old:\n")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,11 +97,11 @@ func TestKeysRotateWithoutLoggingAnybodyOut(t *testing.T) {
 		if _, err := k.Verify(last, none, now); day > 0 && err != nil {
 			t.Fatalf("day %d: logged out", day)
 		}
-		if k.Due(now.Add(access.KeyLife - time.Second)) {
+		if k.Due(now.Add(access.KeyLifetime - time.Second)) {
 			t.Fatalf("day %d: a new key too early", day)
 		}
-		last = k.Ticket(ada, "", now.Add(access.KeyLife-time.Second))
-		now = now.Add(access.KeyLife)
+		last = k.Ticket(ada, "", now.Add(access.KeyLifetime-time.Second))
+		now = now.Add(access.KeyLifetime)
 	}
 	if len(k) != 2 {
 		t.Errorf("%d keys are kept, want the last two", len(k))
@@ -117,7 +117,7 @@ func TestKeysRotateWithoutLoggingAnybodyOut(t *testing.T) {
 	}
 }
 
-func TestAPasswordIsKeptAsItsHashAlone(t *testing.T) {
+func TestPasswordIsStoredOnlyAsHash(t *testing.T) {
 	hash := access.HashPassword("correct horse", []byte("0123456789abcdef"))
 	if !strings.HasPrefix(hash, "$argon2id$v=19$m=19456,t=2,p=1$") || strings.Contains(hash, "horse") {
 		t.Errorf("got %s", hash)
@@ -135,7 +135,7 @@ func TestAPasswordIsKeptAsItsHashAlone(t *testing.T) {
 	}
 }
 
-func TestATokenIsKeptAsItsHash(t *testing.T) {
+func TestTokenIsStoredAsHash(t *testing.T) {
 	s := access.TokenSecret([16]byte{0xff, 1, 2, 3, 4, 5, 0xff, 7, 0xff})
 	if !regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`).MatchString(s) {
 		t.Errorf("got %s", s)
@@ -175,7 +175,7 @@ func TestCodesAreThoseOfTheRFC(t *testing.T) {
 	}
 }
 
-func TestAnAddressOfAnAppThatIsWrongIsRefusedWithoutTellingItsSecret(t *testing.T) {
+func TestInvalidTOTPURIErrorOmitsSecret(t *testing.T) {
 	const s = "GEZDGNBVGY3TQOJQ"
 	for _, uri := range []string{
 		"", "http://totp/x?secret=" + s, "otpauth://hotp/x?secret=" + s, "otpauth://totp/x?secret=1" + s, "otpauth://totp/x?secret=GEZD", "otpauth://totp/x?secret=" + s + "&digits=9",
@@ -213,25 +213,25 @@ func TestACodeWorksOnce(t *testing.T) {
 		now := noon.Add(time.Duration(periods) * 30 * time.Second)
 		return "totp:" + app.Code(now.Unix()/30), now
 	}
-	if code, now := at(0); f.Answer("ada@pve", code, now) == nil {
+	if code, now := at(0); f.Verify("ada@pve", code, now) == nil {
 		t.Error("the code that added the app worked again")
 	}
 	code, now := at(5)
-	if err := f.Answer("ada@pve", code, now.Add(30*time.Second)); err != nil {
+	if err := f.Verify("ada@pve", code, now.Add(30*time.Second)); err != nil {
 		t.Errorf("the code of the period before: %v", err)
 	}
-	if f.Answer("ada@pve", code, now) == nil {
+	if f.Verify("ada@pve", code, now) == nil {
 		t.Error("a code worked twice")
 	}
-	if code, now := at(7); f.Answer("ada@pve", strings.TrimPrefix(code, "totp:"), now) != nil {
+	if code, now := at(7); f.Verify("ada@pve", strings.TrimPrefix(code, "totp:"), now) != nil {
 		t.Error("a bare code was refused")
 	}
-	if code, now := at(9); f.Answer("ada@pve", code, now.Add(61*time.Second)) == nil || f.Answer("ben@pve", code, now) == nil {
+	if code, now := at(9); f.Verify("ada@pve", code, now.Add(61*time.Second)) == nil || f.Verify("ben@pve", code, now) == nil {
 		t.Error("an old code or another user's code worked")
 	}
 }
 
-func TestTooManyWrongCodesLockTheAppUntilARecoveryKeyOrAnAdministrator(t *testing.T) {
+func TestTOTPLockoutNeedsRecoveryKeyOrAdministrator(t *testing.T) {
 	f, app := withApp(t)
 	keys := f.AddRecovery("ada@pve", [10][10]byte{{1}, {2}, {3}}, noon)
 	if len(keys) != 10 || strings.Contains(string(f.Print()), keys[0]) {
@@ -240,17 +240,17 @@ func TestTooManyWrongCodesLockTheAppUntilARecoveryKeyOrAnAdministrator(t *testin
 	now := noon.Add(time.Hour)
 	lock := func() {
 		for range 8 {
-			_ = f.Answer("ada@pve", "000000", now)
+			_ = f.Verify("ada@pve", "000000", now)
 		}
-		if err := f.Answer("ada@pve", app.Code(now.Unix()/30), now); err == nil {
+		if err := f.Verify("ada@pve", app.Code(now.Unix()/30), now); err == nil {
 			t.Fatal("the right code worked after eight wrong ones")
 		}
 	}
 	lock()
-	if err := f.Answer("ada@pve", "recovery:"+keys[1], now); err != nil {
+	if err := f.Verify("ada@pve", "recovery:"+keys[1], now); err != nil {
 		t.Fatal(err)
 	}
-	if f.Answer("ada@pve", "recovery:"+keys[1], now) == nil || f.Answer("ada@pve", "recovery:", now) == nil {
+	if f.Verify("ada@pve", "recovery:"+keys[1], now) == nil || f.Verify("ada@pve", "recovery:", now) == nil {
 		t.Error("a recovery key worked twice, or none worked")
 	}
 	if c, needed := f.Challenge("ada@pve"); !needed || !c.TOTP || fmt.Sprint(c.Recovery) != "[0 2 3 4 5 6 7 8 9]" {
@@ -260,7 +260,7 @@ func TestTooManyWrongCodesLockTheAppUntilARecoveryKeyOrAnAdministrator(t *testin
 	if !f.Unlock("ada@pve") || f.Unlock("ada@pve") {
 		t.Error("not unlocked")
 	}
-	if err := f.Answer("ada@pve", app.Code(now.Unix()/30), now); err != nil {
+	if err := f.Verify("ada@pve", app.Code(now.Unix()/30), now); err != nil {
 		t.Error(err)
 	}
 	for _, id := range []string{"a", "recovery"} {
@@ -274,11 +274,11 @@ func TestTooManyWrongCodesLockTheAppUntilARecoveryKeyOrAnAdministrator(t *testin
 }
 
 func TestGuessingGetsSlower(t *testing.T) {
-	var b access.Brake
+	var b access.LoginThrottle
 	now, guesses := noon, 0
 	for now.Before(noon.Add(24 * time.Hour)) {
 		now = now.Add(b.Wait("10.0.0.1", now))
-		b.Wrong("10.0.0.1", now)
+		b.RecordFailure("10.0.0.1", now)
 		guesses++
 	}
 	if guesses > 310 {
@@ -290,19 +290,19 @@ func TestGuessingGetsSlower(t *testing.T) {
 	if b.Wait("10.0.0.1", now.Add(15*time.Minute)) > 0 {
 		t.Error("the failure count is never reset")
 	}
-	b.Right("10.0.0.1")
+	b.Reset("10.0.0.1")
 	if b.Wait("10.0.0.1", now) > 0 {
 		t.Error("a successful login is throttled")
 	}
 }
 
-func TestStrangersCannotFillTheMemoryNorHaveTheirGuessesForgotten(t *testing.T) {
-	var b access.Brake
+func TestThrottleBoundsMemoryAndKeepsDelayedSources(t *testing.T) {
+	var b access.LoginThrottle
 	for range 10 {
-		b.Wrong("guesser", noon)
+		b.RecordFailure("guesser", noon)
 	}
 	for i := range 25_000 {
-		b.Wrong(fmt.Sprint(i), noon)
+		b.RecordFailure(fmt.Sprint(i), noon)
 	}
 	if b.Wait("guesser", noon) == 0 {
 		t.Error("a throttled source was evicted")

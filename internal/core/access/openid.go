@@ -8,7 +8,7 @@ import (
 )
 
 // OpenIDLifetime is how long a user may take to log in at a provider.
-const OpenIDLife = 10 * time.Minute
+const OpenIDLifetime = 10 * time.Minute
 
 const (
 	forState    = "openid state"
@@ -42,7 +42,7 @@ const (
 )
 
 // Bind returns the argument random of [Keys.BeginOpenID] for a login that is bound to b. random must have no dots.
-func (b Binding) Word(random string) string {
+func (b Binding) Bind(random string) string {
 	mark := byProgram
 	if b.Browser {
 		mark = byBrowser
@@ -83,7 +83,7 @@ func (k Key) openID(realm, state string) OpenIDLogin {
 func (k Keys) ContinueOpenID(state, address string, now time.Time) (OpenIDLogin, error) {
 	text, signature, _ := strings.Cut(state, "::")
 	parts := strings.Split(text, ":")
-	if len(parts) != 3 || !fresh(parts[2], OpenIDLife, now) {
+	if len(parts) != 3 || !fresh(parts[2], OpenIDLifetime, now) {
 		return OpenIDLogin{}, ErrTicket
 	}
 	for _, key := range k {

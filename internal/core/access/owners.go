@@ -28,7 +28,7 @@ func (c *Config) OwnersOf(id model.VMID) FormerOwners {
 	o := FormerOwners{Pool: c.PoolOf(id), Grants: c.ACL[path], Users: map[string]int64{}}
 	with := c.withGuest(id, o)
 	for user := range c.Users {
-		if with.Rights(user).Has(path, vmBackup) {
+		if with.Privileges(user).Has(path, vmBackup) {
 			o.Users[user] = c.Since(user)
 		}
 	}
@@ -50,13 +50,13 @@ func (c *Config) withGuest(id model.VMID, o FormerOwners) *Config {
 
 // MayUseFormerBackups reports whether r covers the backups of a destroyed guest. A former owner must still have the
 // permissions that the guest had. o is nil for an unknown guest, which requires VM.Backup on all guests.
-func (r *Rights) MayUseFormerBackups(id model.VMID, o *FormerOwners) bool {
+func (r *Privileges) MayUseFormerBackups(id model.VMID, o *FormerOwners) bool {
 	path, everywhere := "/vms/"+id.String(), r.Has(anyGuest, vmBackup)
 	if o == nil {
 		return everywhere && r.Has(path, vmBackup)
 	}
 	since, owned := o.Users[userOf(r.id)]
-	return (everywhere || owned && since == r.Since()) && r.cfg.withGuest(id, *o).Rights(r.id).Has(path, vmBackup)
+	return (everywhere || owned && since == r.Since()) && r.cfg.withGuest(id, *o).Privileges(r.id).Has(path, vmBackup)
 }
 
 // Disown removes the roles on a guest that has left its pool, because the pool's users may have granted them. It keeps
@@ -93,7 +93,7 @@ func (c *Config) Disown(id model.VMID) (affected []string) {
 // inheritsAll reports whether there are holders, and each has the privileges of a role on all guests.
 func (c *Config) inheritsAll(holders []string, role string) bool {
 	lacks := func(subject string) bool {
-		r := c.withGuest(0, FormerOwners{}).Rights(subject)
+		r := c.withGuest(0, FormerOwners{}).Privileges(subject)
 		return slices.ContainsFunc(slices.Collect(maps.Keys(c.Roles[role])), func(p string) bool {
 			return !r.Has(anyGuest, p)
 		})

@@ -25,14 +25,14 @@ acl:1:/vms/100:bob@pve:PVEVMAdmin:
 acl:1:/vms/100:shy@pve:NoAccess:
 `
 
-func TestFormerOwnersAreThoseWhoHadTheGuestAndStillWould(t *testing.T) {
+func TestFormerOwnersNeedPastAndPresentPermissions(t *testing.T) {
 	c, _ := access.Parse([]byte(ownersConfig))
 	owners := c.OwnersOf(100)
 	c.ForgetGuest(100)
 	want := func(o *access.FormerOwners, ids string) {
 		t.Helper()
 		all := strings.Fields("ann@pve ann@pve!all ann@pve!none bob@pve eve@pve op@pve shy@pve")
-		got := slices.DeleteFunc(all, func(id string) bool { return !c.Rights(id).MayUseFormerBackups(100, o) })
+		got := slices.DeleteFunc(all, func(id string) bool { return !c.Privileges(id).MayUseFormerBackups(100, o) })
 		if !slices.Equal(got, strings.Fields(ids)) {
 			t.Errorf("got %v, want %s", got, ids)
 		}
@@ -51,19 +51,19 @@ func TestDisownKeepsOnlyRestrictions(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	for _, id := range []string{"bob@pve", "op@pve", "shy@pve"} {
-		if c.Rights(id).Has("/vms/100", "VM.Allocate") {
+		if c.Privileges(id).Has("/vms/100", "VM.Allocate") {
 			t.Errorf("%s administers the guest", id)
 		}
 	}
 }
 
-func TestANewUserGetsNothingThatAnEditOfTheFileLeftOfANamesake(t *testing.T) {
-	b := testutil.Value(access.ReadBook(map[string][]byte{
+func TestNewUserInheritsNothingAfterManualEdit(t *testing.T) {
+	b := testutil.Value(access.ReadDatabase(map[string][]byte{
 		access.UsersFile:     []byte("group:team:ann@pve::\nacl:1:/:ann@pve,@team:Administrator:\n"),
 		access.PasswordsFile: []byte("ann:hash:\n"),
 	}))(t)
 	testutil.Must(t, b.AddUser("ann@pve", access.User{Enabled: true}, nil))
-	if got := b.Rights("ann@pve").On("/"); len(got) > 0 || b.Password("ann@pve") != "" {
+	if got := b.Privileges("ann@pve").On("/"); len(got) > 0 || b.Password("ann@pve") != "" {
 		t.Errorf("privileges %v, password %q", got, b.Password("ann@pve"))
 	}
 }

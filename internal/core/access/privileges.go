@@ -7,19 +7,19 @@ import (
 
 // Privileges evaluates what one user or token may do. It caches its results, so it belongs to one request and one
 // goroutine.
-type Rights struct {
+type Privileges struct {
 	cfg *Config
 	id  string
 	// owner is set for a token with privilege separation.
-	owner *Rights
+	owner *Privileges
 	pools map[string]Grants // roles on "/vms/…" and "/storage/…" that come from pools
 	cache map[string]Grants // cached privileges by path
 }
 
 // Privileges returns the privileges of "name@realm" or "name@realm!token". An unknown ID has none. It does not check
 // whether the user may log in.
-func (c *Config) Rights(id string) *Rights {
-	r := &Rights{cfg: c, id: id, cache: map[string]Grants{}}
+func (c *Config) Privileges(id string) *Privileges {
+	r := &Privileges{cfg: c, id: id, cache: map[string]Grants{}}
 	owner, _, isToken := SplitToken(id)
 	if !isToken {
 		return r
@@ -29,19 +29,19 @@ func (c *Config) Rights(id string) *Rights {
 	case err != nil:
 		r.cfg = &Config{}
 	case !t.Separate:
-		r = c.Rights(owner)
+		r = c.Privileges(owner)
 		r.id = id
 	default:
-		r.owner = c.Rights(owner)
+		r.owner = c.Privileges(owner)
 	}
 	return r
 }
 
 // ID returns the user or token that has these privileges.
-func (r *Rights) ID() string { return r.id }
+func (r *Privileges) ID() string { return r.id }
 
 // holder returns the subject whose ACL entries apply: for a token without privilege separation, its user.
-func (r *Rights) holder() string {
+func (r *Privileges) holder() string {
 	if owner, _, isToken := SplitToken(r.id); isToken && r.owner == nil {
 		return owner
 	}
@@ -49,13 +49,13 @@ func (r *Rights) holder() string {
 }
 
 // Has reports whether privilege is granted on path, which need not be normalized.
-func (r *Rights) Has(path, privilege string) bool {
+func (r *Privileges) Has(path, privilege string) bool {
 	_, ok := r.On(path)[privilege]
 	return ok
 }
 
 // On returns the privileges on path. The caller must not modify them.
-func (r *Rights) On(path string) Grants {
+func (r *Privileges) On(path string) Grants {
 	path, ok := NormalizePath(path)
 	if !ok {
 		return nil
@@ -72,18 +72,18 @@ func (r *Rights) On(path string) Grants {
 }
 
 // hasOwnGrants reports whether the privileges on path can differ from its siblings', because of an ACL entry or a pool.
-func (r *Rights) hasOwnGrants(path string) bool {
+func (r *Privileges) hasOwnGrants(path string) bool {
 	return r.cfg.ACL[path] != nil || r.pooled()[path] != nil || r.owner != nil && r.owner.hasOwnGrants(path)
 }
 
-func (r *Rights) pooled() map[string]Grants {
+func (r *Privileges) pooled() map[string]Grants {
 	if r.pools == nil {
 		r.pools = r.cfg.poolRoles(r.holder())
 	}
 	return r.pools
 }
 
-func (r *Rights) compute(path string) Grants {
+func (r *Privileges) compute(path string) Grants {
 	out := Grants{}
 	if r.holder() == Root {
 		for p := range r.cfg.Roles[Administrator] {
@@ -108,7 +108,7 @@ func (r *Rights) compute(path string) Grants {
 }
 
 // roles returns the roles on path from the ACL, and from the pools that its guest or storage is in.
-func (r *Rights) roles(path string) Grants {
+func (r *Privileges) roles(path string) Grants {
 	roles := r.cfg.rolesOn(r.holder(), path)
 	pooled := r.pooled()[path]
 	if _, none := roles[NoAccess]; none || pooled == nil {
@@ -202,7 +202,7 @@ func pathPrefixes(path string) []string {
 
 // Everywhere returns the privileges on the top-level paths and on all paths that user.cfg names, omitting paths without
 // any.
-func (r *Rights) Everywhere() map[string]Grants {
+func (r *Privileges) Everywhere() map[string]Grants {
 	out := map[string]Grants{}
 	add := func(path string) {
 		if grants := r.On(path); len(grants) > 0 {
@@ -227,7 +227,7 @@ func (r *Rights) Everywhere() map[string]Grants {
 }
 
 // Capabilities tells a user interface what to offer: for each area of the API, the privileges granted anywhere in it.
-func (r *Rights) Capabilities() map[string]map[string]bool {
+func (r *Privileges) Capabilities() map[string]map[string]bool {
 	parts := map[string]string{ // area → prefixes of its privileges
 		"vms": "VM. Permissions.Modify", "access": "User. Group. Permissions.Modify", "storage": "Datastore. Permissions.Modify",
 		"nodes": "Sys. Permissions.Modify", "sdn": "SDN. Permissions.Modify", "dc": "Sys.Audit Sys.Modify SDN.",

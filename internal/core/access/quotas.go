@@ -41,11 +41,13 @@ func (c *Config) IsLimited(pool string, r quota.Resource) bool {
 
 // MayLimit allows changing a pool's limits. It requires Pool.Allocate on the parent path, so that no privilege on a
 // pool lets its users raise their own quota.
-func (r *Rights) MayLimit(pool string) error { return r.Need(path.Dir("/pool/"+pool), "Pool.Allocate") }
+func (r *Privileges) MayLimit(pool string) error {
+	return r.Need(path.Dir("/pool/"+pool), "Pool.Allocate")
+}
 
 // MayLeave allows moving a guest out of the pool from, into the pool to or into none. Removing it from a quota requires
 // the privilege to change that quota.
-func (r *Rights) MayLeave(c *Config, from, to string) error {
+func (r *Privileges) MayLeave(c *Config, from, to string) error {
 	for _, name := range c.LimitedPools(from) {
 		if err := r.MayLimit(name); err != nil && !slices.Contains(c.LimitedPools(to), name) {
 			return model.Errorf(model.ErrForbidden, "%v: the guest would leave the quota of pool '%s'", err, name)
@@ -56,7 +58,7 @@ func (r *Rights) MayLeave(c *Config, from, to string) error {
 
 // MayAllocateVolume allows creating a volume for a guest without adding it to that guest, so that no quota counts it.
 // The guest must not be under a disk limit, and the user's access to the storage must not come from such a pool only.
-func (r *Rights) MayAllocateVolume(storage string, id model.VMID) error {
+func (r *Privileges) MayAllocateVolume(storage string, id model.VMID) error {
 	const remedy = "add a disk to the guest instead"
 	free := *r.cfg
 	free.Pools = maps.Clone(r.cfg.Pools)
@@ -64,7 +66,7 @@ func (r *Rights) MayAllocateVolume(storage string, id model.VMID) error {
 	if len(free.Pools) == len(r.cfg.Pools) {
 		return nil
 	}
-	if err := free.Rights(r.id).NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
+	if err := free.Privileges(r.id).NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
 		return model.Errorf(model.ErrForbidden, "%v: a pool with a disk quota grants space only for its guests' disks; %s",
 			err, remedy)
 	}

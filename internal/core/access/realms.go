@@ -220,7 +220,7 @@ func (r *Realms) Remove(name string) error {
 }
 
 // OpenIDUser is the user that an OpenID Connect provider has authenticated.
-type Person struct {
+type OpenIDUser struct {
 	ID                         string // the Sauh user ID: "joe@corp"
 	FirstName, LastName, Email string
 	Groups                     []string // Sauh group names; nil if the realm has no groups-claim
@@ -228,7 +228,7 @@ type Person struct {
 
 // UserFromClaims extracts the user from a provider's claims. It rejects an invalid user name, and skips invalid group
 // names.
-func (x Realm) Person(claims map[string]any) (Person, error) {
+func (x Realm) UserFromClaims(claims map[string]any) (OpenIDUser, error) {
 	text := func(name string) string { s, _ := claims[name].(string); return s }
 	claim := x.Options["username-claim"]
 	switch claim {
@@ -238,10 +238,10 @@ func (x Realm) Person(claims map[string]any) (Person, error) {
 		claim = "preferred_username"
 	}
 	if claim == "email" && claims["email_verified"] == false {
-		return Person{}, model.Errorf(model.ErrForbidden, "the provider of realm '%s' has not verified the email address '%s', "+
+		return OpenIDUser{}, model.Errorf(model.ErrForbidden, "the provider of realm '%s' has not verified the email address '%s', "+
 			"so it cannot be used as an identity", x.Name, text(claim))
 	}
-	p := Person{ID: text(claim) + "@" + x.Name, FirstName: text("given_name"), LastName: text("family_name"), Email: text("email")}
+	p := OpenIDUser{ID: text(claim) + "@" + x.Name, FirstName: text("given_name"), LastName: text("family_name"), Email: text("email")}
 	if _, realm, ok := SplitUser(p.ID); !ok || realm != x.Name {
 		return p, model.Errorf(model.ErrForbidden,
 			"the provider of realm '%s' returned '%s' for claim '%s', which is not a valid user name",
@@ -265,7 +265,7 @@ func (x Realm) Person(claims map[string]any) (Person, error) {
 
 // ProvisionUser creates the user at the first login if the realm has autocreate, and syncs its membership in the
 // provider's groups. It removes the user from the cluster's own groups only if the realm has groups-overwrite.
-func (b *Book) Welcome(x Realm, p Person) error {
+func (b *Database) ProvisionUser(x Realm, p OpenIDUser) error {
 	yes := func(key string) bool { return x.Options[key] == "1" }
 	if b.Users[p.ID] == nil {
 		if !yes("autocreate") {

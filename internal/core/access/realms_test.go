@@ -14,7 +14,7 @@ import (
 
 const domains = "# who is where\nopenid: corp\n\tclient-id sauh\n\tissuer-url https://login.example.com\n\nldap: old\n\tserver1 10.0.0.1\n"
 
-func TestRealmsArePrintedAsTheyWereRead(t *testing.T) {
+func TestRealmsRoundTrip(t *testing.T) {
 	r, err := access.ParseRealms([]byte(domains))
 	if err != nil {
 		t.Fatal(err)
@@ -45,11 +45,11 @@ func TestRealmsArePrintedAsTheyWereRead(t *testing.T) {
 	}
 }
 
-func TestTheSecretOfARealmStandsInAFileOfItsOwn(t *testing.T) {
+func TestRealmSecretIsStoredInSeparateFile(t *testing.T) {
 	files := map[string][]byte{}
 	// written by an earlier version
 	files[access.RealmsFile] = []byte("openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n")
-	b, err := access.ReadBook(files)
+	b, err := access.ReadDatabase(files)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestTheSecretOfARealmStandsInAFileOfItsOwn(t *testing.T) {
 		if diff := cmp.Diff([]string{domains, secrets}, []string{string(files[access.RealmsFile]), string(files[access.ClientKeysFile])}); diff != "" {
 			t.Error(diff)
 		}
-		if b, err = access.ReadBook(files); err != nil {
+		if b, err = access.ReadDatabase(files); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -102,28 +102,28 @@ func TestTheSecretOfARealmStandsInAFileOfItsOwn(t *testing.T) {
 	written("", "")
 }
 
-func TestWhatAProviderClaimsBecomesAPerson(t *testing.T) {
+func TestUserFromClaims(t *testing.T) {
 	claims := map[string]any{"sub": "4711", "email": "joe@example.com", "preferred_username": "joe", "given_name": "Joe", "groups": []any{"ops", "a:b", 5}}
 	for claim, want := range map[string]string{"": "4711@corp", "subject": "4711@corp", "username": "joe@corp", "email": "joe@example.com@corp", "given_name": "Joe@corp", "none": "", "groups": ""} {
-		p, err := access.Realm{Name: "corp", Options: map[string]string{"username-claim": claim}}.Person(claims)
+		p, err := access.Realm{Name: "corp", Options: map[string]string{"username-claim": claim}}.UserFromClaims(claims)
 		if (err == nil) != (want != "") || err == nil && p.ID != want {
 			t.Errorf("%s: %q, %v", claim, p.ID, err)
 		}
 	}
 	claims["email_verified"] = false
-	if _, err := (access.Realm{Name: "corp", Options: map[string]string{"username-claim": "email"}}).Person(claims); !errors.Is(err, model.ErrForbidden) {
+	if _, err := (access.Realm{Name: "corp", Options: map[string]string{"username-claim": "email"}}).UserFromClaims(claims); !errors.Is(err, model.ErrForbidden) {
 		t.Errorf("an unverified email address: %v", err)
 	}
 	for _, evil := range []string{"root@pam:1:", "joe@corp!token", "a/b", "", "x\ny", strings.Repeat("x", 70)} {
 		claims["sub"] = evil
-		if p, err := (access.Realm{Name: "corp"}).Person(claims); err == nil && !strings.HasSuffix(p.ID, "@corp") {
+		if p, err := (access.Realm{Name: "corp"}).UserFromClaims(claims); err == nil && !strings.HasSuffix(p.ID, "@corp") {
 			t.Errorf("%q is %+v", evil, p)
 		}
 	}
 }
 
-func TestTheProvidersGroupsAreKeptAsTheRealmSays(t *testing.T) {
-	b, err := access.ReadBook(nil)
+func TestProviderGroupsFollowRealmOptions(t *testing.T) {
+	b, err := access.ReadDatabase(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,9 +146,9 @@ func TestTheProvidersGroupsAreKeptAsTheRealmSays(t *testing.T) {
 		{map[string]string{"groups-claim": "nothing", "groups-overwrite": "1"}, ""},
 	} {
 		r := access.Realm{Name: "corp", Options: step.options}
-		p, err := r.Person(claims)
+		p, err := r.UserFromClaims(claims)
 		if err == nil {
-			err = b.Welcome(r, p)
+			err = b.ProvisionUser(r, p)
 		}
 		if got := strings.Join(b.GroupsOf("joe@corp"), ","); err != nil || got != step.want {
 			t.Errorf("%v: %s, %v, want %s", step.options, got, err, step.want)
@@ -159,8 +159,8 @@ func TestTheProvidersGroupsAreKeptAsTheRealmSays(t *testing.T) {
 	}
 }
 
-func TestNobodyOfARealmThatIsGoneCanBeUsed(t *testing.T) {
-	b, err := access.ReadBook(map[string][]byte{
+func TestUsersOfDeletedRealmCannotLogIn(t *testing.T) {
+	b, err := access.ReadDatabase(map[string][]byte{
 		access.UsersFile: []byte("user:joe@corp:1:0::::::\ntoken:joe@corp!t1:0:0::\n"), access.RealmsFile: []byte(domains),
 	})
 	if err != nil {
@@ -179,10 +179,10 @@ func TestNobodyOfARealmThatIsGoneCanBeUsed(t *testing.T) {
 	}
 }
 
-func TestALoginAtAProviderIsForOneAddressAndTenMinutes(t *testing.T) {
+func TestOpenIDStateIsBoundToRedirectURLAndExpires(t *testing.T) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	l := k.BeginOpenID("corp", "https://n1/", "random", noon)
-	if got, err := k.Rotate(noon, secret(2)).ContinueOpenID(l.State, "https://n1/", noon.Add(access.OpenIDLife-time.Second)); err != nil || got != l {
+	if got, err := k.Rotate(noon, secret(2)).ContinueOpenID(l.State, "https://n1/", noon.Add(access.OpenIDLifetime-time.Second)); err != nil || got != l {
 		t.Errorf("another key signs by now: %+v, %v", got, err)
 	}
 	if len(l.Verifier) != 43 || l.Verifier == l.Nonce {

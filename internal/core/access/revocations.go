@@ -76,7 +76,7 @@ func (r *Revocations) Check(s Session, now time.Time) error {
 		_, loggedOut := r.Users[user].Logouts[id]
 		return loggedOut || s.Serial < r.MinSerial(user)
 	}
-	if now.Sub(time.Unix(s.Start, 0)) >= SessionLife || revoked(s.User, s.ID) || s.RootID != "" && revoked(Root, s.RootID) {
+	if now.Sub(time.Unix(s.Start, 0)) >= SessionLifetime || revoked(s.User, s.ID) || s.RootID != "" && revoked(Root, s.RootID) {
 		return ErrSessionEnded
 	}
 	return nil
@@ -129,7 +129,7 @@ func (r *Revocations) LogOut(s Session, now time.Time) {
 
 // EndChanged ends the sessions of the users who were deleted, disabled, enabled or given another password between two
 // versions of the database. Enabling counts because an account can expire without any change.
-func (r *Revocations) EndChanged(before, after *Book, now time.Time) {
+func (r *Revocations) EndChanged(before, after *Database, now time.Time) {
 	wasUsable, isUsable := usableIn(before, now), usableIn(after, now)
 	for id := range before.Users {
 		name, stored := strings.CutSuffix(id, "@pve")
@@ -140,7 +140,7 @@ func (r *Revocations) EndChanged(before, after *Book, now time.Time) {
 }
 
 // usableIn returns a faster [Database.MayLogIn] for the users in b.
-func usableIn(b *Book, now time.Time) func(user string) bool {
+func usableIn(b *Database, now time.Time) func(user string) bool {
 	realms := map[string]bool{}
 	for _, x := range b.Realms.All() {
 		realms["@"+x.Name] = true
@@ -158,7 +158,7 @@ func (r *Revocations) Knows(user string, a DirectoryAccount, now time.Time) bool
 }
 
 func isNewPassword(old, a DirectoryAccount, now time.Time) bool {
-	return a.PasswordChanged > old.PasswordChanged && now.Sub(time.Unix(a.PasswordChanged, 0)) < SessionLife
+	return a.PasswordChanged > old.PasswordChanged && now.Sub(time.Unix(a.PasswordChanged, 0)) < SessionLifetime
 }
 
 // SetAccount records what a directory says about a user, and ends the sessions that it outdates.
@@ -185,8 +185,8 @@ func (r *Revocations) SetHostPassword(user, node, digest string, now time.Time) 
 }
 
 // Prune removes what concerns only expired sessions, or users that b does not have.
-func (r *Revocations) Prune(b *Book, now time.Time) {
-	expired := func(_ string, unix int64) bool { return now.Sub(time.Unix(unix, 0)) > SessionLife+2*skew }
+func (r *Revocations) Prune(b *Database, now time.Time) {
+	expired := func(_ string, unix int64) bool { return now.Sub(time.Unix(unix, 0)) > SessionLifetime+2*skew }
 	maps.DeleteFunc(r.Users, func(id string, u Revoked) bool {
 		maps.DeleteFunc(u.Logouts, expired)
 		return expired(id, u.Time)

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestFloodsOfLogoutsStayEndedInARecordOfBoundedSize(t *testing.T) {
+func TestLogoutFloodStaysRevokedInBoundedRecord(t *testing.T) {
 	for name, c := range map[string]struct{ users, logouts int }{
 		"one user": {1, 1000}, "some users": {100, 60}, "many users": {5000, 1},
 	} {
@@ -32,8 +32,8 @@ func TestFloodsOfLogoutsStayEndedInARecordOfBoundedSize(t *testing.T) {
 			if limit := min(c.users*2<<10, 320<<10); largest > limit {
 				t.Errorf("the record has %d bytes, want at most %d", largest, limit)
 			}
-			book := testutil.Value(access.ReadBook(nil))(t)
-			last := noon.Add(access.SessionLife - time.Second)
+			book := testutil.Value(access.ReadDatabase(nil))(t)
+			last := noon.Add(access.SessionLifetime - time.Second)
 			r.Prune(book, last)
 			for _, s := range ended {
 				if r.Check(s, last) == nil {
@@ -43,7 +43,7 @@ func TestFloodsOfLogoutsStayEndedInARecordOfBoundedSize(t *testing.T) {
 			if r.Check(bystander, last) != nil || r.Check(bystander, last.Add(time.Second)) == nil {
 				t.Error("a session in another realm does not last for exactly its lifetime")
 			}
-			if r.Prune(book, noon.Add(access.SessionLife+time.Hour)); len(r.Users) > 0 {
+			if r.Prune(book, noon.Add(access.SessionLifetime+time.Hour)); len(r.Users) > 0 {
 				t.Errorf("%d users remain after all their sessions have expired", len(r.Users))
 			}
 		})
@@ -68,7 +68,7 @@ func TestADirectoryEndsSessionsOnceForEachChange(t *testing.T) {
 		account access.DirectoryAccount
 		ends    bool
 	}{
-		{access.DirectoryAccount{PasswordChanged: noon.Add(-access.SessionLife).Unix()}, false},
+		{access.DirectoryAccount{PasswordChanged: noon.Add(-access.SessionLifetime).Unix()}, false},
 		{access.DirectoryAccount{PasswordChanged: noon.Unix()}, true},
 		{access.DirectoryAccount{PasswordChanged: noon.Unix() - 1}, false},
 		{access.DirectoryAccount{Disabled: true}, true},

@@ -10,14 +10,14 @@ import (
 )
 
 // SessionLifetime is how long after a login its tickets can be used and renewed.
-const SessionLife = 24 * time.Hour
+const SessionLifetime = 24 * time.Hour
 
 // ShortSessionLifetime replaces SessionLifetime where only a new login shows that a user is still enabled. Clients rely
 // on a ticket for that long.
-const ShortSessionLife = TicketLife
+const ShortSessionLifetime = TicketLifetime
 
 // HasShortSessions reports whether a user's realm cannot be asked which users it has disabled.
-func (b *Book) HasShortSessions(user string) bool {
+func (b *Database) HasShortSessions(user string) bool {
 	_, name, _ := SplitUser(user)
 	realm, _ := b.Realms.Realm(name) // an unknown realm has the type ""
 	if !realm.IsDirectory() {
@@ -28,8 +28,8 @@ func (b *Book) HasShortSessions(user string) bool {
 }
 
 // CheckSession returns ErrSessionEnded if a session has ended in r, or is older than its realm allows.
-func (b *Book) CheckSession(r *Revocations, s Session, now time.Time) error {
-	if s.RootID == "" && now.Sub(time.Unix(s.Start, 0)) >= ShortSessionLife && b.HasShortSessions(s.User) {
+func (b *Database) CheckSession(r *Revocations, s Session, now time.Time) error {
+	if s.RootID == "" && now.Sub(time.Unix(s.Start, 0)) >= ShortSessionLifetime && b.HasShortSessions(s.User) {
 		return ErrSessionEnded
 	}
 	return r.Check(s, now)

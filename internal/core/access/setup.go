@@ -25,7 +25,7 @@ type NetworkGrant struct{ Path, Who string }
 type Setup struct {
 	Pool string
 	// Subjects are users and @groups.
-	Who []string
+	Subjects []string
 	// Each gives every user, and every member of the groups, a separate pool inside Pool, with its own limits.
 	Each     bool
 	Storages []string
@@ -41,7 +41,7 @@ type OwnNetwork struct{ Name, Path string }
 
 // SetUp creates what is missing of s, and returns the pools that the users work in. It can be repeated, and removes
 // only the use of the network that Sauh 0.2.0 created for all pools of a setup. by must be allowed to make each change.
-func (c *Config) SetUp(by *Rights, s Setup) (pools []string, err error) {
+func (c *Config) SetUp(by *Privileges, s Setup) (pools []string, err error) {
 	if err := s.allowed(by); err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func (c *Config) SetUp(by *Rights, s Setup) (pools []string, err error) {
 	return pools, nil
 }
 
-func (s Setup) allowed(by *Rights) error {
+func (s Setup) allowed(by *Privileges) error {
 	if !poolID.MatchString(s.Pool) {
 		return model.Invalidf("poolid", "pool name '%s' contains invalid characters or more than two slashes", s.Pool)
 	}
@@ -89,17 +89,17 @@ var notInPoolName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 
 // ownersByPool returns the users and groups of each pool of a setup.
 func (c *Config) ownersByPool(s Setup) (map[string][]string, error) {
-	if len(s.Who) == 0 {
+	if len(s.Subjects) == 0 {
 		return nil, model.Invalidf("users", "specify at least one user or group")
 	}
-	if _, err := c.grantees(aclChange("", s.Who)); err != nil {
+	if _, err := c.grantees(aclChange("", s.Subjects)); err != nil {
 		return nil, model.Invalidf("users", "%v; create it first", err)
 	}
 	if !s.Each {
-		return map[string][]string{s.Pool: s.Who}, nil
+		return map[string][]string{s.Pool: s.Subjects}, nil
 	}
 	owners := map[string][]string{}
-	for _, subject := range s.Who {
+	for _, subject := range s.Subjects {
 		users := []string{subject}
 		if group, ok := strings.CutPrefix(subject, "@"); ok {
 			users = slices.Sorted(maps.Keys(c.Groups[group].Members))
@@ -134,7 +134,7 @@ func (c *Config) otherOwner(pool, user string, planned []string) string {
 	return ""
 }
 
-func (c *Config) setUpPool(by *Rights, name string, owners []string, s Setup) error {
+func (c *Config) setUpPool(by *Privileges, name string, owners []string, s Setup) error {
 	p := c.Pools[name]
 	missing := slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(s.Storages))),
 		func(storage string) bool { return p.Storages[storage] })
@@ -211,8 +211,8 @@ func (c *Config) Delegated(id model.VMID) bool {
 	})
 }
 
-func aclChange(path string, subject []string, roles ...string) Granting {
-	g := Granting{Path: path, Roles: roles, Propagate: true}
+func aclChange(path string, subject []string, roles ...string) ACLChange {
+	g := ACLChange{Path: path, Roles: roles, Propagate: true}
 	for _, id := range subject {
 		if group, ok := strings.CutPrefix(id, "@"); ok {
 			g.Groups = append(g.Groups, group)
@@ -244,7 +244,7 @@ func (c *Config) isRecorded(g NetworkGrant) bool {
 
 // TearDown undoes [Config.SetUp]: it removes a pool and those inside it, with their limits and grants. It returns the
 // networks that were created for them. It refuses pools that have guests.
-func (c *Config) TearDown(by *Rights, pool string) (networks []string, err error) {
+func (c *Config) TearDown(by *Privileges, pool string) (networks []string, err error) {
 	if err := by.MayLimit(pool); err != nil {
 		return nil, err
 	}

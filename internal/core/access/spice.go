@@ -11,7 +11,7 @@ import (
 )
 
 // SPICELifetime is how long a SPICE ticket and its password are valid, as in Proxmox VE.
-const SPICELife = 30 * time.Second
+const SPICELifetime = 30 * time.Second
 
 const (
 	forSPICE    = "spice"
@@ -37,7 +37,7 @@ func (k Keys) SPICETicket(t SPICETarget, now time.Time) string {
 // VerifySPICE returns the target of a ticket, or ErrTicket if the ticket is not valid now.
 func (k Keys) VerifySPICE(ticket string, now time.Time) (SPICETarget, error) {
 	fields := strings.Split(ticket, ".")
-	if len(fields) != 6 || !fresh(fields[1], SPICELife, now) {
+	if len(fields) != 6 || !fresh(fields[1], SPICELifetime, now) {
 		return SPICETarget{}, ErrTicket
 	}
 	signature, err := hex.DecodeString(fields[5])

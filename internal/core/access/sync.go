@@ -89,7 +89,7 @@ func isTrue(value string) bool {
 
 // syncRun is the state of one [Database.Sync].
 type syncRun struct {
-	*Book
+	*Database
 	dir     Directory
 	options SyncOptions
 	// existing has the IDs of the realm's users by [syncRun.key].
@@ -99,8 +99,8 @@ type syncRun struct {
 
 // Sync updates the users and groups of a realm from its directory, and returns a line for each change and for each
 // entry that it skips. The directory's group ops becomes ops-REALM. After an error, the database must be discarded.
-func (b *Book) Sync(d Directory, l Listing, o SyncOptions) ([]string, error) {
-	s := &syncRun{Book: b, dir: d, options: o, existing: map[string]string{}}
+func (b *Database) Sync(d Directory, l Listing, o SyncOptions) ([]string, error) {
+	s := &syncRun{Database: b, dir: d, options: o, existing: map[string]string{}}
 	for _, id := range slices.Sorted(maps.Keys(b.Users)) {
 		if name, realm, _ := SplitUser(id); realm == d.Realm {
 			s.existing[s.key(name)] = id

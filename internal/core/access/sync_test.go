@@ -20,7 +20,7 @@ group:local:bob@corp::
 acl:1:/:bob@corp,@old-corp,@local:PVEAuditor:
 `
 
-func TestWhatASyncChanges(t *testing.T) {
+func TestSyncChanges(t *testing.T) {
 	listing := access.Listing{
 		Users: []access.DirectoryUser{
 			{Name: "ada", Properties: map[string]string{"lastname": "New: a\nb", "email": "a:b", "expire": "x"}},
@@ -51,7 +51,7 @@ func TestWhatASyncChanges(t *testing.T) {
 		},
 	} {
 		key, value, _ := strings.Cut(options, "=")
-		b := testutil.Value(access.ReadBook(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
+		b := testutil.Value(access.ReadDatabase(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
 		o := testutil.Value(access.ParseSyncOptions(map[string]string{key: value}, nil))(t)
 		testutil.Value(b.Sync(access.Directory{Realm: "corp"}, listing, o))(t)
 		var got []string
@@ -66,8 +66,8 @@ func TestWhatASyncChanges(t *testing.T) {
 	}
 }
 
-func TestAGroupWithATwinLosesMembersButGainsNone(t *testing.T) {
-	b := testutil.Value(access.ReadBook(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
+func TestDuplicateGroupLosesMembersButGainsNone(t *testing.T) {
+	b := testutil.Value(access.ReadDatabase(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
 	testutil.Value(b.Sync(access.Directory{Realm: "corp"}, access.Listing{
 		Users:  []access.DirectoryUser{{Name: "ada"}, {Name: "bob"}, {Name: "eve"}},
 		Groups: []access.DirectoryGroup{{Name: "ops", Members: []string{"ada"}}, {Name: "ops", Members: []string{"eve"}}},
@@ -77,9 +77,9 @@ func TestAGroupWithATwinLosesMembersButGainsNone(t *testing.T) {
 	}
 }
 
-func TestARealmOfProxmoxVEOpensWithItsPassword(t *testing.T) {
+func TestProxmoxVERealmLoadsItsBindPassword(t *testing.T) {
 	const realm = "ldap: corp\n\tbase_dn dc=example\n\tserver1 ::1\n\tsecure\n\tuser_attr uid\n\tsync-defaults-options full=1\n"
-	b := testutil.Value(access.ReadBook(map[string][]byte{
+	b := testutil.Value(access.ReadDatabase(map[string][]byte{
 		access.RealmsFile: []byte(realm), access.BindPasswordFile("corp"): []byte(" hush \r\n"),
 	}))(t)
 	d := testutil.Value(testutil.Value(b.Realms.Realm("corp"))(t).Directory())(t)

@@ -15,7 +15,7 @@ const (
 
 // LoginThrottle slows down password guessing. It counts failures by a key of the caller's choice, such as an address.
 // The zero value is ready to use. It is not safe for concurrent use.
-type Brake struct {
+type LoginThrottle struct {
 	sources map[string]attempts
 }
 
@@ -25,7 +25,7 @@ type attempts struct {
 }
 
 // Wait returns how long source must wait before its next attempt.
-func (b *Brake) Wait(source string, now time.Time) time.Duration {
+func (b *LoginThrottle) Wait(source string, now time.Time) time.Duration {
 	t := b.sources[source]
 	if t.failures < freeAttempts || now.Sub(t.last) >= resetAfter {
 		return 0
@@ -35,7 +35,7 @@ func (b *Brake) Wait(source string, now time.Time) time.Duration {
 }
 
 // RecordFailure counts a failed login.
-func (b *Brake) Wrong(source string, now time.Time) {
+func (b *LoginThrottle) RecordFailure(source string, now time.Time) {
 	if b.sources == nil || len(b.sources) >= maxSources {
 		b.evict(now)
 	}
@@ -47,10 +47,10 @@ func (b *Brake) Wrong(source string, now time.Time) {
 }
 
 // Reset forgets a source's failures.
-func (b *Brake) Right(source string) { delete(b.sources, source) }
+func (b *LoginThrottle) Reset(source string) { delete(b.sources, source) }
 
 // evict keeps only the sources that must still wait, because forgetting those would let them continue guessing.
-func (b *Brake) evict(now time.Time) {
+func (b *LoginThrottle) evict(now time.Time) {
 	kept := map[string]attempts{}
 	for source, t := range b.sources {
 		if b.Wait(source, now) > 0 && len(kept) < maxSources-1 {

@@ -16,9 +16,9 @@ import (
 // The durations are those of Proxmox VE, which clients rely on.
 const (
 	// TicketLifetime is how long a ticket is valid.
-	TicketLife = 2 * time.Hour
+	TicketLifetime = 2 * time.Hour
 	// KeyLifetime is how long a key is used for signing.
-	KeyLife = 24 * time.Hour
+	KeyLifetime = 24 * time.Hour
 	// skew is the tolerated clock difference between nodes.
 	skew = 5 * time.Minute
 	// KeySize is the length of a key's secret in bytes, equal to the hash size.
@@ -62,7 +62,7 @@ func (k Keys) Print() []byte {
 
 // Due reports whether the keys need rotation.
 func (k Keys) Due(now time.Time) bool {
-	return len(k) == 0 || now.Sub(time.Unix(k[0].Created, 0)) >= KeyLife || now.Add(skew).Before(time.Unix(k[0].Created, 0))
+	return len(k) == 0 || now.Sub(time.Unix(k[0].Created, 0)) >= KeyLifetime || now.Add(skew).Before(time.Unix(k[0].Created, 0))
 }
 
 // Rotate returns the keys with a new one, whose secret is KeySize random bytes, and without those whose tickets have
@@ -71,7 +71,7 @@ func (k Keys) Rotate(now time.Time, secret []byte) Keys {
 	out := Keys{{Secret: secret, Created: now.Unix()}}
 	replaced := now // when the next newer key began to sign
 	for _, old := range k {
-		if now.Sub(replaced) < TicketLife+skew {
+		if now.Sub(replaced) < TicketLifetime+skew {
 			out = append(out, old)
 		}
 		replaced = time.Unix(old.Created, 0)
@@ -127,7 +127,7 @@ func (k Keys) verify(purpose, ticket string, password func(user string) string, 
 	signature, session, _ := strings.Cut(proof, ".")
 	s, err := DecodeSession(session)
 	if err != nil || !k.signedBy(purpose, text+"\x00"+session+"\x00"+password(s.User), signature) ||
-		!fresh(text[strings.LastIndexByte(text, ':')+1:], TicketLife, now) {
+		!fresh(text[strings.LastIndexByte(text, ':')+1:], TicketLifetime, now) {
 		return Session{}, ErrTicket
 	}
 	return s, nil
@@ -170,5 +170,5 @@ func (k Keys) CSRF(user string, now time.Time) string {
 // VerifyCSRF reports whether token belongs to user and is still valid.
 func (k Keys) VerifyCSRF(token, user string, now time.Time) bool {
 	at, signature, _ := strings.Cut(token, ":")
-	return k.signedBy(forCSRF, at+":"+user, signature) && fresh(at, TicketLife, now)
+	return k.signedBy(forCSRF, at+":"+user, signature) && fresh(at, TicketLifetime, now)
 }

@@ -25,7 +25,7 @@ func in(t *testing.T, zone, text string) time.Time {
 	return at
 }
 
-func TestAnEventComesWhenItsWordsSay(t *testing.T) {
+func TestNextOccurrence(t *testing.T) {
 	const now = "2026-12-17 18:37:29" // a Thursday
 	for _, tt := range []struct{ event, after, want string }{
 		{"*/15", now, "2026-12-17 18:45:00 UTC"},
@@ -65,7 +65,7 @@ func TestAnEventComesWhenItsWordsSay(t *testing.T) {
 	}
 }
 
-func TestAClockThatIsSetHidesNoEvent(t *testing.T) {
+func TestDaylightSavingChangeSkipsNoEvent(t *testing.T) {
 	for _, tt := range []struct {
 		event, after string
 		want         []string
@@ -93,7 +93,7 @@ func TestAClockThatIsSetHidesNoEvent(t *testing.T) {
 	}
 }
 
-func TestAnEventThatNeverComesHasNoTime(t *testing.T) {
+func TestImpossibleEventReturnsZeroTime(t *testing.T) {
 	for _, event := range []string{"2-30", "2015-10-21", "*-4,6-31"} {
 		for _, zone := range []string{"UTC", "Europe/Berlin"} {
 			e, err := calendar.Parse(event)
@@ -107,7 +107,7 @@ func TestAnEventThatNeverComesHasNoTime(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoEventIsRefused(t *testing.T) {
+func TestInvalidScheduleIsRejected(t *testing.T) {
 	for _, text := range []string{
 		"", " ", "never", "25:00", "12:60", "*/-1", "utc", "*/x", "18..8:00", "mon..xyz", "mon/2", "12:00 mon", "1-2-3-4", "13-1", "1:2:3:4", "every", "every 0s", "every 10", "12:00 13:00", "-", "..", "/", ":",
 	} {

@@ -26,7 +26,7 @@ func guest(t *testing.T, conf string) cloudinit.Guest {
 	return cloudinit.New(100, g, cloudinit.Node{NameServers: []string{"198.51.100.1"}, SearchDomain: "node.example.net"})
 }
 
-func TestTheDriveSaysWhatTheConfigurationAsks(t *testing.T) {
+func TestDriveMatchesConfiguration(t *testing.T) {
 	confs, err := filepath.Glob("testdata/*.conf")
 	if err != nil || len(confs) == 0 {
 		t.Fatalf("no configurations: %v", err)
@@ -51,7 +51,7 @@ func TestTheDriveSaysWhatTheConfigurationAsks(t *testing.T) {
 	}
 }
 
-func TestACustomTextTakesThePlaceOfTheMadeOne(t *testing.T) {
+func TestCustomFileReplacesGeneratedOne(t *testing.T) {
 	g := guest(t, "name: web\n")
 	_, files, err := g.Files(cloudinit.Custom{User: []byte("#cloud-config\nruncmd: [date]\n"), Vendor: []byte("#cloud-config\n")})
 	if err != nil {
@@ -72,7 +72,7 @@ func TestACustomTextTakesThePlaceOfTheMadeOne(t *testing.T) {
 	}
 }
 
-func TestWhoReadsTheTextsReadsNoPassword(t *testing.T) {
+func TestDumpHidesPassword(t *testing.T) {
 	for _, system := range []string{"win11", "l26"} {
 		g := guest(t, "ostype: "+system+"\ncitype: configdrive2\ncipassword: Secret-1\nsshkeys: ssh-ed25519%20AAAA%20joe\n")
 		_, files, err := g.Files(cloudinit.Custom{})
@@ -97,7 +97,7 @@ func TestWhoReadsTheTextsReadsNoPassword(t *testing.T) {
 	}
 }
 
-func TestTheResolverOfAPrivateNetworkLeavesTheInstanceID(t *testing.T) {
+func TestPrivateResolverDoesNotChangeInstanceID(t *testing.T) {
 	const conf = "net0: virtio=BC:24:11:00:00:01,bridge=net\nipconfig0: ip=10.50.0.7/24,gw=10.50.0.1\n"
 	for _, format := range []string{cloudinit.NoCloud, cloudinit.ConfigDrive} {
 		before := guest(t, conf+"citype: "+format+"\n")

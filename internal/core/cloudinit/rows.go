@@ -21,7 +21,7 @@ func IsKey(key string) bool {
 }
 
 // Settings returns the configuration values from which a drive is generated. The password is replaced by its digest.
-func Told(conf *pveconf.Guest) map[string]string {
+func Settings(conf *pveconf.Guest) map[string]string {
 	settings := map[string]string{}
 	for _, key := range conf.Keys() {
 		if !IsKey(key) {
@@ -50,7 +50,7 @@ type Row struct {
 // Rows compares a configuration with the Settings that a running guest started with. applied is nil for a stopped
 // guest, whose drive is regenerated at the start. Passwords are hidden.
 func Rows(conf *pveconf.Guest, applied map[string]string) []Row {
-	now := Told(conf)
+	now := Settings(conf)
 	if applied == nil {
 		applied = now
 	}

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/cpu"
 )
 
-func TestTheBaselineIsWhatEveryNodeHas(t *testing.T) {
+func TestBaselineIsIntersectionOfNodes(t *testing.T) {
 	v3 := append(cpu.Of("x86-64-v3"), "sha-ni", "pcid")
 	v4 := append(cpu.Of("x86-64-v4"), "pcid")
 	floor := cpu.Of(cpu.Floor)
@@ -32,7 +32,7 @@ func TestTheBaselineIsWhatEveryNodeHas(t *testing.T) {
 	}
 }
 
-func TestALevelHasWhatThoseBelowItHave(t *testing.T) {
+func TestLevelIncludesLowerLevels(t *testing.T) {
 	for _, name := range []string{"x86-64-v2", "x86-64-v2-AES", "x86-64-v3", "x86-64-v4"} {
 		if got := cpu.Level(append(cpu.Of(name), "sha-ni")); got != name {
 			t.Errorf("%s is taken for %q", name, got)

@@ -8,7 +8,7 @@ import (
 )
 
 // The expected hashes come from Debian 12's C library.
-func TestAHashIsWhatTheCLibraryMakes(t *testing.T) {
+func TestHashMatchesCLibrary(t *testing.T) {
 	for _, c := range []struct{ password, salt, want string }{
 		{"secret", "saltstring", "$6$saltstring$AIsRs/Ee56G/tC8MEHhvReZTfx8u3rXXMl6eYrjCG9ibix19DxoMBLogdTET5Ukw9Sf7eZTITsuk0Ry5qulYz."},
 		{"", "ab", "$6$ab$xnh5Qsr2NdbFw1PgdZie7nLON3gv.S.23iQDBqAzkdoXPtDnVSpludXkM5UWybQO3OI7hBj9wHg9Ow6sUWD60/"},
@@ -21,7 +21,7 @@ func TestAHashIsWhatTheCLibraryMakes(t *testing.T) {
 	}
 }
 
-func TestAHashIsToldFromAPassword(t *testing.T) {
+func TestIsHash(t *testing.T) {
 	for password, want := range map[string]bool{
 		"secret": false, "$6$": false, "$6$salt": false, "$y$j9T$salt$hash": false,
 		"$6$salt$hash": true, "$5$salt$hash": true, "$1$salt$hash": true, "$2y$10$hash": true, "$6$rounds=9000$salt$hash": true,
@@ -32,7 +32,7 @@ func TestAHashIsToldFromAPassword(t *testing.T) {
 	}
 }
 
-func TestASaltHasNoMoreCharactersThanCount(t *testing.T) {
+func TestSaltIsTruncated(t *testing.T) {
 	long := crypt.Salt([]byte(strings.Repeat("\xff", 40)))
 	if long != strings.Repeat("z", crypt.MaxSalt) {
 		t.Errorf("salt of 40 bytes: %q", long)

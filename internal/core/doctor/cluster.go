@@ -18,8 +18,8 @@ func (f *findings) cluster(c Cluster, checked []Node) {
 	for _, p := range c.Problems {
 		f.add("", p.Code, "%s", p.Text)
 	}
-	for _, u := range c.Unseen {
-		f.add("", NotLookedAt, "%s: %s", u.What, u.Why)
+	for _, u := range c.Unchecked {
+		f.add("", NotChecked, "%s: %s", u.What, u.Why)
 	}
 	f.votes(c)
 	for _, m := range c.Members {
@@ -63,11 +63,11 @@ func (f *findings) member(m Member, checked []Node) {
 	case m.Lost:
 		f.add(m.Name, NodeLost, "")
 	case i < 0 && (m.Online || m.Local):
-		f.add(m.Name, NodeSilent, "")
-	case i < 0 && m.Silence == 0:
+		f.add(m.Name, NodeUnresponsive, "")
+	case i < 0 && m.SinceSeen == 0:
 		f.add(m.Name, NodeOff, "")
 	case i < 0:
-		f.add(m.Name, NodeOff, "last seen %s ago", m.Silence.Round(time.Second))
+		f.add(m.Name, NodeOff, "last seen %s ago", m.SinceSeen.Round(time.Second))
 	case checked[i].Store != nil: // the node itself reports why it has no lease or no vote
 	case !m.Online && !m.Local:
 		f.add(m.Name, NodeNoLease, "")
@@ -86,11 +86,11 @@ func (f *findings) fencing(c Cluster) {
 		case "worthless":
 			f.add(m.Node, BMCFails, "%s: %s", m.Method, m.Reason)
 		case "untried":
-			f.add(m.Node, BMCUntried, "%s", m.Method)
+			f.add(m.Node, BMCUntested, "%s", m.Method)
 		}
 	}
 	for _, m := range c.Members {
-		if m.Unproven && len(c.Members) > 1 {
+		if m.NoFencing && len(c.Members) > 1 {
 			f.add(m.Name, FencingNone, "")
 		}
 	}
@@ -100,17 +100,17 @@ func (f *findings) fencing(c Cluster) {
 func (f *findings) tolerance(t Tolerance) {
 	switch {
 	case t.More || t.Nodes >= t.Wanted:
-	case len(t.Homeless) > 0:
-		f.add("", NoRoom, "without %s, no node can take %s", enumerate(t.Failed), enumerate(t.Homeless))
+	case len(t.Unplaceable) > 0:
+		f.add("", NoCapacity, "without %s, no node can take %s", enumerate(t.Failed), enumerate(t.Unplaceable))
 	default:
-		f.add("", NoRoom, "tolerated node failures: %d, but failures-to-tolerate is %d", t.Nodes, t.Wanted)
+		f.add("", NoCapacity, "tolerated node failures: %d, but failures-to-tolerate is %d", t.Nodes, t.Wanted)
 	}
 }
 
-func (f *findings) replicationJobs(all []Copy, now time.Time) {
+func (f *findings) replicationJobs(all []ReplicationJob, now time.Time) {
 	for _, c := range all {
-		if c.Needless {
-			f.add(c.From, CopiesNeedless, "job %s to %s", c.Job, c.To)
+		if c.Obsolete {
+			f.add(c.From, ReplicationObsolete, "job %s to %s", c.Job, c.To)
 			continue
 		}
 		why := c.Failed
@@ -124,7 +124,7 @@ func (f *findings) replicationJobs(all []Copy, now time.Time) {
 		if !c.Synced.IsZero() {
 			last = "last synced at " + formatTime(c.Synced)
 		}
-		f.add(c.From, CopiesLate, "job %s to %s: %s; %s", c.Job, c.To, why, last)
+		f.add(c.From, ReplicationLate, "job %s to %s: %s; %s", c.Job, c.To, why, last)
 	}
 }
 

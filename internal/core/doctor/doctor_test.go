@@ -19,7 +19,7 @@ func now() time.Time { return time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC) }
 func healthy() Facts {
 	f := Facts{Now: now(), Cluster: &Cluster{
 		Quorate: true, Votes: 3, Online: 3, Quorum: 2, Tolerance: &Tolerance{Nodes: 1, Wanted: 1},
-		Copies: []Copy{{Job: "100-0", From: "n1", To: "n2", Synced: now().Add(-time.Hour), Due: now().Add(-maxSyncDelay)}},
+		Jobs: []ReplicationJob{{Job: "100-0", From: "n1", To: "n2", Synced: now().Add(-time.Hour), Due: now().Add(-maxSyncDelay)}},
 	}}
 	names := []string{"n1", "n2", "n3"}
 	for _, name := range names {
@@ -44,16 +44,16 @@ func healthy() Facts {
 func machine(name string) Node {
 	address := "10.0.1." + name[1:]
 	return Node{
-		Name: name, Agent: true, Member: true, Clock: &Clock{Kept: true, By: "chrony", Says: "normal"},
-		Names: []Name{{Name: name, Leads: []string{"127.0.1.1"}, Known: []string{address}}},
+		Name: name, Agent: true, Member: true, Clock: &Clock{Synchronized: true, By: "chrony", Status: "normal"},
+		Names: []Name{{Name: name, Resolved: []string{"127.0.1.1"}, Known: []string{address}}},
 		Addresses: []Address{
 			{Network: Management, Address: address, Interface: "vmbr0", Subnet: "10.0.1.0/24", MTU: 1500, Up: true},
 			{Network: ClusterNetwork, Address: "10.0.2." + name[1:], Interface: "eth1", Subnet: "10.0.2.0/24", MTU: 9000, Up: true},
 		},
 		Disks:    []Disk{{Name: "/var/lib/sauh", Took: time.Millisecond, Total: 100 << 30, Available: 50 << 30}},
 		Storages: []Storage{{Name: "nas", Took: time.Millisecond, Total: 100 << 30, Available: 50 << 30}},
-		QEMU:     &QEMU{Version: "10.0.13", Accel: "kvm"}, Guard: &Guard{Answers: true, Grade: "hardware"}, KSM: &KSM{There: true},
-		Certificates: []Certificate{{Name: "node.pem", Ends: now().Add(agingCertificate)}},
+		QEMU:     &QEMU{Version: "10.0.13", Accel: "kvm"}, Guard: &Guard{Responds: true, Grade: "hardware"}, KSM: &KSM{Available: true},
+		Certificates: []Certificate{{Name: "node.pem", Expires: now().Add(agingCertificate)}},
 	}
 }
 
@@ -74,7 +74,7 @@ func configured(code Code) symptom {
 	report := func(c Code) func(*Facts) {
 		return func(f *Facts) {
 			for i := range f.Nodes {
-				f.Nodes[i].Settings = []Complaint{{Code: c, Text: "jobs.cfg: ignored"}}
+				f.Nodes[i].Settings = []Issue{{Code: c, Text: "jobs.cfg: ignored"}}
 			}
 		}
 	}
@@ -93,13 +93,13 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Alarms = []string{} }),
 		},
 		reported(NotificationsFail),
-		reported(ConfigUnreadable), reported(RuleIdle), reported(BeaconsOff), reported(BeaconsUnheard),
+		reported(ConfigUnreadable), reported(RuleIdle), reported(HeartbeatsOff), reported(HeartbeatsMissing),
 		reported(GuestsOrphaned),
 		nodeSymptom(HeartbeatLinkDown), nodeSymptom(HeartbeatRejected), nodeSymptom(MigrationNetwork),
 		configured(SettingIgnored), configured(BackupsIgnored), configured(BackupFails), configured(SSHKeyInvalid),
 		{
-			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
-			cluster(func(c *Cluster) { c.Unseen = []Unseen{} }),
+			NotChecked, cluster(func(c *Cluster) { c.Unchecked = []Unchecked{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
+			cluster(func(c *Cluster) { c.Unchecked = []Unchecked{} }),
 		},
 		{
 			NoQuorum, cluster(func(c *Cluster) { c.Quorate, c.Online = false, 1 }), "", "1 of 3 votes present, 2 required",
@@ -110,31 +110,31 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Votes, c.Online, c.Quorum = 1, 1, 1 }),
 		},
 		{
-			NoRoom, cluster(func(c *Cluster) {
-				c.Tolerance = &Tolerance{Wanted: 1, Failed: []string{"n1"}, Homeless: []string{"vm:100", "vm:101"}}
+			NoCapacity, cluster(func(c *Cluster) {
+				c.Tolerance = &Tolerance{Wanted: 1, Failed: []string{"n1"}, Unplaceable: []string{"vm:100", "vm:101"}}
 			}), "",
 			"without n1, no node can take vm:100 and vm:101",
 			cluster(func(c *Cluster) {
-				c.Tolerance = &Tolerance{Nodes: 1, Failed: []string{"n1", "n2"}, Homeless: []string{"vm:100"}}
+				c.Tolerance = &Tolerance{Nodes: 1, Failed: []string{"n1", "n2"}, Unplaceable: []string{"vm:100"}}
 			}),
 		},
 		{
-			NoRoom, cluster(func(c *Cluster) { c.Tolerance.Wanted = 2 }), "", "tolerated node failures: 1, but failures-to-tolerate is 2",
+			NoCapacity, cluster(func(c *Cluster) { c.Tolerance.Wanted = 2 }), "", "tolerated node failures: 1, but failures-to-tolerate is 2",
 			cluster(func(c *Cluster) { c.Tolerance.Wanted, c.Tolerance.More = 2, true }),
 		},
 		{
 			NodeOff, func(f *Facts) {
-				f.Cluster.Members[2].Online, f.Cluster.Members[2].Silence, f.Nodes = false, 1500*time.Millisecond, f.Nodes[:2]
+				f.Cluster.Members[2].Online, f.Cluster.Members[2].SinceSeen, f.Nodes = false, 1500*time.Millisecond, f.Nodes[:2]
 			}, "n3",
 			"last seen 2s ago", func(f *Facts) { f.Nodes = f.Nodes[:2] },
 		},
 		{
-			NodeSilent, func(f *Facts) { f.Nodes = f.Nodes[:2] }, "n3", "",
+			NodeUnresponsive, func(f *Facts) { f.Nodes = f.Nodes[:2] }, "n3", "",
 			func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes = false, f.Nodes[:2] },
 		},
 		{
 			NodeNoLease, cluster(func(c *Cluster) { c.Members[2].Online = false }), "n3", "",
-			func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes[2].Store = false, &Complaint{Code: StoreDamaged} },
+			func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes[2].Store = false, &Issue{Code: StoreDamaged} },
 		},
 		{
 			VoterLeaving, cluster(func(c *Cluster) { c.Departing = []string{"n4"} }), "n4", "",
@@ -163,21 +163,21 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Fencing[0].Grade = "untried" }),
 		},
 		{
-			BMCUntried, cluster(func(c *Cluster) { c.Fencing[0].Grade = "untried" }), "n1", "ipmi: n1",
+			BMCUntested, cluster(func(c *Cluster) { c.Fencing[0].Grade = "untried" }), "n1", "ipmi: n1",
 			cluster(func(c *Cluster) { c.Fencing[0].Grade = "unidentified" }),
 		},
 		{
-			FencingNone, cluster(func(c *Cluster) { c.Members[0].Unproven, c.Members[2].Unproven = true, true }), "n1 n3", "",
-			cluster(func(c *Cluster) { c.Members = c.Members[:1]; c.Members[0].Unproven = true }),
+			FencingNone, cluster(func(c *Cluster) { c.Members[0].NoFencing, c.Members[2].NoFencing = true, true }), "n1 n3", "",
+			cluster(func(c *Cluster) { c.Members = c.Members[:1]; c.Members[0].NoFencing = true }),
 		},
 		{
-			CopiesLate, cluster(func(c *Cluster) { c.Copies[0].Due = now().Add(-maxSyncDelay - time.Second) }), "n1",
+			ReplicationLate, cluster(func(c *Cluster) { c.Jobs[0].Due = now().Add(-maxSyncDelay - time.Second) }), "n1",
 			"job 100-0 to n2: the sync was due at 2026-03-01 11:49 UTC; last synced at 2026-03-01 11:00 UTC",
-			cluster(func(c *Cluster) { c.Copies[0].Due = time.Time{} }),
+			cluster(func(c *Cluster) { c.Jobs[0].Due = time.Time{} }),
 		},
 		{
-			CopiesLate, cluster(func(c *Cluster) { c.Copies[0].Failed, c.Copies[0].Synced = "n2 does not answer", time.Time{} }), "n1",
-			"job 100-0 to n2: n2 does not answer; never synced", cluster(func(c *Cluster) { c.Copies = nil }),
+			ReplicationLate, cluster(func(c *Cluster) { c.Jobs[0].Failed, c.Jobs[0].Synced = "n2 does not answer", time.Time{} }), "n1",
+			"job 100-0 to n2: n2 does not answer; never synced", cluster(func(c *Cluster) { c.Jobs = nil }),
 		},
 		{
 			ReplicaStale, cluster(func(c *Cluster) {
@@ -195,29 +195,29 @@ func clusterSymptoms() []symptom {
 		},
 		{
 			GuestAddressTwice, cluster(func(c *Cluster) {
-				c.Problems = []Complaint{{Code: GuestAddressTwice, Text: "guests 140, 141 use 10.0.0.7"}}
+				c.Problems = []Issue{{Code: GuestAddressTwice, Text: "guests 140, 141 use 10.0.0.7"}}
 			}), "", "guests 140, 141 use 10.0.0.7",
 			cluster(func(c *Cluster) { c.Problems = nil }),
 		},
 		{
-			CopiesNeedless, cluster(func(c *Cluster) { c.Copies[0].Needless, c.Copies[0].Failed = true, "there is nothing to replicate" }), "n1", "job 100-0 to n2",
-			cluster(func(c *Cluster) { c.Copies = nil }),
+			ReplicationObsolete, cluster(func(c *Cluster) { c.Jobs[0].Obsolete, c.Jobs[0].Failed = true, "there is nothing to replicate" }), "n1", "job 100-0 to n2",
+			cluster(func(c *Cluster) { c.Jobs = nil }),
 		},
 	}
 }
 
 // reported is a symptom that another component has found.
 func reported(c Code) symptom {
-	return symptom{c, func(f *Facts) { f.Cluster.Problems = []Complaint{{c, "line 3"}} }, "", "line 3", func(f *Facts) { f.Cluster.Problems = []Complaint{} }}
+	return symptom{c, func(f *Facts) { f.Cluster.Problems = []Issue{{c, "line 3"}} }, "", "line 3", func(f *Facts) { f.Cluster.Problems = []Issue{} }}
 }
 
 func nodeSymptom(code Code) symptom {
-	report := func(c Code) func(*Facts) { return first(func(n *Node) { n.Complaints = []Complaint{{c, "details"}} }) }
+	report := func(c Code) func(*Facts) { return first(func(n *Node) { n.Issues = []Issue{{c, "details"}} }) }
 	return symptom{code, report(code), "n1", "details", report("of-a-later-release")}
 }
 
 func storeSymptom(c Code) symptom {
-	return symptom{c, first(func(n *Node) { n.Store = &Complaint{c, "details"} }), "n1", "details", first(func(*Node) {})}
+	return symptom{c, first(func(n *Node) { n.Store = &Issue{c, "details"} }), "n1", "details", first(func(*Node) {})}
 }
 
 // crossNodeSymptoms are visible only across several nodes.
@@ -267,11 +267,11 @@ func machineSymptoms() []symptom {
 		{AgentStarting, first(func(n *Node) { n.Starting = true }), "n1", "", first(func(n *Node) { n.Agent, n.Starting = false, true })},
 		{NoCluster, first(func(n *Node) { n.Member = false }), "n1", "", first(func(n *Node) { n.Agent, n.Member = false, false })},
 		{
-			NotLookedAt, first(func(n *Node) { n.Unseen = []Unseen{{"the clock", "no answer"}} }), "n1", "the clock: no answer",
-			first(func(n *Node) { n.Unseen = []Unseen{} }),
+			NotChecked, first(func(n *Node) { n.Unchecked = []Unchecked{{"the clock", "no answer"}} }), "n1", "the clock: no answer",
+			first(func(n *Node) { n.Unchecked = []Unchecked{} }),
 		},
 		{
-			ClockFree, first(func(n *Node) { n.Clock.Kept, n.Clock.Says = false, "not synchronised" }), "n1", "chrony reports: not synchronised",
+			ClockUnsynchronized, first(func(n *Node) { n.Clock.Synchronized, n.Clock.Status = false, "not synchronised" }), "n1", "chrony reports: not synchronised",
 			first(func(n *Node) { n.Clock = nil }),
 		},
 		{
@@ -280,7 +280,7 @@ func machineSymptoms() []symptom {
 			}), "n1",
 			"n2 resolves to 127.0.1.1; the node has 10.0.1.2", first(func(n *Node) { n.Names = append(n.Names, Name{"n2", nil, []string{"10.0.1.2"}}) }),
 		},
-		{NamesSilent, first(func(n *Node) { n.NamesSilent = "no answer" }), "n1", "no answer", first(func(n *Node) { n.Names = nil })},
+		{DNSUnresponsive, first(func(n *Node) { n.DNSError = "no answer" }), "n1", "no answer", first(func(n *Node) { n.Names = nil })},
 		{
 			AddressMissing, address(func(a *Address) { *a = Address{Network: a.Network, Address: a.Address} }), "n1",
 			"10.0.2.1 (cluster network) is not assigned to any interface", address(func(a *Address) { a.Subnet = "" }),
@@ -296,16 +296,16 @@ func machineSymptoms() []symptom {
 		{DiskSlow, disk(func(d *Disk) { d.Took = 123456 * time.Microsecond }), "n1", "/var/lib/sauh: 120ms per block", disk(func(d *Disk) { d.Took = slowDisk })},
 		{CertificateBad, certificate(func(c *Certificate) { c.Bad = "not of this CA" }), "n1", "node.pem: not of this CA", certificate(func(*Certificate) {})},
 		{
-			CertificateAging, certificate(func(c *Certificate) { c.Ends = now().Add(24 * time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
-			certificate(func(c *Certificate) { c.Ends = now().Add(agingCertificate) }),
+			CertificateAging, certificate(func(c *Certificate) { c.Expires = now().Add(24 * time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
+			certificate(func(c *Certificate) { c.Expires = now().Add(agingCertificate) }),
 		},
 		{
-			OwnCertBad, certificate(func(c *Certificate) { c.Own, c.Ends = true, now() }), "n1", "node.pem: expired on 2026-03-01",
+			CustomCertBad, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now() }), "n1", "node.pem: expired on 2026-03-01",
 			certificate(func(c *Certificate) { c.Bad = "not of this CA" }),
 		},
 		{
-			OwnCertAging, certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(24*time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
-			certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(agingCustom) }),
+			CustomCertAging, certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(24*time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
+			certificate(func(c *Certificate) { c.Custom, c.Expires = true, now().Add(agingCustom) }),
 		},
 	}
 }
@@ -337,7 +337,7 @@ func guestSymptoms() []symptom {
 		},
 		{FirewallFailed, first(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", first(func(*Node) {})},
 		{NetworkFailed, first(func(n *Node) { n.Networks = []string{"no dnsmasq"} }), "n1", "no dnsmasq", first(func(*Node) {})},
-		{GuestsCutOff, first(func(n *Node) { n.CutOff = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
+		{GuestsCutOff, first(func(n *Node) { n.NoUplink = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
 		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},
 		{
 			QEMUDefect, first(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.2")) }), "n1",
@@ -365,11 +365,11 @@ func guestSymptoms() []symptom {
 			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
 		},
 		{
-			GuestIOHeld, first(func(n *Node) { n.DiskFaults = []Defect{{Complaint{GuestIOHeld, "mp0"}, []model.VMID{200}}} }),
+			GuestIOHeld, first(func(n *Node) { n.DiskFaults = []Defect{{Issue{GuestIOHeld, "mp0"}, []model.VMID{200}}} }),
 			"n1", "guest 200: mp0", first(func(*Node) {}),
 		},
 		{
-			GuestReadOnly, first(func(n *Node) { n.DiskFaults = []Defect{{Complaint{GuestReadOnly, "mp1"}, []model.VMID{200}}} }),
+			GuestReadOnly, first(func(n *Node) { n.DiskFaults = []Defect{{Issue{GuestReadOnly, "mp1"}, []model.VMID{200}}} }),
 			"n1", "guest 200: mp1", first(func(*Node) {}),
 		},
 		{
@@ -379,7 +379,7 @@ func guestSymptoms() []symptom {
 				"'sauh storage free tank:vm-100-lost-7-disk-0 --node n1' deletes it",
 			first(func(n *Node) { n.SetAside = nil }),
 		},
-		{KSMMissing, first(func(n *Node) { n.KSM.There = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
+		{KSMMissing, first(func(n *Node) { n.KSM.Available = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
 		{
 			ContainersFail, first(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1", "no LXC",
 			first(func(n *Node) { n.Containers = &Containers{Total: 1} }),
@@ -410,33 +410,33 @@ func find(all []Finding, c Code) *Finding {
 	return nil
 }
 
-func TestOfAHealthyClusterThereIsNothingToSay(t *testing.T) {
-	if got := Judge(healthy()); len(got) > 0 {
+func TestHealthyClusterHasNoFindings(t *testing.T) {
+	if got := Evaluate(healthy()); len(got) > 0 {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestEachProblemIsFoundWhereItIsAndNotWhereItIsNot(t *testing.T) {
+func TestEachProblemIsFoundOnlyWhenPresent(t *testing.T) {
 	for _, s := range symptoms() {
 		t.Run(string(s.code), func(t *testing.T) {
 			faulty, harmless := healthy(), healthy()
 			s.faulty(&faulty)
 			s.harmless(&harmless)
-			got := find(Judge(faulty), s.code)
+			got := find(Evaluate(faulty), s.code)
 			if got == nil {
-				t.Fatalf("problem not found; findings: %+v", Judge(faulty))
+				t.Fatalf("problem not found; findings: %+v", Evaluate(faulty))
 			}
 			if diff := cmp.Diff([]string{s.nodes, s.reason}, []string{strings.Join(got.Nodes, " "), got.Reason}); diff != "" {
 				t.Error(diff)
 			}
-			if got := find(Judge(harmless), s.code); got != nil {
+			if got := find(Evaluate(harmless), s.code); got != nil {
 				t.Errorf("found where it is not: %+v", got)
 			}
 		})
 	}
 }
 
-func TestEveryProblemOfTheTableHasASign(t *testing.T) {
+func TestEveryProblemHasSymptom(t *testing.T) {
 	seen := map[Code]bool{}
 	for _, p := range Problems() {
 		if seen[p.Code] {
@@ -446,28 +446,28 @@ func TestEveryProblemOfTheTableHasASign(t *testing.T) {
 		if !slices.ContainsFunc(symptoms(), func(s symptom) bool { return s.code == p.Code }) {
 			t.Errorf("no test shows %s", p.Code)
 		}
-		if p.Severity.rank() < 0 || !strings.HasSuffix(p.Says, ".") || !strings.HasSuffix(p.Do, ".") {
+		if p.Severity.rank() < 0 || !strings.HasSuffix(p.Summary, ".") || !strings.HasSuffix(p.Remedy, ".") {
 			t.Errorf("%s needs a severity, and sentences for what is wrong and what to do: %+v", p.Code, p)
 		}
 	}
 }
 
-func TestNodesWithTheSameTroubleShareAFindingAndTheWorstComesFirst(t *testing.T) {
+func TestFindingsAreMergedAndSortedBySeverity(t *testing.T) {
 	f := healthy()
 	for i := range f.Nodes {
 		f.Nodes[i].Guard.Grade = "none"
-		f.Nodes[i].KSM.There = false
+		f.Nodes[i].KSM.Available = false
 	}
 	f.Nodes[1].Guard = &Guard{}
 	var got []string
-	for _, x := range Judge(f) {
+	for _, x := range Evaluate(f) {
 		got = append(got, string(x.Severity)+" "+string(x.Code)+" "+strings.Join(x.Nodes, ","))
 	}
 	want := []string{"error guard-down n2", "warning watchdog-none n1,n3", "note ksm-missing n1,n2,n3"}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	if w := Worst(Judge(f)); w != Error {
+	if w := Worst(Evaluate(f)); w != Error {
 		t.Errorf("the worst is %s", w)
 	}
 	if w := Worst(nil); w != Note {
@@ -491,7 +491,7 @@ func TestARemedyFitsTheStateOfTheCluster(t *testing.T) {
 	} {
 		f := healthy()
 		c.change(&f)
-		if got := find(Judge(f), c.code); got == nil || !strings.Contains(got.Do, c.want) || strings.Contains(got.Do, c.not) {
+		if got := find(Evaluate(f), c.code); got == nil || !strings.Contains(got.Remedy, c.want) || strings.Contains(got.Remedy, c.not) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -37,11 +37,11 @@ const (
 )
 
 // Evaluate returns the findings, the most severe first. It returns nil if there are none, not even notes.
-func Judge(f Facts) []Finding {
+func Evaluate(f Facts) []Finding {
 	var out findings
 	if f.Cluster != nil {
 		out.cluster(*f.Cluster, f.Nodes)
-		out.replicationJobs(f.Cluster.Copies, f.Now)
+		out.replicationJobs(f.Cluster.Jobs, f.Now)
 		out.replicas(f.Cluster.Replicas)
 	}
 	out.clocks(f.Nodes)
@@ -63,10 +63,10 @@ func Judge(f Facts) []Finding {
 
 // downgradeForLab turns the warnings about what a lab's nodes cannot have into notes.
 func (f findings) downgradeForLab() {
-	usual := []Code{ClockFree, NamesSilent, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}
+	usual := []Code{ClockUnsynchronized, DNSUnresponsive, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}
 	for i := range f {
 		if slices.Contains(usual, f[i].Code) {
-			f[i].Severity, f[i].Do = Note, "This is usual in a lab, and needs no action there."
+			f[i].Severity, f[i].Remedy = Note, "This is usual in a lab, and needs no action there."
 		}
 	}
 }
@@ -96,16 +96,16 @@ func (f *findings) node(n Node) {
 			f.add("", c.Code, "%s", c.Text)
 		}
 	}
-	for _, c := range n.Complaints {
+	for _, c := range n.Issues {
 		if c.Code.known() {
 			f.add(n.Name, c.Code, "%s", c.Text)
 		}
 	}
-	for _, u := range n.Unseen {
-		f.add(n.Name, NotLookedAt, "%s: %s", u.What, u.Why)
+	for _, u := range n.Unchecked {
+		f.add(n.Name, NotChecked, "%s: %s", u.What, u.Why)
 	}
-	if n.Clock != nil && !n.Clock.Kept {
-		f.add(n.Name, ClockFree, "%s reports: %s", n.Clock.By, n.Clock.Says)
+	if n.Clock != nil && !n.Clock.Synchronized {
+		f.add(n.Name, ClockUnsynchronized, "%s reports: %s", n.Clock.By, n.Clock.Status)
 	}
 	for _, name := range n.Names {
 		if wrong := foreignAddresses(n.Name, name); len(wrong) > 0 {
@@ -113,15 +113,15 @@ func (f *findings) node(n Node) {
 				name.Name, enumerate(wrong), enumerate(name.Known))
 		}
 	}
-	if n.NamesSilent != "" {
-		f.add(n.Name, NamesSilent, "%s", n.NamesSilent)
+	if n.DNSError != "" {
+		f.add(n.Name, DNSUnresponsive, "%s", n.DNSError)
 	}
 }
 
 // foreignAddresses returns the addresses that a name resolves to on a node, but that the named node does not have. A
 // machine's own name may resolve to a loopback address: Debian's installer writes 127.0.1.1.
 func foreignAddresses(node string, n Name) []string {
-	return slices.DeleteFunc(slices.Clone(n.Leads), func(s string) bool {
+	return slices.DeleteFunc(slices.Clone(n.Resolved), func(s string) bool {
 		a, err := netip.ParseAddr(s)
 		return slices.Contains(n.Known, s) || err == nil && a.IsLoopback() && n.Name == node
 	})
@@ -148,8 +148,8 @@ func (f *findings) network(n Node) {
 			}
 		}
 	}
-	if n.CutOff != "" {
-		f.add(n.Name, GuestsCutOff, "%s", n.CutOff)
+	if n.NoUplink != "" {
+		f.add(n.Name, GuestsCutOff, "%s", n.NoUplink)
 	}
 	for _, rival := range n.Rivals {
 		f.add(n.Name, OtherGeneration, "node %s", rival)
@@ -232,7 +232,7 @@ func (f *findings) guests(n Node) {
 			f.add(n.Name, VhostRegions, "max_mem_regions is %d", v.Regions)
 		}
 	}
-	if n.KSM != nil && !n.KSM.There {
+	if n.KSM != nil && !n.KSM.Available {
 		f.add(n.Name, KSMMissing, "")
 	}
 	switch c := n.Containers; {
@@ -257,7 +257,7 @@ func (f *findings) guests(n Node) {
 
 func (f *findings) guard(node string, g Guard) {
 	switch {
-	case !g.Answers:
+	case !g.Responds:
 		f.add(node, GuardDown, "")
 	case g.Grade == "none":
 		f.add(node, WatchdogNone, "")
@@ -272,13 +272,13 @@ func (f *findings) guard(node string, g Guard) {
 func (f *findings) certificates(n Node, now time.Time) {
 	for _, c := range n.Certificates {
 		bad, aging, enough := CertificateBad, CertificateAging, agingCertificate
-		if c.Own {
-			bad, aging, enough = OwnCertBad, OwnCertAging, agingCustom
+		if c.Custom {
+			bad, aging, enough = CustomCertBad, CustomCertAging, agingCustom
 		}
-		switch left, day := c.Ends.Sub(now), c.Ends.UTC().Format("2006-01-02"); {
+		switch left, day := c.Expires.Sub(now), c.Expires.UTC().Format("2006-01-02"); {
 		case c.Bad != "":
 			f.add(n.Name, bad, "%s: %s", c.Name, c.Bad)
-		case c.Own && left <= 0:
+		case c.Custom && left <= 0:
 			f.add(n.Name, bad, "%s: expired on %s", c.Name, day)
 		case left < enough:
 			f.add(n.Name, aging, "%s: expires on %s", c.Name, day)

@@ -25,15 +25,15 @@ type Cluster struct {
 	// Alarms are about guests that run twice.
 	Alarms []string
 	// Problems are the problems that HA reports, and Unchecked the checks that could not run.
-	Problems []Complaint
-	Unseen   []Unseen
+	Problems  []Issue
+	Unchecked []Unchecked
 	// Fencing lists the fence methods, which confirm that a node is down before its lease expires.
 	Fencing []Fencing
 	// Verdicts are those on the HA resources that are down or unprotected.
 	Verdicts []Verdict
 	// Tolerance is nil if it is not known.
 	Tolerance *Tolerance
-	Copies    []Copy
+	Jobs      []ReplicationJob
 	Replicas  []Replica
 }
 
@@ -44,11 +44,11 @@ type Tolerance struct {
 	// More is set if the tolerance may exceed Nodes, because larger failures were not evaluated.
 	More bool
 	// Unplaceable are the HA-managed guests that no node could take if the nodes in Failed were lost.
-	Failed, Homeless []string
+	Failed, Unplaceable []string
 }
 
 // ReplicationJob is a scheduled replication job that should be running, or is obsolete.
-type Copy struct {
+type ReplicationJob struct {
 	Job, From, To string
 	// Synced is the time of the replicas' sync point, or zero if there are no replicas.
 	Synced time.Time
@@ -57,7 +57,7 @@ type Copy struct {
 	Due    time.Time
 	Failed string // why the last sync failed, or ""
 	// Obsolete is set if the job has nothing left to replicate.
-	Needless bool
+	Obsolete bool
 }
 
 // Replica is a synchronous replication job whose replica is not in sync.
@@ -78,9 +78,9 @@ type Member struct {
 	// AwaitsVote is set if the node should have a vote but has none yet.
 	AwaitsVote bool
 	// SinceSeen is the time since the node was last seen, or 0 if unknown.
-	Silence       time.Duration
+	SinceSeen     time.Duration
 	Quarantine    string // why it accepts no guests, or ""
-	Unproven      bool   // no fence method is configured for it
+	NoFencing     bool   // no fence method is configured for it
 	Version, QEMU string // "" if the node has not reported them
 }
 
@@ -105,18 +105,18 @@ type Node struct {
 	// Former describes how the node lost its membership, if it did not leave on request.
 	Former string `json:"former,omitempty"`
 	// Unchecked lists the checks that could not run.
-	Unseen []Unseen `json:"unseen,omitempty"`
+	Unchecked []Unchecked `json:"unseen,omitempty"`
 
 	Clock        *Clock        `json:"clock,omitempty"`
 	Offsets      []Offset      `json:"offsets,omitempty"`
 	Names        []Name        `json:"names,omitempty"`
-	NamesSilent  string        `json:"names_silent,omitempty"` // why no name server responded
+	DNSError     string        `json:"names_silent,omitempty"` // why no name server responded
 	Addresses    []Address     `json:"addresses,omitempty"`
 	Paths        []Path        `json:"paths,omitempty"`
 	Disks        []Disk        `json:"disks,omitempty"`
 	Storages     []Storage     `json:"storages,omitempty"`
 	Ceph         *Ceph         `json:"ceph,omitempty"`           // nil unless Sauh manages a Ceph cluster
-	CutOff       string        `json:"guests_cut_off,omitempty"` // the guest network that has no uplink, and why
+	NoUplink     string        `json:"guests_cut_off,omitempty"` // the guest network that has no uplink, and why
 	Firewall     string        `json:"firewall,omitempty"`       // why the node's own rules are not in effect
 	Networks     []string      `json:"networks,omitempty"`       // why guest networks do not work on the node
 	QEMU         *QEMU         `json:"qemu,omitempty"`
@@ -124,7 +124,7 @@ type Node struct {
 	KSM          *KSM          `json:"ksm,omitempty"`
 	Certificates []Certificate `json:"certificates,omitempty"`
 	// Store is what is wrong with the node's copy of the configuration store, or nil.
-	Store *Complaint `json:"store,omitempty"`
+	Store *Issue `json:"store,omitempty"`
 	// Rivals are the nodes that respond as members of another generation of the cluster.
 	Rivals []string `json:"rivals,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
@@ -138,9 +138,9 @@ type Node struct {
 	// SetAside are the disks that the node has kept after failovers.
 	SetAside []Volume `json:"set_aside,omitempty"`
 	// Settings are problems in agent.json, the cluster's files and the configurations of the node's guests.
-	Settings []Complaint `json:"settings,omitempty"`
+	Settings []Issue `json:"settings,omitempty"`
 	// Issues are further problems that the node has found in itself.
-	Complaints []Complaint `json:"complaints,omitempty"`
+	Issues []Issue `json:"complaints,omitempty"`
 }
 
 // Volume is a volume on a node's storage.
@@ -161,17 +161,17 @@ type Containers struct {
 }
 
 // Unchecked is a check that could not run, with the reason.
-type Unseen struct {
+type Unchecked struct {
 	What string `json:"what"`
 	Why  string `json:"why"`
 }
 
 // Clock is the state of a node's time synchronization.
 type Clock struct {
-	Kept bool   `json:"kept"`
-	By   string `json:"by"` // who reported it: "chrony" or "the kernel"
+	Synchronized bool   `json:"kept"`
+	By           string `json:"by"` // who reported it: "chrony" or "the kernel"
 	// Status is the reported state, as a sentence fragment.
-	Says string `json:"says,omitempty"`
+	Status string `json:"says,omitempty"`
 }
 
 // Offset is how far another node's clock is ahead of this node's, with an error of at most Within.
@@ -185,8 +185,8 @@ type Offset struct {
 type Name struct {
 	Name string `json:"name"`
 	// Resolved are the addresses that the name resolves to, if any. Known are the node's actual addresses.
-	Leads []string `json:"leads,omitempty"`
-	Known []string `json:"known"`
+	Resolved []string `json:"leads,omitempty"`
+	Known    []string `json:"known"`
 }
 
 // The two networks of a node.
@@ -275,13 +275,13 @@ type Vhost struct {
 
 // KSM is the state of kernel samepage merging.
 type KSM struct {
-	There bool `json:"there"`
+	Available bool `json:"there"`
 }
 
 // Guard is the fencing guard of the node.
 type Guard struct {
-	Answers bool   `json:"answers"`
-	Grade   string `json:"grade,omitempty"` // of its watchdog: hardware, software or none
+	Responds bool   `json:"answers"`
+	Grade    string `json:"grade,omitempty"` // of its watchdog: hardware, software or none
 	// Weak lists the protections that it lacks.
 	Weak []string `json:"weak,omitempty"`
 	// CannotBlock is the reason why it cannot block a guest's connections, or "".
@@ -290,10 +290,10 @@ type Guard struct {
 
 // Certificate is the node's certificate, or that of the CA which signed it.
 type Certificate struct {
-	Name string    `json:"name"`
-	Ends time.Time `json:"ends,omitzero"`
+	Name    string    `json:"name"`
+	Expires time.Time `json:"ends,omitzero"`
 	// Bad is the reason why others reject it, or "".
 	Bad string `json:"bad,omitempty"`
 	// Custom is set for a certificate that was installed for browsers, which request it by its domain name.
-	Own bool `json:"own,omitempty"`
+	Custom bool `json:"own,omitempty"`
 }

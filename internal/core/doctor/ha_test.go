@@ -23,7 +23,7 @@ func haSymptoms() []symptom {
 
 func TestUnprotectedGuestsAreGroupedByCauseAndReportedOnce(t *testing.T) {
 	f := healthy()
-	f.Cluster.Tolerance = &Tolerance{Failed: []string{"n1"}, Homeless: []string{"vm:100"}}
+	f.Cluster.Tolerance = &Tolerance{Failed: []string{"n1"}, Unplaceable: []string{"vm:100"}}
 	for id := range model.VMID(1000) {
 		v := Verdict{SID: (100 + id).SID(), Reason: "no quorum"}
 		if id < 30 {
@@ -31,7 +31,7 @@ func TestUnprotectedGuestsAreGroupedByCauseAndReportedOnce(t *testing.T) {
 		}
 		f.Cluster.Verdicts = append(f.Cluster.Verdicts, v)
 	}
-	got := Judge(f)
+	got := Evaluate(f)
 	if len(got) != listedCauses+1 || Worst(got) != Warning {
 		t.Fatalf("%d findings, the worst is a %s", len(got), Worst(got))
 	}

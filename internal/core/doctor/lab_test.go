@@ -5,18 +5,18 @@ import (
 	"testing"
 )
 
-func TestALabExcusesOnlyWhatItAlwaysLacks(t *testing.T) {
+func TestLabDowngradesOnlyItsUsualWarnings(t *testing.T) {
 	f := healthy()
-	f.Nodes[0].NamesSilent, f.Nodes[0].Firewall = "no route", "nft failed"
+	f.Nodes[0].DNSError, f.Nodes[0].Firewall = "no route", "nft failed"
 	for _, lab := range []bool{false, true} {
 		for i := range f.Nodes {
 			f.Nodes[i].Lab = lab
 		}
-		got := Judge(f)
+		got := Evaluate(f)
 		if len(got) != 2 || got[0].Code != FirewallFailed || got[0].Severity != Error {
 			t.Fatalf("lab=%v: the findings are %+v", lab, got)
 		}
-		if names := got[1]; (names.Severity == Note) != lab || strings.Contains(names.Do, "usual in a lab") != lab {
+		if names := got[1]; (names.Severity == Note) != lab || strings.Contains(names.Remedy, "usual in a lab") != lab {
 			t.Errorf("lab=%v: the finding is %+v", lab, names)
 		}
 	}

@@ -23,98 +23,98 @@ type Code string
 
 // The problem codes; [Problems] describes them.
 const (
-	AgentDown         Code = "agent-down"
-	AgentStarting     Code = "agent-starting"
-	NoCluster         Code = "no-cluster"
-	NotLookedAt       Code = "not-looked-at"
-	NodeOff           Code = "node-off"
-	NodeNoLease       Code = "node-no-lease"
-	VoterLeaving      Code = "voter-leaving"
-	StoreSyncing      Code = "store-syncing"
-	NodeLost          Code = "node-lost"
-	GuestsOrphaned    Code = "guests-orphaned"
-	OtherGeneration   Code = "other-generation"
-	NodeSilent        Code = "node-silent"
-	NodeQuarantined   Code = "node-quarantined"
-	NoQuorum          Code = "no-quorum"
-	VotesTight        Code = "votes-tight"
-	GuestTwice        Code = "guest-twice"
-	GuestAddressTwice Code = "guest-address-twice"
-	ConfigUnreadable  Code = "config-unreadable"
-	SettingIgnored    Code = "setting-ignored"
-	BackupsIgnored    Code = "backups-ignored"
-	BackupFails       Code = "backup-fails"
-	SSHKeyInvalid     Code = "ssh-key-invalid"
-	RuleIdle          Code = "rule-idle"
-	BeaconsOff        Code = "beacons-off"
-	BeaconsUnheard    Code = "beacons-unheard"
-	HeartbeatLinkDown Code = "heartbeat-link-down"
-	HeartbeatRejected Code = "heartbeat-rejected"
-	MigrationNetwork  Code = "migration-network"
-	VersionsDiffer    Code = "versions-differ"
-	ClockFree         Code = "clock-free"
-	ClocksApart       Code = "clocks-apart"
-	NameWrong         Code = "name-wrong"
-	NamesSilent       Code = "names-silent"
-	AddressMissing    Code = "address-missing"
-	AddressTwice      Code = "address-twice"
-	LinkDown          Code = "link-down"
-	OneNetwork        Code = "one-network"
-	PathDown          Code = "path-down"
-	PathMTU           Code = "path-mtu"
-	PathSlow          Code = "path-slow"
-	DiskFails         Code = "disk-fails"
-	DiskSlow          Code = "disk-slow"
-	DiskFull          Code = "disk-full"
-	DiskFilling       Code = "disk-filling"
-	StoreDamaged      Code = "store-damaged"
-	StoreNoSpace      Code = "store-no-space"
-	StoreFull         Code = "store-full"
-	StorageLost       Code = "storage-lost"
-	GuestsCutOff      Code = "guests-cut-off"
-	FirewallFailed    Code = "firewall-failed"
-	NetworkFailed     Code = "network-failed"
-	QEMUMissing       Code = "qemu-missing"
-	QEMUOld           Code = "qemu-old"
-	QEMUDefect        Code = "qemu-defect"
-	QEMUWorkaround    Code = "qemu-workaround"
-	QEMUsDiffer       Code = "qemus-differ"
-	KVMMissing        Code = "kvm-missing"
-	KVMUndecided      Code = "kvm-undecided"
-	VhostMissing      Code = "vhost-missing"
-	VhostRegions      Code = "vhost-regions"
-	KSMMissing        Code = "ksm-missing"
-	LVMUnfiltered     Code = "lvm-unfiltered"
-	ContainersFail    Code = "containers-fail"
-	LXCMissing        Code = "lxc-missing"
-	AppArmorMissing   Code = "apparmor-missing"
-	GuardDown         Code = "guard-down"
-	GuardWeak         Code = "guard-weak"
-	GuardResets       Code = "guard-resets"
-	WatchdogNone      Code = "watchdog-none"
-	WatchdogSoft      Code = "watchdog-soft"
-	BMCFails          Code = "bmc-fails"
-	BMCUntried        Code = "bmc-untried"
-	FencingNone       Code = "fencing-none"
-	NoRoom            Code = "no-room"
-	HAGuestDown       Code = "ha-guest-down"
-	HAUnprotected     Code = "ha-unprotected"
-	VolumeLeft        Code = "volume-left-behind"
-	CopiesLate        Code = "copies-late"
-	CopiesNeedless    Code = "copies-needless"
-	ReplicaStale      Code = "replica-stale"
-	ReplicaPaused     Code = "replica-paused"
-	GuestIOHeld       Code = "guest-io-held"
-	GuestReadOnly     Code = "guest-read-only"
-	DiskSetAside      Code = "disk-set-aside"
-	CertificateBad    Code = "certificate-bad"
-	CertificateAging  Code = "certificate-aging"
-	OwnCertBad        Code = "own-certificate-bad"
-	OwnCertAging      Code = "own-certificate-aging"
-	CephFails         Code = "ceph-fails"
-	CephWarns         Code = "ceph-warns"
-	CephFilling       Code = "ceph-filling"
-	NotificationsFail Code = "notifications-fail"
+	AgentDown           Code = "agent-down"
+	AgentStarting       Code = "agent-starting"
+	NoCluster           Code = "no-cluster"
+	NotChecked          Code = "not-looked-at"
+	NodeOff             Code = "node-off"
+	NodeNoLease         Code = "node-no-lease"
+	VoterLeaving        Code = "voter-leaving"
+	StoreSyncing        Code = "store-syncing"
+	NodeLost            Code = "node-lost"
+	GuestsOrphaned      Code = "guests-orphaned"
+	OtherGeneration     Code = "other-generation"
+	NodeUnresponsive    Code = "node-silent"
+	NodeQuarantined     Code = "node-quarantined"
+	NoQuorum            Code = "no-quorum"
+	VotesTight          Code = "votes-tight"
+	GuestTwice          Code = "guest-twice"
+	GuestAddressTwice   Code = "guest-address-twice"
+	ConfigUnreadable    Code = "config-unreadable"
+	SettingIgnored      Code = "setting-ignored"
+	BackupsIgnored      Code = "backups-ignored"
+	BackupFails         Code = "backup-fails"
+	SSHKeyInvalid       Code = "ssh-key-invalid"
+	RuleIdle            Code = "rule-idle"
+	HeartbeatsOff       Code = "beacons-off"
+	HeartbeatsMissing   Code = "beacons-unheard"
+	HeartbeatLinkDown   Code = "heartbeat-link-down"
+	HeartbeatRejected   Code = "heartbeat-rejected"
+	MigrationNetwork    Code = "migration-network"
+	VersionsDiffer      Code = "versions-differ"
+	ClockUnsynchronized Code = "clock-free"
+	ClocksApart         Code = "clocks-apart"
+	NameWrong           Code = "name-wrong"
+	DNSUnresponsive     Code = "names-silent"
+	AddressMissing      Code = "address-missing"
+	AddressTwice        Code = "address-twice"
+	LinkDown            Code = "link-down"
+	OneNetwork          Code = "one-network"
+	PathDown            Code = "path-down"
+	PathMTU             Code = "path-mtu"
+	PathSlow            Code = "path-slow"
+	DiskFails           Code = "disk-fails"
+	DiskSlow            Code = "disk-slow"
+	DiskFull            Code = "disk-full"
+	DiskFilling         Code = "disk-filling"
+	StoreDamaged        Code = "store-damaged"
+	StoreNoSpace        Code = "store-no-space"
+	StoreFull           Code = "store-full"
+	StorageLost         Code = "storage-lost"
+	GuestsCutOff        Code = "guests-cut-off"
+	FirewallFailed      Code = "firewall-failed"
+	NetworkFailed       Code = "network-failed"
+	QEMUMissing         Code = "qemu-missing"
+	QEMUOld             Code = "qemu-old"
+	QEMUDefect          Code = "qemu-defect"
+	QEMUWorkaround      Code = "qemu-workaround"
+	QEMUsDiffer         Code = "qemus-differ"
+	KVMMissing          Code = "kvm-missing"
+	KVMUndecided        Code = "kvm-undecided"
+	VhostMissing        Code = "vhost-missing"
+	VhostRegions        Code = "vhost-regions"
+	KSMMissing          Code = "ksm-missing"
+	LVMUnfiltered       Code = "lvm-unfiltered"
+	ContainersFail      Code = "containers-fail"
+	LXCMissing          Code = "lxc-missing"
+	AppArmorMissing     Code = "apparmor-missing"
+	GuardDown           Code = "guard-down"
+	GuardWeak           Code = "guard-weak"
+	GuardResets         Code = "guard-resets"
+	WatchdogNone        Code = "watchdog-none"
+	WatchdogSoft        Code = "watchdog-soft"
+	BMCFails            Code = "bmc-fails"
+	BMCUntested         Code = "bmc-untried"
+	FencingNone         Code = "fencing-none"
+	NoCapacity          Code = "no-room"
+	HAGuestDown         Code = "ha-guest-down"
+	HAUnprotected       Code = "ha-unprotected"
+	VolumeLeft          Code = "volume-left-behind"
+	ReplicationLate     Code = "copies-late"
+	ReplicationObsolete Code = "copies-needless"
+	ReplicaStale        Code = "replica-stale"
+	ReplicaPaused       Code = "replica-paused"
+	GuestIOHeld         Code = "guest-io-held"
+	GuestReadOnly       Code = "guest-read-only"
+	DiskSetAside        Code = "disk-set-aside"
+	CertificateBad      Code = "certificate-bad"
+	CertificateAging    Code = "certificate-aging"
+	CustomCertBad       Code = "own-certificate-bad"
+	CustomCertAging     Code = "own-certificate-aging"
+	CephFails           Code = "ceph-fails"
+	CephWarns           Code = "ceph-warns"
+	CephFilling         Code = "ceph-filling"
+	NotificationsFail   Code = "notifications-fail"
 )
 
 // known reports whether this release knows the code. A newer node may report others.
@@ -123,7 +123,7 @@ func (c Code) known() bool {
 }
 
 // Issue is a problem that another component has found.
-type Complaint struct {
+type Issue struct {
 	Code Code   `json:"code"`
 	Text string `json:"text"` // the observation, as a sentence
 }
@@ -132,8 +132,8 @@ type Complaint struct {
 type Problem struct {
 	Code     Code
 	Severity Severity
-	Says     string // what is wrong, as a sentence
-	Do       string // how to fix it
+	Summary  string // what is wrong, as a sentence
+	Remedy   string // how to fix it
 }
 
 // Problems returns all problems, in the order in which findings of one severity are shown.
@@ -203,7 +203,7 @@ func Problems() []Problem {
 				"Otherwise, run 'sauh doctor' on that node and check the firewalls between the nodes.",
 		},
 		{
-			NodeSilent, Error,
+			NodeUnresponsive, Error,
 			"A node is online, but its agent does not respond.",
 			"On that node, check 'journalctl -u sauh-agent' and run 'sauh doctor'.",
 		},
@@ -317,7 +317,7 @@ func Problems() []Problem {
 				"If it is correct, run 'sauh node certificate renew' on the node.",
 		},
 		{
-			OwnCertBad, Error,
+			CustomCertBad, Error,
 			"The custom certificate for a node's domain name is invalid: browsers show a warning.",
 			"Order a new certificate with 'sauh node certificate order NODE --force', or install one with " +
 				"'sauh node certificate set'. " +
@@ -330,7 +330,7 @@ func Problems() []Problem {
 				"Fix the target or its settings, then run 'sauh notification target test NAME'.",
 		},
 		{
-			NotLookedAt, Warning,
+			NotChecked, Warning,
 			"A check could not be completed, so its result is unknown.",
 			"Run 'sauh doctor' again. If the problem persists, check the item manually.",
 		},
@@ -368,7 +368,7 @@ func Problems() []Problem {
 			"Fix the reported cause, then run 'sauh ha check'.",
 		},
 		{
-			NoRoom, Warning,
+			NoCapacity, Warning,
 			"The cluster cannot tolerate the required number of node failures: some guests could not be recovered.",
 			"Add memory or nodes, or relax a rule; 'sauh ha what-if NODE' shows where each guest would be recovered.",
 		},
@@ -413,12 +413,12 @@ func Problems() []Problem {
 			"Fix it with 'sauh ha rules set', or delete it with 'sauh ha rules remove'.",
 		},
 		{
-			BeaconsOff, Warning,
+			HeartbeatsOff, Warning,
 			"A node is not sending or receiving heartbeats: it cannot detect a guest running on two nodes.",
 			"Fix the reported cause; the agent retries automatically.",
 		},
 		{
-			BeaconsUnheard, Warning,
+			HeartbeatsMissing, Warning,
 			"A node receives no heartbeats from another node: " +
 				"if that node fails, there is no proof of the failure, and recovery waits for its lease to expire.",
 			"Allow the port in the firewalls and switches of both networks.",
@@ -446,7 +446,7 @@ func Problems() []Problem {
 			"Give chrony the same servers on every node with 'sauh init --ntp SERVER', then check 'chronyc tracking'.",
 		},
 		{
-			ClockFree, Warning,
+			ClockUnsynchronized, Warning,
 			"A node's clock is not synchronized.",
 			"Give chrony a reachable server with 'sauh init --ntp SERVER', then check 'chronyc sources'.",
 		},
@@ -457,7 +457,7 @@ func Problems() []Problem {
 				"Sauh itself uses only addresses, but users, SSH and Ceph rely on names.",
 		},
 		{
-			NamesSilent, Warning,
+			DNSUnresponsive, Warning,
 			"The DNS servers do not respond.",
 			"Check /etc/resolv.conf. Downloads to a storage require name resolution.",
 		},
@@ -575,7 +575,7 @@ func Problems() []Problem {
 				"The job then resyncs by itself; 'sauh replication run JOB' waits for that.",
 		},
 		{
-			CopiesLate, Warning,
+			ReplicationLate, Warning,
 			"A guest's replicas are out of date: if its node fails, all writes since the last sync are lost.",
 			"Fix the reported cause, then run 'sauh replication run JOB'.",
 		},
@@ -596,7 +596,7 @@ func Problems() []Problem {
 			"Its automatic renewal has failed. Run 'sauh node certificate renew NODE', which reports why.",
 		},
 		{
-			OwnCertAging, Warning,
+			CustomCertAging, Warning,
 			"The custom certificate for a node's domain name expires in a few days.",
 			"Obtain a new certificate and install it with 'sauh node certificate set'.",
 		},
@@ -606,7 +606,7 @@ func Problems() []Problem {
 			"Create one with 'sauh cluster create NAME', or join one with 'sauh cluster join KEY'.",
 		},
 		{
-			CopiesNeedless, Note,
+			ReplicationObsolete, Note,
 			"A replication job has nothing left to replicate: " +
 				"the guest's disks are on shared storage or excluded from replication.",
 			"Remove it with 'sauh replication remove JOB'.",
@@ -631,7 +631,7 @@ func Problems() []Problem {
 			"The watchdog is a software watchdog: it covers a hung guard, but not a hung kernel.",
 			"If the machine has a hardware watchdog, load its driver.",
 		},
-		{BMCUntried, Note, "A fence device has never been tested.", "Test it with 'sauh ha fence test NODE'."},
+		{BMCUntested, Note, "A fence device has never been tested.", "Test it with 'sauh ha fence test NODE'."},
 		{
 			FencingNone, Note,
 			"A node has no fence device to confirm that it is off: " +
@@ -646,11 +646,11 @@ type Finding struct {
 	Code     Code     `json:"code"`
 	Severity Severity `json:"severity"`
 	// Nodes are the affected nodes. It is empty for a cluster-wide problem.
-	Nodes []string `json:"nodes,omitempty"`
-	Says  string   `json:"says"`
+	Nodes   []string `json:"nodes,omitempty"`
+	Summary string   `json:"says"`
 	// Reason is the observation, or "" if Summary suffices.
 	Reason string `json:"reason,omitempty"`
-	Do     string `json:"do"`
+	Remedy string `json:"do"`
 }
 
 // findings collects the findings of one evaluation.
@@ -664,7 +664,7 @@ func (f *findings) add(node string, c Code, format string, args ...any) {
 	if i < 0 {
 		all := Problems()
 		p := all[slices.IndexFunc(all, func(p Problem) bool { return p.Code == c })]
-		*f = append(*f, Finding{Code: c, Severity: p.Severity, Says: p.Says, Reason: reason, Do: p.Do})
+		*f = append(*f, Finding{Code: c, Severity: p.Severity, Summary: p.Summary, Reason: reason, Remedy: p.Remedy})
 		i = len(*f) - 1
 	}
 	if x := &(*f)[i]; node != "" && !slices.Contains(x.Nodes, node) {
@@ -676,7 +676,7 @@ func (f *findings) add(node string, c Code, format string, args ...any) {
 func (f findings) advise(c Code, do string) {
 	for i := range f {
 		if f[i].Code == c {
-			f[i].Do = do
+			f[i].Remedy = do
 		}
 	}
 }

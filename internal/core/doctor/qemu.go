@@ -10,7 +10,7 @@ import (
 
 // Defect is a QEMU defect or a disk fault, with the running guests that it concerns.
 type Defect struct {
-	Complaint
+	Issue
 	Guests []model.VMID `json:"guests"`
 }
 
@@ -23,13 +23,13 @@ func (n *Node) AddGuestQEMU(id model.VMID, v qemubug.Version) {
 
 // AddDefect records that a QEMU defect concerns a guest of the node.
 func (n *Node) AddDefect(id model.VMID, code Code, text string) {
-	n.Defects = merge(n.Defects, Defect{Complaint{code, text}, []model.VMID{id}})
+	n.Defects = merge(n.Defects, Defect{Issue{code, text}, []model.VMID{id}})
 }
 
 func merge(all []Defect, d Defect) []Defect {
-	i := slices.IndexFunc(all, func(o Defect) bool { return o.Complaint == d.Complaint })
+	i := slices.IndexFunc(all, func(o Defect) bool { return o.Issue == d.Issue })
 	if i < 0 {
-		i, all = len(all), append(all, Defect{Complaint: d.Complaint})
+		i, all = len(all), append(all, Defect{Issue: d.Issue})
 	}
 	all[i].Guests = slices.Compact(slices.Sorted(slices.Values(append(all[i].Guests, d.Guests...))))
 	return all
@@ -45,7 +45,7 @@ func (f *findings) defects(nodes []Node) {
 	}
 	for _, d := range all {
 		for _, n := range nodes {
-			if d.Code.known() && slices.ContainsFunc(n.Defects, func(o Defect) bool { return o.Complaint == d.Complaint }) {
+			if d.Code.known() && slices.ContainsFunc(n.Defects, func(o Defect) bool { return o.Issue == d.Issue }) {
 				f.add(n.Name, d.Code, "%s: %s", nameGuests(d.Guests), d.Text)
 			}
 		}

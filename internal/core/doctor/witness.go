@@ -4,7 +4,7 @@ package doctor
 // respond, because the node counts as offline otherwise.
 func (n Node) WithoutGuests() Node {
 	n.QEMU, n.KSM, n.Containers, n.LVMUnfiltered = nil, nil, nil, false
-	if n.Guard != nil && n.Guard.Answers {
+	if n.Guard != nil && n.Guard.Responds {
 		n.Guard = nil
 	}
 	return n

@@ -53,7 +53,7 @@ func TestGuestsLeaveInOrderAndWithinTheBudget(t *testing.T) {
 	}
 }
 
-func TestTheBandwidthIsSharedByThoseThatMove(t *testing.T) {
+func TestMigrationsShareBandwidth(t *testing.T) {
 	for _, c := range []struct {
 		budget drain.Budget
 		want   int64

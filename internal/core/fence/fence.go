@@ -18,11 +18,11 @@ var (
 	// ErrNotVerified means that "off" was read only once, or that the readings were too close together.
 	ErrNotVerified = errors.New("the power-off state was not confirmed by a second reading")
 	// ErrWrongMachine means that the device belongs to another machine.
-	ErrStranger = errors.New("the BMC belongs to another machine")
+	ErrWrongMachine = errors.New("the BMC belongs to another machine")
 	// ErrUnidentified means that the device cannot be matched to a machine.
 	ErrUnidentified = errors.New("the BMC cannot be identified")
 	// ErrTestFailed means that the method's last fence test failed, or that a required test was never run.
-	ErrRehearsalFailed = errors.New("the fence device has not passed a test")
+	ErrTestFailed = errors.New("the fence device has not passed a test")
 	// ErrAlive means that a sign of life arrived from the node after the evidence.
 	ErrAlive = errors.New("the node showed signs of life afterwards")
 	// ErrNotCovered means that the method cannot fence any guest of the node.
@@ -59,7 +59,7 @@ type Reading struct {
 }
 
 // Blocklisting is the evidence of a Storage method: the storage has blocklisted the node.
-type Refusal struct {
+type Blocklisting struct {
 	// At is when the entries were seen in the blocklist.
 	At time.Duration `json:"at_ns"`
 	// Guests are the guests that can no longer write.
@@ -80,13 +80,13 @@ type Method struct {
 	// Digest identifies the configuration, so that a test of a different one does not count.
 	Digest string `json:"digest"`
 	// LastTest is zero if the method was never tested.
-	Rehearsal Rehearsal `json:"rehearsal"`
+	LastTest TestResult `json:"rehearsal"`
 	// Useless is the reason why the method cannot prove anything in this cluster, or "".
 	Useless string `json:"useless,omitempty"`
 }
 
 // TestResult is the result of a fence test. It is stored as JSON, where a test is called a rehearsal.
-type Rehearsal struct {
+type TestResult struct {
 	Method string `json:"method"`
 	Digest string `json:"digest"`
 	At     int64  `json:"at"` // Unix seconds; 0 if never tested
@@ -109,42 +109,42 @@ type Grade string
 
 // The grades, best first. An Unusable method proves nothing.
 const (
-	Rehearsed    Grade = "rehearsed"    // identified, and the last test passed
-	Untried      Grade = "untried"      // identified, and never tested in its current configuration
+	Tested       Grade = "rehearsed"    // identified, and the last test passed
+	Untested     Grade = "untried"      // identified, and never tested in its current configuration
 	Unidentified Grade = "unidentified" // trusted because of AnyUUID and a power-off test
-	Worthless    Grade = "worthless"
+	Unusable     Grade = "worthless"
 )
 
 // testIsCurrent reports whether the last test used the current configuration.
-func (m Method) testIsCurrent() bool { return m.Rehearsal.At != 0 && m.Rehearsal.Digest == m.Digest }
+func (m Method) testIsCurrent() bool { return m.LastTest.At != 0 && m.LastTest.Digest == m.Digest }
 
 // Grade rates the method by its configuration and last test. For Unusable, the error gives the reason.
 func (m Method) Grade() (Grade, error) {
 	known := m.Kind == Storage || ValidUUID(m.UUID)
 	switch {
 	case m.Useless != "":
-		return Worthless, fmt.Errorf("%w: %s", ErrNotCovered, m.Useless)
-	case m.testIsCurrent() && m.Rehearsal.Failed != "":
-		return Worthless, fmt.Errorf("%w: the last test failed: %s; %s",
-			ErrRehearsalFailed, m.Rehearsal.Failed, m.remedy())
+		return Unusable, fmt.Errorf("%w: %s", ErrNotCovered, m.Useless)
+	case m.testIsCurrent() && m.LastTest.Failed != "":
+		return Unusable, fmt.Errorf("%w: the last test failed: %s; %s",
+			ErrTestFailed, m.LastTest.Failed, m.remedy())
 	case known && m.testIsCurrent():
-		return Rehearsed, nil
+		return Tested, nil
 	case known:
-		return Untried, nil
+		return Untested, nil
 	case !m.AnyUUID:
-		return Worthless, fmt.Errorf(
+		return Unusable, fmt.Errorf(
 			"%w: the system UUID of %s is unknown; set uuid in ha/fence.cfg to the UUID that the BMC reports",
 			ErrUnidentified, m.Node)
-	case m.testIsCurrent() && m.Rehearsal.Switched:
+	case m.testIsCurrent() && m.LastTest.Switched:
 		return Unidentified, nil
 	}
-	return Worthless, fmt.Errorf("%w: with uuid any, it is trusted only after a test that powers %s off",
-		ErrRehearsalFailed, m.Node)
+	return Unusable, fmt.Errorf("%w: with uuid any, it is trusted only after a test that powers %s off",
+		ErrTestFailed, m.Node)
 }
 
 // remedy tells the operator how to make the method usable after a failed test.
 func (m Method) remedy() string {
-	if m.Rehearsal.Refuted {
+	if m.LastTest.Refuted {
 		return "repair the device and test it by powering " + m.Node + " off"
 	}
 	return "repair the device and test it again"
@@ -153,28 +153,28 @@ func (m Method) remedy() string {
 // The default times for which a node must read as off. Power supplies hold up for about 20 ms, but a BMC may report the
 // commanded state instead of the actual one, so the time is long until a power-off test has been run.
 const (
-	RehearsedGap = 500 * time.Millisecond // equals core/ha's Params.Confirm, so that one result is enough
-	UntriedGap   = 2 * time.Second
+	TestedGap   = 500 * time.Millisecond // equals core/ha's Params.Confirm, so that one result is enough
+	UntestedGap = 2 * time.Second
 )
 
 // OffFor returns how long the node must read as off: the configured gap or a default. A gap shorter than UntestedGap
 // applies only after a passed test of either kind. A power-off test shortens the default, and sets a minimum of twice
 // the time by which the BMC reported "off" too early.
 func (m Method) OffFor() time.Duration {
-	passed := m.testIsCurrent() && m.Rehearsal.Failed == ""
-	switched := m.testIsCurrent() && m.Rehearsal.Switched
+	passed := m.testIsCurrent() && m.LastTest.Failed == ""
+	switched := m.testIsCurrent() && m.LastTest.Switched
 	gap := m.Gap
 	switch {
 	case gap > 0 && !passed:
-		gap = max(gap, UntriedGap)
+		gap = max(gap, UntestedGap)
 	case gap > 0:
 	case switched:
-		gap = RehearsedGap
+		gap = TestedGap
 	default:
-		gap = UntriedGap
+		gap = UntestedGap
 	}
 	if switched {
-		gap = max(gap, 2*m.Rehearsal.Early)
+		gap = max(gap, 2*m.LastTest.Early)
 	}
 	return gap
 }
@@ -187,8 +187,8 @@ func Digest(text []byte) string {
 
 // Evidence is the result of running a method: BMC readings in order, or a blocklisting.
 type Evidence struct {
-	Readings []Reading `json:"readings,omitempty"`
-	Refusal  *Refusal  `json:"refusal,omitempty"`
+	Readings     []Reading     `json:"readings,omitempty"`
+	Blocklisting *Blocklisting `json:"refusal,omitempty"`
 }
 
 // SignKind is the source of a sign of life.
@@ -196,8 +196,8 @@ type SignKind string
 
 // A heartbeat arrives over the network, a renewal through the store.
 const (
-	Beacon  SignKind = "beacon"
-	Renewal SignKind = "renewal"
+	Heartbeat SignKind = "beacon"
+	Renewal   SignKind = "renewal"
 )
 
 // Sign is a sign of life from a node. Only the newest of each kind matters.
@@ -236,7 +236,7 @@ func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 	}
 	p := Proof{Node: m.Node, Method: m.Name, Kind: m.Kind, Grade: grade}
 	if m.Kind == Storage {
-		err = p.checkBlocklisting(ev.Refusal)
+		err = p.checkBlocklisting(ev.Blocklisting)
 	} else {
 		err = p.checkOff(m, ev.Readings)
 	}
@@ -251,7 +251,7 @@ func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 	return p, nil
 }
 
-func (p *Proof) checkBlocklisting(r *Refusal) error {
+func (p *Proof) checkBlocklisting(r *Blocklisting) error {
 	if r == nil {
 		return fmt.Errorf("%w: %s can still access the storage", ErrNotOff, p.Node)
 	}
@@ -312,7 +312,7 @@ func (m Method) Identify(uuid string) error {
 		return fmt.Errorf("%w: the BMC reports no system UUID, but %s has %s", ErrUnidentified, m.Node, m.UUID)
 	case !SameSystem(m.UUID, uuid):
 		return fmt.Errorf("%w: it reports system UUID %s, but %s has %s; check the address and cabling",
-			ErrStranger, uuid, m.Node, m.UUID)
+			ErrWrongMachine, uuid, m.Node, m.UUID)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ const ms = time.Millisecond
 // bmc returns an identified method that has passed a query-only test and has a gap of 400 ms.
 func bmc() fence.Method {
 	return fence.Method{
-		Name: "ipmi: b", Node: "n2", Kind: fence.Power, UUID: uuid, Gap: 400 * ms, Digest: "d1", Rehearsal: fence.Rehearsal{Digest: "d1", At: 5},
+		Name: "ipmi: b", Node: "n2", Kind: fence.Power, UUID: uuid, Gap: 400 * ms, Digest: "d1", LastTest: fence.TestResult{Digest: "d1", At: 5},
 	}
 }
 
@@ -41,9 +41,9 @@ func off(at ...time.Duration) fence.Evidence {
 	return ev
 }
 
-func TestOffReadTwiceWithTheGapIsAProofSinceTheFirstQuestion(t *testing.T) {
+func TestTwoOffReadingsProveFromFirstRequest(t *testing.T) {
 	got, err := fence.Judge(bmc(), off(1000*ms, 1410*ms), nil)
-	want := fence.Proof{Node: "n2", Method: "ipmi: b", Kind: fence.Power, Grade: fence.Rehearsed, Since: 1000 * ms, Lasted: 400 * ms}
+	want := fence.Proof{Node: "n2", Method: "ipmi: b", Kind: fence.Power, Grade: fence.Tested, Since: 1000 * ms, Lasted: 400 * ms}
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
@@ -52,8 +52,8 @@ func TestOffReadTwiceWithTheGapIsAProofSinceTheFirstQuestion(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoProof(t *testing.T) {
-	failed := fence.Rehearsal{Digest: "d1", At: 5, Failed: "it was on fire"}
+func TestRejectedEvidence(t *testing.T) {
+	failed := fence.TestResult{Digest: "d1", At: 5, Failed: "it was on fire"}
 	with := func(change func(*fence.Method)) fence.Method { m := bmc(); change(&m); return m }
 	named := func(u string) fence.Evidence {
 		ev := off(1000*ms, 2000*ms)
@@ -73,28 +73,28 @@ func TestWhatIsNoProof(t *testing.T) {
 		{"off once", bmc(), off(1000 * ms), nil, fence.ErrNotVerified},
 		{"twice too soon", bmc(), off(1000*ms, 1409*ms), nil, fence.ErrNotVerified},
 		{"untried, and off not for long whatever gap was asked for", with(func(m *fence.Method) {
-			m.Rehearsal = fence.Rehearsal{}
+			m.LastTest = fence.TestResult{}
 		}), off(1000*ms, 3009*ms), nil, fence.ErrNotVerified},
 		{"off, on, off", bmc(), read(reading(0, fence.Off), reading(500*ms, fence.On), reading(1000*ms, fence.Off)), nil, fence.ErrNotVerified},
-		{"another machine", bmc(), named(other), nil, fence.ErrStranger},
+		{"another machine", bmc(), named(other), nil, fence.ErrWrongMachine},
 		{"a machine without name", bmc(), named(""), nil, fence.ErrUnidentified},
 		{"a board without one", bmc(), named("00000000-0000-0000-0000-000000000000"), nil, fence.ErrUnidentified},
 		{"unknown node UUID", with(func(m *fence.Method) { m.UUID = "" }), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
 		{"a node with a board without one", with(func(m *fence.Method) {
 			m.UUID = "03000200-0400-0500-0006-000700080009"
 		}), off(1000*ms, 2000*ms), nil, fence.ErrUnidentified},
-		{"any, never tried", with(func(m *fence.Method) { m.UUID, m.AnyUUID = "", true }), off(1000*ms, 2000*ms), nil, fence.ErrRehearsalFailed},
+		{"any, never tried", with(func(m *fence.Method) { m.UUID, m.AnyUUID = "", true }), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
 		{"any, only asked", with(func(m *fence.Method) {
-			m.UUID, m.AnyUUID, m.Rehearsal = "", true, fence.Rehearsal{Digest: "d1", At: 5}
-		}), off(1000*ms, 2000*ms), nil, fence.ErrRehearsalFailed},
-		{"failed fence test", with(func(m *fence.Method) { m.Rehearsal = failed }), off(1000*ms, 2000*ms), nil, fence.ErrRehearsalFailed},
-		{"heartbeat after the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Beacon, At: 1001 * ms}}, fence.ErrAlive},
+			m.UUID, m.AnyUUID, m.LastTest = "", true, fence.TestResult{Digest: "d1", At: 5}
+		}), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
+		{"failed fence test", with(func(m *fence.Method) { m.LastTest = failed }), off(1000*ms, 2000*ms), nil, fence.ErrTestFailed},
+		{"heartbeat after the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Heartbeat, At: 1001 * ms}}, fence.ErrAlive},
 		{"a renewal at that instant", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Renewal, At: 1000 * ms}}, fence.ErrAlive},
 		{"a BMC that was seen to be early", with(func(m *fence.Method) {
-			m.Rehearsal = fence.Rehearsal{Digest: "d1", At: 5, Switched: true, Early: 700 * ms}
+			m.LastTest = fence.TestResult{Digest: "d1", At: 5, Switched: true, Early: 700 * ms}
 		}), off(1000*ms, 2000*ms), nil, fence.ErrNotVerified},
 		{"storage does not refuse the node", fence.Method{Kind: fence.Storage}, fence.Evidence{}, nil, fence.ErrNotOff},
-		{"a storage without its guests", fence.Method{Kind: fence.Storage}, fence.Evidence{Refusal: &fence.Refusal{At: 1}}, nil, fence.ErrNotCovered},
+		{"a storage without its guests", fence.Method{Kind: fence.Storage}, fence.Evidence{Blocklisting: &fence.Blocklisting{At: 1}}, nil, fence.ErrNotCovered},
 	} {
 		got, err := fence.Judge(c.method, c.ev, c.signs)
 		if !errors.Is(err, c.want) {
@@ -106,7 +106,7 @@ func TestWhatIsNoProof(t *testing.T) {
 	}
 }
 
-func TestWhatIsAProofAllTheSame(t *testing.T) {
+func TestAcceptedEvidence(t *testing.T) {
 	with := func(change func(*fence.Method)) fence.Method { m := bmc(); change(&m); return m }
 	for _, c := range []struct {
 		name   string
@@ -115,14 +115,14 @@ func TestWhatIsAProofAllTheSame(t *testing.T) {
 		signs  []fence.Sign
 		grade  fence.Grade
 	}{
-		{"on, then off long enough", bmc(), read(reading(0, fence.On), reading(1000*ms, fence.Off), reading(1500*ms, fence.Off)), nil, fence.Rehearsed},
-		{"heartbeat before the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Beacon, At: 999 * ms}}, fence.Rehearsed},
-		{"untried, off for long", with(func(m *fence.Method) { m.Rehearsal = fence.Rehearsal{} }), off(1000*ms, 3010*ms), nil, fence.Untried},
+		{"on, then off long enough", bmc(), read(reading(0, fence.On), reading(1000*ms, fence.Off), reading(1500*ms, fence.Off)), nil, fence.Tested},
+		{"heartbeat before the readings", bmc(), off(1000*ms, 2000*ms), []fence.Sign{{Kind: fence.Heartbeat, At: 999 * ms}}, fence.Tested},
+		{"untried, off for long", with(func(m *fence.Method) { m.LastTest = fence.TestResult{} }), off(1000*ms, 3010*ms), nil, fence.Untested},
 		{"failed test of another configuration", with(func(m *fence.Method) {
-			m.Rehearsal = fence.Rehearsal{Digest: "d0", At: 5, Failed: "old"}
-		}), off(1000*ms, 3010*ms), nil, fence.Untried},
+			m.LastTest = fence.TestResult{Digest: "d0", At: 5, Failed: "old"}
+		}), off(1000*ms, 3010*ms), nil, fence.Untested},
 		{"uuid any, tested by powering off", with(func(m *fence.Method) {
-			m.UUID, m.AnyUUID, m.Rehearsal = "", true, fence.Rehearsal{Digest: "d1", At: 5, Switched: true}
+			m.UUID, m.AnyUUID, m.LastTest = "", true, fence.TestResult{Digest: "d1", At: 5, Switched: true}
 		}), off(1000*ms, 2000*ms), nil, fence.Unidentified},
 	} {
 		got, err := fence.Judge(c.method, c.ev, c.signs)
@@ -132,43 +132,43 @@ func TestWhatIsAProofAllTheSame(t *testing.T) {
 	}
 }
 
-func TestOffMustLastLongerUntilARehearsalSawTheMachineSwitched(t *testing.T) {
-	tried := func(r fence.Rehearsal) fence.Rehearsal { r.At, r.Digest = 5, "d1"; return r }
+func TestGapIsLongerBeforePowerOffTest(t *testing.T) {
+	tried := func(r fence.TestResult) fence.TestResult { r.At, r.Digest = 5, "d1"; return r }
 	for _, c := range []struct {
 		gap       time.Duration
-		rehearsal fence.Rehearsal
+		rehearsal fence.TestResult
 		want      time.Duration
 	}{
-		{0, fence.Rehearsal{}, fence.UntriedGap},
-		{0, tried(fence.Rehearsal{}), fence.UntriedGap},
-		{0, tried(fence.Rehearsal{Switched: true}), fence.RehearsedGap},
-		{0, fence.Rehearsal{At: 5, Digest: "another", Switched: true}, fence.UntriedGap},
-		{0, tried(fence.Rehearsal{Switched: true, Early: 3 * time.Second}), 6 * time.Second},
-		{time.Second, fence.Rehearsal{}, fence.UntriedGap},
-		{time.Second, fence.Rehearsal{At: 5, Digest: "another"}, fence.UntriedGap},
-		{time.Second, tried(fence.Rehearsal{Failed: "it was on fire"}), fence.UntriedGap},
-		{3 * time.Second, fence.Rehearsal{}, 3 * time.Second},
-		{time.Second, tried(fence.Rehearsal{}), time.Second},
-		{time.Second, tried(fence.Rehearsal{Switched: true, Early: 800 * ms}), 1600 * ms},
+		{0, fence.TestResult{}, fence.UntestedGap},
+		{0, tried(fence.TestResult{}), fence.UntestedGap},
+		{0, tried(fence.TestResult{Switched: true}), fence.TestedGap},
+		{0, fence.TestResult{At: 5, Digest: "another", Switched: true}, fence.UntestedGap},
+		{0, tried(fence.TestResult{Switched: true, Early: 3 * time.Second}), 6 * time.Second},
+		{time.Second, fence.TestResult{}, fence.UntestedGap},
+		{time.Second, fence.TestResult{At: 5, Digest: "another"}, fence.UntestedGap},
+		{time.Second, tried(fence.TestResult{Failed: "it was on fire"}), fence.UntestedGap},
+		{3 * time.Second, fence.TestResult{}, 3 * time.Second},
+		{time.Second, tried(fence.TestResult{}), time.Second},
+		{time.Second, tried(fence.TestResult{Switched: true, Early: 800 * ms}), 1600 * ms},
 	} {
 		m := bmc()
-		m.Gap, m.Rehearsal = c.gap, c.rehearsal
+		m.Gap, m.LastTest = c.gap, c.rehearsal
 		if got := m.OffFor(); got != c.want {
 			t.Errorf("gap %v, test result %+v: %v, want %v", c.gap, c.rehearsal, got, c.want)
 		}
 	}
 }
 
-func TestARefusalCoversItsGuestsThoughTheNodeSpeaks(t *testing.T) {
+func TestBlocklistingHoldsDespiteSignsOfLife(t *testing.T) {
 	m := fence.Method{Name: "ceph: c", Node: "n2", Kind: fence.Storage}
-	ev := fence.Evidence{Refusal: &fence.Refusal{At: 1000 * ms, Guests: []model.VMID{100, 102}}}
-	p, err := fence.Judge(m, ev, []fence.Sign{{Kind: fence.Beacon, At: 2000 * ms}, {Kind: fence.Renewal, At: 2000 * ms}})
+	ev := fence.Evidence{Blocklisting: &fence.Blocklisting{At: 1000 * ms, Guests: []model.VMID{100, 102}}}
+	p, err := fence.Judge(m, ev, []fence.Sign{{Kind: fence.Heartbeat, At: 2000 * ms}, {Kind: fence.Renewal, At: 2000 * ms}})
 	if err != nil || !p.Covers(100) || p.Covers(101) || !p.Covers(102) {
 		t.Errorf("%+v, %v", p, err)
 	}
 }
 
-func TestAMachineIsRecognisedInEveryOrderOfItsBytes(t *testing.T) {
+func TestUUIDMatchesInEveryByteOrder(t *testing.T) {
 	for _, spelt := range []string{uuid, smbios, reversed, "4C4C4544004A38108051B4C04F433232", "urn:uuid:" + uuid, "{" + uuid + "}"} {
 		if !fence.SameSystem(uuid, spelt) || !fence.SameSystem(spelt, uuid) {
 			t.Errorf("%s is not recognised", spelt)
@@ -181,7 +181,7 @@ func TestAMachineIsRecognisedInEveryOrderOfItsBytes(t *testing.T) {
 	}
 }
 
-func TestOnlyGuestsWhoseWritableDisksAreAllThereAreKeptFromWriting(t *testing.T) {
+func TestAllOnRequiresEveryWritableDisk(t *testing.T) {
 	rbd, local, iso := fence.Disk{Storage: "rbd", Writable: true}, fence.Disk{Storage: "local", Writable: true}, fence.Disk{Storage: "local"}
 	for _, c := range []struct {
 		disks []fence.Disk
@@ -200,20 +200,20 @@ func TestOnlyGuestsWhoseWritableDisksAreAllThereAreKeptFromWriting(t *testing.T)
 	}
 }
 
-func TestWhatIsWorthNothingSaysWhatToDo(t *testing.T) {
-	for want, r := range map[string]fence.Rehearsal{
+func TestUnusableMethodNamesRemedy(t *testing.T) {
+	for want, r := range map[string]fence.TestResult{
 		"the fence device has not passed a test: the last test failed: it hangs; repair the device and test it again":             {Digest: "d1", At: 5, Failed: "it hangs"},
 		"the fence device has not passed a test: the last test failed: it lies; repair the device and test it by powering n2 off": {Digest: "d1", At: 5, Failed: "it lies", Refuted: true},
 	} {
 		m := bmc()
-		m.Rehearsal = r
-		if grade, err := m.Grade(); grade != fence.Worthless || err == nil || err.Error() != want {
+		m.LastTest = r
+		if grade, err := m.Grade(); grade != fence.Unusable || err == nil || err.Error() != want {
 			t.Errorf("%s, %v", grade, err)
 		}
 	}
 }
 
-func TestABMCWhoseNodeHasNoKnownUUIDSaysWhichToWrite(t *testing.T) {
+func TestUnknownUUIDErrorSuggestsReportedUUID(t *testing.T) {
 	m := bmc()
 	m.UUID = ""
 	for named, want := range map[string]string{

@@ -14,8 +14,8 @@ import (
 )
 
 // nics returns the NICs of guest 100 in the tests.
-func nics() []firewall.Card {
-	return []firewall.Card{
+func nics() []firewall.NIC {
+	return []firewall.NIC{
 		{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", ID: 0x101},
 		{Name: "net1", Tap: "tap100i1", Bridge: "vmbr1", MAC: "BC:24:11:00:00:02", Tagged: true, ID: 0x102},
 	}
@@ -46,7 +46,7 @@ func TestAGuestsFileBecomesARuleset(t *testing.T) {
 			t.Errorf("%s: %v", file, err)
 			continue
 		}
-		guests := []firewall.Guest{{VMID: 100, File: f, Cards: nics()}}
+		guests := []firewall.Guest{{VMID: 100, File: f, NICs: nics()}}
 		got := "# " + "the file as it is printed\n" + string(f.Bytes()) +
 			"# in a kernel that follows connections in bridges\n" + firewall.Ruleset(cluster, guests, firewall.InBridge) +
 			"# in another one\n" + firewall.Ruleset(cluster, guests, firewall.ByMark)
@@ -55,7 +55,7 @@ func TestAGuestsFileBecomesARuleset(t *testing.T) {
 	golden.Check(t, "testdata/cluster.golden", string(cluster.Bytes()))
 }
 
-func TestWhatIsPrintedSaysTheSame(t *testing.T) {
+func TestPrintedFileParsesToSameContent(t *testing.T) {
 	for _, c := range []struct {
 		kind firewall.Kind
 		file string
@@ -72,7 +72,7 @@ func TestWhatIsPrintedSaysTheSame(t *testing.T) {
 }
 
 // Each block of the file is one invalid file, and the golden file has its error.
-func TestALineThatIsNotUnderstoodIsRefusedWithASentence(t *testing.T) {
+func TestInvalidLineIsRejectedWithReason(t *testing.T) {
 	text, err := os.ReadFile("testdata/wrong.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func TestALineThatIsNotUnderstoodIsRefusedWithASentence(t *testing.T) {
 	golden.Check(t, "testdata/wrong.golden", b.String())
 }
 
-func TestNothingIsFilteredUnlessClusterAndGuestAndCardSaySo(t *testing.T) {
+func TestFilteringRequiresClusterGuestAndNICToEnableIt(t *testing.T) {
 	parse := func(kind firewall.Kind, text string) *firewall.File {
 		f, err := firewall.Parse(kind, []byte(text))
 		if err != nil {
@@ -113,7 +113,7 @@ func TestNothingIsFilteredUnlessClusterAndGuestAndCardSaySo(t *testing.T) {
 	const on = "[OPTIONS]\nenable: 1\n"
 	for _, c := range []struct {
 		cluster, guest string
-		cards          []firewall.Card
+		cards          []firewall.NIC
 		want           int
 	}{
 		{on, on, nics(), 1},
@@ -122,12 +122,12 @@ func TestNothingIsFilteredUnlessClusterAndGuestAndCardSaySo(t *testing.T) {
 		{on, "[OPTIONS]\nenable: 0\n", nics(), 0},
 		{on, on, nil, 0},
 	} {
-		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{{VMID: 100, File: parse(firewall.OfGuest, c.guest), Cards: c.cards}})
+		got := firewall.Filtered(parse(firewall.OfCluster, c.cluster), []firewall.Guest{{VMID: 100, File: parse(firewall.OfGuest, c.guest), NICs: c.cards}})
 		if len(got) != c.want {
 			t.Errorf("cluster %q, guest %q, %d NICs: %d guests are filtered", c.cluster, c.guest, len(c.cards), len(got))
 		}
 	}
-	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{{VMID: 100, Cards: nics()}}); len(got) != 1 {
+	if got := firewall.Filtered(parse(firewall.OfCluster, on), []firewall.Guest{{VMID: 100, NICs: nics()}}); len(got) != 1 {
 		t.Error("a guest whose file cannot be read is open")
 	}
 }
@@ -163,7 +163,7 @@ func FuzzFiles(f *testing.F) {
 		}
 		if firewall.Check(cluster, nil) == nil && firewall.Check(cluster, guest) == nil {
 			cluster.Options["enable"], guest.Options["enable"] = "1", "1"
-			_ = firewall.Ruleset(cluster, []firewall.Guest{{VMID: 100, File: guest, Cards: nics()}}, firewall.ByMark)
+			_ = firewall.Ruleset(cluster, []firewall.Guest{{VMID: 100, File: guest, NICs: nics()}}, firewall.ByMark)
 			_ = firewall.NodeRuleset(cluster, firewall.Node{})
 		}
 	})

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheNarrowestEntryOfASetSaysWhatIsSo(t *testing.T) {
+func TestNarrowestSetEntryWins(t *testing.T) {
 	for seed := range uint64(2000) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		var all []Entry
@@ -51,17 +51,17 @@ func allocatedFor(t *testing.T, rules int) uint64 {
 		t.Fatal(err)
 	}
 	cluster := &File{Options: map[string]string{"enable": "1"}}
-	guestNICs := []Card{{Name: "net0", Tap: "tap100i0"}, {Name: "net1", Tap: "tap100i1"}}
+	guestNICs := []NIC{{Name: "net0", Tap: "tap100i0"}, {Name: "net1", Tap: "tap100i1"}}
 	return testutil.Allocated(func() {
 		if err := Check(cluster, f); err != nil {
 			t.Fatal(err)
 		}
-		Ruleset(cluster, []Guest{{VMID: 100, File: f, Cards: guestNICs}}, InBridge)
+		Ruleset(cluster, []Guest{{VMID: 100, File: f, NICs: guestNICs}}, InBridge)
 	})
 }
 
 // Every firewall change waits while a node compiles its rules. Allocated bytes measure that work on any machine.
-func TestALargeSetIsReadOnceForAllRulesAndCards(t *testing.T) {
+func TestLargeSetIsResolvedOnceForAllRulesAndNICs(t *testing.T) {
 	if one, many := allocatedFor(t, 1), allocatedFor(t, 400); many > 10*one {
 		t.Errorf("400 rules allocate %d bytes and one rule %d: the set is read for each rule", many, one)
 	}

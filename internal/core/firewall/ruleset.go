@@ -30,17 +30,17 @@ const (
 type Guest struct {
 	VMID model.VMID
 	// File is its firewall file. If it is unknown (nil), no new connection passes.
-	File  *File
-	Cards []Card
+	File *File
+	NICs []NIC
 	// Arrived is set if the guest recently migrated from another node, which tracked its connections.
 	Arrived bool
 }
 
 // ArrivalPeriod is how long a guest counts as [Guest.Arrived].
-const ArrivalLasts = 10 * time.Minute
+const ArrivalPeriod = 10 * time.Minute
 
 // NIC is a guest's NIC with firewall=1.
-type Card struct {
+type NIC struct {
 	Name, Tap, Bridge string // "net0", "tap100i0", "vmbr0"
 	MAC               string
 	Tagged            bool // in a VLAN
@@ -55,7 +55,7 @@ func Filtered(cluster *File, guests []Guest) []Guest {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(guests), func(g Guest) bool {
-		return len(g.Cards) == 0 || g.File != nil && g.File.Options["enable"] != "1"
+		return len(g.NICs) == 0 || g.File != nil && g.File.Options["enable"] != "1"
 	})
 }
 
@@ -86,7 +86,7 @@ func Ruleset(cluster *File, guests []Guest, t Tracking) string {
 	b.idMap(guests)
 	b.established()
 	for _, g := range guests {
-		for _, c := range g.Cards {
+		for _, c := range g.NICs {
 			b.nic(g, c)
 		}
 	}
@@ -105,7 +105,7 @@ func Ruleset(cluster *File, guests []Guest, t Tracking) string {
 func dispatch(guests []Guest, suffix string) string {
 	var jumps []string
 	for _, g := range guests {
-		for _, c := range g.Cards {
+		for _, c := range g.NICs {
 			jumps = append(jumps, fmt.Sprintf("%q : jump %s-%s", c.Tap, c.Tap, suffix))
 		}
 	}
@@ -163,7 +163,7 @@ func (b *builder) groups(rules []Rule) {
 func groupChain(name, dir string) string { return "group-" + strings.ToLower(name) + "-" + dir }
 
 // nic writes a NIC's two chains, for incoming and outgoing packets.
-func (b *builder) nic(g Guest, c Card) {
+func (b *builder) nic(g Guest, c NIC) {
 	f := g.File
 	if f == nil {
 		f = &File{Options: map[string]string{"policy_out": Drop}}
@@ -196,7 +196,7 @@ func (b *builder) nic(g Guest, c Card) {
 }
 
 // antiSpoofing keeps a guest from sending with addresses that are not its own.
-func (b *builder) antiSpoofing(own names, c Card) {
+func (b *builder) antiSpoofing(own names, c NIC) {
 	f := own.guest
 	if mac := strings.ToLower(c.MAC); mac != "" && f.Options["macfilter"] != "0" {
 		if b.cluster.Options["ebtables"] == "0" {
@@ -234,7 +234,7 @@ func (b *builder) antiSpoofing(own names, c Card) {
 }
 
 // ownAddresses returns the addresses that a NIC may use, if ipfilter applies to it.
-func ownAddresses(own names, c Card) (spans []span, filtered bool) {
+func ownAddresses(own names, c NIC) (spans []span, filtered bool) {
 	set := "ipfilter-" + c.Name
 	if own.guest.Set(set) >= 0 {
 		spans, _ = own.resolve("source", "+guest/"+set)
@@ -254,7 +254,7 @@ func ownAddresses(own names, c Card) (spans []span, filtered bool) {
 }
 
 // advertisements writes the chain that drops IPv6 neighbor advertisements for addresses other than the NIC's own.
-func (b *builder) advertisements(c Card, own []span) {
+func (b *builder) advertisements(c NIC, own []span) {
 	const target = "@th,64,128" // the advertised address
 	b.chain(c.Tap+"-advert", func() {
 		for _, s := range merge(own) {

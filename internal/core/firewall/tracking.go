@@ -116,7 +116,7 @@ func (b *builder) established() {
 }
 
 // claim writes the chain that records a NIC in the connections of the packets that its rules have accepted.
-func (b *builder) claim(c Card, dir string) {
+func (b *builder) claim(c NIC, dir string) {
 	b.chain(c.Tap+"-"+dir+"-claim", func() {
 		for _, d := range directions(dir) {
 			set := fmt.Sprintf("& 0x%08x | 0x%08x", ^d.end.mask(), d.end.value(c.ID))
@@ -160,7 +160,7 @@ func (b *builder) zones(guests []Guest) {
 		return
 	}
 	rules := []string{fmt.Sprintf("%s meta mark set meta mark | 0x%08x", throughBridge, uint32(bridged))}
-	if taps := quoted(guests, func(c Card) string { return c.Tap }); len(taps) > 0 {
+	if taps := quoted(guests, func(c NIC) string { return c.Tap }); len(taps) > 0 {
 		rules = append(rules, fmt.Sprintf("iifname %s meta protocol { ip, ip6 } meta pkttype host meta mark set 0x%08x",
 			braces(taps), uint32(guestToNode)))
 	}
@@ -176,7 +176,7 @@ func (b *builder) zoneByMark() {
 // marks writes the table that, with [ByMark], copies a connection's state and mark to its packets before the guests'
 // rules see them, and copies the mark back afterwards.
 func (b *builder) marks(guests []Guest) {
-	bridges := braces(quoted(guests, func(c Card) string { return c.Bridge }))
+	bridges := braces(quoted(guests, func(c NIC) string { return c.Bridge }))
 	add := func(match string, flag uint32) string {
 		return fmt.Sprintf("%s meta mark set meta mark | 0x%08x", match, flag)
 	}
@@ -212,9 +212,9 @@ func (b *builder) marks(guests []Guest) {
 }
 
 // quoted returns the distinct values that the guests' NICs have in a field, sorted and quoted.
-func quoted(guests []Guest, field func(Card) string) (out []string) {
+func quoted(guests []Guest, field func(NIC) string) (out []string) {
 	for _, g := range guests {
-		for _, c := range g.Cards {
+		for _, c := range g.NICs {
 			out = append(out, strconv.Quote(field(c)))
 		}
 	}
@@ -227,14 +227,14 @@ func quoted(guests []Guest, field func(Card) string) (out []string) {
 const IDMap = "nics"
 
 // Identity distinguishes a NIC from an earlier one with the same tap.
-func (c Card) Identity() string { return c.Tap + " " + strings.ToLower(c.MAC) }
+func (c NIC) Identity() string { return c.Tap + " " + strings.ToLower(c.MAC) }
 
 func (b *builder) idMap(guests []Guest) {
 	b.line(1, "map %s {", IDMap)
 	b.line(2, "type ifname : mark")
 	b.line(2, "elements = {")
 	for _, g := range guests {
-		for _, c := range g.Cards {
+		for _, c := range g.NICs {
 			b.line(3, "%q comment %q : 0x%08x,", c.Tap, c.Identity(), uint32(c.ID))
 		}
 	}
@@ -244,7 +244,7 @@ func (b *builder) idMap(guests []Guest) {
 
 var idElement = regexp.MustCompile(`comment "([^"]*)" : 0x([0-9a-f]{8})`)
 
-// ParseIDs returns the IDs in nft's listing of [IDMap], by [Card.Identity].
+// ParseIDs returns the IDs in nft's listing of [IDMap], by [NIC.Identity].
 func ParseIDs(listing string) map[string]NICID {
 	ids := map[string]NICID{}
 	for _, m := range idElement.FindAllStringSubmatch(listing, -1) {

@@ -50,7 +50,7 @@ const (
 	Drained
 	// ClusterNetworkOnly means that the node receives heartbeats only in the cluster network. It is not [Unable],
 	// because the fault may be at the other nodes.
-	Unheard
+	ClusterNetworkOnly
 	Unable
 )
 
@@ -82,8 +82,8 @@ type View struct {
 	// Owned means that this agent wrote the holder's record, and has not tried to release it.
 	Owned bool
 	// HolderLive is the holder's liveness record, and SinceRenewal how long this node has seen no renewal of it.
-	HolderLive model.Live
-	Silent     time.Duration
+	HolderLive   model.Live
+	SinceRenewal time.Duration
 }
 
 // Action is what a node does next.
@@ -111,7 +111,7 @@ func Decide(v View, t Timing) Action {
 		return Release
 	case mine && v.Owned:
 		return Hold
-	case suitable && (mine || v.Holder == "" || off || v.Silent >= t.TakeAfter):
+	case suitable && (mine || v.Holder == "" || off || v.SinceRenewal >= t.TakeAfter):
 		return Take
 	}
 	return Wait

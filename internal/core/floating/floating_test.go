@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestWhoHoldsTheAddress(t *testing.T) {
+func TestDecide(t *testing.T) {
 	timing := floating.TimingOf(lease.DefaultParams())
 	type view = floating.View
 	ready, drained := []floating.Rank{floating.Ready}, []floating.Rank{floating.Drained, floating.Unable}
@@ -20,15 +20,15 @@ func TestWhoHoldsTheAddress(t *testing.T) {
 		want floating.Action
 	}{
 		"free":                  {view{Others: ready}, floating.Take},
-		"held":                  {view{Holder: "n2", Silent: timing.TakeAfter - time.Millisecond}, floating.Wait},
-		"expired":               {view{Holder: "n2", Silent: timing.TakeAfter}, floating.Take},
+		"held":                  {view{Holder: "n2", SinceRenewal: timing.TakeAfter - time.Millisecond}, floating.Wait},
+		"expired":               {view{Holder: "n2", SinceRenewal: timing.TakeAfter}, floating.Take},
 		"powered off":           {view{Holder: "n2", HolderLive: model.Live{Fenced: true}}, floating.Take},
 		"only blocklisted":      {view{Holder: "n2", HolderLive: model.Live{Fenced: true, Covers: "100"}}, floating.Wait},
 		"mine":                  {view{Holder: "n1", Owned: true, Others: ready}, floating.Hold},
 		"perhaps released":      {view{Holder: "n1"}, floating.Take},
 		"drained":               {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: ready}, floating.Release},
 		"all drained":           {view{Holder: "n1", Owned: true, Own: floating.Drained, Others: drained}, floating.Hold},
-		"free, but for another": {view{Own: floating.Unheard, Others: drained}, floating.Wait},
+		"free, but for another": {view{Own: floating.ClusterNetworkOnly, Others: drained}, floating.Wait},
 		"no carrier":            {view{Holder: "n1", Owned: true, Own: floating.Unable}, floating.Release},
 	} {
 		c.view.Self = "n1"
@@ -48,7 +48,7 @@ func TestTheAddressOutlastsLateRenewalsAndMovesBeforeGuests(t *testing.T) {
 	}
 }
 
-func TestAddressesThatAreRefused(t *testing.T) {
+func TestInvalidAddressesAreRejected(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.0.0.0/24")
 	nodes := []model.Node{{Name: "n1", Mgmt: "10.0.0.1", Aliases: "10.0.0.7"}, {Name: "w", Mgmt: "10.9.0.1", Witness: true}}
 	for text, want := range map[string]string{

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-func TestANewGenerationOutranksWhatItKnowsWhateverTheClockSays(t *testing.T) {
+func TestNewGenerationOutranksKnownOnesDespiteWrongClock(t *testing.T) {
 	old := Generation{Number: 1_800_000_000, Node: "n9"}
 	for _, unix := range []int64{-5, 0, old.Number, old.Number + 100} {
 		epoch := old.FirstEpoch() + 7_000_000

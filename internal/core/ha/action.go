@@ -30,22 +30,22 @@ type TakeManager struct {
 
 // FenceNode writes NewLive to live/<node>, provided that the record is still the one whose lease expired, or to which
 // the proof refers.
-type Cut struct {
+type FenceNode struct {
 	Node         string
 	LiveRevision int64
 	NewLive      model.Live
 	Reason       string
 	// Method, Unresponsive and Left are only for the failover history: the fence device that gave the proof ("" for the
 	// lease), the time since the node's last sign of life, and whether it had shut down gracefully.
-	Method  string
-	Silence time.Duration
-	Left    bool
+	Method       string
+	Unresponsive time.Duration
+	Left         bool
 }
 
 // QueryPower asks a fence device for the power state of Node, and changes nothing. It is answered by FenceResult or
 // ActionFailed. The agent must check the system UUID to make sure that the device belongs to the node, and must use a
 // short timeout. The manager does not wait for the response.
-type AskFence struct {
+type QueryPower struct {
 	Node, Method string
 	Reason       string
 }
@@ -56,7 +56,7 @@ type AskFence struct {
 // No transaction can undo this action. So directly before it, the agent must check that live/<node> still has
 // LiveRevision and that this node is still the manager (by linearizable reads), that its own lease is valid, and that
 // the node has shown no sign of life since the action was issued. Otherwise it answers FailConflict.
-type Shoot struct {
+type TriggerFence struct {
 	Node, Method string
 	// Blocklist is the method's FenceMethod.Blocklist.
 	Blocklist    bool
@@ -65,7 +65,7 @@ type Shoot struct {
 }
 
 // WriteHistory writes ha/history/<node>.
-type NoteHistory struct {
+type WriteHistory struct {
 	Node     string
 	Revision int64
 	History  History
@@ -82,7 +82,7 @@ type DropCommand struct {
 
 // Recover reassigns a fenced node's guest. It moves the configuration from From's path to To's, and writes
 // protected/<vmid> = {To}.
-type Move struct {
+type Recover struct {
 	VMID     model.VMID
 	From, To string
 	// LiveRevision is that of From's fenced liveness record. ToRevision is that of node/<To>, so that no guest is
@@ -94,7 +94,7 @@ type Move struct {
 	DropLock bool
 	// Replica is the replica that the guest fails over to, or nil on shared storage. If it is set, the transaction also
 	// writes failover/<vmid>/<From>.
-	Copy *Copy
+	Replica *Replica
 }
 
 // ClearIntent deletes intent/<vmid>, which decides the migration in favour of the current owner.
@@ -148,13 +148,13 @@ type Start struct {
 	VMID    model.VMID
 	Attempt int // counted from 1 since the guest last ran stably
 	// FenceMarkers must be written to each shared storage of the guest before its process starts.
-	Pills  []Pill
-	Reason string
-	Kind   string
+	FenceMarkers []FenceMarker
+	Reason       string
+	Kind         string
 }
 
 // FenceMarker tells a fenced node's guard, through shared storage, to kill its frozen guests.
-type Pill struct {
+type FenceMarker struct {
 	Node  string
 	Epoch uint64
 }

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestEachActionComparesWhatItRestsOn(t *testing.T) {
+func TestEachActionComparesItsPreconditions(t *testing.T) {
 	type comparer interface{ Compares() []ha.Compare }
 	tests := []struct {
 		name   string
@@ -17,8 +17,8 @@ func TestEachActionComparesWhatItRestsOn(t *testing.T) {
 		want   []ha.Compare
 	}{
 		{"take manager", ha.TakeManager{IfRevision: 5, Manager: model.Manager{Node: "n1"}}, []ha.Compare{{Key: "ha/manager", Revision: 5}}},
-		{"cut", ha.Cut{Node: "n3", LiveRevision: 30}, []ha.Compare{{Key: "live/n3", Revision: 30}}},
-		{"move", ha.Move{VMID: 100, From: "n3", To: "n1", LiveRevision: 31, ConfigRevision: 7, ProtectedRevision: 8, ToRevision: 1}, []ha.Compare{
+		{"cut", ha.FenceNode{Node: "n3", LiveRevision: 30}, []ha.Compare{{Key: "live/n3", Revision: 30}}},
+		{"move", ha.Recover{VMID: 100, From: "n3", To: "n1", LiveRevision: 31, ConfigRevision: 7, ProtectedRevision: 8, ToRevision: 1}, []ha.Compare{
 			{Key: "live/n3", Revision: 31},
 			{Key: "config/nodes/n3/qemu-server/100.conf", Revision: 7},
 			{Key: "protected/100", Revision: 8},
@@ -33,7 +33,7 @@ func TestEachActionComparesWhatItRestsOn(t *testing.T) {
 			{Key: "ha/command/ct:100", Revision: 4},
 		}},
 		{"refused command", ha.DropCommand{VMID: 100, Revision: 4}, []ha.Compare{{Key: "ha/command/vm:100", Revision: 4}}},
-		{"history", ha.NoteHistory{Node: "n3", Revision: 6}, []ha.Compare{{Key: "ha/history/n3", Revision: 6}}},
+		{"history", ha.WriteHistory{Node: "n3", Revision: 6}, []ha.Compare{{Key: "ha/history/n3", Revision: 6}}},
 		{"hand over", ha.Handover{VMID: 100, From: "n1", To: "n2", ConfigRevision: 7, ProtectedRevision: 8, StatusRevision: 3, ToRevision: 2}, []ha.Compare{
 			{Key: "config/nodes/n1/qemu-server/100.conf", Revision: 7},
 			{Key: "config/nodes/n2/qemu-server/100.conf", Revision: 0},

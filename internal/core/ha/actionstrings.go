@@ -6,10 +6,10 @@ import "strconv"
 func (TakeManager) Key() string { return "manager" }
 
 // Key implements Action.
-func (a Cut) Key() string { return "cut " + a.Node }
+func (a FenceNode) Key() string { return "cut " + a.Node }
 
 // Key implements Action.
-func (a Move) Key() string { return "guest " + a.VMID.SID() }
+func (a Recover) Key() string { return "guest " + a.VMID.SID() }
 
 // Key implements Action.
 func (a ClearIntent) Key() string { return "intent " + a.VMID.SID() }
@@ -39,13 +39,13 @@ func (Wake) Key() string { return "wake" }
 func (a TakeManager) Why() string { return a.Manager.Node + " becomes the HA manager: " + a.Reason }
 
 // Key implements Action.
-func (a AskFence) Key() string { return "ask " + a.Node + " " + a.Method }
+func (a QueryPower) Key() string { return "ask " + a.Node + " " + a.Method }
 
 // Key implements Action.
-func (a Shoot) Key() string { return "shoot " + a.Node + " " + a.Method }
+func (a TriggerFence) Key() string { return "shoot " + a.Node + " " + a.Method }
 
 // Key implements Action.
-func (a NoteHistory) Key() string { return "history " + a.Node }
+func (a WriteHistory) Key() string { return "history " + a.Node }
 
 // Key implements Action.
 func (a DropCommand) Key() string { return "command " + sid(a.Kind, a.VMID) }
@@ -60,13 +60,13 @@ func (a Migrate) Key() string { return "guest " + a.VMID.SID() }
 func (a Handover) Key() string { return "guest " + a.VMID.SID() }
 
 // Why implements Action.
-func (a AskFence) Why() string { return a.Method + " is queried about " + a.Node + ": " + a.Reason }
+func (a QueryPower) Why() string { return a.Method + " is queried about " + a.Node + ": " + a.Reason }
 
 // Why implements Action.
-func (a Shoot) Why() string { return a.Method + " fences " + a.Node + ": " + a.Reason }
+func (a TriggerFence) Why() string { return a.Method + " fences " + a.Node + ": " + a.Reason }
 
 // Why implements Action.
-func (a NoteHistory) Why() string { return a.Node + " was unresponsive: " + a.Reason }
+func (a WriteHistory) Why() string { return a.Node + " was unresponsive: " + a.Reason }
 
 // Why implements Action.
 func (a DropCommand) Why() string {
@@ -87,10 +87,10 @@ func (a Handover) Why() string {
 }
 
 // Why implements Action.
-func (a Cut) Why() string { return a.Node + " is fenced: " + a.Reason }
+func (a FenceNode) Why() string { return a.Node + " is fenced: " + a.Reason }
 
 // Why implements Action.
-func (a Move) Why() string {
+func (a Recover) Why() string {
 	return sid(a.Kind, a.VMID) + " is recovered from " + a.From + " to " + a.To + ": " + a.Reason
 }
 

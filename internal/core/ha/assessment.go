@@ -7,43 +7,43 @@ import (
 
 // Assessment answers users' questions about a view: how the manager rates each node, and where it would place a guest.
 // It has no effects. See [Assess].
-type Picture struct{ d *decision }
+type Assessment struct{ d *decision }
 
 // Assess returns the assessment of v, a fresh view from the node self.
-func Look(self string, p Params, v View) Picture {
+func Assess(self string, p Params, v View) Assessment {
 	s := New(self, p)
 	s.view, s.ready = v, true
 	d := &decision{State: &s, out: outbox{ledger: s.ledger}}
 	d.assessNodes()
-	return Picture{d}
+	return Assessment{d}
 }
 
 // NodeAssessment is the manager's conclusions about a member. Each reason is "" if it does not apply.
-type NodePicture struct {
+type NodeAssessment struct {
 	State place.NodeState
 	// Excluded is why the node accepts no guests even if it is online. Leaving is why its guests must leave, and Frozen
 	// why they wait for it.
-	Shun, Leaving, Frozen string
+	Excluded, Leaving, Frozen string
 	// Shutdown is the kind of graceful shutdown in progress. Disarm is the current setting for the node or the whole
 	// cluster.
-	Ends   NodeEnd
-	Disarm Disarm
+	Shutdown ShutdownKind
+	Disarm   Disarm
 	// Quarantined means that the node was unresponsive too often recently, and is a target only if there is no other.
 	Quarantined bool
 }
 
 // Node returns the assessment of a member, or the zero value for an unknown name.
-func (p Picture) Node(name string) NodePicture {
+func (p Assessment) Node(name string) NodeAssessment {
 	n := p.d.nodes[name]
 	if n == nil {
-		return NodePicture{}
+		return NodeAssessment{}
 	}
-	return NodePicture{p.d.state(n), n.excluded, n.leaving, n.frozen, n.shutdown, n.disarm, n.quarantined}
+	return NodeAssessment{p.d.state(n), n.excluded, n.leaving, n.frozen, n.shutdown, n.disarm, n.quarantined}
 }
 
 // Cluster returns the input for planning node failures. A node that accepts no guests counts as in maintenance, and the
 // guests of a disarmed node are not recovered.
-func (p Picture) Cluster() place.Cluster {
+func (p Assessment) Cluster() place.Cluster {
 	c := p.d.cluster()
 	for i := range c.Nodes {
 		if n := &c.Nodes[i]; n.State == place.Online && p.d.nodes[n.Name].excluded != "" {
@@ -60,7 +60,7 @@ func (p Picture) Cluster() place.Cluster {
 	return c
 }
 
-func (p Picture) guest(id model.VMID) Guest {
+func (p Assessment) guest(id model.VMID) Guest {
 	for i := range p.d.view.Guests {
 		if p.d.view.Guests[i].VMID == id {
 			return p.d.view.Guests[i]
@@ -70,19 +70,19 @@ func (p Picture) guest(id model.VMID) Guest {
 }
 
 // IsContainer reports whether a guest is a container, which moves only by a restart.
-func (p Picture) IsContainer(id model.VMID) bool { return p.guest(id).Kind == KindContainer }
+func (p Assessment) IsContainer(id model.VMID) bool { return p.guest(id).Kind == KindContainer }
 
 // Disarmed reports whether HA is disarmed for a guest's node or for the whole cluster.
-func (p Picture) Disarmed(id model.VMID) bool {
+func (p Assessment) Disarmed(id model.VMID) bool {
 	n := p.d.nodes[p.guest(id).Node]
 	return n != nil && n.disarm != Armed
 }
 
 // Frozen returns why a guest and its commands wait for its node, or "".
-func (p Picture) Frozen(id model.VMID) string { return p.Node(p.guest(id).Node).Frozen }
+func (p Assessment) Frozen(id model.VMID) string { return p.Node(p.guest(id).Node).Frozen }
 
 // Refusal returns why the manager would refuse a command now, or "", and the guests that a rule would move along.
-func (p Picture) Refusal(id model.VMID, c Command) (refusal string, with []string) {
+func (p Assessment) Refusal(id model.VMID, c Command) (refusal string, with []string) {
 	g := p.guest(id)
 	n := p.d.nodes[g.Node]
 	switch {
@@ -108,7 +108,7 @@ type Block struct {
 }
 
 // Blocks returns the rules that keep a guest off target.
-func (p Picture) Blocks(id model.VMID, target string) []Block {
+func (p Assessment) Blocks(id model.VMID, target string) []Block {
 	g := p.guest(id)
 	of := p.d.view.Rules.Of(g.SID())
 	if of == nil {

@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *stage) assess() ha.Picture {
-	return ha.Look("n1", ha.DefaultParams(), s.view(s.actor("n1")))
+func (s *stage) assess() ha.Assessment {
+	return ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1")))
 }
 
 func (s *stage) forecast(nodes ...string) []ha.Forecast {
@@ -20,7 +20,7 @@ func (s *stage) forecast(nodes ...string) []ha.Forecast {
 }
 
 // The prediction shown to the user matches what the manager then does.
-func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
+func TestAssessmentPredictsRejectedCommands(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare func(*stage)
 		target  string
@@ -56,7 +56,7 @@ func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
 	}
 }
 
-func TestAPictureNamesWhoIsInTheWayAndWhoGoesAlong(t *testing.T) {
+func TestAssessmentNamesBlockersAndPartners(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
@@ -81,7 +81,7 @@ func TestAPictureNamesWhoIsInTheWayAndWhoGoesAlong(t *testing.T) {
 }
 
 // The plan shown to the user is the one that is executed.
-func TestAPictureSaysWhereAGuestGoesWhenItsNodeIsLost(t *testing.T) {
+func TestForecastMatchesRecovery(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.guest(101, "n3", pveconf.HAStarted)
@@ -97,16 +97,16 @@ func TestAPictureSaysWhereAGuestGoesWhenItsNodeIsLost(t *testing.T) {
 	s.is("vm:100 "+to+" started runs", "vm:101 n3 started runs", "vm:102 n3 started runs")
 }
 
-func TestAPictureTellsOfNodesThatTakeNoGuests(t *testing.T) {
+func TestAssessmentShowsExcludedNodes(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
 	s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Disarm: ha.DisarmIgnore})
 	p := s.assess()
-	if n := p.Node("n2"); n.Disarm != ha.DisarmIgnore || n.Shun == "" || n.State != place.Online {
+	if n := p.Node("n2"); n.Disarm != ha.DisarmIgnore || n.Excluded == "" || n.State != place.Online {
 		t.Errorf("%+v", n)
 	}
-	if n := p.Node("n9"); n != (ha.NodePicture{}) {
+	if n := p.Node("n9"); n != (ha.NodeAssessment{}) {
 		t.Errorf("%+v", n)
 	}
 	// A disarmed node's guests are not recovered, and it accepts none.
@@ -121,14 +121,14 @@ func TestAPictureTellsOfNodesThatTakeNoGuests(t *testing.T) {
 }
 
 // A drain takes local disks along, whereas HA itself does not move such a guest.
-func TestAGuestWithADiskThatOnlyItsNodeHasLeavesWithIt(t *testing.T) {
+func TestDrainTakesLocalDisksAlong(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	g := s.guests[100]
 	g.Local, g.Storages = "scsi0 is on storage own, which is not shared", append(g.Storages, "own")
 	s.guests[100] = g
 	s.run(second)
-	if node, why := s.assess().Leaves(100, map[string]string{"n2": "it is full"}); node != "n3" {
+	if node, why := s.assess().DrainTarget(100, map[string]string{"n2": "it is full"}); node != "n3" {
 		t.Errorf("it goes to %q: %s", node, why)
 	}
 	if why := s.assess().Stays(100); why != "the guest is tied to n1 because "+g.Local {

@@ -26,7 +26,7 @@ func big(dead int) ha.View {
 		m := member(fmt.Sprintf("n%d", i), int64(i+1), int64(i+10))
 		m.MemoryMiB, m.CPUs, m.Rack = 512<<10, 128, fmt.Sprintf("r%d", i/40)
 		if i < dead {
-			m.Live.Fenced, m.MayTake, m.Silence = true, true, time.Minute
+			m.Live.Fenced, m.MayTake, m.SinceRenewal = true, true, time.Minute
 		}
 		v.Members = append(v.Members, m)
 	}
@@ -74,7 +74,7 @@ func recoveries(v ha.View) int {
 	_, actions := s.Step(0, v)
 	moves := 0
 	for _, a := range actions {
-		if _, ok := a.(ha.Move); ok {
+		if _, ok := a.(ha.Recover); ok {
 			moves++
 		}
 	}
@@ -97,8 +97,8 @@ func TestABigClusterRecoversOnlyTheGuestsOfLostNodes(t *testing.T) {
 	}
 }
 
-func TestAPictureOfABigClusterHasEveryGuest(t *testing.T) {
-	if got := len(ha.Look("n255", ha.DefaultParams(), big(0)).Cluster().Guests); got != 20_000 {
+func TestAssessmentOfBigClusterHasEveryGuest(t *testing.T) {
+	if got := len(ha.Assess("n255", ha.DefaultParams(), big(0)).Cluster().Guests); got != 20_000 {
 		t.Errorf("got %d guests, want 20000", got)
 	}
 }
@@ -121,7 +121,7 @@ func BenchmarkLook(b *testing.B) {
 
 func BenchmarkPicture(b *testing.B) {
 	v := big(0)
-	p := ha.Look("n255", ha.DefaultParams(), v)
+	p := ha.Assess("n255", ha.DefaultParams(), v)
 	testutil.Ratio(b, 4, encoding(b, v), func() { p.Cluster() })
 }
 

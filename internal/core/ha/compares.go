@@ -6,13 +6,13 @@ import "sauh.dev/sauh/internal/core/model"
 func (a TakeManager) Compares() []Compare { return []Compare{{model.ManagerKey, a.IfRevision}} }
 
 // Compares requires the liveness record to be unchanged.
-func (a Cut) Compares() []Compare {
+func (a FenceNode) Compares() []Compare {
 	return []Compare{{model.LivePrefix + a.Node, a.LiveRevision}}
 }
 
 // Compares requires that the source is still fenced, the guest is unchanged and not migrating, and the target is still
 // a member.
-func (a Move) Compares() []Compare {
+func (a Recover) Compares() []Compare {
 	c := []Compare{
 		{model.LivePrefix + a.From, a.LiveRevision},
 		{GuestKind(a.Kind).ConfigKey(a.From, a.VMID), a.ConfigRevision},
@@ -21,8 +21,8 @@ func (a Move) Compares() []Compare {
 		{GuestKind(a.Kind).ConfigKey(a.To, a.VMID), 0},
 		{model.NodePrefix + a.To, a.ToRevision},
 	}
-	if a.Copy != nil {
-		c = append(c, Compare{model.ReplicationPrefix + a.Copy.Failover.Job, a.Copy.Revision}, Compare{model.FailoverKey(a.VMID, a.From), a.Copy.Replaces})
+	if a.Replica != nil {
+		c = append(c, Compare{model.ReplicationPrefix + a.Replica.Failover.Job, a.Replica.Revision}, Compare{model.FailoverKey(a.VMID, a.From), a.Replica.Replaces})
 	}
 	return c
 }
@@ -47,7 +47,7 @@ func (a DropCommand) Compares() []Compare {
 }
 
 // Compares requires the history to be unchanged.
-func (a NoteHistory) Compares() []Compare {
+func (a WriteHistory) Compares() []Compare {
 	return []Compare{{model.HAHistoryPrefix + a.Node, a.Revision}}
 }
 

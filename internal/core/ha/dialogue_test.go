@@ -89,9 +89,9 @@ func line(a ha.Action) string {
 	switch a := a.(type) {
 	case ha.TakeManager:
 		return fmt.Sprintf("take manager as %s term %d [manager %d]", a.Manager.Node, a.Manager.Term, a.IfRevision)
-	case ha.Cut:
+	case ha.FenceNode:
 		return fmt.Sprintf("cut %s epoch %d by %s [live %d]", a.Node, a.NewLive.Epoch, a.NewLive.By, a.LiveRevision)
-	case ha.Move:
+	case ha.Recover:
 		return fmt.Sprintf("move %s %s→%s [live %d conf %d prot %d node %d]", a.VMID.SID(), a.From, a.To, a.LiveRevision, a.ConfigRevision, a.ProtectedRevision, a.ToRevision)
 	case ha.ClearIntent:
 		return fmt.Sprintf("clear intent %s [intent %d]", a.VMID.SID(), a.Revision)
@@ -102,14 +102,14 @@ func line(a ha.Action) string {
 	case ha.Unacknowledge:
 		return fmt.Sprintf("unacknowledge %s [prot %d]", a.VMID.SID(), a.Revision)
 	case ha.Start:
-		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s", a.VMID.SID(), a.Attempt, formatMarkers(a.Pills)))
+		return strings.TrimSpace(fmt.Sprintf("start %s attempt %d %s", a.VMID.SID(), a.Attempt, formatMarkers(a.FenceMarkers)))
 	case ha.Stop:
 		return "stop " + a.VMID.SID()
 	case ha.Discard:
 		return fmt.Sprintf("discard %s incoming %v", a.VMID.SID(), a.Incoming)
-	case ha.AskFence:
+	case ha.QueryPower:
 		return "ask " + a.Node + " " + a.Method
-	case ha.Shoot:
+	case ha.TriggerFence:
 		return "shoot " + a.Node + " " + a.Method
 	case ha.DropCommand:
 		return fmt.Sprintf("refuse command %s [command %d]", a.VMID.SID(), a.Revision)
@@ -124,7 +124,7 @@ func line(a ha.Action) string {
 	}
 }
 
-func formatMarkers(ps []ha.Pill) string {
+func formatMarkers(ps []ha.FenceMarker) string {
 	var out []string
 	for _, p := range ps {
 		out = append(out, fmt.Sprintf("pill %s:%d", p.Node, p.Epoch))
@@ -162,7 +162,7 @@ func member(name string, revision, liveRevision int64) ha.Member {
 	return ha.Member{
 		Name: name, Revision: revision, MemoryMiB: 16384, Storages: []string{"nas"},
 		Live: model.Live{BootID: "boot-" + name, Epoch: 4, Seq: 7}, LiveRevision: liveRevision,
-		Silence: 500 * time.Millisecond, Why: "it renews",
+		SinceRenewal: 500 * time.Millisecond, Why: "it renews",
 	}
 }
 
@@ -182,7 +182,7 @@ func (d *managerDialogue) member(name string) *ha.Member {
 // unresponsive sets the time since a node's last renewal. From 11 s on, its guests may be taken over.
 func (d *managerDialogue) unresponsive(name string, silence time.Duration) {
 	m := d.member(name)
-	m.Silence = silence
+	m.SinceRenewal = silence
 	m.MayTake = silence >= 11*time.Second
 	m.Why = fmt.Sprintf("%s is silent", name)
 	if m.MayTake {

@@ -25,7 +25,7 @@ func (s streak) after(now time.Duration, ev ActionFailed, p Params) streak {
 	}
 	s.action, s.last, s.kind, s.reason = ev.Action, now, ev.Kind, ev.Reason
 	s.due = now + max(p.Retry, min(s.lasted()/4, p.RetryMax))
-	if m, ok := ev.Action.(Move); ok && s.serious(p) {
+	if m, ok := ev.Action.(Recover); ok && s.serious(p) {
 		s.targets = s.targets.with(m.To, "recovery to "+m.To+" failed: "+ev.Reason)
 	}
 	return s

@@ -58,10 +58,10 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 		cause        func(*stage)
 		shown, after string
 	}{
-		{"cut", isA[ha.Cut], die, "fencing n3 failed: it is broken", "vm:100 n1 started runs"},
-		{"move", isA[ha.Move], die, "n1 failed: it is broken; recovery to n2 failed: it is broken", ""},
+		{"cut", isA[ha.FenceNode], die, "fencing n3 failed: it is broken", "vm:100 n1 started runs"},
+		{"move", isA[ha.Recover], die, "n1 failed: it is broken; recovery to n2 failed: it is broken", ""},
 		{"status", isA[ha.SetStatus], die, "", "vm:100 n1 started runs"},
-		{"history", isA[ha.NoteHistory], func(s *stage) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
+		{"history", isA[ha.WriteHistory], func(s *stage) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
 		{
 			"acknowledge", isA[ha.Acknowledge], func(s *stage) { s.store.set(model.ProtectedPrefix+"100", nil) },
 			"it is broken", "vm:100 n3 started runs",
@@ -104,7 +104,7 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 func TestARecoveryThatFailsToOneNodeGoesToAnother(t *testing.T) {
 	for _, kind := range []ha.FailKind{ha.FailOther, ha.FailConflict} {
 		s := runningOn3(t, "")
-		s.failing(kind, func(_ string, a ha.Action) bool { m, ok := a.(ha.Move); return ok && m.To == "n1" })
+		s.failing(kind, func(_ string, a ha.Action) bool { m, ok := a.(ha.Recover); return ok && m.To == "n1" })
 		s.die("n3")
 		s.run(15 * time.Second)
 		s.is("vm:100 n2 started runs")
@@ -113,17 +113,17 @@ func TestARecoveryThatFailsToOneNodeGoesToAnother(t *testing.T) {
 
 func TestAnEarlierSeriesOfFailuresDoesNotDelayARecovery(t *testing.T) {
 	s := runningOn3(t, "")
-	s.failing(ha.FailConflict, func(_ string, a ha.Action) bool { return isA[ha.Cut](a) })
+	s.failing(ha.FailConflict, func(_ string, a ha.Action) bool { return isA[ha.FenceNode](a) })
 	s.die("n3")
 	s.run(time.Minute)
 	s.boot("n3")
 	s.run(15 * time.Second)
 	once := 0
 	s.failing(ha.FailConflict, func(_ string, a ha.Action) bool {
-		if isA[ha.Cut](a) {
+		if isA[ha.FenceNode](a) {
 			once++
 		}
-		return isA[ha.Cut](a) && once == 1
+		return isA[ha.FenceNode](a) && once == 1
 	})
 	s.die("n3")
 	s.run(ha.DefaultParams().TakeAfter + 400*time.Millisecond)
@@ -136,7 +136,7 @@ func TestAStartThatAlwaysConflictsOnOneNodeGoesToAnother(t *testing.T) {
 	s.die("n3")
 	s.run(20 * time.Second)
 	s.wantReason(100, "start postponed: it is broken")
-	s.run(ha.DefaultParams().LockPatience)
+	s.run(ha.DefaultParams().LockTimeout)
 	s.is("vm:100 n2 started runs")
 }
 
@@ -184,7 +184,7 @@ func TestAGuestThatOneTargetDeclinesGoesToTheNextAtOnce(t *testing.T) {
 func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
 	for name, cause := range map[string]func(*stage){
 		"maintenance": func(s *stage) { s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true}) },
-		"shutdown":    func(s *stage) { s.policy.Shutdown = ha.ShutdownMigrate; s.shutDown("n3", ha.EndsReboot) },
+		"shutdown":    func(s *stage) { s.policy.Shutdown = ha.ShutdownMigrate; s.shutDown("n3", ha.NodeReboot) },
 		"rule":        func(s *stage) { s.setRules("node-affinity: home\n\tresources ct:100\n\tnodes n1,n2\n") },
 		"storage":     func(s *stage) { s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{Lost: []string{"nas"}}) },
 	} {
@@ -198,7 +198,7 @@ func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
 			if slices.Contains(s.log, "stop ct:100 on n3") || *attempts > 14 {
 				t.Errorf("%d attempts: %v", *attempts, s.log)
 			}
-			progress := ha.Look("n3", ha.DefaultParams(), s.view(s.actor("n3"))).Progress(100, "")
+			progress := ha.Assess("n3", ha.DefaultParams(), s.view(s.actor("n3"))).Progress(100, "")
 			if progress.Stuck == "" || progress.Down != "" {
 				t.Errorf("progress: %+v", progress)
 			}
@@ -230,7 +230,7 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 			s := runningOn3(t, "")
 			s.setRules("node-affinity: home\n\tresources vm:100\n\tnodes " + c.nodes + "\n")
 			c.change(s)
-			if got := ha.Look("n1", ha.DefaultParams(), s.view(s.actor("n1"))).Undone(100, "n2"); got != c.want {
+			if got := ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1"))).Undone(100, "n2"); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 			s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})

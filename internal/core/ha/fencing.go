@@ -72,12 +72,12 @@ func (s *State) examine(now time.Duration) {
 			q = &probe{methods: make(map[string]*methodState)}
 			s.probes[m.Name] = q
 		}
-		q.lastContact = now - m.Heard
+		q.lastContact = now - m.SinceContact
 		if q.revision != m.LiveRevision && !m.Live.Fenced {
 			q.methods = make(map[string]*methodState)
 		}
 		if !m.Live.Fenced {
-			q.renewed, q.lastRenewal = true, now-m.Silence
+			q.renewed, q.lastRenewal = true, now-m.SinceRenewal
 		}
 		q.revision = m.LiveRevision
 		for _, t := range q.methods {
@@ -111,11 +111,11 @@ func (t *methodState) void(heard time.Duration) {
 // unless a sign of life that is not in the view yet voids it.
 func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Duration, proved bool) {
 	switch a := ev.Action.(type) {
-	case AskFence:
+	case QueryPower:
 		if q := s.probes[a.Node]; q != nil {
 			return s.onPowerState(now, q, q.of(a.Method), ev)
 		}
-	case Shoot:
+	case TriggerFence:
 		if t := s.onTriggered(a); t != nil && a.Blocklist && len(ev.Guests) > 0 {
 			t.proved, t.since, t.guests = true, t.triggeredAt, ev.Guests
 			return 0, true
@@ -126,7 +126,7 @@ func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Dura
 
 // onPowerState records a power state. Being off for Params.Confirm is a proof.
 func (s *State) onPowerState(now time.Duration, q *probe, t *methodState, ev FenceResult) (next time.Duration, proved bool) {
-	t.next, t.failures = now+s.p.AskEvery, 0
+	t.next, t.failures = now+s.p.QueryInterval, 0
 	switch {
 	case !ev.Off || q.lastContact > t.queriedAt:
 		t.off = false
@@ -137,7 +137,7 @@ func (s *State) onPowerState(now time.Duration, q *probe, t *methodState, ev Fen
 		t.proved, t.since = true, t.offQueriedAt
 	case !t.off:
 		t.off, t.offAt, t.offQueriedAt = true, now, t.queriedAt
-		t.next = now + max(s.p.AskEvery, s.p.Confirm)
+		t.next = now + max(s.p.QueryInterval, s.p.Confirm)
 	}
 	return t.next, t.proved
 }
@@ -146,11 +146,11 @@ func (s *State) onPowerState(now time.Duration, q *probe, t *methodState, ev Fen
 // method.
 func (s *State) fenceFailed(now time.Duration, ev ActionFailed) {
 	switch a := ev.Action.(type) {
-	case AskFence:
+	case QueryPower:
 		if q := s.probes[a.Node]; q != nil {
 			q.of(a.Method).queryFailed(now, ev.Reason, s.p)
 		}
-	case Shoot:
+	case TriggerFence:
 		if q := s.probes[a.Node]; q != nil && ev.Kind == FailOther {
 			q.of(a.Method).triggerFailed = true
 		}
@@ -161,17 +161,17 @@ func (s *State) fenceFailed(now time.Duration, ev ActionFailed) {
 // that, identical failures back off to spare the device and the log.
 func (t *methodState) queryFailed(now time.Duration, reason string, p Params) {
 	t.off = false
-	if reason = RefusalKind(reason); reason != t.errorClass {
+	if reason = ErrorClass(reason); reason != t.errorClass {
 		t.failures, t.errorClass = 0, reason
 	}
 	t.failures++
 	if t.failures < 2 {
 		return
 	}
-	wait := p.RefusedFirst
+	wait := p.QueryBackoffFirst
 	for range t.failures - 2 {
-		if wait *= 2; wait >= p.RefusedMax {
-			wait = p.RefusedMax
+		if wait *= 2; wait >= p.QueryBackoffMax {
+			wait = p.QueryBackoffMax
 			break
 		}
 	}
@@ -179,7 +179,7 @@ func (t *methodState) queryFailed(now time.Duration, reason string, p Params) {
 }
 
 // ErrorClass removes the digits from an error message, so that errors that differ only in ports or times are equal.
-func RefusalKind(s string) string {
+func ErrorClass(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= '0' && r <= '9' {
 			return -1
@@ -190,7 +190,7 @@ func RefusalKind(s string) string {
 
 // onTriggered records a successful TriggerFence and returns the method's state. It returns nil if the node has shown a
 // sign of life since the action was issued: the node is back, and even a confirmed blocklist entry proves nothing.
-func (s *State) onTriggered(a Shoot) *methodState {
+func (s *State) onTriggered(a TriggerFence) *methodState {
 	q := s.probes[a.Node]
 	if q == nil {
 		return nil
@@ -214,7 +214,7 @@ func (d *decision) proof(n *node) (best proven, blocklisted []model.VMID) {
 	}
 	for _, m := range n.Fencing {
 		t := q.methods[m.Name]
-		if t == nil || !t.proved || !m.Rehearsed {
+		if t == nil || !t.proved || !m.Usable {
 			continue
 		}
 		if best.method == "" || best.blocklist && !m.Blocklist {
@@ -235,9 +235,9 @@ func (d *decision) probeNodes(p plan) {
 		if q == nil || n.disarm != Armed || n.frozen != "" || n.Live.Left || n.LiveRevision == 0 || p.held[name] == 0 {
 			continue
 		}
-		if n.sinceContact < d.p.Ask {
-			if n.Heard > 0 && n.sinceRenewal > 0 {
-				d.wakeIn(d.p.Ask - n.sinceContact)
+		if n.sinceContact < d.p.QueryAfter {
+			if n.SinceContact > 0 && n.sinceRenewal > 0 {
+				d.wakeIn(d.p.QueryAfter - n.sinceContact)
 			}
 			continue
 		}
@@ -254,12 +254,12 @@ func (d *decision) probeNode(n *node, q *probe, lost []placed) {
 	}
 	reason := fmt.Sprintf("no heartbeat for %s", n.sinceContact.Round(100*time.Millisecond))
 	for _, m := range n.Fencing {
-		if !m.Rehearsed {
+		if !m.Usable {
 			continue
 		}
 		t := q.of(m.Name)
 		if d.mayTrigger(n, m, t, lost) && d.inTurn(n, q, m, lost) {
-			if d.issue(Shoot{n.Name, m.Name, m.Blocklist, n.LiveRevision, reason + ", and its guests are waiting for recovery"}) {
+			if d.issue(TriggerFence{n.Name, m.Name, m.Blocklist, n.LiveRevision, reason + ", and its guests are waiting for recovery"}) {
 				t.triggeredAt = d.now
 			}
 		}
@@ -270,7 +270,7 @@ func (d *decision) probeNode(n *node, q *probe, lost []placed) {
 			d.out.wake(t.next)
 			continue
 		}
-		if d.issue(AskFence{n.Name, m.Name, reason}) {
+		if d.issue(QueryPower{n.Name, m.Name, reason}) {
 			t.queriedAt = d.now
 		}
 	}
@@ -287,7 +287,7 @@ func (d *decision) issue(a Action) bool {
 // unresponsive on all paths. These must include heartbeats, because missing renewals could also mean that this agent
 // was paused.
 func (d *decision) mayTrigger(n *node, m FenceMethod, t *methodState, lost []placed) bool {
-	if t.triggered || !n.Beacons || n.Live.Fenced && n.Live.Covers == "" || len(lost) == 0 || !m.helps(lost) {
+	if t.triggered || !n.Heartbeats || n.Live.Fenced && n.Live.Covers == "" || len(lost) == 0 || !m.helps(lost) {
 		return false
 	}
 	if n.sinceContact < d.p.FenceDelay {
@@ -306,7 +306,7 @@ func (m FenceMethod) helps(lost []placed) bool {
 // unusable, or cannot help these guests, are skipped.
 func (d *decision) inTurn(n *node, q *probe, m FenceMethod, lost []placed) bool {
 	for _, first := range n.Fencing {
-		if first.Order >= m.Order || !first.Rehearsed || !first.helps(lost) {
+		if first.Order >= m.Order || !first.Usable || !first.helps(lost) {
 			continue
 		}
 		t := q.of(first.Name)

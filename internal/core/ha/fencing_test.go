@@ -12,9 +12,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-var bmc = []ha.FenceMethod{{Name: "ipmi", Rehearsed: true}}
+var bmc = []ha.FenceMethod{{Name: "ipmi", Usable: true}}
 
-func TestANodeThatItsBMCSaysIsOffIsTakenInSeconds(t *testing.T) {
+func TestPoweredOffNodeIsRecoveredInSeconds(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.fencing, s.bmc = bmc, func(node string) bool { return !s.actor(node).up }
 	s.guest(100, "n3", pveconf.HAStarted)
@@ -37,7 +37,7 @@ func TestANodeThatHangsIsSwitchedOffAndVerified(t *testing.T) {
 	s.happened("shoot n3 by ipmi", "cut n3", "vm:100 n3→n1", "start vm:100 on n1")
 }
 
-func TestANodeWithoutGuestsToBringBackIsNeitherAskedNorShot(t *testing.T) {
+func TestNodeWithoutRecoverableGuestsIsNotQueriedOrFenced(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.fencing, s.bmc = bmc, func(string) bool { t.Error("asked"); return false }
 	s.guest(100, "n3", pveconf.HADisabled)
@@ -52,7 +52,7 @@ func fenceDialogue(t *testing.T, methods ...ha.FenceMethod) *managerDialogue {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	for i := range d.v.Members {
-		d.v.Members[i].Heard, d.v.Members[i].Beacons = 500*time.Millisecond, true
+		d.v.Members[i].SinceContact, d.v.Members[i].Heartbeats = 500*time.Millisecond, true
 	}
 	d.member("n3").Fencing = methods
 	return d
@@ -62,12 +62,12 @@ func fenceDialogue(t *testing.T, methods ...ha.FenceMethod) *managerDialogue {
 func (d *managerDialogue) noContact(silence time.Duration) {
 	d.now = silence
 	d.unresponsive("n3", silence)
-	d.member("n3").Heard = silence
+	d.member("n3").SinceContact = silence
 }
 
 func (d *managerDialogue) powerResult(off bool, want ...string) {
 	d.t.Helper()
-	d.send(ha.FenceResult{Action: d.take("ask n3").(ha.AskFence), Off: off}, want...)
+	d.send(ha.FenceResult{Action: d.take("ask n3").(ha.QueryPower), Off: off}, want...)
 }
 
 // blocklisted confirms a blocklist entry of n3 for these guests.
@@ -89,7 +89,7 @@ func TestOffIsReadTwiceAndApart(t *testing.T) {
 	d.reason("cut n3", "n3 is fenced: ipmi reports that n3 is powered off")
 }
 
-func TestAnOnBetweenTwoOffsBeginsAnew(t *testing.T) {
+func TestOnReadingRestartsConfirmation(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(2 * second)
 	d.view("ask n3 ipmi", "wake 2.5s")
@@ -112,10 +112,10 @@ func TestASignOfLifeVoidsAProof(t *testing.T) {
 	d.view("ask n3 ipmi", "wake 2.5s")
 	d.powerResult(true, "wake 2.5s")
 	d.noContact(2500 * time.Millisecond)
-	d.member("n3").Heard = 100 * time.Millisecond // a heartbeat without a renewal
+	d.member("n3").SinceContact = 100 * time.Millisecond // a heartbeat without a renewal
 	d.view("wake 2.6s")
 	d.noContact(4500 * time.Millisecond)
-	d.member("n3").Heard = 2100 * time.Millisecond
+	d.member("n3").SinceContact = 2100 * time.Millisecond
 	d.view("ask n3 ipmi", "wake 4.6s")
 	d.powerResult(true, "wake 4.6s") // counts as the first reading again
 }
@@ -128,27 +128,27 @@ func TestARenewalVoidsAProof(t *testing.T) {
 	d.now = 2500 * time.Millisecond
 	d.send(ha.Tick{}, "ask n3 ipmi", "wake 2.6s")
 	d.unresponsive("n3", 0)
-	d.member("n3").Heard, d.member("n3").LiveRevision = time.Millisecond, 31
+	d.member("n3").SinceContact, d.member("n3").LiveRevision = time.Millisecond, 31
 	d.view("wake 4.499s")
 	d.powerResult(true, "wake 2.75s") // the result is discarded
 	d.now = 2750 * time.Millisecond
 	d.send(ha.Tick{}, "wake 4.499s")
 }
 
-func TestAMethodWhoseRehearsalFailedProvesNothing(t *testing.T) {
+func TestUnusableMethodProvesNothing(t *testing.T) {
 	d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi"})
 	d.noContact(7 * second)
 	d.view("wake 7.1s")
 }
 
 func TestABMCThatHangsDelaysNothing(t *testing.T) {
-	d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Rehearsed: true}, ha.FenceMethod{Name: "redfish", Rehearsed: true})
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Usable: true}, ha.FenceMethod{Name: "redfish", Usable: true})
 	d.noContact(2 * second)
 	d.view("ask n3 ipmi", "ask n3 redfish", "wake 2.5s")
-	d.send(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
+	d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
 	d.noContact(2500 * time.Millisecond)
 	d.view("ask n3 redfish", "wake 2.6s")
-	d.send(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
+	d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "redfish"}, Off: true}, "wake 2.5s")
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
@@ -156,9 +156,9 @@ func TestABMCThatHangsDelaysNothing(t *testing.T) {
 func (d *managerDialogue) queryTimes(since, from, to time.Duration, refusal func() string) (at []int64) {
 	n3 := d.member("n3")
 	for now := from; now < to; now += 50 * time.Millisecond {
-		n3.Silence, n3.Heard, n3.Beacons = now-since, now-since, false // prevents a power-off
+		n3.SinceRenewal, n3.SinceContact, n3.Heartbeats = now-since, now-since, false // prevents a power-off
 		for _, a := range d.step(now, d.v) {
-			if _, ok := a.(ha.AskFence); ok {
+			if _, ok := a.(ha.QueryPower); ok {
 				at = append(at, now.Milliseconds())
 				d.step(now, ha.ActionFailed{Action: a, Kind: ha.FailOther, Reason: refusal()})
 			}
@@ -167,7 +167,7 @@ func (d *managerDialogue) queryTimes(since, from, to time.Duration, refusal func
 	return at
 }
 
-func TestAMethodThatRefusesEachQuestionIsAskedLessAndLess(t *testing.T) {
+func TestFailingQueriesBackOff(t *testing.T) {
 	port := 4000
 	timeout := func() string { port++; return fmt.Sprintf("read udp 10.10.1.1:%d: i/o timeout", port) }
 	stranger := func() string { return "the BMC belongs to another machine" }
@@ -199,7 +199,7 @@ func TestAMethodThatRefusesEachQuestionIsAskedLessAndLess(t *testing.T) {
 }
 
 // The manager is woken only by its own Wake.
-func TestAMethodThatRefusesQuestionsIsToldToShootInTime(t *testing.T) {
+func TestQueryBackoffDoesNotDelayPowerOff(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	for now := 2 * second; now <= 6*second; {
 		d.noContact(now)
@@ -210,9 +210,9 @@ func TestAMethodThatRefusesQuestionsIsToldToShootInTime(t *testing.T) {
 			switch a := actions[i].(type) {
 			case ha.Wake:
 				next = a.At
-			case ha.AskFence:
+			case ha.QueryPower:
 				actions = append(actions, d.step(now, ha.ActionFailed{Action: a, Kind: ha.FailOther, Reason: "timeout"})...)
-			case ha.Shoot:
+			case ha.TriggerFence:
 				if now != 6*second {
 					t.Errorf("fencing was triggered at %s", now)
 				}
@@ -235,7 +235,7 @@ func TestWithoutAnAnswerTheLeaseDecides(t *testing.T) {
 }
 
 func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
-	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.guest(102, "n3", pveconf.HAStarted) // on RBD, but one of its images is also open elsewhere
 	d.v.Guests[1].RBD, d.v.Guests[2].RBD = true, true
@@ -243,40 +243,40 @@ func TestABlocklistCoversGuestsAndNotTheNode(t *testing.T) {
 	d.view("shoot n3 ceph", "wake 6.1s")
 	d.blocklisted([]model.VMID{101}, "wake 6s")
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:101 fence on n3", "wake 6.1s")
-	cut := d.take("cut n3").(ha.Cut)
+	cut := d.take("cut n3").(ha.FenceNode)
 	if cut.NewLive.Covers != "101" {
 		t.Errorf("got %+v", cut.NewLive)
 	}
 	d.send(ha.ActionDone{Action: cut, Revision: 1001}, "wake 6.1s")
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.Silence, m.MayTake = "101", 0, true // the observer reports MayTake for every fenced node
+	m.Live.Covers, m.SinceRenewal, m.MayTake = "101", 0, true // the observer reports MayTake for every fenced node
 	d.view("move vm:101 n3→n2 [live 1001 conf 101 prot 201 node 2]", "wake 10.52s")
 	d.done("move vm:101", 1002, "wake 10.52s")
 	d.moved(101, "n2", 1002)
-	d.now, m.Silence = 10520*time.Millisecond, 4520*time.Millisecond
+	d.now, m.SinceRenewal = 10520*time.Millisecond, 4520*time.Millisecond
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "move vm:102 n3→n1 [live 1001 conf 102 prot 202 node 1]", "wake 12.52s")
 }
 
-func TestANewManagerReadsFromTheCutWhomABlocklistCovers(t *testing.T) {
-	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+func TestNewManagerReadsCoveredGuestsFromRecord(t *testing.T) {
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.v.Guests[0].RBD, d.v.Guests[1].RBD = true, true
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.Silence, m.Heard, m.MayTake = "100", second, 3*second, true
+	m.Live.Covers, m.SinceRenewal, m.SinceContact, m.MayTake = "100", second, 3*second, true
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "wake 3s")
 }
 
-func TestASignOfLifeAfterAShotWasGivenOutVoidsWhatComesOfIt(t *testing.T) {
-	ceph := ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true}
+func TestSignOfLifeVoidsPendingTrigger(t *testing.T) {
+	ceph := ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true}
 	t.Run("a renewal", func(t *testing.T) {
 		d := fenceDialogue(t, ceph)
 		d.v.Guests[0].RBD = true
 		d.noContact(6 * second)
 		d.view("shoot n3 ceph", "wake 6.1s")
 		d.unresponsive("n3", 40*time.Millisecond) // it has booted
-		d.now, d.member("n3").Heard, d.member("n3").LiveRevision = 6100*time.Millisecond, 40*time.Millisecond, 31
+		d.now, d.member("n3").SinceContact, d.member("n3").LiveRevision = 6100*time.Millisecond, 40*time.Millisecond, 31
 		d.view("wake 8.06s")
 		d.blocklisted([]model.VMID{100}, "wake 8.06s")
 	})
@@ -286,12 +286,12 @@ func TestASignOfLifeAfterAShotWasGivenOutVoidsWhatComesOfIt(t *testing.T) {
 		d.noContact(6 * second)
 		d.view("shoot n3 ceph", "wake 6.1s")
 		d.noContact(6500 * time.Millisecond)
-		d.member("n3").Heard = 100 * time.Millisecond
+		d.member("n3").SinceContact = 100 * time.Millisecond
 		d.view("wake 6.6s")
 		d.blocklisted([]model.VMID{100}, "wake 6.6s")
 		d.noContact(13 * second)
 		d.member("n3").MayTake = false // its lease would have expired
-		d.member("n3").Heard = 6500 * time.Millisecond
+		d.member("n3").SinceContact = 6500 * time.Millisecond
 		d.view("shoot n3 ceph", "wake 13.1s")
 		d.blocklisted([]model.VMID{100}, "wake 13s")
 		d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "wake 13.1s")
@@ -303,49 +303,49 @@ func TestASignOfLifeAfterAShotWasGivenOutVoidsWhatComesOfIt(t *testing.T) {
 		d.done("shoot n3", 0, "wake 6.1s")
 		d.powerResult(false, "wake 6.1s")
 		d.noContact(7 * second)
-		d.member("n3").Heard = 100 * time.Millisecond
+		d.member("n3").SinceContact = 100 * time.Millisecond
 		d.view("wake 7.1s")
 		d.noContact(13 * second)
-		d.member("n3").MayTake, d.member("n3").Heard = false, 6100*time.Millisecond
+		d.member("n3").MayTake, d.member("n3").SinceContact = false, 6100*time.Millisecond
 		d.view("shoot n3 ipmi", "ask n3 ipmi", "wake 13.1s")
 	})
 }
 
-func TestANewManagerWaitsALeaseAfterABlocklistedCut(t *testing.T) {
-	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+func TestNewManagerWaitsOneLeaseAfterBlocklisting(t *testing.T) {
+	d := fenceDialogue(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Live.Covers, m.Silence, m.Heard, m.MayTake = "101", second, 7*second, true
+	m.Live.Covers, m.SinceRenewal, m.SinceContact, m.MayTake = "101", second, 7*second, true
 	d.view("wake 9.52s")
-	m.Silence = 10520 * time.Millisecond
+	m.SinceRenewal = 10520 * time.Millisecond
 	d.now = 9520 * time.Millisecond
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 }
 
-func TestAGuestThatNobodyGuardedComesBackByAProofOfPower(t *testing.T) {
+func TestUnguardedGuestIsRecoveredAfterPowerOff(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	delete(d.v.Protected, 100)
 	d.fenced("n3", 1001)
 	m := d.member("n3")
-	m.Silence, m.Heard, m.MayTake = time.Minute, time.Minute, true
+	m.SinceRenewal, m.SinceContact, m.MayTake = time.Minute, time.Minute, true
 	d.view("ask n3 ipmi", "status vm:100 recovery on n3")
 	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: it was not guarded on n3")
 	d.send(ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: second}, "wake 1ns")
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 0 node 1]")
 }
 
-func TestNoProofIsSoughtForAnEndInOrder(t *testing.T) {
+func TestGracefulShutdownNeedsNoProof(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.v.Policy.Shutdown = ha.ShutdownFreeze
 	m := d.member("n3")
-	m.Mode = ha.NodeMode{Ends: ha.EndsShutdown, BootID: "boot-n3"}
-	m.Live.Left, m.MayTake, m.Heard, m.Silence = true, true, time.Hour, time.Hour
+	m.Mode = ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: "boot-n3"}
+	m.Live.Left, m.MayTake, m.SinceContact, m.SinceRenewal = true, true, time.Hour, time.Hour
 	d.view("status vm:100 freeze on n3")
 	m.Mode.BootID = "another" // from its previous boot
 	d.view("cut n3 epoch 5 by n1 [live 30]")
 }
 
-func TestNobodyIsShotWhileDisarmed(t *testing.T) {
+func TestNoDeviceIsTriggeredWhileDisarmed(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.v.Mode.Disarm = ha.DisarmFreeze
 	d.noContact(time.Minute)
@@ -357,7 +357,7 @@ func TestNobodyIsShotWhileDisarmed(t *testing.T) {
 	d.view()
 }
 
-func TestAnAnswerThatReadOffForAsLongAsTwoAreApartIsAProof(t *testing.T) {
+func TestSingleLongOffResultIsAProof(t *testing.T) {
 	for _, c := range []struct {
 		lasted time.Duration
 		proved bool
@@ -376,10 +376,10 @@ func TestAnAnswerThatReadOffForAsLongAsTwoAreApartIsAProof(t *testing.T) {
 }
 
 // The agent was paused while results were pending, so by the previous view every node has been unresponsive since then.
-func TestAnAnswerDecidesNothingByAnOldView(t *testing.T) {
+func TestFenceResultWaitsForFreshView(t *testing.T) {
 	for _, answer := range []string{"ask n3", "shoot n3"} {
 		t.Run(answer, func(t *testing.T) {
-			d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Rehearsed: true}, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+			d := fenceDialogue(t, ha.FenceMethod{Name: "ipmi", Usable: true}, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 			d.guest(101, "n2", pveconf.HAStarted)
 			d.v.Guests[0].RBD = true
 			d.member("n2").Fencing = bmc
@@ -387,27 +387,27 @@ func TestAnAnswerDecidesNothingByAnOldView(t *testing.T) {
 			d.view("shoot n3 ipmi", "ask n3 ipmi", "shoot n3 ceph", "wake 6.1s")
 			d.now = time.Minute
 			if answer == "ask n3" {
-				d.send(ha.FenceResult{Action: ha.AskFence{Node: "n3", Method: "ipmi"}, Off: true, Lasted: second}, "wake 1m0s")
+				d.send(ha.FenceResult{Action: ha.QueryPower{Node: "n3", Method: "ipmi"}, Off: true, Lasted: second}, "wake 1m0s")
 				return
 			}
-			d.send(ha.FenceResult{Action: ha.Shoot{Node: "n3", Method: "ceph", Blocklist: true}, Guests: []model.VMID{100}}, "wake 1m0s")
+			d.send(ha.FenceResult{Action: ha.TriggerFence{Node: "n3", Method: "ceph", Blocklist: true}, Guests: []model.VMID{100}}, "wake 1m0s")
 		})
 	}
 }
 
-func TestANodeWhoseBeaconsNobodyHeardIsAskedAndNeverShot(t *testing.T) {
+func TestNodeWithoutHeartbeatsIsOnlyQueried(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	d.noContact(8 * second)
-	d.member("n3").Beacons = false
+	d.member("n3").Heartbeats = false
 	d.view("ask n3 ipmi", "wake 8.1s")
 	d.send(ha.FenceResult{Action: d.take("ask n3"), Off: true, Lasted: second}, "wake 8s")
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
-func TestAMethodOfAHigherOrderShootsWhenTheLowerOnesHaveFailedOrAreOfNoUse(t *testing.T) {
-	pdu := ha.FenceMethod{Name: "pdu", Rehearsed: true, Order: 1}
+func TestHigherOrderMethodIsFallback(t *testing.T) {
+	pdu := ha.FenceMethod{Name: "pdu", Usable: true, Order: 1}
 	t.Run("failed", func(t *testing.T) {
-		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ipmi", Rehearsed: true})
+		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ipmi", Usable: true})
 		d.noContact(6 * second)
 		d.view("ask n3 pdu", "shoot n3 ipmi", "ask n3 ipmi", "wake 6.1s")
 		d.failed("shoot n3", ha.FailConflict, "the lease is too short", "wake 6.1s")
@@ -425,12 +425,12 @@ func TestAMethodOfAHigherOrderShootsWhenTheLowerOnesHaveFailedOrAreOfNoUse(t *te
 		d.view("shoot n3 pdu", "ask n3 pdu", "wake 6.1s")
 	})
 	t.Run("a blocklist for guests on no RBD", func(t *testing.T) {
-		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 		d.noContact(6 * second)
 		d.view("shoot n3 pdu", "ask n3 pdu", "wake 6.1s")
 	})
 	t.Run("a blocklist that covers a part", func(t *testing.T) {
-		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
+		d := fenceDialogue(t, pdu, ha.FenceMethod{Name: "ceph", Blocklist: true, Usable: true})
 		d.guest(101, "n3", pveconf.HAStarted)
 		d.v.Guests[1].RBD = true
 		d.noContact(6 * second)
@@ -441,10 +441,10 @@ func TestAMethodOfAHigherOrderShootsWhenTheLowerOnesHaveFailedOrAreOfNoUse(t *te
 }
 
 // The node crashed before it completed its shutdown, so no event would ever wake the manager.
-func TestANodeThatFallsSilentWhileItEndsIsAskedAboutAndWaitedForLikeEveryOther(t *testing.T) {
-	d := fenceDialogue(t, ha.FenceMethod{Name: "redfish", Rehearsed: true})
+func TestCrashDuringShutdownIsHandledLikeAnyCrash(t *testing.T) {
+	d := fenceDialogue(t, ha.FenceMethod{Name: "redfish", Usable: true})
 	m := d.member("n3")
-	m.Mode = ha.NodeMode{Ends: ha.EndsReboot, BootID: m.Live.BootID}
+	m.Mode = ha.NodeMode{Shutdown: ha.NodeReboot, BootID: m.Live.BootID}
 	d.v.Policy.Shutdown = ha.ShutdownFreeze
 	d.view("status vm:100 freeze on n3", "wake 1.5s")
 	d.noContact(2 * second) // no longer watched, and not suspect yet

@@ -11,17 +11,17 @@ import (
 
 // StartChecks is the record ha/startable/NODE: what that node found when it planned the start of other nodes' HA
 // guests.
-type Rehearsals struct {
+type StartChecks struct {
 	// BootID voids the record of an earlier boot.
 	BootID string `json:"boot_id"`
 	// Request is the revision of the last ha/check that the node has answered.
 	Request int64 `json:"request,omitempty"`
 	// Guests are those that would not start, or would start with something missing.
-	Guests map[model.VMID]Rehearsal `json:"guests,omitempty"`
+	Guests map[model.VMID]StartCheck `json:"guests,omitempty"`
 }
 
 // StartCheck is the result for one guest.
-type Rehearsal struct {
+type StartCheck struct {
 	// Error says why the guest would not start.
 	Error string `json:"error,omitempty"`
 	// Uncertain means that the cause may be transient.
@@ -38,7 +38,7 @@ type Forecast struct {
 	// To is the node that would start it, or "" if it would stay down. Reason explains either.
 	To, Reason string
 	// Replica is the replica that it would start from, or nil on shared storage.
-	Copy *Copy
+	Replica *Replica
 	// Nodes are the placement's findings, if the recovery got that far.
 	Nodes []place.Verdict
 }
@@ -52,13 +52,13 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 	for i := range v.Members {
 		m := &v.Members[i]
 		if m.Name == self {
-			m.Silence, m.Heard, m.MayTake = 0, 0, false
+			m.SinceRenewal, m.SinceContact, m.MayTake = 0, 0, false
 		}
 		if slices.Contains(nodes, m.Name) && !m.Live.Left { // a node that has shut down keeps its shutdown policy
 			m.Live.Fenced, m.Live.Covers, m.Mode = true, "", NodeMode{}
 		}
 	}
-	d := Look("", params, v).d // any of the remaining nodes may be the manager
+	d := Assess("", params, v).d // any of the remaining nodes may be the manager
 	for _, m := range actual {
 		n := d.nodes[m.Name]
 		n.assumed = n.Live.Fenced && !m.Live.Fenced
@@ -101,8 +101,8 @@ func (d *decision) forecast(g *Guest, pl placed) Forecast {
 	default:
 		f.Reason = g.Node + " has never been online"
 	}
-	if i := slices.IndexFunc(g.usableReplicas(), func(c Copy) bool { return c.Node == f.To }); i >= 0 {
-		f.Copy = &g.usableReplicas()[i]
+	if i := slices.IndexFunc(g.usableReplicas(), func(c Replica) bool { return c.Node == f.To }); i >= 0 {
+		f.Replica = &g.usableReplicas()[i]
 	}
 	return f
 }

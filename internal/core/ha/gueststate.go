@@ -49,7 +49,7 @@ func (t *guestState) withinLockTimeout(now time.Duration, p Params) bool {
 	if !t.locked {
 		t.locked, t.lockedAt = true, now
 	}
-	return now-t.lockedAt < p.LockPatience
+	return now-t.lockedAt < p.LockTimeout
 }
 
 // maxUncountedDelay bounds how late the worker notices that an obstacle to a start is gone.
@@ -96,9 +96,9 @@ func (t *guestState) givesUp(ev ActionFailed, p Params) (statusRevision int64, e
 	ends = ev.Kind == FailRefused || t.streak.lasted() >= p.MoveTimeout
 	switch a := ev.Action.(type) {
 	case Migrate:
-		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailAway
+		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailStorage
 	case Handover:
-		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailAway
+		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailStorage
 	case Stop:
 		return a.StatusRevision, ends && a.Target != "" && ev.Kind != FailOther
 	}

@@ -12,7 +12,7 @@ import (
 
 // DrainTarget returns the best target for a planned move of a guest, including its local disks if it has any. If there
 // is none, it returns "" and the reason. refused maps nodes that have declined the guest to their reasons.
-func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why string) {
+func (p Assessment) DrainTarget(id model.VMID, refused map[string]string) (node, why string) {
 	g := p.guest(id)
 	if g.VMID == 0 {
 		return "", "no such guest"
@@ -27,7 +27,7 @@ func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why str
 }
 
 // chooseTarget chooses among the nodes that have the given storages; nil means the guest's own.
-func (p Picture) chooseTarget(g Guest, storages []string, refused map[string]string) (node, why string) {
+func (p Assessment) chooseTarget(g Guest, storages []string, refused map[string]string) (node, why string) {
 	pl := p.d.placing()
 	r := pl.request(g, place.Request{Planned: true})
 	if storages != nil {
@@ -53,7 +53,7 @@ func (p Picture) chooseTarget(g Guest, storages []string, refused map[string]str
 }
 
 // Stays returns why HA would not move a guest off its running node, or "" if it would.
-func (p Picture) Stays(id model.VMID) string {
+func (p Assessment) Stays(id model.VMID) string {
 	g, st := p.guest(id), p.d.view.Statuses[id]
 	switch {
 	case g.VMID == 0:
@@ -73,7 +73,7 @@ func (p Picture) Stays(id model.VMID) string {
 }
 
 // NoLive returns why HA would restart a VM on another node instead of migrating it live, or "".
-func (p Picture) NoLive(id model.VMID) string {
+func (p Assessment) NoLive(id model.VMID) string {
 	if g := p.guest(id); g.Kind != KindContainer && p.d.isHA(id) && p.Stays(id) == "" {
 		return g.NoLive
 	}
@@ -81,13 +81,13 @@ func (p Picture) NoLive(id model.VMID) string {
 }
 
 // Restarts reports whether a command would stop a running guest, and start it on the target.
-func (p Picture) Restarts(id model.VMID, kind CommandKind) bool {
+func (p Assessment) Restarts(id model.VMID, kind CommandKind) bool {
 	g := p.guest(id)
 	return p.d.view.Statuses[id].State == StatusStarted && (kind == CommandRelocate || !g.live())
 }
 
 // DelaysShutdown reports whether a node's shutdown would wait indefinitely for a guest that HA cannot move.
-func (p Picture) DelaysShutdown(id model.VMID) bool {
+func (p Assessment) DelaysShutdown(id model.VMID) bool {
 	v := p.d.view
 	return v.Policy.Shutdown == ShutdownMigrate && p.guest(id).Local == "" && v.Resources[id] == pveconf.HAStarted &&
 		v.Statuses[id].State != StatusError && (p.Stays(id) != "" || p.Progress(id, "").Stuck != "")
@@ -105,7 +105,7 @@ type Progress struct {
 }
 
 // Progress derives a guest's progress from its status. Down assumes that the guest has no process on the node from.
-func (p Picture) Progress(id model.VMID, from string) Progress {
+func (p Assessment) Progress(id model.VMID, from string) Progress {
 	g, st := p.guest(id), p.d.view.Statuses[id]
 	if g.VMID == 0 || p.d.view.Resources[id] != pveconf.HAStarted {
 		return Progress{}
@@ -137,7 +137,7 @@ func (p Picture) Progress(id model.VMID, from string) Progress {
 }
 
 // Departing lists the guests that HA is moving away from a node. A relocated guest has no process meanwhile.
-func (p Picture) Departing(node string) (ids []model.VMID) {
+func (p Assessment) Departing(node string) (ids []model.VMID) {
 	for _, g := range p.d.view.Guests {
 		if st := p.d.view.Statuses[g.VMID]; g.Node == node && st.Node == node && st.moving() && p.d.isHA(g.VMID) {
 			ids = append(ids, g.VMID)

@@ -37,9 +37,9 @@ func (l ledger) failed(now time.Duration, ev ActionFailed, p Params) time.Durati
 	delete(l.inFlight, key)
 	s := l.failing[key].after(now, ev, p)
 	switch ev.Action.(type) {
-	case Shoot:
+	case TriggerFence:
 		s.due = max(s.due, now+4*p.Retry) // BMCs are slow
-	case AskFence:
+	case QueryPower:
 		s.due = now + p.Retry // methodState.queryFailed backs off, and starts over after a power-off
 	}
 	l.failing[key] = s

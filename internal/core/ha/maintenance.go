@@ -28,7 +28,7 @@ func PlanMaintenance(self string, params Params, v View, nodes []string) []Depar
 			m.Request.Maintenance = true
 		}
 	}
-	p := Look(self, params, v)
+	p := Assess(self, params, v)
 	planner := p.d.placing().planner
 	moves := map[string]place.Move{}
 	for _, m := range planner.Evaluate() {
@@ -42,7 +42,7 @@ func PlanMaintenance(self string, params Params, v View, nodes []string) []Depar
 			managed = append(managed, p.departure(g, moves[g.SID()]))
 		case !p.d.isHA(g.VMID) && !g.Idle:
 			d := Departure{SID: g.SID(), From: g.Node}
-			if d.To, d.Reason = p.Leaves(g.VMID, nil); d.To != "" {
+			if d.To, d.Reason = p.DrainTarget(g.VMID, nil); d.To != "" {
 				planner.Move(d.SID, d.To)
 				d.Restart = g.Kind == KindContainer
 			}
@@ -53,7 +53,7 @@ func PlanMaintenance(self string, params Params, v View, nodes []string) []Depar
 }
 
 // departure predicts what the manager would do with the planner's move of an HA resource.
-func (p Picture) departure(g *Guest, m place.Move) Departure {
+func (p Assessment) departure(g *Guest, m place.Move) Departure {
 	d := Departure{SID: g.SID(), From: g.Node, Managed: true}
 	st := p.d.view.Statuses[g.VMID]
 	switch {

@@ -71,7 +71,7 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 				s.view.Manager, s.view.ManagerRevision = a.Manager, ev.Revision
 			}
 			return s, s.requestView(now)
-		case Shoot:
+		case TriggerFence:
 			s.onTriggered(a)
 		}
 		return s, s.wakeAgain(0) // the effect arrives with a view
@@ -121,13 +121,13 @@ func (s *State) decide(now time.Duration) []Action {
 		return nil
 	}
 	if !s.view.Quorate || !s.view.LeaseValid {
-		return []Action{Wake{now + s.p.Unable}}
+		return []Action{Wake{now + s.p.NoQuorumPoll}}
 	}
 	s.ledger.expire(now, s.p)
 	d := decision{State: s, now: now, out: outbox{ledger: s.ledger, now: now}}
 	d.assessNodes()
 	if !d.selfUsable() {
-		return []Action{Wake{now + s.p.Unable}}
+		return []Action{Wake{now + s.p.NoQuorumPoll}}
 	}
 	active := s.Active()
 	if active && !s.manages {
@@ -241,7 +241,7 @@ func (d *decision) awaitEnd(how Disarm, until int64) {
 // set writes a guest's status unless it is unchanged, and consumes the command of the given revision.
 func (d *decision) set(g Guest, st Status, command int64) {
 	old := d.view.Statuses[g.VMID]
-	if old.Says(st) && command == 0 {
+	if old.Equivalent(st) && command == 0 {
 		return
 	}
 	d.out.add(SetStatus{

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestManagerCutsASilentNodeAndMovesItsGuests(t *testing.T) {
+func TestManagerFencesUnresponsiveNodeAndRecoversGuests(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.guest(101, "n3", pveconf.HAStopped)
@@ -40,7 +40,7 @@ func TestManagerCutsASilentNodeAndMovesItsGuests(t *testing.T) {
 	d.view("wake 13.01s")
 }
 
-func TestManagerNeverCutsBeforeTheLeaseIsOver(t *testing.T) {
+func TestManagerNeverFencesBeforeLeaseExpiry(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	for _, silence := range []time.Duration{4, 8, 10} {
@@ -53,7 +53,7 @@ func TestManagerNeverCutsBeforeTheLeaseIsOver(t *testing.T) {
 	d.send(ha.Tick{}, "wake "+(d.now+100*time.Millisecond).String())
 }
 
-func TestManagerMovesNothingWhenTheNodeRenewsBeforeTheCut(t *testing.T) {
+func TestRenewalBeforeFencingPreventsRecovery(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.unresponsive("n3", 11*time.Second)
@@ -64,7 +64,7 @@ func TestManagerMovesNothingWhenTheNodeRenewsBeforeTheCut(t *testing.T) {
 	d.view("wake 2.5s")
 }
 
-func TestManagerDecidesNothingWithoutAQuorumOrALeaseAndLooksAgain(t *testing.T) {
+func TestManagerOnlyPollsWithoutQuorumOrLease(t *testing.T) {
 	for _, lost := range []string{"quorum", "lease"} {
 		t.Run(lost, func(t *testing.T) {
 			d := newManagerDialogue(t)
@@ -82,20 +82,20 @@ func TestManagerDecidesNothingWithoutAQuorumOrALeaseAndLooksAgain(t *testing.T) 
 
 // After a reboot, ha/manager may still name the node, and its records are from the previous boot. Its old shutdown
 // record must not be taken as current.
-func TestManagerBelievesNothingOfItselfBeforeItHasRegisteredInThisBoot(t *testing.T) {
+func TestManagerIgnoresOwnRecordsFromPreviousBoot(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n1", pveconf.HAStarted)
 	d.v.Policy.Shutdown = ha.ShutdownMigrate
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n1"}, Revision: 300}
 	self := d.member("n1")
-	self.Mode = ha.NodeMode{Ends: ha.EndsShutdown, BootID: self.Live.BootID}
+	self.Mode = ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: self.Live.BootID}
 	d.v.LeaseValid = false
 	d.view("wake 1s")
 	d.v.LeaseValid, self.Live.BootID = true, "boot-n1-again"
 	d.view()
 }
 
-func TestManagerNeverCutsItsOwnNode(t *testing.T) {
+func TestManagerNeverFencesItsOwnNode(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n1", pveconf.HAStarted)
 	d.unresponsive("n1", time.Minute)
@@ -110,7 +110,7 @@ func TestManagerThatIsFencedItselfDecidesNothing(t *testing.T) {
 	d.view("wake 1s")
 }
 
-func TestManagerLooksAgainWhenWhatWasDisarmedForATimeIsArmed(t *testing.T) {
+func TestManagerWakesWhenTimedDisarmEnds(t *testing.T) {
 	tests := map[string]struct {
 		mode    ha.Mode
 		request ha.NodeRequest
@@ -160,7 +160,7 @@ func TestManagerReportsAGuestThatIsNotUnderGuard(t *testing.T) {
 	d.reason("status vm:101", "vm:101 is recovery: vm:101 cannot be recovered: it was not guarded on n3")
 }
 
-func TestManagerDoesNotCutForGuestsThatItCouldNotPlace(t *testing.T) {
+func TestManagerDoesNotFenceForUnplaceableGuests(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Guests[0].MemoryMiB = 20000
@@ -171,7 +171,7 @@ func TestManagerDoesNotCutForGuestsThatItCouldNotPlace(t *testing.T) {
 		"n2 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), but the guest needs 20000 MiB; n3 is unresponsive")
 }
 
-func TestManagerTriesAgainWhenAPlaceIsFound(t *testing.T) {
+func TestManagerRetriesWhenTargetAppears(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.fenced("n3", 1001)
@@ -199,13 +199,13 @@ func TestManagerLetsARegisteredNodeKeepTheRest(t *testing.T) {
 	d.failed("move vm:101", ha.FailConflict, "changed by someone else", "wake 250ms")
 	d.moved(100, "n1", 1002)
 	m := d.member("n3")
-	m.Live.Fenced, m.LiveRevision, m.Silence = false, 1003, 0
+	m.Live.Fenced, m.LiveRevision, m.SinceRenewal = false, 1003, 0
 	d.v.Revision = 1003
 	d.now = time.Second
 	d.view("wake 3.5s") // vm:101 stays where it is; n3 is watched as before
 }
 
-func TestManagerGivesOutOneMoveAtATimeForAGuest(t *testing.T) {
+func TestManagerIssuesOneRecoveryPerGuest(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.fenced("n3", 1001)
@@ -218,7 +218,7 @@ func TestManagerGivesOutOneMoveAtATimeForAGuest(t *testing.T) {
 	d.send(ha.Tick{}, "move vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
 }
 
-func TestManagerCountsMovesUnderWayWhenItPlaces(t *testing.T) {
+func TestPlacementCountsPendingRecoveries(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Guests[0].MemoryMiB = 10000
@@ -282,7 +282,7 @@ func TestManagerLeavesAHealthyMigrationAlone(t *testing.T) {
 	d.view("wake 2s")
 }
 
-func TestAgentTakesTheManagersKeyWhenItsNodeIsSilent(t *testing.T) {
+func TestUnresponsiveManagerIsReplaced(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.v.Manager.Node = "n3"
 	d.guest(100, "n3", pveconf.HAStarted)
@@ -299,7 +299,7 @@ func TestAgentTakesTheManagersKeyWhenItsNodeIsSilent(t *testing.T) {
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 }
 
-func TestANewManagerGoesOnWithHalfMovedGuests(t *testing.T) {
+func TestNewManagerContinuesRecovery(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.v.Manager.Node = "n3"
 	d.guest(100, "n2", pveconf.HAStarted) // recovered by the old manager
@@ -354,7 +354,7 @@ func TestManagerReportsAGuestOfANodeThatWasRemoved(t *testing.T) {
 	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: n9 is not a cluster member, so the guest configuration must be moved manually")
 }
 
-func TestManagerMovesNothingToNodesThatAreNotWell(t *testing.T) {
+func TestManagerAvoidsUnhealthyTargets(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.v.Members = append(d.v.Members, member("n4", 4, 40), member("n5", 5, 0))
 	d.guest(100, "n3", pveconf.HAStarted)
@@ -371,13 +371,13 @@ func TestManagerMovesTheGuestsOfANodeThatLeft(t *testing.T) {
 	m := d.member("n3")
 	m.Live.Left, m.MayTake, m.Why = true, true, "it stopped cleanly with no running guests"
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
-	cut := d.take("cut n3").(ha.Cut)
+	cut := d.take("cut n3").(ha.FenceNode)
 	if want := (model.Live{BootID: "boot-n3", Epoch: 5, Seq: 7, Fenced: true, By: "n1"}); cut.NewLive != want {
 		t.Errorf("got %+v, want %+v", cut.NewLive, want)
 	}
 }
 
-func TestAGuestOutsideHAThatDoesNotRunTakesNoRoom(t *testing.T) {
+func TestStoppedGuestOutsideHAUsesNoCapacity(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	for i, node := range []string{"n1", "n2"} {

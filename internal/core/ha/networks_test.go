@@ -21,7 +21,7 @@ func TestARecoveryWaitsForABridgeButNotForAHealthyNetwork(t *testing.T) {
 	fault("n2", true)
 	fault("n3", false)
 	s.run(second)
-	if to, why := s.assess().Leaves(100, nil); to != "" || why != "n2 lacks lab; n3 lacks lab" {
+	if to, why := s.assess().DrainTarget(100, nil); to != "" || why != "n2 lacks lab; n3 lacks lab" {
 		t.Errorf("a drain chooses %q: %s", to, why)
 	}
 	fault("n3", true)

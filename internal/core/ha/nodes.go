@@ -14,7 +14,7 @@ type node struct {
 	Member
 	sinceRenewal time.Duration // time since the last renewal, as of now
 	sinceContact time.Duration // time since the last sign of life on any path, as of now
-	shutdown     NodeEnd       // the kind of graceful shutdown in progress, or ""
+	shutdown     ShutdownKind  // the kind of graceful shutdown in progress, or ""
 	disarm       Disarm
 	// take means that its guests may be taken over. covers says which, like model.Live.Covers, and why gives the
 	// reason. powerOff means that the node is proven to be off.
@@ -48,13 +48,13 @@ func (d *decision) assessNodes() {
 func (d *decision) assessNode(m Member) *node {
 	n := &node{Member: m}
 	if m.Name != d.self {
-		n.sinceRenewal, n.sinceContact = m.Silence+d.now-d.seen, m.Heard+d.now-d.seen
-		if m.Heard == 0 {
+		n.sinceRenewal, n.sinceContact = m.SinceRenewal+d.now-d.seen, m.SinceContact+d.now-d.seen
+		if m.SinceContact == 0 {
 			n.sinceContact = 0 // not reported by the agent
 		}
 	}
-	if m.Mode.Ends != "" && m.Mode.BootID == m.Live.BootID {
-		n.shutdown = m.Mode.Ends
+	if m.Mode.Shutdown != "" && m.Mode.BootID == m.Live.BootID {
+		n.shutdown = m.Mode.Shutdown
 	}
 	if n.disarm = d.view.Mode.At(d.view.Unix); n.disarm == Armed {
 		n.disarm = m.Request.DisarmAt(d.view.Unix)
@@ -79,9 +79,9 @@ func (d *decision) freeze(n *node) {
 		if n.Name != d.self && !n.Live.Left {
 			d.wakeIn(d.p.Suspect - n.sinceRenewal)
 		}
-	case n.Live.Left && n.shutdown == EndsReboot && n.sinceRenewal < d.p.RebootPatience:
-		n.frozen = fmt.Sprintf("%s is rebooting; its guests wait up to %s for it to return", n.Name, d.p.RebootPatience)
-		d.wakeIn(d.p.RebootPatience - n.sinceRenewal)
+	case n.Live.Left && n.shutdown == NodeReboot && n.sinceRenewal < d.p.RebootTimeout:
+		n.frozen = fmt.Sprintf("%s is rebooting; its guests wait up to %s for it to return", n.Name, d.p.RebootTimeout)
+		d.wakeIn(d.p.RebootTimeout - n.sinceRenewal)
 	}
 }
 
@@ -129,7 +129,7 @@ func (d *decision) assessAvailability(n *node) {
 	switch {
 	case n.Request.Maintenance:
 		n.leaving = n.Name + " is in maintenance mode"
-	case n.shutdown != "" && n.shutdown != EndsRestart && d.view.Policy.Shutdown == ShutdownMigrate:
+	case n.shutdown != "" && n.shutdown != AgentRestart && d.view.Policy.Shutdown == ShutdownMigrate:
 		n.leaving = fmt.Sprintf("%s is going down for %s", n.Name, n.shutdown)
 	case n.Health.NetworkDown != "":
 		n.leaving = fmt.Sprintf("the link of guest network %s on %s is down", n.Health.NetworkDown, n.Name)
@@ -150,7 +150,7 @@ func (d *decision) flaps(n *node) bool {
 	if d.view.Unix == 0 || d.p.FlapCount == 0 {
 		return false
 	}
-	s := n.History.Silences
+	s := n.History.Outages
 	if len(s) < d.p.FlapCount {
 		return false
 	}
@@ -179,12 +179,12 @@ func (d *decision) recordOutages() {
 	}
 	for _, name := range d.names {
 		n := d.nodes[name]
-		known := func(s Silence) bool { return s.Revision == n.LiveRevision }
-		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.Left || n.sinceRenewal < d.p.Suspect || slices.ContainsFunc(n.History.Silences, known) {
+		known := func(s Outage) bool { return s.Revision == n.LiveRevision }
+		if n.LiveRevision == 0 || n.Live.Fenced || n.Live.Left || n.sinceRenewal < d.p.Suspect || slices.ContainsFunc(n.History.Outages, known) {
 			continue
 		}
-		h := append(slices.Clone(n.History.Silences), Silence{n.LiveRevision, d.view.Unix})
-		d.out.add(NoteHistory{
+		h := append(slices.Clone(n.History.Outages), Outage{n.LiveRevision, d.view.Unix})
+		d.out.add(WriteHistory{
 			Node: name, Revision: n.HistoryRevision, History: History{h[max(0, len(h)-2*d.p.FlapCount):]},
 			Reason: fmt.Sprintf("no lease renewal for %s", n.sinceRenewal.Round(100*time.Millisecond)),
 		})

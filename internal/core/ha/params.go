@@ -23,10 +23,10 @@ type Params struct {
 	MoveTimeout time.Duration
 	// NoQuorumPoll is the interval between views while there is no quorum or no valid lease. No store event signals
 	// their return, so a missed notification would otherwise stall the state machine forever.
-	Unable time.Duration
+	NoQuorumPoll time.Duration
 	// LockRetry and LockTimeout are the interval and the total time for retrying a start while the image or the
 	// configuration is locked. The interval grows over time, unless a fenced node may hold the image lock.
-	LockRetry, LockPatience time.Duration
+	LockRetry, LockTimeout time.Duration
 	// BackoffFirst and BackoffMax set the delays before starting a guest that keeps exiting or failing to start: 0,
 	// BackoffFirst, and then doubling up to BackoffMax.
 	BackoffFirst, BackoffMax time.Duration
@@ -35,10 +35,10 @@ type Params struct {
 	// QueryAfter is the time without any sign of life after which a node's fence devices are queried, every
 	// QueryInterval. The node is proven off if it reads as off for Confirm, in one result or across two, with no sign
 	// of life in between or afterwards.
-	Ask, AskEvery, Confirm time.Duration
+	QueryAfter, QueryInterval, Confirm time.Duration
 	// QueryBackoffFirst and QueryBackoffMax apply to a method whose queries fail repeatedly for the same reason. The
 	// delay is QueryBackoffFirst after the second failure, and doubles up to QueryBackoffMax.
-	RefusedFirst, RefusedMax time.Duration
+	QueryBackoffFirst, QueryBackoffMax time.Duration
 	// FenceDelay is the time without any sign of life after which a device fences a node, if that allows a guest to be
 	// recovered.
 	FenceDelay time.Duration
@@ -49,18 +49,18 @@ type Params struct {
 	InFlight time.Duration
 	// RebootTimeout is how long the guests of a gracefully rebooting node wait for it, if the policy does not freeze
 	// them.
-	RebootPatience time.Duration
+	RebootTimeout time.Duration
 	// EvacuateAfter is how long a node must have reported a storage as lost before guests leave it. By then, all nodes
 	// that share the fault have reported it too (health.Params.Spread), so the others are healthy. Guests also wait
 	// that long after another node has regained the storage. 0 disables both waits.
-	FleeAfter time.Duration
+	EvacuateAfter time.Duration
 	// StorageTimeout is the time after which starts that fail with FailStorage count against the guest, if the node
 	// does not report the storage as lost. A node reports a real loss sooner.
-	AwayPatience time.Duration
+	StorageTimeout time.Duration
 	// PermitTimeout is how long a guest waits for the manager's permission before it starts anyway.
-	Permit time.Duration
+	PermitTimeout time.Duration
 	// DependencyTimeout is how long a guest waits for its dependencies before it starts without them.
-	DependencyPatience time.Duration
+	DependencyTimeout time.Duration
 	// StopTries is the number of failed stops after which a guest enters the error state.
 	StopTries int
 	// MoveBackoff is the delay before the manager retries a failed move. It doubles with each failure, up to
@@ -82,9 +82,9 @@ func DefaultParams() Params {
 		Suspect:      lease.DefaultParams().SuspectAfter(),
 		Poll:         100 * time.Millisecond,
 		Retry:        250 * time.Millisecond,
-		Unable:       time.Second, // a fallback; the agent normally sends a view much sooner
+		NoQuorumPoll: time.Second, // a fallback; the agent normally sends a view much sooner
 		LockRetry:    250 * time.Millisecond,
-		LockPatience: 100 * time.Second, // an NFS server keeps a failed node's locks for 90 s
+		LockTimeout:  100 * time.Second, // an NFS server keeps a failed node's locks for 90 s
 		BackoffFirst: time.Second,
 		BackoffMax:   30 * time.Second,
 		Stable:       time.Minute,
@@ -93,28 +93,28 @@ func DefaultParams() Params {
 		ShowAfter:   2 * time.Second,  // an election
 		MoveTimeout: 10 * time.Second, // the guest may be down meanwhile
 
-		Ask:            2 * time.Second, // queries are harmless
-		AskEvery:       250 * time.Millisecond,
-		Confirm:        500 * time.Millisecond,
-		RefusedFirst:   time.Second,
-		RefusedMax:     10 * time.Second,
-		FenceDelay:     6 * time.Second,
-		TakeAfter:      lease.DefaultParams().TakeAfter(),
-		InFlight:       lease.DefaultParams().InFlight,
-		RebootPatience: time.Minute, // the delay after which Proxmox VE would recover them
-		FleeAfter:      health.DefaultParams().Spread(),
+		QueryAfter:        2 * time.Second, // queries are harmless
+		QueryInterval:     250 * time.Millisecond,
+		Confirm:           500 * time.Millisecond,
+		QueryBackoffFirst: time.Second,
+		QueryBackoffMax:   10 * time.Second,
+		FenceDelay:        6 * time.Second,
+		TakeAfter:         lease.DefaultParams().TakeAfter(),
+		InFlight:          lease.DefaultParams().InFlight,
+		RebootTimeout:     time.Minute, // the delay after which Proxmox VE would recover them
+		EvacuateAfter:     health.DefaultParams().Spread(),
 		// health's LostAfter, a probe, and 30 s for a node that was isolated to be sure
-		AwayPatience: 45 * time.Second,
-		Permit:       5 * time.Second,
-		StopTries:    3,
+		StorageTimeout: 45 * time.Second,
+		PermitTimeout:  5 * time.Second,
+		StopTries:      3,
 		// Longer than any guest takes to boot. It breaks dependency cycles.
-		DependencyPatience: 5 * time.Minute,
-		MoveBackoff:        2 * time.Second,
-		MoveBackoffMax:     30 * time.Second,
-		MovesPerNode:       4,
-		FlapCount:          3,
-		FlapWindow:         10 * time.Minute,
-		Quarantine:         10 * time.Minute,
-		Remeasure:          10 * time.Second, // the minimum interval between a node's load records
+		DependencyTimeout: 5 * time.Minute,
+		MoveBackoff:       2 * time.Second,
+		MoveBackoffMax:    30 * time.Second,
+		MovesPerNode:      4,
+		FlapCount:         3,
+		FlapWindow:        10 * time.Minute,
+		Quarantine:        10 * time.Minute,
+		Remeasure:         10 * time.Second, // the minimum interval between a node's load records
 	}
 }

@@ -27,14 +27,14 @@ func (w *tracked) execute(rt *rapid.T, a ha.Action, commit func() bool) {
 		return
 	}
 	switch a := a.(type) {
-	case ha.Cut:
+	case ha.FenceNode:
 		w.cuts++
 		if m := w.machine(a.Node); !m.off && w.now < m.deadline {
 			rt.Fatalf("%s was cut at %s, its lease lasts until %s", a.Node, w.now, m.deadline)
 		} else if w.now < m.deadline {
 			w.early++
 		}
-	case ha.Move:
+	case ha.Recover:
 		w.moves++
 		from := before[model.LivePrefix+a.From]
 		if !from.value.(model.Live).Fenced || from.revision != a.LiveRevision {

@@ -15,7 +15,7 @@ func (d *workerDialogue) exitsWhileBusy() {
 	d.send(ha.ProcessGone{VMID: 100, Busy: true})
 }
 
-func TestARebootIsNoCrash(t *testing.T) {
+func TestRebootIsNotACrash(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)

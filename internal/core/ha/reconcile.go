@@ -13,8 +13,8 @@ import (
 // decide evaluates every guest and returns the actions that are not already pending.
 func (w *Worker) decide(now time.Duration) []Action {
 	if !w.view.Quorate || !w.view.LeaseValid {
-		at := now + w.p.Unable
-		if end := w.since + w.p.TakeAfter; w.view.NodeMode.Ends != "" && now < end {
+		at := now + w.p.NoQuorumPoll
+		if end := w.since + w.p.TakeAfter; w.view.NodeMode.Shutdown != "" && now < end {
 			at = min(at, end) // see MayLeave
 		}
 		return []Action{Wake{at}}
@@ -22,7 +22,7 @@ func (w *Worker) decide(now time.Duration) []Action {
 	w.ledger.expire(now, w.p)
 	o := outbox{ledger: w.ledger, now: now}
 	w.awaitArming(&o)
-	if w.view.NodeMode.Ends != "" && !w.stalled && slices.ContainsFunc(w.view.Guests, func(g Guest) bool {
+	if w.view.NodeMode.Shutdown != "" && !w.stalled && slices.ContainsFunc(w.view.Guests, func(g Guest) bool {
 		return g.Local != "" && w.mustLeave(g)
 	}) {
 		o.wake(w.stallsAt())
@@ -134,9 +134,9 @@ func (w *Worker) reconcile(o *outbox, g Guest) {
 		}
 		return
 	}
-	state, ends := w.view.Resources[g.VMID], w.view.NodeMode.Ends
+	state, ends := w.view.Resources[g.VMID], w.view.NodeMode.Shutdown
 	switch {
-	case ends == EndsRestart:
+	case ends == AgentRestart:
 		return // the guests keep running, and the next agent adopts them
 	case ends != "" && !w.mustLeave(g) && !w.mustMove(g.VMID):
 		w.stopForShutdown(o, g, string(ends))
@@ -191,8 +191,8 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 		return w.start(o, g, st)
 	case state != pveconf.HAStarted && runs:
 		return w.stop(g, state)
-	case runs && p.Sick != "" && slices.Contains(w.view.Config[g.VMID].ResetOn, p.Sick):
-		return Reset{g.VMID, g.Kind, "the guest's health state is " + string(p.Sick)}
+	case runs && p.Fault != "" && slices.Contains(w.view.Config[g.VMID].ResetOn, p.Fault):
+		return Reset{g.VMID, g.Kind, "the guest's health state is " + string(p.Fault)}
 	}
 	return nil
 }
@@ -264,7 +264,7 @@ func (w *Worker) start(o *outbox, g Guest, st StatusRecord) Action {
 	if w.writesInFlight(o, g, t) {
 		return nil
 	}
-	return Start{VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, Pills: w.fenceMarkers(), Reason: startReason(t)}
+	return Start{VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, FenceMarkers: w.fenceMarkers(), Reason: startReason(t)}
 }
 
 // writesInFlight reports whether writes of the guest's exited process may still be in flight.
@@ -300,7 +300,7 @@ func (w *Worker) dependencyTimedOut(o *outbox, g Guest) bool {
 		t.dependencyWait, t.dependencyWaitAt = true, o.now
 		w.guests[g.VMID] = t
 	}
-	until := t.dependencyWaitAt + w.p.DependencyPatience
+	until := t.dependencyWaitAt + w.p.DependencyTimeout
 	if o.now < until {
 		o.wake(until)
 		return false
@@ -338,10 +338,10 @@ func (w *Worker) moveRequested(id model.VMID) bool {
 // awaitsPermit reports whether the guest is still waiting for the manager. After Params.PermitTimeout, it starts
 // anyway.
 func (w *Worker) awaitsPermit(o *outbox, t guestState) bool {
-	if !t.permitWait || o.now-t.permitWaitAt >= w.p.Permit {
+	if !t.permitWait || o.now-t.permitWaitAt >= w.p.PermitTimeout {
 		return false
 	}
-	o.wake(t.permitWaitAt + w.p.Permit)
+	o.wake(t.permitWaitAt + w.p.PermitTimeout)
 	return true
 }
 
@@ -363,7 +363,7 @@ func (w *Worker) dependencies(o *outbox, g Guest) string {
 			w.seen[dep.VMID] = since
 		}
 		switch {
-		case dep.Answers && !st.Ready:
+		case dep.WaitForAgent && !st.Ready:
 			return "waiting for the guest agent of " + name
 		case o.now < since+dep.Delay:
 			o.wake(since + dep.Delay)
@@ -382,11 +382,11 @@ func startReason(t guestState) string {
 
 // fenceMarkers returns a marker for every fenced node, because a frozen QEMU on any of them may hold the image lock. A
 // node that has registered again has no such process, and ignores a marker with its current epoch.
-func (w *Worker) fenceMarkers() []Pill {
-	var out []Pill
+func (w *Worker) fenceMarkers() []FenceMarker {
+	var out []FenceMarker
 	for _, node := range slices.Sorted(maps.Keys(w.view.Fenced)) {
 		if node != w.self {
-			out = append(out, Pill{node, w.view.Fenced[node]})
+			out = append(out, FenceMarker{node, w.view.Fenced[node]})
 		}
 	}
 	return out

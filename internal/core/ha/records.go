@@ -79,7 +79,7 @@ type StatusRecord struct {
 }
 
 // Equivalent reports whether s and o are equal apart from Since, Log and IfStopped.
-func (s Status) Says(o Status) bool {
+func (s Status) Equivalent(o Status) bool {
 	return s.State == o.State && s.Node == o.Node && s.Reason == o.Reason && s.Target == o.Target &&
 		s.Failures == o.Failures && slices.Equal(s.Tried, o.Tried) && s.MoveFailures == o.MoveFailures &&
 		s.Away == o.Away && s.Hold == o.Hold && s.Ready == o.Ready && slices.Equal(s.Refused, o.Refused)
@@ -118,24 +118,24 @@ type Resource struct {
 	// NoRebalance exempts the guest from the balancer.
 	NoRebalance bool
 	// ResetOn lists the faults on which the guest is reset.
-	ResetOn []Sickness
+	ResetOn []GuestFault
 }
 
 // Dependency is a guest that must run first.
 type Dependency struct {
 	VMID model.VMID
 	// WaitForAgent requires that its guest agent has responded. It must also have been running for Delay.
-	Answers bool
-	Delay   time.Duration
+	WaitForAgent bool
+	Delay        time.Duration
 }
 
 // GuestFault is a fault inside a guest whose QEMU is running.
-type Sickness = health.Sickness
+type GuestFault = health.GuestFault
 
 // The faults that the agent detects.
 const (
-	SickPanicked = health.SickPanicked
-	SickSilent   = health.SickSilent
+	FaultPanicked     = health.FaultPanicked
+	FaultUnresponsive = health.FaultUnresponsive
 )
 
 func sid(kind string, id model.VMID) string {
@@ -234,18 +234,18 @@ func endsIn(d Disarm, until, unix int64) time.Duration {
 // it when it is back in service. It is void if BootID differs from that of live/<node>, so it need not be deleted after
 // a reboot.
 type NodeMode struct {
-	Ends   NodeEnd `json:"ends"`
-	BootID string  `json:"boot_id"`
+	Shutdown ShutdownKind `json:"ends"`
+	BootID   string       `json:"boot_id"`
 }
 
 // ShutdownKind is the kind of a graceful shutdown.
-type NodeEnd string
+type ShutdownKind string
 
 // The kinds of graceful shutdown.
 const (
-	EndsRestart  NodeEnd = "restart" // only the agent restarts; guests keep running
-	EndsReboot   NodeEnd = "reboot"
-	EndsShutdown NodeEnd = "shutdown"
+	AgentRestart ShutdownKind = "restart" // only the agent restarts; guests keep running
+	NodeReboot   ShutdownKind = "reboot"
+	NodeShutdown ShutdownKind = "shutdown"
 )
 
 // NodeIdle is the JSON under ha/idle/<node>: the node's stopped guests outside HA. Unlisted guests may be running. It
@@ -282,11 +282,11 @@ type NodeHealth struct {
 
 // History is the JSON under ha/history/<node>: the manager's record of a node's outages, for the quarantine.
 type History struct {
-	Silences []Silence `json:"silences,omitempty"`
+	Outages []Outage `json:"silences,omitempty"`
 }
 
 // Outage is one period in which a node was suspect.
-type Silence struct {
+type Outage struct {
 	Revision int64 `json:"revision"` // of the liveness record that was not renewed; identifies the outage
 	Unix     int64 `json:"unix"`
 }
@@ -321,14 +321,14 @@ const (
 )
 
 // freezes reports whether guests wait for their node during this kind of shutdown.
-func (p Policy) freezes(end NodeEnd) bool {
+func (p Policy) freezes(end ShutdownKind) bool {
 	switch p.Shutdown {
 	case ShutdownFreeze:
 		return true
 	case ShutdownFailover, ShutdownMigrate:
-		return end == EndsRestart
+		return end == AgentRestart
 	default:
-		return end != EndsShutdown
+		return end != NodeShutdown
 	}
 }
 
@@ -340,7 +340,7 @@ type FenceMethod struct {
 	Blocklist bool
 	// Usable is false for a method that proves nothing, for example after a failed fence test. Such a method is not
 	// used.
-	Rehearsed bool
+	Usable bool
 	// Order ranks the methods. Those of equal order are triggered together, and higher ones only if the lower ones fail
 	// or do not suffice.
 	Order int

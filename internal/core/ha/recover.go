@@ -122,7 +122,7 @@ func (d *decision) lostGuests(p *plan) []Guest {
 	for i := range d.view.Guests {
 		g := &d.view.Guests[i]
 		n := d.nodes[g.Node]
-		if n != nil && (n.online(d.p) && n.sinceContact < d.p.Ask || g.Node == d.self) {
+		if n != nil && (n.online(d.p) && n.sinceContact < d.p.QueryAfter || g.Node == d.self) {
 			d.watch(n, *g)
 			d.checkHold(p, g)
 			continue
@@ -201,8 +201,8 @@ func (d *decision) watch(n *node, g Guest) {
 	}
 	if state := d.view.Resources[g.VMID]; state == pveconf.HAStarted || state == pveconf.HAStopped {
 		until := d.p.Suspect - n.sinceRenewal
-		if len(n.Fencing) > 0 && n.Heard > 0 {
-			until = min(until, d.p.Ask-n.sinceContact)
+		if len(n.Fencing) > 0 && n.SinceContact > 0 {
+			until = min(until, d.p.QueryAfter-n.sinceContact)
 		}
 		d.wakeIn(until)
 	}
@@ -247,7 +247,7 @@ func (n *node) needsOwnDisks(g *Guest) string {
 	switch {
 	case !g.needsLocal():
 		return ""
-	case len(g.usableReplicas()) > 0 && !g.usableReplicas()[0].Failover.Synchronous && n.shutdown != "" && n.shutdown != EndsRestart:
+	case len(g.usableReplicas()) > 0 && !g.usableReplicas()[0].Failover.Synchronous && n.shutdown != "" && n.shutdown != AgentRestart:
 		return fmt.Sprintf(
 			"%s; %s was stopped cleanly (%s), so its disks hold writes that the replicas lack; "+
 				"to fail over to the replicas anyway, run `%s failover`", only, n.Name, n.shutdown, GuestKind(g.Kind).Command())
@@ -270,7 +270,7 @@ func (d *decision) recovering(g Guest) bool {
 }
 
 func (d *decision) recoveringTo(g Guest) (string, bool) {
-	m, ok := d.ledger.pending(Move{VMID: g.VMID}.Key()).(Move)
+	m, ok := d.ledger.pending(Recover{VMID: g.VMID}.Key()).(Recover)
 	return m.To, ok && m.From == g.Node && m.ConfigRevision == g.Revision
 }
 
@@ -286,14 +286,14 @@ func (d *decision) fenceNode(n *node, guests []placed, holds string) {
 	default:
 		return
 	}
-	live := lease.Cut(n.Live, d.self)
+	live := lease.Fence(n.Live, d.self)
 	live.Covers = n.covers
-	d.out.add(Cut{
+	d.out.add(FenceNode{
 		Node: n.Name, LiveRevision: n.LiveRevision, NewLive: live, Reason: why,
-		Method: n.method, Silence: min(cmp.Or(n.sinceContact, n.sinceRenewal), n.sinceRenewal), Left: n.Live.Left,
+		Method: n.method, Unresponsive: min(cmp.Or(n.sinceContact, n.sinceRenewal), n.sinceRenewal), Left: n.Live.Left,
 	})
 	reason := n.Name + " is being fenced; the guest is recovered afterwards"
-	if s, failing := d.failure(Cut{Node: n.Name}); failing {
+	if s, failing := d.failure(FenceNode{Node: n.Name}); failing {
 		reason = "fencing " + n.Name + " failed: " + s.reason + "; retrying"
 	}
 	for _, g := range guests {
@@ -313,7 +313,7 @@ func (d *decision) reportRecovery(g placed) {
 // IsStaleLock reports whether a configuration lock is void once its task's node has failed. A recovery removes such a
 // lock. Snapshot and rollback locks stay, because they tell the next start which interrupted operation to resolve
 // first. A suspended guest keeps its lock and its saved memory.
-func DeadLock(lock string) bool {
+func IsStaleLock(lock string) bool {
 	switch lock {
 	case "backup", "mounted", "migrate":
 		return true
@@ -333,24 +333,24 @@ func (d *decision) recoverGuest(g placed) {
 		}
 		return
 	}
-	if s, _ := d.failure(Move{VMID: id}); len(s.targets) > 0 {
+	if s, _ := d.failure(Recover{VMID: id}); len(s.targets) > 0 {
 		d.reportRecovery(placed{guest: g.guest, reason: s.targets.String() + "; retrying"})
 	}
 	from, to := d.nodes[g.guest.Node], d.nodes[g.to]
-	a := Move{
+	a := Recover{
 		VMID: id, Kind: g.guest.Kind, From: from.Name, To: to.Name,
 		LiveRevision: from.LiveRevision, ConfigRevision: g.guest.Revision,
 		ProtectedRevision: d.view.Protected[id].Revision, ToRevision: to.Revision,
 		Reason:   fmt.Sprintf("%s is fenced (epoch %d); %s", from.Name, from.Live.Epoch, g.reason),
-		DropLock: DeadLock(g.guest.Lock),
+		DropLock: IsStaleLock(g.guest.Lock),
 	}
 	replicas := g.guest.usableReplicas()
-	if i := slices.IndexFunc(replicas, func(c Copy) bool { return c.Node == to.Name }); i >= 0 {
-		a.Copy = &replicas[i]
-		if a.Copy.Failover.Synchronous {
+	if i := slices.IndexFunc(replicas, func(c Replica) bool { return c.Node == to.Name }); i >= 0 {
+		a.Replica = &replicas[i]
+		if a.Replica.Failover.Synchronous {
 			a.Reason += "; failing over to a replica that is in sync"
 		} else {
-			a.Reason += fmt.Sprintf("; failing over to a replica, so up to %.1f s of writes are lost", a.Copy.Failover.Lost)
+			a.Reason += fmt.Sprintf("; failing over to a replica, so up to %.1f s of writes are lost", a.Replica.Failover.Lost)
 		}
 	}
 	d.out.add(a)

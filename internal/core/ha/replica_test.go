@@ -14,7 +14,7 @@ func (d *managerDialogue) replicated(id model.VMID, lost float64) *ha.Guest {
 	for i := range d.v.Guests {
 		if g := &d.v.Guests[i]; g.VMID == id {
 			g.Storages, g.Local = append(g.Storages, "tank"), "virtio0 is on storage tank, which is not shared"
-			g.Replicas = &ha.Replicas{Shared: g.Storages[:len(g.Storages)-1], Copies: []ha.Copy{{
+			g.Replicas = &ha.Replicas{Shared: g.Storages[:len(g.Storages)-1], Usable: []ha.Replica{{
 				Node: "n2", Revision: 400, Failover: model.Failover{To: "n2", Job: id.String() + "-0", Lost: lost},
 			}}}
 			return g
@@ -23,7 +23,7 @@ func (d *managerDialogue) replicated(id model.VMID, lost float64) *ha.Guest {
 	return nil
 }
 
-func TestAGuestWhoseDisksAreReplicatedGoesOnWhereTheCopiesAre(t *testing.T) {
+func TestReplicatedGuestFailsOverToReplica(t *testing.T) {
 	d := newManagerDialogue(t)
 	for id := model.VMID(100); id < 103; id++ { // more than balancing would put there
 		d.guest(id, "n3", pveconf.HAStarted)
@@ -37,7 +37,7 @@ func TestAGuestWhoseDisksAreReplicatedGoesOnWhereTheCopiesAre(t *testing.T) {
 	d.reason("move vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node; failing over to a replica, so up to 7.5 s of writes are lost")
 }
 
-func TestAGuestWhoseCopiesAreTooOldWaitsForItsNode(t *testing.T) {
+func TestGuestWithOutdatedReplicaWaitsForItsNode(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	*d.replicated(100, 0).Replicas = ha.Replicas{Why: "the copies on n2 lack the last 2h0m0s, and 30m0s may be lost"}
@@ -46,16 +46,16 @@ func TestAGuestWhoseCopiesAreTooOldWaitsForItsNode(t *testing.T) {
 	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: the guest is tied to n3 because virtio0 is on storage tank, which is not shared; the copies on n2 lack the last 2h0m0s, and 30m0s may be lost")
 }
 
-func TestAGuestWhoseNodeEndedInOrderIsNotSetBack(t *testing.T) {
+func TestNoFailoverAfterGracefulShutdown(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.replicated(100, 7.5)
-	d.member("n3").Mode = ha.NodeMode{Ends: ha.EndsShutdown, BootID: d.member("n3").Live.BootID}
+	d.member("n3").Mode = ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: d.member("n3").Live.BootID}
 	d.fenced("n3", 1001)
 	d.view("status vm:100 recovery on n3")
 }
 
-func TestAStoppedGuestLosesNothingForBeingElsewhere(t *testing.T) {
+func TestStoppedGuestDoesNotFailOver(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStopped)
 	d.replicated(100, 1)
@@ -63,8 +63,8 @@ func TestAStoppedGuestLosesNothingForBeingElsewhere(t *testing.T) {
 	d.view()
 }
 
-func TestAMoveToACopyComparesHowTheLossWasWeighed(t *testing.T) {
-	m := ha.Move{VMID: 100, From: "n1", To: "n2", Copy: &ha.Copy{Revision: 7, Replaces: 8, Failover: model.Failover{Job: "100-0"}}}
+func TestFailoverComparesReplicationState(t *testing.T) {
+	m := ha.Recover{VMID: 100, From: "n1", To: "n2", Replica: &ha.Replica{Revision: 7, Replaces: 8, Failover: model.Failover{Job: "100-0"}}}
 	all := map[string]int64{}
 	for _, c := range m.Compares() {
 		all[c.Key] = c.Revision
@@ -74,7 +74,7 @@ func TestAMoveToACopyComparesHowTheLossWasWeighed(t *testing.T) {
 	}
 }
 
-func TestAGuestThatCouldGoOnElsewhereIsPutUnderTheGuard(t *testing.T) {
+func TestReplicatedGuestIsGuarded(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Guests[0].Local = "virtio0 is on storage tank, which is not shared"

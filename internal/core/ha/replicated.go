@@ -26,7 +26,7 @@ func (g *Guest) Tie() string {
 	switch {
 	case g.Pinned != "":
 		return g.Pinned
-	case g.Replicas != nil && len(g.Replicas.Copies) == 0 && g.Replicas.Why != "" && g.movable():
+	case g.Replicas != nil && len(g.Replicas.Usable) == 0 && g.Replicas.Why != "" && g.movable():
 		return why + "; " + g.Replicas.Why
 	case g.NoReplica != "":
 		return why + ", and " + g.NoReplica
@@ -66,7 +66,7 @@ func exhausted(g *Guest, st StatusRecord) bool {
 func (w *Worker) trackMoves(now time.Duration) {
 	moves := func(g Guest) bool { return w.mustMove(g.VMID) }
 	switch {
-	case w.view.NodeMode.Ends == "":
+	case w.view.NodeMode.Shutdown == "":
 		w.movedAt = 0
 	case w.movedAt == 0 || slices.ContainsFunc(w.view.Guests, moves):
 		w.movedAt = now
@@ -75,7 +75,7 @@ func (w *Worker) trackMoves(now time.Duration) {
 }
 
 // stallsAt returns the time by which the manager would have requested a move, even with its longest backoff.
-func (w *Worker) stallsAt() time.Duration { return w.movedAt + w.p.MoveBackoffMax + w.p.Permit }
+func (w *Worker) stallsAt() time.Duration { return w.movedAt + w.p.MoveBackoffMax + w.p.PermitTimeout }
 
 // awaitsMove reports whether a node that is going down waits for a replicated guest to leave. It does not wait
 // indefinitely, because the guest's few targets may all be unavailable; the guest is then stopped and keeps its disks.

@@ -97,7 +97,7 @@ func TestAReplicatedGuestStaysWhileItsReplicaIsUnavailable(t *testing.T) {
 	if why := s.assess().Stays(100); !strings.Contains(why, "n3 is in maintenance mode") {
 		t.Errorf("it stays because %q", why)
 	}
-	if node, why := s.assess().Leaves(100, nil); node != "n2" {
+	if node, why := s.assess().DrainTarget(100, nil); node != "n2" {
 		t.Errorf("a drain that copies the disks sends it to %q: %s", node, why)
 	}
 }
@@ -140,7 +140,7 @@ func TestFailingRelocationsOfAReplicatedGuestEnd(t *testing.T) {
 func TestTheShutdownPolicyMigratesAReplicatedGuest(t *testing.T) {
 	s := replicatedStage(t, nil)
 	s.policy.Shutdown = ha.ShutdownMigrate
-	s.shutDown("n1", ha.EndsReboot)
+	s.shutDown("n1", ha.NodeReboot)
 	s.run(second)
 	s.happened("vm:100 n1→n3", "n1 left")
 }
@@ -149,7 +149,7 @@ func TestAShutdownDoesNotWaitIndefinitelyForAReplica(t *testing.T) {
 	s := replicatedStage(t, nil)
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.maintain("n3", true)
-	s.shutDown("n1", ha.EndsReboot)
+	s.shutDown("n1", ha.NodeReboot)
 	s.run(30 * second)
 	s.happened()
 	s.run(10 * second)
@@ -171,7 +171,7 @@ func TestARunningGuestThatIsAddedIsNotRebalanced(t *testing.T) {
 	}
 }
 
-func TestThePictureForetellsARestartAndAShutdownThatWaits(t *testing.T) {
+func TestAssessmentPredictsRestartAndDelayedShutdown(t *testing.T) {
 	const why = "it has snapshots on a directory storage"
 	if got := replicatedStage(t, func(g *ha.Guest) { g.NoLive = why }).assess().NoLive(100); got != why {
 		t.Errorf("HA restarts the VM because %q", got)

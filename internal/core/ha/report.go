@@ -77,7 +77,7 @@ func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HASta
 	case runs:
 		st.Failures, st.Tried, st.Hold = 0, nil, ""
 	}
-	st.Ready = runs && (st.Ready || w.view.Processes[g.VMID].Answers) && wanted
+	st.Ready = runs && (st.Ready || w.view.Processes[g.VMID].AgentReady) && wanted
 	st.Reason = w.reason(o, g, t, st, old)
 	if st.State == StatusStopping && state == pveconf.HAStopped && w.limited() && t.stops >= w.p.StopTries {
 		st.State, st.Reason = StatusError, t.message
@@ -165,7 +165,7 @@ func (w *Worker) write(o *outbox, g Guest, st Status) {
 	if c, ok := w.view.Commands[g.VMID]; ok && c.Kind == CommandStop && (st.State == StatusStopped || st.State == StatusError) {
 		command = c.Revision
 	}
-	if old.Says(st) && command == 0 {
+	if old.Equivalent(st) && command == 0 {
 		return
 	}
 	before := len(o.list)

@@ -70,7 +70,7 @@ func TestFailback(t *testing.T) {
 	}
 }
 
-func TestAGuestWithoutAPlaceWaitsInRecoveryForItsNode(t *testing.T) {
+func TestGuestWithoutTargetWaitsInRecovery(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3\n\tstrict 1\n")
@@ -83,7 +83,7 @@ func TestAGuestWithoutAPlaceWaitsInRecoveryForItsNode(t *testing.T) {
 	s.is("vm:100 n3 started runs")
 }
 
-func TestACommandTakesThoseAlongThatMustBeTogetherAndRespectsThoseApart(t *testing.T) {
+func TestCommandRespectsResourceAffinity(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	for _, id := range []model.VMID{100, 101} {
 		s.guest(id, "n1", pveconf.HAStarted)
@@ -102,7 +102,7 @@ func TestACommandTakesThoseAlongThatMustBeTogetherAndRespectsThoseApart(t *testi
 	}
 }
 
-func TestAStartThatTheClusterCouldNotBearIsRefusedOrWarnedOf(t *testing.T) {
+func TestStartViolatingToleranceIsRefusedOrWarns(t *testing.T) {
 	for _, warn := range []bool{false, true} {
 		s := newStage(t, "n1", "n2", "n3")
 		s.policy.Tolerate, s.policy.WarnOnly = 1, warn
@@ -145,7 +145,7 @@ func (s *stage) stopped(mib int64, ids ...model.VMID) {
 	s.run(second)
 }
 
-func TestAStartThatIsRefusedKeepsNobodyElseWaiting(t *testing.T) {
+func TestRefusedStartDoesNotBlockOthers(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.policy.Tolerate = 1
 	s.stopped(64<<10, 100)
@@ -157,7 +157,7 @@ func TestAStartThatIsRefusedKeepsNobodyElseWaiting(t *testing.T) {
 	s.is("vm:100 n1 stopped", "vm:101 n1 started runs", "vm:102 n2 started runs")
 }
 
-func TestOfManyStartsAtOnceAsManyAreAdmittedAsTheClusterCanBear(t *testing.T) {
+func TestConcurrentStartsAreAdmittedUpToTolerance(t *testing.T) {
 	for _, rebalance := range []bool{false, true} {
 		s := newStage(t, "n1", "n2", "n3")
 		s.policy.Tolerate, s.policy.RebalanceOnStart = 1, rebalance
@@ -183,7 +183,7 @@ func TestOfManyStartsAtOnceAsManyAreAdmittedAsTheClusterCanBear(t *testing.T) {
 }
 
 // A failover must not wait for hundreds of admissions. The remaining guests get a hold until the next evaluation.
-func TestOneLookAdmitsOnlySomeOfManyStarts(t *testing.T) {
+func TestAdmissionsPerEvaluationAreBounded(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	v := big(0)
 	v.Policy.Tolerate = 1
@@ -228,7 +228,7 @@ func TestRebalanceOnStart(t *testing.T) {
 	}
 }
 
-func TestAutomaticRebalancingComesToRest(t *testing.T) {
+func TestAutomaticRebalancingConverges(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	s := newStage(t, "n1", "n2", "n3")
 	s.policy.Rebalance, s.policy.Placing, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
@@ -249,7 +249,7 @@ func TestAutomaticRebalancingComesToRest(t *testing.T) {
 	}
 }
 
-func TestMeasuredLoadIsLookedAtEvenIfNothingIsTold(t *testing.T) {
+func TestMeasuredLoadIsPolled(t *testing.T) {
 	s := newStage(t, "n1")
 	s.policy.Rebalance, s.policy.Balance = true, place.DefaultBalanceParams()
 	s.run(second)
@@ -264,14 +264,14 @@ func TestMeasuredLoadIsLookedAtEvenIfNothingIsTold(t *testing.T) {
 	}
 }
 
-func TestAGuestThatRunsAndIsNotMeasuredYetCountsAsWhatItMayUse(t *testing.T) {
+func TestUnmeasuredGuestCountsWithConfiguredSize(t *testing.T) {
 	s := newStage(t, "n1", "n2")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n1", pveconf.HAStopped)
 	s.run(second)
 	v := s.view(s.nodes[0])
 	starting := func() (out []bool) {
-		for _, g := range ha.Look("n1", ha.DefaultParams(), v).Cluster().Guests {
+		for _, g := range ha.Assess("n1", ha.DefaultParams(), v).Cluster().Guests {
 			out = append(out, g.Starting)
 		}
 		return out
@@ -287,7 +287,7 @@ func TestAGuestThatRunsAndIsNotMeasuredYetCountsAsWhatItMayUse(t *testing.T) {
 	}
 }
 
-func TestAGuestThatWasStoppedWaitsForTheManagersWordAndNotForEver(t *testing.T) {
+func TestStoppedGuestWaitsForPermitUntilTimeout(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.AwaitManager = true
@@ -296,7 +296,7 @@ func TestAGuestThatWasStoppedWaitsForTheManagersWordAndNotForEver(t *testing.T) 
 	d.send(ha.Tick{}, "start vm:100 attempt 1")
 }
 
-func TestAGuestThatRanDoesNotWaitForTheManagersWord(t *testing.T) {
+func TestRestartNeedsNoPermit(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.AwaitManager = true
@@ -328,7 +328,7 @@ func TestGuestsThatARuleTiesTogetherAreNotChasedAround(t *testing.T) {
 	}
 }
 
-func TestAManagerThatHasJustBegunWaitsForThoseThatBoot(t *testing.T) {
+func TestNewManagerWaitsForBootingNodes(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
@@ -351,9 +351,9 @@ func TestAManagerDoesNotWaitForEver(t *testing.T) {
 	s.happened("start vm:100 on n1")
 }
 
-func TestANodeThatEndsWithoutAQuorumIsWokenWhenItMayGo(t *testing.T) {
+func TestShutdownWithoutQuorumWakesAfterLease(t *testing.T) {
 	w := ha.NewWorker("n1", ha.DefaultParams())
-	v := ha.LocalView{Quorate: true, LeaseValid: true, NodeMode: ha.NodeMode{Ends: ha.EndsShutdown, BootID: "b"}}
+	v := ha.LocalView{Quorate: true, LeaseValid: true, NodeMode: ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: "b"}}
 	w, _ = w.Step(0, v)
 	v.Quorate = false
 	for now, want := range map[time.Duration]string{second: "wake 2s", 11 * second: "wake 11.52s", 12 * second: "wake 13s"} {

@@ -77,7 +77,7 @@ func TestTheCountersOutliveAgentAndManager(t *testing.T) {
 	}
 }
 
-func TestAPersonsMigrationIsCarriedOutOnce(t *testing.T) {
+func TestMigrateCommandIsExecutedOnce(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
@@ -91,11 +91,11 @@ func TestAPersonsMigrationIsCarriedOutOnce(t *testing.T) {
 	s.happened("stop vm:100 on n3", "vm:100 n3→n2", "start vm:100 on n2")
 }
 
-func TestAGuestThatAPersonSendsAwayWhileItsNodeRebootsStartsThere(t *testing.T) {
+func TestGuestMovedDuringRebootStartsOnTarget(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
-	s.shutDown("n2", ha.EndsReboot)
+	s.shutDown("n2", ha.NodeReboot)
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(30 * second)
@@ -107,7 +107,7 @@ func TestAGuestThatAPersonSendsAwayWhileItsNodeRebootsStartsThere(t *testing.T) 
 }
 
 // The status says starting, but the guest is running by the time its worker sees the manager's request.
-func TestAPersonsMigrationOfAGuestThatIsJustStartingStopsItNot(t *testing.T) {
+func TestMigrateCommandDoesNotStopStartingGuest(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
@@ -120,7 +120,7 @@ func TestAPersonsMigrationOfAGuestThatIsJustStartingStopsItNot(t *testing.T) {
 	s.happened("start vm:100 on n2", "vm:100 n2→n3")
 }
 
-func TestAContainerIsRelocatedAndItsNameIsItsOwn(t *testing.T) {
+func TestContainerIsRelocatedUnderItsOwnSID(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.container(100, "n1")
 	s.run(second)
@@ -194,7 +194,7 @@ func TestMaintenanceSendsGuestsAwayAndTheyReturn(t *testing.T) {
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 	s.run(second)
 	s.is("vm:100 n1 started runs", "vm:101 n3 stopped")
-	s.shutDown("n3", ha.EndsReboot)
+	s.shutDown("n3", ha.NodeReboot)
 	s.run(5 * second)
 	s.boot("n3")
 	s.run(5 * second)
@@ -208,18 +208,18 @@ func TestMaintenanceSendsGuestsAwayAndTheyReturn(t *testing.T) {
 func TestShutdownPolicies(t *testing.T) {
 	tests := []struct {
 		policy ha.ShutdownPolicy
-		how    ha.NodeEnd
+		how    ha.ShutdownKind
 		gone   string // state after a minute
 		back   string // state if the node returns within 30 s instead
 	}{
-		{ha.ShutdownConditional, ha.EndsReboot, "vm:100 n3 freeze", "vm:100 n3 started runs"},
-		{ha.ShutdownConditional, ha.EndsShutdown, "vm:100 n1 started runs", "vm:100 n1 started runs"},
-		{ha.ShutdownFreeze, ha.EndsReboot, "vm:100 n3 freeze", "vm:100 n3 started runs"},
-		{ha.ShutdownFreeze, ha.EndsShutdown, "vm:100 n3 freeze", "vm:100 n3 started runs"},
-		{ha.ShutdownFailover, ha.EndsReboot, "vm:100 n1 started runs", "vm:100 n3 started runs"},
-		{ha.ShutdownFailover, ha.EndsShutdown, "vm:100 n1 started runs", "vm:100 n1 started runs"},
-		{ha.ShutdownMigrate, ha.EndsReboot, "vm:100 n1 started runs", "vm:100 n3 started runs"},
-		{ha.ShutdownMigrate, ha.EndsShutdown, "vm:100 n1 started runs", "vm:100 n3 started runs"},
+		{ha.ShutdownConditional, ha.NodeReboot, "vm:100 n3 freeze", "vm:100 n3 started runs"},
+		{ha.ShutdownConditional, ha.NodeShutdown, "vm:100 n1 started runs", "vm:100 n1 started runs"},
+		{ha.ShutdownFreeze, ha.NodeReboot, "vm:100 n3 freeze", "vm:100 n3 started runs"},
+		{ha.ShutdownFreeze, ha.NodeShutdown, "vm:100 n3 freeze", "vm:100 n3 started runs"},
+		{ha.ShutdownFailover, ha.NodeReboot, "vm:100 n1 started runs", "vm:100 n3 started runs"},
+		{ha.ShutdownFailover, ha.NodeShutdown, "vm:100 n1 started runs", "vm:100 n1 started runs"},
+		{ha.ShutdownMigrate, ha.NodeReboot, "vm:100 n1 started runs", "vm:100 n3 started runs"},
+		{ha.ShutdownMigrate, ha.NodeShutdown, "vm:100 n1 started runs", "vm:100 n3 started runs"},
 	}
 	for _, tt := range tests {
 		t.Run(string(tt.policy)+" "+string(tt.how), func(t *testing.T) {
@@ -247,18 +247,18 @@ func TestGuestsOfANodeThatShutsDownAreTakenWithoutAWait(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
-	s.shutDown("n3", ha.EndsShutdown)
+	s.shutDown("n3", ha.NodeShutdown)
 	s.run(second)
 	s.is("vm:100 n1 started runs")
 	s.happened("start vm:100 on n3", "stop vm:100 on n3", "n3 left", "cut n3", "vm:100 n3→n1", "start vm:100 on n1")
 }
 
-func TestANodeThatCrashesWhileItEndsIsFenced(t *testing.T) {
+func TestNodeThatCrashesDuringShutdownIsFenced(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.policy.Shutdown = ha.ShutdownFreeze
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
-	s.shutDown("n3", ha.EndsShutdown)
+	s.shutDown("n3", ha.NodeShutdown)
 	s.die("n3")
 	s.run(15 * second)
 	s.is("vm:100 n1 started runs")
@@ -269,7 +269,7 @@ func TestAnAgentThatRestartsChangesNothing(t *testing.T) {
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	live := at[model.Live](s, model.LivePrefix+"n3")
-	s.store.set(model.HANodePrefix+"n3", ha.NodeMode{Ends: ha.EndsRestart, BootID: live.BootID})
+	s.store.set(model.HANodePrefix+"n3", ha.NodeMode{Shutdown: ha.AgentRestart, BootID: live.BootID})
 	s.run(5 * second)
 	s.is("vm:100 n3 freeze runs")
 	s.actor("n3").worker = ha.NewWorker("n3", ha.DefaultParams())
@@ -291,7 +291,7 @@ func TestMaintenanceSkipsANodeOnWhichHAIsDisarmed(t *testing.T) {
 	}
 }
 
-func TestDisarmedMeansHandsOff(t *testing.T) {
+func TestDisarmedHADoesNothing(t *testing.T) {
 	for _, how := range []ha.Disarm{ha.DisarmFreeze, ha.DisarmIgnore} {
 		s := newStage(t, "n1", "n2", "n3")
 		s.guest(100, "n1", pveconf.HAStarted)
@@ -419,7 +419,7 @@ func TestGuestsStartInTheirOrderAndAfterWhatTheyNeed(t *testing.T) {
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.guest(102, "n1", pveconf.HAStarted)
-	s.config[100] = ha.Resource{After: []ha.Dependency{{VMID: 101, Answers: true}}}
+	s.config[100] = ha.Resource{After: []ha.Dependency{{VMID: 101, WaitForAgent: true}}}
 	s.config[101] = ha.Resource{After: []ha.Dependency{{VMID: 102, Delay: 5 * second}}}
 	s.run(4 * second)
 	s.happened("start vm:102 on n1")
@@ -457,10 +457,10 @@ func TestAGuestWhoseKernelPanickedIsReset(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n1", pveconf.HAStarted)
-	s.config[100] = ha.Resource{ResetOn: []ha.Sickness{ha.SickPanicked}}
+	s.config[100] = ha.Resource{ResetOn: []ha.GuestFault{ha.FaultPanicked}}
 	s.run(second)
 	s.log = nil
-	s.actor("n1").sick = map[model.VMID]ha.Sickness{100: ha.SickPanicked, 101: ha.SickPanicked}
+	s.actor("n1").sick = map[model.VMID]ha.GuestFault{100: ha.FaultPanicked, 101: ha.FaultPanicked}
 	s.run(second)
 	s.happened("reset vm:100")
 }
@@ -542,7 +542,7 @@ func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
 	}
 }
 
-func TestWhatIsTheNodesFaultIsNotCountedAgainstTheGuest(t *testing.T) {
+func TestNodeFaultsDoNotCountAgainstGuest(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Config = map[model.VMID]ha.Resource{100: {MaxRestart: 1}}
@@ -579,7 +579,7 @@ func TestANodeThatLeavesByMigrationWaitsForItsGuestsAndKeepsThemRunning(t *testi
 		}
 		return ""
 	}
-	s.shutDown("n3", ha.EndsShutdown)
+	s.shutDown("n3", ha.NodeShutdown)
 	s.run(second)
 	s.is("vm:100 n3 started runs", "vm:101 n3 started") // the guest with local disks is stopped
 	s.run(20 * second)
@@ -589,7 +589,7 @@ func TestANodeThatLeavesByMigrationWaitsForItsGuestsAndKeepsThemRunning(t *testi
 	}
 }
 
-func TestAFileMovedByHandFromADeadNodeIsStartedWhenTheNodeIsCut(t *testing.T) {
+func TestGuestMovedManuallyFromDeadNodeStartsAfterFencing(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)

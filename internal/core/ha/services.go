@@ -123,7 +123,7 @@ func (d *decision) markFrozen(g *Guest, st StatusRecord, why string) {
 func (d *decision) rewrite(g *Guest, st StatusRecord, to StatusState, why string) {
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = to, g.Node, "", why
-	if d.shown < maxShown && !st.Says(next) {
+	if d.shown < maxShown && !st.Equivalent(next) {
 		d.shown++
 		d.set(*g, next, 0)
 	}
@@ -466,10 +466,10 @@ func (d *decision) refusedAt(g *Guest) time.Duration {
 // heldRecently reports whether the guest's start was refused too recently to evaluate it again.
 func (d *decision) heldRecently(g *Guest) bool {
 	w, ok := d.waits[g.VMID]
-	if !ok || d.now-w.since >= d.p.Permit {
+	if !ok || d.now-w.since >= d.p.PermitTimeout {
 		return false
 	}
-	d.out.wake(w.since + d.p.Permit)
+	d.out.wake(w.since + d.p.PermitTimeout)
 	return true
 }
 
@@ -515,7 +515,7 @@ func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 	if next.Hold != "" {
 		next.State, next.Target, next.Reason = StatusStopped, "", next.Hold
 		d.waits[g.VMID] = wait{st.Revision, d.now}
-		d.wakeIn(d.p.Permit)
+		d.wakeIn(d.p.PermitTimeout)
 	}
 	d.set(*g, next, 0)
 }

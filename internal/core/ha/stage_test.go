@@ -45,7 +45,7 @@ type actor struct {
 	worker   ha.Worker
 	member   ha.Member
 	runs     map[model.VMID]bool
-	sick     map[model.VMID]ha.Sickness
+	sick     map[model.VMID]ha.GuestFault
 	answers  map[model.VMID]bool
 	shutting bool
 }
@@ -73,7 +73,7 @@ func (s *stage) actor(name string) *actor {
 func (s *stage) boot(name string) {
 	a := s.actor(name)
 	a.up, a.renewed, a.shutting = true, s.now, false
-	a.runs, a.sick, a.answers = map[model.VMID]bool{}, map[model.VMID]ha.Sickness{}, map[model.VMID]bool{}
+	a.runs, a.sick, a.answers = map[model.VMID]bool{}, map[model.VMID]ha.GuestFault{}, map[model.VMID]bool{}
 	a.manager, a.worker = ha.New(name, ha.DefaultParams()), ha.NewWorker(name, ha.DefaultParams())
 	live, _ := s.store.kv[model.LivePrefix+name].value.(model.Live)
 	live.BootID, live.Fenced, live.Left, live.By = fmt.Sprintf("%s at %s", name, s.now), false, false, ""
@@ -88,9 +88,9 @@ func (s *stage) die(name string) {
 }
 
 // shutDown begins a node's graceful shutdown, which completes when its worker allows it.
-func (s *stage) shutDown(name string, how ha.NodeEnd) {
+func (s *stage) shutDown(name string, how ha.ShutdownKind) {
 	live := s.store.kv[model.LivePrefix+name].value.(model.Live)
-	s.store.set(model.HANodePrefix+name, ha.NodeMode{Ends: how, BootID: live.BootID})
+	s.store.set(model.HANodePrefix+name, ha.NodeMode{Shutdown: how, BootID: live.BootID})
 	s.actor(name).shutting = true
 }
 
@@ -196,7 +196,7 @@ func (s *stage) answer(a *actor, act ha.Action) ha.Event {
 		s.logf("%s on %s failed", line(act), a.name)
 		return ha.ActionFailed{Action: act, Kind: s.kind, Reason: why}
 	}
-	if ask, ok := act.(ha.AskFence); ok {
+	if ask, ok := act.(ha.QueryPower); ok {
 		return ha.FenceResult{Action: ask, Off: s.bmc(ask.Node)}
 	}
 	rev, ok := s.do(a, act)
@@ -222,7 +222,7 @@ func (s *stage) do(a *actor, act ha.Action) (int64, bool) {
 		delete(a.sick, x.VMID)
 		s.logf("reset %s", s.sid(x.VMID))
 		return 0, true
-	case ha.Shoot:
+	case ha.TriggerFence:
 		s.logf("shoot %s by %s", x.Node, x.Method)
 		s.die(x.Node)
 		return 0, true
@@ -250,10 +250,10 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 	switch x := act.(type) {
 	case ha.TakeManager:
 		return s.store.txn(x.Compares(), write{model.ManagerKey, x.Manager})
-	case ha.Cut:
+	case ha.FenceNode:
 		s.logf("cut %s", x.Node)
 		return s.store.txn(x.Compares(), write{model.LivePrefix + x.Node, x.NewLive})
-	case ha.NoteHistory:
+	case ha.WriteHistory:
 		return s.store.txn(x.Compares(), write{model.HAHistoryPrefix + x.Node, x.History})
 	case ha.DropCommand:
 		s.logf("refused %s: %s", s.sid(x.VMID), x.Reason)
@@ -268,7 +268,7 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 		return s.store.txn(x.Compares(), write{model.ProtectedPrefix + x.VMID.String(), model.Protected{Node: x.Node}})
 	case ha.Unacknowledge:
 		return s.store.txn(x.Compares(), write{model.ProtectedPrefix + x.VMID.String(), nil})
-	case ha.Move:
+	case ha.Recover:
 		return s.rename(x.Compares(), x.VMID, x.From, x.To, true)
 	case ha.Handover:
 		return s.rename(x.Compares(), x.VMID, x.From, x.To, x.Protected)
@@ -349,17 +349,17 @@ func (s *stage) view(self *actor) ha.View {
 		live := s.store.kv[model.LivePrefix+a.name]
 		m.Revision = s.store.kv[model.NodePrefix+a.name].revision
 		m.Live, _ = live.value.(model.Live)
-		m.LiveRevision, m.Silence = live.revision, s.now-a.renewed
+		m.LiveRevision, m.SinceRenewal = live.revision, s.now-a.renewed
 		if self.name == a.name {
-			m.Silence = 0
+			m.SinceRenewal = 0
 		}
 		for id := range a.runs {
 			m.Load.CPU += s.guests[id].Load.CPU
 			m.Load.MemoryMiB += s.guests[id].Load.MemoryMiB
 		}
 		m.Load.CPU += 0.001 // the host's own load
-		m.MayTake = m.Silence >= ha.DefaultParams().TakeAfter || m.Live.Left
-		m.Heard, m.Beacons, m.Fencing = m.Silence+time.Millisecond, true, s.fencing
+		m.MayTake = m.SinceRenewal >= ha.DefaultParams().TakeAfter || m.Live.Left
+		m.SinceContact, m.Heartbeats, m.Fencing = m.SinceRenewal+time.Millisecond, true, s.fencing
 		m.Request, m.Mode = at[ha.NodeRequest](s, model.HARequestPrefix+a.name), at[ha.NodeMode](s, model.HANodePrefix+a.name)
 		m.Health = at[ha.NodeHealth](s, model.HAHealthPrefix+a.name)
 		h := s.store.kv[model.HAHistoryPrefix+a.name]
@@ -395,7 +395,7 @@ func (s *stage) local(a *actor) ha.LocalView {
 		}
 	}
 	for id := range a.runs {
-		v.Processes[id] = ha.Process{Guarded: v.Protected[id].Node == a.name, Sick: a.sick[id], Answers: a.answers[id]}
+		v.Processes[id] = ha.Process{Guarded: v.Protected[id].Node == a.name, Fault: a.sick[id], AgentReady: a.answers[id]}
 	}
 	return v
 }

@@ -26,7 +26,7 @@ func (s *State) trackLosses(now time.Duration) {
 		if !was.over {
 			was.over, was.ended = true, now
 		}
-		if now < was.ended+s.p.FleeAfter {
+		if now < was.ended+s.p.EvacuateAfter {
 			current[l] = was
 		}
 	}
@@ -52,7 +52,7 @@ func (d *decision) confirmedAt(n *node, storage string) time.Duration {
 			at = max(at, was.ended)
 		}
 	}
-	return at + d.p.FleeAfter
+	return at + d.p.EvacuateAfter
 }
 
 // lostOf returns the guest's storages that the node has lost.
@@ -217,13 +217,13 @@ func (w *Worker) isStorageFailure(now time.Duration, ev ActionFailed, storageFai
 		t.storageFailedAt = now
 		return true
 	}
-	if ev.Kind != FailAway {
+	if ev.Kind != FailStorage {
 		return false
 	}
 	if storageFailures == 0 {
 		t.storageFailedAt = now
 	}
-	return now-t.storageFailedAt < w.p.AwayPatience
+	return now-t.storageFailedAt < w.p.StorageTimeout
 }
 
 // storageWait returns the delay after a start that failed because of a storage: none after the first, then doubling.

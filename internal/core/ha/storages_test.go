@@ -61,7 +61,7 @@ func TestALocalCDKeepsAGuestNeitherOnAFailedNodeNorWithALostStorage(t *testing.T
 	}
 }
 
-func TestGuestsLeaveANodeThatLostTheirStorageOnceTheOthersHadTheTimeToSayTheSame(t *testing.T) {
+func TestEvacuationWaitsForOtherNodesReports(t *testing.T) {
 	s := onEach(t)
 	s.guest(104, "n3", pveconf.HAStarted)
 	g := s.guests[104]
@@ -70,7 +70,7 @@ func TestGuestsLeaveANodeThatLostTheirStorageOnceTheOthersHadTheTimeToSayTheSame
 	s.run(second)
 	s.log = nil
 	s.loses("nas", "n3")
-	s.run(ha.DefaultParams().FleeAfter)
+	s.run(ha.DefaultParams().EvacuateAfter)
 	s.happened()
 	s.run(second)
 	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs", "vm:104 n3 started runs")
@@ -85,11 +85,11 @@ func TestABackupDoesNotKeepAGuestOnANodeThatLostItsStorage(t *testing.T) {
 	g.Lock = pveconf.LockBackup
 	s.guests[103] = g
 	s.loses("nas", "n3")
-	s.run(ha.DefaultParams().FleeAfter + 2*second)
+	s.run(ha.DefaultParams().EvacuateAfter + 2*second)
 	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs")
 }
 
-func TestNobodyMovesWhenAllNodesLoseTheStorage(t *testing.T) {
+func TestNoGuestMovesWhenAllNodesLoseStorage(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n2")
 	s.run(3 * second)
@@ -271,10 +271,10 @@ func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
 func TestADrainPrefersANodeThatHasConfirmedTheStorage(t *testing.T) {
 	s := onEach(t)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
-	if node, why := s.assess().Leaves(101, nil); node != "n3" {
+	if node, why := s.assess().DrainTarget(101, nil); node != "n3" {
 		t.Errorf("it goes to %q: %s", node, why)
 	}
-	if node, why := s.assess().Leaves(101, map[string]string{"n3": "it is full"}); node != "n2" {
+	if node, why := s.assess().DrainTarget(101, map[string]string{"n3": "it is full"}); node != "n2" {
 		t.Errorf("without another node, it goes to %q: %s", node, why)
 	}
 }
@@ -286,18 +286,18 @@ func TestARequestIsRefusedIfTheTargetHasNotConfirmedThePartnersStorage(t *testin
 	s.happened("refused vm:100: n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2")
 }
 
-func TestGuestsGoToTheNodeThatAloneRegainsTheStorage(t *testing.T) {
+func TestGuestsMoveToOnlyNodeThatRegainsStorage(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n1", "n2", "n3")
 	s.run(time.Minute)
 	s.regains("n2")
-	s.run(ha.DefaultParams().FleeAfter)
+	s.run(ha.DefaultParams().EvacuateAfter)
 	s.happened()
 	s.run(second)
 	s.is("vm:101 n2 started runs", "vm:102 n2 started runs", "vm:103 n2 started runs")
 }
 
-func TestALossThatEndsInTimeMovesNobody(t *testing.T) {
+func TestShortLossMovesNoGuest(t *testing.T) {
 	s := onEach(t)
 	for range 3 {
 		s.loses("nas", "n1")
@@ -309,20 +309,20 @@ func TestALossThatEndsInTimeMovesNobody(t *testing.T) {
 	s.reason(101, "")
 }
 
-func TestAManagerThatIsNewWaitsItself(t *testing.T) {
+func TestNewManagerRestartsEvacuationDelay(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 300}
 	d.member("n3").Health = ha.NodeHealth{Lost: []string{"nas"}}
 	d.now = time.Minute
 	d.view("wake 1m2s") // the wake is for the other nodes' renewals
-	d.now += ha.DefaultParams().FleeAfter
+	d.now += ha.DefaultParams().EvacuateAfter
 	d.v.Revision++
 	d.view("status vm:100 relocate on n3", "wake 1m8s")
 	d.reason("status", "vm:100 is relocate: n3 has lost access to storage nas")
 }
 
-func TestAMoveThatHasNotBegunIsTakenBackWhenItsTargetLosesTheStorageToo(t *testing.T) {
+func TestMoveIsCancelledWhenTargetLosesStorage(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusRelocate, Node: "n3", Target: "n1"}, Revision: 300}
@@ -337,7 +337,7 @@ func TestAMoveThatHasNotBegunIsTakenBackWhenItsTargetLosesTheStorageToo(t *testi
 }
 
 // A cancelled relocation after a failed start does not count as an attempt.
-func TestAMoveThatIsTakenBackIsNoNodeTried(t *testing.T) {
+func TestCancelledRelocationDoesNotCountAsAttempt(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusRelocate, Node: "n3", Target: "n1", Tried: []string{"n2", "n3"}}, Revision: 300}
@@ -349,7 +349,7 @@ func TestAMoveThatIsTakenBackIsNoNodeTried(t *testing.T) {
 	}
 }
 
-func TestNoRuleAndNoMaintenanceSendsAGuestToWhereItsStorageIsLost(t *testing.T) {
+func TestRulesAndMaintenanceAvoidLostStorage(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.setRules("node-affinity: near\n\tresources vm:100\n\tnodes n2:2,n3:1\n")
@@ -374,7 +374,7 @@ func TestNoRuleAndNoMaintenanceSendsAGuestToWhereItsStorageIsLost(t *testing.T) 
 	s.is("vm:100 n2 started runs")
 }
 
-func TestAGuestThatAStrictRuleKeepsFromTheNodesThatAreWellIsToldWhy(t *testing.T) {
+func TestStatusNamesRuleThatPreventsEvacuation(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.setRules(onlyN2N3)
@@ -388,7 +388,7 @@ func TestAGuestThatAStrictRuleKeepsFromTheNodesThatAreWellIsToldWhy(t *testing.T
 
 // withoutNAS makes every start on these nodes fail.
 func (s *stage) withoutNAS(nodes ...string) {
-	s.kind = ha.FailAway
+	s.kind = ha.FailStorage
 	s.fail = func(node string, a ha.Action) string {
 		if _, start := a.(ha.Start); start && slices.Contains(nodes, node) {
 			return "virtio0: storage nas is not available: stat /srv/nas: transport endpoint is not connected"
@@ -397,7 +397,7 @@ func (s *stage) withoutNAS(nodes ...string) {
 	}
 }
 
-func TestAStartWithoutTheStorageIsRepeatedMoreAndMoreSeldomAndNeverCounted(t *testing.T) {
+func TestStartWithoutStorageBacksOffUncounted(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1", "n2", "n3")
@@ -427,7 +427,7 @@ func TestAGuestThatDoesNotStartWithoutTheStorageGoesToANodeThatHasIt(t *testing.
 }
 
 // The probe passes but the images are missing: the directory exists, and its file system is not mounted.
-func TestAGuestDoesNotWaitForEverOnANodeThatMissesAStorageWithoutKnowing(t *testing.T) {
+func TestUnreportedStorageFailureEventuallyCounts(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1")
@@ -440,7 +440,7 @@ func TestAGuestDoesNotWaitForEverOnANodeThatMissesAStorageWithoutKnowing(t *test
 	s.is("vm:100 n2 started runs")
 }
 
-func TestAnyFailureOfAStartOnANodeThatLostTheStorageIsTheNodes(t *testing.T) {
+func TestFailedStartOnLostStorageIsNotCounted(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.loses("nas", "n1", "n2", "n3")
@@ -452,7 +452,7 @@ func TestAnyFailureOfAStartOnANodeThatLostTheStorageIsTheNodes(t *testing.T) {
 	}
 }
 
-func TestAGuestThatWasGivenUpIsInErrorForWhatItFailedAtAndNotForAStorage(t *testing.T) {
+func TestErrorStateKeepsStartErrorDespiteStorageLoss(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.actor("n2").member.Storages, s.actor("n3").member.Storages = nil, nil
@@ -463,7 +463,7 @@ func TestAGuestThatWasGivenUpIsInErrorForWhatItFailedAtAndNotForAStorage(t *test
 }
 
 // All nodes lost the storage for about twelve seconds, but only one for long enough to report it.
-func TestNobodyLeavesForAStorageThatAnswersAgain(t *testing.T) {
+func TestNoEvacuationForReturningStorage(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n1")
 	s.run(3 * second)
@@ -471,14 +471,14 @@ func TestNobodyLeavesForAStorageThatAnswersAgain(t *testing.T) {
 	s.run(30 * second)
 	s.happened()
 	s.loses("nas", "n1") // it is lost again, and the others may be about to report the same
-	s.run(ha.DefaultParams().FleeAfter)
+	s.run(ha.DefaultParams().EvacuateAfter)
 	s.happened()
 	s.run(second)
 	s.happened("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
 }
 
 // Ceph stalls on all nodes when one fails, until it has adapted.
-func TestGuestsOfALostNodeComeBackAsSoonAsTheirStorageAnswersAgain(t *testing.T) {
+func TestRecoveryUsesReturningStorage(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n1", "n2")
 	s.die("n3")
@@ -491,13 +491,13 @@ func TestGuestsOfALostNodeComeBackAsSoonAsTheirStorageAnswersAgain(t *testing.T)
 	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs")
 }
 
-func TestAGuestWhoseOnlyDisksAreOnALostPoolStaysAndSaysWhatCanBeDone(t *testing.T) {
+func TestGuestOnLostLocalPoolStaysWithRemedy(t *testing.T) {
 	for _, c := range []struct {
 		copies *ha.Replicas
 		want   string
 	}{
 		{nil, "n3 has lost access to storage nas, and the guest is tied to n3 because scsi0 is on storage tank, which is not shared"},
-		{&ha.Replicas{Copies: []ha.Copy{{Node: "n2"}}}, "n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over to its replicas on n2"},
+		{&ha.Replicas{Usable: []ha.Replica{{Node: "n2"}}}, "n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over to its replicas on n2"},
 		{&ha.Replicas{Why: "the copies on n2 are old"}, "n3 has lost access to storage nas; the copies on n2 are old"},
 	} {
 		d := newManagerDialogue(t)

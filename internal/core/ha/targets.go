@@ -26,7 +26,7 @@ func (p *placing) except(refused Refusals) *placing {
 
 // recoveryTarget places a lost guest. Once its recovery has failed to every eligible node, they take turns.
 func (d *decision) recoveryTarget(g Guest) (string, []place.Verdict) {
-	for failed := d.ledger.failing[Move{VMID: g.VMID}.Key()].targets; ; failed = failed[1:] {
+	for failed := d.ledger.failing[Recover{VMID: g.VMID}.Key()].targets; ; failed = failed[1:] {
 		to, verdicts := d.placing().except(failed).choose(g, place.Request{Prefer: place.Best})
 		if to != "" || len(failed) == 0 {
 			return to, verdicts
@@ -72,7 +72,7 @@ func (d *decision) undone(g *Guest, target string, with []string) string {
 }
 
 // Undone returns why HA would at once undo a user's migration of a guest to target, or "".
-func (p Picture) Undone(id model.VMID, target string) string {
+func (p Assessment) Undone(id model.VMID, target string) string {
 	g := p.guest(id)
 	if g.VMID == 0 || !p.d.isHA(id) || p.Disarmed(id) || p.d.nodes[target] == nil {
 		return ""

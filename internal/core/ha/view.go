@@ -23,7 +23,7 @@ type Member struct {
 	Live         model.Live
 	LiveRevision int64
 	// SinceRenewal is the time since the last change of live/<name> arrived here, as of the creation of the view.
-	Silence time.Duration
+	SinceRenewal time.Duration
 	// MayTake means that, by the lease, the member can no longer be running protected guests, provided that live/<name>
 	// still has LiveRevision. Why gives the reason either way.
 	MayTake bool
@@ -32,10 +32,10 @@ type Member struct {
 	Wait time.Duration
 	// SinceContact is the time since the last sign of life: a renewal, or a heartbeat on either network. It matters
 	// only with Fencing. If the agent leaves it 0, no device is used.
-	Heard time.Duration
+	SinceContact time.Duration
 	// Heartbeats means that this agent has received a heartbeat from the member before. Missing renewals could also
 	// mean that this agent was paused, so without heartbeats the member's devices are queried but never triggered.
-	Beacons bool
+	Heartbeats bool
 	// Fencing lists the member's fence methods in the order of use.
 	Fencing []FenceMethod
 	// Request, Mode, Health and History are the member's records. A missing record is the zero value.
@@ -105,14 +105,14 @@ type Guest struct {
 type Replicas struct {
 	// Usable are the replicas whose data loss is within the configured limit, least loss first. Why explains the
 	// others.
-	Copies []Copy
+	Usable []Replica
 	Why    string
 	// Shared are the guest's shared storages, which need no replica.
 	Shared []string
 }
 
 // Replica is one node's replica of all local volumes of a guest.
-type Copy struct {
+type Replica struct {
 	Node string
 	// Revision is that of the replication state from which the data loss was computed.
 	Revision int64
@@ -128,11 +128,11 @@ func (g *Guest) tied() bool { return g.needsLocal() && g.Replicas == nil }
 func (g *Guest) needsLocal() bool { return g.Local != "" && !g.Dispensable }
 
 // usableReplicas returns the replicas to which the guest could fail over now.
-func (g *Guest) usableReplicas() []Copy {
+func (g *Guest) usableReplicas() []Replica {
 	if g.Replicas == nil {
 		return nil
 	}
-	return g.Replicas.Copies
+	return g.Replicas.Usable
 }
 
 // SID is the name of the guest's service, "vm:100".
@@ -232,9 +232,9 @@ type Process struct {
 	// Guarded means that the guard has confirmed that it protects this guest.
 	Guarded bool
 	// AgentReady means that the guest agent has responded since the guest started.
-	Answers bool
+	AgentReady bool
 	// Fault is the fault detected in a running guest, or "".
-	Sick Sickness
+	Fault GuestFault
 }
 
 // ProcessState is the state of a guest process.
@@ -276,7 +276,7 @@ const (
 	FailOther        FailKind = iota
 	FailConflict              // a comparison failed, or the decision is outdated; this is normal
 	FailLocked                // Start only: another process has an image open
-	FailAway                  // Start only: a storage of the guest is unresponsive, unmounted or disconnected here
+	FailStorage               // Start only: a storage of the guest is unresponsive, unmounted or disconnected here
 	FailConfigLocked          // Start only: the configuration is locked, and no task is seen working on the guest
 	FailUnready               // a temporary fault of the node: no quorum, too short a lease, or an unresponsive guard
 	FailRefused               // Stop and Migrate only: the target declined the guest, which was not disturbed

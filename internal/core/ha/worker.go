@@ -147,11 +147,11 @@ func (w *Worker) failed(now time.Duration, ev ActionFailed) {
 func (w *Worker) retry(now time.Duration, ev ActionFailed, t *guestState) {
 	_, start := ev.Action.(Start)
 	postponed, storageFailures := verb(ev.Action)+" postponed: "+ev.Reason, t.storageFailures
-	if t.storageBackoff = false; ev.Kind != FailAway {
+	if t.storageBackoff = false; ev.Kind != FailStorage {
 		t.storageFailures = 0
 	}
 	switch {
-	case ev.Kind == FailConflict && (!start || t.streak.lasted() < w.p.LockPatience):
+	case ev.Kind == FailConflict && (!start || t.streak.lasted() < w.p.LockTimeout):
 		if t.notBefore = t.streak.due; start {
 			t.notBefore = now + t.uncountedDelay(now, w.p.Retry)
 		}
@@ -178,7 +178,7 @@ func (w *Worker) retry(now time.Duration, ev ActionFailed, t *guestState) {
 // lockWait returns the delay after a start that found the image locked. A fenced node's guard may release the lock at
 // any moment, so there is no backoff then, to keep the failover short.
 func (w *Worker) lockWait(now time.Duration, a Action, t *guestState) time.Duration {
-	if start, ok := a.(Start); ok && len(start.Pills) > 0 {
+	if start, ok := a.(Start); ok && len(start.FenceMarkers) > 0 {
 		return w.p.LockRetry
 	}
 	return t.uncountedDelay(now, w.p.LockRetry)
@@ -196,7 +196,7 @@ func (w Worker) ToStart(id model.VMID) bool {
 	}
 	_, runs := w.view.Processes[id]
 	st, state := w.view.Statuses[id], w.view.Resources[id]
-	return !runs && state == pveconf.HAStarted && !w.stuck(st, state) && !w.mustMove(id) && w.view.NodeMode.Ends == ""
+	return !runs && state == pveconf.HAStarted && !w.stuck(st, state) && !w.mustMove(id) && w.view.NodeMode.Shutdown == ""
 }
 
 // observe records which guests are running and which have exited.
@@ -221,7 +221,7 @@ func (w *Worker) observe(now time.Duration) {
 		case runs && !t.running:
 			t.running, t.since, t.locked = true, now, false
 			t.message, t.err = "", false
-		case !runs && t.running && t.state == pveconf.HAStarted && w.view.NodeMode.Ends == "":
+		case !runs && t.running && t.state == pveconf.HAStarted && w.view.NodeMode.Shutdown == "":
 			t.exited(now, w.p, g.Kind)
 		case !runs:
 			t.running = false

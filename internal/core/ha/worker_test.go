@@ -112,7 +112,7 @@ func TestWorkerStartsAGuestThatShouldRun(t *testing.T) {
 }
 
 // The command was given while the node was down. If the guest started first, it would only be stopped or moved again.
-func TestWorkerStartsNoGuestThatAPersonWantsElsewhere(t *testing.T) {
+func TestWorkerDelaysStartForPendingMoveCommand(t *testing.T) {
 	for _, kind := range []ha.CommandKind{ha.CommandMigrate, ha.CommandRelocate} {
 		d := newWorkerDialogue(t)
 		d.guest(100, pveconf.HAStarted)
@@ -134,11 +134,11 @@ func TestWorkerDoesNotWaitForEverForTheManagerToActOnACommand(t *testing.T) {
 	d.view("start vm:100 attempt 1")
 }
 
-func TestProtectedGuestsOfANodeThatEndsRunUntilTheOthersAreGone(t *testing.T) {
+func TestShutdownStopsHAGuestsLast(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
-	d.v.NodeMode, d.v.OthersRun = ha.NodeMode{Ends: ha.EndsReboot, BootID: "b"}, true
+	d.v.NodeMode, d.v.OthersRun = ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b"}, true
 	d.view()
 	w, _ := ha.NewWorker("n1", ha.DefaultParams()).Step(0, d.v)
 	if may, why := w.MayLeave(0); may || why != "guests without HA have not shut down yet; HA-managed guests keep running until they have" {
@@ -148,7 +148,7 @@ func TestProtectedGuestsOfANodeThatEndsRunUntilTheOthersAreGone(t *testing.T) {
 	d.view("stop vm:100")
 }
 
-func TestWorkerWritesPillsForFencedNodesBeforeAStart(t *testing.T) {
+func TestWorkerWritesFenceMarkersBeforeStart(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Fenced["n3"] = 7
@@ -228,7 +228,7 @@ func TestWorkerRetriesALockedImageFourTimesASecondAsLongAsAServerKeepsTheLock(t 
 	d.failed("start", ha.FailLocked, "image in use", "wake 2m43s")
 }
 
-func TestWorkerTriesRarerWhatLastsAndDoesNotCount(t *testing.T) {
+func TestWorkerBacksOffUncountedFailures(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind    ha.FailKind
 		counted bool // after LockTimeout
@@ -272,7 +272,7 @@ func TestWorkerTriesRarerWhatLastsAndDoesNotCount(t *testing.T) {
 }
 
 // Failures from hours ago, while the guest was running, must not delay it now.
-func TestWorkerForgetsWhatWasInVainOnceAGuestRuns(t *testing.T) {
+func TestWorkerForgetsUncountedFailuresOnceGuestRuns(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
@@ -297,7 +297,7 @@ func TestWorkerSaysWhetherAGuestIsStillToBeStartedHere(t *testing.T) {
 		"it is to be stopped": {func(v *ha.LocalView) { v.Resources[100] = pveconf.HAStopped }, false},
 		"HA does not care":    {func(v *ha.LocalView) { delete(v.Resources, 100) }, false},
 		"HA is disarmed":      {func(v *ha.LocalView) { v.Mode.Disarm = ha.DisarmFreeze }, false},
-		"the node goes down":  {func(v *ha.LocalView) { v.NodeMode.Ends = ha.EndsReboot }, false},
+		"the node goes down":  {func(v *ha.LocalView) { v.NodeMode.Shutdown = ha.NodeReboot }, false},
 		"it is in error": {func(v *ha.LocalView) {
 			v.Config = map[model.VMID]ha.Resource{}
 			v.Statuses[100] = status(ha.StatusError, "n1", "")
@@ -411,7 +411,7 @@ func TestWorkerReportsAGuardThatFailsUntilItDoesNot(t *testing.T) {
 	d.reason("status", "vm:100 is starting: ")
 }
 
-func TestWorkerTakesFromTheGuardWhatIsNoHAResource(t *testing.T) {
+func TestWorkerReleasesGuestsOutsideHA(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Resources, 100)
@@ -454,7 +454,7 @@ func TestWorkerDoesNotProtectAGuestThatOnlyThisNodeHas(t *testing.T) {
 	d.view("unacknowledge vm:100 [prot 200]")
 }
 
-func TestWorkerDoesNothingWithoutQuorumOrLeaseAndLooksAgain(t *testing.T) {
+func TestWorkerOnlyPollsWithoutQuorumOrLease(t *testing.T) {
 	for _, lost := range []string{"quorum", "lease"} {
 		t.Run(lost, func(t *testing.T) {
 			d := newWorkerDialogue(t)
@@ -489,7 +489,7 @@ func TestWorkerLeavesAGuestThatMigratesAlone(t *testing.T) {
 	d.reason("start", "start vm:100, attempt 1: the requested state is started") // not counted as the guest's failure
 }
 
-func TestWorkerLeavesAGuestThatATaskHasInHandAlone(t *testing.T) {
+func TestWorkerSkipsBusyGuest(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.runs(100)
@@ -560,7 +560,7 @@ func TestWorkerReportsWhatAGuestDoes(t *testing.T) {
 	d.view()
 }
 
-func TestWorkerForgetsFailuresWhenThePersonAsksAnew(t *testing.T) {
+func TestNewRequestedStateResetsFailures(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.view("start vm:100 attempt 1")
@@ -572,7 +572,7 @@ func TestWorkerForgetsFailuresWhenThePersonAsksAnew(t *testing.T) {
 	d.view("start vm:100 attempt 1")
 }
 
-func TestAGuestThatEndedStartsWhenItsLastWritesAreOver(t *testing.T) {
+func TestRestartWaitsForInFlightWrites(t *testing.T) {
 	w := ha.NewWorker("n1", ha.DefaultParams())
 	d := newWorkerDialogue(t)
 	d.step = func(now time.Duration, ev ha.Event) (actions []ha.Action) {

@@ -305,9 +305,9 @@ func (w *world) view(d *managerAgent, kv map[string]entry) ha.View {
 		silence := w.now - d.arrived[m.name]
 		v.Members = append(v.Members, ha.Member{
 			Name: m.name, Revision: kv[model.NodePrefix+m.name].revision, MemoryMiB: 16384,
-			Live: live.value.(model.Live), LiveRevision: live.revision, Silence: silence,
+			Live: live.value.(model.Live), LiveRevision: live.revision, SinceRenewal: silence,
 			MayTake: silence >= takeWait && !live.value.(model.Live).Fenced || live.value.(model.Live).Left, Why: "its lease is over",
-			Heard: silence, Beacons: true, Fencing: []ha.FenceMethod{{Name: "bmc", Rehearsed: true}}, Storages: nil,
+			SinceContact: silence, Heartbeats: true, Fencing: []ha.FenceMethod{{Name: "bmc", Usable: true}}, Storages: nil,
 			Request: requestIn(kv, m.name), Mode: modeIn(kv, m.name),
 		})
 	}
@@ -369,7 +369,7 @@ func (w *world) leave(m *machine) {
 	if m.off || !w.leased(m) {
 		return
 	}
-	w.store.set(model.HANodePrefix+m.name, ha.NodeMode{Ends: ha.EndsShutdown, BootID: w.store.kv[key].value.(model.Live).BootID})
+	w.store.set(model.HANodePrefix+m.name, ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: w.store.kv[key].value.(model.Live).BootID})
 	clear(m.runs)
 	live := w.store.kv[key].value.(model.Live)
 	live.Left = true
@@ -389,15 +389,15 @@ func (w *world) commitAction(a ha.Action) int64 {
 	switch a := a.(type) {
 	case ha.TakeManager:
 		return w.store.txn(a.Compares(), write{model.ManagerKey, a.Manager})
-	case ha.Cut:
+	case ha.FenceNode:
 		return w.store.txn(a.Compares(), write{model.LivePrefix + a.Node, a.NewLive})
 	case ha.ClearIntent:
 		return w.store.txn(a.Compares(), write{model.IntentPrefix + a.VMID.String(), nil})
 	case ha.SetStatus:
 		return w.store.txn(a.Compares(), write{model.HAStatusPrefix + a.VMID.SID(), a.Status})
-	case ha.AskFence:
+	case ha.QueryPower:
 		return w.store.revision
-	case ha.Shoot:
+	case ha.TriggerFence:
 		m := w.machine(a.Node)
 		m.off, m.sent = true, nil
 		clear(m.runs)
@@ -406,7 +406,7 @@ func (w *world) commitAction(a ha.Action) int64 {
 		from := model.GuestConfigKey(a.From, a.VMID)
 		return w.store.txn(a.Compares(), write{from, nil}, write{model.GuestConfigKey(a.To, a.VMID), w.store.kv[from].value},
 			write{model.ProtectedPrefix + a.VMID.String(), model.Protected{Node: a.To}})
-	case ha.Move:
+	case ha.Recover:
 		from := model.GuestConfigKey(a.From, a.VMID)
 		return w.store.txn(a.Compares(), write{from, nil}, write{model.GuestConfigKey(a.To, a.VMID), w.store.kv[from].value},
 			write{model.ProtectedPrefix + a.VMID.String(), model.Protected{Node: a.To}})
@@ -418,7 +418,7 @@ func (w *world) commitAction(a ha.Action) int64 {
 func (w *world) answer(d *managerAgent, i int) {
 	a := d.queue[i]
 	d.queue = slices.Delete(d.queue, i, i+1)
-	if ask, ok := a.(ha.AskFence); ok {
+	if ask, ok := a.(ha.QueryPower); ok {
 		w.step(d, ha.FenceResult{Action: ask, Off: w.machine(ask.Node).off})
 		return
 	}

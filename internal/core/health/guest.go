@@ -46,20 +46,20 @@ type Incident struct {
 }
 
 // GuestFault is a fault inside a running guest.
-type Sickness string
+type GuestFault string
 
 // The faults. The values are those of ha/resources.cfg.
 const (
-	Well         Sickness = ""
-	SickPanicked Sickness = "panicked"
-	SickSilent   Sickness = "silent" // its guest agent has stopped responding
+	Healthy           GuestFault = ""
+	FaultPanicked     GuestFault = "panicked"
+	FaultUnresponsive GuestFault = "silent" // its guest agent has stopped responding
 )
 
 // Condition is the assessed health of a guest.
 type Condition struct {
 	// AgentReady means that the guest agent has responded since the guest started or was reset.
-	Answers bool
-	Sick    Sickness
+	AgentReady bool
+	Fault      GuestFault
 	// Reason is a clause that explains the fault.
 	Reason string
 }
@@ -79,7 +79,7 @@ type Guest struct {
 }
 
 // Ping identifies a pending ping.
-type Question struct{ run, boot int }
+type Ping struct{ run, boot int }
 
 // NewGuest returns a healthy guest, which does not count as running until QEMU says so.
 func NewGuest(p Params) *Guest { return &Guest{p: p} }
@@ -131,13 +131,13 @@ func (g *Guest) Hold(why string) {
 }
 
 // BeginPing starts a ping of the guest agent. ok is false if the guest is not running or is on hold.
-func (g *Guest) Ask() (q Question, ok bool) {
-	return Question{g.run, g.boot}, g.running && g.held == ""
+func (g *Guest) BeginPing() (q Ping, ok bool) {
+	return Ping{g.run, g.boot}, g.running && g.held == ""
 }
 
 // EndPing records the result of a ping: miss is "" for a response, or the error. A failure is ignored if the guest was
 // paused or put on hold meanwhile. A response counts unless the guest was reset.
-func (g *Guest) Answered(q Question, miss string) {
+func (g *Guest) EndPing(q Ping, miss string) {
 	switch {
 	case q.boot != g.boot:
 	case miss == "":
@@ -152,12 +152,12 @@ func (g *Guest) Answered(q Question, miss string) {
 
 // Condition returns the guest's current health.
 func (g *Guest) Condition() Condition {
-	c := Condition{Answers: g.agentReady}
+	c := Condition{AgentReady: g.agentReady}
 	switch {
 	case g.panicked != "":
-		c.Sick, c.Reason = SickPanicked, g.panicked
+		c.Fault, c.Reason = FaultPanicked, g.panicked
 	case g.agentReady && g.misses >= g.p.Misses:
-		c.Sick, c.Reason = SickSilent, fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
+		c.Fault, c.Reason = FaultUnresponsive, fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
 			g.misses, g.missed)
 	}
 	return c

@@ -19,24 +19,24 @@ type stage struct {
 
 func newStage() *stage {
 	st := &stage{NewStorage(DefaultParams()), time.Unix(1_700_000_000, 0)}
-	st.s.Look(st.now)
+	st.s.Evaluate(st.now)
 	return st
 }
 
 // pass advances time second by second and returns the last verdict.
 func (st *stage) pass(d time.Duration) Verdict {
-	v := st.s.Look(st.now)
+	v := st.s.Evaluate(st.now)
 	for ; d > 0; d -= time.Second {
 		st.now = st.now.Add(min(d, time.Second))
-		v = st.s.Look(st.now)
+		v = st.s.Evaluate(st.now)
 	}
 	return v
 }
 
 // probe runs a probe that ends at once, then waits for the next one.
 func (st *stage) probe(failure string) Verdict {
-	st.s.Asked()
-	st.s.Answered(failure)
+	st.s.BeginProbe()
+	st.s.EndProbe(failure)
 	st.pass(0)
 	return st.pass(st.s.p.ProbeEvery)
 }
@@ -51,7 +51,7 @@ func wantVerdict(t *testing.T, got, want Verdict) {
 func TestAStorageThatDoesNotAnswerIsLostAfterTwelveSeconds(t *testing.T) {
 	st := newStage()
 	st.probe("")
-	st.s.Asked()
+	st.s.BeginProbe()
 	wantVerdict(t, st.pass(12*time.Second-1), Verdict{})
 	wantVerdict(t, st.pass(1), Verdict{true, "no response for 12s"})
 }
@@ -59,9 +59,9 @@ func TestAStorageThatDoesNotAnswerIsLostAfterTwelveSeconds(t *testing.T) {
 func TestAStorageThatAnswersSlowlyIsNotLost(t *testing.T) {
 	st := newStage()
 	for range 10 {
-		st.s.Asked()
+		st.s.BeginProbe()
 		wantVerdict(t, st.pass(11*time.Second), Verdict{})
-		st.s.Answered("")
+		st.s.EndProbe("")
 	}
 }
 
@@ -77,11 +77,11 @@ func TestAStorageThatOnlyFailsIsLostAsSoonAsOneThatHangs(t *testing.T) {
 	wantVerdict(t, st.probe("read-only file system"), Verdict{true, "4 consecutive probes failed: read-only file system"})
 }
 
-func TestAStorageThatFailsAndThenHangsHasGivenNoAnswerSinceItFailed(t *testing.T) {
+func TestHangAfterFailureCountsFromFailure(t *testing.T) {
 	st := newStage()
 	st.probe("input/output error")
 	st.probe("input/output error")
-	st.s.Asked()
+	st.s.BeginProbe()
 	wantVerdict(t, st.pass(6*time.Second-1), Verdict{})
 	wantVerdict(t, st.pass(1), Verdict{true, "2 consecutive probes failed: input/output error"})
 }
@@ -98,10 +98,10 @@ func TestNodesFindAFaultWithinTheirSpreadOfOneAnother(t *testing.T) {
 		begun := false
 		for v := (Verdict{}); !v.Lost; at += p.Tick {
 			if (at-late)%p.ProbeEvery == 0 && at >= late && (fails || !begun) {
-				st.s.Asked()
+				st.s.BeginProbe()
 				begun = true
 				if fails {
-					st.s.Answered("input/output error")
+					st.s.EndProbe("input/output error")
 				}
 			}
 			v = st.pass(p.Tick)
@@ -122,7 +122,7 @@ func TestNodesFindAFaultWithinTheirSpreadOfOneAnother(t *testing.T) {
 	}
 }
 
-func TestWhatWasLostBeforeIsLostUntilItIsProvedToBeBack(t *testing.T) {
+func TestPreviouslyLostStorageStaysLostUntilConfirmed(t *testing.T) {
 	st := &stage{LostStorage(DefaultParams()), time.Unix(1_700_000_000, 0)}
 	for range 9 {
 		if v := st.probe(""); !v.Lost || v.Reason == "" {
@@ -134,9 +134,9 @@ func TestWhatWasLostBeforeIsLostUntilItIsProvedToBeBack(t *testing.T) {
 
 func TestALostStorageIsBackAfterTenGoodProbesInARow(t *testing.T) {
 	st := newStage()
-	st.s.Asked()
+	st.s.BeginProbe()
 	lost := st.pass(20 * time.Second)
-	st.s.Answered("")
+	st.s.EndProbe("")
 	for range 8 {
 		wantVerdict(t, st.probe(""), lost)
 	}
@@ -147,7 +147,7 @@ func TestALostStorageIsBackAfterTenGoodProbesInARow(t *testing.T) {
 	wantVerdict(t, st.probe(""), Verdict{})
 }
 
-func TestErrorsOfThreeGuestsLoseAStorageWhoseProbesAreGood(t *testing.T) {
+func TestErrorsOfThreeGuestsOverrideGoodProbes(t *testing.T) {
 	st := newStage()
 	st.s.GuestError("100", "Input/output error")
 	st.probe("")
@@ -187,17 +187,17 @@ func TestErrorsOfGuestsCountWithProbesThatFailNowAndThen(t *testing.T) {
 	})
 }
 
-func TestTimeInWhichThisProgramStoodStillIsNoSilence(t *testing.T) {
+func TestProcessPauseDoesNotCountTowardsTimeout(t *testing.T) {
 	st := newStage()
-	st.s.Asked()
+	st.s.BeginProbe()
 	st.now = st.now.Add(2 * time.Minute)
 	wantVerdict(t, st.pass(0), Verdict{})
 	wantVerdict(t, st.pass(9*time.Second), Verdict{})
 	wantVerdict(t, st.pass(time.Second), Verdict{true, "no response for 12s"})
 
 	l, now := NewLink(DefaultParams()), st.now
-	l.Look(now, down())
-	wantVerdict(t, l.Look(now.Add(2*time.Minute), down()), Verdict{})
+	l.Evaluate(now, down())
+	wantVerdict(t, l.Evaluate(now.Add(2*time.Minute), down()), Verdict{})
 }
 
 // For any behaviour of probes and guests, a loss has a reason, and no state changes sooner than the parameters allow.
@@ -211,13 +211,13 @@ func TestAStorageNeverFlapsFasterThanItMay(t *testing.T) {
 		for range 600 {
 			switch n := r.IntN(12); {
 			case n < 4 && asked:
-				st.s.Answered("")
+				st.s.EndProbe("")
 				asked = false
 			case n == 4 && asked:
-				st.s.Answered("x")
+				st.s.EndProbe("x")
 				asked = false
 			case n < 9 && !asked:
-				st.s.Asked()
+				st.s.BeginProbe()
 				asked = true
 			case n == 9:
 				st.s.GuestError(fmt.Sprint(100+r.IntN(4)), "y")
@@ -238,18 +238,18 @@ func TestAStorageNeverFlapsFasterThanItMay(t *testing.T) {
 }
 
 func up() Bridge {
-	return Bridge{There: true, Up: true, Cards: []Card{{"eth0", false, "lowerlayerdown"}, {"eth1", true, "up"}}}
+	return Bridge{Exists: true, Up: true, NICs: []NIC{{"eth0", false, "lowerlayerdown"}, {"eth1", true, "up"}}}
 }
 
 func down() Bridge {
-	return Bridge{There: true, Up: true, Cards: []Card{{"eth0", false, "lowerlayerdown"}, {"eth1", false, "dormant"}}}
+	return Bridge{Exists: true, Up: true, NICs: []NIC{{"eth0", false, "lowerlayerdown"}, {"eth1", false, "dormant"}}}
 }
 
 // watchLink evaluates the same observation every second and returns the last verdict.
 func watchLink(l *Link, now *time.Time, b Bridge, seconds int) Verdict {
 	var v Verdict
 	for range seconds {
-		v = l.Look(*now, b)
+		v = l.Evaluate(*now, b)
 		*now = now.Add(time.Second)
 	}
 	return v
@@ -272,8 +272,8 @@ func TestALinkIsDownAfterThreeSecondsAndUpAfterTen(t *testing.T) {
 func TestEachWayToLoseANetworkHasItsReason(t *testing.T) {
 	for want, b := range map[string]Bridge{
 		"the bridge does not exist":   {},
-		"the bridge is down":          {There: true, Cards: up().Cards},
-		"the bridge has lost its NIC": {There: true, Up: true},
+		"the bridge is down":          {Exists: true, NICs: up().NICs},
+		"the bridge has lost its NIC": {Exists: true, Up: true},
 	} {
 		l, now := NewLink(DefaultParams()), time.Unix(1_700_000_000, 0)
 		watchLink(l, &now, up(), 1)
@@ -281,21 +281,21 @@ func TestEachWayToLoseANetworkHasItsReason(t *testing.T) {
 	}
 }
 
-func TestABridgeThatNeverWasIsNoLoss(t *testing.T) {
+func TestBridgeThatNeverExistedIsNotLost(t *testing.T) {
 	l, now := NewLink(DefaultParams()), time.Unix(1_700_000_000, 0)
 	wantVerdict(t, watchLink(l, &now, Bridge{}, 60), Verdict{})
 }
 
-func TestABridgeThatNeverHadACardHasNoLinkToLose(t *testing.T) {
+func TestBridgeThatNeverHadNICIsNotLost(t *testing.T) {
 	l, now := NewLink(DefaultParams()), time.Unix(1_700_000_000, 0)
-	wantVerdict(t, watchLink(l, &now, Bridge{There: true, Up: true}, 60), Verdict{})
+	wantVerdict(t, watchLink(l, &now, Bridge{Exists: true, Up: true}, 60), Verdict{})
 }
 
 // ping pings a guest n times, with the same result each time.
 func ping(g *Guest, n int, miss string) {
 	for range n {
-		if q, ok := g.Ask(); ok {
-			g.Answered(q, miss)
+		if q, ok := g.BeginPing(); ok {
+			g.EndPing(q, miss)
 		}
 	}
 }
@@ -313,43 +313,43 @@ func wantCondition(t *testing.T, g *Guest, want Condition) {
 	}
 }
 
-func TestAGuestThatAnsweredOnceAndDoesNotAnyMoreIsSilent(t *testing.T) {
+func TestAgentThatStopsRespondingIsUnresponsive(t *testing.T) {
 	g := runningGuest()
 	wantCondition(t, g, Condition{})
 	ping(g, 1, "")
-	wantCondition(t, g, Condition{Answers: true})
+	wantCondition(t, g, Condition{AgentReady: true})
 	ping(g, 2, "timeout")
-	wantCondition(t, g, Condition{Answers: true})
+	wantCondition(t, g, Condition{AgentReady: true})
 	ping(g, 1, "")
 	ping(g, 2, "timeout")
-	wantCondition(t, g, Condition{Answers: true})
+	wantCondition(t, g, Condition{AgentReady: true})
 	ping(g, 1, "timeout")
-	wantCondition(t, g, Condition{true, SickSilent, "the guest agent did not respond to 3 consecutive requests: timeout"})
+	wantCondition(t, g, Condition{true, FaultUnresponsive, "the guest agent did not respond to 3 consecutive requests: timeout"})
 	ping(g, 1, "")
-	wantCondition(t, g, Condition{Answers: true})
+	wantCondition(t, g, Condition{AgentReady: true})
 }
 
-func TestAGuestWithoutAnAgentIsNeverSilent(t *testing.T) {
+func TestGuestWithoutAgentIsNeverUnresponsive(t *testing.T) {
 	g := runningGuest()
 	ping(g, 100, "timeout")
 	wantCondition(t, g, Condition{})
 }
 
-func TestAGuestThatBootsAnewIsGivenItsTime(t *testing.T) {
+func TestRebootingGuestIsNotUnresponsive(t *testing.T) {
 	g := runningGuest()
 	ping(g, 1, "")
 	ping(g, 2, "timeout")
-	q, _ := g.Ask()
+	q, _ := g.BeginPing()
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
-	g.Answered(q, "") // from before the reset
+	g.EndPing(q, "") // from before the reset
 	ping(g, 100, "timeout")
 	wantCondition(t, g, Condition{})
 	ping(g, 1, "")
-	wantCondition(t, g, Condition{Answers: true})
+	wantCondition(t, g, Condition{AgentReady: true})
 }
 
-func TestTheSilenceOfAGuestThatCannotAnswerDoesNotCount(t *testing.T) {
+func TestMissedPingsOfPausedGuestAreIgnored(t *testing.T) {
 	for name, c := range map[string]struct{ begin, end func(g *Guest) }{
 		"paused": {
 			func(g *Guest) { g.Observe(Incident{Kind: Stopped}) },
@@ -365,20 +365,20 @@ func TestTheSilenceOfAGuestThatCannotAnswerDoesNotCount(t *testing.T) {
 			g := runningGuest()
 			ping(g, 1, "")
 			ping(g, 2, "timeout")
-			before, ok := g.Ask()
+			before, ok := g.BeginPing()
 			if !ok {
 				t.Fatal("a guest that runs is not asked")
 			}
 			c.begin(g)
-			if _, ok := g.Ask(); ok {
+			if _, ok := g.BeginPing(); ok {
 				t.Error("it is asked")
 			}
-			g.Answered(before, "timeout")
+			g.EndPing(before, "timeout")
 			c.end(g)
 			ping(g, 2, "timeout") // the count has started over
-			wantCondition(t, g, Condition{Answers: true})
+			wantCondition(t, g, Condition{AgentReady: true})
 			ping(g, 1, "timeout")
-			if g.Condition().Sick != SickSilent {
+			if g.Condition().Fault != FaultUnresponsive {
 				t.Error("the guest does not count as unresponsive after the count restarted")
 			}
 		})
@@ -387,25 +387,25 @@ func TestTheSilenceOfAGuestThatCannotAnswerDoesNotCount(t *testing.T) {
 
 func TestAnAnswerCountsEvenIfTheGuestWasPausedMeanwhile(t *testing.T) {
 	g := runningGuest()
-	q, _ := g.Ask()
+	q, _ := g.BeginPing()
 	g.Observe(Incident{Kind: Stopped})
-	g.Answered(q, "")
-	wantCondition(t, g, Condition{Answers: true})
+	g.EndPing(q, "")
+	wantCondition(t, g, Condition{AgentReady: true})
 }
 
-func TestAPanickedGuestIsSickUntilItIsReset(t *testing.T) {
+func TestPanicLastsUntilReset(t *testing.T) {
 	g := runningGuest()
 	ping(g, 1, "")
 	g.Observe(Incident{Kind: Panicked, Action: "run"})
 	ping(g, 5, "timeout")
-	wantCondition(t, g, Condition{true, SickPanicked, "the guest kernel panicked"})
+	wantCondition(t, g, Condition{true, FaultPanicked, "the guest kernel panicked"})
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
 }
 
 func TestAPanicThatWasSeenBeforeCountsUntilTheGuestIsResetOrAnswers(t *testing.T) {
 	before := Incident{Kind: PanickedBefore}
-	want := Condition{Sick: SickPanicked, Reason: "the guest kernel panicked (detected before this agent started)"}
+	want := Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked (detected before this agent started)"}
 	g := NewGuest(DefaultParams())
 	g.Observe(before)
 	g.Observe(Incident{Kind: StatusKnown, Status: "running"})
@@ -417,15 +417,15 @@ func TestAPanicThatWasSeenBeforeCountsUntilTheGuestIsResetOrAnswers(t *testing.T
 	g.Observe(before)
 	wantCondition(t, g, want)
 	ping(g, 1, "") // it rebooted while unobserved
-	wantCondition(t, g, Condition{Answers: true})
+	wantCondition(t, g, Condition{AgentReady: true})
 
 	g.Observe(before)
 	g.Observe(Incident{Kind: Panicked})
 	ping(g, 1, "") // from before the observed panic
-	wantCondition(t, g, Condition{true, SickPanicked, "the guest kernel panicked"})
+	wantCondition(t, g, Condition{true, FaultPanicked, "the guest kernel panicked"})
 }
 
-func TestAPanicThatTheNodeBeforeSawCountsUnlessTheGuestHasLivedHereSince(t *testing.T) {
+func TestPanicOnSourceNodeCountsUnlessGuestRecovered(t *testing.T) {
 	moved := func(since func(*Guest)) *Guest {
 		g := NewGuest(DefaultParams())
 		g.Observe(Incident{Kind: StatusKnown, Status: "running"})
@@ -433,24 +433,24 @@ func TestAPanicThatTheNodeBeforeSawCountsUnlessTheGuestHasLivedHereSince(t *test
 		g.Observe(Incident{Kind: PanickedElsewhere})
 		return g
 	}
-	sick := Condition{Sick: SickPanicked, Reason: "the guest kernel panicked (detected on the node that it was migrated from)"}
+	sick := Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked (detected on the node that it was migrated from)"}
 	g := moved(func(*Guest) {})
 	wantCondition(t, g, sick)
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
 
 	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Reset}) }), Condition{})
-	wantCondition(t, moved(func(g *Guest) { ping(g, 1, "") }), Condition{Answers: true})
-	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Panicked}) }), Condition{Sick: SickPanicked, Reason: "the guest kernel panicked"})
+	wantCondition(t, moved(func(g *Guest) { ping(g, 1, "") }), Condition{AgentReady: true})
+	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Panicked}) }), Condition{Fault: FaultPanicked, Reason: "the guest kernel panicked"})
 }
 
-func TestAPanicThatNobodySawIsReadFromQEMUsStatus(t *testing.T) {
+func TestMissedPanicIsReadFromQEMUStatus(t *testing.T) {
 	g := NewGuest(DefaultParams())
 	g.Observe(Incident{Kind: StatusKnown, Status: "guest-panicked"})
-	wantCondition(t, g, Condition{Sick: SickPanicked, Reason: "the guest is paused after a kernel panic"})
+	wantCondition(t, g, Condition{Fault: FaultPanicked, Reason: "the guest is paused after a kernel panic"})
 }
 
-func TestAnIOErrorIsNotTheGuestsSickness(t *testing.T) {
+func TestIOErrorIsNotAGuestFault(t *testing.T) {
 	g := runningGuest()
 	g.Observe(Incident{Kind: IOError, Disk: "virtio0", Reason: "Input/output error"})
 	g.Observe(Incident{Kind: WatchdogFired, Action: "reset"})
@@ -468,12 +468,12 @@ func TestAStorageIsInDoubtUntilItAnswersAndWhenItDoesNot(t *testing.T) {
 	doubt("nothing is known", true)
 	st.probe("")
 	doubt("it is well", false)
-	st.s.Asked()
+	st.s.BeginProbe()
 	st.pass(st.s.p.ProbeEvery - 1)
 	doubt("it is slow", false)
 	st.pass(1)
 	doubt("it hangs", true)
-	st.s.Answered("")
+	st.s.EndProbe("")
 	st.pass(0)
 	doubt("it was slow", false)
 	st.probe("input/output error")
@@ -491,12 +491,12 @@ func TestAStorageIsInDoubtUntilItAnswersAndWhenItDoesNot(t *testing.T) {
 
 func TestALostStorageIsReturningWhileItAnswers(t *testing.T) {
 	st := newStage()
-	st.s.Asked()
+	st.s.BeginProbe()
 	st.pass(20 * time.Second)
 	if st.s.Returning() {
 		t.Error("one that hangs")
 	}
-	st.s.Answered("")
+	st.s.EndProbe("")
 	st.pass(time.Second)
 	if !st.s.Returning() {
 		t.Error("one that answers again is not")
@@ -518,29 +518,29 @@ func TestALostStorageIsReturningWhileItAnswers(t *testing.T) {
 }
 
 // The agent may restart, or Ceph's programs be replaced, just when a fault of all nodes ends.
-func TestAStorageThatWasLostBeforeHasToBeFoundLostAnew(t *testing.T) {
+func TestPreviouslyLostStorageStartsAsReturning(t *testing.T) {
 	st := newStage()
 	st.s = LostStorage(DefaultParams())
-	st.s.Asked()
+	st.s.BeginProbe()
 	if st.pass(st.s.p.LostAfter / 2); !st.s.Returning() {
 		t.Error("the storage does not count as returning before its first probe result")
 	}
-	if st.s.Untried(); !st.s.Returning() {
+	if st.s.NotProbed(); !st.s.Returning() {
 		t.Error("it cannot be tried")
 	}
-	st.s.Asked()
+	st.s.BeginProbe()
 	if st.pass(2 * st.s.p.LostAfter); st.s.Returning() {
 		t.Error("it hangs")
 	}
 }
 
-func TestAStorageThatCannotBeTriedIsInDoubtAndNeverLost(t *testing.T) {
+func TestUnprobedStorageIsInDoubtButNotLost(t *testing.T) {
 	st := newStage()
 	st.probe("")
 	st.probe("input/output error")
 	for range 20 {
-		st.s.Asked()
-		st.s.Untried()
+		st.s.BeginProbe()
+		st.s.NotProbed()
 		wantVerdict(t, st.pass(st.s.p.ProbeEvery), Verdict{})
 		if !st.s.Doubtful() {
 			t.Fatal("it counts as well")

@@ -10,16 +10,16 @@ import (
 // Bridge is the observed state of a guest bridge.
 type Bridge struct {
 	// Exists and Up say whether the bridge exists and is administratively up.
-	There, Up bool
+	Exists, Up bool
 	// NICs are its uplink ports. Guests' ports are not included.
-	Cards []Card
+	NICs []NIC
 }
 
 // NIC is an uplink port of a bridge.
-type Card struct {
+type NIC struct {
 	Name string
 	// Forwarding means that the port is up, has a carrier and forwards traffic.
-	Carries bool
+	Forwarding bool
 	// State is the kernel's state, such as "lower-layer-down".
 	State string
 }
@@ -39,10 +39,10 @@ type Link struct {
 func NewLink(p Params) *Link { return &Link{p: p} }
 
 // Evaluate records an observation at now and returns the verdict. It must be called at least once per Tick.
-func (l *Link) Look(now time.Time, b Bridge) Verdict {
+func (l *Link) Evaluate(now time.Time, b Bridge) Verdict {
 	d := l.stopwatch.step(now, l.p.Tick)
-	l.existed = l.existed || b.There
-	l.hadNIC = l.hadNIC || len(b.Cards) > 0
+	l.existed = l.existed || b.Exists
+	l.hadNIC = l.hadNIC || len(b.NICs) > 0
 	reason := l.fault(b)
 	switch {
 	case (reason != "") == l.verdict.Lost:
@@ -65,19 +65,19 @@ func (l *Link) Look(now time.Time, b Bridge) Verdict {
 // fault returns why no traffic can leave the bridge, or "".
 func (l *Link) fault(b Bridge) string {
 	switch {
-	case !b.There && !l.existed:
+	case !b.Exists && !l.existed:
 		return ""
-	case !b.There:
+	case !b.Exists:
 		return "the bridge does not exist"
 	case !b.Up:
 		return "the bridge is down"
-	case len(b.Cards) == 0 && l.hadNIC:
+	case len(b.NICs) == 0 && l.hadNIC:
 		return "the bridge has lost its NIC"
-	case len(b.Cards) == 0 || slices.ContainsFunc(b.Cards, func(c Card) bool { return c.Carries }):
+	case len(b.NICs) == 0 || slices.ContainsFunc(b.NICs, func(c NIC) bool { return c.Forwarding }):
 		return ""
 	}
 	var nics []string
-	for _, c := range b.Cards {
+	for _, c := range b.NICs {
 		nics = append(nics, fmt.Sprintf("%s is %s", c.Name, c.State))
 	}
 	return "no NIC has a link: " + strings.Join(nics, ", ")

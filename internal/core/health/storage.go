@@ -11,7 +11,7 @@ import (
 
 // ErrNotProbed is the error of a probe that could not run, because the node lacked its program or memory. It says
 // nothing about the storage.
-var ErrUntried = errors.New("the storage could not be probed")
+var ErrNotProbed = errors.New("the storage could not be probed")
 
 // Storage tracks one storage as this node sees it. It is not safe for concurrent use. Create it with [NewStorage].
 type Storage struct {
@@ -52,7 +52,7 @@ func LostStorage(p Params) *Storage {
 }
 
 // BeginProbe records the start of a probe.
-func (s *Storage) Asked() {
+func (s *Storage) BeginProbe() {
 	if s.failures == 0 {
 		s.waited = 0
 	}
@@ -60,7 +60,7 @@ func (s *Storage) Asked() {
 }
 
 // EndProbe records the result of a probe: "" for success, or the error.
-func (s *Storage) Answered(failure string) {
+func (s *Storage) EndProbe(failure string) {
 	s.probing = false
 	if failure == "" {
 		s.waited, s.failures, s.failure, s.answered = 0, 0, "", true
@@ -72,7 +72,7 @@ func (s *Storage) Answered(failure string) {
 
 // NotProbed records that a probe could not run. The storage is in doubt until one does, but makes no progress towards
 // being lost.
-func (s *Storage) Untried() {
+func (s *Storage) NotProbed() {
 	s.probing, s.waited, s.failures, s.failure, s.good, s.answered = false, 0, 0, "", 0, false
 }
 
@@ -83,7 +83,7 @@ func (s *Storage) GuestError(guest, reason string) {
 }
 
 // Evaluate returns the verdict at now. It must be called at least once per Tick.
-func (s *Storage) Look(now time.Time) Verdict {
+func (s *Storage) Evaluate(now time.Time) Verdict {
 	d := s.stopwatch.step(now, s.p.Tick)
 	if s.probing || s.failures > 0 {
 		s.waited += d

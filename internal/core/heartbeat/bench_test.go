@@ -49,7 +49,7 @@ func BenchmarkASecondOf256Nodes(b *testing.B) {
 				d.Step(now, heartbeat.Datagram{Network: m.Network, Message: m})
 			}
 			recorders[0].Sample(now, running[0])
-			d.Step(now, heartbeat.Look{Claims: recorders[0].All()})
+			d.Step(now, heartbeat.OwnSample{Claims: recorders[0].All()})
 			claims := recorders[0].Beat()
 			for n := 1; n < nodes; n++ {
 				for k := range heartbeat.Network(2) {

@@ -15,7 +15,7 @@ type Event interface{ isEvent() }
 
 // OwnSample holds all claims of this node's Recorder. It must be sent every SampleEvery; the detector also uses it to
 // notice its own pauses.
-type Look struct{ Claims []Claim }
+type OwnSample struct{ Claims []Claim }
 
 // Datagram is a correctly signed message that arrived on a socket of Network.
 type Datagram struct {
@@ -39,7 +39,7 @@ type Found struct {
 	Since time.Duration
 }
 
-func (Look) isEvent()        {}
+func (OwnSample) isEvent()   {}
 func (Datagram) isEvent()    {}
 func (Members) isEvent()     {}
 func (Acknowledge) isEvent() {}
@@ -64,7 +64,7 @@ type Counters struct {
 }
 
 // SinceHeard is the time since a member's last message, counting only while this node was listening.
-type Silence struct {
+type SinceHeard struct {
 	// Any is the time for either network. Networks has it per Network.
 	Any      time.Duration
 	Networks [2]time.Duration
@@ -139,7 +139,7 @@ func NewDetector(now time.Duration, self, boot string, alarms []Alarm) *Detector
 // an unacknowledged alarm only updates that alarm's evidence. now must never decrease.
 func (d *Detector) Step(now time.Duration, ev Event) []Alarm {
 	switch ev := ev.(type) {
-	case Look:
+	case OwnSample:
 		return d.sample(now, ev.Claims)
 	case Datagram:
 		d.receive(now, ev.Network, ev.Message)
@@ -181,10 +181,10 @@ func (d *Detector) Echo(to string) Echo {
 
 // SinceHeard returns the time since a member's last message; ok is false for this node and for non-members. Time during
 // which this node was paused does not count.
-func (d *Detector) Silence(now time.Duration, node string) (s Silence, ok bool) {
+func (d *Detector) SinceHeard(now time.Duration, node string) (s SinceHeard, ok bool) {
 	p := d.peers[node]
 	if p == nil {
-		return Silence{}, false
+		return SinceHeard{}, false
 	}
 	now = min(now, d.sampled+Gap)
 	since := func(heard time.Duration) time.Duration { return max(0, now-max(heard, d.awake)) }

@@ -44,7 +44,7 @@ func (g *dialogue) pass(d time.Duration, own ...heartbeat.Claim) []heartbeat.Ala
 	var raised []heartbeat.Alarm
 	for end := g.now + d; g.now < end; {
 		g.now += min(heartbeat.SampleEvery, end-g.now)
-		raised = append(raised, g.d.Step(g.now, heartbeat.Look{Claims: own})...)
+		raised = append(raised, g.d.Step(g.now, heartbeat.OwnSample{Claims: own})...)
 	}
 	return raised
 }
@@ -60,7 +60,7 @@ func claim(since, until time.Duration) heartbeat.Claim {
 	return heartbeat.Claim{VMID: 100, Epoch: 3, Revision: 41, Since: since, Until: until}
 }
 
-func TestSilenceIsCountedPerNetworkAndOnlyWhileAwake(t *testing.T) {
+func TestSinceHeardIsPerNetworkAndExcludesPauses(t *testing.T) {
 	g := newDialogue(t)
 	m := g.message("n2")
 	g.hear(m)
@@ -69,25 +69,25 @@ func TestSilenceIsCountedPerNetworkAndOnlyWhileAwake(t *testing.T) {
 	m.Network = heartbeat.Cluster
 	g.hear(m)
 	g.pass(sec)
-	got, ok := g.d.Silence(g.now, "n2")
-	want := heartbeat.Silence{Any: sec, Networks: [2]time.Duration{15 * sec, sec}, Ever: true}
+	got, ok := g.d.SinceHeard(g.now, "n2")
+	want := heartbeat.SinceHeard{Any: sec, Networks: [2]time.Duration{15 * sec, sec}, Ever: true}
 	if diff := cmp.Diff(want, got); diff != "" || !ok {
 		t.Error(diff)
 	}
-	if got, _ := g.d.Silence(g.now, "n3"); got.Ever || got.Any != 15*sec {
+	if got, _ := g.d.SinceHeard(g.now, "n3"); got.Ever || got.Any != 15*sec {
 		t.Errorf("a node that was never seen should be unresponsive for all 15s: %+v", got)
 	}
 	for _, name := range []string{"n1", "n9"} {
-		if _, ok := g.d.Silence(g.now, name); ok {
+		if _, ok := g.d.SinceHeard(g.now, name); ok {
 			t.Errorf("Silence reports a result for %s", name)
 		}
 	}
 	g.now += 60 * sec // this node is paused
-	if got, _ := g.d.Silence(g.now, "n2"); got.Any > sec+heartbeat.Gap {
+	if got, _ := g.d.SinceHeard(g.now, "n2"); got.Any > sec+heartbeat.Gap {
 		t.Errorf("right after a pause: n2 counts as unresponsive for %v, which this node did not observe", got.Any)
 	}
 	g.pass(sec)
-	if got, _ := g.d.Silence(g.now, "n2"); got.Any > sec {
+	if got, _ := g.d.SinceHeard(g.now, "n2"); got.Any > sec {
 		t.Errorf("a second after a pause: n2 counts as unresponsive for %v", got.Any)
 	}
 }
@@ -104,7 +104,7 @@ func TestForeignStaleAndUnprovedDatagramsAreDroppedAndCounted(t *testing.T) {
 	future.Echo.Sent = 101 * sec
 	g.hear(future)
 	g.counters(heartbeat.Counters{Unconfirmed: 3})
-	if s, _ := g.d.Silence(g.now, "n2"); s.Ever {
+	if s, _ := g.d.SinceHeard(g.now, "n2"); s.Ever {
 		t.Error("a message that may be a replay counted as a sign of life from n2")
 	}
 
@@ -127,7 +127,7 @@ func TestForeignStaleAndUnprovedDatagramsAreDroppedAndCounted(t *testing.T) {
 	g.counters(heartbeat.Counters{Unconfirmed: 3, Boots: 1, Accepted: 2, Stale: 1, Foreign: 4})
 }
 
-func TestARecordingOfAnOldBootNeitherCountsNorDisturbs(t *testing.T) {
+func TestReplayFromOldBootIsIgnored(t *testing.T) {
 	g := newDialogue(t)
 	old := g.message("n2")
 	old.Boot = "the old boot"
@@ -205,7 +205,7 @@ func TestAnAlarmStaysUntilItIsAcknowledged(t *testing.T) {
 	}
 }
 
-func TestAProcessThatWasFoundIsAnAlarmByItself(t *testing.T) {
+func TestStrayProcessRaisesAlarm(t *testing.T) {
 	g := newDialogue(t)
 	found := heartbeat.Found{VMID: 100, Owner: "n3", Epoch: 4, Since: g.now - 2200*ms}
 	raised := g.d.Step(g.now, found)
@@ -223,7 +223,7 @@ func TestAProcessThatWasFoundIsAnAlarmByItself(t *testing.T) {
 	}
 }
 
-func TestADoubleRunThatGoesOnAfterItsAcknowledgementIsRaisedAgain(t *testing.T) {
+func TestOverlapAfterAcknowledgementRaisesNewAlarm(t *testing.T) {
 	g := newDialogue(t)
 	a := g.doubleRun()[0]
 	begin := g.now - confirmed
@@ -237,7 +237,7 @@ func TestADoubleRunThatGoesOnAfterItsAcknowledgementIsRaisedAgain(t *testing.T) 
 	}
 }
 
-func TestAnAlarmOfAnEarlierLifeIsKeptAndRenewed(t *testing.T) {
+func TestAlarmOfEarlierAgentIsKeptAndRenewed(t *testing.T) {
 	old := heartbeat.Alarm{
 		ID: "100-n2-n3-7", VMID: 100, Overlap: sec, Raised: 5000 * sec, Last: 5000 * sec, // on the clock of another boot
 		Runs: [2]heartbeat.Run{{Node: "n2"}, {Node: "n3"}},
@@ -258,7 +258,7 @@ func TestNothingFromBeforeTheAgentListenedIsRaised(t *testing.T) {
 	g.pass(heartbeat.SampleEvery)
 	before := claim(90*sec, 99*sec)
 	before.Ended = true
-	g.d.Step(g.now, heartbeat.Look{Claims: []heartbeat.Claim{before}})
+	g.d.Step(g.now, heartbeat.OwnSample{Claims: []heartbeat.Claim{before}})
 	g.hear(g.message("n2", before))
 	if raised := g.pass(confirmed); raised != nil {
 		t.Errorf("an overlap that ended before this agent began: %v", raised)
@@ -290,14 +290,14 @@ func TestAnOldEchoBoundsNoClock(t *testing.T) {
 	}
 }
 
-func TestWhoIsNoMemberAnyMoreIsForgotten(t *testing.T) {
+func TestRemovedMemberIsForgotten(t *testing.T) {
 	g := newDialogue(t)
 	g.hear(g.message("n2"))
 	g.pass(sec)
 	g.hear(g.message("n2", claim(g.now-sec, g.now)))
 	g.pass(heartbeat.SampleEvery, claim(g.now-5*sec, g.now)) // suspected
 	g.d.Step(g.now, heartbeat.Members{Names: []string{"n1", "n3"}})
-	if _, ok := g.d.Silence(g.now, "n2"); ok {
+	if _, ok := g.d.SinceHeard(g.now, "n2"); ok {
 		t.Error("Silence reports a result for n2")
 	}
 	if raised := g.pass(2*sec, claim(g.now-5*sec, g.now+sec)); raised != nil {
@@ -317,7 +317,7 @@ func TestOnlyRunsOfOneGuestAreCompared(t *testing.T) {
 	}
 }
 
-func TestWhatIsTooOldToMatterIsDropped(t *testing.T) {
+func TestOldRunsArePruned(t *testing.T) {
 	g := newDialogue(t)
 	for range 300 {
 		g.pass(sec)
@@ -330,7 +330,7 @@ func TestWhatIsTooOldToMatterIsDropped(t *testing.T) {
 	}
 }
 
-func TestASuspicionThatDoesNotStandRaisesNoAlarm(t *testing.T) {
+func TestRefutedSuspicionRaisesNoAlarm(t *testing.T) {
 	g := newDialogue(t)
 	g.hear(g.message("n2"))
 	g.pass(heartbeat.SampleEvery)

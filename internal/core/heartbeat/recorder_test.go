@@ -64,7 +64,7 @@ func TestAClaimSaysNoMoreThanWasSeen(t *testing.T) {
 	}
 }
 
-func TestARunThatEndedIsToldForTwentySeconds(t *testing.T) {
+func TestEndedRunIsAnnouncedForTwentySeconds(t *testing.T) {
 	r := &heartbeat.Recorder{}
 	r.Sample(100*sec, guests(1, sec))
 	for at := 101 * sec; at <= 120*sec; at += sec {

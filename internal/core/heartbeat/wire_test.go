@@ -32,7 +32,7 @@ func TestAMessageArrivesAsItWasSent(t *testing.T) {
 	}
 }
 
-func TestADatagramThatWasTouchedIsRefused(t *testing.T) {
+func TestModifiedDatagramIsRejected(t *testing.T) {
 	good := heartbeat.Seal(sample(), secret(1))
 	keys := []heartbeat.Key{secret(1), secret(2)}
 	for i := range good {
@@ -152,7 +152,7 @@ func TestEachGuestHasItsTurnAndChangesComeAtOnce(t *testing.T) {
 	}
 }
 
-func TestTheUsualNodeIsToldInASecond(t *testing.T) {
+func TestTypicalNodeAnnouncesAllGuestsInOneSecond(t *testing.T) {
 	r := &heartbeat.Recorder{}
 	said := map[model.VMID]bool{}
 	for i := range 60 {

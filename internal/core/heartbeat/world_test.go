@@ -161,7 +161,7 @@ func (w *world) boot(m *machine, t time.Duration) {
 
 func (w *world) sample(m *machine, t time.Duration) {
 	m.recorder.Sample(m.clock(t), w.running(m, t))
-	w.step(m, t, heartbeat.Look{Claims: m.recorder.All()})
+	w.step(m, t, heartbeat.OwnSample{Claims: m.recorder.All()})
 	if m.samples++; m.samples%2 == 0 {
 		w.beat(m, t)
 	}

@@ -66,7 +66,7 @@ func read(img []byte, descriptor int, name func([]byte) string) map[string]strin
 	return files
 }
 
-func TestWhatDoesNotFitIsRefused(t *testing.T) {
+func TestOversizedLabelOrDirectoryIsRefused(t *testing.T) {
 	many := map[string]iso9660.File{}
 	for i := range 60 {
 		name := strings.Repeat("x", i+1)

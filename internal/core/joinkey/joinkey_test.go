@@ -17,7 +17,7 @@ func validKey() joinkey.Key {
 	}
 }
 
-func TestAJoinKeyComesBackAsItWas(t *testing.T) {
+func TestJoinKeyRoundTrip(t *testing.T) {
 	want := validKey()
 	got, err := joinkey.Parse(" " + want.Encode() + "\n")
 	testutil.Must(t, err)
@@ -46,7 +46,7 @@ func TestAPastedCommandWhoseMeaningWouldBeLostIsRefused(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoJoinKeyIsRefused(t *testing.T) {
+func TestInvalidJoinKeyIsRejected(t *testing.T) {
 	whole := validKey().Encode()
 	without := func(change func(*joinkey.Key)) string {
 		k := validKey()

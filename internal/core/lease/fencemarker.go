@@ -10,13 +10,13 @@ import (
 // "pills".
 
 // MaxFenceMarker is the maximum size of a fence marker in bytes.
-const MaxPill = 32
+const MaxFenceMarker = 32
 
 // FormatFenceMarker returns the content of a fence marker.
-func FormatPill(epoch uint64) []byte { return []byte(strconv.FormatUint(epoch, 10) + "\n") }
+func FormatFenceMarker(epoch uint64) []byte { return []byte(strconv.FormatUint(epoch, 10) + "\n") }
 
 // ParseFenceMarker parses a fence marker; ok is false for any other content, including a partial write.
-func ParsePill(b []byte) (epoch uint64, ok bool) {
+func ParseFenceMarker(b []byte) (epoch uint64, ok bool) {
 	digits, whole := strings.CutSuffix(string(b), "\n")
 	if !whole || digits == "" || digits[0] < '0' || digits[0] > '9' {
 		return 0, false

@@ -33,7 +33,7 @@ type Group struct {
 	// field, or cannot block, resets the machine.
 	BlockNetwork bool `json:"block_network,omitempty"`
 	// FenceMarkers are the files from which the guard learns of a newer epoch while the group is frozen.
-	Pills []string `json:"pills,omitempty"`
+	FenceMarkers []string `json:"pills,omitempty"`
 }
 
 // Resets reports whether the machine is reset for this group when the lease ends.
@@ -80,7 +80,7 @@ type (
 	// epoch ends.
 	FenceOrder struct{ Epoch uint64 }
 	// FenceMarkerRead reports that a fence marker on a shared storage contains Epoch.
-	PillRead struct{ Epoch uint64 }
+	FenceMarkerRead struct{ Epoch uint64 }
 	// Done reports the results of actions. Groups are identified by name.
 	Done struct {
 		Frozen     []string // confirmed frozen by the kernel, and blocked if they have BlockNetwork
@@ -103,13 +103,13 @@ type (
 	Reset struct{ Reason string }
 )
 
-func (Tick) isGuardEvent()           {}
-func (Renewal) isGuardEvent()        {}
-func (ProtectGroup) isGuardEvent()   {}
-func (UnprotectGroup) isGuardEvent() {}
-func (FenceOrder) isGuardEvent()     {}
-func (PillRead) isGuardEvent()       {}
-func (Done) isGuardEvent()           {}
+func (Tick) isGuardEvent()            {}
+func (Renewal) isGuardEvent()         {}
+func (ProtectGroup) isGuardEvent()    {}
+func (UnprotectGroup) isGuardEvent()  {}
+func (FenceOrder) isGuardEvent()      {}
+func (FenceMarkerRead) isGuardEvent() {}
+func (Done) isGuardEvent()            {}
 
 func (Freeze) isGuardAction() {}
 func (Thaw) isGuardAction()   {}
@@ -194,11 +194,11 @@ func (g Guard) Next(now time.Duration) time.Duration {
 }
 
 // FenceMarkers returns the sorted paths of the markers to read now: those of freezing and frozen groups.
-func (g Guard) Pills() []string {
+func (g Guard) FenceMarkers() []string {
 	var paths []string
 	for _, m := range g.members {
 		if m.state == Frozen || m.state == Freezing {
-			paths = append(paths, m.Pills...)
+			paths = append(paths, m.FenceMarkers...)
 		}
 	}
 	slices.Sort(paths)
@@ -246,7 +246,7 @@ func (g *Guard) apply(now time.Duration, ev GuardEvent) error {
 		return g.unprotect(now, ev.Name)
 	case FenceOrder:
 		g.fence(now, ev.Epoch)
-	case PillRead:
+	case FenceMarkerRead:
 		g.fence(now, ev.Epoch)
 	case Done:
 		g.done(now, ev)

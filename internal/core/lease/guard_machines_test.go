@@ -48,7 +48,7 @@ func TestAGroupWithAKernelThreadIsResetUnlessItsUserThreadsAreChecked(t *testing
 	}
 }
 
-func TestOnlyAResetThatSkipsTheShutdownOfDevicesEndsLateWritesByTheDeadline(t *testing.T) {
+func TestOnlyImmediateResetStopsLateWritesByDeadline(t *testing.T) {
 	for _, orderly := range []bool{true, false} {
 		w, g := &world{p: lease.GuardParams(), orderlyReset: orderly}, group("100", 1)
 		g.OnDeadline = lease.ResetMachine

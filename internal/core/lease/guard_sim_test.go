@@ -210,7 +210,7 @@ func (w *world) act(t *rapid.T, epoch *uint64, seq int) error {
 		_, broken := w.step(lease.FenceOrder{Epoch: *epoch})
 		return broken
 	case 8:
-		_, broken := w.step(lease.PillRead{Epoch: *epoch + 1})
+		_, broken := w.step(lease.FenceMarkerRead{Epoch: *epoch + 1})
 		*epoch++
 		return broken
 	case 9:
@@ -234,7 +234,7 @@ func (w *world) act(t *rapid.T, epoch *uint64, seq int) error {
 	}
 }
 
-func TestAtNoInstantAfterTheDeadlineDoesAProtectedGuestRun(t *testing.T) {
+func TestNoProtectedGuestRunsAfterDeadline(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &world{p: lease.DefaultParams(), cgroups: map[string]*cgroup{}, permitted: map[uint64]time.Duration{}}
 		switch rapid.IntRange(0, 3).Draw(t, "watchdog") {
@@ -281,7 +281,7 @@ func TestAtNoInstantAfterTheDeadlineDoesAProtectedGuestRun(t *testing.T) {
 // hangFor is longer than a whole lease.
 const hangFor = 15 * sec
 
-func TestAGuardThatHangsAtAnyInstantIsEndedByTheWatchdogBeforeTheDeadline(t *testing.T) {
+func TestWatchdogResetsHungGuardBeforeDeadline(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
 	for hang := sec; hang < 25*sec; hang += 23 * ms {
 		w := &world{p: lease.DefaultParams(), cgroups: map[string]*cgroup{}, permitted: map[uint64]time.Duration{}}

@@ -51,7 +51,7 @@ func (d *guardDialogue) refuse(now time.Duration, ev lease.GuardEvent, kind erro
 }
 
 func group(name string, epoch uint64) lease.Group {
-	return lease.Group{Name: name, Cgroup: "/c/" + name, Epoch: epoch, OnDeadline: lease.FreezeGroup, Pills: []string{"/nas/pill"}}
+	return lease.Group{Name: name, Cgroup: "/c/" + name, Epoch: epoch, OnDeadline: lease.FreezeGroup, FenceMarkers: []string{"/nas/pill"}}
 }
 
 // protected is a guard at 1s with a lease of epoch 3 until 11s and the group 100, fed at 1s.
@@ -103,7 +103,7 @@ func TestGuardKillsOnANewerEpochAndNeverThawsAgain(t *testing.T) {
 	for name, ev := range map[string]lease.GuardEvent{
 		"renewal": lease.Renewal{Epoch: 4, Deadline: 22 * sec},
 		"order":   lease.FenceOrder{Epoch: 4},
-		"pill":    lease.PillRead{Epoch: 4},
+		"pill":    lease.FenceMarkerRead{Epoch: 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := frozen(t)
@@ -122,16 +122,16 @@ func TestGuardKillsOnANewerEpochAndNeverThawsAgain(t *testing.T) {
 	}
 }
 
-func TestAnOldPillKillsNothing(t *testing.T) {
+func TestOldFenceMarkerKillsNothing(t *testing.T) {
 	d := frozen(t)
-	d.step(10*sec+6*ms, lease.PillRead{Epoch: 3})
-	if diff := cmp.Diff([]string{"/nas/pill"}, d.g.Pills()); diff != "" {
+	d.step(10*sec+6*ms, lease.FenceMarkerRead{Epoch: 3})
+	if diff := cmp.Diff([]string{"/nas/pill"}, d.g.FenceMarkers()); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestPillsAreReadOnlyWhileAGroupIsFrozen(t *testing.T) {
-	if got := protected(t).g.Pills(); len(got) != 0 {
+func TestFenceMarkersAreReadOnlyForFrozenGroups(t *testing.T) {
+	if got := protected(t).g.FenceMarkers(); len(got) != 0 {
 		t.Errorf("fence markers of a running group: %v", got)
 	}
 }
@@ -198,7 +198,7 @@ func TestAGroupThatDoesNotDieEndsInAReset(t *testing.T) {
 	d.step(7*sec, lease.Tick{}, lease.Kill{Group: g}, lease.Reset{Reason: "guest 100 cannot be killed"})
 }
 
-func TestAGroupOfAStorageWithLateWritesResetsTheMachineAtTheDeadline(t *testing.T) {
+func TestLateWritesCauseResetAtDeadline(t *testing.T) {
 	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
 	g := group("100", 3)
 	g.OnDeadline = lease.ResetMachine
@@ -243,14 +243,14 @@ func TestARestartedGuardDoesNotFeedForAGroupWhoseStorageHasLateWrites(t *testing
 	d.step(52*sec, lease.Renewal{Epoch: 3, Deadline: 62 * sec}, lease.Thaw{Group: g}, lease.Feed{})
 }
 
-func TestAFeedingThatCameLateFreezesAtOnce(t *testing.T) {
+func TestLateFeedFreezesAtOnce(t *testing.T) {
 	d := protected(t)
 	d.step(5950*ms, lease.Tick{}, lease.Feed{})
 	// The guard was not scheduled between the decision and the feeding: the watchdog now lasts until 12s.
 	d.step(7*sec, lease.Done{Fed: true}, lease.Freeze{Group: group("100", 3)})
 }
 
-func TestAThawThatFailedIsDoneAgain(t *testing.T) {
+func TestFailedThawIsRetried(t *testing.T) {
 	d := frozen(t)
 	d.step(12*sec, lease.Renewal{Epoch: 3, Deadline: 22 * sec}, lease.Thaw{Group: group("100", 3)}, lease.Feed{})
 	d.step(12*sec, lease.Done{Fed: true})

@@ -37,7 +37,7 @@ type Verdict struct {
 	Revision int64
 	// Present is the result of Observer.Present. Unresponsive is the time since the node's last renewal, capped at
 	// Present.
-	Present, Silent time.Duration
+	Present, Unresponsive time.Duration
 }
 
 // NewObserver returns an empty Observer for the node self.
@@ -47,7 +47,7 @@ func NewObserver(p Params, self string) *Observer {
 
 // Record notes that a node's liveness record arrived at now. The first record seen of a node counts as an arrival,
 // regardless of when it was written. A revision that was already seen does not.
-func (o *Observer) Note(node string, live model.Live, revision int64, now time.Duration) {
+func (o *Observer) Record(node string, live model.Live, revision int64, now time.Duration) {
 	old, ok := o.nodes[node]
 	if ok && revision <= old.revision {
 		return
@@ -68,7 +68,7 @@ func (o *Observer) Live(node string) (live model.Live, revision int64, ok bool) 
 }
 
 // SinceRenewal returns the time since the node's last renewal arrived here; ok is false for an unknown node.
-func (o *Observer) Silence(node string, now time.Duration) (silence time.Duration, ok bool) {
+func (o *Observer) SinceRenewal(node string, now time.Duration) (silence time.Duration, ok bool) {
 	n, ok := o.nodes[node]
 	if !ok {
 		return 0, false
@@ -78,7 +78,7 @@ func (o *Observer) Silence(node string, now time.Duration) (silence time.Duratio
 
 // Suspect reports whether the node is unknown or has not renewed for Params.SuspectAfter.
 func (o *Observer) Suspect(node string, now time.Duration) bool {
-	silence, ok := o.Silence(node, now)
+	silence, ok := o.SinceRenewal(node, now)
 	return !ok || silence >= o.p.SuspectAfter()
 }
 
@@ -126,7 +126,7 @@ func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 		return Verdict{Reason: "this node has not seen a liveness record for it"}
 	}
 	v := Verdict{Live: n.live, Revision: n.revision, Present: o.Present(now)}
-	v.Silent = min(now-n.arrived, v.Present)
+	v.Unresponsive = min(now-n.arrived, v.Present)
 	silence, need := now-n.arrived, o.p.TakeAfter()
 	switch {
 	case n.live.Fenced:
@@ -149,7 +149,7 @@ func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 
 // Fence returns the record with which the node by fences the owner of live, raising its epoch. It must be written in a
 // transaction that compares the revision of live.
-func Cut(live model.Live, by string) model.Live {
+func Fence(live model.Live, by string) model.Live {
 	live.Epoch++
 	live.Fenced, live.By, live.Left = true, by, false
 	return live

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestTakerWaitsLeaseDriftAndWritesInFlight(t *testing.T) {
+func TestTakeAfterCoversLeaseDriftAndInFlightWrites(t *testing.T) {
 	if got, want := lease.DefaultParams().TakeAfter(), 10520*time.Millisecond; got != want {
 		t.Errorf("TakeAfter() = %v, want %v", got, want)
 	}
@@ -22,7 +22,7 @@ func TestDefaultParamsAreValid(t *testing.T) {
 }
 
 // A lease on a clock that is slow by ε must expire before a takeover on a clock that is fast by ε.
-func TestTakerWithAFastClockOutwaitsAHolderWithASlowOne(t *testing.T) {
+func TestFastObserverClockOutwaitsSlowHolderClock(t *testing.T) {
 	for _, ppm := range []int{0, 1, 100, 1000, 10_000, 100_000} {
 		p := lease.DefaultParams()
 		p.ClockErrorPPM = ppm
@@ -38,7 +38,7 @@ func TestTakerWithAFastClockOutwaitsAHolderWithASlowOne(t *testing.T) {
 	}
 }
 
-func TestValidateRefusesWhatBreaksTheArgument(t *testing.T) {
+func TestValidateRejectsUnsafeTimings(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*lease.Params)
@@ -67,21 +67,21 @@ func TestValidateRefusesWhatBreaksTheArgument(t *testing.T) {
 	}
 }
 
-func TestPillSurvivesItsOwnFormatAndNothingElse(t *testing.T) {
+func TestFenceMarkerParsesOnlyItsOwnFormat(t *testing.T) {
 	for _, epoch := range []uint64{0, 7, 1<<64 - 1} {
-		b := lease.FormatPill(epoch)
-		if got, ok := lease.ParsePill(b); !ok || got != epoch || len(b) > lease.MaxPill {
+		b := lease.FormatFenceMarker(epoch)
+		if got, ok := lease.ParseFenceMarker(b); !ok || got != epoch || len(b) > lease.MaxFenceMarker {
 			t.Errorf("ParsePill(%q) = %d, %v", b, got, ok)
 		}
 	}
 	for _, bad := range []string{"", "\n", "12", "+1\n", "-1\n", "1 \n", "0x1\n", "99999999999999999999\n", "1\n2\n"} {
-		if got, ok := lease.ParsePill([]byte(bad)); ok {
+		if got, ok := lease.ParseFenceMarker([]byte(bad)); ok {
 			t.Errorf("ParsePill(%q) = %d, want it refused", bad, got)
 		}
 	}
 }
 
-func TestEveryProfileStandsAndFitsTheGuard(t *testing.T) {
+func TestEveryProfileIsValidAndFitsGuard(t *testing.T) {
 	for name, want := range map[string]time.Duration{
 		"": 10520 * ms, lease.ProfileDefault: 10520 * ms, lease.ProfileFast: 5510 * ms, lease.ProfileSlow: 42080 * ms,
 	} {

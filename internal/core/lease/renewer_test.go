@@ -51,7 +51,7 @@ func TestANodeRegistersAndRenewsEverySecondFromTheSendTime(t *testing.T) {
 		lease.Extend{Deadline: 16*sec + 10*ms}, lease.Renew{Live: live(0, 7*sec+500*ms), IfRevision: 12})
 }
 
-func TestARenewalWhoseAnswerWasLostExtendsFromItsOwnSendTime(t *testing.T) {
+func TestRenewalWithLostResponseExtendsFromSendTime(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: live(3, 0), Revision: 4}, lease.Renew{Live: live(3, 1*sec), IfRevision: 4})
@@ -99,7 +99,7 @@ func TestAFencedNodeRegistersOnlyAfterItsGuestsAreDead(t *testing.T) {
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: live(3, 0), Revision: 4}, lease.Renew{Live: live(3, 1*sec), IfRevision: 4})
 	d.step(30*sec, lease.Conflict{}, lease.Read{})
-	cut := lease.Cut(live(3, 0), "n2")
+	cut := lease.Fence(live(3, 0), "n2")
 	d.step(30*sec, lease.ReadBack{Live: cut, Revision: 20}, lease.Fenced{Epoch: 4})
 	d.step(40*sec, lease.Tick{})
 	d.step(41*sec, lease.FencedHandled{Epoch: 3}) // of an earlier fencing: not enough
@@ -110,13 +110,13 @@ func TestAFencedNodeRegistersOnlyAfterItsGuestsAreDead(t *testing.T) {
 	// A second fencing is handled like the first.
 	d.step(44*sec, lease.Tick{}, lease.Renew{Live: live(4, 44*sec), IfRevision: 21})
 	d.step(60*sec, lease.Conflict{}, lease.Read{})
-	d.step(60*sec, lease.ReadBack{Live: lease.Cut(live(4, 43*sec), "n3"), Revision: 30}, lease.Fenced{Epoch: 5})
+	d.step(60*sec, lease.ReadBack{Live: lease.Fence(live(4, 43*sec), "n3"), Revision: 30}, lease.Fenced{Epoch: 5})
 }
 
 func TestAnAgentThatFindsItselfFencedInItsOwnBootHasTheGuestsKilled(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(1*sec, lease.Tick{}, lease.Read{})
-	d.step(1*sec, lease.ReadBack{Live: lease.Cut(live(0, 0), "n2"), Revision: 4}, lease.Fenced{Epoch: 1})
+	d.step(1*sec, lease.ReadBack{Live: lease.Fence(live(0, 0), "n2"), Revision: 4}, lease.Fenced{Epoch: 1})
 }
 
 func TestANewBootNeedsNoKillingAndKeepsTheEpoch(t *testing.T) {
@@ -131,7 +131,7 @@ func TestANewBootNeedsNoKillingAndKeepsTheEpoch(t *testing.T) {
 	}
 }
 
-func TestANodeThatLeavesSaysSoAndExtendsNothing(t *testing.T) {
+func TestLeavingNodeRecordsLeftAndDoesNotExtend(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadBack{Live: live(0, 0), Revision: 4}, lease.Renew{Live: live(0, 1*sec), IfRevision: 4})
@@ -145,7 +145,7 @@ func TestANodeThatLeavesSaysSoAndExtendsNothing(t *testing.T) {
 	}
 }
 
-func TestANodeWhoseRecordIsGoneOrTakenKillsAndStops(t *testing.T) {
+func TestDeletedOrReplacedRecordRemovesNode(t *testing.T) {
 	start := func() *dialogue {
 		d := newDialogue(t, "b")
 		d.step(1*sec, lease.Tick{}, lease.Read{})
@@ -157,7 +157,7 @@ func TestANodeWhoseRecordIsGoneOrTakenKillsAndStops(t *testing.T) {
 	start().step(2*sec, lease.ReadBack{Live: model.Live{BootID: "x", Epoch: 2}, Revision: 9}, lease.Removed{Epoch: 3})
 }
 
-func TestAStoreWithoutAQuorumIsAskedAtABoundedPace(t *testing.T) {
+func TestReadsWithoutQuorumAreRateLimited(t *testing.T) {
 	d := newDialogue(t, "b")
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(2*sec, lease.Unknown{})
@@ -165,7 +165,7 @@ func TestAStoreWithoutAQuorumIsAskedAtABoundedPace(t *testing.T) {
 	d.step(2*sec+250*ms, lease.Tick{}, lease.Read{})
 }
 
-func TestANodeThatJoinsAgainStartsAtTheEpochOfItsGuard(t *testing.T) {
+func TestRejoiningNodeStartsAtGuardEpoch(t *testing.T) {
 	d := &dialogue{t, lease.NewRenewer(lease.DefaultParams(), lease.Identity{BootID: "b", Online: 77, MinEpoch: 3})}
 	d.step(1*sec, lease.Tick{}, lease.Read{})
 	d.step(1*sec, lease.ReadMissing{}, lease.Register{Live: live(3, 1*sec)})

@@ -17,7 +17,7 @@ import (
 
 const (
 	// Interval is how often counters are read.
-	Pace = 5 * time.Second
+	Interval = 5 * time.Second
 	// smoothingTime is the time constant of the CPU average, after which 63% of a change shows. It is longer than a
 	// guest's boot, and equals the time for which the balancer tolerates an imbalance.
 	smoothingTime = time.Minute
@@ -51,7 +51,7 @@ type Record struct {
 }
 
 // NeedsUpdate reports whether the stored record should be replaced by current.
-func (stored Record) Worth(current Record) bool {
+func (stored Record) NeedsUpdate(current Record) bool {
 	age := micros(current.At) - micros(stored.At)
 	switch {
 	case stored.BootID != current.BootID || age < 0:
@@ -70,7 +70,7 @@ func (stored Record) Worth(current Record) bool {
 }
 
 // Valid reports whether the record still applies, given its node's liveness record.
-func (stored Record) Counts(l model.Live) bool {
+func (stored Record) Valid(l model.Live) bool {
 	return stored.BootID != "" && stored.BootID == l.BootID && !l.Fenced && micros(l.Seq)-micros(stored.At) < staleAfter
 }
 

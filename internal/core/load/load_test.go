@@ -27,12 +27,12 @@ func newNode() *node {
 // pass advances time in steps of Interval, during which the host and the guests use the given numbers of CPUs.
 func (n *node) pass(d time.Duration, host float64, guests map[model.VMID]float64) {
 	for end := n.now + d; n.now < end; {
-		n.now += Pace
-		n.r.Node.CPU += time.Duration(host * float64(Pace))
+		n.now += Interval
+		n.r.Node.CPU += time.Duration(host * float64(Interval))
 		next := map[model.VMID]Counter{}
 		for id, cpu := range guests {
 			c := n.r.Guests[id]
-			used := time.Duration(cpu * float64(Pace))
+			used := time.Duration(cpu * float64(Interval))
 			next[id] = Counter{c.CPU + used, 256}
 			n.r.Node.CPU += used
 		}
@@ -55,15 +55,15 @@ type use = map[model.VMID]float64
 
 func TestNothingIsKnownAfterOneReading(t *testing.T) {
 	n := newNode()
-	n.pass(Pace, 1, use{100: 1})
+	n.pass(Interval, 1, use{100: 1})
 	if r, ok := n.m.Record("boot"); ok {
 		t.Errorf("got %+v", r)
 	}
 }
 
-func TestAnEvenLoadIsKnownAfterTwoReadingsAndSplit(t *testing.T) {
+func TestSteadyLoadIsKnownAfterTwoReadings(t *testing.T) {
 	n := newNode()
-	n.pass(2*Pace, 0.25, use{100: 1.5, 101: 0})
+	n.pass(2*Interval, 0.25, use{100: 1.5, 101: 0})
 	want := Record{
 		BootID: "boot", At: 110_000_000, Rest: Use{0.25, 1000 - 512},
 		Guests: map[model.VMID]Use{100: {1.5, 256}, 101: {0, 256}},
@@ -73,13 +73,13 @@ func TestAnEvenLoadIsKnownAfterTwoReadingsAndSplit(t *testing.T) {
 	}
 }
 
-func TestAChangeIsBelievedWithinMinutesAndNotAtOnce(t *testing.T) {
+func TestChangeIsSmoothedOverMinutes(t *testing.T) {
 	n := newNode()
-	n.pass(10*Pace, 0, use{100: 0})
+	n.pass(10*Interval, 0, use{100: 0})
 	for _, step := range []struct {
 		after    time.Duration
 		min, max float64
-	}{{Pace, 0.05, 0.1}, {55 * sec, 0.6, 0.65}, {2 * time.Minute, 0.94, 0.96}} {
+	}{{Interval, 0.05, 0.1}, {55 * sec, 0.6, 0.65}, {2 * time.Minute, 0.94, 0.96}} {
 		n.pass(step.after, 0, use{100: 1})
 		if got := n.record(t).Guests[100].CPU; got < step.min || got > step.max {
 			t.Errorf("after %s more: %v, want %v to %v", step.after, got, step.min, step.max)
@@ -97,58 +97,58 @@ func TestSmoothingDoesNotDependOnHowOftenItIsRead(t *testing.T) {
 	}
 }
 
-func TestAGuestThatIsNewWaitsForItsSecondReading(t *testing.T) {
+func TestNewGuestNeedsTwoReadings(t *testing.T) {
 	n := newNode()
-	n.pass(2*Pace, 0, use{})
-	n.pass(Pace, 0, use{100: 1})
+	n.pass(2*Interval, 0, use{})
+	n.pass(Interval, 0, use{100: 1})
 	if r := n.record(t); len(r.Guests) != 0 {
 		t.Errorf("got %+v", r)
 	}
-	n.pass(Pace, 0, use{100: 1})
+	n.pass(Interval, 0, use{100: 1})
 	if got := n.record(t).Guests[100].CPU; got != 1 {
 		t.Errorf("got %v", got)
 	}
-	n.pass(Pace, 0, use{})
+	n.pass(Interval, 0, use{})
 	if r := n.record(t); len(r.Guests) != 0 {
 		t.Errorf("a stopped guest is still reported: %+v", r)
 	}
 }
 
-func TestAGuestThatCameHereGoesOnWithWhatItUsed(t *testing.T) {
+func TestMigratedGuestKeepsItsAverage(t *testing.T) {
 	n := newNode()
-	n.pass(2*Pace, 0, use{})
+	n.pass(2*Interval, 0, use{})
 	n.r.Before = map[model.VMID]Use{100: {0.5, 300}}
-	n.pass(Pace, 0, use{100: 2})
+	n.pass(Interval, 0, use{100: 2})
 	if got, want := n.record(t).Guests[100], (Use{0.5, 256}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
-	n.pass(Pace, 0, use{100: 2})
+	n.pass(Interval, 0, use{100: 2})
 	if got := n.record(t).Guests[100].CPU; got < 0.6 || got > 0.65 {
 		t.Errorf("got %v", got)
 	}
 }
 
-func TestACounterThatWentBackBeginsAnew(t *testing.T) {
+func TestDecreasedCounterRestarts(t *testing.T) {
 	n := newNode()
-	n.pass(3*Pace, 0.5, use{100: 1})
+	n.pass(3*Interval, 0.5, use{100: 1})
 	n.r.Guests = map[model.VMID]Counter{100: {}}
 	n.r.Node.CPU += 20 * sec
-	n.m.Read(n.now+Pace, n.r)
+	n.m.Read(n.now+Interval, n.r)
 	if got := n.record(t).Guests[100].CPU; got != 1 {
 		t.Errorf("a restarted guest uses %v", got)
 	}
 	before := n.record(t)
-	n.m.Read(n.now+2*Pace, Reading{})
+	n.m.Read(n.now+2*Interval, Reading{})
 	if diff := cmp.Diff(before.Rest.CPU, n.record(t).Rest.CPU); diff != "" {
 		t.Error(diff)
 	}
-	n.m.Read(n.now+Pace, Reading{Node: Counter{CPU: time.Hour}}) // the clock went back
+	n.m.Read(n.now+Interval, Reading{Node: Counter{CPU: time.Hour}}) // the clock went back
 	if got := n.record(t).Rest.CPU; math.IsInf(got, 0) || math.IsNaN(got) || got > 5 {
 		t.Errorf("got %v", got)
 	}
 }
 
-func TestWhatIsWorthTelling(t *testing.T) {
+func TestNeedsUpdate(t *testing.T) {
 	stored := Record{BootID: "b", At: 1_000_000_000, Rest: Use{2, 1000}, Guests: map[model.VMID]Use{100: {0.5, 500}, 101: {4, 8000}}}
 	tests := map[string]struct {
 		age    time.Duration
@@ -177,17 +177,17 @@ func TestWhatIsWorthTelling(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			current := Record{BootID: stored.BootID, At: uint64(int64(stored.At) + tc.age.Microseconds()), Rest: stored.Rest, Guests: map[model.VMID]Use{100: stored.Guests[100], 101: stored.Guests[101]}}
 			tc.change(&current)
-			if got := stored.Worth(current); got != tc.want {
+			if got := stored.NeedsUpdate(current); got != tc.want {
 				t.Errorf("worth telling: %v", got)
 			}
 		})
 	}
-	if !(Record{}).Worth(stored) {
+	if !(Record{}).NeedsUpdate(stored) {
 		t.Error("the first record is not published")
 	}
 }
 
-func TestWhenARecordCounts(t *testing.T) {
+func TestRecordValidity(t *testing.T) {
 	stored := Record{BootID: "b", At: 1_000_000_000}
 	minutes := func(n float64) uint64 { return stored.At + uint64(n*60e6) }
 	tests := map[string]struct {
@@ -202,16 +202,16 @@ func TestWhenARecordCounts(t *testing.T) {
 		"it is not known":                       {model.Live{}, false},
 	}
 	for name, tc := range tests {
-		if got := stored.Counts(tc.live); got != tc.want {
+		if got := stored.Valid(tc.live); got != tc.want {
 			t.Errorf("%s: counts %v", name, got)
 		}
 	}
-	if (Record{}).Counts(model.Live{}) {
+	if (Record{}).Valid(model.Live{}) {
 		t.Error("no record counts")
 	}
 }
 
-func TestAGuestCountsWhereItIsByNow(t *testing.T) {
+func TestGuestCountsOnCurrentOwner(t *testing.T) {
 	records := map[string]Record{
 		"n1": {Rest: Use{0.1, 100}, Guests: map[model.VMID]Use{100: {1, 500}, 101: {2, 600}, 102: {3, 700}}},
 		"n2": {Rest: Use{0.2, 200}, Guests: map[model.VMID]Use{101: {2.5, 650}}},

@@ -3,7 +3,7 @@ package memory
 import "sauh.dev/sauh/internal/core/model"
 
 // Guest is a running guest from which the node can reclaim memory by ballooning. All sizes are in MiB.
-type Lender struct {
+type Guest struct {
 	VMID model.VMID
 	// Min is the guaranteed minimum, and Max the configured memory.
 	Min, Max int64
@@ -26,9 +26,9 @@ const (
 // Balloons returns the new memory sizes of the guests whose size should change. A node that is short of memory reclaims
 // the deficit from all guests, so that the memory above each minimum is proportional to the shares. A node with free
 // memory returns it in the same way.
-func Balloons(r Reading, guests []Lender) map[model.VMID]int64 {
+func Balloons(r Reading, guests []Guest) map[model.VMID]int64 {
 	want := map[model.VMID]int64{}
-	var auto []Lender
+	var auto []Guest
 	for _, g := range guests {
 		switch {
 		case g.Shares == 0 || g.Now < g.Min: // a fixed size, or the minimum was raised
@@ -40,9 +40,9 @@ func Balloons(r Reading, guests []Lender) map[model.VMID]int64 {
 	used := r.TotalMiB - r.AvailableMiB
 	switch deficit, spare := used-r.TotalMiB*reclaimPercent/100, r.TotalMiB*returnPercent/100-used; {
 	case deficit > 0:
-		share(want, auto, -deficit, func(g Lender) (int64, int64) { return g.Min, g.Now })
+		share(want, auto, -deficit, func(g Guest) (int64, int64) { return g.Min, g.Now })
 	case spare > 0:
-		share(want, auto, spare, func(g Lender) (int64, int64) { return g.Now, min(g.Max, g.Now+giveMiB) })
+		share(want, auto, spare, func(g Guest) (int64, int64) { return g.Now, min(g.Max, g.Now+giveMiB) })
 	}
 	for _, g := range guests {
 		if want[g.VMID] == g.Now {
@@ -54,14 +54,14 @@ func Balloons(r Reading, guests []Lender) map[model.VMID]int64 {
 
 // share changes the guests' total size by change MiB. It finds the amount per share above the minimum that gives this
 // total, with each guest clamped to its bounds.
-func share(want map[model.VMID]int64, guests []Lender, change int64, bounds func(Lender) (low, high int64)) {
+func share(want map[model.VMID]int64, guests []Guest, change int64, bounds func(Guest) (low, high int64)) {
 	total, low, high := change, int64(0), int64(0) // low and high bracket the MiB per share, in fixed point
 	const parts = 20                               // fractional bits
 	for _, g := range guests {
 		total += g.Now
 		high = max(high, (g.Max-g.Min)<<parts/g.Shares+1)
 	}
-	at := func(g Lender, worth int64) int64 {
+	at := func(g Guest, worth int64) int64 {
 		least, most := bounds(g)
 		return max(least, min(most, g.Min+worth*g.Shares>>parts))
 	}

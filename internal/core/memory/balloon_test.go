@@ -11,36 +11,36 @@ import (
 
 type wanted = map[model.VMID]int64
 
-func TestGuestsLendWhatTheNodeLacks(t *testing.T) {
-	guest := func(id model.VMID, least, most, now, shares int64) memory.Lender {
-		return memory.Lender{VMID: id, Min: least, Max: most, Now: now, Shares: shares}
+func TestBalloonsReclaimTheDeficit(t *testing.T) {
+	guest := func(id model.VMID, least, most, now, shares int64) memory.Guest {
+		return memory.Guest{VMID: id, Min: least, Max: most, Now: now, Shares: shares}
 	}
 	for _, c := range []struct {
 		says      string
 		available int64 // of 10000 MiB
-		guests    []memory.Lender
+		guests    []memory.Guest
 		want      wanted
 	}{
-		{"a fifth is left: nothing changes", 2000, []memory.Lender{guest(1, 1000, 4000, 4000, 1000)}, wanted{}},
-		{"less is left: the guest gives what is lacking", 1500, []memory.Lender{guest(1, 1000, 4000, 4000, 1000)}, wanted{1: 3500}},
-		{"never more than down to its minimum", 100, []memory.Lender{guest(1, 3000, 4000, 4000, 1000)}, wanted{1: 3000}},
-		{"equals give as much", 1000, []memory.Lender{guest(1, 1000, 4000, 4000, 1000), guest(2, 1000, 4000, 4000, 1000)}, wanted{1: 3500, 2: 3500}},
+		{"a fifth is left: nothing changes", 2000, []memory.Guest{guest(1, 1000, 4000, 4000, 1000)}, wanted{}},
+		{"less is left: the guest gives what is lacking", 1500, []memory.Guest{guest(1, 1000, 4000, 4000, 1000)}, wanted{1: 3500}},
+		{"never more than down to its minimum", 100, []memory.Guest{guest(1, 3000, 4000, 4000, 1000)}, wanted{1: 3000}},
+		{"equals give as much", 1000, []memory.Guest{guest(1, 1000, 4000, 4000, 1000), guest(2, 1000, 4000, 4000, 1000)}, wanted{1: 3500, 2: 3500}},
 		{
 			"who has more shares keeps more beyond its minimum", 500,
-			[]memory.Lender{guest(1, 1000, 4000, 4000, 2000), guest(2, 1000, 4000, 4000, 1000)},
+			[]memory.Guest{guest(1, 1000, 4000, 4000, 2000), guest(2, 1000, 4000, 4000, 1000)},
 			wanted{2: 2500},
 		},
 		{
 			"one at its minimum has nothing to give", 1500,
-			[]memory.Lender{guest(1, 1000, 4000, 1000, 1000), guest(2, 1000, 4000, 4000, 1000)},
+			[]memory.Guest{guest(1, 1000, 4000, 1000, 1000), guest(2, 1000, 4000, 4000, 1000)},
 			wanted{2: 3500},
 		},
-		{"no shares: the minimum, however much is left", 9000, []memory.Lender{guest(1, 1000, 4000, 4000, 0)}, wanted{1: 1000}},
-		{"a minimum that was raised holds in need, too", 100, []memory.Lender{guest(1, 2000, 4000, 1000, 1000)}, wanted{1: 2000}},
-		{"there is a little room: it is left", 2300, []memory.Lender{guest(1, 1000, 4000, 3000, 1000)}, wanted{}},
-		{"there is room: it comes back, not all at once", 6000, []memory.Lender{guest(1, 1000, 4000, 3000, 1000)}, wanted{1: 3256}},
-		{"no more than there is room", 2600, []memory.Lender{guest(1, 1000, 4000, 3000, 1000)}, wanted{1: 3100}},
-		{"no more than it is configured with", 6000, []memory.Lender{guest(1, 1000, 4000, 3900, 1000)}, wanted{1: 4000}},
+		{"no shares: the minimum, however much is left", 9000, []memory.Guest{guest(1, 1000, 4000, 4000, 0)}, wanted{1: 1000}},
+		{"a minimum that was raised holds in need, too", 100, []memory.Guest{guest(1, 2000, 4000, 1000, 1000)}, wanted{1: 2000}},
+		{"there is a little room: it is left", 2300, []memory.Guest{guest(1, 1000, 4000, 3000, 1000)}, wanted{}},
+		{"there is room: it comes back, not all at once", 6000, []memory.Guest{guest(1, 1000, 4000, 3000, 1000)}, wanted{1: 3256}},
+		{"no more than there is room", 2600, []memory.Guest{guest(1, 1000, 4000, 3000, 1000)}, wanted{1: 3100}},
+		{"no more than it is configured with", 6000, []memory.Guest{guest(1, 1000, 4000, 3900, 1000)}, wanted{1: 4000}},
 	} {
 		got := memory.Balloons(memory.Reading{TotalMiB: 10000, AvailableMiB: c.available}, c.guests)
 		if diff := cmp.Diff(c.want, got); diff != "" {
@@ -50,9 +50,9 @@ func TestGuestsLendWhatTheNodeLacks(t *testing.T) {
 }
 
 // Guests use all the memory they get, while another consumer grows and shrinks. The targets converge each time.
-func TestBalloonsComeToRest(t *testing.T) {
+func TestBalloonsConverge(t *testing.T) {
 	const total = 64 << 10
-	guests := []memory.Lender{
+	guests := []memory.Guest{
 		{VMID: 1, Min: 2048, Max: 16384, Now: 16384, Shares: 1000}, {VMID: 2, Min: 4096, Max: 24576, Now: 24576, Shares: 3000}, {VMID: 3, Min: 1024, Max: 8192, Now: 8192, Shares: 500},
 	}
 	for _, others := range []int64{1 << 10, 16 << 10, 40 << 10, 8 << 10, 0} {

@@ -12,9 +12,9 @@ import "time"
 // Bound holds the cgroup memory limits of a guest's process, in MiB.
 type Bound struct {
 	// High is the level above which the kernel reclaims memory and throttles the process.
-	Slowed int64
+	High int64
 	// Max is the level above which the kernel kills the process.
-	Ended int64
+	Max int64
 }
 
 // Headroom above the guest's memory. QEMU needs about 100 MiB for itself, 1/64 of the guest's memory for tables,
@@ -40,7 +40,7 @@ func BoundOf(guestMiB int64, translated bool) Bound {
 type Merging struct {
 	// KSM scans Pages pages and then sleeps for Sleep.
 	Pages int
-	Rest  time.Duration
+	Sleep time.Duration
 }
 
 // Reading is a measurement of a node's memory.
@@ -87,7 +87,7 @@ func (m Merging) Next(r Reading) Merging {
 		return Merging{}
 	}
 	want := r.GuestsMiB * pagesPerMiB * int64(scanSleep) / int64(pass(available))
-	next := Merging{Pages: minPages, Rest: scanSleep}
+	next := Merging{Pages: minPages, Sleep: scanSleep}
 	for int64(next.Pages) < want && next.Pages < maxPages {
 		next.Pages *= 2
 	}

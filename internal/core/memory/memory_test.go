@@ -7,15 +7,15 @@ import (
 	"sauh.dev/sauh/internal/core/memory"
 )
 
-func TestABoundNeverMeetsAGuestThatWorks(t *testing.T) {
+func TestBoundLeavesHeadroomForHealthyGuest(t *testing.T) {
 	for _, c := range []struct {
 		guest      int64
 		translated bool
 		want       memory.Bound
 	}{
-		{0, false, memory.Bound{Slowed: 1024, Ended: 2048}},
-		{32, true, memory.Bound{Slowed: 32 + 1 + 2048, Ended: 32 + 1 + 3072}},
-		{65536, false, memory.Bound{Slowed: 65536 + 2048 + 1024, Ended: 65536 + 2048 + 2048}},
+		{0, false, memory.Bound{High: 1024, Max: 2048}},
+		{32, true, memory.Bound{High: 32 + 1 + 2048, Max: 32 + 1 + 3072}},
+		{65536, false, memory.Bound{High: 65536 + 2048 + 1024, Max: 65536 + 2048 + 2048}},
 	} {
 		if got := memory.BoundOf(c.guest, c.translated); got != c.want {
 			t.Errorf("%d MiB, translated %v: got %+v, want %+v", c.guest, c.translated, got, c.want)
@@ -24,7 +24,7 @@ func TestABoundNeverMeetsAGuestThatWorks(t *testing.T) {
 }
 
 // A node of 64 GiB whose memory fills up and empties again.
-func TestMergingFollowsTheMemoryThatIsLeft(t *testing.T) {
+func TestMergingFollowsAvailableMemory(t *testing.T) {
 	const gib = 1024
 	var m memory.Merging
 	for _, step := range []struct {
@@ -45,7 +45,7 @@ func TestMergingFollowsTheMemoryThatIsLeft(t *testing.T) {
 		{"somebody else has it all", gib, 0, 0},
 	} {
 		m = m.Next(memory.Reading{TotalMiB: 64 * gib, AvailableMiB: step.available, GuestsMiB: step.guests})
-		if m.Pages != step.pages || (m.Rest == 20*time.Millisecond) != (step.pages > 0) {
+		if m.Pages != step.pages || (m.Sleep == 20*time.Millisecond) != (step.pages > 0) {
 			t.Errorf("%s: got %+v, want %d pages", step.says, m, step.pages)
 		}
 	}

@@ -30,10 +30,10 @@ type Config struct {
 	SwitchoverLimit time.Duration
 	OwnershipLimit  time.Duration
 	// PostcopySwitchLimit replaces both at the switch to post-copy, where an abort loses the guest's memory.
-	SplitLimit time.Duration
+	PostcopySwitchLimit time.Duration
 	// PostcopyStallLimit is how long the target's QEMU may be unresponsive in post-copy before the memory counts as
 	// lost.
-	LostLimit time.Duration
+	PostcopyStallLimit time.Duration
 }
 
 // Stream describes the transport of the memory. Both sides must use the same settings.
@@ -87,9 +87,9 @@ func Defaults() Config {
 		// The store responds or reports a missing quorum within a second, so this allows several attempts.
 		OwnershipLimit: 5 * time.Second,
 		// The store elects a leader within two seconds, and a failed node is fenced after ten.
-		SplitLimit: 30 * time.Second,
+		PostcopySwitchLimit: 30 * time.Second,
 		// QEMU cannot respond while one of the guest's devices waits for a page, and the tunnel tries to reconnect for
 		// a minute.
-		LostLimit: 90 * time.Second,
+		PostcopyStallLimit: 90 * time.Second,
 	}
 }

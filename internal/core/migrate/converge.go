@@ -17,7 +17,7 @@ const (
 	// loses its memory.
 	Postcopy Policy = "postcopy"
 	// None only waits for the guest to become less busy.
-	Patience Policy = "none"
+	None Policy = "none"
 )
 
 // margin is the safety factor on the estimated downtime, because the guest's dirty rate varies.
@@ -27,7 +27,7 @@ const margin = 1.25
 const slowRounds = 5
 
 // converge decides at the end of a period whether the copy converges, and takes the next measure if it does not.
-func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
+func (s Source) converge(now time.Duration, p Period) (Source, []Action) {
 	closer := s.minLeft == 0 || p.Left < s.minLeft
 	if closer {
 		s.minLeft, s.minLeftAt = p.Left, now
@@ -55,7 +55,7 @@ func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
 		return s.switchToPostcopy(now, p)
 	case Throttle:
 		return s.throttle(now, p)
-	case Patience:
+	case None:
 	}
 	if s.Downtime < s.Config.MaxDowntime {
 		return s.raiseDowntime(s.Config.MaxDowntime, p)
@@ -63,7 +63,7 @@ func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
 	return s, nil
 }
 
-func (s Source) raiseDowntime(d time.Duration, p Pace) (Source, []Action) {
+func (s Source) raiseDowntime(d time.Duration, p Period) (Source, []Action) {
 	s.Downtime = d
 	line := report("%s; raising the downtime limit to %d ms", p, d.Milliseconds())
 	return s, []Action{line, SetDowntime{Downtime: d}}
@@ -82,7 +82,7 @@ const (
 
 // throttle leaves the downtime limit alone until the last step. QEMU pauses the guest as soon as its estimate fits the
 // limit, so a raised limit would be used in full, and exceeded if the throughput drops.
-func (s Source) throttle(now time.Duration, p Pace) (Source, []Action) {
+func (s Source) throttle(now time.Duration, p Period) (Source, []Action) {
 	switch steps := throttles(); {
 	case s.step > 0 && s.misses < throttlePeriods:
 		return s, nil

@@ -15,12 +15,12 @@ type (
 	Mirror struct{ Bandwidth int64 }
 	// CompleteMirrors ends the mirrors, whose targets are complete because the guest is paused, and then lets QEMU send
 	// the remaining memory. → Done, Failed.
-	HandDisks struct{}
+	CompleteMirrors struct{}
 )
 
-func (Mirrored) event()   {}
-func (Mirror) action()    {}
-func (HandDisks) action() {}
+func (Mirrored) event()         {}
+func (Mirror) action()          {}
+func (CompleteMirrors) action() {}
 
 func (s Source) prepared(now time.Duration) (Source, []Action) {
 	if !s.Config.Disks {
@@ -73,7 +73,7 @@ func (s Source) preSwitchover(now time.Duration) (Source, []Action) {
 	}
 	s.completing = true
 	if s.Phase != PhaseSwitchover {
-		return s.enter(PhaseSwitchover, now, HandDisks{})
+		return s.enter(PhaseSwitchover, now, CompleteMirrors{})
 	}
-	return s, []Action{HandDisks{}}
+	return s, []Action{CompleteMirrors{}}
 }

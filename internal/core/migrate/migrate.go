@@ -59,14 +59,14 @@ type (
 	// "failed" or "cancelled". Reason is QEMU's description of a failure.
 	Migration struct{ Status, Reason string }
 	// Exited reports that this side's QEMU process has exited.
-	Gone struct{}
+	Exited struct{}
 	// Decided reports the migration's outcome according to the store.
-	Decided struct{ Fate Fate }
+	Decided struct{ Outcome Outcome }
 	// Alive reports that the other node's agent is still working on this migration.
 	Alive struct{}
 	// Reconciled is the result of Reconcile. Copied means that QEMU reported in the meantime that it had sent all of
 	// the memory.
-	Settled struct {
+	Reconciled struct {
 		Verdict Verdict
 		Copied  bool
 	}
@@ -115,14 +115,14 @@ type (
 	// SetThrottle throttles the guest's vCPUs. It has no result.
 	SetThrottle struct{ Percent int }
 	// SlowCopy slows the memory copy down so that it cannot complete. It has no result.
-	Brake struct{}
+	SlowCopy struct{}
 	// Confirm tells the target that the source's QEMU cannot resume by itself. It has no result, because it is
 	// repeated.
 	Confirm struct{}
 	// SwitchToPostcopy pauses the guest and switches to post-copy. → Done, Failed.
-	Split struct{}
+	SwitchToPostcopy struct{}
 	// AbortTarget tells the target that the remaining memory is lost. It has no result.
-	Forsake struct{ Reason string }
+	AbortTarget struct{ Reason string }
 )
 
 // Actions of the target.
@@ -137,7 +137,7 @@ type (
 	// Announce announces the guest's new location to the network switches. It has no result.
 	Announce struct{}
 	// AskSource asks the source whether it is still working on the migration. → Alive, or nothing.
-	Ask struct{}
+	AskSource struct{}
 )
 
 // Actions of both sides.
@@ -146,7 +146,7 @@ type (
 	// remaining memory is lost. → Done, Failed.
 	Remove struct{}
 	// Reconcile runs Resolve until nothing is left to do. → Reconciled.
-	Settle struct{}
+	Reconcile struct{}
 	// Report is a line for the log.
 	Report struct{ Line string }
 	// Finish ends the state machine.
@@ -157,53 +157,53 @@ type (
 )
 
 // Outcome is the store's decision about a migration, from the perspective of one side.
-type Fate string
+type Outcome string
 
 // The outcomes. Pending means that the migration record still exists.
 const (
-	Pending Fate = "pending"
+	Pending Outcome = "pending"
 	// Mine means that this node owns the guest, and that its QEMU has the guest's current memory.
-	Mine Fate = "mine"
+	Mine Outcome = "mine"
 	// Theirs is any other outcome. This node's QEMU must never run the guest again.
-	Theirs Fate = "theirs"
+	Theirs Outcome = "theirs"
 )
 
-func (Begin) event()     {}
-func (Tick) event()      {}
-func (Done) event()      {}
-func (Failed) event()    {}
-func (Migration) event() {}
-func (Gone) event()      {}
-func (Decided) event()   {}
-func (Settled) event()   {}
-func (Cancel) event()    {}
-func (Stopped) event()   {}
-func (Progress) event()  {}
-func (NoQuorum) event()  {}
-func (Abort) event()     {}
-func (Confirmed) event() {}
-func (Frozen) event()    {}
-func (Alive) event()     {}
+func (Begin) event()      {}
+func (Tick) event()       {}
+func (Done) event()       {}
+func (Failed) event()     {}
+func (Migration) event()  {}
+func (Exited) event()     {}
+func (Decided) event()    {}
+func (Reconciled) event() {}
+func (Cancel) event()     {}
+func (Stopped) event()    {}
+func (Progress) event()   {}
+func (NoQuorum) event()   {}
+func (Abort) event()      {}
+func (Confirmed) event()  {}
+func (Frozen) event()     {}
+func (Alive) event()      {}
 
-func (Check) action()       {}
-func (WriteIntent) action() {}
-func (Prepare) action()     {}
-func (Transfer) action()    {}
-func (SetDowntime) action() {}
-func (SetThrottle) action() {}
-func (Brake) action()       {}
-func (Confirm) action()     {}
-func (Split) action()       {}
-func (Forsake) action()     {}
-func (Remove) action()      {}
-func (Start) action()       {}
-func (Commit) action()      {}
-func (Continue) action()    {}
-func (Ask) action()         {}
-func (Announce) action()    {}
-func (Settle) action()      {}
-func (Report) action()      {}
-func (Finish) action()      {}
+func (Check) action()            {}
+func (WriteIntent) action()      {}
+func (Prepare) action()          {}
+func (Transfer) action()         {}
+func (SetDowntime) action()      {}
+func (SetThrottle) action()      {}
+func (SlowCopy) action()         {}
+func (Confirm) action()          {}
+func (SwitchToPostcopy) action() {}
+func (AbortTarget) action()      {}
+func (Remove) action()           {}
+func (Start) action()            {}
+func (Commit) action()           {}
+func (Continue) action()         {}
+func (AskSource) action()        {}
+func (Announce) action()         {}
+func (Reconcile) action()        {}
+func (Report) action()           {}
+func (Finish) action()           {}
 
 func report(format string, args ...any) Action {
 	return Report{Line: fmt.Sprintf(format, args...)}

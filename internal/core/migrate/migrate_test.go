@@ -103,12 +103,12 @@ func TestSourceDialogues(t *testing.T) {
 			{1 * ms, Cancel{}, "settle: SlowCopy Reconcile"},
 			{2 * ms, Migration{Status: "completed"}, "settle:"},
 			{3 * ms, Cancel{}, "settle:"},
-			{4 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
+			{4 * ms, Reconciled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
 		"the commit wins against a cancellation": {
 			{1 * ms, Stopped{}, "switchover:"},
 			{1 * ms, Cancel{}, "settle: Reconcile"},
-			{4 * ms, Settled{Verdict: VerdictMoved}, "done: Finish(true)"},
+			{4 * ms, Reconciled{Verdict: VerdictMoved}, "done: Finish(true)"},
 		},
 		"it is too late to cancel once the memory is sent": {
 			{1 * ms, Migration{Status: "completed"}, "ownership:"},
@@ -117,21 +117,21 @@ func TestSourceDialogues(t *testing.T) {
 		},
 		"QEMU fails": {
 			{1 * ms, Migration{Status: "failed", Reason: "broken pipe"}, "settle: SlowCopy Reconcile"},
-			{2 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
+			{2 * ms, Reconciled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
 		"QEMU dies while copying": {
-			{1 * ms, Gone{}, "settle: SlowCopy Reconcile"},
-			{2 * ms, Settled{Verdict: VerdictStopped}, "done: Finish(false)"},
+			{1 * ms, Exited{}, "settle: SlowCopy Reconcile"},
+			{2 * ms, Reconciled{Verdict: VerdictStopped}, "done: Finish(false)"},
 		},
 		"QEMU dies after copying": {
 			{1 * ms, Migration{Status: "completed"}, "ownership:"},
-			{2 * ms, Gone{}, "ownership:"},
+			{2 * ms, Exited{}, "ownership:"},
 			{3 * ms, Decided{Theirs}, "cleanup: Remove"},
 		},
 		"the target gives up": {
 			{1 * ms, Migration{Status: "completed"}, "ownership:"},
 			{2 * ms, Decided{Mine}, "settle: Reconcile"},
-			{3 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
+			{3 * ms, Reconciled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
 		"the target never commits": {
 			{1 * time.Second, Migration{Status: "completed"}, "ownership:"},
@@ -213,7 +213,7 @@ func slowedDown() []exchange {
 	return append(d, exchange{21 * time.Second, last, "settle: SlowCopy Reconcile"})
 }
 
-func TestSourceGivesUpBeforeCopying(t *testing.T) {
+func TestSourceAbortsBeforeCopying(t *testing.T) {
 	for name, d := range map[string][]exchange{
 		"a failed check changes nothing":    {{0, Begin{}, "check: Check"}, {0, Failed{Reason: "no memory"}, "done: Finish(false)"}},
 		"a cancelled check changes nothing": {{0, Begin{}, "check: Check"}, {0, Cancel{}, "done: Finish(false)"}},
@@ -230,7 +230,7 @@ func TestSourceGivesUpBeforeCopying(t *testing.T) {
 			{0, Done{}, "intent: WriteIntent"},
 			{0, Done{}, "prepare: Prepare"},
 			{0, Failed{Reason: "storage missing"}, "settle: Reconcile"},
-			{0, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
+			{0, Reconciled{Verdict: VerdictHere}, "done: Finish(false)"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) { runDialogue(t, sourceStepper(Defaults()), d) })
@@ -291,14 +291,14 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 		},
 		"all was copied while the store was unavailable": {
 			{33 * s, Tick{}, "settle: Reconcile"},
-			{34 * s, Settled{Verdict: VerdictMoved, Copied: true}, "done: Finish(true)"},
+			{34 * s, Reconciled{Verdict: VerdictMoved, Copied: true}, "done: Finish(true)"},
 		},
 		"QEMU dies with memory that is needed": {
 			{3 * s, Decided{Theirs}, "postcopy:"},
-			{4 * s, Gone{}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
+			{4 * s, Exited{}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
 		"QEMU dies before the store has decided": {
-			{3 * s, Gone{}, "ownership:"},
+			{3 * s, Exited{}, "ownership:"},
 			{3 * s, Decided{Theirs}, "done: AbortTarget{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
 		"a cancel would cost the guest its memory": {
@@ -307,12 +307,12 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 		},
 		"the target gives up at the switch": {
 			{3 * s, Decided{Mine}, "settle: Reconcile"},
-			{3 * s, Settled{Verdict: VerdictStopped}, "done: Finish(false)"},
+			{3 * s, Reconciled{Verdict: VerdictStopped}, "done: Finish(false)"},
 		},
 		"the timeouts are longer at the switch": {
 			{32 * s, Tick{}, "ownership:"},
 			{33 * s, Tick{}, "settle: Reconcile"},
-			{34 * s, Settled{Verdict: VerdictSplit}, "postcopy:"},
+			{34 * s, Reconciled{Verdict: VerdictPostcopy}, "postcopy:"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) { runDialogue(t, sourceStepper(c), append(toPostcopy(), d...)) })
@@ -364,7 +364,7 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 		"the confirmation never arrives":        {{1 * s, Migration{Status: "completed"}, "precopy:"}, {2 * s, Decided{Theirs}, "settle: Reconcile"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := Target{Limit: time.Minute, Word: true, LostLimit: 10 * s}
+			m := Target{Limit: time.Minute, NeedsConfirmation: true, PostcopyStallLimit: 10 * s}
 			step := func(now time.Duration, ev Event) (Phase, []Action) {
 				var actions []Action
 				m, actions = m.Step(now, ev)
@@ -378,7 +378,7 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 func TestTheJournalOfRoundsIsBounded(t *testing.T) {
 	var j Journal
 	for n := 1; n <= 3*maxRounds; n++ {
-		j, _ = j.Note(time.Duration(n)*time.Second, PhasePrecopy, Progress{Round: n, Sent: int64(n * 10), Pages: int64(n), Dirty: 7})
+		j, _ = j.Record(time.Duration(n)*time.Second, PhasePrecopy, Progress{Round: n, Sent: int64(n * 10), Pages: int64(n), Dirty: 7})
 	}
 	if len(j.Rounds) != maxRounds || j.Rounds[0].Round != 1 || j.Rounds[maxRounds-1].Round != 3*maxRounds-1 {
 		t.Errorf("%d rounds, from %+v to %+v", len(j.Rounds), j.Rounds[0], j.Rounds[len(j.Rounds)-1])
@@ -400,12 +400,12 @@ func TestTargetDialogues(t *testing.T) {
 		"the source was faster": {
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
 			{3 * ms, Decided{Theirs}, "settle: Reconcile"},
-			{4 * ms, Settled{Verdict: VerdictMoved}, "done: Finish(false)"},
+			{4 * ms, Reconciled{Verdict: VerdictMoved}, "done: Finish(false)"},
 		},
 		"only the store decides once the commit is sent": {
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
 			{3 * ms, Abort{Reason: "cancelled"}, "ownership:"},
-			{4 * ms, Gone{}, "ownership:"},
+			{4 * ms, Exited{}, "ownership:"},
 			{5 * ms, Failed{Reason: "the source was fenced"}, "ownership:"},
 			{2 * time.Minute, Tick{}, "ownership:"},
 			{2 * time.Minute, Decided{Mine}, "cleanup: Continue"},
@@ -413,14 +413,14 @@ func TestTargetDialogues(t *testing.T) {
 		"the source aborts":                 {{1 * ms, Decided{Theirs}, "settle: Reconcile"}},
 		"the source's agent sends an abort": {{1 * ms, Abort{Reason: "cancelled"}, "settle: Reconcile"}},
 		"the memory copy fails":             {{1 * ms, Migration{Status: "failed"}, "settle: Reconcile"}},
-		"QEMU dies":                         {{1 * ms, Gone{}, "settle: Reconcile"}},
+		"QEMU dies":                         {{1 * ms, Exited{}, "settle: Reconcile"}},
 		"the source node is fenced":         {{1 * ms, Failed{Reason: "node n1 was fenced"}, "settle: Reconcile"}},
 		"the source disappears":             {{time.Minute - 1, Tick{}, "precopy:"}, {time.Minute, Tick{}, "precopy: AskSource"}, {2 * time.Minute, Tick{}, "settle: Reconcile"}},
 		"QEMU refuses to continue": {
 			{2 * ms, Migration{Status: "completed"}, "ownership: Commit"},
 			{3 * ms, Decided{Mine}, "cleanup: Continue"},
 			{4 * ms, Failed{Reason: "image locked"}, "settle: Reconcile"},
-			{5 * ms, Settled{Verdict: VerdictHere}, "done: Finish(true)"},
+			{5 * ms, Reconciled{Verdict: VerdictHere}, "done: Finish(true)"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -438,12 +438,12 @@ func TestResolveDecides(t *testing.T) {
 		f    func() Facts
 		want Step
 	}{
-		{"source, agent restarted while copying", with(src, func(f *Facts) { f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "running", "active" }), StepRelease},
+		{"source, agent restarted while copying", with(src, func(f *Facts) { f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "running", "active" }), StepAbort},
 		{"source, completed, target may still come", with(src, func(f *Facts) { f.Intent, f.Owner, f.QEMU, f.Migration = true, true, "postmigrate", "completed" }), StepWait},
 		{"source, completed, target did not come", with(src, func(f *Facts) {
 			f.Intent, f.Owner, f.QEMU, f.Migration, f.Waited = true, true, "postmigrate", "completed", time.Second
-		}), StepRelease},
-		{"source, node was off", with(src, func(f *Facts) { f.Intent, f.Owner = true, true }), StepRelease},
+		}), StepAbort},
+		{"source, node was off", with(src, func(f *Facts) { f.Intent, f.Owner = true, true }), StepAbort},
 		{"source, aborted, still copying", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "active" }), StepCancel},
 		{"source, aborted, sending the rest", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "finish-migrate", "device" }), StepCancel},
 		{"source, aborted, cancelling", with(src, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "cancelling" }), StepWait},
@@ -466,37 +466,39 @@ func TestResolveDecides(t *testing.T) {
 		}), StepDestroy},
 		{"source, serves", with(src, func(f *Facts) { f.QEMU, f.Migration = "finish-migrate", "postcopy-active" }), StepNothing},
 		{"source, completed, unconfirmed", with(src, func(f *Facts) {
-			f.Intent, f.Owner, f.Word, f.QEMU, f.Migration = true, true, true, "postmigrate", "completed"
-		}), StepRelease},
-		{"target, arrived, unconfirmed", with(tgt, func(f *Facts) { f.Intent, f.Word, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepWait},
+			f.Intent, f.Owner, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, true, "postmigrate", "completed"
+		}), StepAbort},
+		{"target, arrived, unconfirmed", with(tgt, func(f *Facts) { f.Intent, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepWait},
 		{"target, arrived, never confirmed", with(tgt, func(f *Facts) {
-			f.Intent, f.Word, f.GiveUp, f.QEMU, f.Migration = true, true, true, "paused", "completed"
-		}), StepRelease},
-		{"target, post-copy", with(tgt, func(f *Facts) { f.Intent, f.Word, f.QEMU, f.Migration = true, true, "paused", "postcopy-active" }), StepCommit},
+			f.Intent, f.NeedsConfirmation, f.GiveUp, f.QEMU, f.Migration = true, true, true, "paused", "completed"
+		}), StepAbort},
+		{"target, post-copy", with(tgt, func(f *Facts) {
+			f.Intent, f.NeedsConfirmation, f.QEMU, f.Migration = true, true, "paused", "postcopy-active"
+		}), StepCommit},
 		{"target, post-copy, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "postcopy-paused" }), StepResume},
 		{"target, fetching", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "postcopy-active" }), StepNothing},
 		{"target, post-copy and aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "postcopy-active" }), StepDestroy},
 		{"target, arriving", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "active" }), StepWait},
-		{"target, arriving, given up", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "inmigrate", "active", true }), StepRelease},
-		{"target, copy failed", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "failed" }), StepRelease},
+		{"target, arriving, given up", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "inmigrate", "active", true }), StepAbort},
+		{"target, copy failed", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "inmigrate", "failed" }), StepAbort},
 		{"target, arrived", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration = true, "paused", "completed" }), StepCommit},
 		{"target, arrived, source gone", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.GiveUp = true, "paused", "completed", true }), StepCommit},
-		{"target, arrived, fenced meanwhile", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.Live = true, "paused", "completed", false }), StepRelease},
-		{"target, process died", with(tgt, func(f *Facts) { f.Intent = true }), StepRelease},
+		{"target, arrived, fenced meanwhile", with(tgt, func(f *Facts) { f.Intent, f.QEMU, f.Migration, f.Live = true, "paused", "completed", false }), StepAbort},
+		{"target, process died", with(tgt, func(f *Facts) { f.Intent = true }), StepAbort},
 		{"target, aborted", with(tgt, func(f *Facts) { f.QEMU, f.Migration = "paused", "completed" }), StepDestroy},
 		{"target, owner, not continued", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "paused", "completed" }), StepResume},
 		{"target, owner by another way", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "paused", "completed" }), StepDestroy},
 		{"target, owner, never arrived", with(tgt, func(f *Facts) { f.Owner, f.QEMU, f.Migration = true, "inmigrate", "setup" }), StepDestroy},
 		{"target, owner, running", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.QEMU, f.Migration = true, true, "running", "completed" }), StepNothing},
 		{"target, owner, process died", with(tgt, func(f *Facts) { f.Owner, f.Proven = true, true }), StepNothing},
-		{"source, unresponsive", with(src, func(f *Facts) { f.Intent, f.Owner, f.Silent = true, true, true }), StepRelease},
-		{"source, unresponsive, aborted", with(src, func(f *Facts) { f.Owner, f.Proven, f.Silent = true, true, true }), StepBreak},
-		{"source, unresponsive, moved", with(src, func(f *Facts) { f.Silent = true }), StepDestroy},
-		{"source, unresponsive, may serve", with(src, func(f *Facts) { f.Silent, f.Word = true, true }), StepWait},
-		{"target, unresponsive, arriving", with(tgt, func(f *Facts) { f.Intent, f.Silent = true, true }), StepWait},
-		{"target, unresponsive, given up", with(tgt, func(f *Facts) { f.Intent, f.Silent, f.GiveUp = true, true, true }), StepRelease},
-		{"target, unresponsive, aborted", with(tgt, func(f *Facts) { f.Silent = true }), StepDestroy},
-		{"target, unresponsive, owner", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.Silent = true, true, true }), StepWait},
+		{"source, unresponsive", with(src, func(f *Facts) { f.Intent, f.Owner, f.Unresponsive = true, true, true }), StepAbort},
+		{"source, unresponsive, aborted", with(src, func(f *Facts) { f.Owner, f.Proven, f.Unresponsive = true, true, true }), StepYank},
+		{"source, unresponsive, moved", with(src, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
+		{"source, unresponsive, may serve", with(src, func(f *Facts) { f.Unresponsive, f.NeedsConfirmation = true, true }), StepWait},
+		{"target, unresponsive, arriving", with(tgt, func(f *Facts) { f.Intent, f.Unresponsive = true, true }), StepWait},
+		{"target, unresponsive, given up", with(tgt, func(f *Facts) { f.Intent, f.Unresponsive, f.GiveUp = true, true, true }), StepAbort},
+		{"target, unresponsive, aborted", with(tgt, func(f *Facts) { f.Unresponsive = true }), StepDestroy},
+		{"target, unresponsive, owner", with(tgt, func(f *Facts) { f.Owner, f.Proven, f.Unresponsive = true, true, true }), StepWait},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := Resolve(c.f())
@@ -519,7 +521,7 @@ func with(f Facts, change func(*Facts)) func() Facts {
 
 // For all facts: Resolve resumes a guest only on its owner, without a migration record and with proof that the memory
 // is current. It terminates a running guest only if another node owns it.
-func TestResolveNeverContinuesWithoutProof(t *testing.T) {
+func TestResolveNeverResumesWithoutProof(t *testing.T) {
 	bools := []bool{false, true}
 	states := []string{"", "running", "paused", "inmigrate", "finish-migrate", "postmigrate", "io-error"}
 	migrations := []string{"", "setup", "active", "device", "completed", "failed", "cancelling", "cancelled", "postcopy-active", "postcopy-paused"}
@@ -531,11 +533,11 @@ func TestResolveNeverContinuesWithoutProof(t *testing.T) {
 					bit := func(i int) bool { return bools[bits>>i&1] }
 					f := Facts{
 						Role: role, QEMU: q, Migration: m,
-						Intent: bit(0), Owner: bit(1), Proven: bit(2), Live: bit(3), GiveUp: bit(4), WasRunning: bit(5), Word: bit(6), Silent: bit(7),
+						Intent: bit(0), Owner: bit(1), Proven: bit(2), Live: bit(3), GiveUp: bit(4), WasRunning: bit(5), NeedsConfirmation: bit(6), Unresponsive: bit(7),
 					}
 					d := Resolve(f)
 					n++
-					mayGoOn := f.Owner && !f.Intent && (f.Proven || role == RoleSource && q != "postmigrate" && !(f.Word && m == "failed"))
+					mayGoOn := f.Owner && !f.Intent && (f.Proven || role == RoleSource && q != "postmigrate" && !(f.NeedsConfirmation && m == "failed"))
 					if d.Step == StepResume && !mayGoOn {
 						t.Errorf("%+v: resume", f)
 					}
@@ -543,13 +545,13 @@ func TestResolveNeverContinuesWithoutProof(t *testing.T) {
 					if d.Step == StepResume && role == RoleSource && split {
 						t.Errorf("%+v: resumes a source after the switch", f)
 					}
-					if d.Step == StepCommit && !(f.Intent && f.Live && (m == "completed" && !f.Word || split) && q != "") {
+					if d.Step == StepCommit && !(f.Intent && f.Live && (m == "completed" && !f.NeedsConfirmation || split) && q != "") {
 						t.Errorf("%+v: commit", f)
 					}
 					if d.Step == StepDestroy && q == "running" && f.Owner {
 						t.Errorf("%+v: destroys a running guest of this node", f)
 					}
-					if (d.Step == StepCancel || d.Step == StepBreak) && (f.Intent || !f.Owner) {
+					if (d.Step == StepCancel || d.Step == StepYank) && (f.Intent || !f.Owner) {
 						t.Errorf("%+v: yanks the connections before the guest is known to stay", f)
 					}
 				}
@@ -559,7 +561,7 @@ func TestResolveNeverContinuesWithoutProof(t *testing.T) {
 	t.Logf("%d combinations", n)
 }
 
-func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t *testing.T) {
+func TestLocalDisksAreMirroredFirstAndCompletedWhilePaused(t *testing.T) {
 	begin := []exchange{
 		{0, Begin{}, "check: Check"},
 		{0, Done{}, "intent: WriteIntent"},
@@ -584,7 +586,7 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 		"a mirror is incomplete at the end": {ready, []exchange{
 			{5 * ms, Migration{Status: "pre-switchover"}, "switchover: CompleteMirrors"},
 			{6 * ms, Failed{Reason: "No space left on device"}, "settle: Reconcile"},
-			{7 * ms, Settled{Verdict: VerdictHere}, "done: Finish(false)"},
+			{7 * ms, Reconciled{Verdict: VerdictHere}, "done: Finish(false)"},
 		}},
 		"a mirror fails during the memory copy": {ready, []exchange{{5 * ms, Failed{Reason: "Input/output error"}, "settle: SlowCopy Reconcile"}}},
 		"the mirrors stall": {begin, []exchange{
@@ -623,7 +625,7 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 	}
 }
 
-func TestATargetWaitsAsLongAsItsSourceIsAtWork(t *testing.T) {
+func TestTargetWaitsWhileSourceIsWorking(t *testing.T) {
 	runDialogue(t, targetStepper(), []exchange{
 		{0, Begin{}, "prepare: Start"},
 		{0, Done{}, "precopy:"},

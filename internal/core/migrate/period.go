@@ -7,7 +7,7 @@ import (
 
 // Period compares what the guest dirtied with what was copied during a measuring period. All amounts are bytes of guest
 // memory, before compression.
-type Pace struct {
+type Period struct {
 	Copied, Dirtied int64
 	// Left is what remains to be copied at the end of the period.
 	Left int64
@@ -19,7 +19,7 @@ type Pace struct {
 const maxDirtyRatio = 0.9
 
 // Pause returns how long the guest would have to be paused now to copy the remaining memory.
-func (p Pace) Pause() time.Duration {
+func (p Period) Pause() time.Duration {
 	if p.Copied <= 0 {
 		return 0
 	}
@@ -27,12 +27,12 @@ func (p Pace) Pause() time.Duration {
 }
 
 // Converges reports whether the remaining memory can be copied within the allowed downtime, or is shrinking.
-func (p Pace) Converges(allowed time.Duration) bool {
+func (p Period) Converges(allowed time.Duration) bool {
 	return p.Pause() <= allowed || float64(p.Dirtied) <= maxDirtyRatio*float64(p.Copied)
 }
 
 // String describes a period that does not converge.
-func (p Pace) String() string {
+func (p Period) String() string {
 	return fmt.Sprintf("the guest dirties memory as fast as it is copied (%.1f MiB/s dirtied, %.1f MiB/s copied, "+
 		"%d MiB left)", mib(p.Dirtied)/p.Took.Seconds(), mib(p.Copied)/p.Took.Seconds(), p.Left>>20)
 }
@@ -62,7 +62,7 @@ type meter struct {
 }
 
 // record adds a sample, and returns the period that ends with it, if any.
-func (m meter) record(now time.Duration, p Progress) (_ meter, period Pace, ended bool) {
+func (m meter) record(now time.Duration, p Progress) (_ meter, period Period, ended bool) {
 	waiting := p.Copied == m.last.Copied
 	if waiting {
 		m.gap = max(m.gap, now-m.advancedAt)
@@ -75,7 +75,7 @@ func (m meter) record(now time.Duration, p Progress) (_ meter, period Pace, ende
 		return m, period, false
 	}
 	copied := p.Copied - m.start.Copied
-	period = Pace{Copied: copied, Dirtied: p.Remaining - m.start.Remaining + copied, Left: p.Remaining, Took: now - m.began}
+	period = Period{Copied: copied, Dirtied: p.Remaining - m.start.Remaining + copied, Left: p.Remaining, Took: now - m.began}
 	valid := m.start.Round > 0 && (!stalled || m.stalled)
 	if valid && (copied <= 0 || m.gap > period.Took/4 || 2*copied < m.start.Remaining && period.Took < longPeriod) {
 		return m, period, false // too short to judge

@@ -67,7 +67,7 @@ func TestALargeGuestThatConvergesOnASlowLinkIsLeftAlone(t *testing.T) {
 		"bursts":                    {first: 0.5, later: 0.5, bursts: true},
 		"stall later":               {first: 0.5, later: 0.5, stall: 11 * time.Minute},
 	} {
-		for _, policy := range []Policy{Throttle, Postcopy, Patience} {
+		for _, policy := range []Policy{Throttle, Postcopy, None} {
 			c := Defaults()
 			c.Converge = policy
 			if measures, ended := l.run(c); !ended || len(measures) > 0 {
@@ -81,7 +81,7 @@ func TestALargeGuestThatDoesNotConvergeGetsItsPolicy(t *testing.T) {
 	for policy, want := range map[Policy][]string{
 		Throttle: {"SetThrottle{Percent:95}", "SetDowntime{Downtime:500ms}", "SlowCopy", "Reconcile"},
 		Postcopy: {"SwitchToPostcopy"},
-		Patience: {"SetDowntime{Downtime:500ms}", "SlowCopy", "Reconcile"},
+		None:     {"SetDowntime{Downtime:500ms}", "SlowCopy", "Reconcile"},
 	} {
 		c := Defaults()
 		c.Converge = policy

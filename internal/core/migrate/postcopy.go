@@ -11,11 +11,11 @@ import (
 func postcopying(status string) bool { return strings.HasPrefix(status, "postcopy-") }
 
 // switchToPostcopy starts the switch. The guest is paused until it resumes on the target.
-func (s Source) switchToPostcopy(now time.Duration, p Pace) (Source, []Action) {
+func (s Source) switchToPostcopy(now time.Duration, p Period) (Source, []Action) {
 	s.postcopy = true
 	return s.enter(PhaseSwitchover, now, report(
 		"%s; switching to post-copy: it resumes on the target and fetches the remaining memory from this node", p),
-		Split{})
+		SwitchToPostcopy{})
 }
 
 // Resume returns the state of a source that is sending pages in post-copy, for a restarted agent.
@@ -38,7 +38,7 @@ func (s Source) stepPostcopy(now time.Duration, ev Event) (Source, []Action) {
 		return s.postcopyStatus(now, e)
 	case Progress:
 		return s.record(now, e)
-	case Gone:
+	case Exited:
 		return s.abandon()
 	case Failed: // the other node was lost
 		s.Reason = e.Reason
@@ -53,7 +53,7 @@ func (s Source) stepPostcopy(now time.Duration, ev Event) (Source, []Action) {
 func (s Source) abandon() (Source, []Action) {
 	reason := "QEMU on the source exited before it had sent all guest memory"
 	s, actions := s.finish(false, reason+restartSuffix)
-	return s, append([]Action{Forsake{Reason: reason}}, actions...)
+	return s, append([]Action{AbortTarget{Reason: reason}}, actions...)
 }
 
 // restartSuffix ends the error message for a guest that has lost part of its memory.
@@ -66,7 +66,7 @@ func (s Source) postcopyStatus(now time.Duration, m Migration) (Source, []Action
 		return s.enter(PhaseCleanup, now, Remove{})
 	case "postcopy-paused", "failed": // the tunnel survives a network failure, but not the loss of either side
 		s.Reason = "the connection to the target was lost before it had received all guest memory"
-		return s.enter(PhaseCleanup, now, Forsake{Reason: s.Reason}, Remove{})
+		return s.enter(PhaseCleanup, now, AbortTarget{Reason: s.Reason}, Remove{})
 	}
 	return s, nil
 }
@@ -77,8 +77,8 @@ func (t Target) stepPostcopy(now time.Duration, ev Event) (Target, []Action) {
 	case Migration:
 		return t.postcopyStatus(now, e)
 	case Tick:
-		if now-max(t.since, t.respondedAt) >= t.LostLimit {
-			return t.memoryLost(now, fmt.Sprintf("QEMU has not responded for %s", t.LostLimit))
+		if now-max(t.since, t.respondedAt) >= t.PostcopyStallLimit {
+			return t.memoryLost(now, fmt.Sprintf("QEMU has not responded for %s", t.PostcopyStallLimit))
 		}
 	case Frozen:
 		t.respondedAt = now
@@ -86,7 +86,7 @@ func (t Target) stepPostcopy(now time.Duration, ev Event) (Target, []Action) {
 		return t.memoryLost(now, e.Reason)
 	case Failed:
 		return t.memoryLost(now, e.Reason)
-	case Gone:
+	case Exited:
 		return t.finish(true, "QEMU exited while the guest was fetching its memory")
 	}
 	return t, nil

@@ -28,7 +28,7 @@ type Facts struct {
 	// matters only on the target.
 	Live bool
 	// NeedsConfirmation is Target.NeedsConfirmation. Resolve does not know whether the source has confirmed.
-	Word bool
+	NeedsConfirmation bool
 	// GiveUp tells the target not to wait for more memory.
 	GiveUp bool
 	// WasRunning is set if the guest was running when the migration began, so that it must run at the end.
@@ -38,7 +38,7 @@ type Facts struct {
 	// Unresponsive is set if a process exists but does not respond, so QEMU and Migration are unknown. In the
 	// switchover, a source does not respond until it has sent the last byte, which never happens if the target is
 	// unresponsive.
-	Silent bool
+	Unresponsive bool
 	// Migration is the status from query-migrate, or "" if there was no migration.
 	Migration string
 	// Waited is the time since the first call of Resolve. Grace is how long a source lets a complete target try to
@@ -55,10 +55,10 @@ type Step string
 const (
 	StepNothing Step = "nothing" // resolved
 	StepWait    Step = "wait"    // retry soon
-	StepRelease Step = "release" // the abort: delete the migration record
+	StepAbort   Step = "release" // the abort: delete the migration record
 	StepCommit  Step = "commit"  // the commit: move the configuration here and delete the record
 	StepCancel  Step = "cancel"  // migrate_cancel
-	StepBreak   Step = "break"   // yank the connections to the target, which works even while QEMU is blocked
+	StepYank    Step = "break"   // yank the connections to the target, which works even while QEMU is blocked
 	StepResume  Step = "resume"  // cont and announce-self
 	StepDestroy Step = "destroy" // terminate the process and clean up
 )
@@ -74,10 +74,10 @@ type Verdict string
 //   - VerdictPostcopy: the target owns it and still fetches memory from the source. Both sides get this verdict; see
 //     Source.Resume and Target.Resume.
 const (
-	VerdictHere    Verdict = "here"
-	VerdictMoved   Verdict = "moved"
-	VerdictStopped Verdict = "stopped"
-	VerdictSplit   Verdict = "split"
+	VerdictHere     Verdict = "here"
+	VerdictMoved    Verdict = "moved"
+	VerdictStopped  Verdict = "stopped"
+	VerdictPostcopy Verdict = "split"
 )
 
 // Decision is the result of Resolve.
@@ -91,7 +91,7 @@ type Decision struct {
 // level-triggered: the caller executes the step, gathers the facts and calls it again, until it returns StepNothing.
 func Resolve(f Facts) Decision {
 	switch {
-	case f.Silent:
+	case f.Unresponsive:
 		return resolveUnresponsive(f)
 	case f.Intent && f.Role == RoleSource:
 		return resolveSource(f)
@@ -100,7 +100,7 @@ func Resolve(f Facts) Decision {
 	case !f.Owner && f.QEMU == "":
 		return Decision{StepNothing, VerdictMoved, "the guest belongs to another node"}
 	case !f.Owner && f.Role == RoleSource && postcopying(f.Migration):
-		return Decision{StepNothing, VerdictSplit, "the guest belongs to another node and is fetching its memory from this node"}
+		return Decision{StepNothing, VerdictPostcopy, "the guest belongs to another node and is fetching its memory from this node"}
 	case !f.Owner:
 		return Decision{Step: StepDestroy, Reason: "the guest belongs to another node; its local process must never run again"}
 	case f.QEMU == "":
@@ -115,11 +115,11 @@ func Resolve(f Facts) Decision {
 func resolveUnresponsive(f Facts) Decision {
 	switch {
 	case f.Intent && (f.Role == RoleSource || f.GiveUp || !f.Live):
-		return Decision{Step: StepRelease, Reason: "QEMU does not respond; the guest stays on the source"}
-	case !f.Intent && !f.Owner && (f.Role == RoleTarget || !f.Word):
+		return Decision{Step: StepAbort, Reason: "QEMU does not respond; the guest stays on the source"}
+	case !f.Intent && !f.Owner && (f.Role == RoleTarget || !f.NeedsConfirmation):
 		return Decision{Step: StepDestroy, Reason: "the guest belongs to another node; its unresponsive local process must never run again"}
 	case !f.Intent && f.Owner && f.Role == RoleSource:
-		return Decision{Step: StepBreak, Reason: "QEMU is blocked on the target and does not respond; closing the migration connection"}
+		return Decision{Step: StepYank, Reason: "QEMU is blocked on the target and does not respond; closing the migration connection"}
 	default:
 		return Decision{Step: StepWait, Reason: "QEMU does not respond"}
 	}
@@ -127,27 +127,27 @@ func resolveUnresponsive(f Facts) Decision {
 
 // resolveSource aborts the migration. If the target can run the guest, it first gets the grace period to commit.
 func resolveSource(f Facts) Decision {
-	arrived := f.Migration == "completed" && !f.Word || postcopying(f.Migration)
+	arrived := f.Migration == "completed" && !f.NeedsConfirmation || postcopying(f.Migration)
 	switch {
 	case arrived && f.QEMU != "" && f.Waited < f.Grace:
 		return Decision{Step: StepWait, Reason: "waiting for the target to take over the guest"}
 	default:
-		return Decision{Step: StepRelease, Reason: "the migration cannot continue; the guest stays on this node"}
+		return Decision{Step: StepAbort, Reason: "the migration cannot continue; the guest stays on this node"}
 	}
 }
 
 func resolveTarget(f Facts) Decision {
 	switch {
 	case f.QEMU == "":
-		return Decision{Step: StepRelease, Reason: "this node has no process for the incoming guest; the guest stays on the source"}
+		return Decision{Step: StepAbort, Reason: "this node has no process for the incoming guest; the guest stays on the source"}
 	case !f.Live:
-		return Decision{Step: StepRelease, Reason: "this node was fenced during the migration; the guest stays on the source"}
-	case f.Migration == "completed" && f.Word && !f.GiveUp:
+		return Decision{Step: StepAbort, Reason: "this node was fenced during the migration; the guest stays on the source"}
+	case f.Migration == "completed" && f.NeedsConfirmation && !f.GiveUp:
 		return Decision{Step: StepWait, Reason: "the guest state was received; waiting for the source to confirm that it cannot resume the guest"}
-	case f.Migration == "completed" && !f.Word || postcopying(f.Migration):
+	case f.Migration == "completed" && !f.NeedsConfirmation || postcopying(f.Migration):
 		return Decision{Step: StepCommit, Reason: "the guest state was received; this node is taking ownership"}
 	case f.Migration == "failed" || f.Migration == "" || f.GiveUp:
-		return Decision{Step: StepRelease, Reason: "the guest state was not received; the guest stays on the source"}
+		return Decision{Step: StepAbort, Reason: "the guest state was not received; the guest stays on the source"}
 	default:
 		return Decision{Step: StepWait, Reason: "the guest state is still being received"}
 	}
@@ -165,13 +165,13 @@ func resolveOwn(f Facts) Decision {
 	case postcopying(f.Migration) && f.Role == RoleSource && f.QEMU != "running":
 		return Decision{Step: StepDestroy, Reason: "a post-copy migration had started, and QEMU cannot resume the guest on this node"}
 	case postcopying(f.Migration) && f.Proven && (f.QEMU == "running" || !f.WasRunning):
-		return Decision{StepNothing, VerdictSplit, "the guest is running on this node and fetching its memory from the source"}
+		return Decision{StepNothing, VerdictPostcopy, "the guest is running on this node and fetching its memory from the source"}
 	case f.QEMU == "running":
 		return Decision{StepNothing, VerdictHere, "the guest is running on this node"}
 	case f.Role == RoleTarget && f.Migration != "completed" && !postcopying(f.Migration):
 		return Decision{Step: StepDestroy, Reason: "the guest state was not received completely"}
 	// a switch to post-copy can also end in "failed"
-	case !f.Proven && (f.QEMU == "postmigrate" || f.Role == RoleTarget || f.Word && f.Migration == "failed"):
+	case !f.Proven && (f.QEMU == "postmigrate" || f.Role == RoleTarget || f.NeedsConfirmation && f.Migration == "failed"):
 		return Decision{Step: StepDestroy, Reason: "another node may have run the guest in the meantime; the local memory state is stale"}
 	case !f.WasRunning:
 		return Decision{StepNothing, VerdictHere, "the guest is on this node and remains paused"}

@@ -19,7 +19,7 @@ type Journal struct {
 }
 
 // Record adds a sample of the counters. It returns the round that ended with it, if any.
-func (j Journal) Note(now time.Duration, phase Phase, p Progress) (Journal, *model.MigrationRound) {
+func (j Journal) Record(now time.Duration, phase Phase, p Progress) (Journal, *model.MigrationRound) {
 	if p.Round == 0 {
 		return j, nil
 	}

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestRoundsBetweenTwoLooksShareAnEntry(t *testing.T) {
+func TestRoundsBetweenTwoSamplesShareAnEntry(t *testing.T) {
 	s := Source{Phase: PhaseOwnership} // which only keeps the journal
 	for i, p := range []Progress{
 		{Round: 1, Sent: 10, Remaining: 900},

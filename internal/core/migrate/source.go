@@ -72,7 +72,7 @@ func (s Source) Step(now time.Duration, ev Event) (Source, []Action) {
 			return s, nil
 		}
 		return s.fail(now, "the cluster lost quorum, so the guest cannot be transferred to another node")
-	case Gone:
+	case Exited:
 		return s.qemuExited(now)
 	case Done:
 		return s.done(now)
@@ -85,7 +85,7 @@ func (s Source) Step(now time.Duration, ev Event) (Source, []Action) {
 	case Migration:
 		return s.migration(now, e)
 	case Decided:
-		return s.decided(now, e.Fate)
+		return s.decided(now, e.Outcome)
 	case Tick:
 		return s.tick(now)
 	}
@@ -124,10 +124,10 @@ func (s Source) fail(now time.Duration, reason string) (Source, []Action) {
 	if s.Phase == PhaseCheck || s.Phase == "" {
 		return s.finish(false, reason)
 	}
-	actions := []Action{report("aborting the migration: %s", reason), Settle{}}
+	actions := []Action{report("aborting the migration: %s", reason), Reconcile{}}
 	if s.Phase == PhasePrecopy {
 		// Without quorum the record cannot be deleted yet. Keep the guest running here until it can.
-		actions = append([]Action{Brake{}}, actions...)
+		actions = append([]Action{SlowCopy{}}, actions...)
 	}
 	return s.enter(PhaseSettle, now, actions...)
 }
@@ -160,7 +160,7 @@ func (s Source) progress(now time.Duration, p Progress) (Source, []Action) {
 	if s.meter.last.Round <= 1 {
 		s.firstPass = now - s.since
 	}
-	var period Pace
+	var period Period
 	var ended bool
 	if s.meter, period, ended = s.meter.record(now, p); !ended {
 		return s, actions
@@ -178,7 +178,7 @@ func (s Source) record(now time.Duration, p Progress) (Source, []Action) {
 		s.sent, s.sentAt = p.Sent, now
 	}
 	var ended *model.MigrationRound
-	s.Journal, ended = s.Journal.Note(now, s.Phase, p)
+	s.Journal, ended = s.Journal.Record(now, s.Phase, p)
 	if ended == nil || ended.Round > loggedRounds && ended.Round%10 != 0 {
 		return s, nil
 	}
@@ -207,9 +207,9 @@ func (s Source) FinalRounds() (lines []string) {
 
 // WithFinalProgress records the final counters, which are missing if the store reported the commit before QEMU reported
 // completion.
-func (s Source) Last(now time.Duration, p Progress) Source {
+func (s Source) WithFinalProgress(now time.Duration, p Progress) Source {
 	if !s.copied { // otherwise the journal already has them
-		s.Journal, _ = s.Journal.Note(now, PhasePrecopy, p)
+		s.Journal, _ = s.Journal.Record(now, PhasePrecopy, p)
 	}
 	s.Journal = s.Journal.End(now, PhaseSwitchover)
 	return s
@@ -263,7 +263,7 @@ func (s Source) confirm(now time.Duration, actions []Action) (Source, []Action) 
 	return s, append(actions, Confirm{})
 }
 
-func (s Source) decided(now time.Duration, f Fate) (Source, []Action) {
+func (s Source) decided(now time.Duration, f Outcome) (Source, []Action) {
 	switch {
 	case f == Theirs && s.postcopy && !s.copied && s.exited:
 		return s.abandon()
@@ -285,7 +285,7 @@ const switchoverShare = 5
 // justifies a longer wait for a stalled storage or network, up to Config.StallLimit.
 func (s Source) Limits() (switchover, ownership time.Duration) {
 	if s.postcopy {
-		return s.Config.SplitLimit, s.Config.SplitLimit
+		return s.Config.PostcopySwitchLimit, s.Config.PostcopySwitchLimit
 	}
 	earned := min((s.since-s.began)/switchoverShare, s.Config.StallLimit).Truncate(time.Second)
 	return max(s.Config.SwitchoverLimit, earned), s.Config.OwnershipLimit
@@ -318,7 +318,7 @@ func (s Source) tick(now time.Duration) (Source, []Action) {
 }
 
 func (s Source) stepReconcile(now time.Duration, ev Event) (Source, []Action) {
-	e, ok := ev.(Settled)
+	e, ok := ev.(Reconciled)
 	if !ok {
 		return s, nil
 	}
@@ -326,7 +326,7 @@ func (s Source) stepReconcile(now time.Duration, ev Event) (Source, []Action) {
 	switch {
 	case e.Verdict == VerdictMoved && s.postcopy && !s.copied:
 		return s.abandon()
-	case e.Verdict == VerdictSplit:
+	case e.Verdict == VerdictPostcopy:
 		return s.enter(PhasePostcopy, now, report("the guest is running on the target despite the error (%s)",
 			s.Reason))
 	case e.Verdict == VerdictMoved:

@@ -13,10 +13,10 @@ type Target struct {
 	Limit time.Duration
 	// NeedsConfirmation is set if the source's QEMU could resume by itself although the target has all of the memory.
 	// The target then commits only after Confirmed. That is the case with a return path; see DESIGN.md.
-	Word bool
+	NeedsConfirmation bool
 	// PostcopyStallLimit is Config.PostcopyStallLimit.
-	LostLimit time.Duration
-	Phase     Phase
+	PostcopyStallLimit time.Duration
+	Phase              Phase
 	// Reason is why the migration failed, or "" if it has not.
 	Reason string
 
@@ -51,7 +51,7 @@ func (t Target) Step(now time.Duration, ev Event) (Target, []Action) {
 		return t.enter(PhasePrecopy, now)
 	case Failed:
 		return t.fail(now, e.Reason)
-	case Gone:
+	case Exited:
 		return t.fail(now, "QEMU on the target exited during the migration")
 	case Abort:
 		return t.fail(now, e.Reason)
@@ -60,7 +60,7 @@ func (t Target) Step(now time.Duration, ev Event) (Target, []Action) {
 	case Confirmed:
 		return t.maybeCommit(now)
 	case Decided:
-		if e.Fate != Pending {
+		if e.Outcome != Pending {
 			return t.fail(now, "the source cancelled the migration")
 		}
 	case Tick:
@@ -81,7 +81,7 @@ func (t Target) tick(now time.Duration) (Target, []Action) {
 		return t.fail(now, fmt.Sprintf("the memory was not received within %s, and the source is no longer sending it",
 			spent))
 	case spent >= t.Limit:
-		return t, []Action{Ask{}}
+		return t, []Action{AskSource{}}
 	}
 	return t, nil
 }
@@ -101,18 +101,18 @@ func (t Target) latch(ev Event) Target {
 // maybeCommit commits as soon as the guest can resume here and cannot resume by itself on the source. A source that has
 // switched to post-copy never can.
 func (t Target) maybeCommit(now time.Duration) (Target, []Action) {
-	if t.postcopy || t.complete && (t.confirmed || !t.Word) {
+	if t.postcopy || t.complete && (t.confirmed || !t.NeedsConfirmation) {
 		return t.enter(PhaseOwnership, now, Commit{})
 	}
 	return t, nil
 }
 
 func (t Target) stepReconcile(now time.Duration, ev Event) (Target, []Action) {
-	e, ok := ev.(Settled)
+	e, ok := ev.(Reconciled)
 	switch {
 	case !ok:
 		return t, nil
-	case e.Verdict == VerdictSplit:
+	case e.Verdict == VerdictPostcopy:
 		return t.enter(PhasePostcopy, now)
 	}
 	return t.finish(e.Verdict == VerdictHere, t.Reason)
@@ -125,7 +125,7 @@ func (t Target) enter(p Phase, now time.Duration, actions ...Action) (Target, []
 
 func (t Target) fail(now time.Duration, reason string) (Target, []Action) {
 	t.Reason = reason
-	return t.enter(PhaseSettle, now, report("aborting the migration: %s", reason), Settle{})
+	return t.enter(PhaseSettle, now, report("aborting the migration: %s", reason), Reconcile{})
 }
 
 func (t Target) migration(now time.Duration, m Migration) (Target, []Action) {
@@ -143,9 +143,9 @@ func (t Target) migration(now time.Duration, m Migration) (Target, []Action) {
 func (t Target) stepOwnership(now time.Duration, ev Event) (Target, []Action) {
 	e, ok := ev.(Decided)
 	switch {
-	case !ok || e.Fate == Pending:
+	case !ok || e.Outcome == Pending:
 		return t, nil
-	case e.Fate == Mine:
+	case e.Outcome == Mine:
 		return t.enter(PhaseCleanup, now, Continue{})
 	default:
 		return t.fail(now, "the source reclaimed the guest")
@@ -171,7 +171,7 @@ func (t Target) stepCleanup(now time.Duration, ev Event) (Target, []Action) {
 		}
 		t.Reason = e.Reason
 		return t.enter(PhaseSettle, now, report("the guest now belongs to this node but could not be resumed: %s",
-			e.Reason), Settle{})
+			e.Reason), Reconcile{})
 	}
 	return t, nil
 }

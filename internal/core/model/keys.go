@@ -33,7 +33,7 @@ const (
 	// + name: when the node was last removed from Ceph's blocklist, in Unix nanoseconds
 	HAServedPrefix          = "ha/served/"
 	HAModeKey               = "ha/mode"             // whether HA is disarmed
-	HARehearsals            = "ha/rehearsal/"       // + name: []core/fence.TestResult
+	HAFenceTestPrefix       = "ha/rehearsal/"       // + name: []core/fence.TestResult
 	ReplicationPrefix       = "replication/"        // + id: ReplicationState
 	FailoverPrefix          = "failover/"           // + vmid + "/" + the lost node: Failover
 	LeftPrefix              = "left/"               // + vmid + "/" + the lost node: the configuration lines that a guest was recovered without

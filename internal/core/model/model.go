@@ -294,7 +294,7 @@ func TimeOfTask(upid string) int64 {
 }
 
 // TaskEvent announces the start or end of a task to the other nodes.
-type TaskNews struct {
+type TaskEvent struct {
 	UPID  string `json:"upid"`
 	Ended bool   `json:"ended,omitempty"`
 	// ExitStatus is that of the finished Task, possibly truncated.

@@ -60,7 +60,7 @@ func (o Orphan) Changes() []KeyChange {
 func NodeStateKeys(node string) []string {
 	keys := []string{
 		TaskPrefix, HARequestPrefix, HANodePrefix, HAHealthPrefix, HALoadPrefix, HAIdlePrefix, HAHistoryPrefix,
-		HAServedPrefix, HARehearsals, HABridgesPrefix, HAStartablePrefix,
+		HAServedPrefix, HAFenceTestPrefix, HABridgesPrefix, HAStartablePrefix,
 	}
 	for i := range keys {
 		keys[i] += node

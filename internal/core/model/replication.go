@@ -49,7 +49,7 @@ type SyncState struct {
 	// Paused says that replication has paused the guest, and will resume it.
 	Paused bool `json:"paused,omitempty"`
 	// Replicas holds the ID of each volume's replica. A recreated replica gets a new ID.
-	Copies map[string]string `json:"copies,omitempty"`
+	Replicas map[string]string `json:"copies,omitempty"`
 	// Former allows the target to turn these volumes, which were the guest's own there, into replicas. Snapshots are
 	// the times of the guest's snapshots when it left, by name.
 	Former    bool             `json:"former,omitempty"`

@@ -19,7 +19,7 @@ func DiskFaults(node string, faults []doctor.Defect, now time.Time) Notification
 	}
 	p := problem(faults[0].Code)
 	n := describeFinding(doctor.Finding{
-		Code: p.Code, Says: p.Says, Do: p.Do, Nodes: []string{node}, Reason: strings.Join(lines, "\n"),
+		Code: p.Code, Summary: p.Summary, Remedy: p.Remedy, Nodes: []string{node}, Reason: strings.Join(lines, "\n"),
 	})
 	n.Time, n.Fields[FieldType] = now.Unix(), Doctor
 	if len(faults) == 1 {

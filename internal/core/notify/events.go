@@ -121,8 +121,8 @@ func synchronousFailure(id string, job model.ReplicationState) Condition {
 			Fields: map[string]string{FieldHostname: job.Source, FieldJob: id, FieldVMID: vmid},
 			Data:   replicationData(id, job),
 			Message: fmt.Sprintf("Node %s could not replicate guest %s to node %s: %s\n\n%s\n\nLast in sync: %s\n\n%s",
-				job.Source, vmid, job.Target, cmp.Or(job.Error, "the replica is unavailable"), p.Says, last,
-				strings.ReplaceAll(p.Do, "JOB", id)),
+				job.Source, vmid, job.Target, cmp.Or(job.Error, "the replica is unavailable"), p.Summary, last,
+				strings.ReplaceAll(p.Remedy, "JOB", id)),
 		}
 	}
 	return c
@@ -149,7 +149,7 @@ func DoubleRuns(byNode map[string]Alarms, online func(node string) bool, now tim
 					return Notification{
 						Severity: Error, Title: "Guest " + id.String() + " ran on two nodes at the same time",
 						Fields:  map[string]string{FieldHostname: node, FieldVMID: id.String()},
-						Message: byNode[node][id] + "\n\n" + problem(doctor.GuestTwice).Do,
+						Message: byNode[node][id] + "\n\n" + problem(doctor.GuestTwice).Remedy,
 					}
 				},
 			})
@@ -193,7 +193,7 @@ func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.D
 	r.Keep = func(key string) time.Duration {
 		node, _, _ := strings.Cut(key, "/")
 		i := slices.IndexFunc(nodes, func(n doctor.Node) bool { return n.Name == node })
-		if node != "" && (i < 0 || nodes[i].Starting || len(nodes[i].Unseen) > 0 && !aboutAgent(key)) {
+		if node != "" && (i < 0 || nodes[i].Starting || len(nodes[i].Unchecked) > 0 && !aboutAgent(key)) {
 			return uncheckedKeep
 		}
 		return confirm
@@ -203,7 +203,7 @@ func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.D
 
 // aboutAgent reports whether any response of the node shows that the error with this key has ended.
 func aboutAgent(key string) bool {
-	return strings.Contains(key, "/"+string(doctor.NodeOff)+"/") || strings.Contains(key, "/"+string(doctor.NodeSilent)+"/")
+	return strings.Contains(key, "/"+string(doctor.NodeOff)+"/") || strings.Contains(key, "/"+string(doctor.NodeUnresponsive)+"/")
 }
 
 // subject distinguishes findings with the same code on one node. The rest of a reason has figures that change.
@@ -224,16 +224,16 @@ func subject(f doctor.Finding) string {
 }
 
 func describeFinding(f doctor.Finding) Notification {
-	n := Notification{Severity: Error, Title: f.Says, Message: f.Says, Fields: map[string]string{FieldCode: string(f.Code)}}
+	n := Notification{Severity: Error, Title: f.Summary, Message: f.Summary, Fields: map[string]string{FieldCode: string(f.Code)}}
 	if len(f.Nodes) > 0 {
-		n.Title = strings.Join(f.Nodes, ", ") + ": " + f.Says
+		n.Title = strings.Join(f.Nodes, ", ") + ": " + f.Summary
 		n.Message += "\n\nNodes: " + strings.Join(f.Nodes, ", ")
 		n.Fields[FieldHostname] = f.Nodes[0]
 	}
 	if f.Reason != "" {
 		n.Message += "\n\nDetails: " + f.Reason
 	}
-	n.Message += "\n\n" + f.Do + "\n\nRun 'sauh doctor' for the current state."
+	n.Message += "\n\n" + f.Remedy + "\n\nRun 'sauh doctor' for the current state."
 	return n
 }
 
@@ -244,7 +244,7 @@ func QuorumLost(node string, since, now time.Time) Report {
 		Keys: []string{node + "/" + string(p.Code)},
 		Describe: func([]string) Notification {
 			return describeFinding(doctor.Finding{
-				Code: p.Code, Nodes: []string{node}, Says: p.Says, Do: p.Do,
+				Code: p.Code, Nodes: []string{node}, Summary: p.Summary, Remedy: p.Remedy,
 				Reason: fmt.Sprintf("%s has not reached a majority since %s; if only it is cut off, the other nodes continue",
 					node, formatTime(since)),
 			})

@@ -108,7 +108,7 @@ func describeVerdicts(all []doctor.Verdict) Notification {
 	n := Notification{
 		Severity: Error, Title: fmt.Sprintf("%d HA guests are %s", len(all), word),
 		Fields:  map[string]string{FieldCode: string(p.Code)},
-		Message: p.Says + "\n\n" + strings.Join(doctor.Causes(all), "\n") + "\n\n" + p.Do,
+		Message: p.Summary + "\n\n" + strings.Join(doctor.Causes(all), "\n") + "\n\n" + p.Remedy,
 	}
 	if len(all) == 1 {
 		n.Title, n.Fields[FieldVMID] = fmt.Sprintf("HA guest %s is %s", first.VMID, word), first.VMID.String()

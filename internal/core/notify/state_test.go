@@ -137,7 +137,7 @@ func TestADoctorErrorIsReportedOnceAfterItIsConfirmed(t *testing.T) {
 		findings := []doctor.Finding{{Code: doctor.DiskSlow, Severity: doctor.Warning}, {Code: doctor.GuestTwice, Severity: doctor.Error}}
 		for _, reason := range reasons {
 			findings = append(findings, doctor.Finding{
-				Code: doctor.DiskFull, Severity: doctor.Error, Nodes: []string{"n1"}, Says: "Full.", Reason: reason,
+				Code: doctor.DiskFull, Severity: doctor.Error, Nodes: []string{"n1"}, Summary: "Full.", Reason: reason,
 			})
 		}
 		return DoctorErrors(findings, nodes, 30*time.Second, o.after(time.Minute))
@@ -149,7 +149,7 @@ func TestADoctorErrorIsReportedOnceAfterItIsConfirmed(t *testing.T) {
 	o.expect(run(n1, "storage a: 2 MiB free"), "n1: Full.")
 	o.expect(run(n1, "storage a: 1 MiB free", "storage b: 1 MiB free"))
 	o.expect(run(n1, "storage a: 1 MiB free", "storage b: 1 MiB free"), "n1: Full.")
-	for _, nodes := range [][]doctor.Node{nil, {{Name: "n1", Unseen: []doctor.Unseen{{What: "storages"}}}}} {
+	for _, nodes := range [][]doctor.Node{nil, {{Name: "n1", Unchecked: []doctor.Unchecked{{What: "storages"}}}}} {
 		o.expect(run(nodes))
 		o.expect(run(nodes))
 		o.expect(run(n1, "storage a: 1 MiB free"))

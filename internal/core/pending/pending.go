@@ -32,7 +32,7 @@ type Edit struct {
 // Setting a key to its current value leaves nothing pending. free lists the volumes that e asks to delete, and detached
 // cloud-init volumes; g keeps them as unused[n] until they are deleted. The error is a *model.InvalidError that names
 // the key, or model.ErrBusy if the protection option is set. g may be partly changed after an error.
-func Note(g *pveconf.Guest, e Edit) (free []string, err error) {
+func Stage(g *pveconf.Guest, e Edit) (free []string, err error) {
 	before := volumesOf(g)
 	p, err := g.Pending()
 	if err != nil {
@@ -66,7 +66,7 @@ func Note(g *pveconf.Guest, e Edit) (free []string, err error) {
 // immediate is Immediate for the guest's kind. A container reads all other keys at its start.
 func immediate(g *pveconf.Guest, key string) bool {
 	if g.Kind() != model.CT {
-		return AtOnce(key)
+		return Immediate(key)
 	}
 	return isUnused(key) || slices.Contains(
 		[]string{"description", "hookscript", "lock", "onboot", "protection", "startup", "tags"}, key)
@@ -195,7 +195,7 @@ type Row struct {
 }
 
 // IsPending reports whether the row has a pending change.
-func (r Row) Waits() bool { return r.Pending != "" || r.Delete }
+func (r Row) IsPending() bool { return r.Pending != "" || r.Delete }
 
 // Rows lists all keys of g: those of the main section in order, then those that are only pending.
 func Rows(g *pveconf.Guest) ([]Row, error) {

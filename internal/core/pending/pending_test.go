@@ -43,7 +43,7 @@ func set(pairs ...string) map[string]string {
 
 // Each case has a configuration, an edit, and the results after Stage and after Apply. The results omit unchanged lines
 // and mark removed ones with "-".
-func TestAnEditWaitsAndIsApplied(t *testing.T) {
+func TestEditIsStagedAndApplied(t *testing.T) {
 	for _, c := range []struct {
 		name           string
 		old            string
@@ -175,7 +175,7 @@ func TestAnEditWaitsAndIsApplied(t *testing.T) {
 				c.old = before
 			}
 			g := parse(t, c.old)
-			free, err := pending.Note(g, c.edit)
+			free, err := pending.Stage(g, c.edit)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -249,17 +249,17 @@ func sortLines(text string) string {
 	return strings.Join(lines, "")
 }
 
-func TestAFileIsAsItWasWhenAllIsReverted(t *testing.T) {
+func TestRevertRestoresOriginalFile(t *testing.T) {
 	for _, old := range []string{before, before + "\n[snap]\ncores: 1\n", "#text\n" + before + "\n[special:cloudinit]\nname: web\n\n[snap]\ncores: 1\n", ""} {
 		g := parse(t, old)
-		if _, err := pending.Note(g, pending.Edit{Set: set("cores", "8", "cpu", "host"), Delete: []string{"memory"}}); err != nil {
+		if _, err := pending.Stage(g, pending.Edit{Set: set("cores", "8", "cpu", "host"), Delete: []string{"memory"}}); err != nil {
 			t.Fatal(err)
 		}
 		noted := string(g.Bytes())
 		if i, j := strings.Index(noted, "\n[PENDING]\n"), strings.Index(noted, "\n[s"); i < 0 && old != "" || j >= 0 && j < i {
 			t.Errorf("the section does not stand first:\n%s", noted)
 		}
-		if _, err := pending.Note(g, pending.Edit{Revert: []string{"cores", "cpu", "memory"}}); err != nil {
+		if _, err := pending.Stage(g, pending.Edit{Revert: []string{"cores", "cpu", "memory"}}); err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff(old, string(g.Bytes())); diff != "" {
@@ -268,7 +268,7 @@ func TestAFileIsAsItWasWhenAllIsReverted(t *testing.T) {
 	}
 }
 
-func TestAnEditThatMustNotBeIsRefused(t *testing.T) {
+func TestInvalidEditIsRefused(t *testing.T) {
 	for _, c := range []struct {
 		edit pending.Edit
 		kind error
@@ -280,20 +280,20 @@ func TestAnEditThatMustNotBeIsRefused(t *testing.T) {
 		{pending.Edit{Set: set("scsi0", "nas:100/a.raw")}, model.ErrInvalid, "scsi0: nas:100/a.raw is already attached as virtio0; a volume can be attached only once"},
 		{pending.Edit{Set: set("scsi0", "nas:1/n.raw", "scsi1", "nas:1/n.raw")}, model.ErrInvalid, "a volume can be attached only once"},
 	} {
-		_, err := pending.Note(parse(t, before), c.edit)
+		_, err := pending.Stage(parse(t, before), c.edit)
 		if !errors.Is(err, c.kind) || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: %v", c.edit, err)
 		}
 	}
 	for _, key := range []string{"virtio0", "unused0"} {
-		_, err := pending.Note(parse(t, before+"protection: 1\n"), pending.Edit{Delete: []string{key}})
+		_, err := pending.Stage(parse(t, before+"protection: 1\n"), pending.Edit{Delete: []string{key}})
 		if !errors.Is(err, model.ErrBusy) {
 			t.Errorf("%s of a protected guest: %v", key, err)
 		}
 	}
 }
 
-func TestRowsSayWhatIsAndWhatWaits(t *testing.T) {
+func TestRowsShowCurrentAndPendingValues(t *testing.T) {
 	g := parse(t, "cores: 2\nmemory: 512\nvirtio1: nas:1/b.raw\n\n[PENDING]\ncores: 4\ndelete: memory,!virtio1\nvga: std\n")
 	got, err := pending.Rows(g)
 	want := []pending.Row{
@@ -348,29 +348,29 @@ func TestAVolumeIsInUseWhereverAFileNamesIt(t *testing.T) {
 }
 
 // Keys that take effect immediately must never be pending, and keys that define the VM must be.
-func TestWhatWaitsAgreesWithTheTableOfEffects(t *testing.T) {
+func TestPendingKeysAgreeWithEffectsTable(t *testing.T) {
 	for _, r := range pveconf.Effects() {
 		key := strings.ReplaceAll(r.Key, "[n]", "0")
 		if r.Options != "" || key == "template" {
 			continue
 		}
-		if r.Effect == pveconf.AtOnce && !pending.AtOnce(key) && pending.PartOf(key) == pending.Fixed {
+		if r.Effect == pveconf.Immediate && !pending.Immediate(key) && pending.PartOf(key) == pending.Fixed {
 			t.Errorf("%s applies immediately but is pending", key)
 		}
-		if r.Effect == pveconf.AtStart && pending.AtOnce(key) && !cloudinit.IsKey(key) { // which the guest reads when it starts
+		if r.Effect == pveconf.AtStart && pending.Immediate(key) && !cloudinit.IsKey(key) { // which the guest reads when it starts
 			t.Errorf("%s applies at the start but is never pending", key)
 		}
 	}
 }
 
-func TestHotplugSaysWhatIsPlugged(t *testing.T) {
+func TestHotplugOptionSelectsPluggableParts(t *testing.T) {
 	for _, c := range []struct {
 		conf string
 		part pending.Part
 		want bool
 	}{
 		{"cores: 1\n", pending.Disk, true},
-		{"cores: 1\n", pending.Card, true},
+		{"cores: 1\n", pending.NIC, true},
 		{"cores: 1\n", pending.CPUs, false},
 		{"cores: 1\n", pending.Balloon, true},
 		{"cores: 1\n", pending.Fixed, false},
@@ -394,7 +394,7 @@ func TestHotplugSaysWhatIsPlugged(t *testing.T) {
 		{"hotplug: memory\n", "disk,memory", true},
 		{"hotplug: cpu\n", "", false},
 	} {
-		if got := pending.SwitchNow(parse(t, c.old), c.value); got != c.want {
+		if got := pending.HotplugAppliesNow(parse(t, c.old), c.value); got != c.want {
 			t.Errorf("%q becomes %q: %v", c.old, c.value, got)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // Immediate reports whether a key does not affect the running VM, so that a change to it is never pending.
-func AtOnce(key string) bool {
+func Immediate(key string) bool {
 	family, _, indexed := pveconf.SplitIndex(key)
 	if indexed && (family == "unused" || family == "ipconfig") {
 		return true
@@ -25,7 +25,7 @@ type Part int
 const (
 	// Fixed keys cannot change while the VM runs, so a change is pending until the next start.
 	Fixed Part = iota
-	Card
+	NIC
 	Disk
 	CPUs
 	Memory
@@ -33,7 +33,7 @@ const (
 	// Share is the CPU limit and weight.
 	Share
 	// HotplugOption is the hotplug key itself.
-	Switch
+	HotplugOption
 )
 
 // PartOf returns the part that key affects.
@@ -41,22 +41,22 @@ func PartOf(key string) Part {
 	family, _, indexed := pveconf.SplitIndex(key)
 	switch {
 	case indexed && family == "net":
-		return Card
+		return NIC
 	case indexed && (family == "virtio" || family == "scsi" || family == "sata" || family == "ide"):
 		return Disk
 	}
-	return map[string]Part{"vcpus": CPUs, "memory": Memory, "balloon": Balloon, "cpulimit": Share, "cpuunits": Share, "hotplug": Switch}[key]
+	return map[string]Part{"vcpus": CPUs, "memory": Memory, "balloon": Balloon, "cpulimit": Share, "cpuunits": Share, "hotplug": HotplugOption}[key]
 }
 
 // Pluggable reports whether the guest's hotplug option allows a part to be added and removed while it runs.
 func Pluggable(g *pveconf.Guest, p Part) bool {
-	feature, needed := map[Part]string{Card: "network", Disk: "disk", CPUs: "cpu", Memory: "memory"}[p]
+	feature, needed := map[Part]string{NIC: "network", Disk: "disk", CPUs: "cpu", Memory: "memory"}[p]
 	return p != Fixed && (!needed || slices.Contains(g.Hotplug(), feature))
 }
 
 // HotplugAppliesNow reports whether a new value of hotplug ("" deletes it) takes effect immediately. CPU and memory
 // hotplug are fixed at the start, so a change to them stays pending.
-func SwitchNow(g *pveconf.Guest, value string) bool {
+func HotplugAppliesNow(g *pveconf.Guest, value string) bool {
 	next := &pveconf.Guest{}
 	if value != "" && next.Set("hotplug", value) != nil {
 		return false

@@ -87,7 +87,7 @@ func TestTheImbalanceIsTheSpreadOfTheLoad(t *testing.T) {
 	}
 }
 
-func TestAModeThatLacksNumbersFallsBack(t *testing.T) {
+func TestModeFallsBackWithoutData(t *testing.T) {
 	c := measured()
 	load(&c, "vm:1", "n1", 24, 49152)
 	c.Nodes[1].Measured = false
@@ -285,7 +285,7 @@ func TestTheImbalanceMustLast(t *testing.T) {
 
 // A rebooted node has no measurement for a few seconds. The static imbalance seen meanwhile must not count as a lasting
 // one.
-func TestTheImbalanceMustLastByOneMeasure(t *testing.T) {
+func TestImbalanceMustLastInOneMode(t *testing.T) {
 	c, p := measured(), place.DefaultBalanceParams()
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
 		load(&c, sid, "n1", 1, 4096)

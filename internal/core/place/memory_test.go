@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-func TestOverCommitGivesMemoryThatIsNotThere(t *testing.T) {
+func TestMemoryOvercommit(t *testing.T) {
 	for _, c := range []struct {
 		policy place.Memory
 		most   int64 // available on a node of 9 GiB with 2 GiB configured

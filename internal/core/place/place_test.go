@@ -94,7 +94,7 @@ func TestEveryNodeThatIsRefusedGetsItsReason(t *testing.T) {
 	}
 }
 
-func TestTheLastMiBIsGivenAwayAndNotOneMore(t *testing.T) {
+func TestMemoryLimitIsExact(t *testing.T) {
 	c := place.Cluster{Nodes: []place.Node{node("n1", memory(4096))}, Guests: []place.Guest{guest(100, "n1", 1024)}, Memory: place.Memory{ReserveMiB: 1024}}
 	for mib, want := range map[int64]string{2048: "n1", 2049: ""} {
 		if got, _ := choose(place.Request{VMID: 900, MemoryMiB: mib}, c); got != want {
@@ -103,7 +103,7 @@ func TestTheLastMiBIsGivenAwayAndNotOneMore(t *testing.T) {
 	}
 }
 
-func TestAPlanPlacesTheBiggestFirstIfNotAllFindAPlaceByName(t *testing.T) {
+func TestPlanFallsBackToLargestFirst(t *testing.T) {
 	c := place.Cluster{
 		Nodes:  []place.Node{node("n1", memory(4096)), node("n2", memory(4096)), node("dead", state(place.Fenced))},
 		Guests: []place.Guest{guest(100, "dead", 1024), guest(101, "dead", 3072), guest(102, "dead", 2048), guest(103, "dead", 2048)},
@@ -126,7 +126,7 @@ func TestAPlanPlacesTheBiggestFirstIfNotAllFindAPlaceByName(t *testing.T) {
 	}
 }
 
-func TestAPlanGoesOnAfterAGuestThatFindsNoPlace(t *testing.T) {
+func TestPlanContinuesAfterUnplacedGuest(t *testing.T) {
 	c := place.Cluster{Nodes: []place.Node{node("n1", memory(2048))}}
 	plan := place.NewPlanner(c).Plan([]place.Request{{VMID: 100, MemoryMiB: 4096}, {VMID: 101, MemoryMiB: 1024}})
 	if plan[0].Node != "" || plan[1].Node != "n1" {

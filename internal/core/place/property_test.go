@@ -158,7 +158,7 @@ func TestNoPlacementBreaksAStrictRule(t *testing.T) {
 	})
 }
 
-func TestWhatAnEvaluationMovesBreaksNoStrictRuleInTheEnd(t *testing.T) {
+func TestEvaluatedMovesSatisfyStrictRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, rs := anyCluster(t)
 		moves := place.NewPlanner(c).Evaluate()

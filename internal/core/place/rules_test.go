@@ -153,7 +153,7 @@ func TestFailureDomainsAreKept(t *testing.T) {
 	}
 }
 
-func TestABundleComesBackOnANodeThatHasRoomForAllOfIt(t *testing.T) {
+func TestBundleIsRecoveredOnNodeThatFitsAll(t *testing.T) {
 	c := place.Cluster{
 		Nodes: []place.Node{node("n1", memory(3000)), node("n2", memory(5000)), node("n9", state(place.Fenced))},
 		Guests: []place.Guest{

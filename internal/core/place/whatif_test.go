@@ -33,7 +33,7 @@ func TestWhatIfSaysWhereGuestsWouldGoAndWhichWouldNot(t *testing.T) {
 	}
 }
 
-func TestTheFailuresThatAClusterCanTakeAreCounted(t *testing.T) {
+func TestFailuresToTolerate(t *testing.T) {
 	four := []place.Node{node("n1", memory(4096)), node("n2", memory(4096)), node("n3", memory(4096)), node("n4", state(place.Maintenance))}
 	tests := map[string]struct {
 		guests []place.Guest
@@ -77,7 +77,7 @@ func TestTheFailuresThatAClusterCanTakeAreCounted(t *testing.T) {
 	}
 }
 
-func TestAStartThatTheClusterCouldNotTakeIsNotAdmitted(t *testing.T) {
+func TestStartViolatingToleranceIsNotAdmitted(t *testing.T) {
 	c := place.Cluster{
 		Nodes:  []place.Node{node("n1", memory(4096)), node("n2", memory(4096))},
 		Guests: []place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n1", idle)},
@@ -103,7 +103,7 @@ func TestAStartThatTheClusterCouldNotTakeIsNotAdmitted(t *testing.T) {
 	}
 }
 
-func TestGuestsAreAdmittedOneAfterTheOtherAndOneThatIsRefusedLeavesNoTrace(t *testing.T) {
+func TestRefusedAdmissionLeavesPlannerUnchanged(t *testing.T) {
 	c := place.Cluster{
 		Nodes:  []place.Node{node("n1", memory(4096)), node("n2", memory(4096))},
 		Guests: []place.Guest{ha(100, "n1"), ha(101, "n1", idle), ha(102, "n2", idle), ha(103, "n2", idle)},

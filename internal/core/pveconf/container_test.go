@@ -69,8 +69,8 @@ func TestARollbackKeepsTheOrderOfRawKeys(t *testing.T) {
 	g := parseContainer(t)
 	want := g.Container().Raw
 	for _, err := range []error{
-		g.AddSnapshot("before", time.Unix(1, 0), ""), g.SettleSnapshot("before"), g.AddRaw("lxc.init.cwd", "/srv"),
-		g.GoBack("before"),
+		g.AddSnapshot("before", time.Unix(1, 0), ""), g.CommitSnapshot("before"), g.AddRaw("lxc.init.cwd", "/srv"),
+		g.Rollback("before"),
 	} {
 		if err != nil {
 			t.Fatal(err)

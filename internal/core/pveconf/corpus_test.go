@@ -52,7 +52,7 @@ func TestRealFilesArePrintedByteForByte(t *testing.T) {
 }
 
 // Setting each key to the value that it has changes no byte; a snapshot's lines are checked as the others are.
-func TestSettingWhatIsThereChangesNothing(t *testing.T) {
+func TestSettingCurrentValueChangesNothing(t *testing.T) {
 	for name, text := range corpus(t) {
 		g := parse(t, text)
 		for _, key := range g.Keys() {
@@ -73,7 +73,7 @@ func TestSettingWhatIsThereChangesNothing(t *testing.T) {
 	}
 }
 
-func TestAChangeTouchesItsLineAlone(t *testing.T) {
+func TestChangeAffectsOnlyItsLine(t *testing.T) {
 	for name, text := range corpus(t) {
 		g := parse(t, text)
 		had, ok := g.Get("memory")
@@ -105,7 +105,7 @@ func TestAChangeTouchesItsLineAlone(t *testing.T) {
 	}
 }
 
-func TestAStartNamesWhatHasNoEffect(t *testing.T) {
+func TestUnsupportedSettingsAreListed(t *testing.T) {
 	var b strings.Builder
 	files := corpus(t)
 	for _, name := range slices.Sorted(func(yield func(string) bool) {

@@ -97,7 +97,7 @@ func TestFenceConfigIsPrintedAsItWasRead(t *testing.T) {
 	}
 }
 
-func TestFenceMethodsAreChangedAndMadeByTheirFields(t *testing.T) {
+func TestFenceMethodsAreEditedThroughFields(t *testing.T) {
 	methods, err := pveconf.ParseFence([]byte(fenceCfg))
 	if err != nil {
 		t.Fatal(err)
@@ -137,7 +137,7 @@ ceph: other
 	}
 }
 
-func TestTheTextOfAMethodIsTheSameUntilSomethingOfItChanges(t *testing.T) {
+func TestFenceMethodTextChangesOnlyWithSettings(t *testing.T) {
 	read := func(text string) string {
 		m, err := pveconf.ParseFence([]byte(text))
 		if err != nil {
@@ -216,7 +216,7 @@ func TestMalformedFenceLinesAreRefusedByNameAndLine(t *testing.T) {
 	}
 }
 
-func TestAFenceMethodByAStorageThatIsNotThereIsRefused(t *testing.T) {
+func TestFenceMethodWithUnknownStorageIsRefused(t *testing.T) {
 	methods, err := pveconf.ParseFence([]byte("ceph: blocklist\n\tstorages fast,slow\n"))
 	if err != nil {
 		t.Fatal(err)
@@ -230,7 +230,7 @@ func TestAFenceMethodByAStorageThatIsNotThereIsRefused(t *testing.T) {
 	}
 }
 
-func TestAFenceMethodOfANodeThatIsNotThereIsRefused(t *testing.T) {
+func TestFenceMethodWithUnknownNodeIsRefused(t *testing.T) {
 	methods, err := pveconf.ParseFence([]byte(fenceCfg))
 	if err != nil {
 		t.Fatal(err)

@@ -11,12 +11,12 @@ func TestFileNamesKeepTheirSpecialCharacters(t *testing.T) {
 	for _, volume := range []string{
 		"nas:iso/Setup Disc (1).iso", "nas:iso/[x64] C++ Übung 日本.ISO", "nas:iso/a=b 100%.iso", "/mnt/My Images/a.iso",
 	} {
-		value := pveconf.Spelt("ide2", volume+",media=cdrom")
+		value := pveconf.Normalize("ide2", volume+",media=cdrom")
 		g, err := pveconf.ParseGuest([]byte("ide2: " + value + "\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if d := g.Drives(); len(d) != 1 || d[0].Volume != volume || !d[0].CDROM || !g.Names(volume) {
+		if d := g.Drives(); len(d) != 1 || d[0].Volume != volume || !d[0].CDROM || !g.References(volume) {
 			t.Errorf("%s: %+v", volume, d)
 		}
 	}

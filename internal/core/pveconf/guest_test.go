@@ -67,7 +67,7 @@ func TestAGuestFileIsPrintedAsItWasRead(t *testing.T) {
 	}
 }
 
-func TestAccessorsReadWhatTheFileSays(t *testing.T) {
+func TestAccessorsReturnConfiguredValues(t *testing.T) {
 	g := parse(t, web)
 	type scalars struct {
 		Name, Machine, OSType, VGA, VMGenID, Description string
@@ -127,7 +127,7 @@ func TestABootOrderCanBeEmptyAsInProxmoxVE(t *testing.T) {
 	if v, ok := g.Get("boot"); v != pveconf.NoBoot || !ok || string(g.Bytes()) != file {
 		t.Errorf("boot is %q in %q", v, g.Bytes())
 	}
-	if diff := cmp.Diff([]string{"virtio0"}, g.Boots()); diff != "" {
+	if diff := cmp.Diff([]string{"virtio0"}, g.BootDevices()); diff != "" {
 		t.Errorf("it boots from %s", diff)
 	}
 	other := parse(t, "virtio0: nas:a\n")
@@ -136,7 +136,7 @@ func TestABootOrderCanBeEmptyAsInProxmoxVE(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrongIsRefusedWithItsLine(t *testing.T) {
+func TestParseErrorsNameTheLine(t *testing.T) {
 	for text, want := range map[string]string{
 		"name: a\nmemory 512\n":            `line 2: "memory 512": invalid configuration line; use "key: value"`,
 		"name: a\n\n#x\nmemory: lots\n":    `line 4: memory: "lots" is not allowed; use a whole number of MiB from 16`,
@@ -218,7 +218,7 @@ func TestSetRefusesWhatAParseWould(t *testing.T) {
 	}
 }
 
-func TestSetChangesInPlaceAndDeleteTakesAway(t *testing.T) {
+func TestSetChangesInPlaceAndDeleteRemoves(t *testing.T) {
 	g := parse(t, "memory: 512\nname: a\n\n[snap]\nmemory: 256\n")
 	before := g.Clone()
 	for _, c := range [][2]string{{"memory", "1024"}, {"cores", "2"}, {"description", "one: two\n50%41"}} {
@@ -297,7 +297,7 @@ func TestPropsAreValues(t *testing.T) {
 	}
 }
 
-func TestEveryDescriptionComesBackAsItWas(t *testing.T) {
+func TestDescriptionRoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringN(0, 60, 2000).Draw(t, "text")
 		g := &pveconf.Guest{}

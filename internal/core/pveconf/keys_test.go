@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestWhichKeysThereAre(t *testing.T) {
+func TestKnownKeys(t *testing.T) {
 	for _, c := range []struct {
 		key             string
 		known, settable bool
@@ -31,7 +31,7 @@ func TestWhichKeysThereAre(t *testing.T) {
 	}
 }
 
-func TestAValueIsSpeltAsProxmoxVEKeepsIt(t *testing.T) {
+func TestNormalizeMatchesProxmoxVE(t *testing.T) {
 	for _, c := range [][3]string{
 		{"net0", "model=virtio,macaddr=BC:24:11:00:00:01,bridge=vmbr0", "virtio=BC:24:11:00:00:01,bridge=vmbr0"},
 		{"net0", "bridge=vmbr0,firewall=yes,virtio", "virtio,bridge=vmbr0,firewall=1"},
@@ -41,7 +41,7 @@ func TestAValueIsSpeltAsProxmoxVEKeepsIt(t *testing.T) {
 		{"net0", "no card", "no card"},
 		{"name", "Web", "Web"},
 	} {
-		if got := pveconf.Spelt(c[0], c[1]); got != c[2] {
+		if got := pveconf.Normalize(c[0], c[1]); got != c[2] {
 			t.Errorf("%s: %s is kept as %s, want %s", c[0], c[1], got, c[2])
 		}
 	}

@@ -81,9 +81,9 @@ func (k KindKeys) IsNone(key, value string) bool {
 }
 
 // Normalize returns a value in its stored spelling. An invalid value stays invalid.
-func (k KindKeys) Spelt(key, value string) string {
+func (k KindKeys) Normalize(key, value string) string {
 	if !k.container {
-		return Spelt(key, value)
+		return Normalize(key, value)
 	}
 	o, _ := containerKey(key)
 	switch o.kind {

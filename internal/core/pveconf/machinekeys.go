@@ -79,7 +79,7 @@ func (g *Guest) Affinity() []Range {
 
 // BootDevices returns the effective boot order. The default is the boot disk or else the first disk, then the CD
 // drives. NICs are included only if there is nothing else, because a boot ROM slows every start.
-func (g *Guest) Boots() []string {
+func (g *Guest) BootDevices() []string {
 	b, set := one(g, "boot", ParseBoot)
 	if set && b.Legacy == "" && len(b.Order) > 0 {
 		return b.Order
@@ -99,7 +99,7 @@ const NoBoot = " "
 
 // DefaultBootOrder returns the order that Proxmox VE gives a new guest: the first disk, the first CD drive and the
 // first NIC.
-func (g *Guest) FirstBoots() []string {
+func (g *Guest) DefaultBootOrder() []string {
 	var order []string
 	drives := each(g, ParseDisk, "ide", "scsi", "virtio", "sata")
 	for _, cdrom := range []bool{false, true} {

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestDatacenterSaysHowGuestsMigrate(t *testing.T) {
+func TestDatacenterMigrationSettings(t *testing.T) {
 	for text, want := range map[string]pveconf.DatacenterMigration{
 		"":                    {},
 		"keyboard: de\n":      {},

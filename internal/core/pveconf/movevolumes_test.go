@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestLossesSayWhatTheyMean(t *testing.T) {
+func TestLossesExplainConsequences(t *testing.T) {
 	g, err := pveconf.ParseGuest([]byte("hostpci0: 0000:01:00.0\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nmemory: 512\nwings: 2\n"))
 	if err != nil {
 		t.Fatal(err)
@@ -24,7 +24,7 @@ func TestLossesSayWhatTheyMean(t *testing.T) {
 	}
 }
 
-func TestAVolumeIsFoundWhereverItsOptionStands(t *testing.T) {
+func TestVolumeIsFoundInAnyPosition(t *testing.T) {
 	const old, renamed = "local:100/vm-100-disk-0.raw", "local:100/vm-100-disk-7.raw"
 	for _, form := range []string{"%s", "%s,cache=none", "file=%s,cache=none", "cache=none,file=%s", "cache=none,volume=%s,size=1G", "cache=none,%s"} {
 		file := "virtio0: " + fmt.Sprintf(form, old) + "\n\n[one]\nscsi1: " + fmt.Sprintf(form, old) + "\n"
@@ -32,8 +32,8 @@ func TestAVolumeIsFoundWhereverItsOptionStands(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", form, err)
 		}
-		if !g.Names(old) || g.Names(renamed) {
-			t.Errorf("%s: Names %v, and of another volume %v", form, g.Names(old), g.Names(renamed))
+		if !g.References(old) || g.References(renamed) {
+			t.Errorf("%s: Names %v, and of another volume %v", form, g.References(old), g.References(renamed))
 		}
 		got := string(pveconf.RenameVolumes([]byte(file), map[string]string{old: renamed}))
 		if want := strings.ReplaceAll(file, old, renamed); got != want {

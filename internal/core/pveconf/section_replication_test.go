@@ -46,7 +46,7 @@ func TestReplicationJobsAreReadTypedAndPrintedUnchanged(t *testing.T) {
 	}
 }
 
-func TestAWrongReplicationJobIsNamedByLineAndSentence(t *testing.T) {
+func TestInvalidReplicationJobReportsLineAndReason(t *testing.T) {
 	for name, tt := range map[string]struct{ text, want string }{
 		"type":     {"remote: 100-0\n\ttarget n2\n", `line 1: type: invalid replication type "remote"; use local`},
 		"id":       {"local: 100\n\ttarget n2\n", `line 1: id: invalid replication job ID "100"; use the guest ID and a job number, such as 100-0`},
@@ -80,7 +80,7 @@ func TestAWrongReplicationJobIsNamedByLineAndSentence(t *testing.T) {
 	}
 }
 
-func TestWhatMayBeLostFollowsTheScheduleUnlessItIsSaid(t *testing.T) {
+func TestMaxLossDefaultsFromSchedule(t *testing.T) {
 	sync := time.Date(2026, 1, 1, 10, 7, 0, 0, time.UTC)
 	for keys, want := range map[string]time.Duration{
 		"":                             0,

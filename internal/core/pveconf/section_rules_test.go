@@ -61,7 +61,7 @@ func TestRulesAreReadTyped(t *testing.T) {
 	}
 }
 
-func TestAWrongRuleIsNamedByLineAndSentence(t *testing.T) {
+func TestInvalidRuleReportsLineAndReason(t *testing.T) {
 	ra := "resource-affinity: r1\n\tresources vm:100,vm:101\n"
 	na := "node-affinity: r1\n\tresources vm:100\n"
 	tests := map[string]struct{ text, want string }{
@@ -147,7 +147,7 @@ func TestGroupsBecomeRules(t *testing.T) {
 	}
 }
 
-func TestAWrongGroupIsNamedByLineAndSentence(t *testing.T) {
+func TestInvalidGroupReportsLineAndReason(t *testing.T) {
 	for text, want := range map[string]string{
 		"vm: 100\n":   `line 1: type: invalid type "vm"; use group`,
 		"group: g\n":  `line 1: group: invalid group name "g"; start with a letter, followed by one or more letters, digits, '-' or '_'`,
@@ -206,7 +206,7 @@ func TestAnEmptyDatacenterHasTheDefaults(t *testing.T) {
 	}
 }
 
-func TestAWrongSettingOfTheDatacenterIsNamedByLineAndSentence(t *testing.T) {
+func TestInvalidDatacenterSettingReportsLineAndReason(t *testing.T) {
 	for text, want := range map[string]string{
 		"a: b\nrubbish\n":                            `line 2: line: invalid setting "rubbish"; use the form "key: value"`,
 		"a: b\na: c\n":                               `line 2: a: already set in line 1; remove one of the two`,

@@ -99,7 +99,7 @@ func TestSectionFileOfRulesIsReadWithItsLines(t *testing.T) {
 	}
 }
 
-func TestSectionOptionsAreChangedWhereTheyStand(t *testing.T) {
+func TestSectionOptionsAreChangedInPlace(t *testing.T) {
 	s := pveconf.Section{Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "state", Value: "started"}, {Key: "comment", Value: "a"}}}
 	f := pveconf.SectionFile{Sections: []pveconf.Section{s.With("state", "stopped").With("group", "g1").Without("comment")}}
 	got, err := f.Print()
@@ -114,7 +114,7 @@ func TestSectionOptionsAreChangedWhereTheyStand(t *testing.T) {
 	}
 }
 
-func TestWrongLinesAreNamedByNumberAndSentence(t *testing.T) {
+func TestInvalidLinesReportNumberAndReason(t *testing.T) {
 	storages := func(s string) error { _, err := pveconf.ParseStorages([]byte(s)); return err }
 	resources := func(s string) error { _, err := pveconf.ParseHAResources([]byte(s)); return err }
 	tests := []struct {
@@ -161,7 +161,7 @@ func TestWrongLinesAreNamedByNumberAndSentence(t *testing.T) {
 	}
 }
 
-func TestWhatCouldNotBeReadBackIsNotPrinted(t *testing.T) {
+func TestPrintRejectsValuesThatDoNotRoundTrip(t *testing.T) {
 	tests := map[string]pveconf.Section{
 		"value of two lines": {Type: "vm", ID: "100", Options: []pveconf.Option{{Key: "comment", Value: "a\n\nvm: 101"}}},
 		"id with a blank":    {Type: "vm", ID: "1 0"},
@@ -259,7 +259,7 @@ func TestStoragesArePrintedWithUnknownKeysAndTypes(t *testing.T) {
 	}
 }
 
-func TestAStorageNamesWhereItComesFrom(t *testing.T) {
+func TestStorageSourceIsParsed(t *testing.T) {
 	for text, key := range map[string]string{
 		"nfs: nas\n\texport /srv\n":                       "server",
 		"nfs: nas\n\tserver nas\n\texport srv\n":          "export",
@@ -278,7 +278,7 @@ func TestAStorageNamesWhereItComesFrom(t *testing.T) {
 	}
 }
 
-func TestAStorageThatIsWrongIsNotPrinted(t *testing.T) {
+func TestInvalidStorageIsNotPrinted(t *testing.T) {
 	_, err := pveconf.PrintStorages([]pveconf.Storage{{ID: "nas", Type: "dir", Path: "relative"}})
 	if !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("got %v, want an invalid path", err)

@@ -9,7 +9,7 @@ import (
 
 // Normalize converts any spelling of a value that Proxmox VE accepts to the stored one, which clients expect to read
 // back. An invalid value stays invalid.
-func Spelt(key, value string) string {
+func Normalize(key, value string) string {
 	o, _ := keyOption(key)
 	switch o.kind {
 	case kindNumber:

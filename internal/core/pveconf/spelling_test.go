@@ -25,13 +25,13 @@ func TestSpellingsThatProxmoxVEAcceptsBecomeValid(t *testing.T) {
 		{"startup", "up=5,order=1", "up=5,order=1"},
 	} {
 		key, given, want := test[0], test[1], test[2]
-		got := pveconf.Spelt(key, given)
+		got := pveconf.Normalize(key, given)
 		if err := pveconf.Validate(key, got); err != nil || got != want {
 			t.Errorf("%s: %q became %q (%v), want %q", key, given, got, err, want)
 		}
 	}
 	for _, test := range [][2]string{{"cpulimit", "NaN"}, {"cpulimit", "0x1p1"}, {"boot", "order=;"}, {"affinity", ","}} {
-		if got := pveconf.Spelt(test[0], test[1]); pveconf.Validate(test[0], got) == nil {
+		if got := pveconf.Normalize(test[0], test[1]); pveconf.Validate(test[0], got) == nil {
 			t.Errorf("%s: the invalid %q became the valid %q", test[0], test[1], got)
 		}
 	}

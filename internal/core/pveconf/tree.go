@@ -73,7 +73,7 @@ func (g *Guest) AddSnapshot(name string, made time.Time, description string) err
 }
 
 // CommitSnapshot completes a prepared snapshot and makes it the parent of the current state.
-func (g *Guest) SettleSnapshot(name string) error {
+func (g *Guest) CommitSnapshot(name string) error {
 	if err := g.EditSnapshot(name, func(conf *Guest) error { conf.Delete("snapstate"); return nil }); err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func relink(conf *Guest, parent string) {
 // Rollback restores the configuration of a snapshot. It keeps the description and drops the pending changes. Current
 // and pending disks that the snapshot lacks become unused[n]. It returns model.ErrNotFound if there is no such
 // snapshot.
-func (g *Guest) GoBack(name string) error {
+func (g *Guest) Rollback(name string) error {
 	s, ok, err := g.Snapshot(name)
 	if err != nil {
 		return err
@@ -197,7 +197,7 @@ func (g *Guest) OwnDisks() []Prop {
 
 // ConfigForClone returns a copy of the configuration without its description, snapshots, unused volumes, template flag
 // and operation state.
-func (g *Guest) Likeness() *Guest {
+func (g *Guest) ConfigForClone() *Guest {
 	like := NewGuest(g.Kind())
 	like.copySettings(g)
 	like.Delete("parent")
@@ -299,7 +299,7 @@ func (g *Guest) space() {
 }
 
 // References reports whether the file references a volume anywhere: as a current, unused, pending or snapshot disk.
-func (g *Guest) Names(volume string) bool {
+func (g *Guest) References(volume string) bool {
 	for _, key := range g.Keys() {
 		if value, _ := g.Get(key); referencesVolume(value, volume) {
 			return true

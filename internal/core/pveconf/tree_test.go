@@ -57,11 +57,11 @@ snapstate: prepare
 snaptime: 1767323045
 virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 `)
-	do(t, g.SettleSnapshot("one"))
+	do(t, g.CommitSnapshot("one"))
 	g.Delete("lock")
 	g.Delete("unused0")
 	do(t, g.AddSnapshot("earlier", made, ""))
-	do(t, g.SettleSnapshot("earlier"))
+	do(t, g.CommitSnapshot("earlier"))
 	is(t, g, `#the shop
 memory: 512
 cores: 2
@@ -95,7 +95,7 @@ func TestASnapshotInTheMiddleLeavesItsParentToItsChildren(t *testing.T) {
 	is(t, g, "memory: 64\n\n[PENDING]\ncores: 2\n")
 }
 
-func TestGoingBackKeepsDisksThatCameLater(t *testing.T) {
+func TestRollbackKeepsLaterDisks(t *testing.T) {
 	g := parsed(t, `#now
 cores: 4
 lock: rollback
@@ -119,7 +119,7 @@ virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 virtio2: nas:100/vm-100-disk-3.raw,size=1G
 vmstate: nas:100/vm-100-state-one.raw
 `)
-	do(t, g.GoBack("one"))
+	do(t, g.Rollback("one"))
 	is(t, g, `#now
 memory: 64
 parent: one
@@ -150,12 +150,12 @@ func TestNamesOfSnapshotsThatAreRefused(t *testing.T) {
 	if err := g.AddSnapshot("One", made, ""); !errors.Is(err, model.ErrExists) {
 		t.Errorf("a name that only differs in its case: %v", err)
 	}
-	if err := g.GoBack("two"); !errors.Is(err, model.ErrNotFound) || err.Error() != "snapshot 'two' does not exist" {
+	if err := g.Rollback("two"); !errors.Is(err, model.ErrNotFound) || err.Error() != "snapshot 'two' does not exist" {
 		t.Error(err)
 	}
 }
 
-func TestAVolumeIsTheSameWithItsBaseBeforeIt(t *testing.T) {
+func TestSameVolumeIgnoresBasePrefix(t *testing.T) {
 	for _, c := range []struct {
 		a, b string
 		same bool
@@ -172,7 +172,7 @@ func TestAVolumeIsTheSameWithItsBaseBeforeIt(t *testing.T) {
 		}
 	}
 	g, err := ParseGuest([]byte("scsi0: tank:base-100-disk-0/vm-101-disk-0,size=4G\n"))
-	if err != nil || !g.Names("tank:vm-101-disk-0") {
+	if err != nil || !g.References("tank:vm-101-disk-0") {
 		t.Errorf("the guest does not name its clone: %v", err)
 	}
 }

@@ -72,7 +72,7 @@ func TestADiskHasAllOfItsOptions(t *testing.T) {
 	}
 }
 
-func TestACardHasAllOfItsOptions(t *testing.T) {
+func TestNICHasAllItsOptions(t *testing.T) {
 	g := parse(t, "net0: virtio=bc:24:11:00:00:01,bridge=vmbr0,tag=42,trunks=2;10-20,rate=12.5,queues=4,link_down=1,firewall=1,mtu=1\n")
 	same(t, "Nets", []pveconf.Net{{
 		Key: "net0", Model: "virtio", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Tag: 42, Trunks: []pveconf.Range{{First: 2, Last: 2}, {First: 10, Last: 20}},
@@ -80,7 +80,7 @@ func TestACardHasAllOfItsOptions(t *testing.T) {
 	}}, g.Nets())
 }
 
-func TestTheVLANsOfACardAreEachThereOnce(t *testing.T) {
+func TestNICTrunksAreDeduplicated(t *testing.T) {
 	for trunks, want := range map[string][]pveconf.Range{
 		"10-20;2;15-30;31;2":                   {{First: 2, Last: 2}, {First: 10, Last: 31}},
 		"5;1-9;3":                              {{First: 1, Last: 9}},
@@ -221,7 +221,7 @@ func TestPendingChangesAreRead(t *testing.T) {
 }
 
 // cdrom is Proxmox VE's other name of ide2.
-func TestTheOldNameOfTheCDDriveIsItsNew(t *testing.T) {
+func TestCDROMIsAliasOfIDE2(t *testing.T) {
 	g := guest(t, "old-style")
 	if v, ok := g.Get("ide2"); !ok || v != "none,media=cdrom" {
 		t.Errorf("ide2 is %q", v)

@@ -36,12 +36,12 @@ func Started(r Record) Record {
 func Syncing(r Record, replicas map[string]string) Record {
 	r.Error = ""
 	s := &r.Synchronous
-	for volume, id := range s.Copies {
+	for volume, id := range s.Replicas {
 		if now, kept := replicas[volume]; kept && now != id {
 			s.Since = 0 // it was recreated
 		}
 	}
-	s.Status, s.Partial, s.Copies, s.Former, s.Snapshots = model.SyncSyncing, true, maps.Clone(replicas), false, nil
+	s.Status, s.Partial, s.Replicas, s.Former, s.Snapshots = model.SyncSyncing, true, maps.Clone(replicas), false, nil
 	return r
 }
 
@@ -93,7 +93,7 @@ func Swap(r Record, now int64) Record {
 	if old := r.Synchronous; old.Status == model.SyncInSync {
 		next.Volumes, next.Keys = r.Volumes, r.Keys
 		s := &next.Synchronous
-		s.Since, s.Copies, s.Former, s.Paused = now, old.Copies, true, old.Paused
+		s.Since, s.Replicas, s.Former, s.Paused = now, old.Replicas, true, old.Paused
 		if old.Clean {
 			s.Status, s.Clean = model.SyncInSync, true
 		}

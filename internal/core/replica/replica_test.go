@@ -52,33 +52,33 @@ func TestRecordTransitions(t *testing.T) {
 		want    state
 	}{
 		{"new job", first, "a>b", "", state{Status: stale}},
-		{"in sync", synced, "a>b", "a", state{Status: inSync, Since: 20, Copies: copies}},
-		{"failure", behind, "a>b", "", state{Status: stale, Since: 30, Copies: copies}},
-		{"second failure", Stale(behind, "a", "b", 40), "a>b", "", state{Status: stale, Since: 30, Copies: copies}},
+		{"in sync", synced, "a>b", "a", state{Status: inSync, Since: 20, Replicas: copies}},
+		{"failure", behind, "a>b", "", state{Status: stale, Since: 30, Replicas: copies}},
+		{"second failure", Stale(behind, "a", "b", 40), "a>b", "", state{Status: stale, Since: 30, Replicas: copies}},
 		{"other target", Stale(synced, "a", "c", 30), "a>c", "", state{Status: stale}},
 		{
 			"resync", Syncing(behind, copies), "a>b", "",
-			state{Status: syncing, Since: 30, Partial: true, Copies: copies},
+			state{Status: syncing, Since: 30, Partial: true, Replicas: copies},
 		},
-		{"recreated", Syncing(behind, recreated), "a>b", "", state{Status: syncing, Partial: true, Copies: recreated}},
-		{"stop", Clean(synced), "a>b", "a", state{Status: inSync, Since: 20, Clean: true, Copies: copies}},
-		{"stop while stale", Clean(behind), "a>b", "", state{Status: stale, Since: 30, Copies: copies}},
-		{"start", Started(Clean(synced)), "a>b", "a", state{Status: inSync, Since: 20, Copies: copies}},
-		{"migration", Migrated(synced, 50), "b>a", "b", state{Status: inSync, Since: 50, Former: true, Copies: copies}},
+		{"recreated", Syncing(behind, recreated), "a>b", "", state{Status: syncing, Partial: true, Replicas: recreated}},
+		{"stop", Clean(synced), "a>b", "a", state{Status: inSync, Since: 20, Clean: true, Replicas: copies}},
+		{"stop while stale", Clean(behind), "a>b", "", state{Status: stale, Since: 30, Replicas: copies}},
+		{"start", Started(Clean(synced)), "a>b", "a", state{Status: inSync, Since: 20, Replicas: copies}},
+		{"migration", Migrated(synced, 50), "b>a", "b", state{Status: inSync, Since: 50, Former: true, Replicas: copies}},
 		{
 			"rejoin after a migration", InSync(Migrated(synced, 50), nil, nil, 60), "b>a", "b",
-			state{Status: inSync, Since: 60, Copies: copies},
+			state{Status: inSync, Since: 60, Replicas: copies},
 		},
-		{"rollback", Stale(Clean(synced), "a", "b", 30), "a>b", "", state{Status: stale, Since: 30, Copies: copies}},
-		{"failover", Swap(synced, 50), "b>a", "", state{Status: stale, Since: 50, Former: true, Copies: copies}},
+		{"rollback", Stale(Clean(synced), "a", "b", 30), "a>b", "", state{Status: stale, Since: 30, Replicas: copies}},
+		{"failover", Swap(synced, 50), "b>a", "", state{Status: stale, Since: 50, Former: true, Replicas: copies}},
 		{"failover with loss", Swap(behind, 50), "b>a", "", state{Status: stale}},
 		{
 			"failover after a stop", Swap(Clean(synced), 50), "b>a", "b",
-			state{Status: inSync, Since: 50, Clean: true, Former: true, Copies: copies},
+			state{Status: inSync, Since: 50, Clean: true, Former: true, Replicas: copies},
 		},
 		{
 			"resync of the old primary", Syncing(Swap(synced, 50), copies), "b>a", "",
-			state{Status: syncing, Since: 50, Partial: true, Copies: copies},
+			state{Status: syncing, Since: 50, Partial: true, Replicas: copies},
 		},
 	} {
 		if diff := cmp.Diff(c.want, c.got.Synchronous); diff != "" {

@@ -69,7 +69,7 @@ func drawSamples(t *rapid.T, from time.Time) (all []sample, end time.Time) {
 	return all, from
 }
 
-func TestEveryFrameShowsTheAverageAndTheGreatestOfEachStepAndGapsAsGaps(t *testing.T) {
+func TestFramesShowAveragesMaximaAndGaps(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all, now := drawSamples(t, noon.Add(time.Duration(rapid.IntRange(0, 1e6).Draw(t, "start"))*time.Second))
 		looks := rapid.IntRange(0, len(all)).Draw(t, "somebody looks after")
@@ -90,7 +90,7 @@ func TestEveryFrameShowsTheAverageAndTheGreatestOfEachStepAndGapsAsGaps(t *testi
 	})
 }
 
-func TestASeriesThatFollowsAnotherShowsBoth(t *testing.T) {
+func TestPrependKeepsBothSeries(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		early, between := drawSamples(t, noon)
 		late, now := drawSamples(t, between)
@@ -104,7 +104,7 @@ func TestASeriesThatFollowsAnotherShowsBoth(t *testing.T) {
 		for _, x := range late {
 			s.Add(x.at, map[string]float64{"v": x.v, "new": 1})
 		}
-		s.Follow(&before)
+		s.Prepend(&before)
 		for name, f := range Frames() {
 			want := plain(early, now, f, false)
 			if len(late) > 0 { // the later series wins the step in which it began
@@ -145,7 +145,7 @@ func TestLongStepsAverageShortOnes(t *testing.T) {
 	})
 }
 
-func TestWhateverTheClockDidSpaceIsBoundedAndWhatFollowsIsRight(t *testing.T) {
+func TestClockJumpsKeepSpaceBoundedAndLaterRowsCorrect(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var s Series
 		for range rapid.IntRange(0, 10).Draw(t, "jumps") {

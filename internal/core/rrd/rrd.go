@@ -162,7 +162,7 @@ func (a *archive) closeStep() {
 }
 
 // Prepend adds the rows of before that predate s to the front of s. before must not be used afterwards.
-func (s *Series) Follow(before *Series) {
+func (s *Series) Prepend(before *Series) {
 	s.ready()
 	before.ready()
 	for _, name := range before.names {

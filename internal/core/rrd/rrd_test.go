@@ -41,7 +41,7 @@ func same(t *testing.T, what string, got, want []Row) {
 	}
 }
 
-func TestAStepHasItsAverageAndItsGreatestValue(t *testing.T) {
+func TestStepHasAverageAndMaximum(t *testing.T) {
 	var s Series
 	measure(&s, noon, noon.Add(2*time.Minute), func(at time.Time) float64 { return float64(at.Second() / 10) })
 	for _, tc := range []struct {
@@ -52,7 +52,7 @@ func TestAStepHasItsAverageAndItsGreatestValue(t *testing.T) {
 	}
 }
 
-func TestNegativeValuesHaveAGreatestOne(t *testing.T) {
+func TestMaximumOfNegativeValues(t *testing.T) {
 	var s Series
 	measure(&s, noon, noon.Add(time.Minute), always(-3))
 	same(t, "the last hour", measured(s.Rows(noon.Add(time.Minute), Frames()["hour"], true)), []Row{row(noon, -3)})
@@ -108,7 +108,7 @@ func TestTheSpaceIsBoundedAndTheNewestStays(t *testing.T) {
 	})
 }
 
-func TestAStepThatComesAgainCountsAsItWasMeasuredLast(t *testing.T) {
+func TestRepeatedStepUsesLatestMeasurements(t *testing.T) {
 	var s Series
 	measure(&s, noon, noon.Add(10*time.Minute), always(9))
 	measure(&s, noon.Add(2*time.Minute), noon.Add(4*time.Minute), always(2))
@@ -129,7 +129,7 @@ func TestAClockThatWasYearsOffForAMinuteCostsNoHistory(t *testing.T) {
 	}
 }
 
-func TestAClockThatIsSetBackByASecondBeginsNoStepAnew(t *testing.T) {
+func TestSmallClockStepBackDoesNotRestartStep(t *testing.T) {
 	var s Series
 	measure(&s, noon, noon.Add(6*time.Hour), always(4))
 	s.Add(noon.Add(6*time.Hour), map[string]float64{"v": 1})
@@ -137,7 +137,7 @@ func TestAClockThatIsSetBackByASecondBeginsNoStepAnew(t *testing.T) {
 	same(t, "the last year", measured(s.Rows(noon.Add(12*time.Hour), Frames()["year"], false)), []Row{row(noon, 4), row(noon.Add(6*time.Hour), 1)})
 }
 
-func TestASeriesGoesOnAfterItWasReadBack(t *testing.T) {
+func TestSeriesContinuesAfterUnmarshal(t *testing.T) {
 	var s, back Series
 	measure(&s, noon, noon.Add(90*time.Second), always(1))
 	data, err := s.MarshalBinary()

@@ -222,7 +222,7 @@ func TestBundlesWhoseMembersAreApartAreApartAsAWhole(t *testing.T) {
 	}
 }
 
-func TestASetOfNoRulesAnswers(t *testing.T) {
+func TestEmptySetIsUsable(t *testing.T) {
 	var s *rules.Set
 	if s.Of("vm:1") != nil || s.Dropped() != nil {
 		t.Error("a nil set has rules")

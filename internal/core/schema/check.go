@@ -44,7 +44,7 @@ func bound(text string) (*limit, error) {
 func (p *Param) TextList() bool { return p.formatList }
 
 // IsBool reports whether the value is 0 or 1.
-func (p *Param) Switch() bool { return p.kind == "boolean" }
+func (p *Param) IsBool() bool { return p.kind == "boolean" }
 
 // WrongType returns the error message for an array given for a scalar parameter.
 func (p *Param) WrongType() string {

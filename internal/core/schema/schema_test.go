@@ -31,7 +31,7 @@ func TestEveryMethodIsKnownByNameAndByPath(t *testing.T) {
 	}
 }
 
-func TestAValueIsRefusedInTheKnownWords(t *testing.T) {
+func TestValidationErrorsUseProxmoxVEMessages(t *testing.T) {
 	api := Load()
 	for _, c := range []struct{ method, param, value, want string }{
 		{"POST /nodes/{node}/qemu", "vmid", "100", ""},
@@ -60,7 +60,7 @@ func TestAValueIsRefusedInTheKnownWords(t *testing.T) {
 }
 
 // Proxmox VE writes some of them as yes or false, and clients send 1 or 0.
-func TestTheDefaultOfAFlagIsSomethingToSend(t *testing.T) {
+func TestBooleanDefaultsAreValidValues(t *testing.T) {
 	m := Load().Method("POST /storage")
 	for param, want := range map[string]string{"create-subdirs": "1", "skip-cert-verification": "0", "krbd": "0", "preallocation": "metadata"} {
 		if got := m.Param(param); !got.HasDefault || got.Default != want {
@@ -104,7 +104,7 @@ func TestFormats(t *testing.T) {
 	}
 }
 
-func TestADeviceWithANumberIsDescribedByItsFamily(t *testing.T) {
+func TestNumberedParameterUsesFamilyDefinition(t *testing.T) {
 	m := Load().Method("PUT /nodes/{node}/qemu/{vmid}/config")
 	for name, want := range map[string]string{"net0": "net[n]", "net12": "net[n]", "net01": "", "net": "", "efidisk0": "efidisk0", "x1": ""} {
 		got := ""

@@ -27,7 +27,7 @@ type Node struct {
 	// returns.
 	Lost bool
 	// Ineligible means that the node is joining or leaving, and takes no vote.
-	Unwilling bool
+	Ineligible bool
 }
 
 // Decision tells a node to take a vote.
@@ -45,7 +45,7 @@ func Decide(self string, nodes []Node) (d Decision, ok bool) {
 	var kept, spare []Node
 	for _, n := range nodes {
 		switch {
-		case !n.Member && n.Online && !n.Unwilling:
+		case !n.Member && n.Online && !n.Ineligible:
 			spare = append(spare, n)
 		case !n.Member:
 		case n.Lost:

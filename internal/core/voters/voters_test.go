@@ -17,7 +17,7 @@ func cluster(words string) (nodes []Node) {
 		has := func(letters string) bool { return strings.ContainsAny(w, letters) }
 		nodes = append(nodes, Node{
 			Name: fmt.Sprint("n", i+1), ID: i + 1, Rack: strings.Trim(w, "vlLoxwu-"), Witness: has("w"), Member: has("vlL"),
-			Learner: has("l"), Leader: has("L"), Online: !has("ox"), Lost: has("x"), Unwilling: has("u"),
+			Learner: has("l"), Leader: has("L"), Online: !has("ox"), Lost: has("x"), Ineligible: has("u"),
 		})
 	}
 	return nodes

@@ -130,7 +130,7 @@ func isHint(line string) bool {
 
 // current returns a guest's settings without snapshots and without the state of operations in progress.
 func current(conf *pveconf.Guest) *pveconf.Guest {
-	out := conf.Likeness()
+	out := conf.ConfigForClone()
 	for _, key := range []string{"description", "template"} {
 		if value, ok := conf.Get(key); ok {
 			_ = out.Set(key, value) // only a description over the limit is refused, and left out

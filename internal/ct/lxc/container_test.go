@@ -387,7 +387,7 @@ func TestTheOutputOfAnApplicationOutlastsItAndIsBounded(t *testing.T) {
 	}
 }
 
-func TestAFailedStartSaysWhyAndLeavesNothing(t *testing.T) {
+func TestFailedStartReportsWhyAndLeavesNothing(t *testing.T) {
 	base := newSpec(t)
 	outside := t.TempDir()
 	testutil.Must(t, WithVolume(t.Context(), t.TempDir(), base.Mounts[0].Image, VolumeOptions{}, func(root *os.File) error {

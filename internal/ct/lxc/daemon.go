@@ -206,7 +206,7 @@ var openFailed = regexp.MustCompile(`Could not open '([^']+)': (.+)`)
 // explain says why the daemon did not start.
 func (d *daemon) explain(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
-		return storage.Away("timed out opening the container's volumes: the storage is not responding (%v)", ctx.Err())
+		return storage.Unreachablef("timed out opening the container's volumes: the storage is not responding (%v)", ctx.Err())
 	}
 	text, what := readOutput(d.output), "a volume"
 	for _, e := range d.exports {
@@ -219,8 +219,8 @@ func (d *daemon) explain(ctx context.Context, cause error) error {
 	}
 	if m := openFailed.FindStringSubmatch(text); m != nil {
 		kind := model.ErrUnavailable
-		if storage.SaysAway(m[2]) {
-			return storage.Away("cannot open %s: %s", m[1], m[2])
+		if storage.IsUnreachableText(m[2]) {
+			return storage.Unreachablef("cannot open %s: %s", m[1], m[2])
 		} else if m[2] == "No such file or directory" {
 			kind = model.ErrNotFound
 		}

@@ -108,7 +108,7 @@ func (p *Process) Exec(ctx context.Context, c Command, stdin io.Reader, stdout, 
 		copies.Go(func() { copyOutput(cmp.Or(to, io.Discard), r) })
 	}
 	cmd.Stdout, cmd.Stderr = theirs[0], theirs[1]
-	if err := sys.StartPunctual(cmd); err != nil {
+	if err := sys.StartWithDefaultSlack(cmd); err != nil {
 		return 0, fmt.Errorf("run lxc-attach: %w", err)
 	}
 	go func() {

@@ -274,7 +274,7 @@ func (p *Process) WithRoot(f func(root *os.File) error) error {
 	ctx, cancel := context.WithTimeout(p.ctx, openTimeout)
 	defer cancel()
 	if poll(ctx, func() bool { err = p.checkStorage(); return err != nil || len(result) > 0 }) != nil {
-		return storage.Away("the storage of container %s is not responding", p.Spec().VMID)
+		return storage.Unreachablef("the storage of container %s is not responding", p.Spec().VMID)
 	}
 	if err != nil {
 		return err

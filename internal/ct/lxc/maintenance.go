@@ -183,7 +183,7 @@ var errDaemonExited = errors.New("the storage daemon was killed, as happens when
 
 // explainLoss attributes the errors that follow a daemon's exit to that exit, not to the storage.
 func explainLoss(err, cause error) error {
-	if errors.Is(cause, errDaemonExited) && !errors.Is(err, storage.ErrAway) {
+	if errors.Is(cause, errDaemonExited) && !errors.Is(err, storage.ErrUnreachable) {
 		return cause
 	}
 	return err

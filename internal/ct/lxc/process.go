@@ -84,7 +84,7 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 	})
 	p.wg.Go(func() {
 		if server.Wait() == nil && !daemon.Ended() {
-			_ = daemon.ForgetConnections(st.Daemon.PID) // as for a power cut
+			_ = daemon.DiscardUnsentOnExit(st.Daemon.PID) // as for a power cut
 			_ = st.Cgroup.Kill()
 		}
 	})
@@ -121,7 +121,7 @@ func (p *Process) finish(serving context.Context) {
 	if p.ctx.Err() != nil {
 		return
 	}
-	_ = p.daemon.ForgetConnections(p.state.Daemon.PID) // it has usually exited
+	_ = p.daemon.DiscardUnsentOnExit(p.state.Daemon.PID) // it has usually exited
 	for killCgroup(p.ctx, p.state.Cgroup) != nil {
 		select {
 		case <-p.ctx.Done():
@@ -336,7 +336,7 @@ func (p *Process) Stop(ctx context.Context, grace time.Duration) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	kept := p.daemon.ForgetConnections(p.state.Daemon.PID) // or the kernel would keep sending its writes
+	kept := p.daemon.DiscardUnsentOnExit(p.state.Daemon.PID) // or the kernel would keep sending its writes
 	if !p.Running() {
 		kept = nil
 	}

@@ -70,7 +70,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 	stop := context.AfterFunc(ctx, func() { _ = group.Kill() })
 	p, err := l.run(ctx)
 	if !stop() {
-		err = storage.Away("timed out starting container %s: its storage is not responding, or its cgroup was frozen (%v)",
+		err = storage.Unreachablef("timed out starting container %s: its storage is not responding, or its cgroup was frozen (%v)",
 			s.VMID, context.Cause(ctx))
 	}
 	if err != nil {

@@ -168,7 +168,7 @@ func (st state) finish(ctx context.Context) {
 			_ = conn.Close()
 		}
 	}
-	_ = daemon.ForgetConnections(st.Daemon.PID) // the caller kills it if it still runs
+	_ = daemon.DiscardUnsentOnExit(st.Daemon.PID) // the caller kills it if it still runs
 }
 
 // unmount kills everything but the daemon, and waits until the volumes are unmounted.

@@ -182,7 +182,7 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 		select {
 		case <-exited:
 		case <-time.After(releaseTimeout):
-			err = errors.Join(err, storage.Away("%s does not exit: the storage of %s is not responding", DaemonBinary,
+			err = errors.Join(err, storage.Unreachablef("%s does not exit: the storage of %s is not responding", DaemonBinary,
 				img.Path))
 		}
 	}()

@@ -34,7 +34,7 @@ type Env struct {
 	// Secret reads a configuration file such as "priv/fence/n2".
 	Secret func(path string) (string, error)
 	// LastTest returns the latest fence test of the named method, or the zero value.
-	Rehearsal func(method string) fence.Rehearsal
+	LastTest func(method string) fence.TestResult
 	// Members returns the current IP addresses of all nodes. It may be nil.
 	Members func() []string
 	// Run runs a program, like sys.Output.
@@ -71,7 +71,7 @@ func Build(cfg []pveconf.FenceMethod, n Node, env Env) *Set {
 func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	m := Method{
 		Method: fence.Method{Name: c.Name(), Node: n.Name, Kind: fence.Power, UUID: n.UUID, Gap: c.VerifyGap},
-		Order:  c.Order, Delay: c.Delay, AskTimeout: c.AskTimeout, Timeout: c.Timeout,
+		Order:  c.Order, Delay: c.Delay, QueryTimeout: c.AskTimeout, Timeout: c.Timeout,
 	}
 	switch c.UUID {
 	case "":
@@ -80,8 +80,8 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	default:
 		m.UUID = c.UUID
 	}
-	if env.Rehearsal != nil {
-		m.Rehearsal = env.Rehearsal(m.Name)
+	if env.LastTest != nil {
+		m.LastTest = env.LastTest(m.Name)
 	}
 	text, err := c.Text()
 	if err != nil {
@@ -141,6 +141,6 @@ func NoRBD(storages []string) string {
 // broken is a Fencer that could not be created. Every call returns err.
 type broken struct{ err error }
 
-func (b broken) Ask(context.Context) (fence.Evidence, error)   { return fence.Evidence{}, b.err }
-func (b broken) Shoot(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
-func (b broken) Rehearse(context.Context) error                { return b.err }
+func (b broken) Query(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
+func (b broken) Fence(context.Context) (fence.Evidence, error) { return fence.Evidence{}, b.err }
+func (b broken) Test(context.Context) error                    { return b.err }

@@ -43,8 +43,8 @@ func tested(cfg []pveconf.FenceMethod, n fence.Node) fence.Env {
 	set := fence.Build(cfg, n, e)
 	defer set.Close()
 	digests := set.Digests()
-	e.Rehearsal = func(method string) core.Rehearsal {
-		return core.Rehearsal{Method: method, Digest: digests[method], At: 1}
+	e.LastTest = func(method string) core.TestResult {
+		return core.TestResult{Method: method, Digest: digests[method], At: 1}
 	}
 	return e
 }
@@ -82,7 +82,7 @@ var n2 = fence.Node{Name: "n2", UUID: uuid}
 
 const guid = "4c4c4544004a38108051b4c04f433232"
 
-func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
+func TestIPMIFencingAndFaults(t *testing.T) {
 	for _, c := range []struct {
 		name       string
 		fault      func(*fencetest.IPMISim)
@@ -96,10 +96,10 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 		{name: "an order that takes a second", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("late", "1") }, ask: core.ErrNotOff},
 		{name: "an order that is taken and forgotten", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("deaf", "") }, ask: core.ErrNotOff, shoot: fence.ErrTimeout},
 		{name: "answers late", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("slow", "4") }, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
-		{name: "another machine's", node: fence.Node{Name: "n2", UUID: other}, ask: core.ErrStranger, shoot: core.ErrStranger, harmless: true},
+		{name: "another machine's", node: fence.Node{Name: "n2", UUID: other}, ask: core.ErrWrongMachine, shoot: core.ErrWrongMachine, harmless: true},
 		{name: "a node without UUID", node: fence.Node{Name: "n2"}, ask: core.ErrUnidentified, shoot: core.ErrUnidentified, harmless: true},
 		{name: "the UUID in the configuration", node: fence.Node{Name: "n2"}, section: "\tuuid " + uuid + "\n", ask: core.ErrNotOff},
-		{name: "any, not tested", node: fence.Node{Name: "n2"}, section: "\tuuid any\n", ask: core.ErrRehearsalFailed, shoot: core.ErrRehearsalFailed, harmless: true},
+		{name: "any, not tested", node: fence.Node{Name: "n2"}, section: "\tuuid any\n", ask: core.ErrTestFailed, shoot: core.ErrTestFailed, harmless: true},
 		{name: "another user", node: n2, section: "\tcipher 3\n\tuser nobody\n", ask: ipmi.ErrAuth, shoot: ipmi.ErrAuth, harmless: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -115,10 +115,10 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 			cfg := parse(t, text)
 			set := fence.Build(cfg, c.node, tested(cfg, c.node))
 			t.Cleanup(set.Close)
-			judge(t, "query", set.Ask(t.Context(), noSigns), c.ask)
-			judge(t, "fence", set.Shoot(t.Context(), time.Hour, noSigns, nil), c.shoot)
-			if c.harmless && sim.Orders() != "" {
-				t.Errorf("orders: %s", sim.Orders())
+			judge(t, "query", set.Query(t.Context(), noSigns), c.ask)
+			judge(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.shoot)
+			if c.harmless && sim.Commands() != "" {
+				t.Errorf("orders: %s", sim.Commands())
 			}
 			if c.shoot == nil && sim.Power() {
 				t.Error("proved, and it has power")
@@ -130,12 +130,12 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 // judge checks that the outcome is a proof, or the wanted error.
 func judge(t *testing.T, what string, got fence.Outcome, want error) {
 	t.Helper()
-	if want == nil && got.Proof == nil || want != nil && (got.Proof != nil || !errors.Is(got.Said[0].Err, want)) {
+	if want == nil && got.Proof == nil || want != nil && (got.Proof != nil || !errors.Is(got.Results[0].Err, want)) {
 		t.Errorf("%s: %+v, want %v", what, got, want)
 	}
 }
 
-func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
+func TestRedfishFencingAndFaults(t *testing.T) {
 	for _, c := range []struct {
 		fault      bmc.Fault
 		off        bool
@@ -148,12 +148,12 @@ func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 		{fault: bmc.Dead, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
 		{fault: bmc.Late, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
 		{fault: bmc.Tied, off: true, ask: fence.ErrTimeout, shoot: fence.ErrTimeout},
-		{fault: bmc.Wrong, ask: core.ErrStranger, shoot: core.ErrStranger},
-		{fault: bmc.Wrong, off: true, ask: core.ErrStranger, shoot: core.ErrStranger},
+		{fault: bmc.Wrong, ask: core.ErrWrongMachine, shoot: core.ErrWrongMachine},
+		{fault: bmc.Wrong, off: true, ask: core.ErrWrongMachine, shoot: core.ErrWrongMachine},
 	} {
 		t.Run(fmt.Sprintf("%s, off %v", c.fault, c.off), func(t *testing.T) {
 			t.Parallel()
-			machine, next := &fencetest.Box{ID: uuid}, &fencetest.Box{ID: other}
+			machine, next := &fencetest.FakeMachine{ID: uuid}, &fencetest.FakeMachine{ID: other}
 			b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: machine, Other: next}}
 			b.SetFault(c.fault)
 			if c.off {
@@ -163,9 +163,9 @@ func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 			cfg := parse(t, expiring(redfishSection(address, pin, ""), c.ask, c.shoot))
 			set := fence.Build(cfg, n2, tested(cfg, n2))
 			t.Cleanup(set.Close)
-			judge(t, "query", set.Ask(t.Context(), noSigns), c.ask)
-			judge(t, "fence", set.Shoot(t.Context(), time.Hour, noSigns, nil), c.shoot)
-			if next.Orders() != 0 {
+			judge(t, "query", set.Query(t.Context(), noSigns), c.ask)
+			judge(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.shoot)
+			if next.Commands() != 0 {
 				t.Error("the neighbour was switched")
 			}
 			if c.shoot == nil && machine.On() {
@@ -176,56 +176,56 @@ func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 }
 
 // A BMC that always reports off is exposed by a fence test, and by any sign of life from the node.
-func TestALiarIsFoundByItsRehearsalAndByWhatIsHeardOfTheNode(t *testing.T) {
-	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: &fencetest.Box{ID: uuid}}}
+func TestLyingBMCIsExposedByFenceTestAndSignsOfLife(t *testing.T) {
+	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: &fencetest.FakeMachine{ID: uuid}}}
 	b.SetFault(bmc.Lie)
 	address, pin := fencetest.StartRedfish(t, b)
 	cfg := parse(t, redfishSection(address, pin, ""))
 	e := tested(cfg, n2)
 	set := fence.Build(cfg, n2, e)
 	defer set.Close()
-	alive := func() []core.Sign { return []core.Sign{{Kind: core.Beacon, At: e.Now()}} }
-	judge(t, "query", set.Ask(t.Context(), alive), core.ErrAlive)
-	last := set.Rehearse(t.Context(), fence.Rehearsing{At: time.Now().Unix(), Signs: alive})[0]
+	alive := func() []core.Sign { return []core.Sign{{Kind: core.Heartbeat, At: e.Now()}} }
+	judge(t, "query", set.Query(t.Context(), alive), core.ErrAlive)
+	last := set.Test(t.Context(), fence.TestOptions{At: time.Now().Unix(), Signs: alive})[0]
 	if !strings.Contains(last.Failed, "is unreliable") {
 		t.Errorf("%+v", last)
 	}
-	e.Rehearsal = func(string) core.Rehearsal { return last }
+	e.LastTest = func(string) core.TestResult { return last }
 	after := fence.Build(cfg, n2, e)
 	defer after.Close()
-	judge(t, "query", after.Ask(t.Context(), noSigns), core.ErrRehearsalFailed)
-	judge(t, "fence", after.Shoot(t.Context(), time.Hour, noSigns, nil), core.ErrRehearsalFailed)
+	judge(t, "query", after.Query(t.Context(), noSigns), core.ErrTestFailed)
+	judge(t, "fence", after.Fence(t.Context(), time.Hour, noSigns, nil), core.ErrTestFailed)
 }
 
-func TestARehearsalOfANodeWithoutAUUIDNamesTheOneToWrite(t *testing.T) {
-	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: &fencetest.Box{ID: uuid}}}
+func TestFenceTestSuggestsMissingUUID(t *testing.T) {
+	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: &fencetest.FakeMachine{ID: uuid}}}
 	address, pin := fencetest.StartRedfish(t, b)
 	set := fence.Build(parse(t, redfishSection(address, pin, "")), fence.Node{Name: "n2"}, env(nil))
 	defer set.Close()
-	last := set.Rehearse(t.Context(), fence.Rehearsing{At: time.Now().Unix(), Signs: noSigns})[0]
+	last := set.Test(t.Context(), fence.TestOptions{At: time.Now().Unix(), Signs: noSigns})[0]
 	if !strings.Contains(strings.ToLower(last.Failed), "set uuid="+uuid) {
 		t.Errorf("%+v", last)
 	}
 }
 
-func TestARehearsalBySwitchingMakesAnUnidentifiedBMCCount(t *testing.T) {
+func TestPowerOffTestMakesUnidentifiedBMCUsable(t *testing.T) {
 	t.Parallel() // mostly waits for late signs of life
-	box := &fencetest.Box{}
+	box := &fencetest.FakeMachine{}
 	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: box}}
 	address, pin := fencetest.StartRedfish(t, b)
 	cfg, e := parse(t, redfishSection(address, pin, "\tuuid any\n")), env(nil)
 	set := fence.Build(cfg, n2, e)
 	defer set.Close()
-	last := set.Rehearse(t.Context(), fence.Rehearsing{
+	last := set.Test(t.Context(), fence.TestOptions{
 		At: time.Now().Unix(), Signs: noSigns, Switch: func(context.Context) error { return nil },
 	})[0]
 	if last.Failed != "" || !last.Switched || box.On() {
 		t.Fatalf("%+v", last)
 	}
-	e.Rehearsal = func(string) core.Rehearsal { return last }
+	e.LastTest = func(string) core.TestResult { return last }
 	after := fence.Build(cfg, n2, e)
 	defer after.Close()
-	got := after.Ask(t.Context(), noSigns)
+	got := after.Query(t.Context(), noSigns)
 	if got.Proof == nil || got.Proof.Grade != core.Unidentified {
 		t.Errorf("%+v", got)
 	}
@@ -233,7 +233,7 @@ func TestARehearsalBySwitchingMakesAnUnidentifiedBMCCount(t *testing.T) {
 
 func allow(context.Context) error { return nil }
 
-func TestAllMethodsOfANodeRaceAndTheBlocklistIsReleased(t *testing.T) {
+func TestAllMethodsRaceAndBlocklistIsReleased(t *testing.T) {
 	c := fencetest.NewCeph(t)
 	c.Image("rbd/vm-100", "10.77.0.12:0/1000")
 	hole := fencetest.StartRelay(t, "")
@@ -244,11 +244,11 @@ func TestAllMethodsOfANodeRaceAndTheBlocklistIsReleased(t *testing.T) {
 	node.Guests = []core.Guest{{VMID: 100, Disks: []core.Disk{{Storage: "fast", Writable: true, Image: "rbd/vm-100"}}}}
 	set := fence.Build(parse(t, text), node, env(c))
 	defer set.Close()
-	got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
-	if got.Proof == nil || got.Proof.Method != "ceph: rbd" || !got.Proof.Covers(100) || len(got.Said) != 2 {
+	got := set.Fence(t.Context(), time.Hour, noSigns, nil)
+	if got.Proof == nil || got.Proof.Method != "ceph: rbd" || !got.Proof.Covers(100) || len(got.Results) != 2 {
 		t.Errorf("%+v", got)
 	}
-	for _, said := range got.Said {
+	for _, said := range got.Results {
 		if errors.Is(said.Err, fence.ErrTimeout) {
 			t.Errorf("the proof waited for the BMC that does not answer: %+v", said)
 		}
@@ -261,31 +261,31 @@ func TestAllMethodsOfANodeRaceAndTheBlocklistIsReleased(t *testing.T) {
 	}
 }
 
-func TestABlocklistWithoutAnRBDStorageIsWorthlessHoweverItsRehearsalWent(t *testing.T) {
+func TestBlocklistWithoutRBDStorageIsUnusable(t *testing.T) {
 	c := fencetest.NewCeph(t)
 	node := n2
 	node.Addresses, node.RBD = []string{"10.77.0.12"}, []string{"another"}
 	text, e := "ceph: rbd\n\tstorages fast\n", env(c)
 	set := fence.Build(parse(t, text), node, e)
 	defer set.Close()
-	last := set.Rehearse(t.Context(), fence.Rehearsing{At: 1, Signs: noSigns})[0]
-	e.Rehearsal = func(string) core.Rehearsal { return last }
+	last := set.Test(t.Context(), fence.TestOptions{At: 1, Signs: noSigns})[0]
+	e.LastTest = func(string) core.TestResult { return last }
 	after := fence.Build(parse(t, text), node, e)
 	defer after.Close()
-	if got := after.Methods()[0]; got.Grade != core.Worthless || !strings.Contains(got.Reason, "it has no effect") {
+	if got := after.Methods()[0]; got.Grade != core.Unusable || !strings.Contains(got.Reason, "it has no effect") {
 		t.Errorf("%+v", got)
 	}
-	judge(t, "fence", after.Shoot(t.Context(), time.Hour, noSigns, nil), core.ErrNotCovered)
+	judge(t, "fence", after.Fence(t.Context(), time.Hour, noSigns, nil), core.ErrNotCovered)
 	if blocked := c.Blocked(); len(blocked) != 0 {
 		t.Errorf("blocked %v", blocked)
 	}
 }
 
-func TestAMethodThatCannotBeMadeSaysWhy(t *testing.T) {
+func TestBrokenMethodReportsItsError(t *testing.T) {
 	set := fence.Build(parse(t, strings.Replace(ipmiSection("h", ""), "priv/fence/n2", "priv/gone", 1)), n2, env(nil))
 	defer set.Close()
-	judge(t, "query", set.Ask(t.Context(), noSigns), os.ErrNotExist)
-	if r := set.Rehearse(t.Context(), fence.Rehearsing{At: 1, Signs: noSigns})[0]; r.Failed == "" {
+	judge(t, "query", set.Query(t.Context(), noSigns), os.ErrNotExist)
+	if r := set.Test(t.Context(), fence.TestOptions{At: 1, Signs: noSigns})[0]; r.Failed == "" {
 		t.Error("its fence test passed")
 	}
 }

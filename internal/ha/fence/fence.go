@@ -21,12 +21,12 @@ import (
 // called concurrently. They return evidence, which core/fence must still accept as a proof.
 type Fencer interface {
 	// Query reads the current state without changing it.
-	Ask(ctx context.Context) (fence.Evidence, error)
+	Query(ctx context.Context) (fence.Evidence, error)
 	// Fence powers the node off or blocklists it, and returns once that is verified. It is idempotent. It returns
-	// fence.ErrStranger or fence.ErrUnidentified if the BMC cannot be matched to the node.
-	Shoot(ctx context.Context) (fence.Evidence, error)
+	// fence.ErrWrongMachine or fence.ErrUnidentified if the BMC cannot be matched to the node.
+	Fence(ctx context.Context) (fence.Evidence, error)
 	// Test checks as much as possible without harming the running node.
-	Rehearse(ctx context.Context) error
+	Test(ctx context.Context) error
 }
 
 // BMC controls a machine's power through its baseboard management controller. ipmi.Client and redfish.Client implement
@@ -57,7 +57,7 @@ type power struct {
 func Power(bmc BMC, m fence.Method) Fencer { return power{bmc, m} }
 
 // Query reads the power state once. If it is off, Query keeps reading until that is verified.
-func (p power) Ask(ctx context.Context) (fence.Evidence, error) {
+func (p power) Query(ctx context.Context) (fence.Evidence, error) {
 	var ev fence.Evidence
 	for {
 		r, err := p.bmc.Status(ctx)
@@ -82,7 +82,7 @@ func (p power) conclusive(ev fence.Evidence) bool {
 
 // Fence sends the power-off command and polls until the off state is verified or ctx is done. Failed readings are
 // retried, because BMCs often fail while they switch the power.
-func (p power) Shoot(ctx context.Context) (fence.Evidence, error) {
+func (p power) Fence(ctx context.Context) (fence.Evidence, error) {
 	var ev fence.Evidence
 	for {
 		if err := p.bmc.PowerOff(ctx, p.method.Identify); err != nil {
@@ -120,7 +120,7 @@ func (p power) poll(ctx context.Context, ev *fence.Evidence) (conclusive bool, e
 }
 
 // Test reads the power state once, and checks that the BMC belongs to the node and reports it as on.
-func (p power) Rehearse(ctx context.Context) error {
+func (p power) Test(ctx context.Context) error {
 	r, err := p.bmc.Status(ctx)
 	if err != nil {
 		return err

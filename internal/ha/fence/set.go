@@ -22,7 +22,7 @@ type Method struct {
 	// Delay is the time to wait before fencing.
 	Delay time.Duration
 	// QueryTimeout bounds a query. Timeout bounds fencing, excluding Delay.
-	AskTimeout, Timeout time.Duration
+	QueryTimeout, Timeout time.Duration
 	// Release undoes the lasting effects of Fence. It is nil if there are none.
 	Release func(ctx context.Context, dead fence.Dead, precheck func(context.Context) error) error
 }
@@ -44,7 +44,7 @@ type entry struct {
 }
 
 // Result is the result of one method.
-type Said struct {
+type Result struct {
 	Method string `json:"method"`
 	Grade  Grade  `json:"grade"`
 	// Proof is set if the method succeeded. Otherwise Reason says why it did not.
@@ -67,7 +67,7 @@ type Outcome struct {
 	// Partial are proofs that cover some of the guests.
 	Partial []fence.Proof `json:"partial,omitempty"`
 	// Results has one entry per method, in the order of ha/fence.cfg.
-	Said []Said `json:"said"`
+	Results []Result `json:"said"`
 }
 
 // Signs returns the node's latest sign of life of each kind. It is called whenever evidence is judged.
@@ -75,12 +75,12 @@ type Signs func() []fence.Sign
 
 // Reasons why a method produced no proof, in addition to the sentinels of core/fence.
 var (
-	ErrBusy   = errors.New("the previous request to this fence method has not finished")
-	ErrBeaten = errors.New("another fence method succeeded first")
+	ErrBusy       = errors.New("the previous request to this fence method has not finished")
+	ErrSuperseded = errors.New("another fence method succeeded first")
 	// ErrNodeResponding means that the node has shown a sign of life, or was fenced by another proof, since the
 	// decision to fence it.
-	ErrHeardOf = errors.New("the node is responding again or is already fenced")
-	ErrTimeout = errors.New("the fence method timed out")
+	ErrNodeResponding = errors.New("the node is responding again or is already fenced")
+	ErrTimeout        = errors.New("the fence method timed out")
 )
 
 // NewSet returns a Set that reads the time from now, the local agent's clock. If guests is empty, only a proof about
@@ -100,19 +100,19 @@ func (s *Set) Close() { s.wg.Wait() }
 
 // Query asks all methods concurrently whether the node is already off or blocklisted, and changes nothing. It returns
 // at the first proof that covers all guests, or when every method has responded or timed out.
-func (s *Set) Ask(ctx context.Context, signs Signs) Outcome {
+func (s *Set) Query(ctx context.Context, signs Signs) Outcome {
 	return s.race(ctx, signs, s.methods, func(ctx context.Context, e *entry) (fence.Evidence, error) {
-		ctx, cancel := context.WithTimeoutCause(ctx, e.AskTimeout, ErrTimeout)
+		ctx, cancel := context.WithTimeoutCause(ctx, e.QueryTimeout, ErrTimeout)
 		defer cancel()
-		return e.Fencer.Ask(ctx)
-	}, func(e *entry) time.Duration { return e.AskTimeout })
+		return e.Fencer.Query(ctx)
+	}, func(e *entry) time.Duration { return e.QueryTimeout })
 }
 
 // Fence runs the methods in their configured order and returns at the first proof that covers all guests. After its
 // delay, a method is skipped if precheck (which may be nil) returns an error, or if the node has shown a sign of life
 // since begun. A sign of life during the attempt aborts it with ErrNodeResponding; the command may or may not have
 // reached the device.
-func (s *Set) Shoot(ctx context.Context, begun time.Duration, signs Signs, precheck func(context.Context) error) Outcome {
+func (s *Set) Fence(ctx context.Context, begun time.Duration, signs Signs, precheck func(context.Context) error) Outcome {
 	fire := func(ctx context.Context, e *entry) (fence.Evidence, error) {
 		if err := sleep(ctx, e.Delay); err != nil {
 			return fence.Evidence{}, err
@@ -133,7 +133,7 @@ func (s *Set) Shoot(ctx context.Context, begun time.Duration, signs Signs, prech
 	out := Outcome{Node: s.node}
 	for _, group := range s.groupByOrder() {
 		o := s.race(ctx, signs, group, fire, limit)
-		out.Said, out.Partial = append(out.Said, o.Said...), append(out.Partial, o.Partial...)
+		out.Results, out.Partial = append(out.Results, o.Results...), append(out.Partial, o.Partial...)
 		if out.Proof = o.Proof; out.Proof != nil || ctx.Err() != nil {
 			break
 		}
@@ -164,8 +164,8 @@ func (s *Set) fenceUnlessResponding(ctx context.Context, e *entry, begun time.Du
 			}
 		}
 	})
-	evidence, err := e.Fencer.Shoot(ctx)
-	if why := context.Cause(ctx); err != nil && errors.Is(why, ErrHeardOf) {
+	evidence, err := e.Fencer.Fence(ctx)
+	if why := context.Cause(ctx); err != nil && errors.Is(why, ErrNodeResponding) {
 		err = why
 	}
 	stop(nil)
@@ -177,7 +177,7 @@ func (s *Set) fenceUnlessResponding(ctx context.Context, e *entry, begun time.Du
 func checkNoSignSince(begun time.Duration, signs Signs) error {
 	for _, sign := range signs() {
 		if sign.At >= begun {
-			return fmt.Errorf("%w: activity detected (%s)", ErrHeardOf, sign.Kind)
+			return fmt.Errorf("%w: activity detected (%s)", ErrNodeResponding, sign.Kind)
 		}
 	}
 	return nil
@@ -209,22 +209,22 @@ type operation func(context.Context, *entry) (fence.Evidence, error)
 // race runs op on all methods concurrently. It returns at most grace after the longest limit, even if a method hangs.
 func (s *Set) race(ctx context.Context, signs Signs, methods []*entry, op operation, limit func(*entry) time.Duration) Outcome {
 	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(ErrBeaten)
-	out := Outcome{Node: s.node, Said: make([]Said, len(methods))}
+	defer cancel(ErrSuperseded)
+	out := Outcome{Node: s.node, Results: make([]Result, len(methods))}
 	results := make(chan indexedResult, len(methods))
 	var longest time.Duration
 	start := s.now()
 	for i, e := range methods {
-		out.Said[i] = Said{Method: e.Name}
-		out.Said[i].Grade, _ = e.Grade()
+		out.Results[i] = Result{Method: e.Name}
+		out.Results[i].Grade, _ = e.Grade()
 		longest = max(longest, limit(e))
 		s.wg.Go(func() { results <- indexedResult{i, s.try(ctx, e, signs, op)} })
 	}
 	late := time.NewTimer(longest + grace)
 	defer late.Stop()
 	why := s.collect(ctx, &out, results, late.C)
-	for i := range out.Said {
-		if res := &out.Said[i]; res.Proof == nil && res.Err == nil {
+	for i := range out.Results {
+		if res := &out.Results[i]; res.Proof == nil && res.Err == nil {
 			res.fail(why)
 			res.Took = s.now() - start
 		}
@@ -235,23 +235,23 @@ func (s *Set) race(ctx context.Context, signs Signs, methods []*entry, op operat
 // indexedResult is the result of method i of a race.
 type indexedResult struct {
 	i      int
-	result Said
+	result Result
 }
 
 // collect gathers results until one is a complete proof or no more can arrive. It returns the error to record for the
 // methods without a result.
 func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan indexedResult, late <-chan time.Time) error {
-	for range out.Said {
+	for range out.Results {
 		select {
 		case r := <-results:
-			out.Said[r.i] = r.result
+			out.Results[r.i] = r.result
 			p := r.result.Proof
 			if p == nil {
 				continue
 			}
 			if s.complete(*p) {
 				out.Proof = p
-				return ErrBeaten
+				return ErrSuperseded
 			}
 			out.Partial = append(out.Partial, *p)
 		case <-late:
@@ -269,10 +269,10 @@ func (s *Set) complete(p fence.Proof) bool {
 	return p.Kind == fence.Power || len(s.guests) > 0 && !left
 }
 
-func (res *Said) fail(err error) { res.Err, res.Reason = err, err.Error() }
+func (res *Result) fail(err error) { res.Err, res.Reason = err, err.Error() }
 
 // try runs op on one method and judges the evidence.
-func (s *Set) try(ctx context.Context, e *entry, signs Signs, op operation) (res Said) {
+func (s *Set) try(ctx context.Context, e *entry, signs Signs, op operation) (res Result) {
 	start := s.now()
 	res.Method = e.Name
 	defer func() { res.Took = s.now() - start }()
@@ -314,7 +314,7 @@ func (s *Set) Release(ctx context.Context, dead fence.Dead, precheck func(contex
 }
 
 // TestOptions configures a fence test.
-type Rehearsing struct {
+type TestOptions struct {
 	// At is the time of the test, in Unix seconds.
 	At int64
 	// Signs returns the node's signs of life.
@@ -329,10 +329,10 @@ type Rehearsing struct {
 // Test tests methods one at a time on a running node. With Switch, it stops after the first method that sent the
 // power-off command, because the remaining ones would find the node off and seem faulty. Methods that do not control
 // the power are tested as usual. The caller stores the results for Env.LastTest.
-func (s *Set) Rehearse(ctx context.Context, opts Rehearsing) []fence.Rehearsal {
-	var out []fence.Rehearsal
+func (s *Set) Test(ctx context.Context, opts TestOptions) []fence.TestResult {
+	var out []fence.TestResult
 	for _, e := range s.named(opts.Names) {
-		r := fence.Rehearsal{Method: e.Name, Digest: e.Digest, At: opts.At}
+		r := fence.TestResult{Method: e.Name, Digest: e.Digest, At: opts.At}
 		start := s.now()
 		ordered, err := s.testMethod(ctx, e, opts, &r)
 		if err != nil {
@@ -362,16 +362,16 @@ func (s *Set) named(names []string) []*entry {
 }
 
 // testMethod tests one method. ordered reports whether it attempted to power the node off, successfully or not.
-func (s *Set) testMethod(ctx context.Context, e *entry, opts Rehearsing, r *fence.Rehearsal) (ordered bool, err error) {
+func (s *Set) testMethod(ctx context.Context, e *entry, opts TestOptions, r *fence.TestResult) (ordered bool, err error) {
 	select {
 	case <-e.idle:
 	default:
 		return false, ErrBusy
 	}
 	defer func() { e.idle <- struct{}{} }()
-	ask, cancel := context.WithTimeoutCause(ctx, e.AskTimeout, ErrTimeout)
+	ask, cancel := context.WithTimeoutCause(ctx, e.QueryTimeout, ErrTimeout)
 	defer cancel()
-	if err := e.Fencer.Rehearse(ask); err != nil || opts.Switch == nil || e.Kind == fence.Storage {
+	if err := e.Fencer.Test(ask); err != nil || opts.Switch == nil || e.Kind == fence.Storage {
 		return false, err
 	}
 	if err := opts.Switch(ctx); err != nil {
@@ -385,16 +385,16 @@ func (s *Set) testMethod(ctx context.Context, e *entry, opts Rehearsing, r *fenc
 }
 
 // switchOff powers the node off and checks the method's report against the node's signs of life.
-func (s *Set) switchOff(ctx context.Context, e *entry, opts Rehearsing, r *fence.Rehearsal) error {
+func (s *Set) switchOff(ctx context.Context, e *entry, opts TestOptions, r *fence.TestResult) error {
 	shot, cancel := context.WithTimeoutCause(ctx, e.Timeout, ErrTimeout)
 	defer cancel()
-	ev, err := e.Fencer.Shoot(shot)
+	ev, err := e.Fencer.Fence(shot)
 	if err != nil {
 		return err
 	}
 	// Judge the evidence as if the test had passed, since that is what is being established.
 	m := e.Method.Method
-	m.Rehearsal = fence.Rehearsal{Digest: m.Digest, At: r.At, Switched: true}
+	m.LastTest = fence.TestResult{Digest: m.Digest, At: r.At, Switched: true}
 	proof, err := fence.Judge(m, ev, nil)
 	if err != nil {
 		return err
@@ -421,10 +421,10 @@ func (s *Set) switchOff(ctx context.Context, e *entry, opts Rehearsing, r *fence
 const lateSignWindow = 2500 * time.Millisecond
 
 // Methods returns the configured methods and their grades, for `sauh ha status`.
-func (s *Set) Methods() []Said {
-	var out []Said
+func (s *Set) Methods() []Result {
+	var out []Result
 	for _, e := range s.methods {
-		res := Said{Method: e.Name}
+		res := Result{Method: e.Name}
 		var err error
 		if res.Grade, err = e.Grade(); err != nil {
 			res.fail(err)

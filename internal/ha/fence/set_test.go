@@ -84,9 +84,9 @@ func (b timed) PowerOff(ctx context.Context, same func(string) error) error {
 // method returns a Method for b that has passed its fence test.
 func method(name string, b *fake, now func() time.Duration) fence.Method {
 	m := core.Method{
-		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, Gap: 400 * time.Millisecond, Digest: "d", Rehearsal: core.Rehearsal{Digest: "d", At: 1},
+		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, Gap: 400 * time.Millisecond, Digest: "d", LastTest: core.TestResult{Digest: "d", At: 1},
 	}
-	return fence.Method{Method: m, Fencer: fence.Power(timed{b, now}, m), AskTimeout: 2 * time.Second, Timeout: 10 * time.Second}
+	return fence.Method{Method: m, Fencer: fence.Power(timed{b, now}, m), QueryTimeout: 2 * time.Second, Timeout: 10 * time.Second}
 }
 
 func noSigns() []core.Sign { return nil }
@@ -94,7 +94,7 @@ func noSigns() []core.Sign { return nil }
 // reasons maps each method to its failure reason, or to "proof".
 func reasons(o fence.Outcome) map[string]string {
 	out := map[string]string{}
-	for _, s := range o.Said {
+	for _, s := range o.Results {
 		out[s.Method] = s.Reason
 		if s.Proof != nil {
 			out[s.Method] = "proof"
@@ -103,16 +103,16 @@ func reasons(o fence.Outcome) map[string]string {
 	return out
 }
 
-func TestAskingANodeThatIsOffIsAProofAfterTheGapAndHarmsNobody(t *testing.T) {
+func TestQueryProvesPowerOffAfterVerifyGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		b := &fake{id: uuid, power: core.Off, delay: 5 * time.Millisecond}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
-		got := set.Ask(t.Context(), noSigns)
-		want := &core.Proof{Node: "n2", Method: "a", Kind: core.Power, Grade: core.Rehearsed, Since: time.Hour, Lasted: 400 * time.Millisecond}
+		got := set.Query(t.Context(), noSigns)
+		want := &core.Proof{Node: "n2", Method: "a", Kind: core.Power, Grade: core.Tested, Since: time.Hour, Lasted: 400 * time.Millisecond}
 		if diff := cmp.Diff(want, got.Proof); diff != "" {
-			t.Errorf("%+v (-want +got):\n%s", got.Said, diff)
+			t.Errorf("%+v (-want +got):\n%s", got.Results, diff)
 		}
 		if took := time.Since(start); took != 410*time.Millisecond || b.asked != 2 || b.orders != 0 {
 			t.Errorf("took %v, %d questions, %d orders", took, b.asked, b.orders)
@@ -120,14 +120,14 @@ func TestAskingANodeThatIsOffIsAProofAfterTheGapAndHarmsNobody(t *testing.T) {
 	})
 }
 
-func TestAskingANodeThatIsOnAsksOnce(t *testing.T) {
+func TestQueryOfRunningNodeReadsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.On}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
-		got := set.Ask(t.Context(), noSigns)
-		if got.Proof != nil || !errors.Is(got.Said[0].Err, core.ErrNotOff) || b.asked != 1 || b.orders != 0 {
+		got := set.Query(t.Context(), noSigns)
+		if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrNotOff) || b.asked != 1 || b.orders != 0 {
 			t.Errorf("%+v, %d questions, %d orders", got, b.asked, b.orders)
 		}
 	})
@@ -140,8 +140,8 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 			method("hangs", &fake{id: uuid, power: core.On, delay: time.Hour}, now),
 			method("slow", &fake{id: uuid, power: core.On, offAfter: 5 * time.Second}, now),
 			method("fast", &fake{id: uuid, power: core.On, offAfter: time.Second}, now))
-		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
-		want := map[string]string{"hangs": fence.ErrBeaten.Error(), "slow": fence.ErrBeaten.Error(), "fast": "proof"}
+		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
+		want := map[string]string{"hangs": fence.ErrSuperseded.Error(), "slow": fence.ErrSuperseded.Error(), "fast": "proof"}
 		if diff := cmp.Diff(want, reasons(got)); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}
@@ -155,22 +155,22 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 	})
 }
 
-func TestAMethodThatIgnoresItsDeadlineCostsNothingBeyondIt(t *testing.T) {
+func TestMethodIgnoringItsDeadlineIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		set := fence.NewSet("n2", nil, now, method("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, deaf: true}, now))
-		got := set.Ask(t.Context(), noSigns)
-		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Said[0].Err, fence.ErrTimeout) || took > 2500*time.Millisecond {
+		got := set.Query(t.Context(), noSigns)
+		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrTimeout) || took > 2500*time.Millisecond {
 			t.Errorf("%+v after %v", got, took)
 		}
-		if again := set.Ask(t.Context(), noSigns); !errors.Is(again.Said[0].Err, fence.ErrBusy) {
+		if again := set.Query(t.Context(), noSigns); !errors.Is(again.Results[0].Err, fence.ErrBusy) {
 			t.Errorf("while it hangs: %+v", again)
 		}
 		set.Close()
 	})
 }
 
-func TestMethodsOfAHigherOrderFollowWhenTheLowerOnesFailed(t *testing.T) {
+func TestHigherOrderMethodsRunAfterLowerOnesFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		last, first := &fake{id: uuid, power: core.On}, &fake{id: uuid, power: core.On, delay: time.Hour}
@@ -179,17 +179,17 @@ func TestMethodsOfAHigherOrderFollowWhenTheLowerOnesFailed(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, second, method("first", first, now))
 		defer set.Close()
 		start := time.Now()
-		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
+		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof == nil || got.Proof.Method != "second" || time.Since(start) < 10*time.Second || time.Since(start) > 11*time.Second {
 			t.Errorf("%+v after %v", got, time.Since(start))
 		}
-		if got.Said[0].Method != "first" || !errors.Is(got.Said[0].Err, fence.ErrTimeout) {
-			t.Errorf("%+v", got.Said)
+		if got.Results[0].Method != "first" || !errors.Is(got.Results[0].Err, fence.ErrTimeout) {
+			t.Errorf("%+v", got.Results)
 		}
 	})
 }
 
-func TestANodeThatIsHeardOfDuringTheDelayIsNotShot(t *testing.T) {
+func TestNodeRespondingDuringDelayIsNotFenced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.On}
@@ -198,8 +198,8 @@ func TestANodeThatIsHeardOfDuringTheDelayIsNotShot(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
 		heard := now() + time.Second
-		got := set.Shoot(t.Context(), now(), func() []core.Sign { return []core.Sign{{Kind: core.Beacon, At: heard}} }, nil)
-		if got.Proof != nil || !errors.Is(got.Said[0].Err, fence.ErrHeardOf) || b.orders != 0 {
+		got := set.Fence(t.Context(), now(), func() []core.Sign { return []core.Sign{{Kind: core.Heartbeat, At: heard}} }, nil)
+		if got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrNodeResponding) || b.orders != 0 {
 			t.Errorf("%+v, %d orders", got, b.orders)
 		}
 	})
@@ -211,66 +211,66 @@ func TestASignAfterTheReadingVoidsTheProof(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, method("liar", &fake{id: uuid, power: core.Off}, now))
 		defer set.Close()
 		heard := now() + 100*time.Millisecond
-		got := set.Ask(t.Context(), func() []core.Sign { return []core.Sign{{Kind: core.Renewal, At: heard}} })
-		if got.Proof != nil || !errors.Is(got.Said[0].Err, core.ErrAlive) {
+		got := set.Query(t.Context(), func() []core.Sign { return []core.Sign{{Kind: core.Renewal, At: heard}} })
+		if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrAlive) {
 			t.Errorf("%+v", got)
 		}
 	})
 }
 
-func TestABMCOfAnotherMachineIsNeitherBelievedNorOrdered(t *testing.T) {
+func TestOtherMachinesBMCIsNeitherTrustedNorUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: other, power: core.Off}
 		set := fence.NewSet("n2", nil, now, method("stranger", b, now))
 		defer set.Close()
-		for _, got := range []fence.Outcome{set.Ask(t.Context(), noSigns), set.Shoot(t.Context(), time.Hour, noSigns, nil)} {
-			if got.Proof != nil || !errors.Is(got.Said[0].Err, core.ErrStranger) || b.orders != 0 {
+		for _, got := range []fence.Outcome{set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil)} {
+			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrWrongMachine) || b.orders != 0 {
 				t.Errorf("%+v, %d orders", got, b.orders)
 			}
 		}
 	})
 }
 
-func TestAMethodWhoseRehearsalFailedIsNotEvenAsked(t *testing.T) {
+func TestMethodWithFailedFenceTestIsNotQueried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.Off}
 		m := method("a", b, now)
-		m.Rehearsal = core.Rehearsal{At: 1, Digest: "d", Failed: "it was on fire"}
+		m.LastTest = core.TestResult{At: 1, Digest: "d", Failed: "it was on fire"}
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
-		for _, got := range []fence.Outcome{set.Ask(t.Context(), noSigns), set.Shoot(t.Context(), time.Hour, noSigns, nil)} {
-			if got.Proof != nil || !errors.Is(got.Said[0].Err, core.ErrRehearsalFailed) || b.asked+b.orders != 0 {
+		for _, got := range []fence.Outcome{set.Query(t.Context(), noSigns), set.Fence(t.Context(), time.Hour, noSigns, nil)} {
+			if got.Proof != nil || !errors.Is(got.Results[0].Err, core.ErrTestFailed) || b.asked+b.orders != 0 {
 				t.Errorf("%+v", got)
 			}
 		}
-		if got := set.Methods(); got[0].Grade != core.Worthless || got[0].Reason == "" {
+		if got := set.Methods(); got[0].Grade != core.Unusable || got[0].Reason == "" {
 			t.Errorf("%+v", got)
 		}
 	})
 }
 
-func TestAnOrderWithoutEffectIsGivenAgainAndAReadingThatFailsIsRepeated(t *testing.T) {
+func TestDroppedCommandsAndFailedReadingsAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		b := &fake{id: uuid, power: core.On, forgets: true, fails: 3}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
-		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
+		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof == nil || b.orders != 2 || time.Since(start) > 4*time.Second {
 			t.Errorf("%+v, %d orders after %v", got, b.orders, time.Since(start))
 		}
 	})
 }
 
-func TestANodeThatDoesNotGoOffIsNoProofAtTheEndOfItsTime(t *testing.T) {
+func TestNodeThatStaysOnTimesOutWithoutProof(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		b := &fake{id: uuid, power: core.On, offAfter: time.Hour}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
-		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
-		if got.Proof != nil || got.Said[0].Err == nil || time.Since(start) > 10*time.Second+time.Second {
+		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
+		if got.Proof != nil || got.Results[0].Err == nil || time.Since(start) > 10*time.Second+time.Second {
 			t.Errorf("%+v after %v", got, time.Since(start))
 		}
 		set.Close()
@@ -284,20 +284,20 @@ type storage struct {
 	now    func() time.Duration
 }
 
-func (s storage) Ask(ctx context.Context) (core.Evidence, error) { return s.Shoot(ctx) }
+func (s storage) Query(ctx context.Context) (core.Evidence, error) { return s.Fence(ctx) }
 
-func (s storage) Shoot(ctx context.Context) (core.Evidence, error) {
+func (s storage) Fence(ctx context.Context) (core.Evidence, error) {
 	select {
 	case <-ctx.Done():
 		return core.Evidence{}, context.Cause(ctx)
 	case <-time.After(s.after):
 	}
-	return core.Evidence{Refusal: &core.Refusal{At: s.now(), Guests: s.guests}}, nil
+	return core.Evidence{Blocklisting: &core.Blocklisting{At: s.now(), Guests: s.guests}}, nil
 }
 
-func (s storage) Rehearse(context.Context) error { return nil }
+func (s storage) Test(context.Context) error { return nil }
 
-func TestAfterAProofAboutSomeGuestsTheRaceGoesOn(t *testing.T) {
+func TestRaceContinuesAfterPartialProof(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, c := range []struct {
 			guests  []model.VMID
@@ -310,7 +310,7 @@ func TestAfterAProofAboutSomeGuestsTheRaceGoesOn(t *testing.T) {
 				Fencer: storage{after: time.Second, guests: []model.VMID{100}, now: now},
 			}
 			set := fence.NewSet("n2", c.guests, now, method("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
-			got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
+			got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 			if got.Proof == nil || got.Proof.Method != c.winner || len(got.Partial) != c.partial {
 				t.Errorf("%v: %+v", c.guests, got)
 			}
@@ -319,7 +319,7 @@ func TestAfterAProofAboutSomeGuestsTheRaceGoesOn(t *testing.T) {
 	})
 }
 
-func TestRehearsals(t *testing.T) {
+func TestFenceTests(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct {
 		name      string
@@ -332,7 +332,7 @@ func TestRehearsals(t *testing.T) {
 	}{
 		{name: "a node that is on", bmc: fake{id: uuid, power: core.On}, lives: time.Hour},
 		{name: "a BMC that reports a running node as off", bmc: fake{id: uuid, power: core.Off}, lives: time.Hour, failed: errBroken},
-		{name: "another machine's", bmc: fake{id: other, power: core.On}, lives: time.Hour, failed: core.ErrStranger},
+		{name: "another machine's", bmc: fake{id: other, power: core.On}, lives: time.Hour, failed: core.ErrWrongMachine},
 		{name: "one that hangs", bmc: fake{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
 		{name: "switched", bmc: fake{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, lives: 2 * s},
 		{name: "switched, early", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, lives: 2 * s, early: true},
@@ -343,16 +343,16 @@ func TestRehearsals(t *testing.T) {
 			now, start := clock(time.Now()), time.Now()
 			signs := func() []core.Sign {
 				heard := min(time.Since(start), c.lives).Truncate(200 * time.Millisecond)
-				return []core.Sign{{Kind: core.Beacon, At: time.Hour + heard}}
+				return []core.Sign{{Kind: core.Heartbeat, At: time.Hour + heard}}
 			}
 			b := c.bmc
 			set := fence.NewSet("n2", nil, now, method("a", &b, now))
 			defer set.Close()
-			opts := fence.Rehearsing{At: 7, Signs: signs}
+			opts := fence.TestOptions{At: 7, Signs: signs}
 			if c.switching {
 				opts.Switch = func(context.Context) error { return nil }
 			}
-			got := set.Rehearse(t.Context(), opts)[0]
+			got := set.Test(t.Context(), opts)[0]
 			passed := c.failed == nil
 			if (got.Failed == "") != passed || got.Switched != (c.switching && passed) || got.Refuted != (c.switching && !passed) || got.Digest != "d" || got.At != 7 {
 				t.Errorf("%s: %+v", c.name, got)
@@ -367,7 +367,7 @@ func TestRehearsals(t *testing.T) {
 	}
 }
 
-func TestARehearsalBySwitchingEndsWithTheFirstMethodThatSwitched(t *testing.T) {
+func TestPowerOffTestStopsAfterFirstPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b, failing := &fake{id: uuid, power: core.On}, &fake{id: other, power: core.On}
@@ -376,8 +376,8 @@ func TestARehearsalBySwitchingEndsWithTheFirstMethodThatSwitched(t *testing.T) {
 		defer set.Close()
 		try := func(names ...string) (out []string) {
 			b.offAt = time.Time{} // powered on again
-			opts := fence.Rehearsing{At: 7, Signs: noSigns, Switch: func(context.Context) error { return nil }, Names: names}
-			for _, r := range set.Rehearse(t.Context(), opts) {
+			opts := fence.TestOptions{At: 7, Signs: noSigns, Switch: func(context.Context) error { return nil }, Names: names}
+			for _, r := range set.Test(t.Context(), opts) {
 				out = append(out, fmt.Sprint(r.Method, " ", r.Switched, " ", r.Failed == ""))
 			}
 			return out
@@ -391,13 +391,13 @@ func TestARehearsalBySwitchingEndsWithTheFirstMethodThatSwitched(t *testing.T) {
 	})
 }
 
-func TestARehearsalSwitchesNothingThatMustNotBeSwitchedAtThatMoment(t *testing.T) {
+func TestPowerOffTestHonorsItsPrecheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
 		b := &fake{id: uuid, power: core.On}
 		set := fence.NewSet("n2", nil, now, method("bmc", b, now))
 		defer set.Close()
-		got := set.Rehearse(t.Context(), fence.Rehearsing{At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken }})
+		got := set.Test(t.Context(), fence.TestOptions{At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken }})
 		if len(got) != 1 || got[0].Failed != errBroken.Error() || got[0].Switched || got[0].Refuted || b.orders != 0 {
 			t.Errorf("%+v, %d orders", got, b.orders)
 		}

@@ -123,7 +123,7 @@ func (r *rig) mustReset() {
 }
 
 // This is the hazard. It also shows that the other tests can see a late write.
-func TestAFreezeAloneDoesNotStopWhatASocketHolds(t *testing.T) {
+func TestAFreezeAloneDoesNotStopBufferedData(t *testing.T) {
 	r := startRig(t)
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))

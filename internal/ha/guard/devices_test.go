@@ -73,7 +73,7 @@ func profileOf(t *testing.T, name string) lease.Params {
 	return p
 }
 
-func TestTheGuardCountsWithTheTimeAfterWhichADeviceReallyResets(t *testing.T) {
+func TestGuardUsesDevicesRealResetTime(t *testing.T) {
 	const s = time.Second
 	for _, tt := range []struct {
 		profile        string
@@ -141,7 +141,7 @@ func TestAnIPMIWatchdogIsUsedUnlessItsActionIsNone(t *testing.T) {
 	}
 }
 
-func TestAMachineWithoutAWatchdogIsToldHowToGetOne(t *testing.T) {
+func TestMissingWatchdogErrorNamesRemedy(t *testing.T) {
 	_, err := newMachine(t).newManager().arm(lease.GuardParams())
 	if err == nil || !strings.Contains(err.Error(), "modprobe softdog") {
 		t.Errorf("arm() = %v", err)

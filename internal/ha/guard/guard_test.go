@@ -54,23 +54,23 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 	startGuest(t, r.root, "100")
 }
 
-func TestAFrozenGuestIsKilledByAPillOnItsStorage(t *testing.T) {
+func TestFrozenGuestIsKilledByFenceMarker(t *testing.T) {
 	r := startRig(t)
 	marker := filepath.Join(t.TempDir(), "pill")
-	must(t, os.WriteFile(marker, lease.FormatPill(1), 0o600))
+	must(t, os.WriteFile(marker, lease.FormatFenceMarker(1), 0o600))
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1, marker, marker+".missing")))
 	startGuest(t, r.root, "100")
 	r.clock.toFreeze(t)
 	testutil.Eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
-	must(t, os.WriteFile(marker, lease.FormatPill(2), 0o600))
+	must(t, os.WriteFile(marker, lease.FormatFenceMarker(2), 0o600))
 	testutil.Eventually(t, "dead", func() bool { return r.state("100") == "" })
 	if s, _ := r.client.Status(t.Context()); s.Epoch != 2 || s.Leased {
 		t.Errorf("status after the fence marker: %+v", s)
 	}
 }
 
-func TestANewerEpochKillsWhatTheOlderOneLeft(t *testing.T) {
+func TestNewerEpochKillsOlderGroups(t *testing.T) {
 	r := startRig(t)
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
@@ -223,7 +223,7 @@ func TestStatusWithoutAWatchdogSaysSo(t *testing.T) {
 		}
 		return err == nil
 	})
-	if s.Grade != GradeNone || len(s.Weak) != 1 || !strings.Contains(s.Weak[0], "no watchdog: ") {
+	if s.Grade != GradeNone || len(s.Weaknesses) != 1 || !strings.Contains(s.Weaknesses[0], "no watchdog: ") {
 		t.Errorf("status: %+v", s)
 	}
 	cancel()

@@ -342,7 +342,7 @@ func startGuest(t *testing.T, root, name string) (file string, cmd *exec.Cmd) {
 }
 
 func testGroup(name string, epoch uint64, markers ...string) lease.Group {
-	return lease.Group{Name: name, Epoch: epoch, OnDeadline: lease.FreezeGroup, Pills: markers}
+	return lease.Group{Name: name, Epoch: epoch, OnDeadline: lease.FreezeGroup, FenceMarkers: markers}
 }
 
 func size(file string) int64 {

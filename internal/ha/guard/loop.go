@@ -145,7 +145,7 @@ func (l *loop) run(ctx context.Context) error {
 		case c := <-l.calls:
 			l.handle(c)
 		case epoch := <-l.epochs:
-			_ = l.step(lease.PillRead{Epoch: epoch})
+			_ = l.step(lease.FenceMarkerRead{Epoch: epoch})
 		case <-l.watchdog.holderExited:
 			l.watchdog.startHolder()
 		case <-stop:
@@ -159,7 +159,7 @@ func (l *loop) run(ctx context.Context) error {
 		if l.stopping && len(l.state.Groups()) == 0 {
 			return l.watchdog.disarm()
 		}
-		l.markers.poll(l.state.Pills(), time.Now())
+		l.markers.poll(l.state.FenceMarkers(), time.Now())
 		timer.Reset(l.wake - l.cfg.now())
 	}
 }
@@ -454,7 +454,7 @@ func (l *loop) unprotect(name string) error {
 func (l *loop) status() Status {
 	s := Status{
 		PID: os.Getpid(), Epoch: l.state.Epoch(), Groups: l.state.Groups(),
-		Watchdog: l.cfg.Watchdog, Weak: slices.Concat(l.cfg.weaknesses, l.watchdog.weaknesses()),
+		Watchdog: l.cfg.Watchdog, Weaknesses: slices.Concat(l.cfg.weaknesses, l.watchdog.weaknesses()),
 		Profile: l.profile.name, Stopping: l.stopping, Resetting: l.state.Resetting(),
 		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock,
 	}

@@ -62,9 +62,9 @@ func readMarker(path string) (epoch uint64, ok bool) {
 		return 0, false
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, lease.MaxPill))
+	b, err := io.ReadAll(io.LimitReader(f, lease.MaxFenceMarker))
 	if err != nil {
 		return 0, false
 	}
-	return lease.ParsePill(b)
+	return lease.ParseFenceMarker(b)
 }

@@ -43,7 +43,7 @@ func startProcess(t *testing.T, rc roleConfig, files ...*os.File) (*Client, *os.
 	return c, cmd.Process
 }
 
-func TestAnAgentThatStandsStillHasItsGuestsFrozenAndThawedWhenItGoesOn(t *testing.T) {
+func TestGuestsFreezeWhileAgentIsStoppedAndThawWhenItResumes(t *testing.T) {
 	rc := newRoleConfig(t)
 	c, _ := startProcess(t, rc)
 	agent := spawn(t, "agent", rc)
@@ -75,7 +75,7 @@ func pipeHeld(t *testing.T, r *os.File) bool {
 	return os.IsTimeout(err)
 }
 
-func TestAGuardThatStandsStillHasFedNothingPastTheDeadline(t *testing.T) {
+func TestStoppedGuardHasNotFedPastDeadline(t *testing.T) {
 	rc := newRoleConfig(t)
 	rc.Feeds = filepath.Join(t.TempDir(), "feeds")
 	reader, writer, err := os.Pipe()
@@ -151,7 +151,7 @@ func TestTheGuardProcessIsHardenedOrSaysThatItIsNot(t *testing.T) {
 	c, process := startProcess(t, rc)
 	s, err := c.Status(t.Context())
 	must(t, err)
-	weak := strings.Join(s.Weak, "\n")
+	weak := strings.Join(s.Weaknesses, "\n")
 	proc := func(name string) string {
 		b, err := os.ReadFile(filepath.Join("/proc", itoa(process.Pid), name))
 		must(t, err)

@@ -62,7 +62,7 @@ type Status struct {
 	// WatchdogReset is set if the device reports that it caused the last reboot. Not every device records this.
 	WatchdogReset bool `json:"watchdog_reset,omitempty"`
 	// Weaknesses describes the safeguards that the guard lacks.
-	Weak []string `json:"weak,omitempty"`
+	Weaknesses []string `json:"weak,omitempty"`
 	// BlocksNetwork is set if the guard can block a group's connections instead of resetting the node. Otherwise
 	// CannotBlock has the reason.
 	BlocksNetwork bool   `json:"blocks_network,omitempty"`

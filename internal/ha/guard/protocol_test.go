@@ -88,7 +88,7 @@ func TestOneConnectionCarriesManyRequests(t *testing.T) {
 	}
 }
 
-func TestAClientThatNeverReadsOrNeverWritesHoldsNobodyUp(t *testing.T) {
+func TestStalledClientDoesNotBlockGuard(t *testing.T) {
 	r := startRig(t)
 	for range maxConns + 10 {
 		conn, err := net.Dial("unix", r.client.socket)
@@ -99,7 +99,7 @@ func TestAClientThatNeverReadsOrNeverWritesHoldsNobodyUp(t *testing.T) {
 	r.keepsFeeding()
 }
 
-func TestAClientThatAsksWithoutEndKeepsTheGuardFromNothing(t *testing.T) {
+func TestRequestFloodDoesNotStarveGuard(t *testing.T) {
 	r := startRig(t)
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))

@@ -75,7 +75,7 @@ func (c *Child) exited(err error) error {
 
 // inconclusive wraps a local error that occurred before the storage was accessed.
 func inconclusive(what string, err error) error {
-	return fmt.Errorf("%w: %s: %w", core.ErrUntried, what, err)
+	return fmt.Errorf("%w: %s: %w", core.ErrNotProbed, what, err)
 }
 
 // Close tells the child to exit, and kills it after a second. It returns model.ErrBusy if the child is still blocked on

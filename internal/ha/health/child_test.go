@@ -68,7 +68,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestAStorageThatIsWellPassesItsProbe(t *testing.T) {
+func TestHealthyStoragePassesProbe(t *testing.T) {
 	dir := t.TempDir()
 	c := child(t, dir, filepath.Join(t.TempDir(), "run", "nas.probe"))
 	for range 3 {
@@ -85,7 +85,7 @@ func TestAStorageThatIsWellPassesItsProbe(t *testing.T) {
 	}
 }
 
-func TestAStorageThatFailsSaysHow(t *testing.T) {
+func TestFailedProbeReportsError(t *testing.T) {
 	c := child(t, "/nowhere/at all", filepath.Join(t.TempDir(), "lock"))
 	for range 2 {
 		if err := c.Probe(t.Context()); err == nil || err.Error() != "stat /nowhere/at all: no such file or directory" {
@@ -94,11 +94,11 @@ func TestAStorageThatFailsSaysHow(t *testing.T) {
 	}
 }
 
-func TestAProbeThatWasKilledIsStartedAnew(t *testing.T) {
+func TestKilledProbeIsRestarted(t *testing.T) {
 	c := child(t, t.TempDir(), filepath.Join(t.TempDir(), "lock"))
 	must(t, c.Probe(t.Context()))
 	must(t, c.running.os.Kill())
-	if err := c.Probe(t.Context()); !errors.Is(err, core.ErrUntried) {
+	if err := c.Probe(t.Context()); !errors.Is(err, core.ErrNotProbed) {
 		t.Errorf("got %v", err)
 	}
 	must(t, c.Probe(t.Context()))
@@ -106,7 +106,7 @@ func TestAProbeThatWasKilledIsStartedAnew(t *testing.T) {
 
 func TestAProbeThatCannotBeStartedSaysSo(t *testing.T) {
 	c := NewChild([]string{"/nowhere/sauh"}, filepath.Join(t.TempDir(), "lock"))
-	if err := c.Probe(t.Context()); !errors.Is(err, os.ErrNotExist) || !errors.Is(err, core.ErrUntried) {
+	if err := c.Probe(t.Context()); !errors.Is(err, os.ErrNotExist) || !errors.Is(err, core.ErrNotProbed) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -137,7 +137,7 @@ func hang(t *testing.T, dir string) (fail func()) {
 	return fail
 }
 
-func TestAStorageThatHangsHoldsNobodyUp(t *testing.T) {
+func TestHungStorageDoesNotBlockAgent(t *testing.T) {
 	dir, lock := t.TempDir(), filepath.Join(t.TempDir(), "lock")
 	fail := hang(t, dir)
 	c := child(t, dir, lock)
@@ -161,7 +161,7 @@ func TestAStorageThatHangsHoldsNobodyUp(t *testing.T) {
 	must(t, other.Probe(t.Context()))
 }
 
-func TestAChildEndsWithItsAgent(t *testing.T) {
+func TestChildExitsWithAgent(t *testing.T) {
 	c := child(t, t.TempDir(), filepath.Join(t.TempDir(), "lock"))
 	must(t, c.Probe(t.Context()))
 	must(t, c.running.in.Close()) // as if the agent had exited
@@ -191,7 +191,7 @@ func TestAFullStorageIsNotLost(t *testing.T) {
 	}
 }
 
-func TestTheDialogueIsAWordEach(t *testing.T) {
+func TestProbeProtocol(t *testing.T) {
 	var out bytes.Buffer
 	n := 0
 	probe := func(context.Context) error {
@@ -199,7 +199,7 @@ func TestTheDialogueIsAWordEach(t *testing.T) {
 		case 2:
 			return errors.New("it is \"gone\"\nfor good")
 		case 3:
-			return fmt.Errorf("%w: no program", core.ErrUntried)
+			return fmt.Errorf("%w: no program", core.ErrNotProbed)
 		}
 		return nil
 	}
@@ -219,7 +219,7 @@ func TestTheDialogueIsAWordEach(t *testing.T) {
 		if got := fmt.Sprint(parseResponse(line)); got != want {
 			t.Errorf("%q: %s, want %s", line, got, want)
 		}
-		if got := errors.Is(parseResponse(line), core.ErrUntried); got != strings.HasPrefix(line, "untried") {
+		if got := errors.Is(parseResponse(line), core.ErrNotProbed); got != strings.HasPrefix(line, "untried") {
 			t.Errorf("%q: inconclusive: %v", line, got)
 		}
 	}

@@ -18,7 +18,7 @@ type Follower interface {
 
 // Pinger pings a guest agent. *qga.Client implements it.
 type Pinger interface {
-	// Ping returns an error that wraps qga.ErrSilent if the guest did not respond in time. Other errors imply nothing
+	// Ping returns an error that wraps qga.ErrUnresponsive if the guest did not respond in time. Other errors imply nothing
 	// about the guest.
 	Ping(ctx context.Context) error
 }
@@ -72,7 +72,7 @@ func (g *Guest) Run(ctx context.Context) {
 func (g *Guest) pingInterval() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.last.Answers {
+	if g.last.AgentReady {
 		return g.Params.PingEvery
 	}
 	return g.Params.PingFirst
@@ -90,19 +90,19 @@ func (g *Guest) step(change func(m *core.Guest)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(g.machine)
-	if c := g.machine.Condition(); c.Answers != g.last.Answers || c.Sick != g.last.Sick {
+	if c := g.machine.Condition(); c.AgentReady != g.last.AgentReady || c.Fault != g.last.Fault {
 		g.last = c
 		g.Changed(c)
 	}
 }
 
 func (g *Guest) ping(ctx context.Context) {
-	var q core.Question
+	var q core.Ping
 	var ok bool
 	held := g.Held()
 	g.step(func(m *core.Guest) {
 		m.Hold(held)
-		q, ok = m.Ask()
+		q, ok = m.BeginPing()
 	})
 	if !ok {
 		return
@@ -110,7 +110,7 @@ func (g *Guest) ping(ctx context.Context) {
 	short, cancel := context.WithTimeout(ctx, g.Params.PingWait)
 	err := g.Agent.Ping(short)
 	cancel()
-	if err != nil && !errors.Is(err, qga.ErrSilent) {
+	if err != nil && !errors.Is(err, qga.ErrUnresponsive) {
 		return
 	}
 	held = g.Held()
@@ -120,6 +120,6 @@ func (g *Guest) ping(ctx context.Context) {
 		if err != nil {
 			miss = err.Error()
 		}
-		m.Answered(q, miss)
+		m.EndPing(q, miss)
 	})
 }

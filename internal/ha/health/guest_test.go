@@ -104,64 +104,64 @@ func silentSince(t *testing.T, p *monitored) core.Condition {
 	t.Helper()
 	all := p.conditions()
 	last := all[len(all)-1]
-	if last.Sick != core.SickSilent || !last.Answers || last.Reason == "" {
+	if last.Fault != core.FaultUnresponsive || !last.AgentReady || last.Reason == "" {
 		t.Fatalf("it is not unresponsive: %+v", all)
 	}
 	return last
 }
 
-func TestAGuestWhoseAgentFallsSilentIsSickAndWellAgain(t *testing.T) {
+func TestUnresponsiveGuestIsUnhealthyUntilItResponds(t *testing.T) {
 	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(3 * time.Second)
-		p.want(t, core.Condition{Answers: true})
+		p.want(t, core.Condition{AgentReady: true})
 		time.Sleep(time.Hour)
-		p.want(t, core.Condition{Answers: true})
-		p.agent.Silence(true)
+		p.want(t, core.Condition{AgentReady: true})
+		p.agent.SetUnresponsive(true)
 		time.Sleep(46 * time.Second)
 		sick := silentSince(t, p)
-		p.agent.Silence(false)
+		p.agent.SetUnresponsive(false)
 		time.Sleep(15 * time.Second)
-		p.want(t, core.Condition{Answers: true}, sick, core.Condition{Answers: true})
+		p.want(t, core.Condition{AgentReady: true}, sick, core.Condition{AgentReady: true})
 	})
 }
 
-func TestAFrozenGuestIsNotSilent(t *testing.T) {
+func TestFrozenGuestIsNotUnresponsive(t *testing.T) {
 	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(time.Minute)
-		p.agent.Silence(true)
+		p.agent.SetUnresponsive(true)
 		time.Sleep(20 * time.Second)
 		p.hold("frozen")
 		time.Sleep(time.Hour)
 		p.hold("")
 		time.Sleep(29 * time.Second)
-		p.want(t, core.Condition{Answers: true})
+		p.want(t, core.Condition{AgentReady: true})
 		time.Sleep(30 * time.Second)
 		silentSince(t, p)
 	})
 }
 
-func TestAGuestThatResetsIsAskedAnew(t *testing.T) {
+func TestGuestResetRestartsMonitoring(t *testing.T) {
 	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(time.Minute)
 		p.qemu <- core.Incident{Kind: core.Panicked}
-		p.agent.Silence(true)
+		p.agent.SetUnresponsive(true)
 		p.qemu <- core.Incident{Kind: core.Reset}
 		time.Sleep(10 * time.Minute) // a long boot
-		p.agent.Silence(false)
+		p.agent.SetUnresponsive(false)
 		time.Sleep(10 * time.Second)
-		p.want(t, core.Condition{Answers: true},
-			core.Condition{Answers: true, Sick: core.SickPanicked, Reason: "the guest kernel panicked"},
-			core.Condition{}, core.Condition{Answers: true})
+		p.want(t, core.Condition{AgentReady: true},
+			core.Condition{AgentReady: true, Fault: core.FaultPanicked, Reason: "the guest kernel panicked"},
+			core.Condition{}, core.Condition{AgentReady: true})
 	})
 }
 
-func TestACallThatIsUnderWayIsNoSilence(t *testing.T) {
+func TestBusyGuestAgentIsNotUnresponsive(t *testing.T) {
 	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(time.Minute)
 		// an error response shows that the agent is alive
 		p.agent.Handle("guest-ping", func(json.RawMessage) (any, error) { return nil, context.Canceled })
 		time.Sleep(10 * time.Minute)
-		p.want(t, core.Condition{Answers: true})
+		p.want(t, core.Condition{AgentReady: true})
 	})
 }
 
@@ -177,7 +177,7 @@ func TestIOErrorsArePassedOn(t *testing.T) {
 	})
 }
 
-func TestTheWatchEndsWithTheGuest(t *testing.T) {
+func TestMonitoringStopsWhenGuestExits(t *testing.T) {
 	watch(t, func(t *testing.T, p *monitored) {
 		close(p.qemu)
 		select {

@@ -26,7 +26,7 @@ func Bridges(names []string) (map[string]core.Bridge, error) {
 		seen[name] = core.Bridge{}
 		for _, l := range links {
 			if a := l.Attrs(); a.Name == name {
-				seen[name] = core.Bridge{There: true, Up: a.RawFlags&unix.IFF_UP != 0}
+				seen[name] = core.Bridge{Exists: true, Up: a.RawFlags&unix.IFF_UP != 0}
 				index[a.Index] = name
 			}
 		}
@@ -38,17 +38,17 @@ func Bridges(names []string) (map[string]core.Bridge, error) {
 			continue
 		}
 		b := seen[name]
-		b.Cards = append(b.Cards, nicState(a))
+		b.NICs = append(b.NICs, nicState(a))
 		seen[name] = b
 	}
 	return seen, nil
 }
 
-func nicState(a *netlink.LinkAttrs) core.Card {
+func nicState(a *netlink.LinkAttrs) core.NIC {
 	const up = unix.IFF_UP | unix.IFF_LOWER_UP
 	// Some drivers only ever report "unknown".
 	passes := a.OperState == netlink.OperUp || a.OperState == netlink.OperUnknown
-	c := core.Card{Name: a.Name, Carries: a.RawFlags&up == up && passes, State: a.OperState.String()}
+	c := core.NIC{Name: a.Name, Forwarding: a.RawFlags&up == up && passes, State: a.OperState.String()}
 	if a.RawFlags&unix.IFF_UP == 0 {
 		c.State = "administratively down"
 	}

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
+func TestBridgesListsNICsButNotTaps(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root to make a network namespace")
 	}
@@ -46,9 +46,9 @@ func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
 	card, err := netlink.LinkByName("eth0")
 	must(t, err)
 
-	want := func(there core.Card) {
+	want := func(there core.NIC) {
 		t.Helper()
-		wanted := map[string]core.Bridge{"vmbr0": {There: true, Up: true, Cards: []core.Card{there}}, "vmbr1": {There: true}, "vmbr2": {}}
+		wanted := map[string]core.Bridge{"vmbr0": {Exists: true, Up: true, NICs: []core.NIC{there}}, "vmbr1": {Exists: true}, "vmbr2": {}}
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		for late := time.After(time.Minute); ; { // the operational state lags the carrier by up to a second
@@ -64,9 +64,9 @@ func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
 			}
 		}
 	}
-	want(core.Card{Name: "eth0", State: "lower-layer-down"})
+	want(core.NIC{Name: "eth0", State: "lower-layer-down"})
 	must(t, netlink.LinkSetUp(peer))
-	want(core.Card{Name: "eth0", Carries: true, State: "up"})
+	want(core.NIC{Name: "eth0", Forwarding: true, State: "up"})
 	must(t, netlink.LinkSetDown(card))
-	want(core.Card{Name: "eth0", State: "administratively down"})
+	want(core.NIC{Name: "eth0", State: "administratively down"})
 }

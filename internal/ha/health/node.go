@@ -15,7 +15,7 @@ import (
 
 // Prober checks whether a storage responds.
 type Prober interface {
-	// Probe returns nil if the storage is healthy, and core/health.ErrUntried if the probe was inconclusive. It may
+	// Probe returns nil if the storage is healthy, and core/health.ErrNotProbed if the probe was inconclusive. It may
 	// block indefinitely, but must return soon after ctx is done.
 	Probe(ctx context.Context) error
 	// Close releases the prober's resources. It is called after the last Probe has returned.
@@ -46,7 +46,7 @@ type Config struct {
 	// Open creates a target's prober. In production it calls [NewChild] with a lock file named after the target.
 	Open func(Target) Prober
 	// ReadBridges returns the state of bridges. In production it is [Bridges].
-	Look func(names []string) (map[string]core.Bridge, error)
+	ReadBridges func(names []string) (map[string]core.Bridge, error)
 	// Changed is called when a storage or network is lost or back, but not when only a reason changes. It is never
 	// called concurrently, and must not wait for the Node.
 	Changed func(State)
@@ -168,7 +168,7 @@ func (n *Node) State() State {
 
 // Doubtful returns the sorted names of the storages that are not known to be healthy: those that are lost, whose last
 // probe failed or hangs, or that have not responded yet. It reflects a [Node.Set] immediately.
-func (n *Node) Doubts() []string { return n.filter((*core.Storage).Doubtful) }
+func (n *Node) Doubtful() []string { return n.filter((*core.Storage).Doubtful) }
 
 // Returning returns the sorted names of the storages that still count as lost although they show no more failures.
 func (n *Node) Returning() []string { return n.filter((*core.Storage).Returning) }
@@ -230,7 +230,7 @@ func (s *storage) probeSoon() {
 
 // MedianLatency returns each storage's median time to write a block durably and read it back. Storages with too few
 // probes are omitted.
-func (n *Node) Usual() map[string]time.Duration {
+func (n *Node) MedianLatency() map[string]time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := map[string]time.Duration{}
@@ -290,15 +290,15 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 	prober := n.c.Open(s.target)
 	defer n.closeProber(s.target, prober)
 	for ctx.Err() == nil {
-		n.update(s.machine.Asked)
+		n.update(s.machine.BeginProbe)
 		began := time.Now()
 		err := prober.Probe(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if errors.Is(err, core.ErrUntried) {
+		if errors.Is(err, core.ErrNotProbed) {
 			n.c.Log.Warn("cannot probe storage", "storage", s.target.Name, "err", err)
-			n.update(func() { s.machine.Untried(); s.ended, s.failed = began, false })
+			n.update(func() { s.machine.NotProbed(); s.ended, s.failed = began, false })
 			wait(ctx, n.c.Params.ProbeEvery, nil)
 			continue
 		}
@@ -309,7 +309,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 			n.c.Log.Warn("storage probe failed", "storage", s.target.Name, "err", err)
 		}
 		n.update(func() {
-			s.machine.Answered(failure)
+			s.machine.EndProbe(failure)
 			s.ended, s.failed = began, err != nil
 			if err == nil {
 				s.latencies[s.probes%latencySamples] = took
@@ -359,7 +359,7 @@ func (n *Node) evaluate() {
 		bridges = append(bridges, name)
 	}
 	n.mu.Unlock()
-	seen, err := n.c.Look(bridges)
+	seen, err := n.c.ReadBridges(bridges)
 	if err != nil {
 		n.c.Log.Warn("cannot read the link state of the guest networks", "err", err) // the networks keep their state
 	}
@@ -367,7 +367,7 @@ func (n *Node) evaluate() {
 	n.mu.Lock()
 	next := State{}
 	for name, s := range n.storages {
-		if v := s.machine.Look(now); v.Lost {
+		if v := s.machine.Evaluate(now); v.Lost {
 			next.Storages = append(next.Storages, Finding{name, v.Reason})
 		}
 	}
@@ -379,7 +379,7 @@ func (n *Node) evaluate() {
 			}
 			continue
 		}
-		if v := l.Look(now, b); v.Lost {
+		if v := l.Evaluate(now, b); v.Lost {
 			next.Networks = append(next.Networks, Finding{name, v.Reason})
 		}
 	}

@@ -79,7 +79,7 @@ func runNode(t *testing.T, f func(w *world, n *Node)) {
 		n := New(Config{
 			Params: core.DefaultParams(),
 			Open:   func(target Target) Prober { return fakeProber{w, target.Name} },
-			Look: func([]string) (map[string]core.Bridge, error) {
+			ReadBridges: func([]string) (map[string]core.Bridge, error) {
 				w.mu.Lock()
 				defer w.mu.Unlock()
 				w.looks++
@@ -149,11 +149,11 @@ func TestConfirmReportsOnlyProbesThatSucceeded(t *testing.T) {
 	})
 }
 
-func TestHowLongAStorageUsuallyTakesIsKnownAfterSomeProbes(t *testing.T) {
+func TestMedianLatencyNeedsEnoughProbes(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Second)
-		if got := n.Usual(); len(got) > 0 {
+		if got := n.MedianLatency(); len(got) > 0 {
 			t.Errorf("after a second: %v", got)
 		}
 		time.Sleep(time.Minute)
@@ -161,7 +161,7 @@ func TestHowLongAStorageUsuallyTakesIsKnownAfterSomeProbes(t *testing.T) {
 		time.Sleep(6 * time.Second)
 		w.do(func() { w.hangs["nas"] = false })
 		time.Sleep(time.Minute)
-		if got := n.Usual(); len(got) != 1 || got["nas"] > time.Millisecond {
+		if got := n.MedianLatency(); len(got) != 1 || got["nas"] > time.Millisecond {
 			t.Errorf("after two minutes: %v", got)
 		}
 	})
@@ -182,24 +182,24 @@ func TestAStorageThatFailsIsLost(t *testing.T) {
 	})
 }
 
-func TestAStorageThatCannotBeTriedIsInDoubtAndNotLost(t *testing.T) {
+func TestInconclusiveProbeLeavesStorageDoubtful(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
-		w.result["nas"] = fmt.Errorf("%w: no memory", core.ErrUntried)
+		w.result["nas"] = fmt.Errorf("%w: no memory", core.ErrNotProbed)
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Minute)
 		wantState(t, n, State{})
-		if got := n.Doubts(); !slices.Equal(got, []string{"nas"}) || w.probes["nas"] < 15 {
+		if got := n.Doubtful(); !slices.Equal(got, []string{"nas"}) || w.probes["nas"] < 15 {
 			t.Errorf("doubts %v after %d probes", got, w.probes["nas"])
 		}
 		w.do(func() { w.result["nas"] = nil })
 		time.Sleep(4 * time.Second)
-		if got := n.Doubts(); len(got) > 0 {
+		if got := n.Doubtful(); len(got) > 0 {
 			t.Errorf("it answers, and is still in doubt: %v", got)
 		}
 	})
 }
 
-func TestAnErrorOfAGuestHasItsStorageProbedAtOnce(t *testing.T) {
+func TestGuestErrorTriggersProbe(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Minute + 1500*time.Millisecond)
@@ -217,7 +217,7 @@ func TestAnErrorOfAGuestHasItsStorageProbedAtOnce(t *testing.T) {
 	})
 }
 
-func TestSetTwiceIsOnceAndWhatIsNotNamedIsForgotten(t *testing.T) {
+func TestSetIsIdempotentAndDropsUnlistedTargets(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		for range 2 {
 			n.Set([]Target{{Name: "a"}, {Name: "b", Command: []string{"x"}}}, nil)
@@ -245,7 +245,7 @@ func TestSetTwiceIsOnceAndWhatIsNotNamedIsForgotten(t *testing.T) {
 	})
 }
 
-func TestWhatIsSetAgainWakesNobody(t *testing.T) {
+func TestUnchangedSetDoesNotWakeRun(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		time.Sleep(time.Second / 2)
 		for range 10 {
@@ -260,7 +260,7 @@ func TestWhatIsSetAgainWakesNobody(t *testing.T) {
 	})
 }
 
-func TestAStorageThatIsOnRecordAsLostBeginsAsThat(t *testing.T) {
+func TestStorageRecordedAsLostStartsAsLost(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas", Lost: true}}, nil)
 		for range 10 {
@@ -275,11 +275,11 @@ func TestAStorageThatIsOnRecordAsLostBeginsAsThat(t *testing.T) {
 	})
 }
 
-func TestALinkThatGoesDownIsTold(t *testing.T) {
+func TestLinkLossIsReported(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		carries := func(yes bool) {
 			w.do(func() {
-				w.bridges["vmbr0"] = core.Bridge{There: true, Up: true, Cards: []core.Card{{Name: "eth0", Carries: yes, State: "down"}}}
+				w.bridges["vmbr0"] = core.Bridge{Exists: true, Up: true, NICs: []core.NIC{{Name: "eth0", Forwarding: yes, State: "down"}}}
 			})
 		}
 		carries(true)

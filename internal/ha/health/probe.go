@@ -54,7 +54,7 @@ func Serve(in io.Reader, out io.Writer, probe func(context.Context) error) error
 			return fmt.Errorf("unknown request %.40q: only %q is supported", line, probeRequest)
 		}
 		response := okResponse
-		if err := probe(ctx); errors.Is(err, core.ErrUntried) {
+		if err := probe(ctx); errors.Is(err, core.ErrNotProbed) {
 			response = inconclusivePrefix + strconv.Quote(err.Error())
 		} else if err != nil {
 			response = errorPrefix + strconv.Quote(err.Error())
@@ -139,7 +139,7 @@ func parseResponse(line string) error {
 	case word+" " == errorPrefix:
 		return errors.New(text)
 	case word+" " == inconclusivePrefix:
-		return model.Errorf(core.ErrUntried, "%s", text)
+		return model.Errorf(core.ErrNotProbed, "%s", text)
 	}
 	return fmt.Errorf("invalid response from the probe: %.80q", line)
 }

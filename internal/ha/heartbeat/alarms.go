@@ -23,14 +23,14 @@ type Alarm struct {
 }
 
 // Alarms returns the unacknowledged alarms, with their latest evidence.
-func (b *Beacon) Alarms() []Alarm {
+func (b *Service) Alarms() []Alarm {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.alarms()
 }
 
 // alarms implements Alarms. b.mu must be held.
-func (b *Beacon) alarms() []Alarm {
+func (b *Service) alarms() []Alarm {
 	var out []Alarm
 	for _, a := range b.detector.Alarms() {
 		out = append(out, Alarm{Alarm: a, Observer: b.cfg.Node, At: b.at[a.ID]})
@@ -40,7 +40,7 @@ func (b *Beacon) alarms() []Alarm {
 
 // Acknowledge clears an alarm. If the guest keeps running twice, a new one is raised within seconds. It returns
 // model.ErrNotFound for an unknown ID. If the alarm file cannot be written, the alarm stays.
-func (b *Beacon) Acknowledge(id string) error {
+func (b *Service) Acknowledge(id string) error {
 	b.saving.Lock()
 	defer b.saving.Unlock()
 	all := b.Alarms()
@@ -60,7 +60,7 @@ func (b *Beacon) Acknowledge(id string) error {
 }
 
 // Found raises an alarm for a local QEMU that runs another node's guest. The caller kills that process.
-func (b *Beacon) Found(f core.Found) {
+func (b *Service) Found(f core.Found) {
 	b.mu.Lock()
 	raised := b.detector.Step(sys.BootTime(), f)
 	b.mu.Unlock()
@@ -68,7 +68,7 @@ func (b *Beacon) Found(f core.Found) {
 }
 
 // raise saves and reports new alarms.
-func (b *Beacon) raise(raised []core.Alarm) {
+func (b *Service) raise(raised []core.Alarm) {
 	if len(raised) == 0 {
 		return
 	}
@@ -84,7 +84,7 @@ func (b *Beacon) raise(raised []core.Alarm) {
 	}
 }
 
-func (b *Beacon) report(a Alarm) {
+func (b *Service) report(a Alarm) {
 	b.cfg.Log.Error("DOUBLE RUN: "+a.String(), "alarm", a.ID, "vmid", int(a.VMID))
 	if b.cfg.OnAlarm != nil {
 		b.cfg.OnAlarm(a)
@@ -92,7 +92,7 @@ func (b *Beacon) report(a Alarm) {
 }
 
 // save writes the alarm file. If that fails, the alarms stay in memory and retrySave tries again.
-func (b *Beacon) save() {
+func (b *Service) save() {
 	b.saving.Lock()
 	defer b.saving.Unlock()
 	err := saveAlarms(b.file, b.Alarms())
@@ -104,7 +104,7 @@ func (b *Beacon) save() {
 	b.mu.Unlock()
 }
 
-func (b *Beacon) retrySave() {
+func (b *Service) retrySave() {
 	b.mu.Lock()
 	unsaved := b.unsaved
 	b.mu.Unlock()

@@ -28,7 +28,7 @@ type (
 	// Key is a cluster secret of at least MinSecret bytes, with its ID.
 	Key = core.Key
 	// Silence is the time since a member's last heartbeat.
-	Silence = core.Silence
+	Silence = core.SinceHeard
 )
 
 // Member is a cluster member with its addresses, indexed by core.Network. An invalid address, or a second address that
@@ -95,7 +95,7 @@ type Counters struct {
 }
 
 // Service sends and receives a node's heartbeats. It is safe for concurrent use.
-type Beacon struct {
+type Service struct {
 	cfg   Config
 	file  string
 	links [2]*link
@@ -119,14 +119,14 @@ type Beacon struct {
 // Start sends and receives heartbeats until ctx is done. If no interface has an address yet, it keeps retrying in the
 // background. It returns model.ErrInvalid for a bad configuration, model.ErrBusy if the port is in use, or the error
 // from reading the alarm file. After an error, nothing is left running.
-func Start(ctx context.Context, cfg Config) (*Beacon, error) {
+func Start(ctx context.Context, cfg Config) (*Service, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("start heartbeats: %w", err)
 	}
 	if cfg.Port == 0 {
 		cfg.Port = DefaultPort
 	}
-	b := &Beacon{cfg: cfg, file: filepath.Join(cfg.StateDir, "double-runs.json"), at: map[string]time.Time{}}
+	b := &Service{cfg: cfg, file: filepath.Join(cfg.StateDir, "double-runs.json"), at: map[string]time.Time{}}
 	alarms, err := loadAlarms(b.file)
 	if err != nil {
 		return nil, fmt.Errorf("start heartbeats: %w", err)
@@ -159,16 +159,16 @@ func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 }
 
 // Wait blocks until Start's context is done and all goroutines have exited.
-func (b *Beacon) Wait() { b.wg.Wait() }
+func (b *Service) Wait() { b.wg.Wait() }
 
 // close closes the sockets and waits for their readers.
-func (b *Beacon) close() {
+func (b *Service) close() {
 	for _, l := range b.links {
 		l.close()
 	}
 }
 
-func (b *Beacon) loop(ctx context.Context) {
+func (b *Service) loop(ctx context.Context) {
 	defer b.close()
 	ticker := time.NewTicker(core.SampleEvery)
 	defer ticker.Stop()
@@ -193,7 +193,7 @@ func (b *Beacon) loop(ctx context.Context) {
 
 // sample queries the source. It reads the clock first, so the result was true at that time or later, however long this
 // process is descheduled in between.
-func (b *Beacon) sample(ctx context.Context) {
+func (b *Service) sample(ctx context.Context) {
 	at := sys.BootTime()
 	running, members, keys := b.cfg.Source.Running(ctx), b.cfg.Source.Members(), b.cfg.Source.Keys()
 	names := make([]string, len(members))
@@ -206,13 +206,13 @@ func (b *Beacon) sample(ctx context.Context) {
 	b.recorder.Sample(at, running)
 	now := sys.BootTime()
 	b.detector.Step(now, core.Members{Names: names})
-	raised := b.detector.Step(now, core.Look{Claims: b.recorder.All()})
+	raised := b.detector.Step(now, core.OwnSample{Claims: b.recorder.All()})
 	b.mu.Unlock()
 	b.raise(raised)
 }
 
 // setKeys adopts the keys that are long enough. b.mu must be held.
-func (b *Beacon) setKeys(keys []Key) {
+func (b *Service) setKeys(keys []Key) {
 	var good []Key
 	for _, k := range keys[:min(2, len(keys))] {
 		if len(k.Secret) >= core.MinSecret {
@@ -223,7 +223,7 @@ func (b *Beacon) setKeys(keys []Key) {
 }
 
 // broadcast sends one datagram to each member on each network.
-func (b *Beacon) broadcast() {
+func (b *Service) broadcast() {
 	b.mu.Lock()
 	b.seq++
 	keys, members := b.keys, b.members
@@ -242,7 +242,7 @@ func (b *Beacon) broadcast() {
 }
 
 // receive processes an incoming datagram.
-func (b *Beacon) receive(n core.Network, from netip.Addr, data []byte) {
+func (b *Service) receive(n core.Network, from netip.Addr, data []byte) {
 	b.mu.Lock()
 	keys := b.keys
 	b.mu.Unlock()
@@ -273,8 +273,8 @@ func (b *Beacon) receive(n core.Network, from netip.Addr, data []byte) {
 
 // Heard returns the time since a member's last authentic datagram, excluding time in which this process was suspended.
 // ok is false for this node and for non-members.
-func (b *Beacon) Heard(node string) (s Silence, ok bool) {
+func (b *Service) Heard(node string) (s Silence, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.detector.Silence(sys.BootTime(), node)
+	return b.detector.SinceHeard(sys.BootTime(), node)
 }

@@ -70,7 +70,7 @@ func key(id uint32) heartbeat.Key {
 
 // node is a Service on its own loopback addresses.
 type node struct {
-	*heartbeat.Beacon
+	*heartbeat.Service
 	*source
 	cfg    heartbeat.Config
 	cancel context.CancelFunc
@@ -97,7 +97,7 @@ func (n *node) start(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.Beacon, n.cancel = b, cancel
+	n.Service, n.cancel = b, cancel
 	t.Cleanup(n.stop)
 }
 
@@ -149,7 +149,7 @@ func hears(a *node, name string) func() bool {
 	}
 }
 
-func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
+func TestDoubleRunIsReportedSavedAndAcknowledged(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t, 3)
 	for _, n := range nodes {
@@ -191,7 +191,7 @@ func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
 	}
 }
 
-func TestWhatWasFoundIsToldAndKept(t *testing.T) {
+func TestStrayGuestAlarmIsReportedAndSaved(t *testing.T) {
 	n := cluster(t, 2)[0]
 	n.start(t)
 	n.Found(core.Found{VMID: 100, Owner: "n2", Epoch: 3, Since: sys.BootTime()})
@@ -246,7 +246,7 @@ func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
 	})
 }
 
-func TestKeysAreRotatedWithoutASilence(t *testing.T) {
+func TestKeyRotationLosesNoHeartbeats(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t, 2)
 	for _, n := range nodes {
@@ -299,7 +299,7 @@ func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
 	testutil.Eventually(t, "n1 hears n2", hears(nodes[0], "n2"))
 }
 
-func TestAPortThatIsTakenIsRefusedByName(t *testing.T) {
+func TestBusyPortIsNamedInError(t *testing.T) {
 	n := cluster(t, 1)[0]
 	at := netip.AddrPortFrom(n.cfg.Addrs[1], n.cfg.Port).String()
 	taken, err := net.ListenPacket("udp", at)
@@ -334,7 +334,7 @@ func TestWrongConfigurationsAreRefused(t *testing.T) {
 	}
 }
 
-func TestANodeWithOneNetworkBeaconsOnIt(t *testing.T) {
+func TestHeartbeatsOnSingleNetwork(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t, 2)
 	for _, n := range nodes {

@@ -28,7 +28,7 @@ const (
 
 // link is the socket for one network, bound to its address and to the interface that has that address.
 type link struct {
-	b       *Beacon
+	b       *Service
 	network core.Network
 	addr    netip.Addr
 

@@ -149,7 +149,7 @@ func cable(t *testing.T, dev string, network int, a, b *process) {
 	}
 }
 
-func TestACutNetworkShowsAndComesBack(t *testing.T) {
+func TestNetworkFailureAndRecoveryAreDetected(t *testing.T) {
 	t.Parallel()
 	if !testutil.Privileged() {
 		t.Skip("needs root for network namespaces")
@@ -196,7 +196,7 @@ func TestACutNetworkShowsAndComesBack(t *testing.T) {
 	})
 }
 
-func TestADatagramThatTakesTheOtherNetworksInterfaceIsNotHeard(t *testing.T) {
+func TestDatagramOnWrongInterfaceIsIgnored(t *testing.T) {
 	t.Parallel()
 	if !testutil.Privileged() {
 		t.Skip("needs root for network namespaces")

@@ -9,7 +9,7 @@ import (
 )
 
 // Counters returns the current counters.
-func (b *Beacon) Counters() Counters {
+func (b *Service) Counters() Counters {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	c := b.counters
@@ -29,7 +29,7 @@ type NetworkStatus struct {
 }
 
 // Networks returns the state of both networks.
-func (b *Beacon) Networks() [2]NetworkStatus {
+func (b *Service) Networks() [2]NetworkStatus {
 	return [2]NetworkStatus{b.links[core.Management].status(), b.links[core.Cluster].status()}
 }
 
@@ -74,7 +74,7 @@ func (r *Rejections) persist(now time.Duration) bool {
 }
 
 // Rejections returns the latest series, and whether it has lasted for a while and still continues.
-func (b *Beacon) Rejections() (r Rejections, persist bool) {
+func (b *Service) Rejections() (r Rejections, persist bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.rejections, b.rejections.persist(sys.BootTime())

@@ -9,42 +9,42 @@ import (
 )
 
 // AddressInfo describes a local address and its interface.
-type Place struct {
+type AddressInfo struct {
 	Interface string // "" if no interface has it
 	Subnet    netip.Prefix
 	MTU       int
 	// Up is set if the interface has a carrier. For a bridge, that of one of its NICs counts.
 	Up bool
 	// Duplicate is set if IPv6 duplicate address detection has failed, so that the address is unused.
-	Refused bool
+	Duplicate bool
 }
 
 // LookupAddress finds the interface that has addr.
-func PlaceOf(addr netip.Addr) (Place, error) {
+func LookupAddress(addr netip.Addr) (AddressInfo, error) {
 	index, err := interfaceOf(addr)
 	if errors.Is(err, errNoInterface) {
-		return Place{}, nil
+		return AddressInfo{}, nil
 	}
 	if err != nil {
-		return Place{}, fmt.Errorf("find the address %s: %w", addr, err)
+		return AddressInfo{}, fmt.Errorf("find the address %s: %w", addr, err)
 	}
 	link, err := netlink.LinkByIndex(int(index))
 	if err != nil {
-		return Place{}, fmt.Errorf("look up the interface of %s: %w", addr, err)
+		return AddressInfo{}, fmt.Errorf("look up the interface of %s: %w", addr, err)
 	}
-	p := Place{Interface: link.Attrs().Name, MTU: link.Attrs().MTU}
+	p := AddressInfo{Interface: link.Attrs().Name, MTU: link.Attrs().MTU}
 	if p.Up, err = hasCarrier(addr); err != nil {
-		return Place{}, err
+		return AddressInfo{}, err
 	}
 	addrs, err := netlink.AddrList(link, netlink.FAMILY_ALL)
 	if err != nil {
-		return Place{}, fmt.Errorf("list the addresses of %s: %w", p.Interface, err)
+		return AddressInfo{}, fmt.Errorf("list the addresses of %s: %w", p.Interface, err)
 	}
 	for _, a := range addrs {
 		if got, ok := netip.AddrFromSlice(a.IP); ok && got.Unmap() == addr {
 			ones, _ := a.Mask.Size()
 			p.Subnet = netip.PrefixFrom(addr, ones).Masked()
-			p.Refused = a.Flags&ifaDADFailed != 0
+			p.Duplicate = a.Flags&ifaDADFailed != 0
 		}
 	}
 	return p, nil

@@ -82,7 +82,7 @@ func TestDialerTakesTheFirstAddressThatAnswers(t *testing.T) {
 	}
 }
 
-func TestDialerSaysWhyNothingAnswers(t *testing.T) {
+func TestDialerReportsEachAddressesError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := fakeDial(map[string]answer{"a": {err: errors.New("a is off")}, "b": {err: errors.New("b is off")}}, new([]*fakeConn))
 		_, err := d.DialAny(t.Context(), "tcp", []string{"a", "b"})

@@ -25,7 +25,7 @@ const ethARP = 14 + 28
 
 // FindDuplicate probes for another machine that has addr, a local IPv4 address. It returns that machine's MAC address,
 // or nil if none replies within about a second. It needs root.
-func Rival(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
+func FindDuplicate(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
 	hw, err := findDuplicate(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("check for duplicate address %s: %w", addr, err)

@@ -221,7 +221,7 @@ const bridgeSettings = "/proc/sys/net/bridge/"
 func enableBridgeNetfilter(ctx context.Context, guests []firewall.Guest) error {
 	done := map[string]bool{}
 	for _, g := range guests {
-		for _, c := range g.Cards {
+		for _, c := range g.NICs {
 			if c.Tagged {
 				if err := enableSysctl(bridgeSettings + "bridge-nf-filter-vlan-tagged"); err != nil {
 					return err

@@ -186,7 +186,7 @@ func (r *lab) set(cluster, guest string) {
 	r.t.Helper()
 	must(r.t, r.filter.Set(r.t.Context(), parsed(r.t, firewall.OfCluster, cluster), []firewall.Guest{{
 		VMID: model.VMID(100), File: parsed(r.t, firewall.OfGuest, guest), Arrived: r.arrived,
-		Cards: []firewall.Card{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01"}},
+		NICs: []firewall.NIC{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01"}},
 	}}))
 }
 
@@ -233,7 +233,7 @@ func TestAGuestIsReachedOnlyAsItsRulesSay(t *testing.T) {
 	}
 }
 
-func TestAGuestCannotSendInAnothersName(t *testing.T) {
+func TestGuestCannotSpoofAddresses(t *testing.T) {
 	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	own := on + "policy_in: ACCEPT\n[IPSET ipfilter-net0]\n10.0.0.1\n"
@@ -249,7 +249,7 @@ func TestAGuestCannotSendInAnothersName(t *testing.T) {
 	r.want("another MAC without macfilter", r.guest.pings(r.other), true)
 }
 
-func TestConnectionsOfAGuestThatArrivesGoOn(t *testing.T) {
+func TestConnectionsOfAGuestThatArrivesContinue(t *testing.T) {
 	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	c := r.other.dial(r.guest, 80) // not tracked yet, as on a migration target
@@ -265,7 +265,7 @@ func TestConnectionsOfAGuestThatArrivesGoOn(t *testing.T) {
 	r.want("the connection later", answers(c), true)
 }
 
-func TestConnectionsInAVLANAreKnown(t *testing.T) {
+func TestConnectionsInVLANAreTracked(t *testing.T) {
 	r := newLab(t)
 	for _, tap := range []string{"tap100i0", "eth9"} {
 		must(t, setGate(link(t, tap), Tap{Name: tap, Tag: 5}))
@@ -273,20 +273,20 @@ func TestConnectionsInAVLANAreKnown(t *testing.T) {
 	const on = "[OPTIONS]\nenable: 1\n"
 	must(t, r.filter.Set(t.Context(), parsed(t, firewall.OfCluster, on), []firewall.Guest{{
 		VMID: 100, File: parsed(t, firewall.OfGuest, on),
-		Cards: []firewall.Card{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", Tagged: true}},
+		NICs: []firewall.NIC{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", Tagged: true}},
 	}}))
 	r.want("a connection that the guest begins", r.guest.reaches(r.other, 80), true)
 	r.want("one that it does not", r.other.reaches(r.guest, 80), false)
 	r.want("a ping", r.other.pings(r.guest), false)
 	must(t, r.filter.Set(t.Context(), parsed(t, firewall.OfCluster, on), []firewall.Guest{{
 		VMID: 100, File: parsed(t, firewall.OfGuest, on+"[RULES]\nIN Ping(ACCEPT)\n"),
-		Cards: []firewall.Card{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", Tagged: true}},
+		NICs: []firewall.NIC{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", Tagged: true}},
 	}}))
 	r.want("a ping that a rule allows", r.other.pings(r.guest), true)
 }
 
 // The node tracked the connection, missed the traffic on another node, and then gets the guest back.
-func TestConnectionsOfAGuestThatComesBackGoOn(t *testing.T) {
+func TestConnectionsOfAGuestThatReturnsContinue(t *testing.T) {
 	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)
@@ -309,7 +309,7 @@ func TestConnectionsOfAGuestThatComesBackGoOn(t *testing.T) {
 	r.want("the connection", answers(c), true)
 }
 
-func TestRulesThatSomebodyElseTookAwayComeBack(t *testing.T) {
+func TestExternallyRemovedRulesAreRestored(t *testing.T) {
 	r := newLab(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)

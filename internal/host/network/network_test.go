@@ -64,7 +64,7 @@ func addBridge(t *testing.T) {
 	}
 }
 
-func TestEnsureTapMakesAnUplinkOfTheBridgeAndTwiceIsOnce(t *testing.T) {
+func TestEnsureTapAttachesToBridgeAndIsIdempotent(t *testing.T) {
 	inNamespace(t)
 	ctx := t.Context()
 	addBridge(t)
@@ -90,7 +90,7 @@ func TestEnsureTapMakesAnUplinkOfTheBridgeAndTwiceIsOnce(t *testing.T) {
 	}
 }
 
-func TestATapIsItsOwnersAlone(t *testing.T) {
+func TestOnlyOwnerCanOpenTap(t *testing.T) {
 	inNamespace(t)
 	ctx := t.Context()
 	addBridge(t)
@@ -258,7 +258,7 @@ func TestCheckMultipathFollowsTheKernelSetting(t *testing.T) {
 	}
 }
 
-func TestCarrierOfABridgeIsThatOfItsCardsNotOfItsGuests(t *testing.T) {
+func TestBridgeCarrierFollowsNICsNotTaps(t *testing.T) {
 	inNamespace(t)
 	ctx := t.Context()
 	addBridge(t)

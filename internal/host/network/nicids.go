@@ -52,8 +52,8 @@ func (n *nicIDs) assign(guests []firewall.Guest) ([]firewall.Guest, map[string]f
 	guests = slices.Clone(guests)
 	for i := range guests {
 		g := &guests[i]
-		g.Cards = slices.Clone(g.Cards)
-		for j, c := range g.Cards {
+		g.NICs = slices.Clone(g.NICs)
+		for j, c := range g.NICs {
 			id, ok := n.byIdentity[c.Identity()]
 			if !ok {
 				var err error
@@ -61,7 +61,7 @@ func (n *nicIDs) assign(guests []firewall.Guest) ([]firewall.Guest, map[string]f
 					return nil, nil, err
 				}
 			}
-			g.Cards[j].ID, next[c.Identity()], used[id] = id, id, true
+			g.NICs[j].ID, next[c.Identity()], used[id] = id, id, true
 		}
 	}
 	return guests, next, nil

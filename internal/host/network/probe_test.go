@@ -43,7 +43,7 @@ func neighbours(t *testing.T, here, there string) netns.NsHandle {
 	return away
 }
 
-func TestAnEchoTellsHowLongPacketsMayBe(t *testing.T) {
+func TestEchoDetectsPathMTU(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.2")
 	from, to := netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("10.9.0.2")
 	for _, size := range []int{64, 1399, 1400} {
@@ -61,28 +61,28 @@ func TestAnEchoTellsHowLongPacketsMayBe(t *testing.T) {
 
 func TestAnotherMachineWithTheSameAddressIsFound(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.1")
-	hw, err := Rival(testutil.Context(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
+	hw, err := FindDuplicate(testutil.Context(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
 	if err != nil || len(hw) != 6 {
 		t.Errorf("%s %v", hw, err)
 	}
 }
 
-func TestAnAddressThatIsThisMachinesAloneHasNoRival(t *testing.T) {
+func TestUniqueAddressHasNoDuplicate(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.2")
-	hw, err := Rival(testutil.Context(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
+	hw, err := FindDuplicate(testutil.Context(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
 	if err != nil || hw != nil {
 		t.Errorf("%s %v", hw, err)
 	}
 }
 
-func TestWhereAnAddressIs(t *testing.T) {
+func TestLookupAddress(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.2")
-	got, err := PlaceOf(netip.MustParseAddr("10.9.0.1"))
-	want := Place{Interface: "eth0", Subnet: netip.MustParsePrefix("10.9.0.0/24"), MTU: 1500, Up: true}
+	got, err := LookupAddress(netip.MustParseAddr("10.9.0.1"))
+	want := AddressInfo{Interface: "eth0", Subnet: netip.MustParsePrefix("10.9.0.0/24"), MTU: 1500, Up: true}
 	if err != nil || got != want {
 		t.Errorf("got %+v, want %+v (%v)", got, want, err)
 	}
-	if got, err := PlaceOf(netip.MustParseAddr("10.9.0.9")); err != nil || got != (Place{}) {
+	if got, err := LookupAddress(netip.MustParseAddr("10.9.0.9")); err != nil || got != (AddressInfo{}) {
 		t.Errorf("an unassigned address: %+v %v", got, err)
 	}
 }

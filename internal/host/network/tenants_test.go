@@ -27,10 +27,10 @@ func (r *lab) setBoth(first, second string) {
 	r.t.Helper()
 	must(r.t, r.filter.Set(r.t.Context(), parsed(r.t, firewall.OfCluster, enabled), []firewall.Guest{{
 		VMID: 100, File: parsed(r.t, firewall.OfGuest, first),
-		Cards: []firewall.Card{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: guestMAC}},
+		NICs: []firewall.NIC{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: guestMAC}},
 	}, {
 		VMID: 101, File: parsed(r.t, firewall.OfGuest, second),
-		Cards: []firewall.Card{{Name: "net0", Tap: "tap101i0", Bridge: "vmbr0", MAC: plainMAC}},
+		NICs: []firewall.NIC{{Name: "net0", Tap: "tap101i0", Bridge: "vmbr0", MAC: plainMAC}},
 	}}))
 }
 

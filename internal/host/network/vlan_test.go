@@ -106,7 +106,7 @@ func (n *nicSet) wantHeard(from tapEnd, tag int, want string) {
 	}
 }
 
-func TestACardIsInItsVLANAlone(t *testing.T) {
+func TestNICIsConfinedToItsVLAN(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)
 	n := &nicSet{t: t}
@@ -136,7 +136,7 @@ func TestACardIsInItsVLANAlone(t *testing.T) {
 	n.wantHeard(plain, 0, "seven trunk")
 }
 
-func TestACardIsAsFastAsItsRate(t *testing.T) {
+func TestNICIsLimitedToItsRate(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)
 	n := &nicSet{t: t}
@@ -159,7 +159,7 @@ func TestACardIsAsFastAsItsRate(t *testing.T) {
 	}
 }
 
-func TestAPortOfABridgeThatFiltersHasTheVLANsOfItsCard(t *testing.T) {
+func TestPortVLANsMatchNIC(t *testing.T) {
 	for name, c := range map[string]struct {
 		tap  Tap
 		want []portVLAN
@@ -176,7 +176,7 @@ func TestAPortOfABridgeThatFiltersHasTheVLANsOfItsCard(t *testing.T) {
 }
 
 // This needs a kernel with VLAN-aware bridges. Without one, the gate has the same effect.
-func TestABridgeThatFiltersKeepsVLANsApart(t *testing.T) {
+func TestVLANAwareBridgeSeparatesVLANs(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)
 	if err := netlink.BridgeSetVlanFiltering(link(t, "vmbr0"), true); err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestWhoOpensAZvolWaitsUntilOpenZFSLetsHim(t *testing.T) {
+func TestOpenDiskRetriesWhileOpenZFSIsBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		busy := func(until time.Duration) func() (*os.File, error) {

@@ -165,11 +165,11 @@ func (c Cgroup) Enable(controllers ...string) error {
 }
 
 // SetCPUWeight sets c's share of the CPU under contention with its siblings: 1 to 10000, and 100 by default.
-func (c Cgroup) Weigh(weight int) error { return c.write("cpu.weight", strconv.Itoa(weight)) }
+func (c Cgroup) SetCPUWeight(weight int) error { return c.write("cpu.weight", strconv.Itoa(weight)) }
 
 // LimitMemory sets memory.high, above which the kernel throttles the cgroup and reclaims its memory, and memory.max,
 // above which it kills its processes. Both are in bytes.
-func (c Cgroup) BoundMemory(high, limit int64) error {
+func (c Cgroup) LimitMemory(high, limit int64) error {
 	return errors.Join(c.write("memory.max", strconv.FormatInt(limit, 10)), c.write("memory.high", strconv.FormatInt(high, 10)))
 }
 

@@ -93,7 +93,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestAFrozenCgroupStandsStillAndGoesOnWhenThawed(t *testing.T) {
+func TestFreezeStopsAndThawResumesCgroup(t *testing.T) {
 	c := newCgroup(t)
 	file := startCounter(t, c)
 	must(t, c.Freeze())
@@ -124,7 +124,7 @@ func TestKillEndsAFrozenCgroupAndRemoveThenWorks(t *testing.T) {
 	}
 }
 
-func TestAnEmptyCgroupIsFrozenAndSoIsWhoEntersIt(t *testing.T) {
+func TestProcessEnteringFrozenCgroupIsFrozen(t *testing.T) {
 	c := newCgroup(t)
 	must(t, c.Freeze())
 	awaitFrozen(t, c)
@@ -163,7 +163,7 @@ func TestAMarkStaysWithItsCgroup(t *testing.T) {
 	}
 }
 
-func TestACgroupCountsTheProcessorTimeOfWhatIsBelowIt(t *testing.T) {
+func TestCPUTimeIncludesDescendants(t *testing.T) {
 	c := newCgroup(t)
 	idle, err := c.CPUTime()
 	if err != nil || idle != 0 {
@@ -186,7 +186,7 @@ func TestACgroupCountsTheProcessorTimeOfWhatIsBelowIt(t *testing.T) {
 	}
 }
 
-func TestProcessorTimeNeedsTheKernelsWord(t *testing.T) {
+func TestCPUTimeRequiresValidCPUStat(t *testing.T) {
 	dir := t.TempDir()
 	for text, want := range map[string]time.Duration{"usage_usec 1500\nuser_usec 3\n": 1500 * time.Microsecond, "user_usec 3\n": -1, "usage_usec x\n": -1} {
 		if err := os.WriteFile(filepath.Join(dir, "cpu.stat"), []byte(text), 0o600); err != nil {
@@ -219,7 +219,7 @@ func TestBootTimeAdvancesAndTheBootIDDoesNot(t *testing.T) {
 	}
 }
 
-func TestAWatchdogThatIsNoneIsRefused(t *testing.T) {
+func TestNonWatchdogDeviceIsRefused(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "watchdog")
 	must(t, os.WriteFile(file, nil, 0o600))
 	for path, want := range map[string]string{file: "WDIOC_GETSUPPORT", file + "x": "no such file"} {

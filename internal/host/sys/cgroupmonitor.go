@@ -12,7 +12,7 @@ import (
 )
 
 // CgroupMonitor polls the state of one cgroup, with two system calls per check. It is safe for concurrent use.
-type CgroupLook struct {
+type CgroupMonitor struct {
 	group Cgroup
 
 	mu     sync.Mutex
@@ -22,7 +22,7 @@ type CgroupLook struct {
 
 // Monitor opens the cgroup, which must exist. The caller closes the result. It does not follow a later cgroup of the
 // same name.
-func (c Cgroup) Look() (*CgroupLook, error) {
+func (c Cgroup) Monitor() (*CgroupMonitor, error) {
 	fd, err := unix.Open(filepath.Join(string(c), "cgroup.events"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("inspect cgroup %s: %w", c, err)
@@ -32,13 +32,13 @@ func (c Cgroup) Look() (*CgroupLook, error) {
 		_ = unix.Close(fd)
 		return nil, fmt.Errorf("inspect cgroup %s: %w", c, err)
 	}
-	return &CgroupLook{group: c, fd: fd, freeze: freeze}, nil
+	return &CgroupMonitor{group: c, fd: fd, freeze: freeze}, nil
 }
 
 // Awake reports whether the group has a process and is neither frozen nor being frozen. The latter matters because a
 // group with kernel threads never reports that it is frozen. An error means that the state is unknown, or that the
 // group is gone.
-func (l *CgroupLook) Awake() (bool, error) {
+func (l *CgroupMonitor) Awake() (bool, error) {
 	var buf [256]byte
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -56,7 +56,7 @@ func (l *CgroupLook) Awake() (bool, error) {
 }
 
 // Close is idempotent.
-func (l *CgroupLook) Close() {
+func (l *CgroupMonitor) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.fd >= 0 {

@@ -26,7 +26,7 @@ type Confinement struct {
 	// Datagrams allows UDP in addition to TCP.
 	Datagrams bool
 	// IOUring allows io_uring, which can create sockets that the seccomp filter would refuse.
-	Rings bool
+	IOUring bool
 	// Prepare, if set, runs on the thread that starts the program, which inherits that thread's namespaces. The thread
 	// is not used again.
 	Prepare func() error

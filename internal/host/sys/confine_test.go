@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestTheFirstThreadIsLeftAlone(t *testing.T) {
+func TestMainThreadIsNeverUsed(t *testing.T) {
 	for range 2000 {
 		if err := onThread(func() error {
 			if unix.Gettid() == unix.Getpid() {

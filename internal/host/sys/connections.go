@@ -35,7 +35,7 @@ func (p *PidFD) BreakConnections(pid int, peers []netip.AddrPort) (broken int, e
 // exits. Otherwise the kernel retransmits it for minutes, and it can arrive after a network outage has ended. The
 // permission and pid are as for BreakConnections. It may have no effect on a process that has begun to exit, and
 // reports no error then.
-func (p *PidFD) ForgetConnections(pid int) error {
+func (p *PidFD) DiscardUnsentOnExit(pid int) error {
 	return p.eachConnection(pid, func(fd int, _ netip.AddrPort) error {
 		return unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 	})

@@ -69,7 +69,7 @@ func TestTheConnectionsOfAProcessToOnePeerAreBroken(t *testing.T) {
 
 // Data that is in flight when a process is killed must not arrive later, when its successor may write to the same
 // place.
-func TestWhatAProcessHasWrittenIsForgottenWithIt(t *testing.T) {
+func TestUnsentDataIsDiscardedOnExit(t *testing.T) {
 	for _, forget := range []bool{false, true} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -96,7 +96,7 @@ func TestWhatAProcessHasWrittenIsForgottenWithIt(t *testing.T) {
 		}
 		defer p.Close()
 		if forget {
-			if err := p.ForgetConnections(cmd.Process.Pid); err != nil {
+			if err := p.DiscardUnsentOnExit(cmd.Process.Pid); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -148,7 +148,7 @@ func TestOnlyAnExitingProcessMayHideItsConnections(t *testing.T) {
 				t.Error(err)
 			}
 			_, err := p.BreakConnections(pid, nil)
-			return errors.Join(err, p.ForgetConnections(pid))
+			return errors.Join(err, p.DiscardUnsentOnExit(pid))
 		})
 	}
 	// CAP_DAC_OVERRIDE allows listing another user's descriptors, but not seeing what they are.

@@ -28,7 +28,7 @@ func (c Cgroup) ShareCPU(cpus float64, weight int64) error {
 	}
 	return errors.Join(
 		c.write("cpu.max", fmt.Sprintf("%s %d", limit, cpuPeriodUsec)),
-		c.Weigh(int(min(weight, maxCPUWeight))),
+		c.SetCPUWeight(int(min(weight, maxCPUWeight))),
 	)
 }
 

@@ -23,7 +23,7 @@ func controlled(t *testing.T) Cgroup {
 	return Cgroup(dir)
 }
 
-func TestProcessorsAreSharedByTheController(t *testing.T) {
+func TestShareCPUSetsLimitAndWeight(t *testing.T) {
 	for _, c := range []struct {
 		processors  float64
 		weight      int64

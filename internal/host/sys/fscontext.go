@@ -23,14 +23,14 @@ func (o FileSystemOption) String() string {
 
 // MountError is an error of CreateMount.
 type MountError struct {
-	Option string // the option that the kernel refused, or ""
-	Said   string // the kernel's message, often ""
-	Err    error
+	Option  string // the option that the kernel refused, or ""
+	Message string // the kernel's message, often ""
+	Err     error
 }
 
 func (e *MountError) Error() string {
-	if e.Said != "" {
-		return e.Said
+	if e.Message != "" {
+		return e.Message
 	}
 	return e.Err.Error()
 }

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAMountIsPutWhereNothingIsMountedYet(t *testing.T) {
+func TestMountIsAttachedOnlyToFreeMountPoint(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
@@ -52,7 +52,7 @@ func TestAMountIsPutWhereNothingIsMountedYet(t *testing.T) {
 	}
 }
 
-func TestTheKernelSaysWhichOptionItDoesNotTake(t *testing.T) {
+func TestMountErrorNamesRejectedOption(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}

@@ -12,7 +12,7 @@ import (
 
 // KeepTail deallocates all but the last bytes of a file, once the file occupies twice that much. Its size is unchanged
 // and the hole reads as zeroes, so a process that appends to it is not affected.
-func KeepEnd(path string, bytes int64) error {
+func KeepTail(path string, bytes int64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err

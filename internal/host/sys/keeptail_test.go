@@ -26,10 +26,10 @@ func TestOnlyTheEndOfAFileIsKept(t *testing.T) {
 		return st.Blocks * 512
 	}
 	before := taken()
-	if err := sys.KeepEnd(path, 512<<10); err != nil || taken() != before {
+	if err := sys.KeepTail(path, 512<<10); err != nil || taken() != before {
 		t.Errorf("a file that is not twice as long takes %d of %d bytes: %v", taken(), before, err)
 	}
-	if err := sys.KeepEnd(path, 64<<10); errors.Is(err, unix.EOPNOTSUPP) {
+	if err := sys.KeepTail(path, 64<<10); errors.Is(err, unix.EOPNOTSUPP) {
 		t.Skip("the file system has no holes")
 	} else if err != nil {
 		t.Fatal(err)

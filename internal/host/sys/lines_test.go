@@ -22,14 +22,14 @@ func lines(ctx context.Context, script string) ([]string, error) {
 	return got, err
 }
 
-func TestEachLineOfAProgramIsTold(t *testing.T) {
+func TestLinesReportsEachLine(t *testing.T) {
 	got, err := lines(t.Context(), "echo one; echo two >&2; printf three; exit 4")
 	if diff := cmp.Diff([]string{"one", "two", "three"}, got); diff != "" || err == nil || !strings.Contains(err.Error(), "exit status 4") {
 		t.Errorf("%v %s", err, diff)
 	}
 }
 
-func TestWhatAProgramLeavesInTheBackgroundIsNotWaitedFor(t *testing.T) {
+func TestLinesDoesNotWaitForBackgroundProcesses(t *testing.T) {
 	got, err := lines(t.Context(), "(sleep 120; echo late) & echo $$")
 	if err != nil || len(got) != 1 {
 		t.Fatalf("got %q, %v; want only the shell's line", got, err)
@@ -61,7 +61,7 @@ func TestAProgramThatNeverStopsPrintingEndsWithTheContext(t *testing.T) {
 	}
 }
 
-func TestAProgramThatTalksWithoutEndFillsNoMemory(t *testing.T) {
+func TestLinesBoundsOutput(t *testing.T) {
 	got, err := lines(t.Context(), "yes | head -n 100000")
 	if err != nil || len(got) != 1001 {
 		t.Errorf("%d lines, %v", len(got), err)

@@ -26,7 +26,7 @@ func sleeper(t *testing.T) *exec.Cmd {
 	return cmd
 }
 
-func TestAPidFDTellsTheEndOfAProcess(t *testing.T) {
+func TestPidFDReportsExit(t *testing.T) {
 	cmd := sleeper(t)
 	p, err := sys.OpenPidFD(cmd.Process.Pid)
 	if err != nil {

@@ -58,7 +58,7 @@ func Reboot() error {
 // ShutDownMachine syncs the disks and then restarts or powers off the machine without stopping processes first. It is
 // for machines without a service manager. In a pid namespace, it kills the namespace's init. It returns only with an
 // error.
-func EndMachine(restart bool) error {
+func ShutDownMachine(restart bool) error {
 	command := unix.LINUX_REBOOT_CMD_POWER_OFF
 	if restart {
 		command = unix.LINUX_REBOOT_CMD_RESTART

@@ -71,7 +71,7 @@ func (c Confinement) filter() filter {
 		f.when(unix.BPF_JEQ, number, refuse(unix.EPERM))
 	}
 	f.when(unix.BPF_JEQ, unix.SYS_CLONE3, refuse(unix.ENOSYS)) // its flags are in memory; libraries fall back to clone
-	if !c.Rings {
+	if !c.IOUring {
 		f.when(unix.BPF_JEQ, unix.SYS_IO_URING_SETUP, refuse(unix.ENOSYS))
 	}
 	clone := filter{}

@@ -73,7 +73,7 @@ func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error)
 	cmd.Dir, cmd.Env = "/", []string{"TERM=xterm-256color", "PATH=" + os.Getenv("PATH")}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = slave, slave, slave
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	if err := StartPunctual(cmd); err != nil {
+	if err := StartWithDefaultSlack(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", argv[0], err)
 	}
 	t := &Terminal{master: master, leader: cmd.Process, ended: make(chan struct{})}
@@ -86,7 +86,7 @@ func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error)
 }
 
 // StartWithDefaultSlack starts cmd with the default timer slack, regardless of [SetTimerSlack].
-func StartPunctual(cmd *exec.Cmd) error {
+func StartWithDefaultSlack(cmd *exec.Cmd) error {
 	return onThread(func() error {
 		if err := resetTimerSlack(); err != nil {
 			return err

@@ -39,7 +39,7 @@ func TestAProgramHasATerminalOfItsOwn(t *testing.T) {
 }
 
 // Closing the terminal leaves no process behind, however the program reacts.
-func TestWhatRunsAtATerminalEndsWithIt(t *testing.T) {
+func TestClosingTerminalEndsItsProgram(t *testing.T) {
 	for _, script := range []string{"echo $$; sleep 100", "trap '' HUP; echo $$; while :; do sleep 0.1; done"} {
 		term, out := startTerminal(t, script)
 		line, err := out.ReadString('\n')

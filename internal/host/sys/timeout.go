@@ -7,12 +7,12 @@ import (
 )
 
 // TimeoutError means that a program was killed at its deadline. It wraps context.DeadlineExceeded.
-type NoAnswerError struct {
+type TimeoutError struct {
 	Program string
 	Waited  time.Duration
 }
 
-func (e *NoAnswerError) Error() string {
+func (e *TimeoutError) Error() string {
 	seconds := "1 second"
 	if n := e.Waited.Round(time.Second) / time.Second; n > 1 {
 		seconds = fmt.Sprintf("%d seconds", n)
@@ -20,4 +20,4 @@ func (e *NoAnswerError) Error() string {
 	return fmt.Sprintf("the `%s` command gave no answer within %s", e.Program, seconds)
 }
 
-func (e *NoAnswerError) Unwrap() error { return context.DeadlineExceeded }
+func (e *TimeoutError) Unwrap() error { return context.DeadlineExceeded }

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestASessionGetsItsShareOfTheProcessors(t *testing.T) {
+func TestSetSessionNice(t *testing.T) {
 	if _, err := os.Stat("/proc/self/autogroup"); err != nil || !testutil.Privileged() {
 		t.Skipf("needs root and a kernel that groups processes by sessions: %v", err)
 	}

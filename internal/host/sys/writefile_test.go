@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-func TestAFileIsWrittenWholeForItsOwnerAlone(t *testing.T) {
+func TestWriteFileIsAtomicAndPrivate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new", "deep")
 	file := filepath.Join(dir, "record")
 	for _, want := range []string{"first, which is longer", "second"} {
@@ -31,7 +31,7 @@ func TestAFileIsWrittenWholeForItsOwnerAlone(t *testing.T) {
 	}
 }
 
-func TestAPublicFileIsReadByEverybody(t *testing.T) {
+func TestPublicFileIsWorldReadable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "record")
 	must(t, sys.WriteFile(file, []byte("old")))
 	must(t, sys.WritePublicFile(file, []byte("new")))

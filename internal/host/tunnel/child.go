@@ -9,7 +9,7 @@ import (
 )
 
 // Config configures the process of one end.
-type Order struct {
+type Config struct {
 	Key []byte `json:"key"`
 	// Addresses are passed to [Connect]. Without any, the end listens.
 	Addresses []string `json:"addresses,omitempty"`
@@ -22,7 +22,7 @@ const firstFile = 3
 
 // Files returns the files that the process running [Main] must inherit after its standard ones: the configuration, the
 // stream's socket and the listeners. The caller closes the first, which Files creates.
-func Files(o Order, local *os.File, listeners []*os.File) ([]*os.File, error) {
+func Files(o Config, local *os.File, listeners []*os.File) ([]*os.File, error) {
 	o.Listeners = len(listeners)
 	text, err := json.Marshal(o)
 	if err != nil {
@@ -43,7 +43,7 @@ func Files(o Order, local *os.File, listeners []*os.File) ([]*os.File, error) {
 // Main runs one end with the files that it inherited; see [Files].
 func Main(ctx context.Context) error {
 	configFile := os.NewFile(firstFile, "order")
-	var o Order
+	var o Config
 	err := json.NewDecoder(configFile).Decode(&o)
 	configFile.Close()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 )
 
 // Timeout is how long an end waits for a working network before it gives up the stream.
-const Patience = time.Minute
+const Timeout = time.Minute
 
 const (
 	// connectTimeout bounds the dial and handshake of one connection.
@@ -111,7 +111,7 @@ func (h *stallTimer) progressed(lasted time.Duration) bool {
 // which this process was frozen does not count.
 func (h *stallTimer) expired(d time.Duration) bool {
 	h.stalled += min(d, connectTimeout+retryDelay)
-	return h.stalled >= Patience
+	return h.stalled >= Timeout
 }
 
 // handshake opens a connection to a peer that has the key.

@@ -254,7 +254,7 @@ func breakAtRandom(t *testing.T, first, end uint64) {
 	}
 }
 
-func TestAPauseOfTheNetworkIsNoMoreThanThat(t *testing.T) {
+func TestNetworkOutageOnlyPausesStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j := join(t.Context(), "key")
 		echo := func() time.Duration {
@@ -271,7 +271,7 @@ func TestAPauseOfTheNetworkIsNoMoreThanThat(t *testing.T) {
 		if d := echo(); d > 0 {
 			t.Errorf("a byte took %v", d)
 		}
-		time.Sleep(5 * Patience) // an idle stream is not a failure
+		time.Sleep(5 * Timeout) // an idle stream is not a failure
 		j.cut(false)
 		time.AfterFunc(20*time.Second, j.repair)
 		if d := echo(); d < 20*time.Second || d > 20*time.Second+connectTimeout+retryDelay {
@@ -286,7 +286,7 @@ func TestAPauseOfTheNetworkIsNoMoreThanThat(t *testing.T) {
 	})
 }
 
-func TestANetworkThatStaysAwayEndsTheStreamAtBothEnds(t *testing.T) {
+func TestLongOutageEndsStreamAtBothEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j := join(t.Context(), "key")
 		if _, err := j.near.Write([]byte("?")); err != nil {
@@ -302,7 +302,7 @@ func TestANetworkThatStaysAwayEndsTheStreamAtBothEnds(t *testing.T) {
 				t.Errorf("read %d bytes, %v", n, err)
 			}
 		}
-		if d := time.Since(start); d < Patience || d > Patience+idleTimeout+connectTimeout {
+		if d := time.Since(start); d < Timeout || d > Timeout+idleTimeout+connectTimeout {
 			t.Errorf("both ends failed after %v", d)
 		}
 		j.ends.Wait()
@@ -313,7 +313,7 @@ func TestANetworkThatStaysAwayEndsTheStreamAtBothEnds(t *testing.T) {
 }
 
 // A network can be bad enough to connect and carry nothing.
-func TestANetworkThatOnlyConnectsIsLeftForAnother(t *testing.T) {
+func TestNetworkThatOnlyConnectsIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		good := newCable()
 		near, a := local()
@@ -348,7 +348,7 @@ func TestANetworkThatOnlyConnectsIsLeftForAnother(t *testing.T) {
 	})
 }
 
-func TestNobodyWithoutTheKeyTakesPart(t *testing.T) {
+func TestPeerWithoutKeyIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j := join(t.Context(), "key", "another key")
 		go func() { _, _ = j.near.Write([]byte("secret")) }()
@@ -363,7 +363,7 @@ func TestNobodyWithoutTheKeyTakesPart(t *testing.T) {
 }
 
 // A loss must never look like a normal end of the stream.
-func TestAProcessThatNobodyListensForAnyMoreIsToldAtOnce(t *testing.T) {
+func TestRefusedConnectionsEndStreamAtOnce(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

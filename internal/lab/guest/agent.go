@@ -101,7 +101,7 @@ func (g *Guest) agent(powerOff func()) *qga.Server {
 	return &qga.Server{Version: "sauh-guest", Handlers: map[string]qga.Handler{
 		"guest-shutdown": func(json.RawMessage) (any, error) {
 			powerOff()
-			return nil, qga.ErrNoAnswer
+			return nil, qga.ErrNoResponse
 		},
 		// There is no file system to freeze: the ledger is on the raw disk.
 		"guest-fsfreeze-status": func(json.RawMessage) (any, error) { return qga.Thawed, nil },

@@ -31,7 +31,7 @@ func connectAgent(t *testing.T, g *Guest, powerOff func()) *qga.Client {
 	})
 }
 
-func TestTheGuestAgentAnswers(t *testing.T) {
+func TestGuestAgentResponds(t *testing.T) {
 	g := newGuest(t)
 	var off atomic.Int32
 	c := connectAgent(t, g, func() { off.Add(1) })
@@ -44,7 +44,7 @@ func TestTheGuestAgentAnswers(t *testing.T) {
 			t.Errorf("%s is not among its commands", command)
 		}
 	}
-	if s, err := qga.Ask[string](t.Context(), c, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
+	if s, err := qga.Query[string](t.Context(), c, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 	if err := c.Shutdown(t.Context(), qga.PowerOff); err != nil || off.Load() != 1 {
@@ -59,7 +59,7 @@ func get(t *testing.T, g *Guest, path string) *httptest.ResponseRecorder {
 	return w
 }
 
-func TestTheGuestAgentGoesSilentWhenToldTo(t *testing.T) {
+func TestGuestAgentCanBeMadeUnresponsive(t *testing.T) {
 	g := newGuest(t)
 	c := connectAgent(t, g, func() {})
 	for _, silent := range []bool{true, false} {
@@ -71,7 +71,7 @@ func TestTheGuestAgentGoesSilentWhenToldTo(t *testing.T) {
 			t.Fatalf("%d %s", w.Code, w.Body)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
-		if err := c.Ping(ctx); errors.Is(err, qga.ErrSilent) != silent || !silent && err != nil {
+		if err := c.Ping(ctx); errors.Is(err, qga.ErrUnresponsive) != silent || !silent && err != nil {
 			t.Errorf("silent %v: %v", silent, err)
 		}
 		cancel()
@@ -81,7 +81,7 @@ func TestTheGuestAgentGoesSilentWhenToldTo(t *testing.T) {
 	}
 }
 
-func TestAFaultStrikesAfterItWasAnswered(t *testing.T) {
+func TestFaultIsInjectedAfterResponse(t *testing.T) {
 	g := newGuest(t)
 	if w := get(t, g, "/hang"); w.Code != http.StatusNotImplemented {
 		t.Errorf("a guest that is not init responds with %d", w.Code)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestADiskIsMeasuredInItsOwnPartAlone(t *testing.T) {
+func TestDiskBenchmarkStaysInItsRegion(t *testing.T) {
 	f, err := os.Create(filepath.Join(t.TempDir(), "disk"))
 	if err != nil {
 		t.Fatal(err)

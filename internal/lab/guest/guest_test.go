@@ -49,7 +49,7 @@ func newGuest(t *testing.T) *Guest {
 	return New(testConfig(), boot, time.Now(), service, 64, Faults{})
 }
 
-func TestAConfigurationSurvivesItsBlock(t *testing.T) {
+func TestConfigRoundTrip(t *testing.T) {
 	for _, want := range []Config{testConfig(), {IP: netip.MustParsePrefix("192.168.0.7/16"), Hostname: "a", Quiet: true}} {
 		block, err := EncodeConfig(want)
 		if err != nil {
@@ -78,7 +78,7 @@ func TestABlockWithoutAConfigurationIsRefused(t *testing.T) {
 	}
 }
 
-func TestAConfigurationThatCannotWorkIsRefused(t *testing.T) {
+func TestInvalidConfigIsRejected(t *testing.T) {
 	for text, change := range map[string]func(*Config){
 		"address":   func(c *Config) { c.IP = netip.Prefix{} },
 		"IPv4":      func(c *Config) { c.IP = netip.MustParsePrefix("fd00::1/64") },
@@ -151,7 +151,7 @@ func (w *pausingWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestAChunkHeaderComesBackAndAChangedOneIsRefused(t *testing.T) {
+func TestChunkHeaderRoundTripAndCorruption(t *testing.T) {
 	head := make([]byte, ChunkHeader)
 	want := Chunk{Number: 3, Time: 4, Length: 5}
 	want.Encode(head)
@@ -164,7 +164,7 @@ func TestAChunkHeaderComesBackAndAChangedOneIsRefused(t *testing.T) {
 	}
 }
 
-func TestRequestsThatMakeNoSenseAreAnsweredWithWhatIsAllowed(t *testing.T) {
+func TestInvalidRequestsReportAllowedValues(t *testing.T) {
 	h := newGuest(t).Handler()
 	for path, want := range map[string]string{
 		"/file/0":                         "from 1 to",
@@ -214,7 +214,7 @@ func TestDirtyingKeepsItsRateAndDoesNotCatchUpAfterAPause(t *testing.T) {
 	}
 }
 
-func TestAnotherAreaToWriteToTakesThePlaceOfTheLast(t *testing.T) {
+func TestNewDirtyAreaReplacesOldOne(t *testing.T) {
 	d := NewDirtier()
 	for _, size := range []int{256, 1} {
 		if err := d.Set(size, size); err != nil {
@@ -265,7 +265,7 @@ func serveAll(t *testing.T, g *Guest) Listeners {
 	return l
 }
 
-func TestTheLedgerSpeaksItsProtocol(t *testing.T) {
+func TestLedgerProtocol(t *testing.T) {
 	l := serveAll(t, newGuest(t))
 	conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", l.Ledger.Addr().String())
 	if err != nil {
@@ -313,7 +313,7 @@ func TestTheLedgerSpeaksItsProtocol(t *testing.T) {
 	}
 }
 
-func TestTheStatisticsTellTheLedgersState(t *testing.T) {
+func TestStatsReportLedgerState(t *testing.T) {
 	g := newGuest(t)
 	l := serveAll(t, g)
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+l.HTTP.Addr().String()+"/dirty?mib_per_s=3&mib=2", nil)
@@ -341,7 +341,7 @@ func TestTheStatisticsTellTheLedgersState(t *testing.T) {
 	}
 }
 
-func TestThePromptAnswersItsCommands(t *testing.T) {
+func TestConsoleCommands(t *testing.T) {
 	var off bool
 	tty := &terminal{in: strings.NewReader("help\n\nstatus\nreboot\npoweroff\nnever\n")}
 	if err := newGuest(t).Console(t.Context(), tty, func() { off = true }); err != nil {
@@ -365,7 +365,7 @@ type terminal struct {
 func (t *terminal) Read(p []byte) (int, error)  { return t.in.Read(p) }
 func (t *terminal) Write(p []byte) (int, error) { return t.out.Write(p) }
 
-func TestOnlyThePowerButtonsPressSwitchesOff(t *testing.T) {
+func TestOnlyPowerButtonPressPowersOff(t *testing.T) {
 	event := func(kind, code uint16, value int32) []byte {
 		b := make([]byte, inputEventSize)
 		binary.NativeEndian.PutUint16(b[16:], kind)
@@ -390,7 +390,7 @@ func TestOnlyThePowerButtonsPressSwitchesOff(t *testing.T) {
 	}
 }
 
-func TestALedgerOnTwoDisksKnowsWhetherTheyAreOfOneMoment(t *testing.T) {
+func TestTwinLedgerDetectsInconsistentDisks(t *testing.T) {
 	const size = 64 << 10
 	disk := func() *os.File {
 		f, err := os.CreateTemp(t.TempDir(), "disk")

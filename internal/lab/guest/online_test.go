@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestEachProcessorThatIsThereIsUsed(t *testing.T) {
+func TestPresentCPUsAreBroughtOnline(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{"cpu1": "1\n", "cpu2": "0\n", "cpu13": "0\n"} {
 		if err := errors.Join(os.MkdirAll(filepath.Join(dir, "cpu", name), 0o755), os.WriteFile(filepath.Join(dir, "cpu", name, "online"), []byte(text), 0o600)); err != nil {
@@ -24,7 +24,7 @@ func TestEachProcessorThatIsThereIsUsed(t *testing.T) {
 	}
 }
 
-func TestProcessorsAreCounted(t *testing.T) {
+func TestCountCPUs(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.Mkdir(filepath.Join(dir, "cpu"), 0o755); err != nil {
 		t.Fatal(err)

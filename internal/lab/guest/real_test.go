@@ -219,7 +219,7 @@ func (r *real) request(path string) {
 func (r *real) is(c health.Condition) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.condition.Answers == c.Answers && r.condition.Sick == c.Sick
+	return r.condition.AgentReady == c.AgentReady && r.condition.Fault == c.Fault
 }
 
 func (r *real) status() string {
@@ -237,30 +237,30 @@ func (r *real) must(err error) {
 	}
 }
 
-func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
+func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 	r := bootReal(t)
 	r.await("the guest agent responds", r.responds)
 	info, err := r.qga.Info(t.Context())
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
 	}
-	if s, err := qga.Ask[string](t.Context(), r.qga, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
+	if s, err := qga.Query[string](t.Context(), r.qga, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 
-	r.await("the watcher has its first response", func() bool { return r.is(health.Condition{Answers: true}) })
+	r.await("the watcher has its first response", func() bool { return r.is(health.Condition{AgentReady: true}) })
 
 	r.request("/agent?silent=1")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if err := r.qga.Ping(ctx); !errors.Is(err, qga.ErrSilent) {
+	if err := r.qga.Ping(ctx); !errors.Is(err, qga.ErrUnresponsive) {
 		t.Errorf("silent: %v", err)
 	}
-	r.await("the silent guest is sick", func() bool { return r.is(health.Condition{Answers: true, Sick: health.SickSilent}) })
+	r.await("the silent guest is sick", func() bool { return r.is(health.Condition{AgentReady: true, Fault: health.FaultUnresponsive}) })
 	r.request("/agent?silent=0")
 	r.await("it answers again", r.responds)
 
-	r.await("it is well again", func() bool { return r.is(health.Condition{Answers: true}) })
+	r.await("it is well again", func() bool { return r.is(health.Condition{AgentReady: true}) })
 
 	r.request("/panic")
 	r.await("the panic is seen", func() bool { return r.reported(health.Panicked) })
@@ -271,11 +271,11 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	r.request("/panic")
 	r.await("it is stopped after a panic", func() bool { return r.status() == "guest-panicked" })
 	r.await("the panicked guest is sick", func() bool {
-		return r.is(health.Condition{Answers: true, Sick: health.SickPanicked}) || r.is(health.Condition{Sick: health.SickPanicked})
+		return r.is(health.Condition{AgentReady: true, Fault: health.FaultPanicked}) || r.is(health.Condition{Fault: health.FaultPanicked})
 	})
 	r.must(r.p.Reset(t.Context()))
 	r.await("it responds after an external reset", r.responds)
-	r.await("it is well after the reset", func() bool { return r.is(health.Condition{Answers: true}) })
+	r.await("it is well after the reset", func() bool { return r.is(health.Condition{AgentReady: true}) })
 
 	r.request("/hang")
 	r.await("a guest that hangs is silent", func() bool { return !r.responds() })

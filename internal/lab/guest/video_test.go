@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAClipIsCutBeforeEachFrame(t *testing.T) {
+func TestClipIsSplitBeforeEachFrame(t *testing.T) {
 	packet := func(flagsAndPID ...byte) []byte {
 		return append(append([]byte{tsSync}, flagsAndPID...), make([]byte, tsPacket-3)...)
 	}
@@ -32,7 +32,7 @@ func TestAClipIsCutBeforeEachFrame(t *testing.T) {
 	}
 }
 
-func TestTheServiceRefusesADiskThatIsNotAProbes(t *testing.T) {
+func TestServiceRejectsDiskWithoutConfig(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "disk")
 	testutil.Must(t, os.WriteFile(disk, make([]byte, BootOffset), 0o600))
 	f, err := os.OpenFile(disk, os.O_RDWR|syscall.O_DIRECT, 0)

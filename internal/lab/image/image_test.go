@@ -121,7 +121,7 @@ func TestADownloadedKernelOfDebian13IsUnpacked(t *testing.T) {
 	}
 }
 
-func TestTheDiskHasTwoPartitionsWhereTheGuestLooksForThem(t *testing.T) {
+func TestDiskHasExpectedPartitions(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "disk")
 	if err := writeTable(disk, bytes.Repeat([]byte{0x90}, 440)); err != nil {
 		t.Fatal(err)
@@ -203,7 +203,7 @@ func TestPersonalizeWritesWhatTheGuestReads(t *testing.T) {
 	}
 }
 
-func TestAnImagesNameFollowsItsContent(t *testing.T) {
+func TestImageNameDependsOnContent(t *testing.T) {
 	k := &kernel{pkg: "linux-image", version: "1"}
 	base := key(k, []byte("init"))
 	if again := key(k, []byte("init")); again != base {
@@ -227,7 +227,7 @@ func TestAMissingGuestProgramIsNamed(t *testing.T) {
 	}
 }
 
-func TestABuiltImageIsFoundAgain(t *testing.T) {
+func TestBuiltImageIsCached(t *testing.T) {
 	testutil.Slow(t, "downloads a kernel and builds a bootable image")
 	user, err := os.UserCacheDir()
 	if err != nil {

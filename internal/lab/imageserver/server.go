@@ -26,7 +26,7 @@ const (
 	// Service is the name of the lab's service that runs a [Server].
 	Service = "images"
 	// Address is where it listens, in the lab's management network.
-	Address = lab.RoomAddress + ":8080"
+	Address = lab.SupervisorAddress + ":8080"
 	// IndexURL is the URL of the image source.
 	IndexURL = "http://" + Address + "/index.json"
 	// cacheDir keeps the publishers' images across labs. Built images are in osimage.DefaultCacheDir.

@@ -129,7 +129,7 @@ func TestOnlyDebianIsBuiltWhenThePublisherIsUnreachable(t *testing.T) {
 	wantError(t, "can provide only debian:12 and debian:13")(get("other:1", catalog.VM))
 }
 
-func TestAWrongChecksumIsNoReasonToBuild(t *testing.T) {
+func TestWrongChecksumDoesNotFallBackToBuild(t *testing.T) {
 	h := newHost(t, "tampered", "published")
 	wantError(t, "checksum")(h.startLab(false)("debian:13", catalog.VM))
 	if left := versions(filepath.Join(h.dir, "qemu/debian_13.qcow2")); h.builds.Load() != 0 || left != nil {

@@ -13,15 +13,15 @@ import (
 
 // Lab is the [Cluster] in a lab.
 type Lab struct {
-	Room *lab.Room
-	Log  *log.Logger
+	Client *lab.Lab
+	Log    *log.Logger
 }
 
 // requestTimeout keeps a node that hangs from delaying new ports for long.
 const requestTimeout = 2 * time.Second
 
 func (l Lab) poweredOn(ctx context.Context) (nodes []lab.NodeStatus) {
-	st, _ := l.Room.Status(ctx) // a lab that does not respond has no nodes
+	st, _ := l.Client.Status(ctx) // a lab that does not respond has no nodes
 	for _, n := range st.Nodes {
 		if n.Power == lab.StateOn && n.PID != 0 {
 			nodes = append(nodes, n)
@@ -61,7 +61,7 @@ func (l Lab) Nodes(ctx context.Context) (addresses []string) {
 
 // Dial implements [Cluster].
 func (l Lab) Dial(ctx context.Context, network, address string) (c net.Conn, err error) {
-	err = l.Room.InNetwork(ctx, lab.RoomName, func() error {
+	err = l.Client.InNetwork(ctx, lab.SupervisorName, func() error {
 		c, err = new(net.Dialer).DialContext(ctx, network, address)
 		return err
 	})
@@ -75,7 +75,7 @@ func (l Lab) Report(ports []lab.HostPort) {
 			l.Log.Print(p)
 		}
 	}
-	if err := l.Room.SetHostPorts(ports); err != nil {
+	if err := l.Client.SetHostPorts(ports); err != nil {
 		l.Log.Printf("record the ports: %v", err)
 	}
 }

@@ -60,7 +60,7 @@ func Gaps(series []Sample, from, to time.Duration) GapReport {
 
 // FirstReply returns the arrival time of the first reply to an echo sent after t, which shows when a guest is back
 // after an outage. ok is false if there is none.
-func FirstAnswer(series []Sample, t time.Duration) (at time.Duration, ok bool) {
+func FirstReply(series []Sample, t time.Duration) (at time.Duration, ok bool) {
 	for _, s := range series {
 		if s.Sent > t && s.Recv != 0 && (!ok || s.Recv < at) {
 			at, ok = s.Recv, true

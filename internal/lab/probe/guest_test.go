@@ -58,7 +58,7 @@ func verify(t *testing.T, history *lockedBuffer) probe.Verdict {
 	return v
 }
 
-func TestAGuestAnswersOnAllItsServices(t *testing.T) {
+func TestGuestRespondsOnAllServices(t *testing.T) {
 	t.Parallel()
 	disk, inside := inNamespace(t)
 	if !inside {
@@ -113,7 +113,7 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 	<-m.exited
 }
 
-func TestAGuestSwitchesOffAtTheACPIButton(t *testing.T) {
+func TestGuestPowersOffOnACPIButton(t *testing.T) {
 	t.Parallel()
 	disk, inside := inNamespace(t)
 	if !inside {
@@ -189,7 +189,7 @@ func tamper(t *testing.T, disk string, number int64) {
 	}
 }
 
-func TestAGuestLivesThroughMigrationsByHand(t *testing.T) {
+func TestGuestSurvivesRawQMPMigrations(t *testing.T) {
 	disk, inside := inNamespace(t)
 	if !inside {
 		return
@@ -213,7 +213,7 @@ func TestAGuestLivesThroughMigrationsByHand(t *testing.T) {
 		m, info = migrate(t, m, disk, fmt.Sprintf("tap%d", (i+1)%2))
 		to := probe.Now()
 		acknowledged(t, history, 100)
-		testutil.Eventually(t, "an echo after the migration", func() bool { _, ok := probe.FirstAnswer(echo.Series(), to); return ok })
+		testutil.Eventually(t, "an echo after the migration", func() bool { _, ok := probe.FirstReply(echo.Series(), to); return ok })
 		gap := probe.Gaps(echo.Series(), from, to)
 		if gap.Open {
 			t.Errorf("gap of the echo: %+v", gap)

@@ -36,7 +36,7 @@ func series(n int, missing ...int) []Sample {
 	return out
 }
 
-func TestAGapIsTheTimeBetweenTwoAnswers(t *testing.T) {
+func TestGapIsTimeBetweenTwoReplies(t *testing.T) {
 	late := series(10)
 	late[5].Recv += 35 * ms // overtaken by three others
 	for name, c := range map[string]struct {
@@ -64,18 +64,18 @@ func TestAGapIsTheTimeBetweenTwoAnswers(t *testing.T) {
 	}
 }
 
-func TestTheFirstAnswerAfterAMomentIsToAnEchoSentAfterIt(t *testing.T) {
+func TestFirstReplyIgnoresEarlierEchoes(t *testing.T) {
 	s := series(10, 3, 4, 5)
 	s[2].Recv = 1055 * ms // sent before, reply after
-	if at, ok := FirstAnswer(s, 1025*ms); !ok || at != 1061*ms {
+	if at, ok := FirstReply(s, 1025*ms); !ok || at != 1061*ms {
 		t.Errorf("got %s, %v, want 1.061s", at, ok)
 	}
-	if _, ok := FirstAnswer(s, time.Hour); ok {
+	if _, ok := FirstReply(s, time.Hour); ok {
 		t.Error("an answer after the end")
 	}
 }
 
-func TestQuantilesCountAnswersAlone(t *testing.T) {
+func TestQuantileIgnoresLostEchoes(t *testing.T) {
 	s := series(4, 3)
 	s[1].Recv += 9 * ms
 	if got := Quantile(s, 1); got != 10*ms {
@@ -86,7 +86,7 @@ func TestQuantilesCountAnswersAlone(t *testing.T) {
 	}
 }
 
-func TestAnEchoProbesFileTellsTheSameAsItsSeries(t *testing.T) {
+func TestEchoFileMatchesSeries(t *testing.T) {
 	conn, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -125,7 +125,7 @@ func TestAnEchoProbesFileTellsTheSameAsItsSeries(t *testing.T) {
 	}
 }
 
-func TestAnEchoFileThatWasCutOffIsReadAsFarAsItGoes(t *testing.T) {
+func TestTruncatedEchoFileIsRead(t *testing.T) {
 	text := `{"kind":"start","probe":"echo"}
 {"kind":"lost","seq":1,"sent_ns":20}
 {"kind":"echo","seq":0,"sent_ns":10,"recv_ns":11}
@@ -332,7 +332,7 @@ func TestALedgerWithoutDamageIsVerified(t *testing.T) {
 	}
 }
 
-func TestARecordWhoseAnswerWasLostIsNeitherLostNorWrong(t *testing.T) {
+func TestUnacknowledgedRecordIsNeitherLostNorWrong(t *testing.T) {
 	// A response has about 48 bytes: each connection carries nine, and the tenth record is on the disk unacknowledged.
 	target, disk := ledgerGuest(t, func(ln net.Listener) net.Listener { return flaky{ln, 450} })
 	h, sum := runLedger(t, target, 30)
@@ -435,7 +435,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 	}
 }
 
-func TestAnAcknowledgedEndThatIsMissingIsLost(t *testing.T) {
+func TestMissingAcknowledgedTailIsLost(t *testing.T) {
 	target, disk := ledgerGuest(t, reliable)
 	h, _ := runLedger(t, target, 50)
 	if _, err := disk.WriteAt(make([]byte, 10*ledger.SlotSize), 40*ledger.SlotSize); err != nil {
@@ -451,7 +451,7 @@ func TestAnAcknowledgedEndThatIsMissingIsLost(t *testing.T) {
 	}
 }
 
-func TestAHistoryThatWasCutOffIsReadAsFarAsItGoes(t *testing.T) {
+func TestTruncatedHistoryIsRead(t *testing.T) {
 	text := fmt.Sprintf("%s\n%s\n%s", `{"kind":"start"}`, `{"kind":"ack","run":1,"seq":2,"number":3}`, `{"kind":"ack","ru`)
 	var h History
 	if err := h.ReadHistory(strings.NewReader(text)); err != nil || len(h.Acks) != 1 || h.Acks[0].Number != 3 {

@@ -50,9 +50,9 @@ type Backend struct {
 	Programs []Program
 	Daemons  []string
 	// Serve starts its daemons, now and after each boot. nil if there are none or the agent starts them.
-	Serve func(context.Context, *lab.Room) error
+	Serve func(context.Context, *lab.Lab) error
 	// Add puts it into storage.cfg.
-	Add func(context.Context, *lab.Room, *client.Client) error
+	Add func(context.Context, *lab.Lab, *client.Client) error
 }
 
 // Program is a prerequisite and the Debian package that has it.
@@ -120,7 +120,7 @@ func LabPrograms() []Program {
 }
 
 // SetBootScripts stores and runs the same boot script on all nodes at once.
-func SetBootScripts(ctx context.Context, l *lab.Room, script string) error {
+func SetBootScripts(ctx context.Context, l *lab.Lab, script string) error {
 	st, err := l.Status(ctx)
 	if err != nil {
 		return err
@@ -134,40 +134,40 @@ func SetBootScripts(ctx context.Context, l *lab.Room, script string) error {
 	return errors.Join(errs...)
 }
 
-func addDir(ctx context.Context, _ *lab.Room, c *client.Client) error {
+func addDir(ctx context.Context, _ *lab.Lab, c *client.Client) error {
 	return c.AddStorage(ctx, dirStorage, map[string]string{
 		"type": "dir", "path": NAS, "shared": "1", "content": "images,rootdir,iso,vztmpl,import,snippets,backup",
 		"late-writes": "no", // the directory is local to the host
 	})
 }
 
-func serveZFS(ctx context.Context, l *lab.Room) error {
+func serveZFS(ctx context.Context, l *lab.Lab) error {
 	return SetBootScripts(ctx, l, MountsScript+StartZFSScript+tankScript)
 }
 
-func addZFS(ctx context.Context, _ *lab.Room, c *client.Client) error {
+func addZFS(ctx context.Context, _ *lab.Lab, c *client.Client) error {
 	return c.AddStorage(ctx, zfsStorage, map[string]string{"type": "zfspool", "pool": "tank", "sparse": "1"})
 }
 
 // nfsExport is below the shared directory, so that it is kept and removed with the lab's data.
-func nfsExport(l *lab.Room) string { return filepath.Join(l.NAS(), "nfs") }
+func nfsExport(l *lab.Lab) string { return filepath.Join(l.NAS(), "nfs") }
 
 // serveNFS runs the server in the lab itself, like a NAS, so that it survives the loss of any node.
-func serveNFS(ctx context.Context, l *lab.Room) error {
+func serveNFS(ctx context.Context, l *lab.Lab) error {
 	quoted := "'" + strings.ReplaceAll(nfsExport(l), "'", `'\''`) + "'"
-	return l.SetBootScript(ctx, lab.RoomName, "export EXPORT="+quoted+"\n"+nfsScript)
+	return l.SetBootScript(ctx, lab.SupervisorName, "export EXPORT="+quoted+"\n"+nfsScript)
 }
 
 // addNFS selects QEMU's own client: a kernel mount would outlive a node's power loss, if the host can mount NFS at all.
-func addNFS(ctx context.Context, l *lab.Room, c *client.Client) error {
+func addNFS(ctx context.Context, l *lab.Lab, c *client.Client) error {
 	return c.AddStorage(ctx, nfsStorage, map[string]string{
 		"content": "images,rootdir",
-		"type":    "nfs", "server": lab.RoomAddress, "export": nfsExport(l), "client": "qemu",
+		"type":    "nfs", "server": lab.SupervisorAddress, "export": nfsExport(l), "client": "qemu",
 	})
 }
 
 // addCeph runs the documented command, which adds the storage last. The agents start Ceph's daemons after a boot.
-func addCeph(ctx context.Context, l *lab.Room, c *client.Client) error {
+func addCeph(ctx context.Context, l *lab.Lab, c *client.Client) error {
 	argv := []string{
 		"sauh", "ceph", "setup", "--osd", "/var/lib/ceph/disk", "--osd-size", "16G", "--small", "--pool", cephStorage,
 	}

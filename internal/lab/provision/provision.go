@@ -33,7 +33,7 @@ func CheckCluster(st api.ClusterStatus, nodes int) error {
 
 // SetFenceDevices stores the BMC passwords and replaces ha/fence.cfg with one method of the given type for each node.
 // The cluster uses a method only after it has tested it: see CheckFenceDevices.
-func SetFenceDevices(ctx context.Context, l *lab.Room, c *client.Client, methodType string) error {
+func SetFenceDevices(ctx context.Context, l *lab.Lab, c *client.Client, methodType string) error {
 	config, err := l.FenceConfig(ctx, methodType)
 	if err != nil {
 		return err

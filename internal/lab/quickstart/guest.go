@@ -59,7 +59,7 @@ func (s *setup) runUnderHA(ctx context.Context, what string, g *model.Guest) err
 	}
 	return s.retry(ctx, "reach "+what, func(ctx context.Context) error {
 		address := guestAddress(g.VMID)
-		if s.lab.Exec(ctx, lab.RoomName, "ping", "-c1", "-W1", address).Run() != nil {
+		if s.lab.Exec(ctx, lab.SupervisorName, "ping", "-c1", "-W1", address).Run() != nil {
 			return fmt.Errorf("%s does not respond to ping", address)
 		}
 		return nil
@@ -134,7 +134,7 @@ func (s *setup) importGuest(ctx context.Context, c *client.Client, id model.VMID
 	file := filepath.Join(s.lab.NAS(), source)
 	config := image.Config{
 		IP:       netip.MustParsePrefix(guestAddress(id) + "/24"),
-		Gateway:  netip.MustParseAddr(lab.RoomAddress),
+		Gateway:  netip.MustParseAddr(lab.SupervisorAddress),
 		Hostname: s.guestName(),
 	}
 	if err := errors.Join(os.RemoveAll(file), image.Copy(file, s.image), image.Personalize(file, config)); err != nil {

@@ -27,7 +27,7 @@ func (s *setup) addNetwork(ctx context.Context) error {
 	if err := s.ensure(ctx, "set the address of port forwards", firstNode(), setForwardAddress); err != nil {
 		return err
 	}
-	if s.lab.ServiceRuns(lab.PortsService) {
+	if s.lab.ServiceRunning(lab.PortsService) {
 		return nil // keep its connections open
 	}
 	return s.startService(ctx, lab.PortsService)

@@ -62,7 +62,7 @@ const (
 // setup is one run.
 type setup struct {
 	Options
-	lab      *lab.Room
+	lab      *lab.Lab
 	nodes    []lab.NodeStatus
 	forward  string // where the host reaches the cluster address; "" in a lab of an earlier release
 	state    state

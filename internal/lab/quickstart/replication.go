@@ -46,7 +46,7 @@ func (s *setup) replicateGuest(ctx context.Context, c *client.Client) error {
 	case g.HA != "":
 		return nil
 	case g.Status == "stopped": // HA requires a first sync, and that requires a running guest
-		task, err := c.SwitchGuest(ctx, g.Node, g.VMID, "start", api.PowerRequest{})
+		task, err := c.PowerAction(ctx, g.Node, g.VMID, "start", api.PowerRequest{})
 		if err == nil {
 			err = c.WaitTask(ctx, task, nil, nil)
 		}
@@ -60,7 +60,7 @@ func checkReplicas(jobs []api.Replication, bootID string) error {
 	for _, j := range jobs {
 		st, current := j.State, false
 		switch {
-		case j.Needless || j.Values["disable"] == "1":
+		case j.Obsolete || j.Values["disable"] == "1":
 			continue // the user has changed it
 		case j.Synchronous():
 			current = st.Synchronous.Status == model.SyncInSync
@@ -71,7 +71,7 @@ func checkReplicas(jobs []api.Replication, bootID string) error {
 			current = st.BootID == bootID && st.Target == j.Target && st.Failures == 0
 		}
 		if !current {
-			return fmt.Errorf("job %s: %s", j.ID, cmp.Or(st.Error, j.Rests, "its sync has not finished"))
+			return fmt.Errorf("job %s: %s", j.ID, cmp.Or(st.Error, j.IdleReason, "its sync has not finished"))
 		}
 	}
 	return nil

@@ -39,7 +39,7 @@ func (s *setup) printSummary() {
 	for _, j := range s.jobs {
 		// After a migration, HA can use the replica only when it has synced. The job refuses to run until it has
 		// reversed.
-		if j.Rests != "" || j.Target != s.target && !j.Synchronous() {
+		if j.IdleReason != "" || j.Target != s.target && !j.Synchronous() {
 			continue
 		}
 		comment := "Sync the replica, waiting if a sync is running. A failover loses the writes since the last sync."

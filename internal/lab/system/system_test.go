@@ -34,7 +34,7 @@ func newHost(t *testing.T, hostFiles ...string) {
 	}
 }
 
-func TestProgramsAreTheSystemsAndNamedPathsTheHosts(t *testing.T) {
+func TestProgramsComeFromSystemAndNamedPathsFromHost(t *testing.T) {
 	t.Setenv("HOME", "/var/home/ann")
 	newHost(t, "/var/lib/dpkg/status", "/var/home/ann/key", "/var/images/guest.img", "/var/lib/sauh-lab/room/log")
 	hostVar := testutil.Value(os.OpenRoot("/var"))(t)

@@ -114,7 +114,7 @@ func TestItHasOneHolder(t *testing.T) {
 	})
 }
 
-func TestTheTimeoutIsBoundedAndTellsWhatIsLeft(t *testing.T) {
+func TestTimeoutLimitsAndTimeLeft(t *testing.T) {
 	bubble(t, func(t *testing.T, d *Device, _ *atomic.Int32) {
 		open(t, d, 10*time.Second)
 		for _, bad := range []time.Duration{0, -time.Second, 65536 * time.Second} {
@@ -140,7 +140,7 @@ func TestTheTimeoutIsBoundedAndTellsWhatIsLeft(t *testing.T) {
 	})
 }
 
-func TestPowerOnSetsItBack(t *testing.T) {
+func TestPowerOnRestoresDefaults(t *testing.T) {
 	bubble(t, func(t *testing.T, d *Device, expired *atomic.Int32) {
 		open(t, d, 2*time.Second)
 		d.PowerOn(true)

@@ -49,7 +49,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 // Import copies an image file of this node into a new volume. Size 0 takes the
 // image's own; a larger one grows the volume. An image that refers to another file is refused.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	a, err := d.layout.Wanted(a)
+	a, err := d.layout.Normalize(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}

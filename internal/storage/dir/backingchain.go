@@ -41,24 +41,24 @@ func (d *Driver) backingChain(volid, path string, f storage.Format) (files []str
 		h, err := headerOf(path)
 		switch {
 		case errors.Is(err, storage.ErrHeader):
-			return nil, Unsound(volid, path, err.Error())
+			return nil, UnsafeHeader(volid, path, err.Error())
 		case err != nil:
 			return nil, d.volumeError(volid, err)
-		case h.DataElsewhere:
-			return nil, Unsound(volid, path, "it refers to an external data file")
+		case h.ExternalData:
+			return nil, UnsafeHeader(volid, path, "it refers to an external data file")
 		case h.Backing == "":
 			return files, nil
 		}
 		backing, base, ok := d.layout.Base(h)
 		if !ok {
-			return nil, Unsound(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
+			return nil, UnsafeHeader(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
 		}
 		if err := d.checkBackingFormat(volid, path, backing, base.Format, h); err != nil {
 			return nil, err
 		}
 		path, f = backing, base.Format
 	}
-	return nil, Unsound(volid, path, "its backing chain is circular or too long")
+	return nil, UnsafeHeader(volid, path, "its backing chain is circular or too long")
 }
 
 // checkBackingFormat rejects a base that QEMU would not open in the format that its name implies. A guest may have
@@ -71,15 +71,15 @@ func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format,
 	case err != nil:
 		return d.volumeError(volid, err)
 	case !info.Mode().IsRegular():
-		return Unsound(volid, path, "its backing file "+base+" is not a regular file")
+		return UnsafeHeader(volid, path, "its backing file "+base+" is not a regular file")
 	case h.BackingFormat == string(is):
 		return nil
 	case h.BackingFormat != "":
-		return Unsound(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
+		return UnsafeHeader(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
 	}
 	// Older Proxmox VE versions omitted the format, so QEMU probes the content. That is safe for a real qcow2 image.
 	if is == storage.QCOW2 {
-		if b, err := headerOf(base); err != nil || b.Is {
+		if b, err := headerOf(base); err != nil || b.IsQCOW2 {
 			return d.volumeError(volid, err)
 		}
 	}
@@ -89,7 +89,7 @@ func (d *Driver) checkBackingFormat(volid, path, base string, is storage.Format,
 }
 
 // UnsafeHeader returns the error for an image whose header must not be followed.
-func Unsound(volid, path, why string) error {
+func UnsafeHeader(volid, path, why string) error {
 	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, path, why)
 }
 
@@ -109,6 +109,6 @@ func (l Layout) Base(h storage.Header) (path string, v storage.Volume, ok bool) 
 	if !ok {
 		return "", v, false
 	}
-	path, v, err := l.Place(l.cfg.Name + ":" + name)
+	path, v, err := l.Parse(l.cfg.Name + ":" + name)
 	return path, v, err == nil && v.Content == storage.Images && v.Parent == "" && storage.IsBase(v.ID)
 }

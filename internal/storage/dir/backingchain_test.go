@@ -36,7 +36,7 @@ func storageWithBases(t *testing.T) (d *dir.Driver, images, secret string) {
 
 // The headers of guests' images and of uploaded images are untrusted. The files that they name are opened by qemu-img,
 // as root, or by another QEMU.
-func TestNoImageIsOpenedThatNamesOtherFiles(t *testing.T) {
+func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 	raw, qcow2 := "../101/base-101-disk-0.raw", "../101/base-101-disk-1.qcow2"
 	for name, make := range map[string]func(t *testing.T, images, image, secret string){
 		"as its data": func(t *testing.T, _, image, secret string) {
@@ -193,7 +193,7 @@ func TestACopyIgnoresAHeaderThatChangesAfterItsCheck(t *testing.T) {
 	}
 }
 
-func TestAnImageToBeImportedIsNoDisk(t *testing.T) {
+func TestImportImageCannotBeUsedAsDisk(t *testing.T) {
 	d := open(t, dir.Config{Name: "nas", Path: t.TempDir(), Content: []string{storage.Import}})
 	v, err := d.ReceiveFile(t.Context(), storage.File{Content: storage.Import, Name: "vm-1-cloudinit.qcow2"}, strings.NewReader("QFI\xfb"))
 	if err != nil {
@@ -207,7 +207,7 @@ func TestAnImageToBeImportedIsNoDisk(t *testing.T) {
 	}
 }
 
-func TestWhatGoesOnAfterItsEndIsNoVolume(t *testing.T) {
+func TestStreamWithTrailingDataIsRejected(t *testing.T) {
 	d := open(t, dir.Config{Name: "nas", Path: t.TempDir()})
 	var wire bytes.Buffer // an LVM stream starts with the image's size and the length of its name, 0
 	if err := binary.Write(&wire, binary.BigEndian, [4]int64{units.MiB, 0, units.MiB, 0}); err != nil {

@@ -98,7 +98,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		if err := d.checkChain(volid, base, v.Format); err != nil {
 			return v, err
 		}
-		if err := CheckRoom(volid, v.Size, a.Size); err != nil {
+		if err := CheckCopySize(volid, v.Size, a.Size); err != nil {
 			return v, err
 		}
 		return d.make(ctx, a, func(part string) error {
@@ -160,7 +160,7 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, path string) error {
 
 // Source implements storage.Copier.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storage.Source, release func(), err error) {
-	path, v, err := d.layout.Opened(volid)
+	path, v, err := d.layout.Openable(volid)
 	if err != nil {
 		return src, nil, err
 	}
@@ -188,7 +188,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	a, err := d.layout.Wanted(a)
+	a, err := d.layout.Normalize(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/storage/storagetest"
 )
 
-func TestAnImageOfACDHasNoSnapshotsToDelete(t *testing.T) {
+func TestDeletingISOImageKeepsSnapshotLikeFiles(t *testing.T) {
 	d, err := dir.New(dir.Config{Name: "store", Path: t.TempDir(), Content: []string{"images", "iso"}})
 	if err != nil {
 		t.Fatal(err)

@@ -60,7 +60,7 @@ type Config struct {
 	// Fstab is the node's fstab file, or "". The storage is unavailable while its entry there is not mounted.
 	Fstab string
 	// BlockedCalls, if set, prevents repeated calls to a hung directory.
-	Waits *storage.Waits
+	BlockedCalls *storage.BlockedCalls
 	// Create says which missing directories are created.
 	Create Creation
 	Options
@@ -81,7 +81,7 @@ var (
 	_ storage.Cloner      = (*Driver)(nil)
 	_ storage.Copier      = (*Driver)(nil)
 	_ storage.Sender      = (*Driver)(nil)
-	_ storage.Keeper      = (*Driver)(nil)
+	_ storage.FileStore   = (*Driver)(nil)
 	_ storage.Probed      = (*Driver)(nil)
 )
 
@@ -112,7 +112,7 @@ func (d *Driver) Features() storage.Features {
 
 // FenceMarkerPath returns <path>/.sauh/fence/<node>, or "" if the storage is not shared. The first writer creates the
 // directory. node may be longer than a node name, but has the same character set.
-func (d *Driver) Pill(node string) string {
+func (d *Driver) FenceMarkerPath(node string) string {
 	if !d.cfg.Shared || node == "" || strings.Trim(node, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
 		return ""
 	}
@@ -135,14 +135,14 @@ const stream = ""
 
 // within checks that the storage is available and runs f under storage.WithinOne. kind is the method's name, or stream.
 func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, error)) (T, error) {
-	waits := d.cfg.Waits
+	waits := d.cfg.BlockedCalls
 	if kind == stream {
 		waits = nil
 	}
 	return storage.WithinOne(ctx, waits, d.cfg.Path+" "+kind, func() (T, error) {
 		return checked(d, kind, f)
 	}, func(cause error) error {
-		return storage.Away("storage %s is not responding: %s: %v", d.cfg.Name, d.cfg.Path, cause)
+		return storage.Unreachablef("storage %s is not responding: %s: %v", d.cfg.Name, d.cfg.Path, cause)
 	})
 }
 
@@ -159,18 +159,18 @@ func (d *Driver) check() error {
 		return d.unavailable(err)
 	}
 	if !info.IsDir() {
-		return storage.Away("storage %s is not available: %s is not a directory", d.cfg.Name, d.cfg.Path)
+		return storage.Unreachablef("storage %s is not available: %s is not a directory", d.cfg.Name, d.cfg.Path)
 	}
 	return nil
 }
 
 func (d *Driver) unavailable(err error) error {
-	return storage.Away("storage %s is not available: %v", d.cfg.Name, err)
+	return storage.Unreachablef("storage %s is not available: %v", d.cfg.Name, err)
 }
 
 // File returns the image's path and format, after checking which other files the image refers to.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, v, err := d.layout.Opened(volid)
+	path, v, err := d.layout.Openable(volid)
 	if err != nil {
 		return "", "", err
 	}
@@ -193,15 +193,15 @@ func (d *Driver) volumeError(volid string, err error) error {
 		return nil
 	case errors.Is(err, fs.ErrNotExist):
 		return model.Errorf(storage.ErrNotFound, "volume %s does not exist", volid)
-	case storage.IsAway(err):
-		return storage.Away("volume %s: %v", volid, err)
+	case storage.IsUnreachable(err):
+		return storage.Unreachablef("volume %s: %v", volid, err)
 	}
 	return model.Errorf(storage.ErrUnavailable, "volume %s: %v", volid, err)
 }
 
 // Delete removes a volume. It holds the image lock, so QEMU cannot open the image meanwhile.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	path, v, err := d.layout.Place(volid)
+	path, v, err := d.layout.Parse(volid)
 	if err != nil {
 		return err
 	}
@@ -210,7 +210,7 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 
 // CheckUnused briefly takes the image lock, and looks for clones of a base.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	path, _, err := d.layout.Place(volid)
+	path, _, err := d.layout.Parse(volid)
 	if err != nil {
 		return err
 	}

@@ -111,7 +111,7 @@ func TestRawImagesHaveSnapshotsWhereFilesShareBlocks(t *testing.T) {
 	}
 }
 
-func TestAStoragesPathIsNoPattern(t *testing.T) {
+func TestStoragePathIsNotTreatedAsGlob(t *testing.T) {
 	path := filepath.Join(t.TempDir(), `a[b]*?\c`)
 	if err := os.Mkdir(path, 0o755); err != nil {
 		t.Fatal(err)
@@ -129,7 +129,7 @@ func TestAStoragesPathIsNoPattern(t *testing.T) {
 	}
 }
 
-func TestImagesOfCDsAreListedAndNotChanged(t *testing.T) {
+func TestISOImagesAreListedAndReadOnly(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "nas", Path: path})
 	isos := filepath.Join(path, "template", "iso")
@@ -194,14 +194,14 @@ func TestAStorageWithoutImagesHoldsNoDisks(t *testing.T) {
 	}
 }
 
-func TestOnlyASharedStorageHasPills(t *testing.T) {
-	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas", Shared: true}).Pill("n1"); got != "/srv/nas/.sauh/fence/n1" {
+func TestOnlySharedStorageHasFenceMarkers(t *testing.T) {
+	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas", Shared: true}).FenceMarkerPath("n1"); got != "/srv/nas/.sauh/fence/n1" {
 		t.Errorf("shared: %q", got)
 	}
-	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas"}).Pill("n1"); got != "" {
+	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas"}).FenceMarkerPath("n1"); got != "" {
 		t.Errorf("not shared: %q", got)
 	}
-	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas", Shared: true}).Pill("../n1"); got != "" {
+	if got := open(t, dir.Config{Name: "nas", Path: "/srv/nas", Shared: true}).FenceMarkerPath("../n1"); got != "" {
 		t.Errorf("bad node name: %q", got)
 	}
 }
@@ -254,7 +254,7 @@ func TestAListingDeletesAbandonedCopies(t *testing.T) {
 	}
 }
 
-func TestTheRestOfANodeThatDiedIsClearedUp(t *testing.T) {
+func TestPartFilesOfDeadNodeAreRemoved(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "nas", Path: path})
 	guest := filepath.Join(path, "images", "100")
@@ -279,7 +279,7 @@ func TestTheRestOfANodeThatDiedIsClearedUp(t *testing.T) {
 	}
 }
 
-func TestASymbolicLinkIsNoVolume(t *testing.T) {
+func TestSymbolicLinkIsNotAVolume(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "nas", Path: path})
 	guest := filepath.Join(path, "images", "100")

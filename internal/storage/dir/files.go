@@ -40,10 +40,10 @@ func (l Layout) NewFile(f storage.File) (path string, v storage.Volume, err erro
 	default:
 		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso, import or vztmpl", f.Content, l.cfg.Name)
 	}
-	if err := storage.MayHold(l.cfg.Name, l.cfg.Content, f.Content); err != nil {
+	if err := storage.CheckContent(l.cfg.Name, l.cfg.Content, f.Content); err != nil {
 		return "", v, err
 	}
-	path, v, err = l.Place(l.cfg.Name + ":" + f.Content + "/" + f.Name)
+	path, v, err = l.Parse(l.cfg.Name + ":" + f.Content + "/" + f.Name)
 	if err != nil || v.Content != f.Content || !newFileName.MatchString(f.Name) || len(f.Name) > longestName {
 		return "", v, model.Invalidf("filename", "%q is not a valid file name for content type %s: use at most 250 letters, digits, '.', '_', '+' and '-', ending in %s", f.Name, f.Content, extensions)
 	}
@@ -65,7 +65,7 @@ func FileExists(volid string) error {
 
 // FileToImport implements storage.FileStore.
 func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error) {
-	path, v, err := d.layout.Place(volid)
+	path, v, err := d.layout.Parse(volid)
 	if err != nil {
 		return "", err
 	}

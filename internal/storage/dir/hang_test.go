@@ -16,7 +16,7 @@ import (
 )
 
 // A call that is still blocked on a hung storage must not write to the caller's result.
-func TestAnImageThatDoesNotOpenInTimeIsNoSource(t *testing.T) {
+func TestSourceTimesOutOnBlockedImage(t *testing.T) {
 	path := t.TempDir()
 	d, err := dir.New(dir.Config{Name: "nas", Path: path})
 	if err != nil {

@@ -19,7 +19,7 @@ func FuzzNames(f *testing.F) {
 	}
 	l := Layout{Config{Name: "nas", Path: "/srv/nas"}}
 	f.Fuzz(func(t *testing.T, name string) {
-		if path, v, err := l.Place("nas:" + name); err == nil {
+		if path, v, err := l.Parse("nas:" + name); err == nil {
 			below := map[string]string{storage.Images: "/srv/nas/images/" + v.VMID.String() + "/", storage.ISO: "/srv/nas/template/iso/", storage.Import: "/srv/nas/import/"}[v.Content]
 			file, ok := strings.CutPrefix(path, below)
 			if below == "" || !ok || file == "" || strings.ContainsAny(file, "/\x00\n") || filepath.Clean(path) != path || file == ".." {

@@ -10,7 +10,7 @@ import (
 // Identity implements storage.Identifier. Inode numbers are reused at once, so it also needs the file's creation time
 // or its handle, which contains the inode's generation. Most file systems have both, and NFS has the handle.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	path, _, err := d.layout.Place(volid)
+	path, _, err := d.layout.Parse(volid)
 	if err != nil {
 		return "", err
 	}

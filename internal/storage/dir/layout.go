@@ -23,7 +23,7 @@ func NewLayout(cfg Config) (Layout, error) {
 
 // Disk is Parse for operations that apply only to guest disks.
 func (l Layout) Disk(volid string) (string, storage.Volume, error) {
-	path, v, err := l.Place(volid)
+	path, v, err := l.Parse(volid)
 	if err == nil && v.Content != storage.Images {
 		err = model.Invalidf("volid", "%s is a read-only file, not a guest disk", volid)
 	}
@@ -32,8 +32,8 @@ func (l Layout) Disk(volid string) (string, storage.Volume, error) {
 
 // Openable is Parse for volumes that QEMU or qemu-img may open directly. That excludes import images, whose headers are
 // untrusted.
-func (l Layout) Opened(volid string) (string, storage.Volume, error) {
-	path, v, err := l.Place(volid)
+func (l Layout) Openable(volid string) (string, storage.Volume, error) {
+	path, v, err := l.Parse(volid)
 	if err == nil && v.Content == storage.Import {
 		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s", volid, l.cfg.Name, volid)
 	}

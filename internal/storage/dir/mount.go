@@ -30,7 +30,7 @@ func (d *Driver) checkMounted() error {
 			return d.unavailable(err)
 		}
 		if !mounted {
-			return storage.Away("storage %s is not available: nothing is mounted on %s", c.Name, c.Mountpoint)
+			return storage.Unreachablef("storage %s is not available: nothing is mounted on %s", c.Name, c.Mountpoint)
 		}
 		return nil
 	}
@@ -74,7 +74,7 @@ func (d *Driver) hasRootMarker(node string) bool { return exists(d.rootMarker(no
 // MarkRoot reports whether the directory is on this node's root file system. If so, it leaves the marker that the other
 // nodes look for once they have node in Config.RootPeers. It works on a storage that is refused.
 func (d *Driver) MarkRoot(ctx context.Context, node string) (bool, error) {
-	return storage.WithinOne(ctx, d.cfg.Waits, d.cfg.Path+" MarkRoot", func() (bool, error) {
+	return storage.WithinOne(ctx, d.cfg.BlockedCalls, d.cfg.Path+" MarkRoot", func() (bool, error) {
 		marked := d.hasRootMarker(node) // first, because it triggers an automount
 		m, err := mountOf(resolve(d.cfg.Path))
 		if err != nil || m.Mountpoint != "/" || d.cfg.Mountpoint != "" {
@@ -208,7 +208,7 @@ func Probe(place string, try func(dir string) error) error {
 		return err
 	}
 	if err := d.check(); isStranded(err) { // a failed probe would make HA stop the guests that run from it
-		return model.Errorf(health.ErrUntried, "%v", err)
+		return model.Errorf(health.ErrNotProbed, "%v", err)
 	} else if err != nil {
 		return err
 	}

@@ -33,7 +33,7 @@ func TestADirectoryIsRefusedWhileItsFstabEntryIsNotMounted(t *testing.T) {
 		if c.missing == "" {
 			testutil.Must(t, err)
 		} else {
-			testutil.WantErrorWith(t, err, storage.ErrAway, "run `mount "+c.missing+"`")
+			testutil.WantErrorWith(t, err, storage.ErrUnreachable, "run `mount "+c.missing+"`")
 		}
 	}
 	testutil.Must(t, os.Remove(unmounted)) // which fails unless it is empty

@@ -43,7 +43,7 @@ const (
 func (l Layout) images() string { return filepath.Join(l.cfg.Path, "images") }
 
 // Parse returns the path of a volume, and the Volume fields that its ID determines. Errors: model.ErrInvalid.
-func (l Layout) Place(volid string) (path string, v storage.Volume, err error) {
+func (l Layout) Parse(volid string) (path string, v storage.Volume, err error) {
 	name, ok := strings.CutPrefix(volid, l.cfg.Name+":")
 	if !ok {
 		return "", v, model.Invalidf("volid", "%q is not a volume of storage %s", volid, l.cfg.Name)
@@ -66,7 +66,7 @@ func (l Layout) Place(volid string) (path string, v storage.Volume, err error) {
 	v = storage.Volume{ID: volid, Content: storage.Images}
 	if len(parts) == 4 {
 		parent := l.cfg.Name + ":" + parts[0] + "/" + parts[1]
-		if _, base, err := l.Place(parent); err == nil && base.Content == storage.Images && storage.IsBase(parent) {
+		if _, base, err := l.Parse(parent); err == nil && base.Content == storage.Images && storage.IsBase(parent) {
 			v.Parent, parts = parent, parts[2:]
 		}
 	}
@@ -131,7 +131,7 @@ func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volu
 			return nil, d.unavailable(ctx.Err())
 		}
 		removeOldPart(dir, f, abandonedAge) // its guest may never get another volume
-		path, v, err := d.layout.Place(d.cfg.Name + ":" + prefix + f.Name())
+		path, v, err := d.layout.Parse(d.cfg.Name + ":" + prefix + f.Name())
 		if err != nil || !f.Type().IsRegular() {
 			continue
 		}

@@ -60,7 +60,7 @@ func TestTheDirectoryIsCreatedOnlyAtItsFirstUse(t *testing.T) {
 	wantAway := func(why string, cfg dir.Config) {
 		t.Helper()
 		_, err := open(t, cfg).Capacity(t.Context())
-		if _, stat := os.Stat(path); !errors.Is(err, storage.ErrAway) || stat == nil {
+		if _, stat := os.Stat(path); !errors.Is(err, storage.ErrUnreachable) || stat == nil {
 			t.Errorf("%s: got %v, and the directory exists: %t", why, err, stat == nil)
 		}
 	}

@@ -65,7 +65,7 @@ func content(t *testing.T, at string) []byte {
 	return []byte{b[0], b[1<<20], b[2<<20], b[3<<20]}
 }
 
-func TestAReplicaHasItsOldMomentUntilThatIsDeleted(t *testing.T) {
+func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 	d, at := withReplica(t)
 	for _, c := range []*bytes.Buffer{changes(t, "a", "b", 1, 2), changes(t, "b", "c", 2, 3), changes(t, "b", "c", 2, 3)} {
 		if err := d.ReceiveInto(t.Context(), replicaID, c); err != nil {
@@ -105,7 +105,7 @@ func TestAReplicaHasItsOldMomentUntilThatIsDeleted(t *testing.T) {
 }
 
 // The node lost power while a log was being applied, so the image matches no sync point.
-func TestAReplicaThatWasBeingChangedIsBroughtToItsEnd(t *testing.T) {
+func TestInterruptedReplicaUpdateIsCompleted(t *testing.T) {
 	d, at := withReplica(t)
 	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)); err != nil {
 		t.Fatal(err)
@@ -129,7 +129,7 @@ func TestAReplicaThatWasBeingChangedIsBroughtToItsEnd(t *testing.T) {
 	}
 }
 
-func TestANewImageStandsInForAReplicaWhenItHasComeWhole(t *testing.T) {
+func TestFullImageReplacesReplicaOnlyWhenComplete(t *testing.T) {
 	d, at := withReplica(t)
 	half := changes(t, "", "b", 3, 4)
 	half.Truncate(half.Len() - 1)
@@ -149,7 +149,7 @@ func TestANewImageStandsInForAReplicaWhenItHasComeWhole(t *testing.T) {
 	}
 }
 
-func TestAReplicaWhoseImageWasRemovedIsMadeAnew(t *testing.T) {
+func TestReplicaWithRemovedImageIsRecreated(t *testing.T) {
 	d, at := withReplica(t)
 	if err := errors.Join(d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)), os.Remove(filepath.Join(at, "vm-100-disk-0.raw"))); err != nil {
 		t.Fatal(err)
@@ -170,7 +170,7 @@ func TestAReplicaWhoseImageWasRemovedIsMadeAnew(t *testing.T) {
 }
 
 // A guest may move to the target while its first transfer arrives, and have a disk with the same name there.
-func TestACopyThatArrivesTakesNoVolumesName(t *testing.T) {
+func TestIncomingReplicaDoesNotOverwriteVolume(t *testing.T) {
 	d, at := withReplica(t)
 	if err := d.Delete(t.Context(), replicaID); err != nil {
 		t.Fatal(err)
@@ -199,7 +199,7 @@ func (o *once) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-func TestANewVolumeIsNoReplicaBecauseOneHadItsName(t *testing.T) {
+func TestNewVolumeDoesNotInheritReplicaState(t *testing.T) {
 	d, at := withReplica(t)
 	if err := os.Remove(filepath.Join(at, "vm-100-disk-0.raw")); err != nil {
 		t.Fatal(err)
@@ -210,7 +210,7 @@ func TestANewVolumeIsNoReplicaBecauseOneHadItsName(t *testing.T) {
 	lineage(t, d, storage.Lineage{})
 }
 
-func TestWhatIsMadeForAGuestsOverwritesTakesNoOtherFileAlong(t *testing.T) {
+func TestScratchReleaseRemovesOnlyItsOwnFile(t *testing.T) {
 	d, _ := withReplica(t)
 	for _, replaced := range []bool{false, true} {
 		path, release, err := d.Scratch(t.Context(), replicaID, 1<<20)

@@ -18,8 +18,8 @@ import (
 )
 
 // Normalize validates an allocation and fills in the format. The size may be 0.
-func (l Layout) Wanted(a storage.Allocation) (storage.Allocation, error) {
-	if err := storage.MayHold(l.cfg.Name, l.cfg.Content, l.cfg.ContentOf.For(a)); err != nil {
+func (l Layout) Normalize(a storage.Allocation) (storage.Allocation, error) {
+	if err := storage.CheckContent(l.cfg.Name, l.cfg.Content, l.cfg.ContentOf.For(a)); err != nil {
 		return a, err
 	}
 	if _, err := model.ParseVMID(a.VMID.String()); err != nil {
@@ -54,7 +54,7 @@ func (l Layout) Wanted(a storage.Allocation) (storage.Allocation, error) {
 
 // ToAllocate is Normalize for an empty volume, and rounds its size up.
 func (l Layout) ToAllocate(a storage.Allocation) (storage.Allocation, error) {
-	a, err := l.Wanted(a)
+	a, err := l.Normalize(a)
 	if err == nil && (a.Size <= 0 || a.Size > storage.MaxSize) {
 		err = storage.BadSize(a.Size)
 	}
@@ -120,7 +120,7 @@ func (l Layout) ToClone(volid string, a storage.Allocation) (string, storage.Vol
 		err = model.Invalidf("format", "a linked clone on storage %s must be qcow2: omit the format, or create a "+
 			"full clone", l.cfg.Name)
 	default:
-		a, err = l.Wanted(a)
+		a, err = l.Normalize(a)
 	}
 	return path, v, a, err
 }
@@ -135,7 +135,7 @@ func CheckGrowth(volid string, size, requested int64) error {
 }
 
 // CheckCopySize rejects a nonzero requested size that is too small for a copy or clone of source.
-func CheckRoom(source string, size, requested int64) error {
+func CheckCopySize(source string, size, requested int64) error {
 	if requested == 0 || requested >= size {
 		return nil
 	}
@@ -148,7 +148,7 @@ func CopySize(source string, size, requested int64) (int64, error) {
 	if requested > storage.MaxSize {
 		return 0, storage.BadSize(requested)
 	}
-	return storage.RoundUp(cmp.Or(requested, size), sizeUnit), CheckRoom(source, size, requested)
+	return storage.RoundUp(cmp.Or(requested, size), sizeUnit), CheckCopySize(source, size, requested)
 }
 
 // Fits refuses a size that exceeds the available space.
@@ -221,12 +221,12 @@ func ImgArgs(command string, f storage.Format, file string, size int64, options 
 // ImgError converts the failure of a qemu-img command to a storage error.
 func (l Layout) ImgError(command string, err error) error {
 	switch failed, ran := errors.AsType[*storage.ToolError](err); {
-	case ran && failed.Says("No space left on device"):
+	case ran && failed.StderrContains("No space left on device"):
 		return l.NoSpace("qemu-img " + command + " ran out of space")
 	case ran && failed.Locked():
 		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: "+
 			"stop that process first", l.cfg.Name)
-	case ran && failed.Says("too large"):
+	case ran && failed.StderrContains("too large"):
 		return model.Invalidf("size", "%s", failed.Stderr)
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %v", l.cfg.Name, err)

@@ -114,7 +114,7 @@ func sendPiece(to io.Writer, at int64, data io.Reader, n int64) error {
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	a, err := d.layout.Wanted(a)
+	a, err := d.layout.Normalize(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}

@@ -153,7 +153,7 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 	if err := CheckNewSnapshot(ctx, d, volid, name); err != nil {
 		return err
 	}
-	path, v, _ := d.layout.Place(volid)
+	path, v, _ := d.layout.Parse(volid)
 	return d.change(ctx, "Snapshot", func() error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-c", name, path)
@@ -168,7 +168,7 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil || !slices.Contains(have, name) {
 		return err
 	}
-	path, v, _ := d.layout.Place(volid)
+	path, v, _ := d.layout.Parse(volid)
 	return d.change(ctx, "DeleteSnapshot", func() error {
 		r, err := readReplica(path)
 		if err != nil {
@@ -192,7 +192,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 	if err := cmp.Or(storage.CheckSnapshot(name), FindSnapshot(ctx, d, volid, name)); err != nil {
 		return err
 	}
-	path, v, _ := d.layout.Place(volid)
+	path, v, _ := d.layout.Parse(volid)
 	return d.change(ctx, "Rollback", func() error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-a", name, path)

@@ -30,7 +30,7 @@ func (d *Driver) SnippetPath(volid string) (string, error) { return d.layout.Sni
 
 // ListSnippets returns the snippets by name. It returns none if the storage does not allow snippets.
 func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
-	if allowed := storage.MayHold(d.cfg.Name, d.cfg.Content, storage.Snippets) == nil; !allowed {
+	if allowed := storage.CheckContent(d.cfg.Name, d.cfg.Content, storage.Snippets) == nil; !allowed {
 		return nil, nil
 	}
 	return within(ctx, d, "ListSnippets", func() ([]storage.Volume, error) {

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-var _ storage.Snippeter = (*Driver)(nil)
+var _ storage.SnippetStore = (*Driver)(nil)
 
 var snippetName = regexp.MustCompile(`^snippets/[^./][^/\x00-\x1f]*$`)
 

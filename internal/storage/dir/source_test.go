@@ -133,7 +133,7 @@ func TestADiskIsImportedFromWithinAnAppliance(t *testing.T) {
 	}
 }
 
-func TestAnImageThatIsNotWholeIsNotImported(t *testing.T) {
+func TestTruncatedImageIsNotImported(t *testing.T) {
 	at, _ := appliance(t)
 	for _, c := range []struct{ file, format, options, cut string }{
 		{"disk.qcow2", "qcow2", "compat=1.1", "disk.qcow2"},
@@ -159,7 +159,7 @@ func TestAnImageThatIsNotWholeIsNotImported(t *testing.T) {
 	}
 }
 
-func TestAnImageWithDataElsewhereIsNotImported(t *testing.T) {
+func TestImageWithExternalDataIsNotImported(t *testing.T) {
 	at := t.TempDir()
 	secret := filepath.Join(at, "secret")
 	write(t, secret, make([]byte, units.MiB))
@@ -227,7 +227,7 @@ func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoImageIsNotImported(t *testing.T) {
+func TestNonImageFileIsNotImported(t *testing.T) {
 	at := t.TempDir()
 	for file, c := range map[string]struct{ begins, says string }{
 		"disk.img.gz":   {"\x1f\x8b\x08\x00", "is compressed: decompress it with gunzip first"},

@@ -36,9 +36,9 @@ func (d *Driver) unmounted(problem, mount, accept string) error {
 	remedy := fmt.Sprintf("%s, or, only if the storage belongs on this node's own disk, %s", mount, accept)
 	switch {
 	case file == "":
-		return storage.Away("storage %s is not available: %s; %s", c.Name, problem, remedy)
+		return storage.Unreachablef("storage %s is not available: %s; %s", c.Name, problem, remedy)
 	case c.WasMounted: // the guests have run without these files, which may be outdated copies of their disks
-		return storage.Away("storage %s is not available: %s, and a mount would hide files on this node's own disk, such "+
+		return storage.Unreachablef("storage %s is not available: %s, and a mount would hide files on this node's own disk, such "+
 			"as %s; move them out of %s, and then %s", c.Name, problem, file, c.Path, remedy)
 	}
 	return strandedError{model.Errorf(storage.ErrUnavailable, "storage %s accepts no new files: %s, and a mount would hide "+
@@ -70,7 +70,7 @@ func checked[T any](d *Driver, kind string, f func() (T, error)) (result T, err 
 		return result, refusal
 	}
 	if result, err = f(); refusal != nil && errors.Is(err, storage.ErrNotFound) { // it may be on the unmounted file system
-		return result, storage.Away("%v", refusal)
+		return result, storage.Unreachablef("%v", refusal)
 	}
 	return result, err
 }

@@ -24,8 +24,8 @@ import (
 
 const (
 	// ResponseTimeout bounds the wait for a server's response headers, and idleTimeout the wait for its next bytes.
-	AnswerDeadline = 30 * time.Second
-	idleTimeout    = time.Minute
+	ResponseTimeout = 30 * time.Second
+	idleTimeout     = time.Minute
 )
 
 // Source is where a file is fetched from.
@@ -104,7 +104,7 @@ func ReadAll(ctx context.Context, from Source, limit int64) ([]byte, error) {
 	if err := from.Check(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, AnswerDeadline+max(AnswerDeadline, from.Timeout))
+	ctx, cancel := context.WithTimeout(ctx, ResponseTimeout+max(ResponseTimeout, from.Timeout))
 	defer cancel()
 	resp, err := request(ctx, http.MethodGet, from, 0)
 	if err != nil {
@@ -127,11 +127,11 @@ func ReadAll(ctx context.Context, from Source, limit int64) ([]byte, error) {
 }
 
 // Head requests a file's metadata. Errors are those of Open.
-func Ask(ctx context.Context, from Source) (Info, error) {
+func Head(ctx context.Context, from Source) (Info, error) {
 	if err := from.Check(); err != nil {
 		return Info{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, AnswerDeadline)
+	ctx, cancel := context.WithTimeout(ctx, ResponseTimeout)
 	defer cancel()
 	resp, err := request(ctx, http.MethodHead, from, 0)
 	if err != nil {
@@ -186,8 +186,8 @@ func request(ctx context.Context, method string, from Source, offset int64) (*ht
 	}
 	client := &http.Client{Transport: &http.Transport{
 		Proxy: proxy, DisableKeepAlives: true, DisableCompression: true,
-		ResponseHeaderTimeout: cmp.Or(from.Timeout, AnswerDeadline),
-		TLSHandshakeTimeout:   AnswerDeadline, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // requested by the caller
+		ResponseHeaderTimeout: cmp.Or(from.Timeout, ResponseTimeout),
+		TLSHandshakeTimeout:   ResponseTimeout, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // requested by the caller
 	}}
 	resp, err := client.Do(req)
 	var failed *url.Error // its text repeats the URL

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage/fetch"
 )
 
-func TestErrorsAndLogsDoNotRepeatWhatIsSecretInAnAddress(t *testing.T) {
+func TestErrorsAndLogsOmitURLSecrets(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/short.iso" && r.URL.RawQuery == "sig=secret" {
 			w.Header().Set("Content-Length", "9")

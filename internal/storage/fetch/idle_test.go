@@ -21,7 +21,7 @@ func (s *server) Read(b []byte) (int, error) {
 	return copy(b, "x"), s.ctx.Err()
 }
 
-func TestAServerIsGivenUpForItsOwnSilenceAlone(t *testing.T) {
+func TestIdleTimeoutCountsOnlyTimeSpentInRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		body := &server{ctx: ctx}

@@ -17,7 +17,7 @@ const fullMetadata = 95
 
 // checkAllocation validates an allocation.
 func (d *Driver) checkAllocation(a storage.Allocation) error {
-	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
+	return cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 }
 
 // Allocate implements storage.Driver. A thick volume is zeroed before it gets its name, which takes as long as writing
@@ -100,7 +100,7 @@ func inBytes(size int64) string { return fmt.Sprintf("%db", size) }
 // removeStale removes the volumes left by dead processes, and reports whether that freed any space.
 func (d *Driver) removeStale(ctx context.Context, g group) (freed bool) {
 	for _, v := range g.volumes {
-		if storage.IsLeft(v.Name) && d.remove(context.WithoutCancel(ctx), v.Name) == nil { // qemu-img may still use it
+		if storage.IsStaleTempName(v.Name) && d.remove(context.WithoutCancel(ctx), v.Name) == nil { // qemu-img may still use it
 			freed = true
 		}
 		if d.awaitsWipe(v) {
@@ -161,7 +161,7 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 
 // make calls fill to create a volume under a temporary name, and then gives it its final name.
 func (d *Driver) make(ctx context.Context, a storage.Allocation, size int64, fill func(part string) error) (v storage.Volume, err error) {
-	part, err := storage.PassingName()
+	part, err := storage.TempName()
 	if err != nil {
 		return v, d.translate(err)
 	}
@@ -230,7 +230,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		size := storage.RoundUp(cmp.Or(a.Size, src.Size), g.extent)
 		need := size
 		if d.cfg.ThinPool != "" {
-			if need, err = storage.DataOf(ctx, src); err != nil {
+			if need, err = storage.DataSize(ctx, src); err != nil {
 				return storage.Volume{}, d.translate(err)
 			}
 		}

@@ -57,11 +57,11 @@ func (d *Driver) translate(err error) error {
 		errors.Is(err, storage.ErrExists), errors.Is(err, storage.ErrNoSpace), errors.Is(err, model.ErrInvalid):
 		return err
 	case errors.Is(err, exec.ErrNotFound):
-		return storage.Away("storage %s is not available: %v: install lvm2, thin-provisioning-tools and qemu-utils on this node", d.cfg.Name, err)
+		return storage.Unreachablef("storage %s is not available: %v: install lvm2, thin-provisioning-tools and qemu-utils on this node", d.cfg.Name, err)
 	case errors.As(err, &tool):
 		return d.toolFailed(tool)
-	case storage.IsAway(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return storage.Away("storage %s is not responding: %v", d.cfg.Name, err)
+	case storage.IsUnreachable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return storage.Unreachablef("storage %s is not responding: %v", d.cfg.Name, err)
 	case errors.Is(err, fs.ErrNotExist):
 		return model.Errorf(storage.ErrNotFound, "storage %s: %v", d.cfg.Name, err)
 	case errors.Is(err, syscall.ENOSPC):
@@ -72,22 +72,22 @@ func (d *Driver) translate(err error) error {
 
 func (d *Driver) toolFailed(e *storage.ToolError) error {
 	switch {
-	case e.Says("device-mapper is available in the kernel", "Is device-mapper driver missing"):
-		return storage.Away("storage %s is not available: this node's kernel has no device-mapper support: run `modprobe "+
+	case e.StderrContains("device-mapper is available in the kernel", "Is device-mapper driver missing"):
+		return storage.Unreachablef("storage %s is not available: this node's kernel has no device-mapper support: run `modprobe "+
 			"dm_mod`, or boot a kernel that supports it, such as Debian's linux-image-amd64", d.cfg.Name)
-	case e.Says("Required device-mapper target"):
-		return storage.Away("storage %s is not available: this node's kernel lacks a required device-mapper target: run `modprobe dm_thin_pool` (%s)", d.cfg.Name, reason(e))
-	case e.Says("Cannot process volume group", "Volume group \""+d.cfg.Group+"\" not found"):
-		return storage.Away("storage %s is not available: this node has no volume group %s: check `vgs`, or correct `vgname` in storage.cfg", d.cfg.Name, d.cfg.Group)
-	case e.Says("insufficient free space", "Insufficient suitable", "No space left on device", "Insufficient free space"):
+	case e.StderrContains("Required device-mapper target"):
+		return storage.Unreachablef("storage %s is not available: this node's kernel lacks a required device-mapper target: run `modprobe dm_thin_pool` (%s)", d.cfg.Name, reason(e))
+	case e.StderrContains("Cannot process volume group", "Volume group \""+d.cfg.Group+"\" not found"):
+		return storage.Unreachablef("storage %s is not available: this node has no volume group %s: check `vgs`, or correct `vgname` in storage.cfg", d.cfg.Name, d.cfg.Group)
+	case e.StderrContains("insufficient free space", "Insufficient suitable", "No space left on device", "Insufficient free space"):
 		return d.noSpace(reason(e))
-	case e.Says("already exists in volume group"):
+	case e.StderrContains("already exists in volume group"):
 		return model.Errorf(storage.ErrExists, "storage %s: %s", d.cfg.Name, reason(e))
-	case e.Says("Failed to find logical volume"):
+	case e.StderrContains("Failed to find logical volume"):
 		return model.Errorf(storage.ErrNotFound, "storage %s: %s", d.cfg.Name, reason(e))
-	case e.Locked(), e.Says(" in use", "is used by another device"):
+	case e.Locked(), e.StderrContains(" in use", "is used by another device"):
 		return model.Errorf(storage.ErrInUse, "storage %s: the volume is in use by another process or guest: stop it first (%s)", d.cfg.Name, reason(e))
-	case e.Says("are reserved", "is reserved", "\" is invalid"):
+	case e.StderrContains("are reserved", "is reserved", "\" is invalid"):
 		return model.Invalidf("filename", "LVM rejected the name: %s", reason(e))
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %s: %s", d.cfg.Name, e.Argv[0], reason(e))

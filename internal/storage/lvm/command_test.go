@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestASilentRemovalInAHealthyGroupIsNoStall(t *testing.T) {
+func TestRemovalWithoutOutputInHealthyGroupDoesNotStall(t *testing.T) {
 	bin := t.TempDir()
 	fifo := filepath.Join(bin, "done")
 	testutil.Must(t, syscall.Mkfifo(fifo, 0o600))

@@ -133,7 +133,7 @@ func (d *Driver) readGroup(ctx context.Context) (group, error) {
 	}
 	i := slices.IndexFunc(all, func(v logical) bool { return v.Name == d.cfg.ThinPool })
 	if i < 0 || !strings.Contains(all[i].Layout, "pool") {
-		return g, storage.Away("storage %s is not available: volume group %s has no thin pool %s: create it with `lvcreate --type "+
+		return g, storage.Unreachablef("storage %s is not available: volume group %s has no thin pool %s: create it with `lvcreate --type "+
 			"thin-pool -l 95%%FREE -n %s %s`, or correct `thinpool` in storage.cfg",
 			d.cfg.Name, d.cfg.Group, d.cfg.ThinPool, d.cfg.ThinPool, d.cfg.Group)
 	}
@@ -154,7 +154,7 @@ func (d *Driver) claim(ctx context.Context, tags []string) error {
 	}
 	for _, t := range tags {
 		if owner, ok := strings.CutPrefix(t, ownerTag); ok && owner != d.cfg.Node {
-			return storage.Away("storage %s is not available: volume group %s belongs to node %s, and using it from two nodes would "+
+			return storage.Unreachablef("storage %s is not available: volume group %s belongs to node %s, and using it from two nodes would "+
 				"corrupt it: use a separate volume group on this node, or, if %s will never use it again, run `vgchange --deltag %s %s`",
 				d.cfg.Name, d.cfg.Group, owner, owner, t, d.cfg.Group)
 		} else if ok {

@@ -38,7 +38,7 @@ type Config struct {
 	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
 	Reserved storage.ReservedDisks
 	// BlockedCalls, if set, prevents repeated queries to a hung volume group.
-	Waits *storage.Waits
+	BlockedCalls *storage.BlockedCalls
 }
 
 // Driver implements storage.Driver for thick volumes, which are zeroed when they are created or enlarged. It is safe
@@ -90,7 +90,7 @@ func (d *Driver) Features() storage.Features { return storage.Features{} }
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
 // FenceMarkerPath implements storage.Driver. There is no marker, because no other node could write it.
-func (d *Driver) Pill(string) string { return "" }
+func (d *Driver) FenceMarkerPath(string) string { return "" }
 
 // within is storage.Within for a device that may hang.
 func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, error) {
@@ -98,13 +98,13 @@ func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, erro
 }
 
 // query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
-func query[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
+func query[T any](ctx context.Context, d *Driver, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
-		return none, storage.Away("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
+		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
 	return storage.WithinOne(ctx, waits, "lvm "+d.cfg.Group+" "+kind, f, func(cause error) error {
-		return storage.Away("storage %s is not responding: volume group %s: %v; check `dmesg` for hung disks", d.cfg.Name, d.cfg.Group, cause)
+		return storage.Unreachablef("storage %s is not responding: volume group %s: %v; check `dmesg` for hung disks", d.cfg.Name, d.cfg.Group, cause)
 	})
 }
 
@@ -116,7 +116,7 @@ func (d *Driver) change(ctx context.Context, f func() error) error {
 
 // Capacity implements storage.Driver. It reports the thin pool if there is one, or else the volume group.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return query(ctx, d, d.cfg.Waits, "capacity", func() (storage.Capacity, error) {
+	return query(ctx, d, d.cfg.BlockedCalls, "capacity", func() (storage.Capacity, error) {
 		g, err := d.readGroup(ctx)
 		return g.capacity, err
 	})
@@ -124,7 +124,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 
 // List implements storage.Driver. The volumes are sorted by guest and name.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return query(ctx, d, d.cfg.Waits, "list", func() ([]storage.Volume, error) {
+	return query(ctx, d, d.cfg.BlockedCalls, "list", func() ([]storage.Volume, error) {
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return nil, err

@@ -69,7 +69,7 @@ func TestLVMThinPassesTheSuite(t *testing.T) {
 	storagetest.Run(t, suite(pool))
 }
 
-func TestWhatIsMissingIsSaid(t *testing.T) {
+func TestMissingGroupOrPoolIsReported(t *testing.T) {
 	g := group(t)
 	must(t, "lvcreate", "--yes", "--size", "1m", "--name", "plain", g)
 	for says, cfg := range map[string]lvm.Config{
@@ -78,7 +78,7 @@ func TestWhatIsMissingIsSaid(t *testing.T) {
 		"volume group " + g + " has no thin pool plain": {Group: g, ThinPool: "plain"},
 	} {
 		_, err := open(t, cfg).Capacity(t.Context())
-		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), says) {
+		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: got %v", says, err)
 		}
 	}
@@ -94,23 +94,23 @@ func TestAVolumeGroupBelongsToOneNode(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := two.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "belongs to node n1,") {
+	if _, err := two.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "belongs to node n1,") {
 		t.Errorf("another node: %v", err)
 	}
 }
 
-func TestANodeThatCannotHaveLVMIsToldWhatItLacks(t *testing.T) {
+func TestMissingLVMSupportIsReported(t *testing.T) {
 	testutil.NeedRoot(t)
 	d := open(t, lvm.Config{Group: "vms"})
 	if devices, err := os.ReadFile("/proc/devices"); err == nil && !strings.Contains(string(devices), "device-mapper") {
 		if _, err := exec.LookPath("dmsetup"); err == nil {
-			if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "kernel has no device-mapper") {
+			if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "kernel has no device-mapper") {
 				t.Errorf("got %v", err)
 			}
 		}
 	}
 	t.Setenv("PATH", t.TempDir())
-	if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "install lvm2") {
+	if _, err := d.Capacity(t.Context()); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "install lvm2") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -155,7 +155,7 @@ func awaitFreeSpace(t *testing.T, d storage.Driver, available int64) {
 	}
 }
 
-func TestWhatIsRemovedSafelyIsReadByNobody(t *testing.T) {
+func TestSafeRemoveZeroesData(t *testing.T) {
 	g := group(t)
 	d := open(t, lvm.Config{Group: g, SafeRemove: true})
 	before, err := d.Capacity(t.Context())
@@ -188,7 +188,7 @@ func TestWhatIsRemovedSafelyIsReadByNobody(t *testing.T) {
 	awaitFreeSpace(t, d, before.Available)
 }
 
-func TestARollbackThatWasCutShortIsDoneAgain(t *testing.T) {
+func TestInterruptedRollbackCanBeRetried(t *testing.T) {
 	g := group(t)
 	d := open(t, lvm.Config{Group: g, ThinPool: pool}).(lvm.Thin)
 	id, _ := allocate(t, d, 2*units.MiB)
@@ -208,7 +208,7 @@ func TestARollbackThatWasCutShortIsDoneAgain(t *testing.T) {
 }
 
 // A hung disk makes LVM hang uninterruptibly.
-func TestADiskThatHangsHoldsNobodyUp(t *testing.T) {
+func TestHungDiskDoesNotBlockCallers(t *testing.T) {
 	needLVM(t)
 	path, remove := disk(t, 16*units.MiB)
 	defer remove()
@@ -221,10 +221,10 @@ func TestADiskThatHangsHoldsNobodyUp(t *testing.T) {
 	defer run("dmsetup", "resume", "sauhtesthang")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if _, err := d.List(ctx); !errors.Is(err, storage.ErrAway) {
+	if _, err := d.List(ctx); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("List: %v", err)
 	}
-	if _, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrAway) {
+	if _, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("Allocate: %v", err)
 	}
 	must(t, "dmsetup", "resume", "sauhtesthang")

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage/lvm"
 )
 
-func TestAVolumeGroupPassesItsProbeWhileAllOfItsDisksAreThere(t *testing.T) {
+func TestProbeRequiresAllPhysicalVolumes(t *testing.T) {
 	needLVM(t)
 	one, removeOne := disk(t, 32*units.MiB)
 	defer removeOne()

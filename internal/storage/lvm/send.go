@@ -139,7 +139,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 		return storage.Volume{}, err
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
-		part, err := storage.PassingName()
+		part, err := storage.TempName()
 		if err != nil {
 			return storage.Volume{}, d.translate(err)
 		}
@@ -265,7 +265,7 @@ func (r *receiver) snapshot(ctx context.Context, name string) error {
 	if err := storage.CheckSnapshot(name); err != nil {
 		return err
 	}
-	now, err := storage.PassingName()
+	now, err := storage.TempName()
 	if err != nil {
 		return r.d.translate(err)
 	}

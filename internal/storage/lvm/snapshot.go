@@ -119,7 +119,7 @@ func (d Thin) Rollback(ctx context.Context, volid, name string) error {
 		if err := d.checkUnused(v); err != nil {
 			return err
 		}
-		part, err := storage.PassingName()
+		part, err := storage.TempName()
 		if err != nil {
 			return d.translate(err)
 		}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestOnlyWhatWasRemovedHereIsOverwritten(t *testing.T) {
+func TestOnlyOwnDeletedVolumesAreWiped(t *testing.T) {
 	for name, want := range map[string]bool{
 		delPrefix + "vm-100-disk-0-" + rand.Text():      true,
 		delPrefix + "base-100-disk-0-" + rand.Text():    true,

@@ -79,7 +79,7 @@ func (d *Driver) growZeroed(ctx context.Context, v logical, size int64) error {
 
 // zeroedExtents zeroes free extents and returns them as "PV:FIRST-LAST".
 func (d *Driver) zeroedExtents(ctx context.Context, size int64) ([]string, error) {
-	part, err := storage.PassingName()
+	part, err := storage.TempName()
 	if err != nil {
 		return nil, d.translate(err)
 	}

@@ -57,11 +57,11 @@ func (d *Driver) Activate(ctx context.Context) error {
 func (d *Driver) currentMount() (m mounted, isMounted bool, err error) {
 	table, err := d.system.Mounts()
 	if err != nil {
-		return m, false, storage.Away("storage %s: list mounts: %v", d.cfg.Name, err)
+		return m, false, storage.Unreachablef("storage %s: list mounts: %v", d.cfg.Name, err)
 	}
 	m, isMounted = mountedOn(table, d.mountPoint())
 	if isMounted && !m.is(d.source) {
-		return m, true, storage.Away("storage %s is not available: %s is mounted on %s instead of %s: unmount it, or change the storage's path", d.cfg.Name, m, d.cfg.Path, d.source)
+		return m, true, storage.Unreachablef("storage %s is not available: %s is mounted on %s instead of %s: unmount it, or change the storage's path", d.cfg.Name, m, d.cfg.Path, d.source)
 	}
 	return m, isMounted, nil
 }
@@ -84,7 +84,7 @@ func (d *Driver) address(ctx context.Context, m mounted) (string, error) {
 	}
 	a, err := d.system.Resolve(ctx, d.cfg.Server)
 	if err != nil {
-		return "", storage.Away("storage %s is not available: cannot resolve server name %s: %v; correct the name or use an IP address", d.cfg.Name, d.cfg.Server, err)
+		return "", storage.Unreachablef("storage %s is not available: cannot resolve server name %s: %v; correct the name or use an IP address", d.cfg.Name, d.cfg.Server, err)
 	}
 	return a, nil
 }
@@ -129,11 +129,11 @@ func (d *Driver) pingError(err error) error {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		why = "is reachable but does not serve NFS on port " + d.options.port + ": start its NFS server"
 	case errors.Is(err, context.Canceled):
-		return storage.Away("storage %s: the request was canceled while waiting for server %s", d.cfg.Name, d.cfg.Server)
+		return storage.Unreachablef("storage %s: the request was canceled while waiting for server %s", d.cfg.Name, d.cfg.Server)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.ETIMEDOUT):
 		why = "is not responding: check the server and the network"
 	}
-	return storage.Away("storage %s is not available: server %s %s", d.cfg.Name, d.cfg.Server, why)
+	return storage.Unreachablef("storage %s is not available: server %s %s", d.cfg.Name, d.cfg.Server, why)
 }
 
 // mountError explains why the mount failed; nil stays nil.
@@ -160,5 +160,5 @@ func (d *Driver) mountError(ctx context.Context, err error) error {
 	case errors.Is(err, syscall.ELOOP), errors.Is(err, syscall.ENOTDIR):
 		why = d.cfg.Path + " is not a directory: change the storage's path"
 	}
-	return storage.Away("storage %s is not available: %s: %s", d.cfg.Name, d.source, why)
+	return storage.Unreachablef("storage %s is not available: %s: %s", d.cfg.Name, d.source, why)
 }

@@ -25,17 +25,17 @@ type Direct struct {
 }
 
 var (
-	_ storage.Driver      = (*Direct)(nil)
-	_ storage.UseChecker  = (*Direct)(nil)
-	_ storage.Snapshotter = (*Direct)(nil)
-	_ storage.Resizer     = (*Direct)(nil)
-	_ storage.Cloner      = (*Direct)(nil)
-	_ storage.Copier      = (*Direct)(nil)
-	_ storage.Sender      = (*Direct)(nil)
-	_ storage.Keeper      = (*Direct)(nil)
-	_ storage.Snippeter   = (*Direct)(nil)
-	_ storage.Tried       = (*Direct)(nil)
-	_ storage.Fileless    = (*Direct)(nil)
+	_ storage.Driver       = (*Direct)(nil)
+	_ storage.UseChecker   = (*Direct)(nil)
+	_ storage.Snapshotter  = (*Direct)(nil)
+	_ storage.Resizer      = (*Direct)(nil)
+	_ storage.Cloner       = (*Direct)(nil)
+	_ storage.Copier       = (*Direct)(nil)
+	_ storage.Sender       = (*Direct)(nil)
+	_ storage.FileStore    = (*Direct)(nil)
+	_ storage.SnippetStore = (*Direct)(nil)
+	_ storage.WriteChecker = (*Direct)(nil)
+	_ storage.Fileless     = (*Direct)(nil)
 )
 
 // The clients that Config.Client can name.
@@ -93,7 +93,7 @@ func (d *Direct) Features() storage.Features {
 }
 
 // FenceMarkerPath returns "", because the node's programs cannot open files on the export.
-func (d *Direct) Pill(string) string { return "" }
+func (d *Direct) FenceMarkerPath(string) string { return "" }
 
 // HasNoFiles implements storage.Fileless.
 func (d *Direct) HasNoFiles() {}
@@ -138,7 +138,7 @@ func (d *Direct) dialError(err error) error {
 	case errors.Is(err, context.DeadlineExceeded):
 		why = "the server is not responding: check the server and the network"
 	}
-	return storage.Away("storage %s is not available: %s: %s", d.cfg.Name, what, why)
+	return storage.Unreachablef("storage %s is not available: %s: %s", d.cfg.Name, what, why)
 }
 
 // explain converts an error to one about a volume, or about the storage if volid is "". It returns nil and already
@@ -151,7 +151,7 @@ func (d *Direct) explain(volid string, err error) error {
 		return nil
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, io.EOF),
 		errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, &broken):
-		return storage.Away("storage %s is not responding: %v", d.cfg.Name, err)
+		return storage.Unreachablef("storage %s is not responding: %v", d.cfg.Name, err)
 	case !errors.As(err, &path):
 		return err
 	case errors.Is(err, fs.ErrNotExist) && volid != "":
@@ -163,7 +163,7 @@ func (d *Direct) explain(volid string, err error) error {
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
 		return d.readOnly(err)
 	}
-	return storage.Away("storage %s: %v", d.cfg.Name, err)
+	return storage.Unreachablef("storage %s: %v", d.cfg.Name, err)
 }
 
 func (d *Direct) readOnly(err error) error {
@@ -188,7 +188,7 @@ func (d *Direct) fits(ctx context.Context, size int64) error {
 
 // CheckWritable implements storage.WriteChecker. It verifies that QEMU has the NFS client, and that the server lets
 // root write.
-func (d *Direct) TryWriting(ctx context.Context) error {
+func (d *Direct) CheckWritable(ctx context.Context) error {
 	part := "/" + partName()
 	if err := d.qemuImg(ctx, nil, "create", "-q", "-f", "raw", d.url(part), "4096"); err != nil {
 		return err

@@ -54,7 +54,7 @@ func TestWithoutTheKernel(t *testing.T) {
 	})
 }
 
-func TestASilentServerIsAwayInTime(t *testing.T) {
+func TestUnresponsiveServerTimesOutAsUnreachable(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.QCOW2, Size: 1 << 20})
 	if err != nil {
@@ -64,10 +64,10 @@ func TestASilentServerIsAwayInTime(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, _, err = d.File(ctx, v.ID)
-	if !errors.Is(err, storage.ErrAway) {
+	if !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("File: %v", err)
 	}
-	if _, err := d.Capacity(ctx); !errors.Is(err, storage.ErrAway) {
+	if _, err := d.Capacity(ctx); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("Capacity: %v", err)
 	}
 }
@@ -173,7 +173,7 @@ func TestAHeaderThatNamesOtherFilesIsRefused(t *testing.T) {
 	}
 }
 
-func TestAnImageOfACDIsTakenWholeOrNotAtAll(t *testing.T) {
+func TestISOUploadIsAtomic(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	content := strings.Repeat("0123456789", 250_000)
 	file := storage.File{Content: storage.ISO, Name: "a b.iso", Size: int64(len(content))}
@@ -217,7 +217,7 @@ func TestAnUploadIsComparedWithAnExistingFile(t *testing.T) {
 }
 
 // There is no base lock to serialize cloning and deletion.
-func TestABaseIsNotDeletedBelowAClone(t *testing.T) {
+func TestBaseIsNotDeletedDuringClone(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	for range rounds(15) {
 		v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20})

@@ -85,7 +85,7 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		err = d.examine(ctx, volid, base, &v)
 	}
 	if err == nil {
-		err = dir.CheckRoom(volid, v.Size, a.Size)
+		err = dir.CheckCopySize(volid, v.Size, a.Size)
 	}
 	if err != nil {
 		return v, err
@@ -104,7 +104,7 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return d.explain(volid, err)
 	})
 	if err != nil {
-		at, _, _ := d.layout.Place(clone.ID)
+		at, _, _ := d.layout.Parse(clone.ID)
 		d.discard(ctx, path.Dir(at), at)
 		return storage.Volume{}, err
 	}
@@ -113,7 +113,7 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 
 // Source implements storage.Copier.
 func (d *Direct) Source(ctx context.Context, volid, snapshot string) (src storage.Source, release func(), err error) {
-	at, v, err := d.layout.Opened(volid)
+	at, v, err := d.layout.Openable(volid)
 	if err != nil {
 		return src, nil, err
 	}

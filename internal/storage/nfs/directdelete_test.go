@@ -41,7 +41,7 @@ func clone(t *testing.T, d *Direct, of storage.Volume) storage.Volume {
 // withdraw performs the first half of Delete, after which a node may die, and returns the base's original path.
 func withdraw(t *testing.T, d *Direct, v storage.Volume) (at string) {
 	t.Helper()
-	at, _, err := d.layout.Place(v.ID)
+	at, _, err := d.layout.Parse(v.ID)
 	if err == nil {
 		err = d.with(t.Context(), func(f *nfs3.FS) error { return f.Rename(t.Context(), exportPath(at), exportPath(withdrawnFrom(at))) })
 	}
@@ -93,7 +93,7 @@ func TestABaseKeepsItsClonesWhenTheServerGetsAnotherAddress(t *testing.T) {
 	}
 }
 
-func TestWhatANodeLeftThatDiedOverABase(t *testing.T) {
+func TestInterruptedBaseDeletionIsRecovered(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
 	v := base(t, d)
@@ -115,7 +115,7 @@ func TestWhatANodeLeftThatDiedOverABase(t *testing.T) {
 }
 
 // Delete may time out after it has withdrawn the base.
-func TestABaseGetsItsNameBackAfterTheCallersTime(t *testing.T) {
+func TestBaseIsRestoredAfterTimeout(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	v := base(t, d)
 	at := withdraw(t, d, v)
@@ -130,7 +130,7 @@ func TestABaseGetsItsNameBackAfterTheCallersTime(t *testing.T) {
 }
 
 // A node that mounts the storage may have created a reflink snapshot of any size.
-func TestARollbackTakesAllOrNothing(t *testing.T) {
+func TestRollbackRejectsOversizedSnapshot(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
 	const size = dir.MaxCopied + 4096
@@ -149,13 +149,13 @@ func TestARollbackTakesAllOrNothing(t *testing.T) {
 	}
 }
 
-func TestAnImageOfACDHasNoSnapshotsToDelete(t *testing.T) {
+func TestDeletingISOImageKeepsSnapshotLikeFiles(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	storagetest.KeepsOtherFiles(t, d)
 }
 
 // A compromised QEMU or the server can rewrite a header between its check and its use by qemu-img.
-func TestQemuImgReadsNoFileOfTheNodeForTheServer(t *testing.T) {
+func TestServerCannotMakeQemuImgReadNodeFiles(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.QCOW2, Size: 1 << 20})
@@ -170,7 +170,7 @@ func TestQemuImgReadsNoFileOfTheNodeForTheServer(t *testing.T) {
 	if out, err := exec.CommandContext(t.Context(), "qemu-img", "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", secret, image).CombinedOutput(); err != nil {
 		t.Fatalf("%v %s", err, out)
 	}
-	at, _, err := d.layout.Place(v.ID)
+	at, _, err := d.layout.Parse(v.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +181,7 @@ func TestQemuImgReadsNoFileOfTheNodeForTheServer(t *testing.T) {
 }
 
 // The server may have linked the image although its reply was lost.
-func TestAnImageThatIsAbandonedGoesWithItsName(t *testing.T) {
+func TestAbandonRemovesPublishedName(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
 	kept, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20})
@@ -203,7 +203,7 @@ func TestAnImageThatIsAbandonedGoesWithItsName(t *testing.T) {
 }
 
 // Whenever the caller times out, the volume still exists, unchanged or as a base, and a retry completes.
-func TestABaseIsMadeAndDeletedInSeveralTries(t *testing.T) {
+func TestMakeBaseAndDeleteCanBeRetried(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	for range rounds(5) {
 		v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20})
@@ -219,7 +219,7 @@ func TestABaseIsMadeAndDeletedInSeveralTries(t *testing.T) {
 				if err == nil || what == "Delete" && errors.Is(err, storage.ErrNotFound) {
 					return
 				}
-				if !errors.Is(err, storage.ErrAway) {
+				if !errors.Is(err, storage.ErrUnreachable) {
 					t.Fatalf("%s within %s: %v", what, limit, err)
 				}
 			}

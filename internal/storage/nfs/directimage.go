@@ -69,7 +69,7 @@ func (d *Direct) checkChain(ctx context.Context, f *nfs3.FS, volid, path string,
 			return unsafeHeader(volid, path, err.Error())
 		case err != nil:
 			return d.explain(volid, err)
-		case h.DataElsewhere:
+		case h.ExternalData:
 			return unsafeHeader(volid, path, "it refers to an external data file")
 		case h.Backing == "":
 			return nil
@@ -99,7 +99,9 @@ func (d *Direct) foreignBaseError(volid, path string, h storage.Header) error {
 		volid, base.Format, d.bases(), strings.TrimPrefix(exportPath(backing), "/images/"), d.url(path))
 }
 
-func unsafeHeader(volid, path, why string) error { return dir.Unsound(volid, exportPath(path), why) }
+func unsafeHeader(volid, path, why string) error {
+	return dir.UnsafeHeader(volid, exportPath(path), why)
+}
 
 // anyBase is like base, but accepts relative names and any server address, so that every clone is listed as one.
 func (d *Direct) anyBase(h storage.Header) (path string, v storage.Volume, ok bool) {
@@ -150,7 +152,7 @@ func (d *Direct) examine(ctx context.Context, volid, path string, v *storage.Vol
 
 // File returns the URL that QEMU opens, after checking which other files the image refers to.
 func (d *Direct) File(ctx context.Context, volid string) (file string, format storage.Format, err error) {
-	path, v, err := d.layout.Opened(volid)
+	path, v, err := d.layout.Openable(volid)
 	if err != nil {
 		return "", "", err
 	}
@@ -174,19 +176,19 @@ func (d *Direct) imgError(ctx context.Context, command string, err error) error 
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return storage.Away("storage %s: qemu-img %s was interrupted: %v", d.cfg.Name, command, ctx.Err())
+		return storage.Unreachablef("storage %s: qemu-img %s was interrupted: %v", d.cfg.Name, command, ctx.Err())
 	case errors.Is(err, exec.ErrNotFound):
 		return model.Errorf(storage.ErrUnavailable, "qemu-img is not installed on this node: install qemu-utils and qemu-block-extra")
 	case !errors.As(err, &failed):
 		return err
-	case failed.Says("Unknown protocol 'nfs'", "Unknown driver 'nfs'"):
-		return storage.Away("storage %s is not available: it is not mounted by this node's kernel, and QEMU has no NFS client: install qemu-block-extra", d.cfg.Name)
-	case failed.Says("No space left on device", "NFS3ERR_NOSPC", "NFS3ERR_DQUOT"):
+	case failed.StderrContains("Unknown protocol 'nfs'", "Unknown driver 'nfs'"):
+		return storage.Unreachablef("storage %s is not available: it is not mounted by this node's kernel, and QEMU has no NFS client: install qemu-block-extra", d.cfg.Name)
+	case failed.StderrContains("No space left on device", "NFS3ERR_NOSPC", "NFS3ERR_DQUOT"):
 		return d.layout.NoSpace("qemu-img " + command + " ran out of space")
-	case failed.Says("NFS3ERR_ROFS", "NFS3ERR_ACCES", "NFS3ERR_PERM"):
+	case failed.StderrContains("NFS3ERR_ROFS", "NFS3ERR_ACCES", "NFS3ERR_PERM"):
 		return d.readOnly(err)
-	case failed.Says("Failed to mount nfs share"):
-		return storage.Away("storage %s: %v", d.cfg.Name, err)
+	case failed.StderrContains("Failed to mount nfs share"):
+		return storage.Unreachablef("storage %s: %v", d.cfg.Name, err)
 	}
 	return d.layout.ImgError(command, err)
 }

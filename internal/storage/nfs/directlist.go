@@ -71,7 +71,7 @@ func (d *Direct) listIn(ctx context.Context, f *nfs3.FS, dir, prefix string) ([]
 	}
 	var all []storage.Volume
 	for _, i := range files {
-		at, v, err := d.layout.Place(d.cfg.Name + ":" + prefix + i.Name)
+		at, v, err := d.layout.Parse(d.cfg.Name + ":" + prefix + i.Name)
 		if err != nil || !i.Mode.IsRegular() {
 			continue
 		}
@@ -89,7 +89,7 @@ func (d *Direct) listIn(ctx context.Context, f *nfs3.FS, dir, prefix string) ([]
 // Delete removes a volume with its snapshots. It cannot detect that QEMU has the volume open, so the caller must rule
 // that out.
 func (d *Direct) Delete(ctx context.Context, volid string) error {
-	at, v, err := d.layout.Place(volid)
+	at, v, err := d.layout.Parse(volid)
 	if err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (d *Direct) restoreBase(ctx context.Context, volid, at string) error {
 
 // CheckUnused implements storage.UseChecker. It can only detect that a base has clones.
 func (d *Direct) CheckUnused(ctx context.Context, volid string) error {
-	at, _, err := d.layout.Place(volid)
+	at, _, err := d.layout.Parse(volid)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (d *Direct) CheckUnused(ctx context.Context, volid string) error {
 
 // Identity implements storage.Identifier.
 func (d *Direct) Identity(ctx context.Context, volid string) (identity string, err error) {
-	at, _, err := d.layout.Place(volid)
+	at, _, err := d.layout.Parse(volid)
 	if err != nil {
 		return "", err
 	}

@@ -46,7 +46,7 @@ func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 
 // Import copies an image file of this node into a new volume.
 func (d *Direct) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	if _, err := d.layout.Wanted(a); err != nil {
+	if _, err := d.layout.Normalize(a); err != nil {
 		return storage.Volume{}, err
 	}
 	src, err := storage.Inspect(ctx, file)
@@ -59,7 +59,7 @@ func (d *Direct) Import(ctx context.Context, a storage.Allocation, file string) 
 // Copy implements storage.Copier. It cannot detect that QEMU is writing to an image on NFS, so the caller must rule
 // that out.
 func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	a, err := d.layout.Wanted(a)
+	a, err := d.layout.Normalize(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}

@@ -42,7 +42,7 @@ func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
 
 // Receive implements storage.Sender.
 func (d *Direct) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	a, err := d.layout.Wanted(a)
+	a, err := d.layout.Normalize(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}

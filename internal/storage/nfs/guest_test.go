@@ -22,7 +22,7 @@ func TestAGuestsQEMUWritesACloneAndReadsItsBase(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := d.TryWriting(t.Context()); err != nil {
+	if err := d.CheckWritable(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.QCOW2, Size: 4 << 20})
@@ -71,7 +71,7 @@ func TestTheServersRefusalsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := d.TryWriting(t.Context()); err == nil || !strings.Contains(err.Error(), "export the path read-write") {
+	if err := d.CheckWritable(t.Context()); err == nil || !strings.Contains(err.Error(), "export the path read-write") {
 		t.Errorf("TryWriting: %v", err)
 	}
 	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20}); err == nil || !strings.Contains(err.Error(), "export the path read-write") {

@@ -27,11 +27,11 @@ func recordPath(dir, path string) string {
 
 // recordMount records a new mount. If that fails, the mount is later treated as an administrator's.
 func (d *Driver) recordMount() {
-	if d.cfg.Notes == "" {
+	if d.cfg.RecordDir == "" {
 		return
 	}
-	if err := os.MkdirAll(d.cfg.Notes, 0o755); err == nil {
-		_ = os.WriteFile(recordPath(d.cfg.Notes, d.mountPoint()), []byte(d.mountPoint()+"\n"+d.source+"\n"), 0o600)
+	if err := os.MkdirAll(d.cfg.RecordDir, 0o755); err == nil {
+		_ = os.WriteFile(recordPath(d.cfg.RecordDir, d.mountPoint()), []byte(d.mountPoint()+"\n"+d.source+"\n"), 0o600)
 	}
 }
 
@@ -49,11 +49,11 @@ func readRecord(file string) (mountRecord, error) {
 
 // UnmountUnused unmounts the recorded mounts that belong to no driver in keep. A busy mount is named in the error and
 // remains for the next call. recordDir is Config.RecordDir.
-func Leave(ctx context.Context, recordDir string, waits *storage.Waits, keep []*Driver) error {
+func UnmountUnused(ctx context.Context, recordDir string, waits *storage.BlockedCalls, keep []*Driver) error {
 	return unmountUnused(ctx, kernel{}, recordDir, waits, keep)
 }
 
-func unmountUnused(ctx context.Context, node system, recordDir string, waits *storage.Waits, keep []*Driver) error {
+func unmountUnused(ctx context.Context, node system, recordDir string, waits *storage.BlockedCalls, keep []*Driver) error {
 	files, err := os.ReadDir(recordDir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -78,7 +78,7 @@ func unmountUnused(ctx context.Context, node system, recordDir string, waits *st
 }
 
 // unmount removes the mount and its record, unless the mount is busy or covered by another one.
-func (m mountRecord) unmount(ctx context.Context, node system, recordFile string, waits *storage.Waits) error {
+func (m mountRecord) unmount(ctx context.Context, node system, recordFile string, waits *storage.BlockedCalls) error {
 	table, err := node.Mounts()
 	if err != nil {
 		return err
@@ -105,16 +105,16 @@ func (m mountRecord) unmount(ctx context.Context, node system, recordFile string
 // unmountStale unmounts what occupies the mount point if that is a recorded mount of an earlier configuration, and
 // reports whether it did.
 func (d *Driver) unmountStale(ctx context.Context, now mounted) (bool, error) {
-	if d.cfg.Notes == "" {
+	if d.cfg.RecordDir == "" {
 		return false, nil
 	}
-	file := recordPath(d.cfg.Notes, d.mountPoint())
+	file := recordPath(d.cfg.RecordDir, d.mountPoint())
 	m, err := readRecord(file)
 	if err != nil || !now.is(m.source) {
 		return false, nil //nolint:nilerr // then it is not this package's
 	}
-	if err := m.unmount(ctx, d.system, file, d.cfg.Waits); err != nil {
-		return false, storage.Away("storage %s is not available: %v", d.cfg.Name, err)
+	if err := m.unmount(ctx, d.system, file, d.cfg.BlockedCalls); err != nil {
+		return false, storage.Unreachablef("storage %s is not available: %v", d.cfg.Name, err)
 	}
 	return true, nil
 }

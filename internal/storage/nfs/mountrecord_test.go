@@ -11,10 +11,10 @@ import (
 // recordingDriver returns a driver with the default mount point that records its mounts.
 func recordingDriver(t *testing.T, f *fake, recordDir, server string) *Driver {
 	t.Helper()
-	return driver(t, f, Config{Name: "nas", Server: server, Export: "/srv/nas", Notes: recordDir})
+	return driver(t, f, Config{Name: "nas", Server: server, Export: "/srv/nas", RecordDir: recordDir})
 }
 
-func TestAStorageThatGetsAnotherServerLeavesTheOldOne(t *testing.T) {
+func TestServerChangeUnmountsOldExport(t *testing.T) {
 	f, recordDir := &fake{}, t.TempDir()
 	old := recordingDriver(t, f, recordDir, "10.0.0.9")
 	if err := old.Activate(t.Context()); err != nil {
@@ -31,7 +31,7 @@ func TestAStorageThatGetsAnotherServerLeavesTheOldOne(t *testing.T) {
 	}
 }
 
-func TestOnlyOwnMountsThatNobodyNamesAnyMoreAreUnmounted(t *testing.T) {
+func TestOnlyOwnUnusedMountsAreUnmounted(t *testing.T) {
 	for name, tc := range map[string]struct {
 		byHand, named, busy bool
 		stays               bool
@@ -57,7 +57,7 @@ func TestOnlyOwnMountsThatNobodyNamesAnyMoreAreUnmounted(t *testing.T) {
 			keep = append(keep, d)
 		}
 		for range 2 { // idempotent
-			if err := unmountUnused(t.Context(), f, recordDir, new(storage.Waits), keep); (err != nil) != tc.busy {
+			if err := unmountUnused(t.Context(), f, recordDir, new(storage.BlockedCalls), keep); (err != nil) != tc.busy {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

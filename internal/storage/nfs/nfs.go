@@ -40,11 +40,11 @@ type Config struct {
 	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
 	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
-	ContentOf storage.ContentOf
-	Waits     *storage.Waits // as in package dir
+	ContentOf    storage.ContentOf
+	BlockedCalls *storage.BlockedCalls // as in package dir
 	// RecordDir is where this package records its mounts; it must be emptied at boot. If it is "", nothing is ever
 	// unmounted.
-	Notes string
+	RecordDir string
 	// Files are passed to package dir. QEMU's built-in client does not preallocate.
 	Files dir.Options
 }
@@ -60,15 +60,15 @@ type Driver struct {
 }
 
 var (
-	_ storage.Driver      = (*Driver)(nil)
-	_ storage.UseChecker  = (*Driver)(nil)
-	_ storage.Snapshotter = (*Driver)(nil)
-	_ storage.Resizer     = (*Driver)(nil)
-	_ storage.Cloner      = (*Driver)(nil)
-	_ storage.Copier      = (*Driver)(nil)
-	_ storage.Sender      = (*Driver)(nil)
-	_ storage.Keeper      = (*Driver)(nil)
-	_ storage.Snippeter   = (*Driver)(nil)
+	_ storage.Driver       = (*Driver)(nil)
+	_ storage.UseChecker   = (*Driver)(nil)
+	_ storage.Snapshotter  = (*Driver)(nil)
+	_ storage.Resizer      = (*Driver)(nil)
+	_ storage.Cloner       = (*Driver)(nil)
+	_ storage.Copier       = (*Driver)(nil)
+	_ storage.Sender       = (*Driver)(nil)
+	_ storage.FileStore    = (*Driver)(nil)
+	_ storage.SnippetStore = (*Driver)(nil)
 )
 
 var serverName = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)
@@ -77,7 +77,7 @@ var serverName = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)
 func New(cfg Config) (*Driver, error) {
 	cfg.Path = cmp.Or(cfg.Path, "/mnt/pve/"+cfg.Name)
 	files, err := dir.New(dir.Config{
-		Name: cfg.Name, Path: cfg.Path, Mountpoint: cfg.Path, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, Waits: cfg.Waits,
+		Name: cfg.Name, Path: cfg.Path, Mountpoint: cfg.Path, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, BlockedCalls: cfg.BlockedCalls,
 		ContentOf: cfg.ContentOf,
 		Options:   cfg.Files,
 	})
@@ -107,4 +107,4 @@ func (d *Driver) Features() storage.Features { return d.files.Features() }
 func (d *Driver) Place() string { return d.files.Place() }
 
 // FenceMarkerPath implements storage.Driver.
-func (d *Driver) Pill(node string) string { return d.files.Pill(node) }
+func (d *Driver) FenceMarkerPath(node string) string { return d.files.FenceMarkerPath(node) }

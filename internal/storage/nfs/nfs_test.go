@@ -99,7 +99,7 @@ func driver(t *testing.T, f *fake, cfg Config) *Driver {
 	return d
 }
 
-func TestWhatIsNotMountedIsMountedOnceWithTheDefaultsOfGuests(t *testing.T) {
+func TestExportIsMountedOnceWithDefaults(t *testing.T) {
 	f := &fake{}
 	d := driver(t, f, Config{})
 	for range 3 {
@@ -115,13 +115,13 @@ func TestWhatIsNotMountedIsMountedOnceWithTheDefaultsOfGuests(t *testing.T) {
 	}
 }
 
-func TestAnOlderVersionIsTakenWhereTheServerHasNoNewer(t *testing.T) {
+func TestMountFallsBackToOlderVersion(t *testing.T) {
 	f := &fake{refuse: map[string]error{"4.2": syscall.EPROTONOSUPPORT}}
 	if err := driver(t, f, Config{}).Activate(t.Context()); err != nil || len(f.mounts) != 2 || !strings.Contains(f.mounts[1], "vers=4.1") {
 		t.Errorf("%v, %v", f.mounts, err)
 	}
 	only := &fake{refuse: f.refuse}
-	if err := driver(t, only, Config{Options: "vers=4.2"}).Activate(t.Context()); !errors.Is(err, storage.ErrAway) || len(only.mounts) != 1 {
+	if err := driver(t, only, Config{Options: "vers=4.2"}).Activate(t.Context()); !errors.Is(err, storage.ErrUnreachable) || len(only.mounts) != 1 {
 		t.Errorf("%v, %v", only.mounts, err)
 	}
 }
@@ -134,7 +134,7 @@ func TestSomethingElseAtTheMountPointIsLeftAlone(t *testing.T) {
 	} {
 		f := &fake{table: table}
 		err := driver(t, f, Config{}).Activate(t.Context())
-		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "is mounted on /mnt/pve/nas instead of 10.0.0.9:/srv/nas: unmount it") {
+		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "is mounted on /mnt/pve/nas instead of 10.0.0.9:/srv/nas: unmount it") {
 			t.Errorf("%s: %v", table, err)
 		}
 		if len(f.mounts) > 0 {
@@ -159,14 +159,14 @@ func TestACallReturnsInTimeWhileTheKernelWaits(t *testing.T) {
 		defer cancel()
 		begin := time.Now()
 		_, err := d.List(ctx)
-		if !errors.Is(err, storage.ErrAway) || time.Since(begin) != time.Second {
+		if !errors.Is(err, storage.ErrUnreachable) || time.Since(begin) != time.Second {
 			t.Errorf("after %v: %v", time.Since(begin), err)
 		}
 		close(f.hang)
 	})
 }
 
-func TestWhoMeetsAnotherThatMountsWaitsForIt(t *testing.T) {
+func TestActivateWaitsForConcurrentMount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{refuse: map[string]error{"4.2": fmt.Errorf("lock: %w", syscall.EWOULDBLOCK)}}
 		d := driver(t, f, Config{})
@@ -182,7 +182,7 @@ func TestWhoMeetsAnotherThatMountsWaitsForIt(t *testing.T) {
 	})
 }
 
-func TestEachRefusalSaysWhatToDo(t *testing.T) {
+func TestEachMountErrorHasRemedy(t *testing.T) {
 	for _, test := range []struct {
 		silent, refused error
 		want            string
@@ -194,11 +194,11 @@ func TestEachRefusalSaysWhatToDo(t *testing.T) {
 		{nil, &sys.MountError{Err: syscall.ENOENT}, "10.0.0.9:/srv/nas: the server does not export /srv/nas to this node: correct the path, or add it to the server's exports"},
 		{nil, &sys.MountError{Err: syscall.EACCES}, "10.0.0.9:/srv/nas: the server denied this node access to /srv/nas: allow the node's address in the server's exports"},
 		{nil, &sys.MountError{Err: syscall.ENODEV}, "10.0.0.9:/srv/nas: this node's kernel has no NFS client: boot a kernel that has one, such as Debian's linux-image-amd64, or set `client qemu` for the storage in storage.cfg"},
-		{nil, &sys.MountError{Option: "x=1", Said: "nfs4: Unknown parameter 'x'", Err: syscall.EINVAL}, "10.0.0.9:/srv/nas: the kernel rejected the mount options (nfs4: Unknown parameter 'x'): correct them"},
+		{nil, &sys.MountError{Option: "x=1", Message: "nfs4: Unknown parameter 'x'", Err: syscall.EINVAL}, "10.0.0.9:/srv/nas: the kernel rejected the mount options (nfs4: Unknown parameter 'x'): correct them"},
 	} {
 		f := &fake{pingErr: test.silent, refuse: map[string]error{"4.2": test.refused}}
 		err := driver(t, f, Config{}).Activate(t.Context())
-		if !errors.Is(err, storage.ErrAway) || err.Error() != "storage nas is not available: "+test.want {
+		if !errors.Is(err, storage.ErrUnreachable) || err.Error() != "storage nas is not available: "+test.want {
 			t.Errorf("got  %v\nwant storage nas is not available: %s", err, test.want)
 		}
 	}
@@ -220,7 +220,7 @@ func TestAMountPointIsFoundAsTheKernelWritesIt(t *testing.T) {
 	}
 }
 
-func TestAnExportIsKnownByItsPathHoweverThatIsWritten(t *testing.T) {
+func TestExportPathIsNormalized(t *testing.T) {
 	for source, is := range map[string]string{
 		"10.0.0.9:/": "10.0.0.9:/", "10.0.0.9://srv/nas/": "10.0.0.9:/srv/nas", "[fe80::1]:/": "[fe80::1]:/", "[fe80::1]:/srv/": "[fe80::1]:/srv",
 	} {
@@ -230,7 +230,7 @@ func TestAnExportIsKnownByItsPathHoweverThatIsWritten(t *testing.T) {
 	}
 }
 
-func TestALinkOnTheWayToTheMountPointIsFollowed(t *testing.T) {
+func TestSymlinkInMountPathIsResolved(t *testing.T) {
 	real := t.TempDir()
 	link := filepath.Join(t.TempDir(), "link")
 	if err := os.Symlink(real, link); err != nil {
@@ -327,7 +327,7 @@ func TestAServerIsAskedForNFS4(t *testing.T) {
 	}
 }
 
-func TestAnExportThatSomebodyHasMountedNeedsNoClientOfTheKernel(t *testing.T) {
+func TestExistingMountNeedsNoKernelClientCheck(t *testing.T) {
 	never := func() bool { return false }
 	if !driver(t, &fake{table: here}, Config{}).mountable(never) {
 		t.Error("a container whose host has mounted the export does not use the mount")

@@ -97,7 +97,7 @@ func names(cookie uint64, end uint32, all ...string) xdr {
 	return x.uint32(0, end)
 }
 
-func TestADirectoryWithoutEndIsGivenUp(t *testing.T) {
+func TestEndlessDirectoryListingFails(t *testing.T) {
 	all := strings.Split(strings.Repeat("x ", 4000)+"x", " ")
 	var cookie uint64
 	f := against(t, func(uint32, []byte) xdr {
@@ -117,7 +117,7 @@ func TestADirectoryWithoutEndIsGivenUp(t *testing.T) {
 }
 
 // RFC 1813, 3.3.17: a server may refuse to continue listing a directory that has changed.
-func TestAListIsBegunAnewWhenTheDirectoryHasChanged(t *testing.T) {
+func TestListingRestartsWhenDirectoryChanges(t *testing.T) {
 	calls := 0
 	f := against(t, func(uint32, []byte) xdr {
 		switch calls++; calls {
@@ -135,7 +135,7 @@ func TestAListIsBegunAnewWhenTheDirectoryHasChanged(t *testing.T) {
 }
 
 // Another node may remove a directory after its lookup. Linux's server then reports a stale handle.
-func TestWhatIsRemovedMeanwhileDoesNotExist(t *testing.T) {
+func TestStaleHandleMeansNotExist(t *testing.T) {
 	f := against(t, func(procedure uint32, _ []byte) xdr {
 		if procedure == procLookup {
 			return found("dir", typeDir)
@@ -154,7 +154,7 @@ func TestWhatIsRemovedMeanwhileDoesNotExist(t *testing.T) {
 	}
 }
 
-func TestNoAnswerBreaksTheClient(t *testing.T) {
+func TestMalformedRepliesDoNotCrashClient(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // no secret

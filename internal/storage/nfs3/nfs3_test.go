@@ -86,7 +86,7 @@ func TestFilesAreMadeWrittenAndReadBack(t *testing.T) {
 	}
 }
 
-func TestNamesAreTakenOnce(t *testing.T) {
+func TestExistingNamesAreNotOverwritten(t *testing.T) {
 	f, _ := dial(t)
 	ctx := t.Context()
 	must(t, f.Create(ctx, "x", 0o600), f.Link(ctx, "x", "y"))
@@ -138,13 +138,13 @@ func TestNothingLeadsOutOfTheExport(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeMountedSaysWhy(t *testing.T) {
+func TestMountErrorsNameTheCause(t *testing.T) {
 	nfs3test.Need(t)
 	_, err := nfs3.Dial(t.Context(), nfs3test.Server, "/nowhere")
 	wantErr(t, "a missing export", err, fs.ErrPermission) // Linux's server returns fs.ErrNotExist
 }
 
-func TestASilentServerIsNotWaitedForLongerThanAsked(t *testing.T) {
+func TestCallToUnresponsiveServerEndsWithContext(t *testing.T) {
 	f, export := dial(t)
 	nfs3test.Stop(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)

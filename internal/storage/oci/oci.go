@@ -29,7 +29,7 @@ import (
 func options(ctx context.Context, proxy *url.URL) []remote.Option {
 	t := &http.Transport{
 		Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true,
-		TLSHandshakeTimeout: fetch.AnswerDeadline, ResponseHeaderTimeout: fetch.AnswerDeadline,
+		TLSHandshakeTimeout: fetch.ResponseTimeout, ResponseHeaderTimeout: fetch.ResponseTimeout,
 	}
 	if proxy != nil {
 		t.Proxy = http.ProxyURL(proxy)

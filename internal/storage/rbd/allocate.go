@@ -53,7 +53,7 @@ func (d *Driver) poolSpec() string { return strings.TrimSuffix(d.image("", "").s
 func (d *Driver) normalize(a storage.Allocation) (storage.Allocation, error) {
 	a.Name = strings.TrimSuffix(a.Name, ".raw")
 	a.Format = cmp.Or(a.Format, storage.Raw)
-	err := cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
+	err := cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 	if err == nil {
 		a.Size = storage.RoundUp(a.Size, sizeUnit)
 	}
@@ -242,7 +242,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 			return storage.Volume{}, err
 		}
 	}
-	data, err := storage.DataOf(ctx, src)
+	data, err := storage.DataSize(ctx, src)
 	if err != nil {
 		return storage.Volume{}, d.qemuImgError(interrupted(ctx, "qemu-img", err))
 	}
@@ -290,7 +290,7 @@ func (d *Driver) qemuImgError(err error) error {
 		return d.translate(err)
 	case failed.Locked():
 		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
-	case failed.Says("No space left on device"):
+	case failed.StderrContains("No space left on device"):
 		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add OSDs to Ceph", d.cfg.Name)
 	}
 	return d.unavailable(failed.Argv[0] + ": " + reason(failed))

@@ -62,7 +62,7 @@ func run(ctx context.Context, stdin io.Reader, stdout io.Writer, argv ...string)
 		return nil
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return &sys.NoAnswerError{Program: argv[0], Waited: time.Since(began)}
+		return &sys.TimeoutError{Program: argv[0], Waited: time.Since(began)}
 	}
 	return interrupted(ctx, argv[0], err)
 }
@@ -188,11 +188,11 @@ func (d *Driver) volumeError(volid string, err error) error {
 }
 
 // connectFailed reports whether the program could not connect to the cluster.
-func connectFailed(e *storage.ToolError) bool { return e.Says("couldn't connect") }
+func connectFailed(e *storage.ToolError) bool { return e.StderrContains("couldn't connect") }
 
 // poolMissing reports whether an ENOENT refers to the pool or namespace rather than the image.
 func (d *Driver) poolMissing(e *storage.ToolError) bool {
-	return e.Code == enoent && e.Says("error opening pool", "namespace '")
+	return e.Code == enoent && e.StderrContains("error opening pool", "namespace '")
 }
 
 // translate converts an error to a storage error; nil stays nil.
@@ -204,28 +204,28 @@ func (d *Driver) translate(err error) error {
 	case err == nil, errors.As(err, &converted):
 		return err
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
-		return &userError{storage.Away("storage %s is not responding: %v", d.cfg.Name, err), err}
+		return &userError{storage.Unreachablef("storage %s is not responding: %v", d.cfg.Name, err), err}
 	case errors.As(err, &missing):
 		return model.Errorf(storage.ErrUnavailable, "%s is not installed on this node: install ceph-common, qemu-utils and qemu-block-extra", missing.Name)
 	case !errors.As(err, &failed):
 		return err
 	case unconfigured(failed):
-		return storage.Away("storage %s is not available: this node has no Ceph configuration in %s: copy it from a Ceph node, "+
+		return storage.Unreachablef("storage %s is not available: this node has no Ceph configuration in %s: copy it from a Ceph node, "+
 			"or specify the monitors with monhost",
 			d.cfg.Name, d.cfg.Conf)
 	case d.poolMissing(failed):
 		return d.noPool()
-	case failed.Code == eacces || failed.Says("keyring"):
-		return storage.Away("storage %s is not available: Ceph rejected this node's key for user %s: check the keyring (%s)", d.cfg.Name, d.cfg.User, reason(failed))
+	case failed.Code == eacces || failed.StderrContains("keyring"):
+		return storage.Unreachablef("storage %s is not available: Ceph rejected this node's key for user %s: check the keyring (%s)", d.cfg.Name, d.cfg.User, reason(failed))
 	case failed.Code == eperm:
 		return model.Errorf(storage.ErrUnavailable, "storage %s: Ceph user %s lacks the required capabilities: grant `profile rbd` for the monitors and "+
 			"the pool with `ceph auth caps`", d.cfg.Name, d.cfg.User)
 	case failed.Code == enospc, failed.Code == edquot:
 		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add OSDs to Ceph", d.cfg.Name)
 	case failed.Code == eshutdown:
-		return storage.Away("storage %s is not available: this node is on Ceph's blocklist", d.cfg.Name)
-	case connectFailed(failed), failed.Argv[0] == "ceph" && failed.Says("timed out"):
-		return storage.Away("storage %s is not available: no Ceph monitor is responding: check `ceph -s`", d.cfg.Name)
+		return storage.Unreachablef("storage %s is not available: this node is on Ceph's blocklist", d.cfg.Name)
+	case connectFailed(failed), failed.Argv[0] == "ceph" && failed.StderrContains("timed out"):
+		return storage.Unreachablef("storage %s is not available: no Ceph monitor is responding: check `ceph -s`", d.cfg.Name)
 	}
 	return d.unavailable(failed.Argv[0] + ": " + reason(failed))
 }
@@ -233,7 +233,7 @@ func (d *Driver) translate(err error) error {
 // unconfigured reports whether the program found no configuration. Only the message shows that, because the exit code
 // is that of a permission error.
 func unconfigured(e *storage.ToolError) bool {
-	return e.Says("conf_read_file", "parsing config file")
+	return e.StderrContains("conf_read_file", "parsing config file")
 }
 
 func (d *Driver) noPool() error {
@@ -241,7 +241,7 @@ func (d *Driver) noPool() error {
 	if d.cfg.Namespace != "" {
 		place += " with namespace " + d.cfg.Namespace
 	}
-	return storage.Away("storage %s is not available: Ceph has no %s: create it, or correct storage.cfg", d.cfg.Name, place)
+	return storage.Unreachablef("storage %s is not available: Ceph has no %s: create it, or correct storage.cfg", d.cfg.Name, place)
 }
 
 func (d *Driver) unavailable(why string) error {

@@ -22,7 +22,7 @@ func TestASlowCommandIsReportedWithTheTimeThatItHad(t *testing.T) {
 	defer cancel()
 	_, err := testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t).Capacity(ctx)
 	want := regexp.MustCompile("^storage fast is not responding: the `ceph` command gave no answer within \\d+ seconds?$")
-	if !errors.Is(err, storage.ErrAway) || !errors.Is(err, context.DeadlineExceeded) || !want.MatchString(err.Error()) {
+	if !errors.Is(err, storage.ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) || !want.MatchString(err.Error()) {
 		t.Errorf("got %v, want ErrAway that matches %s", err, want)
 	}
 }
@@ -62,7 +62,7 @@ echo '{"pools":[{"name":"rbd","stats":{"stored":-4096}}]}'
 		}
 	}()
 	_, err := testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t).Capacity(ctx)
-	if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "no valid capacity for pool rbd") {
+	if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "no valid capacity for pool rbd") {
 		t.Errorf("got %v, want ErrAway about the capacity", err)
 	}
 }

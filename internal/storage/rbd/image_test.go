@@ -2,7 +2,7 @@ package rbd
 
 import "testing"
 
-func TestAnImageIsNamedAsQEMUWantsIt(t *testing.T) {
+func TestImageFileNameUsesQEMUSyntax(t *testing.T) {
 	for want, i := range map[string]image{
 		"rbd:rbd/vm-100-disk-0:id=admin:conf=/etc/ceph/ceph.conf": {
 			cluster{user: "admin", conf: "/etc/ceph/ceph.conf"}, "rbd", "", "vm-100-disk-0", "",

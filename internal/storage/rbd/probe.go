@@ -33,7 +33,7 @@ func (d *Driver) Place() string { return d.image(ProbeImage, "").file() }
 // Probe writes to the pool of a [Driver.Place] as a guest's QEMU does: through librbd, as the storage's user, from this
 // node. It never outlasts ctx. On a full pool it hangs on all nodes, because Ceph blocks writers.
 //
-// Only timeouts and connection errors count against the storage. Any other failure is health.ErrUntried, because guests
+// Only timeouts and connection errors count against the storage. Any other failure is health.ErrNotProbed, because guests
 // keep running while this node lacks the program or the key for new clients, as during an upgrade of Ceph's packages.
 func Probe(ctx context.Context, place string) error {
 	i, ok := parseFile(place)
@@ -48,11 +48,11 @@ func Probe(ctx context.Context, place string) error {
 	case err == nil, errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return err
 	case !errors.As(err, &failed):
-		return fmt.Errorf("%w: %w", health.ErrUntried, err)
+		return fmt.Errorf("%w: %w", health.ErrNotProbed, err)
 	case slices.Contains([]int{int(syscall.EIO), int(syscall.ETIMEDOUT), int(syscall.ENOTCONN), eshutdown}, failed.Code):
 		return errors.New("rbd: " + reason(failed))
 	}
-	return fmt.Errorf("%w: rbd: %s", health.ErrUntried, reason(failed))
+	return fmt.Errorf("%w: rbd: %s", health.ErrNotProbed, reason(failed))
 }
 
 // onProbeImage runs f, and runs it again after creating the image if that was missing.

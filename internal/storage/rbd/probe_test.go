@@ -30,13 +30,13 @@ func TestAPoolPassesItsProbeWhereItsUserCanWriteToIt(t *testing.T) {
 	} {
 		bad := cfg
 		change(&bad)
-		if err := rbd.Probe(t.Context(), open(t, bad).Place()); !errors.Is(err, health.ErrUntried) {
+		if err := rbd.Probe(t.Context(), open(t, bad).Place()); !errors.Is(err, health.ErrNotProbed) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-func TestAProbeOfAClusterThatDoesNotAnswerEndsInTime(t *testing.T) {
+func TestProbeOfUnresponsiveClusterTimesOut(t *testing.T) {
 	d := unresponsive(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()

@@ -40,7 +40,7 @@ type Config struct {
 	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
 	// Locks serializes the readers of an image. All drivers on a node share it; if it is nil, the driver gets its own.
-	Turns *storage.Turns
+	Locks *storage.KeyedMutex
 }
 
 // Driver implements storage.Driver. It is safe for concurrent use, also with those of other nodes.
@@ -51,16 +51,16 @@ type Driver struct {
 }
 
 var (
-	_ storage.Driver      = (*Driver)(nil)
-	_ storage.UseChecker  = (*Driver)(nil)
-	_ storage.Snapshotter = (*Driver)(nil)
-	_ storage.Resizer     = (*Driver)(nil)
-	_ storage.Cloner      = (*Driver)(nil)
-	_ storage.Copier      = (*Driver)(nil)
-	_ storage.Sender      = (*Driver)(nil)
-	_ storage.Formatter   = (*Driver)(nil)
-	_ storage.Tried       = (*Driver)(nil)
-	_ storage.Fileless    = (*Driver)(nil)
+	_ storage.Driver       = (*Driver)(nil)
+	_ storage.UseChecker   = (*Driver)(nil)
+	_ storage.Snapshotter  = (*Driver)(nil)
+	_ storage.Resizer      = (*Driver)(nil)
+	_ storage.Cloner       = (*Driver)(nil)
+	_ storage.Copier       = (*Driver)(nil)
+	_ storage.Sender       = (*Driver)(nil)
+	_ storage.Formatter    = (*Driver)(nil)
+	_ storage.WriteChecker = (*Driver)(nil)
+	_ storage.Fileless     = (*Driver)(nil)
 )
 
 var (
@@ -95,8 +95,8 @@ func New(cfg Config) (*Driver, error) {
 			cfg.Conf = "/dev/null"
 		}
 	}
-	if cfg.Turns == nil {
-		cfg.Turns = &storage.Turns{}
+	if cfg.Locks == nil {
+		cfg.Locks = &storage.KeyedMutex{}
 	}
 	return &Driver{cfg: cfg, naming: make(chan struct{}, 1), cluster: cluster{user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring, monHost: cfg.MonHost}}, nil
 }
@@ -110,7 +110,7 @@ func (d *Driver) Features() storage.Features {
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
 // FenceMarkerPath returns "", because there are no files.
-func (d *Driver) Pill(string) string { return "" }
+func (d *Driver) FenceMarkerPath(string) string { return "" }
 
 // HasNoFiles implements storage.Fileless.
 func (d *Driver) HasNoFiles() {}
@@ -125,7 +125,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 			err = d.checkPool(ctx)
 		}
 		if retry && !known && ctx.Err() != nil {
-			return c, &userError{storage.Away("storage %s is not available: Ceph reports no valid capacity for pool %s; "+
+			return c, &userError{storage.Unreachablef("storage %s is not available: Ceph reports no valid capacity for pool %s; "+
 				"check its managers and OSDs with `ceph status`", d.cfg.Name, d.cfg.Pool), ctx.Err()}
 		}
 		if known || err != nil {
@@ -274,6 +274,6 @@ func (d *Driver) checkNoClones(ctx context.Context, volid, disk string) error {
 // lockForReading waits until no other copy reads the image. QEMU also watches an image that it only reads, and so looks
 // like a writer.
 func (d *Driver) lockForReading(ctx context.Context, of image) (done func(), err error) {
-	done, err = d.cfg.Turns.Take(ctx, of.file())
+	done, err = d.cfg.Locks.Acquire(ctx, of.file())
 	return done, d.translate(err)
 }

@@ -120,7 +120,7 @@ func TestASentImageReportsItsTotal(t *testing.T) {
 }
 
 // The Ceph manager reports a new pool only after a delay.
-func TestAPoolThatWasJustMadeIsThere(t *testing.T) {
+func TestNewPoolIsAvailableImmediately(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"new-1", "new-2", "new-3"} {
 		cfg := plain(t)
@@ -150,14 +150,14 @@ func unresponsive(t *testing.T) *rbd.Driver {
 	return open(t, rbd.Config{Name: "store", Pool: "rbd", MonHost: monitor.Addr().String(), Keyring: keyring})
 }
 
-func TestAClusterThatDoesNotAnswerHoldsNobodyUp(t *testing.T) {
+func TestUnresponsiveClusterDoesNotBlockCallers(t *testing.T) {
 	d := unresponsive(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if _, err := d.List(ctx); !errors.Is(err, storage.ErrAway) {
+	if _, err := d.List(ctx); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("List: %v", err)
 	}
-	if _, err := d.Capacity(ctx); !errors.Is(err, storage.ErrAway) {
+	if _, err := d.Capacity(ctx); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("Capacity: %v", err)
 	}
 }
@@ -192,10 +192,10 @@ func TestBadConfigurationsAreRefused(t *testing.T) {
 	}
 }
 
-func TestAKeyThatMayNotWriteIsFoundOutByATrial(t *testing.T) {
+func TestCheckWritableDetectsReadOnlyKey(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	if err := open(t, cfg).TryWriting(t.Context()); err != nil {
+	if err := open(t, cfg).CheckWritable(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); left != "" {
@@ -206,13 +206,13 @@ func TestAKeyThatMayNotWriteIsFoundOutByATrial(t *testing.T) {
 	if _, err := open(t, cfg).Capacity(t.Context()); err != nil {
 		t.Errorf("it may read: %v", err)
 	}
-	err := open(t, cfg).TryWriting(t.Context())
+	err := open(t, cfg).CheckWritable(t.Context())
 	if want := "user looker cannot write to pool rbd: the capability osd 'profile rbd pool=rbd namespace=" + cfg.Namespace + "' is missing"; !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
 
-func TestWhatDoesNotBecomeAVolumeIsRemoved(t *testing.T) {
+func TestIncompleteImageIsRemoved(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	if _, err := open(t, cfg).Receive(t.Context(), storage.Allocation{VMID: 100}, strings.NewReader("rbd image v2\n")); err == nil {
@@ -253,7 +253,7 @@ func untilRemovalBegins(t *testing.T, cfg rbd.Config) context.Context {
 	return ctx
 }
 
-func TestAVolumeIsGoneHoweverLongItsDataTakesToRemove(t *testing.T) {
+func TestDeleteDoesNotWaitForSlowRemoval(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	d, volid := open(t, cfg), large(t, cfg, "200G")
@@ -276,7 +276,7 @@ func TestAVolumeIsGoneHoweverLongItsDataTakesToRemove(t *testing.T) {
 	}
 }
 
-func TestWhatARemovalHasLeftThatWasCutShortIsRemoved(t *testing.T) {
+func TestInterruptedRemovalCanBeRetried(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	d, volid := open(t, cfg), large(t, cfg, "40G")
@@ -324,7 +324,7 @@ func TestABaseWithClonesIsLeftAsItIs(t *testing.T) {
 func TestAnImageIsCopiedSeveralTimesAtOnce(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	cfg.Turns = &storage.Turns{}
+	cfg.Locks = &storage.KeyedMutex{}
 	d := open(t, cfg)
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 64 * units.MiB})
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 
 // CheckWritable implements storage.WriteChecker: it creates a minimal image and removes it. It skips a full pool, on
 // which Ceph would block.
-func (d *Driver) TryWriting(ctx context.Context) error {
+func (d *Driver) CheckWritable(ctx context.Context) error {
 	if c, err := d.Capacity(ctx); err != nil || c.Available < sizeUnit {
 		return err
 	}

@@ -34,15 +34,15 @@ func sampleFiles() []storage.File {
 
 // forEachContent runs a test for each content type on an empty storage. It skips a type that the driver rejects, which
 // it must do before reading any data.
-func forEachContent(t *testing.T, on func(t *testing.T) storage.Driver, test func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File)) {
+func forEachContent(t *testing.T, on func(t *testing.T) storage.Driver, test func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File)) {
 	needImg(t)
-	if _, ok := on(t).(storage.Keeper); !ok {
+	if _, ok := on(t).(storage.FileStore); !ok {
 		t.Skip("the driver does not accept uploads")
 	}
 	for _, f := range sampleFiles() {
 		t.Run(f.Content, func(t *testing.T) {
 			d := on(t)
-			k := d.(storage.Keeper)
+			k := d.(storage.FileStore)
 			err := k.CheckFile(t.Context(), f)
 			if errors.Is(err, model.ErrInvalid) {
 				_, err := k.ReceiveFile(t.Context(), f, iotest.ErrReader(errors.New("it was read")))
@@ -87,7 +87,7 @@ func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) 
 	want, file := filepath.Join(t.TempDir(), "want"), ""
 	noError(t, os.WriteFile(want, content, 0o600))
 	if v.Content == storage.Import {
-		file, err = d.(storage.Keeper).FileToImport(t.Context(), v.ID)
+		file, err = d.(storage.FileStore).FileToImport(t.Context(), v.ID)
 	} else {
 		file, _, err = d.File(t.Context(), v.ID)
 	}
@@ -98,7 +98,7 @@ func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) 
 }
 
 func uploads(t *testing.T, s Setup) {
-	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		content, sum := contentOf(1)
 		f.Size = int64(len(content))
 		v, err := k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(content)))
@@ -151,7 +151,7 @@ func download(t *testing.T, url string, sum fetch.Checksum) io.Reader {
 }
 
 func downloads(t *testing.T, s Setup) {
-	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		content, sum := contentOf(2)
 		v, err := k.ReceiveFile(t.Context(), f, download(t, server(t, content)+"/whole", sum))
 		noError(t, err)
@@ -165,7 +165,7 @@ func damaged(t *testing.T, s Setup) {
 	if place == nil {
 		place = s.first
 	}
-	forEachContent(t, place, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+	forEachContent(t, place, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		content, sum := contentOf(3)
 		_, other := contentOf(4)
 		url := server(t, content)
@@ -205,7 +205,7 @@ func damaged(t *testing.T, s Setup) {
 }
 
 func unusualFileNames(t *testing.T, s Setup) {
-	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.Keeper, f storage.File) {
+	forEachContent(t, s.first, func(t *testing.T, d storage.Driver, k storage.FileStore, f storage.File) {
 		ext := filepath.Ext(f.Name)
 		for _, name := range []string{
 			"", ext, "..", ".", "../x" + ext, "a/b" + ext, "/etc/x" + ext, `a\b` + ext, `C:\x` + ext, ".x" + ext, "-x" + ext, "a b" + ext, "a\tb" + ext,
@@ -236,13 +236,13 @@ func concurrentUploads(t *testing.T, s Setup) {
 	if two == nil {
 		two = one
 	}
-	forEachContent(t, func(*testing.T) storage.Driver { return one }, func(t *testing.T, d storage.Driver, _ storage.Keeper, f storage.File) {
+	forEachContent(t, func(*testing.T) storage.Driver { return one }, func(t *testing.T, d storage.Driver, _ storage.FileStore, f storage.File) {
 		var all sync.WaitGroup
 		won := make(chan storage.Volume, 6)
 		content, _ := contentOf(6)
 		for n := range cap(won) {
 			all.Go(func() {
-				v, err := []storage.Driver{one, two}[n%2].(storage.Keeper).ReceiveFile(t.Context(), f, bytes.NewReader(content))
+				v, err := []storage.Driver{one, two}[n%2].(storage.FileStore).ReceiveFile(t.Context(), f, bytes.NewReader(content))
 				if err == nil {
 					won <- v
 				} else {
@@ -266,7 +266,7 @@ func KeepsOtherFiles(t *testing.T, d storage.Driver) {
 	t.Helper()
 	var ids []string
 	for _, name := range []string{"debian.iso", "snap_old_debian.iso"} {
-		v, err := d.(storage.Keeper).ReceiveFile(t.Context(), storage.File{Content: storage.ISO, Name: name, Size: 4}, strings.NewReader("data"))
+		v, err := d.(storage.FileStore).ReceiveFile(t.Context(), storage.File{Content: storage.ISO, Name: name, Size: 4}, strings.NewReader("data"))
 		if err != nil {
 			t.Fatal(err)
 		}

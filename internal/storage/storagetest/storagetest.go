@@ -587,7 +587,7 @@ func missingStorage(t *testing.T, s Setup) {
 	wantErr(t, "Capacity", err, storage.ErrUnavailable)
 	_, _, err = d.File(ctx, id)
 	wantErr(t, "File", err, storage.ErrUnavailable)
-	wantErr(t, "File", err, storage.ErrAway)
+	wantErr(t, "File", err, storage.ErrUnreachable)
 	wantErr(t, "Delete", d.Delete(ctx, id), storage.ErrUnavailable)
 }
 
@@ -606,12 +606,12 @@ func canceledContext(t *testing.T, s Setup) {
 func fenceMarkerPath(t *testing.T, s Setup) {
 	one, two := s.New(t)
 	if !one.Features().Shared || s.Flat || s.Unmounted {
-		if p := one.Pill("n1"); p != "" {
+		if p := one.FenceMarkerPath("n1"); p != "" {
 			t.Errorf("a storage that is not shared, or has no files, has the fence marker %s", p)
 		}
 		return
 	}
-	if one.Pill("n1") != two.Pill("n1") || one.Pill("n1") == one.Pill("n2") || one.Pill("n1") == "" {
-		t.Errorf("fence markers: %q, %q; another node's %q", one.Pill("n1"), two.Pill("n1"), one.Pill("n2"))
+	if one.FenceMarkerPath("n1") != two.FenceMarkerPath("n1") || one.FenceMarkerPath("n1") == one.FenceMarkerPath("n2") || one.FenceMarkerPath("n1") == "" {
+		t.Errorf("fence markers: %q, %q; another node's %q", one.FenceMarkerPath("n1"), two.FenceMarkerPath("n1"), one.FenceMarkerPath("n2"))
 	}
 }

@@ -103,7 +103,7 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 
 // checkAllocation validates an allocation.
 func (d *Driver) checkAllocation(a storage.Allocation) error {
-	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
+	return cmp.Or(storage.CheckContent(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 }
 
 // make calls fill to create a volume under a temporary name, and then gives it its final name. need is the most space
@@ -112,7 +112,7 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, need int64, fil
 	if err := d.prepare(ctx, need); err != nil {
 		return v, err
 	}
-	part, err := storage.PassingName()
+	part, err := storage.TempName()
 	if err != nil {
 		return v, d.translate(err)
 	}
@@ -144,9 +144,9 @@ func (d *Driver) prepare(ctx context.Context, need int64) error {
 	}
 	for _, x := range all { // a failure means that a dead process's child is still working
 		switch name := d.nameOf(x); {
-		case storage.IsLeft(name) && x.replica && x.originalName != "" && !exists[x.originalName]:
+		case storage.IsStaleTempName(name) && x.replica && x.originalName != "" && !exists[x.originalName]:
 			_ = d.rename(ctx, name, x.originalName)
-		case storage.IsLeft(name) || own[name]:
+		case storage.IsStaleTempName(name) || own[name]:
 			_ = d.clear(ctx, name)
 		}
 	}

@@ -147,7 +147,7 @@ func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (p
 	if err := storage.CheckSnapshot(snapshot); err != nil {
 		return "", clone, err
 	}
-	if part, err = storage.PassingName(); err != nil {
+	if part, err = storage.TempName(); err != nil {
 		return "", clone, d.translate(err)
 	}
 	err = d.layoutOf(x).clone(ctx, d.nameOf(x)+"@"+snapshot, part)

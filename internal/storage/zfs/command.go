@@ -41,29 +41,29 @@ func (d *Driver) translate(err error) error {
 		return d.noSpace(err.Error())
 	case errors.As(err, &tool):
 		return d.toolFailed(tool)
-	case storage.IsAway(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return storage.Away("storage %s is not responding: %v", d.cfg.Name, err)
+	case storage.IsUnreachable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return storage.Unreachablef("storage %s is not responding: %v", d.cfg.Name, err)
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, err)
 }
 
 func (d *Driver) toolFailed(e *storage.ToolError) error {
 	switch {
-	case e.Says("zfs-fuse daemon is running"):
-		return storage.Away("storage %s is not available: the zfs-fuse daemon is not running on this node: run `systemctl start zfs-fuse`", d.cfg.Name)
-	case e.Says("ZFS modules", "/dev/zfs"):
-		return storage.Away("storage %s is not available: the ZFS kernel module is not loaded on this node: run `modprobe zfs`", d.cfg.Name)
-	case e.Says("I/O is currently suspended", "Transport endpoint is not connected"):
-		return storage.Away("storage %s is not responding: %s; check `zpool status`", d.cfg.Name, e.Reason())
-	case e.Says("out of space", "No space left on device", "quota exceeded", "greater than available space"):
+	case e.StderrContains("zfs-fuse daemon is running"):
+		return storage.Unreachablef("storage %s is not available: the zfs-fuse daemon is not running on this node: run `systemctl start zfs-fuse`", d.cfg.Name)
+	case e.StderrContains("ZFS modules", "/dev/zfs"):
+		return storage.Unreachablef("storage %s is not available: the ZFS kernel module is not loaded on this node: run `modprobe zfs`", d.cfg.Name)
+	case e.StderrContains("I/O is currently suspended", "Transport endpoint is not connected"):
+		return storage.Unreachablef("storage %s is not responding: %s; check `zpool status`", d.cfg.Name, e.Reason())
+	case e.StderrContains("out of space", "No space left on device", "quota exceeded", "greater than available space"):
 		return d.noSpace(e.Reason())
-	case e.Locked(), e.Says("is busy", "Unknown error 512", "dependent clones", "more recent snapshots"),
+	case e.Locked(), e.StderrContains("is busy", "Unknown error 512", "dependent clones", "more recent snapshots"),
 		// zfs-fuse reports this for a dataset that it is still unmounting
-		e.Says("cannot rollback") && e.Says("I/O error"):
+		e.StderrContains("cannot rollback") && e.StderrContains("I/O error"):
 		return model.Errorf(storage.ErrInUse, "storage %s: the volume is in use by another process, guest or clone: stop or delete it first (%s)", d.cfg.Name, e.Reason())
-	case e.Says("already exists"):
+	case e.StderrContains("already exists"):
 		return model.Errorf(storage.ErrExists, "storage %s: %s", d.cfg.Name, e.Reason())
-	case e.Says("does not exist", "could not find any snapshots"):
+	case e.StderrContains("does not exist", "could not find any snapshots"):
 		return model.Errorf(storage.ErrNotFound, "storage %s: %s", d.cfg.Name, e.Reason())
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, e)

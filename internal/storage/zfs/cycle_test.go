@@ -56,15 +56,15 @@ func (j *job) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name
 	return j.near.Snapshot(ctx, volumes[0], name)
 }
 
-func (j *job) keeper() copies.Keeper {
-	return copies.Keeper{Storages: func() (map[string]copies.Storage, error) { return map[string]copies.Storage{"store": j.far}, nil }}
+func (j *job) keeper() copies.Receiver {
+	return copies.Receiver{Storages: func() (map[string]copies.Storage, error) { return map[string]copies.Storage{"store": j.far}, nil }}
 }
 
 func (j *job) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	return j.keeper().Begun(ctx, volumes)
+	return j.keeper().LineagesWithPartials(ctx, volumes)
 }
 
-func (j *job) Take(ctx context.Context, _ model.VMID, v string, x copies.Transfer, send func(io.Writer) error) error {
+func (j *job) Receive(ctx context.Context, _ model.VMID, v string, x copies.Transfer, send func(io.Writer) error) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -72,7 +72,7 @@ func (j *job) Take(ctx context.Context, _ model.VMID, v string, x copies.Transfe
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := j.keeper().Take(ctx, v, x, in)
+	err := j.keeper().Receive(ctx, v, x, in)
 	in.CloseWithError(errors.Join(err, io.ErrClosedPipe))
 	if own := <-sent; err == nil || own != nil && !errors.Is(own, io.ErrClosedPipe) && !errors.Is(own, err) {
 		err = errors.Join(err, own)
@@ -80,8 +80,8 @@ func (j *job) Take(ctx context.Context, _ model.VMID, v string, x copies.Transfe
 	return err
 }
 
-func (j *job) Tidy(ctx context.Context, id model.VMID, keep copies.Keep) error {
-	return j.keeper().Tidy(ctx, id, keep)
+func (j *job) Prune(ctx context.Context, id model.VMID, keep copies.Retention) error {
+	return j.keeper().Prune(ctx, id, keep)
 }
 
 type count int64
@@ -91,7 +91,7 @@ func (c *count) Write(b []byte) (int, error) { *c += count(len(b)); return len(b
 func (j *job) cycle() copies.Cycle {
 	j.log, j.sent = "", 0
 	return copies.Cycle{
-		Job: j.id, Guest: 100, Volumes: []string{replicated}, Near: j, Far: j, Rate: j.rate, Now: time.Now,
+		Job: j.id, Guest: 100, Volumes: []string{replicated}, Local: j, Remote: j, Rate: j.rate, Now: time.Now,
 		Snapshots: j.snapshots, Complete: j.complete,
 		Logf: func(f string, a ...any) { j.log += fmt.Sprintf(f, a...) + "\n" },
 	}
@@ -134,7 +134,7 @@ func (j *job) marks(d *Driver) (jobs string) {
 	return jobs
 }
 
-func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
+func TestCycleRespectsRateLimit(t *testing.T) {
 	testutil.Slow(t, "sends at a limited rate in real time")
 	j := newJob(t)
 	j.rate = 4e6
@@ -178,7 +178,7 @@ func TestEachTargetHasACommonSnapshotOfItsOwn(t *testing.T) {
 	one.wantSync(false, 5)
 
 	// Removing one job does not affect the other.
-	must(t, one.cycle().Forget(t.Context()), one.Tidy(t.Context(), 100, copies.Keep{Job: one.id}))
+	must(t, one.cycle().DeleteSnapshots(t.Context()), one.Prune(t.Context(), 100, copies.Retention{Job: one.id}))
 	if left, err := one.far.List(t.Context()); err != nil || len(left) != 0 || two.marks(two.near) != "100-1 " {
 		t.Errorf("a job that has ended leaves %v there, and here snapshots of the jobs %s: %v", left, two.marks(two.near), err)
 	}
@@ -195,7 +195,7 @@ func (j *job) newest(d *Driver) string {
 }
 
 // An administrator replaces a replica with another disk whose snapshots have the same names.
-func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
+func TestManuallyReplacedReplicaIsNotAnIncrementalBase(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles on real pools")
 	j, other := newJob(t), node(t)
 	j.write(1)
@@ -221,7 +221,7 @@ func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
 	}
 }
 
-func TestADiskThatWentBackIsCopiedAsItIsNow(t *testing.T) {
+func TestRolledBackDiskIsReplicated(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles on real pools")
 	j, ctx := newJob(t), t.Context()
 	j.write(1)
@@ -255,14 +255,14 @@ func TestADiskThatWentBackIsCopiedAsItIsNow(t *testing.T) {
 // failing is a job whose link fails after 3 MiB of each stream.
 type failing struct{ *job }
 
-func (f failing) Take(
+func (f failing) Receive(
 	ctx context.Context, id model.VMID, v string, x copies.Transfer, send func(io.Writer) error,
 ) error {
 	var wire bytes.Buffer
 	if err := send(&wire); err != nil {
 		return err
 	}
-	return f.job.Take(ctx, id, v, x, func(w io.Writer) error {
+	return f.job.Receive(ctx, id, v, x, func(w io.Writer) error {
 		_, err := io.Copy(w, io.LimitReader(&wire, 3*units.MiB))
 		return err
 	})
@@ -277,7 +277,7 @@ func TestAResumedFirstSyncEndsWithTheWritesBetweenItsAttempts(t *testing.T) {
 	newDisk(t, j.near)
 	for attempt := range 2 {
 		c := j.cycle()
-		c.Far = failing{j}
+		c.Remote = failing{j}
 		if _, err := c.Run(t.Context()); err == nil || strings.Contains(j.log, "resuming") != (attempt > 0) {
 			t.Fatalf("attempt %d: %v\n%s", attempt, err, j.log)
 		}
@@ -297,7 +297,7 @@ func truncateStreams(run runner) runner {
 	}
 }
 
-func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
+func TestFullTargetKeepsItsReplica(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles on real pools")
 	j := newJob(t)
 	must(t, j.near.Resize(t.Context(), replicated, 40*units.MiB, false))
@@ -322,14 +322,14 @@ func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
 }
 
 // Hourly snapshot tools snapshot every dataset, including replicas.
-func TestSnapshotsThatOthersMakeOfACopyAreNotInTheWay(t *testing.T) {
+func TestForeignSnapshotsOfReplicaDoNotBlockSync(t *testing.T) {
 	j := newJob(t)
 	j.write(1)
 	j.wantSync(true, 1)
 	for _, name := range []string{"hourly-1", "autosnap_2026-12-24_11:00:02_hourly"} {
 		must(t, command("zfs", "snapshot", j.far.full("vm-100-disk-0")+"@"+name))
 	}
-	must(t, j.keeper().At(t.Context(), replicated, j.newest(j.near)))
+	must(t, j.keeper().CheckAt(t.Context(), replicated, j.newest(j.near)))
 	j.write(2)
 	j.wantSync(false, 2)
 	if remote := j.marks(j.far); remote != "100-0 " {

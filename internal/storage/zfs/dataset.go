@@ -133,7 +133,7 @@ func (d *Driver) pool(ctx context.Context) (dataset, error) {
 
 func (d *Driver) poolError(err error) error {
 	if err == nil || errors.Is(err, storage.ErrNotFound) {
-		return storage.Away("storage %s is not available: this node has no ZFS pool or dataset %s: import it with `zpool import`, or correct `pool` in storage.cfg", d.cfg.Name, d.cfg.Pool)
+		return storage.Unreachablef("storage %s is not available: this node has no ZFS pool or dataset %s: import it with `zpool import`, or correct `pool` in storage.cfg", d.cfg.Name, d.cfg.Pool)
 	}
 	return err
 }
@@ -198,7 +198,7 @@ func (d *Driver) checkNoClones(ctx context.Context, name string) error {
 		if x.branch || !strings.HasPrefix(x.origin, d.full(name)+"@") {
 			continue
 		}
-		if storage.IsPassing(d.nameOf(x)) {
+		if storage.IsTempName(d.nameOf(x)) {
 			return model.Errorf(storage.ErrInUse, "volume %s:%s is being copied: retry when the copy has finished", d.cfg.Name, name)
 		}
 		return model.Errorf(storage.ErrInUse, "volume %s:%s is the base of %s: delete its linked clones first", d.cfg.Name, name, d.volume(x).ID)

@@ -44,7 +44,7 @@ func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
 			return nil
 		}
 		if last || ctx.Err() != nil {
-			return storage.Away("storage %s is not responding: OpenZFS has not applied %s to %s; check `zpool status`",
+			return storage.Unreachablef("storage %s is not responding: OpenZFS has not applied %s to %s; check `zpool status`",
 				z.cfg.Name, hidePartitions, all[0].name)
 		}
 	}
@@ -107,7 +107,7 @@ func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 func poolsLocked(err error) bool { return errors.Is(err, syscall.ETIMEDOUT) }
 
 func (z zvols) lockTimeout(err error) error {
-	return storage.Away("storage %s is not responding: %v; retry when running `zpool` and `zfs` commands have finished",
+	return storage.Unreachablef("storage %s is not responding: %v; retry when running `zpool` and `zfs` commands have finished",
 		z.cfg.Name, err)
 }
 

@@ -55,7 +55,7 @@ func TestFindingADeviceWaitsForThePoolLockAndNamesIt(t *testing.T) {
 		},
 	} {
 		short, cancel := context.WithTimeout(ctx, 4*time.Second)
-		if err := run(short); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "pool lock") {
+		if err := run(short); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "pool lock") {
 			t.Errorf("%s: got %v, want an error that names the pool lock", name, err)
 		}
 		cancel()

@@ -49,7 +49,7 @@ func (d *Driver) detectLayout(ctx context.Context) (layout, error) {
 	switch {
 	case strings.HasPrefix(out.String(), "zfs-"): // even if it then reports that its module is not loaded
 		d.layout = zvols{d}
-	case errors.As(err, &failed) && failed.Says("unrecognized command"):
+	case errors.As(err, &failed) && failed.StderrContains("unrecognized command"):
 		d.layout = files{d}
 	case err == nil:
 		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: `zfs version` reports %q, which is neither OpenZFS nor zfs-fuse", d.cfg.Name, out.String())
@@ -172,10 +172,10 @@ func (f files) create(ctx context.Context, name string, size int64) error {
 // unusable anyway.
 func (f files) mount(ctx context.Context, x dataset) error {
 	if !filepath.IsAbs(x.mountpoint) {
-		return storage.Away("storage %s is not available: ZFS mounts %s on %q: correct the mount point with `zfs set "+
+		return storage.Unreachablef("storage %s is not available: ZFS mounts %s on %q: correct the mount point with `zfs set "+
 			"mountpoint=… %s`", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
 	}
-	done, err := f.cfg.Turns.Take(ctx, mountLock) // parents must be mounted first
+	done, err := f.cfg.Locks.Acquire(ctx, mountLock) // parents must be mounted first
 	if err != nil {
 		return f.translate(err)
 	}

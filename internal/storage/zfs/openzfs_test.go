@@ -378,7 +378,7 @@ func checkFinalDevice(ctx context.Context, name string) error {
 	return errors.Join(fmt.Errorf("%s has no device", name), skipped)
 }
 
-func TestAZvolThatUdevHasForgottenIsFound(t *testing.T) {
+func TestZvolWithoutUdevLinkIsFound(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}

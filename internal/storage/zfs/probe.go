@@ -35,7 +35,7 @@ func Probe(ctx context.Context, place string) error {
 	var out bytes.Buffer
 	err := storage.Run(ctx, nil, &out, "zpool", "list", "-H", "-o", "health", pool)
 	if storage.NotRun(err) {
-		return fmt.Errorf("%w: %w", health.ErrUntried, err)
+		return fmt.Errorf("%w: %w", health.ErrNotProbed, err)
 	} else if err != nil {
 		return err
 	}

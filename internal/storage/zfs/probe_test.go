@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestAPoolPassesItsProbeWhileItTakesWhatGuestsWrite(t *testing.T) {
+func TestWritablePoolPassesProbe(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	if err := Probe(t.Context(), d.Place()); err != nil {
 		t.Error(err)
@@ -30,7 +30,7 @@ func TestAPoolThatHangsFailsItsProbe(t *testing.T) {
 	}
 }
 
-func TestAPoolIsWellInTwoOfItsStates(t *testing.T) {
+func TestOnlyOnlineAndDegradedPoolsAreHealthy(t *testing.T) {
 	for state, well := range map[string]bool{"ONLINE": true, "DEGRADED": true, "FAULTED": false, "UNAVAIL": false, "SUSPENDED": false, "": false} {
 		if err := healthy("tank", state); (err == nil) != well {
 			t.Errorf("%q: %v", state, err)

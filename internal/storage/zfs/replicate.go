@@ -181,7 +181,7 @@ func (d *Driver) setAside(ctx context.Context, name string) (old string, err err
 	case !x.replica:
 		return "", d.noReplica(name)
 	}
-	old, err = storage.PassingName()
+	old, err = storage.TempName()
 	if err != nil {
 		return "", d.translate(err)
 	}

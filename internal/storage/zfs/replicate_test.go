@@ -63,7 +63,7 @@ func replicateTo(t *testing.T, from *Driver, volid string, to *Driver, as, since
 	return err
 }
 
-func TestAVolumeIsReplicatedAndComesBack(t *testing.T) {
+func TestVolumeIsReplicatedInBothDirections(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles between two daemons")
 	near, far := driver(t, Config{Name: "store", Pool: pool}), secondNode(t)
 	ctx := t.Context()
@@ -129,7 +129,7 @@ func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
 	must(t, d.Delete(ctx, kept), d.Delete(ctx, id))
 }
 
-func TestAReplicaIsNotTakenForAnotherOfItsName(t *testing.T) {
+func TestReplicaIsNotConfusedWithSameNamedVolume(t *testing.T) {
 	d, other := driver(t, Config{Name: "store", Pool: newDataset(t)}), driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	a := storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB}

@@ -50,7 +50,7 @@ func (d *Driver) SendRest(ctx context.Context, volid, part string, w io.Writer) 
 		}
 		err := d.send(ctx, w, p, "-t", part)
 		// it would fail again, and the sync would never finish
-		if errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrAway) && ctx.Err() == nil {
+		if errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrUnreachable) && ctx.Err() == nil {
 			err = model.Errorf(storage.ErrNotFound, "cannot resume the transfer of volume %s: %v", volid, err)
 		}
 		return err

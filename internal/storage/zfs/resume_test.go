@@ -112,7 +112,7 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 	}
 }
 
-func TestAPartThatFitsNoMoreIsThrownAway(t *testing.T) {
+func TestStalePartIsDiscarded(t *testing.T) {
 	near, far := openZFSNodes(t)
 	ctx := t.Context()
 	newDisk(t, near)
@@ -145,7 +145,7 @@ func TestAPartThatFitsNoMoreIsThrownAway(t *testing.T) {
 	noParts(t, far)
 }
 
-func TestWhoTakesACopyOverThrowsTheRestAway(t *testing.T) {
+func TestTakeoverDiscardsPart(t *testing.T) {
 	near, far := openZFSNodes(t)
 	ctx := t.Context()
 	newDisk(t, near)
@@ -208,7 +208,7 @@ func TestChangesAreSentSinceABookmark(t *testing.T) {
 	}
 }
 
-func TestAnEncryptedVolumeIsCopiedAsItIs(t *testing.T) {
+func TestEncryptedVolumeIsSentRaw(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestASilentDestroyOnAHealthyPoolIsNoStall(t *testing.T) {
+func TestDestroyWithoutOutputOnHealthyPoolDoesNotStall(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err)

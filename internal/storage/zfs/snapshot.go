@@ -169,7 +169,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 }
 
 // RollsBackToNewestOnly implements storage.NewestOnly.
-func (d *Driver) GoesBackToNewestOnly() {}
+func (d *Driver) RollsBackToNewestOnly() {}
 
 // rollBack rolls a volume back and destroys its later snapshots.
 func (d *Driver) rollBack(ctx context.Context, volume, snapshot string) error {

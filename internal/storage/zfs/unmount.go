@@ -24,7 +24,7 @@ const (
 
 // command runs `zfs args…` as soon as no unmount is in progress.
 func (d *Driver) command(ctx context.Context, in io.Reader, out io.Writer, args ...string) error {
-	done, err := d.cfg.Turns.Take(ctx, unmountLock)
+	done, err := d.cfg.Locks.Acquire(ctx, unmountLock)
 	if err != nil {
 		return err
 	}
@@ -35,7 +35,7 @@ func (d *Driver) command(ctx context.Context, in io.Reader, out io.Writer, args 
 // unmount unmounts a dataset of zfs-fuse and waits until the daemon has released it. It is idempotent.
 func (d *Driver) unmount(ctx context.Context, x dataset) error {
 	for _, key := range []string{mountLock, unmountLock} { // a mount opens /dev/fuse, which could get the number too
-		done, err := d.cfg.Turns.Take(ctx, key)
+		done, err := d.cfg.Locks.Acquire(ctx, key)
 		if err != nil {
 			return d.translate(err)
 		}

@@ -35,9 +35,9 @@ type Config struct {
 	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
 	Reserved storage.ReservedDisks
 	// BlockedCalls, if set, prevents repeated queries to a hung pool.
-	Waits *storage.Waits
+	BlockedCalls *storage.BlockedCalls
 	// Locks serializes mounts and unmounts. All drivers on a node share it; if it is nil, the driver gets its own.
-	Turns *storage.Turns
+	Locks *storage.KeyedMutex
 }
 
 // Driver implements storage.Driver. It is safe for concurrent use.
@@ -77,8 +77,8 @@ func New(cfg Config) (*Driver, error) {
 	if cfg.Blocksize != "" && !blocksize.MatchString(cfg.Blocksize) {
 		return nil, model.Invalidf("blocksize", "%q is not a valid block size: use a power of two, for example 16k", cfg.Blocksize)
 	}
-	if cfg.Turns == nil {
-		cfg.Turns = &storage.Turns{}
+	if cfg.Locks == nil {
+		cfg.Locks = &storage.KeyedMutex{}
 	}
 	return &Driver{cfg: cfg, run: storage.Run, devices: "/dev/zvol"}, nil
 }
@@ -90,7 +90,7 @@ func (d *Driver) Features() storage.Features { return storage.Features{} }
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
 // FenceMarkerPath implements storage.Driver. There is no marker, because no other node could write it.
-func (d *Driver) Pill(string) string { return "" }
+func (d *Driver) FenceMarkerPath(string) string { return "" }
 
 // within is storage.Within for a pool that may hang.
 func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, error) {
@@ -98,13 +98,13 @@ func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, erro
 }
 
 // query is within for a frequently repeated query, which is not started while an earlier one of its kind is hung.
-func query[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
+func query[T any](ctx context.Context, d *Driver, waits *storage.BlockedCalls, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
-		return none, storage.Away("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
+		return none, storage.Unreachablef("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
 	return storage.WithinOne(ctx, waits, "zfs "+d.cfg.Pool+" "+kind, f, func(cause error) error {
-		return storage.Away("storage %s is not responding: pool %s: %v; check `zpool status`", d.cfg.Name, d.cfg.Pool, cause)
+		return storage.Unreachablef("storage %s is not responding: pool %s: %v; check `zpool status`", d.cfg.Name, d.cfg.Pool, cause)
 	})
 }
 
@@ -122,7 +122,7 @@ func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) 
 
 // Capacity implements storage.Driver. Snapshots and reservations count as used.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	return query(ctx, d, d.cfg.Waits, "capacity", func() (storage.Capacity, error) {
+	return query(ctx, d, d.cfg.BlockedCalls, "capacity", func() (storage.Capacity, error) {
 		p, err := d.pool(ctx)
 		if err != nil {
 			return storage.Capacity{}, err
@@ -133,7 +133,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 
 // List implements storage.Driver. The volumes are sorted by guest and name.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	return query(ctx, d, d.cfg.Waits, "list", func() ([]storage.Volume, error) {
+	return query(ctx, d, d.cfg.BlockedCalls, "list", func() ([]storage.Volume, error) {
 		all, err := d.listDatasets(ctx)
 		if err != nil {
 			return nil, err
@@ -155,7 +155,7 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	if err != nil {
 		return "", "", err
 	}
-	path, err := query(ctx, d, d.cfg.Waits, "file", func() (string, error) { return d.open(ctx, name) })
+	path, err := query(ctx, d, d.cfg.BlockedCalls, "file", func() (string, error) { return d.open(ctx, name) })
 	if err != nil {
 		return "", "", err
 	}
@@ -177,7 +177,7 @@ func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return query(ctx, d, d.cfg.Waits, "identity", func() (string, error) {
+	return query(ctx, d, d.cfg.BlockedCalls, "identity", func() (string, error) {
 		x, err := d.find(ctx, name)
 		if err != nil {
 			return "", err

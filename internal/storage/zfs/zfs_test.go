@@ -23,11 +23,11 @@ import (
 )
 
 // locks is shared by all drivers, as on a node: most of them use the same daemon.
-var locks storage.Turns
+var locks storage.KeyedMutex
 
 func driver(t *testing.T, cfg Config) *Driver {
 	t.Helper()
-	cfg.Turns = &locks
+	cfg.Locks = &locks
 	d, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func unmountDir(t *testing.T, dir string) error {
 	return driver(t, Config{Name: "store", Pool: pool}).unmount(context.Background(), dataset{name: dir, mountpoint: dir})
 }
 
-func TestAPoolThatHangsHoldsNobodyUp(t *testing.T) {
+func TestAPoolThatHangsDoesNotBlockCallers(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err, d.Snapshot(t.Context(), v.ID, "one"))
@@ -84,7 +84,7 @@ func TestAPoolThatHangsHoldsNobodyUp(t *testing.T) {
 		"Rollback":    func(ctx context.Context) error { return d.Rollback(ctx, v.ID, "one") },
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		if err := call(ctx); !errors.Is(err, storage.ErrAway) {
+		if err := call(ctx); !errors.Is(err, storage.ErrUnreachable) {
 			t.Errorf("%s: %v", name, err)
 		}
 		cancel()
@@ -95,7 +95,7 @@ func TestAPoolThatHangsHoldsNobodyUp(t *testing.T) {
 	}
 }
 
-func TestVolumesAreThereAgainWithTheDaemon(t *testing.T) {
+func TestVolumesAreThereAgainAfterDaemonRestart(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	ctx := t.Context()
 	var ids []string
@@ -106,7 +106,7 @@ func TestVolumesAreThereAgainWithTheDaemon(t *testing.T) {
 	}
 	must(t, zfsFuse.Kill())
 	_, _ = zfsFuse.Wait()
-	if _, _, err := d.File(ctx, ids[0]); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "the zfs-fuse daemon is not running") {
+	if _, _, err := d.File(ctx, ids[0]); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "the zfs-fuse daemon is not running") {
 		t.Errorf("without the daemon: %v", err)
 	}
 	started := make(chan error)
@@ -127,7 +127,7 @@ func TestVolumesAreThereAgainWithTheDaemon(t *testing.T) {
 }
 
 // The agent checks for newer snapshots before a rollback, because it stops the guest for one.
-func TestSnapshotsThatOthersMakeAreSeen(t *testing.T) {
+func TestForeignSnapshotsAreListed(t *testing.T) {
 	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()
 	v, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err, d.Snapshot(ctx, v.ID, "one"), command("zfs", "snapshot", d.full("vm-100-disk-0")+"@autosnap_11:00:02"))
@@ -142,7 +142,7 @@ func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 	at := newDataset(t)
 	must(t, command("zfs", "set", "mountpoint=none", at))
 	d := driver(t, Config{Name: "store", Pool: at})
-	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "mountpoint") {
+	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "mountpoint") {
 		t.Errorf("got %v", err)
 	}
 	if all, err := d.listDatasets(t.Context()); err != nil || len(all) != 1 {
@@ -153,11 +153,11 @@ func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 	must(t, err)
 }
 
-func TestWhatADeadProcessLeftIsRemoved(t *testing.T) {
+func TestLeftoversOfDeadProcessAreRemoved(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	// No process started at tick 1 but the first, which is this one, in its namespace.
 	must(t, command("zfs", "create", d.full("sauh-part-999999-1-X")), command("zfs", "create", d.full("sauh-part-1-1-X")), command("zfs", "create", d.full("mine")))
-	own, err := storage.PassingName()
+	own, err := storage.TempName()
 	must(t, err, command("zfs", "create", d.full(own)))
 	_, err = d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err)
@@ -201,9 +201,9 @@ func TestErrorsSayWhatToDo(t *testing.T) {
 		want error
 		text string
 	}{
-		{"connect: Connection refused\nPlease make sure that the zfs-fuse daemon is running.\ninternal error: failed to initialize ZFS library", storage.ErrAway, "systemctl start zfs-fuse"},
-		{"The ZFS modules are not loaded.\nTry running '/sbin/modprobe zfs' as root to load them.", storage.ErrAway, "modprobe zfs"},
-		{"cannot open 'tank': pool I/O is currently suspended", storage.ErrAway, "zpool status"},
+		{"connect: Connection refused\nPlease make sure that the zfs-fuse daemon is running.\ninternal error: failed to initialize ZFS library", storage.ErrUnreachable, "systemctl start zfs-fuse"},
+		{"The ZFS modules are not loaded.\nTry running '/sbin/modprobe zfs' as root to load them.", storage.ErrUnreachable, "modprobe zfs"},
+		{"cannot open 'tank': pool I/O is currently suspended", storage.ErrUnreachable, "zpool status"},
 		{"cannot create 'tank/vm-100-disk-0': out of space", storage.ErrNoSpace, "delete volumes"},
 		{"cannot destroy 'tank/vm-100-disk-0': dataset is busy", storage.ErrInUse, "stop or delete it first"},
 		{"cannot destroy 'tank/base-100-disk-0': volume has dependent clones\nuse '-R' to destroy the following datasets:\ntank/vm-101-disk-0", storage.ErrInUse, "clone"},
@@ -222,7 +222,7 @@ func TestErrorsSayWhatToDo(t *testing.T) {
 	}
 }
 
-func TestAVolumeHasOneNameAndIsFoundByTwo(t *testing.T) {
+func TestCloneIsFoundWithAndWithoutBasePrefix(t *testing.T) {
 	d := driver(t, Config{Name: "tank", Pool: "tank/vms"})
 	for id, want := range map[string]string{
 		"tank:vm-100-disk-0":                 "vm-100-disk-0",

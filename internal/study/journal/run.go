@@ -21,9 +21,9 @@ type Run struct {
 	Warnings   []Failure
 	Migrations []Migration
 	// SetupMigrations are Sauh's live migrations that place a guest before a power cut. They have no bare-QMP twin.
-	SetupMigrations []Move
+	SetupMigrations []MigrationResult
 	// LocalMigrations are the live migrations that copy a local disk under the integrity workload.
-	LocalMigrations []Move
+	LocalMigrations []MigrationResult
 	Integrity       []IntegrityCheck
 	Transfers       []Transfer
 	Failovers       []Failover
@@ -118,14 +118,14 @@ type Failure struct {
 
 // Migration compares consecutive migrations by Sauh and by bare QMP.
 type Migration struct {
-	Sauh Move
-	Hand Move `json:"Hand"` // run.json keeps the released name
+	Sauh MigrationResult
+	Bare MigrationResult `json:"Hand"` // run.json keeps the released name
 	// Tuned is a migration by bare QMP with the CPU priority that Sauh gives to its guests.
-	Tuned Move
+	Tuned MigrationResult
 }
 
 // MigrationResult is one live migration of one guest. The zero value means that it did not run.
-type Move struct {
+type MigrationResult struct {
 	From, To   string
 	Begin, End time.Duration
 	// Gap is the longest gap between echo replies during the migration, and GapAt is when it began.
@@ -140,10 +140,10 @@ type Move struct {
 }
 
 // Succeeded reports whether the migration ran and succeeded.
-func (m Move) Made() bool { return m.End > 0 && m.Err == "" }
+func (m MigrationResult) Succeeded() bool { return m.End > 0 && m.Err == "" }
 
 // Total returns the duration of the migration.
-func (m Move) Total() time.Duration { return m.End - m.Begin }
+func (m MigrationResult) Total() time.Duration { return m.End - m.Begin }
 
 // Echo is one echo request: when it was sent, and its round-trip time, which is negative without a reply.
 type Echo struct {
@@ -162,7 +162,7 @@ type Transfer struct {
 }
 
 // Duration returns the time from Begin to End.
-func (t Transfer) Lasted() time.Duration { return t.End - t.Begin }
+func (t Transfer) Duration() time.Duration { return t.End - t.Begin }
 
 // Failover is a power loss of a node with a running guest. The time of a step that was not reached is 0.
 type Failover struct {
@@ -172,7 +172,7 @@ type Failover struct {
 	Guest string
 	Roles string // the node's roles at the time of the fault, for display
 	// Fault is when the node failed. run.json keeps the released name.
-	Cut time.Duration `json:"Cut"`
+	Fault time.Duration `json:"Cut"`
 	// The times of the steps. Fenced is seen by polling, Started is the start of QEMU, and Answered the first echo
 	// reply.
 	Fenced, Started, Answered, PowerOn, Member time.Duration
@@ -212,10 +212,10 @@ func (m FenceMethod) String() string {
 }
 
 // ToStart returns Sauh's part of the recovery, from the fault until QEMU was started elsewhere; false if it was not.
-func (f Failover) ToStart() (time.Duration, bool) { return f.Started - f.Cut, f.Started > 0 }
+func (f Failover) ToStart() (time.Duration, bool) { return f.Started - f.Fault, f.Started > 0 }
 
 // ToAnswer returns the time from the fault until the guest replied; false if it did not.
-func (f Failover) ToAnswer() (time.Duration, bool) { return f.Answered - f.Cut, f.Answered > 0 }
+func (f Failover) ToAnswer() (time.Duration, bool) { return f.Answered - f.Fault, f.Answered > 0 }
 
 // Boot is the guest's part of the recovery, from the start of QEMU until the guest answered; false if it did not.
 func (f Failover) Boot() (time.Duration, bool) {

@@ -30,8 +30,8 @@ func echoAround(at, gap time.Duration) []Echo {
 	return out
 }
 
-func migrationResult(from, to string, at, gap, total time.Duration) Move {
-	return Move{
+func migrationResult(from, to string, at, gap, total time.Duration) MigrationResult {
+	return MigrationResult{
 		From: from, To: to, Begin: at, End: at + total, Gap: gap, GapAt: at + total/2, Sent: 120, Lost: 1,
 		Downtime: 12 * time.Millisecond, Echo: echoAround(at+total/2, gap),
 	}
@@ -63,20 +63,20 @@ func good() *Run {
 			},
 		},
 		Migrations: []Migration{
-			{Sauh: migrationResult("n2", "n1", sec(30), sec(0.143), sec(1.1)), Hand: migrationResult("n2", "n1", sec(32), sec(0.131), sec(0.9))},
+			{Sauh: migrationResult("n2", "n1", sec(30), sec(0.143), sec(1.1)), Bare: migrationResult("n2", "n1", sec(32), sec(0.131), sec(0.9))},
 			{
-				Sauh: migrationResult("n1", "n2", sec(36), sec(0.16), sec(1.2)), Hand: migrationResult("n1", "n2", sec(34), sec(0.149), sec(1)),
+				Sauh: migrationResult("n1", "n2", sec(36), sec(0.16), sec(1.2)), Bare: migrationResult("n1", "n2", sec(34), sec(0.149), sec(1)),
 				Tuned: migrationResult("n1", "n2", sec(38), sec(0.122), sec(1)),
 			},
 		},
-		SetupMigrations: []Move{migrationResult("n1", "n3", sec(75), sec(0.15), sec(1))},
+		SetupMigrations: []MigrationResult{migrationResult("n1", "n3", sec(75), sec(0.15), sec(1))},
 		Warnings:        []Failure{{At: sec(40), Step: "comparison with bare QMP", Reason: "a download broke"}},
 		Transfers: []Transfer{
 			{Kind: "stream", Guest: "guest 100", Begin: sec(25), End: sec(70), Bytes: 5 << 20, Stall: sec(0.17), OK: true},
 			{Kind: "download", Guest: "guest 100", Begin: sec(25), End: sec(33), Bytes: 2 << 20, Stall: sec(0.2), OK: true},
 		},
 		Failovers: []Failover{{
-			Kind: "worker", Node: "n3", To: "n1", Guest: "guest 101", Roles: "store leader n1", Cut: sec(80), Fenced: sec(90.1), Started: sec(90.2),
+			Kind: "worker", Node: "n3", To: "n1", Guest: "guest 101", Roles: "store leader n1", Fault: sec(80), Fenced: sec(90.1), Started: sec(90.2),
 			Answered: sec(94), PowerOn: sec(95), Member: sec(96), StartLimit: sec(14), AnswerLimit: sec(20),
 			FencedBy: FencedByLease, FenceReason: "unresponsive for 10.5s, longer than its lease can last (10.5s)",
 			Echo: echoAround(sec(80), sec(14)), Bystanders: []Bystander{{Guest: "guest 100", Node: "n2", Gap: sec(0.03)}},
@@ -114,8 +114,8 @@ func bad() *Run {
 	r := good()
 	r.Parameters[1].Pass, r.Parameters[1].Checks[0].Pass, r.Parameters[1].Measured = false, false, nil
 	r.Parameters[1].Checks[0].Measured = nil
-	r.Migrations[0].Sauh = Move{From: "n2", To: "n1", Begin: sec(30), End: sec(31), Err: "the target <n1> refused"}
-	r.Migrations[1].Hand = Move{}
+	r.Migrations[0].Sauh = MigrationResult{From: "n2", To: "n1", Begin: sec(30), End: sec(31), Err: "the target <n1> refused"}
+	r.Migrations[1].Bare = MigrationResult{}
 	r.Transfers[1].OK, r.Transfers[1].Reason = false, "connection reset & gone"
 	r.Failovers[0].Fenced, r.Failovers[0].Started, r.Failovers[0].Answered, r.Failovers[0].Member = 0, 0, 0, 0
 	r.Failovers[0].FencedBy, r.Failovers[0].FenceReason = "", ""

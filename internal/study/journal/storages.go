@@ -24,7 +24,7 @@ type Storage struct {
 	// Figures are keyed by StorageMeasure.Key. A missing one was not measured.
 	Figures map[string]float64 `json:"figures,omitempty"`
 	// Notes explain missing figures, by the same keys.
-	Words map[string]string `json:"words,omitempty"`
+	Notes map[string]string `json:"words,omitempty"`
 }
 
 // Cell returns the text for a measure: its figure, or why there is none.
@@ -33,8 +33,8 @@ func (s *Storage) Cell(key string) string {
 	switch {
 	case ok:
 		return formatNumber(v)
-	case s.Words[key] != "":
-		return s.Words[key]
+	case s.Notes[key] != "":
+		return s.Notes[key]
 	}
 	return "not measured"
 }

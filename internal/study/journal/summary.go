@@ -86,8 +86,8 @@ func Summary(r *Run) ([]byte, error) {
 func summarizeMigration(m Migration) migration {
 	return migration{
 		From: m.Sauh.From, To: m.Sauh.To,
-		GapMS: milliseconds(m.Sauh.Gap, m.Sauh.Made()), TotalMS: milliseconds(m.Sauh.Total(), m.Sauh.Made()),
-		BareMS: milliseconds(m.Hand.Gap, m.Hand.Made()), TunedMS: milliseconds(m.Tuned.Gap, m.Tuned.Made()),
+		GapMS: milliseconds(m.Sauh.Gap, m.Sauh.Succeeded()), TotalMS: milliseconds(m.Sauh.Total(), m.Sauh.Succeeded()),
+		BareMS: milliseconds(m.Bare.Gap, m.Bare.Succeeded()), TunedMS: milliseconds(m.Tuned.Gap, m.Tuned.Succeeded()),
 	}
 }
 

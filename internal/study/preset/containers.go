@@ -70,7 +70,7 @@ func containerRows(s *result.Study) (rows []BenchRow) {
 				r.Sauh, r.Stats, r.Pass = &own.Median, &own, e.Status() == result.Done
 			}
 			if bare := e.Stats(result.Bare(metric)); bare.N > 0 {
-				r.Hand = &bare.Median
+				r.Bare = &bare.Median
 			}
 			rows = append(rows, r)
 			return &rows[len(rows)-1]
@@ -78,7 +78,7 @@ func containerRows(s *result.Study) (rows []BenchRow) {
 		if e.Kind == result.Start {
 			r := add("request to first ping", result.StartMS, "ms")
 			r.Target = fmt.Sprintf("≤ bare + %d ms", result.ContainerStartLimitMS)
-			r.Pass = r.Pass && r.Hand != nil && *r.Sauh <= *r.Hand+result.ContainerStartLimitMS
+			r.Pass = r.Pass && r.Bare != nil && *r.Sauh <= *r.Bare+result.ContainerStartLimitMS
 		}
 		if e.Kind == result.IO {
 			add("sequential write", result.WriteMiBPS, "MiB/s")

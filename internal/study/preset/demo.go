@@ -142,7 +142,7 @@ func fenceReason(node string, logs []string) string {
 	for _, m := range entry.FindAllStringSubmatch(strings.Join(logs, "\n"), -1) {
 		at, timeErr := time.Parse(time.RFC3339, m[1])
 		message, quoteErr := strconv.Unquote(m[2])
-		why, ok := strings.CutPrefix(message, "ha: "+ha.Cut{Node: node}.Why())
+		why, ok := strings.CutPrefix(message, "ha: "+ha.FenceNode{Node: node}.Why())
 		if timeErr == nil && quoteErr == nil && ok && why != "" && !at.Before(last) {
 			reason, last = why, at
 		}

@@ -14,11 +14,11 @@ import (
 func TestTheFenceReasonIsTheOneThatAManagerLoggedLast(t *testing.T) {
 	const byBMC = "redfish: n3-bmc reports that n3 is powered off"
 	observer := lease.NewObserver(lease.DefaultParams(), "n1")
-	observer.Note("n3", model.Live{}, 1, 0)
+	observer.Record("n3", model.Live{}, 1, 0)
 	byLease := observer.MayTake("n3", time.Minute).Reason
 	entry := func(second int64, node, reason string) string {
 		var b strings.Builder
-		r := slog.NewRecord(time.Unix(second, 0), slog.LevelWarn, "ha: "+ha.Cut{Node: node, Reason: reason}.Why(), 0)
+		r := slog.NewRecord(time.Unix(second, 0), slog.LevelWarn, "ha: "+ha.FenceNode{Node: node, Reason: reason}.Why(), 0)
 		r.Add("revision", 7)
 		if err := slog.NewTextHandler(&b, nil).Handle(t.Context(), r); err != nil {
 			t.Fatal(err)

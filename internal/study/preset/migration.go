@@ -117,12 +117,12 @@ type BenchRow struct {
 	What     string   `json:"what"`
 	Unit     string   `json:"unit"`
 	Sauh     *float64 `json:"sauh,omitempty"` // the median of SauhRuns, if there are several
-	Hand     *float64 `json:"hand,omitempty"` // the same by bare QMP, or for a container by bare LXC
+	Bare     *float64 `json:"hand,omitempty"` // the same by bare QMP, or for a container by bare LXC
 	Ratio    *float64 `json:"ratio,omitempty"`
 	Target   string   `json:"target"`
 	Pass     bool     `json:"pass"`
 	SauhRuns []int64  `json:"sauh_runs,omitempty"`
-	HandRuns []int64  `json:"hand_runs,omitempty"`
+	BareRuns []int64  `json:"hand_runs,omitempty"`
 	// Tuned is Bare with the CPU priority that Sauh gives to its guests. Ratio and TunedRatio divide the medians.
 	Tuned      *float64 `json:"tuned,omitempty"`
 	TunedRatio *float64 `json:"tuned_ratio,omitempty"`
@@ -146,10 +146,10 @@ func compareRuns(e *result.Experiment, what, metric, plain, tuned string) BenchR
 		return median, runs
 	}
 	r.Sauh, r.SauhRuns = of(metric)
-	r.Hand, r.HandRuns = of(plain)
+	r.Bare, r.BareRuns = of(plain)
 	r.Tuned, r.TunedRuns = of(tuned)
-	if r.Paired = e.Ratio(metric); r.Paired != nil && r.Hand != nil {
-		r.Ratio, r.TunedRatio = number(*r.Sauh / *r.Hand), number(*r.Sauh / *r.Tuned)
+	if r.Paired = e.Ratio(metric); r.Paired != nil && r.Bare != nil {
+		r.Ratio, r.TunedRatio = number(*r.Sauh / *r.Bare), number(*r.Sauh / *r.Tuned)
 		r.Pass = e.Status() == result.Done && r.Paired.Outcome != result.Missed
 	}
 	return r

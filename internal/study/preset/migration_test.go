@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestADrainMustBeatSingleMovesAndLetNobodyWaitASecond(t *testing.T) {
+func TestDrainMustBeatSerialMigrationsWithDowntimeBelowASecond(t *testing.T) {
 	for _, c := range []struct {
 		name              string
 		took, single, gap time.Duration

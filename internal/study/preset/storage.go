@@ -28,7 +28,7 @@ func comparedStorages() []compared {
 			Name: "local", Type: "dir",
 			GoodFor: "Guests that can be down for as long as their node is. They access the disk directly. Migration to " +
 				"another node copies the whole disk.",
-			Words: map[string]string{"copy_s": "no replica", "failover_s": "only when the node returns", "lost": "everything"},
+			Notes: map[string]string{"copy_s": "no replica", "failover_s": "only when the node returns", "lost": "everything"},
 		}, ""},
 		{"zfs", journal.Storage{
 			Name: "ZFS", Type: "zfspool",
@@ -39,13 +39,13 @@ func comparedStorages() []compared {
 			Name: "NFS", Type: "nfs",
 			GoodFor: "Three nodes and a NAS, when Ceph would be excessive. Guests restart on another node after a node " +
 				"failure, but all of them stall while the server is unavailable.",
-			Words: map[string]string{"copy_s": "on the server"},
+			Notes: map[string]string{"copy_s": "on the server"},
 		}, result.FenceLease},
 		{"ceph", journal.Storage{
 			Name: "Ceph", Type: "rbd",
 			GoodFor: "Guests that must survive the failure of any node or disk without losing a write. Every write " +
 				"crosses the network to all replicas, and the daemons use memory and CPU on every node.",
-			Words: map[string]string{"copy_s": "synchronous"},
+			Notes: map[string]string{"copy_s": "synchronous"},
 		}, pveconf.FenceCeph},
 	}
 }

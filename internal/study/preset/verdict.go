@@ -85,11 +85,11 @@ func judgeStability(polls []journal.Poll) journal.Parameter {
 }
 
 func judgeMigration(r *journal.Run) journal.Parameter {
-	var paired []journal.Move
+	var paired []journal.MigrationResult
 	var sauh []time.Duration
 	for _, p := range r.Migrations {
 		paired = append(paired, p.Sauh)
-		if p.Sauh.Made() {
+		if p.Sauh.Succeeded() {
 			sauh = append(sauh, p.Sauh.Gap)
 		}
 	}
@@ -114,11 +114,11 @@ func checkMedian(gaps []time.Duration) journal.Check {
 }
 
 // checkLongest passes if every migration succeeded with a downtime below the target.
-func checkLongest(all []journal.Move) journal.Check {
+func checkLongest(all []journal.MigrationResult) journal.Check {
 	c := journal.Check{Name: "longest gap", Target: fmt.Sprintf("< %d ms", longestGap.Milliseconds()), Unit: "ms"}
 	var gaps []time.Duration
 	for _, m := range all {
-		if m.Made() {
+		if m.Succeeded() {
 			gaps = append(gaps, m.Gap)
 		}
 	}
@@ -137,7 +137,7 @@ func checkLongest(all []journal.Move) journal.Check {
 func gapRatio(r *journal.Run) *result.Ratio {
 	var pairs [][2]float64
 	for _, p := range r.Migrations {
-		if p.Sauh.Made() && p.Tuned.Made() {
+		if p.Sauh.Succeeded() && p.Tuned.Succeeded() {
 			pairs = append(pairs, [2]float64{p.Sauh.Gap.Seconds(), p.Tuned.Gap.Seconds()})
 		}
 	}

@@ -18,11 +18,11 @@ func pairs(sauh, bare []int) []journal.Migration {
 	for i := range max(len(sauh), len(bare)) {
 		var p journal.Migration
 		if i < len(sauh) {
-			p.Sauh = journal.Move{End: time.Second, Gap: milli(sauh[i])}
+			p.Sauh = journal.MigrationResult{End: time.Second, Gap: milli(sauh[i])}
 		}
 		if i < len(bare) {
-			p.Tuned = journal.Move{End: time.Second, Gap: milli(bare[i])}
-			p.Hand = journal.Move{End: time.Second, Gap: 3 * p.Tuned.Gap} // flatters Sauh
+			p.Tuned = journal.MigrationResult{End: time.Second, Gap: milli(bare[i])}
+			p.Bare = journal.MigrationResult{End: time.Second, Gap: 3 * p.Tuned.Gap} // flatters Sauh
 		}
 		out = append(out, p)
 	}
@@ -37,9 +37,9 @@ func transfers(ok bool) []journal.Transfer {
 
 func failovers(worker, leader [2]float64) []journal.Failover {
 	one := func(kind string, v [2]float64) journal.Failover {
-		f := journal.Failover{Kind: kind, Cut: time.Second}
-		f.Started = f.Cut + time.Duration(v[0]*float64(time.Second))
-		f.Answered = f.Cut + time.Duration(v[1]*float64(time.Second))
+		f := journal.Failover{Kind: kind, Fault: time.Second}
+		f.Started = f.Fault + time.Duration(v[0]*float64(time.Second))
+		f.Answered = f.Fault + time.Duration(v[1]*float64(time.Second))
 		return f
 	}
 	return []journal.Failover{one(kindWorker, worker), one(kindLeader, leader)}
@@ -50,7 +50,7 @@ func goodRun() *journal.Run {
 		Polls:      []journal.Poll{{Quorate: true}, {InFault: true}, {Quorate: true, InFault: true}},
 		Migrations: pairs(sixTimes(150), sixTimes(140)), Transfers: transfers(true),
 		Failovers:       failovers([2]float64{10.4, 13}, [2]float64{10.9, 14}),
-		LocalMigrations: []journal.Move{{End: 1, Gap: milli(300)}},
+		LocalMigrations: []journal.MigrationResult{{End: 1, Gap: milli(300)}},
 		Integrity:       []journal.IntegrityCheck{{Acknowledged: 9}, {Acknowledged: 9}, {Acknowledged: 9}},
 		Ledger:          []journal.LedgerCheck{{Guest: migratingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 20}},
 	}
@@ -76,21 +76,21 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"polls only in fault": {func(r *journal.Run) { r.Polls = r.Polls[1:] }, []string{"cluster stability"}},
 
 		"a slow emulator":   {func(r *journal.Run) { r.Migrations = pairs(sixTimes(900), sixTimes(900)) }, nil},
-		"a setup migration": {func(r *journal.Run) { r.SetupMigrations = []journal.Move{{End: 1, Gap: milli(999)}} }, nil},
+		"a setup migration": {func(r *journal.Run) { r.SetupMigrations = []journal.MigrationResult{{End: 1, Gap: milli(999)}} }, nil},
 		"a slow setup migration": {func(r *journal.Run) {
-			r.SetupMigrations = []journal.Move{{End: 1, Gap: time.Second}}
+			r.SetupMigrations = []journal.MigrationResult{{End: 1, Gap: time.Second}}
 		}, []string{"live migration"}},
 		"a failed setup migration": {func(r *journal.Run) {
-			r.SetupMigrations = []journal.Move{{End: 1, Err: "x"}}
+			r.SetupMigrations = []journal.MigrationResult{{End: 1, Err: "x"}}
 		}, []string{"live migration"}},
 		"a setup migration in place of the sixth": {func(r *journal.Run) {
-			r.Migrations, r.SetupMigrations = r.Migrations[1:], []journal.Move{r.Migrations[0].Sauh}
+			r.Migrations, r.SetupMigrations = r.Migrations[1:], []journal.MigrationResult{r.Migrations[0].Sauh}
 		}, []string{"live migration"}},
 		"a broken stream":              {func(r *journal.Run) { r.Transfers[0].OK = false }, []string{"live migration"}},
 		"one long gap below a second":  {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = milli(999) }, nil},
 		"one gap of a second":          {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = time.Second }, []string{"live migration"}},
 		"more than 1.5 times by hand":  {func(r *journal.Run) { r.Migrations = pairs(sixTimes(160), sixTimes(100)) }, nil},
-		"a long gap by hand":           {func(r *journal.Run) { r.Migrations[0].Hand.Gap = time.Minute }, nil},
+		"a long gap by hand":           {func(r *journal.Run) { r.Migrations[0].Bare.Gap = time.Minute }, nil},
 		"a move that failed":           {func(r *journal.Run) { r.Migrations[0].Sauh.Err = "x" }, []string{"live migration"}},
 		"only five moves":              {func(r *journal.Run) { r.Migrations = r.Migrations[1:] }, []string{"live migration"}},
 		"no moves by hand":             {func(r *journal.Run) { r.Migrations = pairs(sixTimes(150), nil) }, nil},
@@ -104,10 +104,10 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 			r.Failovers = failovers([2]float64{100, 119.9}, [2]float64{11, 119.9})
 		}, nil},
 		"a worker's recovery of 2 minutes": {func(r *journal.Run) {
-			r.Failovers[0].Answered = r.Failovers[0].Cut + 2*time.Minute
+			r.Failovers[0].Answered = r.Failovers[0].Fault + 2*time.Minute
 		}, []string{"failover"}},
 		"the leader's recovery of 2 minutes": {func(r *journal.Run) {
-			r.Failovers[1].Answered = r.Failovers[1].Cut + 2*time.Minute
+			r.Failovers[1].Answered = r.Failovers[1].Fault + 2*time.Minute
 		}, []string{"failover"}},
 		"only one failover":             {func(r *journal.Run) { r.Failovers = r.Failovers[:1] }, []string{"failover"}},
 		"a guest that never came back":  {func(r *journal.Run) { r.Failovers[1].Answered = 0 }, []string{"failover"}},
@@ -238,7 +238,7 @@ func TestTheTableSaysWhenTheRatioHasTooFewPairs(t *testing.T) {
 	}
 }
 
-func TestTheMedianOfAnEvenNumberIsTheMeanOfTheTwoInTheMiddle(t *testing.T) {
+func TestMedianOfAnEvenCountIsTheMeanOfTheMiddleValues(t *testing.T) {
 	got := medianOf([]time.Duration{milli(400), milli(100), milli(200), milli(300)})
 	if got != milli(250) {
 		t.Errorf("got %v, want 250 ms", got)

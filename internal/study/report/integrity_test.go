@@ -20,7 +20,7 @@ func TestReleasedResultsSayThatTheyHaveOnlyTheLedger(t *testing.T) {
 	}
 }
 
-func TestTheReportTellsLossFromCorruption(t *testing.T) {
+func TestReportDistinguishesLossFromCorruption(t *testing.T) {
 	checked := func(lost, corrupt float64) []result.Trial {
 		return []result.Trial{{Values: map[string]float64{
 			result.RecoveryS: 9, result.IntegrityAcknowledged: 80, result.IntegrityLost: lost, result.IntegrityCorrupt: corrupt,

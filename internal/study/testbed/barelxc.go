@@ -49,9 +49,9 @@ func (l *Lab) prepareBare(ctx context.Context, node, disk, mac string) (start, s
 // pinNeighbor gives the probes a static ARP entry for a guest, until release is called.
 func (l *Lab) pinNeighbor(ctx context.Context, g *Guest) (release func(), err error) {
 	entry := []string{g.address.Addr().String(), "dev", string(lab.Mgmt), "lladdr", g.mac()}
-	err = l.run(ctx, lab.RoomName, append([]string{"ip", "neighbor", "replace"}, entry...)...)
+	err = l.run(ctx, lab.SupervisorName, append([]string{"ip", "neighbor", "replace"}, entry...)...)
 	return func() {
 		l.bed.Recorder.Warn("remove a static ARP entry",
-			l.run(context.WithoutCancel(ctx), lab.RoomName, append([]string{"ip", "neighbor", "delete"}, entry...)...))
+			l.run(context.WithoutCancel(ctx), lab.SupervisorName, append([]string{"ip", "neighbor", "delete"}, entry...)...))
 	}, err
 }

@@ -26,9 +26,9 @@ import (
 // limit, encryption and compression are Sauh's. With prioritized, so is the CPU priority of the target during the
 // switchover. If the guest dirties memory too fast for the limit, QEMU's auto-converge throttles it. The total time
 // lasts from the start of the target's QEMU until the source's has exited.
-func (b *Bed) MigrateTwin(ctx context.Context, insecure, prioritized bool) (journal.Move, error) {
+func (b *Bed) MigrateTwin(ctx context.Context, insecure, prioritized bool) (journal.MigrationResult, error) {
 	t := b.twin
-	m := journal.Move{From: t.node, To: t.home, Begin: b.Now()}
+	m := journal.MigrationResult{From: t.node, To: t.home, Begin: b.Now()}
 	if m.From == t.home {
 		m.To = t.away
 	}
@@ -38,7 +38,7 @@ func (b *Bed) MigrateTwin(ctx context.Context, insecure, prioritized bool) (jour
 	return b.measure(ctx, t.Guest, m, err)
 }
 
-func (b *Bed) migrateBare(ctx context.Context, m *journal.Move, insecure, prioritized bool) error {
+func (b *Bed) migrateBare(ctx context.Context, m *journal.MigrationResult, insecure, prioritized bool) error {
 	t := b.twin
 	spec := t.qemu
 	spec.Incoming = true
@@ -70,7 +70,7 @@ func (b *Bed) migrateBare(ctx context.Context, m *journal.Move, insecure, priori
 		return err
 	}
 	if prioritized {
-		if err := sys.SetSessionNice(pid, qemu.FirstNice); err != nil {
+		if err := sys.SetSessionNice(pid, qemu.HighPriorityNice); err != nil {
 			return err
 		}
 	}

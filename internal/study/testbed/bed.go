@@ -245,7 +245,7 @@ func (b *Bed) Describe(ctx context.Context, env *result.Environment) error {
 			return fmt.Errorf("describe %s: %w", n.Name, err)
 		}
 		env.Nodes = append(env.Nodes, result.Node{
-			Name: n.Name, Management: n.Mgmt, Cluster: n.Cluster, Witness: n.Witness, CPU: info.Machine.Processor,
+			Name: n.Name, Management: n.Mgmt, Cluster: n.Cluster, Witness: n.Witness, CPU: info.Machine.CPUModel,
 			Cores: info.CPUs, MemoryMiB: info.MemoryTotal >> 20, Kernel: info.Machine.Kernel, Sauh: info.Version,
 			QEMU: info.QEMU, LXC: info.LXC, Accel: info.Accel,
 		})

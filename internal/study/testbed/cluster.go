@@ -56,7 +56,7 @@ type ClusterConfig struct {
 // Operator is the person who runs the study.
 type Operator interface {
 	// Notify prints a message that requires attention.
-	Tell(format string, args ...any)
+	Notify(format string, args ...any)
 	Secret(what string) (string, error)
 	Confirm(question string) (bool, error)
 }

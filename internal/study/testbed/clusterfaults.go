@@ -124,14 +124,14 @@ func (c *Cluster) Authorize(ctx context.Context, studyID string, experiments []r
 	if err != nil {
 		return err
 	}
-	c.Operator.Tell("The study will repeatedly make node %s fail, without a shutdown.", c.home)
+	c.Operator.Notify("The study will repeatedly make node %s fail, without a shutdown.", c.home)
 	if worst == result.MajorityOff {
-		c.Operator.Tell("It will also power off %s together, so that the cluster loses quorum.", strings.Join(c.victims(worst), " and "))
+		c.Operator.Notify("It will also power off %s together, so that the cluster loses quorum.", strings.Join(c.victims(worst), " and "))
 	}
 	if len(guests) == 0 {
-		c.Operator.Tell("No other running guest is on the affected nodes.")
+		c.Operator.Notify("No other running guest is on the affected nodes.")
 	} else {
-		c.Operator.Tell("These other guests will be interrupted, and can lose data:")
+		c.Operator.Notify("These other guests will be interrupted, and can lose data:")
 	}
 	for _, g := range guests {
 		c.accepted[g.VMID] = true
@@ -139,9 +139,9 @@ func (c *Cluster) Authorize(ctx context.Context, studyID string, experiments []r
 		if g.HA == "started" {
 			fate = "HA-managed"
 		}
-		c.Operator.Tell("  %s %s on %s (%s)", g.VMID, g.Name, g.Node, fate)
+		c.Operator.Notify("  %s %s on %s (%s)", g.VMID, g.Name, g.Node, fate)
 	}
-	c.Operator.Tell("Guests on other nodes also pause for some seconds if their storage is served by an affected node, as with Ceph.")
+	c.Operator.Notify("Guests on other nodes also pause for some seconds if their storage is served by an affected node, as with Ceph.")
 	if ok, err := c.Operator.Confirm("Inject these faults?"); !ok {
 		return cmp.Or(err, errors.New("the faults were not confirmed, and nothing was changed; omit --faults to run the other experiments"))
 	}
@@ -200,11 +200,11 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 	c.faulty, c.manually = nodes, !c.byBMC(fault, nodes)
 	switch {
 	case fault == result.CablePull:
-		c.Operator.Tell("ACTION: unplug all network cables of %s except the BMC's, the guest network last.", nodes[0])
+		c.Operator.Notify("ACTION: unplug all network cables of %s except the BMC's, the guest network last.", nodes[0])
 	case fault == result.Hang:
-		c.Operator.Tell("ACTION: on %s, run: systemctl kill --signal=SIGSTOP sauh-guard sauh-agent", nodes[0])
+		c.Operator.Notify("ACTION: on %s, run: systemctl kill --signal=SIGSTOP sauh-guard sauh-agent", nodes[0])
 	case c.manually:
-		c.Operator.Tell("ACTION: unplug the power cables of %s.", strings.Join(nodes, " and "))
+		c.Operator.Notify("ACTION: unplug the power cables of %s.", strings.Join(nodes, " and "))
 	default:
 		// An interrupt waits until the nodes are off: before that, the repair would take them for recovered.
 		var cancel context.CancelFunc
@@ -257,7 +257,7 @@ func (c *Cluster) cutLink(ctx context.Context, node string) (time.Duration, erro
 		return 0, cmp.Or(err, errors.New("a link is down already: run `sauh doctor`"))
 	}
 	c.faulty, c.manually, c.linkCut = []string{node}, true, true
-	c.Operator.Tell("ACTION: unplug the cable of %s to the cluster network (of a bond, all cables), and no other.", node)
+	c.Operator.Notify("ACTION: unplug the cable of %s to the cluster network (of a bond, all cables), and no other.", node)
 	err := Await(ctx, "a link of "+node+" to go down", longTimeout, func(ctx context.Context) error {
 		down, err := c.linkDown(ctx, node)
 		if err == nil && !down {
@@ -302,7 +302,7 @@ func (c *Cluster) repair(ctx context.Context) error {
 	}
 	nodes := strings.Join(c.faulty, " and ")
 	if c.manually {
-		c.Operator.Tell("ACTION: reconnect all cables of %s, and power on what is off.", nodes)
+		c.Operator.Notify("ACTION: reconnect all cables of %s, and power on what is off.", nodes)
 	}
 	timeout := longTimeout
 	if c.overdue {
@@ -313,7 +313,7 @@ func (c *Cluster) repair(ctx context.Context) error {
 	err := Await(ctx, nodes+" to return", timeout, func(ctx context.Context) error {
 		if time.Since(switched) > requestTimeout {
 			if err := c.setPower(ctx, true); err != nil && !c.manually && ctx.Err() == nil {
-				c.Operator.Tell("ACTION: power on %s yourself: %v", nodes, err)
+				c.Operator.Notify("ACTION: power on %s yourself: %v", nodes, err)
 			}
 			switched = time.Now()
 		}

@@ -108,7 +108,7 @@ func (b *Bed) power(ctx context.Context, g *Guest, verb string) error {
 
 func (b *Bed) switchGuest(ctx context.Context, node string, g *Guest, verb string) error {
 	err := b.Task(ctx, node, func(c *client.Client) (string, error) {
-		return c.For(g.kind()).SwitchGuest(ctx, node, g.ID, verb, api.PowerRequest{})
+		return c.For(g.kind()).PowerAction(ctx, node, g.ID, verb, api.PowerRequest{})
 	})
 	if err != nil {
 		return fmt.Errorf("%s %s: %w", verb, g.Name(), err)

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-func TestAClusterWithoutContainerSupportSaysWhatIsMissing(t *testing.T) {
+func TestClusterWithoutContainerSupportReportsWhatIsMissing(t *testing.T) {
 	for want, change := range map[string]func(*Cluster){
 		"<nil>":                        func(*Cluster) {},
 		"node b cannot run containers": func(c *Cluster) { c.withoutLXC = "b" },

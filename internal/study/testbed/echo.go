@@ -34,7 +34,7 @@ type echo struct {
 
 func (b *Bed) startEcho(g *Guest) (err error) {
 	e := &echo{zero: b.Recorder.zero, interval: EchoInterval}
-	if g.spec.Calm {
+	if g.spec.SlowEcho {
 		e.interval = slowEchoInterval
 	}
 	if e.prober, err = b.startProber(g, e.line, "echo", "--interval", e.interval.String()); err != nil {
@@ -90,7 +90,7 @@ func (e *echo) lastReply(before time.Duration) time.Duration {
 
 // LongestOutage returns the longest time without a reply after since, including an outage that still lasts. It returns
 // 0 if since is 0 or the probe has failed.
-func (b *Bed) Silence(g *Guest, since time.Duration) time.Duration {
+func (b *Bed) LongestOutage(g *Guest, since time.Duration) time.Duration {
 	if since == 0 || g.echo.exited() != nil {
 		return 0
 	}
@@ -123,7 +123,7 @@ func (g *Guest) awaitReply(ctx context.Context, after, timeout time.Duration) (a
 	var probeErr error
 	err = Await(ctx, "a response from "+g.Name()+" at "+g.address.Addr().String(), timeout, func(context.Context) error {
 		var ok bool
-		if at, ok = probe.FirstAnswer(g.echo.since(after), after); ok {
+		if at, ok = probe.FirstReply(g.echo.since(after), after); ok {
 			return nil
 		}
 		if probeErr = g.echo.exited(); probeErr != nil {

@@ -53,7 +53,7 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 		if at, err := b.Where(ctx, other); err != nil {
 			return "", err
 		} else if other != g && at == node {
-			if err := b.Bring(ctx, other, b.Others(node)[0]); err != nil {
+			if err := b.MigrateTo(ctx, other, b.Others(node)[0]); err != nil {
 				return "", err
 			}
 		}
@@ -61,9 +61,9 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 	// HA refuses a guest on local storage without a replica, and a migration while it is still recovering the guest.
 	for _, step := range []func() error{
 		func() error { return b.Replicate(ctx, g, false) },
-		func() error { return b.Protect(ctx, g) },
-		func() error { return b.Bring(ctx, g, node) },
-		func() error { return b.Protect(ctx, g) },
+		func() error { return b.EnableHA(ctx, g) },
+		func() error { return b.MigrateTo(ctx, g, node) },
+		func() error { return b.EnableHA(ctx, g) },
 		func() error { return b.StartLedger(ctx, g) },
 		func() error {
 			if err := b.Scatter(ctx, g); err != nil || !g.spec.Integrity {
@@ -150,15 +150,15 @@ func (b *Bed) Failover(
 	})
 	defer stop()
 	g.scatter.failing.Store(true)
-	if f.Cut, err = b.Inject(ctx, fault, g, node); err != nil {
+	if f.Fault, err = b.Inject(ctx, fault, g, node); err != nil {
 		return f, err
 	}
-	b.Recorder.place(g, "", f.Cut)
+	b.Recorder.place(g, "", f.Fault)
 	if g.volume.Replicated { // new records would take the slots of those that are lost
 		err = g.StopLedger()
 	}
 	if err == nil && during != nil {
-		err = during(f.Cut)
+		err = during(f.Fault)
 	}
 	if err == nil {
 		err = b.awaitRestart(ctx, g, witness, started)
@@ -169,15 +169,15 @@ func (b *Bed) Failover(
 	}
 	// Polls lag, and a quick fence device leaves no time in which the node is only suspect.
 	f.To, f.Started = seen.To, seen.Started
-	f.Fenced = min(max(cmp.Or(seen.Fenced, f.Started), f.Cut), f.Started)
-	f.Detected = min(max(cmp.Or(seen.Detected, f.Fenced), f.Cut), f.Fenced)
+	f.Fenced = min(max(cmp.Or(seen.Fenced, f.Started), f.Fault), f.Started)
+	f.Detected = min(max(cmp.Or(seen.Detected, f.Fenced), f.Fault), f.Fenced)
 	b.Recorder.place(g, f.To, f.Started)
 	if f.Answered, err = g.awaitReply(ctx, f.Started, g.bootTimeout()); err != nil {
 		return f, err
 	}
-	f.Echo = g.Echoes(f.Cut-3*time.Second, f.Answered)
+	f.Echo = g.Echoes(f.Fault-3*time.Second, f.Answered)
 	for _, other := range b.Bystanders(g) {
-		f.Bystanders = append(f.Bystanders, journal.Bystander{Guest: other.Name(), Gap: other.Gaps(f.Cut, f.Answered).Longest})
+		f.Bystanders = append(f.Bystanders, journal.Bystander{Guest: other.Name(), Gap: other.Gaps(f.Fault, f.Answered).Longest})
 	}
 	// The history is written in the background, and a container can respond before that.
 	err = Await(ctx, "the failover history", quorumTimeout, func(ctx context.Context) (err error) {

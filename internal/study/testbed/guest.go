@@ -26,7 +26,7 @@ type GuestSpec struct {
 	// Integrity adds a used disk, or in a container a file, for the integrity workload.
 	Integrity bool
 	// SlowEcho sends the guest fewer echo requests.
-	Calm bool
+	SlowEcho bool
 }
 
 // Guest is a running guest and its probes.
@@ -145,7 +145,7 @@ func (b *Bed) where(ctx context.Context, witness string, g *Guest) (string, erro
 func (b *Bed) Where(ctx context.Context, g *Guest) (string, error) { return b.where(ctx, g.away, g) }
 
 // EnableHA makes the guest HA-managed, and waits until it can be recovered. It is idempotent.
-func (b *Bed) Protect(ctx context.Context, g *Guest) error {
+func (b *Bed) EnableHA(ctx context.Context, g *Guest) error {
 	return Await(ctx, "HA to manage "+g.Name(), stepTimeout, func(ctx context.Context) error {
 		st, err := b.anyAPI().HAStatus(ctx)
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestACheckTellsLossFromCorruptionAndFromAnUnreadableDisk(t *testing.T) {
+func TestCheckDistinguishesLossCorruptionAndAnUnreadableDisk(t *testing.T) {
 	for _, damage := range []string{"none", "earlier instant", "two instants", "unreadable"} {
 		t.Run(damage, func(t *testing.T) {
 			t.Parallel()

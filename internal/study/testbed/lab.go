@@ -40,7 +40,7 @@ type Lab struct {
 	backends []provision.Backend
 
 	bed    *Bed
-	lab    *lab.Room
+	lab    *lab.Lab
 	faulty []string       // nodes with a fault
 	hung   map[string]int // the number of boots of each hung node
 	// namespace is the path of the network namespace from which the guests are reachable.
@@ -90,7 +90,7 @@ func NewLab(name string, storages []string, keep bool) (*Lab, error) {
 	return l, nil
 }
 
-func addLocal(ctx context.Context, l *lab.Room, c *client.Client) error {
+func addLocal(ctx context.Context, l *lab.Lab, c *client.Client) error {
 	for i := range lab.DefaultNodes {
 		if err := os.MkdirAll(filepath.Join(l.StateDir(lab.NodeName(i+1)), "own"), 0o755); err != nil {
 			return err
@@ -255,7 +255,7 @@ func (l *Lab) path(node, file string) string {
 }
 
 func (l *Lab) command(ctx context.Context, args ...string) *exec.Cmd {
-	return l.lab.Exec(ctx, lab.RoomName, append([]string{"sauh"}, args...)...)
+	return l.lab.Exec(ctx, lab.SupervisorName, append([]string{"sauh"}, args...)...)
 }
 
 // dial lends its thread to the lab's network namespace: for a numeric address, the dialer creates the socket on it.
@@ -364,7 +364,7 @@ func (l *Lab) identity(slot int) identity {
 	id := model.VMID(100 + slot)
 	return identity{
 		id: id, address: netip.MustParsePrefix("10.10.1." + id.String() + "/24"),
-		gateway: netip.MustParseAddr(lab.RoomAddress), network: "bridge=vmbr0",
+		gateway: netip.MustParseAddr(lab.SupervisorAddress), network: "bridge=vmbr0",
 	}
 }
 

@@ -19,7 +19,7 @@ const (
 )
 
 // MigrationNodes returns the guest's node and the node to which it migrates next.
-func (b *Bed) Ends(ctx context.Context, g *Guest) (from, to string, err error) {
+func (b *Bed) MigrationNodes(ctx context.Context, g *Guest) (from, to string, err error) {
 	from, err = b.Where(ctx, g)
 	if from == g.home {
 		return from, g.away, err
@@ -28,13 +28,13 @@ func (b *Bed) Ends(ctx context.Context, g *Guest) (from, to string, err error) {
 }
 
 // Migrate live-migrates a VM, or migrates a container with a restart, and measures the interruption.
-func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure bool) (journal.Move, error) {
-	m := journal.Move{From: from, To: to, Begin: b.Now()}
+func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure bool) (journal.MigrationResult, error) {
+	m := journal.MigrationResult{From: from, To: to, Begin: b.Now()}
 	err := b.requestMigration(ctx, g, &m, insecure)
 	return b.measure(ctx, g, m, err)
 }
 
-func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Move, insecure bool) error {
+func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.MigrationResult, insecure bool) error {
 	ctx, cancel := context.WithTimeout(ctx, longTimeout)
 	defer cancel()
 	how := api.MigrateRequest{Target: m.To, Online: !g.spec.Container, Restart: g.spec.Container} // only root may choose the type
@@ -61,7 +61,7 @@ func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Move, i
 }
 
 // measure adds the echo probe's measurements to a migration that has ended with err.
-func (b *Bed) measure(ctx context.Context, g *Guest, m journal.Move, err error) (journal.Move, error) {
+func (b *Bed) measure(ctx context.Context, g *Guest, m journal.MigrationResult, err error) (journal.MigrationResult, error) {
 	m.End = cmp.Or(m.End, b.Now())
 	label := fmt.Sprintf("%s %s → %s", g.Name(), m.From, m.To)
 	b.Recorder.AddSpan("moves", journal.Span{From: m.Begin, To: m.End, Kind: "move", Label: label})
@@ -83,7 +83,7 @@ func (b *Bed) measure(ctx context.Context, g *Guest, m journal.Move, err error) 
 }
 
 // MigrateTo migrates a guest to a node, unless it is there.
-func (b *Bed) Bring(ctx context.Context, g *Guest, node string) error {
+func (b *Bed) MigrateTo(ctx context.Context, g *Guest, node string) error {
 	at, err := b.Where(ctx, g)
 	if err != nil || at == node {
 		return err

@@ -104,7 +104,7 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 		}
 		if g.Status != "stopped" {
 			err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
-				return c.For(g.Kind()).SwitchGuest(ctx, g.Node, id, "stop", api.PowerRequest{})
+				return c.For(g.Kind()).PowerAction(ctx, g.Node, id, "stop", api.PowerRequest{})
 			})
 		}
 		if err == nil {

@@ -176,7 +176,7 @@ func TestAProcessIsReadWhateverItsName(t *testing.T) {
 	}
 }
 
-func TestTheFirstLookAtANodeHasNothingToCompareWith(t *testing.T) {
+func TestFirstLoadSampleOfANodeIsSkipped(t *testing.T) {
 	m := &meter{}
 	n := lab.NodeStatus{PIDs: []int{os.Getpid()}}
 	if _, ok := m.measure(time.Second, n); ok {

@@ -36,7 +36,7 @@ func limitSources() [][2]string {
 		{"Text of an error", "{core/limits.MaxErrorBytes bytes} each, for {api/rest.maxParamErrors} parameters"},
 		{
 			"Connections without a request, for each address of a node",
-			"{agent/node/apiport.MostWaiting}; the oldest is closed",
+			"{agent/node/apiport.MaxIdle}; the oldest is closed",
 		},
 		{"Idle time of a connection", "{agent.idleTimeout time}"},
 		{
@@ -50,7 +50,7 @@ func limitSources() [][2]string {
 		{"Time until failed logins are forgotten", "{core/access.resetAfter time}"},
 		{"Password checks at once on a node", "{api/server/access.maxConcurrentHashes}, and {api/server/access.maxDirectoryLogins} by directories; others wait"},
 		{"Wrong TOTP codes in a row", "{core/access.maxWrongCodes}, then TOTP is locked"},
-		{"Lifetime of a ticket, and of its session", "{core/access.TicketLife time} and {core/access.SessionLife time}"},
+		{"Lifetime of a ticket, and of its session", "{core/access.TicketLifetime time} and {core/access.SessionLifetime time}"},
 		{
 			"Logouts in a day",
 			"{core/access.maxLogoutsOfUser} for a user, {core/access.maxLogouts} in all; another one ends all sessions of its user",

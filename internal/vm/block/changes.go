@@ -121,7 +121,7 @@ func (r *relay) run(ctx context.Context) error {
 	if r.Bandwidth > 0 {
 		limit = min(limit, storage.RoundUp(r.Bandwidth/4+1, Granularity))
 	}
-	r.pace = storage.Paced(ctx, io.Discard, r.Bandwidth)
+	r.pace = storage.RateLimited(ctx, io.Discard, r.Bandwidth)
 	first := r.copiers[0]
 	for at, size := int64(0), first.from.Size(); at < size; {
 		extents, err := first.from.Status(nbd.Dirty(r.Bitmap.Name), at, size-at)

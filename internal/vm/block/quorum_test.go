@@ -173,7 +173,7 @@ func TestAFlushIsHeldOnlyIfItCoversAWrite(t *testing.T) {
 	testutil.Must(t, <-flushed)
 }
 
-func TestASilentReplicaEndsTheMirror(t *testing.T) {
+func TestUnresponsiveReplicaEndsTheMirror(t *testing.T) {
 	relay := nbd.NewRelay()
 	relay.Release()
 	ours, theirs := net.Pipe()

@@ -47,7 +47,7 @@ func fullSpec() Spec {
 	return s
 }
 
-func TestArgvIsWhatTheGoldenFilesSay(t *testing.T) {
+func TestArgvMatchesGoldenFiles(t *testing.T) {
 	for name, s := range map[string]Spec{"small": smallSpec(), "disks": diskSpec(), "full": fullSpec()} {
 		s = s.ForQEMU(debian13)
 		t.Run(name, func(t *testing.T) { golden.Check(t, "testdata/"+name+".golden", oneOptionALine(Argv(s))) })

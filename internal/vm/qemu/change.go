@@ -9,12 +9,12 @@ import (
 )
 
 // ChangeMethod is how a device change is applied to a running VM.
-type Way int
+type ChangeMethod int
 
 // Values of ChangeMethod.
 const (
 	// Same means that there is nothing to do.
-	Same Way = iota
+	Same ChangeMethod = iota
 	// InPlace means that the guest keeps the device and only its backend changes.
 	InPlace
 	// Exchange means that the device is unplugged, plugged, or both in that order.
@@ -97,7 +97,7 @@ func (s Spec) partsOf(id string) []Part {
 }
 
 // ChangeMethod returns how device id of a VM running as s is changed to match next. The specs must be equal otherwise.
-func (s Spec) WayTo(next Spec, id string) Way {
+func (s Spec) ChangeMethod(next Spec, id string) ChangeMethod {
 	method := Same
 	if d, has := s.Disk(id); has {
 		to, stays := next.Disk(id)
@@ -114,7 +114,7 @@ func (s Spec) WayTo(next Spec, id string) Way {
 	return method
 }
 
-func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) Way {
+func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) ChangeMethod {
 	old, now := s.DiskParts(d), next.DiskParts(to)
 	switch {
 	case !stays:
@@ -131,7 +131,7 @@ func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) Way {
 	return InPlace
 }
 
-func (s Spec) nicChangeMethod(next Spec, n, to NIC, stays bool) Way {
+func (s Spec) nicChangeMethod(next Spec, n, to NIC, stays bool) ChangeMethod {
 	switch {
 	case stays && sameJSON(n, to):
 		return Same

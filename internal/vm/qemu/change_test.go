@@ -2,7 +2,7 @@ package qemu
 
 import "testing"
 
-func TestTheWayToAnotherDevice(t *testing.T) {
+func TestChangeMethod(t *testing.T) {
 	disk := func(f func(*Disk)) Disk {
 		d := Disk{ID: "virtio1", Volume: "nas:a", Path: "/a", WError: "stop", RError: "stop"}
 		f(&d)
@@ -24,7 +24,7 @@ func TestTheWayToAnotherDevice(t *testing.T) {
 		name string
 		next Spec
 		id   string
-		want Way
+		want ChangeMethod
 	}{
 		{"nothing", s, "virtio1", Same},
 		{"no such device", s, "virtio9", Same},
@@ -43,22 +43,22 @@ func TestTheWayToAnotherDevice(t *testing.T) {
 		{"no bridge any more", s.WithNIC(card(func(n *NIC) { n.Bridge, n.Tap = "", "" })), "net1", Exchange},
 		{"a card goes", s.Without("net1"), "net1", Exchange},
 	} {
-		if got := s.WayTo(c.next, c.id); got != c.want {
+		if got := s.ChangeMethod(c.next, c.id); got != c.want {
 			t.Errorf("%s: way %d, want %d", c.name, got, c.want)
 		}
 	}
 	old := s
 	old.Machine = "pc-i440fx-10.0"
-	if got := old.WayTo(old.WithDisk(Disk{ID: "virtio8", Volume: "nas:b", Path: "/b"}), "virtio8"); got != Restart {
+	if got := old.ChangeMethod(old.WithDisk(Disk{ID: "virtio8", Volume: "nas:b", Path: "/b"}), "virtio8"); got != Restart {
 		t.Errorf("disk without a fixed address in an old layout: method %d", got)
 	}
 	old.NoACPI = true
-	if got := old.WayTo(old.Without("virtio1"), "virtio1"); got != Restart {
+	if got := old.ChangeMethod(old.Without("virtio1"), "virtio1"); got != Restart {
 		t.Errorf("guest without ACPI: method %d", got)
 	}
 }
 
-func TestANewDeviceTakesNobodysPlaceInTheBootOrder(t *testing.T) {
+func TestNewDeviceDoesNotReuseBootIndex(t *testing.T) {
 	s := Spec{}.WithDisk(Disk{ID: "scsi0", BootIndex: 100})
 	s = s.WithDisk(Disk{ID: "virtio0", BootIndex: 100}).WithNIC(NIC{ID: "net0", BootIndex: 101}).WithDisk(Disk{ID: "scsi0", Serial: "x"})
 	if s.Disks[0].BootIndex != 100 || s.Disks[1].BootIndex != 0 || s.NICs[0].BootIndex != 101 {

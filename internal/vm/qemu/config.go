@@ -56,7 +56,7 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 			return Spec{}, err
 		}
 	}
-	s.setBootOrder(g.Boots())
+	s.setBootOrder(g.BootDevices())
 	s.fitVhost(r.Host())
 	s.disableUSO()
 	return s, nil
@@ -171,7 +171,7 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
 	switch {
 	// the guest's user would become the owner of a shared file
-	case storage.IsForAll(c.Volume) && !c.CDROM && !c.ReadOnly:
+	case storage.IsMedia(c.Volume) && !c.CDROM && !c.ReadOnly:
 		return model.Invalidf(c.Key, "%s is a shared read-only image, not a writable disk: add media=cdrom", c.Volume)
 	case c.Volume == hostCDROM:
 		d.Path, d.Format = "/dev/cdrom", storage.Raw

@@ -115,7 +115,7 @@ func TestAnEmptyConfigurationIsAGuestWithAConsole(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeMadeIsNamed(t *testing.T) {
+func TestFromConfigErrorsNameTheKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"template: 1\n":                          "is a template",
 		"virtio0: lost:100/vm-100-disk-0.raw\n":  "virtio0: volume lost:100/vm-100-disk-0.raw does not exist",
@@ -147,7 +147,7 @@ func TestKVMOffInTheConfigurationMeansTCG(t *testing.T) {
 	}
 }
 
-func TestQEMUsComplaintsBecomeSentences(t *testing.T) {
+func TestQEMUStartErrorsAreExplained(t *testing.T) {
 	s := diskSpec()
 	for _, c := range []struct {
 		stderr string
@@ -168,7 +168,7 @@ func TestQEMUsComplaintsBecomeSentences(t *testing.T) {
 		},
 		{
 			"qemu-system-x86_64: -blockdev {}: Could not open '/srv/7.raw': Transport endpoint is not connected\n",
-			storage.ErrAway, "cannot open disk image /srv/7.raw of guest 100: Transport endpoint is not connected",
+			storage.ErrUnreachable, "cannot open disk image /srv/7.raw of guest 100: Transport endpoint is not connected",
 		},
 		{
 			"qemu-system-x86_64: -netdev tap,id=net0,ifname=tap100i0: could not configure /dev/net/tun (tap100i0): Device or resource busy\n",
@@ -202,7 +202,7 @@ func TestADeviceThatCannotBeOpenedIsRefusedWithTheReason(t *testing.T) {
 		want  string
 	}{
 		{syscall.EROFS, model.ErrUnavailable, "cannot open disk " + path + ": read-only file system"},
-		{syscall.EIO, storage.ErrAway, "cannot open disk " + path + ": input/output error"},
+		{syscall.EIO, storage.ErrUnreachable, "cannot open disk " + path + ": input/output error"},
 		{syscall.ENOMEDIUM, nil, ""}, // an empty drive
 	} {
 		err := diskOpenError(path, &os.PathError{Op: "open", Path: path, Err: c.errno})
@@ -228,11 +228,11 @@ Recognized CPUID flags:
 	}
 	testutil.NeedQEMU(t)
 	for _, model := range []string{"", "host", "x86-64-v2-AES", "x86-64-v4", "kvm64"} {
-		if err := KnowsCPU(t.Context(), pveconf.CPU{Type: model}); err != nil {
+		if err := CheckCPUModel(t.Context(), pveconf.CPU{Type: model}); err != nil {
 			t.Error(err)
 		}
 	}
-	if err := KnowsCPU(t.Context(), pveconf.CPU{Type: "bogus"}); err == nil {
+	if err := CheckCPUModel(t.Context(), pveconf.CPU{Type: "bogus"}); err == nil {
 		t.Error("an unknown CPU model was accepted")
 	}
 }

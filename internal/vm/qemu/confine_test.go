@@ -174,7 +174,7 @@ func (a target) attack(t *testing.T, user uint32) (succeeded []string) {
 	return succeeded
 }
 
-func TestAConfinedProcessGetsNowhere(t *testing.T) {
+func TestConfinementBlocksAttacks(t *testing.T) {
 	b := newBench(t)
 	victim := b.start(t, b.spec(100))
 	other := b.spec(101)
@@ -238,7 +238,7 @@ func wantConfined(t *testing.T, p *Process) {
 	}
 }
 
-func TestAnOldGuestStaysRoots(t *testing.T) {
+func TestGuestOfOlderVersionRunsAsRoot(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.User = 0 // an older version's Spec has no user
@@ -280,7 +280,7 @@ func TestADiskThatCannotBeOpenedByNameIsInherited(t *testing.T) {
 	}
 }
 
-func TestOnlyWhatIsWrittenBecomesTheGuests(t *testing.T) {
+func TestGuestOwnsOnlyWritableImages(t *testing.T) {
 	b := newBench(t)
 	iso, secretISO := filepath.Join(b.runDir, "a.iso"), filepath.Join(b.runDir, "b.iso")
 	if err := errors.Join(os.WriteFile(iso, make([]byte, 1<<20), 0o644), os.WriteFile(secretISO, make([]byte, 1<<20), 0o600)); err != nil {
@@ -303,7 +303,7 @@ func TestOnlyWhatIsWrittenBecomesTheGuests(t *testing.T) {
 	}
 }
 
-func TestAGuestIsLentTheDeviceOfRandomNumbers(t *testing.T) {
+func TestGuestInheritsRNGDevice(t *testing.T) {
 	device := filepath.Join(t.TempDir(), "hwrng")
 	if err := os.WriteFile(device, []byte("random"), 0o600); err != nil {
 		t.Fatal(err)

@@ -109,7 +109,7 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 		t.Errorf("arguments (-want +got):\n%s", diff)
 	}
 	for _, d := range asked.Disks {
-		if method := old.WayTo(old.WithDisk(d), d.ID); method != Same {
+		if method := old.ChangeMethod(old.WithDisk(d), d.ID); method != Same {
 			t.Errorf("the unchanged %s counts as changed: %v", d.ID, method)
 		}
 	}
@@ -157,10 +157,10 @@ func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
 	testutil.Must(t, p.Execute(t.Context(), "stop", nil, nil))
 	p.Close()
 	p = b.adopt(t, 100)
-	if testutil.Value(p.Agrees(t.Context()))(t) {
+	if testutil.Value(p.MatchesSpec(t.Context()))(t) {
 		t.Error("the next agent sees nothing to recover")
 	}
-	testutil.Must(t, p.Look(t.Context()))
+	testutil.Must(t, p.Reconcile(t.Context()))
 	if !testutil.Value(p.Status(t.Context()))(t).Running {
 		t.Error("the guest stays paused")
 	}

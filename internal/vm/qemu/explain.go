@@ -35,8 +35,8 @@ func explain(s Spec, stderr string, cause error) error {
 		return model.Errorf(model.ErrInvalid, "this node's QEMU does not support machine type %s of guest %s", s.Machine, s.VMID)
 	}
 	if m := openFailed.FindStringSubmatch(stderr); m != nil {
-		if storage.SaysAway(m[2]) {
-			return storage.Away("cannot open disk image %s of guest %s: %s", m[1], s.VMID, m[2])
+		if storage.IsUnreachableText(m[2]) {
+			return storage.Unreachablef("cannot open disk image %s of guest %s: %s", m[1], s.VMID, m[2])
 		}
 		kind := model.ErrUnavailable
 		if m[2] == "No such file or directory" {

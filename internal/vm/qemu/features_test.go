@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestACommonProcessorIsWhatAllNodesOffer(t *testing.T) {
+func TestBaselineCPUHasFeaturesOfAllNodes(t *testing.T) {
 	for text, want := range map[string]string{
 		"cpu: sauh\n":               "qemu64,+aes",
 		"cpu: sauh,flags=-aes\n":    "qemu64,+aes,-aes",
@@ -22,7 +22,7 @@ func TestACommonProcessorIsWhatAllNodesOffer(t *testing.T) {
 	}
 }
 
-func TestTheFeaturesAreReadFromWhatQEMUSays(t *testing.T) {
+func TestFeaturesAreParsedFromQEMUOutput(t *testing.T) {
 	got, err := parseFeatures([]byte(`{"QMP": {"version": {}}}
 {"return": {}}
 {"return": {"model": {"name": "max", "props": {"aes": true, "avx512f": false, "level": 13, "popcnt": true, "svm": true}}}}
@@ -35,7 +35,7 @@ func TestTheFeaturesAreReadFromWhatQEMUSays(t *testing.T) {
 	}
 }
 
-func TestWhatAGuestsProcessorsHaveGoesByTheNamesOfQEMU(t *testing.T) {
+func TestCPUFeaturesUseQEMUNames(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(model.VMID(100))
 	for _, features := range [][]string{cpu.Of(cpu.Floor), nil} {
@@ -68,7 +68,7 @@ func TestWhatAGuestsProcessorsHaveGoesByTheNamesOfQEMU(t *testing.T) {
 	}
 }
 
-func TestAGuestTellsWhatItsProcessorsHaveAndHowMuchItDirties(t *testing.T) {
+func TestGuestReportsCPUFeaturesAndDirtyRate(t *testing.T) {
 	b := newBench(t)
 	offers, err := OfferedFeatures(t.Context(), TCG)
 	if err != nil {

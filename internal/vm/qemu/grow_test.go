@@ -29,14 +29,14 @@ func walk(t *testing.T, s Spec, step func(Spec) (Spec, string, error)) (Spec, []
 		if id == "" {
 			return s, ids
 		}
-		if method := s.WayTo(next, id); method != Exchange {
+		if method := s.ChangeMethod(next, id); method != Exchange {
 			t.Fatalf("%s: way %d", id, method)
 		}
 		s, ids = next, append(ids, id)
 	}
 }
 
-func TestAMachineThatGrewIsTheOneThatStartsSo(t *testing.T) {
+func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
 	small, err := fromText(t, pluggable+"vcpus: 1\nmemory: 1024\n")
 	if err != nil {
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func TestAMachineThatGrewIsTheOneThatStartsSo(t *testing.T) {
 	}
 }
 
-func TestModulesGetLargerWithTheMemory(t *testing.T) {
+func TestDIMMSizeGrowsWithMemory(t *testing.T) {
 	for mib, want := range map[int64]int{1024: 0, 1536: 1, 1024 + 32*512: 32, 1024 + 32*512 + 1024: 33, 1024 + 32*512 + 32*1024 + 2048: 65} {
 		if n, size := modulesFor(mib); n != want || size != mib {
 			t.Errorf("%d MiB: %d modules, %d MiB", mib, n, size)
@@ -71,7 +71,7 @@ func TestModulesGetLargerWithTheMemory(t *testing.T) {
 	}
 }
 
-func TestSizesThatCannotBeAreRefusedWhenTheyAreSet(t *testing.T) {
+func TestCheckSizesRejectsInvalidSizes(t *testing.T) {
 	for text, want := range map[string]string{
 		"vcpus: 3\ncores: 2\n":                    "vcpus: 3 vCPUs exceed the maximum of 2",
 		pluggable + "memory: 512\n":               "512 MiB is below the minimum: use 1024 or more",
@@ -96,7 +96,7 @@ func TestSizesThatCannotBeAreRefusedWhenTheyAreSet(t *testing.T) {
 	}
 }
 
-func TestAMachineThatWasNotMadeForItSaysSo(t *testing.T) {
+func TestResizeFailsWithoutHotplug(t *testing.T) {
 	s, err := fromText(t, "cores: 4\nvcpus: 2\nmemory: 1024\n")
 	if err != nil {
 		t.Fatal(err)
@@ -113,7 +113,7 @@ func TestAMachineThatWasNotMadeForItSaysSo(t *testing.T) {
 }
 
 // A memory state saved before CPU and memory hotplug existed needs a machine without them.
-func TestAMemoryOfAnOlderVersionGetsItsMachine(t *testing.T) {
+func TestOldMemoryStateGetsOldMachine(t *testing.T) {
 	const sizes = "machine: pc-i440fx-9.2\ncores: 2\nsockets: 2\nvcpus: 3\nnuma: 1\nmemory: 2048\n"
 	then, err := fromText(t, sizes)
 	if err != nil {
@@ -157,7 +157,7 @@ func sizesOf(t *testing.T, p *Process) string {
 }
 
 // Uses a real QEMU without an OS: the VM grows, migrates, and shrinks on the target.
-func TestAMachineGrowsMovesAndShrinks(t *testing.T) {
+func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 	b := newBench(t)
 	g, err := pveconf.ParseGuest([]byte(pluggable + "vcpus: 1\nmemory: 1024\nvirtio0: nas:100/a.raw\nscsi1: nas:100/b.raw\nscsihw: virtio-scsi-pci\nvga: none\n"))
 	if err != nil {
@@ -190,7 +190,7 @@ func TestAMachineGrowsMovesAndShrinks(t *testing.T) {
 	}
 	change(p, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(3) })
 	change(p, func(s Spec) (Spec, string, error) { return s.TowardsMemory(2048) })
-	if agrees, err := p.Agrees(t.Context()); !agrees || err != nil {
+	if agrees, err := p.MatchesSpec(t.Context()); !agrees || err != nil {
 		t.Errorf("the VM does not match its Spec: %v", err)
 	}
 	has := sizesOf(t, p)
@@ -211,7 +211,7 @@ func TestAMachineGrowsMovesAndShrinks(t *testing.T) {
 	}
 }
 
-func TestTheSystemsAnswerToARequestIsUnderstood(t *testing.T) {
+func TestUnplugEventsAreInterpreted(t *testing.T) {
 	for _, c := range []struct {
 		name, data string
 		want       unplugResult

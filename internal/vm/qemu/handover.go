@@ -259,8 +259,8 @@ func diskOpenError(path string, err error) error {
 	if errors.As(err, &reason) {
 		err = reason.Err
 	}
-	if storage.IsAway(err) {
-		return storage.Away("cannot open disk %s: %v", path, err)
+	if storage.IsUnreachable(err) {
+		return storage.Unreachablef("cannot open disk %s: %v", path, err)
 	}
 	return model.Errorf(model.ErrUnavailable, "cannot open disk %s: %v", path, err)
 }

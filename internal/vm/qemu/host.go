@@ -54,7 +54,7 @@ func VhostRegions() int {
 
 // ProbeHost detects the capabilities of this node.
 func ProbeHost() Host {
-	h := Host{IOURing: sys.RingsWork(), VhostRegions: VhostRegions()}
+	h := Host{IOURing: sys.IOUringWorks(), VhostRegions: VhostRegions()}
 	info, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
 		return h

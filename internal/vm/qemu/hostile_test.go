@@ -10,7 +10,7 @@ import (
 
 // Users who edit a guest's configuration may not run programs on the node, so no value may inject a QEMU option. No
 // shell is involved.
-func TestNoValueBecomesAnOptionOfItsOwn(t *testing.T) {
+func TestValuesCannotInjectOptions(t *testing.T) {
 	accepted := 0
 	for _, evil := range []string{"x,EVIL=1", "x,,EVIL=1", "x;EVIL", "$(EVIL)", "`EVIL`", "x' EVIL", `x" EVIL`, "x -EVIL", "-EVIL", "x|EVIL", "x&EVIL", "x\\,EVIL", "../EVIL", "%2CEVIL"} {
 		packed := base64.StdEncoding.EncodeToString([]byte(evil))

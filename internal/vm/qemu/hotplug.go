@@ -27,7 +27,7 @@ const releaseTimeout = 10 * time.Second
 // outcome.
 func (p *Process) Change(ctx context.Context, next Spec, id string) error {
 	now := p.Spec()
-	switch now.WayTo(next, id) {
+	switch now.ChangeMethod(next, id) {
 	case Same:
 		return nil
 	case InPlace:
@@ -347,7 +347,7 @@ func (p *Process) load(ctx context.Context, d Disk) error {
 // Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent began, and removes
 // the backends of devices that the guest released late. It never plugs a device. It returns *HeldError or the errors of
 // Execute.
-func (p *Process) Look(ctx context.Context) error {
+func (p *Process) Reconcile(ctx context.Context) error {
 	present, err := p.devices(ctx)
 	if err != nil {
 		return err
@@ -376,7 +376,7 @@ func (p *Process) Look(ctx context.Context) error {
 
 // MatchesSpec reports whether the VM has all devices of the Spec and no change is in progress. Errors are as for
 // Execute.
-func (p *Process) Agrees(ctx context.Context) (bool, error) {
+func (p *Process) MatchesSpec(ctx context.Context) (bool, error) {
 	present, err := p.devices(ctx)
 	missing := slices.ContainsFunc(p.Spec().plugged(), func(id string) bool { return !slices.Contains(present, id) })
 	return p.changingDevice() == "" && !missing && !p.state().LimitPaused, err

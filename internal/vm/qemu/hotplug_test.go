@@ -32,7 +32,7 @@ func extraDisk(id, path string) Disk {
 }
 
 // After a change, the VM equals a freshly started one, and a later agent knows the plugged devices.
-func TestADiskAndACardArePluggedInAndOut(t *testing.T) {
+func TestDiskAndNICHotplug(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.Machine, s.SCSIController = withLayout("pc"), "virtio-scsi-pci"
@@ -69,7 +69,7 @@ func TestADiskAndACardArePluggedInAndOut(t *testing.T) {
 	}
 }
 
-func TestWhatQEMURefusesLeavesTheMachineAsItWas(t *testing.T) {
+func TestRefusedChangeLeavesVMUnchanged(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.Machine = withLayout("pc")
@@ -92,7 +92,7 @@ func TestWhatQEMURefusesLeavesTheMachineAsItWas(t *testing.T) {
 	}
 }
 
-func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
+func TestUnreleasedDeviceIsCleanedUpLater(t *testing.T) {
 	t.Parallel() // mostly waits for releaseTimeout
 	b := newBench(t)
 	s := b.spec(100)
@@ -104,7 +104,7 @@ func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
 	if !errors.As(err, &held) || !errors.Is(err, model.ErrBusy) {
 		t.Fatalf("unreleased device: %v", err)
 	}
-	if err := p.Look(t.Context()); err != nil {
+	if err := p.Reconcile(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if _, there := p.Spec().Disk("virtio1"); !there {
@@ -115,7 +115,7 @@ func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
 		there, err := p.devices(t.Context())
 		return err == nil && !slices.Contains(there, "virtio1")
 	})
-	if err := p.Look(t.Context()); err != nil {
+	if err := p.Reconcile(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if _, there := p.Spec().Disk("virtio1"); there {
@@ -127,7 +127,7 @@ func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
 }
 
 // Reconcile repairs the state left by an agent that died at any QMP command of a change.
-func TestALookMendsWhatAKilledAgentLeft(t *testing.T) {
+func TestReconcileRepairsInterruptedChange(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.Machine, s.SCSIController = withLayout("pc"), "virtio-scsi-pci"
@@ -147,7 +147,7 @@ func TestALookMendsWhatAKilledAgentLeft(t *testing.T) {
 		}
 		p.Close()
 		p = b.adopt(t, 100)
-		if err := p.Look(t.Context()); err != nil {
+		if err := p.Reconcile(t.Context()); err != nil {
 			t.Errorf("after %d of %d commands: %v", n, len(parts), err)
 		}
 		want := s
@@ -185,7 +185,7 @@ func blockNodes(t *testing.T, p *Process) []string {
 	return names
 }
 
-func TestADiscIsChangedAndTakenOut(t *testing.T) {
+func TestCDIsChangedAndEjected(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.Machine, s.SCSIController = withLayout("pc"), "virtio-scsi-pci"

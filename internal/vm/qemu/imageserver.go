@@ -146,6 +146,6 @@ func (s *ImageServer) Stop(ctx context.Context) error {
 	case <-s.exited:
 		return nil
 	case <-ctx.Done():
-		return storage.Away("%s does not exit, because its storage is not responding", StorageDaemon)
+		return storage.Unreachablef("%s does not exit, because its storage is not responding", StorageDaemon)
 	}
 }

@@ -34,7 +34,7 @@ func fakeProcess(t *testing.T) (*Process, *qmptest.QEMU) {
 	spec := smallSpec()
 	spec.RunDir = dir
 	spec.Disks = []Disk{{ID: "virtio0", Volume: "nas:100/vm-100-disk-0.raw"}, {ID: "scsi1", Volume: "local:100/x.raw"}}
-	r := qmptest.NewRoom()
+	r := qmptest.NewCluster()
 	t.Cleanup(r.Close)
 	q := r.Start("a")
 	if err := q.Listen(t.Context(), spec.QMPSocket()); err != nil {
@@ -93,7 +93,7 @@ func (f *followed) want(t *testing.T, want ...health.Incident) {
 	}
 }
 
-func TestWhatHappensToAGuestReachesWhoeverFollowsIt(t *testing.T) {
+func TestFollowReportsIncidents(t *testing.T) {
 	p, q := fakeProcess(t)
 	f := follow(t, p)
 	status := health.Incident{Kind: health.StatusKnown, Status: "running"}
@@ -119,7 +119,7 @@ func TestWhatHappensToAGuestReachesWhoeverFollowsIt(t *testing.T) {
 	)
 }
 
-func TestWhoComesLateIsToldOfTheErrorThatStoppedTheGuest(t *testing.T) {
+func TestFollowReportsEarlierIOError(t *testing.T) {
 	p, q := fakeProcess(t)
 	q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error", "running": false}, nil })
 	q.Handle("query-block", func(json.RawMessage) (any, error) {
@@ -132,7 +132,7 @@ func TestWhoComesLateIsToldOfTheErrorThatStoppedTheGuest(t *testing.T) {
 	)
 }
 
-func TestAfterALostConnectionTheStatusIsToldAnew(t *testing.T) {
+func TestFollowReportsStatusAfterReconnect(t *testing.T) {
 	p, q := fakeProcess(t)
 	f := follow(t, p)
 	f.want(t, health.Incident{Kind: health.StatusKnown, Status: "running"})
@@ -143,7 +143,7 @@ func TestAfterALostConnectionTheStatusIsToldAnew(t *testing.T) {
 	f.want(t, health.Incident{Kind: health.StatusKnown, Status: "running"}, health.Incident{Kind: health.StatusKnown, Status: "guest-panicked"})
 }
 
-func TestFollowEndsWithTheProcessThatWasClosed(t *testing.T) {
+func TestFollowReturnsAfterClose(t *testing.T) {
 	p, _ := fakeProcess(t)
 	done := make(chan struct{})
 	go func() {
@@ -188,7 +188,7 @@ func TestAResetGuestRunsAgainUnlessItWasPaused(t *testing.T) {
 	}
 }
 
-func TestAGuestThatMigratesIsNotReset(t *testing.T) {
+func TestMigratingGuestIsNotReset(t *testing.T) {
 	for _, status := range []string{"inmigrate", "finish-migrate", "postmigrate"} {
 		p, q := fakeProcess(t)
 		q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": status}, nil })
@@ -198,7 +198,7 @@ func TestAGuestThatMigratesIsNotReset(t *testing.T) {
 	}
 }
 
-func TestARealGuestIsResetAndTellsOfIt(t *testing.T) {
+func TestResetOfRealGuestIsReported(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.Machine, s.Paused, s.GuestAgent = "pc+sauh1", false, true

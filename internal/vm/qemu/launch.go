@@ -116,7 +116,7 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, append(args, "-sandbox", sandbox)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, given.files
 	err = sys.Confinement{
-		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args), Rings: mentions(args, "io_uring"),
+		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args), IOUring: mentions(args, "io_uring"),
 	}.Start(cmd)
 	if err != nil {
 		c.abandon()
@@ -194,11 +194,11 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 // explain returns the reason why QEMU failed to start.
 func (c *child) explain(ctx context.Context, s Spec, cause error) error {
 	if ctx.Err() != nil && s.HugePagesMiB > 0 {
-		return storage.Away("timed out starting QEMU for guest %s: allocating its huge pages took too long, its "+
+		return storage.Unreachablef("timed out starting QEMU for guest %s: allocating its huge pages took too long, its "+
 			"storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
 	}
 	if ctx.Err() != nil {
-		return storage.Away("timed out starting QEMU for guest %s: its storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
+		return storage.Unreachablef("timed out starting QEMU for guest %s: its storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
 	}
 	output, err := c.output()
 	if err != nil {

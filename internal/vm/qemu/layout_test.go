@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestAGuestIsReceivedWithTheDevicesItWasStartedWith(t *testing.T) {
+func TestMigrationKeepsLayout(t *testing.T) {
 	here := smallSpec()
 	here.Machine = withLayout("pc-i440fx-9.2")
 	for _, c := range []struct {
@@ -38,7 +38,7 @@ func TestAGuestIsReceivedWithTheDevicesItWasStartedWith(t *testing.T) {
 	}
 }
 
-func TestAMachineThatThisProgramDoesNotKnowIsRefused(t *testing.T) {
+func TestUnknownLayoutIsRefused(t *testing.T) {
 	here := smallSpec()
 	for _, machine := range []string{
 		"pc-i440fx-9.2+sauh99", "pc-i440fx-9.2+sauh0", "pc-i440fx-9.2+sauh01", "pc-i440fx-9.2+sauhx", "pc-i440fx-9.2+sauh",
@@ -51,7 +51,7 @@ func TestAMachineThatThisProgramDoesNotKnowIsRefused(t *testing.T) {
 }
 
 // The first version compares only the machine names before a migration.
-func TestGuestsOfTwoLayoutsHaveMachinesOfDifferentNames(t *testing.T) {
+func TestLayoutsHaveDifferentMachineNames(t *testing.T) {
 	if withLayout("pc-i440fx-9.2") == "pc-i440fx-9.2" {
 		t.Error("different layouts have the same machine name")
 	}

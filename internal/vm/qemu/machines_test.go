@@ -127,7 +127,7 @@ func (thisNode) Machine(ctx context.Context, name string) (string, error) {
 
 // QEMU accepts all arguments and settings in the golden files, and the relocated Spec accepts the VM's migration
 // stream.
-func TestEachConfigurationStartsAndMoves(t *testing.T) {
+func TestEachConfigurationStartsAndMigrates(t *testing.T) {
 	testutil.Slow(t, "starts and migrates a virtual machine for each golden configuration")
 	if !inNetwork(t) {
 		return
@@ -213,7 +213,7 @@ func greets(t *testing.T, s Spec) {
 		return
 	}
 	defer conn.Close()
-	if err := console.AskDisplay(conn); err != nil {
+	if err := console.ConnectDisplay(conn); err != nil {
 		t.Errorf("the display: %v", err)
 	}
 }
@@ -271,7 +271,7 @@ func networkOf(t *testing.T, s Spec) {
 	}
 }
 
-func TestWhatIsNotDoneIsToldAtTheStart(t *testing.T) {
+func TestIgnoredOptionsProduceNotes(t *testing.T) {
 	for text, want := range map[string]string{
 		"vga: qxl\n":                    "vga: qxl: this version has no QXL device",
 		"scsi0: nas:100/x,iothread=1\n": "scsi0: iothread has no effect on this controller",
@@ -288,7 +288,7 @@ func TestWhatIsNotDoneIsToldAtTheStart(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeTogetherIsRefused(t *testing.T) {
+func TestConflictingOptionsAreRefused(t *testing.T) {
 	for text, want := range map[string]string{
 		"vcpus: 3\ncores: 2\n":                                   "vcpus: 3 vCPUs exceed the maximum of 2",
 		"machine: pc,viommu=intel\n":                             "machine: viommu=intel requires a q35 machine",

@@ -15,7 +15,7 @@ import (
 )
 
 // Both processes have the image open, and only the one that runs the guest holds its lock.
-func TestAGuestMovesBetweenTwoProcessesWithOneImage(t *testing.T) {
+func TestMigrationTransfersImageLock(t *testing.T) {
 	t.Run("opened by name", func(t *testing.T) { moveOneImage(t, 0o711) })
 	t.Run("inherited", func(t *testing.T) { moveOneImage(t, 0o700) })
 }

@@ -23,7 +23,7 @@ func TestAnArgumentIsTheSameAsTextAndAsJSON(t *testing.T) {
 }
 
 // Migration requires that a hotplugged device has the same address as at a start.
-func TestWhatIsPluggedInIsWhereAStartPutsIt(t *testing.T) {
+func TestHotpluggedDeviceHasSameAddressAsAtStart(t *testing.T) {
 	b := newBench(t)
 	for _, c := range []struct{ machine, scsihw string }{{"pc", scsiSingle}, {"pc", "lsi"}, {"q35", "virtio-scsi-pci"}} {
 		t.Run(c.machine+" "+c.scsihw, func(t *testing.T) {

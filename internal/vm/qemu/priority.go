@@ -10,32 +10,32 @@ import (
 )
 
 // Priority is a guest's CPU scheduling priority relative to the other guests of its node.
-type Precedence int
+type Priority int
 
 // Values of Priority. PriorityHigh is for a guest that is paused for a migration and must catch up, and PriorityLow for
 // a process that only has to exit.
 const (
-	Usual Precedence = iota
-	First
-	Last
+	PriorityNormal Priority = iota
+	PriorityHigh
+	PriorityLow
 )
 
 // HighPriorityNice is the nice value of PriorityHigh. It ranks below the agent, which renews the lease for all guests.
-const FirstNice = -15
+const HighPriorityNice = -15
 
 // usualWeight is the cgroup mark that stores the weight from before a priority change, so that the next agent can
 // restore it.
 const usualWeight = "sauh.weight"
 
 // SetPriority sets the scheduling priority of the process. It is idempotent and works even if QEMU is unresponsive.
-func (p *Process) SetPrecedence(to Precedence) error {
+func (p *Process) SetPriority(to Priority) error {
 	weight, nice := 0, 0
 	switch to {
-	case First:
-		weight, nice = 10000, FirstNice
-	case Last:
+	case PriorityHigh:
+		weight, nice = 10000, HighPriorityNice
+	case PriorityLow:
 		weight, nice = 1, 19
-	case Usual:
+	case PriorityNormal:
 	}
 	err := errors.Join(setWeight(sys.Cgroup(p.facts.Cgroup), weight), sys.SetSessionNice(p.facts.PID, nice))
 	if err != nil && p.Running() {

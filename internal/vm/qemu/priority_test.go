@@ -23,7 +23,7 @@ func weighted(t *testing.T, weight string) sys.Cgroup {
 	return sys.Cgroup(dir)
 }
 
-func TestAWeightComesBackAfterItWasChangedTwice(t *testing.T) {
+func TestWeightIsRestoredAfterTwoChanges(t *testing.T) {
 	group := weighted(t, "250")
 	for _, step := range []struct{ set, want int }{
 		{0, 250}, // never changed: stays
@@ -41,13 +41,13 @@ func TestAWeightComesBackAfterItWasChangedTwice(t *testing.T) {
 	}
 }
 
-func TestACgroupWithoutTheControllerKeepsNoWeight(t *testing.T) {
+func TestSetWeightIgnoresCgroupWithoutCPUController(t *testing.T) {
 	if err := setWeight(sys.Cgroup(t.TempDir()), 10000); err != nil {
 		t.Errorf("without the cpu controller: %v", err)
 	}
 }
 
-func TestAShareThatChangesDuringAPrecedenceHoldsAfterIt(t *testing.T) {
+func TestWeightChangeOutlastsTemporaryPriority(t *testing.T) {
 	group := weighted(t, "100")
 	if err := os.WriteFile(filepath.Join(string(group), "cpu.max"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestAShareThatChangesDuringAPrecedenceHoldsAfterIt(t *testing.T) {
 	}
 }
 
-func TestAProbeOfTheAcceleratorDoesNotWeighAsMuchAsTheAgent(t *testing.T) {
+func TestProbeDoesNotInheritAgentPriority(t *testing.T) {
 	dir := t.TempDir()
 	script := "#!/bin/sh\nread -r pid _ _ _ _ session _ </proc/$$/stat\necho $pid $session >" + dir + "/seen\n"
 	if err := os.WriteFile(filepath.Join(dir, Binary), []byte(script), 0o700); err != nil { //nolint:gosec // a program

@@ -343,7 +343,7 @@ func (p *Process) Kill(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	discardErr := p.pidfd.ForgetConnections(p.facts.PID)
+	discardErr := p.pidfd.DiscardUnsentOnExit(p.facts.PID)
 	if !p.Running() {
 		discardErr = nil
 	}
@@ -397,7 +397,7 @@ func (p *Process) TrimLogs() error {
 		if where != "socket" {
 			continue
 		}
-		if err := sys.KeepEnd(s.SerialLog(n), keptLog); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := sys.KeepTail(s.SerialLog(n), keptLog); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, err)
 		}
 	}

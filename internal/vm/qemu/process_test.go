@@ -206,7 +206,7 @@ func TestAFreshAgentAdoptsARunningGuest(t *testing.T) {
 	}
 }
 
-func TestTheEndOfAGuestIsNoticed(t *testing.T) {
+func TestGuestExitIsDetected(t *testing.T) {
 	b := newBench(t)
 	first := b.start(t, b.spec(100))
 	adopted := b.adopt(t, 100)
@@ -225,7 +225,7 @@ func TestTheEndOfAGuestIsNoticed(t *testing.T) {
 	b.nothingLeft(t, 100)
 }
 
-func TestACrashIsToldFromAKill(t *testing.T) {
+func TestCrashIsDistinguishedFromKill(t *testing.T) {
 	b := newBench(t)
 	const crash = "signal: aborted: assertion failed"
 	for signal, want := range map[unix.Signal]string{unix.SIGABRT: crash, unix.SIGKILL: "", unix.SIGTERM: ""} {
@@ -298,7 +298,7 @@ func freeze(t *testing.T, dir string) {
 	})
 }
 
-func TestAFrozenGuestHoldsNobodyUp(t *testing.T) {
+func TestFrozenGuestDoesNotBlockCallers(t *testing.T) {
 	t.Parallel() // mostly waits for qmpTimeout
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
@@ -372,7 +372,7 @@ func TestAThawedGuestAnswersAgain(t *testing.T) {
 	}
 }
 
-func TestWhatCannotStartLeavesNothing(t *testing.T) {
+func TestFailedStartLeavesNothing(t *testing.T) {
 	b := newBench(t)
 	for name, c := range map[string]struct {
 		change func(*Spec)
@@ -420,7 +420,7 @@ func (b bench) edit(t *testing.T, id model.VMID, change func(*state)) {
 	}
 }
 
-func TestAHalfMadeStartIsKilled(t *testing.T) {
+func TestIncompleteStartIsKilled(t *testing.T) {
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
 	b.edit(t, 100, func(st *state) { st.Facts.PID, st.Facts.StartTicks = 0, 0 })
@@ -430,7 +430,7 @@ func TestAHalfMadeStartIsKilled(t *testing.T) {
 	b.nothingLeft(t, 100)
 }
 
-func TestAProcessThatGotTheNumberLaterIsNotAdopted(t *testing.T) {
+func TestReusedPIDIsNotAdopted(t *testing.T) {
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
 	if err := p.Kill(t.Context()); err != nil {
@@ -519,7 +519,7 @@ func TestTheConsoleShowsTheFirmware(t *testing.T) {
 	})
 }
 
-func TestTheProbeFindsAnAcceleratorAndRemembersIt(t *testing.T) {
+func TestProbeFindsAndCachesAccelerator(t *testing.T) {
 	testutil.Slow(t, "boots a guest with each accelerator")
 	b := newBench(t)
 	a, err := ProbeAccel(t.Context(), b.runDir)
@@ -548,7 +548,7 @@ func TestTheProbeFindsAnAcceleratorAndRemembersIt(t *testing.T) {
 	}
 }
 
-func TestARememberedAcceleratorHoldsOnlyWhileItMay(t *testing.T) {
+func TestCachedAcceleratorIsInvalidated(t *testing.T) {
 	_, err := os.Stat("/dev/kvm")
 	haveKVM := err == nil
 	now := accelCache{QEMU: "10.0.2", Kernel: "6.1", BootID: "b1"}
@@ -584,7 +584,7 @@ func TestARememberedAcceleratorHoldsOnlyWhileItMay(t *testing.T) {
 	}
 }
 
-func TestTheProbesDiskIsItsSource(t *testing.T) {
+func TestProbeDiskMatchesItsSource(t *testing.T) {
 	for _, tool := range []string{"as", "ld"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skip("needs " + tool)

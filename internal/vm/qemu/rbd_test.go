@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestAnImageOfCephIsReadFromItsPath(t *testing.T) {
+func TestRBDPathIsParsed(t *testing.T) {
 	for path, want := range map[string]rbdImage{
 		"rbd:vms/vm-100-disk-0": {
 			pool: "vms", image: "vm-100-disk-0", user: "admin", conf: "/etc/ceph/ceph.conf", keyring: "/etc/ceph/ceph.client.admin.keyring",
@@ -36,7 +36,7 @@ func TestAnImageOfCephIsReadFromItsPath(t *testing.T) {
 	}
 }
 
-func TestAGuestIsGivenTheOneKeyOfCephThatItNeeds(t *testing.T) {
+func TestGuestGetsOnlyItsCephKey(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"conf": "[global]\nfsid = 1\n", "ring": "[client.admin]\n\tkey = all==\n[client.sauh]\n\tkey = some==\n\tcaps mon = \"profile rbd\"\n",
@@ -67,7 +67,7 @@ func TestAGuestIsGivenTheOneKeyOfCephThatItNeeds(t *testing.T) {
 	}
 }
 
-func TestAnImageOnAServerIsOpenedAsRoot(t *testing.T) {
+func TestNFSImageIsOpenedAsRoot(t *testing.T) {
 	part := nodes(Disk{ID: "virtio0", Path: "nfs://10.0.0.9/srv/vms/images/100/a%20b.raw?uid=0&gid=0", Format: "raw", Direct: true})[0]
 	got := strings.Join(argv([]Part{part}), " ")
 	want := `{"driver":"nfs","node-name":"file-virtio0","server":{"type":"inet","host":"10.0.0.9"},"path":"/srv/vms/images/100/a b.raw","user":0,"group":0,`

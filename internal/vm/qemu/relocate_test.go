@@ -35,7 +35,7 @@ virtio0: nas:100/vm-100-disk-0.raw
 	return s
 }
 
-func TestARunningGuestArrivesAsItRuns(t *testing.T) {
+func TestRelocateKeepsGuestHardware(t *testing.T) {
 	s := running(t)
 	got, err := Relocate(t.Context(), s, "/run/two", KVM, node2{})
 	if err != nil {
@@ -52,7 +52,7 @@ func TestARunningGuestArrivesAsItRuns(t *testing.T) {
 	}
 }
 
-func TestWhatTiesARunningGuestToItsNodeIsNamed(t *testing.T) {
+func TestRelocateRejectsLocalResources(t *testing.T) {
 	for want, change := range map[string]func(*Spec){
 		"kvm: the guest is running with KVM, which is not available on the target node":                                  func(s *Spec) { s.Accel = KVM },
 		"virtio0 uses the local file /dev/sdb, which is not on a storage":                                                func(s *Spec) { s.Disks[0].Volume = "/dev/sdb" },

@@ -10,7 +10,7 @@ import (
 )
 
 // The firmware shows 80 × 25 characters of 9 × 16 pixels.
-func TestAPictureIsAsLargeAsTheDisplay(t *testing.T) {
+func TestScreenshotHasDisplaySize(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.Display, s.Paused = true, false

@@ -150,8 +150,8 @@ func CheckFiles(s Spec) error {
 		}
 		if _, err := os.Stat(d.Path); errors.Is(err, fs.ErrNotExist) {
 			return model.Errorf(model.ErrNotFound, "%s: disk image %s does not exist: restore it, or remove %s from guest %s", d.ID, d.Path, d.ID, s.VMID)
-		} else if storage.IsAway(err) {
-			return storage.Away("%s: disk image %s is unreachable: %v", d.ID, d.Path, err)
+		} else if storage.IsUnreachable(err) {
+			return storage.Unreachablef("%s: disk image %s is unreachable: %v", d.ID, d.Path, err)
 		} else if err != nil {
 			return model.Errorf(model.ErrUnavailable, "%s: cannot read disk image %s: %v", d.ID, d.Path, err)
 		}

@@ -110,7 +110,7 @@ func TestATPMDoesNotOverwriteOtherData(t *testing.T) {
 	b.nothingLeft(t, 100)
 }
 
-func TestATPMsStateIsOpenedByTheTPMAlone(t *testing.T) {
+func TestOnlyTheTPMOpensItsState(t *testing.T) {
 	g, err := pveconf.ParseGuest([]byte("machine: pc-i440fx-9.2\ntpmstate0: nas:100/vm-100-disk-1.raw,size=4M,version=v2.0\n"))
 	if err != nil {
 		t.Fatal(err)

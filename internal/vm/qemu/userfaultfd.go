@@ -14,10 +14,10 @@ import (
 // faultDevice lets a process handle page faults that occur in kernel mode. QEMU needs it for post-copy migration.
 const faultDevice = "/dev/userfaultfd"
 
-// WithFaults lets QEMU open /dev/userfaultfd only while f runs, because the device makes kernel bugs easier to
+// WithUserfaultfd lets QEMU open /dev/userfaultfd only while f runs, because the device makes kernel bugs easier to
 // exploit. QEMU keeps its descriptor. If the kernel has no such device, QEMU tries the system call and reports an error
 // if that is denied.
-func (p *Process) WithFaults(f func() error) error {
+func (p *Process) WithUserfaultfd(f func() error) error {
 	if user := p.Spec().User; user != 0 {
 		return lendDevice(faultDevice, user, f)
 	}

@@ -121,7 +121,7 @@ func resolveMachine(help, name string) (string, error) {
 
 // CheckCPUModel returns an error if this node's QEMU does not list the CPU model. If QEMU cannot be run, it accepts any
 // name.
-func KnowsCPU(ctx context.Context, c pveconf.CPU) error {
+func CheckCPUModel(ctx context.Context, c pveconf.CPU) error {
 	if c.Type == BaselineCPU {
 		return nil
 	}

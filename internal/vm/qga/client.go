@@ -36,7 +36,7 @@ const (
 
 // ErrUnresponsive means that the port exists but the guest did not respond in time: the agent is not installed or
 // hangs, or the guest is not running. It wraps model.ErrUnavailable.
-var ErrSilent = fmt.Errorf("the guest agent is not responding: %w", model.ErrUnavailable)
+var ErrUnresponsive = fmt.Errorf("the guest agent is not responding: %w", model.ErrUnavailable)
 
 // Error is an error response of the agent.
 type Error struct {
@@ -93,7 +93,7 @@ func (c *Client) Call(ctx context.Context, command string, args, out any) error 
 }
 
 // Query is like Call, but returns the result as a T.
-func Ask[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
+func Query[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
 	var out T
 	err := c.Call(ctx, command, args, &out)
 	return out, err
@@ -159,7 +159,7 @@ func explain(ctx context.Context, err error) error {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
 	}
-	return fmt.Errorf("%w (%w)", ErrSilent, err)
+	return fmt.Errorf("%w (%w)", ErrUnresponsive, err)
 }
 
 // request is a message from the host to the agent.

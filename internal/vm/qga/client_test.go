@@ -41,7 +41,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestAnAgentThatIsWellAnswers(t *testing.T) {
+func TestHealthyAgentResponds(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		must(t, c.Ping(t.Context()))
 		info, err := c.Info(t.Context())
@@ -54,7 +54,7 @@ func TestAnAgentThatIsWellAnswers(t *testing.T) {
 	})
 }
 
-func TestTheSocketOfAGuestIsAskedToo(t *testing.T) {
+func TestClientWorksOverUnixSocket(t *testing.T) {
 	a := qgatest.Start()
 	defer a.Close()
 	path := filepath.Join(t.TempDir(), "qga")
@@ -66,9 +66,9 @@ func TestTheSocketOfAGuestIsAskedToo(t *testing.T) {
 	must(t, c.Ping(t.Context()))
 }
 
-func TestASilentAgentCostsTheDeadlineAndNoMore(t *testing.T) {
+func TestUnresponsiveAgentFailsAtDeadline(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
-		a.Silence(true)
+		a.SetUnresponsive(true)
 		for want, ctx := range map[time.Duration]func() (context.Context, context.CancelFunc){
 			qga.DefaultTimeout: func() (context.Context, context.CancelFunc) { return t.Context(), func() {} },
 			time.Second:        func() (context.Context, context.CancelFunc) { return context.WithTimeout(t.Context(), time.Second) },
@@ -77,38 +77,38 @@ func TestASilentAgentCostsTheDeadlineAndNoMore(t *testing.T) {
 			ctx, cancel := ctx()
 			err := c.Ping(ctx)
 			cancel()
-			if took := time.Since(start); took != want || !errors.Is(err, qga.ErrSilent) || !errors.Is(err, model.ErrUnavailable) {
+			if took := time.Since(start); took != want || !errors.Is(err, qga.ErrUnresponsive) || !errors.Is(err, model.ErrUnavailable) {
 				t.Errorf("%v after %s, want %s", err, took, want)
 			}
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		if err := c.Ping(ctx); !errors.Is(err, context.Canceled) || errors.Is(err, qga.ErrSilent) {
+		if err := c.Ping(ctx); !errors.Is(err, context.Canceled) || errors.Is(err, qga.ErrUnresponsive) {
 			t.Errorf("a caller that went away: %v", err)
 		}
 	})
 }
 
-func TestALateAnswerIsNeverTakenForAnother(t *testing.T) {
+func TestLateResponseIsDiscarded(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		n := 0
 		a.Handle("count", func(json.RawMessage) (any, error) { n++; return n, nil })
-		a.Silence(true)
+		a.SetUnresponsive(true)
 		for range 3 {
-			if _, err := qga.Ask[int](t.Context(), c, "count", nil); !errors.Is(err, qga.ErrSilent) {
+			if _, err := qga.Query[int](t.Context(), c, "count", nil); !errors.Is(err, qga.ErrUnresponsive) {
 				t.Fatal(err)
 			}
 		}
-		a.Silence(false) // three sync responses now arrive late
-		a.Rubbish([]byte("{\"return\": 99}\n\xff{\"return\": 98}\n\xff{\"ret"))
-		got, err := qga.Ask[int](t.Context(), c, "count", nil)
+		a.SetUnresponsive(false) // three sync responses now arrive late
+		a.InjectGarbage([]byte("{\"return\": 99}\n\xff{\"return\": 98}\n\xff{\"ret"))
+		got, err := qga.Query[int](t.Context(), c, "count", nil)
 		if err != nil || got != 1 {
 			t.Errorf("got %d, %v", got, err)
 		}
 	})
 }
 
-func TestNoRubbishBeforeTheAnswerConfuses(t *testing.T) {
+func TestGarbageBeforeResponseIsIgnored(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -120,15 +120,15 @@ func TestNoRubbishBeforeTheAnswerConfuses(t *testing.T) {
 			for range r.IntN(12) {
 				rubbish = append(rubbish, pieces[r.IntN(len(pieces))]...)
 			}
-			a.Rubbish(rubbish)
-			if got, err := qga.Ask[string](t.Context(), c, "which", nil); err != nil || got != "this" {
+			a.InjectGarbage(rubbish)
+			if got, err := qga.Query[string](t.Context(), c, "which", nil); err != nil || got != "this" {
 				t.Fatalf("after %q: %q, %v", rubbish, got, err)
 			}
 		}
 	})
 }
 
-func TestAHalfRequestInTheAgentsEarHarmsNoLaterOne(t *testing.T) {
+func TestPartialRequestDoesNotAffectNextCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
 		done := make(chan error, 1)
@@ -148,19 +148,19 @@ func TestMessagesMayBeLongAndComeInPieces(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		long := strings.Repeat("long", 200_000)
 		a.Handle("echo", func(args json.RawMessage) (any, error) { return args, nil })
-		got, err := qga.Ask[map[string]string](t.Context(), c, "echo", map[string]string{"text": long})
+		got, err := qga.Query[map[string]string](t.Context(), c, "echo", map[string]string{"text": long})
 		if err != nil || got["text"] != long {
 			t.Errorf("%d bytes, %v", len(got["text"]), err)
 		}
 		a.Split()
-		got, err = qga.Ask[map[string]string](t.Context(), c, "echo", map[string]string{"text": "short"})
+		got, err = qga.Query[map[string]string](t.Context(), c, "echo", map[string]string{"text": "short"})
 		if err != nil || got["text"] != "short" {
 			t.Errorf("in single bytes: %v, %v", got, err)
 		}
 	})
 }
 
-func TestARefusalIsTheAgentsOwnWords(t *testing.T) {
+func TestAgentErrorIsReturnedUnchanged(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("guest-exec", func(json.RawMessage) (any, error) { return nil, errors.New("no such program") })
 		_, err := c.Exec(t.Context(), qga.Program{Path: "/bin/x"})
@@ -174,7 +174,7 @@ func TestARefusalIsTheAgentsOwnWords(t *testing.T) {
 	})
 }
 
-func TestCallsAtOnceWaitForOneAnother(t *testing.T) {
+func TestConcurrentCallsAreSerialized(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		at := 0
 		a.Handle("slow", func(json.RawMessage) (any, error) {
@@ -186,28 +186,28 @@ func TestCallsAtOnceWaitForOneAnother(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() {
-				if got, err := qga.Ask[int](t.Context(), c, "slow", nil); err != nil || got != 1 {
+				if got, err := qga.Query[int](t.Context(), c, "slow", nil); err != nil || got != 1 {
 					t.Errorf("%d at once, %v", got, err)
 				}
 			})
 		}
 		wg.Wait()
-		a.Silence(true)
+		a.SetUnresponsive(true)
 		wg.Go(func() { _ = c.Ping(t.Context()) })
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := c.Ping(ctx); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, qga.ErrSilent) {
+		if err := c.Ping(ctx); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, qga.ErrUnresponsive) {
 			t.Errorf("queued call: got %v, which must not report an unresponsive agent", err)
 		}
 		wg.Wait()
 	})
 }
 
-func TestAShutdownThatIsObeyedIsNotAnswered(t *testing.T) {
+func TestSuccessfulShutdownHasNoResponse(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		asked := make(chan string, 1)
-		a.Handle("guest-shutdown", func(args json.RawMessage) (any, error) { asked <- string(args); return nil, qga.ErrNoAnswer })
+		a.Handle("guest-shutdown", func(args json.RawMessage) (any, error) { asked <- string(args); return nil, qga.ErrNoResponse })
 		must(t, c.Shutdown(t.Context(), qga.PowerOff))
 		if got := <-asked; got != `{"mode":"powerdown"}` {
 			t.Errorf("asked %s", got)
@@ -216,8 +216,8 @@ func TestAShutdownThatIsObeyedIsNotAnswered(t *testing.T) {
 		if err := c.Shutdown(t.Context(), qga.Reboot); err == nil || !strings.Contains(err.Error(), "not now") {
 			t.Errorf("refused: %v", err)
 		}
-		a.Silence(true)
-		if err := c.Shutdown(t.Context(), qga.Halt); !errors.Is(err, qga.ErrSilent) {
+		a.SetUnresponsive(true)
+		if err := c.Shutdown(t.Context(), qga.Halt); !errors.Is(err, qga.ErrUnresponsive) {
 			t.Errorf("silent: %v", err)
 		}
 	})
@@ -234,11 +234,11 @@ func TestFileSystemsAreFrozenAndThawed(t *testing.T) {
 		})
 		a.Handle("guest-fsfreeze-thaw", func(json.RawMessage) (any, error) { state = qga.Thawed; return 2, nil })
 		n, err := c.Freeze(t.Context())
-		if s, _ := qga.Ask[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Frozen {
+		if s, _ := qga.Query[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Frozen {
 			t.Errorf("%d %q %v", n, s, err)
 		}
 		n, err = c.Thaw(t.Context())
-		if s, _ := qga.Ask[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Thawed {
+		if s, _ := qga.Query[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Thawed {
 			t.Errorf("%d %q %v", n, s, err)
 		}
 	})
@@ -328,7 +328,7 @@ func TestFilesAreReadAndWrittenInPieces(t *testing.T) {
 	})
 }
 
-func TestPasswordsTravelEncoded(t *testing.T) {
+func TestPasswordIsBase64Encoded(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		var got string
 		a.Handle("guest-set-user-password", func(args json.RawMessage) (any, error) { got = string(args); return nil, nil })
@@ -339,7 +339,7 @@ func TestPasswordsTravelEncoded(t *testing.T) {
 	})
 }
 
-func TestAddressesAndSystemAreReadAsAgentsWriteThem(t *testing.T) {
+func TestAddressesAndOSInfoAreParsed(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("guest-network-get-interfaces", func(json.RawMessage) (any, error) {
 			return json.RawMessage(`[{"name":"lo","ip-addresses":[{"ip-address-type":"ipv4","ip-address":"127.0.0.1","prefix":8}]},

@@ -28,13 +28,15 @@ type Info struct {
 
 // Command describes a command that the agent supports.
 type Command struct {
-	Name    string `json:"name"`
-	Enabled bool   `json:"enabled"`
-	Answers bool   `json:"success-response"` // false if success has no response
+	Name            string `json:"name"`
+	Enabled         bool   `json:"enabled"`
+	SuccessResponse bool   `json:"success-response"` // false if success has no response
 }
 
 // Info asks the agent for its version and commands.
-func (c *Client) Info(ctx context.Context) (Info, error) { return Ask[Info](ctx, c, "guest-info", nil) }
+func (c *Client) Info(ctx context.Context) (Info, error) {
+	return Query[Info](ctx, c, "guest-info", nil)
+}
 
 // ShutdownMode is the mode of guest-shutdown.
 type ShutdownMode string
@@ -48,20 +50,20 @@ const (
 
 // Shutdown asks the guest to shut down. Errors are as for CallNoReply.
 func (c *Client) Shutdown(ctx context.Context, mode ShutdownMode) error {
-	return c.Order(ctx, "guest-shutdown", map[string]ShutdownMode{"mode": mode})
+	return c.CallNoReply(ctx, "guest-shutdown", map[string]ShutdownMode{"mode": mode})
 }
 
 // CallNoReply is like Call for commands that have no success response: guest-shutdown and guest-suspend-*. It returns
 // nil if the agent does not reject the command within a second, and ErrUnresponsive if the agent does not respond to a
 // preceding ping.
-func (c *Client) Order(ctx context.Context, command string, args any) error {
+func (c *Client) CallNoReply(ctx context.Context, command string, args any) error {
 	if err := c.Ping(ctx); err != nil {
 		return fmt.Errorf("%s: %w", command, err)
 	}
 	short, cancel := context.WithTimeout(ctx, refusalTime)
 	defer cancel()
 	err := c.Call(short, command, args, nil)
-	if errors.Is(err, ErrSilent) {
+	if errors.Is(err, ErrUnresponsive) {
 		return ctx.Err()
 	}
 	return err
@@ -83,7 +85,7 @@ type Address struct {
 
 // Interfaces lists the guest's network interfaces.
 func (c *Client) Interfaces(ctx context.Context) ([]Interface, error) {
-	return Ask[[]Interface](ctx, c, "guest-network-get-interfaces", nil)
+	return Query[[]Interface](ctx, c, "guest-network-get-interfaces", nil)
 }
 
 // The states of a guest's file systems.
@@ -104,9 +106,9 @@ func (c *Client) Freeze(ctx context.Context) (int, error) {
 	}
 	limited, cancel := limit(ctx)
 	defer cancel()
-	n, err := Ask[int](limited, c, command, nil)
+	n, err := Query[int](limited, c, command, nil)
 	if errors.Is(err, context.Canceled) && ctx.Err() == nil {
-		err = fmt.Errorf("%s: %w (%w)", command, ErrSilent, context.Cause(limited))
+		err = fmt.Errorf("%s: %w (%w)", command, ErrUnresponsive, context.Cause(limited))
 	}
 	return n, err
 }
@@ -114,7 +116,7 @@ func (c *Client) Freeze(ctx context.Context) (int, error) {
 // Thaw undoes Freeze and returns the number of thawed file systems. It is not an error if none is frozen. The agent
 // responds only after an abandoned Freeze has completed, so retry after ErrUnresponsive.
 func (c *Client) Thaw(ctx context.Context) (int, error) {
-	return Ask[int](ctx, c, "guest-fsfreeze-thaw", nil)
+	return Query[int](ctx, c, "guest-fsfreeze-thaw", nil)
 }
 
 // Program is a program for Exec to run in the guest.
@@ -134,15 +136,15 @@ type ExecStatus struct {
 	Signal   int  `json:"signal"` // 0 unless killed by a signal
 	// Out and Err are the captured output, available after the exit. OutTruncated and ErrTruncated mean that the agent
 	// kept only part of it.
-	Out    []byte `json:"out-data"`
-	Err    []byte `json:"err-data"`
-	Cut    bool   `json:"out-truncated"`
-	ErrCut bool   `json:"err-truncated"`
+	Out          []byte `json:"out-data"`
+	Err          []byte `json:"err-data"`
+	OutTruncated bool   `json:"out-truncated"`
+	ErrTruncated bool   `json:"err-truncated"`
 }
 
 // Exec starts a program and returns its PID in the guest.
 func (c *Client) Exec(ctx context.Context, p Program) (int, error) {
-	r, err := Ask[struct {
+	r, err := Query[struct {
 		PID int `json:"pid"`
 	}](ctx, c, "guest-exec", p)
 	return r.PID, err
@@ -150,7 +152,7 @@ func (c *Client) Exec(ctx context.Context, p Program) (int, error) {
 
 // ExecStatus returns the status of program pid. The agent reports an exit only once.
 func (c *Client) ExecStatus(ctx context.Context, pid int) (ExecStatus, error) {
-	return Ask[ExecStatus](ctx, c, "guest-exec-status", map[string]int{"pid": pid})
+	return Query[ExecStatus](ctx, c, "guest-exec-status", map[string]int{"pid": pid})
 }
 
 // SetPassword sets the password of a guest user. If crypted is set, password is a crypt(3) hash.
@@ -221,7 +223,7 @@ func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bo
 func queryStep[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*DefaultTimeout) // allow for waiting behind another call
 	defer cancel()
-	return Ask[T](ctx, c, command, args)
+	return Query[T](ctx, c, command, args)
 }
 
 func (c *Client) openFile(ctx context.Context, path, mode string) (int, error) {

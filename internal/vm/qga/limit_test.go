@@ -55,10 +55,10 @@ func TestAGuestCannotFillTheHostsMemory(t *testing.T) {
 	}
 }
 
-func TestAGuestThatOnlyTalksCostsNoProcessor(t *testing.T) {
+func TestEndlessGarbageIsBounded(t *testing.T) {
 	e := &endless{deaf: true}
 	c := New(func(context.Context) (net.Conn, error) { return e, nil })
-	if err := c.Ping(t.Context()); !errors.Is(err, ErrSilent) || e.sent > maxGarbage+1<<16 {
+	if err := c.Ping(t.Context()); !errors.Is(err, ErrUnresponsive) || e.sent > maxGarbage+1<<16 {
 		t.Errorf("%v after %d bytes", err, e.sent)
 	}
 }

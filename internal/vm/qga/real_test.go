@@ -38,7 +38,7 @@ func realAgent(t *testing.T) *qga.Client {
 	return c
 }
 
-func TestTheRealAgentIsUnderstood(t *testing.T) {
+func TestClientWorksWithRealAgent(t *testing.T) {
 	c := realAgent(t)
 	info, err := c.Info(t.Context())
 	if err != nil || !supports(info, "guest-exec") {
@@ -56,7 +56,7 @@ func TestTheRealAgentIsUnderstood(t *testing.T) {
 	}
 }
 
-func TestTheRealAgentMovesFiles(t *testing.T) {
+func TestRealAgentTransfersFiles(t *testing.T) {
 	c := realAgent(t)
 	file := filepath.Join(t.TempDir(), "f")
 	want := bytes.Repeat([]byte("0123456789"), 120_000) // slightly more than one chunk

@@ -18,7 +18,7 @@ const maxRequest = 4 << 20
 type Handler func(args json.RawMessage) (any, error)
 
 // ErrNoResponse is returned by the handler of a command that has no success response.
-var ErrNoAnswer = errors.New("no response")
+var ErrNoResponse = errors.New("no response")
 
 // Server is the guest side. It implements guest-sync, guest-sync-delimited, guest-ping and guest-info, and passes other
 // commands to Handlers.
@@ -71,7 +71,7 @@ func (s *Server) respond(line []byte) []byte {
 		return encode(nil, &Error{"GenericError", "Invalid JSON syntax"})
 	}
 	value, err := s.execute(r.Execute, r.Arguments)
-	if errors.Is(err, ErrNoAnswer) {
+	if errors.Is(err, ErrNoResponse) {
 		return nil
 	}
 	response := encode(value, err)

@@ -149,7 +149,7 @@ func (c *Conn) ExecuteWith(ctx context.Context, f *os.File, command string, args
 // ExecuteOOB is like Execute for an out-of-band command such as yank, which QEMU runs even while its main loop is
 // blocked. QEMU rejects commands that cannot run out of band. If QEMU lacks the capability, the command is sent in
 // band.
-func (c *Conn) ExecuteNow(ctx context.Context, command string, args, out any) error {
+func (c *Conn) ExecuteOOB(ctx context.Context, command string, args, out any) error {
 	return c.execute(ctx, nil, true, command, args, out)
 }
 

@@ -27,7 +27,7 @@ import (
 
 func fake(t *testing.T) *qmptest.QEMU {
 	t.Helper()
-	r := qmptest.NewRoom()
+	r := qmptest.NewCluster()
 	t.Cleanup(r.Close)
 	return r.Start("vm")
 }
@@ -61,7 +61,7 @@ func TestDialGreetsAndNegotiatesOverASocket(t *testing.T) {
 	}
 }
 
-func TestDialGivesUpWithItsContext(t *testing.T) {
+func TestDialStopsWhenContextEnds(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "qmp")
 	l, err := net.Listen("unix", path)
 	if err != nil {
@@ -90,7 +90,7 @@ func TestARefusalIsAnErrorWithItsClass(t *testing.T) {
 	}
 }
 
-func TestAnswersFindTheirCommandsWhateverTheOrder(t *testing.T) {
+func TestOutOfOrderResponsesMatchTheirCommands(t *testing.T) {
 	ours, theirs := net.Pipe()
 	go func() { // a QEMU that responds to twenty commands, in reverse order in groups of four
 		enc, dec := json.NewEncoder(theirs), json.NewDecoder(theirs)
@@ -132,7 +132,7 @@ func TestAnswersFindTheirCommandsWhateverTheOrder(t *testing.T) {
 	wg.Wait()
 }
 
-func TestAContextThatEndsLeavesTheConnectionUsable(t *testing.T) {
+func TestCancellationLeavesConnectionUsable(t *testing.T) {
 	q := fake(t)
 	release := make(chan struct{})
 	q.Handle("slow", func(json.RawMessage) (any, error) { <-release; return nil, nil })
@@ -150,7 +150,7 @@ func TestAContextThatEndsLeavesTheConnectionUsable(t *testing.T) {
 }
 
 // An out-of-band command gets through while QEMU is blocked in one command and many others are queued.
-func TestACommandOutOfBandWaitsForNoOther(t *testing.T) {
+func TestOutOfBandCommandBypassesQueue(t *testing.T) {
 	ours, theirs := net.Pipe()
 	go func() {
 		enc, dec := json.NewEncoder(theirs), json.NewDecoder(theirs)
@@ -183,14 +183,14 @@ func TestACommandOutOfBandWaitsForNoOther(t *testing.T) {
 		}
 		cancel()
 	}
-	if err := c.ExecuteNow(t.Context(), "yank", nil, nil); err != nil {
+	if err := c.ExecuteOOB(t.Context(), "yank", nil, nil); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestNoEventIsLostWhenNobodyReads(t *testing.T) {
+func TestSlowSubscriberLosesNoEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := qmptest.NewRoom()
+		r := qmptest.NewCluster()
 		defer r.Close()
 		q := r.Start("vm")
 		c, err := q.Dial(t.Context())
@@ -226,7 +226,7 @@ func TestNoEventIsLostWhenNobodyReads(t *testing.T) {
 	})
 }
 
-func TestAMessageWithoutAnEndDoesNotFillTheMemory(t *testing.T) {
+func TestMessageSizeIsBounded(t *testing.T) {
 	here, there := net.Pipe()
 	defer there.Close()
 	go func() {
@@ -239,8 +239,8 @@ func TestAMessageWithoutAnEndDoesNotFillTheMemory(t *testing.T) {
 	}
 }
 
-func TestEventsThatNobodyTakesDoNotFillTheMemory(t *testing.T) {
-	r := qmptest.NewRoom()
+func TestEventBacklogIsBounded(t *testing.T) {
+	r := qmptest.NewCluster()
 	defer r.Close()
 	q := r.Start("vm")
 	c, err := q.Dial(t.Context())
@@ -260,7 +260,7 @@ func TestEventsThatNobodyTakesDoNotFillTheMemory(t *testing.T) {
 	}
 }
 
-func TestTheEndOfQEMUEndsEverything(t *testing.T) {
+func TestQEMUExitEndsCommandsAndSubscriptions(t *testing.T) {
 	q := fake(t)
 	q.Handle("hang", func(json.RawMessage) (any, error) { q.Die(); return nil, nil })
 	c := dial(t, q)
@@ -280,7 +280,7 @@ func TestTheEndOfQEMUEndsEverything(t *testing.T) {
 	}
 }
 
-func TestCloseTwiceIsOnceAndEndsSubscriptions(t *testing.T) {
+func TestCloseIsIdempotentAndEndsSubscriptions(t *testing.T) {
 	c := dial(t, fake(t))
 	before := c.Subscribe(t.Context())
 	for range 2 {
@@ -295,7 +295,7 @@ func TestCloseTwiceIsOnceAndEndsSubscriptions(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoQMPEndsTheConnectionWithAReason(t *testing.T) {
+func TestProtocolErrorClosesConnection(t *testing.T) {
 	for name, lines := range map[string]string{
 		"no JSON":              "SSH-2.0-OpenSSH_9.2\r\n",
 		"a nameless refusal":   `{"QMP":{}}{"error":{"class":"GenericError","desc":"JSON parse error"}}`,
@@ -381,8 +381,8 @@ func record(t *testing.T) {
 	t.Helper()
 	var b bytes.Buffer
 	synctest.Test(t, func(t *testing.T) {
-		r := qmptest.NewRoom()
-		r.SetPace(qmptest.Pace{Round: 20 * time.Millisecond, Rounds: 10, Slack: time.Millisecond})
+		r := qmptest.NewCluster()
+		r.SetTiming(qmptest.Timing{Round: 20 * time.Millisecond, Rounds: 10, Slack: time.Millisecond})
 		defer r.Close()
 		a, in := r.Start("a"), r.StartIncoming("b")
 		a.Record(&b)
@@ -552,7 +552,7 @@ func renumber(t *testing.T, recorded string, big []byte) string {
 	return strings.Join(lines, "")
 }
 
-func TestAFakeThatSendsByteByByteIsUnderstood(t *testing.T) {
+func TestSingleByteWritesAreParsed(t *testing.T) {
 	q := fake(t)
 	q.Split()
 	c := dial(t, q)
@@ -605,7 +605,7 @@ func slowQEMU(t *testing.T, path string) (commands <-chan received, answer func(
 	}
 }
 
-func TestASecondFileWaitsForTheAnswerToTheFirstThoughNobodyElseDoes(t *testing.T) {
+func TestSecondFileWaitsForResponseToAbandonedFirst(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "qmp")
 	commands, answer := slowQEMU(t, path)
 	c, err := qmp.Dial(t.Context(), path)

@@ -86,7 +86,7 @@ func sayGroup() error {
 	for _, id := range read(string(group), "cgroup.threads") {
 		threads = append(threads, strings.Join(append(read("/proc", id, "comm"), read("/proc", id, "wchan")...), ":"))
 	}
-	look, err := group.Look()
+	look, err := group.Monitor()
 	if err != nil {
 		return err
 	}

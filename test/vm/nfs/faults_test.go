@@ -121,7 +121,7 @@ func TestASilentServerHoldsUpNoCallerAndLosesNoWrite(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		_, err := d.List(ctx) // it has to return while the server is still silent
 		cancel()
-		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "is not responding") {
+		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "is not responding") {
 			t.Errorf("List: %v", err)
 		}
 	}
@@ -246,7 +246,7 @@ func TestWhatCannotBeMountedIsSaid(t *testing.T) {
 		{here, "port=9", "does not serve NFS on port 9"},
 	} {
 		err := open(t, test.export, test.options).Activate(t.Context())
-		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), test.want) {
+		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s with %q: %v", test.export, test.options, err)
 		}
 	}

@@ -51,7 +51,7 @@ type onNode2 struct {
 	first *nfs.Driver
 }
 
-func (d onNode2) Pill(node string) string { return d.first.Pill(node) }
+func (d onNode2) FenceMarkerPath(node string) string { return d.first.FenceMarkerPath(node) }
 
 // another makes a mount whose kernel is another client to the server, as on another node: the minor version is part of a client's name.
 const another = "vers=4.1"

@@ -37,7 +37,7 @@ type account struct {
 // ACMEAccounts implements api.ACMEAccounts.
 func (s *Service) ACMEAccounts() []api.ACMEAccountName {
 	names := []api.ACMEAccountName{}
-	for kv := range s.d.Mirror.Snapshot().All(accountPrefix) {
+	for kv := range s.d.Cache.Snapshot().All(accountPrefix) {
 		if name := strings.TrimPrefix(kv.Key, accountPrefix); acmeconf.CheckID("name", name) == nil {
 			names = append(names, api.ACMEAccountName{Name: name})
 		}
@@ -46,7 +46,7 @@ func (s *Service) ACMEAccounts() []api.ACMEAccountName {
 }
 
 func (s *Service) account(name string) (a account, err error) {
-	kv, ok := s.d.Mirror.Snapshot().Get(accountPrefix + name)
+	kv, ok := s.d.Cache.Snapshot().Get(accountPrefix + name)
 	if !ok || acmeconf.CheckID("name", name) != nil { // clients match on the first words
 		return a, model.Errorf(model.ErrNotFound, "ACME account config file '%s' does not exist; register it with "+
 			"'sauh acme account add'", name)
@@ -142,7 +142,7 @@ func (s *Service) RegisterACMEAccount(ctx context.Context, r api.ACMERegistratio
 		return "", err
 	}
 	exists := model.Errorf(model.ErrExists, "ACME account config file '%s' already exists", r.Name)
-	if _, taken := s.d.Mirror.Snapshot().Get(accountPrefix + r.Name); taken {
+	if _, taken := s.d.Cache.Snapshot().Get(accountPrefix + r.Name); taken {
 		return "", exists
 	}
 	request := &acme.Account{Contact: contacts(r.Emails)}

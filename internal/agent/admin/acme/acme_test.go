@@ -34,7 +34,7 @@ type site struct {
 	pebble  pebble
 	dnsPort int
 	service *acme.Service
-	own     *certs.Own
+	own     *certs.Custom
 	address api.ClusterAddressStatus
 	posted  []notify.Notification
 }
@@ -44,10 +44,10 @@ func newSite(t *testing.T, requireEAB bool) *site {
 	httpPort := freePort(t)
 	s.pebble = startPebble(t, s.dnsPort, httpPort, requireEAB)
 	self := testutil.Value(certs.SelfSigned("n1", nil, time.Now()))(t)
-	s.own = testutil.Value(certs.LoadOwn(filepath.Join(t.TempDir(), "own.pem"), self.Cert))(t)
+	s.own = testutil.Value(certs.LoadCustom(filepath.Join(t.TempDir(), "own.pem"), self.Cert))(t)
 	m := s.Member
 	s.service = acme.New(acme.Deps{
-		Node: "n1", Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: s.Agent.Tasks, Own: s.own, Config: m.Backend.NodeConfig,
+		Node: "n1", Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: s.Agent.Tasks, Own: s.own, Config: m.Backend.NodeConfig,
 		Address: func() api.ClusterAddressStatus { return s.address }, CABundle: s.pebble.bundle,
 		Post:        func(_ context.Context, n notify.Notification) error { s.posted = append(s.posted, n); return nil },
 		HTTPAddress: fmt.Sprint("127.0.0.1:", httpPort),

@@ -98,7 +98,7 @@ func (s *Service) RevokeNodeCertificate(ctx context.Context) (string, error) {
 }
 
 func (s *Service) clusterCert() *tls.Certificate {
-	cert, _ := storecache.Decode(s.d.Mirror.Snapshot(), clusterCertKey, certs.ParseWithKey) // an invalid one is replaced
+	cert, _ := storecache.Decode(s.d.Cache.Snapshot(), clusterCertKey, certs.ParseWithKey) // an invalid one is replaced
 	return cert.Value
 }
 
@@ -112,7 +112,7 @@ func (s *Service) ForName(name string) *tls.Certificate {
 
 // clusterOrder reports whether the cluster's name has had a certificate, and how that was ordered.
 func (s *Service) clusterOrder() (api.ACMEOrder, bool) {
-	o, _ := storecache.Get[api.ACMEOrder](s.d.Mirror.Snapshot(), clusterOrderKey) // a damaged record counts as none
+	o, _ := storecache.Get[api.ACMEOrder](s.d.Cache.Snapshot(), clusterOrderKey) // a damaged record counts as none
 	return o.Value, o.Value.Account != ""
 }
 

@@ -33,7 +33,7 @@ func noPlugin(id string) error {
 
 // ACMEPlugins implements api.ACMEPlugins.
 func (s *Service) ACMEPlugins() (list []api.ACMEPlugin, err error) {
-	kv, _ := s.d.Mirror.Snapshot().Get(pluginsKey)
+	kv, _ := s.d.Cache.Snapshot().Get(pluginsKey)
 	f, err := parsePlugins(kv.Value)
 	for _, section := range f.Sections {
 		v := state.APISection(section).Values
@@ -51,7 +51,7 @@ func (s *Service) ACMEPlugins() (list []api.ACMEPlugin, err error) {
 
 // plugin returns a plugin that this node may use.
 func (s *Service) plugin(id string) (p acmeconf.Plugin, err error) {
-	kv, _ := s.d.Mirror.Snapshot().Get(pluginsKey)
+	kv, _ := s.d.Cache.Snapshot().Get(pluginsKey)
 	f, err := parsePlugins(kv.Value)
 	if err != nil {
 		return p, err

@@ -31,10 +31,10 @@ type Deps struct {
 	Node    string
 	Log     *slog.Logger
 	Store   store.Store
-	Mirror  *storecache.Mirror
+	Cache   *storecache.Cache
 	Tasks   *task.List
 	Peers   *peer.Client
-	Own     *certs.Own
+	Own     *certs.Custom
 	Config  api.NodeConfig
 	Address func() api.ClusterAddressStatus
 	Post    func(context.Context, notify.Notification) error
@@ -76,7 +76,7 @@ func (s *Service) client(directory string) *acme.Client {
 	}
 	bundle, _ := os.ReadFile(s.d.CABundle) // other distributions keep it elsewhere
 	roots.AppendCertsFromPEM(bundle)
-	proxy, _ := state.DatacenterIn(s.d.Mirror.Snapshot()).HTTPProxy() // doctor reports an invalid one
+	proxy, _ := state.DatacenterIn(s.d.Cache.Snapshot()).HTTPProxy() // doctor reports an invalid one
 	return &acme.Client{
 		DirectoryURL: directory, UserAgent: "sauh",
 		HTTPClient: &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
@@ -105,5 +105,5 @@ func (s *Service) edit(ctx context.Context, what string, keys []string, f func(o
 	if err := state.EditKeys(ctx, s.d.Store, what, keys, f); err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.d.Store, s.d.Mirror, keys[0])
+	return state.AwaitCached(ctx, s.d.Store, s.d.Cache, keys[0])
 }

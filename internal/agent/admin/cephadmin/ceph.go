@@ -42,16 +42,16 @@ const (
 
 // Deps are the dependencies of [Service].
 type Deps struct {
-	Node     string
-	Roster   state.Roster
-	Log      *slog.Logger
-	Store    store.Store
-	Mirror   *storecache.Mirror
-	Tasks    *task.List
-	Storages *storages.Service
-	Keeper   *daemons.Keeper
-	Fencing  *haadmin.FenceDevices
-	Profile  lease.Params
+	Node       string
+	Roster     state.Roster
+	Log        *slog.Logger
+	Store      store.Store
+	Cache      *storecache.Cache
+	Tasks      *task.List
+	Storages   *storages.Service
+	Supervisor *daemons.Supervisor
+	Fencing    *haadmin.FenceDevices
+	Profile    lease.Params
 	// Silence returns the time since a node's last heartbeat or lease renewal. It is 0 if that is unknown, or if this
 	// node has no quorum.
 	Silence func(node string) time.Duration
@@ -81,7 +81,7 @@ func (c *Service) writeFiles(files map[string][]byte, revision int64) error {
 		return nil
 	}
 	c.writtenRevision = revision
-	return daemons.Place(files)
+	return daemons.WriteConfig(files)
 }
 
 // Run keeps /etc/ceph in line with the store, and keeps this node's daemons running.
@@ -94,14 +94,14 @@ func (c *Service) Run(ctx context.Context) {
 	publisher.Go(func() { c.rejoinOSDs(ctx) })
 	for ctx.Err() == nil {
 		files := map[string][]byte{}
-		snapshot := c.Mirror.Snapshot()
+		snapshot := c.Cache.Snapshot()
 		if kv, ok := snapshot.Get(ConfKey); ok {
 			files[daemons.Conf] = kv.Value
 			for kv := range snapshot.All(PrivPrefix + "ceph.") {
 				files[strings.TrimPrefix(kv.Key, PrivPrefix)] = kv.Value
 			}
 			if err := c.writeFiles(files, snapshot.Revision()); err == nil {
-				c.Keeper.Ensure(ctx)
+				c.Supervisor.Ensure(ctx)
 				lastLogged = ""
 			} else if err.Error() != lastLogged {
 				lastLogged = err.Error()
@@ -213,7 +213,7 @@ func (c *Service) background(ctx context.Context, typ, id string, f func(context
 func (c *Service) CreateCephDaemon(ctx context.Context, kind string) (string, error) {
 	return c.background(ctx, "cephcreate"+kind, kind+"."+c.Node, func(ctx context.Context, _ *task.Task, files map[string][]byte) error {
 		if kind == "mgr" {
-			return c.Keeper.CreateMgr(ctx)
+			return c.Supervisor.CreateMgr(ctx)
 		}
 		return c.createMon(ctx, files)
 	})
@@ -234,8 +234,8 @@ func (c *Service) createMon(ctx context.Context, files map[string][]byte) error 
 	if err != nil {
 		return err
 	}
-	err = c.Keeper.CreateMon(ctx, daemons.Mon{First: first, FSID: ceph.FSID(files[daemons.Conf]), Address: address, Keyring: files[daemons.MonKeyring]})
-	if err != nil && !slices.Contains(c.Keeper.List(), daemons.Daemon{Kind: "mon", ID: c.Node}) {
+	err = c.Supervisor.CreateMon(ctx, daemons.Mon{First: first, FSID: ceph.FSID(files[daemons.Conf]), Address: address, Keyring: files[daemons.MonKeyring]})
+	if err != nil && !slices.Contains(c.Supervisor.List(), daemons.Daemon{Kind: "mon", ID: c.Node}) {
 		_ = c.forgetMon(context.WithoutCancel(ctx), address) // clients skip a missing monitor
 	}
 	return err
@@ -284,13 +284,13 @@ func (c *Service) forgetMon(ctx context.Context, address netip.Addr) error {
 func (c *Service) DestroyCephDaemon(ctx context.Context, kind string) (string, error) {
 	return c.background(ctx, "cephdestroy"+kind, kind+"."+c.Node, func(ctx context.Context, _ *task.Task, files map[string][]byte) error {
 		if kind == "mgr" {
-			return c.Keeper.DestroyMgr(ctx)
+			return c.Supervisor.DestroyMgr(ctx)
 		}
 		address, err := c.monAddress(files)
 		if err != nil {
 			return err
 		}
-		if err := c.Keeper.DestroyMon(ctx); err != nil {
+		if err := c.Supervisor.DestroyMon(ctx); err != nil {
 			return err
 		}
 		return c.forgetMon(ctx, address)
@@ -301,7 +301,7 @@ func (c *Service) DestroyCephDaemon(ctx context.Context, kind string) (string, e
 func (c *Service) CheckCephOSD(ctx context.Context, path string, size int64) error {
 	err := daemons.Installed()
 	if err == nil {
-		err = daemons.CheckPlace(ctx, path, size)
+		err = daemons.CheckOSDPath(ctx, path, size)
 	}
 	if err != nil {
 		return model.Errorf(model.ErrUnavailable, "%v", err)
@@ -312,7 +312,7 @@ func (c *Service) CheckCephOSD(ctx context.Context, path string, size int64) err
 // CreateCephOSD implements api.CephNode.
 func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (string, error) {
 	return c.background(ctx, "cephcreateosd", filepath.Base(path), func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
-		id, err := c.Keeper.CreateOSD(ctx, path, size)
+		id, err := c.Supervisor.CreateOSD(ctx, path, size)
 		if err != nil {
 			return err
 		}
@@ -327,7 +327,7 @@ func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (s
 // DestroyCephOSD implements api.CephNode.
 func (c *Service) DestroyCephOSD(ctx context.Context, id int, wipe, force bool) (string, error) {
 	return c.background(ctx, "cephdestroyosd", fmt.Sprintf("osd.%d", id), func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
-		if err := c.Keeper.DestroyOSD(ctx, id, wipe, force, t.Logf); err != nil {
+		if err := c.Supervisor.DestroyOSD(ctx, id, wipe, force, t.Logf); err != nil {
 			return err
 		}
 		return updateRules(ctx, daemons.Ask) // it may have been the last in its rack, or the only one outside a rack
@@ -360,6 +360,6 @@ func (c *Service) PurgeCeph(ctx context.Context) (string, error) {
 		if err != nil {
 			return err
 		}
-		return c.Keeper.Purge(ctx, t.Logf)
+		return c.Supervisor.Purge(ctx, t.Logf)
 	})
 }

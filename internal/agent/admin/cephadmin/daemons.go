@@ -16,7 +16,7 @@ func (c *Service) CephState(ctx context.Context) (api.CephState, error) {
 	if local, err := os.ReadFile(ceph.DefaultConf); err == nil {
 		s.External = !ceph.IsShared(local)
 	}
-	if kv, ok := c.Mirror.Snapshot().Get(ConfKey); ok {
+	if kv, ok := c.Cache.Snapshot().Get(ConfKey); ok {
 		conf := ceph.ParseShared(kv.Value)
 		s.Initialized, s.Size, s.MinSize, s.Small = true, conf.Size, conf.MinSize, conf.Small
 		s.Network = conf.Public.String()
@@ -26,7 +26,7 @@ func (c *Service) CephState(ctx context.Context) (api.CephState, error) {
 	} else if network, err := c.network("", "network"); err == nil {
 		s.Network = network.String()
 	}
-	for _, d := range c.Keeper.States(ctx) {
+	for _, d := range c.Supervisor.States(ctx) {
 		state := api.CephDaemonFailed
 		if d.PID != 0 {
 			state = api.CephDaemonRunning
@@ -43,14 +43,14 @@ func (c *Service) CephState(ctx context.Context) (api.CephState, error) {
 // StartCeph implements api.CephDaemons.
 func (c *Service) StartCeph(ctx context.Context, service string) (string, error) {
 	return c.control(ctx, "cephstart", service, func(ctx context.Context, t *task.Task) error {
-		return c.Keeper.Start(ctx, service, t.Logf)
+		return c.Supervisor.Start(ctx, service, t.Logf)
 	})
 }
 
 // StopCeph implements api.CephDaemons.
 func (c *Service) StopCeph(ctx context.Context, service string, force bool) (string, error) {
 	return c.control(ctx, "cephstop", service, func(ctx context.Context, t *task.Task) error {
-		return c.Keeper.Stop(ctx, service, force, t.Logf)
+		return c.Supervisor.Stop(ctx, service, force, t.Logf)
 	})
 }
 
@@ -58,13 +58,13 @@ func (c *Service) StopCeph(ctx context.Context, service string, force bool) (str
 func (c *Service) RestartCeph(ctx context.Context, service string) (string, error) {
 	id := c.Node
 	if service != "" {
-		if _, err := c.Keeper.Select(service); err != nil {
+		if _, err := c.Supervisor.Select(service); err != nil {
 			return "", err
 		}
 		id = service
 	}
 	return c.background(ctx, "cephrestart", id, func(ctx context.Context, t *task.Task, _ map[string][]byte) error {
-		return c.Keeper.Restart(ctx, service, t.Logf)
+		return c.Supervisor.Restart(ctx, service, t.Logf)
 	})
 }
 
@@ -72,7 +72,7 @@ func (c *Service) RestartCeph(ctx context.Context, service string) (string, erro
 // works without quorum.
 func (c *Service) control(ctx context.Context, typ, service string, f func(context.Context, *task.Task) error,
 ) (string, error) {
-	if _, err := c.Keeper.Select(service); err != nil {
+	if _, err := c.Supervisor.Select(service); err != nil {
 		return "", err
 	}
 	if service == "" {

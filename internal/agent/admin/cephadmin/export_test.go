@@ -2,4 +2,4 @@ package cephadmin
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var Unrefused = unfencedAddress
+var UnfencedAddress = unfencedAddress

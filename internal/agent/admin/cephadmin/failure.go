@@ -62,10 +62,10 @@ func askQuickly(ctx context.Context, command ...string) ([]byte, error) {
 // ReportFailures watches the other nodes while this node has a monitor.
 func (c *Service) ReportFailures(ctx context.Context) {
 	r := failureReporter{
-		log: c.Log, profile: c.Profile, silence: c.Silence, quorum: c.Keeper.Quorum, elect: c.Keeper.Elect,
+		log: c.Log, profile: c.Profile, silence: c.Silence, quorum: c.Supervisor.Quorum, elect: c.Supervisor.Elect,
 		marked: map[string]markDown{},
 		registered: func(node string) int64 {
-			live, _ := storecache.Get[model.Live](c.Mirror.Snapshot(), model.LivePrefix+node) // 0 only limits reports more
+			live, _ := storecache.Get[model.Live](c.Cache.Snapshot(), model.LivePrefix+node) // 0 only limits reports more
 			return live.Value.Online
 		},
 		ask: askQuickly,
@@ -79,7 +79,7 @@ func (c *Service) ReportFailures(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		pause := reconcileInterval
-		if c.activeConf() != nil && c.Keeper.HasMonitor() {
+		if c.activeConf() != nil && c.Supervisor.HasMonitor() {
 			pause = r.reportAll(ctx, c.Roster.Nodes())
 		}
 		state.Sleep(ctx, pause)

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestCephRefusesALostNodeOnEachStorageThatIsMadeOnIt(t *testing.T) {
+func TestEachPoolStorageGetsBlocklistFencing(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Put(state.StorageCfgKey, agenttest.RBDStorages("ceph", "fast"))
 	n.Put(state.FenceCfgKey, "ceph: foreign\n\tstorages ceph\n\tconf /etc/ceph/other.conf\n\n")
@@ -42,19 +42,19 @@ func TestCephRefusesALostNodeOnEachStorageThatIsMadeOnIt(t *testing.T) {
 	}
 }
 
-func TestAThirdNetworkOfCephIsOneInWhichANodeIsNotRefused(t *testing.T) {
+func TestSeparateCephNetworkIsNotCoveredByFencing(t *testing.T) {
 	node := model.Node{Cluster: "10.0.2.1", Mgmt: "10.0.1.1"}
 	addresses := []netip.Prefix{netip.MustParsePrefix("127.0.0.1/8"), netip.MustParsePrefix("10.0.1.1/24"), netip.MustParsePrefix("10.0.3.1/24"), netip.MustParsePrefix("10.0.2.1/24")}
 	for public, want := range map[string]netip.Addr{
 		"10.0.3.0/24": netip.MustParseAddr("10.0.3.1"), "10.0.1.0/24": {}, "10.0.2.0/24": {}, "10.0.0.0/16": {}, "10.9.0.0/16": {},
 	} {
-		if got := cephadmin.Unrefused(netip.MustParsePrefix(public), addresses, node); got != want {
+		if got := cephadmin.UnfencedAddress(netip.MustParsePrefix(public), addresses, node); got != want {
 			t.Errorf("Ceph in %s: %v, want %v", public, got, want)
 		}
 	}
 }
 
-func TestAStorageThatIsRemovedKeepsNobodyFromChangingFencingMethods(t *testing.T) {
+func TestRemovedStorageDoesNotBlockFenceMethodChanges(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Put(state.StorageCfgKey, agenttest.RBDStorages("ceph", "fast"))
 	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages ceph,fast\n\n")

@@ -43,7 +43,7 @@ func (c *Service) publishHost(ctx context.Context) error {
 // publishHostEventually calls publishHost for existing OSDs until it succeeds.
 func (c *Service) publishHostEventually(ctx context.Context) {
 	isOSD := func(d daemons.Daemon) bool { return d.Kind == "osd" }
-	for ctx.Err() == nil && slices.ContainsFunc(c.Keeper.List(), isOSD) {
+	for ctx.Err() == nil && slices.ContainsFunc(c.Supervisor.List(), isOSD) {
 		attempt, cancel := context.WithTimeout(ctx, time.Minute)
 		err := c.publishHost(attempt)
 		cancel()

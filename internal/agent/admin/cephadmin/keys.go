@@ -68,7 +68,7 @@ func nodeCaps(all []pveconf.Storage, node string) (out []string) {
 
 // MaintainKeys keeps the capabilities of this node's user in line with its storages, and removes the users of former
 // members.
-func (c *Service) KeepKeys(ctx context.Context) {
+func (c *Service) MaintainKeys(ctx context.Context) {
 	lastLogged := ""
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -82,13 +82,13 @@ func (c *Service) KeepKeys(ctx context.Context) {
 			lastLogged = err.Error()
 			c.Log.Warn("cannot update the nodes' Ceph keys for guest disks yet", "err", err)
 		}
-		state.Rest(ctx, began, reconcileInterval, c.Storages.Timeout())
+		state.SleepAfterAttempt(ctx, began, reconcileInterval, c.Storages.Timeout())
 	}
 }
 
 // activeConf returns ceph.conf if it lists a monitor, and otherwise nil.
 func (c *Service) activeConf() []byte {
-	conf, _ := c.Mirror.Snapshot().Get(ConfKey)
+	conf, _ := c.Cache.Snapshot().Get(ConfKey)
 	if len(ceph.Mons(conf.Value)) == 0 {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (c *Service) ensureOwnKey(ctx context.Context, adding ...pveconf.Storage) e
 	user := daemons.NodeUser(c.Node)
 	keyring, err := ensureUser(ctx, daemons.Ask, user, strings.Join(caps, ", "))
 	if err == nil {
-		err = daemons.PlaceKey(user, keyring)
+		err = daemons.WriteKeyring(user, keyring)
 	}
 	if err == nil {
 		c.keys.fsid, c.keys.caps = id, caps

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestANodesKeyOpensThePoolsOfItsStoragesAlone(t *testing.T) {
+func TestNodeKeyOpensOnlyItsPools(t *testing.T) {
 	all, err := pveconf.ParseStorages([]byte(`rbd: vms
 	pool vms
 	username sauh.nodes
@@ -50,7 +50,7 @@ rbd: foreign
 	}
 }
 
-func TestANodesRightsOnlyGrowWhileItsAgentRuns(t *testing.T) {
+func TestNodeCapsOnlyGrowWhileAgentRuns(t *testing.T) {
 	var k nodeKeys
 	for _, x := range []struct {
 		ceph, more, want string
@@ -91,7 +91,7 @@ func (f fakeAuth) ask(_ context.Context, command ...string) ([]byte, error) {
 	return nil, nil
 }
 
-func TestTheKeyOfANodeThatLeftIsVoid(t *testing.T) {
+func TestKeyOfRemovedNodeIsRevoked(t *testing.T) {
 	f := fakeAuth{"client.admin": "", "client.sauh-vms": "", "osd.0": ""}
 	for _, node := range []string{"n1", "n2", "n3"} {
 		keyring, err := ensureUser(t.Context(), f.ask, "sauh.node."+node, "profile rbd pool=vms")

@@ -80,7 +80,7 @@ func planNodeRemoval(ctx context.Context, ask asker, node string, force bool) (m
 
 // hostRemovalCommands returns the commands that remove a CRUSH host and its OSDs, and whether one of those is up.
 func hostRemovalCommands(tree ceph.Tree, host string) (commands [][]string, up bool) {
-	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.Name == host && p.Type == "host" })
+	i := slices.IndexFunc(tree, func(p ceph.CRUSHNode) bool { return p.Name == host && p.Type == "host" })
 	if i < 0 {
 		return nil, false
 	}

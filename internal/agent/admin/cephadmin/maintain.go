@@ -24,7 +24,7 @@ func (c *Service) maintain(ctx context.Context) {
 				return [][]byte{ceph.Upgrade(old[0])}, nil
 			})
 		}
-		err = errors.Join(err, c.Keeper.PostCrashes(attempt))
+		err = errors.Join(err, c.Supervisor.PostCrashes(attempt))
 		cancel()
 		if err != nil && !logged && ctx.Err() == nil {
 			c.Log.Warn("Ceph maintenance failed, retrying", "err", err)
@@ -39,14 +39,14 @@ const rejoinInterval = 15 * time.Second
 // rejoinOSDs brings back the running OSDs of this node that do not know that they are marked down.
 func (c *Service) rejoinOSDs(ctx context.Context) {
 	for ; ctx.Err() == nil; state.Sleep(ctx, rejoinInterval) {
-		if c.activeConf() == nil || !c.Keeper.HasOSD() {
+		if c.activeConf() == nil || !c.Supervisor.HasOSD() {
 			continue
 		}
 		attempt, cancel := context.WithTimeout(ctx, rejoinInterval)
 		dump, err := askQuickly(attempt, "osd", "dump")
 		if err != nil { // the storage's status reports unresponsive monitors
 			c.Log.Debug("cannot list the Ceph OSDs", "err", err)
-		} else if err := c.Keeper.Rejoin(attempt, dump); err != nil && ctx.Err() == nil {
+		} else if err := c.Supervisor.Rejoin(attempt, dump); err != nil && ctx.Err() == nil {
 			c.Log.Warn("cannot make a Ceph OSD rejoin, retrying", "err", err)
 		}
 		cancel()

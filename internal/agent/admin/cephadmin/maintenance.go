@@ -20,7 +20,7 @@ import (
 
 // SetCephFlag implements api.CephMaintenance.
 func (c *Service) SetCephFlag(ctx context.Context, flag string, set bool) error {
-	_, err := c.AskCeph(ctx, flagCommand(flag, set)...)
+	_, err := c.QueryCeph(ctx, flagCommand(flag, set)...)
 	return err
 }
 
@@ -56,7 +56,7 @@ func scrub(ctx context.Context, ask asker, id int, deep bool) error {
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.ID == id && p.Type == "osd" })
+	i := slices.IndexFunc(tree, func(p ceph.CRUSHNode) bool { return p.ID == id && p.Type == "osd" })
 	switch {
 	case i < 0:
 		return model.Errorf(model.ErrNotFound, "osd.%d does not exist; run `sauh ceph crush` to list OSDs", id)
@@ -88,7 +88,7 @@ func (c *Service) CephCrushMap(ctx context.Context) (string, error) {
 	}
 	defer func() { _ = os.RemoveAll(dir) }() // one small file
 	file := filepath.Join(dir, "map")
-	if _, err := c.AskCeph(ctx, "osd", "getcrushmap", "--out-file", file); err != nil {
+	if _, err := c.QueryCeph(ctx, "osd", "getcrushmap", "--out-file", file); err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
@@ -108,13 +108,13 @@ const recentEntries = "1000"
 // CephLog implements api.CephMaintenance.
 func (c *Service) CephLog(ctx context.Context, q ceph.LogQuery) (ceph.LogPage, error) {
 	// The file of a monitor that was stopped or destroyed is out of date.
-	if slices.ContainsFunc(c.Keeper.States(ctx), func(s daemons.State) bool { return s.Kind == "mon" && s.PID != 0 }) {
+	if slices.ContainsFunc(c.Supervisor.States(ctx), func(s daemons.State) bool { return s.Kind == "mon" && s.PID != 0 }) {
 		if f, err := os.Open(ceph.LogFile); err == nil {
 			defer f.Close()
 			return ceph.ReadLog(f, q)
 		}
 	}
-	answer, err := c.AskCeph(ctx, "log", "last", recentEntries, "debug", "cluster")
+	answer, err := c.QueryCeph(ctx, "log", "last", recentEntries, "debug", "cluster")
 	if err != nil {
 		return ceph.LogPage{}, err
 	}

@@ -21,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// AskCeph implements api.Ceph.
-func (c *Service) AskCeph(ctx context.Context, command ...string) (json.RawMessage, error) {
+// QueryCeph implements api.Ceph.
+func (c *Service) QueryCeph(ctx context.Context, command ...string) (json.RawMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	answer, err := daemons.Ask(ctx, command...)
@@ -33,7 +33,7 @@ func (c *Service) AskCeph(ctx context.Context, command ...string) (json.RawMessa
 }
 
 func (c *Service) askInto(ctx context.Context, into any, command ...string) error {
-	answer, err := c.AskCeph(ctx, command...)
+	answer, err := c.QueryCeph(ctx, command...)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func setOSD(ctx context.Context, ask asker, id int, in bool) error {
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.ID == id && p.Type == "osd" }) {
+	if !slices.ContainsFunc(tree, func(p ceph.CRUSHNode) bool { return p.ID == id && p.Type == "osd" }) {
 		return model.Errorf(model.ErrNotFound, "osd.%d does not exist; run `sauh ceph crush` to list OSDs", id)
 	}
 	word := "out"
@@ -115,12 +115,12 @@ func (c *Service) SetCephRack(ctx context.Context, node, rack string) error {
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.Name == host && p.Type == "host" }) {
+	if !slices.ContainsFunc(tree, func(p ceph.CRUSHNode) bool { return p.Name == host && p.Type == "host" }) {
 		return model.Errorf(model.ErrNotFound, "node %s has no OSD and is not in the CRUSH map; create one with `sauh ceph osd create`", node)
 	}
 	commands := [][]string{{"osd", "crush", "move", host, "root=default"}}
 	if rack != "" {
-		if !haadmin.IsLabel(rack) || rack[0] == '-' || slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.Name == rack && p.Type != "rack" }) {
+		if !haadmin.IsLabel(rack) || rack[0] == '-' || slices.ContainsFunc(tree, func(p ceph.CRUSHNode) bool { return p.Name == rack && p.Type != "rack" }) {
 			return model.Invalidf("rack", "%q is not a valid Ceph rack name; use letters, digits, '-', '_' and '.', do not start with '-', and "+
 				"do not use a node name or `default`", rack)
 		}
@@ -164,8 +164,8 @@ func (c *Service) placeNew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.Name == host && p.Type == "host" })
-	if self.Rack != "" && i >= 0 && tree.In(tree[i].ID, "rack") == nil {
+	i := slices.IndexFunc(tree, func(p ceph.CRUSHNode) bool { return p.Name == host && p.Type == "host" })
+	if self.Rack != "" && i >= 0 && tree.Ancestor(tree[i].ID, "rack") == nil {
 		return c.SetCephRack(ctx, c.Node, self.Rack)
 	}
 	return assignRules(ctx, daemons.Ask, tree) // it may be the first in its rack
@@ -226,8 +226,8 @@ func assignRules(ctx context.Context, ask asker, tree ceph.Tree) error {
 	return nil
 }
 
-// CephSpread implements api.Ceph. For a clone, it counts only the clone's own objects.
-func (c *Service) CephSpread(ctx context.Context, volid string) ([]ceph.Share, error) {
+// CephDistribution implements api.Ceph. For a clone, it counts only the clone's own objects.
+func (c *Service) CephDistribution(ctx context.Context, volid string) ([]ceph.Share, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*c.Storages.Timeout())
 	defer cancel()
 	set, err := c.Storages.Cached()

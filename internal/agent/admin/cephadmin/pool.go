@@ -62,7 +62,7 @@ func createPool(ctx context.Context, ask asker, p api.CephPool) error {
 	if err != nil {
 		return err
 	}
-	if hosts := tree.With("host"); hosts < p.Size {
+	if hosts := tree.CountWithOSDs("host"); hosts < p.Size {
 		return tooFewHosts(p.Size, hosts)
 	}
 	pgs := strconv.Itoa(p.PGs)
@@ -113,7 +113,7 @@ func (c *Service) SetCephPool(ctx context.Context, p api.CephPool) (string, erro
 		if err != nil {
 			return err
 		}
-		if hosts := tree.With("host"); hosts < p.Size {
+		if hosts := tree.CountWithOSDs("host"); hosts < p.Size {
 			return tooFewHosts(p.Size, hosts)
 		}
 		return setPool(ctx, daemons.Ask, tree, p)

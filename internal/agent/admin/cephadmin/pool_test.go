@@ -64,7 +64,7 @@ func (c *rackedCeph) ask(_ context.Context, command ...string) ([]byte, error) {
 	return nil, nil
 }
 
-func TestAPoolWithAnotherNumberOfCopiesHasThemInRacksOnlyWhereThereAreAsMany(t *testing.T) {
+func TestResizedPoolUsesRackRuleOnlyWithEnoughRacks(t *testing.T) {
 	c := &rackedCeph{size: "2", rule: "1"}
 	tree, err := cephTree(t.Context(), c.ask)
 	testutil.Must(t, err)
@@ -79,7 +79,7 @@ func TestAPoolWithAnotherNumberOfCopiesHasThemInRacksOnlyWhereThereAreAsMany(t *
 	}
 }
 
-func TestCopiesLieInRacksAsLongAsTheirOSDsTakeData(t *testing.T) {
+func TestRackRuleRequiresOSDsThatAreIn(t *testing.T) {
 	c := &rackedCeph{size: "2", rule: "1"}
 	for _, step := range []struct {
 		id   int
@@ -93,7 +93,7 @@ func TestCopiesLieInRacksAsLongAsTheirOSDsTakeData(t *testing.T) {
 	}
 }
 
-func TestAPoolThatIsThereWithOtherCopiesIsNotMadeAgain(t *testing.T) {
+func TestExistingPoolWithOtherSizeIsRejected(t *testing.T) {
 	c := &rackedCeph{size: "2", rule: "0"}
 	for _, x := range []struct {
 		pool    api.CephPool

@@ -22,7 +22,7 @@ const (
 func retrySlow(ctx context.Context, logf func(string, ...any), step func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := step()
-		if !errors.Is(err, ceph.ErrSilent) && !errors.Is(err, storage.ErrAway) || ctx.Err() != nil {
+		if !errors.Is(err, ceph.ErrUnresponsive) && !errors.Is(err, storage.ErrUnreachable) || ctx.Err() != nil {
 			return err
 		}
 		if attempt == setupAttempts {

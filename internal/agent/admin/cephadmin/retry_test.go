@@ -11,15 +11,15 @@ import (
 )
 
 func TestASetupStepIsRepeatedOnlyWhileCephGivesNoAnswer(t *testing.T) {
-	refused, away := &ceph.Refusal{Reason: "no such rule"}, storage.Away("storage ceph is not responding")
+	refused, away := &ceph.Refusal{Reason: "no such rule"}, storage.Unreachablef("storage ceph is not responding")
 	for name, c := range map[string]struct {
 		results []error // the last one repeats
 		want    error
 		calls   int
 	}{
-		"slow, then done": {[]error{ceph.ErrSilent, away, nil}, nil, 3},
+		"slow, then done": {[]error{ceph.ErrUnresponsive, away, nil}, nil, 3},
 		"refused":         {[]error{away, refused}, refused, 2},
-		"never answers":   {[]error{ceph.ErrSilent}, ceph.ErrSilent, setupAttempts},
+		"never answers":   {[]error{ceph.ErrUnresponsive}, ceph.ErrUnresponsive, setupAttempts},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			calls, logged := 0, 0

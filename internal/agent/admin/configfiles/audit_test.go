@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestWhatIsWrittenByAFileIsInTheLogOfChanges(t *testing.T) {
+func TestFileWritesAreInTheAuditLog(t *testing.T) {
 	n, log := agenttest.NewNode(t), &strings.Builder{}
 	n.Member.ConfigFiles.Log = slog.New(slog.NewTextHandler(log, nil))
 	testutil.Must(t, write(n, "user.cfg", "user:joe@pve:1:0::::::\n"))

@@ -35,7 +35,7 @@ type Deps struct {
 	Node        string
 	Log         *slog.Logger
 	Store       store.Store
-	Mirror      *storecache.Mirror
+	Cache       *storecache.Cache
 	Roster      state.Roster
 	Peers       *peer.Client
 	Writable    func() error // returns an error if this node must not change the configuration
@@ -72,7 +72,7 @@ var _ configfs.Changer = (*Service)(nil)
 // guestFile reports whether path is a guest's configuration file, or would become one.
 func (c *Service) guestFile(path string) (node string, id model.VMID, ok bool) {
 	node, id, ok = model.ParseGuestConfigKey(model.ConfigPrefix + path)
-	return node, id, ok && !state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+path)
+	return node, id, ok && !state.IsStray(c.Cache.Snapshot(), model.ConfigPrefix+path)
 }
 
 func kindAt(path string) model.GuestKind { return model.KindOfKey(model.ConfigPrefix + path) }
@@ -92,7 +92,7 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 		return 0, err
 	}
 	if node, id, ok := c.guestFile(path); ok {
-		old, _ := c.Mirror.Snapshot().Get(model.ConfigPrefix + path)
+		old, _ := c.Cache.Snapshot().Get(model.ConfigPrefix + path)
 		if err := state.CheckGuestFile(node, id, old.Value, data); err != nil {
 			return 0, err
 		}
@@ -141,7 +141,7 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 	case c.rule(from) != nil:
 		return configfs.ErrCopy
 	}
-	kv, ok := c.Mirror.Snapshot().Get(model.ConfigPrefix + from)
+	kv, ok := c.Cache.Snapshot().Get(model.ConfigPrefix + from)
 	if !ok {
 		return model.Errorf(model.ErrNotFound, "%s does not exist", from)
 	}
@@ -177,7 +177,7 @@ func (c *Service) audit(err error, method, path string) {
 // configfs.Any, the file must be at that revision.
 func (c *Service) edit(ctx context.Context, path string, over int64, f func(old []byte) ([]byte, error)) (revision int64, err error) {
 	key, rule := model.ConfigPrefix+path, c.rule(path)
-	old, _ := c.Mirror.Snapshot().Get(key) // the transaction compares the revision, so a cached read is enough
+	old, _ := c.Cache.Snapshot().Get(key) // the transaction compares the revision, so a cached read is enough
 	for range state.EditTries {
 		if over != configfs.Any && old.ModRevision != over {
 			break
@@ -234,7 +234,7 @@ func notNil(file []byte) []byte {
 
 // awaitCache waits until the store cache has a revision. A timeout is not an error, because the write has succeeded.
 func (c *Service) awaitCache(ctx context.Context, revision int64) {
-	if err := c.Mirror.Await(ctx, revision); err != nil {
+	if err := c.Cache.Await(ctx, revision); err != nil {
 		c.Log.Info("file was written but is not yet visible on this node", "err", err)
 	}
 }
@@ -265,7 +265,7 @@ func (c *Service) changeGuest(ctx context.Context, node string, r provision.File
 		}
 	}
 	c.awaitCache(ctx, revision)
-	kv, _ := c.Mirror.Snapshot().Get(r.Kind.ConfigKey(node, r.VMID))
+	kv, _ := c.Cache.Snapshot().Get(r.Kind.ConfigKey(node, r.VMID))
 	return kv.ModRevision, nil
 }
 

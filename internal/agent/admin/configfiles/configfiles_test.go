@@ -32,7 +32,7 @@ func write(n *agenttest.Node, path, text string) error {
 	return err
 }
 
-func TestAGuestThatIsOffHasTheFileThatIsWritten(t *testing.T) {
+func TestStoppedGuestTakesTheWrittenFile(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	disk, second := n.Allocate("nas", 100), n.Allocate("nas", 100)
@@ -70,7 +70,7 @@ func TestAGuestThatIsOffHasTheFileThatIsWritten(t *testing.T) {
 	testutil.Must(t, write(n, conf100, "memory: 64\n")) // repairs an invalid file
 }
 
-func TestWhatIsWrittenWhileAGuestIsOffHoldsAtItsNextStart(t *testing.T) {
+func TestFileWrittenWhileStoppedAppliesAtTheNextStart(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	key, old, disk := model.GuestConfigKey("n1", 100), n.Allocate("nas", 100), n.Allocate("nas", 100)
@@ -82,7 +82,7 @@ func TestWhatIsWrittenWhileAGuestIsOffHoldsAtItsNextStart(t *testing.T) {
 	}
 }
 
-func TestACloudInitDriveThatAFileNamesNoMoreMakesRoomForTheNext(t *testing.T) {
+func TestCloudInitDriveRemovedFromAFileCanBeAddedAgain(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
@@ -94,7 +94,7 @@ func TestACloudInitDriveThatAFileNamesNoMoreMakesRoomForTheNext(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "ide2", "nas:cloudinit"))
 }
 
-func TestAFileTiesNoHAResourceToItsNodeAndHasALimit(t *testing.T) {
+func TestFileCannotTieAnHAResourceToItsNodeOrExceedTheLimit(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("own", "")
@@ -123,7 +123,7 @@ func TestAWriteThatTimesOutIsNotReportedAsAConflict(t *testing.T) {
 	}
 }
 
-func TestTheFileOfAGuestThatRunsIsMended(t *testing.T) {
+func TestInvalidFileOfARunningGuestCanBeRepaired(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	key, disk := model.GuestConfigKey("n1", 100), n.Allocate("nas", 100)
@@ -137,7 +137,7 @@ func TestTheFileOfAGuestThatRunsIsMended(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrittenWaitsWhileTheGuestRuns(t *testing.T) {
+func TestFileChangesOfARunningGuestArePending(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\nmemory: 64\n")
@@ -156,7 +156,7 @@ func TestWhatIsWrittenWaitsWhileTheGuestRuns(t *testing.T) {
 	}
 }
 
-func TestADeletionOfWhatAFileSaidLeavesWhatItSaysNow(t *testing.T) {
+func TestDeletingAnOldRevisionKeepsTheCurrentFile(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	for path, texts := range map[string][2]string{"a.cfg": {"one", "two"}, conf100: {"memory: 64\n", "memory: 128\n"}} {
 		old, err := n.Member.ConfigFiles.Put(t.Context(), path, []byte(texts[0]), configfs.Any)
@@ -165,7 +165,7 @@ func TestADeletionOfWhatAFileSaidLeavesWhatItSaysNow(t *testing.T) {
 		if err := n.Member.ConfigFiles.Delete(t.Context(), path, old); !errors.Is(err, model.ErrConflict) {
 			t.Errorf("%s: %v", path, err)
 		}
-		kv, _ := n.Member.Mirror.Snapshot().Get(model.ConfigPrefix + path)
+		kv, _ := n.Member.Cache.Snapshot().Get(model.ConfigPrefix + path)
 		if string(kv.Value) != texts[1] {
 			t.Errorf("%s says %q", path, kv.Value)
 		}
@@ -173,13 +173,13 @@ func TestADeletionOfWhatAFileSaidLeavesWhatItSaysNow(t *testing.T) {
 	}
 }
 
-func TestAGuestsFileThatIsDeletedAndWrittenAgainHasItsDisksStill(t *testing.T) {
+func TestGuestKeepsItsDisksWhenItsFileIsDeletedAndRewritten(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	text := "memory: 64\nvirtio0: " + n.Allocate("nas", 100) + "\n"
 	testutil.Must(t, write(n, conf100, text))
 	testutil.Must(t, n.Member.ConfigFiles.Delete(t.Context(), conf100, configfs.Any))
-	if _, ok := n.Member.Mirror.Snapshot().Get(model.GuestConfigKey("n1", 100)); ok || len(n.Volumes("nas")) != 1 || n.Get("vmid/100") != "" {
+	if _, ok := n.Member.Cache.Snapshot().Get(model.GuestConfigKey("n1", 100)); ok || len(n.Volumes("nas")) != 1 || n.Get("vmid/100") != "" {
 		t.Errorf("volumes: %v, still there: %v", n.Volumes("nas"), ok)
 	}
 	testutil.Must(t, write(n, conf100, text))
@@ -194,7 +194,7 @@ func TestAGuestsFileThatIsDeletedAndWrittenAgainHasItsDisksStill(t *testing.T) {
 	}
 }
 
-func TestAFileIsJudgedAsTheChangeByACommandIs(t *testing.T) {
+func TestFilesAreValidatedLikeCommands(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("nas", 100)+"\n")
@@ -251,7 +251,7 @@ func TestAFileIsJudgedAsTheChangeByACommandIs(t *testing.T) {
 		t.Errorf("renamed to a file that Sauh reads: %v", err)
 	}
 	testutil.Must(t, write(n, "notes", ""))
-	if kv, ok := n.Member.Mirror.Snapshot().Get("config/notes"); !ok || len(kv.Value) > 0 {
+	if kv, ok := n.Member.Cache.Snapshot().Get("config/notes"); !ok || len(kv.Value) > 0 {
 		t.Errorf("the emptied file exists: %v, and has %q", ok, kv.Value)
 	}
 	testutil.Must(t, write(n, "notes", "keyboard: fr\n"))
@@ -264,7 +264,7 @@ func TestAFileIsJudgedAsTheChangeByACommandIs(t *testing.T) {
 // errStorage stands for any error from a storage.
 var errStorage = errors.New("the storage's own")
 
-func TestAWriteLosesAgainstOneThatItHasNotSeen(t *testing.T) {
+func TestWriteConflictsWithAConcurrentWrite(t *testing.T) {
 	n := agenttest.NewNode(t)
 	seen := n.Put("config/notes", "one\n")
 	n.Put("config/notes", "two\n")
@@ -316,7 +316,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-func TestTheAgentMountsTheConfigurationUntilItEnds(t *testing.T) {
+func TestAgentMountsTheConfigurationUntilItStops(t *testing.T) {
 	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil || !testutil.Privileged() {
 		t.Skip("no FUSE here, or no root:", err)
 	} else {
@@ -355,7 +355,7 @@ func TestTheAgentMountsTheConfigurationUntilItEnds(t *testing.T) {
 	}
 }
 
-func TestAFileOfALostNodesGuestSaysHowTheGuestIsSaved(t *testing.T) {
+func TestWriteToALostNodesGuestExplainsHowToRecoverIt(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1})))
 	n.Put(model.GuestConfigKey("n2", 103), "memory: 64\n")

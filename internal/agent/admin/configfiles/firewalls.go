@@ -33,7 +33,7 @@ func (w Firewalls) Firewall(owner firewall.Owner) (*firewall.File, string, error
 	if err != nil {
 		return nil, "", err
 	}
-	s := w.Service.Mirror.Snapshot()
+	s := w.Service.Cache.Snapshot()
 	kv, _ := s.Get(key)
 	f, err := nicfilter.ParseFile(s, key, owner.Kind())
 	return f, pveconf.Digest(kv.Value), state.InFile(key, err)

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAFirewallIsEditedAsItsFileIs(t *testing.T) {
+func TestFirewallEditsAreValidatedLikeFiles(t *testing.T) {
 	n := agenttest.NewNode(t)
 	walls := n.Member.Backend.Firewalls
 	edit := func(id model.VMID, digest string, f func(*firewall.File) error) error {

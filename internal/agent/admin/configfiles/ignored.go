@@ -22,7 +22,7 @@ import (
 
 // Warnings implements configfs.Warner.
 func (c *Service) Warnings(file string) (out []string) {
-	s := c.Mirror.Snapshot()
+	s := c.Cache.Snapshot()
 	kv, _ := s.Get(model.ConfigPrefix + file)
 	for _, complaint := range c.complaints(file, kv.Value) {
 		out = append(out, strings.TrimPrefix(complaint.Text, file+": "))
@@ -54,18 +54,18 @@ const maxNamedGuests = 10
 
 // Complaints reports the settings without effect and the invalid SSH keys in the cluster's files and in those of this
 // node's guests.
-func (c *Service) Complaints() (out []doctor.Complaint) {
-	s := c.Mirror.Snapshot()
+func (c *Service) Complaints() (out []doctor.Issue) {
+	s := c.Cache.Snapshot()
 	for kv := range s.All(model.ConfigPrefix) {
 		out = append(out, c.complaints(strings.TrimPrefix(kv.Key, model.ConfigPrefix), kv.Value)...)
 	}
-	guests := map[doctor.Complaint][]string{}
+	guests := map[doctor.Issue][]string{}
 	for _, g := range state.GuestsBelow(s, c.Node+"/") {
 		for _, complaint := range guestComplaints(g) {
 			guests[complaint] = append(guests[complaint], g.ID.String())
 		}
 	}
-	byText := func(a, b doctor.Complaint) int { return strings.Compare(a.Text, b.Text) }
+	byText := func(a, b doctor.Issue) int { return strings.Compare(a.Text, b.Text) }
 	for _, complaint := range slices.SortedFunc(maps.Keys(guests), byText) {
 		complaint.Text = nameGuests(guests[complaint]) + ": " + complaint.Text
 		out = append(out, complaint)
@@ -83,15 +83,15 @@ func nameGuests(ids []string) string {
 	return "guests " + strings.Join(ids, ", ")
 }
 
-func guestComplaints(g state.Guest) (out []doctor.Complaint) {
+func guestComplaints(g state.Guest) (out []doctor.Issue) {
 	for _, loss := range pveconf.Losses(g.Config) {
-		out = append(out, doctor.Complaint{Code: doctor.SettingIgnored, Text: loss.Warning()})
+		out = append(out, doctor.Issue{Code: doctor.SettingIgnored, Text: loss.Warning()})
 	}
 	for _, err := range g.Config.SSHKeyProblems() {
-		out = append(out, doctor.Complaint{Code: doctor.SSHKeyInvalid, Text: err.Error()})
+		out = append(out, doctor.Issue{Code: doctor.SSHKeyInvalid, Text: err.Error()})
 	}
 	if strings.Contains(g.Config.Description(), "\rmemory:") { // an earlier release stored such a file as one comment
-		out = append(out, doctor.Complaint{
+		out = append(out, doctor.Issue{
 			Code: doctor.SettingIgnored,
 			Text: "the file has CR line ends, so its options are read as the description; write the file again to convert it",
 		})
@@ -100,14 +100,14 @@ func guestComplaints(g state.Guest) (out []doctor.Complaint) {
 }
 
 // complaints reports what has no effect in a file that is not a guest's.
-func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) {
+func (c *Service) complaints(file string, data []byte) (out []doctor.Issue) {
 	add := func(code doctor.Code, text string) {
-		out = append(out, doctor.Complaint{Code: code, Text: file + ": " + text})
+		out = append(out, doctor.Issue{Code: code, Text: file + ": " + text})
 	}
 	if _, _, isGuest := c.guestFile(file); isGuest {
 		return nil
 	}
-	for _, text := range notify.Ignored(c.Mirror.Snapshot(), file, data) {
+	for _, text := range notify.Ignored(c.Cache.Snapshot(), file, data) {
 		add(doctor.SettingIgnored, text)
 	}
 	for _, text := range c.SDNWarnings(file) {
@@ -142,7 +142,7 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 			add(doctor.BackupsIgnored, "no backup will run from this file; create each job with 'sauh backup job create', "+
 				"then delete the file")
 		}
-	case state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+file):
+	case state.IsStray(c.Cache.Snapshot(), model.ConfigPrefix+file):
 		add(doctor.SettingIgnored, "the file has no effect: it was stored before Sauh ran containers; move it out of "+
 			"/etc/sauh/cluster, and import it with 'sauh import pve' if you need the container")
 	case whyUnread(file) != "" && setting.Match(data):

@@ -29,7 +29,7 @@ func (c *Service) danglingIn(file string, data []byte) (out []pveconf.Loss) {
 			out = append(out, c.unknownNodes("group "+g.ID, names)...)
 		}
 	case state.HAResourcesKey:
-		kv, _ := c.Mirror.Snapshot().Get(state.HAGroupsKey)
+		kv, _ := c.Cache.Snapshot().Get(state.HAGroupsKey)
 		groups, _ := pveconf.ParseHAGroups(kv.Value)
 		resources, _ := pveconf.ParseHAResources(data)
 		for _, r := range resources {
@@ -42,7 +42,7 @@ func (c *Service) danglingIn(file string, data []byte) (out []pveconf.Loss) {
 }
 
 func (c *Service) unknownNodes(section string, names []string) []pveconf.Loss {
-	members := state.Roster{Mirror: c.Mirror}.Nodes()
+	members := state.Roster{Cache: c.Cache}.Nodes()
 	unknown := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		return slices.ContainsFunc(members, func(n model.Node) bool { return n.Name == name })
 	})

@@ -21,7 +21,7 @@ func (c *Service) clean(file string, data []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	old, _ := c.Mirror.Snapshot().Get(key)
+	old, _ := c.Cache.Snapshot().Get(key)
 	cleaned = textfile.KeepStored(old.Value, data, cleaned)
 	if _, _, isGuest := c.guestFile(file); isGuest && kindAt(file) == model.VM {
 		return pveconf.CleanSSHKeyLines(old.Value, cleaned)

@@ -53,11 +53,11 @@ func (c *Service) rule(path string) fileRule {
 			return err
 		})
 	case key == state.ClusterFirewallKey:
-		return plain(func(_, next []byte) error { return nicfilter.ValidateCluster(c.Mirror.Snapshot(), next) })
+		return plain(func(_, next []byte) error { return nicfilter.ValidateCluster(c.Cache.Snapshot(), next) })
 	case isGuestFirewall:
-		return plain(func(_, next []byte) error { return nicfilter.ValidateGuest(c.Mirror.Snapshot(), next) })
+		return plain(func(_, next []byte) error { return nicfilter.ValidateGuest(c.Cache.Snapshot(), next) })
 	case nicfilter.IsNodeKey(key):
-		return plain(func(_, next []byte) error { return nicfilter.ValidateNode(c.Mirror.Snapshot(), next) })
+		return plain(func(_, next []byte) error { return nicfilter.ValidateNode(c.Cache.Snapshot(), next) })
 	case key == state.DatacenterKey:
 		return plain(validateDatacenter)
 	case key == state.ReplicationCfgKey:
@@ -67,7 +67,7 @@ func (c *Service) rule(path string) fileRule {
 	case path == vzdump.DefaultsFile:
 		return plain(func(_, next []byte) error { _, _, err := vzdump.ParseDefaults(next); return err })
 	case key == notify.ConfigKey, key == notify.SecretsKey:
-		return plain(func(_, next []byte) error { return notify.ValidateFile(c.Mirror.Snapshot(), key, next) })
+		return plain(func(_, next []byte) error { return notify.ValidateFile(c.Cache.Snapshot(), key, next) })
 	case key == images.SourcesKey:
 		return plain(images.ValidateFile)
 	case key == cephadmin.ConfKey:

@@ -63,7 +63,7 @@ func TestAnOCIImageGetsNoTemplate(t *testing.T) {
 	}
 }
 
-func TestAFailedLaunchSaysIfItsGuestMayRemain(t *testing.T) {
+func TestFailedLaunchReportsIfItsGuestMayRemain(t *testing.T) {
 	f := newFixture(t)
 	f.write("import/debian.raw", nil)
 	st := f.service.Store

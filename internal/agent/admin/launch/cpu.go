@@ -17,7 +17,7 @@ import (
 
 // nodeRecord returns the zero value for a node that has none.
 func (s *Service) nodeRecord(name string) model.Node {
-	record, _ := storecache.Get[model.Node](s.Mirror.Snapshot(), model.NodePrefix+name)
+	record, _ := storecache.Get[model.Node](s.Cache.Snapshot(), model.NodePrefix+name)
 	return record.Value
 }
 
@@ -49,7 +49,7 @@ func (s *Service) withCPU(l api.Launch) (map[string]string, error) {
 	name := cmp.Or(chosen.Type, cpu.Floor)
 	features := cpu.Of(name)
 	if name == qemu.BaselineCPU {
-		features = state.Roster{Mirror: s.Mirror}.CommonCPU(s.nodeRecord(s.Node).Accel)
+		features = state.Roster{Cache: s.Cache}.CommonCPU(s.nodeRecord(s.Node).Accel)
 	}
 	known := features != nil || slices.Contains([]string{"kvm64", "qemu64", "kvm32", "qemu32"}, name)
 	if known && !reaches(features, level) {

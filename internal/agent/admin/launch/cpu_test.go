@@ -29,7 +29,7 @@ func TestAVMGetsACPUThatBootsItsImage(t *testing.T) {
 	refused("rocky:9 config=cpu=kvm64", "use cpu=x86-64-v2")
 	refused("rocky:10 config=cpu=x86-64-v2-AES", "use cpu=x86-64-v3")
 	refused("rocky:10 config=cpu=sauh", "use cpu=x86-64-v3")
-	node := testutil.Value(storecache.Get[model.Node](f.Member.Mirror.Snapshot(), model.NodePrefix+"n1"))(t).Value
+	node := testutil.Value(storecache.Get[model.Node](f.Member.Cache.Snapshot(), model.NodePrefix+"n1"))(t).Value
 	node.CPUFeatures = strings.Join(cpu.Of(cpu.Floor), " ")
 	f.Put(model.NodePrefix+"n1", string(state.MustJSON(node)))
 	refused("rocky:10", "the image needs an x86-64-v3 CPU")

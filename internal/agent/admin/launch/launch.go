@@ -40,7 +40,7 @@ type Deps struct {
 	Node          string
 	Log           *slog.Logger
 	Store         store.Store
-	Mirror        *storecache.Mirror
+	Cache         *storecache.Cache
 	Files         state.Guests
 	Tasks         guest.Tasks
 	Processes     *guest.Table
@@ -52,7 +52,7 @@ type Deps struct {
 	Replication   *replicasetup.Service
 	NextID        func(context.Context) (model.VMID, error)
 	// Picture is the cluster as the HA manager's placement sees it.
-	Picture func() ha.Picture
+	Picture func() ha.Assessment
 	// Neighbors returns IP addresses by MAC address in upper case.
 	Neighbors func() (map[string][]string, error)
 	// SSHPort is the guests' port, 22.

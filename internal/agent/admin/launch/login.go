@@ -66,7 +66,7 @@ func (j *job) awaitLogin(ctx context.Context) (command string) {
 	if leased { // the guest stays after a cancellation, so it still gets its forward
 		if host, port, err := j.Forward(context.WithoutCancel(ctx)); err == nil {
 			command = fmt.Sprintf("ssh -p %d %s%s", port, target, host)
-			if self, _ := (state.Roster{Mirror: j.Mirror}).Node(j.Node); j.Guest.HAManaged && host == self.Mgmt {
+			if self, _ := (state.Roster{Cache: j.Cache}).Node(j.Node); j.Guest.HAManaged && host == self.Mgmt {
 				j.task.Logf("NOTE: %s is node %s; if it fails, log in with the same port and the address of the "+
 					"guest's new node", host, j.Node)
 			}

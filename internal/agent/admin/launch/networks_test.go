@@ -15,7 +15,7 @@ import (
 func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 	f := newFixture(t)
 	f.addNode("n2", 2)
-	snap := f.Member.Mirror.Snapshot()
+	snap := f.Member.Cache.Snapshot()
 	live := testutil.Value(storecache.Get[model.Live](snap, model.LivePrefix+"n1"))(t).Value
 	node := testutil.Value(storecache.Get[model.Node](snap, model.NodePrefix+"n1"))(t).Value
 	f.Put(model.HABridgesPrefix+"n1", string(state.MustJSON(ha.NodeBridges{BootID: live.BootID, Version: node.Version})))

@@ -27,7 +27,7 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 		return "", err
 	}
 	cluster := s.Picture().Cluster()
-	for id, r := range state.ReservationsIn(s.Mirror.Snapshot(), time.Now()) {
+	for id, r := range state.ReservationsIn(s.Cache.Snapshot(), time.Now()) {
 		if !slices.ContainsFunc(cluster.Guests, func(g place.Guest) bool { return g.VMID == id }) {
 			cluster.Guests = append(cluster.Guests,
 				place.Guest{VMID: id, Node: r.Node, MemoryMiB: r.MemoryMiB, CPUs: 1, Starting: true})
@@ -48,7 +48,7 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 	isVNet := exists
 	for i, n := range cluster.Nodes {
 		// The picture has only the faults of networks that other guests use.
-		cluster.Nodes[i].NetworkFaults = state.NetworkFaults(s.Mirror.Snapshot(), n.Name, r.Networks)
+		cluster.Nodes[i].NetworkFaults = state.NetworkFaults(s.Cache.Snapshot(), n.Name, r.Networks)
 		exists = exists || !cluster.Nodes[i].NetworkFaults[needs.Network].Missing
 		if !slices.ContainsFunc(set.All, func(st pveconf.Storage) bool {
 			return st.ID == needs.Storage && !st.Disable && st.OnNode(n.Name)

@@ -36,7 +36,7 @@ func TestAnHAGuestOnALocalStorageIsReplicatedSynchronously(t *testing.T) {
 	}
 }
 
-func TestALaunchThatCannotProtectItsReplicatedGuestRemovesItAndItsJob(t *testing.T) {
+func TestLaunchThatCannotEnableHARemovesItsGuestAndJob(t *testing.T) {
 	f := withSecondNode(newFixture(t))
 	f.Store.OnTxn(func(txn store.Txn) error {
 		if slices.ContainsFunc(txn.Then, func(op store.Op) bool { return op.Key == state.HAResourcesKey }) {

@@ -108,7 +108,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumberin
 	for _, name := range names(dropped) {
 		t.Logf("ignoring %s, which is outside this node's new subnet", name)
 	}
-	left, err := s.Left(ctx)
+	left, err := s.LeaseRemaining(ctx)
 	critical := s.critical()
 	if err != nil && critical {
 		return fmt.Errorf("ask the guard for the lease, which a rollback must meet: %w", err)
@@ -230,7 +230,7 @@ func (s *Service) leaseDeadline(ctx context.Context, last time.Time) time.Time {
 	ctx, cancel := context.WithTimeout(ctx, s.Lease.Lease/40)
 	defer cancel()
 	asked := time.Now()
-	left, err := s.Left(ctx)
+	left, err := s.LeaseRemaining(ctx)
 	if err != nil {
 		return last
 	}

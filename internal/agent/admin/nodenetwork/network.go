@@ -48,8 +48,8 @@ type Deps struct {
 	Tasks *task.List
 	Lease lease.Params
 	// LeaseRemaining returns the remaining time of this node's lease, according to its guard.
-	Left  func(ctx context.Context) (time.Duration, error)
-	Nodes func() []model.Node
+	LeaseRemaining func(ctx context.Context) (time.Duration, error)
+	Nodes          func() []model.Node
 	// Online reports whether a node renews its lease.
 	Online func(node string) bool
 	// HAGuests counts the HA resources of this node and of the cluster.

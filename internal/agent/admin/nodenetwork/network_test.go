@@ -56,7 +56,7 @@ func newNode(t *testing.T) *node {
 	n, began := &node{t: t, haGuests: [2]int{1, 1}, announced: map[string]time.Duration{}}, time.Now().Add(-time.Second)
 	n.Service = nodenetwork.New(nodenetwork.Deps{
 		Node: "n1", Paths: nodeconfig.Paths{State: dir, Run: filepath.Join(dir, "run")}, Tasks: tasks,
-		Lease: lease.DefaultParams(), Machine: n, Left: n.left,
+		Lease: lease.DefaultParams(), Machine: n, LeaseRemaining: n.left,
 		CheckBridges:   func([]string) error { return nil },
 		PublishBridges: func(context.Context) error { return nil },
 		Online:         func(name string) bool { return name != n.offline },

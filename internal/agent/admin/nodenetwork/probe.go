@@ -181,7 +181,7 @@ func (kernel) MTU(addr netip.Addr) int {
 	if !addr.IsValid() {
 		return 0
 	}
-	place, _ := network.PlaceOf(addr)
+	place, _ := network.LookupAddress(addr)
 	return place.MTU
 }
 

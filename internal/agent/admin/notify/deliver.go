@@ -107,7 +107,7 @@ func (s *Service) sendRequest(ctx context.Context, target core.Entry, n core.Not
 // cannot reach a target in the local network.
 func (s *Service) roundTrip(req *http.Request) (*http.Response, error) {
 	ctx := req.Context()
-	proxy, _ := state.DatacenterIn(s.Mirror.Snapshot()).HTTPProxy() // doctor reports an invalid one
+	proxy, _ := state.DatacenterIn(s.Cache.Snapshot()).HTTPProxy() // doctor reports an invalid one
 	if host := req.URL.Hostname(); host == "localhost" || net.ParseIP(host).IsLoopback() {
 		proxy = nil // it would connect to its own machine
 	}

@@ -78,7 +78,7 @@ func TestMailIsEncryptedAndAuthenticatedAsConfigured(t *testing.T) {
 	}
 }
 
-func TestMailErrorsSayWhatIsWrongWithoutThePassword(t *testing.T) {
+func TestMailErrorsExplainTheProblemWithoutThePassword(t *testing.T) {
 	config, pool := certificate(t)
 	for _, c := range []struct {
 		server     *notifytest.SMTP
@@ -118,7 +118,7 @@ func TestOneBadRecipientDoesNotKeepMailFromTheOthers(t *testing.T) {
 	}
 }
 
-func TestASilentServerEndsInATimeout(t *testing.T) {
+func TestUnresponsiveServerTimesOut(t *testing.T) {
 	n, port := newCluster(t).node("n1"), unresponsiveServer(t)
 	n.Timing.Send = 50 * time.Millisecond
 	n.addSMTP(port, "mode", "insecure", "mailto", "ops@example.com")

@@ -71,7 +71,7 @@ func (s *Service) UsesSendmail() bool {
 
 // overridden applies the cluster's templates.
 func (s *Service) overridden(n core.Notification) core.Notification {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	return n.Override(s.Cluster, time.Local, func(file string) []byte {
 		kv, _ := snap.Get(model.ConfigPrefix + file)
 		return kv.Value

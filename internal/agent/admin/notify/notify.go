@@ -74,11 +74,11 @@ type Deps struct {
 	Node, Cluster string
 	Log           *slog.Logger
 	Store         store.Store
-	Mirror        *storecache.Mirror
+	Cache         *storecache.Cache
 	Peers         Peers
 	Quorate       func() bool
 	Online        func(node string) bool
-	Users         func() (*access.Book, error)
+	Users         func() (*access.Database, error)
 	// Alarms returns this node's double-run alarms.
 	Alarms func(context.Context) ([]api.HAAlarm, error)
 	// Check returns the verdict on each HA resource.
@@ -131,7 +131,7 @@ func (s *Service) configuration(snap storecache.Snapshot) configuration {
 
 // NotificationConfig implements api.Notifications.
 func (s *Service) NotificationConfig() (*core.Config, error) {
-	c := s.configuration(s.Mirror.Snapshot())
+	c := s.configuration(s.Cache.Snapshot())
 	return c.Config, c.err
 }
 
@@ -145,12 +145,12 @@ func (s *Service) EditNotifications(ctx context.Context, digest string, change f
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, ConfigKey)
+	return state.AwaitCached(ctx, s.Store, s.Cache, ConfigKey)
 }
 
 // NotificationStatus implements api.Notifications.
 func (s *Service) NotificationStatus() api.NotificationStatus {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	c := s.configuration(snap)
 	if c.err != nil {
 		problem := c.err.Error() + "; nothing is sent until the file in /etc/sauh/cluster is corrected"
@@ -182,7 +182,7 @@ func (s *Service) TestTarget(ctx context.Context, name string) error {
 	if result.Error != "" {
 		return fmt.Errorf("could not test target %s from node %s: %s", name, s.Node, result.Error)
 	}
-	if _, active := s.Mirror.Snapshot().Get(StateKey); !active || !s.Quorate() {
+	if _, active := s.Cache.Snapshot().Get(StateKey); !active || !s.Quorate() {
 		return nil
 	}
 	err = state.EditRecord(ctx, s.Store, "record a test", StateKey, func(old []byte) ([]byte, error) {

@@ -83,12 +83,12 @@ func (c *cluster) node(name string) *node {
 	c.t.Cleanup(wg.Wait)
 	<-m.Loaded()
 	n := &node{t: c.t, Service: notify.New(notify.Deps{
-		Node: name, Cluster: "demo", Log: log, Store: c.store, Mirror: m, Peers: c,
+		Node: name, Cluster: "demo", Log: log, Store: c.store, Cache: m, Peers: c,
 		Quorate: func() bool { return !c.noQuorum.Load() },
 		Online:  func(name string) bool { return c.running(name) != nil },
-		Users: func() (*access.Book, error) {
+		Users: func() (*access.Database, error) {
 			config, _ := access.Parse([]byte("user:root@pam:1:0:::root@example.com:::\nuser:joe@pve:1:0::::::\n"))
-			return &access.Book{Config: config}, nil
+			return &access.Database{Config: config}, nil
 		},
 		Alarms: func(context.Context) ([]api.HAAlarm, error) {
 			if c.alarm.Load() {
@@ -190,7 +190,7 @@ func (c *cluster) expect(n *node, want ...string) {
 	testutil.Eventually(c.t, "the marker arrives", func() bool {
 		return slices.Contains(c.titles(), "Replication job "+marker+" failed")
 	})
-	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.store, n.Mirror, notify.StateKey))
+	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.store, n.Cache, notify.StateKey))
 	testutil.Eventually(c.t, "the marker is recorded", func() bool { return n.NotificationStatus().Targets[0].Queued == 0 })
 	if slices.Sort(want); !slices.Equal(received(), want) {
 		c.t.Fatalf("got %q, want %q", received(), want)
@@ -214,7 +214,7 @@ func TestEachEventIsSentOnceWhicheverNodesRestart(t *testing.T) {
 	}))
 	c.failReplication("100-0")
 	c.alarm.Store(true)
-	c.findings.Store(&[]doctor.Finding{{Code: doctor.GuardDown, Severity: doctor.Error, Nodes: []string{"n2"}, Says: "Down."}})
+	c.findings.Store(&[]doctor.Finding{{Code: doctor.GuardDown, Severity: doctor.Error, Nodes: []string{"n2"}, Summary: "Down."}})
 	want := []string{
 		"Node n4 was fenced", "Failover of guest 100 from node n4", "Replication job 100-0 failed",
 		"Guest 100 ran on two nodes at the same time", "n2: Down.",
@@ -279,7 +279,7 @@ func TestAFailingTargetIsReportedAndGetsItsQueueFromTheNextSender(t *testing.T) 
 	}
 }
 
-func TestASilentTargetOrARejectedNotificationHoldsUpNothingElse(t *testing.T) {
+func TestUnresponsiveTargetOrRejectedNotificationBlocksNothingElse(t *testing.T) {
 	c := newCluster(t)
 	n := c.node("n1").start()
 	c.configure(n)
@@ -307,7 +307,7 @@ func TestOneNodeReportsTheLossOfQuorum(t *testing.T) {
 
 	var polls atomic.Int64
 	n3.Quorate = func() bool { return polls.Add(1) < 3 }
-	testutil.Must(t, state.AwaitCached(t.Context(), c.store, n3.Mirror, notify.StateKey))
+	testutil.Must(t, state.AwaitCached(t.Context(), c.store, n3.Cache, notify.StateKey))
 	n3.start()
 	testutil.Eventually(t, "n3 has been without quorum", func() bool { return polls.Load() > 20 })
 	if got := c.titles(); len(got) != 1 || !strings.HasPrefix(got[0], title) || !n3.ReportsOutage() {
@@ -344,14 +344,14 @@ func TestEventsWaitWhileTheConfigurationIsDamaged(t *testing.T) {
 	c := newCluster(t)
 	n := c.node("n1").start()
 	c.configure(n)
-	good, _ := n.Mirror.Snapshot().Get(notify.ConfigKey)
+	good, _ := n.Cache.Snapshot().Get(notify.ConfigKey)
 	c.put(notify.ConfigKey, "not a section")
 	c.put(ha.FailoversKey, ha.Failovers{{Node: "n4", FencedMS: 2}})
 	testutil.Eventually(t, "doctor reports the file", func() bool { return len(n.NotificationStatus().Complaints()) == 1 })
-	testutil.Must(t, notify.ValidateFile(n.Mirror.Snapshot(), notify.ConfigKey, good.Value))
+	testutil.Must(t, notify.ValidateFile(n.Cache.Snapshot(), notify.ConfigKey, good.Value))
 	c.put(notify.ConfigKey, string(good.Value))
 	c.expect(n, "Node n4 was fenced")
-	if notify.ValidateFile(n.Mirror.Snapshot(), notify.ConfigKey, []byte("matcher: all\n\ttarget gone\n")) == nil {
+	if notify.ValidateFile(n.Cache.Snapshot(), notify.ConfigKey, []byte("matcher: all\n\ttarget gone\n")) == nil {
 		t.Error("a matcher with an unknown target is accepted")
 	}
 }
@@ -362,7 +362,7 @@ func TestANotificationThatAnotherNodePostsIsSentOnce(t *testing.T) {
 	n := core.Notification{Severity: core.Info, Title: "unrouted"} // Post adds the time
 	testutil.Must(t, other.Post(t.Context(), n))
 	c.configure(sender)
-	testutil.Must(t, state.AwaitCached(t.Context(), c.store, other.Mirror, notify.ConfigKey))
+	testutil.Must(t, state.AwaitCached(t.Context(), c.store, other.Cache, notify.ConfigKey))
 	n.Title = "backup successful"
 	testutil.Eventually(t, "the notification is queued", func() bool { return other.Post(t.Context(), n) == nil })
 	c.expect(sender, n.Title)

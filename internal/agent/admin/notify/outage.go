@@ -70,7 +70,7 @@ func (s *Service) reportedByAnother(ctx context.Context) bool {
 	defer cancel()
 	var found atomic.Bool
 	var wg sync.WaitGroup
-	for _, node := range members(s.Mirror.Snapshot()) {
+	for _, node := range members(s.Cache.Snapshot()) {
 		if node < s.Node {
 			wg.Go(func() {
 				if yes, err := s.Peers.ReportsOutage(ctx, node); err == nil && yes {

@@ -63,7 +63,7 @@ func TestOneNodeEvaluatesTheVerdictAndOnlyForATarget(t *testing.T) {
 func TestTheRecordsOfPlannedOperationsDeferTheNotification(t *testing.T) {
 	const status = model.HAStatusPrefix + "vm:100"
 	syncing := model.ReplicationState{Synchronous: model.SyncState{Status: model.SyncSyncing}}
-	shutdown := func(boot string) ha.NodeMode { return ha.NodeMode{Ends: ha.EndsShutdown, BootID: boot} }
+	shutdown := func(boot string) ha.NodeMode { return ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: boot} }
 	for name, tt := range map[string]struct {
 		key      string
 		value    any

@@ -84,7 +84,7 @@ func (l *loop) background(ctx context.Context, work func() (apply func())) {
 }
 
 func (l *loop) step(ctx context.Context, now time.Time) error {
-	snap := l.Mirror.Snapshot()
+	snap := l.Cache.Snapshot()
 	c := l.configuration(snap)
 	if !l.Quorate() {
 		l.senderSeen = now
@@ -240,7 +240,7 @@ func (l *loop) write(ctx context.Context, snap storecache.Snapshot, key string, 
 	if err != nil {
 		return fmt.Errorf("write %s: %w", key, err)
 	}
-	return l.Mirror.Await(ctx, revision)
+	return l.Cache.Await(ctx, revision)
 }
 
 // publishAlarms copies this node's alarms to the store, where the sender finds them.

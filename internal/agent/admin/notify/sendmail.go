@@ -22,7 +22,7 @@ func (s *Service) sendLocally(ctx context.Context, target core.Entry, n core.Not
 	if err != nil {
 		return failed(err)
 	}
-	m.From = cmp.Or(m.From, state.DatacenterIn(s.Mirror.Snapshot()).EmailFrom(), "root")
+	m.From = cmp.Or(m.From, state.DatacenterIn(s.Cache.Snapshot()).EmailFrom(), "root")
 	if !strings.Contains(m.From, "@") {
 		m.From += "@" + s.Node
 	}

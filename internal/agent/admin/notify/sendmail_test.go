@@ -30,7 +30,7 @@ func (n *node) fakeSendmail() (last func() (args, message string)) {
 
 func (c *cluster) putFile(n *node, file, text string) {
 	c.put(model.ConfigPrefix+file, text)
-	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.store, n.Mirror, model.ConfigPrefix+file))
+	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.store, n.Cache, model.ConfigPrefix+file))
 }
 
 func TestSendmailGetsTheSenderTheRecipientsAndTheTemplatesText(t *testing.T) {

@@ -27,7 +27,7 @@ const (
 // Run adopts addresses that were changed by hand, and keeps the cluster's records of this node's addresses equal to
 // member.json, until ctx is done or it has restarted the agent.
 func (s *Service) Run(ctx context.Context) {
-	changed, stop := s.Mirror.Subscribe(model.NodePrefix + s.Node)
+	changed, stop := s.Cache.Subscribe(model.NodePrefix + s.Node)
 	defer stop()
 	if err := s.adoptConfig(ctx); err != nil {
 		s.Log.Error("cannot change to the addresses in "+s.Paths.Config, "err", err)
@@ -187,5 +187,5 @@ func (s *Service) editRecord(ctx context.Context, node string, edit func(*model.
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, key)
+	return state.AwaitCached(ctx, s.Store, s.Cache, key)
 }

@@ -25,7 +25,7 @@ import (
 type kernel struct{}
 
 func (kernel) Has(addr netip.Addr) bool {
-	place, _ := network.PlaceOf(addr)
+	place, _ := network.LookupAddress(addr)
 	return place.Interface != "" || addr.IsLoopback()
 }
 

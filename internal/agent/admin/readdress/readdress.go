@@ -54,7 +54,7 @@ type Deps struct {
 	Paths  nodeconfig.Paths
 	Log    *slog.Logger
 	Store  Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Online func(node string) bool
 	Tasks  func(ctx context.Context) ([]model.Task, error)
 	// Certify makes the node's certificate valid for the addresses, unless it is already.
@@ -89,7 +89,7 @@ func New(d Deps) *Service {
 	return &Service{Deps: d, wake: make(chan struct{}, 1), moved: map[string][]string{}}
 }
 
-func (s *Service) roster() state.Roster { return state.Roster{Mirror: s.Mirror} }
+func (s *Service) roster() state.Roster { return state.Roster{Cache: s.Cache} }
 
 func (s *Service) membership() (*nodeconfig.Membership, error) {
 	ms, err := nodeconfig.LoadMembership(s.Paths.Membership())
@@ -179,7 +179,7 @@ func (s *Service) usable(param, node, old, text string) (string, error) {
 	case addr.Zone() != "" || !addr.IsGlobalUnicast() && (!addr.IsLoopback() || !parse(old).IsLoopback()):
 		return "", model.Invalidf(param, "other nodes cannot connect to %q; use a unicast address of the network", text)
 	}
-	if err := state.ClusterAddressIn(s.Mirror.Snapshot()).CheckFree(addr.String()); err != nil {
+	if err := state.ClusterAddressIn(s.Cache.Snapshot()).CheckFree(addr.String()); err != nil {
 		return "", err
 	}
 	same := func(other string) bool { return parse(other) == addr }
@@ -199,7 +199,7 @@ func (s *Service) usable(param, node, old, text string) (string, error) {
 
 // checkSafe refuses to give up old addresses while something depends on them or on the running agent.
 func (s *Service) checkSafe(ctx context.Context, old []string, keepOld bool) error {
-	conf, _ := s.Mirror.Snapshot().Get(model.ConfigPrefix + daemons.Conf)
+	conf, _ := s.Cache.Snapshot().Get(model.ConfigPrefix + daemons.Conf)
 	monitors := ceph.Mons(conf.Value)
 	for _, a := range old {
 		if keepOld || !slices.Contains(monitors, ceph.MonAddress(parse(a))) {

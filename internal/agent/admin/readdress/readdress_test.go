@@ -44,7 +44,7 @@ type node struct {
 	*readdress.Service
 	t     *testing.T
 	paths nodeconfig.Paths
-	cache *storecache.Mirror
+	cache *storecache.Cache
 	stop  func()
 
 	mu sync.Mutex
@@ -98,7 +98,7 @@ func (n *node) now() world { return n.with(func(*world) {}) }
 func (n *node) start() {
 	n.stop()
 	n.Service = readdress.New(readdress.Deps{
-		Node: "n1", Paths: n.paths, Log: slog.New(slog.DiscardHandler), Store: n, Mirror: n.cache, Machine: n,
+		Node: "n1", Paths: n.paths, Log: slog.New(slog.DiscardHandler), Store: n, Cache: n.cache, Machine: n,
 		Online:      func(string) bool { return !n.now().offline },
 		Tasks:       func(context.Context) ([]model.Task, error) { return n.now().tasks, nil },
 		Certify:     func(a []string) error { n.with(func(w *world) { w.Certified = a }); return nil },
@@ -143,7 +143,7 @@ func (n *node) assign(addresses ...string) { n.with(func(w *world) { w.Assigned 
 func (n *node) wantRecord(name, want string) {
 	n.t.Helper()
 	time.Sleep(time.Minute)
-	r, err := state.Roster{Mirror: n.cache}.Node(name)
+	r, err := state.Roster{Cache: n.cache}.Node(name)
 	if got := strings.TrimSpace(r.Mgmt + " " + r.Cluster + " " + r.Aliases); got != want || err != nil {
 		n.t.Errorf("record of %s: got %q and %v, want %q", name, got, err, want)
 	}

@@ -291,11 +291,11 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 	if a.answered == nil {
 		a.answered = map[string]Status{}
 	}
-	querier := Asker{Cluster: a.Cluster.UUID, CA: cmp.Or(a.formerCA, a.CA.Cert), Slowdown: a.Profile.Slowdown}
+	querier := Querier{Cluster: a.Cluster.UUID, CA: cmp.Or(a.formerCA, a.CA.Cert), Slowdown: a.Profile.Slowdown}
 	contacts, newest, newestOn := querier.queryAll(ctx, nodes), statusOf(a.snap), ""
 	for i := 0; i < len(nodes); i++ {
 		name, c := nodes[i].Name, contacts[i]
-		if !c.Heard && (a.Heartbeat == nil || !a.Heartbeat(name)) {
+		if !c.Connected && (a.Heartbeat == nil || !a.Heartbeat(name)) {
 			continue
 		}
 		reachable = append(reachable, name)

@@ -39,7 +39,7 @@ func (w *Watcher) stopSharedGuests() {
 	}
 	b, unreadable := w.markers()
 	ids := slices.AppendSeq(w.Processes.UnknownIDs(), maps.Keys(w.Processes.List()))
-	for _, id := range (state.Guests{Node: w.Node, Mirror: w.Mirror}).Of(w.Node) {
+	for _, id := range (state.Guests{Node: w.Node, Cache: w.Cache}).Of(w.Node) {
 		if !slices.Contains(ids, id) { // a stopped container may be mounted
 			ids = append(ids, id)
 		}
@@ -67,7 +67,7 @@ type Guarded struct {
 // earlier generation may have run elsewhere. It must complete before the node renews its lease, which resumes frozen
 // guests. It can be repeated.
 func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, logf guest.Logf) error {
-	snap := w.Mirror.Snapshot()
+	snap := w.Cache.Snapshot()
 	own, err := generationIn(snap)
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, log
 	for _, name := range slices.Sorted(maps.Keys(failed)) {
 		logf("WARN: guests start on storage %s only when it can be claimed: %v", name, failed[name])
 	}
-	for _, g := range (state.Guests{Node: w.Node, Mirror: w.Mirror}).Local() {
+	for _, g := range (state.Guests{Node: w.Node, Cache: w.Cache}).Local() {
 		why := ""
 		if _, migrating := snap.Get(model.IntentPrefix + g.ID.String()); migrating {
 			why = "it was being migrated"

@@ -134,16 +134,16 @@ func (b sharedMarkers) claim(ctx context.Context, name string, m generation.Mark
 func (b sharedMarkers) fencedAt(ctx context.Context, name, node string) (uint64, error) {
 	marker := fenceGroup + b.nameOf(node)
 	values, err := b.read(ctx, name, marker)
-	epoch, _ := lease.ParsePill(values[marker]) // the guard, too, ignores what it cannot parse
+	epoch, _ := lease.ParseFenceMarker(values[marker]) // the guard, too, ignores what it cannot parse
 	return epoch, err
 }
 
 func (b sharedMarkers) fence(ctx context.Context, name, node string, epoch uint64) error {
-	return b.write(ctx, name, fenceGroup+b.nameOf(node), lease.FormatPill(epoch))
+	return b.write(ctx, name, fenceGroup+b.nameOf(node), lease.FormatFenceMarker(epoch))
 }
 
 // hasFiles reports whether a storage has a path for fence markers, to which every release writes them.
 func (b sharedMarkers) hasFiles(name string) bool {
 	d, err := b.set.Driver(name)
-	return err == nil && d.Pill(b.nameOf("")) != ""
+	return err == nil && d.FenceMarkerPath(b.nameOf("")) != ""
 }

@@ -32,12 +32,12 @@ type Member struct {
 	CatchUp func(context.Context) error
 }
 
-func (m *Member) dump() dump.Dump { return dumpOf(m.Mirror.Snapshot(), m.Node, m.Release, time.Now()) }
+func (m *Member) dump() dump.Dump { return dumpOf(m.Cache.Snapshot(), m.Node, m.Release, time.Now()) }
 
 // KeepSnapshots saves snapshots of the configuration until ctx is done. They follow the list of nodes promptly, because
 // a node whose store is damaged finds the others through its newest snapshot.
 func (m *Member) KeepSnapshots(ctx context.Context) {
-	members, stop := m.Mirror.Subscribe(model.NodePrefix)
+	members, stop := m.Cache.Subscribe(model.NodePrefix)
 	defer stop()
 	SnapshotsIn(m.Paths).Run(ctx, m.dump, members, m.Log)
 }

@@ -27,7 +27,7 @@ import (
 
 // StatusQuery asks a node for its [Status]. It is sent without a certificate, because nodes of different generations do
 // not accept each other's. The UUID keeps outsiders from getting a response.
-type Question struct {
+type StatusQuery struct {
 	Cluster string `json:"cluster"` // UUID
 }
 
@@ -79,7 +79,7 @@ func hasNode(nodes []model.Node, name string) bool {
 // Contact is the result of a [StatusQuery].
 type Contact struct {
 	// Connected means that the address accepted a connection, and did not prove to be outside the cluster.
-	Heard bool
+	Connected bool
 	// Cert is the node's certificate, signed by the cluster's CA; nil if the handshake failed.
 	Cert *x509.Certificate
 	// Status is nil if the node did not respond.
@@ -92,7 +92,7 @@ const queryTimeout = 3 * time.Second
 var errOtherCluster = errors.New("the certificate is not signed by the cluster CA")
 
 // Querier sends status queries to the nodes of one cluster.
-type Asker struct {
+type Querier struct {
 	Cluster string // UUID
 	CA      *x509.Certificate
 	// Slowdown is lease.Params.Slowdown.
@@ -100,7 +100,7 @@ type Asker struct {
 }
 
 // Query tries all endpoints (host and port) of a node in parallel, and returns the most informative result.
-func (a Asker) Ask(ctx context.Context, endpoints []string) (best Contact) {
+func (a Querier) Query(ctx context.Context, endpoints []string) (best Contact) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout*time.Duration(max(a.Slowdown, 1)))
 	defer cancel()
 	contacts := make(chan Contact, len(endpoints))
@@ -113,14 +113,14 @@ func (a Asker) Ask(ctx context.Context, endpoints []string) (best Contact) {
 		case c.Status != nil:
 			best = c
 			cancel()
-		case c.Heard && best.Cert == nil:
+		case c.Connected && best.Cert == nil:
 			best = c
 		}
 	}
 	return best
 }
 
-func (a Asker) queryAt(ctx context.Context, endpoint string) (c Contact) {
+func (a Querier) queryAt(ctx context.Context, endpoint string) (c Contact) {
 	raw, err := new(net.Dialer).DialContext(ctx, "tcp", endpoint)
 	if err != nil {
 		return c
@@ -138,7 +138,7 @@ func (a Asker) queryAt(ctx context.Context, endpoint string) (c Contact) {
 		},
 	})
 	err = conn.HandshakeContext(ctx)
-	if c.Heard = !errors.Is(err, errOtherCluster); err != nil {
+	if c.Connected = !errors.Is(err, errOtherCluster); err != nil {
 		return c
 	}
 	c.Cert = conn.ConnectionState().PeerCertificates[0]
@@ -146,8 +146,8 @@ func (a Asker) queryAt(ctx context.Context, endpoint string) (c Contact) {
 	return c
 }
 
-func (a Asker) post(ctx context.Context, conn net.Conn) *Status {
-	body := bytes.NewReader(state.MustJSON(Question{Cluster: a.Cluster}))
+func (a Querier) post(ctx context.Context, conn net.Conn) *Status {
+	body := bytes.NewReader(state.MustJSON(StatusQuery{Cluster: a.Cluster}))
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://node/api2/json/sauh/"+peer.GenerationPath, body)
 	if err != nil {
 		return nil
@@ -168,7 +168,7 @@ func (a Asker) post(ctx context.Context, conn net.Conn) *Status {
 }
 
 // queryAll returns a contact for each node, in the same order.
-func (a Asker) queryAll(ctx context.Context, nodes []model.Node) []Contact {
+func (a Querier) queryAll(ctx context.Context, nodes []model.Node) []Contact {
 	contacts := make([]Contact, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
@@ -176,7 +176,7 @@ func (a Asker) queryAll(ctx context.Context, nodes []model.Node) []Contact {
 		for _, address := range n.Addresses() {
 			endpoints = append(endpoints, net.JoinHostPort(address, peer.APIPort))
 		}
-		wg.Go(func() { contacts[i] = a.Ask(ctx, endpoints) })
+		wg.Go(func() { contacts[i] = a.Query(ctx, endpoints) })
 	}
 	wg.Wait()
 	return contacts

@@ -50,7 +50,7 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 				continue
 			}
 			if node != a.Self.Name {
-				live = lease.Cut(live, a.Self.Name)
+				live = lease.Fence(live, a.Self.Name)
 				live.Epoch, live.Covers = g.FirstEpoch(), ""
 				kv.Value = state.MustJSON(live)
 			}
@@ -92,7 +92,7 @@ func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 		conf.Delete("lock")
 		return conf.Bytes(), ""
 	}
-	if current || lock != disks.LockRollback && lock != disks.LockClone || !disks.Unsettled(g.Config, false) {
+	if current || lock != disks.LockRollback && lock != disks.LockClone || !disks.NeedsReconcile(g.Config, false) {
 		return g.Raw, ""
 	}
 	conf := g.Config.Clone()

@@ -80,7 +80,7 @@ func TestARestoreWithoutSecretsAdmitsNoUserWithoutTheirSecondFactor(t *testing.T
 		for _, user := range users {
 			if _, needed := factors.Challenge(user); needed {
 				locked = append(locked, user)
-				if factors.Answer(user, "recovery:", time.Now()) == nil || factors.Remove(user, "recovery") != nil {
+				if factors.Verify(user, "recovery:", time.Now()) == nil || factors.Remove(user, "recovery") != nil {
 					t.Errorf("the factor of %s accepts an empty key, or cannot be removed", user)
 				}
 			}

@@ -250,7 +250,7 @@ func (s *Service) startGeneration(ctx context.Context, old *Member, at *Attempt,
 	if err != nil {
 		return err
 	}
-	if old != nil && (old.Quorate() || !at.Restore && old.Mirror.Snapshot().Revision() != at.Dump.Revision) {
+	if old != nil && (old.Quorate() || !at.Restore && old.Cache.Snapshot().Revision() != at.Dump.Revision) {
 		err = ErrChanged
 	} else {
 		err = s.Replace(context.WithoutCancel(ctx), old, pending, logf)

@@ -46,7 +46,7 @@ const (
 // they cause no snapshot, and a restore drops them.
 func transient(key string) bool {
 	return hasPrefix(key, model.LivePrefix, model.IntentPrefix, model.HAStatusPrefix, model.HACommandPrefix,
-		model.HANodePrefix, model.HAHistoryPrefix, model.HARehearsals, model.ReplicationPrefix,
+		model.HANodePrefix, model.HAHistoryPrefix, model.HAFenceTestPrefix, model.ReplicationPrefix,
 		model.BackupJobPrefix, realmsync.RunPrefix) || perStore(key)
 }
 

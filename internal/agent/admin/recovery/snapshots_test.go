@@ -58,7 +58,7 @@ func TestTheSnapshotsOfAnEarlierClusterOutliveTheNextOne(t *testing.T) {
 	}
 }
 
-func TestSnapshotsThinOutAndADamagedOneIsPassedOver(t *testing.T) {
+func TestSnapshotsAreThinnedOutAndADamagedOneIsSkipped(t *testing.T) {
 	s := recovery.Snapshots(t.TempDir())
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	testutil.Must(t, s.SaveBeforeRecovery(dumpAt(start, 1000)))

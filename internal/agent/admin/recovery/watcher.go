@@ -31,7 +31,7 @@ type WatcherDeps struct {
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Storages  *storages.Service
 	Processes *guest.Table
 	Lease     guest.Lease
@@ -85,11 +85,11 @@ func (w *Watcher) yield(to generation.Generation, source string) {
 }
 
 // ServeStatus responds to another node's [StatusQuery]. It needs no quorum.
-func (w *Watcher) Answer(_ context.Context, _ string, q Question) (*Status, error) {
+func (w *Watcher) ServeStatus(_ context.Context, _ string, q StatusQuery) (*Status, error) {
 	if q.Cluster != w.Cluster.UUID {
 		return nil, model.Invalidf("cluster", "this node is in another cluster")
 	}
-	snap := w.Mirror.Snapshot()
+	snap := w.Cache.Snapshot()
 	own, err := generationIn(snap)
 	s := statusOf(snap)
 	s.Generation, s.Quorate, s.Superseded = own, w.Quorate(), w.Successor() != nil
@@ -110,7 +110,7 @@ func (w *Watcher) Run(ctx context.Context) {
 	defer wg.Wait()
 	for first := true; ctx.Err() == nil; first = false {
 		// A node that renews its lease in this store has not started another one. At first, all nodes count as online.
-		absent := slices.DeleteFunc(state.Roster{Mirror: w.Mirror}.Nodes(), func(n model.Node) bool {
+		absent := slices.DeleteFunc(state.Roster{Cache: w.Cache}.Nodes(), func(n model.Node) bool {
 			return n.Name == w.Node || !first && w.Online(n.Name)
 		})
 		wg.Go(func() { w.pollNodes(ctx, absent) })
@@ -124,13 +124,13 @@ func (w *Watcher) Run(ctx context.Context) {
 }
 
 func (w *Watcher) markers() (sharedMarkers, error) {
-	set, err := w.Storages.In(w.Mirror.Snapshot())
+	set, err := w.Storages.In(w.Cache.Snapshot())
 	return sharedMarkers{w.Cluster.UUID, set}, err
 }
 
 // toPoll lists the storages that this node's guests write to or that are still to be claimed, or all.
 func (w *Watcher) toPoll(b sharedMarkers, all bool) []string {
-	own, _ := generationIn(w.Mirror.Snapshot()) // step reports it
+	own, _ := generationIn(w.Cache.Snapshot()) // step reports it
 	w.mu.Lock()
 	names := slices.DeleteFunc(b.names(), func(name string) bool { return !all && (own.Number == 0 || w.settled[name]) })
 	w.mu.Unlock()
@@ -143,7 +143,7 @@ func (w *Watcher) toPoll(b sharedMarkers, all bool) []string {
 
 // disksOf returns the disks that a guest on this node has open or configured.
 func (w *Watcher) disksOf(id model.VMID) (disks []pveconf.Disk) {
-	if g, ok := state.GuestOn(w.Mirror.Snapshot(), w.Node, id); ok {
+	if g, ok := state.GuestOn(w.Cache.Snapshot(), w.Node, id); ok {
 		disks = slices.Clone(g.Config.Disks())
 	}
 	if p := w.Processes.Get(id); p != nil {
@@ -168,17 +168,17 @@ func (w *Watcher) pollStorage(ctx context.Context, b sharedMarkers, name string)
 	}
 }
 
-func (w *Watcher) querier() (Asker, error) {
-	ca, err := storecache.Decode(w.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
+func (w *Watcher) querier() (Querier, error) {
+	ca, err := storecache.Decode(w.Cache.Snapshot(), state.CACertKey, certs.ParseCert)
 	if err == nil && ca.Revision == 0 {
 		err = store.ErrNotFound
 	}
-	return Asker{Cluster: w.Cluster.UUID, CA: ca.Value, Slowdown: w.Profile.Slowdown}, err
+	return Querier{Cluster: w.Cluster.UUID, CA: ca.Value, Slowdown: w.Profile.Slowdown}, err
 }
 
 func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
 	querier, err := w.querier()
-	own, ownErr := generationIn(w.Mirror.Snapshot())
+	own, ownErr := generationIn(w.Cache.Snapshot())
 	if err != nil || ownErr != nil {
 		return
 	}
@@ -205,7 +205,7 @@ func (w *Watcher) Rivals() (names []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, n := range w.rivals {
-		if now, err := (state.Roster{Mirror: w.Mirror}).Node(n.Name); err != nil || now.Lost || !n.Lost {
+		if now, err := (state.Roster{Cache: w.Cache}).Node(n.Name); err != nil || now.Lost || !n.Lost {
 			names = append(names, n.Name)
 		}
 	}
@@ -216,12 +216,12 @@ func (w *Watcher) Rivals() (names []string) {
 // cluster. The node is superseded then.
 func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 	querier, err := w.querier()
-	own, ownErr := generationIn(w.Mirror.Snapshot())
+	own, ownErr := generationIn(w.Cache.Snapshot())
 	if err != nil || ownErr != nil {
 		return false
 	}
 	_, _ = fromEach(endpoints, func(endpoint string) (struct{}, error) {
-		if c := querier.Ask(ctx, []string{endpoint}); c.Status != nil && c.Status.Generation.After(own) {
+		if c := querier.Query(ctx, []string{endpoint}); c.Status != nil && c.Status.Generation.After(own) {
 			w.yield(c.Status.Generation, "join key")
 		}
 		return struct{}{}, nil
@@ -232,7 +232,7 @@ func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 // step reads a storage's markers, and does what they call for. It returns how long to wait before the next step, or 0 if
 // guests may start on the storage.
 func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (wait time.Duration, err error) {
-	own, err := generationIn(w.Mirror.Snapshot())
+	own, err := generationIn(w.Cache.Snapshot())
 	if err != nil {
 		return 0, err
 	}
@@ -307,7 +307,7 @@ const fenceTimeout = 2 * time.Second
 
 // Admit returns when a guest may write to its shared storages. fenced are the nodes that the guest may come from; the
 // caller has written their fence markers to the storages with files.
-func (w *Watcher) Admit(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.Pill, logf guest.Logf) error {
+func (w *Watcher) Admit(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf) error {
 	b := sharedMarkers{w.Cluster.UUID, set}
 	names := b.writtenBy(conf.Disks())
 	_, failed := fromEach(names, func(name string) (struct{}, error) {
@@ -323,7 +323,7 @@ func (w *Watcher) Admit(ctx context.Context, conf *pveconf.Guest, set storages.S
 }
 
 // writeFences writes fence markers to a storage without files. No guard reads them there, but a recovery does.
-func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string, fenced []ha.Pill) {
+func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string, fenced []ha.FenceMarker) {
 	if b.hasFiles(name) {
 		return
 	}

@@ -82,7 +82,7 @@ func TestFrozenGuestsResumeOnlyIfNoLostNodeCanHaveRunThem(t *testing.T) {
 	}{
 		"no takeover": {func(*agenttest.Node, string) error { return nil }, 7, false},
 		"fenced": {func(n *agenttest.Node, dir string) error {
-			return sys.WriteFile(filepath.Join(dir, ".sauh/fence", n.Member.Protector.MarkerName("n1")), lease.FormatPill(8))
+			return sys.WriteFile(filepath.Join(dir, ".sauh/fence", n.Member.Protector.MarkerName("n1")), lease.FormatFenceMarker(8))
 		}, g.FirstEpoch(), false},
 		"storage missing": {func(_ *agenttest.Node, dir string) error { return os.RemoveAll(dir) }, 7, true},
 		"migrating":       {func(n *agenttest.Node, _ string) error { n.Put(model.IntentPrefix+"100", "{}"); return nil }, 7, true},

@@ -20,9 +20,9 @@ func (s *Service) PlanRemoval(_ context.Context, node string) (api.NodeRemoval, 
 	if err := s.checkOffline(node); err != nil {
 		return api.NodeRemoval{}, err
 	}
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	guests := state.GuestsBelow(snap, node+"/")
-	if _, err := (state.Roster{Mirror: s.Mirror}).Node(node); err != nil && len(guests) == 0 {
+	if _, err := (state.Roster{Cache: s.Cache}).Node(node); err != nil && len(guests) == 0 {
 		return api.NodeRemoval{}, err
 	}
 	plan := api.NodeRemoval{Node: node, Guests: []api.OrphanedGuest{}, References: references(snap, node)}
@@ -34,7 +34,7 @@ func (s *Service) PlanRemoval(_ context.Context, node string) (api.NodeRemoval, 
 
 // Orphans implements api.Removal.
 func (s *Service) Orphans(context.Context) ([]api.OrphanedGuest, error) {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	var out []api.OrphanedGuest
 	for _, o := range state.OrphansIn(snap) {
 		row := describe(snap, o.Guest)

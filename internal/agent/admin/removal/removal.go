@@ -31,7 +31,7 @@ import (
 type Deps struct {
 	Node      string
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Storages  *storages.Service
 	Liveness  guest.Observer
 	Signs     func(node string) []fence.Sign
@@ -92,10 +92,10 @@ func (s *Service) checkOffline(node string) error {
 // orphanGuests fences the node and takes all guests from it.
 func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf) error {
 	what := "remove node " + node
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.NodePrefix+node); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, model.NodePrefix+node); err != nil {
 		return state.WriteError(what, store.ErrNoQuorum)
 	}
-	guests := state.GuestsBelow(s.Mirror.Snapshot(), node+"/")
+	guests := state.GuestsBelow(s.Cache.Snapshot(), node+"/")
 	if len(guests) == 0 {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 	}
 	off := live.Value.Left || s.Failovers.PoweredOff(ctx, guests[0], false, logf) == nil
 	for conflicts := 0; conflicts < state.EditTries; {
-		txn, ids := batch(s.Mirror.Snapshot(), node, live, off)
+		txn, ids := batch(s.Cache.Snapshot(), node, live, off)
 		if len(ids) == 0 {
 			return nil
 		}
@@ -119,10 +119,10 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 		default:
 			return fmt.Errorf("%w; run the command again to continue", state.WriteError(what, err))
 		}
-		if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.LivePrefix+node); err != nil {
+		if err := state.AwaitCached(ctx, s.Store, s.Cache, model.LivePrefix+node); err != nil {
 			return err
 		}
-		if now, _ := s.Mirror.Snapshot().Get(model.LivePrefix + node); now.ModRevision != live.Revision {
+		if now, _ := s.Cache.Snapshot().Get(model.LivePrefix + node); now.ModRevision != live.Revision {
 			return model.Errorf(model.ErrConflict, "node %s is responding again and was not removed; see `sauh vm orphan "+
 				"list`, and return its guests with `sauh vm orphan restore --from %[1]s --to %[1]s`", node)
 		}
@@ -134,7 +134,7 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 // liveness record, marked as fenced. If the node renews that record, it first kills its guarded guests.
 func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live storecache.Record[model.Live], err error) {
 	key := model.LivePrefix + node
-	if _, registered := s.Mirror.Snapshot().Get(key); !registered {
+	if _, registered := s.Cache.Snapshot().Get(key); !registered {
 		return live, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*s.TakeAfter+time.Minute)
@@ -148,7 +148,7 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 		if ctx.Err() != nil {
 			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later", node, v.Reason)
 		}
-		recovering := unresponsiveFor < 2*s.TakeAfter && ownsGuarded(s.Mirror.Snapshot(), node)
+		recovering := unresponsiveFor < 2*s.TakeAfter && ownsGuarded(s.Cache.Snapshot(), node)
 		// The last heartbeat of a node that was powered off can be later than its last renewal.
 		lastSeen := s.lastSeen(node)
 		seenRecently := lastSeen != 0 && sys.BootTime()-lastSeen < s.TakeAfter
@@ -167,7 +167,7 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 		if v.Live.Left || v.Live.Fenced {
 			return live, nil
 		}
-		live.Value = lease.Cut(v.Live, s.Node)
+		live.Value = lease.Fence(v.Live, s.Node)
 		live.Revision, err = s.Store.Txn(ctx, store.Txn{
 			If: []store.Cond{{Key: key, Revision: v.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live.Value))},
 		})
@@ -237,10 +237,10 @@ func addChanges(txn *store.Txn, snap storecache.Snapshot, changes []model.KeyCha
 // commit applies the changes that plan derives from the current state of the store, again after a conflict.
 func (s *Service) commit(ctx context.Context, what string, plan func(storecache.Snapshot) ([]model.KeyChange, error)) error {
 	for range state.EditTries {
-		if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.ClusterKey); err != nil {
+		if err := state.AwaitCached(ctx, s.Store, s.Cache, model.ClusterKey); err != nil {
 			return err
 		}
-		snap := s.Mirror.Snapshot()
+		snap := s.Cache.Snapshot()
 		changes, err := plan(snap)
 		if err != nil {
 			return err
@@ -251,7 +251,7 @@ func (s *Service) commit(ctx context.Context, what string, plan func(storecache.
 		}
 		revision, err := s.Store.Txn(ctx, txn)
 		if err == nil {
-			return s.Mirror.Await(ctx, revision)
+			return s.Cache.Await(ctx, revision)
 		}
 		if !errors.Is(err, store.ErrConflict) {
 			return state.WriteError(what, err)
@@ -267,7 +267,7 @@ func (s *Service) Tidy(ctx context.Context, node string) error {
 	for _, key := range model.NodeStateKeys(node) {
 		stale = append(stale, model.KeyChange{Key: key})
 	}
-	syncs, _ := storecache.List[model.ReplicationState](s.Mirror.Snapshot(), model.ReplicationPrefix) // unreadable: no replica
+	syncs, _ := storecache.List[model.ReplicationState](s.Cache.Snapshot(), model.ReplicationPrefix) // unreadable: no replica
 	for job, sync := range syncs {
 		if sync.Value.Target == node {
 			stale = append(stale, model.KeyChange{Key: model.ReplicationPrefix + job})

@@ -66,13 +66,13 @@ func TestARemovalRefusesANodeThatSendsHeartbeatsAndWaitsOutItsLastOne(t *testing
 	n := newLost(t)
 	removal := n.Member.Removal
 	removal.TakeAfter = time.Minute // as long as the node has not renewed
-	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Beacon, At: sys.BootTime()}} }
+	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Heartbeat, At: sys.BootTime()}} }
 	testutil.WantError(t, n.remove(), model.ErrBusy, "node n2 is still running: it is sending heartbeats; power it off, or "+
 		"repair its connection to the cluster")
 
 	last := sys.BootTime()
 	removal.TakeAfter = 300 * time.Millisecond
-	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Beacon, At: last}} }
+	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Heartbeat, At: last}} }
 	testutil.Must(t, n.remove())
 	if waited := sys.BootTime() - last; waited < removal.TakeAfter {
 		t.Errorf("the node was removed %v after its last heartbeat", waited)
@@ -183,7 +183,7 @@ func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T
 func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
 	n, now := newLost(t), time.Now()
 	works := func(signer access.Keys) bool {
-		keys := testutil.Value(n.Member.Backend.Access.Book())(t).Keys
+		keys := testutil.Value(n.Member.Backend.Access.AccessDB())(t).Keys
 		_, err := keys.Verify(signer.Ticket(access.Session{User: access.Root}, "", now), func(string) string { return "" }, now)
 		return err == nil
 	}

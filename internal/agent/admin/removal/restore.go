@@ -37,13 +37,13 @@ func findOrphan(snap storecache.Snapshot, id model.VMID) (state.Orphan, error) {
 
 // RestoreOrphan implements api.Removal.
 func (s *Service) RestoreOrphan(ctx context.Context, id model.VMID, r api.RestoreOrphanRequest) (string, error) {
-	if (state.Roster{Mirror: s.Mirror}).IsWitness(s.Node) {
+	if (state.Roster{Cache: s.Cache}).IsWitness(s.Node) {
 		return "", state.WitnessError(s.Node)
 	}
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.OrphanKey(id)); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, model.OrphanKey(id)); err != nil {
 		return "", err
 	}
-	o, err := findOrphan(s.Mirror.Snapshot(), id)
+	o, err := findOrphan(s.Cache.Snapshot(), id)
 	if err != nil {
 		return "", err
 	}
@@ -74,8 +74,8 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 		return err
 	}
 	// A later node of the same name has higher epochs, and its marker must not be lowered.
-	if _, reused := s.Mirror.Snapshot().Get(model.NodePrefix + o.Node); !reused && o.Record.Epoch != 0 {
-		s.Protector.WriteMarkers(ctx, o.Config, set, []ha.Pill{{Node: o.Node, Epoch: o.Record.Epoch}})
+	if _, reused := s.Cache.Snapshot().Get(model.NodePrefix + o.Node); !reused && o.Record.Epoch != 0 {
+		s.Protector.WriteMarkers(ctx, o.Config, set, []ha.FenceMarker{{Node: o.Node, Epoch: o.Record.Epoch}})
 	}
 	for _, loss := range found.losses() {
 		logf("WARN: guest %s: %s", o.ID, loss)
@@ -112,7 +112,7 @@ func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphan
 	return model.Errorf(model.ErrBusy, "cannot restore guest %s on %s: %s", o.ID, s.Node, strings.Join(problems, "; also, "))
 }
 
-func (s *Service) restoreChanges(snap storecache.Snapshot, o state.Orphan, file []byte, replicas *ha.Copy) ([]model.KeyChange, error) {
+func (s *Service) restoreChanges(snap storecache.Snapshot, o state.Orphan, file []byte, replicas *ha.Replica) ([]model.KeyChange, error) {
 	if now, err := findOrphan(snap, o.ID); err != nil || now.Revision != o.Revision {
 		return nil, model.Errorf(model.ErrConflict, "guest %s was restored or discarded meanwhile; see `%s list`",
 			o.ID, o.Record.Kind.Command())
@@ -137,7 +137,7 @@ func (s *Service) restoreChanges(snap storecache.Snapshot, o state.Orphan, file 
 type survey struct {
 	missing      []missingDisk
 	ejected      []pveconf.Disk // missing CDs
-	replicas     *ha.Copy       // that replace local disks
+	replicas     *ha.Replica    // that replace local disks
 	writesShared bool           // the guest writes to a disk that the removed node may reach, too
 	unreachable  *listError     // a shared storage whose disks are probably not lost
 	unavailable  bool           // a local storage could not be listed
@@ -199,12 +199,12 @@ func (s *Service) survey(ctx context.Context, o state.Orphan, set storages.Set) 
 }
 
 // replicasHere returns this node's replicas of the guest's local disks, or nil if it has no usable ones.
-func (s *Service) replicasHere(ctx context.Context, o state.Orphan, set storages.Set) *ha.Copy {
+func (s *Service) replicasHere(ctx context.Context, o state.Orphan, set storages.Set) *ha.Replica {
 	local := replicated(failover.LocalDisks(o.Config, set.All))
 	if len(local) == 0 || o.Node == s.Node {
 		return nil
 	}
-	all, _ := failover.ReplicasOf(s.Mirror.Snapshot(), o.ID, o.Node, local, time.Now())
+	all, _ := failover.ReplicasOf(s.Cache.Snapshot(), o.ID, o.Node, local, time.Now())
 	for _, r := range all {
 		if r.Job.Target != s.Node {
 			continue
@@ -268,7 +268,7 @@ func (f survey) configuration(conf *pveconf.Guest) ([]byte, error) {
 	if stale && lock == disks.LockSuspended {
 		disks.DropMemory(conf)
 	}
-	if stale && (lock == disks.LockSuspended || lock == disks.LockRollback) || ha.DeadLock(lock) {
+	if stale && (lock == disks.LockSuspended || lock == disks.LockRollback) || ha.IsStaleLock(lock) {
 		conf.Delete("lock")
 	}
 	return conf.Bytes(), nil
@@ -281,10 +281,10 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 		return err
 	}
 	defer unlock()
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.OrphanKey(id)); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, model.OrphanKey(id)); err != nil {
 		return err
 	}
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	if _, err := findOrphan(snap, id); errors.Is(err, model.ErrNotFound) {
 		return err
 	}

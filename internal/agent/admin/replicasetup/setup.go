@@ -39,7 +39,7 @@ const (
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node      string
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Files     state.Guests
 	Storages  *storages.Service
 	Tasks     guest.Tasks
@@ -49,7 +49,7 @@ type Deps struct {
 	Jobs      *replication.Scheduler
 	HA        *haadmin.ResourceService
 	// Picture is the cluster as the HA manager's placement sees it.
-	Picture func() ha.Picture
+	Picture func() ha.Assessment
 }
 
 // Service implements api.ReplicationSetups.

@@ -34,7 +34,7 @@ type Needs struct {
 func (s *Service) needs(id model.VMID, conf *pveconf.Guest) Needs {
 	n := Needs{
 		VMID: id, Kind: conf.Kind(), MemoryMiB: conf.MemoryMiB(), Local: map[string]int64{},
-		Networks: state.NetworksOf(s.Mirror.Snapshot(), conf),
+		Networks: state.NetworksOf(s.Cache.Snapshot(), conf),
 	}
 	for _, d := range conf.Disks() {
 		switch name, onStorage := state.VolumeStorage(d.Volume); {
@@ -54,7 +54,7 @@ func (s *Service) target(ctx context.Context, r api.ReplicationSetup, conf *pvec
 	if node == "" {
 		return s.ChooseTarget(ctx, s.needs(r.VMID, conf))
 	}
-	if _, err := (state.Roster{Mirror: s.Mirror}).Host(node); err != nil {
+	if _, err := (state.Roster{Cache: s.Cache}).Host(node); err != nil {
 		return "", model.Invalidf("target", "%v", err)
 	}
 	if r.MoveTo != "" && node != s.Node {
@@ -85,7 +85,7 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 		}
 	}
 	for i, node := range cluster.Nodes {
-		cluster.Nodes[i].NetworkFaults = state.NetworkFaults(s.Mirror.Snapshot(), node.Name, n.Networks)
+		cluster.Nodes[i].NetworkFaults = state.NetworkFaults(s.Cache.Snapshot(), node.Name, n.Networks)
 	}
 	r := place.Request{
 		VMID: n.VMID, SID: n.Kind.SID(n.VMID), MemoryMiB: n.MemoryMiB, CPUs: 1, Storages: slices.Clone(n.Shared),

@@ -92,7 +92,7 @@ func (n *Node) copyObstacle(ctx context.Context) string {
 const leastVotes = 3
 
 func (n *Node) nodesObstacle() string {
-	snap, votes := n.d.Mirror.Snapshot(), 0
+	snap, votes := n.d.Cache.Snapshot(), 0
 	for _, node := range n.roster().Nodes() {
 		mode, _ := storecache.Get[ha.NodeMode](snap, model.HANodePrefix+node.Name) // a damaged record counts as none
 		live, _ := storecache.Get[model.Live](snap, model.LivePrefix+node.Name)
@@ -120,7 +120,7 @@ func (n *Node) cephObstacle(ctx context.Context) string {
 	}
 	var answer []byte
 	if err == nil {
-		answer, err = n.d.Ceph.AskCeph(ctx, "status")
+		answer, err = n.d.Ceph.QueryCeph(ctx, "status")
 	}
 	var st ceph.Status
 	if err == nil {
@@ -160,7 +160,7 @@ func (n *Node) NeedsNoout(ctx context.Context) (bool, error) {
 	if err != nil || !slices.ContainsFunc(local.Daemons, func(d api.CephDaemon) bool { return d.Kind == "osd" }) {
 		return false, err
 	}
-	answer, err := n.d.Ceph.AskCeph(ctx, "osd", "dump")
+	answer, err := n.d.Ceph.QueryCeph(ctx, "osd", "dump")
 	if err != nil {
 		return false, err
 	}
@@ -186,7 +186,7 @@ func (n *Node) replicaObstacle(ctx context.Context, repair bool) (why string) {
 		if j.Synchronous() {
 			current = j.State.Synchronous.Status == model.SyncInSync
 		}
-		if current || j.Rests != "" {
+		if current || j.IdleReason != "" {
 			continue
 		}
 		request, idle := replicaRequest{j.ID, repair}, false
@@ -212,7 +212,7 @@ type replicaRequest struct {
 func (n *Node) checkReplica(ctx context.Context, _ string, r replicaRequest) (idle bool, err error) {
 	jobs, _, err := n.d.Replications.Replications(ctx)
 	i := slices.IndexFunc(jobs, func(j api.Replication) bool { return j.ID == r.Job })
-	if err != nil || i < 0 || jobs[i].Rests != "" {
+	if err != nil || i < 0 || jobs[i].IdleReason != "" {
 		return true, err
 	}
 	n.mu.Lock()

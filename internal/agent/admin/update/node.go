@@ -31,7 +31,7 @@ import (
 type NodeDeps struct {
 	Node   string
 	Store  store.Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Tasks  *task.List
 	Peers  *peer.Client
 	Online func(node string) bool
@@ -41,7 +41,7 @@ type NodeDeps struct {
 	System       *nodesystem.System
 	Drain        *maintenance.Drain
 	Nodes        api.HANodes
-	Picture      func() ha.Picture
+	Picture      func() ha.Assessment
 	Managed      func() (func(model.VMID) bool, error)
 	Checks       api.MigrationChecks
 	Migrate      func(context.Context, model.VMID, api.MigrateRequest) (upid string, err error)
@@ -77,9 +77,9 @@ func NewNode(d NodeDeps) *Node {
 	return n
 }
 
-func (n *Node) roster() state.Roster { return state.Roster{Mirror: n.d.Mirror} }
+func (n *Node) roster() state.Roster { return state.Roster{Cache: n.d.Cache} }
 
-func (n *Node) guests() state.Guests { return state.Guests{Node: n.d.Node, Mirror: n.d.Mirror} }
+func (n *Node) guests() state.Guests { return state.Guests{Node: n.d.Node, Cache: n.d.Cache} }
 
 // Inspect implements [Machine].
 func (n *Node) Inspect(ctx context.Context, node string, packages bool) (p rollout.NodePlan, err error) {
@@ -147,7 +147,7 @@ func (n *Node) Apt(ctx context.Context, job string, install bool, logf Logf) err
 
 // Running implements [Machine]. A witness counts as being in maintenance mode, because it never gets guests.
 func (n *Node) Running() ([]model.VMID, bool) {
-	request, _ := storecache.Get[ha.NodeRequest](n.d.Mirror.Snapshot(), model.HARequestPrefix+n.d.Node) // damaged counts as none
+	request, _ := storecache.Get[ha.NodeRequest](n.d.Cache.Snapshot(), model.HARequestPrefix+n.d.Node) // damaged counts as none
 	return slices.Sorted(maps.Keys(n.d.Processes.List())), request.Value.Maintenance || n.roster().IsWitness(n.d.Node)
 }
 
@@ -163,7 +163,7 @@ func (n *Node) Drain(ctx context.Context) error {
 	if n.roster().IsWitness(n.d.Node) {
 		return nil
 	}
-	upid, err := n.d.Drain.Empty(ctx, api.EmptyOptions(drain.DefaultBudget()))
+	upid, err := n.d.Drain.DrainGuests(ctx, api.DrainOptions(drain.DefaultBudget()))
 	if err == nil {
 		err = n.d.Tasks.Wait(ctx, upid)
 	}
@@ -181,7 +181,7 @@ type remaining struct{ error }
 func (remaining) Is(target error) bool { return target == errGuestsRemain }
 
 // Reboot implements [Machine].
-func (n *Node) Reboot(ctx context.Context) error { return n.d.Nodes.EndNode(ctx, true) }
+func (n *Node) Reboot(ctx context.Context) error { return n.d.Nodes.ShutdownNode(ctx, true) }
 
 // CancelReboot implements [Machine].
 func (n *Node) CancelReboot(ctx context.Context) error {

@@ -47,7 +47,7 @@ func TestAReplicaThatIsNotCurrentDelaysTheNode(t *testing.T) {
 		"syncing":        {state: synchronous(model.SyncSyncing), waits: true},
 		"stopped guest":  {state: synchronous(model.SyncStale), rests: "guest 100 is stopped"},
 	} {
-		jobs := &oneJob{job: api.Replication{ID: "100-0", Source: "n1", State: tt.state, Rests: tt.rests}}
+		jobs := &oneJob{job: api.Replication{ID: "100-0", Source: "n1", State: tt.state, IdleReason: tt.rests}}
 		n := &Node{d: NodeDeps{Node: "n1", Replications: jobs}, retried: map[string]time.Time{}}
 		if n.replicaObstacle(t.Context(), false); jobs.runs > 0 {
 			t.Errorf("%s: a plan has started the job", name)

@@ -74,7 +74,7 @@ type Deps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *storecache.Mirror
+	Cache        *storecache.Cache
 	Tasks        *task.List
 	Online       func(node string) bool
 	Post         func(context.Context, notify.Notification) error
@@ -101,7 +101,7 @@ func decode(data []byte) (u rollout.Update) {
 
 // LastUpdate implements api.ClusterUpdates.
 func (s *Service) LastUpdate() rollout.Update {
-	kv, _ := s.d.Mirror.Snapshot().Get(rollout.Key)
+	kv, _ := s.d.Cache.Snapshot().Get(rollout.Key)
 	u := decode(kv.Value)
 	if n := u.Current(); u.State == rollout.Running && !s.d.Online(n.Node) {
 		n.Waiting = "node " + n.Node + " is offline"
@@ -117,7 +117,7 @@ func (s *Service) PlanUpdate(ctx context.Context, o rollout.UpdateOptions) rollo
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	var names []string
-	for _, n := range (state.Roster{Mirror: s.d.Mirror}).Nodes() {
+	for _, n := range (state.Roster{Cache: s.d.Cache}).Nodes() {
 		if n.Name != s.d.Node {
 			names = append(names, n.Name)
 		}
@@ -204,7 +204,7 @@ func (s *Service) edit(ctx context.Context, f func(*rollout.Update) error) (u ro
 	if before == rollout.Running && slices.Contains([]string{rollout.Failed, rollout.Done}, u.State) {
 		s.announce(ctx, u)
 	}
-	return u, state.AwaitCached(ctx, s.d.Store, s.d.Mirror, rollout.Key)
+	return u, state.AwaitCached(ctx, s.d.Store, s.d.Cache, rollout.Key)
 }
 
 func (s *Service) announce(ctx context.Context, u rollout.Update) {

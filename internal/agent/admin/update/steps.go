@@ -23,7 +23,7 @@ var (
 
 // Run does this node's part of every update until ctx is done, and watches the node whose turn it is.
 func (s *Service) Run(ctx context.Context) {
-	changed, stop := s.d.Mirror.Subscribe(rollout.Key)
+	changed, stop := s.d.Cache.Subscribe(rollout.Key)
 	defer stop()
 	var absent struct {
 		attempt, node string

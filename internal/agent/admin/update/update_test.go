@@ -26,7 +26,7 @@ import (
 type cluster struct {
 	t     *testing.T
 	store store.Store
-	cache *storecache.Mirror
+	cache *storecache.Cache
 	admin *Service // of n1, so the order is n2, n3, n1
 
 	mu       sync.Mutex
@@ -84,7 +84,7 @@ func (c *cluster) locked(f func()) {
 
 func (m *machine) service(tasks *task.List) *Service {
 	return New(Deps{
-		Node: m.name, BootID: fmt.Sprint("boot", m.boots), Log: slog.New(slog.DiscardHandler), Store: m.store, Mirror: m.cache,
+		Node: m.name, BootID: fmt.Sprint("boot", m.boots), Log: slog.New(slog.DiscardHandler), Store: m.store, Cache: m.cache,
 		Tasks: tasks, Machine: m, Noout: m,
 		Online: func(node string) (on bool) { m.locked(func() { on = !m.machines[node].off }); return on },
 		Post: func(_ context.Context, n notify.Notification) error {
@@ -309,7 +309,7 @@ func TestNodesAreUpdatedInTurn(t *testing.T) {
 	c.mustBeUpdated()
 }
 
-func TestEachStepSurvivesAnAgentsRestartAndStopsAtAPowerCut(t *testing.T) {
+func TestEachStepSurvivesAnAgentRestartAndStopsAtAPowerLoss(t *testing.T) {
 	for _, step := range []string{"download", "drain", "upgrade", "reboot", "verify", "return"} {
 		for _, fault := range []string{"restart", "power cut"} {
 			t.Run(step+"/"+fault, func(t *testing.T) {
@@ -456,7 +456,7 @@ func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
 		polls := uint64(0)
 		renew("n2", model.Live{})
 		renew("n3", model.Live{})
-		n := &Node{d: NodeDeps{Node: "n1", Store: c.store, Mirror: c.cache, Online: func(string) bool {
+		n := &Node{d: NodeDeps{Node: "n1", Store: c.store, Cache: c.cache, Online: func(string) bool {
 			polls++
 			if renew("n2", model.Live{Seq: polls}); n3.renews {
 				renew("n3", model.Live{Seq: polls, Fenced: n3.fenced})

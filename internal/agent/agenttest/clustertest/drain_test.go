@@ -59,13 +59,13 @@ func (r drainRig) writeScript(body string) {
 // decline has a node's check fail, although the verdict of HA has not noticed anything.
 func (r drainRig) decline(node string) (undo func()) {
 	target := r.Node(node).Member().MigrationTarget
-	was := target.Rehearse
-	target.Rehearse = func(context.Context, model.VMID, *pveconf.Guest) error { return errors.New(node + " is broken") }
-	return func() { target.Rehearse = was }
+	was := target.DryRunStart
+	target.DryRunStart = func(context.Context, model.VMID, *pveconf.Guest) error { return errors.New(node + " is broken") }
+	return func() { target.DryRunStart = was }
 }
 
 func (r drainRig) drain() error {
-	return r.n1.Task(r.n1.API().Emptying.Empty(r.T.Context(), api.EmptyOptions{Parallel: 3}))
+	return r.n1.Task(r.n1.API().Drainer.DrainGuests(r.T.Context(), api.DrainOptions{Parallel: 3}))
 }
 
 // wantStarts checks that both containers run where they were started last.

@@ -12,7 +12,7 @@ import (
 )
 
 // A simulated live migration copies for 61 ms, and then switches over in 7 ms.
-func TestAProtectedVMSurvivesAPowerCutAtAnyPointOfItsMigration(t *testing.T) {
+func TestHAManagedVMSurvivesAPowerLossAtAnyPointOfItsMigration(t *testing.T) {
 	cuts := []time.Duration{1, 30, 63, 67, 69, 200}
 	for _, l := range []layout{onShared, synchronous} {
 		for _, victim := range []string{"n1", "n2"} {

@@ -124,14 +124,14 @@ func (n *Node) PowerOn() {
 
 // run starts the routines that take part in HA and migration, in the order in which the agent does.
 func run(m *agent.Member) {
-	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
-	<-m.Mirror.Loaded()
+	m.Routines.Go(func() { m.Cache.Run(m.Ctx) })
+	<-m.Cache.Loaded()
 	m.MigrationTarget.ResolveInterrupted(m.Ctx)
 	m.StartLease()
 	for _, routine := range []func(context.Context){
 		m.Disks.RecoverInterrupted, m.Provisioner.RecoverInterrupted, m.Snippets.Run, m.Leftovers.Run,
 		func(ctx context.Context) { m.MigrationSource.ResumeRestarts(ctx, m.Log) },
-		m.Manager.Run, m.Manager.KeepReadable, m.Worker.Run, m.WatchAble, m.Fencing.Run, m.Fencing.Readmit,
+		m.Manager.Run, m.Manager.KeepReadable, m.Worker.Run, m.WatchQuorum, m.Fencing.Run, m.Fencing.Readmit,
 		m.Synchronous.Run, m.Failovers.Run, m.Idle.Run, m.Bridges.Run, m.Verdicts.Run,
 	} {
 		m.Routines.Go(func() { routine(m.Ctx) })

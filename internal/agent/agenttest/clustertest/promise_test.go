@@ -161,7 +161,7 @@ func (w *world) restorePower(n *clustertest.Node) {
 	after := w.check(n, false)
 	for _, g := range w.guests {
 		for _, left := range before[g.sid()].Left {
-			if !strings.Contains(left.Volume, "-disk-") || g.config().Names(left.Volume) {
+			if !strings.Contains(left.Volume, "-disk-") || g.config().References(left.Volume) {
 				continue
 			}
 			_, err := os.Stat(n.Path(left.Volume))
@@ -199,7 +199,7 @@ func TestExactlyThePromisedGuestsAreRecovered(t *testing.T) {
 func TestADrainLeavesNoGuestDownAndFailsIfOneStays(t *testing.T) {
 	worlds{count: 3, managed: 70, tight: true}.forEach(t, func(w *world) {
 		n, all := w.victim, w.observe()
-		err := n.Task(n.API().Emptying.Empty(w.T.Context(), api.EmptyOptions{Parallel: 4}))
+		err := n.Task(n.API().Drainer.DrainGuests(w.T.Context(), api.DrainOptions{Parallel: 4}))
 		stayed := slices.DeleteFunc(slices.Clone(all), func(b before) bool { return b.runsOn() != n.Name })
 		w.Wait(aftermath)
 		for _, b := range all {

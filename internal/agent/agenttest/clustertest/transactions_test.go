@@ -61,7 +61,7 @@ func TestAGuestIsRecoveredWhenBothEndsOfItsMigrationFail(t *testing.T) {
 	})
 }
 
-func TestHAMovesAGuestOnRequestAndDeletesTheRequest(t *testing.T) {
+func TestHAMigratesAGuestOnRequestAndDeletesTheRequest(t *testing.T) {
 	withVM(t, onShared, func(t *testing.T, c *clustertest.Cluster, g *guest) {
 		testutil.Must(t, g.enableHA())
 		for _, move := range [][2]string{{"migrate", "n2"}, {"relocate", "n3"}} {

@@ -12,8 +12,8 @@ import (
 // cephCluster takes the place of Ceph, whose daemons and configuration would be those of the host.
 type cephCluster struct{ n *Node }
 
-// AskCeph implements api.Ceph: one of three OSDs is down, unless CephHealthy is set.
-func (r cephCluster) AskCeph(_ context.Context, question ...string) (json.RawMessage, error) {
+// QueryCeph implements api.Ceph: one of three OSDs is down, unless CephHealthy is set.
+func (r cephCluster) QueryCeph(_ context.Context, question ...string) (json.RawMessage, error) {
 	what := strings.Join(question, " ")
 	if what == "status" && r.n.CephHealthy.Load() {
 		what = "status whole"
@@ -58,8 +58,8 @@ func cephResponses() map[string]string {
 	}
 }
 
-// CephSpread implements api.Ceph.
-func (r cephCluster) CephSpread(context.Context, string) ([]ceph.Share, error) {
+// CephDistribution implements api.Ceph.
+func (r cephCluster) CephDistribution(context.Context, string) ([]ceph.Share, error) {
 	return []ceph.Share{{OSD: 0, Host: "n1", Copies: 12, First: 8}, {OSD: 2, Host: "n3", Rack: "r1", Copies: 12, First: 4}}, nil
 }
 

@@ -119,7 +119,7 @@ func (n *Node) wire() {
 
 	// To the guest networks, each member is online and has this one's interfaces.
 	m.SDN.Online = func(string) bool { return true }
-	m.SDN.Interfaces = func(ctx context.Context, _ string) ([]api.Interface, error) { return b.Surroundings.Interfaces(ctx) }
+	m.SDN.Interfaces = func(ctx context.Context, _ string) ([]api.Interface, error) { return b.HostSettings.Interfaces(ctx) }
 }
 
 const memoryMiB = 8192
@@ -183,17 +183,17 @@ type unreachable struct{}
 func (unreachable) RoundTrip(*http.Request) (*http.Response, error) { return nil, model.ErrUnavailable }
 
 // ChangeUsers changes the users and permissions on all members.
-func (n *Node) ChangeUsers(change func(*access.Book)) {
+func (n *Node) ChangeUsers(change func(*access.Database)) {
 	n.T.Helper()
-	testutil.Must(n.T, n.Member.Accounts.ChangeBook(n.T.Context(), func(b *access.Book) error { change(b); return nil }))
+	testutil.Must(n.T, n.Member.Accounts.UpdateAccessDB(n.T.Context(), func(b *access.Database) error { change(b); return nil }))
 	n.syncAll()
 }
 
 // Users returns the users and permissions.
-func (n *Node) Users() *access.Book {
+func (n *Node) Users() *access.Database {
 	n.T.Helper()
 	n.Sync()
-	return testutil.Value(n.Member.Accounts.Book())(n.T)
+	return testutil.Value(n.Member.Accounts.AccessDB())(n.T)
 }
 
 func (n *Node) syncAll() {

@@ -92,9 +92,9 @@ func haStatus() api.HAStatus {
 			{
 				Node: "n2", State: "online", Epoch: 4, SilenceMS: 900, Mode: "maintenance", Rack: "r2",
 				Fencing: []api.HAFenceMethod{
-					{Method: "redfish: n2-bmc", Node: "n2", Grade: "rehearsed", Tried: Start, Switched: true, TookMS: 2100},
+					{Method: "redfish: n2-bmc", Node: "n2", Grade: "rehearsed", TestedAt: Start, PoweredOff: true, TookMS: 2100},
 					{
-						Method: "ipmi: n2-old", Node: "n2", Grade: "worthless", Tried: Start, Failed: "the fence method timed out",
+						Method: "ipmi: n2-old", Node: "n2", Grade: "worthless", TestedAt: Start, TestError: "the fence method timed out",
 						Reason: "the fence device has not passed a test: the last test failed: the fence method timed out; repair the device and test it again",
 					},
 				},

@@ -31,10 +31,10 @@ func (n *Node) replaceHost() {
 	n.issueCertificate()
 	n.Agent.Opts.Version = model.Version{Version: "0.1.0", Commit: "0123456789abcdef0123", Go: "go1.27"}
 	n.Seen = doctor.Node{Name: m.Name, Agent: true, Member: true}
-	own := testutil.Value(certs.LoadOwn(n.Paths.OwnCert(), m.Certs.Cert()))(n.T)
+	own := testutil.Value(certs.LoadCustom(n.Paths.OwnCert(), m.Certs.Cert()))(n.T)
 	h := host{b.Cluster, b.Recovery, b.Access, hostinfo.Settings{Paths: n.Paths, Own: own}, b.Nodes, n}
-	b.Cluster, b.Recovery, b.Access, b.Surroundings, b.Nodes, b.Doctor, b.NodeAddresses = h, h, h, h, h, h, h
-	b.Certificates, b.Emptying = m.Renewer(), h
+	b.Cluster, b.Recovery, b.Access, b.HostSettings, b.Nodes, b.Doctor, b.NodeAddresses = h, h, h, h, h, h, h
+	b.Certificates, b.Drainer = m.Renewer(), h
 	b.Monitor, b.SPICE = screenshots{b.Monitor}, spice{b.SPICE, n}
 	b.Login = func(user string) (api.Terminal, error) { return n.openTerminal(), n.record("Login", "%s", user) }
 	m.Shutdown.Power = func(context.Context, bool) error { return errors.New("a test does not power off its host") }
@@ -98,7 +98,7 @@ type host struct {
 	api.Cluster
 	api.Recovery
 	api.Access
-	api.Surroundings
+	api.HostSettings
 	api.HANodes
 	n *Node
 }
@@ -109,11 +109,11 @@ func (h host) Info(ctx context.Context) (api.NodeInfo, error) {
 		Node: info.Node, Version: info.Version, QEMU: info.QEMU, Accel: info.Accel, ClusterMember: info.ClusterMember,
 		UptimeSec: 3723, CPU: 0.25, IOWait: 0.125, CPUs: 2, MemoryTotal: 4 << 30, MemoryUsed: 1 << 30, AgentPID: 4711,
 		CPUFeatures: []string{"aes", "avx2"}, CPULevel: "x86-64-v3", CommonCPU: []string{"aes"}, CommonLevel: "x86-64-v2-AES",
-		Merging: api.Merging{Active: true, Saved: 256 << 20, Kept: 32 << 20, Passes: 3},
-		Guard:   api.GuardStatus{Connected: true, Epoch: 1, LeaseMS: 9500, Watchdog: "/dev/watchdog", WatchdogSec: 5},
+		KSM:   api.KSMStatus{Active: true, Saved: 256 << 20, Kept: 32 << 20, Passes: 3},
+		Guard: api.GuardStatus{Connected: true, Epoch: 1, LeaseMS: 9500, Watchdog: "/dev/watchdog", WatchdogSec: 5},
 		Machine: api.Machine{
-			Processor: "QEMU Virtual CPU", MHz: "2100.000", Sockets: 1, Cores: 2, Load: []string{"0.10", "0.20", "0.30"},
-			Kernel: "6.12.1-amd64", KernelOf: "#1 SMP",
+			CPUModel: "QEMU Virtual CPU", MHz: "2100.000", Sockets: 1, Cores: 2, Load: []string{"0.10", "0.20", "0.30"},
+			Kernel: "6.12.1-amd64", KernelBuild: "#1 SMP",
 			Root: storage.Capacity{Total: 32 << 30, Used: 4 << 30, Available: 26 << 30},
 		},
 	}, err
@@ -137,16 +137,16 @@ func (h host) Leave(_ context.Context, destroy string) error {
 	return h.n.record("Cluster.Leave", "%s", destroy)
 }
 
-// EndNode starts a task that runs until the test ends.
-func (h host) EndNode(ctx context.Context, reboot bool) error {
+// ShutdownNode starts a task that runs until the test ends.
+func (h host) ShutdownNode(ctx context.Context, reboot bool) error {
 	typ := map[bool]string{true: "nodereboot", false: "nodeshutdown"}[reboot]
 	h.n.Record("Nodes.EndNode", "reboot %t", reboot)
 	_, err := h.n.Agent.Tasks.Start(ctx, typ, "", untilCancelled)
 	return err
 }
 
-// Empty does not wait for an HA manager.
-func (h host) Empty(ctx context.Context, o api.EmptyOptions) (string, error) {
+// DrainGuests does not wait for an HA manager.
+func (h host) DrainGuests(ctx context.Context, o api.DrainOptions) (string, error) {
 	return h.n.task(ctx, "migrateall", "Emptying.Empty", "%+v", o)
 }
 
@@ -212,7 +212,7 @@ func (host) BlockDevices(context.Context) ([]api.BlockDevice, error) {
 	}
 	return []api.BlockDevice{
 		{Path: "/dev/nvme0n1", Size: 2 << 30, Model: "fast", GPT: true, Use: "partitions", Partitions: []api.BlockDevice{part}},
-		{Path: "/dev/sda", Size: 4 << 30, Rotates: true},
+		{Path: "/dev/sda", Size: 4 << 30, Rotational: true},
 	}, nil
 }
 

@@ -20,7 +20,7 @@ func (n *Node) network() api.NodeNetwork {
 	s := n.Member.Network
 	s.Machine = machine{}
 	s.Lease.Lease = time.Second // a trial lasts a tenth of it
-	s.Left = func(context.Context) (time.Duration, error) { return 0, nil }
+	s.LeaseRemaining = func(context.Context) (time.Duration, error) { return 0, nil }
 	return network{s, n}
 }
 

@@ -48,7 +48,7 @@ func SynchronousJobs() []api.Replication {
 	paused, stopped := job(112, model.SyncStale), job(113, model.SyncStale)
 	paused.Values["strict"], paused.State.Synchronous.Paused = "1", true
 	paused.State.Failures, paused.State.Error = 1, "node n2 is not responding"
-	stopped.Rests = "guest 113 is stopped"
+	stopped.IdleReason = "guest 113 is stopped"
 	return []api.Replication{job(110, model.SyncInSync), job(111, model.SyncSyncing), paused, stopped}
 }
 

@@ -28,7 +28,7 @@ type Processes struct {
 	Store store.Store
 
 	mu       sync.Mutex
-	checkers map[model.VMID]*qmptest.Room
+	checkers map[model.VMID]*qmptest.Cluster
 	all      []process
 }
 
@@ -56,18 +56,18 @@ func (ps *Processes) start(n Host, id model.VMID, incoming bool) (process, error
 	return p, nil
 }
 
-func (ps *Processes) checker(id model.VMID) *qmptest.Room {
+func (ps *Processes) checker(id model.VMID) *qmptest.Cluster {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	return ps.checkerLocked(id)
 }
 
-func (ps *Processes) checkerLocked(id model.VMID) *qmptest.Room {
+func (ps *Processes) checkerLocked(id model.VMID) *qmptest.Cluster {
 	if ps.checkers == nil {
-		ps.checkers = map[model.VMID]*qmptest.Room{}
+		ps.checkers = map[model.VMID]*qmptest.Cluster{}
 	}
 	if ps.checkers[id] == nil {
-		ps.checkers[id] = qmptest.NewRoom()
+		ps.checkers[id] = qmptest.NewCluster()
 	}
 	return ps.checkers[id]
 }

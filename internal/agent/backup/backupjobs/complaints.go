@@ -9,14 +9,14 @@ import (
 
 // Complaints reports the enabled jobs that cannot run or whose last run failed, and the errors in the node's
 // vzdump.conf.
-func (s *Service) Complaints() (out []doctor.Complaint) {
+func (s *Service) Complaints() (out []doctor.Issue) {
 	add := func(code doctor.Code, format string, args ...any) {
-		out = append(out, doctor.Complaint{Code: code, Text: fmt.Sprintf(format, args...)})
+		out = append(out, doctor.Issue{Code: code, Text: fmt.Sprintf(format, args...)})
 	}
 	for _, skipped := range s.NodeDefaults().Skipped {
 		add(doctor.SettingIgnored, "%s", skipped)
 	}
-	f, err := jobsIn(s.Mirror.Snapshot())
+	f, err := jobsIn(s.Cache.Snapshot())
 	if err != nil {
 		add(doctor.BackupsIgnored, "no backup job runs: %v", err)
 	}

@@ -47,7 +47,7 @@ func newScheduler(s *Service) *scheduler {
 // Run does this node's share of the jobs, and passes on the results of its backup runs, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	l := newScheduler(s)
-	changed, stop := s.Mirror.Subscribe(JobsKey, planPrefix)
+	changed, stop := s.Cache.Subscribe(JobsKey, planPrefix)
 	defer stop()
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
@@ -74,14 +74,14 @@ func (l *scheduler) step(ctx context.Context, now time.Time) error {
 	if !l.caughtUp {
 		brief, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
-		if err := state.AwaitCached(brief, l.Store, l.Mirror, JobsKey); err != nil {
+		if err := state.AwaitCached(brief, l.Store, l.Cache, JobsKey); err != nil {
 			return err
 		}
 		l.caughtUp = true
 	}
 	l.collect(ctx, now)
 	errs := []error{l.record(ctx)}
-	if f, err := jobsIn(l.Mirror.Snapshot()); err == nil && !(state.Roster{Mirror: l.Mirror}).IsWitness(l.Node) {
+	if f, err := jobsIn(l.Cache.Snapshot()); err == nil && !(state.Roster{Cache: l.Cache}).IsWitness(l.Node) {
 		for _, j := range f.Jobs() {
 			errs = append(errs, l.plan(ctx, j, now), l.startPart(ctx, j))
 		}
@@ -108,7 +108,7 @@ func (l *scheduler) write(
 	if err != nil {
 		return fmt.Errorf("write %s: %w", key, err)
 	}
-	return l.Mirror.Await(ctx, revision)
+	return l.Cache.Await(ctx, revision)
 }
 
 // reachable is [Service.online], but true until a node has been offline for vzdump.StartTimeout.
@@ -125,7 +125,7 @@ func (l *scheduler) reachable(node string, now time.Time) bool {
 
 // plan advances a job's plan if this node is its planner, or can become it.
 func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error {
-	snap := l.Mirror.Snapshot()
+	snap := l.Cache.Snapshot()
 	record, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record is replaced
 	p := record.Value.Clone()
 	// Nodes without leases see each other as offline, so such a node takes over only to start a run.
@@ -167,7 +167,7 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 
 // startPart starts this node's part of a job's latest run, if it is pending.
 func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
-	snap, key := l.Mirror.Snapshot(), progressKey(j.ID, l.Node)
+	snap, key := l.Cache.Snapshot(), progressKey(j.ID, l.Node)
 	plan, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record counts as none
 	seen, _ := storecache.Get[vzdump.Progress](snap, key)
 	part, pending := plan.Value.Pending(j, l.Node, seen.Value)
@@ -208,7 +208,7 @@ func (l *scheduler) fail(job, why string) {
 
 // collect takes the reports of the runs that have ended, and ends the own parts that will get none.
 func (l *scheduler) collect(ctx context.Context, now time.Time) {
-	records, _ := storecache.List[vzdump.Progress](l.Mirror.Snapshot(), progressPrefix) // a damaged record counts as none
+	records, _ := storecache.List[vzdump.Progress](l.Cache.Snapshot(), progressPrefix) // a damaged record counts as none
 	for key, r := range records {
 		if job, node := splitProgressKey(key); node == l.Node && !r.Value.Done && l.own[job] == nil {
 			l.own[job] = &r.Value
@@ -266,7 +266,7 @@ func splitProgressKey(rest string) (job, node string) {
 // record writes this node's progress to the store.
 func (l *scheduler) record(ctx context.Context) error {
 	for job, own := range l.own {
-		if err := l.write(ctx, l.Mirror.Snapshot(), progressKey(job, l.Node), state.MustJSON(own)); err != nil {
+		if err := l.write(ctx, l.Cache.Snapshot(), progressKey(job, l.Node), state.MustJSON(own)); err != nil {
 			return err
 		}
 		if own.Done {
@@ -289,7 +289,7 @@ func (l *scheduler) post(ctx context.Context) error {
 
 // sweep deletes the records of jobs and nodes that no longer exist.
 func (l *scheduler) sweep(ctx context.Context, f vzdump.JobFile) error {
-	snap, plans := l.Mirror.Snapshot(), map[string]bool{}
+	snap, plans := l.Cache.Snapshot(), map[string]bool{}
 	for _, j := range f.Jobs() {
 		plans[planKey(j.ID)] = true
 	}

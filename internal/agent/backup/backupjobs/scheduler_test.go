@@ -90,9 +90,9 @@ func (c *cluster) start(name string) {
 	users, _ := access.Parse([]byte("pool:web::100,101::\n"))
 	m := storecache.New(n.store, log, nil)
 	n.Service = backupjobs.New(backupjobs.Deps{
-		Node: name, Log: log, Store: n.store, Mirror: m, Quorate: func() bool { return true },
+		Node: name, Log: log, Store: n.store, Cache: m, Quorate: func() bool { return true },
 		Online: func(node string) (online bool) { c.locked(func() { online = !c.offline[node] }); return online },
-		Users:  func() (*access.Book, error) { return &access.Book{Config: users}, nil },
+		Users:  func() (*access.Database, error) { return &access.Database{Config: users}, nil },
 		Task: func(_ context.Context, upid string) (t model.Task, err error) {
 			if c.locked(func() { t = c.tasks[upid] }); t.UPID == "" {
 				err = model.ErrNotFound

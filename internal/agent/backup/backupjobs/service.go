@@ -47,10 +47,10 @@ type Deps struct {
 	Node    string
 	Log     *slog.Logger
 	Store   store.Store
-	Mirror  *storecache.Mirror
+	Cache   *storecache.Cache
 	Quorate func() bool
 	Online  func(node string) bool
-	Users   func() (*access.Book, error)
+	Users   func() (*access.Database, error)
 	// DefaultsFile is the node's vzdump.conf, or "" for none.
 	DefaultsFile string
 	// Task returns a task of this node.
@@ -130,7 +130,7 @@ func (s *Service) online(node string) bool { return node == s.Node || s.Online(n
 
 // BackupJobs implements api.BackupJobs.
 func (s *Service) BackupJobs() (jobs []api.BackupJob, err error) {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	f, err := jobsIn(snap)
 	for _, j := range f.Jobs() {
 		record, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // the planner replaces a damaged record
@@ -168,7 +168,7 @@ func (s *Service) settings(snap storecache.Snapshot) (vzdump.Inventory, error) {
 
 // WithBackupDefaults implements api.BackupDefaults.
 func (s *Service) WithBackupDefaults(params map[string]string) (map[string]string, error) {
-	inv, err := s.settings(s.Mirror.Snapshot())
+	inv, err := s.settings(s.Cache.Snapshot())
 	if err != nil {
 		return nil, err
 	}
@@ -177,7 +177,7 @@ func (s *Service) WithBackupDefaults(params map[string]string) (map[string]strin
 
 // BackupInventory implements api.BackupJobs.
 func (s *Service) BackupInventory() (vzdump.Inventory, error) {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	inv, err := s.settings(snap)
 	if err != nil {
 		return inv, err
@@ -193,7 +193,7 @@ func (s *Service) BackupInventory() (vzdump.Inventory, error) {
 	for _, g := range state.GuestsIn(snap) {
 		inv.Guests[g.ID] = vzdump.Guest{ID: g.ID, Node: g.Node, Config: g.Config}
 	}
-	for _, n := range (state.Roster{Mirror: s.Mirror}).Hosts() {
+	for _, n := range (state.Roster{Cache: s.Cache}).Hosts() {
 		inv.Nodes = append(inv.Nodes, n.Name)
 	}
 	return inv, nil
@@ -220,12 +220,12 @@ func (s *Service) EditBackupJobs(ctx context.Context, change func(*vzdump.JobFil
 	if err != nil && !errors.Is(err, errUnchanged) {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, JobsKey)
+	return state.AwaitCached(ctx, s.Store, s.Cache, JobsKey)
 }
 
 // RemoveGuest removes a guest that is being destroyed from all jobs.
 func (s *Service) RemoveGuest(ctx context.Context, id model.VMID) error {
-	if f, _ := jobsIn(s.Mirror.Snapshot()); len(f.Jobs()) == 0 { // a file that is not text has none
+	if f, _ := jobsIn(s.Cache.Snapshot()); len(f.Jobs()) == 0 { // a file that is not text has none
 		return nil
 	}
 	return s.EditBackupJobs(ctx, func(f *vzdump.JobFile) error { return f.RemoveGuest(id) })
@@ -233,7 +233,7 @@ func (s *Service) RemoveGuest(ctx context.Context, id model.VMID) error {
 
 // RunBackupJob implements api.BackupJobs.
 func (s *Service) RunBackupJob(ctx context.Context, id string) ([]api.BackupJobTask, error) {
-	changed, stop := s.Mirror.Subscribe(progressKey(id, ""))
+	changed, stop := s.Cache.Subscribe(progressKey(id, ""))
 	defer stop()
 	p, err := s.beginNow(ctx, id)
 	if err != nil {
@@ -242,7 +242,7 @@ func (s *Service) RunBackupJob(ctx context.Context, id string) ([]api.BackupJobT
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
 	for {
-		tasks, complete := tasksOf(p, s.view(s.Mirror.Snapshot(), id))
+		tasks, complete := tasksOf(p, s.view(s.Cache.Snapshot(), id))
 		if complete || ctx.Err() != nil {
 			return tasks, nil
 		}
@@ -254,7 +254,7 @@ func (s *Service) RunBackupJob(ctx context.Context, id string) ([]api.BackupJobT
 }
 
 func (s *Service) beginNow(ctx context.Context, id string) (p vzdump.Plan, err error) {
-	f, err := jobsIn(s.Mirror.Snapshot())
+	f, err := jobsIn(s.Cache.Snapshot())
 	if err != nil {
 		return p, err
 	}
@@ -274,7 +274,7 @@ func (s *Service) beginNow(ctx context.Context, id string) (p vzdump.Plan, err e
 		if p = (vzdump.Plan{}); json.Unmarshal(old, &p) != nil {
 			p = vzdump.Plan{}
 		}
-		v := s.view(s.Mirror.Snapshot(), id)
+		v := s.view(s.Cache.Snapshot(), id)
 		switch p.Status(v) {
 		case vzdump.StatusRunning:
 			return nil, model.Errorf(model.ErrBusy, "backup job '%s' is still running; see 'sauh task list'", id)
@@ -289,7 +289,7 @@ func (s *Service) beginNow(ctx context.Context, id string) (p vzdump.Plan, err e
 		return p, err
 	}
 	s.announce(id, p, true, lost)
-	return p, state.AwaitCached(ctx, s.Store, s.Mirror, planKey(id))
+	return p, state.AwaitCached(ctx, s.Store, s.Cache, planKey(id))
 }
 
 // tasksOf lists the tasks of a run, and reports whether every node has started its part or failed to.

@@ -20,10 +20,10 @@ import (
 // Identify returns the identity for a new backup of a guest, or of the cluster's configuration if id is 0.
 func (c *Catalog) Identify(ctx context.Context, id model.VMID) (string, error) {
 	if id == 0 {
-		cluster, err := storecache.Get[model.Cluster](c.Mirror.Snapshot(), model.ClusterKey)
+		cluster, err := storecache.Get[model.Cluster](c.Cache.Snapshot(), model.ClusterKey)
 		return cluster.Value.UUID, err
 	}
-	return state.IdentifyForBackup(ctx, c.Store, c.Mirror, id)
+	return state.IdentifyForBackup(ctx, c.Store, c.Cache, id)
 }
 
 // holders are the present and the former guests with one ID, or the cluster for the ID 0.
@@ -81,7 +81,7 @@ func (h holders) comparison(storage string, b backup.Info) comparison {
 
 // assigned returns a copy of a listing in which each backup is assigned to its guest.
 func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
-	all, snap, byID := slices.Clone(listed), c.Mirror.Snapshot(), map[model.VMID]holders{}
+	all, snap, byID := slices.Clone(listed), c.Cache.Snapshot(), map[model.VMID]holders{}
 	for i, b := range all {
 		if _, known := byID[b.VMID]; !known {
 			byID[b.VMID] = holdersIn(snap, b.VMID)
@@ -115,7 +115,7 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 			failed = errors.Join(failed, c.record(ctx, at, b))
 			continue
 		}
-		snap := c.Mirror.Snapshot()
+		snap := c.Cache.Snapshot()
 		h := holdersIn(snap, b.VMID)
 		// The creator of a guest chooses its configuration, so a match proves nothing about earlier backups.
 		plausible := h.identity.Covers(b.Time) || b.Time.Unix() > h.identity.Assigned
@@ -144,7 +144,7 @@ func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info,
 	uid, err := c.Identify(ctx, b.VMID)
 	key := model.VMIDPrefix + b.VMID.String()
 	was, reserved := snap.Get(key)
-	if is, _ := c.Mirror.Snapshot().Get(key); err != nil || reserved && is.CreateRevision != was.CreateRevision {
+	if is, _ := c.Cache.Snapshot().Get(key); err != nil || reserved && is.CreateRevision != was.CreateRevision {
 		return err // or another guest has the ID by now
 	}
 	b.Identity, b.Relation = uid, backup.Present

@@ -130,7 +130,7 @@ sauh acl add /storage/nas joe@pve PVEDatastoreUser`)
 	want := func(when string, want ...bool) {
 		t.Helper()
 		n.Sync()
-		joe := testutil.Value(n.Member.Accounts.Book())(t).Rights("joe@pve")
+		joe := testutil.Value(n.Member.Accounts.AccessDB())(t).Privileges("joe@pve")
 		for i, b := range testutil.Value(n.Member.Backups.List(t.Context(), "nas"))(t) {
 			if got := api.MayUseBackup(joe, "nas", b) == nil; got != want[i] {
 				t.Errorf("%s, access to backup %d is %v", when, i, got)
@@ -248,7 +248,7 @@ func TestTheRecordOfADestroyedGuestLastsAsLongAsItsBackups(t *testing.T) {
 		n.Sync()
 		n.Member.Backups.ExpireFormers(t.Context(), now)
 		n.Sync()
-		if got := len(storecache.Values[state.Former](n.Member.Mirror.Snapshot(), model.FormerPrefix)); got != want {
+		if got := len(storecache.Values[state.Former](n.Member.Cache.Snapshot(), model.FormerPrefix)); got != want {
 			t.Errorf("%d records after %d days, want %d", got, days, want)
 		}
 	}

@@ -28,11 +28,11 @@ type Deps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Storages *storages.Service
 	Tasks    *task.List
 	Engine   func() backup.Engine
-	Users    func() (*access.Book, error)
+	Users    func() (*access.Database, error)
 	Lease    Lease
 	// Post queues a notification.
 	Post func(ctx context.Context, n notify.Notification) error
@@ -177,7 +177,7 @@ func (c *Catalog) checkProtectedLimit(ctx context.Context, storage string, count
 		if err != nil {
 			return err
 		}
-		if limit = defaultMaxProtected; users.Rights(api.UserOf(ctx)).Has("/storage/"+storage, "Datastore.Allocate") {
+		if limit = defaultMaxProtected; users.Privileges(api.UserOf(ctx)).Has("/storage/"+storage, "Datastore.Allocate") {
 			limit = -1
 		}
 	}

@@ -179,7 +179,7 @@ func TestProtectionIsLimitedAndPreventsDeletion(t *testing.T) {
 
 func TestDestroyingAGuestKeepsItsBackups(t *testing.T) {
 	n, _ := withArchives(t, "", archiveName(100, 1))
-	testutil.Must(t, n.Run(n.Member.Provisioner.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true, Lost: true})))
+	testutil.Must(t, n.Run(n.Member.Provisioner.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true, Unreferenced: true})))
 	wantArchives(t, n, archiveName(100, 1))
 }
 
@@ -216,7 +216,7 @@ func TestARepositoryIsListedOnceUntilItChanges(t *testing.T) {
 		if got := e.count("List"); got != i+1 {
 			t.Fatalf("step %d: %d listings", i, got)
 		}
-		if _, announced := n.Member.Mirror.Snapshot().Get(model.BackupChangePrefix + "vault"); i == 1 && !announced {
+		if _, announced := n.Member.Cache.Snapshot().Get(model.BackupChangePrefix + "vault"); i == 1 && !announced {
 			t.Error("the other nodes do not learn of the change")
 		}
 	}

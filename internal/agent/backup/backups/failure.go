@@ -32,13 +32,13 @@ func (c *Catalog) notifyFailure(ctx context.Context, id string, failure error) e
 }
 
 // Complaints returns, for doctor, the repositories of this node whose last maintenance failed.
-func (c *Catalog) Complaints() (all []doctor.Complaint) {
+func (c *Catalog) Complaints() (all []doctor.Issue) {
 	set, _ := c.Storages.Cached() // doctor reports an unreadable storage.cfg
 	for _, st := range set.All {
-		m, _ := storecache.Get[maintenance](c.Mirror.Snapshot(), c.maintenanceKey(st))
+		m, _ := storecache.Get[maintenance](c.Cache.Snapshot(), c.maintenanceKey(st))
 		if st.Type == pveconf.TypeKopia && !st.Disable && m.Value.Failure != "" {
 			text := fmt.Sprintf("maintenance of storage %s: %s", st.ID, m.Value.Failure)
-			all = append(all, doctor.Complaint{Code: doctor.BackupFails, Text: text})
+			all = append(all, doctor.Issue{Code: doctor.BackupFails, Text: text})
 		}
 	}
 	return all

@@ -33,7 +33,7 @@ func (c *Catalog) RenewFormers(ctx context.Context, storage string, now time.Tim
 		}
 	}
 	for key := range keys {
-		f, err := storecache.Get[state.Former](c.Mirror.Snapshot(), key)
+		f, err := storecache.Get[state.Former](c.Cache.Snapshot(), key)
 		if err != nil || f.Revision == 0 || now.Sub(time.Unix(f.Value.Seen, 0)).Abs() < formerRenewal {
 			continue
 		}
@@ -47,7 +47,7 @@ func (c *Catalog) RenewFormers(ctx context.Context, storage string, now time.Tim
 
 // ExpireFormers deletes the records that no node has renewed. The next call repeats what fails.
 func (c *Catalog) ExpireFormers(ctx context.Context, now time.Time) {
-	snap := c.Mirror.Snapshot()
+	snap := c.Cache.Snapshot()
 	for kv := range snap.All(model.FormerPrefix) {
 		f, _ := storecache.Get[state.Former](snap, kv.Key) // a damaged record has expired
 		if now.Sub(time.Unix(f.Value.Seen, 0)) > formerLifetime &&

@@ -60,7 +60,7 @@ func (c *Catalog) List(ctx context.Context, id string) ([]backup.Info, error) {
 		return c.assigned(id, l.backups), l.err
 	case <-ctx.Done():
 		if loaded := l.loaded.Load(); loaded >= loadingAfter && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return nil, storage.Away("node %s is still loading the index of backup storage %s (%d MiB so far); "+
+			return nil, storage.Unreachablef("node %s is still loading the index of backup storage %s (%d MiB so far); "+
 				"retry in a few minutes", c.Node, id, loaded>>20)
 		}
 		return nil, unresponsive(ctx, id, ctx.Err())
@@ -69,7 +69,7 @@ func (c *Catalog) List(ctx context.Context, id string) ([]backup.Info, error) {
 
 func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 	settings := c.Storages.BackupVersion(st)
-	change, _ := c.Mirror.Snapshot().Get(model.BackupChangePrefix + st.ID)
+	change, _ := c.Cache.Snapshot().Get(model.BackupChangePrefix + st.ID)
 	version := fmt.Sprint(settings, change.ModRevision)
 	isRepository := st.Type == pveconf.TypeKopia
 
@@ -116,7 +116,7 @@ func (c *Catalog) listAt(ctx context.Context, at backup.Location) ([]backup.Info
 // unresponsive explains an error that is due to the deadline of ctx.
 func unresponsive(ctx context.Context, id string, err error) error {
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return storage.Away("backup storage %s is not responding; check its disk or server and the network", id)
+		return storage.Unreachablef("backup storage %s is not responding; check its disk or server and the network", id)
 	}
 	return err
 }
@@ -139,7 +139,7 @@ func (c *Catalog) Changed(storage string) {
 		})
 	}
 	if err == nil || errors.Is(err, store.ErrConflict) { // another node's announcement has the same effect
-		err = state.AwaitCached(ctx, c.Store, c.Mirror, key)
+		err = state.AwaitCached(ctx, c.Store, c.Cache, key)
 	}
 	if err != nil {
 		c.Log.Warn("other nodes may list a change of backups late", "storage", storage, "err", err)

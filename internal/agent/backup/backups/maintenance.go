@@ -138,7 +138,7 @@ var errNotDue = errors.New("maintenance is not due")
 // a storage that is unavailable or has no backups. Calls for one storage must not overlap. It delays no backup.
 func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error {
 	st, err := c.Storages.BackupStorage(id)
-	seen, _ := storecache.Get[maintenance](c.Mirror.Snapshot(), c.maintenanceKey(st))
+	seen, _ := storecache.Get[maintenance](c.Cache.Snapshot(), c.maintenanceKey(st))
 	if _, leased := c.Lease.Valid(); err != nil || !leased || !seen.Value.due(now, c.Node, c.isGone) {
 		return nil //nolint:nilerr // see above
 	}
@@ -260,7 +260,7 @@ func (c *Catalog) forgetRemoved(ctx context.Context, all []pveconf.Storage) {
 	c.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
-	snap := c.Mirror.Snapshot()
+	snap := c.Cache.Snapshot()
 	for _, prefix := range []string{model.BackupChangePrefix, model.BackupMaintenancePrefix} {
 		for kv := range snap.All(prefix) {
 			id, node, perNode := strings.Cut(strings.TrimPrefix(kv.Key, prefix), "/")

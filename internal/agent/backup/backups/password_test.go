@@ -57,13 +57,13 @@ func TestAPasswordIsChanged(t *testing.T) {
 func TestAnInterruptedChangeOfAPasswordLeavesOneThatWorks(t *testing.T) {
 	for want, written := range map[string]bool{"repository-secret": false, "next": true} {
 		n, e := withRepository(t)
-		e.changing = func() (bool, error) { return written, storage.Away("connection reset") }
+		e.changing = func() (bool, error) { return written, storage.Unreachablef("connection reset") }
 		testutil.WantErrorWith(t, set(t, n, "new-password", "next"), model.ErrUnavailable, "keep both passwords")
 		testutil.Value(n.Member.Backups.List(t.Context(), "vault"))(t)
 
 		st := testutil.Value(n.Member.Storages.BackupStorage("vault"))(t)
 		testutil.Must(t, n.Member.Storages.RecoverPassword(t.Context(), st, time.Now()))
-		e.set(func(context.Context) error { return storage.Away("connection refused") })
+		e.set(func(context.Context) error { return storage.Unreachablef("connection refused") })
 		later := time.Now().Add(time.Hour)
 		if n.Member.Storages.RecoverPassword(t.Context(), st, later) == nil || n.Get(pendingKey) == "" {
 			t.Fatal("a password was dropped while the change could be running, or without checking it")
@@ -74,7 +74,7 @@ func TestAnInterruptedChangeOfAPasswordLeavesOneThatWorks(t *testing.T) {
 	}
 }
 
-func TestAListingThatLoadsAnIndexContinuesAndSaysSo(t *testing.T) {
+func TestListingThatLoadsAnIndexContinuesAndReportsIt(t *testing.T) {
 	n, e := withRepository(t)
 	reported, loaded := make(chan struct{}), make(chan struct{})
 	e.set(func(ctx context.Context) error {

@@ -119,7 +119,7 @@ func (c *Catalog) requested(req api.PruneRequest) (vzdump.Retention, error) {
 
 // selection is req.Selects, without the backups of the predecessors of the guest that the request names.
 func (c *Catalog) selection(req api.PruneRequest) func(backup.Info) bool {
-	_, exists := state.OwnerIn(c.Mirror.Snapshot(), req.VMID)
+	_, exists := state.OwnerIn(c.Cache.Snapshot(), req.VMID)
 	return func(b backup.Info) bool { return (!exists || b.Relation != backup.Former) && req.Selects(b) }
 }
 
@@ -140,7 +140,7 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 	all = slices.DeleteFunc(all, func(b backup.Info) bool { return req.VMID != 0 && b.VMID != req.VMID })
 	// A prune keeps what it cannot compare, but it has more time than this request.
 	if err := c.adopt(ctx, at, all); err != nil && ctx.Err() != nil {
-		return nil, storage.Away("node %s is still assigning the older backups on storage %s to their guests; retry",
+		return nil, storage.Unreachablef("node %s is still assigning the older backups on storage %s to their guests; retry",
 			c.Node, req.Storage)
 	}
 	return api.MarkBackups(all, r, c.selection(req), time.Local), nil

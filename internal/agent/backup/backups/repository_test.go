@@ -66,7 +66,7 @@ func TestARefusedRepositoryChangesNothing(t *testing.T) {
 	testutil.WantErrorWith(t, change(wrong), model.ErrInvalid, "wrong password")
 	deleted := api.StorageChange{Delete: []string{"password"}}
 	testutil.WantErrorWith(t, change(deleted), model.ErrInvalid, "requires the password")
-	e.set(func(context.Context) error { return storage.Away("connection refused") })
+	e.set(func(context.Context) error { return storage.Unreachablef("connection refused") })
 	moved := api.StorageChange{Set: map[string]string{"endpoint": "other.invalid"}}
 	testutil.WantErrorWith(t, change(moved), model.ErrUnavailable, "connection refused")
 	if after := n.Get(state.StorageCfgKey) + n.Get(passwordKey) + n.Get("config/priv/storage/second.pw"); after != before {

@@ -80,7 +80,7 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) 
 		job = job.Changed(map[string]string{key: job.Values[key] + "," + id}, nil)
 		return cmp.Or(p.mayRun(job, inventory), f.Set(job))
 	})
-	owner, _ := state.OwnerIn(p.Mirror.Snapshot(), p.request.VMID)
+	owner, _ := state.OwnerIn(p.Cache.Snapshot(), p.request.VMID)
 	if err == nil && r.Type == api.RefBackupJob && job.Node != "" && job.Node != owner.Node {
 		logf("WARN: backup job %s skips the guest, because it runs only on node %s; change that with "+
 			"`sauh backup job set %[1]s --node`", job.ID, job.Node)
@@ -186,7 +186,7 @@ func (p *Plan) haState(saved pveconf.HAState) pveconf.HAState {
 
 // enableHA adds an HA resource, with a replication job if the guest has local disks and no job.
 func (p *Plan) enableHA(ctx context.Context, r api.HAResource, logf guest.Logf) error {
-	err := p.Protect(ctx, r)
+	err := p.AddHAResource(ctx, r)
 	missing, ok := errors.AsType[*api.NoReplicaError](err)
 	if !ok {
 		return err

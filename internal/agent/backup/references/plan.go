@@ -47,7 +47,7 @@ func (s *Service) Plan(r api.GuestRestoreRequest, file []byte, replaces bool) *P
 		p.skip = "only the guest was requested"
 	case replaces:
 		p.skip = "a guest that is replaced keeps its current settings"
-	case p.saved.UID != "" && state.IdentityIn(s.Mirror.Snapshot(), p.saved.VMID).UID == p.saved.UID:
+	case p.saved.UID != "" && state.IdentityIn(s.Cache.Snapshot(), p.saved.VMID).UID == p.saved.UID:
 		p.skip = "guest " + p.saved.VMID.String() + " still exists, so this is a copy"
 	}
 	return p

@@ -35,16 +35,16 @@ const maxHolders = 100
 type Deps struct {
 	// Cluster is the cluster's UUID.
 	Cluster string
-	Mirror  *storecache.Mirror
+	Cache   *storecache.Cache
 	// AwaitCache returns when Cache has this node's writes.
 	AwaitCache func(ctx context.Context)
-	Users      func() (*access.Book, error)
+	Users      func() (*access.Database, error)
 	Networks   api.GuestNetworks
 	Forwards   api.PortForwards
 	Jobs       api.BackupJobs
 	Rules      api.HARules
 	// AddHAResource adds an HA resource.
-	Protect          func(ctx context.Context, r api.HAResource) error
+	AddHAResource    func(ctx context.Context, r api.HAResource) error
 	SetUpReplication func(ctx context.Context, r api.ReplicationSetup) (api.NewReplication, error)
 }
 
@@ -97,7 +97,7 @@ func (s *Service) Record(id model.VMID) ([]byte, error) {
 		return nil, err
 	}
 	file := state.MustJSON(record{
-		Cluster: s.Cluster, Generation: s.generation(), VMID: id, UID: state.IdentityIn(s.Mirror.Snapshot(), id).UID,
+		Cluster: s.Cluster, Generation: s.generation(), VMID: id, UID: state.IdentityIn(s.Cache.Snapshot(), id).UID,
 		References: found,
 	})
 	if len(file) > maxRecord {
@@ -160,7 +160,7 @@ func isSole(typ pveconf.RuleType, others int) bool {
 }
 
 func (s *Service) generation() int64 {
-	g, _ := storecache.Get[generation.Generation](s.Mirror.Snapshot(), generation.Key) // the first has no record
+	g, _ := storecache.Get[generation.Generation](s.Cache.Snapshot(), generation.Key) // the first has no record
 	return g.Value.Number
 }
 
@@ -193,7 +193,7 @@ func (s *Service) grants(id model.VMID) (found []reference, _ error) {
 }
 
 // holdersOf lists the groups and users that have a role on a pool. A user's entry includes their identity.
-func holdersOf(book *access.Book, pool string) (holders []string) {
+func holdersOf(book *access.Database, pool string) (holders []string) {
 	if e := book.ACL["/pool/"+pool]; e != nil {
 		for group := range e.Groups {
 			holders = append(holders, "@"+group)
@@ -218,7 +218,7 @@ func (s *Service) forwards(id model.VMID) (found []reference, _ error) {
 }
 
 func (s *Service) backupJobs(id model.VMID) (found []reference, _ error) {
-	file, err := storecache.Decode(s.Mirror.Snapshot(), model.ConfigPrefix+vzdump.JobsFile, vzdump.ParseJobs)
+	file, err := storecache.Decode(s.Cache.Snapshot(), model.ConfigPrefix+vzdump.JobsFile, vzdump.ParseJobs)
 	for _, j := range file.Value.Jobs() {
 		r := newReference(api.RefBackupJob, j.ID)
 		switch r.Sole = slices.Equal(j.VMIDs, []model.VMID{id}); {
@@ -235,7 +235,7 @@ func (s *Service) backupJobs(id model.VMID) (found []reference, _ error) {
 }
 
 func (s *Service) replications(id model.VMID) (found []reference, _ error) {
-	file, err := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	file, err := storecache.Decode(s.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	for _, job := range file.Value {
 		if job.Guest == id && job.Remove == "" {
 			r := newReference(api.RefReplication, job.ID)
@@ -247,7 +247,7 @@ func (s *Service) replications(id model.VMID) (found []reference, _ error) {
 }
 
 func (s *Service) haResource(id model.VMID) (found []reference, _ error) {
-	file, err := state.Effective(s.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	file, err := state.Effective(s.Cache.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	hasDependents := false
 	for _, resource := range file.Value {
 		if resource.VMID == id {
@@ -266,7 +266,7 @@ func (s *Service) haResource(id model.VMID) (found []reference, _ error) {
 }
 
 func (s *Service) haRules(id model.VMID) (found []reference, _ error) {
-	file, err := storecache.Decode(s.Mirror.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
+	file, err := storecache.Decode(s.Cache.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
 	for _, rule := range file.Value {
 		others := len(withoutGuest(rule.Resources, id))
 		if others == len(rule.Resources) {

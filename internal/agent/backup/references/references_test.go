@@ -165,7 +165,7 @@ sauh acl add /sdn joe@pve PVESDNUser
 sauh acl add /vms ann@pve PVEVMAdmin
 sauh user add eve@pve`)
 	for user, want := range map[string]string{"joe@pve": "pool:shop forward:tcp/22100 ha", "ann@pve": "ha", "eve@pve": ""} {
-		privileges := testutil.Value(f.Member.Accounts.Book())(t).Rights(user)
+		privileges := testutil.Value(f.Member.Accounts.AccessDB())(t).Privileges(user)
 		r := api.GuestRestoreRequest{Kind: model.VM, VMID: 100, Archive: f.volume, Caller: privileges}
 		upid, err := f.Member.Restores.RestoreBackup(t.Context(), r)
 		testutil.Must(t, f.Run(upid, err))
@@ -189,7 +189,7 @@ func TestAGuestDoesNotReturnToAPoolThatHasChangedHands(t *testing.T) {
 	f.backUp()
 	f.run("sauh vm destroy 100 --purge\nsauh user remove joe@pve\n" + admit +
 		"sauh backup restore VOLUME => pool shop: the pool now belongs to other users")
-	if pool := testutil.Value(f.Member.Accounts.Book())(t).PoolOf(100); pool != "" {
+	if pool := testutil.Value(f.Member.Accounts.AccessDB())(t).PoolOf(100); pool != "" {
 		t.Errorf("the guest is in pool %s", pool)
 	}
 }

@@ -38,7 +38,7 @@ type incomplete struct {
 
 func (r *record) key() string { return IncompletePrefix + r.Token }
 
-func (s *Service) roster() state.Roster { return state.Roster{Mirror: s.Files.Mirror} }
+func (s *Service) roster() state.Roster { return state.Roster{Cache: s.Files.Cache} }
 
 // claim returns the value that makes this node responsible for the shared volumes of a record.
 func (s *Service) claim(rec *record) ([]byte, error) {
@@ -72,7 +72,7 @@ func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 // abandoned returns the keys of restores whose node has been removed from the cluster, and whose guest is on this node
 // or on none. A node that is only offline keeps its restores.
 func (s *Service) abandoned() map[string]storecache.Record[incomplete] {
-	all, _ := storecache.List[incomplete](s.Files.Mirror.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
+	all, _ := storecache.List[incomplete](s.Files.Cache.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
 	found := map[string]storecache.Record[incomplete]{}
 	for token, r := range all {
 		node, err := s.roster().Node(r.Value.Node)
@@ -121,7 +121,7 @@ func (s *Service) adopt(ctx context.Context, token string, r storecache.Record[i
 // be kept.
 func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left bool, err error) {
 	guest := rec.VMID
-	_, orphaned := s.Files.Mirror.Snapshot().Get(model.OrphanKey(guest))
+	_, orphaned := s.Files.Cache.Snapshot().Get(model.OrphanKey(guest))
 	if orphaned && s.Volumes.UserOf(id, guest) != "" {
 		return false, model.Errorf(model.ErrBusy, "orphaned guest %s has volume %s", guest, id)
 	}

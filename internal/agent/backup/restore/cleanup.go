@@ -123,7 +123,7 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 		}
 	}
 	// Other guests may have attached a volume by now, and the guest itself may be on another node.
-	if err := state.AwaitCached(ctx, s.Store, s.Files.Mirror, model.VMIDPrefix+rec.VMID.String()); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Files.Cache, model.VMIDPrefix+rec.VMID.String()); err != nil {
 		return err
 	}
 	conf := &pveconf.Guest{}
@@ -182,7 +182,7 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 	created, err := s.findNew(ctx, rec)
 	errs := []error{err}
 	for _, id := range slices.Concat(created, rec.Obsolete) {
-		if conf.Names(id) || s.Volumes.UserOf(id, rec.VMID) != "" {
+		if conf.References(id) || s.Volumes.UserOf(id, rec.VMID) != "" {
 			continue
 		}
 		remove := func(ctx context.Context, d storage.Driver) error {
@@ -269,7 +269,7 @@ func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, faile
 func (s *Service) deleteSnapshots(ctx context.Context, rec *record, conf *pveconf.Guest) (failed error) {
 	for _, id := range rec.Kept {
 		for _, name := range rec.Snapshots {
-			if _, again, _ := conf.Snapshot(name); again || pending.UsedBy(conf, id) != "" || !conf.Names(id) {
+			if _, again, _ := conf.Snapshot(name); again || pending.UsedBy(conf, id) != "" || !conf.References(id) {
 				continue
 			}
 			err := s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error {

@@ -188,7 +188,7 @@ func (s *Service) planFirewall(ctx context.Context, j *job) error {
 	if err != nil || bytes.Equal(now.Value, file) {
 		return state.WriteError("read the firewall rules of guest "+j.VMID.String(), err)
 	}
-	if err := nicfilter.ValidateGuest(s.Files.Mirror.Snapshot(), file); err != nil {
+	if err := nicfilter.ValidateGuest(s.Files.Cache.Snapshot(), file); err != nil {
 		j.warn("the restored firewall rules are not valid in this cluster; correct firewall/%s.fw: %v", j.VMID, err)
 	}
 	j.firewall = file

@@ -105,7 +105,7 @@ func (j *job) oldVolumes() (obsolete, kept []string) {
 	}
 	for _, id := range volumesOf(j.old) {
 		switch {
-		case !state.OwnsVolume(j.VMID, id) || pveconf.IsCloudInit(id) && j.conf.Names(id):
+		case !state.OwnsVolume(j.VMID, id) || pveconf.IsCloudInit(id) && j.conf.References(id):
 		case slices.Contains(superseded, id) || pveconf.IsCloudInit(id):
 			obsolete = append(obsolete, id)
 		default:

@@ -56,7 +56,7 @@ type Deps struct {
 	Arbiters   *arbiter.Guests
 	References *references.Service
 	// AddHAResource adds an HA resource.
-	Protect func(ctx context.Context, r api.HAResource) error
+	AddHAResource func(ctx context.Context, r api.HAResource) error
 	// Forget deletes the guest's metrics history.
 	Forget func(model.VMID)
 	// Recoverable refuses a change after which HA could not recover a guest.
@@ -209,7 +209,7 @@ func (s *Service) activate(ctx context.Context, j *job, logf guest.Logf) error {
 	if started {
 		r.State = string(pveconf.HAStarted)
 	}
-	if refused := s.Protect(ctx, r); refused != nil {
+	if refused := s.AddHAResource(ctx, r); refused != nil {
 		return errors.Join(err, fmt.Errorf("the guest was restored but is not HA-managed; retry with `sauh ha add %s`: %w",
 			r.SID, refused))
 	}

@@ -139,7 +139,7 @@ func planCloudInit(j *job, d pveconf.Disk) error {
 
 // planMedium ejects an image that this node does not have, with which the guest could not start.
 func (s vms) planMedium(ctx context.Context, j *job, d pveconf.Disk) error {
-	if j.test || !storage.IsForAll(d.Volume) {
+	if j.test || !storage.IsMedia(d.Volume) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestRegistersTellKernelsFromFirmware(t *testing.T) {
+func TestRegistersDistinguishKernelsFromFirmware(t *testing.T) {
 	cpu := func(line, cr0 string) string {
 		return "CPU#0\r\nRAX=0000000000000000\r\n" + line + "\r\nES =0000\r\nCR0=" + cr0 + " CR2=00000000\r\n"
 	}

@@ -109,7 +109,7 @@ func TestTheScriptRunsInEveryPhase(t *testing.T) {
 				capturer.err = errors.New("no scratch space")
 			}
 			if n.Member.BackupRuns.Capturers[model.VM] = capturer; !c.stopped {
-				n.MachineOf(true)
+				n.FakeVM(true)
 				arguments = " " + c.mode + " 100"
 			}
 			if log, err := n.run("mode=" + c.mode); (err != nil) != (c.failIn != "") {

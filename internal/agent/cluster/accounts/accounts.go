@@ -20,8 +20,8 @@ import (
 
 // Deps are the dependencies of [Service].
 type Deps struct {
-	Store  store.Store
-	Mirror *storecache.Mirror
+	Store store.Store
+	Cache *storecache.Cache
 	*Sessions
 }
 
@@ -30,8 +30,8 @@ type Service struct {
 	Deps
 
 	mu        sync.Mutex
-	book      *access.Book // guarded by mu
-	revisions []int64      // guarded by mu; revisions of the files that book was parsed from
+	book      *access.Database // guarded by mu
+	revisions []int64          // guarded by mu; revisions of the files that book was parsed from
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -39,9 +39,9 @@ func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// Book implements api.Access. It parses the files again when one of them has changed.
-func (a *Service) Book() (*access.Book, error) {
-	snap := a.Mirror.Snapshot()
+// AccessDB implements api.Access. It parses the files again when one of them has changed.
+func (a *Service) AccessDB() (*access.Database, error) {
+	snap := a.Cache.Snapshot()
 	files := map[string][]byte{}
 	var revisions []int64
 	for _, path := range access.Files() {
@@ -56,7 +56,7 @@ func (a *Service) Book() (*access.Book, error) {
 	if a.book != nil && slices.Equal(a.revisions, revisions) {
 		return a.book, nil
 	}
-	book, err := access.ReadBook(files)
+	book, err := access.ReadDatabase(files)
 	if err != nil {
 		return nil, err
 	}
@@ -64,9 +64,9 @@ func (a *Service) Book() (*access.Book, error) {
 	return book, nil
 }
 
-// ChangeBook implements api.Access. It returns once the store cache has the change, so that a newly issued ticket is
+// UpdateAccessDB implements api.Access. It returns once the store cache has the change, so that a newly issued ticket is
 // valid at once.
-func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) error {
+func (a *Service) UpdateAccessDB(ctx context.Context, f func(*access.Database) error) error {
 	paths := access.Files()
 	// The realms determine which files the database consists of. If it needs more than were read, retry with those.
 	errMoreFiles := errors.New("more files")
@@ -79,7 +79,7 @@ func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) er
 		return err
 	}
 	change := func(files map[string][]byte) error {
-		book, err := access.ReadBook(files)
+		book, err := access.ReadDatabase(files)
 		if err != nil {
 			return err
 		}
@@ -108,12 +108,12 @@ func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) er
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, a.Store, a.Mirror, state.UserCfgKey)
+	return state.AwaitCached(ctx, a.Store, a.Cache, state.UserCfgKey)
 }
 
 // Since returns the identity of a user; see access.Config.Since.
 func (a *Service) Since(user string) int64 {
-	book, err := a.Book()
+	book, err := a.AccessDB()
 	if err != nil {
 		return 0 // no user can log in
 	}
@@ -137,7 +137,7 @@ func ValidateFile(path string, old, next []byte) error {
 	case access.UsersFile:
 		return access.CheckEdit(old, next)
 	}
-	book, err := access.ReadBook(map[string][]byte{path: next})
+	book, err := access.ReadDatabase(map[string][]byte{path: next})
 	if err != nil {
 		return model.Errorf(model.ErrInvalid, "%s", err)
 	}

@@ -29,10 +29,10 @@ func openAccounts(t *testing.T) (*accounts.Service, *agenttest.Store) {
 	go func() { defer close(done); m.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done })
 	<-m.Loaded()
-	return accounts.New(accounts.Deps{Store: st, Mirror: m}), st
+	return accounts.New(accounts.Deps{Store: st, Cache: m}), st
 }
 
-func TestAChangeOfUsersIsKnownHereAtOnceAndLeavesOtherFilesAlone(t *testing.T) {
+func TestUserChangeIsVisibleAtOnceAndKeepsOtherFiles(t *testing.T) {
 	a, st := openAccounts(t)
 	const token = "priv/token.cfg"
 	odd := []byte("# by hand\nroot@pam!old 1234\n")
@@ -40,14 +40,14 @@ func TestAChangeOfUsersIsKnownHereAtOnceAndLeavesOtherFilesAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, id := range []string{"ada@pve", "ben@pve"} {
-		if err := a.ChangeBook(t.Context(), func(b *access.Book) error { return b.AddUser(id, access.User{Enabled: true}, nil) }); err != nil {
+		if err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error { return b.AddUser(id, access.User{Enabled: true}, nil) }); err != nil {
 			t.Fatal(err)
 		}
-		b, err := a.Book()
+		b, err := a.AccessDB()
 		if err != nil || b.Users[id] == nil {
 			t.Fatalf("%s is not known: %v", id, err)
 		}
-		if again, _ := a.Book(); again != b {
+		if again, _ := a.AccessDB(); again != b {
 			t.Error("the files are read again although nothing changed")
 		}
 	}
@@ -56,41 +56,41 @@ func TestAChangeOfUsersIsKnownHereAtOnceAndLeavesOtherFilesAlone(t *testing.T) {
 	}
 }
 
-func TestARefusedChangeOfUsersChangesNothing(t *testing.T) {
+func TestRejectedUserChangeWritesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, st := openAccounts(t)
 		no := errors.New("no")
-		if err := a.ChangeBook(t.Context(), func(b *access.Book) error { delete(b.Users, access.Root); return no }); !errors.Is(err, no) {
+		if err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error { delete(b.Users, access.Root); return no }); !errors.Is(err, no) {
 			t.Errorf("got %v", err)
 		}
 		st.SetQuorate(false)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := a.ChangeBook(ctx, func(*access.Book) error { return nil }); !errors.Is(err, model.ErrNoQuorum) {
+		if err := a.UpdateAccessDB(ctx, func(*access.Database) error { return nil }); !errors.Is(err, model.ErrNoQuorum) {
 			t.Errorf("without a quorum: %v", err)
 		}
-		if b, err := a.Book(); err != nil || b.Users[access.Root] == nil {
+		if b, err := a.AccessDB(); err != nil || b.Users[access.Root] == nil {
 			t.Errorf("permissions are unavailable without a quorum: %v", err)
 		}
 	})
 }
 
-func TestAFileOfSecretsThatCannotBeReadLetsNobodyInAndIsNotQuoted(t *testing.T) {
+func TestInvalidSecretsFileBlocksLoginsAndIsNotQuoted(t *testing.T) {
 	a, st := openAccounts(t)
 	key := model.ConfigPrefix + "priv/tfa.cfg"
 	if _, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, []byte("{secret"))}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.ChangeBook(t.Context(), func(*access.Book) error { return nil }); err == nil || strings.Contains(err.Error(), "{secret") {
+	if err := a.UpdateAccessDB(t.Context(), func(*access.Database) error { return nil }); err == nil || strings.Contains(err.Error(), "{secret") {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestTheNextGuestOfANumberHasNobodysRights(t *testing.T) {
+func TestReusedGuestIDInheritsNoPermissions(t *testing.T) {
 	a, st := openAccounts(t)
-	err := a.ChangeBook(t.Context(), func(b *access.Book) error {
+	err := a.UpdateAccessDB(t.Context(), func(b *access.Database) error {
 		return errors.Join(b.AddUser("ada@pve", access.User{Enabled: true}, nil),
-			b.Grant(b.Rights(access.Root), access.Granting{Path: "/vms/100", Users: []string{"ada@pve"}, Roles: []string{"PVEVMAdmin"}}))
+			b.Grant(b.Privileges(access.Root), access.ACLChange{Path: "/vms/100", Users: []string{"ada@pve"}, Roles: []string{"PVEVMAdmin"}}))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -117,7 +117,7 @@ func TestTheNextChangeHidesTheSecretsThatAnEarlierVersionLeftInDomainsCfg(t *tes
 		t.Fatal(err)
 	}
 	for range 2 {
-		if err := a.ChangeBook(t.Context(), func(*access.Book) error { return nil }); err != nil {
+		if err := a.UpdateAccessDB(t.Context(), func(*access.Database) error { return nil }); err != nil {
 			t.Fatal(err)
 		}
 		kv, err := st.Get(t.Context(), domains, store.Linearizable)
@@ -128,7 +128,7 @@ func TestTheNextChangeHidesTheSecretsThatAnEarlierVersionLeftInDomainsCfg(t *tes
 			t.Errorf("the secrets are %q, %v", kv.Value, err)
 		}
 	}
-	b, err := a.Book()
+	b, err := a.AccessDB()
 	testutil.Must(t, err)
 	if corp, err := b.Realms.Realm("corp"); err != nil || corp.Options["client-key"] != "hush" {
 		t.Errorf("the provider is %+v, %v", corp, err)

@@ -43,11 +43,11 @@ func withRevocations(ctx context.Context, st store.Store, txn store.Txn, given [
 			newFiles[path] = txn.Then[i].Value
 		}
 	}
-	before, err := access.ReadBook(oldFiles)
+	before, err := access.ReadDatabase(oldFiles)
 	if err != nil {
 		return txn, err
 	}
-	after, err := access.ReadBook(newFiles)
+	after, err := access.ReadDatabase(newFiles)
 	if err != nil {
 		return txn, err
 	}

@@ -39,7 +39,7 @@ type SessionsDeps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Shadow *Shadow
 	// File keeps the logouts that the store does not have yet.
 	File string
@@ -105,7 +105,7 @@ func (s *Sessions) Revocations() *access.Revocations {
 
 // current returns the view. s.mu is held.
 func (s *Sessions) current() *access.Revocations {
-	if kv, _ := s.Mirror.Snapshot().Get(RevocationsKey); s.view == nil || kv.ModRevision != s.revision {
+	if kv, _ := s.Cache.Snapshot().Get(RevocationsKey); s.view == nil || kv.ModRevision != s.revision {
 		s.view, s.revision = parseRevocations(kv.Value), kv.ModRevision
 		for _, apply := range s.unsaved {
 			apply(s.view)
@@ -181,7 +181,7 @@ func (s *Sessions) record(ctx context.Context, r revocation) error {
 }
 
 // Run calls [Sessions.Step] until ctx is done.
-func (s *Sessions) Run(ctx context.Context, book func() (*access.Book, error)) {
+func (s *Sessions) Run(ctx context.Context, book func() (*access.Database, error)) {
 	for ; ctx.Err() == nil; state.Sleep(ctx, stepInterval) {
 		b, err := book()
 		if err == nil {
@@ -194,7 +194,7 @@ func (s *Sessions) Run(ctx context.Context, book func() (*access.Book, error)) {
 }
 
 // Step looks for changed system passwords, and stores what only this node knows.
-func (s *Sessions) Step(ctx context.Context, book *access.Book) error {
+func (s *Sessions) Step(ctx context.Context, book *access.Database) error {
 	for id := range s.Shadow.Digests() {
 		// An earlier release did not record the node on which these users logged in.
 		if u := book.Users[id]; u != nil && len(u.LoginTokens()) > 0 {
@@ -232,7 +232,7 @@ func (s *Sessions) save(ctx context.Context) error {
 		}
 	}
 	if err == nil {
-		err = state.AwaitCached(ctx, s.Store, s.Mirror, RevocationsKey)
+		err = state.AwaitCached(ctx, s.Store, s.Cache, RevocationsKey)
 	}
 	if err != nil {
 		return err

@@ -66,14 +66,14 @@ func newPair(t *testing.T) *pair {
 	t.Cleanup(wg.Wait)
 	<-cache.Loaded()
 	sessions := accounts.NewSessions(accounts.SessionsDeps{
-		Node: "n2", Log: log, Store: p.Other, Mirror: cache, Shadow: new(accounts.Shadow),
+		Node: "n2", Log: log, Store: p.Other, Cache: cache, Shadow: new(accounts.Shadow),
 	})
-	p.other = accounts.New(accounts.Deps{Store: sessions.Guard(p.Other), Mirror: cache, Sessions: sessions})
+	p.other = accounts.New(accounts.Deps{Store: sessions.Guard(p.Other), Cache: cache, Sessions: sessions})
 
 	b1 := p.Member.Backend
 	b2 := b1
 	b2.Access, b2.Guests = p.other, silentConsoles{b2.Guests}
-	b2.Peers = peer.New(peer.Deps{Node: "n2", Log: log, Mirror: cache, Roster: state.Roster{Mirror: cache}})
+	b2.Peers = peer.New(peer.Deps{Node: "n2", Log: log, Cache: cache, Roster: state.Roster{Cache: cache}})
 	p.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	p.Put(model.GuestConfigKey("n2", 102), "name: mail\n")
 	h2 := server.New(b2, server.Options{})
@@ -99,8 +99,8 @@ func (p *pair) setRootPassword(hash string) {
 // step runs the background work of n1, and waits until n2 has seen the result.
 func (p *pair) step() {
 	p.t.Helper()
-	testutil.Must(p.t, p.Member.Sessions.Step(p.t.Context(), testutil.Value(p.Member.Accounts.Book())(p.t)))
-	testutil.Must(p.t, state.AwaitCached(p.t.Context(), p.Other, p.other.Mirror, accounts.RevocationsKey))
+	testutil.Must(p.t, p.Member.Sessions.Step(p.t.Context(), testutil.Value(p.Member.Accounts.AccessDB())(p.t)))
+	testutil.Must(p.t, state.AwaitCached(p.t.Context(), p.Other, p.other.Cache, accounts.RevocationsKey))
 }
 
 func (p *pair) run(commands string) { p.t.Helper(); clitest.Run(p.t, p.Member.Backend, commands) }
@@ -285,17 +285,17 @@ func TestARenewedTicketKeepsTheLifetimeOfItsSession(t *testing.T) {
 	p.addUser("joe@pve")
 	p.logIn("joe@pve", clitest.Stdin)
 	p.step()
-	book, now := testutil.Value(p.Member.Accounts.Book())(t), time.Now()
+	book, now := testutil.Value(p.Member.Accounts.AccessDB())(t), time.Now()
 	ticket := func(age time.Duration) string {
 		s := p.Member.Sessions.Revocations().Begin("joe@pve", "old", now.Add(-age))
 		return book.Keys.Ticket(s, book.Password("joe@pve"), now)
 	}
-	const age = access.SessionLife - time.Hour
+	const age = access.SessionLifetime - time.Hour
 	s := testutil.Value(book.Keys.Verify(p.logIn("joe@pve", ticket(age)).ticket, book.Password, now))(t)
 	if s.Start != now.Add(-age).Unix() {
 		t.Errorf("the renewal has moved the start to %s", time.Unix(s.Start, 0))
 	}
-	expired := http.Header{"Authorization": {"PVEAuthCookie=" + ticket(access.SessionLife)}}
+	expired := http.Header{"Authorization": {"PVEAuthCookie=" + ticket(access.SessionLifetime)}}
 	p.want("a fresh ticket of an expired session", expired, false, false)
 }
 
@@ -325,7 +325,7 @@ func TestLoginsAndLogoutsWorkWithoutQuorum(t *testing.T) {
 	p.setRootPassword("third")
 	deps := p.Member.Sessions.SessionsDeps
 	deps.Shadow = &accounts.Shadow{Path: deps.Shadow.Path}
-	book := testutil.Value(p.other.Book())(t)
+	book := testutil.Value(p.other.AccessDB())(t)
 	s := testutil.Value(book.Keys.Verify(newRoot.ticket, book.Password, time.Now()))(t)
 	if accounts.NewSessions(deps).Revocations().Check(s, time.Now()) == nil {
 		t.Error("a new agent does not notice the change")
@@ -337,7 +337,7 @@ func TestALogoutWithoutQuorumOutlastsARestartOfTheAgent(t *testing.T) {
 	p.addUser("joe@pve")
 	joe := p.logIn("joe@pve", clitest.Stdin)
 	p.step()
-	book := testutil.Value(p.other.Book())(t)
+	book := testutil.Value(p.other.AccessDB())(t)
 	s := testutil.Value(book.Keys.Verify(joe.ticket, book.Password, time.Now()))(t)
 	p.Store.SetQuorate(false)
 	p.logOut(joe)
@@ -348,7 +348,7 @@ func TestALogoutWithoutQuorumOutlastsARestartOfTheAgent(t *testing.T) {
 	}
 	p.Store.SetQuorate(true)
 	testutil.Must(t, restarted.Step(t.Context(), book))
-	testutil.Must(t, state.AwaitCached(t.Context(), p.Other, p.other.Mirror, accounts.RevocationsKey))
+	testutil.Must(t, state.AwaitCached(t.Context(), p.Other, p.other.Cache, accounts.RevocationsKey))
 	p.want("the ticket, with quorum", joe.header, false, false)
 	if _, err := os.Stat(filepath.Join(p.Paths.State, "logouts.json")); err == nil {
 		t.Error("the file remains")
@@ -364,7 +364,7 @@ func TestSessionsAreShortInARealmThatCannotReportADisabledUser(t *testing.T) {
 	for user, short := range map[string]bool{"joe@sso": true, "joe@blind": true, "joe@corp": false} {
 		p.run("sauh user add " + user)
 		p.step()
-		book, now := testutil.Value(p.Member.Accounts.Book())(t), time.Now()
+		book, now := testutil.Value(p.Member.Accounts.AccessDB())(t), time.Now()
 		renewed := func(age time.Duration) http.Header {
 			s := p.Member.Sessions.Revocations().Begin(user, "old", now.Add(-age))
 			return http.Header{
@@ -379,7 +379,7 @@ func TestSessionsAreShortInARealmThatCannotReportADisabledUser(t *testing.T) {
 		p.addToken(l, "sauh-abcd2345", "sauh login on laptop")
 		p.addToken(l, "ci", "")
 		p.step()
-		book, later := testutil.Value(p.Member.Accounts.Book())(t), now.Add(3*time.Hour)
+		book, later := testutil.Value(p.Member.Accounts.AccessDB())(t), now.Add(3*time.Hour)
 		cli, ci := book.MayLogIn(user+"!sauh-abcd2345", later), book.MayLogIn(user+"!ci", later)
 		if (cli != nil) != short || ci != nil {
 			t.Errorf("%s after three hours: the login token: %v; the API token: %v", user, cli, ci)
@@ -392,13 +392,13 @@ func TestLoginsAndRepeatedLogoutsWriteNothing(t *testing.T) {
 	l := p.logIn(access.Root, "any")
 	p.logOut(l)
 	p.step()
-	before := p.Member.Mirror.Snapshot().Revision()
+	before := p.Member.Cache.Snapshot().Revision()
 	for range 5 {
 		p.logIn(access.Root, p.logIn(access.Root, "any").ticket)
 		p.logOut(l)
 	}
 	p.step()
-	if p.Sync(); p.Member.Mirror.Snapshot().Revision() != before {
+	if p.Sync(); p.Member.Cache.Snapshot().Revision() != before {
 		t.Error("the store has changed")
 	}
 }

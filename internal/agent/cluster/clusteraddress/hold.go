@@ -61,7 +61,7 @@ type renewalID struct {
 // Run takes, holds and releases the address until ctx is done. It then releases it, so that it moves at once.
 func (s *Service) Run(ctx context.Context) {
 	r := &runner{Service: s}
-	changed, unsubscribe := s.d.Mirror.Subscribe(floating.Prefix)
+	changed, unsubscribe := s.d.Cache.Subscribe(floating.Prefix)
 	defer unsubscribe()
 	for ctx.Err() == nil {
 		if err := r.step(ctx); err != nil {
@@ -87,7 +87,7 @@ func (s *Service) Run(ctx context.Context) {
 func (r *runner) addr() netip.Addr { return r.config.Address.Addr() }
 
 func (r *runner) step(ctx context.Context) error {
-	snap := r.d.Mirror.Snapshot()
+	snap := r.d.Cache.Snapshot()
 	if c := state.ClusterAddressIn(snap); c != r.config {
 		if c.Address != r.config.Address {
 			if err := r.drop(); err != nil {
@@ -96,7 +96,7 @@ func (r *runner) step(ctx context.Context) error {
 		}
 		r.config, r.failure, r.verified = c, nil, 0
 	}
-	if !r.config.Address.IsValid() || (state.Roster{Mirror: r.d.Mirror}).IsWitness(r.d.Node) {
+	if !r.config.Address.IsValid() || (state.Roster{Cache: r.d.Cache}).IsWitness(r.d.Node) {
 		return nil
 	}
 	holder, _ := storecache.Get[floating.Holder](snap, floating.HolderKey) // a damaged record is replaced
@@ -107,7 +107,7 @@ func (r *runner) step(ctx context.Context) error {
 	own := r.rank(snap)
 	v := floating.View{
 		Self: r.d.Node, Own: own.Rank, Holder: holder.Value.Node, Owned: r.owned != 0 && holder.Revision <= r.owned,
-		HolderLive: live.Value, Silent: r.d.Clock() - r.watchedAt,
+		HolderLive: live.Value, SinceRenewal: r.d.Clock() - r.watchedAt,
 	}
 	if v.Owned { // the store cache may not have the record yet
 		v.Holder, holder.Revision = r.d.Node, r.owned
@@ -155,8 +155,8 @@ func (r *runner) rank(snap storecache.Snapshot) floating.Candidate {
 		return floating.Candidate{Rank: floating.Unable, Reason: r.placeErr.Error()}
 	case r.failure != nil && now-r.failedAt < retryAfter:
 		return floating.Candidate{Rank: floating.Unable, Reason: r.failure.Error()}
-	case r.d.Unheard():
-		return floating.Candidate{Rank: floating.Unheard, Reason: "it hears no other node in the management network"}
+	case r.d.MgmtIsolated():
+		return floating.Candidate{Rank: floating.ClusterNetworkOnly, Reason: "it hears no other node in the management network"}
 	case mode.Revision != 0 && mode.Value.BootID == live.Value.BootID:
 		return floating.Candidate{Rank: floating.Drained, Reason: "it is shutting down"}
 	case request.Value.Maintenance:
@@ -247,7 +247,7 @@ func (r *runner) keepCertificate(ctx context.Context) error {
 	if r.verified != 0 && r.d.Clock()-r.verified < certificateInterval && r.Certificate() != nil {
 		return nil
 	}
-	snap := r.d.Mirror.Snapshot()
+	snap := r.d.Cache.Snapshot()
 	old, _ := snap.Get(CertificateKey)
 	config, _ := snap.Get(floating.ConfigKey)
 	c := state.ClusterAddressIn(snap)

@@ -32,7 +32,7 @@ const CertificateKey = model.ConfigPrefix + "priv/cluster-address.pem"
 
 // Host is this machine's network; [Kernel] returns the real one.
 type Host struct {
-	Place    func(netip.Addr) (network.Place, error)
+	Place    func(netip.Addr) (network.AddressInfo, error)
 	Neighbor func(ctx context.Context, iface string, addr netip.Addr) (net.HardwareAddr, error)
 	Hold     func(iface string, addr netip.Addr, lifetime time.Duration) error
 	Drop     func(netip.Addr) error
@@ -41,7 +41,7 @@ type Host struct {
 
 // Kernel returns the functions of package network.
 func Kernel() Host {
-	return Host{network.PlaceOf, network.FindNeighbor, network.HoldFloating, network.DropFloating, network.Announce}
+	return Host{network.LookupAddress, network.FindNeighbor, network.HoldFloating, network.DropFloating, network.Announce}
 }
 
 // Deps are the dependencies of [Service].
@@ -49,14 +49,14 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Timing floating.Timing
 	Host   Host
 	// Clock is the lease's clock, and Renewed the time on it at which this node sent its latest committed renewal.
 	Clock, Renewed func() time.Duration
 	Online         func(node string) bool
 	// MgmtIsolated reports whether the other nodes' heartbeats arrive only on the cluster network.
-	Unheard func() bool
+	MgmtIsolated func() bool
 	// Serve serves the API on the address, which no interface needs to have, until stop is called.
 	Serve func(netip.Addr) (stop func(), err error)
 }
@@ -69,13 +69,13 @@ func New(d Deps) *Service { return &Service{d} }
 
 // Certificate returns the certificate of the address, or nil.
 func (s *Service) Certificate() *tls.Certificate {
-	cert, _ := storecache.Decode(s.d.Mirror.Snapshot(), CertificateKey, certs.ParseWithKey) // the holder replaces an invalid one
+	cert, _ := storecache.Decode(s.d.Cache.Snapshot(), CertificateKey, certs.ParseWithKey) // the holder replaces an invalid one
 	return cert.Value
 }
 
 // ClusterAddress implements api.ClusterAddress.
 func (s *Service) ClusterAddress() (st api.ClusterAddressStatus) {
-	snap := s.d.Mirror.Snapshot()
+	snap := s.d.Cache.Snapshot()
 	c := state.ClusterAddressIn(snap)
 	if !c.Address.IsValid() {
 		return st
@@ -88,7 +88,7 @@ func (s *Service) ClusterAddress() (st api.ClusterAddressStatus) {
 	if cert := s.Certificate(); cert != nil {
 		st.Fingerprint = strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(cert.Leaf.Raw)), " ", ":")
 	}
-	for _, n := range (state.Roster{Mirror: s.d.Mirror}).Hosts() {
+	for _, n := range (state.Roster{Cache: s.d.Cache}).Hosts() {
 		switch c, _ := storecache.Get[floating.Candidate](snap, floating.CandidatePrefix+n.Name); {
 		case !s.d.Online(n.Name):
 			st.Problems[n.Name] = "it is offline"
@@ -102,14 +102,14 @@ func (s *Service) ClusterAddress() (st api.ClusterAddressStatus) {
 }
 
 // place returns the interface and subnet of this node's management address.
-func (s *Service) place() (network.Place, error) {
-	self, err := state.Roster{Mirror: s.d.Mirror}.Node(s.d.Node)
+func (s *Service) place() (network.AddressInfo, error) {
+	self, err := state.Roster{Cache: s.d.Cache}.Node(s.d.Node)
 	if err != nil {
-		return network.Place{}, err
+		return network.AddressInfo{}, err
 	}
 	mgmt, err := netip.ParseAddr(self.Mgmt)
 	if err != nil {
-		return network.Place{}, err
+		return network.AddressInfo{}, err
 	}
 	p, err := s.d.Host.Place(mgmt)
 	if err == nil && !p.Up {
@@ -131,11 +131,11 @@ const takeTimeout = 10 * time.Second
 
 // SetClusterAddress implements api.ClusterAddress.
 func (s *Service) SetClusterAddress(ctx context.Context, address string, name *string) error {
-	old := state.ClusterAddressIn(s.d.Mirror.Snapshot())
+	old := state.ClusterAddressIn(s.d.Cache.Snapshot())
 	next := floating.Config{Name: old.Name}
 	place, err := s.place()
 	if err == nil {
-		next.Address, err = floating.ParseAddress(strings.TrimSpace(address), place.Subnet, state.Roster{Mirror: s.d.Mirror}.Nodes())
+		next.Address, err = floating.ParseAddress(strings.TrimSpace(address), place.Subnet, state.Roster{Cache: s.d.Cache}.Nodes())
 	}
 	if err == nil && name != nil {
 		if next.Name = ""; *name != "" {
@@ -143,7 +143,7 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 		}
 	}
 	addr := next.Address.Addr()
-	_, held := s.d.Mirror.Snapshot().Get(floating.HolderKey) // a restored cluster has the address, but no holder
+	_, held := s.d.Cache.Snapshot().Get(floating.HolderKey) // a restored cluster has the address, but no holder
 	if err == nil && (addr != old.Address.Addr() || !held) {
 		err = s.checkNew(ctx, place.Interface, addr)
 	}
@@ -160,7 +160,7 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 		return [][]byte{state.MustJSON(next), holder, cert}, err
 	})
 	if err == nil {
-		err = state.AwaitCached(ctx, s.d.Store, s.d.Mirror, floating.ConfigKey)
+		err = state.AwaitCached(ctx, s.d.Store, s.d.Cache, floating.ConfigKey)
 	}
 	for end := time.Now().Add(takeTimeout); err == nil && s.ClusterAddress().Holder == "" && time.Now().Before(end); {
 		state.Sleep(ctx, interval)
@@ -188,12 +188,12 @@ func (s *Service) RemoveClusterAddress(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.d.Store, s.d.Mirror, floating.ConfigKey)
+	return state.AwaitCached(ctx, s.d.Store, s.d.Cache, floating.ConfigKey)
 }
 
 // currentCertificate returns old, or a new certificate if old does not fit c or expires soon.
 func (s *Service) currentCertificate(old []byte, c floating.Config) ([]byte, error) {
-	snap := s.d.Mirror.Snapshot()
+	snap := s.d.Cache.Snapshot()
 	caCert, _ := snap.Get(state.CACertKey)
 	caKey, _ := snap.Get(state.CAKeyKey)
 	ca, err := certs.ParsePair(caCert.Value, caKey.Value)

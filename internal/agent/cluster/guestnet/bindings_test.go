@@ -140,7 +140,7 @@ func TestANICSendsOnlyWithItsOwnAddresses(t *testing.T) {
 	}
 }
 
-func TestAPortIsBoundAsTheNetworkThatItIsInRequires(t *testing.T) {
+func TestPortBindingFollowsItsCurrentNetwork(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("one", 1, "10.50.0.0/24"), private("other", 2, "10.51.0.0/24"))
 	n1 := c.nodes["n1"]

@@ -38,7 +38,7 @@ func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.S
 		c.put(model.NodePrefix+name, model.Node{Name: name, ID: i, Mgmt: fmt.Sprint("10.10.1.", i), Cluster: fmt.Sprint("10.10.2.", i)})
 		st, log := stores.Open(name), slog.New(slog.NewTextHandler(t.Output(), nil)).With("node", name)
 		s := New(Deps{
-			Node: name, Log: log, Store: st, Mirror: storecache.New(st, log, nil), Running: func(model.VMID) bool { return false },
+			Node: name, Log: log, Store: st, Cache: storecache.New(st, log, nil), Running: func(model.VMID) bool { return false },
 			Set:            func(context.Context, vnet.Spec) map[string]error { return nil },
 			BridgeOf:       c.bridgeOf,
 			BoundDir:       t.TempDir(),
@@ -50,8 +50,8 @@ func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.S
 		if set != nil {
 			s.Set = set(name)
 		}
-		wg.Go(func() { s.Mirror.Run(ctx) })
-		<-s.Mirror.Loaded()
+		wg.Go(func() { s.Cache.Run(ctx) })
+		<-s.Cache.Loaded()
 		wg.Go(func() { s.Run(ctx) })
 		c.nodes[name] = s
 	}

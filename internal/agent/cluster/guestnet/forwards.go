@@ -18,7 +18,7 @@ const maxForwards = 32
 
 // Forwards returns all port forwards, by port.
 func (s *Service) Forwards() []sdn.Forward {
-	all := storecache.Values[sdn.Forward](s.Mirror.Snapshot(), sdn.ForwardPrefix)
+	all := storecache.Values[sdn.Forward](s.Cache.Snapshot(), sdn.ForwardPrefix)
 	slices.SortStableFunc(all, func(a, b sdn.Forward) int { return cmp.Compare(a.Port, b.Port) })
 	return all
 }
@@ -33,7 +33,7 @@ func (s *Service) AddForward(ctx context.Context, requested sdn.Forward) (f sdn.
 		if err := f.Check(v.applied); err != nil {
 			return err
 		}
-		if _, err := (state.Guests{Mirror: s.Mirror}).Owner(f.VMID); err != nil {
+		if _, err := (state.Guests{Cache: s.Cache}).Owner(f.VMID); err != nil {
 			return err
 		}
 		g := v.guests[f.VMID]

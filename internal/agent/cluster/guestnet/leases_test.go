@@ -65,7 +65,7 @@ func TestAnAddressStaysWithItsNIC(t *testing.T) {
 	testutil.Eventually(t, "only the nodes have leases", func() bool { return len(c.nodes["n1"].Leases()) == 3 })
 }
 
-func TestAGuestCannotTakeAnotherOnesAddress(t *testing.T) {
+func TestGuestCannotTakeAnotherGuestsAddress(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("net", 1, "10.50.0.0/24"))
 	c.create("n1", 100, "a", "net", "ipconfig0: ip=10.50.0.7/24\n")
@@ -92,7 +92,7 @@ func TestAGuestCannotTakeAnotherOnesAddress(t *testing.T) {
 func TestANodeCannotJoinFromAGuestSubnet(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("net", 1, "10.50.0.0/24"))
-	s := c.nodes["n1"].Mirror.Snapshot()
+	s := c.nodes["n1"].Cache.Snapshot()
 	testutil.Must(t, CheckJoin(s, model.Node{Name: "n4", Mgmt: "10.10.1.4", Cluster: "10.10.2.4"}))
 	err := CheckJoin(s, model.Node{Name: "n4", Mgmt: "10.10.1.4", Cluster: "10.50.0.4"})
 	testutil.WantErrorWith(t, err, model.ErrInvalid, "guest network net")
@@ -116,7 +116,7 @@ func TestAReservedAddressGoesToItsMACAddressAndOutlivesTheGuest(t *testing.T) {
 	testutil.WantErrorWith(t, n1.Release(t.Context(), "net", address), model.ErrNotFound, "is not leased")
 }
 
-func TestForwardsHavePortsOfTheirOwnAndEndWithTheGuest(t *testing.T) {
+func TestForwardsHaveUniquePortsAndAreDeletedWithTheGuest(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("net", 1, "10.50.0.0/24"))
 	c.create("n1", 100, "a", "net", "")

@@ -71,11 +71,11 @@ func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
 	s.apply(n)
 	cluster := testutil.Value(firewall.Parse(firewall.OfCluster, []byte("[OPTIONS]\nenable: 1\npolicy_in: DROP\n")))(t)
 	rules := testutil.Value(firewall.Parse(firewall.OfGuest, []byte("[OPTIONS]\nenable: 1\n[RULES]\nIN ACCEPT -p tcp -dport 22\n")))(t)
-	nic := firewall.Card{Name: "net0", Tap: "tap100i0", Bridge: "net", MAC: macOf(100)}
+	nic := firewall.NIC{Name: "net0", Tap: "tap100i0", Bridge: "net", MAC: macOf(100)}
 	node := firewall.Node{Members: parseAll("10.10.1.1", "10.10.1.2", "10.10.1.3"), Guests: []sdn.Network{n}}
 	testutil.Must(t, s.machines["n1"].do(func() error {
 		return errors.Join(new(network.NodeFilter).Set(t.Context(), cluster, node),
-			new(network.Filter).Set(t.Context(), cluster, []firewall.Guest{{VMID: 100, Cards: []firewall.Card{nic}, File: rules}}))
+			new(network.Filter).Set(t.Context(), cluster, []firewall.Guest{{VMID: 100, NICs: []firewall.NIC{nic}, File: rules}}))
 	}))
 	g := s.boot("n1", 100, "web", "net", "")
 	g.serve(80)

@@ -78,7 +78,7 @@ func (s *Service) serverAddresses(snapshot storecache.Snapshot) (out []netip.Add
 // Servers returns the addresses and networks of the machines, other than nodes, that the nodes depend on. A guest subnet
 // that overlapped one would take its route.
 func (s *Service) Servers(ctx context.Context) []netip.Prefix {
-	snapshot := s.Mirror.Snapshot()
+	snapshot := s.Cache.Snapshot()
 	for _, host := range servers(snapshot) {
 		if len(parseAll(host)) == 0 {
 			s.resolve(ctx, host)
@@ -98,13 +98,13 @@ func (s *Service) Servers(ctx context.Context) []netip.Prefix {
 
 // resolveServers looks up the servers' names until ctx is done, so that no start of a guest waits for DNS.
 func (s *Service) resolveServers(ctx context.Context, changed chan<- struct{}) {
-	edited, stop := s.Mirror.SubscribeFunc(func(now storecache.Snapshot, key string) bool {
+	edited, stop := s.Cache.SubscribeFunc(func(now storecache.Snapshot, key string) bool {
 		return key == sdn.AppliedKey || namesServers(now, key)
 	})
 	defer stop()
 	for ctx.Err() == nil {
 		applied, _ := s.Applied() // the store cache logs an unreadable record
-		for _, host := range servers(s.Mirror.Snapshot()) {
+		for _, host := range servers(s.Cache.Snapshot()) {
 			if len(applied.Networks) > 0 && len(parseAll(host)) == 0 && s.resolve(ctx, host) {
 				select {
 				case changed <- struct{}{}:

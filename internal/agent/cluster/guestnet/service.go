@@ -35,10 +35,10 @@ const (
 
 // Deps are the dependencies of [Service].
 type Deps struct {
-	Node   string
-	Log    *slog.Logger
-	Store  store.Store
-	Mirror *storecache.Mirror
+	Node  string
+	Log   *slog.Logger
+	Store store.Store
+	Cache *storecache.Cache
 	// BoundDir has a file for each guest whose NICs were prepared by a release that binds them. It must be empty after
 	// a boot. Without it, all running guests are bound.
 	BoundDir string
@@ -77,7 +77,7 @@ func New(d Deps) *Service { return &Service{Deps: d, indexed: -1, resolved: map[
 
 // Applied returns the networks in force. The caller must not change them.
 func (s *Service) Applied() (sdn.Applied, error) {
-	r, err := storecache.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey)
+	r, err := storecache.Get[sdn.Applied](s.Cache.Snapshot(), sdn.AppliedKey)
 	return r.Value, err
 }
 
@@ -96,7 +96,7 @@ func (s *Service) Resolver(conf *pveconf.Guest) (server netip.Addr, domain strin
 
 // Run keeps the node's networks current until ctx is done. They keep working afterwards.
 func (s *Service) Run(ctx context.Context) {
-	changed, stop := s.Mirror.SubscribeFunc(isInput)
+	changed, stop := s.Cache.SubscribeFunc(isInput)
 	defer stop()
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -180,7 +180,7 @@ func (s *Service) Apply(ctx context.Context) sdn.Status {
 
 func (s *Service) publish(ctx context.Context, status sdn.Status) error {
 	key := sdn.StatusPrefix + s.Node
-	old, err := storecache.Get[sdn.Status](s.Mirror.Snapshot(), key)
+	old, err := storecache.Get[sdn.Status](s.Cache.Snapshot(), key)
 	if status.Revision == 0 || err == nil && old.Value.Revision == status.Revision && maps.Equal(old.Value.Problems, status.Problems) {
 		return nil
 	}
@@ -209,7 +209,7 @@ func (s *Service) change(ctx context.Context, what string, plan func(view, *chan
 		}
 		revision, err := s.Store.Txn(ctx, c.Txn)
 		if err == nil {
-			return s.Mirror.Await(ctx, revision)
+			return s.Cache.Await(ctx, revision)
 		} else if !errors.Is(err, store.ErrConflict) {
 			return state.WriteError(what, err)
 		}
@@ -229,7 +229,7 @@ func (s *Service) request(ctx context.Context, what string, plan func(view, *cha
 }
 
 func (s *Service) catchUp(ctx context.Context) error {
-	return state.AwaitCached(ctx, s.Store, s.Mirror, sdn.AppliedKey)
+	return state.AwaitCached(ctx, s.Store, s.Cache, sdn.AppliedKey)
 }
 
 // changes is a transaction that compares its keys with a snapshot.

@@ -42,7 +42,7 @@ type guest struct {
 func (s *Service) view() view {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	v := view{Snapshot: s.Mirror.Snapshot(), guests: map[model.VMID]guest{}, byMAC: map[[2]string]sdn.Lease{}}
+	v := view{Snapshot: s.Cache.Snapshot(), guests: map[model.VMID]guest{}, byMAC: map[[2]string]sdn.Lease{}}
 	applied, err := storecache.Get[sdn.Applied](v.Snapshot, sdn.AppliedKey)
 	if v.applied, v.revision, v.err = applied.Value, applied.Revision, err; err != nil || v.revision == 0 {
 		return v

@@ -21,7 +21,7 @@ const someDisks = `{"blockdevices": [
  {"path":"/dev/loop0","maj:min":"7:0","type":"loop","size":1048576,"model":null,"vendor":null,"serial":null,"wwn":null,"rota":false,"fstype":null,"mountpoints":[null],"pttype":null},
  {"path":"/dev/zram0","maj:min":"253:0","type":"disk","size":1048576,"model":null,"vendor":null,"serial":null,"wwn":null,"rota":false,"fstype":null,"mountpoints":["[SWAP]"],"pttype":null}]}`
 
-func TestTheDisksOfANodeSayWhatTheyAreUsedFor(t *testing.T) {
+func TestBlockDevicesReportTheirUse(t *testing.T) {
 	got, err := parseBlockDevices([]byte(someDisks), map[string][]string{
 		"8:0": {"/dev/sda"}, "8:16": {"/dev/other", "/dev/sdb"}, "8:32": {"/dev/sdc"}, "11:0": {"/dev/sr0"},
 		"7:0": {"/dev/loop0"}, "253:0": {"/dev/zram0"},
@@ -32,8 +32,8 @@ func TestTheDisksOfANodeSayWhatTheyAreUsedFor(t *testing.T) {
 			{Path: "/dev/sda1", Parent: "/dev/sda", Size: 536870912, GPT: true, Mounted: true, Use: "vfat"},
 			{Path: "/dev/sda2", Parent: "/dev/sda", Size: 479567110144, GPT: true, Use: "LVM"},
 		}},
-		{Path: "/dev/sdb", Size: 4000787030016, Model: "ST4000NM0035", Vendor: "ATA", Serial: "ZC1", WWN: "0x5000c5", Rotates: true},
-		{Path: "/dev/sdc", Size: 1000204886016, Rotates: true, Use: "Ceph"},
+		{Path: "/dev/sdb", Size: 4000787030016, Model: "ST4000NM0035", Vendor: "ATA", Serial: "ZC1", WWN: "0x5000c5", Rotational: true},
+		{Path: "/dev/sdc", Size: 1000204886016, Rotational: true, Use: "Ceph"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -17,16 +17,16 @@ import (
 // Config implements api.NodeConfig. The file has the format of a guest's, as in Proxmox VE. Options that Sauh does not
 // use are kept.
 type Config struct {
-	Node   string
-	Store  store.Store
-	Mirror *storecache.Mirror
+	Node  string
+	Store store.Store
+	Cache *storecache.Cache
 }
 
 func (c Config) key() string { return state.NodesPrefix + c.Node + "/config" }
 
 // NodeConfig implements api.NodeConfig.
 func (c Config) NodeConfig() (options map[string]string, digest string, err error) {
-	file, _ := c.Mirror.Snapshot().Get(c.key())
+	file, _ := c.Cache.Snapshot().Get(c.key())
 	conf, err := pveconf.ParseGuest(file.Value)
 	if err != nil {
 		return nil, "", state.InFile(c.key(), err)
@@ -65,7 +65,7 @@ func (c Config) EditNodeConfig(ctx context.Context, e api.Edit) error {
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, c.Store, c.Mirror, c.key())
+	return state.AwaitCached(ctx, c.Store, c.Cache, c.key())
 }
 
 // setACME replaces the lines of the given options. An empty value deletes one.

@@ -185,7 +185,7 @@ func (h *Host) Info() (api.NodeInfo, error) {
 	h.measureCPULocked()
 	return api.NodeInfo{
 		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.busy, IOWait: h.waiting, CPUs: runtime.NumCPU(),
-		MemoryTotal: total, MemoryUsed: total - available, Merging: api.Merging(merged), LXC: lxc,
+		MemoryTotal: total, MemoryUsed: total - available, KSM: api.KSMStatus(merged), LXC: lxc,
 		Machine: thisMachine(), QEMU: h.version, Accel: h.accel.Name, AccelReason: h.accel.Reason, CPUFeatures: h.features, CPULevel: cpu.Level(h.features),
 	}, nil
 }

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-func TestAnOpenVerdictIsReportedWhileStartsWait(t *testing.T) {
+func TestUnfinishedProbeIsReportedWhileStartsWait(t *testing.T) {
 	h := New()
 	h.SetVersion("10.0.13", nil)
 	h.SetUndecided("slow")

@@ -11,14 +11,14 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheResolverIsReadAsTheLibraryDoes(t *testing.T) {
+func TestResolvConfIsParsedLikeLibc(t *testing.T) {
 	servers, search := parseResolver("# nameserver 192.0.2.9\ndomain a.example\nsearch b.example c.example\nnameserver 192.0.2.1\nnameserver 2001:db8::1\noptions edns0\n")
 	if diff := cmp.Diff([]string{"192.0.2.1", "2001:db8::1"}, servers); diff != "" || search != "b.example c.example" {
 		t.Errorf("search %q, servers %s", search, diff)
 	}
 }
 
-func TestAChangeOfTheResolverKeepsWhatElseTheFileSays(t *testing.T) {
+func TestResolverChangeKeepsOtherLines(t *testing.T) {
 	for name, c := range map[string]struct {
 		old, search string
 		servers     []string
@@ -44,7 +44,7 @@ func TestAChangeOfTheResolverKeepsWhatElseTheFileSays(t *testing.T) {
 	}
 }
 
-func TestAResolverThatAnotherProgramWritesIsLeftAlone(t *testing.T) {
+func TestManagedResolvConfIsNotChanged(t *testing.T) {
 	for target, writer := range map[string]string{
 		"../run/systemd/resolve/stub-resolv.conf": "systemd-resolved",
 		"/etc/resolvconf/run/resolv.conf":         "resolvconf",

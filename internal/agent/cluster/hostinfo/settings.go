@@ -26,7 +26,7 @@ func thisMachine() api.Machine {
 	if f := strings.Fields(readKernelFile("/proc/loadavg")); len(f) > 3 {
 		m.Load = f[:3]
 	}
-	m.Kernel, m.KernelOf = strings.TrimSpace(readKernelFile("/proc/sys/kernel/osrelease")), strings.TrimSpace(readKernelFile("/proc/sys/kernel/version"))
+	m.Kernel, m.KernelBuild = strings.TrimSpace(readKernelFile("/proc/sys/kernel/osrelease")), strings.TrimSpace(readKernelFile("/proc/sys/kernel/version"))
 	_, err := os.Stat("/sys/firmware/efi")
 	m.EFI = err == nil
 	if root, err := sys.StatFS("/"); err == nil {
@@ -52,7 +52,7 @@ func parseCPUInfo(text string) api.Machine {
 		value = strings.TrimSpace(value)
 		switch strings.TrimSpace(key) {
 		case "model name":
-			m.Processor = value
+			m.CPUModel = value
 		case "cpu MHz":
 			m.MHz = value
 		case "physical id":
@@ -67,13 +67,13 @@ func parseCPUInfo(text string) api.Machine {
 	return m
 }
 
-// Settings implements api.Surroundings.
+// Settings implements api.HostSettings.
 type Settings struct {
 	Paths nodeconfig.Paths
-	Own   *certs.Own
+	Own   *certs.Custom
 }
 
-// Interfaces implements api.Surroundings.
+// Interfaces implements api.HostSettings.
 func (Settings) Interfaces(ctx context.Context) ([]api.Interface, error) {
 	list, err := network.WithTunnels(ctx)
 	out := make([]api.Interface, len(list))
@@ -83,15 +83,15 @@ func (Settings) Interfaces(ctx context.Context) ([]api.Interface, error) {
 	return out, err
 }
 
-// Certificate implements api.Surroundings.
+// Certificate implements api.HostSettings.
 func (s Settings) Certificate() (*x509.Certificate, error) {
 	return certs.LoadCert(s.Paths.NodeCert())
 }
 
-// OwnCertificate implements api.Surroundings.
+// OwnCertificate implements api.HostSettings.
 func (s Settings) OwnCertificate() *x509.Certificate { return s.Own.Leaf() }
 
-// SetOwnCertificate implements api.Surroundings.
+// SetOwnCertificate implements api.HostSettings.
 func (s Settings) SetOwnCertificate(chain, key string) error {
 	chainPEM, err1 := textfile.Clean([]byte(chain))
 	keyPEM, err2 := textfile.Clean([]byte(key))
@@ -106,5 +106,5 @@ func (s Settings) SetOwnCertificate(chain, key string) error {
 	return err
 }
 
-// RemoveOwnCertificate implements api.Surroundings.
+// RemoveOwnCertificate implements api.HostSettings.
 func (s Settings) RemoveOwnCertificate() error { return s.Own.Remove() }

@@ -8,10 +8,10 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-func TestProcessorsAreCountedBySocket(t *testing.T) {
+func TestCPUsAreCountedBySocket(t *testing.T) {
 	one := "model name\t: Xeon\ncpu MHz\t\t: 2100.000\nphysical id\t: 0\ncpu cores\t: 8\n\n"
 	other := "model name\t: Xeon\ncpu MHz\t\t: 2100.000\nphysical id\t: 1\ncpu cores\t: 8\n\n"
-	want := api.Machine{Processor: "Xeon", MHz: "2100.000", Sockets: 2, Cores: 8, Load: []string{"0.00", "0.00", "0.00"}}
+	want := api.Machine{CPUModel: "Xeon", MHz: "2100.000", Sockets: 2, Cores: 8, Load: []string{"0.00", "0.00", "0.00"}}
 	if diff := cmp.Diff(want, parseCPUInfo(one+one+other)); diff != "" {
 		t.Error(diff)
 	}
@@ -20,7 +20,7 @@ func TestProcessorsAreCountedBySocket(t *testing.T) {
 	}
 }
 
-func TestTheMachineTellsOfItself(t *testing.T) {
+func TestMachineIsDescribed(t *testing.T) {
 	m := thisMachine()
 	if m.Root.Total <= 0 || m.Root.Used <= 0 || m.Kernel == "" || len(m.Load) != 3 {
 		t.Errorf("got %+v", m)

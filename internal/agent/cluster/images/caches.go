@@ -31,7 +31,7 @@ func (s *Service) caches(ctx context.Context, kinds ...string) ([]cache, error) 
 	var shared, local []cache
 	for _, st := range set.All {
 		d, _ := set.Driver(st.ID) // nil if this node cannot use it
-		_, keepsFiles := d.(storage.Keeper)
+		_, keepsFiles := d.(storage.FileStore)
 		_, unmounted := d.(*nfs.Direct) // nothing can be imported from it
 		allows := func(kind string) bool { return slices.Contains(st.Content, catalog.Content(kind)) }
 		switch {

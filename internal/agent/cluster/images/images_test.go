@@ -165,7 +165,7 @@ func TestAFailedPullLeavesNothing(t *testing.T) {
 	s.wantFiles(0)
 }
 
-func TestADownloadGoesToTheWishedStorageOrElseASharedOne(t *testing.T) {
+func TestDownloadUsesThePreferredStorageOrASharedOne(t *testing.T) {
 	for preferred, want := range map[string]string{"local": "local:", "disks": "shared:"} {
 		s := newSite(t)
 		disks := "dir: disks\n\tpath " + t.TempDir() + "\n\tcontent images\n"

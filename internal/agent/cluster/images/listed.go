@@ -31,7 +31,7 @@ type listedImage struct {
 // listed returns the value for catalog.Source.Listed.
 func (s *Service) listed(source catalog.Source) []catalog.Image {
 	origin := source.Origin()
-	kv, _ := s.Mirror.Snapshot().Get(listedPrefix + origin)
+	kv, _ := s.Cache.Snapshot().Get(listedPrefix + origin)
 	var rows []listedImage
 	if json.Unmarshal(kv.Value, &rows) != nil {
 		return nil
@@ -57,7 +57,7 @@ func (s *Service) share(ctx context.Context, source catalog.Source, images []cat
 	if len(value) > maxListed {
 		op, value = store.Delete(key), nil
 	}
-	if old, _ := s.Mirror.Snapshot().Get(key); !bytes.Equal(old.Value, value) {
+	if old, _ := s.Cache.Snapshot().Get(key); !bytes.Equal(old.Value, value) {
 		_ = s.swap(ctx, old.ModRevision, op)
 	}
 }
@@ -70,7 +70,7 @@ func (s *Service) swap(ctx context.Context, revision int64, op store.Op) error {
 	if err != nil {
 		return err
 	}
-	return s.Mirror.Await(ctx, next)
+	return s.Cache.Await(ctx, next)
 }
 
 // pruneListed removes the lists of former sources. If that fails, the next change of a source retries.

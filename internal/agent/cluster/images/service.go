@@ -39,7 +39,7 @@ type Deps struct {
 	Dir      string
 	Builtin  []catalog.Source
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Tasks    *task.List
 	Storages *storages.Service
 	Files    *storages.Files
@@ -71,7 +71,7 @@ func New(d Deps) *Service {
 
 // client applies http_proxy of datacenter.cfg. The doctor reports an invalid one.
 func (s *Service) client(logf logFunc) imagesource.Client {
-	proxy, _ := state.DatacenterIn(s.Mirror.Snapshot()).HTTPProxy()
+	proxy, _ := state.DatacenterIn(s.Cache.Snapshot()).HTTPProxy()
 	return imagesource.Client{Dir: s.Dir, Proxy: proxy, Log: logf, Fetched: s.share}
 }
 

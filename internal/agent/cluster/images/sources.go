@@ -52,7 +52,7 @@ func indexOf(sources []catalog.Source, name string) int {
 
 // sources returns all sources in their order of precedence.
 func (s *Service) sources() ([]catalog.Source, error) {
-	file, _ := s.Mirror.Snapshot().Get(SourcesKey)
+	file, _ := s.Cache.Snapshot().Get(SourcesKey)
 	all, err := catalog.ParseSources(file.Value, s.Builtin)
 	for i, source := range all {
 		if source.Type == catalog.TypeBuilder {
@@ -162,7 +162,7 @@ func (s *Service) edit(ctx context.Context, what, name string, change func(*pvec
 		_, err := catalog.ParseSources(next, s.Builtin)
 		return err
 	}}
-	file, _ := s.Mirror.Snapshot().Get(SourcesKey)
+	file, _ := s.Cache.Snapshot().Get(SourcesKey)
 	next, err := e.Apply(file.Value)
 	if err != nil {
 		return err
@@ -178,7 +178,7 @@ func (s *Service) edit(ctx context.Context, what, name string, change func(*pvec
 		return err
 	}
 	share()
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, SourcesKey); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, SourcesKey); err != nil {
 		return err
 	}
 	s.pruneListed(ctx)

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestDroppingTheVerificationOfASourceIsWarnedOf(t *testing.T) {
+func TestDisablingSourceVerificationWarns(t *testing.T) {
 	s := newSite(t)
 	for _, c := range []struct {
 		form string

@@ -33,10 +33,10 @@ func ParseKey(key string) (id model.VMID, ok bool) {
 
 // Deps are the dependencies of [Filter].
 type Deps struct {
-	Node   string
-	Log    *slog.Logger
-	Store  store.Store
-	Mirror *storecache.Mirror
+	Node  string
+	Log   *slog.Logger
+	Store store.Store
+	Cache *storecache.Cache
 	// Set is network.Filter.Set.
 	Set func(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error
 }
@@ -47,15 +47,15 @@ type Filter struct {
 	Deps
 
 	mu      sync.Mutex
-	arrived map[model.VMID]time.Time       // when guests migrated here, kept for firewall.ArrivalLasts; guarded by mu
-	nics    map[model.VMID][]firewall.Card // from each guest's last valid configuration; guarded by mu
-	local   state.GuestIndex[state.Guest]  // this node's guests that have filtered NICs; guarded by mu
-	lastErr string                         // the last logged error; guarded by mu
+	arrived map[model.VMID]time.Time      // when guests migrated here, kept for firewall.ArrivalPeriod; guarded by mu
+	nics    map[model.VMID][]firewall.NIC // from each guest's last valid configuration; guarded by mu
+	local   state.GuestIndex[state.Guest] // this node's guests that have filtered NICs; guarded by mu
+	lastErr string                        // the last logged error; guarded by mu
 }
 
 // New returns a new [Filter]. It starts nothing.
 func New(d Deps) *Filter {
-	f := &Filter{Deps: d, nics: map[model.VMID][]firewall.Card{}}
+	f := &Filter{Deps: d, nics: map[model.VMID][]firewall.NIC{}}
 	f.local = state.GuestIndex[state.Guest]{Path: d.Node + "/", Derive: f.recordNICs}
 	return f
 }
@@ -73,7 +73,7 @@ const repairInterval = 10 * time.Second
 
 // Run keeps the kernel's rules current until ctx is done.
 func (f *Filter) Run(ctx context.Context) {
-	follow(ctx, f.Mirror, f.isInput, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
+	follow(ctx, f.Cache, f.isInput, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
 }
 
 // isInput reports whether the rules can depend on a key.
@@ -87,7 +87,7 @@ func (f *Filter) isInput(s storecache.Snapshot, key string) bool {
 
 // Ready returns once a guest's NICs are filtered according to the latest configuration, or an error if they cannot be.
 func (f *Filter) Ready(ctx context.Context, id model.VMID) error {
-	if err := state.AwaitCached(ctx, f.Store, f.Mirror, state.ClusterFirewallKey); err != nil {
+	if err := state.AwaitCached(ctx, f.Store, f.Cache, state.ClusterFirewallKey); err != nil {
 		return err
 	}
 	filtered, err := f.apply(ctx)
@@ -101,7 +101,7 @@ func (f *Filter) Ready(ctx context.Context, id model.VMID) error {
 func (f *Filter) apply(ctx context.Context) (filtered []firewall.Guest, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s := f.Mirror.Snapshot()
+	s := f.Cache.Snapshot()
 	cluster, err := clusterFirewall(s)
 	var unreadable error
 	if err != nil || cluster.Options["enable"] == "1" {
@@ -130,7 +130,7 @@ func (f *Filter) logOnce(err error) {
 // and unreadable gives the reason.
 func (f *Filter) guests(s storecache.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
 	for _, g := range f.localAndIncoming(s) {
-		next := firewall.Guest{VMID: g.ID, Cards: f.nics[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
+		next := firewall.Guest{VMID: g.ID, NICs: f.nics[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
 		file, err := guestFirewall(s, g.ID)
 		if err == nil && file.Options["enable"] != "1" {
 			continue
@@ -153,7 +153,7 @@ func (f *Filter) localAndIncoming(s storecache.Snapshot) []state.Guest {
 	all := slices.SortedFunc(maps.Values(local), func(a, b state.Guest) int { return cmp.Compare(a.ID, b.ID) })
 	arrived := map[model.VMID]time.Time{}
 	for id, at := range f.arrived {
-		if _, ok := state.GuestOn(s, f.Node, id); ok && time.Since(at) < firewall.ArrivalLasts {
+		if _, ok := state.GuestOn(s, f.Node, id); ok && time.Since(at) < firewall.ArrivalPeriod {
 			arrived[id] = at
 		}
 	}
@@ -171,7 +171,7 @@ func (f *Filter) localAndIncoming(s storecache.Snapshot) []state.Guest {
 }
 
 // filteredNICs returns the NICs with firewall=1, including pending ones.
-func filteredNICs(id model.VMID, conf *pveconf.Guest) []firewall.Card {
+func filteredNICs(id model.VMID, conf *pveconf.Guest) []firewall.NIC {
 	all := conf.Nets()
 	if next, err := pending.Merged(conf); err == nil {
 		for _, n := range next.Nets() {
@@ -180,10 +180,10 @@ func filteredNICs(id model.VMID, conf *pveconf.Guest) []firewall.Card {
 			}
 		}
 	}
-	var out []firewall.Card
+	var out []firewall.NIC
 	for _, n := range all {
 		if _, i, ok := pveconf.SplitIndex(n.Key); ok && n.Firewall && n.Bridge != "" {
-			nic := firewall.Card{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil}
+			nic := firewall.NIC{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil}
 			if conf.Kind() == model.CT {
 				nic.Tap, nic.IP, nic.IP6 = netconf.VethName(id, i), staticAddress(n, "ip"), staticAddress(n, "ip6")
 			}

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheCardsWithAFirewallAreFilteredAsTheFilesSay(t *testing.T) {
+func TestNICsAreFilteredAccordingToTheFirewallFiles(t *testing.T) {
 	n := agenttest.NewNode(t)
 	var fails error
 	wanted := n.Filters(&fails)
@@ -45,7 +45,7 @@ func TestTheCardsWithAFirewallAreFilteredAsTheFilesSay(t *testing.T) {
 
 // From before its first packet on this node until its connections are tracked, a migrating guest has rules that keep
 // those connections open.
-func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
+func TestRulesAreInstalledBeforeAMigratingGuestArrives(t *testing.T) {
 	n := agenttest.NewNode(t)
 	var fails error
 	wanted := n.Filters(&fails)
@@ -72,11 +72,11 @@ func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), nic)
 	n.Delete(intent)
 	look("when it is here", "100 tap100i0 on vmbr0 arrived\n")
-	(*n.Member.Filter.Arrived())[100] = time.Now().Add(-firewall.ArrivalLasts)
+	(*n.Member.Filter.Arrived())[100] = time.Now().Add(-firewall.ArrivalPeriod)
 	look("later", "100 tap100i0 on vmbr0\n")
 }
 
-func TestAGuestsRulesGoWithItAndComeWithItsClone(t *testing.T) {
+func TestFirewallRulesAreDeletedAndClonedWithTheGuest(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	const rules = "[RULES]\nIN SSH(ACCEPT)\n"
 	n.Put(state.GuestFirewallKey(100), rules)

@@ -18,8 +18,8 @@ const logCapacity = 10000
 
 // LogDeps are the dependencies of [PacketLog].
 type LogDeps struct {
-	Log    *slog.Logger
-	Mirror *storecache.Mirror
+	Log   *slog.Logger
+	Cache *storecache.Cache
 	// Read is network.ReadPacketLog.
 	Read func(ctx context.Context, logged func(firewall.LoggedPacket)) error
 }
@@ -39,8 +39,8 @@ func NewPacketLog(d LogDeps) *PacketLog { return &PacketLog{LogDeps: d} }
 
 // Run collects packets from the time the cluster's firewall is enabled until ctx is done.
 func (l *PacketLog) Run(ctx context.Context) {
-	follow(ctx, l.Mirror, storecache.Prefixes(state.ClusterFirewallKey), func() {
-		if cluster, _ := clusterFirewall(l.Mirror.Snapshot()); cluster.Options["enable"] != "1" {
+	follow(ctx, l.Cache, storecache.Prefixes(state.ClusterFirewallKey), func() {
+		if cluster, _ := clusterFirewall(l.Cache.Snapshot()); cluster.Options["enable"] != "1" {
 			return
 		}
 		before := l.setFailure(nil)
@@ -89,6 +89,6 @@ func (l *PacketLog) Packets(id model.VMID) ([]firewall.LogEntry, error) {
 
 // incarnation is the revision at which a guest's ID was reserved.
 func (l *PacketLog) incarnation(id model.VMID) int64 {
-	kv, _ := l.Mirror.Snapshot().Get(model.VMIDPrefix + id.String())
+	kv, _ := l.Cache.Snapshot().Get(model.VMIDPrefix + id.String())
 	return kv.CreateRevision
 }

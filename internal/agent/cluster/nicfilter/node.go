@@ -19,9 +19,9 @@ import (
 
 // NodeDeps are the dependencies of [NodeFilter].
 type NodeDeps struct {
-	Node   string
-	Log    *slog.Logger
-	Mirror *storecache.Mirror
+	Node  string
+	Log   *slog.Logger
+	Cache *storecache.Cache
 	// Networks is network.LocalNetworks.
 	Networks func(addresses ...string) ([]netip.Prefix, error)
 	// Moved, if not nil, returns new addresses of members that their node records do not have yet.
@@ -43,8 +43,8 @@ func NewNodeFilter(d NodeDeps) *NodeFilter { return &NodeFilter{NodeDeps: d} }
 // Run keeps the kernel's rules current until ctx is done. The rules stay in force afterwards.
 func (f *NodeFilter) Run(ctx context.Context) {
 	inputs := storecache.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix, sdn.AppliedKey,
-		state.DatacenterKey, state.ReadableKey(state.DatacenterKey), model.ConfigPrefix+daemons.Conf)
-	follow(ctx, f.Mirror, inputs, func() { f.Apply(ctx) })
+		state.DatacenterKey, state.LastValidKey(state.DatacenterKey), model.ConfigPrefix+daemons.Conf)
+	follow(ctx, f.Cache, inputs, func() { f.Apply(ctx) })
 }
 
 // Apply installs the rules once. If that fails, the previous rules stay in force and [NodeFilter.Problem] says why.
@@ -65,7 +65,7 @@ func (f *NodeFilter) Problem() string {
 }
 
 func (f *NodeFilter) apply(ctx context.Context) error {
-	s := f.Mirror.Snapshot()
+	s := f.Cache.Snapshot()
 	cluster, err := clusterFirewall(s)
 	if err != nil {
 		return state.InFile(state.ClusterFirewallKey, err)
@@ -118,7 +118,7 @@ func serviceNetworks(s storecache.Snapshot) (migration, storage []netip.Prefix) 
 }
 
 // follow calls do now, after each change of its inputs, and every repairInterval, until ctx is done.
-func follow(ctx context.Context, cache *storecache.Mirror, inputs storecache.Filter, do func()) {
+func follow(ctx context.Context, cache *storecache.Cache, inputs storecache.Filter, do func()) {
 	changed, stop := cache.SubscribeFunc(inputs)
 	defer stop()
 	for ctx.Err() == nil {

@@ -36,7 +36,7 @@ func TestNodeFilterKnowsAllMembersAndReportsFailures(t *testing.T) {
 	var got firewall.Node
 	var failure error
 	f := nicfilter.NewNodeFilter(nicfilter.NodeDeps{
-		Node: "n1", Log: slog.New(slog.DiscardHandler), Mirror: n.Member.Mirror,
+		Node: "n1", Log: slog.New(slog.DiscardHandler), Cache: n.Member.Cache,
 		Networks: func(a ...string) ([]netip.Prefix, error) {
 			return []netip.Prefix{netip.MustParsePrefix(a[0] + "/24")}, nil
 		},
@@ -66,9 +66,9 @@ func TestNodeRulesKeepTheirNames(t *testing.T) {
 	putMember(n, 2)
 	const rules = "[RULES]\nGROUP web\n"
 	n.Put(state.ClusterFirewallKey, "[group web]\n")
-	cluster := func(text string) error { return nicfilter.ValidateCluster(n.Member.Mirror.Snapshot(), []byte(text)) }
+	cluster := func(text string) error { return nicfilter.ValidateCluster(n.Member.Cache.Snapshot(), []byte(text)) }
 	testutil.Must(t, cluster(rules+"[group web]\n"))
-	testutil.Must(t, nicfilter.ValidateNode(n.Member.Mirror.Snapshot(), []byte(rules)))
+	testutil.Must(t, nicfilter.ValidateNode(n.Member.Cache.Snapshot(), []byte(rules)))
 	n.Put(state.NodeFirewallKey("n2"), rules)
 	if err := cluster(""); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "nodes/n2/host.fw") {
 		t.Errorf("removing a group that a node uses: %v", err)
@@ -82,7 +82,7 @@ func TestPacketLogKeepsTheNewestEntriesInOrder(t *testing.T) {
 	n.Put(state.ClusterFirewallKey, "[OPTIONS]\nenable: 1\n")
 	ctx, stop := context.WithCancel(t.Context())
 	l := nicfilter.NewPacketLog(nicfilter.LogDeps{
-		Log: slog.New(slog.DiscardHandler), Mirror: n.Member.Mirror,
+		Log: slog.New(slog.DiscardHandler), Cache: n.Member.Cache,
 		Read: func(_ context.Context, logged func(firewall.LoggedPacket)) error {
 			for i := range 10004 {
 				logged(firewall.LoggedPacket{

@@ -26,7 +26,7 @@ import (
 // Deps are the dependencies of [Client].
 type Deps struct {
 	Node   string
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Log    *slog.Logger
 	Roster state.Roster
 	TLS    *tls.Config
@@ -83,14 +83,14 @@ const (
 // The requests that a node may send without being a member.
 const (
 	JoinPath       = "join"
-	StandingPath   = "standing"   // whether the node is still a member
+	MembershipPath = "standing"   // whether the node is still a member
 	GenerationPath = "generation" // whether the cluster was recovered without the node
 )
 
 // Handle registers f for a path below /api2/json/sauh/. peer is the caller's node name, taken from its certificate.
 // Only the paths above are open to non-members.
 func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, peer string, r Req) (Resp, error)) {
-	open := path == JoinPath || path == StandingPath || path == GenerationPath
+	open := path == JoinPath || path == MembershipPath || path == GenerationPath
 	p.mux.HandleFunc("POST /api2/json/sauh/"+path, func(w http.ResponseWriter, r *http.Request) {
 		var out Response[Resp]
 		err := func() (err error) {
@@ -243,7 +243,7 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 	if p.Transport != nil {
 		return p.Transport(node), nil
 	}
-	live, err := storecache.Get[model.Live](p.Mirror.Snapshot(), model.LivePrefix+node)
+	live, err := storecache.Get[model.Live](p.Cache.Snapshot(), model.LivePrefix+node)
 	if err != nil {
 		live.Value = model.Live{} // all unreadable records count as the same boot
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 // A rebooted node has lost its earlier connections, and may not even reset them.
-func TestConnectionsToAPeersLifeBeforeAreGivenUp(t *testing.T) {
+func TestConnectionsAreDroppedAfterAPeerReboots(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	live := func(l model.Live) { n.Put(model.LivePrefix+"n2", string(state.MustJSON(l))) }
@@ -66,7 +66,7 @@ func TestConnectionsToAPeersLifeBeforeAreGivenUp(t *testing.T) {
 	}
 }
 
-func TestANodeIsNotBlamedForWhoGaveUpAsking(t *testing.T) {
+func TestCancelledRequestIsNotBlamedOnTheNode(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -78,7 +78,7 @@ func TestANodeIsNotBlamedForWhoGaveUpAsking(t *testing.T) {
 }
 
 // A guest can neither start nor stop while its disks are being sent.
-func TestNobodyWaitsForANodeThatTakesNothing(t *testing.T) {
+func TestStreamTimesOutWhenTheReceiverStalls(t *testing.T) {
 	over := make(chan struct{})
 	p := agenttest.NewNode(t).Receiver(func(http.ResponseWriter, *http.Request) { <-over })
 	defer close(over)
@@ -104,7 +104,7 @@ type endless struct{}
 
 func (endless) Read(b []byte) (int, error) { return len(b), nil }
 
-func TestWhoSendsMayReadForLongAndWhoTakesMayWriteForLong(t *testing.T) {
+func TestStreamToleratesSlowSourceAndSlowFlush(t *testing.T) {
 	const timeout = time.Second
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))

@@ -36,7 +36,7 @@ type Deps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Storages *storages.Service
 }
 
@@ -73,19 +73,19 @@ func readConfig(users, pools []byte) *access.Config {
 
 // inUse reports whether any pool may have limits. Without one, no change costs a request to the store.
 func (s *Service) inUse() bool {
-	kv, _ := s.Mirror.Snapshot().Get(poolsKey)
+	kv, _ := s.Cache.Snapshot().Get(poolsKey)
 	return len(kv.Value) > 0
 }
 
 // current returns a snapshot with all writes that were acknowledged so far.
 func (s *Service) current(ctx context.Context) (storecache.Snapshot, error) {
-	err := state.AwaitCached(ctx, s.Store, s.Mirror, poolsKey)
-	return s.Mirror.Snapshot(), err
+	err := state.AwaitCached(ctx, s.Store, s.Cache, poolsKey)
+	return s.Cache.Snapshot(), err
 }
 
 // PoolUsage implements api.Quotas.
 func (s *Service) PoolUsage(pools []string) map[string]quota.Usage {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	l, out := newLedger(snap, s.configIn(snap)), map[string]quota.Usage{}
 	for _, name := range pools {
 		out[name] = total(l.members(name))
@@ -98,7 +98,7 @@ func (s *Service) CapsCores(id model.VMID, pool string) bool {
 	if !s.inUse() {
 		return false
 	}
-	c := s.configIn(s.Mirror.Snapshot())
+	c := s.configIn(s.Cache.Snapshot())
 	return c.IsLimited(cmp.Or(pool, c.PoolOf(id)), quota.Cores)
 }
 
@@ -132,9 +132,9 @@ func (s *Service) Reserve(ctx context.Context, c quota.Change) (release func(), 
 // ReserveTemporary is Reserve for a temporary guest that is derived from guest of. It counts in that guest's pool,
 // unless the user could create it anywhere.
 func (s *Service) ReserveTemporary(ctx context.Context, of model.VMID, c quota.Change) (release func(), err error) {
-	config := s.configIn(s.Mirror.Snapshot())
+	config := s.configIn(s.Cache.Snapshot())
 	c.Pool = config.PoolOf(of)
-	if c.Pool == "" || config.Rights(api.UserOf(ctx)).Has("/vms/"+c.ID.String(), "VM.Allocate") {
+	if c.Pool == "" || config.Privileges(api.UserOf(ctx)).Has("/vms/"+c.ID.String(), "VM.Allocate") {
 		return func() {}, nil
 	}
 	return s.Reserve(ctx, c)
@@ -238,7 +238,7 @@ func mayCreateOutside(ctx context.Context, snap storecache.Snapshot, c *access.C
 	if _, exists := state.OwnerIn(snap, id); exists || pool != "" {
 		return nil
 	}
-	return c.Rights(api.UserOf(ctx)).Need("/vms/"+id.String(), "VM.Allocate")
+	return c.Privileges(api.UserOf(ctx)).Need("/vms/"+id.String(), "VM.Allocate")
 }
 
 // size asks the storages for the sizes that a request's configuration lacks.
@@ -266,7 +266,7 @@ func (s *Service) size(ctx context.Context, r *request, known quota.Sizes) (err 
 func (s *Service) unsized(id model.VMID, conf *pveconf.Guest, known quota.Sizes) []string {
 	volumes := quota.Volumes(id, conf)
 	var had quota.Sizes
-	if g, exists := state.OwnerIn(s.Mirror.Snapshot(), id); exists {
+	if g, exists := state.OwnerIn(s.Cache.Snapshot(), id); exists {
 		had = quota.Volumes(id, g.Config)
 	}
 	maps.DeleteFunc(volumes, func(volume string, size int64) bool {

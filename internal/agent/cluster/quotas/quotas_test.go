@@ -102,7 +102,7 @@ func (n node) refuses(what, want string, f func() error) {
 }
 
 func (n node) join(id model.VMID, pool string) error {
-	return n.Member.Backend.Access.ChangeBook(n.t.Context(), func(b *access.Book) error {
+	return n.Member.Backend.Access.UpdateAccessDB(n.t.Context(), func(b *access.Database) error {
 		return b.AddToPool(pool, []model.VMID{id}, nil, true)
 	})
 }
@@ -179,7 +179,7 @@ func TestADiskCountsUntilItIsDeleted(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "scsi0", eighth))
 }
 
-func TestARollbackNeedsRoomForTheSnapshotsSettings(t *testing.T) {
+func TestRollbackNeedsQuotaForTheSnapshotsSettings(t *testing.T) {
 	n := newNode(t, "cores 4")
 	ctx := t.Context()
 	testutil.Must(t, n.create(100, "class", "scsi0", eighth+",format=qcow2", "cores", "4"))
@@ -195,7 +195,7 @@ func TestARollbackNeedsRoomForTheSnapshotsSettings(t *testing.T) {
 func TestSavedMemoryNeedsDiskSpace(t *testing.T) {
 	n := newNode(t, "disk 256M")
 	testutil.Must(t, n.create(100, "class", "scsi0", eighth+",format=qcow2"))
-	n.MachineOf(true)
+	n.FakeVM(true)
 	n.refuses("hibernation", "disk: 128.0 MiB of 256.0 MiB in use, 500.0 MiB more", func() error {
 		return n.run(n.Member.Disks.SuspendToDisk(t.Context(), 100, ""))
 	})
@@ -255,8 +255,8 @@ func (n node) member(name string, beforeTxn func(store.Txn) error) (*agent.Agent
 	st.OnTxn(beforeTxn)
 	m := agent.NewMember(agent.Identity{Name: name, Cluster: n.Member.Cluster}, a.Log)
 	m.Wire(a, st, a.Opts.Lease)
-	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
-	<-m.Mirror.Loaded()
+	m.Routines.Go(func() { m.Cache.Run(m.Ctx) })
+	<-m.Cache.Loaded()
 	n.t.Cleanup(func() { a.Tasks.Stop(context.Canceled); m.Close() })
 	return a, m
 }

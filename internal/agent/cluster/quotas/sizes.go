@@ -130,7 +130,7 @@ func (s *Service) Run(ctx context.Context) {
 
 // Sweep deletes the records that are no longer needed, and measures this node's guests whose volumes have changed.
 func (s *Service) Sweep(ctx context.Context) (failed error) {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	for kv := range snap.All("quota/") {
 		if s.isObsolete(snap, kv.Key) {
 			_, err := s.Store.Txn(ctx, store.Txn{

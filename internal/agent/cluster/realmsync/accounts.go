@@ -21,7 +21,7 @@ const (
 // CheckAccounts asks the directories about their realms' users, unless a node has done so within checkInterval. That
 // ends the sessions of those who are disabled or deleted there, or have a new password.
 func (s *Service) CheckAccounts(ctx context.Context, now time.Time) error {
-	book, err := s.d.Accounts.Book()
+	book, err := s.d.Accounts.AccessDB()
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (s *Service) CheckAccounts(ctx context.Context, now time.Time) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	snap := s.d.Mirror.Snapshot()
+	snap := s.d.Cache.Snapshot()
 	for kv := range snap.All(CheckPrefix) {
 		if !checked[kv.Key] {
 			errs = append(errs, s.write(ctx, snap, kv.Key, nil))
@@ -47,8 +47,8 @@ func (s *Service) CheckAccounts(ctx context.Context, now time.Time) error {
 }
 
 // checkRealm reports a failure unless the previous check failed too. A failure ends no session.
-func (s *Service) checkRealm(ctx context.Context, book *access.Book, d access.Directory, now time.Time) error {
-	key, snap := CheckPrefix+d.Realm, s.d.Mirror.Snapshot()
+func (s *Service) checkRealm(ctx context.Context, book *access.Database, d access.Directory, now time.Time) error {
+	key, snap := CheckPrefix+d.Realm, s.d.Cache.Snapshot()
 	last, _ := storecache.Get[run](snap, key) // a damaged record is replaced
 	if now.Sub(time.Unix(last.Value.Since, 0)).Abs() < checkInterval {
 		return nil
@@ -85,5 +85,5 @@ func (s *Service) checkRealm(ctx context.Context, book *access.Book, d access.Di
 	if err != nil || next.Error == last.Value.Error {
 		return err
 	}
-	return s.write(ctx, s.d.Mirror.Snapshot(), key, &next)
+	return s.write(ctx, s.d.Cache.Snapshot(), key, &next)
 }

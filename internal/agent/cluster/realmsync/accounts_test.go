@@ -31,7 +31,7 @@ func (s site) ticket(user, password string) string {
 }
 
 func (s site) token(id string) string {
-	testutil.Must(s.t, s.Member.Accounts.ChangeBook(s.t.Context(), func(b *access.Book) error {
+	testutil.Must(s.t, s.Member.Accounts.UpdateAccessDB(s.t.Context(), func(b *access.Database) error {
 		b.Secrets[id] = access.HashToken("secret")
 		return b.AddToken(id, access.Token{})
 	}))

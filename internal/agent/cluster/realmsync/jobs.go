@@ -107,7 +107,7 @@ func (s *Service) jobs(snap storecache.Snapshot, now time.Time) ([]job, error) {
 
 // SyncJobs implements api.RealmSync.
 func (s *Service) SyncJobs() ([]api.RealmSyncJob, error) {
-	jobs, err := s.jobs(s.d.Mirror.Snapshot(), time.Now())
+	jobs, err := s.jobs(s.d.Cache.Snapshot(), time.Now())
 	list := make([]api.RealmSyncJob, len(jobs))
 	for i, j := range jobs {
 		list[i] = j.RealmSyncJob
@@ -160,7 +160,7 @@ func (s *Service) editJobs(ctx context.Context, change func(*vzdump.JobFile) err
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.d.Store, s.d.Mirror, jobsKey)
+	return state.AwaitCached(ctx, s.d.Store, s.d.Cache, jobsKey)
 }
 
 // Run starts the jobs and the checks of accounts that are due, until ctx is done.
@@ -185,7 +185,7 @@ func (s *Service) Run(ctx context.Context) {
 func (s *Service) Step(ctx context.Context, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	snap := s.d.Mirror.Snapshot()
+	snap := s.d.Cache.Snapshot()
 	jobs, err := s.jobs(snap, now)
 	if err != nil {
 		return err
@@ -233,7 +233,7 @@ func (s *Service) write(ctx context.Context, snap storecache.Snapshot, key strin
 	if err != nil {
 		return err
 	}
-	return s.d.Mirror.Await(ctx, revision)
+	return s.d.Cache.Await(ctx, revision)
 }
 
 // runJob syncs, records the result, and reports a failure unless the previous run failed too.
@@ -242,7 +242,7 @@ func (s *Service) runJob(ctx context.Context, t *task.Task, j job) error {
 	if failure == nil {
 		failure = s.sync(ctx, t, r, false)
 	}
-	snap := s.d.Mirror.Snapshot()
+	snap := s.d.Cache.Snapshot()
 	last, _ := storecache.Get[run](snap, RunPrefix+j.ID) // Step has written it
 	next := run{Since: last.Value.Since, Start: last.Value.Start}
 	var err error

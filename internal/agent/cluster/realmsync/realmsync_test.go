@@ -192,7 +192,7 @@ sauh realm remove corp => users \(2\) keep their API tokens
 	}
 }
 
-func TestASyncReadsAllPagesOrDeletesNobody(t *testing.T) {
+func TestSyncReadsAllPagesOrDeletesNoUser(t *testing.T) {
 	s := newSite(t)
 	var many []string
 	for i := range 600 {

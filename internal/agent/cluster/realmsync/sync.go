@@ -27,7 +27,7 @@ type Deps struct {
 	Node      string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Tasks     *task.List
 	Accounts  api.Access
 	Directory api.Directory
@@ -48,7 +48,7 @@ type request struct {
 }
 
 func (s *Service) prepare(realm string, options map[string]string) (r request, err error) {
-	book, err := s.d.Accounts.Book()
+	book, err := s.d.Accounts.AccessDB()
 	if err == nil {
 		r.realm, err = book.Realms.Realm(realm)
 	}
@@ -84,7 +84,7 @@ func (s *Service) sync(ctx context.Context, t *task.Task, r request, dryRun bool
 	t.Logf("read %d users and %d groups from the directory", len(listing.Users), len(listing.Groups))
 	var changes []string
 	discard := errors.New("dry run")
-	err = s.d.Accounts.ChangeBook(ctx, func(b *access.Book) (err error) {
+	err = s.d.Accounts.UpdateAccessDB(ctx, func(b *access.Database) (err error) {
 		if now, err := b.Realms.Realm(r.realm.Name); err != nil || !maps.Equal(now.Options, r.realm.Options) {
 			return fmt.Errorf("realm '%s' was changed during the sync; start it again", r.realm.Name)
 		}

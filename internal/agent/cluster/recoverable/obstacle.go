@@ -42,7 +42,7 @@ func (k *Checker) read(s storecache.Snapshot, key string, text []byte) cluster {
 		return c
 	}
 	var places []rules.Node
-	for _, n := range (state.Roster{Mirror: k.Mirror}).Hosts() {
+	for _, n := range (state.Roster{Cache: k.Cache}).Hosts() {
 		places = append(places, rules.Node{Name: n.Name, Rack: n.Rack, Site: n.Site})
 		if !n.Lost {
 			c.nodes = append(c.nodes, n.Name)
@@ -178,7 +178,7 @@ func (c cluster) protects(job pveconf.Replication, g state.Guest, own []pveconf.
 	}
 	last, _ := storecache.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
 	target, _ := storecache.Get[model.Live](c.snap, model.LivePrefix+job.Target)
-	return !target.Value.Fenced && snapsync.Missing(job, last.Value, g.Node, own) == ""
+	return !target.Value.Fenced && snapsync.Unusable(job, last.Value, g.Node, own) == ""
 }
 
 // obstacleOn returns why a node that has the guest's local disks could not recover it, or nil if it could.

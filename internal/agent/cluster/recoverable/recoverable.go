@@ -35,8 +35,8 @@ const cacheTimeout = 5 * time.Second
 
 // Checker checks changes before they are made. It is safe for concurrent use.
 type Checker struct {
-	Store  store.Store
-	Mirror *storecache.Mirror
+	Store store.Store
+	Cache *storecache.Cache
 	// Replicable returns an error if a job cannot replicate the disks of a configuration.
 	Replicable func(pveconf.Replication, *pveconf.Guest) error
 }
@@ -133,13 +133,13 @@ func compare(before, after cluster, exempt func(state.Guest) bool, remedy func(s
 
 // confirmed repeats a check that fails on the latest configuration: the user may just have followed the remedy.
 func (k *Checker) confirmed(check func(storecache.Snapshot) error) error {
-	if check(k.Mirror.Snapshot()) == nil {
+	if check(k.Cache.Snapshot()) == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), cacheTimeout)
 	defer cancel()
-	_ = state.AwaitCached(ctx, k.Store, k.Mirror, state.HAResourcesKey) // on failure, use the cache as it is
-	return check(k.Mirror.Snapshot())
+	_ = state.AwaitCached(ctx, k.Store, k.Cache, state.HAResourcesKey) // on failure, use the cache as it is
+	return check(k.Cache.Snapshot())
 }
 
 // withChange returns next with the pending values applied that old does not have.

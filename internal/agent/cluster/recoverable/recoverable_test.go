@@ -168,7 +168,7 @@ func TestFilesAreRefusedLikeCommands(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrInvalid, refused)
 }
 
-func TestWhatARecoveryDoesWithoutIsAccepted(t *testing.T) {
+func TestChangesThatDoNotPreventRecoveryAreAccepted(t *testing.T) {
 	f := newFixture(t, "nas", "")
 	f.run(`
 sauh vm set 100 --ide2 own:iso/x.iso,media=cdrom --net0 virtio,bridge=vmbr0 --set ide0=own:cloudinit
@@ -185,7 +185,7 @@ func TestAnEarlierPendingChangeNeitherBlocksNorExcusesAnother(t *testing.T) {
 	f.run("! sauh vm set 100 --set scsi2=own:0.01 => " + refused + "scsi2\nsauh vm set 100 --name web")
 }
 
-func TestAGuestThatIsAlreadyUnprotectedTakesAnyChange(t *testing.T) {
+func TestUnrecoverableGuestAcceptsAnyChange(t *testing.T) {
 	newFixture(t, "solo", "").run("sauh vm set 100 --scsi1 own:0.01 --net0 virtio,bridge=vmbr1")
 	f := replicated(t, "\tschedule daily\n")
 	f.Delete(model.ReplicationPrefix + "100-0")

@@ -12,7 +12,7 @@ import (
 
 // Addresses implements api.GuestNetworks.
 func (s *Service) Addresses() []api.NetworkAddress {
-	list := api.ListAddresses(s.Applied(), storecache.Values[sdn.Lease](s.Mirror.Snapshot(), sdn.LeasePrefix))
+	list := api.ListAddresses(s.Applied(), storecache.Values[sdn.Lease](s.Cache.Snapshot(), sdn.LeasePrefix))
 	for i, a := range list {
 		if a.VMID == 0 {
 			continue
@@ -25,7 +25,7 @@ func (s *Service) Addresses() []api.NetworkAddress {
 }
 
 func (s *Service) guest(id model.VMID) (state.Guest, error) {
-	return state.Guests{Mirror: s.Mirror}.Owner(id)
+	return state.Guests{Cache: s.Cache}.Owner(id)
 }
 
 // ForwardNetwork implements api.GuestNetworks.
@@ -39,13 +39,13 @@ func (s *Service) ForwardNetwork(id model.VMID, name string) (sdn.Network, error
 
 // ForwardAddress implements api.GuestNetworks.
 func (s *Service) ForwardAddress(f sdn.Forward) string {
-	if address := state.DatacenterIn(s.Mirror.Snapshot()).ForwardAddress(); address != "" {
+	if address := state.DatacenterIn(s.Cache.Snapshot()).ForwardAddress(); address != "" {
 		return address
 	}
-	roster, name := state.Roster{Mirror: s.Mirror}, s.Node
+	roster, name := state.Roster{Cache: s.Cache}, s.Node
 	n, _ := s.Applied().Network(f.Network)
 	everywhere := n.Type != sdn.Simple && !slices.ContainsFunc(roster.Hosts(), func(h model.Node) bool { return !n.On(h.Name) })
-	if addr := state.ClusterAddressIn(s.Mirror.Snapshot()).Address.Addr(); addr.Is4() && everywhere {
+	if addr := state.ClusterAddressIn(s.Cache.Snapshot()).Address.Addr(); addr.Is4() && everywhere {
 		return addr.String()
 	}
 	if n.Type == sdn.Simple || !n.On(name) || roster.IsWitness(name) {

@@ -16,13 +16,13 @@ import (
 
 // Applied implements api.GuestNetworks.
 func (s *Service) Applied() sdn.Applied {
-	rec, _ := storecache.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey) // an unreadable record is in the log
+	rec, _ := storecache.Get[sdn.Applied](s.Cache.Snapshot(), sdn.AppliedKey) // an unreadable record is in the log
 	return rec.Value
 }
 
 // Networks implements api.GuestNetworks.
 func (s *Service) Networks() []api.GuestNetwork {
-	snap, hosts := s.Mirror.Snapshot(), state.Roster{Mirror: s.Mirror}.Hosts()
+	snap, hosts := s.Cache.Snapshot(), state.Roster{Cache: s.Cache}.Hosts()
 	applied, _ := storecache.Get[sdn.Applied](snap, sdn.AppliedKey)
 	out := make([]api.GuestNetwork, 0, len(applied.Value.Networks))
 	for _, n := range applied.Value.Networks {

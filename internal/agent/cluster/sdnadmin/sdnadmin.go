@@ -29,7 +29,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Tasks  *task.List
 	Online func(node string) bool
 	// Interfaces lists the network interfaces of an online node.
@@ -47,7 +47,7 @@ type Service struct{ Deps }
 func New(d Deps) *Service { return &Service{Deps: d} }
 
 // SDNState implements api.SDN.
-func (s *Service) SDNState() (sdn.State, error) { return stateIn(s.Mirror.Snapshot()) }
+func (s *Service) SDNState() (sdn.State, error) { return stateIn(s.Cache.Snapshot()) }
 
 func fileKey(k sdn.Kind) string { return model.ConfigPrefix + k.File() }
 
@@ -80,10 +80,10 @@ const maxTries = 50
 // revision, once this node shows it.
 func (s *Service) change(ctx context.Context, what string, f func(*update) error) (int64, error) {
 	for try := range maxTries {
-		if err := state.AwaitCached(ctx, s.Store, s.Mirror, sdn.LockKey); err != nil {
+		if err := state.AwaitCached(ctx, s.Store, s.Cache, sdn.LockKey); err != nil {
 			return 0, err
 		}
-		u := update{snap: s.Mirror.Snapshot()}
+		u := update{snap: s.Cache.Snapshot()}
 		old, err := stateIn(u.snap)
 		if err != nil {
 			return 0, err
@@ -98,7 +98,7 @@ func (s *Service) change(ctx context.Context, what string, f func(*update) error
 		}
 		revision, err := s.Store.Txn(ctx, txn)
 		if err == nil {
-			return revision, s.Mirror.Await(ctx, revision)
+			return revision, s.Cache.Await(ctx, revision)
 		}
 		if !errors.Is(err, store.ErrConflict) {
 			return 0, state.WriteError(what, err)
@@ -212,7 +212,7 @@ func (s *Service) UnlockSDN(ctx context.Context, token string, force bool) error
 
 // SDNProblems implements api.SDN.
 func (s *Service) SDNProblems() ([]sdn.Problem, error) {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	st, err := stateIn(snap)
 	if err != nil || st.Pending == st.Running {
 		return nil, err

@@ -139,7 +139,7 @@ func TestFilesTakeEffectWhenAppliedAndTheTaskReportsTheNodes(t *testing.T) {
 	if got := states(); got != "pending pending offline " {
 		t.Errorf("before the nodes answer: %s", got)
 	}
-	applied, _ := n.Member.Mirror.Snapshot().Get(sdn.AppliedKey)
+	applied, _ := n.Member.Cache.Snapshot().Get(sdn.AppliedKey)
 	status := sdn.Status{Revision: applied.ModRevision}
 	n.Put(sdn.StatusPrefix+"n2", string(state.MustJSON(status)))
 	status.Problems = map[string]string{"dmz": "no bridge vmbr9"}

@@ -48,16 +48,16 @@ func (s *Service) await(ctx context.Context, revision int64, timeout time.Durati
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	behind := func(n model.Node) bool {
-		return s.online(n.Name) && statusOf(s.Mirror.Snapshot(), n.Name).Revision < revision
+		return s.online(n.Name) && statusOf(s.Cache.Snapshot(), n.Name).Revision < revision
 	}
-	for ctx.Err() == nil && slices.ContainsFunc(state.Roster{Mirror: s.Mirror}.Hosts(), behind) {
+	for ctx.Err() == nil && slices.ContainsFunc(state.Roster{Cache: s.Cache}.Hosts(), behind) {
 		state.Sleep(ctx, statusInterval)
 	}
 }
 
 // AwaitNetworks implements api.GuestNetworks.
 func (s *Service) AwaitNetworks(ctx context.Context) {
-	applied, _ := s.Mirror.Snapshot().Get(sdn.AppliedKey)
+	applied, _ := s.Cache.Snapshot().Get(sdn.AppliedKey)
 	s.await(ctx, applied.ModRevision, requestTimeout)
 }
 
@@ -73,8 +73,8 @@ func (s *Service) report(ctx context.Context, revision int64, logf func(string, 
 		logf(format, args...)
 		failures = append(failures, fmt.Sprintf(format, args...))
 	}
-	for _, n := range (state.Roster{Mirror: s.Mirror}).Hosts() {
-		switch status := statusOf(s.Mirror.Snapshot(), n.Name); {
+	for _, n := range (state.Roster{Cache: s.Cache}).Hosts() {
+		switch status := statusOf(s.Cache.Snapshot(), n.Name); {
 		case status.Revision < revision && !s.online(n.Name):
 			logf("NOTE: %s is offline, and applies the configuration when it returns", n.Name)
 		case status.Revision < revision:
@@ -96,7 +96,7 @@ func (s *Service) report(ctx context.Context, revision int64, logf func(string, 
 
 // Failures lists, for the doctor, the networks that do not work on this node and why.
 func (s *Service) Failures() (out []string) {
-	problems := statusOf(s.Mirror.Snapshot(), s.Node).Problems
+	problems := statusOf(s.Cache.Snapshot(), s.Node).Problems
 	for _, network := range state.SortedKeys(problems) {
 		out = append(out, "network "+network+": "+problems[network])
 	}

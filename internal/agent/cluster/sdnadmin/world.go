@@ -23,7 +23,7 @@ const queryTimeout = 3 * time.Second
 func (s *Service) interfaces(ctx context.Context) []sdn.Interface {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	nodes := state.Roster{Mirror: s.Mirror}.Nodes()
+	nodes := state.Roster{Cache: s.Cache}.Nodes()
 	lists := make([][]sdn.Interface, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
@@ -65,7 +65,7 @@ func (s *Service) worldIn(snap storecache.Snapshot) sdn.World {
 		Leases:   storecache.Values[sdn.Lease](snap, sdn.LeasePrefix),
 		Forwards: storecache.Values[sdn.Forward](snap, sdn.ForwardPrefix),
 	}
-	for _, n := range (state.Roster{Mirror: s.Mirror}).Hosts() {
+	for _, n := range (state.Roster{Cache: s.Cache}).Hosts() {
 		w.Hosts = append(w.Hosts, n.Name)
 	}
 	for _, g := range state.GuestsIn(snap) {

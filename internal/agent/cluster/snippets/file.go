@@ -100,9 +100,11 @@ func onStorage[T any](
 	}
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout()/2) // a caller with that timeout can still use the copy
 	defer cancel()
-	value, err := storage.WithinOne(ctx, s.Storages.Waits(), st.ID+" snippet copy",
+	value, err := storage.WithinOne(ctx, s.Storages.BlockedCalls(), st.ID+" snippet copy",
 		func() (T, error) { return f(localPath(set, volume)) },
-		func(cause error) error { return storage.Away("storage '%s' does not respond: %v", st.ID, cause) })
+		func(cause error) error {
+			return storage.Unreachablef("storage '%s' does not respond: %v", st.ID, cause)
+		})
 	if errors.Is(err, fs.ErrNotExist) {
 		return none, nil
 	}

@@ -40,7 +40,7 @@ func newIndex() *state.GuestIndex[user] {
 
 // Run keeps the copies of this node's files current, and deletes unused copies, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
-	changed, stop := s.Mirror.Subscribe(Prefix, state.NodesPrefix, state.StorageCfgKey, model.OrphanPrefix)
+	changed, stop := s.Cache.Subscribe(Prefix, state.NodesPrefix, state.StorageCfgKey, model.OrphanPrefix)
 	defer stop()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -78,7 +78,7 @@ func (s *Service) Sync(ctx context.Context) error {
 // Save updates the copies of one guest now, so that a guest that is about to leave has the latest edit. A failure is
 // only logged: the guest may not need the copy, and Run tries again.
 func (s *Service) Save(ctx context.Context, id model.VMID) {
-	g, ok := state.GuestOn(s.Mirror.Snapshot(), s.Node, id)
+	g, ok := state.GuestOn(s.Cache.Snapshot(), s.Node, id)
 	if !ok || !s.Quorate() {
 		return
 	}
@@ -91,7 +91,7 @@ func (s *Service) Save(ctx context.Context, id model.VMID) {
 
 // saveAll saves the snippets that have changed. It looks at each file once, however many guests use it.
 func (s *Service) saveAll(ctx context.Context, index *state.GuestIndex[user]) error {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	users, _ := index.At(snap)
 	set, err := s.Storages.In(snap)
 	if err != nil {
@@ -176,7 +176,7 @@ func (s *Service) save(ctx context.Context, id model.VMID, volume string) error 
 func (s *Service) transact(ctx context.Context, build func(storecache.Snapshot) (store.Txn, error)) (err error) {
 	for range attempts {
 		var t store.Txn
-		if t, err = build(s.Mirror.Snapshot()); err == nil && len(t.Then) > 0 {
+		if t, err = build(s.Cache.Snapshot()); err == nil && len(t.Then) > 0 {
 			err = s.commit(ctx, t)
 		}
 		if !errors.Is(err, store.ErrConflict) {
@@ -191,10 +191,10 @@ func (s *Service) commit(ctx context.Context, t store.Txn) error {
 	defer cancel()
 	revision, err := s.Store.Txn(ctx, t)
 	if err == nil {
-		return s.Mirror.Await(ctx, revision)
+		return s.Cache.Await(ctx, revision)
 	}
 	if errors.Is(err, store.ErrConflict) {
-		return cmp.Or(state.AwaitCached(ctx, s.Store, s.Mirror, sequenceKey), err)
+		return cmp.Or(state.AwaitCached(ctx, s.Store, s.Cache, sequenceKey), err)
 	}
 	return err
 }

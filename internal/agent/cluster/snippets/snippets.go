@@ -34,7 +34,7 @@ type Deps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Storages *storages.Service
 	Quorate  func() bool
 }
@@ -75,7 +75,7 @@ func (s *Service) Substitute(ctx context.Context, id model.VMID, volume string, 
 	if localPath(set, volume) == "" {
 		return nil, nil
 	}
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	if recordIn(snap, id, volume).Revision == 0 && s.neighbor(snap, volume).Source == "" {
 		return nil, nil
 	}
@@ -135,7 +135,7 @@ func (s *Service) Read(
 	if err != nil {
 		return nil, err
 	}
-	files, ok := drv.(storage.Snippeter)
+	files, ok := drv.(storage.SnippetStore)
 	if !ok {
 		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support snippets; put %s on a directory storage",
 			name, volume)
@@ -155,14 +155,14 @@ func (s *Service) CatchUp(ctx context.Context, conf *pveconf.Guest, set storages
 	if len(localVolumes(conf, set)) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
-		_ = state.AwaitCached(ctx, s.Store, s.Mirror, sequenceKey) // on failure, use the cache as it is
+		_ = state.AwaitCached(ctx, s.Store, s.Cache, sequenceKey) // on failure, use the cache as it is
 	}
 }
 
 // CheckLimits refuses the snippets that next has, and old does not, if the store cannot hold their copies. It is for
 // guests that HA manages or is about to manage; old may be nil. Any node can call it.
 func (s *Service) CheckLimits(ctx context.Context, id model.VMID, old, next *pveconf.Guest) error {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	set, err := s.Storages.In(snap)
 	if err != nil {
 		return err
@@ -192,7 +192,7 @@ func (s *Service) CheckLimits(ctx context.Context, id model.VMID, old, next *pve
 
 // Source returns the node whose file a guest's copy of a snippet follows, or "".
 func (s *Service) Source(id model.VMID, volume string) string {
-	return recordIn(s.Mirror.Snapshot(), id, volume).Value.Source
+	return recordIn(s.Cache.Snapshot(), id, volume).Value.Source
 }
 
 // advance returns a guest's record for a volume as it should be, given this node's file.

@@ -215,8 +215,8 @@ func TestCopiesAreSharedAndDeletedWhenUnused(t *testing.T) {
 	want(2, 1)
 	c.write("n1", "a", "new")
 	want(2, 1)
-	revision := c.Member.Mirror.Snapshot().Revision()
-	if want(2, 1); c.Member.Mirror.Snapshot().Revision() != revision {
+	revision := c.Member.Cache.Snapshot().Revision()
+	if want(2, 1); c.Member.Cache.Snapshot().Revision() != revision {
 		t.Error("a round without changes wrote to the store")
 	}
 	c.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
@@ -257,14 +257,14 @@ func TestTheAgentCopiesEditsByItselfAndBeforeAMigration(t *testing.T) {
 	testutil.Eventually(t, "the copy is deleted", func() bool { return c.keys("snippet/data/") == 0 })
 }
 
-func TestAnotherNodeSaysWhyItCouldNotRunAScript(t *testing.T) {
+func TestAnotherNodeReportsWhyItCouldNotRunAScript(t *testing.T) {
 	c := newCluster(t)
 	c.Put(model.GuestConfigKey("n1", 100), hook)
 	check := func() error {
 		c.sync()
-		before := c.Member.Mirror.Snapshot().Revision()
+		before := c.Member.Cache.Snapshot().Revision()
 		err := c.on("n2").CheckSnippets(t.Context(), 100, c.guest(100).Config)
-		if c.Sync(); c.Member.Mirror.Snapshot().Revision() != before {
+		if c.Sync(); c.Member.Cache.Snapshot().Revision() != before {
 			t.Error("the check wrote to the store")
 		}
 		return err

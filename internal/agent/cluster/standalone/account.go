@@ -47,16 +47,16 @@ func (a *rootAccount) SetDirectoryAccounts(context.Context, map[string]access.Di
 	return errors.ErrUnsupported
 }
 
-func (a *rootAccount) Book() (*access.Book, error) {
+func (a *rootAccount) AccessDB() (*access.Database, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return access.ReadBook(a.files)
+	return access.ReadDatabase(a.files)
 }
 
-func (a *rootAccount) ChangeBook(_ context.Context, f func(*access.Book) error) error {
+func (a *rootAccount) UpdateAccessDB(_ context.Context, f func(*access.Database) error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	book, err := access.ReadBook(a.files)
+	book, err := access.ReadDatabase(a.files)
 	if err == nil {
 		err = f(book)
 	}

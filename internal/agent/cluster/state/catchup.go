@@ -17,7 +17,7 @@ const catchUpTimeout = 5 * time.Second
 // that copy.
 type AfterCatchUp struct {
 	store.Store
-	Mirror *storecache.Mirror
+	Cache *storecache.Cache
 
 	caughtUp atomic.Bool
 }
@@ -27,7 +27,7 @@ func (s *AfterCatchUp) Get(ctx context.Context, key string, r store.Read) (store
 	if !s.caughtUp.Load() {
 		brief, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
-		if AwaitCached(brief, s.Store, s.Mirror, key) != nil {
+		if AwaitCached(brief, s.Store, s.Cache, key) != nil {
 			return store.KV{}, store.ErrNoQuorum
 		}
 		s.caughtUp.Store(true)

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestOnlyTheFirstReadOfTheLeaseWaitsForTheMirror(t *testing.T) {
+func TestOnlyTheFirstReadOfTheLeaseWaitsForTheCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := mem.New().Open("n1")
 		put := func(key string) {
@@ -22,12 +22,12 @@ func TestOnlyTheFirstReadOfTheLeaseWaitsForTheMirror(t *testing.T) {
 			testutil.Value(st.Txn(t.Context(), txn))(t)
 		}
 		put("live/n1")
-		s := &state.AfterCatchUp{Store: st, Mirror: storecache.New(st, slog.New(slog.DiscardHandler), nil)}
+		s := &state.AfterCatchUp{Store: st, Cache: storecache.New(st, slog.New(slog.DiscardHandler), nil)}
 		if _, err := s.Get(t.Context(), "live/n1", store.Linearizable); !errors.Is(err, store.ErrNoQuorum) {
 			t.Errorf("a read with an outdated cache: %v", err)
 		}
 		ctx, stop := context.WithCancel(t.Context())
-		go s.Mirror.Run(ctx)
+		go s.Cache.Run(ctx)
 		testutil.Value(s.Get(t.Context(), "live/n1", store.Linearizable))(t)
 		stop()
 		synctest.Wait()

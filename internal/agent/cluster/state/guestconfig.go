@@ -47,19 +47,19 @@ func KindIn(s storecache.Snapshot, id model.VMID) model.GuestKind {
 }
 
 // Kind is [KindIn] for the current configuration.
-func (f Guests) Kind(id model.VMID) model.GuestKind { return KindIn(f.Mirror.Snapshot(), id) }
+func (f Guests) Kind(id model.VMID) model.GuestKind { return KindIn(f.Cache.Snapshot(), id) }
 
 // Guests reads guest configurations from the store cache.
 type Guests struct {
-	Node   string // this node
-	Mirror *storecache.Mirror
+	Node  string // this node
+	Cache *storecache.Cache
 }
 
 // List returns all guests, sorted by ID. A guest whose configuration cannot be parsed still has its owner set.
-func (f Guests) List() []Guest { return GuestsIn(f.Mirror.Snapshot()) }
+func (f Guests) List() []Guest { return GuestsIn(f.Cache.Snapshot()) }
 
 // Local is List for this node's guests.
-func (f Guests) Local() []Guest { return GuestsBelow(f.Mirror.Snapshot(), f.Node+"/") }
+func (f Guests) Local() []Guest { return GuestsBelow(f.Cache.Snapshot(), f.Node+"/") }
 
 // GuestsIn returns all guests of the cluster.
 func GuestsIn(s storecache.Snapshot) []Guest { return GuestsBelow(s, "") }
@@ -91,7 +91,7 @@ func GuestOf(s storecache.Snapshot, key string, raw []byte, node string, id mode
 
 // Owner returns a guest of any node. The path of its configuration determines the owner.
 func (f Guests) Owner(id model.VMID) (Guest, error) {
-	s := f.Mirror.Snapshot()
+	s := f.Cache.Snapshot()
 	if g, ok := OwnerIn(s, id); ok {
 		return g, nil
 	}
@@ -157,7 +157,7 @@ func (f Guests) CheckWritable(id model.VMID, quorate bool) error {
 // Of lists the guests under a node's path.
 func (f Guests) Of(node string) []model.VMID {
 	var out []model.VMID
-	s := f.Mirror.Snapshot()
+	s := f.Cache.Snapshot()
 	for kv := range s.All(NodesPrefix + node + "/") {
 		if _, id, ok := GuestAt(s, kv.Key); ok {
 			out = append(out, id)
@@ -277,7 +277,7 @@ func VolumeStorage(volid string) (string, bool) {
 // OwnsVolume reports whether a volume's name marks it as belonging to the guest.
 func OwnsVolume(id model.VMID, volume string) bool {
 	owner, ok := pveconf.OwnerOf(volume)
-	return ok && owner == id && !storage.IsForAll(volume)
+	return ok && owner == id && !storage.IsMedia(volume)
 }
 
 // ApplyPending applies all pending changes to conf, and returns the volumes to free.

@@ -20,7 +20,7 @@ func TestAnIndexReadsOnlyTheGuestsThatChanged(t *testing.T) {
 	check := func(wantRead []model.VMID, wantNames ...string) {
 		t.Helper()
 		read = nil
-		values, _ := index.At(n.Member.Mirror.Snapshot())
+		values, _ := index.At(n.Member.Cache.Snapshot())
 		if names := slices.Sorted(maps.Values(values)); !slices.Equal(read, wantRead) || !slices.Equal(names, wantNames) {
 			t.Errorf("read %v and has %v, want %v and %v", read, names, wantRead, wantNames)
 		}

@@ -43,7 +43,7 @@ func (b *RuleCache) Read(s storecache.Snapshot, res []pveconf.HAResource, nodes 
 	defer b.mu.Unlock()
 	p, err := PolicyIn(s)
 	if err != nil {
-		if last, lastErr := policyOf(s, ReadableKey(DatacenterKey)); lastErr == nil && last.known {
+		if last, lastErr := policyOf(s, LastValidKey(DatacenterKey)); lastErr == nil && last.known {
 			p, err = last.policy, nil
 		}
 	}

@@ -78,7 +78,7 @@ func creationTime(conf *pveconf.Guest) int64 {
 
 // IdentifyForBackup returns the UID for a guest's backups, once the store cache has it. It records that there may be
 // such backups, and gives a guest of an earlier release its identity. Errors: model.ErrNotFound, model.ErrNoQuorum.
-func IdentifyForBackup(ctx context.Context, st store.Store, cache *storecache.Mirror, id model.VMID) (string, error) {
+func IdentifyForBackup(ctx context.Context, st store.Store, cache *storecache.Cache, id model.VMID) (string, error) {
 	key := model.VMIDPrefix + id.String()
 	for range EditTries {
 		if err := AwaitCached(ctx, st, cache, key); err != nil {

@@ -16,7 +16,7 @@ import (
 const lastValidPrefix = "ha/readable/"
 
 // LastValidKey returns the key of the last valid content of a configuration file.
-func ReadableKey(file string) string { return lastValidPrefix + file[len(model.ConfigPrefix):] }
+func LastValidKey(file string) string { return lastValidPrefix + file[len(model.ConfigPrefix):] }
 
 // Effective is [storecache.Decode], but falls back to the file's last valid version. It fails only if there is none.
 func Effective[T any](s storecache.Snapshot, key string, parse func([]byte) (T, error)) (storecache.Record[T], error) {
@@ -24,7 +24,7 @@ func Effective[T any](s storecache.Snapshot, key string, parse func([]byte) (T, 
 	if err == nil {
 		return rec, nil
 	}
-	last, lastErr := storecache.Decode(s, ReadableKey(key), parse)
+	last, lastErr := storecache.Decode(s, LastValidKey(key), parse)
 	if lastErr != nil || last.Revision == 0 {
 		return rec, err
 	}
@@ -42,7 +42,7 @@ func ReadEffective[T any](ctx context.Context, st store.Store, key string, parse
 	if unreadable == nil {
 		return value, nil
 	}
-	last, err := Read(ctx, st, ReadableKey(key))
+	last, err := Read(ctx, st, LastValidKey(key))
 	if err != nil {
 		return none, err
 	}

@@ -17,17 +17,17 @@ import (
 
 func addPool(n *agenttest.Node, name string) {
 	n.T.Helper()
-	testutil.Must(n.T, n.Member.Backend.Access.ChangeBook(n.T.Context(), func(b *access.Book) error { return b.AddPool(name, "") }))
+	testutil.Must(n.T, n.Member.Backend.Access.UpdateAccessDB(n.T.Context(), func(b *access.Database) error { return b.AddPool(name, "") }))
 }
 
 func poolOf(n *agenttest.Node, id model.VMID) string {
 	n.T.Helper()
-	book, err := n.Member.Backend.Access.Book()
+	book, err := n.Member.Backend.Access.AccessDB()
 	testutil.Must(n.T, err)
 	return book.PoolOf(id)
 }
 
-func TestGuestsThatAreMadeAtOnceAllGetIntoTheirPool(t *testing.T) {
+func TestConcurrentlyCreatedGuestsAllJoinTheirPool(t *testing.T) {
 	n := agenttest.NewNode(t)
 	addPool(n, "shop")
 	var all sync.WaitGroup
@@ -47,7 +47,7 @@ func TestGuestsThatAreMadeAtOnceAllGetIntoTheirPool(t *testing.T) {
 	}
 }
 
-func TestAGuestWhosePoolHasGoneIsNotMade(t *testing.T) {
+func TestGuestIsNotCreatedInADeletedPool(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	err := n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: 100, Pool: "gone", Params: map[string]string{"scsi0": "nas:1"}}))
@@ -61,7 +61,7 @@ func TestAGuestWhosePoolHasGoneIsNotMade(t *testing.T) {
 	}
 }
 
-func TestACloneGetsIntoItsPoolAndOutOfItWhenItFails(t *testing.T) {
+func TestCloneJoinsItsPoolAndLeavesItOnFailure(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")

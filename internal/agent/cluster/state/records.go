@@ -150,7 +150,7 @@ func EditRecord(ctx context.Context, st store.Store, what, key string, f func(ol
 }
 
 // AwaitCached waits until the store cache has the latest write to key, so that the client can read its own write.
-func AwaitCached(ctx context.Context, st store.Store, cache *storecache.Mirror, key string) error {
+func AwaitCached(ctx context.Context, st store.Store, cache *storecache.Cache, key string) error {
 	_, revision, err := st.List(ctx, key, store.Linearizable)
 	if err != nil {
 		return WriteError("read back "+strings.TrimPrefix(key, model.ConfigPrefix), err)
@@ -191,7 +191,7 @@ func Sleep(ctx context.Context, d time.Duration) {
 
 // SleepAfterAttempt pauses a loop for twice as long as its last attempt took, within the given limits. On an overloaded
 // node, attempts that time out and are repeated at once would keep each other from ever succeeding.
-func Rest(ctx context.Context, began time.Time, least, most time.Duration) {
+func SleepAfterAttempt(ctx context.Context, began time.Time, least, most time.Duration) {
 	Sleep(ctx, max(least, min(2*time.Since(began), most)))
 }
 

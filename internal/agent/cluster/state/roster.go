@@ -11,11 +11,11 @@ import (
 )
 
 // Roster reads the cluster's members from the store cache.
-type Roster struct{ Mirror *storecache.Mirror }
+type Roster struct{ Cache *storecache.Cache }
 
 // Nodes lists the members by node ID. Unreadable records are logged and omitted.
 func (r Roster) Nodes() []model.Node {
-	records, _ := storecache.List[model.Node](r.Mirror.Snapshot(), model.NodePrefix)
+	records, _ := storecache.List[model.Node](r.Cache.Snapshot(), model.NodePrefix)
 	out := make([]model.Node, 0, len(records))
 	for _, rec := range records {
 		out = append(out, rec.Value)
@@ -40,7 +40,7 @@ func (r Roster) Host(name string) (model.Node, error) {
 
 // IsWitness reports whether the node is a member that only votes.
 func (r Roster) IsWitness(name string) bool {
-	rec, _ := storecache.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name) // an unreadable record is in the log
+	rec, _ := storecache.Get[model.Node](r.Cache.Snapshot(), model.NodePrefix+name) // an unreadable record is in the log
 	return rec.Value.Witness
 }
 
@@ -60,7 +60,7 @@ func (r Roster) CommonCPU(accel string) []string {
 
 // Node returns a member of the cluster, or model.ErrNotFound.
 func (r Roster) Node(name string) (model.Node, error) {
-	rec, err := storecache.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name)
+	rec, err := storecache.Get[model.Node](r.Cache.Snapshot(), model.NodePrefix+name)
 	if err != nil {
 		return model.Node{}, err
 	}

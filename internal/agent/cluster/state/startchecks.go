@@ -8,9 +8,9 @@ import (
 
 // StartChecksIn returns, by node, the results of the guest start checks that each node has published in its current
 // boot.
-func RehearsalsIn(s storecache.Snapshot) map[string]ha.Rehearsals {
-	records, _ := storecache.List[ha.Rehearsals](s, model.HAStartablePrefix) // a damaged one refuses no guest
-	out := map[string]ha.Rehearsals{}
+func StartChecksIn(s storecache.Snapshot) map[string]ha.StartChecks {
+	records, _ := storecache.List[ha.StartChecks](s, model.HAStartablePrefix) // a damaged one refuses no guest
+	out := map[string]ha.StartChecks{}
 	for node, r := range records {
 		if live, _ := storecache.Get[model.Live](s, model.LivePrefix+node); live.Value.BootID == r.Value.BootID {
 			out[node] = r.Value

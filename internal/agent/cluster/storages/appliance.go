@@ -22,7 +22,7 @@ func (s *Service) ImportMetadata(ctx context.Context, volid string) (api.ImportM
 	if err != nil {
 		return api.ImportMetadata{}, err
 	}
-	files, ok := d.(storage.Keeper)
+	files, ok := d.(storage.FileStore)
 	if !ok || !storage.IsImport(volid) || !storage.IsAppliance(volid) {
 		return api.ImportMetadata{}, model.Invalidf("volume", "%s is not an appliance: use an OVA or OVF file on a "+
 			"directory or NFS storage, such as STORAGE:import/appliance.ova", volid)
@@ -36,7 +36,7 @@ func (s *Service) ImportMetadata(ctx context.Context, volid string) (api.ImportM
 	m, err := storage.WithinOne(ctx, &s.local.blocked, name+" ImportMetadata",
 		func() (*ovf.Machine, error) { return storage.ReadAppliance(ctx, path) },
 		func(cause error) error {
-			return storage.Away("storage %s is not responding: read %s: %v", name, volid, cause)
+			return storage.Unreachablef("storage %s is not responding: read %s: %v", name, volid, cause)
 		})
 	if err != nil {
 		return api.ImportMetadata{}, err

@@ -9,7 +9,7 @@ import (
 
 // Bandwidth returns the limit of a transfer between the named storages in bytes per second, or 0 for none.
 func (s *Service) Bandwidth(t pveconf.Transfer, r pveconf.BandwidthRequest, names ...string) (int64, error) {
-	dc, _, err := state.DecodeConfig(s.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
+	dc, _, err := state.DecodeConfig(s.Cache.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
 		return 0, err
 	}

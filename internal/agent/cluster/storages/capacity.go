@@ -61,7 +61,7 @@ func (c *capacities) get(
 		}
 		if c.mu.Lock(); e.running == done {
 			return storage.Capacity{}, model.Errorf(model.ErrUnavailable, "%v; check `sauh ceph status`",
-				&sys.NoAnswerError{Program: "ceph", Waited: time.Since(e.began)})
+				&sys.TimeoutError{Program: "ceph", Waited: time.Since(e.began)})
 		}
 	}
 	return e.value, e.err

@@ -72,7 +72,7 @@ func fenceNames(file []byte) (names []string) {
 // checkNoFencedNode refuses to remove the last storage of a Ceph fence method while a node is fenced. The node may be
 // blocklisted, and only that method would lift the entry.
 func (s *Service) checkNoFencedNode(storage string) error {
-	liveness, _ := storecache.List[model.Live](s.Mirror.Snapshot(), model.LivePrefix)
+	liveness, _ := storecache.List[model.Live](s.Cache.Snapshot(), model.LivePrefix)
 	for node, l := range liveness {
 		if l.Value.Fenced {
 			return model.Errorf(model.ErrBusy, "storage '%s' is the last storage of a Ceph fencing method that may have blocklisted node %s; remove "+

@@ -56,7 +56,7 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 // reachable to be enabled or to get other options. old is nil for a new storage.
 func (s *Service) checkChanged(ctx context.Context, old *pveconf.Storage, next pveconf.Storage) error {
 	err := s.checkReachable(ctx, old, next, s.Timeout())
-	if old == nil || !errors.Is(err, storage.ErrAway) {
+	if old == nil || !errors.Is(err, storage.ErrUnreachable) {
 		return err
 	}
 	same := *old
@@ -113,7 +113,7 @@ func (s *Service) commitChange(ctx context.Context, old, next pveconf.Storage, d
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+	return state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey)
 }
 
 // keepsVolumes is like sameVolumes, but allows more nodes, and enabling the storage. An empty list of nodes means all.

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestOfAStorageInUseChangesOnlyWhatNewVolumesAreLike(t *testing.T) {
+func TestStorageInUseAllowsOnlyChangesForNewVolumes(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: nas:100/vm-100-disk-0.raw,size=1G\n")
@@ -79,7 +79,7 @@ func (s *slowStore) Get(ctx context.Context, key string, r store.Read) (store.KV
 }
 
 // A storage may take ten seconds to respond, during which guests can be created on it.
-func TestAStorageStaysWhereAGuestWasMadeMeanwhile(t *testing.T) {
+func TestConcurrentGuestCreationBlocksRelocation(t *testing.T) {
 	for name, change := range map[string]func(s *storages.Service) error{
 		"changed": func(s *storages.Service) error {
 			return s.ChangeStorage(t.Context(), "nas", api.StorageChange{Set: map[string]string{"path": t.TempDir()}})
@@ -102,7 +102,7 @@ func TestAStorageStaysWhereAGuestWasMadeMeanwhile(t *testing.T) {
 	}
 }
 
-func TestTheNextStorageOfANameHasNobodysRights(t *testing.T) {
+func TestRemovedStorageLeavesNoACLEntries(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Storage("nas2", "")
@@ -119,7 +119,7 @@ func TestTheNextStorageOfANameHasNobodysRights(t *testing.T) {
 	}
 }
 
-func TestAStorageStaysWhereAGuestsMemoryIs(t *testing.T) {
+func TestStorageWithSavedMemoryIsKept(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	for _, file := range []string{"lock: suspended\nvmstate: nas:100/vm-100-state.raw\n", "memory: 32\n\n[one]\nvmstate: nas:100/vm-100-state-one.raw\n"} {
@@ -169,13 +169,13 @@ rbd: fast
 	} {
 		add, err := pveconf.ParseStorages([]byte(section))
 		testutil.Must(t, err)
-		if err := storages.BesideOthers(add[0], all); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if err := storages.CheckDistinct(add[0], all); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", section, err, want)
 		}
 	}
 }
 
-func TestAStorageWithANameThatIsTakenIsRefusedForThat(t *testing.T) {
+func TestDuplicateStorageNameIsReported(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	testutil.WantError(t, n.Member.Backend.Storages.AddStorage(t.Context(), "nas", map[string]string{"type": "dir", "path": "/nowhere"}), model.ErrExists,
@@ -204,7 +204,7 @@ func TestADirectoryIsOneStorageWhateverItsPath(t *testing.T) {
 	}
 }
 
-func TestAKeyThatMayNotWriteAddsNoStorage(t *testing.T) {
+func TestStorageWithReadOnlyKeyIsNotAdded(t *testing.T) {
 	n := agenttest.NewNode(t)
 	bin := t.TempDir()
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, "ceph"), []byte(`#!/bin/sh
@@ -224,7 +224,7 @@ exit 1
 	}
 }
 
-func TestStoragesThatHangHoldUpNoOther(t *testing.T) {
+func TestHungStoragesDoNotDelayOthers(t *testing.T) {
 	n := agenttest.NewNode(t)
 	bin := t.TempDir()
 	// Each call hangs, and records whether all four were running at the same time.

@@ -42,7 +42,7 @@ func (s Set) TemplateFile(ctx context.Context, volid string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	files, ok := d.(storage.Keeper)
+	files, ok := d.(storage.FileStore)
 	if !ok {
 		return "", model.Invalidf("ostemplate", "storage %s cannot hold templates; use one of type dir or nfs", name)
 	}
@@ -66,7 +66,7 @@ func (l *storageLocal) contentOf(id model.VMID) string {
 // volumeContent is the content type of a guest's volume. If no such guest exists, the storage's content types decide.
 func (s *Service) volumeContent(set Set, name string, id model.VMID) string {
 	if set.Accepts(name, storage.Images) != nil && set.Accepts(name, storage.RootDir) == nil {
-		if _, err := (state.Guests{Mirror: s.Mirror}).Owner(id); errors.Is(err, model.ErrNotFound) {
+		if _, err := (state.Guests{Cache: s.Cache}).Owner(id); errors.Is(err, model.ErrNotFound) {
 			return storage.RootDir
 		}
 	}

@@ -79,14 +79,14 @@ func (s *Files) planCopy(ctx context.Context, r api.VolumeCopy) (*volumeCopy, er
 	if err := s.Storages.notBeingCloned(c.want.VMID); err != nil {
 		return nil, err
 	}
-	if _, isDisk := pveconf.OwnerOf(r.Volume); !isDisk || storage.IsForAll(r.Volume) {
+	if _, isDisk := pveconf.OwnerOf(r.Volume); !isDisk || storage.IsMedia(r.Volume) {
 		return nil, model.Invalidf("volume", "%s is not a disk volume; only those can be copied", r.Volume)
 	}
 	if _, _, err := set.File(ctx, r.Volume); err != nil {
 		return nil, err
 	}
 	if r.TargetNode != set.Node {
-		if _, err := (state.Roster{Mirror: s.Storages.Mirror}).Host(r.TargetNode); err != nil {
+		if _, err := (state.Roster{Cache: s.Storages.Cache}).Host(r.TargetNode); err != nil {
 			return nil, model.Invalidf("target_node", "%v", err)
 		}
 		if _, err := set.On(r.TargetNode).Driver(c.to); err != nil {

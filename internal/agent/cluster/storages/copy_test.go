@@ -105,7 +105,7 @@ func TestAVolumeIsCopiedToAnotherNode(t *testing.T) {
 	testutil.Must(t, send(converted))
 	f := testutil.Value(os.Open(fileOf(there, converted)))(t)
 	defer f.Close()
-	if h, err := storage.ReadHeader(f); !h.Is || h.Size != 4096 {
+	if h, err := storage.ReadHeader(f); !h.IsQCOW2 || h.Size != 4096 {
 		t.Errorf("the converted copy has the header %+v: %v", h, err)
 	}
 	if got := n.Volumes("own"); len(got) != 1 {

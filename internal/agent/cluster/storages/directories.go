@@ -67,7 +67,7 @@ func withNewDirectory(s pveconf.Storage) (pveconf.Storage, error) {
 // forgetDirectories deletes the records of removed storages, so that one that is added again starts afresh.
 func (s *Service) forgetDirectories() {
 	set, err := s.Cached()
-	if err != nil || s.Mirror.Snapshot().Revision() == 0 {
+	if err != nil || s.Cache.Snapshot().Revision() == 0 {
 		return
 	}
 	records, _ := os.ReadDir(s.local.seen) // there may be none

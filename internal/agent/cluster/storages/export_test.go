@@ -13,6 +13,6 @@ func (s *Service) ReceiveCopy(ctx context.Context, target string, stream io.Read
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var BesideOthers = checkDistinct
+var CheckDistinct = checkDistinct
 
 var SameVolumes = sameVolumes

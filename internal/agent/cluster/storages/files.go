@@ -39,7 +39,7 @@ func NewFiles(d FilesDeps) *Files {
 	return &Files{FilesDeps: d}
 }
 
-func (s *Files) fileStore(name, content string) (storage.Keeper, error) {
+func (s *Files) fileStore(name, content string) (storage.FileStore, error) {
 	d, err := s.Storages.Driver(name)
 	if err != nil {
 		return nil, err
@@ -47,7 +47,7 @@ func (s *Files) fileStore(name, content string) (storage.Keeper, error) {
 	if !s.Storages.Quorate() {
 		return nil, state.WriteError("add a file to "+name, store.ErrNoQuorum)
 	}
-	k, ok := d.(storage.Keeper)
+	k, ok := d.(storage.FileStore)
 	if !ok {
 		return nil, model.Errorf(model.ErrInvalid, "storage '%s' does not support files; use a storage of type dir or nfs", name)
 	}
@@ -198,14 +198,14 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 	})
 }
 
-// AskSource implements api.StorageFiles.
-func (s *Files) AskSource(ctx context.Context, from api.Source) (api.SourceInfo, error) {
-	return fetch.Ask(ctx, s.withProxy(from))
+// QuerySource implements api.StorageFiles.
+func (s *Files) QuerySource(ctx context.Context, from api.Source) (api.SourceInfo, error) {
+	return fetch.Head(ctx, s.withProxy(from))
 }
 
 // withProxy applies http_proxy of datacenter.cfg. The doctor reports an invalid one.
 func (s *Files) withProxy(from api.Source) api.Source {
-	from.Proxy, _ = state.DatacenterIn(s.Storages.Mirror.Snapshot()).HTTPProxy()
+	from.Proxy, _ = state.DatacenterIn(s.Storages.Cache.Snapshot()).HTTPProxy()
 	return from
 }
 
@@ -258,5 +258,5 @@ func decodedPath(ctx context.Context, image string) (string, error) {
 			return plain + member, nil
 		}
 		return image, nil
-	}, func(cause error) error { return storage.Away("image %s is not responding: %v", plain, cause) })
+	}, func(cause error) error { return storage.Unreachablef("image %s is not responding: %v", plain, cause) })
 }

@@ -26,7 +26,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAFileIsThereWholeAndWithItsChecksumOrNotAtAll(t *testing.T) {
+func TestUploadIsAtomicAndVerified(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := n.StorageFor("nas", "images,iso")
 	files := n.Member.Backend.Files
@@ -133,17 +133,17 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(dir, "import/a.raw")); err != nil || info.Size() != 4096 {
 		t.Errorf("the file is %v: %v", info, err)
 	}
-	got, err := n.Member.Backend.Files.AskSource(t.Context(), api.Source{URL: srv.URL + "/disk.raw", AnyCertificate: true})
+	got, err := n.Member.Backend.Files.QuerySource(t.Context(), api.Source{URL: srv.URL + "/disk.raw", AnyCertificate: true})
 	if want := (api.SourceInfo{Name: "web.raw", Type: "application/octet-stream", Size: 4096}); err != nil || got.Name != want.Name || got.Size != want.Size {
 		t.Errorf("the server tells %+v: %v", got, err)
 	}
-	if _, err := n.Member.Backend.Files.AskSource(t.Context(), api.Source{URL: "file:///etc/shadow"}); !errors.Is(err, model.ErrInvalid) {
+	if _, err := n.Member.Backend.Files.QuerySource(t.Context(), api.Source{URL: "file:///etc/shadow"}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a file of the node: %v", err)
 	}
 }
 
 // Pools and volume groups hold only disks, and reject an upload before the client sends data.
-func TestWhatHoldsNoFilesTakesNone(t *testing.T) {
+func TestBlockStorageRejectsUploads(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\nlvmthin: thin\n\tvgname pve\n\tthinpool data\n\tcontent images\nrbd: fast\n\tpool vms\n\tmonhost 10.0.0.1\n\tcontent images\n")
 	f := storage.File{Content: storage.ISO, Name: "debian.iso"}
@@ -157,7 +157,7 @@ func TestWhatHoldsNoFilesTakesNone(t *testing.T) {
 	}
 }
 
-func TestADiskIsMadeOfAnImageThatAStorageHas(t *testing.T) {
+func TestDiskIsImportedFromStorageImage(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	dir := n.Storage("nas", "")

@@ -77,7 +77,7 @@ func (s *Service) Hold(ctx context.Context, what string, names ...string) (relea
 		drop()
 		_ = s.publishHolds(context.WithoutCancel(ctx), what) // dropStaleHolds retries
 	}
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey); err != nil {
 		release()
 		return nil, err
 	}
@@ -113,7 +113,7 @@ func (s *Service) publishHolds(ctx context.Context, what string) error {
 
 // dropStaleHolds removes the holds of an earlier agent, and those that were released without a quorum.
 func (s *Service) dropStaleHolds(ctx context.Context) {
-	kv, ok := s.Mirror.Snapshot().Get(model.StorageUsePrefix + s.Node)
+	kv, ok := s.Cache.Snapshot().Get(model.StorageUsePrefix + s.Node)
 	if ok && !bytes.Equal(kv.Value, s.holds.record()) && s.Quorate() {
 		_ = s.publishHolds(ctx, "release storages") // the next round retries
 	}
@@ -122,7 +122,7 @@ func (s *Service) dropStaleHolds(ctx context.Context) {
 // holdKeys are the keys of all members, whether they exist or not.
 func (s *Service) holdKeys() []string {
 	keys := []string{model.StorageUsePrefix + s.Node}
-	for _, n := range (state.Roster{Mirror: s.Mirror}).Nodes() {
+	for _, n := range (state.Roster{Cache: s.Cache}).Nodes() {
 		if n.Name != s.Node {
 			keys = append(keys, model.StorageUsePrefix+n.Name)
 		}
@@ -132,7 +132,7 @@ func (s *Service) holdKeys() []string {
 
 // findHold returns the first hold that matches, and its node; "" if there is none.
 func (s *Service) findHold(matches func(node string, h hold) bool) (string, hold) {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	for _, key := range s.holdKeys() {
 		var all []hold
 		if kv, ok := snap.Get(key); !ok || json.Unmarshal(kv.Value, &all) != nil {
@@ -188,7 +188,7 @@ func (s *Service) FileConditions(old, next []byte) []store.Cond {
 		return nil
 	}
 	var conds []store.Cond
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	for _, key := range s.holdKeys() {
 		kv, _ := snap.Get(key)
 		conds = append(conds, store.Cond{Key: key, Revision: kv.ModRevision})

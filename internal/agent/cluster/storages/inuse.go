@@ -40,10 +40,10 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 		}
 		return nil
 	}
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey); err != nil {
 		return err
 	}
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return state.InFile(state.ReplicationCfgKey, err)
@@ -92,7 +92,7 @@ func needs(conf *pveconf.Guest, name string) bool {
 // checkUnused refuses a storage on which a guest has a volume or a snippet, or on which one is being created. If
 // objection is not nil, only the guests count for which it returns a remedy.
 func (s *Service) checkUnused(ctx context.Context, name string, objection func(state.Guest) (remedy string)) error {
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey); err != nil {
 		return err
 	}
 	if err := s.notHeld(name); err != nil { // first: an operation writes its guest before it releases

@@ -75,7 +75,7 @@ func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config 
 // RecordMounts updates the records of this node's directory storages, and deletes those of removed storages from the
 // store. It leaves what fails to the next call.
 func (s *Service) RecordMounts(ctx context.Context) {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	cfg, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil {
 		return
@@ -102,7 +102,7 @@ func (s *Service) recordMount(ctx context.Context, st pveconf.Storage) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	key := mountPrefix + st.ID
-	old, _ := storecache.Get[mountRecord](s.Mirror.Snapshot(), key)
+	old, _ := storecache.Get[mountRecord](s.Cache.Snapshot(), key)
 	cfg := directoryConfig(st, &s.local, false)
 	cfg.Create = dir.Creation{}
 	d, err := dir.New(cfg)
@@ -146,6 +146,6 @@ func (s *Service) replaceRecord(ctx context.Context, revision int64, op store.Op
 	}
 	txn := store.Txn{If: []store.Cond{{Key: op.Key, Revision: revision}}, Then: []store.Op{op}}
 	if _, err := s.Store.Txn(ctx, txn); err == nil {
-		_ = state.AwaitCached(ctx, s.Store, s.Mirror, op.Key)
+		_ = state.AwaitCached(ctx, s.Store, s.Cache, op.Key)
 	}
 }

@@ -54,7 +54,7 @@ func wantUse(t *testing.T, n *agenttest.Node, refusal string) {
 	_, errs["disk"] = d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
 	_, errs["archive"] = s.BackupLocation(ctx, st)
 	iso := storage.File{Content: storage.ISO, Name: "a.iso", Replace: true}
-	_, errs["upload"] = d.(storage.Keeper).ReceiveFile(ctx, iso, strings.NewReader("x"))
+	_, errs["upload"] = d.(storage.FileStore).ReceiveFile(ctx, iso, strings.NewReader("x"))
 	for what, err := range errs {
 		if (err == nil) != (refusal == "") || err != nil && !strings.Contains(err.Error(), refusal) {
 			t.Errorf("%s: got %v, want %q", what, err, refusal)
@@ -207,18 +207,18 @@ func TestDisksBelowAnUnmountedShareStayUsableUntilTheyAreMovedAway(t *testing.T)
 	probe := func() error {
 		return dir.Probe(s.Place(testutil.Value(s.BackupStorage("nas"))(t)), func(string) error { return nil })
 	}
-	if err := probe(); !errors.Is(err, health.ErrUntried) {
+	if err := probe(); !errors.Is(err, health.ErrNotProbed) {
 		t.Errorf("HA counts the storage as lost: %v", err)
 	}
 	testutil.Value(s.VolumePath(ctx, "nas:100/vm-100-disk-0.qcow2"))(t)
-	if _, err := s.VolumePath(ctx, "nas:101/vm-101-disk-0.raw"); !errors.Is(err, storage.ErrAway) {
+	if _, err := s.VolumePath(ctx, "nas:101/vm-101-disk-0.raw"); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("a volume that may be on the share: %v", err)
 	}
 
 	move := api.MoveDiskRequest{Disk: "scsi0", Storage: "other", Delete: true}
 	testutil.Must(t, n.Run(n.Member.Backend.Disks.MoveDisk(ctx, 100, move)))
 	wantUse(t, n, point+" is not mounted; mount it")
-	if err := probe(); !errors.Is(err, storage.ErrAway) {
+	if err := probe(); !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("the probe of the empty directory: %v", err)
 	}
 }
@@ -231,5 +231,5 @@ func TestNoGuestStartsFromAFileThatTheShareHasHidden(t *testing.T) {
 	n.Member.Storages.RecordMounts(t.Context())
 	unmount()
 	_, err := n.Member.Storages.VolumePath(t.Context(), outdated)
-	testutil.WantErrorWith(t, err, storage.ErrAway, "move them out of "+point+", and then mount it")
+	testutil.WantErrorWith(t, err, storage.ErrUnreachable, "move them out of "+point+", and then mount it")
 }

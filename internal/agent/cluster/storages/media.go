@@ -27,7 +27,7 @@ func (s Set) CheckCD(ctx context.Context, image string) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	_, err = storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(path) }, func(cause error) error {
-		return storage.Away("%s is unreachable: %v", image, cause)
+		return storage.Unreachablef("%s is unreachable: %v", image, cause)
 	})
 	if errors.Is(err, fs.ErrNotExist) {
 		return model.Errorf(model.ErrNotFound, "%s does not exist", image)
@@ -37,7 +37,7 @@ func (s Set) CheckCD(ctx context.Context, image string) (err error) {
 
 // ForDryRun returns a set for planning the start of a guest that another node owns. It counts the guest's local disks
 // and its cloud-init drive as present, and resolves them to the null device.
-func (s Set) Rehearsing(conf *pveconf.Guest) Set {
+func (s Set) ForDryRun(conf *pveconf.Guest) Set {
 	s.assumed = map[string]storage.Format{}
 	disks := conf.Disks()
 	if changes, err := conf.Pending(); err == nil {

@@ -15,7 +15,7 @@ const MountInterval = 10 * time.Second
 // MaintainMounts calls RecordMounts, unmounts what this node has mounted for storages that it no longer has, and drops
 // its records of storages and operations that are gone. It does so at an interval, and whenever storage.cfg changes.
 func (s *Service) MaintainMounts(ctx context.Context, log *slog.Logger, interval time.Duration) {
-	changed, stop := s.Mirror.Subscribe(state.StorageCfgKey)
+	changed, stop := s.Cache.Subscribe(state.StorageCfgKey)
 	defer stop()
 	lastLogged := ""
 	for ctx.Err() == nil {
@@ -40,7 +40,7 @@ func (s *Service) MaintainMounts(ctx context.Context, log *slog.Logger, interval
 }
 
 func (s *Service) unmountFormer(ctx context.Context) error {
-	if s.Mirror.Snapshot().Revision() == 0 {
+	if s.Cache.Snapshot().Revision() == 0 {
 		return nil // the cache is not loaded yet
 	}
 	set, err := s.Cached()
@@ -63,5 +63,5 @@ func (s *Service) unmountFormer(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	return nfs.Leave(ctx, set.local.mounts, &set.local.blocked, keep)
+	return nfs.UnmountUnused(ctx, set.local.mounts, &set.local.blocked, keep)
 }

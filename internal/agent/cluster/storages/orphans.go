@@ -13,7 +13,7 @@ import (
 // orphanUsing is UserOf for orphaned guests. It covers local volumes on every node, because any node may hold the disks
 // or the replicas that a restore needs.
 func (s *Service) orphanUsing(volid string) string {
-	for _, o := range state.OrphansIn(s.Mirror.Snapshot()) {
+	for _, o := range state.OrphansIn(s.Cache.Snapshot()) {
 		if bytes.Contains(o.Raw, []byte(storage.BaseName(volid))) && (o.Err != nil || pending.UsedBy(o.Config, volid) != "") {
 			return fmt.Sprintf("a volume of the orphaned guest %s (see `sauh vm orphan --help`)", o.ID)
 		}
@@ -23,7 +23,7 @@ func (s *Service) orphanUsing(volid string) string {
 
 // noOrphanOn refuses a storage that holds a volume of an orphaned guest.
 func (s *Service) noOrphanOn(name string) error {
-	for _, o := range state.OrphansIn(s.Mirror.Snapshot()) {
+	for _, o := range state.OrphansIn(s.Cache.Snapshot()) {
 		for _, volume := range append(pending.Volumes(o.Config), o.Config.KeptVolumes()...) {
 			if st, _ := state.VolumeStorage(volume); st == name {
 				return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s; %v", name, volume, model.OrphanedError(o.ID))

@@ -132,7 +132,7 @@ func (s *Service) ReportRepository(version string, err error) {
 // BackupVersion identifies a storage with the settings and secrets by which its backups are reached.
 func (s *Service) BackupVersion(st pveconf.Storage) string {
 	version := fmt.Sprintln(st.ID, st.Path, st.Server, st.Export, st.Files.BackupDir, st.Repository)
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	for _, key := range secretKeys(st.ID) {
 		kv, _ := snap.Get(key)
 		version += fmt.Sprintln(kv.ModRevision)
@@ -143,7 +143,7 @@ func (s *Service) BackupVersion(st pveconf.Storage) string {
 // cacheOf is the cache directory of a repository. A storage that is added again gets another one, since the repository
 // may have been replaced meanwhile.
 func (s *Service) cacheOf(st pveconf.Storage) string {
-	password, _ := s.Mirror.Snapshot().Get(secretKey(st.ID, secretPassword))
+	password, _ := s.Cache.Snapshot().Get(secretKey(st.ID, secretPassword))
 	r := st.Repository
 	sum := sha256.Sum256(fmt.Appendln(nil, password.CreateRevision, st.Path, r.Endpoint, r.Bucket, r.Prefix, r.Server,
 		r.Port, r.RemotePath))
@@ -154,7 +154,7 @@ func (s *Service) cacheOf(st pveconf.Storage) string {
 func (s *Service) dropCaches() {
 	caches, _ := os.ReadDir(s.Caches) // there may be none
 	set, err := s.Cached()
-	if err != nil || s.Mirror.Snapshot().Revision() == 0 {
+	if err != nil || s.Cache.Snapshot().Revision() == 0 {
 		return
 	}
 	for _, c := range caches {

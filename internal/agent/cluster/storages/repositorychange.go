@@ -65,7 +65,7 @@ func (s *Service) addRepository(ctx context.Context, name string, params map[str
 // changeRepository stores new connection settings only if they open the repository, so that a mistake cannot replace
 // the only copy of the password.
 func (s *Service) changeRepository(ctx context.Context, old pveconf.Storage, c api.StorageChange) error {
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+	if err := state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey); err != nil {
 		return err
 	}
 	stored := s.storedSecrets(old.ID)
@@ -171,7 +171,7 @@ func (s *Service) connect(ctx context.Context, st pveconf.Storage, keys secrets,
 		return wrongPassword{model.Invalidf(secretPassword, "wrong password for the existing repository of storage "+
 			"%s; use its current password", st.ID)}
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return storage.Away("the repository of storage %s is not responding; check its server and the network", st.ID)
+		return storage.Unreachablef("the repository of storage %s is not responding; check its server and the network", st.ID)
 	}
 	return err
 }
@@ -192,5 +192,5 @@ func (s *Service) writeRepository(
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+	return state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey)
 }

@@ -37,7 +37,7 @@ func pendingPasswordKey(id string) string { return secretKey(id, "pending-pw") }
 
 // pendingPassword returns the record of a storage, and the file that has it, or nil.
 func (s *Service) pendingPassword(id string) (p pendingPassword, file []byte) {
-	kv, _ := s.Mirror.Snapshot().Get(pendingPasswordKey(id))
+	kv, _ := s.Cache.Snapshot().Get(pendingPasswordKey(id))
 	_ = json.Unmarshal(kv.Value, &p) // a damaged record has no password, and is old
 	return p, kv.Value
 }
@@ -68,7 +68,7 @@ func (s *Service) mayChangePassword(st pveconf.Storage) error {
 	if st.Repository.Backend != pveconf.BackendDir || st.Shared {
 		return nil
 	}
-	users := slices.DeleteFunc(state.Roster{Mirror: s.Mirror}.Hosts(), func(n model.Node) bool {
+	users := slices.DeleteFunc(state.Roster{Cache: s.Cache}.Hosts(), func(n model.Node) bool {
 		return len(st.Nodes) > 0 && !slices.Contains(st.Nodes, n.Name)
 	})
 	if len(users) > 1 {
@@ -172,7 +172,7 @@ func (s *Service) editPassword(
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, files[0])
+	return state.AwaitCached(ctx, s.Store, s.Cache, files[0])
 }
 
 // RefreshPasswords returns a location of [Service.BackupLocation] with the passwords that are stored now. It returns

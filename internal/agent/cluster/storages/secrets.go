@@ -47,7 +47,7 @@ func secretKeys(id string) (keys []string) {
 func secretIn(file []byte) string { return strings.TrimRight(string(file), "\r\n") }
 
 func (s *Service) storedSecrets(id string) secrets {
-	found, snap := secrets{}, s.Mirror.Snapshot()
+	found, snap := secrets{}, s.Cache.Snapshot()
 	for _, name := range secretNames() {
 		kv, _ := snap.Get(secretKey(id, name))
 		if value := secretIn(kv.Value); value != "" {

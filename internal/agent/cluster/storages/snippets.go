@@ -42,7 +42,7 @@ func snippetsOf(d any, name string) (snippetStore, error) {
 
 // snippetReceiver is a storage.FileStore that receives snippets instead of the storage's other files.
 type snippetReceiver struct {
-	storage.Keeper
+	storage.FileStore
 	snippets snippetStore
 	// free refuses a name that is taken by a guest's copy of another node's snippet.
 	free func(name string) error

@@ -39,7 +39,7 @@ const (
 type Deps struct {
 	Node    string
 	Store   store.Store
-	Mirror  *storecache.Mirror
+	Cache   *storecache.Cache
 	Files   state.Guests
 	Quorate func() bool
 	Tasks   *task.List
@@ -75,10 +75,10 @@ type Service struct {
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
+	witness := func() bool { return d.Cache != nil && state.Roster{Cache: d.Cache}.IsWitness(d.Node) }
 	return &Service{Deps: d, local: storageLocal{
 		node:   d.Node,
-		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, cache: d.Mirror,
+		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, cache: d.Cache,
 	}}
 }
 
@@ -105,13 +105,13 @@ type Set struct {
 // storageLocal is this node's long-lived storage state. Drivers are created for each use.
 type storageLocal struct {
 	node    string
-	blocked storage.Waits
-	locks   storage.Turns
+	blocked storage.BlockedCalls
+	locks   storage.KeyedMutex
 	mounts  string // see Deps.Mounts
 	seen    string // see Deps.Seen
 	timeout time.Duration
-	witness func() bool        // whether this node is a witness; nil means no
-	cache   *storecache.Mirror // may be nil
+	witness func() bool       // whether this node is a witness; nil means no
+	cache   *storecache.Cache // may be nil
 	nfs     struct {
 		once  sync.Once
 		known bool
@@ -153,7 +153,7 @@ func (s *Service) Activate(ctx context.Context, name string) error {
 
 // Cached returns storage.cfg from the store cache.
 func (s *Service) Cached() (Set, error) {
-	r, err := storecache.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	r, err := storecache.Decode(s.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	return Set{Node: s.Node, All: r.Value, local: &s.local}, err
 }
 
@@ -245,22 +245,22 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 	case "nfs":
 		return nfs.Open(nfs.Config{
 			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
-			Waits: &local.blocked, Notes: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
+			BlockedCalls: &local.blocked, RecordDir: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
 		}, local.mountsNFS)
 	case "zfspool":
 		return zfs.New(zfs.Config{
 			Name: s.ID, Node: node, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
-			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.blocked, Turns: &local.locks,
+			ContentOf: local.contentOf, Reserved: local.reserved, BlockedCalls: &local.blocked, Locks: &local.locks,
 		})
 	case "lvm", "lvmthin":
 		return lvm.New(lvm.Config{
 			Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content,
-			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.blocked,
+			ContentOf: local.contentOf, Reserved: local.reserved, BlockedCalls: &local.blocked,
 		})
 	case TypeRBD:
 		return rbd.New(rbd.Config{
 			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors, LateWrites: s.LateWrites, Content: s.Content,
-			ContentOf: local.contentOf, Turns: &local.locks,
+			ContentOf: local.contentOf, Locks: &local.locks,
 		})
 	}
 	return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: type %q has no driver", s.ID, s.Type)
@@ -273,7 +273,7 @@ func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Dr
 func directoryConfig(s pveconf.Storage, local *storageLocal, adding bool) dir.Config {
 	return local.withMounts(s, dir.Config{
 		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
-		Waits: &local.blocked, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
+		BlockedCalls: &local.blocked, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
 		Reserved: local.reserved, Fstab: "/etc/fstab",
 	})
 }
@@ -284,7 +284,7 @@ func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	file, _ := s.Mirror.Snapshot().Get(state.StorageCfgKey)
+	file, _ := s.Cache.Snapshot().Get(state.StorageCfgKey)
 	digest := pveconf.Digest(file.Value)
 	out := make([]api.StorageInfo, len(set.All))
 	var wg sync.WaitGroup
@@ -432,7 +432,7 @@ func (s *Service) VolumePath(ctx context.Context, volid string) (string, error) 
 
 // pathOf returns the path of a volume, including an import image or a template, which QEMU must not open.
 func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error) {
-	if k, ok := d.(storage.Keeper); ok && (storage.IsImport(volid) || storage.IsTemplate(volid)) {
+	if k, ok := d.(storage.FileStore); ok && (storage.IsImport(volid) || storage.IsTemplate(volid)) {
 		return k.FileToImport(ctx, volid)
 	}
 	path, _, err := d.File(ctx, volid)
@@ -467,8 +467,8 @@ func (s *Service) checkReachable(ctx context.Context, old *pveconf.Storage, add 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_, err = d.Capacity(ctx)
-	if t, ok := d.(storage.Tried); ok && err == nil && writing {
-		err = t.TryWriting(ctx)
+	if t, ok := d.(storage.WriteChecker); ok && err == nil && writing {
+		err = t.CheckWritable(ctx)
 	}
 	return err
 }
@@ -575,13 +575,13 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 		return err
 	}
 	defer s.dropCaches()
-	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+	return state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey)
 }
 
 // checkNoPendingFailover refuses a storage on which a failed node has disks that it has yet to set aside after a
 // failover.
 func (s *Service) checkNoPendingFailover(name string) error {
-	all, err := storecache.List[model.Failover](s.Mirror.Snapshot(), model.FailoverPrefix)
+	all, err := storecache.List[model.Failover](s.Cache.Snapshot(), model.FailoverPrefix)
 	for key, rec := range all {
 		for _, volume := range rec.Value.Volumes {
 			if st, _ := state.VolumeStorage(volume); st == name && !rec.Value.Settled {
@@ -601,7 +601,7 @@ func (s *Service) edit(ctx context.Context, what string, f func([]pveconf.Storag
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+	return state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey)
 }
 
 // editedStorages applies f to storage.cfg. The result is never nil, so an empty file is not deleted.
@@ -648,4 +648,4 @@ func (s *Service) Shared(name string) bool {
 func (s Set) On(node string) Set { return Set{Node: node, All: s.All, local: s.local} }
 
 // BlockedCalls tracks the operations of this node that hang on a storage.
-func (s *Service) Waits() *storage.Waits { return &s.local.blocked }
+func (s *Service) BlockedCalls() *storage.BlockedCalls { return &s.local.blocked }

@@ -86,7 +86,7 @@ func (s *Service) UserOf(volid string, except model.VMID) string {
 // ReplicationOf returns a job whose replicas HA may use, and that can replicate a guest's disks on a storage, or "".
 func (s *Service) ReplicationOf(id model.VMID, name string) string {
 	set, err := s.Cached()
-	jobs, err2 := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, err2 := storecache.Decode(s.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil || err2 != nil {
 		return ""
 	}
@@ -104,7 +104,7 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 
 // neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is arriving, or one that is yet to be set aside.
 func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
-	snap := s.Mirror.Snapshot()
+	snap := s.Cache.Snapshot()
 	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return state.InFile(state.ReplicationCfgKey, err)
@@ -115,7 +115,7 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 		}
 		// an unreadable state lists no replica
 		last, _ := storecache.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID)
-		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Copies[volid] != ""
+		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Replicas[volid] != ""
 		if r, ok := d.(storage.Replicator); ok && !is {
 			l, err := r.Lineage(ctx, volid)
 			is = err == nil && l.Replica

@@ -15,11 +15,11 @@ import (
 
 // Deps are the dependencies of [Publisher].
 type Deps struct {
-	Node   string
-	Log    *slog.Logger
-	Store  store.Store
-	Mirror *storecache.Mirror
-	Tasks  *task.List
+	Node  string
+	Log   *slog.Logger
+	Store store.Store
+	Cache *storecache.Cache
+	Tasks *task.List
 }
 
 // Publisher writes the starts and ends of this node's tasks to task/<node>, so that event streams on any node can
@@ -50,7 +50,7 @@ func (n *Publisher) Runner(ctx context.Context) func() {
 			select {
 			case <-ctx.Done():
 				return
-			case <-n.Tasks.News():
+			case <-n.Tasks.Changes():
 			}
 			for !n.publish(ctx) && ctx.Err() == nil {
 				state.Sleep(ctx, publishInterval)
@@ -67,7 +67,7 @@ func (n *Publisher) publish(ctx context.Context) bool {
 		return true
 	}
 	key := model.TaskPrefix + n.Node
-	last, _ := storecache.Get[[]model.TaskNews](n.Mirror.Snapshot(), key) // an unreadable record is replaced too
+	last, _ := storecache.Get[[]model.TaskEvent](n.Cache.Snapshot(), key) // an unreadable record is replaced too
 	_, err := n.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: last.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(events))}})
 	if err != nil {
 		n.Log.Debug("cannot publish task events yet", "err", err)
@@ -78,17 +78,17 @@ func (n *Publisher) publish(ctx context.Context) bool {
 }
 
 // unpublished returns the unpublished events, oldest first, and the value of n.published after they are written.
-func (n *Publisher) unpublished(ctx context.Context) (events []model.TaskNews, published map[string]bool) {
+func (n *Publisher) unpublished(ctx context.Context) (events []model.TaskEvent, published map[string]bool) {
 	all, _ := n.Tasks.ListTasks(ctx) // never fails
 	published = map[string]bool{}
 	for _, t := range slices.Backward(all) {
 		ended, begun := n.published[t.UPID]
 		if !begun {
-			events = append(events, model.TaskNews{UPID: t.UPID})
+			events = append(events, model.TaskEvent{UPID: t.UPID})
 		}
 		if t.End != 0 && !ended {
 			status := []rune(t.ExitStatus)
-			events = append(events, model.TaskNews{UPID: t.UPID, Ended: true, ExitStatus: string(status[:min(len(status), maxStatusRunes)])})
+			events = append(events, model.TaskEvent{UPID: t.UPID, Ended: true, ExitStatus: string(status[:min(len(status), maxStatusRunes)])})
 		}
 		published[t.UPID] = t.End != 0
 	}

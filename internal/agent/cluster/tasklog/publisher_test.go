@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
+func TestTaskStartsAndEndsArePublished(t *testing.T) {
 	n := agenttest.NewNode(t)
 	started := func(err error) string {
 		upid, failed := n.Agent.Tasks.Start(t.Context(), "test", "1", func(context.Context, *task.Task) error { return err })
@@ -24,11 +24,11 @@ func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
 	}
 	old := started(nil)
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), old))
-	events := tasklog.New(tasklog.Deps{Node: "n1", Log: n.Agent.Log, Store: n.Member.Store, Mirror: n.Member.Mirror, Tasks: n.Agent.Tasks})
+	events := tasklog.New(tasklog.Deps{Node: "n1", Log: n.Agent.Log, Store: n.Member.Store, Cache: n.Member.Cache, Tasks: n.Agent.Tasks})
 	events.Runner(t.Context())
-	publishes := func(want ...model.TaskNews) {
+	publishes := func(want ...model.TaskEvent) {
 		t.Helper()
-		if !events.Tell(t.Context()) {
+		if !events.Publish(t.Context()) {
 			t.Fatal("the events were not published")
 		}
 		n.Sync()
@@ -39,15 +39,15 @@ func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
 	end := make(chan struct{})
 	slow, err := n.Agent.Tasks.Start(t.Context(), "test", "2", func(context.Context, *task.Task) error { <-end; return errors.New("it burns") })
 	testutil.Must(t, err)
-	publishes(model.TaskNews{UPID: slow})
+	publishes(model.TaskEvent{UPID: slow})
 	close(end)
 	_ = n.Agent.Tasks.Wait(t.Context(), slow)
-	publishes(model.TaskNews{UPID: slow, Ended: true, ExitStatus: "it burns"})
+	publishes(model.TaskEvent{UPID: slow, Ended: true, ExitStatus: "it burns"})
 	quick := started(nil)
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), quick))
-	publishes(model.TaskNews{UPID: quick}, model.TaskNews{UPID: quick, Ended: true, ExitStatus: "OK"})
+	publishes(model.TaskEvent{UPID: quick}, model.TaskEvent{UPID: quick, Ended: true, ExitStatus: "OK"})
 	before := n.Cluster.Revision()
-	if !events.Tell(t.Context()) || n.Cluster.Revision() != before {
+	if !events.Publish(t.Context()) || n.Cluster.Revision() != before {
 		t.Error("published events are published again")
 	}
 }

@@ -18,12 +18,12 @@ import (
 // Renewer renews this node's certificate and the cluster's CA, and records the certificate in the node's record. The
 // CA's key is in the node's copy of the store, so a renewal needs neither quorum nor a valid certificate.
 type Renewer struct {
-	Node   string
-	Log    *slog.Logger
-	Store  store.Store
-	Mirror *storecache.Mirror
-	Certs  *certs.Keeper
-	Now    func() time.Time
+	Node  string
+	Log   *slog.Logger
+	Store store.Store
+	Cache *storecache.Cache
+	Certs *certs.Keeper
+	Now   func() time.Time
 }
 
 const (
@@ -88,7 +88,7 @@ func (r Renewer) RenewCertificate(ctx context.Context) (*x509.Certificate, error
 }
 
 func (r Renewer) caKey() []byte {
-	kv, _ := r.Mirror.Snapshot().Get(state.CAKeyKey) // a missing key fails to parse
+	kv, _ := r.Cache.Snapshot().Get(state.CAKeyKey) // a missing key fails to parse
 	return kv.Value
 }
 
@@ -97,7 +97,7 @@ func (r Renewer) caDue(ca *x509.Certificate) bool { return ca.NotAfter.Sub(r.Now
 // updateCA takes the CA certificate from the store, or extends it if that one expires soon.
 func (r Renewer) updateCA() error {
 	own := r.Certs.CA()
-	stored, err := storecache.Decode(r.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
+	stored, err := storecache.Decode(r.Cache.Snapshot(), state.CACertKey, certs.ParseCert)
 	switch {
 	case err != nil || stored.Revision == 0: // the node is still joining
 		return err
@@ -120,7 +120,7 @@ func (r Renewer) updateCA() error {
 
 // Publish writes the node's key and certificate to its record, and a renewed CA certificate to the store.
 func (r Renewer) Publish(ctx context.Context) error {
-	snap := r.Mirror.Snapshot()
+	snap := r.Cache.Snapshot()
 	if ca, err := storecache.Decode(snap, state.CACertKey, certs.ParseCert); err == nil && ca.Revision != 0 && r.caDue(ca.Value) {
 		kv, _ := snap.Get(state.CACertKey)
 		if next := certs.EncodeCert(r.Certs.CA()); !bytes.Equal(next, kv.Value) {
@@ -149,5 +149,5 @@ func (r Renewer) put(ctx context.Context, key string, revision int64, value []by
 	if err != nil {
 		return state.WriteError("record the certificate of node "+r.Node, err)
 	}
-	return r.Mirror.Await(ctx, written)
+	return r.Cache.Await(ctx, written)
 }

@@ -33,11 +33,11 @@ func newCluster(t *testing.T) *cluster {
 	c.ca = testutil.Value(certs.NewCA("test", c.now))(t)
 	st, log := mem.New().Open("n1"), slog.New(slog.DiscardHandler)
 	c.Renewer = trust.Renewer{
-		Node: "n1", Log: log, Store: st, Mirror: storecache.New(st, log, nil), Now: func() time.Time { return c.now },
+		Node: "n1", Log: log, Store: st, Cache: storecache.New(st, log, nil), Now: func() time.Time { return c.now },
 		Certs: c.keep(c.issue("n1")),
 	}
 	var wg sync.WaitGroup
-	wg.Go(func() { c.Mirror.Run(t.Context()) })
+	wg.Go(func() { c.Cache.Run(t.Context()) })
 	t.Cleanup(wg.Wait)
 	c.set(state.CACertKey, certs.EncodeCert(c.ca.Cert))
 	c.set(state.CAKeyKey, testutil.Value(certs.EncodeKey(c.ca.Key))(t))
@@ -59,7 +59,7 @@ func (c *cluster) keep(p certs.Pair) *certs.Keeper {
 
 func (c *cluster) set(key string, value []byte) {
 	testutil.Must(c.t, state.EditRecord(c.t.Context(), c.Store, "test", key, func([]byte) ([]byte, error) { return value, nil }))
-	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.Store, c.Mirror, key))
+	testutil.Must(c.t, state.AwaitCached(c.t.Context(), c.Store, c.Cache, key))
 }
 
 // record makes a join visible to n1.
@@ -73,13 +73,13 @@ func (c *cluster) record(k *certs.Keeper) {
 func (c *cluster) admit(by *certs.Keeper, name string) *certs.Keeper {
 	key, csr, err := certs.NewRequest(name, nil)
 	testutil.Must(c.t, err)
-	rec := testutil.Value(storecache.Get[model.Cluster](c.Mirror.Snapshot(), model.ClusterKey))(c.t)
+	rec := testutil.Value(storecache.Get[model.Cluster](c.Cache.Snapshot(), model.ClusterKey))(c.t)
 	cert := testutil.Value(by.Admit(c.ca, csr, name, nil, trust.MembershipOf(rec.Value, rec.Revision), c.now))(c.t)
 	return c.keep(certs.Pair{Cert: cert, Key: key})
 }
 
 func (c *cluster) verifier() trust.Verifier {
-	return trust.Verifier{Mirror: c.Mirror, Own: c.Certs.Cert}
+	return trust.Verifier{Cache: c.Cache, Own: c.Certs.Cert}
 }
 
 func (c *cluster) want(accepted bool, what string, cert *x509.Certificate) {

@@ -19,14 +19,14 @@ import (
 
 // Verifier checks certificates, which TLS has verified against the CA, against this node's view of the cluster.
 type Verifier struct {
-	Mirror *storecache.Mirror
+	Cache *storecache.Cache
 	// Own returns this node's certificate.
 	Own func() *x509.Certificate
 }
 
 // Member refuses a certificate that is not that of a current member.
 func (v Verifier) Member(cert *x509.Certificate) error {
-	snap := v.Mirror.Snapshot()
+	snap := v.Cache.Snapshot()
 	if recorded(snap, cert) {
 		return nil
 	}
@@ -44,7 +44,7 @@ func (v Verifier) Member(cert *x509.Certificate) error {
 // calls. It relies on the CA alone until the node has caught up with its own join, and so knows the members' keys.
 func (v Verifier) Peer(cert *x509.Certificate) error {
 	err := v.Member(cert)
-	if err == nil || !recorded(v.Mirror.Snapshot(), v.Own()) {
+	if err == nil || !recorded(v.Cache.Snapshot(), v.Own()) {
 		return nil
 	}
 	return err
@@ -53,13 +53,13 @@ func (v Verifier) Peer(cert *x509.Certificate) error {
 // StorePeer is Peer for the store's port. listed means that the store has a member with the certificate's name: a
 // leaving node deletes its record first, and is needed for the store's quorum until it has left the store, too.
 func (v Verifier) StorePeer(cert *x509.Certificate, listed bool) error {
-	if _, exists := v.Mirror.Snapshot().Get(model.NodePrefix + cert.Subject.CommonName); listed && !exists {
+	if _, exists := v.Cache.Snapshot().Get(model.NodePrefix + cert.Subject.CommonName); listed && !exists {
 		return nil
 	}
 	return v.Peer(cert)
 }
 
-func (v Verifier) nodes() []model.Node { return state.Roster{Mirror: v.Mirror}.Nodes() }
+func (v Verifier) nodes() []model.Node { return state.Roster{Cache: v.Cache}.Nodes() }
 
 // recorded reports whether the certificate is the one that its node's record describes.
 func recorded(snap storecache.Snapshot, cert *x509.Certificate) bool {

@@ -136,11 +136,11 @@ func (n *node) start() {
 		st.Serve(w, r, certs.PeerName(r.TLS))
 	})
 	mux.HandleFunc("POST /api2/json/sauh/standing", func(w http.ResponseWriter, r *http.Request) {
-		var q voting.Question
-		var out peer.Response[voting.Standing]
+		var q voting.MembershipQuery
+		var out peer.Response[voting.MembershipStatus]
 		err := json.NewDecoder(r.Body).Decode(&q)
 		if err == nil {
-			out.Data, err = voting.Answer(r.Context(), st, "", q)
+			out.Data, err = voting.CheckMembership(r.Context(), st, "", q)
 		}
 		if err != nil {
 			out.Error = err.Error()
@@ -164,7 +164,7 @@ func (n *node) start() {
 	})
 }
 
-func (n *node) cache() *storecache.Mirror {
+func (n *node) cache() *storecache.Cache {
 	m, ctx := storecache.New(n.Store, slog.New(slog.DiscardHandler), nil), n.ctx
 	n.wg.Go(func() { m.Run(ctx) })
 	return m
@@ -175,7 +175,7 @@ func (n *node) control(offline func(node string) bool) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	n.stopControl = cancel
 	c := voting.New(voting.Deps{
-		Node: n.Name, Log: n.log(), Store: n.Store, Mirror: n.cache(), Every: 50 * time.Millisecond,
+		Node: n.Name, Log: n.log(), Store: n.Store, Cache: n.cache(), Every: 50 * time.Millisecond,
 		ReplaceAfter: time.Second, Online: func(node string) bool { return !offline(node) },
 	})
 	n.wg.Go(func() { c.Run(ctx) })

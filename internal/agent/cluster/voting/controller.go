@@ -38,7 +38,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Online func(node string) bool
 	// Every is the interval of the checks.
 	Every time.Duration
@@ -97,7 +97,7 @@ func (c *Controller) check(ctx context.Context, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	// The records are read before the members, so that they are never corrected from an older list.
-	records, err := storecache.List[model.Node](c.Mirror.Snapshot(), model.NodePrefix)
+	records, err := storecache.List[model.Node](c.Cache.Snapshot(), model.NodePrefix)
 	if _, ok := records[c.Node]; err != nil || !ok {
 		return err
 	}
@@ -268,7 +268,7 @@ func (c *Controller) observe(now time.Time, records map[string]storecache.Record
 		}
 		nodes = append(nodes, voters.Node{
 			Name: name, ID: n.ID, Site: n.Site, Rack: n.Rack, Witness: n.Witness, Member: n.Votes > 0,
-			Leader: name == leader, Online: online, Unwilling: n.Leaving || n.Joining,
+			Leader: name == leader, Online: online, Ineligible: n.Leaving || n.Joining,
 			Lost: !online && now.Sub(c.offline[name]) >= c.ReplaceAfter,
 		})
 	}

@@ -74,12 +74,12 @@ func NewDirectory(ms *nodeconfig.Membership, file string, config *tls.Config) *D
 }
 
 // Follow keeps the list and its file equal to the node records until ctx is done.
-func (d *Directory) Follow(ctx context.Context, cache *storecache.Mirror, log *slog.Logger) {
+func (d *Directory) Follow(ctx context.Context, cache *storecache.Cache, log *slog.Logger) {
 	changed, stop := cache.Subscribe(model.NodePrefix)
 	defer stop()
 	var saved []byte
 	for ctx.Err() == nil {
-		nodes := AddressesOf(state.Roster{Mirror: cache}.Nodes())
+		nodes := AddressesOf(state.Roster{Cache: cache}.Nodes())
 		if text := state.MustJSON(nodes); len(nodes) > 0 && !bytes.Equal(text, saved) {
 			d.mu.Lock()
 			d.nodes = nodes

@@ -22,14 +22,14 @@ import (
 
 // MembershipQuery asks whether a node is still in the cluster. It is sent without a certificate, which a removed node
 // could not use; the cluster's UUID keeps outsiders from probing for node names.
-type Question struct {
+type MembershipQuery struct {
 	Cluster string `json:"cluster"` // UUID
 	Node    string `json:"node"`
 	Joined  int64  `json:"joined"` // distinguishes the node from a later one of the same name
 }
 
 // MembershipStatus is the response to a [MembershipQuery].
-type Standing struct {
+type MembershipStatus struct {
 	Removed bool     `json:"removed"`
 	Members []string `json:"members,omitempty"` // the IDs of the store's members
 }
@@ -41,19 +41,19 @@ type members interface {
 }
 
 // CheckMembership answers a [MembershipQuery] for the cluster with that UUID. It needs quorum.
-func Answer(ctx context.Context, st members, cluster string, q Question) (Standing, error) {
+func CheckMembership(ctx context.Context, st members, cluster string, q MembershipQuery) (MembershipStatus, error) {
 	if q.Cluster != cluster {
-		return Standing{}, model.Invalidf("cluster", "this node is in another cluster")
+		return MembershipStatus{}, model.Invalidf("cluster", "this node is in another cluster")
 	}
 	rec, err := storecache.Read[model.Node](ctx, st, model.NodePrefix+q.Node)
 	if err != nil {
-		return Standing{}, err
+		return MembershipStatus{}, err
 	}
 	if rec.Revision == 0 || rec.Value.Joined > q.Joined {
-		return Standing{Removed: true}, nil
+		return MembershipStatus{Removed: true}, nil
 	}
 	all, err := st.Members(ctx)
-	var s Standing
+	var s MembershipStatus
 	for _, m := range all {
 		s.Members = append(s.Members, m.ID)
 	}
@@ -87,26 +87,26 @@ func (d *Directory) Verify(ctx context.Context) ([]string, error) {
 	return nil, errors.Join(errs...)
 }
 
-func (d *Directory) query(ctx context.Context, node string) (Standing, error) {
+func (d *Directory) query(ctx context.Context, node string) (MembershipStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	tr := d.newTransport(node, &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: d.tls.RootCAs, VerifyConnection: d.tls.VerifyConnection})
 	defer tr.CloseIdleConnections()
-	q := Question{Cluster: d.cluster, Node: d.self.Name, Joined: d.self.Joined}
-	resp, err := post(ctx, tr, peer.StandingPath, bytes.NewReader(state.MustJSON(q)))
+	q := MembershipQuery{Cluster: d.cluster, Node: d.self.Name, Joined: d.self.Joined}
+	resp, err := post(ctx, tr, peer.MembershipPath, bytes.NewReader(state.MustJSON(q)))
 	if err != nil {
-		return Standing{}, err
+		return MembershipStatus{}, err
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return Standing{}, fmt.Errorf("node %s returned %s", node, resp.Status)
+		return MembershipStatus{}, fmt.Errorf("node %s returned %s", node, resp.Status)
 	}
-	var out peer.Response[Standing]
+	var out peer.Response[MembershipStatus]
 	if err := json.NewDecoder(io.LimitReader(resp.Body, 1<<16)).Decode(&out); err != nil {
-		return Standing{}, err
+		return MembershipStatus{}, err
 	}
 	if out.Error != "" {
-		return Standing{}, errors.New(out.Error)
+		return MembershipStatus{}, errors.New(out.Error)
 	}
 	return out.Data, nil
 }

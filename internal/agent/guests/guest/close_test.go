@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAnAgentThatStopsRenewsItsLeaseToTheEndAndWaitsForNoStorageThatHangs(t *testing.T) {
+func TestStoppingAgentRenewsLeaseAndIgnoresHungStorage(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StartGuard()
 	n.Member.StartLease()

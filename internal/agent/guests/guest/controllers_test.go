@@ -100,7 +100,7 @@ func within(t *testing.T, what string, got, low, high float64) {
 	}
 }
 
-func TestTheKernelGivesTheNodesOwnProgramsMoreOfTheProcessorsThanGuests(t *testing.T) {
+func TestTheKernelPrefersNodeServicesToGuests(t *testing.T) {
 	n := weightedNode(t, 100)
 	g, own := sys.Cgroup(n.Paths.CgroupOf("100")), sys.Cgroup(filepath.Join(cgroups, "system.slice"))
 	createCgroup(t, own)
@@ -111,7 +111,7 @@ func TestTheKernelGivesTheNodesOwnProgramsMoreOfTheProcessorsThanGuests(t *testi
 	within(t, fmt.Sprintf("a guest beside one of the node's programs, as %d to 100", guest.GuestsWeight), got[0]/got[1], 0.1, 0.3)
 }
 
-func TestTheKernelKeepsToTheCPUWeightAndTheLimitOfAGuest(t *testing.T) {
+func TestTheKernelEnforcesGuestCPUWeightAndLimit(t *testing.T) {
 	n := weightedNode(t, 100, 101)
 	heavy, light := sys.Cgroup(n.Paths.CgroupOf("100")), sys.Cgroup(n.Paths.CgroupOf("101"))
 	testutil.Must(t, heavy.ShareCPU(0, 300))
@@ -124,7 +124,7 @@ func TestTheKernelKeepsToTheCPUWeightAndTheLimitOfAGuest(t *testing.T) {
 	within(t, "cpulimit 0.25", share(t, heavy)[0], 0.15, 0.3)
 }
 
-func TestTheKernelSlowsAGuestDownThatTakesTooMuchMemoryAndEndsItIfThatDoesNotHelp(t *testing.T) {
+func TestTheKernelThrottlesAndThenKillsGuestOverMemoryLimit(t *testing.T) {
 	n := weightedNode(t, 100)
 	group := sys.Cgroup(n.Paths.CgroupOf("100"))
 	const eats = "exec tail /dev/zero" // buffers an endless line
@@ -135,13 +135,13 @@ func TestTheKernelSlowsAGuestDownThatTakesTooMuchMemoryAndEndsItIfThatDoesNotHel
 		<-time.After(100 * time.Millisecond)
 	}
 	text := testutil.Value(os.ReadFile(filepath.Join(string(group), "memory.current")))(t)
-	if has := testutil.Value(strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64))(t) >> 20; has < want.Slowed-64 || has > want.Slowed+256 {
-		t.Errorf("it is slowed down with %d MiB, want %d", has, want.Slowed)
+	if has := testutil.Value(strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64))(t) >> 20; has < want.High-64 || has > want.High+256 {
+		t.Errorf("it is slowed down with %d MiB, want %d", has, want.High)
 	}
 	testutil.Must(t, greedy.Process.Kill())
 	_ = greedy.Wait()
 
-	testutil.Must(t, group.BoundMemory(64<<20, 64<<20))
+	testutil.Must(t, group.LimitMemory(64<<20, 64<<20))
 	if err := runIn(t, group, eats).Wait(); err == nil || memoryEvents(t, group, "oom_kill") != 1 {
 		t.Errorf("with more than its bound it ended by itself: %v", err)
 	}

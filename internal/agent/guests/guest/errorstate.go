@@ -19,15 +19,15 @@ const clearErrorTimeout = 10 * time.Second
 func (h *Resources) CheckNotFailed(ctx context.Context, id model.VMID) error {
 	key := model.HAStatusPrefix + h.SID(id)
 	failed := func() bool {
-		st, _ := storecache.Get[ha.Status](h.Mirror.Snapshot(), key) // a damaged record does not block the request
+		st, _ := storecache.Get[ha.Status](h.Cache.Snapshot(), key) // a damaged record does not block the request
 		return st.Value.State == ha.StatusError
 	}
 	if !failed() {
 		return nil
 	}
-	changed, stop := h.Mirror.Subscribe(key, state.HAResourcesKey)
+	changed, stop := h.Cache.Subscribe(key, state.HAResourcesKey)
 	defer stop()
-	if err := state.AwaitCached(ctx, h.Store, h.Mirror, state.HAResourcesKey); err != nil {
+	if err := state.AwaitCached(ctx, h.Store, h.Cache, state.HAResourcesKey); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, clearErrorTimeout)

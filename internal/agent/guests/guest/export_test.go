@@ -10,4 +10,4 @@ func (s *Protector) Wg() *sync.WaitGroup { return &s.wg }
 
 func (w *RunStateCache) Mu() *sync.Mutex { return &w.mu }
 
-func (w *RunStateCache) Turn() *int { return &w.generation }
+func (w *RunStateCache) Generation() *int { return &w.generation }

@@ -11,7 +11,7 @@ import (
 // CheckNotFrozen refuses a user's request for an HA-managed guest on node while HA is disarmed in freeze mode, in which
 // no guest may change its state.
 func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
-	s := h.Mirror.Snapshot()
+	s := h.Cache.Snapshot()
 	mode, _ := storecache.Get[ha.Mode](s, model.HAModeKey)
 	request, _ := storecache.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
 	now := time.Now().Unix()

@@ -165,8 +165,8 @@ func (h *Hooks) ownScript(ctx context.Context, volume string, set storages.Set) 
 	}
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == from })
 	path := filepath.Join(set.All[i].SnippetsPath(), name)
-	return storage.WithinOne(ctx, h.Storages.Waits(), from+" hookscript", func() (string, error) { return path, h.Usable(path) }, func(cause error) error {
-		return storage.Away("cannot access the script on storage '%s': %v", from, cause)
+	return storage.WithinOne(ctx, h.Storages.BlockedCalls(), from+" hookscript", func() (string, error) { return path, h.Usable(path) }, func(cause error) error {
+		return storage.Unreachablef("cannot access the script on storage '%s': %v", from, cause)
 	})
 }
 

@@ -32,7 +32,7 @@ func script(n *agenttest.Node, fails string) (dir string, phases func() []string
 	}
 }
 
-func TestTheHookscriptRunsAroundAGuestsLife(t *testing.T) {
+func TestHookscriptRunsInEachPhase(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	_, phases := script(n, "pre-stop") // does not prevent the stop
@@ -47,14 +47,14 @@ func TestTheHookscriptRunsAroundAGuestsLife(t *testing.T) {
 	if diff := cmp.Diff([]string{"pre-start: local:snippets/hook.sh", "pre-start: this is pre-start"}, log[:min(2, len(log))]); diff != "" {
 		t.Error(diff)
 	}
-	n.MachineOf(true)
+	n.FakeVM(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})))
 	if diff := cmp.Diff([]string{"100 pre-stop", "100 post-stop"}, phases()); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestAScriptWhoseStorageHangsKeepsNoGuestFromItsEnd(t *testing.T) {
+func TestHungScriptStorageDoesNotBlockStop(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	script(n, "")
 	hangs := make(chan struct{})
@@ -65,7 +65,7 @@ func TestAScriptWhoseStorageHangsKeepsNoGuestFromItsEnd(t *testing.T) {
 		<-hangs
 		return nil
 	}
-	n.MachineOf(true)
+	n.FakeVM(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})))
 	if len(looks) != 1 {
 		t.Errorf("the script was looked for %d times, though its storage had not answered the first time", len(looks))

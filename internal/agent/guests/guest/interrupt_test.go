@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAnInterruptibleHolderGivesWayOnlyWhenInterrupted(t *testing.T) {
+func TestInterruptibleHolderYieldsOnlyWhenInterrupted(t *testing.T) {
 	l := NewLocks(LocksDeps{Released: func() {}})
 	ctx, unlock, err := l.TryLockInterruptible(t.Context(), 100, LockBackup)
 	testutil.Must(t, err)
@@ -58,7 +58,7 @@ func TestABorrowerDelaysTheUnlockAndDoesNotInterrupt(t *testing.T) {
 	})
 }
 
-func TestAHolderThatDoesNotGiveWayIsNotTheGuestsFault(t *testing.T) {
+func TestInterruptTimeoutIsNotReadyError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLocks(LocksDeps{Released: func() {}})
 		_, unlock, err := l.TryLockInterruptible(t.Context(), 100, LockBackup)

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestOperationsWaitForWhatNobodyHasAskedFor(t *testing.T) {
+func TestOperationsWaitForShortLivedHolders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLocks(LocksDeps{Released: func() {}})
 		for _, tt := range []struct {
@@ -42,7 +42,7 @@ func TestOperationsWaitForWhatNobodyHasAskedFor(t *testing.T) {
 	})
 }
 
-func TestClonesOfAGuestThatIsOffShareItsLock(t *testing.T) {
+func TestClonesOfStoppedGuestShareItsLock(t *testing.T) {
 	l := NewLocks(LocksDeps{Released: func() {}})
 	busy := func(what string) {
 		t.Helper()

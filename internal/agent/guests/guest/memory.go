@@ -24,7 +24,7 @@ type MemoryDeps struct {
 	Node      string
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Processes *Table
 	Total     func() (total, available int64, err error)
 	// FreePages returns the number of reserved, free huge pages of the given size in bytes.
@@ -55,7 +55,7 @@ func (n *Memory) Admit(id model.VMID, needMiB int64) (release func(), err error)
 	if err != nil {
 		return nil, err
 	}
-	snap := n.Mirror.Snapshot()
+	snap := n.Cache.Snapshot()
 	policy, err := state.PolicyIn(snap)
 	if err != nil { // HA keeps the last valid policy; here the default suffices, and lets guests start
 		policy.Memory = place.DefaultMemory()
@@ -138,7 +138,7 @@ func (n *Memory) SetupCgroups() {
 		}
 	}
 	if err == nil {
-		err = all.Weigh(guestsWeight)
+		err = all.SetCPUWeight(guestsWeight)
 	}
 	if err != nil {
 		n.Log.Warn("cannot reserve CPU and memory for the node's own services", "err", err)
@@ -157,10 +157,10 @@ func (n *Memory) TuneKSM(r corememory.Reading) {
 	if next == n.ksm {
 		return
 	}
-	if err := n.KSM.Set(next.Pages, next.Rest); err != nil {
+	if err := n.KSM.Set(next.Pages, next.Sleep); err != nil {
 		n.Log.Warn("cannot configure KSM", "err", err)
 	} else {
-		n.Log.Info("KSM settings changed", "pages", next.Pages, "rest", next.Rest, "available_mib", r.AvailableMiB)
+		n.Log.Info("KSM settings changed", "pages", next.Pages, "rest", next.Sleep, "available_mib", r.AvailableMiB)
 	}
 	n.ksm = next // even after an error, which is retried only when the wanted settings change
 }

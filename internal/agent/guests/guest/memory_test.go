@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-func TestGuestsAreWeighedAndBoundedWhereCgroupsCan(t *testing.T) {
+func TestGuestsGetWeightsAndLimitsIfControllersExist(t *testing.T) {
 	n := agenttest.NewNode(t)
 	root := t.TempDir()
 	n.Member.Memory.Paths.CgroupRoot = root
@@ -55,7 +55,7 @@ func TestGuestsAreWeighedAndBoundedWhereCgroupsCan(t *testing.T) {
 	}
 }
 
-func TestEqualMemoryIsMergedWhenLittleIsLeft(t *testing.T) {
+func TestKSMStartsWhenMemoryIsLow(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := t.TempDir()
 	for _, name := range []string{"run", "pages_to_scan", "sleep_millisecs"} {
@@ -73,7 +73,7 @@ func TestEqualMemoryIsMergedWhenLittleIsLeft(t *testing.T) {
 	}
 }
 
-func TestANewAgentEndsTheMergingThatTheOneBeforeItBegan(t *testing.T) {
+func TestNewAgentStopsKSMStartedByPredecessor(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := t.TempDir()
 	for name, value := range map[string]string{"run": "1", "pages_sharing": "0", "pages_shared": "0", "full_scans": "0"} {

@@ -27,7 +27,7 @@ type Process struct {
 
 	diskFaults atomic.Pointer[[]DiskFault]
 	cleaned    chan struct{}
-	cgroup     *sys.CgroupLook // reads the guest's cgroup; nil if it could not be opened
+	cgroup     *sys.CgroupMonitor // reads the guest's cgroup; nil if it could not be opened
 }
 
 // NewProcess starts tracking an instance. Only runtimes call it.
@@ -129,7 +129,7 @@ func CheckNotMigrating(files state.Guests, id model.VMID, p *Process) error {
 	if _, err := files.Own(id); err != nil {
 		return err
 	}
-	intent, err := storecache.Get[model.Intent](files.Mirror.Snapshot(), model.IntentPrefix+id.String())
+	intent, err := storecache.Get[model.Intent](files.Cache.Snapshot(), model.IntentPrefix+id.String())
 	if err != nil || intent.Revision != 0 || p.Incoming.Load() {
 		return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", id)
 	}

@@ -124,8 +124,8 @@ func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pve
 			inKernel = inKernel || !f.UserSpace && slices.Contains(written, name)
 			g.OnDeadline, g.BlockNetwork = lease.ResetMachine, !inKernel
 		}
-		if marker := d.Pill(s.MarkerName(s.Node)); marker != "" {
-			g.Pills = append(g.Pills, marker)
+		if marker := d.FenceMarkerPath(s.MarkerName(s.Node)); marker != "" {
+			g.FenceMarkers = append(g.FenceMarkers, marker)
 		}
 	}
 	if err := s.Guard.Protect(ctx, g); err != nil {
@@ -154,7 +154,7 @@ func (s *Protector) MarkerName(node string) string {
 
 // WriteMarkers writes fence markers to the guest's shared storages. They tell the guards of fenced nodes to kill their
 // frozen guests, which may hold image locks. It waits for at most markerTimeout, and only logs failures.
-func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set storages.Set, markers []ha.Pill) {
+func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set storages.Set, markers []ha.FenceMarker) {
 	names := set.NamesOf(conf.Disks())
 	done := make(chan struct{})
 	s.wg.Go(func() {
@@ -175,19 +175,19 @@ func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set s
 	}
 }
 
-func (s *Protector) writeMarker(set storages.Set, storageName string, p ha.Pill) error {
+func (s *Protector) writeMarker(set storages.Set, storageName string, p ha.FenceMarker) error {
 	d, err := set.Driver(storageName)
 	if err != nil {
 		return err
 	}
-	path := d.Pill(s.MarkerName(p.Node))
+	path := d.FenceMarkerPath(s.MarkerName(p.Node))
 	if path == "" {
 		return nil
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return sys.WriteFile(path, lease.FormatPill(p.Epoch))
+	return sys.WriteFile(path, lease.FormatFenceMarker(p.Epoch))
 }
 
 // Term returns the current state of the lease. Read it before the records that a start relies on, or compare its epoch

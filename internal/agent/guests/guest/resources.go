@@ -16,7 +16,7 @@ import (
 // ResourcesDeps are the dependencies of [Resources].
 type ResourcesDeps struct {
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Liveness Observer
 	Quorate  func() bool
 }
@@ -37,14 +37,14 @@ type Observer interface {
 
 // List returns the cached ha/resources.cfg or, while that is invalid, its last valid version, which HA follows.
 func (h *Resources) List() ([]pveconf.HAResource, error) {
-	r, err := state.Effective(h.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	r, err := state.Effective(h.Cache.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	return r.Value, err
 }
 
 // States maps each HA-managed guest to its requested state. Ignored resources are left out.
 func (h *Resources) States() map[model.VMID]pveconf.HAState {
 	all, _ := h.List() // without a valid version, HA decides nothing either
-	return StatesOf(state.WithoutStaleResources(h.Mirror.Snapshot(), all))
+	return StatesOf(state.WithoutStaleResources(h.Cache.Snapshot(), all))
 }
 
 // IsManaged reports whether a guest is HA-managed. Use it to refuse a request: if the cache lists the guest, it waits
@@ -53,7 +53,7 @@ func (h *Resources) IsManaged(id model.VMID) bool {
 	if h.States()[id] != "" && h.Quorate() {
 		ctx, cancel := context.WithTimeout(context.Background(), cacheSyncTimeout)
 		defer cancel()
-		_ = state.AwaitCached(ctx, h.Store, h.Mirror, state.HAResourcesKey) // on failure, use the cache as it is
+		_ = state.AwaitCached(ctx, h.Store, h.Cache, state.HAResourcesKey) // on failure, use the cache as it is
 	}
 	return h.States()[id] != ""
 }
@@ -70,7 +70,7 @@ func StatesOf(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
 }
 
 // SID returns the name that a guest has as an HA resource.
-func (h *Resources) SID(id model.VMID) string { return state.KindIn(h.Mirror.Snapshot(), id).SID(id) }
+func (h *Resources) SID(id model.VMID) string { return state.KindIn(h.Cache.Snapshot(), id).SID(id) }
 
 // FindResource returns the index of the guest's resource, or -1.
 func FindResource(all []pveconf.HAResource, id model.VMID) int {

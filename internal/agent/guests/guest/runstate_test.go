@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-func TestAWordThatSomethingCrossedDoesNotCount(t *testing.T) {
+func TestInvalidatedQueryIsNotCached(t *testing.T) {
 	var w guest.RunStateCache
 	if w.Running(time.Second) {
 		t.Error("a state is cached before any query")
@@ -42,13 +42,13 @@ func statusQueries(q *qmptest.QEMU) (n int) {
 
 // An idle guest is queried only occasionally. One that may have stopped, or that has an operation in progress, is
 // queried every time.
-func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
+func TestHeartbeatsRarelyQueryIdleGuest(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	const runs = "populated 1\nfrozen 0\n"
 	events := n.FakeCgroup("100", "cgroup.events", runs)
 	defer os.Remove(events) // or the cleanup would wait for the cgroup to become empty
 	freeze := n.FakeCgroup("100", "cgroup.freeze", "0\n")
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	n.Member.Heartbeats.Timeout = time.Minute
 	looks := func(count int, kernel string) (asked int, claimed bool) {
 		t.Helper()
@@ -60,7 +60,7 @@ func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 		return statusQueries(q) - before, claimed
 	}
 	word := &n.Member.Processes.Get(100).RunState
-	testutil.Eventually(t, "its events are followed", func() bool { word.Mu().Lock(); defer word.Mu().Unlock(); return *word.Turn() > 0 })
+	testutil.Eventually(t, "its events are followed", func() bool { word.Mu().Lock(); defer word.Mu().Unlock(); return *word.Generation() > 0 })
 	if asked, claimed := looks(10, runs); asked != 1 || !claimed {
 		t.Errorf("asked %d times, claimed %t", asked, claimed)
 	}

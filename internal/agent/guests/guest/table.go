@@ -136,7 +136,7 @@ func (ps *Table) SetUnknown(id model.VMID, why error) (was bool) {
 // Set replaces a guest's entry, or removes it if p is nil. Unlike Add, it does not watch the process.
 func (ps *Table) Set(id model.VMID, p *Process) {
 	if p != nil {
-		p.cgroup, _ = sys.Cgroup(ps.Paths.CgroupOf(id.String())).Look() // without it, the guest is queried more often
+		p.cgroup, _ = sys.Cgroup(ps.Paths.CgroupOf(id.String())).Monitor() // without it, the guest is queried more often
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()

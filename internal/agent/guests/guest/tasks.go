@@ -12,10 +12,10 @@ import (
 
 // Tasks starts tasks that hold their guest's lock.
 type Tasks struct {
-	Locks  *Locks
-	List   *task.List
-	Store  store.Store
-	Mirror *storecache.Mirror
+	Locks *Locks
+	List  *task.List
+	Store store.Store
+	Cache *storecache.Cache
 }
 
 // Start runs f as a task that holds the guest's lock.
@@ -55,6 +55,6 @@ func (g Tasks) AwaitCache(ctx context.Context) {
 	defer cancel()
 	// matches no key; only the revision is needed
 	if _, revision, err := g.Store.List(ctx, model.VMIDPrefix+"0", store.Local); err == nil {
-		_ = g.Mirror.Await(ctx, revision) // after a timeout, the cache catches up later
+		_ = g.Cache.Await(ctx, revision) // after a timeout, the cache catches up later
 	}
 }

@@ -36,7 +36,7 @@ func (o *Power) RestartBlocklisted(ctx context.Context) { (&blocklistRecovery{Po
 func (c *blocklistRecovery) run(ctx context.Context) {
 	seen := int64(0)
 	for ctx.Err() == nil {
-		rec, err := storecache.Get[int64](c.Mirror.Snapshot(), model.HAServedPrefix+c.Node)
+		rec, err := storecache.Get[int64](c.Cache.Snapshot(), model.HAServedPrefix+c.Node)
 		if err == nil && rec.Revision != seen && c.Quorate() && c.checkGuests(ctx) {
 			seen = rec.Revision
 		}

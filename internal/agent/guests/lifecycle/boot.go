@@ -142,5 +142,5 @@ func (o *Power) StartRank(id model.VMID) int64 {
 
 // managed returns the requested states of the guests that HA starts.
 func (o *Power) managed(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
-	return guest.StatesOf(state.WithoutStaleResources(o.Mirror.Snapshot(), all))
+	return guest.StatesOf(state.WithoutStaleResources(o.Cache.Snapshot(), all))
 }

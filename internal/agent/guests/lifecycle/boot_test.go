@@ -98,8 +98,8 @@ func TestAGuestsStartupOptionSetsItsShutdownTimeout(t *testing.T) {
 	if got := n.Member.Power.StartRank(999); got != math.MaxInt64 {
 		t.Errorf("a guest without a file has the rank %d", got)
 	}
-	for id, want := range map[model.VMID]time.Duration{101: 7 * time.Second, 102: lifecycle.EndPatience} {
-		if got := n.Member.Power.PatienceFor(id, 0, lifecycle.EndPatience); got != want {
+	for id, want := range map[model.VMID]time.Duration{101: 7 * time.Second, 102: lifecycle.NodeShutdownTimeout} {
+		if got := n.Member.Power.ShutdownTimeout(id, 0, lifecycle.NodeShutdownTimeout); got != want {
 			t.Errorf("guest %s has %s to end", id, got)
 		}
 	}

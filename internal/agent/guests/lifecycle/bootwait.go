@@ -29,7 +29,7 @@ const maxStarts = 10
 func isTransient(err error) bool {
 	_, notReady := errors.AsType[*guest.NotReadyError](err)
 	_, locked := errors.AsType[*guest.LockedError](err)
-	return notReady || locked || errors.Is(err, storage.ErrAway) || errors.Is(err, model.ErrNoQuorum)
+	return notReady || locked || errors.Is(err, storage.ErrUnreachable) || errors.Is(err, model.ErrNoQuorum)
 }
 
 // bootWait lists the guests that have yet to start. It outlasts an agent restart, but not a reboot.
@@ -72,7 +72,7 @@ func (o *Power) startAllAtBoot(ctx context.Context, files []state.Guest) (waitin
 func (o *Power) startWhenStoragesReturn(ctx context.Context, w bootWait) {
 	began, repeats := time.Now(), map[model.VMID]int{}
 	for pause := time.Second; len(w.Guests) > 0; pause = min(2*pause, 15*time.Second) {
-		if state.Rest(ctx, began, pause, o.Storages.Timeout()); ctx.Err() != nil {
+		if state.SleepAfterAttempt(ctx, began, pause, o.Storages.Timeout()); ctx.Err() != nil {
 			return
 		}
 		if began = time.Now(); sys.BootTime() > w.Until {
@@ -117,7 +117,7 @@ func (o *Power) withReachableStorages(ctx context.Context, files []state.Guest) 
 			}
 			answers[name] = err
 		}
-		return errors.Is(answers[name], storage.ErrAway)
+		return errors.Is(answers[name], storage.ErrUnreachable)
 	}
 	for _, f := range files {
 		if slices.ContainsFunc(set.NamesOf(f.Config.Disks()), away) {

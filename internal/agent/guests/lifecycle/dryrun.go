@@ -14,14 +14,14 @@ import (
 
 // DryRun returns an error if this node could not start a guest that another node owns. It plans a start and changes
 // nothing. Local disks count as present, because a migration or a replica provides them. Memory is left to placement.
-// storage.ErrAway means that the result is unknown.
-func (s *Starter) Rehearse(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
+// storage.ErrUnreachable means that the result is unknown.
+func (s *Starter) DryRun(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	_, err := s.dryRun(ctx, Request{ID: id}, conf)
 	return err
 }
 
 // DryRunRecovery is DryRun for a start by HA. It also returns what the guest would start without.
-func (s *Starter) RehearseRecovery(ctx context.Context, id model.VMID, conf *pveconf.Guest) (without []string, err error) {
+func (s *Starter) DryRunRecovery(ctx context.Context, id model.VMID, conf *pveconf.Guest) (without []string, err error) {
 	return s.dryRun(ctx, Request{ID: id, Recovered: true}, conf)
 }
 
@@ -33,16 +33,16 @@ func (s *Starter) dryRun(ctx context.Context, r Request, conf *pveconf.Guest) ([
 	if err := rt.Ready(ctx); err != nil {
 		return nil, err
 	}
-	set, err := s.Storages.In(s.Storages.Mirror.Snapshot())
+	set, err := s.Storages.In(s.Storages.Cache.Snapshot())
 	if err != nil {
 		return nil, err
 	}
 	conf = conf.Clone()
-	if ha.DeadLock(conf.Lock()) || s.Disks.Unsettled(r.ID, conf, false) { // the recovery or the start removes it
+	if ha.IsStaleLock(conf.Lock()) || s.Disks.NeedsReconcile(r.ID, conf, false) { // the recovery or the start removes it
 		conf.Delete("lock")
 	}
 	r.dryRun = true
-	p, err := s.planStart(ctx, rt, r, guest.Ownership{Config: store.KV{Value: conf.Bytes()}, Storages: set.Rehearsing(conf)})
+	p, err := s.planStart(ctx, rt, r, guest.Ownership{Config: store.KV{Value: conf.Bytes()}, Storages: set.ForDryRun(conf)})
 	if err != nil {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestARehearsalFindsWhatIsWrongWithASnippet(t *testing.T) {
+func TestDryRunDetectsSnippetProblems(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	dir := filepath.Join(n.StorageFor("local", "images,snippets"), "snippets")
 	testutil.Must(t, os.MkdirAll(dir, 0o755))
@@ -27,7 +27,7 @@ func TestARehearsalFindsWhatIsWrongWithASnippet(t *testing.T) {
 		"cicustom: user=local:snippets/none":         "",
 	} {
 		conf := testutil.Value(pveconf.ParseGuest([]byte("memory: 32\n" + text + "\n")))(t)
-		err := n.Member.Starter.Rehearse(t.Context(), 200, conf)
+		err := n.Member.Starter.DryRun(t.Context(), 200, conf)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", text, err, want)
 		}

@@ -13,12 +13,12 @@ import (
 var BootOrder = bootOrder
 
 const (
-	EndPatience   = nodeShutdownTimeout
-	StartDeadline = startTimeout
-	RecheckAfter  = recheckAfter
+	NodeShutdownTimeout = nodeShutdownTimeout
+	StartTimeout        = startTimeout
+	RecheckAfter        = recheckAfter
 )
 
-func (o *Power) PatienceFor(id model.VMID, asked time.Duration, usual time.Duration) time.Duration {
+func (o *Power) ShutdownTimeout(id model.VMID, asked time.Duration, usual time.Duration) time.Duration {
 	return o.shutdownTimeout(id, asked, usual)
 }
 

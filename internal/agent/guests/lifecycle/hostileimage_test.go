@@ -26,7 +26,7 @@ func pointsTo(t *testing.T, image, other string) {
 }
 
 // The agent writes a guest's cloud-init data, as root, into an image that it recognizes by its name.
-func TestRootWritesIntoNoFileThatAnImageNames(t *testing.T) {
+func TestCloudInitDoesNotWriteToExternalDataFile(t *testing.T) {
 	for name, drive := range map[string]string{
 		"an image that somebody brought":            "nas:import/vm-1-cloudinit.qcow2,media=cdrom",
 		"a disk whose header the guest has written": "nas:100/vm-100-cloudinit.qcow2",
@@ -54,7 +54,7 @@ func TestRootWritesIntoNoFileThatAnImageNames(t *testing.T) {
 }
 
 // A volume that may not be a disk must be refused for every key and in every order of steps.
-func TestAnImageToBeImportedGetsIntoNoDrive(t *testing.T) {
+func TestImportImageCannotBeAttached(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	dir := n.Storage("nas", "\tshared 1")
 	pointsTo(t, filepath.Join(dir, "import/vm-1-cloudinit.qcow2"), filepath.Join(t.TempDir(), "other"))
@@ -105,7 +105,7 @@ func TestACDIsNotDeletedBecauseOfItsName(t *testing.T) {
 }
 
 // A replacement storage of the same name, on a user's own server, could supply another script.
-func TestAStorageWithAHookscriptStays(t *testing.T) {
+func TestStorageWithHookscriptCannotBeRemoved(t *testing.T) {
 	for name, file := range map[string]string{
 		"now":           "hookscript: scripts:snippets/hook.sh\n",
 		"from its next": "memory: 32\n\n[PENDING]\nhookscript: scripts:snippets/hook.sh\n",
@@ -127,7 +127,7 @@ func TestAStorageWithAHookscriptStays(t *testing.T) {
 }
 
 // Writes to an image on an unmounted server cannot be detected, so only a clone or an export of its guest may copy it.
-func TestADiskOnAServerThatIsNotMountedIsNotImported(t *testing.T) {
+func TestDiskOnUnmountedServerIsNotImported(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1")
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"nfs: vms\n\tserver 192.0.2.9\n\texport /vms\n\tclient qemu\n\n")

@@ -27,7 +27,7 @@ type PowerDeps struct {
 	BootID    string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Quorate   func() bool
 	Files     state.Guests
 	Resources *guest.Resources
@@ -325,7 +325,7 @@ func (o *Power) restoreStarted(ctx context.Context, id model.VMID, logf func(str
 	if err == nil {
 		var now store.KV
 		if now, err = state.Read(ctx, o.Store, state.HAResourcesKey); err == nil {
-			err = o.Mirror.Await(ctx, now.ModRevision)
+			err = o.Cache.Await(ctx, now.ModRevision)
 		}
 	}
 	if err != nil {

@@ -41,12 +41,12 @@ func agentIn(n *agenttest.Node, shutdown qga.Handler) *qgatest.Agent {
 	return a
 }
 
-func TestAShutdownAsksTheAgentAndThenTheButton(t *testing.T) {
+func TestShutdownTriesGuestAgentBeforeACPI(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	agentIn(n, func(json.RawMessage) (any, error) {
 		n.KillGuest(100)
-		return nil, qga.ErrNoAnswer
+		return nil, qga.ErrNoResponse
 	})
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{})))
 	if got := powerCommands(q); len(got) > 0 {
@@ -57,19 +57,19 @@ func TestAShutdownAsksTheAgentAndThenTheButton(t *testing.T) {
 	}
 }
 
-func TestAShutdownPressesTheButtonOfAGuestWhoseAgentIsSilent(t *testing.T) {
+func TestShutdownUsesACPIIfGuestAgentIsUnresponsive(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{})))
 	if diff := cmp.Diff([]string{"system_powerdown"}, powerCommands(q)); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestAGuestThatDoesNotObeyIsStoppedOnlyByForce(t *testing.T) {
+func TestGuestIgnoringShutdownIsStoppedOnlyWithForce(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
-	q := n.MachineOf(false)
+	q := n.FakeVM(false)
 	err := n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{Timeout: 50 * time.Millisecond}))
 	if err == nil || !strings.Contains(err.Error(), "did not shut down within 50ms") {
 		t.Error(err)
@@ -89,12 +89,12 @@ func TestAGuestThatDoesNotObeyIsStoppedOnlyByForce(t *testing.T) {
 	}
 }
 
-func TestASuspendedGuestOfHAStaysSuspendedUntilItIsResumed(t *testing.T) {
+func TestPausedHAGuestStaysPausedUntilResumed(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(3)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	power := n.Member.Backend.Power
 	testutil.Must(t, n.Run(power.Suspend(t.Context(), 100, api.PowerRequest{})))
 	if q.Status() != "paused" {
@@ -127,9 +127,9 @@ func TestASuspendedGuestOfHAStaysSuspendedUntilItIsResumed(t *testing.T) {
 }
 
 // Both sides of a migration may be paused, and only the store decides which one resumes.
-func TestNobodyResumesAGuestThatMigrates(t *testing.T) {
+func TestMigratingGuestCannotBeResumed(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})))
 	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
 	if err := n.Run(n.Member.Backend.Power.Resume(t.Context(), 100, api.PowerRequest{})); err == nil || !strings.Contains(err.Error(), "guest 100 is being migrated") {
@@ -142,13 +142,13 @@ func TestNobodyResumesAGuestThatMigrates(t *testing.T) {
 	}
 }
 
-func TestARebootEndsTheGuestAndStartsItWithWhatWaited(t *testing.T) {
+func TestRebootAppliesPendingChanges(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
 	n.SetEpoch(3)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n\n[PENDING]\nmemory: 48\n")
-	n.MachineOf(true)
+	n.FakeVM(true)
 	d.Take()
 	err := n.Run(n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{}))
 	if err == nil || !strings.Contains(err.Error(), "the guest shut down but failed to start: ") || !strings.Contains(err.Error(), "out of luck") {
@@ -167,7 +167,7 @@ func TestARebootEndsTheGuestAndStartsItWithWhatWaited(t *testing.T) {
 
 func TestAGuestThatWouldNotStartAgainIsNotRebooted(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n\n[PENDING]\nnet0: virtio=BC:24:11:00:00:01,bridge=nobridge9\n")
 	_, err := n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrNotFound, "the guest was left running because it would fail to start again: net0: bridge 'nobridge9' does not exist on node n1")
@@ -176,11 +176,11 @@ func TestAGuestThatWouldNotStartAgainIsNotRebooted(t *testing.T) {
 	}
 }
 
-func TestAGuestIsNotRebootedThatItsNodeCannotHoldAgain(t *testing.T) {
+func TestRebootIsRefusedIfMemoryWouldNotFit(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Member.Memory.Total = func() (int64, int64, error) { return 8 << 30, 8 << 30, nil }
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	qemuAlone, _, _ := strings.Cut(os.Getenv("PATH"), ":")
 	t.Setenv("PATH", qemuAlone)
 	for waits, why := range map[string]string{
@@ -201,7 +201,7 @@ func TestAGuestIsNotRebootedThatItsNodeCannotHoldAgain(t *testing.T) {
 
 func TestAStopOverrulesAShutdown(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	q := n.MachineOf(false)
+	q := n.FakeVM(false)
 	power := n.Member.Backend.Power
 	_, err := power.Shutdown(t.Context(), 100, api.PowerRequest{Timeout: time.Hour})
 	testutil.Must(t, err)
@@ -214,10 +214,10 @@ func TestAStopOverrulesAShutdown(t *testing.T) {
 	}
 }
 
-func TestALockedGuestIsLeftAloneUnlessSomebodyInsists(t *testing.T) {
+func TestLockedGuestRequiresSkipLock(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	n.HoldForBackup(100)
 	power := n.Member.Backend.Power
 	_, err := power.Reset(t.Context(), 100, api.PowerRequest{})
@@ -230,9 +230,9 @@ func TestALockedGuestIsLeftAloneUnlessSomebodyInsists(t *testing.T) {
 	}
 }
 
-func TestKeysAndLinesReachQEMU(t *testing.T) {
+func TestKeysAndMonitorCommandsReachQEMU(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	var keys, line string
 	q.Handle("send-key", func(args json.RawMessage) (any, error) {
 		keys = string(args)

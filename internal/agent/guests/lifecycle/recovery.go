@@ -26,7 +26,7 @@ func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o 
 	if err == nil {
 		err = s.checkChanges(r, p, o)
 	}
-	if err == nil || errors.Is(err, errHook) || errors.Is(err, storage.ErrAway) && !p.addsStorage(o.Storages) {
+	if err == nil || errors.Is(err, errHook) || errors.Is(err, storage.ErrUnreachable) && !p.addsStorage(o.Storages) {
 		return p, err
 	}
 	r.keepPending = true
@@ -74,7 +74,7 @@ func (p *planned) ejectMissing(ctx context.Context, set storages.Set) error {
 			continue
 		}
 		name, _ := state.VolumeStorage(d.Volume)
-		if errors.Is(missing, storage.ErrAway) && slices.Contains(needed, name) { // the guest waits for it anyway
+		if errors.Is(missing, storage.ErrUnreachable) && slices.Contains(needed, name) { // the guest waits for it anyway
 			return fmt.Errorf("%s: %w", d.Key, missing)
 		}
 		if p.ejected == nil {

@@ -23,7 +23,7 @@ func runningGuest(t *testing.T, resources string) (*agenttest.Node, *guest.Proce
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(3)
 	n.Put(state.HAResourcesKey, resources)
-	n.MachineOf(false)
+	n.FakeVM(false)
 	return n, n.Member.Processes.Get(100)
 }
 
@@ -79,11 +79,11 @@ func TestOnlyTransientStartFailuresAreRetriedAndAtMostTenTimes(t *testing.T) {
 		for _, c := range []struct {
 			third    error // the result from the third attempt on
 			attempts int
-		}{{nil, 3}, {model.ErrInvalid, 3}, {storage.ErrAway, 10}} {
+		}{{nil, 3}, {model.ErrInvalid, 3}, {storage.ErrUnreachable, 10}} {
 			attempts := 0
 			err := lifecycle.RetryStart(t.Context(), t.Logf, func() error {
 				if attempts++; attempts < 3 {
-					return storage.ErrAway
+					return storage.ErrUnreachable
 				}
 				return c.third
 			})

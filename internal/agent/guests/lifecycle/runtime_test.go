@@ -61,7 +61,7 @@ func (o *other) Cleanup(context.Context) error {
 
 func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
-	n.Member.Starter.Runtimes = []guest.Runtime{n.Member.Runtime, &other{note: calls.Note, done: make(chan struct{})}}
+	n.Member.Starter.Runtimes = []guest.Runtime{n.Member.Runtime, &other{note: calls.Record, done: make(chan struct{})}}
 	n.Put(state.HAResourcesKey, "ct: 200\n")
 
 	n.Put(otherKind.ConfigKey("n2", 200), "memory: 32\n")
@@ -90,7 +90,7 @@ func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *t
 
 func TestAnHAResourceThatIsTiedToItsNodeStartsWithoutTheGuard(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
-	n.Member.Starter.Runtimes = []guest.Runtime{&other{note: calls.Note, done: make(chan struct{})}}
+	n.Member.Starter.Runtimes = []guest.Runtime{&other{note: calls.Record, done: make(chan struct{})}}
 	n.Put(state.HAResourcesKey, "ct: 200\n")
 	n.Put(otherKind.ConfigKey("n1", 200), "memory: 32\ndev0: /dev/sdb\n")
 	n.SetEpoch(3)

@@ -18,7 +18,7 @@ import (
 // start. It is only an optimization: if it fails, the guest's first write waits for up to 30 s. Call it only after the
 // guard has accepted the guest.
 func (s *Starter) breakStaleLocks(
-	ctx context.Context, fenced []ha.Pill, conf *pveconf.Guest, set storages.Set,
+	ctx context.Context, fenced []ha.FenceMarker, conf *pveconf.Guest, set storages.Set,
 ) (wait func() error) {
 	var wg sync.WaitGroup
 	errs := make([]error, len(conf.Disks()))
@@ -41,7 +41,7 @@ func (s *Starter) breakStaleLocks(
 }
 
 // stillFenced returns the addresses of the nodes that have not rejoined, according to a linearizable read.
-func (s *Starter) stillFenced(ctx context.Context, fenced []ha.Pill) (addresses []string) {
+func (s *Starter) stillFenced(ctx context.Context, fenced []ha.FenceMarker) (addresses []string) {
 	read := func(key string, into any) bool {
 		kv, err := state.Read(ctx, s.Store, key)
 		return err == nil && json.Unmarshal(kv.Value, into) == nil

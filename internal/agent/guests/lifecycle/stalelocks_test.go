@@ -36,7 +36,7 @@ func TestOnlyAnAcceptedStartBreaksTheLockOfANodeThatIsStillFenced(t *testing.T) 
 			bin := t.TempDir()
 			testutil.Must(t, os.WriteFile(filepath.Join(bin, "rbd"), []byte(fakeRBD), 0o700))
 			t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-			n.Member.Starter.Runtimes = []guest.Runtime{&other{note: calls.Note, done: make(chan struct{})}}
+			n.Member.Starter.Runtimes = []guest.Runtime{&other{note: calls.Record, done: make(chan struct{})}}
 			n.Put(state.StorageCfgKey, strings.Replace(agenttest.RBDStorages("ceph"), "images", "rootdir", 1))
 			n.Put(state.HAResourcesKey, "ct: 200\n")
 			n.Put(otherKind.ConfigKey("n1", 200), "rootfs: ceph:vm-200-disk-0\n")
@@ -46,7 +46,7 @@ func TestOnlyAnAcceptedStartBreaksTheLockOfANodeThatIsStillFenced(t *testing.T) 
 				n.SetEpoch(3)
 			}
 
-			markers := []ha.Pill{{Node: "n2", Epoch: 4}}
+			markers := []ha.FenceMarker{{Node: "n2", Epoch: 4}}
 			err := n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 200, Markers: markers, Log: t.Logf})
 			if c.lease {
 				testutil.Must(t, err)

@@ -39,7 +39,7 @@ type StarterDeps struct {
 	// Profile lengthens the time for a start on slow machines.
 	Profile lease.Params
 	// Admit returns when no other generation of the cluster can write to the guest's shared storages.
-	Admit func(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.Pill, logf guest.Logf) error
+	Admit func(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf) error
 	// Adopt turns the replicas of a guest that has failed over to this node into its disks.
 	Adopt func(ctx context.Context, id model.VMID, logf func(string, ...any)) error
 	// Synchronous is notified of each start.
@@ -70,10 +70,10 @@ func NewStarter(d StarterDeps) *Starter {
 
 // diskRecovery is what a start needs from the disk operations.
 type diskRecovery interface {
-	// Unsettled reports whether a configuration shows an interrupted disk operation.
-	Unsettled(id model.VMID, conf *pveconf.Guest, running bool) bool
-	// Settle completes or undoes a disk operation that was interrupted.
-	Settle(ctx context.Context, id model.VMID, logf func(string, ...any)) error
+	// NeedsReconcile reports whether a configuration shows an interrupted disk operation.
+	NeedsReconcile(id model.VMID, conf *pveconf.Guest, running bool) bool
+	// Reconcile completes or undoes a disk operation that was interrupted.
+	Reconcile(ctx context.Context, id model.VMID, logf func(string, ...any)) error
 	// Restore loads saved memory into a guest that waits for it, and resumes the guest.
 	Restore(ctx context.Context, id model.VMID, from pveconf.SavedMemory, hibernated bool, logf func(string, ...any)) error
 }
@@ -119,7 +119,7 @@ type Request struct {
 	Paused bool
 	// Markers are the fence markers of the nodes from which the guest was recovered. They are written before its disks
 	// are opened.
-	Markers []ha.Pill
+	Markers []ha.FenceMarker
 	// SkipLock ignores the lock in the guest's configuration.
 	SkipLock bool
 	// Debug copies LXC's whole log of a container's start to Log.
@@ -464,13 +464,13 @@ func (s *Starter) launch(ctx context.Context, r Request, p planned, o guest.Owne
 // image.
 func (s *Starter) reconcileDisks(ctx context.Context, r Request, o guest.Ownership) (guest.Ownership, error) {
 	conf, err := o.Parse()
-	if err != nil || !s.Disks.Unsettled(r.ID, conf, false) {
+	if err != nil || !s.Disks.NeedsReconcile(r.ID, conf, false) {
 		return o, nil //nolint:nilerr // planning reports the parse error
 	}
 	if err := s.claimStorages(ctx, r, conf, o.Storages); err != nil {
 		return o, err
 	}
-	if err := s.Disks.Settle(ctx, r.ID, r.Log); err != nil {
+	if err := s.Disks.Reconcile(ctx, r.ID, r.Log); err != nil {
 		if errors.Is(err, storage.ErrInUse) {
 			return o, &guest.LockedError{Err: err}
 		}

@@ -31,7 +31,7 @@ import (
 )
 
 // Every check fails at first. The test removes one cause at a time.
-func TestAStartIsRefusedForTheFirstReasonThatThereIs(t *testing.T) {
+func TestStartReportsFirstFailedCheck(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	file := model.GuestConfigKey("n1", 100)
@@ -114,7 +114,7 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 	for _, name := range []string{"nas", "safe"} {
 		drv, err := n.Member.Storages.Driver(name)
 		testutil.Must(t, err)
-		want.Pills = append(want.Pills, drv.Pill(n.Member.Protector.MarkerName("n1")))
+		want.FenceMarkers = append(want.FenceMarkers, drv.FenceMarkerPath(n.Member.Protector.MarkerName("n1")))
 	}
 	if diff := cmp.Diff(&want, g.Calls("protect")[0].Group); diff != "" {
 		t.Error(diff)
@@ -150,11 +150,11 @@ func TestLateWritesOnOneStorageMeanAReset(t *testing.T) {
 	}
 }
 
-func TestWithoutTheGuardsWordNothingIsAcknowledgedAndNothingStarts(t *testing.T) {
+func TestGuardRefusalPreventsProtectionRecordAndStart(t *testing.T) {
 	n, g, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(7)
-	g.Answers(func(c agenttest.GuardCall) error {
+	g.SetHandler(func(c agenttest.GuardCall) error {
 		if c.Op == "protect" {
 			return model.Errorf(model.ErrConflict, "epoch 7 is over")
 		}
@@ -176,7 +176,7 @@ func TestAnAcknowledgementThatFailsStartsNothing(t *testing.T) {
 			n.Put(state.HAResourcesKey, "vm: 100\n")
 			n.SetEpoch(7)
 			n.Store.OnTxn(func(tx store.Txn) error {
-				d.Note("write " + tx.Then[0].Key)
+				d.Record("write " + tx.Then[0].Key)
 				agenttest.PutKey(t, n.Other, key, `{"node":"n2"}`)
 				return nil
 			})
@@ -217,14 +217,14 @@ func TestAStartWaitsForTheAccelerator(t *testing.T) {
 	}
 }
 
-func TestPillsAreWrittenToEachSharedStorageBeforeTheStart(t *testing.T) {
+func TestFenceMarkersAreWrittenToEachSharedStorageBeforeStart(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
 	n.Storage("two", "\tshared 1\n\tlate-writes no\n")
 	n.Storage("unused", "\tshared 1\n\tlate-writes no\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("nas", 100)+"\nvirtio1: "+n.Allocate("two", 100)+"\n")
-	_ = n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Markers: []ha.Pill{{Node: "n2", Epoch: 4}, {Node: "n3", Epoch: 9}}, Log: t.Logf})
+	_ = n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Markers: []ha.FenceMarker{{Node: "n2", Epoch: 4}, {Node: "n3", Epoch: 9}}, Log: t.Logf})
 	if !slices.Contains(d.Take(), "qemu") {
 		t.Error("the guest was not started")
 	}
@@ -233,8 +233,8 @@ func TestPillsAreWrittenToEachSharedStorageBeforeTheStart(t *testing.T) {
 		drv, err := n.Member.Storages.Driver(name)
 		testutil.Must(t, err)
 		for _, node := range []string{"n1", "n2", "n3"} {
-			data, err := os.ReadFile(drv.Pill(n.Member.Protector.MarkerName(node)))
-			if epoch, ok := lease.ParsePill(data); err == nil && ok {
+			data, err := os.ReadFile(drv.FenceMarkerPath(n.Member.Protector.MarkerName(node)))
+			if epoch, ok := lease.ParseFenceMarker(data); err == nil && ok {
 				got[name+" "+node] = epoch
 			}
 		}
@@ -244,7 +244,7 @@ func TestPillsAreWrittenToEachSharedStorageBeforeTheStart(t *testing.T) {
 	}
 }
 
-func TestStartAtBootStartsOnceAndOnlyWhatIsToBeStarted(t *testing.T) {
+func TestStartOnBootStartsOnlyOnbootGuestsOnce(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "onboot: 1\n")
 	n.Put(model.GuestConfigKey("n1", 101), "name: not-at-boot\n")
@@ -307,7 +307,7 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 }
 
 // A node that is fenced and registers again during a start must not act on what it read before.
-func TestAStartUsesTheEpochFromBeforeItReadWhoseTheGuestIs(t *testing.T) {
+func TestStartUsesEpochFromBeforeOwnershipCheck(t *testing.T) {
 	n, g, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+n.Allocate("nas", 100)+"\n")
@@ -328,7 +328,7 @@ func TestAStartUsesTheEpochFromBeforeItReadWhoseTheGuestIs(t *testing.T) {
 	d.Take()
 }
 
-func TestEveryNodeNameHasAPillOfItsOwn(t *testing.T) {
+func TestFenceMarkerNamesAreUnique(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	drv, err := n.Member.Storages.Driver("nas")
@@ -340,7 +340,7 @@ func TestEveryNodeNameHasAPillOfItsOwn(t *testing.T) {
 			if model.ValidateNodeName(name) != nil {
 				t.Fatalf("%s is no name", name)
 			}
-			marker, whose := drv.Pill(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+name
+			marker, whose := drv.FenceMarkerPath(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+name
 			if marker == "" || seen[marker] != "" {
 				t.Errorf("the fence marker of %s is %q, which is that of %q too", whose, marker, seen[marker])
 			}
@@ -379,16 +379,16 @@ func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 }
 
 // The guard's action at the deadline depends on storage.cfg, so that file must not come from the possibly stale cache.
-func TestAStartReadsTheStoragesFromTheMajority(t *testing.T) {
+func TestStartReadsStoragesLinearizably(t *testing.T) {
 	n, g, _ := agenttest.NewStartNode(t)
 	n.Storage("nfs", "\tshared 1\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("nfs", 100)+"\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(7)
-	n.Member.Storages.Mirror = storecache.New(n.Store, n.Agent.Log, nil) // an empty cache
+	n.Member.Storages.Cache = storecache.New(n.Store, n.Agent.Log, nil) // an empty cache
 	_ = n.Start(100)
 	calls := g.Calls("protect")
-	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.Pills) != 1 {
+	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.FenceMarkers) != 1 {
 		t.Errorf("the guard was asked for %+v", calls)
 	}
 	n.Put(state.StorageCfgKey, "dir: nfs\n\tshared maybe\n\tpath /x\n")
@@ -397,7 +397,7 @@ func TestAStartReadsTheStoragesFromTheMajority(t *testing.T) {
 	}
 }
 
-func TestWhatAnOptionAsksForAndTheGuestDoesNotGetIsNamed(t *testing.T) {
+func TestStartReportsUnmetOptions(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nagent: 1,fstrim_cloned_disks=1\n")
 	var log []string
@@ -408,7 +408,7 @@ func TestWhatAnOptionAsksForAndTheGuestDoesNotGetIsNamed(t *testing.T) {
 }
 
 // Stopping a process does not need its configuration.
-func TestAGuestWhoseFileCannotBeReadCanBeStopped(t *testing.T) {
+func TestGuestWithInvalidConfigCanBeStopped(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "cores: many\n")
 	row, err := n.Member.Backend.Guests.Get(t.Context(), 100)
@@ -429,14 +429,14 @@ func TestPromotingReplicasDoesNotUseUpTheTimeForAStart(t *testing.T) {
 		promoted = time.Now()
 		return nil
 	}
-	s.Admit = func(ctx context.Context, _ *pveconf.Guest, _ storages.Set, _ []ha.Pill, _ guest.Logf) error {
+	s.Admit = func(ctx context.Context, _ *pveconf.Guest, _ storages.Set, _ []ha.FenceMarker, _ guest.Logf) error {
 		deadline, _ = ctx.Deadline()
 		return admitted
 	}
 	if err := n.Start(100); !errors.Is(err, admitted) {
 		t.Fatal(err)
 	}
-	if left, want := deadline.Sub(promoted), s.Profile.Stretch(lifecycle.StartDeadline); left < want {
+	if left, want := deadline.Sub(promoted), s.Profile.Stretch(lifecycle.StartTimeout); left < want {
 		t.Errorf("%v were left after the promotion, want %v", left, want)
 	}
 }

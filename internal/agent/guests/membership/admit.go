@@ -53,7 +53,7 @@ func (m *Service) CatchUp(ctx context.Context) error {
 	if err != nil {
 		return state.WriteError("synchronize with the cluster", err)
 	}
-	return m.Mirror.Await(ctx, rev)
+	return m.Cache.Await(ctx, rev)
 }
 
 // Admit handles a join request on an existing member. All checks precede the first change.
@@ -74,10 +74,10 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	if err := ha.CheckLevels(r.Node); err != nil {
 		return JoinReply{}, fmt.Errorf("%w; upgrade Sauh there and join again", err)
 	}
-	if err := state.ClusterAddressIn(m.Mirror.Snapshot()).CheckFree(r.Node.Addresses()...); err != nil {
+	if err := state.ClusterAddressIn(m.Cache.Snapshot()).CheckFree(r.Node.Addresses()...); err != nil {
 		return JoinReply{}, err
 	}
-	if err := guestnet.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
+	if err := guestnet.CheckJoin(m.Cache.Snapshot(), r.Node); err != nil {
 		return JoinReply{}, err
 	}
 	m.admitting.Lock()

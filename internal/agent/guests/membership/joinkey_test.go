@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAKeyEndsAtItsSecond(t *testing.T) {
+func TestJoinKeyExpiresOnTime(t *testing.T) {
 	n := agenttest.NewNode(t)
 	r := n.JoinRequest(2, time.Now())
 	rec, err := storecache.Read[membership.JoinSecret](t.Context(), n.Store, model.JoinPrefix+r.ID)

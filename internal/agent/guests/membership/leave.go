@@ -43,7 +43,7 @@ var ErrStays = errors.New("this node remains a cluster member")
 // Writable returns an error if this node is leaving or has left, and so must refuse changes. It reads the cache; each
 // change still compares what it depends on in its own transaction.
 func (m *Service) Writable() error {
-	rec, err := storecache.Get[model.Node](m.Mirror.Snapshot(), model.NodePrefix+m.Node)
+	rec, err := storecache.Get[model.Node](m.Cache.Snapshot(), model.NodePrefix+m.Node)
 	switch {
 	case err != nil: // already logged; a damaged record does not mean that the node is leaving
 		return nil
@@ -244,7 +244,7 @@ func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, 
 	kvs, _, err := m.Store.List(ctx, prefix, store.Linearizable)
 	var ids []model.VMID
 	for _, kv := range kvs {
-		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok && !state.IsStray(m.Mirror.Snapshot(), kv.Key) {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok && !state.IsStray(m.Cache.Snapshot(), kv.Key) {
 			ids = append(ids, id)
 		}
 	}

@@ -28,7 +28,7 @@ func (m *Service) vacate(ctx context.Context, name string) (store.Txn, error) {
 // withdraw returns the operation that undoes the node record of a failed join. A name that owns guests belonged to a
 // lost node, and is recorded as lost again.
 func (m *Service) withdraw(n model.Node) store.Op {
-	if len(state.Guests{Mirror: m.Mirror}.Of(n.Name)) > 0 {
+	if len(state.Guests{Cache: m.Cache}.Of(n.Name)) > 0 {
 		return store.Put(model.NodePrefix+n.Name, state.MustJSON(n.AsLost()))
 	}
 	return store.Delete(model.NodePrefix + n.Name)

@@ -28,7 +28,7 @@ import (
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node          string
-	Mirror        *storecache.Mirror
+	Cache         *storecache.Cache
 	Cluster       model.Cluster
 	CAFingerprint string // used if Certs is nil
 	Certs         *certs.Keeper

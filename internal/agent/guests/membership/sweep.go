@@ -70,7 +70,7 @@ func owns(n model.Node, x etcd.Member) bool {
 
 // sweepKeys deletes the state of nodes without a record, unless a node of that name joins meanwhile.
 func (m *Service) sweepKeys(ctx context.Context) error {
-	snap := m.Mirror.Snapshot()
+	snap := m.Cache.Snapshot()
 	var t store.Txn
 	for _, prefix := range append(model.NodeStateKeys(""), model.LeftPrefix) {
 		for kv := range snap.All(prefix) {

@@ -48,7 +48,7 @@ func (f *Service) vanished(key string, missing bool) bool {
 // all returns the failover records by key.
 func (f *Service) all() map[string]storecache.Record[model.Failover] {
 	// unreadable records are logged
-	out, _ := storecache.List[model.Failover](f.Mirror.Snapshot(), model.FailoverPrefix)
+	out, _ := storecache.List[model.Failover](f.Cache.Snapshot(), model.FailoverPrefix)
 	return out
 }
 
@@ -81,7 +81,7 @@ func (f *Service) Run(ctx context.Context) {
 // reconcile takes this node's next step for one failover record.
 func (f *Service) reconcile(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
 	g, err := f.Files.Owner(id) // fails if the guest was destroyed, but its old disks are still kept
-	_, gone := state.Roster{Mirror: f.Mirror}.Node(lost)
+	_, gone := state.Roster{Cache: f.Cache}.Node(lost)
 	switch v := rec.Value; {
 	case errors.Is(gone, model.ErrNotFound) && v.Snapshot != "" && (g.Node == f.Node || err != nil && v.To == f.Node):
 		return f.write(ctx, id, lost, rec.Revision, nil) // the failed node was removed from the cluster, with its disks
@@ -152,7 +152,7 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 			return state.WriteError("return guest "+id.String()+" to its previous node", err)
 		}
 		t.Logf("returned guest %s to node %s without data loss", id, lost)
-		return f.Mirror.Await(ctx, revision)
+		return f.Cache.Await(ctx, revision)
 	})
 	if err != nil {
 		return err
@@ -192,7 +192,7 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 			return err
 		}
 		defer free()
-		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, snapsync.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
+		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, snapsync.SnapshotTime(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
 		working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 		defer cancel()
@@ -254,14 +254,14 @@ func (f *Service) write(ctx context.Context, id model.VMID, lost string, revisio
 	if err != nil {
 		return state.WriteError("record the failover of guest "+id.String(), err)
 	}
-	return f.Mirror.Await(ctx, rev)
+	return f.Cache.Await(ctx, rev)
 }
 
 // shouldReverse reports whether the job that the guest failed over with must be reversed: its target now owns the
 // guest, and no other job replicates it to the failed node.
 func (f *Service) shouldReverse(id model.VMID, lost string, v model.Failover) bool {
 	// an unreadable file counts as having no jobs
-	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, _ := storecache.Decode(f.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	is := func(j pveconf.Replication) bool { return j.ID == v.Job && j.Target == v.To && j.Remove == "" }
 	taken := func(j pveconf.Replication) bool { return j.Guest == id && j.Target == lost }
 	return slices.ContainsFunc(jobs.Value, is) && !slices.ContainsFunc(jobs.Value, taken)
@@ -270,7 +270,7 @@ func (f *Service) shouldReverse(id model.VMID, lost string, v model.Failover) bo
 // receives reports whether a job will replicate a guest to this node, which it failed over from.
 func (f *Service) receives(id model.VMID, v model.Failover) bool {
 	// as in shouldReverse
-	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, _ := storecache.Decode(f.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return f.shouldReverse(id, f.Node, v) || slices.ContainsFunc(jobs.Value, func(j pveconf.Replication) bool {
 		return j.Guest == id && j.Target == f.Node && j.Remove == ""
 	})
@@ -280,7 +280,7 @@ func (f *Service) receives(id model.VMID, v model.Failover) bool {
 // brought the guest back. That one then reverses the job, and needs the job's state for it.
 func (f *Service) reverse(ctx context.Context, lost string, v model.Failover) error {
 	// unreadable counts as no sync
-	job, _ := storecache.Get[model.ReplicationState](f.Mirror.Snapshot(), model.ReplicationPrefix+v.Job)
+	job, _ := storecache.Get[model.ReplicationState](f.Cache.Snapshot(), model.ReplicationPrefix+v.Job)
 	fromElsewhere := !slices.Contains([]string{"", lost, f.Node}, job.Value.Source)
 	if fromElsewhere || job.Value.Migrating || job.Value.Synchronous.Status != "" {
 		return nil

@@ -34,10 +34,10 @@ import (
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node      string
-	Keeper    snapsync.Keeper
+	Keeper    snapsync.Receiver
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Files     state.Guests
 	Storages  *storages.Service
 	Resources *guest.Resources
@@ -85,7 +85,7 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	switch {
 	case err != nil:
 		return "", err
-	case state.Roster{Mirror: f.Mirror}.IsWitness(f.Node):
+	case state.Roster{Cache: f.Cache}.IsWitness(f.Node):
 		return "", state.WitnessError(f.Node)
 	case g.Node == f.Node:
 		return "", model.Errorf(model.ErrBusy, "guest %s is already on node %s; start it with `%s start %[1]s`",
@@ -126,7 +126,7 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 	if err != nil {
 		return err
 	}
-	move.Copy = replica
+	move.Replica = replica
 	revision, err := MoveConfig(ctx, f.Store, move, unreplicated, t.Logf)
 	if errors.Is(err, store.ErrConflict) {
 		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `%s list`",
@@ -136,12 +136,12 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 		return state.WriteError("fail over guest "+g.ID.String(), err)
 	}
 	t.Logf("guest %s is now on node %s", g.ID, f.Node)
-	return f.Mirror.Await(ctx, revision)
+	return f.Cache.Await(ctx, revision)
 }
 
 // planReplicas finds this node's replica of the guest's local disks, or nil if it needs none, and checks the data loss.
 // The guest continues without the disks whose keys are in unreplicated.
-func (f *Service) planReplicas(ctx context.Context, g state.Guest, accept bool, logf func(string, ...any)) (replica *ha.Copy, unreplicated []string, err error) {
+func (f *Service) planReplicas(ctx context.Context, g state.Guest, accept bool, logf func(string, ...any)) (replica *ha.Replica, unreplicated []string, err error) {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -169,8 +169,8 @@ func (f *Service) planReplicas(ctx context.Context, g state.Guest, accept bool, 
 }
 
 // usableReplica returns this node's replica of the given local disks, if its data loss is allowed or accepted.
-func (f *Service) usableReplica(ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any)) (*ha.Copy, error) {
-	all, why := ReplicasOf(f.Mirror.Snapshot(), g.ID, g.Node, own, time.Now())
+func (f *Service) usableReplica(ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any)) (*ha.Replica, error) {
+	all, why := ReplicasOf(f.Cache.Snapshot(), g.ID, g.Node, own, time.Now())
 	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
 	if i < 0 {
 		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s; if node %s is lost for good, run `sauh cluster remove %[4]s --force`",
@@ -225,7 +225,7 @@ func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
 
 // fenceOwner checks that the guest can no longer be running on its owner, fences that node, and returns the recovery
 // that this allows.
-func (f *Service) fenceOwner(ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any)) (m ha.Move, err error) {
+func (f *Service) fenceOwner(ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any)) (m ha.Recover, err error) {
 	v, sinceRenewal := f.Liveness.Verdict(g.Node)
 	if !v.May {
 		return m, model.Errorf(model.ErrBusy, "node %s may still be running guest %s: %s; retry later", g.Node, g.ID, v.Reason)
@@ -233,7 +233,7 @@ func (f *Service) fenceOwner(ctx context.Context, g state.Guest, confirmedOff bo
 	logf("node %s: %s", g.Node, v.Reason)
 	live, revision := v.Live, v.Revision
 	if !live.Fenced && !live.Left {
-		live = lease.Cut(live, f.Node)
+		live = lease.Fence(live, f.Node)
 		key := model.LivePrefix + g.Node
 		revision, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))}})
 		if errors.Is(err, store.ErrConflict) {
@@ -254,9 +254,9 @@ func (f *Service) fenceOwner(ctx context.Context, g state.Guest, confirmedOff bo
 		}
 	}
 	to, err := storecache.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
-	return ha.Move{
+	return ha.Recover{
 		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision, ToRevision: to.Revision,
-		DropLock: ha.DeadLock(g.Config.Lock()), Kind: ha.KindOf(g.Kind()),
+		DropLock: ha.IsStaleLock(g.Config.Lock()), Kind: ha.KindOf(g.Kind()),
 	}, err
 }
 
@@ -272,7 +272,7 @@ func (f *Service) PoweredOff(ctx context.Context, g state.Guest, confirmedOff bo
 		return nil
 	}
 	var results []string
-	for _, s := range out.Said {
+	for _, s := range out.Results {
 		if deniesOff(s) {
 			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: %s reports: %v; power off the node", g.Node, g.ID, s.Method, s.Err)
 		}
@@ -308,14 +308,14 @@ func LocalDisks(conf *pveconf.Guest, all []pveconf.Storage) []pveconf.Disk {
 // replication or were added after the last sync. It returns none if the guest could not boot without them, or would
 // have no disk left.
 func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string) {
-	s := f.Mirror.Snapshot()
+	s := f.Cache.Snapshot()
 	// ReplicasOf reports a parse error
 	jobs, _ := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	hasReplica := map[string]bool{}
 	for _, job := range jobs.Value {
 		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		for _, d := range own {
-			if job.Guest == g.ID && job.Target == f.Node && snapsync.Missing(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
+			if job.Guest == g.ID && job.Target == f.Node && snapsync.Unusable(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
 				hasReplica[d.Key] = true
 			}
 		}
@@ -328,7 +328,7 @@ func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string
 		}
 	}
 	disks := slices.DeleteFunc(g.Config.Drives(), func(d pveconf.Disk) bool { return d.CDROM })
-	boots := slices.DeleteFunc(g.Config.Boots(), func(key string) bool {
+	boots := slices.DeleteFunc(g.Config.BootDevices(), func(key string) bool {
 		return !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return d.Key == key })
 	})
 	if g.Kind() == model.CT {
@@ -342,15 +342,15 @@ func (f *Service) unreplicated(g state.Guest, own []pveconf.Disk) (keys []string
 
 // VerifiedReplicas are replicas that a guest can fail over to, and the revision of the job's record that shows it.
 type VerifiedReplicas struct {
-	snapsync.Copy
+	snapsync.ReplicaSet
 	revision int64
 	volumes  []string
 	before   storecache.Record[model.Failover] // from an earlier failure of the same node
 }
 
 // Replicas describes the replicas for the transaction that moves the guest.
-func (c VerifiedReplicas) Replicas() *ha.Copy {
-	return &ha.Copy{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
+func (c VerifiedReplicas) Replicas() *ha.Replica {
+	return &ha.Replica{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
 		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(), Kept: c.before.Value.Kept,
 		Synchronous: c.Job.Synchronous,
 	}}
@@ -375,11 +375,11 @@ func ReplicasOf(s storecache.Snapshot, id model.VMID, node string, own []pveconf
 		}
 		// an unreadable record proves nothing
 		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
-		if missing := snapsync.Missing(job, state.Value, node, own); missing != "" {
+		if missing := snapsync.Unusable(job, state.Value, node, own); missing != "" {
 			why = strings.TrimPrefix(why+"; ", "; ") + job.ID + ": " + missing
 			continue
 		}
-		out = append(out, VerifiedReplicas{snapsync.CopyOf(job, state.Value, live.Value, now), state.Revision, volumes, before})
+		out = append(out, VerifiedReplicas{snapsync.ReplicaSetOf(job, state.Value, live.Value, now), state.Revision, volumes, before})
 	}
 	slices.SortStableFunc(out, func(a, b VerifiedReplicas) int { return cmp.Compare(a.Lost, b.Lost) })
 	return out, why
@@ -430,7 +430,7 @@ func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec 
 	}
 	logf("WARN: guest %s starts from its replicas of %s; up to %.1f s of writes are lost, or more if it kept "+
 		"running while its node was unresponsive",
-		id, snapsync.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
+		id, snapsync.SnapshotTime(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
 	return nil
 }
 

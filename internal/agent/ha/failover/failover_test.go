@@ -36,7 +36,7 @@ func failoverRecord(n *agenttest.Node, lost string) (f model.Failover) {
 	return f
 }
 
-func TestAGuestOfALostNodeGoesOnFromItsCopies(t *testing.T) {
+func TestGuestFailsOverToItsReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
@@ -52,7 +52,7 @@ func TestAGuestOfALostNodeGoesOnFromItsCopies(t *testing.T) {
 	}
 }
 
-func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
+func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 	for name, tt := range map[string]struct {
 		set  func(n *agenttest.Node, h *agenttest.LastSeen, k *agenttest.ReplicaStorage)
 		r    api.FailoverRequest
@@ -137,7 +137,7 @@ func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
 	})
 }
 
-func TestAPersonsWordStandsForTheProofAndForTheLoss(t *testing.T) {
+func TestOperatorConfirmsPowerOffAndAcceptsLoss(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}))
@@ -146,7 +146,7 @@ func TestAPersonsWordStandsForTheProofAndForTheLoss(t *testing.T) {
 	}
 }
 
-func TestAPersonsWordLeavesBehindWhatHasNoCopy(t *testing.T) {
+func TestAcceptedLossDropsUnreplicatedDisks(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	n.Put(model.GuestConfigKey("n2", 300), "lock: rollback\nparent: one\nscsi1: own:300/vm-300-disk-1.raw,replicate=0\nvirtio0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n\n"+
@@ -158,7 +158,7 @@ func TestAPersonsWordLeavesBehindWhatHasNoCopy(t *testing.T) {
 }
 
 // Its file systems would be those of the replica, and older than its saved memory.
-func TestAGuestThatSleptDoesNotGoOnFromItsMemoryWithCopiesOfItsDisks(t *testing.T) {
+func TestHibernatedGuestBootsAfterFailover(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	n.Put(model.GuestConfigKey("n2", 300), "lock: suspended\nrunningmachine: pc\nvirtio0: "+agenttest.DiskOf300+"\nvmstate: nas:300/vm-300-state.raw\n")
@@ -172,7 +172,7 @@ func TestAGuestThatSleptDoesNotGoOnFromItsMemoryWithCopiesOfItsDisks(t *testing.
 }
 
 // If the agent dies between the reassignment and the first start, the replicas are not promoted yet.
-func TestNoGuestStartsFromCopiesThatAreNotAdopted(t *testing.T) {
+func TestNoGuestStartsFromUnpromotedReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	k.Broken = errors.New("the pool hangs")
@@ -191,7 +191,7 @@ func TestNoGuestStartsFromCopiesThatAreNotAdopted(t *testing.T) {
 }
 
 // Otherwise the guest could run nowhere: its replicas are gone, and its old node has the newest data.
-func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
+func TestGuestWithoutReplicasReturnsToItsNode(t *testing.T) {
 	n, h, k := agenttest.NewFailoverNode(t)
 	n.SetEpoch(5)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
@@ -203,7 +203,7 @@ func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
 	}
 	follow := func() {
 		t.Helper()
-		testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+		testutil.Must(t, n.Member.Failovers.Reconcile(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
 		n.Sync()
 	}
 	h.Back = true
@@ -235,7 +235,7 @@ func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
 	}
 }
 
-func TestANewGuestIsNotTakenForTheOneThatWasLost(t *testing.T) {
+func TestNewGuestIsNotMistakenForFailedOverOne(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	k.Broken = errors.New("the agent was killed")
@@ -251,13 +251,13 @@ func TestANewGuestIsNotTakenForTheOneThatWasLost(t *testing.T) {
 	}
 }
 
-func TestCopiesThatAreAboutToBeWrittenAreNoneToGoOnFrom(t *testing.T) {
+func TestReplicasAboutToBeWrittenAreUnusable(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	jobs, err := n.Member.Replication.Jobs()
 	testutil.Must(t, err)
 	testutil.Must(t, n.Member.Replication.Invalidate(t.Context(), jobs[0]))
 	n.Sync()
-	if all, why := failover.ReplicasOf(n.Member.Mirror.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(why, "no sync has completed yet") {
+	if all, why := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(why, "no sync has completed yet") {
 		t.Errorf("%+v: %s", all, why)
 	}
 	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !snapsync.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
@@ -265,15 +265,15 @@ func TestCopiesThatAreAboutToBeWrittenAreNoneToGoOnFrom(t *testing.T) {
 	}
 }
 
-func TestHAKnowsTheCopiesThatAreNewEnough(t *testing.T) {
+func TestHASeesSufficientlyRecentReplicas(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(state.HAResourcesKey, "vm: 300\n\tstate started\n")
-	guest := func() ha.Guest { return hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n2")[0] }
-	if g := guest(); g.Replicas == nil || len(g.Replicas.Copies) != 1 || g.Replicas.Copies[0].Failover.Lost != 31.5 || len(g.Replicas.Shared) != 0 {
+	guest := func() ha.Guest { return hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n2")[0] }
+	if g := guest(); g.Replicas == nil || len(g.Replicas.Usable) != 1 || g.Replicas.Usable[0].Failover.Lost != 31.5 || len(g.Replicas.Shared) != 0 {
 		t.Errorf("%+v", g.Replicas)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
-	if g := guest(); g.Replicas == nil || len(g.Replicas.Copies) != 0 || g.Replicas.Why != "the replicas on n1 are 32s behind, and the allowed data loss is 20s" {
+	if g := guest(); g.Replicas == nil || len(g.Replicas.Usable) != 0 || g.Replicas.Why != "the replicas on n1 are 32s behind, and the allowed data loss is 20s" {
 		t.Errorf("%+v", g.Replicas)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
@@ -283,7 +283,7 @@ func TestHAKnowsTheCopiesThatAreNewEnough(t *testing.T) {
 }
 
 // Here n1 is the node that failed and has returned.
-func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
+func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.SetEpoch(5)
 	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}}
@@ -291,7 +291,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	follow := func() {
 		t.Helper()
 		rec := n.Member.Failovers.All()["300/n1"]
-		testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n1", rec))
+		testutil.Must(t, n.Member.Failovers.Reconcile(t.Context(), 300, "n1", rec))
 	}
 	follow()
 	if len(k.Volumes) != 1 || k.Volumes[agenttest.DiskOf300].Replica {
@@ -307,7 +307,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	tasks := func() int { all, _ := n.Agent.Tasks.ListTasks(t.Context()); return len(all) }
 	before := tasks()
 	n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return nil, errors.New("no pool") }
-	if err := n.Member.Failovers.Follow(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil || tasks() != before {
+	if err := n.Member.Failovers.Reconcile(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil || tasks() != before {
 		t.Errorf("%v; a task was started that can only fail", err)
 	}
 	n.Member.Failovers.Keeper.Storages = existing
@@ -336,7 +336,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	}
 }
 
-func TestAJobTurnsRoundWhenTheLostNodeIsBack(t *testing.T) {
+func TestJobReversesWhenFailedNodeReturns(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	file := n.Get(model.GuestConfigKey("n2", 300))
 	n.Delete(model.GuestConfigKey("n2", 300))
@@ -345,7 +345,7 @@ func TestAJobTurnsRoundWhenTheLostNodeIsBack(t *testing.T) {
 	for _, settled := range []bool{false, true, true} {
 		f.Settled = settled
 		n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(f)))
-		testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+		testutil.Must(t, n.Member.Failovers.Reconcile(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
 		n.Sync()
 		jobs, err := pveconf.ParseReplications([]byte(n.Get(state.ReplicationCfgKey)))
 		testutil.Must(t, err)
@@ -358,7 +358,7 @@ func TestAJobTurnsRoundWhenTheLostNodeIsBack(t *testing.T) {
 		t.Errorf("what n1 had copied is taken for what n2 has: %s", got)
 	}
 	n.Delete(model.NodePrefix + "n2")
-	testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+	testutil.Must(t, n.Member.Failovers.Reconcile(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
 	if got := n.Get(model.FailoverKey(300, "n2")); got != "" {
 		t.Errorf("disks of a node that is no member any more are reported: %s", got)
 	}
@@ -379,7 +379,7 @@ func TestAnOldFailoverDoesNotReverseTheJobOfAGuestThatReturns(t *testing.T) {
 			n.Put(model.GuestConfigKey("n1", 300), file)
 			old := model.Failover{To: "n1", Job: "300-0", Snapshot: "rep_300-0_1000", Settled: true}
 			n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(old)))
-			testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+			testutil.Must(t, n.Member.Failovers.Reconcile(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
 			if got := n.Get(model.ReplicationPrefix + "300-0"); got != want {
 				t.Errorf("the job's state is %s, want %s", got, want)
 			}
@@ -388,7 +388,7 @@ func TestAnOldFailoverDoesNotReverseTheJobOfAGuestThatReturns(t *testing.T) {
 }
 
 // HA does not start it, so nothing else would promote its replicas before they are used.
-func TestAStoppedHAGuestThatIsTakenOverByHandHasItsDisksAtOnce(t *testing.T) {
+func TestManualFailoverOfStoppedHAGuestPromotesReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	n.Put(state.HAResourcesKey, "vm: 300\n\tstate stopped\n")
@@ -420,7 +420,7 @@ func TestPromotedReplicasDoNotCountIfTheGuestReturnsBeforeItsJobReverses(t *test
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	n.Sync()
 	now, own := time.Now(), []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}
-	if all, _ := failover.ReplicasOf(n.Member.Mirror.Snapshot(), 300, "n2", own, now); len(all) != 0 {
+	if all, _ := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", own, now); len(all) != 0 {
 		t.Errorf("back on n2, the guest could fail over to replicas that are gone: %+v", all)
 	}
 	r := n.Member.Replication

@@ -46,7 +46,7 @@ func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, unreplicat
 		d.undone["lock"] = lock
 		conf.Delete("lock")
 	}
-	if ha.DeadLock(lock) {
+	if ha.IsStaleLock(lock) {
 		conf.Delete("lock")
 	}
 	return d, err
@@ -104,14 +104,14 @@ func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, unreplicated []stri
 
 // MoveConfig reassigns a fenced node's guest and drops its node-local volumes. It returns store.ErrConflict if anything
 // that the decision was based on has changed.
-func MoveConfig(ctx context.Context, st store.Store, a ha.Move, unreplicated []string, logf func(string, ...any)) (int64, error) {
+func MoveConfig(ctx context.Context, st store.Store, a ha.Recover, unreplicated []string, logf func(string, ...any)) (int64, error) {
 	txn := state.Comparing(a.Compares(), protect(a.VMID, a.To))
 	d, err := reassign(ctx, st, &txn, a, unreplicated)
 	if err != nil {
 		return 0, err
 	}
-	if a.Copy != nil {
-		next := a.Copy.Failover
+	if a.Replica != nil {
+		next := a.Replica.Failover
 		next.At, next.Left = time.Now().Unix(), map[string]string{}
 		maps.Copy(next.Left, d.Left)
 		maps.Copy(next.Left, d.undone)
@@ -126,7 +126,7 @@ func MoveConfig(ctx context.Context, st store.Store, a ha.Move, unreplicated []s
 
 // HandOver is MoveConfig for the owner of a stopped guest on shared storage.
 func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(string, ...any)) (int64, error) {
-	txn, move := state.Comparing(a.Compares()), ha.Move{VMID: a.VMID, Kind: a.Kind, From: a.From, To: a.To}
+	txn, move := state.Comparing(a.Compares()), ha.Recover{VMID: a.VMID, Kind: a.Kind, From: a.From, To: a.To}
 	d, err := reassign(ctx, st, &txn, move, nil)
 	if err != nil {
 		return 0, err
@@ -149,7 +149,7 @@ func protect(id model.VMID, node string) store.Op {
 }
 
 // reassign adds to txn the move of a guest's configuration, and the record of what it leaves behind.
-func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, unreplicated []string) (d Departure, err error) {
+func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Recover, unreplicated []string) (d Departure, err error) {
 	kind := ha.GuestKind(a.Kind)
 	from := kind.ConfigKey(a.From, a.VMID)
 	file, err := state.ReadForMove(ctx, st, from)
@@ -161,7 +161,7 @@ func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, un
 		return d, err
 	}
 	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // an unreadable file moves unchanged
-		if d, err = Depart(conf, all, a.Copy != nil, unreplicated); err != nil {
+		if d, err = Depart(conf, all, a.Replica != nil, unreplicated); err != nil {
 			return d, fmt.Errorf("move guest %s: %w", a.VMID, err)
 		}
 		file = d.Config.Bytes()
@@ -170,7 +170,7 @@ func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, un
 	return d, state.RecordLeft(ctx, st, txn, a.VMID, a.From, d.Left)
 }
 
-func (d Departure) log(a ha.Move, unreplicated []string, logf func(string, ...any)) {
+func (d Departure) log(a ha.Recover, unreplicated []string, logf func(string, ...any)) {
 	for _, key := range slices.Sorted(maps.Keys(d.Left)) {
 		const without = "guest %s continues without %s, which is available only on node %s: %s"
 		switch {

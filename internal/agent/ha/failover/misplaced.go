@@ -96,7 +96,7 @@ func (f *Service) takeMisplaced(ctx context.Context, t *task.Task, g state.Guest
 			g.Kind().Command(), g.ID)
 	}
 	// no job runs if the file is unreadable
-	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, _ := storecache.Decode(f.Cache.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	for _, job := range jobs.Value {
 		if job.Guest != g.ID || job.Target != f.Node {
 			continue
@@ -105,7 +105,7 @@ func (f *Service) takeMisplaced(ctx context.Context, t *task.Task, g state.Guest
 			t.Logf("WARN: cannot reverse replication job %s: %v", job.ID, err)
 		}
 	}
-	return f.Mirror.Await(ctx, revision)
+	return f.Cache.Await(ctx, revision)
 }
 
 // Release gives a misplaced guest of this node to the node to, and returns the revision of the move.

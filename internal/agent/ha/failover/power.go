@@ -30,11 +30,13 @@ type powerAnswer struct {
 func provesOff(o fence.Outcome) bool { return o.Proof != nil && o.Proof.Kind == corefence.Power }
 
 func anyBusy(o fence.Outcome) bool {
-	return slices.ContainsFunc(o.Said, func(s fence.Said) bool { return errors.Is(s.Err, fence.ErrBusy) })
+	return slices.ContainsFunc(o.Results, func(s fence.Result) bool { return errors.Is(s.Err, fence.ErrBusy) })
 }
 
 // deniesOff reports whether a BMC has responded without proving that its node is off.
-func deniesOff(s fence.Said) bool { return fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method) }
+func deniesOff(s fence.Result) bool {
+	return fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method)
+}
 
 // queryPower asks a node's fence devices whether it is off, or reuses their latest answer if that is recent and nothing
 // was seen of the node since. confirmed says that the operator has declared the node off.
@@ -51,18 +53,18 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 	}
 	signs := func() []corefence.Sign { return f.Fencing.Signs(node) }
 	a, known := f.answers[node]
-	allows := provesOff(a.Outcome) || confirmed && !slices.ContainsFunc(a.Said, deniesOff)
+	allows := provesOff(a.Outcome) || confirmed && !slices.ContainsFunc(a.Results, deniesOff)
 	seen := slices.ContainsFunc(signs(), func(s corefence.Sign) bool { return s.At >= a.began })
 	if known && a.live == live.Revision && !seen && a.age() < f.reuseFor && (allows || requested < a.ended) {
 		return a.Outcome, nil
 	}
 	delete(f.answers, node)
 	a = powerAnswer{live: live.Revision, began: sys.BootTime()}
-	devices := f.Fencing.Set(f.Mirror.Snapshot(), fencing.SetKey{Node: node, Purpose: "failover"})
+	devices := f.Fencing.Set(f.Cache.Snapshot(), fencing.SetKey{Node: node, Purpose: "failover"})
 	// A device that a cancelled query still occupies has not been asked, and might report "on".
-	for a.Outcome = devices.Ask(ctx, signs); ctx.Err() == nil && !provesOff(a.Outcome) && anyBusy(a.Outcome); {
+	for a.Outcome = devices.Query(ctx, signs); ctx.Err() == nil && !provesOff(a.Outcome) && anyBusy(a.Outcome); {
 		state.Sleep(ctx, 20*time.Millisecond)
-		a.Outcome = devices.Ask(ctx, signs)
+		a.Outcome = devices.Query(ctx, signs)
 	}
 	if a.ended = sys.BootTime(); ctx.Err() != nil { // a BMC may have been about to report "on"
 		return fence.Outcome{}, ctx.Err()

@@ -70,7 +70,7 @@ func TestAnOffAnswerIsNotReusedIfTheNodeMayHaveReturned(t *testing.T) {
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"c","epoch":4}`)
 		},
 		"a heartbeat": func(n *agenttest.Node) {
-			sign := corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime()}
+			sign := corefence.Sign{Kind: corefence.Heartbeat, At: sys.BootTime()}
 			n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) { return sign, true }
 		},
 	} {

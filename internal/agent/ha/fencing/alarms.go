@@ -33,7 +33,7 @@ func (b *Heartbeats) AcknowledgeAlarms(_ context.Context, sid string) error {
 		}
 	}
 	if !found {
-		return model.Errorf(model.ErrNotFound, "%s has no alarm for %s", b.Node, state.KindIn(b.Mirror.Snapshot(), id).SID(id))
+		return model.Errorf(model.ErrNotFound, "%s has no alarm for %s", b.Node, state.KindIn(b.Cache.Snapshot(), id).SID(id))
 	}
 	return nil
 }

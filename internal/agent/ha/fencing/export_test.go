@@ -21,13 +21,13 @@ func (b *Heartbeats) AlarmLog() []api.HAAlarm { return b.alarms() }
 
 func (b *Heartbeats) Begin(ctx context.Context, cfg heartbeat.Config) bool { return b.begin(ctx, cfg) }
 
-func (b *Heartbeats) Rest(id model.VMID) { b.backOff(id) }
+func (b *Heartbeats) BackOff(id model.VMID) { b.backOff(id) }
 
 func (b *Heartbeats) MayOverlap(id model.VMID, now time.Duration) bool {
-	return b.mayOverlap(b.Mirror.Snapshot(), now)(id)
+	return b.mayOverlap(b.Cache.Snapshot(), now)(id)
 }
 
-type Entitled = leaseLiveness
+type LeaseLiveness = leaseLiveness
 
 func (f *Fencer) Active() *atomic.Bool { return &f.active }
 
@@ -35,9 +35,9 @@ func (f *Fencer) Due(snap storecache.Snapshot, node string, now time.Time) []str
 	return f.due(snap, node, now)
 }
 
-func (f *Fencer) Freed() *map[string]uint64 { return &f.unblocked }
+func (f *Fencer) Unblocked() *map[string]uint64 { return &f.unblocked }
 
-func (f *Fencer) IsBack(ctx context.Context, node string, epoch uint64) error {
+func (f *Fencer) CheckReturned(ctx context.Context, node string, epoch uint64) error {
 	return f.checkReturned(ctx, node, epoch)
 }
 
@@ -45,38 +45,40 @@ func (f *Fencer) Mu() *sync.Mutex { return &f.mu }
 
 func (f *Fencer) Occupy(node string) (func(), bool) { return f.occupy(node) }
 
-func (f *Fencer) RehearseDue(ctx context.Context) { f.runDueTests(ctx) }
+func (f *Fencer) RunDueTests(ctx context.Context) { f.runDueTests(ctx) }
 
-func (f *Fencer) RehearseMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.Rehearsal, error) {
+func (f *Fencer) RunTests(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.TestResult, error) {
 	return f.testMethods(ctx, node, ready, names)
 }
 
 func (f *Fencer) Release(ctx context.Context) { f.release(ctx) }
 
-func (f *Fencer) Said() *map[string]loggedResult { return &f.logged }
+func (f *Fencer) Logged() *map[string]loggedResult { return &f.logged }
 
-func (f *Fencer) Serve(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
+func (f *Fencer) Unblock(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
 	f.unblock(ctx, snap, node, epoch)
 }
 
-func (f *Fencer) Shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) { return f.trigger(ctx, a) }
+func (f *Fencer) Trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, error) {
+	return f.trigger(ctx, a)
+}
 
-func (f *Fencer) Take(node string, method string, out fence.Outcome) (corefence.Proof, error) {
+func (f *Fencer) ProofOf(node string, method string, out fence.Outcome) (corefence.Proof, error) {
 	return f.proofOf(node, method, out)
 }
 
-func (f *Fencer) Vacant(ctx context.Context, node string) error { return f.checkVacant(ctx, node) }
+func (f *Fencer) CheckVacant(ctx context.Context, node string) error { return f.checkVacant(ctx, node) }
 
 var GuestsToFence = guestsToFence
 
-var MergeRehearsals = mergeTestResults
+var MergeTestResults = mergeTestResults
 
-var RehearsalOrder = testOrder
+var OrderForTest = testOrder
 
-const RehearseAgain = retestInterval
+const RetestInterval = retestInterval
 
-const ReleaseLook = releaseInterval
+const ReleaseInterval = releaseInterval
 
-const SayAgain = relogInterval
+const RelogInterval = relogInterval
 
-type Saying = loggedResult
+type LoggedResult = loggedResult

@@ -33,7 +33,7 @@ type FencerDeps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Liveness leaseLiveness
 	// Heartbeat returns a node's last heartbeat.
 	Heartbeat func(node string) (corefence.Sign, bool)
@@ -124,9 +124,9 @@ func methodsFor(s storecache.Snapshot, node string) ([]pveconf.FenceMethod, int6
 }
 
 // TestResultsOf returns the last fence test of each of a node's methods.
-func TestResultsOf(s storecache.Snapshot, node string) (map[string]corefence.Rehearsal, int64) {
-	rec, _ := storecache.Get[[]corefence.Rehearsal](s, model.HARehearsals+node) // unreadable counts as untested
-	out := map[string]corefence.Rehearsal{}
+func TestResultsOf(s storecache.Snapshot, node string) (map[string]corefence.TestResult, int64) {
+	rec, _ := storecache.Get[[]corefence.TestResult](s, model.HAFenceTestPrefix+node) // unreadable counts as untested
+	out := map[string]corefence.TestResult{}
 	for _, r := range rec.Value {
 		out[r.Method] = r
 	}
@@ -165,9 +165,9 @@ func (f *Fencer) Set(snap storecache.Snapshot, key SetKey) *fence.Set {
 			}
 			return string(kv.Value), nil
 		},
-		Rehearsal: func(method string) corefence.Rehearsal { return tests[method] },
-		Members:   func() []string { return memberAddresses(f.Mirror.Snapshot()) },
-		Run:       rados.Output, Now: sys.BootTime, Wall: time.Now, Profile: f.Profile,
+		LastTest: func(method string) corefence.TestResult { return tests[method] },
+		Members:  func() []string { return memberAddresses(f.Cache.Snapshot()) },
+		Run:      rados.Output, Now: sys.BootTime, Wall: time.Now, Profile: f.Profile,
 	})
 	f.sets[key] = builtSet{s, from}
 	return s
@@ -221,7 +221,7 @@ func (f *Fencer) Signs(node string) []corefence.Sign {
 
 // SinceContact returns the time since another node's last sign of life. It is 0 unless this node has received
 // heartbeats from it and has quorum itself.
-func (f *Fencer) Silence(node string) time.Duration {
+func (f *Fencer) SinceContact(node string) time.Duration {
 	last, ok := f.Heartbeat(node)
 	if !ok || node == f.Node || !f.Quorate() {
 		return 0
@@ -235,17 +235,17 @@ func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
 	now, heard := sys.BootTime(), time.Duration(-1)
 	for _, s := range f.Signs(m.Name) {
 		heard = max(heard, s.At)
-		m.Beacons = m.Beacons || s.Kind == corefence.Beacon
+		m.Heartbeats = m.Heartbeats || s.Kind == corefence.Heartbeat
 	}
 	if heard >= 0 {
-		m.Heard = max(now-heard, 1)
+		m.SinceContact = max(now-heard, 1)
 	}
 	cfg, _ := methodsFor(snap, m.Name)
 	if len(cfg) == 0 {
 		return
 	}
 	for _, info := range f.Set(snap, SetKey{Node: m.Name}).Methods() {
-		method := ha.FenceMethod{Name: info.Method, Blocklist: IsBlocklist(info.Method), Rehearsed: info.Grade != corefence.Worthless}
+		method := ha.FenceMethod{Name: info.Method, Blocklist: IsBlocklist(info.Method), Usable: info.Grade != corefence.Unusable}
 		if i := slices.IndexFunc(cfg, func(c pveconf.FenceMethod) bool { return c.Name() == info.Method }); i >= 0 {
 			method.Order = cfg[i].Order
 		}
@@ -259,18 +259,18 @@ func IsBlocklist(method string) bool { return strings.HasPrefix(method, pveconf.
 // Answer executes the manager's QueryPower and TriggerFence actions.
 func (f *Fencer) Answer(ctx context.Context, a ha.Action) (ha.Event, error) {
 	switch a := a.(type) {
-	case ha.AskFence:
+	case ha.QueryPower:
 		return f.query(ctx, a)
-	case ha.Shoot:
+	case ha.TriggerFence:
 		return f.trigger(ctx, a)
 	}
 	return nil, fmt.Errorf("unsupported fencing action %T", a)
 }
 
 // query asks one method for the node's power state.
-func (f *Fencer) query(ctx context.Context, a ha.AskFence) (ha.Event, error) {
-	s := f.Set(f.Mirror.Snapshot(), SetKey{a.Node, a.Method, "ask"})
-	proof, err := f.proofOf(a.Node, a.Method, s.Ask(ctx, func() []corefence.Sign { return f.Signs(a.Node) }))
+func (f *Fencer) query(ctx context.Context, a ha.QueryPower) (ha.Event, error) {
+	s := f.Set(f.Cache.Snapshot(), SetKey{a.Node, a.Method, "ask"})
+	proof, err := f.proofOf(a.Node, a.Method, s.Query(ctx, func() []corefence.Sign { return f.Signs(a.Node) }))
 	switch {
 	case err == nil:
 		return ha.FenceResult{Action: a, Off: proof.Kind == corefence.Power, Lasted: proof.Lasted}, nil
@@ -286,7 +286,7 @@ func IsRefusal(err error) bool {
 }
 
 // trigger makes one method power off or blocklist the node, if the manager's decision is still valid.
-func (f *Fencer) trigger(ctx context.Context, a ha.Shoot) (ha.Event, error) {
+func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, error) {
 	begun := sys.BootTime()
 	if IsBlocklist(a.Method) {
 		done, ok := f.occupy(a.Node)
@@ -295,9 +295,9 @@ func (f *Fencer) trigger(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 		}
 		defer done()
 	}
-	s := f.Set(f.Mirror.Snapshot(), SetKey{a.Node, a.Method, "shoot"})
+	s := f.Set(f.Cache.Snapshot(), SetKey{a.Node, a.Method, "shoot"})
 	signs := func() []corefence.Sign { return f.signsSince(a) }
-	proof, err := f.proofOf(a.Node, a.Method, s.Shoot(ctx, begun, signs, func(ctx context.Context) error {
+	proof, err := f.proofOf(a.Node, a.Method, s.Fence(ctx, begun, signs, func(ctx context.Context) error {
 		if err := f.recheck(ctx, a); err != nil {
 			return err
 		}
@@ -308,7 +308,7 @@ func (f *Fencer) trigger(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 		return nil
 	}))
 	switch {
-	case errors.Is(err, fence.ErrHeardOf):
+	case errors.Is(err, fence.ErrNodeResponding):
 		return nil, model.Errorf(model.ErrBusy, "fence %s with %s: %s", a.Node, a.Method, err)
 	case err != nil:
 		return nil, fmt.Errorf("fence %s with %s: %w", a.Node, a.Method, err)
@@ -322,9 +322,9 @@ func (f *Fencer) trigger(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 
 // signsSince returns the node's signs of life for a TriggerFence. Any change of its liveness record counts as one,
 // whether by a renewal or by a fencing on another proof.
-func (f *Fencer) signsSince(a ha.Shoot) []corefence.Sign {
+func (f *Fencer) signsSince(a ha.TriggerFence) []corefence.Sign {
 	out := f.Signs(a.Node)
-	live, err := storecache.Get[model.Live](f.Mirror.Snapshot(), model.LivePrefix+a.Node)
+	live, err := storecache.Get[model.Live](f.Cache.Snapshot(), model.LivePrefix+a.Node)
 	if err == nil && live.Revision > a.LiveRevision {
 		out = append(out, corefence.Sign{Kind: corefence.Renewal, At: sys.BootTime()})
 	}
@@ -338,7 +338,7 @@ const recheckTimeout = 2 * time.Second
 // recheck reads the store and returns an error if the trigger is no longer justified: the node has renewed or been
 // fenced, or this node is not the manager or has no lease. Otherwise a decision that was delayed, for example by a
 // pause of this process, could power off a healthy node.
-func (f *Fencer) recheck(ctx context.Context, a ha.Shoot) error {
+func (f *Fencer) recheck(ctx context.Context, a ha.TriggerFence) error {
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
 	var live model.Live
@@ -387,8 +387,8 @@ func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proo
 		proof = &out.Partial[0]
 	}
 	err := error(model.Errorf(model.ErrNotFound, "%s is no longer in ha/fence.cfg", method))
-	if len(out.Said) > 0 {
-		err = cmp.Or(out.Said[0].Err, errors.New("the method returned no result"))
+	if len(out.Results) > 0 {
+		err = cmp.Or(out.Results[0].Err, errors.New("the method returned no result"))
 	}
 	reason := err.Error()
 	switch {
@@ -401,8 +401,8 @@ func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proo
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now, key := sys.BootTime(), node+" "+method
-	if last, ok := f.logged[key]; !ok || last.Kind != ha.RefusalKind(reason) || proof == nil && now-last.Logged >= relogInterval {
-		f.logged[key] = loggedResult{ha.RefusalKind(reason), now}
+	if last, ok := f.logged[key]; !ok || last.Kind != ha.ErrorClass(reason) || proof == nil && now-last.Logged >= relogInterval {
+		f.logged[key] = loggedResult{ha.ErrorClass(reason), now}
 		level := slog.LevelInfo
 		if proof == nil && !IsRefusal(err) {
 			level = slog.LevelWarn
@@ -416,8 +416,8 @@ func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proo
 }
 
 // Methods returns a node's configured methods and their grades.
-func (f *Fencer) Methods(node string) ([]fence.Said, error) {
-	snap := f.Mirror.Snapshot()
+func (f *Fencer) Methods(node string) ([]fence.Result, error) {
+	snap := f.Cache.Snapshot()
 	if _, err := storecache.Decode(snap, state.FenceCfgKey, pveconf.ParseFence); err != nil {
 		return nil, err
 	}
@@ -449,12 +449,12 @@ func (f *Fencer) whileActive(ctx context.Context, interval time.Duration, do fun
 		if f.active.Load() && f.Quorate() {
 			do(ctx)
 		}
-		state.Rest(ctx, began, interval, f.Profile.Stretch(testPollInterval))
+		state.SleepAfterAttempt(ctx, began, interval, f.Profile.Stretch(testPollInterval))
 	}
 }
 
 func (f *Fencer) runDueTests(ctx context.Context) {
-	snap := f.Mirror.Snapshot()
+	snap := f.Cache.Snapshot()
 	nodes, _ := storecache.List[model.Node](snap, model.NodePrefix)
 	for name := range nodes {
 		if name != f.Node && !f.Liveness.Online(name) {
@@ -495,8 +495,8 @@ func (f *Fencer) due(snap storecache.Snapshot, node string, now time.Time) []str
 
 // Test tests a node's methods and records the results. With switching, one of them really powers the node off. That
 // requires another node that is online, has no guests, and is in maintenance mode or disarmed.
-func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]corefence.Rehearsal, error) {
-	snap := f.Mirror.Snapshot()
+func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]corefence.TestResult, error) {
+	snap := f.Cache.Snapshot()
 	switch {
 	case node != f.Node && !f.Liveness.Online(node):
 		return nil, model.Errorf(model.ErrUnavailable, "node %s is not online; a fence device test requires a running node", node)
@@ -564,7 +564,7 @@ func (f *Fencer) checkVacant(ctx context.Context, node string) error {
 		return model.Errorf(model.ErrBusy, "HA may start guests on %s during the test; run `sauh ha maintenance on %s` first", node, node)
 	}
 	for _, kv := range guests {
-		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok && !state.IsStray(f.Mirror.Snapshot(), kv.Key) {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok && !state.IsStray(f.Cache.Snapshot(), kv.Key) {
 			return model.Errorf(model.ErrBusy, "guest %s is on %s; migrate all guests away first, for example with `sauh ha maintenance on %s`", id, node, node)
 		}
 	}
@@ -594,15 +594,15 @@ func readNow(ctx context.Context, st store.Store, key string, out any) (int64, e
 
 // testMethods tests the named methods and records the results. ready is nil for a query-only test, and otherwise runs
 // right before the power-off.
-func (f *Fencer) testMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.Rehearsal, error) {
-	s := f.Set(f.Mirror.Snapshot(), SetKey{Node: node, Purpose: "rehearse"})
-	results := s.Rehearse(ctx, fence.Rehearsing{
+func (f *Fencer) testMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.TestResult, error) {
+	s := f.Set(f.Cache.Snapshot(), SetKey{Node: node, Purpose: "rehearse"})
+	results := s.Test(ctx, fence.TestOptions{
 		At: time.Now().Unix(), Signs: func() []corefence.Sign { return f.Signs(node) }, Switch: ready, Names: names,
 	})
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	if failed := func(r corefence.Rehearsal) bool { return r.Failed != "" }; ready == nil && slices.ContainsFunc(results, failed) && f.unresponsive(node) {
+	if failed := func(r corefence.TestResult) bool { return r.Failed != "" }; ready == nil && slices.ContainsFunc(results, failed) && f.unresponsive(node) {
 		return nil, model.Errorf(model.ErrUnavailable, "node %s became unresponsive during the test, so the result is inconclusive", node)
 	}
 	for _, r := range results {
@@ -610,9 +610,9 @@ func (f *Fencer) testMethods(ctx context.Context, node string, ready func(contex
 			f.Log.Warn("fence device test failed, the method is disabled until a test passes", "node", node, "method", r.Method, "why", r.Failed)
 		}
 	}
-	var out []corefence.Rehearsal
-	err := state.EditFile(ctx, f.Store, "record the fence device test of "+node, model.HARehearsals+node, func(old []byte) ([]byte, error) {
-		var before []corefence.Rehearsal
+	var out []corefence.TestResult
+	err := state.EditFile(ctx, f.Store, "record the fence device test of "+node, model.HAFenceTestPrefix+node, func(old []byte) ([]byte, error) {
+		var before []corefence.TestResult
 		if len(old) > 0 && json.Unmarshal(old, &before) != nil {
 			before = nil
 		}
@@ -632,10 +632,10 @@ func (f *Fencer) unresponsive(node string) bool {
 
 // mergeTestResults adds results to the earlier ones. The findings of a power-off test survive a query-only test, so a
 // BMC that reported a false "off" is trusted again only after it passes a power-off test.
-func mergeTestResults(before, results []corefence.Rehearsal) []corefence.Rehearsal {
+func mergeTestResults(before, results []corefence.TestResult) []corefence.TestResult {
 	out := slices.Clone(before)
 	for _, r := range results {
-		i := slices.IndexFunc(out, func(o corefence.Rehearsal) bool { return o.Method == r.Method })
+		i := slices.IndexFunc(out, func(o corefence.TestResult) bool { return o.Method == r.Method })
 		if i < 0 {
 			out = append(out, r)
 			continue
@@ -655,7 +655,7 @@ func mergeTestResults(before, results []corefence.Rehearsal) []corefence.Rehears
 
 // release removes from the blocklist the nodes that have killed their guests and registered again.
 func (f *Fencer) release(ctx context.Context) {
-	snap := f.Mirror.Snapshot()
+	snap := f.Cache.Snapshot()
 	records, _ := storecache.List[model.Live](snap, model.LivePrefix)
 	for node, l := range records {
 		cfg, _ := methodsFor(snap, node)

@@ -45,16 +45,16 @@ func member(n *agenttest.Node, name string) ha.Member {
 	return ha.Member{}
 }
 
-func TestAnAnswerSaysForHowLongOffWasRead(t *testing.T) {
+func TestResultReportsHowLongNodeWasOff(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	before := member(n, "n2")
-	if diff := cmp.Diff([]ha.FenceMethod{{Name: n2BMC, Rehearsed: true}}, before.Fencing); diff != "" || before.Heard <= 0 || before.Beacons {
-		t.Errorf("last contact %v ago, heartbeats %v\n%s", before.Heard, before.Beacons, diff)
+	if diff := cmp.Diff([]ha.FenceMethod{{Name: n2BMC, Usable: true}}, before.Fencing); diff != "" || before.SinceContact <= 0 || before.Heartbeats {
+		t.Errorf("last contact %v ago, heartbeats %v\n%s", before.SinceContact, before.Heartbeats, diff)
 	}
 	if len(member(n, "n1").Fencing) != 0 {
 		t.Error("another node has its method")
 	}
-	a := ha.AskFence{Node: "n2", Method: n2BMC}
+	a := ha.QueryPower{Node: "n2", Method: n2BMC}
 	if got := answer(n, a).(ha.FenceResult); got.Off {
 		t.Errorf("a node that is on: %+v", got)
 	}
@@ -74,12 +74,12 @@ func answer(n *agenttest.Node, a ha.Action) ha.Event {
 }
 
 // triggerAction returns the current TriggerFence of the manager n1 against n2.
-func triggerAction(n *agenttest.Node, method string) ha.Shoot {
+func triggerAction(n *agenttest.Node, method string) ha.TriggerFence {
 	n.T.Helper()
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
 	kv, err := n.Member.Store.Get(n.T.Context(), model.LivePrefix+"n2", store.Linearizable)
 	testutil.Must(n.T, err)
-	return ha.Shoot{Node: "n2", Method: method, Blocklist: fencing.IsBlocklist(method), LiveRevision: kv.ModRevision}
+	return ha.TriggerFence{Node: "n2", Method: method, Blocklist: fencing.IsBlocklist(method), LiveRevision: kv.ModRevision}
 }
 
 // armedNode returns an agenttest.NewFencingNode that is the manager and has a lease.
@@ -97,26 +97,26 @@ type leased struct {
 
 func (l leased) Valid() (uint64, bool) { return 1, l.valid }
 
-func TestANodeIsShotByItsOwnBMCAlone(t *testing.T) {
+func TestNodeIsPoweredOffOnlyByItsOwnBMC(t *testing.T) {
 	n, m, b := armedNode(t)
 	other := &agenttest.Machine{SystemUUID: "99999999-2222-4333-8444-555555555555"}
 	b.Other = other
 	b.SetFault(bmc.Wrong)
 	shot := triggerAction(n, n2BMC)
-	if _, err := n.Member.Fencing.Answer(t.Context(), shot); !errors.Is(err, corefence.ErrStranger) || hacontrol.FailKind(err) != ha.FailOther {
+	if _, err := n.Member.Fencing.Answer(t.Context(), shot); !errors.Is(err, corefence.ErrWrongMachine) || hacontrol.FailKind(err) != ha.FailOther {
 		t.Error(err)
 	}
-	if other.Shot.Load()+m.Shot.Load() != 0 {
+	if other.PowerOffs.Load()+m.PowerOffs.Load() != 0 {
 		t.Error("a node was powered off")
 	}
 	b.SetFault(bmc.Healthy)
-	if ev := answer(n, shot); ev != (ha.ActionDone{Action: shot}) || m.Shot.Load() == 0 {
-		t.Errorf("powered off %d times: %+v", m.Shot.Load(), ev)
+	if ev := answer(n, shot); ev != (ha.ActionDone{Action: shot}) || m.PowerOffs.Load() == 0 {
+		t.Errorf("powered off %d times: %+v", m.PowerOffs.Load(), ev)
 	}
 }
 
 // A manager that was paused resumes with an outdated decision to fence.
-func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
+func TestOutdatedTriggerIsNotSent(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(*agenttest.Node)
@@ -127,7 +127,7 @@ func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
 		{"no lease", func(n *agenttest.Node) { n.Member.Fencing.Liveness = leased{n.Member.Liveness, false} }},
 		{"a heartbeat", func(n *agenttest.Node) {
 			n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
-				return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime()}, true
+				return corefence.Sign{Kind: corefence.Heartbeat, At: sys.BootTime()}, true
 			}
 		}},
 	} {
@@ -135,8 +135,8 @@ func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
 			n, m, _ := armedNode(t)
 			shot := triggerAction(n, n2BMC)
 			c.change(n)
-			if _, err := n.Member.Fencing.Answer(t.Context(), shot); hacontrol.FailKind(err) != ha.FailConflict || m.Shot.Load() != 0 {
-				t.Errorf("%v, powered off %d times", err, m.Shot.Load())
+			if _, err := n.Member.Fencing.Answer(t.Context(), shot); hacontrol.FailKind(err) != ha.FailConflict || m.PowerOffs.Load() != 0 {
+				t.Errorf("%v, powered off %d times", err, m.PowerOffs.Load())
 			}
 		})
 	}
@@ -146,24 +146,24 @@ func TestAMethodsOrderReachesTheManager(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	_, second := n.StartBMC("n2-pdu", m, "\torder 1\n")
 	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+second)
-	want := []ha.FenceMethod{{Name: n2BMC, Rehearsed: true}, {Name: "redfish: n2-pdu", Rehearsed: true, Order: 1}}
+	want := []ha.FenceMethod{{Name: n2BMC, Usable: true}, {Name: "redfish: n2-pdu", Usable: true, Order: 1}}
 	if diff := cmp.Diff(want, member(n, "n2").Fencing); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestARehearsalIsRecordedAndAFailedOneEndsTheMethodsUse(t *testing.T) {
+func TestFenceTestIsRecordedAndFailureDisablesMethod(t *testing.T) {
 	n, m, b := agenttest.NewFencingNode(t)
-	n.Member.Fencing.RehearseDue(t.Context())
+	n.Member.Fencing.RunDueTests(t.Context())
 	n.Sync()
 	said, err := n.Member.Fencing.Methods("n2")
 	testutil.Must(t, err)
-	if len(said) != 1 || said[0].Grade != corefence.Rehearsed {
+	if len(said) != 1 || said[0].Grade != corefence.Tested {
 		t.Fatalf("%+v", said)
 	}
-	recorded := n.Get(model.HARehearsals + "n2")
-	n.Member.Fencing.RehearseDue(t.Context())
-	if got := n.Get(model.HARehearsals + "n2"); got != recorded {
+	recorded := n.Get(model.HAFenceTestPrefix + "n2")
+	n.Member.Fencing.RunDueTests(t.Context())
+	if got := n.Get(model.HAFenceTestPrefix + "n2"); got != recorded {
 		t.Error("a method that was just tested was tested again")
 	}
 	b.User = "nobody"
@@ -171,46 +171,46 @@ func TestARehearsalIsRecordedAndAFailedOneEndsTheMethodsUse(t *testing.T) {
 		t.Error(err)
 	}
 	n.Sync()
-	if got := member(n, "n2").Fencing; len(got) != 1 || got[0].Rehearsed {
+	if got := member(n, "n2").Fencing; len(got) != 1 || got[0].Usable {
 		t.Errorf("after a failed fence test: %+v", got)
 	}
 	m.Off.Store(true)
 	b.User = "sauh"
-	if _, err := n.Member.Fencing.Answer(t.Context(), ha.AskFence{Node: "n2", Method: n2BMC}); !errors.Is(err, corefence.ErrRehearsalFailed) {
+	if _, err := n.Member.Fencing.Answer(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, corefence.ErrTestFailed) {
 		t.Errorf("it is asked all the same: %v", err)
 	}
 	m.Off.Store(false)
-	if due := n.Member.Fencing.Due(n.Member.Mirror.Snapshot(), "n2", time.Now().Add(2*fencing.RehearseAgain)); len(due) != 1 {
+	if due := n.Member.Fencing.Due(n.Member.Cache.Snapshot(), "n2", time.Now().Add(2*fencing.RetestInterval)); len(due) != 1 {
 		t.Errorf("due after a failure: %v", due)
 	}
 }
 
 // noRenewals reports no renewal for any node.
-type noRenewals struct{ fencing.Entitled }
+type noRenewals struct{ fencing.LeaseLiveness }
 
 func (noRenewals) Renewed(string) (time.Duration, bool) { return 0, false }
 
 // A node that dies during a fence test is exactly the one for which the methods are needed.
-func TestARehearsalThatANodesDeathBrokeOffDoesNotCount(t *testing.T) {
+func TestFenceTestInterruptedByNodeFailureIsDiscarded(t *testing.T) {
 	n, _, b := agenttest.NewFencingNode(t)
-	recorded := n.Get(model.HARehearsals + "n2")
+	recorded := n.Get(model.HAFenceTestPrefix + "n2")
 	f := n.Member.Fencing
 	f.Liveness, f.Heartbeat = noRenewals{f.Liveness}, func(string) (corefence.Sign, bool) { return corefence.Sign{}, false }
 	b.User = "nobody"
-	if got, err := f.RehearseMethods(t.Context(), "n2", nil, []string{n2BMC}); !errors.Is(err, model.ErrUnavailable) {
+	if got, err := f.RunTests(t.Context(), "n2", nil, []string{n2BMC}); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("%+v, %v", got, err)
 	}
-	if got := n.Get(model.HARehearsals + "n2"); got != recorded {
+	if got := n.Get(model.HAFenceTestPrefix + "n2"); got != recorded {
 		t.Errorf("recorded is %s, and was %s", got, recorded)
 	}
 }
 
-func TestARehearsalThatSwitchesIsRefusedWhereItWouldHarm(t *testing.T) {
+func TestUnsafePowerOffTestIsRefused(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	refused := func(what, node string, kind error) {
 		t.Helper()
-		if _, err := n.Member.Fencing.Test(t.Context(), node, true); !errors.Is(err, kind) || m.Shot.Load() != 0 {
-			t.Errorf("%s: %v, powered off %d times", what, err, m.Shot.Load())
+		if _, err := n.Member.Fencing.Test(t.Context(), node, true); !errors.Is(err, kind) || m.PowerOffs.Load() != 0 {
+			t.Errorf("%s: %v, powered off %d times", what, err, m.PowerOffs.Load())
 		}
 	}
 	refused("this node", "n1", model.ErrInvalid)
@@ -223,82 +223,82 @@ func TestARehearsalThatSwitchesIsRefusedWhereItWouldHarm(t *testing.T) {
 	n.Delete(model.IntentPrefix + "100")
 	n.Put(model.HARequestPrefix+"n2", `{}`)
 	refused("neither maintenance nor disarmed", "n2", model.ErrBusy)
-	if err := n.Member.Fencing.Vacant(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) {
+	if err := n.Member.Fencing.CheckVacant(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("the node was not checked again before the power-off: %v", err)
 	}
 	n.Put(model.HARequestPrefix+"n2", `{"disarm":"freeze"}`)
-	testutil.Must(t, n.Member.Fencing.Vacant(t.Context(), "n2"))
+	testutil.Must(t, n.Member.Fencing.CheckVacant(t.Context(), "n2"))
 	n.Put(model.HARequestPrefix+"n2", `{"maintenance":true}`)
-	testutil.Must(t, n.Member.Fencing.Vacant(t.Context(), "n2"))
+	testutil.Must(t, n.Member.Fencing.CheckVacant(t.Context(), "n2"))
 	n.Delete(state.FenceCfgKey)
 	refused("without a method", "n2", model.ErrNotFound)
 }
 
-func TestARehearsalThatSwitchesLooksForGuestsRightBeforeTheOrder(t *testing.T) {
+func TestPowerOffTestRechecksGuests(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	n.Delete(model.GuestConfigKey("n2", 200))
 	n.Put(model.HARequestPrefix+"n2", `{"maintenance":true}`)
 	f := n.Member.Fencing
 	arrived := func(ctx context.Context) error {
 		n.Put(model.GuestConfigKey("n2", 201), "memory: 64\n")
-		return f.Vacant(ctx, "n2")
+		return f.CheckVacant(ctx, "n2")
 	}
-	got, err := f.RehearseMethods(t.Context(), "n2", arrived, []string{n2BMC})
-	if err != nil || len(got) != 1 || got[0].Failed == "" || m.Shot.Load() != 0 {
-		t.Errorf("%+v, %v, powered off %d times", got, err, m.Shot.Load())
+	got, err := f.RunTests(t.Context(), "n2", arrived, []string{n2BMC})
+	if err != nil || len(got) != 1 || got[0].Failed == "" || m.PowerOffs.Load() != 0 {
+		t.Errorf("%+v, %v, powered off %d times", got, err, m.PowerOffs.Load())
 	}
 }
 
-func TestMethodsThatNobodySawSwitchingComeFirst(t *testing.T) {
+func TestUntestedMethodsComeFirst(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	_, second := n.StartBMC("n2-pdu", m, "")
 	_, third := n.StartBMC("n2-old", m, "")
 	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+second+"\n"+third+"\nceph: rbd\n\tstorages fast\n")
-	n.Put(model.HARehearsals+"n2", string(state.MustJSON([]corefence.Rehearsal{
+	n.Put(model.HAFenceTestPrefix+"n2", string(state.MustJSON([]corefence.TestResult{
 		{Method: n2BMC, At: 1, Switched: true}, {Method: "redfish: n2-pdu", At: 1, Refuted: true, Failed: "it lied"},
 	})))
 	want := []string{"ceph: rbd", "redfish: n2-old", "redfish: n2-pdu", n2BMC}
-	if diff := cmp.Diff(want, fencing.RehearsalOrder(n.Member.Mirror.Snapshot(), "n2")); diff != "" {
+	if diff := cmp.Diff(want, fencing.OrderForTest(n.Member.Cache.Snapshot(), "n2")); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestWhatARehearsalBySwitchingFoundStaysKnown(t *testing.T) {
-	switched := corefence.Rehearsal{Method: "a", Digest: "1", At: 1, Switched: true, Early: time.Second, Took: time.Minute}
-	asked := corefence.Rehearsal{Method: "a", Digest: "1", At: 2}
-	got := fencing.MergeRehearsals([]corefence.Rehearsal{switched, {Method: "b", At: 1}}, []corefence.Rehearsal{asked, {Method: "c", At: 2}})
-	want := []corefence.Rehearsal{
+func TestPowerOffTestFindingsPersist(t *testing.T) {
+	switched := corefence.TestResult{Method: "a", Digest: "1", At: 1, Switched: true, Early: time.Second, Took: time.Minute}
+	asked := corefence.TestResult{Method: "a", Digest: "1", At: 2}
+	got := fencing.MergeTestResults([]corefence.TestResult{switched, {Method: "b", At: 1}}, []corefence.TestResult{asked, {Method: "c", At: 2}})
+	want := []corefence.TestResult{
 		{Method: "a", Digest: "1", At: 2, Switched: true, Early: time.Second, Took: time.Minute}, {Method: "b", At: 1}, {Method: "c", At: 2},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
 	asked.Digest = "2" // another configuration
-	if got := fencing.MergeRehearsals([]corefence.Rehearsal{switched}, []corefence.Rehearsal{asked}); got[0].Switched {
+	if got := fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{asked}); got[0].Switched {
 		t.Errorf("%+v", got)
 	}
 	asked.Digest, asked.Failed = "1", "it did not answer"
-	got = fencing.MergeRehearsals([]corefence.Rehearsal{switched}, []corefence.Rehearsal{asked})
+	got = fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{asked})
 	asked.Failed = ""
-	if got = fencing.MergeRehearsals(got, []corefence.Rehearsal{asked}); got[0].Failed != "" || !got[0].Switched {
+	if got = fencing.MergeTestResults(got, []corefence.TestResult{asked}); got[0].Failed != "" || !got[0].Switched {
 		t.Errorf("a fault that only asking has shown stays: %+v", got)
 	}
 }
 
-func TestABMCThatWasCaughtLyingIsBelievedAgainOnlyWhenItWasSeenToSwitch(t *testing.T) {
-	lied := corefence.Rehearsal{Method: "a", Digest: "1", At: 2, Refuted: true, Failed: "a beacon came"}
+func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
+	lied := corefence.TestResult{Method: "a", Digest: "1", At: 2, Refuted: true, Failed: "a beacon came"}
 	for _, c := range []struct {
 		name string
-		then corefence.Rehearsal
-		want corefence.Rehearsal
+		then corefence.TestResult
+		want corefence.TestResult
 	}{
-		{"it answers", corefence.Rehearsal{Method: "a", Digest: "1", At: 3}, corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
-		{"it does not", corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Failed: "timeout"}, corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
-		{"it switched", corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Switched: true}, corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Switched: true}},
-		{"it is another one", corefence.Rehearsal{Method: "a", Digest: "2", At: 3}, corefence.Rehearsal{Method: "a", Digest: "2", At: 3}},
+		{"it answers", corefence.TestResult{Method: "a", Digest: "1", At: 3}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
+		{"it does not", corefence.TestResult{Method: "a", Digest: "1", At: 3, Failed: "timeout"}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
+		{"it switched", corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}},
+		{"it is another one", corefence.TestResult{Method: "a", Digest: "2", At: 3}, corefence.TestResult{Method: "a", Digest: "2", At: 3}},
 	} {
-		before := fencing.MergeRehearsals([]corefence.Rehearsal{{Method: "a", Digest: "1", At: 1, Switched: true}}, []corefence.Rehearsal{lied})
-		if diff := cmp.Diff([]corefence.Rehearsal{c.want}, fencing.MergeRehearsals(before, []corefence.Rehearsal{c.then})); diff != "" {
+		before := fencing.MergeTestResults([]corefence.TestResult{{Method: "a", Digest: "1", At: 1, Switched: true}}, []corefence.TestResult{lied})
+		if diff := cmp.Diff([]corefence.TestResult{c.want}, fencing.MergeTestResults(before, []corefence.TestResult{c.then})); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
 		}
 	}
@@ -313,12 +313,12 @@ func TestAFenceFileThatCannotBeReadLeavesTheLease(t *testing.T) {
 	if _, err := n.Member.Fencing.Methods("n2"); err == nil {
 		t.Error("the file's error is not returned")
 	}
-	if _, err := n.Member.Fencing.Answer(t.Context(), ha.AskFence{Node: "n2", Method: n2BMC}); !errors.Is(err, model.ErrNotFound) {
+	if _, err := n.Member.Fencing.Answer(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
 }
 
-func TestAStorageIsNotToldToRefuseANodeAndToServeItAtTheSameTime(t *testing.T) {
+func TestBlockAndUnblockAreExclusive(t *testing.T) {
 	n, _, _ := armedNode(t)
 	f := n.Member.Fencing
 	done, ok := f.Occupy("n2")
@@ -326,19 +326,19 @@ func TestAStorageIsNotToldToRefuseANodeAndToServeItAtTheSameTime(t *testing.T) {
 		t.Errorf("occupied %v, twice %v", ok, again)
 	}
 	shoot := triggerAction(n, "ceph: rbd")
-	if _, err := f.Shoot(t.Context(), shoot); hacontrol.FailKind(err) != ha.FailConflict {
+	if _, err := f.Trigger(t.Context(), shoot); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("while the node is being unblocked: %v", err)
 	}
-	f.Serve(t.Context(), n.Member.Mirror.Snapshot(), "n2", 3)
-	if (*f.Freed())["n2"] != 0 {
+	f.Unblock(t.Context(), n.Member.Cache.Snapshot(), "n2", 3)
+	if (*f.Unblocked())["n2"] != 0 {
 		t.Error("the node was unblocked while it was being fenced")
 	}
 	done()
-	f.Serve(t.Context(), n.Member.Mirror.Snapshot(), "n2", 3)
-	if (*f.Freed())["n2"] != 4 {
-		t.Errorf("unblocked up to epoch %d", (*f.Freed())["n2"])
+	f.Unblock(t.Context(), n.Member.Cache.Snapshot(), "n2", 3)
+	if (*f.Unblocked())["n2"] != 4 {
+		t.Errorf("unblocked up to epoch %d", (*f.Unblocked())["n2"])
 	}
-	if _, err := f.Shoot(t.Context(), shoot); !errors.Is(err, model.ErrNotFound) {
+	if _, err := f.Trigger(t.Context(), shoot); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
 }
@@ -348,7 +348,7 @@ func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nrbd: fast\n\tpool tank\n\tcontent images\n\nrbd: slow\n\tnamespace a\n\tcontent images\n")
 	n.Put(model.GuestConfigKey("n2", 200), "scsi0: fast:vm-200-disk-0\nscsi1: slow:vm-200-disk-1\nide2: nas:iso/a.iso,media=cdrom\n")
 	n.Put(model.GuestConfigKey("n2", 201), "scsi0: fast:vm-201-disk-0\nscsi1: nas:201/a.raw\n")
-	snap := n.Member.Mirror.Snapshot()
+	snap := n.Member.Cache.Snapshot()
 	storages, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	testutil.Must(t, err)
 	guests := fencing.GuestsToFence(snap, "n2", storages.Value)
@@ -361,7 +361,7 @@ func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 		Run: c.Run, Now: sys.BootTime, Wall: time.Now,
 	})
 	defer set.Close()
-	got := set.Shoot(t.Context(), sys.BootTime(), func() []corefence.Sign { return nil }, nil)
+	got := set.Fence(t.Context(), sys.BootTime(), func() []corefence.Sign { return nil }, nil)
 	if len(got.Partial) != 1 || !cmp.Equal(got.Partial[0].Guests, []model.VMID{200}) {
 		t.Errorf("%+v", got)
 	}
@@ -371,13 +371,13 @@ func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages fast,slow\n")
 	said, err := n.Member.Fencing.Methods("n2")
 	testutil.Must(t, err)
-	if len(said) != 1 || said[0].Grade != corefence.Untried {
+	if len(said) != 1 || said[0].Grade != corefence.Untested {
 		t.Errorf("%+v", said)
 	}
 }
 
 // Guests that are recovered on such a node cannot start until it leaves the blocklist.
-func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
+func TestReturnedNodeIsUnblockedPromptly(t *testing.T) {
 	n, _, _ := armedNode(t)
 	f := n.Member.Fencing
 	programs := t.TempDir()
@@ -389,7 +389,7 @@ func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
 	served := func() bool {
 		f.Mu().Lock()
 		defer f.Mu().Unlock()
-		return (*f.Freed())["n2"] == 5
+		return (*f.Unblocked())["n2"] == 5
 	}
 	if f.Release(t.Context()); served() {
 		t.Error("a fenced node was unblocked")
@@ -401,31 +401,31 @@ func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
 	go func() { f.Readmit(ctx); close(ended) }()
 	defer func() { cancel(); <-ended }()
 	testutil.Eventually(t, "the node is unblocked", served)
-	if fencing.ReleaseLook > 5*time.Second {
-		t.Errorf("a node that is back waits up to %v for its storage, want at most 5s", fencing.ReleaseLook)
+	if fencing.ReleaseInterval > 5*time.Second {
+		t.Errorf("a node that is back waits up to %v for its storage, want at most 5s", fencing.ReleaseInterval)
 	}
 }
 
-func TestTheStorageServesANodeAgainOnlyWhileTheNodeIsThereAndThisOneManages(t *testing.T) {
+func TestUnblockRequiresOnlineNodeAndManager(t *testing.T) {
 	n, _, _ := armedNode(t)
 	triggerAction(n, n2BMC) // makes n1 the manager
 	f := n.Member.Fencing
-	testutil.Must(t, f.IsBack(t.Context(), "n2", 3))
-	if err := f.IsBack(t.Context(), "n2", 2); hacontrol.FailKind(err) != ha.FailConflict {
+	testutil.Must(t, f.CheckReturned(t.Context(), "n2", 3))
+	if err := f.CheckReturned(t.Context(), "n2", 2); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("for an earlier epoch: %v", err)
 	}
 	n.Put(model.ManagerKey, `{"node":"n3","term":2}`)
-	if err := f.IsBack(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
+	if err := f.CheckReturned(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("deposed: %v", err)
 	}
 	triggerAction(n, n2BMC)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1,"fenced":true}`)
-	if err := f.IsBack(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
+	if err := f.CheckReturned(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("fenced again: %v", err)
 	}
 }
 
-func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
+func TestNodeWithoutHeartbeatsIsReported(t *testing.T) {
 	n, _, _ := agenttest.NewFencingNode(t)
 	online := func(string) bool { return true }
 	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.Contains(got[0].Text, "n1 receives no heartbeats from n2") {
@@ -440,13 +440,13 @@ func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
 	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.HasPrefix(got[0].Text, "heartbeats are not running on n1: start heartbeats: ") {
 		t.Errorf("%q", got)
 	}
-	if member(n, "n2").Beacons {
+	if member(n, "n2").Heartbeats {
 		t.Error("device fencing is allowed")
 	}
 	n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
-		return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime()}, true
+		return corefence.Sign{Kind: corefence.Heartbeat, At: sys.BootTime()}, true
 	}
-	if !member(n, "n2").Beacons {
+	if !member(n, "n2").Heartbeats {
 		t.Error("device fencing is not allowed although heartbeats arrive")
 	}
 }
@@ -458,19 +458,19 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 		t.Helper()
 		log.Reset()
 		for range 3 {
-			_, _ = f.Take("n2", "bmc", fence.Outcome{Said: []fence.Said{{Method: "bmc", Err: err}}})
+			_, _ = f.ProofOf("n2", "bmc", fence.Outcome{Results: []fence.Result{{Method: "bmc", Err: err}}})
 		}
 		if got := strings.Count(log.String(), "level="); got != want {
 			t.Errorf("%s: %d lines:\n%s", why, got, log.String())
 		}
 	}
-	stranger := fmt.Errorf("n2: %w", corefence.ErrStranger)
+	stranger := fmt.Errorf("n2: %w", corefence.ErrWrongMachine)
 	lines("the first time", stranger, 1)
 	if !strings.Contains(log.String(), "level=WARN") {
 		t.Errorf("a refusal is no warning: %s", log.String())
 	}
 	lines("the same", stranger, 0)
-	(*f.Said())["n2 bmc"] = fencing.Saying{Kind: (*f.Said())["n2 bmc"].Kind, Logged: (*f.Said())["n2 bmc"].Logged - fencing.SayAgain}
+	(*f.Logged())["n2 bmc"] = fencing.LoggedResult{Kind: (*f.Logged())["n2 bmc"].Kind, Logged: (*f.Logged())["n2 bmc"].Logged - fencing.RelogInterval}
 	lines("after a minute", stranger, 1)
 	lines("another", corefence.ErrNotOff, 1)
 	if !strings.Contains(log.String(), "level=INFO") {
@@ -478,19 +478,19 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 	}
 	log.Reset()
 	for port := range 3 {
-		_, _ = f.Take("n3", "bmc", fence.Outcome{Said: []fence.Said{{Method: "bmc", Err: fmt.Errorf("read udp 127.0.0.1:%d: i/o timeout", 4710+port)}}})
+		_, _ = f.ProofOf("n3", "bmc", fence.Outcome{Results: []fence.Result{{Method: "bmc", Err: fmt.Errorf("read udp 127.0.0.1:%d: i/o timeout", 4710+port)}}})
 	}
 	if got := strings.Count(log.String(), "level="); got != 1 {
 		t.Errorf("%d lines for one refusal over three ports:\n%s", got, log.String())
 	}
 	log.Reset()
-	hacontrol.LogAction(f.Log)(ha.AskFence{Node: "n2", Method: "bmc"}, stranger)
+	hacontrol.LogAction(f.Log)(ha.QueryPower{Node: "n2", Method: "bmc"}, stranger)
 	if log.Len() > 0 {
 		t.Errorf("logged twice: %s", log.String())
 	}
 }
 
-func TestTwoGuestsOfALostNodeAreBroughtByTheProofOfOneBMC(t *testing.T) {
+func TestOneBMCProofRecoversTwoGuests(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	m.Off.Store(true)
 	answers := make(chan error, 2)

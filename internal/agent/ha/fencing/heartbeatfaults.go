@@ -10,13 +10,13 @@ import (
 	"sauh.dev/sauh/internal/ha/heartbeat"
 )
 
-// Beacon returns the sender and receiver of the heartbeats, or nil while they are not running.
-func (b *Heartbeats) Beacon() *heartbeat.Beacon { return b.sender.Load() }
+// Sender returns the sender and receiver of the heartbeats, or nil while they are not running.
+func (b *Heartbeats) Sender() *heartbeat.Service { return b.sender.Load() }
 
 // Faults reports the networks on which heartbeats fail now, and persistent invalid heartbeats. Errors in sending to a
 // node that is not online are expected, and left out.
-func (b *Heartbeats) Faults(online func(node string) bool) (out []doctor.Complaint) {
-	s := b.Beacon()
+func (b *Heartbeats) Faults(online func(node string) bool) (out []doctor.Issue) {
+	s := b.Sender()
 	if s == nil {
 		return nil // Problems reports that
 	}
@@ -32,12 +32,12 @@ func (b *Heartbeats) Faults(online func(node string) bool) (out []doctor.Complai
 		}
 		if why != "" {
 			text := n.Network.String() + " network: " + why
-			out = append(out, doctor.Complaint{Code: doctor.HeartbeatLinkDown, Text: text})
+			out = append(out, doctor.Issue{Code: doctor.HeartbeatLinkDown, Text: text})
 		}
 	}
 	if r, persist := s.Rejections(); persist {
 		text := fmt.Sprintf("%d datagrams so far; the latest came from %s and was %s", r.Count, r.From, r.Reason)
-		out = append(out, doctor.Complaint{Code: doctor.HeartbeatRejected, Text: text})
+		out = append(out, doctor.Issue{Code: doctor.HeartbeatRejected, Text: text})
 	}
 	return out
 }

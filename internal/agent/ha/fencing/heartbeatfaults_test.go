@@ -44,7 +44,7 @@ func TestDoctorAndTheMetricsShowANetworkWithoutHeartbeats(t *testing.T) {
 	n, own := startHeartbeats(t, "192.0.2.1") // no interface has it
 	ended, cancel := context.WithCancel(t.Context())
 	cancel() // skips the probes of the machine
-	got := n.Member.Backend.Doctor.Examine(ended).Complaints
+	got := n.Member.Backend.Doctor.Examine(ended).Issues
 	if len(got) != 1 || got[0].Code != doctor.HeartbeatLinkDown || !strings.HasPrefix(got[0].Text, "cluster network") {
 		t.Errorf("doctor reports %q", got)
 	}
@@ -65,7 +65,7 @@ func TestASendErrorIsReportedWhileItLastsAndItsPeerIsOnline(t *testing.T) {
 		peer := model.Node{Name: "n2", ID: 2, Mgmt: address, Cluster: address}
 		n.Put(model.NodePrefix+"n2", string(state.MustJSON(peer)))
 	}
-	faults := func(online bool) []doctor.Complaint {
+	faults := func(online bool) []doctor.Issue {
 		return n.Member.Heartbeats.Faults(func(string) bool { return online })
 	}
 	peerAt("::1") // an IPv4 socket cannot send there

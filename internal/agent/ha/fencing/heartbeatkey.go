@@ -17,7 +17,7 @@ func NewHeartbeatKey() model.KeyChange {
 
 // secret returns what the key of the heartbeats is derived from, or nil. That is the CA's key until a node is removed.
 func (b *Heartbeats) secret() []byte {
-	snap := b.Mirror.Snapshot()
+	snap := b.Cache.Snapshot()
 	kv, replaced := snap.Get(HeartbeatKey)
 	if !replaced {
 		kv, _ = snap.Get(state.CAKeyKey)

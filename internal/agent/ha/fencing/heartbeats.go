@@ -28,7 +28,7 @@ type HeartbeatsDeps struct {
 	Node      string
 	Locks     *guest.Locks
 	Log       *slog.Logger
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Roster    state.Roster
 	Processes *guest.Table
 	Lease     guest.Lease
@@ -41,8 +41,8 @@ type HeartbeatsDeps struct {
 type Heartbeats struct {
 	HeartbeatsDeps
 
-	sender atomic.Pointer[heartbeat.Beacon] // nil until it runs
-	why    atomic.Pointer[string]           // why it could not start, or nil
+	sender atomic.Pointer[heartbeat.Service] // nil until it runs
+	why    atomic.Pointer[string]            // why it could not start, or nil
 	wg     sync.WaitGroup
 
 	mu        sync.Mutex
@@ -116,16 +116,16 @@ func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time)
 
 // Problems lists the online nodes from which no heartbeat has arrived. This node cannot be sure that they have failed,
 // so it never triggers their fence devices.
-func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Complaint {
+func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Issue {
 	if why := b.why.Load(); why != nil {
 		text := "heartbeats are not running on " + b.Node + ": " + *why + "; the node cannot detect duplicate guest instances or fence other nodes"
-		return []doctor.Complaint{{Code: doctor.BeaconsOff, Text: text}}
+		return []doctor.Issue{{Code: doctor.HeartbeatsOff, Text: text}}
 	}
-	var out []doctor.Complaint
+	var out []doctor.Issue
 	for _, n := range b.Roster.Nodes() {
 		if _, ok := b.LastSeen(n.Name); n.Name != b.Node && !ok && online(n.Name) {
 			text := fmt.Sprintf("%s receives no heartbeats from %s and would not fence it; allow UDP port %d between the nodes", b.Node, n.Name, heartbeat.DefaultPort)
-			out = append(out, doctor.Complaint{Code: doctor.BeaconsUnheard, Text: text})
+			out = append(out, doctor.Issue{Code: doctor.HeartbeatsMissing, Text: text})
 		}
 	}
 	return out
@@ -162,7 +162,7 @@ func (b *Heartbeats) LastSeen(node string) (corefence.Sign, bool) {
 		return corefence.Sign{}, false
 	}
 	since, ok := s.Heard(node)
-	return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime() - since.Any}, ok && since.Ever
+	return corefence.Sign{Kind: corefence.Heartbeat, At: sys.BootTime() - since.Any}, ok && since.Ever
 }
 
 // alarms returns this node's unacknowledged alarms.
@@ -173,7 +173,7 @@ func (b *Heartbeats) alarms() []api.HAAlarm {
 	}
 	var out []api.HAAlarm
 	for _, a := range s.Alarms() {
-		sid := state.KindIn(b.Mirror.Snapshot(), a.VMID).SID(a.VMID)
+		sid := state.KindIn(b.Cache.Snapshot(), a.VMID).SID(a.VMID)
 		out = append(out, api.HAAlarm{SID: sid, Unix: a.At.Unix(), Text: a.String()})
 	}
 	return out
@@ -185,7 +185,7 @@ func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 	ctx, cancel := context.WithTimeout(ctx, b.Timeout)
 	defer cancel()
 	epoch, _ := b.Lease.Valid()
-	snap := b.Mirror.Snapshot()
+	snap := b.Cache.Snapshot()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var out []heartbeat.Guest

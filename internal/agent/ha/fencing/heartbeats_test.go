@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/ha/heartbeat"
 )
 
-func TestBeaconsGoToEveryMemberUnderTheClustersSecret(t *testing.T) {
+func TestHeartbeatsUseAllMembersAndClusterSecret(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "nowhere"})))
 	want := []heartbeat.Member{
@@ -39,21 +39,21 @@ func TestBeaconsGoToEveryMemberUnderTheClustersSecret(t *testing.T) {
 }
 
 // Uncertain guests are omitted: a QEMU that is incoming or cannot be queried.
-func TestABeaconNamesOnlyGuestsOfWhichItIsSure(t *testing.T) {
+func TestHeartbeatOmitsUncertainGuests(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.AddRunning(100)
 	n.Member.Processes.Get(100).Incoming.Store(true)
 	if got := n.Member.Heartbeats.Running(t.Context()); len(got) != 0 {
 		t.Errorf("%+v", got)
 	}
-	n.Member.Heartbeats.Rest(100)
+	n.Member.Heartbeats.BackOff(100)
 	n.Member.Processes.Get(100).Incoming.Store(false)
 	if got := n.Member.Heartbeats.Running(t.Context()); len(got) != 0 {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestANodeWithoutBeaconsIsHeardOfByItsRenewals(t *testing.T) {
+func TestRenewalsAreSignsOfLifeWithoutHeartbeats(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	if _, ok := n.Member.Heartbeats.LastSeen("n2"); ok || len(n.Member.Heartbeats.AlarmLog()) != 0 {
 		t.Error("heartbeats are reported before any were sent")

@@ -28,7 +28,7 @@ case "$*" in
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":4,"seq":2}`)
 	key := model.HAServedPrefix + "n2"
 	serve := func() (record, commands string) {
-		n.Member.Fencing.Serve(t.Context(), n.Member.Mirror.Snapshot(), "n2", 4)
+		n.Member.Fencing.Unblock(t.Context(), n.Member.Cache.Snapshot(), "n2", 4)
 		text, _ := os.ReadFile(removed) // it does not exist before the first removal
 		return n.Get(key), string(text)
 	}

@@ -87,7 +87,7 @@ func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
 		n := withContainer(t, settings)
 		invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "ct:200"}), "sid", 0, want)
 		n.Put(state.HAResourcesKey, "ct: 200\n")
-		guests := hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n1")
+		guests := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")
 		if g := guests[len(guests)-1]; g.VMID != 200 || !strings.Contains(g.Local, want) || g.Replicas != nil {
 			t.Errorf("%q: HA sees %+v", settings, g)
 		}

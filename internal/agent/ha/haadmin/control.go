@@ -26,9 +26,9 @@ type ManagerView struct {
 }
 
 // Assessment returns the manager's current assessment of the cluster.
-func (s ManagerView) Picture() ha.Picture { return s.of(s.View()) }
+func (s ManagerView) Assessment() ha.Assessment { return s.of(s.View()) }
 
-func (s ManagerView) of(v ha.View) ha.Picture { return ha.Look(s.Node, s.Params, v) }
+func (s ManagerView) of(v ha.View) ha.Assessment { return ha.Assess(s.Node, s.Params, v) }
 
 // ServicesDeps are the dependencies of [Services].
 type ServicesDeps struct {
@@ -79,7 +79,7 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 		return api.HAMove{}, err
 	}
 	out := api.HAMove{SID: sid, Node: node}
-	p, c := h.Picture(), ha.Command{Kind: ha.CommandKind(kind), Target: node}
+	p, c := h.Assessment(), ha.Command{Kind: ha.CommandKind(kind), Target: node}
 	refusal, with := p.Refusal(id, c)
 	if refusal != "" {
 		for _, b := range p.Blocks(id, node) {
@@ -99,7 +99,7 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 			return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s, and keeps running: %v", sid, kind, node, err)
 		}
 	}
-	out.With, out.Waits = with, p.Frozen(id)
+	out.With, out.WaitReason = with, p.Frozen(id)
 	what := fmt.Sprintf("request that %s %s to %s", sid, kind, node)
 	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+sid, func([]byte) ([]byte, error) { return state.MustJSON(c), nil })
 }
@@ -111,7 +111,7 @@ func (h *Services) StopService(ctx context.Context, sid string, timeout time.Dur
 		return err
 	}
 	id, sid := r.VMID, r.SID()
-	if h.Picture().Disarmed(id) {
+	if h.Assessment().Disarmed(id) {
 		return model.Errorf(model.ErrBusy, "HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", sid)
 	}
 	if err := h.CheckNotFailed(ctx, id); err != nil {
@@ -224,8 +224,8 @@ func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) erro
 	})
 }
 
-// EndNode implements api.HANodes.
-func (h *Nodes) EndNode(ctx context.Context, reboot bool) error {
+// ShutdownNode implements api.HANodes.
+func (h *Nodes) ShutdownNode(ctx context.Context, reboot bool) error {
 	return h.End(ctx, reboot)
 }
 

@@ -2,6 +2,6 @@ package haadmin
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var MayFail = checkTolerance
+var CheckTolerance = checkTolerance
 
 var NodeState = nodeState

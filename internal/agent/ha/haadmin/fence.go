@@ -23,16 +23,16 @@ import (
 // fenceDrivers operates the methods of ha/fence.cfg; *fencing.Fencer implements it.
 type fenceDrivers interface {
 	// Methods returns a node's methods and their grades, without contacting a device.
-	Methods(node string) ([]fence.Said, error)
+	Methods(node string) ([]fence.Result, error)
 	// Test tests each method against a running node and records the results. With switching, it really powers the node
 	// off.
-	Test(ctx context.Context, node string, switching bool) ([]corefence.Rehearsal, error)
+	Test(ctx context.Context, node string, switching bool) ([]corefence.TestResult, error)
 }
 
 // FenceDevicesDeps are the dependencies of [FenceDevices].
 type FenceDevicesDeps struct {
 	Store   store.Store
-	Mirror  *storecache.Mirror
+	Cache   *storecache.Cache
 	Roster  state.Roster
 	Drivers fenceDrivers
 }
@@ -49,7 +49,7 @@ const FenceSecretKey = model.ConfigPrefix + "priv/fence/"
 
 // FenceFile implements api.HAFencing.
 func (h *FenceDevices) FenceFile(context.Context) (api.HAFenceFile, error) {
-	kv, _ := h.Mirror.Snapshot().Get(state.FenceCfgKey)
+	kv, _ := h.Cache.Snapshot().Get(state.FenceCfgKey)
 	out := api.HAFenceFile{Text: string(kv.Value), Digest: pveconf.Digest(kv.Value)}
 	if file, err := pveconf.ParseSections(kv.Value); err == nil { // the text of an invalid file is needed to fix it
 		for _, s := range file.Sections {
@@ -81,7 +81,7 @@ func (h *FenceDevices) ValidateFile(old, next []byte) error {
 	if err := pveconf.FenceNodes(all, members); err != nil {
 		return err
 	}
-	storages, err := storecache.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	storages, err := storecache.Decode(h.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil {
 		return err
 	}
@@ -183,7 +183,7 @@ func (h *FenceDevices) usableMethod(s pveconf.Section) (pveconf.FenceMethod, err
 		return m, model.Invalidf("type", "%s", m.Unsupported)
 	}
 	if m.Type == pveconf.FenceCeph {
-		storages, err := storecache.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+		storages, err := storecache.Decode(h.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 		if err != nil {
 			return m, err
 		}
@@ -278,7 +278,7 @@ func (h *FenceDevices) MethodsOf(node string) ([]api.HAFenceMethod, error) {
 	if err != nil {
 		return nil, err
 	}
-	tests, _ := fencing.TestResultsOf(h.Mirror.Snapshot(), node)
+	tests, _ := fencing.TestResultsOf(h.Cache.Snapshot(), node)
 	out := make([]api.HAFenceMethod, 0, len(methods))
 	for _, sd := range methods {
 		out = append(out, fenceMethod(node, sd.Method, string(sd.Grade), sd.Reason, tests[sd.Method]))
@@ -286,10 +286,10 @@ func (h *FenceDevices) MethodsOf(node string) ([]api.HAFenceMethod, error) {
 	return out, nil
 }
 
-func fenceMethod(node, name, grade, reason string, r corefence.Rehearsal) api.HAFenceMethod {
+func fenceMethod(node, name, grade, reason string, r corefence.TestResult) api.HAFenceMethod {
 	return api.HAFenceMethod{
 		Method: name, Node: node, Grade: grade, Reason: reason,
-		Tried: r.At, Failed: r.Failed, Switched: r.Switched, TookMS: r.Took.Milliseconds(),
+		TestedAt: r.At, TestError: r.Failed, PoweredOff: r.Switched, TookMS: r.Took.Milliseconds(),
 	}
 }
 
@@ -307,10 +307,10 @@ func (h *FenceDevices) FenceTest(ctx context.Context, node string, switching boo
 }
 
 // awaitTestResults waits up to a second for the store cache to show the results, from which the grades are computed.
-func (h *FenceDevices) awaitTestResults(ctx context.Context, node string, results []corefence.Rehearsal) {
+func (h *FenceDevices) awaitTestResults(ctx context.Context, node string, results []corefence.TestResult) {
 	for range 100 {
-		tests, _ := fencing.TestResultsOf(h.Mirror.Snapshot(), node)
-		missing := func(r corefence.Rehearsal) bool {
+		tests, _ := fencing.TestResultsOf(h.Cache.Snapshot(), node)
+		missing := func(r corefence.TestResult) bool {
 			t := tests[r.Method]
 			return t.At < r.At || t.At == r.At && t != r // tells two tests within one second apart
 		}

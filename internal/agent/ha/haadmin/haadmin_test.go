@@ -91,7 +91,7 @@ func TestAResourceThatIsRemovedLeavesNoRecordsAndNoEmptyRule(t *testing.T) {
 	}
 }
 
-func TestAGuestIsNotDestroyedAndProtectedAtTheSameMoment(t *testing.T) {
+func TestDestroyAndAddToHAAreExclusive(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	key, file := model.GuestConfigKey("n1", 100), n.Get(model.GuestConfigKey("n1", 100))
 	n.Put(state.HAResourcesKey, "")
@@ -115,7 +115,7 @@ func TestAGuestIsNotDestroyedAndProtectedAtTheSameMoment(t *testing.T) {
 	}
 }
 
-func TestARuleThatContradictsOthersIsRefusedWithTheSmallestSetThatDoes(t *testing.T) {
+func TestConflictingRuleIsRefusedWithMinimalSet(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101, 102)
 	r := n.Member.Backend.Rules
 	add := func(typ, id string, e api.Edit) error {
@@ -149,7 +149,7 @@ func TestARuleThatContradictsOthersIsRefusedWithTheSmallestSetThatDoes(t *testin
 	invalid(t, r.SetRule(t.Context(), "apart", set("disable", "0")), "rule", 0, "conflict")
 }
 
-func TestAContradictionThatCameWithTheFileCanBeMendedRuleByRule(t *testing.T) {
+func TestImportedConflictCanBeFixedRuleByRule(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HARulesKey, "resource-affinity: apart\n\tresources vm:100,vm:101\n\taffinity negative\n\n"+
 		"resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n\nnode-affinity: near\n\tresources vm:100\n\tnodes n1\n")
@@ -157,7 +157,7 @@ func TestAContradictionThatCameWithTheFileCanBeMendedRuleByRule(t *testing.T) {
 	n.Sync()
 	st, err := n.Member.Backend.HA.HAStatus(t.Context())
 	testutil.Must(t, err)
-	if !slices.ContainsFunc(st.Problems, func(p doctor.Complaint) bool { return strings.HasPrefix(p.Text, "rule apart has no effect: ") }) {
+	if !slices.ContainsFunc(st.Problems, func(p doctor.Issue) bool { return strings.HasPrefix(p.Text, "rule apart has no effect: ") }) {
 		t.Errorf("%q", st.Problems)
 	}
 	all, err := n.Member.Backend.Rules.Rules(t.Context())
@@ -207,7 +207,7 @@ func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
 	st, err := b.HA.HAStatus(t.Context())
 	testutil.Must(t, err)
 	for _, want := range []string{"ha/resources.cfg: line 2: state", "ha/rules.cfg: line 3: nodes", "ha/fence.cfg: line 3: address", "datacenter.cfg: line 1: "} {
-		if !slices.ContainsFunc(st.Problems, func(p doctor.Complaint) bool { return strings.HasPrefix(p.Text, want) }) {
+		if !slices.ContainsFunc(st.Problems, func(p doctor.Issue) bool { return strings.HasPrefix(p.Text, want) }) {
 			t.Errorf("no problem begins with %q: %q", want, st.Problems)
 		}
 	}
@@ -255,10 +255,10 @@ func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 		for _, v := range tt.votes {
 			nodes = append(nodes, model.Node{Votes: v})
 		}
-		if err := haadmin.MayFail(nodes, tt.most); err != nil {
+		if err := haadmin.CheckTolerance(nodes, tt.most); err != nil {
 			t.Errorf("%v: %v", tt.votes, err)
 		}
-		invalid(t, haadmin.MayFail(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d", tt.most))
+		invalid(t, haadmin.CheckTolerance(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d", tt.most))
 	}
 	n := agenttest.NewAPINode(t)
 	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // the cluster once had more nodes, or the file was imported
@@ -266,7 +266,7 @@ func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 	testutil.Must(t, n.Member.Backend.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")))
 }
 
-func TestACommandIsARecordAndOneThatRulesForbidIsNone(t *testing.T) {
+func TestCommandIsRecordedUnlessRulesForbidIt(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	c := n.Member.Backend.Services
 	_, err := c.Move(t.Context(), "vm:100", "migrate", "n1")
@@ -289,14 +289,14 @@ func TestACommandIsARecordAndOneThatRulesForbidIsNone(t *testing.T) {
 
 func TestAMoveThatWaitsForItsNodeSaysSo(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
-	p := func() ha.Picture {
-		return haadmin.NewServices(haadmin.ServicesDeps{ManagerView: haadmin.ManagerView{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}}).Picture()
+	p := func() ha.Assessment {
+		return haadmin.NewServices(haadmin.ServicesDeps{ManagerView: haadmin.ManagerView{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}}).Assessment()
 	}
 	if why := p().Frozen(100); why != "" {
 		t.Errorf("got %q", why)
 	}
 	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: "b-n1", Epoch: 1, Seq: 2, Left: true})))
-	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: "b-n1"})))
+	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b-n1"})))
 	n.Sync()
 	if why := p().Frozen(100); why != "n1 is going down for reboot; its guests wait for it to return" {
 		t.Errorf("got %q", why)
@@ -304,7 +304,7 @@ func TestAMoveThatWaitsForItsNodeSaysSo(t *testing.T) {
 }
 
 // The stop would take effect unexpectedly when HA is armed again.
-func TestNoStopIsTakenWhileHAIsDisarmed(t *testing.T) {
+func TestStopIsRefusedWhileDisarmed(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	before := n.Get(state.HAResourcesKey)
 	testutil.Must(t, n.Member.Backend.Nodes.Disarm(t.Context(), api.HADisarm{Mode: "freeze", For: time.Minute}))
@@ -395,7 +395,7 @@ func TestAStopIsOneTransactionAndRepeatedAfterAConflict(t *testing.T) {
 	}
 }
 
-func TestRequestsOfANodeAreOneRecordThatGoesWhenNothingIsAskedFor(t *testing.T) {
+func TestEmptyNodeRequestIsDeleted(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	c, key := n.Member.Backend.Nodes, model.HARequestPrefix+"n2"
 	testutil.Must(t, c.Maintenance(t.Context(), "n2", true))
@@ -543,7 +543,7 @@ func TestAMethodAndItsPasswordAreOneTransaction(t *testing.T) {
 	}
 }
 
-func TestWhatIfNamesThoseThatNobodyWouldBringBack(t *testing.T) {
+func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101, 102)
 	n.Put(model.GuestConfigKey("n1", 103), "memory: 512\n")
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
@@ -653,14 +653,14 @@ func (recentlyFenced) Renewed(string) (time.Duration, bool) {
 
 func (f *recentlyFenced) LastSeen(node string) (time.Duration, bool) { return f.Renewed(node) }
 
-func TestAFencedNodeWasHeardOfLastBeforeItWasFenced(t *testing.T) {
-	n2 := &recentlyFenced{agenttest.LastSeen{Result: lease.Verdict{Live: model.Live{Fenced: true}}, Silent: time.Second}}
+func TestLastSeenOfFencedNodePrecedesFencing(t *testing.T) {
+	n2 := &recentlyFenced{agenttest.LastSeen{Result: lease.Verdict{Live: model.Live{Fenced: true}}, Unresponsive: time.Second}}
 	if s := haadmin.NodeState(n2, "n2"); s.State != "fenced" || s.SilenceMS < time.Minute.Milliseconds() {
 		t.Errorf("%+v", s)
 	}
 }
 
-func TestWithoutQuorumTheStatusNamesTheVotersAndInventsNoSighting(t *testing.T) {
+func TestStatusWithoutQuorumListsVotersAndUnseenNodes(t *testing.T) {
 	n := agenttest.NewNode(t)
 	for _, other := range []model.Node{
 		{Name: "n2", ID: 2, Votes: 1}, {Name: "n3", ID: 3, Votes: 1, Witness: true}, {Name: "n4", ID: 4, Lost: true},

@@ -17,7 +17,7 @@ func TestTheLastValidResourcesAreShownAndObeyed(t *testing.T) {
 	b, ctx := n.Member.Backend, t.Context()
 	n.Put(state.HARulesKey, "node-affinity: home\n\tresources vm:100\n\tnodes n1\n")
 	for _, key := range []string{state.HAResourcesKey, state.HARulesKey} {
-		n.Put(state.ReadableKey(key), n.Get(key))
+		n.Put(state.LastValidKey(key), n.Get(key))
 		n.Put(key, "nothing: of\nthis can be read\n")
 	}
 
@@ -25,7 +25,7 @@ func TestTheLastValidResourcesAreShownAndObeyed(t *testing.T) {
 	if len(status.Services) != 1 || status.Services[0].Node != "n1" || status.Tolerance == nil {
 		t.Errorf("the status has the guests %+v and the tolerance %v", status.Services, status.Tolerance)
 	}
-	if !slices.ContainsFunc(status.Problems, func(c doctor.Complaint) bool {
+	if !slices.ContainsFunc(status.Problems, func(c doctor.Issue) bool {
 		return c.Code == doctor.ConfigUnreadable && strings.HasPrefix(c.Text, "ha/resources.cfg")
 	}) {
 		t.Errorf("the invalid file is not among the problems %q", status.Problems)

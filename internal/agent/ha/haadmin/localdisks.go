@@ -38,7 +38,7 @@ func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 		why = set.LocalReason(own[i : i+1])
 		return refuse("remove its option replicate=0, or %s", move)
 	}
-	snap := h.Mirror.Snapshot()
+	snap := h.Cache.Snapshot()
 	replicas, _ := failover.ReplicasOf(snap, f.ID, f.Node, own, time.Now())
 	if slices.ContainsFunc(replicas, func(r failover.VerifiedReplicas) bool { return statesLoss(r.Job) }) {
 		return nil

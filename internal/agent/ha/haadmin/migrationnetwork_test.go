@@ -29,7 +29,7 @@ func TestAMigrationNetworkWithoutAnAddressIsRefusedAndReported(t *testing.T) {
 	invalid(t, o.SetOptions(t.Context(), set("migration", absentNetwork)), "migration", 0, "198.51.100.0/32 on n1")
 
 	n.Put(state.DatacenterKey, "migration: "+absentNetwork+"\n") // the node joined later, or lost its address
-	got := n.Member.Backend.Doctor.Examine(ended).Complaints
+	got := n.Member.Backend.Doctor.Examine(ended).Issues
 	if len(got) != 1 || got[0].Code != doctor.MigrationNetwork {
 		t.Errorf("doctor reports %q", got)
 	}
@@ -40,7 +40,7 @@ func TestAMigrationNetworkWithoutAnAddressIsRefusedAndReported(t *testing.T) {
 
 	testutil.Must(t, o.SetOptions(t.Context(), set("migration", presentNetwork)))
 	n.Sync()
-	if got := n.Member.Backend.Doctor.Examine(ended).Complaints; len(got) > 0 {
+	if got := n.Member.Backend.Doctor.Examine(ended).Issues; len(got) > 0 {
 		t.Errorf("doctor still reports %q", got)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // OptionsDeps are the dependencies of [Options].
 type OptionsDeps struct {
 	Store  store.Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Roster state.Roster
 	// CheckMigrationNetwork refuses a migration network in which a node has no address.
 	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error
@@ -34,7 +34,7 @@ func NewOptions(d OptionsDeps) *Options {
 
 // Options implements api.DatacenterOptions.
 func (h *Options) Options(context.Context) (map[string]string, string, error) {
-	d, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
+	d, digest, err := state.DecodeConfig(h.Cache.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
 		return nil, "", err
 	}
@@ -51,7 +51,7 @@ func (h *Options) Options(context.Context) (map[string]string, string, error) {
 // GuestTags implements api.DatacenterOptions.
 func (h *Options) GuestTags() map[model.VMID][]string {
 	tags := map[model.VMID][]string{}
-	for _, g := range state.GuestsIn(h.Mirror.Snapshot()) {
+	for _, g := range state.GuestsIn(h.Cache.Snapshot()) {
 		tags[g.ID] = g.Config.Tags()
 	}
 	return tags

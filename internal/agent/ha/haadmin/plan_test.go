@@ -56,7 +56,7 @@ func TestTheMaintenancePlanHasDestinationsBlockersAndUnmanagedGuests(t *testing.
 func TestTheFenceFileListsDisabledDevices(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages nas\n\tdisable 1\n")
-	file, err := haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{Mirror: n.Member.Mirror}).FenceFile(t.Context())
+	file, err := haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{Cache: n.Member.Cache}).FenceFile(t.Context())
 	testutil.Must(t, err)
 	want := []api.HAFenceDevice{{Type: "ceph", ID: "blocklist", Values: map[string]string{"storages": "nas", "disable": "1"}}}
 	if diff := cmp.Diff(want, file.Devices); diff != "" {

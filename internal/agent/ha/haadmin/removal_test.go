@@ -43,7 +43,7 @@ func lagBehind(t *testing.T, n *agenttest.Node) {
 	wg.Go(func() { cache.Run(t.Context()) })
 	t.Cleanup(wg.Wait)
 	<-cache.Loaded()
-	n.Member.Resources.Store, n.Member.Resources.Mirror = s, cache
+	n.Member.Resources.Store, n.Member.Resources.Cache = s, cache
 }
 
 func TestARemovalOnAnotherNodeCountsAtOnce(t *testing.T) {

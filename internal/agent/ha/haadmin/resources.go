@@ -28,7 +28,7 @@ type ResourceServiceDeps struct {
 	Snippets *snippets.Service
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Files    state.Guests
 	Storages *storages.Service
 	// Purge removes a deleted resource from the rules.
@@ -51,7 +51,7 @@ type View struct {
 
 // HAResources implements api.HA. While the file is invalid, it lists the last valid version.
 func (h *ResourceService) HAResources(context.Context) ([]api.HAResource, error) {
-	snap := h.Mirror.Snapshot()
+	snap := h.Cache.Snapshot()
 	inForce, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
 		return nil, state.InFile(state.HAResourcesKey, err)

@@ -20,7 +20,7 @@ import (
 // RulesDeps are the dependencies of [Rules].
 type RulesDeps struct {
 	Store  store.Store
-	Mirror *storecache.Mirror
+	Cache  *storecache.Cache
 	Roster state.Roster
 	// Known returns the HA resources.
 	Known func() ([]pveconf.HAResource, error)
@@ -40,7 +40,7 @@ func NewRules(d RulesDeps) *Rules {
 
 // Rules implements api.HARules.
 func (h *Rules) Rules(context.Context) (api.Sections, error) {
-	all, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
+	all, digest, err := state.DecodeConfig(h.Cache.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
 	if err != nil {
 		return api.Sections{}, err
 	}
@@ -63,7 +63,7 @@ func (h *Rules) Rules(context.Context) (api.Sections, error) {
 
 // Groups implements api.HARules.
 func (h *Rules) Groups(context.Context) (api.Sections, error) {
-	all, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.HAGroupsKey, pveconf.ParseHAGroups)
+	all, digest, err := state.DecodeConfig(h.Cache.Snapshot(), state.HAGroupsKey, pveconf.ParseHAGroups)
 	if err != nil {
 		return api.Sections{}, err
 	}
@@ -155,7 +155,7 @@ func (h *Rules) withTypes(list string) string {
 	words, changed := pveconf.SplitList(list), false
 	for i, word := range words {
 		if id, err := model.ParseVMID(word); err == nil {
-			words[i], changed = state.KindIn(h.Mirror.Snapshot(), id).SID(id), true
+			words[i], changed = state.KindIn(h.Cache.Snapshot(), id).SID(id), true
 		}
 	}
 	if !changed {
@@ -177,7 +177,7 @@ func (h *Rules) knownResources(named []string) error {
 	}
 	for _, sid := range missing {
 		id, _ := pveconf.ParseSID(sid) // an invalid SID gives 0, which matches no guest
-		g, err := state.Guests{Mirror: h.Mirror}.Owner(id)
+		g, err := state.Guests{Cache: h.Cache}.Owner(id)
 		if err == nil && g.SID() != sid {
 			return model.Invalidf("resources", "cannot use %s: %s", sid, pveconf.WrongKind(id, g.Kind()))
 		}
@@ -238,7 +238,7 @@ func (h *Rules) conflicts(text []byte) ([]rules.Conflict, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := h.Mirror.Snapshot()
+	s := h.Cache.Snapshot()
 	groups, err := storecache.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
 	if err != nil {
 		return nil, err
@@ -265,7 +265,7 @@ func (h *Rules) ruleNodes() []rules.Node {
 // PurgeRules removes a deleted resource from the rules. It deletes a rule that is left with no resource, and a resource
 // affinity rule that is left with one.
 func (h *Rules) PurgeRules(ctx context.Context, sid string) error {
-	if _, exists := h.Mirror.Snapshot().Get(state.HARulesKey); !exists {
+	if _, exists := h.Cache.Snapshot().Get(state.HARulesKey); !exists {
 		return nil
 	}
 	return h.editRules(ctx, "remove "+sid+" from the rules", "", func(f *pveconf.SectionFile) error {

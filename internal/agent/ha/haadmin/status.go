@@ -24,7 +24,7 @@ import (
 // StatusDeps are the dependencies of [Status].
 type StatusDeps struct {
 	ManagerView
-	Mirror     *storecache.Mirror
+	Cache      *storecache.Cache
 	Roster     state.Roster
 	Liveness   nodeObserver
 	Quorate    func() bool
@@ -45,14 +45,14 @@ func NewStatus(d StatusDeps) *Status {
 
 // HAStatus implements api.HA. It works without quorum, and with unreadable files.
 func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
-	snap, view := h.Mirror.Snapshot(), h.View()
+	snap, view := h.Cache.Snapshot(), h.View()
 	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // omitted if unreadable
 	out := api.HAStatus{Alarms: []api.HAAlarm{}, Services: []api.HAResource{}, Local: h.Node, Manager: manager.Value.Node, Quorate: h.Quorate(), Problems: problems(snap)}
 	if out.Disarm = string(view.Mode.At(view.Unix)); out.Disarm != "" {
 		out.Until = view.Mode.Until
 	}
 	for _, d := range view.Rules.Dropped() {
-		out.Problems = append(out.Problems, doctor.Complaint{Code: doctor.RuleIdle, Text: fmt.Sprintf("rule %s has no effect: %s", d.Rule, d.Reason)})
+		out.Problems = append(out.Problems, doctor.Issue{Code: doctor.RuleIdle, Text: fmt.Sprintf("rule %s has no effect: %s", d.Rule, d.Reason)})
 	}
 	out.Problems = append(out.Problems, h.Heartbeats.Problems(h.Liveness.Online)...)
 	out.Failovers = failoversIn(snap)
@@ -90,7 +90,7 @@ func (h *Status) HACheck(ctx context.Context, fresh bool) (api.HACheck, error) {
 // HANodeStates implements api.HA.
 func (h *Status) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
 	var out []api.HANodeStatus
-	snap := h.Mirror.Snapshot()
+	snap := h.Cache.Snapshot()
 	for _, n := range h.Roster.Hosts() {
 		s := nodeState(h.Liveness, n.Name)
 		if r, err := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+n.Name); err == nil && r.Value.Maintenance {
@@ -113,12 +113,12 @@ func (h *Status) voters() map[string]bool {
 }
 
 // problems lists the HA configuration files that cannot be parsed.
-func problems(s storecache.Snapshot) []doctor.Complaint {
-	var out []doctor.Complaint
+func problems(s storecache.Snapshot) []doctor.Issue {
+	var out []doctor.Issue
 	report := func(err error) {
 		if err != nil {
 			text := strings.TrimPrefix(err.Error(), model.ConfigPrefix) + ": the previous version remains in effect; fix the file"
-			out = append(out, doctor.Complaint{Code: doctor.ConfigUnreadable, Text: text})
+			out = append(out, doctor.Issue{Code: doctor.ConfigUnreadable, Text: text})
 		}
 	}
 	_, err := storecache.Decode(s, state.HAResourcesKey, pveconf.ParseHAResources)
@@ -147,14 +147,14 @@ func ownersIn(s storecache.Snapshot) map[string]string {
 	return out
 }
 
-func (h *Status) nodeStatus(p ha.Picture, view ha.View, n model.Node) api.HANodeStatus {
+func (h *Status) nodeStatus(p ha.Assessment, view ha.View, n model.Node) api.HANodeStatus {
 	s := nodeState(h.Liveness, n.Name)
 	s.Rack, s.Site, s.MustJoin = n.Rack, n.Site, n.Lost
 	np := p.Node(n.Name)
 	i := slices.IndexFunc(view.Members, func(m ha.Member) bool { return m.Name == n.Name })
 	if i >= 0 {
 		m := view.Members[i]
-		s.Mode, s.Lost = string(np.Ends), lost(m.Health)
+		s.Mode, s.Lost = string(np.Shutdown), lost(m.Health)
 		if m.Request.Maintenance {
 			s.Mode = "maintenance"
 		}
@@ -204,7 +204,7 @@ func (h *Status) serviceStatus(s storecache.Snapshot, owners map[string]string, 
 }
 
 // withStay explains why a running guest stays on a node that is being evacuated.
-func withStay(p ha.Picture, r api.HAResource) api.HAResource {
+func withStay(p ha.Assessment, r api.HAResource) api.HAResource {
 	id, err := pveconf.ParseSID(r.SID)
 	leaving := p.Node(r.Node).Leaving
 	if err != nil || leaving == "" || r.Status != string(ha.StatusStarted) {
@@ -324,7 +324,7 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 	}
 	sid = all[i].SID
 	id, _ := pveconf.ParseSID(sid) // it has matched
-	snap, view := h.Mirror.Snapshot(), h.View()
+	snap, view := h.Cache.Snapshot(), h.View()
 	p, st := h.of(view), view.Statuses[id].Status
 	out := api.HAExplanation{
 		HAResource: withStay(p, h.serviceStatus(snap, ownersIn(snap), all[i])),

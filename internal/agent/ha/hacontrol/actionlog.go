@@ -40,7 +40,7 @@ func LogAction(log *slog.Logger) func(ha.Action, error) {
 
 func (l *actionLog) record(a ha.Action, err error) {
 	_, status := a.(ha.SetStatus)
-	_, query := a.(ha.AskFence) // the fencer logs its errors
+	_, query := a.(ha.QueryPower) // the fencer logs its errors
 	switch attempts, warn := l.count(a, err); {
 	case err == nil && (status || query):
 		l.log.Debug("ha: action completed", "why", a.Why())
@@ -68,7 +68,7 @@ func (l *actionLog) count(a ha.Action, err error) (attempts int, warn bool) {
 	}
 	f.count, f.last = f.count+1, now
 	maps.DeleteFunc(f.logged, func(_ string, at time.Time) bool { return now.Sub(at) >= repeatAfter })
-	kind := ha.RefusalKind(err.Error())
+	kind := ha.ErrorClass(err.Error())
 	if _, known := f.logged[kind]; known || FailKind(err) == ha.FailConflict && f.count <= usualConflicts {
 		return f.count, false
 	}

@@ -18,7 +18,7 @@ func TestTheLogDoesNotRepeatAnActionsError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var text strings.Builder
 		log := hacontrol.LogAction(slog.New(slog.NewTextHandler(&text, nil)))
-		move := ha.Move{VMID: 100, From: "n3", To: "n1"}
+		move := ha.Recover{VMID: 100, From: "n3", To: "n1"}
 		warns := func(what string, times, want int, err error) {
 			t.Helper()
 			text.Reset()

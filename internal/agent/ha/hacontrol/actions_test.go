@@ -29,8 +29,8 @@ func TestTheViewsHaveWhatTheConfigurationSays(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 100\n\tmax_restart 3\n\tmax_relocate 0\n\tfailback 0\n\tauto-rebalance 0\n\torder 5\n\tafter vm:200:agent\n\treset-on panicked\n")
 	n.Put(state.DatacenterKey, "ha: shutdown_policy=migrate\ncrs: ha=static,ha-rebalance-on-start=1,ha-auto-rebalance=1,ha-auto-rebalance-threshold=20,ha-auto-rebalance-method=topsis\nfailures-to-tolerate: 1,policy=warn\n")
 	config := map[model.VMID]ha.Resource{100: {
-		MaxRestart: 3, NoFailback: true, NoRebalance: true, Order: 5, After: []ha.Dependency{{VMID: 200, Answers: true}},
-		ResetOn: []ha.Sickness{ha.SickPanicked},
+		MaxRestart: 3, NoFailback: true, NoRebalance: true, Order: 5, After: []ha.Dependency{{VMID: 200, WaitForAgent: true}},
+		ResetOn: []ha.GuestFault{ha.FaultPanicked},
 	}}
 	balance := place.DefaultBalanceParams()
 	balance.Threshold, balance.Method = 0.2, place.TOPSIS
@@ -52,7 +52,7 @@ func TestTheViewsHaveWhatTheConfigurationSays(t *testing.T) {
 	}
 }
 
-func TestTheViewsHaveWhatPersonsAndNodesSay(t *testing.T) {
+func TestViewsIncludeRequestsAndNodeReports(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	command := n.Put(model.HACommandPrefix+"vm:100", `{"kind":"migrate","target":"n2"}`)
 	n.Put(model.HARequestPrefix+"n2", `{"maintenance":true}`)
@@ -75,8 +75,8 @@ func TestTheViewsHaveWhatPersonsAndNodesSay(t *testing.T) {
 		}
 		want := ha.Member{
 			Name: "n2", Revision: got.Revision, CPUs: 8, Rack: "r1", Site: "s1", Storages: []string{"nas"}, Why: got.Why,
-			Request: ha.NodeRequest{Maintenance: true}, Mode: ha.NodeMode{Ends: ha.EndsReboot, BootID: "b"}, Health: ha.NodeHealth{Lost: []string{"nas"}},
-			History: ha.History{Silences: []ha.Silence{{Revision: 3, Unix: 4}}}, HistoryRevision: history,
+			Request: ha.NodeRequest{Maintenance: true}, Mode: ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b"}, Health: ha.NodeHealth{Lost: []string{"nas"}},
+			History: ha.History{Outages: []ha.Outage{{Revision: 3, Unix: 4}}}, HistoryRevision: history,
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Error(diff)
@@ -84,12 +84,12 @@ func TestTheViewsHaveWhatPersonsAndNodesSay(t *testing.T) {
 	}
 	n.Put(model.HARequestPrefix+"n1", `{"disarm":"ignore"}`)
 	n.Put(model.HAHealthPrefix+"n1", `{"network_down":"vmbr0"}`)
-	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Ends: ha.EndsShutdown, BootID: n.Agent.BootID})))
+	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: n.Agent.BootID})))
 	w := n.Member.Worker.View()
 	if diff := cmp.Diff(commands, w.Commands); diff != "" {
 		t.Error(diff)
 	}
-	if w.Request.Disarm != ha.DisarmIgnore || w.Health.NetworkDown != "vmbr0" || w.NodeMode.Ends != ha.EndsShutdown || w.Mode.Disarm != ha.DisarmFreeze {
+	if w.Request.Disarm != ha.DisarmIgnore || w.Health.NetworkDown != "vmbr0" || w.NodeMode.Shutdown != ha.NodeShutdown || w.Mode.Disarm != ha.DisarmFreeze {
 		t.Errorf("the worker sees %+v, %+v, %+v, %+v", w.Request, w.Health, w.NodeMode, w.Mode)
 	}
 	n.Put(model.HANodePrefix+"n1", `{"ends":"shutdown","boot_id":"another"}`)
@@ -172,7 +172,7 @@ func TestGroupsAreReadAsTheRulesThatTheyBecame(t *testing.T) {
 	}
 }
 
-func TestAStatusIsWrittenTogetherWithTheEndOfTheCommandThatItActsOn(t *testing.T) {
+func TestStatusWriteConsumesCommand(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	command := n.Put(model.HACommandPrefix+"vm:100", `{"kind":"migrate","target":"n2"}`)
 	a := ha.SetStatus{VMID: 100, Status: ha.Status{State: ha.StatusMigrate, Node: "n1", Target: "n2"}, Command: command - 1}
@@ -191,20 +191,20 @@ func TestAStatusIsWrittenTogetherWithTheEndOfTheCommandThatItActsOn(t *testing.T
 	if n.Get(model.HACommandPrefix+"vm:100") != "" {
 		t.Error("the refused command was not deleted")
 	}
-	_, err = n.Member.Manager.Do(t.Context(), ha.NoteHistory{Node: "n2", History: ha.History{Silences: []ha.Silence{{Revision: 1, Unix: 2}}}})
+	_, err = n.Member.Manager.Do(t.Context(), ha.WriteHistory{Node: "n2", History: ha.History{Outages: []ha.Outage{{Revision: 1, Unix: 2}}}})
 	testutil.Must(t, err)
 	if got := n.Get(model.HAHistoryPrefix + "n2"); got != `{"silences":[{"revision":1,"unix":2}]}` {
 		t.Errorf("the history is %s", got)
 	}
 }
 
-func TestAMoveTakesTheLockOfADeadTaskOff(t *testing.T) {
+func TestRecoveryDropsStaleLock(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	from := model.GuestConfigKey("n2", 200)
 	n.Put(from, "# kept\nlock: backup\nmemory: 512\n")
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":5,"fenced":true}`)
-	rev := func(key string) int64 { kv, _ := n.Member.Mirror.Snapshot().Get(key); return kv.ModRevision }
-	_, err := n.Member.Manager.Do(t.Context(), ha.Move{
+	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
+	_, err := n.Member.Manager.Do(t.Context(), ha.Recover{
 		VMID: 200, From: "n2", To: "n1", LiveRevision: rev(model.LivePrefix + "n2"), ConfigRevision: rev(from), ToRevision: rev(model.NodePrefix + "n1"),
 		DropLock: true,
 	})
@@ -218,7 +218,7 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	n.Put(model.HAStatusPrefix+"vm:100", `{"state":"relocate","node":"n1","target":"n2"}`)
-	rev := func(key string) int64 { kv, _ := n.Member.Mirror.Snapshot().Get(key); return kv.ModRevision }
+	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
 	from, to := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100)
 	file := n.Get(from)
 	n.Storage("loc", "")
@@ -246,10 +246,10 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	}
 	n.Member.Processes.SetUnknown(100, nil)
 	g := n.StartGuard()
-	g.Has(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Killing})
+	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Killing})
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	refused("its group is being killed", good)
-	g.Has()
+	g.SetGroups()
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	for name, change := range map[string]func(*ha.Handover){
 		"the file changed":         func(a *ha.Handover) { a.ConfigRevision-- },
@@ -285,7 +285,7 @@ func TestAMigrationThatTheManagerNoLongerWantsIsNotBegun(t *testing.T) {
 	testutil.Must(t, err) // it is there already
 }
 
-func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
+func TestNodeFaultsAreNotClassifiedAsGuestFailures(t *testing.T) {
 	for name, c := range map[string]struct {
 		err  error
 		want ha.FailKind
@@ -305,7 +305,7 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 	}
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.Answers(func(c agenttest.GuardCall) error {
+	g.SetHandler(func(c agenttest.GuardCall) error {
 		return model.Errorf(model.ErrUnavailable, "the lease is too short for the watchdog")
 	})
 	n.SetEpoch(1)
@@ -316,7 +316,7 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 	}
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 16\nvirtio0: gone:100/vm-100-disk-0.raw\n")
 	testutil.Must(t, os.RemoveAll(n.Storage("gone", "\tshared 1\n")))
-	if _, err := n.Member.Worker.Do(t.Context(), ha.Start{VMID: 100}); hacontrol.FailKind(err) != ha.FailAway {
+	if _, err := n.Member.Worker.Do(t.Context(), ha.Start{VMID: 100}); hacontrol.FailKind(err) != ha.FailStorage {
 		t.Errorf("a start from a storage that is not there: %v", err)
 	}
 	n.Member.Starter.RefuseStarts(true)
@@ -326,10 +326,10 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 }
 
 // No store event signals the return of quorum or the lease.
-func TestAQuorumThatReturnsHasManagerAndWorkerLook(t *testing.T) {
+func TestReturningQuorumWakesManagerAndWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewHANode(t)
-		n.Member.Routines.Go(func() { n.Member.WatchAble(n.Member.Ctx) })
+		n.Member.Routines.Go(func() { n.Member.WatchQuorum(n.Member.Ctx) })
 		drained := func(c chan struct{}) bool {
 			select {
 			case <-c:
@@ -339,12 +339,12 @@ func TestAQuorumThatReturnsHasManagerAndWorkerLook(t *testing.T) {
 			}
 		}
 		for _, quorum := range []bool{false, true} {
-			testutil.Eventually(t, "it is quiet", func() bool { return !drained(n.Member.Woken) && !drained(n.Member.Quorum) })
-			<-time.After(3 * agent.AblePace)
-			drained(n.Member.Woken)
-			drained(n.Member.Quorum)
+			testutil.Eventually(t, "it is quiet", func() bool { return !drained(n.Member.WorkerWake) && !drained(n.Member.ManagerWake) })
+			<-time.After(3 * agent.QuorumPollInterval)
+			drained(n.Member.WorkerWake)
+			drained(n.Member.ManagerWake)
 			n.Store.SetQuorate(quorum)
-			testutil.Eventually(t, "manager and worker are woken", func() bool { return len(n.Member.Woken) == 1 && len(n.Member.Quorum) == 1 })
+			testutil.Eventually(t, "manager and worker are woken", func() bool { return len(n.Member.WorkerWake) == 1 && len(n.Member.ManagerWake) == 1 })
 		}
 	})
 }
@@ -360,7 +360,7 @@ func TestThePolicyOfAnEmptyFileIsProxmoxVEs(t *testing.T) {
 }
 
 // A user's start must not violate the HA rules.
-func TestAPersonsStartWaitsForHAWhereSomethingMaySpeakAgainstIt(t *testing.T) {
+func TestUserStartWaitsForManagerIfConstrained(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	if n.Member.Worker.AwaitsManager(100) || n.Member.Worker.AwaitsManager(300) {
@@ -388,7 +388,7 @@ func TestTheManagerIsToldWhenItsNodeHasRegistered(t *testing.T) {
 		t.Error("a lease before the node has registered")
 	}
 	n.RenewLease() // nothing watches the store, so the signal comes from the lease
-	testutil.Eventually(t, "the manager is woken", func() bool { return len(n.Member.Quorum) == 1 })
+	testutil.Eventually(t, "the manager is woken", func() bool { return len(n.Member.ManagerWake) == 1 })
 	if !n.Member.Manager.View().LeaseValid {
 		t.Error("no lease after it")
 	}

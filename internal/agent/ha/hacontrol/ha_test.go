@@ -274,10 +274,10 @@ func TestTheManagersViewShowsTheStoreAsOfOneRevision(t *testing.T) {
 	n.Put(model.IntentPrefix+"200", `{"vmid":200,"source":"n2","target":"n1"}`)
 	n.Put(model.HAStatusPrefix+"vm:100", `{"state":"started","node":"n1"}`)
 	v := n.Member.Manager.View()
-	rev := func(key string) int64 { kv, _ := n.Member.Mirror.Snapshot().Get(key); return kv.ModRevision }
+	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
 	members := map[string]ha.Member{}
 	for _, m := range v.Members {
-		m.Silence, m.Why, m.Wait, m.Heard = 0, "", 0, 0
+		m.SinceRenewal, m.Why, m.Wait, m.SinceContact = 0, "", 0, 0
 		members[m.Name] = m
 	}
 	v.Members, v.Unix = nil, 0
@@ -357,7 +357,7 @@ func TestHADecidesNothingWhileItsConfigurationCannotBeRead(t *testing.T) {
 	}
 }
 
-func TestTheManagerDecidesNothingWhileWhoIsManagerOrMemberCannotBeRead(t *testing.T) {
+func TestUnreadableManagerOrMemberPreventsDecisions(t *testing.T) {
 	for _, key := range []string{model.ManagerKey, model.NodePrefix + "n2"} {
 		n := agenttest.NewHANode(t)
 		n.Put(key, "{")
@@ -368,7 +368,7 @@ func TestTheManagerDecidesNothingWhileWhoIsManagerOrMemberCannotBeRead(t *testin
 }
 
 // Safety does not depend on a status, so a damaged one is overwritten and blocks nothing.
-func TestADamagedStatusStopsNobody(t *testing.T) {
+func TestDamagedStatusBlocksNothing(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	rev := n.Put(model.HAStatusPrefix+"vm:100", "{")
 	for _, got := range []map[model.VMID]ha.StatusRecord{n.Member.Manager.View().Statuses, n.Member.Worker.View().Statuses} {
@@ -384,7 +384,7 @@ func TestADamagedStatusStopsNobody(t *testing.T) {
 func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.Has(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Running})
+	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Running})
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	n.AddRunning(100)
 	n.AddRunning(777)
@@ -399,7 +399,7 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 	n.SetEpoch(2)
 	v := n.Member.Worker.View()
 	v.Unix = 0
-	rev := func(key string) int64 { kv, _ := n.Member.Mirror.Snapshot().Get(key); return kv.ModRevision }
+	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
 	want := ha.LocalView{
 		Revision: n.Cluster.Revision(), Quorate: true, LeaseValid: true,
 		Guests: []ha.Guest{{VMID: 100, Node: "n1", Revision: rev(model.GuestConfigKey("n1", 100)), MemoryMiB: 256, CPUs: 1, Storages: []string{"nas"}}},
@@ -417,10 +417,10 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 }
 
 // The guard may have released or kept a guest independently of this agent.
-func TestTheWorkersViewShowsWhomTheGuardHas(t *testing.T) {
+func TestWorkerViewShowsGuardedGuests(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.Has(lease.GroupStatus{Group: lease.Group{Name: "101"}, State: lease.Running}, lease.GroupStatus{Group: lease.Group{Name: "102"}, State: lease.Killing})
+	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "101"}, State: lease.Running}, lease.GroupStatus{Group: lease.Group{Name: "102"}, State: lease.Killing})
 	for id := model.VMID(100); id <= 102; id++ {
 		n.AddRunning(id)
 	}
@@ -441,7 +441,7 @@ func TestAViewDoesNotWaitForAGuardThatHangs(t *testing.T) {
 	g := n.StartGuard()
 	testutil.Must(t, n.Member.Liveness.Protect(t.Context(), lease.Group{Name: "100"}))
 	n.AddRunning(100)
-	g.Answers(func(c agenttest.GuardCall) error {
+	g.SetHandler(func(c agenttest.GuardCall) error {
 		t.Errorf("the view depends on a %s request to the guard", c.Op)
 		return nil
 	})
@@ -450,25 +450,25 @@ func TestAViewDoesNotWaitForAGuardThatHangs(t *testing.T) {
 	}
 }
 
-func TestAMoveTakesFileAndProtectionAlong(t *testing.T) {
+func TestRecoveryMovesConfigurationAndProtection(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.ProtectedPrefix+"200", `{"node":"n2"}`)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":5,"fenced":true}`)
-	rev := func(key string) int64 { kv, _ := n.Member.Mirror.Snapshot().Get(key); return kv.ModRevision }
+	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
 	from, to := model.GuestConfigKey("n2", 200), model.GuestConfigKey("n1", 200)
 	file := n.Get(from)
-	good := ha.Move{
+	good := ha.Recover{
 		VMID: 200, From: "n2", To: "n1", LiveRevision: rev(model.LivePrefix + "n2"), ConfigRevision: rev(from),
 		ProtectedRevision: rev(model.ProtectedPrefix + "200"), ToRevision: rev(model.NodePrefix + "n1"),
 	}
 	before := n.Dump()
-	for name, change := range map[string]func(*ha.Move){
-		"the node is back":        func(a *ha.Move) { a.LiveRevision-- },
-		"the file changed":        func(a *ha.Move) { a.ConfigRevision-- },
-		"the guest is taken":      func(a *ha.Move) { a.ProtectedRevision-- },
-		"the target was removed":  func(a *ha.Move) { a.ToRevision-- },
-		"the file is not there":   func(a *ha.Move) { a.From = "n3" },
-		"the target has one, too": func(a *ha.Move) { a.VMID, a.From = 100, "n1" },
+	for name, change := range map[string]func(*ha.Recover){
+		"the node is back":        func(a *ha.Recover) { a.LiveRevision-- },
+		"the file changed":        func(a *ha.Recover) { a.ConfigRevision-- },
+		"the guest is taken":      func(a *ha.Recover) { a.ProtectedRevision-- },
+		"the target was removed":  func(a *ha.Recover) { a.ToRevision-- },
+		"the file is not there":   func(a *ha.Recover) { a.From = "n3" },
+		"the target has one, too": func(a *ha.Recover) { a.VMID, a.From = 100, "n1" },
 	} {
 		a := good
 		change(&a)
@@ -489,11 +489,11 @@ func TestAMoveTakesFileAndProtectionAlong(t *testing.T) {
 	}
 }
 
-func TestTheRecordGoesBeforeTheGuardIsTold(t *testing.T) {
+func TestRecordIsDeletedBeforeGuardRelease(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
 	rev := n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
-	g.Answers(func(c agenttest.GuardCall) error {
+	g.SetHandler(func(c agenttest.GuardCall) error {
 		if c.Op == "unprotect" && n.Get(model.ProtectedPrefix+"100") != "" {
 			t.Error("the guard lets go of a guest that may still be taken over")
 		}
@@ -512,7 +512,7 @@ func TestTheRecordGoesBeforeTheGuardIsTold(t *testing.T) {
 	}
 }
 
-func TestAWorkersActionWaitsForNobodysLock(t *testing.T) {
+func TestWorkerActionDoesNotWaitForLock(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "migration to n2")
 	testutil.Must(t, err)
@@ -525,7 +525,7 @@ func TestAWorkersActionWaitsForNobodysLock(t *testing.T) {
 }
 
 // A stray QEMU may have run at the same time as the guest on its owner.
-func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
+func TestKillingRunningStrayRaisesAlarm(t *testing.T) {
 	for name, c := range map[string]struct {
 		status    string
 		incoming  bool
@@ -562,7 +562,7 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 			if c.frozen {
 				n.FakeCgroup("100", "cgroup.events", "populated 1\nfrozen 1\n")
 			}
-			room := qmptest.NewRoom()
+			room := qmptest.NewCluster()
 			t.Cleanup(room.Close)
 			q := room.Start("n1")
 			q.Handle("query-status", func(json.RawMessage) (any, error) {
@@ -590,7 +590,7 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 	}
 }
 
-func TestNothingIsDiscardedThatMayBeEntitled(t *testing.T) {
+func TestLegitimateProcessIsNotDiscarded(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.AddRunning(100) // this node's own guest
 	n.AddRunning(200)

@@ -33,7 +33,7 @@ type History struct {
 	node   string
 	log    *slog.Logger
 	store  store.Store
-	cache  *storecache.Mirror
+	cache  *storecache.Cache
 	queued chan struct{}
 
 	mu        sync.Mutex
@@ -41,7 +41,7 @@ type History struct {
 }
 
 // NewHistory returns the history recorder of a node. It starts nothing.
-func NewHistory(node string, log *slog.Logger, st store.Store, m *storecache.Mirror) *History {
+func NewHistory(node string, log *slog.Logger, st store.Store, m *storecache.Cache) *History {
 	return &History{node: node, log: log, store: st, cache: m, queued: make(chan struct{}, 1)}
 }
 
@@ -57,17 +57,17 @@ func (h *History) Recording(
 		}
 		now := time.Now().UnixMilli()
 		switch a := a.(type) {
-		case ha.Cut:
+		case ha.FenceNode:
 			f := ha.Failover{
-				Node: a.Node, Epoch: a.NewLive.Epoch, LastSeenMS: began.Add(-a.Silence).UnixMilli(), FencedMS: now,
+				Node: a.Node, Epoch: a.NewLive.Epoch, LastSeenMS: began.Add(-a.Unresponsive).UnixMilli(), FencedMS: now,
 				Method: a.Method, Shutdown: a.Left,
 			}
 			h.enqueue(func(all *ha.Failovers) { all.Fenced(f) })
-		case ha.Move:
+		case ha.Recover:
 			live, _ := storecache.Get[model.Live](before, model.LivePrefix+a.From) // the manager has just read it
 			r := ha.Recovery{VMID: a.VMID, Kind: a.Kind, To: a.To, Revision: revision, RecoveredMS: now}
-			if a.Copy != nil {
-				r.Replica, r.LostSeconds = true, a.Copy.Failover.Lost
+			if a.Replica != nil {
+				r.Replica, r.LostSeconds = true, a.Replica.Failover.Lost
 			}
 			h.enqueue(func(all *ha.Failovers) { all.Recovered(a.From, live.Value.Epoch, r) })
 		}

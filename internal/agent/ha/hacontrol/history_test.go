@@ -24,7 +24,7 @@ import (
 // runHistory runs the recorder of a node until stop is called.
 func runHistory(t *testing.T, n *agenttest.Node, node string) (h *hacontrol.History, stop func()) {
 	t.Helper()
-	h = hacontrol.NewHistory(node, slog.New(slog.DiscardHandler), n.Member.Store, n.Member.Mirror)
+	h = hacontrol.NewHistory(node, slog.New(slog.DiscardHandler), n.Member.Store, n.Member.Cache)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { h.Run(ctx) })
@@ -36,7 +36,7 @@ func runHistory(t *testing.T, n *agenttest.Node, node string) (h *hacontrol.Hist
 // awaitHistory waits until the API reports want, apart from its times.
 func awaitHistory(t *testing.T, n *agenttest.Node, want ...api.HAFailover) []api.HAFailover {
 	t.Helper()
-	changed, stop := n.Member.Mirror.Subscribe()
+	changed, stop := n.Member.Cache.Subscribe()
 	defer stop()
 	timeout := time.After(30 * time.Second)
 	for {
@@ -67,18 +67,18 @@ func TestTheNextManagerCompletesTheRecordOfAFailover(t *testing.T) {
 
 	first, stop := runHistory(t, n, "n1")
 	do := first.Recording(func(_ context.Context, a ha.Action) (int64, error) {
-		if cut, ok := a.(ha.Cut); ok && cut.Node == "n2" {
+		if cut, ok := a.(ha.FenceNode); ok && cut.Node == "n2" {
 			return 0, store.ErrConflict
 		}
 		return n.Put("test/action", a.Key()), nil
 	})
-	if _, err := do(t.Context(), ha.Cut{Node: "n2"}); !errors.Is(err, store.ErrConflict) {
+	if _, err := do(t.Context(), ha.FenceNode{Node: "n2"}); !errors.Is(err, store.ErrConflict) {
 		t.Fatalf("a failed action returned %v", err)
 	}
 	for _, a := range []ha.Action{
-		ha.Cut{Node: "n3", NewLive: fenced, Method: "ipmi: n3", Silence: 3 * time.Second},
-		ha.Move{VMID: 100, From: "n3", To: "n1", Copy: &ha.Copy{Failover: model.Failover{Lost: 42}}},
-		ha.Move{VMID: 101, From: "n3", To: "n2"},
+		ha.FenceNode{Node: "n3", NewLive: fenced, Method: "ipmi: n3", Unresponsive: 3 * time.Second},
+		ha.Recover{VMID: 100, From: "n3", To: "n1", Replica: &ha.Replica{Failover: model.Failover{Lost: 42}}},
+		ha.Recover{VMID: 101, From: "n3", To: "n2"},
 	} {
 		_, err := do(t.Context(), a)
 		testutil.Must(t, err)

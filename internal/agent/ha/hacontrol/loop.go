@@ -18,9 +18,9 @@ import (
 func Params(l lease.Params) ha.Params {
 	p := ha.DefaultParams()
 	p.TakeAfter, p.Suspect, p.InFlight = l.TakeAfter(), l.SuspectAfter(), l.InFlight
-	p.Permit, p.AwayPatience, p.RebootPatience = l.Stretch(p.Permit), l.Stretch(p.AwayPatience), l.Stretch(p.RebootPatience)
+	p.PermitTimeout, p.StorageTimeout, p.RebootTimeout = l.Stretch(p.PermitTimeout), l.Stretch(p.StorageTimeout), l.Stretch(p.RebootTimeout)
 	p.ShowAfter, p.MoveTimeout = l.Stretch(p.ShowAfter), l.Stretch(p.MoveTimeout)
-	p.Ask, p.FenceDelay, p.LockPatience = l.Lease/5, l.FenceDelay(), max(3*l.Lease, p.LockPatience)
+	p.QueryAfter, p.FenceDelay, p.LockTimeout = l.Lease/5, l.FenceDelay(), max(3*l.Lease, p.LockTimeout)
 	return p
 }
 
@@ -103,7 +103,7 @@ func (mc machine) execute(ctx context.Context, a ha.Action, results chan<- ha.Ev
 	var ev ha.Event
 	var err error
 	switch a.(type) {
-	case ha.AskFence, ha.Shoot:
+	case ha.QueryPower, ha.TriggerFence:
 		ev, err = mc.fence(ctx, a)
 	default:
 		var rev int64
@@ -143,7 +143,7 @@ func FailKind(err error) ha.FailKind {
 	case errors.As(err, &config):
 		return ha.FailConfigLocked
 	case errors.As(err, &away):
-		return ha.FailAway
+		return ha.FailStorage
 	case errors.As(err, &own):
 		return ha.FailUnready
 	case errors.Is(err, store.ErrConflict), errors.Is(err, model.ErrBusy):

@@ -29,7 +29,7 @@ type ManagerDeps struct {
 	Log      *slog.Logger
 	Store    store.Store
 	Quorate  func() bool
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Liveness watcher
 	Rules    *state.RuleCache
 	Fencing  *fencing.Fencer
@@ -58,14 +58,14 @@ type watcher interface {
 
 // Run runs the manager, active or on standby, until ctx is done.
 func (m *Manager) Run(ctx context.Context) {
-	if (state.Roster{Mirror: m.Mirror}).IsWitness(m.Node) {
+	if (state.Roster{Cache: m.Cache}).IsWitness(m.Node) {
 		return // it is not among the members that the other managers see
 	}
-	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
+	changed, stop := m.Cache.SubscribeFunc(concernsHA)
 	defer stop()
-	capacity, stopCapacity := m.Mirror.Subscribe(state.NodesPrefix, model.HAIdlePrefix)
+	capacity, stopCapacity := m.Cache.Subscribe(state.NodesPrefix, model.HAIdlePrefix)
 	defer stopCapacity()
-	history := NewHistory(m.Node, m.Log, m.Store, m.Mirror)
+	history := NewHistory(m.Node, m.Log, m.Store, m.Cache)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { history.Run(ctx) })
@@ -91,7 +91,7 @@ func (m *Manager) View() ha.View { return m.view(true) }
 
 // view leaves the guests out on a standby node, which only watches the active manager, unless complete is set.
 func (m *Manager) view(complete bool) ha.View {
-	snap := m.Mirror.Snapshot()
+	snap := m.Cache.Snapshot()
 	c, err := ReadCluster(snap, m.Rules)
 	manager, merr := storecache.Get[model.Manager](snap, model.ManagerKey)
 	readable := errors.Join(err, merr) == nil
@@ -140,14 +140,14 @@ func (m *Manager) member(snap storecache.Snapshot, c ClusterRecords, name string
 	history, _ := storecache.Get[ha.History](snap, model.HAHistoryPrefix+name)
 	out := ha.Member{
 		Name: name, Revision: n.Revision, MemoryMiB: n.Value.MemoryMiB, CPUs: n.Value.CPUs, Storages: sharedOn(c.storages, name),
-		Live: verdict.Live, LiveRevision: verdict.Revision, Silence: verdict.Silent, MayTake: verdict.May, Why: verdict.Reason, Wait: verdict.Wait,
+		Live: verdict.Live, LiveRevision: verdict.Revision, SinceRenewal: verdict.Unresponsive, MayTake: verdict.May, Why: verdict.Reason, Wait: verdict.Wait,
 		Request: c.requests[name].Value, Mode: c.modes[name].Value, Health: c.health[name].Value,
 		History: history.Value, HistoryRevision: history.Revision, Rack: n.Value.Rack, Site: n.Value.Site,
 	}
 	if name != m.Node {
 		m.Fencing.Describe(snap, &out)
-		if out.Heard > 0 {
-			out.Heard = max(min(out.Heard, verdict.Present), 1)
+		if out.SinceContact > 0 {
+			out.SinceContact = max(min(out.SinceContact, verdict.Present), 1)
 		}
 	}
 	return out
@@ -158,12 +158,12 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	switch a := a.(type) {
 	case ha.TakeManager:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.ManagerKey, state.MustJSON(a.Manager)))
-	case ha.Cut:
+	case ha.FenceNode:
 		if m.fencing.Swap(a.LiveRevision) != a.LiveRevision { // not for each retry
 			m.Log.Warn("ha: "+a.Why(), "revision", a.LiveRevision)
 		}
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.LivePrefix+a.Node, state.MustJSON(a.NewLive)))
-	case ha.Move:
+	case ha.Recover:
 		return failover.MoveConfig(ctx, m.Store, a, nil, func(format string, args ...any) { m.Log.Info("ha: " + fmt.Sprintf(format, args...)) })
 	case ha.ClearIntent:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Delete(model.IntentPrefix+a.VMID.String()))
@@ -171,7 +171,7 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 		return setStatus(ctx, m.Store, a)
 	case ha.DropCommand:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Delete(a.Compares()[0].Key))
-	case ha.NoteHistory:
+	case ha.WriteHistory:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.HAHistoryPrefix+a.Node, state.MustJSON(a.History)))
 	}
 	return 0, fmt.Errorf("unsupported HA manager action %T", a)
@@ -209,7 +209,7 @@ func (m *Manager) measured(snap storecache.Snapshot, c ClusterRecords, guests []
 	reported, _ := storecache.List[load.Record](snap, model.HALoadPrefix) // unreadable counts as not measured
 	records := map[string]load.Record{}
 	for node, r := range reported {
-		if (node == m.Node || m.Liveness.Online(node)) && r.Value.Counts(c.live[node].Value) {
+		if (node == m.Node || m.Liveness.Online(node)) && r.Value.Valid(c.live[node].Value) {
 			records[node] = r.Value
 		}
 	}

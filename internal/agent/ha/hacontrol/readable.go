@@ -14,7 +14,7 @@ import (
 
 // KeepReadable saves the last valid version of each HA configuration file while this node is the manager.
 func (m *Manager) KeepReadable(ctx context.Context) {
-	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
+	changed, stop := m.Cache.SubscribeFunc(concernsHA)
 	defer stop()
 	retry := time.NewTicker(time.Second)
 	defer retry.Stop()
@@ -29,20 +29,20 @@ func (m *Manager) KeepReadable(ctx context.Context) {
 }
 
 func (m *Manager) saveReadable(ctx context.Context) {
-	s := m.Mirror.Snapshot()
+	s := m.Cache.Snapshot()
 	manager, err := storecache.Get[model.Manager](s, model.ManagerKey)
 	if err != nil || manager.Value.Node != m.Node || !m.Quorate() {
 		return
 	}
 	for key, unreadable := range state.HAInputFiles() {
 		file, _ := s.Get(key)
-		last, _ := s.Get(state.ReadableKey(key))
+		last, _ := s.Get(state.LastValidKey(key))
 		if last.ModRevision != 0 && bytes.Equal(file.Value, last.Value) || unreadable(s) != nil {
 			continue
 		}
 		_, err := m.Store.Txn(ctx, store.Txn{
-			If:   []store.Cond{{Key: key, Revision: file.ModRevision}, {Key: state.ReadableKey(key), Revision: last.ModRevision}},
-			Then: []store.Op{store.Put(state.ReadableKey(key), file.Value)}, // empty if the file does not exist
+			If:   []store.Cond{{Key: key, Revision: file.ModRevision}, {Key: state.LastValidKey(key), Revision: last.ModRevision}},
+			Then: []store.Op{store.Put(state.LastValidKey(key), file.Value)}, // empty if the file does not exist
 		})
 		if err != nil && !errors.Is(err, store.ErrConflict) {
 			m.Log.Info("cannot save the last valid version of a configuration file yet", "file", key, "err", err)

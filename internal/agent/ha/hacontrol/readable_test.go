@@ -12,18 +12,18 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestWhatAFileSaidBeforeStaysInForceAlsoAfterARestart(t *testing.T) {
+func TestLastValidFileSurvivesRestart(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
 	n.Put(state.DatacenterKey, "ha: shutdown_policy=freeze\n")
-	n.Member.Manager.NoteReadable(t.Context())
-	want, err := hacontrol.ReadCluster(n.Member.Mirror.Snapshot(), &state.RuleCache{})
+	n.Member.Manager.SaveReadable(t.Context())
+	want, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), &state.RuleCache{})
 	testutil.Must(t, err)
 	for _, key := range []string{state.HAResourcesKey, state.StorageCfgKey, state.HARulesKey, state.HAGroupsKey, state.DatacenterKey} {
 		n.Put(key, "nothing: of\nthis can be read\n")
 	}
-	n.Member.Manager.NoteReadable(t.Context()) // an invalid file is not saved
-	got, err := hacontrol.ReadCluster(n.Member.Mirror.Snapshot(), &state.RuleCache{})
+	n.Member.Manager.SaveReadable(t.Context()) // an invalid file is not saved
+	got, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), &state.RuleCache{})
 	testutil.Must(t, err)
 	if diff := cmp.Diff(*want.States(), *got.States()); diff != "" {
 		t.Errorf("resources:\n%s", diff)

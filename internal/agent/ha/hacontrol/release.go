@@ -11,7 +11,7 @@ import (
 // releaseExited releases the cgroups of exited guests from the guard until ctx is done. The guard refuses that without
 // a lease, so a guest that exits then leaves one behind. It would block the guest's handover, and could reset the node.
 func (w *Worker) releaseExited(ctx context.Context) {
-	for ; ctx.Err() == nil; state.Sleep(ctx, w.Params.Unable) {
+	for ; ctx.Err() == nil; state.Sleep(ctx, w.Params.NoQuorumPoll) {
 		if _, valid := w.Lease.Valid(); !valid {
 			continue
 		}

@@ -22,7 +22,7 @@ import (
 func TestAGuestIsNotStoppedForATargetThatDeclinesIt(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	source := n.Member.MigrationSource
-	source.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	source.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 	source.Peers = n.Receiver(func(w http.ResponseWriter, req *http.Request) {
 		var r migration.CheckRequest
 		if err := json.NewDecoder(req.Body).Decode(&r); err != nil || !r.Start || !r.Handover {
@@ -44,13 +44,13 @@ func TestAGuestIsNotStoppedForATargetThatDeclinesIt(t *testing.T) {
 func TestTheGuardIsAskedAgainToReleaseAGuestThatHasExited(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
-	g.Has(lease.GroupStatus{Group: lease.Group{Name: "100"}}, lease.GroupStatus{Group: lease.Group{Name: "101"}},
+	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "100"}}, lease.GroupStatus{Group: lease.Group{Name: "101"}},
 		lease.GroupStatus{Group: lease.Group{Name: "102"}})
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	n.AddRunning(101)
 	defer testutil.Value(n.Member.Worker.Locks.TryLock(102, "start"))(t)()
 	refusals := 2
-	g.Answers(func(c agenttest.GuardCall) error {
+	g.SetHandler(func(c agenttest.GuardCall) error {
 		if c.Op == "unprotect" && refusals > 0 {
 			refusals--
 			return model.Errorf(model.ErrUnavailable, "no valid lease")
@@ -58,7 +58,7 @@ func TestTheGuardIsAskedAgainToReleaseAGuestThatHasExited(t *testing.T) {
 		return nil
 	})
 	w := n.Member.Worker
-	w.Lease, w.Params.Unable = agenttest.AllOnline{}, time.Millisecond
+	w.Lease, w.Params.NoQuorumPoll = agenttest.AllOnline{}, time.Millisecond
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { w.ReleaseExited(ctx) })

@@ -42,7 +42,7 @@ func replicaNodes(
 	var problems []string
 	for _, job := range jobs {
 		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
-		problem := snapsync.Missing(job, last.Value, f.Node, own)
+		problem := snapsync.Unusable(job, last.Value, f.Node, own)
 		switch {
 		case job.Disable:
 			problem = "the job is disabled"

@@ -31,7 +31,7 @@ func TestTheViewSaysWhereAReplicatedGuestCanMigrate(t *testing.T) {
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: "+agenttest.DiskOf300+"\n")
 			n.Put(state.HAResourcesKey, "vm: 300\n")
 			n.Put(tt.key, tt.value)
-			g := hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n2")[0]
+			g := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n2")[0]
 			if got := fmt.Sprint(g.ReplicaNodes, " ", g.NoReplica); !strings.Contains(got, tt.want) {
 				t.Errorf("got %q, want %q", got, tt.want)
 			}
@@ -65,12 +65,12 @@ func TestAGuestStaysProtectedUntilItsJobHasReversed(t *testing.T) {
 		n.Put(model.GuestConfigKey("n1", 300), "virtio0: "+agenttest.DiskOf300+"\n")
 		n.Put(state.HAResourcesKey, "vm: 300\n")
 		n.Put(model.ReplicationPrefix+"300-0", fmt.Sprintf(`{"source":"n2","target":"n1","migrating":%v}`, migrating))
-		g := hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n1")[0]
-		if (g.Replicas != nil) != migrating || migrating && len(g.Replicas.Copies) > 0 {
+		g := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")[0]
+		if (g.Replicas != nil) != migrating || migrating && len(g.Replicas.Usable) > 0 {
 			t.Errorf("migrating %v: %+v", migrating, g.Replicas)
 		}
 		jobs, _, err := n.Member.Replication.Replications(t.Context())
-		if err != nil || (jobs[0].Target == "n2" && jobs[0].Rests == "") != migrating {
+		if err != nil || (jobs[0].Target == "n2" && jobs[0].IdleReason == "") != migrating {
 			t.Errorf("migrating %v: the job is shown as %+v, %v", migrating, jobs, err)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 func TestAResetByHADoesNotResumeAGuestThatAnIOErrorStopped(t *testing.T) {
 	n := agenttest.NewHANode(t)
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	q.Handle("system_reset", func(json.RawMessage) (any, error) { return nil, nil })
 	q.Handle("query-status", func(json.RawMessage) (any, error) {
 		if slices.Contains(q.Commands(), "system_reset") {

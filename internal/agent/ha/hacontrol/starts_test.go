@@ -88,7 +88,7 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 	}
 }
 
-func TestAStartThatFailsForTheGuestsSakeEndsItsTask(t *testing.T) {
+func TestCountedStartFailureEndsTask(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
@@ -130,7 +130,7 @@ func TestHAsAttemptsToStartAGuestEndWithTheMembership(t *testing.T) {
 }
 
 // The worker retries such a start soon, because the fenced node may still hold the lock.
-func TestALockedImageIsToldFromOtherFailures(t *testing.T) {
+func TestLockedImageHasOwnFailKind(t *testing.T) {
 	testutil.NeedRoot(t)
 	if kind := hacontrol.FailKind(fmt.Errorf("task: %w", &guest.LockedError{Err: model.Errorf(model.ErrBusy, "in use")})); kind != ha.FailLocked {
 		t.Errorf("a locked image is %v", kind)
@@ -148,7 +148,7 @@ func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(7)
-	kv, _ := n.Member.Mirror.Snapshot().Get(model.GuestConfigKey("n1", 100))
+	kv, _ := n.Member.Cache.Snapshot().Get(model.GuestConfigKey("n1", 100))
 	ack := ha.Acknowledge{VMID: 100, Node: "n1", ConfigRevision: kv.ModRevision}
 	stale := ack
 	stale.ConfigRevision--

@@ -18,7 +18,7 @@ var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state chan
 // stop. The caller must call release.
 func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (while context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	changed, unsubscribe := w.Mirror.Subscribe(state.HAResourcesKey)
+	changed, unsubscribe := w.Cache.Subscribe(state.HAResourcesKey)
 	began, _ := w.Requested(id)
 	done := make(chan struct{})
 	go func() {
@@ -45,6 +45,6 @@ func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (while cont
 // Requested returns a guest's requested state, or "" if it is not an HA resource. ok is false if the file is
 // unreadable.
 func (w *Worker) Requested(id model.VMID) (current pveconf.HAState, ok bool) {
-	all, err := storecache.Decode(w.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	all, err := storecache.Decode(w.Cache.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	return guest.StatesOf(all.Value)[id], err == nil
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // The guest ignores its power button, so it would be forced off after a minute.
-func TestAStopThatIsNotWantedAnyMoreEndsAndTheGuestRunsOn(t *testing.T) {
+func TestWithdrawnStopLeavesGuestRunning(t *testing.T) {
 	for name, next := range map[string]string{
 		"started": "vm: 100\n\tstate started\n",
 		"ignored": "vm: 100\n\tstate ignored\n",
@@ -25,7 +25,7 @@ func TestAStopThatIsNotWantedAnyMoreEndsAndTheGuestRunsOn(t *testing.T) {
 			n, _, _ := agenttest.NewStartNode(t)
 			n.Put(state.HAResourcesKey, "vm: 100\n\tstate disabled\n")
 			n.AddRunningVM(agenttest.RunningSpec())
-			room := qmptest.NewRoom()
+			room := qmptest.NewCluster()
 			t.Cleanup(room.Close)
 			pressed := make(chan struct{})
 			q := room.Start("n1")

@@ -78,10 +78,10 @@ func configOf(all []pveconf.HAResource) map[model.VMID]ha.Resource {
 			Kind: ha.KindOf(r.Kind()),
 		}
 		for _, a := range r.After {
-			c.After = append(c.After, ha.Dependency{VMID: a.VMID, Answers: a.Answers, Delay: a.Delay})
+			c.After = append(c.After, ha.Dependency{VMID: a.VMID, WaitForAgent: a.Answers, Delay: a.Delay})
 		}
 		for _, w := range r.ResetOn {
-			c.ResetOn = append(c.ResetOn, ha.Sickness(w))
+			c.ResetOn = append(c.ResetOn, ha.GuestFault(w))
 		}
 		out[r.VMID] = c
 	}
@@ -108,7 +108,7 @@ func Guests(s storecache.Snapshot, c ClusterRecords, node string) []ha.Guest {
 }
 
 func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha.Guest {
-	jobs, checks := jobsByGuest(s), state.RehearsalsIn(s)
+	jobs, checks := jobsByGuest(s), state.StartChecksIn(s)
 	var out []ha.Guest
 	for _, f := range files {
 		disks := f.Config.Disks()
@@ -145,7 +145,7 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 		if local != "" && (managed || len(jobs[f.ID]) > 0) {
 			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
 		}
-		if g.Dispensable || g.Replicas != nil && len(g.Replicas.Copies) > 0 {
+		if g.Dispensable || g.Replicas != nil && len(g.Replicas.Usable) > 0 {
 			g.Pinned = pinned(f, c, g.Dispensable)
 		}
 		out = append(out, g)
@@ -154,7 +154,7 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 }
 
 // refusals are the other nodes' reasons for not being able to start a guest. A hook script may remove them.
-func refusals(checks map[string]ha.Rehearsals, f state.Guest) (out map[string]place.Refusal) {
+func refusals(checks map[string]ha.StartChecks, f state.Guest) (out map[string]place.Refusal) {
 	for node, r := range checks {
 		if result := r.Guests[f.ID]; result.Error != "" && node != f.Node {
 			if out == nil {
@@ -179,14 +179,14 @@ func addReplicas(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, j
 	for _, w := range all {
 		switch {
 		case w.Job.Synchronous && w.Lost == 0 && !w.Job.Disable:
-			r.Copies = append(r.Copies, *w.Replicas())
+			r.Usable = append(r.Usable, *w.Replicas())
 		case w.Bound == 0 || w.Job.Disable:
 			if !w.Job.Synchronous {
 				g.NoFailover = noFailover(w.Job)
 			}
 			continue // the job allows no loss, or no longer updates the replica
 		case w.Lost <= w.Bound:
-			r.Copies = append(r.Copies, *w.Replicas())
+			r.Usable = append(r.Usable, *w.Replicas())
 		default:
 			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v", w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
 		}

@@ -31,7 +31,7 @@ type WorkerDeps struct {
 	Log        *slog.Logger
 	Store      store.Store
 	Quorate    func() bool
-	Mirror     *storecache.Mirror
+	Cache      *storecache.Cache
 	Files      state.Guests
 	Lease      guest.Lease
 	Guard      guest.Guard
@@ -75,12 +75,12 @@ type LeaveState struct {
 	Revision int64 // of the view
 	May      bool
 	Why      string // the reason if May is false
-	Lonely   bool   // it may leave, but the view had no quorum or no lease
+	Isolated bool   // it may leave, but the view had no quorum or no lease
 }
 
 // Run keeps this node's HA resources in their requested state until ctx is done.
 func (w *Worker) Run(ctx context.Context) {
-	changed, stop := w.Mirror.SubscribeFunc(w.reads)
+	changed, stop := w.Cache.SubscribeFunc(w.reads)
 	defer stop()
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -110,7 +110,7 @@ func (w *Worker) updateLeave(state ha.Worker, now time.Duration, ev ha.Event) {
 	defer w.mu.Unlock()
 	w.leave.May, w.leave.Why = may, why
 	if v, ok := ev.(ha.LocalView); ok {
-		w.leave.Revision, w.leave.Lonely = v.Revision, may && !(v.Quorate && v.LeaseValid)
+		w.leave.Revision, w.leave.Isolated = v.Revision, may && !(v.Quorate && v.LeaseValid)
 	}
 }
 
@@ -155,7 +155,7 @@ func (w *Worker) feedExits(state ha.Worker, now time.Duration, actions *[]ha.Act
 
 // View returns the worker's current view. As with the manager, an unreadable record prevents all decisions.
 func (w *Worker) View() ha.LocalView {
-	snap := w.Mirror.Snapshot()
+	snap := w.Cache.Snapshot()
 	_, valid := w.Lease.Valid()
 	c, err := ReadCluster(snap, w.Rules)
 	v := ha.LocalView{
@@ -167,7 +167,7 @@ func (w *Worker) View() ha.LocalView {
 		Request: c.requests[w.Node].Value, Health: c.health[w.Node].Value,
 	}
 	if mode := c.modes[w.Node].Value; mode.BootID == w.BootID {
-		v.NodeMode, v.OthersRun = mode, mode.Ends != "" && !w.othersStopped.Load()
+		v.NodeMode, v.OthersRun = mode, mode.Shutdown != "" && !w.othersStopped.Load()
 	}
 	for name, l := range c.live {
 		if l.Value.Fenced {
@@ -180,7 +180,7 @@ func (w *Worker) View() ha.LocalView {
 	groups := w.Guard.Guarded()
 	for id, p := range w.Processes.List() {
 		is := p.Health()
-		hp := ha.Process{Guarded: groups[id.String()], Answers: is.Answers, Sick: is.Sick}
+		hp := ha.Process{Guarded: groups[id.String()], AgentReady: is.AgentReady, Fault: is.Fault}
 		if p.Incoming.Load() {
 			hp.State = ha.ProcessIncoming
 		}
@@ -192,7 +192,7 @@ func (w *Worker) View() ha.LocalView {
 
 // Resources returns a predicate for HA-managed guests, which is unreliable if there is an error.
 func (w *Worker) Resources() (func(model.VMID) bool, error) {
-	c, err := ReadCluster(w.Mirror.Snapshot(), w.Rules)
+	c, err := ReadCluster(w.Cache.Snapshot(), w.Rules)
 	return func(id model.VMID) bool { _, managed := c.states[id]; return managed }, err
 }
 
@@ -309,8 +309,8 @@ func (w *Worker) doStart(ctx context.Context, a ha.Start) error {
 	}
 	return w.starts.try(ctx, a.VMID, func(ctx context.Context, logf guest.Logf) error {
 		logf("%s", a.Reason)
-		err := w.Starter.Start(ctx, lifecycle.Request{ID: a.VMID, HAOnly: true, Markers: a.Pills, Log: logf})
-		if errors.Is(err, storage.ErrAway) {
+		err := w.Starter.Start(ctx, lifecycle.Request{ID: a.VMID, HAOnly: true, Markers: a.FenceMarkers, Log: logf})
+		if errors.Is(err, storage.ErrUnreachable) {
 			return &storageError{err}
 		}
 		return err
@@ -403,7 +403,7 @@ func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 		return err
 	}
 	defer leave()
-	tasks := guest.Tasks{Locks: w.Locks, Store: w.Store, Mirror: w.Mirror}
+	tasks := guest.Tasks{Locks: w.Locks, Store: w.Store, Cache: w.Cache}
 	if err := tasks.Interrupt(ctx, a.VMID, "HA: migration to "+a.Target); err != nil {
 		return err
 	}
@@ -461,7 +461,7 @@ func (w *Worker) checkStray(ctx context.Context, id model.VMID, p *guest.Process
 	if err != nil || f.Node == w.Node || p.Incoming.Load() || w.Processes.Frozen(id) {
 		return
 	}
-	live, _ := storecache.Get[model.Live](w.Mirror.Snapshot(), model.LivePrefix+w.Node) // if unreadable, it exempts no guest
+	live, _ := storecache.Get[model.Live](w.Cache.Snapshot(), model.LivePrefix+w.Node) // if unreadable, it exempts no guest
 	if live.Value.Blocklists(id) || w.protectedHere(ctx, id) {
 		return
 	}
@@ -486,4 +486,4 @@ func (w *Worker) protectedHere(ctx context.Context, id model.VMID) bool {
 }
 
 // SetOthersStopped tells the worker whether only HA resources still run on this node while it shuts down.
-func (w *Worker) SetAlone(stopped bool) { w.othersStopped.Store(stopped) }
+func (w *Worker) SetOthersStopped(stopped bool) { w.othersStopped.Store(stopped) }

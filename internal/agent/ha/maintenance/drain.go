@@ -32,7 +32,7 @@ type DrainDeps struct {
 	Processes  *guest.Table
 	Migrations *migration.Source
 	Tasks      *task.List
-	Picture    func() ha.Picture
+	Assessment func() ha.Assessment
 	Managed    func() (func(model.VMID) bool, error)
 	Maintain   func(ctx context.Context, node string, on bool) error
 	// Interrupt is guest.Tasks.Interrupt.
@@ -73,8 +73,8 @@ const (
 	busyRetryInterval = time.Second
 )
 
-// Empty implements api.Emptying.
-func (e *Drain) Empty(ctx context.Context, o api.EmptyOptions) (string, error) {
+// DrainGuests implements api.Drainer.
+func (e *Drain) DrainGuests(ctx context.Context, o api.DrainOptions) (string, error) {
 	if !slices.ContainsFunc(e.Roster.Hosts(), func(n model.Node) bool { return n.Name != e.Node && e.Liveness.Online(n.Name) }) {
 		return "", model.Errorf(model.ErrUnavailable, "no other node is online to receive the guests of %s", e.Node)
 	}
@@ -94,7 +94,7 @@ func (e *Drain) Empty(ctx context.Context, o api.EmptyOptions) (string, error) {
 func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	e.Queue.SetBudget(drain.Budget{})
 	defer e.Queue.SetBudget(drain.DefaultBudget())
-	stays, before := newOutcomes(e.Node), e.Picture()
+	stays, before := newOutcomes(e.Node), e.Assessment()
 	for id := range e.Processes.List() { // HA may move one before the first poll below
 		stays.follow(id, before)
 	}
@@ -125,7 +125,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			if err != nil || managed(id) || begun[id] == p || p.Incoming.Load() {
 				continue
 			}
-			if begun[id] != nil && e.Picture().IsContainer(id) && (stays.of(id) != "" || slices.Contains(stays.inTransit(), id)) {
+			if begun[id] != nil && e.Assessment().IsContainer(id) && (stays.of(id) != "" || slices.Contains(stays.inTransit(), id)) {
 				begun[id] = p // a failed migration has restarted it here, and another would do the same
 				continue
 			}
@@ -139,7 +139,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 				}
 			})
 		}
-		assessment := e.Picture()
+		assessment := e.Assessment()
 		here := e.left(assessment, managed, stays)
 		off, starting := stays.down(assessment, here)
 		progress := len(here) != len(left)
@@ -189,7 +189,7 @@ func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
 }
 
 // left maps the guests that run here, or that HA is relocating, to the reason why they stay; "" if they are leaving.
-func (e *Drain) left(assessment ha.Picture, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
+func (e *Drain) left(assessment ha.Assessment, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
 	out := map[model.VMID]string{}
 	for _, id := range assessment.Departing(e.Node) {
 		out[id] = ""
@@ -218,12 +218,12 @@ func (e *Drain) left(assessment ha.Picture, managed func(model.VMID) bool, s *ou
 // Stays returns why a drain would leave a running guest on this node, or "" if placement has a node for it.
 func (e *Drain) Stays(id model.VMID) string {
 	managed, err := e.Managed()
-	assessment := e.Picture()
+	assessment := e.Assessment()
 	switch {
 	case err != nil:
 		return err.Error()
 	case !managed(id):
-		_, why := assessment.Leaves(id, nil)
+		_, why := assessment.DrainTarget(id, nil)
 		return why
 	case assessment.Disarmed(id):
 		return "HA is disarmed"
@@ -240,12 +240,12 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 	defer leave()
 	refused := map[string]string{}
 	idle := 0 // consecutive busy errors while no operation holds its lock
-	restart, kind, noun := e.Picture().IsContainer(id), model.VM, "VM"
+	restart, kind, noun := e.Assessment().IsContainer(id), model.VM, "VM"
 	if restart {
 		kind, noun = model.CT, "container"
 	}
 	for e.Processes.Get(id) != nil {
-		target, why := e.Picture().Leaves(id, refused)
+		target, why := e.Assessment().DrainTarget(id, refused)
 		if target == "" {
 			return errors.New(why)
 		}

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
+func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 	n := agenttest.NewNode(t)
 	e := maintenance.NewDrain(maintenance.DrainDeps{Queue: n.Member.Queue, Processes: n.Member.Processes, Locks: n.Member.Worker.Locks})
 	stuck := map[model.VMID]string{100: "its disk is on n1 alone", 101: "n3 has no room"}
@@ -26,7 +26,7 @@ func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
 		unchanged time.Duration
 		want      bool
 	}{
-		{stuck, maintenance.Settled, false}, {stuck, maintenance.Settled + 1, true}, {waits, maintenance.Settled + 1, false}, {waits, maintenance.Unmoved + 1, true},
+		{stuck, maintenance.StayTimeout, false}, {stuck, maintenance.StayTimeout + 1, true}, {waits, maintenance.StayTimeout + 1, false}, {waits, maintenance.UnmovedTimeout + 1, true},
 	} {
 		if got := e.Over(c.left, c.unchanged); got != c.want {
 			t.Errorf("%v, unchanged for %v: over %v", c.left, c.unchanged, got)
@@ -50,9 +50,9 @@ func TestADrainDoesNotWaitForAGuestThatIsLockedForGood(t *testing.T) {
 		n := agenttest.NewAPINode(t, 100)
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: create\n")
 		n.AddRunning(100)
-		e := n.Member.Backend.Emptying.(*maintenance.Drain)
-		assessment := e.Picture() // in which the other nodes are online
-		e.Picture = func() ha.Picture { return assessment }
+		e := n.Member.Backend.Drainer.(*maintenance.Drain)
+		assessment := e.Assessment() // in which the other nodes are online
+		e.Assessment = func() ha.Assessment { return assessment }
 		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }))
 		if err == nil || !strings.Contains(err.Error(), "VM is locked (create)") {
 			t.Error(err)
@@ -66,9 +66,9 @@ func TestADrainInterruptsABackup(t *testing.T) {
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\n")
 		n.AddRunning(100)
 		backup := n.HoldForBackup(100)
-		e := n.Member.Backend.Emptying.(*maintenance.Drain)
-		assessment := e.Picture()
-		e.Picture = func() ha.Picture { return assessment }
+		e := n.Member.Backend.Drainer.(*maintenance.Drain)
+		assessment := e.Assessment()
+		e.Assessment = func() ha.Assessment { return assessment }
 		interrupt, migrate := e.Interrupt, errors.New("the migration would begin")
 		e.Interrupt = func(ctx context.Context, id model.VMID, by string) error {
 			return errors.Join(interrupt(ctx, id, by), migrate)
@@ -87,9 +87,9 @@ func TestADrainReportsAContainerThatAFailedMigrationLeftStopped(t *testing.T) {
 		n.Put(model.NodePrefix+"n2", `{"name":"n2","memory_mib":8192,"cpus":4}`)
 		n.Put(model.CT.ConfigKey("n1", 200), "rootfs: nas:200/vm-200-disk-0.raw\n")
 		stop := n.AddRunning(200)
-		e := n.Member.Backend.Emptying.(*maintenance.Drain)
-		assessment, calls := e.Picture(), 0
-		e.Picture = func() ha.Picture {
+		e := n.Member.Backend.Drainer.(*maintenance.Drain)
+		assessment, calls := e.Assessment(), 0
+		e.Assessment = func() ha.Assessment {
 			if calls++; calls == 2 { // when the target is chosen
 				stop()
 				n.Delete(model.CT.ConfigKey("n1", 200)) // as after the change of ownership

@@ -19,9 +19,9 @@ func (e *Drain) Send(ctx context.Context, id model.VMID, t *task.Task) error {
 	return e.send(ctx, id, t)
 }
 
-type EndNote = shutdownRecord
+type ShutdownRecord = shutdownRecord
 
-const EndPace = shutdownPollInterval
+const ShutdownPollInterval = shutdownPollInterval
 
 func (e *Shutdown) AwaitWorker(ctx context.Context, rev int64, isolated bool, t *task.Task) error {
 	return e.awaitWorker(ctx, rev, isolated, t)
@@ -33,15 +33,15 @@ func (e *Shutdown) Begin(ctx context.Context, n shutdownRecord) (string, error) 
 
 func (e *Shutdown) Forget() { e.forget() }
 
-func (e *Shutdown) IsEnd(upid string) bool { return e.isCurrent(upid) }
+func (e *Shutdown) IsCurrent(upid string) bool { return e.isCurrent(upid) }
 
 func (e *Shutdown) Last(concerned func(model.VMID) bool) map[model.VMID]*guest.Process {
 	return e.last(concerned)
 }
 
-func (e *Shutdown) Ordinary() func(model.VMID) bool { return e.unmanaged() }
+func (e *Shutdown) Unmanaged() func(model.VMID) bool { return e.unmanaged() }
 
-func (e *Shutdown) ServeAgain(upid string) { e.returnToService(upid) }
+func (e *Shutdown) ReturnToService(upid string) { e.returnToService(upid) }
 
 func (e *Shutdown) UPID() *string { return &e.upid }
 
@@ -51,10 +51,10 @@ var GoingDown = goingDown
 
 type Leaver = leaver
 
-var ReadEndNote = readShutdownRecord
+var ReadShutdownRecord = readShutdownRecord
 
-const Settled = stayTimeout
+const StayTimeout = stayTimeout
 
 var Staying = staying
 
-const Unmoved = unmovedTimeout
+const UnmovedTimeout = unmovedTimeout

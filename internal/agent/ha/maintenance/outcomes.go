@@ -67,7 +67,7 @@ func (s *outcomes) of(id model.VMID) string {
 
 // follow records a guest that is still on the node, and why HA cannot move it. Failures from before the drain do not
 // count, because their cause may have been fixed. The reason is kept while HA retries.
-func (s *outcomes) follow(id model.VMID, assessment ha.Picture) {
+func (s *outcomes) follow(id model.VMID, assessment ha.Assessment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := assessment.Progress(id, s.node)
@@ -80,7 +80,7 @@ func (s *outcomes) follow(id model.VMID, assessment ha.Picture) {
 
 // down lists the guests that no longer run on the node, and not on another either. starting reports whether HA may
 // still start one of them.
-func (s *outcomes) down(assessment ha.Picture, left map[model.VMID]string) (down map[model.VMID]string, starting bool) {
+func (s *outcomes) down(assessment ha.Assessment, left map[model.VMID]string) (down map[model.VMID]string, starting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	down = maps.Clone(s.stopped)

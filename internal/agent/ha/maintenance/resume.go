@@ -14,12 +14,12 @@ import (
 // shutdownRecord describes a shutdown in progress, so that a restarted agent can resume it. Otherwise the node would
 // silently stay half shut down, or return to service. The file is in a directory that a reboot clears.
 type shutdownRecord struct {
-	Ends   ha.NodeEnd `json:"ends"`
-	BootID string     `json:"boot_id"`
+	Kind   ha.ShutdownKind `json:"ends"`
+	BootID string          `json:"boot_id"`
 	// Machine means that the agent, not the caller, powers off or reboots the machine afterwards.
 	Machine bool `json:"machine,omitempty"`
 	// Resumed means that an earlier agent began the shutdown.
-	Again bool `json:"again,omitempty"`
+	Resumed bool `json:"again,omitempty"`
 }
 
 // Resume continues, as a new task, a shutdown that an earlier agent of this boot left unfinished. If there is none, it
@@ -30,13 +30,13 @@ func (e *Shutdown) Resume() {
 		e.Log.Error("cannot determine whether a node shutdown was in progress, returning the node to service; repeat the shutdown if needed", "err", err)
 	}
 	if err == nil && n.BootID == e.BootID {
-		n.Again = true
+		n.Resumed = true
 		_, err := e.begin(e.Ctx, n)
 		if err == nil {
-			e.Log.Warn("agent started during node shutdown, resuming the shutdown", "end", n.Ends, "machine", n.Machine)
+			e.Log.Warn("agent started during node shutdown, resuming the shutdown", "end", n.Kind, "machine", n.Machine)
 			return
 		}
-		e.Log.Error("cannot resume node shutdown, returning the node to service; repeat the shutdown if needed", "end", n.Ends, "err", err)
+		e.Log.Error("cannot resume node shutdown, returning the node to service; repeat the shutdown if needed", "end", n.Kind, "err", err)
 	}
 	e.mu.Lock()
 	e.clearRecord()

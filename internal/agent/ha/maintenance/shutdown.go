@@ -28,7 +28,7 @@ import (
 // ShutdownDeps are the dependencies of [Shutdown].
 type ShutdownDeps struct {
 	Ctx       context.Context // the membership's context, which cancels everything in progress
-	Mirror    *storecache.Mirror
+	Cache     *storecache.Cache
 	Node      string
 	BootID    string
 	Log       *slog.Logger
@@ -94,27 +94,27 @@ const (
 	powerChecks = 20
 )
 
-// EndNode shuts this node down gracefully, and then powers off or reboots the machine. It returns once that has begun.
-func (e *Shutdown) EndNode(ctx context.Context, reboot bool) error {
-	_, err := e.begin(ctx, shutdownRecord{Ends: shutdownKind(reboot), Machine: true})
+// ShutdownNode shuts this node down gracefully, and then powers off or reboots the machine. It returns once that has begun.
+func (e *Shutdown) ShutdownNode(ctx context.Context, reboot bool) error {
+	_, err := e.begin(ctx, shutdownRecord{Kind: shutdownKind(reboot), Machine: true})
 	return err
 }
 
 // DrainNode shuts this node down gracefully, and returns when the caller may bring the machine down. A second call
 // waits for the same shutdown.
 func (e *Shutdown) DrainNode(ctx context.Context, reboot bool) error {
-	upid, err := e.begin(ctx, shutdownRecord{Ends: shutdownKind(reboot)})
+	upid, err := e.begin(ctx, shutdownRecord{Kind: shutdownKind(reboot)})
 	if err != nil {
 		return err
 	}
 	return e.Tasks.Wait(ctx, upid)
 }
 
-func shutdownKind(reboot bool) ha.NodeEnd {
+func shutdownKind(reboot bool) ha.ShutdownKind {
 	if reboot {
-		return ha.EndsReboot
+		return ha.NodeReboot
 	}
-	return ha.EndsShutdown
+	return ha.NodeShutdown
 }
 
 // finish powers off or reboots the machine after the shutdown task. If the task was cancelled, it has already returned
@@ -147,7 +147,7 @@ func (e *Shutdown) begin(ctx context.Context, n shutdownRecord) (string, error) 
 		e.saveRecord(n)
 	}
 	if upid := e.upid; n.Machine {
-		e.wg.Go(func() { e.finish(upid, n.Ends == ha.EndsReboot) })
+		e.wg.Go(func() { e.finish(upid, n.Kind == ha.NodeReboot) })
 	}
 	return e.upid, nil
 }
@@ -155,17 +155,17 @@ func (e *Shutdown) begin(ctx context.Context, n shutdownRecord) (string, error) 
 // beginTask starts the task; e.mu is held.
 func (e *Shutdown) beginTask(ctx context.Context, n shutdownRecord) error {
 	typ := "nodeshutdown"
-	if n.Ends == ha.EndsReboot {
+	if n.Kind == ha.NodeReboot {
 		typ = "nodereboot"
 	}
 	e.saveRecord(n)
 	e.wg.Add(1)
 	upid, err := e.Tasks.Start(ctx, typ, e.Node, func(ctx context.Context, t *task.Task) error {
 		defer e.wg.Done()
-		if n.Again {
+		if n.Resumed {
 			t.Logf("the agent restarted during node shutdown; resuming the shutdown")
 		}
-		return e.run(ctx, n.Ends, t)
+		return e.run(ctx, n.Kind, t)
 	})
 	if err != nil {
 		e.wg.Done()
@@ -178,7 +178,7 @@ func (e *Shutdown) beginTask(ctx context.Context, n shutdownRecord) error {
 
 // run is the shutdown task. It is abandoned when the membership or the agent ends, because no worker is left to allow
 // the node to leave.
-func (e *Shutdown) run(ctx context.Context, end ha.NodeEnd, t *task.Task) error {
+func (e *Shutdown) run(ctx context.Context, end ha.ShutdownKind, t *task.Task) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(e.Ctx, func() { cancel(qemumigrate.ErrAbandoned) })()
@@ -218,17 +218,17 @@ func (e *Shutdown) isCurrent(upid string) bool {
 }
 
 // drain runs the steps of the graceful shutdown.
-func (e *Shutdown) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) error {
+func (e *Shutdown) drain(ctx context.Context, end ha.ShutdownKind, t *task.Task) error {
 	e.Log.Info("starting graceful node shutdown", "end", end)
 	e.RefuseMigrations(true)
-	e.Worker.SetAlone(false)
+	e.Worker.SetOthersStopped(false)
 	rev, isolated := e.announce(ctx, end, t)
 	e.cancelDiskCopies(ctx, t)
 	unmanaged := make(chan error, 1)
 	e.wg.Go(func() {
 		err := e.stopAll(ctx, t, e.unmanaged)
 		if err == nil { // a cancelled shutdown stops no HA-managed guest
-			e.Worker.SetAlone(true)
+			e.Worker.SetOthersStopped(true)
 		}
 		unmanaged <- err
 	})
@@ -283,21 +283,21 @@ func (e *Shutdown) cancelDiskCopies(ctx context.Context, t *task.Task) {
 }
 
 // announce writes ha/node and returns the revision. isolated means that the lease expired before that succeeded.
-func (e *Shutdown) announce(ctx context.Context, end ha.NodeEnd, t *task.Task) (rev int64, isolated bool) {
+func (e *Shutdown) announce(ctx context.Context, end ha.ShutdownKind, t *task.Task) (rev int64, isolated bool) {
 	key := model.HANodePrefix + e.Node
 	for ctx.Err() == nil {
 		rec, err := e.Store.Get(ctx, key, store.Linearizable)
 		if err == nil || errors.Is(err, store.ErrNotFound) {
 			rev, err = e.Store.Txn(ctx, store.Txn{
 				If:   []store.Cond{{Key: key, Revision: rec.ModRevision}},
-				Then: []store.Op{store.Put(key, state.MustJSON(ha.NodeMode{Ends: end, BootID: e.BootID}))},
+				Then: []store.Op{store.Put(key, state.MustJSON(ha.NodeMode{Shutdown: end, BootID: e.BootID}))},
 			})
 		}
 		if err == nil {
 			t.Logf("%s: cluster notified", end)
 			return rev, false
 		}
-		if e.Worker.MayLeave().Lonely {
+		if e.Worker.MayLeave().Isolated {
 			return 0, true
 		}
 		t.Logf("cannot notify the cluster yet: %v", err)
@@ -312,7 +312,7 @@ func (e *Shutdown) awaitWorker(ctx context.Context, rev int64, isolated bool, t 
 	logged := map[string]bool{"": true} // a guest that no node accepts alternates between two reasons
 	for ctx.Err() == nil {
 		l := e.Worker.MayLeave()
-		if l.May && (l.Revision >= rev || l.Lonely || isolated) {
+		if l.May && (l.Revision >= rev || l.Isolated || isolated) {
 			return nil // without quorum, a view of rev may never arrive
 		}
 		if !logged[l.Why] {
@@ -458,7 +458,7 @@ func PowerOff(ctx context.Context, reboot bool) error {
 		verb = "reboot"
 	}
 	if _, err := os.Stat("/run/systemd/system"); errors.Is(err, fs.ErrNotExist) {
-		return sys.EndMachine(reboot)
+		return sys.ShutDownMachine(reboot)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()

@@ -53,7 +53,7 @@ func newIsolatedShutdownNode(t *testing.T) *shutdownNode {
 	base := agenttest.NewHANode(t)
 	base.Member.Worker.Params.TakeAfter = shortTakeover
 	n := shutdownNodeOf(t, base)
-	testutil.Eventually(t, "the worker has seen the lease", func() bool { return !n.Member.Worker.MayLeave().Lonely })
+	testutil.Eventually(t, "the worker has seen the lease", func() bool { return !n.Member.Worker.MayLeave().Isolated })
 	n.Store.SetQuorate(false)
 	return n
 }
@@ -92,14 +92,14 @@ func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
 	return n
 }
 
-func TestANodeThatEndsSaysSoFirstAndLeavesLast(t *testing.T) {
+func TestShutdownAnnouncesFirstAndLeavesLast(t *testing.T) {
 	n := newShutdownNode(t)
-	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), true))
+	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), true))
 	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 2 })
 	if diff := cmp.Diff([]string{"stopped", "reboot"}, n.events()); diff != "" {
 		t.Error(diff)
 	}
-	want := string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: n.Agent.BootID}))
+	want := string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: n.Agent.BootID}))
 	if got := n.Get(model.HANodePrefix + "n1"); got != want {
 		t.Errorf("node mode = %s, want %s", got, want)
 	}
@@ -112,11 +112,11 @@ func TestANodeThatEndsSaysSoFirstAndLeavesLast(t *testing.T) {
 }
 
 // A guest outside HA may take minutes to shut down, and HA's guests would be down needlessly meanwhile.
-func TestHAKeepsItsGuestsRunningUntilTheOrdinaryOnesAreGone(t *testing.T) {
+func TestHAGuestsStopAfterUnmanagedOnes(t *testing.T) {
 	n := newShutdownNode(t)
 	stop := n.Member.Shutdown.Stop
 	n.Member.Shutdown.Stop = func(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
-		testutil.Eventually(t, "the worker knows that the node ends", func() bool { return n.Member.Worker.View().NodeMode.Ends != "" })
+		testutil.Eventually(t, "the worker knows that the node ends", func() bool { return n.Member.Worker.View().NodeMode.Shutdown != "" })
 		if !n.Member.Worker.View().OthersRun {
 			t.Error("HA's guests would be stopped while an ordinary one shuts down")
 		}
@@ -139,7 +139,7 @@ func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
 	select {
 	case err := <-done:
 		t.Fatalf("it is through: %v", err)
-	case <-time.After(5 * maintenance.EndPace):
+	case <-time.After(5 * maintenance.ShutdownPollInterval):
 	}
 	unlock()
 	for range 2 {
@@ -150,14 +150,14 @@ func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
 	}
 }
 
-func TestANodeWhoseMachineDoesNotGoDownServesAgain(t *testing.T) {
+func TestFailedPowerOffReturnsNodeToService(t *testing.T) {
 	n := newShutdownNode(t)
 	n.power = errors.New("systemd is in trouble")
-	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false))
+	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), false))
 	testutil.Eventually(t, "the machine was to go down", func() bool { return len(n.events()) == 2 })
 	testutil.Eventually(t, "the node is back in service", n.inService)
 	n.power = nil
-	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false)) // and can be shut down again
+	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), false)) // and can be shut down again
 	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 3 })
 }
 
@@ -175,7 +175,7 @@ func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
 	n.Member.MigrationTarget.Leaving.Store(false)
 	ctx, cancel := context.WithCancel(n.Member.Ctx)
 	next := maintenance.NewShutdown(maintenance.ShutdownDeps{
-		Ctx: ctx, Node: "n1", BootID: boot, Log: old.Log, Store: old.Store, Mirror: old.Mirror, Worker: old.Worker, Processes: old.Processes, Locks: old.Locks, Tasks: tasks,
+		Ctx: ctx, Node: "n1", BootID: boot, Log: old.Log, Store: old.Store, Cache: old.Cache, Worker: old.Worker, Processes: old.Processes, Locks: old.Locks, Tasks: tasks,
 		Starter: old.Starter, Liveness: old.Liveness, RefuseMigrations: old.RefuseMigrations, Wake: old.Wake, Power: old.Power, Rank: old.Rank, Stop: old.Stop,
 		ShuttingDown: old.ShuttingDown, Timeout: old.Timeout, StateFile: old.StateFile,
 	})
@@ -195,10 +195,10 @@ func interrupted(t *testing.T, f func(*maintenance.Shutdown) error, boot string)
 	return n, n.nextAgent(boot), unlock
 }
 
-func TestAnEndGoesOnWhenItsAgentStartsAgain(t *testing.T) {
-	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.EndNode(t.Context(), true) }, "")
+func TestShutdownResumesAfterAgentRestart(t *testing.T) {
+	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.ShutdownNode(t.Context(), true) }, "")
 	next.Resume()
-	if next.IsEnd("") || n.Agent.Tasks == next.Tasks {
+	if next.IsCurrent("") || n.Agent.Tasks == next.Tasks {
 		t.Fatal("the end is forgotten")
 	}
 	unlock()
@@ -212,15 +212,15 @@ func TestAnEndGoesOnWhenItsAgentStartsAgain(t *testing.T) {
 		t.Errorf("the tasks: %+v", all)
 	}
 	testutil.Eventually(t, "nothing is left to be done", func() bool {
-		left, err := maintenance.ReadEndNote(next.StateFile)
-		return err == nil && left == maintenance.EndNote{}
+		left, err := maintenance.ReadShutdownRecord(next.StateFile)
+		return err == nil && left == maintenance.ShutdownRecord{}
 	})
 }
 
 // The caller of a drain brings the machine down itself, and may have given up when the agent exited.
-func TestADrainGoesOnWhenItsAgentStartsAgainAndTheMachineStaysUp(t *testing.T) {
+func TestResumedDrainLeavesMachineUp(t *testing.T) {
 	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
-		_, err := e.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsShutdown})
+		_, err := e.Begin(t.Context(), maintenance.ShutdownRecord{Kind: ha.NodeShutdown})
 		return err
 	}, "")
 	next.Timeout, next.ShuttingDown = 100*time.Millisecond, func(context.Context) bool { return false }
@@ -248,31 +248,31 @@ func (l notifyingLeaver) Leave(ctx context.Context) error {
 	return l.Leaver.Leave(ctx)
 }
 
-func TestAnEndOfAnotherBootIsForgotten(t *testing.T) {
-	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.EndNode(t.Context(), false) }, "another boot")
+func TestShutdownFromEarlierBootIsForgotten(t *testing.T) {
+	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.ShutdownNode(t.Context(), false) }, "another boot")
 	unlock()
 	n.Put(model.LivePrefix+"n7", string(state.MustJSON(model.Live{BootID: "another boot", Epoch: 3})))
 	n.Put(model.HANodePrefix+"n7", n.Get(model.HANodePrefix+"n1"))
 	next.Node = "n7"
 	next.Resume()
 	testutil.Eventually(t, "the announcement is deleted", func() bool { return n.Get(model.HANodePrefix+"n7") == "" })
-	if left, err := maintenance.ReadEndNote(next.StateFile); err != nil || left != (maintenance.EndNote{}) || !next.IsEnd("") {
+	if left, err := maintenance.ReadShutdownRecord(next.StateFile); err != nil || left != (maintenance.ShutdownRecord{}) || !next.IsCurrent("") {
 		t.Errorf("shutdown record = %+v, %v", left, err)
 	}
 }
 
 // A node whose shutdown had completed or was cancelled before the agent exited returns to service.
-func TestAnEndThatIsOverDoesNotGoOn(t *testing.T) {
+func TestFinishedShutdownIsNotResumed(t *testing.T) {
 	n := newShutdownNode(t)
 	e := n.Member.Shutdown
 	testutil.Must(t, e.DrainNode(t.Context(), false))
-	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
+	if left, err := maintenance.ReadShutdownRecord(e.StateFile); err != nil || left != (maintenance.ShutdownRecord{}) {
 		t.Errorf("shutdown record after the drain = %+v, %v", left, err)
 	}
 	n.power = errors.New("systemd is in trouble")
-	testutil.Must(t, e.EndNode(t.Context(), true)) // its drain is already done
+	testutil.Must(t, e.ShutdownNode(t.Context(), true)) // its drain is already done
 	testutil.Eventually(t, "the node is back in service", n.inService)
-	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
+	if left, err := maintenance.ReadShutdownRecord(e.StateFile); err != nil || left != (maintenance.ShutdownRecord{}) {
 		t.Errorf("shutdown record after the cancellation = %+v, %v", left, err)
 	}
 }
@@ -289,13 +289,13 @@ func (n *shutdownNode) occupy(id model.VMID) (unlock func()) {
 }
 
 // The guests of a node that has left are recovered unless its record says that it is rebooting.
-func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
+func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 	n := newShutdownNode(t)
 	key, live := model.HANodePrefix+"n7", model.LivePrefix+"n7"
-	n.Put(key, string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: "b1"})))
+	n.Put(key, string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b1"})))
 	for _, left := range []model.Live{{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"}} {
 		n.Put(live, string(state.MustJSON(left)))
-		ctx, cancel := context.WithTimeout(t.Context(), 3*maintenance.EndPace)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*maintenance.ShutdownPollInterval)
 		maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store}).Forget()
 		cancel()
 		if n.Get(key) == "" {
@@ -317,19 +317,19 @@ func (n *shutdownNode) inService() bool {
 
 // An agent that starts without quorum keeps trying to delete its predecessor's record, and a new shutdown may begin
 // meanwhile.
-func TestTheWordOfAnEndThatHasBegunIsNotTakenForAnOldOne(t *testing.T) {
+func TestNewAnnouncementIsNotDeletedAsOld(t *testing.T) {
 	n := newShutdownNode(t)
 	key := model.HANodePrefix + "n1"
-	n.Put(key, string(state.MustJSON(ha.NodeMode{Ends: ha.EndsShutdown, BootID: "the boot before"})))
+	n.Put(key, string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: "the boot before"})))
 	unlock := n.occupy(100)
 	n.Store.SetQuorate(false)
 	var wg sync.WaitGroup
 	wg.Go(n.Member.Shutdown.Forget)
-	upid, err := n.Member.Shutdown.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsReboot})
+	upid, err := n.Member.Shutdown.Begin(t.Context(), maintenance.ShutdownRecord{Kind: ha.NodeReboot})
 	testutil.Must(t, err)
 	n.Store.SetQuorate(true)
 	wg.Wait()
-	want := string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: n.Agent.BootID}))
+	want := string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: n.Agent.BootID}))
 	testutil.Eventually(t, "the node has announced its shutdown", func() bool { return n.Get(key) == want })
 	n.Member.Shutdown.Forget() // however late it comes
 	if got := n.Get(key); got != want {
@@ -339,7 +339,7 @@ func TestTheWordOfAnEndThatHasBegunIsNotTakenForAnOldOne(t *testing.T) {
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), upid))
 }
 
-func TestANodeWhoseMachineStaysUpServesAgain(t *testing.T) {
+func TestNodeReturnsToServiceIfMachineStaysUp(t *testing.T) {
 	n := newShutdownNode(t)
 	var down atomic.Bool
 	down.Store(true)
@@ -356,11 +356,11 @@ func TestANodeWhoseMachineStaysUpServesAgain(t *testing.T) {
 	testutil.Eventually(t, "the node is back in service", n.inService)
 	// otherwise the short timeout can expire before the power-off is requested
 	down.Store(true)
-	testutil.Must(t, e.EndNode(t.Context(), false)) // and can be shut down by another task
+	testutil.Must(t, e.ShutdownNode(t.Context(), false)) // and can be shut down by another task
 	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 2 })
 }
 
-func TestSystemdsJobsTellThatTheMachineGoesDown(t *testing.T) {
+func TestGoingDownReadsSystemdJobs(t *testing.T) {
 	for jobs, want := range map[string]bool{
 		"": false, "12 sauh-agent.service stop waiting\n": false, "7 poweroff.target start waiting\n": true,
 		"7 reboot.target start waiting\n8 shutdown.target start waiting\n": true,
@@ -371,19 +371,19 @@ func TestSystemdsJobsTellThatTheMachineGoesDown(t *testing.T) {
 	}
 }
 
-func TestAnEndThatWasCancelledIsTakenBackOnce(t *testing.T) {
+func TestCancelledShutdownIsUndoneOnce(t *testing.T) {
 	n := newShutdownNode(t)
 	unlock := n.occupy(100)
 	e := n.Member.Shutdown
-	testutil.Must(t, e.EndNode(t.Context(), true))
+	testutil.Must(t, e.ShutdownNode(t.Context(), true))
 	first := *e.UPID()
 	testutil.Must(t, n.Agent.Tasks.CancelTask(t.Context(), first))
-	testutil.Eventually(t, "the node is back in service", func() bool { return e.IsEnd("") && n.inService() })
-	second, err := e.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsShutdown})
+	testutil.Eventually(t, "the node is back in service", func() bool { return e.IsCurrent("") && n.inService() })
+	second, err := e.Begin(t.Context(), maintenance.ShutdownRecord{Kind: ha.NodeShutdown})
 	testutil.Must(t, err)
 	testutil.Eventually(t, "it has begun", n.Member.MigrationTarget.Leaving.Load)
-	e.ServeAgain(first) // a late call for the first shutdown
-	if !e.IsEnd(second) || !n.Member.MigrationTarget.Leaving.Load() {
+	e.ReturnToService(first) // a late call for the first shutdown
+	if !e.IsCurrent(second) || !n.Member.MigrationTarget.Leaving.Load() {
 		t.Error("the end of the first took the second back")
 	}
 	unlock()
@@ -394,10 +394,10 @@ func TestAnEndThatWasCancelledIsTakenBackOnce(t *testing.T) {
 }
 
 // A node may be removed from the cluster while it is draining. No worker is left then to allow it to leave.
-func TestAMembershipThatEndsWaitsForNoDrain(t *testing.T) {
+func TestEndOfMembershipAbandonsDrain(t *testing.T) {
 	n := newShutdownNode(t)
 	defer n.occupy(100)()
-	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false))
+	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), false))
 	testutil.Eventually(t, "the cluster knows", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
 	n.Member.Cancel()
 	over := make(chan struct{})
@@ -409,9 +409,9 @@ func TestAMembershipThatEndsWaitsForNoDrain(t *testing.T) {
 	}
 }
 
-func TestNoGuestIsTakenForAnOrdinaryOneWhileNobodyKnows(t *testing.T) {
+func TestNoGuestCountsAsUnmanagedIfConfigIsUnreadable(t *testing.T) {
 	n := newShutdownNode(t)
-	unmanaged := func(id model.VMID) bool { return n.Member.Shutdown.Ordinary()(id) }
+	unmanaged := func(id model.VMID) bool { return n.Member.Shutdown.Unmanaged()(id) }
 	if unmanaged(100) || !unmanaged(300) {
 		t.Errorf("got %v for a resource, %v for an ordinary guest", unmanaged(100), unmanaged(300))
 	}
@@ -422,7 +422,7 @@ func TestNoGuestIsTakenForAnOrdinaryOneWhileNobodyKnows(t *testing.T) {
 }
 
 // Without quorum, the shutdown cannot be announced and the lease cannot be released, so it expires.
-func TestANodeWithoutAQuorumEndsWhenItsLeaseIsOver(t *testing.T) {
+func TestShutdownWithoutQuorumWaitsForLeaseExpiry(t *testing.T) {
 	start := time.Now()
 	n := newIsolatedShutdownNode(t)
 	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
@@ -432,7 +432,7 @@ func TestANodeWithoutAQuorumEndsWhenItsLeaseIsOver(t *testing.T) {
 }
 
 // The announcement is committed and then the node is isolated, so no view ever has that revision.
-func TestANodeThatLosesTheQuorumAfterItsWordEndsAllTheSame(t *testing.T) {
+func TestShutdownCompletesAfterLosingQuorum(t *testing.T) {
 	n := newIsolatedShutdownNode(t)
 	upid, err := n.Agent.Tasks.Start(t.Context(), "nodeshutdown", "n1", func(ctx context.Context, task *task.Task) error {
 		return n.Member.Shutdown.AwaitWorker(ctx, 1<<40, false, task)
@@ -443,7 +443,7 @@ func TestANodeThatLosesTheQuorumAfterItsWordEndsAllTheSame(t *testing.T) {
 	testutil.Must(t, n.Agent.Tasks.Wait(ctx, upid))
 }
 
-func TestANodeThatEndsDoesNotWaitForCopiesOfDisks(t *testing.T) {
+func TestShutdownCancelsDiskCopies(t *testing.T) {
 	n := newShutdownNode(t)
 	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmclone", 101, "clone", func(ctx context.Context, _ *task.Task) error {
 		<-ctx.Done()
@@ -456,7 +456,7 @@ func TestANodeThatEndsDoesNotWaitForCopiesOfDisks(t *testing.T) {
 	}
 }
 
-func TestANodeThatEndsInterruptsBackups(t *testing.T) {
+func TestShutdownInterruptsBackups(t *testing.T) {
 	n := newShutdownNode(t)
 	backup := n.HoldForBackup(300)
 	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
@@ -465,7 +465,7 @@ func TestANodeThatEndsInterruptsBackups(t *testing.T) {
 	}
 }
 
-func TestGuestsEndInTheOppositeOrder(t *testing.T) {
+func TestGuestsStopInReverseStartOrder(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "startup: order=1\n")
 	n.Put(model.GuestConfigKey("n1", 101), "startup: order=2,down=7\n")

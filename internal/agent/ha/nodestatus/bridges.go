@@ -19,7 +19,7 @@ type Bridges struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *storecache.Mirror
+	Cache        *storecache.Cache
 	// List returns the names of the bridges, sorted.
 	List func() ([]string, error)
 }
@@ -40,7 +40,7 @@ func (b Bridges) Run(ctx context.Context) {
 // Flush returns when the store has the current bridges, also if [Bridges.Run] writes the record at the same time.
 func (b Bridges) Flush(ctx context.Context) (err error) {
 	for range state.EditTries {
-		if err = state.AwaitCached(ctx, b.Store, b.Mirror, model.HABridgesPrefix+b.Node); err == nil {
+		if err = state.AwaitCached(ctx, b.Store, b.Cache, model.HABridgesPrefix+b.Node); err == nil {
 			err = b.Publish(ctx)
 		}
 		if !errors.Is(err, store.ErrConflict) {
@@ -53,7 +53,7 @@ func (b Bridges) Flush(ctx context.Context) (err error) {
 // Publish writes the record if it has changed. It deletes the record if the bridges cannot be listed, so that the node
 // counts as having all of them.
 func (b Bridges) Publish(ctx context.Context) error {
-	snap, key := b.Mirror.Snapshot(), model.HABridgesPrefix+b.Node
+	snap, key := b.Cache.Snapshot(), model.HABridgesPrefix+b.Node
 	self, _ := storecache.Get[model.Node](snap, model.NodePrefix+b.Node) // readers compare with the same record
 	if self.Revision == 0 || self.Value.Witness {
 		return nil

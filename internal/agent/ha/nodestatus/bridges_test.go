@@ -21,7 +21,7 @@ func TestANodePublishesItsBridgesOrNothing(t *testing.T) {
 		n.Member.Bridges.List = func() ([]string, error) { return names, err }
 		testutil.Must(t, n.Member.Bridges.Publish(t.Context()))
 		n.Sync()
-		return state.NetworkFaults(n.Member.Mirror.Snapshot(), "n1", []string{"lab"})["lab"].Missing
+		return state.NetworkFaults(n.Member.Cache.Snapshot(), "n1", []string{"lab"})["lab"].Missing
 	}
 	if lacksLab(nil, "lab", "vmbr0") || !lacksLab(nil, "vmbr0") {
 		t.Error("the record does not follow the bridges")
@@ -53,10 +53,10 @@ func TestANewNetworkIsUsableOnceTheNodeReportsIt(t *testing.T) {
 	defer cancel()
 	wg.Go(func() { m.GuestNetworks.Run(ctx) })
 	testutil.Eventually(t, "the node's status", func() bool {
-		_, ok := m.Mirror.Snapshot().Get(sdn.StatusPrefix + "n1")
+		_, ok := m.Cache.Snapshot().Get(sdn.StatusPrefix + "n1")
 		return ok
 	})
-	if faults := state.NetworkFaults(m.Mirror.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
+	if faults := state.NetworkFaults(m.Cache.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
 		t.Errorf("placement refuses the network: %v", faults)
 	}
 }
@@ -73,7 +73,7 @@ func TestAFlushReplacesAConcurrentUpdate(t *testing.T) {
 	}
 	testutil.Must(t, newer.Flush(t.Context()))
 	n.Sync()
-	if faults := state.NetworkFaults(n.Member.Mirror.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
+	if faults := state.NetworkFaults(n.Member.Cache.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
 		t.Errorf("the older list remains: %v", faults)
 	}
 }

@@ -12,13 +12,13 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-const HealthAfter = confirmAfter
+const ConfirmAfter = confirmAfter
 
-func (h *Health) Back() *func() []string { return &h.returning }
+func (h *Health) Returning() *func() []string { return &h.returning }
 
 func (h *Health) Doubts() *func() []string { return &h.doubts }
 
-func (h *Health) Excuse(id model.VMID) string { return h.holdReason(id) }
+func (h *Health) HoldReason(id model.VMID) string { return h.holdReason(id) }
 
 func (h *Health) Publish(ctx context.Context, sure bool) { h.publish(ctx, sure) }
 
@@ -32,11 +32,11 @@ func (h *Health) Wanted() ([]health.Target, []string, error) { return h.wanted()
 
 func (h *Health) Watch() **health.Node { return &h.watch }
 
-func (i *Idle) Look(ctx context.Context) { i.update(ctx) }
+func (i *Idle) Update(ctx context.Context) { i.update(ctx) }
 
 func (l *Load) Failed() *bool { return &l.failed }
 
-func (l *Load) Look(ctx context.Context) { l.update(ctx) }
+func (l *Load) Update(ctx context.Context) { l.update(ctx) }
 
 func (l *Load) Read(snap storecache.Snapshot) (load.Reading, error) { return l.read(snap) }
 

@@ -27,7 +27,7 @@ type HealthDeps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Liveness fencing.Liveness
 	Bridge   string // the default bridge of guests
 	ProbeDir string // directory of the probes' locks
@@ -74,7 +74,7 @@ type Health struct {
 // NewHealth returns a new [Health]. It starts nothing.
 func NewHealth(d HealthDeps) *Health {
 	watch := health.New(health.Config{
-		Params: corehealth.DefaultParams(), Look: health.Bridges, Log: d.Log.With("part", "health"), Changed: func(health.State) {},
+		Params: corehealth.DefaultParams(), ReadBridges: health.Bridges, Log: d.Log.With("part", "health"), Changed: func(health.State) {},
 		Open: func(t health.Target) health.Prober {
 			child := health.NewChild(t.Command, filepath.Join(d.ProbeDir, t.Name+".probe"))
 			return health.Activating(child, func(ctx context.Context) error { return d.Activate(ctx, t.Name) })
@@ -82,7 +82,7 @@ func NewHealth(d HealthDeps) *Health {
 	})
 	return &Health{
 		HealthDeps: d, needs: newNeeds(d.Node, d.Bridge),
-		watch: watch, state: watch.State, doubts: watch.Doubts, returning: watch.Returning,
+		watch: watch, state: watch.State, doubts: watch.Doubtful, returning: watch.Returning,
 	}
 }
 
@@ -136,9 +136,9 @@ func (h *Health) sure() bool {
 // wanted lists what to watch: the bridges of this node's guests, and this node's storages that any guest of the cluster
 // uses. A loss is thus known before a guest is sent here, and after the last one has left.
 func (h *Health) wanted() (targets []health.Target, bridges []string, err error) {
-	snap := h.Mirror.Snapshot()
+	snap := h.Cache.Snapshot()
 	cfg, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
-	if err != nil || (state.Roster{Mirror: h.Mirror}).IsWitness(h.Node) {
+	if err != nil || (state.Roster{Cache: h.Cache}).IsWitness(h.Node) {
 		return nil, nil, err
 	}
 	stored, _ := storecache.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // unreadable counts as healthy
@@ -160,7 +160,7 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 // set. A storage that is recorded as lost stays so while it is in doubt.
 func (h *Health) publish(ctx context.Context, sure bool) {
 	key := model.HAHealthPrefix + h.Node
-	rec, err := storecache.Get[ha.NodeHealth](h.Mirror.Snapshot(), key)
+	rec, err := storecache.Get[ha.NodeHealth](h.Cache.Snapshot(), key)
 	stored := rec.Value
 	current, doubts := h.state(), h.doubts()
 	want := ha.NodeHealth{}
@@ -217,10 +217,10 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 		Params: corehealth.DefaultParams(), QEMU: panicFollower{qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource}, Held: func() string { return h.holdReason(id) },
 		Changed: func(c corehealth.Condition) {
 			p.Entry.Condition.Store(&c)
-			if c.Sick != corehealth.Well {
-				h.Log.Warn("guest is unhealthy", "vmid", id, "condition", c.Sick, "why", c.Reason)
+			if c.Fault != corehealth.Healthy {
+				h.Log.Warn("guest is unhealthy", "vmid", id, "condition", c.Fault, "why", c.Reason)
 			}
-			if err := h.Panics.set(id, p.Facts(), c.Sick == corehealth.SickPanicked); err != nil {
+			if err := h.Panics.set(id, p.Facts(), c.Fault == corehealth.FaultPanicked); err != nil {
 				h.Log.Warn("cannot record the guest's panic state, it may be lost if the agent restarts", "vmid", id, "err", err)
 			}
 			h.Wake()
@@ -255,7 +255,7 @@ func (h *Health) holdReason(id model.VMID) string {
 // ConfirmStorages is [health.Node.Confirm] for the shared storages.
 func (h *Health) ConfirmStorages() map[string]time.Time {
 	probed := h.watch.Confirm()
-	cfg, _ := storecache.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages) // if invalid, all count
+	cfg, _ := storecache.Decode(h.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages) // if invalid, all count
 	for _, s := range cfg.Value {
 		if !s.Shared {
 			delete(probed, s.ID)
@@ -265,4 +265,4 @@ func (h *Health) ConfirmStorages() map[string]time.Time {
 }
 
 // Latencies returns the usual probe latency of each storage.
-func (h *Health) Latencies() map[string]time.Duration { return h.watch.Usual() }
+func (h *Health) Latencies() map[string]time.Duration { return h.watch.MedianLatency() }

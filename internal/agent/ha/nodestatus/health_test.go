@@ -34,7 +34,7 @@ func setHealth(n *agenttest.Node, s health.State, doubts ...string) {
 	*n.Member.Health.Doubts() = func() []string { return doubts }
 }
 
-func TestALossIsToldWhenItIsSureAndItsEndAtOnce(t *testing.T) {
+func TestLossIsPublishedWhenCertainAndClearedAtOnce(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	key := model.HAHealthPrefix + "n1"
 	publish := func(sure bool) string {
@@ -75,7 +75,7 @@ func TestALossIsToldWhenItIsSureAndItsEndAtOnce(t *testing.T) {
 }
 
 // This holds before the first probe and the first evaluation.
-func TestAnAgentThatStartsKeepsWhatIsOnRecordAsLost(t *testing.T) {
+func TestNewAgentKeepsRecordedLosses(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: nas:100/a.raw\n")
@@ -107,7 +107,7 @@ func TestANewlyUsedStorageHasOneStepToAnswerItsFirstProbe(t *testing.T) {
 	}
 }
 
-func TestWhatAnyGuestUsesIsWatchedAndTheBridgesOfThisNodes(t *testing.T) {
+func TestUsedStoragesAndLocalBridgesAreWatched(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Storage("other", "\tshared 1\n")
 	n.Storage("unused", "\tshared 1\n")
@@ -158,8 +158,8 @@ func TestTheWorkerSeesWhatIsWrongWithAGuest(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.AddRunning(100)
 	p := n.Member.Processes.Get(100)
-	p.Condition.Store(&corehealth.Condition{Answers: true, Sick: corehealth.SickSilent})
-	want := ha.Process{Answers: true, Sick: ha.SickSilent}
+	p.Condition.Store(&corehealth.Condition{AgentReady: true, Fault: corehealth.FaultUnresponsive})
+	want := ha.Process{AgentReady: true, Fault: ha.FaultUnresponsive}
 	if diff := cmp.Diff(want, n.Member.Worker.View().Processes[100]); diff != "" {
 		t.Error(diff)
 	}
@@ -182,25 +182,25 @@ func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Member.Processes.Watch = nil
 	n.AddRunningVM(agenttest.RunningSpec())
-	room := qmptest.NewRoom()
+	room := qmptest.NewCluster()
 	t.Cleanup(room.Close)
 	q := room.Start("n1")
 	testutil.Must(t, q.Listen(t.Context(), qemuvm.Of(n.Member.Processes.Get(100)).Spec().QMPSocket()))
 
 	p, stop := watched(n, 100)
-	sick := func(want corehealth.Sickness) func() bool {
-		return func() bool { return p.Entry.Health().Sick == want }
+	sick := func(want corehealth.GuestFault) func() bool {
+		return func() bool { return p.Entry.Health().Fault == want }
 	}
 	testutil.Eventually(t, "it is seen that the guest has panicked", func() bool {
 		q.Event("GUEST_PANICKED", map[string]string{"action": "run"})
-		return sick(corehealth.SickPanicked)()
+		return sick(corehealth.FaultPanicked)()
 	})
 	stop()
 	p, stop = watched(n, 100)
-	testutil.Eventually(t, "the next agent knows that it has panicked", sick(corehealth.SickPanicked))
+	testutil.Eventually(t, "the next agent knows that it has panicked", sick(corehealth.FaultPanicked))
 	testutil.Eventually(t, "it is seen that the guest was reset", func() bool {
 		q.Event("RESET", map[string]any{"guest": false, "reason": "host-qmp-system-reset"})
-		return sick(corehealth.Well)()
+		return sick(corehealth.Healthy)()
 	})
 	stop()
 	if n.Member.Health.Panics.Has(100, p.Facts()) {
@@ -225,12 +225,12 @@ func TestANetworkChangeWaitsOnlyForSharedStorages(t *testing.T) {
 	}
 }
 
-func TestASilentGuestIsExcusedDuringANetworkChange(t *testing.T) {
+func TestMissedPingsAreIgnoredDuringNetworkChange(t *testing.T) {
 	for changing, want := range map[bool]string{false: "", true: "network change"} {
 		h := nodestatus.NewHealth(nodestatus.HealthDeps{
 			Log: slog.Default(), NetworkChanging: func() bool { return changing }, Held: func(model.VMID) string { return "" },
 		})
-		if got := h.Excuse(100); got != want {
+		if got := h.HoldReason(100); got != want {
 			t.Errorf("network changing: %v: got %q, want %q", changing, got, want)
 		}
 	}
@@ -243,7 +243,7 @@ func (renewedAt) Online(string) bool { return true }
 
 func (h renewedAt) Renewed(string) (time.Duration, bool) { return time.Duration(h), h >= 0 }
 
-func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
+func TestRecentlyIsolatedNodeReportsNoLoss(t *testing.T) {
 	changing := false
 	h := nodestatus.NewHealth(nodestatus.HealthDeps{Node: "n1", Log: slog.Default(), NetworkChanging: func() bool { return changing }})
 	at := func(now, renewed time.Duration) bool {
@@ -254,7 +254,7 @@ func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
 		now, renewed time.Duration
 		want         bool
 	}{
-		{nodestatus.HealthAfter, nodestatus.HealthAfter, true},
+		{nodestatus.ConfirmAfter, nodestatus.ConfirmAfter, true},
 		{20 * time.Second, 19 * time.Second, true},
 		{28 * time.Second, 20 * time.Second, false}, // eight seconds without a link, shorter than the lease
 		{29 * time.Second, 29 * time.Second, false},
@@ -276,10 +276,10 @@ func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
 	}
 }
 
-func TestAStorageThatIsLostAndAnswersAgainIsToldAsThat(t *testing.T) {
+func TestReturningStorageIsPublished(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	setHealth(n, health.State{Storages: []health.Finding{{Name: "nas"}, {Name: "old"}}})
-	*n.Member.Health.Back() = func() []string { return []string{"nas", "never lost"} }
+	*n.Member.Health.Returning() = func() []string { return []string{"nas", "never lost"} }
 	n.Member.Health.Publish(t.Context(), true)
 	n.Sync()
 	if got, want := n.Get(model.HAHealthPrefix+"n1"), string(state.MustJSON(ha.NodeHealth{Lost: []string{"nas", "old"}, Returning: []string{"nas"}})); got != want {

@@ -20,7 +20,7 @@ type IdleDeps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *storecache.Mirror
+	Cache        *storecache.Cache
 	Processes    *guest.Table
 	Locks        *guest.Locks
 }
@@ -47,7 +47,7 @@ func (i *Idle) Run(ctx context.Context) {
 
 // update writes the record if it has changed.
 func (i *Idle) update(ctx context.Context) {
-	snap := i.Mirror.Snapshot()
+	snap := i.Cache.Snapshot()
 	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
 		return // the HA resources are unknown, so keep the record

@@ -12,12 +12,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestANodeTellsWhichGuestsOutsideHADoNotRun(t *testing.T) {
+func TestNodePublishesStoppedGuests(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	var managed []model.VMID
 	tells := func(why string, want ...model.VMID) {
 		t.Helper()
-		n.Member.Idle.Look(t.Context())
+		n.Member.Idle.Update(t.Context())
 		n.Sync()
 		got := n.Get(model.HAIdlePrefix + "n1")
 		if len(want)+len(managed) == 0 && got == "" {
@@ -63,9 +63,9 @@ func TestANodeTellsWhichGuestsOutsideHADoNotRun(t *testing.T) {
 	tells("all run")
 }
 
-func TestTheManagerBelievesWhoDoesNotRun(t *testing.T) {
+func TestManagerUsesIdleRecords(t *testing.T) {
 	n := agenttest.NewHANode(t)
-	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1}`)
 	n.Put(model.GuestConfigKey("n2", 201), "memory: 256\n")
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")
@@ -85,9 +85,9 @@ func TestTheManagerBelievesWhoDoesNotRun(t *testing.T) {
 	sees("no node has reported yet, and a template never runs", 102)
 	n.Put(model.HAIdlePrefix+"n2", `{"boot_id":"b2","guests":[101,201]}`)
 	sees("only the owner's report about a guest counts", 102, 201)
-	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror, Silent: "n2"}
+	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache, Unresponsive: "n2"}
 	sees("an unresponsive node", 102)
-	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 	for why, live := range map[string]string{
 		"a rebooted node": `{"boot_id":"b3","epoch":1}`,
 		"a fenced node":   `{"boot_id":"b2","epoch":1,"fenced":true}`,

@@ -17,11 +17,11 @@ import (
 )
 
 // A request that failed for lack of space is retried until it succeeds, but not while the guest's node is undecided.
-func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
+func TestGuestPausedByIOErrorIsResumed(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Member.Processes.Watch = nil
 	n.Member.Health.Retry = time.Millisecond
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	var full atomic.Bool
 	full.Store(true)
 	var tries atomic.Int32
@@ -81,7 +81,7 @@ func TestAGuestIsRestartedOnlyIfItsFailedDiskHasLostItsNFSLocks(t *testing.T) {
 				restarted.Store(true)
 				return nil
 			}
-			q := n.MachineOf(true, qemu.Disk{ID: "virtio0", Path: "/nfs/a"}, qemu.Disk{ID: "virtio1", Path: "/local/b"})
+			q := n.FakeVM(true, qemu.Disk{ID: "virtio0", Path: "/nfs/a"}, qemu.Disk{ID: "virtio1", Path: "/local/b"})
 			q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error"}, nil })
 			q.Handle("query-block", func(json.RawMessage) (any, error) {
 				return []map[string]any{{"qdev": "/machine/peripheral/" + c.disk + "/virtio-backend", "io-status": c.status}}, nil

@@ -23,7 +23,7 @@ type LoadDeps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *storecache.Mirror
+	Cache        *storecache.Cache
 	Paths        nodeconfig.Paths
 	Processes    *guest.Table
 	// Machine is the cgroup that contains everything on this node.
@@ -52,7 +52,7 @@ func NewLoad(d LoadDeps) *Load {
 func (l *Load) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		l.update(ctx)
-		state.Sleep(ctx, load.Pace)
+		state.Sleep(ctx, load.Interval)
 	}
 }
 
@@ -67,7 +67,7 @@ func (l *Load) update(ctx context.Context) {
 			l.Log.Warn("cannot limit guest output, it may exhaust the node's memory", "vmid", id, "err", err)
 		}
 	}
-	snap := l.Mirror.Snapshot()
+	snap := l.Cache.Snapshot()
 	r, err := l.read(snap)
 	if err != nil && !l.failed {
 		l.Log.Warn("cannot measure node load, placing guests by their configured resources", "err", err)
@@ -84,7 +84,7 @@ func (l *Load) update(ctx context.Context) {
 	}
 	key := model.HALoadPrefix + l.Node
 	stored, _ := storecache.Get[load.Record](snap, key) // an unreadable record is overwritten
-	if stored.Value.Worth(current) {
+	if stored.Value.NeedsUpdate(current) {
 		// A failed write is retried at the next update.
 		_, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: stored.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(current))}})
 		l.Log.Debug("published node load", "load", current, "err", err)

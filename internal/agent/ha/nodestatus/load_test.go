@@ -47,7 +47,7 @@ func measuredNode(n *agenttest.Node, name string) *fakeMachine {
 	n.T.Helper()
 	m := &fakeMachine{t: n.T, dir: n.T.TempDir(), now: time.Hour, mib: 1024, used: map[model.VMID]time.Duration{}}
 	m.l = nodestatus.NewLoad(nodestatus.LoadDeps{
-		Node: name, BootID: "boot-" + name, Log: slog.New(slog.NewTextHandler(io.Discard, nil)), Store: n.Store.Store, Mirror: n.Member.Mirror,
+		Node: name, BootID: "boot-" + name, Log: slog.New(slog.NewTextHandler(io.Discard, nil)), Store: n.Store.Store, Cache: n.Member.Cache,
 		Processes: guest.NewTable(guest.TableDeps{Log: n.Agent.Log}), Paths: nodeconfig.Paths{CgroupRoot: m.dir, Run: m.dir},
 		Machine: sys.Cgroup(m.dir), Memory: func() (int64, int64, error) { return 8 << 30, 8<<30 - m.mib<<20, nil },
 		Clock: func() time.Duration { return m.now },
@@ -65,8 +65,8 @@ func (m *fakeMachine) write(text string, path ...string) {
 
 // pass advances one interval, during which the host and its guests use the given numbers of CPUs.
 func (m *fakeMachine) pass(host float64, guests map[model.VMID]float64) {
-	m.now += load.Pace
-	m.cpu += time.Duration(host * float64(load.Pace))
+	m.now += load.Interval
+	m.cpu += time.Duration(host * float64(load.Interval))
 	for id := range m.l.Processes.List() {
 		if _, ok := guests[id]; !ok {
 			m.l.Processes.Set(id, nil)
@@ -77,7 +77,7 @@ func (m *fakeMachine) pass(host float64, guests map[model.VMID]float64) {
 		if m.l.Processes.Get(id) == nil {
 			m.l.Processes.Set(id, qemuvm.NewVM(&qemu.Process{}, false, m.l.Log).Entry)
 		}
-		used := time.Duration(cpus * float64(load.Pace))
+		used := time.Duration(cpus * float64(load.Interval))
 		m.used[id] += used
 		m.cpu += used
 		m.write(fmt.Sprintf("usage_usec %d\nuser_usec 0\n", m.used[id].Microseconds()), "sauh", "guests", id.String(), "cpu.stat")
@@ -88,7 +88,7 @@ func (m *fakeMachine) pass(host float64, guests map[model.VMID]float64) {
 
 // measure runs one update, and waits until the store cache has the result.
 func measure(n *agenttest.Node, m *fakeMachine) {
-	m.l.Look(n.T.Context())
+	m.l.Update(n.T.Context())
 	n.Sync()
 }
 
@@ -102,7 +102,7 @@ func published(n *agenttest.Node, name string) (r load.Record) {
 	return r
 }
 
-func TestANodeTellsWhatItAndItsGuestsUse(t *testing.T) {
+func TestNodePublishesItsLoad(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.DatacenterKey, dynamic)
 	m := measuredNode(n, "n1")
@@ -129,7 +129,7 @@ func TestTheMemoryOfAGuestIsThatOfItsProcesses(t *testing.T) {
 	m.pass(0, map[model.VMID]float64{100: 1})
 	// the second has just exited
 	m.write(fmt.Sprintf("%d\n%d\n", os.Getpid(), 1<<30), "sauh", "guests", "100", "cgroup.procs")
-	r, err := m.l.Read(n.Member.Mirror.Snapshot())
+	r, err := m.l.Read(n.Member.Cache.Snapshot())
 	testutil.Must(t, err)
 	bytes, err := sys.ProcessMemory(os.Getpid())
 	testutil.Must(t, err)
@@ -137,7 +137,7 @@ func TestTheMemoryOfAGuestIsThatOfItsProcesses(t *testing.T) {
 		t.Errorf("got %d MiB, the process has %d", got, current)
 	}
 	m.l.Processes.Set(200, qemuvm.NewVM(&qemu.Process{}, false, m.l.Log).Entry) // its cgroup is gone
-	if r, err := m.l.Read(n.Member.Mirror.Snapshot()); err != nil || len(r.Guests) != 1 {
+	if r, err := m.l.Read(n.Member.Cache.Snapshot()); err != nil || len(r.Guests) != 1 {
 		t.Errorf("%+v, %v", r, err)
 	}
 }
@@ -183,7 +183,7 @@ func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
 	}
 }
 
-func TestAGuestThatComesHereGoesOnWithItsUse(t *testing.T) {
+func TestIncomingGuestKeepsItsUsage(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.DatacenterKey, dynamic)
 	m := measuredNode(n, "n1")
@@ -210,7 +210,7 @@ func TestAGuestThatComesHereGoesOnWithItsUse(t *testing.T) {
 
 func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 	n := agenttest.NewHANode(t)
-	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 	n.Put(model.LivePrefix+"n1", `{"boot_id":"b1","epoch":1,"seq":60000000}`)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1,"seq":60000000}`)
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")
@@ -258,11 +258,11 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 		}
 	}
 
-	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror, Silent: "n2"}
+	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache, Unresponsive: "n2"}
 	without2 := all
 	without2.N2 = ha.Load{}
 	wants("an unresponsive node", without2)
-	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b3","epoch":1,"seq":60000000}`)
 	wants("a rebooted node", without2)
@@ -301,7 +301,7 @@ func startCluster(t testing.TB, on map[string][]model.VMID) *balancedCluster {
 	n.Storage("nas", "\tshared 1\n")
 	n.Put(state.DatacenterKey, "crs: ha=dynamic,ha-auto-rebalance=1\n")
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
-	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 	r := &balancedCluster{
 		Node: n, machines: map[string]*fakeMachine{}, s: ha.New("n1", n.Member.Manager.Params), now: time.Hour,
 		migrating: map[model.VMID]string{}, arrives: map[model.VMID]time.Duration{},
@@ -324,10 +324,10 @@ func startCluster(t testing.TB, on map[string][]model.VMID) *balancedCluster {
 func (r *balancedCluster) run(d time.Duration, use func(model.VMID) float64) {
 	r.T.Helper()
 	for end := r.now + d; r.now < end; {
-		r.now += load.Pace
+		r.now += load.Interval
 		r.finishMigrations()
 		on := map[string]map[model.VMID]float64{}
-		for _, f := range state.GuestsIn(r.Member.Mirror.Snapshot()) {
+		for _, f := range state.GuestsIn(r.Member.Cache.Snapshot()) {
 			if on[f.Node] == nil {
 				on[f.Node] = map[model.VMID]float64{}
 			}
@@ -335,10 +335,10 @@ func (r *balancedCluster) run(d time.Duration, use func(model.VMID) float64) {
 		}
 		for name, m := range r.machines {
 			m.pass(0.05, on[name])
-			if r.now%time.Minute == load.Pace {
+			if r.now%time.Minute == load.Interval {
 				agenttest.PutKey(r.T, r.Other, model.LivePrefix+name, string(state.MustJSON(model.Live{BootID: m.l.BootID, Epoch: 1, Seq: uint64(m.now.Microseconds())})))
 			}
-			m.l.Look(r.T.Context())
+			m.l.Update(r.T.Context())
 		}
 		r.Sync()
 		var actions []ha.Action
@@ -385,7 +385,7 @@ func (r *balancedCluster) finishMigrations() {
 }
 
 func (r *balancedCluster) where(id model.VMID) (string, store.KV) {
-	for kv := range r.Member.Mirror.Snapshot().All(model.ConfigPrefix + "nodes/") {
+	for kv := range r.Member.Cache.Snapshot().All(model.ConfigPrefix + "nodes/") {
 		if node, got, ok := model.ParseGuestConfigKey(kv.Key); ok && got == id {
 			return node, kv
 		}
@@ -443,7 +443,7 @@ func TestAGuestThatPrintsForEverDoesNotFillTheNode(t *testing.T) {
 	testutil.Must(t, os.WriteFile(spec.SerialLog(0), make([]byte, 12<<20), 0o600))
 	m := measuredNode(n, "n1")
 	m.l.Processes = n.Member.Processes
-	m.l.Look(t.Context())
+	m.l.Update(t.Context())
 	var st unix.Stat_t
 	testutil.Must(t, unix.Stat(spec.SerialLog(0), &st))
 	if st.Blocks*512 > 8<<20 {

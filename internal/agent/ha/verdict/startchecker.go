@@ -39,19 +39,19 @@ const (
 )
 
 // StartCheckerDeps are the dependencies of [StartChecker].
-type RehearserDeps struct {
+type StartCheckerDeps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *storecache.Mirror
+	Cache        *storecache.Cache
 	Storages     *storages.Service
 	Starter      *lifecycle.Starter
 	Failovers    *failover.Service
 }
 
 // StartChecker maintains this node's record of which HA guests of other nodes it could not start.
-type Rehearser struct {
-	RehearserDeps
+type StartChecker struct {
+	StartCheckerDeps
 
 	// The fields below belong to Run.
 	guests   map[model.VMID]*candidate
@@ -68,20 +68,20 @@ type candidate struct {
 	local   []pveconf.Disk
 	replica *model.Failover
 
-	result ha.Rehearsal
+	result ha.StartCheck
 	// at is the time of the last check, or zero if the guest has changed since.
 	at time.Time
 }
 
 // NewStartChecker returns a new [StartChecker]. It starts nothing.
-func NewRehearser(d RehearserDeps) *Rehearser { return &Rehearser{RehearserDeps: d} }
+func NewStartChecker(d StartCheckerDeps) *StartChecker { return &StartChecker{StartCheckerDeps: d} }
 
 // Run keeps the record current until ctx is done.
-func (r *Rehearser) Run(ctx context.Context) {
-	changed, stop := r.Mirror.Subscribe(state.NodesPrefix, state.HAResourcesKey, state.StorageCfgKey,
+func (r *StartChecker) Run(ctx context.Context) {
+	changed, stop := r.Cache.Subscribe(state.NodesPrefix, state.HAResourcesKey, state.StorageCfgKey,
 		model.HABridgesPrefix+r.Node)
 	defer stop()
-	requested, stopRequests := r.Mirror.Subscribe(model.HACheckKey)
+	requested, stopRequests := r.Cache.Subscribe(model.HACheckKey)
 	defer stopRequests()
 	var batch <-chan time.Time
 	for {
@@ -106,10 +106,10 @@ func (r *Rehearser) Run(ctx context.Context) {
 }
 
 // Round checks the guests that are due, and publishes the results. It is not safe for concurrent use.
-func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
-	snap := r.Mirror.Snapshot()
+func (r *StartChecker) Round(ctx context.Context, now time.Time) error {
+	snap := r.Cache.Snapshot()
 	set, err := r.Storages.In(snap)
-	if err != nil || (state.Roster{Mirror: r.Mirror}).IsWitness(r.Node) {
+	if err != nil || (state.Roster{Cache: r.Cache}).IsWitness(r.Node) {
 		return err
 	}
 	if err := r.follow(snap, set, now); err != nil {
@@ -151,7 +151,7 @@ func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
 }
 
 // follow brings the candidates up to date with the store.
-func (r *Rehearser) follow(snap storecache.Snapshot, set storages.Set, now time.Time) error {
+func (r *StartChecker) follow(snap storecache.Snapshot, set storages.Set, now time.Time) error {
 	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
 		return err
@@ -174,7 +174,7 @@ func (r *Rehearser) follow(snap storecache.Snapshot, set storages.Set, now time.
 		had := c.replica != nil
 		if c.Guest = g; len(c.local) > 0 {
 			if c.replica = r.replicaOf(snap, c, now); had != (c.replica != nil) {
-				c.at, c.result = time.Time{}, ha.Rehearsal{}
+				c.at, c.result = time.Time{}, ha.StartCheck{}
 			}
 		}
 		next[g.ID] = c
@@ -194,7 +194,7 @@ func newCandidate(g state.Guest, set storages.Set) *candidate {
 }
 
 // replicaOf returns this node's replica of a guest's local disks, however old it is, or nil.
-func (r *Rehearser) replicaOf(snap storecache.Snapshot, c *candidate, now time.Time) *model.Failover {
+func (r *StartChecker) replicaOf(snap storecache.Snapshot, c *candidate, now time.Time) *model.Failover {
 	all, _ := failover.ReplicasOf(snap, c.ID, c.Node, c.local, now)
 	for _, replicas := range all {
 		if replicas.Job.Target == r.Node {
@@ -206,7 +206,7 @@ func (r *Rehearser) replicaOf(snap storecache.Snapshot, c *candidate, now time.T
 
 // searchImages looks for each CD image once, and marks the guests of those that have vanished or returned as changed.
 // So they do not wait for their turn in a large cluster.
-func (r *Rehearser) searchImages(ctx context.Context, set storages.Set) {
+func (r *StartChecker) searchImages(ctx context.Context, set storages.Set) {
 	found := map[string]bool{}
 	for _, c := range r.guests {
 		for _, image := range c.images {
@@ -223,31 +223,31 @@ func (r *Rehearser) searchImages(ctx context.Context, set storages.Set) {
 
 // check updates a candidate's result. away has the sets of storages that have timed out in this round, so that it waits
 // only once for each.
-func (r *Rehearser) check(ctx context.Context, c *candidate, set storages.Set, now time.Time, away map[string]bool) {
+func (r *StartChecker) check(ctx context.Context, c *candidate, set storages.Set, now time.Time, away map[string]bool) {
 	volumes := c.Config.Disks()
 	for _, snippet := range pending.Snippets(c.Config) {
 		volumes = append(volumes, pveconf.Disk{Volume: snippet})
 	}
 	names := strings.Join(set.NamesOf(volumes), ", ")
-	c.at, c.result = now, ha.Rehearsal{}
+	c.at, c.result = now, ha.StartCheck{}
 	if !away[names] {
 		without, err := r.plan(ctx, c, set)
 		for _, what := range without {
 			c.result.Without = append(c.result.Without, shorten(what))
 		}
-		if !errors.Is(err, storage.ErrAway) && !errors.Is(err, context.DeadlineExceeded) {
+		if !errors.Is(err, storage.ErrUnreachable) && !errors.Is(err, context.DeadlineExceeded) {
 			if err != nil {
-				c.result = ha.Rehearsal{Error: shorten(err.Error())}
+				c.result = ha.StartCheck{Error: shorten(err.Error())}
 			}
 			return
 		}
 		away[names] = true
 	}
-	c.result = ha.Rehearsal{Error: "a storage does not respond; the guest uses " + names, Uncertain: true}
+	c.result = ha.StartCheck{Error: "a storage does not respond; the guest uses " + names, Uncertain: true}
 }
 
 // plan goes through the steps of a recovery on this node.
-func (r *Rehearser) plan(ctx context.Context, c *candidate, set storages.Set) (without []string, err error) {
+func (r *StartChecker) plan(ctx context.Context, c *candidate, set storages.Set) (without []string, err error) {
 	if c.Err != nil {
 		return nil, c.Err
 	}
@@ -260,7 +260,7 @@ func (r *Rehearser) plan(ctx context.Context, c *candidate, set storages.Set) (w
 	if err != nil {
 		return nil, err
 	}
-	without, err = r.Starter.RehearseRecovery(ctx, c.ID, d.Config)
+	without, err = r.Starter.DryRunRecovery(ctx, c.ID, d.Config)
 	if c.replica != nil && c.replica.Synchronous {
 		for _, name := range r.Failovers.Synchronous.MissingSnapshots(c.ID, c.Config) {
 			without = append(without, "snapshot "+name+" (the replica lacks it, which also prevents a migration there)")
@@ -277,13 +277,13 @@ func shorten(text string) string {
 }
 
 // publish writes the record if it has changed.
-func (r *Rehearser) publish(ctx context.Context) error {
-	record := ha.Rehearsals{BootID: r.BootID, Request: r.inputs[0], Guests: map[model.VMID]ha.Rehearsal{}}
+func (r *StartChecker) publish(ctx context.Context) error {
+	record := ha.StartChecks{BootID: r.BootID, Request: r.inputs[0], Guests: map[model.VMID]ha.StartCheck{}}
 	for id, c := range r.guests {
 		record.Guests[id] = c.result
 	}
-	maps.DeleteFunc(record.Guests, func(_ model.VMID, x ha.Rehearsal) bool { return x.Error == "" && x.Without == nil })
-	snap, key, value := r.Mirror.Snapshot(), model.HAStartablePrefix+r.Node, state.MustJSON(record)
+	maps.DeleteFunc(record.Guests, func(_ model.VMID, x ha.StartCheck) bool { return x.Error == "" && x.Without == nil })
+	snap, key, value := r.Cache.Snapshot(), model.HAStartablePrefix+r.Node, state.MustJSON(record)
 	old, _ := snap.Get(key)
 	self, member := snap.Get(model.NodePrefix + r.Node)
 	if !member || bytes.Equal(old.Value, value) {
@@ -298,5 +298,5 @@ func (r *Rehearser) publish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.Mirror.Await(ctx, revision)
+	return r.Cache.Await(ctx, revision)
 }

@@ -39,7 +39,7 @@ func (s *Service) Tolerance(view ha.View) *api.HATolerance {
 		}
 	}
 	out.Exact = out.Exact || out.Nodes == spare
-	out.Quorum = out.Nodes == spare && len(state.Roster{Mirror: s.Mirror}.Nodes()) > 1
+	out.Quorum = out.Nodes == spare && len(state.Roster{Cache: s.Cache}.Nodes()) > 1
 	return out
 }
 
@@ -67,8 +67,8 @@ func (s *Service) unrecovered(view ha.View, nodes []string) (lost []api.HAPlacem
 // Placement is a forecast as the API shows it.
 func Placement(f ha.Forecast) api.HAPlacement {
 	p := api.HAPlacement{SID: f.Guest.SID(), From: f.Guest.Node, To: f.To, Reason: f.Reason, Wanted: f.Wanted}
-	if f.Copy != nil {
-		p.Replica, p.LossSeconds = true, f.Copy.Failover.Lost
+	if f.Replica != nil {
+		p.Replica, p.LossSeconds = true, f.Replica.Failover.Lost
 	}
 	return p
 }

@@ -28,7 +28,7 @@ const refreshTimeout = 25 * time.Second
 type Deps struct {
 	Node     string
 	Store    store.Store
-	Mirror   *storecache.Mirror
+	Cache    *storecache.Cache
 	Liveness guest.Observer
 	Params   ha.Params
 	// View is the cluster as this node's manager sees it.
@@ -60,7 +60,7 @@ func (s *Service) HACheck(ctx context.Context, fresh bool) (api.HACheck, error) 
 
 // refresh makes all online nodes check every guest again, and returns the revision of that request.
 func (s *Service) refresh(ctx context.Context) (int64, error) {
-	changed, stop := s.Mirror.Subscribe(model.HAStartablePrefix, model.HACheckKey)
+	changed, stop := s.Cache.Subscribe(model.HAStartablePrefix, model.HACheckKey)
 	defer stop()
 	err := state.EditRecord(ctx, s.Store, "check the HA resources", model.HACheckKey, func(old []byte) ([]byte, error) {
 		count, _ := strconv.ParseInt(string(old), 10, 64) // any other value will do
@@ -71,7 +71,7 @@ func (s *Service) refresh(ctx context.Context) (int64, error) {
 	}
 	request, err := state.Read(ctx, s.Store, model.HACheckKey)
 	if err == nil {
-		err = s.Mirror.Await(ctx, request.ModRevision)
+		err = s.Cache.Await(ctx, request.ModRevision)
 	}
 	if err != nil {
 		return 0, state.WriteError("check the HA resources", err)
@@ -79,7 +79,7 @@ func (s *Service) refresh(ctx context.Context) (int64, error) {
 	timeout, poll := time.After(refreshTimeout), time.Tick(time.Second) // no event signals that a node went offline
 	for {
 		behind := false
-		for node, r := range state.RehearsalsIn(s.Mirror.Snapshot()) {
+		for node, r := range state.StartChecksIn(s.Cache.Snapshot()) {
 			behind = behind || r.Request < request.ModRevision && s.online(node)
 		}
 		if !behind {
@@ -100,7 +100,7 @@ func (s *Service) online(node string) bool { return node == s.Node || s.Liveness
 
 // unchecked lists the online nodes that have no start checks, or none since a request.
 func (s *Service) unchecked(view ha.View, request int64) (nodes []string) {
-	records := state.RehearsalsIn(s.Mirror.Snapshot())
+	records := state.StartChecksIn(s.Cache.Snapshot())
 	for _, m := range view.Members {
 		if r, ok := records[m.Name]; s.online(m.Name) && (!ok || r.Request < request) {
 			nodes = append(nodes, m.Name)
@@ -113,7 +113,7 @@ func (s *Service) unchecked(view ha.View, request int64) (nodes []string) {
 // Of returns the verdict on each HA resource of a view with quorum, by ID. Each assumes that only the guest's own node
 // fails, besides those that have failed already.
 func (s *Service) Of(view ha.View) []api.HAProtection {
-	resources, _ := state.Effective(s.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources) // the view has read it
+	resources, _ := state.Effective(s.Cache.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources) // the view has read it
 	nodes, listed := map[string]bool{}, map[model.VMID]bool{}
 	for _, r := range resources.Value {
 		listed[r.VMID] = r.State == pveconf.HAIgnored || view.Resources[r.VMID] != ""
@@ -156,8 +156,8 @@ func (s *Service) Forecast(view ha.View, nodes ...string) []ha.Forecast {
 
 // judge returns the function that turns the forecast for a failure of a guest's node into its verdict.
 func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
-	snap := s.Mirror.Snapshot()
-	checks, quorate := state.RehearsalsIn(snap), map[string]bool{}
+	snap := s.Cache.Snapshot()
+	checks, quorate := state.StartChecksIn(snap), map[string]bool{}
 	all, _ := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages) // the view has read it
 	for _, m := range view.Members {
 		quorate[m.Name] = s.SpareVotes(m.Name) >= 0
@@ -188,8 +188,8 @@ func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 			p.Reason = noQuorum(g.Node)
 		default:
 			p.Verdict, p.To, p.Reason = api.HAProtected, f.To, ""
-			if f.Copy != nil {
-				p.Replica, p.LossSeconds = true, f.Copy.Failover.Lost
+			if f.Replica != nil {
+				p.Replica, p.LossSeconds = true, f.Replica.Failover.Lost
 			}
 			p.Without = append(leaves(snap, all.Value, f), checks[f.To].Guests[g.VMID].Without...)
 		}
@@ -207,7 +207,7 @@ func leaves(snap storecache.Snapshot, all []pveconf.Storage, f ha.Forecast) []st
 	if !ok || f.Guest.Local == "" && f.Guest.Lock == "" && len(g.Config.Unused()) == 0 {
 		return nil
 	}
-	d, _ := failover.Depart(g.Config, all, f.Copy != nil, nil) // its error is a refusal of each node
+	d, _ := failover.Depart(g.Config, all, f.Replica != nil, nil) // its error is a refusal of each node
 	return d.Without()
 }
 
@@ -225,7 +225,7 @@ func leftBy(snap storecache.Snapshot, id model.VMID) (out []api.LeftBehind) {
 // SpareVotes is how many more votes than quorum needs would be online without some nodes. It is negative without quorum.
 func (s *Service) SpareVotes(without ...string) int {
 	all, online := 0, 0
-	for _, n := range (state.Roster{Mirror: s.Mirror}).Nodes() {
+	for _, n := range (state.Roster{Cache: s.Cache}).Nodes() {
 		all += n.Votes
 		if s.online(n.Name) && !slices.Contains(without, n.Name) {
 			online += n.ActiveVotes()

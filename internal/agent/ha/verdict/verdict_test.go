@@ -151,7 +151,7 @@ func TestAVanishedFileShowsWithinAMinuteAndItsReturnTheSame(t *testing.T) {
 	}
 }
 
-func TestAFreshCheckHasTheNodesRehearseAgainAndNamesThoseThatNeverHave(t *testing.T) {
+func TestFreshCheckRerunsStartChecksAndListsUncheckedNodes(t *testing.T) {
 	c := newCluster(t, disk)
 	c.after(0)
 	testutil.Must(t, os.Remove(filepath.Join(c.nas, "images/100/vm-100-disk-0.raw")))

@@ -10,7 +10,7 @@ import (
 
 // MaxIdle is the number of connections without an active request that one listening address keeps. Each costs about 30
 // KiB, and a browser opens six.
-const MostWaiting = 512
+const MaxIdle = 512
 
 // connLimiter keeps idle connections from crowding out others, by closing the one that has been idle longest.
 type connLimiter struct {
@@ -39,7 +39,7 @@ func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
 		return
 	}
 	d.waiting[c] = d.order.PushBack(c)
-	if oldest := d.order.Front(); d.order.Len() > MostWaiting {
+	if oldest := d.order.Front(); d.order.Len() > MaxIdle {
 		d.order.Remove(oldest)
 		delete(d.waiting, oldest.Value.(net.Conn))
 		conn := oldest.Value.(net.Conn)

@@ -8,8 +8,8 @@ import (
 )
 
 // Containers checks whether the node can run unprivileged containers. The node has count of the cluster's total.
-func Containers(count, total int) Look {
-	return Look{What: "LXC", Do: func(context.Context) (func(*core.Node), error) {
+func Containers(count, total int) Check {
+	return Check{What: "LXC", Do: func(context.Context) (func(*core.Node), error) {
 		c := core.Containers{Count: count, Total: total, AppArmor: lxc.HasAppArmor()}
 		if err := lxc.CheckHost(lxc.Spec{IDMap: lxc.DefaultIDMap()}); err != nil {
 			c.Missing = err.Error()

@@ -36,31 +36,31 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestAnExaminationEndsInTimeAndSaysWhatItCouldNotLookAt(t *testing.T) {
+func TestExamineTimesOutAndListsFailedChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began, hangs := time.Now(), make(chan struct{})
-		n := Examine(t.Context(), Limit, []Look{
+		n := Examine(t.Context(), Timeout, []Check{
 			{"the disk", func(context.Context) (func(*core.Node), error) { <-hangs; return nil, nil }},
 			{"the clock", func(context.Context) (func(*core.Node), error) { return nil, errors.New("there is none") }},
 			{"KSM", func(context.Context) (func(*core.Node), error) {
-				return func(n *core.Node) { n.KSM = &core.KSM{There: true} }, nil
+				return func(n *core.Node) { n.KSM = &core.KSM{Available: true} }, nil
 			}},
 		})
-		want := core.Node{KSM: &core.KSM{There: true}, Unseen: []core.Unseen{{What: "the disk", Why: "no response within 6s"}, {What: "the clock", Why: "there is none"}}}
+		want := core.Node{KSM: &core.KSM{Available: true}, Unchecked: []core.Unchecked{{What: "the disk", Why: "no response within 6s"}, {What: "the clock", Why: "there is none"}}}
 		if diff := cmp.Diff(want, n); diff != "" {
 			t.Error(diff)
 		}
-		if took := time.Since(began); took > Limit+time.Second {
+		if took := time.Since(began); took > Timeout+time.Second {
 			t.Errorf("it took %s", took)
 		}
 		close(hangs)
 	})
 }
 
-func TestChronySaysWhetherItHasASource(t *testing.T) {
+func TestChronyReportsSyncState(t *testing.T) {
 	for report, want := range map[string]core.Clock{
-		"C0A80001,192.168.0.1,3,1767323045.1,0.000001,0.000002,0.00001,-7.1,0.0,0.02,0.001,0.0005,64.2,Normal\n": {By: "chrony", Kept: true, Says: "normal"},
-		"7F7F0101,,0,0.0,0.0,0.0,0.0,0.0,0.0,0.0,1.0,1.0,0.0,Not synchronised\n":                                 {By: "chrony", Says: "not synchronised"},
+		"C0A80001,192.168.0.1,3,1767323045.1,0.000001,0.000002,0.00001,-7.1,0.0,0.02,0.001,0.0005,64.2,Normal\n": {By: "chrony", Synchronized: true, Status: "normal"},
+		"7F7F0101,,0,0.0,0.0,0.0,0.0,0.0,0.0,0.0,1.0,1.0,0.0,Not synchronised\n":                                 {By: "chrony", Status: "not synchronised"},
 	} {
 		if diff := cmp.Diff(want, chrony(report)); diff != "" {
 			t.Error(diff)
@@ -68,7 +68,7 @@ func TestChronySaysWhetherItHasASource(t *testing.T) {
 	}
 }
 
-func TestACertificateIsCheckedAsOthersDo(t *testing.T) {
+func TestNodeCertificateIsVerified(t *testing.T) {
 	dir := t.TempDir()
 	m := Machine{Peer: Peer{Name: "n1"}, CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
 	seen := func() core.Certificate {
@@ -88,7 +88,7 @@ func TestACertificateIsCheckedAsOthersDo(t *testing.T) {
 	must(t, err)
 	must(t, own.Save(m.Cert, m.Key))
 	must(t, os.WriteFile(m.CA, certs.EncodeCert(ca.Cert), 0o600))
-	if c := seen(); c.Bad != "" || !c.Ends.Equal(own.Cert.NotAfter) {
+	if c := seen(); c.Bad != "" || !c.Expires.Equal(own.Cert.NotAfter) {
 		t.Errorf("a good one: %+v", c)
 	}
 	other, err := certs.NewCA("other", time.Now())
@@ -99,7 +99,7 @@ func TestACertificateIsCheckedAsOthersDo(t *testing.T) {
 	}
 }
 
-func TestACertificateForBrowsersIsLookedAtWhereThereIsOne(t *testing.T) {
+func TestCustomCertificateIsCheckedIfPresent(t *testing.T) {
 	m := Machine{Own: filepath.Join(t.TempDir(), "own.pem")}
 	seen := func() []core.Certificate {
 		t.Helper()
@@ -119,16 +119,16 @@ func TestACertificateForBrowsersIsLookedAtWhereThereIsOne(t *testing.T) {
 	key, err := certs.EncodeKey(pair.Key)
 	must(t, err)
 	must(t, os.WriteFile(m.Own, append(key, certs.EncodeCert(pair.Cert)...), 0o600))
-	if diff := cmp.Diff([]core.Certificate{{Name: m.Own, Own: true, Ends: pair.Cert.NotAfter}}, seen()); diff != "" {
+	if diff := cmp.Diff([]core.Certificate{{Name: m.Own, Custom: true, Expires: pair.Cert.NotAfter}}, seen()); diff != "" {
 		t.Error(diff)
 	}
 	must(t, os.WriteFile(m.Own, key, 0o600))
-	if got := seen(); len(got) != 1 || got[0].Bad == "" || !got[0].Own {
+	if got := seen(); len(got) != 1 || got[0].Bad == "" || !got[0].Custom {
 		t.Errorf("it cannot be read: %+v", got)
 	}
 }
 
-func TestADiskIsTriedByAChild(t *testing.T) {
+func TestDiskIsTestedInChildProcess(t *testing.T) {
 	self, err := os.Executable()
 	must(t, err)
 	dir := t.TempDir()

@@ -11,13 +11,13 @@ import (
 )
 
 // Timeout bounds an examination. A healthy node needs about a second.
-const Limit = 6 * time.Second
+const Timeout = 6 * time.Second
 
 // startupGrace is how long an unresponsive service is retried, since it may still be starting after a boot.
 const startupGrace = 2 * time.Second
 
 // Retry calls try until it gets a response, for at most two seconds.
-func Patiently(ctx context.Context, try func() (noResponse bool)) {
+func Retry(ctx context.Context, try func() (noResponse bool)) {
 	for began := time.Now(); try() && time.Since(began) < startupGrace; {
 		select {
 		case <-ctx.Done():
@@ -28,7 +28,7 @@ func Patiently(ctx context.Context, try func() (noResponse bool)) {
 }
 
 // Check is one part of an examination.
-type Look struct {
+type Check struct {
 	What string // "the clock"
 	// Do runs the check and returns a function that records the result. It should return when ctx is done, and is
 	// abandoned if it does not.
@@ -36,7 +36,7 @@ type Look struct {
 }
 
 // Examine runs all checks concurrently. Those that fail or exceed limit are listed in Unseen.
-func Examine(ctx context.Context, limit time.Duration, checks []Look) core.Node {
+func Examine(ctx context.Context, limit time.Duration, checks []Check) core.Node {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	records := make([]func(*core.Node), len(checks))
@@ -48,7 +48,7 @@ func Examine(ctx context.Context, limit time.Duration, checks []Look) core.Node 
 				err = errors.New("no response within " + limit.String())
 			}
 			if err != nil {
-				record = func(n *core.Node) { n.Unseen = append(n.Unseen, core.Unseen{What: l.What, Why: err.Error()}) }
+				record = func(n *core.Node) { n.Unchecked = append(n.Unchecked, core.Unchecked{What: l.What, Why: err.Error()}) }
 			}
 			records[i] = record
 		})

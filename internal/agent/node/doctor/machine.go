@@ -41,27 +41,27 @@ type Machine struct {
 }
 
 // Checks returns the checks for this machine.
-func (m Machine) Looks() []Look {
-	checks := []Look{
+func (m Machine) Checks() []Check {
+	checks := []Check{
 		{"clock", clock},
 		{"name servers", m.nameServers},
 		{"names", m.names},
 		{"disk of " + m.State, m.disk},
 	}
 	for _, own := range m.inNetworks() {
-		checks = append(checks, Look{"address " + own.address, own.check})
+		checks = append(checks, Check{"address " + own.address, own.check})
 		for _, p := range m.Peers {
 			to := p.inNetworks()[own.index]
-			checks = append(checks, Look{fmt.Sprintf("connection to %s on the %s network", p.Name, own.network), func(ctx context.Context) (func(*core.Node), error) {
+			checks = append(checks, Check{fmt.Sprintf("connection to %s on the %s network", p.Name, own.network), func(ctx context.Context) (func(*core.Node), error) {
 				return checkPath(ctx, own, to.address, p.Name)
 			}})
 		}
 	}
 	if m.Cert != "" {
-		checks = append(checks, Look{"node certificate", m.certificate})
+		checks = append(checks, Check{"node certificate", m.certificate})
 	}
 	if m.Own != "" {
-		checks = append(checks, Look{"custom certificate", m.ownCertificate})
+		checks = append(checks, Check{"custom certificate", m.ownCertificate})
 	}
 	return checks
 }
@@ -88,9 +88,9 @@ func clock(ctx context.Context) (func(*core.Node), error) {
 	if err != nil {
 		return nil, fmt.Errorf("query the kernel: %w", err)
 	}
-	c := core.Clock{By: "the kernel", Kept: state != unix.TIME_ERROR && t.Status&unix.STA_UNSYNC == 0, Says: "synchronised"}
-	if !c.Kept {
-		c.Says = "the clock is not synchronized"
+	c := core.Clock{By: "the kernel", Synchronized: state != unix.TIME_ERROR && t.Status&unix.STA_UNSYNC == 0, Status: "synchronised"}
+	if !c.Synchronized {
+		c.Status = "the clock is not synchronized"
 	}
 	return func(n *core.Node) { n.Clock = &c }, nil
 }
@@ -99,7 +99,7 @@ func clock(ctx context.Context) (func(*core.Node), error) {
 func chrony(report string) core.Clock {
 	fields := strings.Split(strings.TrimSpace(report), ",")
 	last := fields[len(fields)-1]
-	return core.Clock{By: "chrony", Kept: last != "Not synchronised", Says: strings.ToLower(last)}
+	return core.Clock{By: "chrony", Synchronized: last != "Not synchronised", Status: strings.ToLower(last)}
 }
 
 // invalidName never resolves (RFC 6761), so a working name server responds with NXDOMAIN.
@@ -110,7 +110,7 @@ func (m Machine) nameServers(ctx context.Context) (func(*core.Node), error) {
 	if _, err := m.lookup(ctx, invalidName); err != nil {
 		failure = err.Error()
 	}
-	return func(n *core.Node) { n.NamesSilent = failure }, nil
+	return func(n *core.Node) { n.DNSError = failure }, nil
 }
 
 // lookup resolves a name within two seconds. An unknown name is not an error.
@@ -137,7 +137,7 @@ func (m Machine) names(ctx context.Context) (func(*core.Node), error) {
 		if err != nil {
 			continue // nameServers reports it
 		}
-		out = append(out, core.Name{Name: p.Name, Leads: addrs, Known: []string{p.Mgmt, p.Cluster}})
+		out = append(out, core.Name{Name: p.Name, Resolved: addrs, Known: []string{p.Mgmt, p.Cluster}})
 	}
 	return func(n *core.Node) { n.Names = out }, nil
 }
@@ -148,17 +148,17 @@ func (p endpoint) check(ctx context.Context) (func(*core.Node), error) {
 	if err != nil {
 		return nil, err
 	}
-	at, err := network.PlaceOf(addr)
+	at, err := network.LookupAddress(addr)
 	if err != nil {
 		return nil, err
 	}
 	a := core.Address{Network: p.network, Address: p.address, Interface: at.Interface, MTU: at.MTU, Up: at.Up}
 	switch {
 	case at.Interface == "":
-	case at.Refused:
+	case at.Duplicate:
 		a.Taken = "(unknown; conflict detected by the kernel)"
 	case addr.Is4() && at.Up:
-		hw, err := network.Rival(ctx, addr)
+		hw, err := network.FindDuplicate(ctx, addr)
 		if err != nil {
 			return nil, err
 		}
@@ -190,7 +190,7 @@ func checkPath(ctx context.Context, own endpoint, address, node string) (func(*c
 	if err != nil {
 		return nil, err
 	}
-	at, err := network.PlaceOf(from)
+	at, err := network.LookupAddress(from)
 	if err != nil || at.Interface == "" || !at.Up {
 		return func(*core.Node) {}, err // the address check reports it
 	}
@@ -299,7 +299,7 @@ func (m Machine) write(ctx context.Context) (took []time.Duration, err error) {
 func (m Machine) certificate(context.Context) (func(*core.Node), error) {
 	c := core.Certificate{Name: m.Cert}
 	ends, err := m.verify()
-	if c.Ends = ends; err != nil {
+	if c.Expires = ends; err != nil {
 		c.Bad = err.Error()
 	}
 	return func(n *core.Node) { n.Certificates = append(n.Certificates, c) }, nil
@@ -322,15 +322,15 @@ func (m Machine) verify() (ends time.Time, err error) {
 
 // ownCertificate checks the custom certificate, if there is one.
 func (m Machine) ownCertificate(context.Context) (func(*core.Node), error) {
-	c := core.Certificate{Name: m.Own, Own: true}
-	own, err := certs.LoadOwn(m.Own, nil)
+	c := core.Certificate{Name: m.Own, Custom: true}
+	own, err := certs.LoadCustom(m.Own, nil)
 	switch leaf := own.Leaf(); {
 	case err != nil:
 		c.Bad = err.Error()
 	case leaf == nil:
 		return func(*core.Node) {}, nil
 	default:
-		c.Ends = leaf.NotAfter
+		c.Expires = leaf.NotAfter
 	}
 	return func(n *core.Node) { n.Certificates = append(n.Certificates, c) }, nil
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // The loopback MTU exceeds the maximum IP packet size, so the result is the first common MTU.
-func TestAWayIsMeasuredAndThatToNobodyIsLost(t *testing.T) {
+func TestPathIsMeasuredOrReportedLost(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("echoes need root")
 	}
@@ -42,7 +42,7 @@ func TestAWayIsMeasuredAndThatToNobodyIsLost(t *testing.T) {
 	}
 }
 
-func TestTheLongestPacketIsNoLongerThanTheInterfaceTakes(t *testing.T) {
+func TestPathMTUDoesNotExceedInterfaceMTU(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("echoes need root")
 	}
@@ -75,7 +75,7 @@ func answering(t *testing.T, code byte) *net.Resolver {
 	}}
 }
 
-func TestANameServerThatKnowsNobodyIsNotSilent(t *testing.T) {
+func TestNXDOMAINCountsAsResponse(t *testing.T) {
 	const refuses, unknown = 2, 3
 	for code, noResponse := range map[byte]bool{unknown: false, refuses: true} {
 		// An address resolves to itself without a name server.
@@ -86,16 +86,16 @@ func TestANameServerThatKnowsNobodyIsNotSilent(t *testing.T) {
 			must(t, err)
 			record(&n)
 		}
-		if (n.NamesSilent != "") != noResponse {
-			t.Errorf("code %d: name servers are unresponsive: %q", code, n.NamesSilent)
+		if (n.DNSError != "") != noResponse {
+			t.Errorf("code %d: name servers are unresponsive: %q", code, n.DNSError)
 		}
 		if want := map[bool]int{false: 2, true: 1}[noResponse]; len(n.Names) != want {
 			t.Fatalf("code %d: %+v", code, n.Names)
 		}
-		if own := n.Names[0]; !slices.Equal(own.Leads, []string{"127.0.0.1"}) || !slices.Equal(own.Known, []string{"127.0.0.1", "10.0.1.1"}) {
+		if own := n.Names[0]; !slices.Equal(own.Resolved, []string{"127.0.0.1"}) || !slices.Equal(own.Known, []string{"127.0.0.1", "10.0.1.1"}) {
 			t.Errorf("code %d: %+v", code, own)
 		}
-		if !noResponse && len(n.Names[1].Leads) > 0 {
+		if !noResponse && len(n.Names[1].Resolved) > 0 {
 			t.Errorf("an unknown name: %+v", n.Names[1])
 		}
 	}

@@ -165,7 +165,7 @@ func (j *Journal) translate(e store.Event, batch []store.Event) []api.Event {
 
 // tasks returns the events for a node's latest task updates.
 func tasks(node string, e store.Event) (out []api.Event) {
-	var news []model.TaskNews
+	var news []model.TaskEvent
 	_ = json.Unmarshal(e.Value, &news) // an invalid record yields no events
 	for _, t := range news {
 		change := "started"

@@ -30,7 +30,7 @@ func words(events []api.Event) string {
 	return strings.Join(out, "\n")
 }
 
-func TestEachChangeIsToldOnceInTheWordsOfPeople(t *testing.T) {
+func TestEachChangeYieldsOneEvent(t *testing.T) {
 	const on1, on2 = "config/nodes/n1/qemu-server/100.conf", "config/nodes/n2/qemu-server/100.conf"
 	j := New(nil)
 	j.Observe(time.Now(), []store.Event{put(on1, "", 3, 3), put("live/n1", `{"boot_id":"a","seq":1}`, 4, 9), put("ha/idle/n1", `{"guests":[100]}`, 5, 5)})
@@ -89,7 +89,7 @@ func TestEachChangeIsToldOnceInTheWordsOfPeople(t *testing.T) {
 	}
 }
 
-func TestWhoIsTooSlowHearsOfIt(t *testing.T) {
+func TestSlowReaderIsToldOfLostEvents(t *testing.T) {
 	j := New(nil)
 	j.Observe(time.Now(), []store.Event{put(model.ClusterKey, "", 1, 1)})
 	early, _, _ := j.Since(1)

@@ -28,7 +28,7 @@ const (
 
 // DB holds one history per name. A name, such as "qemu/100", is also the relative path of the file. DB is safe for
 // concurrent use.
-type Book struct {
+type DB struct {
 	dir string
 	log *slog.Logger
 
@@ -43,12 +43,12 @@ type history struct {
 }
 
 // Open returns the DB whose files are in dir, which need not exist.
-func Open(dir string, log *slog.Logger) *Book {
-	return &Book{dir: dir, log: log, all: map[string]*history{}}
+func Open(dir string, log *slog.Logger) *DB {
+	return &DB{dir: dir, log: log, all: map[string]*history{}}
 }
 
 // Add records measurements taken at now; see [rrd.Series.Add].
-func (b *Book) Add(now time.Time, name string, values map[string]float64) {
+func (b *DB) Add(now time.Time, name string, values map[string]float64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	h := b.load(now, name)
@@ -57,14 +57,14 @@ func (b *Book) Add(now time.Time, name string, values map[string]float64) {
 }
 
 // Rows returns a history; see [rrd.Series.Rows]. Without measurements, the rows have no values.
-func (b *Book) Rows(now time.Time, name string, f rrd.Frame, greatest bool) []rrd.Row {
+func (b *DB) Rows(now time.Time, name string, f rrd.Frame, greatest bool) []rrd.Row {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.load(now, name).series.Rows(now, f, greatest)
 }
 
 // Export serializes a history for [DB.Import].
-func (b *Book) Copy(now time.Time, name string) ([]byte, error) {
+func (b *DB) Export(now time.Time, name string) ([]byte, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.load(now, name).series.MarshalBinary()
@@ -72,20 +72,20 @@ func (b *Book) Copy(now time.Time, name string) ([]byte, error) {
 
 // Import replaces a history with an exported one, but keeps the local measurements from before its start. Damaged data
 // is rejected and changes nothing.
-func (b *Book) Take(now time.Time, name string, data []byte) error {
+func (b *DB) Import(now time.Time, name string, data []byte) error {
 	h := &history{dirty: true, saved: now}
 	if err := h.series.UnmarshalBinary(data); err != nil {
 		return fmt.Errorf("metrics history of %s: %w", name, err)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	h.series.Follow(&b.load(now, name).series)
+	h.series.Prepend(&b.load(now, name).series)
 	b.all[name] = h
 	return nil
 }
 
 // load returns a history, reading it from its file if necessary. b.mu must be held.
-func (b *Book) load(now time.Time, name string) *history {
+func (b *DB) load(now time.Time, name string) *history {
 	if h := b.all[name]; h != nil {
 		return h
 	}
@@ -101,12 +101,12 @@ func (b *Book) load(now time.Time, name string) *history {
 	return h
 }
 
-func (b *Book) file(name string) string { return filepath.Join(b.dir, filepath.FromSlash(name)) }
+func (b *DB) file(name string) string { return filepath.Join(b.dir, filepath.FromSlash(name)) }
 
 // Save writes the history that has gone longest without being saved, if that is at least 30 minutes. It is called every
 // few seconds, so the disk gets one small file at a time. At one call per ten seconds, more than 180 histories
 // therefore wait longer than 30 minutes.
-func (b *Book) Save(now time.Time) {
+func (b *DB) Save(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	oldest := ""
@@ -126,7 +126,7 @@ func (b *Book) Save(now time.Time) {
 }
 
 // Close saves all unsaved histories.
-func (b *Book) Close(now time.Time) {
+func (b *DB) Close(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for name, h := range b.all {
@@ -137,7 +137,7 @@ func (b *Book) Close(now time.Time) {
 }
 
 // write is called with b.mu held, so that it cannot recreate a history that Forget has removed.
-func (b *Book) write(now time.Time, name string, h *history) {
+func (b *DB) write(now time.Time, name string, h *history) {
 	data, err := h.series.MarshalBinary()
 	if err == nil {
 		err = sys.WriteFile(b.file(name), data)
@@ -148,7 +148,7 @@ func (b *Book) write(now time.Time, name string, h *history) {
 }
 
 // Forget removes a history.
-func (b *Book) Forget(name string) {
+func (b *DB) Forget(name string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.all, name)
@@ -158,7 +158,7 @@ func (b *Book) Forget(name string) {
 }
 
 // Prune removes the files of unwanted histories a day after their last write.
-func (b *Book) Tidy(now time.Time, wanted func(name string) bool) {
+func (b *DB) Prune(now time.Time, wanted func(name string) bool) {
 	err := filepath.WalkDir(b.dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err

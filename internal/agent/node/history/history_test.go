@@ -26,10 +26,10 @@ func newFixture(t *testing.T) fixture {
 	return fixture{t, filepath.Join(t.TempDir(), "rrd"), &strings.Builder{}}
 }
 
-func (d fixture) open() *Book { return Open(d.dir, slog.New(slog.NewTextHandler(d.log, nil))) }
+func (d fixture) open() *DB { return Open(d.dir, slog.New(slog.NewTextHandler(d.log, nil))) }
 
 // minute records v for the minute after at, and calls Save as the agent does.
-func minute(b *Book, at time.Time, name string, v float64) {
+func minute(b *DB, at time.Time, name string, v float64) {
 	for s := 0; s < 60; s += 10 {
 		now := at.Add(time.Duration(s) * time.Second)
 		b.Add(now, name, map[string]float64{"v": v})
@@ -38,7 +38,7 @@ func minute(b *Book, at time.Time, name string, v float64) {
 }
 
 // last returns the values of the n minutes before now.
-func last(b *Book, now time.Time, name string, n int) (out []any) {
+func last(b *DB, now time.Time, name string, n int) (out []any) {
 	rows := b.Rows(now, name, rrd.Frames()["hour"], false)
 	for _, r := range rows[len(rows)-n:] {
 		if v, ok := r.Values["v"]; ok {
@@ -71,7 +71,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestAHistoryGoesOnAfterTheAgentWasStartedAnew(t *testing.T) {
+func TestHistorySurvivesAgentRestart(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	minute(b, noon, "qemu/100", 1)
@@ -83,7 +83,7 @@ func TestAHistoryGoesOnAfterTheAgentWasStartedAnew(t *testing.T) {
 	}
 }
 
-func TestFilesAreWrittenOneAfterTheOtherAndEachOnceInHalfAnHour(t *testing.T) {
+func TestFilesAreSavedOneAtATimeEveryHalfHour(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	writes := map[string]int{}
@@ -105,7 +105,7 @@ func TestFilesAreWrittenOneAfterTheOtherAndEachOnceInHalfAnHour(t *testing.T) {
 	}
 }
 
-func TestADamagedFileCostsItsOwnHistoryAlone(t *testing.T) {
+func TestDamagedFileAffectsOnlyItsOwnHistory(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	minute(b, noon, "qemu/100", 1)
@@ -129,19 +129,19 @@ func TestADamagedFileCostsItsOwnHistoryAlone(t *testing.T) {
 }
 
 // As when a guest returns to the failed node from which it was recovered.
-func TestAHistoryGoesOnInAnotherBook(t *testing.T) {
+func TestExportAndImport(t *testing.T) {
 	from, to := newFixture(t), newFixture(t)
 	a, b := from.open(), to.open()
 	at := func(m int) time.Time { return noon.Add(time.Duration(m) * time.Minute) }
 	minute(b, at(0), "qemu/100", 6)
 	minute(a, at(1), "qemu/100", 7)
 	minute(b, at(1), "qemu/100", 9)
-	data, err := a.Copy(at(2), "qemu/100")
+	data, err := a.Export(at(2), "qemu/100")
 	must(t, err)
-	if err := b.Take(at(2), "qemu/100", data[:len(data)/2]); err == nil {
+	if err := b.Import(at(2), "qemu/100", data[:len(data)/2]); err == nil {
 		t.Error("half a history is taken")
 	}
-	must(t, b.Take(at(2), "qemu/100", data))
+	must(t, b.Import(at(2), "qemu/100", data))
 	minute(b, at(2), "qemu/100", 8)
 	b.Close(at(3))
 	if diff := cmp.Diff([]any{6.0, 7.0, 8.0}, last(to.open(), at(3), "qemu/100", 3)); diff != "" {
@@ -149,7 +149,7 @@ func TestAHistoryGoesOnInAnotherBook(t *testing.T) {
 	}
 }
 
-func TestWhatIsForgottenBeginsAnew(t *testing.T) {
+func TestForgottenHistoryStartsEmpty(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	minute(b, noon, "qemu/100", 1)
@@ -165,7 +165,7 @@ func TestWhatIsForgottenBeginsAnew(t *testing.T) {
 	}
 }
 
-func TestFilesOfWhatIsGoneAreRemovedADayLater(t *testing.T) {
+func TestUnwantedFilesArePrunedAfterADay(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	for _, name := range []string{"node", "qemu/100", "qemu/101"} {
@@ -173,13 +173,13 @@ func TestFilesOfWhatIsGoneAreRemovedADayLater(t *testing.T) {
 	}
 	b.Close(noon.Add(time.Minute))
 	wanted := func(name string) bool { return name != "qemu/100" }
-	b.Tidy(time.Now().Add(23*time.Hour), wanted) // files have the real time
+	b.Prune(time.Now().Add(23*time.Hour), wanted) // files have the real time
 	d.has("node", "qemu/100", "qemu/101")
-	b.Tidy(time.Now().Add(25*time.Hour), wanted)
+	b.Prune(time.Now().Add(25*time.Hour), wanted)
 	d.has("node", "qemu/101")
 }
 
-func TestAFullDiskCostsNoMeasurement(t *testing.T) {
+func TestFullDiskLosesNoMeasurement(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	must(t, os.WriteFile(d.dir, nil, 0o600)) // the directory cannot be created

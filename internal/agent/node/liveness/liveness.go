@@ -105,7 +105,7 @@ func (l *Liveness) Observe(events []store.Event) {
 			delete(l.lastWrites, node)
 			continue
 		}
-		l.observer.Note(node, live, e.ModRevision, now)
+		l.observer.Record(node, live, e.ModRevision, now)
 		if !live.Fenced { // a fenced record was written by another node
 			l.renewals[node] = now
 		}
@@ -146,7 +146,7 @@ func (l *Liveness) Verdict(node string) (lease.Verdict, time.Duration) {
 	now := l.Clock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	silence, _ := l.observer.Silence(node, now)
+	silence, _ := l.observer.SinceRenewal(node, now)
 	return l.observer.MayTake(node, now), silence
 }
 

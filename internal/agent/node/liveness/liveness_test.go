@@ -285,7 +285,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 	})
 }
 
-func TestALeaseThatTheGuardDidNotTakeIsNone(t *testing.T) {
+func TestLeaseRejectedByGuardIsInvalid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		g := n.g
@@ -368,7 +368,7 @@ func (n *node) fence() model.Live {
 		must(n.t, err)
 		var l model.Live
 		must(n.t, json.Unmarshal(kv.Value, &l))
-		cut := lease.Cut(l, "n2")
+		cut := lease.Fence(l, "n2")
 		value, err := json.Marshal(cut)
 		must(n.t, err)
 		_, err = n.other.Txn(n.t.Context(), store.Txn{If: []store.Cond{{Key: liveKey, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(liveKey, value)}})
@@ -418,7 +418,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 	})
 }
 
-func TestANodeWhoseRecordIsGoneKillsItsGuestsAndStaysAway(t *testing.T) {
+func TestNodeWithDeletedRecordKillsGuestsAndStopsRenewing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		g := n.g
@@ -437,7 +437,7 @@ func TestANodeWhoseRecordIsGoneKillsItsGuestsAndStaysAway(t *testing.T) {
 	})
 }
 
-func TestOtherNodesRenewalsAreNoted(t *testing.T) {
+func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 	n := newNode(t)
 	var now time.Duration
 	n.l.Clock = func() time.Duration { return now }
@@ -491,7 +491,7 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 }
 
 // A status that was requested before a group was registered, and arrives afterwards, lacks that group.
-func TestAnAnswerThatCrossedAChangeSaysNothingOfTheGroups(t *testing.T) {
+func TestStatusOverlappingChangeDoesNotUpdateGroups(t *testing.T) {
 	n := newNode(t)
 	n.g.has(lease.GroupStatus{Group: lease.Group{Name: "101"}, State: lease.Running}, lease.GroupStatus{Group: lease.Group{Name: "102"}, State: lease.Killing})
 	must(t, n.l.Refresh(t.Context()))
@@ -517,7 +517,7 @@ func TestAnAnswerThatCrossedAChangeSaysNothingOfTheGroups(t *testing.T) {
 }
 
 // Callers keep using the guard's last confirmed state.
-func TestWhatTheGuardConfirmedStandsWhileItDoesNotAnswer(t *testing.T) {
+func TestLastGuardStatusIsKeptWhileItIsUnresponsive(t *testing.T) {
 	n := newNode(t)
 	if _, err := n.l.Status(); err == nil {
 		t.Error("a guard that was never asked has a status")
@@ -536,7 +536,7 @@ func TestWhatTheGuardConfirmedStandsWhileItDoesNotAnswer(t *testing.T) {
 	}
 }
 
-func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
+func TestLeaveIsRecordedAndEndsLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.run()
@@ -562,7 +562,7 @@ func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
 	})
 }
 
-func TestANodeThatCannotSayThatItLeftGivesUpWithItsCaller(t *testing.T) {
+func TestLeaveHonorsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.run()
@@ -579,7 +579,7 @@ func TestANodeThatCannotSayThatItLeftGivesUpWithItsCaller(t *testing.T) {
 	})
 }
 
-func TestACutIsNoSignOfLife(t *testing.T) {
+func TestFencingIsNotARenewal(t *testing.T) {
 	n := newNode(t)
 	var now time.Duration
 	n.l.Clock = func() time.Duration { return now }
@@ -595,7 +595,7 @@ func TestACutIsNoSignOfLife(t *testing.T) {
 	}
 }
 
-func TestARecordFoundAtTheStartIsNoSighting(t *testing.T) {
+func TestInitialRecordDoesNotCountAsSeen(t *testing.T) {
 	n := newNode(t)
 	now := time.Second
 	n.l.Clock = func() time.Duration { return now }

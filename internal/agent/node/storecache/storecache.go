@@ -29,7 +29,7 @@ import (
 const reloadDelay = 200 * time.Millisecond
 
 // Cache follows a store. It is safe for concurrent use.
-type Mirror struct {
+type Cache struct {
 	st      store.Store
 	log     *slog.Logger
 	onBatch func([]store.Event)
@@ -44,21 +44,21 @@ type Mirror struct {
 
 // New returns an empty cache of st, which Run fills. onBatch, if not nil, sees each batch of changes before any reader
 // does, and must not block.
-func New(st store.Store, log *slog.Logger, onBatch func([]store.Event)) *Mirror {
+func New(st store.Store, log *slog.Logger, onBatch func([]store.Event)) *Cache {
 	if onBatch == nil {
 		onBatch = func([]store.Event) {}
 	}
-	m := &Mirror{st: st, log: log, onBatch: onBatch, loaded: make(chan struct{}), subs: map[*subscriber]bool{}}
+	m := &Cache{st: st, log: log, onBatch: onBatch, loaded: make(chan struct{}), subs: map[*subscriber]bool{}}
 	m.now.Store(&Snapshot{log: log})
 	return m
 }
 
 // Loaded returns a channel that is closed after the first full list.
-func (m *Mirror) Loaded() <-chan struct{} { return m.loaded }
+func (m *Cache) Loaded() <-chan struct{} { return m.loaded }
 
 // Run updates the cache until ctx is done. After a failed watch, it lists the store again and passes the differences,
 // including deletions, to onBatch.
-func (m *Mirror) Run(ctx context.Context) {
+func (m *Cache) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := m.follow(ctx); err != nil && ctx.Err() == nil {
 			m.log.Warn("store watch ended, reloading", "err", err)
@@ -70,7 +70,7 @@ func (m *Mirror) Run(ctx context.Context) {
 	}
 }
 
-func (m *Mirror) follow(ctx context.Context) error {
+func (m *Cache) follow(ctx context.Context) error {
 	kvs, rev, err := m.st.List(ctx, "", store.Local)
 	if err != nil {
 		return err
@@ -86,7 +86,7 @@ func (m *Mirror) follow(ctx context.Context) error {
 }
 
 // replace installs a full list, and passes the differences to onBatch.
-func (m *Mirror) replace(kvs []store.KV, rev int64) {
+func (m *Cache) replace(kvs []store.KV, rev int64) {
 	old := m.Snapshot()
 	next := Snapshot{log: m.log, rev: rev, changed: rev, all: tableOf(kvs)}
 	var events []store.Event
@@ -110,7 +110,7 @@ func (m *Mirror) replace(kvs []store.KV, rev int64) {
 	m.notify(func(*subscriber) bool { return true })
 }
 
-func (m *Mirror) apply(b store.Batch) {
+func (m *Cache) apply(b store.Batch) {
 	m.onBatch(b.Events)
 	next := m.Snapshot() // Run is the only writer
 	var announced []string
@@ -153,4 +153,4 @@ func isRenewal(was Snapshot, e store.Event) bool {
 }
 
 // Snapshot returns the current snapshot without copying or locking.
-func (m *Mirror) Snapshot() Snapshot { return *m.now.Load() }
+func (m *Cache) Snapshot() Snapshot { return *m.now.Load() }

@@ -49,7 +49,7 @@ func must(t *testing.T, err error) {
 }
 
 // startCache follows a new cluster, and returns another view for writing to it.
-func startCache(t *testing.T, onBatch func([]store.Event), prepare ...func(*faulty)) (*Mirror, *faulty, *mem.Store) {
+func startCache(t *testing.T, onBatch func([]store.Event), prepare ...func(*faulty)) (*Cache, *faulty, *mem.Store) {
 	t.Helper()
 	c := mem.New()
 	st, other := &faulty{Store: c.Open("n1")}, c.Open("n2")
@@ -82,12 +82,12 @@ func put(t *testing.T, st store.Store, pairs ...string) int64 {
 	return rev
 }
 
-func (m *Mirror) reaches(t *testing.T, rev int64) {
+func (m *Cache) reaches(t *testing.T, rev int64) {
 	t.Helper()
 	testutil.Eventually(t, fmt.Sprintf("the cache is at revision %d", rev), func() bool { return m.Snapshot().Revision() >= rev })
 }
 
-func TestTheMirrorEqualsTheStoreUnderConcurrentWrites(t *testing.T) {
+func TestCacheEqualsStoreUnderConcurrentWrites(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
@@ -136,7 +136,7 @@ func TestASnapshotIsOneRevision(t *testing.T) {
 	wg.Wait()
 }
 
-func TestASnapshotStandsStill(t *testing.T) {
+func TestSnapshotIsImmutable(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	m.reaches(t, put(t, other, "a", "1"))
 	s := m.Snapshot()
@@ -147,7 +147,7 @@ func TestASnapshotStandsStill(t *testing.T) {
 }
 
 // The next list finds the changes, including deletions, that happened without a watch.
-func TestAListAfterALostWatchTellsWhatChanged(t *testing.T) {
+func TestReloadAfterLostWatchReportsChanges(t *testing.T) {
 	var mu sync.Mutex
 	var seen []store.Event
 	broken := make(chan store.Batch)
@@ -191,7 +191,7 @@ func TestAListAfterALostWatchTellsWhatChanged(t *testing.T) {
 
 // Liveness must learn of a renewal before a reader can see it.
 func TestOnBatchSeesAChangeBeforeReadersDo(t *testing.T) {
-	ready := make(chan *Mirror, 1)
+	ready := make(chan *Cache, 1)
 	var early []string
 	m, _, other := startCache(t, func(events []store.Event) {
 		if len(events) == 0 {
@@ -214,7 +214,7 @@ func TestOnBatchSeesAChangeBeforeReadersDo(t *testing.T) {
 	}
 }
 
-func TestSubscribersAreToldAndNobodyWaitsForThem(t *testing.T) {
+func TestSubscribersAreNotifiedWithoutBlocking(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	idle, stopIdle := m.Subscribe()
 	gone, stopGone := m.Subscribe()
@@ -238,7 +238,7 @@ func TestSubscribersAreToldAndNobodyWaitsForThem(t *testing.T) {
 }
 
 // Each node renews every second. Only onBatch sees that.
-func TestRenewalsAreNoChange(t *testing.T) {
+func TestRenewalsDoNotWakeSubscribers(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	changes, stop := m.Subscribe()
 	defer stop()
@@ -313,7 +313,7 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 	}
 }
 
-func TestAValueIsDecodedOnceARevision(t *testing.T) {
+func TestValueIsDecodedOncePerRevision(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	m.reaches(t, put(t, other, "a", "1", "b", "1"))
 	parsed := 0
@@ -397,7 +397,7 @@ func TestATableIsASortedMapThatNeverChanges(t *testing.T) {
 	}
 }
 
-func TestARevisionIsAwaitedUntilTheCopyShowsIt(t *testing.T) {
+func TestAwaitBlocksUntilRevisionIsCached(t *testing.T) {
 	late := make(chan struct{})
 	m, _, other := startCache(t, nil, func(st *faulty) {
 		st.watch = func(context.Context) chan store.Batch { // a watch that delivers nothing until the test ends it

@@ -24,7 +24,7 @@ func hasPrefix(key string, prefixes ...string) bool {
 // Subscribe returns a channel that has an element after a key with one of the prefixes changed (any key, if there is no
 // prefix), and a function that ends the subscription. Notifications do not pile up. Lease renewals, measurements and
 // task events wake no subscriber, and a reload of the store wakes all.
-func (m *Mirror) Subscribe(prefixes ...string) (changed <-chan struct{}, stop func()) {
+func (m *Cache) Subscribe(prefixes ...string) (changed <-chan struct{}, stop func()) {
 	return m.SubscribeFunc(Prefixes(prefixes...))
 }
 
@@ -38,7 +38,7 @@ func Prefixes(prefixes ...string) Filter {
 }
 
 // SubscribeFunc is [Cache.Subscribe] for the keys that relevant selects.
-func (m *Mirror) SubscribeFunc(relevant Filter) (changed <-chan struct{}, stop func()) {
+func (m *Cache) SubscribeFunc(relevant Filter) (changed <-chan struct{}, stop func()) {
 	s := &subscriber{changed: make(chan struct{}, 1), relevant: relevant}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -50,7 +50,7 @@ func (m *Mirror) SubscribeFunc(relevant Filter) (changed <-chan struct{}, stop f
 	}
 }
 
-func (m *Mirror) notify(wake func(*subscriber) bool) {
+func (m *Cache) notify(wake func(*subscriber) bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	for s := range m.subs {
@@ -65,7 +65,7 @@ func (m *Mirror) notify(wake func(*subscriber) bool) {
 }
 
 // Await blocks until the cache has reached revision, or ctx is done.
-func (m *Mirror) Await(ctx context.Context, revision int64) error {
+func (m *Cache) Await(ctx context.Context, revision int64) error {
 	if m.Snapshot().Revision() >= revision {
 		return nil
 	}

@@ -197,7 +197,7 @@ func (ts *List) Start(reqCtx context.Context, typ, id string, f func(context.Con
 }
 
 // Changes receives a value when tasks have started or finished since the last receive. It supports one reader.
-func (ts *List) News() <-chan struct{} { return ts.changes }
+func (ts *List) Changes() <-chan struct{} { return ts.changes }
 
 func (ts *List) notify() {
 	select {

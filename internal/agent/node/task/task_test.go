@@ -122,7 +122,7 @@ func TestATaskWithWarningsSaysHowMany(t *testing.T) {
 	}
 }
 
-func TestALogIsReadInPieces(t *testing.T) {
+func TestLogIsPaginated(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	upid := start(t, ts, "qmstart", "100", func(_ context.Context, tk *Task) error {
 		for i := range 5 {
@@ -248,7 +248,7 @@ func TestCancellingAnEndedTaskChangesNothing(t *testing.T) {
 	}
 }
 
-func TestATaskFileThatCannotBeReadIsPassedOver(t *testing.T) {
+func TestUnreadableTaskFileIsSkipped(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.WriteFile(dir+"/half.json", []byte(`{"upid":`), 0o600))
 	list, err := openTasks(t, dir).ListTasks(t.Context())
@@ -342,7 +342,7 @@ func TestARunningTaskIsNeverTrimmed(t *testing.T) {
 	<-tk.done
 }
 
-func TestAPersonsWishAndTheAgentsEndAreDifferentCauses(t *testing.T) {
+func TestUserCancelAndAgentStopHaveDifferentCauses(t *testing.T) {
 	errEnd := errors.New("the agent ends")
 	ts := openTasks(t, t.TempDir())
 	causes := make(chan error, 2)
@@ -404,7 +404,7 @@ func TestAfterStopNothingIsStarted(t *testing.T) {
 	}
 }
 
-func TestATaskIsThatOfWhoAsked(t *testing.T) {
+func TestTaskBelongsToRequestingUser(t *testing.T) {
 	dir := t.TempDir()
 	ts := openTasks(t, dir)
 	long := strings.Repeat("ж", 30) + "@pve!" + strings.Repeat("t", 200) // too long for a file name

@@ -44,7 +44,7 @@ func Watch(ctx context.Context, view *dirty.View, space *Space) *Live {
 				return
 			case <-tick.C:
 			}
-			if l.abortErr = space.Check(ctx); view.HeldUp(ctx) {
+			if l.abortErr = space.Check(ctx); view.Blocked(ctx) {
 				l.abortErr = errReaderStalled
 			}
 		}

@@ -21,8 +21,8 @@ func TestAFreezeLastsAsLongAsTheGuestWritesOut(t *testing.T) {
 		want           error
 	}{
 		"much dirty data":              {10 << 20, takes, nil},
-		"a hung agent":                 {100 << 10, takes, qga.ErrSilent},
-		"a hung agent in a busy guest": {10 << 20, 2 * time.Hour, qga.ErrSilent},
+		"a hung agent":                 {100 << 10, takes, qga.ErrUnresponsive},
+		"a hung agent in a busy guest": {10 << 20, 2 * time.Hour, qga.ErrUnresponsive},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

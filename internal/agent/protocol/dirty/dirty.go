@@ -49,8 +49,8 @@ type Disk struct {
 
 	// Child and SetChild are for a storage daemon, which has no devices. Child is the child of Node. A view is inserted
 	// between the two, and SetChild replaces that child. SetChild is idempotent.
-	Under string
-	Give  func(ctx context.Context, node string) error
+	Child    string
+	SetChild func(ctx context.Context, node string) error
 
 	// captured selects the nodes of a [View] instead of replication's, which go on top of them.
 	captured bool
@@ -132,7 +132,7 @@ func (d Disk) inspect(ctx context.Context) (graph, error) {
 			g.below = cmp.Or(g.below, n.Name)
 		}
 	}
-	g.below = cmp.Or(g.below, d.Under, d.Node)
+	g.below = cmp.Or(g.below, d.Child, d.Node)
 	if g.Name == "" {
 		return graph{}, model.Errorf(model.ErrBusy, "the guest no longer has disk %s", d.Device)
 	}
@@ -182,7 +182,7 @@ func (d Disk) Forget(ctx context.Context, snapshot string) error {
 // the changes from now on are tracked until Forget. The states are read into memory. quiesce must run begin while
 // the guest writes nothing; otherwise the disks are not consistent with each other. After an error, the caller calls
 // Release.
-func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string, quiesce func(begin func(context.Context) error) error) error {
+func Snapshot(ctx context.Context, disks []Volume, states []*State, snapshot string, quiesce func(begin func(context.Context) error) error) error {
 	var all []Disk
 	var bitmaps []block.Action
 	for _, d := range disks {
@@ -251,7 +251,7 @@ func (d Disk) prepare(ctx context.Context) error {
 	}
 	// A VM's discards are dropped, or one fstrim would copy all its free space. A storage daemon relies on them.
 	discard := "ignore"
-	if d.Under != "" {
+	if d.Child != "" {
 		discard = "unmap"
 	}
 	return d.block().AddNode(ctx, map[string]any{
@@ -287,8 +287,8 @@ func (d Disk) viewDiscard() string {
 
 // setDrive points the device at a node.
 func (d Disk) setDrive(ctx context.Context, node string) error {
-	if d.Give != nil {
-		return d.Give(ctx, node)
+	if d.SetChild != nil {
+		return d.SetChild(ctx, node)
 	}
 	return d.block().SetDrive(ctx, d.Object, node)
 }

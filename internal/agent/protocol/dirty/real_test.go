@@ -187,7 +187,7 @@ func (r *fixture) Snapshot(ctx context.Context, _ model.VMID, volumes []string, 
 	for _, v := range volumes {
 		all = append(all, r.diskOf(v))
 	}
-	return dirty.Keep(ctx, all, nil, name, func(begin func(context.Context) error) error {
+	return dirty.Snapshot(ctx, all, nil, name, func(begin func(context.Context) error) error {
 		if len(all) == 1 {
 			return begin(ctx)
 		}
@@ -197,14 +197,14 @@ func (r *fixture) Snapshot(ctx context.Context, _ model.VMID, volumes []string, 
 	})
 }
 
-func (r *fixture) receiver() snapsync.Keeper {
-	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) {
+func (r *fixture) receiver() snapsync.Receiver {
+	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) {
 		return map[string]snapsync.Storage{"local": r.remote}, nil
 	}}
 }
 
 func (r *fixture) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	return r.receiver().Begun(ctx, volumes)
+	return r.receiver().LineagesWithPartials(ctx, volumes)
 }
 
 var errLinkDown = errors.New("the link is down")
@@ -223,7 +223,7 @@ func (c flakyLink) Write(p []byte) (int, error) {
 	return c.to.Write(p)
 }
 
-func (r *fixture) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
+func (r *fixture) Receive(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -231,20 +231,20 @@ func (r *fixture) Take(ctx context.Context, _ model.VMID, v string, x snapsync.T
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := r.receiver().Take(ctx, v, x, in)
+	err := r.receiver().Receive(ctx, v, x, in)
 	in.CloseWithError(errors.Join(err, io.ErrClosedPipe))
 	return errors.Join(err, <-sent)
 }
 
-func (r *fixture) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
-	return r.receiver().Tidy(ctx, id, keep)
+func (r *fixture) Prune(ctx context.Context, id model.VMID, keep snapsync.Retention) error {
+	return r.receiver().Prune(ctx, id, keep)
 }
 
 func (r *fixture) work() snapsync.Cycle {
 	r.log, r.sent, r.now = nil, 0, r.now.Add(time.Minute)
 	return snapsync.Cycle{
 		Digests: r.receiver().Digests,
-		Job:     r.job, Guest: 100, Volumes: r.volumes(), Near: r, Far: r, Rate: r.rate,
+		Job:     r.job, Guest: 100, Volumes: r.volumes(), Local: r, Remote: r, Rate: r.rate,
 		Now:  func() time.Time { return r.now },
 		Logf: func(f string, a ...any) { r.log = append(r.log, fmt.Sprintf(f, a...)) },
 	}
@@ -293,7 +293,7 @@ func (r *fixture) has(image string, value, place int) {
 	}
 }
 
-func TestOnlyWhatChangedIsSentAndTheCopyIsTheDisk(t *testing.T) {
+func TestIncrementalSyncSendsOnlyChangesAndMatchesTheDisk(t *testing.T) {
 	for _, format := range []storage.Format{storage.QCOW2, storage.Raw} {
 		t.Run(string(format), func(t *testing.T) {
 			r := newFixture(t, format, 1<<30)
@@ -328,7 +328,7 @@ func TestOnlyWhatChangedIsSentAndTheCopyIsTheDisk(t *testing.T) {
 	}
 }
 
-func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
+func TestCycleKeepsToItsRateLimit(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.rate = 8e6
 	for i, size := range []int{8, 4} { // MiB of a full and of an incremental sync
@@ -345,7 +345,7 @@ func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
 }
 
 // An operation on the guest waits for the end of the cycle, so a slow cycle must be interruptible.
-func TestASlowCycleEndsWhenItIsTold(t *testing.T) {
+func TestSlowCycleCanBeCancelled(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 32M")
 	r.rate = 1 // byte per second: a cycle that ignores the cancellation hangs
@@ -360,7 +360,7 @@ func TestASlowCycleEndsWhenItIsTold(t *testing.T) {
 	}
 }
 
-func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
+func TestEachTargetHasItsOwnBitmap(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	targets := map[string]*dir.Driver{"100-0": r.remote, "100-1": newStorage(t)}
 	copied := func(job string, full bool) {
@@ -381,7 +381,7 @@ func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
 
 	// Removing the first job does not affect the other.
 	r.job, r.remote = "100-0", targets["100-0"]
-	if err := errors.Join(r.work().Forget(t.Context()), r.Tidy(t.Context(), 100, snapsync.Keep{Job: r.job})); err != nil {
+	if err := errors.Join(r.work().DeleteSnapshots(t.Context()), r.Prune(t.Context(), 100, snapsync.Retention{Job: r.job})); err != nil {
 		t.Fatal(err)
 	}
 	if marks, err := r.disk().Marks(t.Context()); err != nil || len(marks) != 1 || !strings.HasPrefix(marks[0].Snapshot, snapsync.Prefix("100-1")) {
@@ -395,7 +395,7 @@ func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
 	}
 }
 
-func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
+func TestFullTargetKeepsItsReplica(t *testing.T) {
 	r, at := newFixture(t, storage.QCOW2, 64<<20), t.TempDir()
 	if err := syscall.Mount("tmpfs", at, "tmpfs", 0, "size=16m"); err != nil {
 		t.Skipf("needs a tmpfs: %v", err)
@@ -434,7 +434,7 @@ func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
 	r.has(r.adopted(), 2, 29)
 }
 
-func TestACopyThatBreaksOffLeavesTheLastWholeOne(t *testing.T) {
+func TestInterruptedSyncKeepsTheLastCompleteReplica(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 256<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
@@ -461,7 +461,7 @@ func TestACopyThatBreaksOffLeavesTheLastWholeOne(t *testing.T) {
 	r.has(image, 1, 6)
 }
 
-func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
+func TestWritesDuringASyncAreInTheNextSync(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 256<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
@@ -478,7 +478,7 @@ func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
 	r.io("write -P 3 7M 64k")
 	take := func(from, to string) {
 		t.Helper()
-		err := r.Take(t.Context(), 100, r.volume, snapsync.Transfer{}, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
+		err := r.Receive(t.Context(), 100, r.volume, snapsync.Transfer{}, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -500,7 +500,7 @@ func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
 	r.has(image, 1, 7)
 }
 
-func TestADiskThatGrewOrHasASnapshotIsCopiedOn(t *testing.T) {
+func TestReplicationContinuesAfterResizeOrSnapshot(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
@@ -522,7 +522,7 @@ func TestADiskThatGrewOrHasASnapshotIsCopiedOn(t *testing.T) {
 	r.has(image, 1, 4)
 }
 
-func TestADiskOnAnyControllerCanBeReadAsItWas(t *testing.T) {
+func TestViewWorksOnEveryController(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 16<<20)
 	for _, device := range []string{"scsi0", "sata0"} {
 		d := r.disk()
@@ -538,12 +538,12 @@ func TestADiskOnAnyControllerCanBeReadAsItWas(t *testing.T) {
 	}
 }
 
-func TestTheImageOfALostNodeIsSetAsideAsItIs(t *testing.T) {
+func TestImageOfAFailedNodeIsSetAsideUnchanged(t *testing.T) {
 	for _, format := range []storage.Format{storage.QCOW2, storage.Raw} {
 		r := newFixture(t, format, 16<<20)
 		r.io("write -f -P 1 0 1M")
 		r.guest.kill()
-		k := snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) {
+		k := snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) {
 			return map[string]snapsync.Storage{"local": r.local}, nil
 		}}
 		for range 2 { // the agent may exit before it has recorded the result
@@ -563,7 +563,7 @@ func TestTheImageOfALostNodeIsSetAsideAsItIs(t *testing.T) {
 	}
 }
 
-func TestAfterACrashAllIsSent(t *testing.T) {
+func TestSyncAfterACrashIsFull(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
 	r.synced()
@@ -587,7 +587,7 @@ func (m full) Plug(ctx context.Context, command string, args any) error {
 	return m.machine.Plug(ctx, command, node)
 }
 
-func TestAGuestWritesOnWhenThereIsNoSpaceForWhatItOverwrites(t *testing.T) {
+func TestGuestKeepsWritingWhenTheScratchImageIsFull(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
 	d := r.disk()

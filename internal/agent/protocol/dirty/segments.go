@@ -130,7 +130,7 @@ func (t *transfer) begin(ctx context.Context, r reader) error {
 func (t *transfer) take(ctx context.Context, begin, end int64, parts func(storage.ChangesWriter) error) error {
 	c, s := t.changes, t.segment
 	s.Begin, s.End, c.Segment = begin, end, &s
-	return t.target.Take(ctx, c, parts)
+	return t.target.Receive(ctx, c, parts)
 }
 
 // send sends a pass, one window to a segment.

@@ -142,7 +142,7 @@ func TestTheJobsRemovalDeletesAPartialTransfer(t *testing.T) {
 	r.io("write -P 1 0 4M")
 	r.interrupt(2<<20 + overhead)
 	for _, keep := range [][]string{r.volumes(), nil} {
-		testutil.Must(t, r.Tidy(t.Context(), 100, snapsync.Keep{Job: r.job, Volumes: keep}))
+		testutil.Must(t, r.Prune(t.Context(), 100, snapsync.Retention{Job: r.job, Volumes: keep}))
 		if got := testutil.Value(r.remote.Staging(t.Context(), r.volume))(t).Partial; (got.Offset > 0) != (keep != nil) {
 			t.Errorf("keeping %q leaves %+v", keep, got)
 		}
@@ -259,11 +259,11 @@ type killed struct {
 	at string // the replica's directory
 }
 
-func (k killed) Take(
+func (k killed) Receive(
 	ctx context.Context, id model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	before, _ := filepath.Glob(filepath.Join(k.at, "partial.*"))
-	err := k.fixture.Take(ctx, id, v, x, send)
+	err := k.fixture.Receive(ctx, id, v, x, send)
 	if after, _ := filepath.Glob(filepath.Join(k.at, "partial.*")); err != nil && len(before) == 1 && len(after) == 1 {
 		// The old checkpoint applies only if the file is still the same: an image, or a log that was resumed.
 		old, now := strings.Split(filepath.Base(before[0]), "."), strings.Split(filepath.Base(after[0]), ".")
@@ -299,7 +299,7 @@ func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 			r.failAfter = 0
 		}
 		if random.IntN(3) == 0 {
-			cycle.Far = killed{r, filepath.Join(at, "images", "100")}
+			cycle.Remote = killed{r, filepath.Join(at, "images", "100")}
 		}
 		_, err := cycle.Run(t.Context())
 		testutil.Must(t, r.disk().Release(t.Context()))

@@ -77,7 +77,7 @@ func (r *fixture) copied(number int) {
 	}
 }
 
-func TestCopiesOfSeveralDisksAreOfOneMoment(t *testing.T) {
+func TestReplicasOfSeveralDisksAreConsistent(t *testing.T) {
 	r := newBusy(t)
 	for i := range 4 {
 		if full := r.synced(); full != (i == 0) {
@@ -90,7 +90,7 @@ func TestCopiesOfSeveralDisksAreOfOneMoment(t *testing.T) {
 	}
 }
 
-func TestACopyThatBreaksOffBetweenTwoDisksLeavesTheLastWholeSet(t *testing.T) {
+func TestSyncInterruptedBetweenDisksKeepsTheLastCompleteSet(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
 	r.synced()
@@ -121,7 +121,7 @@ func TestACopyThatBreaksOffBetweenTwoDisksLeavesTheLastWholeSet(t *testing.T) {
 	}
 }
 
-func TestAMomentThatCannotBeHadLeavesTheGuestAsItWas(t *testing.T) {
+func TestFailedSnapshotLeavesTheGuestUnchanged(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
 	r.synced()
@@ -133,7 +133,7 @@ func TestAMomentThatCannotBeHadLeavesTheGuestAsItWas(t *testing.T) {
 		"the guest is taken":                 func(func(context.Context) error) error { return errLinkDown },
 		"the agent dies during the snapshot": func(begin func(context.Context) error) error { return errors.Join(begin(t.Context()), errLinkDown) },
 	} {
-		if err := dirty.Keep(t.Context(), all, nil, "rep_100-0_1", quiesce); !errors.Is(err, errLinkDown) {
+		if err := dirty.Snapshot(t.Context(), all, nil, "rep_100-0_1", quiesce); !errors.Is(err, errLinkDown) {
 			t.Errorf("%s: %v", name, err)
 		}
 		r.count()

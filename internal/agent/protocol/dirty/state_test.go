@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestWhatATPMKeepsIsCopiedAsItWasWhileTheGuestStoodStill(t *testing.T) {
+func TestTPMStateIsReadWhileTheGuestIsPaused(t *testing.T) {
 	if _, err := exec.LookPath("qemu-nbd"); err != nil {
 		t.Skip("needs qemu-nbd")
 	}
@@ -32,7 +32,7 @@ func TestWhatATPMKeepsIsCopiedAsItWasWhileTheGuestStoodStill(t *testing.T) {
 		want := make([]byte, size)
 		copy(want[i*size/2:], bytes.Repeat([]byte{byte(i + 1)}, 70<<10))
 		state := &dirty.State{Storage: near, Read: func(ctx context.Context) ([]byte, error) { return near.ReadRaw(ctx, v.ID, size) }}
-		err := dirty.Keep(t.Context(), nil, []*dirty.State{state}, now, func(begin func(context.Context) error) error {
+		err := dirty.Snapshot(t.Context(), nil, []*dirty.State{state}, now, func(begin func(context.Context) error) error {
 			return errors.Join(os.WriteFile(path, want, 0o600), begin(t.Context()), os.WriteFile(path, bytes.Repeat([]byte{9}, size), 0o600))
 		})
 		var sent bytes.Buffer

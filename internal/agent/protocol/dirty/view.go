@@ -148,7 +148,7 @@ const holdTimeout = 2 * time.Second
 
 // Blocked reports whether QEMU is blocked by a reader that stopped in the middle of a reply. QEMU completes all replies
 // before it resets a disk or pauses, and the guest stalls meanwhile. Disconnect frees it.
-func (v *View) HeldUp(ctx context.Context) bool {
+func (v *View) Blocked(ctx context.Context) bool {
 	before := v.unread()
 	if before == 0 {
 		return false

@@ -39,7 +39,7 @@ func (v Volume) Snapshots(ctx context.Context, _ string) (names []string, err er
 
 // Snapshot implements storage.Snapshotter.
 func (v Volume) Snapshot(ctx context.Context, _, name string) error {
-	return Keep(ctx, []Volume{v}, nil, name, func(f func(context.Context) error) error { return f(ctx) })
+	return Snapshot(ctx, []Volume{v}, nil, name, func(f func(context.Context) error) error { return f(ctx) })
 }
 
 // DeleteSnapshot implements storage.Snapshotter.

@@ -108,7 +108,7 @@ func TestOnlyThisNodesOwnBackupLockIsRemoved(t *testing.T) {
 	b.guest(100)
 	b.lockForBackup(100)
 	b.must(b.SweepBackup(t.Context(), 100))
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	b.unlocked(100)
 
 	b.lockForBackup(100)
@@ -116,8 +116,8 @@ func TestOnlyThisNodesOwnBackupLockIsRemoved(t *testing.T) {
 	b.must(b.SweepBackup(t.Context(), b.BackupsLeft()[0]))
 	b.guest(100)
 	b.set(100, "lock", pveconf.LockBackup) // it is back, and a script locks it
-	b.must(b.Settle(t.Context(), 100, t.Logf))
-	if _, err := b.LockForBackup(t.Context(), 100); !errors.Is(err, model.ErrBusy) || b.Unsettled(100, b.conf(100), false) {
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
+	if _, err := b.LockForBackup(t.Context(), 100); !errors.Is(err, model.ErrBusy) || b.NeedsReconcile(100, b.conf(100), false) {
 		t.Errorf("a backup under the lock %q: %v", b.conf(100).Lock(), err)
 	}
 }
@@ -159,7 +159,7 @@ func TestABitmapIsReplacedOnlyByAStoredBackup(t *testing.T) {
 	c := b.capture(capture.Request{Track: "repo.a"})
 	b.guestIO("write 768k 4k") // belongs to the next backup
 	b.adopt(100)
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	_ = c.End(t.Context(), false) // its agent is gone
 
 	_, base, changed := b.backUp("repo.a", false)
@@ -201,8 +201,8 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 	sync := func(from, to string, value int) {
 		t.Helper()
 		b.write(100, value)
-		b.must(dirty.Keep(t.Context(), volumes, nil, to, func(begin func(context.Context) error) error {
-			return b.Keep(t.Context(), 100, nil, to, begin)
+		b.must(dirty.Snapshot(t.Context(), volumes, nil, to, func(begin func(context.Context) error) error {
+			return b.SnapshotForSync(t.Context(), 100, nil, to, begin)
 		}))
 		b.runs(100)
 		b.write(100, 99)
@@ -225,7 +225,7 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 	sync("one", "two", 20)
 
 	b.adopt(100) // with both views in place
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	_ = c.End(t.Context(), false) // its agent is gone
 	b.viewless(100)
 	b.unlocked(100)
@@ -347,7 +347,7 @@ func TestAReaderThatStopsInTheMiddleOfAReplyCannotBlockQEMU(t *testing.T) {
 	b.viewless(100)
 }
 
-func TestScratchVolumesAreDeletedAlsoAfterAPowerCut(t *testing.T) {
+func TestScratchVolumesAreDeletedAfterAPowerLoss(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
@@ -456,7 +456,7 @@ func TestFileSystemsAreFrozenForTheInstantOnly(t *testing.T) {
 	b.lockForBackup(100)
 	b.must(errors.Join(b.process(100).NoteCapture(recorded), b.process(100).Execute(t.Context(), "stop", nil, nil)))
 	b.adopt(100)
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	asked(freeze, thaw, thaw)
 	b.runs(100)
 	b.unlocked(100)
@@ -470,13 +470,13 @@ func TestAVMThatAnInterruptedBackupStartedPausedIsResumed(t *testing.T) {
 	b.set(100, "freeze", "1")
 	b.lockForBackup(100)
 	b.start(100)
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	if s, err := b.process(100).Status(t.Context()); err != nil || s.Running {
 		t.Errorf("a guest that is configured to start paused is %+v, %v", s, err)
 	}
 	b.set(100, "freeze", "0")
 	b.lockForBackup(100)
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	b.runs(100)
 }
 
@@ -503,15 +503,15 @@ func TestTheReaderOfAStoppedHAGuestDoesNotKeepItFromStarting(t *testing.T) {
 	}
 }
 
-func TestTheLockOfAContainersBackupGoesWhenItsCaptureIsReleased(t *testing.T) {
+func TestContainerBackupLockIsRemovedWithItsCapture(t *testing.T) {
 	b, _ := containerBench(t)
 	b.lockForBackup(200)
 	busy := errors.New("still mounted")
 	b.ReleaseContainer = func(context.Context, model.VMID) error { return busy }
-	if err := b.Settle(t.Context(), 200, t.Logf); !errors.Is(err, busy) || b.conf(200).Lock() == "" {
+	if err := b.Reconcile(t.Context(), 200, t.Logf); !errors.Is(err, busy) || b.conf(200).Lock() == "" {
 		t.Errorf("error %v, lock %q", err, b.conf(200).Lock())
 	}
 	busy = nil
-	b.must(b.Settle(t.Context(), 200, t.Logf))
+	b.must(b.Reconcile(t.Context(), 200, t.Logf))
 	b.unlocked(200)
 }

@@ -31,8 +31,8 @@ func (s *Service) ownsBackupLock(id model.VMID, conf *pveconf.Guest) bool {
 }
 
 // NeedsReconcile is the function of that name, and also reports the lock of one of this node's backups.
-func (s *Service) Unsettled(id model.VMID, conf *pveconf.Guest, running bool) bool {
-	return Unsettled(conf, running) || s.ownsBackupLock(id, conf)
+func (s *Service) NeedsReconcile(id model.VMID, conf *pveconf.Guest, running bool) bool {
+	return NeedsReconcile(conf, running) || s.ownsBackupLock(id, conf)
 }
 
 // CheckBackup refuses a locked guest, unless it is hibernated or has the lock of a backup that was interrupted.

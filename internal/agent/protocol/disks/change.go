@@ -79,7 +79,7 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 	}
 	if err := checkUnlocked(conf); err != nil && !want.SkipLock {
 		return "", 0, err
-	} else if err != nil && Unsettled(conf, false) {
+	} else if err != nil && NeedsReconcile(conf, false) {
 		return "", 0, fmt.Errorf("%w by an interrupted operation, which skiplock cannot skip; run `%s unlock %s` first",
 			err, conf.Kind().Command(), id)
 	}

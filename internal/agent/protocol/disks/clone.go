@@ -115,7 +115,7 @@ func (s *Service) canCopy(all []cloned, to string) error {
 
 // cloneConfig returns the configuration of a clone: that of its source, with a new identity.
 func (s *Service) cloneConfig(from *pveconf.Guest, id model.VMID, r CloneRequest) (*pveconf.Guest, error) {
-	conf := from.Likeness()
+	conf := from.ConfigForClone()
 	var set map[string]string
 	if conf.Kind() == model.CT {
 		set = s.containerIdentity(conf, r.NewID)

@@ -139,7 +139,7 @@ func TestAContainerIsFrozenOnlyWhileItsSnapshotIsTaken(t *testing.T) {
 	b.must(b.Edit(t.Context(), 200, "leave a snapshot unfinished", func(conf *pveconf.Guest) error {
 		return errors.Join(conf.AddSnapshot("broken", b.Now(), ""), conf.Set("lock", disks.LockSnapshot))
 	}))
-	b.must(b.Settle(t.Context(), 200, t.Logf))
+	b.must(b.Reconcile(t.Context(), 200, t.Logf))
 	f.want(undo)
 
 	b.must(b.Rollback(t.Context(), 200, "stopped", false, t.Logf))
@@ -153,7 +153,7 @@ func TestAContainerIsFrozenOnlyWhileItsSnapshotIsTaken(t *testing.T) {
 func TestReplicationFlushesARunningContainer(t *testing.T) {
 	b, f := containerBench(t)
 	f.running = true
-	b.must(b.Keep(t.Context(), 200, []string{containerRoot}, "rep_200-0_1", nil))
+	b.must(b.SnapshotForSync(t.Context(), 200, []string{containerRoot}, "rep_200-0_1", nil))
 	f.want("freeze, thaw")
 	b.unlocked(200)
 }

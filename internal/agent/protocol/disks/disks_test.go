@@ -42,7 +42,7 @@ func (b *bench) unlocked(id model.VMID) {
 	}
 }
 
-func TestAGuestGoesBackToEachOfItsSnapshots(t *testing.T) {
+func TestGuestRollsBackToEachSnapshot(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	b.snapshot(100, "one", false)
@@ -77,7 +77,7 @@ func TestAGuestGoesBackToEachOfItsSnapshots(t *testing.T) {
 }
 
 // After a failover, the volumes have only the snapshots of replication.
-func TestAVolumeWithoutTheSnapshotKeepsThoseOfReplication(t *testing.T) {
+func TestVolumeWithoutTheSnapshotKeepsReplicationSnapshots(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)
@@ -85,7 +85,7 @@ func TestAVolumeWithoutTheSnapshotKeepsThoseOfReplication(t *testing.T) {
 	b.must(snaps.DeleteSnapshot(t.Context(), volume, "one"))
 	b.must(snaps.Snapshot(t.Context(), volume, "rep_100-0_1000"))
 	b.must(b.Edit(t.Context(), 100, "start the rollback", func(conf *pveconf.Guest) error { return conf.Set("lock", disks.LockRollback) }))
-	if err := b.Settle(t.Context(), 100, t.Logf); !errors.Is(err, model.ErrNotFound) {
+	if err := b.Reconcile(t.Context(), 100, t.Logf); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
 	if got, err := snaps.Snapshots(t.Context(), volume); err != nil || len(got) != 1 {
@@ -93,7 +93,7 @@ func TestAVolumeWithoutTheSnapshotKeepsThoseOfReplication(t *testing.T) {
 	}
 }
 
-func TestASnapshotThatAVolumeHasAlreadyIsNotDeletedForANewOneOfItsName(t *testing.T) {
+func TestForeignSnapshotWithTheSameNameIsKept(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	volume, snaps := b.conf(100).OwnDisks()[1].Value, b.storages["nas"].(storage.Snapshotter)
@@ -107,7 +107,7 @@ func TestASnapshotThatAVolumeHasAlreadyIsNotDeletedForANewOneOfItsName(t *testin
 	b.unlocked(100)
 }
 
-func TestWhoseRawDiskCanHaveNoSnapshotsIsToldHowItCan(t *testing.T) {
+func TestSnapshotOfARawDiskFailsWithTheRemedy(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	raw, _ := b.path("nas:100/vm-100-disk-1.raw")
@@ -121,7 +121,7 @@ func TestWhoseRawDiskCanHaveNoSnapshotsIsToldHowItCan(t *testing.T) {
 	}
 }
 
-func TestASnapshotIsDeletedWhereNoOtherCouldBeMade(t *testing.T) {
+func TestSnapshotIsDeletedEvenIfNoNewOneIsPossible(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.Raw)
 	b.snapshot(100, "one", false)
@@ -134,7 +134,7 @@ func TestASnapshotIsDeletedWhereNoOtherCouldBeMade(t *testing.T) {
 	}
 }
 
-func TestAGuestGoesOnFromItsMemory(t *testing.T) {
+func TestGuestResumesFromSavedMemory(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
@@ -154,7 +154,7 @@ func TestAGuestGoesOnFromItsMemory(t *testing.T) {
 }
 
 // An imported guest can have snapshots with a memory state of Proxmox VE.
-func TestAMemoryThatProxmoxVEKeptIsNotGoneOnFrom(t *testing.T) {
+func TestMemorySavedByProxmoxVEIsNotResumed(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "old", false)
@@ -247,7 +247,7 @@ func TestADiskThatIsShorterThanItsVolumeDoesNotGrowWhileItsGuestRuns(t *testing.
 }
 
 // A host device has no snapshots, and a clone would share it.
-func TestWhatIsNoVolumeIsRefusedWithWhatItIs(t *testing.T) {
+func TestDiskThatIsNotAVolumeIsRefusedWithTheReason(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	const device = "scsi1 is the host path /dev/sdb"
@@ -267,7 +267,7 @@ func TestWhatIsNoVolumeIsRefusedWithWhatItIs(t *testing.T) {
 	}
 }
 
-func TestADiskThatAnotherGuestHasTooIsNotTakenFromIt(t *testing.T) {
+func TestDiskSharedWithAnotherGuestIsProtected(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.must(b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf))
@@ -287,7 +287,7 @@ func TestADiskThatAnotherGuestHasTooIsNotTakenFromIt(t *testing.T) {
 	b.must(b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"})) // which copies it
 }
 
-func TestAGuestWhoseVolumeHasSnapshotsOfOthersIsNoHalfTemplate(t *testing.T) {
+func TestForeignSnapshotsPreventAPartialTemplate(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	disk := b.conf(100).OwnDisks()[0].Value
@@ -309,7 +309,7 @@ func TestAGuestWhoseVolumeHasSnapshotsOfOthersIsNoHalfTemplate(t *testing.T) {
 	}
 }
 
-func TestOfATemplateOneDiskAloneMayBeABase(t *testing.T) {
+func TestTemplateCanConvertASingleDisk(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	b.must(b.Template(t.Context(), 100, "virtio0", t.Logf))
@@ -322,7 +322,7 @@ func TestOfATemplateOneDiskAloneMayBeABase(t *testing.T) {
 	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 }
 
-func TestACloneHasACloudInitDriveOfItsOwn(t *testing.T) {
+func TestCloneHasItsOwnCloudInitDrive(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.must(b.Files.Edit(t.Context(), 100, "add a drive", func(conf *pveconf.Guest) error {
@@ -356,7 +356,7 @@ func TestTheCopyOfAShrunkTPMStateHasItsFullSize(t *testing.T) {
 	}
 }
 
-func TestACloudInitDriveGoesWithTheConfigurationThatHadIt(t *testing.T) {
+func TestRollbackDeletesANewerCloudInitDrive(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)
@@ -417,7 +417,7 @@ func (d *timed) Copy(ctx context.Context, a storage.Allocation, from storage.Sou
 	return d.Driver.Copy(ctx, a, from)
 }
 
-func TestADiskMayTakeAsLongToCopyAsItIsLarge(t *testing.T) {
+func TestDiskCopyHasNoDeadline(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	d := &timed{Driver: b.storages["nas"].(*dir.Driver), bounded: true}
@@ -428,7 +428,7 @@ func TestADiskMayTakeAsLongToCopyAsItIsLarge(t *testing.T) {
 	}
 }
 
-func TestASnapshotLeavesAGuestHeld(t *testing.T) {
+func TestSnapshotLeavesAPausedGuestPaused(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
@@ -473,7 +473,7 @@ func TestAGuestThatHasMigratedCanBeSavedWithItsMemory(t *testing.T) {
 	b.must(b.Rollback(t.Context(), 100, "live", false, t.Logf))
 }
 
-func TestAResumedGuestRunsOnIfItsMemoryCannotBeForgotten(t *testing.T) {
+func TestResumedGuestKeepsRunningIfItsStateCannotBeDiscarded(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
@@ -482,7 +482,7 @@ func TestAResumedGuestRunsOnIfItsMemoryCannotBeForgotten(t *testing.T) {
 	b.failStep("discard the saved memory state")
 	b.must(b.Resume(t.Context(), 100, running{b, 100, b.process(100)}, t.Logf))
 	b.onlyVolumes(100, 1)
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	b.unlocked(100)
 	if _, ok := b.conf(100).Get("vmstate"); ok {
 		t.Error("the configuration still names the memory")
@@ -539,7 +539,7 @@ func TestSavedMemoryPrefersAStorageWithFiles(t *testing.T) {
 	}
 }
 
-func TestTheStateOfATPMGoesToNoStorageWithoutFiles(t *testing.T) {
+func TestTPMStateIsRefusedOnAStorageWithoutFiles(t *testing.T) {
 	b := newBench(t)
 	b.storages["ceph"] = fileless{b.storages["fast"], b.storages["fast"].(storage.Copier)}
 	b.guest(100, storage.QCOW2, storage.Raw)
@@ -573,7 +573,7 @@ func (d onDevice) File(ctx context.Context, volume string) (string, storage.Form
 	return d.device, storage.Raw, nil
 }
 
-func TestAGuestSleepsOnABlockDevice(t *testing.T) {
+func TestGuestHibernatesToABlockDevice(t *testing.T) {
 	b := newBench(t)
 	image := filepath.Join(b.dir, "device")
 	b.must(os.WriteFile(image, nil, 0o600))

@@ -13,7 +13,7 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-func TestADiskIsExportedAsItIsOrWasAndOverNothing(t *testing.T) {
+func TestExportWritesDiskOrSnapshotAndNeverOverwrites(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)

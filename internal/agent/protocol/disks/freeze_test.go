@@ -23,7 +23,7 @@ type withAgent struct {
 
 func (p withAgent) Spec() qemu.Spec { return p.spec }
 
-func TestFileSystemsAreHeldIfTheGuestAllowsIt(t *testing.T) {
+func TestFileSystemsAreFrozenIfTheGuestAllowsIt(t *testing.T) {
 	for agent, want := range map[string]bool{"1": true, "enabled=1,freeze-fs=0": false, "0": false} {
 		t.Run(agent, func(t *testing.T) {
 			p := withAgent{spec: qemu.Spec{VMID: 100, RunDir: t.TempDir(), GuestAgent: true}}
@@ -47,14 +47,14 @@ func TestFileSystemsAreHeldIfTheGuestAllowsIt(t *testing.T) {
 	}
 }
 
-func TestASilentAgentKeepsNobodyWaitingForAsLongAsACopyMayTake(t *testing.T) {
+func TestFreezeGivesUpEarlyOnAnUnresponsiveAgent(t *testing.T) {
 	for name, unresponsive := range map[string]bool{"it says nothing": true, "it says nothing once it is to hold its file systems": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				inside := qgatest.Start()
 				defer inside.Close()
-				inside.Silence(unresponsive)
-				inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) { return nil, qga.ErrNoAnswer })
+				inside.SetUnresponsive(unresponsive)
+				inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) { return nil, qga.ErrNoResponse })
 				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Hour)
 				defer cancel()
 				began := time.Now()
@@ -67,17 +67,17 @@ func TestASilentAgentKeepsNobodyWaitingForAsLongAsACopyMayTake(t *testing.T) {
 	}
 }
 
-func TestAThawWaitsOnlyBrieflyForASilentAgent(t *testing.T) {
+func TestThawWaitsOnlyBrieflyForAnUnresponsiveAgent(t *testing.T) {
 	for cancelAfter, want := range map[time.Duration]time.Duration{
 		0: cancelledThawTimeout, time.Second: time.Second + cancelledThawTimeout, time.Hour: thawTimeout,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			inside, began := qgatest.Start(), time.Now()
 			defer inside.Close()
-			inside.Silence(true)
+			inside.SetUnresponsive(true)
 			ctx, cancel := context.WithTimeout(t.Context(), cancelAfter)
 			defer cancel()
-			if err := tryThaw(ctx, inside.Client()); !errors.Is(err, qga.ErrSilent) || time.Since(began) != want {
+			if err := tryThaw(ctx, inside.Client()); !errors.Is(err, qga.ErrUnresponsive) || time.Since(began) != want {
 				t.Errorf("cancelled after %s: got %v after %s, want %s", cancelAfter, err, time.Since(began), want)
 			}
 		})

@@ -83,7 +83,7 @@ func (s *Service) copyInstant(ctx context.Context, in *instant, all []disk, targ
 		}
 		total += e.Size
 	}
-	paced := storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx))
+	paced := storage.RateLimited(ctx, io.Discard, storage.Bandwidth(ctx))
 	for i, d := range all {
 		var copied int64
 		err := s.write(ctx, targets[i], func(to *nbd.Image) error {

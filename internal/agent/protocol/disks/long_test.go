@@ -94,7 +94,7 @@ func TestAStalledRollbackKeepsItsLockAndNamesTheRemedy(t *testing.T) {
 func TestADeletionTakesAsLongAsItAdvances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := slowBench(t, false, "lock: clone\nsnapstate: prepare\nvirtio0: big:vm-100-disk-0\n")
-		b.must(b.Settle(t.Context(), 100, t.Logf))
+		b.must(b.Reconcile(t.Context(), 100, t.Logf))
 		if len(b.files) > 0 {
 			t.Errorf("left: %v", b.files)
 		}
@@ -116,7 +116,7 @@ func TestAMoveAndACloneOutlastAQEMUThatIsBlocked(t *testing.T) {
 	b.runs(100)
 	b.must(b.Clone(whileCopying(t, block), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 	b.must(errors.Join(<-continued, <-continued))
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	b.viewless(100)
 	b.stop(100)
 	b.holds(100, 1)
@@ -224,7 +224,7 @@ func TestAKilledCloneLeavesNoVolumeAndKeepsThoseOfAnEarlierGuest(t *testing.T) {
 	dir := filepath.Join(b.dir, "nas/images/101")
 	b.must(os.WriteFile(filepath.Join(dir, ".sauh-part-1"), nil, 0o600))
 	b.RemovePartialCopies(t.Context(), 101, []string{"fast", "nas", "gone"}, t.Logf)
-	b.must(b.Settle(t.Context(), 101, t.Logf))
+	b.must(b.Reconcile(t.Context(), 101, t.Logf))
 	if left := testutil.Value(os.ReadDir(dir))(t); len(left) != 1 || left[0].Name() != storage.BaseName(earlier) {
 		t.Errorf("left: %v, want only %s", left, earlier)
 	}

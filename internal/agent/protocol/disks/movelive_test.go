@@ -55,7 +55,7 @@ func TestADiskMovesWhileItsGuestWrites(t *testing.T) {
 
 // If an agent dies before or after any write of the configuration, the next agent completes or undoes the move, and no
 // write of the guest is lost.
-func TestADiskHasAllThatWasWrittenWhereverAnAgentDiesWhileItMoves(t *testing.T) {
+func TestAgentCrashDuringADiskMoveLosesNoWrite(t *testing.T) {
 	for _, when := range []string{"before record the new volume", "after record the new volume", "before record the new virtio0 volume", "after record the new virtio0 volume", "before remove the reference", "after remove the reference"} {
 		t.Run(when, func(t *testing.T) {
 			b := newBench(t)
@@ -72,7 +72,7 @@ func TestADiskHasAllThatWasWrittenWhereverAnAgentDiesWhileItMoves(t *testing.T) 
 				_ = b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast", Delete: true}, t.Logf)
 			}()
 			b.adopt(100)
-			b.must(b.Settle(t.Context(), 100, t.Logf))
+			b.must(b.Reconcile(t.Context(), 100, t.Logf))
 			b.runs(100)
 			if b.process(100).Moving() != nil {
 				t.Error("the disk still moves")
@@ -145,7 +145,7 @@ func TestAFailedMoveOfAStoppedGuestLeavesNoUnusedDisk(t *testing.T) {
 	}
 }
 
-func TestACopyStaysAsLongAsTheGuestMayHaveIt(t *testing.T) {
+func TestCopyIsKeptWhileTheGuestMayUseIt(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.fail = func(what string) error {

@@ -76,6 +76,6 @@ func resized(id model.VMID, conf *pveconf.Guest, key string, size int64) quota.C
 
 func rolledBack(id model.VMID, conf *pveconf.Guest, snapshot string) quota.Change {
 	next := conf.Clone()
-	_ = next.GoBack(snapshot) // the rollback reports a missing snapshot
+	_ = next.Rollback(snapshot) // the rollback reports a missing snapshot
 	return quota.Change{ID: id, Config: next}
 }

@@ -183,7 +183,7 @@ func (s *Service) hasReplicationSnapshots(ctx context.Context, volume string) (b
 	}
 	names, err := ownSnapshots(ctx, snaps, volume, "")
 	for _, name := range names {
-		if !strings.HasPrefix(name, "_") && !snapsync.Made(name) {
+		if !strings.HasPrefix(name, "_") && !snapsync.IsJobSnapshot(name) {
 			return false, model.Invalidf("disk", "%s has the snapshot %q, which is not in the guest's configuration; "+
 				"delete it on the storage first", volume, name)
 		}
@@ -261,7 +261,7 @@ func (s *Service) freeDiskID(ctx context.Context, drv storage.Driver, r Reassign
 	for n := range storage.MaxDisks {
 		volume, suffix := storage.DiskID(r.Volume, r.Target, n), fmt.Sprintf("-%s-disk-%d.", r.Target, n)
 		taken := func(v storage.Volume) bool { return strings.Contains(storage.BaseName(v.ID)+".", suffix) }
-		if !conf.Names(volume) && !slices.ContainsFunc(all, taken) && !r.Reserved.Has(r.Target, n) {
+		if !conf.References(volume) && !slices.ContainsFunc(all, taken) && !r.Reserved.Has(r.Target, n) {
 			return volume, nil
 		}
 	}

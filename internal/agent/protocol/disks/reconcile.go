@@ -11,7 +11,7 @@ import (
 // Reconcile completes or undoes an operation of this package that was interrupted by the exit of its agent or the
 // failure of its node. The caller holds the guest's lock, so the operation is no longer running. Reconcile is
 // idempotent, and leaves other values of `lock` alone.
-func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
+func (s *Service) Reconcile(ctx context.Context, id model.VMID, logf Logf) error {
 	h, holderErr := s.holder(id)
 	p := vmOf(h)
 	if p != nil && p.Capture().Active { // first, because the guest may be paused and this needs no quorum
@@ -69,7 +69,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 			err = (machine{p}).restoreRunState(ctx, false)
 		}
 		if err == nil {
-			err = s.ForgetMemory(ctx, id, "")
+			err = s.DiscardMemory(ctx, id, "")
 		}
 		lock = "resume"
 	default:

@@ -40,9 +40,9 @@ type fakeGuests struct {
 
 func (g fakeGuests) Process(model.VMID) (disks.Process, error) { return g.guest, nil }
 
-func TestFileSystemsGoOnWhenAnAgentWasKilledWhileTheyHeldStill(t *testing.T) {
+func TestFileSystemsAreThawedAfterAnAgentCrash(t *testing.T) {
 	const file = "agent: 1\nlock: snapshot\n\n[one]\nagent: 1\nsnapstate: prepare\n"
-	lab := qmptest.NewRoom()
+	lab := qmptest.NewCluster()
 	t.Cleanup(lab.Close)
 	guest := fakeGuest{spec: qemu.Spec{VMID: 100, RunDir: t.TempDir(), GuestAgent: true}}
 	socket := filepath.Join(guest.spec.RunDir, "qmp")
@@ -58,14 +58,14 @@ func TestFileSystemsGoOnWhenAnAgentWasKilledWhileTheyHeldStill(t *testing.T) {
 	inside.Handle("guest-fsfreeze-thaw", func(json.RawMessage) (any, error) { return 1, nil })
 	b.must(inside.Listen(t.Context(), guest.spec.AgentSocket()))
 	s := &disks.Service{Files: b, Guests: fakeGuests{guest: guest}}
-	b.must(s.Settle(t.Context(), 100, t.Logf))
+	b.must(s.Reconcile(t.Context(), 100, t.Logf))
 	if !slices.Contains(inside.Commands(), "guest-fsfreeze-thaw") {
 		t.Errorf("the guest's agent was asked %v", inside.Commands())
 	}
 	b.unlocked(100)
 }
 
-func TestACloneWhoseAgentWasKilledLeavesNothingInTheGuestThatRuns(t *testing.T) {
+func TestInterruptedCloneLeavesNothingInTheRunningSource(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	b.start(100)
@@ -84,8 +84,8 @@ func TestACloneWhoseAgentWasKilledLeavesNothingInTheGuestThatRuns(t *testing.T) 
 	}()
 	<-copied
 	b.adopt(100)
-	b.must(b.Settle(t.Context(), 100, t.Logf))
-	b.must(b.Settle(t.Context(), 101, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 101, t.Logf))
 	b.onlyVolumes(101, 0)
 	b.viewless(100)
 	b.stop(100)

@@ -19,7 +19,7 @@ import (
 // the next agent resumes the guest if this one exits. A VM's file systems are not flushed, so its snapshot is
 // crash-consistent. Those of a container are flushed and frozen. The caller holds the guest's lock, or has borrowed it
 // from a backup.
-func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error) error {
+func (s *Service) SnapshotForSync(ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error) error {
 	quiet := func(string, ...any) {}
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -100,7 +100,7 @@ func deleteLaterSyncs(ctx context.Context, snaps storage.Snapshotter, volume, na
 		return noSnapshot(volume, name)
 	}
 	for _, later := range all[at+1:] {
-		if snapsync.Made(later) {
+		if snapsync.IsJobSnapshot(later) {
 			if err := snaps.DeleteSnapshot(ctx, volume, later); err != nil {
 				return err
 			}
@@ -144,7 +144,7 @@ func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string)
 		return nil // an interrupted conversion has already renamed it
 	case err != nil || len(have) == 0:
 		return err
-	case slices.ContainsFunc(have, snapsync.Made):
+	case slices.ContainsFunc(have, snapsync.IsJobSnapshot):
 		return model.Errorf(model.ErrBusy, "guest %s is replicated; run `sauh replication remove` first", id)
 	}
 	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that do not belong to the guest; delete %s on the storage first", volume, strings.Join(have, ", "))

@@ -9,10 +9,10 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestAGuestStandsStillForOneMomentOfAllItsDisksAndGoesOn(t *testing.T) {
+func TestSyncSnapshotPausesAndResumesTheGuest(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
-	if err := b.Keep(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error { return nil }); !errors.Is(err, model.ErrBusy) {
+	if err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error { return nil }); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("of a guest that has ended: %v", err)
 	}
 	b.start(100)
@@ -22,7 +22,7 @@ func TestAGuestStandsStillForOneMomentOfAllItsDisksAndGoesOn(t *testing.T) {
 		return s.Status
 	}
 	for _, fails := range []error{nil, errors.New("no space")} {
-		err := b.Keep(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error {
+		err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error {
 			if now := status(); now != "paused" || b.conf(100).Lock() != "snapshot" {
 				t.Errorf("in that moment it is %s, with the lock %q", now, b.conf(100).Lock())
 			}

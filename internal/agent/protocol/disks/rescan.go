@@ -66,7 +66,7 @@ func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error)
 		size := units.FormatSize(v.Size)
 		return fmt.Sprintf("updated the size of %s (%s) to %s", d.key, v.ID, size), setOption(conf, d.key, "size", size)
 	}
-	if conf.Names(v.ID) {
+	if conf.References(v.ID) {
 		return "", nil
 	}
 	return fmt.Sprintf("added unreferenced volume %s as an unused disk", v.ID), conf.AddUnused(v.ID)
@@ -74,7 +74,7 @@ func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error)
 
 // Unlock completes or undoes an interrupted operation, and removes the lock even if that fails.
 func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
-	if err := s.Settle(ctx, id, logf); err != nil {
+	if err := s.Reconcile(ctx, id, logf); err != nil {
 		logf("WARN: cannot clean up after the interrupted operation: %v", err)
 	}
 	conf, err := s.Files.Read(ctx, id)
@@ -90,7 +90,7 @@ func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
 		return nil
 	case LockSuspended:
 		logf("discarded the saved memory state; the guest will boot as after a power loss")
-		return s.ForgetMemory(ctx, id, "")
+		return s.DiscardMemory(ctx, id, "")
 	default:
 		logf("removed lock %q", lock)
 		return s.unlock(ctx, id, "unlock", func(*pveconf.Guest) error { return nil })
@@ -98,7 +98,7 @@ func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
 }
 
 // NeedsReconcile reports whether a configuration has work for Reconcile, provided that no operation is running.
-func Unsettled(conf *pveconf.Guest, running bool) bool {
+func NeedsReconcile(conf *pveconf.Guest, running bool) bool {
 	switch conf.Lock() {
 	case LockSnapshot, LockDelete, LockSuspending:
 		return true

@@ -73,7 +73,7 @@ func TestASyncGivesUpAQEMUThatHangsAndTheLockIsClearedLater(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	pid := b.process(100).Facts().PID
-	err := b.Keep(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error {
+	err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error {
 		return syscall.Kill(pid, syscall.SIGSTOP)
 	})
 	b.must(syscall.Kill(pid, syscall.SIGCONT))
@@ -83,7 +83,7 @@ func TestASyncGivesUpAQEMUThatHangsAndTheLockIsClearedLater(t *testing.T) {
 	if wasPaused := b.conf(100).Lock(); wasPaused != disks.LockSnapshot {
 		t.Errorf("the lock is %q", wasPaused)
 	}
-	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	b.wantRunning(100)
 }
 
@@ -93,7 +93,7 @@ type sending struct {
 	busy, deleted bool
 }
 
-func (*sending) GoesBackToNewestOnly() {}
+func (*sending) RollsBackToNewestOnly() {}
 
 func (s *sending) Snapshots(ctx context.Context, volume string) ([]string, error) {
 	names, err := s.Driver.Snapshots(ctx, volume)
@@ -138,7 +138,7 @@ func TestARollbackInterruptsASyncOrLeavesTheGuestRunning(t *testing.T) {
 	}
 }
 
-func TestAGuestWithAVolumeInUseIsNoHalfTemplate(t *testing.T) {
+func TestVolumeInUsePreventsAPartialTemplate(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)

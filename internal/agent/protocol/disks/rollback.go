@@ -190,7 +190,7 @@ func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (
 	}
 	s.dropCloudInit(ctx, conf, snap.Config, logf)
 	return snap, s.unlock(ctx, id, "finish the rollback", func(conf *pveconf.Guest) error {
-		if err := conf.GoBack(snap.Name); err != nil {
+		if err := conf.Rollback(snap.Name); err != nil {
 			return err
 		}
 		if conf.VMGenID() == "" {
@@ -208,7 +208,7 @@ func (s *Service) dropCloudInit(ctx context.Context, conf, snap *pveconf.Guest, 
 		drives = append(drives, p.Set.Drives()...)
 	}
 	for _, d := range drives {
-		if !d.CDROM || !d.CloudInit() || snap.Names(d.Volume) {
+		if !d.CDROM || !d.CloudInit() || snap.References(d.Volume) {
 			continue
 		}
 		if err := s.delete(ctx, d.Volume); err != nil {
@@ -220,7 +220,7 @@ func (s *Service) dropCloudInit(ctx context.Context, conf, snap *pveconf.Guest, 
 // checkNewest refuses a rollback past later snapshots on a storage that cannot do that, before the guest is stopped.
 // Replication snapshots do not count; see deleteLaterSyncs.
 func checkNewest(snaps storage.Snapshotter, volume string, later []string) error {
-	later = slices.DeleteFunc(slices.Clone(later), snapsync.Made)
+	later = slices.DeleteFunc(slices.Clone(later), snapsync.IsJobSnapshot)
 	if _, only := snaps.(storage.NewestOnly); !only || len(later) == 0 {
 		return nil
 	}

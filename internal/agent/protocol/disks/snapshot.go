@@ -126,7 +126,7 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 		err = context.Cause(ctx) // the last step may have been indivisible
 	}
 	if err == nil {
-		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error { return conf.SettleSnapshot(r.Name) })
+		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error { return conf.CommitSnapshot(r.Name) })
 	}
 	if err != nil {
 		logf("rolling back: %v", err)

@@ -25,7 +25,7 @@ func TestARunningGuestsDisksAreMovedFromBelowAnUnmountedShare(t *testing.T) {
 		b.runs(100)
 	}
 	_, err := nas.Capacity(t.Context())
-	testutil.WantErrorWith(t, err, storage.ErrAway, "is not mounted; mount it")
+	testutil.WantErrorWith(t, err, storage.ErrUnreachable, "is not mounted; mount it")
 	b.stop(100)
 	b.holds(100, 10)
 }

@@ -87,7 +87,7 @@ func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, was
 			return err
 		}
 	}
-	return s.ForgetMemory(ctx, id, hibernationName(s))
+	return s.DiscardMemory(ctx, id, hibernationName(s))
 }
 
 // Resume resumes a guest whose memory was loaded. It first removes `lock: suspended`, so that the saved state is
@@ -100,7 +100,7 @@ func (s *Service) Resume(ctx context.Context, id model.VMID, p Process, logf Log
 	if err := (machine{p}).do(ctx, "cont", nil, nil); err != nil {
 		return err
 	}
-	if err := s.ForgetMemory(ctx, id, ""); err != nil {
+	if err := s.DiscardMemory(ctx, id, ""); err != nil {
 		logf("WARN: the saved memory state will be deleted later: %v", err) // Reconcile finds it in the configuration
 	}
 	return nil
@@ -108,7 +108,7 @@ func (s *Service) Resume(ctx context.Context, id model.VMID, p Process, logf Log
 
 // DiscardMemory deletes a guest's saved memory state and removes the lock. A volume that cannot be deleted is kept as
 // unused[n]. If the configuration does not name the volume yet, it is found by name, unless that is "".
-func (s *Service) ForgetMemory(ctx context.Context, id model.VMID, name string) error {
+func (s *Service) DiscardMemory(ctx context.Context, id model.VMID, name string) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err

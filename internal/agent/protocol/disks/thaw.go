@@ -69,7 +69,7 @@ func tryThaw(ctx context.Context, agent *qga.Client) error {
 	})()
 	_, err := agent.Thaw(limited)
 	if errors.Is(err, context.Canceled) {
-		return qga.ErrSilent
+		return qga.ErrUnresponsive
 	}
 	return err
 }

@@ -69,7 +69,7 @@ type onPrepared struct {
 	then func()
 }
 
-func (p onPrepared) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, error) {
+func (p onPrepared) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
 	answer, err := p.Peer.Prepare(ctx, r)
 	if err == nil {
 		p.then()

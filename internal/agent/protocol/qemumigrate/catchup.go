@@ -18,8 +18,8 @@ func writesBitmap(d Disk) block.Bitmap { return block.Bitmap{Node: d.Node, Name:
 
 // TrackWrites makes a guest's QEMU record the writes to disks from now on. Any snapshot that is taken afterwards and
 // sent to the target may be named in [Disk.Since].
-func NoteWrites(ctx context.Context, q QEMU, disks []Disk) error {
-	if err := ForgetWrites(ctx, q, disks); err != nil {
+func TrackWrites(ctx context.Context, q QEMU, disks []Disk) error {
+	if err := StopTrackingWrites(ctx, q, disks); err != nil {
 		return err
 	}
 	for _, d := range disks {
@@ -31,7 +31,7 @@ func NoteWrites(ctx context.Context, q QEMU, disks []Disk) error {
 }
 
 // StopTrackingWrites undoes TrackWrites. It is idempotent.
-func ForgetWrites(ctx context.Context, q QEMU, disks []Disk) error {
+func StopTrackingWrites(ctx context.Context, q QEMU, disks []Disk) error {
 	var errs []error
 	for _, d := range disks {
 		errs = append(errs, block.Of(q.QMP()).RemoveBitmap(ctx, writesBitmap(d)))

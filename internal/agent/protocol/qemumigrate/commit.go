@@ -22,7 +22,7 @@ var errFenced = errors.New("this node was fenced during the migration")
 type committer struct {
 	TargetDeps
 	id      model.VMID
-	local   Note
+	local   LocalState
 	guarded bool // the process is under the guard
 	gone    <-chan struct{}
 
@@ -141,7 +141,7 @@ func (c *committer) txn(live store.KV) (store.Txn, error) {
 
 // decide retries the commit until the outcome is known. It stops trying when gone is closed, which means that QEMU has
 // exited.
-func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Fate {
+func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Outcome {
 	c.gone = gone
 	pause := minBackoff
 	for fresh := store.Local; ; fresh = store.Linearizable {

@@ -42,17 +42,17 @@ type Disk struct {
 	Final storage.Mark `json:"-"`
 	// ReadOnly marks a volume that the guest only reads. The target creates it from the content in the request, and
 	// QEMU copies nothing.
-	Medium bool `json:"medium,omitempty"`
+	ReadOnly bool `json:"medium,omitempty"`
 	// TPMState marks the state of a TPM, which is part of the memory stream. The target's TPM writes it to the empty
 	// volume before the commit.
-	State bool `json:"state,omitempty"`
+	TPMState bool `json:"state,omitempty"`
 	// Unused marks a volume that no process has open. The source's agent sends it before QEMU copies anything.
-	Idle bool `json:"idle,omitempty"`
+	Unused bool `json:"idle,omitempty"`
 }
 
 // MirroredDisks returns the disks that the source's QEMU mirrors.
-func Written(disks []Disk) []Disk {
-	return slices.DeleteFunc(slices.Clone(disks), func(d Disk) bool { return d.Medium || d.State || d.Idle })
+func MirroredDisks(disks []Disk) []Disk {
+	return slices.DeleteFunc(slices.Clone(disks), func(d Disk) bool { return d.ReadOnly || d.TPMState || d.Unused })
 }
 
 // The names in QEMU of the TLS object and the socket, and the prefixes of each disk's NBD node and mirror job.
@@ -211,7 +211,7 @@ func (m monitor) yankMirrors(ctx context.Context) error {
 		Node string `json:"node-name"`
 	}
 	var refusal *qmp.Error
-	if err := m.ExecuteNow(ctx, "query-yank", nil, &all); err != nil && !errors.As(err, &refusal) {
+	if err := m.ExecuteOOB(ctx, "query-yank", nil, &all); err != nil && !errors.As(err, &refusal) {
 		return err
 	}
 	for _, c := range all {
@@ -220,7 +220,7 @@ func (m monitor) yankMirrors(ctx context.Context) error {
 		}
 		which := map[string]any{"instances": []any{c}}
 		// the connection may have ended meanwhile
-		if err := m.ExecuteNow(ctx, "yank", which, nil); err != nil && !errors.As(err, &refusal) {
+		if err := m.ExecuteOOB(ctx, "yank", which, nil); err != nil && !errors.As(err, &refusal) {
 			return err
 		}
 	}
@@ -325,7 +325,7 @@ func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool
 // exportDisks prepares the target for the source's mirrors.
 func (r *target) exportDisks(ctx context.Context, host string) (err error) {
 	r.response.Sent = len(r.sent)
-	if written := Written(r.disks); len(written) > 0 {
+	if written := MirroredDisks(r.disks); len(written) > 0 {
 		r.response.DisksPort, err = monitor{r.qemu.QMP()}.exportDisks(ctx, r.qemu, host, written, r.key)
 	}
 	return err
@@ -344,7 +344,7 @@ func (s *source) sendUnused() (sent map[string]string, err error) {
 		}
 	}()
 	for _, d := range s.Disks {
-		if !d.Idle {
+		if !d.Unused {
 			continue
 		}
 		if sent == nil {

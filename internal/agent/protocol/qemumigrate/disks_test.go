@@ -37,12 +37,12 @@ func unusedDisks(f func(w *world)) func(w *world) {
 	return func(w *world) {
 		w.conf = "name: probe\nunused0: local:100/vm-100-disk-0.raw\n"
 		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
-		w.disks = []Disk{{Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw", Idle: true}}
+		w.disks = []Disk{{Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw", Unused: true}}
 		f(w)
 	}
 }
 
-func TestOnlyWhatTheTargetLacksOfADiskIsCopied(t *testing.T) {
+func TestOnlyChangesSinceTheLastSyncAreCopied(t *testing.T) {
 	in(t, replicatedDisks(func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -98,7 +98,7 @@ func TestAMigrationOutlastsSlowAllocationAndAStalledQEMU(t *testing.T) {
 	}
 }
 
-func TestAGuestTakesItsDisksAlong(t *testing.T) {
+func TestGuestMigratesWithLocalDisks(t *testing.T) {
 	in(t, ownDisks(func(w *world) {
 		w.config.DiskBandwidth = 7 << 20
 		w.migrate(w.ctx)
@@ -130,14 +130,14 @@ func TestAGuestTakesItsDisksAlong(t *testing.T) {
 	}))
 }
 
-func TestWhatAGuestOnlyReadsComesWithTheRequest(t *testing.T) {
+func TestReadOnlyDiskIsSentWithTheRequest(t *testing.T) {
 	for name, postcopy := range map[string]bool{"pre-copy": false, "post-copy": true} {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(w *world) {
 				const volume = "local:100/vm-100-disk-0.raw"
 				w.conf = "name: probe\nide2: " + volume + ",media=cdrom\n"
 				w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
-				w.disks = []Disk{{Node: "drive-ide2", Volume: volume, Storage: "fast", Medium: true}}
+				w.disks = []Disk{{Node: "drive-ide2", Volume: volume, Storage: "fast", ReadOnly: true}}
 				w.content = map[string][]byte{volume: []byte("user: ann\n")}
 				w.config.Stream.Postcopy = postcopy
 				w.migrate(w.ctx)
@@ -160,7 +160,7 @@ func TestWhatAGuestOnlyReadsComesWithTheRequest(t *testing.T) {
 	}
 }
 
-func TestWhatNoProcessHasOpenIsSentFirst(t *testing.T) {
+func TestUnusedVolumesAreSentFirst(t *testing.T) {
 	in(t, unusedDisks(func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -178,17 +178,17 @@ func TestWhatNoProcessHasOpenIsSentFirst(t *testing.T) {
 	}))
 }
 
-func TestNoGuestIsLostWhateverFailsWhereverWhileWhatNoProcessHasOpenMoves(t *testing.T) {
+func TestNoFaultLosesAGuestWithUnusedVolumes(t *testing.T) {
 	injectAll(t, unusedDisks, []string{"send #1", "prepare #1", "prepare answer #1", "n2 start #1", "n1 received #1", "n2 txn #1"})
 }
 
 // The guest must never run twice, nor on a disk that lacks an acknowledged write or has another writer. A permanent
 // power loss is not among the faults, because it destroys the local disks.
-func TestNoWriteIsLostWhateverFailsWhereverWhileDisksMove(t *testing.T) {
+func TestNoFaultLosesAWriteToLocalDisks(t *testing.T) {
 	injectAll(t, ownDisks, faultPointsOf(t, paces()["target first"], ownDisks))
 }
 
-func TestNoWriteIsLostWhateverFailsWhereverWhileWhatTheTargetLacksMoves(t *testing.T) {
+func TestNoFaultLosesAWriteToReplicatedDisks(t *testing.T) {
 	pace := paces()["target first"]
 	usual := faultPointsOf(t, pace, ownDisks) // the test above covers these points
 	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, pace, replicatedDisks), func(p string) bool { return slices.Contains(usual, p) }))
@@ -200,13 +200,13 @@ func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points 
 	if len(points) < 5 {
 		t.Fatal("these are too few")
 	}
-	full := fault{"the target's storage gets full", func(w *world, _ context.CancelFunc) { w.lab.BreakCopies() }, false}
+	full := fault{"the target's storage gets full", func(w *world, _ context.CancelFunc) { w.lab.BreakMirrors() }, false}
 	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool { return strings.Contains(f.name, "loses power") })
 	sweep(t, pace, all, points, kind)
 }
 
 // Ceph keeps the image lock of a killed process.
-func TestAQEMUWhoseGuestHasLeftEndsByItself(t *testing.T) {
+func TestSourceQEMUQuitsCleanlyAfterTheCommit(t *testing.T) {
 	in(t, func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -250,7 +250,7 @@ func TestWritesWaitForTheTargetOnlyAfterTheFirstPass(t *testing.T) {
 
 // The source must keep the QMP connection that it had at the start while it sends unused volumes, because the agent may
 // replace it.
-func TestNothingLooksForTheProcessWhenItsDisksAreSent(t *testing.T) {
+func TestSendingUnusedVolumesKeepsTheQMPConnection(t *testing.T) {
 	q := &realQEMU{conn: new(qmp.Conn)}
 	s := &source{user: t.Context(), qemu: q}
 	if _, err := s.sendUnused(); err != nil {

@@ -17,19 +17,19 @@ import (
 type observer struct {
 	deps  Deps
 	id    model.VMID
-	local Note
+	local LocalState
 	out   chan migrate.Event
 
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
 
-func (d Deps) observe(ctx context.Context, id model.VMID, n Note) *observer {
+func (d Deps) observe(ctx context.Context, id model.VMID, n LocalState) *observer {
 	return begin(ctx, &observer{deps: d, id: id, local: n, out: make(chan migrate.Event)}, (*observer).run)
 }
 
 // observeNode starts an observer that only checks the other node's liveness.
-func (d Deps) observeNode(ctx context.Context, n Note) *observer {
+func (d Deps) observeNode(ctx context.Context, n LocalState) *observer {
 	return begin(ctx, &observer{deps: d, local: n, out: make(chan migrate.Event)}, (*observer).runNodeOnly)
 }
 
@@ -98,7 +98,7 @@ func (o *observer) run(ctx context.Context) {
 		case err == nil:
 			failures = 0
 			if outcome != migrate.Pending {
-				o.send(ctx, migrate.Decided{Fate: outcome})
+				o.send(ctx, migrate.Decided{Outcome: outcome})
 				return
 			}
 		}

@@ -35,12 +35,12 @@ func fdAddress(name string) map[string]any {
 }
 
 // accept makes the target listen through the post-copy tunnel, which hides broken connections from QEMU.
-func (m monitor) accept(ctx context.Context, q QEMU, hosts []string, key string) (PrepareAnswer, error) {
+func (m monitor) accept(ctx context.Context, q QEMU, hosts []string, key string) (PrepareResponse, error) {
 	addresses, err := q.Accept(ctx, streamSocket, key, hosts)
 	if err != nil {
-		return PrepareAnswer{}, err
+		return PrepareResponse{}, err
 	}
-	return PrepareAnswer{Addresses: addresses}, m.incoming(ctx, fdAddress(streamSocket))
+	return PrepareResponse{Addresses: addresses}, m.incoming(ctx, fdAddress(streamSocket))
 }
 
 // connect opens the source's side of the post-copy tunnel, and returns the arguments for migrate.

@@ -13,8 +13,8 @@ import (
 )
 
 // nonConverging is the pace of a guest that dirties memory as fast as it is copied.
-func nonConverging() qmptest.Pace {
-	return qmptest.Pace{
+func nonConverging() qmptest.Timing {
+	return qmptest.Timing{
 		Round: 700 * time.Millisecond, Rounds: 3, Downtime: time.Minute,
 		Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond, Slack: 2 * time.Millisecond,
 	}
@@ -27,9 +27,9 @@ func postcopy(f func(w *world)) func(w *world) {
 	}
 }
 
-func TestAGuestThatWritesTooFastGoesOnAtTheTargetAndFetchesTheRest(t *testing.T) {
+func TestNonConvergingGuestSwitchesToPostcopy(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.lab.SetPace(nonConverging())
+		w.lab.SetTiming(nonConverging())
 		w.injectAt("n1 page #1", func() {
 			if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
 				t.Errorf("runs on %q while its memory is fetched", got)
@@ -56,7 +56,7 @@ func TestAGuestThatWritesTooFastGoesOnAtTheTargetAndFetchesTheRest(t *testing.T)
 }
 
 // With a return path, the source's QEMU can resume by itself after the target has everything.
-func TestWithAReturnPathTheTargetWaitsForTheSourcesWord(t *testing.T) {
+func TestTargetWaitsForConfirmationWithAReturnPath(t *testing.T) {
 	in(t, postcopy(func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -73,9 +73,9 @@ func TestWithAReturnPathTheTargetWaitsForTheSourcesWord(t *testing.T) {
 }
 
 // A paused guest writes nothing, so the copy can complete before QEMU switches.
-func TestAGuestWhoseCopyEndsBeforeTheSwitchGoesOnAtTheTarget(t *testing.T) {
+func TestGuestResumesOnTargetIfCopyCompletesBeforeTheSwitch(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.lab.SetPace(nonConverging())
+		w.lab.SetTiming(nonConverging())
 		w.injectAt("n1 command migrate-start-postcopy #1", func() { time.Sleep(2 * nonConverging().Round) })
 		began := time.Now()
 		w.migrate(w.ctx)
@@ -97,10 +97,10 @@ func TestAGuestWhoseCopyEndsBeforeTheSwitchGoesOnAtTheTarget(t *testing.T) {
 	}))
 }
 
-func TestAGuestWhoseMemoryIsLostOnTheWayIsStartedAnew(t *testing.T) {
+func TestGuestRestartsIfPostcopyLosesItsMemory(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.lab.SetPace(nonConverging())
-		w.injectAt("n1 page #1", w.lab.Snap)
+		w.lab.SetTiming(nonConverging())
+		w.injectAt("n1 page #1", w.lab.BreakTunnels)
 		w.migrate(w.ctx)
 		if err := <-w.result; err == nil || !strings.Contains(err.Error(), "the guest is restarted on the target") {
 			t.Error(err)
@@ -117,17 +117,17 @@ func TestAGuestWhoseMemoryIsLostOnTheWayIsStartedAnew(t *testing.T) {
 
 // This injects every fault at every point of a migration that switches to post-copy, and of one that could have. A
 // failure while the guest needs both nodes may cost it its memory, but nothing more.
-func TestAGuestRunsExactlyOnceWhateverFailsInPostcopy(t *testing.T) {
-	for name, pace := range map[string]qmptest.Pace{"leaps": nonConverging(), "converges": paces()["target first"]} {
+func TestGuestRunsExactlyOnceUnderEveryFaultInPostcopy(t *testing.T) {
+	for name, pace := range map[string]qmptest.Timing{"leaps": nonConverging(), "converges": paces()["target first"]} {
 		points := faultPointsOf(t, pace, postcopy)
-		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.lab.Snap() }, true}
+		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.lab.BreakTunnels() }, true}
 		t.Run(name, func(t *testing.T) { sweep(t, pace, append(faults(), lost), points, postcopy) })
 	}
 }
 
 func TestACancelComesTooLateOnceTheGuestRunsOnTheTarget(t *testing.T) {
 	in(t, postcopy(func(w *world) {
-		w.lab.SetPace(nonConverging())
+		w.lab.SetTiming(nonConverging())
 		ctx, cancel := context.WithCancel(w.ctx)
 		w.injectAt("n1 page #1", cancel)
 		w.migrate(ctx)

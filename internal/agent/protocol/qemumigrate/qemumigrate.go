@@ -52,7 +52,7 @@ type QEMU interface {
 	// CopyChanges is block.Monitor.CopyChanges for this process.
 	CopyChanges(ctx context.Context, c block.Changes) error
 	// WithUserfaultfd allows the process to open the userfaultfd that post-copy needs while f runs.
-	WithFaults(f func() error) error
+	WithUserfaultfd(f func() error) error
 	// RefreshImages makes a target see all that the source wrote to shared images. It is called when this node owns the
 	// guest, before the images are activated. It is idempotent, and does nothing on a source.
 	RefreshImages(ctx context.Context) error
@@ -81,7 +81,7 @@ type StartRequest struct {
 // Peer is the agent of the other node. All calls are remote.
 type Peer interface {
 	// Prepare calls Target.Prepare.
-	Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, error)
+	Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error)
 	// Abort calls Target.Abort.
 	Abort(ctx context.Context, r AbortRequest) error
 	// Confirm calls Target.Confirm.
@@ -110,7 +110,7 @@ type PrepareRequest struct {
 }
 
 // PrepareResponse says where the target's QEMU listens.
-type PrepareAnswer struct {
+type PrepareResponse struct {
 	Host string `json:"host,omitempty"`
 	Port string `json:"port,omitempty"`
 	// MPTCP is set if it listens for multipath TCP.
@@ -125,7 +125,7 @@ type PrepareAnswer struct {
 }
 
 // peers returns the addresses to which the source's QEMU connects directly.
-func (a PrepareAnswer) peers() (out []string) {
+func (a PrepareResponse) peers() (out []string) {
 	for _, port := range []string{a.Port, a.DisksPort} {
 		if port != "" {
 			out = append(out, net.JoinHostPort(a.Host, port))
@@ -154,7 +154,7 @@ type BusyRequest struct {
 
 // LocalState is the state file of a migration on one node. It describes a process, so it survives a restart of the
 // agent but not a reboot.
-type Note struct {
+type LocalState struct {
 	Role           migrate.Role `json:"role"`
 	Task           string       `json:"task"`
 	IntentRevision int64        `json:"intent_revision"`
@@ -172,10 +172,10 @@ type Note struct {
 }
 
 // StateStore keeps one LocalState for each guest. A directory that is empty after a reboot is sufficient; see StateDir.
-type Notes interface {
-	Save(id model.VMID, n Note) error
+type StateStore interface {
+	Save(id model.VMID, n LocalState) error
 	// Load returns model.ErrNotFound if there is no state.
-	Load(id model.VMID) (Note, error)
+	Load(id model.VMID) (LocalState, error)
 	// Remove is idempotent.
 	Remove(id model.VMID) error
 }
@@ -184,7 +184,7 @@ type Notes interface {
 type Deps struct {
 	Node   string // this node
 	Store  store.Store
-	Notes  Notes
+	States StateStore
 	Claims *Claims // shared by the whole agent
 	Config migrate.Config
 	// Log writes a line to the task's log. It may be nil.

@@ -33,7 +33,7 @@ func in(t *testing.T, f func(w *world)) {
 	})
 }
 
-func TestARunningGuestMoves(t *testing.T) {
+func TestRunningGuestMigrates(t *testing.T) {
 	in(t, func(w *world) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -54,9 +54,9 @@ func TestARunningGuestMoves(t *testing.T) {
 }
 
 // The target can commit before the source's QEMU reports completion and its final counters.
-func TestAMoveThatTheStoreKnowsFirstHasItsFiguresToo(t *testing.T) {
+func TestFinalCountersAreReportedIfTheCommitComesFirst(t *testing.T) {
 	in(t, func(w *world) {
-		w.lab.SetPace(qmptest.Pace{Round: time.Millisecond, Rounds: 1, Slack: 100 * time.Millisecond})
+		w.lab.SetTiming(qmptest.Timing{Round: time.Millisecond, Rounds: 1, Slack: 100 * time.Millisecond})
 		var last model.MigrationProgress
 		var rounds []model.MigrationRound
 		w.progress = func(p model.MigrationProgress, now []model.MigrationRound) { last, rounds = p, now }
@@ -70,7 +70,7 @@ func TestAMoveThatTheStoreKnowsFirstHasItsFiguresToo(t *testing.T) {
 	})
 }
 
-func TestWhatOfAMoveOverBothNetworksTakesOneIsSaid(t *testing.T) {
+func TestFallbackToOneNetworkIsLogged(t *testing.T) {
 	in(t, func(w *world) {
 		w.config.Stream.MPTCP = true // which the fake does not support
 		w.migrate(w.ctx)
@@ -100,7 +100,7 @@ func TestWhatOfAMoveOverBothNetworksTakesOneIsSaid(t *testing.T) {
 		{migrate.Stream{MPTCP: true}, true, disks, "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"},
 		{migrate.Stream{MPTCP: true, Postcopy: true}, false, nil, ""},
 	} {
-		s := &source{mirrored: c.disk, to: PrepareAnswer{MPTCP: c.has}}
+		s := &source{mirrored: c.disk, to: PrepareResponse{MPTCP: c.has}}
 		s.Config.Stream = c.s
 		if got := s.singlePathNote(); got != c.want {
 			t.Errorf("%+v: %q, want %q", c, got, c.want)
@@ -143,7 +143,7 @@ func TestAPausedGuestStaysPausedWhereverItEndsUp(t *testing.T) {
 	}
 }
 
-func TestTheTargetContinuesOnlyAfterItIsTheOwner(t *testing.T) {
+func TestTargetResumesOnlyAfterTheCommit(t *testing.T) {
 	in(t, func(w *world) {
 		w.migrate(w.ctx)
 		<-w.result
@@ -232,7 +232,7 @@ func powerOff(name string) func(*world, context.CancelFunc) {
 // partition disconnects the two nodes from each other for a while. Both still reach the store.
 func partition(w *world, _ context.CancelFunc) {
 	set := func(partitioned bool) {
-		w.lab.Cut(partitioned)
+		w.lab.Partition(partitioned)
 		w.mu.Lock()
 		w.partitioned = partitioned
 		w.mu.Unlock()
@@ -260,7 +260,7 @@ func isolate(name string) func(*world, context.CancelFunc) {
 	return func(w *world, _ context.CancelFunc) {
 		m := w.nodes[name]
 		m.store.SetQuorum(false)
-		w.lab.Cut(true)
+		w.lab.Partition(true)
 		w.mu.Lock()
 		w.partitioned = true
 		m.isolatedAt = time.Now()
@@ -272,7 +272,7 @@ func isolate(name string) func(*world, context.CancelFunc) {
 		})
 		later(w, 30*time.Second, func() {
 			m.store.SetQuorum(true)
-			w.lab.Cut(false)
+			w.lab.Partition(false)
 			w.mu.Lock()
 			w.partitioned = false
 			m.isolatedAt = time.Time{}
@@ -315,15 +315,15 @@ func faults() []fault {
 }
 
 // paces are the orders in which the two sides can notice completion.
-func paces() map[string]qmptest.Pace {
-	p := qmptest.Pace{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond, Slack: 2 * time.Millisecond}
+func paces() map[string]qmptest.Timing {
+	p := qmptest.Timing{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond, Slack: 2 * time.Millisecond}
 	q := p
 	q.Slack = -20 * time.Millisecond
-	return map[string]qmptest.Pace{"target first": p, "source first": q}
+	return map[string]qmptest.Timing{"target first": p, "source first": q}
 }
 
 // faultPoints lists the points of an undisturbed migration.
-func faultPoints(t *testing.T, pace qmptest.Pace) (points []string) {
+func faultPoints(t *testing.T, pace qmptest.Timing) (points []string) {
 	t.Helper()
 	return faultPointsOf(t, pace, defaultSetup)
 }
@@ -331,10 +331,10 @@ func faultPoints(t *testing.T, pace qmptest.Pace) (points []string) {
 func defaultSetup(f func(w *world)) func(w *world) { return f }
 
 // faultPointsOf is faultPoints for a world with another setup.
-func faultPointsOf(t *testing.T, pace qmptest.Pace, setup func(func(w *world)) func(w *world)) (points []string) {
+func faultPointsOf(t *testing.T, pace qmptest.Timing, setup func(func(w *world)) func(w *world)) (points []string) {
 	t.Helper()
 	in(t, setup(func(w *world) {
-		w.lab.SetPace(pace)
+		w.lab.SetTiming(pace)
 		w.migrate(w.ctx)
 		<-w.result
 		time.Sleep(2 * time.Second)
@@ -356,7 +356,7 @@ func faultPointsOf(t *testing.T, pace qmptest.Pace, setup func(func(w *world)) f
 }
 
 // sweep injects each fault at one point, spread evenly over the migration, and in the full tier at every point.
-func sweep(t *testing.T, pace qmptest.Pace, faults []fault, points []string, setup func(func(w *world)) func(w *world)) {
+func sweep(t *testing.T, pace qmptest.Timing, faults []fault, points []string, setup func(func(w *world)) func(w *world)) {
 	t.Run("one point", func(t *testing.T) {
 		injected := 0
 		for i, f := range faults {
@@ -389,7 +389,7 @@ func sweep(t *testing.T, pace qmptest.Pace, faults []fault, points []string, set
 // This injects every fault at every point of the protocol: each command and its response, before and after each
 // transaction, each call to the target, and each step of QEMU. The guest must never run twice. In the end it runs on
 // its owner, and nothing is left over.
-func TestAGuestRunsExactlyOnceWhateverFailsWherever(t *testing.T) {
+func TestGuestRunsExactlyOnceUnderEveryFault(t *testing.T) {
 	for order, pace := range paces() {
 		points := faultPoints(t, pace)
 		if len(points) < 25 {
@@ -399,10 +399,10 @@ func TestAGuestRunsExactlyOnceWhateverFailsWherever(t *testing.T) {
 	}
 }
 
-func runWithFault(t *testing.T, pace qmptest.Pace, f fault, point string, setup func(func(w *world)) func(w *world)) (injected bool) {
+func runWithFault(t *testing.T, pace qmptest.Timing, f fault, point string, setup func(func(w *world)) func(w *world)) (injected bool) {
 	t.Helper()
 	in(t, setup(func(w *world) {
-		w.lab.SetPace(pace)
+		w.lab.SetTiming(pace)
 		ctx, cancel := context.WithCancel(w.ctx)
 		defer cancel()
 		w.injectAt(point, func() { f.inject(w, cancel) })
@@ -431,7 +431,7 @@ func runWithFault(t *testing.T, pace qmptest.Pace, f fault, point string, setup 
 	return injected
 }
 
-func TestACancelIsToldToTheCaller(t *testing.T) {
+func TestCancellationIsReturnedToTheCaller(t *testing.T) {
 	in(t, func(w *world) {
 		ctx, cancel := context.WithCancel(w.ctx)
 		w.injectAt("n1 migrating #1", cancel)
@@ -448,7 +448,7 @@ func TestACancelIsToldToTheCaller(t *testing.T) {
 
 // The guest's configuration returns to a node that still has a process with old memory, which must not resume.
 
-func TestASourceDoesNotRunMemoryThatTheTargetOutran(t *testing.T) {
+func TestSourceDoesNotResumeStaleMemory(t *testing.T) {
 	in(t, func(w *world) {
 		w.injectAt("n2 txn answer #1", func() {
 			m := w.nodes[nodeA]
@@ -467,7 +467,7 @@ func TestASourceDoesNotRunMemoryThatTheTargetOutran(t *testing.T) {
 	})
 }
 
-func TestATargetDoesNotRunMemoryThatTheSourceOutran(t *testing.T) {
+func TestTargetDoesNotResumeStaleMemory(t *testing.T) {
 	for name, inject := range map[string]func(w *world){
 		"without a quorum": func(w *world) {
 			w.nodes[nodeB].store.SetQuorum(false)
@@ -499,7 +499,7 @@ func TestATargetDoesNotRunMemoryThatTheSourceOutran(t *testing.T) {
 
 func TestAGuestThatDoesNotConvergeGetsALongerPause(t *testing.T) {
 	in(t, func(w *world) {
-		w.lab.SetPace(qmptest.Pace{Round: 350 * time.Millisecond, Rounds: 3, Downtime: 350 * time.Millisecond})
+		w.lab.SetTiming(qmptest.Timing{Round: 350 * time.Millisecond, Rounds: 3, Downtime: 350 * time.Millisecond})
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -512,7 +512,7 @@ func TestAGuestThatDoesNotConvergeGetsALongerPause(t *testing.T) {
 
 func TestAGuestThatNeverConvergesStays(t *testing.T) {
 	in(t, func(w *world) {
-		w.lab.SetPace(qmptest.Pace{Round: time.Second, Rounds: 3, Downtime: time.Minute})
+		w.lab.SetTiming(qmptest.Timing{Round: time.Second, Rounds: 3, Downtime: time.Minute})
 		w.migrate(w.ctx)
 		err := <-w.result
 		if err == nil || !strings.Contains(err.Error(), "throttled by 95 %") {
@@ -540,7 +540,7 @@ func TestWithoutAQuorumAMigrationIsRefusedWithinASecond(t *testing.T) {
 	})
 }
 
-func TestAGuestIsMovedByOneTaskAtATime(t *testing.T) {
+func TestOnlyOneTaskMigratesAGuestAtATime(t *testing.T) {
 	in(t, func(w *world) {
 		a := w.nodes[nodeA].currentAgent()
 		w.migrate(w.ctx)
@@ -556,9 +556,9 @@ func TestAGuestIsMovedByOneTaskAtATime(t *testing.T) {
 }
 
 // A comparison with revision 0 matches a missing migration record, so the commit must never use it.
-func TestACommitterWithoutAnIntentTakesNothing(t *testing.T) {
+func TestCommitFailsWithoutMigrationRecord(t *testing.T) {
 	in(t, func(w *world) {
-		c := committer{TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: Note{Task: "UPID:1"}}
+		c := committer{TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: LocalState{Task: "UPID:1"}}
 		if err := c.load(w.ctx); !errors.Is(err, store.ErrConflict) {
 			t.Errorf("load: %v", err)
 		}
@@ -574,14 +574,14 @@ func TestACommitterWithoutAnIntentTakesNothing(t *testing.T) {
 	})
 }
 
-func TestATargetThatWasFencedTakesNothing(t *testing.T) {
+func TestFencedTargetCannotCommit(t *testing.T) {
 	in(t, func(w *world) {
 		d := w.nodes[nodeA].currentAgent().deps()
 		_, rev, _, err := d.writeIntent(w.ctx, Request{VMID: guest, Target: nodeB, Task: "UPID:1"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		n := Note{Role: migrate.RoleTarget, Task: "UPID:1", IntentRevision: rev}
+		n := LocalState{Role: migrate.RoleTarget, Task: "UPID:1", IntentRevision: rev}
 		c := committer{TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: n}
 		if err := c.load(w.ctx); err != nil {
 			t.Fatal(err)
@@ -616,7 +616,7 @@ func TestATargetThatWasFencedTakesNothing(t *testing.T) {
 	})
 }
 
-func TestAGuestThatBecomesProtectedUnderWayIsProtectedBeforeItMoves(t *testing.T) {
+func TestGuestProtectedDuringMigrationIsGuardedBeforeTheCommit(t *testing.T) {
 	in(t, func(w *world) {
 		d := w.nodes[nodeA].currentAgent().deps()
 		_, rev, _, err := d.writeIntent(w.ctx, Request{VMID: guest, Target: nodeB, Task: "UPID:1"})
@@ -626,7 +626,7 @@ func TestAGuestThatBecomesProtectedUnderWayIsProtectedBeforeItMoves(t *testing.T
 		protected := 0
 		deps := w.nodes[nodeB].currentAgent().targetDeps()
 		deps.Protect = func(context.Context, model.VMID) error { protected++; return nil }
-		c := committer{TargetDeps: deps, id: guest, local: Note{Task: "UPID:1", IntentRevision: rev}}
+		c := committer{TargetDeps: deps, id: guest, local: LocalState{Task: "UPID:1", IntentRevision: rev}}
 		if err := c.once(w.ctx); err != nil || protected != 1 {
 			t.Errorf("protected %d times, %v", protected, err)
 		}
@@ -637,12 +637,12 @@ func TestAGuestThatBecomesProtectedUnderWayIsProtectedBeforeItMoves(t *testing.T
 	})
 }
 
-func TestNotesAreFiles(t *testing.T) {
-	d := DirNotes{Dir: t.TempDir()}
+func TestStateDirSavesLoadsAndRemoves(t *testing.T) {
+	d := StateDir{Dir: t.TempDir()}
 	if _, err := d.Load(guest); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("before: %v", err)
 	}
-	want := Note{Role: migrate.RoleTarget, Task: "UPID:1", IntentRevision: 7, WasRunning: true}
+	want := LocalState{Role: migrate.RoleTarget, Task: "UPID:1", IntentRevision: 7, WasRunning: true}
 	for range 2 {
 		if err := d.Save(guest, want); err != nil {
 			t.Error(err)

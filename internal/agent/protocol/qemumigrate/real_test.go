@@ -83,7 +83,7 @@ func (q *realQEMU) Accept(ctx context.Context, name, key string, hosts []string)
 	return []string{l.Addr().String()}, nil
 }
 
-func (q *realQEMU) WithFaults(f func() error) error { return f() }
+func (q *realQEMU) WithUserfaultfd(f func() error) error { return f() }
 
 func (q *realQEMU) Disconnect(context.Context) {}
 
@@ -195,7 +195,7 @@ func (r *realLab) log() string {
 
 func (r *realLab) deps(c *mem.Cluster, name string) Deps {
 	return Deps{
-		Node: name, Store: c.Open(name), Notes: &memStates{}, Claims: &Claims{}, Config: migrate.Defaults(),
+		Node: name, Store: c.Open(name), States: &memStates{}, Claims: &Claims{}, Config: migrate.Defaults(),
 		CheckMultipath: network.CheckMultipath,
 		Log: func(_ model.VMID, line string) {
 			r.mu.Lock()
@@ -270,7 +270,7 @@ func (r *realLab) pair(t testing.TB) (*realQEMU, SourceDeps) {
 	return a, SourceDeps{Deps: r.deps(c, nodeA), Peer: direct{in}, Stopping: t.Context()}
 }
 
-func TestRealQEMUMovesWithItsImageLock(t *testing.T) {
+func TestRealQEMUMigratesWithItsImageLock(t *testing.T) {
 	r := newRealLab(t)
 	a, d := r.pair(t)
 	if !r.locked() {
@@ -292,7 +292,7 @@ func TestRealQEMUMovesWithItsImageLock(t *testing.T) {
 	t.Log(r.log())
 }
 
-func TestRealQEMUCanChangeTheDisksOfAPausedGuestThatHasMoved(t *testing.T) {
+func TestRealQEMUCanChangeDisksAfterMigratingAPausedGuest(t *testing.T) {
 	r := newRealLab(t)
 	a, d := r.pair(t)
 	snapshot := map[string]string{"device": "virtio0", "name": "one"}
@@ -316,7 +316,7 @@ func TestRealQEMUCanChangeTheDisksOfAPausedGuestThatHasMoved(t *testing.T) {
 }
 
 // The installed QEMU must accept every combination of stream settings.
-func TestRealQEMUTakesEveryStream(t *testing.T) {
+func TestRealQEMUAcceptsEveryStream(t *testing.T) {
 	for name, s := range map[string]migrate.Stream{
 		"in the clear":           {},
 		"two encrypted channels": {Secure: true, Channels: 2},

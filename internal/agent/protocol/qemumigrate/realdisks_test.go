@@ -93,7 +93,7 @@ func (r *realLab) disks(t *testing.T, size string) {
 	}
 }
 
-func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
+func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
 	for name, stream := range map[string]migrate.Stream{"encrypted": {Secure: true}, "in the clear": {}} {
 		t.Run(name, func(t *testing.T) {
 			r := newRealLab(t)
@@ -138,7 +138,7 @@ func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
 
 // An unresponsive target whose connections stay open must block neither a cancellation nor the guest, whose writes wait
 // for it. That also holds if the guest resets its devices, which blocks QEMU on the mirror.
-func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
+func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	for name, does := range map[string]func(ctx context.Context, guest monitor, cancel func()) error{
 		"the user cancels": func(_ context.Context, _ monitor, cancel func()) error {
@@ -217,7 +217,7 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 	}
 	a, d := r.pair(t)
 	disks := []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2", Since: "rep_100-0_1"}}
-	if err := NoteWrites(t.Context(), a, disks); err != nil {
+	if err := TrackWrites(t.Context(), a, disks); err != nil {
 		t.Fatal(err)
 	}
 	write(t, a, 1, 8)
@@ -257,7 +257,7 @@ func TestRealQEMUCatchesUpAfterAStallAndACancellation(t *testing.T) {
 	d.Config.Disks, d.Config.DiskBandwidth = true, 16<<20
 	disks := []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2", Since: "rep_100-0_1"}}
 	migrateWith := func(task string, then func(cancel func())) error {
-		testutil.Must(t, NoteWrites(t.Context(), a, disks))
+		testutil.Must(t, TrackWrites(t.Context(), a, disks))
 		writeBytes(t, a, 4, 0, 32<<20)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

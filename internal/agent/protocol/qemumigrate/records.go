@@ -115,7 +115,7 @@ type ownership struct {
 
 // ownership reads the guest's ownership linearizably. It reads the migration record first: once that is gone, the
 // configuration shows the final outcome.
-func (d Deps) ownership(ctx context.Context, id model.VMID, n Note) (ownership, error) {
+func (d Deps) ownership(ctx context.Context, id model.VMID, n LocalState) (ownership, error) {
 	in, kv, err := getJSON[model.Intent](ctx, d, intentKey(id), store.Linearizable)
 	if err != nil {
 		return ownership{}, err
@@ -160,7 +160,7 @@ func (d Deps) deletion(ctx context.Context, id model.VMID, revision int64) (int6
 }
 
 // outcome returns the migration's outcome for the side that n describes.
-func (d Deps) outcome(ctx context.Context, id model.VMID, n Note) (migrate.Fate, error) {
+func (d Deps) outcome(ctx context.Context, id model.VMID, n LocalState) (migrate.Outcome, error) {
 	o, err := d.ownership(ctx, id, n)
 	switch {
 	case err != nil:

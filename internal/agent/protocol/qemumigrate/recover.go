@@ -57,15 +57,15 @@ func (t *Target) recover(ctx context.Context, id model.VMID) (migrate.Verdict, e
 	switch {
 	case err != nil:
 		return "", err
-	case v == migrate.VerdictSplit && n.Role == migrate.RoleSource:
+	case v == migrate.VerdictPostcopy && n.Role == migrate.RoleSource:
 		return migrate.VerdictMoved, t.serve(ctx, id, n, s.qemu)
-	case v == migrate.VerdictSplit:
+	case v == migrate.VerdictPostcopy:
 		return migrate.VerdictHere, t.fetch(ctx, id, n, s.qemu)
 	}
 	if s.qemu != nil {
 		d.dropKeyFiles(ctx, id, s.qemu)
 	}
-	return v, d.Notes.Remove(id)
+	return v, d.States.Remove(id)
 }
 
 // unblock frees a source's QEMU that is blocked in the switchover by an unresponsive target or network. Such a QEMU
@@ -73,7 +73,7 @@ func (t *Target) recover(ctx context.Context, id model.VMID) (migrate.Verdict, e
 // after the abort, and with proof that the memory is current; compare resolveUnresponsive in core/migrate. It returns
 // false if those conditions do not hold or cannot be checked.
 func (d TargetDeps) unblock(ctx context.Context, id model.VMID) (freed bool, err error) {
-	n, err := d.Notes.Load(id)
+	n, err := d.States.Load(id)
 	if err != nil || n.Role != migrate.RoleSource || len(n.Peers) == 0 || d.BreakConnections == nil {
 		return false, nil //nolint:nilerr // without a state file, there is no known migration
 	}
@@ -114,7 +114,7 @@ func (d Deps) dropKeyFiles(ctx context.Context, id model.VMID, q QEMU) {
 }
 
 // serve continues as the source of a migration in post-copy.
-func (t *Target) serve(ctx context.Context, id model.VMID, n Note, q QEMU) error {
+func (t *Target) serve(ctx context.Context, id model.VMID, n LocalState, q QEMU) error {
 	s := newSource(ctx, SourceDeps{Deps: t.deps.Deps, Peer: t.deps.Peer(n.Other), Stopping: ctx}, Request{VMID: id, Target: n.Other, Task: n.Task})
 	s.local, s.qemu = n, q
 	s.state = s.state.Resume(0)
@@ -130,7 +130,7 @@ func (t *Target) serve(ctx context.Context, id model.VMID, n Note, q QEMU) error
 }
 
 // fetch continues as the target of a migration in post-copy.
-func (t *Target) fetch(ctx context.Context, id model.VMID, n Note, q QEMU) error {
+func (t *Target) fetch(ctx context.Context, id model.VMID, n LocalState, q QEMU) error {
 	run := t.newRun(id, n)
 	run.state = run.state.Resume(0)
 	run.subscribe(ctx, q)
@@ -146,23 +146,23 @@ func (t *Target) fetch(ctx context.Context, id model.VMID, n Note, q QEMU) error
 
 // loadState returns the migration's state file. The migration record is written first, so if the agent exited before it
 // wrote the file, loadState derives the state from the record.
-func (d Deps) loadState(ctx context.Context, id model.VMID, q QEMU) (Note, error) {
-	n, err := d.Notes.Load(id)
+func (d Deps) loadState(ctx context.Context, id model.VMID, q QEMU) (LocalState, error) {
+	n, err := d.States.Load(id)
 	if err != nil && !errors.Is(err, model.ErrNotFound) {
-		return Note{}, err
+		return LocalState{}, err
 	}
 	in, kv, ierr := getJSON[model.Intent](ctx, d, intentKey(id), store.Linearizable)
 	if ierr != nil {
-		return Note{}, ierr
+		return LocalState{}, ierr
 	}
 	concerned := kv.ModRevision != 0 && (in.Source == d.Node || in.Target == d.Node)
 	switch {
 	case err == nil && (!concerned || in.Task == n.Task):
 		return n, nil
 	case !concerned:
-		return Note{}, model.Errorf(model.ErrNotFound, "guest %s was not being migrated", id)
+		return LocalState{}, model.Errorf(model.ErrNotFound, "guest %s was not being migrated", id)
 	}
-	n = Note{
+	n = LocalState{
 		Role: migrate.RoleTarget, Task: in.Task, IntentRevision: kv.ModRevision, WasRunning: true,
 		Other: in.Source, OtherEpoch: in.SourceEpoch,
 	}
@@ -171,7 +171,7 @@ func (d Deps) loadState(ctx context.Context, id model.VMID, q QEMU) (Note, error
 		if q != nil {
 			status, err := monitor{q.QMP()}.status(ctx)
 			if err != nil {
-				return Note{}, err
+				return LocalState{}, err
 			}
 			n.WasRunning = !paused(status)
 		}

@@ -16,7 +16,7 @@ import (
 type resolver struct {
 	deps   Deps
 	id     model.VMID
-	local  Note
+	local  LocalState
 	qemu   QEMU // nil if there is no process
 	giveUp bool
 	commit *committer // nil on the source
@@ -73,7 +73,7 @@ func (s *resolver) yankMirrors(ctx context.Context) {
 
 // needsDelay reports whether QEMU or another party needs time after a step.
 func needsDelay(s migrate.Step) bool {
-	return s == migrate.StepWait || s == migrate.StepCancel || s == migrate.StepBreak
+	return s == migrate.StepWait || s == migrate.StepCancel || s == migrate.StepYank
 }
 
 func sleep(ctx context.Context, d time.Duration) error {
@@ -132,7 +132,7 @@ func (s *resolver) activateImages(ctx context.Context, f migrate.Facts) error {
 }
 
 // claimDisks prepares the disks of a guest that this node owns for their activation.
-func claimDisks(ctx context.Context, q QEMU, n Note) error {
+func claimDisks(ctx context.Context, q QEMU, n LocalState) error {
 	if len(n.Volumes) > 0 {
 		if err := (monitor{q.QMP()}).unexportDisks(ctx); err != nil {
 			return err
@@ -144,7 +144,7 @@ func claimDisks(ctx context.Context, q QEMU, n Note) error {
 // facts returns the current facts, and the revision of the migration record if that exists.
 func (s *resolver) facts(ctx context.Context) (migrate.Facts, int64, error) {
 	f := migrate.Facts{
-		Role: s.local.Role, Word: s.local.Postcopy, GiveUp: s.giveUp, WasRunning: s.local.WasRunning, Grace: s.grace, Refused: s.refused,
+		Role: s.local.Role, NeedsConfirmation: s.local.Postcopy, GiveUp: s.giveUp, WasRunning: s.local.WasRunning, Grace: s.grace, Refused: s.refused,
 	}
 	in, kv, err := getJSON[model.Intent](ctx, s.deps, intentKey(s.id), store.Linearizable)
 	if err != nil {
@@ -187,7 +187,7 @@ func (s *resolver) addQEMUState(ctx context.Context, f *migrate.Facts) error {
 		case gone:
 			return s.qemu.Destroy(ctx)
 		case q == nil:
-			f.Silent = true
+			f.Unresponsive = true
 			return nil
 		}
 		s.qemu, s.unresponsive = q, false
@@ -195,7 +195,7 @@ func (s *resolver) addQEMUState(ctx context.Context, f *migrate.Facts) error {
 	}
 	s.unresponsive = s.unresponsive || errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
 	if s.unresponsive {
-		f.QEMU, f.Migration, f.Silent = "", "", true
+		f.QEMU, f.Migration, f.Unresponsive = "", "", true
 		return nil
 	}
 	return err
@@ -255,7 +255,7 @@ func (s *resolver) do(ctx context.Context, step migrate.Step, revision int64) er
 	case migrate.StepNothing:
 	case migrate.StepWait:
 		s.unresponsive = false
-	case migrate.StepRelease:
+	case migrate.StepAbort:
 		err := s.deps.deleteIntent(ctx, s.id, revision)
 		if errors.Is(err, store.ErrConflict) {
 			return nil // another party has decided, so read the state again
@@ -266,7 +266,7 @@ func (s *resolver) do(ctx context.Context, step migrate.Step, revision int64) er
 		return s.commit.once(ctx)
 	case migrate.StepCancel:
 		return monitor{s.qemu.QMP()}.do(ctx, "migrate_cancel", nil, nil)
-	case migrate.StepBreak:
+	case migrate.StepYank:
 		s.unresponsive = false
 		return monitor{s.qemu.QMP()}.yankMigration(ctx)
 	case migrate.StepResume:

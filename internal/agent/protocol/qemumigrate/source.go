@@ -47,7 +47,7 @@ func Source(ctx context.Context, d SourceDeps, r Request) error {
 }
 
 func newSource(user context.Context, d SourceDeps, r Request) *source {
-	s := &source{SourceDeps: d, Request: r, mirrored: Written(r.Disks), user: user, state: migrate.Source{Config: d.Config}}
+	s := &source{SourceDeps: d, Request: r, mirrored: MirroredDisks(r.Disks), user: user, state: migrate.Source{Config: d.Config}}
 	s.driver = driver{began: time.Now(), step: s.step, do: s.do}
 	return s
 }
@@ -68,7 +68,7 @@ func (s *source) runToEnd(ctx context.Context) error {
 	}
 	s.log(r.VMID, fin.Reason)
 	if s.local.Task != "" {
-		s.logError(s.Notes.Remove(r.VMID))
+		s.logError(s.States.Remove(r.VMID))
 	}
 	if s.qemu != nil {
 		s.dropKeyFiles(ctx, r.VMID, s.qemu)
@@ -97,10 +97,10 @@ type source struct {
 	driver
 	user  context.Context // ends when the user cancels
 	state migrate.Source
-	local Note
+	local LocalState
 	qemu  QEMU
 	key   string // the stream's key
-	to    PrepareAnswer
+	to    PrepareResponse
 	cause error // the first error
 
 	seen         model.MigrationProgress // the latest sample
@@ -178,7 +178,7 @@ func (s *source) qemuEvent(ctx context.Context, ev qmp.Event, ok bool) []migrate
 		q, gone := s.reconnect(ctx, s.VMID, s.qemu)
 		if gone {
 			s.events = nil
-			return []migrate.Event{migrate.Gone{}}
+			return []migrate.Event{migrate.Exited{}}
 		} else if q == nil {
 			return nil
 		}
@@ -259,7 +259,7 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 		return s.result(s.prepare())
 	case migrate.Mirror:
 		return s.result(s.mirror(ctx, a))
-	case migrate.HandDisks:
+	case migrate.CompleteMirrors:
 		return s.result(s.completeMirrors(ctx))
 	case migrate.Transfer:
 		return s.result(s.transfer(ctx))
@@ -267,13 +267,13 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 		s.logError(monitor{s.qemu.QMP()}.setDowntime(ctx, a.Downtime))
 	case migrate.SetThrottle:
 		s.logError(monitor{s.qemu.QMP()}.setThrottle(ctx, a.Percent))
-	case migrate.Brake:
+	case migrate.SlowCopy:
 		s.slowCopy(ctx)
 	case migrate.Confirm:
 		s.confirm(ctx)
-	case migrate.Split:
+	case migrate.SwitchToPostcopy:
 		return s.result(monitor{s.qemu.QMP()}.switchToPostcopy(ctx, s.Config.Bandwidth > 0))
-	case migrate.Forsake:
+	case migrate.AbortTarget:
 		s.abort(ctx, a.Reason)
 	case migrate.Remove:
 		// The kernel takes as long to delete a tap as QEMU takes to exit, so both happen at once.
@@ -281,10 +281,10 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 		disconnecting.Go(func() { s.qemu.Disconnect(ctx) })
 		defer disconnecting.Wait()
 		if last, ok := s.closeImages(ctx); ok {
-			s.seen, s.state = last.progress(migrate.Phase(s.seen.Phase)), s.state.Last(time.Since(s.began), last.counters())
+			s.seen, s.state = last.progress(migrate.Phase(s.seen.Phase)), s.state.WithFinalProgress(time.Since(s.began), last.counters())
 		}
 		return s.result(s.qemu.Destroy(ctx))
-	case migrate.Settle:
+	case migrate.Reconcile:
 		return s.reconcile(ctx)
 	}
 	return nil
@@ -380,7 +380,7 @@ func (s *source) check() error {
 	if status != "running" && !paused(status) {
 		return model.Errorf(model.ErrBusy, "cannot migrate guest %s while QEMU is in state %q", s.VMID, status)
 	}
-	s.local = Note{Role: migrate.RoleSource, WasRunning: status == "running"}
+	s.local = LocalState{Role: migrate.RoleSource, WasRunning: status == "running"}
 	if s.Check == nil {
 		return nil
 	}
@@ -403,7 +403,7 @@ func (s *source) writeIntent(ctx context.Context) migrate.Event {
 	s.local.Task, s.local.IntentRevision = s.Task, rev
 	s.local.Other, s.local.OtherEpoch, s.local.Postcopy = s.Target, in.TargetEpoch, s.Config.Stream.Postcopy
 	s.local.Disks = s.Config.Disks
-	if err := s.Notes.Save(s.VMID, s.local); err != nil {
+	if err := s.States.Save(s.VMID, s.local); err != nil {
 		s.setCause(err)
 		return migrate.Failed{Reason: err.Error(), Uncertain: true}
 	}
@@ -428,7 +428,7 @@ func (s *source) prepare() error {
 	asked := time.Now()
 	s.to, err = s.Peer.Prepare(ctx, PrepareRequest{
 		VMID: s.VMID, Task: s.Task, IntentRevision: s.local.IntentRevision, WasRunning: s.local.WasRunning, Machine: s.Machine,
-		Stream: s.usable(s.Config.Stream), Key: s.key, Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Idle }), Content: s.Content, Sent: sent,
+		Stream: s.usable(s.Config.Stream), Key: s.key, Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Unused }), Content: s.Content, Sent: sent,
 	})
 	if refused := <-configured; err == nil {
 		err = refused
@@ -446,7 +446,7 @@ func (s *source) prepare() error {
 	if s.local.Peers = s.to.peers(); len(s.local.Peers) == 0 {
 		return nil
 	}
-	return s.Notes.Save(s.VMID, s.local)
+	return s.States.Save(s.VMID, s.local)
 }
 
 // prepareContext limits the wait for the target. The time to allocate volumes grows with their size, and the target
@@ -539,8 +539,8 @@ func (s *source) reconcile(ctx context.Context) migrate.Event {
 	if run.reconnected(s.qemu) {
 		s.resubscribe(ctx, run.qemu)
 	}
-	if v != migrate.VerdictMoved && v != migrate.VerdictSplit {
+	if v != migrate.VerdictMoved && v != migrate.VerdictPostcopy {
 		s.abort(ctx, s.state.Reason)
 	}
-	return migrate.Settled{Verdict: v, Copied: run.copied}
+	return migrate.Reconciled{Verdict: v, Copied: run.copied}
 }

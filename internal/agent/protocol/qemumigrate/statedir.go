@@ -13,14 +13,14 @@ import (
 )
 
 // StateDir is a StateStore that keeps each state in a file <vmid>.move in a directory.
-type DirNotes struct {
+type StateDir struct {
 	Dir string
 }
 
-func (d DirNotes) file(id model.VMID) string { return filepath.Join(d.Dir, id.String()+".move") }
+func (d StateDir) file(id model.VMID) string { return filepath.Join(d.Dir, id.String()+".move") }
 
 // Save writes a guest's state atomically.
-func (d DirNotes) Save(id model.VMID, n Note) error {
+func (d StateDir) Save(id model.VMID, n LocalState) error {
 	b, err := json.Marshal(n)
 	if err != nil {
 		return fmt.Errorf("save migration state of guest %s: %w", id, err)
@@ -32,23 +32,23 @@ func (d DirNotes) Save(id model.VMID, n Note) error {
 }
 
 // Load reads a guest's state. It returns model.ErrNotFound if there is none.
-func (d DirNotes) Load(id model.VMID) (Note, error) {
+func (d StateDir) Load(id model.VMID) (LocalState, error) {
 	b, err := os.ReadFile(d.file(id))
 	if errors.Is(err, fs.ErrNotExist) {
-		return Note{}, model.Errorf(model.ErrNotFound, "guest %s has no saved migration state", id)
+		return LocalState{}, model.Errorf(model.ErrNotFound, "guest %s has no saved migration state", id)
 	}
 	if err != nil {
-		return Note{}, fmt.Errorf("load migration state of guest %s: %w", id, err)
+		return LocalState{}, fmt.Errorf("load migration state of guest %s: %w", id, err)
 	}
-	var n Note
+	var n LocalState
 	if err := json.Unmarshal(b, &n); err != nil {
-		return Note{}, fmt.Errorf("load migration state of guest %s: %w", id, err)
+		return LocalState{}, fmt.Errorf("load migration state of guest %s: %w", id, err)
 	}
 	return n, nil
 }
 
 // Remove deletes a guest's state, if it exists.
-func (d DirNotes) Remove(id model.VMID) error {
+func (d StateDir) Remove(id model.VMID) error {
 	if err := os.Remove(d.file(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove migration state of guest %s: %w", id, err)
 	}

@@ -82,7 +82,7 @@ func (m monitor) setUp(ctx context.Context, q QEMU, s side) error {
 		return m.do(ctx, "migrate-set-capabilities", map[string]any{"capabilities": capabilities(caps, s.caps)}, nil)
 	}
 	if s.Postcopy && s.endpoint == "server" {
-		err = q.WithFaults(setCapabilities)
+		err = q.WithUserfaultfd(setCapabilities)
 	} else {
 		err = setCapabilities()
 	}
@@ -191,34 +191,34 @@ func (m monitor) incoming(ctx context.Context, from map[string]any) error {
 
 // listen makes the target's QEMU listen on the first of hosts, or on all of them for post-copy, and returns the
 // addresses.
-func (m monitor) listen(ctx context.Context, q QEMU, hosts []string, s migrate.Stream, key string) (PrepareAnswer, error) {
+func (m monitor) listen(ctx context.Context, q QEMU, hosts []string, s migrate.Stream, key string) (PrepareResponse, error) {
 	// With late activation, only cont activates and locks the images, which is after the commit.
 	err := m.setUp(ctx, q, side{Stream: s, key: key, endpoint: "server", caps: map[string]any{"late-block-activate": true}})
 	if err != nil {
-		return PrepareAnswer{}, err
+		return PrepareResponse{}, err
 	}
 	if s.Postcopy {
 		return m.accept(ctx, q, hosts, key)
 	}
 	mptcp, err := m.listenAt(ctx, hosts[0], s.MPTCP)
 	if err != nil {
-		return PrepareAnswer{}, err
+		return PrepareResponse{}, err
 	}
 	return m.listenAddress(ctx, hosts[0], mptcp)
 }
 
 // listenAddress returns the address on which QEMU has just begun to listen.
-func (m monitor) listenAddress(ctx context.Context, host string, mptcp bool) (PrepareAnswer, error) {
+func (m monitor) listenAddress(ctx context.Context, host string, mptcp bool) (PrepareResponse, error) {
 	i, err := m.info(ctx)
 	if err != nil {
-		return PrepareAnswer{}, err
+		return PrepareResponse{}, err
 	}
 	for _, a := range i.Addresses {
 		if a.Type == "inet" {
-			return PrepareAnswer{Host: host, Port: a.Port, MPTCP: mptcp}, nil
+			return PrepareResponse{Host: host, Port: a.Port, MPTCP: mptcp}, nil
 		}
 	}
-	return PrepareAnswer{}, fmt.Errorf("QMP query-migrate: QEMU reported no listening port")
+	return PrepareResponse{}, fmt.Errorf("QMP query-migrate: QEMU reported no listening port")
 }
 
 // setUpSource configures a source. It does not start the copy.
@@ -261,7 +261,7 @@ func (m monitor) yankMigration(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	var refusal *qmp.Error
-	err := m.ExecuteNow(ctx, "yank", map[string]any{"instances": []any{map[string]any{"type": "migration"}}}, nil)
+	err := m.ExecuteOOB(ctx, "yank", map[string]any{"instances": []any{map[string]any{"type": "migration"}}}, nil)
 	if errors.As(err, &refusal) {
 		return nil // there is no connection any more
 	}

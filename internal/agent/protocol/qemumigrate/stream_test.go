@@ -23,7 +23,7 @@ func TestQEMUWithoutChannelsGetsAURI(t *testing.T) {
 // fakeTarget connects to a fake QEMU that rejects migrate-incoming if check returns an error for its arguments.
 func fakeTarget(t *testing.T, check func(args string) error) monitor {
 	t.Helper()
-	r := qmptest.NewRoom()
+	r := qmptest.NewCluster()
 	t.Cleanup(r.Close)
 	q := r.StartIncoming("target")
 	q.Handle("migrate-incoming", func(args json.RawMessage) (any, error) { return nil, check(string(args)) })

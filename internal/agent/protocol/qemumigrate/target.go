@@ -45,20 +45,20 @@ func (t *Target) Close() {
 // background: when the memory has arrived, this node commits and resumes the guest; if it does not arrive, the process
 // is removed. Prepare returns model.ErrBusy if the guest is claimed or has a process here, store.ErrConflict if there
 // is no matching migration record, and the errors of Start.
-func (t *Target) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, error) {
+func (t *Target) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
 	run, err := t.begin(r)
 	if err != nil {
-		return PrepareAnswer{}, fmt.Errorf("receive guest %s: %w", r.VMID, err)
+		return PrepareResponse{}, fmt.Errorf("receive guest %s: %w", r.VMID, err)
 	}
 	select {
 	case <-run.prepared:
 		if run.cause != nil {
-			return PrepareAnswer{}, fmt.Errorf("receive guest %s: %w", r.VMID, run.cause)
+			return PrepareResponse{}, fmt.Errorf("receive guest %s: %w", r.VMID, run.cause)
 		}
 		return run.response, nil
 	case <-ctx.Done():
 		run.abort("the source stopped waiting for the target")
-		return PrepareAnswer{}, fmt.Errorf("receive guest %s: %w", r.VMID, ctx.Err())
+		return PrepareResponse{}, fmt.Errorf("receive guest %s: %w", r.VMID, ctx.Err())
 	}
 }
 
@@ -114,7 +114,7 @@ func (t *Target) begin(r PrepareRequest) (*target, error) {
 	if err != nil {
 		return nil, err
 	}
-	run := t.newRun(r.VMID, Note{
+	run := t.newRun(r.VMID, LocalState{
 		Role: migrate.RoleTarget, Task: r.Task, IntentRevision: r.IntentRevision, WasRunning: r.WasRunning, Postcopy: r.Stream.Postcopy,
 	})
 	run.machine, run.stream, run.key, run.disks, run.content, run.sent = r.Machine, r.Stream, r.Key, r.Disks, r.Content, r.Sent
@@ -137,10 +137,10 @@ func (t *Target) forget(run *target) {
 	delete(t.runs, run.id)
 }
 
-func (t *Target) newRun(id model.VMID, n Note) *target {
+func (t *Target) newRun(id model.VMID, n LocalState) *target {
 	run := &target{
 		committer: committer{TargetDeps: t.deps, id: id, local: n},
-		state:     migrate.Target{Limit: sourceTimeout, Word: n.Postcopy, LostLimit: t.deps.Config.LostLimit},
+		state:     migrate.Target{Limit: sourceTimeout, NeedsConfirmation: n.Postcopy, PostcopyStallLimit: t.deps.Config.PostcopyStallLimit},
 		aborts:    make(chan string, 1),
 		confirms:  make(chan struct{}, 1),
 		prepared:  make(chan struct{}),
@@ -171,7 +171,7 @@ type target struct {
 	content    map[string][]byte // PrepareRequest.Content
 	sent       map[string]string // PrepareRequest.Sent
 	qemu       QEMU
-	response   PrepareAnswer
+	response   PrepareResponse
 	cause      error         // why Prepare failed
 	prepared   chan struct{} // closed when response and cause are final
 	aborts     chan string
@@ -217,7 +217,7 @@ func (r *target) run(ctx context.Context) (notify func()) {
 	if fin.Reason != "" {
 		r.log(r.id, fin.Reason)
 	}
-	if err := r.Notes.Remove(r.id); err != nil {
+	if err := r.States.Remove(r.id); err != nil {
 		r.log(r.id, err.Error())
 	}
 	r.dropKeys(ctx)
@@ -300,7 +300,7 @@ func (r *target) qemuEvent(ctx context.Context, ev qmp.Event, ok bool) []migrate
 		q, gone := r.reconnect(ctx, r.id, r.qemu)
 		if gone {
 			r.events = nil
-			return []migrate.Event{migrate.Gone{}}
+			return []migrate.Event{migrate.Exited{}}
 		} else if q == nil {
 			return nil
 		}
@@ -342,21 +342,21 @@ func (r *target) do(ctx context.Context, a migrate.Action) migrate.Event {
 		return migrate.Done{}
 	case migrate.Commit:
 		r.arrived = time.Now()
-		return migrate.Decided{Fate: r.decide(ctx, r.qemu.QMP().Done())}
+		return migrate.Decided{Outcome: r.decide(ctx, r.qemu.QMP().Done())}
 	case migrate.Continue:
 		return r.resume(ctx)
 	case migrate.Announce:
 		if err := (monitor{r.qemu.QMP()}).announce(ctx); err != nil {
 			r.log(r.id, fmt.Sprintf("cannot announce the guest's location to the network: %v", err))
 		}
-	case migrate.Ask:
+	case migrate.AskSource:
 		return alive(ctx, r.Peer(r.local.Other), r.id)
 	case migrate.Remove:
 		if err := r.qemu.Destroy(ctx); err != nil {
 			return migrate.Failed{Reason: err.Error()}
 		}
 		return migrate.Done{}
-	case migrate.Settle:
+	case migrate.Reconcile:
 		return r.reconcile(ctx)
 	}
 	return nil
@@ -386,7 +386,7 @@ func (r *target) start(ctx context.Context) error {
 	if err := r.allocate(ctx); err != nil {
 		return err
 	}
-	if err := r.Notes.Save(r.id, r.local); err != nil {
+	if err := r.States.Save(r.id, r.local); err != nil {
 		return err
 	}
 	r.guarded = r.protect.ModRevision != 0
@@ -470,5 +470,5 @@ func (r *target) reconcile(ctx context.Context) migrate.Event {
 	if run.reconnected(r.qemu) {
 		r.subscribe(ctx, run.qemu)
 	}
-	return migrate.Settled{Verdict: v}
+	return migrate.Reconciled{Verdict: v}
 }

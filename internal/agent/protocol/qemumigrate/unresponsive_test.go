@@ -44,7 +44,7 @@ func newWire(t *testing.T, p Peer, bytes int64) wire {
 	return w
 }
 
-func (w wire) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, error) {
+func (w wire) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
 	answer, err := w.Peer.Prepare(ctx, r)
 	if err != nil {
 		return answer, err
@@ -104,7 +104,7 @@ func (r *realLab) fill() {
 
 // In the switchover, the guest is paused and QEMU does not respond. A target that becomes unresponsive at that point
 // must not keep the guest paused.
-func TestRealQEMUGoesOnWhenTheTargetFallsSilentInTheSwitchover(t *testing.T) {
+func TestRealQEMUResumesIfTargetHangsInSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	for name, s := range map[string]migrate.Stream{"in the clear": {}, "encrypted": migrate.Defaults().Stream} {
 		t.Run(name, func(t *testing.T) {
@@ -133,7 +133,7 @@ func TestRealQEMUGoesOnWhenTheTargetFallsSilentInTheSwitchover(t *testing.T) {
 }
 
 // The agent dies in the switchover. QEMU accepts no new QMP client then, so the next agent must free it without QMP.
-func TestRealQEMUGoesOnWhenItsAgentDiesAndTheTargetFallsSilentInTheSwitchover(t *testing.T) {
+func TestRealQEMUResumesIfAgentDiesAndTargetHangsInSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	r := newRealLab(t)
 	r.fill()
@@ -192,7 +192,7 @@ func TestRealQEMUGoesOnWhenItsAgentDiesAndTheTargetFallsSilentInTheSwitchover(t 
 }
 
 // The connections are broken only if QEMU may resume: on the guest's owner, after the abort.
-func TestASilentSourceIsFreedOnlyIfTheGuestIsItsNodes(t *testing.T) {
+func TestBlockedSourceIsFreedOnlyIfItOwnsTheGuest(t *testing.T) {
 	for name, c := range map[string]struct {
 		file   string // the node whose path has the configuration
 		back   bool   // the configuration has left and returned
@@ -220,10 +220,10 @@ func TestASilentSourceIsFreedOnlyIfTheGuestIsItsNodes(t *testing.T) {
 			if !c.back {
 				write(model.GuestConfigKey(c.file, guest), "name: probe\n")
 			}
-			n := Note{Role: migrate.RoleSource, Task: "UPID:1", Peers: []string{"127.0.0.1:7"}}
+			n := LocalState{Role: migrate.RoleSource, Task: "UPID:1", Peers: []string{"127.0.0.1:7"}}
 			n.IntentRevision = write(intentKey(guest), model.Intent{VMID: guest, Source: nodeA, Target: nodeB, Task: n.Task})
 			states, freed := &memStates{}, false
-			d := TargetDeps{Deps: Deps{Node: nodeA, Store: s, Notes: states}, BreakConnections: func(model.VMID, []netip.AddrPort) error {
+			d := TargetDeps{Deps: Deps{Node: nodeA, Store: s, States: states}, BreakConnections: func(model.VMID, []netip.AddrPort) error {
 				freed = true
 				return nil
 			}}

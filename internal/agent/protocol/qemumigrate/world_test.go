@@ -35,7 +35,7 @@ const (
 // start an owned guest that has no process. The third node fences unresponsive nodes.
 type world struct {
 	t            *testing.T
-	lab          *qmptest.Room
+	lab          *qmptest.Cluster
 	cluster      *mem.Cluster
 	nodes        map[string]*machine
 	managerStore *mem.Store
@@ -100,7 +100,7 @@ type agent struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{
-		t: t, lab: qmptest.NewRoom(), cluster: mem.New(), nodes: map[string]*machine{}, count: map[string]int{},
+		t: t, lab: qmptest.NewCluster(), cluster: mem.New(), nodes: map[string]*machine{}, count: map[string]int{},
 		result: make(chan error, 1), config: migrate.Defaults(), conf: "name: probe\n",
 	}
 	w.ctx, w.end = context.WithCancel(context.Background())
@@ -342,7 +342,7 @@ func (h *handle) CopyChanges(context.Context, block.Changes) error {
 	return nil
 }
 
-func (h *handle) WithFaults(f func() error) error { return f() }
+func (h *handle) WithUserfaultfd(f func() error) error { return f() }
 
 func (h *handle) Disconnect(context.Context) {}
 
@@ -373,7 +373,7 @@ func (a *agent) hold(ctx context.Context, p *process) (QEMU, error) {
 
 func (a *agent) deps() Deps {
 	return Deps{
-		Node: a.m.name, Store: gate{a.m.store, a}, Notes: agentStates{a}, Claims: &a.claims, Config: a.m.w.config,
+		Node: a.m.name, Store: gate{a.m.store, a}, States: agentStates{a}, Claims: &a.claims, Config: a.m.w.config,
 		CheckMultipath: func() error { return a.m.w.multipathErr[a.m.name] },
 		Log:            func(_ model.VMID, line string) { a.m.w.logf("%s %s", a.m.name, line) },
 		Find: func(ctx context.Context, _ model.VMID) (QEMU, error) {
@@ -450,16 +450,16 @@ func (p peer) reach() (*Target, error) {
 	return a.target, nil
 }
 
-func (p peer) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, error) {
+func (p peer) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
 	p.w.point("prepare")
 	t, err := p.reach()
 	if err != nil {
-		return PrepareAnswer{}, err
+		return PrepareResponse{}, err
 	}
 	answer, err := t.Prepare(ctx, r)
 	p.w.point("prepare answer")
 	if _, unreachable := p.reach(); unreachable != nil {
-		return PrepareAnswer{}, unreachable
+		return PrepareResponse{}, unreachable
 	}
 	return answer, err
 }
@@ -504,7 +504,7 @@ func (w *world) migrate(ctx context.Context) {
 		d := SourceDeps{Deps: a.deps(), Peer: peer{w}, Stopping: a.ctx, Send: a.send, Progress: w.progress}
 		if len(w.disks) > 0 && w.disks[0].Since != "" {
 			if q, err := d.Find(ctx, guest); err == nil {
-				_ = NoteWrites(ctx, q, w.disks) // the fault under test may make it fail
+				_ = TrackWrites(ctx, q, w.disks) // the fault under test may make it fail
 			}
 		}
 		r := Request{VMID: guest, Target: nodeB, Task: "UPID:1", Machine: []byte("as it runs"), Disks: w.disks, Content: w.content}
@@ -607,7 +607,7 @@ func (w *world) verify(reboots bool) error {
 	if _, err := w.managerStore.Get(context.Background(), intentKey(guest), store.Local); !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("the intent is left over: %w", err)
 	}
-	if h := w.lab.Hollow(); len(h) > 0 {
+	if h := w.lab.MissingMemory(); len(h) > 0 {
 		return fmt.Errorf("memory is missing for ever on %q", h)
 	}
 	owner := w.lab.Running()[0]
@@ -673,25 +673,25 @@ func (w *world) trace() string {
 // memStates is a StateStore in memory.
 type memStates struct {
 	mu sync.Mutex
-	m  map[model.VMID]Note
+	m  map[model.VMID]LocalState
 }
 
-func (n *memStates) Save(id model.VMID, local Note) error {
+func (n *memStates) Save(id model.VMID, local LocalState) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.m == nil {
-		n.m = map[model.VMID]Note{}
+		n.m = map[model.VMID]LocalState{}
 	}
 	n.m[id] = local
 	return nil
 }
 
-func (n *memStates) Load(id model.VMID) (Note, error) {
+func (n *memStates) Load(id model.VMID) (LocalState, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	local, ok := n.m[id]
 	if !ok {
-		return Note{}, model.ErrNotFound
+		return LocalState{}, model.ErrNotFound
 	}
 	return local, nil
 }
@@ -717,16 +717,16 @@ func (n *memStates) list() []model.VMID {
 // agentStates is a node's StateStore as one run of its agent sees it.
 type agentStates struct{ a *agent }
 
-func (n agentStates) Save(id model.VMID, local Note) error {
+func (n agentStates) Save(id model.VMID, local LocalState) error {
 	if n.a.isDead() {
 		return errDead
 	}
 	return n.a.m.states.Save(id, local)
 }
 
-func (n agentStates) Load(id model.VMID) (Note, error) {
+func (n agentStates) Load(id model.VMID) (LocalState, error) {
 	if n.a.isDead() {
-		return Note{}, errDead
+		return LocalState{}, errDead
 	}
 	return n.a.m.states.Load(id)
 }

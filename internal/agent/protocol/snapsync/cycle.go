@@ -31,7 +31,7 @@ type Storage interface {
 }
 
 // Local is the guest's node.
-type Near interface {
+type Local interface {
 	// Storage returns model.ErrInvalid for a volume that cannot be replicated.
 	Storage(volume string) (Storage, error)
 	// Snapshot takes a consistent snapshot of a guest's volumes. It returns model.ErrBusy if another operation is using
@@ -40,12 +40,12 @@ type Near interface {
 }
 
 // Remote is the target, where a [Receiver] serves the calls.
-type Far interface {
+type Remote interface {
 	// Lineages calls Receiver.LineagesWithPartials.
 	Lineages(ctx context.Context, id model.VMID, volumes []string) (map[string]storage.Lineage, error)
 	// Receive makes the target receive the stream that send writes.
-	Take(ctx context.Context, id model.VMID, volume string, t Transfer, send func(io.Writer) error) error
-	Tidy(ctx context.Context, id model.VMID, keep Keep) error
+	Receive(ctx context.Context, id model.VMID, volume string, t Transfer, send func(io.Writer) error) error
+	Prune(ctx context.Context, id model.VMID, keep Retention) error
 }
 
 // Cycle brings a target up to date.
@@ -53,8 +53,8 @@ type Cycle struct {
 	Job     string // the job's ID
 	Guest   model.VMID
 	Volumes []string
-	Near    Near
-	Far     Far
+	Local   Local
+	Remote  Remote
 	Rate    int64 // bytes per second, 0 for no limit
 	Now     func() time.Time
 	Logf    func(format string, args ...any)
@@ -83,7 +83,7 @@ func SnapshotAt(job string, at time.Time) string {
 
 // IsJobSnapshot reports whether a snapshot belongs to a replication job. Such a snapshot may be deleted if it is in the
 // way, at the cost of a full sync.
-func Made(snapshot string) bool { return jobSnapshotPattern.MatchString(snapshot) }
+func IsJobSnapshot(snapshot string) bool { return jobSnapshotPattern.MatchString(snapshot) }
 
 // Run performs one sync, and returns the time of the snapshot that the target then has. The next cycle reuses or
 // removes whatever an interrupted one leaves.
@@ -99,7 +99,7 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 	storage.Phase(ctx, model.PhaseSnapshot)
 	at = c.Now()
 	name := SnapshotAt(c.Job, at)
-	if err := c.Near.Snapshot(ctx, c.Guest, c.Volumes, name); err != nil {
+	if err := c.Local.Snapshot(ctx, c.Guest, c.Volumes, name); err != nil {
 		return at, err
 	}
 	routes, err := c.routes(ctx, here, there, name)
@@ -112,9 +112,9 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 		}
 	}
 	storage.Phase(ctx, model.PhaseApplyLog)
-	keep := Keep{Job: c.Job, Snapshot: name, Volumes: c.Volumes}
+	keep := Retention{Job: c.Job, Snapshot: name, Volumes: c.Volumes}
 	newest := func(_, snapshot string) bool { return snapshot == name }
-	if err := errors.Join(c.Far.Tidy(ctx, c.Guest, keep), c.prune(ctx, newest)); err != nil {
+	if err := errors.Join(c.Remote.Prune(ctx, c.Guest, keep), c.prune(ctx, newest)); err != nil {
 		c.Logf("NOTE: cannot delete old snapshots until the next sync: %v", err)
 	}
 	c.bookmark(ctx, name)
@@ -123,7 +123,7 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 
 // resumeInterrupted completes the partial transfers of an earlier cycle, and returns the target's lineages afterwards.
 func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.Lineage, err error) {
-	there, err = c.Far.Lineages(ctx, c.Guest, c.Volumes)
+	there, err = c.Remote.Lineages(ctx, c.Guest, c.Volumes)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.
 		if part == "" {
 			continue
 		}
-		s, err := c.Near.Storage(v)
+		s, err := c.Local.Storage(v)
 		if err != nil {
 			return nil, err
 		}
@@ -151,7 +151,7 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.
 		}
 		c.Logf("%s: resuming interrupted transfer", v)
 		storage.Phase(ctx, model.PhaseReplicate)
-		err = c.Far.Take(ctx, c.Guest, v, t, func(w io.Writer) error {
+		err = c.Remote.Receive(ctx, c.Guest, v, t, func(w io.Writer) error {
 			return r.SendRest(ctx, v, part, c.metered(ctx, w, 0))
 		})
 		if errors.Is(err, storage.ErrNotFound) {
@@ -166,14 +166,14 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (there map[string]storage.
 	if !finished {
 		return there, nil
 	}
-	return c.Far.Lineages(ctx, c.Guest, c.Volumes)
+	return c.Remote.Lineages(ctx, c.Guest, c.Volumes)
 }
 
 // bookmark creates a bookmark of the snapshot that the target has, so that the next sync is incremental even if the
 // snapshot is deleted here.
 func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 	for _, v := range c.Volumes {
-		s, err := c.Near.Storage(v)
+		s, err := c.Local.Storage(v)
 		if b, ok := s.(storage.Bookmarker); ok && err == nil {
 			err = b.Bookmark(ctx, v, snapshot, strings.TrimSuffix(Prefix(c.Job), "_"))
 		}
@@ -188,7 +188,7 @@ func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (map[string]storage.Lineage, error) {
 	all, needed := map[string]storage.Lineage{}, map[string][]string{}
 	for _, v := range c.Volumes {
-		s, err := c.Near.Storage(v)
+		s, err := c.Local.Storage(v)
 		if err != nil {
 			return nil, err
 		}
@@ -246,7 +246,7 @@ func (c Cycle) routes(
 
 // before returns the lineage of a volume up to, but without, a snapshot.
 func (c Cycle) before(ctx context.Context, volume, snapshot string) (storage.Lineage, error) {
-	s, err := c.Near.Storage(volume)
+	s, err := c.Local.Storage(volume)
 	if err != nil {
 		return storage.Lineage{}, err
 	}
@@ -282,7 +282,7 @@ func common(here, there storage.Lineage) string {
 // or guest snapshots that an interrupted cycle has sent.
 func lastJobSnapshot(marks []storage.Mark) int {
 	for i, m := range slices.Backward(marks) {
-		if Made(m.Snapshot) {
+		if IsJobSnapshot(m.Snapshot) {
 			return i
 		}
 	}
@@ -304,7 +304,7 @@ func replacingLast(volumes []string, routes map[string]route) []string {
 }
 
 func (c Cycle) send(ctx context.Context, volume string, r route, until string, there map[string]storage.Lineage) error {
-	s, err := c.Near.Storage(volume)
+	s, err := c.Local.Storage(volume)
 	if err != nil {
 		return err
 	}
@@ -333,7 +333,7 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, t
 		if e, ok := s.(storage.Estimator); ok {
 			total = e.Estimate(ctx, volume, from, to)
 		}
-		err := c.Far.Take(ctx, c.Guest, volume, t, func(w io.Writer) error {
+		err := c.Remote.Receive(ctx, c.Guest, volume, t, func(w io.Writer) error {
 			return s.SendSince(ctx, volume, from, to, c.metered(ctx, w, total))
 		})
 		if err != nil {
@@ -346,7 +346,7 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, t
 
 // metered limits the rate of a stream and reports its progress. total is an estimate, or 0.
 func (c Cycle) metered(ctx context.Context, w io.Writer, total int64) io.Writer {
-	return storage.Paced(ctx, storage.CountedWriter(storage.WithProgress(ctx, func(done, _ int64) {
+	return storage.RateLimited(ctx, storage.CountedWriter(storage.WithProgress(ctx, func(done, _ int64) {
 		if total > 0 {
 			total = max(total, done)
 		}
@@ -358,7 +358,7 @@ func (c Cycle) metered(ctx context.Context, w io.Writer, total int64) io.Writer 
 func (c Cycle) prune(ctx context.Context, keep func(volume, snapshot string) bool) error {
 	var errs []error
 	for _, v := range c.Volumes {
-		s, err := c.Near.Storage(v)
+		s, err := c.Local.Storage(v)
 		if err == nil {
 			err = dropSnapshots(ctx, s, v, func(name string) bool {
 				return !keep(v, name) && strings.HasPrefix(name, Prefix(c.Job))
@@ -370,7 +370,7 @@ func (c Cycle) prune(ctx context.Context, keep func(volume, snapshot string) boo
 }
 
 // DeleteSnapshots deletes all local snapshots of the job.
-func (c Cycle) Forget(ctx context.Context) error {
+func (c Cycle) DeleteSnapshots(ctx context.Context) error {
 	return c.prune(ctx, func(_, _ string) bool { return false })
 }
 

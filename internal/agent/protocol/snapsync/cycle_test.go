@@ -170,15 +170,15 @@ func (n *nodes) Snapshot(ctx context.Context, _ model.VMID, volumes []string, na
 	return nil
 }
 
-func (n *nodes) receiver() snapsync.Keeper {
-	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": n.remote}, nil }}
+func (n *nodes) receiver() snapsync.Receiver {
+	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": n.remote}, nil }}
 }
 
 func (n *nodes) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	return n.receiver().Begun(ctx, volumes)
+	return n.receiver().LineagesWithPartials(ctx, volumes)
 }
 
-func (n *nodes) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
+func (n *nodes) Receive(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
 	var stream strings.Builder
 	if err := send(&stream); err != nil {
 		return err
@@ -189,17 +189,17 @@ func (n *nodes) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Tra
 		}
 		return errors.New("the cable was cut")
 	}
-	return n.receiver().Take(ctx, v, x, strings.NewReader(stream.String()))
+	return n.receiver().Receive(ctx, v, x, strings.NewReader(stream.String()))
 }
 
-func (n *nodes) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
-	return n.receiver().Tidy(ctx, id, keep)
+func (n *nodes) Prune(ctx context.Context, id model.VMID, keep snapsync.Retention) error {
+	return n.receiver().Prune(ctx, id, keep)
 }
 
 func (n *nodes) cycle(t *testing.T, volumes ...string) error {
 	n.log, n.now = nil, n.now.Add(time.Minute)
 	_, err := snapsync.Cycle{
-		Job: "100-0", Guest: 100, Volumes: volumes, Near: n, Far: n, Now: func() time.Time { return n.now },
+		Job: "100-0", Guest: 100, Volumes: volumes, Local: n, Remote: n, Now: func() time.Time { return n.now },
 		Logf:      func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) },
 		Snapshots: n.snapshots, Complete: n.complete,
 		Invalidate: func(context.Context) error { n.invalidated++; return nil },
@@ -220,7 +220,7 @@ func newNodes() *nodes {
 	}
 }
 
-func TestACycleThatBrokeOffIsMadeGoodByTheNext(t *testing.T) {
+func TestNextCycleRepairsAnInterruptedOne(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 2 {
 		t.Fatalf("first cycle: %v: %q", err, n.log)
@@ -250,7 +250,7 @@ func (n *nodes) resumed() int {
 	return strings.Count(strings.Join(n.log, "\n"), "resuming interrupted transfer")
 }
 
-func TestACycleFirstSendsTheRestOfWhatBrokeOff(t *testing.T) {
+func TestCycleFirstResumesAnInterruptedTransfer(t *testing.T) {
 	n := newNodes()
 	n.failAt, n.partial = "tank:b", true
 	for range 3 { // it is interrupted repeatedly
@@ -272,7 +272,7 @@ func TestACycleFirstSendsTheRestOfWhatBrokeOff(t *testing.T) {
 	}
 }
 
-func TestWhatBrokeOffIsSentAnewIfItsSnapshotIsGone(t *testing.T) {
+func TestInterruptedTransferRestartsIfItsSnapshotIsGone(t *testing.T) {
 	n := newNodes()
 	n.failAt, n.partial = "tank:a", true
 	if err := n.cycle(t, "tank:a"); err == nil {
@@ -284,7 +284,7 @@ func TestWhatBrokeOffIsSentAnewIfItsSnapshotIsGone(t *testing.T) {
 	}
 }
 
-func TestWhatHasComeGoesWithTheCopies(t *testing.T) {
+func TestPartialTransfersAreDeletedWithTheReplicas(t *testing.T) {
 	n := newNodes()
 	n.failAt, n.partial = "tank:a", true
 	if err := n.cycle(t, "tank:a"); err == nil {
@@ -292,7 +292,7 @@ func TestWhatHasComeGoesWithTheCopies(t *testing.T) {
 	}
 	n.remote.parts["tank:vm-101-disk-0"] = "another guest's"
 	n.remote.parts["tank:vm-100-disk-0"] = n.remote.parts["tank:a"]
-	if err := n.Tidy(t.Context(), 100, snapsync.Keep{Job: "100-0"}); err != nil {
+	if err := n.Prune(t.Context(), 100, snapsync.Retention{Job: "100-0"}); err != nil {
 		t.Fatal(err)
 	}
 	if _, left := n.remote.parts["tank:vm-100-disk-0"]; left || n.remote.parts["tank:vm-101-disk-0"] == "" {
@@ -300,7 +300,7 @@ func TestWhatHasComeGoesWithTheCopies(t *testing.T) {
 	}
 }
 
-func TestABookmarkStandsForASnapshotThatSomebodyHasDeleted(t *testing.T) {
+func TestBookmarkReplacesADeletedSnapshot(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
@@ -316,7 +316,7 @@ func TestABookmarkStandsForASnapshotThatSomebodyHasDeleted(t *testing.T) {
 	}
 }
 
-func TestWhatHasNothingInCommonIsSentInFull(t *testing.T) {
+func TestVolumeWithoutACommonSnapshotIsSentInFull(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
 		t.Fatal(err)
@@ -332,12 +332,12 @@ func TestWhatHasNothingInCommonIsSentInFull(t *testing.T) {
 	}
 }
 
-func TestACopyStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
+func TestReplicaIsKeptUntilItsReplacementHasArrived(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.receiver().Take(t.Context(), "tank:a", snapsync.Transfer{Whole: true}, strings.NewReader("")); err == nil {
+	if err := n.receiver().Receive(t.Context(), "tank:a", snapsync.Transfer{Whole: true}, strings.NewReader("")); err == nil {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
 	if here, there := n.local.volumes["tank:a"].Marks, n.remote.volumes["tank:a"].Marks; !slices.Equal(here, there) {
@@ -346,7 +346,7 @@ func TestACopyStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
 }
 
 // A full sync replaces the old replica, together with its snapshots.
-func TestTheTargetHasAMomentOfAllDisksWhileOneOfThemIsReplaced(t *testing.T) {
+func TestTargetKeepsACommonSnapshotWhileOneDiskIsReplaced(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
 		t.Fatal(err)
@@ -363,13 +363,13 @@ func TestTheTargetHasAMomentOfAllDisksWhileOneOfThemIsReplaced(t *testing.T) {
 	}
 }
 
-func TestAVolumeThatIsNoReplicaIsNeverReplaced(t *testing.T) {
+func TestVolumeThatIsNotAReplicaIsNeverReplaced(t *testing.T) {
 	n := newNodes()
 	n.remote.volumes["tank:a"] = storage.Lineage{}
 	if err := n.cycle(t, "tank:a"); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a guest's own volume was treated as a replica: %v", err)
 	}
-	if err := n.Tidy(t.Context(), 100, snapsync.Keep{Job: "100-0"}); err != nil {
+	if err := n.Prune(t.Context(), 100, snapsync.Retention{Job: "100-0"}); err != nil {
 		t.Fatal(err)
 	}
 	if _, left := n.remote.volumes["tank:a"]; !left {
@@ -402,7 +402,7 @@ func TestAJobRunsWhenItIsDue(t *testing.T) {
 	}
 }
 
-func TestAJobThatRunsAllTheTimeIsRepeatedSoonAfterItsTargetWasAway(t *testing.T) {
+func TestFrequentJobHasAShortBackoff(t *testing.T) {
 	now := time.Date(2026, 1, 1, 10, 20, 0, 0, time.Local)
 	for schedule, want := range map[string]time.Duration{"every 10s": time.Minute, "every 5m": 5 * time.Minute, "every 2h": 30 * time.Minute} {
 		event, err := calendar.Parse(schedule)
@@ -416,18 +416,18 @@ func TestAJobThatRunsAllTheTimeIsRepeatedSoonAfterItsTargetWasAway(t *testing.T)
 	}
 }
 
-func TestTheCopyOfALinkedCloneStays(t *testing.T) {
+func TestReplicaOfALinkedCloneIsKept(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	keep := snapsync.Keep{Job: "100-0", Snapshot: n.remote.volumes["tank:a"].Marks[0].Snapshot, Volumes: []string{"tank:base-900-disk-0/a"}}
-	if err := n.Tidy(t.Context(), 100, keep); err != nil || len(n.remote.volumes) != 1 {
+	keep := snapsync.Retention{Job: "100-0", Snapshot: n.remote.volumes["tank:a"].Marks[0].Snapshot, Volumes: []string{"tank:base-900-disk-0/a"}}
+	if err := n.Prune(t.Context(), 100, keep); err != nil || len(n.remote.volumes) != 1 {
 		t.Errorf("%v: %v", err, n.remote.volumes)
 	}
 }
 
-func TestThePartOfALinkedCloneIsFoundByItsOtherName(t *testing.T) {
+func TestPartialTransferOfALinkedCloneIsFoundByEitherName(t *testing.T) {
 	n := newNodes()
 	n.remote.parts["tank:a"] = "half"
 	const clone = "tank:base-900-disk-0/a"

@@ -19,7 +19,7 @@ import (
 )
 
 // ReplicaSet describes the replicas that a job's target has of a guest, for a failover.
-type Copy struct {
+type ReplicaSet struct {
 	Job   pveconf.Replication
 	State model.ReplicationState
 	// Lost is the longest time for which the guest can have written after the last sync, until its node became
@@ -29,7 +29,7 @@ type Copy struct {
 
 // Unusable returns the reason why a job's replicas cannot replace the disks of a guest that node owned, or "" if they
 // can. It ignores their age.
-func Missing(job pveconf.Replication, s model.ReplicationState, node string, disks []pveconf.Disk) string {
+func Unusable(job pveconf.Replication, s model.ReplicationState, node string, disks []pveconf.Disk) string {
 	switch {
 	case job.Remove != "":
 		return "the job is being removed"
@@ -56,15 +56,15 @@ func Missing(job pveconf.Replication, s model.ReplicationState, node string, dis
 
 // ReplicaSetOf computes the data loss of a failover to a job's replicas. live is the liveness record of the guest's
 // node, either the current one or that from the time of its failure.
-func CopyOf(job pveconf.Replication, s model.ReplicationState, live model.Live, now time.Time) Copy {
+func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.Live, now time.Time) ReplicaSet {
 	if job.Synchronous { // it allows no loss
-		c := Copy{Job: job, State: s}
+		c := ReplicaSet{Job: job, State: s}
 		if c.State.Sync = s.Synchronous.Since; !replica.Current(s, s.Source) {
 			c.Lost = max(time.Second, now.Sub(time.Unix(c.State.Sync, 0)))
 		}
 		return c
 	}
-	return Copy{Job: job, State: s, Lost: max(0, lost(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0))}
+	return ReplicaSet{Job: job, State: s, Lost: max(0, lost(s, live, now)+renewalSlack), Bound: job.MayLose(time.Unix(s.Sync, 0))}
 }
 
 // renewalSlack is how long a node may have run after its last renewal without being late for the next: the interval of
@@ -87,9 +87,9 @@ func lost(s model.ReplicationState, live model.Live, now time.Time) time.Duratio
 }
 
 // SnapshotTime returns when a job's snapshot was taken, or zero for any other snapshot.
-func Moment(snapshot string) time.Time {
+func SnapshotTime(snapshot string) time.Time {
 	ms, err := strconv.ParseInt(snapshot[strings.LastIndex(snapshot, "_")+1:], 10, 64)
-	if !Made(snapshot) || err != nil {
+	if !IsJobSnapshot(snapshot) || err != nil {
 		return time.Time{}
 	}
 	return time.UnixMilli(ms)
@@ -97,7 +97,7 @@ func Moment(snapshot string) time.Time {
 
 // Common returns the newest snapshot of a job that all volumes have on this node, or model.ErrConflict if there is
 // none. It also accepts volumes that an interrupted Adopt has promoted.
-func (k Keeper) Common(ctx context.Context, job string, volumes []string) (snapshot string, err error) {
+func (k Receiver) Common(ctx context.Context, job string, volumes []string) (snapshot string, err error) {
 	var all []string
 	for i, v := range volumes {
 		s, err := k.storageOf(v)
@@ -124,7 +124,7 @@ func (k Keeper) Common(ctx context.Context, job string, volumes []string) (snaps
 // Adopt rolls a guest's replicas back to their newest common snapshot, promotes them to writable disks, and returns
 // that snapshot. It may be repeated only until the guest has been started. The caller has ensured that the guest's old
 // node can no longer write.
-func (k Keeper) Adopt(ctx context.Context, job string, volumes []string) (snapshot string, err error) {
+func (k Receiver) Adopt(ctx context.Context, job string, volumes []string) (snapshot string, err error) {
 	if snapshot, err = k.Common(ctx, job, volumes); err != nil {
 		return "", err
 	}
@@ -145,7 +145,7 @@ func (k Keeper) Adopt(ctx context.Context, job string, volumes []string) (snapsh
 	return snapshot, nil
 }
 
-func (k Keeper) rollBack(ctx context.Context, volume, snapshot string) error {
+func (k Receiver) rollBack(ctx context.Context, volume, snapshot string) error {
 	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
@@ -185,7 +185,7 @@ const lastSnapshot = "lost"
 // failover in their names, and creates replicas in their place, at the snapshot from which the guest was started
 // elsewhere. It deletes nothing, and may be repeated until it succeeds. A missing disk is storage.ErrNotFound, unless
 // gone says that it will not reappear. The caller has ensured that nothing on this node writes the disks.
-func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf func(string, ...any)) (kept []model.KeptDisk, err error) {
+func (k Receiver) SetAside(ctx context.Context, f model.Failover, gone bool, logf func(string, ...any)) (kept []model.KeptDisk, err error) {
 	for _, v := range f.Volumes {
 		s, err := k.storageOf(v)
 		if err != nil {
@@ -213,7 +213,7 @@ func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf 
 
 // Seed copies set-aside disks that have no snapshot of the last sync, so that the reversed job can compare its disks
 // with them. Failures only make that sync send more.
-func (k Keeper) Seed(ctx context.Context, kept []model.KeptDisk, logf func(string, ...any)) {
+func (k Receiver) Seed(ctx context.Context, kept []model.KeptDisk, logf func(string, ...any)) {
 	for _, disk := range kept {
 		s, err := k.storageOf(disk.Of)
 		if stager, ok := s.(storage.Stager); ok {
@@ -228,7 +228,7 @@ func (k Keeper) Seed(ctx context.Context, kept []model.KeptDisk, logf func(strin
 
 // SetAsideVolumes lists the set-aside disks on the available storages. It recognizes them by their names, which outlast
 // the record of the failover.
-func (k Keeper) SetAsideVolumes(ctx context.Context) (kept []storage.Volume) {
+func (k Receiver) SetAsideVolumes(ctx context.Context) (kept []storage.Volume) {
 	all, _ := k.Storages()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		volumes, _ := all[name].List(ctx)

@@ -32,7 +32,7 @@ func (n *nodes) setAside(t *testing.T, f model.Failover, gone bool) ([]model.Kep
 	return n.reversed().receiver().SetAside(t.Context(), f, gone, func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) })
 }
 
-func TestAGuestGoesOnFromTheNewestMomentOfWhichAllDisksHaveCopies(t *testing.T) {
+func TestFailoverUsesTheNewestCommonSnapshot(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
 		t.Fatal(err)
@@ -58,13 +58,13 @@ func TestAGuestGoesOnFromTheNewestMomentOfWhichAllDisksHaveCopies(t *testing.T) 
 }
 
 // The guest's node fails during a migration, which has already written to the replica.
-func TestAGuestDoesNotGoOnFromAHalfWrittenCopy(t *testing.T) {
+func TestFailoverDoesNotUseAPartlyWrittenReplica(t *testing.T) {
 	for _, back := range []bool{true, false} {
 		n := newNodes()
 		if err := n.cycle(t, "tank:a"); err != nil {
 			t.Fatal(err)
 		}
-		if err := n.receiver().Own(t.Context(), "tank:a"); err != nil {
+		if err := n.receiver().Promote(t.Context(), "tank:a"); err != nil {
 			t.Fatal(err)
 		}
 		// a replica that cannot be rolled back was not written
@@ -76,7 +76,7 @@ func TestAGuestDoesNotGoOnFromAHalfWrittenCopy(t *testing.T) {
 	}
 }
 
-func TestWhatWasWrittenIsNeverTakenForACopy(t *testing.T) {
+func TestWrittenDiskIsNeverTreatedAsAReplica(t *testing.T) {
 	n := newNodes()
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
 		t.Fatal(err)
@@ -93,7 +93,7 @@ func TestWhatWasWrittenIsNeverTakenForACopy(t *testing.T) {
 	}
 }
 
-func TestWhatALostNodeHadIsSetAsideAndReplicationTurnsRound(t *testing.T) {
+func TestFailedNodesDisksAreSetAsideAndReplicationReverses(t *testing.T) {
 	n := newNodes()
 	n.local.volumes = map[string]storage.Lineage{"tank:vm-100-disk-0": {}, "tank:vm-100-disk-1": {}}
 	disks := []string{"tank:vm-100-disk-0", "tank:vm-100-disk-1"}
@@ -139,7 +139,7 @@ func TestSetAsideDisksAreFoundByTheirNames(t *testing.T) {
 }
 
 // The ID of a linked clone begins with that of the template's disk.
-func TestACloneIsSetAsideUnderANameOfItsOwn(t *testing.T) {
+func TestLinkedCloneIsSetAsideUnderItsOwnName(t *testing.T) {
 	for disk, want := range map[string]string{
 		"tank:100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2": "tank:100/base-100-disk-0.raw/101/vm-101-lost-1000000000-disk-0.qcow2",
 		"tank:base-100-disk-0/vm-101-disk-0":                   "tank:base-100-disk-0/vm-101-lost-1000000000-disk-0",
@@ -155,7 +155,7 @@ func TestACloneIsSetAsideUnderANameOfItsOwn(t *testing.T) {
 }
 
 // A pool that is being imported appears before its volumes do.
-func TestADiskThatIsNotThereIsWaitedFor(t *testing.T) {
+func TestSetAsideWaitsForAMissingDisk(t *testing.T) {
 	n := newNodes()
 	f := model.Failover{At: 1e9, Volumes: []string{"tank:vm-100-disk-0"}, Snapshot: "rep_100-0_1"}
 	if _, err := n.setAside(t, f, false); !errors.Is(err, storage.ErrNotFound) {
@@ -166,7 +166,7 @@ func TestADiskThatIsNotThereIsWaitedFor(t *testing.T) {
 	}
 }
 
-func TestWhatIsLostAtMostIsCountedByTheLostNodesOwnClock(t *testing.T) {
+func TestDataLossIsMeasuredByTheFailedNodesClock(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	jobs, err := pveconf.ParseReplications([]byte("local: 100-0\n\ttarget n2\n\tmax-loss 30\n"))
 	if err != nil {
@@ -190,13 +190,13 @@ func TestWhatIsLostAtMostIsCountedByTheLostNodesOwnClock(t *testing.T) {
 		"its wall clock is ahead":       {model.Live{BootID: "c", Online: 1e9 + 60, Seq: 20 * second}, 101500 * time.Millisecond},
 		"its wall clock was ahead then": {model.Live{BootID: "c", Online: 1e9 - 4000, Seq: 3600 * second}, time.Hour + 1500*time.Millisecond},
 	} {
-		if got := snapsync.CopyOf(jobs[0], synced, tt.live, now); got.Lost != tt.want || got.Bound != 30*time.Second {
+		if got := snapsync.ReplicaSetOf(jobs[0], synced, tt.live, now); got.Lost != tt.want || got.Bound != 30*time.Second {
 			t.Errorf("%s: %v of %v are lost, want %v", name, got.Lost, got.Bound, tt.want)
 		}
 	}
 }
 
-func TestCopiesStandInForAGuestsDisksOnlyIfTheyAreItsOwn(t *testing.T) {
+func TestReplicasAreUsableOnlyIfTheyMatchTheGuestsDisks(t *testing.T) {
 	job := pveconf.Replication{ID: "100-0", Target: "n2"}
 	synced := model.ReplicationState{Source: "n1", Target: "n2", Sync: 1, Volumes: []string{"tank:a"}, Keys: []string{"scsi0"}}
 	gone, changed := job, job
@@ -221,7 +221,7 @@ func TestCopiesStandInForAGuestsDisksOnlyIfTheyAreItsOwn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := snapsync.Missing(tt.job, tt.state, tt.node, conf.Disks()); (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+		if got := snapsync.Unusable(tt.job, tt.state, tt.node, conf.Disks()); (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
 			t.Errorf("%q, want %q", got, tt.want)
 		}
 	}

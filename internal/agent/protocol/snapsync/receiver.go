@@ -14,7 +14,7 @@ import (
 
 // Retention says which of a guest's replicas a target keeps: these volumes, each with only this one of the job
 // snapshots. Without volumes, all replicas of the guest are deleted.
-type Keep struct {
+type Retention struct {
 	Job      string   `json:"job"`
 	Snapshot string   `json:"snapshot"`
 	Volumes  []string `json:"volumes"`
@@ -22,17 +22,17 @@ type Keep struct {
 
 // has reports whether a volume is kept. It ignores the base in the ID of a linked clone, which its replica does not
 // have.
-func (k Keep) has(volume string) bool {
+func (k Retention) has(volume string) bool {
 	return slices.ContainsFunc(k.Volumes, func(v string) bool { return pveconf.SameVolume(v, volume) })
 }
 
 // Receiver manages the replicas on a target's storages.
-type Keeper struct {
+type Receiver struct {
 	// Storages returns this node's storages that can hold replicas, by name.
 	Storages func() (map[string]Storage, error)
 }
 
-func (k Keeper) storageOf(volume string) (Storage, error) {
+func (k Receiver) storageOf(volume string) (Storage, error) {
 	all, err := k.Storages()
 	if err != nil {
 		return nil, err
@@ -45,7 +45,7 @@ func (k Keeper) storageOf(volume string) (Storage, error) {
 }
 
 // Lineages returns the lineages of those volumes that exist.
-func (k Keeper) Lineages(ctx context.Context, volumes []string) (map[string]storage.Lineage, error) {
+func (k Receiver) Lineages(ctx context.Context, volumes []string) (map[string]storage.Lineage, error) {
 	out := map[string]storage.Lineage{}
 	for _, v := range volumes {
 		s, err := k.storageOf(v)
@@ -65,7 +65,7 @@ func (k Keeper) Lineages(ctx context.Context, volumes []string) (map[string]stor
 }
 
 // LineagesWithPartials is like Lineages, but also reports the partial transfers of interrupted streams.
-func (k Keeper) Begun(ctx context.Context, volumes []string) (map[string]storage.Lineage, error) {
+func (k Receiver) LineagesWithPartials(ctx context.Context, volumes []string) (map[string]storage.Lineage, error) {
 	out, err := k.Lineages(ctx, volumes)
 	if err != nil {
 		return nil, err
@@ -101,7 +101,7 @@ func (k Keeper) Begun(ctx context.Context, volumes []string) (map[string]storage
 }
 
 // Digests calls storage.Stager.Digests on the volume's storage.
-func (k Keeper) Digests(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error) {
+func (k Receiver) Digests(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error) {
 	s, err := k.storageOf(volume)
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func partOf(parts map[string]string, volume string) string {
 
 // Receive receives a full or incremental stream. A full one replaces the existing replica, but only once it has arrived
 // completely.
-func (k Keeper) Take(ctx context.Context, volume string, t Transfer, from io.Reader) error {
+func (k Receiver) Receive(ctx context.Context, volume string, t Transfer, from io.Reader) error {
 	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
@@ -173,7 +173,7 @@ func rewind(ctx context.Context, s Storage, volume string, marks []storage.Mark,
 
 // Prune deletes the replicas of a guest that keep does not list, and all job snapshots of the others except
 // keep.Snapshot.
-func (k Keeper) Tidy(ctx context.Context, id model.VMID, keep Keep) error {
+func (k Receiver) Prune(ctx context.Context, id model.VMID, keep Retention) error {
 	all, err := k.Storages()
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (k Keeper) Tidy(ctx context.Context, id model.VMID, keep Keep) error {
 	return errors.Join(errs...)
 }
 
-func pruneParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Keep) error {
+func pruneParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Retention) error {
 	parts, err := r.Parts(ctx)
 	errs := []error{err}
 	for v := range parts {
@@ -210,7 +210,7 @@ func pruneParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Keep
 	return errors.Join(errs...)
 }
 
-func pruneVolume(ctx context.Context, s Storage, volume string, keep Keep) error {
+func pruneVolume(ctx context.Context, s Storage, volume string, keep Retention) error {
 	l, err := s.Lineage(ctx, volume)
 	if err != nil || !l.Replica {
 		return err
@@ -218,13 +218,13 @@ func pruneVolume(ctx context.Context, s Storage, volume string, keep Keep) error
 	if keep.has(volume) {
 		// This includes the snapshots of jobs to other nodes, which are left from the time when this node owned the
 		// guest.
-		return dropSnapshots(ctx, s, volume, func(name string) bool { return name != keep.Snapshot && Made(name) })
+		return dropSnapshots(ctx, s, volume, func(name string) bool { return name != keep.Snapshot && IsJobSnapshot(name) })
 	}
 	return s.Delete(ctx, volume)
 }
 
 // CheckAt returns model.ErrConflict unless a volume is a replica whose last sync is the given snapshot.
-func (k Keeper) At(ctx context.Context, volume, snapshot string) error {
+func (k Receiver) CheckAt(ctx context.Context, volume, snapshot string) error {
 	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
@@ -237,7 +237,7 @@ func (k Keeper) At(ctx context.Context, volume, snapshot string) error {
 }
 
 // Promote turns a replica into a writable disk. It is idempotent.
-func (k Keeper) Own(ctx context.Context, volume string) error {
+func (k Receiver) Promote(ctx context.Context, volume string) error {
 	s, err := k.storageOf(volume)
 	if err != nil {
 		return err
@@ -248,7 +248,7 @@ func (k Keeper) Own(ctx context.Context, volume string) error {
 // Demote turns a disk that its guest no longer uses back into a replica at a snapshot. The later writes are on the
 // guest's new disk. It returns storage.ErrNotFound if the disk cannot be rolled back to the snapshot, and does nothing
 // for a replica.
-func (k Keeper) Return(ctx context.Context, volume, snapshot string) error {
+func (k Receiver) Demote(ctx context.Context, volume, snapshot string) error {
 	s, err := k.storageOf(volume)
 	if err != nil {
 		return err

@@ -74,7 +74,7 @@ func resumption(here, there storage.Lineage) (t Transfer, ok bool) {
 // obsolete lists the snapshots of a replica that may have been the guest's, and that the source does not have.
 func obsolete(here, there []storage.Mark) (all []string) {
 	for _, m := range there {
-		if !Made(m.Snapshot) && storage.CheckSnapshot(m.Snapshot) == nil && indexOf(here, m) < 0 {
+		if !IsJobSnapshot(m.Snapshot) && storage.CheckSnapshot(m.Snapshot) == nil && indexOf(here, m) < 0 {
 			all = append(all, m.Snapshot)
 		}
 	}

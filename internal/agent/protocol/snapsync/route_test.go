@@ -36,7 +36,7 @@ func (n *nodes) synced(t *testing.T, full int, want string) {
 		if !slices.Contains(n.local.volumes[disk].Marks, m) {
 			t.Errorf("the replica has %v, which the source lacks", m)
 		}
-		if snapsync.Made(m.Snapshot) {
+		if snapsync.IsJobSnapshot(m.Snapshot) {
 			m.Snapshot = "rep"
 		}
 		got = append(got, m.Snapshot)

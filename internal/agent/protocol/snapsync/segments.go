@@ -21,7 +21,7 @@ type Target struct {
 	// Base is the replica's snapshot that can be changed, or zero if there is none.
 	Base storage.Mark
 	// Receive makes the target receive one segment.
-	Take func(ctx context.Context, c storage.Changes, parts func(storage.ChangesWriter) error) error
+	Receive func(ctx context.Context, c storage.Changes, parts func(storage.ChangesWriter) error) error
 	// Digests calls storage.Stager.Digests on the target.
 	Digests func(ctx context.Context, base string, ranges []storage.Range) ([]byte, error)
 	Logf    func(format string, args ...any)
@@ -36,10 +36,10 @@ func (c Cycle) target(volume string, r route, there map[string]storage.Lineage) 
 	} else {
 		t.Base = c.shared(l.Marks, there)
 	}
-	t.Take = func(ctx context.Context, changes storage.Changes, parts func(storage.ChangesWriter) error) error {
+	t.Receive = func(ctx context.Context, changes storage.Changes, parts func(storage.ChangesWriter) error) error {
 		x := Transfer{Whole: changes.From.ID == "", Base: changes.From.Snapshot}
-		return c.Far.Take(ctx, c.Guest, volume, x, func(w io.Writer) error {
-			out, err := storage.WriteChanges(storage.Paced(ctx, w, c.Rate), changes)
+		return c.Remote.Receive(ctx, c.Guest, volume, x, func(w io.Writer) error {
+			out, err := storage.WriteChanges(storage.RateLimited(ctx, w, c.Rate), changes)
 			if err == nil {
 				err = parts(out)
 			}
@@ -64,7 +64,7 @@ func (c Cycle) shared(marks []storage.Mark, there map[string]storage.Lineage) st
 			other := names(there[volume].Marks)
 			return len(other) > 0 && !slices.Contains(other, m.Snapshot)
 		}
-		if !slices.ContainsFunc(c.Volumes, lacks) && !Moment(m.Snapshot).Before(c.Synced) {
+		if !slices.ContainsFunc(c.Volumes, lacks) && !SnapshotTime(m.Snapshot).Before(c.Synced) {
 			return m
 		}
 	}

@@ -19,7 +19,7 @@ const peerPath = "guest-addresses"
 func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.VMID) bool) func() []Running {
 	return func() []Running {
 		var out []Running
-		snap, running := files.Mirror.Snapshot(), processes.List()
+		snap, running := files.Cache.Snapshot(), processes.List()
 		for _, id := range slices.Sorted(maps.Keys(running)) {
 			p := running[id]
 			f, ok := state.GuestOn(snap, files.Node, id)

@@ -74,7 +74,7 @@ func TestEverythingThatQEMUOffersIsAccepted(t *testing.T) {
 	vendors := map[string]string{}
 	for _, m := range testutil.Value(s.CPUModels(ctx))(t) {
 		vendors[m.Name] = m.Vendor
-		testutil.Must(t, qemu.KnowsCPU(ctx, testutil.Value(pveconf.ParseCPU(m.Name))(t)))
+		testutil.Must(t, qemu.CheckCPUModel(ctx, testutil.Value(pveconf.ParseCPU(m.Name))(t)))
 	}
 	for name, want := range map[string]string{
 		"EPYC": "AuthenticAMD", "Haswell": "GenuineIntel", "qemu64-v1": "default", "x86-64-v3": "default",

@@ -41,8 +41,8 @@ type nodeRows struct {
 // Changed implements api.Guests.
 func (v *Inventory) Changed() int64 { return v.Mirror.Snapshot().Changed() }
 
-// Hear implements api.Guests.
-func (v *Inventory) Hear(ctx context.Context) func(context.Context) []*api.GuestRows {
+// PollRunState implements api.Guests.
+func (v *Inventory) PollRunState(ctx context.Context) func(context.Context) []*api.GuestRows {
 	revision := v.Mirror.Snapshot().Revision()
 	statuses := map[string]*nodeGuests{}
 	for _, f := range v.knownFiles() {

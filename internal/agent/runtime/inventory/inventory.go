@@ -30,7 +30,7 @@ import (
 // Deps are the dependencies of [Inventory].
 type Deps struct {
 	Node      string
-	Mirror    *storecache.Mirror
+	Mirror    *storecache.Cache
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
 	Files     state.Guests
@@ -65,7 +65,7 @@ func New(d Deps) *Inventory {
 // List implements api.Guests. The guests of a node that does not respond within a second have the status "unknown".
 func (v *Inventory) List(ctx context.Context) ([]model.Guest, error) {
 	var all []model.Guest
-	for _, rows := range v.Hear(ctx)(ctx) {
+	for _, rows := range v.PollRunState(ctx)(ctx) {
 		all = append(all, rows.Guests...)
 	}
 	slices.SortFunc(all, func(a, b model.Guest) int { return byID(a, b.VMID) })
@@ -203,13 +203,13 @@ func (v *Inventory) Config(_ context.Context, id model.VMID) (api.GuestConfig, e
 	rows, err := pending.Rows(f.Config)
 	if p := qemuvm.Of(v.Processes.Get(id)); p != nil {
 		for i := range rows {
-			if rows[i].Waits() {
+			if rows[i].IsPending() {
 				rows[i].Why = qemuvm.PendingReason(p.Spec(), f.Config, rows[i].Key)
 			}
 		}
 	}
 	for i := range rows {
-		if rows[i].Waits() && f.Kind() == model.CT {
+		if rows[i].IsPending() && f.Kind() == model.CT {
 			rows[i].Why = v.ContainerPending(id, f.Config, rows[i].Key)
 		}
 	}

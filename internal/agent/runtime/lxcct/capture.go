@@ -264,9 +264,9 @@ func (c *Container) writableMounts() []lxc.Mount {
 // disk describes a writable volume to package dirty.
 func (c *Container) disk(m lxc.Mount) dirty.Disk {
 	return dirty.Disk{
-		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Under: lxc.ImageNode(m.Key),
-		Give:   func(ctx context.Context, node string) error { return c.Redirect(ctx, m.Key, node) },
-		Socket: c.NBDSocket(),
+		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Child: lxc.ImageNode(m.Key),
+		SetChild: func(ctx context.Context, node string) error { return c.Redirect(ctx, m.Key, node) },
+		Socket:   c.NBDSocket(),
 	}
 }
 

@@ -57,9 +57,9 @@ type Deps struct {
 	Processes  *guest.Table
 	Storages   *storages.Service
 	Quorate    func() bool
-	History    *history.Book
+	History    *history.DB
 	BackupJobs func() ([]api.BackupJob, error)
-	Heartbeats func() *heartbeat.Beacon // returns nil while they are not running
+	Heartbeats func() *heartbeat.Service // returns nil while they are not running
 	HAStatus   func(context.Context) (api.HAStatus, error)
 }
 
@@ -87,7 +87,7 @@ func (m *Collector) Run(ctx context.Context) {
 	wg.Go(func() {
 		for ctx.Err() == nil {
 			m.queryStorages(ctx)
-			m.History.Tidy(time.Now(), m.wanted)
+			m.History.Prune(time.Now(), m.wanted)
 			state.Sleep(ctx, storageInterval)
 		}
 	})
@@ -320,7 +320,7 @@ func (m *Collector) StorageHistory(storage string, f rrd.Frame, greatest bool) (
 // Forget deletes a guest's history.
 func (m *Collector) Forget(id model.VMID) { m.History.Forget(GuestHistory(id)) }
 
-// HistoryRequest carries the history of a migrated guest, in the format of [history.Book.Copy].
+// HistoryRequest carries the history of a migrated guest, in the format of [history.DB.Export].
 type HistoryRequest struct {
 	VMID    model.VMID `json:"vmid"`
 	History []byte     `json:"history"`
@@ -335,5 +335,5 @@ func (m *Collector) ReceiveHistory(_ context.Context, _ string, r HistoryRequest
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID || len(r.History) > maxHistory {
 		return struct{}{}, model.Invalidf("history", "invalid metrics history (%s) for guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)
 	}
-	return struct{}{}, m.History.Take(time.Now(), GuestHistory(r.VMID), r.History)
+	return struct{}{}, m.History.Import(time.Now(), GuestHistory(r.VMID), r.History)
 }

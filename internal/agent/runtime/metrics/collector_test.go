@@ -41,7 +41,7 @@ func newMeter(n *agenttest.Node) *meter {
 }
 
 func (m *meter) sample() {
-	m.Member.Metrics.Look(m.T.Context(), m.now, m.boot)
+	m.Member.Metrics.SampleAll(m.T.Context(), m.now, m.boot)
 	m.now, m.boot = m.now.Add(10*time.Second), m.boot+10*time.Second
 }
 
@@ -63,7 +63,7 @@ func (m *meter) frozenGuest(id model.VMID) (spend func(time.Duration)) {
 	}
 }
 
-func TestAGuestsProcessorTimeIsAPartOfTheTimeThatPassed(t *testing.T) {
+func TestGuestCPUUsageIsFractionOfElapsedTime(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	spend := m.frozenGuest(100)
@@ -119,7 +119,7 @@ func TestTheNodeMeasuresItself(t *testing.T) {
 		t.Errorf("%v", got)
 	}
 	names := []string{"cpu", "iowait", "loadavg", "swaptotal"}
-	if slices.ContainsFunc(testutil.Value(net.Interfaces())(t), func(i net.Interface) bool { return metrics.IsCard(i.Name) }) {
+	if slices.ContainsFunc(testutil.Value(net.Interfaces())(t), func(i net.Interface) bool { return metrics.IsNIC(i.Name) }) {
 		names = append(names, "netin", "netout") // a machine without a wired NIC has none
 	}
 	for _, name := range names {
@@ -129,11 +129,11 @@ func TestTheNodeMeasuresItself(t *testing.T) {
 	}
 }
 
-func TestAStorageIsMeasuredWhileItAnswers(t *testing.T) {
+func TestStorageIsSampledWhileReachable(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	dir := m.Storage("nas", "")
 	m.Put(state.StorageCfgKey, m.Get(state.StorageCfgKey)+"dir: gone\n\tpath "+t.TempDir()+"/gone\n\tcontent images\n")
-	m.Member.Metrics.AskStorages(t.Context())
+	m.Member.Metrics.QueryStorages(t.Context())
 	m.sample()
 	space, err := sys.StatFS(dir)
 	testutil.Must(t, err)
@@ -147,7 +147,7 @@ func TestAStorageIsMeasuredWhileItAnswers(t *testing.T) {
 	testutil.WantError(t, err, model.ErrNotFound, "storage 'none' does not exist")
 }
 
-func TestTheNextGuestOfANumberHasNoHistory(t *testing.T) {
+func TestReusedIDHasNoHistory(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	m.Storage("nas", "")
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\n")
@@ -205,14 +205,14 @@ func TestPrometheusGetsTheSynchronousJobsOfThisNode(t *testing.T) {
 	}
 }
 
-func TestPrometheusGetsWhatWasMeasuredLast(t *testing.T) {
+func TestPrometheusGetsLatestSamples(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	m.Storage("nas", "")
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	m.Put(model.GuestConfigKey("n1", 101), "name: off\n")
 	m.Put(model.GuestConfigKey("n2", 102), "name: elsewhere\n")
 	m.frozenGuest(100)(90 * time.Second)
-	m.Member.Metrics.AskStorages(t.Context())
+	m.Member.Metrics.QueryStorages(t.Context())
 	m.sample()
 	if _, err := sys.DefaultKSM.Read(); err == nil && !strings.Contains(m.metrics(), "\nsauh_node_merging_saved_bytes ") {
 		t.Error("nothing is told of equal memory")
@@ -270,7 +270,7 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 	}
 }
 
-func TestTheLongestHistoryIsTakenAndNothingLonger(t *testing.T) {
+func TestReceiveHistoryEnforcesSizeLimit(t *testing.T) {
 	from, to := metrics.New(metrics.Deps{History: history.Open(t.TempDir(), nil)}), metrics.New(metrics.Deps{History: history.Open(t.TempDir(), nil)})
 	values, at := map[string]float64{}, time.Unix(0, 0)
 	steps := slices.SortedFunc(maps.Values(rrd.Frames()), func(a, b rrd.Frame) int { return int(b.Step - a.Step) })
@@ -283,7 +283,7 @@ func TestTheLongestHistoryIsTakenAndNothingLonger(t *testing.T) {
 			at = at.Add(time.Duration(f.Step) * time.Second)
 		}
 	}
-	data, err := from.History.Copy(at, "qemu/100")
+	data, err := from.History.Export(at, "qemu/100")
 	testutil.Must(t, err)
 	if _, err := to.ReceiveHistory(t.Context(), "n2", metrics.HistoryRequest{VMID: 100, History: data}); err != nil || len(data) < metrics.MaxHistory/4 || len(data) > metrics.MaxHistory/2 {
 		t.Errorf("%d bytes: %v", len(data), err)

@@ -7,13 +7,13 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var IsCard = isNIC
+var IsNIC = isNIC
 
 const MaxHistory = maxHistory
 
-func (m *Collector) AskStorages(ctx context.Context) { m.queryStorages(ctx) }
+func (m *Collector) QueryStorages(ctx context.Context) { m.queryStorages(ctx) }
 
-func (m *Collector) Look(ctx context.Context, now time.Time, since time.Duration) {
+func (m *Collector) SampleAll(ctx context.Context, now time.Time, since time.Duration) {
 	m.sampleAll(ctx, now, since)
 }
 

@@ -31,7 +31,7 @@ func (m *Collector) haStatus() api.HAStatus {
 
 // collectHA reports the verdict on this node's HA resources. The manager adds those of offline nodes.
 func (m *Collector) collectHA(out chan<- prometheus.Metric) {
-	if resources, _ := m.Files.Mirror.Snapshot().Get(state.HAResourcesKey); len(resources.Value) == 0 {
+	if resources, _ := m.Files.Cache.Snapshot().Get(state.HAResourcesKey); len(resources.Value) == 0 {
 		return
 	}
 	send := func(name, help string, v float64, labels prometheus.Labels) {

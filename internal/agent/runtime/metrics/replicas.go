@@ -12,7 +12,7 @@ import (
 
 // collectReplicas reports the enabled synchronous jobs of this node's guests.
 func (m *Collector) collectReplicas(out chan<- prometheus.Metric) {
-	snap, is := m.Files.Mirror.Snapshot(), map[bool]float64{true: 1}
+	snap, is := m.Files.Cache.Snapshot(), map[bool]float64{true: 1}
 	jobs, _ := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications) // doctor reports the error
 	for _, job := range jobs.Value {
 		_, own := state.GuestOn(snap, m.Files.Node, job.Guest)

@@ -76,7 +76,7 @@ func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned fu
 	}
 	unchanged, err := c.fence(ctx, id, rec)
 	if err == nil {
-		err = state.AwaitCached(ctx, c.Store, c.Storages.Mirror, model.VMIDPrefix+id.String())
+		err = state.AwaitCached(ctx, c.Store, c.Storages.Cache, model.VMIDPrefix+id.String())
 	}
 	if err != nil {
 		return err
@@ -96,7 +96,7 @@ func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned fu
 // isNamed reports whether any guest has the volume, even as an unused disk.
 func (c *Creator) isNamed(volume string) bool {
 	return c.Volumes.UserOf(volume, 0) != "" || slices.ContainsFunc(c.Storages.Files.List(), func(g state.Guest) bool {
-		return g.Err == nil && g.Config.Names(volume)
+		return g.Err == nil && g.Config.References(volume)
 	})
 }
 

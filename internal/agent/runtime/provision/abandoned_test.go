@@ -254,7 +254,7 @@ func TestAVolumeThatAFailedCreationCannotDeleteIsDeletedLater(t *testing.T) {
 	a.wantRecovered(0)
 }
 
-func TestAGuestIsCreatedWithoutRoomForTheRecordOfItsVolumes(t *testing.T) {
+func TestGuestIsCreatedWithoutSpaceForVolumeRecord(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	testutil.Must(t, os.MkdirAll(n.Paths.State, 0o700))

@@ -315,7 +315,7 @@ func (w *FileWriter) checkKeepsActiveDisks(id model.VMID, conf *pveconf.Guest) e
 		return nil
 	}
 	for _, d := range p.Info().Disks {
-		if state.OwnsVolume(id, d.Volume) && !conf.Names(d.Volume) {
+		if state.OwnsVolume(id, d.Volume) && !conf.References(d.Volume) {
 			return model.Errorf(model.ErrBusy, "running guest %s uses %s as %s; keep it in the configuration file and detach it afterwards", id, d.Volume, d.Key)
 		}
 	}
@@ -378,7 +378,7 @@ func revertPending(conf *pveconf.Guest, edited []string) (free []string, err err
 	if err != nil || len(edited) == 0 {
 		return nil, err // leave the section unchanged
 	}
-	return pending.Note(conf, pending.Edit{Revert: edited})
+	return pending.Stage(conf, pending.Edit{Revert: edited})
 }
 
 // difference returns the edit that turns was into conf. It omits unused[n] entries for the guest's existing volumes,

@@ -159,7 +159,7 @@ func (c *Creator) planContainerKeys(ctx context.Context, id model.VMID, old *pve
 	keys := pveconf.KeysOf(model.CT)
 	var volumes []newVolume
 	for _, key := range slices.Sorted(maps.Keys(set)) {
-		set[key] = keys.Spelt(key, set[key])
+		set[key] = keys.Normalize(key, set[key])
 		family, _, _ := pveconf.SplitIndex(key)
 		switch {
 		case key == "tags":
@@ -255,7 +255,7 @@ func refuseContainerValue(conf *pveconf.Guest, key string) error {
 		if m.Key != key {
 			continue
 		}
-		if !m.Bind() && storage.IsForAll(m.Volume) {
+		if !m.Bind() && storage.IsMedia(m.Volume) {
 			return model.Invalidf(key, "%s is a shared file, not a container volume", m.Volume)
 		}
 		for _, other := range c.Mounts {

@@ -81,7 +81,7 @@ func TestAGuestIsCreatedWithItsVolumes(t *testing.T) {
 	}
 }
 
-func TestANewGuestHasTheBootOrderThatItWasGivenOrProxmoxVEs(t *testing.T) {
+func TestNewGuestHasGivenOrDefaultBootOrder(t *testing.T) {
 	n := agenttest.NewNode(t)
 	for i, c := range []struct {
 		params []string
@@ -101,9 +101,9 @@ func TestANewGuestHasTheBootOrderThatItWasGivenOrProxmoxVEs(t *testing.T) {
 	}
 }
 
-func TestWhoSeesTheEndOfATaskFindsWhatItDid(t *testing.T) {
+func TestTaskResultIsVisibleWhenTaskEnds(t *testing.T) {
 	n := agenttest.NewNode(t)
-	list := n.Member.Backend.Guests.Hear(t.Context())
+	list := n.Member.Backend.Guests.PollRunState(t.Context())
 	for range 20 {
 		testutil.Must(t, n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: 100})))
 		if all := list(t.Context()); len(all) != 1 {
@@ -116,7 +116,7 @@ func TestWhoSeesTheEndOfATaskFindsWhatItDid(t *testing.T) {
 	}
 }
 
-func TestMalformedValuesOfANewGuestNameTheirKeyAndMakeNothing(t *testing.T) {
+func TestMalformedValuesNameTheirKeyAndCreateNothing(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("off", "\tdisable 1\n")
@@ -166,7 +166,7 @@ func TestMalformedValuesOfANewGuestNameTheirKeyAndMakeNothing(t *testing.T) {
 }
 
 // Some clients always list a NIC in the boot order, and add it later or never.
-func TestWhatANewGuestBootsFromMayComeLater(t *testing.T) {
+func TestBootDevicesOfNewGuestMayBeMissing(t *testing.T) {
 	n := agenttest.NewNode(t)
 	testutil.Must(t, n.Create(100, "boot", "order=net0", "tags", ""))
 	if got := n.GuestConfig(100)["boot"]; got != "order=net0" {
@@ -174,7 +174,7 @@ func TestWhatANewGuestBootsFromMayComeLater(t *testing.T) {
 	}
 }
 
-func TestAGuestWithUEFIGetsADiskForTheVariablesOfItsFirmware(t *testing.T) {
+func TestUEFIGuestGetsEFIDisk(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	template, err := os.ReadFile("/usr/share/OVMF/OVMF_VARS_4M.ms.fd")
@@ -195,7 +195,7 @@ func TestAGuestWithUEFIGetsADiskForTheVariablesOfItsFirmware(t *testing.T) {
 	}
 }
 
-func TestWhatIsOnlyKeptIsSaidWhenAGuestIsMade(t *testing.T) {
+func TestCreateReportsOptionsWithoutEffect(t *testing.T) {
 	n := agenttest.NewNode(t)
 	upid, err := n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: 100, Params: map[string]string{
 		"ide2": "none,media=cdrom", "net0": "virtio", "boot": "order=net0", "tags": "a;b", "ivshmem": "size=8", "keephugepages": "1",
@@ -211,7 +211,7 @@ func TestWhatIsOnlyKeptIsSaidWhenAGuestIsMade(t *testing.T) {
 	}
 }
 
-func TestAStorageKeepsWhatProxmoxVESaysThatItHolds(t *testing.T) {
+func TestStorageContentTypesAreEnforced(t *testing.T) {
 	n := agenttest.NewNode(t)
 	add := func(name, content string) error {
 		return n.Member.Backend.Storages.AddStorage(t.Context(), name, map[string]string{"type": "dir", "path": t.TempDir(), "content": content})
@@ -291,7 +291,7 @@ func TestNothingIsCreatedWithoutAQuorum(t *testing.T) {
 }
 
 // Another node has just taken the ID, and this node's cache does not show that yet.
-func TestTheVolumesGoAgainWhenTheIdIsLostToAnotherNode(t *testing.T) {
+func TestVolumesAreDeletedWhenAnotherNodeTakesTheID(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Put(model.VMIDPrefix+"100", "n2")
@@ -304,7 +304,7 @@ func TestTheVolumesGoAgainWhenTheIdIsLostToAnotherNode(t *testing.T) {
 	}
 }
 
-func TestTheVolumesGoAgainWhenALaterOneCannotBeMade(t *testing.T) {
+func TestVolumesAreDeletedWhenLaterAllocationFails(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	err := n.Create(100, "scsi0", "nas:1", "virtio0", "nas:0,import-from=/no/such/image")
@@ -316,7 +316,7 @@ func TestTheVolumesGoAgainWhenALaterOneCannotBeMade(t *testing.T) {
 	}
 }
 
-func TestTheVolumesGoAgainWhenTheTaskIsStopped(t *testing.T) {
+func TestVolumesAreDeletedWhenTaskIsCancelled(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Store.OnTxn(func(tx store.Txn) error { go n.Agent.Tasks.Stop(errors.New("stop")); return context.Canceled })
@@ -352,7 +352,7 @@ func TestVolumesAreKeptWhileItIsNotKnownWhetherTheGuestWasCreated(t *testing.T) 
 	}
 }
 
-func TestACardWithoutAnAddressGetsOneOfItsOwn(t *testing.T) {
+func TestNICWithoutMACGetsUniqueOne(t *testing.T) {
 	seen := map[string]bool{}
 	for range 100 {
 		got, err := provision.WithMAC(pveconf.Datacenter{}, "net0", "virtio,bridge=vmbr0,firewall=1")
@@ -376,7 +376,7 @@ func TestACardWithoutAnAddressGetsOneOfItsOwn(t *testing.T) {
 	}
 }
 
-func TestAGuestThatIsNotDestroyedKeepsHAAndItsCopies(t *testing.T) {
+func TestRefusedDestroyKeepsHAAndReplication(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\nprotection: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
@@ -501,7 +501,7 @@ func TestDestroyNamesTheVolumesThatStay(t *testing.T) {
 }
 
 // Between the first check and the lock, the guest was started, became an HA resource or got the protection option.
-func TestDestroyLooksAgainUnderTheLock(t *testing.T) {
+func TestDestroyRechecksUnderLock(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	for name, change := range map[string]func() (undo func()){
@@ -530,7 +530,7 @@ func TestDestroyLooksAgainUnderTheLock(t *testing.T) {
 	}
 }
 
-func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
+func TestDestroyDeletesOnlyOwnVolumes(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Storage("vm-100-more", "")
@@ -563,7 +563,7 @@ func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
 }
 
 // The accelerator is known only some seconds after an agent's start, and QEMU may not be installed at all.
-func TestAGuestIsPlannedWhereNoneCanRunYet(t *testing.T) {
+func TestGuestIsPlannedBeforeQEMUIsReady(t *testing.T) {
 	for version, want := range map[string]string{"10.0.13": "creation-qemu=10.0.13,ctime=", "": "ctime="} {
 		c := provision.NewCreator(provision.CreatorDeps{
 			Host: hostinfo.New(), Datacenter: func() pveconf.Datacenter { return pveconf.Datacenter{} },

@@ -190,14 +190,14 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 			errs = append(errs, fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); delete it with `sauh storage free %s`", id, volume, err, volume))
 		}
 	}
-	for _, l := range state.LeftLines(c.Storages.Mirror.Snapshot(), id) { // scanUnreferenced finds those of this node
+	for _, l := range state.LeftLines(c.Storages.Cache.Snapshot(), id) { // scanUnreferenced finds those of this node
 		name, _ := state.VolumeStorage(l.Volume())
 		if l.Node != c.Node && state.OwnsVolume(id, l.Volume()) && !c.Storages.Shared(name) {
 			t.Logf("WARN: keeping volume %s, which a recovery left on node %s; delete it with `sauh storage free %[1]s "+
 				"--node %[2]s`", l.Volume(), l.Node)
 		}
 	}
-	errs = append(errs, c.scanUnreferenced(ctx, id, r.Lost, t))
+	errs = append(errs, c.scanUnreferenced(ctx, id, r.Unreferenced, t))
 	if err = ctx.Err(); err == nil {
 		_, err = c.forget(ctx, id, true, state.GuestFirewallKey(id))
 	}

@@ -44,7 +44,7 @@ func (c *Creator) lockDestroyed(
 		if err := conf.Set("lock", pveconf.LockDestroyed); err != nil {
 			return err
 		}
-		rec := destroyRecord{Digest: pveconf.Digest(conf.Bytes()), Purge: r.Purge, Lost: r.Lost}
+		rec := destroyRecord{Digest: pveconf.Digest(conf.Bytes()), Purge: r.Purge, Lost: r.Unreferenced}
 		if err := sys.WriteFile(recordPath(c.DestroyDir, id), state.MustJSON(rec)); err != nil {
 			// Destroying a guest must work on a full disk.
 			c.Log.Warn("cannot record a destroy task, so it will not resume if interrupted", "vmid", id, "err", err)
@@ -74,7 +74,7 @@ func (o *Provisioner) resumeDestroy(ctx context.Context, id model.VMID) error {
 	if err := c.probeStorages(ctx, ownVolumes(id, conf), rec.Lost); err != nil {
 		return err
 	}
-	_, err = o.startDestroy(ctx, id, api.DestroyRequest{Purge: rec.Purge, Lost: rec.Lost}, true)
+	_, err = o.startDestroy(ctx, id, api.DestroyRequest{Purge: rec.Purge, Unreferenced: rec.Lost}, true)
 	return err
 }
 

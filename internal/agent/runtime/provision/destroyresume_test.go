@@ -54,7 +54,7 @@ func wantLeft(t *testing.T, n *agenttest.Node, guest bool, volumes int) {
 }
 
 func TestAnInterruptedDestroyIsResumed(t *testing.T) {
-	n, _ := interruptedDestroy(t, api.DestroyRequest{Lost: true})
+	n, _ := interruptedDestroy(t, api.DestroyRequest{Unreferenced: true})
 	testutil.Must(t, n.Member.Volumes.Delete(t.Context(), n.Volumes("nas")[0])) // the task had come so far
 	n.Allocate("nas", 100)
 
@@ -109,7 +109,7 @@ func TestAGuestThatIsBeingDestroyedCannotBeUsed(t *testing.T) {
 }
 
 func TestAnInterruptedDestroyWaitsForItsStorages(t *testing.T) {
-	n, own := interruptedDestroy(t, api.DestroyRequest{Lost: true})
+	n, own := interruptedDestroy(t, api.DestroyRequest{Unreferenced: true})
 	other := n.Storage("other", "")
 	n.Allocate("other", 100)
 	for _, dir := range []string{own, other} {
@@ -148,7 +148,7 @@ func TestADestroyIsNotResumedOnAnotherConfiguration(t *testing.T) {
 	}
 }
 
-func TestAGuestIsDestroyedWithoutRoomForItsRecord(t *testing.T) {
+func TestGuestIsDestroyedWithoutSpaceForItsRecord(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))

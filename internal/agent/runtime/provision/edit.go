@@ -174,7 +174,7 @@ func stageEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdi
 		return nil, nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", conf.Kind().Noun(), lock)
 	}
 	had := conf.Unused()
-	if free, err = pending.Note(conf, e.Edit); err != nil {
+	if free, err = pending.Stage(conf, e.Edit); err != nil {
 		return nil, nil, err
 	}
 	pending.KeepOwn(conf, id, had)
@@ -246,7 +246,7 @@ func normalize(d pveconf.Datacenter, set map[string]string) error {
 		return err
 	}
 	for key, value := range set {
-		if set[key] = pveconf.Spelt(key, value); key == "vmgenid" && value == "1" {
+		if set[key] = pveconf.Normalize(key, value); key == "vmgenid" && value == "1" {
 			set[key] = state.NewUUID()
 		}
 	}

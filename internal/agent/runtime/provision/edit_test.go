@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestADiskOfAGuestThatExistsGetsANewVolume(t *testing.T) {
+func TestEditCreatesNewVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	key := model.GuestConfigKey("n1", 100)
@@ -85,7 +85,7 @@ func TestADiskIsDeletedWithItsVolumeWhenThatIsForced(t *testing.T) {
 	}
 }
 
-func TestALockedGuestIsChangedWithSkiplockAlone(t *testing.T) {
+func TestLockedGuestIsChangedOnlyWithSkiplock(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "lock: backup\n")
@@ -96,7 +96,7 @@ func TestALockedGuestIsChangedWithSkiplockAlone(t *testing.T) {
 	}
 }
 
-func TestWhatTheMachineIsMadeOfWaitsWhileItRuns(t *testing.T) {
+func TestHardwareChangesArePendingWhileRunning(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\nmemory: 64\n")
@@ -121,7 +121,7 @@ func TestWhatTheMachineIsMadeOfWaitsWhileItRuns(t *testing.T) {
 	}
 }
 
-func TestAStartAppliesWhatWaitsBeforeTheMachineIsMade(t *testing.T) {
+func TestStartAppliesPendingChangesFirst(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
@@ -160,7 +160,7 @@ func TestAnEditIsATask(t *testing.T) {
 	}
 }
 
-func TestANewVolumeIsInTheFileThoughWhoeverAskedHasLeft(t *testing.T) {
+func TestNewVolumeIsRecordedAfterCallerCancels(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 64\n")
@@ -173,7 +173,7 @@ func TestANewVolumeIsInTheFileThoughWhoeverAskedHasLeft(t *testing.T) {
 }
 
 // The store cache of a busy node lags behind its own writes.
-func TestWhoeverIsToldOfAChangeFindsIt(t *testing.T) {
+func TestCompletedChangeIsVisibleToCaller(t *testing.T) {
 	c := mem.New()
 	st := agenttest.NewStore(c)
 	st.NextWatch = func(ctx context.Context, from int64) chan store.Batch {
@@ -219,7 +219,7 @@ func TestWhoeverIsToldOfAChangeFindsIt(t *testing.T) {
 	}
 }
 
-func TestACDHasItsSizeInTheFileAndANewMediumItsOwn(t *testing.T) {
+func TestCDSizeFollowsMedium(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := t.TempDir()
 	n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+dir+"\n\tcontent iso,images\n")
@@ -236,7 +236,7 @@ func TestACDHasItsSizeInTheFileAndANewMediumItsOwn(t *testing.T) {
 	}
 }
 
-func TestValuesAreKeptAsProxmoxVESpellsThem(t *testing.T) {
+func TestValuesAreStoredInProxmoxVESpelling(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	volume := n.Allocate("nas", 100)
@@ -257,7 +257,7 @@ func TestValuesAreKeptAsProxmoxVESpellsThem(t *testing.T) {
 	check("a guest that is changed")
 }
 
-func TestAGenerationIDIsMadeForWhoAsksForOne(t *testing.T) {
+func TestGenerationIDIsCreatedOnRequest(t *testing.T) {
 	n := agenttest.NewNode(t)
 	testutil.Must(t, n.Create(100, "vmgenid", "0"))
 	if got := n.GuestConfig(100)["vmgenid"]; got != "0" {

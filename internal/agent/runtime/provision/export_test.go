@@ -11,7 +11,7 @@ import (
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
 func (c *Creator) Destroy(ctx context.Context, id model.VMID, lost bool, t *task.Task) error {
-	return c.destroy(ctx, id, api.DestroyRequest{Lost: lost}, t)
+	return c.destroy(ctx, id, api.DestroyRequest{Unreferenced: lost}, t)
 }
 
 func (c *Creator) PlanGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {

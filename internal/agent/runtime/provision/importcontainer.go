@@ -58,7 +58,7 @@ func (containerPlanner) checkFile(
 
 func (containerPlanner) completeFile(_ context.Context, g *Importer, conf *pveconf.Guest, _ []byte) ([]byte, error) {
 	all := difference(pveconf.NewGuest(model.CT), conf)
-	err := complete(state.DatacenterIn(g.Files.Mirror.Snapshot()), conf, all)
+	err := complete(state.DatacenterIn(g.Files.Cache.Snapshot()), conf, all)
 	return conf.Bytes(), err
 }
 
@@ -102,7 +102,7 @@ func (p *importPlan) checkContainer() {
 	c := p.conf.Container()
 	for _, n := range c.NICs {
 		if value, _ := p.conf.Get(n.Key); n.MAC == "" {
-			value, err := addContainerMAC(state.DatacenterIn(p.Files.Mirror.Snapshot()), n.Key, value)
+			value, err := addContainerMAC(state.DatacenterIn(p.Files.Cache.Snapshot()), n.Key, value)
 			p.must(err)
 			p.must(p.conf.Set(n.Key, value))
 			p.note("%s has no MAC address and gets a new one", n.Key)

@@ -13,7 +13,7 @@ import (
 func isGuestDisk(source string) bool {
 	_, isVolume := state.VolumeStorage(source)
 	_, owned := pveconf.OwnerOf(source)
-	return isVolume && owned && !storage.IsForAll(source)
+	return isVolume && owned && !storage.IsMedia(source)
 }
 
 // importImage fills a new volume from its image. A raw guest disk is copied without looking at it, because a guest may

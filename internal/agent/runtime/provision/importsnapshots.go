@@ -40,7 +40,7 @@ func (p *importPlan) checkSnapshots(ctx context.Context) {
 	p.repairTree()
 	for _, r := range before {
 		owned := (r.Kind == pveimport.Disk || r.Kind == pveimport.Memory) && state.OwnsVolume(p.id, r.Volume)
-		if owned && !p.conf.Names(r.Volume) && p.reachable(ctx, r) == nil {
+		if owned && !p.conf.References(r.Volume) && p.reachable(ctx, r) == nil {
 			p.must(p.conf.AddUnused(r.Volume))
 			p.note("%s becomes an unused disk", r.Volume)
 		}

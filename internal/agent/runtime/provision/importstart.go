@@ -26,7 +26,7 @@ func (p *importPlan) keepHardware(ctx context.Context) {
 	p.must(p.pinDefaults(ctx, p.conf, true))
 	for _, n := range p.conf.Nets() {
 		if value, _ := p.conf.Get(n.Key); n.MAC == "" {
-			value, err := addMAC(state.DatacenterIn(p.Files.Mirror.Snapshot()), n.Key, value)
+			value, err := addMAC(state.DatacenterIn(p.Files.Cache.Snapshot()), n.Key, value)
 			p.must(errors.Join(err, p.conf.Set(n.Key, value)))
 			p.note("%s has no MAC address and gets a new one", n.Key)
 		}

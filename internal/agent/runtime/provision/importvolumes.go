@@ -99,7 +99,7 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 	if err := p.rules().checkStorage(p, r, name); err != nil {
 		return err
 	}
-	if strings.HasSuffix(r.Volume, ".vmdk") && !storage.IsForAll(r.Volume) {
+	if strings.HasSuffix(r.Volume, ".vmdk") && !storage.IsMedia(r.Volume) {
 		file := storage.BaseName(r.Volume)
 		return model.Errorf(model.ErrInvalid, "%s has format vmdk, which guests cannot run from; convert it in its "+
 			"directory with `qemu-img convert -p -f vmdk -O qcow2 %s %s.qcow2`", r.Volume, file, strings.TrimSuffix(file, ".vmdk"))
@@ -107,7 +107,7 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 	_, _, err := p.set.File(ctx, r.Volume)
 	if owner, _ := pveconf.OwnerOf(r.Volume); r.Kind == pveimport.CloudInit && errors.Is(err, storage.ErrNotFound) && owner == p.id {
 		i := slices.IndexFunc(p.set.All, func(s pveconf.Storage) bool { return s.ID == name })
-		return storage.MayHold(name, p.set.All[i].Content, storage.Images) // a start creates it
+		return storage.CheckContent(name, p.set.All[i].Content, storage.Images) // a start creates it
 	}
 	if err != nil || r.Kind == pveimport.Medium {
 		return err
@@ -136,7 +136,7 @@ func (p *importPlan) userOf(volume string) string {
 	name, _ := state.VolumeStorage(volume)
 	shared := p.Storages.Shared(name)
 	for _, g := range p.Files.List() {
-		if g.Err == nil && g.ID != p.id && (shared || g.Node == p.Node) && g.Config.Names(volume) {
+		if g.Err == nil && g.ID != p.id && (shared || g.Node == p.Node) && g.Config.References(volume) {
 			return fmt.Sprintf("a volume of guest %s on %s", g.ID, g.Node)
 		}
 	}
@@ -153,7 +153,7 @@ func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error
 	if !isVolume {
 		return p.checkHostDisk(ctx, r, d)
 	}
-	if storage.IsForAll(r.Volume) && !d.ReadOnly { // such as the boot loader of a macOS guest
+	if storage.IsMedia(r.Volume) && !d.ReadOnly { // such as the boot loader of a macOS guest
 		return fmt.Errorf("%s is a shared image and cannot be a writable disk; copy it to a volume, and map it with "+
 			"--volume OLD=%s:%s/vm-%[3]s-%s.raw", r.Volume, name, p.id, r.Key)
 	}
@@ -180,7 +180,7 @@ func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error
 }
 
 func (p *importPlan) checkUnused(ctx context.Context, r pveimport.Reference, drv storage.Driver) error {
-	if storage.IsBase(r.Volume) || storage.IsForAll(r.Volume) {
+	if storage.IsBase(r.Volume) || storage.IsMedia(r.Volume) {
 		return nil
 	}
 	err := errors.New("its storage has no locks that this node can see")
@@ -230,7 +230,7 @@ func isDevice(file string) bool { return strings.HasPrefix(file, "/dev/") }
 
 func (p *importPlan) checkHostDisk(ctx context.Context, r pveimport.Reference, d pveconf.Disk) error {
 	for _, g := range p.Files.List() {
-		if g.Err == nil && g.Node == p.Node && g.Config.Names(r.Volume) {
+		if g.Err == nil && g.Node == p.Node && g.Config.References(r.Volume) {
 			return fmt.Errorf("%s is also a disk of guest %s", r.Volume, g.ID)
 		}
 	}

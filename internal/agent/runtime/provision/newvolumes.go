@@ -33,7 +33,7 @@ type newVolumesRecord struct {
 }
 
 func (c *Creator) generation() string {
-	kv, _ := c.Storages.Mirror.Snapshot().Get(generation.Key)
+	kv, _ := c.Storages.Cache.Snapshot().Get(generation.Key)
 	return pveconf.Digest(kv.Value)
 }
 
@@ -81,7 +81,7 @@ func (c *Creator) beginVolumes(
 		return b, err
 	}
 	planned := func(volume string) bool {
-		return next.Names(volume) || slices.ContainsFunc(volumes, func(v newVolume) bool { return v.guestDisk == volume })
+		return next.References(volume) || slices.ContainsFunc(volumes, func(v newVolume) bool { return v.guestDisk == volume })
 	}
 	if err := c.deleteAbandoned(ctx, id, planned); err != nil { // their record is about to be replaced
 		c.Log.Warn("cannot delete the volumes of an interrupted task; find them with `sauh storage content`",

@@ -35,7 +35,7 @@ func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]strin
 func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) error {
 	switch {
 	case strings.HasPrefix(key, "unused"):
-		if storage.IsForAll(value) {
+		if storage.IsMedia(value) {
 			return model.Invalidf(key, "%s is a shared image, not a disk of this guest", value)
 		}
 	case key == "lock":

@@ -96,7 +96,7 @@ func (vmPlanner) finishNew(_ context.Context, _ *Creator, plan *newGuest, _ []st
 			return nil
 		}
 	}
-	order := conf.FirstBoots()
+	order := conf.DefaultBootOrder()
 	if len(order) == 0 {
 		return conf.Set("boot", pveconf.NoBoot)
 	}
@@ -106,12 +106,12 @@ func (vmPlanner) finishNew(_ context.Context, _ *Creator, plan *newGuest, _ []st
 func (vmPlanner) refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) error {
 	switch {
 	case isDiskKey(key):
-		if d, err := pveconf.ParseDisk(key, value); err == nil && !d.CDROM && storage.IsForAll(d.Volume) {
+		if d, err := pveconf.ParseDisk(key, value); err == nil && !d.CDROM && storage.IsMedia(d.Volume) {
 			return model.Invalidf(key,
 				"%s is a shared image and cannot be attached as a writable disk; add media=cdrom", d.Volume)
 		}
 	case key == "cpu":
-		return qemu.KnowsCPU(ctx, conf.CPU())
+		return qemu.CheckCPUModel(ctx, conf.CPU())
 	case slices.Contains(strings.Fields("acpi cores hotplug hugepages memory numa smp sockets vcpus"), key):
 		return qemu.CheckSizes(conf)
 	case key == "boot":

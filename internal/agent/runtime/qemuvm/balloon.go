@@ -57,12 +57,12 @@ func (b *Balloons) adjust(ctx context.Context) {
 }
 
 // balloonGuests returns the running guests that have a balloon with a minimum. It omits those whose QEMU does not respond.
-func (b *Balloons) balloonGuests(ctx context.Context) []corememory.Lender {
+func (b *Balloons) balloonGuests(ctx context.Context) []corememory.Guest {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	var all []corememory.Lender
+	var all []corememory.Guest
 	for id, running := range b.Processes.List() {
 		p := Of(running)
 		f, err := b.Files.Own(id)
@@ -83,14 +83,14 @@ func (b *Balloons) balloonGuests(ctx context.Context) []corememory.Lender {
 
 // balloonGuest returns a guest's balloon limits and current size. reclaimable is false if the guest cannot give up memory. Errors
 // are as for [qemu.Process.Execute].
-func balloonGuest(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l corememory.Lender, reclaimable bool, err error) {
+func balloonGuest(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l corememory.Guest, reclaimable bool, err error) {
 	least, _ := conf.BalloonMiB()
 	most := p.Spec().MemoryMiB
 	if least == 0 || least >= most || !p.Spec().HasBalloon() {
 		return l, false, nil
 	}
 	now, err := p.Balloon(ctx)
-	return corememory.Lender{VMID: id, Min: least, Max: most, Now: now, Shares: conf.Shares()}, true, err
+	return corememory.Guest{VMID: id, Min: least, Max: most, Now: now, Shares: conf.Shares()}, true, err
 }
 
 // hasBalloon reports whether conf enables the balloon device.
@@ -117,7 +117,7 @@ func (x *Hotplug) changeBalloon(ctx context.Context, p *VM, conf *pveconf.Guest)
 		return true, p.SetBalloon(ctx, s.MemoryMiB)
 	}
 	// Apply only the new limits. The next round of Balloons accounts for the node's memory.
-	if mib, changes := corememory.Balloons(corememory.Reading{}, []corememory.Lender{l})[s.VMID]; changes {
+	if mib, changes := corememory.Balloons(corememory.Reading{}, []corememory.Guest{l})[s.VMID]; changes {
 		return true, p.SetBalloon(ctx, mib)
 	}
 	return true, nil

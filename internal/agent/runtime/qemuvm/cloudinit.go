@@ -93,7 +93,7 @@ func (s *Runtime) writeCloudInit(
 	if err := qemu.WriteImage(ctx, file, format, image, s.CloudInitFile(id)); err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
-	return cloudinit.Told(conf), nil
+	return cloudinit.Settings(conf), nil
 }
 
 // cloudInitImage generates the content of the cloud-init drive d.
@@ -122,7 +122,7 @@ func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []qemumigr
 	defer cancel()
 	out := map[string][]byte{}
 	for _, d := range disks {
-		if !d.Medium {
+		if !d.ReadOnly {
 			continue
 		}
 		file, format, err := set.File(ctx, d.Volume)

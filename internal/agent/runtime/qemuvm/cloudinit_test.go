@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAStartTellsTheGuestsCloudInit(t *testing.T) {
+func TestStartGeneratesCloudInitDrive(t *testing.T) {
 	testutil.NeedRoot(t)
 	agenttest.RequireQEMUImg(t)
 	n, _, d := agenttest.NewStartNode(t)
@@ -73,16 +73,16 @@ func TestAStartTellsTheGuestsCloudInit(t *testing.T) {
 	}
 }
 
-func TestAGuestThatRunsShowsWhatItWasTold(t *testing.T) {
+func TestRunningGuestShowsItsCloudInitSettings(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "ciuser: bob\nname: web\nscsi9: nas:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	n.Put(model.GuestConfigKey("n1", 101), "name: db\n")
 	api := n.Member.Backend.CloudInit
-	testutil.Must(t, api.RemakeCloudInit(t.Context(), 100))
-	testutil.WantError(t, api.RemakeCloudInit(t.Context(), 101), model.ErrInvalid,
+	testutil.Must(t, api.RegenerateCloudInit(t.Context(), 100))
+	testutil.WantError(t, api.RegenerateCloudInit(t.Context(), 101), model.ErrInvalid,
 		"guest 101 has no cloud-init drive; add one with `sauh vm set 101 --set scsi9=STORAGE:cloudinit`")
 	n.AddRunning(100)
-	testutil.WantError(t, api.RemakeCloudInit(t.Context(), 100), model.ErrBusy,
+	testutil.WantError(t, api.RegenerateCloudInit(t.Context(), 100), model.ErrBusy,
 		"guest 100 is running; stop and start it to regenerate its cloud-init drive")
 	rows, err := api.CloudInitRows(t.Context(), 100)
 	testutil.Must(t, err)
@@ -107,9 +107,9 @@ func TestACloudInitDriveTiesNoGuestToItsNode(t *testing.T) {
 		t.Error(diff)
 	}
 	n.Sync()
-	all, err := hacontrol.ReadCluster(n.Member.Mirror.Snapshot(), n.Member.Worker.Rules)
+	all, err := hacontrol.ReadCluster(n.Member.Cache.Snapshot(), n.Member.Worker.Rules)
 	testutil.Must(t, err)
-	if seen := hacontrol.Guests(n.Member.Mirror.Snapshot(), all, "n1")[0]; seen.Local != "" || !slices.Equal(seen.Storages, []string{"nas"}) {
+	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), all, "n1")[0]; seen.Local != "" || !slices.Equal(seen.Storages, []string{"nas"}) {
 		t.Errorf("HA sees %+v", seen)
 	}
 }

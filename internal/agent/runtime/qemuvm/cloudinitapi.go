@@ -47,8 +47,8 @@ func (c *CloudInits) CloudInitText(_ context.Context, id model.VMID, kind string
 	return cloudInitOf(id, f.Config, c.Networks).Dump(kind), nil
 }
 
-// RemakeCloudInit implements api.CloudInit.
-func (c *CloudInits) RemakeCloudInit(_ context.Context, id model.VMID) error {
+// RegenerateCloudInit implements api.CloudInit.
+func (c *CloudInits) RegenerateCloudInit(_ context.Context, id model.VMID) error {
 	f, err := c.Files.Readable(id)
 	if err != nil {
 		return err

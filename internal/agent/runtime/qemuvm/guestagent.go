@@ -76,7 +76,7 @@ func agentError(err error) error {
 		return nil
 	case errors.As(err, &refusal):
 		return model.Errorf(model.ErrInvalid, "Agent error: %s", refusal.Desc)
-	case errors.Is(err, qga.ErrSilent), errors.Is(err, model.ErrNotFound):
+	case errors.Is(err, qga.ErrUnresponsive), errors.Is(err, model.ErrNotFound):
 		return model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running")
 	}
 	return err
@@ -104,9 +104,9 @@ func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID,
 		return json.RawMessage("{}"), nil // agentOf has just pinged it
 	case "shutdown", "suspend-disk":
 		logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
-		return json.RawMessage("{}"), g.LeaveStopped(ctx, id, logf, func() error { return c.Order(ctx, "guest-"+command, nil) })
+		return json.RawMessage("{}"), g.LeaveStopped(ctx, id, logf, func() error { return c.CallNoReply(ctx, "guest-"+command, nil) })
 	case "suspend-ram", "suspend-hybrid":
-		return json.RawMessage("{}"), c.Order(ctx, "guest-"+command, nil)
+		return json.RawMessage("{}"), c.CallNoReply(ctx, "guest-"+command, nil)
 	case "fsfreeze-freeze", "fsfreeze-thaw":
 		limit = syncLimit
 	case "fstrim":
@@ -114,7 +114,7 @@ func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID,
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return qga.Ask[json.RawMessage](ctx, c, "guest-"+command, nil)
+	return qga.Query[json.RawMessage](ctx, c, "guest-"+command, nil)
 }
 
 // AgentExec implements api.GuestAgent.
@@ -135,7 +135,7 @@ func (g *GuestAgents) AgentExecStatus(ctx context.Context, id model.VMID, pid in
 	}
 	s, err := c.ExecStatus(ctx, pid)
 	return api.ExecStatus{
-		Exited: s.Exited, Code: s.ExitCode, Signal: s.Signal, Out: s.Out, Err: s.Err, OutCut: s.Cut, ErrCut: s.ErrCut,
+		Exited: s.Exited, Code: s.ExitCode, Signal: s.Signal, Out: s.Out, Err: s.Err, OutTruncated: s.OutTruncated, ErrTruncated: s.ErrTruncated,
 	}, agentError(err)
 }
 

@@ -33,7 +33,7 @@ func ask(n *agenttest.Node, command string) (string, error) {
 	return string(answer), err
 }
 
-func TestWhoAsksAGuestWithoutAnAgentLearnsWhatIsMissing(t *testing.T) {
+func TestMissingGuestAgentIsExplained(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	file := model.GuestConfigKey("n1", 100)
 	_, err := ask(n, "ping")
@@ -50,7 +50,7 @@ func TestWhoAsksAGuestWithoutAnAgentLearnsWhatIsMissing(t *testing.T) {
 	testutil.WantError(t, err, model.ErrUnavailable, "QEMU guest agent is not running")
 }
 
-func TestTheAgentOfAGuestIsAsked(t *testing.T) {
+func TestGuestAgentCommands(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
 	a := withAgent(n)
@@ -78,7 +78,7 @@ func TestTheAgentOfAGuestIsAsked(t *testing.T) {
 }
 
 // Otherwise HA would restart the guest immediately.
-func TestAShutdownByTheAgentIsWantedByHA(t *testing.T) {
+func TestAgentShutdownSetsHAStateToStopped(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
@@ -87,7 +87,7 @@ func TestAShutdownByTheAgentIsWantedByHA(t *testing.T) {
 		if got := n.Get(state.HAResourcesKey); got != "vm: 100\n\tstate stopped\n" {
 			t.Errorf("asked to end while HA has %q", got)
 		}
-		return nil, qga.ErrNoAnswer
+		return nil, qga.ErrNoResponse
 	})
 	if got, err := ask(n, "shutdown"); err != nil || got != "{}" {
 		t.Errorf("%s %v", got, err)
@@ -97,7 +97,7 @@ func TestAShutdownByTheAgentIsWantedByHA(t *testing.T) {
 	}
 }
 
-func TestHAKeepsAGuestThatRefusesToEnd(t *testing.T) {
+func TestHAKeepsGuestThatRefusesShutdown(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")

@@ -80,7 +80,7 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 		waiting = slices.Insert(slices.Delete(waiting, i, i+1), 0, "hotplug")
 	}
 	if slices.ContainsFunc(waiting, func(key string) bool { return isDevice(key) || isPlugged(key) && p.Spec().Grows() }) {
-		if err := p.Look(ctx); err != nil {
+		if err := p.Reconcile(ctx); err != nil {
 			return nil, fmt.Errorf("the change is pending: %w", err)
 		}
 	}
@@ -124,7 +124,7 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 // isDevice reports whether a key is a disk or a NIC.
 func isDevice(key string) bool {
 	part := pending.PartOf(key)
-	return part == pending.Card || part == pending.Disk
+	return part == pending.NIC || part == pending.Disk
 }
 
 // isPlugged reports whether a key describes hotpluggable devices: a disk, a NIC, vCPUs or memory.
@@ -152,7 +152,7 @@ func (x *Hotplug) record(ctx context.Context, id model.VMID, p *VM, c applyResul
 				return nil, err
 			}
 		}
-		_, err = pending.Note(conf, pending.Edit{Revert: c.refused})
+		_, err = pending.Stage(conf, pending.Edit{Revert: c.refused})
 		pending.KeepOwn(conf, id, had)
 		return conf.Bytes(), err
 	})
@@ -167,10 +167,10 @@ func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pvecon
 		return false, err
 	}
 	switch part := pending.PartOf(key); part {
-	case pending.Switch:
+	case pending.HotplugOption:
 		value, _ := next.Get(key)
-		return pending.SwitchNow(conf, value), nil
-	case pending.Card, pending.Disk:
+		return pending.HotplugAppliesNow(conf, value), nil
+	case pending.NIC, pending.Disk:
 		return x.changeDevice(ctx, id, p, next, key, pending.Pluggable(conf, part))
 	case pending.CPUs, pending.Memory:
 		return x.resize(ctx, p, next, part)
@@ -202,7 +202,7 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 			return false, err
 		}
 	}
-	method := now.WayTo(next, key)
+	method := now.ChangeMethod(next, key)
 	if (method == qemu.InPlace || method == qemu.Exchange && pluggable) && (isHardDisk(now, key) || isHardDisk(next, key)) {
 		if err := x.BeforeDiskChange(ctx, id, conf); err != nil {
 			return false, err
@@ -312,7 +312,7 @@ func (x *Hotplug) restoreDevice(ctx context.Context, p *VM, old qemu.Spec, key s
 // reconcile updates the Spec and the configuration to match the running VM. It plugs nothing.
 func (x *Hotplug) reconcile(ctx context.Context, id model.VMID, p *VM) error {
 	before := p.Spec()
-	if err := p.Look(ctx); err != nil {
+	if err := p.Reconcile(ctx); err != nil {
 		return err
 	}
 	now := p.Spec()
@@ -369,7 +369,7 @@ func (x *Hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, k
 		return false, err
 	}
 	s, err := specWith(ctx, now, next, key, x.Runtime.Resolver(set))
-	return err == nil && now.WayTo(s, key) == qemu.Same, nil
+	return err == nil && now.ChangeMethod(s, key) == qemu.Same, nil
 }
 
 // Follow reconciles changes that an earlier agent left unfinished, and devices that the guest releases late, until ctx
@@ -399,7 +399,7 @@ const followPause = time.Second
 // which blocks users' operations. It reports whether reconciliation is still needed.
 func (x *Hotplug) tryReconcile(ctx context.Context, id model.VMID, p *VM, must bool) (left bool) {
 	for ctx.Err() == nil {
-		if agrees, err := p.Agrees(ctx); err != nil || agrees && !must {
+		if agrees, err := p.MatchesSpec(ctx); err != nil || agrees && !must {
 			return must
 		}
 		unlock, err := x.Locks.TryLock(id, guest.LockDeviceSync)

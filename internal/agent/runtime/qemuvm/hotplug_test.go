@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-func TestAMachineThatRunsTakesADiskAndReleasesIt(t *testing.T) {
+func TestDiskHotplugAndUnplug(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	const conf = "memory: 16\nkvm: 0\nargs: -device virtio-rng-pci,id=virtio2,addr=0x1a\n"
@@ -67,7 +67,7 @@ func TestAMachineThatRunsTakesADiskAndReleasesIt(t *testing.T) {
 }
 
 // A guest may release a disk after the request has timed out.
-func TestWhatTheGuestReleasesLateLeavesItsFile(t *testing.T) {
+func TestLateReleaseUpdatesConfiguration(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	const conf = "memory: 16\nkvm: 0\n"
@@ -85,7 +85,7 @@ func sameLines(a, b string) bool {
 	return slices.Equal(lines(a), lines(b))
 }
 
-func TestAMachineThatRunsTakesProcessorsAndMemory(t *testing.T) {
+func TestCPUAndMemoryHotplug(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	const sizes = "cores: 2\nhotplug: cpu,memory\nkvm: 0\nnuma: 1\n"
@@ -125,7 +125,7 @@ func TestAMachineThatRunsTakesProcessorsAndMemory(t *testing.T) {
 	}
 }
 
-func TestWhatAMachineIsNotMadeForWaitsWithTheReason(t *testing.T) {
+func TestUnsupportedHotplugStaysPendingWithReason(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.BootVM("cores: 2\nkvm: 0\nmemory: 64\nvcpus: 1\n")
 	testutil.Must(t, n.Set("", "vcpus", "memory", "128", "balloon", "0", "hotplug", "cpu"))
@@ -135,13 +135,13 @@ func TestWhatAMachineIsNotMadeForWaitsWithTheReason(t *testing.T) {
 		"vcpus": "cpu hotplug was not enabled", "memory": "memory hotplug was not enabled", "balloon": "the balloon device can be added or removed only at start", "hotplug": "CPU and memory hotplug can be enabled or disabled only at start",
 	} {
 		i := slices.IndexFunc(c.Rows, func(r pending.Row) bool { return r.Key == key })
-		if i < 0 || !c.Rows[i].Waits() || !strings.Contains(c.Rows[i].Why, want) {
+		if i < 0 || !c.Rows[i].IsPending() || !strings.Contains(c.Rows[i].Why, want) {
 			t.Errorf("%s: %+v", key, c.Rows)
 		}
 	}
 }
 
-func TestTheShareOfTheProcessorsChangesWhileAGuestRuns(t *testing.T) {
+func TestCPULimitsChangeWhileRunning(t *testing.T) {
 	n := agenttest.NewNode(t)
 	const conf = "cpulimit: 1\nmemory: 48\n"
 	key, group := model.GuestConfigKey("n1", 100), n.Paths.CgroupOf("100")
@@ -185,7 +185,7 @@ func TestTheShareOfTheProcessorsChangesWhileAGuestRuns(t *testing.T) {
 	}
 }
 
-func TestAGuestDoesNotStartWhereItsCardsCannotBeFiltered(t *testing.T) {
+func TestStartFailsIfNICsCannotBeFiltered(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	fails := errors.New("the kernel cannot")
 	n.Filters(&fails)

@@ -22,7 +22,7 @@ func (s *Runtime) LeaveKSM(ctx context.Context, id model.VMID, vm *VM, delegated
 	if slices.Contains(vm.Spec().MachineOptions, qemu.NoMemoryMerging) {
 		return
 	}
-	changed, stop := s.Roster.Mirror.Subscribe(state.UserCfgKey)
+	changed, stop := s.Roster.Cache.Subscribe(state.UserCfgKey)
 	defer stop()
 	for {
 		var retry <-chan time.Time

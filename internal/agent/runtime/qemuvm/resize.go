@@ -97,13 +97,13 @@ func PendingReason(s qemu.Spec, conf *pveconf.Guest, key string) string {
 		if id != "" {
 			return "the guest has not released " + id
 		}
-	case pending.Switch:
+	case pending.HotplugOption:
 		return "CPU and memory hotplug can be enabled or disabled only at start"
 	case pending.Balloon:
 		if hasBalloon(next) != s.HasBalloon() {
 			return "the balloon device can be added or removed only at start"
 		}
-	case pending.Card:
+	case pending.NIC:
 		return staticNICReason(s, next, key)
 	case pending.Fixed, pending.Disk, pending.Share:
 	}

@@ -78,7 +78,7 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 	}
 	incoming := p.Spec().Incoming && s.NeverRan(ctx, id, p)
 	// the previous agent may have died while the priority was raised
-	if err := p.SetPrecedence(qemu.Usual); err != nil && !incoming {
+	if err := p.SetPriority(qemu.PriorityNormal); err != nil && !incoming {
 		s.Log.Warn("cannot apply the guest's CPU limit and weight", "err", err)
 	}
 	return NewVM(p, incoming, s.Log).Entry, nil
@@ -184,7 +184,7 @@ func (s *Runtime) checkBridge(ctx context.Context, key, bridge string) error {
 // NeverRan reports whether an incoming QEMU has not run its guest yet: it is still receiving, or its migration record
 // still exists because ownership is undecided.
 func (s *Runtime) NeverRan(ctx context.Context, id model.VMID, p *qemu.Process) bool {
-	if _, err := (qemumigrate.DirNotes{Dir: s.Paths.QEMURun()}).Load(id); err == nil {
+	if _, err := (qemumigrate.StateDir{Dir: s.Paths.QEMURun()}).Load(id); err == nil {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)

@@ -108,7 +108,7 @@ func removeTaps(ctx context.Context, log *slog.Logger, s qemu.Spec) {
 // after memory hotplug.
 func LimitMemory(group sys.Cgroup, s qemu.Spec, mib int64) error {
 	b := corememory.BoundOf(mib+s.DiskCacheMiB(), s.Accel == qemu.TCG)
-	err := group.BoundMemory(b.Slowed<<20, b.Ended<<20)
+	err := group.LimitMemory(b.High<<20, b.Max<<20)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil // a missing memory controller is not an error
 	}

@@ -28,7 +28,7 @@ type ThawsDeps struct {
 	Node      string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Mirror    *storecache.Cache
 	Processes *guest.Table
 }
 

@@ -20,11 +20,11 @@ import (
 // then on.
 func hungGuest(n *agenttest.Node, freezing func()) (inside *qgatest.Agent, thaws *atomic.Int32) {
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
-	n.MachineOf(true)
+	n.FakeVM(true)
 	inside, thaws = qgatest.Start(), new(atomic.Int32)
 	n.T.Cleanup(inside.Close)
 	inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) {
-		inside.Silence(true)
+		inside.SetUnresponsive(true)
 		freezing()
 		return 1, nil
 	})
@@ -41,7 +41,7 @@ func TestAGuestWhoseFreezeWasCancelledIsUnlockedAndThawedLater(t *testing.T) {
 	if lock := n.GuestConfig(100)["lock"]; !errors.Is(err, context.Canceled) || lock != "" || thaws.Load() != 0 {
 		t.Fatalf("got %v, the lock %q and %d thaws", err, lock, thaws.Load())
 	}
-	inside.Silence(false)
+	inside.SetUnresponsive(false)
 	later := qemuvm.NewThaws(n.Member.Thaws.ThawsDeps) // of the next agent, or of a migration's target
 	n.Member.Routines.Go(func() { later.Run(n.Member.Ctx) })
 	testutil.Eventually(t, "the guest is thawed", func() bool { return thaws.Load() > 0 && n.Get("thaw/100") == "" })

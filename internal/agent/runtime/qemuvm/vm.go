@@ -191,7 +191,7 @@ func (p *VM) shutdownByAgent(ctx context.Context) bool {
 		return false
 	}
 	timeout := unprovenAgentTimeout
-	if p.Entry.Health().Answers {
+	if p.Entry.Health().AgentReady {
 		timeout = agentTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

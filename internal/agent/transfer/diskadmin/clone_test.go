@@ -34,7 +34,7 @@ func TestAGuestIsClonedAndBothAreFreeAfterwards(t *testing.T) {
 	}
 }
 
-func TestAGuestIsClonedTwiceAtOnceOnlyWhileItIsOff(t *testing.T) {
+func TestConcurrentClonesRequireAStoppedGuest(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	first, err := n.Member.Disks.LockBoth(100, 101)
@@ -54,7 +54,7 @@ func TestAGuestIsClonedTwiceAtOnceOnlyWhileItIsOff(t *testing.T) {
 	}
 }
 
-func TestACloneTakesNobodysNumber(t *testing.T) {
+func TestCloneRefusesAnIDThatIsTaken(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	const there = "name: db\n"
@@ -68,7 +68,7 @@ func TestACloneTakesNobodysNumber(t *testing.T) {
 	}
 }
 
-func TestWhatWaitedForItsNextStartIsInATemplate(t *testing.T) {
+func TestTemplateIncludesPendingChanges(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
@@ -82,7 +82,7 @@ func TestWhatWaitedForItsNextStartIsInATemplate(t *testing.T) {
 }
 
 // The target must refuse before the copy, which can take hours.
-func TestACloneForANodeThatDoesNotTakeItIsNotMade(t *testing.T) {
+func TestCloneIsNotCreatedIfTheTargetRefusesIt(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("here", "\tshared 1\n\tnodes n1\n")
@@ -106,7 +106,7 @@ func TestTheCleanupOfACloneKeepsTheIncompleteImageOfARunningCopy(t *testing.T) {
 		n.Put(model.GuestConfigKey("n1", 101), "lock: clone\nsnapstate: prepare\n")
 		n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 		n.Put(model.StorageUsePrefix+"n2", `[{"storage":"`+copiedTo+`","what":"copy of nas:7/vm-7-disk-0.raw"}]`)
-		testutil.Must(t, n.Member.Disks.Settle(t.Context(), 101))
+		testutil.Must(t, n.Member.Disks.Reconcile(t.Context(), 101))
 		if _, err := os.Stat(part); (err == nil) != (copiedTo == "nas") {
 			t.Errorf("during a copy to %s: %v", copiedTo, err)
 		}

@@ -92,7 +92,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 			entry := g.Processes.Get(f.ID)
 			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Capture().Active) { // the guest may be paused, or its file systems frozen
 				s.next, s.backoff = time.Time{}, 0
-			} else if !g.Disks.Unsettled(f.ID, f.Config, entry != nil) {
+			} else if !g.Disks.NeedsReconcile(f.ID, f.Config, entry != nil) {
 				continue
 			}
 			if f.Node != g.Node || time.Now().Before(s.next) {
@@ -121,7 +121,7 @@ func (g *Service) sweepBackups(ctx context.Context) {
 				continue // QEMU may have them open
 			}
 			if f, err := g.Files.Own(id); err == nil && f.Config.Lock() == pveconf.LockBackup &&
-				g.Disks.Unsettled(id, f.Config, false) {
+				g.Disks.NeedsReconcile(id, f.Config, false) {
 				continue // Reconcile comes first, and needs the same lock
 			}
 			ctx, unlock, err := g.Tasks.Locks.TryLockInterruptible(ctx, id, "cleanup of an interrupted backup")
@@ -149,7 +149,7 @@ func (g *Service) reconcile(ctx context.Context, id model.VMID) error {
 		busy := func(name string) bool { return g.Storages.CheckNoLooseVolume(name) != nil } // old parts expire there
 		g.Disks.RemovePartialCopies(ctx, id, slices.DeleteFunc(names, busy), logf)
 	}
-	return g.Disks.Settle(ctx, id, logf)
+	return g.Disks.Reconcile(ctx, id, logf)
 }
 
 func (g *Service) storageNames() (names []string, err error) {
@@ -271,7 +271,7 @@ func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 		if err := errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckRollback(ctx, id, name)); err != nil {
 			return err
 		}
-		return g.checkRecoverable(id, func(conf *pveconf.Guest) error { return conf.GoBack(name) })
+		return g.checkRecoverable(id, func(conf *pveconf.Guest) error { return conf.Rollback(name) })
 	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Rollback(ctx, id, name, start, t.Logf) })
 }
 
@@ -397,7 +397,7 @@ func (g *Service) checkCloneTarget(ctx context.Context, id model.VMID, r api.Clo
 	if snap, ok, _ := from.Snapshot(r.Snapshot); ok {
 		from = snap.Config
 	}
-	clone := from.Likeness()
+	clone := from.ConfigForClone()
 	for _, d := range from.OwnDisks() {
 		clone.Delete(d.Key) // the volume does not exist yet
 		name, _ := state.VolumeStorage(d.Value)
@@ -416,8 +416,8 @@ func (g *Service) checkCloneTarget(ctx context.Context, id model.VMID, r api.Clo
 		clone.Delete(d.Key) // a CD can be ejected, and the cloud-init drive is regenerated
 	}
 	if f.Kind() == model.CT {
-		clone = from.Likeness() // a container needs its rootfs, so the check uses the source's
-		if from.Template() {    // only a template may have base volumes
+		clone = from.ConfigForClone() // a container needs its rootfs, so the check uses the source's
+		if from.Template() {          // only a template may have base volumes
 			if err := clone.Set("template", "1"); err != nil {
 				return err
 			}

@@ -19,7 +19,7 @@ import (
 func TestHAKeepsAGuestThatCouldNotBeSuspended(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
-	q := n.MachineOf(true)
+	q := n.FakeVM(true)
 	// without a disk, there is no storage for its memory
 	err := n.Run(n.Member.Backend.Disks.SuspendToDisk(t.Context(), 100, ""))
 	if err == nil || !strings.Contains(err.Error(), "vmstatestorage") {
@@ -83,7 +83,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 
 func TestAQEMUThatHangsKeepsNoOtherGuestLocked(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	q, release := n.MachineOf(true), make(chan struct{})
+	q, release := n.FakeVM(true), make(chan struct{})
 	hang := func(json.RawMessage) (any, error) { <-release; return nil, errors.New("it hung") }
 	q.Handle("query-status", hang)
 	q.Handle("cont", hang)

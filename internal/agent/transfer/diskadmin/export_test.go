@@ -12,4 +12,4 @@ func (g *Service) LockBoth(id model.VMID, clone model.VMID) (func(), error) {
 	return g.lockBoth(id, clone)
 }
 
-func (g *Service) Settle(ctx context.Context, id model.VMID) error { return g.reconcile(ctx, id) }
+func (g *Service) Reconcile(ctx context.Context, id model.VMID) error { return g.reconcile(ctx, id) }

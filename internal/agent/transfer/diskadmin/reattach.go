@@ -73,7 +73,7 @@ func (g *Service) newReattachPlan(id model.VMID) (*reattachPlan, error) {
 		return nil, err
 	}
 	set, err := g.Storages.Cached()
-	lines := slices.DeleteFunc(state.LeftLines(g.Files.Mirror.Snapshot(), id), func(l state.LeftLine) bool {
+	lines := slices.DeleteFunc(state.LeftLines(g.Files.Cache.Snapshot(), id), func(l state.LeftLine) bool {
 		return l.AttachedIn(f.Config, g.Node, set.All) // by an edit; the record is about to be updated
 	})
 	return &reattachPlan{Service: g, guest: f, storages: set, lines: lines, set: map[string]string{}}, err

@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAMigrationGoesByWhatIsSaidNearest(t *testing.T) {
+func TestMostSpecificMigrationSettingWins(t *testing.T) {
 	dc := pveconf.DatacenterMigration{Insecure: true, Network: "10.1.0.0/16", LimitKiB: 2048}
 	for name, c := range map[string]struct {
 		r     api.MigrateRequest
@@ -43,7 +43,7 @@ func TestAMigrationGoesByWhatIsSaidNearest(t *testing.T) {
 		"post-copy for all": {dc: pveconf.DatacenterMigration{Convergence: "postcopy"}, want: func(c *migrate.Config) {
 			c.Converge, c.Stream = migrate.Postcopy, migrate.Stream{Secure: true, Postcopy: true}
 		}},
-		"post-copy for others": {r: api.MigrateRequest{Convergence: "none"}, dc: pveconf.DatacenterMigration{Convergence: "postcopy"}, want: func(c *migrate.Config) { c.Converge = migrate.Patience }},
+		"post-copy for others": {r: api.MigrateRequest{Convergence: "none"}, dc: pveconf.DatacenterMigration{Convergence: "postcopy"}, want: func(c *migrate.Config) { c.Converge = migrate.None }},
 		"multipath, plain":     {r: api.MigrateRequest{Multipath: "1", Type: "insecure"}, want: func(c *migrate.Config) { c.Stream = migrate.Stream{MPTCP: true} }},
 		"multipath for all":    {dc: pveconf.DatacenterMigration{Multipath: true}, want: func(c *migrate.Config) { c.Stream.MPTCP = true }},
 		"multipath for others": {r: api.MigrateRequest{Multipath: "0"}, dc: pveconf.DatacenterMigration{Multipath: true}, want: func(*migrate.Config) {}},
@@ -52,7 +52,7 @@ func TestAMigrationGoesByWhatIsSaidNearest(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			guest, err := pveconf.ParseGuest([]byte(c.guest))
 			testutil.Must(t, err)
-			got, instead, err := migration.MoveConfig(c.r, guest, c.dc, false, nil)
+			got, instead, err := migration.MigrationConfig(c.r, guest, c.dc, false, nil)
 			testutil.Must(t, err)
 			if instead != "" {
 				t.Errorf("it is told %q", instead)
@@ -66,7 +66,7 @@ func TestAMigrationGoesByWhatIsSaidNearest(t *testing.T) {
 	}
 	empty, err := pveconf.ParseGuest(nil)
 	testutil.Must(t, err)
-	_, _, err = migration.MoveConfig(api.MigrateRequest{Convergence: "postcopy", Compression: "zstd"}, empty, pveconf.DatacenterMigration{}, false, nil)
+	_, _, err = migration.MigrationConfig(api.MigrateRequest{Convergence: "postcopy", Compression: "zstd"}, empty, pveconf.DatacenterMigration{}, false, nil)
 	if err == nil || !strings.Contains(err.Error(), "post-copy uses one connection") {
 		t.Errorf("post-copy with zstd: %v", err)
 	}
@@ -76,7 +76,7 @@ func twoSeconds(c *migrate.Config) {
 	c.Bandwidth, c.Downtime, c.MaxDowntime, c.SwitchoverLimit = 1<<20, 2*time.Second, 2*time.Second, 10*time.Second
 }
 
-func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
+func TestDefaultPostcopyFallsBackToThrottling(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	n.Put(state.DatacenterKey, "convergence: postcopy\n")
 	n.AddRunning(100)

@@ -19,7 +19,7 @@ func (a *Target) Allocate(ctx context.Context, id model.VMID, disks []qemumigrat
 	return a.allocate(ctx, id, disks, content)
 }
 
-func (a *Target) AdoptCopy(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
+func (a *Target) AdoptReplica(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
 	return a.adoptReplica(ctx, id, x)
 }
 
@@ -41,25 +41,25 @@ func (a *Target) StartIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 	return a.startIncoming(ctx, r)
 }
 
-var AsLong = limitDiskSizes
+var LimitDiskSizes = limitDiskSizes
 
 func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (migrate.Config, string, error) {
 	return d.config(r, f, p, along)
 }
 
-func (d *Source) DisksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]qemumigrate.Disk, error) {
+func (d *Source) LocalDisksToMigrate(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]qemumigrate.Disk, error) {
 	return d.localDisksToMigrate(ctx, f, p, set, to)
 }
 
-func (d *Source) HandOver(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any)) {
+func (d *Source) NotifyPanic(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any)) {
 	d.notifyPanic(ctx, id, p, target, logf)
 }
 
-func (d *Source) Leave(id model.VMID, disks []qemumigrate.Disk, left bool) error {
+func (d *Source) RecordLeftovers(id model.VMID, disks []qemumigrate.Disk, left bool) error {
 	return d.recordLeftovers(id, disks, left)
 }
 
-func (d *Source) StillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []qemumigrate.Disk) (state.Guest, error) {
+func (d *Source) RecheckDisks(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []qemumigrate.Disk) (state.Guest, error) {
 	return d.recheckDisks(ctx, f, p, api.MigrateRequest{TargetStorage: to}, along)
 }
 
@@ -73,9 +73,9 @@ func (l *Leftovers) Clear(ctx context.Context, id model.VMID, logf func(string, 
 
 func (l *Leftovers) Volumes(id model.VMID) ([]string, error) { return l.volumes(id) }
 
-var LengthOf = volumeSize
+var VolumeSize = volumeSize
 
-var MoveConfig = migrationConfig
+var MigrationConfig = migrationConfig
 
 func (m *Shared) Find(ctx context.Context, id model.VMID) (qemumigrate.QEMU, error) {
 	return m.find(ctx, id)
@@ -102,4 +102,4 @@ func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []qemum
 	return l.reattached(ctx, id, disks)
 }
 
-func (l *Leftovers) Forget(ctx context.Context) { l.pruneLeftBehind(ctx) }
+func (l *Leftovers) PruneLeftBehind(ctx context.Context) { l.pruneLeftBehind(ctx) }

@@ -15,7 +15,7 @@ import (
 // pruneLeftBehind removes the records of what recoveries have left behind, for each line that this node knows to be
 // obsolete: its guest has the volume again or no longer exists, or the volume was deleted.
 func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
-	snap := l.Storages.Mirror.Snapshot()
+	snap := l.Storages.Cache.Snapshot()
 	set, err := l.Storages.In(snap)
 	if err != nil {
 		return

@@ -220,7 +220,7 @@ func (l *Leftovers) cleanVolume(ctx context.Context, id model.VMID, conf *pvecon
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	volume, snapshot := splitEntry(entry)
-	if conf != nil && conf.Names(volume) || l.Storages.UserOf(volume, id) != "" {
+	if conf != nil && conf.References(volume) || l.Storages.UserOf(volume, id) != "" {
 		return nil
 	}
 	name, _, _ := strings.Cut(volume, ":")
@@ -299,7 +299,7 @@ func (l *Leftovers) keepAsReplica(
 		}
 		logf("NOTE: the next sync is a full one, because %v", err)
 	}
-	return snapsync.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, snapshot)
+	return snapsync.Receiver{Storages: l.Storages.ReplicaStorages}.Demote(ctx, volume, snapshot)
 }
 
 // reattached removes volumes that a guest on this node has again from the records of what it once left here. Those
@@ -341,7 +341,7 @@ func (l *Leftovers) namedAnywhere(ctx context.Context, id model.VMID, volume str
 			continue
 		}
 		conf, err := pveconf.ParseAt(kv.Key, kv.Value)
-		if err != nil || conf.Names(volume) {
+		if err != nil || conf.References(volume) {
 			return true, err
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
+func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 	const volume = "own:100/vm-100-disk-0.raw"
 	here, there, intent := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100), model.IntentPrefix+"100"
 	for name, c := range map[string]struct {
@@ -59,7 +59,7 @@ func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
 	}
 }
 
-func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
+func TestDiskChangeBeforeTheLockFailsTheMigration(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
 	d := n.Member.MigrationSource
@@ -69,24 +69,24 @@ func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
 	testutil.Must(t, err)
 	set, err := d.Storages.Cached()
 	testutil.Must(t, err)
-	along, err := d.DisksAlong(t.Context(), f, nil, set, "")
+	along, err := d.LocalDisksToMigrate(t.Context(), f, nil, set, "")
 	testutil.Must(t, err)
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n\n[one]\nvirtio0: own:100/vm-100-disk-0.raw\nsnaptime: 1\n")
-	now, err := d.StillAlong(t.Context(), f, nil, "", along)
+	now, err := d.RecheckDisks(t.Context(), f, nil, "", along)
 	testutil.Must(t, err)
 	// otherwise the guest would continue on a replica without it
 	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 {
 		t.Errorf("a snapshot that was made meanwhile is not seen: %v, %v", all, err)
 	}
 	along[0].Used += 1 << 20
-	if _, err := d.StillAlong(t.Context(), f, nil, "", along); err != nil {
+	if _, err := d.RecheckDisks(t.Context(), f, nil, "", along); err != nil {
 		t.Errorf("a change of the disk's allocated size ends the migration: %v", err)
 	}
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\nvirtio1: own:100/vm-100-disk-1.raw\n")
-	_, err = d.StillAlong(t.Context(), f, nil, "", along)
+	_, err = d.RecheckDisks(t.Context(), f, nil, "", along)
 	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were modified concurrently; retry")
 	n.Put(model.GuestConfigKey("n1", 101), "virtio0: own:100/vm-100-disk-0.raw\n")
-	_, err = d.DisksAlong(t.Context(), f, nil, set, "")
+	_, err = d.LocalDisksToMigrate(t.Context(), f, nil, set, "")
 	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 with own:100/vm-100-disk-0.raw, which is also in use as virtio0 of guest 101 on n1; detach it from one of the guests first")
 }
 
@@ -160,7 +160,7 @@ func TestWhatAGuestLeftBehindIsReportedUntilItIsObsolete(t *testing.T) {
 	leaves := func(what, want string) {
 		t.Helper()
 		n.Put(model.LeftKey(100, "n1"), both)
-		n.Member.Leftovers.Forget(t.Context())
+		n.Member.Leftovers.PruneLeftBehind(t.Context())
 		if got := n.Get(model.LeftKey(100, "n1")); got != want {
 			t.Errorf("%s: the record is %q, want %q", what, got, want)
 		}
@@ -185,7 +185,7 @@ func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 			n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","volumes":["`+volume+`"]}`)
 		}
 		l, noted, at := n.Member.Leftovers, volume+"@rep_100-0_1", storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
-		testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
+		testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
 		l.LeftAt(noted, at)
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
@@ -199,7 +199,7 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 	leave := func(x qemumigrate.Disk) func(*agenttest.Node) string {
 		return func(n *agenttest.Node) string {
 			x.Volume = n.Allocate("all", 100)
-			testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{x}, false))
+			testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{x}, false))
 			return x.Volume
 		}
 	}
@@ -214,8 +214,8 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 		options string
 		note    func(*agenttest.Node) string
 	}{
-		"shared TPM state": {"\tshared 1\n", leave(qemumigrate.Disk{State: true})},
-		"local TPM state":  {"", leave(qemumigrate.Disk{State: true})},
+		"shared TPM state": {"\tshared 1\n", leave(qemumigrate.Disk{TPMState: true})},
+		"local TPM state":  {"", leave(qemumigrate.Disk{TPMState: true})},
 		"source disk":      {"", leave(qemumigrate.Disk{})},
 		"replicated disk":  {"", leave(qemumigrate.Disk{Since: "rep_100-0_1"})},
 		"target disk":      {"", arrive},
@@ -236,7 +236,7 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 	}
 }
 
-func TestASharedTPMStateThatWasNotedWithoutAnIdentityIsKept(t *testing.T) {
+func TestSharedTPMStateRecordedWithoutIdentityIsKept(t *testing.T) {
 	for _, note := range []string{"@!tpm", "@!tpm="} { // the old format, and a failed lookup of the identity
 		n := agenttest.NewNode(t)
 		n.Storage("all", "\tshared 1\n")
@@ -253,7 +253,7 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 	const volume = "own:100/vm-100-disk-0.raw"
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
-	testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{{Volume: volume}}, false)) // it does not exist yet
+	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume}}, false)) // it does not exist yet
 	n.Allocate("own", 100)
 	log := ""
 	logf := func(format string, args ...any) { log += fmt.Sprintf(format, args...) }
@@ -267,7 +267,7 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk qemumigrate.Disk) {
 	n, drv, volume := withVolume(t)
 	l, at := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
-	testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
+	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
 	l.LeftAt(volume+"@rep_100-0_1", at)
 	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 	return n, drv, qemumigrate.Disk{Volume: volume, Since: at.Snapshot}
@@ -275,7 +275,7 @@ func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk qemu
 
 func TestAVolumeThatReusesTheNameOfAPromotedReplicaIsKept(t *testing.T) {
 	n, drv, disk := withReplica(t)
-	testutil.Value(n.Member.MigrationTarget.AdoptCopy(t.Context(), 100, disk))(t)
+	testutil.Value(n.Member.MigrationTarget.AdoptReplica(t.Context(), 100, disk))(t)
 	testutil.Must(t, drv.Delete(t.Context(), disk.Volume))
 	if reused := n.Allocate("own", 100); reused != disk.Volume {
 		t.Fatalf("the new volume is %s, want %s", reused, disk.Volume)

@@ -39,7 +39,7 @@ func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set sto
 		if !cloudInit && (d.CDROM || d.ReadOnly) {
 			return nil, refuse(d.ID, d.Volume, "only writable disks are migrated; detach it or move it to a shared storage first")
 		}
-		if !conf.Names(d.Volume) { // the cleanup after the migration would delete it as unreferenced
+		if !conf.References(d.Volume) { // the cleanup after the migration would delete it as unreferenced
 			return nil, refuse(d.ID, d.Volume, "it is no longer in the guest configuration; stop and start the guest first")
 		}
 		if d.TPM != "" {
@@ -54,7 +54,7 @@ func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set sto
 		if err != nil {
 			return nil, err
 		}
-		if one.Medium = cloudInit; cloudInit && one.Size > maxCloudInitSize {
+		if one.ReadOnly = cloudInit; cloudInit && one.Size > maxCloudInitSize {
 			return nil, refuse(d.ID, d.Volume, "it is too large for a cloud-init drive; stop the guest and recreate the drive")
 		}
 		if cloudInit { // the target writes its content; QEMU copies nothing
@@ -75,7 +75,7 @@ func runningDisks(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set sto
 		if err != nil {
 			return nil, err
 		}
-		one.Idle = true
+		one.Unused = true
 		out = append(out, one)
 	}
 	return withUnused(s.VMID, conf, set, to, out)
@@ -97,7 +97,7 @@ func checkTies(f state.Guest) error {
 // checkCDs refuses a guest with a CD image on a local storage. An image belongs to no guest, so it is not migrated.
 func checkCDs(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 	for _, x := range disks {
-		if storage.IsForAll(x.Volume) && set.LocalReason([]pveconf.Disk{x}) != "" {
+		if storage.IsMedia(x.Volume) && set.LocalReason([]pveconf.Disk{x}) != "" {
 			return model.Errorf(model.ErrBusy, "cannot migrate guest %s with CD image %s, which is on a storage that is not shared; eject it with "+
 				"`sauh vm set %s --set %s=none,media=cdrom`", id, x.Volume, id, x.Key)
 		}
@@ -109,7 +109,7 @@ func checkCDs(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 // one, even on a shared storage, where it then stays.
 func tpmDisk(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
-	out := qemumigrate.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, State: true}
+	out := qemumigrate.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, TPMState: true}
 	if TPMInSnapshots(conf) {
 		return out, model.Errorf(model.ErrBusy, "%s; delete the snapshots, or shut down the guest and migrate it offline", NoLiveTPM)
 	}
@@ -185,7 +185,7 @@ func sourceOf(ctx context.Context, d qemu.Disk, set storages.Set) (src storage.S
 // limitDiskSizes limits the disks of an incoming guest to their sizes on the source. QEMU mirrors only to a disk of the
 // same size, and LVM allocates whole extents. After its next start, the guest sees the whole volumes.
 func limitDiskSizes(ctx context.Context, s qemu.Spec, r qemumigrate.StartRequest, set storages.Set) error {
-	for _, x := range qemumigrate.Written(r.Disks) {
+	for _, x := range qemumigrate.MirroredDisks(r.Disks) {
 		i := slices.IndexFunc(s.Disks, func(d qemu.Disk) bool { return d.Volume == r.Volumes[x.Volume] })
 		if i < 0 || s.Disks[i].Bytes != 0 {
 			continue
@@ -238,10 +238,10 @@ func (a *Target) checkDisks(disks []qemumigrate.Disk, set storages.Set) error {
 		if err != nil {
 			return err
 		}
-		if drv.Features().Shared && !d.State {
+		if drv.Features().Shared && !d.TPMState {
 			return model.Errorf(model.ErrInvalid, "storage '%s' is shared", d.Storage)
 		}
-		if d.State {
+		if d.TPMState {
 			if err := qemu.CheckEmulator(); err != nil {
 				return err
 			}
@@ -279,13 +279,13 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d qemumigrate.D
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(d.Format)), Size: d.Size}
-	if !d.Medium && !d.State { // after a failure or a crash, the volume is deleted as a leftover
+	if !d.ReadOnly && !d.TPMState { // after a failure or a crash, the volume is deleted as a leftover
 		want.Data, want.Mirrored, want.Unreadable = d.Used, true, true
 		if want.Format != storage.QCOW2 && !d.Discard { // QEMU allocates the zeroes too
 			want.Data = d.Size
 		}
 	}
-	if d.Medium { // a cloud-init drive is recognized by its name
+	if d.ReadOnly { // a cloud-init drive is recognized by its name
 		want.Name = qemuvm.CloudInitVolume(id, want.Format).Name
 		if err := qemuvm.DropCloudInit(ctx, id, drv); err != nil {
 			return "", err
@@ -310,7 +310,7 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d qemumigrate.D
 func (d *Source) recordLeftovers(id model.VMID, disks []qemumigrate.Disk, left bool) error {
 	var errs []error
 	for _, x := range disks {
-		if x.Idle == left {
+		if x.Unused == left {
 			errs = append(errs, d.Leftovers.add(id, d.Leftovers.entryOf(context.Background(), x)))
 		}
 	}

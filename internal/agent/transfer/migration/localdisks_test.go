@@ -27,7 +27,7 @@ import (
 )
 
 // The node acts as both sides of the migration, one after the other.
-func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
+func TestLiveMigrationCopiesTheCloudInitContent(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
@@ -52,10 +52,10 @@ func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 	d := n.Member.MigrationSource
 	f := testutil.Value(d.Files.Readable(100))(t)
 	set := testutil.Value(d.Storages.Cached())(t)
-	along, err := d.DisksAlong(t.Context(), f, qemuvm.Of(n.Member.Processes.Get(100)), set, "")
+	along, err := d.LocalDisksToMigrate(t.Context(), f, qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, Medium: true}}
-	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.Written(along)) > 0 {
+	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, ReadOnly: true}}
+	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.MirroredDisks(along)) > 0 {
 		t.Fatal(diff)
 	}
 	content, err := d.Runtime.ReadMedia(t.Context(), 100, along, set)
@@ -81,7 +81,7 @@ func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 	}
 }
 
-func TestATPMGetsAVolumeOfItsOwnWhereverItsGuestGoes(t *testing.T) {
+func TestTPMStateAlwaysGetsANewVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	volume := n.Allocate("nas", 100)
@@ -90,10 +90,10 @@ func TestATPMGetsAVolumeOfItsOwnWhereverItsGuestGoes(t *testing.T) {
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "tpmstate0", Volume: volume, Format: storage.Raw, TPM: "v2.0"}))
 	d, a := n.Member.MigrationSource, n.Member.MigrationTarget
 	set := testutil.Value(d.Storages.Cached())(t)
-	along, err := d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), set, "")
+	along, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, State: true}}
-	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.Written(along)) > 0 {
+	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, TPMState: true}}
+	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.MirroredDisks(along)) > 0 {
 		t.Fatal(diff)
 	}
 
@@ -109,7 +109,7 @@ func TestATPMGetsAVolumeOfItsOwnWhereverItsGuestGoes(t *testing.T) {
 
 	made, err = a.Allocate(t.Context(), 100, along, nil)
 	testutil.Must(t, err)
-	testutil.Must(t, d.Leave(100, along, false))
+	testutil.Must(t, d.RecordLeftovers(100, along, false))
 	n.Delete(model.GuestConfigKey("n1", 100))
 	n.Put(model.GuestConfigKey("n2", 100), string(pveconf.RenameVolumes([]byte(file), made)))
 	testutil.Must(t, a.Leftovers.Clear(t.Context(), 100, t.Logf))
@@ -118,18 +118,18 @@ func TestATPMGetsAVolumeOfItsOwnWhereverItsGuestGoes(t *testing.T) {
 	}
 }
 
-func TestAGuestWithSnapshotsOfItsTPMStaysWhileItRuns(t *testing.T) {
+func TestTPMSnapshotsPreventLiveMigration(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	const state = "tpmstate0: nas:100/vm-100-disk-1.raw,version=v2.0\n"
 	n.Put(model.GuestConfigKey("n1", 100), state+"\n[one]\nsnaptime: 1\n"+state)
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "tpmstate0", Volume: "nas:100/vm-100-disk-1.raw", Format: storage.Raw, TPM: "v2.0"}))
 	d := n.Member.MigrationSource
-	_, err := d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
+	_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
 	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 online: live migration replaces its TPM state volume, which its snapshots depend on; delete the snapshots, or shut down the guest and migrate it offline")
 }
 
-func TestAGuestTakesAlongTheUnusedVolumesThatOnlyItsNodeHas(t *testing.T) {
+func TestUnusedLocalVolumesMigrateWithTheGuest(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("own", "")
@@ -139,9 +139,9 @@ func TestAGuestTakesAlongTheUnusedVolumesThatOnlyItsNodeHas(t *testing.T) {
 	along := func(file string) []qemumigrate.Disk {
 		t.Helper()
 		n.Put(model.GuestConfigKey("n1", 100), file)
-		return testutil.Value(d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), ""))(t)
+		return testutil.Value(d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), ""))(t)
 	}
-	idle := qemumigrate.Disk{Volume: unused, Storage: "own", Format: "raw", Idle: true}
+	idle := qemumigrate.Disk{Volume: unused, Storage: "own", Format: "raw", Unused: true}
 	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle}, along("scsi1: "+disk+"\n"+shared)); diff != "" {
 		t.Errorf("while it is off: %s", diff)
 	}
@@ -149,19 +149,19 @@ func TestAGuestTakesAlongTheUnusedVolumesThatOnlyItsNodeHas(t *testing.T) {
 		t.Errorf("it waits for %+v, and its disks stay where they are", got)
 	}
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi1", Volume: disk, Format: storage.Raw}))
-	if got := along("scsi1: " + disk + "\n" + shared); len(got) != 2 || len(qemumigrate.Written(got)) != 1 || got[1] != idle {
+	if got := along("scsi1: " + disk + "\n" + shared); len(got) != 2 || len(qemumigrate.MirroredDisks(got)) != 1 || got[1] != idle {
 		t.Errorf("while it runs: %+v", got)
 	}
 }
 
-func TestVolumesThatNobodyHasOpenGoToStoragesOfTheirOwnKindAlone(t *testing.T) {
+func TestOfflineCopyNeedsAStorageOfTheSameType(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(state.StorageCfgKey, "lvm: thick\n\tvgname a\n\tcontent images\n\nlvmthin: thin\n\tvgname b\n\tthinpool p\n\tcontent images\n\nzfspool: tank\n\tpool tank\n\tcontent images\n\n"+
 		"dir: own\n\tpath /own\n\tcontent images\n\ndir: more\n\tpath /more\n\tcontent images\n")
 	d := n.Member.MigrationSource
 	moves := func(key, from, to string) error {
 		n.Put(model.GuestConfigKey("n1", 100), "scsi1: "+to+":vm-100-disk-1\n"+key+": "+from+":vm-100-disk-0\n")
-		_, err := d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), nil, testutil.Value(d.Storages.Cached())(t), to)
+		_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), nil, testutil.Value(d.Storages.Cached())(t), to)
 		return err
 	}
 	for _, pair := range [][2]string{{"thick", "thin"}, {"thin", "thick"}, {"own", "more"}, {"tank", "tank"}} {
@@ -175,7 +175,7 @@ func TestVolumesThatNobodyHasOpenGoToStoragesOfTheirOwnKindAlone(t *testing.T) {
 		"delete it first with `sauh vm set 100 --delete unused0`, or attach it and move it")
 }
 
-func TestACloneMovesBeforeItsFirstStart(t *testing.T) {
+func TestCloneMigratesBeforeItsFirstStart(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
 	d := n.Member.MigrationSource
@@ -200,7 +200,7 @@ func TestACloneMovesBeforeItsFirstStart(t *testing.T) {
 	}
 }
 
-func TestADiskThatWaitsForTheNextStartIsNotForgottenElsewhere(t *testing.T) {
+func TestPendingLocalDiskIsNotLeftBehind(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Storage("own", "")
 	const shared = "scsi0: nas:100/vm-100-disk-0.raw"
@@ -209,13 +209,13 @@ func TestADiskThatWaitsForTheNextStartIsNotForgottenElsewhere(t *testing.T) {
 	n.Sync()
 	d := n.Member.MigrationSource
 	along := func() ([]qemumigrate.Disk, error) {
-		return d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
+		return d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
 	}
 	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: waits, Storage: "own", Format: "raw"}}, testutil.Value(along())(t)); diff != "" {
 		t.Errorf("while it is off: %s", diff)
 	}
 	const why = "sata1 is on storage own, which is not shared"
-	if seen := hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n1")[0]; seen.Local != why || len(seen.Storages) != 1 {
+	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")[0]; seen.Local != why || len(seen.Storages) != 1 {
 		t.Errorf("HA sees %+v", seen)
 	}
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi0", Volume: "nas:100/vm-100-disk-0.raw", Format: storage.Raw}))
@@ -229,20 +229,20 @@ func TestAnUnusedVolumeStaysUntilItsGuestHasLeftWithACopy(t *testing.T) {
 	n.Storage("own", "")
 	unused := n.Allocate("own", 100)
 	n.Put(model.GuestConfigKey("n3", 100), "unused0: "+unused+"\n")
-	d, along := n.Member.MigrationSource, []qemumigrate.Disk{{Volume: unused, Storage: "own", Format: "raw", Idle: true}}
-	testutil.Must(t, d.Leave(100, along, false))
+	d, along := n.Member.MigrationSource, []qemumigrate.Disk{{Volume: unused, Storage: "own", Format: "raw", Unused: true}}
+	testutil.Must(t, d.RecordLeftovers(100, along, false))
 	testutil.Must(t, d.Leftovers.Clear(t.Context(), 100, t.Logf))
 	if got := n.Volumes("own"); len(got) != 1 {
 		t.Errorf("before the guest has left there are %q", got)
 	}
-	testutil.Must(t, d.Leave(100, along, true))
+	testutil.Must(t, d.RecordLeftovers(100, along, true))
 	testutil.Must(t, d.Leftovers.Clear(t.Context(), 100, t.Logf))
 	if got := n.Volumes("own"); len(got) != 0 {
 		t.Errorf("after it has left there are %q", got)
 	}
 }
 
-func TestAGuestIsToldWhichCDKeepsItFromMoving(t *testing.T) {
+func TestErrorNamesTheCDThatPreventsMigration(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	n.Storage("own", "")
@@ -250,7 +250,7 @@ func TestAGuestIsToldWhichCDKeepsItFromMoving(t *testing.T) {
 	moves := func(file string) error {
 		t.Helper()
 		n.Put(model.GuestConfigKey("n1", 100), file)
-		_, err := d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
+		_, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
 		return err
 	}
 	const inDrive = "ide2: own:iso/a.iso,media=cdrom\n"
@@ -262,17 +262,17 @@ func TestAGuestIsToldWhichCDKeepsItFromMoving(t *testing.T) {
 	testutil.WantError(t, moves(inDrive), model.ErrBusy, told)
 }
 
-func TestAGuestSeesNoMoreOfALongerVolumeThanItHad(t *testing.T) {
+func TestLargerTargetVolumeIsLimitedToTheDiskSize(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
 	volume := n.Allocate("own", 100)
 	set := testutil.Value(n.Member.Storages.Cached())(t)
 	disk := qemu.Disk{ID: "virtio0", Volume: volume, Format: storage.Raw}
-	length := testutil.Value(migration.LengthOf(t.Context(), disk, set))(t)
+	length := testutil.Value(migration.VolumeSize(t.Context(), disk, set))(t)
 	for had, want := range map[int64]int64{length: 0, length - 512: length - 512} {
 		s := qemu.Spec{Disks: []qemu.Disk{disk}}
 		r := qemumigrate.StartRequest{Volumes: map[string]string{"other:a": volume}, Disks: []qemumigrate.Disk{{Volume: "other:a", Size: had}}}
-		testutil.Must(t, migration.AsLong(t.Context(), s, r, set))
+		testutil.Must(t, migration.LimitDiskSizes(t.Context(), s, r, set))
 		if got := s.Disks[0].Bytes; got != want {
 			t.Errorf("of %d bytes a guest that had %d sees %d, want %d", length, had, got, want)
 		}

@@ -76,10 +76,10 @@ func (n Network) Check(ctx context.Context, d pveconf.Datacenter) error {
 }
 
 // Complaints reports that this node has no address in the configured migration network.
-func (n Network) Complaints() []doctor.Complaint {
-	wanted, _ := state.DatacenterIn(n.Roster.Mirror.Snapshot()).Migration() // an invalid setting is reported elsewhere
+func (n Network) Complaints() []doctor.Issue {
+	wanted, _ := state.DatacenterIn(n.Roster.Cache.Snapshot()).Migration() // an invalid setting is reported elsewhere
 	if wanted.Network == "" || n.Roster.IsWitness(n.Node) || !n.lacksAddress(wanted.Network) {
 		return nil
 	}
-	return []doctor.Complaint{{Code: doctor.MigrationNetwork, Text: "no address in " + wanted.Network}}
+	return []doctor.Issue{{Code: doctor.MigrationNetwork, Text: "no address in " + wanted.Network}}
 }

@@ -43,7 +43,7 @@ func (l *Leftovers) create(
 	}
 	v, err := build(ctx)
 	if err == nil {
-		err = l.replace(id, v.ID+"@"+leftNew, l.entryOf(ctx, qemumigrate.Disk{Volume: v.ID, State: d.State}))
+		err = l.replace(id, v.ID+"@"+leftNew, l.entryOf(ctx, qemumigrate.Disk{Volume: v.ID, TPMState: d.TPMState}))
 	}
 	return v, errors.Join(err, l.remove(id, parts))
 }

@@ -15,7 +15,7 @@ import (
 // it. A failure does not fail the migration; the history then stays here for a day, in case the guest returns.
 func (d *Source) sendHistory(ctx context.Context, id model.VMID, target string, logf func(format string, args ...any)) {
 	name := metrics.GuestHistory(id)
-	data, err := d.History.Copy(time.Now(), name)
+	data, err := d.History.Export(time.Now(), name)
 	if err == nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), notifyTimeout)
 		defer cancel()
@@ -40,7 +40,7 @@ const notifyTimeout = 5 * time.Second
 // notifyPanic tells target if the kernel of a migrated guest has panicked. p is the exited source process, whose events
 // were all received up to the switchover, so this covers a panic at any point of the migration.
 func (d *Source) notifyPanic(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, logf func(format string, args ...any)) {
-	if p.Entry.Health().Sick != corehealth.SickPanicked {
+	if p.Entry.Health().Fault != corehealth.FaultPanicked {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), notifyTimeout)

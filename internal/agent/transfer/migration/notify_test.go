@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestWhatWasMeasuredOfAGuestGoesWithIt(t *testing.T) {
+func TestMetricsHistoryMigratesWithTheGuest(t *testing.T) {
 	n := agenttest.NewNode(t)
 	d := n.Member.MigrationSource
 	d.Liveness = agenttest.AllOnline{}

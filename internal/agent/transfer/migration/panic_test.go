@@ -36,7 +36,7 @@ func routeTo(n *agenttest.Node, p *peer.Client, name string, h http.HandlerFunc)
 }
 
 // The guest panics during the memory copy, after the target's check. The target's QEMU does not report that.
-func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
+func TestTargetIsNotifiedOfAPanicDuringMigration(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	var asked []string
 	peers := n.Peers(nil)
@@ -50,13 +50,13 @@ func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
 	p := qemuvm.NewVM(&qemu.Process{}, false, n.Agent.Log)
 	var log []string
 	logf := func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) }
-	d.HandOver(t.Context(), 100, p, "n9", logf)
+	d.NotifyPanic(t.Context(), 100, p, "n9", logf)
 	if len(asked)+len(log) != 0 {
 		t.Errorf("a healthy guest was reported: %q, %q", asked, log)
 	}
-	p.Entry.Condition.Store(&corehealth.Condition{Sick: corehealth.SickPanicked})
-	d.HandOver(t.Context(), 100, p, "n9", logf)
-	d.HandOver(t.Context(), 100, p, "n8", logf)
+	p.Entry.Condition.Store(&corehealth.Condition{Fault: corehealth.FaultPanicked})
+	d.NotifyPanic(t.Context(), 100, p, "n9", logf)
+	d.NotifyPanic(t.Context(), 100, p, "n8", logf)
 	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(asked) != 1 || asked[0] != want {
 		t.Errorf("the target was told %q, want %s", asked, want)
 	}
@@ -65,9 +65,9 @@ func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
 	}
 }
 
-func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
+func TestGuestThatPanickedOnTheSourceIsUnhealthyOnTheTarget(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	lab := qmptest.NewRoom()
+	lab := qmptest.NewCluster()
 	t.Cleanup(lab.Close)
 	n.Member.Processes.Watch = nil
 	spec := agenttest.RunningSpec()
@@ -85,7 +85,7 @@ func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
 	done := make(chan struct{})
 	n.Member.Routines.Go(func() { defer close(done); n.Member.Health.WatchGuest(n.Member.Ctx, 100, p) })
 	testutil.Must(t, told())
-	testutil.Eventually(t, "it is sick", func() bool { return p.Entry.Health().Sick == corehealth.SickPanicked })
+	testutil.Eventually(t, "it is sick", func() bool { return p.Entry.Health().Fault == corehealth.FaultPanicked })
 	n.Member.Cancel()
 	<-done
 }

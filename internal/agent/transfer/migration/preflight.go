@@ -134,7 +134,7 @@ func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules
 	job, replicated := pf.replicasOn(pf.guest, to.Name, pf.along)
 	last := pf.Replication.State(job.ID)
 	t.Replicated = t.Replicated || len(replicated) > 0 && last.Source == pf.Node && last.Sync != 0 &&
-		!slices.ContainsFunc(qemumigrate.Written(pf.along), func(x qemumigrate.Disk) bool {
+		!slices.ContainsFunc(qemumigrate.MirroredDisks(pf.along), func(x qemumigrate.Disk) bool {
 			unsent := !slices.Contains(replicated, x) || !slices.Contains(last.Volumes, x.Volume)
 			own := func(d pveconf.Prop) bool { return d.Value == x.Volume }
 			return unsent && slices.ContainsFunc(pf.guest.Config.OwnDisks(), own)

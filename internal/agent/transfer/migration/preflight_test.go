@@ -23,7 +23,7 @@ import (
 func preflightNode(t *testing.T, refusal string) (n *agenttest.Node, asked *atomic.Int32) {
 	t.Helper()
 	n, asked = agenttest.NewAPINode(t, 100, 101), new(atomic.Int32)
-	n.Member.MigrationSource.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror, Silent: "n3"}
+	n.Member.MigrationSource.Liveness = agenttest.AllOnline{Cache: n.Member.Cache, Unresponsive: "n3"}
 	n.Member.MigrationSource.Peers = n.Receiver(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/api2/json/sauh/peer/migrate/check" {
 			t.Errorf("unexpected request %s", r.URL.Path)

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestGuestsThatLeaveWaitForTheirTurn(t *testing.T) {
+func TestQueuedGuestsWaitForTheirTurn(t *testing.T) {
 	n := agenttest.NewNode(t)
 	for _, id := range []model.VMID{100, 101, 102} {
 		s := agenttest.RunningSpec()
@@ -53,7 +53,7 @@ func TestGuestsThatLeaveWaitForTheirTurn(t *testing.T) {
 	}
 }
 
-func TestAGuestThatTwoSendHasItsTurnWhenOneGivesUp(t *testing.T) {
+func TestGuestQueuedTwiceKeepsItsTurnIfOneCallerLeaves(t *testing.T) {
 	n := agenttest.NewNode(t)
 	for _, id := range []model.VMID{100, 101} {
 		s := agenttest.RunningSpec()

@@ -50,7 +50,7 @@ func (d *Source) CheckRelocation(ctx context.Context, id model.VMID, target stri
 func (m *Shared) checkStart(ctx context.Context, r CheckRequest) error {
 	conf, err := pveconf.ParseKind(cmp.Or(r.Kind, model.VM), r.Config)
 	if err == nil {
-		err = m.Rehearse(ctx, r.VMID, conf)
+		err = m.DryRunStart(ctx, r.VMID, conf)
 	}
 	if err != nil {
 		return model.Errorf(model.ErrUnavailable, "%sit would not start there: %v", refusalPrefix(m.Node, r.VMID), err)

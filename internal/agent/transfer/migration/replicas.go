@@ -83,7 +83,7 @@ func (d *Source) prepareReplicas(
 // explainFullCopies logs why disks do not continue from the replicas of job.
 func (d *Source) explainFullCopies(job pveconf.Replication, disks, replicated []qemumigrate.Disk, logf func(string, ...any)) {
 	for _, x := range disks {
-		if !x.Medium && !x.State && !slices.Contains(replicated, x) {
+		if !x.ReadOnly && !x.TPMState && !slices.Contains(replicated, x) {
 			why := cmp.Or(d.Replication.WhyNoReplica(job, x),
 				"it has snapshots, and "+d.Replication.WhyNoSnapshots(x.Volume))
 			logf("NOTE: %s is copied in full despite replication job %s: %s", x.Volume, job.ID, why)
@@ -128,7 +128,7 @@ func stopTrackingWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.D
 	defer cancel()
 	conn, err := p.Process.QMP(ctx)
 	if err == nil {
-		err = qemumigrate.ForgetWrites(ctx, migratingVM{VM: p, conn: conn}, disks)
+		err = qemumigrate.StopTrackingWrites(ctx, migratingVM{VM: p, conn: conn}, disks)
 	}
 	if err != nil {
 		logf("WARN: cannot stop dirty block tracking in QEMU: %v", err)
@@ -138,7 +138,7 @@ func stopTrackingWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.D
 // leftoverEntry returns a volume's entry in [Leftovers]. A replicated volume is recorded as "VOLUME@SNAPSHOT", and
 // becomes a replica at that snapshot if its guest ends up on the other node.
 func leftoverEntry(x qemumigrate.Disk) string {
-	if x.State {
+	if x.TPMState {
 		return x.Volume + "@" + leftState
 	}
 	if x.Since == "" {
@@ -158,13 +158,13 @@ func (a *Target) adoptReplica(ctx context.Context, id model.VMID, x qemumigrate.
 		return "", err
 	}
 	defer free()
-	if err := a.Keeper.At(ctx, x.Volume, x.Since); err != nil {
+	if err := a.Keeper.CheckAt(ctx, x.Volume, x.Since); err != nil {
 		return "", err
 	}
 	if err := a.Leftovers.add(id, leftoverEntry(x)); err != nil {
 		return "", err
 	}
-	if err := a.Keeper.Own(ctx, x.Volume); err != nil {
+	if err := a.Keeper.Promote(ctx, x.Volume); err != nil {
 		return "", err
 	}
 	// Only now, because the promotion of an image can replace its file.
@@ -218,7 +218,7 @@ func trackWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk) er
 	if err != nil {
 		return err
 	}
-	return qemumigrate.NoteWrites(ctx, migratingVM{VM: p, conn: conn}, disks)
+	return qemumigrate.TrackWrites(ctx, migratingVM{VM: p, conn: conn}, disks)
 }
 
 // syncForMigration syncs the replicas. The caller holds the guest's lock and has claimed it.

@@ -170,7 +170,7 @@ func (m *restart) switchOver(ctx context.Context) error {
 	if err := m.container.End(m.task.Stopping()); err != nil {
 		return err
 	}
-	if now, err := m.Synchronous.Settle(ctx, m.id, m.target); err != nil {
+	if now, err := m.Synchronous.AwaitStopped(ctx, m.id, m.target); err != nil {
 		return err
 	} else if !slices.Equal(now, m.inSync) {
 		return model.Errorf(model.ErrConflict, "the replication job of CT %s was changed; migrate it again", m.id)
@@ -229,7 +229,7 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 		storage.Phase(ctx, model.PhaseCopy)
 		var sent int64
 		into, err = peer.Stream[string](ctx, m.Peers, m.target, changesPath, q, x.Volume, timeout, func(w io.Writer) (err error) {
-			sent, err = send(ctx, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
+			sent, err = send(ctx, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
 			return err
 		})
 		if err != nil {

@@ -48,7 +48,7 @@ func newRestartRig(t *testing.T) *restartRig {
 	t.Helper()
 	r := &restartRig{Node: agenttest.NewAPINode(t), before: func(string) error { return nil }}
 	r.source = r.Member.MigrationSource
-	r.source.Liveness = agenttest.AllOnline{Mirror: r.Member.Mirror}
+	r.source.Liveness = agenttest.AllOnline{Cache: r.Member.Cache}
 	r.source.Containers = r
 	r.source.Start = func(context.Context, model.VMID, guest.Logf) error { return r.event("start on n1") }
 	r.source.Peers = r.Receiver(func(w http.ResponseWriter, req *http.Request) {

@@ -52,7 +52,7 @@ func TestEachVolumeFollowsTheStorageMap(t *testing.T) {
 		"scsi0: "+first+"\nscsi1: "+second+"\n\n[saved]\nsnaptime: 1\nvmstate: "+memory+"\n")
 	d := n.Member.MigrationSource
 	check := func(when string) []qemumigrate.Disk {
-		along := testutil.Value(d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t),
+		along := testutil.Value(d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
 			qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "one:two,two:one"))(t)
 		got := map[string]string{}
 		for _, x := range along {
@@ -66,7 +66,7 @@ func TestEachVolumeFollowsTheStorageMap(t *testing.T) {
 	check("stopped")
 	n.AddRunningVM(agenttest.RunningSpec(
 		qemu.Disk{ID: "scsi0", Volume: first, Format: storage.Raw}, qemu.Disk{ID: "scsi1", Volume: second, Format: storage.Raw}))
-	if written := qemumigrate.Written(check("running")); len(written) != 2 {
+	if written := qemumigrate.MirroredDisks(check("running")); len(written) != 2 {
 		t.Errorf("QEMU is to copy %+v", written)
 	}
 }

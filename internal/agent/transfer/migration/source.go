@@ -55,7 +55,7 @@ type Shared struct {
 	// Start enters the start path for a container after a restart migration. The caller holds the guest's lock.
 	Start func(ctx context.Context, id model.VMID, logf guest.Logf) error
 	// DryRunStart returns an error if this node could not start a guest of another node now. It changes nothing.
-	Rehearse func(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
+	DryRunStart func(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
 }
 
 // migratingVM implements qemumigrate.QEMU.
@@ -77,7 +77,7 @@ func (q migratingVM) CopyChanges(ctx context.Context, c block.Changes) error {
 // Destroy implements qemumigrate.QEMU. Freeing a guest's memory takes a while, so the process first gets the lowest CPU
 // priority.
 func (q migratingVM) Destroy(ctx context.Context) error {
-	_ = q.SetPrecedence(qemu.Last) // best effort
+	_ = q.SetPriority(qemu.PriorityLow) // best effort
 	if err := q.Kill(ctx); err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (q migratingVM) Destroy(ctx context.Context) error {
 // deps returns the dependencies of both sides of a live migration on this node.
 func (m *Shared) deps(log func(model.VMID, string)) qemumigrate.Deps {
 	return qemumigrate.Deps{
-		Node: m.Node, Store: m.Store, Notes: qemumigrate.DirNotes{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
+		Node: m.Node, Store: m.Store, States: qemumigrate.StateDir{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
 		Log: log, Find: m.find, CheckMultipath: network.CheckMultipath,
 	}
 }
@@ -116,7 +116,7 @@ type SourceDeps struct {
 	Files    state.Guests
 	Roster   state.Roster
 	Quorate  func() bool
-	Mirror   *storecache.Mirror
+	Mirror   *storecache.Cache
 	Liveness guest.Observer
 	Tasks    guest.Tasks
 	Peers    *peer.Client
@@ -124,7 +124,7 @@ type SourceDeps struct {
 	Queue *Queue
 	// Replication knows which nodes have replicas of guests' disks.
 	Replication *replication.Scheduler
-	History     *history.Book
+	History     *history.DB
 	Hooks       *guest.Hooks
 	// Allowed returns an error if a user may not migrate a guest.
 	Allowed func(node string, id model.VMID) error
@@ -149,8 +149,8 @@ type remoteAgent struct {
 }
 
 // Prepare implements qemumigrate.Peer.
-func (p remoteAgent) Prepare(ctx context.Context, r qemumigrate.PrepareRequest) (qemumigrate.PrepareAnswer, error) {
-	return peer.Call[qemumigrate.PrepareAnswer](ctx, p.peers, p.node, "migrate/prepare", r)
+func (p remoteAgent) Prepare(ctx context.Context, r qemumigrate.PrepareRequest) (qemumigrate.PrepareResponse, error) {
+	return peer.Call[qemumigrate.PrepareResponse](ctx, p.peers, p.node, "migrate/prepare", r)
 }
 
 // Abort implements qemumigrate.Peer.
@@ -431,7 +431,7 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 				"restart it with `sauh vm reboot`, or migrate it offline", old)
 		}
 	}
-	how, instead, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.Written(along)) > 0, old)
+	how, instead, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.MirroredDisks(along)) > 0, old)
 	var overridden string
 	how.Stream, overridden = streamFor(how.Stream, r, p.Spec().QEMU)
 	return how, cmp.Or(overridden, instead), err // a request for channels rules out post-copy, so only one is set
@@ -440,7 +440,7 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance, t *task.Task) error {
 	id, check := f.ID, accepted.request
 	// The target must get the devices that the guest has now.
-	if err := p.Look(ctx); err != nil {
+	if err := p.Reconcile(ctx); err != nil {
 		return err
 	}
 	check.Machine = state.MustJSON(p.MigratingSpec())

@@ -57,7 +57,7 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf
 		if err != nil {
 			return nil, err
 		}
-		one.Idle = true
+		one.Unused = true
 		along = append(along, one)
 	}
 	return along, nil
@@ -153,7 +153,7 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x qemum
 	}
 	storage.Phase(ctx, model.PhaseCopy)
 	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, timeout, func(w io.Writer) error {
-		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
+		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.RateLimited(ctx, w, bandwidth)))
 	})
 }
 

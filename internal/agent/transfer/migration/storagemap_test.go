@@ -23,7 +23,7 @@ func TestDisksFollowTheStorageMapOnlineAndOffline(t *testing.T) {
 		t.Helper()
 		guest, set := testutil.Value(source.Files.Readable(100))(t), testutil.Value(source.Storages.Cached())(t)
 		process := qemuvm.Of(n.Member.Processes.Get(100))
-		for _, d := range testutil.Value(source.DisksAlong(t.Context(), guest, process, set, storageMap))(t) {
+		for _, d := range testutil.Value(source.LocalDisksToMigrate(t.Context(), guest, process, set, storageMap))(t) {
 			names += d.Storage + " "
 		}
 		return names

@@ -21,7 +21,7 @@ func (d *Source) withoutReplicated(
 	var rest []qemumigrate.Disk
 	for _, x := range along {
 		switch name, _ := state.VolumeStorage(x.Volume); {
-		case !slices.Contains(replicated, x.Volume) || x.State: // a running TPM gets a new volume
+		case !slices.Contains(replicated, x.Volume) || x.TPMState: // a running TPM gets a new volume
 			rest = append(rest, x)
 		case x.Storage != name:
 			return nil, model.Invalidf("targetstorage", "node %s has the replica of %s on storage %s; omit this option",

@@ -36,12 +36,12 @@ const recoverInterval = 2 * time.Second
 // TargetDeps are the dependencies of [Target].
 type TargetDeps struct {
 	*Shared
-	Keeper    snapsync.Keeper
+	Keeper    snapsync.Receiver
 	Log       *slog.Logger
 	Addresses []netip.Addr // this node's addresses, with the cluster network's first
 	Peers     *peer.Client
 	Files     state.Guests
-	Mirror    *storecache.Mirror
+	Mirror    *storecache.Cache
 	Quorate   func() bool
 	Locks     *guest.Locks
 	Paths     nodeconfig.Paths
@@ -179,7 +179,7 @@ func (a *Target) readyFor(_ context.Context, id model.VMID) error {
 		return model.Errorf(model.ErrUnavailable, "node %s has no valid lease, so guest %s cannot run there", a.Node, id)
 	}
 	if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
-		a.setPriority(p.Process, qemu.First)
+		a.setPriority(p.Process, qemu.PriorityHigh)
 	}
 	return nil
 }
@@ -219,24 +219,24 @@ func (a *Target) catchUp(p *qemuvm.VM) {
 	case <-p.Done():
 	case <-a.Ctx.Done(): // do not delay the agent's shutdown
 	}
-	a.setPriority(p.Process, qemu.Usual)
+	a.setPriority(p.Process, qemu.PriorityNormal)
 }
 
 // setPriority is best effort. Without it, other guests can only lengthen the downtime.
-func (a *Target) setPriority(p *qemu.Process, to qemu.Precedence) {
-	if err := p.SetPrecedence(to); err != nil {
+func (a *Target) setPriority(p *qemu.Process, to qemu.Priority) {
+	if err := p.SetPriority(to); err != nil {
 		a.Log.Warn("cannot raise the scheduling priority of an incoming guest", "err", err)
 	}
 }
 
 // Prepare serves a source's request to prepare. The guest's lock is held until the migration has ended on this node.
-func (a *Target) Prepare(ctx context.Context, peer string, r qemumigrate.PrepareRequest) (qemumigrate.PrepareAnswer, error) {
+func (a *Target) Prepare(ctx context.Context, peer string, r qemumigrate.PrepareRequest) (qemumigrate.PrepareResponse, error) {
 	if a.Leaving.Load() {
-		return qemumigrate.PrepareAnswer{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster", a.Node)
+		return qemumigrate.PrepareResponse{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster", a.Node)
 	}
 	unlock, err := a.Locks.TryLock(r.VMID, "incoming migration from "+peer)
 	if err != nil {
-		return qemumigrate.PrepareAnswer{}, err
+		return qemumigrate.PrepareResponse{}, err
 	}
 	a.mu.Lock()
 	a.arriving[r.VMID] = unlock
@@ -384,7 +384,7 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 
 // checkHibernated returns an error if a guest that was hibernated on peer could not resume here.
 func (a *Target) checkHibernated(ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set) error {
-	there := state.Roster{Mirror: a.Mirror}
+	there := state.Roster{Cache: a.Mirror}
 	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{Set: set, Info: a.Host, Roster: there}); err != nil {
 		return err
 	}
@@ -419,7 +419,7 @@ func (a *Target) checkStream(r CheckRequest) (err error) {
 // ends: a migration record that names this node as the source, and whose guest is not locked, has no task any more. A
 // guest whose process could not be adopted stays locked in the same way until it is.
 func (a *Target) ResolveInterrupted(ctx context.Context) {
-	states := qemumigrate.DirNotes{Dir: a.Dir}
+	states := qemumigrate.StateDir{Dir: a.Dir}
 	for id := range a.Processes.List() {
 		if _, err := states.Load(id); err == nil {
 			a.resolve(ctx, id)

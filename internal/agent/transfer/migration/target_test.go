@@ -30,7 +30,7 @@ import (
 )
 
 // The configuration is for the next start: no node has that much memory, or its disk or bridge.
-func TestAGuestArrivesAsItRunsAndNotAsItsFileSays(t *testing.T) {
+func TestIncomingGuestUsesItsRunningConfiguration(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	bin := filepath.Dir(testutil.Value(exec.LookPath(qemu.Binary))(t))
 	program := "#!/bin/sh\nif [ \"$1\" = --version ]; then echo 'QEMU emulator version 10.0.13'; exit 0; fi\n" +
@@ -88,7 +88,7 @@ func TestADiskThatOnlyTheProcessHasTiesAGuestToItsNode(t *testing.T) {
 	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: virtio1 (here:100/vm-100-disk-1.raw) is on a storage that is not shared: it is no longer in the guest configuration; stop and start the guest first")
 }
 
-func TestAGuestArrivesWhereWhatItUsesHasRoom(t *testing.T) {
+func TestTargetNeedsFreeMemoryOnlyForWhatTheGuestUses(t *testing.T) {
 	m := guest.NewMemory(guest.MemoryDeps{
 		Total:     func() (int64, int64, error) { return 8 << 30, 1 << 30, nil },
 		FreePages: func(size int64) (int64, error) { return (512 << 20) / size, nil },
@@ -114,7 +114,7 @@ func TestAGuestArrivesWhereWhatItUsesHasRoom(t *testing.T) {
 	}
 }
 
-func TestNobodyBringsAGuestToANodeInMaintenance(t *testing.T) {
+func TestNodeInMaintenanceIsRefusedAsTarget(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	n.Put(model.HARequestPrefix+"n2", string(state.MustJSON(ha.NodeRequest{Maintenance: true})))
@@ -124,7 +124,7 @@ func TestNobodyBringsAGuestToANodeInMaintenance(t *testing.T) {
 	testutil.WantError(t, err, model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off n2`")
 }
 
-func TestAGuardIsToldOfTheStoragesThatTheProcessWritesTo(t *testing.T) {
+func TestGuardGetsTheStoragesThatTheProcessWritesTo(t *testing.T) {
 	n, g, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes yes\n")
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "virtio1", Volume: "nas:100/vm-100-disk-1.raw"}))
@@ -132,12 +132,12 @@ func TestAGuardIsToldOfTheStoragesThatTheProcessWritesTo(t *testing.T) {
 	// its configuration no longer has a disk
 	testutil.Must(t, n.Member.MigrationTarget.ProtectIncoming(t.Context(), 100))
 	calls := g.Calls("protect")
-	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.Pills) != 1 {
+	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.FenceMarkers) != 1 {
 		t.Errorf("the guard was asked %s", testutil.Value(json.Marshal(calls))(t))
 	}
 }
 
-func TestTheStatusOfARunningGuestIsWhatRuns(t *testing.T) {
+func TestStatusOfARunningGuestDescribesItsProcess(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 300\ncores: 8\n")
 	n.AddRunningVM(agenttest.RunningSpec())
@@ -148,7 +148,7 @@ func TestTheStatusOfARunningGuestIsWhatRuns(t *testing.T) {
 	}
 }
 
-func TestATargetNamesTheFeaturesThatItsProcessorsLack(t *testing.T) {
+func TestTargetNamesMissingCPUFeatures(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	runs := agenttest.RunningSpec()
@@ -164,7 +164,7 @@ func TestATargetNamesTheFeaturesThatItsProcessorsLack(t *testing.T) {
 	}
 }
 
-func TestAGuestSleepsWhereItCanWake(t *testing.T) {
+func TestHibernatedGuestMigratesOnlyWhereItCanResume(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Accel: qemu.KVM, CPUFeatures: "aes avx"})))
@@ -191,7 +191,7 @@ func TestAGuestSleepsWhereItCanWake(t *testing.T) {
 	}
 }
 
-func TestAGuestComesBackWhileItsOldProcessEnds(t *testing.T) {
+func TestGuestMigratesBackWhileItsOldProcessExits(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.AddRunningVM(agenttest.RunningSpec())
@@ -216,7 +216,7 @@ func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
 }
 
 // A node of 8 GiB with a running guest of 4 GiB is asked for 4 GiB more: by a start, a migration and a memory increase.
-func TestMemoryThatOthersHaveIsRefusedInTheSameWordsEverywhere(t *testing.T) {
+func TestInsufficientMemoryGivesTheSameErrorEverywhere(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.SetEpoch(1)

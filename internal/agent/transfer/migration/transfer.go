@@ -34,7 +34,7 @@ func (x *transfer) protocol() qemumigrate.Deps { return x.deps(func(model.VMID, 
 // writeIntent writes the migration record, without which the target accepts no volume. It is idempotent.
 func (x *transfer) writeIntent(ctx context.Context) (err error) {
 	if x.intent == 0 {
-		x.intent, err = x.protocol().Announce(ctx, qemumigrate.Request{VMID: x.id, Target: x.target, Task: x.task.UPID()})
+		x.intent, err = x.protocol().BeginOffline(ctx, qemumigrate.Request{VMID: x.id, Target: x.target, Task: x.task.UPID()})
 	}
 	return err
 }
@@ -50,7 +50,7 @@ func (x *transfer) transferAll(ctx context.Context, disks []qemumigrate.Disk) er
 		}
 		volume, err := x.transferVolume(ctx, x.id, x.target, d, x.bandwidth, x.task)
 		if err != nil {
-			if set, unread := x.Storages.Cached(); unread == nil && !d.Idle {
+			if set, unread := x.Storages.Cached(); unread == nil && !d.Unused {
 				err = set.ExplainMissing(ctx, d.Volume, err)
 			}
 			return err
@@ -84,7 +84,7 @@ func (x *transfer) abort(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), x.Storages.Timeout())
 	defer cancel()
-	if err := x.protocol().Withdraw(ctx, x.id, x.intent); err != nil && !errors.Is(err, store.ErrConflict) {
+	if err := x.protocol().AbortOffline(ctx, x.id, x.intent); err != nil && !errors.Is(err, store.ErrConflict) {
 		x.task.Logf("WARN: the guest cannot be started until the migration is rolled back: %v", err)
 	}
 }

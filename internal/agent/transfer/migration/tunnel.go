@@ -14,7 +14,7 @@ import (
 
 // Connect implements qemumigrate.QEMU.
 func (q migratingVM) Connect(ctx context.Context, name, key string, addresses []string) error {
-	return q.tunnel(ctx, name, tunnel.Order{Key: []byte(key), Addresses: addresses}, nil)
+	return q.tunnel(ctx, name, tunnel.Config{Key: []byte(key), Addresses: addresses}, nil)
 }
 
 // Accept implements qemumigrate.QEMU.
@@ -29,7 +29,7 @@ func (q migratingVM) Accept(ctx context.Context, name, key string, hosts []strin
 		}
 		addresses, listeners = append(addresses, address), append(listeners, f)
 	}
-	return addresses, q.tunnel(ctx, name, tunnel.Order{Key: []byte(key)}, listeners)
+	return addresses, q.tunnel(ctx, name, tunnel.Config{Key: []byte(key)}, listeners)
 }
 
 // listenOn returns a socket that listens on a free port of host, and its address.
@@ -46,7 +46,7 @@ func listenOn(ctx context.Context, host string) (*os.File, string, error) {
 
 // tunnel starts this side of the post-copy tunnel. That is a separate process, because the guest needs it even if the
 // agent exits.
-func (q migratingVM) tunnel(ctx context.Context, name string, o tunnel.Order, listeners []*os.File) error {
+func (q migratingVM) tunnel(ctx context.Context, name string, o tunnel.Config, listeners []*os.File) error {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("create socket for memory migration: %w", err)
@@ -59,7 +59,7 @@ func (q migratingVM) tunnel(ctx context.Context, name string, o tunnel.Order, li
 		return err
 	}
 	defer files[0].Close()
-	if err := q.RunBeside(files, "agent", "tunnel"); err != nil {
+	if err := q.RunHelper(files, "agent", "tunnel"); err != nil {
 		return err
 	}
 	return q.GiveSocket(ctx, theirs, name)

@@ -48,11 +48,11 @@ func (r *Replicas) Receive(w http.ResponseWriter, req *http.Request, peer string
 	return r.receive(w, req, peer)
 }
 
-func (r *Replicas) Tidy(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
+func (r *Replicas) Prune(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
 	return r.prune(ctx, peer, q)
 }
 
-func (r *Scheduler) Rests(job pveconf.Replication) string { return r.idleReason(job) }
+func (r *Scheduler) IdleReason(job pveconf.Replication) string { return r.idleReason(job) }
 
 func (r *Scheduler) StartIfDue(ctx context.Context, job pveconf.Replication) { r.startIfDue(ctx, job) }
 

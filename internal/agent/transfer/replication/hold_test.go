@@ -22,7 +22,7 @@ func TestDestroyingAGuestEndsItsSyncFirst(t *testing.T) {
 	var existed atomic.Bool
 	go func() {
 		<-ctx.Done()
-		_, ok := n.Member.Mirror.Snapshot().Get(key)
+		_, ok := n.Member.Cache.Snapshot().Get(key)
 		existed.Store(ok)
 		done()
 	}()

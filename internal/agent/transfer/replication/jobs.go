@@ -34,7 +34,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 		job = r.reversing(job)
 		row := api.Replication{
 			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target, Values: state.Without(state.APISection(job.Section).Values, "target"),
-			Rests: r.idleReason(job), Needless: r.Needless(job), State: r.State(job.ID),
+			IdleReason: r.idleReason(job), Obsolete: r.Needless(job), State: r.State(job.ID),
 		}
 		if job.Comment != "" {
 			row.Values["comment"] = job.Comment // as it was written, not as it is stored
@@ -42,7 +42,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 		if f, err := r.Files.Owner(job.Guest); err == nil {
 			row.Source = f.Node
 		}
-		if next := snapsync.Next(job, row.State, row.Source, now); row.Rests == "" && !next.IsZero() {
+		if next := snapsync.Next(job, row.State, row.Source, now); row.IdleReason == "" && !next.IsZero() {
 			row.Next = next.Unix()
 		}
 		r.mu.Lock()

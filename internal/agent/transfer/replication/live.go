@@ -105,11 +105,11 @@ func (s *replicaSource) snapshotLive(ctx context.Context, all liveVolumes, name 
 			s.busy = true // the guest has stopped meanwhile
 		}
 	}
-	return dirty.Keep(ctx, all.disks, all.states, name, func(begin func(context.Context) error) error {
+	return dirty.Snapshot(ctx, all.disks, all.states, name, func(begin func(context.Context) error) error {
 		if len(all.disks) == 1 && len(all.states)+len(all.others) == 0 {
 			return begin(ctx) // the view of a single disk is consistent by itself
 		}
-		return s.Disks.Keep(ctx, s.guest, all.others, name, begin)
+		return s.Disks.SnapshotForSync(ctx, s.guest, all.others, name, begin)
 	})
 }
 

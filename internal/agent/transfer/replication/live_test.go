@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestAnOperationOnAGuestEndsTheCopyOfItsDiskFirst(t *testing.T) {
+func TestOperationOnAGuestInterruptsItsSyncFirst(t *testing.T) {
 	n := agenttest.NewNode(t)
 	locks := n.Member.Replication.Tasks.Locks
 	ctx, end := context.WithCancelCause(t.Context())
@@ -46,18 +46,18 @@ func TestAnImageInADirectoryIsReplicatedWhileItsGuestRuns(t *testing.T) {
 	n.Storage("all", "\tshared 1\n")
 	job := pveconf.Replication{ID: "100-0", Guest: 100, Target: "n2"}
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: own:100/vm-100-disk-0.qcow2,size=1G\nvirtio1: all:100/vm-100-disk-0.raw,size=1G\n")
-	if why := n.Member.Replication.Rests(job); !strings.Contains(why, "guest 100 is stopped") {
+	if why := n.Member.Replication.IdleReason(job); !strings.Contains(why, "guest 100 is stopped") {
 		t.Errorf("the job of a stopped guest is idle because %q", why)
 	}
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nzfspool: tank\n\tpool tank\n\tcontent images\n")
 	file := n.Get(model.GuestConfigKey("n1", 100))
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: tank:vm-100-disk-0,size=1G\nvirtio1: own:100/vm-100-disk-0.qcow2,replicate=0\n")
-	if why := n.Member.Replication.Rests(job); why != "" {
+	if why := n.Member.Replication.IdleReason(job); why != "" {
 		t.Errorf("a job is idle because of an excluded disk: %q", why)
 	}
 	n.Put(model.GuestConfigKey("n1", 100), file)
 	n.AddRunning(100)
-	if why := n.Member.Replication.Rests(job); why != "" {
+	if why := n.Member.Replication.IdleReason(job); why != "" {
 		t.Errorf("it is idle because %q", why)
 	}
 	if got, _, err := n.Member.Replication.Volumes(job); err != nil || len(got) != 1 {

@@ -43,7 +43,7 @@ func (r *Scheduler) WhyNoReplica(job pveconf.Replication, x qemumigrate.Disk) st
 	switch name, _ := state.VolumeStorage(x.Volume); {
 	case err != nil:
 		return err.Error()
-	case x.State:
+	case x.TPMState:
 		return "it is the state of a running TPM"
 	case !slices.Contains(volumes, x.Volume):
 		return "the job does not include it"
@@ -228,7 +228,7 @@ func (r *Scheduler) commonSync(
 			return at, false
 		}
 		newest := marks[len(marks)-1]
-		taken := snapsync.Moment(newest.Snapshot)
+		taken := snapsync.SnapshotTime(newest.Snapshot)
 		on, err := local.Storage(v)
 		if err != nil || taken.IsZero() || newest.ID == "" || i > 0 && !taken.Equal(at) {
 			return at, false
@@ -285,7 +285,7 @@ func (r *Scheduler) dropUnused(ctx context.Context, job pveconf.Replication, rep
 			return nil // the guest did not bring its disks, so the replicas may be all that it has
 		}
 	}
-	return r.Replicas.Keeper.Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
+	return r.Replicas.Keeper.Prune(ctx, job.Guest, snapsync.Retention{Job: job.ID})
 }
 
 // ReverseJob changes a job's target from one node to another.

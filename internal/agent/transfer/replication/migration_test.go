@@ -69,10 +69,10 @@ func TestASyncLeavesAVolumeAloneThatIsNotAReplica(t *testing.T) {
 	const volume = "tank:vm-300-disk-1"
 	k.Volumes[volume] = storage.Lineage{}
 	keeper := n.Member.Replicas.Keeper
-	err := keeper.Take(t.Context(), volume, snapsync.Transfer{Whole: true}, strings.NewReader("other data"))
+	err := keeper.Receive(t.Context(), volume, snapsync.Transfer{Whole: true}, strings.NewReader("other data"))
 	testutil.WantErrorWith(t, err, model.ErrConflict, "the job retries by itself")
 	testutil.WantErrorWith(t, err, model.ErrConflict, "may have data that the guest lacks")
-	testutil.Must(t, keeper.Tidy(t.Context(), 300, snapsync.Keep{Job: "300-0"}))
+	testutil.Must(t, keeper.Prune(t.Context(), 300, snapsync.Retention{Job: "300-0"}))
 	if l, kept := k.Volumes[volume]; !kept || l.Replica || len(l.Marks) > 0 {
 		t.Errorf("the volume was changed: %+v", k.Volumes)
 	}

@@ -86,8 +86,8 @@ func TestAStoredJobWithoutAScheduleFailsOverOnlyManuallyWithAcceptedLoss(t *test
 	n.Put(state.HAResourcesKey, "vm: 300\n")
 	for _, keys := range []string{"\tschedule */15\n", ""} {
 		n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n"+keys)
-		g := hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n2")[0]
-		if usable := g.Replicas != nil && len(g.Replicas.Copies) > 0; usable != (keys != "") {
+		g := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n2")[0]
+		if usable := g.Replicas != nil && len(g.Replicas.Usable) > 0; usable != (keys != "") {
 			t.Errorf("with %q, HA may use %+v", keys, g.Replicas)
 		}
 	}

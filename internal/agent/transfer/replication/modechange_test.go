@@ -65,8 +65,8 @@ func replicatedGuest(t *testing.T, job string, status int) *agenttest.Node {
 
 func haTrustsAReplica(n *agenttest.Node) bool {
 	n.Sync()
-	g := hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n1")[0]
-	return g.Replicas != nil && len(g.Replicas.Copies) > 0
+	g := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")[0]
+	return g.Replicas != nil && len(g.Replicas.Usable) > 0
 }
 
 func TestAChangeOfModeWithdrawsTheReplicaInTheSameTransaction(t *testing.T) {

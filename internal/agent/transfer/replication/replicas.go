@@ -30,9 +30,9 @@ const (
 )
 
 type replicaRequest struct {
-	VMID    model.VMID    `json:"vmid"`
-	Volumes []string      `json:"volumes,omitempty"`
-	Keep    snapsync.Keep `json:"keep"`
+	VMID    model.VMID         `json:"vmid"`
+	Volumes []string           `json:"volumes,omitempty"`
+	Keep    snapsync.Retention `json:"keep"`
 }
 
 type digestsRequest struct {
@@ -45,9 +45,9 @@ type digestsRequest struct {
 // ReplicasDeps are the dependencies of [Replicas].
 type ReplicasDeps struct {
 	Node   string
-	Mirror *storecache.Mirror
+	Mirror *storecache.Cache
 	Files  state.Guests
-	Keeper snapsync.Keeper
+	Keeper snapsync.Receiver
 	// Synchronous has the replicas of jobs that were synchronous before.
 	Synchronous *syncrep.Service
 	Ctx         context.Context //nolint:containedctx // for work that outlasts its request
@@ -134,7 +134,7 @@ func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) 
 	if err := r.Synchronous.HandOver(ctx, q.VMID); err != nil {
 		return nil, err
 	}
-	return r.Keeper.Begun(ctx, q.Volumes)
+	return r.Keeper.LineagesWithPartials(ctx, q.Volumes)
 }
 
 // prepare is called before a job changes its mode. It returns when no scheduled sync changes the replicas any more, and
@@ -164,7 +164,7 @@ func (r *Replicas) prune(ctx context.Context, peer string, q replicaRequest) (st
 	defer free()
 	working, cancel := storage.WhileAdvancing(r.Ctx, storage.StallTimeout)
 	defer cancel()
-	return struct{}{}, r.Keeper.Tidy(working, q.VMID, q.Keep)
+	return struct{}{}, r.Keeper.Prune(working, q.VMID, q.Keep)
 }
 
 // digests only reads, so it runs while a segment arrives.
@@ -200,7 +200,7 @@ func (r *Replicas) receive(w http.ResponseWriter, req *http.Request, peer string
 	}
 	defer free()
 	t := snapsync.Transfer{Whole: q.Get("whole") == "1", Base: q.Get("base"), Obsolete: q["obsolete"]}
-	return r.Keeper.Take(req.Context(), q.Get("volume"), t, req.Body)
+	return r.Keeper.Receive(req.Context(), q.Get("volume"), t, req.Body)
 }
 
 // replicaTarget implements snapsync.Remote with requests to another node's [Replicas].
@@ -228,7 +228,7 @@ func (t *replicaTarget) Lineages(
 }
 
 // Prune implements snapsync.Remote.
-func (t *replicaTarget) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
+func (t *replicaTarget) Prune(ctx context.Context, id model.VMID, keep snapsync.Retention) error {
 	return t.call(ctx, func(ctx context.Context) error {
 		_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaPrune, replicaRequest{VMID: id, Keep: keep})
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -255,7 +255,7 @@ func (t *replicaTarget) call(ctx context.Context, request func(context.Context) 
 }
 
 // Receive implements snapsync.Remote.
-func (t *replicaTarget) Take(
+func (t *replicaTarget) Receive(
 	ctx context.Context, id model.VMID, volume string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	q := url.Values{"vmid": {id.String()}, "volume": {volume}, "base": {x.Base}, "obsolete": x.Obsolete}

@@ -39,14 +39,14 @@ func (s slowImage) DeleteSnapshot(ctx context.Context, _, _ string) error {
 	}
 }
 
-func TestWhatHasComeIsPutIntoACopyAlsoWhenNobodyWaitsForIt(t *testing.T) {
+func TestLogIsAppliedEvenIfTheCallerStopsWaiting(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	r, s := n.Member.Replication.Replicas, slowImage{k, make(chan struct{}), make(chan struct{})}
 	r.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": s}, nil }
 	asked, giveUp := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		_, err := r.Tidy(asked, "n2", replication.ReplicaRequest{VMID: 300, Keep: snapsync.Keep{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
+		_, err := r.Prune(asked, "n2", replication.ReplicaRequest{VMID: 300, Keep: snapsync.Retention{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
 		done <- err
 	}()
 	<-s.begun
@@ -61,7 +61,7 @@ func TestWhatHasComeIsPutIntoACopyAlsoWhenNobodyWaitsForIt(t *testing.T) {
 }
 
 // A node that has lost power never closes its stream.
-func TestACycleEndsWhatItsNodeStillSendsOfAnEarlierOne(t *testing.T) {
+func TestNewCycleInterruptsTheStreamOfAnEarlierOne(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	r := n.Member.Replication.Replicas
 	ended := make(chan struct{}, 9)
@@ -81,7 +81,7 @@ func TestACycleEndsWhatItsNodeStillSendsOfAnEarlierOne(t *testing.T) {
 	}
 }
 
-func TestACycleTellsHowMuchItHasSent(t *testing.T) {
+func TestCycleReportsTheBytesSent(t *testing.T) {
 	p, told := agenttest.NewNode(t).Receiver(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = io.WriteString(w, "{}")
@@ -89,7 +89,7 @@ func TestACycleTellsHowMuchItHasSent(t *testing.T) {
 	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
 	ctx := storage.WithAdvances(t.Context(), func() { told.Add(1) })
 	for range 2 {
-		testutil.Must(t, to.Take(ctx, 100, "tank:vm-100-disk-0", snapsync.Transfer{Whole: true}, func(w io.Writer) error {
+		testutil.Must(t, to.Receive(ctx, 100, "tank:vm-100-disk-0", snapsync.Transfer{Whole: true}, func(w io.Writer) error {
 			_, err := io.WriteString(w, "12345")
 			return err
 		}))
@@ -100,7 +100,7 @@ func TestACycleTellsHowMuchItHasSent(t *testing.T) {
 }
 
 // A node that has lost power never closes its stream, and the target is not notified.
-func TestAGuestDoesNotWaitForWhatItsLostNodeWasSending(t *testing.T) {
+func TestGuestDoesNotWaitForTheStreamOfItsFailedNode(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	r := n.Member.Failovers.Replicas
 	ended := make(chan error, 1)

@@ -42,7 +42,7 @@ type SchedulerDeps struct {
 	BootID    string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Mirror    *storecache.Cache
 	Roster    state.Roster
 	Files     state.Guests
 	Storages  *storages.Service
@@ -282,7 +282,7 @@ func (r *Scheduler) syncOnce(
 	defer done()
 	source := &replicaSource{Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{}}
 	cycle := snapsync.Cycle{
-		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6),
+		Job: job.ID, Guest: job.Guest, Volumes: volumes, Local: source, Remote: to, Rate: int64(job.Rate * 1e6),
 		Now: time.Now, Logf: logf, Complete: locked,
 		Digests: to.digests(job.Guest), Synced: time.Unix(r.State(job.ID).Sync, 0),
 		Invalidate: func(ctx context.Context) error { return r.Invalidate(ctx, job) },
@@ -372,13 +372,13 @@ func (r *Scheduler) forgetSnapshots(ctx context.Context, job pveconf.Replication
 	if err != nil || f.Node != r.Node {
 		return
 	}
-	c := snapsync.Cycle{Job: job.ID, Guest: job.Guest, Near: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
+	c := snapsync.Cycle{Job: job.ID, Guest: job.Guest, Local: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
 	for _, d := range f.Config.OwnDisks() {
-		if _, err := c.Near.Storage(d.Value); err == nil {
+		if _, err := c.Local.Storage(d.Value); err == nil {
 			c.Volumes = append(c.Volumes, d.Value)
 		}
 	}
-	if err := c.Forget(ctx); err != nil {
+	if err := c.DeleteSnapshots(ctx); err != nil {
 		logf("WARN: cannot delete a replication snapshot on %s: %v", r.Node, err)
 	}
 }
@@ -408,12 +408,12 @@ func (r *Scheduler) checkAdopted(ctx context.Context, id model.VMID) error {
 // discard deletes all replicas of a job's guest on its target. It does nothing if the target has left the cluster.
 func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error {
 	if job.Target == r.Node {
-		return r.Replicas.Keeper.Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
+		return r.Replicas.Keeper.Prune(ctx, job.Guest, snapsync.Retention{Job: job.ID})
 	}
 	if _, err := r.Roster.Node(job.Target); errors.Is(err, model.ErrNotFound) {
 		return nil
 	}
-	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
+	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Prune(ctx, job.Guest, snapsync.Retention{Job: job.ID})
 }
 
 // Volumes returns the local volumes that a job replicates, and their keys in the guest's configuration.
@@ -576,5 +576,5 @@ func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []s
 	if len(all.disks)+len(all.states) > 0 {
 		return s.snapshotLive(ctx, all, name)
 	}
-	return s.Disks.Keep(ctx, id, volumes, name, nil)
+	return s.Disks.SnapshotForSync(ctx, id, volumes, name, nil)
 }

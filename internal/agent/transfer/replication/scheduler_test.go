@@ -34,7 +34,7 @@ func due(n *agenttest.Node) {
 
 const removed300 = "local: 300-0\n\ttarget n1\n\tremove_job full\n"
 
-func TestTheTargetRemovesTheCopiesOfAGuestThatIsGone(t *testing.T) {
+func TestTargetRemovesTheReplicasOfADestroyedGuest(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Delete(model.GuestConfigKey("n2", 300))
 	n.Put(state.ReplicationCfgKey, removed300)
@@ -66,7 +66,7 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 	}
 }
 
-func TestARemovalDoesNotWaitForThePauseAfterAFailure(t *testing.T) {
+func TestRemovalDoesNotWaitForTheBackoff(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Delete(model.GuestConfigKey("n2", 300))
 	n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{Try: time.Now().Unix(), Sync: 1, Failures: 9, Error: "the pool hangs"})))
@@ -81,7 +81,7 @@ func TestARemovalDoesNotWaitForThePauseAfterAFailure(t *testing.T) {
 	}
 }
 
-func TestAJobWithNothingToCopyRestsAndSaysHowToEndIt(t *testing.T) {
+func TestJobWithNothingToReplicateIsIdleAndNamesTheRemedy(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(state.StorageCfgKey, "dir: nas\n\tpath /nas\n\tshared 1\n\tcontent images\nzfspool: tank\n\tpool tank\n\tcontent images\n")
 	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")
@@ -91,7 +91,7 @@ func TestAJobWithNothingToCopyRestsAndSaysHowToEndIt(t *testing.T) {
 	} {
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+volume+"\n")
 		all, _, err := n.Member.Replication.Replications(t.Context())
-		if testutil.Must(t, err); len(all) != 1 || all[0].Rests != want || all[0].Needless != (want != "") {
+		if testutil.Must(t, err); len(all) != 1 || all[0].IdleReason != want || all[0].Obsolete != (want != "") {
 			t.Errorf("with %s: %+v", volume, all)
 		}
 		if want != "" {
@@ -104,7 +104,7 @@ func TestAJobWithNothingToCopyRestsAndSaysHowToEndIt(t *testing.T) {
 
 // On the new node, the guest's disks can have the names that other disks had on the old one. A failover to these
 // replicas would swap them.
-func TestCopiesOfWhatAGuestHadElsewhereStandInForNothingAfterACycleThatFailed(t *testing.T) {
+func TestFailedCycleOnANewNodeInvalidatesOldReplicas(t *testing.T) {
 	old := model.ReplicationState{Source: "n2", Target: "n3", Try: 1, Sync: 1, Volumes: []string{agenttest.DiskOf300}, Failures: 7}
 	now := time.Unix(1000, 0)
 	want := model.ReplicationState{Source: "n1", Target: "n3", Try: 1000, Failures: 1, Error: "the pool hangs"}

@@ -38,7 +38,7 @@ func TestEveryNodeShowsThatAJobWaitsForAStoppedGuest(t *testing.T) {
 			n.Put(model.HAIdlePrefix+"n2", tt.idle)
 			jobs, _, err := n.Member.Replication.Replications(t.Context())
 			testutil.Must(t, err)
-			why := jobs[0].Rests
+			why := jobs[0].IdleReason
 			if strings.Contains(why, "guest 100 is stopped") != tt.waits || !tt.waits && why != "" {
 				t.Errorf("the job waits because %q", why)
 			}

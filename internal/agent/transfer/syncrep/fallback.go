@@ -63,7 +63,7 @@ func (s *Service) takeFallback(ctx context.Context, e *entry, m marker, r replic
 		if !slices.Contains(r.Volumes, d.Volume) { // a failover omits a disk that was added since
 			continue
 		}
-		if id := m.Volumes[d.Volume]; id == "" || id != r.Synchronous.Copies[d.Volume] {
+		if id := m.Volumes[d.Volume]; id == "" || id != r.Synchronous.Replicas[d.Volume] {
 			return fmt.Errorf("the replica of %s has been deleted", d.Volume)
 		}
 		snaps, err := s.snapshotter(d.Volume)

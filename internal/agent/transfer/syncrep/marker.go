@@ -148,7 +148,7 @@ func (s *Service) claimFormer(id model.VMID, r record) (marker, error) {
 	if err != nil || len(m.Volumes) > 0 || !r.Synchronous.Former || r.Target != s.Node {
 		return m, err
 	}
-	maps.Copy(m.Volumes, r.Synchronous.Copies)
+	maps.Copy(m.Volumes, r.Synchronous.Replicas)
 	maps.Copy(m.Snapshots, r.Synchronous.Snapshots)
 	return m, s.save(id, m)
 }

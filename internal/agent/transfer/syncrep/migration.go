@@ -46,7 +46,7 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 
 // AwaitStopped is for a guest that was running when its migration began. It waits until the record says how the guest
 // has stopped, and then returns the result of Replicated.
-func (s *Service) Settle(ctx context.Context, id model.VMID, target string) ([]string, error) {
+func (s *Service) AwaitStopped(ctx context.Context, id model.VMID, target string) ([]string, error) {
 	if !s.involved(id) {
 		return nil, nil
 	}
@@ -82,7 +82,7 @@ func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 		if err != nil {
 			return err
 		}
-		s.beginBitmaps(ctx, process{lifetime: vm.Entry, id: id, vm: vm}, r.Synchronous.Copies)
+		s.beginBitmaps(ctx, process{lifetime: vm.Entry, id: id, vm: vm}, r.Synchronous.Replicas)
 		return s.saveAttachment(id, attachment{Arriving: true})
 	})
 }

@@ -45,7 +45,7 @@ func withEachFormat(t *testing.T, test func(*testing.T, replicaNode)) {
 			n.driver = drv.(storage.Snapshotter)
 			n.Put(model.GuestConfigKey("n2", 300), "memory: 256\nvirtio0: "+n.volume+"\n")
 			r := n.record()
-			r.Volumes, r.Synchronous.Copies = []string{n.volume}, map[string]string{n.volume: "id"}
+			r.Volumes, r.Synchronous.Replicas = []string{n.volume}, map[string]string{n.volume: "id"}
 			n.put(r)
 			marker := `{"volumes":{"` + n.volume + `":"id"},"snapshots":{}}`
 			testutil.Must(t, os.WriteFile(filepath.Join(n.Agent.Opts.Paths.SyncReplicas(), "300.json"), []byte(marker), 0o600))
@@ -73,7 +73,7 @@ func (n replicaNode) beginResync(pattern string) {
 	n.T.Helper()
 	n.fallBehind()
 	testutil.Must(n.T, n.open(false, false))
-	n.put(replica.Syncing(n.record(), n.record().Synchronous.Copies))
+	n.put(replica.Syncing(n.record(), n.record().Synchronous.Replicas))
 	testutil.Must(n.T, n.Member.Synchronous.ForgetServer(n.T.Context(), 300))
 	n.io("write -P " + pattern + " 0 1M")
 	testutil.Must(n.T, n.Member.Synchronous.Reconcile(n.T.Context(), 300))
@@ -147,7 +147,7 @@ func TestALargeImageHasAFallback(t *testing.T) {
 	})
 }
 
-func TestOnlyTheResyncThatASlowDeletionCausesHasNoFallback(t *testing.T) {
+func TestOnlyAResyncAfterASlowDeletionHasNoFallback(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		s := n.Member.Synchronous
 		s.Timeout = 0                                                        // every deletion outlasts it
@@ -157,7 +157,7 @@ func TestOnlyTheResyncThatASlowDeletionCausesHasNoFallback(t *testing.T) {
 			if s.HasFallback(300) != want {
 				t.Errorf("resync %d: has a fallback: %v, want %v", i, !want, want)
 			}
-			n.put(replica.Syncing(n.record(), n.record().Synchronous.Copies))
+			n.put(replica.Syncing(n.record(), n.record().Synchronous.Replicas))
 			n.catchUp()
 			testutil.Must(t, s.Reconcile(t.Context(), 300))
 			n.mustHaveSnapshots()
@@ -228,7 +228,7 @@ func TestTheTargetOfAMigrationPromotesOnlyTheReplicasThatWereInSync(t *testing.T
 	for id, promoted := range map[string]bool{"id": true, "other": false} {
 		n := newNode(t, "n2", "n1")
 		r := replica.Migrated(replica.Clean(n.record()), 5)
-		r.Synchronous.Copies[n.volume] = id
+		r.Synchronous.Replicas[n.volume] = id
 		n.put(r)
 		file := n.Get(model.GuestConfigKey("n2", 300))
 		n.Delete(model.GuestConfigKey("n2", 300))

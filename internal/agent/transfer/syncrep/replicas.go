@@ -113,7 +113,7 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (respons
 
 // reopen serves replicas that are in sync.
 func (s *Service) reopen(ctx context.Context, e *entry, r record, m marker, q openRequest) (opened, error) {
-	response := opened{Token: rand.Text(), Copies: r.Synchronous.Copies}
+	response := opened{Token: rand.Text(), Copies: r.Synchronous.Replicas}
 	if r.Synchronous.Status != model.SyncInSync {
 		return response, model.Errorf(model.ErrConflict, "the replica of guest %s is no longer in sync", q.VMID)
 	}

@@ -54,7 +54,7 @@ func (s *session) resync(ctx context.Context, c *connection) error {
 	s.done.Store(0)
 	s.total.Store(s.link.size())
 	var mu sync.Mutex
-	pace := storage.Paced(ctx, io.Discard, int64(job.Rate*1e6))
+	pace := storage.RateLimited(ctx, io.Discard, int64(job.Rate*1e6))
 	count := func(ctx context.Context, data []byte) error {
 		mu.Lock()
 		defer mu.Unlock()

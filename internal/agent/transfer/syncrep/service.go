@@ -47,7 +47,7 @@ type Deps struct {
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *storecache.Mirror
+	Mirror    *storecache.Cache
 	Files     state.Guests
 	Storages  *storages.Service
 	Processes *guest.Table

@@ -112,7 +112,7 @@ func (s *Service) BeforeMount(ctx context.Context, d lxc.Daemon) error {
 func (s *Service) prepareProcess(ctx context.Context, st *start, p process) error {
 	ctx, r := qmp.WithCommandTimeout(ctx, qemuTimeout), st.before
 	if st.tracks && p.ct == nil {
-		s.beginBitmaps(ctx, p, r.Synchronous.Copies)
+		s.beginBitmaps(ctx, p, r.Synchronous.Replicas)
 	}
 	if st.prepared = !st.rejoins; st.prepared {
 		return nil

@@ -78,7 +78,7 @@ func TestOnlyTheDisksOfALosslessFailoverBecomeTheReplica(t *testing.T) {
 	}
 }
 
-func TestAGuestDoesNotStartOnAStaleReplicaThatAnOldConfigurationGivesIt(t *testing.T) {
+func TestRestoredConfigurationCannotStartAGuestOnAStaleReplica(t *testing.T) {
 	n := newNode(t, "n2", "n1")
 	n.fallBehind()
 	file := n.Get(model.GuestConfigKey("n2", 300))
@@ -120,7 +120,7 @@ func TestAReplicaThatFallsBehindCancelsTheMigrationToIt(t *testing.T) {
 		n := newNode(t, "n1", "n2")
 		n.Put(model.IntentPrefix+"300", string(state.MustJSON(model.Intent{VMID: 300, Source: "n1", Target: target})))
 		testutil.Must(t, n.Member.Synchronous.Suspend(t.Context(), 300))
-		if _, there := n.Member.Mirror.Snapshot().Get(model.IntentPrefix + "300"); there == cancelled {
+		if _, there := n.Member.Cache.Snapshot().Get(model.IntentPrefix + "300"); there == cancelled {
 			t.Errorf("the intent for %s exists: %v", target, there)
 		}
 	}
@@ -132,7 +132,7 @@ func TestAForcedRemovalCancelsTheMigrationToo(t *testing.T) {
 	testutil.Must(t, n.Member.Replication.RemoveReplication(t.Context(), "300-0", false, true))
 	n.Sync()
 	testutil.Must(t, n.Member.Synchronous.Remove(t.Context(), 300))
-	if _, there := n.Member.Mirror.Snapshot().Get(model.IntentPrefix + "300"); there {
+	if _, there := n.Member.Cache.Snapshot().Get(model.IntentPrefix + "300"); there {
 		t.Error("the migration can still commit")
 	}
 }

@@ -48,7 +48,7 @@ func (s *Service) hasMigratedHere(id model.VMID, r replica.Record) bool {
 		return false
 	}
 	m, _ := s.marker(id) // a start reports the error
-	differs := func(volume string) bool { return m.Volumes[volume] != r.Synchronous.Copies[volume] }
+	differs := func(volume string) bool { return m.Volumes[volume] != r.Synchronous.Replicas[volume] }
 	return len(m.Volumes) > 0 && !slices.ContainsFunc(r.Volumes, differs)
 }
 
@@ -127,7 +127,7 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 		if err := s.dropFallback(ctx, e, m); err != nil {
 			return err
 		}
-		used := slices.DeleteFunc(slices.Clone(r.Volumes), func(v string) bool { return !conf.Names(v) })
+		used := slices.DeleteFunc(slices.Clone(r.Volumes), func(v string) bool { return !conf.References(v) })
 		if err := s.CheckReplicas(ctx, used); err != nil {
 			return err
 		}
@@ -138,7 +138,7 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 	if len(m.Volumes) == 0 {
 		return nil
 	}
-	maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return conf.Names(v) })
+	maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return conf.References(v) })
 	_, hasTPM := conf.TPMState()
 	keep := func(v string) bool { // a live migration has brought the TPM's state in a new volume
 		i := slices.Index(r.Volumes, v)

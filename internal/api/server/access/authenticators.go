@@ -19,7 +19,7 @@ const (
 type authenticator struct {
 	// slots have an element for each check in progress. A source always uses the same channel.
 	slots []chan struct{}
-	check func(ctx context.Context, db *access.Book, realm access.Realm, name, password string) error
+	check func(ctx context.Context, db *access.Database, realm access.Realm, name, password string) error
 }
 
 // authenticators returns the authenticators by realm type. The one for "" refuses everybody but still computes a hash,
@@ -37,7 +37,7 @@ func (h *Login) authenticators() map[string]authenticator {
 }
 
 // password returns nil if the user's realm accepts the password.
-func (h *Login) password(ctx context.Context, from string, db *access.Book, user, password string) error {
+func (h *Login) password(ctx context.Context, from string, db *access.Database, user, password string) error {
 	name, realmName, _ := access.SplitUser(user)
 	realm, _ := db.Realms.Realm(realmName) // an unknown realm has the type ""
 	a, ok := h.byType[realm.Type]
@@ -57,18 +57,18 @@ func (h *Login) password(ctx context.Context, from string, db *access.Book, user
 	return a.check(ctx, db, realm, name, password)
 }
 
-func checkStored(_ context.Context, db *access.Book, realm access.Realm, name, password string) error {
+func checkStored(_ context.Context, db *access.Database, realm access.Realm, name, password string) error {
 	if !access.VerifyPassword(db.Password(name+"@"+realm.Name), password) {
 		return errors.New("wrong password")
 	}
 	return nil
 }
 
-func (h *Login) checkHost(ctx context.Context, _ *access.Book, _ access.Realm, name, password string) error {
+func (h *Login) checkHost(ctx context.Context, _ *access.Database, _ access.Realm, name, password string) error {
 	return h.accounts.HostPassword(ctx, name, password)
 }
 
-func (h *Login) checkDirectory(ctx context.Context, _ *access.Book, realm access.Realm, name, password string) error {
+func (h *Login) checkDirectory(ctx context.Context, _ *access.Database, realm access.Realm, name, password string) error {
 	d, err := realm.Directory()
 	if err != nil {
 		return err

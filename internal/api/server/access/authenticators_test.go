@@ -28,7 +28,7 @@ func (d *heldDirectory) Authenticate(context.Context, access.Directory, string, 
 
 func TestOnlyOneDirectoryLoginOfASourceRunsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := &access.Book{}
+		db := &access.Database{}
 		db.Config, _ = access.Parse([]byte("user:a@corp:1:0::::::\nuser:b@corp:1:0::::::\n"))
 		realm := "ad: corp\n\tdomain example.com\n\tserver1 127.0.0.1\n"
 		db.Realms = testutil.Value(access.ParseRealms([]byte(realm)))(t)

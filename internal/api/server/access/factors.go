@@ -67,14 +67,14 @@ func factorRows(u *access.UserFactors) []rest.Object {
 }
 
 func (h *Factors) factorList(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
-	all, visible := c.Who.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.Who.UsersWith("User.Modify", "Sys.Audit")
+	all, visible := c.Caller.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.Caller.UsersWith("User.Modify", "Sys.Audit")
 	out := []rest.Object{}
 	for _, id := range slices.Sorted(maps.Keys(db.Factors)) {
-		if all || id == c.Who.ID() || slices.Contains(visible, id) {
+		if all || id == c.Caller.ID() || slices.Contains(visible, id) {
 			out = append(out, rest.Object{"userid": id, "entries": factorRows(db.Factors[id])})
 		}
 	}
@@ -87,7 +87,7 @@ func (h *Factors) factorAdd(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	user, now, response := c.Args["userid"], time.Now(), rest.Object{}
-	return response, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return response, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		if _, err := b.User(user); err != nil {
 			return err
 		}
@@ -109,12 +109,12 @@ func (h *Factors) factorRemove(ctx context.Context, c *rest.Call) (any, error) {
 	if err := h.confirm(ctx, c, "password"); err != nil {
 		return nil, err
 	}
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.Factors.Remove(c.Args["userid"], c.Args["id"]) })
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.Factors.Remove(c.Args["userid"], c.Args["id"]) })
 }
 
 func (h *Factors) factorUnlock(ctx context.Context, c *rest.Call) (any, error) {
 	wasLocked := false
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		wasLocked = b.Factors.Unlock(c.Args["userid"])
 		return nil
 	})
@@ -146,7 +146,7 @@ func (h *Factors) factorSet(ctx context.Context, c *rest.Call) (any, error) {
 	if c.Args["id"] == "recovery" {
 		return nil, rest.InvalidParam("id", "recovery keys cannot be changed; delete them, or generate new ones")
 	}
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		u := b.Factors[c.Args["userid"]]
 		if u == nil {
 			return noFactor(c)

@@ -20,7 +20,7 @@ import (
 // loginLimiter throttles password guessing. It is safe for concurrent use.
 type loginLimiter struct {
 	mu       sync.Mutex
-	throttle access.Brake
+	throttle access.LoginThrottle
 	now      func() time.Time
 }
 
@@ -55,9 +55,9 @@ func (l *loginLimiter) record(from, user string, err error) {
 	defer l.mu.Unlock()
 	for _, source := range throttleKeys(from, user) {
 		if err == nil {
-			l.throttle.Right(source)
+			l.throttle.Reset(source)
 		} else {
-			l.throttle.Wrong(source, l.now())
+			l.throttle.RecordFailure(source, l.now())
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (h *Login) login(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, error) {
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +128,7 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 	if err != nil {
 		return nil, err
 	}
-	if db, err = rest.LoadBook(h.accounts); err != nil { // the keys may be new
+	if db, err = rest.LoadAccessDB(h.accounts); err != nil { // the keys may be new
 		return nil, err
 	}
 	now, challenge := time.Now(), access.Challenge{}
@@ -166,7 +166,7 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 			"CSRFPreventionToken": keys.CSRF(user, now), "NeedTFA": 1,
 		}, nil
 	}
-	privs := db.Rights(user)
+	privs := db.Privileges(user)
 	if path := c.Args["path"]; path != "" {
 		return rest.Object{"username": user}, privs.Need(path, pveconf.SplitList(c.Args["privs"])...)
 	}
@@ -175,14 +175,14 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 
 // revokeOwnToken deletes the calling token. Proxmox VE does not allow that.
 func (h *Login) revokeOwnToken(ctx context.Context, c *rest.Call) (any, error) {
-	id := c.Who.ID()
+	id := c.Caller.ID()
 	if _, _, isToken := access.SplitToken(id); !isToken {
 		return nil, rest.Errorf(http.StatusBadRequest, "%s did not log in with a token", id)
 	}
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(id) })
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.RemoveToken(id) })
 }
 
-func (h *Login) ticket(ctx context.Context, privs *access.Rights, ticket, csrf string) rest.Object {
+func (h *Login) ticket(ctx context.Context, privs *access.Privileges, ticket, csrf string) rest.Object {
 	caps := rest.Object{}
 	for part, privileges := range privs.Capabilities() {
 		caps[part] = setObject(privileges)
@@ -225,7 +225,7 @@ func (h *Login) renew(user, ticket string) (access.Session, error) {
 
 // firstFactor starts a session if the password is correct.
 func (h *Login) firstFactor(
-	ctx context.Context, from string, db *access.Book, user, password string,
+	ctx context.Context, from string, db *access.Database, user, password string,
 ) (access.Session, error) {
 	revoked := h.accounts.Revocations() // first, so that a password change during the check ends the session
 	if err := h.password(ctx, from, db, user, password); err != nil {
@@ -262,8 +262,8 @@ func (h *Login) refreshAccount(ctx context.Context, realm access.Realm, name str
 // secondFactor accepts a code only once its use has been stored.
 func (h *Login) secondFactor(ctx context.Context, user, response string) error {
 	var codeErr error
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
-		codeErr = b.Factors.Answer(user, response, time.Now())
+	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
+		codeErr = b.Factors.Verify(user, response, time.Now())
 		return nil
 	})
 	if codeErr != nil { // even if the failure could not be stored
@@ -278,17 +278,17 @@ type ConfirmFunc func(ctx context.Context, c *rest.Call, param string) error
 // Confirm requires everyone except root to give their own password in the named parameter, so that a stolen ticket
 // cannot be used to take over an account.
 func (h *Login) Confirm(ctx context.Context, c *rest.Call, param string) error {
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		return nil
 	}
 	if !c.Args.Has(param) {
 		return rest.InvalidParam(param, "password is required to modify user")
 	}
-	user := c.Who.ID()
+	user := c.Caller.ID()
 	if err := h.logins.wait(c.From, user); err != nil {
 		return err
 	}
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // openIDRealm returns the named realm if it is of type openid.
-func openIDRealm(b *access.Book, name string) (access.Realm, error) {
+func openIDRealm(b *access.Database, name string) (access.Realm, error) {
 	r, err := b.Realms.Realm(name)
 	if err == nil && r.Type != access.OpenID {
 		err = rest.InvalidParam("realm", "realm '%s' uses password login; log in as NAME@%[1]s", name)
@@ -54,7 +54,7 @@ func (h *Login) openIDBeginRoute() rest.Route {
 			return err
 		}
 		http.SetCookie(w, &http.Cookie{
-			Name: bindingCookie, Value: client.Secret, Path: "/", MaxAge: int(access.OpenIDLife.Seconds()),
+			Name: bindingCookie, Value: client.Secret, Path: "/", MaxAge: int(access.OpenIDLifetime.Seconds()),
 			Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
 		})
 		return rest.Reply(w, r, address)
@@ -85,7 +85,7 @@ func (h *Login) openIDBegin(ctx context.Context, c *rest.Call, client access.Bin
 	if err != nil {
 		return nil, err
 	}
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +93,7 @@ func (h *Login) openIDBegin(ctx context.Context, c *rest.Call, client access.Bin
 	if err != nil {
 		return nil, err
 	}
-	return h.openID.AuthURL(ctx, realm, back, keys.BeginOpenID(realm.Name, back, client.Word(rand.Text()), time.Now()))
+	return h.openID.AuthURL(ctx, realm, back, keys.BeginOpenID(realm.Name, back, client.Bind(rand.Text()), time.Now()))
 }
 
 // openIDLogin issues a ticket to a user whom the provider has authenticated. As for a wrong password, the reason for a
@@ -116,7 +116,7 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Bindi
 			h.logins.record(c.From, access.OpenID, err)
 		}
 	}()
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return nil, "", err
 	}
@@ -136,7 +136,7 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Bindi
 	if err != nil {
 		return nil, "", err
 	}
-	identity, err := realm.Person(claims)
+	identity, err := realm.UserFromClaims(claims)
 	if err != nil {
 		return nil, identity.ID, err
 	}
@@ -153,17 +153,17 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Bindi
 	}
 	c.LoggedIn = identity.ID
 	ticket := keys.Ticket(h.accounts.Revocations().Begin(identity.ID, newSessionID(), now), db.Password(identity.ID), now)
-	return h.ticket(ctx, db.Rights(identity.ID), ticket, keys.CSRF(identity.ID, now)), identity.ID, nil
+	return h.ticket(ctx, db.Privileges(identity.ID), ticket, keys.CSRF(identity.ID, now)), identity.ID, nil
 }
 
 // provision applies a login's changes to the user, and returns the updated database. A login that changes nothing needs
 // no quorum.
-func (h *Login) provision(ctx context.Context, db *access.Book, realm access.Realm, p access.Person) (*access.Book, error) {
+func (h *Login) provision(ctx context.Context, db *access.Database, realm access.Realm, p access.OpenIDUser) (*access.Database, error) {
 	if db.Users[p.ID] != nil && p.Groups == nil {
 		return db, nil
 	}
-	if err := h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.Welcome(realm, p) }); err != nil {
+	if err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.ProvisionUser(realm, p) }); err != nil {
 		return nil, err
 	}
-	return h.accounts.Book()
+	return h.accounts.AccessDB()
 }

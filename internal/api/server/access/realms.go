@@ -71,7 +71,7 @@ func (h *Realms) Routes() []rest.Route {
 // realmRemove also removes the realm's sync jobs. Its users stay, as in Proxmox VE.
 func (h *Realms) realmRemove(ctx context.Context, c *rest.Call) (any, error) {
 	name, users, directory := c.Args["realm"], 0, false
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		realm, _ := b.Realms.Realm(name) // Remove reports it
 		users, directory = 0, realm.IsDirectory()
 		for id := range b.Users {
@@ -102,7 +102,7 @@ func (h *Realms) realmRemove(ctx context.Context, c *rest.Call) (any, error) {
 // realmList returns only public information, because the login page shows it.
 func (h *Realms) realmList(context.Context, *rest.Call) (any, error) {
 	var realms access.Realms
-	if db, err := rest.LoadBook(h.accounts); err == nil && db != nil {
+	if db, err := rest.LoadAccessDB(h.accounts); err == nil && db != nil {
 		realms = db.Realms
 	}
 	var out []api.Realm
@@ -116,7 +116,7 @@ func (h *Realms) realmList(context.Context, *rest.Call) (any, error) {
 
 // realmGet omits the secrets.
 func (h *Realms) realmGet(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, h.change(ctx, c, func(b *access.Book) error {
+	return nil, h.change(ctx, c, func(b *access.Database) error {
 		if _, err := b.Realms.Realm(name); err == nil {
 			return model.Errorf(model.ErrExists, "domain '%s' already exists", name)
 		}
@@ -181,7 +181,7 @@ func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Realms) realmSet(ctx context.Context, c *rest.Call) (any, error) {
-	return nil, h.change(ctx, c, func(b *access.Book) error {
+	return nil, h.change(ctx, c, func(b *access.Database) error {
 		r, err := b.Realms.Realm(c.Args["realm"])
 		if err != nil {
 			return err
@@ -205,10 +205,10 @@ func (h *Realms) realmSet(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 // change applies edit. If the realm is a directory, it first checks the resulting settings on a copy of the database.
-func (h *Realms) change(ctx context.Context, c *rest.Call, edit func(*access.Book) error) error {
+func (h *Realms) change(ctx context.Context, c *rest.Call, edit func(*access.Database) error) error {
 	var realm access.Realm
 	discard := errors.New("trial")
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		if err := edit(b); err != nil {
 			return err
 		}
@@ -230,5 +230,5 @@ func (h *Realms) change(ctx context.Context, c *rest.Call, edit func(*access.Boo
 	for _, text := range d.Warnings() {
 		c.Warn("%s", text)
 	}
-	return h.accounts.ChangeBook(ctx, edit)
+	return h.accounts.UpdateAccessDB(ctx, edit)
 }

@@ -24,9 +24,9 @@ func NewRoles(accounts api.Access) *Roles {
 
 // Routes returns the routes that h serves.
 func (h *Roles) Routes() []rest.Route {
-	change := func(f func(b *access.Book, c *rest.Call) error) rest.Handler {
+	change := func(f func(b *access.Database, c *rest.Call) error) rest.Handler {
 		return func(ctx context.Context, c *rest.Call) (any, error) {
-			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return f(b, c) })
+			return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return f(b, c) })
 		}
 	}
 	return []rest.Route{
@@ -36,11 +36,11 @@ func (h *Roles) Routes() []rest.Route {
 			rest.Required(rest.Text("roles")), rest.Text("users"), rest.Text("groups"), rest.Text("tokens"),
 			rest.Flag("propagate"), rest.Flag("delete")),
 		rest.Handle("GET /access/groups", h.userGroupList),
-		rest.Handle("POST /access/groups", change(func(b *access.Book, c *rest.Call) error {
+		rest.Handle("POST /access/groups", change(func(b *access.Database, c *rest.Call) error {
 			return b.AddGroup(c.Args["groupid"], c.Args["comment"])
 		}), rest.Required(rest.Text("groupid")), rest.Comment()),
 		rest.Handle("GET /access/groups/{groupid}", h.userGroupGet),
-		rest.Handle("PUT /access/groups/{groupid}", change(func(b *access.Book, c *rest.Call) error {
+		rest.Handle("PUT /access/groups/{groupid}", change(func(b *access.Database, c *rest.Call) error {
 			g := b.Groups[c.Args["groupid"]]
 			if g == nil {
 				return noGroup(c.Args["groupid"])
@@ -48,18 +48,18 @@ func (h *Roles) Routes() []rest.Route {
 			g.Comment = c.Args["comment"]
 			return nil
 		}), rest.Comment()),
-		rest.Handle("DELETE /access/groups/{groupid}", change(func(b *access.Book, c *rest.Call) error {
+		rest.Handle("DELETE /access/groups/{groupid}", change(func(b *access.Database, c *rest.Call) error {
 			return b.RemoveGroup(c.Args["groupid"])
 		})),
 		rest.Handle("GET /access/roles", h.roleList),
-		rest.Handle("POST /access/roles", change(func(b *access.Book, c *rest.Call) error {
+		rest.Handle("POST /access/roles", change(func(b *access.Database, c *rest.Call) error {
 			return b.SetRole(c.Args["roleid"], pveconf.SplitList(c.Args["privs"]), true, false)
 		}), rest.Required(rest.Text("roleid")), rest.Text("privs")),
 		rest.Handle("GET /access/roles/{roleid}", h.roleGet),
-		rest.Handle("PUT /access/roles/{roleid}", change(func(b *access.Book, c *rest.Call) error {
+		rest.Handle("PUT /access/roles/{roleid}", change(func(b *access.Database, c *rest.Call) error {
 			return b.SetRole(c.Args["roleid"], pveconf.SplitList(c.Args["privs"]), false, c.Args.Bool("append"))
 		}), rest.Text("privs"), rest.Flag("append")),
-		rest.Handle("DELETE /access/roles/{roleid}", change(func(b *access.Book, c *rest.Call) error {
+		rest.Handle("DELETE /access/roles/{roleid}", change(func(b *access.Database, c *rest.Call) error {
 			return b.RemoveRole(c.Args["roleid"])
 		})),
 	}
@@ -70,21 +70,21 @@ func noGroup(name string) error { return rest.NotFoundf("group '%s' does not exi
 // effective returns the privileges of the caller or one of its tokens or, with Sys.Audit on /access, those of another
 // user.
 func (h *Roles) effective(_ context.Context, c *rest.Call) (any, error) {
-	id := c.Who.ID()
+	id := c.Caller.ID()
 	if c.Args.Has("userid") {
 		id = c.Args["userid"]
 	}
 	owner, _, _ := access.SplitToken(id)
-	if id != c.Who.ID() && owner != c.Who.ID() {
-		if err := c.Who.Need("/access", "Sys.Audit"); err != nil {
+	if id != c.Caller.ID() && owner != c.Caller.ID() {
+		if err := c.Caller.Need("/access", "Sys.Audit"); err != nil {
 			return nil, err
 		}
 	}
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
-	r, out := db.Rights(id), rest.Object{}
+	r, out := db.Privileges(id), rest.Object{}
 	if path := c.Args["path"]; path != "" {
 		out[path] = grantsObject(r.On(path))
 		return out, nil
@@ -106,13 +106,13 @@ func grantsObject(grants access.Grants) rest.Object {
 
 // aclList returns the entries on the paths whose permissions the caller may change, or all with Sys.Audit on /access.
 func (h *Roles) aclList(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
-	out, all := []rest.Object{}, c.Who.Has("/access", "Sys.Audit")
+	out, all := []rest.Object{}, c.Caller.Has("/access", "Sys.Audit")
 	for _, path := range slices.Sorted(maps.Keys(db.ACL)) {
-		if !all && c.Who.MayGrant(path) != nil {
+		if !all && c.Caller.MayGrant(path) != nil {
 			continue
 		}
 		e := db.ACL[path]
@@ -133,21 +133,21 @@ func (h *Roles) aclList(_ context.Context, c *rest.Call) (any, error) {
 	return out, nil
 }
 
-func grant(b *access.Book, c *rest.Call) error {
-	return b.Grant(b.Rights(c.Who.ID()), access.Granting{
+func grant(b *access.Database, c *rest.Call) error {
+	return b.Grant(b.Privileges(c.Caller.ID()), access.ACLChange{
 		Path: c.Args["path"], Roles: pveconf.SplitList(c.Args["roles"]), Users: pveconf.SplitList(c.Args["users"]), Groups: pveconf.SplitList(c.Args["groups"]), Tokens: pveconf.SplitList(c.Args["tokens"]),
 		Propagate: !c.Args.Has("propagate") || c.Args.Bool("propagate"), Remove: c.Args.Bool("delete"),
 	})
 }
 
 func (h *Roles) userGroupList(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
 	out := []rest.Object{}
 	for _, name := range slices.Sorted(maps.Keys(db.Groups)) {
-		if c.Who.NeedAny("/access/groups/"+name, "User.Modify", "Sys.Audit", "Group.Allocate") != nil {
+		if c.Caller.NeedAny("/access/groups/"+name, "User.Modify", "Sys.Audit", "Group.Allocate") != nil {
 			continue
 		}
 		g := db.Groups[name]
@@ -160,7 +160,7 @@ func (h *Roles) userGroupList(_ context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Roles) userGroupGet(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
@@ -174,7 +174,7 @@ func (h *Roles) userGroupGet(_ context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Roles) roleList(context.Context, *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
@@ -190,7 +190,7 @@ func (h *Roles) roleList(context.Context, *rest.Call) (any, error) {
 }
 
 func (h *Roles) roleGet(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}

@@ -44,10 +44,10 @@ func (h *Login) openSession(w http.ResponseWriter, r *http.Request, c *rest.Call
 		login = func(ctx context.Context, c *rest.Call) (any, error) { return h.openIDLogin(ctx, c, client) }
 	case !c.Args.Has("username"):
 		cookie, err := r.Cookie(c.SessionCookie())
-		if err != nil || c.Who == nil {
+		if err != nil || c.Caller == nil {
 			return rest.Errorf(http.StatusUnauthorized, "authentication failure")
 		}
-		c.Args["username"] = c.Who.ID()
+		c.Args["username"] = c.Caller.ID()
 		c.Args["password"], _ = url.PathUnescape(cookie.Value) // a value that is not valid fails the login
 	}
 	response, err := login(r.Context(), c)
@@ -93,7 +93,7 @@ func setTicket(w http.ResponseWriter, c *rest.Call, value string, maxAge int) {
 }
 
 func (h *Login) session(ctx context.Context, c *rest.Call) (any, error) {
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return nil, err
 	}
@@ -102,11 +102,11 @@ func (h *Login) session(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	s := api.Session{
-		Username: c.Who.ID(), Cluster: st.Name, Node: st.Local, Version: h.cluster.Version().Version,
+		Username: c.Caller.ID(), Cluster: st.Name, Node: st.Local, Version: h.cluster.Version().Version,
 		Quorate: st.Quorate, Nodes: []api.SessionNode{},
 	}
 	if len(db.Keys) > 0 { // there are none before the first login
-		s.CSRF = db.Keys.CSRF(c.Who.ID(), time.Now())
+		s.CSRF = db.Keys.CSRF(c.Caller.ID(), time.Now())
 	}
 	for _, n := range st.Nodes {
 		s.Nodes = append(s.Nodes, api.SessionNode{Name: n.Name, URL: webURL(n.Node)})
@@ -121,11 +121,11 @@ func webURL(n model.Node) string {
 // sessionPermissions is like /access/permissions, but also lists the paths on which the user has lost the privileges
 // of a parent path. With those, a client can work out the privileges on any path.
 func (h *Login) sessionPermissions(_ context.Context, c *rest.Call) (any, error) {
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return nil, err
 	}
-	granted := c.Who.Everywhere()
+	granted := c.Caller.Everywhere()
 	out := map[string]map[string]int{}
 	for at, grants := range granted {
 		out[at] = map[string]int{}
@@ -143,7 +143,7 @@ func (h *Login) sessionPermissions(_ context.Context, c *rest.Call) (any, error)
 	return out, nil
 }
 
-func pathsWithOwnRules(db *access.Book) []string {
+func pathsWithOwnRules(db *access.Database) []string {
 	var paths []string
 	for at := range db.ACL {
 		paths = append(paths, at)

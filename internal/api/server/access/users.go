@@ -45,7 +45,7 @@ func (h *Users) Routes() []rest.Route {
 		rest.Handle("GET "+user, h.userGet),
 		rest.Handle("PUT "+user, h.userSet, append([]rest.Param{rest.Flag("append")}, userParams...)...),
 		rest.Handle("DELETE "+user, func(ctx context.Context, c *rest.Call) (any, error) {
-			err := h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveUser(c.Args["userid"]) })
+			err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.RemoveUser(c.Args["userid"]) })
 			if errors.Is(err, model.ErrNotFound) {
 				err = nil // as in Proxmox VE, deleting a missing user succeeds
 			}
@@ -59,7 +59,7 @@ func (h *Users) Routes() []rest.Route {
 		rest.Handle("PUT "+tokens+"/{tokenid}", h.tokenSet,
 			append([]rest.Param{rest.Flag("regenerate"), rest.Text("delete")}, token...)...),
 		rest.Handle("DELETE "+tokens+"/{tokenid}", func(ctx context.Context, c *rest.Call) (any, error) {
-			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(tokenID(c)) })
+			return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.RemoveToken(tokenID(c)) })
 		}),
 	}
 }
@@ -80,14 +80,14 @@ func tokenRow(t *access.Token) rest.Object {
 
 // userList returns the caller and the users that the caller may see.
 func (h *Users) userList(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
 	privileges := []string{"User.Modify", "Sys.Audit"}
-	all := c.Who.NeedAny("/access/groups", privileges...) == nil
+	all := c.Caller.NeedAny("/access/groups", privileges...) == nil
 	visible, groups := map[string]bool{}, map[string][]string{}
-	for _, id := range c.Who.UsersWith(privileges...) {
+	for _, id := range c.Caller.UsersWith(privileges...) {
 		visible[id] = true
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Groups)) { // once, instead of a search for each user
@@ -100,7 +100,7 @@ func (h *Users) userList(_ context.Context, c *rest.Call) (any, error) {
 	out := []rest.Object{}
 	for _, id := range slices.Sorted(maps.Keys(db.Users)) {
 		u := db.Users[id]
-		if !all && id != c.Who.ID() && !visible[id] || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
+		if !all && id != c.Caller.ID() && !visible[id] || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
 			continue
 		}
 		o := userRow(u)
@@ -128,8 +128,8 @@ func tokenRows(u *access.User) []rest.Object {
 }
 
 // pathUser returns the user that the path names.
-func pathUser(accounts api.Access, c *rest.Call) (*access.Book, *access.User, error) {
-	db, err := accounts.Book()
+func pathUser(accounts api.Access, c *rest.Call) (*access.Database, *access.User, error) {
+	db, err := accounts.AccessDB()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -166,7 +166,7 @@ func applyTo(u *access.User, a rest.Args) {
 func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
 	id, hash := c.Args["userid"], ""
 	name, realm, _ := access.SplitUser(id)
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
@@ -180,7 +180,7 @@ func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, err
 		}
 	}
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		u := access.User{Enabled: true}
 		applyTo(&u, c.Args)
 		err := b.AddUser(id, u, pveconf.SplitList(c.Args["groups"]))
@@ -193,7 +193,7 @@ func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
 
 func (h *Users) userSet(ctx context.Context, c *rest.Call) (any, error) {
 	id := c.Args["userid"]
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		if err := b.ChangeUser(id, func(u *access.User) { applyTo(u, c.Args) }); err != nil || !c.Args.Has("groups") {
 			return err
 		}
@@ -230,7 +230,7 @@ func (h *Users) setPassword(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		_, err := b.User(id)
 		b.Passwords[name] = hash
 		return err
@@ -249,7 +249,7 @@ func (h *Users) tokenList(_ context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Users) tokenGet(_ context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
@@ -271,8 +271,8 @@ func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
 	id, secret := tokenID(c), newSecret()
 	t := access.Token{Expire: c.Args.Int("expire", 0), Comment: c.Args["comment"], Separate: !c.Args.Has("privsep") || c.Args.Bool("privsep")}
 	user, name, _ := access.SplitToken(id)
-	limit := time.Now().Add(access.ShortSessionLife).Unix()
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	limit := time.Now().Add(access.ShortSessionLifetime).Unix()
+	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		if access.IsLoginToken(name, t.Comment) && b.HasShortSessions(user) && (t.Expire == 0 || t.Expire > limit) {
 			t.Expire = limit
 		}
@@ -284,7 +284,7 @@ func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	if t.Expire != c.Args.Int("expire", 0) {
 		c.Warn("the login lasts only %.0f hours, because the realm of %s does not report disabled users; "+
-			"for scripts, create a token with 'sauh token add'", access.ShortSessionLife.Hours(), user)
+			"for scripts, create a token with 'sauh token add'", access.ShortSessionLifetime.Hours(), user)
 	}
 	info := tokenRow(&t)
 	info["expire"], info["privsep"] = strconv.FormatInt(t.Expire, 10), strconv.Itoa(rest.Bit(t.Separate))
@@ -301,7 +301,7 @@ func (h *Users) tokenSet(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, rest.InvalidParam("delete", "unknown option '%s'", key)
 		}
 	}
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		t, err := b.Token(id)
 		if err != nil {
 			return err

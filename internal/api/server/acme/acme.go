@@ -82,7 +82,7 @@ func (h *Handler) accountRoutes() []rest.Route {
 func (h *Handler) meta(ctx context.Context, c *rest.Call) (api.ACMEMeta, error) {
 	directory := cmp.Or(c.Args["directory"], api.LetsEncrypt)
 	if directory != api.LetsEncrypt && directory != api.LetsEncryptStaging {
-		if err := c.Who.Need("/", "Sys.Modify"); err != nil {
+		if err := c.Caller.Need("/", "Sys.Modify"); err != nil {
 			return api.ACMEMeta{}, err
 		}
 	}

@@ -141,7 +141,7 @@ func jobValues(c *rest.Call) (map[string]string, error) {
 }
 
 // mayUseTarget checks the permission to prune the backups of j's target, which every job can do.
-func mayUseTarget(caller *access.Rights, j vzdump.Job, inv vzdump.Inventory) error {
+func mayUseTarget(caller *access.Privileges, j vzdump.Job, inv vzdump.Inventory) error {
 	if caller.ID() == access.Root {
 		return nil
 	}
@@ -162,16 +162,16 @@ func MayEditJob(c *rest.Call) error {
 	for _, key := range pveconf.SplitList(c.Args["delete"]) {
 		changed[key] = c.Args[key]
 	}
-	if err := maySetOptions(c.Who, changed); err != nil || changed["pool"] == "" {
+	if err := maySetOptions(c.Caller, changed); err != nil || changed["pool"] == "" {
 		return err
 	}
-	return c.Who.Need("/pool/"+changed["pool"], "VM.Backup")
+	return c.Caller.Need("/pool/"+changed["pool"], "VM.Backup")
 }
 
 // checkChange checks that the user may use next's target, and that next can run. A job that could not run before may
 // still be changed, so that it can be disabled or repaired step by step.
 func checkChange(c *rest.Call, before, next vzdump.Job, inv vzdump.Inventory) error {
-	if err := mayUseTarget(c.Who, next, inv); err != nil {
+	if err := mayUseTarget(c.Caller, next, inv); err != nil {
 		return err
 	}
 	_, err := inv.Options(next)
@@ -242,7 +242,7 @@ func (h *Jobs) update(ctx context.Context, c *rest.Call) (any, error) {
 			return err
 		}
 		next = before.Changed(values, remove)
-		return cmp.Or(mayUseTarget(c.Who, before, inv), f.Set(next), checkChange(c, before, next, inv))
+		return cmp.Or(mayUseTarget(c.Caller, before, inv), f.Set(next), checkChange(c, before, next, inv))
 	})
 	if err == nil {
 		warnAbout(c, next, inv)
@@ -267,7 +267,7 @@ func checkRemoved(values map[string]string, remove []string, j vzdump.Job) error
 func (h *Jobs) run(ctx context.Context, c *rest.Call) (any, error) {
 	j, inv, err := h.find(c.Args["id"])
 	if err == nil {
-		err = mayUseTarget(c.Who, j.Job, inv)
+		err = mayUseTarget(c.Caller, j.Job, inv)
 	}
 	if err != nil {
 		return nil, err
@@ -279,7 +279,7 @@ func (h *Jobs) extract(ctx context.Context, c *rest.Call) (any, error) {
 	return h.jobs.ExtractClusterBackup(ctx, c.Args["volume"])
 }
 
-func maySee(c *rest.Call, id model.VMID) bool { return c.Who.Has("/vms/"+id.String(), "VM.Audit") }
+func maySee(c *rest.Call, id model.VMID) bool { return c.Caller.Has("/vms/"+id.String(), "VM.Audit") }
 
 func (h *Jobs) includedVolumes(_ context.Context, c *rest.Call) (any, error) {
 	j, inv, err := h.find(c.Args["id"])
@@ -348,7 +348,7 @@ func (h *Jobs) uncovered(_ context.Context, c *rest.Call) (any, error) {
 }
 
 func maySeeTarget(c *rest.Call, params map[string]string) error {
-	return c.Who.NeedAny(targetPath(params), "Datastore.Audit", "Datastore.AllocateSpace")
+	return c.Caller.NeedAny(targetPath(params), "Datastore.Audit", "Datastore.AllocateSpace")
 }
 
 // MaySeeDefaults checks access to the storage that a request names. The handler checks the default storage.
@@ -377,7 +377,7 @@ func (h *Jobs) defaults(_ context.Context, c *rest.Call) (any, error) {
 	values := vzdump.Defaults()
 	values["bwlimit"], values["fleecing"], values["prune-backups"] = "0", "enabled=1", "keep-all=1"
 	maps.Copy(values, set)
-	if !c.Who.Has("/nodes/"+c.Node, "Sys.Audit") {
+	if !c.Caller.Has("/nodes/"+c.Node, "Sys.Audit") {
 		for _, key := range []string{"mailto", "tmpdir", "dumpdir", "script", "ionice"} {
 			delete(values, key)
 		}

@@ -52,7 +52,7 @@ func runOptions(c *rest.Call, defaults api.BackupDefaults) (vzdump.Options, erro
 	if err != nil {
 		return vzdump.Options{}, err
 	}
-	if err := maySetOptions(c.Who, given); err != nil {
+	if err := maySetOptions(c.Caller, given); err != nil {
 		return vzdump.Options{}, err
 	}
 	params, err := defaults.WithBackupDefaults(given)
@@ -65,16 +65,16 @@ func runOptions(c *rest.Call, defaults api.BackupDefaults) (vzdump.Options, erro
 	}
 	o.Command = vzdump.CommandLine(given)
 	if o.StopRunning {
-		if err := c.Who.Need("/nodes/"+c.Node, "Sys.Modify"); err != nil || o.Empty() {
+		if err := c.Caller.Need("/nodes/"+c.Node, "Sys.Modify"); err != nil || o.Empty() {
 			return o, err
 		}
 	}
 	if given["prune-backups"] != "" {
-		if err := c.Who.Need(targetPath(params), "Datastore.Allocate"); err != nil {
+		if err := c.Caller.Need(targetPath(params), "Datastore.Allocate"); err != nil {
 			return o, err
 		}
 	}
-	return o, c.Who.Need(targetPath(params), "Datastore.AllocateSpace")
+	return o, c.Caller.Need(targetPath(params), "Datastore.AllocateSpace")
 }
 
 // targetPath is the ACL path of the target in params. A dumpdir, which only root can choose, counts as the default
@@ -88,7 +88,7 @@ func targetPath(params map[string]string) string {
 
 // maySetOptions checks the permissions that single options need, in a run and in a job. A key without a value is an
 // option that is being removed.
-func maySetOptions(caller *access.Rights, values map[string]string) error {
+func maySetOptions(caller *access.Privileges, values map[string]string) error {
 	if caller.ID() == access.Root {
 		return nil
 	}

@@ -33,7 +33,7 @@ func (h *Runs) start(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	mayBackUp := func(id model.VMID) error { return c.Who.Need("/vms/"+id.String(), "VM.Backup") }
+	mayBackUp := func(id model.VMID) error { return c.Caller.Need("/vms/"+id.String(), "VM.Backup") }
 	for _, id := range o.VMIDs {
 		if err := mayBackUp(id); err != nil {
 			return nil, err

@@ -122,11 +122,11 @@ func (h *Handler) selected(ctx context.Context, c *rest.Call, privilege string) 
 	}
 	var out []*entry
 	for _, g := range all {
-		if !g.Template && c.Who.Has("/vms/"+g.VMID.String(), privilege) {
+		if !g.Template && c.Caller.Has("/vms/"+g.VMID.String(), privilege) {
 			out = append(out, &entry{Guest: g})
 		}
 	}
-	if len(out) == 0 && !c.Who.Has("/vms", privilege) {
+	if len(out) == 0 && !c.Caller.Has("/vms", privilege) {
 		return nil, rest.InvalidParam("vms", "you do not have the privilege %s on any of the guests", privilege)
 	}
 	return out, nil
@@ -150,7 +150,7 @@ func named(c *rest.Call, all []model.Guest, privilege string) ([]*entry, error) 
 	var out []*entry
 	permitted := false
 	for _, id := range ids {
-		e := &entry{Guest: model.Guest{VMID: id}, err: c.Who.Need("/vms/"+id.String(), privilege)}
+		e := &entry{Guest: model.Guest{VMID: id}, err: c.Caller.Need("/vms/"+id.String(), privilege)}
 		out = append(out, e)
 		if e.err != nil {
 			continue

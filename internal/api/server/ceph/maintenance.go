@@ -49,7 +49,7 @@ func (h *Handler) maintenanceRoutes(at string) []rest.Route {
 }
 
 func (h *Handler) flags(ctx context.Context) ([]ceph.Flag, error) {
-	output, err := h.cluster.AskCeph(ctx, "osd", "dump")
+	output, err := h.cluster.QueryCeph(ctx, "osd", "dump")
 	if err != nil {
 		return nil, err
 	}

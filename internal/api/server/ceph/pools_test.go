@@ -18,7 +18,7 @@ type fakeCeph struct {
 	output map[string]string
 }
 
-func (f fakeCeph) AskCeph(_ context.Context, command ...string) (json.RawMessage, error) {
+func (f fakeCeph) QueryCeph(_ context.Context, command ...string) (json.RawMessage, error) {
 	return json.RawMessage(f.output[strings.Join(command, " ")]), nil
 }
 

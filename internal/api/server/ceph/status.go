@@ -16,7 +16,7 @@ import (
 // statusRoutes are the read-only routes. They use Proxmox VE's format, which for some is Ceph's own.
 func (h *Handler) statusRoutes(at string) []rest.Route {
 	query := func(command ...string) rest.Handler {
-		return func(ctx context.Context, _ *rest.Call) (any, error) { return h.cluster.AskCeph(ctx, command...) }
+		return func(ctx context.Context, _ *rest.Call) (any, error) { return h.cluster.QueryCeph(ctx, command...) }
 	}
 	return []rest.Route{
 		rest.Handle("GET /cluster/ceph/status", query("status")),
@@ -27,7 +27,7 @@ func (h *Handler) statusRoutes(at string) []rest.Route {
 		rest.Handle("GET /sauh/ceph/tree", query("osd", "tree")),
 		rest.Handle("GET /sauh/ceph/pools", query("osd", "pool", "ls", "detail")),
 		rest.Handle("GET /sauh/ceph/where", func(ctx context.Context, c *rest.Call) (any, error) {
-			return rest.OrEmpty(h.cluster.CephSpread(ctx, c.Args["volume"]))
+			return rest.OrEmpty(h.cluster.CephDistribution(ctx, c.Args["volume"]))
 		}, rest.Required(rest.Text("volume"))),
 		rest.OnNode("GET "+at+"cfg/raw", func(ctx context.Context, _ *rest.Call) (any, error) {
 			return h.cluster.CephConf(ctx)
@@ -53,7 +53,7 @@ func (h *Handler) nodeStatus(ctx context.Context, c *rest.Call) (any, error) {
 	if c.Args.Bool("local") {
 		return h.node.CephState(ctx)
 	}
-	return h.cluster.AskCeph(ctx, "status")
+	return h.cluster.QueryCeph(ctx, "status")
 }
 
 func (h *Handler) configDatabase(ctx context.Context, _ *rest.Call) (any, error) {
@@ -102,7 +102,7 @@ func (h *Handler) osdUsage(ctx context.Context) map[int]rest.Object {
 
 // queryCeph runs a query and decodes its output.
 func queryCeph[T any](ctx context.Context, cluster api.Ceph, command ...string) (output T, err error) {
-	text, err := cluster.AskCeph(ctx, command...)
+	text, err := cluster.QueryCeph(ctx, command...)
 	if err == nil {
 		err = json.Unmarshal(text, &output)
 	}
@@ -111,7 +111,7 @@ func queryCeph[T any](ctx context.Context, cluster api.Ceph, command ...string) 
 
 // cephOSDs returns the CRUSH tree.
 func (h *Handler) cephOSDs(ctx context.Context, _ *rest.Call) (any, error) {
-	text, err := h.cluster.AskCeph(ctx, "osd", "tree")
+	text, err := h.cluster.QueryCeph(ctx, "osd", "tree")
 	if err != nil {
 		return nil, err
 	}

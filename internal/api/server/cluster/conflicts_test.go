@@ -15,7 +15,7 @@ func TestAnAddressConflictIsReportedOnceWithItsGuests(t *testing.T) {
 		{VMID: 140, Conflicts: shared},
 		{VMID: 141, Conflicts: shared},
 	})
-	want := []doctor.Complaint{{Code: doctor.GuestAddressTwice, Text: "guests 140, 141 use 10.0.0.7"}}
+	want := []doctor.Issue{{Code: doctor.GuestAddressTwice, Text: "guests 140, 141 use 10.0.0.7"}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

@@ -79,7 +79,7 @@ func (h *Doctor) examineSelf(ctx context.Context) (api.Examination, error) {
 func evaluate(f doctor.Facts) api.Examination {
 	f.Now = time.Now()
 	return api.Examination{
-		Findings: append([]doctor.Finding{}, doctor.Judge(f)...),
+		Findings: append([]doctor.Finding{}, doctor.Evaluate(f)...),
 		Nodes:    append([]doctor.Node{}, f.Nodes...),
 	}
 }
@@ -115,7 +115,7 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 		verdicts := slices.DeleteFunc(f.Cluster.Verdicts, func(v doctor.Verdict) bool { return other(v.Node) })
 		f.Cluster = &doctor.Cluster{Quorate: st.Quorate, OneNode: true, Members: members, Verdicts: verdicts}
 	}
-	reports := rest.AskAllWithin(ctx, examineTimeout, h.members, h.running(ctx, st), func(node string) string {
+	reports := rest.QueryAllWithin(ctx, examineTimeout, h.members, h.running(ctx, st), func(node string) string {
 		return "/sauh/nodes/" + node + "/doctor"
 	}, h.examineSelf)
 	for _, n := range st.Nodes {
@@ -132,7 +132,7 @@ func (h *Doctor) running(ctx context.Context, st api.ClusterStatus) []string {
 			offline = append(offline, n.Name)
 		}
 	}
-	responses := rest.AskAllWithin(ctx, probeTimeout, h.members, offline, func(string) string { return "/version" },
+	responses := rest.QueryAllWithin(ctx, probeTimeout, h.members, offline, func(string) string { return "/version" },
 		func(context.Context) (any, error) { return nil, errors.ErrUnsupported })
 	return slices.AppendSeq(rest.Reachable(st), maps.Keys(responses))
 }
@@ -143,7 +143,7 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	c.Departing = st.Departing
 	ha, err := h.haStatus(ctx)
 	if err != nil {
-		c.Unseen = append(c.Unseen, doctor.Unseen{What: "high availability", Why: err.Error()})
+		c.Unchecked = append(c.Unchecked, doctor.Unchecked{What: "high availability", Why: err.Error()})
 	}
 	c.Problems = ha.Problems
 	c.Problems = slices.Concat(c.Problems, h.notifications.NotificationStatus().Complaints(), h.orphans(ctx, c),
@@ -151,7 +151,7 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	if t := ha.Tolerance; t != nil {
 		c.Tolerance = &doctor.Tolerance{Nodes: t.Nodes, Wanted: t.Wanted, More: !t.Exact, Failed: t.Failed}
 		for _, l := range t.Lost {
-			c.Tolerance.Homeless = append(c.Tolerance.Homeless, l.SID)
+			c.Tolerance.Unplaceable = append(c.Tolerance.Unplaceable, l.SID)
 		}
 	}
 	for _, s := range ha.Services {
@@ -175,21 +175,21 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 			h.SilenceMS = 0
 		}
 		c.Members = append(c.Members, doctor.Member{
-			Name: n.Name, Online: n.Online, Silence: time.Duration(h.SilenceMS) * time.Millisecond, Quarantine: h.Quarantine, Version: n.Version, QEMU: n.QEMU,
-			Lost: n.Lost, Unproven: err == nil && !n.Witness && len(h.Fencing) == 0,
+			Name: n.Name, Online: n.Online, SinceSeen: time.Duration(h.SilenceMS) * time.Millisecond, Quarantine: h.Quarantine, Version: n.Version, QEMU: n.QEMU,
+			Lost: n.Lost, NoFencing: err == nil && !n.Witness && len(h.Fencing) == 0,
 			Local: n.Name == st.Local, AwaitsVote: n.Votes == 0 && !n.Leaving && len(st.Nodes) <= voters.Max,
 		})
 	}
 	jobs, _, err := h.replications.Replications(ctx)
 	if err != nil {
-		c.Unseen = append(c.Unseen, doctor.Unseen{What: "replicas", Why: err.Error()})
+		c.Unchecked = append(c.Unchecked, doctor.Unchecked{What: "replicas", Why: err.Error()})
 	}
-	c.Copies, c.Replicas = scheduledReplicas(jobs), staleReplicas(jobs)
+	c.Jobs, c.Replicas = scheduledReplicas(jobs), staleReplicas(jobs)
 	return c
 }
 
 // addressConflicts reports each address that several running guests have.
-func addressConflicts(guests []api.GuestAddresses) (out []doctor.Complaint) {
+func addressConflicts(guests []api.GuestAddresses) (out []doctor.Issue) {
 	users := map[string][]string{}
 	for _, g := range guests {
 		for _, address := range g.Conflicts {
@@ -198,44 +198,44 @@ func addressConflicts(guests []api.GuestAddresses) (out []doctor.Complaint) {
 	}
 	for _, address := range slices.Sorted(maps.Keys(users)) {
 		text := fmt.Sprintf("guests %s use %s", strings.Join(users[address], ", "), address)
-		out = append(out, doctor.Complaint{Code: doctor.GuestAddressTwice, Text: text})
+		out = append(out, doctor.Issue{Code: doctor.GuestAddressTwice, Text: text})
 	}
 	return out
 }
 
 // orphans reports the orphaned guests, once for each removed node.
-func (h *Doctor) orphans(ctx context.Context, c *doctor.Cluster) (out []doctor.Complaint) {
+func (h *Doctor) orphans(ctx context.Context, c *doctor.Cluster) (out []doctor.Issue) {
 	all, err := h.removal.Orphans(ctx)
 	if err != nil {
-		c.Unseen = append(c.Unseen, doctor.Unseen{What: "orphaned guests", Why: err.Error()})
+		c.Unchecked = append(c.Unchecked, doctor.Unchecked{What: "orphaned guests", Why: err.Error()})
 	}
 	counts := map[string]int{}
 	for _, g := range all {
 		counts[g.Node]++
 	}
 	for _, node := range slices.Sorted(maps.Keys(counts)) {
-		out = append(out, doctor.Complaint{Code: doctor.GuestsOrphaned, Text: fmt.Sprintf("%d from node %s", counts[node], node)})
+		out = append(out, doctor.Issue{Code: doctor.GuestsOrphaned, Text: fmt.Sprintf("%d from node %s", counts[node], node)})
 	}
 	return out
 }
 
 // scheduledReplicas returns the active scheduled replication jobs, the obsolete jobs, and the jobs that are idle
 // because the guest is on their target while no other job replicates it.
-func scheduledReplicas(all []api.Replication) (out []doctor.Copy) {
+func scheduledReplicas(all []api.Replication) (out []doctor.ReplicationJob) {
 	for _, r := range all {
-		if r.Synchronous() && !r.Needless {
+		if r.Synchronous() && !r.Obsolete {
 			continue
 		}
-		replicates := func(o api.Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
+		replicates := func(o api.Replication) bool { return o.Guest == r.Guest && o.IdleReason == "" }
 		if r.Source == r.Target && wanted(r) && !slices.ContainsFunc(all, replicates) {
 			why := fmt.Sprintf("guest %s is on the target node; replicate it to another node with 'sauh replication add %s --to NODE'", r.Guest, r.Guest)
-			out = append(out, doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Failed: why})
+			out = append(out, doctor.ReplicationJob{Job: r.ID, From: r.Source, To: r.Target, Failed: why})
 			continue
 		}
-		if r.Rests != "" && !r.Needless {
+		if r.IdleReason != "" && !r.Obsolete {
 			continue
 		}
-		x := doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Needless: r.Needless, Synced: unixTime(r.State.Sync), Failed: r.State.Error}
+		x := doctor.ReplicationJob{Job: r.ID, From: r.Source, To: r.Target, Obsolete: r.Obsolete, Synced: unixTime(r.State.Sync), Failed: r.State.Error}
 		if !r.Running {
 			x.Due = unixTime(r.Next)
 		}
@@ -246,7 +246,7 @@ func scheduledReplicas(all []api.Replication) (out []doctor.Copy) {
 
 // wanted reports whether the user expects a job to keep a replica.
 func wanted(r api.Replication) bool {
-	return !r.Needless && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
+	return !r.Obsolete && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
 }
 
 // staleReplicas are the synchronous jobs that should be in sync and are not, even if their guest is stopped.
@@ -256,7 +256,7 @@ func staleReplicas(all []api.Replication) (out []doctor.Replica) {
 		if r.Synchronous() && s.Status != model.SyncInSync && (wanted(r) || s.Paused) {
 			out = append(out, doctor.Replica{
 				Job: r.ID, From: r.Source, To: r.Target, Status: s.Status, Since: unixTime(s.Since),
-				Cause: cmp.Or(r.Rests, r.State.Error), Paused: s.Paused,
+				Cause: cmp.Or(r.IdleReason, r.State.Error), Paused: s.Paused,
 			})
 		}
 	}

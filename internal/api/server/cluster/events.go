@@ -82,7 +82,7 @@ func (h *Events) events(w http.ResponseWriter, r *http.Request, c *rest.Call) er
 			return rest.InvalidParam("after", "%q is not a valid revision; use the id of an event", last)
 		}
 	}
-	release, err := h.streams.acquire(c.Who.ID())
+	release, err := h.streams.acquire(c.Caller.ID())
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (h *Events) events(w http.ResponseWriter, r *http.Request, c *rest.Call) er
 	w.Header().Set("Cache-Control", "no-store")
 	sub := subscriber{
 		events: h.source, timeout: h.timeout, c: c, w: rest.WithWriteTimeout(w, h.timeout),
-		after: after, previous: c.Who,
+		after: after, previous: c.Caller,
 	}
 	_ = sub.run(r) // an error means that the client has disconnected or lost its access
 	return nil
@@ -105,7 +105,7 @@ type subscriber struct {
 	w       http.ResponseWriter
 	after   int64
 	// privileges at the previous batch: those on a guest vanish with it, but its deletion must be reported
-	previous *access.Rights
+	previous *access.Privileges
 }
 
 func (f *subscriber) run(r *http.Request) error {
@@ -131,7 +131,7 @@ func (f *subscriber) wait(r *http.Request, next <-chan struct{}, alive <-chan ti
 		case <-alive:
 			return true
 		case <-time.After(time.Second):
-			if _, err := f.c.CurrentRights(); err != nil {
+			if _, err := f.c.CurrentPrivileges(); err != nil {
 				return false
 			}
 		case <-f.events.Done():
@@ -145,7 +145,7 @@ func (f *subscriber) wait(r *http.Request, next <-chan struct{}, alive <-chan ti
 // send writes the new events. Each batch ends with the revision, so that a client can resume from there even if no
 // event was visible to it.
 func (f *subscriber) send() error {
-	caller, err := f.c.CurrentRights()
+	caller, err := f.c.CurrentPrivileges()
 	if err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ func (f *subscriber) send() error {
 }
 
 // maySee requires the same privilege as the object's own route.
-func maySee(caller *access.Rights, e api.Event) bool {
+func maySee(caller *access.Privileges, e api.Event) bool {
 	switch {
 	case caller.ID() == access.Root || e.Kind == api.EventLost:
 		return true

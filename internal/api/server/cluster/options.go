@@ -66,7 +66,7 @@ func (h *Options) allowedTags(c *rest.Call, d pveconf.Datacenter) []string {
 	existing := render.VisibleTags(c, h.datacenter.GuestTags())
 	rules, _ := d.TagAccess() // invalid rules allow nothing
 	tags := slices.Concat(existing, rules.List, rules.Registered)
-	if !c.Who.Has("/", "Sys.Modify") {
+	if !c.Caller.Has("/", "Sys.Modify") {
 		tags = slices.DeleteFunc(tags, func(tag string) bool { return !rules.Allows(tag, existing) })
 	}
 	slices.Sort(tags)

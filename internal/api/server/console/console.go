@@ -120,7 +120,7 @@ func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, 
 	if err := reauthorize(c); err != nil { // also records the credential for later checks
 		return err
 	}
-	release, err := h.open.acquire(c.Who.ID())
+	release, err := h.open.acquire(c.Caller.ID())
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func repeat(interval time.Duration, f func() error, done <-chan struct{}) error 
 
 // reauthorize checks the access to a console against the current permissions.
 func reauthorize(c *rest.Call) error {
-	caller, err := c.CurrentRights()
+	caller, err := c.CurrentPrivileges()
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 		return rest.Errorf(http.StatusBadRequest, "exec requires a WebSocket connection; use 'sauh ct exec %d'", id)
 	}
 	allowed := func() error {
-		caller, err := c.CurrentRights()
+		caller, err := c.CurrentPrivileges()
 		if err != nil {
 			return err
 		}
@@ -41,7 +41,7 @@ func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 		c.Audit(r, err)
 		return err
 	}
-	release, err := h.open.acquire(c.Who.ID())
+	release, err := h.open.acquire(c.Caller.ID())
 	if err != nil {
 		return err
 	}

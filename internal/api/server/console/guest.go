@@ -62,12 +62,12 @@ func (h *Handler) consoleTicket(ctx context.Context, c *rest.Call, name string) 
 
 func consoleOf(c *rest.Call, port int) access.Console {
 	path, _ := consolePath(c)
-	return access.Console{User: c.Who.ID(), Path: path, Port: port}
+	return access.Console{User: c.Caller.ID(), Path: path, Port: port}
 }
 
 // verifyConsole verifies the request's console ticket, and returns the password in it.
 func (h *Handler) verifyConsole(c *rest.Call) (password string, err error) {
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return "", err
 	}
@@ -90,7 +90,7 @@ func (h *Handler) vncWebsocket(w http.ResponseWriter, r *http.Request, c *rest.C
 			return client, console.ServeDisplay(client, password)
 		}
 		// a serial port has no window size
-		return console.ServeTerminal(client, c.Who.ID()+":"+c.Args["vncticket"], nil)
+		return console.ServeTerminal(client, c.Caller.ID()+":"+c.Args["vncticket"], nil)
 	})
 }
 
@@ -100,7 +100,7 @@ func (h *Handler) openPort(ctx context.Context, id model.VMID, name string) (io.
 	if err != nil || name != display {
 		return port, err
 	}
-	err = within(min(displayTimeout, h.timeouts.Idle), func() { _ = port.Close() }, func() error { return console.AskDisplay(port) })
+	err = within(min(displayTimeout, h.timeouts.Idle), func() { _ = port.Close() }, func() error { return console.ConnectDisplay(port) })
 	if err != nil {
 		_ = port.Close()
 		return nil, model.Errorf(model.ErrUnavailable, "cannot open the display of VM %d: %v", id, err)

@@ -60,7 +60,7 @@ func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.
 		return rest.Errorf(http.StatusBadRequest, "the console of node %s requires a WebSocket connection", c.Node)
 	}
 	user := ""
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		user = "root"
 	}
 	login := func() (api.Terminal, error) { return h.login(user) }
@@ -80,6 +80,6 @@ func (h *Handler) terminalWebsocket(
 		return terminal, err
 	}
 	return h.console(w, r, c, open, func(client *socket) (io.Reader, error) {
-		return console.ServeTerminal(client, c.Who.ID()+":"+c.Args["vncticket"], func(columns, rows uint16) { _ = terminal.Resize(columns, rows) })
+		return console.ServeTerminal(client, c.Caller.ID()+":"+c.Args["vncticket"], func(columns, rows uint16) { _ = terminal.Resize(columns, rows) })
 	})
 }

@@ -102,7 +102,7 @@ func (s *SPICE) spiceProxy(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	password := rand.Text()
-	display, err := s.displays.SetSPICEPassword(ctx, id, password, access.SPICELife)
+	display, err := s.displays.SetSPICEPassword(ctx, id, password, access.SPICELifetime)
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +128,7 @@ func (s *SPICE) remember(target access.SPICETarget, session *spiceSession) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	maps.DeleteFunc(s.sessions, func(_ access.SPICETarget, old *spiceSession) bool {
-		return session.issued.Sub(old.issued) > access.SPICELife
+		return session.issued.Sub(old.issued) > access.SPICELifetime
 	})
 	s.sessions[target] = session
 }

@@ -49,7 +49,7 @@ func (s *SPICE) connect(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *SPICE) targetOf(r *http.Request) (access.SPICETarget, error) {
-	db, err := rest.LoadBook(s.accounts)
+	db, err := rest.LoadAccessDB(s.accounts)
 	if err != nil {
 		return access.SPICETarget{}, err
 	}

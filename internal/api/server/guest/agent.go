@@ -170,7 +170,7 @@ func (h *Agent) agentExecStatus(ctx context.Context, c *rest.Call) (any, error) 
 			out[key] = asText(data)
 		}
 	}
-	for key, truncated := range map[string]bool{"out-truncated": st.OutCut, "err-truncated": st.ErrCut} {
+	for key, truncated := range map[string]bool{"out-truncated": st.OutTruncated, "err-truncated": st.ErrTruncated} {
 		if truncated {
 			out[key] = 1
 		}

@@ -56,7 +56,7 @@ func (h *CloudInit) cloudInitRegenerate(ctx context.Context, c *rest.Call) (any,
 	if err != nil {
 		return nil, err
 	}
-	return nil, h.cloudInit.RemakeCloudInit(ctx, id)
+	return nil, h.cloudInit.RegenerateCloudInit(ctx, id)
 }
 
 func (h *CloudInit) cloudInitText(ctx context.Context, c *rest.Call) (any, error) {

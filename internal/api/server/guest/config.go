@@ -95,7 +95,7 @@ func (h *Config) storedConfig(ctx context.Context, id model.VMID, current bool) 
 	setRaw(out, cfg.Raw)
 	for _, r := range cfg.Rows {
 		switch {
-		case current || !r.Waits():
+		case current || !r.IsPending():
 		case r.Delete:
 			delete(out, r.Key)
 		default:
@@ -270,7 +270,7 @@ func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e
 	for key, value := range e.Set {
 		value = strings.Replace(value, ":cloudinit", ":vm-"+id.String()+"-cloudinit", 1) // the volume that it will get
 		// The edit reports an invalid value.
-		_ = conf.Set(key, pveconf.KeysOf(c.Kind).Spelt(key, value))
+		_ = conf.Set(key, pveconf.KeysOf(c.Kind).Normalize(key, value))
 	}
 	for _, unmet := range pveconf.Unmet(conf) {
 		if key, _, _ := strings.Cut(unmet.What, ":"); all || e.Set[key] != "" {
@@ -283,7 +283,7 @@ func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e
 func warnOfNoEffect(c *rest.Call, set map[string]string) {
 	var conf pveconf.Guest
 	for key, value := range set {
-		_ = conf.Set(key, pveconf.Spelt(key, value)) // the edit reports an invalid value
+		_ = conf.Set(key, pveconf.Normalize(key, value)) // the edit reports an invalid value
 	}
 	for _, what := range pveconf.Unsupported(&conf) {
 		c.Warn("%s", pveconf.NoEffectNote(what))

@@ -24,7 +24,7 @@ func MayEnter(ctx context.Context, guests api.Guests, c *rest.Call) error {
 
 // mayControl refuses an action to all users but root if the guest is a privileged container.
 func mayControl(ctx context.Context, guests api.Guests, c *rest.Call, id model.VMID, action string) error {
-	if c.Who.ID() == access.Root || guests.Kind(id) != model.CT {
+	if c.Caller.ID() == access.Root || guests.Kind(id) != model.CT {
 		return nil
 	}
 	cfg, err := guests.Config(ctx, id)
@@ -64,7 +64,7 @@ func maySetOnContainer(c *rest.Call, need func(privilege string) error, owner mo
 	}
 	switch base {
 	case "startup":
-		return c.Who.Need("/", "Sys.Modify")
+		return c.Caller.Need("/", "Sys.Modify")
 	case "net":
 		return mayConnect(c, value)
 	case "rootfs", "mp", "unused":
@@ -96,20 +96,20 @@ func mayCreateContainer(c *rest.Call, set map[string]string) error {
 		return model.Errorf(model.ErrForbidden,
 			"Permission check failed (only root@pam can use a template other than STORAGE:vztmpl/NAME)")
 	}
-	return c.Who.NeedAny("/storage/"+m[1], "Datastore.AllocateSpace", "Datastore.Audit")
+	return c.Caller.NeedAny("/storage/"+m[1], "Datastore.AllocateSpace", "Datastore.Audit")
 }
 
 // plainContainer is a configuration in which nothing is reserved.
 func plainContainer() map[string]string { return map[string]string{"unprivileged": "1"} }
 
 func isPrivileged(values map[string]string) bool {
-	return pveconf.KeysOf(model.CT).Spelt("unprivileged", values["unprivileged"]) != "1"
+	return pveconf.KeysOf(model.CT).Normalize("unprivileged", values["unprivileged"]) != "1"
 }
 
 // reserved returns the part of a container's setting that only root may change, or "". In a privileged container, that
 // includes whatever decides which programs run as its root.
 func reserved(key, value string, privileged bool) string {
-	value = pveconf.KeysOf(model.CT).Spelt(key, value)
+	value = pveconf.KeysOf(model.CT).Normalize(key, value)
 	switch base, _, _ := pveconf.SplitIndex(key); base {
 	case "dev", "hookscript", "lock":
 		return value
@@ -141,7 +141,7 @@ func reserved(key, value string, privileged bool) string {
 // mayChangeReserved refuses, to all users but root, to turn one configuration of a container into another that differs
 // in a reserved setting. Creating, editing, cloning and rolling back all use it.
 func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		return nil
 	}
 	privileged := isPrivileged(after)
@@ -194,7 +194,7 @@ func nextValues(cfg api.GuestConfig) map[string]string {
 		switch {
 		case r.Delete:
 			delete(values, r.Key)
-		case r.Waits():
+		case r.IsPending():
 			values[r.Key] = r.Pending
 		}
 	}
@@ -240,7 +240,7 @@ func mayAttach(ctx context.Context, guests api.Guests, c *rest.Call, set map[str
 				}
 			}
 			exists := name != "" && !strings.HasPrefix(volume, "/") && !newVolume.MatchString(name)
-			if exists && c.Who.ID() != access.Root && (guests.Kind(owner) == model.CT) != (c.Kind == model.CT) {
+			if exists && c.Caller.ID() != access.Root && (guests.Kind(owner) == model.CT) != (c.Kind == model.CT) {
 				return model.Errorf(model.ErrForbidden, "Permission check failed (only root@pam can attach %s, because it "+
 					"was not created for a guest of type %s)", volume, c.Kind.Type())
 			}

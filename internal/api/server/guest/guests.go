@@ -179,9 +179,9 @@ func (h *Lifecycle) guestDestroy(ctx context.Context, c *rest.Call) (any, error)
 		return nil, err
 	}
 	return h.guests.Destroy(ctx, id, api.DestroyRequest{
-		Purge: c.Args.Bool("purge"),
-		Lost:  c.Args.Bool("destroy-unreferenced-disks"),
-		Force: c.Args.Bool("force"),
+		Purge:        c.Args.Bool("purge"),
+		Unreferenced: c.Args.Bool("destroy-unreferenced-disks"),
+		Force:        c.Args.Bool("force"),
 
 		SkipLock: c.Args.Bool("skiplock"),
 	})

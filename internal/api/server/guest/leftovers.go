@@ -22,7 +22,7 @@ const leftoverTimeout = 10 * time.Second
 // pool, because the user would get those volumes with the guest. An unreadable storage matters only if the ID was used
 // before.
 func checkNoLeftovers(ctx context.Context, guests api.Guests, storages api.Storages, c *rest.Call, id model.VMID) error {
-	if c.Who.Has("/vms/"+id.String(), "VM.Allocate") {
+	if c.Caller.Has("/vms/"+id.String(), "VM.Allocate") {
 		return nil
 	}
 	list, err := storages.ListStorages(ctx)

@@ -67,8 +67,8 @@ func bandwidthRequest(c *rest.Call) (r pveconf.BandwidthRequest, err error) {
 		return r, rest.InvalidParam("bwlimit", "value is too large")
 	}
 	r.KiB = cmp.Or(int64(math.Ceil(kib)), api.NoLimit)
-	if c.Who.ID() != "root@pam" {
-		r.By = c.Who
+	if c.Caller.ID() != "root@pam" {
+		r.By = c.Caller
 	}
 	return r, nil
 }

@@ -57,7 +57,7 @@ func MayCreate(c *rest.Call) error {
 		}
 	}
 	if c.Args.Bool("ha-managed") { // as for POST /cluster/ha/resources
-		if err := c.Who.Need("/", "Sys.Console"); err != nil {
+		if err := c.Caller.Need("/", "Sys.Console"); err != nil {
 			return err
 		}
 	}
@@ -79,7 +79,7 @@ func MayRollBack(c *rest.Call) error {
 	if !c.Args.Bool("start") {
 		return nil
 	}
-	return c.Who.Need(rest.GuestPath(c), "VM.PowerMgmt")
+	return c.Caller.Need(rest.GuestPath(c), "VM.PowerMgmt")
 }
 
 // mayAddToPool checks the pool of a new guest, because the pool's users get privileges on the guest.
@@ -87,13 +87,13 @@ func mayAddToPool(c *rest.Call) error {
 	if !c.Args.Has("pool") {
 		return nil
 	}
-	return c.Who.NeedAny("/pool/"+c.Args["pool"], "VM.Allocate", "Pool.Allocate")
+	return c.Caller.NeedAny("/pool/"+c.Args["pool"], "VM.Allocate", "Pool.Allocate")
 }
 
 // maySet checks that the caller may set the keys in changed, and delete those that the request lists. pool is that of a
 // new guest.
 func maySet(c *rest.Call, pool string, changed map[string]string) error {
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		return nil
 	}
 	for _, list := range []string{"delete", "revert", "idlist"} {
@@ -115,7 +115,7 @@ func maySet(c *rest.Call, pool string, changed map[string]string) error {
 // volumeOwner returns the guest whose volumes need no further privilege. A user who creates the guest only through a
 // pool does not get the volumes of an earlier guest with the same ID.
 func volumeOwner(c *rest.Call, pool string) model.VMID {
-	if pool != "" && !c.Who.Has(rest.GuestPath(c), "VM.Allocate") {
+	if pool != "" && !c.Caller.Has(rest.GuestPath(c), "VM.Allocate") {
 		return 0
 	}
 	return c.Args.VMID()
@@ -140,7 +140,7 @@ func maySetKey(c *rest.Call, need func(privilege string) error, owner model.VMID
 		return err
 	}
 	if base == "startup" { // the node's other guests wait for this one
-		if err := c.Who.Need("/", "Sys.Modify"); err != nil {
+		if err := c.Caller.Need("/", "Sys.Modify"); err != nil {
 			return err
 		}
 	}
@@ -149,10 +149,10 @@ func maySetKey(c *rest.Call, need func(privilege string) error, owner model.VMID
 
 // needOnGuest requires a privilege on the guest or, for a new guest, on its pool if that is not "".
 func needOnGuest(c *rest.Call, pool, privilege string) error {
-	if pool != "" && c.Who.Has("/pool/"+pool, privilege) {
+	if pool != "" && c.Caller.Has("/pool/"+pool, privilege) {
 		return nil
 	}
-	return c.Who.Need(rest.GuestPath(c), privilege)
+	return c.Caller.Need(rest.GuestPath(c), privilege)
 }
 
 func rootOnly(key string) error {
@@ -173,7 +173,7 @@ func isCDROM(key, value string) bool {
 
 // mayReplace requires VM.Config.Disk if a CD-ROM replaces a disk, because that detaches the disk.
 func (h *Config) mayReplace(ctx context.Context, c *rest.Call, set map[string]string) error {
-	if c.Who.ID() == access.Root || c.Who.Has(rest.GuestPath(c), "VM.Config.Disk") {
+	if c.Caller.ID() == access.Root || c.Caller.Has(rest.GuestPath(c), "VM.Config.Disk") {
 		return nil
 	}
 	for k, v := range set {
@@ -192,7 +192,7 @@ func (h *Config) mayReplace(ctx context.Context, c *rest.Call, set map[string]st
 			}
 		}
 		if slices.ContainsFunc(existing, func(v string) bool { return v != "" && !isCDROM(key, v) }) {
-			return c.Who.Need(rest.GuestPath(c), "VM.Config.Disk")
+			return c.Caller.Need(rest.GuestPath(c), "VM.Config.Disk")
 		}
 	}
 	return nil
@@ -208,7 +208,7 @@ func MayMakeClone(c *rest.Call) error {
 
 // mayClone checks the bridges of the source's NICs, and the storages of its disks unless the request names a storage.
 func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error {
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		return nil
 	}
 	var values map[string]string
@@ -240,7 +240,7 @@ func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error
 
 // mayRestore refuses a rollback that would change the reserved settings of a container.
 func (h *Disks) mayRestore(ctx context.Context, c *rest.Call, id model.VMID) error {
-	if c.Kind != model.CT || c.Who.ID() == access.Root {
+	if c.Kind != model.CT || c.Caller.ID() == access.Root {
 		return nil
 	}
 	cfg, err := h.guests.Config(ctx, id)
@@ -282,7 +282,7 @@ func mayAllocateSpace(c *rest.Call, key, value string) error {
 	if !ok || c.Args["storage"] != "" || isCDROM(key, value) && !strings.Contains(name, "cloudinit") {
 		return nil
 	}
-	return c.Who.Need("/storage/"+on, "Datastore.AllocateSpace")
+	return c.Caller.Need("/storage/"+on, "Datastore.AllocateSpace")
 }
 
 // mayUse checks the resources that a value refers to: volumes, snippets and bridges.
@@ -335,7 +335,7 @@ func mayUseSnippetStorages(c *rest.Call, value string) error {
 	}
 	for _, volume := range []string{custom.Meta, custom.Network, custom.User, custom.Vendor} {
 		if on, _, _ := strings.Cut(volume, ":"); on != "" {
-			if err := c.Who.NeedAny("/storage/"+on, "Datastore.AllocateSpace", "Datastore.Audit"); err != nil {
+			if err := c.Caller.NeedAny("/storage/"+on, "Datastore.AllocateSpace", "Datastore.Audit"); err != nil {
 				return err
 			}
 		}
@@ -360,12 +360,12 @@ func mayConnect(c *rest.Call, value string) error {
 	}
 	bridge := c.BridgePath(net.Bridge)
 	if net.Bridge == "" || net.Tag == 0 {
-		return c.Who.Need(bridge, "SDN.Use")
+		return c.Caller.Need(bridge, "SDN.Use")
 	}
 	// Trunks has each VLAN once, however often it was listed
 	for _, r := range append(net.Trunks, pveconf.Range{First: net.Tag, Last: net.Tag}) {
 		for id := r.First; id <= min(r.Last, maxVLAN); id++ {
-			if err := c.Who.Need(bridge+"/"+strconv.Itoa(id), "SDN.Use"); err != nil {
+			if err := c.Caller.Need(bridge+"/"+strconv.Itoa(id), "SDN.Use"); err != nil {
 				return err
 			}
 		}
@@ -401,7 +401,7 @@ func mayUseVolume(c *rest.Call, id model.VMID, volume string) error {
 	case "", "none":
 		return nil
 	case "cdrom": // the node's own drive
-		return c.Who.Need("/", "Sys.Console")
+		return c.Caller.Need("/", "Sys.Console")
 	}
 	on, name, ok := strings.Cut(volume, ":")
 	if !ok || strings.HasPrefix(volume, "/") {
@@ -413,25 +413,25 @@ func mayUseVolume(c *rest.Call, id model.VMID, volume string) error {
 	case owner == id.String():
 		return nil
 	case newVolume.MatchString(name):
-		return c.Who.Need(path, "Datastore.AllocateSpace")
+		return c.Caller.Need(path, "Datastore.AllocateSpace")
 	case readable.MatchString(name) && c.Kind != model.CT:
-		return c.Who.NeedAny(path, "Datastore.AllocateSpace", "Datastore.Audit")
-	case owner == "" || c.Who.Has(path, "Datastore.Allocate"):
-		return c.Who.Need(path, "Datastore.Allocate")
+		return c.Caller.NeedAny(path, "Datastore.AllocateSpace", "Datastore.Audit")
+	case owner == "" || c.Caller.Has(path, "Datastore.Allocate"):
+		return c.Caller.Need(path, "Datastore.Allocate")
 	}
-	if err := c.Who.Need(path, "Datastore.Audit"); err != nil {
+	if err := c.Caller.Need(path, "Datastore.Audit"); err != nil {
 		return err
 	}
-	return c.Who.Need("/vms/"+owner, "VM.Config.Disk")
+	return c.Caller.Need("/vms/"+owner, "VM.Config.Disk")
 }
 
 // MayUseStorage checks the privilege to allocate disks on the target storage or, if none is named, on all storages.
 // For a disk that goes to another guest it checks that guest, and the handler checks the disk's storage.
 func MayUseStorage(c *rest.Call) error {
 	if other := c.Args["target-vmid"]; other != "" {
-		return c.Who.Need("/vms/"+other, "VM.Config.Disk")
+		return c.Caller.Need("/vms/"+other, "VM.Config.Disk")
 	}
-	return c.Who.Need("/storage/"+c.Args["storage"], "Datastore.AllocateSpace")
+	return c.Caller.Need("/storage/"+c.Args["storage"], "Datastore.AllocateSpace")
 }
 
 // MayHibernate requires disk and storage privileges if a suspend writes the guest's memory to disk.
@@ -439,10 +439,10 @@ func MayHibernate(c *rest.Call) error {
 	if !c.Args.Bool("todisk") {
 		return nil
 	}
-	if err := c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil || c.Args["statestorage"] == "" {
+	if err := c.Caller.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil || c.Args["statestorage"] == "" {
 		return err
 	}
-	return c.Who.Need("/storage/"+c.Args["statestorage"], "Datastore.AllocateSpace")
+	return c.Caller.Need("/storage/"+c.Args["statestorage"], "Datastore.AllocateSpace")
 }
 
 // MayMigrate reserves the transport options for root, and checks the privileges to move disks to another storage.
@@ -457,10 +457,10 @@ func MayMigrate(c *rest.Call) error {
 		return err
 	}
 	for _, to := range storages.Targets() {
-		if err := c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil {
+		if err := c.Caller.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil {
 			return err
 		}
-		if err := c.Who.Need("/storage/"+to, "Datastore.AllocateSpace"); err != nil {
+		if err := c.Caller.Need("/storage/"+to, "Datastore.AllocateSpace"); err != nil {
 			return err
 		}
 	}
@@ -471,7 +471,7 @@ func MayMigrate(c *rest.Call) error {
 // files.
 func MayRunMonitorCommand(c *rest.Call) error {
 	first, _, _ := strings.Cut(strings.TrimSpace(c.Args["command"]), " ")
-	if first == "info" || first == "help" || c.Who.ID() == access.Root {
+	if first == "info" || first == "help" || c.Caller.ID() == access.Root {
 		return nil
 	}
 	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can run commands other than info and help)")
@@ -483,7 +483,7 @@ func checkPoolExists(accounts api.Access, c *rest.Call) error {
 	if !c.Args.Has("pool") {
 		return nil
 	}
-	db, err := accounts.Book()
+	db, err := accounts.AccessDB()
 	if err == nil {
 		_, err = db.Pool(c.Args["pool"])
 	}

@@ -52,7 +52,7 @@ func (p *Policy) checkEdit(ctx context.Context, c *rest.Call) error {
 
 // mayTag checks the tags that next adds to old or removes from it.
 func (p *Policy) mayTag(ctx context.Context, c *rest.Call, old, next string) error {
-	if old == next || c.Who.Has("/", "Sys.Modify") {
+	if old == next || c.Caller.Has("/", "Sys.Modify") {
 		return nil
 	}
 	values, _, err := p.datacenter.Options(ctx)

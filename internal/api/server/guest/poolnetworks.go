@@ -16,7 +16,7 @@ import (
 // before a hand-over. These checks keep it from putting a guest into another pool's network unnoticed.
 
 // enteredNetworks returns the NICs of next that are in another pool's network, unless the guest is in it already.
-func enteredNetworks(db *access.Book, c *rest.Call, pool string, now, next map[string]string) []pveconf.Net {
+func enteredNetworks(db *access.Database, c *rest.Call, pool string, now, next map[string]string) []pveconf.Net {
 	has := db.ForeignNICs(pool, c.Kind, now)
 	return slices.DeleteFunc(db.ForeignNICs(pool, c.Kind, next), func(n pveconf.Net) bool {
 		return slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
@@ -25,7 +25,7 @@ func enteredNetworks(db *access.Book, c *rest.Call, pool string, now, next map[s
 
 // checkRestoredNetworks accepts another pool's network only for a NIC that the request sets.
 func (h *Restore) checkRestoredNetworks(c *rest.Call, p api.RestorePlan) error {
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 	if pool == "" {
 		return nil
 	}
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 // mayReturnToNetworks requires the use of each pool's network that a rollback would connect the guest to. That includes
 // the network of a pool around the guest's, which its users may have shared before they got their own.
 func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.VMID) error {
-	db, err := rest.LoadBook(h.accounts)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil || db.PoolOf(id) == "" {
 		return err
 	}
@@ -90,7 +90,7 @@ func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.
 	for _, n := range access.NICsIn(c.Kind, saved) {
 		stays := slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
 		owner := db.PoolOfNetwork(n.Bridge)
-		if !stays && owner != "" && owner != db.PoolOf(id) && !c.Who.Has(c.BridgePath(n.Bridge), "SDN.Use") {
+		if !stays && owner != "" && owner != db.PoolOf(id) && !c.Caller.Has(c.BridgePath(n.Bridge), "SDN.Use") {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (SDN.Use on the network that %s has in the "+
 				"snapshot, which belongs to another pool); ask an administrator to roll back and then change the NIC", n.Key)
 		}

@@ -53,7 +53,7 @@ func (h *Reattach) attach(ctx context.Context, c *rest.Call) (any, error) {
 
 // MayReattach refuses a user who may change neither disks nor CDs. The handler checks each line.
 func MayReattach(c *rest.Call) error {
-	return c.Who.NeedAny(rest.GuestPath(c), "VM.Config.Disk", "VM.Config.CDROM")
+	return c.Caller.NeedAny(rest.GuestPath(c), "VM.Config.Disk", "VM.Config.CDROM")
 }
 
 // mayEdit has the permission checks of a configuration edit that replaces no disk.

@@ -111,7 +111,7 @@ func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, sou
 		Kind: c.Kind, VMID: c.Args.VMID(), Archive: archive, Storage: c.Args["storage"], Pool: c.Args["pool"],
 		Force: c.Args.Bool("force"), Unique: c.Args.Bool("unique"), Start: c.Args.Bool("start"),
 		HAManaged: c.Args.Bool("ha-managed"), Bandwidth: bandwidth, Params: settingsOf(c), Container: source,
-		Notes: c.Warnings(), GuestOnly: c.Args.Bool("guest-only"), Caller: c.Who,
+		Notes: c.Warnings(), GuestOnly: c.Args.Bool("guest-only"), Caller: c.Caller,
 		Authorize: func(ctx context.Context, p api.RestorePlan) error {
 			return cmp.Or(h.checkRestoredNetworks(c, p), h.mayRestore(ctx, c, p))
 		},
@@ -128,26 +128,26 @@ func isRestore(c *rest.Call) bool {
 
 // mayRead checks the access to a backup. A path of the node is only for root.
 func (h *Restore) mayRead(ctx context.Context, c *rest.Call, archive string) error {
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		return nil
 	}
 	storage, _, isVolume := strings.Cut(archive, ":")
 	if _, isStream := vzdump.StreamSocket(archive); !isVolume || isStream || path.IsAbs(archive) {
 		return model.Errorf(model.ErrForbidden, "Permission check failed (only root can pass arbitrary filesystem paths)")
 	}
-	if err := c.Who.NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
+	if err := c.Caller.NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
 		return err // before the response can reveal which backups exist
 	}
 	info, err := h.catalog.Find(ctx, archive)
 	if err != nil {
 		return err
 	}
-	return api.MayUseBackup(c.Who, storage, info)
+	return api.MayUseBackup(c.Caller, storage, info)
 }
 
 // mayRestore applies the checks of a new guest to the configuration that is about to be restored.
 func (h *Restore) mayRestore(ctx context.Context, c *rest.Call, p api.RestorePlan) error {
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		return nil
 	}
 	pool := c.Args["pool"]
@@ -175,10 +175,10 @@ func mayOverwrite(c *rest.Call) error {
 	if c.Args.Bool("start") {
 		also = append(also, "VM.PowerMgmt")
 	}
-	if err := c.Who.NeedAny(rest.GuestPath(c), "VM.Allocate", "VM.Backup"); err != nil || also == nil {
+	if err := c.Caller.NeedAny(rest.GuestPath(c), "VM.Allocate", "VM.Backup"); err != nil || also == nil {
 		return err
 	}
-	return c.Who.Need(rest.GuestPath(c), also...)
+	return c.Caller.Need(rest.GuestPath(c), also...)
 }
 
 // mayHave checks each setting of a restored guest. What the replaced guest has already needs no VM.Config privilege, so
@@ -261,14 +261,14 @@ func diskOptions(d pveconf.Disk) (options []string) {
 
 // mayBoot checks a boot test: its guest uses memory and storage like another copy of the guest in the backup.
 func (h *Restore) mayBoot(ctx context.Context, c *rest.Call, volume string, p api.RestorePlan) error {
-	if c.Who.ID() == access.Root {
+	if c.Caller.ID() == access.Root {
 		return nil
 	}
 	info, err := h.catalog.Find(ctx, volume)
 	if err != nil {
 		return err
 	}
-	if err := c.Who.Need("/vms/"+info.VMID.String(), "VM.Allocate", "VM.PowerMgmt"); err != nil {
+	if err := c.Caller.Need("/vms/"+info.VMID.String(), "VM.Allocate", "VM.PowerMgmt"); err != nil {
 		return err
 	}
 	for key, value := range p.Values {

@@ -86,7 +86,7 @@ func (h *Control) haLabel(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Control) nodeCommand(ctx context.Context, c *rest.Call) (any, error) {
-	return nil, h.nodes.EndNode(ctx, c.Args["command"] == "reboot")
+	return nil, h.nodes.ShutdownNode(ctx, c.Args["command"] == "reboot")
 }
 
 // drain responds when this node may be powered off, which can take as long as its guests' migrations.

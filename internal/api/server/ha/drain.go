@@ -12,11 +12,11 @@ const defaultParallel = 3
 
 // Drain serves the draining of a node by live migration.
 type Drain struct {
-	drainer api.Emptying
+	drainer api.Drainer
 }
 
 // NewDrain returns a handler that uses the given dependencies.
-func NewDrain(drainer api.Emptying) *Drain {
+func NewDrain(drainer api.Drainer) *Drain {
 	return &Drain{drainer: drainer}
 }
 
@@ -24,7 +24,7 @@ func NewDrain(drainer api.Emptying) *Drain {
 func (h *Drain) Routes() []rest.Route {
 	return []rest.Route{
 		rest.OnNode("POST /sauh/nodes/{node}/drain", func(ctx context.Context, c *rest.Call) (any, error) {
-			return h.drainer.Empty(ctx, api.EmptyOptions{
+			return h.drainer.DrainGuests(ctx, api.DrainOptions{
 				Parallel: int(c.Args.Int("parallel", defaultParallel)), MemoryMiB: c.Args.Int("memory", 0), BandwidthMiB: c.Args.Int("bandwidth", 0),
 			})
 		}, rest.Integer("parallel", 1, 64), rest.Integer("memory", 1, 1<<30), rest.Integer("bandwidth", 1, 1<<20)),

@@ -185,7 +185,7 @@ func (h *Resources) haAdd(ctx context.Context, c *rest.Call) (any, error) {
 func (h *Resources) addReplicated(
 	ctx context.Context, c *rest.Call, r api.HAResource, missing *api.NoReplicaError,
 ) (any, error) {
-	if err := c.Who.Need("/vms", "VM.Replicate"); err != nil && missing.Job == "" {
+	if err := c.Caller.Need("/vms", "VM.Replicate"); err != nil && missing.Job == "" {
 		return nil, fmt.Errorf("%w; guest %s has local disks, so HA needs a replication job for it", err, missing.VMID)
 	}
 	job, err := h.setups.SetUpReplication(ctx, api.ReplicationSetup{VMID: missing.VMID, Job: missing.Job, HA: &r})
@@ -251,8 +251,8 @@ func (h *Resources) haMove(kind string) rest.Handler {
 		if len(m.With) > 0 {
 			o["comigrated-resources"] = m.With
 		}
-		if m.Waits != "" {
-			o["waits"] = m.Waits
+		if m.WaitReason != "" {
+			o["waits"] = m.WaitReason
 		}
 		if len(m.Blocking) > 0 {
 			o["blocking-resources"] = m.Blocking

@@ -61,7 +61,7 @@ func (h *Catalog) list(ctx context.Context, c *rest.Call) (any, error) {
 	for i, image := range all {
 		all[i].Cached = slices.DeleteFunc(image.Cached, func(volid string) bool {
 			name, _, _ := strings.Cut(volid, ":")
-			return c.Who.NeedAny("/storage/"+name, "Datastore.Audit", "Datastore.AllocateSpace", allocateTemplate) != nil
+			return c.Caller.NeedAny("/storage/"+name, "Datastore.Audit", "Datastore.AllocateSpace", allocateTemplate) != nil
 		})
 	}
 	return all, err
@@ -70,10 +70,10 @@ func (h *Catalog) list(ctx context.Context, c *rest.Call) (any, error) {
 func (h *Catalog) pull(ctx context.Context, c *rest.Call) (any, error) {
 	p := api.ImagePull{
 		Name: c.Args["name"], Kind: cmp.Or(c.Args["kind"], catalog.VM), Storage: c.Args["storage"],
-		Allowed: func(name string) bool { return c.Who.Need("/storage/"+name, allocateTemplate) == nil },
+		Allowed: func(name string) bool { return c.Caller.Need("/storage/"+name, allocateTemplate) == nil },
 	}
 	if p.Storage != "" {
-		if err := c.Who.Need("/storage/"+p.Storage, allocateTemplate); err != nil {
+		if err := c.Caller.Need("/storage/"+p.Storage, allocateTemplate); err != nil {
 			return nil, err
 		}
 	}

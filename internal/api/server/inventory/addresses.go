@@ -24,11 +24,11 @@ func (h *Addresses) list(ctx context.Context, c *rest.Call) (any, error) {
 	out := []api.GuestAddresses{}
 	for _, g := range h.book.GuestAddresses(ctx) {
 		path := "/vms/" + g.VMID.String()
-		if !c.Who.Has(path, "VM.Audit") {
+		if !c.Caller.Has(path, "VM.Audit") {
 			continue
 		}
 		ips := []string{}
-		if len(g.Reported) > 0 && c.Who.NeedAny(path, "VM.GuestAgent.Audit", "VM.GuestAgent.Unrestricted") == nil {
+		if len(g.Reported) > 0 && c.Caller.NeedAny(path, "VM.GuestAgent.Audit", "VM.GuestAgent.Unrestricted") == nil {
 			ips = append(ips, g.Reported...)
 		}
 		for _, ip := range g.IPs {

@@ -52,7 +52,7 @@ func (l *encodedGuests) hasPools(pools map[model.VMID]string) bool {
 }
 
 // visibleTo returns the rows of the guests that the caller may see.
-func (l *encodedGuests) visibleTo(p *rest.Compressor, caller *access.Rights) *rest.Fragment {
+func (l *encodedGuests) visibleTo(p *rest.Compressor, caller *access.Privileges) *rest.Fragment {
 	var lines [][]byte
 	begin := 0
 	for i, end := range l.ends {

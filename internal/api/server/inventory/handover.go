@@ -29,7 +29,7 @@ type nicMove struct {
 
 // planMoves returns the NIC changes that keep guests that enter a pool out of other pools' networks.
 func (h *Pools) planMoves(
-	ctx context.Context, c *rest.Call, db *access.Book, guests []model.VMID, pool string,
+	ctx context.Context, c *rest.Call, db *access.Database, guests []model.VMID, pool string,
 ) (moves []nicMove, err error) {
 	network := db.NetworkOf(pool)
 	if strings.HasPrefix(c.BridgePath(network), rest.LocalBridges) { // it was deleted
@@ -55,7 +55,7 @@ func (h *Pools) planMoves(
 			where := fmt.Sprintf("%s of guest %s is in network %s of pool '%s'", n.Key, id, n.Bridge,
 				db.PoolOfNetwork(n.Bridge))
 			switch {
-			case slices.ContainsFunc(cfg.Rows, func(r pending.Row) bool { return r.Key == n.Key && r.Waits() }):
+			case slices.ContainsFunc(cfg.Rows, func(r pending.Row) bool { return r.Key == n.Key && r.IsPending() }):
 				return nil, model.Invalidf("vms", "%s, and has a pending change; shut the guest down or revert the "+
 					"change first", where)
 			case network == "" || n.Bridge != nics[0].Bridge: // a router between networks cannot have them merged
@@ -96,17 +96,17 @@ func (m nicMove) apply(ctx context.Context, c *rest.Call, send rest.Sender) erro
 // handOver makes a change that puts guests into a pool. Their NICs move first, so that the new users never have a guest
 // in the network of the former ones, and move back if the change fails.
 func (h *Pools) handOver(
-	ctx context.Context, c *rest.Call, guests []model.VMID, pool string, change func(*access.Book) error,
+	ctx context.Context, c *rest.Call, guests []model.VMID, pool string, change func(*access.Database) error,
 ) (err error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return err
 	}
 	moves, refusal := h.planMoves(ctx, c, db, guests, pool)
 	if refusal == nil && len(moves) == 0 {
-		return h.accounts.ChangeBook(ctx, change)
+		return h.accounts.UpdateAccessDB(ctx, change)
 	}
-	trial, err := access.ReadBook(db.Print())
+	trial, err := access.ReadDatabase(db.Print())
 	if err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func (h *Pools) handOver(
 			return err
 		}
 	}
-	if err := h.accounts.ChangeBook(ctx, change); err != nil {
+	if err := h.accounts.UpdateAccessDB(ctx, change); err != nil {
 		if !errors.Is(err, model.ErrNoQuorum) { // without a quorum, the change may still have been written
 			moveBack(ctx, c, send, moves)
 		}

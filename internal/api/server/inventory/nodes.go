@@ -20,7 +20,7 @@ func (h *Resources) nodes(ctx context.Context, c *rest.Call) (any, error) {
 		if sum, err := hex.DecodeString(n.Certificate); err == nil && len(sum) > 0 {
 			rows[i]["ssl_fingerprint"] = render.Fingerprint(sum)
 		}
-		if n.Version != "" && c.Who.Has("/nodes/"+n.Name, "Sys.Audit") { // a Sauh extension
+		if n.Version != "" && c.Caller.Has("/nodes/"+n.Name, "Sys.Audit") { // a Sauh extension
 			rows[i]["version"] = n.Version
 		}
 	}
@@ -44,7 +44,7 @@ func (h *Resources) nodeList(ctx context.Context, c *rest.Call, st api.ClusterSt
 }
 
 func (h *Resources) queryInfos(ctx context.Context, st api.ClusterStatus) map[string]api.NodeInfo {
-	return rest.AskAll(ctx, h.members, rest.Reachable(st), func(node string) string {
+	return rest.QueryAll(ctx, h.members, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/info"
 	}, h.cluster.Info)
 }
@@ -60,7 +60,7 @@ func nodeRows(c *rest.Call, st api.ClusterStatus, infos map[string]api.NodeInfo)
 		if n.Online {
 			o["status"] = "online"
 		}
-		if in, ok := infos[n.Name]; ok && c.Who.Has("/nodes/"+n.Name, "Sys.Audit") {
+		if in, ok := infos[n.Name]; ok && c.Caller.Has("/nodes/"+n.Name, "Sys.Audit") {
 			o["cpu"], o["maxcpu"], o["uptime"] = in.CPU, in.CPUs, in.UptimeSec
 			o["mem"], o["maxmem"] = in.MemoryUsed, in.MemoryTotal
 			o["disk"], o["maxdisk"] = in.Machine.Root.Used, in.Machine.Root.Total

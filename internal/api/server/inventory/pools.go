@@ -46,10 +46,10 @@ func (h *Pools) Routes() []rest.Route {
 	}
 	remove := func(ctx context.Context, c *rest.Call) (any, error) {
 		name := c.Args["poolid"]
-		return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 			// otherwise its user could recreate it without limits
 			if p := b.Pools[name]; p != nil && len(p.Limits) > 0 {
-				if err := c.Who.MayLimit(name); err != nil {
+				if err := c.Caller.MayLimit(name); err != nil {
 					return err
 				}
 			}
@@ -59,7 +59,7 @@ func (h *Pools) Routes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET /pools", h.poolList, rest.Text("poolid"), kind),
 		rest.Handle("POST /pools", func(ctx context.Context, c *rest.Call) (any, error) {
-			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.AddPool(c.Args["poolid"], c.Args["comment"]) })
+			return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error { return b.AddPool(c.Args["poolid"], c.Args["comment"]) })
 		}, id, rest.Comment()),
 		rest.Handle("PUT /pools", h.poolSet, append([]rest.Param{id}, change...)...),
 		rest.Handle("DELETE /pools", remove, id),
@@ -71,12 +71,12 @@ func (h *Pools) Routes() []rest.Route {
 
 // poolList returns the pools that the caller may audit or create guests in. For a named pool, it includes the members.
 func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
 	if c.Args.Has("poolid") {
-		if err := c.Who.Need("/pool/"+c.Args["poolid"], "Pool.Audit"); err != nil {
+		if err := c.Caller.Need("/pool/"+c.Args["poolid"], "Pool.Audit"); err != nil {
 			return nil, err
 		}
 		o, err := h.poolGet(ctx, c)
@@ -85,10 +85,10 @@ func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
 	out, limited := []rest.Object{}, map[string]rest.Object{}
 	for _, name := range slices.Sorted(maps.Keys(db.Pools)) {
 		o := rest.Object{"poolid": name}
-		if c.Who.Has("/pool/"+name, "Pool.Audit") {
+		if c.Caller.Has("/pool/"+name, "Pool.Audit") {
 			rest.SetNonEmpty(o, "comment", db.Pools[name].Comment)
 			rest.SetNonEmpty(o, "network", db.Pools[name].CreatedNetwork)
-		} else if !c.Who.Has("/pool/"+name, "VM.Allocate") {
+		} else if !c.Caller.Has("/pool/"+name, "VM.Allocate") {
 			continue
 		}
 		if out = append(out, o); len(db.Pools[name].Limits) > 0 {
@@ -100,7 +100,7 @@ func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 // addQuotas adds the usage, and the limits if there are any, to the rows of pools.
-func (h *Pools) addQuotas(db *access.Book, rows map[string]rest.Object) {
+func (h *Pools) addQuotas(db *access.Database, rows map[string]rest.Object) {
 	if len(rows) == 0 {
 		return
 	}
@@ -112,7 +112,7 @@ func (h *Pools) addQuotas(db *access.Book, rows map[string]rest.Object) {
 }
 
 func (h *Pools) poolGet(ctx context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
@@ -156,19 +156,19 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 		if err != nil {
 			return nil, rest.InvalidParam("vms", "'%s' is not a valid guest ID", w)
 		}
-		if err := c.Who.MayGrant("/vms/" + id.String()); err != nil {
+		if err := c.Caller.MayGrant("/vms/" + id.String()); err != nil {
 			return nil, err
 		}
 		guests = append(guests, id)
 	}
 	storages := pveconf.SplitList(c.Args["storage"])
 	for _, name := range storages {
-		if err := c.Who.MayGrant("/storage/" + name); err != nil {
+		if err := c.Caller.MayGrant("/storage/" + name); err != nil {
 			return nil, err
 		}
 	}
 	name, revoked := c.Args["poolid"], map[model.VMID][]string{}
-	change := func(b *access.Book) error {
+	change := func(b *access.Database) error {
 		p, err := b.Pool(name)
 		if err != nil {
 			return err
@@ -176,7 +176,7 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 		clear(revoked)
 		for _, id := range guests { // moving a guest from another pool revokes the access of that pool's users
 			if other := b.PoolOf(id); other != "" && other != name {
-				if err := c.Who.MayGrant("/pool/" + other); err != nil {
+				if err := c.Caller.MayGrant("/pool/" + other); err != nil {
 					return err
 				}
 			}
@@ -184,7 +184,7 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 			if c.Args.Bool("delete") {
 				to = ""
 			}
-			if err := c.Who.MayLeave(b.Config, b.PoolOf(id), to); err != nil {
+			if err := c.Caller.MayLeave(b.Config, b.PoolOf(id), to); err != nil {
 				return err
 			}
 			if from := b.PoolOf(id); from != "" && from != to {
@@ -201,7 +201,7 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	var err error
 	if c.Args.Bool("delete") {
-		err = h.accounts.ChangeBook(ctx, change)
+		err = h.accounts.UpdateAccessDB(ctx, change)
 	} else {
 		err = h.handOver(ctx, c, guests, name, change)
 	}

@@ -55,9 +55,9 @@ func (h *Resources) Routes() []rest.Route {
 
 // resourceCache serves polling clients. It holds the nodes' latest reports and the encoded responses.
 type resourceCache struct {
-	guests     resultcache.Answer[func(context.Context) []*api.GuestRows]
-	infos      resultcache.Answer[map[string]api.NodeInfo]
-	storages   resultcache.Answer[map[string][]api.StorageInfo]
+	guests     resultcache.Cache[func(context.Context) []*api.GuestRows]
+	infos      resultcache.Cache[map[string]api.NodeInfo]
+	storages   resultcache.Cache[map[string][]api.StorageInfo]
 	compressor rest.Compressor
 
 	mu    sync.Mutex
@@ -69,19 +69,19 @@ type viewKey struct{ user, resourceType string }
 
 // view is the cached response for one viewKey.
 type view struct {
-	resultcache.Answer[*cachedResponse]
+	resultcache.Cache[*cachedResponse]
 	lastUsed time.Time // guarded by resourceCache.mu
 	// visible has the guest rows that the user could see in the last response. Only the query that builds the next
 	// response uses it, and one runs at a time.
 	visible map[*encodedGuests]*rest.Fragment
-	db      *access.Book // the database that visible was computed from
+	db      *access.Database // the database that visible was computed from
 }
 
 // cachedResponse is an encoded response. It is valid while the configuration and the access database are unchanged.
 type cachedResponse struct {
 	list    *rest.Listing
 	changed int64
-	db      *access.Book
+	db      *access.Database
 }
 
 // viewFor returns the view for a key, and evicts views that are no longer requested.
@@ -89,7 +89,7 @@ func (l *resourceCache) viewFor(caller viewKey) *view {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.views, func(_ viewKey, v *view) bool { return now.Sub(v.lastUsed) > resultcache.Old })
+	maps.DeleteFunc(l.views, func(_ viewKey, v *view) bool { return now.Sub(v.lastUsed) > resultcache.MaxAge })
 	if l.views == nil {
 		l.views = map[viewKey]*view{}
 	}
@@ -105,23 +105,23 @@ func alwaysValid[T any](T) bool { return true }
 // resources returns the guests, nodes and storages that the caller may see. Clients poll it every second, so it is
 // cached to avoid querying every node each time.
 func (h *Resources) resources(ctx context.Context, c *rest.Call) (any, error) {
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
 	changed := h.guests.Changed()
 	valid := func(a *cachedResponse) bool { return a.changed == changed && a.db == db }
-	v := h.cache.viewFor(viewKey{c.Who.ID(), c.Args["type"]})
+	v := h.cache.viewFor(viewKey{c.Caller.ID(), c.Args["type"]})
 	response, err := v.Get(ctx, valid, func(ctx context.Context) (*cachedResponse, error) {
 		var fragments []*rest.Fragment
 		// the current privileges, not those at the start of the request
-		now := &rest.Call{Args: c.Args, Node: c.Node, Who: db.Rights(c.Who.ID())}
+		now := &rest.Call{Args: c.Args, Node: c.Node, Caller: db.Privileges(c.Caller.ID())}
 		if want := c.Args["type"]; want == "" || want == "vm" {
 			guests, err := h.recentGuests(ctx)
 			if err != nil {
 				return nil, err
 			}
-			fragments = v.guestFragments(guests, &h.cache.compressor, now.Who, db)
+			fragments = v.guestFragments(guests, &h.cache.compressor, now.Caller, db)
 		}
 		rows, err := h.resourceRows(ctx, now, db)
 		if err != nil {
@@ -150,8 +150,8 @@ func (h *Resources) resources(ctx context.Context, c *rest.Call) (any, error) {
 func (h *Resources) recentGuests(ctx context.Context) ([]*api.GuestRows, error) {
 	list, err := h.cache.guests.Get(ctx, alwaysValid,
 		func(ctx context.Context) (func(context.Context) []*api.GuestRows, error) {
-			list := h.guests.Hear(ctx)
-			if db, err := h.accounts.Book(); err == nil {
+			list := h.guests.PollRunState(ctx)
+			if db, err := h.accounts.AccessDB(); err == nil {
 				pools := db.PoolsByGuest()
 				for _, g := range list(ctx) {
 					encodeGuests(g, &h.cache.compressor, pools) // encode ahead of the next request
@@ -167,7 +167,7 @@ func (h *Resources) recentGuests(ctx context.Context) ([]*api.GuestRows, error) 
 
 // guestFragments returns the guest rows that the caller may see. It reuses the filtered rows while neither they nor the
 // database have changed.
-func (v *view) guestFragments(guests []*api.GuestRows, p *rest.Compressor, caller *access.Rights, db *access.Book) []*rest.Fragment {
+func (v *view) guestFragments(guests []*api.GuestRows, p *rest.Compressor, caller *access.Privileges, db *access.Database) []*rest.Fragment {
 	if v.db != db {
 		v.visible, v.db = nil, db
 	}
@@ -186,7 +186,7 @@ func (v *view) guestFragments(guests []*api.GuestRows, p *rest.Compressor, calle
 }
 
 // resourceRows returns the pools, nodes and storages.
-func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, db *access.Book) ([]rest.Object, error) {
+func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, db *access.Database) ([]rest.Object, error) {
 	want := c.Args["type"]
 	var out []rest.Object
 	if want == "" {
@@ -225,10 +225,10 @@ func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, db *access.B
 	return out, nil
 }
 
-func poolResources(c *rest.Call, db *access.Book) []rest.Object {
+func poolResources(c *rest.Call, db *access.Database) []rest.Object {
 	var out []rest.Object
 	for _, name := range slices.Sorted(maps.Keys(db.Pools)) {
-		if c.Who.Has("/pool/"+name, "Pool.Audit") {
+		if c.Caller.Has("/pool/"+name, "Pool.Audit") {
 			out = append(out, rest.Object{"id": "/pool/" + name, "type": "pool", "pool": name})
 		}
 	}

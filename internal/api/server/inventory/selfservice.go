@@ -59,10 +59,10 @@ func limitsOf(c *rest.Call) map[quota.Resource]string {
 }
 
 func (h *SelfService) setQuota(ctx context.Context, c *rest.Call) (any, error) {
-	if err := c.Who.MayLimit(c.Args["poolid"]); err != nil {
+	if err := c.Caller.MayLimit(c.Args["poolid"]); err != nil {
 		return nil, err
 	}
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
 		p, err := b.Pool(c.Args["poolid"])
 		if err != nil {
 			return err
@@ -74,10 +74,10 @@ func (h *SelfService) setQuota(ctx context.Context, c *rest.Call) (any, error) {
 // setUp returns the pools that the users work in. If it fails, it leaves nothing.
 func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 	s := access.Setup{
-		Pool: c.Args["poolid"], Who: pveconf.SplitList(c.Args["users"]), Each: c.Args.Bool("each"),
+		Pool: c.Args["poolid"], Subjects: pveconf.SplitList(c.Args["users"]), Each: c.Args.Bool("each"),
 		Storages: pveconf.SplitList(c.Args["storage"]), Limits: limitsOf(c),
 	}
-	db, err := h.accounts.Book()
+	db, err := h.accounts.AccessDB()
 	if err != nil {
 		return nil, err
 	}
@@ -93,8 +93,8 @@ func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 		ctx = context.WithoutCancel(ctx)
 	}
 	if err == nil {
-		err = h.accounts.ChangeBook(ctx, func(b *access.Book) (err error) {
-			pools, err = b.SetUp(c.Who, s)
+		err = h.accounts.UpdateAccessDB(ctx, func(b *access.Database) (err error) {
+			pools, err = b.SetUp(c.Caller, s)
 			return err
 		})
 	}
@@ -113,7 +113,7 @@ func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 // createNetworks gives each pool its own network if the request asks for new ones. It returns the names of those that
 // it has created, also together with an error.
 func (h *SelfService) createNetworks(
-	ctx context.Context, c *rest.Call, db *access.Book, pools []string, s *access.Setup,
+	ctx context.Context, c *rest.Call, db *access.Database, pools []string, s *access.Setup,
 ) (created []string, err error) {
 	wanted := c.Args["new-network"]
 	if wanted == "" {
@@ -130,7 +130,7 @@ func (h *SelfService) createNetworks(
 		}
 		n, exists := h.network(name)
 		if !exists {
-			if err := c.Who.Need(zonesPath, "SDN.Allocate"); err != nil {
+			if err := c.Caller.Need(zonesPath, "SDN.Allocate"); err != nil {
 				return created, err
 			}
 			n, err = h.networks.CreateNetwork(ctx, api.NetworkRequest{Name: name})
@@ -150,7 +150,7 @@ func (h *SelfService) createNetworks(
 }
 
 // freeNames returns a source of the names PREFIX1, PREFIX2 and so on that no network, zone or pool has.
-func (h *SelfService) freeNames(prefix string, db *access.Book) (next func() string) {
+func (h *SelfService) freeNames(prefix string, db *access.Database) (next func() string) {
 	networks, count := h.networks.Networks(), 0
 	return func() string {
 		for {
@@ -165,7 +165,7 @@ func (h *SelfService) freeNames(prefix string, db *access.Book) (next func() str
 }
 
 // warnOfSharedNetwork names the guests that are still in the network that Sauh 0.2.0 created for all pools of a setup.
-func (h *SelfService) warnOfSharedNetwork(c *rest.Call, db *access.Book, s access.Setup) {
+func (h *SelfService) warnOfSharedNetwork(c *rest.Call, db *access.Database, s access.Setup) {
 	parent := db.Pools[s.Pool]
 	if !s.Each || parent == nil {
 		return
@@ -184,12 +184,12 @@ func (h *SelfService) warnOfSharedNetwork(c *rest.Call, db *access.Book, s acces
 
 // check runs a setup on a copy of the database, so that no network is created for one that is refused. It returns the
 // pools that the users will work in.
-func (h *SelfService) check(ctx context.Context, c *rest.Call, db *access.Book, s access.Setup) ([]string, error) {
-	trial, err := access.ReadBook(db.Print())
+func (h *SelfService) check(ctx context.Context, c *rest.Call, db *access.Database, s access.Setup) ([]string, error) {
+	trial, err := access.ReadDatabase(db.Print())
 	if err != nil {
 		return nil, err
 	}
-	pools, err := trial.SetUp(c.Who, s)
+	pools, err := trial.SetUp(c.Caller, s)
 	if err != nil || len(s.Storages) == 0 {
 		return pools, err
 	}
@@ -206,7 +206,7 @@ func (h *SelfService) check(ctx context.Context, c *rest.Call, db *access.Book, 
 }
 
 // planNetwork sets the network of a setup. Until a new network exists, the path is that of all networks.
-func (h *SelfService) planNetwork(c *rest.Call, db *access.Book, s *access.Setup) error {
+func (h *SelfService) planNetwork(c *rest.Call, db *access.Database, s *access.Setup) error {
 	given := slices.DeleteFunc([]string{"network", "new-network", "bridge"}, func(p string) bool { return c.Args[p] == "" })
 	if len(given) > 1 {
 		return rest.InvalidParam(given[1], "specify only one of network, new-network and bridge")
@@ -223,11 +223,11 @@ func (h *SelfService) planNetwork(c *rest.Call, db *access.Book, s *access.Setup
 		}
 		s.NetworkPath = rest.LocalBridges + "/" + name
 	case exists && (param != "new-network" || !s.Each && p != nil && p.CreatedNetwork == name):
-		if s.NetworkPath = n.ACLPath(); c.Who.NeedAny(s.NetworkPath, "SDN.Use", "SDN.Audit", "Permissions.Modify") != nil {
-			return c.Who.MayGrant(zonesPath) // without its path, which the user may not see
+		if s.NetworkPath = n.ACLPath(); c.Caller.NeedAny(s.NetworkPath, "SDN.Use", "SDN.Audit", "Permissions.Modify") != nil {
+			return c.Caller.MayGrant(zonesPath) // without its path, which the user may not see
 		}
-	case c.Who.MayGrant(zonesPath) != nil:
-		return c.Who.MayGrant(zonesPath)
+	case c.Caller.MayGrant(zonesPath) != nil:
+		return c.Caller.MayGrant(zonesPath)
 	case param == "network":
 		return rest.InvalidParam(param, "network %s does not exist; create it, or run `sauh net list`", name)
 	case exists && !s.Each:
@@ -256,8 +256,8 @@ func (h *SelfService) network(name string) (api.GuestNetwork, bool) {
 func (h *SelfService) tearDown(ctx context.Context, c *rest.Call) (any, error) {
 	var created []string
 	var left map[string]*access.Entry
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) (err error) {
-		created, err = b.TearDown(c.Who, c.Args["poolid"])
+	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) (err error) {
+		created, err = b.TearDown(c.Caller, c.Args["poolid"])
 		left = b.ACL
 		return err
 	})
@@ -269,7 +269,7 @@ func (h *SelfService) tearDown(ctx context.Context, c *rest.Call) (any, error) {
 		case !exists:
 		case left[n.ACLPath()] != nil:
 			c.Warn("network %s was kept, because others have permissions on it", name)
-		case !c.Who.Has(zonesPath, "SDN.Allocate"):
+		case !c.Caller.Has(zonesPath, "SDN.Allocate"):
 			c.Warn("network %s was kept: deleting it requires SDN.Allocate on %s", name, zonesPath)
 		default:
 			h.deleteNetwork(context.WithoutCancel(ctx), c, name)

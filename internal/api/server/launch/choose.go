@@ -29,8 +29,8 @@ func forbidden(format string, args ...any) error {
 // choosePool takes the first pool in which the caller may create guests, unless the caller needs none.
 func (h *Handler) choosePool(r *request) error {
 	const allocate = "VM.Allocate"
-	anywhere := r.Who.On("/vms")[allocate] || r.Args.Has("vmid") && r.Who.Has(rest.GuestPath(r.Call), allocate)
-	db, err := rest.LoadBook(h.accounts)
+	anywhere := r.Caller.On("/vms")[allocate] || r.Args.Has("vmid") && r.Caller.Has(rest.GuestPath(r.Call), allocate)
+	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,7 @@ func (h *Handler) choosePool(r *request) error {
 		return nil
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Pools)) {
-		if r.pool == "" && r.Who.Has("/pool/"+name, allocate) {
+		if r.pool == "" && r.Caller.Has("/pool/"+name, allocate) {
 			r.pool = name
 		}
 	}
@@ -46,7 +46,7 @@ func (h *Handler) choosePool(r *request) error {
 		return forbidden("Permission check failed (/vms or a pool, %s); ask an administrator for the role PVEVMAdmin "+
 			"on a pool", allocate)
 	}
-	if err := r.Who.Need("/pool/"+r.pool, allocate); err != nil && !anywhere {
+	if err := r.Caller.Need("/pool/"+r.pool, allocate); err != nil && !anywhere {
 		return err
 	}
 	pool, err := db.Pool(r.pool)
@@ -88,7 +88,7 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 	}
 	needsJob := func(s api.StorageInfo) bool { return needsHA && !s.Shared }
 	if name := r.Args["storage"]; name != "" {
-		if err := r.Who.Need("/storage/"+name, privilege); err != nil {
+		if err := r.Caller.Need("/storage/"+name, privilege); err != nil {
 			return nil, err
 		}
 		i := slices.IndexFunc(all, func(s api.StorageInfo) bool { return s.Storage == name })
@@ -103,7 +103,7 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 		return nil, rest.InvalidParam("storage", "no %s allows content type %s; add one with 'sauh storage add', or "+
 			"allow it with 'sauh storage set NAME --content'", which, content)
 	}
-	all = slices.DeleteFunc(all, func(s api.StorageInfo) bool { return !r.Who.Has("/storage/"+s.Storage, privilege) })
+	all = slices.DeleteFunc(all, func(s api.StorageInfo) bool { return !r.Caller.Has("/storage/"+s.Storage, privilege) })
 	if len(all) == 0 {
 		return nil, forbidden("Permission check failed (a %s with content type %s, %s); ask an administrator for the "+
 			"role PVEDatastoreUser on one", which, content, privilege)
@@ -118,7 +118,7 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 
 // mayReplicate leaves out the storages that need a replication job, unless the caller may create one.
 func mayReplicate(r *request, all []api.StorageInfo, needsJob func(api.StorageInfo) bool) ([]api.StorageInfo, error) {
-	if r.Who.Has("/vms", "VM.Replicate") {
+	if r.Caller.Has("/vms", "VM.Replicate") {
 		return all, nil
 	}
 	if allowed := slices.DeleteFunc(slices.Clone(all), needsJob); len(allowed) > 0 {
@@ -136,8 +136,8 @@ func (h *Handler) privateNetworks(r *request) []sdn.Network {
 	above := func(n sdn.Network) bool { return strings.HasPrefix(r.pool, r.poolOfNetwork(n.Name)+"/") }
 	all := slices.DeleteFunc(slices.Clone(h.launcher.Networks()), func(n sdn.Network) bool {
 		foreign := r.poolOfNetwork(n.Name) != "" && !own(n) && !above(n) && r.network != n.Name &&
-			r.Who.Has("/sdn/zones", "SDN.Use")
-		return !n.Served() || foreign || !r.Who.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
+			r.Caller.Has("/sdn/zones", "SDN.Use")
+		return !n.Served() || foreign || !r.Caller.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
 	})
 	slices.SortStableFunc(all, func(a, b sdn.Network) int {
 		return cmp.Or(trueFirst(own(a), own(b)), trueFirst(above(a), above(b)), trueFirst(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN),
@@ -191,7 +191,7 @@ func (h *Handler) nodesWithoutImage(ctx context.Context, r *request) (map[string
 	name, path, _ := strings.Cut(r.volume, ":")
 	content, _, _ := strings.Cut(path, "/")
 	file, _ := storage.SplitArchive(r.volume)
-	if err := r.Who.NeedAny("/storage/"+name, "Datastore.AllocateSpace", "Datastore.Audit"); err != nil {
+	if err := r.Caller.NeedAny("/storage/"+name, "Datastore.AllocateSpace", "Datastore.Audit"); err != nil {
 		return nil, err
 	}
 	others, err := r.OtherNodes(ctx)
@@ -264,11 +264,11 @@ func chooseBridge(ctx context.Context, r *request) (string, error) {
 	}
 	var bridges []string
 	for _, row := range rows {
-		if row.Active == 1 && r.poolOfNetwork(row.Iface) == "" && r.Who.Has(r.BridgePath(row.Iface), "SDN.Use") {
+		if row.Active == 1 && r.poolOfNetwork(row.Iface) == "" && r.Caller.Has(r.BridgePath(row.Iface), "SDN.Use") {
 			bridges = append(bridges, row.Iface)
 		}
 	}
-	if len(bridges) == 0 && r.Who.Has(rest.LocalBridges, "SDN.Use") {
+	if len(bridges) == 0 && r.Caller.Has(rest.LocalBridges, "SDN.Use") {
 		return "", rest.InvalidParam("network", "node %s has no network for guests; create one with 'sauh net create "+
 			"NAME', or use the network %s", r.Node, noNetwork)
 	} else if len(bridges) == 0 {

@@ -105,9 +105,9 @@ func (h *Handler) launchHere(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	// The create routes require Sys.Console, as Proxmox VE's do. A launch adds only a default resource for its own
 	// guest, whose state the caller may change anyway by starting and stopping it.
-	byPool := r.pool != "" && c.Who.Has("/pool/"+r.pool, "VM.PowerMgmt")
+	byPool := r.pool != "" && c.Caller.Has("/pool/"+r.pool, "VM.PowerMgmt")
 	if admitted.HAManaged = c.Args.Bool("ha"); admitted.HAManaged && !byPool {
-		err = c.Who.Need("/vms/"+admitted.VMID.String(), "VM.PowerMgmt")
+		err = c.Caller.Need("/vms/"+admitted.VMID.String(), "VM.PowerMgmt")
 	}
 	out := api.Launched{
 		VMID: admitted.VMID, Type: r.kind.Type(), Node: c.Node, Storage: r.storage, Network: r.network, Pool: r.pool,

@@ -117,7 +117,7 @@ func (h *Handler) readImage(ctx context.Context, r *request) (err error) {
 		r.image, err = h.launcher.FindImage(ctx, name, r.kind)
 		return err
 	}
-	isDisk := storage.IsImport(name) || storage.IsForAll(name) && strings.HasSuffix(name, ".img")
+	isDisk := storage.IsImport(name) || storage.IsMedia(name) && strings.HasSuffix(name, ".img")
 	switch {
 	case strings.Contains(name, ","):
 		return rest.InvalidParam("image", "the name contains a comma; rename the file")

@@ -30,7 +30,7 @@ func (h *Addresses) Routes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET /cluster/sdn/ipams", func(_ context.Context, c *rest.Call) (any, error) {
 			if c.Args.Has("type") && c.Args["type"] != sdn.BuiltinIPAM ||
-				c.Who.NeedAny("/sdn/ipams/"+sdn.BuiltinIPAM, audit, allocate) != nil {
+				c.Caller.NeedAny("/sdn/ipams/"+sdn.BuiltinIPAM, audit, allocate) != nil {
 				return []rest.Object{}, nil
 			}
 			return []rest.Object{builtin}, nil
@@ -58,14 +58,14 @@ func checkIPAM(c *rest.Call) error {
 func (h *Addresses) list(_ context.Context, c *rest.Call) (any, error) {
 	return rest.OrEmpty(slices.DeleteFunc(h.networks.Addresses(), func(a api.NetworkAddress) bool {
 		switch network := sdn.ACLPath(a.Zone, a.VNet); {
-		case c.Who.Has(network, allocate):
+		case c.Caller.Has(network, allocate):
 			return false
 		case a.VMID != 0:
-			return !c.Who.Has(guestPath(a.VMID), "VM.Audit")
+			return !c.Caller.Has(guestPath(a.VMID), "VM.Audit")
 		case a.MAC != "": // reserved for a future guest
-			return !c.Who.Has(network, audit) || !c.Who.Has("/vms", "VM.Audit")
+			return !c.Caller.Has(network, audit) || !c.Caller.Has("/vms", "VM.Audit")
 		default:
-			return !c.Who.Has(network, audit)
+			return !c.Caller.Has(network, audit)
 		}
 	}), checkIPAM(c))
 }

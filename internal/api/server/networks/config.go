@@ -243,7 +243,7 @@ func (o objects) mayRead(c *rest.Call) error {
 	if err != nil {
 		return err
 	}
-	return c.Who.NeedAny(vnetPath(vnet.section), audit, allocate)
+	return c.Caller.NeedAny(vnetPath(vnet.section), audit, allocate)
 }
 
 func (o objects) list(_ context.Context, c *rest.Call) (any, error) {
@@ -256,9 +256,9 @@ func (o objects) list(_ context.Context, c *rest.Call) (any, error) {
 		visible := belongs(c, o.kind, v.section) && (!c.Args.Has("type") || c.Args["type"] == v.section.Type)
 		switch o.kind {
 		case sdn.ZoneKind:
-			visible = visible && c.Who.NeedAny(sdn.ACLPath(v.section.ID, ""), audit, allocate) == nil
+			visible = visible && c.Caller.NeedAny(sdn.ACLPath(v.section.ID, ""), audit, allocate) == nil
 		case sdn.VNetKind:
-			visible = c.Who.NeedAny(vnetPath(v.section), audit, allocate) == nil
+			visible = c.Caller.NeedAny(vnetPath(v.section), audit, allocate) == nil
 		case sdn.SubnetKind:
 		}
 		if visible {
@@ -295,7 +295,7 @@ func (o objects) settings(c *rest.Call) (sdn.Settings, error) {
 		set[key] = nil
 	}
 	if c.Args[sdn.AllowKey] != "" { // it opens the management network
-		return set, c.Who.Need("/", "Sys.Modify")
+		return set, c.Caller.Need("/", "Sys.Modify")
 	}
 	return set, nil
 }
@@ -307,7 +307,7 @@ func mayChange(c *rest.Call, f *sdn.Files) (zone string, err error) {
 		return "", err
 	}
 	zone, _ = vnet.Get("zone")
-	return zone, c.Who.Need(vnetPath(vnet), allocate)
+	return zone, c.Caller.Need(vnetPath(vnet), allocate)
 }
 
 func (o objects) create(ctx context.Context, c *rest.Call) (any, error) {
@@ -341,7 +341,7 @@ func (o objects) edit(ctx context.Context, c *rest.Call, change func(f *sdn.File
 		}
 		zone, err := mayChange(c, f)
 		if err == nil && c.Args.Has("zone") && c.Args["zone"] != zone {
-			err = c.Who.Need(sdn.ACLPath(c.Args["zone"], ""), allocate)
+			err = c.Caller.Need(sdn.ACLPath(c.Args["zone"], ""), allocate)
 		}
 		if err != nil {
 			return err

@@ -56,7 +56,7 @@ func (h *Forwards) list(_ context.Context, c *rest.Call) (any, error) {
 	out := []api.PortForward{}
 	for _, f := range h.forwards.Forwards() {
 		if (!c.Args.Has("vmid") || f.VMID == c.Args.VMID()) &&
-			c.Who.NeedAny(guestPath(f.VMID), "VM.Audit", editNetwork) == nil {
+			c.Caller.NeedAny(guestPath(f.VMID), "VM.Audit", editNetwork) == nil {
 			out = append(out, h.row(f))
 		}
 	}
@@ -69,7 +69,7 @@ func (h *Forwards) add(ctx context.Context, c *rest.Call) (_ any, err error) {
 		GuestPort: int(c.Args.Int("guest-port", 0)), Network: c.Args["network"],
 	}
 	if f.Port != 0 && (f.Port < sdn.FirstForwardPort || f.Port > sdn.LastForwardPort) {
-		if err := c.Who.Need("/", "Sys.Modify"); err != nil {
+		if err := c.Caller.Need("/", "Sys.Modify"); err != nil {
 			return nil, model.Errorf(model.ErrForbidden, "%v; choose a port from %d to %d, or omit it", err,
 				sdn.FirstForwardPort, sdn.LastForwardPort)
 		}
@@ -83,7 +83,7 @@ func (h *Forwards) add(ctx context.Context, c *rest.Call) (_ any, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.Who.Need(sdn.ACLPath(n.Zone, n.Name), use); err != nil {
+	if err := c.Caller.Need(sdn.ACLPath(n.Zone, n.Name), use); err != nil {
 		return nil, err
 	}
 	f.Network = n.Name
@@ -99,10 +99,10 @@ func (h *Forwards) add(ctx context.Context, c *rest.Call) (_ any, err error) {
 func (h *Forwards) remove(ctx context.Context, c *rest.Call) (any, error) {
 	protocol, port, all := c.Args["protocol"], int(c.Args.Int("port", 0)), h.forwards.Forwards()
 	i := slices.IndexFunc(all, func(f sdn.Forward) bool { return f.Protocol == protocol && f.Port == port })
-	if i < 0 || c.Who.NeedAny(guestPath(all[i].VMID), "VM.Audit", editNetwork) != nil { // a refusal would name the guest
+	if i < 0 || c.Caller.NeedAny(guestPath(all[i].VMID), "VM.Audit", editNetwork) != nil { // a refusal would name the guest
 		return nil, rest.NotFoundf("%s port %d is not forwarded; see 'sauh net forward list'", protocol, port)
 	}
-	if err := c.Who.Need(guestPath(all[i].VMID), editNetwork); err != nil {
+	if err := c.Caller.Need(guestPath(all[i].VMID), editNetwork); err != nil {
 		return nil, err
 	}
 	return nil, h.forwards.RemoveForward(ctx, protocol, port)

@@ -21,7 +21,7 @@ func (h *Private) Routes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET /sauh/sdn/networks", func(_ context.Context, c *rest.Call) (any, error) {
 			return rest.OrEmpty(slices.DeleteFunc(h.networks.Networks(), func(n api.GuestNetwork) bool {
-				return c.Who.NeedAny(n.ACLPath(), use, audit, allocate) != nil
+				return c.Caller.NeedAny(n.ACLPath(), use, audit, allocate) != nil
 			}), nil)
 		}),
 		rest.Handle("POST /sauh/sdn/networks", h.create,
@@ -60,7 +60,7 @@ func (h *Private) remove(ctx context.Context, c *rest.Call) (any, error) {
 	if !ok {
 		return nil, sdn.NoNetwork(c.Args["name"])
 	}
-	if err := c.Who.Need(sdn.ACLPath(n.Zone, ""), allocate); err != nil {
+	if err := c.Caller.Need(sdn.ACLPath(n.Zone, ""), allocate); err != nil {
 		return nil, err
 	}
 	if err := h.networks.DeleteNetwork(ctx, n.Name); err != nil {

@@ -79,7 +79,7 @@ func (h *Status) zones(
 			if !hasVNets {
 				status = api.NetworkAvailable
 			}
-			if c.Who.Has(sdn.ACLPath(zone.ID, ""), audit) && (len(only) == 0 || slices.Contains(only, node)) {
+			if c.Caller.Has(sdn.ACLPath(zone.ID, ""), audit) && (len(only) == 0 || slices.Contains(only, node)) {
 				out = append(out, row(node, zone.ID, status))
 			}
 		}

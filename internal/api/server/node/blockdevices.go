@@ -63,7 +63,7 @@ func diskRow(d api.BlockDevice) rest.Object {
 		o[name] = cmp.Or(value, "unknown")
 	}
 	o["wearout"], o["rpm"] = "N/A", 0
-	if d.Rotates {
+	if d.Rotational {
 		o["rpm"] = -1 // unknown
 	}
 	return o
@@ -78,7 +78,7 @@ func blockDeviceRow(d api.BlockDevice) rest.Object {
 	if d.Mounted { // otherwise Proxmox VE omits it, and go-proxmox cannot decode a number there
 		o["mounted"] = 1
 	}
-	if d.Rotates {
+	if d.Rotational {
 		o["type"] = "hdd"
 	}
 	if strings.HasPrefix(d.Path, "/dev/nvme") {

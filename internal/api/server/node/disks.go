@@ -99,7 +99,7 @@ func mayChangeStorages(c *rest.Call, flag string) error {
 	if !c.Args.Bool(flag) {
 		return nil
 	}
-	return c.Who.Need("/storage", "Datastore.Allocate")
+	return c.Caller.Need("/storage", "Datastore.Allocate")
 }
 
 func (h *Disks) create(kind api.DiskPoolKind) rest.Handler {

@@ -16,12 +16,12 @@ import (
 
 // Host serves a node's DNS settings, block devices and certificates.
 type Host struct {
-	host  api.Surroundings
+	host  api.HostSettings
 	disks api.DiskActions
 }
 
 // NewHost returns a handler that uses the given dependencies.
-func NewHost(host api.Surroundings, disks api.DiskActions) *Host {
+func NewHost(host api.HostSettings, disks api.DiskActions) *Host {
 	return &Host{host: host, disks: disks}
 }
 

@@ -14,13 +14,13 @@ import (
 
 // Network serves a node's network interfaces.
 type Network struct {
-	host    api.Surroundings
+	host    api.HostSettings
 	network api.NodeNetwork
 	vnets   api.GuestNetworks
 }
 
 // NewNetwork returns a handler that uses the given dependencies.
-func NewNetwork(host api.Surroundings, network api.NodeNetwork, vnets api.GuestNetworks) *Network {
+func NewNetwork(host api.HostSettings, network api.NodeNetwork, vnets api.GuestNetworks) *Network {
 	return &Network{host: host, network: network, vnets: vnets}
 }
 
@@ -77,14 +77,14 @@ func (h *Network) list(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	out, all := []rest.Object{}, c.Who.Has("/nodes/"+c.Node, "Sys.Audit")
+	out, all := []rest.Object{}, c.Caller.Has("/nodes/"+c.Node, "Sys.Audit")
 	for _, row := range rows {
 		name, _ := row["iface"].(string)
 		switch {
 		case !hasType(row, c.Args["type"]):
 		case all:
 			out = append(out, row)
-		case row["type"] == netconf.Bridge && c.Who.NeedAny(rest.LocalBridges+"/"+name, "SDN.Use", "SDN.Audit") == nil:
+		case row["type"] == netconf.Bridge && c.Caller.NeedAny(rest.LocalBridges+"/"+name, "SDN.Use", "SDN.Audit") == nil:
 			out = append(out, rest.Object{"iface": name, "type": row["type"], "active": rest.Bit(row["active"] != nil)})
 		}
 	}
@@ -102,7 +102,7 @@ func (h *Network) vnetRows(c *rest.Call) (out []rest.Object) {
 	}
 	for _, n := range h.vnets.Networks() {
 		i := slices.IndexFunc(n.Nodes, func(on api.NetworkNode) bool { return on.Node == c.Node })
-		if i >= 0 && c.Who.NeedAny(n.ACLPath(), "SDN.Use", "SDN.Audit") == nil {
+		if i >= 0 && c.Caller.NeedAny(n.ACLPath(), "SDN.Use", "SDN.Audit") == nil {
 			out = append(out, rest.Object{
 				"iface": n.Name, "type": "vnet", "zone": n.Zone, "active": rest.Bit(n.Nodes[i].Status != api.NetworkError),
 			})

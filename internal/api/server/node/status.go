@@ -45,7 +45,7 @@ func (h *Status) nodeStatus(ctx context.Context, _ *rest.Call) (any, error) {
 	return rest.Object{
 		"cpu": in.CPU, "wait": in.IOWait, "idle": 0, "uptime": in.UptimeSec, "loadavg": m.Load,
 		"cpuinfo": rest.Object{
-			"cpus": in.CPUs, "cores": m.Cores, "sockets": m.Sockets, "model": m.Processor,
+			"cpus": in.CPUs, "cores": m.Cores, "sockets": m.Sockets, "model": m.CPUModel,
 			"mhz": m.MHz, "hvm": hvm,
 		},
 		"memory": rest.Object{
@@ -57,13 +57,13 @@ func (h *Status) nodeStatus(ctx context.Context, _ *rest.Call) (any, error) {
 			"total": m.Root.Total, "used": m.Root.Used, "avail": m.Root.Available,
 			"free": m.Root.Total - m.Root.Used,
 		},
-		"ksm": rest.Object{"shared": in.Merging.Saved},
+		"ksm": rest.Object{"shared": in.KSM.Saved},
 		// Clients take the API level from the second part.
 		"pveversion": "pve-manager/" + api.LevelVersion + "/" + render.RepoID(h.cluster.Version().Commit),
 		"sauh":       in.Version,
-		"kversion":   "Linux " + m.Kernel + " " + m.KernelOf,
+		"kversion":   "Linux " + m.Kernel + " " + m.KernelBuild,
 		"current-kernel": rest.Object{
-			"sysname": "Linux", "release": m.Kernel, "version": m.KernelOf,
+			"sysname": "Linux", "release": m.Kernel, "version": m.KernelBuild,
 			"machine": "x86_64",
 		},
 		"boot-info": rest.Object{"mode": boot},

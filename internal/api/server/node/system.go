@@ -45,7 +45,7 @@ func (h *System) Routes() []rest.Route {
 			rest.Text("until"), rest.Text("service")),
 		rest.WithTimeout(time.Minute, rest.OnNode("GET /nodes/{node}/report",
 			func(ctx context.Context, c *rest.Call) (any, error) {
-				return h.system.Report(ctx, c.Who.Has("/", "Sys.Audit"))
+				return h.system.Report(ctx, c.Caller.Has("/", "Sys.Audit"))
 			})),
 		rest.OnNode("GET /nodes/{node}/apt/versions", func(ctx context.Context, _ *rest.Call) (any, error) {
 			return rest.OrEmpty(h.system.Versions(ctx))

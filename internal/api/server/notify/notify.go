@@ -256,11 +256,11 @@ func (h *Handler) fieldValues(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	for _, job := range jobs {
-		if c.Who.On("/vms/" + job.Guest.String())["VM.Audit"] {
+		if c.Caller.On("/vms/" + job.Guest.String())["VM.Audit"] {
 			add(notify.FieldJob, job.ID, job.Values["comment"])
 		}
 	}
-	if c.Who.Has("/", "Sys.Audit") {
+	if c.Caller.Has("/", "Sys.Audit") {
 		backups, _ := h.backups.BackupJobs() // an unreadable file has no jobs to suggest
 		for _, job := range backups {
 			add(notify.FieldJob, job.ID, job.Values["comment"])

@@ -32,13 +32,13 @@ func StorageEnabledOn(si api.StorageInfo, node string) bool {
 
 // VisibleGuests returns the guests that the user may see.
 func VisibleGuests(c *rest.Call, guests []model.Guest) []model.Guest {
-	return slices.DeleteFunc(slices.Clone(guests), func(g model.Guest) bool { return !c.Who.Has("/vms/"+g.VMID.String(), "VM.Audit") })
+	return slices.DeleteFunc(slices.Clone(guests), func(g model.Guest) bool { return !c.Caller.Has("/vms/"+g.VMID.String(), "VM.Audit") })
 }
 
 // VisibleStorages returns the storages that the user may see or use.
 func VisibleStorages(c *rest.Call, list []api.StorageInfo) []api.StorageInfo {
 	return slices.DeleteFunc(slices.Clone(list), func(si api.StorageInfo) bool {
-		return c.Who.NeedAny("/storage/"+si.Storage, "Datastore.Audit", "Datastore.AllocateSpace") != nil
+		return c.Caller.NeedAny("/storage/"+si.Storage, "Datastore.Audit", "Datastore.AllocateSpace") != nil
 	})
 }
 

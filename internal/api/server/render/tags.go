@@ -11,7 +11,7 @@ import (
 func VisibleTags(c *rest.Call, byGuest map[model.VMID][]string) []string {
 	var all []string
 	for id, tags := range byGuest {
-		if c.Who.Has("/vms/"+id.String(), "VM.Audit") {
+		if c.Caller.Has("/vms/"+id.String(), "VM.Audit") {
 			all = append(all, tags...)
 		}
 	}

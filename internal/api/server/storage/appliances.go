@@ -34,5 +34,5 @@ func (h *Appliances) metadata(ctx context.Context, c *rest.Call) (any, error) {
 
 // MayReadAppliance requires read access to the storage's import content, as in Proxmox VE.
 func MayReadAppliance(c *rest.Call) error {
-	return c.Who.NeedAny("/storage/"+c.Args["storage"], "Datastore.Allocate", "Datastore.AllocateSpace", "Datastore.Audit")
+	return c.Caller.NeedAny("/storage/"+c.Args["storage"], "Datastore.Allocate", "Datastore.AllocateSpace", "Datastore.Audit")
 }

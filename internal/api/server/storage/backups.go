@@ -54,7 +54,7 @@ func (h *Storages) backupRows(ctx context.Context, c *rest.Call) ([]rest.Object,
 	}
 	var rows []rest.Object
 	for _, b := range all {
-		if (!c.Args.Has("vmid") || b.VMID == c.Args.VMID()) && api.MayUseBackup(c.Who, name, b) == nil {
+		if (!c.Args.Has("vmid") || b.VMID == c.Args.VMID()) && api.MayUseBackup(c.Caller, name, b) == nil {
 			rows = append(rows, backupRow(name, b))
 		}
 	}
@@ -99,7 +99,7 @@ func (h *Storages) permittedBackup(ctx context.Context, c *rest.Call, volid stri
 	if err != nil {
 		return b, err
 	}
-	return b, api.MayUseBackup(c.Who, c.Args["storage"], b)
+	return b, api.MayUseBackup(c.Caller, c.Args["storage"], b)
 }
 
 func (h *Storages) backupAttributes(ctx context.Context, c *rest.Call, volid string) (any, error) {
@@ -151,8 +151,8 @@ func pruneRequest(c *rest.Call) (api.PruneRequest, error) {
 	if c.Args.Has("vmid") {
 		r.VMID = c.Args.VMID()
 	}
-	r.Permitted = func(b backup.Info) bool { return api.MayUseBackup(c.Who, c.Args["storage"], b) == nil }
-	err := api.MayUseBackup(c.Who, r.Storage, backup.Info{Type: backup.Cluster})
+	r.Permitted = func(b backup.Info) bool { return api.MayUseBackup(c.Caller, c.Args["storage"], b) == nil }
+	err := api.MayUseBackup(c.Caller, r.Storage, backup.Info{Type: backup.Cluster})
 	if r.WithCluster = err == nil; r.Type != backup.Cluster {
 		err = nil
 	}
@@ -186,7 +186,7 @@ func (h *Storages) prune(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := api.MayUseBackup(c.Who, r.Storage, backup.Info{VMID: r.VMID, Relation: backup.Present}); err != nil {
+	if err := api.MayUseBackup(c.Caller, r.Storage, backup.Info{VMID: r.VMID, Relation: backup.Present}); err != nil {
 		return nil, err
 	}
 	return h.backups.StartPrune(ctx, r)
@@ -199,11 +199,11 @@ func MayUseVolume(privilege string) func(*rest.Call) error {
 		path := "/storage/" + c.Args["storage"]
 		switch volid, _ := volumeID(c); {
 		case !storage.IsBackup(volid):
-			return c.Who.Need(path, privilege)
-		case c.Who.Has(path, "Datastore.Allocate"):
+			return c.Caller.Need(path, privilege)
+		case c.Caller.Has(path, "Datastore.Allocate"):
 			return nil
 		}
-		return c.Who.Need(path, "Datastore.AllocateSpace")
+		return c.Caller.Need(path, "Datastore.AllocateSpace")
 	}
 }
 

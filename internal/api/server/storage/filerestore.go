@@ -52,10 +52,10 @@ func (h *FileRestore) Routes() []rest.Route {
 // MayHaveBackups refuses a user who may use no backup of the storage, before the storage is read.
 func MayHaveBackups(c *rest.Call) error {
 	acl := "/storage/" + c.Args["storage"]
-	if c.Who.Has(acl, "Datastore.Allocate") {
+	if c.Caller.Has(acl, "Datastore.Allocate") {
 		return nil
 	}
-	return c.Who.Need(acl, "Datastore.AllocateSpace")
+	return c.Caller.Need(acl, "Datastore.AllocateSpace")
 }
 
 // target returns the backup and the path that a request names, if the user may read them. It runs for each request, so
@@ -75,7 +75,7 @@ func (h *FileRestore) target(ctx context.Context, c *rest.Call) (volid, name str
 	defer cancel()
 	b, err := h.backups.Find(ctx, volid)
 	if err == nil {
-		err = api.MayUseBackup(c.Who, id, b)
+		err = api.MayUseBackup(c.Caller, id, b)
 	}
 	if err == nil && b.Type == backup.Cluster {
 		err = rest.InvalidParam("volume", "it has the cluster's configuration; use `sauh backup extract`")

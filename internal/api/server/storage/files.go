@@ -70,7 +70,7 @@ func uploadedFile(c *rest.Call) (storage.File, api.Checksum, error) {
 			"give that name to overwrite it", f.Name)
 	}
 	if err == nil && (f.Replace || f.Content == storage.Snippets) {
-		err = c.Who.Need("/storage/"+c.Args["storage"], "Datastore.Allocate")
+		err = c.Caller.Need("/storage/"+c.Args["storage"], "Datastore.Allocate")
 	}
 	return f, sum, err
 }
@@ -225,7 +225,7 @@ func sourceOf(a rest.Args) api.Source {
 }
 
 func (h *Files) querySource(ctx context.Context, c *rest.Call) (any, error) {
-	info, err := h.files.AskSource(ctx, sourceOf(c.Args))
+	info, err := h.files.QuerySource(ctx, sourceOf(c.Args))
 	if err != nil {
 		return nil, err
 	}

@@ -16,7 +16,7 @@ func (h *Storages) fileUsers(ctx context.Context, c *rest.Call) (any, error) {
 	all, err := h.storages.FileUsers(ctx, volume)
 	out := api.FileUse{Guests: []api.FileUser{}}
 	for _, g := range all {
-		if c.Who.Has("/vms/"+g.VMID.String(), "VM.Audit") {
+		if c.Caller.Has("/vms/"+g.VMID.String(), "VM.Audit") {
 			out.Guests = append(out.Guests, g)
 		} else {
 			out.Hidden++

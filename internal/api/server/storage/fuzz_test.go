@@ -43,7 +43,7 @@ func FuzzUploads(f *testing.F) {
 		r := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(string(body)))
 		r.Header.Set("Content-Type", "multipart/form-data; boundary=b")
 		users, _ := access.Parse(nil)
-		_, err := h.receive(r, &rest.Call{Who: users.Rights("joe@pve"), Args: rest.Args{"node": "n1", "storage": "nas"}})
+		_, err := h.receive(r, &rest.Call{Caller: users.Privileges("joe@pve"), Args: rest.Args{"node": "n1", "storage": "nas"}})
 		if err == nil && (k.file.Content != storage.ISO && k.file.Content != storage.Import || k.file.Name == "" || len(k.file.Name) > 4*255) {
 			t.Errorf("%q is parsed as %+v", body, k.file)
 		}

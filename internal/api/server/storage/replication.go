@@ -103,10 +103,10 @@ func (h *Replication) stateRow(r api.Replication) rest.Object {
 	if r.Running { // as in Proxmox VE, a job has a process ID only while it runs
 		o["pid"] = os.Getpid()
 	}
-	if r.Rests != "" {
-		o["rests"] = r.Rests
+	if r.IdleReason != "" {
+		o["rests"] = r.IdleReason
 	}
-	if r.Needless {
+	if r.Obsolete {
 		o["needless"] = 1
 	}
 	if r.Synchronous() {
@@ -121,14 +121,14 @@ func (h *Replication) stateRow(r api.Replication) rest.Object {
 // MaySeeReplication checks the privilege to see a replication job, whose ID starts with the guest's ID.
 func MaySeeReplication(c *rest.Call) error {
 	guest, _, _ := strings.Cut(c.Args["id"], "-")
-	return c.Who.Need("/vms/"+guest, "VM.Audit")
+	return c.Caller.Need("/vms/"+guest, "VM.Audit")
 }
 
 func (h *Replication) replicationList(ctx context.Context, c *rest.Call) (any, error) {
 	all, _, err := h.replications.Replications(ctx)
 	out := []rest.Object{}
 	for _, r := range all {
-		if c.Who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
+		if c.Caller.Has("/vms/"+r.Guest.String(), "VM.Audit") {
 			out = append(out, replicationRow(r))
 		}
 	}
@@ -170,8 +170,8 @@ func MayMoveDisks(c *rest.Call) error {
 	if c.Args["move-to"] == "" {
 		return nil
 	}
-	return cmp.Or(c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"),
-		c.Who.Need("/storage/"+c.Args["move-to"], "Datastore.AllocateSpace"))
+	return cmp.Or(c.Caller.Need(rest.GuestPath(c), "VM.Config.Disk"),
+		c.Caller.Need("/storage/"+c.Args["move-to"], "Datastore.AllocateSpace"))
 }
 
 func (h *Replication) replicationSetUp(ctx context.Context, c *rest.Call) (any, error) {
@@ -218,7 +218,7 @@ func (h *Replication) replicationStates(ctx context.Context, c *rest.Call) (any,
 	all, _, err := h.replications.Replications(ctx)
 	out := []rest.Object{}
 	for _, r := range all {
-		if r.Source == c.Node && (!c.Args.Has("guest") || c.Args.Int("guest", 0) == int64(r.Guest)) && c.Who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
+		if r.Source == c.Node && (!c.Args.Has("guest") || c.Args.Int("guest", 0) == int64(r.Guest)) && c.Caller.Has("/vms/"+r.Guest.String(), "VM.Audit") {
 			out = append(out, h.stateRow(r))
 		}
 	}

@@ -399,13 +399,13 @@ func MaySetLocation(c *rest.Call) error {
 // visibleVolumes omits the disks of guests that the caller may not see, and snippets unless the caller has access to
 // all guests.
 func visibleVolumes(c *rest.Call, list []storage.Volume) []storage.Volume {
-	if c.Who.Has("/storage/"+c.Args["storage"], "Datastore.Allocate") {
+	if c.Caller.Has("/storage/"+c.Args["storage"], "Datastore.Allocate") {
 		return slices.Clone(list)
 	}
-	onAllGuests := c.Who.On("/vms")
+	onAllGuests := c.Caller.On("/vms")
 	snippets := onAllGuests["VM.Config.Cloudinit"] || onAllGuests["VM.Audit"]
 	return slices.DeleteFunc(slices.Clone(list), func(v storage.Volume) bool {
-		return v.Content == storage.Snippets && !snippets || v.VMID != 0 && !c.Who.Has("/vms/"+v.VMID.String(), "VM.Audit")
+		return v.Content == storage.Snippets && !snippets || v.VMID != 0 && !c.Caller.Has("/vms/"+v.VMID.String(), "VM.Audit")
 	})
 }
 

@@ -125,7 +125,7 @@ func (h *Handler) tasksByNode(ctx context.Context, c *rest.Call) (all map[string
 	if err != nil {
 		return nil, nil, err
 	}
-	all = rest.AskAll(ctx, h.members, rest.Reachable(st), func(node string) string {
+	all = rest.QueryAll(ctx, h.members, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/tasks"
 	}, h.tasks.ListTasks)
 	for _, node := range rest.Reachable(st) {
@@ -142,7 +142,7 @@ func (h *Handler) tasksByNode(ctx context.Context, c *rest.Call) (all map[string
 // visibleTasks keeps the tasks that the caller started or may audit on their node.
 func visibleTasks(c *rest.Call, node string, tasks []model.Task) []model.Task {
 	return slices.DeleteFunc(tasks, func(t model.Task) bool {
-		return mayAccessTask(&rest.Call{Who: c.Who, Node: node}, t.UPID, "Sys.Audit") != nil
+		return mayAccessTask(&rest.Call{Caller: c.Caller, Node: node}, t.UPID, "Sys.Audit") != nil
 	})
 }
 
@@ -151,7 +151,7 @@ func (h *Handler) allTasks(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	list := api.TaskList{Tasks: []model.Task{}, Silent: unresponsive}
+	list := api.TaskList{Tasks: []model.Task{}, Unresponsive: unresponsive}
 	for _, tasks := range all {
 		list.Tasks = append(list.Tasks, tasks...)
 	}
@@ -304,8 +304,8 @@ func (h *Handler) taskCancel(ctx context.Context, c *rest.Call) (any, error) {
 // mayAccessTask returns nil if the caller or one of its tokens started the task, or the caller has privilege on its
 // node. The user in the task ID can be trusted, because an ID with another name matches no task.
 func mayAccessTask(c *rest.Call, upid, privilege string) error {
-	if rest.StartedTask(c.Who, upid) {
+	if rest.StartedTask(c.Caller, upid) {
 		return nil
 	}
-	return c.Who.Need("/nodes/"+c.Node, privilege)
+	return c.Caller.Need("/nodes/"+c.Node, privilege)
 }

@@ -66,13 +66,13 @@ const (
 
 // PeerTimeout is how long a connection between members may be idle before it is redialed, over the other network if
 // necessary. That is seven heartbeats. See TunePeers.
-const PeerSilence = 1500 * time.Millisecond
+const PeerTimeout = 1500 * time.Millisecond
 
 // TunePeers sets the idle timeout of peer connections for the whole process. etcd's default of 5 s would be added to
 // every longer network outage, and use up the lease. It must be called before the first Start, because etcd keeps the
 // timeouts in package variables.
 func TunePeers() {
-	rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = PeerSilence, PeerSilence
+	rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = PeerTimeout, PeerTimeout
 	proberInterval = probeEvery
 }
 
@@ -172,7 +172,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("start store: %w", err)
 	}
-	retunePeers(cfg.stretch(PeerSilence))
+	retunePeers(cfg.stretch(PeerTimeout))
 	port, err := listenForPeers(ec, cfg.Verify)
 	if err != nil {
 		return nil, fmt.Errorf("start store: %w", err)

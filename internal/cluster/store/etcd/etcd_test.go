@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store/storetest"
 )
 
-func TestEtcdKeepsTheContract(t *testing.T) {
+func TestConformance(t *testing.T) {
 	t.Parallel()
 	storetest.Run(t, func(t *testing.T) storetest.Cluster {
 		c := newCluster(t, 3)

@@ -136,7 +136,7 @@ func op(from, to int64, in opInput, out opOutput) porcupine.Operation {
 	return porcupine.Operation{Input: in, Output: out, Call: from, Return: to}
 }
 
-func TestTheCheckerTellsALinearizableHistoryFromOneThatIsNot(t *testing.T) {
+func TestCheckerDetectsNonLinearizableHistory(t *testing.T) {
 	put := func(value string, expect int64) opInput { return opInput{Key: "k", Value: value, Expect: expect} }
 	get, del := opInput{Key: "k", Read: true}, func(expect int64) opInput { return opInput{Key: "k", Expect: expect} }
 	at := func(value string, revision int64) opOutput { return opOutput{Value: value, Revision: revision} }

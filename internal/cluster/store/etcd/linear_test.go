@@ -279,7 +279,7 @@ func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 // historySeed replays a run's random choices, but not its timing.
 const historySeed = "SAUH_ETCD_TEST_SEED"
 
-func TestTheStoresHistoryIsLinearizableWhileMembersAreKilledPausedAndCutOff(t *testing.T) {
+func TestHistoryIsLinearizableUnderFaults(t *testing.T) {
 	r := newLab(t)
 	seed, err := strconv.ParseUint(os.Getenv(historySeed), 10, 64)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestEtcdsWarningsReachTheLoggerAndNothingBelow(t *testing.T) {
+func TestOnlyWarningsAndErrorsAreLogged(t *testing.T) {
 	var out bytes.Buffer
 	z := newZap(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{
 		ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {

@@ -76,7 +76,7 @@ func names(t *testing.T, s *Server) string {
 	return strings.Join(out, ", ")
 }
 
-func TestAClusterGrowsFromOneToThreeAndAMemberCanBeTakenOut(t *testing.T) {
+func TestMembersCanBeAddedAndRemoved(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
@@ -158,7 +158,7 @@ func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 	}
 }
 
-func TestAMemberListensOnItsOwnAddressesOnlyAndWantsACertificateOfTheCA(t *testing.T) {
+func TestMemberListensOnOwnAddressesAndRequiresCACertificate(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)

@@ -304,7 +304,7 @@ func TestStreamsRegainTheirSecondPathAfterOneNodesLinkReturns(t *testing.T) {
 	r.allWrite(t)
 }
 
-func TestAMemberThatRestartsWhileOneNetworkIsCutTakesPartAgain(t *testing.T) {
+func TestMemberRejoinsAfterRestartWithOneNetworkDown(t *testing.T) {
 	r := newLab(t)
 	r.start(t)
 	for k := 1; k <= 2; k++ {

@@ -90,7 +90,7 @@ func committedAt(revision int64) Outcome {
 
 func compareFailed() Outcome { return Outcome{} }
 
-func TestALateAnswerCountsWhileThereIsALeader(t *testing.T) {
+func TestLateResponseCountsWhileThereIsALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		txn := store.Txn{If: []store.Cond{{Key: "k"}}}
 		for _, delay := range []time.Duration{500 * time.Millisecond, 3 * time.Second} {

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-func TestWhoChangesALargeValueAgainAndAgainDoesNotFillTheStore(t *testing.T) {
+func TestRewritingLargeValueDoesNotFillStore(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)

@@ -39,13 +39,13 @@ func (c *cluster) SetQuorum(_ *testing.T, ok bool)      { c.views[0].SetQuorum(o
 func (c *cluster) LoseNextAnswers(n int)                { c.views[0].LoseNextAnswers(n) }
 func (c *cluster) Compact(_ *testing.T, revision int64) { c.mem.Compact(revision) }
 
-func TestMemKeepsTheContract(t *testing.T) { storetest.Run(t, open) }
+func TestConformance(t *testing.T) { storetest.Run(t, open) }
 
 func create(key string) store.Txn {
 	return store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, []byte("1"))}}
 }
 
-func TestAViewWithoutQuorumAnswersFromItsOldCopy(t *testing.T) {
+func TestViewWithoutQuorumServesStaleData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mem.New()
 		a, b := c.Open("n1"), c.Open("n2")
@@ -86,7 +86,7 @@ func TestAWriteGoesThroughWhenTheQuorumReturnsInTime(t *testing.T) {
 	})
 }
 
-func TestAWriteAllOfWhoseAnswersAreLostHappenedAndSaysNoQuorum(t *testing.T) {
+func TestWriteWithLostResponsesCommitsButReturnsNoQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := mem.New().Open("n1")
 		s.LoseNextAnswers(3)

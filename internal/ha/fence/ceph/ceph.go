@@ -40,7 +40,7 @@ const parallel = 8
 var ErrAddress = errors.New("the node has no address to blocklist")
 
 // ErrUnlistedAddress means that a node connects to Ceph from an address that fencing would not blocklist.
-var ErrElsewhere = errors.New("Ceph cannot blocklist the node")
+var ErrUnlistedAddress = errors.New("Ceph cannot blocklist the node")
 
 // Config specifies the node to blocklist and how to reach Ceph.
 type Config struct {
@@ -70,7 +70,7 @@ type Blocklist struct{ cfg Config }
 func New(cfg Config) *Blocklist { return &Blocklist{cfg: cfg} }
 
 // Query checks whether the node is already blocklisted. If it is not, the evidence is empty.
-func (b *Blocklist) Ask(ctx context.Context) (fence.Evidence, error) {
+func (b *Blocklist) Query(ctx context.Context) (fence.Evidence, error) {
 	listed, err := b.blocklisted(ctx)
 	if err != nil || !listed {
 		return fence.Evidence{}, err
@@ -80,7 +80,7 @@ func (b *Blocklist) Ask(ctx context.Context) (fence.Evidence, error) {
 
 // Fence blocklists all of the node's addresses, verifies that Ceph lists the entries, and then checks which clients
 // have the guests' images open. It is idempotent.
-func (b *Blocklist) Shoot(ctx context.Context) (fence.Evidence, error) {
+func (b *Blocklist) Fence(ctx context.Context) (fence.Evidence, error) {
 	addresses, err := b.addresses()
 	if err != nil {
 		return fence.Evidence{}, err
@@ -127,7 +127,7 @@ func (b *Blocklist) forAll(ctx context.Context, addresses []netip.Addr, verb str
 
 // Test adds, lists and removes a one-minute entry for a documentation address (RFC 5737). It returns ErrUnlistedAddress
 // if the node's guests connect to Ceph from an address that Fence would not blocklist.
-func (b *Blocklist) Rehearse(ctx context.Context) error {
+func (b *Blocklist) Test(ctx context.Context) error {
 	const testAddress = "192.0.2.254:0/1"
 	addresses, err := b.addresses()
 	if err != nil {
@@ -179,7 +179,7 @@ func (b *Blocklist) checkClientAddresses(ctx context.Context, addresses []netip.
 	}
 	return fmt.Errorf("%w: the guests on %s connect to Ceph from %s, but the node's cluster addresses are %s; recovery "+
 		"waits for the lease to expire unless Ceph uses the management or cluster network",
-		ErrElsewhere, b.cfg.Node, elsewhere[0], strings.Join(b.cfg.Addresses, " and "))
+		ErrUnlistedAddress, b.cfg.Node, elsewhere[0], strings.Join(b.cfg.Addresses, " and "))
 }
 
 // Release removes the node's long-lived entries. dead must refer to this node. precheck is called right before each
@@ -272,7 +272,7 @@ func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 		})
 	}
 	wg.Wait()
-	r := fence.Refusal{At: at, Guests: []model.VMID{}}
+	r := fence.Blocklisting{At: at, Guests: []model.VMID{}}
 	for i, g := range guests {
 		if covered[i] {
 			r.Guests = append(r.Guests, g.VMID)
@@ -283,7 +283,7 @@ func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 			return fence.Evidence{}, fmt.Errorf("list the clients of the images of %s: %w", b.cfg.Node, err)
 		}
 	}
-	return fence.Evidence{Refusal: &r}, nil
+	return fence.Evidence{Blocklisting: &r}, nil
 }
 
 // candidates returns the guests whose writable disks are all in this Ceph cluster.

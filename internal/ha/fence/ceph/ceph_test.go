@@ -47,15 +47,15 @@ func setUp(t *testing.T) (*fencetest.Ceph, ceph.Config) {
 	}
 }
 
-func TestANodeIsRefusedByItsAddressesAndTheGuestsThatThatCoversAreNamed(t *testing.T) {
+func TestFenceBlocklistsAddressesAndListsCoveredGuests(t *testing.T) {
 	c, cfg := setUp(t)
 	b := ceph.New(cfg)
-	if ev, err := b.Ask(t.Context()); err != nil || ev.Refusal != nil {
+	if ev, err := b.Query(t.Context()); err != nil || ev.Blocklisting != nil {
 		t.Fatalf("before: %+v, %v", ev, err)
 	}
-	want := fence.Evidence{Refusal: &fence.Refusal{At: 42 * time.Second, Guests: []model.VMID{100, 101}}}
+	want := fence.Evidence{Blocklisting: &fence.Blocklisting{At: 42 * time.Second, Guests: []model.VMID{100, 101}}}
 	for range 2 {
-		ev, err := b.Shoot(testutil.Context(t, time.Minute))
+		ev, err := b.Fence(testutil.Context(t, time.Minute))
 		if diff := cmp.Diff(want, ev); diff != "" || err != nil {
 			t.Errorf("%v (-want +got):\n%s", err, diff)
 		}
@@ -64,61 +64,61 @@ func TestANodeIsRefusedByItsAddressesAndTheGuestsThatThatCoversAreNamed(t *testi
 	if diff := cmp.Diff([]string{"10.10.1.1:0/0", "10.77.0.11:0/0"}, got); diff != "" {
 		t.Errorf("blocklist (-want +got):\n%s", diff)
 	}
-	if ev, err := b.Ask(t.Context()); err != nil || !cmp.Equal(want, ev) {
+	if ev, err := b.Query(t.Context()); err != nil || !cmp.Equal(want, ev) {
 		t.Errorf("after: %+v, %v", ev, err)
 	}
 }
 
-func TestAnEntryThatExpiresIsNoRefusal(t *testing.T) {
+func TestShortLivedEntryDoesNotCount(t *testing.T) {
 	c, cfg := setUp(t)
 	c.Block("10.10.1.1", ceph.Expiry)
 	c.Block("10.77.0.11", 3600)
-	if ev, err := ceph.New(cfg).Ask(t.Context()); err != nil || ev.Refusal != nil {
+	if ev, err := ceph.New(cfg).Query(t.Context()); err != nil || ev.Blocklisting != nil {
 		t.Errorf("%+v, %v", ev, err)
 	}
-	if ev, err := ceph.New(cfg).Shoot(t.Context()); err != nil || ev.Refusal == nil { // Ceph does not extend it
+	if ev, err := ceph.New(cfg).Fence(t.Context()); err != nil || ev.Blocklisting == nil { // Ceph does not extend it
 		t.Errorf("with a short entry: %+v, %v", ev, err)
 	}
 }
 
-func TestAnEntryOfOneClientIsNoRefusalOfTheNode(t *testing.T) {
+func TestSingleClientEntryDoesNotCount(t *testing.T) {
 	c, cfg := setUp(t)
 	c.Block("10.10.1.1:0/1002", ceph.Expiry)
 	c.Block("10.77.0.11:0/1000", ceph.Expiry)
-	if ev, err := ceph.New(cfg).Ask(t.Context()); err != nil || ev.Refusal != nil {
+	if ev, err := ceph.New(cfg).Query(t.Context()); err != nil || ev.Blocklisting != nil {
 		t.Errorf("%+v, %v", ev, err)
 	}
 }
 
-func TestWhatIsNotListedAfterwardsIsNotVerified(t *testing.T) {
+func TestUnlistedEntryIsNotVerified(t *testing.T) {
 	c, cfg := setUp(t)
 	c.Fault("forget")
-	if ev, err := ceph.New(cfg).Shoot(testutil.Context(t, time.Minute)); !errors.Is(err, fence.ErrNotVerified) {
+	if ev, err := ceph.New(cfg).Fence(testutil.Context(t, time.Minute)); !errors.Is(err, fence.ErrNotVerified) {
 		t.Errorf("%+v, %v", ev, err)
 	}
 }
 
-func TestAClusterThatRefusesOrHangsProvesNothing(t *testing.T) {
+func TestFailingOrHungClusterProvesNothing(t *testing.T) {
 	c, cfg := setUp(t)
 	c.Fault("fail")
-	if ev, err := ceph.New(cfg).Shoot(testutil.Context(t, time.Minute)); err == nil || ev.Refusal != nil {
+	if ev, err := ceph.New(cfg).Fence(testutil.Context(t, time.Minute)); err == nil || ev.Blocklisting != nil {
 		t.Errorf("%+v, %v", ev, err)
 	}
 	for _, fault := range []string{"hang", "rbd-hang"} {
 		c, cfg := setUp(t)
 		c.Fault(fault)
-		ev, err := ceph.New(cfg).Shoot(testutil.Context(t, 500*time.Millisecond))
-		if !errors.Is(err, context.DeadlineExceeded) || ev.Refusal != nil {
+		ev, err := ceph.New(cfg).Fence(testutil.Context(t, 500*time.Millisecond))
+		if !errors.Is(err, context.DeadlineExceeded) || ev.Blocklisting != nil {
 			t.Errorf("%s: %+v, %v", fault, ev, err)
 		}
 	}
 }
 
-func TestANodeWithoutAddressIsNotRefusedByHalf(t *testing.T) {
+func TestNodeWithInvalidAddressIsNotPartlyBlocklisted(t *testing.T) {
 	for _, addresses := range [][]string{nil, {"10.77.0.11", "127.0.0.1"}, {"10.77.0.11", "n1"}, {"0.0.0.0"}} {
 		c, cfg := setUp(t)
 		cfg.Addresses = addresses
-		if _, err := ceph.New(cfg).Shoot(t.Context()); !errors.Is(err, ceph.ErrAddress) || len(c.Blocked()) > 0 {
+		if _, err := ceph.New(cfg).Fence(t.Context()); !errors.Is(err, ceph.ErrAddress) || len(c.Blocked()) > 0 {
 			t.Errorf("%v: %v, %v", addresses, err, c.Blocked())
 		}
 	}
@@ -126,10 +126,10 @@ func TestANodeWithoutAddressIsNotRefusedByHalf(t *testing.T) {
 
 func allow(context.Context) error { return nil }
 
-func TestEntriesAreTakenBackOnlyOnceTheGuestsAreDeadAndOnlyOurs(t *testing.T) {
+func TestReleaseRemovesOnlyOwnEntriesAfterGuestsAreDead(t *testing.T) {
 	c, cfg := setUp(t)
 	b := ceph.New(cfg)
-	if _, err := b.Shoot(testutil.Context(t, time.Minute)); err != nil {
+	if _, err := b.Fence(testutil.Context(t, time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	c.Block("10.77.0.12", ceph.Expiry) // another node
@@ -162,7 +162,7 @@ func TestRemovingAnEntryEndsBeforeTheNodeCanBeFencedAgain(t *testing.T) {
 		_, cfg := setUp(t)
 		cfg.Profile = testutil.Value(lease.Profile(profile))(t)
 		b := ceph.New(cfg)
-		testutil.Value(b.Shoot(testutil.Context(t, time.Minute)))(t)
+		testutil.Value(b.Fence(testutil.Context(t, time.Minute)))(t)
 		began, checked := time.Now(), errors.New("the deadline was checked")
 		err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(ctx context.Context) error {
 			if end, _ := ctx.Deadline(); end.Sub(began) < want || time.Until(end) > want {
@@ -176,32 +176,32 @@ func TestRemovingAnEntryEndsBeforeTheNodeCanBeFencedAgain(t *testing.T) {
 	}
 }
 
-func TestARehearsalTriesTheListAndLeavesNothing(t *testing.T) {
+func TestFenceTestLeavesNoEntry(t *testing.T) {
 	c, cfg := setUp(t)
 	cfg.Guests = cfg.Guests[:2]
-	if err := ceph.New(cfg).Rehearse(testutil.Context(t, time.Minute)); err != nil {
+	if err := ceph.New(cfg).Test(testutil.Context(t, time.Minute)); err != nil {
 		t.Error(err)
 	}
 	if diff := cmp.Diff([]string{}, c.Blocked(), cmpopts.EquateEmpty()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	c.Fault("fail")
-	if err := ceph.New(cfg).Rehearse(t.Context()); err == nil {
+	if err := ceph.New(cfg).Test(t.Context()); err == nil {
 		t.Error("a user without permission passed")
 	}
 }
 
-func TestARehearsalNamesTheAddressFromWhichANodeSpeaksToCephWhereNobodyRefusesIt(t *testing.T) {
+func TestFenceTestReportsUnlistedClientAddress(t *testing.T) {
 	c, cfg := setUp(t)
 	cfg.Guests, cfg.Members = cfg.Guests[:2], func() []string { return []string{"10.10.1.1", "10.77.0.11", "10.10.1.2", "10.77.0.12"} }
 	open := func(from100, from101 string) error {
 		c.Image("rbd/vm-100", from100+":0/1000")
 		c.Image("rbd/vm-101a", from101+":0/1001")
 		c.Image("rbd/vm-101b", from101+":0/1002")
-		return ceph.New(cfg).Rehearse(testutil.Context(t, time.Minute))
+		return ceph.New(cfg).Test(testutil.Context(t, time.Minute))
 	}
 	err := open("10.0.3.1", "10.0.3.1")
-	if !errors.Is(err, ceph.ErrElsewhere) || !strings.Contains(err.Error(), "from 10.0.3.1, but the node's cluster addresses are 10.10.1.1 and 10.77.0.11") {
+	if !errors.Is(err, ceph.ErrUnlistedAddress) || !strings.Contains(err.Error(), "from 10.0.3.1, but the node's cluster addresses are 10.10.1.1 and 10.77.0.11") {
 		t.Errorf("in a third network: %v", err)
 	}
 	if err := open("10.77.0.12", "10.77.0.12"); err != nil {

@@ -121,7 +121,7 @@ func (s *IPMISim) Power() bool {
 }
 
 // Commands returns the commands that the chassis has received.
-func (s *IPMISim) Orders() string {
+func (s *IPMISim) Commands() string {
 	s.t.Helper()
 	text, err := os.ReadFile(filepath.Join(s.dir, "orders"))
 	if err != nil {

@@ -36,7 +36,7 @@ func StartHandler(t *testing.T, h http.Handler) (address, fingerprint string) {
 }
 
 // FakeMachine is an in-memory bmc.Machine.
-type Box struct {
+type FakeMachine struct {
 	// ID is its system UUID.
 	ID string
 
@@ -46,10 +46,10 @@ type Box struct {
 }
 
 // On reports whether the machine has power.
-func (b *Box) On() bool { b.mu.Lock(); defer b.mu.Unlock(); return !b.off }
+func (b *FakeMachine) On() bool { b.mu.Lock(); defer b.mu.Unlock(); return !b.off }
 
 // PowerOff powers the machine off.
-func (b *Box) PowerOff(context.Context) error {
+func (b *FakeMachine) PowerOff(context.Context) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.off = true
@@ -58,7 +58,7 @@ func (b *Box) PowerOff(context.Context) error {
 }
 
 // PowerOn powers the machine on.
-func (b *Box) PowerOn(context.Context) error {
+func (b *FakeMachine) PowerOn(context.Context) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.off = false
@@ -67,7 +67,7 @@ func (b *Box) PowerOn(context.Context) error {
 }
 
 // UUID returns the system UUID.
-func (b *Box) UUID() string { return b.ID }
+func (b *FakeMachine) UUID() string { return b.ID }
 
 // Commands returns the number of power commands received.
-func (b *Box) Orders() int { b.mu.Lock(); defer b.mu.Unlock(); return b.commands }
+func (b *FakeMachine) Commands() int { b.mu.Lock(); defer b.mu.Unlock(); return b.commands }

@@ -47,14 +47,14 @@ func StartRelay(t *testing.T, target string) *Relay {
 }
 
 // FilterResponses sets the filter for the BMC's datagrams. nil forwards them unchanged.
-func (r *Relay) Answers(f func(answer []byte) [][]byte) {
+func (r *Relay) FilterResponses(f func(answer []byte) [][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.responses = f
 }
 
 // FilterRequests sets the filter for the clients' datagrams. nil forwards them unchanged.
-func (r *Relay) Asked(f func(question []byte) [][]byte) {
+func (r *Relay) FilterRequests(f func(question []byte) [][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.requests = f

@@ -38,7 +38,7 @@ func mustBe(t *testing.T, c *ipmi.Client, want fence.PowerState) {
 	}
 }
 
-func TestTheSimulatorIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
+func TestStatusAndPowerOff(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	c := clientOf(sim, sim.Address, 0)
 	mustBe(t, c, fence.On)
@@ -56,7 +56,7 @@ func TestTheSimulatorIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 	mustBe(t, c, fence.On)
 }
 
-func TestASuiteThatTheBMCDoesNotHaveIsRefusedAndTheOtherTaken(t *testing.T) {
+func TestUnsupportedSuiteFallsBackToTheOther(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid) // has cipher suite 3, not 17
 	if _, err := clientOf(sim, sim.Address, ipmi.CipherSHA256).Status(testutil.Context(t, time.Minute)); err == nil || errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("suite 17: %v", err)
@@ -67,11 +67,11 @@ func TestASuiteThatTheBMCDoesNotHaveIsRefusedAndTheOtherTaken(t *testing.T) {
 	}
 }
 
-func TestSuite3FollowsSilenceAndAnyRefusal(t *testing.T) {
+func TestSuite3IsTriedAfterTimeoutOrRejection(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	for _, status := range []byte{0, 0x01, 0x0a, 0x12} { // 0 means no response
 		relay := fencetest.StartRelay(t, sim.Address)
-		relay.Answers(func(b []byte) [][]byte {
+		relay.FilterResponses(func(b []byte) [][]byte {
 			if b[5] == 0x11 && b[17] != 0 { // the refusal of suite 17
 				if b[17] = status; status == 0 {
 					return nil
@@ -91,25 +91,25 @@ func TestAWrongPasswordOrUserIsErrAuth(t *testing.T) {
 			t.Errorf("%q: %v", who, err)
 		}
 	}
-	if sim.Orders() != "" {
-		t.Errorf("the BMC obeyed: %s", sim.Orders())
+	if sim.Commands() != "" {
+		t.Errorf("the BMC obeyed: %s", sim.Commands())
 	}
 }
 
-func TestABMCOfAnotherMachineIsNotTold(t *testing.T) {
+func TestOtherMachinesBMCGetsNoCommand(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	err := clientOf(sim, sim.Address, 0).PowerOff(testutil.Context(t, time.Minute), func(uuid string) error {
 		if uuid != guidText {
 			t.Errorf("got %q", uuid)
 		}
-		return fence.ErrStranger
+		return fence.ErrWrongMachine
 	})
-	if !errors.Is(err, fence.ErrStranger) || sim.Orders() != "" || !sim.Power() {
-		t.Errorf("%v, orders %q, power %v", err, sim.Orders(), sim.Power())
+	if !errors.Is(err, fence.ErrWrongMachine) || sim.Commands() != "" || !sim.Power() {
+		t.Errorf("%v, orders %q, power %v", err, sim.Commands(), sim.Power())
 	}
 }
 
-func TestABlackHoleCostsItsDeadlineAndNothingMore(t *testing.T) {
+func TestUnreachableBMCFailsAtDeadline(t *testing.T) {
 	hole := fencetest.StartRelay(t, "")
 	c := ipmi.New(ipmi.Config{Address: hole.Address, User: "u", Password: "p", Now: now, Resend: time.Hour})
 	if _, err := c.Status(testutil.Context(t, 300*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
@@ -117,7 +117,7 @@ func TestABlackHoleCostsItsDeadlineAndNothingMore(t *testing.T) {
 	}
 }
 
-func TestWhoIsCancelledReturnsAtOnce(t *testing.T) {
+func TestCancelledCallReturnsAtOnce(t *testing.T) {
 	hole := fencetest.StartRelay(t, "")
 	c := ipmi.New(ipmi.Config{Address: hole.Address, User: "u", Password: "p", Now: now, Resend: time.Hour})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -127,14 +127,14 @@ func TestWhoIsCancelledReturnsAtOnce(t *testing.T) {
 	}
 }
 
-func TestLostAndDoubledDatagramsDoNoHarm(t *testing.T) {
+func TestLostAndDuplicatedDatagramsAreTolerated(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
 	c := clientOf(sim, relay.Address, 3)
 	// Each answer of a session is lost in turn. A periodic loss could hit the same message in every new session.
 	for lost := range 7 {
 		n := -1
-		relay.Answers(func(b []byte) [][]byte {
+		relay.FilterResponses(func(b []byte) [][]byte {
 			if n++; n == lost {
 				return nil
 			}
@@ -145,11 +145,11 @@ func TestLostAndDoubledDatagramsDoNoHarm(t *testing.T) {
 }
 
 // A response to another or an earlier request must never be taken for the power state.
-func TestAnAnswerThatIsLateIsNotTakenForAnother(t *testing.T) {
+func TestLateResponseIsIgnored(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
 	var old [][]byte
-	relay.Answers(func(b []byte) [][]byte {
+	relay.FilterResponses(func(b []byte) [][]byte {
 		out := append(append([][]byte{}, old...), b) // all earlier responses, then the current one
 		old = append(old, b)
 		return out
@@ -170,7 +170,7 @@ func TestDatagramsThatAreNotAuthenticAreDropped(t *testing.T) {
 	ctx, cancel := context.WithCancel(testutil.Context(t, time.Minute))
 	defer cancel()
 	forging := false
-	relay.Answers(func(b []byte) [][]byte {
+	relay.FilterResponses(func(b []byte) [][]byte {
 		if b[5]&0xc0 == 0 {
 			if forging { // the client accepted nothing in the first session and opens another
 				cancel()
@@ -196,34 +196,34 @@ func TestDatagramsThatAreNotAuthenticAreDropped(t *testing.T) {
 	}
 }
 
-func TestABMCThatDoesNotKnowThePasswordIsToldNothingOfIt(t *testing.T) {
+func TestUnauthenticatedBMCGetsNoPasswordProof(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
-	relay.Answers(func(b []byte) [][]byte {
+	relay.FilterResponses(func(b []byte) [][]byte {
 		if b[5] == 0x13 { // RAKP 2: the BMC's own proof
 			b[len(b)-1]++
 		}
 		return [][]byte{b}
 	})
 	told := false
-	relay.Asked(func(b []byte) [][]byte {
+	relay.FilterRequests(func(b []byte) [][]byte {
 		told = told || b[5] == 0x14 // RAKP 3: ours
 		return [][]byte{b}
 	})
 	_, err := clientOf(sim, relay.Address, 3).Status(testutil.Context(t, time.Minute))
-	relay.Asked(nil)
+	relay.FilterRequests(nil)
 	if !errors.Is(err, ipmi.ErrAuth) || told {
 		t.Errorf("%v, told %v", err, told)
 	}
 }
 
-func TestABMCThatSaysNonsenseIsAnError(t *testing.T) {
+func TestMalformedResponseIsAnError(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 2))
-	relay.Answers(func(b []byte) [][]byte {
+	relay.FilterResponses(func(b []byte) [][]byte {
 		for range 1 + random.IntN(4) {
 			b[random.IntN(len(b))] = byte(random.Uint32())
 		}

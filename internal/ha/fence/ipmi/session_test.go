@@ -39,7 +39,7 @@ func answer(question, netFn, number byte, status ...byte) []byte {
 	return slices.Concat(head, []byte{checksum(head)}, rest, []byte{checksum(rest)})
 }
 
-func TestAnAuthenticAnswerToAnotherQuestionIsDropped(t *testing.T) {
+func TestAuthenticResponseToOtherRequestIsDropped(t *testing.T) {
 	console, bmc, server := pair(t)
 	done := make(chan struct{})
 	go func() {
@@ -72,7 +72,7 @@ func TestAnAuthenticAnswerToAnotherQuestionIsDropped(t *testing.T) {
 	<-done
 }
 
-func TestADatagramIsTakenOnceAndOnlyAsItWasSealed(t *testing.T) {
+func TestReplayedOrModifiedDatagramIsDropped(t *testing.T) {
 	console, bmc, _ := pair(t)
 	first, second := bmc.seal([]byte("0123456789")), bmc.seal([]byte("abcdefghij"))
 	read := func(b []byte) (string, bool) {

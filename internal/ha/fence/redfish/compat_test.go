@@ -30,8 +30,8 @@ func TestRedirectsToTheFinalSlashAreFollowed(t *testing.T) {
 				r.bmc.ServeHTTP(w, req)
 			})
 			err := redfish.New(r.cfg).PowerOff(t.Context(), anyUUID)
-			if err != nil || r.machine.Orders() != 1 || r.bmc.Sessions() != 0 {
-				t.Errorf("%d, session %v: %v, %d orders, %d sessions", status, session, err, r.machine.Orders(), r.bmc.Sessions())
+			if err != nil || r.machine.Commands() != 1 || r.bmc.Sessions() != 0 {
+				t.Errorf("%d, session %v: %v, %d orders, %d sessions", status, session, err, r.machine.Commands(), r.bmc.Sessions())
 			}
 		}
 	}

@@ -25,12 +25,12 @@ func now() time.Duration { return time.Duration(time.Now().UnixNano()) }
 // rig is a BMC with a machine and a matching configuration.
 type rig struct {
 	bmc           *bmc.Redfish
-	machine, next *fencetest.Box
+	machine, next *fencetest.FakeMachine
 	cfg           redfish.Config
 }
 
 func newRig(t *testing.T) rig {
-	r := rig{machine: &fencetest.Box{ID: uuid}, next: &fencetest.Box{ID: other}}
+	r := rig{machine: &fencetest.FakeMachine{ID: uuid}, next: &fencetest.FakeMachine{ID: other}}
 	r.bmc = &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: r.machine, Other: r.next}}
 	r.cfg = redfish.Config{User: "sauh", Password: "secret", Now: now}
 	r.cfg.Address, r.cfg.Fingerprint = fencetest.StartRedfish(t, r.bmc)
@@ -39,7 +39,7 @@ func newRig(t *testing.T) rig {
 
 func anyUUID(string) error { return nil }
 
-func TestTheMachineIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
+func TestStatusAndPowerOff(t *testing.T) {
 	for _, session := range []bool{false, true} {
 		for _, system := range []string{"", "/redfish/v1/Systems/1"} {
 			r := newRig(t)
@@ -54,8 +54,8 @@ func TestTheMachineIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			if r.machine.Orders() != 1 {
-				t.Errorf("%d orders: a machine that is off was switched off", r.machine.Orders())
+			if r.machine.Commands() != 1 {
+				t.Errorf("%d orders: a machine that is off was switched off", r.machine.Commands())
 			}
 			testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anyUUID))
 			if got, err := c.Status(testutil.Context(t, time.Minute)); err != nil || got.Power != fence.On {
@@ -76,8 +76,8 @@ func TestAWrongPasswordIsErrAuthAndSwitchesNothing(t *testing.T) {
 		if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, redfish.ErrAuth) {
 			t.Error(err)
 		}
-		if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); !errors.Is(err, redfish.ErrAuth) || r.machine.Orders() != 0 {
-			t.Errorf("%v, %d orders", err, r.machine.Orders())
+		if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); !errors.Is(err, redfish.ErrAuth) || r.machine.Commands() != 0 {
+			t.Errorf("%v, %d orders", err, r.machine.Commands())
 		}
 	}
 }
@@ -91,21 +91,21 @@ func TestAnotherCertificateIsRefusedBeforeThePasswordIsSent(t *testing.T) {
 	}
 }
 
-func TestABMCOfAnotherMachineIsNotTold(t *testing.T) {
+func TestOtherMachinesBMCGetsNoCommand(t *testing.T) {
 	r := newRig(t)
 	r.bmc.SetFault(bmc.Wrong)
 	err := redfish.New(r.cfg).PowerOff(testutil.Context(t, time.Minute), func(got string) error {
 		if got != other {
 			t.Errorf("got %q", got)
 		}
-		return fence.ErrStranger
+		return fence.ErrWrongMachine
 	})
-	if !errors.Is(err, fence.ErrStranger) || r.next.Orders()+r.machine.Orders() != 0 {
-		t.Errorf("%v, %d orders", err, r.next.Orders())
+	if !errors.Is(err, fence.ErrWrongMachine) || r.next.Commands()+r.machine.Commands() != 0 {
+		t.Errorf("%v, %d orders", err, r.next.Commands())
 	}
 }
 
-func TestABMCThatHangsOrIsLateCostsItsDeadline(t *testing.T) {
+func TestHungOrSlowBMCFailsAtDeadline(t *testing.T) {
 	for _, f := range []bmc.Fault{bmc.Hang, bmc.Late, bmc.Dead} {
 		r := newRig(t)
 		r.bmc.SetFault(f)
@@ -121,7 +121,7 @@ func serve(t *testing.T, h http.HandlerFunc) (address, fingerprint string) {
 	return fencetest.StartHandler(t, h)
 }
 
-func TestWhatIsNotOnOrOffIsUnknown(t *testing.T) {
+func TestOtherPowerStatesAreUnknown(t *testing.T) {
 	for body, want := range map[string]fence.PowerState{
 		`{"PowerState":"PoweringOff"}`: fence.Unknown, `{}`: fence.Unknown, `{"PowerState":null}`: fence.Unknown,
 		`{"PowerState":"off"}`: fence.Unknown, `{"PowerState":"Off"}`: fence.Off, `{"PowerState":"On"}`: fence.On,
@@ -134,7 +134,7 @@ func TestWhatIsNotOnOrOffIsUnknown(t *testing.T) {
 	}
 }
 
-func TestAnswersThatAreNoRedfishAreErrors(t *testing.T) {
+func TestMalformedResponsesAreErrors(t *testing.T) {
 	for name, h := range map[string]http.HandlerFunc{
 		"no JSON": func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("<html>")) },
 		"empty":   func(http.ResponseWriter, *http.Request) {},

@@ -82,7 +82,7 @@ func kinds(r ledger.Report) []string {
 	return out
 }
 
-func TestARecordComesBackAsItWasWritten(t *testing.T) {
+func TestRecordRoundTrip(t *testing.T) {
 	want := ledger.Record{Number: 7, Boot: boot(1), Time: 42, Prev: 99, Payload: []byte("hello")}
 	slot := make([]byte, ledger.SlotSize)
 	sum, err := want.Encode(slot)
@@ -135,7 +135,7 @@ func TestARestartFindsTheLastRecordByScanning(t *testing.T) {
 	}
 }
 
-func TestARestartContinuesBehindAHole(t *testing.T) {
+func TestRestartContinuesAfterHole(t *testing.T) {
 	m := newMemory()
 	write(t, open(t, m, boot(1)), 20)
 	clear(m.slot(5))
@@ -163,7 +163,7 @@ func TestAFailedWriteIsNotAcknowledgedAndItsNumberIsUsedAgain(t *testing.T) {
 	}
 }
 
-func TestAFullLedgerSaysSo(t *testing.T) {
+func TestFullLedgerReturnsErrFull(t *testing.T) {
 	l := open(t, newMemory(), boot(1))
 	write(t, l, slots)
 	if _, err := l.Append(nil); !errors.Is(err, ledger.ErrFull) {
@@ -171,7 +171,7 @@ func TestAFullLedgerSaysSo(t *testing.T) {
 	}
 }
 
-func TestTheCheckNamesWhatIsWrong(t *testing.T) {
+func TestCheckReportsEachKindOfDamage(t *testing.T) {
 	for name, c := range map[string]struct {
 		damage func(t *testing.T, m *memory)
 		want   []string

@@ -40,7 +40,7 @@ func (a *Agent) Handle(command string, h qga.Handler) {
 }
 
 // SetUnresponsive makes the agent hang or resume. After it resumes, the next connection gets all withheld responses.
-func (a *Agent) Silence(on bool) {
+func (a *Agent) SetUnresponsive(on bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.hung && !on {
@@ -50,7 +50,7 @@ func (a *Agent) Silence(on bool) {
 }
 
 // InjectGarbage makes the agent send b at the start of the next connection.
-func (a *Agent) Rubbish(b []byte) {
+func (a *Agent) InjectGarbage(b []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.before = append(a.before, b...)

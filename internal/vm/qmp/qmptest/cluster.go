@@ -11,7 +11,7 @@ import (
 )
 
 // Cluster is the environment that several fakes share: their network, the disk of their one guest, and an ordered log.
-type Room struct {
+type Cluster struct {
 	wg sync.WaitGroup
 
 	mu          sync.Mutex
@@ -26,13 +26,13 @@ type Room struct {
 	log         []string
 	violations  []string
 	hook        func(q *QEMU, point string)
-	timing      Pace
+	timing      Timing
 	disks       map[string]int   // by node, or nil with a shared disk; see SetLocal
 	sockets     map[string]*QEMU // by port
 }
 
 // Timing describes the duration and convergence of migrations.
-type Pace struct {
+type Timing struct {
 	Round    time.Duration // one pre-copy round
 	Rounds   int           // minimum number of rounds, regardless of the downtime limit
 	Downtime time.Duration // minimum downtime limit for a switch-over
@@ -42,17 +42,17 @@ type Pace struct {
 }
 
 // NewCluster returns an empty Cluster whose migrations take three rounds of 20 ms.
-func NewRoom() *Room {
-	return &Room{
+func NewCluster() *Cluster {
+	return &Cluster{
 		listening: map[string]*QEMU{},
 		sockets:   map[string]*QEMU{},
 		nextPort:  40000,
-		timing:    Pace{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: time.Millisecond, Slack: time.Millisecond},
+		timing:    Timing{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: time.Millisecond, Slack: time.Millisecond},
 	}
 }
 
 // SetTiming changes the timing of migrations from the next round on.
-func (r *Room) SetPace(p Pace) {
+func (r *Cluster) SetTiming(p Timing) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.timing = p
@@ -61,13 +61,13 @@ func (r *Room) SetPace(p Pace) {
 // SetHook registers f to be called, with no lock held, at each hook point of each fake: "command NAME" before a command
 // is executed, "answer NAME" before its response, and migration steps such as "migrating", "stopped", "received",
 // "target completed" and "source completed".
-func (r *Room) SetHook(f func(q *QEMU, point string)) {
+func (r *Cluster) SetHook(f func(q *QEMU, point string)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.hook = f
 }
 
-func (r *Room) at(q *QEMU, point string) {
+func (r *Cluster) at(q *QEMU, point string) {
 	r.mu.Lock()
 	f := r.hook
 	r.mu.Unlock()
@@ -78,14 +78,14 @@ func (r *Room) at(q *QEMU, point string) {
 
 // Partition partitions or heals the network between the fakes. During a partition, running migrations fail and new ones
 // cannot connect.
-func (r *Room) Cut(partitioned bool) {
+func (r *Cluster) Partition(partitioned bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.partitioned = partitioned
 }
 
 // Start adds a process with a running guest.
-func (r *Room) Start(name string) *QEMU {
+func (r *Cluster) Start(name string) *QEMU {
 	q := r.add(name)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,7 +95,7 @@ func (r *Room) Start(name string) *QEMU {
 }
 
 // StartIncoming adds a process started with -S -incoming defer.
-func (r *Room) StartIncoming(name string) *QEMU {
+func (r *Cluster) StartIncoming(name string) *QEMU {
 	q := r.add(name)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -104,7 +104,7 @@ func (r *Room) StartIncoming(name string) *QEMU {
 	return q
 }
 
-func (r *Room) add(name string) *QEMU {
+func (r *Cluster) add(name string) *QEMU {
 	q := &QEMU{
 		Name: name, cluster: r, quit: make(chan struct{}), clients: map[*client]bool{}, handlers: map[string]Handler{},
 		caps: map[string]bool{}, params: map[string]any{"downtime-limit": 300.0}, booted: true,
@@ -116,7 +116,7 @@ func (r *Room) add(name string) *QEMU {
 }
 
 // Close kills all processes and waits for their goroutines.
-func (r *Room) Close() {
+func (r *Cluster) Close() {
 	r.mu.Lock()
 	all := append([]*QEMU(nil), r.qemus...)
 	r.mu.Unlock()
@@ -127,21 +127,21 @@ func (r *Room) Close() {
 }
 
 // Log returns one line per run state change.
-func (r *Room) Log() []string {
+func (r *Cluster) Log() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.log...)
 }
 
 // Violations lists every instant at which two guests ran, or one ran with memory older than its disk.
-func (r *Room) Violations() []string {
+func (r *Cluster) Violations() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.violations...)
 }
 
 // Running returns the names of the processes whose guest is running.
-func (r *Room) Running() []string {
+func (r *Cluster) Running() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var names []string
@@ -154,7 +154,7 @@ func (r *Room) Running() []string {
 }
 
 // Alive returns the names of the live processes.
-func (r *Room) Alive() []string {
+func (r *Cluster) Alive() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var names []string

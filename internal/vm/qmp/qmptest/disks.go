@@ -23,7 +23,7 @@ type diskMirror struct {
 const mirrorDuration = 10 * time.Millisecond
 
 // SetLocal replaces the shared disk with one up-to-date local disk per node.
-func (r *Room) SetLocal() {
+func (r *Cluster) SetLocal() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.disks = map[string]int{}
@@ -33,7 +33,7 @@ func (r *Room) SetLocal() {
 }
 
 // BreakMirrors fails all disk mirrors as a full storage would. The memory stream is not affected.
-func (r *Room) BreakCopies() {
+func (r *Cluster) BreakMirrors() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, q := range r.qemus {

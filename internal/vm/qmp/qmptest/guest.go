@@ -364,7 +364,7 @@ func (q *QEMU) failLocked(target *QEMU, reason string) {
 	}
 }
 
-func (q *QEMU) round(target *QEMU, timing Pace) (again bool) {
+func (q *QEMU) round(target *QEMU, timing Timing) (again bool) {
 	r := q.cluster
 	q.waitOutPartition(target)
 	r.mu.Lock()
@@ -427,7 +427,7 @@ func (q *QEMU) lastByte(target *QEMU) bool {
 	return true
 }
 
-func (q *QEMU) complete(target *QEMU, timing Pace) {
+func (q *QEMU) complete(target *QEMU, timing Timing) {
 	target.sleep(timing.Load)
 	if timing.Slack < 0 {
 		q.completeSource(target)

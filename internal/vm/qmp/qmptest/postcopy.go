@@ -14,7 +14,7 @@ func (q *QEMU) Tunnel(port string) {
 }
 
 // BreakTunnels destroys one end of each tunnel.
-func (r *Room) Snap() {
+func (r *Cluster) BreakTunnels() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, q := range r.qemus {
@@ -62,7 +62,7 @@ func (q *QEMU) switchToPostcopyLocked() {
 }
 
 // runPostcopy transfers the device state to the target, and then the remaining memory.
-func (q *QEMU) runPostcopy(target *QEMU, timing Pace) {
+func (q *QEMU) runPostcopy(target *QEMU, timing Timing) {
 	r := q.cluster
 	q.waitOutPartition(target)
 	r.mu.Lock()
@@ -148,7 +148,7 @@ func (q *QEMU) completePostcopy() {
 }
 
 // MissingMemory returns the names of the live post-copy targets whose source died before sending all memory.
-func (r *Room) Hollow() []string {
+func (r *Cluster) MissingMemory() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var names []string

@@ -26,7 +26,7 @@ type Handler func(args json.RawMessage) (any, error)
 // QEMU is one fake process. Its methods are safe for concurrent use.
 type QEMU struct {
 	Name    string
-	cluster *Room
+	cluster *Cluster
 	quit    chan struct{} // closed when the process has exited
 
 	// Guarded by cluster.mu.

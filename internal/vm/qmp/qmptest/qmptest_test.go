@@ -12,10 +12,10 @@ import (
 )
 
 // pair migrates from a to b. The target either resumes automatically or stays paused.
-func pair(t *testing.T, paused bool, then func(ctx context.Context, r *Room, a, b *qmp.Conn)) {
+func pair(t *testing.T, paused bool, then func(ctx context.Context, r *Cluster, a, b *qmp.Conn)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		r := NewRoom()
+		r := NewCluster()
 		defer r.Close()
 		source, target := r.Start("a"), r.StartIncoming("b")
 		var conns []*qmp.Conn
@@ -46,8 +46,8 @@ func pair(t *testing.T, paused bool, then func(ctx context.Context, r *Room, a, 
 	})
 }
 
-func TestAGuestMovesBetweenTwoFakes(t *testing.T) {
-	pair(t, false, func(_ context.Context, r *Room, _, _ *qmp.Conn) {
+func TestGuestMigratesBetweenFakes(t *testing.T) {
+	pair(t, false, func(_ context.Context, r *Cluster, _, _ *qmp.Conn) {
 		want := []string{"a running", "b inmigrate", "a finish-migrate", "b running", "a postmigrate"}
 		if diff := cmp.Diff(want, r.Log()); diff != "" {
 			t.Error(diff)
@@ -58,8 +58,8 @@ func TestAGuestMovesBetweenTwoFakes(t *testing.T) {
 	})
 }
 
-func TestTheRoomNoticesASecondRunner(t *testing.T) {
-	pair(t, true, func(ctx context.Context, r *Room, a, b *qmp.Conn) {
+func TestClusterDetectsTwoRunningGuests(t *testing.T) {
+	pair(t, true, func(ctx context.Context, r *Cluster, a, b *qmp.Conn) {
 		if err := a.Execute(ctx, "cont", nil, nil); err != nil {
 			t.Error(err)
 		}
@@ -76,8 +76,8 @@ func TestTheRoomNoticesASecondRunner(t *testing.T) {
 	})
 }
 
-func TestTheRoomNoticesOldMemory(t *testing.T) {
-	pair(t, true, func(ctx context.Context, r *Room, a, b *qmp.Conn) {
+func TestClusterDetectsStaleMemory(t *testing.T) {
+	pair(t, true, func(ctx context.Context, r *Cluster, a, b *qmp.Conn) {
 		for _, command := range []string{"cont", "stop", "quit"} {
 			if err := b.Execute(ctx, command, nil, nil); err != nil && command != "quit" {
 				t.Error(err)

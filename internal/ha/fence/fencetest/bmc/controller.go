@@ -57,13 +57,13 @@ func ParseFault(s string) (Fault, error) {
 }
 
 // Command is a power command, named as Redfish's ResetType.
-type Order string
+type Command string
 
 // The supported commands.
 const (
-	PowerOn      Order = "On"
-	ForceOff     Order = "ForceOff"
-	ForceRestart Order = "ForceRestart"
+	PowerOn      Command = "On"
+	ForceOff     Command = "ForceOff"
+	ForceRestart Command = "ForceRestart"
 )
 
 // Controller is the protocol-independent part of a BMC. It reports and changes its machine's power state, subject to
@@ -95,7 +95,7 @@ func (c *Controller) Fault() Fault {
 }
 
 // Unpowered reports whether the BMC itself has no power.
-func (c *Controller) Silent() bool {
+func (c *Controller) Unpowered() bool {
 	f := c.Fault()
 	return f == Dead || f == Tied && !c.Machine.On()
 }
@@ -121,7 +121,7 @@ func (c *Controller) On() bool {
 
 // Switch carries out a command and returns when it is done. It calls ack once, when the BMC acknowledges the command;
 // with some faults, that is long before it takes effect. It returns model.ErrInvalid for an unknown command.
-func (c *Controller) Switch(ctx context.Context, o Order, ack func()) error {
+func (c *Controller) Switch(ctx context.Context, o Command, ack func()) error {
 	c.mu.Lock()
 	fault := c.fault
 	c.offRequested = o == ForceOff
@@ -145,7 +145,7 @@ func (c *Controller) Switch(ctx context.Context, o Order, ack func()) error {
 	return err
 }
 
-func execute(ctx context.Context, m Machine, o Order) error {
+func execute(ctx context.Context, m Machine, o Command) error {
 	switch o {
 	case PowerOn:
 		return m.PowerOn(ctx)

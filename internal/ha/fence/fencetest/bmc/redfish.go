@@ -41,7 +41,7 @@ func (b *Redfish) Sessions() int {
 // ServeHTTP serves Redfish requests, subject to the injected fault.
 func (b *Redfish) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f := b.Fault()
-	if f == Hang || b.Silent() {
+	if f == Hang || b.Unpowered() {
 		<-r.Context().Done()
 		return
 	}
@@ -115,13 +115,13 @@ func (b *Redfish) system(w http.ResponseWriter, _ *http.Request) {
 		"@odata.id": "/redfish/v1/Systems/1", "Id": "1", "UUID": b.UUID(), "PowerState": state,
 		"Actions": map[string]any{"#ComputerSystem.Reset": map[string]any{
 			"target":                            "/redfish/v1/Systems/1/Actions/ComputerSystem.Reset",
-			"ResetType@Redfish.AllowableValues": []Order{PowerOn, ForceOff, ForceRestart},
+			"ResetType@Redfish.AllowableValues": []Command{PowerOn, ForceOff, ForceRestart},
 		}},
 	})
 }
 
 func (b *Redfish) reset(w http.ResponseWriter, r *http.Request) {
-	var order struct{ ResetType Order }
+	var order struct{ ResetType Command }
 	if err := json.NewDecoder(r.Body).Decode(&order); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
