@@ -150,7 +150,7 @@ func TestGracefulShutdownUnderEachPolicy(t *testing.T) {
 }
 
 // seedsCommand explains how to regenerate the seeds of the mutations.
-const seedsCommand = "`sauh sim mutations --find` finds new seeds: write them into Mutations() and into the table of docs/explanation/simulator.md"
+const seedsCommand = "`sauh sim mutations --find` finds new seeds: write them into Mutations() and into the table of docs/development/simulator.md"
 
 func TestPlantedBugsAreFound(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
@@ -288,19 +288,19 @@ func TestExceptionMustMatchExactly(t *testing.T) {
 }
 
 func TestTheManualListsPlantedBugsAndExceptions(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "explanation", "simulator.md"))
+	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "development", "simulator.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range Mutations() {
 		row := fmt.Sprintf("| %s | %s | %d | %s |", m.Name, m.What, m.Seed, m.Rule)
 		if !bytes.Contains(text, []byte("\n"+row+"\n")) {
-			t.Errorf("docs/explanation/simulator.md does not have the row\n%s\n%s", row, seedsCommand)
+			t.Errorf("docs/development/simulator.md does not have the row\n%s\n%s", row, seedsCommand)
 		}
 	}
 	for _, e := range Exceptions() {
 		if !bytes.Contains(text, []byte(e.Name)) {
-			t.Errorf("docs/explanation/simulator.md does not list %s", e.Name)
+			t.Errorf("docs/development/simulator.md does not list %s", e.Name)
 		}
 	}
 }

@@ -88,7 +88,7 @@ func (g *soakGuest) command(format string, args ...any) string {
 	return strings.TrimPrefix(g.kind.Command(), "sauh ") + " " + fmt.Sprintf(format, args...)
 }
 
-// TestSoak runs random tasks under random faults. See docs/testing.md.
+// TestSoak runs random tasks under random faults. See docs/development/testing.md.
 func TestSoak(t *testing.T) {
 	alone(t) // twelve guests and Ceph
 	seed := cmp.Or(*soakSeed, testutil.Seed(t))

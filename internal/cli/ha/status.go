@@ -24,7 +24,7 @@ import (
 func haStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show HA nodes, resources and failure tolerance",
-		Long:    "Alarms about guests that were detected running on two nodes are shown first.\nThe states are described in docs/how-to/ha.md.",
+		Long:    "Alarms about guests that were detected running on two nodes are shown first.\nThe states are described in docs/reference/ha-options.md.",
 		Example: "  sauh ha status\n  sauh ha status --output json", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)

@@ -105,8 +105,6 @@ func WhyIgnored(key, value string) string {
 		return "the web UI cannot open SPICE by default; use html5 (display) or xtermjs (serial console)"
 	case key == "tag-style" && strings.Contains(","+value, ",shape=") && !strings.Contains(value, "shape=circle"):
 		return "shape is ignored, because the web UI shows all tags in one shape"
-	case key == "bwlimit" && strings.Contains(value, "restore="):
-		return "restore is ignored, because Sauh does not restore backups"
 	case slices.Contains(DatacenterKeys(), key):
 		return ""
 	case foreignReasons()[key] != "":
