@@ -202,11 +202,13 @@ func (s *Server) poll(ctx context.Context, change func(context.Context) error, w
 	for {
 		attempt, cancel := context.WithTimeout(ctx, changeTimeout)
 		err := change(attempt)
+		// Raft silently drops a membership change while another one is pending, so that the attempt times out.
+		dropped := attempt.Err() != nil && s.etcd.Server.Leader() != 0
 		cancel()
 		if err == nil {
 			return nil
 		}
-		if !slices.ContainsFunc(waitFor, func(w error) bool { return errors.Is(clientError(err), w) }) {
+		if !dropped && !slices.ContainsFunc(waitFor, func(w error) bool { return errors.Is(clientError(err), w) }) {
 			return memberError(err)
 		}
 		timer := time.NewTimer(memberPoll)

@@ -366,3 +366,26 @@ func TestADelayedAttemptIsNotCommittedAfterAConflictWasReported(t *testing.T) {
 		t.Errorf("the delayed attempt was committed (error %v)", err)
 	}
 }
+
+func TestConcurrentMembershipChangesAllSucceed(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.start(t, 0)
+	first := c.servers[0]
+	testutil.Eventually(t, "a leader", first.Quorate)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for i := 1; i <= 3; i++ {
+		cfg := c.config(t, i)
+		wg.Go(func() {
+			if _, err := first.AddLearner(ctx, cfg.Name, PeerURLs(cfg.Addresses, cfg.PeerPort)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	if members := testutil.Value(first.Members(ctx))(t); len(members) != 4 {
+		t.Errorf("members: %v, want four", members)
+	}
+}
