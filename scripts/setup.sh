@@ -52,7 +52,7 @@ STORAGES='ceph-mon ceph-mgr ceph-osd ceph-common zfs-fuse nfs-ganesha-vfs rpcbin
 # To build the probe guest, the probe container and Debian images.
 IMAGES='syslinux syslinux-common mtools busybox-static mmdebstrap'
 # openipmi has the simulated BMC.
-LAB="$QEMU $CONTAINERS $NETWORK $STORAGES $IMAGES openipmi procps xz-utils zstd lzop"
+LAB="$QEMU $CONTAINERS $NETWORK $STORAGES $IMAGES openipmi login procps xz-utils zstd lzop"
 # LXC cannot confine a container without the parser.
 if grep -qs Y /sys/module/apparmor/parameters/enabled; then LAB="$LAB apparmor"; fi
 # The tests start these on loopback.
@@ -123,7 +123,7 @@ node)
 		say "nodes require Debian 13, so this machine is prepared for the lab only"
 		lab
 	else
-		install_on_host $QEMU $CONTAINERS $IMAGES nftables dnsmasq-base iproute2 iputils-ping procps xz-utils zstd
+		install_on_host $QEMU $CONTAINERS $IMAGES nftables dnsmasq-base iproute2 iputils-ping login procps xz-utils zstd
 	fi
 	;;
 remove) remove ;;
