@@ -19,7 +19,7 @@ func (g *guest) WithSnapshots() *guest {
 func TestAGuestIsTakenOverInTheMiddleOfASnapshot(t *testing.T) {
 	r := open(t)
 	g := r.Guest(141).WithSnapshots().On("n2").Protected()
-	g.DirtyOver(128, busy) // its memory takes a while
+	g.DirtyOver(96, busy) // its memory takes a while
 	r.Must("n1", "vm snapshot 141 broken --vmstate --no-wait")
 	lock := func() string {
 		conf, err := r.API("n1").StoredConfig(r.ctx(patience), "n1", g.id)

@@ -37,7 +37,7 @@ func (b blow) catch(g *guest) *migration {
 	how := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Downtime: 300 * time.Millisecond}
 	switch b.phase {
 	case "postcopy": // with more left than goes over before the switch
-		g.DirtyOver(128, busy)
+		g.DirtyOver(96, busy)
 		defer g.crawlAfterFirstPass("n1")()
 		how.Convergence, how.Downtime = "postcopy", 50*time.Millisecond
 	case "switchover": // with more left than the socket buffers hold
