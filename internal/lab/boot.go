@@ -124,9 +124,15 @@ func setUpMounts(spec bootSpec) error {
 	root := filepath.Join(run, "root")
 	_, err := os.Stat(layerPath(run, 0, "upper"))
 	firstBoot := err != nil
-	for i := range spec.Layers {
+	for i, layer := range spec.Layers {
 		for _, d := range []string{"upper", "work"} {
 			if err := os.MkdirAll(layerPath(run, i, d), 0o755); err != nil {
+				return err
+			}
+		}
+		// An overlay's root has the mode of its upper directory, and /var/tmp must stay writable for everyone.
+		if info, err := os.Stat(layer); err == nil && info.Mode()&os.ModeSticky != 0 {
+			if err := os.Chmod(layerPath(run, i, "upper"), info.Mode()); err != nil {
 				return err
 			}
 		}

@@ -28,6 +28,8 @@ const (
 	// scratch is a tmpfs that only the appliance sees. It has the disks' overlays, and holds XFS's largest journal.
 	scratch, scratchOptions = "/tmp", "size=3g,mode=1777"
 	memoryMiB               = 512
+	// tempDir is not scratch itself, because QEMU replaces a TMPDIR of /tmp by the node's /var/tmp.
+	tempDir = scratch + "/tmp"
 	// sandbox is the same as that of a guest's QEMU.
 	sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 )
@@ -95,7 +97,7 @@ func (a *appliance) start(guestfish, image string, disks int, o backup.BrowseOpt
 	cmd := exec.Command("/bin/sh", "-c", `exec "$0" <&3 3<&-`, guestfish) //nolint:noctx // close ends it
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", stdout, a.messages, []*os.File{stdin}
 	cmd.Env = []string{
-		"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "HOME=" + scratch, "TMPDIR=" + scratch, "LIBGUESTFS_PATH=" + scratch,
+		"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "HOME=" + scratch, "TMPDIR=" + tempDir, "LIBGUESTFS_PATH=" + scratch,
 		"LIBGUESTFS_BACKEND=direct", fmt.Sprint("LIBGUESTFS_MEMSIZE=", memoryMiB),
 	}
 	if o.Emulate {
@@ -134,6 +136,9 @@ func (a *appliance) isolate(image string, disks int) error {
 	defer dir.Close()
 	if err := unix.Mount("tmpfs", scratch, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, scratchOptions); err != nil {
 		return fmt.Errorf("mount %s: %w", scratch, err)
+	}
+	if err := errors.Join(os.Mkdir(tempDir, 0o700), os.Chmod(tempDir, 0o777)); err != nil {
+		return err
 	}
 	for _, name := range imageFiles() {
 		from, to := fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), name), filepath.Join(scratch, name)
