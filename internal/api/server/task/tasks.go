@@ -155,7 +155,10 @@ func (h *Handler) allTasks(ctx context.Context, c *rest.Call) (any, error) {
 	for _, tasks := range all {
 		list.Tasks = append(list.Tasks, tasks...)
 	}
-	slices.SortFunc(list.Tasks, func(a, b model.Task) int { return cmp.Or(newestFirst(a, b), cmp.Compare(a.UPID, b.UPID)) })
+	// Start times are whole seconds. Within one, a node's tasks keep the order in which it lists them.
+	slices.SortStableFunc(list.Tasks, func(a, b model.Task) int {
+		return cmp.Or(newestFirst(a, b), cmp.Compare(a.Node, b.Node))
+	})
 	return list, nil
 }
 
