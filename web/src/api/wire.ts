@@ -95,11 +95,6 @@ export interface ClusterStatus {
   departing?: string[];
 }
 
-export interface Complaint {
-  code: string;
-  text: string;
-}
-
 export interface ConfigSnapshot {
   name: string;
   path: string;
@@ -401,7 +396,7 @@ export interface HAResource {
 
 export interface HAStatus {
   alarms: HAAlarm[] | null;
-  problems?: Complaint[];
+  problems?: Issue[];
   local?: string;
   manager: string;
   quorate: boolean;
@@ -460,6 +455,11 @@ export interface ImageSource {
   error?: string;
 }
 
+export interface Issue {
+  code: string;
+  text: string;
+}
+
 export interface JoinKey {
   key: string;
   fingerprint: string;
@@ -469,6 +469,13 @@ export interface JoinKey {
 
 export interface KSM {
   there: boolean;
+}
+
+export interface KSMStatus {
+  active: boolean;
+  saved: number;
+  kept: number;
+  passes: number;
 }
 
 export interface KeptDisk {
@@ -512,13 +519,6 @@ export interface Machine {
   efi: boolean;
   root: Capacity;
   swap: Capacity;
-}
-
-export interface Merging {
-  active: boolean;
-  saved: number;
-  kept: number;
-  passes: number;
 }
 
 export interface MigrationProgress {
@@ -604,7 +604,7 @@ export interface Node {
   starting?: boolean;
   lab?: boolean;
   former?: string;
-  unseen?: Unseen[];
+  unseen?: Unchecked[];
   clock?: Clock;
   offsets?: Offset[];
   names?: Name[];
@@ -621,15 +621,15 @@ export interface Node {
   guard?: Guard;
   ksm?: KSM;
   certificates?: Certificate[];
-  store?: Complaint;
+  store?: Issue;
   rivals?: string[];
   lvm_unfiltered?: boolean;
   containers?: Containers;
   disk_faults?: Defect[];
   qemu_defects?: Defect[];
   set_aside?: Volume[];
-  settings?: Complaint[];
-  complaints?: Complaint[];
+  settings?: Issue[];
+  complaints?: Issue[];
 }
 
 export interface NodeInfo {
@@ -640,7 +640,7 @@ export interface NodeInfo {
   cpus: number;
   memory_total: number;
   memory_used: number;
-  merging: Merging;
+  merging: KSMStatus;
   version: string;
   qemu: string;
   lxc?: string;
@@ -957,7 +957,7 @@ export interface TaskList {
   silent?: string[];
 }
 
-export interface Unseen {
+export interface Unchecked {
   what: string;
   why: string;
 }
