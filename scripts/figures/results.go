@@ -52,7 +52,7 @@ type results struct {
 	notes   []string
 	// written and kept count the rows with and without a result.
 	written, kept int
-	// asked is what the tables have looked up, for the check that the runs can deliver it.
+	// asked records the tables' lookups, so that a test can check that the runs provide them.
 	asked []lookup
 }
 

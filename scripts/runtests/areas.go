@@ -27,11 +27,11 @@ const (
 func labAreas() []labArea {
 	return []labArea{
 		{"cluster", "", lab("access", "address", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore"), idleLabs},
-		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall"), busyLabs},
+		{"guests", "", lab("console", "disks", "firewall", "guestnet", "hotplug", "import", "lifecycle", "nodefirewall"), busyLabs},
 		{"migration", "", lab("drain", "migrate*", "movedisk"), busyLabs},
 		{"integrity", "", lab("integrity*"), busyLabs},
-		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "silence", "verdict"), idleLabs},
-		{"fencing", "", lab("fence", "ipmi", "shoot"), busyLabs},
+		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "outage", "verdict"), idleLabs},
+		{"fencing", "", lab("bmc", "fence", "ipmi"), busyLabs},
 		{"replication", "", lab("failover", "replicate*", "zfs"), busyLabs},
 		{"synchronous", "", lab("sync*"), busyLabs},
 		{"storage", "", lab("latewrites", "nfs", "storage*"), busyLabs},
@@ -54,7 +54,7 @@ func labAreas() []labArea {
 func onDemandAreas() []labArea {
 	return []labArea{
 		{"migrate-break", "breaks", lab("migrate_all"), busyLabs},
-		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vm/guests"), 1},
+		{"storage-break", "breaks", append(lab("backends", "cephlead", "hung_all", "partition_all"), "vm/guests"), 1},
 		{"os", "os", []string{"*/*"}, 1},
 		{"openzfs", "openzfs", []string{"*/*"}, 1},
 		{"stock", "", []string{"stock/*"}, 1},
@@ -74,11 +74,11 @@ func coreTests() []string {
 	return []string{
 		"TestThreeNodesFormACluster",
 		"TestWithoutAQuorumReadsWorkAndWritesAreRefused",
-		"TestAGuestMovesWhileItRuns",
+		"TestLiveMigration",
 		"TestLiveCopiesOfALargeDiskLoseNoWrites",
-		"TestANodeThatHangsIsShotByItsBMC",
-		"TestAGuestOnCephOutlivesItsNode",
-		"TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid",
+		"TestHungNodeIsFencedByItsBMC",
+		"TestGuestOnCephSurvivesNodeFailure",
+		"TestReplicaFailoverLosesNoMoreThanReported",
 		"TestBackupsOfAContainerAndAVMRestoreOnAnotherNode",
 		coreWebTest,
 	}

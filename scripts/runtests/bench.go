@@ -76,7 +76,7 @@ func measuredArea(f testFile) string {
 		return "stock"
 	}
 	switch f.name {
-	case "measure", "measure_address", "measure_ceph", "measure_scenarios", "measure_silence":
+	case "measure", "measure_address", "measure_ceph", "measure_outage", "measure_scenarios":
 		return "ha"
 	case "measure_targets":
 		return "long"
@@ -130,7 +130,7 @@ func collectContainers(figures string, out io.Writer) error {
 		Failures []journal.Failure
 	}
 	text, err := os.ReadFile(figures + rowsSuffix)
-	if err != nil || len(text) == 0 { // without output, the command has failed and said why
+	if err != nil || len(text) == 0 { // without output, the command has failed and reported why
 		return err
 	}
 	if err := json.Unmarshal(text, &output); err != nil {

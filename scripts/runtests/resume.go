@@ -51,7 +51,7 @@ func revision(ctx context.Context) string {
 	commit, err := exec.CommandContext(ctx, "git", "rev-parse", "--short=12", "HEAD").Output()
 	diff, diffErr := exec.CommandContext(ctx, "sh", "-c", changes).Output()
 	switch name := strings.TrimSpace(string(commit)); {
-	case err != nil || diffErr != nil: // no other run may be taken for this code
+	case err != nil || diffErr != nil: // so that no other run matches this revision
 		return "unknown-" + time.Now().UTC().Format("20060102T150405")
 	case len(diff) > 0:
 		return fmt.Sprintf("%s-dirty-%.4x", name, sha256.Sum256(diff))
@@ -64,7 +64,7 @@ func (h history) path(area, extension string) string {
 	return filepath.Join(h.dir, h.revision, area+extension)
 }
 
-// readRecord takes a missing or damaged file for an area that has not run.
+// readRecord treats a missing or damaged file as an area that has not run.
 func readRecord(path string) record {
 	var rec record
 	if text, err := os.ReadFile(path); err != nil || json.Unmarshal(text, &rec) != nil {

@@ -121,7 +121,7 @@ func overlapping(s step, labs int) step {
 		return s
 	}
 	s.argv = append(s.argv, "-parallel", strconv.Itoa(labs))
-	if slices.Contains(s.argv, "./test/lab") { // whose measurements call the same tests, one at a time
+	if slices.Contains(s.argv, "./test/lab") { // its measurements call the same tests, one at a time
 		s.argv = append(s.argv, "-args", "-overlap")
 	}
 	return s

@@ -33,21 +33,21 @@ var sizeMiB = flag.Int("size", 2048, "size of the disk in MiB; memory is also me
 
 func BenchmarkBackup(b *testing.B) {
 	d := newDisk(b, *sizeMiB)
-	b.Run("archive", func(b *testing.B) { newPlace(b, d, false).compareWithZstd() })
-	b.Run("incremental", func(b *testing.B) { newPlace(b, d, true).compareWithRestic() })
+	b.Run("archive", func(b *testing.B) { newTarget(b, d, false).compareWithZstd() })
+	b.Run("incremental", func(b *testing.B) { newTarget(b, d, true).compareWithRestic() })
 }
 
 // BenchmarkLargeDisk needs free space for about 14 times the size.
 func BenchmarkLargeDisk(b *testing.B) {
 	d := newDisk(b, 10**sizeMiB)
 	b.Run("archive", func(b *testing.B) {
-		p := newPlace(b, d, false)
+		p := newTarget(b, d, false)
 		p.full()
 		p.verify()
 		p.reportMemory("archive")
 	})
 	b.Run("incremental", func(b *testing.B) {
-		p := newPlace(b, d, true)
+		p := newTarget(b, d, true)
 		p.full()
 		p.incremental()
 		p.verify()
@@ -55,8 +55,8 @@ func BenchmarkLargeDisk(b *testing.B) {
 	})
 }
 
-// place has the backups of one disk.
-type place struct {
+// target holds the backups of one disk.
+type target struct {
 	b       *testing.B
 	disk    *disk
 	engine  backup.Engine
@@ -66,12 +66,12 @@ type place struct {
 	peakMiB float64
 }
 
-func newPlace(b *testing.B, d *disk, repository bool) *place {
+func newTarget(b *testing.B, d *disk, repository bool) *target {
 	program := testutil.Value(filepath.Abs("../../bin/sauh"))(b)
 	if _, err := os.Stat(program); err != nil {
 		b.Fatalf("%v; run make build", err)
 	}
-	p := &place{b: b, disk: d, engine: worker.Process{Command: []string{program, "agent", "backup"}}}
+	p := &target{b: b, disk: d, engine: worker.Process{Command: []string{program, "agent", "backup"}}}
 	if repository {
 		p.at.Repository = &backup.Repository{Password: password, Path: b.TempDir(), Cache: b.TempDir()}
 	} else {
@@ -88,7 +88,7 @@ func timed(f func()) time.Duration {
 }
 
 // measure returns the time that an operation of the worker takes, and checks its memory.
-func (p *place) measure(what string, operation func() error) time.Duration {
+func (p *target) measure(what string, operation func() error) time.Duration {
 	var err error
 	stop := watchMemory()
 	took := timed(func() { err = operation() })
@@ -104,14 +104,14 @@ func (p *place) measure(what string, operation func() error) time.Duration {
 	return took
 }
 
-func (p *place) reportMemory(kind string) {
+func (p *target) reportMemory(kind string) {
 	target := fmt.Sprintf("< %d MiB", maxMemoryMiB)
 	figure.Of("backup/memory/"+kind, p.peakMiB, "MiB").Want(target, !p.b.Failed()).Report(p.b)
 }
 
 func mark(n int) string { return fmt.Sprint("backup-", n) }
 
-func (p *place) backup(what string, e backup.Export) time.Duration {
+func (p *target) backup(what string, e backup.Export) time.Duration {
 	p.backups++
 	r := backup.Request{
 		Manifest: backup.Manifest{
@@ -129,12 +129,12 @@ func (p *place) backup(what string, e backup.Export) time.Duration {
 }
 
 // full reads the disk as that of a stopped VM, through a qemu-nbd that counts as part of the worker.
-func (p *place) full() time.Duration {
+func (p *target) full() time.Duration {
 	return p.backup("full backup", backup.Export{Path: p.disk.raw, Format: "raw"})
 }
 
 // incremental changes the disk first.
-func (p *place) incremental() time.Duration {
+func (p *target) incremental() time.Duration {
 	p.disk.change(p.b)
 	e, stop := p.disk.serve(p.b, mark(p.backups))
 	took := p.backup("incremental backup", e)
@@ -145,14 +145,14 @@ func (p *place) incremental() time.Duration {
 	return took
 }
 
-func (p *place) verify() {
+func (p *target) verify() {
 	p.measure("verification", func() error {
 		return p.engine.Restore(p.b.Context(), p.at, p.latest.Info.Name, backup.RestoreRequest{})
 	})
 }
 
 // restore checks that the latest backup equals the disk.
-func (p *place) restore(kind string) {
+func (p *target) restore(kind string) {
 	path := filepath.Join(p.b.TempDir(), "restored.raw")
 	run(p.b, "qemu-img", "create", "-f", "raw", path, fmt.Sprint(p.disk.sizeMiB, "M"))
 	took := p.measure("restore", func() error {
@@ -164,7 +164,7 @@ func (p *place) restore(kind string) {
 	figure.Time("backup/restore/"+kind, took).Report(p.b)
 }
 
-func (p *place) compareWithZstd() {
+func (p *target) compareWithZstd() {
 	b, compressed := p.b, filepath.Join(p.b.TempDir(), "disk.zst")
 	var ours, theirs []time.Duration
 	for range figure.Runs(rounds) {
@@ -179,7 +179,7 @@ func (p *place) compareWithZstd() {
 		AtMost(maxTimesZstd).Report(b)
 }
 
-func (p *place) compareWithRestic() {
+func (p *target) compareWithRestic() {
 	b := p.b
 	b.Setenv("RESTIC_REPOSITORY", b.TempDir())
 	b.Setenv("RESTIC_CACHE_DIR", b.TempDir())

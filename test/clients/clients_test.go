@@ -24,7 +24,7 @@ func must(t *testing.T, err error) {
 
 func ptr[T any](v T) *T { return &v }
 
-// login is Telmate's client as root, with what its own tests take for granted.
+// login returns Telmate's client, logged in as root with the settings that its own tests assume.
 func login(t *testing.T) (context.Context, *telmate.Client) {
 	t.Helper()
 	c, err := telmate.NewClient(room.ApiURL, nil, "", &tls.Config{InsecureSkipVerify: true}, "", 300, false)
@@ -33,10 +33,10 @@ func login(t *testing.T) (context.Context, *telmate.Client) {
 	return t.Context(), c
 }
 
-// diskKiB is a size that a storage may have to round up: what was asked for is read back all the same.
+// diskKiB is a size that a storage may round up. The API must still return the requested size.
 const diskKiB = 64<<10 + 1
 
-// guest is one with a disk and a network card.
+// guest returns the configuration of a VM with a disk and a NIC.
 func guest(id telmate.GuestID, name telmate.GuestName) telmate.ConfigQemu {
 	disk := &telmate.QemuVirtIODisk{Format: telmate.QemuDiskFormat_Qcow2, SizeInKibibytes: diskKiB, Storage: "local", Backup: true, Replicate: true}
 	return telmate.ConfigQemu{
@@ -91,7 +91,7 @@ func TestTelmateStartsAndStopsAGuest(t *testing.T) {
 func TestTelmateMakesAndChangesAStorage(t *testing.T) {
 	ctx, c := login(t)
 	dir := t.TempDir()
-	storage := func(iso bool) *telmate.ConfigStorage { // its methods change it
+	storage := func(iso bool) *telmate.ConfigStorage { // a new value each time, because its methods modify it
 		return &telmate.ConfigStorage{
 			Type: "directory", Enable: true, Directory: &telmate.ConfigStorageDirectory{Path: dir},
 			Content: &telmate.ConfigStorageContent{DiskImage: ptr(true), Iso: &iso},
@@ -110,7 +110,7 @@ func TestTelmateMakesAndChangesAStorage(t *testing.T) {
 func TestTelmateMakesARuleOfHighAvailability(t *testing.T) {
 	ctx, c := login(t)
 	config := guest(203, "kept")
-	config.Disks, config.Boot = nil, "order=net0" // one with a disk on a storage of this node cannot be protected
+	config.Disks, config.Boot = nil, "order=net0" // a guest with a local disk cannot be HA-managed
 	_, err := config.Create(ctx, c)
 	must(t, err)
 	defer func() { must(t, telmate.NewVmRef(203).Delete(context.WithoutCancel(ctx), c)) }()
@@ -181,7 +181,7 @@ func TestGoProxmoxTakesAGuestThroughItsLife(t *testing.T) {
 	done(vm.NewSnapshot(ctx, "before"))
 	snapshots, err := vm.Snapshots(ctx)
 	must(t, err)
-	if len(snapshots) != 2 { // the guest as it is now is the second
+	if len(snapshots) != 2 { // the second is the current state
 		t.Errorf("there are %d snapshots", len(snapshots))
 	}
 	done(vm.ResizeDisk(ctx, "virtio0", "+1G"))

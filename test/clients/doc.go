@@ -1,7 +1,9 @@
-// Package clients has what others wrote for Proxmox VE speak to Sauh: the tests of two client libraries, which this module pins, and tests of our own
-// with them where theirs do not reach. It knows nothing of Sauh but the address 127.0.0.1:8006, and shares no dependency with it.
+// Package clients tests Sauh with third-party Proxmox VE clients. It runs the test suites of two client libraries,
+// which this module pins, and our own tests for what those do not cover. It knows only Sauh's address, 127.0.0.1:8006,
+// and shares no dependency with Sauh.
 //
-// `make test-full AREA=clients` runs all of it in a lab; docs/how-to/clients.md says what passes. Start reading with clients_test.go in test/lab.
+// `make test-full AREA=clients` runs it in a lab; docs/how-to/clients.md lists what passes. Start reading with
+// clients_test.go in test/lab.
 package clients
 
 import (

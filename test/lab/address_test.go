@@ -25,20 +25,20 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// floating is a client of the cluster address, with one login and one pinned certificate.
-type floating struct {
-	r      *room
+// addressClient is a client of the cluster address, with one login and one pinned certificate.
+type addressClient struct {
+	r      *testLab
 	client *client.Client
 }
 
 // hasAddress asks the node's kernel.
-func (r *room) hasAddress(node string) bool {
+func (r *testLab) hasAddress(node string) bool {
 	routes, _ := os.ReadFile(fmt.Sprintf("/proc/%d/net/fib_trie", r.initOf(node)))
 	return strings.Contains(string(routes), "-- "+lab.FloatingAddress+"\n")
 }
 
 // useAddress logs in at the cluster address. The test fails if two nodes ever have it.
-func (r *room) useAddress() floating {
+func (r *testLab) useAddress() addressClient {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -52,15 +52,15 @@ func (r *room) useAddress() floating {
 		}
 	})
 	r.t.Cleanup(func() { cancel(); wg.Wait() })
-	testutil.Must(r.t, r.API("n1").AddUser(r.ctx(patience), "joe@pve", "long password", nil))
+	testutil.Must(r.t, r.API("n1").AddUser(r.ctx(waitTimeout), "joe@pve", "long password", nil))
 	r.Must("n1", "acl add / joe@pve PVEAuditor")
-	roots, pinned := x509.NewCertPool(), testutil.Value(r.API("n1").ClusterAddress(r.ctx(patience)))(r.t).Fingerprint
+	roots, pinned := x509.NewCertPool(), testutil.Value(r.API("n1").ClusterAddress(r.ctx(waitTimeout)))(r.t).Fingerprint
 	roots.AppendCertsFromPEM(testutil.Value(os.ReadFile(filepath.Join(r.StateDir("n1"), "certs/ca.pem")))(r.t))
 	o := client.Options{URL: "https://" + net.JoinHostPort(lab.FloatingAddress, "8006"), Transport: &http.Transport{
 		DialContext: r.dial, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots},
 	}}
-	r.Eventually("a login at the cluster address", patience, func() (err error) {
-		o.Header, _, err = client.New(o).Login(r.ctx(attempt), "joe@pve", "long password", "")
+	r.Eventually("a login at the cluster address", waitTimeout, func() (err error) {
+		o.Header, _, err = client.New(o).Login(r.ctx(attemptTimeout), "joe@pve", "long password", "")
 		return err
 	})
 	o.Transport.(*http.Transport).TLSClientConfig.VerifyConnection = func(s tls.ConnectionState) error {
@@ -69,7 +69,7 @@ func (r *room) useAddress() floating {
 		}
 		return nil
 	}
-	return floating{r, client.New(o)}
+	return addressClient{r, client.New(o)}
 }
 
 func fingerprintOf(cert *x509.Certificate) string {
@@ -77,15 +77,15 @@ func fingerprintOf(cert *x509.Certificate) string {
 }
 
 // holder returns the node that answers within the timeout.
-func (f floating) holder(timeout time.Duration) (string, error) {
+func (f addressClient) holder(timeout time.Duration) (string, error) {
 	st, err := f.client.ClusterStatus(f.r.ctx(timeout))
 	return st.Local, err
 }
 
 // movesFrom waits until a node other than the given one answers, and returns it.
-func (f floating) movesFrom(node, why string) (holder string) {
+func (f addressClient) movesFrom(node, why string) (holder string) {
 	f.r.t.Helper()
-	f.r.Eventually("the address answers after "+why, patience, func() (err error) {
+	f.r.Eventually("the address answers after "+why, waitTimeout, func() (err error) {
 		if holder, err = f.holder(time.Second); err == nil && holder == node {
 			err = errors.New(node + " still answers")
 		}
@@ -112,11 +112,11 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 	if now := r.Must("n1", "api get /nodes/"+holder+"/network").out; strings.Contains(now+network, lab.FloatingAddress) {
 		t.Errorf("the address is listed as %s's own:\n%s", holder, now)
 	}
-	heal := func(string) { testutil.Must(t, r.Heal(r.ctx(patience))) }
+	heal := func(string) { testutil.Must(t, r.Heal(r.ctx(waitTimeout))) }
 	partition := func(network lab.Network) func(string) {
 		return func(node string) {
 			others := slices.DeleteFunc(nodes(), func(n string) bool { return n == node })
-			testutil.Must(t, r.Partition(r.ctx(patience), lab.Partition{Groups: [][]string{{node}, others}, Network: network}))
+			testutil.Must(t, r.Partition(r.ctx(waitTimeout), lab.Partition{Groups: [][]string{{node}, others}, Network: network}))
 		}
 	}
 	for _, fault := range []struct {
@@ -131,15 +131,15 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 		},
 		{"an isolation", partition(lab.AllNetworks), heal}, // clients still reach the node
 		{"a management partition", partition(lab.Mgmt), heal},
-		{"a lost link", func(n string) { r.CutNetwork(n, lab.Mgmt) }, func(n string) { r.Plug(n) }},
+		{"a lost link", func(n string) { r.UnplugNetwork(n, lab.Mgmt) }, func(n string) { r.Plug(n) }},
 		{"an agent's restart", func(n string) { r.Signal(n, agentUnit, syscall.SIGTERM) }, func(string) {}},
 	} {
 		fault.begin(holder)
 		next := f.movesFrom(holder, fault.name)
 		fault.end(holder)
-		r.AllWell()
-		r.Eventually("all nodes can hold the address", patience, func() error {
-			st, err := r.API(next).ClusterAddress(r.ctx(attempt))
+		r.AwaitHealthy()
+		r.Eventually("all nodes can hold the address", waitTimeout, func() error {
+			st, err := r.API(next).ClusterAddress(r.ctx(attemptTimeout))
 			if len(st.Problems) > 0 {
 				return fmt.Errorf("%v", st.Problems)
 			}
@@ -148,7 +148,7 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 		holder = f.movesFrom("", "the end of "+fault.name)
 	}
 	r.HowTo("cluster-address.md", "Remove the address").Step("n1")
-	r.Eventually("no node has the address", patience, func() error {
+	r.Eventually("no node has the address", waitTimeout, func() error {
 		if slices.ContainsFunc(nodes(), r.hasAddress) {
 			return errors.New("one has it")
 		}

@@ -12,27 +12,27 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// A guest that writes moves from node to node and from each back end to each, itself included, by the commands that the manual names. A shared storage keeps its
-// disk where it is during the move; what a node has alone goes along, into the other's storage of the same or of another name.
-func TestAGuestMovesFromEachBackEndToEach(t *testing.T) {
+// A writing guest migrates between all pairs of storage back ends, using the commands from the manual. A disk on shared
+// storage stays in place; a local disk is copied to the target's storage of the same or another name.
+func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
 	r.startZFS("n1")
 	r.startZFS("n2")
 	r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2")
 	r.startCeph()
-	r.startNFS("n3", neverAway)
+	r.startNFS("n3", noLateWrites)
 	shared := map[string]bool{"nas": true, "fast": true, "vms": true}
 	g, here, there, from := r.Guest(155).On("n1"), "n1", "n2", "nas"
-	boot := g.MustAnswer(patience).BootID
+	boot := g.MustRespond(waitTimeout).BootID
 	const size = 32 << 20 // at the end of the ledger's region, which the ledger does not reach
 	s := &subject{guest: g}
-	s.data = testutil.Value(integrity.Prepare(r.ctx(patience), integrity.Config{
+	s.data = testutil.Value(integrity.Prepare(r.ctx(waitTimeout), integrity.Config{
 		Target: g.ip, Dial: r.dial, Device: "/dev/vda", Offset: labguest.DiskSize - size, Size: size, OldClusters: 32,
 		Seed: testutil.Seed(t),
 	}))(t)
 	moveDisk := func(to string) { r.Must(here, "vm disk move 155 virtio0 --delete --storage "+to) }
-	// Each pair of neighbours is there once.
+	// Each ordered pair of storages occurs once.
 	for _, to := range strings.Fields("nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas") {
 		w := s.start(integrity.Load{Writers: 4, Rate: 100, NewClusters: 16})
 		l, began := g.Ledger(), time.Now()
@@ -48,20 +48,20 @@ func TestAGuestMovesFromEachBackEndToEach(t *testing.T) {
 			moveDisk(to)
 		}
 		took := time.Since(began)
-		l.MustGoOn(patience)
-		s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(r.ctx(patience), w.Stop().Latest()) })
+		l.MustProgress(waitTimeout)
+		s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(r.ctx(waitTimeout), w.Stop().Latest()) })
 		if conf := r.Must("n3", "vm config 155").out; !strings.Contains(conf, "virtio0: "+to+":") {
 			t.Errorf("after the move from %s to %s its configuration is\n%s", from, to, conf)
 		}
 		g.MustOnlyBeOn(here)
-		if now := g.MustAnswer(patience).BootID; now != boot {
+		if now := g.MustRespond(waitTimeout).BootID; now != boot {
 			t.Errorf("it booted again between %s and %s", from, to)
 		}
-		sum := l.MustBeWhole()
+		sum := l.MustBeIntact()
 		t.Logf("%s → %s: %.1f s, longest write %.0f ms", from, to, took.Seconds(), sum.LongestMS)
 		from = to
 	}
 	r.Must(here, "vm stop 155")
-	r.Must(here, "vm destroy 155") // with what stayed on Ceph as unused
+	r.Must(here, "vm destroy 155") // including the unused volumes left on Ceph
 	r.Must("n1", "storage remove tank")
 }

@@ -25,12 +25,12 @@ func (g *guest) backupAt(node string, bandwidthKiB int) (upid string) {
 	r := g.r
 	r.t.Helper()
 	params := map[string]string{"vmid": g.id.String(), "storage": "nas", "bwlimit": strconv.Itoa(bandwidthKiB)}
-	upid, err := r.API(node).StartBackup(r.ctx(patience), node, params)
+	upid, err := r.API(node).StartBackup(r.ctx(waitTimeout), node, params)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.Eventually("the backup reads the disks", patience, func() error {
-		task, err := r.API(node).Task(r.ctx(patience), upid)
+	r.Eventually("the backup reads the disks", waitTimeout, func() error {
+		task, err := r.API(node).Task(r.ctx(waitTimeout), upid)
 		if err == nil && task.End != 0 {
 			r.t.Fatalf("the backup has ended: %s", task.ExitStatus)
 		}
@@ -43,12 +43,12 @@ func (g *guest) backupAt(node string, bandwidthKiB int) (upid string) {
 }
 
 // backupWorkers lists the processes that move a node's backup data.
-func (r *room) backupWorkers(node string) ([]int, error) {
+func (r *testLab) backupWorkers(node string) ([]int, error) {
 	return sys.Cgroup(filepath.Join(r.Cgroup(node), "sauh", "backup")).Procs()
 }
 
 // cloneWriters lists the processes through which a node's agent writes the volumes of a clone.
-func (r *room) cloneWriters(node string) (pids []int, err error) {
+func (r *testLab) cloneWriters(node string) (pids []int, err error) {
 	all, err := r.unitPIDs(node, agentUnit)
 	for _, pid := range all {
 		if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); string(name) == "qemu-nbd\n" {
@@ -59,10 +59,10 @@ func (r *room) cloneWriters(node string) (pids []int, err error) {
 }
 
 // suspend stops the processes that find returns for a node, until resume is called.
-func (r *room) suspend(node string, find func(string) ([]int, error)) (resume func()) {
+func (r *testLab) suspend(node string, find func(string) ([]int, error)) (resume func()) {
 	r.t.Helper()
 	var pids []int
-	r.Eventually("there is a process to stop", patience, func() (err error) {
+	r.Eventually("there is a process to stop", waitTimeout, func() (err error) {
 		if pids, err = find(node); err == nil && len(pids) == 0 {
 			err = model.ErrNotFound
 		}
@@ -83,7 +83,7 @@ func (l *ledger) mustWriteMore() {
 	const records = 2 * 64 << 10 / 512
 	l.g.r.t.Helper()
 	for want := l.Acknowledged() + records; l.Acknowledged() < want; {
-		l.MustGoOn(patience)
+		l.MustProgress(waitTimeout)
 	}
 }
 
@@ -91,17 +91,17 @@ func (l *ledger) mustWriteMore() {
 func (g *guest) mustBeReleased(node string) {
 	r := g.r
 	r.t.Helper()
-	r.Eventually("the guest is released", patience, func() error {
+	r.Eventually("the guest is released", waitTimeout, func() error {
 		if row, err := g.FindAt(node); err != nil || row.Lock != "" || row.Status != "running" {
 			return fmt.Errorf("%+v: %w", row, err)
 		}
-		conn, err := g.monitor(r.ctx(patience), node)
+		conn, err := g.monitor(r.ctx(waitTimeout), node)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
 		var nodes json.RawMessage
-		err = conn.Execute(r.ctx(patience), "query-named-block-nodes", map[string]bool{"flat": true}, &nodes)
+		err = conn.Execute(r.ctx(waitTimeout), "query-named-block-nodes", map[string]bool{"flat": true}, &nodes)
 		if strings.Contains(string(nodes), "copy-before-write") || strings.Contains(string(nodes), "scratch") {
 			err = fmt.Errorf("QEMU has %s", nodes)
 		}
@@ -109,9 +109,9 @@ func (g *guest) mustBeReleased(node string) {
 	})
 }
 
-// mustBeOfOneInstant compares the ledgers on the two raw disks of a stopped copy of a twin guest. The second disk may
+// mustBeConsistent compares the ledgers on the two raw disks of a stopped copy of a twin guest. The second disk may
 // lack the last record.
-func (r *room) mustBeOfOneInstant(id model.VMID) {
+func (r *testLab) mustBeConsistent(id model.VMID) {
 	r.t.Helper()
 	var records [2]int
 	for i := range records {
@@ -124,7 +124,7 @@ func (r *room) mustBeOfOneInstant(id model.VMID) {
 	}
 }
 
-func TestBackupAndCloneAreOfOneInstantAndNeverStallTheGuest(t *testing.T) {
+func TestBackupAndCloneAreConsistentAndNeverStallTheGuest(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --content images,backup")
 	g := r.Guest(160)
@@ -138,12 +138,12 @@ func TestBackupAndCloneAreOfOneInstantAndNeverStallTheGuest(t *testing.T) {
 	l.mustWriteMore()
 	r.Refused("n1", "vm stop 160", "VM is locked (backup)")
 	resume()
-	if err := r.API("n1").WaitTask(r.ctx(patience), upid, nil, nil); err != nil {
+	if err := r.API("n1").WaitTask(r.ctx(waitTimeout), upid, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	g.mustBeReleased("n1")
 
-	cloned := make(chan reply, 1)
+	cloned := make(chan cliResult, 1)
 	go func() { cloned <- r.Sauh("n1", "vm clone 160 161 --bwlimit 4096") }()
 	resume = r.suspend("n1", r.cloneWriters)
 	l.mustWriteMore()
@@ -151,14 +151,14 @@ func TestBackupAndCloneAreOfOneInstantAndNeverStallTheGuest(t *testing.T) {
 	if a := <-cloned; a.code != 0 {
 		t.Fatal(a)
 	}
-	r.mustBeOfOneInstant(161)
+	r.mustBeConsistent(161)
 
 	g.slowBackup("n1")
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	l.mustWriteMore()
-	r.AllWell()
+	r.AwaitHealthy()
 	g.mustBeReleased("n1")
-	l.MustBeWhole()
+	l.MustBeIntact()
 
 	volumes := r.backupsOn("nas")
 	if len(volumes) != 1 {
@@ -166,42 +166,42 @@ func TestBackupAndCloneAreOfOneInstantAndNeverStallTheGuest(t *testing.T) {
 	}
 	r.Must("n1", "qm stop 160")
 	r.Must("n1", "qmrestore "+volumes[0]+" 162 --storage nas")
-	r.mustBeOfOneInstant(162)
+	r.mustBeConsistent(162)
 	r.Must("n1", "qm start 162") // with the address of the original
-	g.MustAnswer(patience)
-	if lost, _ := l.MustBeWholeUntil(before); lost == 0 {
+	g.MustRespond(waitTimeout)
+	if lost, _ := l.MustBeIntactUntil(before); lost == 0 {
 		t.Error("the backup has what the guest wrote after its start")
 	}
 }
 
-func TestBackupGivesWayToHA(t *testing.T) {
+func TestBackupYieldsToHA(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --content images,backup")
 	g := r.Guest(163).On("n3")
 	interrupted := func(node, upid, by string) {
 		t.Helper()
-		if err := r.API(node).WaitTask(r.ctx(patience), upid, nil, nil); err == nil || !strings.Contains(err.Error(), by) {
+		if err := r.API(node).WaitTask(r.ctx(waitTimeout), upid, nil, nil); err == nil || !strings.Contains(err.Error(), by) {
 			t.Errorf("the backup ended with %v, want an interruption by %q", err, by)
 		}
 	}
 
 	upid := g.slowBackup("n3")
-	g.Protected()                    // which lets the backup continue
+	g.WithHA()                       // which lets the backup continue
 	r.suspend("n3", r.backupWorkers) // so that it does not notice the crash
 	crashed := g.QEMU()
 	if err := syscall.Kill(crashed.pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	interrupted("n3", upid, "HA: start")
-	g.MustBeRidOf(crashed)
+	g.AwaitExit(crashed)
 	g.mustBeReleased("n3")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 
 	l := g.Ledger()
 	g.slowBackup("n3")
 	cut := r.PowerOff("n3")
 	g.MustStartElsewhere("n3", cut)
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	row, err := g.Find()
 	if err != nil {
 		t.Fatal(err)
@@ -211,8 +211,8 @@ func TestBackupGivesWayToHA(t *testing.T) {
 	upid = g.slowBackup(row.Node)
 	r.Must("n1", "node drain "+row.Node)
 	interrupted(row.Node, upid, "HA: migration")
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 
 	if row, err = g.Find(); err != nil {
 		t.Fatal(err)
@@ -220,7 +220,7 @@ func TestBackupGivesWayToHA(t *testing.T) {
 	upid = g.slowBackup(row.Node)
 	r.Must("n1", "ha set vm:163 --state stopped")
 	interrupted(row.Node, upid, "HA: stop")
-	g.MustBe("stopped", row.Node, patience)
+	g.MustBe("stopped", row.Node, waitTimeout)
 	if volumes := r.backupsOn("nas"); len(volumes) > 0 {
 		t.Errorf("interrupted backups are listed: %q", volumes)
 	}
@@ -229,13 +229,13 @@ func TestBackupGivesWayToHA(t *testing.T) {
 func TestBackupOfAGuestThatHasStartedElsewhereIsNotListedIfItsAgentIsKilled(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --content images,backup")
-	g := r.Guest(168).On("n3").Protected()
+	g := r.Guest(168).On("n3").WithHA()
 	r.Must("n1", "vm stop 168")
-	g.MustBe("stopped", "n3", patience)
+	g.MustBe("stopped", "n3", waitTimeout)
 	g.backupAt("n3", 4096)
 	resume := r.suspend("n3", r.backupWorkers)
 	hung := r.Signal("n3", agentUnit, syscall.SIGSTOP)
-	r.Eventually("the guest is requested to start", patience, func() error {
+	r.Eventually("the guest is requested to start", waitTimeout, func() error {
 		if a := r.Sauh("n1", "ha set vm:168 --state started"); a.code != 0 { // n3 may have led the store
 			return fmt.Errorf("%s", a)
 		}
@@ -243,14 +243,14 @@ func TestBackupOfAGuestThatHasStartedElsewhereIsNotListedIfItsAgentIsKilled(t *t
 	})
 	g.MustStartElsewhere("n3", hung)
 	resume()
-	r.Eventually("the worker has read everything", patience, func() error {
+	r.Eventually("the worker has read everything", waitTimeout, func() error {
 		if checksums, _ := filepath.Glob(filepath.Join(r.NAS(), "dump", "*.sauh")); len(checksums) == 0 {
 			return errors.New("the archive has no checksum yet")
 		}
 		return nil
 	})
 	r.Signal("n3", agentUnit, syscall.SIGKILL)
-	r.AllWell()
+	r.AwaitHealthy()
 	if volumes := r.backupsOn("nas"); len(volumes) > 0 {
 		t.Errorf("the storage has %q", volumes)
 	}
@@ -264,17 +264,17 @@ func TestBackupLetsReplicationContinue(t *testing.T) {
 	g.storage, g.twin, g.params = "own", true, map[string]string{"virtio1": "own:1,format=raw"}
 	l := g.On("n1").Ledger()
 	job := map[string]string{"target": "n2", "schedule": "every 2s"}
-	if err := r.API("n1").AddReplication(r.ctx(patience), "165-0", job); err != nil {
+	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "165-0", job); err != nil {
 		t.Fatal(err)
 	}
 	r.SyncedAfter("165-0", 0)
-	g.Protected()
+	g.WithHA()
 
 	upid := g.backupAt("n1", 4096)
 	resume := r.suspend("n1", r.backupWorkers)
 	r.SyncedAfter("165-0", r.SyncedAfter("165-0", time.Now().Unix()).Sync)
 	resume()
-	if err := r.API("n1").WaitTask(r.ctx(patience), upid, nil, nil); err != nil {
+	if err := r.API("n1").WaitTask(r.ctx(waitTimeout), upid, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 
@@ -283,7 +283,7 @@ func TestBackupLetsReplicationContinue(t *testing.T) {
 	r.SyncedAfter("165-0", synced.Unix())
 	r.PowerOff("n1")
 	_, _ = l.running.Stop()
-	g.MustBe("running", "n2", patience)
-	g.MustAnswer(patience)
-	l.MustBeWholeUntil(synced)
+	g.MustBe("running", "n2", waitTimeout)
+	g.MustRespond(waitTimeout)
+	l.MustBeIntactUntil(synced)
 }

@@ -22,7 +22,7 @@ import (
 const catalogPassword = "a-password-that-no-log-may-have"
 
 // catalogIDs returns the volume IDs that `sauh backup list` shows on a node.
-func (r *room) catalogIDs(node, args string) (ids []string) {
+func (r *testLab) catalogIDs(node, args string) (ids []string) {
 	r.t.Helper()
 	var all []client.Backup
 	testutil.Must(r.t, json.Unmarshal([]byte(r.Must(node, "backup list -o json "+args).out), &all))
@@ -33,7 +33,7 @@ func (r *room) catalogIDs(node, args string) (ids []string) {
 }
 
 // catalogGuest creates the stopped VM 150 with a small disk on n1, and the file /root/password.
-func (r *room) catalogGuest() {
+func (r *testLab) catalogGuest() {
 	r.t.Helper()
 	r.Must("n1", "storage add dir own --path /var/lib/own --content images,backup")
 	r.Shell("n1", "mkdir -p /root && echo "+catalogPassword+" >/root/password && head -c 2M /dev/urandom >/root/disk.raw")
@@ -133,8 +133,8 @@ func TestBackupPruneSurvivesAnAgentKillAndAPowerCut(t *testing.T) {
 }
 
 // interruptPrune stops the worker of a prune on n1 as soon as it has changed dir, injects the fault, and waits for the
-// agent to return. Until then, the worker runs only between two looks.
-func (r *room) interruptPrune(storage, dir string, fault func()) {
+// agent to return. Until then, the worker runs only between two checks.
+func (r *testLab) interruptPrune(storage, dir string, fault func()) {
 	r.t.Helper()
 	dir = fmt.Sprintf("/proc/%d/root%s", r.Node("n1").PID, dir)
 	files := func() (n int) {
@@ -148,7 +148,7 @@ func (r *room) interruptPrune(storage, dir string, fault func()) {
 	before, worker := files(), &os.Process{Pid: -1}
 	prune := r.Exec(r.t.Context(), "n1", "sauh", "backup", "prune", "--keep-last", "1", "--storage", storage)
 	testutil.Must(r.t, prune.Start())
-	testutil.Must(r.t, testutil.Poll(time.Millisecond, patience, func() error {
+	testutil.Must(r.t, testutil.Poll(time.Millisecond, waitTimeout, func() error {
 		if !isWorker(worker.Pid) {
 			pids := r.Node("n1").PIDs
 			i := slices.IndexFunc(pids, isWorker)
@@ -164,9 +164,9 @@ func (r *room) interruptPrune(storage, dir string, fault func()) {
 	}))
 	fault()
 	_ = worker.Kill() // a stopped worker does not notice that its agent is gone
-	r.AgentsAnswer("n1")
+	r.AwaitAgents("n1")
 	if prune.Wait() == nil {
 		r.t.Error("the interrupted prune reported success")
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 }

@@ -19,7 +19,7 @@ import (
 
 // newWritingContainer is container 200 with mp0 in its backups by default, and mp1 left out. It appends each number
 // first to a file on rootfs and then to one on mp0.
-func newWritingContainer(r *room, storage string) *dataContainer {
+func newWritingContainer(r *testLab, storage string) *dataContainer {
 	r.t.Helper()
 	c := newDataContainer(r, storage)
 	mp0 := regexp.MustCompile(`\S+vm-200-disk\S+mp=/data\S*`).FindString(r.Must("n1", "pct config 200").out)
@@ -37,7 +37,7 @@ func newWritingContainer(r *room, storage string) *dataContainer {
 func (c *dataContainer) mustKeepWriting() {
 	c.r.t.Helper()
 	before := c.sh("sync /log /data/log && wc -l </data/log")
-	c.r.Eventually("the container writes", patience, func() error {
+	c.r.Eventually("the container writes", waitTimeout, func() error {
 		if c.sh("sync /log /data/log && wc -l </data/log") == before {
 			return errors.New("its log does not grow")
 		}
@@ -149,7 +149,7 @@ func (c *dataContainer) beginSlowBackup(options string) string {
 
 func (c *dataContainer) awaitLog(upid, pattern string) (log string) {
 	c.r.t.Helper()
-	c.r.Eventually("the task's log matches "+pattern, patience, func() error {
+	c.r.Eventually("the task's log matches "+pattern, waitTimeout, func() error {
 		if log = c.r.Sauh("n1", "task log "+upid).out; !regexp.MustCompile(pattern).MatchString(log) {
 			return errors.New(log)
 		}
@@ -168,7 +168,7 @@ func (c *dataContainer) mustFailCleanly(upid, reason string) {
 
 func (c *dataContainer) mustBeReleased() {
 	c.r.t.Helper()
-	c.r.Eventually("nothing is left of the backup", patience, func() error {
+	c.r.Eventually("nothing is left of the backup", waitTimeout, func() error {
 		left := c.r.Shell("n1", "sauh pct config 200 2>&1 | grep -v -e mp -e rootfs | grep -e lock -e agent; "+
 			"sauh pct status 200 >/dev/null || echo no agent; pgrep -af '\"nb[d]\"'; "+
 			"ls -l /proc/[0-9]*/fd 2>/dev/null | grep -e fleece -e scratch; sauh backup list | grep vzdump; true")
@@ -189,7 +189,7 @@ func TestBackupFailuresDoNotHarmAContainer(t *testing.T) {
 	r.Signal("n1", "sauh-agent", syscall.SIGKILL)
 	c.mustBeReleased()
 	c.mustKeepWriting()
-	r.AllWell()
+	r.AwaitHealthy()
 
 	r.Shell("n1", "mkdir -p /var/lib/tiny && mount -t tmpfs -o size=2M tiny /var/lib/tiny")
 	r.Must("n1", "storage add dir tiny --path /var/lib/tiny --content images --nodes n1")
@@ -212,7 +212,7 @@ func TestBackupFailuresDoNotHarmAContainer(t *testing.T) {
 }
 
 // proxmoxArchive creates an archive with GNU tar, as vzdump does, and returns its volume ID.
-func (r *room) proxmoxArchive(id model.VMID, config, change string) string {
+func (r *testLab) proxmoxArchive(id model.VMID, config, change string) string {
 	r.t.Helper()
 	_, template, _ := strings.Cut(r.probeTemplateVolume(), "/")
 	name := fmt.Sprintf("vzdump-lxc-%s-2025_01_02-03_04_05.tar.zst", id)
@@ -224,7 +224,7 @@ func (r *room) proxmoxArchive(id model.VMID, config, change string) string {
 	return "nas:backup/" + name
 }
 
-func (r *room) onHost(script string) {
+func (r *testLab) onHost(script string) {
 	r.t.Helper()
 	cmd := exec.CommandContext(r.t.Context(), "sh", "-ec", script)
 	cmd.Dir = r.t.TempDir()
@@ -276,13 +276,13 @@ func TestBackupOfAProxmoxContainerRestores(t *testing.T) {
 
 	created := strings.Fields(r.Must("n1", "user add joe@pve").out)
 	r.Must("n1", "acl add / joe@pve PVEAdmin")
-	joe := r.visit("n3")
-	r.Eventually("joe can log in", patience, func() error { return joe.login("joe@pve", created[len(created)-1]) })
+	joe := r.newSession("n3")
+	r.Eventually("joe can log in", waitTimeout, func() error { return joe.login("joe@pve", created[len(created)-1]) })
 	for _, archive := range []string{privileged, raw, bind} {
-		joe.gets("POST /nodes/n1/lxc vmid=201&restore=1&storage=nas&ostemplate="+archive,
+		joe.mustGet("POST /nodes/n1/lxc vmid=201&restore=1&storage=nas&ostemplate="+archive,
 			"403 Permission check failed (only root@pam")
 	}
-	joe.gets("POST /nodes/n1/lxc vmid=201&restore=1&storage=nas&unprivileged=1&ostemplate="+privileged, "200 OK")
+	joe.mustGet("POST /nodes/n1/lxc vmid=201&restore=1&storage=nas&unprivileged=1&ostemplate="+privileged, "200 OK")
 	mustFail("backup verify --boot --target-storage nas "+broken, "did not boot")
 	rescue := r.proxmoxArchive(106, config,
 		`printf "#!/bin/sh\necho maintenance\n" >tree/bin/systemctl; chmod +x tree/bin/systemctl`)

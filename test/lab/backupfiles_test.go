@@ -27,7 +27,7 @@ func TestBackupFilesHowTo(t *testing.T) {
 	r.Must("n1", "ct stop 200")
 
 	// Without KVM, the appliance needs longer than one request may take.
-	b := testutil.Value(r.API("n2").FindBackup(r.ctx(patience), "", images))(t)
+	b := testutil.Value(r.API("n2").FindBackup(r.ctx(waitTimeout), "", images))(t)
 	testutil.Value(r.API("n2").BackupFiles(r.ctx(5*time.Minute), b, "/"))(t)
 
 	for _, source := range []struct{ volume, node, root, data string }{
@@ -57,7 +57,7 @@ func TestBackupFilesHowTo(t *testing.T) {
 	r.Must("n1", "backup remove "+images)
 	r.Refused("n2", "api get /nodes/n1/storage/repo/file-restore/list filepath=/ volume="+images, "does not exist")
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
-	r.Eventually("the appliance ends with the agent", patience, func() error {
+	r.Eventually("the appliance ends with the agent", waitTimeout, func() error {
 		if left := r.Shell("n1", appliance); left != "" {
 			return fmt.Errorf("the processes %s are left", left)
 		}

@@ -62,8 +62,8 @@ func (g *guest) withRealAgent() {
 	g.task(func(ctx context.Context, c *client.Client) (string, error) {
 		return c.CreateGuest(ctx, "n1", api.CreateGuestRequest{VMID: g.id, Start: true, Params: params})
 	})
-	r.Eventually("the guest agent responds", patience, func() error {
-		_, err := r.API("n1").AgentCommand(r.ctx(patience), "n1", g.id, "ping")
+	r.Eventually("the guest agent responds", waitTimeout, func() error {
+		_, err := r.API("n1").AgentCommand(r.ctx(waitTimeout), "n1", g.id, "ping")
 		return err
 	})
 }
@@ -74,9 +74,9 @@ func (g *guest) writeUnsynced(file string, mib int) (line string) {
 	r.t.Helper()
 	line = rand.Text()
 	script := fmt.Sprintf("{ echo %s; dd if=/dev/zero bs=1M count=%d; } >/data/%s", line, mib, file)
-	pid := testutil.Value(r.API("n1").AgentExec(r.ctx(patience), "n1", g.id, []string{"/bin/sh", "-c", script}, nil))(r.t)
-	r.Eventually("the guest has written "+file, patience, func() error {
-		status, err := r.API("n1").AgentExecStatus(r.ctx(patience), "n1", g.id, pid)
+	pid := testutil.Value(r.API("n1").AgentExec(r.ctx(waitTimeout), "n1", g.id, []string{"/bin/sh", "-c", script}, nil))(r.t)
+	r.Eventually("the guest has written "+file, waitTimeout, func() error {
+		status, err := r.API("n1").AgentExecStatus(r.ctx(waitTimeout), "n1", g.id, pid)
 		if err == nil && (!status.Exited || status.Code != 0) {
 			err = fmt.Errorf("%+v", status)
 		}
@@ -116,21 +116,21 @@ func TestBackupFreezesAndThawsThroughARealGuestAgent(t *testing.T) {
 
 	r.Must("n1", "qm set 166 --virtio0 nas:166/vm-166-disk-0.raw,mbps_wr=0.25")
 	line = g.writeUnsynced("second", 4)
-	upid, err := r.API("n1").StartBackup(r.ctx(patience), "n1", map[string]string{"vmid": "166", "storage": "nas"})
+	upid, err := r.API("n1").StartBackup(r.ctx(waitTimeout), "n1", map[string]string{"vmid": "166", "storage": "nas"})
 	testutil.Must(t, err)
-	r.Eventually("the freeze is writing out", patience, func() error {
+	r.Eventually("the freeze is writing out", waitTimeout, func() error {
 		if !onDisk(line) {
 			return errors.New("the line is not on the disk")
 		}
 		return nil
 	})
-	testutil.Must(t, r.API("n1").CancelTask(r.ctx(patience), upid))
-	if err := r.API("n1").WaitTask(r.ctx(patience), upid, nil, nil); err == nil || len(r.backupsOn("nas")) != 1 {
+	testutil.Must(t, r.API("n1").CancelTask(r.ctx(waitTimeout), upid))
+	if err := r.API("n1").WaitTask(r.ctx(waitTimeout), upid, nil, nil); err == nil || len(r.backupsOn("nas")) != 1 {
 		t.Errorf("the cancelled backup ended with %v, and the storage has %q", err, r.backupsOn("nas"))
 	}
 	g.mustBeReleased("n1")
-	r.Eventually("the guest is thawed once its freeze has ended", patience, func() error {
-		status, err := r.API("n1").AgentCommand(r.ctx(patience), "n1", g.id, "fsfreeze-status")
+	r.Eventually("the guest is thawed once its freeze has ended", waitTimeout, func() error {
+		status, err := r.API("n1").AgentCommand(r.ctx(waitTimeout), "n1", g.id, "fsfreeze-status")
 		if text := string(status); err == nil && !strings.Contains(text, "thawed") {
 			err = errors.New(text)
 		}

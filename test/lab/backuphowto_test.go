@@ -22,7 +22,7 @@ func TestBackupHowTo(t *testing.T) {
 	if list := p.Step("n3"); !strings.Contains(list, volume) || !strings.Contains(list, "before the upgrade") {
 		t.Errorf("the list lacks %s or its notes:\n%s", volume, list)
 	}
-	writes.MustGoOn(patience)
+	writes.MustProgress(waitTimeout)
 
 	p = r.HowTo(page, "Schedule backups")
 	p.Step("n2")
@@ -36,14 +36,14 @@ func TestBackupHowTo(t *testing.T) {
 	if log := r.Shell("n1", "cat /var/lib/sauh/tasks/*vzdump*"); !strings.Contains(log, "read only the changes") {
 		t.Errorf("the second backup was not incremental:\n%s", log)
 	}
-	writes.MustBeWhole()
+	writes.MustBeIntact()
 	volume = regexp.MustCompile(`backups:backup/vm/\S+`).FindString(r.Must("n1", "backup list 100").out)
 
 	r.HowTo(page, "Verify a backup").Run("n2", "VOLUME", volume)
 	p = r.HowTo(page, "Restore a guest")
 	p.Step("n2", "VOLUME", volume)
 	p.Run("n2", "VOLUME", volume)
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 
 	r.newBackup("n1", "100 --storage backups")
 	r.newBackup("n1", "100 --storage backups")

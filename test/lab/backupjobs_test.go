@@ -30,7 +30,7 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	r.Must("n1", "api post /nodes/n1/qemu vmid=181 name=first memory=64 virtio0=nas:0.01 pool=saved")
 	r.Must("n1", "api post /nodes/n2/qemu vmid=182 name=second memory=64 virtio0=nas:0.01 pool=saved")
 	uncovered := func() string { return r.Must("n3", "backup uncovered").out }
-	r.Eventually("the guests exist", patience, func() error {
+	r.Eventually("the guests exist", waitTimeout, func() error {
 		if got := uncovered(); !strings.Contains(got, "first") || !strings.Contains(got, "second") {
 			return fmt.Errorf("got %s", got)
 		}
@@ -43,7 +43,7 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	}
 	var messages []string
 	awaitNotifications := func(n int) {
-		r.Eventually(fmt.Sprint(n, " notifications"), patience, func() error {
+		r.Eventually(fmt.Sprint(n, " notifications"), waitTimeout, func() error {
 			messages = nil
 			for _, request := range hook.Requests() {
 				var got notify.Notification
@@ -61,8 +61,8 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	}
 	awaitNotifications(2)
 	r.Must("n3", "backup job set pooled --disable")
-	r.Eventually("the last scheduled run has succeeded", patience, func() error {
-		job, err := r.API("n2").BackupJob(r.ctx(patience), "pooled")
+	r.Eventually("the last scheduled run has succeeded", waitTimeout, func() error {
+		job, err := r.API("n2").BackupJob(r.ctx(waitTimeout), "pooled")
 		if err == nil && job["last-status"] != "OK" {
 			err = fmt.Errorf("got %v", job)
 		}

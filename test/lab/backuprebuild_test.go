@@ -13,7 +13,7 @@ import (
 )
 
 // loseAllButTheRepository reinstalls every node, and deletes everything on the NAS except the directory backups.
-func (r *room) loseAllButTheRepository() {
+func (r *testLab) loseAllButTheRepository() {
 	r.t.Helper()
 	for _, node := range r.names {
 		r.PowerOff(node)
@@ -28,15 +28,15 @@ func (r *room) loseAllButTheRepository() {
 	for _, node := range r.names {
 		r.PowerOn(node)
 	}
-	r.AgentsAnswer(r.names...)
+	r.AwaitAgents(r.names...)
 }
 
-func TestAClusterIsRebuiltFromARepositoryAlone(t *testing.T) {
+func TestClusterIsRebuiltFromOnlyARepository(t *testing.T) {
 	const page, documented, actual = "backup.md", "/mnt/nas", "/srv/nas"
 	const add = "storage add kopia backups --path /srv/nas/backups --shared"
 	r := open(t)
 	uuid := r.Cluster("n1").UUID
-	vm := r.Guest(100).On("n2").Protected()
+	vm := r.Guest(100).On("n2").WithHA()
 	container := newWritingContainer(r, "nas")
 	r.Must("n1", "qm create 150 --scsi0 nas:0.0625,format=raw --memory 64")
 	r.randomDisk(8)
@@ -67,7 +67,7 @@ func TestAClusterIsRebuiltFromARepositoryAlone(t *testing.T) {
 	}
 	mustHaveTheGuests := func() {
 		t.Helper()
-		vm.MustAnswer(patience)
+		vm.MustRespond(waitTimeout)
 		container.mustBeRestored(200, "n1")
 		if got := r.diskSum(150, "scsi0"); got != sum {
 			t.Errorf("the restored disk has the checksum %s, want %s", got, sum)
@@ -77,7 +77,7 @@ func TestAClusterIsRebuiltFromARepositoryAlone(t *testing.T) {
 	t.Log("only the guests")
 	r.loseAllButTheRepository()
 	r.BuildCluster()
-	r.AllWell()
+	r.AwaitHealthy()
 	r.Shell("n1", "echo first >/run/first")
 	r.Refused("n1", add+" --password-file /run/first", "wrong password")
 	p = r.HowTo(page, "Restore only the guests")
@@ -103,7 +103,7 @@ func TestAClusterIsRebuiltFromARepositoryAlone(t *testing.T) {
 	p.Step("n1")
 	r.joinAgain("n2")
 	r.joinAgain("n3")
-	r.AllWell()
+	r.AwaitHealthy()
 	if users := r.Must("n3", "user list").out; r.Cluster("n1").UUID != uuid || !strings.Contains(users, "joe@pve") {
 		t.Errorf("the cluster is %s instead of %s, with the users\n%s", r.Cluster("n1").UUID, uuid, users)
 	}

@@ -21,7 +21,7 @@ import (
 )
 
 // diskSum is the checksum of a disk of up to 64 MiB of a stopped VM on n1, on any storage.
-func (r *room) diskSum(id model.VMID, key string) string {
+func (r *testLab) diskSum(id model.VMID, key string) string {
 	r.t.Helper()
 	return r.Shell("n1", fmt.Sprintf(`set -e
 		volume=$(sauh qm config %s | sed -n 's/^%s: \([^,]*\).*/\1/p')
@@ -31,14 +31,14 @@ func (r *room) diskSum(id model.VMID, key string) string {
 }
 
 // traces lists n1's guests, their volumes on nas, and the records of restores.
-func (r *room) traces() string {
+func (r *testLab) traces() string {
 	r.t.Helper()
 	return r.Shell("n1", `sauh qm list; sauh pvesm list nas; ls -A /var/lib/sauh/restores 2>/dev/null; true`)
 }
 
-func (r *room) mustReturnTo(traces string) {
+func (r *testLab) mustReturnTo(traces string) {
 	r.t.Helper()
-	r.Eventually("the restore has left nothing", patience, func() error {
+	r.Eventually("the restore has left nothing", waitTimeout, func() error {
 		if diff := cmp.Diff(traces, r.traces()); diff != "" {
 			return errors.New(diff)
 		}
@@ -47,7 +47,7 @@ func (r *room) mustReturnTo(traces string) {
 }
 
 // mustFail runs a command that fails with an error, possibly after warnings.
-func (r *room) mustFail(line, want string) {
+func (r *testLab) mustFail(line, want string) {
 	r.t.Helper()
 	if a := r.Sauh("n1", line); a.code != 1 || !strings.Contains(a.err, want) {
 		r.t.Errorf("want exit status 1 and an error with %q, got %s", want, a)
@@ -116,18 +116,18 @@ func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 	} {
 		request := api.GuestRestoreRequest{Kind: model.VM, VMID: tc.id, Archive: tc.volume, Force: true}
 		request.Bandwidth.KiB = 4096
-		upid, err := r.API("n1").RestoreBackup(r.ctx(patience), "n1", request)
+		upid, err := r.API("n1").RestoreBackup(r.ctx(waitTimeout), "n1", request)
 		testutil.Must(t, err)
-		r.Eventually("a part of the disk is restored", patience, func() error {
-			task, err := r.API("n1").Task(r.ctx(patience), upid)
+		r.Eventually("a part of the disk is restored", waitTimeout, func() error {
+			task, err := r.API("n1").Task(r.ctx(waitTimeout), upid)
 			if err == nil && (task.Progress == nil || task.Progress.TransferredBytes < 4<<20) {
 				err = fmt.Errorf("the task is %+v", task)
 			}
 			return err
 		})
 		tc.fault(upid)
-		r.AgentsAnswer("n1")
-		r.AllWell()
+		r.AwaitAgents("n1")
+		r.AwaitHealthy()
 		mustBeUnchanged()
 	}
 
@@ -152,7 +152,7 @@ func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 	}
 }
 
-func TestBackupBootTestTellsWhatBoots(t *testing.T) {
+func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 	r := open(t)
 	r.bothTargets("/srv/nas/targets")
 	good, broken := r.Guest(150).disk(image.Config{Quiet: true}), r.Guest(152).disk(image.Config{Quiet: true})
@@ -191,11 +191,11 @@ func TestBackupBootTestTellsWhatBoots(t *testing.T) {
 		}
 	}
 
-	_, err = r.API("n1").VerifyBackup(r.ctx(patience), "n1", api.VerifyRequest{Volume: volumes["blank"], Boot: true})
+	_, err = r.API("n1").VerifyBackup(r.ctx(waitTimeout), "n1", api.VerifyRequest{Volume: volumes["blank"], Boot: true})
 	testutil.Must(t, err)
 	var temporary model.Guest
-	r.Eventually("the temporary guest runs", patience, func() error {
-		guests, err := r.API("n1").Guests(r.ctx(patience))
+	r.Eventually("the temporary guest runs", waitTimeout, func() error {
+		guests, err := r.API("n1").Guests(r.ctx(waitTimeout))
 		for _, temporary = range guests {
 			if temporary.Status == "running" {
 				return nil
@@ -213,8 +213,8 @@ func TestBackupBootTestTellsWhatBoots(t *testing.T) {
 		t.Errorf("want a NIC without a backend, got %q and the interfaces\n%s", argv, links)
 	}
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
-	r.AgentsAnswer("n1")
-	r.AllWell()
+	r.AwaitAgents("n1")
+	r.AwaitHealthy()
 	r.mustReturnTo(traces)
 	if pids, _ := qemu.Procs(); len(pids) > 0 {
 		t.Errorf("the temporary guest has left the processes %v", pids)

@@ -14,7 +14,7 @@ import (
 )
 
 // newBackup runs `sauh backup create` and returns the volume ID of the one backup that it creates.
-func (r *room) newBackup(node, arguments string) string {
+func (r *testLab) newBackup(node, arguments string) string {
 	r.t.Helper()
 	out := strings.Fields(r.Must(node, "backup create "+arguments).out)
 	if len(out) < 2 || out[0] != "created" {
@@ -24,7 +24,7 @@ func (r *room) newBackup(node, arguments string) string {
 }
 
 // backupsOn lists the volume IDs of a storage's backups as n1 sees them.
-func (r *room) backupsOn(storage string) (volumes []string) {
+func (r *testLab) backupsOn(storage string) (volumes []string) {
 	r.t.Helper()
 	for _, word := range strings.Fields(r.Must("n1", "pvesm list "+storage+" --content backup").out) {
 		if strings.HasPrefix(word, storage+":") {
@@ -36,20 +36,20 @@ func (r *room) backupsOn(storage string) (volumes []string) {
 }
 
 // bothTargets adds the storage "files" for archives and the repository "repo", below a directory of n1.
-func (r *room) bothTargets(dir string) {
+func (r *testLab) bothTargets(dir string) {
 	r.t.Helper()
 	r.Shell("n1", "mkdir -p "+dir+"/files && sauh storage add dir files --nodes n1 --content backup --path "+dir+"/files")
 	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --nodes n1 --path "+dir+"/repo")
 }
 
 // randomDisk fills the beginning of VM 150's disk with new data, and returns the disk's checksum.
-func (r *room) randomDisk(mib int) string {
+func (r *testLab) randomDisk(mib int) string {
 	r.t.Helper()
 	r.Shell("n1", fmt.Sprintf("dd if=/dev/urandom of=/srv/nas/images/150/vm-150-disk-0.raw bs=1M count=%d conv=notrunc", mib))
 	return r.Shell("n1", "sha256sum </srv/nas/images/150/vm-150-disk-0.raw")
 }
 
-func (r *room) mustRestoreTo(volume, sum string) {
+func (r *testLab) mustRestoreTo(volume, sum string) {
 	r.t.Helper()
 	r.Must("n1", "qmrestore "+volume+" 151 --storage nas")
 	if got := r.Shell("n1", "sha256sum </srv/nas/images/151/vm-151-disk-0.raw"); got != sum {
@@ -75,21 +75,21 @@ func TestBackupFaultsLeaveEarlierBackupsIntact(t *testing.T) {
 		for _, fault := range faults {
 			r.randomDisk(64)
 			params := map[string]string{"vmid": "150", "storage": storage, "bwlimit": "4096", "prune-backups": "keep-last=1"}
-			upid, err := r.API("n1").StartBackup(r.ctx(patience), "n1", params)
+			upid, err := r.API("n1").StartBackup(r.ctx(waitTimeout), "n1", params)
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.Eventually("a part of the disk is stored", patience, func() error {
-				task, err := r.API("n1").Task(r.ctx(patience), upid)
+			r.Eventually("a part of the disk is stored", waitTimeout, func() error {
+				task, err := r.API("n1").Task(r.ctx(waitTimeout), upid)
 				if err == nil && (task.Progress == nil || task.Progress.TransferredBytes < 24<<20) {
 					err = fmt.Errorf("the task is %+v", task)
 				}
 				return err
 			})
 			fault()
-			r.AgentsAnswer("n1")
-			r.AllWell()
-			r.Eventually("the lock is removed", patience, func() error {
+			r.AwaitAgents("n1")
+			r.AwaitHealthy()
+			r.Eventually("the lock is removed", waitTimeout, func() error {
 				if a := r.Sauh("n1", "qm config 150"); a.code != 0 || strings.Contains(a.out, "lock:") {
 					return errors.New(a.String())
 				}
@@ -129,16 +129,16 @@ func TestBackupToAFullTargetFailsAndPrunesNothing(t *testing.T) {
 func TestBackupInStopModeRestartsTheGuestAndRunsTheScript(t *testing.T) {
 	r := open(t)
 	r.bothTargets("/srv/nas/targets")
-	g := r.Guest(142).On("n1").Protected()
-	boot := g.MustAnswer(patience).BootID
+	g := r.Guest(142).On("n1").WithHA()
+	boot := g.MustRespond(waitTimeout).BootID
 	r.Shell("n1", `printf '#!/bin/sh\necho $* $STOREID ${TARGET:+target} >>/run/phases\n' >/srv/nas/hook; chmod +x /srv/nas/hook`)
 
 	r.Must("n1", "vzdump 142 --storage files --mode suspend")
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the mode suspend restarted the guest")
 	}
 	r.Must("n1", "vzdump 142 --storage files --mode stop --compress gzip --script /srv/nas/hook")
-	if now := g.MustAnswer(patience).BootID; now == boot {
+	if now := g.MustRespond(waitTimeout).BootID; now == boot {
 		t.Error("the mode stop did not restart the guest")
 	}
 	want := []string{
@@ -156,7 +156,7 @@ func TestBackupInStopModeRestartsTheGuestAndRunsTheScript(t *testing.T) {
 		t.Errorf("the pending changes after the backup are\n%s", pending)
 	}
 	g.Migrate("n1", "n2", true)
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 }
 
 func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
@@ -174,21 +174,21 @@ func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 	} {
 		if i == 3 {
 			r.Must("n1", "ha add ct:200")
-			r.Eventually("the guard has the container", patience, func() error {
-				if !r.Guest(200).marked("n1") {
+			r.Eventually("the guard has the container", waitTimeout, func() error {
+				if !r.Guest(200).guarded("n1") {
 					return errors.New("its cgroup is not marked")
 				}
 				return nil
 			})
 		}
 		params := map[string]string{"vmid": "200", "storage": "nas", "mode": "stop", "bwlimit": "1"}
-		upid, err := r.API("n1").StartBackup(r.ctx(patience), "n1", params)
+		upid, err := r.API("n1").StartBackup(r.ctx(waitTimeout), "n1", params)
 		if err != nil {
 			t.Fatal(err)
 		}
 		waitFor := func(status string) {
 			t.Helper()
-			r.Eventually("the container is "+status, patience, func() error {
+			r.Eventually("the container is "+status, waitTimeout, func() error {
 				got, conf := r.Sauh("n3", "pct status 200"), r.Sauh("n3", "pct config 200").out
 				if !strings.Contains(got.out, status) || strings.Contains(conf, "lock:") != (status == "stopped") {
 					return errors.New(got.String() + conf)
@@ -199,7 +199,7 @@ func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 		waitFor("stopped")
 		interrupt(upid)
 		waitFor("running")
-		r.AllWell()
+		r.AwaitHealthy()
 	}
 	moved, err := r.Guest(200).Find()
 	if err != nil || moved.Node == "n1" {

@@ -8,9 +8,9 @@ import (
 )
 
 // mustPrint runs a script with bash, which stops at the first failure, also within a pipe.
-func (r *room) mustPrint(script string, want ...string) {
+func (r *testLab) mustPrint(script string, want ...string) {
 	r.t.Helper()
-	out, err := r.Exec(r.ctx(2*patience), "n1", "bash", "-eo", "pipefail", "-c", script).CombinedOutput()
+	out, err := r.Exec(r.ctx(2*waitTimeout), "n1", "bash", "-eo", "pipefail", "-c", script).CombinedOutput()
 	if err != nil || !all(string(out), want) {
 		r.t.Fatalf("%s\nwant %q, got %v:\n%s", script, want, err, out)
 	}

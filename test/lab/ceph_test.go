@@ -18,12 +18,12 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// cephDir has a node's part of Ceph, in each node under the same name.
+// cephDir is the directory of each node's Ceph data.
 const cephDir = "/var/lib/sauh/ceph"
 
-// storageNode runs programs of Ceph in a node of the room.
+// storageNode runs Ceph programs on a lab node.
 type storageNode struct {
-	r    *room
+	r    *testLab
 	name string
 }
 
@@ -43,7 +43,7 @@ type inNode struct {
 	init int // identifies the boot in which pid was valid
 }
 
-// Kill implements cephtest.Process. Whatever died with its node is dead already.
+// Kill implements cephtest.Process. It does nothing if the node has lost power since.
 func (p inNode) Kill() {
 	if p.r.initOf(p.name) != p.init {
 		return // after a reboot the pid belongs to another process
@@ -51,8 +51,8 @@ func (p inNode) Kill() {
 	_, _ = p.Output(context.Background(), "sh", "-c", "kill -9 "+p.pid+"; while kill -0 "+p.pid+" 2>/dev/null; do sleep 0.05; done")
 }
 
-// startCeph gives the room a cluster of Ceph on all nodes, with the pool rbd and the storage "fast" on it.
-func (r *room) startCeph() *cephtest.Runner {
+// startCeph starts a Ceph cluster on all nodes, with the pool rbd and the storage "fast" on it.
+func (r *testLab) startCeph() *cephtest.Runner {
 	r.t.Helper()
 	var nodes []cephtest.Node
 	for i, name := range r.names {
@@ -63,7 +63,7 @@ func (r *room) startCeph() *cephtest.Runner {
 	}
 	cluster := cephtest.New(nodes, len(nodes))
 	run := cephtest.NewRunner(cluster, func(n cephtest.Node) cephtest.Host { return storageNode{r, n.Name} })
-	ctx := r.ctx(patience)
+	ctx := r.ctx(waitTimeout)
 	for _, n := range nodes {
 		r.insideOf(n.Name, func() error { return cephtest.NewRunner(cluster, nil).Create(ctx, n) })
 		r.Shell(n.Name, "mkdir -p /etc/ceph && cp "+n.Conf()+" /etc/ceph/ceph.conf && cp "+n.Keyring()+" /etc/ceph/ceph.client.admin.keyring")
@@ -77,39 +77,41 @@ func (r *room) startCeph() *cephtest.Runner {
 	if err := run.Await(ctx, ceph.Status.Ready); err != nil {
 		r.t.Fatal(err)
 	}
-	r.Must("n1", "storage add rbd fast --late-writes no") // or a node that hangs is reset, and its part of Ceph with it
+	// otherwise a hung node is reset, together with its Ceph daemons
+	r.Must("n1", "storage add rbd fast --late-writes no")
 	return run
 }
 
-// cephPorts are those of its monitors and of its other daemons.
+// cephPorts are the ports of the monitors and the other Ceph daemons.
 const cephPorts = "3300, 6789, 6800-7300"
 
-// The node's own monitor and OSD are cut off with its guests. Nobody moves when all nodes have lost one another's.
-func TestAGuestLeavesTheNodeThatAloneCannotReachCeph(t *testing.T) {
+// The node's guests also lose its own monitor and OSD. No guest is relocated when all nodes have lost each other's
+// daemons.
+func TestGuestLeavesTheOnlyNodeThatCannotReachCeph(t *testing.T) {
 	r := open(t)
 	r.startCeph()
 	g := r.onCeph(157, "n3")
-	g.Protected().losesPath(cephPorts)
+	g.WithHA().losesPath(cephPorts)
 
 	old, l := g.QEMU(), g.Ledger()
 	var back []func()
 	for _, n := range r.names {
-		back = append(back, r.cutPath(n, cephPorts))
+		back = append(back, r.blockPorts(n, cephPorts))
 	}
 	r.waitOut(40 * time.Second)
 	for _, mend := range back {
 		mend()
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	if now := g.QEMU(); now.pid != old.pid {
 		t.Errorf("it was restarted: %v, before %v", &now, &old)
 	}
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
 // onCeph creates a guest on the storage of startCeph.
-func (r *room) onCeph(id model.VMID, node string) *guest {
+func (r *testLab) onCeph(id model.VMID, node string) *guest {
 	r.t.Helper()
 	g := r.Guest(id)
 	g.storage = "fast"
@@ -117,15 +119,15 @@ func (r *room) onCeph(id model.VMID, node string) *guest {
 }
 
 // fenceByBlocklist configures the Ceph blocklist as the fencing method of all nodes.
-func (r *room) fenceByBlocklist() {
+func (r *testLab) fenceByBlocklist() {
 	r.t.Helper()
 	r.Must("n1", "ha fence set ceph blocklist storages=fast")
-	r.Rehearsed()
+	r.AwaitFenceTests()
 }
 
 // The power is cut as soon as HA reports the guest as started: from then on it must be recoverable. Whether the
 // blocklist or the lease fences the node first depends on the machine; the next test shows that Ceph refuses the node.
-func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
+func TestGuestOnCephSurvivesNodeFailure(t *testing.T) {
 	r := open(t)
 	r.startCeph()
 	r.fenceByBlocklist()
@@ -133,14 +135,14 @@ func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
 	g := r.onCeph(145, "n1")
 	l := g.Ledger()
 	g.Migrate("n1", lost, true)
-	l.MustGoOn(patience)
-	g.Protected()
+	l.MustProgress(waitTimeout)
+	g.WithHA()
 	since := r.PowerOff(lost)
 	g.MustStartElsewhere(lost, since)
-	r.managersLog(since, "ceph: blocklist fences "+lost)
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	r.managerLogged(since, "ceph: blocklist fences "+lost)
+	g.MustRespond(waitTimeout)
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
 // A node that the blocklist fenced uses Ceph again when it returns. When it then hangs, Ceph alone keeps its old QEMU
@@ -153,10 +155,10 @@ func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 	g := r.Guest(145).On(owner)
 	l := g.Ledger()
 	r.Must("n1", "vm disk move 145 virtio0 --delete --storage fast")
-	l.MustGoOn(patience)
-	g.Protected()
+	l.MustProgress(waitTimeout)
+	g.WithHA()
 	other := g.MustStartElsewhere(owner, r.PowerOff(owner)).node
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.PowerOn(owner)
 	i := slices.IndexFunc(run.Nodes, func(n cephtest.Node) bool { return n.Name == owner })
 	for _, d := range run.Daemons(run.Nodes[i]) {
@@ -165,21 +167,21 @@ func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 			t.Error(path.Base(d.Dir()), err)
 		}
 	}
-	r.AllWell()
-	if err := run.Await(r.ctx(patience), ceph.Status.Ready); err != nil {
+	r.AwaitHealthy()
+	if err := run.Await(r.ctx(waitTimeout), ceph.Status.Ready); err != nil {
 		t.Fatal(err)
 	}
-	r.Eventually(owner+" reaches Ceph", patience, func() error { return r.Exec(r.ctx(attempt), owner, "rbd", "ls").Run() })
-	r.AllWell()
+	r.Eventually(owner+" reaches Ceph", waitTimeout, func() error { return r.Exec(r.ctx(attemptTimeout), owner, "rbd", "ls").Run() })
+	r.AwaitHealthy()
 	g.Migrate(other, owner, true)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 
-	free := r.onCeph(146, owner) // HA does not recover it, and Ceph refuses its node all the same
+	free := r.onCeph(146, owner) // not HA-managed, but the blocklist applies to it too
 	own, was := free.Ledger(), free.QEMU()
-	r.hang(owner, byRefusal, g)
-	own.MustGoOn(patience)
-	own.MustBeWhole()
+	r.hang(owner, byBlocklist, g)
+	own.MustProgress(waitTimeout)
+	own.MustBeIntact()
 	if now := free.QEMU(); now.pid == was.pid {
 		t.Error("the guest whose disk Ceph had refused was not restarted")
 	}

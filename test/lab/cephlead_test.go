@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// cephLeader brings the active manager to the node of the leading monitor and returns that.
-func (r *room) cephLeader() (leader string) {
+// cephLeader moves the active manager to the node of the leading monitor and returns that node.
+func (r *testLab) cephLeader() (leader string) {
 	r.t.Helper()
-	r.Eventually("one node leads Ceph", patience, func() error {
+	r.Eventually("one node leads Ceph", waitTimeout, func() error {
 		var monitors struct {
 			Leader string `json:"quorum_leader_name"`
 		}
@@ -33,9 +33,9 @@ func (r *room) cephLeader() (leader string) {
 	return leader
 }
 
-func TestAGuestOutlivesTheNodeThatLeadsItsCeph(t *testing.T) {
+func TestGuestSurvivesLossOfCephLeader(t *testing.T) {
 	r := open(t)
-	r.ownCeph("led", "")
+	r.setUpOwnCeph("led", "")
 	g := r.Guest(156).On("n1")
 	r.Must("n1", "vm disk move 156 virtio0 --delete --storage led")
 	for range 3 {
@@ -45,11 +45,11 @@ func TestAGuestOutlivesTheNodeThatLeadsItsCeph(t *testing.T) {
 		l := g.Ledger()
 		r.PowerOff(lost)
 		r.Throughout(20*time.Second, "Ceph is without its leader", nil)
-		l.MustGoOn(patience)
+		l.MustProgress(waitTimeout)
 		r.PowerOn(lost)
-		r.Eventually("Ceph is whole again", patience, func() error { return r.cephWhole(here) })
-		r.Record("guest stall", stallOf(l.MustBeWhole()))
-		r.AllWell()
+		r.Eventually("Ceph is healthy again", waitTimeout, func() error { return r.checkCeph(here) })
+		r.Record("guest stall", stallOf(l.MustBeIntact()))
+		r.AwaitHealthy()
 	}
 	r.Must("n1", "vm stop 156")
 	r.Must("n1", "vm destroy 156")

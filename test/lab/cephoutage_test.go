@@ -12,15 +12,15 @@ import (
 )
 
 // onDefaultCeph sets Ceph up with the defaults, and returns an HA-managed guest on it.
-func (r *room) onDefaultCeph(node string) *guest {
+func (r *testLab) onDefaultCeph(node string) *guest {
 	r.t.Helper()
-	r.ownCeph("ceph", "")
+	r.setUpOwnCeph("ceph", "")
 	g := r.Guest(160)
 	g.storage = "ceph"
-	return g.On(node).Protected()
+	return g.On(node).WithHA()
 }
 
-func (r *room) mustNotHaveReset() {
+func (r *testLab) mustNotHaveReset() {
 	r.t.Helper()
 	for _, n := range r.names {
 		if resets := r.Node(n).Resets; len(resets) > 0 {
@@ -29,17 +29,17 @@ func (r *room) mustNotHaveReset() {
 	}
 }
 
-func TestAGuestOnCephOutlastsOutagesOfTheWholeCluster(t *testing.T) {
+func TestGuestOnCephSurvivesClusterWideOutages(t *testing.T) {
 	r := open(t)
 	g := r.onDefaultCeph("n3")
-	r.step("all OSDs marked down", g.outlastsOSDsMarkedDown)
-	r.step("two minutes without any network", g.outlastsLossOfAllNetworks)
+	r.step("all OSDs marked down", g.survivesOSDsMarkedDown)
+	r.step("two minutes without any network", g.survivesLossOfAllNetworks)
 }
 
 // The first outage takes only the quorum, so the guest's connections to Ceph work until the guard blocks them.
-func (g *guest) outlastsLossOfAllNetworks() {
+func (g *guest) survivesLossOfAllNetworks() {
 	r, t := g.r, g.r.t
-	before, boot := g.QEMU(), g.MustAnswer(patience).BootID
+	before, boot := g.QEMU(), g.MustRespond(waitTimeout).BootID
 	l, since := g.Ledger(), time.Now()
 	r.Signal("n1", agentUnit, syscall.SIGSTOP)
 	r.Signal("n2", agentUnit, syscall.SIGSTOP)
@@ -47,12 +47,12 @@ func (g *guest) outlastsLossOfAllNetworks() {
 	r.Logged("n3", guardUnit, since, "guest is now frozen")
 	r.Signal("n1", agentUnit, syscall.SIGCONT)
 	r.Signal("n2", agentUnit, syscall.SIGCONT)
-	r.AllWell()
-	l.MustGoOn(patience)
+	r.AwaitHealthy()
+	l.MustProgress(waitTimeout)
 
 	cut := time.Now()
 	for _, n := range r.names {
-		r.Cut(n)
+		r.Unplug(n)
 	}
 	r.waitOut(2 * time.Minute)
 	r.mustNotHaveReset()
@@ -61,14 +61,14 @@ func (g *guest) outlastsLossOfAllNetworks() {
 	for _, n := range r.names {
 		r.Plug(n)
 	}
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.Record("networks back, guest on Ceph writes", time.Since(plugged))
-	r.AllWell()
-	r.Eventually("Ceph is healthy", patience, func() error { return r.cephWhole("n1") })
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	r.AwaitHealthy()
+	r.Eventually("Ceph is healthy", waitTimeout, func() error { return r.checkCeph("n1") })
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 	r.mustNotHaveReset()
-	if g.MustAnswer(patience).BootID != boot {
+	if g.MustRespond(waitTimeout).BootID != boot {
 		t.Error("the guest was restarted")
 	}
 	if ps := g.Processes(since); len(ps) != 1 || ps[0].pid != before.pid {
@@ -78,13 +78,13 @@ func (g *guest) outlastsLossOfAllNetworks() {
 
 // After an outage of all networks, the monitors can act on outdated failure reports and mark every OSD down at once.
 // Ceph recovers by itself only if an OSD is connected to the leading monitor, so the test moves them all away from it.
-func (g *guest) outlastsOSDsMarkedDown() {
+func (g *guest) survivesOSDsMarkedDown() {
 	r, t := g.r, g.r.t
 	l := g.Ledger()
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	leader := r.Shell("n1", `ceph quorum_status | sed -n 's/.*"quorum_leader_name":"\([^"]*\)".*/\1/p'`)
 	r.Shell(leader, "pkill -STOP -x ceph-mon")
-	r.Eventually("all OSDs are connected to the other monitors", patience, func() error {
+	r.Eventually("all OSDs are connected to the other monitors", waitTimeout, func() error {
 		sessions := ""
 		for _, n := range r.names {
 			if n != leader {
@@ -99,29 +99,29 @@ func (g *guest) outlastsOSDsMarkedDown() {
 		return nil
 	})
 	r.Shell(leader, "pkill -CONT -x ceph-mon")
-	r.Eventually("the monitor leads again", patience, func() error {
+	r.Eventually("the monitor leads again", waitTimeout, func() error {
 		if status := r.Shell(leader, "ceph daemon mon."+leader+" mon_status"); !strings.Contains(status, `"state": "leader"`) {
 			return errors.New(status)
 		}
-		return r.cephWhole("n1")
+		return r.checkCeph("n1")
 	})
 
 	r.Shell("n1", "ceph osd down 0 1 2")
 	marked := time.Now()
-	r.Eventually("Ceph is healthy", time.Minute, func() error { return r.cephWhole("n1") })
+	r.Eventually("Ceph is healthy", time.Minute, func() error { return r.checkCeph("n1") })
 	t.Logf("Ceph is healthy after %s", time.Since(marked).Round(time.Second))
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
 func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testing.T) {
 	r := open(t)
 	g := r.onDefaultCeph(r.otherThan(r.Cluster("n1").Manager, "n1"))
-	r.Rehearsed()
+	r.AwaitFenceTests()
 	g.mustSendNothingAfterTakeover(cephPorts)
 	// The blocklist let the guest start elsewhere while its old process, which could not write, was not frozen yet.
 	r.Throughout(3*time.Second, "there is no alarm", func() error {
-		st, err := r.API("n1").HAStatus(r.ctx(patience))
+		st, err := r.API("n1").HAStatus(r.ctx(waitTimeout))
 		if len(st.Alarms) > 0 {
 			return errors.New(st.Alarms[0].Text)
 		}

@@ -18,9 +18,9 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 )
 
-// cephWhole says what is wrong with Ceph as a node sees it.
-func (r *room) cephWhole(node string) error {
-	answer, err := r.API(node).CephStatus(r.ctx(patience))
+// checkCeph returns an error unless a node sees Ceph as healthy.
+func (r *testLab) checkCeph(node string) error {
+	answer, err := r.API(node).CephStatus(r.ctx(waitTimeout))
 	if err != nil {
 		return err
 	}
@@ -38,24 +38,24 @@ func (r *room) cephWhole(node string) error {
 
 const setUpCeph = "ceph setup --osd /var/lib/ceph/disk --osd-size 4G --small --pool "
 
-// ownCeph gives the room a Ceph by Sauh's own command, with a storage on it. more are flags of that command.
-func (r *room) ownCeph(storage, more string) {
+// setUpOwnCeph runs `sauh ceph setup`, which also adds a storage. more are extra flags.
+func (r *testLab) setUpOwnCeph(storage, more string) {
 	r.t.Helper()
 	began := time.Now()
 	r.Must("n1", setUpCeph+storage+more)
 	r.t.Logf("Ceph is healthy after %s", time.Since(began).Round(time.Millisecond))
 }
 
-// purgeCeph removes what ownCeph created.
-func (r *room) purgeCeph(storage string) {
+// purgeCeph removes what setUpOwnCeph created.
+func (r *testLab) purgeCeph(storage string) {
 	r.t.Helper()
-	r.AllWell()
+	r.AwaitHealthy()
 	r.Must("n1", "storage remove "+storage)
 	r.Must("n1", "ceph purge --destroy-all-data")
 }
 
-// cephMemory is what the daemons of Ceph on a node have in RAM, in MiB; what several share counts once.
-func (r *room) cephMemory(node string) int {
+// cephMemory returns the resident memory of a node's Ceph daemons in MiB. Shared pages count once.
+func (r *testLab) cephMemory(node string) int {
 	r.t.Helper()
 	out := r.Shell(node, `for p in $(cat /sys/fs/cgroup/sauh/ceph/*/cgroup.procs); do cat /proc/$p/smaps_rollup; done | awk '/^Pss:/ {n += $2} END {print int(n / 1024)}'`)
 	mib, err := strconv.Atoi(strings.TrimSpace(out))
@@ -65,12 +65,12 @@ func (r *room) cephMemory(node string) int {
 	return mib
 }
 
-// One command makes it; an agent's end and a node's do not harm it; a guest's disk lies on it.
-func TestOneCommandMakesACephThatLosesANodeAndTakesItBack(t *testing.T) {
+// One command sets up Ceph, which then holds a guest's disk through the loss of an agent and of a node.
+func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 	r := open(t)
 	r.Refused("n1", "ceph status", "no Ceph configuration", "sauh ceph setup")
 	r.Refused("n1", "ceph mon create", "Ceph is not set up in this cluster")
-	r.ownCeph("own", "")
+	r.setUpOwnCeph("own", "")
 	total := 0
 	for _, n := range r.names {
 		total += r.cephMemory(n)
@@ -81,39 +81,40 @@ func TestOneCommandMakesACephThatLosesANodeAndTakesItBack(t *testing.T) {
 
 	g := r.Guest(146).On("n1")
 	l := g.Ledger()
-	r.nodesGetKeysUnder(l)
+	r.switchToNodeKeys(l)
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage own")
 	r.Must("n1", "ceph pool destroy early --remove-storages")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	g.Migrate("n1", "n2", true) // each opens the disk with its own key
-	l.MustGoOn(patience)
-	r.Shell("n1", "ceph auth rm client.sauh.node.n3 && ceph auth get-or-create client.sauh.node.n9") // a node that is no member
+	l.MustProgress(waitTimeout)
+	// not a cluster member
+	r.Shell("n1", "ceph auth rm client.sauh.node.n3 && ceph auth get-or-create client.sauh.node.n9")
 	r.Shell("n3", "! rbd --id sauh.node.n3 ls own 2>/dev/null")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 
 	daemons := func() string { return r.Shell("n3", "cat /sys/fs/cgroup/sauh/ceph/*/cgroup.procs") }
 	before := daemons()
 	r.Signal("n3", "sauh-agent", 9)
-	r.AgentsAnswer("n3")
-	r.AllWell()
+	r.AwaitAgents("n3")
+	r.AwaitHealthy()
 	if now := daemons(); now != before {
-		t.Errorf("the end of the agent ended Ceph's daemons: %q, before %q", now, before)
+		t.Errorf("Ceph's daemons exited with the agent: %q, before %q", now, before)
 	}
-	r.Eventually("n3 has a new key, and one that is no member has none", patience, func() error {
+	r.Eventually("n3 has a new key, and one that is no member has none", waitTimeout, func() error {
 		if out := r.Shell("n3", "rbd --id sauh.node.n3 ls own 2>&1 | grep -v ^sauh-health$; ceph auth ls 2>/dev/null | grep sauh.node.n9 || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
 			return errors.New(out)
 		}
 		return nil
 	})
 	r.PowerOff("n3")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.PowerOn("n3")
-	took := r.Eventually("Ceph is whole again", patience, func() error { return r.cephWhole("n1") })
-	t.Logf("whole %s after its node was switched on", took.Round(time.Millisecond))
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	took := r.Eventually("Ceph is healthy again", waitTimeout, func() error { return r.checkCeph("n1") })
+	t.Logf("healthy %s after its node was powered on", took.Round(time.Millisecond))
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 	r.Must("n2", "api put /nodes/n2/ceph/pool/own size=2")
-	r.Eventually("the pool has two copies", patience, func() error {
+	r.Eventually("the pool has two copies", waitTimeout, func() error {
 		if out := r.Must("n1", "ceph pool list").out; !strings.Contains(strings.Join(strings.Fields(out), " "), " own 2 2 ") {
 			return errors.New(out)
 		}
@@ -123,30 +124,30 @@ func TestOneCommandMakesACephThatLosesANodeAndTakesItBack(t *testing.T) {
 	r.purgeCeph("own")
 }
 
-// nodesGetKeysUnder has a pool that all nodes open with one key opened with each node's own while a guest runs on it.
-func (r *room) nodesGetKeysUnder(l *ledger) {
+// switchToNodeKeys switches a pool from a shared key to per-node keys while a guest runs on it.
+func (r *testLab) switchToNodeKeys(l *ledger) {
 	r.t.Helper()
 	r.Must("n1", "ceph pool create early --pgs 8 --no-storage")
 	r.Must("n1", "storage add rbd early --pool early")
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage early")
 	r.Refused("n1", "storage set early --username nobody", "while a storage has guest disks")
 	r.Must("n1", "storage set early --username sauh.nodes")
-	r.Eventually("n2 has a key for it", patience, func() error {
+	r.Eventually("n2 has a key for it", waitTimeout, func() error {
 		if out := r.Shell("n2", "rbd --id sauh.node.n2 ls early 2>&1 | grep -v ^sauh-health$ || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
 			return errors.New(out)
 		}
 		return nil
 	})
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	for _, move := range [][]string{{"n1", "n2"}, {"n2", "n1"}} {
 		l.g.Migrate(move[0], move[1], true)
-		l.MustGoOn(patience)
+		l.MustProgress(waitTimeout)
 	}
 	r.Refused("n1", "storage set early --delete username", "while a storage has guest disks")
 }
 
-// loopDevice gives a node a disk of 4 GiB on a file, until the end of the test.
-func (r *room) loopDevice(node string) string {
+// loopDevice gives a node a file-backed 4 GiB disk until the end of the test.
+func (r *testLab) loopDevice(node string) string {
 	r.t.Helper()
 	file := filepath.Join(r.t.TempDir(), "disk")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -169,23 +170,23 @@ func (r *room) loopDevice(node string) string {
 	return "/dev/sdx"
 }
 
-// Everything that is there can be added, moved, removed and made again.
-func TestAPersonLooksAfterCeph(t *testing.T) {
+// Every kind of Ceph component can be added, moved, removed and recreated.
+func TestCephAdministration(t *testing.T) {
 	r := open(t)
 	device := r.loopDevice("n1")
 	r.Shell("n3", "echo precious >/var/lib/ceph/disk")
 	r.Refused("n1", setUpCeph+"own", "nothing was created: n3: /var/lib/ceph/disk exists and is not a block device")
 	r.Shell("n3", "rm /var/lib/ceph/disk")
-	r.Must("n1", "node label n3 --rack r3") // its first OSD finds its place by it
-	r.Must("n1", "ceph init --small")       // as far as a setup that broke off may have come
+	r.Must("n1", "node label n3 --rack r3") // determines the CRUSH location of its first OSD
+	r.Must("n1", "ceph init --small")       // the state that an interrupted setup may leave
 	r.Must("n1", "ceph mon create")
-	r.ownCeph("own", " --resume")
+	r.setUpOwnCeph("own", " --resume")
 	whole := func(what string) {
 		t.Helper()
-		t.Logf("%s: whole after %s", what, r.Eventually("Ceph is whole after "+what, patience, func() error { return r.cephWhole("n1") }).Round(time.Millisecond))
+		t.Logf("%s: healthy after %s", what, r.Eventually("Ceph is healthy after "+what, waitTimeout, func() error { return r.checkCeph("n1") }).Round(time.Millisecond))
 	}
 
-	// A node has a key of its own, which opens the pools of its storages alone.
+	// Each node has its own key, which opens only the pools of its storages.
 	r.Must("n2", "ceph pool create other --pgs 8 --no-storage")
 	r.Refused("n1", "storage add rbd wrong --pool nowhere", "nowhere")
 	r.Shell("n3", "rbd --id sauh.node.n3 ls own && ! rbd --id sauh.node.n3 ls other 2>/dev/null && ! ls /etc/ceph/*sauh.node.n1*")
@@ -203,12 +204,12 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 	r.Must("n1", "ceph restart --node n2")
 	whole("a restart")
 	if rule := r.Shell("n1", "ceph osd pool get own crush_rule"); rule != "crush_rule: sauh-racks" {
-		t.Errorf("copies are spread by %q", rule)
+		t.Errorf("replicas are spread by %q", rule)
 	}
 	where := r.Must("n3", "ceph where "+volume).out
 	for i, n := range r.names {
 		if !regexp.MustCompile(fmt.Sprintf(`(?m)^osd\.\d +%s +r%d +16 `, n, i+1)).MatchString(where) {
-			t.Errorf("16 objects have no copy each in rack r%d on %s:\n%s", i+1, n, where)
+			t.Errorf("not all 16 objects have a replica in rack r%d on %s:\n%s", i+1, n, where)
 		}
 	}
 	r.Must("n1", "storage free "+volume)
@@ -221,8 +222,8 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 	id := strings.TrimSpace(r.Shell("n1", "ls /var/lib/ceph/sauh | grep osd.3"))
 	r.Refused("n2", "ceph osd destroy "+id, "node n2 has no osd.3")
 	r.Must("n1", "ceph osd out 3")
-	// Ceph's status can still be that from before the OSD was out.
-	r.Eventually("the OSD is empty and destroyed", patience, func() error {
+	// Ceph's status may still predate marking the OSD out.
+	r.Eventually("the OSD is empty and destroyed", waitTimeout, func() error {
 		out := r.Sauh("n1", "ceph osd destroy 3 --cleanup")
 		if out.code == 0 {
 			return nil
@@ -247,7 +248,7 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 
 	r.Refused("n1", "ceph forget n3", "node n3 has running Ceph daemons")
 	r.PowerOff("n3")
-	r.Eventually("Ceph has forgotten n3", patience, func() error {
+	r.Eventually("Ceph has forgotten n3", waitTimeout, func() error {
 		if out := r.Sauh("n1", "ceph forget n3"); out.code != 0 {
 			return errors.New(out.err)
 		}
@@ -257,11 +258,11 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 		t.Errorf("Ceph still knows n3:\n%s", left)
 	}
 	if rule := r.Shell("n1", "ceph osd pool get own crush_rule"); rule != "crush_rule: replicated_rule" {
-		t.Errorf("with two racks copies are spread by %q", rule)
+		t.Errorf("with two racks replicas are spread by %q", rule)
 	}
 	r.PowerOn("n3")
-	r.AgentsAnswer("n3")
-	for _, kind := range []string{"osd", "mgr", "mon"} { // it is back after all
+	r.AwaitAgents("n3")
+	for _, kind := range []string{"osd", "mgr", "mon"} { // the node has returned after all
 		name := strings.TrimPrefix(strings.TrimSpace(r.Shell("n3", "ls /var/lib/ceph/sauh | grep ^"+kind)), kind+".")
 		if kind != "osd" {
 			name = ""

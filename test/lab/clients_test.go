@@ -14,10 +14,10 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The suites of others take these for granted: one node named pve, which is at 127.0.0.1, and this password of root's.
-const rootsPassword = "Enter123!"
+// The third-party suites assume a single node named pve at 127.0.0.1, and this root password.
+const suitePassword = "Enter123!"
 
-// suite is a package of tests that others wrote for Proxmox VE, or that we wrote with their libraries.
+// suite is a package of third-party tests for Proxmox VE, or of our tests that use third-party libraries.
 type suite struct {
 	pkg  string
 	skip string // a regular expression: docs/how-to/clients.md says why
@@ -44,32 +44,32 @@ func suites() []suite {
 	}
 }
 
-// TestOthersClients runs the suites on the node itself, where they look for it.
-func TestOthersClients(t *testing.T) {
+// TestThirdPartyClients runs the suites on the node itself, because they connect to localhost.
+func TestThirdPartyClients(t *testing.T) {
 	r := fresh(t, "clients", 1)
 	r.Must("n1", "cluster create clients --node-name pve")
-	r.onNode("chpasswd <<<root:" + rootsPassword)
+	r.onNode("chpasswd <<<root:" + suitePassword)
 	r.onNode("mkdir -p /var/lib/vz /var/lib/vz2 /var/lib/vz3")
 	r.Must("n1", "storage add dir local --path /var/lib/vz --content images,iso,import,snippets,rootdir,vztmpl")
 	r.Must("n1", "storage add dir other-storage --path /var/lib/vz2")
 	r.Must("n1", "storage add dir local-lvm --path /var/lib/vz3 --content rootdir")
 	r.provideAlpineTemplate()
-	r.Eventually("the node knows how it can run guests", patience, func() error {
-		in, err := r.API("n1").NodeInfo(r.ctx(patience), "pve")
+	r.Eventually("the node has detected its accelerator", waitTimeout, func() error {
+		in, err := r.API("n1").NodeInfo(r.ctx(waitTimeout), "pve")
 		if err == nil && in.Accel == "" {
 			err = errors.New(in.AccelReason)
 		}
 		return err
 	})
-	r.Must("n1", "vm create 900 --name display --memory 64 --start") // whose display a suite looks at
+	r.Must("n1", "vm create 900 --name display --memory 64 --start") // a suite connects to its display
 	t.Run("OpenTofu", r.runOpenTofu)
 	for _, s := range suites() {
-		t.Run(s.pkg, func(t *testing.T) { r.runs(t, s) })
+		t.Run(s.pkg, func(t *testing.T) { r.runSuite(t, s) })
 	}
 }
 
 // provideAlpineTemplate stores the probe container under the name of the template that the suites cannot download.
-func (r *room) provideAlpineTemplate() {
+func (r *testLab) provideAlpineTemplate() {
 	r.t.Helper()
 	guest := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(r.t)
 	template := testutil.Value(image.Template(r.t.Context(), image.Options{Guest: guest}))(r.t)
@@ -79,16 +79,16 @@ func (r *room) provideAlpineTemplate() {
 		"xz -0 >/var/lib/vz/template/cache/alpine-3.21-default_20241217_amd64.tar.xz")
 }
 
-// onNode runs a line of a shell on the node.
-func (r *room) onNode(line string) {
+// onNode runs a shell command on the node.
+func (r *testLab) onNode(line string) {
 	r.t.Helper()
 	if out, err := r.Exec(r.t.Context(), "n1", "bash", "-c", line).CombinedOutput(); err != nil {
 		r.t.Fatalf("%s: %v\n%s", line, err, out)
 	}
 }
 
-// runs builds a suite's tests on this machine and runs them on the node.
-func (r *room) runs(t *testing.T, s suite) {
+// runSuite builds a suite's tests on the host and runs them on the node.
+func (r *testLab) runSuite(t *testing.T, s suite) {
 	name := strings.ReplaceAll(strings.Trim(s.pkg, "."), "/", "-") + ".test"
 	build := exec.CommandContext(t.Context(), "go", "test", "-tags", "clients", "-c", "-o", filepath.Join(r.NAS(), name), s.pkg)
 	build.Dir = filepath.Join("..", "clients")
@@ -97,7 +97,7 @@ func (r *room) runs(t *testing.T, s suite) {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
 	line := []string{
-		"env", "PROXMOX_URL=https://127.0.0.1:8006/api2/json", "PROXMOX_USERNAME=root@pam", "PROXMOX_PASSWORD=" + rootsPassword,
+		"env", "PROXMOX_URL=https://127.0.0.1:8006/api2/json", "PROXMOX_USERNAME=root@pam", "PROXMOX_PASSWORD=" + suitePassword,
 		"PROXMOX_NODE_NAME=pve", "PROXMOX_NODE_STORAGE=local", "PROXMOX_VNC_VMID=900",
 		"/srv/nas/" + name, "-test.v", "-test.parallel", "1", "-test.timeout", "20m",
 	}

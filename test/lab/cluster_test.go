@@ -27,17 +27,17 @@ func TestThreeNodesFormACluster(t *testing.T) {
 	r := fresh(t, "cluster", 3)
 	created := r.Must("n1", "cluster create first").out
 	r.Must("n2", "cluster join "+r.JoinKey("n1"))
-	r.Must("n3", "cluster join "+r.JoinKey("n2")) // any member lets in
+	r.Must("n3", "cluster join "+r.JoinKey("n2")) // any member can admit a node
 	r.allSeeThreeVotes()
-	r.pvecmForm("n2")
-	r.usersMayWhatTheyMay(created)
+	r.checkPvecmFormat("n2")
+	r.checkPermissions(created)
 }
 
-func (r *room) allSeeThreeVotes() {
+func (r *testLab) allSeeThreeVotes() {
 	r.t.Helper()
 	for _, n := range nodes() {
-		r.Eventually(n+" sees three votes", patience, func() error {
-			if diff := cmp.Diff(numbers{3, 3, 2, true, "n1 n2 n3"}, r.numbers(n)); diff != "" {
+		r.Eventually(n+" sees three votes", waitTimeout, func() error {
+			if diff := cmp.Diff(quorumInfo{3, 3, 2, true, "n1 n2 n3"}, r.quorumInfo(n)); diff != "" {
 				return fmt.Errorf("(-want +got):\n%s", diff)
 			}
 			return nil
@@ -45,18 +45,18 @@ func (r *room) allSeeThreeVotes() {
 	}
 }
 
-func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
+func TestClusterCreateJoinLeaveAndRejoin(t *testing.T) {
 	r := fresh(t, "cluster", 3)
 	r.Refused("n1", "cluster status", "is not in a cluster", "sauh cluster create")
 	r.Refused("n1", "vm list", "is not in a cluster")
 	r.Refused("n1", "cluster create not_a_name", "not_a_name")
 	r.Refused("n1", "cluster create first --mgmt 10.9.9.9", "10.9.9.9 is not an address of this host")
-	r.stillAlone("n1")
+	r.mustBeStandalone("n1")
 	r.Must("n1", "cluster create first")
 	r.Refused("n1", "cluster create second", "already a member of cluster first", "sauh cluster destroy first")
 	r.Refused("n1", "cluster leave", "last node")
 	r.Refused("n1", "cluster key --valid 200h", "valid")
-	if diff := cmp.Diff(numbers{1, 1, 1, true, "n1"}, r.numbers("n1")); diff != "" {
+	if diff := cmp.Diff(quorumInfo{1, 1, 1, true, "n1"}, r.quorumInfo("n1")); diff != "" {
 		t.Errorf("a cluster of one (-want +got):\n%s", diff)
 	}
 
@@ -70,33 +70,33 @@ func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 	r.Refused("n1", "cluster remove n1", "is the local node", "sauh cluster leave")
 	r.Refused("n1", "cluster remove n9", "n9", "does not exist")
 	r.Must("n3", "cluster leave")
-	r.stillAlone("n3")
-	r.Eventually("n1 sees two nodes", patience, func() error { return r.votes("n1", 2, 2, 2) })
+	r.mustBeStandalone("n3")
+	r.Eventually("n1 sees two nodes", waitTimeout, func() error { return r.votes("n1", 2, 2, 2) })
 	r.Must("n3", "cluster join "+r.JoinKey("n1"))
-	r.Eventually("n1 sees three nodes", patience, func() error { return r.votes("n1", 3, 3, 2) })
+	r.Eventually("n1 sees three nodes", waitTimeout, func() error { return r.votes("n1", 3, 3, 2) })
 
 	r.PowerOff("n3")
-	r.Eventually("n1 sees that n3 is off", patience, func() error { return r.votes("n1", 3, 2, 2) })
+	r.Eventually("n1 sees that n3 is off", waitTimeout, func() error { return r.votes("n1", 3, 2, 2) })
 	r.Refused("n2", "cluster leave", "n2 remains a member", "(n3)", "sauh cluster remove")
 	r.Must("n2", "cluster remove n3")
-	r.Eventually("n1 sees two nodes", patience, func() error { return r.votes("n1", 2, 2, 2) })
+	r.Eventually("n1 sees two nodes", waitTimeout, func() error { return r.votes("n1", 2, 2, 2) })
 	r.PowerOn("n3")
-	r.AgentsAnswer("n3")
-	r.Eventually("n3 knows that it was removed", patience, func() error {
+	r.AwaitAgents("n3")
+	r.Eventually("n3 knows that it was removed", waitTimeout, func() error {
 		if a := r.Sauh("n3", "cluster status"); a.code == 0 || !strings.Contains(a.err, "is not in a cluster (it was removed from cluster first at ") {
 			return fmt.Errorf("%s", a)
 		}
 		return nil
 	})
 	r.Must("n3", "cluster join "+r.JoinKey("n1"))
-	r.Eventually("n1 sees three nodes", patience, func() error { return r.votes("n1", 3, 3, 2) })
+	r.Eventually("n1 sees three nodes", waitTimeout, func() error { return r.votes("n1", 3, 3, 2) })
 }
 
-// refusesToJoin tries with n3, and with the member n2, what must be refused, and looks after each that nothing is half joined.
-func (r *room) refusesToJoin(t *testing.T, used string) {
+// refusesToJoin tries invalid joins from n3 and from the member n2, and checks that none leaves partial state.
+func (r *testLab) refusesToJoin(t *testing.T, used string) {
 	t.Helper()
 	expired := strings.TrimSpace(r.Must("n1", "cluster key --valid 1s").out)
-	r.Throughout(2*time.Second, "", nil) // the key's times are whole seconds
+	r.Throughout(2*time.Second, "", nil) // the key's timestamps have a resolution of one second
 	good := r.JoinKey("n1")
 	for _, c := range []struct{ node, line, want string }{
 		{"n3", "cluster join " + used, "unknown or has already been used"},
@@ -116,13 +116,13 @@ func (r *room) refusesToJoin(t *testing.T, used string) {
 			t.Errorf("after %q the members are\n%s\nbefore:\n%s", c.want, now, before)
 		}
 		if c.node == "n3" {
-			r.stillAlone("n3")
+			r.mustBeStandalone("n3")
 		}
 	}
-	// The refusals have not used the key up.
+	// The rejected attempts have not consumed the key.
 	r.Must("n3", "cluster join "+good)
 	r.Must("n3", "cluster leave")
-	r.stillAlone("n3")
+	r.mustBeStandalone("n3")
 }
 
 // altered changes one field of a join key.
@@ -144,8 +144,8 @@ func altered(t *testing.T, key, field, value string) string {
 	return prefix + base64.RawURLEncoding.EncodeToString(text)
 }
 
-// stillAlone demands that a node belongs to no cluster and keeps nothing of one.
-func (r *room) stillAlone(node string) {
+// mustBeStandalone checks that a node belongs to no cluster and keeps no cluster state.
+func (r *testLab) mustBeStandalone(node string) {
 	r.t.Helper()
 	r.Refused(node, "cluster status", "is not in a cluster")
 	if left := r.Shell(node, "ls -A /var/lib/sauh | grep -v -e '^tasks$' -e '^accel' -e '^probe-' -e '^former$' "+
@@ -154,9 +154,8 @@ func (r *room) stillAlone(node string) {
 	}
 }
 
-// members are the nodes of the cluster with everything that is recorded of them but what changes by itself, and the
-// members of the store, learners included.
-func (r *room) members(node string) string {
+// members describes the cluster's nodes, without volatile fields, and the store's members, including learners.
+func (r *testLab) members(node string) string {
 	r.t.Helper()
 	var b strings.Builder
 	for _, n := range r.Cluster(node).Nodes {
@@ -166,8 +165,8 @@ func (r *room) members(node string) string {
 	return b.String()
 }
 
-// storeMembers asks a node's store itself, with that node's own certificate.
-func (r *room) storeMembers(node string) string {
+// storeMembers queries a node's store directly, with that node's certificate.
+func (r *testLab) storeMembers(node string) string {
 	r.t.Helper()
 	dir := fmt.Sprintf("/proc/%d/root%s/", r.initOf(node), filepath.Join(nodeconfig.DefaultPaths().State, "certs"))
 	own, err := tls.LoadX509KeyPair(dir+"node.pem", dir+"node.key")
@@ -182,7 +181,7 @@ func (r *room) storeMembers(node string) string {
 	pool.AppendCertsFromPEM(ca)
 	tr := &http.Transport{DisableKeepAlives: true, DialContext: r.dial, TLSClientConfig: &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: pool}}
 	url := fmt.Sprintf("https://10.10.1.%s:%d/members", strings.TrimPrefix(node, "n"), etcd.DefaultPeerPort)
-	req, err := http.NewRequestWithContext(r.ctx(patience), http.MethodGet, url, nil)
+	req, err := http.NewRequestWithContext(r.ctx(waitTimeout), http.MethodGet, url, nil)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -198,17 +197,17 @@ func (r *room) storeMembers(node string) string {
 	return string(text)
 }
 
-// numbers are those of cluster status.
-type numbers struct {
+// quorumInfo is the quorum part of the cluster status.
+type quorumInfo struct {
 	Expected, Total, Quorum int
 	Quorate                 bool
 	Online                  string
 }
 
-func (r *room) numbers(node string) numbers {
+func (r *testLab) quorumInfo(node string) quorumInfo {
 	r.t.Helper()
 	st := r.Cluster(node)
-	n := numbers{st.ExpectedVotes, st.TotalVotes, st.Quorum, st.Quorate, ""}
+	n := quorumInfo{st.ExpectedVotes, st.TotalVotes, st.Quorum, st.Quorate, ""}
 	for _, x := range st.Nodes {
 		if x.Online && x.OnlineSince > 0 {
 			n.Online = strings.TrimSpace(n.Online + " " + x.Name)
@@ -217,15 +216,15 @@ func (r *room) numbers(node string) numbers {
 	return n
 }
 
-func (r *room) votes(node string, expected, total, quorum int) error {
-	if n := r.numbers(node); n.Expected != expected || n.Total != total || n.Quorum != quorum {
+func (r *testLab) votes(node string, expected, total, quorum int) error {
+	if n := r.quorumInfo(node); n.Expected != expected || n.Total != total || n.Quorum != quorum {
 		return fmt.Errorf("%+v", n)
 	}
 	return nil
 }
 
-// pvecmForm demands the form of Proxmox VE's `pvecm status`, line by line.
-func (r *room) pvecmForm(node string) {
+// checkPvecmFormat compares the output with the format of Proxmox VE's `pvecm status`, line by line.
+func (r *testLab) checkPvecmFormat(node string) {
 	r.t.Helper()
 	want := `Cluster information
 -------------------

@@ -16,19 +16,20 @@ import (
 	"github.com/coder/websocket"
 )
 
-// A user without any other right reads the greeting of a guest's display and a line of its serial port, as clients of Proxmox VE do, by asking another node.
+// A user with only console privileges reads a guest's VNC greeting and a line from its serial port through another
+// node, as Proxmox VE clients do.
 func TestAUserSeesAGuestsConsolesThroughAnotherNode(t *testing.T) {
 	r := open(t)
 	g := r.Guest(130)
 	g.params = map[string]string{"vga": "std"}
 	g.On("n1")
 	made := strings.Fields(r.Must("n2", "user add viewer@pve").out)
-	v := r.visit("n3")
-	r.Eventually("the user can log in at n3", patience, func() error { return v.login("viewer@pve", made[len(made)-1]) })
-	v.gets("POST /nodes/n1/qemu/130/vncproxy", "403 Permission check failed (/vms/130, VM.Console)")
+	v := r.newSession("n3")
+	r.Eventually("the user can log in at n3", waitTimeout, func() error { return v.login("viewer@pve", made[len(made)-1]) })
+	v.mustGet("POST /nodes/n1/qemu/130/vncproxy", "403 Permission check failed (/vms/130, VM.Console)")
 	r.Must("n1", "acl add /vms/130 viewer@pve PVEVMUser")
-	r.Eventually("the user may see the console", patience, func() error {
-		if got, _ := v.ask("POST /nodes/n1/qemu/130/vncproxy"); got != "200 OK" {
+	r.Eventually("the user may see the console", waitTimeout, func() error {
+		if got, _ := v.request("POST /nodes/n1/qemu/130/vncproxy"); got != "200 OK" {
 			return fmt.Errorf("%s", got)
 		}
 		return nil
@@ -37,27 +38,28 @@ func TestAUserSeesAGuestsConsolesThroughAnotherNode(t *testing.T) {
 	display, _ := v.console("n1", "130", "vncproxy")
 	greeting := make([]byte, 12)
 	if _, err := io.ReadFull(display, greeting); err != nil || string(greeting) != "RFB 003.008\n" {
-		t.Fatalf("the display says %q, %v", greeting, err)
+		t.Fatalf("the display sent %q, %v", greeting, err)
 	}
 	port, ticket := v.console("n1", "130", "termproxy")
 	if _, err := fmt.Fprintf(port, "viewer@pve:%s\n", ticket); err != nil {
 		t.Fatal(err)
 	}
-	said := make([]byte, 2)
-	if _, err := io.ReadFull(port, said); err != nil || string(said) != "OK" {
-		t.Fatalf("the terminal says %q, %v", said, err)
+	reported := make([]byte, 2)
+	if _, err := io.ReadFull(port, reported); err != nil || string(reported) != "OK" {
+		t.Fatalf("the terminal sent %q, %v", reported, err)
 	}
 	if _, err := io.WriteString(port, "0:7:status\r"); err != nil {
 		t.Fatal(err)
 	}
-	if line, err := bufio.NewReader(port).ReadString('\n'); strings.TrimSpace(line) != "status" || err != nil { // the guest's terminal repeats what is typed
-		t.Fatalf("the guest says %q, %v", line, err)
+	// the guest's terminal echoes input
+	if line, err := bufio.NewReader(port).ReadString('\n'); strings.TrimSpace(line) != "status" || err != nil {
+		t.Fatalf("the guest sent %q, %v", line, err)
 	}
 
-	v.gets("POST /nodes/n1/termproxy", "403 Permission check failed (/nodes/n1, Sys.Console)")
+	v.mustGet("POST /nodes/n1/termproxy", "403 Permission check failed (/nodes/n1, Sys.Console)")
 	r.Must("n1", "acl add /nodes/n1 viewer@pve PVESysAdmin")
-	r.Eventually("the user may see the node's console", patience, func() error {
-		if got, _ := v.ask("POST /nodes/n1/termproxy"); got != "200 OK" {
+	r.Eventually("the user may see the node's console", waitTimeout, func() error {
+		if got, _ := v.request("POST /nodes/n1/termproxy"); got != "200 OK" {
 			return fmt.Errorf("%s", got)
 		}
 		return nil
@@ -79,20 +81,20 @@ func TestAUserSeesAGuestsConsolesThroughAnotherNode(t *testing.T) {
 	}
 }
 
-func (v *visitor) console(node, id, what string) (conn net.Conn, ticket string) {
+func (v *httpSession) console(node, id, what string) (conn net.Conn, ticket string) {
 	v.r.t.Helper()
 	return v.open("/nodes/"+node+"/qemu/"+id+"/", what)
 }
 
-// open opens what POST <path><what> gives a ticket for.
-func (v *visitor) open(path, what string) (conn net.Conn, ticket string) {
+// open gets a ticket from POST <path><what> and connects with it.
+func (v *httpSession) open(path, what string) (conn net.Conn, ticket string) {
 	v.r.t.Helper()
-	status, data := v.ask("POST " + path + what)
+	status, data := v.request("POST " + path + what)
 	ticket, _ = data["ticket"].(string)
 	if ticket == "" {
 		v.r.t.Fatalf("%s: %s", what, status)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	v.r.t.Cleanup(cancel)
 	at := fmt.Sprintf("https://10.10.1.%s:8006/api2/json%svncwebsocket?port=%s&vncticket=%s", strings.TrimPrefix(v.node, "n"), path, data["port"], url.QueryEscape(ticket))
 	ws, _, err := websocket.Dial(ctx, at, &websocket.DialOptions{

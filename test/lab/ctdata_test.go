@@ -23,14 +23,14 @@ import (
 
 // dataContainer is a container with random files on rootfs and mp0.
 type dataContainer struct {
-	r  *room
+	r  *testLab
 	id model.VMID
 	// sums are the checksums that the files must have.
 	sums string
 }
 
 // newDataContainer starts container 200 on n1, with its volumes on a storage.
-func newDataContainer(r *room, storage string) *dataContainer {
+func newDataContainer(r *testLab, storage string) *dataContainer {
 	t := r.t
 	t.Helper()
 	probe := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
@@ -41,7 +41,7 @@ func newDataContainer(r *room, storage string) *dataContainer {
 	cache := filepath.Join(r.NAS(), "template", "cache")
 	testutil.Must(t, errors.Join(err, os.MkdirAll(cache, 0o755), image.Copy(filepath.Join(cache, "data.tar.gz"), template)))
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl --format qcow2")
-	upid := testutil.Value(r.API("n1").CreateGuest(r.ctx(patience), "n1", api.CreateGuestRequest{
+	upid := testutil.Value(r.API("n1").CreateGuest(r.ctx(waitTimeout), "n1", api.CreateGuestRequest{
 		VMID: 200, Start: true, Container: &api.ContainerSource{Template: "nas:vztmpl/data.tar.gz"},
 		Params: map[string]string{
 			"hostname": "data", "memory": "128", "rootfs": storage + ":0.25", "mp0": storage + ":0.0625,mp=/data",
@@ -75,8 +75,8 @@ func (c *dataContainer) write(name string, bytes int) {
 // mustHaveData checks the files, and that the container runs on the node and can write.
 func (c *dataContainer) mustHaveData(node string) {
 	c.r.t.Helper()
-	c.r.Eventually(fmt.Sprintf("CT %s runs on %s", c.id, node), patience, func() error {
-		g, err := c.r.API("n3").Guest(c.r.ctx(patience), c.id)
+	c.r.Eventually(fmt.Sprintf("CT %s runs on %s", c.id, node), waitTimeout, func() error {
+		g, err := c.r.API("n3").Guest(c.r.ctx(waitTimeout), c.id)
 		if err == nil && (g.Node != node || g.Status != "running") {
 			err = fmt.Errorf("it is %s on %s", g.Status, g.Node)
 		}
@@ -97,7 +97,7 @@ func (c *dataContainer) sizeMiB(path string) int {
 func (c *dataContainer) beginMigration(from, to string, limitKiB int64) string {
 	c.r.t.Helper()
 	request := api.MigrateRequest{Target: to, Restart: true, BandwidthKiB: limitKiB}
-	return testutil.Value(c.r.API("n3").For(model.CT).Migrate(c.r.ctx(patience), from, c.id, request))(c.r.t)
+	return testutil.Value(c.r.API("n3").For(model.CT).Migrate(c.r.ctx(waitTimeout), from, c.id, request))(c.r.t)
 }
 
 // migrate returns the task's log.
@@ -112,7 +112,7 @@ func (c *dataContainer) migrate(from, to string) string {
 
 func (c *dataContainer) mustLeaveNothing(node, storage string) {
 	c.r.t.Helper()
-	c.r.Eventually("the volumes on "+node+" are gone", patience, func() error {
+	c.r.Eventually("the volumes on "+node+" are gone", waitTimeout, func() error {
 		if left := c.r.Must(node, "storage content "+storage+" --node "+node).out; strings.Contains(left, "vm-200") {
 			return errors.New(left)
 		}
@@ -121,7 +121,7 @@ func (c *dataContainer) mustLeaveNothing(node, storage string) {
 }
 
 // addOwnStorage adds the directory storage own, which is not shared.
-func addOwnStorage(r *room) {
+func addOwnStorage(r *testLab) {
 	r.t.Helper()
 	for _, node := range nodes() {
 		r.Shell(node, "mkdir -p /var/lib/own /var/lib/vms")
@@ -249,7 +249,7 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	// The bandwidth limit holds these migrations in their first pass.
 	slow := func() string {
 		upid := c.beginMigration("n2", "n1", 64)
-		r.Eventually("the target has a volume", patience, func() error {
+		r.Eventually("the target has a volume", waitTimeout, func() error {
 			if there := r.Must("n1", "storage content own --node n1").out; !strings.Contains(there, "vm-200") {
 				return errors.New(there)
 			}
@@ -260,11 +260,11 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	boot := c.sh("cut -d\\  -f22 /proc/1/stat")
 	r.Must("n2", "task cancel "+slow())
 	c.mustLeaveNothing("n1", "own")
-	r.Eventually("the container is free", patience, func() error { return r.asError("n2", "ct disk rescan 200") })
+	r.Eventually("the container is free", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
 	slow()
 	r.Signal("n2", agentUnit, syscall.SIGKILL)
 	c.mustLeaveNothing("n1", "own")
-	r.Eventually("the container is free", patience, func() error { return r.asError("n2", "ct disk rescan 200") })
+	r.Eventually("the container is free", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
 	if now := c.sh("cut -d\\  -f22 /proc/1/stat"); now != boot {
 		t.Errorf("the container was restarted: its init started at %s, then at %s", boot, now)
 	}
@@ -288,7 +288,7 @@ func TestContainerIsStartedAgainIfItsAgentDiesDuringTheDowntime(t *testing.T) {
 	c := newDataContainer(r, "own")
 	r.Must("n1", "ct snapshot 200 one") // so the volumes are copied during the downtime, which the limit prolongs
 	upid := c.beginMigration("n1", "n2", 64)
-	r.Eventually("the container is down", patience, func() error {
+	r.Eventually("the container is down", waitTimeout, func() error {
 		if log := r.Must("n1", "task log "+upid).out; !strings.Contains(log, "copying own:") {
 			return errors.New(log)
 		}

@@ -30,7 +30,7 @@ func TestDebianContainerBootsRebootsAndShutsDownWithSystemd(t *testing.T) {
 	})
 	booted := func() {
 		t.Helper()
-		r.Eventually("systemd has booted", patience, func() error {
+		r.Eventually("systemd has booted", waitTimeout, func() error {
 			state, err := c.TrySh("test ! -e /run/before-reboot && systemctl is-system-running --wait || true")
 			if state != "running" && state != "degraded" {
 				return errors.Join(fmt.Errorf("it is %q", state), err)

@@ -23,7 +23,7 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 		"http://"+listener.Addr().String())
 	await := func(what string, text func() string, want string) {
 		t.Helper()
-		r.Eventually(what+" has "+want, patience, func() error {
+		r.Eventually(what+" has "+want, waitTimeout, func() error {
 			if got := text(); !strings.Contains(got, want) {
 				return fmt.Errorf("it has %s", got)
 			}
@@ -41,28 +41,28 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 	dir := r.smallStorage(256)
 	r.Must("n1", "storage set small --content images,rootdir")
 	c := r.ProbeContainer(150, "n1", map[string]string{"rootfs": "small:0.25"})
-	boot := c.MustAnswer(patience).BootID
+	boot := c.MustRespond(waitTimeout).BootID
 	l := c.Ledger()
 	r.Shell("n1", "dd if=/dev/zero of="+dir+"/rest bs=64k 2>/dev/null || true")
 	awaitFault("io-error", "guest-io-held", "waits for its storage: No space left on device")
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	r.Shell("n1", "rm "+dir+"/rest")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	await("the list", list, "running  ")
-	if c.MustAnswer(patience).BootID != boot {
+	if c.MustRespond(waitTimeout).BootID != boot {
 		t.Error("the container booted again")
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 
-	r.AllWell() // the new agent reports containers before it has quorum
+	r.AwaitHealthy() // the new agent reports containers before it has quorum
 	c = r.ProbeContainer(151, "n1", nil)
-	boot = c.MustAnswer(patience).BootID
+	boot = c.MustRespond(waitTimeout).BootID
 	r.Shell("n1", `loop=$(grep -o 'loop[0-9][0-9]*' /run/sauh-lxc/151/state.json); unshare --mount sh -c `+
 		`"mount -t sysfs none /mnt && echo test >/mnt/fs/ext4/$loop/trigger_fs_error"`)
 	awaitFault("read-only", "guest-read-only", "is read-only after a file system error")
 	r.Must("n1", "ha add ct:151")
-	r.Eventually("HA has restarted the container", patience, func() error {
-		if c.MustAnswer(patience).BootID == boot {
+	r.Eventually("HA has restarted the container", waitTimeout, func() error {
+		if c.MustRespond(waitTimeout).BootID == boot {
 			return fmt.Errorf("it is %s", c.state())
 		}
 		return nil

@@ -46,12 +46,12 @@ func TestContainerIsRelocatedByHAAndPausedByALostQuorum(t *testing.T) {
 	r.Refused("n1", "ha migrate vm:150 --to n3", "use ct:150")
 	r.Must("n1", "ha migrate 150 --to n3")
 	c.mustRunOn("n3")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 
-	boot, node := c.MustAnswer(patience).BootID, r.initOf("n3")
+	boot, node := c.MustRespond(waitTimeout).BootID, r.initOf("n3")
 	r.Signal("n1", agentUnit, syscall.SIGSTOP)
 	r.Signal("n2", agentUnit, syscall.SIGSTOP)
-	r.Eventually("the container is frozen, and its kernel does not accept connections", patience, func() error {
+	r.Eventually("the container is frozen, and its kernel does not accept connections", waitTimeout, func() error {
 		if frozen, err := c.cgroup("n3").GuestFrozen(); !frozen {
 			return cmp.Or(err, errors.New("it is not frozen"))
 		}
@@ -64,27 +64,27 @@ func TestContainerIsRelocatedByHAAndPausedByALostQuorum(t *testing.T) {
 	r.Signal("n1", agentUnit, syscall.SIGCONT)
 	r.Signal("n2", agentUnit, syscall.SIGCONT)
 	r.stopped = nil
-	r.AllWell()
-	l.MustGoOn(patience)
-	if c.MustAnswer(patience).BootID != boot || r.initOf("n3") != node {
+	r.AwaitHealthy()
+	l.MustProgress(waitTimeout)
+	if c.MustRespond(waitTimeout).BootID != boot || r.initOf("n3") != node {
 		t.Error("the container or its node was restarted")
 	}
 
 	r.Must("n1", "ha maintenance on n3")
 	c.mustLeave("n3")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.Must("n1", "ha maintenance off n3")
 	c.mustRunOn("n3")
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
-func openForRounds(t *testing.T) *room {
+func openForRounds(t *testing.T) *testLab {
 	t.Helper()
 	r := fresh(t, "room", len(nodes()))
 	r.profile = os.Getenv("SAUH_HA_PROFILE")
 	r.BuildCluster()
-	r.AllWell()
+	r.AwaitHealthy()
 	return r
 }
 
@@ -95,7 +95,7 @@ type haContainer struct {
 	ceph  *cephtest.Runner // nil on the shared directory
 }
 
-func newHAContainer(r *room, storageID string, run *cephtest.Runner) *haContainer {
+func newHAContainer(r *testLab, storageID string, run *cephtest.Runner) *haContainer {
 	r.t.Helper()
 	created := r.ProbeContainer(150, "n1", map[string]string{"rootfs": storageID + ":0.25"})
 	c := &haContainer{guest: created.guest, ceph: run}
@@ -107,8 +107,8 @@ func newHAContainer(r *room, storageID string, run *cephtest.Runner) *haContaine
 // await waits until HA's status of the container, as seen by a node, satisfies ok.
 func (c *haContainer) await(what, node string, ok func(api.HAResource) bool) {
 	c.r.t.Helper()
-	c.r.Eventually("the container "+what, patience, func() error {
-		st, err := c.r.API(node).HAStatus(c.r.ctx(attempt))
+	c.r.Eventually("the container "+what, waitTimeout, func() error {
+		st, err := c.r.API(node).HAStatus(c.r.ctx(attemptTimeout))
 		if err != nil {
 			return err
 		}
@@ -124,9 +124,9 @@ func (c *haContainer) await(what, node string, ok func(api.HAResource) bool) {
 func (c *haContainer) mustRunOn(node string) {
 	c.r.t.Helper()
 	c.await("runs guarded on "+node, node, func(s api.HAResource) bool {
-		return s.Node == node && s.Status == "started" && c.marked(node) && c.cgroup(node).HasDiskCgroup()
+		return s.Node == node && s.Status == "started" && c.guarded(node) && c.cgroup(node).HasDiskCgroup()
 	})
-	c.MustAnswer(patience)
+	c.MustRespond(waitTimeout)
 }
 
 // mustLeave waits until another node owns the container.
@@ -146,9 +146,9 @@ func (c *haContainer) survive() {
 		}{{"power cut", c.cutPower}, {"hung owner", c.hangOwner}} {
 			began, lost, l := time.Now(), c.owner, c.Ledger()
 			c.dirtyCache()
-			l.MustGoOn(patience)
+			l.MustProgress(waitTimeout)
 			fault.inject(lost, l)
-			sum := l.MustBeWhole()
+			sum := l.MustBeIntact()
 			c.mustHaveCleanFileSystem()
 			t.Logf("round %d, %s of %s: stalled for %v; took %v", round, fault.name, lost,
 				stallOf(sum).Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))
@@ -177,7 +177,7 @@ func (c *haContainer) cutPower(lost string, l *ledger) {
 		}
 	}
 	c.mustRunOn(c.owner)
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	c.awaitReturn(lost)
 }
 
@@ -196,12 +196,12 @@ func (c *haContainer) hangOwner(lost string, l *ledger) {
 		testutil.Must(t, err)
 	}
 	c.mustRunOn(c.owner)
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	c.dirtyCache()
 	r.Signal(lost, agentUnit, syscall.SIGCONT)
 	r.stopped = nil
 	c.awaitReturn(lost)
-	r.Eventually("the old container is gone", patience, func() error {
+	r.Eventually("the old container is gone", waitTimeout, func() error {
 		if _, err := c.cgroup(lost).Populated(); !errors.Is(err, fs.ErrNotExist) {
 			return cmp.Or(err, errors.New("its cgroup exists"))
 		}
@@ -210,20 +210,20 @@ func (c *haContainer) hangOwner(lost string, l *ledger) {
 	if r.initOf(lost) != node {
 		t.Errorf("%s was reset although its guard could freeze the container", lost)
 	}
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 }
 
 // awaitReturn waits until a node that was fenced can take the container again.
 func (c *haContainer) awaitReturn(node string) {
 	r := c.r
-	r.AllWell()
+	r.AwaitHealthy()
 	if c.ceph == nil {
 		return
 	}
-	r.Eventually(node+" reaches Ceph", patience, func() error { return r.Exec(r.ctx(attempt), node, "rbd", "ls").Run() })
-	testutil.Must(r.t, c.ceph.Await(r.ctx(patience), ceph.Status.Ready))
-	r.Rehearsed()
-	r.AllWell()
+	r.Eventually(node+" reaches Ceph", waitTimeout, func() error { return r.Exec(r.ctx(attemptTimeout), node, "rbd", "ls").Run() })
+	testutil.Must(r.t, c.ceph.Await(r.ctx(waitTimeout), ceph.Status.Ready))
+	r.AwaitFenceTests()
+	r.AwaitHealthy()
 }
 
 // mustHaveCleanFileSystem shuts the container down, checks its volume, and starts it again.
@@ -237,7 +237,7 @@ func (c *haContainer) mustHaveCleanFileSystem() {
 		r.Shell(c.owner, "rm -f /srv/nas/export.raw && rbd export --no-progress vm-150-disk-0 /srv/nas/export.raw")
 		file = filepath.Join(r.NAS(), "export.raw")
 	}
-	if err := lxc.Check(r.ctx(patience), t.TempDir(), lxc.Image{Path: file, Format: storage.Raw}); err != nil {
+	if err := lxc.Check(r.ctx(waitTimeout), t.TempDir(), lxc.Image{Path: file, Format: storage.Raw}); err != nil {
 		t.Fatal(err)
 	}
 	r.Must(c.owner, "ha set ct:150 --state started")

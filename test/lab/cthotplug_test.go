@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestContainerTakesMountPointsAndNICsWhileItRuns(t *testing.T) {
+func TestContainerHotplugsMountPointsAndNICs(t *testing.T) {
 	r := open(t)
 	c := r.ProbeContainer(139, "n1", map[string]string{"features": "nesting=1,mknod=1"})
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl,backup")
@@ -28,7 +28,7 @@ func TestContainerTakesMountPointsAndNICsWhileItRuns(t *testing.T) {
 		t.Errorf("LXC's tools print %q", got)
 	}
 	_, _ = c.TrySh("reboot -f") // it is killed
-	r.Eventually("the container has rebooted", patience, func() error {
+	r.Eventually("the container has rebooted", waitTimeout, func() error {
 		_, err := c.TrySh("test ! -e /dev/before-reboot")
 		return err
 	})

@@ -38,6 +38,6 @@ func TestContainerIsImportedFromASubvolumeOfProxmoxVE(t *testing.T) {
 		t.Errorf("both commands must show the raw key:\n%s", got)
 	}
 	r.Shell("n2", "pct start 130")
-	c.MustAnswer(patience)
+	c.MustRespond(waitTimeout)
 	c.MustPrint("hostname; touch /new; stat -c %u /new /etc/passwd", "old\n0\n0")
 }

@@ -37,12 +37,12 @@ func TestAMountedContainerIsLockedAndFencedLikeARunningOne(t *testing.T) {
 	r.Refused("n1", "pct migrate 150 n2", "locked (mounted)")
 	wantOutput("cd "+mountedRoot+"; pct unmount 150; true", "is in use")
 	r.Shell("n1", "echo synced >"+mountedRoot+"/note && sync -f "+mountedRoot+" && echo late >"+mountedRoot+"/late")
-	if !c.marked("n1") {
+	if !c.guarded("n1") {
 		t.Fatal("the mount is not under the guard")
 	}
 
 	r.Signal("n1", agentUnit, syscall.SIGSTOP)
-	r.Eventually("the mount's daemon is frozen", patience, func() error {
+	r.Eventually("the mount's daemon is frozen", waitTimeout, func() error {
 		if frozen, err := c.cgroup("n1").Frozen(); !frozen {
 			return cmp.Or(err, errors.New("it is not frozen"))
 		}
@@ -53,7 +53,7 @@ func TestAMountedContainerIsLockedAndFencedLikeARunningOne(t *testing.T) {
 	c.mustRunOn(c.owner)
 	r.Signal("n1", agentUnit, syscall.SIGCONT)
 	r.stopped = nil
-	r.Eventually("the mount is gone", patience, func() error {
+	r.Eventually("the mount is gone", waitTimeout, func() error {
 		if left := r.Shell("n1", "ls -d "+mountedRoot+" 2>/dev/null; pgrep -af 'vm-150-dis[k]'; true"); left != "" {
 			return errors.New(left)
 		}
@@ -62,6 +62,6 @@ func TestAMountedContainerIsLockedAndFencedLikeARunningOne(t *testing.T) {
 	if got := r.Shell(c.owner, "pct exec 150 cat /note"); got != "synced" {
 		t.Errorf("the recovered container has %q", got)
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	c.mustHaveCleanFileSystem()
 }

@@ -27,14 +27,14 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// probeContainer is a container with the probe in it. The probes of a guest, such as MustAnswer and Ledger, work on it.
+// probeContainer is a container with the probe in it. The probes of a guest, such as MustRespond and Ledger, work on it.
 type probeContainer struct {
 	*guest
 	node string
 }
 
 // probeTemplateVolume puts the probe's template on the NAS, and returns its volume ID. It skips a test without LXC.
-func (r *room) probeTemplateVolume() string {
+func (r *testLab) probeTemplateVolume() string {
 	r.t.Helper()
 	if _, err := exec.LookPath("lxc-start"); err != nil {
 		r.t.Skip(err)
@@ -53,7 +53,7 @@ func (r *room) probeTemplateVolume() string {
 }
 
 // ProbeContainer creates and starts a container with the address 10.10.1.ID. params replace the defaults.
-func (r *room) ProbeContainer(id model.VMID, node string, params map[string]string) *probeContainer {
+func (r *testLab) ProbeContainer(id model.VMID, node string, params map[string]string) *probeContainer {
 	r.t.Helper()
 	c := &probeContainer{r.Guest(id), node}
 	all := map[string]string{
@@ -87,11 +87,11 @@ func (c *probeContainer) Power(action string) {
 }
 
 func (c *probeContainer) tryPower(action string) error {
-	upid, err := c.client().PowerAction(c.r.ctx(patience), c.node, c.id, action, api.PowerRequest{})
+	upid, err := c.client().PowerAction(c.r.ctx(waitTimeout), c.node, c.id, action, api.PowerRequest{})
 	if err != nil {
 		return err
 	}
-	return c.client().WaitTask(c.r.ctx(patience), upid, nil, nil)
+	return c.client().WaitTask(c.r.ctx(waitTimeout), upid, nil, nil)
 }
 
 // Set changes options, given as KEY=VALUE.
@@ -103,7 +103,7 @@ func (c *probeContainer) Set(options string) {
 // TrySh runs a script in the container, and returns its output.
 func (c *probeContainer) TrySh(script string) (string, error) {
 	var out, complaint bytes.Buffer
-	status, err := c.client().Exec(c.r.ctx(patience), c.node, c.id, api.ExecRequest{
+	status, err := c.client().Exec(c.r.ctx(waitTimeout), c.node, c.id, api.ExecRequest{
 		Command: []string{"sh", "-c", script}, Stdout: &out, Stderr: &complaint,
 	})
 	if err == nil && status != 0 {
@@ -126,7 +126,7 @@ func (c *probeContainer) MustLeaveNothing() {
 	script := fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]s /sys/class/net/*%[1]si* /run/sauh-lxc/%[1]s "+
 		"2>/dev/null; "+
 		"pgrep -af 'vm-%[1]s-dis[k]'; true", c.id)
-	c.r.Eventually(fmt.Sprintf("nothing is left of CT %s", c.id), patience, func() error {
+	c.r.Eventually(fmt.Sprintf("nothing is left of CT %s", c.id), waitTimeout, func() error {
 		if left := c.r.Shell(c.node, script); left != "" {
 			return errors.New(left)
 		}
@@ -136,7 +136,7 @@ func (c *probeContainer) MustLeaveNothing() {
 
 func (c *probeContainer) awaitAPI(path, want string) {
 	c.r.t.Helper()
-	c.r.Eventually(path+" has "+want, patience, func() error {
+	c.r.Eventually(path+" has "+want, waitTimeout, func() error {
 		if got := c.r.Must("n3", "api get "+c.path()+path).out; !strings.Contains(got, want) {
 			return errors.New(got)
 		}
@@ -144,21 +144,21 @@ func (c *probeContainer) awaitAPI(path, want string) {
 	})
 }
 
-func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
+func TestContainerRunsAndSurvivesAgentRestart(t *testing.T) {
 	r := open(t)
 	c := r.ProbeContainer(130, "n1", map[string]string{"mp0": "nas:0.0625,mp=/data", "onboot": "1"})
-	c.MustAnswer(patience)
+	c.MustRespond(waitTimeout)
 	c.MustPrint("hostname; echo $(cat /proc/self/uid_map); touch /data/a", "probe130\n0 100000 65536")
 
-	testutil.Must(t, c.client().Push(r.ctx(patience), c.node, c.id, api.ContainerFile{Path: "/data/b", User: "7"},
+	testutil.Must(t, c.client().Push(r.ctx(waitTimeout), c.node, c.id, api.ContainerFile{Path: "/data/b", User: "7"},
 		strings.NewReader("pushed")))
 	c.MustPrint("stat -c %u /data/b", "7")
-	file := testutil.Value(c.client().Pull(r.ctx(patience), c.node, c.id, "/data/b"))(t)
+	file := testutil.Value(c.client().Pull(r.ctx(waitTimeout), c.node, c.id, "/data/b"))(t)
 	if got, err := io.ReadAll(file); string(got) != "pushed" || errors.Join(err, file.Close()) != nil {
 		t.Errorf("pulled %q, %v", got, err)
 	}
 	var screen bytes.Buffer
-	status, err := c.client().Exec(r.ctx(patience), c.node, c.id, api.ExecRequest{
+	status, err := c.client().Exec(r.ctx(waitTimeout), c.node, c.id, api.ExecRequest{
 		Command: []string{"sh", "-c", "stty size; exit 5"}, Stdout: &screen, Terminal: &api.TerminalSize{
 			Columns: 90,
 			Rows:    20,
@@ -174,17 +174,17 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 		t.Errorf("usage: %+v", row.Use)
 	}
 
-	l, boot, agent := c.Ledger(), c.MustAnswer(patience).BootID, r.PID("n1", "sauh-agent")
+	l, boot, agent := c.Ledger(), c.MustRespond(waitTimeout).BootID, r.PID("n1", "sauh-agent")
 	r.Signal("n1", "sauh-agent", syscall.SIGKILL)
-	l.MustGoOn(patience)
-	r.Eventually("a new agent has the container", patience, func() error {
+	l.MustProgress(waitTimeout)
+	r.Eventually("a new agent has the container", waitTimeout, func() error {
 		_, err := c.TrySh("true")
 		return err
 	})
-	if r.PID("n1", "sauh-agent") == agent || c.MustAnswer(patience).BootID != boot {
+	if r.PID("n1", "sauh-agent") == agent || c.MustRespond(waitTimeout).BootID != boot {
 		t.Error("the agent has not restarted, or the container has")
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	c.Power("suspend")
 	if _, err := c.TrySh("true"); err == nil || !strings.Contains(err.Error(), "paused") {
 		t.Errorf("a command in a paused container: %v", err)
@@ -192,17 +192,17 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	c.Power("resume")
 	c.MustPrint("touch /dev/before-reboot", "")
 	_, _ = c.TrySh("reboot -f") // it is killed
-	r.Eventually("the container has rebooted", patience, func() error {
+	r.Eventually("the container has rebooted", waitTimeout, func() error {
 		_, err := c.TrySh("test ! -e /dev/before-reboot && touch /data/c")
 		return err
 	})
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.PowerOff("n1")
 	r.PowerOn("n1")
-	c.MustAnswer(patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
-	c.MustBe("running", "n1", patience)
+	c.MustRespond(waitTimeout)
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
+	c.MustBe("running", "n1", waitTimeout)
 	c.awaitAPI("/rrddata timeframe=hour", "maxmem")
 
 	c.Power("shutdown")
@@ -219,16 +219,16 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	c.Power("start")
 	c.MustPrint("cat /data/d", "unsynced")
 	_, _ = c.TrySh("poweroff -f") // it is killed
-	c.MustBe("stopped", "n1", patience)
+	c.MustBe("stopped", "n1", waitTimeout)
 	c.MustLeaveNothing()
 }
 
 func (c *probeContainer) mustAnswerOnConsole() {
 	t := c.r.t
 	t.Helper()
-	console := testutil.Value(c.client().Console(c.r.ctx(patience), c.node, c.id))(t)
+	console := testutil.Value(c.client().Console(c.r.ctx(waitTimeout), c.node, c.id))(t)
 	defer console.Close()
-	defer time.AfterFunc(patience, func() { console.Close() }).Stop()
+	defer time.AfterFunc(waitTimeout, func() { console.Close() }).Stop()
 	testutil.Value(io.WriteString(console, "echo answer-$((6*7))\n"))(t)
 	var seen []string
 	for lines := bufio.NewScanner(console); lines.Scan(); {
@@ -248,7 +248,7 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	a, b := tagged(131, "n1"), tagged(132, "n2")
 	pings := func(from *probeContainer, arguments string, want bool) {
 		t.Helper()
-		r.Eventually(fmt.Sprintf("ping %s from CT %s succeeds: %t", arguments, from.id, want), patience, func() error {
+		r.Eventually(fmt.Sprintf("ping %s from CT %s succeeds: %t", arguments, from.id, want), waitTimeout, func() error {
 			if out, err := from.TrySh("ping -c1 -W2 " + arguments + " >/dev/null; echo $?"); err != nil ||
 				(out == "0") != want {
 				return errors.Join(errors.New("ping exits with "+out), err)
@@ -262,7 +262,7 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	a.Set("net0=" + a.nic(",mtu=1400,link_down=1,tag=5"))
 	pings(b, a.ip, false)
 	a.Set("net0=" + a.nic(",mtu=1400,rate=10") + " memory=256")
-	a.MustAnswer(patience)
+	a.MustRespond(waitTimeout)
 	pings(a, b.ip, false)
 	if row := testutil.Value(a.Find())(t); row.MemoryMiB != 256 {
 		t.Errorf("the container has %d MiB after the change", row.MemoryMiB)
@@ -280,15 +280,15 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	r.Must("n1", "api put "+a.path()+"/firewall/options enable=1 ipfilter=1")
 	r.Must("n1", "api put /cluster/firewall/options enable=1")
 	a.Power("start")
-	a.MustAnswer(patience)
-	if conn, err := a.connect(labguest.LedgerPort, unanswered); err == nil {
+	a.MustRespond(waitTimeout)
+	if conn, err := a.connect(labguest.LedgerPort, connectTimeout); err == nil {
 		t.Errorf("%v connects to a port that no rule allows", conn.LocalAddr())
 	}
 	a.MustPrint("ip address add 10.10.1.133/24 dev eth0", "")
 	pings(a, "10.10.1.2", true)
 	pings(a, "-I 10.10.1.133 10.10.1.2", false)
-	r.Eventually("the container's own report has its second address", patience, func() error {
-		list, err := r.API("n3").GuestAddresses(r.ctx(patience))
+	r.Eventually("the container's own report has its second address", waitTimeout, func() error {
+		list, err := r.API("n3").GuestAddresses(r.ctx(waitTimeout))
 		if err == nil &&
 			!slices.ContainsFunc(list, func(g api.GuestAddresses) bool {
 				return strings.Contains(fmt.Sprint(g),
@@ -303,16 +303,16 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 // mustKeepSyncedData kills the storage daemon under load, and then shuts down cleanly.
 func (c *probeContainer) mustKeepSyncedData() {
 	c.r.t.Helper()
-	c.MustAnswer(patience)
+	c.MustRespond(waitTimeout)
 	l := c.Ledger()
 	c.MustPrint("head -c 16777216 /dev/urandom >/random && md5sum /random >/sum && sync", "")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	c.r.Shell(c.node, fmt.Sprintf("echo 1 >/sys/fs/cgroup/sauh/guests/%s/disk/cgroup.kill", c.id))
-	c.MustBe("stopped", c.node, patience)
+	c.MustBe("stopped", c.node, waitTimeout)
 	c.MustLeaveNothing()
 	c.Power("start")
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 	c.MustPrint("md5sum -c /sum && echo unsynced >/last", "/random: OK")
 	c.Power("reboot")
 	c.MustPrint("cat /last", "unsynced")

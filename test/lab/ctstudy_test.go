@@ -24,7 +24,7 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	skipWithoutLXC(t)
 	u := newUpLab(t, "ctstudy")
 	u.up("")
-	inRoom := u.logInFromRoom()
+	inRoom := u.logInFromLab()
 	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
 	nodes := testutil.Value(testutil.Value(lab.Open(t.Context(), u.name))(t).Status(t.Context()))(t).Nodes

@@ -16,17 +16,17 @@ import (
 	"sauh.dev/sauh/internal/vm/osimage"
 )
 
-// bootPatience is for a whole operating system that is emulated, with cloud-init, on a busy machine.
-const bootPatience = 30 * time.Minute
+// bootTimeout allows for a full emulated operating system with cloud-init, on a busy machine.
+const bootTimeout = 30 * time.Minute
 
 // debian is a guest with a real operating system.
 type debian struct {
-	r  *room
+	r  *testLab
 	id string
 }
 
-// A real operating system, from its packages to its second node and its clone. It takes minutes, so it is no part of the other tests.
-func TestDebianFindsItsIdentityAndMovesAndIsCloned(t *testing.T) {
+// The test builds, boots, migrates and clones a real operating system. That takes minutes, so it has its own build tag.
+func TestDebianCloudInitMigrationAndClone(t *testing.T) {
 	disk, err := osimage.Debian(t.Context(), osimage.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -44,8 +44,8 @@ func TestDebianFindsItsIdentityAndMovesAndIsCloned(t *testing.T) {
 	}
 	web := debian{r, "120"}
 	t.Cleanup(web.remove)
-	web.isUp(begun)
-	web.says(map[string]string{
+	web.awaitBoot(begun)
+	web.mustPrint(map[string]string{
 		"agent 120 osinfo":                         "Debian GNU/Linux 12",
 		"agent 120 interfaces":                     "10.10.1.120/24",
 		"agent 120 exec -- hostname":               "web",
@@ -53,11 +53,11 @@ func TestDebianFindsItsIdentityAndMovesAndIsCloned(t *testing.T) {
 		"agent 120 exec -- ip route":               "default via 10.10.1.254",
 		"agent 120 exec -- df -BG --output=size /": "4G", // grown with the disk
 	})
-	web.givesBackSpace()
-	web.takesAPassword()
-	web.moves()
-	web.goesBack()
-	web.isCloned()
+	web.checkTrim()
+	web.checkPassword()
+	web.checkMigration()
+	web.checkRollback()
+	web.checkClone()
 }
 
 func (d debian) remove() {
@@ -65,9 +65,9 @@ func (d debian) remove() {
 	d.r.Must("n1", "vm destroy "+d.id)
 }
 
-// givesBackSpace deletes a file, and looks whether its space is free on the storage once the agent was asked to trim.
-// On a QEMU whose discards can corrupt a qcow2 image, the space must stay allocated.
-func (d debian) givesBackSpace() {
+// checkTrim deletes a file, trims through the guest agent, and checks that the space is freed on the storage. On a QEMU
+// whose discards can corrupt a qcow2 image, the space must stay allocated.
+func (d debian) checkTrim() {
 	d.r.t.Helper()
 	disk, err := filepath.Glob(filepath.Join(d.r.NAS(), "images", d.id, "*disk-0.qcow2"))
 	if err != nil || len(disk) != 1 {
@@ -91,7 +91,7 @@ func (d debian) givesBackSpace() {
 	}
 }
 
-func (d debian) takesAPassword() {
+func (d debian) checkPassword() {
 	d.r.t.Helper()
 	before := d.inside("getent shadow ann")
 	d.r.Shell("n1", "echo another secret | sauh vm agent "+d.id+" password ann")
@@ -110,18 +110,18 @@ func (d debian) bootID() string {
 	return d.inside("cat /proc/sys/kernel/random/boot_id")
 }
 
-// isUp waits for the agent and for cloud-init.
-func (d debian) isUp(begun time.Time) {
+// awaitBoot waits for the guest agent and for cloud-init.
+func (d debian) awaitBoot(begun time.Time) {
 	t := d.r.t
 	t.Helper()
-	d.r.Eventually("the agent of guest "+d.id+" answers", bootPatience, func() error {
+	d.r.Eventually("the agent of guest "+d.id+" answers", bootTimeout, func() error {
 		if out := d.r.Sauh("n1", "vm agent "+d.id+" ping"); out.code != 0 {
 			return errors.New(out.err)
 		}
 		return nil
 	})
 	t.Logf("the agent of guest %s answers after %v", d.id, time.Since(begun).Round(time.Second))
-	d.r.Eventually("cloud-init of guest "+d.id+" is done", bootPatience, func() error {
+	d.r.Eventually("cloud-init of guest "+d.id+" is done", bootTimeout, func() error {
 		result := d.r.Sauh("n1", "vm agent "+d.id+" read /run/cloud-init/result.json")
 		if result.code == 0 && !strings.Contains(result.out, `"errors": []`) {
 			t.Fatalf("cloud-init failed: %s", result.out)
@@ -134,8 +134,8 @@ func (d debian) isUp(begun time.Time) {
 	t.Logf("cloud-init of guest %s is done after %v", d.id, time.Since(begun).Round(time.Second))
 }
 
-// says compares what commands of `sauh vm` print.
-func (d debian) says(want map[string]string) {
+// mustPrint checks the output of `sauh vm` commands.
+func (d debian) mustPrint(want map[string]string) {
 	d.r.t.Helper()
 	for command, text := range want {
 		if out := d.r.Must("n1", "vm "+command).out; !strings.Contains(out, text) {
@@ -144,20 +144,20 @@ func (d debian) says(want map[string]string) {
 	}
 }
 
-func (d debian) moves() {
+func (d debian) checkMigration() {
 	d.r.t.Helper()
 	boot := d.bootID()
 	d.r.Must("n1", "vm migrate "+d.id+" --to n2 --online")
 	if now := d.bootID(); now != boot {
-		d.r.t.Errorf("the guest booted anew when it moved: %s, before %s", now, boot)
+		d.r.t.Errorf("the guest rebooted during the migration: %s, before %s", now, boot)
 	}
 	if out := d.inside("dd if=/dev/sr0 bs=2048 skip=16 count=1 status=none"); !strings.Contains(out, "CD001") {
 		d.r.t.Error("its cloud-init drive cannot be read on the other node")
 	}
 }
 
-// goesBack has the guest go back to a snapshot with its memory: what it wrote since is gone, and it does not boot for it.
-func (d debian) goesBack() {
+// checkRollback rolls back to a snapshot with memory. Later writes must be gone, and the guest must not reboot.
+func (d debian) checkRollback() {
 	t := d.r.t
 	t.Helper()
 	boot := d.bootID()
@@ -166,7 +166,7 @@ func (d debian) goesBack() {
 	d.inside("touch /root/after")
 	d.inside("sync")
 	d.r.Must("n1", "vm rollback "+d.id+" kept")
-	d.r.Eventually("the agent answers after the rollback", patience, func() error {
+	d.r.Eventually("the agent answers after the rollback", waitTimeout, func() error {
 		if out := d.r.Sauh("n1", "vm agent "+d.id+" ping"); out.code != 0 {
 			return errors.New(out.err)
 		}
@@ -176,27 +176,28 @@ func (d debian) goesBack() {
 		t.Errorf("after the rollback there are the files %q", files)
 	}
 	if now := d.bootID(); now != boot {
-		t.Errorf("the guest booted anew: %s, before %s", now, boot)
+		t.Errorf("the guest rebooted: %s, before %s", now, boot)
 	}
 	d.r.Must("n1", "vm snapshots delete "+d.id+" kept")
 }
 
-// isCloned makes the disk larger while the guest runs, and a clone of the guest, which finds an identity of its own and a larger file system.
-func (d debian) isCloned() {
+// checkClone grows the running guest's disk and clones the guest. The clone must get its own identity and a larger file
+// system.
+func (d debian) checkClone() {
 	d.r.t.Helper()
 	d.r.Must("n1", "vm disk resize "+d.id+" virtio0 +1G")
 	if size := strings.TrimSpace(d.inside("cat /sys/block/vda/size")); !strings.Contains(size, "10485760") { // 5 GiB in sectors
 		d.r.t.Errorf("the guest sees a disk of %s sectors", size)
 	}
-	d.inside("touch /root/fresh") // which a clone has only if the guest's file systems are written out first
+	d.inside("touch /root/fresh") // reaches the clone only if the guest's file systems are flushed first
 	copied := debian{d.r, "121"}
 	d.r.Must("n1", "vm clone "+d.id+" 121 --name copy")
 	d.r.Must("n1", "vm set 121 --set ipconfig0=ip=10.10.1.121/24,gw=10.10.1.254")
 	begun := time.Now()
 	d.r.Must("n1", "vm start 121")
 	d.r.t.Cleanup(copied.remove)
-	copied.isUp(begun)
-	copied.says(map[string]string{
+	copied.awaitBoot(begun)
+	copied.mustPrint(map[string]string{
 		"agent 121 interfaces":                     "10.10.1.121/24",
 		"agent 121 exec -- hostname":               "copy",
 		"agent 121 exec -- ls /root":               "before",

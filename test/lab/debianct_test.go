@@ -66,7 +66,7 @@ func TestDebianContainerIsConfiguredAndShutsDownCleanly(t *testing.T) {
 func (c *probeContainer) mustBeConfiguredDebian(key ssh.Signer) {
 	t := c.r.t
 	t.Helper()
-	c.r.Eventually("systemd has started", patience, func() error {
+	c.r.Eventually("systemd has started", waitTimeout, func() error {
 		state, err := c.TrySh("systemctl is-system-running")
 		if state == "degraded" {
 			return nil // the next check names the units
@@ -80,8 +80,8 @@ func (c *probeContainer) mustBeConfiguredDebian(key ssh.Signer) {
 	text := testutil.Value(c.TrySh("cat /etc/ssh/ssh_host_ecdsa_key.pub"))(t)
 	hostKey, _, _, _, err := ssh.ParseAuthorizedKey([]byte(text))
 	testutil.Must(t, err)
-	c.r.Eventually("root logs in with the SSH key", patience, func() error {
-		conn, err := c.connect(22, attempt)
+	c.r.Eventually("root logs in with the SSH key", waitTimeout, func() error {
+		conn, err := c.connect(22, attemptTimeout)
 		if err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ func (c *probeContainer) mustBeConfiguredDebian(key ssh.Signer) {
 func (c *probeContainer) mustLogInOnTheConsole(password string) {
 	t := c.r.t
 	t.Helper()
-	ctx := c.r.ctx(patience)
+	ctx := c.r.ctx(waitTimeout)
 	console := testutil.Value(c.client().Console(ctx, c.node, c.id))(t)
 	defer console.Close()
 	defer context.AfterFunc(ctx, func() { console.Close() })()

@@ -13,7 +13,7 @@ func TestDebianFromTheLabsHostTakesItsNetworkSettingsFromDHCP(t *testing.T) {
 	skipWithoutDebian(t)
 	u := newUpLab(t, "images")
 	u.up("--no-container")
-	u.hangGuard = bootPatience
+	u.hangGuard = bootTimeout
 	login := regexp.MustCompile(`guest (\d+) on node .*\nlog in with: (ssh -p \d+ \w+@127\.0\.0\.1)\n`)
 	for _, release := range []string{"12", "13"} {
 		for kind, flag := range map[string]string{"ct": "--container", "vm": "--memory 768"} {

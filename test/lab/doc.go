@@ -1,11 +1,10 @@
-// Package labtest proves the promises of the whole on the real thing: three nodes in a
-// machine room, real QEMU, the probe guest, and faults. It has only tests, under the build
-// tag "room", because they need root and minutes: `make test-full` runs them.
+// Package labtest tests Sauh end to end: three lab nodes, real QEMU, the probe guest and injected faults. Its tests
+// need root and take minutes, so they have the build tag "room". `make test-full` runs them.
 //
-// It is not where a rule is tested in all its cases; that is next to the rule. Here each
-// test checks one statement of the manual, in a lab of its own.
+// Each test checks one statement of the manual, in its own lab. Exhaustive cases belong in the unit tests of the
+// package that implements the rule.
 //
-// Invariant: during all of it a sampler looks at the guests' cgroups on every node, and no
-// two QEMU processes of one guest may ever run at the same time (sampler_test.go). DESIGN.md has
-// the rules for writing such a test. Start reading with room_test.go.
+// Invariant: no two QEMU processes of one guest ever run at the same time. A sampler checks this in the guests' cgroups
+// on every node throughout each test (sampler_test.go). DESIGN.md has the rules for writing a test. Start reading with
+// lab_test.go.
 package labtest

@@ -19,27 +19,27 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-func TestARoomLeavesNothingBehindAlsoAfterACrash(t *testing.T) {
-	alone(t) // it looks for everything of this process on the host
+func TestLabLeavesNothingBehindEvenAfterACrash(t *testing.T) {
+	exclusive(t) // it searches the host for everything that this process created
 	sauh, err := binary("SAUH_BIN", "sauh")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for kind, crash := range map[string]bool{"down": false, "crash": true} {
-		before := hostThings(t)
+		before := hostResources(t)
 		r := fresh(t, kind, 1)
 		r.Must("n1", "cluster create lonely")
 		r.Must("n1", "storage add dir nas --path /srv/nas --shared --late-writes no")
-		r.Eventually("n1 can start a guest", patience, func() error { return r.asError("n1", "vm create 100 --memory 64 --start") })
+		r.Eventually("n1 can start a guest", waitTimeout, func() error { return r.asError("n1", "vm create 100 --memory 64 --start") })
 		r.Must("n1", "ha add vm:100")
-		if now := hostThings(t); cmp.Equal(before, now) {
-			t.Fatal("a room with a guest is not to be seen on the host at all: this test looks in the wrong places")
+		if now := hostResources(t); cmp.Equal(before, now) {
+			t.Fatal("found no trace of a running lab on the host: this test searches the wrong places")
 		}
-		st, err := r.world.Status(t.Context())
+		st, err := r.labEnv.Status(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		bmcs, err := sys.CgroupProcesses(filepath.Join(r.world.Cgroup(lab.SupervisorName), "bmc"))
+		bmcs, err := sys.CgroupProcesses(filepath.Join(r.labEnv.Cgroup(lab.SupervisorName), "bmc"))
 		if err != nil || len(bmcs) != 1 {
 			t.Errorf("the processes %v are the BMC of one node, %v: install the package openipmi (make setup)", bmcs, err)
 		}
@@ -58,31 +58,32 @@ func TestARoomLeavesNothingBehindAlsoAfterACrash(t *testing.T) {
 				t.Errorf("process %d is still there", pid)
 			}
 		}
-		if diff := cmp.Diff(before, hostThings(t)); diff != "" {
+		if diff := cmp.Diff(before, hostResources(t)); diff != "" {
 			t.Errorf("crash %v: left behind (-before +after):\n%s", crash, diff)
 		}
 	}
 }
 
-// asError is the refusal of a command line, or nil.
-func (r *room) asError(node, line string) error {
+// asError runs a command line and returns its failure, or nil.
+func (r *testLab) asError(node, line string) error {
 	if a := r.Sauh(node, line); a.code != 0 {
 		return fmt.Errorf("%s", a)
 	}
 	return nil
 }
 
-// alive is false for a process that has ended, also if its parent has not asked for its status yet: the room's is this test.
+// alive is false for a process that has exited, even a zombie: this test is the parent of the lab's process.
 func alive(pid int) bool {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	_, after, _ := strings.Cut(string(text), ") ")
 	return err == nil && !strings.HasPrefix(after, "Z")
 }
 
-// hostThings lists what a room of this process could leave on the host: processes, mounts, cgroups, files, interfaces.
-func hostThings(t *testing.T) []string {
+// hostResources lists what a lab of this process could leave on the host: processes, mounts, cgroups, files,
+// interfaces.
+func hostResources(t *testing.T) []string {
 	t.Helper()
-	mine := fmt.Sprintf("%s%d-", roomPrefix, os.Getpid())
+	mine := fmt.Sprintf("%s%d-", labPrefix, os.Getpid())
 	var out []string
 	add := func(kind string, names ...string) {
 		for _, n := range names {
@@ -117,7 +118,7 @@ func hostThings(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, l := range links { // whatever their names: colleagues' rooms have theirs in namespaces too
+	for _, l := range links { // all of them: other labs keep their interfaces in namespaces too
 		out = append(out, "interface "+filepath.Base(l))
 	}
 	slices.Sort(out)

@@ -16,20 +16,20 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// CD is what the guest reads from its CD.
+// CD returns what the guest reads from its CD.
 func (g *guest) CD() string {
 	g.r.t.Helper()
 	var cd []byte
-	g.r.Eventually(fmt.Sprintf("guest %s reads its CD", g.id), patience, func() error {
+	g.r.Eventually(fmt.Sprintf("guest %s reads its CD", g.id), waitTimeout, func() error {
 		return g.fetch("/cd", func(body io.Reader) (err error) { cd, err = io.ReadAll(body); return err })
 	})
 	return string(cd)
 }
 
-// TPM is what the guest's TPM keeps on the NAS. There is one volume of it, whatever the guest went through.
+// TPM returns the guest's TPM state from the NAS. There must be exactly one state volume.
 func (g *guest) TPM() string {
 	g.r.t.Helper()
-	files, _ := filepath.Glob(filepath.Join(g.r.NAS(), "images", g.id.String(), "*")) // the pattern is right
+	files, _ := filepath.Glob(filepath.Join(g.r.NAS(), "images", g.id.String(), "*")) // the pattern is valid
 	var states []string
 	for _, file := range files {
 		if info, err := os.Stat(file); err != nil || info.Size() > qemu.TPMStateSize {
@@ -47,31 +47,31 @@ func (g *guest) TPM() string {
 	return states[0]
 }
 
-func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
+func TestDrainedNodeStaysEmptyWhileGuestsAreCreated(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
-	told := r.Guest(103)
-	told.params = map[string]string{"scsihw": "virtio-scsi-pci", "scsi9": "own:cloudinit", "ciuser": "ann", "tpmstate0": "nas:1,version=v2.0"}
-	guests := []*guest{r.Guest(102).On("n2"), told.On("n1")}
-	cd, tpm := told.CD(), told.TPM()
+	configured := r.Guest(103)
+	configured.params = map[string]string{"scsihw": "virtio-scsi-pci", "scsi9": "own:cloudinit", "ciuser": "ann", "tpmstate0": "nas:1,version=v2.0"}
+	guests := []*guest{r.Guest(102).On("n2"), configured.On("n1")}
+	cd, tpm := configured.CD(), configured.TPM()
 	if !strings.Contains(cd, "user: ann") {
 		t.Fatalf("guest 103 reads %q", cd)
 	}
-	r.Must("n1", "vm set 103 --set ciuser=bob") // is for its next start
-	told.Migrate("n1", "n2", true)
-	told.Protected()
+	r.Must("n1", "vm set 103 --set ciuser=bob") // pending until the next start
+	configured.Migrate("n1", "n2", true)
+	configured.WithHA()
 	boots := map[model.VMID]string{}
 	for _, g := range guests {
-		boots[g.id] = g.MustAnswer(patience).BootID
+		boots[g.id] = g.MustRespond(waitTimeout).BootID
 	}
-	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own") // goes along
+	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own") // migrates with the guest
 	begin := time.Now()
-	upid, err := r.API("n1").DrainNode(r.ctx(patience), "n2", api.DrainOptions{Parallel: 2})
+	upid, err := r.API("n1").DrainNode(r.ctx(waitTimeout), "n2", api.DrainOptions{Parallel: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.Must("n3", "vm create 104 --memory 64 --virtio0 nas:0.01 --start")
-	if err := r.API("n1").WaitTask(r.ctx(patience), upid, func(line string) { t.Log(line) }, nil); err != nil {
+	if err := r.API("n1").WaitTask(r.ctx(waitTimeout), upid, func(line string) { t.Log(line) }, nil); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("empty after %v", time.Since(begin).Round(time.Millisecond))
@@ -80,15 +80,15 @@ func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
 		if err != nil || row.Node == "n2" || row.Status != "running" {
 			t.Errorf("guest %s: %+v, %v", g.id, row, err)
 		}
-		if now := g.MustAnswer(patience).BootID; now != boots[g.id] {
+		if now := g.MustRespond(waitTimeout).BootID; now != boots[g.id] {
 			t.Errorf("guest %s was restarted", g.id)
 		}
 	}
-	told.On("n1")
-	if now := told.CD(); now != cd {
+	configured.On("n1")
+	if now := configured.CD(); now != cd {
 		t.Errorf("guest 103 reads %d bytes after its moves, not the %d that it read before", len(now), len(cd))
 	}
-	if told.TPM() != tpm {
+	if configured.TPM() != tpm {
 		t.Error("the TPM of guest 103 does not keep what it kept before its moves")
 	}
 	for _, n := range r.names[1:] {

@@ -15,11 +15,11 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// failedOver waits until a guest has gone on from a copy, and ok likes the record of it.
-func (r *room) failedOver(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
+// failedOver waits until a guest has failed over to a replica and ok accepts the failover record.
+func (r *testLab) failedOver(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
 	r.t.Helper()
 	r.Eventually(fmt.Sprintf("guest %d is taken over as it has to be", g.id), within, func() error {
-		all, err := r.API(node).Failovers(r.ctx(patience))
+		all, err := r.API(node).Failovers(r.ctx(waitTimeout))
 		i := slices.IndexFunc(all, func(f api.Failover) bool { return f.Guest == g.id })
 		if err != nil || i < 0 {
 			return fmt.Errorf("%+v: %w", all, err)
@@ -32,9 +32,9 @@ func (r *room) failedOver(node string, g *guest, within time.Duration, ok func(a
 	return f
 }
 
-// MustBeWholeUntil demands that every record is there which was acknowledged before a moment. It says how many of the others are lost, and for how long the guest
-// had acknowledged such.
-func (l *ledger) MustBeWholeUntil(moment time.Time) (lost int, span time.Duration) {
+// MustBeIntactUntil checks that every record acknowledged before the given time is present. It returns how many later
+// records were lost, and the time that they span.
+func (l *ledger) MustBeIntactUntil(moment time.Time) (lost int, span time.Duration) {
 	t := l.g.r.t
 	t.Helper()
 	until := probe.Now() - time.Since(moment)
@@ -45,16 +45,16 @@ func (l *ledger) MustBeWholeUntil(moment time.Time) (lost int, span time.Duratio
 	before := all
 	before.Acks = slices.DeleteFunc(slices.Clone(all.Acks), func(a probe.LedgerLine) bool { return a.At > until })
 	read := func(h probe.History) (v probe.Verdict) {
-		l.g.r.Eventually("the ledger can be read", patience, func() error {
+		l.g.r.Eventually("the ledger can be read", waitTimeout, func() error {
 			return l.g.r.inNetwork(func() (err error) {
-				v, err = probe.Verify(l.g.r.ctx(patience), l.g.ip, h)
+				v, err = probe.Verify(l.g.r.ctx(waitTimeout), l.g.ip, h)
 				return err
 			})
 		})
 		return v
 	}
 	if v := read(before); !v.OK() || v.Acknowledged == 0 {
-		t.Errorf("of what was acknowledged before the copy's moment: %+v", v)
+		t.Errorf("records acknowledged before the sync point: %+v", v)
 	}
 	v := read(all)
 	if v.Wrong != 0 || v.Twice != 0 || !v.Chain.OK() {
@@ -63,7 +63,7 @@ func (l *ledger) MustBeWholeUntil(moment time.Time) (lost int, span time.Duratio
 	return v.Lost, all.Acks[len(all.Acks)-1].At - until
 }
 
-func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
+func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	r := open(t)
 	r.startZFS("n1")
 	r.startZFS("n2")
@@ -72,38 +72,38 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage tank")
 	r.Must("n3", "replication add 147 --to n2 --schedule "+notSoon())
 	first := r.SyncedAfter("147-0", 0)
-	g.Protected()
+	g.WithHA()
 	l := g.Ledger()
 	r.SyncNow("n3", "147-0")
 	r.Throughout(2*time.Second, "the guest writes what will be lost", nil)
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 
 	cut := r.PowerOff("n1")
 	_, _ = l.running.Stop()
-	f := r.failedOver("n3", g, patience, func(api.Failover) bool { return true })
-	g.MustBe("running", "n2", patience)
+	f := r.failedOver("n3", g, waitTimeout, func(api.Failover) bool { return true })
+	g.MustBe("running", "n2", waitTimeout)
 	took := time.Since(cut)
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	answered := time.Since(cut)
-	lost, span := l.MustBeWholeUntil(snapsync.SnapshotTime(f.Snapshot))
-	t.Logf("runs %.1f s after the cut, answers after %.1f s; %d of %d acknowledged records are lost, those of the last %.1f s; Sauh says %.1f s",
+	lost, span := l.MustBeIntactUntil(snapsync.SnapshotTime(f.Snapshot))
+	t.Logf("runs %.1f s after the cut, answers after %.1f s; %d of %d acknowledged records are lost, those of the last %.1f s; Sauh reports %.1f s",
 		took.Seconds(), answered.Seconds(), lost, l.Acknowledged(), span.Seconds(), f.Lost)
 	// The reported loss is an upper bound that cannot reach beyond the recovery itself.
-	said := time.Duration(f.Lost * float64(time.Second))
-	if lost == 0 || span > said || snapsync.SnapshotTime(f.Snapshot).Add(said).After(cut.Add(took)) {
-		t.Errorf("%v are lost, and Sauh says %v", span, said)
+	reported := time.Duration(f.Lost * float64(time.Second))
+	if lost == 0 || span > reported || snapsync.SnapshotTime(f.Snapshot).Add(reported).After(cut.Add(took)) {
+		t.Errorf("%v are lost, and Sauh reports %v", span, reported)
 	}
-	r.Record("loss overstated", said-span)
+	r.Record("loss overstated", reported-span)
 	t.Log(r.Must("n3", "replication status").out)
 
 	next := g.Ledger()
 	r.PowerOn("n1")
 	r.startZFS("n1")
-	f = r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
+	f = r.failedOver("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })
 	if len(f.Kept) != 1 || f.Kept[0].Bytes <= 0 {
 		t.Errorf("n1 keeps %+v", f.Kept)
 	}
-	r.TurnedTo("147-0", "n2", "n1")
+	r.AwaitReversed("147-0", "n2", "n1")
 	back := r.SyncedAfter("147-0", 0)
 	if back.Bytes*4 > first.Bytes {
 		t.Errorf("it sent %d bytes, and the whole disk was %d", back.Bytes, first.Bytes)
@@ -114,14 +114,14 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	if made := r.Must("n3", "storage content tank --node n1").out; !strings.Contains(made, f.Kept[0].Volume) || !strings.Contains(made, "tank:vm-147-disk-0") {
 		t.Errorf("n1 has\n%s", made)
 	}
-	next.MustBeWhole()
+	next.MustBeIntact()
 	g.MustOnlyBeOn("n2")
 }
 
-// TurnedTo waits until a job has copied from one node to the other, which had the guest before.
-func (r *room) TurnedTo(job, from, to string) {
+// AwaitReversed waits until a job has replicated from the guest's new node to its previous one.
+func (r *testLab) AwaitReversed(job, from, to string) {
 	r.t.Helper()
-	r.Eventually("replication has turned round", patience, func() error {
+	r.Eventually("replication has turned round", waitTimeout, func() error {
 		j, err := r.job(job)
 		if err == nil && (j.Source != from || j.Target != to || j.State.Source != from || j.State.Sync == 0) {
 			err = fmt.Errorf("%+v", j)

@@ -10,15 +10,15 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-func (r *room) apart(p lab.Partition) {
+func (r *testLab) partition(p lab.Partition) {
 	r.t.Helper()
 	if err := r.Partition(r.t.Context(), p); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-// pause stops a unit until Repair, if it runs: the node may be between two boots.
-func (r *room) pause(node, unit string) {
+// pause stops a unit until Repair. The unit need not be running, because the node may be rebooting.
+func (r *testLab) pause(node, unit string) {
 	pids, err := r.unitPIDs(node, unit)
 	if err != nil || len(pids) == 0 || syscall.Kill(pids[0], syscall.SIGSTOP) != nil {
 		r.t.Logf("%s of %s does not run", unit, node)
@@ -28,7 +28,7 @@ func (r *room) pause(node, unit string) {
 }
 
 // Repair undoes every fault.
-func (r *room) Repair() {
+func (r *testLab) Repair() {
 	for _, pid := range r.stopped {
 		_ = syscall.Kill(pid, syscall.SIGCONT)
 	}

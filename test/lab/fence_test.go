@@ -14,9 +14,9 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-func TestAStoppedAgentsGuestIsFrozenBeforeAnyoneTakesItOver(t *testing.T) {
+func TestGuestOfHungAgentIsFrozenBeforeRecovery(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n3").Protected()
+	g := r.Guest(100).On("n3").WithHA()
 	old, epoch := g.QEMU(), r.epoch("n3")
 	l := g.Ledger()
 	since := r.Signal("n3", agentUnit, syscall.SIGSTOP)
@@ -27,27 +27,27 @@ func TestAStoppedAgentsGuestIsFrozenBeforeAnyoneTakesItOver(t *testing.T) {
 	if !frozen.Before(cut) {
 		t.Errorf("the guest was frozen at %v and the node cut off at %v", frozen, cut)
 	}
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.Signal("n3", agentUnit, syscall.SIGCONT)
-	r.AllWell()
+	r.AwaitHealthy()
 	if now := r.epoch("n3"); now != epoch+1 {
 		t.Errorf("n3 joined again with epoch %d, want %d", now, epoch+1)
 	}
-	g.MustHaveMovedOnce(since, old)
-	l.MustBeWhole()
+	g.MustHaveRecoveredOnce(since, old)
+	l.MustBeIntact()
 }
 
-// managersLog waits until an agent has logged a line with all words, and returns when the first one did.
-func (r *room) managersLog(since time.Time, words ...string) time.Time {
+// managerLogged waits until an agent has logged a line with all words, and returns the time of the first such line.
+func (r *testLab) managerLogged(since time.Time, words ...string) time.Time {
 	r.t.Helper()
-	return r.firstOfAgents(since, words...).at
+	return r.firstAgentEntry(since, words...).at
 }
 
-// firstOfAgents is managersLog with the whole line.
-func (r *room) firstOfAgents(since time.Time, words ...string) entry {
+// firstAgentEntry is like managerLogged, but returns the entry.
+func (r *testLab) firstAgentEntry(since time.Time, words ...string) entry {
 	r.t.Helper()
 	var found []entry
-	r.Eventually(fmt.Sprintf("an agent logs %q", words), patience, func() error {
+	r.Eventually(fmt.Sprintf("an agent logs %q", words), waitTimeout, func() error {
 		for _, n := range r.names {
 			if e, ok := first(r.LogOf(n, agentUnit, since), words...); ok {
 				found = append(found, e)
@@ -61,10 +61,10 @@ func (r *room) firstOfAgents(since time.Time, words ...string) entry {
 	return slices.MinFunc(found, func(a, b entry) int { return a.at.Compare(b.at) })
 }
 
-// MustHaveEndedBefore demands that a process of the guest is gone and was not seen alive after a moment.
-func (g *guest) MustHaveEndedBefore(old process, moment time.Time) {
+// MustHaveExitedBefore checks that a process of the guest is gone and was not seen alive after the given time.
+func (g *guest) MustHaveExitedBefore(old process, moment time.Time) {
 	g.r.t.Helper()
-	g.MustBeRidOf(old)
+	g.AwaitExit(old)
 	for _, p := range g.Processes(moment) {
 		if p.pid == old.pid {
 			g.r.t.Errorf("%v was still there at %v", &p, moment)
@@ -72,12 +72,12 @@ func (g *guest) MustHaveEndedBefore(old process, moment time.Time) {
 	}
 }
 
-// MustHaveMovedOnce demands that the guest runs on another node than its process old did, and that old was frozen
-// before the new one started, was never thawed, and is gone.
-func (g *guest) MustHaveMovedOnce(since time.Time, old process) {
+// MustHaveRecoveredOnce checks that the guest runs on another node than old did, and that old was frozen before the new
+// process started, was never thawed, and is gone.
+func (g *guest) MustHaveRecoveredOnce(since time.Time, old process) {
 	t := g.r.t
 	t.Helper()
-	g.MustBeRidOf(old)
+	g.AwaitExit(old)
 	now := g.QEMU()
 	if now.node == old.node {
 		t.Errorf("the process is %v, and was %v", &now, &old)
@@ -105,21 +105,21 @@ func (g *guest) MustHaveMovedOnce(since time.Time, old process) {
 }
 
 func TestANodeWhoseGuardDiesIsResetByTheWatchdog(t *testing.T) {
-	guardIsGone(t, syscall.SIGKILL)
+	testGuardFailure(t, syscall.SIGKILL)
 }
 
 func TestANodeWhoseGuardHangsIsResetByTheWatchdog(t *testing.T) {
-	guardIsGone(t, syscall.SIGSTOP)
+	testGuardFailure(t, syscall.SIGSTOP)
 }
 
-// guardIsGone ends or stops the guard: the watchdog resets the node before the guest is started again.
-func guardIsGone(t *testing.T, sig syscall.Signal) {
+// testGuardFailure kills or stops the guard. The watchdog must reset the node before the guest is restarted.
+func testGuardFailure(t *testing.T, sig syscall.Signal) {
 	r := open(t)
-	g := r.Guest(100).On("n2").Protected()
+	g := r.Guest(100).On("n2").WithHA()
 	old, l := g.QEMU(), g.Ledger()
 	since := r.Signal("n2", guardUnit, sig)
 	var reset lab.ResetRecord
-	r.Eventually("n2 is reset", patience, func() error {
+	r.Eventually("n2 is reset", waitTimeout, func() error {
 		n := r.Node("n2")
 		if len(n.Resets) == 0 {
 			return fmt.Errorf("it is %s, %s", n.Power, n.Watchdog)
@@ -131,13 +131,13 @@ func guardIsGone(t *testing.T, sig syscall.Signal) {
 		t.Errorf("n2 was reset because of %q, want %q", reset.Why, want)
 	}
 	r.Record("node reset", reset.At.Sub(since))
-	g.StartedAgain(since)
-	g.MustAnswer(patience)
-	r.AllWell()
+	g.AwaitRestart(since)
+	g.MustRespond(waitTimeout)
+	r.AwaitHealthy()
 	now := g.QEMU()
 	if !reset.At.Before(now.started) {
 		t.Errorf("%v started before the reset at %v", &now, reset.At)
 	}
-	g.MustHaveEndedBefore(old, now.started)
-	l.MustBeWhole()
+	g.MustHaveExitedBefore(old, now.started)
+	l.MustBeIntact()
 }

@@ -9,22 +9,22 @@ import (
 	"testing"
 )
 
-// TestOthersClientsFencePVE switches a guest with Debian's fence_pve, as Pacemaker does. The agent does not wait for
-// tasks: it polls the guest's status and sends its next request at once.
-func TestOthersClientsFencePVE(t *testing.T) {
+// TestThirdPartyClientsFencePVE powers a guest off and on with Debian's fence_pve, as Pacemaker does. The agent does
+// not wait for tasks: it polls the guest's status and sends its next request at once.
+func TestThirdPartyClientsFencePVE(t *testing.T) {
 	const agent = "/usr/sbin/fence_pve"
 	requireClient(t, agent)
 	r := fresh(t, "fencepve", 1)
 	r.Must("n1", "cluster create fencepve --node-name pve")
-	r.onNode("chpasswd <<<root:" + rootsPassword)
+	r.onNode("chpasswd <<<root:" + suitePassword)
 	r.Must("n1", "vm create 100 --name member --memory 64")
 	fence := func(options string, wantCode int, want string) {
 		t.Helper()
 		line := append([]string{
 			"env", "no_proxy=127.0.0.1", agent, "--ip=127.0.0.1", "--ssl-insecure", "--username=root@pam",
-			"--password=" + rootsPassword, "--plug=100", "--shell-timeout=60", "--power-timeout=120",
+			"--password=" + suitePassword, "--plug=100", "--shell-timeout=60", "--power-timeout=120",
 		}, strings.Fields(options)...)
-		out, err := r.Exec(r.ctx(patience), "n1", line...).CombinedOutput()
+		out, err := r.Exec(r.ctx(waitTimeout), "n1", line...).CombinedOutput()
 		code := 0
 		if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 			code = exit.ExitCode()
@@ -37,7 +37,7 @@ func TestOthersClientsFencePVE(t *testing.T) {
 	}
 	pid := func() int {
 		t.Helper()
-		status, err := r.API("n1").GuestStatus(r.ctx(patience), "pve", 100)
+		status, err := r.API("n1").GuestStatus(r.ctx(waitTimeout), "pve", 100)
 		if err != nil {
 			t.Fatal(err)
 		}

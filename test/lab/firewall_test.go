@@ -15,7 +15,7 @@ import (
 	labguest "sauh.dev/sauh/internal/lab/guest"
 )
 
-func TestAFirewallDropsAndAcceptsAndGoesWithItsGuest(t *testing.T) {
+func TestFirewallFiltersAndMigratesWithItsGuest(t *testing.T) {
 	r := open(t)
 	g := r.Guest(119)
 	g.params = map[string]string{"net0": "virtio,bridge=vmbr0,firewall=1"}
@@ -27,35 +27,35 @@ func TestAFirewallDropsAndAcceptsAndGoesWithItsGuest(t *testing.T) {
 	r.Must("n1", "api put /nodes/n1/qemu/119/firewall/options enable=1")
 	r.Must("n2", "api put /cluster/firewall/options enable=1")
 	g.MustRefuse(ledger)
-	old, err := g.connect(web, patience)
+	old, err := g.connect(web, waitTimeout)
 	if err != nil {
 		t.Fatalf("a port that a rule allows: %v", err)
 	}
 	defer old.Close()
 	r.Must("n3", "api delete "+rules("n1")+"/0")
 	g.MustRefuse(web)
-	if err := ask(old); err != nil {
+	if err := sendRequest(old); err != nil {
 		t.Errorf("a connection from before: %v", err)
 	}
 
 	// The next packet comes from outside, to a node that has never seen the connection.
 	g.Migrate("n1", "n2", true)
-	if err := ask(old); err != nil {
+	if err := sendRequest(old); err != nil {
 		t.Errorf("a connection from before the move: %v", err)
 	}
-	if c, err := g.connect(web, unanswered); err == nil {
+	if c, err := g.connect(web, connectTimeout); err == nil {
 		t.Errorf("%v connects after the move to a port that no rule allows", c.LocalAddr())
 	}
 	r.Must("n1", "api post "+rules("n2")+" type=in action=ACCEPT macro=HTTP enable=1")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	g.MustRefuse(ledger)
 }
 
-// MustRefuse waits until nobody can connect to a port any more.
+// MustRefuse waits until connections to a port fail.
 func (g *guest) MustRefuse(port int) {
 	g.r.t.Helper()
-	g.r.Eventually(fmt.Sprintf("port %d of guest %s lets nobody in", port, g.id), patience, func() error {
-		c, err := g.connect(port, unanswered)
+	g.r.Eventually(fmt.Sprintf("port %d of guest %s refuses connections", port, g.id), waitTimeout, func() error {
+		c, err := g.connect(port, connectTimeout)
 		if err != nil {
 			return nil
 		}
@@ -63,9 +63,9 @@ func (g *guest) MustRefuse(port int) {
 	})
 }
 
-// ask sends a request over a connection that is there.
-func ask(c net.Conn) error {
-	_ = c.SetDeadline(time.Now().Add(patience))
+// sendRequest sends a request over an established connection.
+func sendRequest(c net.Conn) error {
+	_ = c.SetDeadline(time.Now().Add(waitTimeout))
 	if _, err := io.WriteString(c, "GET /stats HTTP/1.1\r\nHost: guest\r\n\r\n"); err != nil {
 		return err
 	}

@@ -33,27 +33,27 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// guest is a probe guest as one test sees it. Its methods end the test when they fail.
+// guest is a test's handle on a probe guest. Its methods fail the test on errors.
 type guest struct {
-	r  *room
+	r  *testLab
 	id model.VMID
 	ip string
-	// params are added to those that it is created with.
+	// params are extra creation parameters.
 	params map[string]string
-	// storage has its disk; "" is nas.
+	// storage holds the guest's disk; "" means nas.
 	storage string
-	// diskOptions are its disk's, each with a comma after it.
+	// diskOptions are the disk's options, each followed by a comma.
 	diskOptions string
-	// twin says that virtio1 has all that virtio0 has of the ledger.
+	// twin makes the guest write the ledger to virtio1 as well as virtio0.
 	twin bool
 }
 
-// Guest names a guest; it need not exist. Ids are 100 to 199, so that they are the last byte of the address.
-func (r *room) Guest(id model.VMID) *guest {
+// Guest returns a handle on a guest, which need not exist. IDs are 100 to 199 and form the last byte of the address.
+func (r *testLab) Guest(id model.VMID) *guest {
 	return &guest{r: r, id: id, ip: fmt.Sprintf("10.10.1.%d", id)}
 }
 
-// On makes sure that the guest is there, runs on node without protection, and answers.
+// On ensures that the guest exists, runs on node without HA, and responds.
 func (g *guest) On(node string) *guest {
 	g.r.t.Helper()
 	row, err := g.Find()
@@ -62,58 +62,58 @@ func (g *guest) On(node string) *guest {
 		g.create(node)
 		row, err = g.Find()
 	case err == nil && row.HA != "":
-		err = g.r.API("n1").HARemove(g.r.ctx(patience), g.id.SID(), false)
+		err = g.r.API("n1").HARemove(g.r.ctx(waitTimeout), g.id.SID(), false)
 	}
 	if err != nil {
 		g.r.t.Fatalf("guest %d: %v", g.id, err)
 	}
-	// After a fault a start may be under way: HA's own may win, and a node that boots does not answer at once.
-	g.r.Eventually(fmt.Sprintf("guest %d runs somewhere", g.id), patience, func() (err error) {
+	// After a fault, HA's own start may win the race, and a booting node does not respond at once.
+	g.r.Eventually(fmt.Sprintf("guest %d runs somewhere", g.id), waitTimeout, func() (err error) {
 		if row, err = g.Find(); err != nil || row.Status == "running" {
 			return err
 		}
 		if row.Status == "stopped" {
-			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(patience), row.Node, g.id)
+			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(waitTimeout), row.Node, g.id)
 		}
 		return fmt.Errorf("it is %s on %s", row.Status, row.Node)
 	})
 	if row.Node != node {
 		g.Migrate(row.Node, node, true)
 	}
-	g.r.Eventually(fmt.Sprintf("guest %d is not protected", g.id), patience, func() error {
-		if g.marked(node) {
+	g.r.Eventually(fmt.Sprintf("guest %d is not HA-managed", g.id), waitTimeout, func() error {
+		if g.guarded(node) {
 			return errors.New("its cgroup is under the guard")
 		}
 		return nil
 	})
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	return g
 }
 
-// Protected makes an HA resource of the guest and waits until it may be taken over.
-func (g *guest) Protected() *guest {
+// WithHA adds the guest to HA and waits until it is recoverable.
+func (g *guest) WithHA() *guest {
 	g.r.t.Helper()
-	if err := g.r.API("n1").HAAdd(g.r.ctx(patience), api.HAResource{SID: g.id.SID(), State: "started"}); err != nil {
+	if err := g.r.API("n1").HAAdd(g.r.ctx(waitTimeout), api.HAResource{SID: g.id.SID(), State: "started"}); err != nil {
 		g.r.t.Fatalf("protect guest %d: %v", g.id, err)
 	}
-	return g.AwaitProtected()
+	return g.AwaitHA()
 }
 
-// AwaitProtected returns when HA has started the guest, and the guard knows it.
-func (g *guest) AwaitProtected() *guest {
+// AwaitHA waits until HA has started the guest and the guard protects it.
+func (g *guest) AwaitHA() *guest {
 	g.r.t.Helper()
-	g.r.Eventually(fmt.Sprintf("guest %d is protected", g.id), patience, func() error {
+	g.r.Eventually(fmt.Sprintf("guest %d is HA-managed", g.id), waitTimeout, func() error {
 		st, err := g.HA()
-		if err == nil && (st.Status != "started" || st.Reason != "" || !g.marked(st.Node)) {
-			err = fmt.Errorf("%+v, under the guard: %v", st, g.marked(st.Node))
+		if err == nil && (st.Status != "started" || st.Reason != "" || !g.guarded(st.Node)) {
+			err = fmt.Errorf("%+v, under the guard: %v", st, g.guarded(st.Node))
 		}
 		return err
 	})
 	return g
 }
 
-// marked says whether the guard has the guest's cgroup on node.
-func (g *guest) marked(node string) bool {
+// guarded reports whether the guard has marked the guest's cgroup on node.
+func (g *guest) guarded(node string) bool {
 	_, ok, err := g.cgroup(node).Mark("sauh.guard")
 	return err == nil && ok
 }
@@ -122,9 +122,9 @@ func (g *guest) cgroup(node string) sys.Cgroup {
 	return sys.Cgroup(filepath.Join(g.r.sampler.guests(node), g.id.String()))
 }
 
-// HA is what the manager and the worker say of the guest.
+// HA returns the guest's HA status.
 func (g *guest) HA() (api.HAResource, error) {
-	st, err := g.r.API("n1").HAStatus(g.r.ctx(patience))
+	st, err := g.r.API("n1").HAStatus(g.r.ctx(waitTimeout))
 	if err != nil {
 		return api.HAResource{}, err
 	}
@@ -136,7 +136,7 @@ func (g *guest) HA() (api.HAResource, error) {
 	return api.HAResource{}, model.Errorf(model.ErrNotFound, "%s is no HA resource", g.id.SID())
 }
 
-// Find asks the first node that answers for the guest's row in the list.
+// Find returns the guest's list entry from the first node that responds.
 func (g *guest) Find() (row model.Guest, err error) {
 	for _, n := range g.r.names {
 		if row, err = g.FindAt(n); err == nil || errors.Is(err, model.ErrNotFound) {
@@ -146,9 +146,9 @@ func (g *guest) Find() (row model.Guest, err error) {
 	return row, err
 }
 
-// FindAt asks one node.
+// FindAt returns the guest's list entry from one node.
 func (g *guest) FindAt(node string) (model.Guest, error) {
-	return g.r.API(node).Guest(g.r.ctx(patience), g.id)
+	return g.r.API(node).Guest(g.r.ctx(waitTimeout), g.id)
 }
 
 // MustBe waits until the guest is in that state on that node.
@@ -163,7 +163,7 @@ func (g *guest) MustBe(status, node string, within time.Duration) {
 	})
 }
 
-// create makes the guest's disk and the guest, and starts it.
+// create creates and starts the guest.
 func (g *guest) create(node string) {
 	g.r.t.Helper()
 	file := g.disk(image.Config{Quiet: true, Twin: g.twin})
@@ -185,7 +185,7 @@ func (g *guest) create(node string) {
 
 func (g *guest) name() string { return "probe" + g.id.String() }
 
-// disk puts a probe image of the guest's own on the NAS and returns its path in the nodes. Address and name are filled in.
+// disk copies the probe image to the NAS, sets the guest's address and name in it, and returns its path on the nodes.
 func (g *guest) disk(c image.Config) string {
 	g.r.t.Helper()
 	src, err := probeImage()
@@ -204,10 +204,10 @@ func (g *guest) disk(c image.Config) string {
 	return "/srv/nas/" + name
 }
 
-// task starts a task at n1 and waits until it ended well.
+// task starts a task through n1 and waits for it to succeed.
 func (g *guest) task(start func(context.Context, *client.Client) (string, error)) {
 	g.r.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	c := g.r.API("n1")
 	upid, err := start(ctx, c)
@@ -219,7 +219,7 @@ func (g *guest) task(start func(context.Context, *client.Client) (string, error)
 	}
 }
 
-// QEMU is the one process of the guest; there must be exactly one.
+// QEMU returns the guest's process. There must be exactly one.
 func (g *guest) QEMU() process {
 	g.r.t.Helper()
 	g.r.sampler.catchUp()
@@ -236,10 +236,10 @@ func (g *guest) monitor(ctx context.Context, node string) (*qmp.Conn, error) {
 	return qmp.Dial(ctx, qemu.Spec{VMID: g.id, RunDir: run}.SpareSocket())
 }
 
-// Processes are all that were there since the moment given.
+// Processes returns the guest's processes that were alive since the given time.
 func (g *guest) Processes(since time.Time) []process { return g.r.sampler.processes(g.id, since) }
 
-// Stats makes one attempt to ask the guest about itself.
+// Stats makes one attempt to fetch the guest's statistics.
 func (g *guest) Stats() (labguest.Stats, error) {
 	var st labguest.Stats
 	err := g.get("/stats", &st)
@@ -252,10 +252,11 @@ func (g *guest) Dirty(mibPerSecond int) {
 	g.DirtyOver(48, mibPerSecond)
 }
 
-// DirtyOver is Dirty with the size of what is written again and again.
+// DirtyOver is like Dirty, but also sets the size of the working set.
 func (g *guest) DirtyOver(mib, mibPerSecond int) {
 	g.r.t.Helper()
-	g.r.Eventually(fmt.Sprintf("guest %s hears what it is to write", g.id), patience, func() error { // one that writes already has little time to listen
+	// a guest that is already dirtying memory responds slowly
+	g.r.Eventually(fmt.Sprintf("guest %s accepts the dirty rate", g.id), waitTimeout, func() error {
 		var st labguest.Stats
 		return g.get(fmt.Sprintf("/dirty?mib_per_s=%d&mib=%d", mibPerSecond, mib), &st)
 	})
@@ -265,9 +266,9 @@ func (g *guest) get(path string, into any) error {
 	return g.fetch(path, func(body io.Reader) error { return json.NewDecoder(body).Decode(into) })
 }
 
-// unanswered is after how long a connection attempt counts as unanswered. A polling loop that starts over then notices
-// a guest sooner than TCP's backoff would.
-const unanswered = 2 * time.Second
+// connectTimeout bounds one connection attempt. A polling loop that retries then notices a guest sooner than TCP's
+// backoff would.
+const connectTimeout = 2 * time.Second
 
 // connect opens a connection to a port of the guest.
 func (g *guest) connect(port int, timeout time.Duration) (net.Conn, error) {
@@ -276,12 +277,12 @@ func (g *guest) connect(port int, timeout time.Duration) (net.Conn, error) {
 
 // fetch makes one attempt at a request to the guest. Call it from a polling loop.
 func (g *guest) fetch(path string, read func(body io.Reader) error) error {
-	req, err := http.NewRequestWithContext(g.r.ctx(attempt), http.MethodGet, fmt.Sprintf("http://%s%s", g.ip, path), nil)
+	req, err := http.NewRequestWithContext(g.r.ctx(attemptTimeout), http.MethodGet, fmt.Sprintf("http://%s%s", g.ip, path), nil)
 	if err != nil {
 		return err
 	}
 	tr := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
-		return g.connect(labguest.HTTPPort, unanswered)
+		return g.connect(labguest.HTTPPort, connectTimeout)
 	}}
 	resp, err := (&http.Client{Transport: tr}).Do(req)
 	if err != nil {
@@ -294,8 +295,8 @@ func (g *guest) fetch(path string, read func(body io.Reader) error) error {
 	return read(resp.Body)
 }
 
-// dial connects from the room's own network.
-func (w *world) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+// dial connects from the lab's own network.
+func (w *labEnv) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	err = w.inNetwork(func() (err error) {
 		var d net.Dialer
 		conn, err = d.DialContext(ctx, network, address)
@@ -304,13 +305,13 @@ func (w *world) dial(ctx context.Context, network, address string) (conn net.Con
 	return conn, err
 }
 
-// inNetwork runs f on a thread that is in the room's network namespace: sockets that f makes are there.
-func (w *world) inNetwork(f func() error) error {
+// inNetwork runs f on a thread in the lab's network namespace, so that f's sockets belong to it.
+func (w *labEnv) inNetwork(f func() error) error {
 	return sys.InNamespaces([]*os.File{w.netns}, f)
 }
 
-// MustAnswer waits until the guest answers and returns what it says.
-func (g *guest) MustAnswer(within time.Duration) (st labguest.Stats) {
+// MustRespond waits until the guest responds, and returns its statistics.
+func (g *guest) MustRespond(within time.Duration) (st labguest.Stats) {
 	g.r.t.Helper()
 	g.r.Eventually(fmt.Sprintf("guest %d answers", g.id), within, func() (err error) {
 		st, err = g.Stats()
@@ -327,7 +328,7 @@ type ledger struct {
 	running *probetest.Running[probe.LedgerSummary]
 }
 
-// history is what a ledger's client wrote down.
+// history is the ledger client's log.
 type history struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -351,8 +352,8 @@ func (l *ledger) Acknowledged() int {
 	return l.out.acks
 }
 
-// MustGoOn waits until the guest acknowledges more.
-func (l *ledger) MustGoOn(within time.Duration) {
+// MustProgress waits until the guest acknowledges more records.
+func (l *ledger) MustProgress(within time.Duration) {
 	l.g.r.t.Helper()
 	before := l.Acknowledged()
 	l.g.r.Eventually(fmt.Sprintf("guest %d acknowledges records", l.g.id), within, func() error {
@@ -363,7 +364,7 @@ func (l *ledger) MustGoOn(within time.Duration) {
 	})
 }
 
-// lastDisconnect tells an unreachable guest ("connect to ledger") from a hung disk ("wait for ledger").
+// lastDisconnect distinguishes an unreachable guest ("connect to ledger") from a hung disk ("wait for ledger").
 func (l *ledger) lastDisconnect() string {
 	l.out.mu.Lock()
 	defer l.out.mu.Unlock()
@@ -375,21 +376,21 @@ func (l *ledger) lastDisconnect() string {
 	return string(line)
 }
 
-// ledgerPace keeps the ledger short enough to be read back quickly.
-const ledgerPace = 20 * time.Millisecond
+// ledgerInterval keeps the ledger short enough to be read back quickly.
+const ledgerInterval = 20 * time.Millisecond
 
-// Ledger begins to write and returns after the first acknowledgement.
+// Ledger starts writing records and returns after the first acknowledgement.
 func (g *guest) Ledger() *ledger {
 	g.r.t.Helper()
 	l := &ledger{g: g}
-	p := probe.NewLedger(probe.LedgerConfig{Target: g.ip, Interval: ledgerPace}, &l.out)
+	p := probe.NewLedger(probe.LedgerConfig{Target: g.ip, Interval: ledgerInterval}, &l.out)
 	l.running = startIn(g.r, p.Run)
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	return l
 }
 
-// startIn runs a probe in the room's network until it is stopped, at the latest when the test ends.
-func startIn[S any](r *room, run func(context.Context) (S, error)) *probetest.Running[S] {
+// startIn runs a probe in the lab's network until it is stopped or the test ends.
+func startIn[S any](r *testLab, run func(context.Context) (S, error)) *probetest.Running[S] {
 	running := probetest.Start(r.t.Context(), func(ctx context.Context) (sum S, err error) {
 		err = r.inNetwork(func() (err error) {
 			sum, err = run(ctx)
@@ -401,9 +402,9 @@ func startIn[S any](r *room, run func(context.Context) (S, error)) *probetest.Ru
 	return running
 }
 
-// MustBeWhole stops writing and demands that every acknowledged record is on the guest's disk, as it was
-// acknowledged, and that nobody else wrote there.
-func (l *ledger) MustBeWhole() probe.LedgerSummary {
+// MustBeIntact stops writing and checks that every acknowledged record is unchanged on the guest's disk, and that there
+// was no other writer.
+func (l *ledger) MustBeIntact() probe.LedgerSummary {
 	t := l.g.r.t
 	t.Helper()
 	sum, err := l.running.Stop()
@@ -421,7 +422,7 @@ func stallOf(sum probe.LedgerSummary) time.Duration {
 	return time.Duration(sum.LongestMS * float64(time.Millisecond))
 }
 
-// verify demands it of a ledger in which nobody writes any more.
+// verify checks the records of a ledger whose writer has stopped.
 func (l *ledger) verify() probe.Verdict {
 	t := l.g.r.t
 	t.Helper()
@@ -430,9 +431,9 @@ func (l *ledger) verify() probe.Verdict {
 		t.Fatal(err)
 	}
 	var v probe.Verdict
-	l.g.r.Eventually("the ledger can be read", patience, func() error {
+	l.g.r.Eventually("the ledger can be read", waitTimeout, func() error {
 		return l.g.r.inNetwork(func() (err error) {
-			v, err = probe.Verify(l.g.r.ctx(patience), l.g.ip, h)
+			v, err = probe.Verify(l.g.r.ctx(waitTimeout), l.g.ip, h)
 			return err
 		})
 	})
@@ -442,14 +443,14 @@ func (l *ledger) verify() probe.Verdict {
 	return v
 }
 
-// Echo begins to ask the guest every 10 ms.
+// Echo starts probing the guest every 10 ms.
 func (g *guest) Echo() *probe.Echo {
 	e := probe.NewEcho(probe.EchoConfig{Target: g.ip}, nil)
 	startIn(g.r, e.Run)
 	return e
 }
 
-// longestGap is the longest time that an echo probe was without an answer since the moment given.
+// longestGap returns the longest time without an echo reply since the given time.
 func longestGap(e *probe.Echo, since time.Time) time.Duration {
 	return probe.Gaps(e.Series(), probe.Now()-time.Since(since), probe.Now()).Longest
 }

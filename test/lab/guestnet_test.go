@@ -53,12 +53,12 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 	})
 	r.Must("n1", "net forward add 101 80 --port 80")
 	r.Must("n1", "net forward add 101 7 --port 7 --protocol udp")
-	boot, echo := vm.MustAnswer(patience).BootID, vm.Echo()
+	boot, echo := vm.MustRespond(waitTimeout).BootID, vm.Echo()
 
 	ct := r.ProbeContainer(200, "n3", map[string]string{"net0": "name=eth0,bridge=office,ip=dhcp"})
 	sees := func(script, want string) {
 		t.Helper()
-		r.Eventually(script, patience, func() error {
+		r.Eventually(script, waitTimeout, func() error {
 			got, err := ct.TrySh(script)
 			if err == nil && !strings.Contains(got, want) {
 				err = fmt.Errorf("got %q, want %q", got, want)
@@ -76,41 +76,41 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 
 	// The networks need neither a particular agent process nor a quorum.
 	r.restartAgent("n3")
-	r.AllWell()
+	r.AwaitHealthy()
 	for _, node := range []string{"n1", "n2"} {
 		r.Signal(node, agentUnit, syscall.SIGSTOP)
 	}
 	r.awaitNoQuorum("n3")
-	vm.MustAnswer(patience)
+	vm.MustRespond(waitTimeout)
 	sees(askWeb, boot)
 	sees("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
 	for _, node := range []string{"n1", "n2"} {
 		r.Signal(node, agentUnit, syscall.SIGCONT)
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 
 	for _, hop := range [][2]string{{"n1", "n3"}, {"n3", "n2"}} {
 		since := time.Now()
 		vm.Migrate(hop[0], hop[1], true)
 		sees(askWeb, boot)
-		if vm.MustAnswer(patience).BootID != boot {
+		if vm.MustRespond(waitTimeout).BootID != boot {
 			t.Error("the guest booted again")
 		}
 		r.Record("downtime through a forward", longestGap(echo, since))
 	}
 
 	// A quota never blocks a recovery.
-	vm.Protected()
+	vm.WithHA()
 	r.Must("n1", "pool create full")
 	r.Must("n1", "pool add full --guests 101")
 	r.Must("n1", "pool quota full --guests 0 --cores 0 --memory 0 --disk 0")
 	r.Refused("n1", "qm set 101 --memory 512", "pool 'full'")
 	vm.MustStartElsewhere("n2", r.PowerOff("n2"))
-	sees(askWeb, vm.MustAnswer(patience).BootID)
+	sees(askWeb, vm.MustRespond(waitTimeout).BootID)
 	r.PowerOn("n2")
-	r.AllWell()
+	r.AwaitHealthy()
 	vm.ip = "10.10.1.2"
-	vm.MustAnswer(patience)
+	vm.MustRespond(waitTimeout)
 	r.Refused("n1", "net remove office", "101")
 }
 
@@ -127,8 +127,8 @@ func TestARunningGuestFollowsItsNICToAnotherNetwork(t *testing.T) {
 		script := fmt.Sprintf(`set -ex; grep -x 'nameserver %[1]s1' /etc/resolv.conf; ip route | grep 'default via %[1]s1'
 			own=$(ip -4 -o address show eth0 | sed 's,.*inet \([0-9.]*\).*,\1,')
 			nslookup -type=a mover.%[2]s.internal | grep -x "Address: $own"`, prefix, network)
-		r.Eventually("the container works in "+network, patience, func() error { _, err := ct.TrySh(script); return err })
-		r.Eventually("the forward leads to "+network, patience, func() error {
+		r.Eventually("the container works in "+network, waitTimeout, func() error { _, err := ct.TrySh(script); return err })
+		r.Eventually("the forward leads to "+network, waitTimeout, func() error {
 			if got := r.Must("n1", "net forward list").out; !strings.Contains(got, network) {
 				return fmt.Errorf("got %s", got)
 			}

@@ -8,46 +8,46 @@ import (
 	"testing"
 )
 
-func TestAGuestComesBackWhenManagerAndLeaderAreLostWithItsNode(t *testing.T) {
+func TestGuestIsRecoveredWhenItsNodeWasManagerAndLeader(t *testing.T) {
 	r := open(t)
 	lost := r.makeManagerLead()
-	g := r.Guest(100).On(lost).Protected()
+	g := r.Guest(100).On(lost).WithHA()
 	if st := r.Cluster("n1"); st.Manager != lost || st.Leader != lost {
 		t.Fatalf("manager %s and leader %s are not both on %s", st.Manager, st.Leader, lost)
 	}
 	failover(r, g, lost)
 }
 
-// failover cuts the power of the guest's node and demands that the guest is recovered elsewhere after the node's lease
+// failover cuts the power of the guest's node and checks that the guest is recovered elsewhere after the node's lease
 // has expired, with every acknowledged write.
-func failover(r *room, g *guest, lost string) {
+func failover(r *testLab, g *guest, lost string) {
 	t := r.t
-	old, boot, l := g.QEMU(), g.MustAnswer(patience).BootID, g.Ledger()
+	old, boot, l := g.QEMU(), g.MustRespond(waitTimeout).BootID, g.Ledger()
 	since := r.PowerOff(lost)
 	started := g.MustStartElsewhere(lost, since)
 	r.MustBeFencedByLease(lost, since)
 	if took := started.started.Sub(since); took < r.leaseTime()/2 { // its last renewals may have been late
 		t.Errorf("the guest was taken over after %v, before the lease of its node was over", took)
 	}
-	if g.MustAnswer(patience).BootID == boot {
+	if g.MustRespond(waitTimeout).BootID == boot {
 		t.Error("the guest answers with the old boot id")
 	}
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.PowerOn(lost)
-	r.AllWell()
+	r.AwaitHealthy()
 	if now := g.QEMU(); now.pid != started.pid || now.node == lost {
 		t.Errorf("after %s came back the guest's process is %v, it was %v", lost, &now, &started)
 	}
-	g.MustHaveEndedBefore(old, started.started)
-	l.MustBeWhole()
+	g.MustHaveExitedBefore(old, started.started)
+	l.MustBeIntact()
 }
 
-func TestAQEMUOfAProtectedGuestThatDiesIsStartedAgain(t *testing.T) {
+func TestCrashedHAGuestIsRestarted(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n2").Protected()
+	g := r.Guest(100).On("n2").WithHA()
 	old, l := g.QEMU(), g.Ledger()
 	since := g.Kill()
-	r.Eventually("it runs again", patience, func() error {
+	r.Eventually("it runs again", waitTimeout, func() error {
 		for _, p := range r.sampler.alive(g.id) {
 			if p.pid != old.pid && p.node == "n2" {
 				return nil
@@ -56,12 +56,12 @@ func TestAQEMUOfAProtectedGuestThatDiesIsStartedAgain(t *testing.T) {
 		return fmt.Errorf("%v", g.Processes(since))
 	})
 	r.Record("QEMU exit noticed", r.Logged("n2", agentUnit, since, "guest process exited", "vmid=100").Sub(since))
-	g.MustAnswer(patience)
-	l.MustBeWhole()
+	g.MustRespond(waitTimeout)
+	l.MustBeIntact()
 }
 
 // otherThan is a node that is none of these.
-func (r *room) otherThan(names ...string) string {
+func (r *testLab) otherThan(names ...string) string {
 	r.t.Helper()
 	for _, n := range r.names {
 		if !slices.Contains(names, n) {
@@ -74,7 +74,7 @@ func (r *room) otherThan(names ...string) string {
 
 // makeManagerLead makes the HA manager's node the leader of the store, and returns it. In a new cluster it already is.
 // Otherwise the election is decided in advance: Raft never elects a member that lacks a committed write.
-func (r *room) makeManagerLead() string {
+func (r *testLab) makeManagerLead() string {
 	r.t.Helper()
 	st := r.Cluster("n1")
 	if st.Manager == st.Leader {
@@ -85,13 +85,13 @@ func (r *room) makeManagerLead() string {
 	r.JoinKey(st.Manager) // a write
 	r.PowerOff(st.Leader)
 	r.PowerOn(behind)
-	r.Eventually(st.Manager+" leads the store", patience, func() error {
+	r.Eventually(st.Manager+" leads the store", waitTimeout, func() error {
 		if leader := r.Cluster(st.Manager).Leader; leader != st.Manager {
 			return fmt.Errorf("the leader is %q", leader)
 		}
 		return nil
 	})
 	r.PowerOn(st.Leader)
-	r.AllWell()
+	r.AwaitHealthy()
 	return st.Manager
 }

@@ -18,7 +18,7 @@ import (
 
 var (
 	overlapping = flag.Bool("overlap", false, "run up to -parallel tests at once")
-	scheduled   sync.Map // the tests that have called overlap or alone
+	scheduled   sync.Map // the tests that have called overlap or exclusive
 	labs        atomic.Int32
 )
 
@@ -41,8 +41,8 @@ func overlap(t *testing.T) {
 	}
 }
 
-// alone gives a top-level test the whole machine. Call it before creating a lab.
-func alone(t *testing.T) { scheduled.Store(t, true) }
+// exclusive gives a top-level test the whole machine. Call it before creating a lab.
+func exclusive(t *testing.T) { scheduled.Store(t, true) }
 
 // unique makes a kind of lab unique in this process.
 func unique(kind string) string { return fmt.Sprint(kind, labs.Add(1)) }

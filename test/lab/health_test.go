@@ -20,24 +20,24 @@ import (
 
 func TestAGuestThatPanickedIsResetByPolicy(t *testing.T) { panicked(open(t)) }
 
-func TestAGuestWhoseNetworkIsLostMovesLive(t *testing.T) { guestLinkDown(open(t)) }
+func TestGuestMigratesLiveWhenItsNetworkIsLost(t *testing.T) { guestLinkDown(open(t)) }
 
 func TestAGuestIsStartedElsewhereWhenItsNodeHasLostTheStorage(t *testing.T) { storageFails(open(t)) }
 
-// tellsLoss is longer than a node's lease must have been valid until it tells what it lost.
-const tellsLoss = 20 * time.Second
+// lossReportDelay exceeds the time for which a node's lease must have been valid before it reports a lost resource.
+const lossReportDelay = 20 * time.Second
 
 // awaitHealthReports returns when the nodes have been healthy for long enough to report a loss at once.
-func (r *room) awaitHealthReports() { r.waitOut(tellsLoss - time.Since(r.began)) }
+func (r *testLab) awaitHealthReports() { r.waitOut(lossReportDelay - time.Since(r.began)) }
 
-// guestLinkDown is the time from the loss of the cable that guests use until the guest runs elsewhere, with its memory.
-func guestLinkDown(r *room) time.Duration {
-	g := r.Guest(100).On("n2").Protected()
+// guestLinkDown returns the time from the loss of the guest network's link until the guest has migrated live.
+func guestLinkDown(r *testLab) time.Duration {
+	g := r.Guest(100).On("n2").WithHA()
 	r.awaitHealthReports()
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	since := r.CutNetwork("n2", lab.Mgmt)
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	since := r.UnplugNetwork("n2", lab.Mgmt)
 	var took time.Duration
-	r.Eventually("guest 100 has left n2", patience, func() error {
+	r.Eventually("guest 100 has left n2", waitTimeout, func() error {
 		st, err := g.HA()
 		if err == nil && (st.Node == "n2" || st.Status != "started") {
 			err = fmt.Errorf("%s on %s: %s", st.Status, st.Node, st.Reason)
@@ -45,41 +45,42 @@ func guestLinkDown(r *room) time.Duration {
 		took = time.Since(since)
 		return err
 	})
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		r.t.Error("the guest was restarted")
 	}
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 	return took
 }
 
-func storageFails(r *room) time.Duration { return storageLost(r, fails) }
+func storageFails(r *testLab) time.Duration { return storageLost(r, fails) }
 
 // storageLost is the time from the loss of guest 100's storage on n2 until the guest's QEMU is started elsewhere.
-func storageLost(r *room, how loss) time.Duration {
-	g := r.Guest(100).On("n2").Protected()
+func storageLost(r *testLab, how lossMode) time.Duration {
+	g := r.Guest(100).On("n2").WithHA()
 	r.awaitHealthReports()
 	l := g.Ledger()
 	since := time.Now()
 	defer r.loseStorage("n2", how)()
-	took := g.StartedAgain(since)
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	took := g.AwaitRestart(since)
+	g.MustRespond(waitTimeout)
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 	return took
 }
 
-// loss is what comes of opening a file on a storage that is lost.
-type loss bool
+// lossMode is what happens when a file is opened on a lost storage.
+type lossMode bool
 
 const (
-	hangs loss = false
-	fails loss = true
+	hangs lossMode = false
+	fails lossMode = true
 )
 
-// loseStorage puts a file system of which nobody answers over the directory of the storage on a node: what is opened there hangs, or
-// fails once nobody could answer any more. Files that are open stay so. The function that it returns gives the storage back; the end of the test does too.
-func (r *room) loseStorage(node string, how loss) (back func()) {
+// loseStorage mounts an unresponsive file system over the storage's directory on a node. Opening a file there hangs, or
+// fails if the file system's connection is closed. Open files are unaffected. The returned function, or the end of the
+// test, restores the storage.
+func (r *testLab) loseStorage(node string, how lossMode) (back func()) {
 	const dir = "/srv/nas"
 	r.t.Helper()
 	var f *os.File
@@ -100,34 +101,34 @@ func (r *room) loseStorage(node string, how loss) (back func()) {
 	return back
 }
 
-// cutPath has a node lose all that it and others say to one another at some TCP ports, and nothing else. The function that it returns undoes that.
-func (r *room) cutPath(node, ports string) (back func()) {
+// blockPorts drops a node's traffic on some TCP ports in both directions. The returned function undoes that.
+func (r *testLab) blockPorts(node, ports string) (back func()) {
 	r.t.Helper()
 	r.Shell(node, `nft 'table inet path { chain out { type filter hook output priority 0;
 		oifname != "lo" tcp dport { `+ports+` } drop; oifname != "lo" tcp sport { `+ports+` } drop; }; }'`)
 	return func() { r.Shell(node, "nft delete table inet path") }
 }
 
-// losesPath has a protected guest's node alone lose the way to its storage, and wants it to run elsewhere. What the old QEMU was writing must not arrive
-// when the way is there again.
+// losesPath disconnects only the node of an HA-managed guest from its storage, and expects the guest to run elsewhere.
+// The old QEMU's pending writes must not arrive when the path returns.
 func (g *guest) losesPath(ports string) {
 	r := g.r
 	r.t.Helper()
 	r.awaitHealthReports()
 	old, l := g.QEMU(), g.Ledger()
-	since, back := time.Now(), r.cutPath(old.node, ports)
+	since, back := time.Now(), r.blockPorts(old.node, ports)
 	g.MustStartElsewhere(old.node, since)
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
+	g.MustRespond(waitTimeout)
+	l.MustProgress(waitTimeout)
 	back()
-	r.AllWell()
-	l.MustGoOn(patience)
-	l.MustBeWhole()
-	g.MustBeRidOf(old)
+	r.AwaitHealthy()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
+	g.AwaitExit(old)
 }
 
-// insideOf runs f on a thread that sees the files of a node.
-func (r *room) insideOf(node string, f func() error) {
+// insideOf runs f on a thread in a node's mount namespace.
+func (r *testLab) insideOf(node string, f func() error) {
 	r.t.Helper()
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", r.initOf(node)))
 	if err != nil {
@@ -139,24 +140,24 @@ func (r *room) insideOf(node string, f func() error) {
 	}
 }
 
-// sick is a guest with a guest agent and the policy to reset it.
-func (r *room) sick() *guest {
+// monitoredGuest returns a guest with a guest agent and a health policy that resets it.
+func (r *testLab) monitoredGuest() *guest {
 	r.t.Helper()
 	g := r.Guest(103)
 	g.params = map[string]string{"agent": "1"}
-	g.On("n2").Protected()
-	if err := r.API("n1").HASet(r.ctx(patience), g.id.SID(), api.Edit{Set: map[string]string{"reset-on": "panicked,silent"}}); err != nil {
+	g.On("n2").WithHA()
+	if err := r.API("n1").HASet(r.ctx(waitTimeout), g.id.SID(), api.Edit{Set: map[string]string{"reset-on": "panicked,silent"}}); err != nil {
 		r.t.Fatal(err)
 	}
 	return g
 }
 
-// fallIll asks the guest for an illness and returns how long after the worker has reset it.
-func (g *guest) fallIll(request string) time.Duration {
+// injectFault makes the guest fail, and returns the time until the HA worker has reset it.
+func (g *guest) injectFault(request string) time.Duration {
 	r := g.r
-	boot := g.MustAnswer(patience).BootID
+	boot := g.MustRespond(waitTimeout).BootID
 	since := time.Now()
-	conn, err := g.connect(labguest.HTTPPort, patience)
+	conn, err := g.connect(labguest.HTTPPort, waitTimeout)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -165,7 +166,7 @@ func (g *guest) fallIll(request string) time.Duration {
 		r.t.Fatal(err)
 	}
 	took := r.Logged("n2", agentUnit, since, "reset "+g.id.SID()).Sub(since)
-	r.Eventually("the guest has booted again", patience, func() error {
+	r.Eventually("the guest has booted again", waitTimeout, func() error {
 		st, err := g.Stats()
 		if err == nil && st.BootID == boot {
 			err = errors.New("it has not")
@@ -175,15 +176,15 @@ func (g *guest) fallIll(request string) time.Duration {
 	return took
 }
 
-func panicked(r *room) time.Duration {
-	return r.sick().fallIll("/panic")
+func panicked(r *testLab) time.Duration {
+	return r.monitoredGuest().injectFault("/panic")
 }
 
-// StartedAgain waits for a QEMU of the guest that was started after a fault and runs, and returns how long after.
-func (g *guest) StartedAgain(fault time.Time) time.Duration {
+// AwaitRestart waits for a running QEMU of the guest that started after a fault, and returns the delay.
+func (g *guest) AwaitRestart(fault time.Time) time.Duration {
 	g.r.t.Helper()
 	var found process
-	g.r.Eventually(fmt.Sprintf("guest %d is started again", g.id), patience, func() error {
+	g.r.Eventually(fmt.Sprintf("guest %d is started again", g.id), waitTimeout, func() error {
 		for _, p := range g.r.sampler.alive(g.id) {
 			if !p.frozen && p.started.After(fault) {
 				found = p
@@ -197,5 +198,5 @@ func (g *guest) StartedAgain(fault time.Time) time.Duration {
 	return took
 }
 
-// waitOut lets time pass that a fault needs, or needs before it.
-func (r *room) waitOut(d time.Duration) { r.Throughout(d, "", nil) }
+// waitOut sleeps for the duration of a fault, or for the time that must precede it.
+func (r *testLab) waitOut(d time.Duration) { r.Throughout(d, "", nil) }

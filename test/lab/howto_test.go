@@ -13,11 +13,11 @@ import (
 // a command that is expected to fail or must be polled, get its text from Command.
 type procedure struct {
 	*howto.Section
-	r *room
+	r *testLab
 }
 
 // HowTo opens a section of a page in docs/how-to.
-func (r *room) HowTo(page, heading string) procedure {
+func (r *testLab) HowTo(page, heading string) procedure {
 	r.t.Helper()
 	return procedure{howto.Open(r.t, page, heading), r}
 }
@@ -37,7 +37,7 @@ func (p procedure) Run(node string, replace ...string) string {
 func (p procedure) run(node string, commands []string) string {
 	p.r.t.Helper()
 	script := strings.Join(commands, "\n")
-	cmd := p.r.Exec(p.r.ctx(patience), node, "sh", "-ec", script)
+	cmd := p.r.Exec(p.r.ctx(waitTimeout), node, "sh", "-ec", script)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {

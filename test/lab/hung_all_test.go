@@ -13,23 +13,23 @@ var hungRounds = flag.Int("rounds", 5, "how often the node of four guests hangs"
 
 func fourGuests() []model.VMID { return []model.VMID{151, 152, 153, 154} }
 
-// Twenty owners on a shared directory, five nodes of four.
+// Twenty hung owners on a shared directory: five rounds with four guests.
 func TestHungOwnersOnADirectoryNeverWriteAgain(t *testing.T) {
 	r := open(t)
 	owner := ""
 	for range *hungRounds {
 		var guests []*guest
-		owner, guests = r.together(owner, fourGuests()...)
+		owner, guests = r.colocate(owner, fourGuests()...)
 		r.hang(owner, byLock, guests...)
 	}
 }
 
-// The same on Ceph, where nothing but its refusal of the node holds them.
+// The same on Ceph, where only the blocklist stops the old processes.
 func TestHungOwnersOnCephNeverWriteAgain(t *testing.T) {
 	r := open(t)
 	r.startCeph()
 	r.Must("n1", "ha fence set ceph blocklist storages=fast")
-	r.Rehearsed()
+	r.AwaitFenceTests()
 	for _, id := range fourGuests() {
 		r.Guest(id).On("n1")
 		r.Must("n1", "vm disk move "+id.String()+" virtio0 --delete --storage fast")
@@ -37,8 +37,8 @@ func TestHungOwnersOnCephNeverWriteAgain(t *testing.T) {
 	owner := ""
 	for range *hungRounds {
 		var guests []*guest
-		owner, guests = r.together(owner, fourGuests()...)
-		r.hang(owner, byRefusal, guests...)
+		owner, guests = r.colocate(owner, fourGuests()...)
+		r.hang(owner, byBlocklist, guests...)
 	}
 	for _, id := range fourGuests() {
 		r.Must("n1", "ha remove "+id.SID())
@@ -47,15 +47,15 @@ func TestHungOwnersOnCephNeverWriteAgain(t *testing.T) {
 	}
 }
 
-// together brings protected guests to one node, another than the last one.
-func (r *room) together(last string, ids ...model.VMID) (owner string, all []*guest) {
+// colocate puts HA-managed guests on one node other than last.
+func (r *testLab) colocate(last string, ids ...model.VMID) (owner string, all []*guest) {
 	r.t.Helper()
 	owner = r.otherThan(last, r.Cluster("n1").Manager)
 	for _, id := range ids {
 		all = append(all, r.Guest(id).On(owner))
 	}
 	for _, g := range all {
-		g.Protected()
+		g.WithHA()
 	}
 	return owner, all
 }

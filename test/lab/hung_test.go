@@ -11,25 +11,26 @@ import (
 	"time"
 )
 
-// barrier is what keeps a QEMU that wakes after its guest was taken over from writing.
+// barrier is what prevents writes by a QEMU that resumes after its guest was recovered elsewhere.
 type barrier int
 
 const (
-	byLock    barrier = iota // the new one cannot open the image before the old one is dead
-	byRefusal                // the storage refuses the node; nothing else does
-	byGuard                  // the node's guard has frozen it; the storage would take what it writes
+	byLock      barrier = iota // the new process cannot open the image until the old one is dead
+	byBlocklist                // only the storage's blocklist
+	byGuard                    // the guard has frozen it; the storage would accept its writes
 )
 
-// hang stops the QEMUs of protected guests of a node while they write, and its agent, until others have taken the guests over. Then it wakes the old
-// ones, which are in the middle of a write. They must fail or be dead, and every acknowledged record must be there.
-func (r *room) hang(owner string, by barrier, guests ...*guest) {
+// hang stops a node's agent and the QEMUs of its writing HA guests until the guests are recovered elsewhere. It then
+// resumes the old processes in the middle of a write. They must fail or be dead, and no acknowledged record may be
+// lost.
+func (r *testLab) hang(owner string, by barrier, guests ...*guest) {
 	r.t.Helper()
 	var old []process
 	var ledgers []*ledger
 	for _, g := range guests {
 		old, ledgers = append(old, g.QEMU()), append(ledgers, g.Ledger())
-		if by == byRefusal {
-			r.spare(g.id)
+		if by == byBlocklist {
+			r.exempt(g.id)
 		}
 	}
 	since := time.Now()
@@ -46,28 +47,28 @@ func (r *room) hang(owner string, by barrier, guests ...*guest) {
 	for _, p := range old {
 		_ = syscall.Kill(p.pid, syscall.SIGCONT) // it may be dead
 	}
-	if by == byRefusal {
+	if by == byBlocklist {
 		for _, g := range guests {
 			g.mustFailToWrite(owner)
 		}
 	}
 	for i, g := range guests {
-		g.MustAnswer(patience)
-		ledgers[i].MustGoOn(patience)
+		g.MustRespond(waitTimeout)
+		ledgers[i].MustProgress(waitTimeout)
 	}
 	r.Signal(owner, agentUnit, syscall.SIGCONT)
 	r.stopped = nil
-	r.AllWell()
+	r.AwaitHealthy()
 	for i, g := range guests {
-		g.MustBeRidOf(old[i])
-		ledgers[i].MustBeWhole()
+		g.AwaitExit(old[i])
+		ledgers[i].MustBeIntact()
 	}
 }
 
-// MustBeRidOf waits until a process of the guest has ended.
-func (g *guest) MustBeRidOf(old process) {
+// AwaitExit waits until a process of the guest has exited.
+func (g *guest) AwaitExit(old process) {
 	g.r.t.Helper()
-	g.r.Eventually(fmt.Sprintf("nothing is left of guest %d on %s", g.id, old.node), patience, func() error {
+	g.r.Eventually(fmt.Sprintf("nothing is left of guest %d on %s", g.id, old.node), waitTimeout, func() error {
 		if ps := g.r.sampler.alive(g.id); slices.ContainsFunc(ps, func(p process) bool { return p.pid == old.pid }) {
 			return fmt.Errorf("%v", ps)
 		}
@@ -75,13 +76,14 @@ func (g *guest) MustBeRidOf(old process) {
 	})
 }
 
-// mustFailToWrite waits until the QEMU that node still has of the guest stands still for an I/O error. Meanwhile the guard does not hold it.
+// mustFailToWrite waits until the guest's old QEMU on node pauses on an I/O error. It keeps that process thawed
+// meanwhile.
 func (g *guest) mustFailToWrite(node string) {
 	r := g.r
 	r.t.Helper()
-	took := r.Eventually(fmt.Sprintf("the old QEMU of guest %d cannot write", g.id), patience, func() error {
-		_ = g.cgroup(node).Thaw() // the guard may come to freeze it only now
-		ctx := r.ctx(unanswered)  // and then it does not respond until the next thaw
+	took := r.Eventually(fmt.Sprintf("the old QEMU of guest %d cannot write", g.id), waitTimeout, func() error {
+		_ = g.cgroup(node).Thaw()    // the guard may have frozen it only now
+		ctx := r.ctx(connectTimeout) // and then it does not respond until the next thaw
 		conn, err := g.monitor(ctx, node)
 		if err != nil {
 			return err
@@ -99,8 +101,8 @@ func (g *guest) mustFailToWrite(node string) {
 	r.Record("old QEMU refused", took)
 }
 
-func TestAHungOwnerThatWakesWritesNothingToAnImageThatHasAnotherOne(t *testing.T) {
+func TestResumedOwnerCannotWriteAfterRecovery(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n2").Protected()
+	g := r.Guest(100).On("n2").WithHA()
 	r.hang("n2", byLock, g)
 }

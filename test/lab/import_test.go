@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/lab/image"
 )
 
-// What scp makes of /etc/pve: the guests of the node that it came from are there twice.
+// The result of copying /etc/pve with scp, which duplicates the guests of the source node.
 const (
 	oldGuest = `agent: 1,fstrim_cloned_disks=1
 boot: order=virtio0;ide2;net0
@@ -76,30 +76,30 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 		}
 	}
 
-	said := r.Must("n1", "import pve /srv/nas/etc-pve").out
+	reported := r.Must("n1", "import pve /srv/nas/etc-pve").out
 	for _, want := range []string{
 		"160 old: can be imported without:", "run `sauh ha add vm:160` to restore it",
 		"161 elsewhere: cannot be imported", "`sauh storage add lvmthin local-lvm --vgname pve --thinpool data`",
 		"162 dns: cannot be imported", "rootfs: storage 'local-lvm' does not exist",
 		"nothing was changed: 1 of 3 guests can be imported",
 	} {
-		if !strings.Contains(said, want) {
-			t.Errorf("it does not say %q:\n%s", want, said)
+		if !strings.Contains(reported, want) {
+			t.Errorf("it does not say %q:\n%s", want, reported)
 		}
 	}
 	r.Must("n1", "import pve /srv/nas/etc-pve --apply 160")
 	r.Must("n1", "vm start 160")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	if conf := r.Must("n1", "vm config 160").out; !strings.Contains(conf, "memory: 256") {
 		t.Errorf("it started without what waited for that:\n%s", conf)
 	}
 	r.Must("n1", "vm rollback 160 before --start")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.Must("n1", "vm stop 160")
 	r.Must("n1", "vm destroy 160")
 }
 
-func TestAGuestWithCopiedDisksStartsAsTheImportSays(t *testing.T) {
+func TestImportedGuestStartsWithCopiedDisks(t *testing.T) {
 	r := open(t)
 	g := r.Guest(163)
 	boot, err := os.ReadFile(filepath.Join(r.NAS(), strings.TrimPrefix(g.disk(image.Config{}), "/srv/nas")))
@@ -125,14 +125,14 @@ virtio1: slow:vm-163-disk-0,size=1M
 			t.Fatal(err)
 		}
 	}
-	said := r.Must("n1", "import pve /srv/nas/copied --storage fast=nas,slow=nas,local=nas --apply").out
-	if !strings.Contains(said, "163: can be imported\n") {
-		t.Errorf("the report:\n%s", said)
+	reported := r.Must("n1", "import pve /srv/nas/copied --storage fast=nas,slow=nas,local=nas --apply").out
+	if !strings.Contains(reported, "163: can be imported\n") {
+		t.Errorf("the report:\n%s", reported)
 	}
 	r.Must("n1", "vm start 163")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.Must("n1", "vm migrate 163 --online --to n2")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.Must("n2", "vm stop 163")
 	r.Must("n2", "vm destroy 163")
 }

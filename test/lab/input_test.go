@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// TestBadInputIsRefusedAndChangesNothing goes through the commands with what they must refuse.
+// TestBadInputIsRefusedAndChangesNothing runs each command with input that it must reject.
 func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 	r := open(t)
 	r.Guest(101).On("n1")
@@ -38,9 +38,9 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 	r.createsAGuestThatDoesNotStart()
 }
 
-// prepareInput makes what the bad input is about: guest 118 idle, guest 117 whose image is held by another
-// process, the storage small that is full.
-func (r *room) prepareInput() {
+// prepareInput creates the fixtures: the idle guest 118, guest 117 whose image another process holds, and the full
+// storage "small".
+func (r *testLab) prepareInput() {
 	t := r.t
 	t.Helper()
 	r.Must("n1", "vm create 118 --name idle --memory 64 --virtio0 nas:0.01,format=raw")
@@ -53,17 +53,17 @@ func (r *room) prepareInput() {
 	r.Shell("n1", "head -c 16M /dev/urandom > /srv/nas/noise.raw")
 }
 
-// hold keeps an image open for writing in a node, as a QEMU does, until the test ends. Whoever looks at the image
-// at that moment, as the agent may, has a lock on it too: then the process ends and is started again.
-func (r *room) hold(node, file string) {
+// hold keeps an image open for writing on a node, as QEMU does, until the test ends. If another process, such as the
+// agent, has a lock on the image at that time, the holder exits and is restarted.
+func (r *testLab) hold(node, file string) {
 	r.t.Helper()
 	var cmd *exec.Cmd
-	var said bytes.Buffer
+	var reported bytes.Buffer
 	ended := make(chan error, 1)
 	start := func() {
-		said.Reset()
+		reported.Reset()
 		cmd = r.Exec(context.Background(), node, "qemu-io", "-f", "qcow2", "-c", "sleep 3600000", file)
-		cmd.Stdout, cmd.Stderr = &said, &said
+		cmd.Stdout, cmd.Stderr = &reported, &reported
 		if err := cmd.Start(); err != nil {
 			r.t.Fatal(err)
 		}
@@ -79,10 +79,10 @@ func (r *room) hold(node, file string) {
 		r.t.Fatal(err)
 	}
 	defer image.Close()
-	r.Eventually(file+" is held", patience, func() error {
+	r.Eventually(file+" is held", waitTimeout, func() error {
 		select {
 		case err := <-ended:
-			err = fmt.Errorf("qemu-io ended: %w: %s", cmp.Or(err, errors.New("exit status 0")), said.String())
+			err = fmt.Errorf("qemu-io ended: %w: %s", cmp.Or(err, errors.New("exit status 0")), reported.String())
 			start()
 			return err
 		default:
@@ -92,7 +92,7 @@ func (r *room) hold(node, file string) {
 			return err
 		}
 		if lock.Type == unix.F_UNLCK {
-			return errors.New("nobody writes to it")
+			return errors.New("it has no writer")
 		}
 		return nil
 	})
@@ -101,12 +101,12 @@ func (r *room) hold(node, file string) {
 // writerLock is the byte of an image that QEMU locks when it writes to it (block/file-posix.c).
 const writerLock = 101
 
-// snapshot is everything that a command could have changed: guests, their configurations, what is protected, volumes, members,
-// and the files of the storages.
-func (r *room) snapshot() string {
+// snapshot describes everything that a command could have changed: guests, their configurations, HA resources, volumes,
+// members, and the storages' files.
+func (r *testLab) snapshot() string {
 	r.t.Helper()
 	var b strings.Builder
-	c, ctx := r.API("n1"), r.ctx(patience)
+	c, ctx := r.API("n1"), r.ctx(waitTimeout)
 	show := func(what string, v any, err error) {
 		if err != nil {
 			r.t.Fatalf("%s: %v", what, err)
@@ -144,7 +144,7 @@ func (r *room) snapshot() string {
 	return b.String()
 }
 
-// badInput are command lines and what their refusals must say.
+// badInput returns command lines and their expected errors.
 func badInput() []struct {
 	line string
 	want []string
@@ -217,16 +217,16 @@ func badInput() []struct {
 	}
 }
 
-func (r *room) createsAGuestThatDoesNotStart() {
+func (r *testLab) createsAGuestThatDoesNotStart() {
 	r.Refused("n1", "vm create 150 --net0 virtio,bridge=vmbr77 --start", "was created", "failed to start", "bridge 'vmbr77' does not exist on node n1")
-	r.Guest(150).MustBe("stopped", "n1", patience)
+	r.Guest(150).MustBe("stopped", "n1", waitTimeout)
 }
 
-// refusesLineBreaks checks that a value cannot bring another line into a configuration.
-func (r *room) refusesLineBreaks() {
+// refusesLineBreaks checks that a value cannot inject a line into a configuration.
+func (r *testLab) refusesLineBreaks() {
 	t := r.t
 	for key, value := range map[string]string{"name": "a\nlock: migrate", "tags": "a\r\nprotection: 1", "net0": "virtio,bridge=vmbr0\nonboot: 1"} {
-		err := r.API("n1").SetGuestConfig(r.ctx(patience), "n1", 118, map[string]string{key: value}, nil, "")
+		err := r.API("n1").SetGuestConfig(r.ctx(waitTimeout), "n1", 118, map[string]string{key: value}, nil, "")
 		if err == nil || !strings.Contains(err.Error(), key) {
 			t.Errorf("%s with a line break: %v", key, err)
 		}

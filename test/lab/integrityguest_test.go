@@ -27,11 +27,11 @@ type subject struct {
 	written     bool // since the disk was new
 }
 
-func newSubject(r *room, row integrityRow) *subject {
+func newSubject(r *testLab, row integrityRow) *subject {
 	r.ownStorage()
 	switch row.storage {
 	case "vms":
-		r.startNFS("n3", neverAway)
+		r.startNFS("n3", noLateWrites)
 	case "fast":
 		r.startCeph()
 	case "tank":
@@ -77,7 +77,7 @@ var guestDevices = map[string]string{
 func (s *subject) await(call func() error) {
 	s.r.t.Helper()
 	var err error
-	s.r.Eventually("the guest opens the disk", patience, func() error {
+	s.r.Eventually("the guest opens the disk", waitTimeout, func() error {
 		if err = call(); errors.Is(err, integrity.ErrUnavailable) {
 			return err
 		}
@@ -92,7 +92,7 @@ func (s *subject) prepare() {
 		OldClusters: max(32, int(s.row.size*84/100/(512*units.MiB))), // one for each L2 table of qcow2
 	}
 	s.await(func() (err error) {
-		s.data, err = integrity.Prepare(s.r.ctx(patience), config)
+		s.data, err = integrity.Prepare(s.r.ctx(waitTimeout), config)
 		return err
 	})
 	s.written = false
@@ -133,7 +133,7 @@ func (s *subject) command(format string, args ...any) string {
 }
 
 // must runs a subcommand of `sauh vm` or `sauh ct`.
-func (s *subject) must(format string, args ...any) reply {
+func (s *subject) must(format string, args ...any) cliResult {
 	s.r.t.Helper()
 	return s.r.Must(s.node, s.command(format, args...))
 }
@@ -161,7 +161,7 @@ func (s *subject) start(load integrity.Load) *integrity.Writers {
 
 func (s *subject) mustWrite(w *integrity.Writers, requests int) {
 	s.r.t.Helper()
-	testutil.Must(s.r.t, w.Wait(s.r.ctx(patience), requests))
+	testutil.Must(s.r.t, w.Wait(s.r.ctx(waitTimeout), requests))
 }
 
 // outcome is what the writers did around an action.
@@ -204,7 +204,7 @@ func (s *subject) stopped(format string, args ...any) {
 
 func (s *subject) mustHold(want integrity.Expectation, restarts int) {
 	s.r.t.Helper()
-	report := s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(patience), want) })
+	report := s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(waitTimeout), want) })
 	if report.Restarts != restarts {
 		s.r.t.Errorf("the guest restarted %d times, want %d", report.Restarts, restarts)
 	}
@@ -230,7 +230,7 @@ func (s *subject) copyMustHold(want integrity.Expectation) {
 	s.checkImage(101)
 	disk := strings.Replace(s.row.disk, "1", "2", 1)
 	verify := func() (integrity.Report, error) {
-		return s.data.VerifyCopy(s.r.ctx(patience), guestDevices[disk], want)
+		return s.data.VerifyCopy(s.r.ctx(waitTimeout), guestDevices[disk], want)
 	}
 	if s.row.isVM() {
 		s.must("disk reassign 101 %s 100 --as %s", s.row.disk, disk)
@@ -253,8 +253,8 @@ func (s *subject) volume(id model.VMID) (storage.Volume, string) {
 	_, volid, _ := strings.Cut(s.must("config %d", id).out, "\n"+s.row.disk+": ")
 	volid, _, _ = strings.Cut(volid, ",")
 	name, _, _ := strings.Cut(volid, ":")
-	node := testutil.Value(n3.Guest(s.r.ctx(patience), id))(t).Node
-	all := testutil.Value(n3.Content(s.r.ctx(patience), node, name))(t)
+	node := testutil.Value(n3.Guest(s.r.ctx(waitTimeout), id))(t).Node
+	all := testutil.Value(n3.Content(s.r.ctx(waitTimeout), node, name))(t)
 	i := slices.IndexFunc(all, func(v storage.Volume) bool { return v.ID == volid })
 	if i < 0 {
 		t.Fatalf("%s has no volume %q, only %v", node, volid, all)
@@ -270,7 +270,7 @@ func (s *subject) checkImage(id model.VMID) {
 		return
 	}
 	path := strings.TrimSpace(s.r.Must(node, "pvesm path "+v.ID).out)
-	out, err := s.r.Exec(s.r.ctx(patience), node, "qemu-img", "check", "-U", "-f", "qcow2", path).CombinedOutput()
+	out, err := s.r.Exec(s.r.ctx(waitTimeout), node, "qemu-img", "check", "-U", "-f", "qcow2", path).CombinedOutput()
 	const onlyLeaks = 3 // a killed QEMU may leave unreferenced clusters, which only take space
 	if exit := new(exec.ExitError); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != onlyLeaks) {
 		s.r.t.Errorf("qemu-img check %s: %v\n%s", v.ID, err, out)

@@ -43,18 +43,18 @@ func (s *subject) resize() {
 	} else { // a mounted file system grows only with CAP_SYS_RESOURCE, which a lab may lack
 		s.stopped(resize, s.row.disk, more/units.MiB)
 	}
-	s.await(func() error { return s.data.Grow(s.r.ctx(patience), uint32(more/integrity.ClusterSize)) })
+	s.await(func() error { return s.data.Grow(s.r.ctx(waitTimeout), uint32(more/integrity.ClusterSize)) })
 	s.under(busyLoad, 0, func() {})
 }
 
 // pauseOften does what most operations do once. With an I/O thread, about one pause in fifteen loses an interrupt.
 func (s *subject) pauseOften() {
 	w := s.start(integrity.Load{Writers: 16, Rate: 1000, NewClusters: 128})
-	monitor := testutil.Value(s.monitor(s.r.ctx(patience), s.node))(s.r.t)
+	monitor := testutil.Value(s.monitor(s.r.ctx(waitTimeout), s.node))(s.r.t)
 	defer monitor.Close()
 	for range 100 {
-		testutil.Must(s.r.t, monitor.Execute(s.r.ctx(patience), "stop", nil, nil))
-		testutil.Must(s.r.t, monitor.Execute(s.r.ctx(patience), "cont", nil, nil))
+		testutil.Must(s.r.t, monitor.Execute(s.r.ctx(waitTimeout), "stop", nil, nil))
+		testutil.Must(s.r.t, monitor.Execute(s.r.ctx(waitTimeout), "cont", nil, nil))
 		s.mustWrite(w, 20)
 	}
 	s.mustHold(w.Stop().Latest(), 0)
@@ -137,7 +137,7 @@ func (s *subject) mustHaveLeft() {
 		return
 	}
 	s.mustBeThin()
-	s.r.Eventually("the volumes on "+s.other+" are deleted", patience, func() error {
+	s.r.Eventually("the volumes on "+s.other+" are deleted", waitTimeout, func() error {
 		if left := s.r.Must(s.other, "storage content "+s.row.storage).out; strings.Contains(left, "vm-100-") {
 			return errors.New(left)
 		}
@@ -165,7 +165,7 @@ func (s *subject) linkedClone() {
 func (s *subject) hibernate() {
 	s.under(busyLoad, 0, func() {
 		s.must("suspend 100 --todisk")
-		s.MustBe("stopped", s.node, patience)
+		s.MustBe("stopped", s.node, waitTimeout)
 		s.must("start 100")
 	})
 }
@@ -212,10 +212,10 @@ func (s *subject) migrateToReplica() {
 	s.replicate()
 	s.r.SyncNow(s.node, "100-0")
 	s.migrateUnder(integrity.Load{Writers: 2, Rate: 24, NewClusters: 32})
-	s.r.TurnedTo("100-0", s.node, s.other)
+	s.r.AwaitReversed("100-0", s.node, s.other)
 	s.under(integrity.Load{Writers: 32, Rate: 1000, NewClusters: 1024}, 0, func() {})
 	s.migrateUnder(busyLoad)
-	s.r.TurnedTo("100-0", s.node, s.other)
+	s.r.AwaitReversed("100-0", s.node, s.other)
 }
 
 // failOver cuts the node's power. Shared storage must keep every flushed write, and a replica those before its sync.
@@ -238,7 +238,7 @@ func (s *subject) failOver() {
 		want = w.Stop().CrashedAt(from, to)
 	}
 	s.node = s.other
-	s.r.Eventually("the guest fails over", patience, func() error {
+	s.r.Eventually("the guest fails over", waitTimeout, func() error {
 		return s.r.asError("n3", s.command("failover 100 --accept-loss --node-is-off --start --to %s", s.node))
 	})
 	s.mustHold(want, 1)

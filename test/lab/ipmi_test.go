@@ -13,9 +13,9 @@ import (
 // ipmiOf is a node's method as `sauh ha fence list` and the log name it.
 func ipmiOf(node string) string { return "ipmi: " + node + "-ipmi" }
 
-func TestIPMIIsRehearsedAgainstTheRoomsSimulator(t *testing.T) {
+func TestIPMIFenceTestAgainstTheSimulator(t *testing.T) {
 	r := open(t)
-	r.FencedBy(pveconf.FenceIPMI)
+	r.UseBMCsWith(pveconf.FenceIPMI)
 	a := r.Must("n1", "ha fence-test n3")
 	if !strings.Contains(a.out, ipmiOf("n3")+"  tested") || !strings.Contains(a.out, "responded in") {
 		t.Errorf("it says %s", a)
@@ -31,28 +31,28 @@ func TestIPMIIsRehearsedAgainstTheRoomsSimulator(t *testing.T) {
 	}
 }
 
-func TestANodeWithoutCablesIsShotByIPMI(t *testing.T) {
+func TestIsolatedNodeIsFencedByIPMI(t *testing.T) {
 	r := open(t)
-	r.FencedBy(pveconf.FenceIPMI)
+	r.UseBMCsWith(pveconf.FenceIPMI)
 	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
-	g := r.Guest(100).On(lost).Protected()
+	g := r.Guest(100).On(lost).WithHA()
 	old := g.QEMU()
 	l := g.Ledger()
-	since := r.Cut(lost)
+	since := r.Unplug(lost)
 	g.MustStartElsewhere(lost, since)
-	r.managersLog(since, ipmiOf(lost)+" fences "+lost)
+	r.managerLogged(since, ipmiOf(lost)+" fences "+lost)
 	cut := r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
 	if n := r.Node(lost); n.Power != lab.StateOff || len(n.PIDs) != 0 || n.Why != "by command" {
 		t.Errorf("%s is %s, %s, processes %v", lost, n.Power, n.Why, n.PIDs)
 	}
-	g.MustHaveEndedBefore(old, cut)
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	g.MustHaveExitedBefore(old, cut)
+	g.MustRespond(waitTimeout)
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
 // breakBMC breaks a node's BMC.
-func (r *room) breakBMC(node string, f lab.BMCFault) {
+func (r *testLab) breakBMC(node string, f lab.BMCFault) {
 	r.t.Helper()
 	if err := r.BMC(r.t.Context(), node, f); err != nil {
 		r.t.Fatal(err)

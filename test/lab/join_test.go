@@ -13,7 +13,7 @@ func TestNodesJoinAtTheSameTime(t *testing.T) {
 	r.Must("n1", "cluster create rt")
 	joins := map[string]*exec.Cmd{}
 	for _, n := range r.names[1:] {
-		joins[n] = r.Exec(r.ctx(patience), n, "sauh", "cluster", "join", r.JoinKey("n1"))
+		joins[n] = r.Exec(r.ctx(waitTimeout), n, "sauh", "cluster", "join", r.JoinKey("n1"))
 	}
 	var wg sync.WaitGroup
 	for n, join := range joins {
@@ -25,6 +25,6 @@ func TestNodesJoinAtTheSameTime(t *testing.T) {
 	}
 	wg.Wait()
 	if !t.Failed() {
-		r.AllWell()
+		r.AwaitHealthy()
 	}
 }

@@ -48,7 +48,7 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	held, _ := g.connections(owner)
 	stalled := time.Now()
 	onArrival("hold", held, "drop")
-	r.Eventually("a request waits in QEMU's socket", patience, func() error {
+	r.Eventually("a request waits in QEMU's socket", waitTimeout, func() error {
 		if all, queued := g.connections(owner); queued == 0 {
 			return fmt.Errorf("nothing waits in %v", all)
 		}
@@ -77,14 +77,14 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	nft(owner, "delete table inet stall")
 	testutil.Must(t, r.Heal(t.Context()))
 	healed := time.Now()
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
+	g.MustRespond(waitTimeout)
+	l.MustProgress(waitTimeout)
 	r.waitOut(healed.Sub(stalled) + 5*time.Second) // TCP doubles its retransmission interval
 	nft(owner, "delete table inet path")
-	r.AllWell()
-	g.MustBeRidOf(old)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	r.AwaitHealthy()
+	g.AwaitExit(old)
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 	r.mustNotHaveReset()
 	t.Logf("%d bytes were held back in %d connections", queued, len(held))
 	for _, n := range r.names {
@@ -94,41 +94,42 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	}
 }
 
-// cutOff unplugs the node of a protected guest until another has taken the guest over. Nothing that was on its way may arrive when the cables are back.
-func (g *guest) cutOff() {
+// isolateUntilRecovered unplugs the node of an HA-managed guest until the guest is recovered elsewhere. No write in
+// flight may arrive when the cables are reconnected.
+func (g *guest) isolateUntilRecovered() {
 	r := g.r
 	r.t.Helper()
 	old, l := g.QEMU(), g.Ledger()
-	since := r.Cut(old.node)
+	since := r.Unplug(old.node)
 	g.MustStartElsewhere(old.node, since)
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
+	g.MustRespond(waitTimeout)
+	l.MustProgress(waitTimeout)
 	r.Plug(old.node)
-	r.AllWell()
-	l.MustGoOn(patience)
-	g.MustBeRidOf(old)
-	l.MustBeWhole()
+	r.AwaitHealthy()
+	l.MustProgress(waitTimeout)
+	g.AwaitExit(old)
+	l.MustBeIntact()
 }
 
 // The server accepts every write that arrives, so only the guard's block of the old QEMU's sockets protects the disk.
-func TestCutOwnersOnNFSNeverWriteAgain(t *testing.T) {
+func TestPartitionedOwnersOnNFSNeverWriteAgain(t *testing.T) {
 	r := open(t)
 	st := r.Cluster("n1")
 	owner := r.otherThan(st.Manager, st.Leader)
 	r.startNFS(st.Leader, "")
 	g := r.Guest(159).On(owner)
 	r.Must("n1", "vm disk move 159 virtio0 --delete --storage vms")
-	g.Protected().losesPath("2049")
-	g.On(owner).Protected().cutOff()
-	g.On(owner).Protected().mustSendNothingAfterTakeover("2049")
+	g.WithHA().losesPath("2049")
+	g.On(owner).WithHA().isolateUntilRecovered()
+	g.On(owner).WithHA().mustSendNothingAfterTakeover("2049")
 }
 
 // The guard cannot block what the kernel writes to a mounted storage, so it resets the node.
-func TestCutOwnersOnAMountWithLateWritesAreResetBeforeTheTakeover(t *testing.T) {
+func TestPartitionedOwnersWithLateWritesAreResetBeforeRecovery(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --late-writes yes")
-	g := r.Guest(100).On("n2").Protected()
-	g.cutOff()
+	g := r.Guest(100).On("n2").WithHA()
+	g.isolateUntilRecovered()
 	resets, successor := r.Node("n2").Resets, g.QEMU()
 	if len(resets) != 1 || !resets[0].At.Before(successor.started) {
 		t.Errorf("got the resets %+v, want one before %v started", resets, &successor)

@@ -49,7 +49,7 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 		}
 	}
 	r.Must("n1", "vm migrate "+web.id+" --online --to "+r.otherThan(web.node))
-	r.Eventually("the migrated VM answers", patience, func() error { _, err := web.Run("true"); return err })
+	r.Eventually("the migrated VM answers", waitTimeout, func() error { _, err := web.Run("true"); return err })
 	r.Must("n1", "vm stop "+web.id)
 
 	// The containers' template is on the node that fails.
@@ -58,7 +58,7 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 	logIn(mail, "mail")
 	r.PowerOff(db.node)
 	mail.host = "10.10.1." + strings.TrimPrefix(other, "n")
-	r.Eventually("the container is recovered", patience, func() error { _, err := mail.Run("true"); return err })
+	r.Eventually("the container is recovered", waitTimeout, func() error { _, err := mail.Run("true"); return err })
 	logIn(l.Launch(other, "sauh launch "+launchTemplate+" late"), "late")
 	logIn(l.Launch(other, "sauh launch "+cloudImage+" shop --password"), "shop")
 }

@@ -23,19 +23,19 @@ import (
 
 const (
 	launchTemplate = "nas:vztmpl/debian.tar.zst"
-	// launchPatience is for the first boot of an emulated VM.
-	launchPatience = 20 * time.Minute
+	// launchTimeout allows for the first boot of an emulated VM.
+	launchTimeout = 20 * time.Minute
 )
 
 // launcher is a user who runs `sudo sauh lab exec NODE -- sauh launch`, with a key in their home on the host.
 type launcher struct {
-	r    *room
+	r    *testLab
 	home string
 	key  ssh.Signer
 }
 
 // Launcher gives the lab a private network and launchTemplate.
-func (r *room) Launcher(template string) launcher {
+func (r *testLab) Launcher(template string) launcher {
 	t := r.t
 	t.Helper()
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl,import")
@@ -69,7 +69,7 @@ var (
 func (l launcher) Launch(node, line string) launchedGuest {
 	t := l.r.t
 	t.Helper()
-	cmd := l.r.Exec(l.r.ctx(launchPatience), node, strings.Fields(line)...)
+	cmd := l.r.Exec(l.r.ctx(launchTimeout), node, strings.Fields(line)...)
 	cmd.Env = append(os.Environ(), "HOME=/nonexistent", "SSH_AUTH_SOCK=", "SUDO_USER=ann", "SUDO_HOME="+l.home)
 	var steps bytes.Buffer
 	cmd.Stderr = &steps
@@ -85,9 +85,9 @@ func (l launcher) Launch(node, line string) launchedGuest {
 	return g
 }
 
-// Run logs in as the launch has said, with the password if there is one, and runs a command.
+// Run logs in as the launch's output describes, with the password if there is one, and runs a command.
 func (g launchedGuest) Run(command string) (string, error) {
-	conn, err := g.r.dial(g.r.ctx(attempt), "tcp", net.JoinHostPort(g.host, g.port))
+	conn, err := g.r.dial(g.r.ctx(attemptTimeout), "tcp", net.JoinHostPort(g.host, g.port))
 	if err != nil {
 		return "", err
 	}
@@ -99,7 +99,7 @@ func (g launchedGuest) Run(command string) (string, error) {
 	config := &ssh.ClientConfig{
 		User: g.user, Auth: []ssh.AuthMethod{auth}, HostKeyCallback: ssh.InsecureIgnoreHostKey(),
 	}
-	deadline := conn.SetDeadline(time.Now().Add(patience))
+	deadline := conn.SetDeadline(time.Now().Add(waitTimeout))
 	c, channels, requests, err := ssh.NewClientConn(conn, g.host, config)
 	if err = errors.Join(deadline, err); err != nil {
 		return "", fmt.Errorf("log in to guest %s: %w", g.id, err)

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-// MustMove waits until the guest runs on node and is at rest there.
-func (g *guest) MustMove(node string, within time.Duration) {
+// AwaitMigration waits until the guest runs on node and its migration has finished.
+func (g *guest) AwaitMigration(node string, within time.Duration) {
 	g.r.t.Helper()
 	g.r.Eventually(fmt.Sprintf("guest %d is started on %s", g.id, node), within, func() error {
 		st, err := g.HA()
@@ -20,18 +20,19 @@ func (g *guest) MustMove(node string, within time.Duration) {
 		}
 		return err
 	})
-	g.MustBe("running", node, patience)
+	g.MustBe("running", node, waitTimeout)
 }
 
 func TestARebootUnderThePolicyMigrateRestartsNoGuest(t *testing.T) { rebootByMigration(open(t)) }
 
-// rebootByMigration reboots n2 in order and demands that its guest leaves and comes back without a restart. It returns how long that took.
-func rebootByMigration(r *room) time.Duration {
+// rebootByMigration reboots n2 cleanly and checks that its guest migrates away and back without a restart. It returns
+// the duration.
+func rebootByMigration(r *testLab) time.Duration {
 	t := r.t
 	r.Must("n1", "ha options --shutdown-policy migrate")
 	t.Cleanup(func() { r.Must("n1", "ha options --shutdown-policy conditional") })
-	g := r.Guest(100).On("n2").Protected()
-	boot, l, epoch := g.MustAnswer(patience).BootID, g.Ledger(), r.epoch("n2")
+	g := r.Guest(100).On("n2").WithHA()
+	boot, l, epoch := g.MustRespond(waitTimeout).BootID, g.Ledger(), r.epoch("n2")
 	began := time.Now()
 	res, err := r.Power(t.Context(), "n2", lab.PowerReboot)
 	if err != nil {
@@ -41,25 +42,25 @@ func rebootByMigration(r *room) time.Duration {
 	if res.CutAt.IsZero() {
 		t.Fatal("n2 never went down")
 	}
-	r.AllWell()
-	g.MustMove("n2", patience)
+	r.AwaitHealthy()
+	g.AwaitMigration("n2", waitTimeout)
 	home := time.Since(began)
 	t.Logf("the guest is home %v after the command", home.Round(time.Millisecond))
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest was restarted")
 	}
 	if now := r.epoch("n2"); now != epoch {
 		t.Errorf("n2 was cut off: epoch %d, before %d", now, epoch)
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 	return home
 }
 
-// A shutdown by the policy conditional is a failover that waits for nobody's lease.
+// Under the policy "conditional", a shutdown fails over without waiting for the lease.
 func TestAShutdownFailsOverWithoutWaitingForTheLease(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n2").Protected()
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	g := r.Guest(100).On("n2").WithHA()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	since := time.Now()
 	res, err := r.Power(t.Context(), "n2", lab.PowerShutdown)
 	if err != nil {
@@ -67,9 +68,9 @@ func TestAShutdownFailsOverWithoutWaitingForTheLease(t *testing.T) {
 	}
 	g.MustStartElsewhere("n2", res.CutAt)
 	r.mustBeFenced("n2", since, "it stopped cleanly")
-	if now := g.MustAnswer(patience).BootID; now == boot {
+	if now := g.MustRespond(waitTimeout).BootID; now == boot {
 		t.Error("the guest was not restarted")
 	}
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }

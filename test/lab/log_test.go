@@ -18,7 +18,7 @@ type entry struct {
 	text string
 }
 
-// initUnit is the log of a node's init, which says when it started and lost units.
+// initUnit names the log of a node's init, which records when units start and exit.
 const initUnit = "init"
 
 var (
@@ -39,8 +39,8 @@ func parseTime(line string) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// Log returns what a unit has logged since the moment given.
-func (r *room) LogOf(node, unit string, since time.Time) []entry {
+// LogOf returns what a unit has logged since the given time.
+func (r *testLab) LogOf(node, unit string, since time.Time) []entry {
 	r.t.Helper()
 	text, err := os.ReadFile(filepath.Join(r.Log(node), unit+".log"))
 	if err != nil {
@@ -75,11 +75,11 @@ func all(text string, words []string) bool {
 	return true
 }
 
-// Logged waits until a unit has logged a line with all words since the moment given, and returns when it did.
-func (r *room) Logged(node, unit string, since time.Time, words ...string) time.Time {
+// Logged waits until a unit has logged a line with all words since the given time, and returns the line's time.
+func (r *testLab) Logged(node, unit string, since time.Time, words ...string) time.Time {
 	r.t.Helper()
 	var e entry
-	r.Eventually(fmt.Sprintf("%s of %s logs %q", unit, node, words), patience, func() (err error) {
+	r.Eventually(fmt.Sprintf("%s of %s logs %q", unit, node, words), waitTimeout, func() (err error) {
 		var ok bool
 		if e, ok = first(r.LogOf(node, unit, since), words...); !ok {
 			err = errors.New("it has not")
@@ -89,8 +89,8 @@ func (r *room) Logged(node, unit string, since time.Time, words ...string) time.
 	return e.at
 }
 
-// NeverLogged demands that a unit logged no line with all words since the moment given.
-func (r *room) NeverLogged(node, unit string, since time.Time, words ...string) {
+// NeverLogged checks that a unit has logged no line with all words since the given time.
+func (r *testLab) NeverLogged(node, unit string, since time.Time, words ...string) {
 	r.t.Helper()
 	if e, ok := first(r.LogOf(node, unit, since), words...); ok {
 		r.t.Errorf("%s of %s logged: %s", unit, node, e.text)

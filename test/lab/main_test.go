@@ -20,17 +20,17 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// roomPrefix begins the names of all rooms that these tests build.
-const roomPrefix = "rt-"
+// labPrefix starts the names of all labs that these tests create.
+const labPrefix = "rt-"
 
 func TestMain(m *testing.M) { os.Exit(run(m)) }
 
 func run(m *testing.M) int {
 	if len(os.Args) == 4 && os.Args[1] == "files" {
-		return filesHere(os.Args[2], os.Args[3])
+		return runFileWorkload(os.Args[2], os.Args[3])
 	}
 	if os.Geteuid() != 0 {
-		fmt.Fprintln(os.Stderr, "the room's tests need root")
+		fmt.Fprintln(os.Stderr, "the lab tests need root")
 		return 1
 	}
 	if err := removeStale(); err != nil {
@@ -41,7 +41,7 @@ func run(m *testing.M) int {
 	signal.Notify(interrupted, syscall.SIGINT, syscall.SIGTERM)
 	go func() {
 		<-interrupted
-		exiting.Lock() // for good
+		exiting.Lock() // never unlocked
 		_ = removeOwn()
 		os.Exit(1)
 	}()
@@ -53,22 +53,22 @@ func run(m *testing.M) int {
 	return code
 }
 
-// removeStale removes the rooms of test runs that ended without doing so.
+// removeStale removes the labs that dead test processes left behind.
 func removeStale() error {
-	return removeRooms(func(pid int) bool { return syscall.Kill(pid, 0) != nil })
+	return removeLabs(func(pid int) bool { return syscall.Kill(pid, 0) != nil })
 }
 
-func removeOwn() error { return removeRooms(func(pid int) bool { return pid == os.Getpid() }) }
+func removeOwn() error { return removeLabs(func(pid int) bool { return pid == os.Getpid() }) }
 
-// removeRooms removes the rooms of those test processes that chosen picks.
-func removeRooms(chosen func(pid int) bool) error {
-	files, err := filepath.Glob("/run/sauh-lab/" + roomPrefix + "*.json")
+// removeLabs removes the labs of the test processes for which chosen returns true.
+func removeLabs(chosen func(pid int) bool) error {
+	files, err := filepath.Glob("/run/sauh-lab/" + labPrefix + "*.json")
 	if err != nil {
 		return err
 	}
 	for _, f := range files {
 		name := strings.TrimSuffix(filepath.Base(f), ".json")
-		number, _, _ := strings.Cut(strings.TrimPrefix(name, roomPrefix), "-")
+		number, _, _ := strings.Cut(strings.TrimPrefix(name, labPrefix), "-")
 		if pid, err := strconv.Atoi(number); err != nil || !chosen(pid) {
 			continue
 		}
@@ -79,7 +79,7 @@ func removeRooms(chosen func(pid int) bool) error {
 	return nil
 }
 
-// binary finds a program that `make build` made.
+// binary finds a program built by `make build`.
 func binary(env, name string) (string, error) {
 	path := os.Getenv(env)
 	if path == "" {
@@ -95,26 +95,26 @@ func binary(env, name string) (string, error) {
 	return path, nil
 }
 
-// world is a machine room with what watches it.
-type world struct {
+// labEnv is a running lab with its sampler and API clients.
+type labEnv struct {
 	*lab.Lab
 	names   []string // of the nodes
 	profile string   // the HA profile; "" is the default
 	sampler *sampler
-	netns   *os.File // of the room itself: its probes reach guests and nodes
+	netns   *os.File // the lab's own namespace, from which probes reach guests and nodes
 
 	mu   sync.Mutex
 	apis map[string]nodeAPI // by node; guarded by mu
 }
 
-// raise builds a room of n nodes; kind tells it from the others of this process.
-func raise(ctx context.Context, kind string, n int) (*world, error) {
+// startLab creates a lab of n nodes. kind distinguishes it from the other labs of this process.
+func startLab(ctx context.Context, kind string, n int) (*labEnv, error) {
 	sauh, err := binary("SAUH_BIN", "sauh")
 	if err != nil {
 		return nil, err
 	}
-	// Not in a node's private directories, and short: sockets are below it.
-	name := fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), kind)
+	// The name must be short, because it is part of socket paths.
+	name := fmt.Sprintf("%s%d-%s", labPrefix, os.Getpid(), kind)
 	var r *lab.Lab
 	unlessExiting(func() { r, err = lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh}) })
 	if err != nil {
@@ -128,7 +128,7 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &world{Lab: r, netns: ns, apis: map[string]nodeAPI{}}
+	w := &labEnv{Lab: r, netns: ns, apis: map[string]nodeAPI{}}
 	for i := range n {
 		w.names = append(w.names, lab.NodeName(i+1))
 	}
@@ -136,8 +136,8 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	return w, nil
 }
 
-// close ends the sampler and removes the room.
-func (w *world) close() {
+// close stops the sampler and removes the lab.
+func (w *labEnv) close() {
 	w.sampler.stop()
 	_ = w.netns.Close()
 	for _, a := range w.apis {
@@ -157,5 +157,5 @@ var probeImage = sync.OnceValues(func() (string, error) {
 	return image.Build(context.Background(), image.Options{Guest: guest})
 })
 
-// wall is the date of a moment of CLOCK_BOOTTIME, on which the probes and the kernel's process times stand.
+// wall converts a CLOCK_BOOTTIME value, as used by the probes and the kernel's process times, to wall-clock time.
 func wall(at time.Duration) time.Time { return time.Now().Add(at - probe.Now()) }

@@ -19,10 +19,10 @@ func TestMeasureMovingTheClusterAddress(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "cluster address set "+lab.FloatingAddress)
 	f := r.useAddress()
-	g := r.Guest(100).On("n1").Protected()
+	g := r.Guest(100).On("n1").WithHA()
 	for _, fencing := range []string{"lease", "BMC"} {
 		if fencing == "BMC" {
-			r.Fenced()
+			r.UseBMCs()
 		}
 		var addressTimes, guestTimes []time.Duration
 		met := true
@@ -37,11 +37,11 @@ func TestMeasureMovingTheClusterAddress(t *testing.T) {
 }
 
 // powerCut cuts the power of the node with the address and the guest, and returns when each of them answers again.
-func (f floating) powerCut(g *guest) (address, guest time.Duration) {
+func (f addressClient) powerCut(g *guest) (address, guest time.Duration) {
 	r, holder := f.r, f.movesFrom("", "the last run")
 	if row, _ := g.Find(); row.Node != holder {
-		r.Eventually(holder+" accepts guests", patience, func() error {
-			check, err := r.API("n1").CheckMigration(r.ctx(attempt), row.Node, g.id, api.MigrateRequest{Target: holder})
+		r.Eventually(holder+" accepts guests", waitTimeout, func() error {
+			check, err := r.API("n1").CheckMigration(r.ctx(attemptTimeout), row.Node, g.id, api.MigrateRequest{Target: holder})
 			if err == nil && !check.Targets[0].Eligible {
 				err = errors.New("not yet")
 			}
@@ -49,23 +49,23 @@ func (f floating) powerCut(g *guest) (address, guest time.Duration) {
 		})
 		g.Migrate(row.Node, holder, true)
 	}
-	g.AwaitProtected()
+	g.AwaitHA()
 	answered := make(chan time.Time, 1)
 	cut := r.PowerOff(holder)
 	go func() { answered <- f.firstAnswer() }()
 	g.MustStartElsewhere(holder, cut)
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	guest, address = time.Since(cut), (<-answered).Sub(cut)
 	r.PowerOn(holder)
-	r.AllWell()
+	r.AwaitHealthy()
 	return address, guest
 }
 
 // firstAnswer starts a request every 50 ms, because one whose SYN is lost waits for a second.
-func (f floating) firstAnswer() time.Time {
+func (f addressClient) firstAnswer() time.Time {
 	var first atomic.Pointer[time.Time]
 	var wg sync.WaitGroup
-	for end := time.Now().Add(patience); first.Load() == nil && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); first.Load() == nil && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		wg.Go(func() {
 			if _, err := f.holder(time.Second); err == nil {
 				first.CompareAndSwap(nil, new(time.Now()))

@@ -26,7 +26,7 @@ type creation struct {
 }
 
 // createAll sends the requests over four connections, and then waits for the result of each task.
-func (r *room) createAll(node string, batch []creation) {
+func (r *testLab) createAll(node string, batch []creation) {
 	const connections = 4
 	c := r.API(node)
 	each := func(do func(context.Context, *creation)) {
@@ -34,7 +34,7 @@ func (r *room) createAll(node string, batch []creation) {
 		for first := range connections {
 			wg.Go(func() {
 				for i := first; i < len(batch); i += connections {
-					ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+					ctx, cancel := context.WithTimeout(r.t.Context(), waitTimeout)
 					do(ctx, &batch[i])
 					cancel()
 				}
@@ -123,7 +123,7 @@ func creationGrowth(t *testing.T) map[string]float64 {
 }
 
 // accountFor fails the test for each request that failed, and for each difference from a node's list of guests.
-func (r *room) accountFor(all []creation) {
+func (r *testLab) accountFor(all []creation) {
 	var created []model.VMID
 	for _, g := range all {
 		if g.request != nil || g.outcome != nil {
@@ -134,7 +134,7 @@ func (r *room) accountFor(all []creation) {
 	}
 	for _, n := range r.names {
 		check := func() error {
-			list, err := r.API(n).Guests(r.ctx(patience))
+			list, err := r.API(n).Guests(r.ctx(waitTimeout))
 			listed := map[model.VMID]bool{}
 			for _, g := range list {
 				listed[g.VMID] = true
@@ -146,7 +146,7 @@ func (r *room) accountFor(all []creation) {
 			return err
 		}
 		if n != "n1" { // it may lag behind the node that ran the tasks
-			r.Eventually(n+" lists all guests", patience, check)
+			r.Eventually(n+" lists all guests", waitTimeout, check)
 		} else if err := check(); err != nil {
 			r.t.Errorf("right after the last task, on n1: %v", err)
 		}

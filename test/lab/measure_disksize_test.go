@@ -24,16 +24,16 @@ type sizedGuest struct {
 // write writes count pieces of 1 MiB through the guest's device. They are spread over the first 96 GiB.
 func (g *sizedGuest) write(count int) {
 	t := g.r.t
-	monitor := testutil.Value(g.monitor(g.r.ctx(patience), g.node))(t)
+	monitor := testutil.Value(g.monitor(g.r.ctx(waitTimeout), g.node))(t)
 	defer monitor.Close()
 	g.pattern++
 	for i := range count {
-		var said string
+		var reported string
 		line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio1/virtio-backend "write -P %d %dM 1M"`,
 			g.pattern, i*(96<<10)/count)
-		err := monitor.Execute(g.r.ctx(patience), "human-monitor-command", map[string]string{"command-line": line}, &said)
-		if err != nil || strings.Contains(said, "rror") || strings.Contains(said, "failed") {
-			t.Fatal(line, said, err)
+		err := monitor.Execute(g.r.ctx(waitTimeout), "human-monitor-command", map[string]string{"command-line": line}, &reported)
+		if err != nil || strings.Contains(reported, "rror") || strings.Contains(reported, "failed") {
+			t.Fatal(line, reported, err)
 		}
 	}
 }
@@ -60,7 +60,7 @@ func TestMeasureDiskSizes(t *testing.T) {
 	}
 }
 
-func (r *room) compareDiskSizes(format string, firstID int) {
+func (r *testLab) compareDiskSizes(format string, firstID int) {
 	const dataMiB, changedMiB, runs, ratioLimit = 256, 32, 2, 2
 	var guests []*sizedGuest
 	for i, gib := range []int{100, 1024} {
@@ -98,7 +98,7 @@ func (r *room) compareDiskSizes(format string, firstID int) {
 			g.write(changedMiB)
 			took := g.timed("vm migrate %d --online --to %s", g.id, g.other)
 			g.node, g.other = g.other, g.node
-			r.TurnedTo(job(g), g.node, g.other)
+			r.AwaitReversed(job(g), g.node, g.other)
 			return took
 		}},
 	} {

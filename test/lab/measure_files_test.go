@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// TestMeasureFiles holds the configuration's files to their targets, beside what the disk and the network take in the same run.
+// TestMeasureFiles checks the cluster file system's targets against the disk and network latency of the same run.
 func TestMeasureFiles(t *testing.T) {
 	r := open(t)
 	self, err := os.ReadFile("/proc/self/exe")
@@ -53,17 +53,18 @@ func TestMeasureFiles(t *testing.T) {
 	row("read, p50", do("n1", "read"), 50, 50*time.Microsecond)
 	row("from one write to the next, 8 writers", do("n1", "eight"), 50, time.Second/900)
 
-	r.Shell("n1", "echo 0 >"+measured)
+	r.Shell("n1", "echo 0 >"+measuredFile)
 	seen := make(chan []time.Duration)
 	go func() { seen <- do("n2", "follow") }()
 	marked, followed := do("n1", "mark"), <-seen
 	var late []time.Duration
 	for i := range min(len(marked), len(followed)) {
-		late = append(late, max(time.Microsecond, followed[i]-marked[i])) // it may be seen before the writer knows
+		// the reader may see it before the write returns
+		late = append(late, max(time.Microsecond, followed[i]-marked[i]))
 	}
 	row("visible on another node after that, p99", late, 99, 10*time.Millisecond)
 
 	go func() { seen <- do("n1", "refused") }()
-	r.Cut("n1")
+	r.Unplug("n1")
 	figure.Times("files/the longest write until there is no quorum", <-seen).Highest().Within(time.Second).Report(t)
 }

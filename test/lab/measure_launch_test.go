@@ -23,7 +23,7 @@ func TestMeasureLaunchingAContainer(t *testing.T) {
 	l := r.Launcher(template)
 	untilSSH := func(begin time.Time, g launchedGuest) time.Duration {
 		for pace := time.Tick(25 * time.Millisecond); !g.answers(); <-pace {
-			if time.Since(begin) > patience {
+			if time.Since(begin) > waitTimeout {
 				t.Fatalf("the SSH server of guest %s does not answer", g.id)
 			}
 		}
@@ -54,7 +54,7 @@ func (g launchedGuest) answers() bool {
 		return false
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(attempt))
+	conn.SetDeadline(time.Now().Add(attemptTimeout))
 	banner := make([]byte, len("SSH-"))
 	_, err = io.ReadFull(conn, banner)
 	return err == nil && string(banner) == "SSH-"

@@ -13,45 +13,45 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// anyPhase is the time between two renewals: a fault comes at any moment in it.
+// anyPhase is the lease renewal interval. A fault can occur at any point in it.
 const anyPhase = time.Second
 
-// suspicion is the time until the manager has written down that a node is silent.
-func suspicion(r *room) time.Duration {
+// suspicion returns the time until the manager records that a node is unresponsive.
+func suspicion(r *testLab) time.Duration {
 	st := r.Cluster("n1")
 	lost := r.otherThan(st.Manager, st.Leader)
-	r.Guest(100).On(lost).Protected()
-	r.AllWell()
+	r.Guest(100).On(lost).WithHA()
+	r.AwaitHealthy()
 	manager := r.Cluster(lost).Manager
 	r.waitOut(rand.N(anyPhase))
 	since := r.PowerOff(lost)
 	return r.Logged(manager, agentUnit, since, lost+" was unresponsive").Sub(since)
 }
 
-// fault makes a node end for the others and returns when.
-type fault func(r *room, node string) time.Time
+// fault makes a node fail and returns the time of the failure.
+type fault func(r *testLab, node string) time.Time
 
-func powerCut(r *room, node string) time.Time { return r.PowerOff(node) }
+func powerCut(r *testLab, node string) time.Time { return r.PowerOff(node) }
 
-func cutOff(r *room, node string) time.Time {
+func isolation(r *testLab, node string) time.Time {
 	since := time.Now()
-	r.Cut(node)
+	r.Unplug(node)
 	return since
 }
 
-// hung stops all of Sauh on a node and leaves its kernel and its guests alone.
-func hung(r *room, node string) time.Time {
+// hung stops all Sauh processes on a node. Its kernel and guests keep running.
+func hung(r *testLab, node string) time.Time {
 	since := r.Signal(node, guardUnit, syscall.SIGSTOP)
 	r.Signal(node, agentUnit, syscall.SIGSTOP)
 	return since
 }
 
 // hungAgent leaves the guard, so no watchdog resets the node.
-func hungAgent(r *room, node string) time.Time { return r.Signal(node, agentUnit, syscall.SIGSTOP) }
+func hungAgent(r *testLab, node string) time.Time { return r.Signal(node, agentUnit, syscall.SIGSTOP) }
 
-// failoverAfter is the time from a fault of a guest's node until a QEMU of the guest is started again.
-func failoverAfter(strike fault, leader bool) scenario {
-	return func(r *room) time.Duration {
+// failoverAfter measures the time from a fault of a guest's node until a new QEMU of the guest starts.
+func failoverAfter(inject fault, leader bool) scenario {
+	return func(r *testLab) time.Duration {
 		var lost string
 		if leader {
 			lost = r.makeManagerLead()
@@ -59,36 +59,36 @@ func failoverAfter(strike fault, leader bool) scenario {
 			st := r.Cluster("n1")
 			lost = r.otherThan(st.Manager, st.Leader)
 		}
-		g := r.Guest(100).On(lost).Protected()
-		r.AllWell()
+		g := r.Guest(100).On(lost).WithHA()
+		r.AwaitHealthy()
 		l := g.Ledger()
 		st := r.Cluster(lost)
 		if is := st.Manager == lost && st.Leader == lost; is != leader {
 			r.t.Fatalf("%s should be manager and leader: %v; manager %s, leader %s", lost, leader, st.Manager, st.Leader)
 		}
 		r.waitOut(rand.N(anyPhase))
-		since := strike(r, lost)
-		took := g.StartedAgain(since)
-		g.MustAnswer(patience)
-		l.MustGoOn(patience)
-		l.MustBeWhole()
+		since := inject(r, lost)
+		took := g.AwaitRestart(since)
+		g.MustRespond(waitTimeout)
+		l.MustProgress(waitTimeout)
+		l.MustBeIntact()
 		return took
 	}
 }
 
-// qemuKilled takes the nodes in turn: a guest that dies twice within a minute on one node waits longer the second time.
-func qemuKilled(r *room) time.Duration {
+// qemuKilled rotates through the nodes, because a second crash on one node within a minute delays the restart.
+func qemuKilled(r *testLab) time.Duration {
 	home := r.nextNode()
-	g := r.Guest(100).On(home).Protected()
+	g := r.Guest(100).On(home).WithHA()
 	l := g.Ledger()
-	took := g.StartedAgain(g.Kill())
-	g.MustAnswer(patience)
-	l.MustBeWhole()
+	took := g.AwaitRestart(g.Kill())
+	g.MustRespond(waitTimeout)
+	l.MustBeIntact()
 	return took
 }
 
-// nextNode is the one after that of guest 100.
-func (r *room) nextNode() string {
+// nextNode returns the node after that of guest 100.
+func (r *testLab) nextNode() string {
 	row, err := r.Guest(100).Find()
 	if err != nil {
 		return r.names[0]
@@ -106,10 +106,10 @@ const resumeLimit = 5 * time.Second
 
 // networksGone isolates all nodes for a time, and measures how long after their return the last guest resumes.
 func networksGone(hold time.Duration) scenario {
-	return func(r *room) time.Duration { return r.isolateAll(hold) }
+	return func(r *testLab) time.Duration { return r.isolateAll(hold) }
 }
 
-func (r *room) isolateAll(hold time.Duration) time.Duration {
+func (r *testLab) isolateAll(hold time.Duration) time.Duration {
 	type before struct {
 		g    *guest
 		l    *ledger
@@ -118,13 +118,13 @@ func (r *room) isolateAll(hold time.Duration) time.Duration {
 	}
 	var guests []before
 	for i, node := range []string{"n1", "n3"} {
-		g := r.Guest(model.VMID(100 + i)).On(node).Protected()
-		guests = append(guests, before{g, g.Ledger(), g.QEMU(), g.MustAnswer(patience).BootID})
+		g := r.Guest(model.VMID(100 + i)).On(node).WithHA()
+		guests = append(guests, before{g, g.Ledger(), g.QEMU(), g.MustRespond(waitTimeout).BootID})
 	}
 	boots := r.boots()
 	since := time.Now()
 	for _, n := range r.names {
-		r.Cut(n)
+		r.Unplug(n)
 	}
 	for _, b := range guests {
 		r.Eventually(fmt.Sprintf("guest %d is frozen", b.g.id), lease.DefaultParams().Lease-time.Since(since), func() error {
@@ -148,7 +148,7 @@ func (r *room) isolateAll(hold time.Duration) time.Duration {
 	healed := time.Now()
 	var last time.Duration
 	for _, b := range guests {
-		r.Eventually(fmt.Sprintf("guest %d runs", b.g.id), patience, func() error {
+		r.Eventually(fmt.Sprintf("guest %d runs", b.g.id), waitTimeout, func() error {
 			p := b.g.QEMU()
 			if p.frozen || p.pid != b.qemu.pid {
 				return fmt.Errorf("%v", &p)
@@ -157,16 +157,16 @@ func (r *room) isolateAll(hold time.Duration) time.Duration {
 			return nil
 		})
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	for _, b := range guests {
-		if now := b.g.MustAnswer(patience).BootID; now != b.boot {
+		if now := b.g.MustRespond(waitTimeout).BootID; now != b.boot {
 			r.t.Errorf("guest %d was restarted", b.g.id)
 		}
 		if ps := b.g.Processes(since); len(ps) != 1 {
 			r.t.Errorf("guest %d had the processes %v", b.g.id, ps)
 		}
-		b.l.MustGoOn(patience)
-		b.l.MustBeWhole()
+		b.l.MustProgress(waitTimeout)
+		b.l.MustBeIntact()
 	}
 	if now := r.boots(); now != boots {
 		r.t.Errorf("nodes were reset: boots %s, before %s", now, boots)
@@ -174,8 +174,8 @@ func (r *room) isolateAll(hold time.Duration) time.Duration {
 	return last
 }
 
-// boots says how often each node has booted.
-func (r *room) boots() (text string) {
+// boots describes how often each node has booted.
+func (r *testLab) boots() (text string) {
 	for _, n := range r.names {
 		st := r.Node(n)
 		text += fmt.Sprintf("%s %d (%d resets) ", n, st.Boots, len(st.Resets))

@@ -55,7 +55,7 @@ func TestMeasureIdleNodesByClusterSize(t *testing.T) {
 	figure.Of("size/growth of CPU", large/small, "×").AtMost(3).Report(t)
 }
 
-func (r *room) idleCosts(span time.Duration) map[string]idleCost {
+func (r *testLab) idleCosts(span time.Duration) map[string]idleCost {
 	type sample struct {
 		at    time.Time
 		cpu   time.Duration
@@ -82,7 +82,7 @@ func (r *room) idleCosts(span time.Duration) map[string]idleCost {
 }
 
 // traffic returns the bytes that a node has received and sent.
-func (r *room) traffic(node string) (bytes float64) {
+func (r *testLab) traffic(node string) (bytes float64) {
 	for _, nic := range []string{"eth0:", "eth1:"} {
 		counters := r.agentCounters(node, "net/dev", nic)
 		bytes += counters[0] + counters[8]
@@ -91,7 +91,7 @@ func (r *room) traffic(node string) (bytes float64) {
 }
 
 // agentCounters returns the numbers that follow label in a file of the agent's directory in /proc.
-func (r *room) agentCounters(node, file, label string) (numbers []float64) {
+func (r *testLab) agentCounters(node, file, label string) (numbers []float64) {
 	r.t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", r.PID(node, agentUnit), file))
 	_, rest, found := strings.Cut(string(text), label)

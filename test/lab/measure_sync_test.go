@@ -13,7 +13,7 @@ import (
 )
 
 // agentMiB is the resident memory of the agents on n1 and n2, with their child processes.
-func (r *room) agentMiB() (mib float64) {
+func (r *testLab) agentMiB() (mib float64) {
 	for _, node := range []string{"n1", "n2"} {
 		for _, pid := range testutil.Value(r.unitPIDs(node, agentUnit))(r.t) {
 			bytes, _ := sys.ProcessMemory(pid) // it may have exited
@@ -32,7 +32,7 @@ func speeds(guests ...*guest) []diskSpeeds {
 	for range figure.Runs(3) {
 		for i, g := range guests {
 			var s labguest.DiskSpeed
-			g.r.Eventually("the guest measures its disk", patience, func() error { return g.get("/disk", &s) })
+			g.r.Eventually("the guest measures its disk", waitTimeout, func() error { return g.get("/disk", &s) })
 			all[i] = diskSpeeds{
 				append(all[i].flushedWriteMS, s.SyncWriteMS), append(all[i].writeMiBPS, s.WriteMiBPS),
 				append(all[i].readMiBPS, s.ReadMiBPS),

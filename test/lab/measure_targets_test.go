@@ -27,7 +27,7 @@ func measureBaseline(t *testing.T) (b baseline) {
 		b.command = max(b.command, r.Must("n1", "cluster status").took)
 	}
 	r.waitOut(5 * time.Second)
-	b.stall = stallOf(l.MustBeWhole())
+	b.stall = stallOf(l.MustBeIntact())
 	for range 3 {
 		r.Must("n1", "vm stop 100")
 		b.start = max(b.start, r.Must("n1", "vm start 100").took)
@@ -82,43 +82,43 @@ func TestMeasureSpeedTargets(t *testing.T) {
 		test func(*testing.T)
 		want limits
 	}{
-		{"migration", TestAGuestMovesWhileItRuns, limits{"downtime": downtime + b.stall}},
+		{"migration", TestLiveMigration, limits{"downtime": downtime + b.stall}},
 		{"large local disk", TestLiveCopiesOfALargeDiskLoseNoWrites, limits{
 			"pause in a move": downtime, "pause in a migration": downtime,
 		}},
-		{"migration by post-copy", TestAGuestThatWritesTooFastArrivesByPostcopy, limits{"downtime": 3*downtime + b.stall}},
-		{"migration over both networks", TestAMoveOverBothNetworksOutlivesACutOne, limits{"copy resumed": 3*p.Renew + b.stall}},
-		{"migration to an offline node", TestAMoveThatCannotBeIsRefusedAndChangesNothing, limits{"migration refused": p.Renew + b.command}},
+		{"migration by post-copy", TestBusyGuestMigratesByPostcopy, limits{"downtime": 3*downtime + b.stall}},
+		{"migration over both networks", TestMultipathMigrationSurvivesLossOfOneNetwork, limits{"copy resumed": 3*p.Renew + b.stall}},
+		{"migration to an offline node", TestImpossibleMigrationIsRefusedAndChangesNothing, limits{"migration refused": p.Renew + b.command}},
 		{"quorum loss", TestWithoutAQuorumReadsWorkAndWritesAreRefused, limits{
 			"write refused": 3*p.Renew/2 + b.command, "guest frozen": frozen, "guest stall": 2*p.Renew + b.stall,
 			"writes accepted again": p.Lease/2 + b.command,
 		}},
-		{"agent restart", TestGuestsRunOnWithoutTheirAgentAndAreAdopted, limits{
+		{"agent restart", TestGuestsSurviveAgentRestartAndAreAdopted, limits{
 			"guest adopted": 2*p.Renew + b.command, "guest stall": p.Renew + b.stall,
 		}},
-		{"QEMU exit", TestTheEndOfAQEMUIsNoticed, limits{"QEMU exit noticed": p.Renew + b.command}},
-		{"QEMU exit under HA", TestAQEMUOfAProtectedGuestThatDiesIsStartedAgain, limits{"QEMU exit noticed": p.Renew + b.command}},
-		{"stopped agent", TestAStoppedAgentsGuestIsFrozenBeforeAnyoneTakesItOver, limits{
+		{"QEMU exit", TestQEMUExitIsDetected, limits{"QEMU exit noticed": p.Renew + b.command}},
+		{"QEMU exit under HA", TestCrashedHAGuestIsRestarted, limits{"QEMU exit noticed": p.Renew + b.command}},
+		{"stopped agent", TestGuestOfHungAgentIsFrozenBeforeRecovery, limits{
 			"guest frozen": frozen, elsewhere: byLease, "old QEMU killed": p.Renew + b.command,
 		}},
-		{"stopped agent and QEMU", TestAHungOwnerThatWakesWritesNothingToAnImageThatHasAnotherOne, limits{elsewhere: byLease}},
+		{"stopped agent and QEMU", TestResumedOwnerCannotWriteAfterRecovery, limits{elsewhere: byLease}},
 		{"killed guard", TestANodeWhoseGuardDiesIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
 		{"stopped guard", TestANodeWhoseGuardHangsIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
 		{"shutdown", TestAShutdownFailsOverWithoutWaitingForTheLease, limits{elsewhere: p.Lease/2 + b.start}},
-		{"IPMI and cut cables", TestANodeWithoutCablesIsShotByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
-		{"Redfish hangs", TestABMCThatHangsLeavesTheLease, limits{elsewhere: byLease}},
+		{"IPMI and cut cables", TestIsolatedNodeIsFencedByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
+		{"Redfish hangs", TestFencingFallsBackToTheLeaseWhenTheBMCHangs, limits{elsewhere: byLease}},
 		{"full storage", TestAGuestWaitsWhileItsStorageIsFull, limits{
 			"guest resumed": p.Lease + b.stall, "guest stall": p.Lease/2 + b.stall,
 		}},
-		{"ZFS replica", TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid, limits{"loss overstated": 4*p.Renew + b.stall}},
-		{"NFS", TestAGuestOnNFSOutlivesItsNode, limits{elsewhere: byLease + election}},
-		{"NFS unreachable", TestCutOwnersOnNFSNeverWriteAgain, limits{elsewhere: pathLoss + b.start}},
-		{"Ceph", TestAGuestOnCephOutlivesItsNode, limits{elsewhere: byLease + election}},
+		{"ZFS replica", TestReplicaFailoverLosesNoMoreThanReported, limits{"loss overstated": 4*p.Renew + b.stall}},
+		{"NFS", TestGuestOnNFSSurvivesNodeFailure, limits{elsewhere: byLease + election}},
+		{"NFS unreachable", TestPartitionedOwnersOnNFSNeverWriteAgain, limits{elsewhere: pathLoss + b.start}},
+		{"Ceph", TestGuestOnCephSurvivesNodeFailure, limits{elsewhere: byLease + election}},
 		{"Ceph and a hung node", TestCephRefusesAHungNodeAndServesOneThatReturned, limits{
 			elsewhere: byLease + election, "old QEMU refused": 2*p.Lease + b.stall,
 		}},
-		{"Ceph unreachable", TestAGuestLeavesTheNodeThatAloneCannotReachCeph, limits{elsewhere: pathLoss + b.start}},
-		{"Ceph without its leader", TestAGuestOutlivesTheNodeThatLeadsItsCeph, limits{"guest stall": cephStall + b.stall}},
+		{"Ceph unreachable", TestGuestLeavesTheOnlyNodeThatCannotReachCeph, limits{elsewhere: pathLoss + b.start}},
+		{"Ceph without its leader", TestGuestSurvivesLossOfCephLeader, limits{"guest stall": cephStall + b.stall}},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.want.mustMeet(t, c.test) })
 	}

@@ -8,17 +8,17 @@ import (
 	"testing"
 )
 
-// Every fault in every phase that a migration can be caught in, each in its own lab.
-func TestAGuestSurvivesEveryBlowToItsMigration(t *testing.T) {
+// Every fault in every phase in which a migration can be held, each in its own lab.
+func TestGuestSurvivesEveryMigrationFault(t *testing.T) {
 	for _, phase := range phases() {
-		for _, fault := range slices.Sorted(maps.Keys(breaks())) {
-			b := blow{phase, fault}
-			t.Run(b.String(), b.strike)
+		for _, fault := range slices.Sorted(maps.Keys(faultInjectors())) {
+			b := migrationFault{phase, fault}
+			t.Run(b.String(), b.inject)
 		}
 	}
 }
 
-// phases in which a migration can be caught: the others last for milliseconds.
+// phases returns the phases in which a migration can be held. The others last only milliseconds.
 func phases() []string {
 	return []string{"prepare", "disks", "precopy", "switchover", "ownership", "postcopy"}
 }

@@ -13,10 +13,10 @@ import (
 	"syscall"
 )
 
-// memoryGroups is where the kernel bounds the memory of processes, whatever cgroup of version 2 they are in, which is where the guard has them.
+// memoryGroups is the cgroup v1 memory hierarchy. It can limit a process that stays in the guard's v2 cgroup.
 const memoryGroups = "/sys/fs/cgroup/memory"
 
-// fillMemory has somebody take all memory that is left to the target's QEMU, until the kernel ends it for that.
+// fillMemory uses up the memory available to the target's QEMU, until the kernel kills it.
 func (m *migration) fillMemory() {
 	t := m.r.t
 	t.Helper()
@@ -27,7 +27,7 @@ func (m *migration) fillMemory() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { m.r.Eventually(group+" is removed", patience, func() error { return os.Remove(group) }) })
+	t.Cleanup(func() { m.r.Eventually(group+" is removed", waitTimeout, func() error { return os.Remove(group) }) })
 	set := func(file, value string) {
 		if err := os.WriteFile(filepath.Join(group, file), []byte(value), 0); err != nil {
 			t.Fatal(err)
@@ -37,16 +37,18 @@ func (m *migration) fillMemory() {
 	receivers := m.qemus(m.to)
 	for _, pid := range receivers {
 		set("cgroup.procs", strconv.Itoa(pid))
-		if err := os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0); err != nil { // it goes first, however small it is
+		// killed first, whatever its size
+		if err := os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0); err != nil {
 			t.Fatal(err)
 		}
 	}
-	// They keep in memory what they read until a line ends. Two, so that each is smaller than QEMU with its score; in the end the kernel ends them as well.
-	eaters := exec.Command("sh", "-c", `echo $$ >"$0/cgroup.procs" && { tail /dev/zero & exec tail /dev/zero; }`, group)
-	if err := eaters.Run(); err == nil {
-		t.Fatal("there is no end of the memory")
+	// tail buffers its input until a line ends. With two, each has a lower OOM score than QEMU. The kernel finally
+	// kills them too.
+	hogs := exec.Command("sh", "-c", `echo $$ >"$0/cgroup.procs" && { tail /dev/zero & exec tail /dev/zero; }`, group)
+	if err := hogs.Run(); err == nil {
+		t.Fatal("the memory is not exhausted yet")
 	}
-	m.r.Eventually("the kernel has ended QEMU for want of memory", patience, func() error {
+	m.r.Eventually("the OOM killer has killed QEMU", waitTimeout, func() error {
 		living := m.qemus(m.to)
 		if slices.ContainsFunc(receivers, func(pid int) bool { return slices.Contains(living, pid) }) {
 			return fmt.Errorf("of %v there are %v", receivers, living)
@@ -56,10 +58,10 @@ func (m *migration) fillMemory() {
 	if control, err := os.ReadFile(filepath.Join(group, "memory.oom_control")); err != nil || strings.Contains(string(control), "oom_kill 0\n") {
 		t.Fatalf("the kernel killed nothing for want of memory: %s, %v", control, err)
 	}
-	t.Logf("%s: the kernel ended QEMU %v on %s for want of memory", clock(), receivers, m.to)
+	t.Logf("%s: the OOM killer killed QEMU %v on %s", clock(), receivers, m.to)
 }
 
-// refuseMemory has the kernel refuse the target's QEMU any memory beyond what it has, until allow is called.
+// refuseMemory makes further allocations of the target's QEMU fail until allow is called.
 func (m *migration) refuseMemory() (allow func()) {
 	receivers := m.qemus(m.to)
 	bound := func(bytes string) {
@@ -74,7 +76,7 @@ func (m *migration) refuseMemory() (allow func()) {
 	return func() { bound("unlimited") }
 }
 
-// asOwner runs a program as the user of a process, who may do with it what root may not everywhere.
+// asOwner runs a program as the user of a process, because root may lack the capability to modify that process.
 func asOwner(pid int, program string, args ...string) ([]byte, error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -82,7 +84,7 @@ func asOwner(pid int, program string, args ...string) ([]byte, error) {
 	}
 	var uid, gid uint32
 	for line := range strings.Lines(string(status)) {
-		_, _ = fmt.Sscanf(line, "Uid: %d", &uid) // the others are no such lines
+		_, _ = fmt.Sscanf(line, "Uid: %d", &uid) // other lines do not match
 		_, _ = fmt.Sscanf(line, "Gid: %d", &gid)
 	}
 	cmd := exec.Command(program, args...)

@@ -19,20 +19,20 @@ func TestAMigrationFollowsTheSettingsOfNodesAndDatacenter(t *testing.T) {
 
 func (g *guest) migratesOverOneNetworkWithoutMultipath() {
 	r, t := g.r, g.r.t
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	r.Shell("n2", "echo 0 >/proc/sys/net/mptcp/enabled")
 	for _, to := range []string{"n2", "n1"} { // n2 is the target, then the source
 		a := r.Must("n3", "vm migrate 101 --online --multipath --to "+to)
 		if !strings.Contains(a.out+a.err, "Multipath TCP is missing or disabled on n2; the migration uses one network") {
 			t.Errorf("the migration to %s did not report the fallback: %s", to, a)
 		}
-		l.MustGoOn(patience)
+		l.MustProgress(waitTimeout)
 		g.MustOnlyBeOn(to)
 	}
-	if g.MustAnswer(patience).BootID != boot {
+	if g.MustRespond(waitTimeout).BootID != boot {
 		t.Error("the guest rebooted")
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 
 	since := time.Now()
 	r.Signal("n2", agentUnit, syscall.SIGKILL)
@@ -54,6 +54,6 @@ func (g *guest) keepsToTheBandwidthLimit() {
 		if least := 16 << 20 * time.Second / limit; a.took < least {
 			t.Errorf("%s: the migration took %s, less than the %s that the limit allows", flags, a.took, least)
 		}
-		g.MustAnswer(patience)
+		g.MustRespond(waitTimeout)
 	}
 }

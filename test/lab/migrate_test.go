@@ -16,27 +16,27 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-func TestAGuestMovesWhileItRuns(t *testing.T) {
+func TestLiveMigration(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
-	boot, e, l := g.MustAnswer(patience).BootID, g.Echo(), g.Ledger()
+	boot, e, l := g.MustRespond(waitTimeout).BootID, g.Echo(), g.Ledger()
 	for _, to := range []string{"n2", "n3", "n1"} {
 		since, from := time.Now(), g.QEMU().node
 		out := r.Must("n2", fmt.Sprintf("vm migrate 101 --to %s --online", to)).out
 		if !strings.Contains(out, "migrated from node "+from+" to node "+to) || !strings.Contains(out, "transferred") {
 			t.Errorf("vm migrate prints:\n%s", out)
 		}
-		l.MustGoOn(patience)
+		l.MustProgress(waitTimeout)
 		r.Record("downtime", longestGap(e, since))
 		g.MustOnlyBeOn(to)
 	}
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 }
 
-func TestAMoveThatIsDisturbedLeavesTheGuestAtExactlyOnePlace(t *testing.T) {
+func TestInterruptedMigrationLeavesGuestOnExactlyOneNode(t *testing.T) {
 	r := open(t)
 	for _, c := range []struct {
 		name    string
@@ -44,7 +44,7 @@ func TestAMoveThatIsDisturbedLeavesTheGuestAtExactlyOnePlace(t *testing.T) {
 		stays   bool               // the guest must be on the source afterwards
 	}{
 		{"cancel", func(m *migration) {
-			if err := m.r.API("n1").CancelTask(m.r.ctx(patience), m.upid); err != nil {
+			if err := m.r.API("n1").CancelTask(m.r.ctx(waitTimeout), m.upid); err != nil {
 				m.r.t.Error(err)
 			}
 		}, true},
@@ -53,41 +53,41 @@ func TestAMoveThatIsDisturbedLeavesTheGuestAtExactlyOnePlace(t *testing.T) {
 		{"the target's agent dies", func(m *migration) { m.r.Signal("n2", agentUnit, syscall.SIGKILL) }, false},
 	} {
 		r.step(c.name, func() {
-			t, g := r.t, r.Guest(101).On("n1").Protected()
-			boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-			m := blow{"precopy", c.name}.catch(g)
+			t, g := r.t, r.Guest(101).On("n1").WithHA()
+			boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+			m := migrationFault{"precopy", c.name}.hold(g)
 			c.disturb(m)
-			m.letGo()
-			r.AgentsAnswer("n1", "n2")
-			node := g.MustSettle()
+			m.resume()
+			r.AwaitAgents("n1", "n2")
+			node := g.MustStabilize()
 			if c.stays && node != "n1" {
 				t.Errorf("the guest is on %s", node)
 			}
-			l.MustGoOn(patience)
+			l.MustProgress(waitTimeout)
 			g.Dirty(0)
 			g.MustOnlyBeOn(node)
-			if now := g.MustAnswer(patience).BootID; now != boot {
+			if now := g.MustRespond(waitTimeout).BootID; now != boot {
 				t.Error("the guest booted again")
 			}
-			l.MustBeWhole()
-			r.AllWell()
+			l.MustBeIntact()
+			r.AwaitHealthy()
 		})
 	}
 }
 
-// busy is more MiB a second than the guest can write: its memory needs some rounds.
+// busy is a dirty rate in MiB/s beyond what the guest can reach, so that pre-copy needs several rounds.
 const busy = 4000
 
-// migration is one that is under way.
+// migration is a migration in progress.
 type migration struct {
-	r    *room
+	r    *testLab
 	g    *guest
 	upid string
 	from string
 	to   string
 }
 
-// progress waits for a progress report that fits.
+// progress waits for a matching progress report.
 func (m *migration) progress(fits func(model.MigrationProgress) bool) model.Task {
 	m.r.t.Helper()
 	last, ok := m.reach(fits)
@@ -97,10 +97,11 @@ func (m *migration) progress(fits func(model.MigrationProgress) bool) model.Task
 	return last
 }
 
-// MustSettle waits until the guest runs at one place, answers, and nothing of its migration goes on, and returns where.
-func (g *guest) MustSettle() (node string) {
+// MustStabilize waits until the guest runs on exactly one node, responds, and has no migration in progress. It returns
+// the node.
+func (g *guest) MustStabilize() (node string) {
 	g.r.t.Helper()
-	g.r.Eventually("the guest is at one place", patience, func() error {
+	g.r.Eventually("the guest is at one place", waitTimeout, func() error {
 		ps := g.r.sampler.alive(g.id)
 		if len(ps) != 1 {
 			return fmt.Errorf("%d processes: %v", len(ps), ps)
@@ -118,14 +119,14 @@ func (g *guest) MustSettle() (node string) {
 	return node
 }
 
-// MustOnlyBeOn demands that nothing of the guest is left on any other node, and that no migration of it is recorded.
+// MustOnlyBeOn checks that nothing of the guest is left on any other node, and that no migration of it is recorded.
 func (g *guest) MustOnlyBeOn(node string) {
 	g.r.t.Helper()
 	for _, n := range g.r.names {
 		if g.r.Node(n).Power != lab.StateOn {
 			continue
 		}
-		g.r.Eventually("nothing is left on "+n, patience, func() error {
+		g.r.Eventually("nothing is left on "+n, waitTimeout, func() error {
 			left := g.leftOn(n)
 			if strings.Contains(left, ".move") || n != node && left != "" || n == node && left == "" {
 				return fmt.Errorf("%s has %q", n, left)
@@ -133,32 +134,33 @@ func (g *guest) MustOnlyBeOn(node string) {
 			return nil
 		})
 	}
-	// An intent that was left would be in the way of the next one.
-	if err := g.mayMove(node); err != nil {
+	// A leftover migration intent would block the next migration.
+	if err := g.checkMigratable(node); err != nil {
 		g.r.t.Errorf("guest %d cannot be touched: %v", g.id, err)
 	}
 }
 
-// leftOn lists what a node has of the guest: cgroup, files, network device. The serial port's log and the lock's file stay for ever.
+// leftOn lists the guest's cgroup, files and network device on a node. It ignores the serial log and the lock file,
+// which are never removed.
 func (g *guest) leftOn(node string) string {
 	g.r.t.Helper()
 	return g.r.Shell(node, fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]d /run/sauh/qemu/%[1]d.* /sys/class/net/tap%[1]d* 2>/dev/null"+
 		` | grep -v -e '\.log$' -e '\.lock$' || true`, g.id))
 }
 
-// mayMove asks for a change that is refused while a migration is recorded.
-func (g *guest) mayMove(node string) error {
-	cfg, err := g.r.API(node).GuestConfig(g.r.ctx(patience), node, g.id, false)
+// checkMigratable requests a change that is refused while a migration is recorded.
+func (g *guest) checkMigratable(node string) error {
+	cfg, err := g.r.API(node).GuestConfig(g.r.ctx(waitTimeout), node, g.id, false)
 	if err != nil {
 		return err
 	}
 	if lock := cfg.Values["lock"]; lock != "" {
 		return errors.New("locked: " + lock)
 	}
-	return g.r.API(node).SetGuestConfig(g.r.ctx(patience), node, g.id, map[string]string{"description": "moved"}, nil, cfg.Digest)
+	return g.r.API(node).SetGuestConfig(g.r.ctx(waitTimeout), node, g.id, map[string]string{"description": "moved"}, nil, cfg.Digest)
 }
 
-func TestAMoveThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
+func TestImpossibleMigrationIsRefusedAndChangesNothing(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
 	r.Shell("n1", "ip link add vmbr7 type bridge && ip link set vmbr7 up")
@@ -170,11 +172,12 @@ func TestAMoveThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
 	r.Refused("n2", "vm migrate 199 --to n2", "199", "does not exist")
 	r.Refused("n2", "vm migrate 101", "--to")
 	r.Refused("n2", "vm migrate 119 --to n2", "vmbr7", "does not exist", "n2")
-	target := r.otherThan("n1", r.Cluster("n1").Leader) // without a leader of the store it would be said that there is no quorum
+	// losing the store's leader would cause a no-quorum error instead
+	target := r.otherThan("n1", r.Cluster("n1").Leader)
 	from := r.otherThan("n1", target)
 	r.PowerOff(target)
 	r.Refused(from, "vm migrate 101 --online --to "+target, target)
-	r.Eventually(target+" is known to be off", patience, func() error {
+	r.Eventually(target+" is known to be off", waitTimeout, func() error {
 		for _, n := range r.Cluster("n1").Nodes {
 			if n.Name == target && n.Online {
 				return errors.New("it is shown online")
@@ -192,7 +195,7 @@ func TestAMoveThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
 	g.MustOnlyBeOn("n1")
 }
 
-// Migrate moves the guest and waits for it.
+// Migrate migrates the guest and waits for the task.
 func (g *guest) Migrate(from, to string, online bool) {
 	g.r.t.Helper()
 	g.task(func(ctx context.Context, c *client.Client) (string, error) {

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// ownStorage gives each node a directory of its own as the storage "own".
-func (r *room) ownStorage() {
+// ownStorage adds the node-local directory storage "own".
+func (r *testLab) ownStorage() {
 	r.t.Helper()
 	for _, n := range r.names {
 		r.Shell(n, "mkdir -p /var/lib/sauh/own")
@@ -24,7 +24,7 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
 	g := r.Guest(142).On("n1")
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	r.Shell("n1", "mkdir -p "+images+"; cd "+images+"; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw; head -c 40M /dev/urandom >vm-142-disk-8.raw")
 	r.Must("n1", "vm disk rescan 142")
 	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own") // else the others stay
@@ -32,16 +32,16 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	had := r.Shell("n1", sums)
 	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: 2000})
 	there := func() string { return r.Shell("n2", "ls -A "+images+" 2>/dev/null || true") }
-	r.Eventually("the first volume is there and the second on its way", patience, func() error {
+	r.Eventually("the first volume is there and the second on its way", waitTimeout, func() error {
 		if all := strings.Fields(there()); len(all) < 2 {
 			return fmt.Errorf("n2 has %q", all)
 		}
 		return nil
 	})
-	if err := r.API("n1").CancelTask(r.ctx(patience), m.upid); err != nil {
+	if err := r.API("n1").CancelTask(r.ctx(waitTimeout), m.upid); err != nil {
 		t.Error(err)
 	}
-	r.Eventually("n2 has none of them", patience, func() error {
+	r.Eventually("n2 has none of them", waitTimeout, func() error {
 		if all := there(); all != "" {
 			return fmt.Errorf("it has %q", all)
 		}
@@ -50,23 +50,23 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	if has := r.Shell("n1", sums); has != had {
 		t.Errorf("n1 has\n%s\nand had\n%s", has, had)
 	}
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	g.MustOnlyBeOn("n1")
 
 	r.Must("n3", "vm migrate 142 --to n2 --online")
-	r.unusedIsWhole("n2")
+	r.checkUnusedVolume("n2")
 	g.MustOnlyBeOn("n2")
 	if left := r.Shell("n1", "ls "+images+" 2>/dev/null || true"); left != "" {
 		t.Errorf("n1 still has %s", left)
 	}
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 }
 
-// unusedIsWhole checks that the unused volume of guest 142 came to a node with what it has.
-func (r *room) unusedIsWhole(node string) {
+// checkUnusedVolume checks that the unused volume of guest 142 arrived intact on a node.
+func (r *testLab) checkUnusedVolume(node string) {
 	r.t.Helper()
 	conf := r.Must(node, "vm config 142").out
 	_, volume, _ := strings.Cut(conf, "unused0: own:")

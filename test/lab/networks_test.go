@@ -27,18 +27,18 @@ func networkCuts(leader string) []networkCut {
 }
 
 // BenchmarkSwitchFailure of the store checks how long the switch to the other network takes.
-func TestTheClusterWorksWithEitherNetworkCut(t *testing.T) {
+func TestClusterWorksWithEitherNetworkDown(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "vm create 118 --name idle --memory 64")
 	for _, c := range networkCuts(r.Cluster("n1").Leader) {
 		r.AwaitPaths()
 		for _, n := range c.nodes {
-			r.CutNetwork(n, c.network)
+			r.UnplugNetwork(n, c.network)
 		}
-		r.Eventually("a write is accepted without "+c.name, patience, func() error { return r.write(r.Guest(118), c.name) })
+		r.Eventually("a write is accepted without "+c.name, waitTimeout, func() error { return r.write(r.Guest(118), c.name) })
 		for _, n := range nodes() {
-			r.Eventually(n+" has the write", patience, func() error {
-				conf, err := r.API(n).StoredConfig(r.ctx(patience), n, 118)
+			r.Eventually(n+" has the write", waitTimeout, func() error {
+				conf, err := r.API(n).StoredConfig(r.ctx(waitTimeout), n, 118)
 				if err == nil && strings.TrimSpace(conf.Values["description"]) != c.name {
 					err = fmt.Errorf("it has %q", conf.Values)
 				}
@@ -54,10 +54,10 @@ func TestTheClusterWorksWithEitherNetworkCut(t *testing.T) {
 }
 
 // AwaitPaths waits until every connection of the store goes over both networks.
-func (r *room) AwaitPaths() {
+func (r *testLab) AwaitPaths() {
 	r.t.Helper()
 	for _, n := range nodes() {
-		took := r.Eventually("the store's connections of "+n+" use both networks", patience, func() error {
+		took := r.Eventually("the store's connections of "+n+" use both networks", waitTimeout, func() error {
 			out := r.Shell(n, "ss -HtnM state established '( sport = :2380 or dport = :2380 )'")
 			count := map[string]int{}
 			for line := range strings.Lines(out) {

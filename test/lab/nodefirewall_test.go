@@ -20,7 +20,7 @@ func TestNodeFirewallCannotBreakTheCluster(t *testing.T) {
 	for _, n := range r.names {
 		r.awaitNodeTable(n, true)
 	}
-	r.Eventually("n2 drops and logs an API connection from outside", patience, func() error {
+	r.Eventually("n2 drops and logs an API connection from outside", waitTimeout, func() error {
 		if c, err := r.dial(r.ctx(time.Second), "tcp", r.Cluster("n1").Nodes[1].Mgmt+":8006"); err == nil {
 			return errors.Join(errors.New("it connects"), c.Close())
 		}
@@ -30,13 +30,13 @@ func TestNodeFirewallCannotBreakTheCluster(t *testing.T) {
 		return nil
 	})
 	g.Migrate("n1", "n2", true)
-	g.MustAnswer(patience)
-	r.AllWell()
+	g.MustRespond(waitTimeout)
+	r.AwaitHealthy()
 }
 
-func (r *room) awaitNodeTable(node string, want bool) {
+func (r *testLab) awaitNodeTable(node string, want bool) {
 	r.t.Helper()
-	r.Eventually(fmt.Sprintf("%s has node rules: %v", node, want), patience, func() error {
+	r.Eventually(fmt.Sprintf("%s has node rules: %v", node, want), waitTimeout, func() error {
 		if tables := r.Shell(node, "nft list tables"); strings.Contains(tables, "sauh-node") != want {
 			return fmt.Errorf("its tables are %q", tables)
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // listenInLab listens on the lab's own address in the management network.
-func (r *room) listenInLab() (l net.Listener, host, port string) {
+func (r *testLab) listenInLab() (l net.Listener, host, port string) {
 	r.t.Helper()
 	testutil.Must(r.t, r.inNetwork(func() (err error) {
 		l, err = new(net.ListenConfig).Listen(r.t.Context(), "tcp", lab.SupervisorAddress+":0")
@@ -28,9 +28,9 @@ func (r *room) listenInLab() (l net.Listener, host, port string) {
 	return l, host, port
 }
 
-func (r *room) notificationStatus(node string) api.NotificationStatus {
+func (r *testLab) notificationStatus(node string) api.NotificationStatus {
 	r.t.Helper()
-	st, err := r.API(node).NotificationStatus(r.ctx(patience))
+	st, err := r.API(node).NotificationStatus(r.ctx(waitTimeout))
 	testutil.Must(r.t, err)
 	return st
 }
@@ -58,14 +58,14 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 	r.HowTo(page, "Choose what is sent").Run("n2")
 
 	var sender string
-	r.Eventually("a node is the sender", patience, func() error {
+	r.Eventually("a node is the sender", waitTimeout, func() error {
 		if sender = r.notificationStatus("n1").Sender; sender == "" {
 			return fmt.Errorf("no sender")
 		}
 		return nil
 	})
 	survivor := slices.DeleteFunc(nodes(), func(n string) bool { return n == sender })[0]
-	r.Guest(100).On(sender).Protected()
+	r.Guest(100).On(sender).WithHA()
 	r.PowerOff(sender)
 
 	fenced, failover := "[rt] Node "+sender+" was fenced", "[rt] Failover of guest 100 from node "+sender
@@ -84,7 +84,7 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 	}
 	// Doctor's report comes last, so by then a repeated notification would have arrived.
 	for _, title := range []string{fenced, failover, unprotected, "[rt] " + sender + ": A node is offline"} {
-		r.Eventually(title, patience, func() error {
+		r.Eventually(title, waitTimeout, func() error {
 			if len(received(title)) == 0 {
 				return fmt.Errorf("got %q", received(""))
 			}

@@ -25,7 +25,7 @@ const tofuConfig = `provider_installation {
 `
 
 // runOpenTofu creates, updates and destroys the container of test/clients/container.tf. No step may leave drift.
-func (r *room) runOpenTofu(t *testing.T) {
+func (r *testLab) runOpenTofu(t *testing.T) {
 	cache := cmp.Or(os.Getenv("SAUH_CACHE"), filepath.Join(testutil.Value(os.UserCacheDir())(t), "sauh"))
 	program, err := exec.LookPath("tofu")
 	if err != nil {
@@ -44,7 +44,7 @@ func (r *room) runOpenTofu(t *testing.T) {
 	run := func(line string, want ...string) {
 		t.Helper()
 		const setUp = "cd /srv/nas/tofu; export TF_CLI_CONFIG_FILE=tofurc TF_CLI_ARGS='-no-color -input=false' " +
-			"PROXMOX_VE_PASSWORD='" + rootsPassword + "'; "
+			"PROXMOX_VE_PASSWORD='" + suitePassword + "'; "
 		out, err := r.Exec(t.Context(), "n1", "bash", "-c", setUp+line).CombinedOutput()
 		if err != nil {
 			t.Fatalf("%s: %v\n%s", line, err, out)

@@ -63,13 +63,13 @@ func powerButtonISO() []byte {
 	return iso
 }
 
-// TestOthersClientsPacker builds templates with Debian's Packer. Packer uploads the ISO again in each build, and
+// TestThirdPartyClientsPacker builds templates with Debian's Packer. Packer uploads the ISO again in each build, and
 // configures a template without waiting for the task that creates it.
-func TestOthersClientsPacker(t *testing.T) {
+func TestThirdPartyClientsPacker(t *testing.T) {
 	requireClient(t, "packer")
 	r := fresh(t, "packer", 1)
 	r.Must("n1", "cluster create packer --node-name pve")
-	r.onNode("chpasswd <<<root:" + rootsPassword)
+	r.onNode("chpasswd <<<root:" + suitePassword)
 	r.onNode("mkdir -p /var/lib/vz")
 	r.Must("n1", "storage add dir local --path /var/lib/vz --content images,iso")
 	iso := powerButtonISO()
@@ -94,7 +94,7 @@ func TestOthersClientsPacker(t *testing.T) {
 }
 
 // serveNAS serves the shared directory over HTTP on the node's loopback interface until the test ends.
-func (r *room) serveNAS(port string) {
+func (r *testLab) serveNAS(port string) {
 	r.t.Helper()
 	ctx, stop := context.WithCancel(r.t.Context())
 	server := r.Exec(ctx, "n1", "python3", "-m", "http.server", "--bind", "127.0.0.1", "--directory", "/srv/nas", port)
@@ -103,18 +103,18 @@ func (r *room) serveNAS(port string) {
 		stop()
 		_ = server.Wait() // it was killed
 	})
-	r.Eventually("the HTTP server listens", patience, func() error {
+	r.Eventually("the HTTP server listens", waitTimeout, func() error {
 		return r.Exec(ctx, "n1", "bash", "-c", ": </dev/tcp/127.0.0.1/"+port).Run()
 	})
 }
 
 // packerBuild builds template id on the node, and checks that its configuration has all the wanted texts.
-func (r *room) packerBuild(id int, builder map[string]any, want ...string) {
+func (r *testLab) packerBuild(id int, builder map[string]any, want ...string) {
 	r.t.Helper()
 	name := fmt.Sprintf("template-%d", id)
 	maps.Copy(builder, map[string]any{
 		"proxmox_url": "https://127.0.0.1:8006/api2/json", "insecure_skip_tls_verify": true, "username": "root@pam",
-		"password": rootsPassword, "node": "pve", "vm_id": id, "vm_name": "building", "template_name": name, "memory": 64,
+		"password": suitePassword, "node": "pve", "vm_id": id, "vm_name": "building", "template_name": name, "memory": 64,
 		"communicator": "none", "network_adapters": []map[string]string{{"model": "virtio", "bridge": "vmbr0"}},
 	})
 	// The shutdown must not begin before the guest has enabled the power button.

@@ -15,19 +15,19 @@ import (
 
 func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 	r := open(t)
-	protected, free := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n1")
+	protected, free := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n1")
 	r.Must("n1", "vm create 118 --name idle --memory 64")
 	r.Shell("n1", "mkdir -p /srv/nas/spare")
 	r.Must("n1", "storage add dir spare --path /srv/nas/spare --shared --late-writes no")
-	before := r.everything()
-	boot, was, freeWas := protected.MustAnswer(patience).BootID, protected.QEMU(), free.QEMU()
+	before := r.dumpConfig()
+	boot, was, freeWas := protected.MustRespond(waitTimeout).BootID, protected.QEMU(), free.QEMU()
 	freeLedger, protectedLedger := free.Ledger(), protected.Ledger()
 
 	r.PowerOff("n3")
 	since := r.PowerOff("n2")
-	// The leader may be among those that are off, or not know yet that it is alone.
+	// The leader may be powered off, or may not have noticed yet that it is isolated.
 	r.mustRefuseWrite(free)
-	r.Eventually("n1 knows that it has no quorum", patience, func() error {
+	r.Eventually("n1 knows that it has no quorum", waitTimeout, func() error {
 		if r.Cluster("n1").Quorate {
 			return errors.New("it says that it has one")
 		}
@@ -47,39 +47,39 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 		r.Record("write refused", a.took)
 	}
 	r.Record("guest frozen", r.Logged("n1", guardUnit, since, "guest is now frozen", "guest=100").Sub(since))
-	r.Throughout(2*time.Second, "the protected guest is frozen and the other one runs", func() error {
+	r.Throughout(2*time.Second, "the HA guest is frozen and the other one runs", func() error {
 		if p, q := protected.QEMU(), free.QEMU(); !p.frozen || q.frozen {
 			return fmt.Errorf("%v and %v", &p, &q)
 		}
 		return nil
 	})
 	if row, err := protected.FindAt("n1"); err != nil || !row.Frozen {
-		t.Errorf("the protected guest is listed as %+v, %v", row, err)
+		t.Errorf("the HA guest is listed as %+v, %v", row, err)
 	}
-	freeLedger.MustGoOn(patience)
+	freeLedger.MustProgress(waitTimeout)
 
 	r.PowerOn("n2")
 	back := r.PowerOn("n3")
-	r.Eventually("n1 takes writes again", patience, func() error { return r.write(free, "written") })
+	r.Eventually("n1 takes writes again", waitTimeout, func() error { return r.write(free, "written") })
 	r.Record("writes accepted again", time.Since(back))
 	if err := r.write(free, ""); err != nil {
 		t.Error(err)
 	}
-	protectedLedger.MustGoOn(patience)
-	t.Logf("the protected guest goes on %v after the others had booted", time.Since(back).Round(time.Millisecond))
+	protectedLedger.MustProgress(waitTimeout)
+	t.Logf("the HA guest resumed %v after the others had booted", time.Since(back).Round(time.Millisecond))
 	if p := protected.QEMU(); p.pid != was.pid || p.frozen {
-		t.Errorf("the protected guest had %v and has %v", &was, &p)
+		t.Errorf("the HA guest had %v and has %v", &was, &p)
 	}
-	if now := protected.MustAnswer(patience).BootID; now != boot {
-		t.Error("the protected guest booted again")
+	if now := protected.MustRespond(waitTimeout).BootID; now != boot {
+		t.Error("the HA guest booted again")
 	}
 	if q := free.QEMU(); q.pid != freeWas.pid || !q.frozenAt.IsZero() {
-		t.Errorf("the unprotected guest had %v and has %v", &freeWas, &q)
+		t.Errorf("the non-HA guest had %v and has %v", &freeWas, &q)
 	}
-	r.Record("guest stall", stallOf(freeLedger.MustBeWhole()))
-	protectedLedger.MustBeWhole()
-	r.AllWell()
-	if now := r.everything(); now != before {
+	r.Record("guest stall", stallOf(freeLedger.MustBeIntact()))
+	protectedLedger.MustBeIntact()
+	r.AwaitHealthy()
+	if now := r.dumpConfig(); now != before {
 		t.Errorf("something was changed. Before:\n%s\nafter:\n%s", before, now)
 	}
 }
@@ -101,7 +101,7 @@ func reads() map[string]string {
 	}
 }
 
-// writes are command lines that need a quorum, and what is said when there is none.
+// writes returns command lines that need a quorum, and their errors without one.
 func writes() map[string]string {
 	const none = "no quorum"
 	return map[string]string{
@@ -124,8 +124,8 @@ func writes() map[string]string {
 	}
 }
 
-// everything is the whole configuration, printed.
-func (r *room) everything() string {
+// dumpConfig returns the whole configuration as text.
+func (r *testLab) dumpConfig() string {
 	r.t.Helper()
 	var b strings.Builder
 	for _, line := range []string{"vm config 100", "vm config 101", "vm config 118", "ha list", "storage list --output json"} {
@@ -133,23 +133,23 @@ func (r *room) everything() string {
 		if strings.HasPrefix(line, "storage") {
 			out = regexp.MustCompile(`\d+`).ReplaceAllString(out, "N") // capacities change
 		}
-		// The test itself tries with descriptions whether writes work.
+		// The test itself changes descriptions to probe whether writes work.
 		b.WriteString(line + "\n" + regexp.MustCompile(`(?m)^description:.*\n\s*`).ReplaceAllString(out, ""))
 	}
 	return b.String()
 }
 
-// write changes a guest's note; "" deletes it.
-func (r *room) write(g *guest, note string) error {
+// write changes a guest's description; "" deletes it.
+func (r *testLab) write(g *guest, note string) error {
 	set, del := map[string]string{"description": note}, []string(nil)
 	if note == "" {
 		set, del = nil, []string{"description"}
 	}
-	return r.API("n1").SetGuestConfig(r.ctx(patience), "n1", g.id, set, del, "")
+	return r.API("n1").SetGuestConfig(r.ctx(waitTimeout), "n1", g.id, set, del, "")
 }
 
-// mustRefuseWrite demands that a write fails with the no-quorum error, and not with a timeout.
-func (r *room) mustRefuseWrite(g *guest) {
+// mustRefuseWrite checks that a write fails with the no-quorum error, and not with a timeout.
+func (r *testLab) mustRefuseWrite(g *guest) {
 	r.t.Helper()
 	begin := time.Now()
 	if err := r.write(g, "changed"); !errors.Is(err, model.ErrNoQuorum) {

@@ -16,23 +16,23 @@ import (
 const addressPage = "change-addresses.md"
 
 // awaitAddresses waits until every node sees a node online with these addresses and no former ones.
-func (r *room) awaitAddresses(node, mgmt, cluster string) {
+func (r *testLab) awaitAddresses(node, mgmt, cluster string) {
 	r.t.Helper()
 	for _, at := range r.names {
-		r.Eventually(fmt.Sprintf("%s sees %s at %s and %s", at, node, mgmt, cluster), patience, func() error {
-			st, err := r.API(at).ClusterStatus(r.ctx(patience))
+		r.Eventually(fmt.Sprintf("%s sees %s at %s and %s", at, node, mgmt, cluster), waitTimeout, func() error {
+			st, err := r.API(at).ClusterStatus(r.ctx(waitTimeout))
 			if err != nil || !st.Quorate || !slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool {
 				return n.Name == node && n.Online && n.Mgmt == mgmt && n.Cluster == cluster && n.Aliases == ""
 			}) {
 				return fmt.Errorf("%+v, %w", st, err)
 			}
-			_, err = r.API(at).NodeInfo(r.ctx(patience), node)
+			_, err = r.API(at).NodeInfo(r.ctx(waitTimeout), node)
 			return err
 		})
 	}
 	r.mustContain(node, "cat /etc/sauh/agent.json", `"`+mgmt+`"`, `"`+cluster+`"`)
 	r.mustContain(node, "cat /var/lib/sauh/member.json", `"`+mgmt+`"`, `"`+cluster+`"`)
-	r.Eventually(node+" has multipath endpoints for exactly its addresses", patience, func() error {
+	r.Eventually(node+" has multipath endpoints for exactly its addresses", waitTimeout, func() error {
 		text := r.Shell(node, "ip mptcp endpoint show | grep signal || true")
 		if !all(text, []string{mgmt + " ", cluster + " "}) || strings.Count(text, "signal") != 2 {
 			return fmt.Errorf("it has %q", text)
@@ -41,7 +41,7 @@ func (r *room) awaitAddresses(node, mgmt, cluster string) {
 	})
 }
 
-func (r *room) mustContain(node, command string, want ...string) {
+func (r *testLab) mustContain(node, command string, want ...string) {
 	r.t.Helper()
 	if out := r.Shell(node, command); !all(out, want) {
 		r.t.Fatalf("%s on %s: got %s, want %q", command, node, out, want)
@@ -49,20 +49,20 @@ func (r *room) mustContain(node, command string, want ...string) {
 }
 
 // restartAgent returns when the node's next agent has started as a member.
-func (r *room) restartAgent(node string) time.Time {
+func (r *testLab) restartAgent(node string) time.Time {
 	r.t.Helper()
 	since := r.Signal(node, agentUnit, syscall.SIGTERM)
 	r.Logged(node, agentUnit, since, "agent started")
 	return since
 }
 
-func (r *room) replaceAddress(node, device, old, next string) {
+func (r *testLab) replaceAddress(node, device, old, next string) {
 	r.t.Helper()
 	r.Shell(node, fmt.Sprintf("ip address delete %s/24 dev %s && ip address add %s/24 dev %[2]s", old, device, next))
 }
 
-// dropStrangers enables the nodes' firewalls, which admit only members to the store.
-func (r *room) dropStrangers() {
+// enableNodeFirewalls enables the nodes' firewalls, which admit only members to the store.
+func (r *testLab) enableNodeFirewalls() {
 	r.t.Helper()
 	r.Must("n1", "api put /cluster/firewall/options enable=1")
 	r.Must("n1", "api post /cluster/firewall/rules type=in action=DROP enable=1")
@@ -73,9 +73,9 @@ func (r *room) dropStrangers() {
 
 func TestAddressesChangeWhileAnHAGuestKeepsRunning(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n2").Protected()
+	g := r.Guest(100).On("n2").WithHA()
 	before := g.QEMU()
-	r.dropStrangers()
+	r.enableNodeFirewalls()
 	r.Refused("n1", "node address n2 --mgmt 10.10.1.22", "no interface of node n2")
 	r.Refused("n1", "node address n2 --mgmt 10.10.1.3", "is an address of node n3")
 
@@ -96,12 +96,12 @@ func TestAddressesChangeWhileAnHAGuestKeepsRunning(t *testing.T) {
 		r.awaitAddresses(node, mgmt, "10.20.2."+node[1:])
 		r.mustContain(node, "nft list table inet sauh-node", "10.20.2.1", "10.10.1.22")
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	g.mustStillBe(before)
 	g.Migrate("n2", "n3", true)
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.mustNotHaveReset()
-	r.Eventually("heartbeats and paths work", patience, func() error {
+	r.Eventually("heartbeats and paths work", waitTimeout, func() error {
 		if out := r.Sauh("n1", "doctor").out; strings.Contains(out, "beacons-") || strings.Contains(out, "path-down") {
 			return fmt.Errorf("the doctor says %s", out)
 		}
@@ -113,7 +113,7 @@ func TestNodesThatChangedTheirInterfacesFirstFindTheCluster(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n3")
 	before := g.QEMU()
-	r.dropStrangers()
+	r.enableNodeFirewalls()
 
 	r.replaceAddress("n3", "vmbr0", "10.10.1.3", "10.10.1.33")
 	r.replaceAddress("n3", "eth1", "10.10.2.3", "10.10.2.33")
@@ -122,8 +122,8 @@ func TestNodesThatChangedTheirInterfacesFirstFindTheCluster(t *testing.T) {
 	p.Skip("systemctl restart", "lab nodes have no systemd")
 	r.Logged("n3", agentUnit, r.restartAgent("n3"), "this node has new addresses")
 	moved := r.HowTo(addressPage, "If the node stays offline").Command()
-	r.Eventually("the cluster accepts the move", patience, func() error {
-		return r.Exec(r.ctx(patience), "n1", "sh", "-c", moved).Run() // refused while n3 still counts as online
+	r.Eventually("the cluster accepts the move", waitTimeout, func() error {
+		return r.Exec(r.ctx(waitTimeout), "n1", "sh", "-c", moved).Run() // refused while n3 still counts as online
 	})
 	r.awaitAddresses("n3", "10.10.1.33", "10.10.2.33")
 

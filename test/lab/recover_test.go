@@ -15,9 +15,9 @@ import (
 
 const recoverPage = "recover-cluster.md"
 
-func (r *room) awaitNoQuorum(node string) {
+func (r *testLab) awaitNoQuorum(node string) {
 	r.t.Helper()
-	r.Eventually(node+" has no quorum", patience, func() error {
+	r.Eventually(node+" has no quorum", waitTimeout, func() error {
 		if r.Cluster(node).Quorate {
 			return errors.New("it has one")
 		}
@@ -26,9 +26,9 @@ func (r *room) awaitNoQuorum(node string) {
 }
 
 // awaitSuperseded waits until a node has left the old cluster and says what to do.
-func (r *room) awaitSuperseded(node string) {
+func (r *testLab) awaitSuperseded(node string) {
 	r.t.Helper()
-	r.Eventually(node+" learns of the recovery", patience, func() error {
+	r.Eventually(node+" learns of the recovery", waitTimeout, func() error {
 		if a := r.Sauh(node, "cluster status"); !strings.Contains(a.err, "must join again") {
 			return errors.New(a.String())
 		}
@@ -36,7 +36,7 @@ func (r *room) awaitSuperseded(node string) {
 	})
 }
 
-func (r *room) joinAgain(node string) {
+func (r *testLab) joinAgain(node string) {
 	r.t.Helper()
 	p := r.HowTo(recoverPage, "Add the other nodes again")
 	p.Step(node, "KEY", p.Step("n1"))
@@ -44,8 +44,8 @@ func (r *room) joinAgain(node string) {
 
 func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	r := open(t)
-	protected, free := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n1")
-	lost, unmanaged := r.Guest(102).On("n2").Protected(), r.Guest(103).On("n3")
+	protected, free := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n1")
+	lost, unmanaged := r.Guest(102).On("n2").WithHA(), r.Guest(103).On("n3")
 	r.Must("n3", "vm create 104 --name waits --memory 64")
 	r.Must("n3", "api put /nodes/n3/qemu/103/config onboot=1")
 	kept := map[*guest]int{protected: protected.QEMU().pid, free: free.QEMU().pid}
@@ -53,11 +53,11 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	r.Refused("n1", "cluster recover --yes", "has quorum")
 
 	r.PowerOff("n2")
-	r.Cut("n3")
+	r.Unplug("n3")
 	r.awaitNoQuorum("n1")
 	r.Refused("n1", "pvecm expected 1", "sauh cluster recover")
 	r.Refused("n1", "vm create 119", "sauh cluster recover")
-	r.Eventually("the recovery notices n3 on the storage", patience, func() error {
+	r.Eventually("the recovery notices n3 on the storage", waitTimeout, func() error {
 		a := r.Sauh("n1", "cluster recover --yes")
 		if a.code == 0 {
 			t.Fatal(a)
@@ -80,14 +80,14 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 		t.Fatalf("after the recovery: %+v", st)
 	}
 	r.HowTo(recoverPage, "Move a guest that HA does not manage").Step("n1")
-	lost.MustBe("running", "n1", patience)
+	lost.MustBe("running", "n1", waitTimeout)
 	unmanaged.On("n1")
 	for _, l := range ledgers {
-		l.MustGoOn(patience)
+		l.MustProgress(waitTimeout)
 	}
 
 	// The lost nodes return with a quorum of their own, and only the storage can tell them.
-	r.Cut("n1")
+	r.Unplug("n1")
 	since := r.PowerOn("n2")
 	r.PowerOn("n3")
 	for _, node := range []string{"n2", "n3"} {
@@ -105,8 +105,8 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 
 	r.joinAgain("n2")
 	r.joinAgain("n3")
-	r.AllWell()
-	r.Guest(104).MustBe("stopped", "n3", patience)
+	r.AwaitHealthy()
+	r.Guest(104).MustBe("stopped", "n3", waitTimeout)
 	for g, pid := range kept {
 		if now := g.QEMU(); now.pid != pid || now.frozen {
 			t.Errorf("guest %d was process %d, and is %v", g.id, pid, &now)
@@ -114,8 +114,8 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	}
 	lost.Migrate("n1", "n2", true)
 	for _, l := range ledgers {
-		l.MustGoOn(patience)
-		l.MustBeWhole()
+		l.MustProgress(waitTimeout)
+		l.MustBeIntact()
 	}
 }
 
@@ -123,18 +123,18 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 // the recovery misses a node that still runs guests.
 func TestARecoveryCopesWithATakeoverAndANodeThatStillRuns(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n1").Protected()
+	g := r.Guest(100).On("n1").WithHA()
 	r.Guest(101).On("n2")
 	l := g.Ledger()
-	g.MustStartElsewhere("n1", r.Cut("n1"))
-	l.MustGoOn(patience)
+	g.MustStartElsewhere("n1", r.Unplug("n1"))
+	l.MustProgress(waitTimeout)
 	r.Signal("n2", agentUnit, syscall.SIGSTOP)
 	r.PowerOff("n3")
 	r.awaitNoQuorum("n1")
 
-	done := make(chan reply)
+	done := make(chan cliResult)
 	go func() { done <- r.Sauh("n1", "cluster recover --yes") }()
-	r.Eventually("n1 claims the storage", patience, func() error {
+	r.Eventually("n1 claims the storage", waitTimeout, func() error {
 		if claims, _ := filepath.Glob(filepath.Join(r.NAS(), ".sauh/fence/generation-*")); len(claims) == 0 {
 			return errors.New("no marker")
 		}
@@ -150,14 +150,14 @@ func TestARecoveryCopesWithATakeoverAndANodeThatStillRuns(t *testing.T) {
 		t.Errorf("the superseded node still runs a guest on shared storage: %v", left)
 	}
 	r.Plug("n1")
-	g.MustBe("running", "n1", patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	g.MustBe("running", "n1", waitTimeout)
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
 func TestAClusterIsRestoredFromABackup(t *testing.T) {
 	r := open(t)
-	first, second := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n2").Protected()
+	first, second := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n2").WithHA()
 	uuid := r.Cluster("n1").UUID
 	const onPage, file = "/root/cluster.gz", "/srv/nas/cluster.gz"
 	for _, node := range r.names {
@@ -186,12 +186,12 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 		}
 		r.PowerOn(node)
 	}
-	r.AgentsAnswer("n1", "n3")
+	r.AwaitAgents("n1", "n3")
 	for _, node := range []string{"n1", "n3"} {
 		r.Shell(node, "mkdir -p /var/lib/sauh/local")
 	}
 	t.Log(r.HowTo(recoverPage, "Restore a backup").Step("n1", onPage, file))
-	first.MustBe("running", "n1", patience)
+	first.MustBe("running", "n1", waitTimeout)
 	if row, err := second.FindAt("n1"); err != nil || row.Node != "n2" || r.Cluster("n1").UUID != uuid {
 		t.Errorf("before n2 has joined, its guest is %+v: %v", row, err)
 	}
@@ -201,9 +201,9 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 	r.awaitSuperseded("n2")
 	r.joinAgain("n2")
 	r.joinAgain("n3")
-	r.AllWell()
-	second.MustBe("running", "n2", patience)
-	second.MustAnswer(patience)
+	r.AwaitHealthy()
+	second.MustBe("running", "n2", waitTimeout)
+	second.MustRespond(waitTimeout)
 
 	r.Refused("n3", "vm start 104", "sauh vm failover 104 --to NODE")
 	r.Refused("n3", "vm migrate 104 --to n2", "sauh vm failover 104 --to NODE")
@@ -216,15 +216,15 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {
 	r := fresh(t, "room", 5)
 	r.BuildCluster()
-	r.AllWell()
-	protected, free := r.Guest(100).On("n2").Protected(), r.Guest(101).On("n2")
+	r.AwaitHealthy()
+	protected, free := r.Guest(100).On("n2").WithHA(), r.Guest(101).On("n2")
 	pid := free.QEMU().pid
 	for _, node := range r.names[2:] {
 		r.PowerOff(node)
 	}
 	r.awaitNoQuorum("n1")
 	r.awaitNoQuorum("n2")
-	r.Eventually("only n2 is heard", patience, func() error {
+	r.Eventually("only n2 is heard", waitTimeout, func() error {
 		if a := r.Sauh("n1", "cluster recover --yes"); !strings.Contains(a.err, "`sauh cluster recover --survivors n2`") {
 			return errors.New(a.String())
 		}
@@ -232,8 +232,8 @@ func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {
 	})
 	r.HowTo(recoverPage, "Recover with several survivors").Step("n1")
 	r.joinAgain("n2")
-	protected.MustBe("running", "n2", patience)
-	protected.MustAnswer(patience)
+	protected.MustBe("running", "n2", waitTimeout)
+	protected.MustRespond(waitTimeout)
 	if now := free.QEMU(); now.pid != pid || r.Cluster("n2").ExpectedVotes != 2 {
 		t.Errorf("guest 101 was process %d and is %v; the cluster is %+v", pid, &now, r.Cluster("n2"))
 	}

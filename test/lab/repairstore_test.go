@@ -23,7 +23,7 @@ const (
 )
 
 // truncateStore damages the store of nodes whose agents are between two runs.
-func (r *room) truncateStore(nodes ...string) time.Time {
+func (r *testLab) truncateStore(nodes ...string) time.Time {
 	r.t.Helper()
 	since := time.Now()
 	for _, n := range nodes {
@@ -38,10 +38,10 @@ func (r *room) truncateStore(nodes ...string) time.Time {
 	return since
 }
 
-func (r *room) awaitStore(node, state string) {
+func (r *testLab) awaitStore(node, state string) {
 	r.t.Helper()
-	r.Eventually("the store of "+node+" is "+state, patience, func() error {
-		in, err := r.API(node).NodeInfo(r.ctx(patience), node)
+	r.Eventually("the store of "+node+" is "+state, waitTimeout, func() error {
+		in, err := r.API(node).NodeInfo(r.ctx(waitTimeout), node)
 		if err == nil && (in.Store == nil || in.Store.State != state || state == api.StoreOK && in.Store.SizeBytes == 0) {
 			err = fmt.Errorf("it is %+v", in.Store)
 		}
@@ -49,9 +49,9 @@ func (r *room) awaitStore(node, state string) {
 	})
 }
 
-func (r *room) awaitDoctor(node string, words ...string) {
+func (r *testLab) awaitDoctor(node string, words ...string) {
 	r.t.Helper()
-	r.Eventually(fmt.Sprintf("the doctor on %s says %q", node, words), patience, func() error {
+	r.Eventually(fmt.Sprintf("the doctor on %s says %q", node, words), waitTimeout, func() error {
 		if out := strings.Join(strings.Fields(r.Sauh(node, "doctor "+node).out), " "); !all(out, words) {
 			return errors.New(out)
 		}
@@ -59,8 +59,8 @@ func (r *room) awaitDoctor(node string, words ...string) {
 	})
 }
 
-// mustHaveSaidOnce fails unless the agent logged text exactly once, and has never crashed.
-func (r *room) mustHaveSaidOnce(node string, since time.Time, text string) {
+// mustHaveLoggedOnce fails unless the agent logged text exactly once, and has never crashed.
+func (r *testLab) mustHaveLoggedOnce(node string, since time.Time, text string) {
 	r.t.Helper()
 	count := 0
 	for _, e := range r.LogOf(node, agentUnit, since) {
@@ -72,9 +72,9 @@ func (r *room) mustHaveSaidOnce(node string, since time.Time, text string) {
 	}
 }
 
-func (r *room) awaitCreate(node, id string) {
+func (r *testLab) awaitCreate(node, id string) {
 	r.t.Helper()
-	r.Eventually("the cluster accepts changes through "+node, patience, func() error {
+	r.Eventually("the cluster accepts changes through "+node, waitTimeout, func() error {
 		if a := r.Sauh(node, "vm create "+id+" --memory 64"); a.code != 0 {
 			return errors.New(a.String())
 		}
@@ -84,7 +84,7 @@ func (r *room) awaitCreate(node, id string) {
 
 func (g *guest) mustStillBe(before process) {
 	g.r.t.Helper()
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	if now := g.QEMU(); now.pid != before.pid {
 		g.r.t.Errorf("the process of guest %s changed from %+v to %+v", g.id, before, now)
 	}
@@ -92,19 +92,19 @@ func (g *guest) mustStillBe(before process) {
 
 func TestADamagedStoreResynchronizesUnderARunningGuest(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n3").Protected()
+	g := r.Guest(100).On("n3").WithHA()
 	before, l := g.QEMU(), g.Ledger()
 	since := r.truncateStore("n3")
 	r.awaitStore("n3", api.StoreOK)
 	r.allSeeThreeVotes()
-	r.mustHaveSaidOnce("n3", since, truncated)
+	r.mustHaveLoggedOnce("n3", since, truncated)
 	if out := r.HowTo(repairPage, "One node is damaged").Run("n3"); !strings.Contains(out, "ok, ") {
 		t.Errorf("the status lacks the store:\n%s", out)
 	}
 	r.PowerOff(r.otherThan("n3")) // the new copy counts
 	r.awaitCreate("n3", "101")
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 	g.mustStillBe(before)
 }
 
@@ -134,8 +134,8 @@ func TestADamagedSingleNodeRecoversFromItsSnapshot(t *testing.T) {
 	pid := r.Shell("n1", "pidof qemu-system-x86_64")
 	r.Shell("n1", "rm -f /var/lib/sauh/snapshots/*")
 	r.restartAgent("n1") // it takes a snapshot at once
-	r.Eventually("there is a snapshot", patience, func() error {
-		return r.Exec(r.ctx(patience), "n1", "sh", "-c", "ls /var/lib/sauh/snapshots/*.gz").Run()
+	r.Eventually("there is a snapshot", waitTimeout, func() error {
+		return r.Exec(r.ctx(waitTimeout), "n1", "sh", "-c", "ls /var/lib/sauh/snapshots/*.gz").Run()
 	})
 	since := r.truncateStore("n1")
 	r.Logged("n1", agentUnit, since, "agent started")
@@ -144,15 +144,15 @@ func TestADamagedSingleNodeRecoversFromItsSnapshot(t *testing.T) {
 	r.awaitStore("n1", api.StoreOK)
 	r.mustContain("n1", "sauh vm status 100; pidof qemu-system-x86_64", "running", pid)
 	r.awaitCreate("n1", "101")
-	r.mustHaveSaidOnce("n1", since, truncated)
+	r.mustHaveLoggedOnce("n1", since, truncated)
 }
 
 // churn rewrites a guest's description, of 8 KB, until done reports true.
-func (r *room) churn(node, id string, done func(err error) bool) {
+func (r *testLab) churn(node, id string, done func(err error) bool) {
 	r.t.Helper()
 	for i := 0; ; i++ {
 		params := url.Values{"description": {strings.Repeat(fmt.Sprintf("%09d ", i), 800)}}
-		_, err := r.API(node).Request(r.ctx(patience), "PUT", "/nodes/"+node+"/qemu/"+id+"/config", params)
+		_, err := r.API(node).Request(r.ctx(waitTimeout), "PUT", "/nodes/"+node+"/qemu/"+id+"/config", params)
 		if done(err) {
 			return
 		}
@@ -164,7 +164,7 @@ func (r *room) churn(node, id string, done func(err error) bool) {
 
 func TestANodeWithAFullDiskKeepsItsGuestAndVotesAgain(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n3").Protected()
+	g := r.Guest(100).On("n3").WithHA()
 	r.Must("n1", "vm create 101 --memory 64")
 	before := g.QEMU()
 	// The node's state moves to a small file system while its agent is stopped.
@@ -188,7 +188,7 @@ func TestANodeWithAFullDiskKeepsItsGuestAndVotesAgain(t *testing.T) {
 
 	r.Shell("n3", "rm /var/lib/sauh/ballast")
 	r.awaitStore("n3", api.StoreOK)
-	r.mustHaveSaidOnce("n3", since, "until then this node does not vote")
+	r.mustHaveLoggedOnce("n3", since, "until then this node does not vote")
 	r.NeverLogged("n3", agentUnit, since, "is damaged")
 	r.PowerOff("n2")
 	r.awaitCreate("n3", "102")
@@ -206,7 +206,7 @@ func TestAStoreThatIsFullOfCurrentDataGetsALargerLimit(t *testing.T) {
 	since := time.Now()
 	for id := 100; ; id++ {
 		params := url.Values{"vmid": {fmt.Sprint(id)}, "memory": {"64"}, "description": {strings.Repeat("x", 8000)}}
-		_, err := r.API("n1").Request(r.ctx(patience), "POST", "/nodes/n1/qemu", params)
+		_, err := r.API("n1").Request(r.ctx(waitTimeout), "POST", "/nodes/n1/qemu", params)
 		if _, stuck := first(r.LogOf("n1", agentUnit, since), "its current data fills the quota"); stuck {
 			break
 		}

@@ -20,8 +20,8 @@ func TestALostNodeIsRemovedAndReplaced(t *testing.T) {
 	}
 	r.Shell("n3", "echo kept | dd of=$(find /var/lib/sauh/local -name 'vm-102-disk-0.*') bs=1 seek=300000 conv=notrunc status=none")
 	r.Shell("n3", "find /var/lib/sauh/local -name 'vm-10[01]-disk-0.*' -delete")
-	r.Cut("n3")
-	r.Eventually("n1 sees that n3 is offline", patience, func() error { return r.votes("n1", 3, 2, 2) })
+	r.Unplug("n3")
+	r.Eventually("n1 sees that n3 is offline", waitTimeout, func() error { return r.votes("n1", 3, 2, 2) })
 	r.Refused("n1", "cluster remove n3", "sauh cluster remove n3 --force")
 	r.Refused("n1", "vm destroy 100", "sauh cluster remove n3 --force")
 	r.Refused("n1", "vm failover 100 --to n1 --node-is-off --accept-loss", "sauh cluster remove n3 --force")
@@ -38,7 +38,7 @@ func TestALostNodeIsRemovedAndReplaced(t *testing.T) {
 	r.Refused("n1", "vm orphan restore 150 --to n1", "--node-is-off")
 
 	r.Plug("n3")
-	r.Eventually("n3 stops its guest and leaves", patience, func() error {
+	r.Eventually("n3 stops its guest and leaves", waitTimeout, func() error {
 		if a := r.Sauh("n3", "cluster status"); !strings.Contains(a.err, "it was removed from cluster") {
 			return fmt.Errorf("%s", a)
 		}
@@ -50,7 +50,7 @@ func TestALostNodeIsRemovedAndReplaced(t *testing.T) {
 
 	join := r.HowTo(page, "Join the replacement")
 	join.Run("n3", "KEY", join.Run("n2"))
-	r.Eventually("n1 sees three nodes", patience, func() error { return r.votes("n1", 3, 3, 2) })
+	r.Eventually("n1 sees three nodes", waitTimeout, func() error { return r.votes("n1", 3, 3, 2) })
 
 	restore := r.HowTo(page, "Restore the guests")
 	a := r.Sauh("n1", strings.TrimPrefix(restore.Command(), "sauh "))
@@ -67,7 +67,7 @@ func TestALostNodeIsRemovedAndReplaced(t *testing.T) {
 
 	r.HowTo("nodes.md", "Renew a node's certificate").Run("n1")
 	r.Must("n1", "vm start 150")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	g.Migrate("n3", "n2", true)
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 }

@@ -13,8 +13,8 @@ import (
 )
 
 // job is a replication job as n3 sees it.
-func (r *room) job(id string) (api.Replication, error) {
-	all, err := r.API("n3").Replications(r.ctx(patience))
+func (r *testLab) job(id string) (api.Replication, error) {
+	all, err := r.API("n3").Replications(r.ctx(waitTimeout))
 	if err != nil {
 		return api.Replication{}, err
 	}
@@ -26,10 +26,10 @@ func (r *room) job(id string) (api.Replication, error) {
 	return api.Replication{}, model.Errorf(model.ErrNotFound, "there is no job %s", id)
 }
 
-// SyncedAfter waits for a cycle of a job that kept a later moment than the one given.
-func (r *room) SyncedAfter(id string, moment int64) (s model.ReplicationState) {
+// SyncedAfter waits until a job has a sync point later than the given one.
+func (r *testLab) SyncedAfter(id string, moment int64) (s model.ReplicationState) {
 	r.t.Helper()
-	r.Eventually("the copies are newer", patience, func() error {
+	r.Eventually("the copies are newer", waitTimeout, func() error {
 		j, err := r.job(id)
 		if s = j.State; err == nil && s.Sync <= moment {
 			err = fmt.Errorf("%+v", s)
@@ -44,12 +44,12 @@ func (r *room) SyncedAfter(id string, moment int64) (s model.ReplicationState) {
 func notSoon() string { return time.Now().Add(12 * time.Hour).Format("15:04") }
 
 // SyncNow runs one cycle of a job to its end. It fails while another operation has the guest locked.
-func (r *room) SyncNow(node, id string) {
+func (r *testLab) SyncNow(node, id string) {
 	r.t.Helper()
-	r.Eventually("job "+id+" runs", patience, func() error { return r.asError(node, "replication run "+id) })
+	r.Eventually("job "+id+" runs", waitTimeout, func() error { return r.asError(node, "replication run "+id) })
 }
 
-func TestAGuestThatMovesToItsCopyGoesOnWithThat(t *testing.T) {
+func TestMigrationToReplicaNodeReusesTheReplica(t *testing.T) {
 	r := open(t)
 	for _, node := range []string{"n1", "n2", "n3"} {
 		r.startZFS(node)
@@ -65,7 +65,7 @@ func TestAGuestThatMovesToItsCopyGoesOnWithThat(t *testing.T) {
 	l := g.Ledger()
 	for _, move := range [][2]string{{"n1", "n2"}, {"n2", "n1"}} {
 		g.Migrate(move[0], move[1], true)
-		r.Eventually("the job has turned round", patience, func() error {
+		r.Eventually("the job has turned round", waitTimeout, func() error {
 			j, err := r.job("146-0")
 			if err == nil && (j.Source != move[1] || j.Target != move[0] || j.State.Sync == 0) {
 				err = fmt.Errorf("%+v", j)
@@ -80,7 +80,7 @@ func TestAGuestThatMovesToItsCopyGoesOnWithThat(t *testing.T) {
 			t.Errorf("the third node has %+v", other)
 		}
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 	r.Must("n1", "replication remove 146-1")
 
 	r.Must("n1", "vm stop 146")
@@ -91,7 +91,7 @@ func TestAGuestThatMovesToItsCopyGoesOnWithThat(t *testing.T) {
 		}
 	}
 	r.Must("n2", "vm start 146")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.Must("n1", "replication remove 146-0")
 	r.Must("n2", "vm stop 146")
 	r.Must("n2", "vm destroy 146")

@@ -12,14 +12,14 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-func TestAGuestWithAnImageInADirectoryGoesOnFromItsCopy(t *testing.T) {
+func TestGuestOnDirectoryStorageFailsOverToItsReplica(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
 	g := r.Guest(149).On("n1")
-	boot := g.MustAnswer(patience).BootID
+	boot := g.MustRespond(waitTimeout).BootID
 	r.Must("n1", "vm disk move 149 virtio0 --delete --storage own --format qcow2")
 	l := g.Ledger()
-	if err := r.API("n3").AddReplication(r.ctx(patience), "149-0", map[string]string{"target": "n2", "schedule": "every 5s"}); err != nil {
+	if err := r.API("n3").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{"target": "n2", "schedule": "every 5s"}); err != nil {
 		t.Fatal(err)
 	}
 	first := r.SyncedAfter("149-0", 0)
@@ -28,14 +28,14 @@ func TestAGuestWithAnImageInADirectoryGoesOnFromItsCopy(t *testing.T) {
 	if next.Bytes*4 > first.Bytes {
 		t.Errorf("a later cycle sent %d bytes, and the first %d", next.Bytes, first.Bytes)
 	}
-	l.MustGoOn(patience)
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	l.MustProgress(waitTimeout)
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
-	g.Protected()
+	g.WithHA()
 	r.SyncedAfter("149-0", next.Sync)
 
-	f := g.cutFromItsCopy(l)
+	f := g.partitionFromReplica(l)
 	if len(f.Kept) != 1 || !strings.HasPrefix(f.Kept[0].Volume, "own:149/vm-149-lost-") {
 		t.Fatalf("n1 keeps %+v", f.Kept)
 	}
@@ -47,30 +47,31 @@ func TestAGuestWithAnImageInADirectoryGoesOnFromItsCopy(t *testing.T) {
 	r.SyncNow("n3", "149-0")
 }
 
-// cutFromItsCopy cuts off n1, where a protected guest runs that is replicated to n2 and writes a ledger: it lives on, writes until its lease is over, and comes back with a disk of its own.
-func (g *guest) cutFromItsCopy(l *ledger) (f api.Failover) {
+// partitionFromReplica isolates n1, which runs a writing HA guest that is replicated to n2. The guest keeps writing
+// there until the lease expires, so n1 returns with a diverged disk.
+func (g *guest) partitionFromReplica(l *ledger) (f api.Failover) {
 	r := g.r
 	r.t.Helper()
-	r.Cut("n1")
+	r.Unplug("n1")
 	_, _ = l.running.Stop()
-	f = r.failedOver("n3", g, patience, func(api.Failover) bool { return true })
-	r.Eventually("it runs on n2", patience, func() error { // n1 says what it knew when it was cut off
+	f = r.failedOver("n3", g, waitTimeout, func(api.Failover) bool { return true })
+	r.Eventually("it runs on n2", waitTimeout, func() error { // n1 has only its stale view
 		row, err := g.FindAt("n3")
 		if err == nil && (row.Node != "n2" || row.Status != "running") {
 			err = fmt.Errorf("it is %s on %s", row.Status, row.Node)
 		}
 		return err
 	})
-	g.MustAnswer(patience)
-	lost, span := l.MustBeWholeUntil(snapsync.SnapshotTime(f.Snapshot))
-	r.t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
+	g.MustRespond(waitTimeout)
+	lost, span := l.MustBeIntactUntil(snapsync.SnapshotTime(f.Snapshot))
+	r.t.Logf("%d records of the last %.1f s are lost; Sauh reports %.1f s", lost, span.Seconds(), f.Lost)
 
 	after := g.Ledger()
 	r.Plug("n1")
-	f = r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
-	r.TurnedTo(g.id.String()+"-0", "n2", "n1")
+	f = r.failedOver("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })
+	r.AwaitReversed(g.id.String()+"-0", "n2", "n1")
 	r.t.Log(r.Must("n3", "replication list").out)
-	after.MustBeWhole()
+	after.MustBeIntact()
 	g.MustOnlyBeOn("n2")
 	return f
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestHAMovesAReplicatedGuestWithItsSnapshots(t *testing.T) {
+func TestHAMigratesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	r := open(t)
 	r.startZFS("n1")
 	r.startZFS("n3")
@@ -18,15 +18,15 @@ func TestHAMovesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	r.Refused("n1", "vm migrate 149 --to n3 --online", "has snapshots", "sauh replication add 149 --to n3")
 	r.Must("n1", "replication add 149 --to n3 --schedule "+notSoon())
 	r.Must("n1", "replication run 149-0") // waits for the first sync
-	g.Protected()
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	g.WithHA()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	r.Must("n1", "vm snapshot 149 second --vmstate")
 	r.Refused("n2", "ha migrate vm:149 --to n2", "n2 has no current replica", "choose n3")
 
 	arrives := func(from, to string) {
 		t.Helper()
-		g.MustMove(to, patience)
-		r.TurnedTo("149-0", to, from)
+		g.AwaitMigration(to, waitTimeout)
+		r.AwaitReversed("149-0", to, from)
 		for _, node := range []string{from, to} {
 			have := r.Shell(node, "zfs list -H -t snapshot -o name -r tank")
 			if !strings.Contains(have, "disk-0@first") || !strings.Contains(have, "disk-0@second") {
@@ -51,27 +51,27 @@ func TestHAMovesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	}
 	r.Must("n2", "ha maintenance off n3")
 	r.Must("n2", "ha maintenance off n1")
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("a migration restarted the guest")
 	}
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 
 	r.Must("n2", "ha relocate vm:149 --to n1")
 	arrives("n3", "n1")
-	if now := g.MustAnswer(patience).BootID; now == boot {
+	if now := g.MustRespond(waitTimeout).BootID; now == boot {
 		t.Error("the relocation did not restart the guest")
 	}
 	l.verify()
 
 	r.Must("n2", "ha remove vm:149")
 	r.Must("n2", "node drain n1")
-	g.MustBe("running", "n3", patience)
-	r.TurnedTo("149-0", "n3", "n1")
+	g.MustBe("running", "n3", waitTimeout)
+	r.AwaitReversed("149-0", "n3", "n1")
 	r.Must("n2", "ha maintenance off n1")
 	l.verify()
 	r.Must("n3", "vm rollback 149 second")
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest did not resume from the snapshot's memory")
 	}
 }

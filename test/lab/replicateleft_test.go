@@ -28,16 +28,16 @@ func TestWhatARecoveryLeftBehindIsAttachedAgain(t *testing.T) {
 	}
 	r.Must("n1", "replication add 101 --to n2")
 	r.Must("n1", "replication run 101-0")
-	ha.Protected()
-	replicated.Protected()
+	ha.WithHA()
+	replicated.WithHA()
 	r.Must("n1", "ha rules add node-affinity pair --resources vm:100 --nodes n1,n2 --strict")
 	r.Refused("n3", "replication remove 101-0", "HA could no longer recover vm:101")
 	r.Refused("n3", "vm set 100 --set virtio6=own:0.01", "HA could no longer recover vm:100")
 
 	r.PowerOff("n1")
-	ha.MustBe("running", "n2", patience)
-	replicated.MustBe("running", "n2", patience)
-	r.Eventually("102 fails over", patience, func() error {
+	ha.MustBe("running", "n2", waitTimeout)
+	replicated.MustBe("running", "n2", waitTimeout)
+	r.Eventually("102 fails over", waitTimeout, func() error {
 		return r.asError("n3", "vm failover 102 --to n2 --node-is-off")
 	})
 	r.Refused("n3", "vm reattach 100", "start node n1, which is offline")
@@ -46,8 +46,8 @@ func TestWhatARecoveryLeftBehindIsAttachedAgain(t *testing.T) {
 	r.Must("n3", "vm set 102 --set virtio6=own:0.01,format=raw")
 
 	r.PowerOn("n1")
-	r.AllWell()
-	r.Eventually("101 has a replica on n1", patience, func() error {
+	r.AwaitHealthy()
+	r.Eventually("101 has a replica on n1", waitTimeout, func() error {
 		if j, err := r.job("101-0"); err != nil || j.Target != "n1" {
 			return errors.Join(err, errors.New("the job has not reversed"))
 		}

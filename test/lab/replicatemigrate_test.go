@@ -31,10 +31,10 @@ func TestABusyReplicatedGuestMigratesOnlyItsChanges(t *testing.T) {
 			s.r.Must(s.node, "replication add 100 --schedule "+notSoon()+" --to "+s.other)
 			s.r.SyncedAfter("100-0", 0)
 			s.migrateOnlyChanges(func() { s.must("migrate 100 --online --bwlimit 30000 --to %s", s.other) })
-			s.Protected()
+			s.WithHA()
 			s.migrateOnlyChanges(func() {
 				s.r.Must("n3", "ha migrate vm:100 --to "+s.other)
-				s.MustMove(s.other, patience)
+				s.AwaitMigration(s.other, waitTimeout)
 			})
 			if history := s.r.Must("n3", "ha explain vm:100").out; strings.Contains(history, "not protected") {
 				t.Errorf("the guest lost its protection:\n%s", history)
@@ -46,14 +46,14 @@ func TestABusyReplicatedGuestMigratesOnlyItsChanges(t *testing.T) {
 // addOldData appends data that does not change to the workload's disk.
 func (s *subject) addOldData(mib int) {
 	s.must("disk resize 100 %s +%dM", s.row.disk, mib)
-	monitor := testutil.Value(s.monitor(s.r.ctx(patience), s.node))(s.r.t)
+	monitor := testutil.Value(s.monitor(s.r.ctx(waitTimeout), s.node))(s.r.t)
 	defer monitor.Close()
 	for at := 0; at < mib; at += 16 {
-		var said string
+		var reported string
 		line := fmt.Sprintf(`qemu-io -d %s "write -P 7 %dM 16M"`, s.row.disk, s.row.size/units.MiB+int64(at))
-		err := monitor.Execute(s.r.ctx(patience), "human-monitor-command", map[string]string{"command-line": line}, &said)
-		if err != nil || said != "" {
-			s.r.t.Fatal(line, said, err)
+		err := monitor.Execute(s.r.ctx(waitTimeout), "human-monitor-command", map[string]string{"command-line": line}, &reported)
+		if err != nil || reported != "" {
+			s.r.t.Fatal(line, reported, err)
 		}
 	}
 }
@@ -80,11 +80,11 @@ func (s *subject) migrateOnlyChanges(migrate func()) {
 	done := s.under(load, 0, func() {
 		sent = -s.sentBytes(s.node)
 		migrate()
-		s.r.TurnedTo("100-0", s.other, s.node)
+		s.r.AwaitReversed("100-0", s.other, s.node)
 		sent += s.sentBytes(s.node)
 		log = s.lastTaskLog(s.node, "qmigrate")
 		s.node, s.other = s.other, s.node
-		s.r.Eventually("the reversed job has synced", patience, func() error {
+		s.r.Eventually("the reversed job has synced", waitTimeout, func() error {
 			job, err := s.r.job("100-0")
 			if next = job.State; next.Error != "" {
 				t.Fatalf("the reversed job failed: %s", next.Error)

@@ -20,22 +20,22 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// samplePace is how often the sampler looks at every node.
-const samplePace = 50 * time.Millisecond
+// sampleInterval is how often the sampler reads every node.
+const sampleInterval = 50 * time.Millisecond
 
-// vcpuBusy is the CPU time within one sample from which on a virtual CPU counts as
-// running. A stopped one uses none; the monitor's questions cost microseconds.
+// vcpuBusy is the CPU time per sample from which a vCPU counts as running. A stopped one uses none, and monitor queries
+// cost microseconds.
 const vcpuBusy = 2 * time.Millisecond
 
-// busySamples is in how many consecutive samples two processes must both have run to prove an overlap. The nodes are
-// read one after the other and the sampler may stall between them, so two samples can both span one handover.
+// busySamples is the number of consecutive samples in which two processes must both have run to prove an overlap. The
+// nodes are read one after the other and the sampler may stall between them, so two samples can both span one handover.
 const busySamples = 3
 
 // process is a QEMU process that the sampler saw.
 type process struct {
 	node     string
 	vmid     model.VMID
-	pid      int // as the host numbers it
+	pid      int // host PID
 	incoming bool
 	cephOnly bool      // it was started with all writable disks on Ceph
 	started  time.Time // by the kernel
@@ -47,7 +47,7 @@ type process struct {
 	frozenAt, thawedAt time.Time
 	cpu                time.Duration // of its virtual CPUs at the last sample
 	busy               int           // samples in a row in which they ran
-	left               bool          // its guest has left it for good
+	left               bool          // the guest has migrated away by post-copy
 }
 
 func (p *process) String() string {
@@ -68,11 +68,10 @@ type doubleRun struct {
 	running []process // oldest first
 }
 
-// sampler looks at the guests' cgroups of all nodes, from outside, every 50 ms. It proves that no two QEMU
-// processes of one guest run at the same time: of two that are there, one is frozen, or one waits for a
-// migration and only one has virtual CPUs that use CPU time.
+// sampler reads the guests' cgroups of all nodes from the host every 50 ms. It checks that no two QEMU processes of one
+// guest run at the same time: if two exist, one is frozen, or one awaits a migration and only one has busy vCPUs.
 type sampler struct {
-	room   *lab.Lab
+	lab    *lab.Lab
 	nodes  []string
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -80,7 +79,7 @@ type sampler struct {
 	mu      sync.Mutex
 	all     []*process          // in the order of their appearance; guarded by mu
 	live    map[string]*process // by node, guest and pid; guarded by mu
-	spared  map[model.VMID]bool // guarded by mu
+	exempt  map[model.VMID]bool // guarded by mu
 	doubles []doubleRun         // guarded by mu
 	samples int                 // guarded by mu
 	longest time.Duration       // between two samples; guarded by mu
@@ -88,7 +87,7 @@ type sampler struct {
 
 func newSampler(r *lab.Lab, nodes int) *sampler {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &sampler{room: r, cancel: cancel, done: make(chan struct{}), live: map[string]*process{}, spared: map[model.VMID]bool{}}
+	s := &sampler{lab: r, cancel: cancel, done: make(chan struct{}), live: map[string]*process{}, exempt: map[model.VMID]bool{}}
 	for i := range nodes {
 		s.nodes = append(s.nodes, lab.NodeName(i+1))
 	}
@@ -96,11 +95,12 @@ func newSampler(r *lab.Lab, nodes int) *sampler {
 	return s
 }
 
-// spare lets a guest have a second QEMU until the test ends, for those that let one live on a storage that refuses it.
-func (r *room) spare(id model.VMID) {
+// exempt allows a guest a second QEMU until the test ends. It is for tests that keep one alive on a storage that
+// rejects its writes.
+func (r *testLab) exempt(id model.VMID) {
 	r.sampler.mu.Lock()
 	defer r.sampler.mu.Unlock()
-	r.sampler.spared[id] = true
+	r.sampler.exempt[id] = true
 }
 
 // catchUp returns after a sample that began after the call.
@@ -110,7 +110,7 @@ func (s *sampler) catchUp() {
 		defer s.mu.Unlock()
 		return s.samples
 	}
-	tick := time.NewTicker(samplePace / 5)
+	tick := time.NewTicker(sampleInterval / 5)
 	defer tick.Stop()
 	for wanted := count() + 2; count() < wanted; {
 		<-tick.C
@@ -124,7 +124,7 @@ func (s *sampler) stop() {
 
 func (s *sampler) run(ctx context.Context) {
 	defer close(s.done)
-	tick := time.NewTicker(samplePace)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
 	last := time.Now()
 	for {
@@ -142,7 +142,7 @@ func (s *sampler) run(ctx context.Context) {
 	}
 }
 
-// sample looks at every node once.
+// sample reads every node once.
 func (s *sampler) sample() {
 	seen := map[string]bool{}
 	byGuest := map[model.VMID][]*process{}
@@ -154,9 +154,9 @@ func (s *sampler) sample() {
 			if err != nil {
 				continue
 			}
-			for _, p := range s.look(node, id, sys.Cgroup(filepath.Join(guests, e.Name()))) {
+			for _, p := range s.scan(node, id, sys.Cgroup(filepath.Join(guests, e.Name()))) {
 				seen[p.key()] = true
-				if !s.standsStill(p) {
+				if !s.isIdle(p) {
 					byGuest[id] = append(byGuest[id], p)
 				}
 			}
@@ -170,25 +170,25 @@ func (s *sampler) sample() {
 	}
 	s.mu.Unlock()
 	for _, ps := range byGuest {
-		s.judge(ps)
+		s.check(ps)
 	}
 }
 
-// standsStill reports that a process has done nothing since its guest left it.
-func (s *sampler) standsStill(p *process) bool {
+// isIdle reports whether a process has not run since its guest migrated away.
+func (s *sampler) isIdle(p *process) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return p.left && p.busy < busySamples
 }
 
 func (s *sampler) guests(node string) string {
-	return filepath.Join(s.room.Cgroup(node), "sauh", "guests")
+	return filepath.Join(s.lab.Cgroup(node), "sauh", "guests")
 }
 
 func (p *process) key() string { return fmt.Sprintf("%s/%d/%d", p.node, p.vmid, p.pid) }
 
-// look notes the QEMU processes of one cgroup.
-func (s *sampler) look(node string, id model.VMID, c sys.Cgroup) []*process {
+// scan records the QEMU processes of one cgroup.
+func (s *sampler) scan(node string, id model.VMID, c sys.Cgroup) []*process {
 	pids, err := c.Procs()
 	if err != nil {
 		return nil
@@ -203,15 +203,15 @@ func (s *sampler) look(node string, id model.VMID, c sys.Cgroup) []*process {
 		if err != nil || freezeErr != nil {
 			continue
 		}
-		if p := s.note(node, id, pid, frozen, strings.HasPrefix(string(freeze), "1")); p != nil {
+		if p := s.update(node, id, pid, frozen, strings.HasPrefix(string(freeze), "1")); p != nil {
 			out = append(out, p)
 		}
 	}
 	return out
 }
 
-// note brings what is known of a process up to date; nil if it has just ended or has no virtual CPU.
-func (s *sampler) note(node string, id model.VMID, pid int, frozen, freezerOn bool) *process {
+// update refreshes the record of a process. It returns nil if the process has just exited or has no vCPU.
+func (s *sampler) update(node string, id model.VMID, pid int, frozen, freezerOn bool) *process {
 	now := time.Now() // before the process is read, so that it was alive at this time however late the sampler runs
 	cpu, ok := vcpuTime(pid)
 	if !ok {
@@ -251,8 +251,9 @@ func (s *sampler) note(node string, id model.VMID, pid int, frozen, freezerOn bo
 	return p
 }
 
-// leave says that a guest has left its process on a node by post-copy. The process sends memory and can never run the guest again, so it breaks the rule only if it does.
-func (s *sampler) leave(id model.VMID, node string) {
+// markLeft records that a guest has left its process on a node by post-copy. That process only sends memory, so it
+// violates the invariant only if its vCPUs run.
+func (s *sampler) markLeft(id model.VMID, node string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range s.live {
@@ -262,9 +263,9 @@ func (s *sampler) leave(id model.VMID, node string) {
 	}
 }
 
-// judge applies the rule to the processes of one guest in one sample. They were looked at one after the other, so each
-// is looked at once more: one that was running before and after was running between.
-func (s *sampler) judge(ps []*process) {
+// check applies the invariant to one guest's processes in one sample. They were read one after the other, so it reads
+// each again: a process that was running before and after was running in between.
+func (s *sampler) check(ps []*process) {
 	running := slices.DeleteFunc(slices.Clone(ps), func(p *process) bool {
 		if p.frozen || !isQEMU(p.pid) {
 			return true
@@ -275,7 +276,7 @@ func (s *sampler) judge(ps []*process) {
 	if len(running) < 2 {
 		return
 	}
-	// Who was started to wait for a migration keeps that in its command line for ever, so only the youngest can be waiting.
+	// A migration target keeps -incoming in its command line, so only the youngest process can still be waiting.
 	youngest := slices.MaxFunc(running, func(a, b *process) int { return a.started.Compare(b.started) })
 	busy := 0
 	for _, p := range running {
@@ -288,7 +289,7 @@ func (s *sampler) judge(ps []*process) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.spared[running[0].vmid] {
+	if s.exempt[running[0].vmid] {
 		return
 	}
 	d := doubleRun{at: time.Now()}
@@ -299,7 +300,7 @@ func (s *sampler) judge(ps []*process) {
 	s.doubles = append(s.doubles, d)
 }
 
-// processes are all QEMU processes of a guest that were seen since the moment given, in the order of their appearance.
+// processes returns the guest's QEMU processes seen since the given time, in the order of their appearance.
 func (s *sampler) processes(id model.VMID, since time.Time) []process {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -312,7 +313,7 @@ func (s *sampler) processes(id model.VMID, since time.Time) []process {
 	return out
 }
 
-// alive are those that were there at the last sample.
+// alive returns the guest's processes in the last sample.
 func (s *sampler) alive(id model.VMID) []process {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -326,7 +327,7 @@ func (s *sampler) alive(id model.VMID) []process {
 }
 
 // violationsSince describes the double runs that no Ceph blocklist covers.
-func (r *room) violationsSince(since time.Time) []string {
+func (r *testLab) violationsSince(since time.Time) []string {
 	r.sampler.mu.Lock()
 	doubles := slices.DeleteFunc(slices.Clone(r.sampler.doubles), func(d doubleRun) bool { return !d.at.After(since) })
 	r.sampler.mu.Unlock()
@@ -359,13 +360,13 @@ func (s *sampler) summary() string {
 		s.samples, s.longest.Round(time.Millisecond), len(s.all), len(s.doubles))
 }
 
-// isQEMU tells QEMU from the shell that becomes it.
+// isQEMU distinguishes QEMU from the shell that executes it.
 func isQEMU(pid int) bool {
 	comm, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
 	return err == nil && strings.HasPrefix(string(comm), "qemu-system")
 }
 
-// origin says when a process was started, and with which arguments.
+// origin returns a process's start time and arguments.
 func origin(pid int) (started time.Time, args []string, ok bool) {
 	ticks, err := sys.ProcessStart(pid)
 	if err != nil {
@@ -379,8 +380,8 @@ func origin(pid int) (started time.Time, args []string, ok bool) {
 	return wall(time.Duration(ticks) * tick), strings.Split(string(line), "\x00"), true
 }
 
-// vcpuTime is the CPU time that the virtual CPUs of a QEMU have used; its threads have names. It is not ok for a
-// process that has no virtual CPU, or none yet: one that starts, and the one that leaves it in the background.
+// vcpuTime returns the CPU time of a QEMU's vCPU threads, which it finds by name. ok is false for a process without
+// vCPUs, such as one that is starting or the parent that daemonizes it.
 func vcpuTime(pid int) (sum time.Duration, ok bool) {
 	dir := fmt.Sprintf("/proc/%d/task", pid)
 	tasks, err := os.ReadDir(dir)

@@ -18,17 +18,17 @@ import (
 )
 
 // sized gives the test a healthy cluster of n nodes with an HA profile.
-func sized(t *testing.T, n int, profile string) *room {
+func sized(t *testing.T, n int, profile string) *testLab {
 	t.Helper()
 	r := fresh(t, "size", n)
 	r.profile = profile
 	r.BuildCluster()
-	r.AllWell()
+	r.AwaitHealthy()
 	return r
 }
 
 // voters returns the nodes with a vote, as node sees them.
-func (r *room) voters(node string) (names []string) {
+func (r *testLab) voters(node string) (names []string) {
 	for _, n := range r.Cluster(node).Nodes {
 		if n.Votes > 0 {
 			names = append(names, n.Name)
@@ -40,7 +40,7 @@ func (r *room) voters(node string) (names []string) {
 func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 	// With the default profile, the idle nodes take more than one slow core. On two, the last joins can then
 	// starve the guards, and the watchdogs reset the nodes.
-	alone(t)
+	exclusive(t)
 	r := sized(t, lab.MaxNodes, "slow")
 	if got := r.voters("n32"); !slices.Equal(got, r.names[:voters.Max]) {
 		t.Fatalf("the voters are %v, want the first five nodes", got)
@@ -51,15 +51,15 @@ func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 	}
 
 	t.Log("a guest migrates between non-voters, and is recovered when its node loses power")
-	g := r.Guest(100).On("n31").On("n32").Protected()
+	g := r.Guest(100).On("n31").On("n32").WithHA()
 	failover(r, g, "n32")
 
 	t.Log("a voter loses power; its guest is recovered, and a non-voter takes its vote")
-	g.On("n3").Protected()
+	g.On("n3").WithHA()
 	l := g.Ledger()
 	since := r.PowerOff("n3")
 	g.MustStartElsewhere("n3", since)
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.Eventually("n6 has the vote of n3", voting.ReplaceLeases*r.leaseTime()+3*time.Minute, func() error {
 		if got := r.voters("n20"); !slices.Equal(got, []string{"n1", "n2", "n4", "n5", "n6"}) {
 			return fmt.Errorf("the voters are %v", got)
@@ -67,15 +67,15 @@ func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 		return nil
 	})
 	r.PowerOn("n3")
-	r.AllWell()
+	r.AwaitHealthy()
 	r.Must("n3", "vm create 101 --memory 32")
-	l.MustBeWhole()
+	l.MustBeIntact()
 
 	// The new voter counts: two more can fail.
 	r.PowerOff("n4")
 	r.PowerOff("n5")
-	r.Eventually("a non-voter writes with three of five voters", patience, func() error {
-		_, err := r.API("n3").ClusterKey(r.ctx(patience), time.Minute)
+	r.Eventually("a non-voter writes with three of five voters", waitTimeout, func() error {
+		_, err := r.API("n3").ClusterKey(r.ctx(waitTimeout), time.Minute)
 		return err
 	})
 	for _, n := range r.Cluster("n1").Nodes {
@@ -93,27 +93,27 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 	r := sized(t, 8, "default")
 	r.Must("n6", "vm create 100 --memory 32 --name kept")
 	r.Must("n8", "cluster leave --yes")
-	r.stillAlone("n8")
+	r.mustBeStandalone("n8")
 	r.PowerOff("n7")
-	r.Eventually("n7 is removed", patience, func() error { return r.API("n6").RemoveNode(r.ctx(patience), "n7") })
+	r.Eventually("n7 is removed", waitTimeout, func() error { return r.API("n6").RemoveNode(r.ctx(waitTimeout), "n7") })
 	r.PowerOn("n7")
-	r.AgentsAnswer("n7")
-	r.Eventually("n7 learns that it was removed", patience, func() error {
-		if _, err := r.API("n7").ClusterStatus(r.ctx(patience)); err == nil || !strings.Contains(err.Error(), "was removed") {
+	r.AwaitAgents("n7")
+	r.Eventually("n7 learns that it was removed", waitTimeout, func() error {
+		if _, err := r.API("n7").ClusterStatus(r.ctx(waitTimeout)); err == nil || !strings.Contains(err.Error(), "was removed") {
 			return fmt.Errorf("its status: %w", err)
 		}
 		return nil
 	})
 	r.names = r.names[:6]
 
-	r.Eventually("n6 has saved the guest", patience, func() error {
-		return r.Exec(r.ctx(patience), "n6", "zgrep", "-q", "name: kept", "/var/lib/sauh/etcd/cache").Run()
+	r.Eventually("n6 has saved the guest", waitTimeout, func() error {
+		return r.Exec(r.ctx(waitTimeout), "n6", "zgrep", "-q", "name: kept", "/var/lib/sauh/etcd/cache").Run()
 	})
 	for _, n := range r.names {
 		r.PowerOff(n)
 	}
 	r.PowerOn("n6")
-	r.Eventually("n6 shows its configuration without quorum", patience, func() error {
+	r.Eventually("n6 shows its configuration without quorum", waitTimeout, func() error {
 		if out := r.Sauh("n6", "vm config 100"); !strings.Contains(out.out, "kept") {
 			return fmt.Errorf("%v", out)
 		}
@@ -123,10 +123,10 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 	for _, n := range r.names[:5] {
 		r.PowerOn(n)
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 
 	r.Must("n2", "cluster leave --yes")
-	r.Eventually("n6 takes the free vote", patience, func() error {
+	r.Eventually("n6 takes the free vote", waitTimeout, func() error {
 		if got := r.voters("n1"); !slices.Equal(got, []string{"n1", "n3", "n4", "n5", "n6"}) {
 			return fmt.Errorf("the voters are %v", got)
 		}
@@ -135,13 +135,13 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 	r.Must("n6", "vm set 100 --name changed")
 }
 
-func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
+func TestNonVoterSurvivesNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	r := sized(t, 6, "default")
 	epoch := r.epoch("n6")
 	awaitPaths := func(perConnection int) {
 		t.Helper()
-		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths", perConnection), patience, func() error {
-			out, err := r.Exec(r.ctx(patience), "n6", "ss", "-HtnM", "state", "established", "dport = :8006").Output()
+		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths", perConnection), waitTimeout, func() error {
+			out, err := r.Exec(r.ctx(waitTimeout), "n6", "ss", "-HtnM", "state", "established", "dport = :8006").Output()
 			connections := strings.Count(string(out), "mptcp ")
 			if paths := strings.Count(string(out), "\n") - connections; err != nil || connections == 0 || paths != perConnection*connections {
 				return errors.Join(err, fmt.Errorf("its connections are\n%s", out))
@@ -151,9 +151,9 @@ func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	}
 	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
 		awaitPaths(2)
-		r.CutNetwork("n6", network)
+		r.UnplugNetwork("n6", network)
 		r.Throughout(lease.DefaultParams().TakeAfter(), "n6 keeps its lease with one network", func() error {
-			in, err := r.API("n6").NodeInfo(r.ctx(patience), "n6")
+			in, err := r.API("n6").NodeInfo(r.ctx(waitTimeout), "n6")
 			if err == nil && in.Guard.LeaseMS <= 0 {
 				err = fmt.Errorf("guard %+v", in.Guard)
 			}
@@ -161,16 +161,16 @@ func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 		})
 		awaitPaths(1)
 		r.Plug("n6")
-		r.AllWell()
+		r.AwaitHealthy()
 	}
 	awaitPaths(2)
 
-	g := r.Guest(100).On("n6").Protected()
+	g := r.Guest(100).On("n6").WithHA()
 	before, since, l := g.QEMU(), time.Now(), g.Ledger()
 	for _, n := range r.names {
-		r.Cut(n)
+		r.Unplug(n)
 	}
-	r.Eventually("the guest is paused", patience, func() error {
+	r.Eventually("the guest is paused", waitTimeout, func() error {
 		if frozen, err := g.cgroup("n6").Frozen(); err != nil || !frozen {
 			return fmt.Errorf("frozen %v: %w", frozen, err)
 		}
@@ -179,17 +179,17 @@ func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	for _, n := range slices.Backward(r.names) {
 		r.Plug(n)
 	}
-	r.AllWell()
-	l.MustGoOn(patience)
+	r.AwaitHealthy()
+	l.MustProgress(waitTimeout)
 	if ps := g.Processes(since); len(ps) != 1 || ps[0].pid != before.pid || r.epoch("n6") != epoch {
 		t.Fatalf("the guest had the process %v, and since then %v; epoch %d, before %d", before, ps, r.epoch("n6"), epoch)
 	}
 
-	since = r.Cut("n6")
+	since = r.Unplug("n6")
 	g.MustStartElsewhere("n6", since)
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.Plug("n6")
-	r.AllWell()
-	g.MustHaveMovedOnce(since, before)
-	l.MustBeWhole()
+	r.AwaitHealthy()
+	g.MustHaveRecoveredOnce(since, before)
+	l.MustBeIntact()
 }

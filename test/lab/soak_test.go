@@ -32,7 +32,7 @@ var (
 	soakFirst    = flag.Int("soak-first", 1, "the number of the soak's first round")
 	soakRounds   = flag.Int("soak-rounds", 2, "how many rounds the soak runs")
 	soakMinutes  = flag.Int("soak-minutes", 0, "begin new rounds for this long, instead of -soak-rounds")
-	soakTimeout  = flag.Duration("soak-timeout", patience, "how long the soak waits for a recovery or a cleanup")
+	soakTimeout  = flag.Duration("soak-timeout", waitTimeout, "how long the soak waits for a recovery or a cleanup")
 	soakKinds    = flag.String("soak-kinds", "vm,ct", "which kinds of guests the soak creates")
 	soakStorages = flag.String("soak-storages", "local,shared,nfs,ceph,zfs,sync", "which storages get guests")
 )
@@ -61,7 +61,7 @@ func isLocalStorage(name string) bool { return name == "own" || name == "tank" }
 
 // soak is a lab whose guests all run the integrity workload.
 type soak struct {
-	*room
+	*testLab
 	guests   []*soakGuest
 	storages []string
 	setAside []setAsideDisk
@@ -90,7 +90,7 @@ func (g *soakGuest) command(format string, args ...any) string {
 
 // TestSoak runs random tasks under random faults. See docs/development/testing.md.
 func TestSoak(t *testing.T) {
-	alone(t) // twelve guests and Ceph
+	exclusive(t) // twelve guests and Ceph
 	seed := cmp.Or(*soakSeed, testutil.Seed(t))
 	t.Logf("seed %d", seed)
 	s := newSoak(t, seed, strings.Split(*soakStorages, ","))
@@ -126,7 +126,7 @@ func newSoak(t *testing.T, seed uint64, rows []string) *soak {
 		}
 	}
 	s := &soak{
-		room: open(t), storages: []string{"own", "nas"},
+		testLab: open(t), storages: []string{"own", "nas"},
 		restored: map[string]bool{}, reported: map[string]bool{}, counts: map[string]int{},
 	}
 	s.ownStorage()
@@ -166,7 +166,7 @@ func (s *soak) provide(row soakRow) {
 			continue
 		}
 		if b.Serve != nil {
-			testutil.Must(s.t, b.Serve(s.ctx(patience), s.Lab))
+			testutil.Must(s.t, b.Serve(s.ctx(waitTimeout), s.Lab))
 		}
 		testutil.Must(s.t, b.Add(s.t.Context(), s.Lab, s.API("n1")))
 		options := " --content images,rootdir"
@@ -219,7 +219,7 @@ func (s *soak) prepare(g *soakGuest, seed uint64, host string) {
 		},
 	}
 	(&subject{guest: g.guest}).await(func() (err error) {
-		g.data, err = integrity.Prepare(s.ctx(patience), config)
+		g.data, err = integrity.Prepare(s.ctx(waitTimeout), config)
 		return err
 	})
 	node := testutil.Value(g.Find())(s.t).Node
@@ -250,7 +250,7 @@ func (s *soak) config(id model.VMID) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	conf, err := s.API(row.Node).For(row.Kind()).StoredConfig(s.ctx(attempt), row.Node, id)
+	conf, err := s.API(row.Node).For(row.Kind()).StoredConfig(s.ctx(attemptTimeout), row.Node, id)
 	return conf.Values, err
 }
 
@@ -276,7 +276,7 @@ func TestTheSoakNoticesWhatIsLeftOver(t *testing.T) {
 	s.Must("n1", "vm unlock 102")
 	s.Must("n1", "vm clone 102 202")
 	w := g.data.Start(t.Context(), soakBusy)
-	testutil.Must(t, w.Wait(s.ctx(patience), 100))
+	testutil.Must(t, w.Wait(s.ctx(waitTimeout), 100))
 	if report := s.readCopy(g, 202, w.Stop().Instant(time.Now(), time.Now())); report.Damaged == 0 {
 		t.Errorf("a clone from before the writes passed: %v", report)
 	}
@@ -291,5 +291,5 @@ func (s *soak) readCopy(g *soakGuest, id model.VMID, want integrity.Expectation)
 	}
 	s.Shell(node, fmt.Sprintf(export, id, integrity.FileName))
 	defer os.Remove(file)
-	return testutil.Value(g.data.VerifyCopy(context.WithValue(s.ctx(patience), onHost{}, true), file, want))(s.t)
+	return testutil.Value(g.data.VerifyCopy(context.WithValue(s.ctx(waitTimeout), onHost{}, true), file, want))(s.t)
 }

@@ -86,7 +86,7 @@ func (s *soak) failOver(g *soakGuest) string {
 	node := testutil.Value(g.Find())(s.t).Node
 	s.PowerOff(node)
 	s.await("the guest has failed over", func() error {
-		rows, err := s.API(s.nodeAfter(node, 1)).Guests(s.ctx(attempt))
+		rows, err := s.API(s.nodeAfter(node, 1)).Guests(s.ctx(attemptTimeout))
 		if slices.ContainsFunc(rows, func(row model.Guest) bool { return row.Node == node }) {
 			err = fmt.Errorf("%s still has a guest", node)
 		}

@@ -67,7 +67,7 @@ func (s *soak) poll(what string, check func() error) error {
 	began, logged := time.Now(), time.Now()
 	err := testutil.Poll(time.Second, *soakTimeout, func() error {
 		err := check()
-		if err != nil && time.Since(logged) > attempt {
+		if err != nil && time.Since(logged) > attemptTimeout {
 			logged = time.Now()
 			s.t.Logf("%s: waiting until %s: %v", clock(), what, err)
 		}
@@ -98,17 +98,17 @@ func (r *soakRound) needsOperator(what, detail string) {
 // recovered requires healthy nodes and storages, no running task and no lock.
 func (s *soak) recovered() error {
 	for _, n := range s.names {
-		if err := s.wellAt(n); err != nil {
+		if err := s.checkHealthAt(n); err != nil {
 			return err
 		}
-		tasks, err := s.API(n).Tasks(s.ctx(attempt), n)
+		tasks, err := s.API(n).Tasks(s.ctx(attemptTimeout), n)
 		if i := slices.IndexFunc(tasks, func(t model.Task) bool { return t.End == 0 }); i >= 0 {
 			return fmt.Errorf("task %s is running", tasks[i].UPID)
 		} else if err != nil {
 			return err
 		}
 	}
-	guests, err := s.API("n1").Guests(s.ctx(attempt))
+	guests, err := s.API("n1").Guests(s.ctx(attemptTimeout))
 	for _, g := range guests {
 		if g.Lock != "" || g.MovingTo != "" {
 			return fmt.Errorf("guest %d is locked: %s%s", g.VMID, g.Lock, g.MovingTo)
@@ -117,7 +117,7 @@ func (s *soak) recovered() error {
 	if err != nil || !slices.Contains(s.storages, "ceph") {
 		return err
 	}
-	answer, err := s.API("n1").CephStatus(s.ctx(attempt))
+	answer, err := s.API("n1").CephStatus(s.ctx(attemptTimeout))
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (s *soak) guestsRun() error {
 			return !populated
 		})
 		if row.Status != "running" || cmp.Or(row.QMPStatus, "running") != "running" || row.Frozen ||
-			!slices.Equal(on, []string{row.Node}) || g.hasHA() && (row.HAStatus != "started" || !g.marked(row.Node)) {
+			!slices.Equal(on, []string{row.Node}) || g.hasHA() && (row.HAStatus != "started" || !g.guarded(row.Node)) {
 			return fmt.Errorf("%v is %s (%s) on %s, HA state %q, with processes on %v", g, row.Status, row.QMPStatus,
 				row.Node, row.HAStatus, on)
 		}
@@ -199,7 +199,7 @@ func (p *soakPart) failedOver() bool {
 	if p.replication == "" {
 		return false
 	}
-	failovers := testutil.Value(p.r.API("n1").HAFailovers(p.r.ctx(patience)))(p.r.t)
+	failovers := testutil.Value(p.r.API("n1").HAFailovers(p.r.ctx(waitTimeout)))(p.r.t)
 	return slices.ContainsFunc(failovers, func(f api.HAFailover) bool {
 		return slices.ContainsFunc(f.Guests, func(g api.HARecovery) bool {
 			return g.VMID == p.id && g.RecoveredMS > p.round.began.UnixMilli()
@@ -224,9 +224,9 @@ func (p *soakPart) checkDisk() {
 		allowed = append(allowed, history.CrashedAt(p.synced, time.Now()))
 	}
 	var report integrity.Report
-	for _, want := range allowed { // what Verify remembers does not depend on the expectation
+	for _, want := range allowed { // the state that Verify keeps does not depend on the expectation
 		(&subject{guest: p.guest}).await(func() (err error) {
-			report, err = p.data.Verify(p.r.ctx(patience), want)
+			report, err = p.data.Verify(p.r.ctx(waitTimeout), want)
 			return err
 		})
 		if report.OK() {
@@ -263,7 +263,7 @@ func (p *soakPart) removeKeptVolumes() {
 		for _, image := range strings.Fields(p.r.Shell("n1", "rbd ls ceph | grep ^sauh-part- || true")) {
 			p.round.needsOperator("an interrupted copy left a hidden Ceph image for a day", image)
 			p.round.await(image+" is deleted", func() error {
-				return p.r.Exec(p.r.ctx(patience), "n1", "rbd", "rm", "ceph/"+image).Run()
+				return p.r.Exec(p.r.ctx(waitTimeout), "n1", "rbd", "rm", "ceph/"+image).Run()
 			})
 		}
 	}
@@ -350,7 +350,7 @@ func (s *soak) leftovers() (left []string, err error) {
 		lists := slices.DeleteFunc(slices.Clone(s.storages), func(name string) bool {
 			return i > 0 && !isLocalStorage(name)
 		})
-		out, err := s.Exec(s.ctx(patience), node, "sh", "-c", soakListing+strings.Join(lists, " && ")).Output()
+		out, err := s.Exec(s.ctx(waitTimeout), node, "sh", "-c", soakListing+strings.Join(lists, " && ")).Output()
 		if err != nil {
 			return nil, fmt.Errorf("list the volumes on %s: %w", node, err)
 		}
@@ -389,7 +389,7 @@ func volumeKey(node, storage, name string) string {
 // wantedVolumes returns the volumes and snapshots of all guests and replicas, the set-aside disks, and what is wrong in
 // the configurations.
 func (s *soak) wantedVolumes() (wanted map[string]bool, wrong []string, err error) {
-	guests, err := s.API("n1").Guests(s.ctx(attempt))
+	guests, err := s.API("n1").Guests(s.ctx(attemptTimeout))
 	wanted = map[string]bool{}
 	for _, a := range s.setAside {
 		wanted[a.key()] = true
@@ -400,7 +400,7 @@ func (s *soak) wantedVolumes() (wanted map[string]bool, wrong []string, err erro
 			wrong = append(wrong, "guest "+g.VMID.String())
 		}
 		conf, confErr := s.config(g.VMID)
-		snapshots, snapshotsErr := s.API(g.Node).For(g.Kind()).Snapshots(s.ctx(attempt), g.Node, g.VMID)
+		snapshots, snapshotsErr := s.API(g.Node).For(g.Kind()).Snapshots(s.ctx(attemptTimeout), g.Node, g.VMID)
 		job, jobErr := s.job(g.VMID.String() + "-0")
 		nodes, suffixes := []string{g.Node}, []string{""}
 		if jobErr == nil {
@@ -450,7 +450,7 @@ func (s *soak) wantMemory(wanted map[string]bool, g model.Guest) {
 // restoreNewBackups restores each listed backup once, also if its command has failed.
 func (r *soakRound) restoreNewBackups() {
 	const id = 199
-	backups, skipped, err := r.API("n1").Backups(r.ctx(patience), client.BackupFilter{})
+	backups, skipped, err := r.API("n1").Backups(r.ctx(waitTimeout), client.BackupFilter{})
 	testutil.Must(r.t, errors.Join(append(skipped, err)...))
 	for _, p := range r.parts {
 		for storage, span := range p.backups {

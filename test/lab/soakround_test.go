@@ -44,7 +44,7 @@ type soakRound struct {
 	running atomic.Int32 // tasks
 }
 
-// soakFault hits the node that is some steps after the node of a busy guest.
+// soakFault targets the node that is some steps after the node of a busy guest.
 type soakFault struct {
 	kind  string
 	at    time.Duration
@@ -105,7 +105,7 @@ func (r *soakRound) run() {
 			r.nodeAfter(f.part.node, f.steps), f.part.id, f.steps, r.faults[len(r.faults)-1].at+r.lasts)
 	}
 	for _, p := range r.parts {
-		testutil.Must(r.t, p.writers.Wait(r.ctx(patience), 3))
+		testutil.Must(r.t, p.writers.Wait(r.ctx(waitTimeout), 3))
 	}
 	r.began, r.boots = time.Now(), map[string]int{}
 	for _, n := range r.names {
@@ -154,11 +154,11 @@ func (r *soakRound) inject(f soakFault) {
 	case "agent paused":
 		r.pause(node, agentUnit)
 	case "partition":
-		r.apart(lab.Partition{Groups: [][]string{{node}, {r.nodeAfter(node, 1), r.nodeAfter(node, 2)}}})
+		r.partition(lab.Partition{Groups: [][]string{{node}, {r.nodeAfter(node, 1), r.nodeAfter(node, 2)}}})
 	case "cluster network down":
-		r.CutNetwork(node, lab.Cluster)
+		r.UnplugNetwork(node, lab.Cluster)
 	case "management network down":
-		r.CutNetwork(node, lab.Mgmt)
+		r.UnplugNetwork(node, lab.Mgmt)
 	case "guest killed": // on another node, it hits only the target of a migration
 		_ = f.part.cgroup(node).Kill()
 	}
@@ -247,7 +247,7 @@ func (p *soakPart) work() {
 
 // awaitReady waits until the guest writes and its replica has caught up with the previous task, or for a fault.
 func (p *soakPart) awaitReady() (err error) {
-	_ = testutil.Poll(4*pollPace, patience, func() error {
+	_ = testutil.Poll(4*pollInterval, waitTimeout, func() error {
 		if err = cmp.Or(p.writers.Wait(p.r.ctx(time.Second), 4), p.replicaReady()); p.round.faulted.Load() {
 			return nil
 		}
@@ -258,7 +258,7 @@ func (p *soakPart) awaitReady() (err error) {
 
 func (p *soakPart) sauh(line string) (string, error) {
 	began := time.Now()
-	out, err := p.r.Exec(p.r.ctx(2*patience), p.via, "sh", "-c", "exec sauh "+line).CombinedOutput()
+	out, err := p.r.Exec(p.r.ctx(2*waitTimeout), p.via, "sh", "-c", "exec sauh "+line).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, out[max(0, len(out)-600):])
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// All guests leave a storage while they run and write, whichever node they are on, and the storage can be forgotten afterwards.
+// All disks of running guests on all nodes move off a storage, which can then be removed.
 func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 	r := open(t)
 	for _, name := range []string{"old", "new"} {
@@ -18,17 +18,17 @@ func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 	for _, id := range []string{"171", "172"} {
 		r.Must("n1", "vm disk move "+id+" virtio0 --delete --storage old")
 	}
-	boot := []string{g.MustAnswer(patience).BootID, h.MustAnswer(patience).BootID}
+	boot := []string{g.MustRespond(waitTimeout).BootID, h.MustRespond(waitTimeout).BootID}
 	l, k := g.Ledger(), h.Ledger()
-	if said := r.Must("n3", "storage migrate old new").out; strings.Count(said, " moved to new ") != 2 {
-		t.Errorf("it says\n%s", said)
+	if reported := r.Must("n3", "storage migrate old new").out; strings.Count(reported, " moved to new ") != 2 {
+		t.Errorf("it says\n%s", reported)
 	}
-	l.MustGoOn(patience)
-	k.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
+	k.MustProgress(waitTimeout)
 	r.Must("n1", "storage remove old")
-	if now := []string{g.MustAnswer(patience).BootID, h.MustAnswer(patience).BootID}; now[0] != boot[0] || now[1] != boot[1] {
+	if now := []string{g.MustRespond(waitTimeout).BootID, h.MustRespond(waitTimeout).BootID}; now[0] != boot[0] || now[1] != boot[1] {
 		t.Error("a guest booted again")
 	}
-	l.MustBeWhole()
-	k.MustBeWhole()
+	l.MustBeIntact()
+	k.MustBeIntact()
 }

@@ -48,7 +48,7 @@ func runStudy(t *testing.T, stdin string, onLine func(line string, interrupt fun
 // labStudy is the command line of a study in a lab of its own.
 func labStudy(t *testing.T, out string, flags ...string) (name string, argv []string) {
 	overlap(t)
-	name = fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), unique("study"))
+	name = fmt.Sprintf("%s%d-%s", labPrefix, os.Getpid(), unique("study"))
 	t.Cleanup(func() { _, _ = lab.Down(context.Background(), name, false) })
 	sauh, guest := testutil.Value(binary("SAUH_BIN", "sauh"))(t), testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
 	return name, append([]string{sauh, "study", "run", "--name", name, "--guest-binary", guest, "--out", out}, flags...)
@@ -104,8 +104,8 @@ func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 	}
 }
 
-// logInFromRoom logs in on the lab's management network, and returns the command line that runs sauh there.
-func (u *upLab) logInFromRoom() []string {
+// logInFromLab logs in on the lab's management network, and returns the command line that runs sauh there.
+func (u *upLab) logInFromLab() []string {
 	t := u.t
 	t.Helper()
 	inRoom := []string{"env", "XDG_CONFIG_HOME=" + t.TempDir(), u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
@@ -123,7 +123,7 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	u.lab("exec n1 -- sauh vm migrate 100 --to n3 --online")
 	room := testutil.Value(lab.Open(t.Context(), u.name))(t)
 	nodes := testutil.Value(room.Status(t.Context()))(t).Nodes
-	inRoom := u.logInFromRoom()
+	inRoom := u.logInFromLab()
 	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
 	study := func(stdin string, onLine func(string, func()), flags string) (string, int) {
@@ -225,7 +225,7 @@ func TestAStudyChecksDiskIntegrityOnAClusterAndLeavesNothing(t *testing.T) {
 	nodes := testutil.Value(testutil.Value(lab.Open(t.Context(), u.name))(t).Status(t.Context()))(t).Nodes
 	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
-	argv := append(u.logInFromRoom(), strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 "+
+	argv := append(u.logInFromLab(), strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 "+
 		"--only storage-tank-integrity --faults bmc --node n2 --yes --fence-config "+fenceFile+" --out "+out+
 		" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t))...)
 	if text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, argv...); code != 0 {

@@ -44,7 +44,7 @@ func newSynchronous(t *testing.T, row integrityRow) *subject {
 // awaitReplica waits until the job goes from the guest's node to the other one, and has a status.
 func (s *subject) awaitReplica(status string) (state model.ReplicationState) {
 	s.r.t.Helper()
-	s.r.Eventually("the replica on "+s.other+" is "+status, patience, func() error {
+	s.r.Eventually("the replica on "+s.other+" is "+status, waitTimeout, func() error {
 		job, err := s.r.job(syncJob)
 		state = job.State
 		if err == nil && (state.Synchronous.Status != status || state.Source != s.node || job.Target != s.other) {
@@ -140,19 +140,19 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 	}
 }
 
-// nodeFault takes a node away, and returns what brings it back.
-type nodeFault func(r *room, node string) (undo func())
+// nodeFault makes a node fail, and returns a function that repairs it.
+type nodeFault func(r *testLab, node string) (undo func())
 
 var nodeFaults = []nodeFault{
-	func(r *room, node string) func() {
+	func(r *testLab, node string) func() {
 		r.PowerOff(node)
 		return func() { r.PowerOn(node) }
 	},
-	func(r *room, node string) func() {
-		r.Cut(node)
+	func(r *testLab, node string) func() {
+		r.Unplug(node)
 		return func() { r.Plug(node) }
 	},
-	func(r *room, node string) func() { // its QEMU and its storage daemon go on
+	func(r *testLab, node string) func() { // its QEMU and its storage daemon keep running
 		r.Signal(node, agentUnit, syscall.SIGSTOP)
 		return func() { r.Signal(node, agentUnit, syscall.SIGCONT) }
 	},
@@ -168,7 +168,7 @@ func TestSynchronousReplicationLosesNoWrite(t *testing.T) {
 
 func (s *subject) surviveFaults() {
 	if s.row.isVM() {
-		s.Protected()
+		s.WithHA()
 	} else {
 		s.r.Must("n1", "ha add ct:100")
 		(&haContainer{guest: s.guest}).mustRunOn("n1")
@@ -184,7 +184,7 @@ func (s *subject) surviveFaults() {
 			s.mustWrite(w, 200)
 			undo := fault(s.r, s.node)
 			s.node, s.other = s.other, s.node
-			s.r.Eventually("the guest runs on "+s.node, patience, func() error {
+			s.r.Eventually("the guest runs on "+s.node, waitTimeout, func() error {
 				if row, err := s.FindAt(s.node); err != nil || row.Node != s.node || row.Status != "running" {
 					return fmt.Errorf("it is %+v (%w)", row, err)
 				}
@@ -195,7 +195,7 @@ func (s *subject) surviveFaults() {
 			if sent := s.mustBeInSync(); sent > s.data.UsedBytes()/2 {
 				s.r.t.Errorf("the old primary got %d of %d bytes", sent, s.data.UsedBytes())
 			}
-			s.r.AllWell()
+			s.r.AwaitHealthy()
 		})
 		s.step(fmt.Sprintf("replica %d", i), func() {
 			s.withoutComparing(func() {
@@ -209,7 +209,7 @@ func (s *subject) surviveFaults() {
 				})
 				s.r.Record("pause after a replica's failure", done.LongestPause())
 			})
-			s.r.AllWell()
+			s.r.AwaitHealthy()
 		})
 	}
 }
@@ -223,12 +223,12 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 				for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 					since := r.Signal(node, agentUnit, signal)
 					r.Logged("n1", agentUnit, since, "in sync with node n2")
-					r.AgentsAnswer(node)
+					r.AwaitAgents(node)
 					r.NeverLogged("n1", agentUnit, since, "writes wait until the agent runs again")
 				}
 			}
 			r.AwaitPaths()
-			r.CutNetwork("n2", lab.Cluster)
+			r.UnplugNetwork("n2", lab.Cluster)
 		})
 		r.Plug("n2")
 		s.mustBeInSync()
@@ -243,34 +243,34 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 	})
 	s.step("strict", s.pausesWhenStrict)
 	s.step("both fail", func() {
-		s.Protected()
+		s.WithHA()
 		r.Shell("n2", "mount --bind /bin/false $(command -v qemu-storage-daemon)")
 		r.killReplicaServer("n2")
 		s.under(busyLoad, 0, func() { s.awaitReplica(model.SyncStale) })
 		r.Refused("n1", "vm migrate 100 --online --to n2", "not in sync")
 		r.PowerOff("n1")
-		r.Eventually("HA says why it leaves the guest", patience, func() error {
+		r.Eventually("HA says why it leaves the guest", waitTimeout, func() error {
 			if status := r.Sauh("n3", "ha status").out; !strings.Contains(status, "is not in sync") {
 				return errors.New(status)
 			}
 			return nil
 		})
-		r.Eventually("n2 sees that n1 is offline", patience, func() error { return r.votes("n2", 3, 2, 2) })
+		r.Eventually("n2 sees that n1 is offline", waitTimeout, func() error { return r.votes("n2", 3, 2, 2) })
 		r.Refused("n3", "vm failover 100 --to n2", "stale", "--accept-loss")
 		r.Shell("n2", "umount $(command -v qemu-storage-daemon)")
-		r.Eventually("the guest fails over", patience, func() error {
+		r.Eventually("the guest fails over", waitTimeout, func() error {
 			return r.asError("n3", "vm failover 100 --to n2 --accept-loss")
 		})
 		s.node, s.other = "n2", "n1"
-		s.MustBe("running", "n2", patience)
+		s.MustBe("running", "n2", waitTimeout)
 		r.PowerOn("n1")
-		r.Eventually("the job refuses to overwrite the newer disks", patience, func() error {
+		r.Eventually("the job refuses to overwrite the newer disks", waitTimeout, func() error {
 			if job, err := r.job(syncJob); err != nil || !strings.Contains(job.State.Error, "is not a replica") {
 				return fmt.Errorf("it is %+v (%w)", job, err)
 			}
 			return nil
 		})
-		for _, v := range testutil.Value(r.API("n3").Content(r.ctx(patience), "n1", "own"))(r.t) {
+		for _, v := range testutil.Value(r.API("n3").Content(r.ctx(waitTimeout), "n1", "own"))(r.t) {
 			r.HowTo("sync-replication.md", "Restore replication after an accepted loss").Run("n1", "tank:vm-100-disk-0", v.ID)
 		}
 		r.Must("n2", "replication run "+syncJob)
@@ -283,7 +283,7 @@ func (s *subject) pausesWhenStrict() {
 	r.Must(s.node, "replication set "+syncJob+" --strict")
 	s.under(integrity.Load{Writers: 2, Rate: 50, NewClusters: 32}, 0, func() {
 		r.PowerOff(s.other)
-		r.Eventually("the guest is paused", patience, func() error {
+		r.Eventually("the guest is paused", waitTimeout, func() error {
 			if row, err := s.FindAt(s.node); err != nil || row.QMPStatus != "paused" {
 				return fmt.Errorf("it is %+v (%w)", row, err)
 			}
@@ -294,5 +294,5 @@ func (s *subject) pausesWhenStrict() {
 	})
 	r.Must(s.node, "replication set "+syncJob+" --strict=false")
 	s.mustBeInSync()
-	r.AllWell()
+	r.AwaitHealthy()
 }

@@ -30,12 +30,12 @@ func TestSynchronousReplicationHowTo(t *testing.T) {
 	s.mustBeInSync()
 
 	r.Must("n3", "ha remove vm:100")
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.PowerOff("n2")
 	failOver := r.HowTo(page, "Fail over manually").Command("n2", "n1")
-	r.Eventually("the guest fails over", patience, func() error {
+	r.Eventually("the guest fails over", waitTimeout, func() error {
 		return r.asError("n3", strings.TrimPrefix(failOver, "sauh ")+" --node-is-off")
 	})
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }

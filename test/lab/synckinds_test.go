@@ -99,7 +99,7 @@ func TestTrimFreesSpaceOnBothNodes(t *testing.T) {
 		s.must("start 100")
 		s.r.Must("n1", "replication add 100 --to n2 --mode sync")
 		s.mustBeInSync()
-		s.r.Eventually("the guest agent responds", patience, func() error { return s.r.asError("n1", "vm agent 100 ping") })
+		s.r.Eventually("the guest agent responds", waitTimeout, func() error { return s.r.asError("n1", "vm agent 100 ping") })
 		s.mustFree("virtio2", func() { s.must("agent 100 trim") })
 	})
 }
@@ -122,7 +122,7 @@ func TestUEFIVariablesAndATPMAreReplicatedSynchronously(t *testing.T) {
 		state := func() string { return r.Shell(s.other, "sha256sum "+s.ownPath("tpmstate0")) }
 		before := state()
 		s.must("reset 100")
-		r.Eventually("the replica has the TPM's new state", patience, func() error {
+		r.Eventually("the replica has the TPM's new state", waitTimeout, func() error {
 			if state() == before {
 				return fmt.Errorf("it is still %s", before)
 			}
@@ -137,7 +137,7 @@ func TestUEFIVariablesAndATPMAreReplicatedSynchronously(t *testing.T) {
 		s.mustBeInSync()
 		resetReachesTheReplica()
 		for _, node := range []string{"n1", "n2"} {
-			r.Eventually("the TPM's former volume is deleted on "+node, patience, func() error {
+			r.Eventually("the TPM's former volume is deleted on "+node, waitTimeout, func() error {
 				if all := r.Must(node, "storage content own").out; strings.Count(all, "vm-100-") != 3 {
 					return fmt.Errorf("it has\n%s", all)
 				}
@@ -147,7 +147,7 @@ func TestUEFIVariablesAndATPMAreReplicatedSynchronously(t *testing.T) {
 	})
 	s.step("stop", func() {
 		s.must("stop 100")
-		r.Eventually("the copies are known to be identical", patience, func() error {
+		r.Eventually("the copies are known to be identical", waitTimeout, func() error {
 			if job, err := r.job(syncJob); err != nil || !job.State.Synchronous.Clean {
 				return fmt.Errorf("the job is %+v (%w)", job, err)
 			}
@@ -158,7 +158,7 @@ func TestUEFIVariablesAndATPMAreReplicatedSynchronously(t *testing.T) {
 	})
 	s.step("failover", func() {
 		r.PowerOff("n2")
-		r.Eventually("the guest fails over", patience, func() error {
+		r.Eventually("the guest fails over", waitTimeout, func() error {
 			return r.asError("n3", "vm failover 100 --to n1 --node-is-off --start")
 		})
 		s.node, s.other = s.other, s.node

@@ -34,7 +34,7 @@ func (s *subject) neverStale(action func()) {
 // protect makes the guest an HA resource.
 func (s *subject) protect() {
 	if s.row.isVM() {
-		s.Protected()
+		s.WithHA()
 		return
 	}
 	s.r.Must("n1", "ha add ct:100")
@@ -49,7 +49,7 @@ func (s *subject) mustRecover(lost string) {
 	if s.node == lost {
 		s.node, s.other = s.other, s.node
 	}
-	s.r.Eventually("the guest runs on "+s.node, patience, func() error {
+	s.r.Eventually("the guest runs on "+s.node, waitTimeout, func() error {
 		if row, err := s.FindAt(s.node); err != nil || row.Node != s.node || row.Status != "running" {
 			return fmt.Errorf("it is %+v (%w)", row, err)
 		}
@@ -61,13 +61,13 @@ func (s *subject) mustRecover(lost string) {
 func (s *subject) bringBack() {
 	s.r.PowerOn(s.other)
 	s.mustBeInSync()
-	s.r.AllWell()
+	s.r.AwaitHealthy()
 }
 
 // awaitOwner returns as soon as the store has given the guest to a node.
 func (s *subject) awaitOwner(node string) {
 	s.r.t.Helper()
-	ctx := s.r.ctx(patience)
+	ctx := s.r.ctx(waitTimeout)
 	for tick := time.Tick(5 * time.Millisecond); ; <-tick {
 		if job, err := s.r.job(syncJob); err == nil && job.Source == node {
 			return
@@ -87,8 +87,8 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 					w := s.start(busyLoad)
 					s.mustWrite(w, 200)
 					testutil.Must(s.r.t, s.cgroup(s.node).Kill())
-					s.MustBe("stopped", s.node, patience)
-					s.r.Eventually("the guest starts", patience, func() error { return s.r.asError(s.node, s.command("start 100")) })
+					s.MustBe("stopped", s.node, waitTimeout)
+					s.r.Eventually("the guest starts", waitTimeout, func() error { return s.r.asError(s.node, s.command("start 100")) })
 					s.mustHold(w.Stop().Latest(), 1)
 				})
 			})
@@ -97,10 +97,10 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 				s.neverStale(func() {
 					s.under(busyLoad, 0, func() {
 						s.r.Logged(s.node, agentUnit, s.r.Signal(node, agentUnit, signal), "in sync with node "+s.other)
-						s.r.AgentsAnswer(node)
+						s.r.AwaitAgents(node)
 					})
 				})
-				s.r.AllWell()
+				s.r.AwaitHealthy()
 			}
 			s.step("agents", func() {
 				restart(s.node, syscall.SIGKILL)
@@ -129,7 +129,7 @@ func TestAStoppedGuestGetsASynchronousReplica(t *testing.T) {
 			s.r.Must("n1", "replication set "+syncJob+" --delete rate")
 			s.awaitReplica(model.SyncInSync)
 			s.r.PowerOff("n1")
-			s.r.Eventually("the guest fails over", patience, func() error {
+			s.r.Eventually("the guest fails over", waitTimeout, func() error {
 				return s.r.asError("n3", s.command("failover 100 --to n2 --node-is-off --start"))
 			})
 			s.node, s.other = "n2", "n1"
@@ -147,7 +147,7 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 			migrate := func(how api.MigrateRequest) {
 				how.Target, how.Online, how.Restart = s.other, row.isVM(), !row.isVM()
 				if !row.isVM() {
-					testutil.Value(s.r.API("n3").For(model.CT).Migrate(s.r.ctx(patience), s.node, s.id, how))(s.r.t)
+					testutil.Value(s.r.API("n3").For(model.CT).Migrate(s.r.ctx(waitTimeout), s.node, s.id, how))(s.r.t)
 				} else if m := s.Begin(s.node, how); how.BandwidthKiB != 0 {
 					m.awaitData("precopy")
 				}
@@ -189,7 +189,7 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 // mustHoldAfterRestarts is mustHold for a guest that may have booted more than once.
 func (s *subject) mustHoldAfterRestarts(want integrity.Expectation) {
 	s.r.t.Helper()
-	s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(patience), want) })
+	s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(waitTimeout), want) })
 }
 
 func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
@@ -218,7 +218,7 @@ func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
 			}
 			s.live("snapshot 100 own")
 			s.mustBeInSync()
-			r.Eventually("the replica has only the guest's snapshot", patience, func() error {
+			r.Eventually("the replica has only the guest's snapshot", waitTimeout, func() error {
 				if all := snapshots(); strings.Contains(all, "resync_") || !strings.Contains(all, "own") {
 					return fmt.Errorf("it has\n%s", all)
 				}
@@ -227,10 +227,10 @@ func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
 
 			before := fallBehind()
 			r.Logged("n1", agentUnit, r.Signal("n2", agentUnit, syscall.SIGKILL), "only one copy")
-			r.AgentsAnswer("n2")
+			r.AwaitAgents("n2")
 			s.awaitReplica(model.SyncSyncing)
 			r.PowerOff("n1")
-			r.Eventually("the guest fails over", patience, func() error {
+			r.Eventually("the guest fails over", waitTimeout, func() error {
 				return r.asError("n3", "vm failover 100 --to n2 --node-is-off --accept-loss --start")
 			})
 			s.node, s.other = "n2", "n1"

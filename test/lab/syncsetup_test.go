@@ -15,7 +15,7 @@ import (
 )
 
 // killReplicaServer kills the storage daemons that a node's agent has started.
-func (r *room) killReplicaServer(node string) {
+func (r *testLab) killReplicaServer(node string) {
 	for _, pid := range testutil.Value(r.unitPIDs(node, agentUnit))(r.t) {
 		if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); strings.HasPrefix(string(name), "qemu-storage") {
 			testutil.Must(r.t, syscall.Kill(pid, syscall.SIGKILL))
@@ -30,14 +30,14 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	r.names = nodes()
 	steps := r.HowTo("cluster-size.md", "Add a witness")
 	steps.Run("n3", "KEY", steps.Run("n1"))
-	r.AllWell()
+	r.AwaitHealthy()
 	r.ownStorage()
-	s := &subject{guest: r.Guest(100).On("n1").Protected(), row: syncRaw, node: "n1", other: "n2"}
+	s := &subject{guest: r.Guest(100).On("n1").WithHA(), row: syncRaw, node: "n1", other: "n2"}
 	l := s.Ledger()
 	r.Must("n3", "replication add 100 --to n2 --move-to own")
 	s.mustBeInSync()
-	r.Eventually("the guard has the guest", patience, func() error {
-		if st, err := s.HA(); err != nil || st.Status != "started" || !s.marked("n1") {
+	r.Eventually("the guard has the guest", waitTimeout, func() error {
+		if st, err := s.HA(); err != nil || st.Status != "started" || !s.guarded("n1") {
 			return fmt.Errorf("it is %+v (%w)", st, err)
 		}
 		return nil
@@ -47,15 +47,15 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	s.node, s.other = "n2", "n1"
 	s.mustBeInSync()
 	r.Must("n1", "ha maintenance off n1")
-	s.MustBe("running", "n1", patience)
+	s.MustBe("running", "n1", waitTimeout)
 	s.node, s.other = "n1", "n2"
 	s.mustBeInSync()
 
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.PowerOff("n1")
-	s.MustBe("running", "n2", patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	s.MustBe("running", "n2", waitTimeout)
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
 func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
@@ -88,7 +88,7 @@ func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
 	}
 }
 
-func TestAGuestOutlivesAFullOrLostSynchronousReplica(t *testing.T) {
+func TestGuestSurvivesAFullOrLostSynchronousReplica(t *testing.T) {
 	r := open(t)
 	r.Shell("n2", "mkdir -p /var/lib/sauh/own && mount -t tmpfs -o size=400m small /var/lib/sauh/own")
 	s := newSubject(r, syncRaw)
@@ -100,8 +100,8 @@ func TestAGuestOutlivesAFullOrLostSynchronousReplica(t *testing.T) {
 			if reason := s.awaitReplica(model.SyncStale).Error; !strings.Contains(reason, "no space") {
 				r.t.Errorf("the job says %q", reason)
 			}
-			if said := r.Sauh("n3", "doctor").out; !strings.Contains(said, "job "+syncJob+" to n2 is") {
-				r.t.Errorf("the doctor says\n%s", said)
+			if reported := r.Sauh("n3", "doctor").out; !strings.Contains(reported, "job "+syncJob+" to n2 is") {
+				r.t.Errorf("the doctor says\n%s", reported)
 			}
 			r.Shell("n2", "rm /var/lib/sauh/own/filler")
 		})

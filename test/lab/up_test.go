@@ -57,7 +57,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
+	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", labPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
 	for {
 		u.port = 10000 + os.Getpid()%10000 + int(upPorts.Add(5)) // below the ports that the cluster and the kernel assign
 		ls, err := lab.ListenLoopback(u.port, 5)                 // one more, for a change of ports
@@ -90,7 +90,7 @@ func (u *upLab) shell(line string) string {
 	defer cancel()
 	began := time.Now()
 	cmd := exec.CommandContext(ctx, "sh", "-c", line)
-	cmd.WaitDelay = attempt // for a child that outlives the shell
+	cmd.WaitDelay = attemptTimeout // for a child that outlives the shell
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		u.t.Fatalf("%s: %v\n%s", line, err, out)
@@ -299,7 +299,7 @@ func (u *upLab) tryOtherJobs() {
 	upWithOneJob("every 15s")
 }
 
-func (u *upLab) mustServeImagesAndNetworkWithoutAWayOut() {
+func (u *upLab) mustServeImagesAndNetworkOffline() {
 	u.t.Helper()
 	u.await("the catalog has the host's Debian, and the network has DHCP and NAT", "n1",
 		func(ctx context.Context, c *client.Client) error {
@@ -399,7 +399,7 @@ func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
 			u.tryPrintedCommands(c.storage)
 			u.rebootHost()
 			u.up("")
-			u.mustServeImagesAndNetworkWithoutAWayOut()
+			u.mustServeImagesAndNetworkOffline()
 			if guest := u.find(`guest +(\d+ \S+)`); guest != "100 (probe-"+c.backend+")" {
 				t.Errorf("after a reboot of the host the guest is %s", guest)
 			}

@@ -42,7 +42,7 @@ cd /srv/nas/apt
 `
 
 // offerUpdate gives each node an APT repository with one upgrade. A node's changes never reach the host.
-func (r *room) offerUpdate() {
+func (r *testLab) offerUpdate() {
 	r.t.Helper()
 	if _, err := exec.LookPath("apt-get"); err != nil {
 		r.t.Skip("this machine has no APT")
@@ -54,7 +54,7 @@ echo 'deb [trusted=yes] file:/srv/nas/apt ./' >/etc/apt/sources.list`)
 	}
 }
 
-func (r *room) installedVersions() (versions string) {
+func (r *testLab) installedVersions() (versions string) {
 	for _, n := range r.names {
 		versions += r.Shell(n, `dpkg-query --show -f '${Version}:${db:Status-Status};' probe-tool`)
 	}
@@ -62,9 +62,9 @@ func (r *room) installedVersions() (versions string) {
 }
 
 // awaitUpdate waits until the update, as any node sees it, is as ok wants. It must not fail unless ok expects that.
-func (r *room) awaitUpdate(what string, ok func(rollout.Update) bool) (u rollout.Update) {
+func (r *testLab) awaitUpdate(what string, ok func(rollout.Update) bool) (u rollout.Update) {
 	r.t.Helper()
-	r.Eventually("the update "+what, 4*patience, func() (err error) {
+	r.Eventually("the update "+what, 4*waitTimeout, func() (err error) {
 		for _, n := range r.names {
 			if u, err = r.API(n).LastUpdate(r.ctx(time.Second)); err == nil && ok(u) {
 				return nil
@@ -83,13 +83,13 @@ func inState(state string) func(rollout.Update) bool {
 }
 
 // oneNodeAtATime fails the test if a node sees two nodes offline, or loses quorum.
-func (r *room) oneNodeAtATime() (stop func()) {
+func (r *testLab) oneNodeAtATime() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 			silent := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool {
-				_, err := r.API(n).LastUpdate(r.ctx(attempt))
+				_, err := r.API(n).LastUpdate(r.ctx(attemptTimeout))
 				return err == nil
 			})
 			if len(silent) > 1 {
@@ -103,7 +103,7 @@ func (r *room) oneNodeAtATime() (stop func()) {
 	return stop
 }
 
-func (r *room) mustHaveRebooted(counts ...int) {
+func (r *testLab) mustHaveRebooted(counts ...int) {
 	r.t.Helper()
 	for i, n := range r.names {
 		if resets := r.Node(n).Resets; len(resets) != counts[i] {
@@ -118,7 +118,7 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 	r.ownStorage()
 	r.Must("n1", "cluster address set "+lab.FloatingAddress)
 	address := r.useAddress()
-	homes := map[*guest]string{r.Guest(101).On("n1").Protected(): "n1", r.Guest(102).On("n2"): "n2"}
+	homes := map[*guest]string{r.Guest(101).On("n1").WithHA(): "n1", r.Guest(102).On("n2"): "n2"}
 	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own --format raw")
 	r.Must("n1", "replication add 102 --to n3 --schedule "+notSoon())
 	r.SyncNow("n2", "102-0")
@@ -126,7 +126,7 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 	staying := r.ProbeContainer(104, "n2", map[string]string{"mp0": "/tmp,mp=/mnt"})
 	boots, ledgers := map[*guest]string{}, map[*guest]*ledger{}
 	for g := range homes {
-		boots[g], ledgers[g] = g.MustAnswer(patience).BootID, g.Ledger()
+		boots[g], ledgers[g] = g.MustRespond(waitTimeout).BootID, g.Ledger()
 	}
 
 	refused := r.Sauh("n1", "cluster update --yes")
@@ -150,14 +150,14 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 		t.Errorf("installed are %s", got)
 	}
 	for g, home := range homes {
-		if row, err := g.Find(); err != nil || row.Node != home || g.MustAnswer(patience).BootID != boots[g] {
+		if row, err := g.Find(); err != nil || row.Node != home || g.MustRespond(waitTimeout).BootID != boots[g] {
 			t.Errorf("guest %s has restarted or is not back on %s: %+v, %v", g.id, home, row, err)
 		}
-		ledgers[g].MustGoOn(patience)
-		ledgers[g].MustBeWhole()
+		ledgers[g].MustProgress(waitTimeout)
+		ledgers[g].MustBeIntact()
 	}
-	moving.MustBe("running", "n3", attempt)
-	staying.MustBe("running", "n2", attempt)
+	moving.MustBe("running", "n3", attemptTimeout)
+	staying.MustBe("running", "n2", attemptTimeout)
 	address.movesFrom("", "the update")
 	if out := r.Must("n1", "cluster update").out + r.Must("n1", "ha status").out; !strings.Contains(out, "up to date") ||
 		strings.Contains(out, "maintenance") {
@@ -169,12 +169,12 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 	r := open(t)
 	r.offerUpdate()
 	g := r.Guest(101).On("n2")
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	hold := func(node string) (awaitInstallation, release func()) {
 		file := filepath.Join(r.NAS(), "hold-"+node)
 		testutil.Must(t, os.WriteFile(file, nil, 0o644))
 		return func() {
-			r.Eventually(node+" installs", patience, func() error {
+			r.Eventually(node+" installs", waitTimeout, func() error {
 				_, err := os.Stat(filepath.Join(r.NAS(), "installing-"+node))
 				return err
 			})
@@ -192,7 +192,7 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 	if u := r.awaitUpdate("fails", inState(rollout.Failed)); !strings.Contains(u.Error, "n2, step upgrade") {
 		t.Errorf("the error is %q", u.Error)
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	if got := r.installedVersions(); got != "1:installed;2:half-configured;1:installed;" {
 		t.Errorf("installed are %s", got)
 	}
@@ -201,7 +201,7 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 
 	awaitN3()
 	r.PowerOff("n1") // on which the update was started
-	r.Eventually("n3 sees that", patience, func() error {
+	r.Eventually("n3 sees that", waitTimeout, func() error {
 		if slices.ContainsFunc(r.Cluster("n3").Nodes, func(n api.NodeStatus) bool { return !n.Online }) {
 			return nil
 		}
@@ -215,9 +215,9 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 	r.PowerOn("n1")
 	r.awaitUpdate("is done", inState(rollout.Done))
 	r.mustHaveRebooted(1, 1, 1)
-	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) || g.MustAnswer(patience).BootID != boot {
+	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) || g.MustRespond(waitTimeout).BootID != boot {
 		t.Errorf("the guest has restarted, or not all is installed: %s", got)
 	}
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }

@@ -49,9 +49,9 @@ mv "$4.$$" "$4"`
 const installedBinary = "/usr/local/sbin/sauh"
 
 // install replaces a node's binary by a rename, as dpkg does. Running programs keep the old one.
-func (r *room) install(node, binary string) {
+func (r *testLab) install(node, binary string) {
 	r.t.Helper()
-	cmd := r.Exec(r.ctx(patience), node, "sh", "-ec", `cat >"$0.new"; chmod 755 "$0.new"; mv "$0.new" "$0"`, installedBinary)
+	cmd := r.Exec(r.ctx(waitTimeout), node, "sh", "-ec", `cat >"$0.new"; chmod 755 "$0.new"; mv "$0.new" "$0"`, installedBinary)
 	file := testutil.Value(os.Open(binary))(r.t)
 	defer file.Close()
 	cmd.Stdin = file
@@ -74,7 +74,7 @@ esac
 `
 
 // openPrevious is open for a cluster that has only ever run the previous release.
-func openPrevious(t *testing.T, binary string) *room {
+func openPrevious(t *testing.T, binary string) *testLab {
 	t.Helper()
 	r := fresh(t, "upgrade", len(nodes()))
 	for _, n := range r.names {
@@ -87,12 +87,12 @@ func openPrevious(t *testing.T, binary string) *room {
 		r.PowerOn(n)
 	}
 	r.BuildCluster()
-	r.AllWell()
+	r.AwaitHealthy()
 	return r
 }
 
 // mustRun fails the test unless a unit's process runs the binary.
-func (r *room) mustRun(node, unit, binary string) {
+func (r *testLab) mustRun(node, unit, binary string) {
 	r.t.Helper()
 	running := fmt.Sprintf("/proc/%d/exe", r.PID(node, unit))
 	if out, err := exec.CommandContext(r.t.Context(), "cmp", running, binary).CombinedOutput(); err != nil {
@@ -101,9 +101,9 @@ func (r *room) mustRun(node, unit, binary string) {
 }
 
 // mustShowVersions waits until a command's table has each node's version.
-func (r *room) mustShowVersions(node, command string, want map[string]string) {
+func (r *testLab) mustShowVersions(node, command string, want map[string]string) {
 	r.t.Helper()
-	r.Eventually(command+" shows the versions", patience, func() error {
+	r.Eventually(command+" shows the versions", waitTimeout, func() error {
 		table := r.Sauh(node, strings.TrimPrefix(command, "sauh "))
 		for name, version := range want {
 			if !slices.ContainsFunc(strings.Split(table.out, "\n"), func(row string) bool {
@@ -118,10 +118,10 @@ func (r *room) mustShowVersions(node, command string, want map[string]string) {
 
 func (g *guest) mustBeGuarded() {
 	g.r.t.Helper()
-	g.r.Eventually(fmt.Sprintf("guest %d is protected", g.id), patience, func() error {
+	g.r.Eventually(fmt.Sprintf("guest %d is HA-managed", g.id), waitTimeout, func() error {
 		st, err := g.HA()
-		if err == nil && (st.Status != "started" || !g.marked(st.Node)) {
-			err = fmt.Errorf("%+v, under the guard: %v", st, g.marked(st.Node))
+		if err == nil && (st.Status != "started" || !g.guarded(st.Node)) {
+			err = fmt.Errorf("%+v, under the guard: %v", st, g.guarded(st.Node))
 		}
 		return err
 	})
@@ -131,11 +131,11 @@ func (g *guest) mustBeGuarded() {
 func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
-	resident, traveler := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n2").Protected()
+	resident, traveler := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n2").WithHA()
 	guests := []*guest{resident, traveler}
 	boots, ledgers := map[model.VMID]string{}, map[model.VMID]*ledger{}
 	for _, g := range guests {
-		boots[g.id], ledgers[g.id] = g.MustAnswer(patience).BootID, g.Ledger()
+		boots[g.id], ledgers[g.id] = g.MustRespond(waitTimeout).BootID, g.Ledger()
 	}
 	versions, epochs := map[string]string{}, map[string]uint64{}
 	for _, n := range r.Cluster("n1").Nodes {
@@ -143,11 +143,11 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	}
 	undisturbed := func() {
 		t.Helper()
-		r.AllWell()
+		r.AwaitHealthy()
 		for _, g := range guests {
 			g.mustBeGuarded()
-			ledgers[g.id].MustGoOn(patience)
-			if g.MustAnswer(patience).BootID != boots[g.id] {
+			ledgers[g.id].MustProgress(waitTimeout)
+			if g.MustRespond(waitTimeout).BootID != boots[g.id] {
 				t.Fatalf("guest %s was restarted", g.id)
 			}
 		}
@@ -179,8 +179,8 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	for _, n := range r.names {
 		r.rebootDrained(n)
 		r.mustRun(n, guardUnit, current)
-		resident.MustMove("n1", patience)
-		traveler.MustMove("n3", patience)
+		resident.AwaitMigration("n1", waitTimeout)
+		traveler.AwaitMigration("n3", waitTimeout)
 		undisturbed()
 	}
 	for _, n := range r.names {
@@ -193,7 +193,7 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	traveler.Migrate("n3", "n2", true)
 	undisturbed()
 	r.PowerOff("n2")
-	r.Eventually("guest 101 is recovered", patience, func() error {
+	r.Eventually("guest 101 is recovered", waitTimeout, func() error {
 		st, err := traveler.Stats()
 		if err == nil && st.BootID == boots[traveler.id] {
 			err = fmt.Errorf("it still has boot ID %s", st.BootID)
@@ -201,13 +201,13 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 		return err
 	})
 	for _, l := range ledgers {
-		l.MustGoOn(patience)
-		l.MustBeWhole()
+		l.MustProgress(waitTimeout)
+		l.MustBeIntact()
 	}
 }
 
 // upgradeAgent replaces a node's agent as the manual describes, and returns the version that status is to show.
-func (r *room) upgradeAgent(node, previous, current string) string {
+func (r *testLab) upgradeAgent(node, previous, current string) string {
 	r.t.Helper()
 	r.mustRun(node, agentUnit, previous)
 	p := r.HowTo("upgrade.md", "Upgrade an installation from source")
@@ -224,17 +224,17 @@ func (r *room) upgradeAgent(node, previous, current string) string {
 }
 
 // rebootDrained reboots a node as the manual describes for replacing its guard.
-func (r *room) rebootDrained(node string) {
+func (r *testLab) rebootDrained(node string) {
 	r.t.Helper()
 	other := r.names[(slices.Index(r.names, node)+1)%len(r.names)]
 	p, init := r.HowTo("upgrade.md", "Replace the guards"), r.initOf(node)
 	p.Run(other, "n2", node)
-	r.Eventually(node+" has rebooted", patience, func() error {
+	r.Eventually(node+" has rebooted", waitTimeout, func() error {
 		if now := r.initOf(node); now == init || now == 0 {
 			return fmt.Errorf("its init is %d, and was %d", now, init)
 		}
 		return nil
 	})
-	r.AllWell()
+	r.AwaitHealthy()
 	p.Run(other, "n2", node)
 }

@@ -56,25 +56,25 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	r.Must("n2", "replication add 103 --to n1 --schedule "+notSoon())
 	mustSync(true)
 
-	r.ownCeph("fast", "")
-	onCeph := r.onCeph(102, "n2").Protected()
-	cephBoot, cephWrites := onCeph.MustAnswer(patience).BootID, onCeph.Ledger()
-	ctBoot, ctWrites := ct.MustAnswer(patience).BootID, ct.Ledger()
+	r.setUpOwnCeph("fast", "")
+	onCeph := r.onCeph(102, "n2").WithHA()
+	cephBoot, cephWrites := onCeph.MustRespond(waitTimeout).BootID, onCeph.Ledger()
+	ctBoot, ctWrites := ct.MustRespond(waitTimeout).BootID, ct.Ledger()
 	undisturbed := func() {
 		t.Helper()
-		r.AllWell()
+		r.AwaitHealthy()
 		onCeph.mustBeGuarded()
-		cephWrites.MustGoOn(patience)
-		ctWrites.MustGoOn(patience)
+		cephWrites.MustProgress(waitTimeout)
+		ctWrites.MustProgress(waitTimeout)
 		files.mustHaveData("n2")
-		if onCeph.MustAnswer(patience).BootID != cephBoot || ct.MustAnswer(patience).BootID != ctBoot {
+		if onCeph.MustRespond(waitTimeout).BootID != cephBoot || ct.MustRespond(waitTimeout).BootID != ctBoot {
 			t.Fatal("the VM on Ceph or the container was restarted")
 		}
 	}
 	migrate := func(from, to string) {
 		t.Helper()
 		onCeph.Migrate(from, to, true)
-		onCeph.MustMove(to, patience)
+		onCeph.AwaitMigration(to, waitTimeout)
 		undisturbed()
 	}
 
@@ -90,7 +90,7 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	backups = append(backups, backUp()) // of the adopted processes
 	migrate("n3", "n1")
 
-	ctWrites.MustBeWhole() // stops the client, which must not reach a restored copy
+	ctWrites.MustBeIntact() // stops the client, which must not reach a restored copy
 	ct.Power("shutdown")
 	ct.MustLeaveNothing()
 	for _, b := range backups {
@@ -110,6 +110,6 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	since := time.Now()
 	vm.failOver() // cuts the power of n1
 	onCeph.MustStartElsewhere("n1", since)
-	cephWrites.MustGoOn(patience)
-	cephWrites.MustBeWhole()
+	cephWrites.MustProgress(waitTimeout)
+	cephWrites.MustBeIntact()
 }

@@ -24,7 +24,7 @@ func TestAnUpgradeDisturbsNoGuestThatTheNewDefaultsWouldRefuse(t *testing.T) {
 	r.Must("n2", "storage add dir share --path /mnt/share --shared --content images")
 	vm := r.Guest(100).On("n1")
 	r.Must("n1", "vm disk move 100 virtio0 --storage share --delete")
-	boot, writes := vm.Protected().MustAnswer(patience).BootID, vm.Ledger()
+	boot, writes := vm.WithHA().MustRespond(waitTimeout).BootID, vm.Ledger()
 
 	r.Must("n1", "net create office --subnet 10.50.0.0/24")
 	nic := map[string]string{"net0": "name=eth0,bridge=office,ip=dhcp"}
@@ -33,18 +33,18 @@ func TestAnUpgradeDisturbsNoGuestThatTheNewDefaultsWouldRefuse(t *testing.T) {
 	const reach = "ping -c 1 -W 2 10.50.0.250"
 	runs := func(ct *probeContainer, script string) {
 		t.Helper()
-		r.Eventually(script, patience, func() error { _, err := ct.TrySh(script); return err })
+		r.Eventually(script, waitTimeout, func() error { _, err := ct.TrySh(script); return err })
 	}
 	runs(router, addAddress)
 	runs(neighbor, reach)
 
 	for _, n := range r.names {
 		r.upgradeAgent(n, previous, current)
-		r.AllWell()
+		r.AwaitHealthy()
 	}
 	shows := func(command, want string) {
 		t.Helper()
-		r.Eventually(command+" shows "+want, patience, func() error {
+		r.Eventually(command+" shows "+want, waitTimeout, func() error {
 			if got := r.Sauh("n1", command); !strings.Contains(got.out, want) {
 				return fmt.Errorf("got %s", got)
 			}
@@ -61,9 +61,9 @@ func TestAnUpgradeDisturbsNoGuestThatTheNewDefaultsWouldRefuse(t *testing.T) {
 	r.Must("n1", "vm disk move 100 virtio0 --storage share --delete")
 	r.Shell("n3", "ls /mnt/share/images/100/vm-100-*")
 	shows("ha check", "1 protected, 0 unprotected")
-	writes.MustGoOn(patience)
-	writes.MustBeWhole()
-	if vm.MustAnswer(patience).BootID != boot {
+	writes.MustProgress(waitTimeout)
+	writes.MustBeIntact()
+	if vm.MustRespond(waitTimeout).BootID != boot {
 		t.Error("the VM was restarted")
 	}
 

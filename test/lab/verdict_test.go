@@ -31,7 +31,7 @@ func TestTheGuestsThatHACheckPromisesAreRecovered(t *testing.T) {
 	}
 	r.Shell("n3", "rm /srv/nas/template/iso/gone.iso")
 	check := func(code int) (c api.HACheck) {
-		r.Eventually(fmt.Sprint("ha check exits with ", code), patience, func() error {
+		r.Eventually(fmt.Sprint("ha check exits with ", code), waitTimeout, func() error {
 			a := r.Sauh("n1", "ha check --output json")
 			testutil.Must(t, json.Unmarshal([]byte(a.out), &c))
 			if a.code != code || len(c.Unchecked) > 0 {
@@ -49,7 +49,7 @@ func TestTheGuestsThatHACheckPromisesAreRecovered(t *testing.T) {
 
 	r.Must("n3", "qm create 104 --memory 32 --virtio0 nas:0.01 --start 1")
 	r.Must("n3", "ha add vm:104")
-	r.Guest(104).AwaitProtected()
+	r.Guest(104).AwaitHA()
 	r.Shell("n3", "rm /srv/nas/images/104/*")
 	promised := check(1).Guests
 	if p := promised[4]; p.Verdict != api.HAUnprotected || !strings.Contains(p.Reason, "could not start it: virtio0") {
@@ -58,7 +58,7 @@ func TestTheGuestsThatHACheckPromisesAreRecovered(t *testing.T) {
 
 	r.PowerOff("n3")
 	for _, p := range promised[:4] {
-		r.Guest(p.VMID).MustBe("running", p.To, patience)
+		r.Guest(p.VMID).MustBe("running", p.To, waitTimeout)
 	}
 	after := check(1).Guests
 	for _, p := range after[:4] {

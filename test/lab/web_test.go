@@ -54,7 +54,7 @@ func TestTheWebUISetsUpZFSWithReplication(t *testing.T) { webLab(t).runSpecs("sc
 
 func TestTheWebUISetsUpCeph(t *testing.T) { webLab(t).runSpecs("scenarios/ceph.spec.ts") }
 
-func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) {
+func TestTheWebUISurvivesLossOfItsNodeAndOfQuorum(t *testing.T) {
 	webLab(t).runSpecs("scenarios/outage.spec.ts")
 }
 

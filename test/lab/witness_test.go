@@ -17,7 +17,7 @@ func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 	if out := steps.Run("n3", "KEY", key); !strings.Contains(out, "n3 (local) (witness)") {
 		t.Errorf("the status does not show the witness:\n%s", out)
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	if err := r.votes("n1", 3, 3, 2); err != nil {
 		t.Error(err)
 	}
@@ -29,7 +29,7 @@ func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 		t.Errorf("maintenance mode of the witness: %s", out)
 	}
 	r.Must("n1", "ha maintenance off n3")
-	g.Protected()
+	g.WithHA()
 	r.Refused("n1", "ha migrate vm:100 --to n3", "n3 is a witness")
 	if out := r.Must("n3", "ha status").out; strings.Contains(out, "n3") {
 		t.Errorf("HA counts the witness as a place for guests:\n%s", out)

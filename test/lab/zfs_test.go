@@ -11,7 +11,7 @@ import (
 )
 
 // startZFS gives a node a pool "tank" in a file, served by its own zfs-fuse. After a power loss it imports that pool.
-func (r *room) startZFS(node string) {
+func (r *testLab) startZFS(node string) {
 	r.t.Helper()
 	r.Shell(node, "PATH=/usr/local/bin:$PATH\n"+provision.ZFSScript) // not an older installedBinary
 }
@@ -27,8 +27,8 @@ func TestAPoolFromTheLabGuideReturnsAfterAPowerLoss(t *testing.T) {
 	r.Must("n2", "vm create 100 --memory 64 --virtio0 tank:0.1")
 	r.PowerOff("n2")
 	r.PowerOn("n2")
-	r.AllWell()
-	r.Eventually("n2 has its pool again", patience, func() error {
+	r.AwaitHealthy()
+	r.Eventually("n2 has its pool again", waitTimeout, func() error {
 		if content := r.Sauh("n2", "storage content tank"); !strings.Contains(content.out, "tank:vm-100-disk-0") {
 			return errors.New(content.String())
 		}

@@ -24,8 +24,8 @@ func (m *machine) screen() (string, error) {
 	return strings.Join(strings.Fields(out), " "), err
 }
 
-// sees waits for text on the screen, saves a screenshot beside the logs, and returns the screen's text.
-func (m *machine) sees(name, text string) (screen string) {
+// awaitScreen waits for text on the screen, saves a screenshot beside the logs, and returns the screen's text.
+func (m *machine) awaitScreen(name, text string) (screen string) {
 	m.t.Helper()
 	until(m.t, fmt.Sprintf("%q on the screen of %s", text, m.name), func() (err error) {
 		if screen, err = m.screen(); err != nil || strings.Contains(screen, text) {
@@ -66,8 +66,8 @@ func (m *machine) press(text string) {
 	}
 }
 
-// prints waits until the serial console has shown text, and returns all of its output.
-func (m *machine) prints(text string) (output string) {
+// awaitSerial waits until the serial console has shown text, and returns all of its output.
+func (m *machine) awaitSerial(text string) (output string) {
 	m.t.Helper()
 	until(m.t, fmt.Sprintf("%q on the serial console of %s", text, m.name), func() error {
 		output = read(m.t, m.site.log(m.name+"-console"))
@@ -83,5 +83,5 @@ func (m *machine) sendSerial(text, reply string) {
 	defer conn.Close()
 	go io.Copy(io.Discard, conn) // unread output would stop the port; the log has a copy
 	testutil.Value(conn.Write([]byte(text)))(m.t)
-	m.prints(reply)
+	m.awaitSerial(reply)
 }

@@ -28,7 +28,7 @@ func isolatedNodeFreezesAndResumesItsGuest(t *testing.T) {
 	g := n1.createGuest(100, "nas", "")
 	g.awaitWrites()
 	g.wantKVM(n1)
-	g.protect(n1)
+	g.addToHA(n1)
 	check := s.undisturbed()
 
 	s.isolateNodes("on")
@@ -73,7 +73,7 @@ func powerLossLosesNothingAcknowledged(t *testing.T) {
 	local := n1.createGuest(101, "local", "--set onboot=1")
 	shared.awaitWrites()
 	local.awaitWrites()
-	shared.protect(n1)
+	shared.addToHA(n1)
 
 	// Each change is acknowledged just before the power fails, long before the kernel would write it back by itself.
 	n1.run("sauh vm set 100 --description before-one-node-fails")
@@ -96,7 +96,7 @@ func watchdogResetsTheNodeBeforeTheTakeover(t *testing.T) {
 	s.addNFS()
 	g := n1.createGuest(100, "nas", "")
 	g.awaitWrites()
-	g.protect(n1)
+	g.addToHA(n1)
 	// A reset leaves the machine off, as the firmware of a server does for minutes. Otherwise it could be back first.
 	n1.control("set-action", map[string]string{"reboot": "shutdown"})
 

@@ -139,8 +139,8 @@ func (g *probeGuest) wantKVM(m *machine) {
 	}
 }
 
-// protect adds the guest to HA and waits until the guard of m covers it.
-func (g *probeGuest) protect(m *machine) {
+// addToHA adds the guest to HA and waits until the guard of m covers it.
+func (g *probeGuest) addToHA(m *machine) {
 	g.t.Helper()
 	m.run(fmt.Sprintf("sauh ha add vm:%d", g.id))
 	m.until("HA to manage the guest", fmt.Sprintf("sauh ha status | grep -E 'vm:%d .*started'", g.id))

@@ -53,7 +53,7 @@ func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 	t.Log(n1.run("sauh vm migrate 100 --to n3 --online >log 2>&1 || { cat log; false; }; tail -n 1 log"))
 	g.awaitWrites()
 	g.wantKVM(n3)
-	g.protect(n3)
+	g.addToHA(n3)
 	n3.kill()
 	g.recoveredOn([]*machine{n1, n2})
 	g.verify(2)
@@ -148,13 +148,13 @@ func (m *machine) wantBlankDisk() {
 
 // refusesItsAnswerFile also starts the text installer on the serial console, and switches the machine off.
 func (m *machine) refusesItsAnswerFile() {
-	if output := m.prints("Press Enter"); !strings.Contains(output, "answer.toml: cluster.create: ") {
+	if output := m.awaitSerial("Press Enter"); !strings.Contains(output, "answer.toml: cluster.create: ") {
 		m.t.Fatalf("the error does not name the field:\n%s", output)
 	}
 	m.screenshot("invalid-answer")
 	m.sendSerial("\r", "Bahasa Indonesia")
 	m.sendSerial("\x1b[B\r", "/dev/nvme0n1")
-	m.prints("dihapus")
+	m.awaitSerial("dihapus")
 	m.kill()
 	m.wantBlankDisk()
 	testutil.Must(m.t, os.Rename(m.site.log(m.name+"-console"), m.site.log(m.name+"-console-invalid")))
@@ -176,14 +176,14 @@ func (m *machine) awaitUnattended() {
 // awaitBanner returns the login screen of a node that has entered its cluster.
 func (m *machine) awaitBanner() string {
 	m.t.Helper()
-	m.sees("first-boot", "https://"+m.mgmt()+":8006/")
+	m.awaitScreen("first-boot", "https://"+m.mgmt()+":8006/")
 	m.until(m.name+" to finish its first boot", "test ! -e /var/lib/sauh-first-boot")
 	m.run("sauh cluster status")
 	until(m.t, "the login prompt of "+m.name+" to name the cluster", func() error {
 		screen, err := m.screen()
 		return is(err == nil && strings.Contains(screen, " test") && !strings.Contains(screen, "setting up"), "%v: %s", err, screen)
 	})
-	return m.sees("login", "login:")
+	return m.awaitScreen("login", "login:")
 }
 
 func (m *machine) typeUpToTheJoin() {
@@ -205,23 +205,23 @@ func (m *machine) typeUpToTheJoin() {
 		{"13-create", "Cluster name", "\x1b"},
 		{"12-cluster", "Decide later", keyDown + "\n"},
 	} {
-		m.sees(page[0], page[1])
+		m.awaitScreen(page[0], page[1])
 		m.press(page[2])
 	}
 }
 
 func (m *machine) typeTheRest(member *machine, fingerprint string) {
-	m.sees("14-member", "Member's address")
+	m.awaitScreen("14-member", "Member's address")
 	m.press(member.mgmt() + "\n\n")
-	m.sees("15-fingerprint", fingerprint)
+	m.awaitScreen("15-fingerprint", fingerprint)
 	m.press(rootPassword + "\n\n")
-	m.sees("16-confirm", "ERASED: /dev/sda")
+	m.awaitScreen("16-confirm", "ERASED: /dev/sda")
 	m.wantBlankDisk()
 	m.press("sda\n\n")
-	m.sees("17-progress", "Copying the system")
-	m.sees("18-finished", "https://"+m.mgmt()+":8006/")
+	m.awaitScreen("17-progress", "Copying the system")
+	m.awaitScreen("18-finished", "https://"+m.mgmt()+":8006/")
 	m.press("\n")
-	m.prints("Start the installed system")
+	m.awaitSerial("Start the installed system")
 }
 
 // wantInstalledNodes checks what the installer has set up, and returns the nodes' machine IDs and host keys.

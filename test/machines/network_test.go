@@ -151,7 +151,7 @@ func badNetworkChangeIsRolledBack(t *testing.T) {
 	s.addNFS()
 	g := n1.createGuest(100, "nas", "")
 	g.awaitWrites()
-	g.protect(n1)
+	g.addToHA(n1)
 	check := s.undisturbed()
 	n1.run("sauh network create vmbr9 --type bridge --cidr 10.9.9.1/24; sauh network apply; ip address show vmbr9 | grep 10.9.9.1")
 	const state = "cat /etc/network/interfaces; ip -4 -br address; ip -4 route; ls /sys/class/net/vmbr0/brif"

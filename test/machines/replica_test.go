@@ -43,7 +43,7 @@ func synchronousReplicasSurviveAPowerLoss(t *testing.T) {
 	thin.trimFrees(n1, n2, "lvs --noheadings -o data_percent thin/")
 	file := replicated(102, "local", "")
 	file.awaitInSync(n1)
-	zvol.protect(n1)
+	zvol.addToHA(n1)
 	file.awaitWrites()
 	n1.until("all replicas to be in sync", "test $(sauh replication list | grep -c ' in-sync') = 3")
 

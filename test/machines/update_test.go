@@ -26,7 +26,7 @@ func clusterUpdateRestartsNoGuest(t *testing.T) {
 echo 'deb [trusted=yes] file:/srv/new ./' >>/etc/apt/sources.list`)
 	})
 	g.awaitWrites()
-	g.protect(n1)
+	g.addToHA(n1)
 	n1.run("sauh cluster address set " + mgmtNetwork + "250/24")
 
 	t.Log(n1.run("sauh cluster update --yes --no-wait"))

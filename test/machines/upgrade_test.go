@@ -19,7 +19,7 @@ func packageUpgradeRestartsNoGuest(t *testing.T) {
 	managed, plain := n1.createGuest(100, "nas", ""), n2.createGuest(101, "local", "")
 	managed.awaitWrites()
 	plain.awaitWrites()
-	managed.protect(n1)
+	managed.addToHA(n1)
 	check := s.undisturbed()
 	processes := func() string { return n1.run("echo "+managed.pid()) + " " + n2.run("echo "+plain.pid()) }
 	before := processes()

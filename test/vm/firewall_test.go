@@ -21,12 +21,12 @@ func TestTheFirewallWorksWithADebianKernel(t *testing.T) {
 		Programs: map[string]string{"tests": tests},
 	}
 	names := []string{
-		"TestForgedConnections", "TestTwoFilteredGuests", "TestANewGuest", "TestAStrayPacket", "TestConnectionsSurvive",
+		"TestForgedConnections", "TestTwoFilteredGuests", "TestANewGuest", "TestAStrayPacket",
 		"TestBridgedPackets", "TestAFilteredGuest", "TestIPFilter", "TestMalformedPackets", "TestConnectionsOfAGuestThatArrives",
 	}
-	said := passes(t, 1, o, "-test.run="+strings.Join(names, "|"))
+	printed := runInVM(t, 1, o, "-test.run="+strings.Join(names, "|"))
 	for _, name := range names {
-		if !strings.Contains(said, "--- PASS: "+name) {
+		if !strings.Contains(printed, "--- PASS: "+name) {
 			t.Errorf("%s did not pass", name)
 		}
 	}

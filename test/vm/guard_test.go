@@ -14,24 +14,24 @@ import (
 func TestAKVMGuestWithVhostIsFrozenThawedAndKilledWithoutAReset(t *testing.T) {
 	t.Parallel()
 	const modules = "i6300esb irqbypass kvm ccp kvm_amd tun tap vhost_iotlb vhost vhost_net"
-	said := boot(t, "kvm", modules, "-cpu", "EPYC,+svm,+npt", "-no-reboot")
-	running := find(t, said, 0, "GROUP frozen=false awake=true")
-	frozen := said[find(t, said, running, "GROUP frozen=true awake=false")].text
-	if !strings.Contains(said[running].text, "vhost-") || !strings.Contains(frozen, "kvm-nx-lpage") {
+	printed := boot(t, "kvm", modules, "-cpu", "EPYC,+svm,+npt", "-no-reboot")
+	running := find(t, printed, 0, "GROUP frozen=false awake=true")
+	frozen := printed[find(t, printed, running, "GROUP frozen=true awake=false")].text
+	if !strings.Contains(printed[running].text, "vhost-") || !strings.Contains(frozen, "kvm-nx-lpage") {
 		t.Errorf("the cgroup lacks the threads of KVM and vhost: %s", frozen)
 	}
-	pausedWithoutReset(t, said)
-	find(t, said, running, "FENCED removed=true")
+	pausedWithoutReset(t, printed)
+	find(t, printed, running, "FENCED removed=true")
 }
 
 func TestTheGuardResetsWithSysrqBeforeTheDeadline(t *testing.T) {
 	t.Parallel()
-	said := boot(t, "late-writes", "i6300esb", "-no-reboot")
-	silence := find(t, said, 0, "SILENCE")
-	last := said[find(t, said, silence, "sysrq: Resetting")-1]
+	printed := boot(t, "late-writes", "i6300esb", "-no-reboot")
+	silence := find(t, printed, 0, "SILENCE")
+	last := printed[find(t, printed, silence, "sysrq: Resetting")-1]
 	p := lease.DefaultParams()
-	if lived := last.at - said[silence].at; lived > p.Lease-p.FreezeMargin+100*time.Millisecond {
-		t.Errorf("the machine lived on for %v after the last renewal", lived)
+	if lived := last.at - printed[silence].at; lived > p.Lease-p.FreezeMargin+100*time.Millisecond {
+		t.Errorf("the machine kept running for %v after the last renewal", lived)
 	}
 }
 
@@ -41,9 +41,9 @@ func TestTheGuardBlocksConnectionsWithADebianKernel(t *testing.T) {
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/ha/guard")
 	o := image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}}
 	names := []string{"TestAFreezeAlone", "TestAFrozenGuestSendsNothing", "TestTheSocketsOfAGuestThatIsGone", "TestABlockOutlastsItsGuard"}
-	said := passes(t, 1, o, "-test.run="+strings.Join(names, "|"))
+	printed := runInVM(t, 1, o, "-test.run="+strings.Join(names, "|"))
 	for _, name := range names {
-		if !strings.Contains(said, "--- PASS: "+name) {
+		if !strings.Contains(printed, "--- PASS: "+name) {
 			t.Errorf("%s did not pass", name)
 		}
 	}
@@ -59,18 +59,18 @@ const iTCOModules = "softdog lpc_ich intel_pmc_bxt iTCO_vendor_support iTCO_wdt"
 
 func TestAnITCOWatchdogIsPreferredToSoftdogAndCountedTwice(t *testing.T) {
 	t.Parallel()
-	said := boot(t, "kill", iTCOModules, q35()...)
-	first := find(t, said, 0, `GUARD identity="iTCO_wdt" grade=hardware timeout=6 `)
-	lived := said[len(said)-1].at - said[find(t, said, first, "KILL")].at
+	printed := boot(t, "kill", iTCOModules, q35()...)
+	first := find(t, printed, 0, `GUARD identity="iTCO_wdt" grade=hardware timeout=6 `)
+	lived := printed[len(printed)-1].at - printed[find(t, printed, first, "KILL")].at
 	if lived <= watchdog()+time.Second || lived > 2*watchdog()+100*time.Millisecond {
-		t.Errorf("the machine lived on for %v, want two countdowns of %v", lived, watchdog())
+		t.Errorf("the machine kept running for %v, want two countdowns of %v", lived, watchdog())
 	}
 }
 
 func TestAnIPMIWatchdogResetsAMachineWhoseGuardIsKilled(t *testing.T) {
 	t.Parallel()
-	said := boot(t, "kill", "ipmi_msghandler ipmi_si ipmi_watchdog",
+	printed := boot(t, "kill", "ipmi_msghandler ipmi_si ipmi_watchdog",
 		"-device", "ipmi-bmc-sim,id=bmc", "-device", "isa-ipmi-kcs,bmc=bmc", "-no-reboot")
-	first := find(t, said, 0, armed("IPMI", "hardware"))
-	livedOn(t, said[find(t, said, first, "KILL")], said[len(said)-1])
+	first := find(t, printed, 0, armed("IPMI", "hardware"))
+	checkResetDelay(t, printed[find(t, printed, first, "KILL")], printed[len(printed)-1])
 }

@@ -21,9 +21,9 @@ func TestGuestNetworksWorkWithADebianKernel(t *testing.T) {
 		Programs: map[string]string{"tests": compile(t, "test", "-c", "sauh.dev/sauh/internal/agent/cluster/guestnet")},
 	}
 	names := []string{"TestAGuestKeepsItsName", "TestFirewallsOfGuestsAndNodes", "TestGuestsReachNeither"}
-	said := passes(t, 1, o, "-test.run="+strings.Join(names, "|"))
+	printed := runInVM(t, 1, o, "-test.run="+strings.Join(names, "|"))
 	for _, name := range names {
-		if !strings.Contains(said, "--- PASS: "+name) {
+		if !strings.Contains(printed, "--- PASS: "+name) {
 			t.Errorf("%s did not pass", name)
 		}
 	}

@@ -16,22 +16,23 @@ import (
 	"sauh.dev/sauh/internal/lab/image"
 )
 
-// nfsModules are those of NFS and what they need.
+// nfsModules are the kernel modules for NFS, with their dependencies.
 func nfsModules() []string {
 	return strings.Fields(hostModules + `sunrpc grace lockd nfs dns_resolver nfsv4 nfs_acl auth_rpcgss nfsd`)
 }
 
-// sameOnEveryFileSystem are tests of storagetest that pass, too, but say nothing of NFS: emulated they would take as long as the rest together.
-const sameOnEveryFileSystem = "TestNFSPassesTheSuite/(Bad|Strange|AGuestCanUse|AnImportMayGrow|ASnapshotKeeps|ABaseIsNever|AVolumeIsCopied)|TestAGuestStandsStill"
+// genericFileSystemTests matches the storagetest cases to skip. They pass but are not specific to NFS, and under
+// emulation would take as long as the rest together.
+const genericFileSystemTests = "TestNFSPassesTheSuite/(Bad|Strange|AGuestCanUse|AnImportMayGrow|ASnapshotKeeps|ABaseIsNever|AVolumeIsCopied)|TestGuestStallsDuringServerOutage"
 
-// The tests of the package nfs below this one run in a machine whose kernel has NFS's client and server.
+// Runs the tests of the subpackage nfs in a VM whose kernel has the NFS client and server.
 func TestTheNFSDriverWorksWithARealServer(t *testing.T) {
 	t.Parallel()
 	init := compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/nfs")
-	passes(t, 1, image.DirectOptions{Kernel: image.StandardKernel, Modules: nfsModules(), Init: init}, "-test.skip="+sameOnEveryFileSystem)
+	runInVM(t, 1, image.DirectOptions{Kernel: image.StandardKernel, Modules: nfsModules(), Init: init}, "-test.skip="+genericFileSystemTests)
 }
 
-// compile makes a static program by a command of go whose last argument is a package.
+// compile builds a static program with a go command whose last argument is a package.
 func compile(t *testing.T, args ...string) (program string) {
 	t.Helper()
 	last := len(args) - 1
@@ -44,26 +45,27 @@ func compile(t *testing.T, args ...string) (program string) {
 	return program
 }
 
-// hostModules are those of the file system through which a machine sees the programs of its host, in the order in which they need one another.
+// hostModules are the 9p modules, in dependency order, through which a VM sees the host's programs.
 const hostModules = "netfs 9pnet 9pnet_virtio 9p "
 
-// hangGuard ends a machine that does not finish. It is no speed target.
+// hangGuard stops a VM that does not finish. It is not a speed target.
 const hangGuard = 90 * time.Minute
 
-// passes boots a machine with so many processors whose init runs tests with args and says how they ended. It returns all that they said.
-func passes(t *testing.T, processors int, o image.DirectOptions, args ...string) (said string) {
+// runInVM boots a VM with that many CPUs, whose init runs tests with args. The tests must pass. It returns their
+// output.
+func runInVM(t *testing.T, cpus int, o image.DirectOptions, args ...string) (printed string) {
 	t.Helper()
-	return passesWith(t, processors, o, nil, args...)
+	return runInVMWith(t, cpus, o, nil, args...)
 }
 
-// passesWith is passes with further arguments for QEMU.
-func passesWith(t *testing.T, processors int, o image.DirectOptions, devices []string, args ...string) (said string) {
+// runInVMWith is like runInVM, with extra QEMU arguments.
+func runInVMWith(t *testing.T, cpus int, o image.DirectOptions, devices []string, args ...string) (printed string) {
 	t.Helper()
 	kernel, initrd, err := image.Direct(t.Context(), t.TempDir(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	machine := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(devices, "-accel", "tcg", "-machine", "pc", "-m", "1536", "-smp", strconv.Itoa(processors), "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
+	machine := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(devices, "-accel", "tcg", "-machine", "pc", "-m", "1536", "-smp", strconv.Itoa(cpus), "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", kernel, "-initrd", initrd,
 		"-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init -- -test.v -test.timeout="+hangGuard.String()+" "+strings.Join(args, " "),
 		"-serial", "stdio", "-virtfs", "local,path=/usr,mount_tag=usr,security_model=none,readonly=on")...)
@@ -80,11 +82,11 @@ func passesWith(t *testing.T, processors int, o image.DirectOptions, devices []s
 	passed := false
 	for in := bufio.NewScanner(out); in.Scan(); {
 		t.Log(in.Text())
-		said += in.Text() + "\n"
+		printed += in.Text() + "\n"
 		passed = passed || strings.HasPrefix(in.Text(), "VM ended 0")
 	}
 	if err := machine.Wait(); err != nil || !passed {
 		t.Errorf("the tests in the machine failed: %v", err)
 	}
-	return said
+	return printed
 }

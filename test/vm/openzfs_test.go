@@ -10,37 +10,38 @@ import (
 	"sauh.dev/sauh/internal/lab/image"
 )
 
-// ofTheFuse are tests of storage/zfs that concern zfs-fuse alone, the stand-in for what is real here, and one that needs many random bytes, which are slow there.
-const ofTheFuse = "TestAPoolThatHangs|TestVolumesAreThereAgain|TestAPoolWithoutAMountPoint|TestZvolsPassTheSuite|TestOpenZFSIsToldWhatToDo|TestAnImportThatIsStopped"
+// fuseOnlyTests matches the tests of storage/zfs to skip: those specific to zfs-fuse, and one that needs many random
+// bytes, which are slow to generate under emulation.
+const fuseOnlyTests = "TestAPoolThatHangs|TestVolumesAreThereAgain|TestAPoolWithoutAMountPoint|TestZvolsPassTheSuite|TestOpenZFSIsToldWhatToDo|TestAnImportThatIsStopped"
 
-// The tests of storage/zfs run in a machine whose kernel has OpenZFS.
+// Runs the tests of storage/zfs in a VM whose kernel has OpenZFS.
 func TestTheZFSDriverWorksWithOpenZFS(t *testing.T) {
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/storage/zfs")
 	for name, part := range map[string]struct{ args, passed string }{
 		"suite": {"-test.run=^TestVolumesPassTheSuite", "--- PASS: TestVolumesPassTheSuite"},
-		"rest":  {"-test.skip=TestVolumesPassTheSuite|" + ofTheFuse, "--- PASS: TestACopyGoesOnWhereItBrokeOff"},
+		"rest":  {"-test.skip=TestVolumesPassTheSuite|" + fuseOnlyTests, "--- PASS: TestACopyGoesOnWhereItBrokeOff"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if said := passesWithOpenZFS(t, tests, part.args); !strings.Contains(said, part.passed) {
-				t.Errorf("it did not say %q", part.passed)
+			if printed := runWithOpenZFS(t, tests, part.args); !strings.Contains(printed, part.passed) {
+				t.Errorf("the output lacks %q", part.passed)
 			}
 		})
 	}
 }
 
-// A guest in that machine has its disk there: package nested has it.
+// Runs a guest (package nested) from a zvol in that VM.
 func TestAGuestRunsFromZvols(t *testing.T) {
-	passesWithOpenZFS(t, compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/zvol"))
+	runWithOpenZFS(t, compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/zvol"))
 }
 
-// passesWithOpenZFS is passes for a program of tests that need OpenZFS.
-func passesWithOpenZFS(t *testing.T, tests string, args ...string) (said string) {
+// runWithOpenZFS is like runInVM, for a test binary that needs OpenZFS.
+func runWithOpenZFS(t *testing.T, tests string, args ...string) (printed string) {
 	t.Helper()
 	made := os.Getenv("SAUH_OPENZFS")
 	if made == "" {
 		t.Fatal("needs OpenZFS for a kernel of its own: run make test-full AREA=openzfs")
 	}
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/openzfs")
-	return passesWith(t, 2, image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}},
+	return runInVMWith(t, 2, image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}},
 		[]string{"-virtfs", "local,path=" + made + ",mount_tag=openzfs,security_model=none,readonly=on"}, args...)
 }

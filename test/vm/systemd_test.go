@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/vm/osimage"
 )
 
-// installed is what a person does on a new machine, by the README, and what the machine says of itself then and after a reboot.
-const installed = `#!/bin/sh
+// installScript follows the README on a new machine, and prints the node's status then and after a reboot.
+const installScript = `#!/bin/sh
 install -D /mnt/sauh /usr/local/bin/sauh
 cp /mnt/*.service /etc/systemd/system/
 mkdir -p /etc/sauh /var/log/journal /etc/systemd/system/sauh-guard.service.d
@@ -45,8 +45,8 @@ chmod +x /var/lib/cloud/scripts/per-boot/said
 systemctl reboot
 `
 
-// A machine with Debian 13 and systemd, to which somebody brings the program and the units, is a node that survives its reboot.
-func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
+// After the binary and the units are installed, a Debian 13 machine with systemd is a node that survives a reboot.
+func TestSystemdStartsAndCleanlyStopsANode(t *testing.T) {
 	disk, err := osimage.Debian(t.Context(), osimage.Options{Release: "13"})
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 		{Path: "user-data", Data: []byte("#cloud-config\npackage_update: false\nruncmd:\n- [sh, -c, 'mkdir -p /mnt; mount -o ro /dev/disk/by-label/cidata /mnt; sh /mnt/install > /dev/ttyS1 2>&1']\n")},
 		{Path: "network-config", Data: []byte("version: 2\nethernets:\n" +
 			"  a: {match: {macaddress: '52:54:00:09:01:01'}, addresses: [10.9.1.1/24]}\n  b: {match: {macaddress: '52:54:00:09:02:01'}, addresses: [10.9.2.1/24]}\n")},
-		{Path: "install", Data: []byte(installed)},
+		{Path: "install", Data: []byte(installScript)},
 	}
 	units, err := filepath.Glob("../../packaging/systemd/*.service")
 	if err != nil || len(units) == 0 {
@@ -99,14 +99,14 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 		"-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own, "-drive", "if=virtio,format=raw,readonly=on,file="+seed,
 		"-netdev", "user,id=a,restrict=on", "-device", "virtio-net-pci,netdev=a,mac=52:54:00:09:01:01",
 		"-netdev", "user,id=b,restrict=on", "-device", "virtio-net-pci,netdev=b,mac=52:54:00:09:02:01")
-	said, err := os.ReadFile(output)
+	printed, err := os.ReadFile(output)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
 		"first units: active active active", "restarted units: active active active", "second units: active active active", "second cluster: Cluster: demo", ":nodereboot:n1:root@pam: OK",
 	} {
-		if !strings.Contains(string(said), want) {
+		if !strings.Contains(string(printed), want) {
 			t.Errorf("it never said %q", want)
 		}
 	}

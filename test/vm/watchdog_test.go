@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/lab/image"
 )
 
-// line is what the machine said at a time of its own.
+// line is a line of the VM's output, with the VM's own timestamp.
 type line struct {
 	at   time.Duration
 	text string
@@ -40,9 +40,9 @@ func build(t *testing.T, modules string) (kernel, initrd string) {
 	return kernel, initrd
 }
 
-// boot runs a machine with the modules named until it powers itself off, and returns what it said over all its boots.
-// The machine runs in simulated time: its clocks, the watchdog's included, advance by four nanoseconds per instruction
-// and skip idle periods. So no time that it reports depends on the speed or the load of the host.
+// boot runs a VM with the given modules until it powers itself off, and returns its output from all boots. The VM runs
+// in simulated time: its clocks, the watchdog's included, advance by four nanoseconds per instruction and skip idle
+// periods. So no time that it reports depends on the speed or the load of the host.
 func boot(t *testing.T, scenario, modules string, options ...string) []line {
 	t.Helper()
 	kernel, initrd := build(t, modules)
@@ -64,18 +64,18 @@ func boot(t *testing.T, scenario, modules string, options ...string) []line {
 	_ = write.Close()
 	stop := time.AfterFunc(hangGuard, func() { _ = cmd.Process.Kill() })
 	defer stop.Stop()
-	var said []line
+	var printed []line
 	in := bufio.NewScanner(read)
 	for in.Scan() {
 		t.Log(in.Text())
 		if l, err := parse(in.Text()); err == nil {
-			said = append(said, l)
+			printed = append(printed, l)
 		}
 	}
 	if err := cmd.Wait(); err != nil {
 		t.Errorf("QEMU: %v", err)
 	}
-	return said
+	return printed
 }
 
 func parse(s string) (line, error) {
@@ -91,81 +91,82 @@ func parse(s string) (line, error) {
 	return line{time.Duration(ms) * time.Millisecond, strings.TrimSpace(text)}, nil
 }
 
-// find is the index of the first line that begins so, or the end of the test.
-func find(t *testing.T, said []line, from int, prefix string) int {
+// find returns the index of the first line with the prefix, or fails the test.
+func find(t *testing.T, printed []line, from int, prefix string) int {
 	t.Helper()
-	for i := from; i < len(said); i++ {
-		if strings.HasPrefix(said[i].text, prefix) {
+	for i := from; i < len(printed); i++ {
+		if strings.HasPrefix(printed[i].text, prefix) {
 			return i
 		}
 	}
-	t.Fatalf("the machine did not say %q", prefix)
+	t.Fatalf("the machine did not print %q", prefix)
 	return 0
 }
 
-func TestAMachineWhoseGuardIsKilledIsResetByItsWatchdogAndSaysSoAfterwards(t *testing.T) {
+func TestWatchdogResetsAfterGuardIsKilledAndResetIsReported(t *testing.T) {
 	t.Parallel()
-	said := boot(t, "kill", "i6300esb")
-	first := find(t, said, 0, "GUARD")
-	if want := armed("i6300ESB timer", "hardware"); said[first].text != want {
-		t.Errorf("got %s, want %s", said[first].text, want)
+	printed := boot(t, "kill", "i6300esb")
+	first := find(t, printed, 0, "GUARD")
+	if want := armed("i6300ESB timer", "hardware"); printed[first].text != want {
+		t.Errorf("got %s, want %s", printed[first].text, want)
 	}
-	kill := find(t, said, first, "KILL")
-	second := find(t, said, kill, "GUARD")
-	livedOn(t, said[kill], said[second-1])
-	if !strings.HasSuffix(said[second].text, "reset=true") {
-		t.Errorf("after the reset: %s", said[second].text)
+	kill := find(t, printed, first, "KILL")
+	second := find(t, printed, kill, "GUARD")
+	checkResetDelay(t, printed[kill], printed[second-1])
+	if !strings.HasSuffix(printed[second].text, "reset=true") {
+		t.Errorf("after the reset: %s", printed[second].text)
 	}
 }
 
-// watchdog is the time that the guard gives the machine's.
+// watchdog returns the timeout that the guard sets on the watchdog.
 func watchdog() time.Duration { return lease.GuardParams().Watchdog }
 
-// armed is what a guard says of its watchdog in a first boot.
+// armed returns the guard's expected watchdog status on a first boot.
 func armed(identity, grade string) string {
 	return fmt.Sprintf("GUARD identity=%q grade=%s timeout=%d reset=false", identity, grade, int(watchdog().Seconds()))
 }
 
-// livedOn checks how long the machine lived after its guard was killed; it says every 50 ms that it does.
-func livedOn(t *testing.T, kill, last line) {
+// checkResetDelay checks how long the VM ran after its guard was killed. The VM prints a line every 50 ms.
+func checkResetDelay(t *testing.T, kill, last line) {
 	t.Helper()
 	lived := last.at - kill.at
-	t.Logf("the machine lived on for %v after the guard was killed", lived)
+	t.Logf("the machine kept running for %v after the guard was killed", lived)
 	if lived > watchdog()+100*time.Millisecond {
-		t.Errorf("the machine lived on for %v, the watchdog has %v", lived, watchdog())
+		t.Errorf("the machine kept running for %v, the watchdog has %v", lived, watchdog())
 	}
 	if lived < watchdog()/2 {
-		t.Errorf("the machine ended after %v: not by its watchdog", lived)
+		t.Errorf("the machine stopped after %v, so not because of its watchdog", lived)
 	}
 }
 
-func TestTheKernelsSoftwareWatchdogResetsTooAndIsShownAsSecondClass(t *testing.T) {
+func TestSoftdogResetsAndIsReportedAsLowerGrade(t *testing.T) {
 	t.Parallel()
-	said := boot(t, "kill", "softdog", "-no-reboot") // it keeps no evidence over a reset, so the machine ends there
-	first := find(t, said, 0, "GUARD")
-	if want := armed("Software Watchdog", "software"); said[first].text != want {
-		t.Errorf("got %s, want %s", said[first].text, want)
+	// softdog keeps no boot status across a reset, so the VM exits there
+	printed := boot(t, "kill", "softdog", "-no-reboot")
+	first := find(t, printed, 0, "GUARD")
+	if want := armed("Software Watchdog", "software"); printed[first].text != want {
+		t.Errorf("got %s, want %s", printed[first].text, want)
 	}
-	livedOn(t, said[find(t, said, first, "KILL")], said[len(said)-1])
+	checkResetDelay(t, printed[find(t, printed, first, "KILL")], printed[len(printed)-1])
 }
 
 // pausedWithoutReset checks that the guest was frozen in time, stayed frozen and was thawed.
-func pausedWithoutReset(t *testing.T, said []line) {
+func pausedWithoutReset(t *testing.T, printed []line) {
 	t.Helper()
-	silence := find(t, said, 0, "SILENCE")
-	frozen := find(t, said, silence, "FROZEN")
-	if took := said[frozen].at - said[silence].at; took > lease.DefaultParams().Lease {
+	silence := find(t, printed, 0, "SILENCE")
+	frozen := find(t, printed, silence, "FROZEN")
+	if took := printed[frozen].at - printed[silence].at; took > lease.DefaultParams().Lease {
 		t.Errorf("the guest was frozen %v after the last renewal, later than its lease", took)
 	}
 	var before, after int
-	rested := find(t, said, frozen, "RESTED")
-	if _, err := fmt.Sscanf(said[rested].text, "RESTED from %d to %d", &before, &after); err != nil || before != after || before == 0 {
-		t.Errorf("%s, %v", said[rested].text, err)
+	rested := find(t, printed, frozen, "RESTED")
+	if _, err := fmt.Sscanf(printed[rested].text, "RESTED from %d to %d", &before, &after); err != nil || before != after || before == 0 {
+		t.Errorf("%s, %v", printed[rested].text, err)
 	}
-	find(t, said, rested, "THAWED")
-	for i, l := range said {
+	find(t, printed, rested, "THAWED")
+	for i, l := range printed {
 		if strings.HasPrefix(l.text, "FAILED") || i > 0 && strings.HasPrefix(l.text, "GUARD") {
-			t.Errorf("the machine said %s", l.text)
+			t.Errorf("the machine printed %s", l.text)
 		}
 	}
 }

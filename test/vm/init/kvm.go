@@ -66,7 +66,7 @@ func startKVM() error {
 	go func() {
 		runtime.LockOSThread()
 		ioctl(vcpu, kvmRun)
-		say("FAILED the virtual CPU stopped: %v", err)
+		report("FAILED the virtual CPU stopped: %v", err)
 	}()
 	return nil
 }
@@ -75,8 +75,8 @@ func guestGroup() sys.Cgroup {
 	return sys.Cgroup(filepath.Join(guard.GuestsDir(guard.DefaultCgroupRoot), "100"))
 }
 
-// sayGroup reports the kernel's and the agent's view of the guest's cgroup, and where each thread sleeps.
-func sayGroup() error {
+// reportGroup reports the kernel's and the agent's view of the guest's cgroup, and where each thread sleeps.
+func reportGroup() error {
 	group := guestGroup()
 	read := func(path ...string) []string {
 		text, _ := os.ReadFile(filepath.Join(path...))
@@ -86,20 +86,20 @@ func sayGroup() error {
 	for _, id := range read(string(group), "cgroup.threads") {
 		threads = append(threads, strings.Join(append(read("/proc", id, "comm"), read("/proc", id, "wchan")...), ":"))
 	}
-	look, err := group.Monitor()
+	monitor, err := group.Monitor()
 	if err != nil {
 		return err
 	}
-	defer look.Close()
+	defer monitor.Close()
 	frozen, err := group.Frozen()
-	awake, lookErr := look.Awake()
-	say("GROUP frozen=%v awake=%v events=%v threads=%v", frozen, awake, read(string(group), "cgroup.events"), threads)
-	return errors.Join(err, lookErr)
+	awake, monitorErr := monitor.Awake()
+	report("GROUP frozen=%v awake=%v events=%v threads=%v", frozen, awake, read(string(group), "cgroup.events"), threads)
+	return errors.Join(err, monitorErr)
 }
 
-// frozenAndFenced freezes and thaws the guest, and then fences the node.
-func frozenAndFenced(ctx context.Context, c *guard.Client, renewing *atomic.Bool) error {
-	if err := errors.Join(sayGroup(), frozen(ctx, c, renewing)); err != nil {
+// freezeAndFence freezes and thaws the guest, and then fences the node.
+func freezeAndFence(ctx context.Context, c *guard.Client, renewing *atomic.Bool) error {
+	if err := errors.Join(reportGroup(), freezeAndThaw(ctx, c, renewing)); err != nil {
 		return err
 	}
 	renewing.Store(false)
@@ -107,6 +107,6 @@ func frozenAndFenced(ctx context.Context, c *guard.Client, renewing *atomic.Bool
 		return err
 	}
 	_, err := os.Stat(string(guestGroup()))
-	say("FENCED removed=%v", errors.Is(err, os.ErrNotExist))
+	report("FENCED removed=%v", errors.Is(err, os.ErrNotExist))
 	return nil
 }

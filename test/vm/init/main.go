@@ -1,5 +1,5 @@
-// Command init is pid 1 of the machines that test/vm boots. It starts the guard, plays the agent,
-// and tells on the serial port what it sees; it does nothing outside of a virtual machine.
+// Command init is PID 1 of the VMs that test/vm boots. It starts the guard, acts as the agent, and reports its
+// observations on the serial port. It does nothing outside a VM.
 package main
 
 import (
@@ -28,8 +28,8 @@ import (
 const (
 	counterFile = "/run/count"
 	epoch       = 1
-	// rest is how long a frozen guest is watched: four times the watchdog's timeout.
-	rest = 20 * time.Second
+	// freezeTime is how long a frozen guest is watched: four times the watchdog's timeout.
+	freezeTime = 20 * time.Second
 )
 
 func main() {
@@ -38,7 +38,7 @@ func main() {
 	}
 	if len(os.Args) == 2 && os.Args[1] == "count-kvm" {
 		if err := startKVM(); err != nil {
-			say("FAILED %v", err)
+			report("FAILED %v", err)
 			os.Exit(1)
 		}
 		count()
@@ -49,25 +49,25 @@ func main() {
 	}
 	if len(os.Args) > 1 {
 		code := 0
-		if err := tests(context.Background()); err != nil {
+		if err := runTests(context.Background()); err != nil {
 			fmt.Println(err)
 			code = 1
 		}
 		fmt.Println("VM ended", code)
 	} else if err := run(context.Background()); err != nil {
-		say("FAILED %v", err)
+		report("FAILED %v", err)
 	}
 	unix.Sync()
 	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 	select {}
 }
 
-// say writes a line that the test reads; the time is the machine's own.
-func say(format string, args ...any) {
+// report prints a line for the test, with the VM's boot time.
+func report(format string, args ...any) {
 	fmt.Printf("VM %d %s\n", sys.BootTime().Milliseconds(), fmt.Sprintf(format, args...))
 }
 
-// count is the guest: it writes how far it has come.
+// count is the guest process. It keeps writing a counter to a file.
 func count() {
 	for n := 1; ; n++ {
 		_ = os.WriteFile(counterFile+".new", []byte(strconv.Itoa(n)), 0o644)
@@ -100,7 +100,7 @@ func run(ctx context.Context) error {
 	}
 	var renewing atomic.Bool
 	renewing.Store(true)
-	go func() { // plays the agent as long as the machine lives
+	go func() { // renew the lease as the agent does
 		for ; ; <-time.After(params.Renew) {
 			if renewing.Load() {
 				_ = client.Renew(ctx, epoch, sys.BootTime()+params.Lease)
@@ -111,9 +111,9 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	say("GUARD identity=%q grade=%s timeout=%v reset=%v", st.Identity, st.Grade, st.TimeoutS, st.WatchdogReset)
+	report("GUARD identity=%q grade=%s timeout=%v reset=%v", st.Identity, st.Grade, st.TimeoutS, st.WatchdogReset)
 	if st.WatchdogReset {
-		return nil // the second boot: that was to be seen
+		return nil // the second boot only reports the reset
 	}
 	_, scenario, _ := strings.Cut(strings.TrimSpace(string(line)), "scenario=")
 	if err := startGuest(ctx, client, scenario); err != nil {
@@ -121,19 +121,19 @@ func run(ctx context.Context) error {
 	}
 	switch scenario {
 	case "kill":
-		return killed(g)
+		return killGuard(g)
 	case "kvm":
-		return frozenAndFenced(ctx, client, &renewing)
+		return freezeAndFence(ctx, client, &renewing)
 	case "late-writes":
-		say("SILENCE")
+		report("SILENCE")
 		renewing.Store(false)
-		return alive()
+		return reportAlive()
 	}
 	return errors.New("no scenario in the kernel's command line")
 }
 
-// tests runs the program of tests that lies beside this one, with the arguments that the kernel was given behind "--".
-func tests(ctx context.Context) error {
+// runTests runs the test binary /tests with the kernel arguments that follow "--".
+func runTests(ctx context.Context) error {
 	if err := errors.Join(mounts(), guest.LoadModules(guest.ModuleDir), guesttest.MountHost()); err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func await(ctx context.Context, c *guard.Client, ok func(guard.Status) bool) (gu
 		}
 		<-time.After(100 * time.Millisecond)
 	}
-	return st, fmt.Errorf("the guard does not come to what was waited for: %+v, %w", st, err)
+	return st, fmt.Errorf("the guard did not reach the expected state: %+v, %w", st, err)
 }
 
 // startGuest starts the counter in a protected group.
@@ -219,7 +219,7 @@ func startGuest(ctx context.Context, c *guard.Client, scenario string) error {
 	}
 	for range 100 {
 		if counted() > 10 {
-			say("GUEST runs")
+			report("GUEST runs")
 			return nil
 		}
 		<-time.After(50 * time.Millisecond)
@@ -227,43 +227,44 @@ func startGuest(ctx context.Context, c *guard.Client, scenario string) error {
 	return errors.New("the guest does not count")
 }
 
-// killed kills the guard and tells for how long the machine lives on.
-func killed(g *os.Process) error {
-	say("KILL")
+// killGuard kills the guard and reports for how long the VM keeps running.
+func killGuard(g *os.Process) error {
+	report("KILL")
 	if err := g.Kill(); err != nil {
 		return err
 	}
-	return alive()
+	return reportAlive()
 }
 
-// alive reports that the machine runs until it is reset.
-func alive() error {
+// reportAlive prints a line every 50 ms until the VM is reset.
+func reportAlive() error {
 	for range 600 {
-		say("ALIVE guest=%d", counted())
+		report("ALIVE guest=%d", counted())
 		<-time.After(50 * time.Millisecond)
 	}
-	return errors.New("the machine lived on for 30 s")
+	return errors.New("the machine was not reset within 30 s")
 }
 
-// frozen lets the lease end and comes back long after: the guest must rest and then go on, and the machine must live.
-func frozen(ctx context.Context, c *guard.Client, renewing *atomic.Bool) error {
-	say("SILENCE")
+// freezeAndThaw lets the lease expire and renews it much later. The guest must stay frozen and then resume, and the VM
+// must not be reset.
+func freezeAndThaw(ctx context.Context, c *guard.Client, renewing *atomic.Bool) error {
+	report("SILENCE")
 	renewing.Store(false)
 	if _, err := await(ctx, c, func(s guard.Status) bool { return len(s.Groups) == 1 && s.Groups[0].State == lease.Frozen }); err != nil {
 		return err
 	}
 	before := counted()
-	say("FROZEN at %d", before)
-	if err := sayGroup(); err != nil {
+	report("FROZEN at %d", before)
+	if err := reportGroup(); err != nil {
 		return err
 	}
-	<-time.After(rest)
+	<-time.After(freezeTime)
 	after := counted()
-	say("RESTED from %d to %d", before, after)
+	report("RESTED from %d to %d", before, after)
 	renewing.Store(true)
 	for range 100 {
 		if counted() > after+10 {
-			say("THAWED at %d", counted())
+			report("THAWED at %d", counted())
 			return nil
 		}
 		<-time.After(100 * time.Millisecond)

@@ -34,7 +34,7 @@ func command(t *testing.T, line string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// group makes a volume group with a thin pool, on a disk that is a file in memory.
+// group creates a volume group with a thin pool on a loop device in memory.
 func group(t *testing.T) {
 	t.Helper()
 	const disk = "/tmp/disk"
@@ -43,7 +43,7 @@ func group(t *testing.T) {
 	command(t, "lvcreate --yes --type thin-pool --size 256m --poolmetadatasize 4m --name data pve")
 }
 
-// guestDisk is a volume with the guest in it, as an import makes it.
+// guestDisk imports the guest's image into a volume.
 func guestDisk(t *testing.T, d storage.Driver) (volid, path string) {
 	t.Helper()
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100}, nested.Image(t))

@@ -1,7 +1,8 @@
-// Package nested runs a guest in a virtual machine of test/vm, for tests whose storage needs a kernel that the host has not.
+// Package nested runs a guest inside a VM of test/vm, for tests whose storage needs kernel support that the host lacks.
 //
-// That machine is emulated itself, and in it even a small Linux would boot for ten minutes. So this guest is a boot sector: it writes one record after
-// the other through its BIOS, and tells of each when it is on the disk. Its QEMU is started as on every node, confined, by [qemu.Start]. Start reading with [Start].
+// That VM is emulated, so even a small Linux guest would take ten minutes to boot in it. The guest is therefore a boot
+// sector that writes records through the BIOS and acknowledges each once it is on disk. Its QEMU is started and
+// confined as on a node, by [qemu.Start]. Start reading with [Start].
 package nested
 
 import (
@@ -21,26 +22,27 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// DiskSize is that of the guest's disk, in bytes: more records than any test waits for.
+// DiskSize is the size of the guest's disk in bytes. It holds more records than any test waits for.
 const DiskSize = 64 << 20
 
 const (
-	// sector has one record, number n in sector n: n as a little-endian word, again and again.
+	// sector is the size of a record. Sector n holds record n, which repeats n as a little-endian word.
 	sector = 512
-	// patience is how long the guest may take to boot, or to go on.
-	patience = 12 * time.Minute
+	// timeout is how long the guest may take to boot or to make progress.
+	timeout = 12 * time.Minute
 )
 
 // program is the boot sector, in 16-bit code that is loaded to 0x7c00.
 func program() []byte {
 	code := []byte{
 		0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0, 0x8e, 0xd0, // ds = es = ss = 0
-		0xbc, 0x00, 0x7c, 0xfc, // the stack is below
-		0x66, 0xff, 0x06, 0x44, 0x7c, // next: the record's number goes up by one
+		0xbc, 0x00, 0x7c, 0xfc, // the stack is below the code
+		0x66, 0xff, 0x06, 0x44, 0x7c, // next: increment the record number
 		0x66, 0xa1, 0x44, 0x7c, 0xbf, 0x00, 0x80, 0xb9, 0x80, 0x00, 0x66, 0xf3, 0xab, // at 0x8000, fill a sector with it
-		0xbe, 0x3c, 0x7c, 0xb8, 0x00, 0x43, 0xcd, 0x13, // have the BIOS write what the packet below says, and wait for it
-		0x72, 0x11, // an error: stop
-		0x66, 0xa1, 0x44, 0x7c, 0xb9, 0x04, 0x00, 0xe6, 0xe9, 0x66, 0xc1, 0xe8, 0x08, 0xe2, 0xf8, // tell the number at port 0xe9
+		0xbe, 0x3c, 0x7c, 0xb8, 0x00, 0x43, 0xcd, 0x13, // BIOS write, as described by the packet below
+		0x72, 0x11, // on error, stop
+		// write the number to port 0xe9
+		0x66, 0xa1, 0x44, 0x7c, 0xb9, 0x04, 0x00, 0xe6, 0xe9, 0x66, 0xc1, 0xe8, 0x08, 0xe2, 0xf8,
 		0xeb, 0xd3, // next
 		0xf4, 0xeb, 0xfd, // stop
 		0x10, 0, 1, 0, 0x00, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, // the packet: one sector, from 0x8000, to the sector of the record's number
@@ -51,7 +53,7 @@ func program() []byte {
 	return boot
 }
 
-// Image makes a file with the guest's disk.
+// Image creates a file with the guest's disk.
 func Image(t *testing.T) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "guest.raw")
@@ -65,10 +67,10 @@ func Image(t *testing.T) (path string) {
 	return path
 }
 
-// Guest is one that runs.
+// Guest is a running guest.
 type Guest struct {
 	*qemu.Process
-	told string // the file of the numbers that it told, four bytes each
+	ackFile string // the file of acknowledged record numbers, four bytes each
 }
 
 // Start runs the guest from a disk with the content of Image, until Stop or the end of the test.
@@ -81,7 +83,7 @@ func Start(t *testing.T, disk string) *Guest {
 	return g
 }
 
-// TryStart is Start for a guest that may be refused.
+// TryStart is like Start, but returns an error if the guest cannot start.
 func TryStart(t *testing.T, disk string) (*Guest, error) {
 	t.Helper()
 	const id = model.VMID(100)
@@ -94,15 +96,15 @@ func TryStart(t *testing.T, disk string) (*Guest, error) {
 		return nil, err
 	}
 	group := sys.Cgroup(filepath.Join(root, filepath.Base(run)))
-	// QEMU is read from the host here, which may take longer than a start.
+	// Preload QEMU from the host, which can take longer than the start timeout.
 	if err := errors.Join(group.Create(), exec.CommandContext(t.Context(), qemu.Binary, "-version").Run()); err != nil {
 		return nil, err
 	}
-	g := &Guest{told: filepath.Join(run, "told")}
+	g := &Guest{ackFile: filepath.Join(run, "told")}
 	g.Process, err = qemu.Start(t.Context(), qemu.Spec{
 		VMID: id, User: id.User(), Name: "probe", RunDir: run, Accel: qemu.TCG, Machine: "pc", CPU: "qemu64", Sockets: 1, Cores: 1, MemoryMiB: 64,
 		Disks: []qemu.Disk{{ID: "virtio0", Path: disk, Format: storage.Raw, Direct: qemu.ProbeDirect(disk), WError: "stop", RError: "stop", BootIndex: 100}},
-		Extra: []string{"-chardev", "null,id=told,logfile=" + g.told, "-device", "isa-debugcon,iobase=0xe9,chardev=told"},
+		Extra: []string{"-chardev", "null,id=told,logfile=" + g.ackFile, "-device", "isa-debugcon,iobase=0xe9,chardev=told"},
 	}, string(group))
 	if err != nil {
 		return nil, err
@@ -111,7 +113,7 @@ func TryStart(t *testing.T, disk string) (*Guest, error) {
 	return g, nil
 }
 
-// Stop cuts its power. It is idempotent.
+// Stop kills the guest's QEMU. It is idempotent.
 func (g *Guest) Stop(t *testing.T) {
 	t.Helper()
 	if !g.Running() {
@@ -122,21 +124,21 @@ func (g *Guest) Stop(t *testing.T) {
 	}
 }
 
-// Acknowledged is how many records it has told of since its start.
+// Acknowledged returns how many records the guest has acknowledged since it started.
 func (g *Guest) Acknowledged() int {
-	info, err := os.Stat(g.told)
+	info, err := os.Stat(g.ackFile)
 	if err != nil {
 		return 0
 	}
 	return int(info.Size() / 4)
 }
 
-// More waits for n further ones and returns how long that took.
+// More waits for n more acknowledged records and returns how long that took.
 func (g *Guest) More(t *testing.T, n int) time.Duration {
 	t.Helper()
 	begin, want := time.Now(), g.Acknowledged()+n
 	for g.Acknowledged() < want {
-		if time.Since(begin) > patience {
+		if time.Since(begin) > timeout {
 			t.Fatalf("%d records were acknowledged, %d wanted", g.Acknowledged(), want)
 		}
 		<-time.After(10 * time.Millisecond)
@@ -144,7 +146,7 @@ func (g *Guest) More(t *testing.T, n int) time.Duration {
 	return time.Since(begin)
 }
 
-// MustHave demands the first n records of a disk.
+// MustHave checks that a disk has the first n records.
 func MustHave(t *testing.T, disk string, n int) {
 	t.Helper()
 	f, err := os.Open(disk)
@@ -161,6 +163,6 @@ func MustHave(t *testing.T, disk string, n int) {
 	}
 	t.Logf("%d records were acknowledged, %d are lost or wrong", n, lost)
 	if lost > 0 || n == 0 {
-		t.Error("the disk is not whole")
+		t.Error("the disk is not intact")
 	}
 }

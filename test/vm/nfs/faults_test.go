@@ -24,9 +24,9 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs"
 )
 
-func TestWhatAnotherNodeDoesIsSeenAtOnce(t *testing.T) {
+func TestChangesOfAnotherNodeAreVisibleAtOnce(t *testing.T) {
 	export := fresh(t)
-	one, two := open(t, export, ""), open(t, export, another)
+	one, two := open(t, export, ""), open(t, export, secondClient)
 	count := func(want int) {
 		t.Helper()
 		if vs, err := two.List(t.Context()); err != nil || len(vs) != want {
@@ -56,7 +56,7 @@ func allocate(t *testing.T, d storage.Driver, size int64) (volid string) {
 	return v.ID
 }
 
-func TestManyWhoMountAtOnceMountOnce(t *testing.T) {
+func TestConcurrentMountsMountOnce(t *testing.T) {
 	path, export := filepath.Join(t.TempDir(), "mnt"), fresh(t)
 	defer unmount(t, path)
 	var wg sync.WaitGroup
@@ -95,7 +95,7 @@ func image(t *testing.T, d storage.Driver, volid string) *os.File {
 	return f
 }
 
-// page is memory as O_DIRECT wants it.
+// page returns a buffer that is aligned for O_DIRECT.
 func page(t *testing.T) []byte {
 	t.Helper()
 	b, err := unix.Mmap(-1, 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
@@ -105,12 +105,12 @@ func page(t *testing.T) []byte {
 	return b
 }
 
-func TestASilentServerHoldsUpNoCallerAndLosesNoWrite(t *testing.T) {
+func TestUnresponsiveServerBlocksNoCallerAndLosesNoWrite(t *testing.T) {
 	const silence = 4 * time.Second
-	l := newLine(t)
+	l := newProxy(t)
 	d := open(t, fresh(t), "port="+l.port)
 	disk := image(t, d, allocate(t, d, units.MiB))
-	l.cut.Lock()
+	l.blocked.Lock()
 	cut := time.Now()
 	written := make(chan error, 1)
 	go func() { // the guest
@@ -119,7 +119,7 @@ func TestASilentServerHoldsUpNoCallerAndLosesNoWrite(t *testing.T) {
 	}()
 	for time.Since(cut) < silence {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		_, err := d.List(ctx) // it has to return while the server is still silent
+		_, err := d.List(ctx) // must return while the server is still unresponsive
 		cancel()
 		if !errors.Is(err, storage.ErrUnreachable) || !strings.Contains(err.Error(), "is not responding") {
 			t.Errorf("List: %v", err)
@@ -131,10 +131,10 @@ func TestASilentServerHoldsUpNoCallerAndLosesNoWrite(t *testing.T) {
 	}
 	select {
 	case err := <-written:
-		t.Errorf("the guest's write came back while the server was silent: %v", err)
+		t.Errorf("the guest's write returned while the server was unresponsive: %v", err)
 	default:
 	}
-	l.cut.Unlock()
+	l.blocked.Unlock()
 	if err := <-written; err != nil {
 		t.Errorf("the guest's write: %v", err)
 	}
@@ -155,8 +155,8 @@ func TestAFullServerLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-// takeLock does what QEMU does with an image that a guest writes alone: it says by shared locks that it writes (101) and lets nobody else write (201), and
-// then asks whether another one said so (block/file-posix.c).
+// takeLock locks an image as QEMU does for an exclusive writer. It takes shared locks to announce writing (byte 101)
+// and to forbid other writers (byte 201), and then tests for conflicting locks (block/file-posix.c).
 func takeLock(disk *os.File) error {
 	for _, step := range []struct {
 		command, kind int
@@ -173,10 +173,11 @@ func takeLock(disk *os.File) error {
 	return nil
 }
 
-// This is what stops a second writer: whoever has the image's lock knows that the server takes no more from the one who had it.
-func TestALockThatPassesToAnotherNodeEndsTheWritesOfTheFirst(t *testing.T) {
-	l, export := newLine(t), fresh(t)
-	first, second := open(t, export, "port="+l.port), open(t, export, another)
+// This is what prevents two writers: once a node has the image's lock, the server rejects writes from the previous
+// holder.
+func TestLockTakeoverStopsThePreviousWriter(t *testing.T) {
+	l, export := newProxy(t), fresh(t)
+	first, second := open(t, export, "port="+l.port), open(t, export, secondClient)
 	id := allocate(t, first, units.MiB)
 	mine, theirs := image(t, first, id), image(t, second, id)
 	if err := takeLock(mine); err != nil {
@@ -185,7 +186,7 @@ func TestALockThatPassesToAnotherNodeEndsTheWritesOfTheFirst(t *testing.T) {
 	if err := takeLock(theirs); !errors.Is(err, syscall.EAGAIN) {
 		t.Fatalf("the lock was given twice: %v", err)
 	}
-	l.cut.Lock()
+	l.blocked.Lock()
 	cut := time.Now()
 	late := make(chan error, 1)
 	go func() {
@@ -203,7 +204,7 @@ func TestALockThatPassesToAnotherNodeEndsTheWritesOfTheFirst(t *testing.T) {
 	if _, err := theirs.WriteAt(b, 0); err != nil {
 		t.Errorf("the second node's write: %v", err)
 	}
-	l.cut.Unlock()
+	l.blocked.Unlock()
 	if err := <-late; !errors.Is(err, syscall.EIO) {
 		t.Errorf("the late write: %v", err)
 	}
@@ -213,7 +214,7 @@ func TestALockThatPassesToAnotherNodeEndsTheWritesOfTheFirst(t *testing.T) {
 	_, _ = mine.Close(), theirs.Close()
 }
 
-// A node that is to write no more is stopped by the server, whatever it has open.
+// With a read-only export, the server rejects a node's writes even to open files.
 func TestAnExportThatIsMadeReadOnlyStopsAWriter(t *testing.T) {
 	d := open(t, "/squashed", "")
 	if err := export(exported+"/squashed", squashed, usual); err != nil {
@@ -232,7 +233,7 @@ func TestAnExportThatIsMadeReadOnlyStopsAWriter(t *testing.T) {
 	_ = disk.Close()
 }
 
-func TestWhatCannotBeMountedIsSaid(t *testing.T) {
+func TestMountFailuresAreReported(t *testing.T) {
 	here := fresh(t)
 	err := errors.Join(os.MkdirAll(exported+"/squashed/closed/nas", 0o700), export(exported+"/squashed", squashed, usual|rootSquash))
 	if err != nil {

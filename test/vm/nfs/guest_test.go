@@ -18,8 +18,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestAGuestStandsStillWhileItsServerIsAwayAndLosesNothing(t *testing.T) {
-	l := newLine(t)
+func TestGuestStallsDuringServerOutageAndLosesNothing(t *testing.T) {
+	l := newProxy(t)
 	d := open(t, fresh(t), "port="+l.port)
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw}, nested.Image(t))
 	must(t, err)
@@ -34,14 +34,14 @@ func TestAGuestStandsStillWhileItsServerIsAwayAndLosesNothing(t *testing.T) {
 		last     time.Duration
 		from, to func()
 	}{
-		{"is silent", 10 * time.Second, l.cut.Lock, l.cut.Unlock},
-		{"is silent", time.Minute, l.cut.Lock, l.cut.Unlock},
+		{"is silent", 10 * time.Second, l.blocked.Lock, l.blocked.Unlock},
+		{"is silent", time.Minute, l.blocked.Lock, l.blocked.Unlock},
 		{"is off", 10 * time.Second, off, on},
 		{"is off", time.Minute, off, on},
 	} {
 		g.More(t, 100)
 		away.from()
-		<-time.After(time.Second) // what was under way
+		<-time.After(time.Second) // let writes in flight finish
 		before := g.Acknowledged()
 		<-time.After(away.last - time.Second)
 		if now := g.Acknowledged(); now > before+1 { // the guest may be late in reporting its last record

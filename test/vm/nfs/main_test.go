@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	guest.PowerOff()
 }
 
-// boot makes of the kernel a machine with the programs of its host, a network of its own and an NFS server.
+// boot sets up the VM with the host's programs, a network and an NFS server.
 func boot() error {
 	if err := guest.MountAll(); err != nil {
 		return err

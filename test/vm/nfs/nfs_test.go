@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/storage/storagetest"
 )
 
-// open is a driver whose mount goes with the test.
+// open returns a driver that is unmounted when the test ends.
 func open(t *testing.T, export, options string) *nfs.Driver {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "mnt")
@@ -29,12 +29,13 @@ func open(t *testing.T, export, options string) *nfs.Driver {
 
 func unmount(t *testing.T, path string) {
 	t.Helper()
-	if err := unix.Unmount(path, 0); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) { // which was never mounted
+	// it was never mounted
+	if err := unix.Unmount(path, 0); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) {
 		t.Error(err)
 	}
 }
 
-// fresh is an empty directory of the server.
+// fresh returns an empty directory on the server.
 func fresh(t *testing.T) (export string) {
 	t.Helper()
 	dir, err := os.MkdirTemp(exported, "nas-")
@@ -53,21 +54,23 @@ type onNode2 struct {
 
 func (d onNode2) FenceMarkerPath(node string) string { return d.first.FenceMarkerPath(node) }
 
-// another makes a mount whose kernel is another client to the server, as on another node: the minor version is part of a client's name.
-const another = "vers=4.1"
+// secondClient is a mount option that makes the server see a different client, because the minor version is part of the
+// client ID.
+const secondClient = "vers=4.1"
 
-// What needs a small storage is left out: it compresses 32 MiB, which takes a minute here. TestAFullServerLeavesNothingBehind stands in.
+// The cases that need a small storage are skipped: they compress 32 MiB, which takes a minute here.
+// TestAFullServerLeavesNothingBehind replaces them.
 func TestNFSPassesTheSuite(t *testing.T) {
 	storagetest.Run(t, storagetest.Setup{
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			export := fresh(t)
 			first := open(t, export, "")
-			return first, onNode2{open(t, export, another), first}
+			return first, onNode2{open(t, export, secondClient), first}
 		},
 		Gone: func(t *testing.T) storage.Driver { return open(t, "/none", "") },
 		Deactivate: func(path string) error {
 			export, _, _ := strings.Cut(path, "/images/")
-			if err := unix.Unmount(export, 0); !errors.Is(err, unix.EINVAL) { // which is not mounted
+			if err := unix.Unmount(export, 0); !errors.Is(err, unix.EINVAL) { // not mounted
 				return err
 			}
 			return nil

@@ -1,6 +1,7 @@
-// Command openzfs is pid 1 of a machine whose kernel has OpenZFS: it loads that, starts udev, makes the pool tank, and runs the program of tests that lies beside it.
+// Command openzfs is PID 1 of a VM with OpenZFS. It loads the modules, starts udev, creates the pool tank, and runs the
+// test binary /tests.
 //
-// It does nothing outside of a virtual machine; test/vm builds and boots it. What it needs scripts/openzfs.sh has made.
+// It does nothing outside a VM; test/vm builds and boots it. It needs the output of scripts/openzfs.sh.
 package main
 
 import (
@@ -18,8 +19,8 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/guesttest"
 )
 
-// made is where the machine sees the directory of scripts/openzfs.sh.
-const made = "/openzfs"
+// buildDir is where the VM mounts the output of scripts/openzfs.sh.
+const buildDir = "/openzfs"
 
 func main() {
 	if os.Getpid() != 1 {
@@ -42,10 +43,10 @@ func run(ctx context.Context) error {
 	if err := startUdev(ctx); err != nil {
 		return fmt.Errorf("start udev: %w", err)
 	}
-	if err := makePool(ctx); err != nil {
-		return fmt.Errorf("make a pool: %w", err)
+	if err := createPool(ctx); err != nil {
+		return fmt.Errorf("create a pool: %w", err)
 	}
-	if err := os.Setenv("SAUH_ZFS_MACHINE", "1"); err != nil { // storage/zfs's tests ask for it
+	if err := os.Setenv("SAUH_ZFS_MACHINE", "1"); err != nil { // the tests of storage/zfs check it
 		return err
 	}
 	return command(ctx, "/tests", os.Args[1:]...)
@@ -65,41 +66,41 @@ func boot() error {
 		return err
 	}
 	err := sys.MountAll([]sys.Mount{
-		{Source: "openzfs", Target: made, Type: "9p", Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose"},
+		{Source: "openzfs", Target: buildDir, Type: "9p", Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose"},
 		{Source: "tmpfs", Target: "/run", Type: "tmpfs"},
 		{Source: "cgroup2", Target: "/sys/fs/cgroup", Type: "cgroup2"},
 	})
 	if err != nil {
 		return err
 	}
-	root := made + "/root/usr"
+	root := buildDir + "/root/usr"
 	return errors.Join(
-		guest.LoadModules(made+"/modules"),
+		guest.LoadModules(buildDir+"/modules"),
 		os.WriteFile("/sys/module/zfs/parameters/zfs_arc_max", []byte("134217728"), 0),
 		os.Symlink("/proc/self/mounts", "/etc/mtab"),
-		os.Setenv("PATH", root+"/sbin:"+os.Getenv("PATH")), // before zfs-fuse's, if the host has that
+		os.Setenv("PATH", root+"/sbin:"+os.Getenv("PATH")), // ahead of the host's zfs-fuse, if any
 		os.Setenv("LD_LIBRARY_PATH", root+"/lib/x86_64-linux-gnu:"+root+"/lib/x86_64-linux-gnu/systemd"),
 	)
 }
 
-// startUdev has the real one show zvols in /dev/zvol: it also opens each new one, as on every node.
+// startUdev starts the real udev, which links zvols in /dev/zvol and, as on a node, opens each new one.
 func startUdev(ctx context.Context) error {
 	const rules = "/run/udev/rules.d"
 	if err := os.MkdirAll(rules, 0o755); err != nil {
 		return err
 	}
 	for _, name := range []string{"60-block.rules", "60-persistent-storage.rules", "60-zvol.rules"} {
-		text, err := os.ReadFile(filepath.Join(made, "root/usr/lib/udev/rules.d", name))
+		text, err := os.ReadFile(filepath.Join(buildDir, "root/usr/lib/udev/rules.d", name))
 		if err != nil {
 			return err
 		}
-		text = []byte(strings.ReplaceAll(string(text), "/usr/lib/udev/zvol_id", made+"/root/usr/lib/udev/zvol_id"))
+		text = []byte(strings.ReplaceAll(string(text), "/usr/lib/udev/zvol_id", buildDir+"/root/usr/lib/udev/zvol_id"))
 		if err := os.WriteFile(filepath.Join(rules, name), text, 0o644); err != nil {
 			return err
 		}
 	}
-	udev := exec.CommandContext(ctx, made+"/root/usr/bin/udevadm")
-	udev.Args[0] = "systemd-udevd" // one program is both
+	udev := exec.CommandContext(ctx, buildDir+"/root/usr/bin/udevadm")
+	udev.Args[0] = "systemd-udevd" // udevadm is a multi-call binary
 	udev.Stdout, udev.Stderr = os.Stdout, os.Stdout
 	if err := udev.Start(); err != nil {
 		return err
@@ -113,7 +114,7 @@ func startUdev(ctx context.Context) error {
 	}
 }
 
-func makePool(ctx context.Context) error {
+func createPool(ctx context.Context) error {
 	const disk = "/tmp/tank"
 	if err := errors.Join(os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 1<<30)); err != nil {
 		return err

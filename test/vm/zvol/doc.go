@@ -1,5 +1,5 @@
-// Package zvol has a guest run from volumes of OpenZFS, in a virtual machine whose kernel has that.
+// Package zvol runs a guest from OpenZFS volumes, in a VM whose kernel has OpenZFS.
 //
-// It has no code but tests, under the build tag vm; test/vm builds them, and the command openzfs beside this package runs them. The driver's own tests are in
-// storage/zfs. Start reading with guest_test.go.
+// The tests have the build tag vm; test/vm builds them, and the command openzfs runs them. The driver's own tests are
+// in storage/zfs. Start reading with guest_test.go.
 package zvol

@@ -26,7 +26,7 @@ func must(t *testing.T, errs ...error) {
 	}
 }
 
-// driver is the storage "store" of a node with that pool. Both nodes' storages have one name.
+// driver returns a node's storage on that pool. It is named "store" on both nodes.
 func driver(t *testing.T, pool string) *zfs.Driver {
 	t.Helper()
 	d, err := zfs.New(zfs.Config{Name: "store", Pool: pool, Sparse: true})
@@ -34,7 +34,7 @@ func driver(t *testing.T, pool string) *zfs.Driver {
 	return d
 }
 
-// otherNode has a pool of its own.
+// otherNode returns the storage of a second node, with its own pool.
 func otherNode(t *testing.T) *zfs.Driver {
 	t.Helper()
 	const disk = "/tmp/far"
@@ -52,16 +52,16 @@ func file(t *testing.T, d storage.Driver, volid string) (path string) {
 	return path
 }
 
-// replicate brings the other node's copy from one snapshot to the next.
-func replicate(t *testing.T, near, far *zfs.Driver, volid, from, to string) {
+// replicate advances the other node's replica from one snapshot to the next.
+func replicate(t *testing.T, source, target *zfs.Driver, volid, from, to string) {
 	t.Helper()
 	var wire bytes.Buffer
-	must(t, near.Snapshot(t.Context(), volid, to), near.SendSince(t.Context(), volid, from, to, &wire))
+	must(t, source.Snapshot(t.Context(), volid, to), source.SendSince(t.Context(), volid, from, to, &wire))
 	t.Logf("%d bytes since %q", wire.Len(), from)
-	must(t, far.ReceiveInto(t.Context(), volid, &wire))
+	must(t, target.ReceiveInto(t.Context(), volid, &wire))
 }
 
-// grow makes the disk of a guest larger that runs, as the agent does.
+// grow enlarges a running guest's disk, as the agent does.
 func grow(t *testing.T, d *zfs.Driver, volid string, g *nested.Guest, size int64) {
 	t.Helper()
 	must(t, d.Resize(t.Context(), volid, size, true))
@@ -95,39 +95,39 @@ func listed(t *testing.T, d storage.Driver, volid string) storage.Volume {
 }
 
 func TestAGuestRunsFromZvols(t *testing.T) {
-	near, far, ctx := driver(t, "tank"), otherNode(t), t.Context()
-	v, err := near.Import(ctx, storage.Allocation{VMID: 100}, nested.Image(t))
+	source, target, ctx := driver(t, "tank"), otherNode(t), t.Context()
+	v, err := source.Import(ctx, storage.Allocation{VMID: 100}, nested.Image(t))
 	must(t, err)
-	g := nested.Start(t, file(t, near, v.ID))
+	g := nested.Start(t, file(t, source, v.ID))
 	t.Logf("the guest writes after %v", g.More(t, 1))
 	g.More(t, 100)
-	replicate(t, near, far, v.ID, "", "one")
+	replicate(t, source, target, v.ID, "", "one")
 	g.More(t, 100)
 	before := g.Acknowledged()
-	replicate(t, near, far, v.ID, "one", "two")
-	grow(t, near, v.ID, g, nested.DiskSize+32*units.MiB)
+	replicate(t, source, target, v.ID, "one", "two")
+	grow(t, source, v.ID, g, nested.DiskSize+32*units.MiB)
 	g.More(t, 100)
-	if err := near.Rollback(ctx, v.ID, "two"); err == nil {
+	if err := source.Rollback(ctx, v.ID, "two"); err == nil {
 		t.Error("the disk of a guest that runs went back to a snapshot")
 	}
 	g.Stop(t)
-	nested.MustHave(t, file(t, near, v.ID), g.Acknowledged())
+	nested.MustHave(t, file(t, source, v.ID), g.Acknowledged())
 
-	if _, err := nested.TryStart(t, file(t, far, v.ID)); err == nil || !strings.Contains(err.Error(), "read-only") {
+	if _, err := nested.TryStart(t, file(t, target, v.ID)); err == nil || !strings.Contains(err.Error(), "read-only") {
 		t.Errorf("a guest on what is still a copy: %v", err)
 	}
-	must(t, far.Promote(ctx, v.ID))
-	nested.MustHave(t, file(t, far, v.ID), before)
+	must(t, target.Promote(ctx, v.ID))
+	nested.MustHave(t, file(t, target, v.ID), before)
 
-	must(t, near.Rollback(ctx, v.ID, "two"))
-	nested.MustHave(t, file(t, near, v.ID), before)
-	if size := listed(t, near, v.ID).Size; size != nested.DiskSize {
+	must(t, source.Rollback(ctx, v.ID, "two"))
+	nested.MustHave(t, file(t, source, v.ID), before)
+	if size := listed(t, source, v.ID).Size; size != nested.DiskSize {
 		t.Errorf("the snapshot's disk had %d bytes, and %d after it went back there", nested.DiskSize, size)
 	}
-	g = nested.Start(t, file(t, near, v.ID))
+	g = nested.Start(t, file(t, source, v.ID))
 	g.More(t, 100)
 	g.Stop(t)
-	nested.MustHave(t, file(t, near, v.ID), max(before, g.Acknowledged()))
+	nested.MustHave(t, file(t, source, v.ID), max(before, g.Acknowledged()))
 }
 
 func TestADiskMovesToAnotherZvolWhileItsGuestWrites(t *testing.T) {
@@ -164,7 +164,7 @@ func moveToZvol(t *testing.T) int64 {
 	must(t, g.HoldMove(ctx))
 	_, err = g.EndMove(ctx)
 	must(t, err)
-	must(t, d.Delete(ctx, from.ID)) // nobody has it open any more
+	must(t, d.Delete(ctx, from.ID)) // it is no longer open
 	g.More(t, 100)
 	g.Stop(t)
 	nested.MustHave(t, file(t, d, to.ID), g.Acknowledged())
@@ -172,8 +172,9 @@ func moveToZvol(t *testing.T) int64 {
 	return listed(t, d, to.ID).Used
 }
 
-// Who makes or removes a pool has a lock of all pools meanwhile, and who makes a volume has it for moments. OpenZFS refuses to open a disk that nobody has open if it does
-// not get that lock in time. That is a second; here it is less, so that it happens nearly always.
+// Creating or destroying a pool holds a global lock, and creating a volume holds it briefly. The first open of a zvol
+// fails if OpenZFS does not get that lock in time. The limit is one second; the test lowers it so that the open nearly
+// always fails.
 func TestAGuestStartsWhilePoolsComeAndGo(t *testing.T) {
 	d := driver(t, "tank")
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100}, nested.Image(t))

@@ -14,44 +14,45 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-// blow strikes a migration from n1 to n2 in one of its phases.
-type blow struct {
+// migrationFault is a fault in one phase of a migration from n1 to n2.
+type migrationFault struct {
 	phase string
 	fault string
 }
 
-// breaks are the faults, by name. Each lets the migration go on that is held in its phase as soon as it has struck, or leaves that to strike.
-func breaks() map[string]func(m *migration) {
+// faultInjectors returns the faults by name. One that needs the held migration to continue resumes it; otherwise inject
+// does.
+func faultInjectors() map[string]func(m *migration) {
 	return map[string]func(m *migration){
 		"the source's QEMU dies":  func(m *migration) { m.signal(m.from, syscall.SIGKILL) },
 		"the target's QEMU dies":  func(m *migration) { m.signal(m.to, syscall.SIGKILL) },
 		"the source's agent dies": func(m *migration) { m.r.Signal(m.from, agentUnit, syscall.SIGKILL) },
 		"the target's agent dies": func(m *migration) { m.r.Signal(m.to, agentUnit, syscall.SIGKILL) },
 		"the cluster network is cut": func(m *migration) {
-			m.r.CutNetwork(m.to, lab.Cluster)
-			m.letGo()
-			m.r.Throughout(cutTime, "", nil)
+			m.r.UnplugNetwork(m.to, lab.Cluster)
+			m.resume()
+			m.r.Throughout(partitionTime, "", nil)
 			m.r.Plug(m.to)
 		},
 		"the user cancels": func(m *migration) {
-			if err := m.r.API(m.from).CancelTask(m.r.ctx(patience), m.upid); err != nil {
+			if err := m.r.API(m.from).CancelTask(m.r.ctx(waitTimeout), m.upid); err != nil {
 				m.r.t.Log(err) // it may have ended
 			}
 		},
 		"the target's memory is full": func(m *migration) { m.fillMemory() },
 		"the target's QEMU is refused memory": func(m *migration) {
 			allow := m.refuseMemory()
-			m.letGo()
+			m.resume()
 			m.r.Throughout(5*time.Second, "", nil)
 			allow()
 		},
 	}
 }
 
-// cutTime is longer than a guest may stand still for a network that is silent.
-const cutTime = 8 * time.Second
+// partitionTime exceeds the time for which a guest may stay paused because of an unresponsive network.
+const partitionTime = 8 * time.Second
 
-// signal reaches all QEMUs that the guest has on a node.
+// signal sends a signal to all QEMUs of the guest on a node.
 func (m *migration) signal(node string, sig syscall.Signal) {
 	m.r.t.Helper()
 	for _, pid := range m.qemus(node) {
@@ -62,43 +63,45 @@ func (m *migration) signal(node string, sig syscall.Signal) {
 	}
 }
 
-// strike makes one blow and demands that the guest runs at one place afterwards, with everything that it was told was written.
-func (b blow) strike(t *testing.T) {
+// inject injects the fault and checks that the guest then runs on exactly one node, with all acknowledged writes.
+func (b migrationFault) inject(t *testing.T) {
 	r := open(t)
-	g := b.ready(r.Guest(101).On("n1"))
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	m := b.catch(g)
-	breaks()[b.fault](m)
-	m.letGo()
-	r.AgentsAnswer(m.from, m.to)
+	g := b.prepare(r.Guest(101).On("n1"))
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
+	m := b.hold(g)
+	faultInjectors()[b.fault](m)
+	m.resume()
+	r.AwaitAgents(m.from, m.to)
 	begin := time.Now()
 	if b.phase == "disks" {
 		g.mustBeWithItsDisk()
 	}
-	node := g.MustSettle()
-	t.Logf("the guest is on %s %v after the blow", node, time.Since(begin).Round(time.Millisecond))
-	l.MustGoOn(patience)
-	t.Logf("it has started anew: %v", g.MustAnswer(patience).BootID != boot)
+	node := g.MustStabilize()
+	t.Logf("the guest is on %s %v after the fault", node, time.Since(begin).Round(time.Millisecond))
+	l.MustProgress(waitTimeout)
+	t.Logf("the guest rebooted: %v", g.MustRespond(waitTimeout).BootID != boot)
 	g.Dirty(0)
-	r.AllWell()
+	r.AwaitHealthy()
 	g.MustOnlyBeOn(node)
-	l.MustBeWhole()
+	l.MustBeIntact()
 }
 
-// ready has a guest be as its migration needs it: with a disk that only its node has, or protected, because both does not go together.
-func (b blow) ready(g *guest) *guest {
+// prepare gives the guest a local disk for the phase "disks", and otherwise adds it to HA. The two are mutually
+// exclusive.
+func (b migrationFault) prepare(g *guest) *guest {
 	if b.phase != "disks" {
-		return g.Protected()
+		return g.WithHA()
 	}
 	g.r.ownStorage()
 	g.r.Must("n1", "vm disk move 101 virtio0 --delete --storage own")
 	return g
 }
 
-// mustBeWithItsDisk demands that a guest is on the only node that has a disk of it. Nobody but its user starts it again if its QEMU died.
+// mustBeWithItsDisk checks that the guest is on the only node that has its disk. It restarts a dead QEMU, since the
+// guest is not HA-managed.
 func (g *guest) mustBeWithItsDisk() {
 	g.r.t.Helper()
-	g.r.Eventually("the guest has one disk, where it is", patience, func() error {
+	g.r.Eventually("the guest has one disk, where it is", waitTimeout, func() error {
 		row, err := g.Find()
 		if err != nil {
 			return err
@@ -110,7 +113,7 @@ func (g *guest) mustBeWithItsDisk() {
 			}
 		}
 		if len(g.r.sampler.alive(g.id)) == 0 {
-			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(patience), row.Node, g.id)
+			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(waitTimeout), row.Node, g.id)
 			return fmt.Errorf("it is off on %s", row.Node)
 		}
 		return nil
@@ -120,60 +123,61 @@ func (g *guest) mustBeWithItsDisk() {
 // Begin starts a migration and does not wait for it.
 func (g *guest) Begin(from string, how api.MigrateRequest) *migration {
 	g.r.t.Helper()
-	upid, err := g.r.API("n3").Migrate(g.r.ctx(patience), from, g.id, how)
+	upid, err := g.r.API("n3").Migrate(g.r.ctx(waitTimeout), from, g.id, how)
 	if err != nil {
 		g.r.t.Fatal(err)
 	}
 	return &migration{r: g.r, g: g, upid: upid, from: from, to: how.Target}
 }
 
-func (b blow) String() string { return fmt.Sprintf("%s/%s", b.phase, b.fault) }
+func (b migrationFault) String() string { return fmt.Sprintf("%s/%s", b.phase, b.fault) }
 
-// A few of all blows; `make test-full AREA=migrate-break` strikes each.
-func TestAGuestSurvivesBlowsToItsMigration(t *testing.T) {
+// A sample of the faults; `make test-full AREA=migrate-break` injects all of them.
+func TestGuestSurvivesMigrationFaults(t *testing.T) {
 	overlap(t)
-	for _, b := range []blow{
+	for _, b := range []migrationFault{
 		{"precopy", "the source's QEMU dies"},
 		{"postcopy", "the source's agent dies"},
 	} {
-		t.Run(b.String(), b.strike)
+		t.Run(b.String(), b.inject)
 	}
 }
 
-// A guest that writes faster than the network carries it arrives all the same, without booting anew.
-func TestAGuestThatWritesTooFastArrivesByPostcopy(t *testing.T) {
+// A guest that dirties memory faster than the network can carry it still migrates, without a reboot.
+func TestBusyGuestMigratesByPostcopy(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	g.Dirty(busy)
 	const limit, pause = 40000, 50 * time.Millisecond
-	// Uncompressed a round lasts for a second.
-	alone := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: limit, Downtime: pause, Convergence: "none", Compression: "none"})
-	alone.progress(func(p model.MigrationProgress) bool { return p.Round >= 4 }) // each sends as much again: by copying alone it never arrives
-	if err := r.API("n3").CancelTask(r.ctx(patience), alone.upid); err != nil {
+	// Without compression, a round takes a second.
+	precopy := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: limit, Downtime: pause, Convergence: "none", Compression: "none"})
+	// each round resends as much, so pre-copy never converges
+	precopy.progress(func(p model.MigrationProgress) bool { return p.Round >= 4 })
+	if err := r.API("n3").CancelTask(r.ctx(waitTimeout), precopy.upid); err != nil {
 		t.Fatal(err)
 	}
-	g.MustSettle()
+	g.MustStabilize()
 	g.MustOnlyBeOn("n1")
 	e, since := g.Echo(), time.Now()
 	out := r.Must("n3", fmt.Sprintf("vm migrate 101 --to n2 --online --convergence postcopy --bwlimit %d --downtime %s", limit, pause)).out
 	r.Record("downtime", longestGap(e, since))
 	t.Log(out)
-	l.MustGoOn(patience)
-	g.MustAnswer(patience)
+	l.MustProgress(waitTimeout)
+	g.MustRespond(waitTimeout)
 	g.Dirty(0)
 	g.MustOnlyBeOn("n2")
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 }
 
-// With both networks at once a cut one costs neither the migration nor the guest's connections.
-func TestAMoveOverBothNetworksOutlivesACutOne(t *testing.T) {
+// A multipath migration and the guest's connections survive the loss of one network.
+func TestMultipathMigrationSurvivesLossOfOneNetwork(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 	g.Dirty(busy)
 	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Multipath: "1", Downtime: 300 * time.Millisecond})
 	var seen int64
@@ -181,19 +185,19 @@ func TestAMoveOverBothNetworksOutlivesACutOne(t *testing.T) {
 		seen = p.TransferredBytes
 		return p.Phase == "precopy" && seen > 0
 	})
-	r.CutNetwork("n2", lab.Cluster)
+	r.UnplugNetwork("n2", lab.Cluster)
 	cut := time.Now()
 	m.progress(func(p model.MigrationProgress) bool { return p.TransferredBytes > seen+1<<20 })
 	r.Record("copy resumed", time.Since(cut))
 	g.Dirty(0)
-	if err := r.API("n3").WaitTask(r.ctx(patience), m.upid, nil, nil); err != nil {
+	if err := r.API("n3").WaitTask(r.ctx(waitTimeout), m.upid, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	r.Plug("n2")
 	g.MustOnlyBeOn("n2")
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
-	l.MustBeWhole()
+	l.MustBeIntact()
 }

@@ -24,7 +24,7 @@ import (
 // Kill kills the guest's QEMU.
 func (g *guest) Kill() time.Time {
 	g.r.t.Helper()
-	p, since := g.QEMU(), time.Now() // its agent may log the end before this goes on
+	p, since := g.QEMU(), time.Now() // the agent may log the exit before Kill returns
 	if err := syscall.Kill(p.pid, syscall.SIGKILL); err != nil {
 		g.r.t.Fatal(err)
 	}
@@ -32,9 +32,9 @@ func (g *guest) Kill() time.Time {
 	return since
 }
 
-func TestGuestsRunOnWithoutTheirAgentAndAreAdopted(t *testing.T) {
+func TestGuestsSurviveAgentRestartAndAreAdopted(t *testing.T) {
 	r := open(t)
-	free, protected := r.Guest(101).On("n2"), r.Guest(100).On("n2").Protected()
+	free, protected := r.Guest(101).On("n2"), r.Guest(100).On("n2").WithHA()
 	before := map[*guest]process{free: free.QEMU(), protected: protected.QEMU()}
 	e, l := free.Echo(), protected.Ledger()
 	since := r.Signal("n2", agentUnit, syscall.SIGKILL)
@@ -42,23 +42,23 @@ func TestGuestsRunOnWithoutTheirAgentAndAreAdopted(t *testing.T) {
 	for g := range before {
 		adopted := r.Logged("n2", agentUnit, since, "reattached to running guest", "vmid="+g.id.String())
 		r.Record("guest adopted", adopted.Sub(back))
-		g.MustBe("running", "n2", patience)
+		g.MustBe("running", "n2", waitTimeout)
 	}
-	r.AllWell()
+	r.AwaitHealthy()
 	for g, p := range before {
 		if now := g.QEMU(); now.pid != p.pid || !now.frozenAt.IsZero() {
 			t.Errorf("guest %d had the process %v and has %v", g.id, &p, &now)
 		}
 	}
 	r.Record("guest stall", longestGap(e, since))
-	l.MustBeWhole()
+	l.MustBeIntact()
 }
 
-func TestTheEndOfAQEMUIsNoticed(t *testing.T) {
+func TestQEMUExitIsDetected(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
 	since := g.Kill()
-	r.Eventually("guest 101 is listed as stopped", patience, func() error {
+	r.Eventually("guest 101 is listed as stopped", waitTimeout, func() error {
 		row, err := g.FindAt("n1")
 		if err == nil && row.Status != "stopped" {
 			err = fmt.Errorf("it is %s", row.Status)
@@ -78,7 +78,7 @@ func TestTheEndOfAQEMUIsNoticed(t *testing.T) {
 	r.Logged("n1", agentUnit, since, "QEMU has crashed", "vmid=101", "signal: aborted")
 }
 
-func TestAGuestIsMadeStartedShutDownStoppedAndDestroyed(t *testing.T) {
+func TestGuestLifecycle(t *testing.T) {
 	r := open(t)
 	g := r.Guest(110)
 	file := g.disk(image.Config{})
@@ -86,25 +86,25 @@ func TestAGuestIsMadeStartedShutDownStoppedAndDestroyed(t *testing.T) {
 	if !strings.Contains(created.out, "guest 110 created on node n2") {
 		t.Errorf("vm create prints %q", created.out)
 	}
-	g.MustBe("stopped", "n2", patience)
+	g.MustBe("stopped", "n2", waitTimeout)
 	r.Refused("n1", "vm console 110 --for 1s", "110")
 	r.Must("n1", "vm start 110") // from another node
-	g.MustBe("running", "n2", patience)
+	g.MustBe("running", "n2", waitTimeout)
 	r.Refused("n3", "vm start 110", "VM 110 already running")
 	r.Refused("n3", "vm destroy 110", "VM 110 is running")
-	g.MustAnswer(patience)
-	g.mustSpeakOnItsConsole()
+	g.MustRespond(waitTimeout)
+	g.mustRespondOnConsole()
 
 	since := time.Now()
 	r.Must("n3", "vm shutdown 110 --timeout 3m") // the power button
 	t.Logf("shut down in %v", time.Since(since).Round(time.Millisecond))
-	g.MustBe("stopped", "n2", patience)
+	g.MustBe("stopped", "n2", waitTimeout)
 	r.Refused("n1", "vm shutdown 110", "VM 110 not running")
-	r.Must("n1", "vm stop 110") // it is
+	r.Must("n1", "vm stop 110") // already stopped
 
 	r.Must("n1", "vm start 110")
 	r.Must("n1", "vm stop 110")
-	g.MustBe("stopped", "n2", patience)
+	g.MustBe("stopped", "n2", waitTimeout)
 	if left := g.leftOn("n2"); left != "" {
 		t.Errorf("after the stop n2 has %q", left)
 	}
@@ -127,7 +127,7 @@ func TestANodeDeletesTheVolumesOfACreationThatAPowerCutInterrupted(t *testing.T)
 	_, err = unix.FcntlInt(source.Fd(), unix.F_SETLEASE, unix.F_WRLCK) // the import waits to open the file
 	testutil.Must(t, err)
 	params := map[string]string{"scsi0": "nas:1", "scsi1": "nas:0,import-from=" + file}
-	_, err = r.API("n2").CreateGuest(r.ctx(patience), "n2", api.CreateGuestRequest{VMID: 110, Params: params})
+	_, err = r.API("n2").CreateGuest(r.ctx(waitTimeout), "n2", api.CreateGuestRequest{VMID: 110, Params: params})
 	testutil.Must(t, err)
 	listed := func(want bool) func() error {
 		return func() error {
@@ -137,7 +137,7 @@ func TestANodeDeletesTheVolumesOfACreationThatAPowerCutInterrupted(t *testing.T)
 			return nil
 		}
 	}
-	r.Eventually("the first volume is recorded", patience, func() error {
+	r.Eventually("the first volume is recorded", waitTimeout, func() error {
 		record, err := os.ReadFile(filepath.Join(r.StateDir("n2"), "new-volumes", "110"))
 		if !strings.Contains(string(record), "nas:110/") {
 			return errors.Join(fmt.Errorf("the record is %q", record), err)
@@ -147,15 +147,15 @@ func TestANodeDeletesTheVolumesOfACreationThatAPowerCutInterrupted(t *testing.T)
 	r.PowerOff("n2")
 	testutil.Must(t, listed(true)())
 	r.PowerOn("n2")
-	r.AllWell()
+	r.AwaitHealthy()
 	r.Refused("n1", "vm status 110", "does not exist")
-	r.Eventually("the volume is deleted", patience, listed(false))
+	r.Eventually("the volume is deleted", waitTimeout, listed(false))
 }
 
-// mustSpeakOnItsConsole asks the guest's serial port for its state, from another node.
-func (g *guest) mustSpeakOnItsConsole() {
+// mustRespondOnConsole queries the guest's state over its serial port, from another node.
+func (g *guest) mustRespondOnConsole() {
 	g.r.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	port, err := g.r.API("n3").Console(ctx, g.owner(), g.id)
 	if err != nil {
@@ -175,7 +175,7 @@ func (g *guest) mustSpeakOnItsConsole() {
 	g.r.t.Errorf("the console of guest %d ended without an answer: %v", g.id, in.Err())
 }
 
-// owner is the node whose guest it is.
+// owner returns the guest's node.
 func (g *guest) owner() string {
 	g.r.t.Helper()
 	row, err := g.Find()

@@ -19,15 +19,16 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// watcher is one of the programs that ask a node for all resources, over a connection of its own.
+// watcher is a client that polls a node for all resources over its own connection.
 type watcher struct {
 	client *http.Client
 	url    string
 	header http.Header
 }
 
-// ask returns how long the whole answer took. It takes answers compressed, as most programs do, and does not unpack them.
-func (w watcher) ask(ctx context.Context) (time.Duration, error) {
+// poll returns the time until the response is complete. It accepts compression, as most clients do, but does not
+// decompress.
+func (w watcher) poll(ctx context.Context) (time.Duration, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, w.url, nil)
 	if err != nil {
 		return 0, err
@@ -45,13 +46,13 @@ func (w watcher) ask(ctx context.Context) (time.Duration, error) {
 	return time.Since(begun), err
 }
 
-// watchers are so many, each at the next node. They look from the room's own network.
-func (r *room) watchers(n int) (all []watcher) {
+// watchers returns n clients in the lab's own network, spread over the nodes.
+func (r *testLab) watchers(n int) (all []watcher) {
 	r.t.Helper()
 	r.Must("n1", "user add mon@pve")
 	r.t.Cleanup(func() { r.Must("n1", "user remove mon@pve") })
 	r.Must("n1", "acl add / mon@pve PVEAuditor")
-	secret, err := r.API("n1").AddToken(r.ctx(patience), "mon@pve!tk", map[string]string{"privsep": "0"})
+	secret, err := r.API("n1").AddToken(r.ctx(waitTimeout), "mon@pve!tk", map[string]string{"privsep": "0"})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -66,7 +67,7 @@ func (r *room) watchers(n int) (all []watcher) {
 	return all
 }
 
-// Two hundred programs ask three real nodes with 100 guests, some of which run, for all resources each second.
+// Two hundred clients fetch all resources each second from three nodes with 100 guests, some of them running.
 func TestMeasureManyClients(t *testing.T) {
 	const (
 		clients, guests, running = 200, 100, 9
@@ -84,11 +85,11 @@ func TestMeasureManyClients(t *testing.T) {
 	}
 	all := r.watchers(clients)
 	for _, w := range all { // connects
-		if _, err := w.ask(r.ctx(patience)); err != nil {
+		if _, err := w.poll(r.ctx(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	r.waitOut(5 * time.Second) // until the guests that run have halted
+	r.waitOut(5 * time.Second) // until the running guests have halted
 
 	var mu sync.Mutex
 	var times []time.Duration
@@ -99,7 +100,7 @@ func TestMeasureManyClients(t *testing.T) {
 		wg.Go(func() {
 			for s := range span {
 				time.Sleep(time.Until(begun.Add(time.Duration(s)*time.Second + time.Second*time.Duration(i)/clients)))
-				took, err := w.ask(r.ctx(patience))
+				took, err := w.poll(r.ctx(waitTimeout))
 				mu.Lock()
 				if times = append(times, took); err != nil {
 					failed = append(failed, err)

@@ -24,19 +24,19 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// slow keeps a copy of a guest under way for seconds, in KiB a second.
+// slow is a bandwidth in KiB/s at which a migration takes several seconds.
 const slow = 20_000
 
 // crawl is a bandwidth in KiB a second at which a migration stays in pre-copy until the test changes its parameters.
 const crawl = 256
 
-// catch begins a migration and returns it when it is in the phase. It stays there until letGo, because a process that
-// it needs is stopped. Only the phases "disks" and "postcopy" last by themselves, because of the bandwidth limit.
-func (b blow) catch(g *guest) *migration {
+// hold starts a migration and returns when it is in the phase. It stays there until resume, because a process that it
+// needs is stopped. The phases "disks" and "postcopy" are only prolonged, by the bandwidth limit.
+func (b migrationFault) hold(g *guest) *migration {
 	g.r.t.Helper()
 	how := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Downtime: 300 * time.Millisecond}
 	switch b.phase {
-	case "postcopy": // with more left than goes over before the switch
+	case "postcopy": // more dirty memory than is sent before the switch
 		g.DirtyOver(96, busy)
 		defer g.crawlAfterFirstPass("n1")()
 		how.Convergence, how.Downtime = "postcopy", 50*time.Millisecond
@@ -66,7 +66,7 @@ func (b blow) catch(g *guest) *migration {
 		m.holdOwning()
 	case "postcopy":
 		m.awaitData(b.phase)
-		m.r.sampler.leave(g.id, m.from)
+		m.r.sampler.markLeft(g.id, m.from)
 	default:
 		m.awaitData(b.phase)
 	}
@@ -108,7 +108,7 @@ func (m *migration) awaitData(phase string) {
 
 // stopIncomingQEMUs makes each QEMU that is to receive a guest on a node stop itself before it does anything, by a
 // script of the same name that comes first in the node's PATH.
-func (r *room) stopIncomingQEMUs(node string) (undo func()) {
+func (r *testLab) stopIncomingQEMUs(node string) (undo func()) {
 	r.t.Helper()
 	script := "/usr/local/bin/" + qemu.Binary
 	r.Shell(node, fmt.Sprintf(`real=$(command -v %[1]s) && cat >%[2]s <<END && chmod 755 %[2]s
@@ -122,7 +122,7 @@ END`, qemu.Binary, script))
 // holdPreparing waits until the QEMU that is to receive the guest has stopped itself.
 func (m *migration) holdPreparing() {
 	m.r.t.Helper()
-	m.r.Eventually("the target's QEMU is stopped", patience, func() error {
+	m.r.Eventually("the target's QEMU is stopped", waitTimeout, func() error {
 		for _, pid := range m.qemus(m.to) {
 			if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil && strings.Contains(string(stat), ") T ") {
 				m.r.stopped = append(m.r.stopped, pid)
@@ -151,7 +151,7 @@ func (m *migration) holdSwitching() {
 	m.awaitData("precopy")
 	source := m.source()
 	defer source.Close()
-	events := source.Subscribe(m.r.ctx(patience))
+	events := source.Subscribe(m.r.ctx(waitTimeout))
 	m.freeze()
 	m.set(source, "downtime-limit", longestDowntimeMS)
 	for ev := range events {
@@ -162,7 +162,7 @@ func (m *migration) holdSwitching() {
 	m.r.t.Fatal("the source did not pause the guest")
 }
 
-// holdOwning stops the target's agent, which is what ends the phase, and lets the memory arrive.
+// holdOwning stops the target's agent, which would end the phase, and lets the memory transfer finish.
 func (m *migration) holdOwning() {
 	m.r.t.Helper()
 	m.awaitData("precopy")
@@ -176,7 +176,7 @@ func (m *migration) holdOwning() {
 // source connects to the QEMU that sends the guest. The caller closes the connection.
 func (m *migration) source() *qmp.Conn {
 	m.r.t.Helper()
-	conn, err := m.g.monitor(m.r.ctx(patience), m.from)
+	conn, err := m.g.monitor(m.r.ctx(waitTimeout), m.from)
 	if err != nil {
 		m.r.t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func (m *migration) source() *qmp.Conn {
 // set changes a parameter of the running migration.
 func (m *migration) set(source *qmp.Conn, name string, value int) {
 	m.r.t.Helper()
-	if err := source.Execute(m.r.ctx(patience), "migrate-set-parameters", map[string]int{name: value}, nil); err != nil {
+	if err := source.Execute(m.r.ctx(waitTimeout), "migrate-set-parameters", map[string]int{name: value}, nil); err != nil {
 		m.r.t.Fatal(err)
 	}
 }
@@ -195,7 +195,7 @@ func (m *migration) set(source *qmp.Conn, name string, value int) {
 func (m *migration) limit(source *qmp.Conn, bytesPerSecond int) {
 	m.r.t.Helper()
 	// The agent sets the pacing shortly after the transfer has started, which would undo the change.
-	m.r.Eventually("the migration's connections are paced", patience, func() error {
+	m.r.Eventually("the migration's connections are paced", waitTimeout, func() error {
 		var rates []uint64
 		m.eachConnection(func(fd int) {
 			rates = append(rates, testutil.Value(unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE))(m.r.t))
@@ -225,7 +225,7 @@ func (m *migration) eachConnection(do func(fd int)) {
 			if err != nil {
 				continue // closed meanwhile
 			}
-			peer, _ := unix.Getpeername(fd) // most are no sockets
+			peer, _ := unix.Getpeername(fd) // most are not sockets
 			if _, ok := peer.(*unix.SockaddrInet4); ok {
 				do(fd)
 			}
@@ -241,15 +241,15 @@ func (m *migration) freeze() {
 	m.signal(m.to, syscall.SIGSTOP)
 }
 
-// letGo lets everything go on that was stopped, if it still lives.
-func (m *migration) letGo() {
+// resume continues all stopped processes that are still alive.
+func (m *migration) resume() {
 	for _, pid := range m.r.stopped {
 		_ = syscall.Kill(pid, syscall.SIGCONT)
 	}
 	m.r.stopped = nil
 }
 
-// qemus are the guest's on a node at this moment, those included that have just been started.
+// qemus returns the guest's current QEMU processes on a node, including those that have just started.
 func (m *migration) qemus(node string) (pids []int) {
 	all, _ := m.g.cgroup(node).Procs() // none without a cgroup
 	for _, pid := range all {
@@ -261,14 +261,14 @@ func (m *migration) qemus(node string) (pids []int) {
 }
 
 func (m *migration) task() (model.Task, error) {
-	return m.r.API(m.from).Task(m.r.ctx(patience), m.upid)
+	return m.r.API(m.from).Task(m.r.ctx(waitTimeout), m.upid)
 }
 
-// reach waits for a progress report that fits; there is none if the migration ends before.
+// reach waits for a matching progress report. It returns false if the migration ends first.
 func (m *migration) reach(fits func(model.MigrationProgress) bool) (last model.Task, ok bool) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for begin := time.Now(); time.Since(begin) < patience; <-tick.C {
+	for begin := time.Now(); time.Since(begin) < waitTimeout; <-tick.C {
 		task, err := m.task()
 		if err != nil {
 			continue

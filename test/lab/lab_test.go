@@ -25,17 +25,17 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// patience is the hang guard of every wait and request. It is not a speed target: it exceeds the two minutes that users
-// allow for a recovery, which is the slowest thing that a test waits for.
-const patience = 3 * time.Minute
+// waitTimeout is the hang guard of every wait and request. It is not a speed target: it exceeds the two minutes that
+// users allow for a recovery, which is the slowest thing that a test waits for.
+const waitTimeout = 3 * time.Minute
 
-// attempt ends one request of a polling loop whose peer may never respond, such as a guest that lost power after it
-// accepted the connection. The loop then sends the next one.
-const attempt = 15 * time.Second
+// attemptTimeout bounds one request of a polling loop whose peer may never respond, such as a guest that lost power
+// after it accepted the connection. The loop then sends the next one.
+const attemptTimeout = 15 * time.Second
 
-// room is the machine room as one test sees it. Its methods end the test when they fail.
-type room struct {
-	*world
+// testLab is a test's handle on a lab. Its methods fail the test on errors.
+type testLab struct {
+	*labEnv
 	t       *testing.T
 	began   time.Time // since when the cluster has been healthy
 	stopped []int     // processes under SIGSTOP
@@ -45,12 +45,12 @@ type room struct {
 func nodes() []string { return []string{"n1", "n2", "n3"} }
 
 // open gives the test its own lab: a new, healthy cluster of three nodes with the shared storage "nas" and no guests.
-func open(t *testing.T) *room {
+func open(t *testing.T) *testLab {
 	t.Helper()
 	r := fresh(t, "room", len(nodes()))
 	begin := r.began
 	r.BuildCluster()
-	r.AllWell()
+	r.AwaitHealthy()
 	r.began = time.Now()
 	t.Logf("the cluster is ready after %v", time.Since(begin).Round(time.Millisecond))
 	return r
@@ -58,27 +58,27 @@ func open(t *testing.T) *room {
 
 // fresh gives the test its own lab without a cluster. When the test ends, the lab is removed with everything in it, and
 // the test fails if two QEMU processes of one guest ever ran at the same time.
-func fresh(t *testing.T, kind string, n int) *room {
+func fresh(t *testing.T, kind string, n int) *testLab {
 	t.Helper()
 	overlap(t)
-	w, err := raise(t.Context(), unique(kind), n)
+	w, err := startLab(t.Context(), unique(kind), n)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.close)
-	r := enter(t, w)
+	r := newTestLab(t, w)
 	t.Cleanup(func() {
 		for _, v := range r.violationsSince(time.Time{}) {
 			t.Error("two QEMUs of one guest ran at once:", v)
 		}
 	})
-	r.AgentsAnswer(w.names...)
+	r.AwaitAgents(w.names...)
 	return r
 }
 
-// enter lets a test speak to a room.
-func enter(t *testing.T, w *world) *room {
-	r := &room{world: w, t: t, began: time.Now()}
+// newTestLab binds a lab to a test, and saves the lab's logs if the test fails.
+func newTestLab(t *testing.T, w *labEnv) *testLab {
+	r := &testLab{labEnv: w, t: t, began: time.Now()}
 	t.Cleanup(func() {
 		if t.Failed() || os.Getenv("SAUH_ROOM_LOGS") != "" {
 			r.printLogs()
@@ -89,7 +89,7 @@ func enter(t *testing.T, w *world) *room {
 }
 
 // step runs f as a subtest in this lab. A failure ends the test, because the next steps depend on the lab's state.
-func (r *room) step(name string, f func()) {
+func (r *testLab) step(name string, f func()) {
 	t := r.t
 	defer func() { r.t = t }()
 	if !t.Run(name, func(t *testing.T) { r.t = t; f() }) {
@@ -98,9 +98,9 @@ func (r *room) step(name string, f func()) {
 }
 
 // BuildCluster creates a cluster of all nodes and its storage.
-func (r *room) BuildCluster() {
+func (r *testLab) BuildCluster() {
 	r.t.Helper()
-	r.AgentsAnswer(r.names...)
+	r.AwaitAgents(r.names...)
 	create := "cluster create rt"
 	if r.profile != "" {
 		create += " --ha-profile " + r.profile
@@ -111,8 +111,8 @@ func (r *room) BuildCluster() {
 	}
 	r.Must("n1", "storage add dir nas --path /srv/nas --shared --late-writes no")
 	for _, n := range r.names {
-		r.Eventually(n+" knows how it can run guests", patience, func() error {
-			in, err := r.API(n).NodeInfo(r.ctx(patience), n)
+		r.Eventually(n+" has detected its accelerator", waitTimeout, func() error {
+			in, err := r.API(n).NodeInfo(r.ctx(waitTimeout), n)
 			if err == nil && in.Accel == "" {
 				err = errors.New("no acceleration yet: " + in.AccelReason)
 			}
@@ -122,37 +122,37 @@ func (r *room) BuildCluster() {
 }
 
 // leaseTime is the duration of a lease in the cluster's HA profile.
-func (r *room) leaseTime() time.Duration {
+func (r *testLab) leaseTime() time.Duration {
 	return testutil.Value(lease.Profile(r.profile))(r.t).Lease
 }
 
-// JoinKey makes a key on a member.
-func (r *room) JoinKey(member string) string {
+// JoinKey creates a join key on a member.
+func (r *testLab) JoinKey(member string) string {
 	r.t.Helper()
 	return strings.TrimSpace(r.Must(member, "cluster key").out)
 }
 
-// AgentsAnswer waits until the agents of these nodes serve their socket.
-func (r *room) AgentsAnswer(names ...string) {
+// AwaitAgents waits until the agents of these nodes serve their socket.
+func (r *testLab) AwaitAgents(names ...string) {
 	r.t.Helper()
 	for _, n := range names {
-		r.Eventually("the agent of "+n+" answers", patience, func() error {
-			_, err := r.API(n).Version(r.ctx(patience))
+		r.Eventually("the agent of "+n+" answers", waitTimeout, func() error {
+			_, err := r.API(n).Version(r.ctx(waitTimeout))
 			return err
 		})
 	}
 }
 
-// AllWell waits until every node sees the whole cluster online.
-func (r *room) AllWell() {
+// AwaitHealthy waits until every node sees the whole cluster online.
+func (r *testLab) AwaitHealthy() {
 	r.t.Helper()
 	for _, n := range r.names {
-		r.Eventually(n+" sees all nodes online", patience, func() error { return r.wellAt(n) })
+		r.Eventually(n+" sees all nodes online", waitTimeout, func() error { return r.checkHealthAt(n) })
 	}
 }
 
-func (r *room) wellAt(node string) error {
-	st, err := r.API(node).ClusterStatus(r.ctx(patience))
+func (r *testLab) checkHealthAt(node string) error {
+	st, err := r.API(node).ClusterStatus(r.ctx(waitTimeout))
 	if err != nil {
 		return err
 	}
@@ -164,7 +164,7 @@ func (r *room) wellAt(node string) error {
 			return fmt.Errorf("%s sees %s: online %v, fenced %v", node, n.Name, n.Online, n.Fenced)
 		}
 	}
-	protected, err := r.API(node).HAStatus(r.ctx(patience))
+	protected, err := r.API(node).HAStatus(r.ctx(waitTimeout))
 	if err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ func (r *room) wellAt(node string) error {
 			return fmt.Errorf("%s: %s lost %s", node, n.Node, n.Lost)
 		}
 	}
-	in, err := r.API(node).NodeInfo(r.ctx(patience), node)
+	in, err := r.API(node).NodeInfo(r.ctx(waitTimeout), node)
 	if err != nil {
 		return err
 	}
@@ -183,17 +183,17 @@ func (r *room) wellAt(node string) error {
 	return nil
 }
 
-// ctx bounds one question.
-func (r *room) ctx(d time.Duration) context.Context {
+// ctx returns a context for one request.
+func (r *testLab) ctx(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	context.AfterFunc(ctx, cancel)
 	return ctx
 }
 
-// Node is what the room says of a node.
-func (r *room) Node(name string) lab.NodeStatus {
+// Node returns the lab's status of a node.
+func (r *testLab) Node(name string) lab.NodeStatus {
 	r.t.Helper()
-	st, err := r.world.Status(r.ctx(patience))
+	st, err := r.labEnv.Status(r.ctx(waitTimeout))
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -202,13 +202,13 @@ func (r *room) Node(name string) lab.NodeStatus {
 			return n
 		}
 	}
-	r.t.Fatalf("the room has no node %s", name)
+	r.t.Fatalf("the lab has no node %s", name)
 	return lab.NodeStatus{}
 }
 
-// API speaks to the agent of a node through its local socket, which needs no network. To a node that is off it gives
-// a client that reaches nobody.
-func (w *world) API(node string) *client.Client {
+// API returns a client for the local socket of a node's agent, which needs no network. Its requests fail if the node is
+// off.
+func (w *labEnv) API(node string) *client.Client {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	init := w.initOf(node)
@@ -223,8 +223,8 @@ func (w *world) API(node string) *client.Client {
 	return a.Client
 }
 
-// initOf is a node's pid 1 as the host numbers it, 0 of a node that is off.
-func (w *world) initOf(node string) int {
+// initOf returns the host PID of a node's init, or 0 if the node is off.
+func (w *labEnv) initOf(node string) int {
 	pids, err := sys.Cgroup(filepath.Join(w.Cgroup(node), "init.scope")).Procs()
 	if err != nil || len(pids) == 0 {
 		return 0
@@ -232,32 +232,32 @@ func (w *world) initOf(node string) int {
 	return slices.Min(pids)
 }
 
-// nodeAPI is a client and the node's pid 1 whose file systems its socket is in.
+// nodeAPI is a client, and the PID of the init through whose root it reaches the socket.
 type nodeAPI struct {
 	*client.Client
 	init int
 }
 
 // Cluster is the cluster's status as node sees it.
-func (r *room) Cluster(node string) api.ClusterStatus {
+func (r *testLab) Cluster(node string) api.ClusterStatus {
 	r.t.Helper()
-	st, err := r.API(node).ClusterStatus(r.ctx(patience))
+	st, err := r.API(node).ClusterStatus(r.ctx(waitTimeout))
 	if err != nil {
 		r.t.Fatalf("cluster status on %s: %v", node, err)
 	}
 	return st
 }
 
-// Cut unplugs both cables of a node.
-func (r *room) Cut(node string) time.Time {
+// Unplug disconnects both cables of a node.
+func (r *testLab) Unplug(node string) time.Time {
 	r.t.Helper()
-	return r.CutNetwork(node, lab.AllNetworks)
+	return r.UnplugNetwork(node, lab.AllNetworks)
 }
 
-// CutNetwork unplugs the cables of a node in one network.
-func (r *room) CutNetwork(node string, n lab.Network) time.Time {
+// UnplugNetwork disconnects a node from one network.
+func (r *testLab) UnplugNetwork(node string, n lab.Network) time.Time {
 	r.t.Helper()
-	since := time.Now() // what follows may be logged before this goes on
+	since := time.Now() // the effects may be logged before Link returns
 	if err := r.Link(r.t.Context(), node, n, false); err != nil {
 		r.t.Fatal(err)
 	}
@@ -265,8 +265,8 @@ func (r *room) CutNetwork(node string, n lab.Network) time.Time {
 	return since
 }
 
-// Plug plugs all cables of a node in again.
-func (r *room) Plug(node string) time.Time {
+// Plug reconnects all cables of a node.
+func (r *testLab) Plug(node string) time.Time {
 	r.t.Helper()
 	since := time.Now()
 	if err := r.Link(r.t.Context(), node, lab.AllNetworks, true); err != nil {
@@ -277,7 +277,7 @@ func (r *room) Plug(node string) time.Time {
 }
 
 // PowerOff cuts the power of a node and returns when it was cut.
-func (r *room) PowerOff(node string) time.Time {
+func (r *testLab) PowerOff(node string) time.Time {
 	r.t.Helper()
 	res, err := r.Power(r.t.Context(), node, lab.PowerOff)
 	if err != nil {
@@ -287,8 +287,8 @@ func (r *room) PowerOff(node string) time.Time {
 	return res.CutAt
 }
 
-// PowerOn switches a node on and returns when it had booted.
-func (r *room) PowerOn(node string) time.Time {
+// PowerOn powers a node on and returns the time at which it had booted.
+func (r *testLab) PowerOn(node string) time.Time {
 	r.t.Helper()
 	if _, err := r.Power(r.t.Context(), node, lab.PowerOn); err != nil {
 		r.t.Fatal(err)
@@ -297,8 +297,8 @@ func (r *room) PowerOn(node string) time.Time {
 	return time.Now()
 }
 
-// PID is the main process of a unit of a node, as the host numbers it.
-func (r *room) PID(node, unit string) int {
+// PID returns the host PID of a unit's main process.
+func (r *testLab) PID(node, unit string) int {
 	r.t.Helper()
 	pids, err := r.unitPIDs(node, unit)
 	if err != nil || len(pids) == 0 {
@@ -308,7 +308,7 @@ func (r *room) PID(node, unit string) int {
 }
 
 // unitPIDs lists a unit's processes, the oldest first.
-func (r *room) unitPIDs(node, unit string) ([]int, error) {
+func (r *testLab) unitPIDs(node, unit string) ([]int, error) {
 	return sys.Cgroup(filepath.Join(r.Cgroup(node), "system.slice", unit+".service")).Procs()
 }
 
@@ -319,7 +319,7 @@ const (
 )
 
 // Signal sends a signal to the main process of a unit.
-func (r *room) Signal(node, unit string, sig syscall.Signal) time.Time {
+func (r *testLab) Signal(node, unit string, sig syscall.Signal) time.Time {
 	r.t.Helper()
 	pid := r.PID(node, unit)
 	if sig == syscall.SIGSTOP {
@@ -333,29 +333,29 @@ func (r *room) Signal(node, unit string, sig syscall.Signal) time.Time {
 	return since
 }
 
-// reply is what a command of the command line said.
-type reply struct {
+// cliResult is the result of a sauh command.
+type cliResult struct {
 	line     string
 	out, err string
 	code     int
 	took     time.Duration
 }
 
-func (a reply) String() string {
+func (a cliResult) String() string {
 	return fmt.Sprintf("sauh %s: exit status %d after %v\n%s%s", a.line, a.code, a.took.Round(time.Millisecond), a.out, a.err)
 }
 
 // Sauh runs a command line in a node. Words are separated by blanks.
-func (r *room) Sauh(node, line string) reply {
+func (r *testLab) Sauh(node, line string) cliResult {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	cmd := r.Exec(ctx, node, append([]string{"sauh"}, strings.Fields(line)...)...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	begin := time.Now()
 	err := cmd.Run()
-	a := reply{line: line, out: stdout.String(), err: stderr.String(), took: time.Since(begin)}
+	a := cliResult{line: line, out: stdout.String(), err: stderr.String(), took: time.Since(begin)}
 	var exit *exec.ExitError
 	if errors.As(err, &exit) {
 		a.code = exit.ExitCode()
@@ -366,7 +366,7 @@ func (r *room) Sauh(node, line string) reply {
 }
 
 // Must runs a command line that has to succeed.
-func (r *room) Must(node, line string) reply {
+func (r *testLab) Must(node, line string) cliResult {
 	r.t.Helper()
 	a := r.Sauh(node, line)
 	if a.code != 0 {
@@ -375,9 +375,9 @@ func (r *room) Must(node, line string) reply {
 	return a
 }
 
-// Refused runs a command line that has to fail with exit status 1 and one
-// sentence on standard error that has all of want in it.
-func (r *room) Refused(node, line string, want ...string) reply {
+// Refused runs a command line that must fail with exit status 1 and one line on standard error that contains all of
+// want.
+func (r *testLab) Refused(node, line string, want ...string) cliResult {
 	r.t.Helper()
 	a := r.Sauh(node, line)
 	if a.code != 1 || strings.Count(strings.TrimSpace(a.err), "\n") != 0 || !strings.HasPrefix(a.err, "sauh: ") {
@@ -392,9 +392,9 @@ func (r *room) Refused(node, line string, want ...string) reply {
 }
 
 // Shell runs a line of sh in a node; it has to succeed.
-func (r *room) Shell(node, line string) string {
+func (r *testLab) Shell(node, line string) string {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	out, err := r.Exec(ctx, node, "sh", "-c", line).CombinedOutput()
 	if err != nil {
@@ -403,16 +403,16 @@ func (r *room) Shell(node, line string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// pollPace is how often Eventually and Throughout look.
-const pollPace = 50 * time.Millisecond
+// pollInterval is the interval of Eventually and Throughout.
+const pollInterval = 50 * time.Millisecond
 
-// longestRest bounds the pause of Eventually after a slow check, when labs overlap. Without a pause, a check that starts
-// a program would take a whole core from them.
-const longestRest = 500 * time.Millisecond
+// maxPollPause bounds the pause of Eventually after a slow check, when labs overlap. Without a pause, a check that
+// starts a program would take a whole core from them.
+const maxPollPause = 500 * time.Millisecond
 
-// Eventually waits until ok returns nil, and returns how long that took. within is a hang guard, usually patience: the
-// test ends if ok still fails after that long.
-func (r *room) Eventually(what string, within time.Duration, ok func() error) time.Duration {
+// Eventually waits until ok returns nil, and returns how long that took. within is a hang guard, usually waitTimeout:
+// the test fails if ok still fails after that long.
+func (r *testLab) Eventually(what string, within time.Duration, ok func() error) time.Duration {
 	r.t.Helper()
 	begin := time.Now()
 	var rest time.Duration
@@ -421,20 +421,20 @@ func (r *room) Eventually(what string, within time.Duration, ok func() error) ti
 			time.Sleep(rest)
 		}
 		began := time.Now()
-		defer func() { rest = min(2*time.Since(began), longestRest) }()
+		defer func() { rest = min(2*time.Since(began), maxPollPause) }()
 		return ok()
 	}
-	if err := testutil.Poll(pollPace, within, check); err != nil {
+	if err := testutil.Poll(pollInterval, within, check); err != nil {
 		r.t.Fatalf("%s: %s: %v", clock(), what, err)
 	}
 	return time.Since(begin)
 }
 
-// Throughout looks for the time d and ends the test when ok does not hold. With a nil ok it is the length of a fault.
-func (r *room) Throughout(d time.Duration, what string, ok func() error) {
+// Throughout polls ok for the duration d and fails the test on the first error. With a nil ok, it only waits.
+func (r *testLab) Throughout(d time.Duration, what string, ok func() error) {
 	r.t.Helper()
 	end := time.After(d)
-	tick := time.NewTicker(pollPace)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -456,8 +456,8 @@ func clock() string { return time.Now().Format("15:04:05.000") }
 // tailLines is how much of each log a failure prints.
 const tailLines = 40
 
-// printLogs prints the ends of the logs of the room, of every unit and of the guests' serial ports.
-func (r *room) printLogs() {
+// printLogs prints the last lines of the logs of the lab, of every unit and of the guests' serial ports.
+func (r *testLab) printLogs() {
 	files := []string{filepath.Join(r.Dir(), "room.log")}
 	for _, n := range r.names {
 		for _, unit := range []string{initUnit, guardUnit, agentUnit} {
@@ -488,7 +488,7 @@ var (
 
 // Record logs a duration and keeps the longest one of that name. No functional test fails because of it; the limits are
 // in TestMeasureSpeedTargets.
-func (r *room) Record(name string, took time.Duration) {
+func (r *testLab) Record(name string, took time.Duration) {
 	r.t.Helper()
 	r.t.Logf("%s: %v", name, took.Round(time.Millisecond))
 	figuresMu.Lock()

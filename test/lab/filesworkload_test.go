@@ -21,14 +21,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// measured is the file with which filesHere works.
-const measured = "/etc/sauh/cluster/measured"
+// measuredFile is the file that runFileWorkload uses.
+const measuredFile = "/etc/sauh/cluster/measured"
 
-// marks is how many changes one node makes for another to see.
-const marks = 300
+// markCount is the number of changes that one node writes and another observes.
+const markCount = 300
 
-// filesHere runs in a node and works with the configuration's files there. It prints one duration for each time that it did so.
-func filesHere(what, peer string) int {
+// runFileWorkload runs on a node and exercises the cluster file system. It prints one duration per operation.
+func runFileWorkload(what, peer string) int {
 	took, err := work(what, peer)
 	if err == nil {
 		err = json.NewEncoder(os.Stdout).Encode(took)
@@ -62,40 +62,41 @@ func work(what, peer string) ([]time.Duration, error) {
 			return c.Close()
 		})
 	case "write":
-		return times(1000, func() error { return put(measured, text) })
+		return times(1000, func() error { return put(measuredFile, text) })
 	case "rename":
 		const other = "/etc/sauh/cluster/.measured.tmp"
-		return times(1000, func() error { return errors.Join(put(other, text), unix.Rename(other, measured)) })
+		return times(1000, func() error { return errors.Join(put(other, text), unix.Rename(other, measuredFile)) })
 	case "read":
-		return times(5000, func() error { _, err := get(measured); return err })
+		return times(5000, func() error { _, err := get(measuredFile); return err })
 	case "floor":
-		return floor()
+		return baselineReads()
 	case "still":
-		return nil, serveStill(peer, text)
+		return nil, serveStaticFile(peer, text)
 	case "eight":
-		return eight(text)
+		return eightWriters(text)
 	case "mark":
 		return mark()
 	case "follow":
 		return follow()
 	case "refused":
-		return refused(text)
+		return writeUntilRefused(text)
 	}
 	return nil, fmt.Errorf("no such work: %s", what)
 }
 
-// floor is what a read costs of a file system that knows one file and does nothing but hand it out. It is served by a process of its own, as the agent is one.
-func floor() (took []time.Duration, err error) {
+// baselineReads times reads from a minimal FUSE file system with one static file. A separate process serves it, as the
+// agent does.
+func baselineReads() (took []time.Duration, err error) {
 	const dir = "/run/still"
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	server := exec.Command("/proc/self/exe", "files", "still", dir) // it ends when it is unmounted
+	server := exec.Command("/proc/self/exe", "files", "still", dir) // exits on unmount
 	if err := server.Start(); err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, unix.Unmount(dir, unix.MNT_DETACH), server.Wait()) }()
-	for end := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if _, err := get(dir + "/file"); err == nil {
 			break
 		} else if time.Now().After(end) {
@@ -105,28 +106,28 @@ func floor() (took []time.Duration, err error) {
 	return times(5000, func() error { _, err := get(dir + "/file"); return err })
 }
 
-// still is a file that never changes.
-type still struct {
+// staticFile is a file that never changes.
+type staticFile struct {
 	fs.Inode
 	text []byte
 }
 
-// Open implements fs.NodeOpener; the kernel keeps nothing of the file, as of the configuration's.
-func (*still) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
+// Open implements fs.NodeOpener. As in the cluster file system, the kernel caches nothing.
+func (*staticFile) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	return nil, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_NOFLUSH, 0
 }
 
 // Read implements fs.NodeReader.
-func (s *still) Read(_ context.Context, _ fs.FileHandle, dest []byte, off int64) (fuse.ReadResult, syscall.Errno) {
+func (s *staticFile) Read(_ context.Context, _ fs.FileHandle, dest []byte, off int64) (fuse.ReadResult, syscall.Errno) {
 	return fuse.ReadResultData(dest[:copy(dest, s.text[min(off, int64(len(s.text))):])]), 0
 }
 
-func serveStill(dir string, text []byte) error {
+func serveStaticFile(dir string, text []byte) error {
 	root, second := &fs.Inode{}, time.Second
 	server, err := fs.Mount(dir, root, &fs.Options{
 		MountOptions: fuse.MountOptions{DirectMountStrict: true, DisableXAttrs: true}, EntryTimeout: &second,
 		OnAdd: func(ctx context.Context) {
-			root.AddChild("file", root.NewPersistentInode(ctx, &still{text: text}, fs.StableAttr{}), false)
+			root.AddChild("file", root.NewPersistentInode(ctx, &staticFile{text: text}, fs.StableAttr{}), false)
 		},
 	})
 	if err == nil {
@@ -146,7 +147,7 @@ func times(n int, f func() error) (took []time.Duration, err error) {
 	return took, nil
 }
 
-// put writes a file by plain system calls: package os makes more of them.
+// put writes a file with raw system calls, because package os adds others.
 func put(path string, text []byte) error {
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CREAT|unix.O_TRUNC|unix.O_CLOEXEC, 0o600)
 	if err != nil {
@@ -166,23 +167,23 @@ func get(path string) (string, error) {
 	return string(buf[:max(0, n)]), errors.Join(err, unix.Close(fd))
 }
 
-// eight writers, each with a file of its own, write 500 times. The one duration is the mean time from one write to the next.
-func eight(text []byte) ([]time.Duration, error) {
+// eightWriters runs eight writers with one file each for 500 writes. It returns the mean time between writes.
+func eightWriters(text []byte) ([]time.Duration, error) {
 	const writers, each = 8, 500
 	errs := make([]error, writers)
 	var wg sync.WaitGroup
 	begin := time.Now()
 	for i := range writers {
-		wg.Go(func() { _, errs[i] = times(each, func() error { return put(measured+strconv.Itoa(i), text) }) })
+		wg.Go(func() { _, errs[i] = times(each, func() error { return put(measuredFile+strconv.Itoa(i), text) }) })
 	}
 	wg.Wait()
 	return []time.Duration{time.Since(begin) / (writers * each)}, errors.Join(errs...)
 }
 
-// mark writes numbers and says at which moments the writes returned, since the epoch.
+// mark writes numbers and returns the Unix time at which each write returned.
 func mark() (at []time.Duration, err error) {
-	for i := range marks {
-		if err := put(measured, []byte(strconv.Itoa(i+1))); err != nil {
+	for i := range markCount {
+		if err := put(measuredFile, []byte(strconv.Itoa(i+1))); err != nil {
 			return nil, err
 		}
 		at = append(at, time.Duration(time.Now().UnixNano()))
@@ -191,26 +192,26 @@ func mark() (at []time.Duration, err error) {
 	return at, nil
 }
 
-// follow says at which moments it saw what mark writes on another node.
+// follow returns the times at which it saw the numbers that mark writes on another node.
 func follow() (at []time.Duration, err error) {
-	for end := time.Now().Add(patience); len(at) < marks; time.Sleep(100 * time.Microsecond) {
-		text, err := get(measured)
+	for end := time.Now().Add(waitTimeout); len(at) < markCount; time.Sleep(100 * time.Microsecond) {
+		text, err := get(measuredFile)
 		if err != nil || time.Now().After(end) {
-			return nil, errors.Join(err, fmt.Errorf("%d of %d changes were seen", len(at), marks))
+			return nil, errors.Join(err, fmt.Errorf("%d of %d changes were seen", len(at), markCount))
 		}
 		now := time.Duration(time.Now().UnixNano())
-		for n, _ := strconv.Atoi(text); len(at) < n; { // what is no number was there before
+		for n, _ := strconv.Atoi(text); len(at) < n; { // non-numeric content predates mark
 			at = append(at, now)
 		}
 	}
 	return at, nil
 }
 
-// refused writes until that is refused for want of a quorum, and says how long each write took.
-func refused(text []byte) (took []time.Duration, err error) {
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+// writeUntilRefused writes until that fails for lack of quorum, and returns the duration of each write.
+func writeUntilRefused(text []byte) (took []time.Duration, err error) {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); {
 		begin := time.Now()
-		err := put(measured, text)
+		err := put(measuredFile, text)
 		took = append(took, time.Since(begin))
 		if errors.Is(err, unix.EROFS) {
 			return took, nil

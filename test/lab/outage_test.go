@@ -8,17 +8,16 @@ import (
 	"time"
 )
 
-// outlastsSilence demands that nothing happens to n3 and its guest when its cables are plugged in again after silence,
-// which unplugs them and waits.
-func (r *room) outlastsSilence(silence func()) {
+// survivesOutage checks that n3 and its guest are unaffected by a short outage. silence unplugs n3's cables and waits.
+func (r *testLab) survivesOutage(silence func()) {
 	t := r.t
-	g := r.Guest(100).On("n3").Protected()
-	before, boot, epoch := g.QEMU(), g.MustAnswer(patience).BootID, r.epoch("n3")
+	g := r.Guest(100).On("n3").WithHA()
+	before, boot, epoch := g.QEMU(), g.MustRespond(waitTimeout).BootID, r.epoch("n3")
 	l, since := g.Ledger(), time.Now()
 	silence()
 	plugged := r.Plug("n3")
-	r.Eventually("n3 renews its lease and its guest runs", patience, func() error {
-		if err := r.wellAt("n1"); err != nil {
+	r.Eventually("n3 renews its lease and its guest runs", waitTimeout, func() error {
+		if err := r.checkHealthAt("n1"); err != nil {
 			return err
 		}
 		row, err := g.FindAt("n1")
@@ -27,7 +26,7 @@ func (r *room) outlastsSilence(silence func()) {
 		}
 		return err
 	})
-	st := g.MustAnswer(patience)
+	st := g.MustRespond(waitTimeout)
 	t.Logf("all is well %v after the cables were plugged in", time.Since(plugged).Round(time.Millisecond))
 	if st.BootID != boot {
 		t.Errorf("the guest booted again")
@@ -38,26 +37,26 @@ func (r *room) outlastsSilence(silence func()) {
 	if now := r.epoch("n3"); now != epoch {
 		t.Errorf("n3 was fenced: epoch %d, before %d", now, epoch)
 	}
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	l.MustProgress(waitTimeout)
+	l.MustBeIntact()
 }
 
-func TestOnlyASilenceLongerThanTheLeaseRestartsTheGuestElsewhere(t *testing.T) {
+func TestOnlyAnOutageLongerThanTheLeaseTriggersRecovery(t *testing.T) {
 	r := open(t)
-	r.outlastsSilence(func() { r.managersLog(r.Cut("n3"), "n3 was unresponsive") })
-	r.AllWell()
+	r.survivesOutage(func() { r.managerLogged(r.Unplug("n3"), "n3 was unresponsive") })
+	r.AwaitHealthy()
 
 	g := r.Guest(100)
-	before, boot, epoch := g.QEMU(), g.MustAnswer(patience).BootID, r.epoch("n3")
+	before, boot, epoch := g.QEMU(), g.MustRespond(waitTimeout).BootID, r.epoch("n3")
 	l := g.Ledger()
-	since := r.Cut("n3")
+	since := r.Unplug("n3")
 	g.MustStartElsewhere("n3", since)
 	r.MustBeFencedByLease("n3", since)
-	after := g.MustAnswer(patience)
+	after := g.MustRespond(waitTimeout)
 	t.Logf("the guest answers %v after the cut", time.Since(since).Round(time.Millisecond))
-	l.MustGoOn(patience)
+	l.MustProgress(waitTimeout)
 	plugged := r.Plug("n3")
-	r.AllWell()
+	r.AwaitHealthy()
 	t.Logf("all is well %v after the cables were plugged in", time.Since(plugged).Round(time.Millisecond))
 	if after.BootID == boot {
 		t.Error("the guest answers with the old boot id")
@@ -65,12 +64,12 @@ func TestOnlyASilenceLongerThanTheLeaseRestartsTheGuestElsewhere(t *testing.T) {
 	if now := r.epoch("n3"); now != epoch+1 {
 		t.Errorf("n3 has epoch %d, want %d", now, epoch+1)
 	}
-	g.MustHaveMovedOnce(since, before)
-	l.MustBeWhole()
+	g.MustHaveRecoveredOnce(since, before)
+	l.MustBeIntact()
 }
 
-// epoch is how often a node was fenced.
-func (r *room) epoch(node string) uint64 {
+// epoch returns how often a node was fenced.
+func (r *testLab) epoch(node string) uint64 {
 	r.t.Helper()
 	for _, n := range r.Cluster("n1").Nodes {
 		if n.Name == node {

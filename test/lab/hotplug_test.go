@@ -13,25 +13,27 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// MustHave waits until the guest's own kernel uses so many processors and about so much memory.
+// MustHave waits until the guest's kernel uses that many CPUs and about that much memory.
 func (g *guest) MustHave(cpus, mib int) {
 	g.r.t.Helper()
-	g.r.Eventually(fmt.Sprintf("guest %d uses %d processors and %d MiB", g.id, cpus, mib), patience, func() error {
+	g.r.Eventually(fmt.Sprintf("guest %d uses %d CPUs and %d MiB", g.id, cpus, mib), waitTimeout, func() error {
 		st, err := g.Stats()
-		if err == nil && (st.CPUs != cpus || st.MemoryMiB > mib || st.MemoryMiB < mib-mib/5) { // the kernel keeps some
+		// the kernel reserves some
+		if err == nil && (st.CPUs != cpus || st.MemoryMiB > mib || st.MemoryMiB < mib-mib/5) {
 			err = fmt.Errorf("it has %d and %d MiB", st.CPUs, st.MemoryMiB)
 		}
 		return err
 	})
 }
 
-// sizes is what the guest's QEMU says of its processors and modules of memory.
+// sizes returns QEMU's report of the guest's CPUs and memory modules.
 func (g *guest) sizes() string {
 	g.r.t.Helper()
 	var lines []string
 	for _, what := range []string{"hotpluggable-cpus", "memory-devices"} {
 		for line := range strings.Lines(g.r.Must("n3", "vm monitor "+g.id.String()+" info "+what).out) {
-			if !strings.Contains(line, "hotplugged:") { // on the target nothing was: it is started with them
+			// differs on a migration target, which starts with these devices
+			if !strings.Contains(line, "hotplugged:") {
 				lines = append(lines, strings.TrimSpace(line))
 			}
 		}
@@ -39,7 +41,7 @@ func (g *guest) sizes() string {
 	return strings.Join(lines, "\n")
 }
 
-func TestAGuestGrowsMovesAndShrinksWhileItRuns(t *testing.T) {
+func TestCPUAndMemoryHotplugAcrossMigration(t *testing.T) {
 	r := open(t)
 	g := r.Guest(142)
 	g.params = map[string]string{"cores": "3", "vcpus": "1", "hotplug": "cpu,disk,memory,network", "numa": "1", "memory": "1024", "machine": "q35"}
@@ -47,14 +49,14 @@ func TestAGuestGrowsMovesAndShrinksWhileItRuns(t *testing.T) {
 	g.MustHave(1, 1024)
 	// Linux uses hotplugged vCPUs only under a hypervisor that it knows, which QEMU's emulation is not.
 	online := func(plugged int) int { return plugged }
-	if testutil.Value(r.API("n1").NodeInfo(r.ctx(patience), "n1"))(t).Accel != "kvm" {
+	if testutil.Value(r.API("n1").NodeInfo(r.ctx(waitTimeout), "n1"))(t).Accel != "kvm" {
 		t.Log("without KVM, only QEMU's view of the hotplugged vCPUs is checked")
 		online = func(int) int { return 1 }
 	}
 	r.Must("n1", "vm set 142 --vcpus 2 --memory 1536")
 	g.MustHave(online(2), 1536)
 	r.Must("n1", "vm snapshot 142 grown --vmstate")
-	boot := g.MustAnswer(patience).BootID
+	boot := g.MustRespond(waitTimeout).BootID
 	has := g.sizes()
 	if !strings.Contains(has, "cpu2") || !strings.Contains(has, "dimm0") {
 		t.Fatalf("the machine has\n%s", has)
@@ -72,13 +74,14 @@ func TestAGuestGrowsMovesAndShrinksWhileItRuns(t *testing.T) {
 	g.MustHave(1, 1024)
 	r.Must("n1", "vm rollback 142 grown")
 	g.MustHave(online(2), 1536)
-	if now := g.MustAnswer(patience).BootID; now != boot {
+	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Errorf("the guest booted on its way: %s, was %s", now, boot)
 	}
 }
 
-// No node of the room is short of memory, so a guest without shares stands for one that has to give: the same look asks both.
-func TestAGuestGivesMemoryBackAndGetsItAgain(t *testing.T) {
+// No lab node is short of memory, so a guest without shares stands in for one under memory pressure. The same loop
+// balloons both.
+func TestBalloonShrinksAndRestoresGuestMemory(t *testing.T) {
 	r := open(t)
 	g := r.Guest(143)
 	g.params = map[string]string{"memory": "640", "balloon": "256"}
@@ -86,7 +89,7 @@ func TestAGuestGivesMemoryBackAndGetsItAgain(t *testing.T) {
 	g.MustHave(1, 640)
 	r.Must("n1", "vm set 143 --set shares=0")
 	g.MustHave(1, 256)
-	r.Eventually("its status says so", patience, func() error {
+	r.Eventually("its status says so", waitTimeout, func() error {
 		if out := r.Must("n2", "vm status 143").out; !strings.Contains(out, "256.0 MiB after ballooning") {
 			return errors.New(out)
 		}

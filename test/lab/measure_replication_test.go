@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// unusedMiB of a guest's disk, from there on, is never touched by the guest itself.
+// unusedMiB is the offset in a guest's disk beyond which the guest itself never writes.
 const unusedMiB = 512
 
 // deviceWriter writes to a guest's disk as the guest does, through its device.
@@ -40,42 +40,42 @@ func (g *guest) DeviceWriter(node string) *deviceWriter {
 	return &deviceWriter{g: g, conn: conn}
 }
 
-// MiB writes the next one, round and round in the disk's unused part.
+// MiB writes the next MiB, cycling through the disk's unused part.
 func (w *deviceWriter) MiB(ctx context.Context) error {
-	var said string
+	var reported string
 	line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d %dM 1M"`, 1+w.next/unusedMiB%250, unusedMiB+w.next%unusedMiB)
 	w.next++
-	err := w.conn.Execute(ctx, "human-monitor-command", map[string]string{"command-line": line}, &said)
-	if err == nil && strings.Contains(said, "rror") {
-		err = errors.New(said)
+	err := w.conn.Execute(ctx, "human-monitor-command", map[string]string{"command-line": line}, &reported)
+	if err == nil && strings.Contains(reported, "rror") {
+		err = errors.New(reported)
 	}
 	return err
 }
 
-// How long a copy of an image in a directory takes, and how old it gets while the guest writes.
-func TestMeasureCopiesOfImages(t *testing.T) {
+// Measures the time to replicate an image on a directory storage, and the replica's age while the guest writes.
+func TestMeasureImageReplication(t *testing.T) {
 	const (
 		cycles = 5
 		most   = time.Second
 		span   = 10 * time.Second
-		rate   = 5 // MiB a second
+		rate   = 5 // MiB/s
 		oldest = 5 * time.Second
 	)
 	r := open(t)
 	r.ownStorage()
 	g := r.Guest(149).On("n1")
-	g.MustAnswer(patience)
+	g.MustRespond(waitTimeout)
 	r.Must("n1", "vm disk move 149 virtio0 --delete --storage own --format qcow2")
 	r.Must("n1", "vm disk resize 149 virtio0 1G")
 	w := g.DeviceWriter("n1")
-	if err := r.API("n1").AddReplication(r.ctx(patience), "149-0", map[string]string{"target": "n2", "schedule": "daily"}); err != nil {
+	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{"target": "n2", "schedule": "daily"}); err != nil {
 		t.Fatal(err)
 	}
 	r.SyncedAfter("149-0", 0)
 
 	var took []time.Duration
 	for range figure.Runs(cycles) {
-		if err := w.MiB(r.ctx(patience)); err != nil {
+		if err := w.MiB(r.ctx(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		g.task(func(ctx context.Context, c *client.Client) (string, error) {
@@ -90,13 +90,13 @@ func TestMeasureCopiesOfImages(t *testing.T) {
 	figure.Times("replica/sync", took).Within(most).Report(t)
 
 	r.Must("n1", "replication remove 149-0 --keep")
-	r.Eventually("the job is removed", patience, func() error {
+	r.Eventually("the job is removed", waitTimeout, func() error {
 		if _, err := r.job("149-0"); err == nil {
 			return errors.New("it is there")
 		}
 		return nil
 	})
-	if err := r.API("n1").AddReplication(r.ctx(patience), "149-0", map[string]string{"target": "n2", "schedule": "every 1s"}); err != nil {
+	if err := r.API("n1").AddReplication(r.ctx(waitTimeout), "149-0", map[string]string{"target": "n2", "schedule": "every 1s"}); err != nil {
 		t.Fatal(err)
 	}
 	r.SyncedAfter("149-0", r.SyncedAfter("149-0", 0).Sync)
@@ -105,8 +105,8 @@ func TestMeasureCopiesOfImages(t *testing.T) {
 	figure.Times("replica/age", ages).Highest().Within(oldest).Report(t)
 }
 
-// age writes rate MiB a second for a while and looks with each how old the copy is of which the cluster knows.
-func (r *room) age(w *deviceWriter, rate int, span time.Duration) (ages []time.Duration, synced int) {
+// age writes rate MiB/s for span, and samples after each write the replica age that the cluster has recorded.
+func (r *testLab) age(w *deviceWriter, rate int, span time.Duration) (ages []time.Duration, synced int) {
 	r.t.Helper()
 	begin, before := time.Now(), w.next
 	var last api.Replication
@@ -114,7 +114,7 @@ func (r *room) age(w *deviceWriter, rate int, span time.Duration) (ages []time.D
 	defer tick.Stop()
 	for time.Since(begin) < span {
 		<-tick.C
-		if err := w.MiB(r.ctx(patience)); err != nil {
+		if err := w.MiB(r.ctx(waitTimeout)); err != nil {
 			r.t.Fatal(err)
 		}
 		j, err := r.job("149-0")
@@ -125,7 +125,8 @@ func (r *room) age(w *deviceWriter, rate int, span time.Duration) (ages []time.D
 			synced++
 			last = j
 		}
-		ages = append(ages, sys.BootTime()-time.Duration(j.State.Clock)*time.Microsecond) // the room's nodes have one boot clock
+		// the lab's nodes share one boot clock
+		ages = append(ages, sys.BootTime()-time.Duration(j.State.Clock)*time.Microsecond)
 	}
 	if wrote := float64(w.next-before) / time.Since(begin).Seconds(); wrote < float64(rate)*0.9 {
 		r.t.Logf("the machine is busy: only %.1f MiB/s were written", wrote)

@@ -23,12 +23,12 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// What an agent and its guard cost while nothing happens, on a node with 20 guests that halt in their firmware.
-func TestMeasureAnAgentAtRest(t *testing.T) {
+// Measures the idle cost of an agent and its guard, on a node with 20 guests that halt in their firmware.
+func TestMeasureAnIdleAgent(t *testing.T) {
 	const (
 		guests, first = 20, 130
 		span          = 15 * time.Second
-		most          = 2.0 // percent of one processor
+		most          = 2.0 // percent of one CPU
 	)
 	r := open(t)
 	for i := range guests {
@@ -39,7 +39,7 @@ func TestMeasureAnAgentAtRest(t *testing.T) {
 			}})
 		})
 	}
-	r.waitOut(5 * time.Second) // until the last of them has halted, and its start is forgotten
+	r.waitOut(5 * time.Second) // until the last guest has halted and the work of starting it is over
 	begun := map[string]usage{}
 	for _, n := range r.names {
 		for _, unit := range []string{agentUnit, guardUnit} {
@@ -52,7 +52,7 @@ func TestMeasureAnAgentAtRest(t *testing.T) {
 		was, is := begun[node+unit], r.usage(node, unit)
 		took := time.Since(since)
 		cost := 100 * float64(is.cpu-was.cpu) / float64(took)
-		t.Logf("%s of %s: %.2f %% of a processor, %.0f times a second a thread was run", unit, node, cost, float64(is.runs-was.runs)/took.Seconds())
+		t.Logf("%s of %s: %.2f %% of a CPU, %.0f thread wakeups per second", unit, node, cost, float64(is.runs-was.runs)/took.Seconds())
 		return cost
 	}
 	for _, n := range r.names {
@@ -62,13 +62,13 @@ func TestMeasureAnAgentAtRest(t *testing.T) {
 	}
 }
 
-// usage is what a process has used of the processors, by the kernel's count for each of its threads.
+// usage is a process's CPU usage, summed over its threads.
 type usage struct {
 	cpu  time.Duration
-	runs int64 // how often one of its threads was given a processor
+	runs int64 // how often its threads were scheduled
 }
 
-func (r *room) usage(node, unit string) (u usage) {
+func (r *testLab) usage(node, unit string) (u usage) {
 	r.t.Helper()
 	files, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", r.PID(node, unit)))
 	if err != nil || len(files) == 0 {
@@ -93,11 +93,11 @@ func (r *room) usage(node, unit string) (u usage) {
 
 // Keeping the verdict on 1,000 HA resources current may at most double the CPU time of an idle agent. The baseline is
 // the same cluster before the guests are HA-managed, so the figure includes all other costs of HA. The guests are
-// stopped, because no host has the memory; the nodes rehearse their starts all the same.
+// stopped, because no host has the memory; the nodes still check that they could start them.
 func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	const (
 		guests, first = 1000, 1000
-		round         = 30 * time.Second // after which the nodes rehearse a start again
+		round         = 30 * time.Second // after which the nodes repeat a start check
 		most          = 2.0
 	)
 	r := open(t)
@@ -133,8 +133,8 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	before := idle(round / 3)
 	testutil.Must(t, os.WriteFile(filepath.Join(r.NAS(), "resources.cfg"), []byte(resources.String()), 0o600))
 	r.Shell("n1", "cat /srv/nas/resources.cfg >/etc/sauh/cluster/ha/resources.cfg")
-	r.Eventually("HA has taken up all guests", 5*patience, func() error {
-		st, err := r.API("n1").HAStatus(r.ctx(patience))
+	r.Eventually("HA has taken up all guests", 5*waitTimeout, func() error {
+		st, err := r.API("n1").HAStatus(r.ctx(waitTimeout))
 		if err == nil && (len(st.Services) != guests || slices.ContainsFunc(st.Services, func(s api.HAResource) bool { return s.Status != "stopped" })) {
 			err = errors.New("not yet")
 		}
