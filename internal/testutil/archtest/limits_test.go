@@ -120,7 +120,7 @@ func limitSources() [][2]string {
 		{"Aliases, IP sets and security groups in one file", "{core/limits.MaxFirewallNames}"},
 		{
 			"Addresses in the rules of one guest or group",
-			"{core/firewall.mostAddresses}; an IP set counts each time it is used",
+			"{core/firewall.maxAddresses}; an IP set counts each time it is used",
 		},
 		{"Snippet", "{storage.MaxSnippet bytes}"},
 		{
