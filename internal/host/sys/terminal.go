@@ -67,18 +67,20 @@ func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error)
 	if err != nil {
 		return nil, fmt.Errorf("open a terminal: %w", err)
 	}
-	defer slave.Close()
 	// Children must not inherit this process's OOM protection.
 	cmd := exec.Command("/bin/sh", append([]string{"-c", `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"`}, argv...)...) //nolint:noctx // it lasts as long as its terminal
 	cmd.Dir, cmd.Env = "/", []string{"TERM=xterm-256color", "PATH=" + os.Getenv("PATH")}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = slave, slave, slave
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if err := StartWithDefaultSlack(cmd); err != nil {
+		_ = slave.Close()
 		return nil, fmt.Errorf("start %s: %w", argv[0], err)
 	}
 	t := &Terminal{master: master, leader: cmd.Process, ended: make(chan struct{})}
 	go func() {
 		defer close(t.ended)
+		// Read would end as soon as no process has the terminal open, and login closes it before it prompts.
+		defer slave.Close()
 		_ = cmd.Wait() // Wait reports the status
 		t.status = ExitStatus(cmd.ProcessState)
 	}()

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func startTerminal(t *testing.T, script string) (*Terminal, *bufio.Reader) {
@@ -35,6 +37,25 @@ func TestAProgramHasATerminalOfItsOwn(t *testing.T) {
 	rest, err := io.ReadAll(out)
 	if got := strings.ReplaceAll(string(rest), "\r", ""); err != nil || !strings.HasPrefix(got, "hello\n43 132\n/dev/pts/") || !strings.HasSuffix(got, "\nhello\n") {
 		t.Errorf("%q, %v", got, err)
+	}
+}
+
+// login closes its terminal, hangs it up and opens it again.
+func TestLoginPromptsForAName(t *testing.T) {
+	if !testutil.Privileged() {
+		t.Skip("login needs the privilege to hang up its terminal")
+	}
+	term := testutil.Value(Login(""))(t)
+	defer term.Close()
+	if prompt, err := bufio.NewReader(term).ReadString(':'); err != nil || !strings.HasSuffix(prompt, "login:") {
+		t.Errorf("got %q, %v; want a login prompt", prompt, err)
+	}
+}
+
+func TestOutputContinuesAfterTheProgramReopensItsTerminal(t *testing.T) {
+	_, out := startTerminal(t, `tty=$(tty); exec <&- >&- 2>&-; sleep 0.2; echo again >$tty`)
+	if got, err := io.ReadAll(out); string(got) != "again\r\n" || err != nil {
+		t.Errorf("got %q, %v", got, err)
 	}
 }
 
