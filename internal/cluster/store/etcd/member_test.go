@@ -376,8 +376,11 @@ func TestConcurrentMembershipChangesAllSucceed(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	for i := 1; i <= 3; i++ {
-		cfg := c.config(t, i)
+	var configs []Config
+	for i := range maxLearners {
+		configs = append(configs, c.config(t, 1+i))
+	}
+	for _, cfg := range configs {
 		wg.Go(func() {
 			if _, err := first.AddLearner(ctx, cfg.Name, PeerURLs(cfg.Addresses, cfg.PeerPort)); err != nil {
 				t.Error(err)
@@ -385,7 +388,7 @@ func TestConcurrentMembershipChangesAllSucceed(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if members := testutil.Value(first.Members(ctx))(t); len(members) != 4 {
-		t.Errorf("members: %v, want four", members)
+	if members := testutil.Value(first.Members(ctx))(t); len(members) != 1+maxLearners {
+		t.Errorf("members: %v, want %d", members, 1+maxLearners)
 	}
 }
