@@ -88,7 +88,7 @@ func (b *Database) Password(user string) string {
 }
 
 // Credential returns the stored hash of a user's password or a token's secret. If it changes, the ID may now belong to
-// somebody else.
+// another user.
 func (b *Database) Credential(id string) string {
 	if _, _, isToken := SplitToken(id); isToken {
 		return b.Secrets[id]

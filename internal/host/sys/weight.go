@@ -33,6 +33,3 @@ func (c Cgroup) Weight() (int, error) {
 	}
 	return strconv.Atoi(strings.TrimSpace(string(b)))
 }
-
-// SetWeight sets the cgroup's CPU weight.
-func (c Cgroup) SetWeight(weight int) error { return c.write("cpu.weight", strconv.Itoa(weight)) }

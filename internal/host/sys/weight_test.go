@@ -49,7 +49,7 @@ func TestACgroupHasAWeight(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "cpu.weight"), []byte("100\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := Cgroup(dir).SetWeight(250); err != nil {
+	if err := Cgroup(dir).SetCPUWeight(250); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := Cgroup(dir).Weight(); got != 250 || err != nil {

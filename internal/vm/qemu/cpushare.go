@@ -43,5 +43,5 @@ func shareCPU(group sys.Cgroup, limit float64, units int64) error {
 	if err := group.SetMark(usualWeight, []byte(strconv.Itoa(usual))); err != nil {
 		return err
 	}
-	return group.SetWeight(before)
+	return group.SetCPUWeight(before)
 }

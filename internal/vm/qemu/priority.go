@@ -61,11 +61,11 @@ func setWeight(group sys.Cgroup, weight int) error {
 		if weight, err = strconv.Atoi(string(before)); err != nil {
 			return fmt.Errorf("original CPU weight: %w", err)
 		}
-		return errors.Join(group.SetWeight(weight), group.ClearMark(usualWeight))
+		return errors.Join(group.SetCPUWeight(weight), group.ClearMark(usualWeight))
 	case !changed:
 		if err := group.SetMark(usualWeight, []byte(strconv.Itoa(now))); err != nil {
 			return err
 		}
 	}
-	return group.SetWeight(weight)
+	return group.SetCPUWeight(weight)
 }
