@@ -50,7 +50,7 @@ func guest(id telmate.GuestID, name telmate.GuestName) telmate.ConfigQemu {
 	}
 }
 
-func TestTelmateMakesChangesAndClonesAGuest(t *testing.T) {
+func TestTelmateCreatesChangesAndClonesAGuest(t *testing.T) {
 	ctx, c := login(t)
 	config := guest(200, "web")
 	ref, err := config.Create(ctx, c)
@@ -83,12 +83,12 @@ func TestTelmateStartsAndStopsAGuest(t *testing.T) {
 	state, err := c.GetVmState(ctx, ref)
 	must(t, err)
 	if state["status"] != "running" {
-		t.Errorf("after its start the guest is %v", state["status"])
+		t.Errorf("after starting, the guest is %v", state["status"])
 	}
 	must(t, ref.Stop(ctx, c))
 }
 
-func TestTelmateMakesAndChangesAStorage(t *testing.T) {
+func TestTelmateCreatesAndChangesAStorage(t *testing.T) {
 	ctx, c := login(t)
 	dir := t.TempDir()
 	storage := func(iso bool) *telmate.ConfigStorage { // a new value each time, because its methods modify it
@@ -107,7 +107,7 @@ func TestTelmateMakesAndChangesAStorage(t *testing.T) {
 	}
 }
 
-func TestTelmateMakesARuleOfHighAvailability(t *testing.T) {
+func TestTelmateCreatesAnHARule(t *testing.T) {
 	ctx, c := login(t)
 	config := guest(203, "kept")
 	config.Disks, config.Boot = nil, "order=net0" // a guest with a local disk cannot be HA-managed
@@ -135,17 +135,17 @@ func goProxmox() *proxmox.Client {
 		proxmox.WithCredentials(&proxmox.Credentials{Username: room.UserID, Password: room.Password}))
 }
 
-func TestTheNodeAsksOtherServersForNames(t *testing.T) {
+func TestNodeDNSServersCanBeChanged(t *testing.T) {
 	c, path := goProxmox(), "/nodes/"+room.FirstNode+"/dns"
 	must(t, c.Put(t.Context(), path, map[string]string{"search": "example.org", "dns1": "192.0.2.1", "dns2": "192.0.2.2"}, nil))
 	got := map[string]string{}
 	must(t, c.Get(t.Context(), path, &got))
 	if len(got) != 3 || got["search"] != "example.org" || got["dns2"] != "192.0.2.2" {
-		t.Errorf("it asks %v", got)
+		t.Errorf("the DNS settings are %v", got)
 	}
 }
 
-func TestGoProxmoxTakesAGuestThroughItsLife(t *testing.T) {
+func TestGoProxmoxRunsAVMsLifecycle(t *testing.T) {
 	ctx, c := t.Context(), goProxmox()
 	done := func(task *proxmox.Task, err error) {
 		t.Helper()
@@ -173,7 +173,7 @@ func TestGoProxmoxTakesAGuestThroughItsLife(t *testing.T) {
 	done(vm.Start(ctx))
 	must(t, vm.Ping(ctx))
 	if !vm.IsRunning() {
-		t.Errorf("after its start the guest is %s", vm.Status)
+		t.Errorf("after starting, the guest is %s", vm.Status)
 	}
 	done(vm.Pause(ctx))
 	done(vm.Resume(ctx))

@@ -92,7 +92,7 @@ func (r *testLab) checkPermissions(created string) {
 	v := r.newSession("n3")
 	v.mustGet(status, "401 No ticket")
 	if err := v.login("root@pam", "surely-not-this-one"); err == nil {
-		r.t.Error("root logs in with a wrong password")
+		r.t.Error("root logged in with a wrong password")
 	}
 	if err := v.login("admin@pve", password[1]); err != nil {
 		r.t.Fatal(err)
@@ -102,20 +102,20 @@ func (r *testLab) checkPermissions(created string) {
 	v.csrf = ""
 	v.mustGet(power, "401 Permission denied - invalid csrf token")
 
-	made := strings.Fields(r.Must("n2", "user add joe@pve").out)
+	output := strings.Fields(r.Must("n2", "user add joe@pve").out)
 	joe := r.newSession("n3")
-	r.Eventually("joe can log in at n3", waitTimeout, func() error { return joe.login("joe@pve", made[len(made)-1]) })
+	r.Eventually("joe can log in at n3", waitTimeout, func() error { return joe.login("joe@pve", output[len(output)-1]) })
 	joe.mustGet("GET /version", "200 OK")
 	joe.mustGet(status, "403 Permission check failed (/nodes/n1, Sys.Audit)")
 	r.Must("n1", "acl add /nodes joe@pve PVEAuditor")
-	r.Eventually("joe may look at n1 through n3", waitTimeout, func() error {
+	r.Eventually("joe can read n1's status through n3", waitTimeout, func() error {
 		if got, _ := joe.request(status); got != "200 OK" {
 			return fmt.Errorf("%s", got)
 		}
 		return nil
 	})
 	r.Must("n2", "user disable joe@pve")
-	r.Eventually("joe is out", waitTimeout, func() error {
+	r.Eventually("joe's access is revoked", waitTimeout, func() error {
 		if got, _ := joe.request("GET /version"); !strings.HasPrefix(got, "401") {
 			return fmt.Errorf("%s", got)
 		}

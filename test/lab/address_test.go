@@ -83,11 +83,11 @@ func (f addressClient) holder(timeout time.Duration) (string, error) {
 }
 
 // movesFrom waits until a node other than the given one answers, and returns it.
-func (f addressClient) movesFrom(node, why string) (holder string) {
+func (f addressClient) movesFrom(node, event string) (holder string) {
 	f.r.t.Helper()
-	f.r.Eventually("the address answers after "+why, waitTimeout, func() (err error) {
+	f.r.Eventually("the address responds after "+event, waitTimeout, func() (err error) {
 		if holder, err = f.holder(time.Second); err == nil && holder == node {
-			err = errors.New(node + " still answers")
+			err = errors.New(node + " still responds")
 		}
 		return err
 	})
@@ -124,7 +124,7 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 		begin, end func(node string)
 	}{
 		{"a drain", func(n string) { r.Must(n, "node drain "+n) }, func(n string) { r.Must(n, "ha maintenance off "+n) }},
-		{"a power cut", func(n string) { r.PowerOff(n) }, func(n string) { r.PowerOn(n) }},
+		{"a power loss", func(n string) { r.PowerOff(n) }, func(n string) { r.PowerOn(n) }},
 		{
 			"a hang", func(n string) { r.Signal(n, agentUnit, syscall.SIGSTOP) },
 			func(n string) { r.Signal(n, agentUnit, syscall.SIGCONT) },
@@ -132,7 +132,7 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 		{"an isolation", partition(lab.AllNetworks), heal}, // clients still reach the node
 		{"a management partition", partition(lab.Mgmt), heal},
 		{"a lost link", func(n string) { r.UnplugNetwork(n, lab.Mgmt) }, func(n string) { r.Plug(n) }},
-		{"an agent's restart", func(n string) { r.Signal(n, agentUnit, syscall.SIGTERM) }, func(string) {}},
+		{"an agent restart", func(n string) { r.Signal(n, agentUnit, syscall.SIGTERM) }, func(string) {}},
 	} {
 		fault.begin(holder)
 		next := f.movesFrom(holder, fault.name)
@@ -150,7 +150,7 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 	r.HowTo("cluster-address.md", "Remove the address").Step("n1")
 	r.Eventually("no node has the address", waitTimeout, func() error {
 		if slices.ContainsFunc(nodes(), r.hasAddress) {
-			return errors.New("one has it")
+			return errors.New("a node still has it")
 		}
 		return nil
 	})

@@ -23,7 +23,7 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 	r.startCeph()
 	r.startNFS("n3", noLateWrites)
 	shared := map[string]bool{"nas": true, "fast": true, "vms": true}
-	g, here, there, from := r.Guest(155).On("n1"), "n1", "n2", "nas"
+	g, source, target, from := r.Guest(155).On("n1"), "n1", "n2", "nas"
 	boot := g.MustRespond(waitTimeout).BootID
 	const size = 32 << 20 // at the end of the ledger's region, which the ledger does not reach
 	s := &subject{guest: g}
@@ -31,19 +31,19 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 		Target: g.ip, Dial: r.dial, Device: "/dev/vda", Offset: labguest.DiskSize - size, Size: size, OldClusters: 32,
 		Seed: testutil.Seed(t),
 	}))(t)
-	moveDisk := func(to string) { r.Must(here, "vm disk move 155 virtio0 --delete --storage "+to) }
+	moveDisk := func(to string) { r.Must(source, "vm disk move 155 virtio0 --delete --storage "+to) }
 	// Each ordered pair of storages occurs once.
 	for _, to := range strings.Fields("nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas") {
 		w := s.start(integrity.Load{Writers: 4, Rate: 100, NewClusters: 16})
 		l, began := g.Ledger(), time.Now()
-		how := "vm migrate 155 --online --to " + there
+		command := "vm migrate 155 --online --to " + target
 		if !shared[from] && shared[to] {
 			moveDisk(to)
 		} else if !shared[from] && from != to {
-			how += " --targetstorage " + to
+			command += " --targetstorage " + to
 		}
-		r.Must("n3", how)
-		here, there = there, here
+		r.Must("n3", command)
+		source, target = target, source
 		if shared[from] && from != to {
 			moveDisk(to)
 		}
@@ -51,17 +51,17 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 		l.MustProgress(waitTimeout)
 		s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(r.ctx(waitTimeout), w.Stop().Latest()) })
 		if conf := r.Must("n3", "vm config 155").out; !strings.Contains(conf, "virtio0: "+to+":") {
-			t.Errorf("after the move from %s to %s its configuration is\n%s", from, to, conf)
+			t.Errorf("after the move from %s to %s the configuration is\n%s", from, to, conf)
 		}
-		g.MustOnlyBeOn(here)
+		g.MustOnlyBeOn(source)
 		if now := g.MustRespond(waitTimeout).BootID; now != boot {
-			t.Errorf("it booted again between %s and %s", from, to)
+			t.Errorf("the guest rebooted between %s and %s", from, to)
 		}
 		sum := l.MustBeIntact()
 		t.Logf("%s → %s: %.1f s, longest write %.0f ms", from, to, took.Seconds(), sum.LongestMS)
 		from = to
 	}
-	r.Must(here, "vm stop 155")
-	r.Must(here, "vm destroy 155") // including the unused volumes left on Ceph
+	r.Must(source, "vm stop 155")
+	r.Must(source, "vm destroy 155") // including the unused volumes left on Ceph
 	r.Must("n1", "storage remove tank")
 }

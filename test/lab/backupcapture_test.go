@@ -32,7 +32,7 @@ func (g *guest) backupAt(node string, bandwidthKiB int) (upid string) {
 	r.Eventually("the backup reads the disks", waitTimeout, func() error {
 		task, err := r.API(node).Task(r.ctx(waitTimeout), upid)
 		if err == nil && task.End != 0 {
-			r.t.Fatalf("the backup has ended: %s", task.ExitStatus)
+			r.t.Fatalf("the backup has already finished: %s", task.ExitStatus)
 		}
 		if err == nil && (task.Progress == nil || task.Progress.TransferredBytes == 0) {
 			err = fmt.Errorf("the task is %+v", task)
@@ -170,7 +170,7 @@ func TestBackupAndCloneAreConsistentAndNeverStallTheGuest(t *testing.T) {
 	r.Must("n1", "qm start 162") // with the address of the original
 	g.MustRespond(waitTimeout)
 	if lost, _ := l.MustBeIntactUntil(before); lost == 0 {
-		t.Error("the backup has what the guest wrote after its start")
+		t.Error("the backup contains data written after it started")
 	}
 }
 
@@ -199,8 +199,8 @@ func TestBackupYieldsToHA(t *testing.T) {
 
 	l := g.Ledger()
 	g.slowBackup("n3")
-	cut := r.PowerOff("n3")
-	g.MustStartElsewhere("n3", cut)
+	poweredOff := r.PowerOff("n3")
+	g.MustStartElsewhere("n3", poweredOff)
 	g.MustRespond(waitTimeout)
 	row, err := g.Find()
 	if err != nil {

@@ -45,7 +45,7 @@ func TestBackupCatalogIsTheSameOnAllNodes(t *testing.T) {
 	r.catalogGuest()
 	const add = "storage add kopia vault --path /srv/nas/vault --shared --password-file "
 	if got := r.Must("n1", add+"/root/password").err; !strings.Contains(got, "outside this cluster") {
-		t.Errorf("no advice about the password: %s", got)
+		t.Errorf("no hint about the password: %s", got)
 	}
 	if got := r.catalogIDs("n2", ""); len(got) != 0 { // n2 caches this listing
 		t.Fatalf("a new cluster has the backups %v", got)
@@ -66,7 +66,7 @@ func TestBackupCatalogIsTheSameOnAllNodes(t *testing.T) {
 	r.Refused("n3", "backup remove "+ids[0], "protected")
 	r.Must("n3", "backup prune --storage vault --keep-last 1 --dry-run")
 	if got := r.catalogIDs("n1", "--storage vault"); !slices.Equal(got, ids) {
-		t.Fatalf("a dry run left %v", got)
+		t.Fatalf("a dry run kept %v", got)
 	}
 	r.Must("n3", "backup prune --storage vault --keep-last 1")
 	r.Must("n1", "vm destroy 150")

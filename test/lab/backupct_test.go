@@ -39,7 +39,7 @@ func (c *dataContainer) mustKeepWriting() {
 	before := c.sh("sync /log /data/log && wc -l </data/log")
 	c.r.Eventually("the container writes", waitTimeout, func() error {
 		if c.sh("sync /log /data/log && wc -l </data/log") == before {
-			return errors.New("its log does not grow")
+			return errors.New("its log is not growing")
 		}
 		return nil
 	})
@@ -62,7 +62,7 @@ func (c *dataContainer) mustBeRestored(id model.VMID, node string) *dataContaine
 	var first, second int
 	testutil.Value(fmt.Sscan(restored.sh("wc -l </log; wc -l </data/log"), &first, &second))(c.r.t)
 	if second == 0 || first != second && first != second+1 {
-		c.r.t.Errorf("the volumes are not of one instant: their logs have %d and %d lines", first, second)
+		c.r.t.Errorf("the volumes are not from the same point in time: their logs have %d and %d lines", first, second)
 	}
 	got := restored.sh("stat -c %u:%g /data/first.bin; stat -c %h /link; ls /cache; test ! -e /etc/vzdump")
 	if want := "33:34\n2\nlost+found"; got != want {
@@ -168,7 +168,7 @@ func (c *dataContainer) mustFailCleanly(upid, reason string) {
 
 func (c *dataContainer) mustBeReleased() {
 	c.r.t.Helper()
-	c.r.Eventually("nothing is left of the backup", waitTimeout, func() error {
+	c.r.Eventually("the backup is cleaned up", waitTimeout, func() error {
 		left := c.r.Shell("n1", "sauh pct config 200 2>&1 | grep -v -e mp -e rootfs | grep -e lock -e agent; "+
 			"sauh pct status 200 >/dev/null || echo no agent; pgrep -af '\"nb[d]\"'; "+
 			"ls -l /proc/[0-9]*/fd 2>/dev/null | grep -e fleece -e scratch; sauh backup list | grep vzdump; true")

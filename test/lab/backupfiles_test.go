@@ -52,14 +52,14 @@ func TestBackupFilesHowTo(t *testing.T) {
 
 	const appliance = "pgrep -u 1100000001,1100000002,1100000003,1100000004 || true"
 	if r.Shell("n1", appliance) == "" {
-		t.Error("the appliance has not stayed open")
+		t.Error("the appliance did not keep running")
 	}
 	r.Must("n1", "backup remove "+images)
 	r.Refused("n2", "api get /nodes/n1/storage/repo/file-restore/list filepath=/ volume="+images, "does not exist")
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
-	r.Eventually("the appliance ends with the agent", waitTimeout, func() error {
+	r.Eventually("the appliance exits with the agent", waitTimeout, func() error {
 		if left := r.Shell("n1", appliance); left != "" {
-			return fmt.Errorf("the processes %s are left", left)
+			return fmt.Errorf("processes %s still exist", left)
 		}
 		return nil
 	})

@@ -118,7 +118,7 @@ func TestBackupFreezesAndThawsThroughARealGuestAgent(t *testing.T) {
 	line = g.writeUnsynced("second", 4)
 	upid, err := r.API("n1").StartBackup(r.ctx(waitTimeout), "n1", map[string]string{"vmid": "166", "storage": "nas"})
 	testutil.Must(t, err)
-	r.Eventually("the freeze is writing out", waitTimeout, func() error {
+	r.Eventually("the freeze is flushing data", waitTimeout, func() error {
 		if !onDisk(line) {
 			return errors.New("the line is not on the disk")
 		}
@@ -129,7 +129,7 @@ func TestBackupFreezesAndThawsThroughARealGuestAgent(t *testing.T) {
 		t.Errorf("the cancelled backup ended with %v, and the storage has %q", err, r.backupsOn("nas"))
 	}
 	g.mustBeReleased("n1")
-	r.Eventually("the guest is thawed once its freeze has ended", waitTimeout, func() error {
+	r.Eventually("the guest is thawed once the freeze has completed", waitTimeout, func() error {
 		status, err := r.API("n1").AgentCommand(r.ctx(waitTimeout), "n1", g.id, "fsfreeze-status")
 		if text := string(status); err == nil && !strings.Contains(text, "thawed") {
 			err = errors.New(text)

@@ -56,6 +56,6 @@ func TestBackupHowTo(t *testing.T) {
 	_, name, _ := strings.Cut(r.newBackup("n1", "100 --storage archives"), ":backup/")
 	r.HowTo(page, "Move in from Proxmox VE").Step("n3", "ARCHIVE", "/srv/nas/archives/dump/"+name)
 	if conf := r.Must("n1", "vm config 300").out; !strings.Contains(conf, g.name()) {
-		t.Errorf("the guest from the archive has the configuration\n%s", conf)
+		t.Errorf("the guest restored from the archive has the configuration\n%s", conf)
 	}
 }

@@ -116,7 +116,7 @@ func TestClusterIsRebuiltFromOnlyARepository(t *testing.T) {
 	p.Step("n1")
 	mustHaveTheGuests()
 	if jobs := r.Must("n2", "backup job list").out; !strings.Contains(jobs, "disabled") {
-		t.Errorf("the restored cluster has resumed its job by itself:\n%s", jobs)
+		t.Errorf("the restored cluster resumed its job automatically:\n%s", jobs)
 	}
 	p.Step("n1")
 	r.Must("n1", "backup job run nightly")

@@ -38,7 +38,7 @@ func (r *testLab) traces() string {
 
 func (r *testLab) mustReturnTo(traces string) {
 	r.t.Helper()
-	r.Eventually("the restore has left nothing", waitTimeout, func() error {
+	r.Eventually("the restore is cleaned up", waitTimeout, func() error {
 		if diff := cmp.Diff(traces, r.traces()); diff != "" {
 			return errors.New(diff)
 		}
@@ -118,7 +118,7 @@ func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 		request.Bandwidth.KiB = 4096
 		upid, err := r.API("n1").RestoreBackup(r.ctx(waitTimeout), "n1", request)
 		testutil.Must(t, err)
-		r.Eventually("a part of the disk is restored", waitTimeout, func() error {
+		r.Eventually("part of the disk is restored", waitTimeout, func() error {
 			task, err := r.API("n1").Task(r.ctx(waitTimeout), upid)
 			if err == nil && (task.Progress == nil || task.Progress.TransferredBytes < 4<<20) {
 				err = fmt.Errorf("the task is %+v", task)
@@ -164,7 +164,7 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 	data = bytes.ReplaceAll(data, []byte("rdinit=/init"), []byte("rdinit=/none"))
 	testutil.Must(t, os.WriteFile(file, data, 0o600))
 	volumes := map[string]string{}
-	cases := firstRows(2, []struct{ vm, options, timeout, boot, says string }{
+	cases := firstRows(2, []struct{ vm, options, timeout, boot, wantLog string }{
 		{"agent", "--agent 1 --virtio0 nas:0,import-from=" + good, "150s", "ok", "the guest agent answered"},
 		{"blank", "--virtio0 nas:0.01", "5s", "failed", "only firmware"},
 		{"no agent", "--virtio0 nas:0,import-from=" + good, "150s", "ok", "ran user programs"},
@@ -179,8 +179,8 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 	for _, tc := range cases {
 		a := r.Sauh("n1", "backup verify --boot --timeout "+tc.timeout+" "+volumes[tc.vm])
 		t.Logf("%s: %s", tc.vm, a)
-		if (a.code == 0) != (tc.boot == "ok") || !strings.Contains(a.out+a.err, tc.says) {
-			t.Errorf("%s: want the result %s and %q", tc.vm, tc.boot, tc.says)
+		if (a.code == 0) != (tc.boot == "ok") || !strings.Contains(a.out+a.err, tc.wantLog) {
+			t.Errorf("%s: want the result %s and %q", tc.vm, tc.boot, tc.wantLog)
 		}
 		shown := strings.Join(strings.Fields(r.Must("n1", "backup show -o json "+volumes[tc.vm]).out), "")
 		if !strings.Contains(shown, `"state":"ok"`) || !strings.Contains(shown, `"boot":"`+tc.boot+`"`) {
@@ -194,14 +194,14 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 	_, err = r.API("n1").VerifyBackup(r.ctx(waitTimeout), "n1", api.VerifyRequest{Volume: volumes["blank"], Boot: true})
 	testutil.Must(t, err)
 	var temporary model.Guest
-	r.Eventually("the temporary guest runs", waitTimeout, func() error {
+	r.Eventually("the temporary guest is running", waitTimeout, func() error {
 		guests, err := r.API("n1").Guests(r.ctx(waitTimeout))
 		for _, temporary = range guests {
 			if temporary.Status == "running" {
 				return nil
 			}
 		}
-		return errors.Join(err, errors.New("no guest runs"))
+		return errors.Join(err, errors.New("no guest is running"))
 	})
 	qemu := r.Guest(temporary.VMID).cgroup("n1")
 	pids, err := qemu.Procs()
@@ -217,6 +217,6 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 	r.AwaitHealthy()
 	r.mustReturnTo(traces)
 	if pids, _ := qemu.Procs(); len(pids) > 0 {
-		t.Errorf("the temporary guest has left the processes %v", pids)
+		t.Errorf("processes of the temporary guest remain: %v", pids)
 	}
 }

@@ -79,7 +79,7 @@ func TestBackupFaultsLeaveEarlierBackupsIntact(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.Eventually("a part of the disk is stored", waitTimeout, func() error {
+			r.Eventually("part of the disk is stored", waitTimeout, func() error {
 				task, err := r.API("n1").Task(r.ctx(waitTimeout), upid)
 				if err == nil && (task.Progress == nil || task.Progress.TransferredBytes < 24<<20) {
 					err = fmt.Errorf("the task is %+v", task)
@@ -135,11 +135,11 @@ func TestBackupInStopModeRestartsTheGuestAndRunsTheScript(t *testing.T) {
 
 	r.Must("n1", "vzdump 142 --storage files --mode suspend")
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {
-		t.Error("the mode suspend restarted the guest")
+		t.Error("suspend mode restarted the guest")
 	}
 	r.Must("n1", "vzdump 142 --storage files --mode stop --compress gzip --script /srv/nas/hook")
 	if now := g.MustRespond(waitTimeout).BootID; now == boot {
-		t.Error("the mode stop did not restart the guest")
+		t.Error("stop mode did not restart the guest")
 	}
 	want := []string{
 		"job-init files", "job-start files", "backup-start stop 142 files target", "pre-stop stop 142 files target",
@@ -174,7 +174,7 @@ func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 	} {
 		if i == 3 {
 			r.Must("n1", "ha add ct:200")
-			r.Eventually("the guard has the container", waitTimeout, func() error {
+			r.Eventually("the guard covers the container", waitTimeout, func() error {
 				if !r.Guest(200).guarded("n1") {
 					return errors.New("its cgroup is not marked")
 				}

@@ -94,17 +94,17 @@ func TestGuestLeavesTheOnlyNodeThatCannotReachCeph(t *testing.T) {
 	g.WithHA().losesPath(cephPorts)
 
 	old, l := g.QEMU(), g.Ledger()
-	var back []func()
+	var restores []func()
 	for _, n := range r.names {
-		back = append(back, r.blockPorts(n, cephPorts))
+		restores = append(restores, r.blockPorts(n, cephPorts))
 	}
 	r.waitOut(40 * time.Second)
-	for _, mend := range back {
-		mend()
+	for _, restore := range restores {
+		restore()
 	}
 	r.AwaitHealthy()
 	if now := g.QEMU(); now.pid != old.pid {
-		t.Errorf("it was restarted: %v, before %v", &now, &old)
+		t.Errorf("the guest was restarted: %v, previously %v", &now, &old)
 	}
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()
@@ -177,12 +177,12 @@ func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()
 
-	free := r.onCeph(146, owner) // not HA-managed, but the blocklist applies to it too
-	own, was := free.Ledger(), free.QEMU()
+	unmanaged := r.onCeph(146, owner) // not HA-managed, but the blocklist applies to it too
+	own, was := unmanaged.Ledger(), unmanaged.QEMU()
 	r.hang(owner, byBlocklist, g)
 	own.MustProgress(waitTimeout)
 	own.MustBeIntact()
-	if now := free.QEMU(); now.pid == was.pid {
-		t.Error("the guest whose disk Ceph had refused was not restarted")
+	if now := unmanaged.QEMU(); now.pid == was.pid {
+		t.Error("the guest whose I/O Ceph rejected was not restarted")
 	}
 }

@@ -13,7 +13,7 @@ import (
 // cephLeader moves the active manager to the node of the leading monitor and returns that node.
 func (r *testLab) cephLeader() (leader string) {
 	r.t.Helper()
-	r.Eventually("one node leads Ceph", waitTimeout, func() error {
+	r.Eventually("one node has both the leading monitor and the active manager", waitTimeout, func() error {
 		var monitors struct {
 			Leader string `json:"quorum_leader_name"`
 		}
@@ -40,14 +40,14 @@ func TestGuestSurvivesLossOfCephLeader(t *testing.T) {
 	r.Must("n1", "vm disk move 156 virtio0 --delete --storage led")
 	for range 3 {
 		lost := r.cephLeader()
-		here := r.otherThan(lost)
-		g.On(here)
+		owner := r.otherThan(lost)
+		g.On(owner)
 		l := g.Ledger()
 		r.PowerOff(lost)
-		r.Throughout(20*time.Second, "Ceph is without its leader", nil)
+		r.Throughout(20*time.Second, "Ceph has lost its leader", nil)
 		l.MustProgress(waitTimeout)
 		r.PowerOn(lost)
-		r.Eventually("Ceph is healthy again", waitTimeout, func() error { return r.checkCeph(here) })
+		r.Eventually("Ceph is healthy again", waitTimeout, func() error { return r.checkCeph(owner) })
 		r.Record("guest stall", stallOf(l.MustBeIntact()))
 		r.AwaitHealthy()
 	}

@@ -50,13 +50,13 @@ func (g *guest) survivesLossOfAllNetworks() {
 	r.AwaitHealthy()
 	l.MustProgress(waitTimeout)
 
-	cut := time.Now()
+	partitioned := time.Now()
 	for _, n := range r.names {
 		r.Unplug(n)
 	}
 	r.waitOut(2 * time.Minute)
 	r.mustNotHaveReset()
-	r.Logged("n3", guardUnit, cut, "guest is now frozen")
+	r.Logged("n3", guardUnit, partitioned, "guest is now frozen")
 	plugged := time.Now()
 	for _, n := range r.names {
 		r.Plug(n)
@@ -72,7 +72,7 @@ func (g *guest) survivesLossOfAllNetworks() {
 		t.Error("the guest was restarted")
 	}
 	if ps := g.Processes(since); len(ps) != 1 || ps[0].pid != before.pid {
-		t.Errorf("the guest had the process %v, and since then %v", before, ps)
+		t.Errorf("the guest's process changed from %v to %v", before, ps)
 	}
 }
 
@@ -99,7 +99,7 @@ func (g *guest) survivesOSDsMarkedDown() {
 		return nil
 	})
 	r.Shell(leader, "pkill -CONT -x ceph-mon")
-	r.Eventually("the monitor leads again", waitTimeout, func() error {
+	r.Eventually("the monitor is the leader again", waitTimeout, func() error {
 		if status := r.Shell(leader, "ceph daemon mon."+leader+" mon_status"); !strings.Contains(status, `"state": "leader"`) {
 			return errors.New(status)
 		}

@@ -20,11 +20,11 @@ import (
 
 // checkCeph returns an error unless a node sees Ceph as healthy.
 func (r *testLab) checkCeph(node string) error {
-	answer, err := r.API(node).CephStatus(r.ctx(waitTimeout))
+	status, err := r.API(node).CephStatus(r.ctx(waitTimeout))
 	if err != nil {
 		return err
 	}
-	s, err := ceph.ParseStatus(answer)
+	s, err := ceph.ParseStatus(status)
 	// Ceph averages heartbeat times over up to 15 minutes, so this warning outlasts an outage.
 	slowPing := func(reason string) bool { return strings.HasPrefix(reason, "Slow OSD heartbeats") }
 	if len(s.Reasons) > 0 && len(slices.DeleteFunc(slices.Clone(s.Reasons), slowPing)) == 0 {
@@ -75,7 +75,7 @@ func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 	for _, n := range r.names {
 		total += r.cephMemory(n)
 	}
-	t.Logf("its daemons have %d MiB", total)
+	t.Logf("the Ceph daemons use %d MiB", total)
 	r.Refused("n2", "ceph setup --osd /var/lib/ceph/other --osd-size 4G", "Ceph is already set up")
 	r.Refused("n2", "ceph purge --destroy-all-data", "storage own uses this Ceph cluster")
 
@@ -98,9 +98,9 @@ func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 	r.AwaitAgents("n3")
 	r.AwaitHealthy()
 	if now := daemons(); now != before {
-		t.Errorf("Ceph's daemons exited with the agent: %q, before %q", now, before)
+		t.Errorf("Ceph's daemons exited with the agent: %q, previously %q", now, before)
 	}
-	r.Eventually("n3 has a new key, and one that is no member has none", waitTimeout, func() error {
+	r.Eventually("n3 has a new key, and non-members have none", waitTimeout, func() error {
 		if out := r.Shell("n3", "rbd --id sauh.node.n3 ls own 2>&1 | grep -v ^sauh-health$; ceph auth ls 2>/dev/null | grep sauh.node.n9 || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
 			return errors.New(out)
 		}
@@ -114,7 +114,7 @@ func TestCephSetupSurvivesNodeLossAndReturn(t *testing.T) {
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()
 	r.Must("n2", "api put /nodes/n2/ceph/pool/own size=2")
-	r.Eventually("the pool has two copies", waitTimeout, func() error {
+	r.Eventually("the pool has two replicas", waitTimeout, func() error {
 		if out := r.Must("n1", "ceph pool list").out; !strings.Contains(strings.Join(strings.Fields(out), " "), " own 2 2 ") {
 			return errors.New(out)
 		}
@@ -181,7 +181,7 @@ func TestCephAdministration(t *testing.T) {
 	r.Must("n1", "ceph init --small")       // the state that an interrupted setup may leave
 	r.Must("n1", "ceph mon create")
 	r.setUpOwnCeph("own", " --resume")
-	whole := func(what string) {
+	awaitHealthy := func(what string) {
 		t.Helper()
 		t.Logf("%s: healthy after %s", what, r.Eventually("Ceph is healthy after "+what, waitTimeout, func() error { return r.checkCeph("n1") }).Round(time.Millisecond))
 	}
@@ -200,16 +200,16 @@ func TestCephAdministration(t *testing.T) {
 	r.Refused("n1", "node label n1 --rack n2", "is not a valid Ceph rack name")
 	r.Must("n1", "node label n1 --rack r1")
 	r.Must("n1", "ceph crush rack n2 r2")
-	whole("racks")
+	awaitHealthy("racks")
 	r.Must("n1", "ceph restart --node n2")
-	whole("a restart")
+	awaitHealthy("a restart")
 	if rule := r.Shell("n1", "ceph osd pool get own crush_rule"); rule != "crush_rule: sauh-racks" {
-		t.Errorf("replicas are spread by %q", rule)
+		t.Errorf("the failure domain is %q", rule)
 	}
-	where := r.Must("n3", "ceph where "+volume).out
+	placement := r.Must("n3", "ceph where "+volume).out
 	for i, n := range r.names {
-		if !regexp.MustCompile(fmt.Sprintf(`(?m)^osd\.\d +%s +r%d +16 `, n, i+1)).MatchString(where) {
-			t.Errorf("not all 16 objects have a replica in rack r%d on %s:\n%s", i+1, n, where)
+		if !regexp.MustCompile(fmt.Sprintf(`(?m)^osd\.\d +%s +r%d +16 `, n, i+1)).MatchString(placement) {
+			t.Errorf("not all 16 objects have a replica in rack r%d on %s:\n%s", i+1, n, placement)
 		}
 	}
 	r.Must("n1", "storage free "+volume)
@@ -218,7 +218,7 @@ func TestCephAdministration(t *testing.T) {
 	r.Refused("n1", "ceph osd create "+device, "/dev/sdx contains data (swap)", "wipefs --all /dev/sdx")
 	r.Shell("n1", "wipefs --all "+device)
 	r.Must("n1", "ceph osd create "+device)
-	whole("a fourth OSD")
+	awaitHealthy("a fourth OSD")
 	id := strings.TrimSpace(r.Shell("n1", "ls /var/lib/ceph/sauh | grep osd.3"))
 	r.Refused("n2", "ceph osd destroy "+id, "node n2 has no osd.3")
 	r.Must("n1", "ceph osd out 3")
@@ -233,9 +233,9 @@ func TestCephAdministration(t *testing.T) {
 		}
 		return errors.New(out.err)
 	})
-	whole("an OSD destroyed")
+	awaitHealthy("an OSD destroyed")
 	if left := r.Shell("n1", "wipefs --noheadings "+device); left != "" {
-		t.Errorf("the disk of an OSD that is no more has %q on it", left)
+		t.Errorf("the disk of a destroyed OSD still contains %q", left)
 	}
 
 	for _, kind := range []string{"mgr", "mon"} {
@@ -244,21 +244,21 @@ func TestCephAdministration(t *testing.T) {
 		r.Must("n1", "ceph "+kind+" create --node n3")
 		r.Refused("n1", "ceph "+kind+" create --node n3", "node n3 already has "+kind+".n3")
 	}
-	whole("a new manager and a new monitor")
+	awaitHealthy("a new manager and a new monitor")
 
 	r.Refused("n1", "ceph forget n3", "node n3 has running Ceph daemons")
 	r.PowerOff("n3")
-	r.Eventually("Ceph has forgotten n3", waitTimeout, func() error {
+	r.Eventually("n3 is removed from Ceph", waitTimeout, func() error {
 		if out := r.Sauh("n1", "ceph forget n3"); out.code != 0 {
 			return errors.New(out.err)
 		}
 		return nil
 	})
 	if left := r.Shell("n1", "ceph osd tree; ceph mon dump; ceph auth ls; cat /etc/ceph/ceph.conf"); regexp.MustCompile(`host n3|mon\.n3|mgr\.n3|10\.10\.2\.3`).MatchString(left) {
-		t.Errorf("Ceph still knows n3:\n%s", left)
+		t.Errorf("Ceph still lists n3:\n%s", left)
 	}
 	if rule := r.Shell("n1", "ceph osd pool get own crush_rule"); rule != "crush_rule: replicated_rule" {
-		t.Errorf("with two racks replicas are spread by %q", rule)
+		t.Errorf("with two racks the failure domain is %q", rule)
 	}
 	r.PowerOn("n3")
 	r.AwaitAgents("n3")

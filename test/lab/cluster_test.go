@@ -57,7 +57,7 @@ func TestClusterCreateJoinLeaveAndRejoin(t *testing.T) {
 	r.Refused("n1", "cluster leave", "last node")
 	r.Refused("n1", "cluster key --valid 200h", "valid")
 	if diff := cmp.Diff(quorumInfo{1, 1, 1, true, "n1"}, r.quorumInfo("n1")); diff != "" {
-		t.Errorf("a cluster of one (-want +got):\n%s", diff)
+		t.Errorf("single-node cluster (-want +got):\n%s", diff)
 	}
 
 	used := r.JoinKey("n1")
@@ -76,13 +76,13 @@ func TestClusterCreateJoinLeaveAndRejoin(t *testing.T) {
 	r.Eventually("n1 sees three nodes", waitTimeout, func() error { return r.votes("n1", 3, 3, 2) })
 
 	r.PowerOff("n3")
-	r.Eventually("n1 sees that n3 is off", waitTimeout, func() error { return r.votes("n1", 3, 2, 2) })
+	r.Eventually("n1 sees that n3 is offline", waitTimeout, func() error { return r.votes("n1", 3, 2, 2) })
 	r.Refused("n2", "cluster leave", "n2 remains a member", "(n3)", "sauh cluster remove")
 	r.Must("n2", "cluster remove n3")
 	r.Eventually("n1 sees two nodes", waitTimeout, func() error { return r.votes("n1", 2, 2, 2) })
 	r.PowerOn("n3")
 	r.AwaitAgents("n3")
-	r.Eventually("n3 knows that it was removed", waitTimeout, func() error {
+	r.Eventually("n3 learns that it was removed", waitTimeout, func() error {
 		if a := r.Sauh("n3", "cluster status"); a.code == 0 || !strings.Contains(a.err, "is not in a cluster (it was removed from cluster first at ") {
 			return fmt.Errorf("%s", a)
 		}

@@ -23,12 +23,12 @@ func TestAUserSeesAGuestsConsolesThroughAnotherNode(t *testing.T) {
 	g := r.Guest(130)
 	g.params = map[string]string{"vga": "std"}
 	g.On("n1")
-	made := strings.Fields(r.Must("n2", "user add viewer@pve").out)
+	created := strings.Fields(r.Must("n2", "user add viewer@pve").out)
 	v := r.newSession("n3")
-	r.Eventually("the user can log in at n3", waitTimeout, func() error { return v.login("viewer@pve", made[len(made)-1]) })
+	r.Eventually("the user can log in at n3", waitTimeout, func() error { return v.login("viewer@pve", created[len(created)-1]) })
 	v.mustGet("POST /nodes/n1/qemu/130/vncproxy", "403 Permission check failed (/vms/130, VM.Console)")
 	r.Must("n1", "acl add /vms/130 viewer@pve PVEVMUser")
-	r.Eventually("the user may see the console", waitTimeout, func() error {
+	r.Eventually("the user can open the console", waitTimeout, func() error {
 		if got, _ := v.request("POST /nodes/n1/qemu/130/vncproxy"); got != "200 OK" {
 			return fmt.Errorf("%s", got)
 		}
@@ -58,7 +58,7 @@ func TestAUserSeesAGuestsConsolesThroughAnotherNode(t *testing.T) {
 
 	v.mustGet("POST /nodes/n1/termproxy", "403 Permission check failed (/nodes/n1, Sys.Console)")
 	r.Must("n1", "acl add /nodes/n1 viewer@pve PVESysAdmin")
-	r.Eventually("the user may see the node's console", waitTimeout, func() error {
+	r.Eventually("the user can open the node's console", waitTimeout, func() error {
 		if got, _ := v.request("POST /nodes/n1/termproxy"); got != "200 OK" {
 			return fmt.Errorf("%s", got)
 		}
@@ -68,16 +68,16 @@ func TestAUserSeesAGuestsConsolesThroughAnotherNode(t *testing.T) {
 	if _, err := fmt.Fprintf(node, "viewer@pve:%s\n", ticket); err != nil {
 		t.Fatal(err)
 	}
-	const asked = "OKn1 login: "
-	prompt := make([]byte, len(asked))
-	if n, err := io.ReadFull(node, prompt); err != nil || string(prompt) != asked {
-		t.Errorf("the node asks %q, %v; want %q", prompt[:n], err, asked)
+	const wantPrompt = "OKn1 login: "
+	prompt := make([]byte, len(wantPrompt))
+	if n, err := io.ReadFull(node, prompt); err != nil || string(prompt) != wantPrompt {
+		t.Errorf("the node sent %q, %v; want %q", prompt[:n], err, wantPrompt)
 	}
 	_ = node.Close()
 
 	r.Must("n2", "vm stop 130")
 	if _, err := io.Copy(io.Discard, port); err != nil {
-		t.Errorf("the terminal does not end with the guest: %v", err)
+		t.Errorf("the terminal did not close when the guest stopped: %v", err)
 	}
 }
 

@@ -65,10 +65,10 @@ func (c *probeContainer) streamsWork() {
 
 	ctx, cancel := context.WithCancel(r.ctx(waitTimeout))
 	defer cancel()
-	ended := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
 		_, err := c.client().Exec(ctx, c.node, c.id, api.ExecRequest{Command: []string{"sleep", "4711"}})
-		ended <- err
+		done <- err
 	}()
 	await := func(what, script string) {
 		r.Eventually(what, waitTimeout, func() error {
@@ -76,10 +76,10 @@ func (c *probeContainer) streamsWork() {
 			return err
 		})
 	}
-	await("the command runs", "ps | grep -q 'sleep 471[1]'")
+	await("the command is running", "ps | grep -q 'sleep 471[1]'")
 	cancel()
-	<-ended
-	await("the command ends with its client", "! ps | grep -q 'sleep 471[1]'")
+	<-done
+	await("the command exits when its client does", "! ps | grep -q 'sleep 471[1]'")
 
 	file := api.ContainerFile{Path: "/root/file", Mode: 0o600}
 	testutil.Must(t, c.client().Push(r.ctx(waitTimeout), c.node, c.id, file, bytes.NewReader(content)))

@@ -147,7 +147,7 @@ func TestContainerDataSurvivesSnapshotsClonesResizesAndMoves(t *testing.T) {
 	clone.mustHaveData("n1")
 	for _, identity := range []string{"hostname", "cat /etc/machine-id", "cat /sys/class/net/eth0/address"} {
 		if got := clone.sh(identity); got == c.sh(identity) {
-			t.Errorf("%s is %s in the clone too", identity, got)
+			t.Errorf("the clone has the same %s: %s", identity, got)
 		}
 	}
 	r.Must("n1", "ct stop 201")
@@ -195,7 +195,7 @@ func TestContainerClonesAndTemplatesReachOtherNodes(t *testing.T) {
 	r.Must("n1", "ct suspend 200")
 	for _, command := range []string{"ct status 200", "ct list"} {
 		if out := r.Must("n1", command).out; !strings.Contains(out, "running (paused)") {
-			t.Errorf("%s hides that the container is paused:\n%s", command, out)
+			t.Errorf("%s does not show that the container is paused:\n%s", command, out)
 		}
 	}
 	r.Must("n1", "ct resume 200")
@@ -250,8 +250,8 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	slow := func() string {
 		upid := c.beginMigration("n2", "n1", 64)
 		r.Eventually("the target has a volume", waitTimeout, func() error {
-			if there := r.Must("n1", "storage content own --node n1").out; !strings.Contains(there, "vm-200") {
-				return errors.New(there)
+			if content := r.Must("n1", "storage content own --node n1").out; !strings.Contains(content, "vm-200") {
+				return errors.New(content)
 			}
 			return nil
 		})
@@ -260,11 +260,11 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	boot := c.sh("cut -d\\  -f22 /proc/1/stat")
 	r.Must("n2", "task cancel "+slow())
 	c.mustLeaveNothing("n1", "own")
-	r.Eventually("the container is free", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
+	r.Eventually("the container is unlocked", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
 	slow()
 	r.Signal("n2", agentUnit, syscall.SIGKILL)
 	c.mustLeaveNothing("n1", "own")
-	r.Eventually("the container is free", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
+	r.Eventually("the container is unlocked", waitTimeout, func() error { return r.asError("n2", "ct disk rescan 200") })
 	if now := c.sh("cut -d\\  -f22 /proc/1/stat"); now != boot {
 		t.Errorf("the container was restarted: its init started at %s, then at %s", boot, now)
 	}

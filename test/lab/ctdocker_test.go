@@ -30,7 +30,7 @@ func TestDebianContainerRunsDocker(t *testing.T) {
 			},
 		})
 	})
-	r.Eventually("Docker runs", waitTimeout, func() error {
+	r.Eventually("Docker is running", waitTimeout, func() error {
 		_, err := c.TrySh("systemctl is-active docker || { journalctl -n 20 -u docker; false; }")
 		return err
 	})
@@ -43,7 +43,7 @@ func TestDebianContainerRunsDocker(t *testing.T) {
 	c.MustPrint("docker run -d --restart always -p 8080:80 local /busybox httpd -f -h / >/dev/null", "")
 	serves := func() {
 		t.Helper()
-		r.Eventually("the published port answers another node", waitTimeout, func() error {
+		r.Eventually("the published port is reachable from another node", waitTimeout, func() error {
 			got := r.Shell("n2", "busybox timeout 3 busybox wget -qO- http://"+c.ip+":8080/ 2>&1; true")
 			if got != "served" {
 				return errors.New(got)

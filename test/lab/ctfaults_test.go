@@ -50,7 +50,7 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 	l.MustProgress(waitTimeout)
 	await("the list", list, "running  ")
 	if c.MustRespond(waitTimeout).BootID != boot {
-		t.Error("the container booted again")
+		t.Error("the container rebooted")
 	}
 	l.MustBeIntact()
 

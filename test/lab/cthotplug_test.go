@@ -18,7 +18,7 @@ func TestContainerHotplugsMountPointsAndNICs(t *testing.T) {
 	set := func(options string) string { return r.Must("n1", "pct set 139 "+options).err }
 	if notes := set("-mp0 /tmp/shared,mp=/shared -net1 name=eth1,bridge=vmbr0,ip=10.10.1.140/24 -delete net0 " +
 		"-hostname renamed -dev0 /dev/loop-control"); notes != "" {
-		t.Errorf("something is pending: %s", notes)
+		t.Errorf("changes are pending: %s", notes)
 	}
 	const check = "cat /shared/file /a/b/file /etc/hostname; hostname; ls /dev/loop-control; " +
 		"ls /sys/class/net | grep eth; ping -c1 -W9 10.10.1.2 >/dev/null"

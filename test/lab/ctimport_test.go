@@ -30,7 +30,7 @@ func TestContainerIsImportedFromASubvolumeOfProxmoxVE(t *testing.T) {
 	}
 	r.Shell("n1", "pvesm() { echo "+dir+"/tree; }; cd /srv/nas/images/130 && "+remedy[1])
 	if report = r.Shell("n1", command+" --apply"); !strings.Contains(report, "rootfs: future=1 (") {
-		t.Errorf("the report does not name the loss:\n%s", report)
+		t.Errorf("the report does not list what is lost:\n%s", report)
 	}
 	const raw = "lxc.cap.drop: sys_time"
 	r.Shell("n1", "echo '"+raw+"' >>/etc/sauh/cluster/lxc/130.conf")

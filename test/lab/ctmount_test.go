@@ -38,7 +38,7 @@ func TestAMountedContainerIsLockedAndFencedLikeARunningOne(t *testing.T) {
 	wantOutput("cd "+mountedRoot+"; pct unmount 150; true", "is in use")
 	r.Shell("n1", "echo synced >"+mountedRoot+"/note && sync -f "+mountedRoot+" && echo late >"+mountedRoot+"/late")
 	if !c.guarded("n1") {
-		t.Fatal("the mount is not under the guard")
+		t.Fatal("the guard does not cover the mount")
 	}
 
 	r.Signal("n1", agentUnit, syscall.SIGSTOP)

@@ -102,12 +102,12 @@ func (c *probeContainer) Set(options string) {
 
 // TrySh runs a script in the container, and returns its output.
 func (c *probeContainer) TrySh(script string) (string, error) {
-	var out, complaint bytes.Buffer
+	var out, stderr bytes.Buffer
 	status, err := c.client().Exec(c.r.ctx(waitTimeout), c.node, c.id, api.ExecRequest{
-		Command: []string{"sh", "-c", script}, Stdout: &out, Stderr: &complaint,
+		Command: []string{"sh", "-c", script}, Stdout: &out, Stderr: &stderr,
 	})
 	if err == nil && status != 0 {
-		err = fmt.Errorf("%s: exit status %d: %s%s", script, status, &out, &complaint)
+		err = fmt.Errorf("%s: exit status %d: %s%s", script, status, &out, &stderr)
 	}
 	return strings.TrimSpace(out.String()), err
 }
@@ -126,7 +126,7 @@ func (c *probeContainer) MustLeaveNothing() {
 	script := fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]s /sys/class/net/*%[1]si* /run/sauh-lxc/%[1]s "+
 		"2>/dev/null; "+
 		"pgrep -af 'vm-%[1]s-dis[k]'; true", c.id)
-	c.r.Eventually(fmt.Sprintf("nothing is left of CT %s", c.id), waitTimeout, func() error {
+	c.r.Eventually(fmt.Sprintf("CT %s is cleaned up", c.id), waitTimeout, func() error {
 		if left := c.r.Shell(c.node, script); left != "" {
 			return errors.New(left)
 		}
@@ -177,7 +177,7 @@ func TestContainerRunsAndSurvivesAgentRestart(t *testing.T) {
 	l, boot, agent := c.Ledger(), c.MustRespond(waitTimeout).BootID, r.PID("n1", "sauh-agent")
 	r.Signal("n1", "sauh-agent", syscall.SIGKILL)
 	l.MustProgress(waitTimeout)
-	r.Eventually("a new agent has the container", waitTimeout, func() error {
+	r.Eventually("a new agent adopts the container", waitTimeout, func() error {
 		_, err := c.TrySh("true")
 		return err
 	})
@@ -236,7 +236,7 @@ func (c *probeContainer) mustAnswerOnConsole() {
 			return
 		}
 	}
-	t.Fatalf("the console does not answer: %q", seen)
+	t.Fatalf("the console does not respond: %q", seen)
 }
 
 func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
@@ -287,7 +287,7 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	a.MustPrint("ip address add 10.10.1.133/24 dev eth0", "")
 	pings(a, "10.10.1.2", true)
 	pings(a, "-I 10.10.1.133 10.10.1.2", false)
-	r.Eventually("the container's own report has its second address", waitTimeout, func() error {
+	r.Eventually("the container reports its second address", waitTimeout, func() error {
 		list, err := r.API("n3").GuestAddresses(r.ctx(waitTimeout))
 		if err == nil &&
 			!slices.ContainsFunc(list, func(g api.GuestAddresses) bool {

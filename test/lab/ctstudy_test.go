@@ -24,13 +24,13 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	skipWithoutLXC(t)
 	u := newUpLab(t, "ctstudy")
 	u.up("")
-	inRoom := u.logInFromLab()
+	inLab := u.logInFromLab()
 	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
 	nodes := testutil.Value(testutil.Value(lab.Open(t.Context(), u.name))(t).Status(t.Context()))(t).Nodes
 	study := func() string {
 		t.Helper()
-		text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, append(inRoom, strings.Fields("study run --cluster --address 10.10.1.200/24 "+
+		text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, append(inLab, strings.Fields("study run --cluster --address 10.10.1.200/24 "+
 			"--runs 1 --only container-migration,container-recovery,container-integrity --faults bmc --node n2 --yes "+
 			"--fence-config "+fenceFile+
 			" --out "+out+" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t))...)...)
@@ -53,7 +53,7 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	}
 	for _, list := range []string{"ct list", "ha status", "storage content nas"} {
 		if text := u.lab("exec n1 -- sauh " + list); strings.Contains(text, "9000") || strings.Contains(text, "sauh-study") {
-			t.Errorf("the study left something:\n%s", text)
+			t.Errorf("the study left resources behind:\n%s", text)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func TestDebianCloudInitMigrationAndClone(t *testing.T) {
 	if err := image.Copy(file, disk); err != nil {
 		t.Fatal(err)
 	}
-	begun := time.Now()
+	began := time.Now()
 	r.Must("n1", "vm create 120 --name web --memory 768 --virtio0 nas:4,format=qcow2,discard=on,import-from=/srv/nas/debian.qcow2 --net0 virtio,bridge=vmbr0"+
 		" --set scsihw=virtio-scsi-pci --set scsi9=nas:cloudinit --set agent=1 --set ciuser=ann --set ciupgrade=0 --set ipconfig0=ip=10.10.1.120/24,gw=10.10.1.254 --start")
 	if err := os.Remove(file); err != nil {
@@ -44,7 +44,7 @@ func TestDebianCloudInitMigrationAndClone(t *testing.T) {
 	}
 	web := debian{r, "120"}
 	t.Cleanup(web.remove)
-	web.awaitBoot(begun)
+	web.awaitBoot(began)
 	web.mustPrint(map[string]string{
 		"agent 120 osinfo":                         "Debian GNU/Linux 12",
 		"agent 120 interfaces":                     "10.10.1.120/24",
@@ -86,8 +86,8 @@ func (d debian) checkTrim() {
 	d.inside("rm /passing")
 	d.inside("sync")
 	d.r.Must("n1", "vm agent "+d.id+" trim")
-	if free := full - takes(); free < size/2 {
-		d.r.t.Errorf("after a file of %d bytes was deleted, the disk takes %d bytes less", size, free)
+	if freed := full - takes(); freed < size/2 {
+		d.r.t.Errorf("deleting a file of %d bytes freed %d bytes of the disk", size, freed)
 	}
 }
 
@@ -111,7 +111,7 @@ func (d debian) bootID() string {
 }
 
 // awaitBoot waits for the guest agent and for cloud-init.
-func (d debian) awaitBoot(begun time.Time) {
+func (d debian) awaitBoot(began time.Time) {
 	t := d.r.t
 	t.Helper()
 	d.r.Eventually("the agent of guest "+d.id+" answers", bootTimeout, func() error {
@@ -120,7 +120,7 @@ func (d debian) awaitBoot(begun time.Time) {
 		}
 		return nil
 	})
-	t.Logf("the agent of guest %s answers after %v", d.id, time.Since(begun).Round(time.Second))
+	t.Logf("the agent of guest %s responds after %v", d.id, time.Since(began).Round(time.Second))
 	d.r.Eventually("cloud-init of guest "+d.id+" is done", bootTimeout, func() error {
 		result := d.r.Sauh("n1", "vm agent "+d.id+" read /run/cloud-init/result.json")
 		if result.code == 0 && !strings.Contains(result.out, `"errors": []`) {
@@ -131,7 +131,7 @@ func (d debian) awaitBoot(begun time.Time) {
 		}
 		return nil
 	})
-	t.Logf("cloud-init of guest %s is done after %v", d.id, time.Since(begun).Round(time.Second))
+	t.Logf("cloud-init of guest %s is done after %v", d.id, time.Since(began).Round(time.Second))
 }
 
 // mustPrint checks the output of `sauh vm` commands.
@@ -139,7 +139,7 @@ func (d debian) mustPrint(want map[string]string) {
 	d.r.t.Helper()
 	for command, text := range want {
 		if out := d.r.Must("n1", "vm "+command).out; !strings.Contains(out, text) {
-			d.r.t.Errorf("%s does not say %q: %s", command, text, out)
+			d.r.t.Errorf("%s does not contain %q: %s", command, text, out)
 		}
 	}
 }
@@ -149,7 +149,7 @@ func (d debian) checkMigration() {
 	boot := d.bootID()
 	d.r.Must("n1", "vm migrate "+d.id+" --to n2 --online")
 	if now := d.bootID(); now != boot {
-		d.r.t.Errorf("the guest rebooted during the migration: %s, before %s", now, boot)
+		d.r.t.Errorf("the guest rebooted during the migration: %s, previously %s", now, boot)
 	}
 	if out := d.inside("dd if=/dev/sr0 bs=2048 skip=16 count=1 status=none"); !strings.Contains(out, "CD001") {
 		d.r.t.Error("its cloud-init drive cannot be read on the other node")
@@ -166,17 +166,17 @@ func (d debian) checkRollback() {
 	d.inside("touch /root/after")
 	d.inside("sync")
 	d.r.Must("n1", "vm rollback "+d.id+" kept")
-	d.r.Eventually("the agent answers after the rollback", waitTimeout, func() error {
+	d.r.Eventually("the guest agent responds after the rollback", waitTimeout, func() error {
 		if out := d.r.Sauh("n1", "vm agent "+d.id+" ping"); out.code != 0 {
 			return errors.New(out.err)
 		}
 		return nil
 	})
 	if files := d.inside("ls /root"); !strings.Contains(files, "before") || strings.Contains(files, "after") {
-		t.Errorf("after the rollback there are the files %q", files)
+		t.Errorf("after the rollback the files are %q", files)
 	}
 	if now := d.bootID(); now != boot {
-		t.Errorf("the guest rebooted: %s, before %s", now, boot)
+		t.Errorf("the guest rebooted: %s, previously %s", now, boot)
 	}
 	d.r.Must("n1", "vm snapshots delete "+d.id+" kept")
 }
@@ -193,10 +193,10 @@ func (d debian) checkClone() {
 	copied := debian{d.r, "121"}
 	d.r.Must("n1", "vm clone "+d.id+" 121 --name copy")
 	d.r.Must("n1", "vm set 121 --set ipconfig0=ip=10.10.1.121/24,gw=10.10.1.254")
-	begun := time.Now()
+	began := time.Now()
 	d.r.Must("n1", "vm start 121")
 	d.r.t.Cleanup(copied.remove)
-	copied.awaitBoot(begun)
+	copied.awaitBoot(began)
 	copied.mustPrint(map[string]string{
 		"agent 121 interfaces":                     "10.10.1.121/24",
 		"agent 121 exec -- hostname":               "copy",
@@ -205,6 +205,6 @@ func (d debian) checkClone() {
 		"agent 121 exec -- df -BG --output=size /": "5G",
 	})
 	if same := d.inside("cat /etc/machine-id"); same == "" {
-		d.r.t.Error("the guest that was cloned does not answer any more")
+		d.r.t.Error("the source guest of the clone no longer responds")
 	}
 }

@@ -32,7 +32,7 @@ func TestGuestIsRecoveredDuringASnapshot(t *testing.T) {
 	}
 	r.PowerOff("n2")
 	if got := lock(); got != "snapshot" {
-		t.Errorf("the guest has the lock %q: the snapshot was over before the power was cut", got)
+		t.Errorf("the guest has the lock %q: the snapshot finished before the power loss", got)
 	}
 	r.Eventually("guest 141 runs on another node", waitTimeout, func() error {
 		row, err := g.Find()

@@ -41,7 +41,7 @@ func TestLabLeavesNothingBehindEvenAfterACrash(t *testing.T) {
 		}
 		bmcs, err := sys.CgroupProcesses(filepath.Join(r.labEnv.Cgroup(lab.SupervisorName), "bmc"))
 		if err != nil || len(bmcs) != 1 {
-			t.Errorf("the processes %v are the BMC of one node, %v: install the package openipmi (make setup)", bmcs, err)
+			t.Errorf("got the BMC processes %v for one node, %v: install the package openipmi (make setup)", bmcs, err)
 		}
 		pids := slices.Concat(st.Nodes[0].PIDs, bmcs, []int{st.PID})
 		if crash {
@@ -55,7 +55,7 @@ func TestLabLeavesNothingBehindEvenAfterACrash(t *testing.T) {
 		}
 		for _, pid := range pids {
 			if alive(pid) {
-				t.Errorf("process %d is still there", pid)
+				t.Errorf("process %d still exists", pid)
 			}
 		}
 		if diff := cmp.Diff(before, hostResources(t)); diff != "" {
@@ -83,11 +83,11 @@ func alive(pid int) bool {
 // interfaces.
 func hostResources(t *testing.T) []string {
 	t.Helper()
-	mine := fmt.Sprintf("%s%d-", labPrefix, os.Getpid())
+	prefix := fmt.Sprintf("%s%d-", labPrefix, os.Getpid())
 	var out []string
 	add := func(kind string, names ...string) {
 		for _, n := range names {
-			if strings.Contains(n, mine) {
+			if strings.Contains(n, prefix) {
 				out = append(out, kind+" "+n)
 			}
 		}

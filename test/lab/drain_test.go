@@ -42,7 +42,7 @@ func (g *guest) TPM() string {
 		states = append(states, string(state))
 	}
 	if len(states) != 1 || strings.Trim(states[0], "\x00") == "" {
-		g.r.t.Fatalf("guest %s has %d states of a TPM among %q", g.id, len(states), files)
+		g.r.t.Fatalf("guest %s has %d TPM state volumes among %q", g.id, len(states), files)
 	}
 	return states[0]
 }
@@ -74,7 +74,7 @@ func TestDrainedNodeStaysEmptyWhileGuestsAreCreated(t *testing.T) {
 	if err := r.API("n1").WaitTask(r.ctx(waitTimeout), upid, func(line string) { t.Log(line) }, nil); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("empty after %v", time.Since(begin).Round(time.Millisecond))
+	t.Logf("drained after %v", time.Since(begin).Round(time.Millisecond))
 	for _, g := range guests {
 		row, err := g.Find()
 		if err != nil || row.Node == "n2" || row.Status != "running" {
@@ -86,14 +86,14 @@ func TestDrainedNodeStaysEmptyWhileGuestsAreCreated(t *testing.T) {
 	}
 	configured.On("n1")
 	if now := configured.CD(); now != cd {
-		t.Errorf("guest 103 reads %d bytes after its moves, not the %d that it read before", len(now), len(cd))
+		t.Errorf("guest 103 reads %d bytes after its migrations, want %d as before", len(now), len(cd))
 	}
 	if configured.TPM() != tpm {
-		t.Error("the TPM of guest 103 does not keep what it kept before its moves")
+		t.Error("the TPM state of guest 103 changed during its migrations")
 	}
 	for _, n := range r.names[1:] {
 		if left := r.Shell(n, "find /var/lib/sauh/own -name 'vm-103-*'"); left != "" {
-			t.Errorf("guest 103 has left on %s: %s", n, left)
+			t.Errorf("guest 103 left volumes on %s: %s", n, left)
 		}
 	}
 	r.Must("n1", "ha maintenance off n2")

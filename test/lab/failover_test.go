@@ -18,7 +18,7 @@ import (
 // failedOver waits until a guest has failed over to a replica and ok accepts the failover record.
 func (r *testLab) failedOver(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
 	r.t.Helper()
-	r.Eventually(fmt.Sprintf("guest %d is taken over as it has to be", g.id), within, func() error {
+	r.Eventually(fmt.Sprintf("guest %d fails over", g.id), within, func() error {
 		all, err := r.API(node).Failovers(r.ctx(waitTimeout))
 		i := slices.IndexFunc(all, func(f api.Failover) bool { return f.Guest == g.id })
 		if err != nil || i < 0 {
@@ -34,10 +34,10 @@ func (r *testLab) failedOver(node string, g *guest, within time.Duration, ok fun
 
 // MustBeIntactUntil checks that every record acknowledged before the given time is present. It returns how many later
 // records were lost, and the time that they span.
-func (l *ledger) MustBeIntactUntil(moment time.Time) (lost int, span time.Duration) {
+func (l *ledger) MustBeIntactUntil(at time.Time) (lost int, span time.Duration) {
 	t := l.g.r.t
 	t.Helper()
-	until := probe.Now() - time.Since(moment)
+	until := probe.Now() - time.Since(at)
 	var all probe.History
 	if err := all.ReadHistory(bytes.NewReader(l.out.text.Bytes())); err != nil {
 		t.Fatal(err)
@@ -58,7 +58,7 @@ func (l *ledger) MustBeIntactUntil(moment time.Time) (lost int, span time.Durati
 	}
 	v := read(all)
 	if v.Wrong != 0 || v.Twice != 0 || !v.Chain.OK() {
-		t.Errorf("the guest has a mixture: %+v", v)
+		t.Errorf("the guest has data from different sync points: %+v", v)
 	}
 	return v.Lost, all.Acks[len(all.Acks)-1].At - until
 }
@@ -75,23 +75,23 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	g.WithHA()
 	l := g.Ledger()
 	r.SyncNow("n3", "147-0")
-	r.Throughout(2*time.Second, "the guest writes what will be lost", nil)
+	r.Throughout(2*time.Second, "the guest writes data that will be lost", nil)
 	l.MustProgress(waitTimeout)
 
-	cut := r.PowerOff("n1")
+	poweredOff := r.PowerOff("n1")
 	_, _ = l.running.Stop()
 	f := r.failedOver("n3", g, waitTimeout, func(api.Failover) bool { return true })
 	g.MustBe("running", "n2", waitTimeout)
-	took := time.Since(cut)
+	took := time.Since(poweredOff)
 	g.MustRespond(waitTimeout)
-	answered := time.Since(cut)
+	responding := time.Since(poweredOff)
 	lost, span := l.MustBeIntactUntil(snapsync.SnapshotTime(f.Snapshot))
-	t.Logf("runs %.1f s after the cut, answers after %.1f s; %d of %d acknowledged records are lost, those of the last %.1f s; Sauh reports %.1f s",
-		took.Seconds(), answered.Seconds(), lost, l.Acknowledged(), span.Seconds(), f.Lost)
+	t.Logf("running %.1f s after the power loss, responding after %.1f s; %d of %d acknowledged records (the last %.1f s) are lost; Sauh reports %.1f s",
+		took.Seconds(), responding.Seconds(), lost, l.Acknowledged(), span.Seconds(), f.Lost)
 	// The reported loss is an upper bound that cannot reach beyond the recovery itself.
 	reported := time.Duration(f.Lost * float64(time.Second))
-	if lost == 0 || span > reported || snapsync.SnapshotTime(f.Snapshot).Add(reported).After(cut.Add(took)) {
-		t.Errorf("%v are lost, and Sauh reports %v", span, reported)
+	if lost == 0 || span > reported || snapsync.SnapshotTime(f.Snapshot).Add(reported).After(poweredOff.Add(took)) {
+		t.Errorf("lost %v, but Sauh reports %v", span, reported)
 	}
 	r.Record("loss overstated", reported-span)
 	t.Log(r.Must("n3", "replication status").out)
@@ -104,15 +104,15 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 		t.Errorf("n1 keeps %+v", f.Kept)
 	}
 	r.AwaitReversed("147-0", "n2", "n1")
-	back := r.SyncedAfter("147-0", 0)
-	if back.Bytes*4 > first.Bytes {
-		t.Errorf("it sent %d bytes, and the whole disk was %d", back.Bytes, first.Bytes)
+	reversed := r.SyncedAfter("147-0", 0)
+	if reversed.Bytes*4 > first.Bytes {
+		t.Errorf("the job sent %d bytes, and the full sync %d", reversed.Bytes, first.Bytes)
 	}
 	r.SyncNow("n3", "147-0")
 	t.Log(r.Must("n3", "replication status").out)
 	t.Log(r.Must("n3", "replication list").out)
-	if made := r.Must("n3", "storage content tank --node n1").out; !strings.Contains(made, f.Kept[0].Volume) || !strings.Contains(made, "tank:vm-147-disk-0") {
-		t.Errorf("n1 has\n%s", made)
+	if content := r.Must("n3", "storage content tank --node n1").out; !strings.Contains(content, f.Kept[0].Volume) || !strings.Contains(content, "tank:vm-147-disk-0") {
+		t.Errorf("n1 has\n%s", content)
 	}
 	next.MustBeIntact()
 	g.MustOnlyBeOn("n2")
@@ -121,7 +121,7 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 // AwaitReversed waits until a job has replicated from the guest's new node to its previous one.
 func (r *testLab) AwaitReversed(job, from, to string) {
 	r.t.Helper()
-	r.Eventually("replication has turned round", waitTimeout, func() error {
+	r.Eventually("replication has reversed", waitTimeout, func() error {
 		j, err := r.job(job)
 		if err == nil && (j.Source != from || j.Target != to || j.State.Source != from || j.State.Sync == 0) {
 			err = fmt.Errorf("%+v", j)

@@ -21,7 +21,7 @@ func (r *testLab) partition(p lab.Partition) {
 func (r *testLab) pause(node, unit string) {
 	pids, err := r.unitPIDs(node, unit)
 	if err != nil || len(pids) == 0 || syscall.Kill(pids[0], syscall.SIGSTOP) != nil {
-		r.t.Logf("%s of %s does not run", unit, node)
+		r.t.Logf("%s of %s is not running", unit, node)
 		return
 	}
 	r.stopped = append(r.stopped, pids[0])

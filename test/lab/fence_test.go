@@ -22,16 +22,16 @@ func TestGuestOfHungAgentIsFrozenBeforeRecovery(t *testing.T) {
 	since := r.Signal("n3", agentUnit, syscall.SIGSTOP)
 	g.MustStartElsewhere("n3", since)
 	frozen := r.Logged("n3", guardUnit, since, "guest is now frozen", "guest=100")
-	cut := r.MustBeFencedByLease("n3", since)
+	fencedAt := r.MustBeFencedByLease("n3", since)
 	r.Record("guest frozen", frozen.Sub(since))
-	if !frozen.Before(cut) {
-		t.Errorf("the guest was frozen at %v and the node cut off at %v", frozen, cut)
+	if !frozen.Before(fencedAt) {
+		t.Errorf("the guest was frozen at %v and the node fenced at %v", frozen, fencedAt)
 	}
 	g.MustRespond(waitTimeout)
 	r.Signal("n3", agentUnit, syscall.SIGCONT)
 	r.AwaitHealthy()
 	if now := r.epoch("n3"); now != epoch+1 {
-		t.Errorf("n3 joined again with epoch %d, want %d", now, epoch+1)
+		t.Errorf("n3 rejoined with epoch %d, want %d", now, epoch+1)
 	}
 	g.MustHaveRecoveredOnce(since, old)
 	l.MustBeIntact()
@@ -54,7 +54,7 @@ func (r *testLab) firstAgentEntry(since time.Time, words ...string) entry {
 			}
 		}
 		if len(found) == 0 {
-			return errors.New("none has")
+			return errors.New("no agent has logged it")
 		}
 		return nil
 	})
@@ -62,12 +62,12 @@ func (r *testLab) firstAgentEntry(since time.Time, words ...string) entry {
 }
 
 // MustHaveExitedBefore checks that a process of the guest is gone and was not seen alive after the given time.
-func (g *guest) MustHaveExitedBefore(old process, moment time.Time) {
+func (g *guest) MustHaveExitedBefore(old process, at time.Time) {
 	g.r.t.Helper()
 	g.AwaitExit(old)
-	for _, p := range g.Processes(moment) {
+	for _, p := range g.Processes(at) {
 		if p.pid == old.pid {
-			g.r.t.Errorf("%v was still there at %v", &p, moment)
+			g.r.t.Errorf("%v still existed at %v", &p, at)
 		}
 	}
 }

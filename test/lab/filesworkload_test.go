@@ -81,7 +81,7 @@ func work(what, peer string) ([]time.Duration, error) {
 	case "refused":
 		return writeUntilRefused(text)
 	}
-	return nil, fmt.Errorf("no such work: %s", what)
+	return nil, fmt.Errorf("unknown workload: %s", what)
 }
 
 // baselineReads times reads from a minimal FUSE file system with one static file. A separate process serves it, as the
@@ -220,5 +220,5 @@ func writeUntilRefused(text []byte) (took []time.Duration, err error) {
 			return nil, err
 		}
 	}
-	return nil, errors.New("every write was taken")
+	return nil, errors.New("every write was accepted")
 }

@@ -35,16 +35,16 @@ func TestFirewallFiltersAndMigratesWithItsGuest(t *testing.T) {
 	r.Must("n3", "api delete "+rules("n1")+"/0")
 	g.MustRefuse(web)
 	if err := sendRequest(old); err != nil {
-		t.Errorf("a connection from before: %v", err)
+		t.Errorf("an established connection: %v", err)
 	}
 
 	// The next packet comes from outside, to a node that has never seen the connection.
 	g.Migrate("n1", "n2", true)
 	if err := sendRequest(old); err != nil {
-		t.Errorf("a connection from before the move: %v", err)
+		t.Errorf("a connection established before the migration: %v", err)
 	}
 	if c, err := g.connect(web, connectTimeout); err == nil {
-		t.Errorf("%v connects after the move to a port that no rule allows", c.LocalAddr())
+		t.Errorf("%v connects after the migration to a port that no rule allows", c.LocalAddr())
 	}
 	r.Must("n1", "api post "+rules("n2")+" type=in action=ACCEPT macro=HTTP enable=1")
 	g.MustRespond(waitTimeout)
@@ -59,7 +59,7 @@ func (g *guest) MustRefuse(port int) {
 		if err != nil {
 			return nil
 		}
-		return errors.Join(errors.New("it does"), c.Close())
+		return errors.Join(errors.New("it accepts them"), c.Close())
 	})
 }
 

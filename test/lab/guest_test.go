@@ -82,7 +82,7 @@ func (g *guest) On(node string) *guest {
 	}
 	g.r.Eventually(fmt.Sprintf("guest %d is not HA-managed", g.id), waitTimeout, func() error {
 		if g.guarded(node) {
-			return errors.New("its cgroup is under the guard")
+			return errors.New("the guard covers its cgroup")
 		}
 		return nil
 	})
@@ -94,7 +94,7 @@ func (g *guest) On(node string) *guest {
 func (g *guest) WithHA() *guest {
 	g.r.t.Helper()
 	if err := g.r.API("n1").HAAdd(g.r.ctx(waitTimeout), api.HAResource{SID: g.id.SID(), State: "started"}); err != nil {
-		g.r.t.Fatalf("protect guest %d: %v", g.id, err)
+		g.r.t.Fatalf("add guest %d to HA: %v", g.id, err)
 	}
 	return g.AwaitHA()
 }
@@ -133,7 +133,7 @@ func (g *guest) HA() (api.HAResource, error) {
 			return s, nil
 		}
 	}
-	return api.HAResource{}, model.Errorf(model.ErrNotFound, "%s is no HA resource", g.id.SID())
+	return api.HAResource{}, model.Errorf(model.ErrNotFound, "%s is not an HA resource", g.id.SID())
 }
 
 // Find returns the guest's list entry from the first node that responds.
@@ -317,7 +317,7 @@ func (g *guest) MustRespond(within time.Duration) (st labguest.Stats) {
 		st, err = g.Stats()
 		return err
 	})
-	g.r.t.Logf("%s: guest %d answers, %d ms after its boot", clock(), g.id, st.UptimeMS)
+	g.r.t.Logf("%s: guest %d responds, %d ms after its boot", clock(), g.id, st.UptimeMS)
 	return st
 }
 

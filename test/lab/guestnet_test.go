@@ -56,7 +56,7 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 	boot, echo := vm.MustRespond(waitTimeout).BootID, vm.Echo()
 
 	ct := r.ProbeContainer(200, "n3", map[string]string{"net0": "name=eth0,bridge=office,ip=dhcp"})
-	sees := func(script, want string) {
+	mustPrint := func(script, want string) {
 		t.Helper()
 		r.Eventually(script, waitTimeout, func() error {
 			got, err := ct.TrySh(script)
@@ -67,11 +67,11 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 		})
 	}
 	r.Refused("n1", "pct set 200 --net0 name=eth0,bridge=office,ip=10.50.0.10/24", "leased to another guest")
-	const askWeb = "timeout 5 wget -qO- http://web/stats"
-	sees(askWeb, boot)
-	sees("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
+	const fetchStats = "timeout 5 wget -qO- http://web/stats"
+	mustPrint(fetchStats, boot)
+	mustPrint("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
 	for _, node := range []string{"10.10.1.1", "10.10.1.3", "10.10.2.1", "10.50.0.1"} {
-		sees("nc -w 1 "+node+" 8006 </dev/null 2>&1 || true", "timed out")
+		mustPrint("nc -w 1 "+node+" 8006 </dev/null 2>&1 || true", "timed out")
 	}
 
 	// The networks need neither a particular agent process nor a quorum.
@@ -82,8 +82,8 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 	}
 	r.awaitNoQuorum("n3")
 	vm.MustRespond(waitTimeout)
-	sees(askWeb, boot)
-	sees("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
+	mustPrint(fetchStats, boot)
+	mustPrint("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
 	for _, node := range []string{"n1", "n2"} {
 		r.Signal(node, agentUnit, syscall.SIGCONT)
 	}
@@ -92,9 +92,9 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 	for _, hop := range [][2]string{{"n1", "n3"}, {"n3", "n2"}} {
 		since := time.Now()
 		vm.Migrate(hop[0], hop[1], true)
-		sees(askWeb, boot)
+		mustPrint(fetchStats, boot)
 		if vm.MustRespond(waitTimeout).BootID != boot {
-			t.Error("the guest booted again")
+			t.Error("the guest rebooted")
 		}
 		r.Record("downtime through a forward", longestGap(echo, since))
 	}
@@ -106,7 +106,7 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 	r.Must("n1", "pool quota full --guests 0 --cores 0 --memory 0 --disk 0")
 	r.Refused("n1", "qm set 101 --memory 512", "pool 'full'")
 	vm.MustStartElsewhere("n2", r.PowerOff("n2"))
-	sees(askWeb, vm.MustRespond(waitTimeout).BootID)
+	mustPrint(fetchStats, vm.MustRespond(waitTimeout).BootID)
 	r.PowerOn("n2")
 	r.AwaitHealthy()
 	vm.ip = "10.10.1.2"
@@ -128,7 +128,7 @@ func TestARunningGuestFollowsItsNICToAnotherNetwork(t *testing.T) {
 			own=$(ip -4 -o address show eth0 | sed 's,.*inet \([0-9.]*\).*,\1,')
 			nslookup -type=a mover.%[2]s.internal | grep -x "Address: $own"`, prefix, network)
 		r.Eventually("the container works in "+network, waitTimeout, func() error { _, err := ct.TrySh(script); return err })
-		r.Eventually("the forward leads to "+network, waitTimeout, func() error {
+		r.Eventually("the port forward reaches "+network, waitTimeout, func() error {
 			if got := r.Must("n1", "net forward list").out; !strings.Contains(got, network) {
 				return fmt.Errorf("got %s", got)
 			}
@@ -140,10 +140,10 @@ func TestARunningGuestFollowsItsNICToAnotherNetwork(t *testing.T) {
 	r.Must("n1", "pct set 200 --net0 "+nic+"other")
 	in("other", "10.51.0.")
 
-	const card = " --net0 virtio=BC:24:11:00:00:65,bridge="
-	r.Must("n1", "qm create 101 --memory 64"+card+"one")
+	const nicOption = " --net0 virtio=BC:24:11:00:00:65,bridge="
+	r.Must("n1", "qm create 101 --memory 64"+nicOption+"one")
 	r.Must("n1", "qm start 101")
-	r.Must("n1", "qm set 101"+card+"other")
+	r.Must("n1", "qm set 101"+nicOption+"other")
 	if got := r.Must("n1", "qm config 101 --current").out; !strings.Contains(got, "bridge=other") {
 		t.Errorf("the running VM has\n%s", got)
 	}

@@ -27,16 +27,16 @@ func failover(r *testLab, g *guest, lost string) {
 	started := g.MustStartElsewhere(lost, since)
 	r.MustBeFencedByLease(lost, since)
 	if took := started.started.Sub(since); took < r.leaseTime()/2 { // its last renewals may have been late
-		t.Errorf("the guest was taken over after %v, before the lease of its node was over", took)
+		t.Errorf("the guest was recovered after %v, before its node's lease expired", took)
 	}
 	if g.MustRespond(waitTimeout).BootID == boot {
-		t.Error("the guest answers with the old boot id")
+		t.Error("the guest responds with the old boot ID")
 	}
 	l.MustProgress(waitTimeout)
 	r.PowerOn(lost)
 	r.AwaitHealthy()
 	if now := g.QEMU(); now.pid != started.pid || now.node == lost {
-		t.Errorf("after %s came back the guest's process is %v, it was %v", lost, &now, &started)
+		t.Errorf("after %s returned, the guest's process is %v, previously %v", lost, &now, &started)
 	}
 	g.MustHaveExitedBefore(old, started.started)
 	l.MustBeIntact()
@@ -47,7 +47,7 @@ func TestCrashedHAGuestIsRestarted(t *testing.T) {
 	g := r.Guest(100).On("n2").WithHA()
 	old, l := g.QEMU(), g.Ledger()
 	since := g.Kill()
-	r.Eventually("it runs again", waitTimeout, func() error {
+	r.Eventually("the guest is running again", waitTimeout, func() error {
 		for _, p := range r.sampler.alive(g.id) {
 			if p.pid != old.pid && p.node == "n2" {
 				return nil
@@ -80,11 +80,11 @@ func (r *testLab) makeManagerLead() string {
 	if st.Manager == st.Leader {
 		return st.Manager
 	}
-	behind := r.otherThan(st.Manager, st.Leader)
-	r.PowerOff(behind)
+	follower := r.otherThan(st.Manager, st.Leader)
+	r.PowerOff(follower)
 	r.JoinKey(st.Manager) // a write
 	r.PowerOff(st.Leader)
-	r.PowerOn(behind)
+	r.PowerOn(follower)
 	r.Eventually(st.Manager+" leads the store", waitTimeout, func() error {
 		if leader := r.Cluster(st.Manager).Leader; leader != st.Manager {
 			return fmt.Errorf("the leader is %q", leader)

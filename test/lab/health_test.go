@@ -56,12 +56,12 @@ func guestLinkDown(r *testLab) time.Duration {
 func storageFails(r *testLab) time.Duration { return storageLost(r, fails) }
 
 // storageLost is the time from the loss of guest 100's storage on n2 until the guest's QEMU is started elsewhere.
-func storageLost(r *testLab, how lossMode) time.Duration {
+func storageLost(r *testLab, mode lossMode) time.Duration {
 	g := r.Guest(100).On("n2").WithHA()
 	r.awaitHealthReports()
 	l := g.Ledger()
 	since := time.Now()
-	defer r.loseStorage("n2", how)()
+	defer r.loseStorage("n2", mode)()
 	took := g.AwaitRestart(since)
 	g.MustRespond(waitTimeout)
 	l.MustProgress(waitTimeout)
@@ -80,7 +80,7 @@ const (
 // loseStorage mounts an unresponsive file system over the storage's directory on a node. Opening a file there hangs, or
 // fails if the file system's connection is closed. Open files are unaffected. The returned function, or the end of the
 // test, restores the storage.
-func (r *testLab) loseStorage(node string, how lossMode) (back func()) {
+func (r *testLab) loseStorage(node string, mode lossMode) (restore func()) {
 	const dir = "/srv/nas"
 	r.t.Helper()
 	var f *os.File
@@ -90,19 +90,19 @@ func (r *testLab) loseStorage(node string, how lossMode) (back func()) {
 		}
 		return unix.Mount("lost", dir, "fuse", 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", f.Fd()))
 	})
-	back = sync.OnceFunc(func() {
+	restore = sync.OnceFunc(func() {
 		_ = f.Close()
 		r.insideOf(node, func() error { return unix.Unmount(dir, unix.MNT_DETACH) })
 	})
-	r.t.Cleanup(back)
-	if how == fails {
+	r.t.Cleanup(restore)
+	if mode == fails {
 		_ = f.Close()
 	}
-	return back
+	return restore
 }
 
 // blockPorts drops a node's traffic on some TCP ports in both directions. The returned function undoes that.
-func (r *testLab) blockPorts(node, ports string) (back func()) {
+func (r *testLab) blockPorts(node, ports string) (restore func()) {
 	r.t.Helper()
 	r.Shell(node, `nft 'table inet path { chain out { type filter hook output priority 0;
 		oifname != "lo" tcp dport { `+ports+` } drop; oifname != "lo" tcp sport { `+ports+` } drop; }; }'`)
@@ -116,11 +116,11 @@ func (g *guest) losesPath(ports string) {
 	r.t.Helper()
 	r.awaitHealthReports()
 	old, l := g.QEMU(), g.Ledger()
-	since, back := time.Now(), r.blockPorts(old.node, ports)
+	since, restore := time.Now(), r.blockPorts(old.node, ports)
 	g.MustStartElsewhere(old.node, since)
 	g.MustRespond(waitTimeout)
 	l.MustProgress(waitTimeout)
-	back()
+	restore()
 	r.AwaitHealthy()
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()
@@ -136,7 +136,7 @@ func (r *testLab) insideOf(node string, f func() error) {
 	}
 	defer ns.Close()
 	if err := sys.InNamespaces([]*os.File{ns}, f); err != nil {
-		r.t.Fatalf("inside of %s: %v", node, err)
+		r.t.Fatalf("inside %s: %v", node, err)
 	}
 }
 
@@ -166,7 +166,7 @@ func (g *guest) injectFault(request string) time.Duration {
 		r.t.Fatal(err)
 	}
 	took := r.Logged("n2", agentUnit, since, "reset "+g.id.SID()).Sub(since)
-	r.Eventually("the guest has booted again", waitTimeout, func() error {
+	r.Eventually("the guest has rebooted", waitTimeout, func() error {
 		st, err := g.Stats()
 		if err == nil && st.BootID == boot {
 			err = errors.New("it has not")
@@ -184,7 +184,7 @@ func panicked(r *testLab) time.Duration {
 func (g *guest) AwaitRestart(fault time.Time) time.Duration {
 	g.r.t.Helper()
 	var found process
-	g.r.Eventually(fmt.Sprintf("guest %d is started again", g.id), waitTimeout, func() error {
+	g.r.Eventually(fmt.Sprintf("guest %d is restarted", g.id), waitTimeout, func() error {
 		for _, p := range g.r.sampler.alive(g.id) {
 			if !p.frozen && p.started.After(fault) {
 				found = p

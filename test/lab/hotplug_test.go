@@ -57,15 +57,15 @@ func TestCPUAndMemoryHotplugAcrossMigration(t *testing.T) {
 	g.MustHave(online(2), 1536)
 	r.Must("n1", "vm snapshot 142 grown --vmstate")
 	boot := g.MustRespond(waitTimeout).BootID
-	has := g.sizes()
-	if !strings.Contains(has, "cpu2") || !strings.Contains(has, "dimm0") {
-		t.Fatalf("the machine has\n%s", has)
+	sizes := g.sizes()
+	if !strings.Contains(sizes, "cpu2") || !strings.Contains(sizes, "dimm0") {
+		t.Fatalf("the machine has\n%s", sizes)
 	}
-	for _, way := range [][2]string{{"n1", "n2"}, {"n2", "n1"}} {
-		g.Migrate(way[0], way[1], true)
+	for _, route := range [][2]string{{"n1", "n2"}, {"n2", "n1"}} {
+		g.Migrate(route[0], route[1], true)
 		g.MustHave(online(2), 1536)
-		if diff := cmp.Diff(has, g.sizes()); diff != "" {
-			t.Errorf("on %s (-before +after):\n%s", way[1], diff)
+		if diff := cmp.Diff(sizes, g.sizes()); diff != "" {
+			t.Errorf("on %s (-before +after):\n%s", route[1], diff)
 		}
 	}
 	r.Must("n1", "vm set 142 --vcpus 3")
@@ -75,7 +75,7 @@ func TestCPUAndMemoryHotplugAcrossMigration(t *testing.T) {
 	r.Must("n1", "vm rollback 142 grown")
 	g.MustHave(online(2), 1536)
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {
-		t.Errorf("the guest booted on its way: %s, was %s", now, boot)
+		t.Errorf("the guest rebooted during the migration: %s, previously %s", now, boot)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestBalloonShrinksAndRestoresGuestMemory(t *testing.T) {
 	g.MustHave(1, 640)
 	r.Must("n1", "vm set 143 --set shares=0")
 	g.MustHave(1, 256)
-	r.Eventually("its status says so", waitTimeout, func() error {
+	r.Eventually("the guest's status shows it", waitTimeout, func() error {
 		if out := r.Must("n2", "vm status 143").out; !strings.Contains(out, "256.0 MiB after ballooning") {
 			return errors.New(out)
 		}

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-var hungRounds = flag.Int("rounds", 5, "how often the node of four guests hangs")
+var hungRounds = flag.Int("rounds", 5, "how many times to hang the node with four guests")
 
 func fourGuests() []model.VMID { return []model.VMID{151, 152, 153, 154} }
 

@@ -68,7 +68,7 @@ func (r *testLab) hang(owner string, by barrier, guests ...*guest) {
 // AwaitExit waits until a process of the guest has exited.
 func (g *guest) AwaitExit(old process) {
 	g.r.t.Helper()
-	g.r.Eventually(fmt.Sprintf("nothing is left of guest %d on %s", g.id, old.node), waitTimeout, func() error {
+	g.r.Eventually(fmt.Sprintf("guest %d is cleaned up on %s", g.id, old.node), waitTimeout, func() error {
 		if ps := g.r.sampler.alive(g.id); slices.ContainsFunc(ps, func(p process) bool { return p.pid == old.pid }) {
 			return fmt.Errorf("%v", ps)
 		}

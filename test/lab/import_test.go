@@ -84,14 +84,14 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 		"nothing was changed: 1 of 3 guests can be imported",
 	} {
 		if !strings.Contains(reported, want) {
-			t.Errorf("it does not say %q:\n%s", want, reported)
+			t.Errorf("the output does not contain %q:\n%s", want, reported)
 		}
 	}
 	r.Must("n1", "import pve /srv/nas/etc-pve --apply 160")
 	r.Must("n1", "vm start 160")
 	g.MustRespond(waitTimeout)
 	if conf := r.Must("n1", "vm config 160").out; !strings.Contains(conf, "memory: 256") {
-		t.Errorf("it started without what waited for that:\n%s", conf)
+		t.Errorf("the guest started without its pending changes:\n%s", conf)
 	}
 	r.Must("n1", "vm rollback 160 before --start")
 	g.MustRespond(waitTimeout)

@@ -59,7 +59,7 @@ func (r *testLab) hold(node, file string) {
 	r.t.Helper()
 	var cmd *exec.Cmd
 	var reported bytes.Buffer
-	ended := make(chan error, 1)
+	done := make(chan error, 1)
 	start := func() {
 		reported.Reset()
 		cmd = r.Exec(context.Background(), node, "qemu-io", "-f", "qcow2", "-c", "sleep 3600000", file)
@@ -67,12 +67,12 @@ func (r *testLab) hold(node, file string) {
 		if err := cmd.Start(); err != nil {
 			r.t.Fatal(err)
 		}
-		go func(cmd *exec.Cmd) { ended <- cmd.Wait() }(cmd)
+		go func(cmd *exec.Cmd) { done <- cmd.Wait() }(cmd)
 	}
 	start()
 	r.t.Cleanup(func() {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
-		<-ended
+		<-done
 	})
 	image, err := os.Open(filepath.Join(r.NAS(), strings.TrimPrefix(file, "/srv/nas")))
 	if err != nil {
@@ -81,7 +81,7 @@ func (r *testLab) hold(node, file string) {
 	defer image.Close()
 	r.Eventually(file+" is held", waitTimeout, func() error {
 		select {
-		case err := <-ended:
+		case err := <-done:
 			err = fmt.Errorf("qemu-io ended: %w: %s", cmp.Or(err, errors.New("exit status 0")), reported.String())
 			start()
 			return err
@@ -153,67 +153,67 @@ func badInput() []struct {
 		line string
 		want []string
 	}
-	say := func(line string, want ...string) row { return row{line, want} }
+	refusal := func(line string, want ...string) row { return row{line, want} }
 	const none = "does not exist"
 	return []row{
-		say("vm create 101 --memory 64", "101", "already exists", "n1"),
-		say("vm create 99 --memory 64", "vmid", "99", "100"),
-		say("vm create web --memory 64", "web"),
-		say("vm create 150 --node n9", "no such cluster node 'n9'"),
-		say("vm create 150 --memory lots", "memory"),
-		say("vm create 150 --virtio0 nosuch:1", "virtio0", "nosuch", none),
-		say("vm create 150 --virtio0 nas:0", "virtio0", "size"),
-		say("vm create 150 --virtio0 nas:1,format=vmdk", "vmdk"),
-		say("vm create 150 --virtio0 nas:0,import-from=/srv/nas/none.raw", "virtio0", "/srv/nas/none.raw"),
-		say("vm create 150 --virtio0 nas:150/vm-150-disk-7.raw", "virtio0", none),
-		say("vm create 150 --virtio0 small:0,import-from=/srv/nas/noise.raw", "virtio0", "space", "small"),
-		say("vm create 150 --virtio0 small:1", "virtio0", "space", "small"),
-		say("vm create 150 --set nonsense=1", "nonsense"),
-		say("vm create 150 --net0 virtio,bridge=", "net0"),
-		say("vm start 199", "199", none),
-		say("vm start 101", "101", "already running"),
-		say("vm start 117", "117", "in use by another process"),
-		say("vm stop 199", "199", none),
-		say("vm shutdown 199", "199", none),
-		say("vm shutdown 118", "118", "not running"),
-		say("vm status 199", "199", none),
-		say("vm config 199", "199", none),
-		say("vm console 199", "199", none),
-		say("vm console 118", "118"),
-		say("vm destroy 199", "199", none),
-		say("vm destroy 101", "101", "running"),
-		say("vm set 199 --memory 64", "199", none),
-		say("vm set 101", "nothing to change"),
-		say("vm set 118 --memory many", "memory"),
-		say("vm set 118 --set bogus=1", "bogus"),
-		say("vm set 118 --delete bogus", "bogus"),
-		say("vm set 118 --memory 128 --digest 0123456789012345678901234567890123456789", "no longer matches digest"),
-		say("vm migrate 199 --to n2", "199", none),
-		say("ha add vm:199", "199", none),
-		say("ha add 101x", "101x"),
-		say("ha add vm:101 --state happy", "happy", "started"),
-		say("ha set vm:101 --state stopped", "101"),
-		say("ha remove vm:101", "101"),
-		say("storage add dir nas --path /srv/nas", "nas", "already defined"),
-		say("storage add dir none --path /proc/none", "/proc/none"),
-		say("storage add dir none --path srv", "path"),
-		say("storage add dir No_Name! --path /srv/nas", "No_Name!"),
-		say("storage remove none", "none", none),
-		say("storage remove nas", "nas", "guest"),
-		say("storage content none", "none", none),
-		say("storage list --node n9", "no such cluster node 'n9'"),
-		say("storage alloc small 150 64M", "small", "space"),
-		say("storage alloc nas 150 big", "big"),
-		say("storage free nas:199/vm-199-disk-0.raw", "vm-199-disk-0.raw", none),
-		say("storage free nas:101/vm-101-disk-0.raw", "virtio0", "guest 101"),
-		say("storage free nas:../../etc/passwd", "etc/passwd"),
-		say("node status n9", "no such cluster node 'n9'"),
-		say("task status UPID:n1:00000001:00000001:00000001:qmstart:101:root@pam:", "no such task"),
-		say("task status nonsense", "nonsense"),
-		say("cluster remove n9", "n9", none),
-		say("cluster join nonsense", "already a member"),
-		say("cluster create again", "already a member"),
-		say("cluster key --valid 0s", "valid"),
+		refusal("vm create 101 --memory 64", "101", "already exists", "n1"),
+		refusal("vm create 99 --memory 64", "vmid", "99", "100"),
+		refusal("vm create web --memory 64", "web"),
+		refusal("vm create 150 --node n9", "no such cluster node 'n9'"),
+		refusal("vm create 150 --memory lots", "memory"),
+		refusal("vm create 150 --virtio0 nosuch:1", "virtio0", "nosuch", none),
+		refusal("vm create 150 --virtio0 nas:0", "virtio0", "size"),
+		refusal("vm create 150 --virtio0 nas:1,format=vmdk", "vmdk"),
+		refusal("vm create 150 --virtio0 nas:0,import-from=/srv/nas/none.raw", "virtio0", "/srv/nas/none.raw"),
+		refusal("vm create 150 --virtio0 nas:150/vm-150-disk-7.raw", "virtio0", none),
+		refusal("vm create 150 --virtio0 small:0,import-from=/srv/nas/noise.raw", "virtio0", "space", "small"),
+		refusal("vm create 150 --virtio0 small:1", "virtio0", "space", "small"),
+		refusal("vm create 150 --set nonsense=1", "nonsense"),
+		refusal("vm create 150 --net0 virtio,bridge=", "net0"),
+		refusal("vm start 199", "199", none),
+		refusal("vm start 101", "101", "already running"),
+		refusal("vm start 117", "117", "in use by another process"),
+		refusal("vm stop 199", "199", none),
+		refusal("vm shutdown 199", "199", none),
+		refusal("vm shutdown 118", "118", "not running"),
+		refusal("vm status 199", "199", none),
+		refusal("vm config 199", "199", none),
+		refusal("vm console 199", "199", none),
+		refusal("vm console 118", "118"),
+		refusal("vm destroy 199", "199", none),
+		refusal("vm destroy 101", "101", "running"),
+		refusal("vm set 199 --memory 64", "199", none),
+		refusal("vm set 101", "nothing to change"),
+		refusal("vm set 118 --memory many", "memory"),
+		refusal("vm set 118 --set bogus=1", "bogus"),
+		refusal("vm set 118 --delete bogus", "bogus"),
+		refusal("vm set 118 --memory 128 --digest 0123456789012345678901234567890123456789", "no longer matches digest"),
+		refusal("vm migrate 199 --to n2", "199", none),
+		refusal("ha add vm:199", "199", none),
+		refusal("ha add 101x", "101x"),
+		refusal("ha add vm:101 --state happy", "happy", "started"),
+		refusal("ha set vm:101 --state stopped", "101"),
+		refusal("ha remove vm:101", "101"),
+		refusal("storage add dir nas --path /srv/nas", "nas", "already defined"),
+		refusal("storage add dir none --path /proc/none", "/proc/none"),
+		refusal("storage add dir none --path srv", "path"),
+		refusal("storage add dir No_Name! --path /srv/nas", "No_Name!"),
+		refusal("storage remove none", "none", none),
+		refusal("storage remove nas", "nas", "guest"),
+		refusal("storage content none", "none", none),
+		refusal("storage list --node n9", "no such cluster node 'n9'"),
+		refusal("storage alloc small 150 64M", "small", "space"),
+		refusal("storage alloc nas 150 big", "big"),
+		refusal("storage free nas:199/vm-199-disk-0.raw", "vm-199-disk-0.raw", none),
+		refusal("storage free nas:101/vm-101-disk-0.raw", "virtio0", "guest 101"),
+		refusal("storage free nas:../../etc/passwd", "etc/passwd"),
+		refusal("node status n9", "no such cluster node 'n9'"),
+		refusal("task status UPID:n1:00000001:00000001:00000001:qmstart:101:root@pam:", "no such task"),
+		refusal("task status nonsense", "nonsense"),
+		refusal("cluster remove n9", "n9", none),
+		refusal("cluster join nonsense", "already a member"),
+		refusal("cluster create again", "already a member"),
+		refusal("cluster key --valid 0s", "valid"),
 	}
 }
 

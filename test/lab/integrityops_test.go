@@ -15,11 +15,11 @@ import (
 
 // move takes the disk to a qcow2 image on another storage, and back.
 func (s *subject) move() {
-	away := "own"
-	if s.row.storage == away {
-		away = "nas"
+	target := "own"
+	if s.row.storage == target {
+		target = "nas"
 	}
-	for _, to := range []struct{ storage, format string }{{away, "qcow2"}, {s.row.storage, s.row.format}} {
+	for _, to := range []struct{ storage, format string }{{target, "qcow2"}, {s.row.storage, s.row.format}} {
 		const move = "disk move 100 %s --delete --storage %s"
 		if s.row.isVM() {
 			done := s.under(s.mirrorLoad(), 0, func() { s.must(move+" --format %s", s.row.disk, to.storage, to.format) })

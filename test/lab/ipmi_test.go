@@ -18,7 +18,7 @@ func TestIPMIFenceTestAgainstTheSimulator(t *testing.T) {
 	r.UseBMCsWith(pveconf.FenceIPMI)
 	a := r.Must("n1", "ha fence-test n3")
 	if !strings.Contains(a.out, ipmiOf("n3")+"  tested") || !strings.Contains(a.out, "responded in") {
-		t.Errorf("it says %s", a)
+		t.Errorf("got %s", a)
 	}
 	r.breakBMC("n3", "wrong")
 	if a := r.Sauh("n1", "ha fence-test n3"); a.code != 1 || !strings.Contains(a.out, "belongs to another machine") {
@@ -41,11 +41,11 @@ func TestIsolatedNodeIsFencedByIPMI(t *testing.T) {
 	since := r.Unplug(lost)
 	g.MustStartElsewhere(lost, since)
 	r.managerLogged(since, ipmiOf(lost)+" fences "+lost)
-	cut := r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
+	fencedAt := r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
 	if n := r.Node(lost); n.Power != lab.StateOff || len(n.PIDs) != 0 || n.Why != "by command" {
 		t.Errorf("%s is %s, %s, processes %v", lost, n.Power, n.Why, n.PIDs)
 	}
-	g.MustHaveExitedBefore(old, cut)
+	g.MustHaveExitedBefore(old, fencedAt)
 	g.MustRespond(waitTimeout)
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()

@@ -164,11 +164,11 @@ func (r *testLab) checkHealthAt(node string) error {
 			return fmt.Errorf("%s sees %s: online %v, fenced %v", node, n.Name, n.Online, n.Fenced)
 		}
 	}
-	protected, err := r.API(node).HAStatus(r.ctx(waitTimeout))
+	haStatus, err := r.API(node).HAStatus(r.ctx(waitTimeout))
 	if err != nil {
 		return err
 	}
-	for _, n := range protected.Nodes {
+	for _, n := range haStatus.Nodes {
 		if n.Lost != "" { // guests leave such a node
 			return fmt.Errorf("%s: %s lost %s", node, n.Node, n.Lost)
 		}
@@ -283,7 +283,7 @@ func (r *testLab) PowerOff(node string) time.Time {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Logf("%s: power of %s cut", clock(), node)
+	r.t.Logf("%s: %s powered off", clock(), node)
 	return res.CutAt
 }
 
@@ -293,7 +293,7 @@ func (r *testLab) PowerOn(node string) time.Time {
 	if _, err := r.Power(r.t.Context(), node, lab.PowerOn); err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Logf("%s: %s switched on", clock(), node)
+	r.t.Logf("%s: %s powered on", clock(), node)
 	return time.Now()
 }
 
@@ -302,7 +302,7 @@ func (r *testLab) PID(node, unit string) int {
 	r.t.Helper()
 	pids, err := r.unitPIDs(node, unit)
 	if err != nil || len(pids) == 0 {
-		r.t.Fatalf("%s of %s does not run: %v", unit, node, err)
+		r.t.Fatalf("%s of %s is not running: %v", unit, node, err)
 	}
 	return pids[0]
 }
@@ -415,13 +415,13 @@ const maxPollPause = 500 * time.Millisecond
 func (r *testLab) Eventually(what string, within time.Duration, ok func() error) time.Duration {
 	r.t.Helper()
 	begin := time.Now()
-	var rest time.Duration
+	var pause time.Duration
 	check := func() error {
 		if *overlapping {
-			time.Sleep(rest)
+			time.Sleep(pause)
 		}
 		began := time.Now()
-		defer func() { rest = min(2*time.Since(began), maxPollPause) }()
+		defer func() { pause = min(2*time.Since(began), maxPollPause) }()
 		return ok()
 	}
 	if err := testutil.Poll(pollInterval, within, check); err != nil {

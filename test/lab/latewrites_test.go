@@ -48,9 +48,9 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	held, _ := g.connections(owner)
 	stalled := time.Now()
 	onArrival("hold", held, "drop")
-	r.Eventually("a request waits in QEMU's socket", waitTimeout, func() error {
+	r.Eventually("a request is queued in QEMU's socket", waitTimeout, func() error {
 		if all, queued := g.connections(owner); queued == 0 {
-			return fmt.Errorf("nothing waits in %v", all)
+			return fmt.Errorf("nothing is queued in %v", all)
 		}
 		return nil
 	})
@@ -65,7 +65,7 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 
 	held, queued := g.connections(owner)
 	if queued == 0 {
-		t.Fatalf("the old QEMU has nothing to send, so the test shows nothing: %v", held)
+		t.Fatalf("the old QEMU has nothing to send, so the test proves nothing: %v", held)
 	}
 	onArrival("late", held, "tcp flags & rst == 0 counter")
 	for _, n := range r.names {

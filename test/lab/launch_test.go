@@ -31,7 +31,7 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 		lines := strings.Split(out, "\n")
 		shared := slices.ContainsFunc(lines, func(line string) bool { return slices.Contains(identities, line) })
 		if len(lines) != 3 || lines[0] != name || shared {
-			t.Errorf("%s is %q; the guests before it are %q", name, lines, identities)
+			t.Errorf("%s is %q; the earlier guests are %q", name, lines, identities)
 		}
 		identities = append(identities, lines...)
 	}
@@ -49,7 +49,7 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 		}
 	}
 	r.Must("n1", "vm migrate "+web.id+" --online --to "+r.otherThan(web.node))
-	r.Eventually("the migrated VM answers", waitTimeout, func() error { _, err := web.Run("true"); return err })
+	r.Eventually("the migrated VM responds", waitTimeout, func() error { _, err := web.Run("true"); return err })
 	r.Must("n1", "vm stop "+web.id)
 
 	// The containers' template is on the node that fails.

@@ -44,16 +44,16 @@ func rebootByMigration(r *testLab) time.Duration {
 	}
 	r.AwaitHealthy()
 	g.AwaitMigration("n2", waitTimeout)
-	home := time.Since(began)
-	t.Logf("the guest is home %v after the command", home.Round(time.Millisecond))
+	returnedAfter := time.Since(began)
+	t.Logf("the guest is back on its node %v after the command", returnedAfter.Round(time.Millisecond))
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {
 		t.Error("the guest was restarted")
 	}
 	if now := r.epoch("n2"); now != epoch {
-		t.Errorf("n2 was cut off: epoch %d, before %d", now, epoch)
+		t.Errorf("n2 was fenced: epoch %d, previously %d", now, epoch)
 	}
 	l.MustBeIntact()
-	return home
+	return returnedAfter
 }
 
 // Under the policy "conditional", a shutdown fails over without waiting for the lease.

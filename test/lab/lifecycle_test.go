@@ -34,20 +34,20 @@ func (g *guest) Kill() time.Time {
 
 func TestGuestsSurviveAgentRestartAndAreAdopted(t *testing.T) {
 	r := open(t)
-	free, protected := r.Guest(101).On("n2"), r.Guest(100).On("n2").WithHA()
-	before := map[*guest]process{free: free.QEMU(), protected: protected.QEMU()}
-	e, l := free.Echo(), protected.Ledger()
+	unmanaged, managed := r.Guest(101).On("n2"), r.Guest(100).On("n2").WithHA()
+	before := map[*guest]process{unmanaged: unmanaged.QEMU(), managed: managed.QEMU()}
+	e, l := unmanaged.Echo(), managed.Ledger()
 	since := r.Signal("n2", agentUnit, syscall.SIGKILL)
-	back := r.Logged("n2", initUnit, since, "sauh-agent started")
+	restarted := r.Logged("n2", initUnit, since, "sauh-agent started")
 	for g := range before {
 		adopted := r.Logged("n2", agentUnit, since, "reattached to running guest", "vmid="+g.id.String())
-		r.Record("guest adopted", adopted.Sub(back))
+		r.Record("guest adopted", adopted.Sub(restarted))
 		g.MustBe("running", "n2", waitTimeout)
 	}
 	r.AwaitHealthy()
 	for g, p := range before {
 		if now := g.QEMU(); now.pid != p.pid || !now.frozenAt.IsZero() {
-			t.Errorf("guest %d had the process %v and has %v", g.id, &p, &now)
+			t.Errorf("the process of guest %d changed from %v to %v", g.id, &p, &now)
 		}
 	}
 	r.Record("guest stall", longestGap(e, since))
@@ -109,12 +109,12 @@ func TestGuestLifecycle(t *testing.T) {
 		t.Errorf("after the stop n2 has %q", left)
 	}
 	if out := r.Must("n1", "storage content nas").out; !strings.Contains(out, "nas:110/vm-110-disk-0.") {
-		t.Errorf("its disk is not listed:\n%s", out)
+		t.Errorf("the disk is not listed:\n%s", out)
 	}
 	r.Must("n3", "vm destroy 110")
 	r.Refused("n1", "vm status 110", "110", "does not exist")
 	if out := r.Must("n1", "storage content nas").out; strings.Contains(out, "nas:110/") {
-		t.Errorf("its disk is still there:\n%s", out)
+		t.Errorf("the disk still exists:\n%s", out)
 	}
 }
 
@@ -172,7 +172,7 @@ func (g *guest) mustRespondOnConsole() {
 			return
 		}
 	}
-	g.r.t.Errorf("the console of guest %d ended without an answer: %v", g.id, in.Err())
+	g.r.t.Errorf("the console of guest %d closed without a response: %v", g.id, in.Err())
 }
 
 // owner returns the guest's node.

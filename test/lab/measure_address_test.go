@@ -50,12 +50,12 @@ func (f addressClient) powerCut(g *guest) (address, guest time.Duration) {
 		g.Migrate(row.Node, holder, true)
 	}
 	g.AwaitHA()
-	answered := make(chan time.Time, 1)
-	cut := r.PowerOff(holder)
-	go func() { answered <- f.firstAnswer() }()
-	g.MustStartElsewhere(holder, cut)
+	responded := make(chan time.Time, 1)
+	poweredOff := r.PowerOff(holder)
+	go func() { responded <- f.firstAnswer() }()
+	g.MustStartElsewhere(holder, poweredOff)
 	g.MustRespond(waitTimeout)
-	guest, address = time.Since(cut), (<-answered).Sub(cut)
+	guest, address = time.Since(poweredOff), (<-responded).Sub(poweredOff)
 	r.PowerOn(holder)
 	r.AwaitHealthy()
 	return address, guest

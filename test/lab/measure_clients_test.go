@@ -34,16 +34,16 @@ func (w watcher) poll(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	req.Header = w.header
-	begun := time.Now()
+	began := time.Now()
 	resp, err := w.client.Do(req)
 	if err != nil {
 		return 0, err
 	}
 	defer resp.Body.Close()
 	if _, err = io.Copy(io.Discard, resp.Body); err == nil && resp.StatusCode != http.StatusOK {
-		err = fmt.Errorf("the answer is %s", resp.Status)
+		err = fmt.Errorf("the response is %s", resp.Status)
 	}
-	return time.Since(begun), err
+	return time.Since(began), err
 }
 
 // watchers returns n clients in the lab's own network, spread over the nodes.
@@ -95,11 +95,11 @@ func TestMeasureManyClients(t *testing.T) {
 	var times []time.Duration
 	var failed []error
 	var wg sync.WaitGroup
-	begun := time.Now()
+	began := time.Now()
 	for i, w := range all {
 		wg.Go(func() {
 			for s := range span {
-				time.Sleep(time.Until(begun.Add(time.Duration(s)*time.Second + time.Second*time.Duration(i)/clients)))
+				time.Sleep(time.Until(began.Add(time.Duration(s)*time.Second + time.Second*time.Duration(i)/clients)))
 				took, err := w.poll(r.ctx(waitTimeout))
 				mu.Lock()
 				if times = append(times, took); err != nil {

@@ -59,7 +59,7 @@ func createSmall(ctx context.Context, c *client.Client, node string, id model.VM
 // CPU time on the node that creates them and on the others. Every request must end in a guest that all nodes list.
 // A batch takes about a second and its time varies, so the target applies to the median of several new clusters.
 func TestMeasureCreatingManyGuests(t *testing.T) {
-	const runs, most = 3, 1.5
+	const runs, limit = 3, 1.5
 	ratios := map[string][]float64{}
 	for run := range figure.Runs(runs) {
 		t.Run(strconv.Itoa(run+1), func(t *testing.T) {
@@ -69,7 +69,7 @@ func TestMeasureCreatingManyGuests(t *testing.T) {
 		})
 	}
 	for _, name := range slices.Sorted(maps.Keys(ratios)) {
-		figure.Median("creation/"+name, ratios[name], "×").AtMost(most).Report(t)
+		figure.Median("creation/"+name, ratios[name], "×").AtMost(limit).Report(t)
 	}
 }
 

@@ -28,7 +28,7 @@ func TestMeasureAnIdleAgent(t *testing.T) {
 	const (
 		guests, first = 20, 130
 		span          = 15 * time.Second
-		most          = 2.0 // percent of one CPU
+		limit         = 2.0 // percent of one CPU
 	)
 	r := open(t)
 	for i := range guests {
@@ -40,16 +40,16 @@ func TestMeasureAnIdleAgent(t *testing.T) {
 		})
 	}
 	r.waitOut(5 * time.Second) // until the last guest has halted and the work of starting it is over
-	begun := map[string]usage{}
+	initial := map[string]usage{}
 	for _, n := range r.names {
 		for _, unit := range []string{agentUnit, guardUnit} {
-			begun[n+unit] = r.usage(n, unit)
+			initial[n+unit] = r.usage(n, unit)
 		}
 	}
 	since := time.Now()
 	r.waitOut(span)
 	percent := func(node, unit string) float64 {
-		was, is := begun[node+unit], r.usage(node, unit)
+		was, is := initial[node+unit], r.usage(node, unit)
 		took := time.Since(since)
 		cost := 100 * float64(is.cpu-was.cpu) / float64(took)
 		t.Logf("%s of %s: %.2f %% of a CPU, %.0f thread wakeups per second", unit, node, cost, float64(is.runs-was.runs)/took.Seconds())
@@ -57,7 +57,7 @@ func TestMeasureAnIdleAgent(t *testing.T) {
 	}
 	for _, n := range r.names {
 		if both := percent(n, agentUnit) + percent(n, guardUnit); n == "n2" {
-			figure.Of("idle/CPU", both, "%").AtMost(most).Report(t)
+			figure.Of("idle/CPU", both, "%").AtMost(limit).Report(t)
 		}
 	}
 }
@@ -98,7 +98,7 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	const (
 		guests, first = 1000, 1000
 		round         = 30 * time.Second // after which the nodes repeat a start check
-		most          = 2.0
+		limit         = 2.0
 	)
 	r := open(t)
 	l, _, _ := r.listenInLab() // with a target, the sender of notifications follows the verdict
@@ -133,7 +133,7 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	before := idle(round / 3)
 	testutil.Must(t, os.WriteFile(filepath.Join(r.NAS(), "resources.cfg"), []byte(resources.String()), 0o600))
 	r.Shell("n1", "cat /srv/nas/resources.cfg >/etc/sauh/cluster/ha/resources.cfg")
-	r.Eventually("HA has taken up all guests", 5*waitTimeout, func() error {
+	r.Eventually("HA manages all guests", 5*waitTimeout, func() error {
 		st, err := r.API("n1").HAStatus(r.ctx(waitTimeout))
 		if err == nil && (len(st.Services) != guests || slices.ContainsFunc(st.Services, func(s api.HAResource) bool { return s.Status != "stopped" })) {
 			err = errors.New("not yet")
@@ -149,5 +149,5 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 		t.Logf("the agent of %s used %v per second, and %v without HA", n, after[n], before[n])
 		ratios = append(ratios, float64(after[n])/float64(before[n]))
 	}
-	figure.Median("verdict/CPU", ratios, "×").Highest().AtMost(most).Report(t)
+	figure.Median("verdict/CPU", ratios, "×").Highest().AtMost(limit).Report(t)
 }

@@ -22,7 +22,7 @@ func TestMeasureLaunchingAContainer(t *testing.T) {
 	r := open(t)
 	l := r.Launcher(template)
 	untilSSH := func(begin time.Time, g launchedGuest) time.Duration {
-		for pace := time.Tick(25 * time.Millisecond); !g.answers(); <-pace {
+		for tick := time.Tick(25 * time.Millisecond); !g.answers(); <-tick {
 			if time.Since(begin) > waitTimeout {
 				t.Fatalf("the SSH server of guest %s does not answer", g.id)
 			}

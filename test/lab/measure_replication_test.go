@@ -56,7 +56,7 @@ func (w *deviceWriter) MiB(ctx context.Context) error {
 func TestMeasureImageReplication(t *testing.T) {
 	const (
 		cycles = 5
-		most   = time.Second
+		limit  = time.Second
 		span   = 10 * time.Second
 		rate   = 5 // MiB/s
 		oldest = 5 * time.Second
@@ -87,12 +87,12 @@ func TestMeasureImageReplication(t *testing.T) {
 		}
 		took = append(took, time.Duration(j.State.Seconds*float64(time.Second)))
 	}
-	figure.Times("replica/sync", took).Within(most).Report(t)
+	figure.Times("replica/sync", took).Within(limit).Report(t)
 
 	r.Must("n1", "replication remove 149-0 --keep")
 	r.Eventually("the job is removed", waitTimeout, func() error {
 		if _, err := r.job("149-0"); err == nil {
-			return errors.New("it is there")
+			return errors.New("it still exists")
 		}
 		return nil
 	})

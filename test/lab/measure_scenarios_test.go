@@ -129,7 +129,7 @@ func (r *testLab) isolateAll(hold time.Duration) time.Duration {
 	for _, b := range guests {
 		r.Eventually(fmt.Sprintf("guest %d is frozen", b.g.id), lease.DefaultParams().Lease-time.Since(since), func() error {
 			if p := b.g.QEMU(); !p.frozen {
-				return errors.New("it runs")
+				return errors.New("it is running")
 			}
 			return nil
 		})
@@ -169,7 +169,7 @@ func (r *testLab) isolateAll(hold time.Duration) time.Duration {
 		b.l.MustBeIntact()
 	}
 	if now := r.boots(); now != boots {
-		r.t.Errorf("nodes were reset: boots %s, before %s", now, boots)
+		r.t.Errorf("nodes were reset: boots %s, previously %s", now, boots)
 	}
 	return last
 }

@@ -101,7 +101,7 @@ func (b migrationFault) prepare(g *guest) *guest {
 // guest is not HA-managed.
 func (g *guest) mustBeWithItsDisk() {
 	g.r.t.Helper()
-	g.r.Eventually("the guest has one disk, where it is", waitTimeout, func() error {
+	g.r.Eventually("only the guest's node has its disk", waitTimeout, func() error {
 		row, err := g.Find()
 		if err != nil {
 			return err
@@ -114,20 +114,20 @@ func (g *guest) mustBeWithItsDisk() {
 		}
 		if len(g.r.sampler.alive(g.id)) == 0 {
 			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(waitTimeout), row.Node, g.id)
-			return fmt.Errorf("it is off on %s", row.Node)
+			return fmt.Errorf("it is stopped on %s", row.Node)
 		}
 		return nil
 	})
 }
 
 // Begin starts a migration and does not wait for it.
-func (g *guest) Begin(from string, how api.MigrateRequest) *migration {
+func (g *guest) Begin(from string, req api.MigrateRequest) *migration {
 	g.r.t.Helper()
-	upid, err := g.r.API("n3").Migrate(g.r.ctx(waitTimeout), from, g.id, how)
+	upid, err := g.r.API("n3").Migrate(g.r.ctx(waitTimeout), from, g.id, req)
 	if err != nil {
 		g.r.t.Fatal(err)
 	}
-	return &migration{r: g.r, g: g, upid: upid, from: from, to: how.Target}
+	return &migration{r: g.r, g: g, upid: upid, from: from, to: req.Target}
 }
 
 func (b migrationFault) String() string { return fmt.Sprintf("%s/%s", b.phase, b.fault) }
@@ -186,9 +186,9 @@ func TestMultipathMigrationSurvivesLossOfOneNetwork(t *testing.T) {
 		return p.Phase == "precopy" && seen > 0
 	})
 	r.UnplugNetwork("n2", lab.Cluster)
-	cut := time.Now()
+	partitioned := time.Now()
 	m.progress(func(p model.MigrationProgress) bool { return p.TransferredBytes > seen+1<<20 })
-	r.Record("copy resumed", time.Since(cut))
+	r.Record("copy resumed", time.Since(partitioned))
 	g.Dirty(0)
 	if err := r.API("n3").WaitTask(r.ctx(waitTimeout), m.upid, nil, nil); err != nil {
 		t.Fatal(err)

@@ -34,27 +34,27 @@ const crawl = 256
 // needs is stopped. The phases "disks" and "postcopy" are only prolonged, by the bandwidth limit.
 func (b migrationFault) hold(g *guest) *migration {
 	g.r.t.Helper()
-	how := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Downtime: 300 * time.Millisecond}
+	req := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Downtime: 300 * time.Millisecond}
 	switch b.phase {
 	case "postcopy": // more dirty memory than is sent before the switch
 		g.DirtyOver(96, busy)
 		defer g.crawlAfterFirstPass("n1")()
-		how.Convergence, how.Downtime = "postcopy", 50*time.Millisecond
+		req.Convergence, req.Downtime = "postcopy", 50*time.Millisecond
 	case "switchover": // with more left than the socket buffers hold
 		g.Dirty(busy)
-		how.BandwidthKiB, how.Compression = crawl, "none"
+		req.BandwidthKiB, req.Compression = crawl, "none"
 	case "ownership":
-		how.BandwidthKiB = crawl
+		req.BandwidthKiB = crawl
 	case "precopy":
 		g.Dirty(busy)
-		how.BandwidthKiB = crawl
+		req.BandwidthKiB = crawl
 	case "prepare":
 		g.Dirty(busy)
-		defer g.r.stopIncomingQEMUs(how.Target)()
+		defer g.r.stopIncomingQEMUs(req.Target)()
 	default:
 		g.Dirty(busy)
 	}
-	m := g.Begin("n1", how)
+	m := g.Begin("n1", req)
 	switch b.phase {
 	case "prepare":
 		m.holdPreparing()
@@ -195,7 +195,7 @@ func (m *migration) set(source *qmp.Conn, name string, value int) {
 func (m *migration) limit(source *qmp.Conn, bytesPerSecond int) {
 	m.r.t.Helper()
 	// The agent sets the pacing shortly after the transfer has started, which would undo the change.
-	m.r.Eventually("the migration's connections are paced", waitTimeout, func() error {
+	m.r.Eventually("the migration's connections are rate-limited", waitTimeout, func() error {
 		var rates []uint64
 		m.eachConnection(func(fd int) {
 			rates = append(rates, testutil.Value(unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE))(m.r.t))

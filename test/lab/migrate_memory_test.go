@@ -21,7 +21,7 @@ func (m *migration) fillMemory() {
 	t := m.r.t
 	t.Helper()
 	if _, err := os.Stat(filepath.Join(memoryGroups, "memory.limit_in_bytes")); err != nil {
-		t.Skipf("the memory of a process can be filled here only with the memory controller of cgroups version 1: %v", err)
+		t.Skipf("filling a process's memory requires the cgroup v1 memory controller: %v", err)
 	}
 	group, err := os.MkdirTemp(memoryGroups, "sauh-")
 	if err != nil {
@@ -49,14 +49,14 @@ func (m *migration) fillMemory() {
 		t.Fatal("the memory is not exhausted yet")
 	}
 	m.r.Eventually("the OOM killer has killed QEMU", waitTimeout, func() error {
-		living := m.qemus(m.to)
-		if slices.ContainsFunc(receivers, func(pid int) bool { return slices.Contains(living, pid) }) {
-			return fmt.Errorf("of %v there are %v", receivers, living)
+		running := m.qemus(m.to)
+		if slices.ContainsFunc(receivers, func(pid int) bool { return slices.Contains(running, pid) }) {
+			return fmt.Errorf("of %v there are %v", receivers, running)
 		}
 		return nil
 	})
 	if control, err := os.ReadFile(filepath.Join(group, "memory.oom_control")); err != nil || strings.Contains(string(control), "oom_kill 0\n") {
-		t.Fatalf("the kernel killed nothing for want of memory: %s, %v", control, err)
+		t.Fatalf("the OOM killer killed nothing: %s, %v", control, err)
 	}
 	t.Logf("%s: the OOM killer killed QEMU %v on %s", clock(), receivers, m.to)
 }
@@ -67,12 +67,12 @@ func (m *migration) refuseMemory() (allow func()) {
 	bound := func(bytes string) {
 		for _, pid := range receivers {
 			if out, err := asOwner(pid, "prlimit", "--pid", strconv.Itoa(pid), "--as="+bytes+":unlimited"); err != nil && isQEMU(pid) {
-				m.r.t.Errorf("bound the memory of QEMU %d: %v: %s", pid, err, out)
+				m.r.t.Errorf("limit the memory of QEMU %d: %v: %s", pid, err, out)
 			}
 		}
 	}
 	bound("1")
-	m.r.t.Logf("%s: QEMU %v on %s gets no more memory", clock(), receivers, m.to)
+	m.r.t.Logf("%s: QEMU %v on %s cannot allocate more memory", clock(), receivers, m.to)
 	return func() { bound("unlimited") }
 }
 

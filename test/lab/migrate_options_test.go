@@ -51,8 +51,8 @@ func (g *guest) keepsToTheBandwidthLimit() {
 			t.Errorf("the migration warned: %s", a)
 		}
 		// The probe guest's memory is larger than this, also when it is compressed.
-		if least := 16 << 20 * time.Second / limit; a.took < least {
-			t.Errorf("%s: the migration took %s, less than the %s that the limit allows", flags, a.took, least)
+		if minimum := 16 << 20 * time.Second / limit; a.took < minimum {
+			t.Errorf("%s: the migration took %s, less than the %s that the limit allows", flags, a.took, minimum)
 		}
 		g.MustRespond(waitTimeout)
 	}

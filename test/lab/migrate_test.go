@@ -31,7 +31,7 @@ func TestLiveMigration(t *testing.T) {
 		g.MustOnlyBeOn(to)
 	}
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {
-		t.Error("the guest booted again")
+		t.Error("the guest rebooted")
 	}
 	l.MustBeIntact()
 }
@@ -39,9 +39,9 @@ func TestLiveMigration(t *testing.T) {
 func TestInterruptedMigrationLeavesGuestOnExactlyOneNode(t *testing.T) {
 	r := open(t)
 	for _, c := range []struct {
-		name    string
-		disturb func(m *migration) // while the memory is being copied
-		stays   bool               // the guest must be on the source afterwards
+		name   string
+		inject func(m *migration) // while the memory is being copied
+		stays  bool               // the guest must be on the source afterwards
 	}{
 		{"cancel", func(m *migration) {
 			if err := m.r.API("n1").CancelTask(m.r.ctx(waitTimeout), m.upid); err != nil {
@@ -56,7 +56,7 @@ func TestInterruptedMigrationLeavesGuestOnExactlyOneNode(t *testing.T) {
 			t, g := r.t, r.Guest(101).On("n1").WithHA()
 			boot, l := g.MustRespond(waitTimeout).BootID, g.Ledger()
 			m := migrationFault{"precopy", c.name}.hold(g)
-			c.disturb(m)
+			c.inject(m)
 			m.resume()
 			r.AwaitAgents("n1", "n2")
 			node := g.MustStabilize()
@@ -67,7 +67,7 @@ func TestInterruptedMigrationLeavesGuestOnExactlyOneNode(t *testing.T) {
 			g.Dirty(0)
 			g.MustOnlyBeOn(node)
 			if now := g.MustRespond(waitTimeout).BootID; now != boot {
-				t.Error("the guest booted again")
+				t.Error("the guest rebooted")
 			}
 			l.MustBeIntact()
 			r.AwaitHealthy()
@@ -92,7 +92,7 @@ func (m *migration) progress(fits func(model.MigrationProgress) bool) model.Task
 	m.r.t.Helper()
 	last, ok := m.reach(fits)
 	if !ok {
-		m.r.t.Fatalf("the migration was not seen in its middle: %+v", last)
+		m.r.t.Fatalf("the migration was not observed in progress: %+v", last)
 	}
 	return last
 }
@@ -101,7 +101,7 @@ func (m *migration) progress(fits func(model.MigrationProgress) bool) model.Task
 // the node.
 func (g *guest) MustStabilize() (node string) {
 	g.r.t.Helper()
-	g.r.Eventually("the guest is at one place", waitTimeout, func() error {
+	g.r.Eventually("the guest is on exactly one node", waitTimeout, func() error {
 		ps := g.r.sampler.alive(g.id)
 		if len(ps) != 1 {
 			return fmt.Errorf("%d processes: %v", len(ps), ps)
@@ -136,7 +136,7 @@ func (g *guest) MustOnlyBeOn(node string) {
 	}
 	// A leftover migration intent would block the next migration.
 	if err := g.checkMigratable(node); err != nil {
-		g.r.t.Errorf("guest %d cannot be touched: %v", g.id, err)
+		g.r.t.Errorf("guest %d cannot be modified: %v", g.id, err)
 	}
 }
 
@@ -177,7 +177,7 @@ func TestImpossibleMigrationIsRefusedAndChangesNothing(t *testing.T) {
 	from := r.otherThan("n1", target)
 	r.PowerOff(target)
 	r.Refused(from, "vm migrate 101 --online --to "+target, target)
-	r.Eventually(target+" is known to be off", waitTimeout, func() error {
+	r.Eventually(target+" is reported offline", waitTimeout, func() error {
 		for _, n := range r.Cluster("n1").Nodes {
 			if n.Name == target && n.Online {
 				return errors.New("it is shown online")
@@ -187,10 +187,10 @@ func TestImpossibleMigrationIsRefusedAndChangesNothing(t *testing.T) {
 	})
 	r.Record("migration refused", r.Refused(from, "vm migrate 101 --online --to "+target, target+" is not online").took)
 	if now := g.QEMU(); now.pid != before.pid {
-		t.Errorf("its process was %v and is %v", &before, &now)
+		t.Errorf("the guest's process changed from %v to %v", &before, &now)
 	}
 	if now := r.Must("n1", "vm config 101").out; now != config {
-		t.Errorf("its configuration was\n%sand is\n%s", config, now)
+		t.Errorf("the configuration changed from\n%sto\n%s", config, now)
 	}
 	g.MustOnlyBeOn("n1")
 }

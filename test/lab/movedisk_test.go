@@ -29,11 +29,11 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	r.Must("n1", "vm disk rescan 142")
 	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own") // else the others stay
 	sums := "sha256sum " + images + "/vm-142-disk-[78].raw"
-	had := r.Shell("n1", sums)
+	before := r.Shell("n1", sums)
 	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: 2000})
-	there := func() string { return r.Shell("n2", "ls -A "+images+" 2>/dev/null || true") }
-	r.Eventually("the first volume is there and the second on its way", waitTimeout, func() error {
-		if all := strings.Fields(there()); len(all) < 2 {
+	onTarget := func() string { return r.Shell("n2", "ls -A "+images+" 2>/dev/null || true") }
+	r.Eventually("the first volume is copied and the second is in progress", waitTimeout, func() error {
+		if all := strings.Fields(onTarget()); len(all) < 2 {
 			return fmt.Errorf("n2 has %q", all)
 		}
 		return nil
@@ -42,13 +42,13 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 		t.Error(err)
 	}
 	r.Eventually("n2 has none of them", waitTimeout, func() error {
-		if all := there(); all != "" {
+		if all := onTarget(); all != "" {
 			return fmt.Errorf("it has %q", all)
 		}
 		return nil
 	})
-	if has := r.Shell("n1", sums); has != had {
-		t.Errorf("n1 has\n%s\nand had\n%s", has, had)
+	if after := r.Shell("n1", sums); after != before {
+		t.Errorf("n1 has\n%s\nwant\n%s", after, before)
 	}
 	l.MustProgress(waitTimeout)
 	g.MustOnlyBeOn("n1")
@@ -60,7 +60,7 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 		t.Errorf("n1 still has %s", left)
 	}
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {
-		t.Error("the guest booted again")
+		t.Error("the guest rebooted")
 	}
 	l.MustBeIntact()
 }

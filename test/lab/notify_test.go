@@ -52,7 +52,7 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 	r.HowTo(page, "Send email").Run("n1", "smtp.example.com", host, "starttls", "insecure --port "+port,
 		"/root/smtp-password", "/run/password")
 	if got := hook.Requests(); len(got) != 1 || !json.Valid([]byte(got[0].Body)) || len(mail.Mails()) != 1 {
-		t.Fatalf("the tests sent %+v and %+v", got, mail.Mails())
+		t.Fatalf("the test notifications were %+v and %+v", got, mail.Mails())
 	}
 	r.HowTo(page, "Customize a webhook").Run("n1", "/root/chat-token", "/run/token")
 	r.HowTo(page, "Choose what is sent").Run("n2")
@@ -99,7 +99,7 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 		t.Errorf("the webhook got %q", received(""))
 	}
 	if out := r.Sauh(survivor, "doctor").out; !strings.Contains(out, "[ha-unprotected]") {
-		t.Errorf("doctor says:\n%s", out)
+		t.Errorf("doctor output:\n%s", out)
 	}
 	metrics := ""
 	for _, node := range slices.DeleteFunc(nodes(), func(n string) bool { return n == sender }) {

@@ -9,12 +9,12 @@ import (
 )
 
 // survivesOutage checks that n3 and its guest are unaffected by a short outage. silence unplugs n3's cables and waits.
-func (r *testLab) survivesOutage(silence func()) {
+func (r *testLab) survivesOutage(disconnect func()) {
 	t := r.t
 	g := r.Guest(100).On("n3").WithHA()
 	before, boot, epoch := g.QEMU(), g.MustRespond(waitTimeout).BootID, r.epoch("n3")
 	l, since := g.Ledger(), time.Now()
-	silence()
+	disconnect()
 	plugged := r.Plug("n3")
 	r.Eventually("n3 renews its lease and its guest runs", waitTimeout, func() error {
 		if err := r.checkHealthAt("n1"); err != nil {
@@ -27,15 +27,15 @@ func (r *testLab) survivesOutage(silence func()) {
 		return err
 	})
 	st := g.MustRespond(waitTimeout)
-	t.Logf("all is well %v after the cables were plugged in", time.Since(plugged).Round(time.Millisecond))
+	t.Logf("the cluster recovered %v after the cables were plugged in", time.Since(plugged).Round(time.Millisecond))
 	if st.BootID != boot {
-		t.Errorf("the guest booted again")
+		t.Errorf("the guest rebooted")
 	}
 	if ps := g.Processes(since); len(ps) != 1 || ps[0].pid != before.pid || ps[0].node != "n3" {
-		t.Errorf("it had the process %v before, and since then %v", before, ps)
+		t.Errorf("the guest's process changed from %v to %v", before, ps)
 	}
 	if now := r.epoch("n3"); now != epoch {
-		t.Errorf("n3 was fenced: epoch %d, before %d", now, epoch)
+		t.Errorf("n3 was fenced: epoch %d, previously %d", now, epoch)
 	}
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()
@@ -53,13 +53,13 @@ func TestOnlyAnOutageLongerThanTheLeaseTriggersRecovery(t *testing.T) {
 	g.MustStartElsewhere("n3", since)
 	r.MustBeFencedByLease("n3", since)
 	after := g.MustRespond(waitTimeout)
-	t.Logf("the guest answers %v after the cut", time.Since(since).Round(time.Millisecond))
+	t.Logf("the guest responds %v after the partition", time.Since(since).Round(time.Millisecond))
 	l.MustProgress(waitTimeout)
 	plugged := r.Plug("n3")
 	r.AwaitHealthy()
-	t.Logf("all is well %v after the cables were plugged in", time.Since(plugged).Round(time.Millisecond))
+	t.Logf("the cluster recovered %v after the cables were plugged in", time.Since(plugged).Round(time.Millisecond))
 	if after.BootID == boot {
-		t.Error("the guest answers with the old boot id")
+		t.Error("the guest responds with the old boot ID")
 	}
 	if now := r.epoch("n3"); now != epoch+1 {
 		t.Errorf("n3 has epoch %d, want %d", now, epoch+1)

@@ -15,21 +15,21 @@ import (
 
 func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 	r := open(t)
-	protected, free := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n1")
+	managed, unmanaged := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n1")
 	r.Must("n1", "vm create 118 --name idle --memory 64")
 	r.Shell("n1", "mkdir -p /srv/nas/spare")
 	r.Must("n1", "storage add dir spare --path /srv/nas/spare --shared --late-writes no")
 	before := r.dumpConfig()
-	boot, was, freeWas := protected.MustRespond(waitTimeout).BootID, protected.QEMU(), free.QEMU()
-	freeLedger, protectedLedger := free.Ledger(), protected.Ledger()
+	boot, was, unmanagedWas := managed.MustRespond(waitTimeout).BootID, managed.QEMU(), unmanaged.QEMU()
+	unmanagedLedger, managedLedger := unmanaged.Ledger(), managed.Ledger()
 
 	r.PowerOff("n3")
 	since := r.PowerOff("n2")
 	// The leader may be powered off, or may not have noticed yet that it is isolated.
-	r.mustRefuseWrite(free)
-	r.Eventually("n1 knows that it has no quorum", waitTimeout, func() error {
+	r.mustRefuseWrite(unmanaged)
+	r.Eventually("n1 reports that it has no quorum", waitTimeout, func() error {
 		if r.Cluster("n1").Quorate {
-			return errors.New("it says that it has one")
+			return errors.New("it still reports quorum")
 		}
 		return nil
 	})
@@ -38,7 +38,7 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 	}
 	for line, want := range reads() {
 		if a := r.Must("n1", line); !strings.Contains(a.out, want) {
-			t.Errorf("want %q in the answer: %s", want, a)
+			t.Errorf("want %q in the output: %s", want, a)
 		}
 	}
 	for line, want := range writes() {
@@ -48,36 +48,36 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 	}
 	r.Record("guest frozen", r.Logged("n1", guardUnit, since, "guest is now frozen", "guest=100").Sub(since))
 	r.Throughout(2*time.Second, "the HA guest is frozen and the other one runs", func() error {
-		if p, q := protected.QEMU(), free.QEMU(); !p.frozen || q.frozen {
+		if p, q := managed.QEMU(), unmanaged.QEMU(); !p.frozen || q.frozen {
 			return fmt.Errorf("%v and %v", &p, &q)
 		}
 		return nil
 	})
-	if row, err := protected.FindAt("n1"); err != nil || !row.Frozen {
+	if row, err := managed.FindAt("n1"); err != nil || !row.Frozen {
 		t.Errorf("the HA guest is listed as %+v, %v", row, err)
 	}
-	freeLedger.MustProgress(waitTimeout)
+	unmanagedLedger.MustProgress(waitTimeout)
 
 	r.PowerOn("n2")
-	back := r.PowerOn("n3")
-	r.Eventually("n1 takes writes again", waitTimeout, func() error { return r.write(free, "written") })
-	r.Record("writes accepted again", time.Since(back))
-	if err := r.write(free, ""); err != nil {
+	poweredOn := r.PowerOn("n3")
+	r.Eventually("n1 accepts writes again", waitTimeout, func() error { return r.write(unmanaged, "written") })
+	r.Record("writes accepted again", time.Since(poweredOn))
+	if err := r.write(unmanaged, ""); err != nil {
 		t.Error(err)
 	}
-	protectedLedger.MustProgress(waitTimeout)
-	t.Logf("the HA guest resumed %v after the others had booted", time.Since(back).Round(time.Millisecond))
-	if p := protected.QEMU(); p.pid != was.pid || p.frozen {
-		t.Errorf("the HA guest had %v and has %v", &was, &p)
+	managedLedger.MustProgress(waitTimeout)
+	t.Logf("the HA guest resumed %v after the others had booted", time.Since(poweredOn).Round(time.Millisecond))
+	if p := managed.QEMU(); p.pid != was.pid || p.frozen {
+		t.Errorf("the HA guest's process changed from %v to %v", &was, &p)
 	}
-	if now := protected.MustRespond(waitTimeout).BootID; now != boot {
-		t.Error("the HA guest booted again")
+	if now := managed.MustRespond(waitTimeout).BootID; now != boot {
+		t.Error("the HA guest rebooted")
 	}
-	if q := free.QEMU(); q.pid != freeWas.pid || !q.frozenAt.IsZero() {
-		t.Errorf("the non-HA guest had %v and has %v", &freeWas, &q)
+	if q := unmanaged.QEMU(); q.pid != unmanagedWas.pid || !q.frozenAt.IsZero() {
+		t.Errorf("the non-HA guest's process changed from %v to %v", &unmanagedWas, &q)
 	}
-	r.Record("guest stall", stallOf(freeLedger.MustBeIntact()))
-	protectedLedger.MustBeIntact()
+	r.Record("guest stall", stallOf(unmanagedLedger.MustBeIntact()))
+	managedLedger.MustBeIntact()
 	r.AwaitHealthy()
 	if now := r.dumpConfig(); now != before {
 		t.Errorf("something was changed. Before:\n%s\nafter:\n%s", before, now)
@@ -140,9 +140,9 @@ func (r *testLab) dumpConfig() string {
 }
 
 // write changes a guest's description; "" deletes it.
-func (r *testLab) write(g *guest, note string) error {
-	set, del := map[string]string{"description": note}, []string(nil)
-	if note == "" {
+func (r *testLab) write(g *guest, description string) error {
+	set, del := map[string]string{"description": description}, []string(nil)
+	if description == "" {
 		set, del = nil, []string{"description"}
 	}
 	return r.API("n1").SetGuestConfig(r.ctx(waitTimeout), "n1", g.id, set, del, "")
@@ -153,7 +153,7 @@ func (r *testLab) mustRefuseWrite(g *guest) {
 	r.t.Helper()
 	begin := time.Now()
 	if err := r.write(g, "changed"); !errors.Is(err, model.ErrNoQuorum) {
-		r.t.Errorf("a write right after the loss of the quorum: %v", err)
+		r.t.Errorf("a write right after quorum was lost: %v", err)
 	}
 	r.Record("write refused", time.Since(begin))
 }

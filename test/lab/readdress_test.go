@@ -103,7 +103,7 @@ func TestAddressesChangeWhileAnHAGuestKeepsRunning(t *testing.T) {
 	r.mustNotHaveReset()
 	r.Eventually("heartbeats and paths work", waitTimeout, func() error {
 		if out := r.Sauh("n1", "doctor").out; strings.Contains(out, "beacons-") || strings.Contains(out, "path-down") {
-			return fmt.Errorf("the doctor says %s", out)
+			return fmt.Errorf("doctor output: %s", out)
 		}
 		return nil
 	})
@@ -122,7 +122,7 @@ func TestNodesThatChangedTheirInterfacesFirstFindTheCluster(t *testing.T) {
 	p.Skip("systemctl restart", "lab nodes have no systemd")
 	r.Logged("n3", agentUnit, r.restartAgent("n3"), "this node has new addresses")
 	moved := r.HowTo(addressPage, "If the node stays offline").Command()
-	r.Eventually("the cluster accepts the move", waitTimeout, func() error {
+	r.Eventually("the cluster accepts the new addresses", waitTimeout, func() error {
 		return r.Exec(r.ctx(waitTimeout), "n1", "sh", "-c", moved).Run() // refused while n3 still counts as online
 	})
 	r.awaitAddresses("n3", "10.10.1.33", "10.10.2.33")

@@ -19,7 +19,7 @@ func (r *testLab) awaitNoQuorum(node string) {
 	r.t.Helper()
 	r.Eventually(node+" has no quorum", waitTimeout, func() error {
 		if r.Cluster(node).Quorate {
-			return errors.New("it has one")
+			return errors.New("it has quorum")
 		}
 		return nil
 	})
@@ -44,12 +44,12 @@ func (r *testLab) joinAgain(node string) {
 
 func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	r := open(t)
-	protected, free := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n1")
+	managed, local := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n1")
 	lost, unmanaged := r.Guest(102).On("n2").WithHA(), r.Guest(103).On("n3")
 	r.Must("n3", "vm create 104 --name waits --memory 64")
 	r.Must("n3", "api put /nodes/n3/qemu/103/config onboot=1")
-	kept := map[*guest]int{protected: protected.QEMU().pid, free: free.QEMU().pid}
-	ledgers := []*ledger{protected.Ledger(), lost.Ledger()}
+	kept := map[*guest]int{managed: managed.QEMU().pid, local: local.QEMU().pid}
+	ledgers := []*ledger{managed.Ledger(), lost.Ledger()}
 	r.Refused("n1", "cluster recover --yes", "has quorum")
 
 	r.PowerOff("n2")
@@ -95,7 +95,7 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 		r.Logged(node, agentUnit, r.began, "recovered without this node", "storage nas")
 	}
 	r.Plug("n1")
-	for _, g := range []*guest{protected, free, lost, unmanaged} {
+	for _, g := range []*guest{managed, local, lost, unmanaged} {
 		for _, process := range g.Processes(since) {
 			if process.node != "n1" {
 				t.Errorf("guest %d ran on a returning node: %v", g.id, &process)
@@ -109,7 +109,7 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	r.Guest(104).MustBe("stopped", "n3", waitTimeout)
 	for g, pid := range kept {
 		if now := g.QEMU(); now.pid != pid || now.frozen {
-			t.Errorf("guest %d was process %d, and is %v", g.id, pid, &now)
+			t.Errorf("the process of guest %d changed from %d to %v", g.id, pid, &now)
 		}
 	}
 	lost.Migrate("n1", "n2", true)
@@ -217,14 +217,14 @@ func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {
 	r := fresh(t, "room", 5)
 	r.BuildCluster()
 	r.AwaitHealthy()
-	protected, free := r.Guest(100).On("n2").WithHA(), r.Guest(101).On("n2")
-	pid := free.QEMU().pid
+	managed, unmanaged := r.Guest(100).On("n2").WithHA(), r.Guest(101).On("n2")
+	pid := unmanaged.QEMU().pid
 	for _, node := range r.names[2:] {
 		r.PowerOff(node)
 	}
 	r.awaitNoQuorum("n1")
 	r.awaitNoQuorum("n2")
-	r.Eventually("only n2 is heard", waitTimeout, func() error {
+	r.Eventually("only n2 sends heartbeats", waitTimeout, func() error {
 		if a := r.Sauh("n1", "cluster recover --yes"); !strings.Contains(a.err, "`sauh cluster recover --survivors n2`") {
 			return errors.New(a.String())
 		}
@@ -232,10 +232,10 @@ func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {
 	})
 	r.HowTo(recoverPage, "Recover with several survivors").Step("n1")
 	r.joinAgain("n2")
-	protected.MustBe("running", "n2", waitTimeout)
-	protected.MustRespond(waitTimeout)
-	if now := free.QEMU(); now.pid != pid || r.Cluster("n2").ExpectedVotes != 2 {
-		t.Errorf("guest 101 was process %d and is %v; the cluster is %+v", pid, &now, r.Cluster("n2"))
+	managed.MustBe("running", "n2", waitTimeout)
+	managed.MustRespond(waitTimeout)
+	if now := unmanaged.QEMU(); now.pid != pid || r.Cluster("n2").ExpectedVotes != 2 {
+		t.Errorf("the process of guest 101 changed from %d to %v; the cluster is %+v", pid, &now, r.Cluster("n2"))
 	}
 	for _, node := range r.names[2:] {
 		r.Must("n2", "cluster remove "+node)

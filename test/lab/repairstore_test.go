@@ -51,7 +51,7 @@ func (r *testLab) awaitStore(node, state string) {
 
 func (r *testLab) awaitDoctor(node string, words ...string) {
 	r.t.Helper()
-	r.Eventually(fmt.Sprintf("the doctor on %s says %q", node, words), waitTimeout, func() error {
+	r.Eventually(fmt.Sprintf("the doctor on %s reports %q", node, words), waitTimeout, func() error {
 		if out := strings.Join(strings.Fields(r.Sauh(node, "doctor "+node).out), " "); !all(out, words) {
 			return errors.New(out)
 		}

@@ -27,11 +27,11 @@ func (r *testLab) job(id string) (api.Replication, error) {
 }
 
 // SyncedAfter waits until a job has a sync point later than the given one.
-func (r *testLab) SyncedAfter(id string, moment int64) (s model.ReplicationState) {
+func (r *testLab) SyncedAfter(id string, at int64) (s model.ReplicationState) {
 	r.t.Helper()
-	r.Eventually("the copies are newer", waitTimeout, func() error {
+	r.Eventually("the replicas are newer", waitTimeout, func() error {
 		j, err := r.job(id)
-		if s = j.State; err == nil && s.Sync <= moment {
+		if s = j.State; err == nil && s.Sync <= at {
 			err = fmt.Errorf("%+v", s)
 		}
 		return err
@@ -65,13 +65,13 @@ func TestMigrationToReplicaNodeReusesTheReplica(t *testing.T) {
 	l := g.Ledger()
 	for _, move := range [][2]string{{"n1", "n2"}, {"n2", "n1"}} {
 		g.Migrate(move[0], move[1], true)
-		r.Eventually("the job has turned round", waitTimeout, func() error {
+		r.Eventually("the job has reversed", waitTimeout, func() error {
 			j, err := r.job("146-0")
 			if err == nil && (j.Source != move[1] || j.Target != move[0] || j.State.Sync == 0) {
 				err = fmt.Errorf("%+v", j)
 			}
 			if j.State.Bytes*4 > first.Bytes {
-				t.Errorf("what was left behind was not used: %d bytes were sent, and %d at first", j.State.Bytes, first.Bytes)
+				t.Errorf("the leftover replica was not reused: %d bytes were sent, and %d in the first sync", j.State.Bytes, first.Bytes)
 			}
 			return err
 		})
@@ -86,8 +86,8 @@ func TestMigrationToReplicaNodeReusesTheReplica(t *testing.T) {
 	r.Must("n1", "vm stop 146")
 	g.Migrate("n1", "n2", false)
 	for _, node := range []string{"n1", "n2"} {
-		if there := strings.Fields(r.Shell(node, "zfs list -H -o name -r tank")); len(there) != 2 {
-			t.Errorf("%s has %q", node, there)
+		if datasets := strings.Fields(r.Shell(node, "zfs list -H -o name -r tank")); len(datasets) != 2 {
+			t.Errorf("%s has %q", node, datasets)
 		}
 	}
 	r.Must("n2", "vm start 146")

@@ -26,11 +26,11 @@ func TestGuestOnDirectoryStorageFailsOverToItsReplica(t *testing.T) {
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	next := r.SyncedAfter("149-0", r.SyncedAfter("149-0", first.Sync).Sync)
 	if next.Bytes*4 > first.Bytes {
-		t.Errorf("a later cycle sent %d bytes, and the first %d", next.Bytes, first.Bytes)
+		t.Errorf("a later sync sent %d bytes, and the first %d", next.Bytes, first.Bytes)
 	}
 	l.MustProgress(waitTimeout)
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {
-		t.Error("the guest booted again")
+		t.Error("the guest rebooted")
 	}
 	g.WithHA()
 	r.SyncedAfter("149-0", next.Sync)
@@ -55,7 +55,7 @@ func (g *guest) partitionFromReplica(l *ledger) (f api.Failover) {
 	r.Unplug("n1")
 	_, _ = l.running.Stop()
 	f = r.failedOver("n3", g, waitTimeout, func(api.Failover) bool { return true })
-	r.Eventually("it runs on n2", waitTimeout, func() error { // n1 has only its stale view
+	r.Eventually("the guest runs on n2", waitTimeout, func() error { // n1 has only its stale view
 		row, err := g.FindAt("n3")
 		if err == nil && (row.Node != "n2" || row.Status != "running") {
 			err = fmt.Errorf("it is %s on %s", row.Status, row.Node)

@@ -23,7 +23,7 @@ func TestHAMigratesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	r.Must("n1", "vm snapshot 149 second --vmstate")
 	r.Refused("n2", "ha migrate vm:149 --to n2", "n2 has no current replica", "choose n3")
 
-	arrives := func(from, to string) {
+	mustMigrate := func(from, to string) {
 		t.Helper()
 		g.AwaitMigration(to, waitTimeout)
 		r.AwaitReversed("149-0", to, from)
@@ -38,11 +38,11 @@ func TestHAMigratesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 		}
 	}
 	r.Must("n2", "ha maintenance on n1")
-	arrives("n1", "n3")
+	mustMigrate("n1", "n3")
 	r.Must("n2", "ha maintenance off n1")
-	arrives("n3", "n1")
+	mustMigrate("n3", "n1")
 	r.Must("n2", "ha migrate vm:149 --to n3")
-	arrives("n1", "n3")
+	mustMigrate("n1", "n3")
 
 	r.Must("n2", "ha maintenance on n1")
 	r.Must("n2", "ha maintenance on n3")
@@ -58,7 +58,7 @@ func TestHAMigratesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	l.MustBeIntact()
 
 	r.Must("n2", "ha relocate vm:149 --to n1")
-	arrives("n3", "n1")
+	mustMigrate("n3", "n1")
 	if now := g.MustRespond(waitTimeout).BootID; now == boot {
 		t.Error("the relocation did not restart the guest")
 	}

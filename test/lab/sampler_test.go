@@ -76,13 +76,13 @@ type sampler struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 
-	mu      sync.Mutex
-	all     []*process          // in the order of their appearance; guarded by mu
-	live    map[string]*process // by node, guest and pid; guarded by mu
-	exempt  map[model.VMID]bool // guarded by mu
-	doubles []doubleRun         // guarded by mu
-	samples int                 // guarded by mu
-	longest time.Duration       // between two samples; guarded by mu
+	mu         sync.Mutex
+	all        []*process          // in the order of their appearance; guarded by mu
+	live       map[string]*process // by node, guest and pid; guarded by mu
+	exempt     map[model.VMID]bool // guarded by mu
+	doubleRuns []doubleRun         // guarded by mu
+	samples    int                 // guarded by mu
+	longest    time.Duration       // between two samples; guarded by mu
 }
 
 func newSampler(r *lab.Lab, nodes int) *sampler {
@@ -297,7 +297,7 @@ func (s *sampler) check(ps []*process) {
 		d.running = append(d.running, *p)
 	}
 	slices.SortFunc(d.running, func(a, b process) int { return a.started.Compare(b.started) })
-	s.doubles = append(s.doubles, d)
+	s.doubleRuns = append(s.doubleRuns, d)
 }
 
 // processes returns the guest's QEMU processes seen since the given time, in the order of their appearance.
@@ -329,9 +329,9 @@ func (s *sampler) alive(id model.VMID) []process {
 // violationsSince describes the double runs that no Ceph blocklist covers.
 func (r *testLab) violationsSince(since time.Time) []string {
 	r.sampler.mu.Lock()
-	doubles := slices.DeleteFunc(slices.Clone(r.sampler.doubles), func(d doubleRun) bool { return !d.at.After(since) })
+	doubleRuns := slices.DeleteFunc(slices.Clone(r.sampler.doubleRuns), func(d doubleRun) bool { return !d.at.After(since) })
 	r.sampler.mu.Unlock()
-	if len(doubles) == 0 {
+	if len(doubleRuns) == 0 {
 		return nil
 	}
 	var log []entry
@@ -339,7 +339,7 @@ func (r *testLab) violationsSince(since time.Time) []string {
 		log = append(log, r.LogOf(n, agentUnit, time.Time{})...)
 	}
 	var out []string
-	for _, d := range doubles {
+	for _, d := range doubleRuns {
 		if d.coveredByBlocklist(log, testutil.Value(lease.Profile(r.profile))(r.t)) {
 			continue
 		}
@@ -349,7 +349,7 @@ func (r *testLab) violationsSince(since time.Time) []string {
 		}
 		out = append(out, d.at.Format("15:04:05.000 ")+strings.Join(names, " AND "))
 	}
-	r.t.Logf("the Ceph blocklist covers %d of %d samples with a double run", len(doubles)-len(out), len(doubles))
+	r.t.Logf("the Ceph blocklist covers %d of %d samples with a double run", len(doubleRuns)-len(out), len(doubleRuns))
 	return out
 }
 
@@ -357,7 +357,7 @@ func (s *sampler) summary() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return fmt.Sprintf("sampler: %d samples, at most %v apart, %d QEMU processes seen, %d double runs",
-		s.samples, s.longest.Round(time.Millisecond), len(s.all), len(s.doubles))
+		s.samples, s.longest.Round(time.Millisecond), len(s.all), len(s.doubleRuns))
 }
 
 // isQEMU distinguishes QEMU from the shell that executes it.

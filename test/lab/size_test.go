@@ -182,7 +182,7 @@ func TestNonVoterSurvivesNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	r.AwaitHealthy()
 	l.MustProgress(waitTimeout)
 	if ps := g.Processes(since); len(ps) != 1 || ps[0].pid != before.pid || r.epoch("n6") != epoch {
-		t.Fatalf("the guest had the process %v, and since then %v; epoch %d, before %d", before, ps, r.epoch("n6"), epoch)
+		t.Fatalf("the guest's process changed from %v to %v; epoch %d, previously %d", before, ps, r.epoch("n6"), epoch)
 	}
 
 	since = r.Unplug("n6")

@@ -32,7 +32,7 @@ func (r *soakRound) check() {
 			r.counts["tasks failed: "+p.failed]++
 		}
 	}
-	r.await("every guest runs", r.recovered, r.startOwed, r.guestsRun)
+	r.await("every guest is running", r.recovered, r.startOwed, r.guestsRun)
 	for _, p := range r.parts {
 		p.checkDisk()
 	}
@@ -48,11 +48,11 @@ func (r *soakRound) check() {
 	}
 	r.mustHaveNoLeftovers()
 	r.restoreNewBackups()
-	tidied := false
+	cleaned := false
 	for _, p := range r.parts {
-		tidied = p.removeCloneAndSnapshot() || tidied
+		cleaned = p.removeCloneAndSnapshot() || cleaned
 	}
-	if tidied {
+	if cleaned {
 		r.mustHaveNoLeftovers()
 	}
 	r.mustKeepSetAsideDisks()
@@ -117,11 +117,11 @@ func (s *soak) recovered() error {
 	if err != nil || !slices.Contains(s.storages, "ceph") {
 		return err
 	}
-	answer, err := s.API("n1").CephStatus(s.ctx(attemptTimeout))
+	status, err := s.API("n1").CephStatus(s.ctx(attemptTimeout))
 	if err != nil {
 		return err
 	}
-	st, err := ceph.ParseStatus(answer)
+	st, err := ceph.ParseStatus(status)
 	if err == nil && (len(st.Quorum) < len(s.names) || st.Up < st.OSDs || st.Clean < st.PGs) {
 		err = fmt.Errorf("Ceph is %v", st)
 	}
@@ -174,7 +174,7 @@ func (g *soakGuest) replicaReady() error {
 // whose reboot or rollback was interrupted, because Sauh does not. It leaves a node that has booted to start its own.
 func (r *soakRound) startOwed() error {
 	for _, p := range r.parts {
-		if !p.owesStart && (p.hasHA() || p.failed != "reboot" && p.failed != "rollback") {
+		if !p.needsStart && (p.hasHA() || p.failed != "reboot" && p.failed != "rollback") {
 			continue
 		}
 		row, err := p.Find()
@@ -187,7 +187,7 @@ func (r *soakRound) startOwed() error {
 		if err := r.asError("n1", p.command("start %d", p.id)); err != nil {
 			return err
 		}
-		if !p.owesStart {
+		if !p.needsStart {
 			r.needsOperator("an interrupted "+p.failed+" left a guest without HA off", p.soakGuest.String())
 		}
 	}
@@ -270,7 +270,7 @@ func (p *soakPart) removeKeptVolumes() {
 	if p.failed == "restore" {
 		p.removeUnidentifiedVolumes()
 	}
-	if span, tried := p.backups["files"]; tried && span.to.IsZero() {
+	if span, attempted := p.backups["files"]; attempted && span.to.IsZero() {
 		p.removeKeptFiles("n1", "an interrupted backup left a hidden file until the next one",
 			fmt.Sprintf("/srv/nas/files -name '.vzdump-*-%d-*.partial'", p.id))
 	}

@@ -34,9 +34,9 @@ const beforeFailover = 5 * time.Second
 // soakRound is the plan of one round, and what came of it.
 type soakRound struct {
 	*soak
-	parts  []*soakPart // one for each guest, the busy ones first
-	faults []soakFault
-	lasts  time.Duration // from the last fault until all end
+	parts    []*soakPart // one for each guest, the busy ones first
+	faults   []soakFault
+	duration time.Duration // from the last fault until all end
 
 	began   time.Time
 	boots   map[string]int // each node's init process at that time
@@ -85,7 +85,7 @@ func (s *soak) plan(seed uint64, number int) *soakRound {
 		r.faults = append(r.faults, f)
 	}
 	slices.SortFunc(r.faults, func(a, b soakFault) int { return cmp.Compare(a.at, b.at) })
-	r.lasts = time.Duration([]int{1, 4, 9, 14, 20}[random.IntN(5)]) * time.Second // around the lease of 10 s
+	r.duration = time.Duration([]int{1, 4, 9, 14, 20}[random.IntN(5)]) * time.Second // around the lease of 10 s
 	return r
 }
 
@@ -102,7 +102,7 @@ func (r *soakRound) run() {
 	}
 	for _, f := range r.faults {
 		r.t.Logf("plan: at %v, %s on %s (node of %d, plus %d), until %v", f.at, f.kind,
-			r.nodeAfter(f.part.node, f.steps), f.part.id, f.steps, r.faults[len(r.faults)-1].at+r.lasts)
+			r.nodeAfter(f.part.node, f.steps), f.part.id, f.steps, r.faults[len(r.faults)-1].at+r.duration)
 	}
 	for _, p := range r.parts {
 		testutil.Must(r.t, p.writers.Wait(r.ctx(waitTimeout), 3))
@@ -134,7 +134,7 @@ func (r *soakRound) run() {
 		}
 		r.inject(f)
 	}
-	time.Sleep(r.lasts)
+	time.Sleep(r.duration)
 }
 
 func (r *soakRound) inject(f soakFault) {
@@ -187,8 +187,8 @@ type soakPart struct {
 	backups map[string]soakSpan // by storage
 	// past is the copy to which the guest has returned. If the task failed, it may have.
 	past soakSpan
-	// owesStart is set between a task's own commands that stop and start the guest.
-	owesStart bool
+	// needsStart is set between a task's own commands that stop and start the guest.
+	needsStart bool
 }
 
 // soakTask is what an administrator does with a few commands. It ends at the first one that fails.
@@ -288,7 +288,7 @@ func (p *soakPart) offlineIfContainer(format string, args ...any) error {
 }
 
 func (p *soakPart) whileOff(action func() error) error {
-	p.owesStart = true
+	p.needsStart = true
 	err := p.do("shutdown %d", p.id)
 	if err == nil {
 		err = action()
@@ -296,12 +296,12 @@ func (p *soakPart) whileOff(action func() error) error {
 	if err == nil {
 		err = p.do("start %d", p.id)
 	}
-	p.owesStart = err != nil
+	p.needsStart = err != nil
 	return err
 }
 
 func (p *soakPart) migrate() error {
-	to, how := p.round.nodeAfter(p.node, 1+p.choice%2), "--online"
+	to, flag := p.round.nodeAfter(p.node, 1+p.choice%2), "--online"
 	if p.replication != "" {
 		job, err := p.r.job(p.jobID())
 		if err != nil {
@@ -310,9 +310,9 @@ func (p *soakPart) migrate() error {
 		to = job.Target
 	}
 	if p.kind == model.CT {
-		how = "--restart"
+		flag = "--restart"
 	}
-	return p.do("migrate %d --to %s %s", p.id, to, how)
+	return p.do("migrate %d --to %s %s", p.id, to, flag)
 }
 
 func (p *soakPart) moveTargets() []string {

@@ -47,17 +47,17 @@ func TestAGuestWaitsWhileItsStorageIsFull(t *testing.T) {
 	acknowledged := l.Acknowledged()
 	r.Throughout(7*time.Second, "the guest is paused", func() error {
 		if now := l.Acknowledged(); now > acknowledged+1 { // one acknowledgement may have been in flight
-			return fmt.Errorf("it has acknowledged %d records more", now-acknowledged)
+			return fmt.Errorf("it has acknowledged %d more records", now-acknowledged)
 		}
 		return nil
 	})
 	untouched.MustProgress(waitTimeout)
 	r.Shell("n1", "rm "+dir+"/rest")
-	room := time.Now()
+	freedAt := time.Now()
 	l.MustProgress(waitTimeout)
-	r.Record("guest resumed", time.Since(room))
+	r.Record("guest resumed", time.Since(freedAt))
 	if now := g.MustRespond(waitTimeout).BootID; now != boot {
-		t.Error("the guest booted again")
+		t.Error("the guest rebooted")
 	}
 	l.MustBeIntact()
 	r.Record("guest stall", stallOf(untouched.MustBeIntact()))

@@ -21,13 +21,13 @@ func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 	boot := []string{g.MustRespond(waitTimeout).BootID, h.MustRespond(waitTimeout).BootID}
 	l, k := g.Ledger(), h.Ledger()
 	if reported := r.Must("n3", "storage migrate old new").out; strings.Count(reported, " moved to new ") != 2 {
-		t.Errorf("it says\n%s", reported)
+		t.Errorf("got\n%s", reported)
 	}
 	l.MustProgress(waitTimeout)
 	k.MustProgress(waitTimeout)
 	r.Must("n1", "storage remove old")
 	if now := []string{g.MustRespond(waitTimeout).BootID, h.MustRespond(waitTimeout).BootID}; now[0] != boot[0] || now[1] != boot[1] {
-		t.Error("a guest booted again")
+		t.Error("a guest rebooted")
 	}
 	l.MustBeIntact()
 	k.MustBeIntact()

@@ -108,12 +108,12 @@ func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 func (u *upLab) logInFromLab() []string {
 	t := u.t
 	t.Helper()
-	inRoom := []string{"env", "XDG_CONFIG_HOME=" + t.TempDir(), u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
+	inLab := []string{"env", "XDG_CONFIG_HOME=" + t.TempDir(), u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
 	fingerprint := strings.TrimSpace(u.lab(`exec n1 -- sh -c "openssl s_client -connect 10.10.1.1:8006 </dev/null 2>/dev/null | openssl x509 -noout -fingerprint -sha256 | cut -d= -f2"`))
-	if text, code := runStudy(t, u.password+"\n", nil, append(inRoom, "login", "https://10.10.1.1:8006", "--user", "admin@pve", "--fingerprint", fingerprint)...); code != 0 {
+	if text, code := runStudy(t, u.password+"\n", nil, append(inLab, "login", "https://10.10.1.1:8006", "--user", "admin@pve", "--fingerprint", fingerprint)...); code != 0 {
 		t.Fatal(text)
 	}
-	return inRoom
+	return inLab
 }
 
 // The study runs on the lab's management network, where it has the API and the BMCs and nothing else.
@@ -121,14 +121,14 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	u := newUpLab(t, "study")
 	u.up("--storage zfs")
 	u.lab("exec n1 -- sauh vm migrate 100 --to n3 --online")
-	room := testutil.Value(lab.Open(t.Context(), u.name))(t)
-	nodes := testutil.Value(room.Status(t.Context()))(t).Nodes
-	inRoom := u.logInFromLab()
+	l := testutil.Value(lab.Open(t.Context(), u.name))(t)
+	nodes := testutil.Value(l.Status(t.Context()))(t).Nodes
+	inLab := u.logInFromLab()
 	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
 	study := func(stdin string, onLine func(string, func()), flags string) (string, int) {
 		flags = strings.Replace(flags, "--faults", "--fence-config "+fenceFile+" --faults", 1)
-		return runStudy(t, stdin, onLine, append(inRoom, strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 "+
+		return runStudy(t, stdin, onLine, append(inLab, strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 "+
 			"--out "+out+" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)+" "+flags)...)...)
 	}
 	inventory := func() (all string) {
@@ -144,9 +144,9 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	mustBeClean := func() {
 		t.Helper()
 		if all := inventory(); strings.Contains(all, "9000") || strings.Contains(all, "sauh-study") {
-			t.Fatalf("the study left something:\n%s", all)
+			t.Fatalf("the study left resources behind:\n%s", all)
 		}
-		for _, n := range testutil.Value(room.Status(t.Context()))(t).Nodes {
+		for _, n := range testutil.Value(l.Status(t.Context()))(t).Nodes {
 			if n.Power != lab.StateOn {
 				t.Fatalf("%s is %s", n.Node, n.Power)
 			}
@@ -190,7 +190,7 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 			u.lab("link n2 cluster down")
 		case strings.Contains(line, "ACTION: on n2, run: systemctl kill --signal=SIGSTOP"):
 			for _, unit := range []string{guardUnit, agentUnit} {
-				for _, pid := range testutil.Value(sys.Cgroup(filepath.Join(room.Cgroup("n2"), "system.slice", unit+".service")).Procs())(t) {
+				for _, pid := range testutil.Value(sys.Cgroup(filepath.Join(l.Cgroup("n2"), "system.slice", unit+".service")).Procs())(t) {
 					_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have exited
 				}
 			}

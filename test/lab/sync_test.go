@@ -133,7 +133,7 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 			s.step("remove", func() {
 				s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
 				if left := s.r.Must(s.other, "storage content "+row.storage).out; strings.Contains(left, "vm-100-") {
-					s.r.t.Errorf("the replicas are still there:\n%s", left)
+					s.r.t.Errorf("the replicas still exist:\n%s", left)
 				}
 			})
 		})
@@ -249,7 +249,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 		s.under(busyLoad, 0, func() { s.awaitReplica(model.SyncStale) })
 		r.Refused("n1", "vm migrate 100 --online --to n2", "not in sync")
 		r.PowerOff("n1")
-		r.Eventually("HA says why it leaves the guest", waitTimeout, func() error {
+		r.Eventually("HA reports why it does not recover the guest", waitTimeout, func() error {
 			if status := r.Sauh("n3", "ha status").out; !strings.Contains(status, "is not in sync") {
 				return errors.New(status)
 			}

@@ -147,7 +147,7 @@ func TestUEFIVariablesAndATPMAreReplicatedSynchronously(t *testing.T) {
 	})
 	s.step("stop", func() {
 		s.must("stop 100")
-		r.Eventually("the copies are known to be identical", waitTimeout, func() error {
+		r.Eventually("the replicas are known to be identical", waitTimeout, func() error {
 			if job, err := r.job(syncJob); err != nil || !job.State.Synchronous.Clean {
 				return fmt.Errorf("the job is %+v (%w)", job, err)
 			}

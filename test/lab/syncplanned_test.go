@@ -18,7 +18,7 @@ import (
 // neverStale runs an action during which the record of the job must stay in sync.
 func (s *subject) neverStale(action func()) {
 	s.r.t.Helper()
-	tried := testutil.Value(s.r.job(syncJob))(s.r.t).State
+	attempted := testutil.Value(s.r.job(syncJob))(s.r.t).State
 	since := time.Now()
 	action()
 	s.mustBeInSync()
@@ -26,7 +26,7 @@ func (s *subject) neverStale(action func()) {
 		s.r.NeverLogged(node, agentUnit, since, "cannot stay in sync")
 	}
 	// Each commit of the status stale, and each swap of the roles, sets Try.
-	if now := testutil.Value(s.r.job(syncJob))(s.r.t).State; now.Source == tried.Source && now.Try != tried.Try {
+	if now := testutil.Value(s.r.job(syncJob))(s.r.t).State; now.Source == attempted.Source && now.Try != attempted.Try {
 		s.r.t.Errorf("the replica was stale at %v", time.Unix(now.Try, 0))
 	}
 }
@@ -144,15 +144,15 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
 			s.protect()
-			migrate := func(how api.MigrateRequest) {
-				how.Target, how.Online, how.Restart = s.other, row.isVM(), !row.isVM()
+			migrate := func(req api.MigrateRequest) {
+				req.Target, req.Online, req.Restart = s.other, row.isVM(), !row.isVM()
 				if !row.isVM() {
-					testutil.Value(s.r.API("n3").For(model.CT).Migrate(s.r.ctx(waitTimeout), s.node, s.id, how))(s.r.t)
-				} else if m := s.Begin(s.node, how); how.BandwidthKiB != 0 {
+					testutil.Value(s.r.API("n3").For(model.CT).Migrate(s.r.ctx(waitTimeout), s.node, s.id, req))(s.r.t)
+				} else if m := s.Begin(s.node, req); req.BandwidthKiB != 0 {
 					m.awaitData("precopy")
 				}
 			}
-			cut := func(name string, operation func() (lost string)) {
+			powerOffDuring := func(name string, operation func() (lost string)) {
 				s.step(name, func() {
 					w := s.start(busyLoad)
 					s.mustWrite(w, 200)
@@ -161,22 +161,22 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 					s.bringBack()
 				})
 			}
-			cut("target of a migration", func() string {
+			powerOffDuring("target of a migration", func() string {
 				migrate(api.MigrateRequest{})
 				s.awaitOwner(s.other)
 				return s.other
 			})
 			if row.isVM() {
-				cut("source of a migration", func() string {
+				powerOffDuring("source of a migration", func() string {
 					migrate(api.MigrateRequest{BandwidthKiB: crawl})
 					return s.node
 				})
-				cut("agent restart", func() string {
+				powerOffDuring("agent restart", func() string {
 					s.r.Logged(s.node, agentUnit, s.r.Signal(s.node, agentUnit, syscall.SIGKILL), "in sync with node")
 					return s.node
 				})
 			}
-			cut("start", func() string {
+			powerOffDuring("start", func() string {
 				since := time.Now()
 				testutil.Must(s.r.t, s.cgroup(s.node).Kill())
 				s.r.Logged(s.node, agentUnit, since, "comparing all") // HA has started it, and it does not run yet

@@ -36,7 +36,7 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	l := s.Ledger()
 	r.Must("n3", "replication add 100 --to n2 --move-to own")
 	s.mustBeInSync()
-	r.Eventually("the guard has the guest", waitTimeout, func() error {
+	r.Eventually("the guard covers the guest", waitTimeout, func() error {
 		if st, err := s.HA(); err != nil || st.Status != "started" || !s.guarded("n1") {
 			return fmt.Errorf("it is %+v (%w)", st, err)
 		}
@@ -66,7 +66,7 @@ func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
 			mustReuse := func(sent int64) {
 				t.Helper()
 				if sent > s.data.UsedBytes()/2 {
-					t.Errorf("it sent %d of %d bytes", sent, s.data.UsedBytes())
+					t.Errorf("the job sent %d of %d bytes", sent, s.data.UsedBytes())
 				}
 			}
 			s.replicate()
@@ -98,10 +98,10 @@ func TestGuestSurvivesAFullOrLostSynchronousReplica(t *testing.T) {
 		s.under(busyLoad, 0, func() {
 			r.Shell("n2", "cat /dev/zero >/var/lib/sauh/own/filler || true")
 			if reason := s.awaitReplica(model.SyncStale).Error; !strings.Contains(reason, "no space") {
-				r.t.Errorf("the job says %q", reason)
+				r.t.Errorf("the job reports %q", reason)
 			}
 			if reported := r.Sauh("n3", "doctor").out; !strings.Contains(reported, "job "+syncJob+" to n2 is") {
-				r.t.Errorf("the doctor says\n%s", reported)
+				r.t.Errorf("doctor output:\n%s", reported)
 			}
 			r.Shell("n2", "rm /var/lib/sauh/own/filler")
 		})

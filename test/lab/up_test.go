@@ -223,7 +223,7 @@ func (u *upLab) tryPrintedCommands(storage string) {
 	}
 	u.shell(u.find(`sudo (.* power n\d off)`))
 	u.awaitGuest(id, slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(n string) bool { return n == target })...)
-	u.await("the cluster address answers", "address", func(ctx context.Context, c *client.Client) error {
+	u.await("the cluster address responds", "address", func(ctx context.Context, c *client.Client) error {
 		st, err := c.ClusterAddress(ctx)
 		if err == nil && (st.Holder == "" || st.Holder == target) {
 			err = fmt.Errorf("it is %+v", st)
@@ -234,8 +234,8 @@ func (u *upLab) tryPrintedCommands(storage string) {
 	u.shell(u.find(`sudo (.* power n\d on)`))
 	if _, err := exec.LookPath("curl"); err != nil {
 		u.t.Log("curl is not installed: the last command is not run")
-	} else if answer := u.shell(u.find(`(echo .*\n.*)`)); !strings.Contains(answer, `"ticket"`) {
-		u.t.Errorf("the login returns %s", answer)
+	} else if response := u.shell(u.find(`(echo .*\n.*)`)); !strings.Contains(response, `"ticket"`) {
+		u.t.Errorf("the login returns %s", response)
 	}
 	u.await(storage+" is back on "+target, target, func(ctx context.Context, c *client.Client) error {
 		list, err := c.Storages(ctx, target)
@@ -420,7 +420,7 @@ func TestMakeUpCompletesWhatExistsAndKeepsTheUsersWork(t *testing.T) {
 		t.Errorf("the file with the password: %v, %v", fi, err)
 	}
 	u.lab("exec n1 -- sauh vm create 101 --name mine --memory 64 --virtio0 nas:1")
-	mine := u.lab("exec n1 -- sauh vm config 101")
+	userConfig := u.lab("exec n1 -- sauh vm config 101")
 	u.lab("exec n1 -- sauh ha fence remove n2-bmc")
 	u.lab("exec n1 -- sauh ha remove vm:100")
 	withContainer := provision.CheckContainers() == nil
@@ -450,8 +450,8 @@ func TestMakeUpCompletesWhatExistsAndKeepsTheUsersWork(t *testing.T) {
 	if guest := u.find(`guest +(\d+ \S+)`); guest != "102 (probe-nfs)" {
 		t.Errorf("the guest on the added storage is %s", guest)
 	}
-	if now := u.lab("exec n3 -- sauh vm config 101"); now != mine {
-		t.Errorf("the user's guest changed from\n%s\nto\n%s", mine, now)
+	if now := u.lab("exec n3 -- sauh vm config 101"); now != userConfig {
+		t.Errorf("the user's guest changed from\n%s\nto\n%s", userConfig, now)
 	}
 	u.port++ // a range that overlaps the lab's own
 	u.up("")

@@ -88,12 +88,12 @@ func (r *testLab) oneNodeAtATime() (stop func()) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
-			silent := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool {
+			offline := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool {
 				_, err := r.API(n).LastUpdate(r.ctx(attemptTimeout))
 				return err == nil
 			})
-			if len(silent) > 1 {
-				r.t.Errorf("%s: %v are down at once", clock(), silent)
+			if len(offline) > 1 {
+				r.t.Errorf("%s: %v are down at once", clock(), offline)
 				return
 			}
 		}
@@ -147,7 +147,7 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 
 	r.mustHaveRebooted(1, 1, 1)
 	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) {
-		t.Errorf("installed are %s", got)
+		t.Errorf("installed versions: %s", got)
 	}
 	for g, home := range homes {
 		if row, err := g.Find(); err != nil || row.Node != home || g.MustRespond(waitTimeout).BootID != boots[g] {
@@ -194,14 +194,14 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 	}
 	r.AwaitHealthy()
 	if got := r.installedVersions(); got != "1:installed;2:half-configured;1:installed;" {
-		t.Errorf("installed are %s", got)
+		t.Errorf("installed versions: %s", got)
 	}
 	r.Refused("n1", "cluster update --yes", "restarted unexpectedly", "update resume")
 	r.HowTo("update.md", "Continue after a failure").Step("n1", "resume", "resume --no-wait")
 
 	awaitN3()
 	r.PowerOff("n1") // on which the update was started
-	r.Eventually("n3 sees that", waitTimeout, func() error {
+	r.Eventually("n3 sees the node go offline", waitTimeout, func() error {
 		if slices.ContainsFunc(r.Cluster("n3").Nodes, func(n api.NodeStatus) bool { return !n.Online }) {
 			return nil
 		}
@@ -216,7 +216,7 @@ func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
 	r.awaitUpdate("is done", inState(rollout.Done))
 	r.mustHaveRebooted(1, 1, 1)
 	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) || g.MustRespond(waitTimeout).BootID != boot {
-		t.Errorf("the guest has restarted, or not all is installed: %s", got)
+		t.Errorf("the guest has restarted, or not all packages are installed: %s", got)
 	}
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()

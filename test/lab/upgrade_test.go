@@ -131,8 +131,8 @@ func (g *guest) mustBeGuarded() {
 func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
-	resident, traveler := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n2").WithHA()
-	guests := []*guest{resident, traveler}
+	resident, migrating := r.Guest(100).On("n1").WithHA(), r.Guest(101).On("n2").WithHA()
+	guests := []*guest{resident, migrating}
 	boots, ledgers := map[model.VMID]string{}, map[model.VMID]*ledger{}
 	for _, g := range guests {
 		boots[g.id], ledgers[g.id] = g.MustRespond(waitTimeout).BootID, g.Ledger()
@@ -159,19 +159,19 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	}
 
 	for _, n := range r.names {
-		before := []int{resident.QEMU().pid, traveler.QEMU().pid, r.PID(n, guardUnit)}
+		before := []int{resident.QEMU().pid, migrating.QEMU().pid, r.PID(n, guardUnit)}
 		versions[n] = r.upgradeAgent(n, previous, current)
 		undisturbed()
-		if after := []int{resident.QEMU().pid, traveler.QEMU().pid, r.PID(n, guardUnit)}; !slices.Equal(before, after) {
+		if after := []int{resident.QEMU().pid, migrating.QEMU().pid, r.PID(n, guardUnit)}; !slices.Equal(before, after) {
 			t.Fatalf("upgrading %s changed the processes of the guests and the guard from %v to %v", n, before, after)
 		}
 		check := r.HowTo("upgrade.md", "Check the versions")
 		r.mustShowVersions(n, check.Command(), versions)
 		r.mustShowVersions(n, check.Command(), versions)
 		if n == "n1" { // guests move between the two releases, in both directions
-			traveler.Migrate("n2", "n1", true)
+			migrating.Migrate("n2", "n1", true)
 			undisturbed()
-			traveler.Migrate("n1", "n3", true)
+			migrating.Migrate("n1", "n3", true)
 			undisturbed()
 		}
 	}
@@ -180,7 +180,7 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 		r.rebootDrained(n)
 		r.mustRun(n, guardUnit, current)
 		resident.AwaitMigration("n1", waitTimeout)
-		traveler.AwaitMigration("n3", waitTimeout)
+		migrating.AwaitMigration("n3", waitTimeout)
 		undisturbed()
 	}
 	for _, n := range r.names {
@@ -190,12 +190,12 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	}
 
 	// The upgraded cluster migrates and recovers guests.
-	traveler.Migrate("n3", "n2", true)
+	migrating.Migrate("n3", "n2", true)
 	undisturbed()
 	r.PowerOff("n2")
 	r.Eventually("guest 101 is recovered", waitTimeout, func() error {
-		st, err := traveler.Stats()
-		if err == nil && st.BootID == boots[traveler.id] {
+		st, err := migrating.Stats()
+		if err == nil && st.BootID == boots[migrating.id] {
 			err = fmt.Errorf("it still has boot ID %s", st.BootID)
 		}
 		return err

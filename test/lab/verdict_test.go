@@ -51,19 +51,19 @@ func TestTheGuestsThatHACheckPromisesAreRecovered(t *testing.T) {
 	r.Must("n3", "ha add vm:104")
 	r.Guest(104).AwaitHA()
 	r.Shell("n3", "rm /srv/nas/images/104/*")
-	promised := check(1).Guests
-	if p := promised[4]; p.Verdict != api.HAUnprotected || !strings.Contains(p.Reason, "could not start it: virtio0") {
+	predicted := check(1).Guests
+	if p := predicted[4]; p.Verdict != api.HAUnprotected || !strings.Contains(p.Reason, "could not start it: virtio0") {
 		t.Errorf("without its disk: %+v", p)
 	}
 
 	r.PowerOff("n3")
-	for _, p := range promised[:4] {
+	for _, p := range predicted[:4] {
 		r.Guest(p.VMID).MustBe("running", p.To, waitTimeout)
 	}
 	after := check(1).Guests
 	for _, p := range after[:4] {
 		if len(p.Left) != 1 {
-			t.Errorf("want one thing left behind: %+v", p)
+			t.Errorf("want one leftover volume: %+v", p)
 		}
 	}
 	if p := after[4]; p.Verdict != api.HADown || p.Node != "n3" {

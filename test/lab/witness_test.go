@@ -32,7 +32,7 @@ func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 	g.WithHA()
 	r.Refused("n1", "ha migrate vm:100 --to n3", "n3 is a witness")
 	if out := r.Must("n3", "ha status").out; strings.Contains(out, "n3") {
-		t.Errorf("HA counts the witness as a place for guests:\n%s", out)
+		t.Errorf("HA treats the witness as a recovery target:\n%s", out)
 	}
 	if out := r.Sauh("n1", "doctor").out; strings.Contains(out, "nas") {
 		t.Errorf("doctor complains about the storage:\n%s", out)

@@ -103,14 +103,14 @@ func watchdogResetsTheNodeBeforeTheTakeover(t *testing.T) {
 	n1.run("systemctl kill --kill-whom=main --signal=KILL sauh-guard")
 	target := g.recoveredOn(s.nodes[1:])
 	// The machines' clocks follow the host's, but the age of the process does not depend on that.
-	asked := time.Now()
+	queriedAt := time.Now()
 	var age float64
 	testutil.Must(t, target.decode("ps -o etimes= -p "+g.pid(), &age))
 	fired := n1.eventTimes("WATCHDOG")
 	if len(fired) == 0 || !n1.off() {
 		t.Fatalf("the guest runs on %s, but the watchdog has not reset n1", target.name)
 	}
-	margin := asked.Sub(fired[0]).Seconds() - (age + 1) // the age is rounded down
+	margin := queriedAt.Sub(fired[0]).Seconds() - (age + 1) // the age is rounded down
 	step(t, "the watchdog fired at least %.0f s before QEMU started on %s", margin, target.name)
 	if margin <= 0 {
 		t.Error("the guest was recovered before the watchdog fired")

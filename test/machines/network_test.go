@@ -38,9 +38,9 @@ ip link set ens4 up master br0
 	for _, n := range s.nodes {
 		script += fmt.Sprintf("ip link add %s type bond mode 802.3ad miimon 100 lacp_rate fast\n", n.name)
 		for _, slot := range []int{6, 7} {
-			here, there := 20000+switchPort(n, slot), 21000+switchPort(n, slot)
-			n.addNIC(slot, fmt.Sprintf(cable, there, here))
-			m.addNIC(switchPort(n, slot), fmt.Sprintf(cable, here, there))
+			localPort, remotePort := 20000+switchPort(n, slot), 21000+switchPort(n, slot)
+			n.addNIC(slot, fmt.Sprintf(cable, remotePort, localPort))
+			m.addNIC(switchPort(n, slot), fmt.Sprintf(cable, localPort, remotePort))
 			script += fmt.Sprintf("ip link set ens%d master %s\n", switchPort(n, slot), n.name)
 		}
 		script += fmt.Sprintf("ip link set %[1]s up master br0; bridge vlan add dev %[1]s vid 10-20\n", n.name)
@@ -67,14 +67,14 @@ func bondSurvivesALinkLossAndVLANsStaySeparate(t *testing.T) {
 	for _, m := range s.nodes {
 		m.run("sauh network create bond0 --type bond --slaves ens6,ens7 --bond-mode 802.3ad; sauh network apply")
 		m.until("LACP to aggregate both links", "grep 'Number of ports: 2' /proc/net/bonding/bond0")
-		aware := ""
+		vlanFlag := ""
 		if m == n1 {
-			aware = "--vlan-aware"
+			vlanFlag = "--vlan-aware"
 		}
 		t.Log(m.run(fmt.Sprintf(`sauh network set %s --delete cidr
 sauh network create vmbr1 --type bridge --ports bond0 --cidr %s/24 %s
 sauh network diff
-sauh network apply`, clusterNIC, m.cluster(), aware)))
+sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 		m.control("set_link", map[string]any{"name": clusterNIC, "up": false})
 	}
 	guests := map[int]*probeGuest{}
