@@ -164,7 +164,7 @@ func checkConfigurationBackup(t *testing.T) {
 	startAgent(t)
 	plan := sauh(t, "cluster", "restore", "/srv/cluster.gz", "--dry-run", "--output", "json")
 	if !strings.Contains(plan, `"cluster": "stored"`) {
-		t.Errorf("the plan is not that of the stored cluster: %s", plan)
+		t.Errorf("the plan does not match the stored cluster: %s", plan)
 	}
 }
 

@@ -49,8 +49,8 @@ Destroy guest 240 (shop)? (yes/no): `
 			t.Errorf("without --purge: %s", stderr)
 		}
 		status, stderr := runWithInput(t, n.Backend, "ct destroy 240 --purge"+a.flags, a.typed)
-		asks := a.flags == "" && a.typed != "-"
-		if (status == 0) != a.deletes || (n.Get(key) == "") != a.deletes || strings.HasPrefix(stderr, question) != asks {
+		prompts := a.flags == "" && a.typed != "-"
+		if (status == 0) != a.deletes || (n.Get(key) == "") != a.deletes || strings.HasPrefix(stderr, question) != prompts {
 			t.Errorf("%+v: status %d, %s", a, status, stderr)
 		}
 	}
@@ -66,8 +66,8 @@ func TestDeletingABackupAsksOnATerminal(t *testing.T) {
 			n.AddBackups()
 			status, stderr := runWithInput(t, n.Backend, line+a.flags, a.typed)
 			_, err := os.Stat(filepath.Join(n.Dir, "nas", "dump", demotest.MiddleOf100))
-			asks := a.flags == "" && a.typed != "-"
-			if (status == 0) != a.deletes || (err != nil) != a.deletes || strings.Contains(stderr, "(yes/no)") != asks {
+			prompts := a.flags == "" && a.typed != "-"
+			if (status == 0) != a.deletes || (err != nil) != a.deletes || strings.Contains(stderr, "(yes/no)") != prompts {
 				t.Errorf("%s, %+v: status %d, %s", line, a, status, stderr)
 			}
 		}

@@ -34,7 +34,7 @@ func TestACommandInAContainerFollowsTheTerminalAndRestoresIt(t *testing.T) {
 	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 100, Row: 30}))
 	status := make(chan int, 1)
 	go func() { status <- m.Run(t.Context(), []string{"ct", "exec", "200", "size"}) }()
-	testutil.Eventually(t, "the command runs", func() bool {
+	testutil.Eventually(t, "the command is running", func() bool {
 		return len(status) > 0 || strings.Contains(strings.Join(n.Calls(), "\n"), "terminal true")
 	})
 	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 120, Row: 40}))

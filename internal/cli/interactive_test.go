@@ -70,49 +70,49 @@ func TestCommandWaitsForStartingAgent(t *testing.T) {
 
 func TestCommandWaitsForAgentToRejoinCluster(t *testing.T) {
 	b := demotest.New(t).Backend
-	var asked atomic.Int32
+	var calls atomic.Int32
 	h := server.New(b, server.Options{})
 	absent := server.New(server.Backend{Cluster: b.Cluster, Tasks: b.Tasks, Doctor: b.Doctor, NotMember: func() error {
-		asked.Add(1)
+		calls.Add(1)
 		return model.Errorf(model.ErrUnavailable, "its agent is just starting")
 	}}, server.Options{})
 	m, out, errOut := newProgram(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if asked.Load() < 2 {
+		if calls.Load() < 2 {
 			absent.ServeHTTP(w, r)
 			return
 		}
 		h.ServeHTTP(w, r)
 	}), 0)
-	if status := m.Run(t.Context(), []string{"doctor", "n1"}); status != 0 || asked.Load() != 2 {
-		t.Errorf("status %d after %d questions, %s%s", status, asked.Load(), out, errOut)
+	if status := m.Run(t.Context(), []string{"doctor", "n1"}); status != 0 || calls.Load() != 2 {
+		t.Errorf("status %d after %d calls, %s%s", status, calls.Load(), out, errOut)
 	}
 }
 
 // quiet signals that a stream is waiting for events.
 type quiet struct {
 	api.Events
-	asked chan struct{}
+	called chan struct{}
 }
 
 func (q quiet) Next() <-chan struct{} {
 	select {
-	case q.asked <- struct{}{}:
+	case q.called <- struct{}{}:
 	default:
 	}
 	return nil
 }
 
 func TestCtrlCEndsEventStreamWithoutError(t *testing.T) {
-	b, asked := demotest.New(t).Backend, make(chan struct{}, 1)
-	b.Events = quiet{b.Events, asked}
+	b, called := demotest.New(t).Backend, make(chan struct{}, 1)
+	b.Events = quiet{b.Events, called}
 	m, _, errOut := newProgram(t, server.New(b, server.Options{}), 0)
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
-	ended := make(chan int)
-	go func() { ended <- m.Run(ctx, []string{"event"}) }()
-	<-asked
+	done := make(chan int)
+	go func() { done <- m.Run(ctx, []string{"event"}) }()
+	<-called
 	interrupt()
-	if status := <-ended; status != 0 || errOut.String() != "" {
+	if status := <-done; status != 0 || errOut.String() != "" {
 		t.Errorf("status %d, %q", status, errOut)
 	}
 }
@@ -144,7 +144,7 @@ func TestCommandsPromptOnTerminal(t *testing.T) {
 			calls[i] = strings.TrimSpace(calls[i])
 		}
 		if !slices.Equal(calls, c.calls) {
-			t.Errorf("%s: the agent was asked for %q", c.args, calls)
+			t.Errorf("%s: the agent was called with %q", c.args, calls)
 		}
 	}
 }

@@ -53,7 +53,7 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 		return map[string]string{"XDG_CONFIG_HOME": filepath.Join(home, ".config")}[name]
 	}}
 	if l, err := env.ReadLogin(); err != nil || l.User() != "root@pam" {
-		t.Errorf("the login is %s's, %v", l.User(), err)
+		t.Errorf("logged in as %s, %v", l.User(), err)
 	}
 }
 
@@ -62,7 +62,7 @@ func TestCtrlCCancelsLoginPrompt(t *testing.T) {
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
-	for typed, asked := range map[string]string{"": "(yes/no): ", "yes\n": "password for root@pam: "} {
+	for typed, prompt := range map[string]string{"": "(yes/no): ", "yes\n": "password for root@pam: "} {
 		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(typed); err != nil {
 			t.Fatal(err)
@@ -75,23 +75,23 @@ func TestCtrlCCancelsLoginPrompt(t *testing.T) {
 		}}
 		ctx, interrupt := context.WithCancel(t.Context())
 		defer interrupt()
-		ended := make(chan int)
-		go func() { ended <- m.Run(ctx, []string{"login", srv.URL, "--user", "root@pam"}) }()
-		for !strings.HasSuffix(errOut.String(), asked) {
+		done := make(chan int)
+		go func() { done <- m.Run(ctx, []string{"login", srv.URL, "--user", "root@pam"}) }()
+		for !strings.HasSuffix(errOut.String(), prompt) {
 			select {
-			case status := <-ended:
+			case status := <-done:
 				t.Fatalf("status %d, %q", status, errOut.String())
 			case <-time.After(10 * time.Millisecond):
 			}
 		}
 		interrupt()
 		select {
-		case status := <-ended:
-			if status != 130 || !strings.HasSuffix(errOut.String(), asked+"\nsauh: interrupted\n") {
+		case status := <-done:
+			if status != 130 || !strings.HasSuffix(errOut.String(), prompt+"\nsauh: interrupted\n") {
 				t.Errorf("status %d, %q", status, errOut.String())
 			}
 		case <-time.After(time.Minute):
-			t.Fatalf("it goes on asking: %q", errOut.String())
+			t.Fatalf("it prompts again: %q", errOut.String())
 		}
 	}
 }
@@ -117,8 +117,8 @@ func (s *screenText) String() string {
 // joesProvider authenticates everyone as joe, and redirects the browser back immediately.
 type joesProvider struct{}
 
-func (joesProvider) AuthURL(_ context.Context, _ access.Realm, back string, l access.OpenIDLogin) (string, error) {
-	return back + "?" + url.Values{"code": {"joe"}, "state": {l.State}}.Encode(), nil
+func (joesProvider) AuthURL(_ context.Context, _ access.Realm, redirect string, l access.OpenIDLogin) (string, error) {
+	return redirect + "?" + url.Values{"code": {"joe"}, "state": {l.State}}.Encode(), nil
 }
 
 func (joesProvider) Claims(context.Context, access.Realm, string, string, access.OpenIDLogin) (map[string]any, error) {
@@ -152,13 +152,13 @@ func TestBrowserLoginLogsInCommandLine(t *testing.T) {
 	}
 	_, port, _ := net.SplitHostPort(free.Addr().String())
 	free.Close()
-	ended := make(chan int)
+	done := make(chan int)
 	go func() {
-		ended <- m.Run(t.Context(), []string{"login", srv.URL, "--realm", "corp", "--fingerprint", shown, "--port", port})
+		done <- m.Run(t.Context(), []string{"login", srv.URL, "--realm", "corp", "--fingerprint", shown, "--port", port})
 	}()
 	for opened := false; ; {
 		select {
-		case status := <-ended:
+		case status := <-done:
 			if want := "logged in to " + srv.URL + " as joe@corp; run 'sauh logout' to log out\n"; status != 0 || out.String() != want {
 				t.Errorf("status %d, %q, %q", status, out.String(), errOut.String())
 			}
@@ -166,7 +166,7 @@ func TestBrowserLoginLogsInCommandLine(t *testing.T) {
 		case <-time.After(10 * time.Millisecond):
 		}
 		_, address, _ := strings.Cut(errOut.String(), "on this host:\n  ")
-		if address, whole := strings.CutSuffix(address, "\n"); whole && !opened {
+		if address, complete := strings.CutSuffix(address, "\n"); complete && !opened {
 			opened = true
 			page, err := http.Get(address)
 			if err != nil {

@@ -22,8 +22,8 @@ func TestDisablingYourOwnAccountAsksOnATerminal(t *testing.T) {
 		m.Env.Stdin = slave
 		status := m.Run(t.Context(), strings.Fields("user disable "+c.args))
 		enabled := testutil.Value(b.Access.AccessDB())(t).Users["root@pam"].Enabled
-		asked := strings.Contains(errOut.String(), "your own account")
-		if enabled == c.disabled || (status == 0) != c.disabled || asked != (c.typed != "") {
+		prompted := strings.Contains(errOut.String(), "your own account")
+		if enabled == c.disabled || (status == 0) != c.disabled || prompted != (c.typed != "") {
 			t.Errorf("%+v: status %d, enabled %t, %q", c, status, enabled, errOut)
 		}
 	}

@@ -36,7 +36,7 @@ func TestTheExamplesOfThePvesmManual(t *testing.T) {
 	const ok, refused = true, false
 	for _, c := range []struct {
 		line   string
-		works  bool
+		wantOK bool
 		output string // a pattern for standard output followed by standard error
 	}{
 		{"add dir local --path DIR/var/lib/vz --content images,iso,vztmpl", ok, `^$`},
@@ -120,7 +120,7 @@ func TestTheExamplesOfThePvesmManual(t *testing.T) {
 		}}
 		status := program.Run(t.Context(), args)
 		got := strings.ReplaceAll(stdout.String()+stderr.String(), dir, "DIR")
-		if (status == 0) != c.works || !regexp.MustCompile(c.output).MatchString(got) {
+		if (status == 0) != c.wantOK || !regexp.MustCompile(c.output).MatchString(got) {
 			t.Errorf("pvesm %s: exit status %d and output\n%swant %s", c.line, status, got, c.output)
 		}
 	}

@@ -82,7 +82,7 @@ func TestTheSameVerbsWorkForEveryNoun(t *testing.T) {
 		}
 	}
 	if cmd, _, _ := tree().Find([]string{"cluster", "add"}); cmd.Name() != "cluster" {
-		t.Error("'sauh cluster add n2' makes a cluster called n2")
+		t.Error("'sauh cluster add n2' creates a cluster called n2")
 	}
 }
 

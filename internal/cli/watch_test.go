@@ -20,21 +20,21 @@ import (
 )
 
 // watched watches a command that prints its run number and returns each of ends in turn. Then it simulates Ctrl-C.
-func watched(t *testing.T, out io.Writer, format string, ends ...error) (stderr string, err error) {
+func watched(t *testing.T, out io.Writer, format string, results ...error) (stderr string, err error) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var errOut bytes.Buffer
 	env := &command.Env{Stdout: out, Stderr: &errOut, Now: func() time.Time { return time.Unix(0, 0).UTC() }}
 	w, n := &watch{env: env, out: out, format: format}, 0
 	err = w.run(ctx, time.Millisecond, func() error {
-		if n++; n > len(ends) {
+		if n++; n > len(results) {
 			stop()
 			return ctx.Err()
 		}
-		if ends[n-1] == nil {
+		if results[n-1] == nil {
 			fmt.Fprintf(env.Stdout, "time %d\n", n)
 		}
-		return ends[n-1]
+		return results[n-1]
 	})
 	if env.Stdout != out {
 		t.Error("standard output was not restored")
@@ -44,11 +44,11 @@ func watched(t *testing.T, out io.Writer, format string, ends ...error) (stderr 
 
 func TestWatchRepeatsUntilCtrlC(t *testing.T) {
 	unreachable := &client.UnreachableError{Address: "/run/sauh/api.sock", Err: io.EOF}
-	const gone = "the Sauh agent on /run/sauh/api.sock closed the connection without responding; check that it is running and retry\n"
+	const agentDown = "the Sauh agent on /run/sauh/api.sock closed the connection without responding; check that it is running and retry\n"
 	for format, want := range map[string][2]string{
-		"table": {"time 1\n\n" + gone + "\ntime 3\n", ""},
-		"json":  {"time 1\ntime 3\n", "sauh: " + gone},
-		"yaml":  {"time 1\n---\ntime 3\n", "sauh: " + gone},
+		"table": {"time 1\n\n" + agentDown + "\ntime 3\n", ""},
+		"json":  {"time 1\ntime 3\n", "sauh: " + agentDown},
+		"yaml":  {"time 1\n---\ntime 3\n", "sauh: " + agentDown},
 	} {
 		var out bytes.Buffer
 		stderr, err := watched(t, &out, format, nil, unreachable, nil)
@@ -61,7 +61,7 @@ func TestWatchRepeatsUntilCtrlC(t *testing.T) {
 func TestWatchStopsOnPermanentError(t *testing.T) {
 	no := model.Errorf(model.ErrNotFound, "guest 999 does not exist")
 	if _, err := watched(t, io.Discard, "table", nil, no, nil); !errors.Is(err, no) {
-		t.Errorf("it goes on after %v", err)
+		t.Errorf("watch continues after %v", err)
 	}
 	if _, err := watched(t, io.Discard, "table", &client.UnreachableError{Err: io.EOF}, nil); err == nil {
 		t.Error("watch waits for an agent that never responded")

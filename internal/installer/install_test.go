@@ -221,7 +221,7 @@ func TestTheAnswerFileComesFromTheOnlyLabeledFileSystem(t *testing.T) {
 		t.Errorf("got %q, %v", text, err)
 	}
 	if disks := testutil.Value(s.Disks(t.Context()))(t); len(disks) != 1 || disks[0].Name != "sda" {
-		t.Errorf("the disks to install on are %v, want only sda", disks)
+		t.Errorf("the installation targets are %v, want only sda", disks)
 	}
 	s.Devices = append(s.Devices, installer.Disk{Name: "sr1", Label: "proxmox-ais"})
 	if _, err := read(); !strings.Contains(fmt.Sprint(err), "/dev/sdb and /dev/sr1 both") {

@@ -107,7 +107,7 @@ func setFault(t *testing.T, r *Lab, node string, f BMCFault) {
 
 func switchByBMC(t *testing.T, r *Lab, typ string) {
 	if got := fenceFrom(t, r, typ, "n1", "ask", "n2"); !strings.Contains(got, "power state is on") {
-		t.Errorf("a node that is on: %s", got)
+		t.Errorf("powered-on node: %s", got)
 	}
 	for _, c := range []struct {
 		fault BMCFault
@@ -134,11 +134,11 @@ func switchByBMC(t *testing.T, r *Lab, typ string) {
 	}
 	// The BMC outlives its node, unless a fault ties it to the node's power.
 	if got := fenceFrom(t, r, typ, "n3", "ask", "n2"); got != "proof" {
-		t.Errorf("a node that is off: %s", got)
+		t.Errorf("powered-off node: %s", got)
 	}
 	setFault(t, r, "n2", "tied")
 	if got := fenceFrom(t, r, typ, "n3", "ask", "n2"); got == "proof" {
-		t.Error("a BMC without power proved something")
+		t.Error("a BMC without power confirmed the fence")
 	}
 	power(t, r, "n2", PowerOn)
 	if got := fenceFrom(t, r, typ, "n3", "ask", "n2"); !strings.Contains(got, "power state is on") {
@@ -176,13 +176,13 @@ func TestIPMIReportsActualPowerState(t *testing.T) {
 	setFault(t, r, "n2", "lie")
 	checkReport("a liar", "proof") // a cluster's fence tests exist to detect this
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" || nodeStatus(t, r, "n2").Power != StateOn {
-		t.Errorf("shot by a liar: %s", got)
+		t.Errorf("fenced by a BMC that falsely reports off: %s", got)
 	}
 	setFault(t, r, "n2", "early")
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" {
 		t.Errorf("fenced by a BMC that reports off too early: %s", got)
 	}
-	testutil.Eventually(t, "off in the end", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
+	testutil.Eventually(t, "the node is eventually off", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
 	setFault(t, r, "n2", "none")
 	chassis := func(words ...string) (string, error) { return runChassis(t.Context(), r.Dir(), "n2", words) }
 	if _, err := chassis("set", "power", "1"); err != nil || nodeStatus(t, r, "n2").Power != StateOn {

@@ -100,6 +100,6 @@ func TestAnErrorKeepsItsKindOverTheSocket(t *testing.T) {
 		}
 	}
 	if err := (response{}).err(); err != nil {
-		t.Errorf("no error became %v", err)
+		t.Errorf("a nil error became %v", err)
 	}
 }

@@ -45,7 +45,7 @@ func TestNodeIsIsolated(t *testing.T) {
 	}
 	sh(t, r, "n1", "echo x > /srv/nas/f && echo y > /root/f && echo z > /tmp/f")
 	if got := sh(t, r, "n2", "cat /srv/nas/f; ls /root/f /tmp/f 2>/dev/null | wc -l"); got != "x\n0" {
-		t.Errorf("n2 sees %q: the NAS is shared, nothing else", got)
+		t.Errorf("n2 sees %q, want only the NAS to be shared", got)
 	}
 	if _, err := os.Stat(filepath.Join(r.NAS(), "f")); err != nil {
 		t.Error(err)
@@ -206,7 +206,7 @@ func TestPowerOffKillsEverythingAtOnce(t *testing.T) {
 		t.Errorf("second power off: %+v", again)
 	}
 	if _, err := r.Exec(t.Context(), "n1", "true").CombinedOutput(); err == nil {
-		t.Error("exec works in a node that is off")
+		t.Error("exec works in a powered-off node")
 	}
 	power(t, r, "n1", PowerOn)
 	after := nodeStatus(t, r, "n1")
@@ -226,7 +226,7 @@ func TestPowerOffSendsNothingToPeers(t *testing.T) {
 	power(t, r, "n1", PowerOff)
 	_, _ = in.Write([]byte("\n"))
 	if got, _ := out.ReadString('\n'); got != "silent\n" {
-		t.Errorf("the peer's connection: %q, want silence: no FIN, no RST", got)
+		t.Errorf("the peer's connection: %q, want neither FIN nor RST", got)
 	}
 }
 
@@ -246,7 +246,7 @@ func TestAWatchdogThatIsNotFedResetsTheNode(t *testing.T) {
 	began := time.Now()
 	out, err := r.Exec(t.Context(), "n1", "sauh", "helper", "starve").CombinedOutput()
 	if code := exitCode(err); code != 137 {
-		t.Fatalf("the holder of the watchdog ended with %v: %s", err, out)
+		t.Fatalf("the watchdog holder exited with %v: %s", err, out)
 	}
 	if took := time.Since(began); took < 900*time.Millisecond {
 		t.Errorf("reset after %v, the timeout is 1 s", took)
@@ -307,9 +307,9 @@ func TestUnitsRestartAsConfigured(t *testing.T) {
 		return strings.Count(string(text), "began")
 	}
 	testutil.Eventually(t, "two restarts", func() bool { return began("always") >= 3 })
-	testutil.Eventually(t, "the unit without restart began", func() bool { return began("once") > 0 })
+	testutil.Eventually(t, "the unit without restart has started", func() bool { return began("once") > 0 })
 	if n := began("once"); n != 1 {
-		t.Errorf("a unit without restart began %d times", n)
+		t.Errorf("a unit without restart started %d times", n)
 	}
 	testutil.Eventually(t, "only the child of the unit with KeepRest is left", func() bool {
 		return sh(t, r, "n1", "pgrep -x -a -f 'sleep 500[12]' | cut -d' ' -f3") == "5001"
@@ -351,7 +351,7 @@ func TestExecPassesStreamsAndStatus(t *testing.T) {
 	cancel()
 	_ = cmd.Wait()
 	if got := count(); got != "0" {
-		t.Error("a cancelled program runs on in the node")
+		t.Error("a cancelled program keeps running in the node")
 	}
 }
 
@@ -455,12 +455,12 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 			}
 			for _, pid := range bmcs {
 				if err := unix.Kill(pid, 0); !errors.Is(err, unix.ESRCH) {
-					t.Errorf("BMC %d is left: %v", pid, err)
+					t.Errorf("BMC %d still exists: %v", pid, err)
 				}
 			}
 			for _, path := range []string{c.Dir, pointerPath(c.Name)} {
 				if exists(path) {
-					t.Errorf("%s is left", path)
+					t.Errorf("%s still exists", path)
 				}
 			}
 			if again, err := Down(t.Context(), c.Name, false); err != nil || len(again) != 0 {
@@ -500,18 +500,18 @@ func TestUpRefusesAndChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	for what, c := range map[string]struct {
-		change func(*Config)
-		kind   error
-		says   string
+		change  func(*Config)
+		kind    error
+		wantErr string
 	}{
-		"a lab of that name":  {func(c *Config) { c.Name = r.Name() }, model.ErrExists, "already exists"},
-		"a bad name":          {func(c *Config) { c.Name = "../x" }, model.ErrInvalid, "is not a valid lab name"},
-		"no nodes":            {func(c *Config) { c.Nodes = -1 }, model.ErrInvalid, "1 to 32 nodes"},
-		"too many nodes":      {func(c *Config) { c.Nodes = 33 }, model.ErrInvalid, "1 to 32 nodes"},
-		"a full directory":    {func(c *Config) { c.Dir = full }, model.ErrInvalid, "is not empty"},
-		"a long directory":    {func(c *Config) { c.Dir += strings.Repeat("x", 100) }, model.ErrInvalid, "too long"},
-		"no such binary":      {func(c *Config) { c.Binary = "/nonexistent" }, model.ErrInvalid, "is not an executable"},
-		"a binary of its own": {func(c *Config) { c.Binary = "/bin/false" }, nil, "the supervisor exited"},
+		"a lab of that name": {func(c *Config) { c.Name = r.Name() }, model.ErrExists, "already exists"},
+		"a bad name":         {func(c *Config) { c.Name = "../x" }, model.ErrInvalid, "is not a valid lab name"},
+		"no nodes":           {func(c *Config) { c.Nodes = -1 }, model.ErrInvalid, "1 to 32 nodes"},
+		"too many nodes":     {func(c *Config) { c.Nodes = 33 }, model.ErrInvalid, "1 to 32 nodes"},
+		"a full directory":   {func(c *Config) { c.Dir = full }, model.ErrInvalid, "is not empty"},
+		"a long directory":   {func(c *Config) { c.Dir += strings.Repeat("x", 100) }, model.ErrInvalid, "too long"},
+		"no such binary":     {func(c *Config) { c.Binary = "/nonexistent" }, model.ErrInvalid, "is not an executable"},
+		"a custom binary":    {func(c *Config) { c.Binary = "/bin/false" }, nil, "the supervisor exited"},
 		"a missing unit": {func(c *Config) {
 			c.Units = []Unit{{Name: "x", Argv: []string{"no-such-program"}}}
 		}, nil, "boot n1: start x"},
@@ -520,7 +520,7 @@ func TestUpRefusesAndChangesNothing(t *testing.T) {
 		conf := good
 		c.change(&conf)
 		_, err := Up(t.Context(), conf)
-		if err == nil || !strings.Contains(err.Error(), c.says) || c.kind != nil && !errors.Is(err, c.kind) {
+		if err == nil || !strings.Contains(err.Error(), c.wantErr) || c.kind != nil && !errors.Is(err, c.kind) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if exists(good.Dir) || len(observeHost(t, good).Cgroups) != 0 || exists(pointerPath(good.Name)) {

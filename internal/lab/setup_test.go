@@ -24,8 +24,8 @@ func exchange(t *testing.T, address, text string) string {
 	defer c.Close()
 	_, _ = c.Write([]byte(text))
 	_ = c.(*net.TCPConn).CloseWrite()
-	answer, _ := io.ReadAll(c)
-	return string(answer)
+	reply, _ := io.ReadAll(c)
+	return string(reply)
 }
 
 func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
@@ -46,15 +46,15 @@ func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	listeners.Close()
-	answers := func(node string) {
+	mustRespond := func(node string) {
 		t.Helper()
 		address := nodeStatus(t, r, node).Forward
 		testutil.Eventually(t, node+" answers", func() bool { return exchange(t, address, "hello") == node+": hello" })
 	}
-	answers("n1")
-	answers("n2")
+	mustRespond("n1")
+	mustRespond("n2")
 	power(t, r, "n2", PowerCycle)
-	answers("n2")
+	mustRespond("n2")
 	port := listeners[0].Addr().(*net.TCPAddr).Port
 	if _, err := ListenLoopback(port, 1); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("listen on a forwarded port: %v", err)
@@ -96,7 +96,7 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 	order("lab node")
 	power(t, r, "n1", PowerCycle)
 	order("node unit")
-	testutil.Eventually(t, "its daemon runs", func() bool { return sh(t, r, "n1", "pgrep -c -x -f 'sleep 4714' || true") == "1" })
+	testutil.Eventually(t, "its daemon is running", func() bool { return sh(t, r, "n1", "pgrep -c -x -f 'sleep 4714' || true") == "1" })
 	if got := sh(t, r, "n1", "cat /var/log/sauh/lab-boot.log"); !strings.Contains(got, "exit status 3") {
 		t.Errorf("the log of the script: %s", got)
 	}

@@ -55,10 +55,10 @@ func TestNodesReachTheOutsideOnlyOnceItIsAdded(t *testing.T) {
 	o := testutil.Value(r.AddOutside(t.Context()))(t)
 	defer o.Close()
 	server := net.JoinHostPort(OutsideAddress, servePeerAddress(t, testutil.Value(o.Listen(0))(t)))
-	reaches := func() bool { return seenAs(t, r, "n1", server) == MgmtAddress(1) }
-	testutil.Eventually(t, "n1 reaches the outside", reaches)
+	reachable := func() bool { return seenAs(t, r, "n1", server) == MgmtAddress(1) }
+	testutil.Eventually(t, "n1 reaches the outside", reachable)
 	power(t, r, "n1", PowerCycle)
-	testutil.Eventually(t, "n1 reaches the outside after a power cycle", reaches)
+	testutil.Eventually(t, "n1 reaches the outside after a power cycle", reachable)
 	testutil.Must(t, o.Do(func() error {
 		if routes, err := netlink.RouteGet(net.ParseIP("10.10.10.5")); err == nil {
 			t.Errorf("the outside has a route to other networks: %v", routes)
@@ -105,7 +105,7 @@ func TestUplinkReachesHostNetworkButNotLoopback(t *testing.T) {
 	})
 	testutil.Must(t, r.SetInternet(t.Context(), false))
 	if r.ServiceRunning(internetService) || seenAs(t, r, "n1", hostAddress+":"+port) != "" {
-		t.Error("the way out is still open")
+		t.Error("the uplink is still open")
 	}
 	if got := sh(t, r, "n1", "ip route show default; cat /etc/resolv.conf || true"); got != resolver {
 		t.Errorf("the node's default route and resolv.conf are %q, want %q", got, resolver)

@@ -190,13 +190,13 @@ func TestAnotherNetworkManagerIsNamedAndLeftAlone(t *testing.T) {
 }
 
 func TestAFailedReloadRestoresTheNetwork(t *testing.T) {
-	for want, sabotage := range map[string]func(*setuptest.Debian) error{
+	for want, inject := range map[string]func(*setuptest.Debian) error{
 		"no such module":         func(*setuptest.Debian) error { return errors.New("no such module") },
 		"did not create":         func(d *setuptest.Debian) error { d.Links = d.Links[:1]; return nil },
 		"default route was lost": func(d *setuptest.Debian) error { d.Links[1].Gateways = nil; return nil },
 	} {
 		d := setuptest.New(t)
-		d.Sabotage = func() error { return sabotage(d) }
+		d.Sabotage = func() error { return inject(d) }
 		before := d.Files()
 		plan, err := d.Plan(t.Context(), twoNetworks())
 		testutil.Must(t, err)

@@ -106,8 +106,8 @@ func TestSynchronousReplicationMayLoseNothingAndSkipsNoExperiment(t *testing.T) 
 	for _, s := range specs {
 		scheduled := s
 		scheduled.Storage = "zfs"
-		if why := skipReason(site, s); s.Storage == "zfs-sync" && why != skipReason(site, scheduled) {
-			t.Errorf("%s: the obstacle is %q", s.Name, why)
+		if reason := skipReason(site, s); s.Storage == "zfs-sync" && reason != skipReason(site, scheduled) {
+			t.Errorf("%s: the obstacle is %q", s.Name, reason)
 		}
 	}
 }
@@ -278,15 +278,15 @@ func TestTheEstimateCountsEachBootOfAnEmulatedImage(t *testing.T) {
 func TestAnyFourTrialsHaveEachOrderOfThePairInEachDirection(t *testing.T) {
 	// An experiment can be resumed at any trial, and can inherit its guests on different nodes.
 	for first := 1; first <= 4; first++ {
-		for _, twinAway := range []bool{false, true} {
-			away, seen := false, map[string]bool{}
+		for _, twinOnOtherNode := range []bool{false, true} {
+			onOtherNode, seen := false, map[string]bool{}
 			for number := first; number < first+4; number++ {
-				order, from := trialOrder(number, away == twinAway), map[method]bool{}
+				order, from := trialOrder(number, onOtherNode == twinOnOtherNode), map[method]bool{}
 				for _, m := range order {
 					if m == bySauh {
-						from[m], away = away, !away
+						from[m], onOtherNode = onOtherNode, !onOtherNode
 					} else {
-						from[m], twinAway = twinAway, !twinAway
+						from[m], twinOnOtherNode = twinOnOtherNode, !twinOnOtherNode
 					}
 				}
 				if len(order) != 3 || len(from) != 3 || order[1] == byPlain || from[bySauh] != from[byTuned] {

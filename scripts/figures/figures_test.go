@@ -189,7 +189,7 @@ func completeOutput(t *testing.T) output {
 }
 
 // generate returns the page after an update, and the notes or the error.
-func (o output) generate(t *testing.T, page string) (updated, said string) {
+func (o output) generate(t *testing.T, page string) (updated, messages string) {
 	out := t.TempDir()
 	for dir, s := range o.studies {
 		testutil.Must(t, os.Mkdir(filepath.Join(out, dir), 0o755))
@@ -231,7 +231,7 @@ func TestEachRowShowsItsNewestResultWithItsCommitAndHost(t *testing.T) {
 		o.studies[benchMigration].Find("migration-idle").Trials[i].Set(result.TunedDowntimeMS, 8)
 		o.studies[benchMigration].Find("migration-idle").Trials[i].Set(result.TunedTotalMS, 13)
 	}
-	got, said := o.generate(t, page)
+	got, messages := o.generate(t, page)
 	const usual = "3 ms (2–4, median of 3) = 1.5 × 2 ms"
 	for _, want := range []string{
 		"|---|\n| A | Some CPU, 2 cores, 24 GiB, Debian 13, Linux 6.12 |\n| B | Other CPU, 2 cores, 24 GiB, Debian 13, Linux 6.12 |\n\n",
@@ -247,7 +247,7 @@ func TestEachRowShowsItsNewestResultWithItsCommitAndHost(t *testing.T) {
 		"| Idle | 1.69 (1.25–2.13, 8 pairs) **missed** | 1.04 (0.76–1.31, 8 pairs) inconclusive | ",
 		"its measurement failed", " and 0 stay as they were",
 	} {
-		if !strings.Contains(got+said, want) {
+		if !strings.Contains(got+messages, want) {
 			t.Errorf("the output lacks %q", want)
 		}
 	}
@@ -258,7 +258,7 @@ func TestEachRowShowsItsNewestResultWithItsCommitAndHost(t *testing.T) {
 		t.Error("a second run changes the page")
 	}
 	if t.Failed() {
-		t.Log(got, said)
+		t.Log(got, messages)
 	}
 }
 
@@ -277,7 +277,7 @@ func TestARowChangesOnlyIfAllOfItsFiguresHaveAResult(t *testing.T) {
 
 func TestUnusableResultsAreNamedAndLeftOut(t *testing.T) {
 	page := read(t, root+pagePath)
-	for want, spoil := range map[string]func(output){
+	for want, corrupt := range map[string]func(output){
 		"study: it was run with options": func(o output) { o.studies[fullStudy].Settings.Quick = true },
 		"study: it is incomplete":        func(o output) { o.studies[fullStudy].Find("ksm").Runs++ },
 		"study: it names no commit":      func(o output) { o.studies[fullStudy].Environment.Host.Commit = "" },
@@ -290,9 +290,9 @@ func TestUnusableResultsAreNamedAndLeftOut(t *testing.T) {
 	} {
 		o := completeOutput(t)
 		o.studies, o.lines = map[string]*result.Study{fullStudy: o.studies[fullStudy]}, map[string][]any{}
-		spoil(o)
-		if got, said := o.generate(t, page); !strings.Contains(said, want) || got != page {
-			t.Errorf("got %s, and the page changed: %v; want %q", said, got != page, want)
+		corrupt(o)
+		if got, messages := o.generate(t, page); !strings.Contains(messages, want) || got != page {
+			t.Errorf("got %s, and the page changed: %v; want %q", messages, got != page, want)
 		}
 	}
 }

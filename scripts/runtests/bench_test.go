@@ -14,8 +14,8 @@ import (
 func TestBenchmarksContinueWithoutRepeatingAMissedTarget(t *testing.T) {
 	h := history{dir: t.TempDir(), revision: "one", measures: true}
 	for _, tt := range []struct {
-		why, hang, want string
-		named           bool
+		name, hang, want string
+		named            bool
 	}{
 		{"the budget ends", "TestB2", "TestA TestAFails TestB1", false},
 		{"a has finished", "", "TestB2", false},
@@ -29,7 +29,7 @@ func TestBenchmarksContinueWithoutRepeatingAMissedTarget(t *testing.T) {
 		h.keepFailed = !tt.named
 		testutil.Must(t, h.run(ctx, areas, true, r))
 		if got := strings.Join(w.ended, " "); got != tt.want || r.ok() {
-			t.Fatalf("%s: ran %q and passed: %v; want %q and a failure", tt.why, got, r.ok(), tt.want)
+			t.Fatalf("%s: ran %q and passed: %v; want %q and a failure", tt.name, got, r.ok(), tt.want)
 		}
 	}
 }

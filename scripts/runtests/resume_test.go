@@ -51,16 +51,16 @@ func (w *watcher) Write(p []byte) (int, error) {
 func TestAFullRunContinuesWhereItStoppedAndTakesTheStalestAreaFirst(t *testing.T) {
 	dir := t.TempDir()
 	for _, tt := range []struct {
-		why, revision, hang string
-		resume              bool
-		want, status        string
+		name, revision, hang string
+		resume               bool
+		want, status         string
 	}{
 		{"the budget ends", "one", "TestB2", true, "TestA TestB1", "passed: a unfinished: b (1 done) not_run: c"},
 		{"no progress", "one", "TestB2", true, "", "passed: a unfinished: b (1 done) not_run: c"},
-		{"b has had its turn", "one", "", true, "TestC TestCFails TestB2", "passed: a, b failed: c"},
+		{"b has already run", "one", "", true, "TestC TestCFails TestB2", "passed: a, b failed: c"},
 		{"only the failure is left", "one", "", true, "TestCFails", "passed: a, b failed: c"},
 		{"new code", "two", "TestC", true, "TestA TestB1 TestB2", "passed: a, b unfinished: c"},
-		{"c is the stalest", "three", "TestB1", true, "TestC TestCFails TestA", "passed: a failed: c unfinished: b"},
+		{"c ran longest ago", "three", "TestB1", true, "TestC TestCFails TestA", "passed: a failed: c unfinished: b"},
 		{"named areas run again", "one", "", false, "TestA TestB1 TestB2 TestC TestCFails", "passed: a, b failed: c"},
 	} {
 		areas := []area{
@@ -76,10 +76,10 @@ func TestAFullRunContinuesWhereItStoppedAndTakesTheStalestAreaFirst(t *testing.T
 			status = append(status, strings.ReplaceAll(line[8:], "not run", "not_run"))
 		}
 		if got := strings.Join(w.ended, " "); got != tt.want || strings.Join(status, " ") != tt.status {
-			t.Fatalf("%s: ran %q with the status %q, want %q and %q", tt.why, got, status, tt.want, tt.status)
+			t.Fatalf("%s: ran %q with the status %q, want %q and %q", tt.name, got, status, tt.want, tt.status)
 		}
 		if r.ok() == strings.Contains(tt.want, "Fails") {
-			t.Errorf("%s: passed: %v", tt.why, r.ok())
+			t.Errorf("%s: passed: %v", tt.name, r.ok())
 		}
 	}
 }
@@ -126,6 +126,6 @@ func TestABadTimeBudgetIsRefused(t *testing.T) {
 		}
 	}
 	if _, err := parseBudget("5", "test"); err == nil {
-		t.Error("make test accepts a budget that it does not keep")
+		t.Error("make test accepts a budget that it does not enforce")
 	}
 }

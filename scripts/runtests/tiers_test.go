@@ -107,7 +107,7 @@ func TestTheRaceTierRunsEveryPackageWithGoroutinesOnce(t *testing.T) {
 
 func TestWhatAMachineCannotRunIsNamedAndFailsOnlyInCI(t *testing.T) {
 	src := repository(t)
-	for why, m := range map[string]machine{
+	for reason, m := range map[string]machine{
 		"no root":     {noLab: "no root"},
 		"no Node.js":  {noWeb: "no Node.js", noBrowser: "no Node.js"},
 		"no Chromium": {noBrowser: "no Chromium"},
@@ -117,14 +117,14 @@ func TestWhatAMachineCannotRunIsNamedAndFailsOnlyInCI(t *testing.T) {
 			for _, test := range f.tests {
 				want := isUnitTest(f) || m.noLab == "" && test != coreWebTest && slices.Contains(coreTests(), test)
 				if got := runs(p, f, test) > 0; got != want {
-					t.Errorf("%s: %s runs: %v", why, test, got)
+					t.Errorf("%s: %s runs: %v", reason, test, got)
 				}
 			}
 		}
 		for _, ci := range []bool{false, true} {
 			r := newReport(io.Discard, io.Discard)
-			if notes := p.notes(ci, r); !strings.HasSuffix(notes[0], "because "+why+".") || r.ok() == ci {
-				t.Errorf("%s, CI %v: passed: %v, with the notes %q", why, ci, r.ok(), notes)
+			if notes := p.notes(ci, r); !strings.HasSuffix(notes[0], "because "+reason+".") || r.ok() == ci {
+				t.Errorf("%s, CI %v: passed: %v, with the notes %q", reason, ci, r.ok(), notes)
 			}
 		}
 	}

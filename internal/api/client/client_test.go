@@ -98,7 +98,7 @@ func TestErrorResponseMatchesItsSentinel(t *testing.T) {
 		_, err := agent(t, n).StartGuest(t.Context(), "n1", 101)
 		var e *client.Error
 		if !errors.Is(err, kind) || !errors.As(err, &e) {
-			t.Errorf("%v came as %v", kind, err)
+			t.Errorf("%v was received as %v", kind, err)
 		}
 		if !errors.Is(kind, model.ErrNoQuorum) && err.Error() != "a sentence" {
 			t.Errorf("%v says %q", kind, err)
@@ -199,9 +199,9 @@ func TestWaitTaskToleratesShortOutage(t *testing.T) {
 	n := demotest.New(t)
 	n.PlanOnly = true
 	inner := server.New(n.Backend, server.Options{})
-	var asked atomic.Int32 // the client retries a broken request on another connection
+	var requests atomic.Int32 // the client retries a broken request on another connection
 	c := dial(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.Contains(r.URL.Path, "/tasks/") && asked.Add(1) <= 3 {
+		if strings.Contains(r.URL.Path, "/tasks/") && requests.Add(1) <= 3 {
 			panic(http.ErrAbortHandler)
 		}
 		inner.ServeHTTP(w, r)
@@ -210,8 +210,8 @@ func TestWaitTaskToleratesShortOutage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.WaitTask(t.Context(), upid, nil, nil); err != nil || asked.Load() <= 3 {
-		t.Errorf("got %v after %d requests", err, asked.Load())
+	if err := c.WaitTask(t.Context(), upid, nil, nil); err != nil || requests.Load() <= 3 {
+		t.Errorf("got %v after %d requests", err, requests.Load())
 	}
 }
 

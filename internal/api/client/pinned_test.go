@@ -41,7 +41,7 @@ func TestALoginSurvivesNewCertificatesForTheServersName(t *testing.T) {
 	server.StartTLS()
 	defer server.Close()
 	address := strings.Replace(server.URL, "127.0.0.1", "localhost", 1)
-	ask := func(pinned string) error {
+	connect := func(pinned string) error {
 		c := New(Options{URL: address, Fingerprint: pinned})
 		defer c.Close()
 		return c.get(t.Context(), "/version", nil, nil)
@@ -49,13 +49,13 @@ func TestALoginSurvivesNewCertificatesForTheServersName(t *testing.T) {
 	first := sum(named.Load())
 	for expected, want := range map[string]string{"": sum(own), sum(own): sum(own), first: first} {
 		got, err := New(Options{URL: address}).Fingerprint(t.Context(), func(s string) bool { return s == expected })
-		if testutil.Must(t, errors.Join(err, ask(got))); got != want {
+		if testutil.Must(t, errors.Join(err, connect(got))); got != want {
 			t.Errorf("expecting %q, the fingerprint is %s", expected, got)
 		}
 	}
 	named.Store(issue())
-	testutil.Must(t, ask(sum(own)))
-	if err := ask(first); err == nil || !strings.Contains(err.Error(), "differs from the trusted one") {
+	testutil.Must(t, connect(sum(own)))
+	if err := connect(first); err == nil || !strings.Contains(err.Error(), "differs from the trusted one") {
 		t.Errorf("with a replaced certificate: %v", err)
 	}
 }

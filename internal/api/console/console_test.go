@@ -32,7 +32,7 @@ func TestChallengeResponseMatchesClients(t *testing.T) {
 		t.Fatal(err)
 	}
 	const want = "b866924125c8eebb9debc1db61c538e2"
-	for _, password := range []string{"password", "password and what is behind its eighth character"} {
+	for _, password := range []string{"password", "password with characters after the eighth"} {
 		if got := hex.EncodeToString(encrypt(password, challenge)); got != want {
 			t.Errorf("%s: got %s, want %s", password, got, want)
 		}
@@ -72,9 +72,9 @@ func view(conn net.Conn, version byte, password string) (result []byte, err erro
 
 func TestPasswordLoginForEachRFBVersion(t *testing.T) {
 	for _, tc := range []struct {
-		version         byte
-		password, heard string
-		end             error
+		version            byte
+		password, received string
+		end                error
 	}{
 		{'3', "s3cret..", "\x00\x00\x00\x00", nil},
 		{'7', "s3cret..", "\x00\x00\x00\x00", nil},
@@ -88,9 +88,9 @@ func TestPasswordLoginForEachRFBVersion(t *testing.T) {
 			served <- ServeDisplay(near, "s3cret..")
 			near.Close()
 		}()
-		heard, err := view(far, tc.version, tc.password)
-		if string(heard) != tc.heard || err != nil {
-			t.Errorf("version 3.%c with %s receives %q, %v; want %q", tc.version, tc.password, heard, err, tc.heard)
+		received, err := view(far, tc.version, tc.password)
+		if string(received) != tc.received || err != nil {
+			t.Errorf("version 3.%c with %s receives %q, %v; want %q", tc.version, tc.password, received, err, tc.received)
 		}
 		if err := <-served; !errors.Is(err, tc.end) {
 			t.Errorf("version 3.%c with %s ends with %v, want %v", tc.version, tc.password, err, tc.end)
@@ -119,10 +119,10 @@ func TestConnectDisplayWithoutPassword(t *testing.T) {
 		t.Fatal(err)
 	}
 	if rest, err := io.ReadAll(display); string(rest) != "what it shows" || err != nil {
-		t.Errorf("then there is %q, %v", rest, err)
+		t.Errorf("the next read returned %q, %v", rest, err)
 	}
 	if got := display.received.String(); got != greeting+"\x01" {
-		t.Errorf("it received %q", got)
+		t.Errorf("the server received %q", got)
 	}
 	for data, want := range map[string]string{
 		greeting:                              "EOF",
@@ -150,7 +150,7 @@ func TestTerminalDecodesInput(t *testing.T) {
 		t.Errorf("got %q, %v", got, err)
 	}
 	if want := [][2]uint16{{80, 24}}; !slices.Equal(sizes, want) {
-		t.Errorf("the window's sizes are %v, want %v", sizes, want)
+		t.Errorf("the window sizes are %v, want %v", sizes, want)
 	}
 	if got := client.received.String(); got != "OK" {
 		t.Errorf("the client received %q", got)
@@ -206,7 +206,7 @@ func FuzzTerminal(f *testing.F) {
 		typed, err1 := io.ReadAll(whole)
 		again, err2 := io.ReadAll(parts)
 		if !bytes.Equal(typed, again) || (err1 == nil) != (err2 == nil) || len(typed) > len(data) {
-			t.Errorf("%q is %q, %v, and in parts %q, %v", data, typed, err1, again, err2)
+			t.Errorf("%q gives %q, %v, and in fragments %q, %v", data, typed, err1, again, err2)
 		}
 		// Arbitrary input arrives unchanged.
 		sent := fmt.Sprintf("%s\n20:%d:%s1:1:1:", login, len(data), data)

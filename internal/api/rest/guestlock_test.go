@@ -28,30 +28,30 @@ func TestARequestWaitsForTheOperationOnItsGuest(t *testing.T) {
 	for _, tt := range []struct {
 		name, route string
 		refusal     error // while the lock is held; nil for the lock conflict itself
-		lasts       time.Duration
+		duration    time.Duration
 		migration   bool
 		waits       time.Duration
 		phrase      string // "" for success
 	}{
-		{name: "lock conflict", route: config, lasts: short, waits: short},
-		{name: "outdated state", route: config, refusal: model.ErrNotFound, lasts: short, waits: short},
+		{name: "lock conflict", route: config, duration: short, waits: short},
+		{name: "outdated state", route: config, refusal: model.ErrNotFound, duration: short, waits: short},
 		{
-			name: "timeout", route: config, lasts: long, waits: GuestLockTimeout,
+			name: "timeout", route: config, duration: long, waits: GuestLockTimeout,
 			phrase: "can't lock file '/var/lock/qemu-server/lock-100.conf' - got timeout: guest 100 is busy (start)",
 		},
-		{name: "migration", route: config, lasts: short, migration: true, phrase: "VM is locked (migrate)"},
+		{name: "migration", route: config, duration: short, migration: true, phrase: "VM is locked (migrate)"},
 		{
-			name: "container", route: "PUT /nodes/{node}/lxc/{vmid}/config", lasts: long, waits: GuestLockTimeout,
+			name: "container", route: "PUT /nodes/{node}/lxc/{vmid}/config", duration: long, waits: GuestLockTimeout,
 			phrase: "can't lock file '/run/lock/lxc/pve-config-100.lock' - got timeout",
 		},
-		{name: "failure", route: config, refusal: context.Canceled, lasts: short, phrase: "context canceled"},
-		{name: "partly applied", route: config, refusal: api.Applied(model.Errorf(model.ErrBusy, "half")), lasts: short, phrase: "half"},
-		{name: "read", route: "GET /nodes/{node}/qemu/{vmid}/config", lasts: short, phrase: "guest 100 is busy"},
-		{name: "agent", route: "POST /nodes/{node}/qemu/{vmid}/agent/exec", lasts: short, phrase: "guest 100 is busy"},
+		{name: "failure", route: config, refusal: context.Canceled, duration: short, phrase: "context canceled"},
+		{name: "partly applied", route: config, refusal: api.Applied(model.Errorf(model.ErrBusy, "half")), duration: short, phrase: "half"},
+		{name: "read", route: "GET /nodes/{node}/qemu/{vmid}/config", duration: short, phrase: "guest 100 is busy"},
+		{name: "agent", route: "POST /nodes/{node}/qemu/{vmid}/agent/exec", duration: short, phrase: "guest 100 is busy"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			done := make(chan struct{})
-			defer time.AfterFunc(tt.lasts, func() { close(done) }).Stop()
+			defer time.AfterFunc(tt.duration, func() { close(done) }).Stop()
 			locks := oneOperation{api.GuestOperation{What: "start", Migration: tt.migration, Done: done}}
 			rt := WaitForGuestLock(Handle(tt.route, func(context.Context, *Call) (any, error) {
 				switch op := locks.Operation(100); {

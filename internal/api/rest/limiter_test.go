@@ -13,7 +13,7 @@ func TestOneUsersLargeResponsesDoNotBlockOthers(t *testing.T) {
 		all := NewLimiter()
 		var last func()
 		for _, c := range []struct {
-			who  string
+			user string
 			want error
 		}{
 			{"joe@pve", nil},
@@ -23,9 +23,9 @@ func TestOneUsersLargeResponsesDoNotBlockOthers(t *testing.T) {
 			{"ada@pve", nil},
 			{"ben@pve", model.ErrBusy},
 		} {
-			release, err := all.acquire(t.Context(), c.who)
+			release, err := all.acquire(t.Context(), c.user)
 			if !errors.Is(err, c.want) {
-				t.Errorf("%s: %v, want %v", c.who, err, c.want)
+				t.Errorf("%s: %v, want %v", c.user, err, c.want)
 			}
 			if err == nil {
 				last = release

@@ -15,16 +15,16 @@ func always(int) bool { return true }
 type counter struct {
 	mu    sync.Mutex
 	calls int
-	takes time.Duration
+	delay time.Duration
 	err   error
 }
 
 func (c *counter) query(context.Context) (int, error) {
 	c.mu.Lock()
 	c.calls++
-	n, takes, err := c.calls, c.takes, c.err
+	n, delay, err := c.calls, c.delay, c.err
 	c.mu.Unlock()
-	time.Sleep(takes)
+	time.Sleep(delay)
 	return n, err
 }
 
@@ -34,16 +34,16 @@ func (c *counter) times() int {
 	return c.calls
 }
 
-func (c *counter) take(d time.Duration) {
+func (c *counter) setDelay(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.takes = d
+	c.delay = d
 }
 
 func TestConcurrentCallersShareOneQuery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a Cache[int]
-		c := counter{takes: 5 * time.Second}
+		c := counter{delay: 5 * time.Second}
 		var all sync.WaitGroup
 		for range 100 {
 			all.Go(func() {
@@ -61,7 +61,7 @@ func TestResultIsRefreshedAsItAges(t *testing.T) {
 		var a Cache[int]
 		c := counter{}
 		for i, step := range []struct {
-			rests, takes time.Duration
+			sleep, delay time.Duration
 			want         int
 		}{
 			{0, 0, 1},
@@ -72,8 +72,8 @@ func TestResultIsRefreshedAsItAges(t *testing.T) {
 			{MaxAge + RefreshDelay, 4 * time.Second, 5}, // the fourth has expired
 			{4 * time.Second, time.Second, 5},           // the fifth has not
 		} {
-			time.Sleep(step.rests)
-			c.take(step.takes)
+			time.Sleep(step.sleep)
+			c.setDelay(step.delay)
 			if got, _ := a.Get(t.Context(), always, c.query); got != step.want {
 				t.Errorf("step %d: got %d, want %d", i, got, step.want)
 			}
@@ -86,7 +86,7 @@ func TestResultIsRefreshedAsItAges(t *testing.T) {
 func TestSlowRefreshIsDelayed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a Cache[int]
-		c := counter{takes: FreshFor}
+		c := counter{delay: FreshFor}
 		_, _ = a.Get(t.Context(), always, c.query)
 		time.Sleep(FreshFor)
 		got, _ := a.Get(t.Context(), always, c.query)
@@ -104,7 +104,7 @@ func TestSlowRefreshIsDelayed(t *testing.T) {
 func TestInvalidResultIsNotReturned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a Cache[int]
-		c := counter{takes: 3 * time.Second}
+		c := counter{delay: 3 * time.Second}
 		go func() { _, _ = a.Get(t.Context(), always, c.query) }()
 		time.Sleep(time.Second)
 		if got, _ := a.Get(t.Context(), func(n int) bool { return n > 1 }, c.query); got != 2 {
@@ -123,7 +123,7 @@ func TestErrorsAreNotCachedAndCancellationIsPerCaller(t *testing.T) {
 		if _, err := a.Get(t.Context(), always, c.query); err == nil {
 			t.Error("no error")
 		}
-		c.err, c.takes = nil, time.Hour
+		c.err, c.delay = nil, time.Hour
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := a.Get(ctx, always, c.query); !errors.Is(err, context.DeadlineExceeded) {

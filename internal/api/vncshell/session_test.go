@@ -197,7 +197,7 @@ func TestInvalidMessagesEndTheSession(t *testing.T) {
 		inBubble(t, name, func(t *testing.T) {
 			v := connect(t, 90, 34)
 			v.send([]byte(message))
-			if err := <-v.ended; !errors.Is(err, vncshell.ErrProtocol) {
+			if err := <-v.done; !errors.Is(err, vncshell.ErrProtocol) {
 				t.Errorf("got %v", err)
 			}
 		})

@@ -26,7 +26,7 @@ func (terminal) Resize(uint16, uint16) error { return nil }
 type viewer struct {
 	t             *testing.T
 	conn, program net.Conn
-	ended         chan error
+	done          chan error
 	bounds        image.Rectangle
 	pixels        map[image.Point]string // as they were sent
 	pixelSize     int
@@ -39,12 +39,12 @@ type viewer struct {
 func connect(t *testing.T, width, height int) *viewer {
 	conn, client := net.Pipe()
 	program, pty := net.Pipe()
-	v := &viewer{t: t, conn: conn, program: program, ended: make(chan error, 1), pixelSize: 4}
+	v := &viewer{t: t, conn: conn, program: program, done: make(chan error, 1), pixelSize: 4}
 	go func() {
-		v.ended <- vncshell.Serve(client, terminal{pty}, vncshell.Display{Name: "n1", Width: width, Height: height})
-		close(v.ended)
+		v.done <- vncshell.Serve(client, terminal{pty}, vncshell.Display{Name: "n1", Width: width, Height: height})
+		close(v.done)
 	}()
-	t.Cleanup(func() { conn.Close(); testutil.Must(t, <-v.ended) })
+	t.Cleanup(func() { conn.Close(); testutil.Must(t, <-v.done) })
 	v.send(uint8(1))
 	var init struct {
 		Width, Height uint16

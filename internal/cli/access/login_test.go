@@ -12,10 +12,10 @@ func TestFingerprintAcceptsOpenSSLFormat(t *testing.T) {
 	for pair := range slices.Chunk([]byte(digits), 2) {
 		colons = append(colons, string(pair))
 	}
-	whole := strings.Join(colons, ":")
+	full := strings.Join(colons, ":")
 	for text, want := range map[string]string{
-		digits: digits, strings.ToLower(digits): digits, whole: digits, "sha256 Fingerprint=" + whole: digits, " SHA256 Fingerprint=" + strings.ToLower(whole) + "\n": digits,
-		"": "", "AB:CD": "", "sha1 Fingerprint=" + whole[:59]: "", "x" + digits[1:]: "",
+		digits: digits, strings.ToLower(digits): digits, full: digits, "sha256 Fingerprint=" + full: digits, " SHA256 Fingerprint=" + strings.ToLower(full) + "\n": digits,
+		"": "", "AB:CD": "", "sha1 Fingerprint=" + full[:59]: "", "x" + digits[1:]: "",
 	} {
 		if got := fingerprint(text); got != want {
 			t.Errorf("%q is read as %q", text, got)

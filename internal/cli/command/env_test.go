@@ -10,14 +10,14 @@ import (
 
 // The author of a comment must not be able to send control sequences to a reader's terminal.
 func TestControlCharactersAreEscaped(t *testing.T) {
-	const evil = "nightly\x1b]0;root\x07\x1b[2J\u009b1A\rall is well"
+	const hostile = "nightly\x1b]0;root\x07\x1b[2J\u009b1A\rall is well"
 	var out strings.Builder
 	env := &Env{Stdout: &out, Stderr: &out}
-	env.Say("%s", evil)
-	env.Warn("2026-01-02 03:04:05.000 WARN: " + evil)
-	env.Warn("2026-01-02 03:04:05.000 NOTE: " + evil)
-	output.Table(&out, []string{"COMMENT"}, []string{evil})
-	output.Fields(&out, "Comment", evil)
+	env.Say("%s", hostile)
+	env.Warn("2026-01-02 03:04:05.000 WARN: " + hostile)
+	env.Warn("2026-01-02 03:04:05.000 NOTE: " + hostile)
+	output.Table(&out, []string{"COMMENT"}, []string{hostile})
+	output.Fields(&out, "Comment", hostile)
 	const shown = `nightly\x1b]0;root\x07\x1b[2J\x9b1A`
 	if got := out.String(); strings.ContainsAny(got, "\x1b\x07\r\u009b") || strings.Count(got, shown) != 5 {
 		t.Errorf("printed %q", got)
@@ -38,8 +38,8 @@ func TestRootIgnoresSavedLoginWhileAgentIsDown(t *testing.T) {
 		if err := env.WriteLogin(Login{URL: "https://n1:8006", Token: "joe@pve!x"}); err != nil {
 			t.Fatal(err)
 		}
-		if _, elsewhere, err := env.RemoteLogin(); elsewhere != want || err != nil {
-			t.Errorf("%s: elsewhere %v, %v", socket, elsewhere, err)
+		if _, remote, err := env.RemoteLogin(); remote != want || err != nil {
+			t.Errorf("%s: elsewhere %v, %v", socket, remote, err)
 		}
 	}
 }

@@ -17,12 +17,12 @@ import (
 
 // node is n1 of three, with its agent, its guard and systemd.
 type node struct {
-	noVote   bool
-	others   []api.NodeStatus
-	ha       api.HAStatus
-	offline  int
-	guarded  bool // the guard has a guest
-	stubborn bool // and keeps it when HA is disarmed
+	noVote     bool
+	others     []api.NodeStatus
+	ha         api.HAStatus
+	offline    int
+	guarded    bool // the guard has a guest
+	keepsGuest bool // and keeps it when HA is disarmed
 	// noLease: the restarted agent cannot renew the lease.
 	noLease   bool
 	restarted time.Time
@@ -49,7 +49,7 @@ func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
 func (n *node) HAStatus(context.Context) (api.HAStatus, error) { return n.ha, nil }
 
 func (n *node) HADisarm(_ context.Context, d api.HADisarm) error {
-	n.actions, n.guarded = append(n.actions, "disarm "+d.Node), n.stubborn
+	n.actions, n.guarded = append(n.actions, "disarm "+d.Node), n.keepsGuest
 	return nil
 }
 
@@ -86,29 +86,29 @@ func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
 	lost := []api.NodeStatus{{Node: model.Node{Name: "n2", Level: 5, Lost: true}}}
 	restart, stop := services.restart, services.stop
 	for name, c := range map[string]struct {
-		node     node
-		do       func(services, context.Context) error
-		did, err string
+		node             node
+		do               func(services, context.Context) error
+		wantActions, err string
 	}{
-		"upgrade without HA":          {node{offline: 1}, restart, "restart sauh-agent", "<nil>"},
-		"upgrade with a guest":        {node{ha: on("n1"), guarded: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
-		"upgrade of a disarmed node":  {node{ha: disarmed}, restart, "restart sauh-agent", "<nil>"},
-		"upgrade that costs quorum":   {node{ha: on("n2"), offline: 1}, restart, "", "lose quorum"},
-		"upgrade without a vote":      {node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
-		"upgrade, guest not released": {node{ha: on("n1"), guarded: true, stubborn: true}, restart, "disarm n1, arm n1", "sauh node drain n1"},
-		"upgrade, no lease again":     {node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed"},
-		"upgrade beside 0.1.0":        {node{ha: on("n1"), others: old}, restart, "", "not restarted: n2 last ran"},
-		"upgrade with a lost 0.1.0":   {node{others: lost}, restart, "restart sauh-agent", "<nil>"},
-		"removal beside 0.1.0":        {node{others: old}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
-		"removal":                     {node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
-		"removal with a guest":        {node{ha: on("n1"), guarded: true}, stop, "", "vm:100"},
-		"removal that costs quorum":   {node{ha: on("n2"), offline: 1}, stop, "", "lose quorum"},
-		"removal as a guest arrives":  {node{ha: on("n2"), guarded: true}, stop, "stop sauh-agent, start sauh-agent", "sauh node drain"},
+		"upgrade without HA":             {node{offline: 1}, restart, "restart sauh-agent", "<nil>"},
+		"upgrade with a guest":           {node{ha: on("n1"), guarded: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
+		"upgrade of a disarmed node":     {node{ha: disarmed}, restart, "restart sauh-agent", "<nil>"},
+		"upgrade that would lose quorum": {node{ha: on("n2"), offline: 1}, restart, "", "lose quorum"},
+		"upgrade without a vote":         {node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
+		"upgrade, guest not released":    {node{ha: on("n1"), guarded: true, keepsGuest: true}, restart, "disarm n1, arm n1", "sauh node drain n1"},
+		"upgrade, lease not reacquired":  {node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed"},
+		"upgrade with a 0.1.0 peer":      {node{ha: on("n1"), others: old}, restart, "", "not restarted: n2 last ran"},
+		"upgrade with a lost 0.1.0":      {node{others: lost}, restart, "restart sauh-agent", "<nil>"},
+		"removal with a 0.1.0 peer":      {node{others: old}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
+		"removal":                        {node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
+		"removal with a guest":           {node{ha: on("n1"), guarded: true}, stop, "", "vm:100"},
+		"removal that would lose quorum": {node{ha: on("n2"), offline: 1}, stop, "", "lose quorum"},
+		"removal as a guest arrives":     {node{ha: on("n2"), guarded: true}, stop, "stop sauh-agent, start sauh-agent", "sauh node drain"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			err := c.do(c.node.services(), t.Context())
-			if did := strings.Join(c.node.actions, ", "); did != c.did || !strings.Contains(fmt.Sprint(err), c.err) {
-				t.Errorf("%s: did %q with %v, want %q with %q", name, did, err, c.did, c.err)
+			if wantActions := strings.Join(c.node.actions, ", "); wantActions != c.wantActions || !strings.Contains(fmt.Sprint(err), c.err) {
+				t.Errorf("%s: did %q with %v, want %q with %q", name, wantActions, err, c.wantActions, c.err)
 			}
 		})
 	}

@@ -41,14 +41,14 @@ func TestGuestAgentResponds(t *testing.T) {
 	}
 	for _, command := range []string{"guest-sync", "guest-sync-delimited", "guest-ping", "guest-shutdown", "guest-fsfreeze-status"} {
 		if !slices.ContainsFunc(info.Commands, func(c qga.Command) bool { return c.Name == command && c.Enabled }) {
-			t.Errorf("%s is not among its commands", command)
+			t.Errorf("%s is not among the supported commands", command)
 		}
 	}
 	if s, err := qga.Query[string](t.Context(), c, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 	if err := c.Shutdown(t.Context(), qga.PowerOff); err != nil || off.Load() != 1 {
-		t.Errorf("asked to power off %d times, %v", off.Load(), err)
+		t.Errorf("got %d power-off requests, %v", off.Load(), err)
 	}
 }
 
@@ -62,17 +62,17 @@ func get(t *testing.T, g *Guest, path string) *httptest.ResponseRecorder {
 func TestGuestAgentCanBeMadeUnresponsive(t *testing.T) {
 	g := newGuest(t)
 	c := connectAgent(t, g, func() {})
-	for _, silent := range []bool{true, false} {
+	for _, unresponsive := range []bool{true, false} {
 		path, timeout := "/agent?silent=0", time.Minute
-		if silent {
+		if unresponsive {
 			path, timeout = "/agent?silent=1", 200*time.Millisecond
 		}
 		if w := get(t, g, path); w.Code != http.StatusOK {
 			t.Fatalf("%d %s", w.Code, w.Body)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
-		if err := c.Ping(ctx); errors.Is(err, qga.ErrUnresponsive) != silent || !silent && err != nil {
-			t.Errorf("silent %v: %v", silent, err)
+		if err := c.Ping(ctx); errors.Is(err, qga.ErrUnresponsive) != unresponsive || !unresponsive && err != nil {
+			t.Errorf("silent %v: %v", unresponsive, err)
 		}
 		cancel()
 	}
@@ -86,17 +86,17 @@ func TestFaultIsInjectedAfterResponse(t *testing.T) {
 	if w := get(t, g, "/hang"); w.Code != http.StatusNotImplemented {
 		t.Errorf("a guest that is not init responds with %d", w.Code)
 	}
-	struck := make(chan string, 2)
+	faults := make(chan string, 2)
 	g.faults = Faults{
-		Panic: func() error { struck <- "panic"; return nil },
-		Hang:  func() error { struck <- "hang"; return nil },
+		Panic: func() error { faults <- "panic"; return nil },
+		Hang:  func() error { faults <- "hang"; return nil },
 	}
 	for _, want := range []string{"panic", "hang"} {
 		if w := get(t, g, "/"+want); w.Code != http.StatusOK {
 			t.Errorf("%d %s", w.Code, w.Body)
 		}
-		if got := <-struck; got != want {
-			t.Errorf("asked for %s, got %s", want, got)
+		if got := <-faults; got != want {
+			t.Errorf("requested %s, got %s", want, got)
 		}
 	}
 }

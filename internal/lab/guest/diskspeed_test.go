@@ -29,7 +29,7 @@ func TestDiskBenchmarkStaysInItsRegion(t *testing.T) {
 	}
 	for i, b := range head {
 		if b != 0 {
-			t.Fatalf("byte %d before the part was written", i)
+			t.Fatalf("byte %d before the range was written", i)
 		}
 	}
 	if fi, err := f.Stat(); err != nil || fi.Size() != before+speedSize {

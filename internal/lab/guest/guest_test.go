@@ -101,7 +101,7 @@ func TestAFileIsTheSameHoweverItIsRead(t *testing.T) {
 	}
 	pieces, err := io.ReadAll(io.MultiReader(io.LimitReader(f.Reader(), 0), bufio.NewReaderSize(f.Reader(), 17)))
 	if err != nil || !bytes.Equal(whole, pieces) {
-		t.Errorf("read in pieces it differs, %v", err)
+		t.Errorf("reading in chunks gives different data, %v", err)
 	}
 	if f.Hash() == (File{MiB: 1, Seed: 6}).Hash() {
 		t.Error("another seed gives the same file")
@@ -223,7 +223,7 @@ func TestNewDirtyAreaReplacesOldOne(t *testing.T) {
 		d.step(time.Second)
 	}
 	if got := residentMiB(t); got > 128 {
-		t.Errorf("the process holds %d MiB, so still the first area of 256", got)
+		t.Errorf("the process holds %d MiB, so it has not freed the first area of 256", got)
 	}
 }
 
@@ -276,11 +276,11 @@ func TestLedgerProtocol(t *testing.T) {
 	ask := func(line string) string {
 		t.Helper()
 		fmt.Fprintln(conn, line)
-		answer, err := in.ReadString('\n')
+		reply, err := in.ReadString('\n')
 		if err != nil {
 			t.Fatalf("%s: %v", line, err)
 		}
-		return strings.TrimSpace(answer)
+		return strings.TrimSpace(reply)
 	}
 	for _, c := range []struct{ ask, want string }{
 		{"APPEND aGVsbG8=", "OK 1 "},
@@ -426,10 +426,10 @@ func TestTwinLedgerDetectsInconsistentDisks(t *testing.T) {
 	}
 	write(first, 2)
 	if _, err := open(twin{first, second}); err == nil {
-		t.Error("a disk that is two records behind was taken")
+		t.Error("a disk that is two records behind was accepted")
 	}
 	write(second, 3)
 	if _, err := open(twin{first, second}); err == nil {
-		t.Error("a second disk that is newer was taken")
+		t.Error("a newer second disk was accepted")
 	}
 }

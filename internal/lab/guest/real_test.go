@@ -78,13 +78,13 @@ func makeCgroup(t *testing.T, name string) string {
 	}
 	group := sys.Cgroup(filepath.Join(root, name))
 	if err := group.Create(); err != nil {
-		t.Skipf("needs to make cgroups: %v", err)
+		t.Skipf("needs to create cgroups: %v", err)
 	}
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), hangLimit)
 		defer cancel()
 		if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
-			t.Errorf("end the test's processes: %v", err)
+			t.Errorf("kill the test's processes: %v", err)
 		}
 	})
 	return string(group)
@@ -173,7 +173,7 @@ func (r *real) await(what string, ok func() bool) {
 	if err != nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.t.Fatalf("%v; QEMU told %+v", err, r.seen)
+		r.t.Fatalf("%v; QEMU reported %+v", err, r.seen)
 	}
 	r.t.Logf("%s after %s", what, time.Since(start).Round(10*time.Millisecond))
 }
@@ -206,13 +206,13 @@ func (r *real) request(path string) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	answer, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	if text, err := io.ReadAll(answer.Body); err != nil || answer.StatusCode != http.StatusOK {
-		r.t.Fatalf("%s: %s %s %v", path, answer.Status, text, err)
+	defer resp.Body.Close()
+	if text, err := io.ReadAll(resp.Body); err != nil || resp.StatusCode != http.StatusOK {
+		r.t.Fatalf("%s: %s %s %v", path, resp.Status, text, err)
 	}
 }
 
@@ -256,34 +256,34 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 	if err := r.qga.Ping(ctx); !errors.Is(err, qga.ErrUnresponsive) {
 		t.Errorf("silent: %v", err)
 	}
-	r.await("the silent guest is sick", func() bool { return r.is(health.Condition{AgentReady: true, Fault: health.FaultUnresponsive}) })
+	r.await("the unresponsive guest is unhealthy", func() bool { return r.is(health.Condition{AgentReady: true, Fault: health.FaultUnresponsive}) })
 	r.request("/agent?silent=0")
-	r.await("it answers again", r.responds)
+	r.await("it responds again", r.responds)
 
-	r.await("it is well again", func() bool { return r.is(health.Condition{AgentReady: true}) })
+	r.await("it is healthy again", func() bool { return r.is(health.Condition{AgentReady: true}) })
 
 	r.request("/panic")
-	r.await("the panic is seen", func() bool { return r.reported(health.Panicked) })
+	r.await("the panic is detected", func() bool { return r.reported(health.Panicked) })
 	r.await("the guest resets itself, as without the device", func() bool { return r.reported(health.Reset) })
 	r.await("it responds after its reset", r.responds)
 
 	r.must(r.p.Execute(t.Context(), "set-action", map[string]string{"panic": "pause"}, nil))
 	r.request("/panic")
 	r.await("it is stopped after a panic", func() bool { return r.status() == "guest-panicked" })
-	r.await("the panicked guest is sick", func() bool {
+	r.await("the panicked guest is unhealthy", func() bool {
 		return r.is(health.Condition{AgentReady: true, Fault: health.FaultPanicked}) || r.is(health.Condition{Fault: health.FaultPanicked})
 	})
 	r.must(r.p.Reset(t.Context()))
 	r.await("it responds after an external reset", r.responds)
-	r.await("it is well after the reset", func() bool { return r.is(health.Condition{AgentReady: true}) })
+	r.await("it is healthy after the reset", func() bool { return r.is(health.Condition{AgentReady: true}) })
 
 	r.request("/hang")
-	r.await("a guest that hangs is silent", func() bool { return !r.responds() })
+	r.await("a hung guest is unresponsive", func() bool { return !r.responds() })
 	if s := r.status(); s != "running" {
-		t.Errorf("to QEMU a guest that hangs is %s", s)
+		t.Errorf("QEMU reports a hung guest as %s", s)
 	}
 	r.must(r.p.Reset(t.Context()))
-	r.await("it answers after it hung", r.responds)
+	r.await("it responds after the hang", r.responds)
 
 	r.must(r.qga.Shutdown(t.Context(), qga.PowerOff))
 	ctx, cancel = context.WithTimeout(t.Context(), hangLimit)

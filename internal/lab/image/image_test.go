@@ -80,7 +80,7 @@ func TestTheKernelsPackageAndVersionAreReadFromApt(t *testing.T) {
 		t.Errorf("version %q", got)
 	}
 	if got := field("", "Candidate:"); got != "" {
-		t.Errorf("of nothing: %q", got)
+		t.Errorf("empty input: %q", got)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestACopyKeepsContentAndHoles(t *testing.T) {
 		t.Errorf("the copy of one page in a hole takes %d bytes", used)
 	}
 	if err := Copy(dst, src); !errors.Is(err, os.ErrExist) {
-		t.Errorf("copy over a file that exists: %v", err)
+		t.Errorf("copy over an existing file: %v", err)
 	}
 }
 
@@ -215,7 +215,7 @@ func TestImageNameDependsOnContent(t *testing.T) {
 		"package": key(&kernel{pkg: "linux-image2", version: "1"}, []byte("init")),
 	} {
 		if other == base {
-			t.Errorf("another %s, the same name", name)
+			t.Errorf("a different %s has the same name", name)
 		}
 	}
 }

@@ -74,14 +74,14 @@ func mustEcho(t *testing.T, p Port) {
 
 func TestAPortIsReportedWhileItIsTakenAndRelayedUntilItsForwardEnds(t *testing.T) {
 	r, c := newRelay(t)
-	taken := testutil.Value(net.Listen("tcp4", "127.0.0.1:0"))(t)
-	p := Port{"tcp", taken.Addr().(*net.TCPAddr).Port}
+	occupied := testutil.Value(net.Listen("tcp4", "127.0.0.1:0"))(t)
+	p := Port{"tcp", occupied.Addr().(*net.TCPAddr).Port}
 	c.ports = []Port{p, p} // from two nodes
 	r.reconcile(t.Context())
 	if len(c.reported) != 1 || !strings.Contains(c.reported[0].Error, "another program uses it") {
 		t.Errorf("while the port is taken, the report is %+v", c.reported)
 	}
-	taken.Close()
+	occupied.Close()
 	r.reconcile(t.Context())
 	if len(c.reported) != 1 || c.reported[0].Error != "" {
 		t.Errorf("once the port is free, the report is %+v", c.reported)
@@ -94,7 +94,7 @@ func TestAPortIsReportedWhileItIsTakenAndRelayedUntilItsForwardEnds(t *testing.T
 
 	c.err = nil
 	r.reconcile(t.Context())
-	testutil.Value(net.Listen("tcp4", taken.Addr().String()))(t).Close()
+	testutil.Value(net.Listen("tcp4", occupied.Addr().String()))(t).Close()
 	if len(c.reported) != 0 {
 		t.Errorf("without forwards, the report is %+v", c.reported)
 	}

@@ -42,7 +42,7 @@ func httpGet(t *testing.T, path string) []byte {
 func acknowledged(t *testing.T, history *lockedBuffer, n int) {
 	t.Helper()
 	before := history.count(`"kind":"ack"`)
-	testutil.Eventually(t, "ledger acknowledges", func() bool { return history.count(`"kind":"ack"`) >= before+n })
+	testutil.Eventually(t, "the ledger acknowledges records", func() bool { return history.count(`"kind":"ack"`) >= before+n })
 }
 
 func verify(t *testing.T, history *lockedBuffer) probe.Verdict {
@@ -70,7 +70,7 @@ func TestGuestRespondsOnAllServices(t *testing.T) {
 
 	echo := probe.NewEcho(probe.EchoConfig{Target: guestIP}, nil)
 	running := probetest.Start(t.Context(), echo.Run)
-	testutil.Eventually(t, "answers to 95 of 100 echoes", func() bool {
+	testutil.Eventually(t, "replies to 95 of 100 pings", func() bool {
 		series := echo.Series() // the echo service is a process that may still be starting
 		first := slices.IndexFunc(series, func(s probe.Sample) bool { return s.Recv != 0 })
 		return first >= 0 && len(series) >= first+100 && probe.Gaps(series[first:first+100], 0, probe.Now()).Lost <= 5
@@ -125,7 +125,7 @@ func TestGuestPowersOffOnACPIButton(t *testing.T) {
 	m.qmp.do(t, "system_powerdown", nil)
 	select {
 	case <-m.exited:
-		t.Logf("off %s after the button", time.Since(start).Round(time.Millisecond))
+		t.Logf("powered off %s after the power button", time.Since(start).Round(time.Millisecond))
 	case <-time.After(2 * time.Minute):
 		t.Fatalf("still running 2 minutes after the button:\n%s", m.printed())
 	}

@@ -45,16 +45,16 @@ func TestGapIsTimeBetweenTwoReplies(t *testing.T) {
 		want     GapReport
 	}{
 		"no series":        {nil, 0, time.Hour, GapReport{}},
-		"no answers":       {series(3, 0, 1, 2), 0, time.Hour, GapReport{Sent: 3, Lost: 3}},
+		"no replies":       {series(3, 0, 1, 2), 0, time.Hour, GapReport{Sent: 3, Lost: 3}},
 		"nothing lost":     {series(10), 0, time.Hour, GapReport{Longest: 10 * ms, Begin: 1001 * ms, Sent: 10}},
 		"one lost":         {series(10, 4), 0, time.Hour, GapReport{Longest: 20 * ms, Begin: 1031 * ms, Sent: 10, Lost: 1}},
 		"three lost":       {series(10, 4, 5, 6), 0, time.Hour, GapReport{Longest: 40 * ms, Begin: 1031 * ms, Sent: 10, Lost: 3}},
 		"window before":    {series(10, 6, 7), 0, 1045 * ms, GapReport{Longest: 10 * ms, Begin: 1001 * ms, Sent: 5}},
 		"window cuts gap":  {series(20, 4, 5, 6), 1050 * ms, 1055 * ms, GapReport{Longest: 40 * ms, Begin: 1031 * ms, Sent: 1, Lost: 1}},
 		"window after":     {series(20, 4, 5, 6), 1080 * ms, 1100 * ms, GapReport{Longest: 10 * ms, Begin: 1071 * ms, Sent: 3}},
-		"never came back":  {series(10, 7, 8, 9), 0, time.Hour, GapReport{Longest: 29 * ms, Begin: 1061 * ms, Open: true, Sent: 10, Lost: 3}},
+		"never recovered":  {series(10, 7, 8, 9), 0, time.Hour, GapReport{Longest: 29 * ms, Begin: 1061 * ms, Open: true, Sent: 10, Lost: 3}},
 		"begins with loss": {series(10, 0, 1, 2), 0, time.Hour, GapReport{Longest: 10 * ms, Begin: 1031 * ms, Sent: 10, Lost: 3}},
-		"late answer":      {late, 0, time.Hour, GapReport{Longest: 20 * ms, Begin: 1041 * ms, Sent: 10}},
+		"late reply":       {late, 0, time.Hour, GapReport{Longest: 20 * ms, Begin: 1041 * ms, Sent: 10}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if diff := cmp.Diff(c.want, Gaps(c.series, c.from, c.to)); diff != "" {
@@ -71,7 +71,7 @@ func TestFirstReplyIgnoresEarlierEchoes(t *testing.T) {
 		t.Errorf("got %s, %v, want 1.061s", at, ok)
 	}
 	if _, ok := FirstReply(s, time.Hour); ok {
-		t.Error("an answer after the end")
+		t.Error("a reply after the end")
 	}
 }
 
@@ -82,7 +82,7 @@ func TestQuantileIgnoresLostEchoes(t *testing.T) {
 		t.Errorf("longest round trip %s, want 10ms", got)
 	}
 	if got := Quantile(nil, 0.5); got != 0 {
-		t.Errorf("of nothing: %s", got)
+		t.Errorf("empty series: %s", got)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestTruncatedEchoFileIsRead(t *testing.T) {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
 	if _, err := ReadEcho(strings.NewReader("nonsense\n")); err == nil {
-		t.Error("nonsense was read")
+		t.Error("invalid input was accepted")
 	}
 }
 
@@ -203,9 +203,9 @@ func TestADownloadFindsAChangedByteAndAMissingEnd(t *testing.T) {
 		ok   bool
 		chk  func(DownloadSummary) bool
 	}{
-		"right":   {content, true, func(s DownloadSummary) bool { return s.Complete && !s.Broken && s.WrongAt == -1 }},
-		"changed": {changed, false, func(s DownloadSummary) bool { return s.Complete && s.WrongAt >= 0 && s.WrongAt <= 700000 }},
-		"cut off": {content[:500000], false, func(s DownloadSummary) bool { return s.Broken && s.Bytes == 500000 && s.WrongAt == -1 }},
+		"right":     {content, true, func(s DownloadSummary) bool { return s.Complete && !s.Broken && s.WrongAt == -1 }},
+		"changed":   {changed, false, func(s DownloadSummary) bool { return s.Complete && s.WrongAt >= 0 && s.WrongAt <= 700000 }},
+		"truncated": {content[:500000], false, func(s DownloadSummary) bool { return s.Broken && s.Bytes == 500000 && s.WrongAt == -1 }},
 	} {
 		target := serveHTTP(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(c.body) })
 		var out bytes.Buffer
@@ -393,7 +393,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 		"a bit changed": {
 			func(d *os.File) []byte { s := read(d); s[60] ^= 4; return s }, Verdict{Wrong: 1}, "no valid record",
 		},
-		"another boot wrote over it": {
+		"another boot overwrote it": {
 			func(d *os.File) []byte {
 				return other(d, func(r *ledger.Record) { r.Boot, r.Payload = ledger.BootID{2}, []byte("other") })
 			},
@@ -403,7 +403,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 		"the same record was written again": {
 			func(d *os.File) []byte { return other(d, func(r *ledger.Record) { r.Time++ }) }, Verdict{Wrong: 1}, "checksum",
 		},
-		"a later record stands there": {
+		"the slot holds a later record": {
 			func(d *os.File) []byte {
 				return other(d, func(r *ledger.Record) { r.Payload = payload(77, at+1) })
 			},
@@ -429,7 +429,7 @@ func TestEachDamageToAnAcknowledgedRecordIsFound(t *testing.T) {
 				t.Errorf("faults %+v, want one about record %d: %s", v.Faults, at, c.text)
 			}
 			if v.Chain.OK() {
-				t.Error("the chain alone does not show it")
+				t.Error("the chain does not show the fault by itself")
 			}
 		})
 	}
@@ -458,7 +458,7 @@ func TestTruncatedHistoryIsRead(t *testing.T) {
 		t.Errorf("%+v, %v", h, err)
 	}
 	if err := h.ReadHistory(strings.NewReader("{\n")); err == nil {
-		t.Error("nonsense was read")
+		t.Error("invalid input was accepted")
 	}
 }
 

@@ -123,9 +123,9 @@ type machine struct {
 	exited chan struct{} // closed when QEMU has exited
 	tty    net.Conn
 
-	mu     sync.Mutex
-	serial strings.Builder
-	begun  time.Time
+	mu      sync.Mutex
+	serial  strings.Builder
+	started time.Time
 }
 
 // startQEMU starts QEMU on disk and tap; it is killed at the end of the test if it still runs.
@@ -144,7 +144,7 @@ func startQEMU(t *testing.T, disk, tap string, extra ...string) *machine {
 		"-netdev", "tap,id=n,ifname=" + tap + ",script=no,downscript=no",
 		"-device", "virtio-net-pci,netdev=n,romfile=,mac=52:54:00:12:34:56",
 	}
-	m := &machine{exited: make(chan struct{}), begun: time.Now()}
+	m := &machine{exited: make(chan struct{}), started: time.Now()}
 	m.cmd = exec.CommandContext(context.WithoutCancel(t.Context()), "qemu-system-x86_64", append(args, extra...)...)
 	m.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := m.cmd.Start(); err != nil {
@@ -219,14 +219,14 @@ func (q *qmp) do(t *testing.T, cmd string, args map[string]any) map[string]any {
 		t.Fatalf("qmp %s: %v", cmd, err)
 	}
 	for {
-		var answer map[string]any
-		if err := q.in.Decode(&answer); err != nil {
+		var reply map[string]any
+		if err := q.in.Decode(&reply); err != nil {
 			t.Fatalf("qmp %s: %v", cmd, err)
 		}
-		if answer["error"] != nil {
-			t.Fatalf("qmp %s: %v", cmd, answer["error"])
+		if reply["error"] != nil {
+			t.Fatalf("qmp %s: %v", cmd, reply["error"])
 		}
-		if ret, ok := answer["return"]; ok {
+		if ret, ok := reply["return"]; ok {
 			m, _ := ret.(map[string]any)
 			return m
 		}
@@ -238,6 +238,6 @@ func bootGuest(t *testing.T, disk, tap string) *machine {
 	t.Helper()
 	m := startQEMU(t, disk, tap)
 	m.waitForOutput(t, fmt.Sprintf("%s probe1 %s", guest.ReadyPrefix, guestIP))
-	t.Logf("from QEMU's start to ready: %s", time.Since(m.begun).Round(10*time.Millisecond))
+	t.Logf("from QEMU's start to ready: %s", time.Since(m.started).Round(10*time.Millisecond))
 	return m
 }

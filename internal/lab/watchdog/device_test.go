@@ -38,7 +38,7 @@ func TestItExpiresOnceWhenItIsNotFed(t *testing.T) {
 	bubble(t, func(t *testing.T, d *Device, expired *atomic.Int32) {
 		pass(time.Hour)
 		if expired.Load() != 0 {
-			t.Fatal("expired before it was opened")
+			t.Fatal("the watchdog expired before it was opened")
 		}
 		open(t, d, 5*time.Second)
 		pass(5*time.Second - 1)
@@ -149,7 +149,7 @@ func TestPowerOnRestoresDefaults(t *testing.T) {
 			t.Errorf("after power on: expired %d, timeout %v, card reset %v", expired.Load(), timeout, d.CardReset())
 		}
 		if errno := d.Open(); errno != 0 {
-			t.Errorf("the dead machine still holds it: %v", errno)
+			t.Errorf("the powered-off machine still holds it: %v", errno)
 		}
 	})
 }

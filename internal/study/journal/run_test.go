@@ -164,11 +164,11 @@ func TestARunPassesOnlyWithParametersAllMetAndNoFailedStep(t *testing.T) {
 		change func(*Run)
 		want   bool
 	}{
-		"all met":         {func(*Run) {}, true},
-		"a warning":       {func(r *Run) { r.Warnings = []Failure{{Step: "x"}} }, true},
-		"one not met":     {func(r *Run) { r.Parameters[1].Pass = false }, false},
-		"a step failed":   {func(r *Run) { r.Failures = []Failure{{Step: "x"}} }, false},
-		"nothing to meet": {func(r *Run) { r.Parameters = nil }, false},
+		"all met":       {func(*Run) {}, true},
+		"a warning":     {func(r *Run) { r.Warnings = []Failure{{Step: "x"}} }, true},
+		"one not met":   {func(r *Run) { r.Parameters[1].Pass = false }, false},
+		"a step failed": {func(r *Run) { r.Failures = []Failure{{Step: "x"}} }, false},
+		"no criteria":   {func(r *Run) { r.Parameters = nil }, false},
 	} {
 		r := good()
 		tt.change(r)
@@ -194,6 +194,6 @@ func TestFiguresHaveThreeDigitsAndGroupsOfThousands(t *testing.T) {
 		}
 	}
 	if got := Value(nil, "ms"); got != "not measured" {
-		t.Errorf("got %q for nothing", got)
+		t.Errorf("got %q for empty input", got)
 	}
 }

@@ -20,7 +20,7 @@ func TestDrainMustBeatSerialMigrationsWithDowntimeBelowASecond(t *testing.T) {
 	}{
 		{"faster together", 8 * time.Second, 12 * time.Second, milli(400), true, true},
 		{"slower together", 13 * time.Second, 12 * time.Second, milli(400), false, true},
-		{"a guest stood still", 8 * time.Second, 12 * time.Second, time.Second, true, false},
+		{"a guest stalled", 8 * time.Second, 12 * time.Second, time.Second, true, false},
 	} {
 		rows := judgeDrain(c.took, c.single, c.gap)
 		if rows[0].Pass != c.total || rows[1].Pass != c.longest {

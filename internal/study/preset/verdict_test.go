@@ -86,18 +86,18 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"a setup migration in place of the sixth": {func(r *journal.Run) {
 			r.Migrations, r.SetupMigrations = r.Migrations[1:], []journal.MigrationResult{r.Migrations[0].Sauh}
 		}, []string{"live migration"}},
-		"a broken stream":              {func(r *journal.Run) { r.Transfers[0].OK = false }, []string{"live migration"}},
-		"one long gap below a second":  {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = milli(999) }, nil},
-		"one gap of a second":          {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = time.Second }, []string{"live migration"}},
-		"more than 1.5 times by hand":  {func(r *journal.Run) { r.Migrations = pairs(sixTimes(160), sixTimes(100)) }, nil},
-		"a long gap by hand":           {func(r *journal.Run) { r.Migrations[0].Bare.Gap = time.Minute }, nil},
-		"a move that failed":           {func(r *journal.Run) { r.Migrations[0].Sauh.Err = "x" }, []string{"live migration"}},
-		"only five moves":              {func(r *journal.Run) { r.Migrations = r.Migrations[1:] }, []string{"live migration"}},
-		"no moves by hand":             {func(r *journal.Run) { r.Migrations = pairs(sixTimes(150), nil) }, nil},
-		"no moves":                     {func(r *journal.Run) { r.Migrations = nil }, []string{"live migration"}},
-		"a download with another hash": {func(r *journal.Run) { r.Transfers = transfers(false) }, []string{"live migration"}},
-		"no downloads":                 {func(r *journal.Run) { r.Transfers = r.Transfers[:1] }, []string{"live migration"}},
-		"a broken stream by hand": {func(r *journal.Run) {
+		"a broken stream":                  {func(r *journal.Run) { r.Transfers[0].OK = false }, []string{"live migration"}},
+		"one long gap below a second":      {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = milli(999) }, nil},
+		"one gap of a second":              {func(r *journal.Run) { r.Migrations[3].Sauh.Gap = time.Second }, []string{"live migration"}},
+		"more than 1.5 times the baseline": {func(r *journal.Run) { r.Migrations = pairs(sixTimes(160), sixTimes(100)) }, nil},
+		"a long gap in the baseline":       {func(r *journal.Run) { r.Migrations[0].Bare.Gap = time.Minute }, nil},
+		"a failed migration":               {func(r *journal.Run) { r.Migrations[0].Sauh.Err = "x" }, []string{"live migration"}},
+		"only five migrations":             {func(r *journal.Run) { r.Migrations = r.Migrations[1:] }, []string{"live migration"}},
+		"no baseline migrations":           {func(r *journal.Run) { r.Migrations = pairs(sixTimes(150), nil) }, nil},
+		"no migrations":                    {func(r *journal.Run) { r.Migrations = nil }, []string{"live migration"}},
+		"a download with another hash":     {func(r *journal.Run) { r.Transfers = transfers(false) }, []string{"live migration"}},
+		"no downloads":                     {func(r *journal.Run) { r.Transfers = r.Transfers[:1] }, []string{"live migration"}},
+		"a broken stream in the baseline": {func(r *journal.Run) {
 			r.Transfers = append(r.Transfers, journal.Transfer{Kind: "stream", Guest: "guest 102"})
 		}, nil},
 		"recoveries just under 2 minutes": {func(r *journal.Run) {
@@ -109,14 +109,14 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"the leader's recovery of 2 minutes": {func(r *journal.Run) {
 			r.Failovers[1].Answered = r.Failovers[1].Fault + 2*time.Minute
 		}, []string{"failover"}},
-		"only one failover":             {func(r *journal.Run) { r.Failovers = r.Failovers[:1] }, []string{"failover"}},
-		"a guest that never came back":  {func(r *journal.Run) { r.Failovers[1].Answered = 0 }, []string{"failover"}},
-		"a record lost":                 {func(r *journal.Run) { r.Ledger[0].Lost = 1 }, []string{"data integrity"}},
-		"a record wrong":                {func(r *journal.Run) { r.Ledger[2].Wrong = 1 }, []string{"data integrity"}},
-		"a ledger that cannot be read":  {func(r *journal.Run) { r.Ledger[1].Err = "x" }, []string{"data integrity"}},
-		"one failover not looked after": {func(r *journal.Run) { r.Ledger = r.Ledger[:2] }, []string{"data integrity"}},
-		"no ledger":                     {func(r *journal.Run) { r.Ledger = nil }, []string{"data integrity"}},
-		"nothing acknowledged":          {func(r *journal.Run) { clearAcknowledged(r.Ledger) }, []string{"data integrity"}},
+		"only one failover":            {func(r *journal.Run) { r.Failovers = r.Failovers[:1] }, []string{"failover"}},
+		"a guest that never recovered": {func(r *journal.Run) { r.Failovers[1].Answered = 0 }, []string{"failover"}},
+		"a record lost":                {func(r *journal.Run) { r.Ledger[0].Lost = 1 }, []string{"data integrity"}},
+		"a record wrong":               {func(r *journal.Run) { r.Ledger[2].Wrong = 1 }, []string{"data integrity"}},
+		"a ledger that cannot be read": {func(r *journal.Run) { r.Ledger[1].Err = "x" }, []string{"data integrity"}},
+		"one failover not verified":    {func(r *journal.Run) { r.Ledger = r.Ledger[:2] }, []string{"data integrity"}},
+		"no ledger":                    {func(r *journal.Run) { r.Ledger = nil }, []string{"data integrity"}},
+		"nothing acknowledged":         {func(r *journal.Run) { clearAcknowledged(r.Ledger) }, []string{"data integrity"}},
 
 		"no local disk":          {func(r *journal.Run) { r.LocalMigrations = nil }, []string{"live migration"}},
 		"a slow local disk":      {func(r *journal.Run) { r.LocalMigrations[0].Gap = time.Second }, []string{"live migration"}},

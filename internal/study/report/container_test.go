@@ -48,7 +48,7 @@ func TestContainersChangeNoAnswerOnVMs(t *testing.T) {
 	with := answers(withContainers(t))
 	for line := range strings.Lines(answers(example(t))) {
 		if !strings.Contains(with, line) {
-			t.Errorf("no longer says %q", line)
+			t.Errorf("the report no longer contains %q", line)
 		}
 	}
 }

@@ -52,7 +52,7 @@ func TestTheAnswersFollowTheData(t *testing.T) {
 	} {
 		s := example(t)
 		if strings.Contains(answers(s), want) {
-			t.Errorf("the unchanged study says %q", want)
+			t.Errorf("the unchanged study reports %q", want)
 		}
 		change(s)
 		if got := answers(s); !strings.Contains(got, want) {

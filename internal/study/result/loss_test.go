@@ -25,15 +25,15 @@ func TestNoDataLostNeedsBothWorkloads(t *testing.T) {
 		change func(*Study)
 		want   Outcome
 	}{
-		"both are intact":         {func(*Study) {}, Met},
-		"the ledger lost a write": {set(1, Lost, 1), Missed},
-		"the last write is lost":  {set(3, IntegrityLost, 1), Missed},
-		"a block is corrupt":      {set(2, IntegrityCorrupt, 1), Missed},
-		"nothing was written":     {set(3, IntegrityAcknowledged, 0), NotMeasured},
-		"it was not selected":     {func(s *Study) { s.Experiments = s.Experiments[:2] }, NotMeasured},
-		"it had no recovery":      {func(s *Study) { s.Experiments = s.Experiments[:3] }, NotMeasured},
-		"its migration is to run": {func(s *Study) { s.Experiments[2].Trials = nil }, NotMeasured},
-		"no container had it":     {func(s *Study) { s.Experiments[1].Container = true }, NotMeasured},
+		"both are intact":          {func(*Study) {}, Met},
+		"the ledger lost a write":  {set(1, Lost, 1), Missed},
+		"the last write is lost":   {set(3, IntegrityLost, 1), Missed},
+		"a block is corrupt":       {set(2, IntegrityCorrupt, 1), Missed},
+		"nothing was written":      {set(3, IntegrityAcknowledged, 0), NotMeasured},
+		"it was not selected":      {func(s *Study) { s.Experiments = s.Experiments[:2] }, NotMeasured},
+		"it had no recovery":       {func(s *Study) { s.Experiments = s.Experiments[:3] }, NotMeasured},
+		"its migration is pending": {func(s *Study) { s.Experiments[2].Trials = nil }, NotMeasured},
+		"no container had it":      {func(s *Study) { s.Experiments[1].Container = true }, NotMeasured},
 		"containers cannot run": {func(s *Study) {
 			spec := Spec{Storage: "a", Load: Scattered, Container: true}
 			s.Experiments = append(s.Experiments, &Experiment{Spec: spec, Skipped: "x"})

@@ -39,15 +39,15 @@ func TestEachCriterionIsJudgedByItsOwnEvidence(t *testing.T) {
 		change func(*Study)
 		want   [5]Outcome // the criteria, then the verdict
 	}{
-		"all met":                {func(*Study) {}, [5]Outcome{Met, Met, Met, Met, Met}},
-		"one poll without":       {func(s *Study) { s.Experiments[1].Polls = 1 }, [5]Outcome{Missed, Met, Met, Met, Missed}},
-		"no polls":               {func(s *Study) { s.Experiments[0].Polls, s.Experiments[0].Quorate = 0, 0 }, [5]Outcome{NotMeasured, Met, Met, Met, NotMeasured}},
-		"one slow migration":     {add(0, Trial{Values: values{DowntimeMS: 1000}}), [5]Outcome{Met, Missed, Met, Met, Missed}},
-		"a migration failed":     {add(0, Trial{Error: "x"}), [5]Outcome{Met, Inconclusive, Met, Met, Inconclusive}},
-		"only its baseline did":  {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1}}), [5]Outcome{Met, Met, Met, Met, Met}},
-		"one slow recovery":      {add(1, Trial{Values: values{RecoveryS: 120, Lost: 0}}), [5]Outcome{Met, Met, Missed, Met, Missed}},
-		"a guest never returned": {add(1, Trial{Error: "x"}), [5]Outcome{Met, Met, Inconclusive, Inconclusive, Inconclusive}},
-		"it stayed away too long": {func(s *Study) {
+		"all met":                  {func(*Study) {}, [5]Outcome{Met, Met, Met, Met, Met}},
+		"one poll without quorum":  {func(s *Study) { s.Experiments[1].Polls = 1 }, [5]Outcome{Missed, Met, Met, Met, Missed}},
+		"no polls":                 {func(s *Study) { s.Experiments[0].Polls, s.Experiments[0].Quorate = 0, 0 }, [5]Outcome{NotMeasured, Met, Met, Met, NotMeasured}},
+		"one slow migration":       {add(0, Trial{Values: values{DowntimeMS: 1000}}), [5]Outcome{Met, Missed, Met, Met, Missed}},
+		"a migration failed":       {add(0, Trial{Error: "x"}), [5]Outcome{Met, Inconclusive, Met, Met, Inconclusive}},
+		"only its baseline failed": {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1}}), [5]Outcome{Met, Met, Met, Met, Met}},
+		"one slow recovery":        {add(1, Trial{Values: values{RecoveryS: 120, Lost: 0}}), [5]Outcome{Met, Met, Missed, Met, Missed}},
+		"a guest never recovered":  {add(1, Trial{Error: "x"}), [5]Outcome{Met, Met, Inconclusive, Inconclusive, Inconclusive}},
+		"a recovery took too long": {func(s *Study) {
 			t := Trial{Error: "x"}
 			t.SetIfExceeded(RecoveryS, 240, RecoveryLimitS)
 			t.SetIfExceeded(DowntimeMS, 999.5, DowntimeLimitMS)

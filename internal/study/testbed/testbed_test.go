@@ -57,7 +57,7 @@ func TestAPollBelongsToAFaultIfItOverlapsOne(t *testing.T) {
 		got = append(got, r.run.Polls[len(got)].InFault)
 	}
 	if all, quorate := r.Polls(); !slices.Equal(got, []bool{false, true, true, false, true}) || all != 2 || quorate != 1 {
-		t.Errorf("in a fault: %v; %d of %d quorate", got, quorate, all)
+		t.Errorf("during a fault: %v; %d of %d quorate", got, quorate, all)
 	}
 }
 
@@ -168,7 +168,7 @@ func TestAProcessIsReadWhateverItsName(t *testing.T) {
 	}
 	for _, bad := range []string{"", "42 (x", "42 (x) S 1 2", ")("} {
 		if _, err := parseStat([]byte(bad)); err == nil {
-			t.Errorf("%q was taken for a process", bad)
+			t.Errorf("%q was parsed as a process", bad)
 		}
 	}
 	if own, err := readProcess(os.Getpid()); err != nil || own.shared <= 0 || own.shared >= own.rss {
@@ -180,7 +180,7 @@ func TestFirstLoadSampleOfANodeIsSkipped(t *testing.T) {
 	m := &meter{}
 	n := lab.NodeStatus{PIDs: []int{os.Getpid()}}
 	if _, ok := m.measure(time.Second, n); ok {
-		t.Error("it gave a sample")
+		t.Error("got a sample")
 	}
 	s, ok := m.measure(2*time.Second, n)
 	if !ok || s.SauhBytes == 0 || s.GuestBytes != 0 || s.SauhCPU < 0 || s.SauhCPU > 64 {

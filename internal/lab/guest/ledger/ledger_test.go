@@ -183,7 +183,7 @@ func TestCheckReportsEachKindOfDamage(t *testing.T) {
 		"a record in two slots": {
 			func(_ *testing.T, m *memory) { copy(m.slot(5), m.slot(4)) }, []string{"misplaced 5"},
 		},
-		"an old record came back": {
+		"an old record reappeared": {
 			// Record 5 from another boot: valid in itself, but not chained to its neighbours.
 			func(t *testing.T, m *memory) {
 				r, _, err := ledger.Decode(m.slot(5))
@@ -206,7 +206,7 @@ func TestCheckReportsEachKindOfDamage(t *testing.T) {
 			},
 			[]string{"broken 13", "stale 13"},
 		},
-		"a boot that was succeeded writes on": {
+		"an earlier boot keeps writing": {
 			func(t *testing.T, m *memory) {
 				old := open(t, m, boot(1))
 				write(t, open(t, m, boot(2)), 2)
