@@ -15,6 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -183,12 +184,8 @@ func runChassis(ctx context.Context, dir, node string, words []string) (string, 
 // chassis handles an IPMI chassis command; the action "" queries the power state. It returns when the BMC acknowledges
 // the command.
 func (c *controller) chassis(ctx context.Context, a PowerAction) (PowerResult, error) {
-	if c.redfish.Fault() == bmc.Late {
-		select {
-		case <-ctx.Done():
-			return PowerResult{}, ctx.Err()
-		case <-time.After(bmc.LateBy):
-		}
+	if c.redfish.Fault() == bmc.Late && !wait.Sleep(ctx, bmc.LateBy) {
+		return PowerResult{}, ctx.Err()
 	}
 	res := PowerResult{Node: c.node.name, Power: StateOff}
 	if a == "" {

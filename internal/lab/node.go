@@ -19,6 +19,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/lab/watchdog"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -233,14 +234,14 @@ func (n *node) cutPower(ctx context.Context, res *PowerResult) error {
 
 // cleanUp waits until all processes of a killed node have exited, and removes its ports and cgroups.
 func (n *node) cleanUp(ctx context.Context, res *PowerResult) error {
-	wait, cancel := context.WithTimeout(ctx, killTimeout)
+	limited, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	select {
 	case <-n.machine.ended:
 	case <-wait.Done():
 		return fmt.Errorf("power off %s: its init did not exit: %w", n.name, wait.Err())
 	}
-	if err := sys.Cgroup(n.cgroup()).WaitEmpty(wait); err != nil {
+	if err := sys.Cgroup(n.cgroup()).WaitEmpty(limited); err != nil {
 		return fmt.Errorf("power off %s: %w", n.name, err)
 	}
 	res.Killed = time.Since(res.CutAt)
@@ -304,10 +305,8 @@ func replay(st unix.WaitStatus) <-chan unix.WaitStatus {
 func (n *node) reset(ctx context.Context, reason string) {
 	n.countReset(reason)
 	n.set(StateOff, reason)
-	select {
-	case <-ctx.Done():
+	if !wait.Sleep(ctx, resetPause) {
 		return
-	case <-time.After(resetPause):
 	}
 	var res PowerResult
 	// boot records a failure in the status.

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // restartDelay matches RestartSec=1 in the installed units.
@@ -137,15 +138,7 @@ func (u *units) watch(ctx context.Context, unit Unit, ended <-chan unix.WaitStat
 				u.log.Printf("kill leftover processes of %s: %v", unit.Name, err)
 			}
 		}
-		if !again {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(restartDelay):
-		}
-		if u.isStopping() {
+		if !again || !wait.Sleep(ctx, restartDelay) || u.isStopping() {
 			return
 		}
 		next, err := u.start(unit)

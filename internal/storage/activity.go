@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // This file detects progress in work that reports none: programs without output, and kernel writeback.
@@ -76,12 +77,7 @@ func watch(ctx context.Context, counter func() (int64, error)) (stop func()) {
 func WatchHealth(ctx context.Context, probe func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() { // not waited for, because the probe may hang with the storage
-		for pause := activityInterval; ; pause = min(2*pause, StallTimeout/6) {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(pause):
-			}
+		for pause := activityInterval; wait.Sleep(ctx, pause); pause = min(2*pause, StallTimeout/6) {
 			if probe(ctx) == nil && ctx.Err() == nil {
 				Advanced(ctx)
 			}

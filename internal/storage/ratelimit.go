@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"time"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // burstWindow is both the lag that a rate-limited writer may catch up on and the duration of one chunk.
@@ -45,16 +47,8 @@ func (p *rateLimitedWriter) Write(b []byte) (written int, err error) {
 }
 
 func (p *rateLimitedWriter) wait() error {
-	pause := time.Until(p.due)
-	if pause <= 0 {
-		return p.ctx.Err()
+	if pause := time.Until(p.due); pause > 0 {
+		wait.Sleep(p.ctx, pause)
 	}
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-p.ctx.Done():
-		return p.ctx.Err()
-	}
+	return p.ctx.Err()
 }

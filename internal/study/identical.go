@@ -8,6 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/study/testbed"
 )
@@ -96,7 +97,8 @@ func (r *runner) drain(ctx context.Context) error {
 			took, err := r.bed.TimeTask(ctx, node, testbed.SlowPoll, func(c *client.Client) (string, error) {
 				return c.DrainNode(ctx, node, api.DrainOptions{Parallel: drainParallel})
 			})
-			if err = cmp.Or(err, testbed.Sleep(ctx, testbed.Settle)); err != nil {
+			wait.Sleep(ctx, testbed.Settle)
+			if err = cmp.Or(err, ctx.Err()); err != nil {
 				return fmt.Errorf("drain %s: %w", node, err)
 			}
 			for _, g := range all {

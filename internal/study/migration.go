@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/study/testbed"
@@ -173,7 +174,8 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 		source, target = r.bed.WatchUsage(t.Node), r.bed.WatchUsage(t.Target)
 		defer source()
 		defer target()
-		err = testbed.Sleep(ctx, testbed.Lead)
+		wait.Sleep(ctx, testbed.Lead)
+		err = ctx.Err()
 	}
 	if err == nil {
 		m, err = r.bed.Migrate(ctx, g, t.Node, t.Target, e.Insecure)

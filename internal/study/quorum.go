@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/study/testbed"
 )
@@ -34,15 +35,15 @@ func (r *runner) quorum(ctx context.Context) error {
 		}
 		watch, begin := r.bed.Watch(g), r.bed.Now()
 		defer watch.Stop()
-		if err := testbed.Sleep(ctx, margin); err != nil {
-			return err
+		if !wait.Sleep(ctx, margin) {
+			return ctx.Err()
 		}
 		q := quorumTrial{runner: r, guest: g, trial: t, node: node}
 		if err := q.run(ctx); err != nil {
 			return err
 		}
-		if err := testbed.Sleep(ctx, margin); err != nil {
-			return err
+		if !wait.Sleep(ctx, margin) {
+			return ctx.Err()
 		}
 		end, series := r.bed.Now(), watch.Stop()
 		if err := r.bed.AwaitResponse(ctx, g); err != nil {
@@ -90,7 +91,8 @@ func (q *quorumTrial) run(ctx context.Context) (err error) {
 	if fault == result.MajorityOff {
 		err = q.checkMinority(ctx)
 	}
-	if err = cmp.Or(err, testbed.Sleep(ctx, q.at+holdFault-q.bed.Now()), q.checkMajority(ctx)); err != nil {
+	wait.Sleep(ctx, q.at+holdFault-q.bed.Now())
+	if err = cmp.Or(err, ctx.Err(), q.checkMajority(ctx)); err != nil {
 		return err
 	}
 	q.repaired = q.bed.Now()

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/study/testbed"
@@ -77,11 +78,12 @@ func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, er
 		return "", err
 	}
 	// The fault falls anywhere between two lease renewals.
-	wait := time.Second + rand.N(time.Second)
+	delay := time.Second + rand.N(time.Second)
 	if g.Storage().Scheduled() { // a sync has just ended: the trials spread evenly over the time until the next one
-		wait = testbed.SyncInterval * time.Duration(2*r.number()-1) / time.Duration(2*r.experiment.Runs)
+		delay = testbed.SyncInterval * time.Duration(2*r.number()-1) / time.Duration(2*r.experiment.Runs)
 	}
-	return node, testbed.Sleep(ctx, wait)
+	wait.Sleep(ctx, delay)
+	return node, ctx.Err()
 }
 
 // failover injects a fault, waits for the recovery, checks the data and repairs the fault. Of several failovers in
@@ -221,8 +223,8 @@ func (r *runner) availability(ctx context.Context) error {
 				return err
 			}
 		}
-		if err := testbed.Sleep(ctx, begin+time.Duration(r.experiment.Seconds)*time.Second-r.bed.Now()); err != nil {
-			return err
+		if !wait.Sleep(ctx, begin+time.Duration(r.experiment.Seconds)*time.Second-r.bed.Now()) {
+			return ctx.Err()
 		}
 		end := r.bed.Now()
 		if err := r.bed.AwaitResponse(ctx, g); err != nil {
@@ -240,7 +242,8 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 	}
 	if s.fault == "" {
 		from, to, err := r.bed.MigrationNodes(ctx, g)
-		if err = cmp.Or(err, testbed.Sleep(ctx, begin+s.at-r.bed.Now())); err != nil {
+		wait.Sleep(ctx, begin+s.at-r.bed.Now())
+		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
 		m, err := r.bed.Migrate(ctx, g, from, to, false)
@@ -252,7 +255,8 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		return err
 	}
 	node, err := r.bed.PrepareFault(ctx, g, false)
-	if err = cmp.Or(err, testbed.Sleep(ctx, begin+s.at-r.bed.Now())); err != nil {
+	wait.Sleep(ctx, begin+s.at-r.bed.Now())
+	if err = cmp.Or(err, ctx.Err()); err != nil {
 		return err
 	}
 	f, err := r.failover(ctx, g, s.fault, node, t, nil)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/study/testbed"
@@ -37,7 +38,8 @@ func (r *runner) startWorkload(ctx context.Context, g *testbed.Guest) (w *worklo
 		w.end = func(ctx context.Context) error { return r.bed.Dirty(ctx, g, 0, false) }
 		// Bare QMP does not throttle a guest, and would never finish with incompressible data.
 		if err = r.bed.Dirty(ctx, g, e.DirtyMiBPS, !e.Baseline); err == nil && e.Baseline { // until it has touched its whole area
-			err = testbed.Sleep(ctx, testbed.DirtyMiB*time.Second/time.Duration(e.DirtyMiBPS))
+			wait.Sleep(ctx, testbed.DirtyMiB*time.Second/time.Duration(e.DirtyMiBPS))
+			err = ctx.Err()
 		}
 	case result.Transfers:
 		stream, err := r.bed.StartStream(g, streamRate)

@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 func fileRestoreRequest(b Backup, action, path string) (string, url.Values) {
@@ -28,10 +29,8 @@ func (c *Client) BackupFiles(ctx context.Context, b Backup, dir string) (rows []
 		if !errors.As(err, &refused) || refused.Status != http.StatusServiceUnavailable || !errors.Is(err, model.ErrBusy) {
 			return rows, err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return nil, ctx.Err()
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

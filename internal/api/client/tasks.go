@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // AllTasks lists the tasks of all responsive nodes, newest first.
@@ -98,10 +99,8 @@ func (w *waiter) wait(ctx context.Context, timeout time.Duration) error {
 		case !IsUnreachable(err) || time.Since(lastResponse) > timeout:
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollInterval(time.Since(start))) {
 			return ctx.Err()
-		case <-time.After(pollInterval(time.Since(start))):
 		}
 	}
 }

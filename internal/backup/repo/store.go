@@ -15,6 +15,7 @@ import (
 	"github.com/kopia/kopia/repo/format"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -118,10 +119,7 @@ func (s *store) request(ctx context.Context, attempt func() error) error {
 			operationOf(ctx).fail(err)
 			return err
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(s.settings.pause << (min(n, minAttempts) - 1)):
-		}
+		wait.Sleep(ctx, s.settings.pause<<(min(n, minAttempts)-1))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Host is where a node's programs run: this machine, or a node's namespaces on it.
@@ -202,10 +203,8 @@ func (r *Runner) Await(ctx context.Context, ok func(ceph.Status) bool) error {
 		} else if err == nil {
 			last = s.String()
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 200*time.Millisecond) {
 			return fmt.Errorf("await Ceph: %w: last status: %s", ctx.Err(), last)
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }

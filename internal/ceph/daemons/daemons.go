@@ -25,6 +25,7 @@ import (
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -339,10 +340,8 @@ func (k *Supervisor) await(ctx context.Context, what string, ok func([]byte) boo
 		if err == nil && ok(answer) {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, max(pollInterval, time.Since(asked))) { // on a slow node, leave half of the time to the daemons
 			return fmt.Errorf("%s: the daemon keeps retrying; if this persists, check /var/log/ceph on this node", what)
-		case <-time.After(max(pollInterval, time.Since(asked))): // on a slow node, leave half of the time to the daemons
 		}
 	}
 }

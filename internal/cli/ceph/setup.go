@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -217,10 +218,8 @@ func (s *cephSetup) waitHealthy(ctx context.Context) error {
 			reported = time.Now()
 			s.env.Say("setup completed; waiting for Ceph to become healthy (status: %s)", last)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, max(500*time.Millisecond, time.Since(queried))) { // each query takes CPU time from the daemons
 			return fmt.Errorf("setup completed, but Ceph is not healthy after %s (last status: %s); see 'sauh ceph status'", healthTimeout, last)
-		case <-time.After(max(500*time.Millisecond, time.Since(queried))): // each query takes CPU time from the daemons
 		}
 	}
 }

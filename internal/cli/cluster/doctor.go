@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // The exit statuses of `sauh doctor` for findings. 1 means that the checks could not run.
@@ -77,7 +78,7 @@ func examine(ctx context.Context, env *command.Env, local Examiner, node string)
 	defer c.Close()
 	var e api.Examination
 	noAgent := false
-	retryDuringStartup(ctx, func() bool {
+	wait.Retry(ctx, startupWait, startupPoll, func() bool {
 		e, err = c.Doctor(ctx, node)
 		var gone *client.UnreachableError
 		noAgent = errors.As(err, &gone) && !strings.HasPrefix(gone.Address, "https://") && !errors.Is(err, fs.ErrPermission)
@@ -88,17 +89,6 @@ func examine(ctx context.Context, env *command.Env, local Examiner, node string)
 	}
 	f := doctor.Facts{Nodes: []doctor.Node{local(ctx)}, Now: env.Now()}
 	return api.Examination{Findings: doctor.Evaluate(f), Nodes: f.Nodes}, ctx.Err()
-}
-
-// retryDuringStartup calls ask until it returns false, startupWait has passed or ctx is done.
-func retryDuringStartup(ctx context.Context, ask func() (retry bool)) {
-	for began := time.Now(); ask() && time.Since(began) < startupWait; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(startupPoll):
-		}
-	}
 }
 
 // printExamination writes a paragraph for each finding, and a last line that counts them.

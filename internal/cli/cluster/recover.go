@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 func clusterSnapshots(env *command.Env) *cobra.Command {
@@ -249,10 +250,8 @@ func followRecovery(ctx context.Context, env *command.Env, c *client.Client, upi
 		if failed := new(client.TaskError); err == nil || errors.As(err, &failed) || time.Since(progress) > apiRestart {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, command.PollMax) {
 			return ctx.Err()
-		case <-time.After(command.PollMax):
 		}
 	}
 }

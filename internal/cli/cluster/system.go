@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // nodeOrLocal returns the optional argument NODE.
@@ -122,10 +123,8 @@ func nodeJournal(env *command.Env) *cobra.Command {
 			if next != "" {
 				q.After, q.Since, q.Limit = next, time.Time{}, api.MaxJournalEntries
 			}
-			select {
-			case <-ctx.Done():
+			if !wait.Sleep(ctx, time.Second) {
 				return nil
-			case <-time.After(time.Second):
 			}
 		}
 	})

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/rollout"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -181,10 +182,8 @@ func followUpdate(ctx context.Context, env *command.Env, c *client.Client, u rol
 		if u.State != rollout.Running {
 			return reportEnd(env, u)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, updatePoll) {
 			return errors.New("the update continues; see 'sauh cluster update status'")
-		case <-time.After(updatePoll):
 		}
 		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 		next, err := c.LastUpdate(reqCtx)

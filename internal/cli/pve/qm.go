@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 func qmCommand(env *command.Env) *cobra.Command {
@@ -333,10 +334,8 @@ func (r *pveRun) poll(limit time.Duration, done func() (bool, error)) error {
 		if limit > 0 && time.Since(begin) > limit {
 			return fmt.Errorf("%w after %s", errStillRunning, limit)
 		}
-		select {
-		case <-r.ctx.Done():
+		if !wait.Sleep(r.ctx, pause) {
 			return r.ctx.Err()
-		case <-time.After(pause):
 		}
 		pause = min(2*pause, command.PollMax)
 	}

@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/host/ifupdown"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/setup"
 )
 
@@ -251,10 +252,8 @@ func await(ctx context.Context, timeout time.Duration, try func(context.Context)
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-limited.Done():
+		if !wait.Sleep(limited, 200*time.Millisecond) {
 			return cmp.Or(ctx.Err(), err)
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 func replicationCommand(env *command.Env) *cobra.Command {
@@ -333,10 +334,8 @@ func awaitRemoval(ctx context.Context, c *client.Client, id string, timeout time
 		case !time.Now().Before(deadline):
 			return all[i], true, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, interval) {
 			return job, false, ctx.Err()
-		case <-time.After(interval):
 		}
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -17,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -249,15 +249,13 @@ func (a agentCall) exec(ctx context.Context) error {
 }
 
 func (a agentCall) await(ctx context.Context, pid int) (api.ExecStatus, error) {
-	for wait := command.PollMin; ; wait = min(2*wait, command.PollMax) {
+	for delay := command.PollMin; ; delay = min(2*delay, command.PollMax) {
 		st, err := a.c.AgentExecStatus(ctx, a.node, a.id, pid)
 		if ctx.Err() == nil && (err != nil || st.Exited) {
 			return st, err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, delay) {
 			return st, fmt.Errorf("interrupted: the command is still running in guest %d as process %d", a.id, pid)
-		case <-time.After(wait):
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -45,10 +46,7 @@ func Serve(ctx context.Context, dir string, unmounter []string, c Config) {
 			lastErr = err.Error()
 			c.Log.Warn("cannot mount the configuration file system; other functions are not affected", "dir", dir, "err", err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(retryDelay):
-		}
+		wait.Sleep(ctx, retryDelay)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // inRootOf is the name of path in the mount namespace of a process.
@@ -68,10 +69,8 @@ func awaitDetached(ctx context.Context, exports ...export) error {
 // poll waits for a condition that the kernel does not announce.
 func poll(ctx context.Context, done func() bool) error {
 	for delay := time.Millisecond; !done(); delay = min(2*delay, 100*time.Millisecond) {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, delay) {
 			return context.Cause(ctx)
-		case <-time.After(delay):
 		}
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -123,10 +124,8 @@ func (p *Process) finish(serving context.Context) {
 	}
 	_ = p.daemon.DiscardUnsentOnExit(p.state.Daemon.PID) // it has usually exited
 	for killCgroup(p.ctx, p.state.Cgroup) != nil {
-		select {
-		case <-p.ctx.Done():
+		if !wait.Sleep(p.ctx, time.Second) {
 			return
-		case <-time.After(time.Second):
 		}
 	}
 	close(p.done)
@@ -266,9 +265,9 @@ func (p *Process) Halt(ctx context.Context, timeout time.Duration) error {
 		p.release()
 		return err
 	}
-	wait, cancel := context.WithTimeout(ctx, timeout)
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := p.signalUntil(wait, p.unmounted); err != nil {
+	if err := p.signalUntil(limited, p.unmounted); err != nil {
 		if ctx.Err() != nil { // if it still shuts down, it ends as usual
 			p.release()
 			return context.Cause(ctx)

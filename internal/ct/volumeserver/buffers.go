@@ -8,6 +8,8 @@ import (
 
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // trimInterval is how long the memory of a burst of requests is kept.
@@ -59,7 +61,7 @@ func (b *buffers) put(buffer []byte) {
 
 // trim returns unused buffers to the kernel from time to time, until ctx ends.
 func (b *buffers) trim(ctx context.Context) {
-	for pause(ctx, trimInterval, nil) {
+	for wait.Sleep(ctx, trimInterval) {
 		b.free()
 	}
 }

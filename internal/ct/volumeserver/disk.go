@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
@@ -106,23 +107,12 @@ func (d *disk) stayConnected(ctx context.Context) error {
 
 // redial returns nil if ctx ends first.
 func (d *disk) redial(ctx context.Context) *link {
-	for pause(ctx, redialInterval, nil) {
+	for wait.Sleep(ctx, redialInterval) {
 		if l, err := d.dial(ctx); err == nil {
 			return l
 		}
 	}
 	return nil
-}
-
-// pause waits for a time or for early. It returns false if ctx has ended.
-func pause(ctx context.Context, d time.Duration, early <-chan struct{}) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-early:
-	case <-time.After(d):
-	}
-	return true
 }
 
 func (d *disk) size() int64 { return d.link.Load().conns[0].Size() }
@@ -146,7 +136,7 @@ func (d *disk) do(ctx context.Context, optional bool, request func(*nbd.Pipeline
 			}
 			mine = d.held.hold(mine, failureOf(errno))
 		}
-		if !pause(ctx, retryInterval, l.replaced) {
+		if !wait.SleepOrWake(ctx, retryInterval, l.replaced) {
 			return unix.EIO
 		}
 		if refusal == nil && d.link.Load() == l {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Fencer is a driver that establishes that a node's guests cannot write. Its methods honor their context and may be
@@ -68,8 +69,8 @@ func (p power) Query(ctx context.Context) (fence.Evidence, error) {
 		if p.conclusive(ev) || r.Power != fence.Off {
 			return ev, nil
 		}
-		if err := sleep(ctx, p.method.OffFor()); err != nil {
-			return ev, err
+		if !wait.Sleep(ctx, p.method.OffFor()) {
+			return ev, context.Cause(ctx)
 		}
 	}
 }
@@ -101,7 +102,7 @@ func (p power) poll(ctx context.Context, ev *fence.Evidence) (conclusive bool, e
 	defer cancel()
 	for {
 		r, err := p.bmc.Status(ctx)
-		wait := pollInterval
+		delay := pollInterval
 		if err == nil {
 			ev.Readings = append(ev.Readings, r)
 			if p.conclusive(*ev) {
@@ -109,12 +110,12 @@ func (p power) poll(ctx context.Context, ev *fence.Evidence) (conclusive bool, e
 			}
 		}
 		if r.Power == fence.Off {
-			wait = p.method.OffFor()
+			delay = p.method.OffFor()
 		} else if again.Err() != nil {
 			return false, context.Cause(ctx)
 		}
-		if perr := sleep(ctx, wait); perr != nil {
-			return false, errors.Join(perr, err)
+		if !wait.Sleep(ctx, delay) {
+			return false, errors.Join(context.Cause(ctx), err)
 		}
 	}
 }
@@ -132,16 +133,4 @@ func (p power) Test(ctx context.Context) error {
 		return fmt.Errorf("the BMC reports the power of %s as %s although the node is running: the BMC is unreliable", p.method.Node, r.Power)
 	}
 	return nil
-}
-
-// sleep waits for d. If ctx is done first, it returns the cause.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-t.C:
-		return nil
-	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Method is a Fencer with its order and timeouts.
@@ -114,8 +115,8 @@ func (s *Set) Query(ctx context.Context, signs Signs) Outcome {
 // reached the device.
 func (s *Set) Fence(ctx context.Context, begun time.Duration, signs Signs, precheck func(context.Context) error) Outcome {
 	fire := func(ctx context.Context, e *entry) (fence.Evidence, error) {
-		if err := sleep(ctx, e.Delay); err != nil {
-			return fence.Evidence{}, err
+		if !wait.Sleep(ctx, e.Delay) {
+			return fence.Evidence{}, context.Cause(ctx)
 		}
 		if precheck != nil {
 			if err := precheck(ctx); err != nil {
@@ -401,8 +402,8 @@ func (s *Set) switchOff(ctx context.Context, e *entry, opts TestOptions, r *fenc
 	}
 	// Later signs of life reveal a BMC that reports off too early, or that does not control this node.
 	verified := s.now()
-	if err := sleep(ctx, 2*lateSignWindow); err != nil {
-		return err
+	if !wait.Sleep(ctx, 2*lateSignWindow) {
+		return context.Cause(ctx)
 	}
 	for _, sign := range opts.Signs() {
 		if !proof.VoidedBy(sign) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	core "sauh.dev/sauh/internal/core/health"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
@@ -57,13 +58,8 @@ func (g *Guest) Run(ctx context.Context) {
 		<-ctx.Done()
 		return
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(g.pingInterval()):
-			g.ping(ctx)
-		}
+	for wait.Sleep(ctx, g.pingInterval()) {
+		g.ping(ctx)
 	}
 }
 

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	core "sauh.dev/sauh/internal/core/health"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Prober checks whether a storage responds.
@@ -217,7 +219,7 @@ func (n *Node) Unresponsive(ctx context.Context, names []string) []string {
 		if len(names) == 0 || ctx.Err() != nil {
 			return names
 		}
-		wait(ctx, interval, nil)
+		wait.Sleep(ctx, interval)
 	}
 }
 
@@ -299,7 +301,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		if errors.Is(err, core.ErrNotProbed) {
 			n.c.Log.Warn("cannot probe storage", "storage", s.target.Name, "err", err)
 			n.update(func() { s.machine.NotProbed(); s.ended, s.failed = began, false })
-			wait(ctx, n.c.Params.ProbeEvery, nil)
+			wait.Sleep(ctx, n.c.Params.ProbeEvery)
 			continue
 		}
 		took := time.Since(began)
@@ -319,19 +321,8 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		})
 		// A guest's error triggers the next probe early, but probes stay a tick apart, so that one glitch counts as one
 		// failure.
-		wait(ctx, n.c.Params.Tick, nil)
-		wait(ctx, n.c.Params.ProbeEvery-n.c.Params.Tick, s.trigger)
-	}
-}
-
-// wait returns after d, when wake receives a value, or when ctx is done.
-func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-wake:
-	case <-ctx.Done():
+		wait.Sleep(ctx, n.c.Params.Tick)
+		wait.SleepOrWake(ctx, n.c.Params.ProbeEvery-n.c.Params.Tick, s.trigger)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"net"
 	"time"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Only the listening side of a multipath TCP connection can offer a second path, and it does so once. A connection
@@ -62,20 +64,15 @@ func (d Redialer) DialContext(ctx context.Context, network, addr string) (net.Co
 }
 
 func (d Redialer) watch(ctx context.Context, conn *watchedConn, addr string) {
-	for wait := pathCheck; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(wait):
-		}
+	for delay := pathCheck; wait.Sleep(ctx, delay); {
 		if d.paths(conn.Conn) > 1 {
-			wait = pathCheck
+			delay = pathCheck
 			continue
 		}
 		if d.getsTwoPaths(ctx, addr) && d.paths(conn.Conn) < 2 {
 			d.Replace(conn)
 		}
-		wait = min(2*wait, maxPathCheck)
+		delay = min(2*delay, maxPathCheck)
 	}
 }
 
@@ -95,10 +92,5 @@ func (d Redialer) getsTwoPaths(ctx context.Context, addr string) bool {
 	if secured.HandshakeContext(ctx) != nil {
 		return false
 	}
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(pathWait):
-		return d.paths(conn) > 1
-	}
+	return wait.Sleep(ctx, pathWait) && d.paths(conn) > 1
 }

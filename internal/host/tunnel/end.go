@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Timeout is how long an end waits for a working network before it gives up the stream.
@@ -76,9 +77,7 @@ func connect(ctx context.Context, local io.ReadWriteCloser, key []byte, dial dia
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, retryDelay) {
 			return context.Cause(ctx)
 		}
 		if errors.Is(err, errGone) || h.expired(time.Since(began)) {

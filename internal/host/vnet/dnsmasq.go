@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // leaseTime is how long a guest keeps its address without a server, and how soon it learns of changed settings.
@@ -188,11 +189,9 @@ func (s server) stop(ctx context.Context) error {
 	defer func() { _ = process.Close() }()
 	_ = syscall.Kill(pid, syscall.SIGTERM) // it may have ended
 	for !process.Ended() {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Millisecond) {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 			return fmt.Errorf("stop the DHCP and DNS server: %w", ctx.Err())
-		case <-time.After(time.Millisecond):
 		}
 	}
 	if err := os.Remove(s.path("pid")); !errors.Is(err, fs.ErrNotExist) {

@@ -9,23 +9,20 @@ import (
 	"time"
 )
 
-// Sleep waits for d. It returns false if ctx ends first.
-//
-// As in any select statement, either result is possible if ctx has ended and d has passed, for example if d <= 0.
+// Sleep waits until d has passed or ctx has ended. It returns false if ctx has ended, even if d has passed too.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	return SleepOrWake[struct{}](ctx, d, nil)
 }
 
-// SleepOrWake is like [Sleep], but also returns true as soon as it receives from wake. It discards the received value.
+// SleepOrWake is like [Sleep], but also returns as soon as it receives from wake. It discards the received value.
 // A nil channel never wakes it.
 func SleepOrWake[T any](ctx context.Context, d time.Duration, wake <-chan T) bool {
 	select {
 	case <-ctx.Done():
-		return false
 	case <-wake:
 	case <-time.After(d):
 	}
-	return true
+	return ctx.Err() == nil
 }
 
 // Until calls check until it returns true or an error, and returns that error. It sleeps for interval between calls,

@@ -43,6 +43,7 @@ func TestSleepEndsAfterDurationOrWithContext(t *testing.T) {
 		{"negative duration", -second, never, 0, true},
 		{"cancelled during the sleep", 2 * second, second, second, false},
 		{"cancelled before", 2 * second, 0, 0, false},
+		{"cancelled before a zero duration", 0, 0, 0, false},
 	} {
 		inBubble(t, c.name, c.cancelAt, func(t *testing.T, ctx context.Context) {
 			began := time.Now()

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
@@ -56,7 +57,7 @@ func (g *Guest) serveAgent(ctx context.Context, powerOff func()) error {
 		if device, err = findAgentPort(portsDir); err != nil {
 			return err
 		}
-		if device != "" || !sleep(ctx, agentIdle) {
+		if device != "" || !wait.Sleep(ctx, agentIdle) {
 			break
 		}
 	}
@@ -80,19 +81,9 @@ func (g *Guest) serveAgent(ctx context.Context, powerOff func()) error {
 		if err != nil && !errors.Is(err, io.EOF) && ctx.Err() == nil {
 			return fmt.Errorf("guest agent: %w", err)
 		}
-		if !sleep(ctx, agentIdle) {
+		if !wait.Sleep(ctx, agentIdle) {
 			return nil
 		}
-	}
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }
 

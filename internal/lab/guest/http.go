@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/lab/integrity"
 )
 
@@ -103,14 +104,7 @@ func waitUntil(r *http.Request, t time.Time) bool {
 	if d <= 0 {
 		return r.Context().Err() == nil
 	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-r.Context().Done():
-		return false
-	case <-timer.C:
-		return true
-	}
+	return wait.Sleep(r.Context(), d)
 }
 
 // fileOf parses /…/{mib}?seed=n.

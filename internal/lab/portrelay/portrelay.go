@@ -19,6 +19,7 @@ import (
 	"syscall"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/lab"
 )
 
@@ -50,10 +51,8 @@ func Run(ctx context.Context, c Cluster) {
 	c.Report(nil)
 	for {
 		r.reconcile(ctx)
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollInterval) {
 			return
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
@@ -97,7 +98,7 @@ func (l *Ledger) Run(ctx context.Context) (LedgerSummary, error) {
 		err := l.session(ctx)
 		if ctx.Err() == nil && err != nil {
 			l.rec.line(LedgerLine{Kind: KindDisconnect, At: Now(), Run: l.cfg.Run, Reason: err.Error()})
-			pause(ctx, 100*time.Millisecond)
+			wait.Sleep(ctx, 100*time.Millisecond)
 		}
 	}
 	if gap := Now() - l.ack; l.ack != 0 && milliseconds(gap) > l.sum.LongestMS {
@@ -150,16 +151,6 @@ func (l *Ledger) appendOne(c *ledgerConn) error {
 	line.Kind, line.Number, line.Checksum, line.Boot = KindAck, receipt.Number, receipt.Checksum, receipt.Boot.String()
 	l.rec.line(line)
 	return nil
-}
-
-// pause waits for d or for ctx.
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
 }
 
 // payload returns the payload of record seq of a run: both numbers and bytes derived from them, so that it can be
@@ -270,7 +261,7 @@ func (c *ledgerConn) waitOpen(ctx context.Context) (guest.LedgerStatus, error) {
 		case st.Open:
 			return st, nil
 		}
-		if pause(ctx, 100*time.Millisecond); ctx.Err() != nil {
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return st, fmt.Errorf("wait for the ledger to open: %w", ctx.Err())
 		}
 	}

@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/lab/provision"
@@ -296,10 +297,7 @@ func (s *setup) retry(ctx context.Context, what string, try func(context.Context
 		case reason == nil || limited.Err() == nil: // an interrupted attempt is less informative than the previous one
 			reason = err
 		}
-		select {
-		case <-limited.Done():
-		case <-time.After(pollInterval):
-		}
+		wait.Sleep(limited, pollInterval)
 		switch {
 		case ctx.Err() != nil:
 			return fmt.Errorf("%s: %w", what, ctx.Err())

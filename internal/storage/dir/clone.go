@@ -13,6 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -120,11 +121,9 @@ func (d *Driver) holdBase(ctx context.Context, volid, path string) (release func
 		if err == nil {
 			return func() { f.Close() }, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 10*time.Millisecond) {
 			f.Close()
 			return nil, model.Errorf(storage.ErrInUse, "volume %s is being cloned or deleted: %v", volid, err)
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

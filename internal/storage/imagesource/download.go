@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/catalog"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/fetch"
 )
@@ -121,7 +122,7 @@ func (c Client) receive(ctx context.Context, p *part, from fetch.Source) error {
 			return err
 		}
 		c.logf("%v; retrying", err)
-		if sleep(ctx, retryDelay<<(attempt-1)) != nil {
+		if !wait.Sleep(ctx, retryDelay<<(attempt-1)) {
 			return err
 		}
 	}
@@ -156,13 +157,4 @@ func (c Client) Save(ctx context.Context, image catalog.Image, path string) erro
 		}
 		return os.Rename(f.Name(), path)
 	})
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(d):
-		return nil
-	}
 }

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/fetch"
 )
@@ -47,8 +48,8 @@ func openPart(ctx context.Context, dir, name string) (*part, error) {
 		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return p, err
 		}
-		if err := sleep(ctx, lockInterval); err != nil {
-			return nil, err
+		if !wait.Sleep(ctx, lockInterval) {
+			return nil, context.Cause(ctx)
 		}
 	}
 }

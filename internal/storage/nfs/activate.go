@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -45,10 +46,8 @@ func (d *Driver) Activate(ctx context.Context) error {
 		if !errors.Is(err, syscall.EXDEV) && !errors.Is(err, syscall.EWOULDBLOCK) {
 			return d.mountError(ctx, err)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, mountRetryInterval) {
 			return d.mountError(ctx, ctx.Err())
-		case <-time.After(mountRetryInterval):
 		}
 	}
 }

@@ -18,6 +18,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // The RPC programs, and the procedures that this package calls.
@@ -205,10 +207,8 @@ func (f *FS) call(ctx context.Context, procedure uint32, args xdr) (*reply, erro
 		case status != statusLater:
 			return nil, errorOf(status)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, retryDelay) {
 			return nil, ctx.Err()
-		case <-time.After(retryDelay):
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -131,10 +132,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 		if known || err != nil {
 			return c, err
 		}
-		select { // the manager will have valid figures shortly
-		case <-ctx.Done():
-		case <-time.After(capacityRetryInterval):
-		}
+		wait.Sleep(ctx, capacityRetryInterval) // the manager will have valid figures shortly
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -258,16 +259,10 @@ func ignoreNotFound(err error) error {
 }
 
 // retryWhileBusy retries f for up to busyTimeout while it returns ErrInUse.
-func (d *Driver) retryWhileBusy(ctx context.Context, f func() error) error {
-	for end := time.Now().Add(busyTimeout); ; {
-		err := f()
-		if !errors.Is(err, storage.ErrInUse) || time.Now().After(end) {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(busyTimeout / 200):
-		}
-	}
+func (d *Driver) retryWhileBusy(ctx context.Context, f func() error) (err error) {
+	wait.Retry(ctx, busyTimeout, busyTimeout/200, func() bool {
+		err = f()
+		return errors.Is(err, storage.ErrInUse)
+	})
+	return err
 }

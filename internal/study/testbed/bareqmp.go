@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
@@ -79,7 +80,7 @@ func (b *Bed) migrateBare(ctx context.Context, m *journal.MigrationResult, insec
 	}
 	if prioritized {
 		b.wg.Go(func() {
-			_ = Sleep(b.background, migration.CatchUp)
+			wait.Sleep(b.background, migration.CatchUp)
 			_ = sys.SetSessionNice(pid, 0) // it may have exited
 		})
 	}

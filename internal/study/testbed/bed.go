@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/result"
 )
 
@@ -289,7 +290,7 @@ func Await(ctx context.Context, what string, timeout time.Duration, check func(c
 		if reason == nil || limited.Err() == nil { // a cancelled attempt is less informative than the previous one
 			reason = err
 		}
-		if Sleep(limited, pollInterval) == nil {
+		if wait.Sleep(limited, pollInterval) {
 			continue
 		}
 		if ctx.Err() != nil {
@@ -297,17 +298,6 @@ func Await(ctx context.Context, what string, timeout time.Duration, check func(c
 		}
 		return fmt.Errorf("waiting for %s: timed out after %s: %w", what, timeout, reason)
 	}
-}
-
-// Sleep waits for d, or until ctx is done.
-func Sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
-	return ctx.Err()
 }
 
 // every calls f at once and then at an interval, until the returned function is called or the Bed is closed. That

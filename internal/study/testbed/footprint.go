@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Footprint is the memory that a lab node uses outside its containers' own processes.
@@ -26,8 +27,8 @@ type Footprint struct {
 // Footprint takes the least of ten samples in two seconds, which leaves out short-lived processes.
 func (b *Bed) Footprint(ctx context.Context, node string) (least Footprint, err error) {
 	for i := range 10 {
-		if err := Sleep(ctx, 200*time.Millisecond); err != nil {
-			return least, err
+		if !wait.Sleep(ctx, 200*time.Millisecond) {
+			return least, ctx.Err()
 		}
 		f, err := b.lab.footprint(node)
 		if err != nil {

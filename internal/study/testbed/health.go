@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/lab/provision"
 )
 
@@ -61,7 +62,7 @@ func (b *Bed) awaitRedundancy(ctx context.Context) error {
 			err = cephClean(raw)
 		}
 		if err != nil {
-			_ = Sleep(ctx, time.Second) // each request starts a Ceph client
+			wait.Sleep(ctx, time.Second) // each request starts a Ceph client
 		}
 		return err
 	})

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/probe"
 	"sauh.dev/sauh/internal/study/journal"
@@ -120,7 +121,7 @@ func (b *Bed) StartDownloads(g *Guest, mib, bytesPerSecond int) (stop func(conte
 	end := b.every(time.Millisecond, func(ctx context.Context) {
 		t := b.download(aborted, g, "--mib", strconv.Itoa(mib), "--rate", strconv.Itoa(bytesPerSecond), "--seed", strconv.Itoa(len(all)+1))
 		if all = append(all, t); !t.OK {
-			_ = Sleep(ctx, time.Second)
+			wait.Sleep(ctx, time.Second)
 		}
 	})
 	return func(ctx context.Context) []journal.Transfer {

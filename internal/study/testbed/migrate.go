@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/journal"
 )
 
@@ -67,7 +68,8 @@ func (b *Bed) measure(ctx context.Context, g *Guest, m journal.MigrationResult, 
 	b.Recorder.AddSpan("moves", journal.Span{From: m.Begin, To: m.End, Kind: "move", Label: label})
 	if err == nil {
 		b.Recorder.place(g, m.To, m.End)
-		err = Sleep(ctx, m.End+Settle-b.Now())
+		wait.Sleep(ctx, m.End+Settle-b.Now())
+		err = ctx.Err()
 	}
 	if err == nil { // an interruption that has not ended yet is measured to its end
 		_, err = g.awaitReply(ctx, m.End+Settle, requestTimeout)

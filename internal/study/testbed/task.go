@@ -7,6 +7,7 @@ import (
 
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -64,8 +65,8 @@ func awaitEnd(
 	since := now()
 	running := since
 	for pause := rand.N(minPoll); ; pause = min(max((running-since)/10, minPoll), SlowPoll) {
-		if err := Sleep(ctx, pause); err != nil {
-			return model.Task{}, now(), err
+		if !wait.Sleep(ctx, pause) {
+			return model.Task{}, now(), ctx.Err()
 		}
 		t, err := c.Task(ctx, upid)
 		if err != nil {

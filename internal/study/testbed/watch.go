@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/study/result"
 )
@@ -17,7 +18,7 @@ const quorumTimeout = 10 * time.Second
 func (b *Bed) pollQuorum(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for ok := true; ok; ok = Sleep(ctx, time.Second) == nil {
+	for ok := true; ok; ok = wait.Sleep(ctx, time.Second) {
 		for _, n := range b.Nodes() {
 			if !b.Recorder.isOff(n) {
 				wg.Go(func() { b.pollNode(ctx, n) })

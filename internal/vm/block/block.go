@@ -55,20 +55,6 @@ func refused(err error) bool {
 	return errors.As(err, &refusal)
 }
 
-// poll calls f until it reports true or an error, or ctx ends.
-func poll(ctx context.Context, f func() (bool, error)) error {
-	for {
-		if done, err := f(); done || err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(pollInterval):
-		}
-	}
-}
-
 // Node is a node of the block graph.
 type Node struct {
 	Name string `json:"node-name"`

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // The states of a job that callers act on.
@@ -48,7 +50,7 @@ func (m Monitor) Job(ctx context.Context, id string) (Job, error) {
 
 // await waits until reached accepts a job that has not failed. Errors: ErrAborted.
 func (m Monitor) await(ctx context.Context, id string, reached func(Job) bool) (j Job, err error) {
-	err = poll(ctx, func() (_ bool, err error) {
+	err = wait.Until(ctx, pollInterval, func() (_ bool, err error) {
 		switch j, err = m.Job(ctx, id); {
 		case err != nil:
 			return false, err
@@ -96,7 +98,7 @@ func (m Monitor) DropAll(ctx context.Context, prefix string) error {
 }
 
 func (m Monitor) drop(ctx context.Context, selected func(Job) bool) error {
-	return poll(ctx, func() (bool, error) {
+	return wait.Until(ctx, pollInterval, func() (bool, error) {
 		all, err := m.Jobs(ctx, "")
 		for _, j := range all { // a job may change its state meanwhile; the next round shows that
 			switch {

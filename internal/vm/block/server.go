@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
@@ -128,7 +129,7 @@ func (m Monitor) Serve(ctx context.Context, path string, e Export) error {
 func (m Monitor) Unexport(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	return poll(ctx, func() (bool, error) {
+	return wait.Until(ctx, pollInterval, func() (bool, error) {
 		switch all, err := m.exports(ctx); {
 		case err != nil:
 			return false, err

@@ -26,6 +26,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // DefaultCacheDir is the default for Options.CacheDir.
@@ -158,10 +159,8 @@ func claim(ctx context.Context, dir string) (release func(), err error) {
 	}
 	lock, err := sys.TryLockFile(dir + ".lock")
 	for errors.Is(err, syscall.EWOULDBLOCK) {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, lockInterval) {
 			return nil, context.Cause(ctx)
-		case <-time.After(lockInterval):
 		}
 		lock, err = sys.TryLockFile(dir + ".lock")
 	}

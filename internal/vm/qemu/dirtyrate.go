@@ -3,6 +3,8 @@ package qemu
 import (
 	"context"
 	"time"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // dirtyTime is how long QEMU samples guest pages to estimate the dirty rate.
@@ -15,9 +17,7 @@ func (p *Process) DirtyRate(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	for {
-		select {
-		case <-time.After(dirtyTime / 4):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, dirtyTime/4) {
 			return 0, ctx.Err()
 		}
 		var is struct {

@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -125,19 +126,9 @@ func (p *Process) drop(ctx context.Context, part Part) error {
 	defer cancel()
 	for {
 		err := p.do(ctx, part.Remove())
-		if err == nil || !strings.Contains(err.Error(), "in use") || !pause(ctx, 20*time.Millisecond) {
+		if err == nil || !strings.Contains(err.Error(), "in use") || !wait.Sleep(ctx, 20*time.Millisecond) {
 			return err
 		}
-	}
-}
-
-// pause sleeps for d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -29,11 +30,7 @@ func (p *Process) Follow(ctx context.Context, report func(health.Incident)) {
 		if errors.Is(p.follow(ctx, report), os.ErrClosed) {
 			return
 		}
-		select {
-		case <-ctx.Done():
-		case <-p.done:
-		case <-time.After(followRetry):
-		}
+		wait.SleepOrWake(ctx, followRetry, p.done)
 	}
 }
 
@@ -155,10 +152,8 @@ func (p *Process) Reset(ctx context.Context) error {
 	}
 	// QEMU resets after it has responded. An earlier cont would resume the failed guest.
 	for now := was; now.Status == was.Status; {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, resetPoll) {
 			return p.explain(ctx.Err())
-		case <-time.After(resetPoll):
 		}
 		if now, err = p.Status(ctx); err != nil {
 			return err

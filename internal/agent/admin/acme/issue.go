@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/crypto/acme"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/acmeconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // order is a request whose account and plugins exist.
@@ -155,7 +155,7 @@ func (s *Service) present(ctx context.Context, t *task.Task, o order, d acmeconf
 		return nil, err
 	}
 	t.Logf("added the TXT record %s; waiting %v for the name servers", name, p.Delay)
-	state.Sleep(ctx, p.Delay)
+	wait.Sleep(ctx, p.Delay)
 	return func() {
 		// Also after a cancellation, but briefly: an agent that stops waits for its tasks.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)

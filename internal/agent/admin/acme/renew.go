@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/core/notify"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -23,7 +23,7 @@ const (
 
 // Run renews certificates until ctx is done.
 func (s *Service) Run(ctx context.Context) {
-	for state.Sleep(ctx, firstCheck); ctx.Err() == nil; state.Sleep(ctx, checkInterval) {
+	for wait.Sleep(ctx, firstCheck); ctx.Err() == nil; wait.Sleep(ctx, checkInterval) {
 		s.RenewDue(ctx, time.Now())
 	}
 }

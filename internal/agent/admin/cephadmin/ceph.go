@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // The store keys of Ceph's files, at Proxmox VE's paths: ceph.conf, and the keyrings in priv.
@@ -108,7 +109,7 @@ func (c *Service) Run(ctx context.Context) {
 				c.Log.Error("this node cannot participate in the Ceph cluster", "err", err)
 			}
 		}
-		state.Sleep(ctx, reconcileInterval)
+		wait.Sleep(ctx, reconcileInterval)
 	}
 }
 

@@ -8,13 +8,13 @@ import (
 	"syscall"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/rados"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // The times count from a node's last heartbeat or lease renewal.
@@ -82,7 +82,7 @@ func (c *Service) ReportFailures(ctx context.Context) {
 		if c.activeConf() != nil && c.Supervisor.HasMonitor() {
 			pause = r.reportAll(ctx, c.Roster.Nodes())
 		}
-		state.Sleep(ctx, pause)
+		wait.Sleep(ctx, pause)
 	}
 }
 
@@ -90,8 +90,8 @@ func (c *Service) ReportFailures(ctx context.Context) {
 func (r failureReporter) reportAll(ctx context.Context, nodes []model.Node) (pause time.Duration) {
 	pause = r.profile.Stretch(electAfter)
 	for _, n := range nodes {
-		if wait := r.profile.Stretch(electAfter) - r.silence(n.Name); wait > 0 {
-			pause = min(pause, wait)
+		if left := r.profile.Stretch(electAfter) - r.silence(n.Name); left > 0 {
+			pause = min(pause, left)
 		} else if left := r.profile.Stretch(reportUntil) - r.silence(n.Name); left > 0 {
 			attempt, cancel := context.WithTimeout(ctx, left)
 			if err := r.report(attempt, n); err != nil {
@@ -106,7 +106,7 @@ func (r failureReporter) reportAll(ctx context.Context, nodes []model.Node) (pau
 // report has the monitors form a quorum without the node. Their leader then marks the node's OSDs down.
 func (r failureReporter) report(ctx context.Context, n model.Node) error {
 	unresponsiveFor := func(d time.Duration) bool { return r.silence(n.Name) >= r.profile.Stretch(d) }
-	for elected := false; unresponsiveFor(electAfter); state.Sleep(ctx, failurePoll) {
+	for elected := false; unresponsiveFor(electAfter); wait.Sleep(ctx, failurePoll) {
 		q, err := r.quorum(ctx)
 		if err != nil {
 			return err

@@ -11,9 +11,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // failingNode is node n3 and Ceph as n1 sees them. n3's last heartbeat arrives at the start.
@@ -95,7 +95,7 @@ func TestCephIsToldOnlyOfANodeThatStaysUnreachable(t *testing.T) {
 				f := &c.node
 				f.start = time.Now()
 				for r := f.reporter(); time.Since(f.start) < time.Minute; {
-					state.Sleep(t.Context(), r.reportAll(t.Context(), []model.Node{{Name: "n3", Cluster: "10.0.2.3"}}))
+					wait.Sleep(t.Context(), r.reportAll(t.Context(), []model.Node{{Name: "n3", Cluster: "10.0.2.3"}}))
 				}
 				if diff := cmp.Diff(c.want, f.actions); diff != "" {
 					t.Errorf("(-want +got):\n%s", diff)

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // hostKeyPrefix precedes a node's name in the monitors' key-value store. The value is the node's CRUSH host, which Ceph
@@ -50,6 +50,6 @@ func (c *Service) publishHostEventually(ctx context.Context) {
 		if err == nil {
 			return
 		}
-		state.Sleep(ctx, time.Minute)
+		wait.Sleep(ctx, time.Minute)
 	}
 }

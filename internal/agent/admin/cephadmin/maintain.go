@@ -8,11 +8,12 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // maintain upgrades a ceph.conf of version 0.1.0, and posts crash reports, once a minute.
 func (c *Service) maintain(ctx context.Context) {
-	for logged := false; ctx.Err() == nil; state.Sleep(ctx, time.Minute) {
+	for logged := false; ctx.Err() == nil; wait.Sleep(ctx, time.Minute) {
 		conf := c.activeConf()
 		if conf == nil {
 			continue
@@ -38,7 +39,7 @@ const rejoinInterval = 15 * time.Second
 
 // rejoinOSDs brings back the running OSDs of this node that do not know that they are marked down.
 func (c *Service) rejoinOSDs(ctx context.Context) {
-	for ; ctx.Err() == nil; state.Sleep(ctx, rejoinInterval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, rejoinInterval) {
 		if c.activeConf() == nil || !c.Supervisor.HasOSD() {
 			continue
 		}

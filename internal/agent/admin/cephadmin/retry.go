@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -29,6 +29,6 @@ func retrySlow(ctx context.Context, logf func(string, ...any), step func() error
 			return fmt.Errorf("%w (tried %d times)", err, attempt)
 		}
 		logf("%v; retrying", err)
-		state.Sleep(ctx, setupPause)
+		wait.Sleep(ctx, setupPause)
 	}
 }

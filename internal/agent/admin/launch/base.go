@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 	cttemplate "sauh.dev/sauh/internal/ct/template"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -61,7 +62,7 @@ func existing(template *pveconf.Guest) base {
 // findBase returns the image's template on the guest's storage, which it creates if there is none.
 func (j *job) findBase(ctx context.Context) (base, error) {
 	key := j.baseKey(ctx)
-	for announced := false; key != ""; state.Sleep(ctx, claimPoll) {
+	for announced := false; key != ""; wait.Sleep(ctx, claimPoll) {
 		kv, err := state.Read(ctx, j.Store, key)
 		if err != nil || ctx.Err() != nil {
 			return base{}, cmp.Or(ctx.Err(), state.WriteError("look up the image's template", err))

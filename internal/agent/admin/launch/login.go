@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -93,7 +94,7 @@ func (j *job) awaitLogin(ctx context.Context) (command string) {
 func (j *job) until(ctx context.Context, limit time.Duration, done func(context.Context) bool) error {
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	for seen := time.Now(); !done(limited); state.Sleep(limited, poll) {
+	for seen := time.Now(); !done(limited); wait.Sleep(limited, poll) {
 		switch {
 		case ctx.Err() != nil:
 			return errors.New("the wait was cancelled")
@@ -133,7 +134,7 @@ func (j *job) awaitAddress(ctx context.Context) (address netip.Addr, leased bool
 			j.step("waiting for an address on %s", nic.Bridge)
 		}
 		announced = true
-		state.Sleep(ctx, 4*poll)
+		wait.Sleep(ctx, 4*poll)
 		address = j.observe(ctx, nic.MAC)
 		return address.IsValid()
 	})
@@ -188,7 +189,7 @@ func (j *job) awaitSSH(ctx context.Context, at netip.AddrPort) error {
 			return false
 		}
 		if j.PasswordLogin && !takesPassword {
-			state.Sleep(ctx, retryPause)
+			wait.Sleep(ctx, retryPause)
 			return false
 		}
 		j.task.Logf("the SSH server has the %s host key %s", key.Type(), ssh.FingerprintSHA256(key))

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // A device counts as open if it stays open for this long: udev and disk listings open it for a moment.
@@ -200,10 +201,8 @@ func staysOpen(ctx context.Context, path string, check func(string) (string, err
 		if reason, err = check(path); reason == "" || err != nil {
 			return "", err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, openInterval) {
 			return "", ctx.Err()
-		case <-time.After(openInterval):
 		}
 	}
 	return reason, nil

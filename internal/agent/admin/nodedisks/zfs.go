@@ -14,12 +14,12 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -223,6 +223,6 @@ func (d *Disks) destroyZFSPool(ctx context.Context, t *task.Task, name string) e
 		if err == nil || !strings.Contains(err.Error(), "is busy") || attempt == attempts {
 			return err
 		}
-		state.Sleep(ctx, interval)
+		wait.Sleep(ctx, interval)
 	}
 }

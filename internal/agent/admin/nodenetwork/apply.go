@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/netconf"
 	"sauh.dev/sauh/internal/core/nettrial"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -29,7 +30,7 @@ const (
 )
 
 // ApplyNetwork implements api.NodeNetwork.
-func (s *Service) ApplyNetwork(ctx context.Context, wait time.Duration) (string, error) {
+func (s *Service) ApplyNetwork(ctx context.Context, timeout time.Duration) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f, err := s.changeableLocked()
@@ -50,7 +51,7 @@ func (s *Service) ApplyNetwork(ctx context.Context, wait time.Duration) (string,
 	if err := s.CheckBridges(removedBridges(f)); err != nil {
 		return "", err
 	}
-	return s.startLocked(ctx, func(ctx context.Context, t *task.Task) error { return s.apply(ctx, t, f, r, host, wait) })
+	return s.startLocked(ctx, func(ctx context.Context, t *task.Task) error { return s.apply(ctx, t, f, r, host, timeout) })
 }
 
 // removedBridges returns the bridges that the staged configuration deletes, or no longer starts at boot.
@@ -78,7 +79,7 @@ func (s *Service) startLocked(ctx context.Context, run func(context.Context, *ta
 	return upid, err
 }
 
-func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumbering, host netconf.Host, wait time.Duration) error {
+func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumbering, host netconf.Host, timeout time.Duration) error {
 	if !f.changed() {
 		t.Logf("NOTE: no changes are staged, so nothing was reloaded")
 		return nil
@@ -113,12 +114,12 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumberin
 	if err != nil && critical {
 		return fmt.Errorf("ask the guard for the lease, which a rollback must meet: %w", err)
 	}
-	trial, err := nettrial.New(nettrial.Conditions{Lease: s.Lease, Left: left, Check: check, Wait: wait, Critical: critical})
+	trial, err := nettrial.New(nettrial.Conditions{Lease: s.Lease, Left: left, Check: check, Wait: timeout, Critical: critical})
 	if err != nil {
 		return err
 	}
 	t.Logf("reloading; the network must work within %v afterwards", trial.Wait)
-	if critical && wait > 0 {
+	if critical && timeout > 0 {
 		t.Logf("NOTE: HA-managed guests depend on this node, so it waits only while it can renew its lease")
 	}
 	deadline := time.Now().Add(left)
@@ -196,7 +197,7 @@ func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, 
 				return
 			}
 			if o.Probed {
-				pause(ctx, s.Lease.Lease/40)
+				wait.Sleep(ctx, s.Lease.Lease/40)
 			}
 			s.announce(saved) // in each round, because a link can come up late
 			o.Lost = names(s.unreachable(ctx, targets))
@@ -235,13 +236,6 @@ func (s *Service) leaseDeadline(ctx context.Context, last time.Time) time.Time {
 		return last
 	}
 	return asked.Add(left)
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }
 
 func logWarnings(t *task.Task, warnings []string) {
@@ -302,9 +296,9 @@ func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netcon
 
 // awaitTargets logs whether the rollback has restored the connections.
 func (s *Service) awaitTargets(ctx context.Context, t *task.Task, targets []Target, saved *netconf.Config,
-	wait time.Duration,
+	timeout time.Duration,
 ) {
-	switch down := s.await(ctx, targets, wait, func() { s.announce(saved) }); {
+	switch down := s.await(ctx, targets, timeout, func() { s.announce(saved) }); {
 	case len(down) == 0:
 		t.Logf("all connections work again")
 	case ctx.Err() == nil:

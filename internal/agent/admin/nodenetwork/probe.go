@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/netconf"
 	"sauh.dev/sauh/internal/host/ifupdown"
 	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Target is an address or a storage that must stay reachable.
@@ -105,7 +106,7 @@ func (s *Service) workingStorages(ctx context.Context) (up, down []Target) {
 // await probes until all targets have answered or the time is up, and returns those that have not. It calls
 // prepare before each round.
 func (s *Service) await(ctx context.Context, targets []Target, limit time.Duration, prepare func()) []Target {
-	for end := time.Now().Add(limit); ; pause(ctx, s.Lease.Lease/40) {
+	for end := time.Now().Add(limit); ; wait.Sleep(ctx, s.Lease.Lease/40) {
 		prepare()
 		if targets = s.unreachable(ctx, targets); len(targets) == 0 || ctx.Err() != nil || time.Now().After(end) {
 			return targets

@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // jobScript runs a command in the directory of a job. The lock shows whether it is still running.
@@ -60,7 +60,7 @@ func (s *System) Upgrade(ctx context.Context, job string, install bool, logf fun
 		return fmt.Errorf("start APT: %w", err)
 	}
 	logged, problem := 0, "see the task's log"
-	for began := time.Now(); ctx.Err() == nil; state.Sleep(ctx, jobPoll) {
+	for began := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, jobPoll) {
 		_, notStarted := os.Stat(filepath.Join(dir, "started"))
 		running := jobRuns(dir) // before the status is read, which is written while the lock is held
 		status, unfinished := os.ReadFile(filepath.Join(dir, "status"))

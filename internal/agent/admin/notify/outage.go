@@ -6,8 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	core "sauh.dev/sauh/internal/core/notify"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // queryTimeout bounds the request that asks another node whether it reports an outage.
@@ -92,6 +93,6 @@ func (s *Service) sendFromMemory(ctx context.Context, n core.Notification, targe
 			queue.Record(s.attempt(ctx, s.Node, target, queue.Waiting(target)))
 		}
 		queue.Prune([]string{target}, time.Now())
-		state.Sleep(ctx, s.Timing.Poll)
+		wait.Sleep(ctx, s.Timing.Poll)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -56,7 +57,7 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 func (s *Service) restartWhenIdle(ctx context.Context) {
-	for idle := false; ctx.Err() == nil; state.Sleep(ctx, restartAfter) {
+	for idle := false; ctx.Err() == nil; wait.Sleep(ctx, restartAfter) {
 		was := idle
 		if idle = len(s.runningTasks(ctx)) == 0; idle && was {
 			s.Restart()

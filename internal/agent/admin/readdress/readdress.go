@@ -28,6 +28,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Store is the node's store.
@@ -271,7 +272,7 @@ func (s *Service) probe(ctx context.Context, to model.Node) error {
 	for _, n := range s.roster().Nodes() {
 		for n.Name != s.Node && s.Online(n.Name) && !s.Machine.Reaches(ctx, parse(to.Cluster), parse(n.Cluster)) &&
 			!s.Machine.Reaches(ctx, parse(to.Mgmt), parse(n.Mgmt)) {
-			if state.Sleep(ctx, retryEvery); ctx.Err() != nil {
+			if !wait.Sleep(ctx, retryEvery) {
 				return model.Errorf(model.ErrUnavailable, "node %s does not answer connections from %s, so nothing was changed; "+
 					"check the prefix length, VLAN and routes of the new addresses", n.Name, strings.Join(to.Addresses(), " or "))
 			}

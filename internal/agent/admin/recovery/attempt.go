@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Source is a configuration from which a cluster can be rebuilt.
@@ -351,7 +352,7 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 		if _, err := a.checkNetwork(ctx); err != nil {
 			return err
 		}
-		if state.Sleep(ctx, a.Profile.Renew); ctx.Err() != nil {
+		if !wait.Sleep(ctx, a.Profile.Renew) {
 			return ctx.Err()
 		}
 	}

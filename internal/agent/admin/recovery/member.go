@@ -8,13 +8,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
 	"sauh.dev/sauh/internal/agent/node/liveness"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Member is what a change of generation needs from one membership of the node.
@@ -79,7 +79,7 @@ func (m *Member) Retire(ctx context.Context, endLease func()) {
 	m.Liveness.KillAll(ctx)
 	endLease()
 	for end := time.Now().Add(startsInProgress); m.mayLaunch() && time.Now().Before(end) && ctx.Err() == nil; {
-		state.Sleep(ctx, startsPoll)
+		wait.Sleep(ctx, startsPoll)
 		m.stopSharedGuests()
 	}
 	m.stopSharedGuests()

@@ -17,7 +17,6 @@ import (
 	"sauh.dev/sauh/internal/agent/backup/restore"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/realmsync"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/dump"
@@ -25,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/rollout"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -115,7 +115,7 @@ func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, urgent <-c
 		case <-ctx.Done():
 		case <-time.After(snapshotInterval):
 		case <-urgent:
-			state.Sleep(ctx, urgentDelay)
+			wait.Sleep(ctx, urgentDelay)
 		}
 		d = current()
 	}

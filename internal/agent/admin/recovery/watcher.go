@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // WatcherDeps are the dependencies of [Watcher].
@@ -119,7 +120,7 @@ func (w *Watcher) Run(ctx context.Context) {
 				wg.Go(func() { w.pollStorage(ctx, b, name) })
 			}
 		}
-		state.Sleep(ctx, w.timing.Poll)
+		wait.Sleep(ctx, w.timing.Poll)
 	}
 }
 
@@ -231,7 +232,7 @@ func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 
 // step reads a storage's markers, and does what they call for. It returns how long to wait before the next step, or 0 if
 // guests may start on the storage.
-func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (wait time.Duration, err error) {
+func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (delay time.Duration, err error) {
 	own, err := generationIn(w.Cache.Snapshot())
 	if err != nil {
 		return 0, err
@@ -345,14 +346,14 @@ func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string,
 // await returns when guests may start on a storage.
 func (w *Watcher) await(ctx context.Context, b sharedMarkers, name string, logf guest.Logf) error {
 	for logged := false; ; logged = true {
-		wait, err := w.step(ctx, b, name)
-		if err != nil || wait == 0 {
+		delay, err := w.step(ctx, b, name)
+		if err != nil || delay == 0 {
 			return err
 		}
 		if !logged {
-			logf("waiting %s for nodes from before the recovery to release storage %s", wait.Round(time.Second), name)
+			logf("waiting %s for nodes from before the recovery to release storage %s", delay.Round(time.Second), name)
 		}
-		if state.Sleep(ctx, wait); ctx.Err() != nil {
+		if !wait.Sleep(ctx, delay) {
 			return guest.NotReady(model.Errorf(model.ErrUnavailable,
 				"storage %s is still reserved for nodes from before the recovery; retry in a minute", name))
 		}

@@ -25,6 +25,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Deps are the dependencies of [Service].
@@ -140,7 +141,7 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 	ctx, cancel := context.WithTimeout(ctx, 5*s.TakeAfter+time.Minute)
 	defer cancel()
 	began := sys.BootTime()
-	for waiting := false; ; state.Sleep(ctx, poll) {
+	for waiting := false; ; wait.Sleep(ctx, poll) {
 		if err := s.checkOffline(node); err != nil {
 			return live, err
 		}

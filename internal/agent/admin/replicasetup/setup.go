@@ -26,6 +26,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -189,7 +190,7 @@ func (s *Service) awaitProcess(ctx context.Context, id model.VMID) bool {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for s.Processes.Get(id) == nil && s.HA.States()[id] == pveconf.HAStarted && ctx.Err() == nil {
-		state.Sleep(ctx, poll)
+		wait.Sleep(ctx, poll)
 	}
 	return s.Processes.Get(id) != nil
 }

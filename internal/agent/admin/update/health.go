@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
@@ -18,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Obstacle implements [Machine]. The nodes are checked again at the end, because Ceph can take seconds to respond.
@@ -39,7 +39,7 @@ const renewalPoll = 100 * time.Millisecond
 // node counts as online for some seconds, also when this agent has just started.
 func (n *Node) awaitRenewals(ctx context.Context) string {
 	first := map[string]int64{}
-	for ; ; state.Sleep(ctx, renewalPoll) {
+	for ; ; wait.Sleep(ctx, renewalPoll) {
 		records, _, err := n.d.Store.List(ctx, model.LivePrefix, store.Linearizable)
 		if err != nil {
 			return "the nodes' leases cannot be read: " + err.Error()

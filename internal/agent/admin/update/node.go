@@ -25,6 +25,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/rollout"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // NodeDeps are the dependencies of [Node].
@@ -204,7 +205,7 @@ const (
 // Return implements [Machine].
 func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) error {
 	for errors.Is(n.d.QEMU(ctx), hostinfo.ErrUndecided) && ctx.Err() == nil { // until then, the node refuses guests
-		state.Sleep(ctx, returnPoll)
+		wait.Sleep(ctx, returnPoll)
 	}
 	if !u.Maintenance {
 		if err := n.d.Nodes.Maintenance(ctx, n.d.Node, false); err != nil {
@@ -237,7 +238,7 @@ func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) erro
 
 // whileBusy repeats f while it fails with a temporary error.
 func whileBusy(ctx context.Context, f func() error) error {
-	for began := time.Now(); ; state.Sleep(ctx, returnPoll) {
+	for began := time.Now(); ; wait.Sleep(ctx, returnPoll) {
 		if err := f(); !errors.Is(err, model.ErrBusy) || time.Since(began) > busyTimeout || ctx.Err() != nil {
 			return err
 		}
@@ -276,7 +277,7 @@ func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {
 		}
 		upid, err := peer.Call[string](ctx, n.d.Peers, g.Node, migratePath, id)
 		var t model.Task
-		for ; err == nil && t.End == 0; state.Sleep(ctx, returnPoll) {
+		for ; err == nil && t.End == 0; wait.Sleep(ctx, returnPoll) {
 			t, err = peer.Call[model.Task](ctx, n.d.Peers, g.Node, taskPath, upid)
 		}
 		if err == nil && model.TaskFailed(t.ExitStatus) {
@@ -288,7 +289,7 @@ func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {
 
 // awaitHA waits while HA brings its resources back.
 func (n *Node) awaitHA(ctx context.Context, ids []model.VMID, logf Logf) error {
-	for moving := time.Now(); ctx.Err() == nil; state.Sleep(ctx, returnPoll) {
+	for moving := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, returnPoll) {
 		picture := n.d.Picture()
 		ids = slices.DeleteFunc(ids, func(id model.VMID) bool {
 			g, err := n.guests().Owner(id)

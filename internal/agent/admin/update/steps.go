@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/rollout"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 var (
@@ -134,7 +134,7 @@ func (s *Service) work(ctx context.Context, u rollout.Update) (result error) {
 
 // record changes this node's progress, waiting for quorum if necessary. It returns errOver or the error of ctx.
 func (w *worker) record(ctx context.Context, f func(*rollout.Update, *rollout.NodeUpdate)) error {
-	for ; ctx.Err() == nil; state.Sleep(ctx, w.d.Timing.Poll) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, w.d.Timing.Poll) {
 		var node *rollout.NodeUpdate
 		u, err := w.edit(ctx, func(u *rollout.Update) error {
 			if node = u.Current(); u.State != rollout.Running || u.Attempt != w.attempt || node.Node != w.d.Node {
@@ -258,7 +258,7 @@ func (w *worker) vacate(ctx context.Context) error {
 
 // awaitHealth returns when the cluster can spare this node.
 func (w *worker) awaitHealth(ctx context.Context) error {
-	for began := time.Now(); ; state.Sleep(ctx, w.d.Timing.Poll) {
+	for began := time.Now(); ; wait.Sleep(ctx, w.d.Timing.Poll) {
 		why := w.d.Machine.Obstacle(ctx, true)
 		if ctx.Err() != nil {
 			return ctx.Err()

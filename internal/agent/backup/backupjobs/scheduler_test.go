@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -103,7 +104,7 @@ func (c *cluster) start(name string) {
 			upid, duration, fails := c.begin(name, api.UserOf(asked), o)
 			wg.Go(func() {
 				status := "interrupted"
-				if state.Sleep(ctx, duration); ctx.Err() == nil {
+				if wait.Sleep(ctx, duration) {
 					status = "OK"
 					n.Notify(ctx, o, upid, []vzdump.Outcome{{VMID: 100, Error: map[bool]string{true: "disk full"}[fails]}}, nil)
 				}

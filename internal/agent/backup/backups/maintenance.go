@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -94,7 +95,7 @@ func (c *Catalog) Run(ctx context.Context) {
 	defer wg.Wait()
 	var busy sync.Map     // of storage names: one that hangs delays no other
 	expired := time.Now() // after a long outage, the nodes get a day to renew the records of destroyed guests
-	for state.Sleep(ctx, roundInterval); ctx.Err() == nil; state.Sleep(ctx, roundInterval) {
+	for wait.Sleep(ctx, roundInterval) {
 		set, err := c.Storages.Cached()
 		if err != nil {
 			continue
@@ -197,7 +198,7 @@ func (c *Catalog) holdLock(ctx context.Context, st pveconf.Storage) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	wg.Go(func() {
-		for state.Sleep(ctx, renewEvery); ctx.Err() == nil; state.Sleep(ctx, renewEvery) {
+		for wait.Sleep(ctx, renewEvery) {
 			err := c.editMaintenance(ctx, st, func(m *maintenance) error {
 				if m.Node != c.Node {
 					return errTakenOver
@@ -211,7 +212,7 @@ func (c *Catalog) holdLock(ctx context.Context, st pveconf.Storage) {
 		}
 	})
 	for _, ok := c.Lease.Valid(); ok && ctx.Err() == nil; _, ok = c.Lease.Valid() {
-		state.Sleep(ctx, 100*time.Millisecond)
+		wait.Sleep(ctx, 100*time.Millisecond)
 	}
 }
 

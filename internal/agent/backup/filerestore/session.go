@@ -8,6 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -112,12 +113,8 @@ func (s *Service) run(ctx context.Context, open, previous *session, slot int) {
 		s.retire(open)
 	}
 	close(open.ready)
-	for wait := idleTimeout; ctx.Err() == nil; {
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
-			wait = s.retireIfIdle(open)
-		}
+	for delay := idleTimeout; wait.Sleep(ctx, delay); {
+		delay = s.retireIfIdle(open)
 	}
 	if open.err == nil {
 		_ = open.browser.Close() // it has only read

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // RevocationsKey holds the cluster's [access.Revocations].
@@ -182,7 +183,7 @@ func (s *Sessions) record(ctx context.Context, r revocation) error {
 
 // Run calls [Sessions.Step] until ctx is done.
 func (s *Sessions) Run(ctx context.Context, book func() (*access.Database, error)) {
-	for ; ctx.Err() == nil; state.Sleep(ctx, stepInterval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, stepInterval) {
 		b, err := book()
 		if err == nil {
 			err = s.Step(ctx, b)

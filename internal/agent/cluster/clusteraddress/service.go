@@ -25,6 +25,7 @@ import (
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // CertificateKey has the certificate that the cluster's CA issued for the address, and its key.
@@ -163,7 +164,7 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 		err = state.AwaitCached(ctx, s.d.Store, s.d.Cache, floating.ConfigKey)
 	}
 	for end := time.Now().Add(takeTimeout); err == nil && s.ClusterAddress().Holder == "" && time.Now().Before(end); {
-		state.Sleep(ctx, interval)
+		wait.Sleep(ctx, interval)
 		err = ctx.Err()
 	}
 	return err

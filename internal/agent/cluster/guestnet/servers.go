@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // This file finds the servers that may trust a node's address, which guests would share through NAT.
@@ -112,11 +113,7 @@ func (s *Service) resolveServers(ctx context.Context, changed chan<- struct{}) {
 				}
 			}
 		}
-		select {
-		case <-ctx.Done():
-		case <-edited:
-		case <-time.After(resolveInterval):
-		}
+		wait.SleepOrWake(ctx, resolveInterval, edited)
 	}
 }
 

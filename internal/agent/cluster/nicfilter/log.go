@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // logCapacity is the number of entries that a node keeps.
@@ -49,7 +50,7 @@ func (l *PacketLog) Run(ctx context.Context) {
 		if before == nil && ctx.Err() == nil {
 			l.Log.Warn("cannot read the firewall log", "err", err)
 		}
-		state.Sleep(ctx, repairInterval)
+		wait.Sleep(ctx, repairInterval)
 	})
 }
 

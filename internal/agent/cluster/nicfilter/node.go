@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"net/netip"
 	"sync/atomic"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/storecache"
@@ -15,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // NodeDeps are the dependencies of [NodeFilter].
@@ -123,10 +123,6 @@ func follow(ctx context.Context, cache *storecache.Cache, inputs storecache.Filt
 	defer stop()
 	for ctx.Err() == nil {
 		do()
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		case <-time.After(repairInterval):
-		}
+		wait.SleepOrWake(ctx, repairInterval, changed)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/quota"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // sweepInterval bounds how long a claim outlives a crash, and how long a changed volume is not measured.
@@ -124,7 +125,7 @@ func (s *Service) Run(ctx context.Context) {
 		if err := s.Sweep(ctx); err != nil {
 			s.Log.Debug("cannot update the quota usage yet", "err", err)
 		}
-		state.Sleep(ctx, sweepInterval)
+		wait.Sleep(ctx, sweepInterval)
 	}
 }
 

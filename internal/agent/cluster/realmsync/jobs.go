@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -168,13 +169,13 @@ func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { // a slow directory must not delay the jobs
-		for ; ctx.Err() == nil; state.Sleep(ctx, interval) {
+		for ; ctx.Err() == nil; wait.Sleep(ctx, interval) {
 			if err := s.CheckAccounts(ctx, time.Now()); err != nil {
 				s.d.Log.Debug("accounts of directories not checked; retrying", "err", err)
 			}
 		}
 	})
-	for ; ctx.Err() == nil; state.Sleep(ctx, interval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, interval) {
 		if err := s.Step(ctx, time.Now()); err != nil {
 			s.d.Log.Debug("realm sync jobs not updated; retrying", "err", err)
 		}

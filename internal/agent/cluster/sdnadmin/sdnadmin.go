@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Deps are the dependencies of [Service].
@@ -103,7 +104,7 @@ func (s *Service) change(ctx context.Context, what string, f func(*update) error
 		if !errors.Is(err, store.ErrConflict) {
 			return 0, state.WriteError(what, err)
 		}
-		state.Sleep(ctx, rand.N(time.Duration(try+1)*5*time.Millisecond))
+		wait.Sleep(ctx, rand.N(time.Duration(try+1)*5*time.Millisecond))
 	}
 	return 0, state.WriteError(what, store.ErrConflict)
 }

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -51,7 +52,7 @@ func (s *Service) await(ctx context.Context, revision int64, timeout time.Durati
 		return s.online(n.Name) && statusOf(s.Cache.Snapshot(), n.Name).Revision < revision
 	}
 	for ctx.Err() == nil && slices.ContainsFunc(state.Roster{Cache: s.Cache}.Hosts(), behind) {
-		state.Sleep(ctx, statusInterval)
+		wait.Sleep(ctx, statusInterval)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // WriteError turns an error of the store into a message for the user.
@@ -166,7 +167,7 @@ func RetryNoQuorum(ctx context.Context, limit time.Duration, f func() error) err
 		if !errors.Is(err, store.ErrNoQuorum) || time.Now().After(deadline) || ctx.Err() != nil {
 			return err
 		}
-		Sleep(ctx, 100*time.Millisecond)
+		wait.Sleep(ctx, 100*time.Millisecond)
 	}
 }
 
@@ -181,18 +182,13 @@ func MustJSON(v any) []byte {
 
 // Sleep returns after d, or when ctx is done.
 func Sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
+	wait.Sleep(ctx, d)
 }
 
 // SleepAfterAttempt pauses a loop for twice as long as its last attempt took, within the given limits. On an overloaded
 // node, attempts that time out and are repeated at once would keep each other from ever succeeding.
 func SleepAfterAttempt(ctx context.Context, began time.Time, least, most time.Duration) {
-	Sleep(ctx, max(least, min(2*time.Since(began), most)))
+	wait.Sleep(ctx, max(least, min(2*time.Since(began), most)))
 }
 
 // NewUUID returns a random UUID.

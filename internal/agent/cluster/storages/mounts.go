@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage/nfs"
 )
 
@@ -31,11 +32,7 @@ func (s *Service) MaintainMounts(ctx context.Context, log *slog.Logger, interval
 			log.Warn("a removed storage is still mounted", "err", now)
 		}
 		lastLogged = now
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		case <-time.After(interval):
-		}
+		wait.SleepOrWake(ctx, interval, changed)
 	}
 }
 

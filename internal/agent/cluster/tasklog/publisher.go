@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Deps are the dependencies of [Publisher].
@@ -53,9 +54,9 @@ func (n *Publisher) Runner(ctx context.Context) func() {
 			case <-n.Tasks.Changes():
 			}
 			for !n.publish(ctx) && ctx.Err() == nil {
-				state.Sleep(ctx, publishInterval)
+				wait.Sleep(ctx, publishInterval)
 			}
-			state.Sleep(ctx, publishInterval)
+			wait.Sleep(ctx, publishInterval)
 		}
 	}
 }

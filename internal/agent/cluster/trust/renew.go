@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Renewer renews this node's certificate and the cluster's CA, and records the certificate in the node's record. The
@@ -44,7 +45,7 @@ func (r Renewer) Run(ctx context.Context) {
 		if err := r.Publish(ctx); err != nil {
 			r.Log.Debug("cannot record the node certificate yet", "err", err)
 		}
-		state.Sleep(ctx, checkEvery)
+		wait.Sleep(ctx, checkEvery)
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store/remote"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/voters"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Store is the node's store; *hybrid.Store describes the methods.
@@ -81,7 +82,7 @@ func (c *Controller) Run(ctx context.Context) {
 			c.lastErr = err.Error()
 			c.Log.Warn("cannot update the voters yet", "err", err)
 		}
-		state.Sleep(ctx, c.Every)
+		wait.Sleep(ctx, c.Every)
 	}
 }
 

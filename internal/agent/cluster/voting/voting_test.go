@@ -12,13 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/cluster/store/remote"
 	"sauh.dev/sauh/internal/cluster/store/storetest"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -100,7 +100,7 @@ func count(t *testing.T, n *node) (verify func()) {
 			if _, err := n.Txn(ctx, txn); err == nil {
 				acknowledged.Store(value + 1)
 			}
-			state.Sleep(ctx, 50*time.Millisecond)
+			wait.Sleep(ctx, 50*time.Millisecond)
 		}
 	})
 	t.Cleanup(func() { cancel(); wg.Wait() })

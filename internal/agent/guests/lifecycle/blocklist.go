@@ -9,6 +9,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/rbd"
 )
@@ -40,7 +41,7 @@ func (c *blocklistRecovery) run(ctx context.Context) {
 		if err == nil && rec.Revision != seen && c.Quorate() && c.checkGuests(ctx) {
 			seen = rec.Revision
 		}
-		state.Sleep(ctx, blocklistCheckInterval)
+		wait.Sleep(ctx, blocklistCheckInterval)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // StartOnBoot starts this node's guests with `onboot: 1`, once per boot of the machine, as soon as there is quorum. It
@@ -30,7 +31,7 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 	}
 	all, err := o.Resources.List()
 	for !o.Quorate() || err != nil { // without ha/resources.cfg, HA resources would look like ordinary guests
-		if state.Sleep(ctx, time.Second); ctx.Err() != nil {
+		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
 		all, err = o.Resources.List()
@@ -89,7 +90,7 @@ func startInOrder(ctx context.Context, files []state.Guest, start func(context.C
 		}
 		start(ctx, f.ID)
 		if i < len(files)-1 {
-			state.Sleep(ctx, time.Duration(s.UpSeconds)*time.Second)
+			wait.Sleep(ctx, time.Duration(s.UpSeconds)*time.Second)
 		}
 	}
 }

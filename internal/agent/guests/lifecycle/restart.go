@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // restartPause is the time between attempts to start a guest whose storage is still recovering.
@@ -79,7 +80,7 @@ func retryStart(ctx context.Context, logf guest.Logf, start func() error) error 
 			return err
 		}
 		logf("%v; retrying", err)
-		if state.Sleep(ctx, restartPause); ctx.Err() != nil {
+		if !wait.Sleep(ctx, restartPause) {
 			return err
 		}
 	}

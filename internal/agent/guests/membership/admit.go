@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/voters"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // AwaitVote waits until this node is recorded as a voter. It compares the member ID, because a store that is catching
@@ -226,7 +227,7 @@ func (m *Service) promote(node model.Node, id string) {
 			m.rollback(node, id, nil, "")
 			return
 		}
-		state.Sleep(ctx, 200*time.Millisecond)
+		wait.Sleep(ctx, 200*time.Millisecond)
 	}
 	if err := m.recordVote(ctx, name, id); err != nil {
 		m.Log.Warn("cannot record the new node as a voting member, rolling back the join", "node", name, "err", err)
@@ -254,7 +255,7 @@ func (m *Service) recordVote(ctx context.Context, name, id string) error {
 		if !again || ctx.Err() != nil {
 			return err
 		}
-		state.Sleep(ctx, 100*time.Millisecond)
+		wait.Sleep(ctx, 100*time.Millisecond)
 	}
 }
 
@@ -283,7 +284,7 @@ func (m *Service) rollback(node model.Node, id string, secret *storecache.Record
 	for _, step := range steps {
 		err := step()
 		for err != nil && !errors.Is(err, errJoined) && ctx.Err() == nil {
-			state.Sleep(ctx, 200*time.Millisecond)
+			wait.Sleep(ctx, 200*time.Millisecond)
 			err = step()
 		}
 		if errors.Is(err, errJoined) {

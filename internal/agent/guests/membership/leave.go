@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // A node leaves in six steps. After the first, its own agent continues even if the requester disconnects. If that agent
@@ -179,7 +180,7 @@ func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 		}
 		logged = true
 		m.recordStall(ctx, began, err)
-		state.Sleep(ctx, LeaveRetry)
+		wait.Sleep(ctx, LeaveRetry)
 	}
 }
 

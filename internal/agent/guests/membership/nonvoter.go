@@ -9,6 +9,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // awaitConfirmation rolls back the join of a node without a vote that does not call [Service.Confirm] in time.
@@ -30,7 +31,7 @@ func (m *Service) awaitConfirmation(node model.Node) {
 				m.Log.Warn("joining node did not respond in time, rolled back the join", "node", node.Name)
 			}
 		}
-		state.Sleep(m.Ctx, time.Second)
+		wait.Sleep(m.Ctx, time.Second)
 	}
 }
 
@@ -57,6 +58,6 @@ func (m *Service) Confirm(ctx context.Context) error {
 		if ctx.Err() != nil || errors.Is(err, store.ErrClosed) {
 			return errors.New("no voter of the cluster responded")
 		}
-		state.Sleep(ctx, 100*time.Millisecond)
+		wait.Sleep(ctx, 100*time.Millisecond)
 	}
 }

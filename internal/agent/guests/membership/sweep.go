@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // sweepBatch is the number of keys that one sweep deletes.
@@ -22,7 +22,7 @@ const sweepBatch = 100
 // acts. A join, leave or removal that is interrupted leaves them, and a node that leaves can write until it stops.
 func (m *Service) Sweep(ctx context.Context, every time.Duration) {
 	var stale []etcd.Member
-	for state.Sleep(ctx, every); ctx.Err() == nil; state.Sleep(ctx, every) {
+	for wait.Sleep(ctx, every) {
 		if m.Store.LeaderName() != m.Node {
 			stale = nil
 			continue

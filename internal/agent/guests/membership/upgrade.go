@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // upgradePoll is how soon a waiting node notices the last upgrade. A check reads only memory.
@@ -36,7 +36,7 @@ func (m *Service) AfterUpgrade(ctx context.Context, spawn func(func()), start fu
 	m.Log.Error("the node takes no lease and starts no guests yet", "err", err)
 	m.upgradeWait.Store(&err)
 	spawn(func() {
-		for ; ctx.Err() == nil; state.Sleep(ctx, upgradePoll) {
+		for ; ctx.Err() == nil; wait.Sleep(ctx, upgradePoll) {
 			if err := m.checkLevels(); err != nil {
 				m.upgradeWait.Store(&err)
 				continue

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -64,7 +65,7 @@ type Container interface {
 func (s *Service) WatchContainer(ctx context.Context, id model.VMID, p *guest.Process, c Container) {
 	idle := make(chan struct{}, 1) // has a token while no reaction is in progress
 	idle <- struct{}{}
-	for ; ctx.Err() == nil; state.Sleep(ctx, pollInterval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, pollInterval) {
 		faults := c.Faults()
 		s.record(id, p, faults)
 		if len(faults) == 0 {
@@ -74,7 +75,7 @@ func (s *Service) WatchContainer(ctx context.Context, id model.VMID, p *guest.Pr
 		case <-idle:
 			go func() { // it can wait for the storage, and must not delay the status or the agent's exit
 				s.react(ctx, id, p, c, faults)
-				state.Sleep(ctx, reactInterval)
+				wait.Sleep(ctx, reactInterval)
 				idle <- struct{}{}
 			}()
 		default:

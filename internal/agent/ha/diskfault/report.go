@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/notify"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -56,7 +56,7 @@ func (s *Service) Report(ctx context.Context) {
 	for _, code := range []doctor.Code{doctor.GuestIOHeld, doctor.GuestReadOnly} {
 		reporters = append(reporters, &reporter{code: code, seen: map[model.VMID]time.Time{}})
 	}
-	for ; ctx.Err() == nil; state.Sleep(ctx, pollInterval/2) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, pollInterval/2) {
 		findings, now := s.Findings(), time.Now()
 		for _, r := range reporters {
 			if r.observe(findings, now); len(r.unsent) > 0 && !now.Before(r.next) {

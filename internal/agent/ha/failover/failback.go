@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -74,7 +75,7 @@ func (f *Service) Run(ctx context.Context) {
 				}
 			}
 		}
-		state.Sleep(ctx, replication.Interval)
+		wait.Sleep(ctx, replication.Interval)
 	}
 }
 

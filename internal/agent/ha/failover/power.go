@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // maxAnswerAge is how long the result of a power query is reused for other guests. It must be less than a machine needs
@@ -63,7 +64,7 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 	devices := f.Fencing.Set(f.Cache.Snapshot(), fencing.SetKey{Node: node, Purpose: "failover"})
 	// A device that a cancelled query still occupies has not been asked, and might report "on".
 	for a.Outcome = devices.Query(ctx, signs); ctx.Err() == nil && !provesOff(a.Outcome) && anyBusy(a.Outcome); {
-		state.Sleep(ctx, 20*time.Millisecond)
+		wait.Sleep(ctx, 20*time.Millisecond)
 		a.Outcome = devices.Query(ctx, signs)
 	}
 	if a.ended = sys.BootTime(); ctx.Err() != nil { // a BMC may have been about to report "on"

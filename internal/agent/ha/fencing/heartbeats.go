@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // HeartbeatsDeps are the dependencies of [Heartbeats].
@@ -79,9 +80,8 @@ func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []ne
 		return
 	}
 	b.wg.Go(func() {
-		for ctx.Err() == nil {
-			state.Sleep(ctx, startRetryInterval)
-			if ctx.Err() == nil && b.begin(ctx, cfg) {
+		for wait.Sleep(ctx, startRetryInterval) {
+			if b.begin(ctx, cfg) {
 				return
 			}
 		}

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/textfile"
 	"sauh.dev/sauh/internal/ha/fence"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // fenceDrivers operates the methods of ha/fence.cfg; *fencing.Fencer implements it.
@@ -317,7 +318,7 @@ func (h *FenceDevices) awaitTestResults(ctx context.Context, node string, result
 		if !slices.ContainsFunc(results, missing) {
 			return
 		}
-		state.Sleep(ctx, 10*time.Millisecond)
+		wait.Sleep(ctx, 10*time.Millisecond)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // This file limits the changes that wake the manager and the worker, and the guests that they evaluate, so that a
@@ -51,7 +52,7 @@ func forwardAtMostEvery(ctx context.Context, interval time.Duration, from <-chan
 		case to <- struct{}{}:
 		default:
 		}
-		state.Sleep(ctx, interval)
+		wait.Sleep(ctx, interval)
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/drain"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // DrainDeps are the dependencies of [Drain].
@@ -119,7 +120,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	var left, down map[model.VMID]string
 	changes := map[model.VMID]int{}
 	sent := make(chan struct{}, 1)
-	for since := time.Now(); ctx.Err() == nil; awaitSent(ctx, sent) {
+	for since := time.Now(); ctx.Err() == nil; wait.SleepOrWake(ctx, drainPollInterval, sent) {
 		managed, err := e.Managed()
 		for id, p := range e.Processes.List() {
 			if err != nil || managed(id) || begun[id] == p || p.Incoming.Load() {
@@ -162,15 +163,6 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		}
 	}
 	return ctx.Err()
-}
-
-// awaitSent waits until one of the drain's migrations has ended, or the next poll is due.
-func awaitSent(ctx context.Context, sent <-chan struct{}) {
-	select {
-	case <-sent:
-	case <-time.After(drainPollInterval):
-	case <-ctx.Done():
-	}
 }
 
 // over reports whether no further guest will leave, given the time without progress.
@@ -269,7 +261,7 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 			if idle++; e.Locks.Holders()[id] != "" {
 				idle = 0
 			}
-			state.Sleep(ctx, busyRetryInterval) // the other operation comes first
+			wait.Sleep(ctx, busyRetryInterval) // the other operation comes first
 		default:
 			t.Logf("cannot migrate guest %s to %s: %v", id, target, err)
 			refused[target], idle = err.Error(), 0

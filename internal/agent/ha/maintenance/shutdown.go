@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // ShutdownDeps are the dependencies of [Shutdown].
@@ -198,8 +199,7 @@ func (e *Shutdown) run(ctx context.Context, end ha.ShutdownKind, t *task.Task) e
 // awaitPowerOff returns a drained node to service if its machine stays up.
 func (e *Shutdown) awaitPowerOff(upid string) {
 	for idle := 0; idle < powerChecks; idle++ {
-		state.Sleep(e.Ctx, e.Timeout/powerChecks)
-		if e.Ctx.Err() != nil || !e.isCurrent(upid) {
+		if !wait.Sleep(e.Ctx, e.Timeout/powerChecks) || !e.isCurrent(upid) {
 			return
 		}
 		if e.ShuttingDown(e.Ctx) {
@@ -302,7 +302,7 @@ func (e *Shutdown) announce(ctx context.Context, end ha.ShutdownKind, t *task.Ta
 		}
 		t.Logf("cannot notify the cluster yet: %v", err)
 		e.Wake()
-		state.Sleep(ctx, announceRetryInterval)
+		wait.Sleep(ctx, announceRetryInterval)
 	}
 	return 0, false
 }
@@ -320,7 +320,7 @@ func (e *Shutdown) awaitWorker(ctx context.Context, rev int64, isolated bool, t 
 			logged[l.Why] = true
 		}
 		e.Wake()
-		state.Sleep(ctx, shutdownPollInterval)
+		wait.Sleep(ctx, shutdownPollInterval)
 	}
 	return ctx.Err()
 }
@@ -365,7 +365,7 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(
 		if len(left) == 0 && !e.starting(concerned) {
 			return nil
 		}
-		state.Sleep(ctx, shutdownPollInterval)
+		wait.Sleep(ctx, shutdownPollInterval)
 	}
 	return ctx.Err()
 }
@@ -423,7 +423,7 @@ func (e *Shutdown) forget() {
 			if !e.isCurrent("") {
 				return
 			}
-			state.Sleep(e.Ctx, shutdownPollInterval)
+			wait.Sleep(e.Ctx, shutdownPollInterval)
 			continue
 		}
 		rec, err := storecache.Read[ha.NodeMode](e.Ctx, e.Store, key)
@@ -438,7 +438,7 @@ func (e *Shutdown) forget() {
 		if err == nil {
 			return
 		}
-		state.Sleep(e.Ctx, announceRetryInterval)
+		wait.Sleep(e.Ctx, announceRetryInterval)
 	}
 }
 

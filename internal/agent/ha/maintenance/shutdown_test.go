@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -350,7 +351,7 @@ func TestNodeReturnsToServiceIfMachineStaysUp(t *testing.T) {
 		if !n.Live().Left {
 			t.Fatal("the node is in service while the machine shuts down")
 		}
-		state.Sleep(t.Context(), 10*time.Millisecond)
+		wait.Sleep(t.Context(), 10*time.Millisecond)
 	}
 	down.Store(false)
 	testutil.Eventually(t, "the node is back in service", n.inService)

@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Bridges publishes this node's bridges in ha/bridges/<node>, so that no guest is placed where it cannot start.
@@ -33,7 +34,7 @@ func (b Bridges) Run(ctx context.Context) {
 		if err := b.Publish(ctx); err != nil {
 			b.Log.Debug("cannot publish the node's bridges yet", "err", err)
 		}
-		state.Sleep(ctx, bridgesInterval)
+		wait.Sleep(ctx, bridgesInterval)
 	}
 }
 

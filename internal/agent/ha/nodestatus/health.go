@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ha/health"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // HealthDeps are the dependencies of [Health].
@@ -105,7 +106,7 @@ func (h *Health) Run(ctx context.Context) {
 	h.setTargets() // so that the first record keeps what an earlier agent reported as lost
 	for ctx.Err() == nil {
 		h.step(ctx)
-		state.Sleep(ctx, healthInterval)
+		wait.Sleep(ctx, healthInterval)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // IdleDeps are the dependencies of [Idle].
@@ -41,7 +42,7 @@ const idleInterval = time.Second
 func (i *Idle) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		i.update(ctx)
-		state.Sleep(ctx, idleInterval)
+		wait.Sleep(ctx, idleInterval)
 	}
 }
 

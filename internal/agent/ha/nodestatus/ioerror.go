@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -28,8 +29,7 @@ func (h *Health) resumeAfterErrors(ctx context.Context, id model.VMID, p *qemuvm
 		case <-failed:
 		}
 		for still := true; still; {
-			state.Sleep(ctx, h.Retry)
-			if ctx.Err() != nil {
+			if !wait.Sleep(ctx, h.Retry) {
 				return
 			}
 			still = h.tryAgain(ctx, id, p)

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // LoadDeps are the dependencies of [Load].
@@ -52,7 +53,7 @@ func NewLoad(d LoadDeps) *Load {
 func (l *Load) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		l.update(ctx)
-		state.Sleep(ctx, load.Interval)
+		wait.Sleep(ctx, load.Interval)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	core "sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -18,13 +19,7 @@ const startupGrace = 2 * time.Second
 
 // Retry calls try until it gets a response, for at most two seconds.
 func Retry(ctx context.Context, try func() (noResponse bool)) {
-	for began := time.Now(); try() && time.Since(began) < startupGrace; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(startupGrace / 20):
-		}
-	}
+	wait.Retry(ctx, startupGrace, startupGrace/20, try)
 }
 
 // Check is one part of an examination.

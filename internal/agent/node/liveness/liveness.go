@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // guardTimeout bounds a request to the guard, which responds within microseconds on a healthy machine. Killing guests
@@ -279,7 +280,7 @@ func (l *Liveness) runRenewer(ctx context.Context, r lease.Renewer) {
 			<-ctx.Done()
 			return
 		}
-		l.wait(ctx, at-l.Clock())
+		wait.SleepOrWake(ctx, at-l.Clock(), l.wake)
 	}
 }
 
@@ -289,17 +290,6 @@ func (l *Liveness) awaitReturn(ctx context.Context, left chan struct{}) {
 		case <-l.wake:
 		case <-ctx.Done():
 		}
-	}
-}
-
-// wait sleeps for d, or until Run is woken or ctx is done.
-func (l *Liveness) wait(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-l.wake:
-	case <-t.C:
 	}
 }
 
@@ -343,7 +333,7 @@ func (l *Liveness) read(ctx context.Context) lease.Event {
 func (l *Liveness) writeGuarded(ctx context.Context, live model.Live, rev int64) lease.Event {
 	if err := l.Refresh(ctx); err != nil {
 		l.Log.Warn("guard is not responding, so this node is not considered alive", "err", err)
-		sleep(ctx, l.Params.Renew)
+		wait.Sleep(ctx, l.Params.Renew)
 		return lease.Unknown{}
 	}
 	return l.write(ctx, live, rev)
@@ -353,7 +343,7 @@ func (l *Liveness) write(ctx context.Context, live model.Live, rev int64) lease.
 	l.gate.Lock()
 	defer l.gate.Unlock()
 	if l.paused {
-		sleep(ctx, l.Params.Renew/4)
+		wait.Sleep(ctx, l.Params.Renew/4)
 		return lease.Unknown{}
 	}
 	value, err := json.Marshal(live)
@@ -406,7 +396,7 @@ func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 			return
 		}
 		l.Log.Error("guard has not killed the HA-managed guests yet", "err", err)
-		sleep(ctx, 200*time.Millisecond)
+		wait.Sleep(ctx, 200*time.Millisecond)
 	}
 }
 
@@ -433,7 +423,7 @@ func (l *Liveness) firstEpoch(ctx context.Context) uint64 {
 			return max(s.Epoch+1, l.FirstEpoch())
 		}
 		l.Log.Warn("guard is not responding, so this node is not considered alive", "err", err)
-		sleep(ctx, l.Params.Renew)
+		wait.Sleep(ctx, l.Params.Renew)
 	}
 	return 0
 }
@@ -512,13 +502,4 @@ func (l *Liveness) change(ctx context.Context, limit time.Duration, request func
 		record()
 	}
 	return err
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
 }

@@ -23,6 +23,7 @@ import (
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // reloadDelay is the pause between a failed watch and the next full list.
@@ -62,10 +63,7 @@ func (m *Cache) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := m.follow(ctx); err != nil && ctx.Err() == nil {
 			m.log.Warn("store watch ended, reloading", "err", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(reloadDelay):
-			}
+			wait.Sleep(ctx, reloadDelay)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // errExited means that the target's QEMU has exited, so only the source has the guest's memory.
@@ -163,7 +164,7 @@ func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Ou
 			return migrate.Theirs
 		}
 		if !errors.Is(err, store.ErrConflict) {
-			if sleep(ctx, pause) != nil {
+			if !wait.Sleep(ctx, pause) {
 				return migrate.Pending
 			}
 			pause = min(2*pause, maxBackoff)

@@ -3,6 +3,8 @@ package qemumigrate
 import (
 	"context"
 	"time"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // rateLimitSleep is the longest time for which QEMU sleeps to keep to a bandwidth limit.
@@ -16,8 +18,8 @@ func (m monitor) switchToPostcopy(ctx context.Context, limited bool) error {
 		if err := m.do(ctx, "migrate-set-parameters", map[string]any{"max-bandwidth": 0}, nil); err != nil {
 			return err
 		}
-		if err := sleep(ctx, rateLimitSleep); err != nil {
-			return err
+		if !wait.Sleep(ctx, rateLimitSleep) {
+			return context.Cause(ctx)
 		}
 	}
 	if err := m.do(ctx, "stop", nil, nil); err != nil {

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
@@ -171,7 +172,7 @@ func later(w *world, d time.Duration, f func()) {
 	w.wg.Add(1)
 	go func() {
 		defer w.wg.Done()
-		if sleep(w.ctx, d) == nil {
+		if wait.Sleep(w.ctx, d) {
 			f()
 		}
 	}()

@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/tunnel"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -168,7 +169,7 @@ func (r *realLab) start(ctx context.Context, name string, args ...string) (*real
 	var err error
 	for q.conn == nil && ctx.Err() == nil {
 		q.conn, err = qmp.Dial(ctx, socket)
-		_ = sleep(ctx, 10*time.Millisecond)
+		wait.Sleep(ctx, 10*time.Millisecond)
 	}
 	if q.conn == nil {
 		_ = cmd.Process.Kill()

@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/block"
@@ -176,7 +177,7 @@ func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { _ = b.cmd.Process.Signal(syscall.SIGCONT) }()
-			_ = sleep(t.Context(), 2*time.Second) // the connection is full by now
+			wait.Sleep(t.Context(), 2*time.Second) // the connection is full by now
 			if err := does(t.Context(), monitor{a.conn}, cancel); err != nil {
 				t.Fatal(err)
 			}

@@ -9,6 +9,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -53,8 +54,8 @@ func (s *resolver) run(ctx context.Context) (migrate.Verdict, error) {
 		if err != nil && ctx.Err() == nil {
 			s.deps.log(s.id, fmt.Sprintf("cannot resolve the migration: %v; retrying", err))
 		}
-		if err := sleep(ctx, pause); err != nil {
-			return "", err
+		if !wait.Sleep(ctx, pause) {
+			return "", context.Cause(ctx)
 		}
 		pause = min(2*pause, maxBackoff)
 	}
@@ -74,17 +75,6 @@ func (s *resolver) yankMirrors(ctx context.Context) {
 // needsDelay reports whether QEMU or another party needs time after a step.
 func needsDelay(s migrate.Step) bool {
 	return s == migrate.StepWait || s == migrate.StepCancel || s == migrate.StepYank
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }
 
 func (s *resolver) once(ctx context.Context, waited time.Duration) (migrate.Decision, error) {
@@ -229,7 +219,7 @@ func (d Deps) reconnect(ctx context.Context, id model.VMID, old QEMU) (q QEMU, g
 	if errors.Is(err, model.ErrNotFound) {
 		return nil, true
 	}
-	_ = sleep(ctx, minBackoff) // the caller may retry at once; it also notices the end of ctx
+	wait.Sleep(ctx, minBackoff) // the caller may retry at once; it also notices the end of ctx
 	if err != nil {
 		return nil, false
 	}

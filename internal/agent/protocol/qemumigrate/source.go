@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -331,7 +332,7 @@ func (s *source) closeImages(ctx context.Context) (last info, ok bool) {
 			last = i
 			break
 		}
-		if err := sleep(ctx, completedPoll); err != nil {
+		if !wait.Sleep(ctx, completedPoll) {
 			return info{}, false
 		}
 	}
@@ -463,7 +464,7 @@ func (s *source) prepareContext() (context.Context, func()) {
 	})
 	var asking sync.WaitGroup
 	asking.Go(func() {
-		for len(s.mirrored) > 0 && sleep(ctx, askInterval) == nil {
+		for len(s.mirrored) > 0 && wait.Sleep(ctx, askInterval) {
 			if alive(ctx, s.Peer, s.VMID) != nil {
 				timeout.Reset(limit)
 			}

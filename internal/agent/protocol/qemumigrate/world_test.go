@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
@@ -226,7 +227,7 @@ func (a *agent) work() {
 	for a.ctx.Err() == nil {
 		a.recover()
 		a.startMissing()
-		_ = sleep(a.ctx, 500*time.Millisecond)
+		wait.Sleep(a.ctx, 500*time.Millisecond)
 	}
 }
 
@@ -509,7 +510,7 @@ func (w *world) migrate(ctx context.Context) {
 		}
 		r := Request{VMID: guest, Target: nodeB, Task: "UPID:1", Machine: []byte("as it runs"), Disks: w.disks, Content: w.content}
 		err := Source(ctx, d, r)
-		for errors.Is(err, model.ErrBusy) && sleep(ctx, time.Millisecond) == nil {
+		for errors.Is(err, model.ErrBusy) && wait.Sleep(ctx, time.Millisecond) {
 			err = Source(ctx, d, r)
 		}
 		w.result <- err
@@ -520,7 +521,7 @@ func (w *world) migrate(ctx context.Context) {
 func (w *world) manage() {
 	defer w.wg.Done()
 	for w.ctx.Err() == nil {
-		_ = sleep(w.ctx, 500*time.Millisecond)
+		wait.Sleep(w.ctx, 500*time.Millisecond)
 		for _, name := range []string{nodeA, nodeB} {
 			w.checkNode(name)
 		}

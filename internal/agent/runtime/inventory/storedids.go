@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -65,13 +66,13 @@ func (v *Inventory) startScans(ctx context.Context, stale func(*scan) bool) []*s
 		if last != nil && (last.ended.IsZero() || last.settings == file.ModRevision && !stale(last)) {
 			continue
 		}
-		s, wait := &scan{settings: file.ModRevision, ids: map[model.VMID]bool{}, began: time.Now()}, scanWait
+		s, timeout := &scan{settings: file.ModRevision, ids: map[model.VMID]bool{}, began: time.Now()}, scanWait
 		if last != nil {
 			if s.ids = last.ids; last.ended.Sub(last.began) > scanWait {
-				wait = 0
+				timeout = 0
 			}
 		}
-		awaited, finished := context.WithTimeout(context.WithoutCancel(ctx), wait)
+		awaited, finished := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		s.awaited, v.scans[st.ID] = awaited, s
 		go func() { // both listings end by themselves if the storage hangs
 			defer finished()
@@ -100,7 +101,7 @@ func (v *Inventory) scan(ctx context.Context, name string, s *scan) {
 
 // Run records the IDs on this node's storages as used, until ctx ends. An idle storage is listed only once.
 func (v *Inventory) Run(ctx context.Context) {
-	for state.Sleep(ctx, scanLifetime); ctx.Err() == nil; state.Sleep(ctx, scanLifetime) {
+	for wait.Sleep(ctx, scanLifetime) {
 		if err := v.RecordStoredIDs(ctx); err != nil {
 			v.Log.Debug("cannot record the guest IDs that storages have", "err", err)
 		}

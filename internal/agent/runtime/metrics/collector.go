@@ -27,6 +27,7 @@ import (
 	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -88,7 +89,7 @@ func (m *Collector) Run(ctx context.Context) {
 		for ctx.Err() == nil {
 			m.queryStorages(ctx)
 			m.History.Prune(time.Now(), m.wanted)
-			state.Sleep(ctx, storageInterval)
+			wait.Sleep(ctx, storageInterval)
 		}
 	})
 	defer wg.Wait()
@@ -96,7 +97,7 @@ func (m *Collector) Run(ctx context.Context) {
 		m.sampleAll(ctx, time.Now(), sys.BootTime())
 		m.History.Save(time.Now())
 		// Sample in the middle of each 10 s step, so that every step gets one sample.
-		state.Sleep(ctx, sampleInterval*3/2-time.Duration(time.Now().UnixNano())%sampleInterval)
+		wait.Sleep(ctx, sampleInterval*3/2-time.Duration(time.Now().UnixNano())%sampleInterval)
 	}
 	m.History.Close(time.Now())
 }

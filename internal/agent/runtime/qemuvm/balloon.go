@@ -11,6 +11,7 @@ import (
 	corememory "sauh.dev/sauh/internal/core/memory"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // balloonInterval is the interval between balloon adjustments. A guest needs part of it to reach its target.
@@ -36,7 +37,7 @@ func NewBalloons(d BalloonsDeps) *Balloons {
 func (b *Balloons) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		b.adjust(ctx)
-		state.Sleep(ctx, balloonInterval)
+		wait.Sleep(ctx, balloonInterval)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -388,7 +389,7 @@ func (x *Hotplug) Follow(ctx context.Context, id model.VMID, p *VM) {
 				}
 			}
 		}
-		state.Sleep(ctx, followPause)
+		wait.Sleep(ctx, followPause)
 	}
 }
 
@@ -412,7 +413,7 @@ func (x *Hotplug) tryReconcile(ctx context.Context, id model.VMID, p *VM, must b
 			x.Log.Warn("guest configuration may not match the running guest", "vmid", id, "err", err)
 			return true
 		}
-		state.Sleep(ctx, followPause)
+		wait.Sleep(ctx, followPause)
 	}
 	return must
 }

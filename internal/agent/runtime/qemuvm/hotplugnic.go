@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -50,7 +50,7 @@ func (x *Hotplug) moveNIC(
 	if err := x.connect(ctx, next, n); err != nil {
 		return false, errors.Join(err, p.Change(ctx, now, key))
 	}
-	state.Sleep(ctx, linkDownTime)
+	wait.Sleep(ctx, linkDownTime)
 	err = p.Change(ctx, next, key)
 	return err == nil, err
 }

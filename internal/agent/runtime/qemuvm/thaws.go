@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
@@ -77,7 +78,7 @@ func (t *Thaws) add(ctx context.Context, id model.VMID) (recorded bool) {
 
 // Run retries thaws until ctx is done.
 func (t *Thaws) Run(ctx context.Context) {
-	for ; ctx.Err() == nil; state.Sleep(ctx, thawInterval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, thawInterval) {
 		snap, due := t.Mirror.Snapshot(), map[model.VMID]bool{}
 		for kv := range snap.All(thawPrefix) {
 			if id, err := model.ParseVMID(strings.TrimPrefix(kv.Key, thawPrefix)); err == nil {

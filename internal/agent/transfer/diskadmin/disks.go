@@ -25,6 +25,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -108,7 +109,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 				}
 			})
 		}
-		state.Sleep(ctx, reconcileInterval)
+		wait.Sleep(ctx, reconcileInterval)
 	}
 }
 
@@ -134,7 +135,7 @@ func (g *Service) sweepBackups(ctx context.Context) {
 			}
 			unlock()
 		}
-		state.Sleep(ctx, pause)
+		wait.Sleep(ctx, pause)
 	}
 }
 

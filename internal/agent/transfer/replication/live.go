@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -163,7 +164,7 @@ func (r *Scheduler) releaseStaleViews(ctx context.Context, job pveconf.Replicati
 		unlock()
 		r.Arbiters.Of(job.Guest).SetClean(gone)
 		if !gone {
-			state.Sleep(ctx, releaseInterval)
+			wait.Sleep(ctx, releaseInterval)
 		}
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -112,7 +113,7 @@ func (r *Scheduler) EndMigration(ctx context.Context, id model.VMID, target stri
 		return
 	}
 	for ctx.Err() == nil && r.State(job.ID).Migrating {
-		state.Sleep(ctx, reversalPoll)
+		wait.Sleep(ctx, reversalPoll)
 	}
 }
 
@@ -203,7 +204,7 @@ func (r *Scheduler) awaitReplicas(
 	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
 	defer cancel()
 	old := &replicaTarget{Peers: r.Peers, Node: back.Target}
-	for ; ctx.Err() == nil; state.Sleep(ctx, reversalPoll) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, reversalPoll) {
 		there, err := old.Lineages(ctx, back.Guest, volumes)
 		switch {
 		case errors.Is(err, model.ErrConflict) && r.mine(back): // its store cache is behind

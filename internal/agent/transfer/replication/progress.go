@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -38,7 +38,7 @@ func (r *Scheduler) observed(ctx context.Context, id model.VMID) context.Context
 // follow claims a job's guest when that is possible, and meanwhile reports the progress of its scheduled sync.
 // limit is that of claimWithin.
 func (r *Scheduler) follow(ctx context.Context, job pveconf.Replication, limit int) (free func(), err error) {
-	for shown := 0; ; state.Sleep(ctx, followInterval) {
+	for shown := 0; ; wait.Sleep(ctx, followInterval) {
 		if free, err = r.claimWithin(job, limit); err == nil || ctx.Err() != nil {
 			return free, err
 		}

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -271,7 +272,7 @@ func (t *replicaTarget) Receive(
 		waiting.Go(func() { // the target writes out its cache without a sign of progress; Stream limits that
 			for answered.Err() == nil {
 				storage.Advanced(ctx)
-				state.Sleep(answered, Interval)
+				wait.Sleep(answered, Interval)
 			}
 		})
 		return err

@@ -26,6 +26,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -99,7 +100,7 @@ func (r *Scheduler) Run(ctx context.Context) {
 				r.startIfDue(ctx, job)
 			}
 		}
-		state.Sleep(ctx, Interval)
+		wait.Sleep(ctx, Interval)
 	}
 	r.wg.Wait()
 }

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/replica"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // awaitRetry waits after a failure. It ends early when the target comes back online.
@@ -59,7 +59,7 @@ func (s *session) connect(ctx context.Context) error {
 		if err == nil {
 			break
 		}
-		if state.Sleep(ctx, poll); !errors.Is(err, errLocked) || ctx.Err() != nil {
+		if !wait.Sleep(ctx, poll) || !errors.Is(err, errLocked) {
 			return err
 		}
 	}
@@ -70,7 +70,7 @@ func (s *session) connect(ctx context.Context) error {
 // Without quorum, the writes of a running guest could not be released anyway, so that time does not count.
 func (s *session) rejoin(ctx context.Context) error {
 	request := openRequest{Rejoin: true, Unflushed: !s.starting && !s.link.unwritten}
-	for end := time.Now().Add(s.Timeout); ; state.Sleep(ctx, poll) {
+	for end := time.Now().Add(s.Timeout); ; wait.Sleep(ctx, poll) {
 		// if it is unreadable, keep waiting
 		live, _ := storecache.Get[model.Live](s.Mirror.Snapshot(), model.LivePrefix+s.job.Target)
 		switch {
@@ -161,7 +161,7 @@ func call[T any](ctx context.Context, s *Service, node, path string, request any
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		for state.Sleep(ctx, interval); ctx.Err() == nil; state.Sleep(ctx, interval) {
+		for wait.Sleep(ctx, interval) {
 			if !s.Online(node) {
 				cancel(errOffline(node))
 			}

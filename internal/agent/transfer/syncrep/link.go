@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
@@ -178,7 +179,7 @@ func (s *Service) detach(ctx context.Context, e *entry) error {
 
 // watch sets l.diverged when a request of w fails, or may have.
 func (l *link) watch(ctx context.Context, w *writer) {
-	for first := true; ctx.Err() == nil && l.guest.Running(); state.Sleep(ctx, poll) {
+	for first := true; ctx.Err() == nil && l.guest.Running(); wait.Sleep(ctx, poll) {
 		conn, err := w.QMP(ctx)
 		if err != nil {
 			continue

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -63,7 +64,7 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (respons
 	// The process of an incoming migration takes the images only after Arrive has closed them.
 	a, _ := s.attachment(q.VMID) // if it is unreadable, wait for the process
 	harmless := q.Rejoin && a.Arriving
-	for end := time.Now().Add(exitTimeout); !harmless && s.Processes.CheckAbsent(q.VMID) != nil; state.Sleep(ctx, poll) {
+	for end := time.Now().Add(exitTimeout); !harmless && s.Processes.CheckAbsent(q.VMID) != nil; wait.Sleep(ctx, poll) {
 		if time.Now().After(end) || ctx.Err() != nil {
 			return response, model.Errorf(model.ErrBusy, "node %s still has a process of guest %s", s.Node, q.VMID)
 		}

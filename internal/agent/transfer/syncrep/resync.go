@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/protocol/arbiter"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/vm/block"
@@ -29,7 +30,7 @@ func (s *session) undisturbed(ctx context.Context, f func(context.Context) error
 	if s.starting { // the start has the guest's lock, and waits
 		return f(ctx)
 	}
-	for ; ctx.Err() == nil; state.Sleep(ctx, poll) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, poll) {
 		try, interrupt := context.WithCancelCause(ctx)
 		done, err := s.Arbiters.Of(s.id).BeginSync(interrupt)
 		if err == nil {

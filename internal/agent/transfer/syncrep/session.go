@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -140,7 +140,7 @@ func (s *session) fail(ctx context.Context, step replica.Step, err error) replic
 	switch {
 	case step == replica.MarkStale:
 		s.Log.Debug("cannot record that the replica is stale", "vmid", s.id, "err", err)
-		state.Sleep(ctx, firstRetry)
+		wait.Sleep(ctx, firstRetry)
 	case step == replica.Rejoin && errors.Is(err, errChanged): // as on the source of a migration
 	case step == replica.Rejoin || errors.Is(err, errSlowRecheck):
 		s.logf(s.id, "the replica cannot stay in sync: %v", err)

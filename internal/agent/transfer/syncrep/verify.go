@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
 )
@@ -132,7 +132,7 @@ func (s *session) forgetBitmaps(ctx context.Context, c *connection) {
 func (s *Service) Await(ctx context.Context, id model.VMID) error {
 	storage.Phase(ctx, model.PhaseReplicate)
 	var nudged *session
-	for failures := s.cached(id).Failures; ctx.Err() == nil; state.Sleep(ctx, poll) {
+	for failures := s.cached(id).Failures; ctx.Err() == nil; wait.Sleep(ctx, poll) {
 		r, running := s.cached(id), s.sessionOf(ctx, id)
 		job, _ := s.job(id)
 		switch {

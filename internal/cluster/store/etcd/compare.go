@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/storage/datadir"
+
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // The database has no checksums, so a garbled value looks valid. Only a comparison with the other members shows it.
@@ -29,12 +31,7 @@ func (s *Server) compareData() {
 	case <-s.ctx.Done():
 		return
 	}
-	for wait := s.resend; ; {
-		select {
-		case <-time.After(wait):
-		case <-s.ctx.Done():
-			return
-		}
+	for delay := s.resend; wait.Sleep(s.ctx, delay); {
 		differs, decided := s.differsFromMajority()
 		if differs {
 			dir := s.etcd.Config().Dir
@@ -42,8 +39,8 @@ func (s *Server) compareData() {
 			s.damaged <- errors.Join(damage, recordDamage(dir, damage))
 			return
 		}
-		if wait = min(2*wait, compareRetry); decided {
-			wait = compareEvery
+		if delay = min(2*delay, compareRetry); decided {
+			delay = compareEvery
 		}
 	}
 }

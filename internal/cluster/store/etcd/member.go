@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // memberPoll is the polling interval for conditions for which etcd has no notification.
@@ -211,11 +212,7 @@ func (s *Server) poll(ctx context.Context, change func(context.Context) error, w
 		if !dropped && !slices.ContainsFunc(waitFor, func(w error) bool { return errors.Is(clientError(err), w) }) {
 			return memberError(err)
 		}
-		timer := time.NewTimer(memberPoll)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !wait.Sleep(ctx, memberPoll) {
 			return memberError(err)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/remote"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -107,10 +108,7 @@ func (s *Store) keepCache(b *backend) {
 				saved = edit
 			}
 		}
-		select {
-		case <-b.ctx.Done():
-		case <-time.After(cacheEvery):
-		}
+		wait.Sleep(b.ctx, cacheEvery)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // A member whose disk is full keeps its data and its place among the voters. Until there is space, the node is a client
@@ -30,12 +31,7 @@ func (s *Store) suspend(cause error) {
 	s.suspended.Store(true)
 	s.useClient()
 	s.routines.Go(func() {
-		for s.Suspended() {
-			select {
-			case <-s.ctx.Done():
-				return
-			case <-time.After(spaceEvery):
-			}
+		for s.Suspended() && wait.Sleep(s.ctx, spaceEvery) {
 			if err := s.resume(); err != nil && !errors.Is(err, etcd.ErrDiskFull) {
 				s.stop(err) // the next start deals with it
 			}
@@ -75,10 +71,6 @@ func (s *Store) resume() error {
 
 // endOf returns why a member has stopped, or nil if it does not stop within a moment.
 func endOf(ctx context.Context, server *etcd.Server) error {
-	select {
-	case <-server.Done():
-	case <-ctx.Done():
-	case <-time.After(firstContact):
-	}
+	wait.SleepOrWake(ctx, firstContact, server.Done())
 	return server.Err()
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // The timeouts of store/etcd for one attempt and for a whole operation. The latter stays below the second that the
@@ -172,10 +173,8 @@ func (s *Store) reach(ctx context.Context) error {
 	c.mu.Lock()
 	delay := s.delay
 	c.mu.Unlock()
-	if delay > 0 {
-		if err := sleep(ctx, delay); err != nil {
-			return err
-		}
+	if delay > 0 && !wait.Sleep(ctx, delay) {
+		return ctx.Err()
 	}
 	for {
 		c.mu.Lock()
@@ -241,15 +240,4 @@ func (s *Store) read(ctx context.Context, r store.Read, f func(map[string]store.
 	}
 	f(c.data, c.revision)
 	return nil
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

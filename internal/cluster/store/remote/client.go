@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -71,7 +72,7 @@ func (c *Client) Run(ctx context.Context) {
 			failures = 0
 			continue
 		}
-		sleep(ctx, time.Duration(min(failures, 3))*retryPause)
+		wait.Sleep(ctx, time.Duration(min(failures, 3))*retryPause)
 		failures++
 	}
 }
@@ -100,7 +101,7 @@ func (c *Client) LeaderChanged() <-chan struct{} { return nil }
 func (c *Client) Attempt(ctx context.Context, a etcd.Attempt) (etcd.Outcome, error) {
 	resp, err := c.call(ctx, request{Op: opAttempt, Attempt: attemptOf(a)}, serviceTimeout)
 	if errors.Is(err, store.ErrNoQuorum) {
-		sleep(ctx, retryPause/2) // the writer resends at once
+		wait.Sleep(ctx, retryPause/2) // the writer resends at once
 	}
 	if err != nil {
 		return etcd.Outcome{}, err
@@ -121,7 +122,7 @@ func (c *Client) prepare(ctx context.Context, r store.Read) error {
 		if err == nil && await(ctx, resp.Current, c.replica.confirmed) {
 			return nil
 		}
-		sleep(ctx, retryPause/2)
+		wait.Sleep(ctx, retryPause/2)
 	}
 	return store.ErrNoQuorum
 }

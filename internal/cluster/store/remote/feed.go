@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // feedBackfill is how many past revisions a feed starts with, so that clients of another voter can continue here
@@ -53,7 +54,7 @@ func (f *feed) run(ctx context.Context) {
 			backfill /= 8
 			continue
 		}
-		sleep(ctx, retryPause)
+		wait.Sleep(ctx, retryPause)
 	}
 }
 
@@ -156,13 +157,4 @@ func (f *feed) snapshot(ctx context.Context, out *response) error {
 		}
 	}
 	return nil
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }

@@ -6,13 +6,13 @@
 package storetest
 
 import (
-	"context"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Cluster is an implementation under test with the faults that the suite needs.
@@ -74,17 +74,7 @@ func waitWritable(t *testing.T, s store.Store) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the store is not writable after %v: %v", waitLimit, err)
 		}
-		pause(t.Context(), 10*time.Millisecond)
-	}
-}
-
-// pause sleeps in real time between two polls.
-func pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
+		wait.Sleep(t.Context(), 10*time.Millisecond)
 	}
 }
 

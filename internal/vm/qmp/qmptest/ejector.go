@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -45,10 +46,7 @@ func Eject(t testing.TB, socket string) {
 				ejectSize(ctx, conn, portCPU, portCPUState, n)
 				ejectSize(ctx, conn, portModule, portModuleState, n)
 			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(10 * time.Millisecond):
-			}
+			wait.Sleep(ctx, 10*time.Millisecond)
 		}
 	}()
 	t.Cleanup(func() { cancel(); <-done; _ = conn.Close() })

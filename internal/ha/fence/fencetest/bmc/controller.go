@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Machine is the machine whose power a BMC controls.
@@ -132,10 +133,8 @@ func (c *Controller) Switch(ctx context.Context, o Command, ack func()) error {
 	}
 	if fault == Early {
 		ack()
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, EarlyBy) {
 			return ctx.Err()
-		case <-time.After(EarlyBy):
 		}
 	}
 	err := execute(ctx, c.machine(), o)

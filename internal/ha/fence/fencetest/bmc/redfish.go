@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Redfish is a BMC with one system, /redfish/v1/Systems/1. It has basic authentication and sessions.
@@ -45,12 +46,8 @@ func (b *Redfish) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
 		return
 	}
-	if f == Late {
-		select {
-		case <-r.Context().Done():
-			return
-		case <-time.After(LateBy):
-		}
+	if f == Late && !wait.Sleep(r.Context(), LateBy) {
+		return
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /redfish/v1/SessionService/Sessions", b.logIn)
