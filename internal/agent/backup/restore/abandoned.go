@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -78,7 +79,7 @@ func (s *Service) abandoned() map[string]storecache.Record[incomplete] {
 		node, err := s.roster().Node(r.Value.Node)
 		gone := errors.Is(err, model.ErrNotFound) || err == nil && node.Joined != r.Value.Joined
 		if r.Value.Node == s.Node { // an adoption was interrupted, or the node's state directory was lost
-			_, err := os.Stat(s.pathOf(&record{VMID: r.Value.VMID, Token: token}))
+			_, err := os.Stat(s.records().OfRun(r.Value.VMID, token).Path)
 			gone = errors.Is(err, os.ErrNotExist)
 		}
 		if g, err := s.Files.Owner(r.Value.VMID); gone && (err != nil || g.Node == s.Node) {
@@ -90,6 +91,9 @@ func (s *Service) abandoned() map[string]storecache.Record[incomplete] {
 
 // adopt gives this node a record of an abandoned restore, so that the usual cleanup deletes its volumes.
 func (s *Service) adopt(ctx context.Context, token string, r storecache.Record[incomplete]) error {
+	if !s.Quorate() {
+		return journal.ErrPostponed
+	}
 	if len(token) < minToken || strings.Contains(token, "/") {
 		return errors.New("the key has no valid token")
 	}

@@ -2,17 +2,16 @@ package restore
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -32,67 +31,39 @@ const (
 
 // Run cleans up after interrupted restores until ctx is done. The process table must have adopted running guests.
 func (s *Service) Run(ctx context.Context) {
-	retries := state.Retries{First: sweepInterval, Max: maxBackoff}
-	try := func(name string, f func() error) {
-		if !s.Quorate() {
-			return
-		}
-		retries.Try(name, func() bool {
-			err := f()
-			if err != nil {
-				s.Log.Warn("cannot clean up after a restore yet", "record", name, "err", err)
-			}
-			return err == nil
-		})
-	}
-	for ; ctx.Err() == nil; state.Sleep(ctx, sweepInterval) {
+	journal.Replay(ctx, journal.Policy{
+		Interval: sweepInterval, MaxBackoff: maxBackoff, Log: s.Log, Warning: "cannot clean up after a restore yet",
+	}, func() (jobs []journal.Job) {
 		for token, r := range s.abandoned() {
-			try(IncompletePrefix+token, func() error { return s.adopt(ctx, token, r) })
+			jobs = append(jobs, journal.Job{
+				Name: IncompletePrefix + token, Recover: func(ctx context.Context) error { return s.adopt(ctx, token, r) },
+			})
 		}
-		paths, _ := filepath.Glob(filepath.Join(s.Dir, "[0-9]*.json"))
-		for _, path := range paths {
-			try(path, func() error { return s.recover(ctx, path) })
-		}
-	}
-}
-
-// recover cleans up after the restore with a record, unless an operation has its guest.
-func (s *Service) recover(ctx context.Context, path string) error {
-	rec, err := load(path)
-	if rec == nil || s.Tasks.Locks.IsHeld(rec.VMID) {
-		return err
-	}
-	unlock, err := s.Tasks.Locks.TryLock(rec.VMID, "cleanup of an interrupted restore")
-	if err != nil {
-		return nil //nolint:nilerr // the next round retries
-	}
-	defer unlock()
-	if rec, err = load(path); rec == nil { // its task may have changed it before it released the lock
-		return err
-	}
-	return s.cleanUp(ctx, rec, func(format string, args ...any) {
-		s.Log.Info(fmt.Sprintf(format, args...), "vmid", rec.VMID)
+		return append(jobs, s.records().Jobs(s.recover)...)
 	})
 }
 
-// load returns nil for a record that is gone or cannot be read.
-func load(path string) (rec *record, err error) {
-	data, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(data, &rec)
+// recover cleans up after the restore with a record, unless an operation has its guest.
+func (s *Service) recover(ctx context.Context, e journal.Entry[*record]) error {
+	if !s.Quorate() || s.Tasks.Locks.IsHeld(e.Guest) {
+		return journal.ErrPostponed
 	}
-	switch {
-	case errors.Is(err, os.ErrNotExist):
-		return nil, nil //nolint:nilnil // its task has ended
-	case err == nil && (rec == nil || rec.Token == ""):
-		return nil, errors.New("the record has no token")
-	case err != nil:
-		return nil, err
+	unlock, err := s.Tasks.Locks.TryLock(e.Guest, "cleanup of an interrupted restore")
+	if err != nil {
+		return journal.ErrPostponed
 	}
-	if info, err := os.Stat(path); err == nil && rec.Active.IsZero() {
+	defer unlock()
+	rec, found, err := e.Get()
+	if !found {
+		return err
+	}
+	if rec == nil || rec.Token == "" || rec.VMID != e.Guest {
+		return errors.New("the record has no token, or is that of another guest")
+	}
+	if info, err := os.Stat(e.Path); err == nil && rec.Active.IsZero() {
 		rec.Active = info.ModTime()
 	}
-	return rec, nil
+	return s.cleanUp(ctx, rec, guest.LogTo(s.Log, rec.VMID))
 }
 
 // finish cleans up at the end of a task, whether it has succeeded or not.

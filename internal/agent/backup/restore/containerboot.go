@@ -9,12 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/runtime/lxcct"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // testedContainerKeys are the settings that the container of a boot test keeps, besides its volumes. Only lxc.idmap
@@ -66,7 +66,7 @@ const systemdInterval = 500 * time.Millisecond
 func (containers) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (string, error) {
 	logf("waiting until systemd has started, or until another init has run for %s", steadyTime)
 	began, last := time.Now(), ""
-	for ; ctx.Err() == nil; state.Sleep(ctx, systemdInterval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, systemdInterval) {
 		now, answered := systemdState(ctx, lxcct.Of(p))
 		switch {
 		case !p.Running():

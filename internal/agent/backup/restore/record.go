@@ -6,8 +6,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -15,10 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -61,21 +60,25 @@ func (s *Service) identify(ctx context.Context, rec *record, id string) {
 	}
 }
 
-func (s *Service) pathOf(rec *record) string {
-	return filepath.Join(s.Dir, rec.VMID.String()+"-"+rec.Token+".json")
+func (s *Service) records() journal.Journal[*record] {
+	return journal.Journal[*record]{Dir: s.Dir, Suffix: ".json"}
 }
 
-func (s *Service) save(rec *record) error { return sys.WriteFile(s.pathOf(rec), state.MustJSON(rec)) }
+func (s *Service) entryOf(rec *record) journal.Entry[*record] {
+	return s.records().OfRun(rec.VMID, rec.Token)
+}
+
+func (s *Service) save(rec *record) error { return s.entryOf(rec).Put(rec) }
 
 // keepActive updates the modification time of the record's file until its storages are released.
 func (s *Service) keepActive(rec *record) {
-	path, release := s.pathOf(rec), rec.release
+	path, release := s.entryOf(rec).Path, rec.release
 	ctx, cancel := context.WithCancel(context.Background())
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for ctx.Err() == nil {
-			state.Sleep(ctx, activeInterval)
+			wait.Sleep(ctx, activeInterval)
 			_ = unix.Utimes(path, nil) // it may not exist
 		}
 	}()
@@ -92,10 +95,7 @@ func (s *Service) drop(ctx context.Context, rec *record) error {
 			return err
 		}
 	}
-	if err := os.Remove(s.pathOf(rec)); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return nil
+	return s.entryOf(rec).Delete()
 }
 
 // mark makes conf that of a guest which the cleanup removes.

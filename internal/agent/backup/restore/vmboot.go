@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // testedKeys are the settings that the VM of a boot test keeps, besides its restored disks.
@@ -78,7 +78,7 @@ func (vms) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (st
 	var watch bootWatch
 	var unreadable error
 	began := time.Now()
-	for ; ctx.Err() == nil; state.Sleep(ctx, sampleInterval) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, sampleInterval) {
 		select {
 		case <-p.Done():
 			return "", notBootedError("the VM reset or powered off; " + watch.describe())

@@ -20,20 +20,20 @@ import (
 // A run's log has two kinds of lines, and scripts depend on both. Sauh's own start with the time, as in every task.
 // Those that programs read from Proxmox VE's log start with "INFO: " or "ERROR: ". Do not reword either kind.
 
-// journal is the log of one guest's backup, in the format of Proxmox VE's log files. It is safe for concurrent use.
-type journal struct {
+// guestLog is the log of one guest's backup, in the format of Proxmox VE's log files. It is safe for concurrent use.
+type guestLog struct {
 	mu   sync.Mutex
 	text strings.Builder // guarded by mu
 }
 
-func (j *journal) add(line string) {
+func (j *guestLog) add(line string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	fmt.Fprintf(&j.text, "%s %s\n", time.Now().Format(time.DateTime), notify.OneLine(line))
 }
 
 // take returns the lines since the last call.
-func (j *journal) take() string {
+func (j *guestLog) take() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	defer j.text.Reset()
@@ -47,14 +47,14 @@ func (r *run) logf(format string, args ...any) {
 	if !strings.HasPrefix(line, "WARN: ") && !strings.HasPrefix(line, "ERROR: ") {
 		line = "INFO: " + line
 	}
-	r.journal.add(line)
+	r.guestLog.add(line)
 }
 
 // verbatim adds one of Proxmox VE's lines.
 func (r *run) verbatim(format string, args ...any) {
 	line := notify.OneLine(fmt.Sprintf(format, args...))
 	r.task.LogVerbatim(line)
-	r.journal.add(line)
+	r.guestLog.add(line)
 }
 
 func (r *run) info(format string, args ...any) { r.verbatim("INFO: "+format, args...) }
@@ -83,7 +83,7 @@ func (r *run) logJobEnd(err, failures error) {
 }
 
 func (b *guestBackup) logStart() {
-	b.journal.take()
+	b.guestLog.take()
 	if b.kind != "" {
 		b.info("Starting Backup of VM %s (%s)", b.id, b.kind.Type())
 		b.info("Backup started at %s", time.Now().Format(time.DateTime))
@@ -128,7 +128,7 @@ func (b *guestBackup) logEnd(out vzdump.Outcome) {
 // saveLog completes the log file beside the archive, and runs the phase log-end. Without an archive, the script gets a
 // temporary file.
 func (b *guestBackup) saveLog(ctx context.Context) {
-	text := b.journal.take()
+	text := b.guestLog.take()
 	if b.at.Dump != "" && b.stored != "" {
 		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()

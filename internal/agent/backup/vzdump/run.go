@@ -27,7 +27,7 @@ type run struct {
 	task     *task.Task
 	at       backup.Location
 	outcomes []vzdump.Outcome
-	journal  journal
+	guestLog guestLog
 }
 
 // prepare connects to a stream, or checks the storage, before there is a task.

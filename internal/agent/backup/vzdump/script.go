@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 const (
@@ -54,7 +54,7 @@ func (r *run) orWarn(ctx context.Context, hook func(context.Context, string) err
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
 		if _, byHA := errors.AsType[*guest.InterruptedError](context.Cause(ctx)); byHA {
-			state.Sleep(bounded, interruptedHookTimeout)
+			wait.Sleep(bounded, interruptedHookTimeout)
 			cancel()
 		}
 	})()

@@ -25,6 +25,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // TaskType is the type of a run's task.
@@ -203,7 +204,7 @@ func (s *Service) setCurrent(upid string) {
 // nextTime returns the time of a new backup. Names have a resolution of one second, so it waits for a new one.
 func (s *Service) nextTime(ctx context.Context, id model.VMID) time.Time {
 	if time.Now().Truncate(time.Second).Equal(s.times[id]) {
-		state.Sleep(ctx, time.Until(s.times[id].Add(time.Second)))
+		wait.Sleep(ctx, time.Until(s.times[id].Add(time.Second)))
 	}
 	s.times[id] = time.Now().Truncate(time.Second)
 	return s.times[id]

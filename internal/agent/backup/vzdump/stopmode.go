@@ -7,12 +7,12 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 func nothing() {}
@@ -28,7 +28,7 @@ func (b *guestBackup) inMode(ctx context.Context) (backup.Result, error) {
 	if err := b.checkRestartable(ctx, p); err != nil {
 		return backup.Result{}, err
 	}
-	if err := b.setRestart(b.id, stopping); err != nil {
+	if err := b.restarts().Of(b.id).Put(stopping); err != nil {
 		return backup.Result{}, err
 	}
 	defer func() {
@@ -70,7 +70,7 @@ func (b *guestBackup) hideFromHA(ctx context.Context) (done func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for state.Sleep(ctx, checkEvery); ctx.Err() == nil; state.Sleep(ctx, checkEvery) {
+		for wait.Sleep(ctx, checkEvery) {
 			if b.HAStatus(b.id).Leaving {
 				b.Tasks.Locks.Cancel(b.id, "HA")
 			}
@@ -95,7 +95,7 @@ const cancelGrace = 20 * time.Second
 
 // shutDown waits a little longer if the backup is cancelled, so that a guest that is shutting down is started again.
 func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
-	wait, cancel := context.WithCancel(b.task.Stopping())
+	waiting, cancel := context.WithCancel(b.task.Stopping())
 	defer cancel()
 	b.logf("shutting down the guest, which may take up to %s (stopwait)", b.o.StopWait)
 	b.Hooks.PreStop(ctx, b.id, b.logf)
@@ -105,15 +105,15 @@ func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 	defer context.AfterFunc(ctx, func() {
 		if !b.leftToHA(ctx) {
 			b.logf("waiting up to %s for the shutdown, to start the guest again", cancelGrace)
-			state.Sleep(wait, cancelGrace)
+			wait.Sleep(waiting, cancelGrace)
 		}
 		cancel()
 	})()
-	if err := p.Shutdown(wait, b.o.StopWait); err != nil {
+	if err := p.Shutdown(waiting, b.o.StopWait); err != nil {
 		b.logf("WARN: if the guest still shuts down, start it with `%s start %s`", b.conf.Kind().Command(), b.id)
 		return fmt.Errorf("%w; use the mode snapshot, or raise stopwait", err)
 	}
-	if err := b.setRestart(b.id, starting); err != nil { // the next agent would restart the guest once more
+	if err := b.restarts().Of(b.id).Put(starting); err != nil { // the next agent would restart the guest once more
 		b.Log.Warn("cannot update the record of a restart", "vmid", b.id, "err", err)
 	}
 	return p.WaitCleaned(b.task.Stopping())
@@ -131,7 +131,7 @@ func (b *guestBackup) restart(ctx context.Context, paused bool) {
 	start := func() error { return b.Starter.Start(ctx, lifecycle.Request{ID: b.id, Paused: paused, Log: b.logf}) }
 	err := start()
 	for stopping := b.task.Stopping(); errors.Is(err, model.ErrNoQuorum) && stopping.Err() == nil; err = start() {
-		state.Sleep(stopping, retryEvery)
+		wait.Sleep(stopping, retryEvery)
 	}
 	if err != nil {
 		b.down = fmt.Errorf("the guest shut down but failed to start: %w", err)

@@ -214,7 +214,7 @@ func (h *Hooks) PostStop(ctx context.Context, id model.VMID) {
 	if _, err := h.Store.Get(readCtx, f.Key(), store.Linearizable); errors.Is(err, store.ErrNotFound) {
 		return
 	}
-	logf := func(format string, args ...any) { h.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
+	logf := LogTo(h.Log, id)
 	if err := h.Run(ctx, id, f.Config, postStop, logf); err != nil {
 		h.Log.Warn("post-stop hookscript failed", "vmid", id, "err", err)
 	}

@@ -2,6 +2,8 @@ package guest
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/storages"
@@ -101,3 +103,8 @@ type Controller interface {
 
 // Logf logs a message, formatted like fmt.Printf, for the user who starts a guest.
 type Logf func(format string, args ...any)
+
+// LogTo returns a Logf for work without a task, which writes to the agent's log.
+func LogTo(log *slog.Logger, id model.VMID) Logf {
+	return func(format string, args ...any) { log.Info(fmt.Sprintf(format, args...), "vmid", id) }
+}

@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/agent/protocol/dirty"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -59,8 +59,7 @@ const (
 	// volumeInterval is the time between two checks of a storage that may have to run a program for it.
 	volumeInterval = 3 * time.Second
 	// fleece is part of the name of each scratch volume, as in Proxmox VE.
-	fleece       = "-fleece-"
-	recordSuffix = ".storage"
+	fleece = "-fleece-"
 )
 
 // Reserve returns the space for a capture. fleecing is as in [Request]. Free must follow.
@@ -84,23 +83,19 @@ func (s Scratch) Reserve(
 		return space, nil
 	}
 	space.storage = fleecing
-	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
-		return nil, err
-	}
-	return space, sys.WriteFile(s.record(id), []byte(fleecing))
+	return space, s.records().Of(id).Put(fleecing)
 }
 
-func (s Scratch) record(id model.VMID) string { return filepath.Join(s.Dir, id.String()+recordSuffix) }
+// records name the fleecing storage on which a guest may have volumes.
+func (s Scratch) records() journal.Journal[string] {
+	return journal.Journal[string]{Dir: s.Dir, Suffix: ".storage"}
+}
 
 // Left returns the guests that may have scratch volumes on this node, even if they have since migrated or been
 // destroyed.
 func (s Scratch) Left() (ids []model.VMID) {
-	entries, _ := os.ReadDir(s.Dir) // it exists after the first capture that needs it
-	for _, e := range entries {
-		name, isRecord := strings.CutSuffix(e.Name(), recordSuffix)
-		if id, err := model.ParseVMID(name); isRecord && err == nil {
-			ids = append(ids, id)
-		}
+	for _, e := range s.records().Entries() {
+		ids = append(ids, e.Guest)
 	}
 	return ids
 }
@@ -113,17 +108,14 @@ func (s Scratch) Free(ctx context.Context, id model.VMID) error {
 	if err := os.Remove(s.file(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	name, err := os.ReadFile(s.record(id))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = s.deleteVolumes(ctx, id, string(name))
+	name, found, err := s.records().Of(id).Get()
+	if found {
+		err = s.deleteVolumes(ctx, id, name)
 	}
 	if err != nil {
 		return fmt.Errorf("delete the scratch volumes of guest %s: %w", id, err)
 	}
-	return os.Remove(s.record(id))
+	return s.records().Of(id).Delete()
 }
 
 func (s Scratch) deleteVolumes(ctx context.Context, id model.VMID, name string) error {

@@ -3,31 +3,25 @@ package disks
 import (
 	"context"
 	"errors"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"strings"
 
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Users and their scripts set `lock: backup` too. This node therefore keeps a record of each one that it sets, and
 // removes no other.
 
-const lockRecordSuffix = ".lock"
-
-func (s *Service) lockRecord(id model.VMID) string {
-	return filepath.Join(s.ScratchDir, id.String()+lockRecordSuffix)
+func (s *Service) backupLocks() journal.Journal[string] {
+	return journal.Journal[string]{Dir: s.ScratchDir, Suffix: ".lock"}
 }
 
 func (s *Service) ownsBackupLock(id model.VMID, conf *pveconf.Guest) bool {
 	if conf.Lock() != pveconf.LockBackup {
 		return false
 	}
-	_, err := os.Stat(s.lockRecord(id))
-	return err == nil
+	_, found, _ := s.backupLocks().Of(id).Get() // an unreadable record unlocks nothing
+	return found
 }
 
 // NeedsReconcile is the function of that name, and also reports the lock of one of this node's backups.
@@ -52,10 +46,7 @@ func (s *Service) LockForBackup(ctx context.Context, id model.VMID) (before *pve
 		if err := s.CheckBackup(id, conf); err != nil || conf.Lock() != "" {
 			return err
 		}
-		if err := os.MkdirAll(s.ScratchDir, 0o700); err != nil {
-			return err
-		}
-		return errors.Join(sys.WriteFile(s.lockRecord(id), nil), conf.Set("lock", pveconf.LockBackup))
+		return errors.Join(s.backupLocks().Of(id).Put(""), conf.Set("lock", pveconf.LockBackup))
 	})
 	return before, err
 }
@@ -71,25 +62,14 @@ func (s *Service) UnlockAfterBackup(ctx context.Context, id model.VMID) error {
 	if err != nil {
 		return err
 	}
-	return s.removeLockRecord(id)
-}
-
-func (s *Service) removeLockRecord(id model.VMID) error {
-	if err := os.Remove(s.lockRecord(id)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return s.backupLocks().Of(id).Delete()
 }
 
 // BackupsLeft lists the guests for SweepBackup.
 func (s *Service) BackupsLeft() []model.VMID {
 	ids := s.Scratch().Left()
-	entries, _ := os.ReadDir(s.ScratchDir) // it exists after the first backup
-	for _, e := range entries {
-		name, isRecord := strings.CutSuffix(e.Name(), lockRecordSuffix)
-		if id, err := model.ParseVMID(name); isRecord && err == nil {
-			ids = append(ids, id)
-		}
+	for _, e := range s.backupLocks().Entries() {
+		ids = append(ids, e.Guest)
 	}
 	return ids
 }
@@ -99,7 +79,7 @@ func (s *Service) BackupsLeft() []model.VMID {
 func (s *Service) SweepBackup(ctx context.Context, id model.VMID) error {
 	conf, err := s.Files.Read(ctx, id)
 	if errors.Is(err, model.ErrNotFound) || err == nil && conf.Lock() != pveconf.LockBackup {
-		err = s.removeLockRecord(id)
+		err = s.backupLocks().Of(id).Delete()
 	}
 	return errors.Join(err, s.Scratch().Free(ctx, id))
 }

@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -80,7 +81,7 @@ func syncImage(ctx context.Context, path string) error {
 func (s *Service) awaitQuorum(ctx context.Context, id model.VMID) error {
 	return storage.UntilStalled(ctx, func(ctx context.Context) error {
 		for {
-			if _, err := s.Files.Read(ctx, id); !errors.Is(err, model.ErrNoQuorum) || sleep(ctx, time.Second) != nil {
+			if _, err := s.Files.Read(ctx, id); !errors.Is(err, model.ErrNoQuorum) || !wait.Sleep(ctx, time.Second) {
 				return err
 			}
 		}

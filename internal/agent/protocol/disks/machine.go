@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -142,25 +143,14 @@ func (m machine) await(ctx context.Context, onPoll func(transfer) error, states 
 		if err := onPoll(t); err != nil {
 			return err
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
-			return err
+		if !wait.Sleep(ctx, pollInterval) {
+			return context.Cause(ctx)
 		}
 	}
 }
 
 // pollInterval is short because the guest is paused at the end of a transfer.
 const pollInterval = 10 * time.Millisecond
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-t.C:
-		return nil
-	}
-}
 
 // setPauseBeforeSwitchover sets whether QEMU pauses the guest before the end of a transfer and waits for
 // migrate-continue.

@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -223,13 +224,9 @@ func (s *Service) awaitUnwatched(ctx context.Context, volume string) bool {
 		Watched(ctx context.Context, volume string) (bool, error)
 	}
 	return withCapability(s, volume, "be watched", func(w watcher) error {
-		for {
-			if watched, err := w.Watched(ctx, volume); err != nil || !watched {
-				return err
-			}
-			if err := sleep(ctx, time.Second); err != nil {
-				return err
-			}
-		}
+		return wait.Until(ctx, time.Second, func() (bool, error) {
+			watched, err := w.Watched(ctx, volume)
+			return !watched, err
+		})
 	}) == nil
 }

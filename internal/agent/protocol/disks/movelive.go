@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -103,8 +104,8 @@ func (s *Service) awaitMirror(ctx context.Context, p Process, key string, logf L
 			logged = tenth
 			logf("%s: %s of %s copied", key, units.FormatBytes(job.Done), units.FormatBytes(job.Total))
 		}
-		if err := sleep(ctx, mirrorPollInterval); err != nil {
-			return err
+		if !wait.Sleep(ctx, mirrorPollInterval) {
+			return context.Cause(ctx)
 		}
 	}
 }
@@ -132,7 +133,7 @@ func (s *Service) reconcileMoveWithRetry(ctx context.Context, id model.VMID, p P
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reconcileTimeout)
 	defer cancel()
 	for {
-		if moved, err = s.reconcileMove(ctx, id, p, logf); err == nil || sleep(ctx, mirrorPollInterval) != nil {
+		if moved, err = s.reconcileMove(ctx, id, p, logf); err == nil || !wait.Sleep(ctx, mirrorPollInterval) {
 			return moved, err
 		}
 	}

@@ -81,7 +81,7 @@ func (v *Volumes) keepMounted(
 			if lock := conf.Lock(); lock != "" {
 				return model.Errorf(model.ErrBusy, "CT is locked (%s)", lock)
 			}
-			return errors.Join(v.recordLock(id), conf.Set("lock", lockMounted))
+			return errors.Join(v.mountLocks().Of(id).Put(""), conf.Set("lock", lockMounted))
 		})
 		if err != nil {
 			return err
@@ -127,7 +127,7 @@ func (v *Volumes) unlock(ctx context.Context, id model.VMID) (was bool, err erro
 		return nil
 	})
 	if err == nil || errors.Is(err, model.ErrNotFound) { // the container may have left the node
-		err = errors.Join(err, v.removeLockRecord(id))
+		err = errors.Join(err, v.mountLocks().Of(id).Delete())
 	}
 	return was, err
 }

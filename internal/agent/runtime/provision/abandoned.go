@@ -2,15 +2,13 @@ package provision
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"io/fs"
-	"os"
 	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -21,9 +19,12 @@ import (
 const maxRecordAge = 24 * time.Hour
 
 // recoverNewVolumes is deleteAbandoned for a guest on which no task runs.
-func (o *Provisioner) recoverNewVolumes(ctx context.Context, id model.VMID) error {
-	c := o.Creator
-	rec, err := c.readNewVolumes(id)
+func (o *Provisioner) recoverNewVolumes(ctx context.Context, e journal.Entry[*newVolumesRecord]) error {
+	c, id := o.Creator, e.Guest
+	if !o.canRecover(id) {
+		return journal.ErrPostponed
+	}
+	rec, _, err := e.Get()
 	if rec == nil {
 		return err
 	}
@@ -46,22 +47,6 @@ func (o *Provisioner) recoverNewVolumes(ctx context.Context, id model.VMID) erro
 	return c.deleteAbandoned(ctx, id, func(string) bool { return false })
 }
 
-// readNewVolumes returns nil if the guest has no record.
-func (c *Creator) readNewVolumes(id model.VMID) (*newVolumesRecord, error) {
-	data, err := os.ReadFile(recordPath(c.NewVolumesDir, id))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil //nolint:nilnil // see above
-	}
-	var rec newVolumesRecord
-	if err == nil {
-		err = json.Unmarshal(data, &rec)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &rec, nil
-}
-
 func (c *Creator) isCurrent(rec *newVolumesRecord) bool {
 	return rec.Generation == c.generation() && time.Since(rec.Time) < maxRecordAge
 }
@@ -70,7 +55,7 @@ func (c *Creator) isCurrent(rec *newVolumesRecord) bool {
 // guest has been created or changed since, or the record is not current, it keeps them: they may hold data by now.
 // The caller holds the guest's lock.
 func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned func(volume string) bool) error {
-	rec, err := c.readNewVolumes(id)
+	rec, _, err := c.newVolumes().Of(id).Get()
 	if rec == nil {
 		return err
 	}
@@ -90,7 +75,7 @@ func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned fu
 		c.Log.Warn("keeping the volumes of an interrupted task, because they may have been used since",
 			"vmid", id, "volumes", rec.Volumes)
 	}
-	return dropRecord(c.NewVolumesDir, id)
+	return c.newVolumes().Of(id).Delete()
 }
 
 // isNamed reports whether any guest has the volume, even as an unused disk.

@@ -204,7 +204,7 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 	if err != nil {
 		return fmt.Errorf("guest %s is only partly destroyed (%w); if it does not disappear, repeat the command", id, err)
 	}
-	return errors.Join(append(errs, dropRecord(c.DestroyDir, id))...)
+	return errors.Join(append(errs, c.destroys().Of(id).Delete())...)
 }
 
 // scanUnreferenced reports or deletes a guest's volumes that its configuration did not reference.

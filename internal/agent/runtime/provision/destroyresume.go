@@ -2,19 +2,17 @@ package provision
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"os"
 	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/host/sys"
 )
 
 // destroyRecord shows that this node has begun to destroy a guest. The lock alone does not: a user can set it, and an
@@ -28,8 +26,8 @@ type destroyRecord struct {
 
 // beganDestroy returns the record if it describes this content of the guest's configuration.
 func (c *Creator) beganDestroy(id model.VMID, file []byte) (rec destroyRecord, ok bool) {
-	data, err := os.ReadFile(recordPath(c.DestroyDir, id))
-	return rec, err == nil && json.Unmarshal(data, &rec) == nil && rec.Digest == pveconf.Digest(file)
+	rec, found, _ := c.destroys().Of(id).Get() // an unreadable record destroys nothing
+	return rec, found && rec.Digest == pveconf.Digest(file)
 }
 
 // lockDestroyed is the point of no return: the guest no longer starts, but keeps its ID and the names of its volumes.
@@ -45,7 +43,7 @@ func (c *Creator) lockDestroyed(
 			return err
 		}
 		rec := destroyRecord{Digest: pveconf.Digest(conf.Bytes()), Purge: r.Purge, Lost: r.Unreferenced}
-		if err := sys.WriteFile(recordPath(c.DestroyDir, id), state.MustJSON(rec)); err != nil {
+		if err := c.destroys().Of(id).Put(rec); err != nil {
 			// Destroying a guest must work on a full disk.
 			c.Log.Warn("cannot record a destroy task, so it will not resume if interrupted", "vmid", id, "err", err)
 		}
@@ -57,8 +55,11 @@ func (c *Creator) lockDestroyed(
 
 // resumeDestroy starts the task again. It waits for the guest's storages, because the task would abandon the volumes of
 // one that does not respond.
-func (o *Provisioner) resumeDestroy(ctx context.Context, id model.VMID) error {
-	c := o.Creator
+func (o *Provisioner) resumeDestroy(ctx context.Context, e journal.Entry[destroyRecord]) error {
+	c, id := o.Creator, e.Guest
+	if !o.canRecover(id) {
+		return journal.ErrPostponed
+	}
 	file, err := state.ReadGuestFile(ctx, c.Store, c.Node, id)
 	if err != nil {
 		return err
@@ -85,7 +86,7 @@ func (o *Provisioner) dropStaleRecord(ctx context.Context, id model.VMID) error 
 	}
 	defer unlock()
 	if err = o.Creator.checkInterrupted(ctx, id); errors.Is(err, model.ErrConflict) {
-		return dropRecord(o.Creator.DestroyDir, id)
+		return o.Creator.destroys().Of(id).Delete()
 	}
 	return err
 }

@@ -19,7 +19,7 @@ func (c *Creator) PlanGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 }
 
 func (o *Provisioner) ResumeDestroy(ctx context.Context, id model.VMID) error {
-	return o.resumeDestroy(ctx, id)
+	return o.resumeDestroy(ctx, o.Creator.destroys().Of(id))
 }
 
 var WithMAC = addMAC
@@ -29,7 +29,7 @@ func (g *Importer) AddFile(ctx context.Context, kind model.GuestKind, id model.V
 }
 
 func (o *Provisioner) RecoverNewVolumes(ctx context.Context, id model.VMID) error {
-	return o.recoverNewVolumes(ctx, id)
+	return o.recoverNewVolumes(ctx, o.Creator.newVolumes().Of(id))
 }
 
 // RemoveParts is the last step in the cleanup of an interrupted creation.

@@ -6,12 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/core/generation"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -39,9 +37,10 @@ func (c *Creator) generation() string {
 
 // writeNewVolumes replaces a guest's record. If it cannot, it deletes the old one, which may list another's volume.
 func (c *Creator) writeNewVolumes(id model.VMID, rec *newVolumesRecord) {
-	if err := sys.WriteFile(recordPath(c.NewVolumesDir, id), state.MustJSON(rec)); err != nil {
+	e := c.newVolumes().Of(id)
+	if err := e.Put(rec); err != nil {
 		c.Log.Warn("cannot record new volumes, so they remain if the task is interrupted", "vmid", id,
-			"err", errors.Join(err, dropRecord(c.NewVolumesDir, id)))
+			"err", errors.Join(err, e.Delete()))
 	}
 }
 
@@ -133,7 +132,7 @@ func (b *volumeBatch) end(ctx context.Context, err error) {
 	}
 	if err != nil && len(b.created) > 0 {
 		b.save()
-	} else if err := dropRecord(b.c.NewVolumesDir, b.id); err != nil {
+	} else if err := b.c.newVolumes().Of(b.id).Delete(); err != nil {
 		b.c.Log.Warn("cannot delete the record of new volumes", "vmid", b.id, "err", err)
 	}
 }

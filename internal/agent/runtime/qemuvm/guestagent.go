@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"log/slog"
 	"time"
 
@@ -103,7 +102,7 @@ func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID,
 	case "ping":
 		return json.RawMessage("{}"), nil // agentOf has just pinged it
 	case "shutdown", "suspend-disk":
-		logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
+		logf := guest.LogTo(g.Log, id)
 		return json.RawMessage("{}"), g.LeaveStopped(ctx, id, logf, func() error { return c.CallNoReply(ctx, "guest-"+command, nil) })
 	case "suspend-ram", "suspend-hybrid":
 		return json.RawMessage("{}"), c.CallNoReply(ctx, "guest-"+command, nil)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -145,7 +144,7 @@ func (g *Service) reconcile(ctx context.Context, id model.VMID) error {
 		return nil //nolint:nilerr // another operation is running
 	}
 	defer unlock()
-	logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
+	logf := guest.LogTo(g.Log, id)
 	if names, err := g.storageNames(); err == nil {
 		busy := func(name string) bool { return g.Storages.CheckNoLooseVolume(name) != nil } // old parts expire there
 		g.Disks.RemovePartialCopies(ctx, id, slices.DeleteFunc(names, busy), logf)

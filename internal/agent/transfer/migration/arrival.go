@@ -8,11 +8,11 @@ import (
 	"strconv"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
 )
@@ -87,7 +87,7 @@ func (a *Target) start(ctx context.Context, _ string, id model.VMID) (log []stri
 			err := a.startHere(ctx, id, func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) })
 			return log, err
 		}
-		if state.Sleep(ctx, lockInterval); ctx.Err() != nil { // HA may be starting it
+		if !wait.Sleep(ctx, lockInterval) { // HA may be starting it
 			return nil, busy
 		}
 	}
@@ -104,10 +104,10 @@ func (a *Target) clear(ctx context.Context, _ string, id model.VMID) (none struc
 	}
 	defer unlock()
 	for { // the request that wrote a copy may still be closing it
-		err = a.Leftovers.clear(ctx, id, func(format string, args ...any) { a.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
+		err = a.Leftovers.clear(ctx, id, guest.LogTo(a.Log, id))
 		if !errors.Is(err, storage.ErrInUse) || ctx.Err() != nil {
 			return none, err
 		}
-		state.Sleep(ctx, lockInterval)
+		wait.Sleep(ctx, lockInterval)
 	}
 }

@@ -2,14 +2,10 @@ package migration
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -18,13 +14,13 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -105,17 +101,15 @@ func (l *Leftovers) remove(id model.VMID, entry string) error {
 	})
 }
 
-func (l *Leftovers) file(id model.VMID) string { return filepath.Join(l.Dir, id.String()+".json") }
+func (l *Leftovers) records() journal.Journal[[]string] {
+	return journal.Journal[[]string]{Dir: l.Dir, Suffix: ".json"}
+}
+
+func (l *Leftovers) file(id model.VMID) string { return l.records().Of(id).Path }
 
 // volumes returns the entries of a guest.
-func (l *Leftovers) volumes(id model.VMID) (all []string, err error) {
-	text, err := os.ReadFile(l.file(id))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(text, &all)
-	}
+func (l *Leftovers) volumes(id model.VMID) ([]string, error) {
+	all, _, err := l.records().Of(id).Get()
 	if err != nil {
 		return nil, fmt.Errorf("find leftover volumes of guest %s: %w", id, err)
 	}
@@ -148,12 +142,9 @@ func (l *Leftovers) edit(id model.VMID, f func([]string) []string) error {
 		return err
 	}
 	if all = f(all); len(all) == 0 {
-		if err := os.Remove(l.file(id)); !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return nil
+		return l.records().Of(id).Delete()
 	}
-	return sys.WriteFile(l.file(id), state.MustJSON(all))
+	return l.records().Of(id).Put(all)
 }
 
 // clear applies the rule of [Leftovers] to each of a guest's entries, and removes those that it has handled. The caller
@@ -350,27 +341,27 @@ func (l *Leftovers) namedAnywhere(ctx context.Context, id model.VMID, volume str
 
 // Run retries the cleanups that could not be done at once, until ctx ends.
 func (l *Leftovers) Run(ctx context.Context) {
-	for ctx.Err() == nil {
-		files, _ := filepath.Glob(filepath.Join(l.Dir, "*.json")) // the pattern is valid
-		for _, f := range files {
-			id, err := model.ParseVMID(filepath.Base(f[:len(f)-len(".json")]))
-			if err != nil {
-				continue
-			}
-			l.markActive(id, true)
-			unlock, err := l.Locks.TryLock(id, guest.LockCleanup)
-			if err != nil {
-				continue // it may be migrating
-			}
-			err = l.clear(ctx, id, func(format string, args ...any) { l.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
-			unlock()
-			if err != nil && ctx.Err() == nil && !errors.Is(err, errReceiving) {
-				l.Log.Warn("cannot clean up volumes of a migrated guest", "vmid", id, "err", err)
-			}
-		}
+	prune := journal.Job{Name: "left behind", Recover: func(ctx context.Context) error {
 		l.pruneLeftBehind(ctx)
-		state.Sleep(ctx, leftoversInterval)
+		return nil
+	}}
+	journal.Replay(ctx, journal.Policy{
+		Interval: leftoversInterval, Log: l.Log, Warning: "cannot clean up volumes of a migrated guest",
+	}, func() []journal.Job { return append(l.records().Jobs(l.retry), prune) })
+}
+
+func (l *Leftovers) retry(ctx context.Context, e journal.Entry[[]string]) error {
+	l.markActive(e.Guest, true)
+	unlock, err := l.Locks.TryLock(e.Guest, guest.LockCleanup)
+	if err != nil {
+		return journal.ErrPostponed // it may be migrating
 	}
+	defer unlock()
+	err = l.clear(ctx, e.Guest, guest.LogTo(l.Log, e.Guest))
+	if errors.Is(err, errReceiving) {
+		return journal.ErrPostponed
+	}
+	return err
 }
 
 // leftoversInterval is the time between the rounds of Run.

@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -84,7 +85,7 @@ func (d *Source) migrateRestart(
 
 // askAgain repeats the target's check. It waits up to limit for a target that is online but does not respond.
 func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.Duration) error {
-	for end := time.Now().Add(limit); ; state.Sleep(ctx, time.Second) {
+	for end := time.Now().Add(limit); ; wait.Sleep(ctx, time.Second) {
 		err := m.AskTarget(ctx, m.target, check)
 		unresponsive := errors.Is(err, context.DeadlineExceeded) ||
 			errors.Is(err, model.ErrUnavailable) && !IsRefusal(err, m.target, m.id)

@@ -2,22 +2,17 @@ package migration
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/journal"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/host/sys"
 )
 
 // restartState is the state file with which a later agent finishes a restart migration. It does not survive a reboot.
@@ -30,14 +25,12 @@ type restartState struct {
 	Timeout time.Duration `json:"timeout"`
 }
 
-const restartSuffix = ".restart"
-
-func (m *Shared) restartFile(id model.VMID) string {
-	return filepath.Join(m.Dir, id.String()+restartSuffix)
+func (m *Shared) restarts() journal.Journal[restartState] {
+	return journal.Journal[restartState]{Dir: m.Dir, Suffix: ".restart"}
 }
 
 func (m *Shared) saveRestart(id model.VMID, n restartState) error {
-	if err := sys.WriteFile(m.restartFile(id), state.MustJSON(n)); err != nil {
+	if err := m.restarts().Of(id).Put(n); err != nil {
 		return fmt.Errorf("save migration state of guest %s: %w", id, err)
 	}
 	return nil
@@ -52,7 +45,7 @@ var errUndecided = errors.New("the container is started when the cluster has dec
 func (d *Source) resume(ctx context.Context, id model.VMID, n restartState, logf guest.Logf) (node string, err error) {
 	defer func() {
 		if !errors.Is(err, errUndecided) && ctx.Err() == nil {
-			err = errors.Join(err, os.Remove(d.restartFile(id)))
+			err = errors.Join(err, d.restarts().Of(id).Delete())
 		}
 	}()
 	if err := d.Processes.Unknown(id); err != nil {
@@ -129,26 +122,24 @@ func (d *Source) startOnTarget(ctx context.Context, id model.VMID, target string
 func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for ; ctx.Err() == nil; state.Sleep(ctx, recoverInterval) {
-		files, _ := filepath.Glob(filepath.Join(d.Dir, "*"+restartSuffix)) // the pattern is valid
-		for _, file := range files {
-			id, err := model.ParseVMID(strings.TrimSuffix(filepath.Base(file), restartSuffix))
-			if err != nil || d.Tasks.Locks.IsHeld(id) || d.hasIntent(id) {
-				continue
-			}
-			unlock, err := d.Tasks.Locks.TryLock(id, guest.LockInterrupted)
-			if err != nil {
-				continue
-			}
-			wg.Go(func() {
-				defer unlock()
-				logf := func(format string, args ...any) { log.Info(fmt.Sprintf(format, args...), "vmid", id) }
-				if err := d.resumeSaved(ctx, id, logf); err != nil {
-					log.Warn("cannot finish an interrupted restart migration", "vmid", id, "err", err)
-				}
-			})
+	start := func(ctx context.Context, e journal.Entry[restartState]) error {
+		id := e.Guest
+		if d.Tasks.Locks.IsHeld(id) || d.hasIntent(id) {
+			return journal.ErrPostponed
 		}
+		unlock, err := d.Tasks.Locks.TryLock(id, guest.LockInterrupted)
+		if err != nil {
+			return journal.ErrPostponed
+		}
+		wg.Go(func() { // a shutdown or a start takes long, and other containers are down too
+			defer unlock()
+			if err := d.resumeSaved(ctx, e, guest.LogTo(log, id)); err != nil {
+				log.Warn("cannot finish an interrupted restart migration", "vmid", id, "err", err)
+			}
+		})
+		return nil
 	}
+	journal.Replay(ctx, journal.Policy{Interval: recoverInterval}, func() []journal.Job { return d.restarts().Jobs(start) })
 }
 
 // hasIntent reports whether a guest has a migration record. [Target.ResolveInterrupted] needs the guest's lock to
@@ -158,18 +149,11 @@ func (d *Source) hasIntent(id model.VMID) bool {
 	return ok
 }
 
-func (d *Source) resumeSaved(ctx context.Context, id model.VMID, logf guest.Logf) error {
-	text, err := os.ReadFile(d.restartFile(id))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil // its task has just ended
+func (d *Source) resumeSaved(ctx context.Context, e journal.Entry[restartState], logf guest.Logf) error {
+	n, found, err := e.Get()
+	if !found { // its task has just ended, or it is unreadable
+		return errors.Join(err, e.Delete())
 	}
-	var n restartState
-	if err == nil {
-		err = json.Unmarshal(text, &n)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(d.restartFile(id)))
-	}
-	_, err = d.resume(ctx, id, n, logf)
+	_, err = d.resume(ctx, e.Guest, n, logf)
 	return err
 }

@@ -27,6 +27,7 @@ import (
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -201,7 +202,7 @@ func (a *Target) finished(id model.VMID, owner bool, _ string) {
 	delete(a.arriving, id)
 	a.mu.Unlock()
 	if unlock != nil {
-		err := a.Leftovers.clear(context.Background(), id, func(format string, args ...any) { a.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
+		err := a.Leftovers.clear(context.Background(), id, guest.LogTo(a.Log, id))
 		if err != nil {
 			a.Log.Warn("cannot delete the volumes of a failed incoming migration", "vmid", id, "err", err)
 		}
@@ -270,7 +271,7 @@ func (a *Target) awaitReady(ctx context.Context) string {
 	if a.Host.AwaitAccel(ctx) != nil {
 		return "accelerator detection is still in progress"
 	}
-	for end := time.Now().Add(readyTimeout); ; state.Sleep(ctx, readyTimeout/100) {
+	for end := time.Now().Add(readyTimeout); ; wait.Sleep(ctx, readyTimeout/100) {
 		_, leased := a.Lease.Valid()
 		quorate := a.Quorate()
 		over := ctx.Err() != nil || time.Now().After(end)
@@ -288,12 +289,12 @@ func (a *Target) awaitReady(ctx context.Context) string {
 // awaitExit reports whether a guest's process exits within readyTimeout. A guest can migrate back as soon as it runs
 // elsewhere, which is before its old process has exited.
 func (a *Target) awaitExit(ctx context.Context, id model.VMID) bool {
-	for end := time.Now().Add(readyTimeout); a.Processes.Get(id) != nil; state.Sleep(ctx, readyTimeout/100) {
-		if ctx.Err() != nil || time.Now().After(end) {
-			return false
-		}
-	}
-	return true
+	running := true
+	wait.Retry(ctx, readyTimeout, readyTimeout/100, func() bool {
+		running = a.Processes.Get(id) != nil
+		return running
+	})
+	return !running
 }
 
 // check returns an error if this node cannot accept a guest.
@@ -435,7 +436,7 @@ func (a *Target) ResolveInterrupted(ctx context.Context) {
 	}
 	a.wg.Go(func() {
 		for ctx.Err() == nil {
-			state.Sleep(ctx, recoverInterval)
+			wait.Sleep(ctx, recoverInterval)
 			for id, in := range a.intents() {
 				if in.Source == a.Node {
 					a.resolve(ctx, id)
@@ -456,7 +457,7 @@ func (a *Target) resolve(ctx context.Context, id model.VMID) {
 		defer unlock()
 		for ctx.Err() == nil {
 			if a.Processes.Unknown(id) != nil && !a.Processes.Adopt(ctx, id) {
-				state.Sleep(ctx, recoverInterval)
+				wait.Sleep(ctx, recoverInterval)
 				continue
 			}
 			v, err := a.live.Recover(ctx, id)
@@ -470,7 +471,7 @@ func (a *Target) resolve(ctx context.Context, id model.VMID) {
 				return
 			}
 			a.Log.Warn("cannot resolve interrupted migration yet", "vmid", id, "err", err)
-			state.Sleep(ctx, recoverInterval)
+			wait.Sleep(ctx, recoverInterval)
 		}
 	})
 }
