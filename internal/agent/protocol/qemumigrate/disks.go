@@ -281,10 +281,8 @@ func (s *source) pollMirrors(ctx context.Context) []migrate.Event {
 		seen.Ready = seen.Ready && j.Status == block.Ready
 	}
 	seen.Left = total - seen.Copied
-	if s.Progress != nil && s.state.Phase == migrate.PhaseDisks {
-		s.Progress(model.MigrationProgress{Phase: string(migrate.PhaseDisks), TransferredBytes: seen.Copied, TotalBytes: total, RemainingBytes: seen.Left}, nil)
-	}
 	if s.state.Phase == migrate.PhaseDisks {
+		storage.Progress(ctx, seen.Copied, total)
 		identical := s.converge(soon, all)
 		seen.Ready = seen.Ready && identical
 	}

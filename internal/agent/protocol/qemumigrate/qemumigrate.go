@@ -210,7 +210,8 @@ type SourceDeps struct {
 	Send func(ctx context.Context, d Disk) (volume string, err error)
 	// PID is the guest's process, whose connections the kernel paces. With 0, only QEMU limits the bandwidth.
 	PID int
-	// Progress is called about ten times a second, with the completed rounds. It must not block, and may be nil.
+	// Progress receives QEMU's memory counters and the completed rounds about ten times a second. It must not block,
+	// and may be nil. Disks report with storage.Progress, like any other copy.
 	Progress func(model.MigrationProgress, []model.MigrationRound)
 }
 
