@@ -3,8 +3,8 @@
 // dependencies through its constructor.
 //
 // [Run] serves the local socket from the start. While the node belongs to a cluster, a [Member] runs as well; otherwise
-// package standalone has the API port. Start reading at wire.go, which shows what each component depends on.
-// docs/ARCHITECTURE.md describes the packages.
+// package standalone has the API port. Start reading at member.go, which lists the components of each layer, and at
+// [Member.Wire], which creates them. docs/ARCHITECTURE.md describes the packages.
 //
 // These invariants hold across the components:
 //
@@ -89,6 +89,9 @@ type Agent struct {
 	fatal   chan error // receives the error that stops the agent
 	wg      sync.WaitGroup
 }
+
+// errRestart makes [Run] start the agent again in the same process.
+var errRestart = errors.New("restarting")
 
 // Run runs this node's agent until ctx is done.
 func Run(ctx context.Context, opts Options) error {

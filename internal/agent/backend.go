@@ -4,34 +4,23 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"os"
-	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/admin/configfiles"
 	"sauh.dev/sauh/internal/agent/admin/launch"
 	"sauh.dev/sauh/internal/agent/admin/nodedisks"
-	"sauh.dev/sauh/internal/agent/admin/nodenetwork"
-	"sauh.dev/sauh/internal/agent/admin/nodesystem"
-	"sauh.dev/sauh/internal/agent/admin/readdress"
-	"sauh.dev/sauh/internal/agent/admin/replicasetup"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/peer"
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/cluster/voting"
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/ha/haadmin"
-	"sauh.dev/sauh/internal/agent/ha/hacontrol"
-	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/ha/verdict"
-	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/runtime/addresses"
 	"sauh.dev/sauh/internal/agent/runtime/hardware"
 	"sauh.dev/sauh/internal/agent/runtime/inventory"
-	"sauh.dev/sauh/internal/agent/runtime/lxcct"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
@@ -39,13 +28,9 @@ import (
 	"sauh.dev/sauh/internal/api/directory"
 	"sauh.dev/sauh/internal/api/openid"
 	"sauh.dev/sauh/internal/api/server"
-	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/remote"
 	core "sauh.dev/sauh/internal/core/doctor"
-	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -57,76 +42,68 @@ type guests struct {
 	*migration.Source
 }
 
-// backend assigns a component to each role of the API.
-func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
-	files, view := m.HAFiles, haadmin.ManagerView{Node: m.Name, Params: hacontrol.Params(timings), View: m.Manager.View}
-	nodes := haadmin.NewNodes(haadmin.NodesDeps{
-		Store: m.Store, Roster: m.Roster, End: m.Shutdown.ShutdownNode, Drain: m.Shutdown.DrainNode,
-		RackChanged: m.Ceph.RackChanged,
-	})
-	m.ContainerVolumes = lxcct.NewVolumes(lxcct.VolumesDeps{
-		Containers: m.Containers, Storages: m.Storages, Tasks: m.Tasks, Ended: m.Ctx.Done(),
-		Editor: state.GuestEditor{Node: m.Name, Store: m.Store}, WithDisks: m.Starter.WithDisks,
-	})
-	system := nodesystem.New(nodesystem.Deps{
-		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Post: m.Notifications.Post,
-	})
-	drain := maintenance.NewDrain(maintenance.DrainDeps{
-		Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue,
-		Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Assessment: view.Assessment,
-		Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
-	})
-	m.wireUpdates(a, system, drain, nodes, view.Assessment)
-	m.ReplicaSetup = replicasetup.New(replicasetup.Deps{
-		Node: m.Name, Cache: m.Cache, Files: m.Guests, Storages: m.Storages, Tasks: m.Tasks, Processes: m.Processes,
-		Peers: m.Peers, Disks: m.DiskOps, Jobs: m.Replication, HA: files.Resources, Picture: view.Assessment,
-	})
+// backend assigns a component to each role of the API. Components that only the API uses are created here.
+func (m *Member) backend(a *Agent) server.Backend {
 	return server.Backend{
-		Cluster:       a,
-		Recovery:      a.Recovery,
-		AwaitWrites:   m.Tasks.AwaitCache,
-		Tasks:         a.Tasks,
-		Peers:         m.Peers,
-		ReadOnly:      func() error { return cmp.Or(m.Membership.Writable(), m.Membership.AwaitsUpgrade()) },
-		Events:        m.Events,
-		Access:        m.Accounts,
-		Directory:     directory.Client{},
-		RealmSync:     m.RealmSync,
-		Quotas:        m.Quotas,
-		OpenID:        openid.New(),
-		Login:         func(user string) (api.Terminal, error) { return sys.Login(user) },
+		Cluster:     a,
+		Recovery:    a.Recovery,
+		Tasks:       a.Tasks,
+		Doctor:      &checkup{Check: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
+		ReadOnly:    func() error { return cmp.Or(m.Membership.Writable(), m.Membership.AwaitsUpgrade()) },
+		AwaitWrites: m.Tasks.AwaitCache,
+
+		AccessRoles:  m.accessRoles(),
+		NodeRoles:    m.nodeRoles(a),
+		NetworkRoles: m.networkRoles(),
+		RuntimeRoles: m.runtimeRoles(),
+		GuestRoles:   m.guestRoles(a),
+		StorageRoles: m.storageRoles(a),
+		BackupRoles:  m.backupRoles(),
+		HARoles:      m.haRoles(),
+		ClusterRoles: m.clusterRoles(),
+	}
+}
+
+func (m *Member) accessRoles() server.AccessRoles {
+	return server.AccessRoles{
+		Access:    m.Accounts,
+		Directory: directory.Client{},
+		RealmSync: m.RealmSync,
+		Quotas:    m.Quotas,
+		OpenID:    openid.New(),
+	}
+}
+
+func (m *Member) nodeRoles(a *Agent) server.NodeRoles {
+	return server.NodeRoles{
 		HostSettings:  hostinfo.Settings{Paths: a.Opts.Paths, Own: m.CustomCert},
 		NodeConfig:    m.nodeConfig(),
-		System:        system,
+		System:        m.system,
 		NodeDisks:     nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
 		Network:       m.Network,
-		SDN:           m.SDN,
-		Networks:      m.SDN,
-		Leases:        m.GuestNetworks,
-		Forwards:      m.GuestNetworks,
 		NodeAddresses: m.Readdress,
 		Hardware:      hardware.New(hardware.Deps{Root: os.DirFS("/"), Nodes: m.Roster.Nodes, QEMU: a.Host.AwaitQEMU}),
-		TaskRunner:    a.Tasks,
-		Measurements:  m.Metrics,
-		Doctor:        &checkup{Check: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
+		Certificates:  m.Renewer(),
+		Login:         func(user string) (api.Terminal, error) { return sys.Login(user) },
+	}
+}
 
-		Guests:     guests{m.Inventory, m.Provisioner, m.MigrationSource},
-		Power:      m.Power,
-		Locks:      m.Tasks.Locks,
-		Preflight:  m.MigrationSource,
-		Import:     m.Importer,
-		BackupRuns: m.BackupRuns,
-		Restores:   m.Restores,
-		References: m.References,
-		Edits:      m.Editor,
-		Snapshots:  m.Disks,
-		Disks:      m.Disks,
-		Features:   m.Disks,
-		Reattach:   m.Disks,
+func (m *Member) networkRoles() server.NetworkRoles {
+	return server.NetworkRoles{
+		SDN:         m.SDN,
+		Networks:    m.SDN,
+		Leases:      m.GuestNetworks,
+		Forwards:    m.GuestNetworks,
+		Firewalls:   configfiles.Firewalls{Service: m.ConfigFiles},
+		FirewallLog: m.FirewallLog,
+	}
+}
+
+func (m *Member) runtimeRoles() server.RuntimeRoles {
+	return server.RuntimeRoles{
 		Addresses: addresses.NewBook(addresses.BookDeps{
 			Guests: m.Guests.List, Ask: m.Addresses.AskNode(m.Peers, m.Liveness.Online),
 		}),
-		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles}, FirewallLog: m.FirewallLog,
 		Monitor: qemuvm.NewMonitors(qemuvm.MonitorsDeps{
 			Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks, Runtime: m.Runtime, Storages: m.Storages,
 		}),
@@ -141,31 +118,63 @@ func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
 			BeginTrim: m.Synchronous.BeginTrim,
 		}),
+		Containers:       m.Containers,
+		ContainerVolumes: m.ContainerVolumes,
+	}
+}
 
-		ContainerVolumes:  m.ContainerVolumes,
-		ReplicationSetups: m.ReplicaSetup,
+func (m *Member) guestRoles(a *Agent) server.GuestRoles {
+	return server.GuestRoles{
+		Guests:     guests{m.Inventory, m.Provisioner, m.MigrationSource},
+		Power:      m.Power,
+		Locks:      m.Tasks.Locks,
+		Preflight:  m.MigrationSource,
+		Import:     m.Importer,
+		References: m.References,
+		Edits:      m.Editor,
+		Snapshots:  m.Disks,
+		Disks:      m.Disks,
+		Features:   m.Disks,
+		Reattach:   m.Disks,
+		TaskRunner: a.Tasks,
+		Launcher: launch.New(launch.Deps{
+			Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Tasks: m.Tasks,
+			Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
+			GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: m.managerView.Assessment,
+			Neighbors: network.Neighbors, SSHPort: 22, Replication: m.ReplicaSetup,
+		}),
+	}
+}
 
-		Containers:    m.Containers,
-		Storages:      m.Storages,
-		Appliances:    m.Storages,
-		Images:        m.Images,
-		ImageSources:  m.Images,
-		Launcher:      m.newLaunch(view),
-		BackupCatalog: m.Backups,
-		BackupFiles:   m.BackupFiles,
+func (m *Member) storageRoles(a *Agent) server.StorageRoles {
+	return server.StorageRoles{
+		Storages: m.Storages,
 		Files: storages.NewFiles(storages.FilesDeps{
 			Storages: m.Storages, Tasks: a.Tasks, Peers: m.Peers, CopyAttached: m.Disks.CopyAttached,
 		}),
-		Ceph:         m.Ceph,
-		CephNode:     m.Ceph,
-		Replications: m.Replication,
-		Failovers:    m.Failovers,
-		Removal:      m.Removal,
-		Certificates: m.Renewer(),
+		Appliances:        m.Storages,
+		Images:            m.Images,
+		ImageSources:      m.Images,
+		Replications:      m.Replication,
+		ReplicationSetups: m.ReplicaSetup,
+		Ceph:              m.Ceph,
+		CephNode:          m.Ceph,
+	}
+}
 
-		ClusterAddress: m.ClusterAddress,
-		ACME:           m.ACME,
+func (m *Member) backupRoles() server.BackupRoles {
+	return server.BackupRoles{
+		BackupRuns:    m.BackupRuns,
+		BackupJobs:    m.BackupJobs,
+		BackupCatalog: m.Backups,
+		BackupFiles:   m.BackupFiles,
+		Restores:      m.Restores,
+	}
+}
 
+func (m *Member) haRoles() server.HARoles {
+	files, view := m.HAFiles, m.managerView
+	return server.HARoles{
 		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
 			ManagerView: view, Cache: m.Cache, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
@@ -173,57 +182,33 @@ func (m *Member) backend(a *Agent, timings lease.Params) server.Backend {
 				Node: m.Name, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness, Params: view.Params, View: view.View,
 			}),
 		})},
-		Notifications: m.Notifications,
-		BackupJobs:    m.BackupJobs,
-
-		Rules:   files.Rules,
-		Fencing: files.Fencing,
-		Alarms:  m.Heartbeats,
-		Nodes:   nodes,
 		Services: haadmin.NewServices(haadmin.ServicesDeps{
 			Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: view,
 			CheckRelocation: m.MigrationSource.CheckRelocation,
 		}),
-		Options: haadmin.NewOptions(haadmin.OptionsDeps{
-			Store: m.Store, Cache: m.Cache, Roster: m.Roster, CheckMigrationNetwork: m.migrationNetwork().Check,
-		}),
-		Drainer: drain,
-		Updates: m.Updates,
+		Rules:     files.Rules,
+		Fencing:   files.Fencing,
+		Alarms:    m.Heartbeats,
+		Nodes:     m.haNodes,
+		Drainer:   m.drain,
+		Failovers: m.Failovers,
 	}
 }
 
-func (m *Member) newLaunch(view haadmin.ManagerView) *launch.Service {
-	return launch.New(launch.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Tasks: m.Tasks,
-		Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
-		GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: view.Assessment,
-		Neighbors: network.Neighbors, SSHPort: 22, Replication: m.ReplicaSetup,
-	})
-}
-
-func (m *Member) nodeNetwork(a *Agent, timings lease.Params) *nodenetwork.Service {
-	return nodenetwork.New(nodenetwork.Deps{
-		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: timings, Nodes: m.Roster.Nodes, Online: m.Liveness.Online,
-		Storages: m.Health.ConfirmStorages, Addresses: m.Readdress,
-		CheckBridges:   func(removed []string) error { return m.Recoverable.CheckBridges(m.Name, removed) },
-		PublishBridges: func(ctx context.Context) error { return m.Bridges.Flush(ctx) },
-		LeaseRemaining: func(ctx context.Context) (time.Duration, error) {
-			st, err := guard.New(a.Opts.Paths.GuardSocket()).Status(ctx)
-			if err != nil || !st.Leased {
-				return 0, err
-			}
-			return time.Duration(st.LeftMS-st.SpreadMS) * time.Millisecond, nil
-		},
-		HAGuests: func() (local, all int) {
-			states := m.Resources.States()
-			for _, id := range m.Guests.Of(m.Name) {
-				if state, ok := states[id]; ok && state != pveconf.HAIgnored {
-					local++
-				}
-			}
-			return max(local, len(m.Liveness.Guarded())), len(states)
-		},
-	})
+func (m *Member) clusterRoles() server.ClusterRoles {
+	return server.ClusterRoles{
+		Options: haadmin.NewOptions(haadmin.OptionsDeps{
+			Store: m.Store, Cache: m.Cache, Roster: m.Roster, CheckMigrationNetwork: m.migrationNetwork().Check,
+		}),
+		Peers:          m.Peers,
+		Events:         m.Events,
+		Measurements:   m.Metrics,
+		Notifications:  m.Notifications,
+		ClusterAddress: m.ClusterAddress,
+		ACME:           m.ACME,
+		Updates:        m.Updates,
+		Removal:        m.Removal,
+	}
 }
 
 // registerPeers assigns a component to each request that other nodes send.
@@ -253,44 +238,4 @@ func (m *Member) registerPeers() {
 	m.ConfigFiles.Register(m.Peers)
 	m.Storages.Register(m.Peers)
 	m.ACME.Register(m.Peers)
-}
-
-// errRestart makes [Run] start the agent again in the same process.
-var errRestart = errors.New("restarting")
-
-func (m *Member) newReaddress(a *Agent) *readdress.Service {
-	return readdress.New(readdress.Deps{
-		Node: m.Name, Paths: a.Opts.Paths, Log: m.Log, Store: m.Store, Cache: m.Cache, Online: m.Liveness.Online,
-		Tasks: a.Tasks.ListTasks, Certify: m.certify, Redirect: m.redirect, CephClients: m.hasCephClients,
-		Restart: func() { a.fail(errRestart) },
-	})
-}
-
-func (m *Member) certify(addresses []string) error {
-	if !slices.ContainsFunc(addresses, func(a string) bool { return m.Certs.Cert().VerifyHostname(a) != nil }) {
-		return nil
-	}
-	return m.Renewer().Reissue(addresses)
-}
-
-func (m *Member) redirect(node string, addresses []string) error {
-	m.Directory.Redirect(node, addresses)
-	if server := m.Hybrid.Member(); server != nil {
-		return server.Redirect(node, etcd.PeerURLs(addresses, etcd.DefaultPeerPort))
-	}
-	return nil
-}
-
-// hasCephClients errs on the safe side: any guest counts if the cluster has an RBD storage.
-func (m *Member) hasCephClients(before time.Time) bool {
-	all, err := storecache.Decode(m.Cache.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
-	if err == nil && len(storages.OnRBD(all.Value)) == 0 {
-		return false
-	}
-	for _, p := range m.Processes.List() {
-		if p.Info().Started.Before(before) {
-			return true
-		}
-	}
-	return false
 }

@@ -139,8 +139,8 @@ func (m *Member) addDeparting(ctx context.Context, s *api.ClusterStatus, nodes [
 }
 
 // responds reports whether another node's agent responds now.
-func (m *Member) responds(ctx context.Context, node string) bool {
-	_, err := peer.Call[int64](ctx, m.Peers, node, clockPath, struct{}{})
+func (l *clusterLayer) responds(ctx context.Context, node string) bool {
+	_, err := peer.Call[int64](ctx, l.Peers, node, clockPath, struct{}{})
 	return err == nil
 }
 

@@ -57,8 +57,8 @@ func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, erro
 }
 
 // Renewer returns the component that replaces this node's certificate.
-func (m *Member) Renewer() trust.Renewer {
-	return trust.Renewer{Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Certs: m.Certs, Now: time.Now}
+func (l *nodeLayer) Renewer() trust.Renewer {
+	return trust.Renewer{Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Certs: l.Certs, Now: time.Now}
 }
 
 // verifier returns the component that checks whether a certificate is a member's.

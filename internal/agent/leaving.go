@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/admin/recovery"
@@ -125,6 +126,28 @@ func (a *Agent) endMembership(m *Member, outcome membership.Outcome) {
 	m.Close()
 	a.wipeMembership()
 	a.recordOutcome(outcome, m.Cluster.Name)
+}
+
+// stopGrace is how long QEMU may take to flush its disks when its node has been removed.
+const stopGrace = 5 * time.Second
+
+// stopOrphans stops the guests that still run on a node that was removed while it was isolated. The cluster may restore
+// them elsewhere, and this node is about to lose the means to manage them.
+func (m *Member) stopOrphans() {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), 2*stopGrace)
+	defer cancel()
+	var wg sync.WaitGroup
+	for id, p := range m.Processes.List() {
+		wg.Go(func() {
+			m.Log.Warn("stopping a guest because this node was removed from the cluster", "vmid", id)
+			if err := p.Stop(ctx, stopGrace); err != nil {
+				m.Log.Error("cannot stop the guest; power off this machine", "vmid", id, "err", err)
+			} else if err := p.WaitCleaned(ctx); err != nil {
+				m.Log.Warn("cannot clean up after the guest", "vmid", id, "err", err)
+			}
+		})
+	}
+	wg.Wait()
 }
 
 // recordOutcome saves how the last membership ended, so that later errors can explain why the node has none.

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/cephadmin"
 	"sauh.dev/sauh/internal/agent/admin/configfiles"
 	"sauh.dev/sauh/internal/agent/admin/nodenetwork"
+	"sauh.dev/sauh/internal/agent/admin/nodesystem"
 	"sauh.dev/sauh/internal/agent/admin/notify"
 	"sauh.dev/sauh/internal/agent/admin/readdress"
 	"sauh.dev/sauh/internal/agent/admin/recovery"
@@ -48,6 +49,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/diskfault"
 	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/ha/haadmin"
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/ha/nodestatus"
@@ -81,127 +83,20 @@ import (
 
 // Member holds the components that run while this node belongs to a cluster. [Member.Wire] creates them, openMember
 // starts the store and its cache, activate starts the rest, and [Member.Close] stops everything except the guests.
-// The fields are exported for the test fixture in agenttest; no component knows about Member.
+//
+// Each component is a field of its layer, which is the folder of its package. Each layer embeds the one below it, so a
+// layer's methods reach only its own and lower components, while a Member reaches all of them. The fields are exported
+// for the test fixture in agenttest; no component knows about Member.
 type Member struct {
-	Identity
-	Log   *slog.Logger
-	Store membership.Store
-	// Hybrid is Store, and Directory and Voting manage its role. All three are nil in tests with a store in memory.
-	Hybrid    *hybrid.Store
-	Directory *voting.Directory
-	Voting    *voting.Controller
-
-	// The cluster's state.
-	Cache       *storecache.Cache
-	Roster      state.Roster
-	Guests      state.Guests
-	Liveness    *liveness.Liveness
-	Journal     *configfs.Journal
-	Events      *events.Journal
-	Peers       *peer.Client
-	Membership  *membership.Service
-	Readdress   *readdress.Service
-	Storages    *storages.Service
-	Recoverable *recoverable.Checker
-	Snippets    *snippets.Service
-	Images      *images.Service
-	ConfigFiles *configfiles.Service
-	SDN         *sdnadmin.Service
-	Quotas      *quotas.Service
-
-	// Running guests.
-	Arbiters    *arbiter.Guests
-	Tasks       guest.Tasks
-	Resources   *guest.Resources
-	Hooks       *guest.Hooks
-	Filter      *nicfilter.Filter
-	NodeFilter  *nicfilter.NodeFilter
-	FirewallLog *nicfilter.PacketLog
-	Runtime     *qemuvm.Runtime
-	Containers  *lxcct.Service
-	Processes   *guest.Table
-	Memory      *guest.Memory
-	Protector   *guest.Protector
-	Volumes     *guest.Volumes
-	DiskOps     *disks.Service
-	Synchronous *syncrep.Service
-	Generation  *recovery.Watcher
-	Starter     *lifecycle.Starter
-	Hotplug     *qemuvm.Hotplug
-	Thaws       *qemuvm.Thaws
-	Balloons    *qemuvm.Balloons
-	History     *history.DB
-	Metrics     *metrics.Collector
-	Inventory   *inventory.Inventory
-	Addresses   *addresses.Observer
-	Power       *lifecycle.Power
-
-	// Changing and moving guests.
-	Creator         *provision.Creator
-	Editor          *provision.Editor
-	Importer        *provision.Importer
-	Provisioner     *provision.Provisioner
-	Disks           *diskadmin.Service
-	Replicas        *replication.Replicas
-	Replication     *replication.Scheduler
-	Leftovers       *migration.Leftovers
-	Queue           *migration.Queue
-	MigrationTarget *migration.Target
-	MigrationSource *migration.Source
-	// leaving is set while the node leaves the cluster or shuts down: it accepts no migrations then.
-	leaving atomic.Bool
-
-	// Backups.
-	BackupRuns   *vzdump.Service
-	BackupEngine backup.Engine
-	Backups      *backups.Catalog
-	BackupFiles  *filerestore.Service
-	Restores     *restore.Service
-	BackupJobs   *backupjobs.Service
-
-	// High availability.
-	Heartbeats *fencing.Heartbeats
-	Health     *nodestatus.Health
-	DiskFaults *diskfault.Service
-	Network    *nodenetwork.Service
-	Load       *nodestatus.Load
-	Idle       *nodestatus.Idle
-	Bridges    nodestatus.Bridges
-	Fencing    *fencing.Fencer
-	Manager    *hacontrol.Manager
-	Worker     *hacontrol.Worker
-	Shutdown   *maintenance.Shutdown
-	Failovers  *failover.Service
-	Removal    *removal.Service
-	References *references.Service
-	// ReplicaSetup is created with the backend.
-	ReplicaSetup *replicasetup.Service
-	HAFiles      configfiles.HA
-	Ceph         *cephadmin.Service
-
-	Notifications  *notify.Service
-	Accounts       *accounts.Service
-	Sessions       *accounts.Sessions
-	ACME           *acme.Service
-	Updates        *update.Service
-	ClusterAddress *clusteraddress.Service
-	RealmSync      *realmsync.Service
+	adminLayer
 
 	Backend server.Backend
-
-	GuestNetworks    *guestnet.Service
-	Verdicts         *verdict.StartChecker
-	ContainerVolumes *lxcct.Volumes
-	Handler          http.Handler  // the API on top of Backend
-	WorkerWake       chan struct{} // wakes the HA worker after a local change
-	ManagerWake      chan struct{} // wakes the HA manager after a change of the quorum or the lease
-	servers          []*http.Server
-	CustomCert       *certs.Custom
+	Handler http.Handler // the API on top of Backend
+	servers []*http.Server
 	// viewLoaded is set once Cache has read the store.
 	viewLoaded atomic.Bool
 
-	Ctx      context.Context //nolint:containedctx // cancelled when the member is closed
-	Cancel   context.CancelFunc
+	Cancel   context.CancelFunc // cancels Ctx
 	Routines sync.WaitGroup
 	// The renewals of the lease outlive Ctx: see Close.
 	leaseCtx    context.Context //nolint:containedctx // as Ctx
@@ -209,9 +104,170 @@ type Member struct {
 	renewals    sync.WaitGroup
 }
 
+// base is what exists before the first component is created.
+type base struct {
+	Identity
+	Log        *slog.Logger
+	Ctx        context.Context //nolint:containedctx // cancelled when the member is closed
+	Store      membership.Store
+	Hybrid     *hybrid.Store // Store, or nil in tests with a store in memory
+	CustomCert *certs.Custom
+
+	WorkerWake  chan struct{} // wakes the HA worker after a local change
+	ManagerWake chan struct{} // wakes the HA manager after a change of the quorum or the lease
+}
+
+// nodeLayer follows the store and holds this node's lease.
+type nodeLayer struct {
+	base
+	Cache    *storecache.Cache
+	Journal  *configfs.Journal
+	Events   *events.Journal
+	Liveness *liveness.Liveness
+	History  *history.DB
+}
+
+// protocolLayer coordinates operations on the disks of guests.
+type protocolLayer struct {
+	nodeLayer
+	Arbiters *arbiter.Guests
+	DiskOps  *disks.Service
+}
+
+// clusterLayer is the state that all nodes share: members, storages, networks and users.
+type clusterLayer struct {
+	protocolLayer
+	Roster      state.Roster
+	Guests      state.Guests
+	Peers       *peer.Client
+	Directory   *voting.Directory  // nil if Hybrid is
+	Voting      *voting.Controller // nil if Hybrid is
+	Recoverable *recoverable.Checker
+
+	Storages *storages.Service
+	Snippets *snippets.Service
+	Images   *images.Service
+
+	Filter         *nicfilter.Filter
+	NodeFilter     *nicfilter.NodeFilter
+	FirewallLog    *nicfilter.PacketLog
+	GuestNetworks  *guestnet.Service
+	SDN            *sdnadmin.Service
+	ClusterAddress *clusteraddress.Service
+
+	Accounts  *accounts.Service
+	Sessions  *accounts.Sessions
+	RealmSync *realmsync.Service
+	Quotas    *quotas.Service
+}
+
+// guestLayer locks, starts, tracks and stops guests of any kind.
+type guestLayer struct {
+	clusterLayer
+	Tasks      guest.Tasks
+	Resources  *guest.Resources
+	Hooks      *guest.Hooks
+	Processes  *guest.Table
+	Memory     *guest.Memory
+	Protector  *guest.Protector
+	Volumes    *guest.Volumes
+	Starter    *lifecycle.Starter
+	Power      *lifecycle.Power
+	Membership *membership.Service
+	// leaving is set while the node leaves the cluster or shuts down: it accepts no migrations then.
+	leaving atomic.Bool
+}
+
+// runtimeLayer runs VMs and containers, and lists, measures, creates and edits them.
+type runtimeLayer struct {
+	guestLayer
+	Runtime          *qemuvm.Runtime
+	Hotplug          *qemuvm.Hotplug
+	Thaws            *qemuvm.Thaws
+	Balloons         *qemuvm.Balloons
+	Containers       *lxcct.Service
+	ContainerVolumes *lxcct.Volumes
+
+	Inventory *inventory.Inventory
+	Addresses *addresses.Observer
+	Metrics   *metrics.Collector
+
+	Creator     *provision.Creator
+	Editor      *provision.Editor
+	Importer    *provision.Importer
+	Provisioner *provision.Provisioner
+}
+
+// transferLayer moves guests and their disks between nodes and storages.
+type transferLayer struct {
+	runtimeLayer
+	Synchronous     *syncrep.Service
+	Replicas        *replication.Replicas
+	Replication     *replication.Scheduler
+	Leftovers       *migration.Leftovers
+	Queue           *migration.Queue
+	MigrationTarget *migration.Target
+	MigrationSource *migration.Source
+	Disks           *diskadmin.Service
+}
+
+// backupLayer backs up and restores guests.
+type backupLayer struct {
+	transferLayer
+	BackupEngine backup.Engine
+	Backups      *backups.Catalog
+	BackupFiles  *filerestore.Service
+	BackupRuns   *vzdump.Service
+	BackupJobs   *backupjobs.Service
+	References   *references.Service
+	Restores     *restore.Service
+}
+
+// haLayer detects failures, fences nodes and recovers their guests.
+type haLayer struct {
+	backupLayer
+	Heartbeats *fencing.Heartbeats
+	Fencing    *fencing.Fencer
+	Failovers  *failover.Service
+
+	Health     *nodestatus.Health
+	Load       *nodestatus.Load
+	Idle       *nodestatus.Idle
+	Bridges    nodestatus.Bridges
+	DiskFaults *diskfault.Service
+
+	Manager  *hacontrol.Manager
+	Worker   *hacontrol.Worker
+	Verdicts *verdict.StartChecker
+
+	Shutdown    *maintenance.Shutdown
+	drain       *maintenance.Drain
+	HAFiles     configfiles.HA // the haadmin components for rules, fence devices and resources
+	haNodes     *haadmin.Nodes
+	managerView haadmin.ManagerView
+}
+
+// adminLayer administers the node and the cluster.
+type adminLayer struct {
+	haLayer
+	ConfigFiles   *configfiles.Service
+	Ceph          *cephadmin.Service
+	ReplicaSetup  *replicasetup.Service
+	Notifications *notify.Service
+	ACME          *acme.Service
+
+	system     *nodesystem.System
+	Updates    *update.Service
+	Network    *nodenetwork.Service
+	Readdress  *readdress.Service
+	Removal    *removal.Service
+	Generation *recovery.Watcher
+}
+
 // NewMember returns a member without any components.
 func NewMember(id Identity, log *slog.Logger) *Member {
-	m := &Member{Identity: id, Log: log, WorkerWake: make(chan struct{}, 1), ManagerWake: make(chan struct{}, 1)}
+	m := new(Member)
+	m.base = base{Identity: id, Log: log, WorkerWake: make(chan struct{}, 1), ManagerWake: make(chan struct{}, 1)}
 	m.Ctx, m.Cancel = context.WithCancel(context.Background())
 	m.leaseCtx, m.cancelLease = context.WithCancel(context.Background())
 	return m
@@ -219,8 +275,8 @@ func NewMember(id Identity, log *slog.Logger) *Member {
 
 // firstEpoch returns the revision at which the node's record was created. It exceeds the epochs of every earlier member
 // with this name.
-func (m *Member) firstEpoch() uint64 {
-	kv, _ := m.Cache.Snapshot().Get(model.NodePrefix + m.Name)
+func (l *nodeLayer) firstEpoch() uint64 {
+	kv, _ := l.Cache.Snapshot().Get(model.NodePrefix + l.Name)
 	return uint64(kv.CreateRevision)
 }
 
@@ -272,14 +328,14 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 }
 
 // wakeWorker makes the HA worker run another pass.
-func (m *Member) wakeWorker() {
-	nudge(m.WorkerWake)
+func (b *base) wakeWorker() {
+	nudge(b.WorkerWake)
 }
 
 // leaseChanged wakes the HA manager and worker.
-func (m *Member) leaseChanged() {
-	m.wakeWorker()
-	nudge(m.ManagerWake)
+func (b *base) leaseChanged() {
+	b.wakeWorker()
+	nudge(b.ManagerWake)
 }
 
 func nudge(c chan<- struct{}) {

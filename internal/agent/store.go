@@ -51,11 +51,11 @@ func (m *Member) runVoting() {
 }
 
 // leaseStore is the store through which the node renews its lease.
-func (m *Member) leaseStore() store.Store {
-	if m.Hybrid == nil {
-		return m.Store
+func (l *nodeLayer) leaseStore() store.Store {
+	if l.Hybrid == nil {
+		return l.Store
 	}
-	return &state.AfterCatchUp{Store: m.Store, Cache: m.Cache}
+	return &state.AfterCatchUp{Store: l.Store, Cache: l.Cache}
 }
 
 // votesOf returns the votes that an online node contributes to the quorum. This node cannot record a stopped member

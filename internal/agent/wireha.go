@@ -3,16 +3,14 @@ package agent
 import (
 	"context"
 	"path/filepath"
-	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/admin/configfiles"
-	"sauh.dev/sauh/internal/agent/admin/removal"
+	"sauh.dev/sauh/internal/agent/backup/vzdump"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/agent/ha/diskfault"
 	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
@@ -21,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/ha/nodestatus"
 	"sauh.dev/sauh/internal/agent/ha/verdict"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -28,149 +27,139 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// wireFencing creates the components that detect and fence failed nodes, and those that report on this one.
-func (m *Member) wireFencing(a *Agent, timings lease.Params) {
-	paths := a.Opts.Paths
-	m.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
-		Node: m.Name, Log: m.Log, Cache: m.Cache, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks,
-		Lease:   m.Liveness,
+// wireFencing creates the components that detect and fence failed nodes, and fail their guests over to replicas.
+func (l *haLayer) wireFencing(timings lease.Params) {
+	l.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
+		Node: l.Name, Log: l.Log, Cache: l.Cache, Roster: l.Roster, Processes: l.Processes, Locks: l.Tasks.Locks,
+		Lease:   l.Liveness,
 		Timeout: fencing.QueryTimeout, TakeAfter: timings.TakeAfter(),
 	})
-	m.Fencing = fencing.NewFencer(fencing.FencerDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness,
-		Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate, Profile: timings,
+	l.Fencing = fencing.NewFencer(fencing.FencerDeps{
+		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Liveness: l.Liveness,
+		Heartbeat: l.Heartbeats.LastSeen, Quorate: l.Store.Quorate, Profile: timings,
 	})
-	m.Failovers = failover.New(failover.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Storages: m.Storages,
-		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks,
-		Processes: m.Processes, Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(),
-		Resources: m.Resources, TakeAfter: timings.TakeAfter(), VanishAfter: time.Minute, Synchronous: m.Synchronous,
+	l.Failovers = failover.New(failover.Deps{
+		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests, Storages: l.Storages,
+		Quorate: l.Store.Quorate, Liveness: l.Liveness, Lease: l.Liveness, Fencing: l.Fencing, Tasks: l.Tasks,
+		Processes: l.Processes, Starter: l.Starter, Replicas: l.Replicas, Keeper: l.replicaKeeper(),
+		Resources: l.Resources, TakeAfter: timings.TakeAfter(), VanishAfter: time.Minute, Synchronous: l.Synchronous,
 		AskOwner: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
-			ctx, cancel := context.WithTimeout(ctx, 2*m.Storages.Timeout()) // the owner may wait for a storage
+			ctx, cancel := context.WithTimeout(ctx, 2*l.Storages.Timeout()) // the owner may wait for a storage
 			defer cancel()
-			return peer.Call[int64](ctx, m.Peers, node, failover.ReleasePath, r)
+			return peer.Call[int64](ctx, l.Peers, node, failover.ReleasePath, r)
 		},
 	})
-	m.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Liveness: m.Liveness, Clock: sys.BootTime,
+}
+
+// wireNodeStatus creates the components that publish this node's health, load, idle guests and bridges.
+func (l *haLayer) wireNodeStatus(up *Member, a *Agent, timings lease.Params) {
+	paths := a.Opts.Paths
+	l.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
+		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Liveness: l.Liveness, Clock: sys.BootTime,
 		Bridge: a.Cfg.Bridge, ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe,
-		Place: m.Storages.Place, Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.wakeWorker,
-		Retry: nodestatus.RetryInterval, Renew: timings.Renew, Activate: m.Storages.Activate,
-		NetworkChanging: func() bool { return m.Network.Applying() },
-		Settled:         func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
-		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.Arbiters.OutOfSpace,
+		Place: l.Storages.Place, Mark: l.Protector.MarkerName(l.Name), Held: l.pauseReason, Wake: l.wakeWorker,
+		Retry: nodestatus.RetryInterval, Renew: timings.Renew, Activate: l.Storages.Activate,
+		NetworkChanging: func() bool { return up.Network.Applying() },
+		Settled:         func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(l.Guests, id, p) },
+		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: l.Arbiters.OutOfSpace,
 		LostLocks: sys.HasLostLocks,
 		Restart: func(ctx context.Context, id model.VMID, p *guest.Process, why string) error {
-			return m.Power.RestartForDisks(ctx, id, p, why)
+			return l.Power.RestartForDisks(ctx, id, p, why)
 		},
 	})
-	m.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Paths: paths,
-		Processes: m.Processes, Machine: sys.Cgroup(paths.CgroupRoot), Memory: hostinfo.Memory, Clock: sys.BootTime,
-		Merge: m.Memory.TuneKSM,
+	l.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
+		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Paths: paths,
+		Processes: l.Processes, Machine: sys.Cgroup(paths.CgroupRoot), Memory: hostinfo.Memory, Clock: sys.BootTime,
+		Merge: l.Memory.TuneKSM,
 	})
-	m.Idle = nodestatus.NewIdle(nodestatus.IdleDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Processes: m.Processes,
-		Locks: m.Tasks.Locks,
+	l.Idle = nodestatus.NewIdle(nodestatus.IdleDeps{
+		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Processes: l.Processes,
+		Locks: l.Tasks.Locks,
 	})
-	m.Bridges = nodestatus.Bridges{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, List: network.Bridges,
+	l.Bridges = nodestatus.Bridges{
+		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, List: network.Bridges,
 	}
 }
 
-// held returns why a guest is not expected to respond: it is frozen, or an operation holds its lock.
-func (m *Member) held(id model.VMID) string {
-	if what := m.Tasks.Locks.Blockers()[id]; what != "" {
-		return what
-	}
-	if m.Processes.Frozen(id) {
-		return "frozen"
-	}
-	return ""
+// wireHAControl creates the HA manager, the start checker and the HA worker.
+func (l *haLayer) wireHAControl(a *Agent, timings lease.Params) {
+	ruleCache, params := new(state.RuleCache), hacontrol.Params(timings)
+	l.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{
+		Node: l.Name, Log: l.Log, Store: l.Store, Quorate: l.Store.Quorate, Cache: l.Cache, Liveness: l.Liveness,
+		Rules: ruleCache, Fencing: l.Fencing, Params: params, Woken: l.ManagerWake,
+	})
+	l.Verdicts = verdict.NewStartChecker(verdict.StartCheckerDeps{
+		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Storages: l.Storages,
+		Starter: l.Starter, Failovers: l.Failovers,
+	})
+	l.Worker = hacontrol.NewWorker(hacontrol.WorkerDeps{
+		Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Quorate: l.Store.Quorate, Cache: l.Cache,
+		Files: l.Guests, Lease: l.Liveness, Guard: l.Liveness, Processes: l.Processes, Locks: l.Tasks.Locks,
+		Tasks: a.Tasks, Starter: l.Starter, Protector: l.Protector, Storages: l.Storages, Hooks: l.Hooks,
+		Queue: l.Queue, Migrations: l.MigrationSource, Rules: ruleCache, Params: params, Woken: l.WorkerWake,
+		ReportStray: l.Heartbeats.ReportStray,
+	})
 }
 
-// wireHA creates the HA manager and worker, and the components that depend on them.
-func (m *Member) wireHA(a *Agent, timings lease.Params) {
-	book, params := new(state.RuleCache), hacontrol.Params(timings)
-	m.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Cache: m.Cache, Liveness: m.Liveness,
-		Rules: book, Fencing: m.Fencing, Params: params, Woken: m.ManagerWake,
-	})
-	m.Verdicts = verdict.NewStartChecker(verdict.StartCheckerDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Storages: m.Storages,
-		Starter: m.Starter, Failovers: m.Failovers,
-	})
-	m.Worker = hacontrol.NewWorker(hacontrol.WorkerDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Cache: m.Cache,
-		Files: m.Guests, Lease: m.Liveness, Guard: m.Liveness, Processes: m.Processes, Locks: m.Tasks.Locks,
-		Tasks: a.Tasks, Starter: m.Starter, Protector: m.Protector, Storages: m.Storages, Hooks: m.Hooks,
-		Queue: m.Queue, Migrations: m.MigrationSource, Rules: book, Params: params, Woken: m.WorkerWake,
-		ReportStray: m.Heartbeats.ReportStray,
-	})
-	m.Power = lifecycle.NewPower(lifecycle.PowerDeps{
-		Node: m.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache,
-		Quorate: m.Store.Quorate, Files: m.Guests, Resources: m.Resources, Storages: m.Storages, Processes: m.Processes,
-		Tasks: m.Tasks, Hooks: m.Hooks, Starter: m.Starter, AwaitsManager: m.Worker.AwaitsManager, HAArmed: m.Worker.Armed,
-	})
-	m.Shutdown = maintenance.NewShutdown(maintenance.ShutdownDeps{
-		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Cache: m.Cache, Worker: m.Worker,
-		Processes: m.Processes, Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter, Liveness: m.Liveness,
-		RefuseMigrations: m.leaving.Store, Wake: m.wakeWorker, Power: maintenance.PowerOff, Rank: m.Power.StartRank,
-		Stop: m.Power.StopForShutdown, ShuttingDown: maintenance.MachineShuttingDown,
+func (l *haLayer) wireShutdown(a *Agent) {
+	l.Shutdown = maintenance.NewShutdown(maintenance.ShutdownDeps{
+		Ctx: l.Ctx, Node: l.Name, BootID: a.BootID, Log: l.Log, Store: l.Store, Cache: l.Cache, Worker: l.Worker,
+		Processes: l.Processes, Locks: l.Tasks.Locks, Tasks: a.Tasks, Starter: l.Starter, Liveness: l.Liveness,
+		RefuseMigrations: l.leaving.Store, Wake: l.wakeWorker, Power: maintenance.PowerOff, Rank: l.Power.StartRank,
+		Stop: l.Power.StopForShutdown, ShuttingDown: maintenance.MachineShuttingDown,
 		Timeout: maintenance.RecoveryTimeout, StateFile: a.Opts.Paths.ShutdownState(),
 	})
+}
+
+// wireHAFiles creates the components that edit HA rules, fence devices and resources.
+func (l *haLayer) wireHAFiles() {
 	rules := haadmin.NewRules(haadmin.RulesDeps{
-		Store: m.Store, Cache: m.Cache, Roster: m.Roster, Known: m.Resources.List, View: m.Manager.View,
-		Recoverable: m.Recoverable,
+		Store: l.Store, Cache: l.Cache, Roster: l.Roster, Known: l.Resources.List, View: l.Manager.View,
+		Recoverable: l.Recoverable,
 	})
-	m.HAFiles = configfiles.HA{
+	l.HAFiles = configfiles.HA{
 		Rules: rules,
 		Fencing: haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{
-			Store: m.Store, Cache: m.Cache, Roster: m.Roster, Drivers: m.Fencing,
+			Store: l.Store, Cache: l.Cache, Roster: l.Roster, Drivers: l.Fencing,
 		}),
 		Resources: haadmin.NewResourceService(haadmin.ResourceServiceDeps{
-			Resources: m.Resources, Log: m.Log, Store: m.Store, Cache: m.Cache, Files: m.Guests, Storages: m.Storages,
-			Purge: rules.PurgeRules, Snippets: m.Snippets,
+			Resources: l.Resources, Log: l.Log, Store: l.Store, Cache: l.Cache, Files: l.Guests, Storages: l.Storages,
+			Purge: rules.PurgeRules, Snippets: l.Snippets,
 		}),
 	}
 }
 
-// newRemoval creates the component that removes lost nodes. It needs the HA components.
-func (m *Member) newRemoval(a *Agent, timings lease.Params) *removal.Service {
-	return removal.New(removal.Deps{
-		Node: m.Name, Store: m.Store, Cache: m.Cache, Storages: m.Storages, Liveness: m.Liveness, Signs: m.Fencing.Signs,
-		Failovers: m.Failovers, Protector: m.Protector, Resources: m.Resources, Tasks: m.Tasks, TakeAfter: timings.TakeAfter(),
-		Drop: a.Remove, RemoveHA: m.HAFiles.Resources.HARemove, RemoveJob: m.Replication.RemoveReplication,
+func (l *haLayer) wireDiskFaults(up *Member) {
+	l.DiskFaults = diskfault.New(diskfault.Deps{
+		Node: l.Name, Log: l.Log, Running: l.Processes.List, Post: up.Notifications.Post, NoSpace: l.Arbiters.OutOfSpace,
+		StorageError: l.Health.GuestError, LostLocks: sys.HasLostLocks, Restart: l.Power.RestartForDisks,
+		KeptRunning: func(id model.VMID) bool { return l.Resources.States()[id] == pveconf.HAStarted && l.Worker.Armed() },
 	})
 }
 
-// stopGrace is how long QEMU may take to flush its disks when its node has been removed.
-const stopGrace = 5 * time.Second
+func (l *haLayer) wireHANodes(up *Member, timings lease.Params) {
+	l.managerView = haadmin.ManagerView{Node: l.Name, Params: hacontrol.Params(timings), View: l.Manager.View}
+	l.haNodes = haadmin.NewNodes(haadmin.NodesDeps{
+		Store: l.Store, Roster: l.Roster, End: l.Shutdown.ShutdownNode, Drain: l.Shutdown.DrainNode,
+		RackChanged: up.Ceph.RackChanged,
+	})
+}
 
-// stopOrphans stops the guests that still run on a node that was removed while it was isolated. The cluster may restore
-// them elsewhere, and this node is about to lose the means to manage them.
-func (m *Member) stopOrphans() {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), 2*stopGrace)
-	defer cancel()
-	var wg sync.WaitGroup
-	for id, p := range m.Processes.List() {
-		wg.Go(func() {
-			m.Log.Warn("stopping a guest because this node was removed from the cluster", "vmid", id)
-			if err := p.Stop(ctx, stopGrace); err != nil {
-				m.Log.Error("cannot stop the guest; power off this machine", "vmid", id, "err", err)
-			} else if err := p.WaitCleaned(ctx); err != nil {
-				m.Log.Warn("cannot clean up after the guest", "vmid", id, "err", err)
-			}
-		})
+func (l *haLayer) wireDrain(a *Agent) {
+	l.drain = maintenance.NewDrain(maintenance.DrainDeps{
+		Node: l.Name, Roster: l.Roster, Liveness: l.Liveness, Locks: l.Tasks.Locks, Queue: l.Queue,
+		Processes: l.Processes, Migrations: l.MigrationSource, Tasks: a.Tasks, Assessment: l.managerView.Assessment,
+		Managed: l.Worker.Resources, Maintain: l.haNodes.Maintenance, Interrupt: l.Tasks.Interrupt,
+	})
+}
+
+func (l *haLayer) haStatusForBackups(id model.VMID) vzdump.HAStatus {
+	requested, managed := l.Resources.States()[id]
+	if !managed || !l.Worker.Armed() {
+		return vzdump.HAStatus{}
 	}
-	wg.Wait()
-}
-
-// wireDiskFaults creates the component that reacts to storage errors of guests.
-func (m *Member) wireDiskFaults() {
-	m.DiskFaults = diskfault.New(diskfault.Deps{
-		Node: m.Name, Log: m.Log, Running: m.Processes.List, Post: m.Notifications.Post, NoSpace: m.Arbiters.OutOfSpace,
-		StorageError: m.Health.GuestError, LostLocks: sys.HasLostLocks, Restart: m.Power.RestartForDisks,
-		KeptRunning: func(id model.VMID) bool { return m.Resources.States()[id] == pveconf.HAStarted && m.Worker.Armed() },
-	})
+	state := l.Worker.View().Statuses[id].State
+	return vzdump.HAStatus{
+		Managed: true, Leaving: requested != pveconf.HAStarted || state == ha.StatusMigrate || state == ha.StatusRelocate,
+	}
 }

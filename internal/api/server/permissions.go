@@ -70,8 +70,24 @@ GET /sauh/nodes/{node}/ceph/place
 DELETE /sauh/nodes/{node}/ceph`
 
 // ownChecks returns the permission checks of Sauh's own routes, and of routes that the schema opens to all users
-// because Proxmox VE checks them in code. A trailing comment names any additional check.
+// because Proxmox VE checks them in code. In the lists below, a trailing comment names any additional check.
 func ownChecks() map[string]access.Check {
+	checks := generalChecks()
+	addClusterChecks(checks)
+	addStorageChecks(checks)
+	addSelfServiceChecks(checks)
+	maps.Copy(checks, images.Checks())
+	maps.Copy(checks, cluster.Checks())
+	maps.Copy(checks, acme.Checks())
+	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
+	for _, pattern := range strings.Split(rootOnlyRoutes, "\n") {
+		checks[pattern] = access.RootOnly{}
+	}
+	return checks
+}
+
+// generalChecks covers guests, replication, sessions, tasks and node settings.
+func generalChecks() map[string]access.Check {
 	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"), needs("/vms", "VM.Replicate")
 	create := access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate"), needs("/vms/{vmid}", "VM.Backup")}
 	checks := map[string]access.Check{
@@ -127,14 +143,20 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh" + ct + "/file":           enter,
 		"PUT /sauh" + ct + "/file":           enter,
 	})
+	for _, path := range []string{" /sauh/nodes/{node}/qemu/{vmid}/reattach", " /sauh" + ct + "/reattach"} {
+		checks["GET"+path] = guestAudit
+		checks["POST"+path] = access.LoggedIn{} // and guest.MayReattach
+	}
+	return checks
+}
+
+// addClusterChecks covers the status of the cluster, and HA.
+func addClusterChecks(checks map[string]access.Check) {
+	audit := needs("/", "Sys.Audit")
 	for _, path := range strings.Fields("/sauh/cluster/status /sauh/nodes/{node}/info /sauh/nodes/{node}/storage " +
 		"/sauh/ha/status /sauh/ha/check /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms /sauh/replication " +
 		"/sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health /sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
 		checks["GET "+path] = audit
-	}
-	for _, path := range []string{" /sauh/nodes/{node}/qemu/{vmid}/reattach", " /sauh" + ct + "/reattach"} {
-		checks["GET"+path] = guestAudit
-		checks["POST"+path] = access.LoggedIn{} // and guest.MayReattach
 	}
 	checks["POST /sauh/ha/check"] = audit // it changes no guest and no setting
 	for _, pattern := range strings.Split("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
@@ -144,6 +166,10 @@ func ownChecks() map[string]access.Check {
 	for _, pattern := range []string{"GET /sauh/ha/fence/methods", "POST /sauh/ha/fence-test/{node}", "POST /sauh/nodes/{node}/drain"} {
 		checks[pattern] = needs("/", "Sys.Console") // and conditions
 	}
+}
+
+// addStorageChecks covers volumes and backups.
+func addStorageChecks(checks map[string]access.Check) {
 	checks["GET /nodes/{node}/vzdump/extractconfig"] = access.LoggedIn{} // and access to the backup
 	checks["POST /sauh/nodes/{node}/storage/{storage}/verify"] = access.LoggedIn{}
 	const st, stPath = " /nodes/{node}/storage/{storage}/", "/storage/{storage}"
@@ -158,14 +184,18 @@ func ownChecks() map[string]access.Check {
 	for _, action := range []string{"list", "download"} { // and storage.MayHaveBackups and api.MayUseBackup
 		checks["GET"+st+"file-restore/"+action] = access.LoggedIn{}
 	}
+	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
+}
+
+// addSelfServiceChecks covers pools, launching guests, and guest networks.
+func addSelfServiceChecks(checks map[string]access.Check) {
 	for _, pattern := range []string{"PUT /sauh/pools/quota", "POST /sauh/pools/setup", "DELETE /sauh/pools/setup"} {
 		checks[pattern] = access.LoggedIn{} // and Privileges.MayLimit
 	}
 	for _, pattern := range []string{"POST /sauh/launch", "POST /sauh/nodes/{node}/launch"} {
 		checks[pattern] = access.LoggedIn{} // and all checks of the create routes
 	}
-	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
-	maps.Copy(checks, map[string]access.Check{                      // for those open to all, package networks checks each network or guest
+	maps.Copy(checks, map[string]access.Check{ // for those open to all, package networks checks each network or guest
 		"GET /sauh/sdn/changes":                       needs("/sdn", "SDN.Audit"),
 		"GET /sauh/sdn/networks":                      access.LoggedIn{},
 		"POST /sauh/sdn/networks":                     needs("/sdn/zones", "SDN.Allocate"),
@@ -174,14 +204,6 @@ func ownChecks() map[string]access.Check {
 		"POST /sauh/sdn/forwards":                     needs("/vms/{vmid}", "VM.Config.Network"),
 		"DELETE /sauh/sdn/forwards/{protocol}/{port}": access.LoggedIn{},
 	})
-	maps.Copy(checks, images.Checks())
-	maps.Copy(checks, cluster.Checks())
-	maps.Copy(checks, acme.Checks())
-	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
-	for _, pattern := range strings.Split(rootOnlyRoutes, "\n") {
-		checks[pattern] = access.RootOnly{}
-	}
-	return checks
 }
 
 // conditions returns the permission checks that depend on parameter values.
