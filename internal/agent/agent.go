@@ -145,7 +145,7 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 		a.wipeMembership() // leftovers of an interrupted wipe or join; no join can be running yet
 	}
 	a.Recovery = a.newRecovery()
-	a.nonMemberAPI = server.New(server.Backend{Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &checkup{Check: a.examine}, NotMember: a.noMember}, server.Options{Logger: opts.Log})
+	a.nonMemberAPI = server.New(server.Backend{Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &examiner{Check: a.examine}, NotMember: a.noMember}, server.Options{Logger: opts.Log})
 	a.standalone = standalone.New(standalone.Deps{
 		Config: cfg, Paths: opts.Paths, Log: opts.Log, Cluster: a, HTTP: a.httpServer,
 		API: func(cluster api.Cluster, root api.Access) http.Handler {

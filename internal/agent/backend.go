@@ -48,7 +48,7 @@ func (m *Member) backend(a *Agent) server.Backend {
 		Cluster:     a,
 		Recovery:    a.Recovery,
 		Tasks:       a.Tasks,
-		Doctor:      &checkup{Check: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
+		Doctor:      &examiner{Check: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
 		ReadOnly:    func() error { return cmp.Or(m.Membership.Writable(), m.Membership.AwaitsUpgrade()) },
 		AwaitWrites: m.Tasks.AwaitCache,
 

@@ -31,9 +31,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// checkup implements api.Doctor. It runs one examination at a time, and callers that arrive during one share its
+// examiner implements api.Doctor. It runs one examination at a time, and callers that arrive during one share its
 // result.
-type checkup struct {
+type examiner struct {
 	Check func(context.Context) core.Node
 
 	mu   sync.Mutex
@@ -42,7 +42,7 @@ type checkup struct {
 }
 
 // Examine implements api.Doctor.
-func (c *checkup) Examine(ctx context.Context) core.Node {
+func (c *examiner) Examine(ctx context.Context) core.Node {
 	requested := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,7 +104,7 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 }
 
 // examine examines a member, and its connections to the online nodes.
-func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service, others *peer.Client) core.Node {
+func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service, peers *peer.Client) core.Node {
 	self, err := m.Roster.Node(m.Name)
 	if err != nil {
 		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[len(m.addresses)-1].String()}
@@ -115,7 +115,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	}})
 	checks = append(checks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
 	checks = append(checks, doctor.Check{What: "set-aside disks", Do: m.checkSetAside})
-	if _, ours := m.Cache.Snapshot().Get(cephadmin.ConfKey); ours {
+	if _, used := m.Cache.Snapshot().Get(cephadmin.ConfKey); used {
 		checks = append(checks, doctor.Check{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return checkCeph(ctx, ceph.DefaultConf) }})
 	}
 	for _, n := range m.Roster.Nodes() {
@@ -124,7 +124,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		}
 		machine.Peers = append(machine.Peers, peerOf(n))
 		checks = append(checks, doctor.Check{What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
-			o, err := offset(ctx, others, n.Name)
+			o, err := offset(ctx, peers, n.Name)
 			return func(x *core.Node) { x.Offsets = append(x.Offsets, o) }, err
 		}})
 	}
@@ -143,10 +143,10 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	if err := m.Membership.AwaitsUpgrade(); err != nil {
 		n.Issues = append(n.Issues, core.Issue{Code: core.VersionsDiffer, Text: err.Error()})
 	}
-	n.Issues = append(n.Issues, m.leftBehind()...)
+	n.Issues = append(n.Issues, m.leftVolumeIssues()...)
 	n.Rivals, n.DiskFaults = m.Generation.Rivals(), m.DiskFaults.Findings()
-	if cut := m.Health.Current().Networks; len(cut) > 0 {
-		n.NoUplink = cut[0].Name + ": " + cut[0].Reason
+	if failed := m.Health.Current().Networks; len(failed) > 0 {
+		n.NoUplink = failed[0].Name + ": " + failed[0].Reason
 	}
 	return n
 }
@@ -177,8 +177,8 @@ func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
 	return func(n *core.Node) { n.SetAside = found }, nil
 }
 
-// leftBehind reports the volumes that this node's guests were recovered without.
-func (m *Member) leftBehind() (out []core.Issue) {
+// leftVolumeIssues reports the volumes that this node's guests were recovered without.
+func (m *Member) leftVolumeIssues() (out []core.Issue) {
 	snap := m.Cache.Snapshot()
 	for _, g := range m.Guests.Local() {
 		var volumes []string
@@ -284,9 +284,9 @@ func (m *Member) checkStorages(ctx context.Context, stores *storages.Service) (f
 	if err != nil {
 		return nil, err
 	}
-	ours := map[string]bool{}
+	used := map[string]bool{}
 	for _, s := range set.All {
-		ours[s.ID] = !s.Disable && set.Uses(s)
+		used[s.ID] = !s.Disable && set.Uses(s)
 	}
 	list, err := stores.ListStorages(ctx)
 	if err != nil {
@@ -298,7 +298,7 @@ func (m *Member) checkStorages(ctx context.Context, stores *storages.Service) (f
 	}
 	var out []core.Storage
 	for _, s := range list {
-		if !ours[s.Storage] {
+		if !used[s.Storage] {
 			continue
 		}
 		x := core.Storage{Name: s.Storage, Failed: lost[s.Storage], Total: s.Total, Available: s.Available}
@@ -319,7 +319,7 @@ func (m *Member) checkStorages(ctx context.Context, stores *storages.Service) (f
 
 // checkCeph queries the health of the Ceph cluster that the file conf describes.
 func checkCeph(ctx context.Context, conf string) (func(*core.Node), error) {
-	answer, err := ceph.Ask(ctx, conf, "status")
+	output, err := ceph.Ask(ctx, conf, "status")
 	switch {
 	case errors.Is(err, ceph.ErrNotInstalled): // a node without Ceph storages does not need it
 		return func(*core.Node) {}, nil
@@ -328,7 +328,7 @@ func checkCeph(ctx context.Context, conf string) (func(*core.Node), error) {
 	case err != nil:
 		return nil, err
 	}
-	s, err := ceph.ParseStatus(answer)
+	s, err := ceph.ParseStatus(output)
 	return func(n *core.Node) { n.Ceph = &core.Ceph{Health: s.Health, Reasons: s.Reasons, Filling: s.Filling} }, err
 }
 
@@ -340,11 +340,11 @@ const (
 )
 
 // offset compares the clock of another node with this one's.
-func offset(ctx context.Context, others *peer.Client, node string) (core.Offset, error) {
+func offset(ctx context.Context, peers *peer.Client, node string) (core.Offset, error) {
 	var best core.Offset
 	for i := range clockTries {
 		began := time.Now()
-		theirs, err := peer.Call[int64](ctx, others, node, clockPath, struct{}{})
+		theirs, err := peer.Call[int64](ctx, peers, node, clockPath, struct{}{})
 		if err != nil {
 			return best, fmt.Errorf("query the time: %w", err)
 		}

@@ -89,7 +89,7 @@ func TestExamineWorksWithoutAgent(t *testing.T) {
 func TestConcurrentCallersShareExamination(t *testing.T) {
 	var checks atomic.Int32
 	begun, end := make(chan struct{}), make(chan struct{})
-	c := &agent.Checkup{Check: func(context.Context) core.Node {
+	c := &agent.Examiner{Check: func(context.Context) core.Node {
 		if checks.Add(1) == 1 {
 			close(begun)
 			<-end

@@ -36,7 +36,7 @@ func (a *Agent) NoMember() error { return a.noMember() }
 
 func (a *Agent) WatchLeaving(m *Member) { a.watchLeaving(m) }
 
-type Checkup = checkup
+type Examiner = examiner
 
 type Guests = guests
 

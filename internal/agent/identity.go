@@ -86,29 +86,29 @@ func (m *Member) namedCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate,
 	return m.CustomCert.For(hello)
 }
 
-// verifyServer checks the agents that this node calls. A client of the store needs one to get its first view.
+// verifyServer checks the agents that this node calls. A client of the store must reach one to load its cache.
 func (m *Member) verifyServer(cs tls.ConnectionState) error {
-	if !m.viewLoaded.Load() {
+	if !m.cacheLoaded.Load() {
 		return nil
 	}
 	return m.verifier().Peer(cs.PeerCertificates[0])
 }
 
-// verifyStorePeer is the store's etcd.Config.Verify. The store starts before the member has a view of the cluster.
+// verifyStorePeer is the store's etcd.Config.Verify. The store starts before its cache is loaded.
 func (m *Member) verifyStorePeer(cert *x509.Certificate, listed bool) error {
-	if !m.viewLoaded.Load() {
+	if !m.cacheLoaded.Load() {
 		return errors.New("the node is starting")
 	}
 	return m.verifier().StorePeer(cert, listed)
 }
 
-// useView begins the checks that need the node's view of the cluster, after it has renewed a certificate that expired
-// while the node was off.
-func (m *Member) useView() {
+// enableCertChecks starts to verify peers against the loaded store cache. It first renews this node's certificate,
+// which may have expired while the node was off.
+func (m *Member) enableCertChecks() {
 	if err := m.Renewer().RenewDue(); err != nil {
 		m.Log.Error("cannot renew the node certificate", "err", err)
 	}
-	m.viewLoaded.Store(true)
+	m.cacheLoaded.Store(true)
 }
 
 // configForBrowser is a tls.Config's GetConfigForClient. It gives browsers the short-lived certificate.

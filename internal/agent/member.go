@@ -93,8 +93,8 @@ type Member struct {
 	Backend server.Backend
 	Handler http.Handler // the API on top of Backend
 	servers []*http.Server
-	// viewLoaded is set once Cache has read the store.
-	viewLoaded atomic.Bool
+	// cacheLoaded is set once Cache has read the store.
+	cacheLoaded atomic.Bool
 
 	Cancel   context.CancelFunc // cancels Ctx
 	Routines sync.WaitGroup
@@ -316,7 +316,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	m.Routines.Go(func() { m.Cache.Run(m.Ctx) })
 	select {
 	case <-m.Cache.Loaded():
-		m.useView()
+		m.enableCertChecks()
 		return m, nil
 	case <-m.Store.Done():
 		err = fmt.Errorf("the configuration store stopped: %w", m.Store.Err())
@@ -329,16 +329,16 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 
 // wakeWorker makes the HA worker run another pass.
 func (b *base) wakeWorker() {
-	nudge(b.WorkerWake)
+	wake(b.WorkerWake)
 }
 
 // leaseChanged wakes the HA manager and worker.
 func (b *base) leaseChanged() {
 	b.wakeWorker()
-	nudge(b.ManagerWake)
+	wake(b.ManagerWake)
 }
 
-func nudge(c chan<- struct{}) {
+func wake(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:

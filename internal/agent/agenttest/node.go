@@ -463,13 +463,13 @@ func (g *fakeGuard) handle(c GuardCall) any {
 		Status *guard.Status `json:"status,omitempty"`
 	}
 	g.mu.Lock()
-	answer, status := g.respond, g.status
+	respond, status := g.respond, g.status
 	if c.Op != "status" {
 		g.requests = append(g.requests, c)
 	}
 	g.mu.Unlock()
-	if answer != nil {
-		if err := answer(c); err != nil {
+	if respond != nil {
+		if err := respond(c); err != nil {
 			return response{Error: err.Error(), Kind: model.KindOf(err)}
 		}
 	}
@@ -542,11 +542,11 @@ func (n *Node) Fence() model.Live {
 		testutil.Must(n.T, err)
 		var l model.Live
 		testutil.Must(n.T, json.Unmarshal(kv.Value, &l))
-		cut := lease.Fence(l, "n2")
-		_, err = n.Other.Txn(n.T.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, state.MustJSON(cut))}})
+		fenced := lease.Fence(l, "n2")
+		_, err = n.Other.Txn(n.T.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, state.MustJSON(fenced))}})
 		if !errors.Is(err, store.ErrConflict) {
 			testutil.Must(n.T, err)
-			return cut
+			return fenced
 		}
 	}
 }

@@ -34,20 +34,20 @@ func allRoutes() []rest.Route {
 
 // AuditedParameters lists the parameters of all changing routes, by whether the audit log has their values.
 func AuditedParameters() string {
-	told, hidden := map[string]bool{}, map[string]bool{}
+	logged, hidden := map[string]bool{}, map[string]bool{}
 	for _, rt := range allRoutes() {
 		for _, p := range rt.Params.Params {
 			switch {
 			case rt.Method == http.MethodGet || rt.Permission.Check == access.Anybody{}:
 			case rt.LogsValue(p.Name):
-				told[p.Name] = true
+				logged[p.Name] = true
 			default:
 				hidden[p.Name] = true
 			}
 		}
 	}
 	list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), "\n") }
-	return "logged with their values, like all guest options except cipassword and description:\n\n" + list(told) + "\n\nlogged by name only:\n\n" + list(hidden) + "\n"
+	return "logged with their values, like all guest options except cipassword and description:\n\n" + list(logged) + "\n\nlogged by name only:\n\n" + list(hidden) + "\n"
 }
 
 // Requirement is what a route requires of its caller.
