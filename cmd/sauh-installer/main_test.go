@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/installer/answer"
 )
 
-func TestAStoppedInstallationSaysWhatComesNext(t *testing.T) {
+func TestStoppedInstallationReportsTheNextStep(t *testing.T) {
 	invalid, installed := errors.New("network.cidr: is missing"), fmt.Errorf("%w on /dev/sda", answer.ErrInstalled)
 	for _, c := range []struct {
 		err                   error

@@ -105,7 +105,7 @@ func TestTheRaceTierRunsEveryPackageWithGoroutinesOnce(t *testing.T) {
 	}
 }
 
-func TestWhatAMachineCannotRunIsNamedAndFailsOnlyInCI(t *testing.T) {
+func TestUnrunnableTestsAreReportedAndFailOnlyInCI(t *testing.T) {
 	src := repository(t)
 	for reason, m := range map[string]machine{
 		"no root":     {noLab: "no root"},

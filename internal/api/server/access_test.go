@@ -192,8 +192,8 @@ func TestTokenHasItsOwnPrivileges(t *testing.T) {
 		{"joe@pve!none=" + tokenSecret, "GET /version", "401 invalid token value!"},
 		{"joe@pve=" + tokenSecret, "GET /version", "401 invalid token value!"},
 	} {
-		for _, between := range []string{"=", " "} {
-			if r := doRequest(t, srv, tc.line, "Authorization: PVEAPIToken"+between+tc.token); !strings.HasPrefix(r.status, tc.want) {
+		for _, separator := range []string{"=", " "} {
+			if r := doRequest(t, srv, tc.line, "Authorization: PVEAPIToken"+separator+tc.token); !strings.HasPrefix(r.status, tc.want) {
 				t.Errorf("%s with %s: got %s, want %s", tc.line, tc.token, r.status, tc.want)
 			}
 		}
@@ -258,7 +258,7 @@ func TestFailedLoginsAreThrottled(t *testing.T) {
 		doRequest(t, srv, "POST /access/ticket username=joe@pve&password=PVE:guess")
 	}
 	if r := doRequest(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); !strings.HasPrefix(r.status, "401") {
-		t.Errorf("the sixth guess at once: %s", r.status)
+		t.Errorf("the sixth immediate attempt: %s", r.status)
 	}
 }
 
@@ -280,7 +280,7 @@ func TestValidSecondFactorWithoutQuorumIsNotThrottled(t *testing.T) {
 	}
 	n.Store.SetQuorate(true)
 	if status := logIn(); status != "200 OK" {
-		t.Errorf("with one again: %s", status)
+		t.Errorf("with quorum restored: %s", status)
 	}
 }
 
@@ -321,7 +321,7 @@ func TestCancelledQueuedLoginIsNotAFailure(t *testing.T) {
 	close(host.free)
 	others.Wait()
 	if code := logIn(t.Context(), "joe@pve", "joes password"); code != http.StatusOK {
-		t.Errorf("who waits: %d", code)
+		t.Errorf("a login that waits: %d", code)
 	}
 }
 
@@ -334,7 +334,7 @@ func TestOtherUsersLoginDoesNotResetThrottle(t *testing.T) {
 		}
 	}
 	if r := doRequest(t, srv, "POST /access/ticket username=root@pam&password="+url.QueryEscape(demotest.HostPassword)); !strings.HasPrefix(r.status, "401") {
-		t.Errorf("the sixth guess at once: %s", r.status)
+		t.Errorf("the sixth immediate attempt: %s", r.status)
 	}
 }
 
@@ -400,7 +400,7 @@ func TestOnlyRootSetsStorageLocation(t *testing.T) {
 		}
 	}
 	if file := n.Get(state.StorageCfgKey); strings.Contains(file, "192.0.2.1") || strings.Contains(file, "/tmp/mine") {
-		t.Errorf("carried out:\n%s", file)
+		t.Errorf("a refused change was applied:\n%s", file)
 	}
 }
 
@@ -517,7 +517,7 @@ func TestTaskIsVisibleToItsUser(t *testing.T) {
 		t.Errorf("joe's task is %s", upid)
 	}
 	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+strings.Replace(upid, "joe", "ann", 1)+"/status", of("ann")).status; !strings.HasPrefix(got, "400") {
-		t.Errorf("ann, who puts her own name into the id: %s", got)
+		t.Errorf("ann, with her own name substituted in the ID: %s", got)
 	}
 	if got := doRequest(t, srv, "GET /nodes/n1/tasks/"+upid+"/status", of("joe")).status; got != "200 OK" {
 		t.Errorf("joe: %s", got)

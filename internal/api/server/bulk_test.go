@@ -159,7 +159,7 @@ func TestABulkActionFollowsTheStartupOrder(t *testing.T) {
 	for _, c := range []struct {
 		action, status string
 		calls          []string
-		takes          time.Duration
+		duration       time.Duration
 	}{
 		{"start", "stopped", []string{"Power.Start 202", "Power.Start 201", "Power.Start 200"}, 30 * time.Second},
 		{"shutdown", "running", []string{
@@ -181,8 +181,8 @@ func TestABulkActionFollowsTheStartupOrder(t *testing.T) {
 			began := time.Now()
 			sendAs(serverWithACL(t, n, ""), access.Root, "POST", "/cluster/bulk-action/guest/"+c.action, "vms=200&vms=201&vms=202")
 			n.Settle()
-			if !slices.Equal(n.Calls(), c.calls) || time.Since(began).Truncate(10*time.Second) != c.takes {
-				t.Errorf("%s: %q in %s, want %q in %s", c.action, n.Calls(), time.Since(began), c.calls, c.takes)
+			if !slices.Equal(n.Calls(), c.calls) || time.Since(began).Truncate(10*time.Second) != c.duration {
+				t.Errorf("%s: %q in %s, want %q in %s", c.action, n.Calls(), time.Since(began), c.calls, c.duration)
 			}
 		})
 	}

@@ -26,13 +26,13 @@ func clientRows(t *testing.T, n *demotest.Node, path string) []map[string]any {
 	if w.Code != http.StatusOK {
 		t.Fatalf("GET %s: %d %s", path, w.Code, w.Body)
 	}
-	var answer struct{ Data json.RawMessage }
-	testutil.Must(t, json.Unmarshal(w.Body.Bytes(), &answer))
-	if strings.HasPrefix(string(answer.Data), "{") {
-		answer.Data = []byte("[" + string(answer.Data) + "]")
+	var decoded struct{ Data json.RawMessage }
+	testutil.Must(t, json.Unmarshal(w.Body.Bytes(), &decoded))
+	if strings.HasPrefix(string(decoded.Data), "{") {
+		decoded.Data = []byte("[" + string(decoded.Data) + "]")
 	}
 	var rows []map[string]any
-	testutil.Must(t, json.Unmarshal(answer.Data, &rows))
+	testutil.Must(t, json.Unmarshal(decoded.Data, &rows))
 	return rows
 }
 

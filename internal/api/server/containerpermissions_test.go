@@ -163,12 +163,12 @@ func TestContainerRequestsNeedEachOfTheirPrivileges(t *testing.T) {
 
 func TestOnlyRootLetsAContainerReachItsNode(t *testing.T) {
 	const (
-		privileged = "unprivileged=0 snapshot:unprivileged=0 "
-		ofIt       = "of a privileged container"
-		mode       = "can create a privileged container"
-		bind       = "the bind mount 'mp0'"
-		features   = "features other than nesting"
-		volume     = "mp0=nas:200/vm-200-disk-1.raw,mp=/data"
+		privileged   = "unprivileged=0 snapshot:unprivileged=0 "
+		ofPrivileged = "of a privileged container"
+		mode         = "can create a privileged container"
+		bind         = "the bind mount 'mp0'"
+		features     = "features other than nesting"
+		volume       = "mp0=nas:200/vm-200-disk-1.raw,mp=/data"
 	)
 	b := newContainerBench(t)
 	b.grant(t, []string{""})
@@ -214,11 +214,11 @@ func TestOnlyRootLetsAContainerReachItsNode(t *testing.T) {
 		{"features=keyctl=1", editCT + "features=nesting=1", features},
 		{"features=keyctl=1", editCT + "delete=features", features},
 		{privileged, editCT + "memory=64", ""},
-		{privileged, editCT + "features=nesting=1", ofIt},
-		{privileged, editCT + "cmode=shell", ofIt},
-		{privileged, editCT + "entrypoint=/bin/sh", ofIt},
-		{privileged, editCT + "env=A=b", ofIt},
-		{privileged, editCT + volume, ofIt},
+		{privileged, editCT + "features=nesting=1", ofPrivileged},
+		{privileged, editCT + "cmode=shell", ofPrivileged},
+		{privileged, editCT + "entrypoint=/bin/sh", ofPrivileged},
+		{privileged, editCT + "env=A=b", ofPrivileged},
+		{privileged, editCT + volume, ofPrivileged},
 
 		{"features=nesting=1", cloneCT, ""},
 		{privileged, cloneCT, mode},

@@ -87,7 +87,7 @@ func TestExecCarriesStreamsAndStatusThroughAnotherNode(t *testing.T) {
 	}
 }
 
-func TestExecSaysWhyItCannotRun(t *testing.T) {
+func TestExecReportsWhyItCannotRun(t *testing.T) {
 	c, api1 := containerOnN2(t, "PVEVMUser", server.Options{})
 	exec := func(id model.VMID, stdin io.Reader) error {
 		_, err := api1.Exec(t.Context(), "n2", id, api.ExecRequest{Stdin: stdin})

@@ -25,11 +25,11 @@ func TestTheDocumentedCoverageIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var answer struct{ Data api.Coverage }
-	if err := json.Unmarshal(b, &answer); err != nil {
+	var decoded struct{ Data api.Coverage }
+	if err := json.Unmarshal(b, &decoded); err != nil {
 		t.Fatal(err)
 	}
-	golden.Check(t, "../../../docs/reference/api.md", document(answer.Data))
+	golden.Check(t, "../../../docs/reference/api.md", document(decoded.Data))
 }
 
 // introduction opens the page. A tilde stands for a backtick, which a raw string cannot contain.

@@ -24,10 +24,10 @@ func TestEventsAreFilteredByPrivileges(t *testing.T) {
 		n.Put(key, n.Get(key)+"\n")
 	}
 	end := n.Put(model.TaskPrefix+"n1", string(state.MustJSON([]model.TaskEvent{{UPID: upid}, {UPID: upid, Ended: true}})))
-	his := `"kind":"task","id":"` + upid + `"`
+	joes := `"kind":"task","id":"` + upid + `"`
 	for user, want := range map[string][]string{
-		"joe@pve": {`"kind":"guest","id":"100"`, his, his},
-		"ann@pve": {`"kind":"guest","id":"100"`, `"kind":"guest","id":"101"`, `"kind":"config","id":"storage.cfg"`, `"kind":"node","id":"n3"`, his, his},
+		"joe@pve": {`"kind":"guest","id":"100"`, joes, joes},
+		"ann@pve": {`"kind":"guest","id":"100"`, `"kind":"guest","id":"101"`, `"kind":"config","id":"storage.cfg"`, `"kind":"node","id":"n3"`, joes, joes},
 	} {
 		for _, header := range []string{"Last-Event-ID: " + after, "X: "} {
 			path := "GET /sauh/events"

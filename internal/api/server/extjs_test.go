@@ -49,7 +49,7 @@ func TestExtjsBodyReportsSuccess(t *testing.T) {
 		}
 	}
 	if got := exchange(t, front, "GET /cluster/nextid"); !strings.Contains(got, `{"data":"103"}`) {
-		t.Errorf("the other form is now %s", got)
+		t.Errorf("the plain JSON format now returns %s", got)
 	}
 }
 

@@ -55,7 +55,7 @@ func TestFileRestoreRequiresTheStorageOrTheGuest(t *testing.T) {
 	}
 }
 
-func TestAListingThatTakesLongAsksForARetry(t *testing.T) {
+func TestSlowListingRequestsARetry(t *testing.T) {
 	b, n := newBackupBench(t)
 	b.grant(t, nil)
 	n.Fail("BackupFiles.List", context.DeadlineExceeded)

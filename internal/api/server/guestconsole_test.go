@@ -101,7 +101,7 @@ func expectRead(t *testing.T, conn io.Reader, want string) {
 	t.Helper()
 	got := make([]byte, len(want))
 	if n, err := io.ReadFull(conn, got); err != nil || string(got) != want {
-		t.Fatalf("heard %q, %v; want %q", got[:n], err, want)
+		t.Fatalf("received %q, %v; want %q", got[:n], err, want)
 	}
 }
 
@@ -155,13 +155,13 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 		expectRead(t, conn, "\x00\x00\x00\x00")
 		_, _ = io.WriteString(conn, "a click\n")
 		if b, err := io.ReadAll(conn); string(b) != "a picture after a click\n" || err != nil {
-			t.Errorf("got %q, %v; want the picture, and an orderly end with the guest's", b, err)
+			t.Errorf("got %q, %v; want the picture, and a clean close when the guest closes", b, err)
 		}
 	}
 	c.n2.WaitForConsoles()
 	for _, want := range []string{"method=POST path=/api2/json/nodes/n2/qemu/102/vncproxy result=OK", "method=GET path=/api2/json/nodes/n2/qemu/102/vncwebsocket result=OK with.port=5900 with.hidden=vncticket"} {
 		if line := <-c.log; !strings.Contains(line, "msg=audit user=joe@pve from=127.0.0.1 "+want) {
-			t.Errorf("the log says %s", line)
+			t.Errorf("the log has %s", line)
 		}
 	}
 }
@@ -176,7 +176,7 @@ func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
 	logIn(t, conn, "PVEVNC:6")
 	expectRead(t, conn, "\x00\x00\x00\x01\x00\x00\x00\x0ewrong password")
 	if _, err := conn.Read(make([]byte, 1)); websocket.CloseStatus(err) != websocket.StatusPolicyViolation {
-		t.Errorf("it ends with %v", err)
+		t.Errorf("the connection closed with %v", err)
 	}
 	c.n2.WaitForConsoles()
 }
@@ -223,7 +223,7 @@ func TestInvalidTerminalMessageClosesWithReason(t *testing.T) {
 	}
 	_ = ws.Write(t.Context(), websocket.MessageText, []byte(data["user"].(string)+":"+data["ticket"].(string)+"\nls\r"))
 	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), `invalid terminal message prefix \"ls\"`) {
-		t.Errorf("it ends with %v", err)
+		t.Errorf("the connection closed with %v", err)
 	}
 	c.n2.WaitForConsoles()
 }
@@ -254,17 +254,17 @@ func TestConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 	data := c.proxy("vncproxy", as("joe"))
 	serial := address("102", map[string]any{"port": "5901", "ticket": data["ticket"]})
 	const refused = "401 permission denied - invalid PVEVNC ticket"
-	for _, tc := range []struct{ why, address, who, want string }{
+	for _, tc := range []struct{ name, address, user, want string }{
 		{"nobody", address("102", data), "X: y", "401 No ticket"},
-		{"another who may", address("102", data), as("eve"), refused},
-		{"another who may not", address("102", data), as("max"), "403 Permission check failed (/vms/102, VM.Console)"},
+		{"another user with the privilege", address("102", data), as("eve"), refused},
+		{"another user without the privilege", address("102", data), as("max"), "403 Permission check failed (/vms/102, VM.Console)"},
 		{"another port", serial, as("joe"), refused},
-		{"no port at all", "/nodes/n2/qemu/102/vncwebsocket?port=22&vncticket=x", as("joe"), "400 Parameter verification failed."},
+		{"an invalid port", "/nodes/n2/qemu/102/vncwebsocket?port=22&vncticket=x", as("joe"), "400 Parameter verification failed."},
 		{"a port that no guest has", "/nodes/n2/qemu/102/vncwebsocket?port=5999&vncticket=x", as("joe"), refused},
 		{"another guest", address("100", data), as("joe"), refused},
 	} {
-		if ws, got := c.dial(tc.address, tc.who); ws != nil || got != tc.want {
-			t.Errorf("%s: got %s, want %s", tc.why, got, tc.want)
+		if ws, got := c.dial(tc.address, tc.user); ws != nil || got != tc.want {
+			t.Errorf("%s: got %s, want %s", tc.name, got, tc.want)
 		}
 	}
 	if r := doRequest(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
@@ -302,7 +302,7 @@ func readUntilClosed(t *testing.T, ws *websocket.Conn) error {
 	for {
 		if _, _, err := ws.Read(ctx); err != nil {
 			if ctx.Err() != nil {
-				t.Error("the console does not end")
+				t.Error("the console was not closed")
 			}
 			return err
 		}
@@ -317,7 +317,7 @@ func TestConsoleClosesWhenPrivilegeIsRevoked(t *testing.T) {
 	}
 	c.n1.ChangeUsers(func(b *access.Database) { delete(b.ACL, "/vms") })
 	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), "Permission check failed (/vms/102, VM.Console)") {
-		t.Errorf("it ends with %v", err)
+		t.Errorf("the connection closed with %v", err)
 	}
 	c.n2.WaitForConsoles()
 }
@@ -330,7 +330,7 @@ func TestConsoleClosesWhenCredentialChanges(t *testing.T) {
 	}
 	c.n1.ChangeUsers(func(b *access.Database) { b.Secrets["joe@pve!all"] = access.HashToken("another") })
 	if err := readUntilClosed(t, ws); !strings.Contains(err.Error(), "log in again") {
-		t.Errorf("it ends with %v", err)
+		t.Errorf("the connection closed with %v", err)
 	}
 	c.n2.WaitForConsoles()
 }
@@ -377,7 +377,7 @@ func TestAConsoleTakesNoOversizedMessages(t *testing.T) {
 	}
 	_ = ws.Write(t.Context(), websocket.MessageBinary, make([]byte, 128<<10+1)) // it may be refused before it is sent
 	if err := readUntilClosed(t, ws); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
-		t.Errorf("it ends with %v", err)
+		t.Errorf("the connection closed with %v", err)
 	}
 	c.n2.WaitForConsoles()
 }

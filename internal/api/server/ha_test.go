@@ -116,7 +116,7 @@ GET /sauh/nodes/n1/ha/alarms
 `)
 }
 
-func TestADisarmedClusterWithoutAManagerSaysSo(t *testing.T) {
+func TestDisarmedClusterWithoutAManagerIsReported(t *testing.T) {
 	n := demotest.New(t)
 	n.ShowHAHistory().Change(func(s *api.HAStatus, _ *api.HAPlan) {
 		s.Disarm, s.Until, s.Manager, s.Quorate, s.Tolerance, s.Services = "freeze", demotest.Start, "", false, nil, nil

@@ -76,13 +76,13 @@ func TestGuestConfigCannotDelayOtherGuests(t *testing.T) {
 func TestCloneNeedsBridgePrivilege(t *testing.T) {
 	srv, n, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n"+
 		"acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
-	for card, want := range map[string]string{
+	for nic, want := range map[string]string{
 		"virtio=BC:24:11:00:00:01,bridge=vmbr0": "200 OK",
 		"virtio=BC:24:11:00:00:01,bridge=vmbr9": "403 Permission check failed (/sdn/zones/localnetwork/vmbr9, SDN.Use)",
 	} {
-		n.Put(model.GuestConfigKey("n1", 100), "net0: "+card+"\n")
+		n.Put(model.GuestConfigKey("n1", 100), "net0: "+nic+"\n")
 		if r := doRequest(t, srv, "POST /nodes/n1/qemu/100/clone newid=300", hostileToken); r.status != want {
-			t.Errorf("%s: got %s, want %s", card, r.status, want)
+			t.Errorf("%s: got %s, want %s", nic, r.status, want)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func TestNICNeedsVLANPrivilege(t *testing.T) {
 	const on = "acl:1:/sdn/zones/localnetwork/"
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\n"+
 		on+"vmbr0:joe@pve:PVESDNUser:\n"+on+"vmbr0/66:joe@pve:NoAccess:\n"+on+"vmbr1/5:joe@pve:PVESDNUser:\n")
-	for card, want := range map[string]string{
+	for nic, want := range map[string]string{
 		"virtio,bridge=vmbr0":                     "200 OK",
 		"virtio,bridge=vmbr0,tag=65":              "200 OK",
 		"virtio,bridge=vmbr0,tag=66":              "403 Permission check failed (/sdn/zones/localnetwork/vmbr0/66, SDN.Use)",
@@ -104,8 +104,8 @@ func TestNICNeedsVLANPrivilege(t *testing.T) {
 		"virtio":                                  "403 Permission check failed (/sdn/zones/localnetwork, SDN.Use)",
 		"virtio,bridge=vmbr0,bridge=vmbr9":        "400 ",
 	} {
-		if r := doRequest(t, srv, "PUT /nodes/n1/qemu/100/config net0="+url.QueryEscape(card), hostileToken); !strings.HasPrefix(r.status, want) {
-			t.Errorf("%s: got %s, want %s", card, r.status, want)
+		if r := doRequest(t, srv, "PUT /nodes/n1/qemu/100/config net0="+url.QueryEscape(nic), hostileToken); !strings.HasPrefix(r.status, want) {
+			t.Errorf("%s: got %s, want %s", nic, r.status, want)
 		}
 	}
 }
@@ -143,16 +143,16 @@ func TestDiskResizeNeedsAllocateSpace(t *testing.T) {
 func TestPowerPrivilegeCannotFillStorage(t *testing.T) {
 	srv, _, _ := newAuthServer(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\n"+
 		"user:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:ann@pve:PVEVMAdmin:\nacl:1:/storage/nas:ann@pve:PVEDatastoreUser:\n")
-	for _, tc := range []struct{ who, form, want string }{
+	for _, tc := range []struct{ user, form, want string }{
 		{"joe", "", "200 OK"},
 		{"joe", "todisk=1", "403 Permission check failed (/vms/100, VM.Config.Disk)"},
 		{"joe", "todisk=1&statestorage=nas", "403 Permission check failed (/vms/100, VM.Config.Disk)"},
 		{"ann", "todisk=1&statestorage=nas", "200 OK"},
 		{"ann", "todisk=1&statestorage=ssd", "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"},
 	} {
-		r := doRequest(t, srv, "POST /nodes/n1/qemu/100/status/suspend "+tc.form, "Authorization: PVEAPIToken="+tc.who+"@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, "POST /nodes/n1/qemu/100/status/suspend "+tc.form, "Authorization: PVEAPIToken="+tc.user+"@pve!tk="+tokenSecret)
 		if r.status != tc.want {
-			t.Errorf("%s, %s: got %s, want %s", tc.who, tc.form, r.status, tc.want)
+			t.Errorf("%s, %s: got %s, want %s", tc.user, tc.form, r.status, tc.want)
 		}
 	}
 }
@@ -172,11 +172,11 @@ func TestTokenNamedUploadNeedsCSRFToken(t *testing.T) {
 // Names appear in status lines and in the headers of forwarded requests.
 func TestNoNameReachesTheHeaders(t *testing.T) {
 	srv := serve(t, demotest.New(t))
-	const evil = "x%0d%0aSet-Cookie:%20PVEAuthCookie=stolen%0d%0a%0d%0a<script>"
+	const injection = "x%0d%0aSet-Cookie:%20PVEAuthCookie=stolen%0d%0a%0d%0a<script>"
 	for _, line := range []string{
-		"GET /" + evil, "GET /nodes/" + evil + "/status", "GET /nodes/n1/storage/" + evil + "/content", "GET /nodes/n1/qemu/100/config?snapshot=" + evil,
-		"GET /pools/" + evil, "GET /access/roles/" + evil, "GET /nodes/n1/tasks/" + evil + "/log", "GET /version?" + evil + "=1",
-		"DELETE /nodes/n1/storage/nas/content/" + evil, "PUT /access/users/" + evil + " comment=x", "POST /access/ticket username=" + evil + "&password=x",
+		"GET /" + injection, "GET /nodes/" + injection + "/status", "GET /nodes/n1/storage/" + injection + "/content", "GET /nodes/n1/qemu/100/config?snapshot=" + injection,
+		"GET /pools/" + injection, "GET /access/roles/" + injection, "GET /nodes/n1/tasks/" + injection + "/log", "GET /version?" + injection + "=1",
+		"DELETE /nodes/n1/storage/nas/content/" + injection, "PUT /access/users/" + injection + " comment=x", "POST /access/ticket username=" + injection + "&password=x",
 	} {
 		method, rest, _ := strings.Cut(line, " ")
 		path, form, _ := strings.Cut(rest, " ")

@@ -362,13 +362,13 @@ var enumeration = regexp.MustCompile(`enumeration '([^,']*)`)
 
 // complete gives each missing parameter the first value that the route's declaration accepts.
 func complete(rt rest.Route, args rest.Args, guest string) rest.Args {
-	usual := map[string]string{
+	defaults := map[string]string{
 		"node": "n1", "vmid": guest, "storage": "nas", "newid": "888000002",
 		"ipam": "pve", "vnet": "shared", "zone": "shared",
 	}
 	if rt.Method == http.MethodPost && !strings.Contains(rt.Pattern(), "{vmid}") &&
 		slices.Contains(parametersOf(rt), "start") {
-		usual["vmid"] = "888000003" // it creates a guest
+		defaults["vmid"] = "888000003" // it creates a guest
 	}
 	if !args.Has("pool") && rt.Method == http.MethodPost && slices.Contains(parametersOf(rt), "pool") {
 		args["pool"] = poolB
@@ -377,7 +377,7 @@ func complete(rt rest.Route, args rest.Args, guest string) rest.Args {
 		if args.Has(name) {
 			continue
 		}
-		for _, value := range []string{usual[name], "first", "1", "scsi0", "192.0.2.1", userB, "22"} {
+		for _, value := range []string{defaults[name], "first", "1", "scsi0", "192.0.2.1", userB, "22"} {
 			if args[name] = value; value == "" {
 				continue
 			}

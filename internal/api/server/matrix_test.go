@@ -43,26 +43,26 @@ type testUser struct {
 }
 
 // concerns reports whether the route's checks name the privilege that sets p apart.
-func (p testUser) concerns(asked server.Requirement) bool {
-	return strings.Contains(asked.Schema, p.privilege) || slices.Contains(asked.Own, p.privilege)
+func (p testUser) concerns(required server.Requirement) bool {
+	return strings.Contains(required.Schema, p.privilege) || slices.Contains(required.Own, p.privilege)
 }
 
 // matrixUsers returns two users for each privilege, one with only it and one with all others, a user without any, and
 // one with all privileges on unrelated objects.
 func matrixUsers(t *testing.T) ([]testUser, *access.Database) {
 	t.Helper()
-	people := []testUser{{name: "nothing@pve"}, {name: "elsewhere@pve"}}
+	users := []testUser{{name: "nothing@pve"}, {name: "elsewhere@pve"}}
 	empty, _ := access.Parse(nil)
 	all := slices.Sorted(maps.Keys(empty.Roles[access.Administrator]))
 	for i, p := range all {
-		people = append(people, testUser{"only" + strconv.Itoa(i) + "@pve", []string{p}, p},
+		users = append(users, testUser{"only" + strconv.Itoa(i) + "@pve", []string{p}, p},
 			testUser{"without" + strconv.Itoa(i) + "@pve", slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p }), p})
 	}
 	lines := "user:joe@pve:1:\ngroup:others:elsewhere@pve:\n"
 	for _, path := range strings.Fields("/vms/999 /storage/other /nodes/n9 /pool/other /access/groups/others /access/realm/pam /sdn/zones/other") {
 		lines += "acl:1:" + path + ":elsewhere@pve:Administrator:\n"
 	}
-	for i, p := range people {
+	for i, p := range users {
 		lines = "user:" + p.name + ":1:\n" + lines
 		if len(p.has) > 0 {
 			role := "Role" + strconv.Itoa(i)
@@ -73,7 +73,7 @@ func matrixUsers(t *testing.T) ([]testUser, *access.Database) {
 	if len(warnings) > 0 {
 		t.Fatal(warnings)
 	}
-	return people, &access.Database{Config: c}
+	return users, &access.Database{Config: c}
 }
 
 var placeholder = regexp.MustCompile(`\{[^}]*\}`)
@@ -122,24 +122,24 @@ func grants(t *testing.T, check []any, form map[string]string, has func(any) boo
 }
 
 // isAllowed reports whether p may send a request, according to the schema and to Sauh's own checks.
-func isAllowed(t *testing.T, asked server.Requirement, form map[string]string, p testUser) bool {
+func isAllowed(t *testing.T, required server.Requirement, form map[string]string, p testUser) bool {
 	t.Helper()
 	has := func(privilege any) bool {
 		return slices.ContainsFunc(p.has, func(h string) bool { return any(h) == privilege })
 	}
-	for _, privilege := range asked.Own {
+	for _, privilege := range required.Own {
 		if privilege != server.LoggedIn && !has(privilege) {
 			return false
 		}
 	}
-	if asked.Schema == "" {
+	if required.Schema == "" {
 		return true
 	}
 	var schema *struct {
 		User  string
 		Check []any
 	}
-	if err := json.Unmarshal([]byte(asked.Schema), &schema); err != nil {
+	if err := json.Unmarshal([]byte(required.Schema), &schema); err != nil {
 		t.Fatal(err)
 	}
 	switch {
@@ -201,28 +201,28 @@ func newMatrixNode(t *testing.T) *demotest.Node {
 // come last, so that none of their tasks runs while the others must change nothing.
 func callEveryRoute(t *testing.T, concerned bool) {
 	n := newMatrixNode(t)
-	people, db := matrixUsers(t)
+	users, db := matrixUsers(t)
 	backend := n.Backend
 	backend.Access = readOnlyAccess{backend.Access, db}
 	srv, before := server.New(backend, server.Options{}), n.Fingerprint()
 	var permitted []func()
-	for pattern, asked := range server.RequirementsByRoute() {
-		if got := callRoute(srv, "", pattern).Code; got != http.StatusUnauthorized && asked.Schema != `{"user":"world"}` {
+	for pattern, required := range server.RequirementsByRoute() {
+		if got := callRoute(srv, "", pattern).Code; got != http.StatusUnauthorized && required.Schema != `{"user":"world"}` {
 			t.Errorf("%s returns %d without authentication", pattern, got)
 		}
 		_, _, form := request(pattern)
-		for _, p := range people {
+		for _, p := range users {
 			switch {
-			case p.concerns(asked) != concerned:
-			case isAllowed(t, asked, form, p):
+			case p.concerns(required) != concerned:
+			case isAllowed(t, required, form, p):
 				permitted = append(permitted, func() {
-					if got := callRoute(srv, p.name, pattern); got.Code == http.StatusForbidden && !asked.Conditional {
+					if got := callRoute(srv, p.name, pattern); got.Code == http.StatusForbidden && !required.Conditional {
 						t.Errorf("%s refuses %s, who has %q: %s", pattern, p.name, p.has, got.Body)
 					}
 				})
 			default:
 				if got := callRoute(srv, p.name, pattern); got.Code != http.StatusForbidden {
-					t.Errorf("%s answers %s with %d, who has %q", pattern, p.name, got.Code, p.has)
+					t.Errorf("%s as %s: status %d with the privileges %q", pattern, p.name, got.Code, p.has)
 				}
 			}
 		}

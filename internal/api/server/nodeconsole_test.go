@@ -65,18 +65,18 @@ func TestNodeConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 		t.Errorf("a user without the privilege requests a ticket: %s", r.status)
 	}
 	if r := doRequest(t, c.front, "POST /nodes/n2/termproxy cmd=upgrade", as("sam")); !strings.HasPrefix(r.status, "400 ") {
-		t.Errorf("another program than a login: %s", r.status)
+		t.Errorf("a command other than login: %s", r.status)
 	}
 	data, guest := doRequest(t, c.front, "POST /nodes/n2/termproxy", as("sam")).data, c.proxy("termproxy", as("joe"))
 	const refused = "401 permission denied - invalid PVEVNC ticket"
-	for _, tc := range []struct{ why, address, who, want string }{
+	for _, tc := range []struct{ name, address, user, want string }{
 		{"nobody", nodeAddress("n2", data), "X: y", "401 No ticket"},
-		{"who may not", nodeAddress("n2", data), as("joe"), "403 Permission check failed (/nodes/n2, Sys.Console)"},
+		{"a user without the privilege", nodeAddress("n2", data), as("joe"), "403 Permission check failed (/nodes/n2, Sys.Console)"},
 		{"a guest's ticket", nodeAddress("n2", guest), as("sam"), refused},
 		{"a ticket of the node for a guest", address("102", data), as("joe"), refused},
 	} {
-		if ws, got := c.dial(tc.address, tc.who); ws != nil || got != tc.want {
-			t.Errorf("%s: got %s, want %s", tc.why, got, tc.want)
+		if ws, got := c.dial(tc.address, tc.user); ws != nil || got != tc.want {
+			t.Errorf("%s: got %s, want %s", tc.name, got, tc.want)
 		}
 	}
 	if r := doRequest(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {

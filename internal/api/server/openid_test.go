@@ -77,9 +77,9 @@ func (w *openIDEnv) send(path string, pairs ...string) (status int, data json.Ra
 		w.t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	var answer struct{ Data json.RawMessage }
-	_ = json.NewDecoder(resp.Body).Decode(&answer)
-	return resp.StatusCode, answer.Data
+	var decoded struct{ Data json.RawMessage }
+	_ = json.NewDecoder(resp.Body).Decode(&decoded)
+	return resp.StatusCode, decoded.Data
 }
 
 // begin returns the provider URL to which the node redirects the browser.
@@ -126,9 +126,9 @@ func (w *openIDEnv) browse(to string) url.Values {
 
 func (w *openIDEnv) login(redirect url.Values) (status int, user, ticket string) {
 	status, data := w.send("/access/openid/login", "code", redirect.Get("code"), "state", redirect.Get("state"), "redirect-url", back)
-	var answer struct{ Username, Ticket string }
-	_ = json.Unmarshal(data, &answer)
-	return status, answer.Username, answer.Ticket
+	var decoded struct{ Username, Ticket string }
+	_ = json.Unmarshal(data, &decoded)
+	return status, decoded.Username, decoded.Ticket
 }
 
 func TestOpenIDLoginIssuesValidTicket(t *testing.T) {
@@ -139,8 +139,8 @@ func TestOpenIDLoginIssuesValidTicket(t *testing.T) {
 	if status != http.StatusOK || user != "test-user2@corp" {
 		t.Fatalf("%d %q", status, user)
 	}
-	made := w.n.Users().Users[user]
-	if diff := cmp.Diff(&access.User{Enabled: true, FirstName: "Test", LastName: "User2", Email: "test-user2@zitadel.ch", Tokens: map[string]*access.Token{}}, made); diff != "" {
+	created := w.n.Users().Users[user]
+	if diff := cmp.Diff(&access.User{Enabled: true, FirstName: "Test", LastName: "User2", Email: "test-user2@zitadel.ch", Tokens: map[string]*access.Token{}}, created); diff != "" {
 		t.Error(diff)
 	}
 	req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, w.node.URL+"/api2/json/version", http.NoBody)
@@ -151,7 +151,7 @@ func TestOpenIDLoginIssuesValidTicket(t *testing.T) {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		t.Errorf("the ticket opens nothing: %s", resp.Status)
+		t.Errorf("the ticket is rejected: %s", resp.Status)
 	}
 	// A code works once.
 	if status, _, _ := w.login(redirect); status != http.StatusUnauthorized {

@@ -59,10 +59,10 @@ func TestReplicationJobIsVisibleWithItsGuest(t *testing.T) {
 			t.Errorf("%s shows ann %s %s", path, r.status, r.body)
 		}
 		if r := doRequest(t, srv, "GET "+path+"/100-0", as("joe")); r.status != "200 OK" {
-			t.Errorf("%s/100-0 answers joe with %s", path, r.status)
+			t.Errorf("%s/100-0 returns %s to joe", path, r.status)
 		}
 		if r := doRequest(t, srv, "GET "+path+"/100-0", as("ann")); r.status != "403 Permission check failed (/vms/100, VM.Audit)" {
-			t.Errorf("%s/100-0 answers ann with %s", path, r.status)
+			t.Errorf("%s/100-0 returns %s to ann", path, r.status)
 		}
 	}
 }

@@ -33,12 +33,12 @@ acl:1:/sdn/zones/localnetwork/vmbr1:ada@pve:PVESDNUser:
 func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 	srv, n := nodeWithUsers(t, school)
 	n.NeedQEMU()
-	want := func(who, line, answer string) {
+	want := func(user, line, wantText string) {
 		t.Helper()
-		r := doRequest(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
+		r := doRequest(t, srv, line, "Authorization: PVEAPIToken="+user+"@pve!tk="+tokenSecret)
 		n.Settle()
-		if !strings.Contains(r.status+" "+r.body, answer) {
-			t.Errorf("%s, %s: got %s %s, want %s", who, line, r.status, r.body, answer)
+		if !strings.Contains(r.status+" "+r.body, wantText) {
+			t.Errorf("%s, %s: got %s %s, want %s", user, line, r.status, r.body, wantText)
 		}
 	}
 	everything := func() (all []string) {
@@ -107,10 +107,10 @@ func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
 	n.Put(model.ConfigPrefix+access.PoolsFile, "pool: class\n\tcreated-network students\n\n"+
 		"pool: class/ada\n\tnetwork-grant /sdn/zones/students/students ada@pve\n\n"+
 		"pool: class/bob\n\tnetwork-grant /sdn/zones/students/students bob@pve\n")
-	as := func(who, line string) string {
-		r := doRequest(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
+	as := func(user, line string) string {
+		r := doRequest(t, srv, line, "Authorization: PVEAPIToken="+user+"@pve!tk="+tokenSecret)
 		if n.Settle(); r.status != "200 OK" {
-			t.Fatalf("%s, %s: %s", who, line, r.status)
+			t.Fatalf("%s, %s: %s", user, line, r.status)
 		}
 		return r.body
 	}

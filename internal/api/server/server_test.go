@@ -210,7 +210,7 @@ func TestForwardTimeoutAllowsImageCopy(t *testing.T) {
 	start := time.Now()
 	exchange(t, serve(t, n), "PUT /nodes/n2/qemu/102/config?virtio1=nas:0,import-from=/srv/image.raw")
 	if left := d.end.Sub(start); left < 30*time.Minute {
-		t.Errorf("it has %s", left)
+		t.Errorf("the timeout is %s", left)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestQueryTimeoutAllowsHungStorageReport(t *testing.T) {
 	start := time.Now()
 	exchange(t, serve(t, n), "GET /cluster/resources?type=storage")
 	if left := d.end.Sub(start); left < 2500*time.Millisecond { // a storage has two seconds to respond
-		t.Errorf("it has %s, and without an answer none of its storages is shown", left)
+		t.Errorf("the timeout is %s; without a response, none of the node's storages is shown", left)
 	}
 }
 
@@ -257,7 +257,7 @@ func pair(t *testing.T) (n1, n2 *demotest.Node, front *httptest.Server) {
 	return n1, n2, serve(t, n1)
 }
 
-func TestARequestForAnotherNodeIsAnsweredThere(t *testing.T) {
+func TestRequestForAnotherNodeIsForwarded(t *testing.T) {
 	n1, n2, front := pair(t)
 	n2.PlanOnly = true
 	got := exchange(t, front, "POST /nodes/n2/qemu/102/status/shutdown timeout=5;forceStop=1")
@@ -368,7 +368,7 @@ func TestTheConsoleCarriesBytesBothWaysAlsoThroughAnotherNode(t *testing.T) {
 	}
 	b, err := io.ReadAll(conn)
 	if got := string(b); err != nil || got != "you typed hello\n" {
-		t.Errorf("got %q, %v; want the echo and an orderly end", got, err)
+		t.Errorf("got %q, %v; want the echo and a clean close", got, err)
 	}
 	n2.WaitForConsoles()
 }
@@ -555,7 +555,7 @@ func TestReadOnlyMemberServesReadsAndCanLeave(t *testing.T) {
 	before := n.Fingerprint()
 	b.ReadOnly = func() error { return model.Errorf(model.ErrUnavailable, "n1 is leaving") }
 	h := server.New(b, server.Options{Local: func(*http.Request) bool { return true }})
-	ask := func(method, path string) *httptest.ResponseRecorder {
+	request := func(method, path string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest(method, api.Prefix+path, nil))
 		return w
@@ -568,7 +568,7 @@ func TestReadOnlyMemberServesReadsAndCanLeave(t *testing.T) {
 		{"PUT", "/nodes/n1/qemu/100/config"},
 		{"POST", "/sauh/cluster/key"},
 	} {
-		if w := ask(c.method, c.path); w.Code != http.StatusInternalServerError || !strings.Contains(w.Body.String(), "n1 is leaving") {
+		if w := request(c.method, c.path); w.Code != http.StatusInternalServerError || !strings.Contains(w.Body.String(), "n1 is leaving") {
 			t.Errorf("%s %s: %d %s", c.method, c.path, w.Code, w.Body)
 		}
 	}
@@ -576,7 +576,7 @@ func TestReadOnlyMemberServesReadsAndCanLeave(t *testing.T) {
 		t.Error("something has changed")
 	}
 	for _, c := range []struct{ method, path string }{{"GET", "/cluster/status"}, {"GET", "/sauh/guests"}, {"POST", "/sauh/cluster/leave"}} {
-		if w := ask(c.method, c.path); w.Code != http.StatusOK {
+		if w := request(c.method, c.path); w.Code != http.StatusOK {
 			t.Errorf("%s %s: %d %s", c.method, c.path, w.Code, w.Body)
 		}
 	}

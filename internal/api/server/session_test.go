@@ -143,6 +143,6 @@ func TestSecondFactorIsRequiredUntilDisabled(t *testing.T) {
 		t.Errorf("after the change: %s", r.body)
 	}
 	if set, body := changeSession(t, srv, "POST", joesLogin); set == nil {
-		t.Errorf("a disabled app is still asked for: %s", body)
+		t.Errorf("a disabled app is still required: %s", body)
 	}
 }

@@ -19,7 +19,7 @@ func loginWithOldKey(t *testing.T, n *demotest.Node, logIn func() (string, strin
 	cookie, _ = logIn()
 	n.ChangeUsers(func(b *access.Database) {
 		if len(b.Keys) != 1 {
-			t.Fatalf("the first login has made %d keys", len(b.Keys))
+			t.Fatalf("the first login has created %d keys", len(b.Keys))
 		}
 		b.Keys[0].Created = time.Now().Add(-access.KeyLifetime).Unix()
 		old = b.Keys[0]
@@ -38,7 +38,7 @@ func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
 		t.Errorf("%d keys, want a new one before the old", len(keys))
 	}
 	if time.Since(time.Unix(keys[0].Created, 0)) > time.Hour || len(keys[0].Secret) != access.KeySize {
-		t.Errorf("the new key is of %s and has %d bytes", time.Unix(keys[0].Created, 0), len(keys[0].Secret))
+		t.Errorf("the new key was created at %s and has %d bytes", time.Unix(keys[0].Created, 0), len(keys[0].Secret))
 	}
 	for name, cookie := range map[string]string{"of the old key": before, "of the new one": after} {
 		if r := doRequest(t, srv, "GET /version", cookie); r.status != "200 OK" {

@@ -46,13 +46,13 @@ func TestSlowSenderGetsResponse(t *testing.T) {
 		{"POST /api2/json/nodes/n1/storage/nas/upload", "--border\r\n", "HTTP/1.1 400 the upload was interrupted: "},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			conn, begun := make(pipeListener).client(t, demotest.New(t)), time.Now()
+			conn, began := make(pipeListener).client(t, demotest.New(t)), time.Now()
 			fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/form-data; boundary=border\r\nContent-Length: 1000\r\n\r\n%s", tc.head, tc.body)
 			line, err := bufio.NewReader(conn).ReadString('\n')
 			if err != nil || !strings.HasPrefix(line, tc.want) {
 				t.Errorf("%s: %q, %v", tc.head, line, err)
 			}
-			if took := time.Since(begun); took < 20*time.Second || took > 3*time.Minute {
+			if took := time.Since(began); took < 20*time.Second || took > 3*time.Minute {
 				t.Errorf("%s: after %s", tc.head, took)
 			}
 		})
@@ -72,7 +72,7 @@ func TestUnreadGuestFilesBlockFurtherReads(t *testing.T) {
 		n.Backend.Agent = zeroFiles{}
 		p := make(pipeListener)
 		conn := p.client(t, n)
-		ask := func() {
+		request := func() {
 			fmt.Fprint(conn, "GET /api2/json/nodes/n1/qemu/100/agent/file-read?file=/dev/zero HTTP/1.1\r\nHost: x\r\n\r\n")
 			synctest.Wait()
 		}
@@ -81,9 +81,9 @@ func TestUnreadGuestFilesBlockFurtherReads(t *testing.T) {
 			p <- far
 			t.Cleanup(func() { near.Close() })
 			conn = near
-			ask()
+			request()
 		}
-		ask()
+		request()
 		another()
 		for _, want := range []string{"HTTP/1.1 500 this node is sending too many large guest responses", "HTTP/1.1 200 OK"} {
 			another()
@@ -105,7 +105,7 @@ func TestStalledReaderIsDisconnected(t *testing.T) {
 		fmt.Fprint(conn, "GET /api2/json/nodes/n1/qemu HTTP/1.1\r\nHost: x\r\n\r\n")
 		time.Sleep(5 * time.Minute)
 		if n, err := io.Copy(io.Discard, conn); err != nil || n > 10_000 {
-			t.Errorf("%d bytes still came, %v", n, err)
+			t.Errorf("%d more bytes were received, %v", n, err)
 		}
 	})
 }

@@ -87,7 +87,7 @@ func TestASPICEViewerReachesOnlyItsGuestThroughAnotherNode(t *testing.T) {
 	c.spiceChannel(config)
 	want := []string{`QMP.expire_password {"protocol":"spice","time":"+30"}`, "SPICE.DialSPICE 102"}
 	if got := c.n2.Calls()[1:]; !slices.Equal(got, want) {
-		t.Errorf("n2 was asked for %q, want %q", got, want)
+		t.Errorf("n2 received %q, want %q", got, want)
 	}
 
 	for _, host := range []string{"n2", strings.Replace(config["host"].(string), ".102.", ".100.", 1)} {

@@ -46,27 +46,27 @@ func TestUploadIsStreamed(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer resp.Body.Close()
-		answer, err := io.ReadAll(resp.Body)
+		content, err := io.ReadAll(resp.Body)
 		if err != nil {
 			t.Fatal(err)
 		}
 		n.Settle() // once the file is being received, its task reports the errors
 		tasks := raw(t, srv, "GET "+api.Prefix+"/nodes/n1/tasks HTTP/1.0\r\n\r\n")
-		return resp.Status + " " + string(answer) + tasks
+		return resp.Status + " " + string(content) + tasks
 	}
 	large := strings.Repeat("x", 3<<20) // more than any other body may have
 	for _, c := range []struct{ name, query, body, want string }{
-		{"as Proxmox VE's clients do", "", form("content=iso", "checksum-algorithm=sha256", fmt.Sprintf("checksum=%x", sha256.Sum256([]byte(large))), "filename@a.iso="+large), "200 OK {\"data\":\"UPID:n1:"},
-		{"with all in the address", "?content=import&filename=b.raw", form("filename@b.raw=xyz"), "200 OK {\"data\":\"UPID:n1:"},
+		{"as sent by Proxmox VE's clients", "", form("content=iso", "checksum-algorithm=sha256", fmt.Sprintf("checksum=%x", sha256.Sum256([]byte(large))), "filename@a.iso="+large), "200 OK {\"data\":\"UPID:n1:"},
+		{"all parameters in the URL", "?content=import&filename=b.raw", form("filename@b.raw=xyz"), "200 OK {\"data\":\"UPID:n1:"},
 		{"two names", "?content=iso&filename=c.iso", form("filename@b.iso=x"), "conflicting values"},
 		{"no content", "", form("filename@c.iso=x"), `"content":"property is missing`},
-		{"another content", "", form("content=backup", "filename@a.iso="+large), `"content":"value 'backup'`},
+		{"a wrong content type", "", form("content=backup", "filename@a.iso="+large), `"content":"value 'backup'`},
 		{"an unknown field", "", form("content=iso", "colour=red", "filename@c.iso=x"), `"colour":"property is not defined`},
 		{"half a checksum", "", form("content=iso", "checksum=ab", "filename@c.iso=x"), "requires this property"},
-		{"a name that loses letters", "?overwrite=1", form("content=iso", "filename@é.iso=x"), "may be an unrelated file"},
+		{"a name with non-ASCII letters", "?overwrite=1", form("content=iso", "filename@é.iso=x"), "may be an unrelated file"},
 		{"no file", "", form("content=iso"), "no file was sent"},
-		{"something after the file", "", form("content=iso", "filename@c.iso=x", "checksum=ab"), "send the file last"},
-		{"half a file", "", strings.TrimSuffix(form("content=iso", "filename@c.iso="+large), "\r\n--border--\r\n"), "the upload was interrupted"},
+		{"a field after the file", "", form("content=iso", "filename@c.iso=x", "checksum=ab"), "send the file last"},
+		{"a truncated file", "", strings.TrimSuffix(form("content=iso", "filename@c.iso="+large), "\r\n--border--\r\n"), "the upload was interrupted"},
 		{"not a form", "", "hello", "no file was sent"},
 	} {
 		if got := upload(c.query, c.body); !strings.Contains(got, c.want) {
@@ -105,7 +105,7 @@ func TestExpectContinueSkipsRefusedUpload(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if answer, err := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK || !bytes.Contains(answer, []byte("tank")) {
-		t.Errorf("%s: %s, %v", resp.Status, answer, err)
+	if content, err := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK || !bytes.Contains(content, []byte("tank")) {
+		t.Errorf("%s: %s, %v", resp.Status, content, err)
 	}
 }

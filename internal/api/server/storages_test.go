@@ -27,7 +27,7 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 		"/nodes/n1/storage?content=images&format=1":     {"here enabled raw of raw,qcow2", "nas enabled raw of raw,qcow2"},
 		"/nodes/localhost/storage?storage=off&format=1": {"off"},
 	} {
-		var answer struct {
+		var decoded struct {
 			Data []struct {
 				Storage string
 				Enabled int
@@ -37,11 +37,11 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 				}
 			}
 		}
-		if err := json.Unmarshal([]byte(doRequest(t, srv, "GET "+path).body), &answer); err != nil {
+		if err := json.Unmarshal([]byte(doRequest(t, srv, "GET "+path).body), &decoded); err != nil {
 			t.Fatal(err)
 		}
 		var got []string
-		for _, s := range answer.Data {
+		for _, s := range decoded.Data {
 			line := s.Storage
 			if s.Enabled == 1 {
 				line += " enabled"

@@ -94,12 +94,12 @@ func TestAVNCShellRefusesInvalidRequests(t *testing.T) {
 	}
 	shell := nodeAddress("n2", doRequest(t, c.front, "POST /nodes/n2/vncshell", as("sam")).data)
 	terminal := nodeAddress("n2", doRequest(t, c.front, "POST /nodes/n2/termproxy", as("sam")).data)
-	for why, address := range map[string]string{
+	for name, address := range map[string]string{
 		"another size":       strings.Replace(shell, "-900x510", "-9000x5100", 1),
 		"a termproxy ticket": strings.Replace(terminal, "port=5900", "port=5901", 1),
 	} {
 		if ws, got := c.dial(address, as("sam")); ws != nil || got != "401 permission denied - invalid PVEVNC ticket" {
-			t.Errorf("%s: got %s", why, got)
+			t.Errorf("%s: got %s", name, got)
 		}
 	}
 	if calls := c.n2.Calls(); len(calls) > 0 {

@@ -204,7 +204,7 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 	}
 }
 
-func TestAMachineIsNotReinstalledUnlessAPersonAsks(t *testing.T) {
+func TestMachineIsNotReinstalledUnlessRequested(t *testing.T) {
 	overwriting := edited(t, `["sda"]`, "['sda']\noverwrite = true")
 	for _, mark := range []installer.Disk{{Label: "sauh-root"}, {PartLabel: "sauh-root"}} {
 		for disk := range 2 { // also if the disks have changed their names

@@ -144,7 +144,7 @@ func clearAcknowledged(checks []journal.LedgerCheck) {
 	}
 }
 
-func TestWhatWasNotMeasuredHasNoFigure(t *testing.T) {
+func TestUnmeasuredValuesHaveNoFigure(t *testing.T) {
 	for _, p := range judge(&journal.Run{}) {
 		if p.Measured != nil || p.Decisive != nil && p.Decisive.Measured != nil || p.Pass || len(p.Checks) == 0 {
 			t.Errorf("%s: measured %v, pass %v, %d checks", p.Name, p.Measured, p.Pass, len(p.Checks))

@@ -61,7 +61,7 @@ func TestAPollBelongsToAFaultIfItOverlapsOne(t *testing.T) {
 	}
 }
 
-func TestOnlyAFrozenProcessOrAWaitingTargetIsNoWriter(t *testing.T) {
+func TestOnlyFrozenProcessesAndWaitingTargetsAreNotWriters(t *testing.T) {
 	for name, c := range map[string]struct {
 		all  []qemuProcess
 		want int

@@ -180,7 +180,7 @@ sauh cluster certificate show => cloud.example.test.*Pebble.*script`)
 	first, due := serial(), time.Unix(s.service.ClusterCertificate().Renewal+1, 0)
 	s.address.Holder = "n2"
 	if s.service.RenewDue(t.Context(), due); serial() != first || s.service.ForName("n1") != nil {
-		t.Error("another node than the holder has renewed the certificate, or it is used for other names")
+		t.Error("a node other than the holder renewed the certificate, or it is used for other names")
 	}
 	s.address.Holder = "n1"
 	if s.service.RenewDue(t.Context(), due); serial() == first {
@@ -191,7 +191,7 @@ sauh cluster certificate show => cloud.example.test.*Pebble.*script`)
 	serial()
 	s.run("sauh cluster certificate revoke")
 	if s.service.RenewDue(t.Context(), due); s.service.ForName(s.address.Name) != nil {
-		t.Error("a revoked certificate has come back")
+		t.Error("a revoked certificate was renewed")
 	}
 
 	admin := api.WithUser(t.Context(), "admin@pve")

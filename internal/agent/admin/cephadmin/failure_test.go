@@ -74,21 +74,21 @@ func (f *failingNode) record(action string) {
 	f.actions = append(f.actions, fmt.Sprintf("%s in second %d", action, time.Since(f.start)/time.Second+1))
 }
 
-func TestCephIsToldOnlyOfANodeThatStaysUnreachable(t *testing.T) {
+func TestCephIsNotifiedOnlyIfANodeStaysUnreachable(t *testing.T) {
 	for name, c := range map[string]struct {
 		node failingNode
 		want []string
 	}{
-		"power loss":            {failingNode{}, []string{"election in second 2", "osd down 2 in second 4"}},
-		"another one leads":     {failingNode{follower: true}, []string{"election in second 2"}},
-		"the OSDs rejoin":       {failingNode{osdsRejoin: true}, []string{"election in second 2", "osd down 2 in second 4"}},
-		"nodown":                {failingNode{flags: "noout,nodown"}, []string{"election in second 2"}},
-		"no monitor":            {failingNode{noMonitor: true}, []string{"osd down 2 in second 4"}},
-		"only the agent hangs":  {failingNode{kernelRuns: true}, nil},
-		"the same, no monitor":  {failingNode{kernelRuns: true, noMonitor: true}, nil},
-		"outage of 1 s":         {failingNode{returnsAfter: time.Second}, nil},
-		"outage of 2 s":         {failingNode{returnsAfter: 2 * time.Second}, []string{"election in second 2"}},
-		"back during the check": {failingNode{noMonitor: true, returnsAfter: markDownAfter + dialTimeout}, nil},
+		"power loss":                       {failingNode{}, []string{"election in second 2", "osd down 2 in second 4"}},
+		"another monitor leads":            {failingNode{follower: true}, []string{"election in second 2"}},
+		"the OSDs rejoin":                  {failingNode{osdsRejoin: true}, []string{"election in second 2", "osd down 2 in second 4"}},
+		"nodown":                           {failingNode{flags: "noout,nodown"}, []string{"election in second 2"}},
+		"no monitor":                       {failingNode{noMonitor: true}, []string{"osd down 2 in second 4"}},
+		"only the agent hangs":             {failingNode{kernelRuns: true}, nil},
+		"only the agent hangs, no monitor": {failingNode{kernelRuns: true, noMonitor: true}, nil},
+		"outage of 1 s":                    {failingNode{returnsAfter: time.Second}, nil},
+		"outage of 2 s":                    {failingNode{returnsAfter: 2 * time.Second}, []string{"election in second 2"}},
+		"back during the check":            {failingNode{noMonitor: true, returnsAfter: markDownAfter + dialTimeout}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -38,7 +38,7 @@ func TestEachPoolStorageGetsBlocklistFencing(t *testing.T) {
 	n.Put(state.FenceCfgKey, "ceph: mine\n\tstorages fast\n\tuser fencer\n\n")
 	cover("ceph", "ceph: mine")
 	if got := n.Get(state.FenceCfgKey); !strings.Contains(got, "storages fast,ceph") || !strings.Contains(got, "user fencer") || strings.Contains(got, "blocklist") {
-		t.Errorf("a person's method became\n%s", got)
+		t.Errorf("the user-defined method became\n%s", got)
 	}
 }
 

@@ -39,7 +39,7 @@ rbd: foreign
 	both := []string{"profile rbd pool=vms", "profile rbd pool=vms namespace=two"}
 	for node, want := range map[string][]string{"n1": both, "n2": append(slices.Clone(both), "profile rbd pool=second")} {
 		if got := nodeCaps(all, node); !slices.Equal(got, want) {
-			t.Errorf("%s may %q, want %q", node, got, want)
+			t.Errorf("%s has the capabilities %q, want %q", node, got, want)
 		}
 	}
 	users := map[string]string{"vms": "sauh.node.n1", "more": "sauh.node.n1", "second": "sauh.node.n1", "old": "sauh-old", "foreign": "sauh.nodes"}
@@ -64,7 +64,7 @@ func TestNodeCapsOnlyGrowWhileAgentRuns(t *testing.T) {
 	} {
 		all, lacks := k.with(x.ceph, strings.Fields(x.more))
 		if got := strings.Join(all, " "); got != x.want || lacks != x.lacks {
-			t.Errorf("%q more in %s: %q, %v, want %q, %v", x.more, x.ceph, got, lacks, x.want, x.lacks)
+			t.Errorf("adding %q in %s: %q, %v, want %q, %v", x.more, x.ceph, got, lacks, x.want, x.lacks)
 		}
 		k.fsid, k.caps = x.ceph, all
 	}
@@ -100,7 +100,7 @@ func TestKeyOfRemovedNodeIsRevoked(t *testing.T) {
 		}
 	}
 	if got, want := f["client.sauh.node.n3"], "mon; profile rbd; osd; profile rbd pool=vms; mgr; profile rbd pool=vms"; got != want {
-		t.Errorf("it may %q, want %q", got, want)
+		t.Errorf("got the capabilities %q, want %q", got, want)
 	}
 	for _, owner := range []string{"sauh.node.n1", "sauh.node.n2", "admin"} {
 		f["client.sauh.disk.1a2b."+owner] = ""
@@ -111,6 +111,6 @@ func TestKeyOfRemovedNodeIsRevoked(t *testing.T) {
 	})
 	slices.Sort(gone)
 	if err != nil || !slices.Equal(gone, []string{"client.sauh.disk.1a2b.sauh.node.n2", "client.sauh.node.n2"}) || len(f) != 8 {
-		t.Errorf("%q are gone of %v: %v", gone, f, err)
+		t.Errorf("removed %q, remaining %v: %v", gone, f, err)
 	}
 }

@@ -20,13 +20,13 @@ func TestALostNodeIsTakenOutOfCeph(t *testing.T) {
 		refused                error
 	}{
 		"lost":                    {"n3", `"n1"`, "down", "active+undersized", false, all, nil},
-		"its monitor runs":        {"n3", `"n1","n3"`, "down", "active+clean", true, "", model.ErrBusy},
-		"an OSD runs":             {"n3", `"n1"`, "up", "active+clean", true, "", model.ErrBusy},
-		"it has the only copy":    {"n3", `"n1"`, "down", "down", false, "", model.ErrBusy},
-		"and its disks are burnt": {"n3", `"n1"`, "down", "down", true, all, nil},
-		"not known":               {"n4", `"n1"`, "down", "active+clean", false, "", model.ErrNotFound},
+		"its monitor is running":  {"n3", `"n1","n3"`, "down", "active+clean", true, "", model.ErrBusy},
+		"an OSD is running":       {"n3", `"n1"`, "up", "active+clean", true, "", model.ErrBusy},
+		"it has the only replica": {"n3", `"n1"`, "down", "down", false, "", model.ErrBusy},
+		"its disks are lost":      {"n3", `"n1"`, "down", "down", true, all, nil},
+		"unknown node":            {"n4", `"n1"`, "down", "active+clean", false, "", model.ErrNotFound},
 	} {
-		ask := func(_ context.Context, command ...string) ([]byte, error) {
+		run := func(_ context.Context, command ...string) ([]byte, error) {
 			return map[string][]byte{
 				"quorum_status": fmt.Appendf(nil, `{"quorum_names":[%s],"monmap":{"mons":[{"name":"n1","public_addr":"10.0.2.1:6789/0"},{"name":"n3","public_addr":"10.0.2.3:6789/0"}]}}`, c.quorum),
 				"osd tree": fmt.Appendf(nil, `{"nodes":[{"id":-1,"type":"root","children":[-2,-3]},{"id":-2,"name":"n1","type":"host","children":[0]},{"id":0,"type":"osd","status":"up"},
@@ -34,7 +34,7 @@ func TestALostNodeIsTakenOutOfCeph(t *testing.T) {
 				"status": fmt.Appendf(nil, `{"pgmap":{"pgs_by_state":[{"state_name":%q,"count":16}],"num_pgs":16}}`, c.pgs),
 			}[strings.Join(command, " ")], nil
 		}
-		mon, commands, err := planNodeRemoval(t.Context(), ask, c.node, c.force)
+		mon, commands, err := planNodeRemoval(t.Context(), run, c.node, c.force)
 		var got []string
 		for _, command := range commands {
 			got = append(got, strings.Join(command, " "))
@@ -46,8 +46,8 @@ func TestALostNodeIsTakenOutOfCeph(t *testing.T) {
 }
 
 func TestALostNodeIsFoundUnderItsHostName(t *testing.T) {
-	ask := func(_ context.Context, command ...string) ([]byte, error) {
-		answer, ok := map[string]string{
+	run := func(_ context.Context, command ...string) ([]byte, error) {
+		output, ok := map[string]string{
 			"quorum_status":                     `{}`,
 			"config-key get sauh/crush-host/n3": "rack2-srv7",
 			"osd tree": `{"nodes":[{"id":-2,"name":"rack2-srv7","type":"host","children":[2]},{"id":2,"type":"osd"},
@@ -56,14 +56,14 @@ func TestALostNodeIsFoundUnderItsHostName(t *testing.T) {
 		if !ok {
 			return nil, &ceph.Refusal{Reason: "no such key"}
 		}
-		return []byte(answer), nil
+		return []byte(output), nil
 	}
 	for node, want := range map[string]string{
 		"n3": "[[osd purge 2 --yes-i-really-mean-it] [osd crush remove rack2-srv7] [config-key rm sauh/crush-host/n3] " +
 			"[auth rm mgr.n3]]",
 		"n2": "[[osd purge 1 --yes-i-really-mean-it] [osd crush remove n2] [auth rm mgr.n2]]",
 	} {
-		if _, got, err := planNodeRemoval(t.Context(), ask, node, true); err != nil || fmt.Sprint(got) != want {
+		if _, got, err := planNodeRemoval(t.Context(), run, node, true); err != nil || fmt.Sprint(got) != want {
 			t.Errorf("%s: %v, %v", node, got, err)
 		}
 	}

@@ -32,16 +32,16 @@ func TestOnlyARunningOSDIsScrubbed(t *testing.T) {
 		{1, false, "osd tree", model.ErrUnavailable},
 		{2, false, "osd tree", model.ErrNotFound},
 	} {
-		ask, last := recorder()
-		if err := scrub(t.Context(), ask, c.id, c.deep); !errors.Is(err, c.err) || *last != c.last {
+		run, last := recorder()
+		if err := scrub(t.Context(), run, c.id, c.deep); !errors.Is(err, c.err) || *last != c.last {
 			t.Errorf("%+v: got %v after %q", c, err, *last)
 		}
 	}
 }
 
 func TestTheAutoscaleModeOfAPoolIsApplied(t *testing.T) {
-	ask, last := recorder()
-	testutil.Must(t, setPool(t.Context(), ask, nil, api.CephPool{Name: "vms", Autoscale: "off"}))
+	run, last := recorder()
+	testutil.Must(t, setPool(t.Context(), run, nil, api.CephPool{Name: "vms", Autoscale: "off"}))
 	if want := "osd pool set vms pg_autoscale_mode off"; *last != want {
 		t.Errorf("got %q, want %q", *last, want)
 	}

@@ -10,16 +10,16 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestASetupStepIsRepeatedOnlyWhileCephGivesNoAnswer(t *testing.T) {
-	refused, away := &ceph.Refusal{Reason: "no such rule"}, storage.Unreachablef("storage ceph is not responding")
+func TestSetupStepIsRetriedOnlyWhileCephIsUnresponsive(t *testing.T) {
+	refused, unreachable := &ceph.Refusal{Reason: "no such rule"}, storage.Unreachablef("storage ceph is not responding")
 	for name, c := range map[string]struct {
 		results []error // the last one repeats
 		want    error
 		calls   int
 	}{
-		"slow, then done": {[]error{ceph.ErrUnresponsive, away, nil}, nil, 3},
-		"refused":         {[]error{away, refused}, refused, 2},
-		"never answers":   {[]error{ceph.ErrUnresponsive}, ceph.ErrUnresponsive, setupAttempts},
+		"slow, then done": {[]error{ceph.ErrUnresponsive, unreachable, nil}, nil, 3},
+		"refused":         {[]error{unreachable, refused}, refused, 2},
+		"never responds":  {[]error{ceph.ErrUnresponsive}, ceph.ErrUnresponsive, setupAttempts},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			calls, logged := 0, 0

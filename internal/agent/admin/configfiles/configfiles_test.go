@@ -190,7 +190,7 @@ func TestGuestKeepsItsDisksWhenItsFileIsDeletedAndRewritten(t *testing.T) {
 		t.Errorf("for a node that does not exist: %v", err)
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), conf100, "100.old"); !errors.Is(err, configfs.ErrFixed) {
-		t.Errorf("renamed away: %v", err)
+		t.Errorf("rename to another name: %v", err)
 	}
 }
 
@@ -245,7 +245,7 @@ func TestFilesAreValidatedLikeCommands(t *testing.T) {
 		}
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), "storage.cfg", "storage.old"); !errors.Is(err, configfs.ErrCopy) {
-		t.Errorf("renamed away: %v", err)
+		t.Errorf("rename to another name: %v", err)
 	}
 	if err := n.Member.ConfigFiles.Rename(t.Context(), "notes", "datacenter.cfg"); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("renamed to a file that Sauh reads: %v", err)
@@ -262,7 +262,7 @@ func TestFilesAreValidatedLikeCommands(t *testing.T) {
 }
 
 // errStorage stands for any error from a storage.
-var errStorage = errors.New("the storage's own")
+var errStorage = errors.New("storage error")
 
 func TestWriteConflictsWithAConcurrentWrite(t *testing.T) {
 	n := agenttest.NewNode(t)
@@ -279,7 +279,7 @@ func TestWriteConflictsWithAConcurrentWrite(t *testing.T) {
 	n.Store.OnTxn(func(store.Txn) error { return once() })
 	testutil.Must(t, write(n, "notes", "four\n"))
 	if got := n.Get("config/notes"); got != "four\n" {
-		t.Errorf("it says %q", got)
+		t.Errorf("the file contains %q", got)
 	}
 	n.Store.OnTxn(func(store.Txn) error { return store.ErrNoQuorum })
 	if err := write(n, "notes", "five\n"); !errors.Is(err, model.ErrNoQuorum) {
@@ -329,7 +329,7 @@ func TestAgentMountsTheConfigurationUntilItStops(t *testing.T) {
 	var log lockedBuffer
 	n.Member.Log = slog.New(slog.NewTextHandler(&log, nil))
 	n.Member.MountConfig(n.Agent)
-	testutil.Eventually(t, "it is mounted", func() bool { _, err := sh(t, dir, "test -e .version"); return err == nil })
+	testutil.Eventually(t, "the file system is mounted", func() bool { _, err := sh(t, dir, "test -e .version"); return err == nil })
 
 	if out, err := sh(t, dir, "sed -i s/64/128/ qemu-server/100.conf && cat "+conf100); err != nil || out != "memory: 128\n" {
 		t.Errorf("%v %s", err, out)
@@ -350,8 +350,8 @@ func TestAgentMountsTheConfigurationUntilItStops(t *testing.T) {
 	}
 	n.Store.SetQuorate(true)
 	n.Close()
-	if there, err := sys.MountedOn(dir); err != nil || there.Type != "" {
-		t.Errorf("it is still mounted: %v %v", there, err)
+	if mount, err := sys.MountedOn(dir); err != nil || mount.Type != "" {
+		t.Errorf("the file system is still mounted: %v %v", mount, err)
 	}
 }
 

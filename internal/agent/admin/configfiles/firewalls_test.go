@@ -14,9 +14,9 @@ import (
 
 func TestFirewallEditsAreValidatedLikeFiles(t *testing.T) {
 	n := agenttest.NewNode(t)
-	walls := n.Member.Backend.Firewalls
+	firewalls := n.Member.Backend.Firewalls
 	edit := func(id model.VMID, digest string, f func(*firewall.File) error) error {
-		return walls.EditFirewall(t.Context(), firewall.Owner{VMID: id}, digest, f)
+		return firewalls.EditFirewall(t.Context(), firewall.Owner{VMID: id}, digest, f)
 	}
 	testutil.Must(t, edit(0, "", func(f *firewall.File) error { return f.AddGroup(firewall.Group{Name: "web"}) }))
 	rule := func(action string) func(f *firewall.File) error {
@@ -36,14 +36,14 @@ func TestFirewallEditsAreValidatedLikeFiles(t *testing.T) {
 	}{
 		{"a group that does not exist", edit(100, "", rule("db")), model.ErrInvalid},
 		{"another digest", edit(100, strings.Repeat("0", 40), rule("web")), model.ErrConflict},
-		{"a group that a guest names taken away", edit(0, "", func(f *firewall.File) error { f.Groups = nil; return nil }), model.ErrBusy},
+		{"removal of a group that a guest uses", edit(0, "", func(f *firewall.File) error { f.Groups = nil; return nil }), model.ErrBusy},
 	} {
 		if !errors.Is(c.err, c.want) {
 			t.Errorf("%s: %v", c.what, c.err)
 		}
 	}
-	f, digest, err := walls.Firewall(firewall.Owner{VMID: 100})
+	f, digest, err := firewalls.Firewall(firewall.Owner{VMID: 100})
 	if err != nil || len(f.Rules) != 1 || edit(100, digest, rule("web")) != nil {
-		t.Errorf("it reads %+v: %v", f, err)
+		t.Errorf("read %+v: %v", f, err)
 	}
 }

@@ -109,7 +109,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 			t.Errorf("%s: warnings %q, want %q", path, got, want)
 		}
 		if got := complaints(n); !strings.Contains(got, want) {
-			t.Errorf("%s: complaints %q, want %q", path, got, want)
+			t.Errorf("%s: findings %q, want %q", path, got, want)
 		}
 		empty := "# nothing for vzdump to do\n"
 		if path == "user.cfg" {
@@ -117,7 +117,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		}
 		testutil.Must(t, write(n, path, empty))
 		if got := complaints(n); got != "" {
-			t.Fatalf("%s without settings: complaints %q", path, got)
+			t.Fatalf("%s without settings: findings %q", path, got)
 		}
 	}
 }

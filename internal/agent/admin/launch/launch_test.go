@@ -172,7 +172,7 @@ func TestASelfServiceUserLaunchesWithinTheirPrivilegesAndQuota(t *testing.T) {
 	userData := testutil.Value(f.Member.Backend.CloudInit.CloudInitText(t.Context(), 101, "user"))(t)
 	for _, want := range []string{"ssh_pwauth: true", "name: debian\n  hashed_passwd: ", "PasswordAuthentication yes"} {
 		if !strings.Contains(userData, want) {
-			t.Errorf("SSH does not accept the password from its start; %q is missing:\n%s", want, userData)
+			t.Errorf("SSH does not accept the password on first boot; %q is missing:\n%s", want, userData)
 		}
 	}
 	_, _, err = f.launch(vm)

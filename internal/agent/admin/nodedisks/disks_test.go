@@ -26,7 +26,7 @@ type rig struct {
 	disks   *nodedisks.Disks
 	root    string
 	list    []api.BlockDevice
-	answers map[string]string // by the first two words of the command line
+	outputs map[string]string // by the first two words of the command line
 	changes []string
 	errs    []error // of the next changes
 	during  func(command string)
@@ -34,7 +34,7 @@ type rig struct {
 
 func newRig(t *testing.T) *rig {
 	t.Helper()
-	r := &rig{Node: agenttest.NewNode(t), root: t.TempDir(), answers: map[string]string{}}
+	r := &rig{Node: agenttest.NewNode(t), root: t.TempDir(), outputs: map[string]string{}}
 	r.list = []api.BlockDevice{{Path: filepath.Join(r.root, "sdb")}}
 	testutil.Must(t, os.WriteFile(r.disk(), nil, 0o600))
 	r.disks = nodedisks.New(nodedisks.Deps{Node: r.Member.Name, Tasks: r.Agent.Tasks, Storages: r.Member.Storages})
@@ -53,7 +53,7 @@ func newRig(t *testing.T) *rig {
 				return nil, err
 			}
 		}
-		return []byte(strings.ReplaceAll(r.answers[command], "DISK", r.disk())), nil
+		return []byte(strings.ReplaceAll(r.outputs[command], "DISK", r.disk())), nil
 	})
 	return r
 }
@@ -107,8 +107,8 @@ func TestADiskInUseIsNeitherWipedNorReused(t *testing.T) {
 		"sdb1 is in use: it is mounted": func(r *rig) {
 			r.list[0].Partitions = []api.BlockDevice{{Path: r.disk() + "1", Mounted: true}}
 		},
-		"ZFS pool tank":    func(r *rig) { r.list[0].Use, r.answers["zpool status"] = "ZFS", tankStatus },
-		"volume group vms": func(r *rig) { r.list[0].Use, r.answers["lvm pvs"] = "LVM", oneGroup },
+		"ZFS pool tank":    func(r *rig) { r.list[0].Use, r.outputs["zpool status"] = "ZFS", tankStatus },
+		"volume group vms": func(r *rig) { r.list[0].Use, r.outputs["lvm pvs"] = "LVM", oneGroup },
 		"Ceph OSD 7": func(r *rig) {
 			dir := filepath.Join(r.root, "var/lib/ceph/osd/ceph-7")
 			testutil.Must(r.T, errors.Join(os.MkdirAll(dir, 0o755), os.Symlink(r.disk(), dir+"/block")))
@@ -137,7 +137,7 @@ func TestAPoolNeedsAnEmptyDiskAndAFreeName(t *testing.T) {
 	}
 	r.Put(state.StorageCfgKey, "zfspool: tank\n\tpool other\n")
 	r.wantRefusal(r.createTank(), "a different storage named tank")
-	r.answers["wipefs --no-act"] = "ext4 filesystem\n"
+	r.outputs["wipefs --no-act"] = "ext4 filesystem\n"
 	r.wantRefusal(r.createTank(), "is not empty (ext4)")
 }
 
@@ -149,7 +149,7 @@ func TestAPoolJoinsAndLeavesTheStorageOfOtherNodes(t *testing.T) {
 	if got := r.Get(state.StorageCfgKey); !strings.Contains(got, "nodes "+r.Member.Name+",z2,z3\n") {
 		t.Errorf("storage.cfg after creating the pool:\n%s", got)
 	}
-	r.answers["zpool status"] = tankStatus
+	r.outputs["zpool status"] = tankStatus
 	testutil.Must(t, r.Run(r.disks.DestroyDiskPool(t.Context(),
 		api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank", CleanupConfig: true})))
 	if got := r.Get(state.StorageCfgKey); !strings.Contains(got, "nodes z2,z3\n") {
@@ -165,12 +165,12 @@ func TestACancelledCreationLeavesNoPool(t *testing.T) {
 	r.during = func(command string) {
 		switch command {
 		case "zpool create":
-			r.answers["zpool status"] = tankStatus
+			r.outputs["zpool status"] = tankStatus
 			if err := r.Agent.Tasks.CancelTask(t.Context(), <-started); err != nil {
 				t.Error(err)
 			}
 		case "zpool destroy":
-			delete(r.answers, "zpool status")
+			delete(r.outputs, "zpool status")
 		}
 	}
 	upid, err := r.disks.CreateDiskPool(t.Context(), api.NewDiskPool{
@@ -189,7 +189,7 @@ func TestACancelledCreationLeavesNoPool(t *testing.T) {
 
 func TestAPoolThatIsBrieflyBusyIsDestroyed(t *testing.T) {
 	r := newRig(t)
-	r.answers["zpool status"] = tankStatus
+	r.outputs["zpool status"] = tankStatus
 	r.errs = []error{errors.New("cannot destroy 'tank': pool is busy")}
 	testutil.Must(t, r.Run(r.disks.DestroyDiskPool(t.Context(), api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank"})))
 	r.wantChanges("zpool destroy tank", "zpool destroy tank")
@@ -197,7 +197,7 @@ func TestAPoolThatIsBrieflyBusyIsDestroyed(t *testing.T) {
 
 func TestAPoolWithVolumesIsNotDestroyed(t *testing.T) {
 	r := newRig(t)
-	r.answers = map[string]string{
+	r.outputs = map[string]string{
 		"zpool status": tankStatus, "zfs list": "tank\tnone\ntank/vms/vm-100-disk-0\t-\n", "lvm pvs": oneGroup,
 		"lvm lvs": `{"report":[{"lv":[{"vg_name":"vms","lv_name":"data","lv_attr":"twi-a-tz--"},
 			{"vg_name":"vms","lv_name":"vm-101-disk-0","pool_lv":"data"}]}]}`,
@@ -220,7 +220,7 @@ func TestAPoolWithVolumesIsNotDestroyed(t *testing.T) {
 
 func TestAThinPoolFillsItsOwnVolumeGroup(t *testing.T) {
 	r := newRig(t)
-	r.answers["lvm pvs"] = `{"report":[{"pv":[]}]}`
+	r.outputs["lvm pvs"] = `{"report":[{"pv":[]}]}`
 	testutil.Must(t, r.Run(r.disks.CreateDiskPool(t.Context(),
 		api.NewDiskPool{Kind: api.PoolLVMThin, Name: "thin", Devices: []string{r.disk()}})))
 	r.wantChanges("wipefs --all DISK", "lvm vgcreate thin DISK",
@@ -252,19 +252,19 @@ func TestAPartitionOfAGuestsDiskIsNotWiped(t *testing.T) {
 	r.wantRefusal(r.Run(r.disks.WipeDisk(t.Context(), r.disk()+"1")), "the configuration of guest 100 refers to it")
 }
 
-func TestDestroyingAPoolSparesWhatItCannotVouchFor(t *testing.T) {
+func TestDestroyingAPoolSparesUnverifiedData(t *testing.T) {
 	r := newRig(t)
 	destroy := func() error {
 		return r.Run(r.disks.DestroyDiskPool(t.Context(),
 			api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank", CleanupDisks: true}))
 	}
 	r.Put(state.StorageCfgKey, "dir: files\n\tpath /tank/files\n")
-	r.answers["zpool status"] = strings.Replace(tankStatus, "DISK ONLINE", "DISK FAULTED", 1)
+	r.outputs["zpool status"] = strings.Replace(tankStatus, "DISK ONLINE", "DISK FAULTED", 1)
 	for _, dataset := range []string{"tank/files\tlegacy\tyes\n", "tank/files\t/tank/files\tno\n"} {
-		r.answers["zfs list"] = dataset
+		r.outputs["zfs list"] = dataset
 		r.wantRefusal(destroy(), "dataset tank/files cannot be checked")
 	}
-	r.answers["zfs list"] = "tank\tnone\tno\n"
+	r.outputs["zfs list"] = "tank\tnone\tno\n"
 	testutil.Must(t, destroy())
 	r.wantChanges("zpool destroy tank")
 }
@@ -277,7 +277,7 @@ func TestTheDisksOfATaskAreWatchedWhileItChangesThem(t *testing.T) {
 	})
 	testutil.Must(t, r.Run(r.disks.CreateDiskPool(t.Context(),
 		api.NewDiskPool{Kind: api.PoolZFS, Name: "tank", Devices: []string{r.disk()}, RAIDLevel: "single"})))
-	r.answers["zpool status"] = tankStatus
+	r.outputs["zpool status"] = tankStatus
 	testutil.Must(t, r.Run(r.disks.DestroyDiskPool(t.Context(), api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank"})))
 	r.wantChanges("watch sdb", "wipefs --all DISK", "zpool create -o ashift=12 -O compression=on tank DISK", "stop",
 		"watch sdb", "zpool destroy tank", "stop")

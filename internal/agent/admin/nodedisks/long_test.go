@@ -44,7 +44,7 @@ func runSlowly(t *testing.T, programs, minutes int, tick func(context.Context)) 
 func TestATaskTakesAsLongAsItAdvances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if err := runSlowly(t, 1, 120, storage.Advanced); err != nil {
-			t.Errorf("one program that writes: %v", err)
+			t.Errorf("one program with continuous output: %v", err)
 		}
 		if err := runSlowly(t, 40, 1, func(context.Context) {}); err != nil {
 			t.Errorf("many programs: %v", err)

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestWearoutIsTheEnduranceThatIsLeft(t *testing.T) {
+func TestWearoutIsTheRemainingEndurance(t *testing.T) {
 	for report, want := range map[string]*int{
 		`{"nvme_smart_health_information_log":{"percentage_used":0}}`:                      new(100),
 		`{"nvme_smart_health_information_log":{"percentage_used":130}}`:                    new(0),

@@ -43,10 +43,10 @@ func TestAReplacedAddressIsSwitchedToOnlyAfterItsTrial(t *testing.T) {
 		refusal error
 		want    string
 	}{
-		"it works":                {"10.0.1.11", from("10.0.1.1"), nil, "announce, switch 10.0.1.11 10.0.2.1, release"},
-		"it is the first to move": {"10.7.1.1", from("10.7.1.1"), nil, "announce, switch 10.7.1.1 10.0.2.1, release"},
-		"it reaches no node":      {"10.0.1.11", from("10.0.1.11"), nil, "announce, release"},
-		"a monitor uses the old":  {"10.0.1.11", nil, errors.New("bound"), ""},
+		"it works":               {"10.0.1.11", from("10.0.1.1"), nil, "announce, switch 10.0.1.11 10.0.2.1, release"},
+		"it is renumbered first": {"10.7.1.1", from("10.7.1.1"), nil, "announce, switch 10.7.1.1 10.0.2.1, release"},
+		"it reaches no node":     {"10.0.1.11", from("10.0.1.11"), nil, "announce, release"},
+		"a monitor uses the old": {"10.0.1.11", nil, errors.New("bound"), ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n, log := newNode(t), &addressLog{refusal: c.refusal}

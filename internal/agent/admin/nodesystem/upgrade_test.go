@@ -42,7 +42,7 @@ printf 'E: no space left\nE: sub-process failed'; exit 100`} {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	if err := s.Upgrade(ctx, "job", true, func(string, ...any) { cancel() }); ctx.Err() == nil || !s.AptRuns() {
-		t.Fatalf("APT does not run after its caller has left: %v", err)
+		t.Fatalf("APT stopped when its caller was cancelled: %v", err)
 	}
 	testutil.Must(t, os.WriteFile(dir+"/go", nil, 0o644))
 	var log strings.Builder

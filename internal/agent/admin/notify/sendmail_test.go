@@ -63,7 +63,7 @@ func TestSendmailGetsTheSenderTheRecipientsAndTheTemplatesText(t *testing.T) {
 	unused := !n.UsesSendmail()
 	n.add(core.TypeMatcher, "all", "target", "local")
 	if !unused || !n.UsesSendmail() {
-		t.Error("sendmail must count as used from when a matcher has such a target")
+		t.Error("sendmail must count as used once a matcher has a sendmail target")
 	}
 
 	n.Sendmail += "-missing"

@@ -115,7 +115,7 @@ func TestAnInterruptedRemovalOfThousandsOfGuestsContinues(t *testing.T) {
 	}
 }
 
-func TestANodeThatIsAliveIsNotRemoved(t *testing.T) {
+func TestRunningNodeIsNotRemoved(t *testing.T) {
 	n := newLost(t)
 	refused(t, n.Member.Membership.DropNode(t.Context(), "n2"), "`sauh cluster remove n2 --force`")
 	n.seen.Back = true
@@ -182,17 +182,17 @@ func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T
 
 func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
 	n, now := newLost(t), time.Now()
-	works := func(signer access.Keys) bool {
+	accepted := func(signer access.Keys) bool {
 		keys := testutil.Value(n.Member.Backend.Access.AccessDB())(t).Keys
 		_, err := keys.Verify(signer.Ticket(access.Session{User: access.Root}, "", now), func(string) string { return "" }, now)
 		return err == nil
 	}
 	known := testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)
-	if !works(known) {
+	if !accepted(known) {
 		t.Fatal("a ticket is refused before the removal")
 	}
 	testutil.Must(t, n.remove())
-	if works(known) || !works(testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)) {
+	if accepted(known) || !accepted(testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)) {
 		t.Error("the old key still works, or the new one does not")
 	}
 }

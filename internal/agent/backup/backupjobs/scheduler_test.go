@@ -100,8 +100,8 @@ func (c *cluster) start(name string) {
 			}
 			return t, err
 		},
-		Start: func(asked context.Context, o vzdump.Options) (string, error) {
-			upid, duration, fails := c.begin(name, api.UserOf(asked), o)
+		Start: func(reqCtx context.Context, o vzdump.Options) (string, error) {
+			upid, duration, fails := c.begin(name, api.UserOf(reqCtx), o)
 			wg.Go(func() {
 				status := "interrupted"
 				if wait.Sleep(ctx, duration) {
@@ -198,7 +198,7 @@ func TestAJobIsRestrictedToItsNode(t *testing.T) {
 		c.expect("20 n2 [101] config", "n2 error", "node n2: guest 100: disk full")
 		got := c.nodes["n1"].Complaints()
 		if len(got) != 2 || got[0].Code != doctor.BackupsIgnored || got[1].Code != doctor.BackupFails {
-			c.t.Errorf("the complaints are %+v", got)
+			c.t.Errorf("the findings are %+v", got)
 		}
 		if j := c.job(); j.LastSuccess != j.LastRun-600 {
 			c.t.Errorf("got %+v", j)

@@ -52,7 +52,7 @@ func wantRelations(t *testing.T, n *agenttest.Node, want string) {
 	}
 }
 
-func TestBackupsOfEarlierReleasesAreAssignedOnlyWhereThatIsCertain(t *testing.T) {
+func TestBackupsOfEarlierReleasesAreAssignedOnlyIfUnambiguous(t *testing.T) {
 	created := fmt.Sprintf("meta: ctime=%d\n", time.Date(2026, 1, 3, 0, 0, 0, 0, time.Local).Unix())
 	for name, tc := range map[string]struct {
 		deleted        string // "before" or "after" the guest's creation
@@ -141,7 +141,7 @@ sauh acl add /storage/nas joe@pve PVEDatastoreUser`)
 	wantRelations(t, n, "UP")
 	want("after the comparison", false, true)
 	testutil.Must(t, n.DestroyGuest(200))
-	want("after the guest's end", false, true)
+	want("after the guest is destroyed", false, true)
 }
 
 // readOnly is a storage that cannot record the identities of its backups.
@@ -166,7 +166,7 @@ func TestAMatchCountsWhileTheStorageCannotRecordIt(t *testing.T) {
 	wantRelations(t, n, "UF") // so the match was recorded later
 }
 
-func TestNoBackupIsAssignedOrPrunedByItsTimeAlone(t *testing.T) {
+func TestNoBackupIsAssignedOrPrunedOnlyByItsTime(t *testing.T) {
 	n, _ := withArchives(t, "", archiveName(200, 1), archiveName(200, 2)) // they are corrupt
 	n.Put(model.VMIDPrefix+"200", "n1")
 	n.Put(model.GuestConfigKey("n1", 200), mac1)

@@ -189,9 +189,9 @@ func TestARepositoryIsListedOnceUntilItChanges(t *testing.T) {
 	release := make(chan struct{})
 	e.set(func(context.Context) error { <-release; return nil })
 
-	impatient, cancel := context.WithTimeout(t.Context(), 0)
+	expired, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
-	_, err := n.Member.Backups.List(impatient, "vault")
+	_, err := n.Member.Backups.List(expired, "vault")
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, "vault is not responding")
 	var wg sync.WaitGroup
 	for range 5 {

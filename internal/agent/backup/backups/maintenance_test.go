@@ -58,13 +58,13 @@ func TestOnlyOneNodeMaintainsARepository(t *testing.T) {
 	e.set(func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
 	ended := make(chan error, 1)
 	go func() { ended <- n.Member.Backups.Maintain(t.Context(), "vault", time.Now()) }()
-	testutil.Eventually(t, "the first node maintains", func() bool { return e.count("Maintain") == 1 })
+	testutil.Eventually(t, "the first node starts maintenance", func() bool { return e.count("Maintain") == 1 })
 	e.set(nil)
 	testutil.Must(t, n.Run(other.StartDelete(t.Context(), "vault:backup/vm/100/a"))) // it must not wait for the lock
 	n.Sync()
 	testutil.Must(t, other.Maintain(t.Context(), "vault", time.Now().Add(2*time.Hour)))
 	if e.count("Maintain") != 1 {
-		t.Fatal("two nodes maintain at once")
+		t.Fatal("two nodes run maintenance concurrently")
 	}
 
 	first.lapsed.Store(true)
@@ -95,11 +95,11 @@ func TestAFailedMaintenanceIsSentDailyAndShownUntilItSucceeds(t *testing.T) {
 		sent = append(sent, n)
 		return nil
 	}
-	after := func(d time.Duration, notifications, complaints int) {
+	after := func(d time.Duration, notifications, findings int) {
 		t.Helper()
 		now = now.Add(d)
 		err := catalog.Maintain(t.Context(), "vault", now)
-		if n.Sync(); len(sent) != notifications || len(catalog.Complaints()) != complaints {
+		if n.Sync(); len(sent) != notifications || len(catalog.Complaints()) != findings {
 			t.Fatalf("after %v: sent %v, and doctor has %v", err, sent, catalog.Complaints())
 		}
 	}

@@ -134,7 +134,7 @@ sauh net forward remove 8080
 sauh backup restore VOLUME --force => keeps its current settings; not restored: the port forward tcp/8080$`)
 }
 
-func TestWhatCannotBeRestoredIsNamed(t *testing.T) {
+func TestUnrestorableSettingsAreReported(t *testing.T) {
 	f := newFixture(t)
 	f.run(`
 sauh vm destroy 100 --purge
@@ -154,7 +154,7 @@ sauh pool remove shop`)
 	}
 }
 
-func TestARestoreSetsOnlyWhatItsCallerMay(t *testing.T) {
+func TestRestoreRespectsTheCallersPrivileges(t *testing.T) {
 	f := newFixture(t)
 	f.run(`
 sauh vm destroy 100 --purge

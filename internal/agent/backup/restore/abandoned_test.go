@@ -190,7 +190,7 @@ func TestAVolumeIsDeletedIfItsRestoreCannotListItInTheStore(t *testing.T) {
 	n.Store.OnTxn(nil)
 	n.sweep()
 	if got := n.Volumes("all"); len(got) > 0 || len(n.incomplete()) > 0 {
-		t.Errorf("left are %q and the keys %v", got, n.incomplete())
+		t.Errorf("left over: %q and the keys %v", got, n.incomplete())
 	}
 }
 

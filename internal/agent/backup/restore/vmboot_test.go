@@ -33,9 +33,9 @@ func TestRegistersDistinguishKernelsFromFirmware(t *testing.T) {
 func TestABootNeedsASystemThatStaysAlive(t *testing.T) {
 	// Each letter is five seconds: firmware, a busy kernel, idle, a user program. A capital letter writes to the disk.
 	for _, tc := range []struct {
-		history string
-		booted  bool
-		says    string
+		history  string
+		booted   bool
+		wantText string
 	}{
 		{"fFfffffffffffffff", false, "no operating system had started"},
 		{"fkuUii", true, "wrote to its disks"},
@@ -55,7 +55,7 @@ func TestABootNeedsASystemThatStaysAlive(t *testing.T) {
 			s.cpuActivity = cpuActivity{kernel: state == "k" || state == "i", idle: state == "i", user: state == "u"}
 			w.add(time.Duration(i+1)*5*time.Second, s)
 		}
-		if w.booted(readOnlyTime) != tc.booted || !strings.Contains(w.describe(), tc.says) {
+		if w.booted(readOnlyTime) != tc.booted || !strings.Contains(w.describe(), tc.wantText) {
 			t.Errorf("%s: booted is %t: %s", tc.history, w.booted(readOnlyTime), w.describe())
 		}
 	}

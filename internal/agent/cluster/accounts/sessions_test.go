@@ -200,7 +200,7 @@ func TestSessionsEndOnEveryNodeWithTheirStreams(t *testing.T) {
 	p := newPair(t)
 	p.addUser("bystander@pve")
 	bystander := p.logIn("bystander@pve", clitest.Stdin)
-	byHand := func(old, next string) {
+	editFile := func(old, next string) {
 		text := strings.Replace(p.Get(state.UserCfgKey), old, next, 1)
 		testutil.Value(p.Member.ConfigFiles.Put(t.Context(), access.UsersFile, []byte(text), configfs.Any))(t)
 	}
@@ -216,8 +216,8 @@ func TestSessionsEndOnEveryNodeWithTheirStreams(t *testing.T) {
 			p.run("pveum user modify expired@pve --expire 1\npveum user modify expired@pve --expire 0")
 		}, true},
 		{"edited@pve", func() {
-			byHand("user:edited@pve:1", "user:edited@pve:0")
-			byHand("user:edited@pve:0", "user:edited@pve:1")
+			editFile("user:edited@pve:1", "user:edited@pve:0")
+			editFile("user:edited@pve:0", "user:edited@pve:1")
 		}, true},
 		{"namesake@pam", func() { p.run("pveum user delete namesake@pam\nsauh user add namesake@pam") }, false},
 		{access.Root, func() { p.setRootPassword("second") }, true},

@@ -103,7 +103,7 @@ func TestANICSendsOnlyWithItsOwnAddresses(t *testing.T) {
 		{"an outside address", own, udp(netip.MustParseAddr("192.0.2.10"), 9, nil), false},
 		{"ARP for the gateway", own, arp(own, gateway), false},
 		{"ARP with another MAC address", own, arp(other, sender.address), false},
-		{"another's DHCP request", own, udp(sender.address, 67, other), false},
+		{"another guest's DHCP request", own, udp(sender.address, 67, other), false},
 		{"a DHCP offer", own, udp(sender.address, 68, own), false},
 		{"a DHCPv6 offer", own, ipv6(17, slices.Concat(u16(547), u16(546))...), false},
 		{"a router advertisement", own, ipv6(58, 134), false},
@@ -217,7 +217,7 @@ func TestTheGatewayAnswersForDNSServersThatAGuestCannotReach(t *testing.T) {
 	s.apply(n, private("former", 8, "10.51.0.0/24"))
 	g := s.boot("n1", 100, "web", "net", "")
 	for _, server := range []string{"10.10.1.254", "10.10.1.2", "10.51.0.1"} {
-		testutil.Eventually(t, "an answer for "+server, func() bool {
+		testutil.Eventually(t, "a DNS response from "+server, func() bool {
 			return g.lookup("web.net.internal.", server) == g.address.String()
 		})
 	}

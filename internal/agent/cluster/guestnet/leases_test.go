@@ -124,8 +124,8 @@ func TestForwardsHaveUniquePortsAndAreDeletedWithTheGuest(t *testing.T) {
 	n2, ssh := c.nodes["n2"], sdn.Forward{Protocol: "tcp", VMID: 100, GuestPort: 22}
 	limited, again := ssh, ssh
 	limited.Source, again.Port = netip.MustParsePrefix("192.0.2.0/24"), 22100
-	for i, asked := range []sdn.Forward{ssh, limited, ssh, limited, again} { // a repetition adds nothing
-		if f := testutil.Value(n2.AddForward(t.Context(), asked))(t); f.Port != 22100+i%2 || f.Network != "net" {
+	for i, requested := range []sdn.Forward{ssh, limited, ssh, limited, again} { // a repetition adds nothing
+		if f := testutil.Value(n2.AddForward(t.Context(), requested))(t); f.Port != 22100+i%2 || f.Network != "net" {
 			t.Errorf("request %d: got %+v, want port %d", i, f, 22100+i%2)
 		}
 	}

@@ -61,7 +61,7 @@ func TestAGuestKeepsItsNameAndItsConnectionsWhenItMigrates(t *testing.T) {
 	got := web.sh("busybox arping -b -w 1 -I eth0 10.50.0.1")
 	if counts := regexp.MustCompile(`Sent (\d+) .*\nReceived (\d+) `).FindStringSubmatch(got); counts == nil ||
 		len(counts[2]) > len(counts[1]) || counts[2] > counts[1] {
-		t.Errorf("want answers from the guest's own node alone, got %s", got)
+		t.Errorf("want responses only from the guest's own node, got %s", got)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
 		c, _ := client.connect(address)
 		echoes(t, c)
 	}
-	testutil.Eventually(t, "DNS answers", func() bool { return g.lookup("web.net.internal.", "10.50.0.1") == g.address.String() })
+	testutil.Eventually(t, "DNS responds", func() bool { return g.lookup("web.net.internal.", "10.50.0.1") == g.address.String() })
 	s.outside.blocked("10.10.1.1:8080", "10.10.1.2:8080")
 }
 
@@ -223,7 +223,7 @@ func TestANodeReportsProblemsRepairsDamageAndRemovesEverything(t *testing.T) {
 		t.Errorf("the node has\n%s\nwant\n%s", after, before)
 	}
 	if args, _ := os.ReadFile("/proc/" + pid + "/cmdline"); len(args) > 0 {
-		t.Errorf("%q still runs", args)
+		t.Errorf("%q is still running", args)
 	}
 }
 
@@ -239,7 +239,7 @@ func BenchmarkThroughput(b *testing.B) {
 	for _, g := range []fakeGuest{from, to} {
 		g.sh("ip link set eth0 mtu 1450; ip addr add 10.50.0.%s/24 dev eth0", g.id)
 	}
-	byHand, _ := from.connect("10.50.0.101:22")
+	direct, _ := from.connect("10.50.0.101:22")
 	managed.apply(private("net", 7, "10.50.0.0/24"))
 	ours, _ := managed.boot("n1", 100, "a", "net", "").connect(managed.boot("n2", 101, "b", "net", "").server())
 	transfer := func(c net.Conn) func() {
@@ -255,5 +255,5 @@ func BenchmarkThroughput(b *testing.B) {
 			testutil.Value(io.CopyBuffer(struct{ io.Writer }{io.Discard}, io.LimitReader(c, blocks*size), make([]byte, size)))(b)
 		}
 	}
-	testutil.Ratio(b, 1/0.9, transfer(byHand), transfer(ours))
+	testutil.Ratio(b, 1/0.9, transfer(direct), transfer(ours))
 }

@@ -26,6 +26,6 @@ func TestUnfinishedProbeIsReportedWhileStartsWait(t *testing.T) {
 	}
 	h.SetProbed(qemu.Accel{Name: qemu.KVM}, qemu.Host{}, nil)
 	if _, a, err := h.AwaitQEMU(t.Context()); err != nil || a.Name != qemu.KVM {
-		t.Errorf("after the verdict: %+v, %v", a, err)
+		t.Errorf("after detection: %+v, %v", a, err)
 	}
 }

@@ -25,7 +25,7 @@ func TestResolverChangeKeepsOtherLines(t *testing.T) {
 		want        string
 	}{
 		"new servers": {"# ours\nnameserver 192.0.2.1\noptions edns0\nsearch old.example\nnameserver 192.0.2.2", "new.example", []string{"192.0.2.3"}, "# ours\nsearch new.example\nnameserver 192.0.2.3\noptions edns0\n"},
-		"none at all": {"domain old.example\noptions rotate", "", nil, "options rotate\n"},
+		"no servers":  {"domain old.example\noptions rotate", "", nil, "options rotate\n"},
 		"a new file":  {"", "a.example b.example", []string{"2001:db8::1"}, "search a.example b.example\nnameserver 2001:db8::1\n"},
 	} {
 		file := filepath.Join(t.TempDir(), "resolv.conf")

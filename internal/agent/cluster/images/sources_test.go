@@ -51,7 +51,7 @@ func TestACopyIsNotUsedAfterTheKeyOrURLOfItsSourceWasReplaced(t *testing.T) {
 	}
 }
 
-func TestANodeThatCannotReadASourceKnowsWhatItLists(t *testing.T) {
+func TestNodeThatCannotReadASourceStillListsItsImages(t *testing.T) {
 	s, publisher := newSite(t), imagetest.New(t)
 	builtin := catalog.Source{Name: "debian", Builtin: true}
 	for _, name := range []string{"a:1", "b", "c"} {

@@ -33,13 +33,13 @@ func TestNICsAreFilteredAccordingToTheFirewallFiles(t *testing.T) {
 		n.Put(state.ClusterFirewallKey, c.cluster)
 		testutil.Must(t, n.Member.Filter.Ready(t.Context(), 100))
 		if *wanted != c.want {
-			t.Errorf("with cluster.fw\n%sit is\n%swant\n%s", c.cluster, *wanted, c.want)
+			t.Errorf("with cluster.fw\n%sgot\n%swant\n%s", c.cluster, *wanted, c.want)
 		}
 	}
 	n.Put(model.GuestConfigKey("n1", 100), "cores: many\n")
 	testutil.Must(t, n.Member.Filter.Ready(t.Context(), 101))
 	if want := "100 tap100i0 on vmbr0 tap100i2 on vmbr1\n101 tap101i0 on vmbr0 closed\n"; *wanted != want {
-		t.Errorf("with a guest's file that cannot be read it is\n%swant\n%s", *wanted, want)
+		t.Errorf("with an unreadable guest firewall file, got\n%swant\n%s", *wanted, want)
 	}
 }
 
@@ -52,7 +52,7 @@ func TestRulesAreInstalledBeforeAMigratingGuestArrives(t *testing.T) {
 	const on, nic = "[OPTIONS]\nenable: 1\n", "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\n"
 	n.Put(state.ClusterFirewallKey, on)
 	n.Put(state.GuestFirewallKey(100), on)
-	look := func(what, want string) {
+	check := func(what, want string) {
 		t.Helper()
 		testutil.Must(t, n.Member.Filter.Ready(t.Context(), 100))
 		if *wanted != want {
@@ -60,20 +60,20 @@ func TestRulesAreInstalledBeforeAMigratingGuestArrives(t *testing.T) {
 		}
 	}
 	n.Put(model.GuestConfigKey("n2", 100), nic)
-	look("on another node", "")
+	check("on another node", "")
 	intent := model.IntentPrefix + "100"
 	n.Put(intent, string(state.MustJSON(model.Intent{VMID: 100, Source: "n2", Target: "n1"})))
-	look("on its way", "100 tap100i0 on vmbr0 arrived\n")
+	check("during a migration", "100 tap100i0 on vmbr0 arrived\n")
 	n.Delete(intent)
-	look("when it stays there", "")
+	check("after an aborted migration", "")
 	n.Put(intent, string(state.MustJSON(model.Intent{VMID: 100, Source: "n2", Target: "n1"})))
-	look("on its way again", "100 tap100i0 on vmbr0 arrived\n")
+	check("during a second migration", "100 tap100i0 on vmbr0 arrived\n")
 	n.Delete(model.GuestConfigKey("n2", 100))
 	n.Put(model.GuestConfigKey("n1", 100), nic)
 	n.Delete(intent)
-	look("when it is here", "100 tap100i0 on vmbr0 arrived\n")
+	check("after the migration", "100 tap100i0 on vmbr0 arrived\n")
 	(*n.Member.Filter.Arrived())[100] = time.Now().Add(-firewall.ArrivalPeriod)
-	look("later", "100 tap100i0 on vmbr0\n")
+	check("later", "100 tap100i0 on vmbr0\n")
 }
 
 func TestFirewallRulesAreDeletedAndClonedWithTheGuest(t *testing.T) {
@@ -87,6 +87,6 @@ func TestFirewallRulesAreDeletedAndClonedWithTheGuest(t *testing.T) {
 	}
 	testutil.Must(t, n.DestroyGuest(100))
 	if got := n.Get(state.GuestFirewallKey(100)) + n.Get(state.GuestFirewallKey(200)); got != rules {
-		t.Errorf("left is\n%s", got)
+		t.Errorf("the remaining rules are\n%s", got)
 	}
 }

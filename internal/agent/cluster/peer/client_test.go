@@ -39,7 +39,7 @@ func TestConnectionsAreDroppedAfterAPeerReboots(t *testing.T) {
 	server.StartTLS()
 	t.Cleanup(server.Close)
 	p := n.Peers(&tls.Config{})
-	ask := func() {
+	request := func() {
 		t.Helper()
 		rt := agenttest.RouteTo(t, p, server)
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://n2/", nil)
@@ -50,15 +50,15 @@ func TestConnectionsAreDroppedAfterAPeerReboots(t *testing.T) {
 		testutil.Must(t, resp.Body.Close())
 	}
 	live(model.Live{Epoch: 1, BootID: "a", Seq: 1})
-	ask()
+	request()
 	live(model.Live{Epoch: 1, BootID: "a", Seq: 2}) // a renewal
-	ask()
+	request()
 	if len(opened) != 1 || len(closed) != 0 {
 		t.Errorf("%d connections, %d closed, in one boot", len(opened), len(closed))
 	}
 	for i, next := range []model.Live{{Epoch: 1, BootID: "b"}, {Epoch: 2, BootID: "b"}} {
 		live(next)
-		ask()
+		request()
 		<-closed
 		if len(opened) != i+2 {
 			t.Errorf("%d connections in boot %d", len(opened), i+2)
@@ -73,15 +73,15 @@ func TestCancelledRequestIsNotBlamedOnTheNode(t *testing.T) {
 	cancel()
 	_, err := peer.Call[struct{}](ctx, n.Peers(&tls.Config{}), "n2", "guests", struct{}{})
 	if !errors.Is(err, context.Canceled) || errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("answered with %v", err)
+		t.Errorf("got %v", err)
 	}
 }
 
 // A guest can neither start nor stop while its disks are being sent.
 func TestStreamTimesOutWhenTheReceiverStalls(t *testing.T) {
-	over := make(chan struct{})
-	p := agenttest.NewNode(t).Receiver(func(http.ResponseWriter, *http.Request) { <-over })
-	defer close(over)
+	done := make(chan struct{})
+	p := agenttest.NewNode(t).Receiver(func(http.ResponseWriter, *http.Request) { <-done })
+	defer close(done)
 	ended := make(chan error, 1)
 	go func() {
 		_, err := peer.Stream[struct{}](t.Context(), p, "n2", "volume", nil, "own:100/vm-100-disk-0.raw", 100*time.Millisecond, func(w io.Writer) error {

@@ -117,7 +117,7 @@ func TestAFullPoolRefusesEachWayToGrowAndLeavesNothing(t *testing.T) {
 	ctx, disks := t.Context(), n.Member.Disks
 	testutil.Must(t, n.create(100, "class/ada", "scsi0", eighth+",format=raw", "cores", "2"))
 	testutil.Must(t, n.create(200, "free", "scsi0", eighth+",format=raw"))
-	loose, err := n.Member.Storages.AllocateVolume(ctx, "nas", storage.Allocation{VMID: 100, Size: 128 * units.MiB})
+	unattached, err := n.Member.Storages.AllocateVolume(ctx, "nas", storage.Allocation{VMID: 100, Size: 128 * units.MiB})
 	testutil.Must(t, err)
 	image := "nas:0,import-from=nas:200/vm-200-disk-0.raw"
 	const disk, cores = "disk: 128.0 MiB of 200.0 MiB in use, 128.0 MiB more", "pool 'class' exceeded: cores: 2 of 3 in use"
@@ -130,8 +130,8 @@ func TestAFullPoolRefusesEachWayToGrowAndLeavesNothing(t *testing.T) {
 	n.refuses("default memory", "memory", func() error { return n.Set("", "memory") })
 	n.refuses("new disk", disk, func() error { return n.Set("", "", "scsi1", eighth) })
 	n.refuses("replaced disk", disk, func() error { return n.Set("", "", "scsi0", eighth) })
-	n.refuses("existing volume", disk, func() error { return n.Set("", "", "scsi1", loose.ID+",size=1M") })
-	n.refuses("existing volume as unused", disk, func() error { return n.Set("", "", "unused0", loose.ID) })
+	n.refuses("existing volume", disk, func() error { return n.Set("", "", "scsi1", unattached.ID+",size=1M") })
+	n.refuses("existing volume as unused", disk, func() error { return n.Set("", "", "unused0", unattached.ID) })
 	n.refuses("resize", disk, func() error {
 		return n.run(disks.ResizeDisk(ctx, 100, api.ResizeDiskRequest{Disk: "scsi0", Size: "+128M"}))
 	})
@@ -201,7 +201,7 @@ func TestSavedMemoryNeedsDiskSpace(t *testing.T) {
 	})
 }
 
-func TestAPoolOverItsLimitsAllowsWhatDoesNotGrow(t *testing.T) {
+func TestPoolOverItsLimitsAllowsChangesThatAddNoUsage(t *testing.T) {
 	n := newNode(t, "guests 2")
 	ctx, disks := t.Context(), n.Member.Disks
 	testutil.Must(t, n.create(100, "class", "scsi0", eighth+",format=raw", "cores", "4"))
@@ -268,8 +268,8 @@ func TestConcurrentCreationOnThreeNodesStaysWithinTheLimit(t *testing.T) {
 	arrived.Add(3)
 	results := make([]error, 3)
 	for i := range results {
-		meet := sync.OnceFunc(func() { arrived.Done(); arrived.Wait() })
-		a, m := n.member(fmt.Sprint("n", i+2), func(store.Txn) error { meet(); return nil })
+		rendezvous := sync.OnceFunc(func() { arrived.Done(); arrived.Wait() })
+		a, m := n.member(fmt.Sprint("n", i+2), func(store.Txn) error { rendezvous(); return nil })
 		done.Go(func() {
 			upid, err := m.Backend.Guests.Create(t.Context(), request(model.VMID(100+i), "class/ada", "scsi0", eighth))
 			if results[i] = err; err == nil {

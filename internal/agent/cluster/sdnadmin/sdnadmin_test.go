@@ -137,7 +137,7 @@ func TestFilesTakeEffectWhenAppliedAndTheTaskReportsTheNodes(t *testing.T) {
 		return out
 	}
 	if got := states(); got != "pending pending offline " {
-		t.Errorf("before the nodes answer: %s", got)
+		t.Errorf("before the nodes report: %s", got)
 	}
 	applied, _ := n.Member.Cache.Snapshot().Get(sdn.AppliedKey)
 	status := sdn.Status{Revision: applied.ModRevision}

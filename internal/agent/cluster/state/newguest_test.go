@@ -73,7 +73,7 @@ func TestCloneJoinsItsPoolAndLeavesItOnFailure(t *testing.T) {
 		if n.Sync(); poolOf(n, 102) != "" { // the guest exists: now make its disks fail
 			seen = poolOf(n, 102)
 			if len(txn.Then) == 1 {
-				return errors.New("the disk is not noted")
+				return errors.New("the disk is not recorded")
 			}
 		}
 		return nil

@@ -35,15 +35,15 @@ func TestASlowCephIsMeasuredRarelyAndStillReported(t *testing.T) {
 			return failed
 		}
 		if failed := poll(20); failed != 1 || calls.Load() > 5 {
-			t.Errorf("in a minute, %d requests failed and Ceph was asked %d times; want 1 and at most 5", failed, calls.Load())
+			t.Errorf("in a minute, %d requests failed and Ceph was queried %d times; want 1 and at most 5", failed, calls.Load())
 		}
 		down.Store(true)
 		if poll(6); poll(3) != 3 {
-			t.Error("a Ceph that is down is still reported as available")
+			t.Error("an unavailable Ceph is still reported as available")
 		}
 		down.Store(false)
 		if poll(1); poll(3) != 0 {
-			t.Error("a Ceph that is back is still reported as unavailable")
+			t.Error("a recovered Ceph is still reported as unavailable")
 		}
 	})
 }

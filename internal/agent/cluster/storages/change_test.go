@@ -34,13 +34,13 @@ func TestStorageInUseAllowsOnlyChangesForNewVolumes(t *testing.T) {
 	}
 	testutil.WantError(t, change(map[string]string{"content": "imagess"}), model.ErrInvalid, `content: invalid content type "imagess"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
 	for name, err := range map[string]error{
-		"other nodes have it":         change(map[string]string{"nodes": "n2"}),
-		"late writes are ruled out":   change(map[string]string{"late-writes": "no"}),
-		"it is no longer shared":      change(nil, "shared"),
-		"a storage is not there":      n.Member.Backend.Storages.ChangeStorage(t.Context(), "nope", api.StorageChange{}),
-		"a key is not a directory's":  change(map[string]string{"pool": "tank"}),
-		"a key is set and deleted":    change(map[string]string{"shared": "1"}, "shared"),
-		"the file was another before": n.Member.Backend.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{Digest: "00"}),
+		"it restricts the storage to other nodes":  change(map[string]string{"nodes": "n2"}),
+		"it rules out late writes":                 change(map[string]string{"late-writes": "no"}),
+		"it makes the storage local":               change(nil, "shared"),
+		"the storage does not exist":               n.Member.Backend.Storages.ChangeStorage(t.Context(), "nope", api.StorageChange{}),
+		"the option does not apply to a directory": change(map[string]string{"pool": "tank"}),
+		"an option is both set and deleted":        change(map[string]string{"shared": "1"}, "shared"),
+		"the digest is stale":                      n.Member.Backend.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{Digest: "00"}),
 	} {
 		if err == nil {
 			t.Errorf("a change was accepted although %s", name)
@@ -58,7 +58,7 @@ func TestStorageInUseAllowsOnlyChangesForNewVolumes(t *testing.T) {
 		[]byte(strings.Replace(file, "n1,n2", "n1,n2,n3", 1))))
 	testutil.Must(t, change(map[string]string{"nodes": ""}))
 	if got := n.Get(state.StorageCfgKey); strings.Contains(got, "nodes") {
-		t.Errorf("storage.cfg names no nodes as\n%s", got)
+		t.Errorf("storage.cfg still has the nodes option:\n%s", got)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestConcurrentGuestCreationBlocksRelocation(t *testing.T) {
 			agenttest.PutKey(t, n.Other, model.GuestConfigKey("n2", 100), "virtio0: nas:100/vm-100-disk-0.raw,size=1G\n")
 		}}
 		if err := change(s); !errors.Is(err, model.ErrBusy) || n.Get(state.StorageCfgKey) != before {
-			t.Errorf("it was %s under a new guest's disk: %v", name, err)
+			t.Errorf("the storage was %s while a new guest had a disk on it: %v", name, err)
 		}
 	}
 }
@@ -115,7 +115,7 @@ func TestRemovedStorageLeavesNoACLEntries(t *testing.T) {
 	n.Storage("more", "")
 	testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "more"))
 	if got := n.Get(state.UserCfgKey); got != before {
-		t.Errorf("without rights on it user.cfg became\n%s", got)
+		t.Errorf("without ACL entries for the storage, user.cfg became\n%s", got)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestADirectoryIsOneStorageWhateverItsPath(t *testing.T) {
 	testutil.Must(t, err)
 	for _, s := range list {
 		if s.Skipped != (s.Storage == "two") {
-			t.Errorf("%s is passed over: %t", s.Storage, s.Skipped)
+			t.Errorf("%s is skipped: %t", s.Storage, s.Skipped)
 		}
 	}
 }
@@ -257,14 +257,14 @@ func TestAStorageGetsTheNodesKeysWhileGuestsHaveDisksOnIt(t *testing.T) {
 	nodes := parse("\tusername sauh.nodes\n")
 	for _, old := range []string{"", "\tusername sauh-vms\n"} {
 		if !storages.SameVolumes(parse(old), nodes) {
-			t.Errorf("with %q before it is refused", old)
+			t.Errorf("the change from %q is refused", old)
 		}
 		if storages.SameVolumes(nodes, parse(old)) {
 			t.Errorf("a running guest's key may lose its capabilities: %q was accepted", old)
 		}
 	}
 	if storages.SameVolumes(parse("\tmonhost 10.0.0.1\n"), nodes) {
-		t.Error("another Ceph has other disks")
+		t.Error("a different Ceph cluster counts as having the same volumes")
 	}
 }
 

@@ -47,10 +47,10 @@ func TestUploadIsAtomicAndVerified(t *testing.T) {
 		{"half a checksum", upload(iso, api.Checksum{Algorithm: "sha256", Value: "abcd"}, content), "expected 64 hexadecimal digits"},
 		{"a path", upload(storage.File{Content: storage.ISO, Name: "../debian.iso"}, right, content), "is not a valid file name"},
 		{"a hidden file", upload(storage.File{Content: storage.ISO, Name: ".debian.iso"}, right, content), "is not a valid file name"},
-		{"a blank", upload(storage.File{Content: storage.ISO, Name: "a b.iso"}, right, content), "is not a valid file name"},
-		{"another ending", upload(storage.File{Content: storage.ISO, Name: "debian.qcow2"}, right, content), "is not a valid file name"},
-		{"more than there is room for", upload(storage.File{Content: storage.ISO, Name: "debian.iso", Size: 1 << 60}, right, content), "not enough free space"},
-		{"what the storage is not for", upload(storage.File{Content: storage.Import, Name: "a.qcow2"}, right, content), "does not allow content type import"},
+		{"a space", upload(storage.File{Content: storage.ISO, Name: "a b.iso"}, right, content), "is not a valid file name"},
+		{"a wrong extension", upload(storage.File{Content: storage.ISO, Name: "debian.qcow2"}, right, content), "is not a valid file name"},
+		{"larger than the free space", upload(storage.File{Content: storage.ISO, Name: "debian.iso", Size: 1 << 60}, right, content), "not enough free space"},
+		{"a disallowed content type", upload(storage.File{Content: storage.Import, Name: "a.qcow2"}, right, content), "does not allow content type import"},
 	} {
 		if c.err == nil || !strings.Contains(c.err.Error(), c.want) {
 			t.Errorf("%s: %v", c.what, c.err)
@@ -135,10 +135,10 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 	}
 	got, err := n.Member.Backend.Files.QuerySource(t.Context(), api.Source{URL: srv.URL + "/disk.raw", AnyCertificate: true})
 	if want := (api.SourceInfo{Name: "web.raw", Type: "application/octet-stream", Size: 4096}); err != nil || got.Name != want.Name || got.Size != want.Size {
-		t.Errorf("the server tells %+v: %v", got, err)
+		t.Errorf("the server reports %+v: %v", got, err)
 	}
 	if _, err := n.Member.Backend.Files.QuerySource(t.Context(), api.Source{URL: "file:///etc/shadow"}); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a file of the node: %v", err)
+		t.Errorf("a file URL: %v", err)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestBlockStorageRejectsUploads(t *testing.T) {
 	for _, name := range []string{"tank", "thin", "fast"} {
 		want := "storage '" + name + "' does not support files; use a storage of type dir or nfs"
 		testutil.WantError(t, n.Member.Backend.Files.CheckFile(t.Context(), name, f), model.ErrInvalid, want)
-		_, err := n.Member.Backend.Files.Upload(t.Context(), name, f, api.Checksum{}, iotest.ErrReader(errors.New("it was read")))
+		_, err := n.Member.Backend.Files.Upload(t.Context(), name, f, api.Checksum{}, iotest.ErrReader(errors.New("the body was read")))
 		testutil.WantError(t, err, model.ErrInvalid, want)
 		_, err = n.Member.Backend.Files.Download(t.Context(), name, f, api.Checksum{}, api.Source{URL: "http://127.0.0.1:1/"})
 		testutil.WantError(t, err, model.ErrInvalid, want)

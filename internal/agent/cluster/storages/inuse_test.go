@@ -82,7 +82,7 @@ func TestAStorageStaysWhileADiskIsCreatedOnIt(t *testing.T) {
 	}
 }
 
-func TestAHoldOfAnotherNodeCountsUntilTheLastMoment(t *testing.T) {
+func TestAnotherNodesHoldCountsUntilTheCommit(t *testing.T) {
 	for _, way := range []string{"remove", "relocate", "disable", "restrict", "write"} {
 		n := agenttest.NewNode(t)
 		addNode(n, "n2")
@@ -200,17 +200,17 @@ func TestANodeGetsAccessToAStorageBeforeItCreatesVolumesOnIt(t *testing.T) {
 	}
 	testutil.Value(s.Hold(t.Context(), "test", "nas", "absent"))(t)()
 	if strings.Join(admitted, " ") != "nas" {
-		t.Errorf("admitted to %q", admitted)
+		t.Errorf("admitted %q", admitted)
 	}
 }
 
 func TestOnlyANewLocalDirectoryIsCreatedOnOtherNodes(t *testing.T) {
 	for name, c := range map[string]struct {
-		below, shared string
-		want          bool
+		subdir, shared string
+		want           bool
 	}{"new": {"new", "0", true}, "existing": {"", "0", false}, "new and shared": {"new", "1", false}} {
 		n := agenttest.NewNode(t)
-		params := map[string]string{"type": "dir", "path": filepath.Join(t.TempDir(), c.below), "shared": c.shared}
+		params := map[string]string{"type": "dir", "path": filepath.Join(t.TempDir(), c.subdir), "shared": c.shared}
 		testutil.Must(t, n.Member.Storages.AddStorage(t.Context(), "nas", params))
 		n.Sync()
 		if text := n.Get(state.StorageCfgKey); strings.Contains(text, "create-base-path 1") != c.want {

@@ -19,10 +19,10 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 	mine, other, shared := n.Allocate("disks", 100), n.Allocate("disks", 101), n.Allocate("nas", 101)
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+mine+"\n")
 	n.Put(model.GuestConfigKey("n2", 101), "virtio0: "+other+"\nvirtio1: "+shared+"\n")
-	refuses := func(volume, why string) {
+	refuses := func(volume, reason string) {
 		t.Helper()
 		_, err := n.Member.Storages.DeleteVolume(t.Context(), volume)
-		testutil.WantError(t, err, model.ErrBusy, why)
+		testutil.WantError(t, err, model.ErrBusy, reason)
 	}
 	refuses(mine, "volume "+mine+" is in use as virtio0 of guest 100 on n1; detach it first")
 	refuses(shared, "volume "+shared+" is in use as virtio1 of guest 101 on n2; detach it first")
@@ -53,6 +53,6 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 	}
 	testutil.Must(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), other)))
 	if left, err := os.ReadDir(filepath.Dir(mark)); err == nil && len(left) > 0 && strings.Contains(left[0].Name(), "disk") {
-		t.Errorf("there is still %v", left)
+		t.Errorf("left over: %v", left)
 	}
 }

@@ -37,12 +37,12 @@ func TestTaskStartsAndEndsArePublished(t *testing.T) {
 		}
 	}
 	end := make(chan struct{})
-	slow, err := n.Agent.Tasks.Start(t.Context(), "test", "2", func(context.Context, *task.Task) error { <-end; return errors.New("it burns") })
+	slow, err := n.Agent.Tasks.Start(t.Context(), "test", "2", func(context.Context, *task.Task) error { <-end; return errors.New("disk failure") })
 	testutil.Must(t, err)
 	publishes(model.TaskEvent{UPID: slow})
 	close(end)
 	_ = n.Agent.Tasks.Wait(t.Context(), slow)
-	publishes(model.TaskEvent{UPID: slow, Ended: true, ExitStatus: "it burns"})
+	publishes(model.TaskEvent{UPID: slow, Ended: true, ExitStatus: "disk failure"})
 	quick := started(nil)
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), quick))
 	publishes(model.TaskEvent{UPID: quick}, model.TaskEvent{UPID: quick, Ended: true, ExitStatus: "OK"})

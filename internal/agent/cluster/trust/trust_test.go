@@ -152,7 +152,7 @@ func TestANodeAdoptsTheCACertificateThatAnotherRenewed(t *testing.T) {
 	c.set(state.CACertKey, certs.EncodeCert(renewed))
 	testutil.Must(t, c.RenewDue())
 	if !c.Certs.CA().Equal(renewed) {
-		t.Error("the node presents another CA certificate than the cluster, so join keys would not match it")
+		t.Error("the node's CA certificate differs from the cluster's, so join keys would not match it")
 	}
 }
 

@@ -187,5 +187,5 @@ func TestAClientStartsFromItsCacheAndLearnsOfItsRemoval(t *testing.T) {
 		_, _ = n1.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)}})
 		return errors.Is(err, store.ErrNotFound)
 	})
-	testutil.Eventually(t, "the store ends", func() bool { return errors.Is(n2.Err(), etcd.ErrRemoved) })
+	testutil.Eventually(t, "the store stops", func() bool { return errors.Is(n2.Err(), etcd.ErrRemoved) })
 }

@@ -12,7 +12,7 @@ func TestStoppingAgentRenewsLeaseAndIgnoresHungStorage(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StartGuard()
 	n.Member.StartLease()
-	testutil.Eventually(t, "the node lives", func() bool { return n.Get(model.LivePrefix+"n1") != "" })
+	testutil.Eventually(t, "the node registers", func() bool { return n.Get(model.LivePrefix+"n1") != "" })
 	hangs, closed := make(chan struct{}), make(chan struct{})
 	defer func() { close(hangs); <-closed }()
 	n.Member.Protector.Wg().Go(func() { <-hangs })
@@ -23,7 +23,7 @@ func TestStoppingAgentRenewsLeaseAndIgnoresHungStorage(t *testing.T) {
 	<-n.Member.Ctx.Done()
 	for range 3 { // one may have been under way
 		last := n.Live().Seq
-		testutil.Eventually(t, "it renews again", func() bool { return n.Live().Seq != last })
+		testutil.Eventually(t, "the node renews again", func() bool { return n.Live().Seq != last })
 	}
 	close(seen)
 	testutil.Eventually(t, "the membership has ended", func() bool {

@@ -105,10 +105,10 @@ func TestTheKernelPrefersNodeServicesToGuests(t *testing.T) {
 	g, own := sys.Cgroup(n.Paths.CgroupOf("100")), sys.Cgroup(filepath.Join(cgroups, "system.slice"))
 	createCgroup(t, own)
 	runIn(t, g, busyLoop)
-	within(t, "a guest alone", share(t, g)[0], 0.8, 1.05)
+	within(t, "a single guest", share(t, g)[0], 0.8, 1.05)
 	runIn(t, own, busyLoop)
 	got := share(t, g, own)
-	within(t, fmt.Sprintf("a guest beside one of the node's programs, as %d to 100", guest.GuestsWeight), got[0]/got[1], 0.1, 0.3)
+	within(t, fmt.Sprintf("a guest competing with a node process at weights %d to 100", guest.GuestsWeight), got[0]/got[1], 0.1, 0.3)
 }
 
 func TestTheKernelEnforcesGuestCPUWeightAndLimit(t *testing.T) {
@@ -127,22 +127,22 @@ func TestTheKernelEnforcesGuestCPUWeightAndLimit(t *testing.T) {
 func TestTheKernelThrottlesAndThenKillsGuestOverMemoryLimit(t *testing.T) {
 	n := weightedNode(t, 100)
 	group := sys.Cgroup(n.Paths.CgroupOf("100"))
-	const eats = "exec tail /dev/zero" // buffers an endless line
+	const allocate = "exec tail /dev/zero" // buffers an endless line
 	testutil.Must(t, qemuvm.LimitMemory(group, qemu.Spec{VMID: 100}, 0))
 	want := corememory.BoundOf(0, false)
-	greedy := runIn(t, group, eats)
+	hog := runIn(t, group, allocate)
 	for memoryEvents(t, group, "high") == 0 {
 		<-time.After(100 * time.Millisecond)
 	}
 	text := testutil.Value(os.ReadFile(filepath.Join(string(group), "memory.current")))(t)
 	if has := testutil.Value(strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64))(t) >> 20; has < want.High-64 || has > want.High+256 {
-		t.Errorf("it is slowed down with %d MiB, want %d", has, want.High)
+		t.Errorf("the guest is throttled at %d MiB, want %d", has, want.High)
 	}
-	testutil.Must(t, greedy.Process.Kill())
-	_ = greedy.Wait()
+	testutil.Must(t, hog.Process.Kill())
+	_ = hog.Wait()
 
 	testutil.Must(t, group.LimitMemory(64<<20, 64<<20))
-	if err := runIn(t, group, eats).Wait(); err == nil || memoryEvents(t, group, "oom_kill") != 1 {
-		t.Errorf("with more than its bound it ended by itself: %v", err)
+	if err := runIn(t, group, allocate).Wait(); err == nil || memoryEvents(t, group, "oom_kill") != 1 {
+		t.Errorf("the process was not OOM-killed above its limit: %v", err)
 	}
 }

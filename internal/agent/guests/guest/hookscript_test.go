@@ -59,16 +59,16 @@ func TestHungScriptStorageDoesNotBlockStop(t *testing.T) {
 	script(n, "")
 	hangs := make(chan struct{})
 	defer close(hangs)
-	looks := make(chan struct{}, 2)
+	lookups := make(chan struct{}, 2)
 	n.Member.Hooks.Usable = func(string) error {
-		looks <- struct{}{}
+		lookups <- struct{}{}
 		<-hangs
 		return nil
 	}
 	n.FakeVM(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})))
-	if len(looks) != 1 {
-		t.Errorf("the script was looked for %d times, though its storage had not answered the first time", len(looks))
+	if len(lookups) != 1 {
+		t.Errorf("the script was looked up %d times, although its storage did not respond the first time", len(lookups))
 	}
 }
 
@@ -80,7 +80,7 @@ func TestAHookscriptCanRefuseAStart(t *testing.T) {
 		t.Error(err)
 	}
 	if lines := d.Take(); len(lines) > 0 {
-		t.Errorf("all the same: %v", lines)
+		t.Errorf("unexpected calls: %v", lines)
 	}
 }
 

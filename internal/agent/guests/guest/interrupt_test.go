@@ -43,14 +43,14 @@ func TestABorrowerDelaysTheUnlockAndDoesNotInterrupt(t *testing.T) {
 		l := NewLocks(LocksDeps{Released: func() {}})
 		ctx, unlock, err := l.TryLockInterruptible(t.Context(), 100, LockBackup)
 		testutil.Must(t, err)
-		giveBack, err := l.TryLockOrBorrow(100, LockUnprotect)
+		release, err := l.TryLockOrBorrow(100, LockUnprotect)
 		testutil.Must(t, err)
 		go unlock()
 		synctest.Wait()
 		if !l.IsHeld(100) || ctx.Err() != nil {
 			t.Errorf("held: %v; context: %v", l.IsHeld(100), ctx.Err())
 		}
-		giveBack()
+		release()
 		<-ctx.Done()
 		if l.IsHeld(100) {
 			t.Error("the lock is still held")

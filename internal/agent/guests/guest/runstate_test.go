@@ -20,7 +20,7 @@ func TestInvalidatedQueryIsNotCached(t *testing.T) {
 	}
 	w.BeginQuery()(time.Second)
 	if !w.Running(5*time.Second) || w.Running(7*time.Second) {
-		t.Error("the word counts for another time than it should")
+		t.Error("the cached run state has the wrong lifetime")
 	}
 	confirm := w.BeginQuery()
 	w.Invalidate()
@@ -50,7 +50,7 @@ func TestHeartbeatsRarelyQueryIdleGuest(t *testing.T) {
 	freeze := n.FakeCgroup("100", "cgroup.freeze", "0\n")
 	q := n.FakeVM(true)
 	n.Member.Heartbeats.Timeout = time.Minute
-	looks := func(count int, kernel string) (asked int, claimed bool) {
+	observe := func(count int, kernel string) (queries int, claimed bool) {
 		t.Helper()
 		testutil.Must(t, os.WriteFile(events, []byte(kernel), 0o600))
 		before := statusQueries(q)
@@ -59,32 +59,32 @@ func TestHeartbeatsRarelyQueryIdleGuest(t *testing.T) {
 		}
 		return statusQueries(q) - before, claimed
 	}
-	word := &n.Member.Processes.Get(100).RunState
-	testutil.Eventually(t, "its events are followed", func() bool { word.Mu().Lock(); defer word.Mu().Unlock(); return *word.Generation() > 0 })
-	if asked, claimed := looks(10, runs); asked != 1 || !claimed {
-		t.Errorf("asked %d times, claimed %t", asked, claimed)
+	runState := &n.Member.Processes.Get(100).RunState
+	testutil.Eventually(t, "the guest's events are watched", func() bool { runState.Mu().Lock(); defer runState.Mu().Unlock(); return *runState.Generation() > 0 })
+	if queries, claimed := observe(10, runs); queries != 1 || !claimed {
+		t.Errorf("queried %d times, claimed %t", queries, claimed)
 	}
-	if _, claimed := looks(1, "populated 1\nfrozen 1\n"); claimed {
-		t.Error("it is frozen and claimed")
+	if _, claimed := observe(1, "populated 1\nfrozen 1\n"); claimed {
+		t.Error("a frozen guest is claimed")
 	}
 	testutil.Must(t, os.WriteFile(freeze, []byte("1\n"), 0o600))
-	if _, claimed := looks(1, runs); claimed {
-		t.Error("it is frozen but for its kernel threads, and claimed")
+	if _, claimed := observe(1, runs); claimed {
+		t.Error("a guest that is frozen except for its kernel threads is claimed")
 	}
 	testutil.Must(t, os.WriteFile(freeze, []byte("0\n"), 0o600))
-	if _, claimed := looks(1, "populated 0\nfrozen 0\n"); claimed {
-		t.Error("its process has ended and it is claimed")
+	if _, claimed := observe(1, "populated 0\nfrozen 0\n"); claimed {
+		t.Error("a guest whose process has exited is claimed")
 	}
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "migrate")
 	testutil.Must(t, err)
-	if asked, _ := looks(2, runs); asked != 2 {
-		t.Errorf("queried %d times during an operation", asked)
+	if queries, _ := observe(2, runs); queries != 2 {
+		t.Errorf("queried %d times during an operation", queries)
 	}
 	unlock()
 	p := n.Member.Processes.Get(100)
 	testutil.Must(t, qemuvm.Of(p).Execute(t.Context(), "stop", nil, nil))
-	testutil.Eventually(t, "the word does not count any more", func() bool { return !p.RunState.Running(sys.BootTime()) })
-	if _, claimed := looks(1, runs); claimed {
+	testutil.Eventually(t, "the cached run state is invalidated", func() bool { return !p.RunState.Running(sys.BootTime()) })
+	if _, claimed := observe(1, runs); claimed {
 		t.Error("a stopped guest is claimed")
 	}
 }

@@ -76,7 +76,7 @@ func TestAGuestStartsAtBootOnceItsStorageReturns(t *testing.T) {
 	done := make(chan struct{})
 	firstAgent, end := context.WithCancel(t.Context())
 	go func() { n.Member.Power.StartOnBoot(firstAgent); close(done) }()
-	testutil.Eventually(t, "all guests were tried", func() bool {
+	testutil.Eventually(t, "all starts were attempted", func() bool {
 		_, err := os.Stat(filepath.Join(n.Paths.Run, "booted"))
 		return err == nil
 	})
@@ -96,11 +96,11 @@ func TestAGuestsStartupOptionSetsItsShutdownTimeout(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 101), "startup: order=2,down=7\n")
 	n.Put(model.GuestConfigKey("n1", 102), "startup: order=2\n")
 	if got := n.Member.Power.StartRank(999); got != math.MaxInt64 {
-		t.Errorf("a guest without a file has the rank %d", got)
+		t.Errorf("a guest without a configuration has the rank %d", got)
 	}
 	for id, want := range map[model.VMID]time.Duration{101: 7 * time.Second, 102: lifecycle.NodeShutdownTimeout} {
 		if got := n.Member.Power.ShutdownTimeout(id, 0, lifecycle.NodeShutdownTimeout); got != want {
-			t.Errorf("guest %s has %s to end", id, got)
+			t.Errorf("guest %s has the shutdown timeout %s", id, got)
 		}
 	}
 }

@@ -18,8 +18,8 @@ const (
 	RecheckAfter        = recheckAfter
 )
 
-func (o *Power) ShutdownTimeout(id model.VMID, asked time.Duration, usual time.Duration) time.Duration {
-	return o.shutdownTimeout(id, asked, usual)
+func (o *Power) ShutdownTimeout(id model.VMID, requested time.Duration, fallback time.Duration) time.Duration {
+	return o.shutdownTimeout(id, requested, fallback)
 }
 
 type Planned = planned
@@ -28,6 +28,6 @@ var StartInOrder = startInOrder
 
 var RetryStart = retryStart
 
-func (s *Starter) Launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
-	return s.launch(ctx, Request{ID: id, Log: say}, p, o, at)
+func (s *Starter) Launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, logf guest.Logf) error {
+	return s.launch(ctx, Request{ID: id, Log: logf}, p, o, at)
 }

@@ -28,7 +28,7 @@ func pointsTo(t *testing.T, image, other string) {
 // The agent writes a guest's cloud-init data, as root, into an image that it recognizes by its name.
 func TestCloudInitDoesNotWriteToExternalDataFile(t *testing.T) {
 	for name, drive := range map[string]string{
-		"an image that somebody brought":            "nas:import/vm-1-cloudinit.qcow2,media=cdrom",
+		"an uploaded image":                         "nas:import/vm-1-cloudinit.qcow2,media=cdrom",
 		"a disk whose header the guest has written": "nas:100/vm-100-cloudinit.qcow2",
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -74,10 +74,10 @@ func TestImportImageCannotBeAttached(t *testing.T) {
 		{"unused0", image},
 	} {
 		if err := n.Set("", "", c[0], c[1]); err == nil {
-			t.Errorf("%s: %s is taken: %v", c[0], c[1], n.GuestConfig(100))
+			t.Errorf("%s: %s is accepted: %v", c[0], c[1], n.GuestConfig(100))
 		}
 		if err := n.Create(101, c[0], c[1]); err == nil {
-			t.Errorf("a new guest gets %s: %s: %v", c[0], c[1], n.GuestConfig(101))
+			t.Errorf("a new guest accepts %s: %s: %v", c[0], c[1], n.GuestConfig(101))
 			n.Delete(model.GuestConfigKey("n1", 101))
 		}
 	}
@@ -100,17 +100,17 @@ func TestACDIsNotDeletedBecauseOfItsName(t *testing.T) {
 	_ = n.Start(100)
 	testutil.Must(t, n.Set("", "ide2"))
 	if text, err := os.ReadFile(cd); err != nil || strings.Trim(string(text), "\x00") != "" {
-		t.Errorf("it was written or deleted: %v", err)
+		t.Errorf("the image was written or deleted: %v", err)
 	}
 }
 
 // A replacement storage of the same name, on a user's own server, could supply another script.
 func TestStorageWithHookscriptCannotBeRemoved(t *testing.T) {
 	for name, file := range map[string]string{
-		"now":           "hookscript: scripts:snippets/hook.sh\n",
-		"from its next": "memory: 32\n\n[PENDING]\nhookscript: scripts:snippets/hook.sh\n",
-		"in a snapshot": "memory: 32\n\n[before]\nhookscript: scripts:snippets/hook.sh\nsnaptime: 1\n",
-		"cicustom":      "cicustom: user=scripts:snippets/hook.sh\n",
+		"now":                 "hookscript: scripts:snippets/hook.sh\n",
+		"as a pending change": "memory: 32\n\n[PENDING]\nhookscript: scripts:snippets/hook.sh\n",
+		"in a snapshot":       "memory: 32\n\n[before]\nhookscript: scripts:snippets/hook.sh\nsnaptime: 1\n",
+		"cicustom":            "cicustom: user=scripts:snippets/hook.sh\n",
 	} {
 		n, _, _ := agenttest.NewStartNode(t)
 		n.StorageFor("scripts", "snippets")

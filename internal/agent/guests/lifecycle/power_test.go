@@ -50,10 +50,10 @@ func TestShutdownTriesGuestAgentBeforeACPI(t *testing.T) {
 	})
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{})))
 	if got := powerCommands(q); len(got) > 0 {
-		t.Errorf("the agent obeyed, and QEMU received %v", got)
+		t.Errorf("the guest agent shut the guest down, but QEMU received %v", got)
 	}
 	if n.Member.Processes.Get(100) != nil {
-		t.Error("the guest is still there")
+		t.Error("the guest is still running")
 	}
 }
 
@@ -106,7 +106,7 @@ func TestPausedHAGuestStaysPausedUntilResumed(t *testing.T) {
 		for _, a := range actions {
 			switch a.(type) {
 			case ha.Start, ha.Stop, ha.Reset, ha.Discard, ha.Migrate, ha.Handover:
-				t.Errorf("after %s HA does %T", now, a)
+				t.Errorf("after %s HA issues %T", now, a)
 			}
 		}
 	}
@@ -122,7 +122,7 @@ func TestPausedHAGuestStaysPausedUntilResumed(t *testing.T) {
 	testutil.Must(t, n.Run(power.Suspend(t.Context(), 100, api.PowerRequest{})))
 	testutil.Must(t, n.Run(power.Shutdown(t.Context(), 100, api.PowerRequest{Force: true})))
 	if n.Member.Processes.Get(100) != nil {
-		t.Error("a paused guest outlived a shutdown by force")
+		t.Error("a paused guest survived a forced shutdown")
 	}
 }
 
@@ -152,16 +152,16 @@ func TestRebootAppliesPendingChanges(t *testing.T) {
 	d.Take()
 	err := n.Run(n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{}))
 	if err == nil || !strings.Contains(err.Error(), "the guest shut down but failed to start: ") || !strings.Contains(err.Error(), "out of luck") {
-		t.Errorf("the QEMU of this test ends at once, and the answer is %v", err)
+		t.Errorf("want the start to fail because the fake QEMU exits at once, got %v", err)
 	}
 	if lines := d.Take(); !slices.Contains(lines, "qemu") {
-		t.Errorf("it was not started: %v", lines)
+		t.Errorf("QEMU was not started: %v", lines)
 	}
 	if got := n.Get(model.GuestConfigKey("n1", 100)); got != "memory: 48\n" {
 		t.Errorf("the file is %q", got)
 	}
 	if gone := <-n.Member.Processes.Exits(); !gone.Busy {
-		t.Error("HA takes it for a crash")
+		t.Error("HA treats the exit as a crash")
 	}
 }
 
@@ -181,16 +181,16 @@ func TestRebootIsRefusedIfMemoryWouldNotFit(t *testing.T) {
 	n.Storage("nas", "\tshared 1\n")
 	n.Member.Memory.Total = func() (int64, int64, error) { return 8 << 30, 8 << 30, nil }
 	q := n.FakeVM(true)
-	qemuAlone, _, _ := strings.Cut(os.Getenv("PATH"), ":")
-	t.Setenv("PATH", qemuAlone)
-	for waits, why := range map[string]string{
+	qemuDir, _, _ := strings.Cut(os.Getenv("PATH"), ":")
+	t.Setenv("PATH", qemuDir)
+	for waits, reason := range map[string]string{
 		"memory: 65536\n": "n1 has ",
 		"tpmstate0: " + n.Allocate("nas", 100) + ",version=v2.0\n": "swtpm, which the TPM of guest 100 requires, is not installed on this node",
 	} {
 		file := "memory: 32\n\n[PENDING]\n" + waits
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		_, err := n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{})
-		if err == nil || !strings.HasPrefix(err.Error(), "the guest was left running because it would fail to start again: "+why) {
+		if err == nil || !strings.HasPrefix(err.Error(), "the guest was left running because it would fail to start again: "+reason) {
 			t.Errorf("with %s: %v", waits, err)
 		}
 		if got := n.Get(model.GuestConfigKey("n1", 100)); got != file || len(powerCommands(q)) > 0 {
@@ -205,12 +205,12 @@ func TestAStopOverrulesAShutdown(t *testing.T) {
 	power := n.Member.Backend.Power
 	_, err := power.Shutdown(t.Context(), 100, api.PowerRequest{Timeout: time.Hour})
 	testutil.Must(t, err)
-	testutil.Eventually(t, "the button is pressed", func() bool { return slices.Contains(q.Commands(), "system_powerdown") })
+	testutil.Eventually(t, "the power button is pressed", func() bool { return slices.Contains(q.Commands(), "system_powerdown") })
 	_, err = power.Stop(t.Context(), 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (stop); wait for the operation to finish")
 	testutil.Must(t, n.Run(power.Stop(t.Context(), 100, api.PowerRequest{Overrule: true})))
 	if n.Member.Processes.Get(100) != nil {
-		t.Error("it still runs")
+		t.Error("the guest is still running")
 	}
 }
 
@@ -249,8 +249,8 @@ func TestKeysAndMonitorCommandsReachQEMU(t *testing.T) {
 	}
 	testutil.WantError(t, m.SendKeys(t.Context(), 100, []string{"bogus"}), model.ErrInvalid,
 		"key: QEMU does not recognize bogus; use key names such as ret, f1 or ctrl-alt-delete (Parameter 'data' does not accept value 'bogus')")
-	if said, err := m.Monitor(t.Context(), 100, "info status"); err != nil || said != "VM status: running\r\n" || line != `{"command-line":"info status"}` {
-		t.Errorf("%q %v: %s", said, err, line)
+	if output, err := m.Monitor(t.Context(), 100, "info status"); err != nil || output != "VM status: running\r\n" || line != `{"command-line":"info status"}` {
+		t.Errorf("%q %v: %s", output, err, line)
 	}
 	_, err := m.Monitor(t.Context(), 100, "migrate tcp:elsewhere:1")
 	testutil.WantError(t, err, model.ErrInvalid, "command: this command would bypass the cluster; use `sauh vm migrate 100`")

@@ -36,7 +36,7 @@ func (p picky) Plan(_ context.Context, _ model.VMID, conf *pveconf.Guest, _ stor
 	return p, nil
 }
 
-func TestHAStartOmitsWhatWouldMakeItFail(t *testing.T) {
+func TestHAStartOmitsSettingsThatWouldMakeItFail(t *testing.T) {
 	const cd, nic = "nas:iso/gone.iso,media=cdrom", "memory: 32\n\n[PENDING]\nnet0: virtio,bridge=vmbr9\n"
 	const disk = "\nmemory: 32\nvirtio0: nas:200/vm-200-disk-0.raw\n"
 	const more = "memory: 32\n\n[PENDING]\nmemory: 64\n"
@@ -44,16 +44,16 @@ func TestHAStartOmitsWhatWouldMakeItFail(t *testing.T) {
 		config, want, left string
 		fenced             []ha.FenceMarker
 	}{
-		"a vanished CD":                {"ide2: " + cd + disk, "ide2: none,media=cdrom" + disk, cd, nil},
-		"a change that cannot start":   {nic, nic, "", nil},
-		"a change that can":            {more, "memory: 64\n", "", nil},
-		"memory that others may need":  {more, more, "", []ha.FenceMarker{{Node: "n2", Epoch: 2}}},
-		"memory after a user's edit":   {more, "memory: 64\n", "", []ha.FenceMarker{{Node: "n2", Epoch: 2}}},
-		"memory that the node has not": {more[:len(more)-1] + "000000\n", more[:len(more)-1] + "000000\n", "", nil},
+		"a vanished CD":                     {"ide2: " + cd + disk, "ide2: none,media=cdrom" + disk, cd, nil},
+		"a change that prevents the start":  {nic, nic, "", nil},
+		"a change that allows the start":    {more, "memory: 64\n", "", nil},
+		"memory that other guests may need": {more, more, "", []ha.FenceMarker{{Node: "n2", Epoch: 2}}},
+		"memory after a user's edit":        {more, "memory: 64\n", "", []ha.FenceMarker{{Node: "n2", Epoch: 2}}},
+		"more memory than the node has":     {more[:len(more)-1] + "000000\n", more[:len(more)-1] + "000000\n", "", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _, calls := agenttest.NewStartNode(t)
-			n.Member.Starter.Runtimes = []guest.Runtime{picky{other: &other{note: calls.Record, done: make(chan struct{})}}}
+			n.Member.Starter.Runtimes = []guest.Runtime{picky{other: &other{record: calls.Record, done: make(chan struct{})}}}
 			n.Storage("nas", "\tshared 1\n")
 			n.Put(state.HAResourcesKey, "vm: 200\n")
 			config, protected := model.GuestConfigKey("n1", 200), model.ProtectedPrefix+"200"
@@ -74,7 +74,7 @@ func TestHAStartOmitsWhatWouldMakeItFail(t *testing.T) {
 				t.Errorf("warned: %v; the configuration is %q, want %q", warned, got, tt.want)
 			}
 			if got := n.Get(model.LeftKey(200, "n1")); !strings.Contains(got, tt.left) || (got == "") != (tt.left == "") {
-				t.Errorf("the record of what was left is %q, want %q", got, tt.left)
+				t.Errorf("the leftover record is %q, want %q", got, tt.left)
 			}
 			p := n.Member.Processes.Get(200)
 			testutil.Must(t, p.StopNow(t.Context()))

@@ -53,7 +53,7 @@ func TestAGuestThatLostItsDisksIsRestartedUnlessHADecides(t *testing.T) {
 			err := n.Agent.Tasks.Wait(t.Context(), task.UPID)
 			started := err != nil && strings.Contains(err.Error(), "out of luck") // the fixture's QEMU exits at once
 			if before.Running() || started != c.starts || !started && err != nil {
-				t.Errorf("the old process runs: %t; the task ended with %v; want a start: %t",
+				t.Errorf("the old process is running: %t; the task ended with %v; want a start: %t",
 					before.Running(), err, c.starts)
 			}
 		})

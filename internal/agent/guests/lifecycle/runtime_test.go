@@ -23,7 +23,7 @@ const otherKind = model.CT
 // other is the runtime, the plan and the instance of one guest that is not a virtual machine.
 type other struct {
 	guest.Instance // nil: the test needs only the methods below
-	note           func(string)
+	record         func(string)
 	done           chan struct{}
 }
 
@@ -45,7 +45,7 @@ func (o *other) Plan(context.Context, model.VMID, *pveconf.Guest, storages.Set, 
 }
 
 func (o *other) Start(context.Context, sys.Cgroup, guest.Logf) (*guest.Process, error) {
-	o.note("runtime start")
+	o.record("runtime start")
 	return guest.NewProcess(o, false), nil
 }
 
@@ -55,13 +55,13 @@ func (o *other) Stop(context.Context, time.Duration) error {
 }
 
 func (o *other) Cleanup(context.Context) error {
-	o.note("runtime cleanup")
+	o.record("runtime cleanup")
 	return nil
 }
 
 func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
-	n.Member.Starter.Runtimes = []guest.Runtime{n.Member.Runtime, &other{note: calls.Record, done: make(chan struct{})}}
+	n.Member.Starter.Runtimes = []guest.Runtime{n.Member.Runtime, &other{record: calls.Record, done: make(chan struct{})}}
 	n.Put(state.HAResourcesKey, "ct: 200\n")
 
 	n.Put(otherKind.ConfigKey("n2", 200), "memory: 32\n")
@@ -74,7 +74,7 @@ func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *t
 		t.Errorf("start without a lease: got %v, want no quorum", err)
 	}
 	if got := calls.Take(); len(got) > 0 {
-		t.Errorf("the refused starts did %q", got)
+		t.Errorf("the refused starts made the calls %q", got)
 	}
 
 	n.SetEpoch(3)
@@ -90,7 +90,7 @@ func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *t
 
 func TestAnHAResourceThatIsTiedToItsNodeStartsWithoutTheGuard(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
-	n.Member.Starter.Runtimes = []guest.Runtime{&other{note: calls.Record, done: make(chan struct{})}}
+	n.Member.Starter.Runtimes = []guest.Runtime{&other{record: calls.Record, done: make(chan struct{})}}
 	n.Put(state.HAResourcesKey, "ct: 200\n")
 	n.Put(otherKind.ConfigKey("n1", 200), "memory: 32\ndev0: /dev/sdb\n")
 	n.SetEpoch(3)

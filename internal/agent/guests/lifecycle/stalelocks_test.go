@@ -36,7 +36,7 @@ func TestOnlyAnAcceptedStartBreaksTheLockOfANodeThatIsStillFenced(t *testing.T) 
 			bin := t.TempDir()
 			testutil.Must(t, os.WriteFile(filepath.Join(bin, "rbd"), []byte(fakeRBD), 0o700))
 			t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-			n.Member.Starter.Runtimes = []guest.Runtime{&other{note: calls.Record, done: make(chan struct{})}}
+			n.Member.Starter.Runtimes = []guest.Runtime{&other{record: calls.Record, done: make(chan struct{})}}
 			n.Put(state.StorageCfgKey, strings.Replace(agenttest.RBDStorages("ceph"), "images", "rootdir", 1))
 			n.Put(state.HAResourcesKey, "ct: 200\n")
 			n.Put(otherKind.ConfigKey("n1", 200), "rootfs: ceph:vm-200-disk-0\n")

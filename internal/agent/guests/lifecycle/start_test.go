@@ -59,15 +59,15 @@ func TestStartReportsFirstFailedCheck(t *testing.T) {
 	n.Put(file, "memory: 32\n")
 	testutil.WantError(t, n.Start(100), model.ErrNoQuorum, "guest 100 is HA-managed and cannot run on n1 until the node renews its lease (see `sauh cluster status`)")
 	if lines := d.Take(); len(lines) > 0 {
-		t.Errorf("the refused starts did something: %v", lines)
+		t.Errorf("the refused starts had side effects: %v", lines)
 	}
 	n.SetEpoch(3)
 	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "out of luck") || !slices.Contains(d.Take(), "qemu") {
-		t.Errorf("with nothing against it QEMU was not run: %v", err)
+		t.Errorf("QEMU was not run although nothing prevents the start: %v", err)
 	}
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
 	if err := haStart(); errors.Is(err, lifecycle.ErrNotWanted) || !slices.Contains(d.Take(), "qemu") {
-		t.Errorf("HA's start of a wanted guest: %v", err)
+		t.Errorf("HA start of a guest that is requested to run: %v", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestAnUnprotectedGuestStartsWithoutGuardAndLease(t *testing.T) {
 		t.Error(diff)
 	}
 	if n.Member.Processes.Get(100) != nil || n.Get(model.ProtectedPrefix+"100") != "" {
-		t.Error("a start that failed left something")
+		t.Error("a failed start left a process or a record")
 	}
 }
 
@@ -127,13 +127,13 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 		t.Error("the second start succeeded")
 	}
 	if diff := cmp.Diff([]string{"guard protect", "qemu", "guard unprotect"}, d.Take()); diff != "" {
-		t.Errorf("with the record there already: %s", diff)
+		t.Errorf("with an existing record: %s", diff)
 	}
 	// After a migration, the record names this node even though the guest is no longer an HA resource.
 	n.Delete(state.HAResourcesKey)
 	_ = n.Start(100)
 	if diff := cmp.Diff([]string{"guard protect", "qemu", "guard unprotect"}, d.Take()); diff != "" {
-		t.Errorf("no HA resource any more: %s", diff)
+		t.Errorf("after the HA resource was removed: %s", diff)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestLateWritesOnOneStorageMeanAReset(t *testing.T) {
 	n.SetEpoch(7)
 	_ = n.Start(100)
 	if got := g.Calls("protect")[0].Group.OnDeadline; got != lease.ResetMachine {
-		t.Errorf("at the deadline the guard does %s", got)
+		t.Errorf("the guard's action at the deadline is %s", got)
 	}
 }
 
@@ -164,7 +164,7 @@ func TestGuardRefusalPreventsProtectionRecordAndStart(t *testing.T) {
 		t.Error(err)
 	}
 	if lines := d.Take(); len(lines) > 0 || n.Get(model.ProtectedPrefix+"100") != "" {
-		t.Errorf("all the same: %v", lines)
+		t.Errorf("unexpected calls: %v", lines)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestAStartWaitsForTheAccelerator(t *testing.T) {
 	}
 	n.Member.Runtime.Host.SetProbed(qemu.Accel{}, qemu.Host{}, nil)
 	if err := n.Start(100); !errors.Is(err, model.ErrUnavailable) || len(d.Take()) > 0 {
-		t.Errorf("without one: %v", err)
+		t.Errorf("without a usable QEMU: %v", err)
 	}
 }
 
@@ -291,9 +291,9 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	}
 	cut := n.Fence() // the guest must die before the node registers again
 	testutil.Eventually(t, "the guest is dead", func() bool { return n.Member.Processes.Get(100) == nil })
-	testutil.Eventually(t, "the node lives again", func() bool { return !n.Live().Fenced })
+	testutil.Eventually(t, "the node registers again", func() bool { return !n.Live().Fenced })
 	if l := n.Live(); l.Epoch != cut.Epoch {
-		t.Errorf("it registered as %+v", l)
+		t.Errorf("the node registered as %+v", l)
 	}
 	if s, err = c.Status(t.Context()); err != nil || len(s.Groups) != 0 {
 		t.Errorf("the guard still has %v: %v", s.Groups, err)
@@ -302,7 +302,7 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	testutil.Must(t, n.Start(100))
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})))
 	if n.Member.Processes.Get(100) != nil {
-		t.Error("a stopped guest is still there")
+		t.Error("a stopped guest still has a process")
 	}
 }
 
@@ -323,7 +323,7 @@ func TestStartUsesEpochFromBeforeOwnershipCheck(t *testing.T) {
 	testutil.Must(t, err)
 	_ = n.Member.Starter.Launch(t.Context(), 100, lifecycle.Planned{Config: conf, Plan: plan}, o, guest.Term{Epoch: epoch, Valid: ok}, t.Logf)
 	if got := g.Calls("protect")[0].Group.Epoch; got != 3 {
-		t.Errorf("the guard was asked to take the guest under epoch %d, want 3, which it refuses", got)
+		t.Errorf("the guest was registered with the guard under epoch %d, want 3, which the guard refuses", got)
 	}
 	d.Take()
 }
@@ -338,13 +338,13 @@ func TestFenceMarkerNamesAreUnique(t *testing.T) {
 		n.Member.Protector.Cluster = state.NewUUID()
 		for _, name := range []string{"n1", "n2", strings.Repeat("n", 63), strings.Repeat("n", 62) + "1"} {
 			if model.ValidateNodeName(name) != nil {
-				t.Fatalf("%s is no name", name)
+				t.Fatalf("%s is not a valid node name", name)
 			}
-			marker, whose := drv.FenceMarkerPath(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+name
+			marker, owner := drv.FenceMarkerPath(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+name
 			if marker == "" || seen[marker] != "" {
-				t.Errorf("the fence marker of %s is %q, which is that of %q too", whose, marker, seen[marker])
+				t.Errorf("the fence marker of %s is %q, the same as that of %q", owner, marker, seen[marker])
 			}
-			seen[marker] = whose
+			seen[marker] = owner
 		}
 	}
 }
@@ -368,12 +368,12 @@ func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 		t.Errorf("the guard has %v: %v", s.Groups, err)
 	}
 	if !p.Running() {
-		t.Error("the guest does not run any more")
+		t.Error("the guest is no longer running")
 	}
 	testutil.Must(t, p.Kill(t.Context()))
 	testutil.Must(t, p.WaitCleaned(t.Context()))
 	if s, err := c.Status(t.Context()); err != nil || len(s.Groups) != 0 {
-		t.Errorf("after its end the guard has %v: %v", s.Groups, err)
+		t.Errorf("after the guest exited, the guard has %v: %v", s.Groups, err)
 	}
 	testutil.Must(t, p.Close())
 }
@@ -389,11 +389,11 @@ func TestStartReadsStoragesLinearizably(t *testing.T) {
 	_ = n.Start(100)
 	calls := g.Calls("protect")
 	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.FenceMarkers) != 1 {
-		t.Errorf("the guard was asked for %+v", calls)
+		t.Errorf("the guard calls are %+v", calls)
 	}
 	n.Put(state.StorageCfgKey, "dir: nfs\n\tshared maybe\n\tpath /x\n")
 	if err := n.Start(100); !errors.Is(err, model.ErrInvalid) || len(g.Calls("protect")) != 1 {
-		t.Errorf("with a storage.cfg that cannot be read: %v", err)
+		t.Errorf("with an unreadable storage.cfg: %v", err)
 	}
 }
 
@@ -413,7 +413,7 @@ func TestGuestWithInvalidConfigCanBeStopped(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "cores: many\n")
 	row, err := n.Member.Backend.Guests.Get(t.Context(), 100)
 	if err != nil || row.Status != "stopped" {
-		t.Errorf("its status: %+v %v", row, err)
+		t.Errorf("status: %+v %v", row, err)
 	}
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})))
 }
@@ -424,7 +424,7 @@ func TestPromotingReplicasDoesNotUseUpTheTimeForAStart(t *testing.T) {
 	var promoted, deadline time.Time
 	s.Adopt = func(ctx context.Context, _ model.VMID, _ func(string, ...any)) error {
 		if limit, ok := ctx.Deadline(); ok {
-			t.Errorf("the promotion must end by %v", limit)
+			t.Errorf("the promotion has the deadline %v", limit)
 		}
 		promoted = time.Now()
 		return nil
@@ -447,7 +447,7 @@ func TestAStartIsCheckedAgainAfterALongPromotion(t *testing.T) {
 	n.Member.Starter.Adopt = func(_ context.Context, _ model.VMID, _ func(string, ...any)) error {
 		n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 		began := time.Now()
-		testutil.Eventually(t, "it has taken long", func() bool { return time.Since(began) > lifecycle.RecheckAfter })
+		testutil.Eventually(t, "the recheck interval has passed", func() bool { return time.Since(began) > lifecycle.RecheckAfter })
 		return nil
 	}
 	err := n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, HAOnly: true, Log: t.Logf})

@@ -27,6 +27,6 @@ func TestJoinKeyExpiresOnTime(t *testing.T) {
 		t.Error(diff)
 	}
 	if _, err := n.Member.Membership.Admit(t.Context(), r, end.Add(-time.Nanosecond)); err != nil {
-		t.Errorf("a moment before its end the key is refused: %v", err)
+		t.Errorf("the key is refused just before it expires: %v", err)
 	}
 }

@@ -41,7 +41,7 @@ func TestGuestFailsOverToItsReplicas(t *testing.T) {
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nmemory: 256\nvirtio0: "+agenttest.DiskOf300+",size=1G\n" || n.Get(model.GuestConfigKey("n2", 300)) != "" {
-		t.Errorf("its file is %q", got)
+		t.Errorf("the configuration is %q", got)
 	}
 	if got := n.Get(model.LivePrefix + "n2"); !strings.Contains(got, `"epoch":4`) || !strings.Contains(got, "fenced") {
 		t.Errorf("the lost node was not fenced: %s", got)
@@ -58,20 +58,20 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		r    api.FailoverRequest
 		want string
 	}{
-		"its node's lease is not over": {func(_ *agenttest.Node, h *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"its node's lease has not expired": {func(_ *agenttest.Node, h *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			h.Result.May, h.Result.Reason = false, "silent for 4s of 10.52s"
 		}, api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}, "silent for 4s of 10.52s"},
-		"it was under no guard": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"the guest was unguarded": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
 		}, api.FailoverRequest{}, "--node-is-off"},
 		"the guest was unguarded and its node has been seen": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
 			n.Member.Failovers.TakeAfter = time.Hour
 		}, api.FailoverRequest{NodeIsOff: true}, "ago; power it off"},
-		"its node renews just now": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"its node has just renewed": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":131000000}`)
 		}, api.FailoverRequest{}, "is responding again"},
-		"its node comes back before the move": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"its node returns before the failover": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Store.OnTxn(func(txn store.Txn) error {
 				if len(txn.Then) > 2 {
 					n.Store.OnTxn(nil)
@@ -83,10 +83,10 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		"a migration is undecided": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.IntentPrefix+"300", `{"vmid":300,"source":"n2","target":"n3"}`)
 		}, api.FailoverRequest{}, "modified concurrently"},
-		"more is lost than allowed": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"the data loss exceeds the limit": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
 		}, api.FailoverRequest{}, "s of writes by guest 300 would be lost, but replication job 300-0 allows only 20s"},
-		"its disks have changed names since": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"its disks were reattached since the sync": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: tank:vm-300-disk-1\nvirtio1: "+agenttest.DiskOf300+"\n")
 			n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{
 				Source: "n2", Target: "n1", Sync: time.Now().Unix(), BootID: "b", Volumes: []string{agenttest.DiskOf300, "tank:vm-300-disk-1"}, Keys: []string{"virtio0", "virtio1"},
@@ -95,7 +95,7 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		"a disk has no replica": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
 		}, api.FailoverRequest{}, "only node n2 has virtio1 of guest 300"},
-		"it would have no disk": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+		"the guest would have no disk": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "efidisk0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
 		}, api.FailoverRequest{AcceptLoss: true}, "there is no replica of tank:vm-300-disk-1"},
 		"the replica is missing": {func(_ *agenttest.Node, _ *agenttest.LastSeen, k *agenttest.ReplicaStorage) { clear(k.Volumes) }, api.FailoverRequest{AcceptLoss: true}, "no tank:vm-300-disk-0"},
@@ -108,7 +108,7 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 				t.Errorf("%v, want %q", err, tt.want)
 			}
 			if n.Get(model.GuestConfigKey("n2", 300)) == "" || failoverRecord(n, "n2").To != "" {
-				t.Error("it was moved")
+				t.Error("the guest failed over")
 			}
 		})
 	}
@@ -132,7 +132,7 @@ func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
 			t.Errorf("got %v, want a timeout", err)
 		}
 		if n.Get(model.GuestConfigKey("n2", 300)) == "" {
-			t.Error("the guest was moved")
+			t.Error("the guest failed over")
 		}
 	})
 }
@@ -142,7 +142,7 @@ func TestOperatorConfirmsPowerOffAndAcceptsLoss(t *testing.T) {
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}))
 	if n.Get(model.GuestConfigKey("n1", 300)) == "" {
-		t.Error("it was not moved")
+		t.Error("the guest did not fail over")
 	}
 }
 
@@ -153,7 +153,7 @@ func TestAcceptedLossDropsUnreplicatedDisks(t *testing.T) {
 		"[PENDING]\nsata1: tank:vm-300-disk-2\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "parent: one\nvirtio0: "+agenttest.DiskOf300+"\n\n[PENDING]\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n" {
-		t.Errorf("its file is %q", got)
+		t.Errorf("the configuration is %q", got)
 	}
 }
 
@@ -164,10 +164,10 @@ func TestHibernatedGuestBootsAfterFailover(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 300), "lock: suspended\nrunningmachine: pc\nvirtio0: "+agenttest.DiskOf300+"\nvmstate: nas:300/vm-300-state.raw\n")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "virtio0: "+agenttest.DiskOf300+"\n" {
-		t.Errorf("its file is %q", got)
+		t.Errorf("the configuration is %q", got)
 	}
 	if left := failoverRecord(n, "n2").Left; left["lock"] != disks.LockSuspended || left["vmstate"] == "" {
-		t.Errorf("what it slept with is forgotten: %v", left)
+		t.Errorf("the hibernation state is not recorded: %v", left)
 	}
 }
 
@@ -181,7 +181,7 @@ func TestNoGuestStartsFromUnpromotedReplicas(t *testing.T) {
 	}
 	start := func() error { return n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 300, Log: t.Logf}) }
 	if err := start(); !errors.Is(err, k.Broken) {
-		t.Errorf("it was started: %v", err)
+		t.Errorf("the guest was started: %v", err)
 	}
 	k.Broken = nil
 	_ = start() // there is no ZFS here
@@ -215,23 +215,23 @@ func TestGuestWithoutReplicasReturnsToItsNode(t *testing.T) {
 	h.Back = false
 	follow()
 	if n.Get(model.GuestConfigKey("n1", 300)) == "" {
-		t.Fatal("it goes back to a node that is not there")
+		t.Fatal("the guest was handed back to an offline node")
 	}
 	h.Back = true
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"c","epoch":4}`)
 	follow()
 	if n.Get(model.GuestConfigKey("n1", 300)) != "" || n.Get(model.FailoverKey(300, "n2")) != "" {
-		t.Errorf("it is still here, and reported: %s", n.Get(model.FailoverKey(300, "n2")))
+		t.Errorf("the guest is still on n1, or the failover is still recorded: %s", n.Get(model.FailoverKey(300, "n2")))
 	}
 	lines := func(text string) []string { return slices.Sorted(strings.Lines(text)) }
 	if diff := cmp.Diff(lines(before), lines(n.Get(model.GuestConfigKey("n2", 300)))); diff != "" {
-		t.Error("it is not what it was: " + diff)
+		t.Error("the configuration was not restored: " + diff)
 	}
 	if got := n.Get(model.ProtectedPrefix + "300"); !strings.Contains(got, "n2") {
-		t.Errorf("it is under the guard of %s", got)
+		t.Errorf("the protection record is %s", got)
 	}
 	if got := n.Get(model.LeftKey(300, "n2")); got != "" {
-		t.Errorf("it has everything back, but is reported to have left %s", got)
+		t.Errorf("the guest has all its disks back, but the leftover record is %s", got)
 	}
 }
 
@@ -247,7 +247,7 @@ func TestNewGuestIsNotMistakenForFailedOverOne(t *testing.T) {
 	_, err := n.Member.Creator.Forget(t.Context(), 300)
 	testutil.Must(t, err)
 	if got := n.Get(model.FailoverKey(300, "n2")); got != "" {
-		t.Errorf("the next guest 300 would be given to n2: %s", got)
+		t.Errorf("a new guest 300 would be handed back to n2: %s", got)
 	}
 }
 
@@ -257,8 +257,8 @@ func TestReplicasAboutToBeWrittenAreUnusable(t *testing.T) {
 	testutil.Must(t, err)
 	testutil.Must(t, n.Member.Replication.Invalidate(t.Context(), jobs[0]))
 	n.Sync()
-	if all, why := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(why, "no sync has completed yet") {
-		t.Errorf("%+v: %s", all, why)
+	if all, reason := failover.ReplicasOf(n.Member.Cache.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(reason, "no sync has completed yet") {
+		t.Errorf("%+v: %s", all, reason)
 	}
 	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !snapsync.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
 		t.Errorf("%+v: the next cycle does not recreate the replicas", s)
@@ -295,7 +295,7 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 	}
 	follow()
 	if len(k.Volumes) != 1 || k.Volumes[agenttest.DiskOf300].Replica {
-		t.Fatalf("the newest disks there are were set aside: %v", k.Volumes)
+		t.Fatalf("the newest existing disks were set aside: %v", k.Volumes)
 	}
 	if err := n.Member.Replication.Replicas.MayChange("n2", 300); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("replicas are accepted before the disks are set aside: %v", err)
@@ -331,7 +331,7 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 		vanish()
 		follow()
 		if got := n.Get(model.FailoverKey(300, "n1")); got != "" {
-			t.Errorf("%d: they are gone, and still reported: %s", i, got)
+			t.Errorf("%d: deleted disks are still reported: %s", i, got)
 		}
 	}
 }
@@ -355,12 +355,12 @@ func TestJobReversesWhenFailedNodeReturns(t *testing.T) {
 	}
 	got := n.Get(model.ReplicationPrefix + "300-0")
 	if got != string(state.MustJSON(model.ReplicationState{Source: "n1"})) {
-		t.Errorf("what n1 had copied is taken for what n2 has: %s", got)
+		t.Errorf("n1's replication state is treated as n2's: %s", got)
 	}
 	n.Delete(model.NodePrefix + "n2")
 	testutil.Must(t, n.Member.Failovers.Reconcile(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
 	if got := n.Get(model.FailoverKey(300, "n2")); got != "" {
-		t.Errorf("disks of a node that is no member any more are reported: %s", got)
+		t.Errorf("disks of a removed node are reported: %s", got)
 	}
 }
 
@@ -407,10 +407,10 @@ func TestAContainerOfALostNodeFailsOverToItsReplicas(t *testing.T) {
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	if got := n.Get(model.CT.ConfigKey("n1", 300)); got != conf || n.Get(model.CT.ConfigKey("n2", 300)) != "" {
-		t.Errorf("its configuration is %q", got)
+		t.Errorf("the configuration is %q", got)
 	}
 	if k.Volumes[agenttest.DiskOf300].Replica {
-		t.Error("its replica was not promoted")
+		t.Error("the replica was not promoted")
 	}
 }
 
@@ -437,14 +437,14 @@ func TestAGuestOnSharedStorageIsRecoveredWithoutItsUnusedLocalVolume(t *testing.
 	n.Put(model.GuestConfigKey("n2", 300), "unused0: tank:vm-300-disk-0\nvirtio0: nas:300/vm-300-disk-0.raw\n")
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "virtio0: nas:300/vm-300-disk-0.raw\n" {
-		t.Errorf("its configuration is %q", got)
+		t.Errorf("the configuration is %q", got)
 	}
 	if got := n.Get(model.LeftKey(300, "n2")); !strings.Contains(got, "tank:vm-300-disk-0") {
-		t.Errorf("the record of what it left is %q", got)
+		t.Errorf("the leftover record is %q", got)
 	}
 }
 
-func TestASecondRecoveryKeepsTheRecordOfWhatTheFirstLeft(t *testing.T) {
+func TestSecondRecoveryKeepsTheLeftoverRecordOfTheFirst(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	n.Put(model.LeftKey(300, "n2"), `{"ide2":"own:iso/old.iso,media=cdrom","unused0":"tank:vm-300-disk-5"}`)
@@ -464,6 +464,6 @@ func TestAGuestWithoutAJobFailsOverWithoutItsLocalDataDiskOnRequest(t *testing.T
 	testutil.WantErrorWith(t, n.Failover(api.FailoverRequest{}), model.ErrInvalid, "--accept-loss")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
 	if got := n.Get(model.LeftKey(300, "n2")); got != `{"virtio1":"tank:vm-300-disk-0"}` {
-		t.Errorf("the record of what it left is %q", got)
+		t.Errorf("the leftover record is %q", got)
 	}
 }

@@ -62,9 +62,9 @@ func TestTheGuestsOfANodeShareOneQueryOfItsBMC(t *testing.T) {
 	}
 }
 
-func TestAnOffAnswerIsNotReusedIfTheNodeMayHaveReturned(t *testing.T) {
+func TestPowerOffReadingIsNotReusedIfTheNodeMayHaveReturned(t *testing.T) {
 	for name, change := range map[string]func(*agenttest.Node){
-		"the answer is old": func(n *agenttest.Node) { n.Member.Failovers.ReuseAnswersFor(time.Nanosecond) },
+		"the reading is stale": func(n *agenttest.Node) { n.Member.Failovers.ReuseAnswersFor(time.Nanosecond) },
 		"a new epoch": func(n *agenttest.Node) { // which this node has not noticed
 			n.Member.Fencing.Liveness = neverSeen{}
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"c","epoch":4}`)
@@ -81,7 +81,7 @@ func TestAnOffAnswerIsNotReusedIfTheNodeMayHaveReturned(t *testing.T) {
 			l.Off.Store(false)
 			change(l.n)
 			if l.check(t.Context(), true) == nil {
-				t.Fatal("a node that is on counts as off")
+				t.Fatal("a powered-on node counts as off")
 			}
 			l.n.Member.Failovers.ReuseAnswersFor(time.Hour)
 			l.Off.Store(true)

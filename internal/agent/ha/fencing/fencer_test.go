@@ -52,16 +52,16 @@ func TestResultReportsHowLongNodeWasOff(t *testing.T) {
 		t.Errorf("last contact %v ago, heartbeats %v\n%s", before.SinceContact, before.Heartbeats, diff)
 	}
 	if len(member(n, "n1").Fencing) != 0 {
-		t.Error("another node has its method")
+		t.Error("another node has n2's fence method")
 	}
 	a := ha.QueryPower{Node: "n2", Method: n2BMC}
 	if got := answer(n, a).(ha.FenceResult); got.Off {
-		t.Errorf("a node that is on: %+v", got)
+		t.Errorf("powered-on node: %+v", got)
 	}
 	m.Off.Store(true)
 	got := answer(n, a).(ha.FenceResult)
 	if !got.Off || got.Action != a || got.Lasted < 100*time.Millisecond {
-		t.Fatalf("a node that is off: %+v", got)
+		t.Fatalf("powered-off node: %+v", got)
 	}
 }
 
@@ -102,15 +102,15 @@ func TestNodeIsPoweredOffOnlyByItsOwnBMC(t *testing.T) {
 	other := &agenttest.Machine{SystemUUID: "99999999-2222-4333-8444-555555555555"}
 	b.Other = other
 	b.SetFault(bmc.Wrong)
-	shot := triggerAction(n, n2BMC)
-	if _, err := n.Member.Fencing.Answer(t.Context(), shot); !errors.Is(err, corefence.ErrWrongMachine) || hacontrol.FailKind(err) != ha.FailOther {
+	trigger := triggerAction(n, n2BMC)
+	if _, err := n.Member.Fencing.Answer(t.Context(), trigger); !errors.Is(err, corefence.ErrWrongMachine) || hacontrol.FailKind(err) != ha.FailOther {
 		t.Error(err)
 	}
 	if other.PowerOffs.Load()+m.PowerOffs.Load() != 0 {
 		t.Error("a node was powered off")
 	}
 	b.SetFault(bmc.Healthy)
-	if ev := answer(n, shot); ev != (ha.ActionDone{Action: shot}) || m.PowerOffs.Load() == 0 {
+	if ev := answer(n, trigger); ev != (ha.ActionDone{Action: trigger}) || m.PowerOffs.Load() == 0 {
 		t.Errorf("powered off %d times: %+v", m.PowerOffs.Load(), ev)
 	}
 }
@@ -133,9 +133,9 @@ func TestOutdatedTriggerIsNotSent(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			n, m, _ := armedNode(t)
-			shot := triggerAction(n, n2BMC)
+			trigger := triggerAction(n, n2BMC)
 			c.change(n)
-			if _, err := n.Member.Fencing.Answer(t.Context(), shot); hacontrol.FailKind(err) != ha.FailConflict || m.PowerOffs.Load() != 0 {
+			if _, err := n.Member.Fencing.Answer(t.Context(), trigger); hacontrol.FailKind(err) != ha.FailConflict || m.PowerOffs.Load() != 0 {
 				t.Errorf("%v, powered off %d times", err, m.PowerOffs.Load())
 			}
 		})
@@ -156,10 +156,10 @@ func TestFenceTestIsRecordedAndFailureDisablesMethod(t *testing.T) {
 	n, m, b := agenttest.NewFencingNode(t)
 	n.Member.Fencing.RunDueTests(t.Context())
 	n.Sync()
-	said, err := n.Member.Fencing.Methods("n2")
+	methods, err := n.Member.Fencing.Methods("n2")
 	testutil.Must(t, err)
-	if len(said) != 1 || said[0].Grade != corefence.Tested {
-		t.Fatalf("%+v", said)
+	if len(methods) != 1 || methods[0].Grade != corefence.Tested {
+		t.Fatalf("%+v", methods)
 	}
 	recorded := n.Get(model.HAFenceTestPrefix + "n2")
 	n.Member.Fencing.RunDueTests(t.Context())
@@ -177,7 +177,7 @@ func TestFenceTestIsRecordedAndFailureDisablesMethod(t *testing.T) {
 	m.Off.Store(true)
 	b.User = "sauh"
 	if _, err := n.Member.Fencing.Answer(t.Context(), ha.QueryPower{Node: "n2", Method: n2BMC}); !errors.Is(err, corefence.ErrTestFailed) {
-		t.Errorf("it is asked all the same: %v", err)
+		t.Errorf("the device is queried despite the failed test: %v", err)
 	}
 	m.Off.Store(false)
 	if due := n.Member.Fencing.Due(n.Member.Cache.Snapshot(), "n2", time.Now().Add(2*fencing.RetestInterval)); len(due) != 1 {
@@ -201,7 +201,7 @@ func TestFenceTestInterruptedByNodeFailureIsDiscarded(t *testing.T) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	if got := n.Get(model.HAFenceTestPrefix + "n2"); got != recorded {
-		t.Errorf("recorded is %s, and was %s", got, recorded)
+		t.Errorf("the record changed to %s from %s", got, recorded)
 	}
 }
 
@@ -214,7 +214,7 @@ func TestUnsafePowerOffTestIsRefused(t *testing.T) {
 		}
 	}
 	refused("this node", "n1", model.ErrInvalid)
-	refused("a node that is not there", "n3", model.ErrUnavailable)
+	refused("an unknown node", "n3", model.ErrUnavailable)
 	n.Put(model.HARequestPrefix+"n2", `{"maintenance":true}`)
 	refused("a guest", "n2", model.ErrBusy)
 	n.Delete(model.GuestConfigKey("n2", 200))
@@ -265,39 +265,39 @@ func TestUntestedMethodsComeFirst(t *testing.T) {
 
 func TestPowerOffTestFindingsPersist(t *testing.T) {
 	switched := corefence.TestResult{Method: "a", Digest: "1", At: 1, Switched: true, Early: time.Second, Took: time.Minute}
-	asked := corefence.TestResult{Method: "a", Digest: "1", At: 2}
-	got := fencing.MergeTestResults([]corefence.TestResult{switched, {Method: "b", At: 1}}, []corefence.TestResult{asked, {Method: "c", At: 2}})
+	queried := corefence.TestResult{Method: "a", Digest: "1", At: 2}
+	got := fencing.MergeTestResults([]corefence.TestResult{switched, {Method: "b", At: 1}}, []corefence.TestResult{queried, {Method: "c", At: 2}})
 	want := []corefence.TestResult{
 		{Method: "a", Digest: "1", At: 2, Switched: true, Early: time.Second, Took: time.Minute}, {Method: "b", At: 1}, {Method: "c", At: 2},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	asked.Digest = "2" // another configuration
-	if got := fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{asked}); got[0].Switched {
+	queried.Digest = "2" // another configuration
+	if got := fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{queried}); got[0].Switched {
 		t.Errorf("%+v", got)
 	}
-	asked.Digest, asked.Failed = "1", "it did not answer"
-	got = fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{asked})
-	asked.Failed = ""
-	if got = fencing.MergeTestResults(got, []corefence.TestResult{asked}); got[0].Failed != "" || !got[0].Switched {
-		t.Errorf("a fault that only asking has shown stays: %+v", got)
+	queried.Digest, queried.Failed = "1", "it did not answer"
+	got = fencing.MergeTestResults([]corefence.TestResult{switched}, []corefence.TestResult{queried})
+	queried.Failed = ""
+	if got = fencing.MergeTestResults(got, []corefence.TestResult{queried}); got[0].Failed != "" || !got[0].Switched {
+		t.Errorf("a failure found only by a query is not cleared: %+v", got)
 	}
 }
 
 func TestRefutedBMCNeedsPowerOffTest(t *testing.T) {
-	lied := corefence.TestResult{Method: "a", Digest: "1", At: 2, Refuted: true, Failed: "a beacon came"}
+	refuted := corefence.TestResult{Method: "a", Digest: "1", At: 2, Refuted: true, Failed: "a heartbeat arrived"}
 	for _, c := range []struct {
 		name string
 		then corefence.TestResult
 		want corefence.TestResult
 	}{
-		{"it answers", corefence.TestResult{Method: "a", Digest: "1", At: 3}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
-		{"it does not", corefence.TestResult{Method: "a", Digest: "1", At: 3, Failed: "timeout"}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
-		{"it switched", corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}},
-		{"it is another one", corefence.TestResult{Method: "a", Digest: "2", At: 3}, corefence.TestResult{Method: "a", Digest: "2", At: 3}},
+		{"the device responds", corefence.TestResult{Method: "a", Digest: "1", At: 3}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"}},
+		{"the device times out", corefence.TestResult{Method: "a", Digest: "1", At: 3, Failed: "timeout"}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a heartbeat arrived"}},
+		{"the device switched the power", corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}, corefence.TestResult{Method: "a", Digest: "1", At: 3, Switched: true}},
+		{"the configuration changed", corefence.TestResult{Method: "a", Digest: "2", At: 3}, corefence.TestResult{Method: "a", Digest: "2", At: 3}},
 	} {
-		before := fencing.MergeTestResults([]corefence.TestResult{{Method: "a", Digest: "1", At: 1, Switched: true}}, []corefence.TestResult{lied})
+		before := fencing.MergeTestResults([]corefence.TestResult{{Method: "a", Digest: "1", At: 1, Switched: true}}, []corefence.TestResult{refuted})
 		if diff := cmp.Diff([]corefence.TestResult{c.want}, fencing.MergeTestResults(before, []corefence.TestResult{c.then})); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)
 		}
@@ -325,8 +325,8 @@ func TestBlockAndUnblockAreExclusive(t *testing.T) {
 	if _, again := f.Occupy("n2"); !ok || again {
 		t.Errorf("occupied %v, twice %v", ok, again)
 	}
-	shoot := triggerAction(n, "ceph: rbd")
-	if _, err := f.Trigger(t.Context(), shoot); hacontrol.FailKind(err) != ha.FailConflict {
+	trigger := triggerAction(n, "ceph: rbd")
+	if _, err := f.Trigger(t.Context(), trigger); hacontrol.FailKind(err) != ha.FailConflict {
 		t.Errorf("while the node is being unblocked: %v", err)
 	}
 	f.Unblock(t.Context(), n.Member.Cache.Snapshot(), "n2", 3)
@@ -338,7 +338,7 @@ func TestBlockAndUnblockAreExclusive(t *testing.T) {
 	if (*f.Unblocked())["n2"] != 4 {
 		t.Errorf("unblocked up to epoch %d", (*f.Unblocked())["n2"])
 	}
-	if _, err := f.Trigger(t.Context(), shoot); !errors.Is(err, model.ErrNotFound) {
+	if _, err := f.Trigger(t.Context(), trigger); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
 }
@@ -369,10 +369,10 @@ func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 		t.Errorf("guests can use %v", usable)
 	}
 	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages fast,slow\n")
-	said, err := n.Member.Fencing.Methods("n2")
+	methods, err := n.Member.Fencing.Methods("n2")
 	testutil.Must(t, err)
-	if len(said) != 1 || said[0].Grade != corefence.Untested {
-		t.Errorf("%+v", said)
+	if len(methods) != 1 || methods[0].Grade != corefence.Untested {
+		t.Errorf("%+v", methods)
 	}
 }
 
@@ -402,7 +402,7 @@ func TestReturnedNodeIsUnblockedPromptly(t *testing.T) {
 	defer func() { cancel(); <-ended }()
 	testutil.Eventually(t, "the node is unblocked", served)
 	if fencing.ReleaseInterval > 5*time.Second {
-		t.Errorf("a node that is back waits up to %v for its storage, want at most 5s", fencing.ReleaseInterval)
+		t.Errorf("a returning node waits up to %v for its storage, want at most 5s", fencing.ReleaseInterval)
 	}
 }
 
@@ -432,10 +432,10 @@ func TestNodeWithoutHeartbeatsIsReported(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 	if got := n.Member.Heartbeats.Problems(func(string) bool { return false }); len(got) != 0 {
-		t.Errorf("of nodes that are not there: %q", got)
+		t.Errorf("problems reported for absent nodes: %q", got)
 	}
 	if n.Member.Heartbeats.Begin(t.Context(), heartbeat.Config{}) {
-		t.Fatal("it runs without an address")
+		t.Fatal("heartbeats started without an address")
 	}
 	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.HasPrefix(got[0].Text, "heartbeats are not running on n1: start heartbeats: ") {
 		t.Errorf("%q", got)
@@ -454,27 +454,27 @@ func TestNodeWithoutHeartbeatsIsReported(t *testing.T) {
 func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 	var log strings.Builder
 	f := fencing.NewFencer(fencing.FencerDeps{Log: slog.New(slog.NewTextHandler(&log, nil))})
-	lines := func(why string, err error, want int) {
+	lines := func(name string, err error, want int) {
 		t.Helper()
 		log.Reset()
 		for range 3 {
 			_, _ = f.ProofOf("n2", "bmc", fence.Outcome{Results: []fence.Result{{Method: "bmc", Err: err}}})
 		}
 		if got := strings.Count(log.String(), "level="); got != want {
-			t.Errorf("%s: %d lines:\n%s", why, got, log.String())
+			t.Errorf("%s: %d lines:\n%s", name, got, log.String())
 		}
 	}
-	stranger := fmt.Errorf("n2: %w", corefence.ErrWrongMachine)
-	lines("the first time", stranger, 1)
+	errWrongMachine := fmt.Errorf("n2: %w", corefence.ErrWrongMachine)
+	lines("the first time", errWrongMachine, 1)
 	if !strings.Contains(log.String(), "level=WARN") {
-		t.Errorf("a refusal is no warning: %s", log.String())
+		t.Errorf("a refusal is not logged as a warning: %s", log.String())
 	}
-	lines("the same", stranger, 0)
+	lines("the same", errWrongMachine, 0)
 	(*f.Logged())["n2 bmc"] = fencing.LoggedResult{Kind: (*f.Logged())["n2 bmc"].Kind, Logged: (*f.Logged())["n2 bmc"].Logged - fencing.RelogInterval}
-	lines("after a minute", stranger, 1)
+	lines("after a minute", errWrongMachine, 1)
 	lines("another", corefence.ErrNotOff, 1)
 	if !strings.Contains(log.String(), "level=INFO") {
-		t.Errorf("an answer is a warning: %s", log.String())
+		t.Errorf("an ordinary response is not logged as info: %s", log.String())
 	}
 	log.Reset()
 	for port := range 3 {
@@ -484,7 +484,7 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 		t.Errorf("%d lines for one refusal over three ports:\n%s", got, log.String())
 	}
 	log.Reset()
-	hacontrol.LogAction(f.Log)(ha.QueryPower{Node: "n2", Method: "bmc"}, stranger)
+	hacontrol.LogAction(f.Log)(ha.QueryPower{Node: "n2", Method: "bmc"}, errWrongMachine)
 	if log.Len() > 0 {
 		t.Errorf("logged twice: %s", log.String())
 	}
@@ -493,14 +493,14 @@ func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 func TestOneBMCProofRecoversTwoGuests(t *testing.T) {
 	n, m, _ := agenttest.NewFencingNode(t)
 	m.Off.Store(true)
-	answers := make(chan error, 2)
+	results := make(chan error, 2)
 	for _, id := range []model.VMID{200, 201} {
 		go func() {
-			answers <- n.Member.Failovers.PoweredOff(t.Context(), state.Guest{ID: id, Node: "n2"}, false, t.Logf)
+			results <- n.Member.Failovers.PoweredOff(t.Context(), state.Guest{ID: id, Node: "n2"}, false, t.Logf)
 		}()
 	}
 	for range 2 {
-		if err := <-answers; err != nil {
+		if err := <-results; err != nil {
 			t.Error(err)
 		}
 	}

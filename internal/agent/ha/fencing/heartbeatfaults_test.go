@@ -74,7 +74,7 @@ func TestASendErrorIsReportedWhileItLastsAndItsPeerIsOnline(t *testing.T) {
 		return len(got) == 1 && strings.HasPrefix(got[0].Text, "management network: cannot reach n2: ")
 	})
 	if got := faults(false); len(got) > 0 {
-		t.Errorf("for a node that is off: %q", got)
+		t.Errorf("for a powered-off node: %q", got)
 	}
 	if !hasMetric(n, `send_errors_total [1-9]\d*`) || hasMetric(n, `link_up{network="cluster"} .`) {
 		t.Error("the metrics lack the error, or have a network that is not used")

@@ -53,7 +53,7 @@ func TestHeartbeatOmitsUncertainGuests(t *testing.T) {
 	}
 }
 
-func TestRenewalsAreSignsOfLifeWithoutHeartbeats(t *testing.T) {
+func TestRenewalsCountAsContactWithoutHeartbeats(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	if _, ok := n.Member.Heartbeats.LastSeen("n2"); ok || len(n.Member.Heartbeats.AlarmLog()) != 0 {
 		t.Error("heartbeats are reported before any were sent")

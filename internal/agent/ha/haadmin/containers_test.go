@@ -103,9 +103,9 @@ func TestAVMWithADiskOfItsNodeIsNotAdvisedToReplicateIt(t *testing.T) {
 func TestALeftoverContainerResourceDoesNotTakeOverAVM(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HAResourcesKey, "ct: 100\n\nct: 101\n\nvm: 101\n\tstate stopped\n")
-	for who, got := range map[string]any{"manager": n.Member.Manager.View().Resources, "power": n.Member.Resources.States()} {
+	for name, got := range map[string]any{"manager": n.Member.Manager.View().Resources, "power": n.Member.Resources.States()} {
 		if diff := cmp.Diff("map[101:stopped]", fmt.Sprint(got)); diff != "" {
-			t.Errorf("%s: %s", who, diff)
+			t.Errorf("%s: %s", name, diff)
 		}
 	}
 	testutil.Must(t, n.Member.Backend.HA.HARemove(t.Context(), "ct:101", true))

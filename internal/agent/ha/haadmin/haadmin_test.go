@@ -76,7 +76,7 @@ func TestSettingsOfAResourceAreCheckedByNameAndKeepTheFileAsItWas(t *testing.T) 
 	}
 }
 
-func TestAResourceThatIsRemovedLeavesNoRecordsAndNoEmptyRule(t *testing.T) {
+func TestRemovedResourceLeavesNoRecordsAndNoEmptyRule(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101, 102)
 	n.Put(state.HARulesKey, "resource-affinity: pair\n\tresources vm:100,vm:101\n\taffinity negative\n\n"+
 		"node-affinity: near\n\tresources vm:100,vm:102\n\tnodes n1\n\nnode-affinity: alone\n\tresources vm:100\n\tnodes n1\n")
@@ -201,7 +201,7 @@ func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
 	}
 	for key, text := range files {
 		if n.Get(key) != text {
-			t.Errorf("%s was written over", key)
+			t.Errorf("%s was overwritten", key)
 		}
 	}
 	st, err := b.HA.HAStatus(t.Context())
@@ -249,16 +249,16 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 	for _, tt := range []struct {
 		votes []int
-		most  int
+		limit int
 	}{{[]int{1}, 0}, {[]int{1, 1}, 0}, {[]int{1, 1, 1}, 1}, {[]int{1, 1, 1, 1}, 1}, {[]int{1, 1, 1, 1, 1}, 2}, {[]int{1, 3, 1, 1, 1}, 1}} {
 		var nodes []model.Node
 		for _, v := range tt.votes {
 			nodes = append(nodes, model.Node{Votes: v})
 		}
-		if err := haadmin.CheckTolerance(nodes, tt.most); err != nil {
+		if err := haadmin.CheckTolerance(nodes, tt.limit); err != nil {
 			t.Errorf("%v: %v", tt.votes, err)
 		}
-		invalid(t, haadmin.CheckTolerance(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d", tt.most))
+		invalid(t, haadmin.CheckTolerance(nodes, tt.limit+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d", tt.limit))
 	}
 	n := agenttest.NewAPINode(t)
 	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // the cluster once had more nodes, or the file was imported
@@ -287,19 +287,19 @@ func TestCommandIsRecordedUnlessRulesForbidIt(t *testing.T) {
 	}
 }
 
-func TestAMoveThatWaitsForItsNodeSaysSo(t *testing.T) {
+func TestMoveReportsThatItWaitsForItsNode(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	p := func() ha.Assessment {
 		return haadmin.NewServices(haadmin.ServicesDeps{ManagerView: haadmin.ManagerView{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}}).Assessment()
 	}
-	if why := p().Frozen(100); why != "" {
-		t.Errorf("got %q", why)
+	if reason := p().Frozen(100); reason != "" {
+		t.Errorf("got %q", reason)
 	}
 	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: "b-n1", Epoch: 1, Seq: 2, Left: true})))
 	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: "b-n1"})))
 	n.Sync()
-	if why := p().Frozen(100); why != "n1 is going down for reboot; its guests wait for it to return" {
-		t.Errorf("got %q", why)
+	if reason := p().Frozen(100); reason != "n1 is going down for reboot; its guests wait for it to return" {
+		t.Errorf("got %q", reason)
 	}
 }
 
@@ -334,8 +334,8 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 	}
 	frozen := func(id model.VMID) (held []string) {
 		n.Sync()
-		for name, ask := range commands {
-			if err := ask(id); err != nil && strings.Contains(err.Error(), "cannot change the state of") {
+		for name, call := range commands {
+			if err := call(id); err != nil && strings.Contains(err.Error(), "cannot change the state of") {
 				held = append(held, name)
 			}
 		}
@@ -364,7 +364,7 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 			t.Errorf("%s: %s", s.name, diff)
 		}
 		if held := frozen(300); held != nil {
-			t.Errorf("%s: a guest that is no HA resource: %v", s.name, held)
+			t.Errorf("%s: a guest that is not an HA resource: %v", s.name, held)
 		}
 	}
 	n.Put(model.HAModeKey, `{"disarm":"freeze","since":1767323045,"until":4102444800}`)
@@ -480,7 +480,7 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 		t.Errorf("a refusal changed the file: %s", diff)
 	}
 	if n.Get("config/priv/fence/bmc") != "hush\n" {
-		t.Error("the password did not come with the method")
+		t.Error("the password was not stored with the method")
 	}
 	gone := set("password-file", "priv/fence/gone")
 	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, gone, ""), "password-file", 0, "priv/fence/gone does not exist")
@@ -491,13 +491,13 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 	}
 	testutil.Must(t, f.SetFenceSecret(t.Context(), "bmc", "hush\n"))
 	if n.Get("config/priv/fence/bmc") != "hush\n" {
-		t.Error("the password is not there")
+		t.Error("the password is missing")
 	}
 	invalid(t, f.SetFenceSecret(t.Context(), "../sauh-ca.key", "x"), "name", 0)
 	invalid(t, f.SetFenceSecret(t.Context(), "bmc", "a\nb"), "secret", 0)
 	testutil.Must(t, f.SetFenceSecret(t.Context(), "bmc", ""))
 	if n.Get("config/priv/fence/bmc") != "" {
-		t.Error("the password is still there")
+		t.Error("the password still exists")
 	}
 	refused := f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"}, api.Edit{Set: map[string]string{"storages": "nas"}}, "")
 	invalid(t, refused, "storages", 0, "it has no effect")
@@ -565,7 +565,7 @@ func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 		t.Error(diff)
 	}
 	if plan, err = n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1", "n1"}); err != nil || !slices.Equal(plan.Lost, []string{"n1"}) || !plan.Quorate {
-		t.Errorf("a node that is named twice is lost once: %+v, %v", plan, err)
+		t.Errorf("a node listed twice must count once: %+v, %v", plan, err)
 	}
 	if plan, err = n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1", "n2"}); err != nil || plan.Quorate {
 		t.Errorf("two of three: %+v, %v", plan, err)
@@ -637,7 +637,7 @@ func TestRemovingAMethodDeletesItsPasswordUnlessAnotherOneUsesIt(t *testing.T) {
 	n.Sync()
 	testutil.Must(t, f.RemoveFenceMethod(t.Context(), "n2-bmc"))
 	if n.Get("config/priv/fence/n2-bmc") != "" {
-		t.Error("the password is still there")
+		t.Error("the password still exists")
 	}
 }
 

@@ -31,7 +31,7 @@ func TestTheMaintenancePlanHasDestinationsBlockersAndUnmanagedGuests(t *testing.
 	summary := func(all []api.HAPlacement) (out []string) {
 		for _, p := range all {
 			if p.To == "" && p.Reason == "" {
-				t.Errorf("%s stays without a reason", p.SID)
+				t.Errorf("%s is not moved, and has no reason", p.SID)
 			}
 			out = append(out, fmt.Sprintf("%s>%s", p.SID, p.To))
 		}

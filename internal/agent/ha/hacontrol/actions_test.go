@@ -24,7 +24,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheViewsHaveWhatTheConfigurationSays(t *testing.T) {
+func TestViewsReflectTheConfiguration(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tmax_restart 3\n\tmax_relocate 0\n\tfailback 0\n\tauto-rebalance 0\n\torder 5\n\tafter vm:200:agent\n\treset-on panicked\n")
 	n.Put(state.DatacenterKey, "ha: shutdown_policy=migrate\ncrs: ha=static,ha-rebalance-on-start=1,ha-auto-rebalance=1,ha-auto-rebalance-threshold=20,ha-auto-rebalance-method=topsis\nfailures-to-tolerate: 1,policy=warn\n")
@@ -48,7 +48,7 @@ func TestTheViewsHaveWhatTheConfigurationSays(t *testing.T) {
 		t.Error(diff)
 	}
 	if diff := cmp.Diff(policy, w.Policy); diff != "" || !w.AwaitManager {
-		t.Errorf("the worker: awaits the manager %v\n%s", w.AwaitManager, diff)
+		t.Errorf("worker: AwaitManager = %v\n%s", w.AwaitManager, diff)
 	}
 }
 
@@ -94,11 +94,11 @@ func TestViewsIncludeRequestsAndNodeReports(t *testing.T) {
 	}
 	n.Put(model.HANodePrefix+"n1", `{"ends":"shutdown","boot_id":"another"}`)
 	if w := n.Member.Worker.View(); w.NodeMode != (ha.NodeMode{}) {
-		t.Errorf("the end of an earlier boot is taken for one of this: %+v", w.NodeMode)
+		t.Errorf("a shutdown from an earlier boot is applied to this one: %+v", w.NodeMode)
 	}
 }
 
-func TestAGuestSaysWhatKeepsItFromMoving(t *testing.T) {
+func TestGuestViewReportsWhatPreventsAMove(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nrbd: fast\n\tpool rbd\n\tcontent images\n")
 	n.Put(model.NodePrefix+"n2", `{"name":"n2"}`)
@@ -115,7 +115,7 @@ func TestAGuestSaysWhatKeepsItFromMoving(t *testing.T) {
 				t.Errorf("%+v", g)
 			}
 		default:
-			t.Errorf("guest %s was not put there", g.VMID)
+			t.Errorf("unexpected guest %s", g.VMID)
 		}
 	}
 }
@@ -125,7 +125,7 @@ const aRule = "resource-affinity: apart\n\tresources vm:100,vm:200\n\taffinity n
 func TestRulesThatCannotBeReadLeaveTheOldOnesInForce(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	if v := n.Member.Manager.View(); v.Rules != nil || !v.Quorate || n.Member.Worker.View().AwaitManager {
-		t.Fatal("rules where none are")
+		t.Fatal("the view has rules although none are configured")
 	}
 	n.Put(state.HARulesKey, aRule)
 	v := n.Member.Manager.View()
@@ -145,16 +145,16 @@ func TestRulesThatCannotBeReadLeaveTheOldOnesInForce(t *testing.T) {
 	}
 	n.Member.Manager.Rules, n.Member.Worker.Rules = &state.RuleCache{}, &state.RuleCache{} // an agent that has just started
 	if n.Member.Manager.View().Quorate || n.Member.Worker.View().Quorate {
-		t.Error("HA decides without ever having seen the rules")
+		t.Error("HA acts without ever having read the rules")
 	}
 	n.Put(state.HARulesKey, aRule)
 	if n.Member.Manager.View().Quorate {
-		t.Error("HA decides without ever having seen the policy")
+		t.Error("HA acts without ever having read the policy")
 	}
 	n.Put(state.DatacenterKey, "")
 	n.Put(state.HARulesKey, "resource-affinity: apart\n\tresources vm:100,vm:200\n\taffinity negative\n\tdisable 1\n")
 	if v := n.Member.Manager.View(); v.Rules != nil || !v.Quorate {
-		t.Error("a rule that is disabled has an effect")
+		t.Error("a disabled rule has an effect")
 	}
 }
 
@@ -240,7 +240,7 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	ended := n.AddRunning(100)
 	refused("it runs", good)
 	ended()
-	n.Member.Processes.SetUnknown(100, errors.New("its monitor does not answer"))
+	n.Member.Processes.SetUnknown(100, errors.New("its monitor does not respond"))
 	if _, err := n.Member.Worker.Do(t.Context(), good); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("with an unknown run state: %v", err)
 	}
@@ -252,10 +252,10 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	g.SetGroups()
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	for name, change := range map[string]func(*ha.Handover){
-		"the file changed":         func(a *ha.Handover) { a.ConfigRevision-- },
-		"the protection changed":   func(a *ha.Handover) { a.ProtectedRevision-- },
-		"the manager changed mind": func(a *ha.Handover) { a.StatusRevision-- },
-		"the target was removed":   func(a *ha.Handover) { a.ToRevision-- },
+		"the file changed":               func(a *ha.Handover) { a.ConfigRevision-- },
+		"the protection changed":         func(a *ha.Handover) { a.ProtectedRevision-- },
+		"the manager's decision changed": func(a *ha.Handover) { a.StatusRevision-- },
+		"the target was removed":         func(a *ha.Handover) { a.ToRevision-- },
 	} {
 		a := good
 		change(&a)
@@ -265,7 +265,7 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	testutil.Must(t, err)
 	if n.Get(from) != "" || n.Get(to) != file || n.Get(model.ProtectedPrefix+"100") != `{"node":"n2"}` ||
 		n.Get(model.LeftKey(100, "n1")) != `{"unused0":"loc:100/vm-100-disk-0.raw"}` {
-		t.Errorf("after it: %v", n.Dump().Keys)
+		t.Errorf("after the handover: %v", n.Dump().Keys)
 	}
 }
 
@@ -277,7 +277,7 @@ func TestAMigrationThatTheManagerNoLongerWantsIsNotBegun(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := n.Member.Worker.Do(t.Context(), ha.Migrate{VMID: 100, Target: "n2", StatusRevision: rev}); hacontrol.FailKind(err) != ha.FailOther {
-		t.Errorf("a target that is not there: %v", err)
+		t.Errorf("an unknown target: %v", err)
 	}
 	n.Put(model.GuestConfigKey("n2", 100), n.Get(model.GuestConfigKey("n1", 100)))
 	n.Delete(model.GuestConfigKey("n1", 100))
@@ -290,14 +290,14 @@ func TestNodeFaultsAreNotClassifiedAsGuestFailures(t *testing.T) {
 		err  error
 		want ha.FailKind
 	}{
-		"no quorum":           {state.WriteError("x", store.ErrNoQuorum), ha.FailUnready},
-		"no lease":            {model.Errorf(model.ErrNoQuorum, "no valid lease"), ha.FailUnready},
-		"guard unresponsive":  {guest.NotReady(model.Errorf(model.ErrUnavailable, "the guard does not answer")), ha.FailUnready},
-		"guard, older epoch":  {guest.NotReady(model.Errorf(model.ErrConflict, "epoch 1 is over")), ha.FailConflict},
-		"target cannot":       {model.Errorf(model.ErrUnavailable, "node n2 cannot take guest 100"), ha.FailOther},
-		"overtaken":           {store.ErrConflict, ha.FailConflict},
-		"image in use":        {&guest.LockedError{Err: errors.New("x")}, ha.FailLocked},
-		"a file is not there": {errors.New("x"), ha.FailOther},
+		"no quorum":          {state.WriteError("x", store.ErrNoQuorum), ha.FailUnready},
+		"no lease":           {model.Errorf(model.ErrNoQuorum, "no valid lease"), ha.FailUnready},
+		"guard unresponsive": {guest.NotReady(model.Errorf(model.ErrUnavailable, "the guard does not answer")), ha.FailUnready},
+		"guard, older epoch": {guest.NotReady(model.Errorf(model.ErrConflict, "epoch 1 is over")), ha.FailConflict},
+		"target refuses":     {model.Errorf(model.ErrUnavailable, "node n2 cannot take guest 100"), ha.FailOther},
+		"overtaken":          {store.ErrConflict, ha.FailConflict},
+		"image in use":       {&guest.LockedError{Err: errors.New("x")}, ha.FailLocked},
+		"missing file":       {errors.New("x"), ha.FailOther},
 	} {
 		if got := hacontrol.FailKind(c.err); got != c.want {
 			t.Errorf("%s: %v, want %v", name, got, c.want)
@@ -317,11 +317,11 @@ func TestNodeFaultsAreNotClassifiedAsGuestFailures(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 16\nvirtio0: gone:100/vm-100-disk-0.raw\n")
 	testutil.Must(t, os.RemoveAll(n.Storage("gone", "\tshared 1\n")))
 	if _, err := n.Member.Worker.Do(t.Context(), ha.Start{VMID: 100}); hacontrol.FailKind(err) != ha.FailStorage {
-		t.Errorf("a start from a storage that is not there: %v", err)
+		t.Errorf("a start from a missing storage: %v", err)
 	}
 	n.Member.Starter.RefuseStarts(true)
 	if _, err := n.Member.Worker.Do(t.Context(), ha.Start{VMID: 100}); hacontrol.FailKind(err) != ha.FailUnready {
-		t.Errorf("a start on a node that goes down: %v", err)
+		t.Errorf("a start on a node that is shutting down: %v", err)
 	}
 }
 
@@ -339,7 +339,7 @@ func TestReturningQuorumWakesManagerAndWorker(t *testing.T) {
 			}
 		}
 		for _, quorum := range []bool{false, true} {
-			testutil.Eventually(t, "it is quiet", func() bool { return !drained(n.Member.WorkerWake) && !drained(n.Member.ManagerWake) })
+			testutil.Eventually(t, "no wakeups are pending", func() bool { return !drained(n.Member.WorkerWake) && !drained(n.Member.ManagerWake) })
 			<-time.After(3 * agent.QuorumPollInterval)
 			drained(n.Member.WorkerWake)
 			drained(n.Member.ManagerWake)
@@ -364,11 +364,11 @@ func TestUserStartWaitsForManagerIfConstrained(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	if n.Member.Worker.AwaitsManager(100) || n.Member.Worker.AwaitsManager(300) {
-		t.Error("it waits where nothing is configured")
+		t.Error("the worker waits for the manager although no rule is configured")
 	}
 	n.Put(state.HARulesKey, aRule)
 	if !n.Member.Worker.AwaitsManager(100) || n.Member.Worker.AwaitsManager(300) {
-		t.Errorf("with a rule: %v, a guest that is no HA resource %v", n.Member.Worker.AwaitsManager(100), n.Member.Worker.AwaitsManager(300))
+		t.Errorf("with a rule: HA resource %v, other guest %v", n.Member.Worker.AwaitsManager(100), n.Member.Worker.AwaitsManager(300))
 	}
 	testutil.Must(t, n.Run(n.Member.Power.Start(t.Context(), 100, api.PowerRequest{})))
 	n.Sync()
@@ -377,19 +377,19 @@ func TestUserStartWaitsForManagerIfConstrained(t *testing.T) {
 	}
 	n.Put(model.HAModeKey, `{"disarm":"ignore"}`)
 	if n.Member.Worker.AwaitsManager(100) {
-		t.Error("it waits for a manager that does nothing")
+		t.Error("the worker waits for a disarmed manager")
 	}
 }
 
-func TestTheManagerIsToldWhenItsNodeHasRegistered(t *testing.T) {
+func TestManagerIsWokenWhenItsNodeHasRegistered(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.StartGuard()
 	if n.Member.Manager.View().LeaseValid {
-		t.Error("a lease before the node has registered")
+		t.Error("the lease is valid before the node has registered")
 	}
 	n.RenewLease() // nothing watches the store, so the signal comes from the lease
 	testutil.Eventually(t, "the manager is woken", func() bool { return len(n.Member.ManagerWake) == 1 })
 	if !n.Member.Manager.View().LeaseValid {
-		t.Error("no lease after it")
+		t.Error("the lease is not valid after the renewal")
 	}
 }

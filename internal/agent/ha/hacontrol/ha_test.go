@@ -75,13 +75,13 @@ func (s *script) seen() []ha.Event {
 	return append([]ha.Event(nil), s.events...)
 }
 
-func TestEveryActionGetsExactlyOneAnswer(t *testing.T) {
+func TestEveryActionGetsExactlyOneResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const actions = 100 // more than the loop buffers
 		outcome := func(id model.VMID) error {
 			return []error{
 				nil, store.ErrConflict, fmt.Errorf("start: %w", &guest.LockedError{Err: storage.ErrInUse}),
-				model.Errorf(model.ErrBusy, "busy"), errors.New("it burns"),
+				model.Errorf(model.ErrBusy, "busy"), errors.New("disk failure"),
 			}[id%5]
 		}
 		s := play(t, func(i int, _ ha.Event) (out []ha.Action) {
@@ -122,7 +122,7 @@ func TestEveryActionGetsExactlyOneAnswer(t *testing.T) {
 }
 
 // A view of a large cluster takes longer than a transaction.
-func TestAnswersThatComeInTogetherAreFollowedByOneView(t *testing.T) {
+func TestSimultaneousResultsAreFollowedByOneView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const actions = 500
 		s := play(t, func(i int, _ ha.Event) (out []ha.Action) {
@@ -140,19 +140,19 @@ func TestAnswersThatComeInTogetherAreFollowedByOneView(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.cancel()
 		<-s.ended
-		answers, last := 0, ""
+		results, last := 0, ""
 		for _, ev := range s.seen() {
 			if last = fmt.Sprintf("%T", ev); last == "ha.ActionDone" {
-				answers++
+				results++
 			}
 		}
-		if answers != actions || last != "ha.View" || s.views > 4 {
-			t.Errorf("%d answers, %d views, %s is the last event", answers, s.views, last)
+		if results != actions || last != "ha.View" || s.views > 4 {
+			t.Errorf("%d results, %d views, %s is the last event", results, s.views, last)
 		}
 	})
 }
 
-func TestAViewFollowsEachAnswer(t *testing.T) {
+func TestViewFollowsEachResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := play(t, func(i int, _ ha.Event) []ha.Action {
 			if i == 0 {
@@ -201,19 +201,19 @@ func TestAWakeFiresAndTheNextListReplacesIt(t *testing.T) {
 	})
 }
 
-func TestAWakeThatIsDueDoesNotSpin(t *testing.T) {
+func TestDueWakeupDoesNotSpin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := play(t, func(int, ha.Event) []ha.Action { return []ha.Action{ha.Wake{At: 0}} }, nil)
 		time.Sleep(time.Second)
 		s.cancel()
 		<-s.ended
 		if n := len(s.seen()); n < 900 || n > 1100 {
-			t.Errorf("in a second the machine was asked %d times", n)
+			t.Errorf("the state machine was stepped %d times in a second", n)
 		}
 	})
 }
 
-func TestAChangeAsksForAView(t *testing.T) {
+func TestChangeTriggersAView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		one, two := make(chan struct{}, 1), make(chan struct{}, 1)
 		s := play(t, func(int, ha.Event) []ha.Action { return nil }, nil, one, two)
@@ -233,9 +233,9 @@ func TestAChangeAsksForAView(t *testing.T) {
 	})
 }
 
-func TestAMachineWaitsForWhatItHasBegun(t *testing.T) {
+func TestMachineWaitsForItsRunningActions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		over := false
+		done := false
 		s := play(t, func(i int, _ ha.Event) []ha.Action {
 			if i == 0 {
 				return []ha.Action{ha.Stop{VMID: 100}}
@@ -244,13 +244,13 @@ func TestAMachineWaitsForWhatItHasBegun(t *testing.T) {
 		}, func(ctx context.Context, _ ha.Action) (int64, error) {
 			<-ctx.Done()
 			time.Sleep(time.Minute) // the clean-up
-			over = true
+			done = true
 			return 0, ctx.Err()
 		})
 		synctest.Wait()
 		s.cancel()
 		<-s.ended
-		if !over {
+		if !done {
 			t.Error("the loop ended before its action")
 		}
 	})
@@ -305,7 +305,7 @@ func TestTheManagersViewShowsTheStoreAsOfOneRevision(t *testing.T) {
 	}
 }
 
-func TestAGuestThatOnlyItsNodeCanRunSaysWhy(t *testing.T) {
+func TestGuestTiedToItsNodeReportsTheReason(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Storage("local", "")
 	for disks, want := range map[string]string{
@@ -340,18 +340,18 @@ func TestHADecidesNothingWhileItsConfigurationCannotBeRead(t *testing.T) {
 			good := n.Get(key)
 			n.Put(key, "not a section\n")
 			if v := n.Member.Manager.View(); v.Quorate {
-				t.Error("the manager decides")
+				t.Error("the manager's view is quorate")
 			}
 			if v := n.Member.Worker.View(); v.Quorate {
-				t.Error("the worker decides")
+				t.Error("the worker's view is quorate")
 			}
 			n.Put(key, good)
 			if !n.Member.Manager.View().Quorate || !n.Member.Worker.View().Quorate {
-				t.Error("nothing is decided with readable files either")
+				t.Error("the views are not quorate although the files are readable")
 			}
 			n.Store.SetQuorate(false)
 			if n.Member.Manager.View().Quorate || n.Member.Worker.View().Quorate {
-				t.Error("HA decides without a quorum")
+				t.Error("the views are quorate without a quorum")
 			}
 		})
 	}
@@ -362,7 +362,7 @@ func TestUnreadableManagerOrMemberPreventsDecisions(t *testing.T) {
 		n := agenttest.NewHANode(t)
 		n.Put(key, "{")
 		if n.Member.Manager.View().Quorate {
-			t.Errorf("without %s the manager decides", key)
+			t.Errorf("the manager's view is quorate although %s is invalid", key)
 		}
 	}
 }
@@ -377,7 +377,7 @@ func TestDamagedStatusBlocksNothing(t *testing.T) {
 		}
 	}
 	if !n.Member.Manager.View().Quorate || !n.Member.Worker.View().Quorate {
-		t.Error("nothing is decided")
+		t.Error("the views are not quorate")
 	}
 }
 
@@ -394,7 +394,7 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 	testutil.Must(t, err)
 	defer unlock()
 	if v := n.Member.Worker.View(); v.LeaseValid {
-		t.Error("the lease is valid without one")
+		t.Error("the view has a valid lease although the node has none")
 	}
 	n.SetEpoch(2)
 	v := n.Member.Worker.View()
@@ -426,7 +426,7 @@ func TestWorkerViewShowsGuardedGuests(t *testing.T) {
 	}
 	testutil.Must(t, n.Member.Liveness.Protect(t.Context(), lease.Group{Name: "100"}))
 	if !n.Member.Worker.View().Processes[100].Guarded {
-		t.Error("what the guard has just confirmed is not shown")
+		t.Error("the view lacks the protection that the guard has just confirmed")
 	}
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))
 	want := map[model.VMID]ha.Process{100: {}, 101: {Guarded: true}, 102: {}}
@@ -463,12 +463,12 @@ func TestRecoveryMovesConfigurationAndProtection(t *testing.T) {
 	}
 	before := n.Dump()
 	for name, change := range map[string]func(*ha.Recover){
-		"the node is back":        func(a *ha.Recover) { a.LiveRevision-- },
-		"the file changed":        func(a *ha.Recover) { a.ConfigRevision-- },
-		"the guest is taken":      func(a *ha.Recover) { a.ProtectedRevision-- },
-		"the target was removed":  func(a *ha.Recover) { a.ToRevision-- },
-		"the file is not there":   func(a *ha.Recover) { a.From = "n3" },
-		"the target has one, too": func(a *ha.Recover) { a.VMID, a.From = 100, "n1" },
+		"the node has returned":            func(a *ha.Recover) { a.LiveRevision-- },
+		"the file changed":                 func(a *ha.Recover) { a.ConfigRevision-- },
+		"the protection changed":           func(a *ha.Recover) { a.ProtectedRevision-- },
+		"the target was removed":           func(a *ha.Recover) { a.ToRevision-- },
+		"the configuration is missing":     func(a *ha.Recover) { a.From = "n3" },
+		"the target already has the guest": func(a *ha.Recover) { a.VMID, a.From = 100, "n1" },
 	} {
 		a := good
 		change(&a)
@@ -482,10 +482,10 @@ func TestRecoveryMovesConfigurationAndProtection(t *testing.T) {
 	got, err := n.Member.Manager.Do(t.Context(), good)
 	testutil.Must(t, err)
 	if got != n.Cluster.Revision() {
-		t.Errorf("the answer names revision %d", got)
+		t.Errorf("the result has revision %d", got)
 	}
 	if n.Get(from) != "" || n.Get(to) != file || n.Get(model.ProtectedPrefix+"200") != `{"node":"n1"}` {
-		t.Errorf("after the move: %v", n.Dump().Keys)
+		t.Errorf("after the recovery: %v", n.Dump().Keys)
 	}
 }
 
@@ -495,7 +495,7 @@ func TestRecordIsDeletedBeforeGuardRelease(t *testing.T) {
 	rev := n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	g.SetHandler(func(c agenttest.GuardCall) error {
 		if c.Op == "unprotect" && n.Get(model.ProtectedPrefix+"100") != "" {
-			t.Error("the guard lets go of a guest that may still be taken over")
+			t.Error("the guard releases a guest that may still be recovered")
 		}
 		return nil
 	})
@@ -535,12 +535,12 @@ func TestKillingRunningStrayRaisesAlarm(t *testing.T) {
 		want      bool
 	}{
 		"running":                                       {status: "running", want: true},
-		"running, and protected there":                  {status: "running", protected: "n2", want: true},
-		"running, and the owner waits for this":         {status: "running", protected: "n1"},
+		"running, and protected on that node":           {status: "running", protected: "n2", want: true},
+		"running, and still protected on the owner":     {status: "running", protected: "n1"},
 		"running, and blocklisted":                      {status: "running", covers: "100"},
 		"running, and another guest is blocklisted":     {status: "running", covers: "101", want: true},
 		"a source whose guest has migrated":             {status: "postmigrate"},
-		"a target that waits":                           {status: "inmigrate"},
+		"a waiting migration target":                    {status: "inmigrate"},
 		"a migration target that is not reconciled yet": {status: "running", incoming: true},
 		"frozen, whatever QEMU reports":                 {status: "running", frozen: true},
 		"paused":                                        {status: "paused"},
@@ -562,9 +562,9 @@ func TestKillingRunningStrayRaisesAlarm(t *testing.T) {
 			if c.frozen {
 				n.FakeCgroup("100", "cgroup.events", "populated 1\nfrozen 1\n")
 			}
-			room := qmptest.NewCluster()
-			t.Cleanup(room.Close)
-			q := room.Start("n1")
+			vms := qmptest.NewCluster()
+			t.Cleanup(vms.Close)
+			q := vms.Start("n1")
 			q.Handle("query-status", func(json.RawMessage) (any, error) {
 				return map[string]any{"status": c.status, "running": c.status == "running"}, nil
 			})

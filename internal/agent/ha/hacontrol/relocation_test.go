@@ -41,7 +41,7 @@ func TestAGuestIsNotStoppedForATargetThatDeclinesIt(t *testing.T) {
 	}
 }
 
-func TestTheGuardIsAskedAgainToReleaseAGuestThatHasExited(t *testing.T) {
+func TestReleaseOfAnExitedGuestIsRetried(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()
 	g.SetGroups(lease.GroupStatus{Group: lease.Group{Name: "100"}}, lease.GroupStatus{Group: lease.Group{Name: "101"}},
@@ -62,7 +62,7 @@ func TestTheGuardIsAskedAgainToReleaseAGuestThatHasExited(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { w.ReleaseExited(ctx) })
-	testutil.Eventually(t, "the release", func() bool { return n.Member.Processes.CheckAbsent(100) == nil })
+	testutil.Eventually(t, "the exited guest is released", func() bool { return n.Member.Processes.CheckAbsent(100) == nil })
 	cancel()
 	wg.Wait()
 	if left := n.Member.Liveness.Guarded(); !left["101"] || !left["102"] {

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestTheViewSaysWhereAReplicatedGuestCanMigrate(t *testing.T) {
+func TestViewListsMigrationTargetsOfAReplicatedGuest(t *testing.T) {
 	const job, synced = "local: 300-0\n\ttarget n1\n", `"source":"n2","target":"n1","sync":1,"volumes":["tank:vm-300-disk-0"]`
 	for name, tt := range map[string]struct{ key, value, want string }{
 		"synced":       {model.ReplicationPrefix + "300-0", "{" + synced + "}", "[n1] "},
@@ -51,7 +51,7 @@ func TestAHandoverWithDisksNeverMovesOnlyTheConfiguration(t *testing.T) {
 	}
 	a.StatusRevision--
 	if _, err := n.Member.Worker.Do(t.Context(), a); hacontrol.FailKind(err) != ha.FailConflict {
-		t.Errorf("a move that was withdrawn: %v", err)
+		t.Errorf("a withdrawn migration: %v", err)
 	}
 	if n.Get(model.GuestConfigKey("n2", 100)) != "" {
 		t.Error("the configuration has moved")

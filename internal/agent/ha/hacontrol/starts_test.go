@@ -84,7 +84,7 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 	awaitEnd(n, tasks[0].UPID, "lock")
 	tryStart(n, ha.FailLocked) // and has come back
 	if tasks := hastarts(n); len(tasks) != 2 {
-		t.Errorf("a guest that came back has %d tasks", len(tasks))
+		t.Errorf("a guest that returned has %d tasks", len(tasks))
 	}
 }
 
@@ -139,7 +139,7 @@ func TestLockedImageHasOwnFailKind(t *testing.T) {
 	testutil.Must(t, os.WriteFile(filepath.Join(strings.Split(os.Getenv("PATH"), ":")[0], "says"),
 		[]byte("qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n"), 0o600))
 	if err := n.Start(100); hacontrol.FailKind(err) != ha.FailLocked {
-		t.Errorf("QEMU's own words for a locked image: %v", err)
+		t.Errorf("QEMU's error for a locked image: %v", err)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
 	stale := ack
 	stale.ConfigRevision--
 	if _, err := n.Member.Worker.Do(t.Context(), stale); !errors.Is(err, store.ErrConflict) || n.Get(model.ProtectedPrefix+"100") != "" {
-		t.Errorf("of another file: %v", err)
+		t.Errorf("with a stale configuration: %v", err)
 	}
 	d.Take()
 	n.AddRunning(100)

@@ -25,27 +25,27 @@ func TestWithdrawnStopLeavesGuestRunning(t *testing.T) {
 			n, _, _ := agenttest.NewStartNode(t)
 			n.Put(state.HAResourcesKey, "vm: 100\n\tstate disabled\n")
 			n.AddRunningVM(agenttest.RunningSpec())
-			room := qmptest.NewCluster()
-			t.Cleanup(room.Close)
+			vms := qmptest.NewCluster()
+			t.Cleanup(vms.Close)
 			pressed := make(chan struct{})
-			q := room.Start("n1")
+			q := vms.Start("n1")
 			q.Handle("system_powerdown", func(json.RawMessage) (any, error) { close(pressed); return struct{}{}, nil })
 			testutil.Must(t, q.Listen(t.Context(), qemuvm.Of(n.Member.Processes.Get(100)).Spec().QMPSocket()))
-			answer := make(chan error, 1)
+			result := make(chan error, 1)
 			go func() {
 				_, err := n.Member.Worker.Do(t.Context(), ha.Stop{VMID: 100, Reason: "the requested state is disabled"})
-				answer <- err
+				result <- err
 			}()
 			<-pressed
 			n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n") // no change
 			n.Put(state.HAResourcesKey, "vm: 7\n")                    // an unreadable file is ignored
 			select {
-			case err := <-answer:
+			case err := <-result:
 				t.Fatalf("the stop ended although it is still wanted: %v", err)
 			default:
 			}
 			n.Put(state.HAResourcesKey, next)
-			if err := <-answer; !errors.Is(err, model.ErrConflict) {
+			if err := <-result; !errors.Is(err, model.ErrConflict) {
 				t.Errorf("the stop ended with %v", err)
 			}
 			if p := n.Member.Processes.Get(100); p == nil || !p.Running() {

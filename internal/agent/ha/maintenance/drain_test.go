@@ -35,7 +35,7 @@ func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 	n.AddRunning(102)
 	defer testutil.Value(e.Queue.Enter(t.Context(), 102, func(context.Context) error { return nil }))(t)()
 	if e.Over(waits, time.Hour) {
-		t.Error("a drain ended while a guest was on its way")
+		t.Error("a drain ended while a guest was migrating")
 	}
 	for _, want := range []string{"2 guest(s) remain on n1, which is in maintenance mode: guest 100: its disk is on n1 alone; guest 102: HA is not migrating it", "ha explain 102"} {
 		if err := maintenance.Staying("n1", waits); !strings.Contains(err.Error(), want) {
@@ -45,7 +45,7 @@ func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 }
 
 // An import may leave such a lock, and no task will ever remove it.
-func TestADrainDoesNotWaitForAGuestThatIsLockedForGood(t *testing.T) {
+func TestDrainDoesNotWaitForAPermanentlyLockedGuest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewAPINode(t, 100)
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: create\n")
@@ -76,7 +76,7 @@ func TestADrainInterruptsABackup(t *testing.T) {
 		send := func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }
 		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", send))
 		if !errors.Is(err, migrate) || backup.Err() == nil || n.GuestConfig(100)["lock"] != "" {
-			t.Errorf("the backup ends with %v, and the drain with %v", backup.Err(), err)
+			t.Errorf("the backup ended with %v, and the drain with %v", backup.Err(), err)
 		}
 	})
 }

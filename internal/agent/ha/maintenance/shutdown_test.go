@@ -26,22 +26,22 @@ import (
 // HA.
 type shutdownNode struct {
 	*agenttest.Node
-	ended func() // ends the process of the guest outside HA
-	mu    sync.Mutex
-	did   []string
-	power error // the result of Power
+	ended    func() // ends the process of the guest outside HA
+	mu       sync.Mutex
+	recorded []string
+	power    error // the result of Power
 }
 
 func (n *shutdownNode) record(what string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.did = append(n.did, what)
+	n.recorded = append(n.recorded, what)
 }
 
 func (n *shutdownNode) events() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return append([]string(nil), n.did...)
+	return append([]string(nil), n.recorded...)
 }
 
 func newShutdownNode(t *testing.T) *shutdownNode { return shutdownNodeOf(t, agenttest.NewHANode(t)) }
@@ -68,7 +68,7 @@ func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
 	e := n.Member.Shutdown
 	e.Stop = func(context.Context, model.VMID, *guest.Process, func(string, ...any)) error {
 		if n.Get(model.HANodePrefix+"n1") == "" {
-			n.record("a guest is stopped before the cluster knows why")
+			n.record("a guest is stopped before the shutdown is announced")
 		}
 		if n.Live().Left {
 			n.record("the node left with a guest")
@@ -96,7 +96,7 @@ func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
 func TestShutdownAnnouncesFirstAndLeavesLast(t *testing.T) {
 	n := newShutdownNode(t)
 	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), true))
-	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 2 })
+	testutil.Eventually(t, "the machine powers off or reboots", func() bool { return len(n.events()) == 2 })
 	if diff := cmp.Diff([]string{"stopped", "reboot"}, n.events()); diff != "" {
 		t.Error(diff)
 	}
@@ -108,7 +108,7 @@ func TestShutdownAnnouncesFirstAndLeavesLast(t *testing.T) {
 		t.Errorf("a node that left: lease %v", ok)
 	}
 	if err := n.Start(100); !errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("a start after the end: %v", err)
+		t.Errorf("a start after the shutdown: %v", err)
 	}
 }
 
@@ -117,15 +117,15 @@ func TestHAGuestsStopAfterUnmanagedOnes(t *testing.T) {
 	n := newShutdownNode(t)
 	stop := n.Member.Shutdown.Stop
 	n.Member.Shutdown.Stop = func(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
-		testutil.Eventually(t, "the worker knows that the node ends", func() bool { return n.Member.Worker.View().NodeMode.Shutdown != "" })
+		testutil.Eventually(t, "the worker sees the shutdown", func() bool { return n.Member.Worker.View().NodeMode.Shutdown != "" })
 		if !n.Member.Worker.View().OthersRun {
-			t.Error("HA's guests would be stopped while an ordinary one shuts down")
+			t.Error("HA-managed guests would be stopped while an unmanaged one is shutting down")
 		}
 		return stop(ctx, id, p, logf)
 	}
 	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), true))
 	if n.Member.Worker.View().OthersRun {
-		t.Error("HA's guests would run for ever")
+		t.Error("HA-managed guests would never be stopped")
 	}
 }
 
@@ -134,12 +134,12 @@ func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
 	unlock := n.occupy(100)
 	done := make(chan error, 2)
 	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }()
-	testutil.Eventually(t, "the ordinary guest is stopped meanwhile", func() bool { return len(n.events()) == 1 })
+	testutil.Eventually(t, "the unmanaged guest is stopped meanwhile", func() bool { return len(n.events()) == 1 })
 	// a second caller waits for the same shutdown
 	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }()
 	select {
 	case err := <-done:
-		t.Fatalf("it is through: %v", err)
+		t.Fatalf("the drain finished early: %v", err)
 	case <-time.After(5 * maintenance.ShutdownPollInterval):
 	}
 	unlock()
@@ -153,13 +153,13 @@ func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
 
 func TestFailedPowerOffReturnsNodeToService(t *testing.T) {
 	n := newShutdownNode(t)
-	n.power = errors.New("systemd is in trouble")
+	n.power = errors.New("systemd failed")
 	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), false))
-	testutil.Eventually(t, "the machine was to go down", func() bool { return len(n.events()) == 2 })
+	testutil.Eventually(t, "the power-off is attempted", func() bool { return len(n.events()) == 2 })
 	testutil.Eventually(t, "the node is back in service", n.inService)
 	n.power = nil
 	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), false)) // and can be shut down again
-	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 3 })
+	testutil.Eventually(t, "the machine powers off or reboots", func() bool { return len(n.events()) == 3 })
 }
 
 // nextAgent stops the agent during a shutdown, and returns the Shutdown of a new agent in the given boot.
@@ -189,7 +189,7 @@ func interrupted(t *testing.T, f func(*maintenance.Shutdown) error, boot string)
 	n = newShutdownNode(t)
 	unlock = n.occupy(100)
 	testutil.Must(t, f(n.Member.Shutdown))
-	testutil.Eventually(t, "the cluster knows", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
+	testutil.Eventually(t, "the shutdown is announced", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
 	if boot == "" {
 		boot = n.Agent.BootID
 	}
@@ -200,10 +200,10 @@ func TestShutdownResumesAfterAgentRestart(t *testing.T) {
 	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.ShutdownNode(t.Context(), true) }, "")
 	next.Resume()
 	if next.IsCurrent("") || n.Agent.Tasks == next.Tasks {
-		t.Fatal("the end is forgotten")
+		t.Fatal("the shutdown was not resumed")
 	}
 	unlock()
-	testutil.Eventually(t, "the machine goes down", func() bool { d := n.events(); return len(d) > 0 && d[len(d)-1] == "reboot" })
+	testutil.Eventually(t, "the machine powers off or reboots", func() bool { d := n.events(); return len(d) > 0 && d[len(d)-1] == "reboot" })
 	if !n.Live().Left {
 		t.Error("the node has not left")
 	}
@@ -212,7 +212,7 @@ func TestShutdownResumesAfterAgentRestart(t *testing.T) {
 	if len(all) == 0 || all[0].Type != "nodereboot" || all[0].ExitStatus != "OK" {
 		t.Errorf("the tasks: %+v", all)
 	}
-	testutil.Eventually(t, "nothing is left to be done", func() bool {
+	testutil.Eventually(t, "the shutdown record is cleared", func() bool {
 		left, err := maintenance.ReadShutdownRecord(next.StateFile)
 		return err == nil && left == maintenance.ShutdownRecord{}
 	})
@@ -233,7 +233,7 @@ func TestResumedDrainLeavesMachineUp(t *testing.T) {
 	testutil.Eventually(t, "the node is back in service", n.inService)
 	for _, what := range n.events() {
 		if what != "stopped" {
-			t.Errorf("it did %v", n.events())
+			t.Errorf("unexpected events %v", n.events())
 		}
 	}
 }
@@ -270,7 +270,7 @@ func TestFinishedShutdownIsNotResumed(t *testing.T) {
 	if left, err := maintenance.ReadShutdownRecord(e.StateFile); err != nil || left != (maintenance.ShutdownRecord{}) {
 		t.Errorf("shutdown record after the drain = %+v, %v", left, err)
 	}
-	n.power = errors.New("systemd is in trouble")
+	n.power = errors.New("systemd failed")
 	testutil.Must(t, e.ShutdownNode(t.Context(), true)) // its drain is already done
 	testutil.Eventually(t, "the node is back in service", n.inService)
 	if left, err := maintenance.ReadShutdownRecord(e.StateFile); err != nil || left != (maintenance.ShutdownRecord{}) {
@@ -281,7 +281,7 @@ func TestFinishedShutdownIsNotResumed(t *testing.T) {
 // occupy locks a guest as a migration does, once HA has released it.
 func (n *shutdownNode) occupy(id model.VMID) (unlock func()) {
 	n.T.Helper()
-	testutil.Eventually(n.T, "the guest is free", func() bool {
+	testutil.Eventually(n.T, "the guest is unlocked", func() bool {
 		var err error
 		unlock, err = n.Member.Worker.Locks.TryLock(id, "migration to n2")
 		return err == nil
@@ -358,7 +358,7 @@ func TestNodeReturnsToServiceIfMachineStaysUp(t *testing.T) {
 	// otherwise the short timeout can expire before the power-off is requested
 	down.Store(true)
 	testutil.Must(t, e.ShutdownNode(t.Context(), false)) // and can be shut down by another task
-	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.events()) == 2 })
+	testutil.Eventually(t, "the machine powers off or reboots", func() bool { return len(n.events()) == 2 })
 }
 
 func TestGoingDownReadsSystemdJobs(t *testing.T) {
@@ -382,15 +382,15 @@ func TestCancelledShutdownIsUndoneOnce(t *testing.T) {
 	testutil.Eventually(t, "the node is back in service", func() bool { return e.IsCurrent("") && n.inService() })
 	second, err := e.Begin(t.Context(), maintenance.ShutdownRecord{Kind: ha.NodeShutdown})
 	testutil.Must(t, err)
-	testutil.Eventually(t, "it has begun", n.Member.MigrationTarget.Leaving.Load)
+	testutil.Eventually(t, "the shutdown has begun", n.Member.MigrationTarget.Leaving.Load)
 	e.ReturnToService(first) // a late call for the first shutdown
 	if !e.IsCurrent(second) || !n.Member.MigrationTarget.Leaving.Load() {
-		t.Error("the end of the first took the second back")
+		t.Error("the first shutdown's completion cancelled the second")
 	}
 	unlock()
 	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), second))
 	if got := n.events(); !n.Live().Left || len(got) > 1 {
-		t.Errorf("left %v after %v: the machine was to stay up", n.Live().Left, got)
+		t.Errorf("left %v after %v: the machine should have stayed up", n.Live().Left, got)
 	}
 }
 
@@ -399,12 +399,12 @@ func TestEndOfMembershipAbandonsDrain(t *testing.T) {
 	n := newShutdownNode(t)
 	defer n.occupy(100)()
 	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), false))
-	testutil.Eventually(t, "the cluster knows", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
+	testutil.Eventually(t, "the shutdown is announced", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
 	n.Member.Cancel()
-	over := make(chan struct{})
-	go func() { n.Member.Shutdown.Wait(); close(over) }()
+	done := make(chan struct{})
+	go func() { n.Member.Shutdown.Wait(); close(done) }()
 	select {
-	case <-over:
+	case <-done:
 	case <-time.After(time.Minute):
 		t.Fatal("the drain was not abandoned")
 	}
@@ -414,11 +414,11 @@ func TestNoGuestCountsAsUnmanagedIfConfigIsUnreadable(t *testing.T) {
 	n := newShutdownNode(t)
 	unmanaged := func(id model.VMID) bool { return n.Member.Shutdown.Unmanaged()(id) }
 	if unmanaged(100) || !unmanaged(300) {
-		t.Errorf("got %v for a resource, %v for an ordinary guest", unmanaged(100), unmanaged(300))
+		t.Errorf("got %v for a resource, %v for an unmanaged guest", unmanaged(100), unmanaged(300))
 	}
 	n.Put(model.ProtectedPrefix+"100", "{")
 	if unmanaged(100) || unmanaged(300) {
-		t.Errorf("with a record that cannot be read: got %v for a resource, %v for an ordinary guest", unmanaged(100), unmanaged(300))
+		t.Errorf("with an unreadable record: got %v for a resource, %v for an unmanaged guest", unmanaged(100), unmanaged(300))
 	}
 }
 
@@ -462,7 +462,7 @@ func TestShutdownInterruptsBackups(t *testing.T) {
 	backup := n.HoldForBackup(300)
 	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
 	if diff := cmp.Diff([]string{"stopped"}, n.events()); diff != "" || backup.Err() == nil {
-		t.Errorf("the backup ends with %v; %s", backup.Err(), diff)
+		t.Errorf("the backup ended with %v; %s", backup.Err(), diff)
 	}
 }
 
@@ -479,7 +479,7 @@ func TestGuestsStopInReverseStartOrder(t *testing.T) {
 		last := n.Member.Shutdown.Last(maintenance.EveryGuest())
 		for _, id := range want {
 			if last[id] == nil || len(last) != len(want) {
-				t.Fatalf("now end %v, want %v", last, want)
+				t.Fatalf("the guests stopped last are %v, want %v", last, want)
 			}
 		}
 		for id := range last {

@@ -138,7 +138,7 @@ func TestUsedStoragesAndLocalBridgesAreWatched(t *testing.T) {
 	}
 	n.Put(state.StorageCfgKey, "nonsense")
 	if _, _, err := n.Member.Health.Wanted(); err == nil {
-		t.Error("a file that cannot be read has what is watched forgotten")
+		t.Error("an unreadable storage.cfg returns no error, which would clear the probe targets")
 	}
 }
 
@@ -154,7 +154,7 @@ func TestACephStorageWithGuestDisksIsProbed(t *testing.T) {
 	}
 }
 
-func TestTheWorkerSeesWhatIsWrongWithAGuest(t *testing.T) {
+func TestWorkerSeesGuestFaults(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.AddRunning(100)
 	p := n.Member.Processes.Get(100)
@@ -182,25 +182,25 @@ func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Member.Processes.Watch = nil
 	n.AddRunningVM(agenttest.RunningSpec())
-	room := qmptest.NewCluster()
-	t.Cleanup(room.Close)
-	q := room.Start("n1")
+	vms := qmptest.NewCluster()
+	t.Cleanup(vms.Close)
+	q := vms.Start("n1")
 	testutil.Must(t, q.Listen(t.Context(), qemuvm.Of(n.Member.Processes.Get(100)).Spec().QMPSocket()))
 
 	p, stop := watched(n, 100)
-	sick := func(want corehealth.GuestFault) func() bool {
+	hasFault := func(want corehealth.GuestFault) func() bool {
 		return func() bool { return p.Entry.Health().Fault == want }
 	}
-	testutil.Eventually(t, "it is seen that the guest has panicked", func() bool {
+	testutil.Eventually(t, "the guest's panic is detected", func() bool {
 		q.Event("GUEST_PANICKED", map[string]string{"action": "run"})
-		return sick(corehealth.FaultPanicked)()
+		return hasFault(corehealth.FaultPanicked)()
 	})
 	stop()
 	p, stop = watched(n, 100)
-	testutil.Eventually(t, "the next agent knows that it has panicked", sick(corehealth.FaultPanicked))
-	testutil.Eventually(t, "it is seen that the guest was reset", func() bool {
+	testutil.Eventually(t, "the next agent knows about the panic", hasFault(corehealth.FaultPanicked))
+	testutil.Eventually(t, "the guest's reset is detected", func() bool {
 		q.Event("RESET", map[string]any{"guest": false, "reason": "host-qmp-system-reset"})
-		return sick(corehealth.Healthy)()
+		return hasFault(corehealth.Healthy)()
 	})
 	stop()
 	if n.Member.Health.Panics.Has(100, p.Facts()) {
@@ -209,7 +209,7 @@ func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
 
 	testutil.Must(t, n.Member.Health.Panics.Set(100, qemu.Facts{PID: 1, StartTicks: 7, BootID: n.Agent.BootID}, true))
 	if n.Member.Health.Panics.Has(100, p.Facts()) {
-		t.Error("a new process is as sick as the one before")
+		t.Error("a new process inherits the panic record")
 	}
 }
 

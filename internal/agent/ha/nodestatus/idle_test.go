@@ -15,7 +15,7 @@ import (
 func TestNodePublishesStoppedGuests(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	var managed []model.VMID
-	tells := func(why string, want ...model.VMID) {
+	wantPublished := func(name string, want ...model.VMID) {
 		t.Helper()
 		n.Member.Idle.Update(t.Context())
 		n.Sync()
@@ -25,42 +25,42 @@ func TestNodePublishesStoppedGuests(t *testing.T) {
 		}
 		record := ha.NodeIdle{BootID: n.Agent.BootID, Guests: want, Managed: managed}
 		if diff := cmp.Diff(string(state.MustJSON(record)), got); diff != "" {
-			t.Errorf("%s: %s", why, diff)
+			t.Errorf("%s: %s", name, diff)
 		}
 	}
 	n.Delete(model.GuestConfigKey("n1", 100))
-	tells("a node without guests")
+	wantPublished("a node without guests")
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 256\n")
 	n.Put(model.GuestConfigKey("n2", 102), "memory: 256\n")
-	tells("two that do not run, and another node's", 100, 101)
+	wantPublished("two stopped guests, and another node's", 100, 101)
 
 	before := n.Cluster.Revision()
-	tells("nothing new", 100, 101)
+	wantPublished("nothing new", 100, 101)
 	if after := n.Cluster.Revision(); after != before {
 		t.Error("an unchanged record was written again")
 	}
 
 	unlock, err := n.Member.Power.Tasks.Locks.TryLock(101, "start")
 	testutil.Must(t, err)
-	tells("one that is being started", 100)
+	wantPublished("a starting guest", 100)
 	unlock()
 	n.Member.Processes.SetUnknown(101, model.ErrUnavailable)
-	tells("one of which it is not known whether it runs", 100)
+	wantPublished("a guest with an unknown run state", 100)
 	n.Member.Processes.SetUnknown(101, nil)
 	n.Put(state.HAResourcesKey, "vm: 101\n\tstate stopped\n")
 	managed = []model.VMID{101}
-	tells("an HA resource", 100)
+	wantPublished("an HA resource", 100)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n\nvm: 101\n\tstate stopped\n")
 	managed = []model.VMID{100, 101}
-	tells("only HA resources")
+	wantPublished("only HA resources")
 	managed = nil
 	n.Put(state.HAResourcesKey, "vm: 101\n\tstate ignored\n")
-	tells("an HA resource that is ignored", 100, 101)
+	wantPublished("an ignored HA resource", 100, 101)
 	n.AddRunningVM(agenttest.RunningSpec())
-	tells("one that runs", 101)
+	wantPublished("a running guest", 101)
 	n.Delete(model.GuestConfigKey("n1", 101))
-	tells("all run")
+	wantPublished("all run")
 }
 
 func TestManagerUsesIdleRecords(t *testing.T) {
@@ -70,7 +70,7 @@ func TestManagerUsesIdleRecords(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 201), "memory: 256\n")
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")
 	n.Put(model.GuestConfigKey("n1", 102), "memory: 256\ntemplate: 1\n")
-	sees := func(why string, want ...model.VMID) {
+	wantSeen := func(name string, want ...model.VMID) {
 		t.Helper()
 		var got []model.VMID
 		for _, g := range n.Member.Manager.View().Guests {
@@ -79,21 +79,21 @@ func TestManagerUsesIdleRecords(t *testing.T) {
 			}
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%s: %s", why, diff)
+			t.Errorf("%s: %s", name, diff)
 		}
 	}
-	sees("no node has reported yet, and a template never runs", 102)
+	wantSeen("no node has reported yet, and a template never runs", 102)
 	n.Put(model.HAIdlePrefix+"n2", `{"boot_id":"b2","guests":[101,201]}`)
-	sees("only the owner's report about a guest counts", 102, 201)
+	wantSeen("only the owner's report about a guest counts", 102, 201)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache, Unresponsive: "n2"}
-	sees("an unresponsive node", 102)
+	wantSeen("an unresponsive node", 102)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
-	for why, live := range map[string]string{
-		"a rebooted node": `{"boot_id":"b3","epoch":1}`,
-		"a fenced node":   `{"boot_id":"b2","epoch":1,"fenced":true}`,
-		"one that left":   `{"boot_id":"b2","epoch":1,"left":true}`,
+	for name, live := range map[string]string{
+		"a rebooted node":  `{"boot_id":"b3","epoch":1}`,
+		"a fenced node":    `{"boot_id":"b2","epoch":1,"fenced":true}`,
+		"a node that left": `{"boot_id":"b2","epoch":1,"left":true}`,
 	} {
 		n.Put(model.LivePrefix+"n2", live)
-		sees(why, 102)
+		wantSeen(name, 102)
 	}
 }

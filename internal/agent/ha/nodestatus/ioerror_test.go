@@ -49,20 +49,20 @@ func TestGuestPausedByIOErrorIsResumed(t *testing.T) {
 	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
 	p, stop := watched(n, 100)
 	defer stop()
-	testutil.Eventually(t, "the guest is seen to be halted", p.Halted.Load)
+	testutil.Eventually(t, "the guest is reported as halted", p.Halted.Load)
 	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy, "guest 100 is paused by a disk I/O error and resumes automatically when its storage accepts writes again")
 	if slices.Contains(q.Commands(), "cont") {
-		t.Error("a guest that migrates was continued")
+		t.Error("a migrating guest was resumed")
 	}
-	testutil.Eventually(t, "its fault is known", func() bool { return p.Entry.DiskStatus() == guest.StatusIOError })
+	testutil.Eventually(t, "the I/O error is reported", func() bool { return p.Entry.DiskStatus() == guest.StatusIOError })
 	n.Delete(model.IntentPrefix + "100")
-	testutil.Eventually(t, "its request is made again and again", func() bool { return tries.Load() > 2 })
+	testutil.Eventually(t, "the resume is retried", func() bool { return tries.Load() > 2 })
 	full.Store(false)
 	testutil.Eventually(t, "the guest resumes", func() bool { return !p.Halted.Load() && p.Entry.DiskStatus() == "" })
 	done := tries.Load()
 	<-time.After(20 * n.Member.Health.Retry)
 	if now := tries.Load(); now != done {
-		t.Errorf("a guest that runs was continued %d times more", now-done)
+		t.Errorf("a running guest was resumed %d more times", now-done)
 	}
 }
 

@@ -146,9 +146,9 @@ func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	m := measuredNode(n, "n1")
 	guests := map[model.VMID]float64{100: 0.5}
-	writes := func(looks int, change func(i int)) int {
+	writes := func(samples int, change func(i int)) int {
 		before := n.Cluster.Revision()
-		for i := range looks {
+		for i := range samples {
 			change(i)
 			m.pass(0.1, guests)
 			measure(n, m)
@@ -157,20 +157,20 @@ func TestTheStoreIsWrittenOnlyWhereLoadsCountAndWhenTheyChanged(t *testing.T) {
 	}
 	same := func(int) {}
 	if got := writes(10, same); got != 0 {
-		t.Errorf("where loads do not count %d writes", got)
+		t.Errorf("%d writes while load is not used", got)
 	}
 	n.Put(state.DatacenterKey, dynamic)
 	if got := writes(1, same); got != 1 {
-		t.Errorf("when they begin to count %d writes", got)
+		t.Errorf("%d writes when load starts to be used", got)
 	}
 	if got := writes(23, same); got != 0 {
-		t.Errorf("while nothing changes for two minutes %d writes", got)
+		t.Errorf("%d writes in two minutes without a change", got)
 	}
 	if got := writes(1, same); got != 1 {
-		t.Errorf("after two minutes %d writes", got)
+		t.Errorf("%d writes after two minutes", got)
 	}
 	if got := writes(24, func(i int) { guests[100] = 0.5 + 0.05*float64(i%2) }); got > 1 {
-		t.Errorf("for a small change %d writes", got)
+		t.Errorf("%d writes for a small change", got)
 	}
 	if got := writes(24, func(i int) { guests[100] = float64(i%2) * 8; m.mib = 1024 + 512*int64(i%2) }); got < 6 || got > 12 {
 		t.Errorf("%d writes in two minutes with a large change in every sample", got)
@@ -220,7 +220,7 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 		N1, N2, Guest ha.Load
 		Unmeasured    bool
 	}
-	see := func() (s seen) {
+	observe := func() (s seen) {
 		v := n.Member.Manager.View()
 		for _, m := range v.Members {
 			if m.Name == "n1" {
@@ -238,16 +238,16 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 		}
 		return s
 	}
-	wants := func(what string, want seen) {
+	wantView := func(what string, want seen) {
 		t.Helper()
-		if diff := cmp.Diff(want, see()); diff != "" {
+		if diff := cmp.Diff(want, observe()); diff != "" {
 			t.Errorf("%s: %s", what, diff)
 		}
 	}
-	wants("where loads do not count", seen{})
+	wantView("when load is not used", seen{})
 	n.Put(state.DatacenterKey, dynamic)
 	all := seen{ha.Load{CPU: 2, MemoryMiB: 900}, ha.Load{CPU: 0.25, MemoryMiB: 600}, ha.Load{CPU: 1.5, MemoryMiB: 200}, true}
-	wants("in mode dynamic", all)
+	wantView("in mode dynamic", all)
 
 	st, err := n.Member.Backend.HA.HAStatus(t.Context())
 	testutil.Must(t, err)
@@ -261,26 +261,26 @@ func TestTheManagerSeesTheLoadsThatCount(t *testing.T) {
 	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache, Unresponsive: "n2"}
 	without2 := all
 	without2.N2 = ha.Load{}
-	wants("an unresponsive node", without2)
+	wantView("an unresponsive node", without2)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
 
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b3","epoch":1,"seq":60000000}`)
-	wants("a rebooted node", without2)
+	wantView("a rebooted node", without2)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1,"seq":360000000}`)
-	wants("a node that has renewed for five minutes without a report", without2)
+	wantView("a node that has renewed for five minutes without a report", without2)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1,"seq":60000000}`)
 	n.Put(model.HALoadPrefix+"n2", `{`)
-	wants("a record that cannot be read", without2)
+	wantView("an unreadable record", without2)
 	if !n.Member.Manager.View().Quorate {
-		t.Error("a load that cannot be read ends every decision")
+		t.Error("an unreadable load record blocks all decisions")
 	}
 	n.Put(model.HALoadPrefix+"n2", `{"boot_id":"b2","at":60000000,"rest":{"cpu":0.25,"mem":600}}`)
-	wants("again", all)
+	wantView("again", all)
 
 	n.Delete(model.GuestConfigKey("n1", 100))
 	n.Put(model.GuestConfigKey("n2", 100), "memory: 256\n")
 	all.N1, all.N2 = ha.Load{CPU: 0.5, MemoryMiB: 700}, ha.Load{CPU: 1.75, MemoryMiB: 800}
-	wants("a guest that has moved", all)
+	wantView("a migrated guest", all)
 }
 
 // balancedCluster is three nodes with four CPUs and 8 GiB each, in which the manager's migrations are simulated.
@@ -357,7 +357,7 @@ func (r *balancedCluster) do(a ha.Action) {
 	}
 	st, ok := a.(ha.SetStatus)
 	if !ok || st.Status.State != ha.StatusMigrate {
-		r.T.Fatalf("the manager wants %T: %s", a, a.Why())
+		r.T.Fatalf("unexpected action %T: %s", a, a.Why())
 	}
 	rev, err := r.Member.Manager.Do(r.T.Context(), a)
 	testutil.Must(r.T, err)
@@ -390,7 +390,7 @@ func (r *balancedCluster) where(id model.VMID) (string, store.KV) {
 			return node, kv
 		}
 	}
-	r.T.Fatalf("guest %s has no file", id)
+	r.T.Fatalf("guest %s has no configuration", id)
 	return "", store.KV{}
 }
 
@@ -404,7 +404,7 @@ func TestABusyGuestLeavesALoadedNodeAndNothingGoesBackAndForth(t *testing.T) {
 		noisy := func(id model.VMID) float64 { return busy[id] * (0.7 + 0.6*noise.Float64()) }
 		r.run(50*time.Second, noisy)
 		if len(r.moves) > 0 {
-			t.Errorf("before the imbalance lasted: %v", r.moves)
+			t.Errorf("migrations before the imbalance persisted: %v", r.moves)
 		}
 		r.run(time.Hour, noisy)
 		if diff := cmp.Diff([]string{"vm:101 n1 n2"}, r.moves); diff != "" {
@@ -430,7 +430,7 @@ func TestAnIdleClusterStaysAsItIs(t *testing.T) {
 			return 0.02 * noise.Float64()
 		})
 		if len(r.moves) > 0 {
-			t.Errorf("moved for nothing: %v", r.moves)
+			t.Errorf("unnecessary migrations: %v", r.moves)
 		}
 	})
 }

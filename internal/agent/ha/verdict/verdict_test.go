@@ -62,17 +62,17 @@ func (c *cluster) after(d time.Duration) api.HAProtection {
 
 func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
 	for name, tt := range map[string]struct{ config, verdict, text string }{
-		"nothing special":          {disk, api.HAProtected, ""},
-		"an unused local volume":   {"unused0: loc:100/vm-100-disk-1.raw\n" + disk, api.HAProtected, "unused0 (loc:100/"},
-		"a local CD":               {"ide2: loc:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, "ide2 (loc:iso/x.iso)"},
-		"a shared CD":              {"ide2: nas:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, ""},
-		"a vanished CD":            {"ide2: nas:iso/y.iso,media=cdrom\n" + disk, api.HAProtected, "the CD in ide2"},
-		"a CD on another's share":  {"ide2: far:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, "the CD in ide2"},
-		"a local cloud-init drive": {"ide2: loc:100/vm-100-cloudinit.raw,media=cdrom\n" + disk, api.HAProtected, ""},
-		"an interrupted snapshot":  {"lock: snapshot\n" + disk, api.HAProtected, ""},
-		"a pending local disk":     {disk + "\n[PENDING]\nvirtio1: loc:100/vm-100-disk-1.raw\n", api.HAProtected, "virtio1 (loc:"},
-		"a pending missing bridge": {disk + "\n[PENDING]\nnet0: virtio,bridge=nosuchbr\n", api.HAProtected, "pending changes (net0: bridge"},
-		"pending memory":           {disk + "\n[PENDING]\nmemory: 65536\n", api.HAProtected, "pending changes"},
+		"nothing special":              {disk, api.HAProtected, ""},
+		"an unused local volume":       {"unused0: loc:100/vm-100-disk-1.raw\n" + disk, api.HAProtected, "unused0 (loc:100/"},
+		"a local CD":                   {"ide2: loc:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, "ide2 (loc:iso/x.iso)"},
+		"a shared CD":                  {"ide2: nas:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, ""},
+		"a vanished CD":                {"ide2: nas:iso/y.iso,media=cdrom\n" + disk, api.HAProtected, "the CD in ide2"},
+		"a CD on another node's share": {"ide2: far:iso/x.iso,media=cdrom\n" + disk, api.HAProtected, "the CD in ide2"},
+		"a local cloud-init drive":     {"ide2: loc:100/vm-100-cloudinit.raw,media=cdrom\n" + disk, api.HAProtected, ""},
+		"an interrupted snapshot":      {"lock: snapshot\n" + disk, api.HAProtected, ""},
+		"a pending local disk":         {disk + "\n[PENDING]\nvirtio1: loc:100/vm-100-disk-1.raw\n", api.HAProtected, "virtio1 (loc:"},
+		"a pending missing bridge":     {disk + "\n[PENDING]\nnet0: virtio,bridge=nosuchbr\n", api.HAProtected, "pending changes (net0: bridge"},
+		"pending memory":               {disk + "\n[PENDING]\nmemory: 65536\n", api.HAProtected, "pending changes"},
 		"local saved memory": {
 			"lock: suspended\n" + disk + "vmstate: loc:100/vm-100-state-x.raw\n", api.HAProtected, "vmstate (loc:",
 		},
@@ -85,7 +85,7 @@ func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
 		"a missing disk":     {"virtio0: nas:100/vm-100-disk-9.raw\n", api.HAUnprotected, "n1 could not start it: virtio0"},
 		"a missing bridge":   {"net0: virtio,bridge=nosuchbr\n" + disk, api.HAUnprotected, "bridge 'nosuchbr' does not exist"},
 		"an unknown machine": {"machine: pc-q35-99.0\n" + disk, api.HAUnprotected, "does not support machine type"},
-		"a lock that stays":  {"lock: create\n" + disk, api.HAUnprotected, "is locked (create)"},
+		"a persistent lock":  {"lock: create\n" + disk, api.HAUnprotected, "is locked (create)"},
 		"too much memory":    {"memory: 65536\n" + disk, api.HAUnprotected, "n2 is assumed to have failed; n3 is in maintenance"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -51,7 +51,7 @@ func TestExamineTimesOutAndListsFailedChecks(t *testing.T) {
 			t.Error(diff)
 		}
 		if took := time.Since(began); took > Timeout+time.Second {
-			t.Errorf("it took %s", took)
+			t.Errorf("took %s", took)
 		}
 		close(hangs)
 	})
@@ -89,13 +89,13 @@ func TestNodeCertificateIsVerified(t *testing.T) {
 	must(t, own.Save(m.Cert, m.Key))
 	must(t, os.WriteFile(m.CA, certs.EncodeCert(ca.Cert), 0o600))
 	if c := seen(); c.Bad != "" || !c.Expires.Equal(own.Cert.NotAfter) {
-		t.Errorf("a good one: %+v", c)
+		t.Errorf("a valid certificate: %+v", c)
 	}
 	other, err := certs.NewCA("other", time.Now())
 	must(t, err)
 	must(t, os.WriteFile(m.CA, certs.EncodeCert(other.Cert), 0o600))
 	if c := seen(); c.Bad == "" {
-		t.Errorf("one of another CA: %+v", c)
+		t.Errorf("a certificate from another CA: %+v", c)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestCustomCertificateIsCheckedIfPresent(t *testing.T) {
 	}
 	must(t, os.WriteFile(m.Own, key, 0o600))
 	if got := seen(); len(got) != 1 || got[0].Bad == "" || !got[0].Custom {
-		t.Errorf("it cannot be read: %+v", got)
+		t.Errorf("an unreadable certificate: %+v", got)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 // The loopback MTU exceeds the maximum IP packet size, so the result is the first common MTU.
 func TestPathIsMeasuredOrReportedLost(t *testing.T) {
 	if !testutil.Privileged() {
-		t.Skip("echoes need root")
+		t.Skip("ICMP echo needs root")
 	}
 	own := endpoint{1, core.ClusterNetwork, "127.0.0.1"}
 	walk := func(own endpoint, to string) []core.Path {
@@ -28,7 +28,7 @@ func TestPathIsMeasuredOrReportedLost(t *testing.T) {
 	}
 	got := walk(own, "127.0.0.2")
 	if len(got) != 1 || got[0].To != "n2" || got[0].Network != core.ClusterNetwork || got[0].Lost || got[0].RoundTrip <= 0 || got[0].MTU <= usualMTUs()[0] || got[0].Passes != usualMTUs()[0] {
-		t.Errorf("the way to oneself: %+v", got)
+		t.Errorf("the loopback path: %+v", got)
 	}
 	// a documentation address (RFC 5737)
 	if got := walk(own, "192.0.2.1"); len(got) != 1 || !got[0].Lost || got[0].Passes != 0 {
@@ -38,18 +38,18 @@ func TestPathIsMeasuredOrReportedLost(t *testing.T) {
 		t.Errorf("from an address that this machine does not have: %+v", got)
 	}
 	if _, err := checkPath(t.Context(), own, "n2", "n2"); err == nil {
-		t.Error("a path to an invalid address")
+		t.Error("no error for an invalid address")
 	}
 }
 
 func TestPathMTUDoesNotExceedInterfaceMTU(t *testing.T) {
 	if !testutil.Privileged() {
-		t.Skip("echoes need root")
+		t.Skip("ICMP echo needs root")
 	}
 	home := netip.MustParseAddr("127.0.0.1")
 	for _, mtu := range []int{1500, 1492, 600} {
 		if got, err := pathMTU(t.Context(), home, home, mtu); err != nil || got != mtu {
-			t.Errorf("of %d bytes %d pass: %v", mtu, got, err)
+			t.Errorf("MTU %d: %d bytes pass: %v", mtu, got, err)
 		}
 	}
 }
@@ -81,8 +81,8 @@ func TestNXDOMAINCountsAsResponse(t *testing.T) {
 		// An address resolves to itself without a name server.
 		m := Machine{Peer: Peer{"127.0.0.1", "127.0.0.1", "10.0.1.1"}, Peers: []Peer{{"n2.invalid.", "10.0.0.2", "10.0.1.2"}}, Resolver: answering(t, code)}
 		var n core.Node
-		for _, look := range []func(context.Context) (func(*core.Node), error){m.nameServers, m.names} {
-			record, err := look(t.Context())
+		for _, probe := range []func(context.Context) (func(*core.Node), error){m.nameServers, m.names} {
+			record, err := probe(t.Context())
 			must(t, err)
 			record(&n)
 		}

@@ -14,8 +14,8 @@ import (
 )
 
 // put returns an event for a key that was created at revision made and changed at revision at.
-func put(key, value string, made, at int64) store.Event {
-	return store.Event{KV: store.KV{Key: key, Value: []byte(value), CreateRevision: made, ModRevision: at}}
+func put(key, value string, created, at int64) store.Event {
+	return store.Event{KV: store.KV{Key: key, Value: []byte(value), CreateRevision: created, ModRevision: at}}
 }
 
 func gone(key string, at int64) store.Event {
@@ -35,13 +35,13 @@ func TestEachChangeYieldsOneEvent(t *testing.T) {
 	j := New(nil)
 	j.Observe(time.Now(), []store.Event{put(on1, "", 3, 3), put("live/n1", `{"boot_id":"a","seq":1}`, 4, 9), put("ha/idle/n1", `{"guests":[100]}`, 5, 5)})
 	if events, now, lost := j.Since(9); len(events) > 0 || now != 9 || lost {
-		t.Fatalf("at first there are %s, up to %d, lost %v", words(events), now, lost)
+		t.Fatalf("initial events %s, up to %d, lost %v", words(events), now, lost)
 	}
 	next := j.Next()
 	j.Observe(time.Now(), []store.Event{put("live/n1", `{"boot_id":"a","seq":2}`, 4, 10), put("applied/n1/1", "", 10, 10)})
 	select {
 	case <-next:
-		t.Error("a renewal wakes those who wait")
+		t.Error("a renewal wakes readers")
 	default:
 	}
 	for _, batch := range [][]store.Event{
@@ -82,14 +82,14 @@ func TestEachChangeYieldsOneEvent(t *testing.T) {
 		t.Errorf("up to %d, lost %v:\n%s", now, lost, diff)
 	}
 	if events, _, lost := j.Since(17); len(events) != 6 || lost {
-		t.Errorf("after 17 there are %s", words(events))
+		t.Errorf("events after revision 17: %s", words(events))
 	}
 	if _, _, lost := j.Since(8); !lost {
 		t.Error("events before the initial list are not reported as lost")
 	}
 }
 
-func TestSlowReaderIsToldOfLostEvents(t *testing.T) {
+func TestSlowReaderIsNotifiedOfLostEvents(t *testing.T) {
 	j := New(nil)
 	j.Observe(time.Now(), []store.Event{put(model.ClusterKey, "", 1, 1)})
 	early, _, _ := j.Since(1)
@@ -107,7 +107,7 @@ func TestSlowReaderIsToldOfLostEvents(t *testing.T) {
 		t.Errorf("%d events up to %d, lost %v", len(events), now, lost)
 	}
 	if _, _, lost := j.Since(events[0].Revision - 1); lost || events[1].Revision != events[0].Revision {
-		t.Error("the oldest revision is not whole")
+		t.Error("the oldest revision is incomplete")
 	}
 }
 

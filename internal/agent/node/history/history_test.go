@@ -124,7 +124,7 @@ func TestDamagedFileAffectsOnlyItsOwnHistory(t *testing.T) {
 		}
 	}
 	if !strings.Contains(d.log.String(), "qemu/100") {
-		t.Errorf("the log says %q", d.log)
+		t.Errorf("the log is %q", d.log)
 	}
 }
 
@@ -139,7 +139,7 @@ func TestExportAndImport(t *testing.T) {
 	data, err := a.Export(at(2), "qemu/100")
 	must(t, err)
 	if err := b.Import(at(2), "qemu/100", data[:len(data)/2]); err == nil {
-		t.Error("half a history is taken")
+		t.Error("a truncated history is accepted")
 	}
 	must(t, b.Import(at(2), "qemu/100", data))
 	minute(b, at(2), "qemu/100", 8)
@@ -158,10 +158,10 @@ func TestForgottenHistoryStartsEmpty(t *testing.T) {
 	b.Forget("qemu/101") // never existed
 	d.has()
 	if got := last(b, noon.Add(time.Minute), "qemu/100", 1); got[0] != nil {
-		t.Errorf("it still has %v", got)
+		t.Errorf("the history still has %v", got)
 	}
 	if d.log.Len() > 0 {
-		t.Errorf("the log says %q", d.log)
+		t.Errorf("the log is %q", d.log)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestFullDiskLosesNoMeasurement(t *testing.T) {
 	minute(b, noon, "node", 1)
 	b.Close(noon.Add(time.Minute))
 	if got := last(b, noon.Add(time.Minute), "node", 1); got[0] != 1.0 || d.log.Len() == 0 {
-		t.Errorf("it has %v, the log says %q", got, d.log)
+		t.Errorf("got %v and the log %q", got, d.log)
 	}
 	must(t, os.Remove(d.dir))
 	b.Close(noon.Add(2 * time.Minute))

@@ -32,7 +32,7 @@ type node struct {
 	st      *hookedStore
 	cluster *mem.Cluster
 	other   *mem.Store // another node's view of the same store
-	kicked  chan struct{}
+	woken   chan struct{}
 	first   uint64
 }
 
@@ -62,21 +62,21 @@ type guardCall struct {
 }
 
 type fakeGuard struct {
-	mu     sync.Mutex
-	asked  []guardCall             // all except status requests
-	answer func(c guardCall) error // nil accepts everything
-	status guard.Status
+	mu       sync.Mutex
+	received []guardCall             // all except status requests
+	handler  func(c guardCall) error // nil accepts everything
+	status   guard.Status
 }
 
 func (g *fakeGuard) call(c guardCall) error {
 	g.mu.Lock()
-	answer := g.answer
+	handler := g.handler
 	if c.op != "status" {
-		g.asked = append(g.asked, c)
+		g.received = append(g.received, c)
 	}
 	g.mu.Unlock()
-	if answer != nil {
-		return answer(c)
+	if handler != nil {
+		return handler(c)
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ func (g *fakeGuard) Status(context.Context) (guard.Status, error) {
 func (g *fakeGuard) answers(f func(guardCall) error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.answer = f
+	g.handler = f
 }
 
 func (g *fakeGuard) has(groups ...lease.GroupStatus) {
@@ -120,7 +120,7 @@ func (g *fakeGuard) calls(op string) []guardCall {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	var out []guardCall
-	for _, c := range g.asked {
+	for _, c := range g.received {
 		if c.op == op {
 			out = append(out, c)
 		}
@@ -139,7 +139,7 @@ func shortLease() lease.Params {
 func newNode(t *testing.T) *node {
 	t.Helper()
 	c, boot := mem.New(), time.Now().Add(-time.Hour)
-	n := &node{t: t, g: &fakeGuard{}, st: &hookedStore{Store: c.Open("n1")}, cluster: c, other: c.Open("n2"), kicked: make(chan struct{}, 1)}
+	n := &node{t: t, g: &fakeGuard{}, st: &hookedStore{Store: c.Open("n1")}, cluster: c, other: c.Open("n2"), woken: make(chan struct{}, 1)}
 	t.Cleanup(func() { _ = n.st.Close(); _ = n.other.Close() })
 	n.l = New(Config{
 		Node: "n1", BootID: "boot", Params: shortLease(), Store: n.st, Guard: n.g,
@@ -147,7 +147,7 @@ func newNode(t *testing.T) *node {
 		FirstEpoch: func() uint64 { return n.first }, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Changed: func() {
 			select {
-			case n.kicked <- struct{}{}:
+			case n.woken <- struct{}{}:
 			default:
 			}
 		},
@@ -210,19 +210,19 @@ func TestARenewalReachesTheGuardAndMakesTheLeaseValid(t *testing.T) {
 		before := n.l.Clock()
 		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-		testutil.Eventually(t, "it is renewed", func() bool { return len(g.calls("renew")) > 3 })
+		testutil.Eventually(t, "the lease is renewed", func() bool { return len(g.calls("renew")) > 3 })
 		last := time.Duration(0)
 		for _, c := range g.calls("renew") {
 			d := c.deadline
 			if d < before+shortLease().Lease || d > n.l.Clock()+shortLease().Lease || d <= last || c.epoch != n.live().Epoch {
-				t.Errorf("the guard was told epoch %d until %v, before that %v", c.epoch, d, last)
+				t.Errorf("the guard got epoch %d and deadline %v, previously %v", c.epoch, d, last)
 			}
 			last = d
 		}
 		select {
-		case <-n.kicked:
+		case <-n.woken:
 		default:
-			t.Error("the HA worker was not told that the lease is valid")
+			t.Error("the HA worker was not notified that the lease is valid")
 		}
 		if l := n.live(); l.BootID != "boot" || l.Fenced || l.Seq == 0 {
 			t.Errorf("the record is %+v", l)
@@ -232,17 +232,17 @@ func TestARenewalReachesTheGuardAndMakesTheLeaseValid(t *testing.T) {
 
 // A node whose guard does not respond could not stop its guests when the lease expires.
 func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
-	t.Run("none is there", func(t *testing.T) {
+	t.Run("no guard", func(t *testing.T) {
 		n := newNode(t)
 		n.l.Guard = guard.New(filepath.Join(t.TempDir(), "none"))
 		if ev := n.l.writeGuarded(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
-			t.Errorf("the write is answered with %#v", ev)
+			t.Errorf("the write returned %#v", ev)
 		}
 		if v := n.get(liveKey); v != "" {
 			t.Errorf("the record was written: %s", v)
 		}
 	})
-	t.Run("it hangs", func(t *testing.T) {
+	t.Run("guard hangs", func(t *testing.T) {
 		n := newNode(t)
 		socket := filepath.Join(t.TempDir(), "s")
 		n.l.Guard = guard.New(socket)
@@ -250,37 +250,37 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 		must(t, err)
 		defer ln.Close()
 		if ev := n.l.writeGuarded(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
-			t.Errorf("the write is answered with %#v", ev)
+			t.Errorf("the write returned %#v", ev)
 		}
 		if v := n.get(liveKey); v != "" {
 			t.Errorf("the record was written: %s", v)
 		}
 	})
-	t.Run("it stops answering", func(t *testing.T) {
+	t.Run("guard stops responding", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNode(t)
 			g := n.g
 			n.run()
 			testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-			silent := make(chan struct{}, 1)
+			called := make(chan struct{}, 1)
 			g.answers(func(guardCall) error {
 				select {
-				case silent <- struct{}{}:
+				case called <- struct{}{}:
 				default:
 				}
-				return errors.New("the guard is in trouble")
+				return errors.New("guard failed")
 			})
-			<-silent
-			<-silent // a write that was in progress at the first failure has finished
+			<-called
+			<-called // a write that was in progress at the first failure has finished
 			rev := n.cluster.Revision()
 			for range 5 {
-				<-silent
+				<-called
 			}
 			if got := n.cluster.Revision(); got != rev {
-				t.Error("the record was renewed all the same")
+				t.Error("the record was renewed anyway")
 			}
 			g.answers(nil)
-			testutil.Eventually(t, "the guard is back and so is the node", func() bool { return n.cluster.Revision() > rev })
+			testutil.Eventually(t, "renewals resume when the guard responds again", func() bool { return n.cluster.Revision() > rev })
 		})
 	})
 }
@@ -298,10 +298,10 @@ func TestLeaseRejectedByGuardIsInvalid(t *testing.T) {
 		n.run()
 		testutil.Eventually(t, "the guard refused some renewals", func() bool { return len(g.calls("renew")) > 3 })
 		if _, ok := n.l.Valid(); ok {
-			t.Error("the node believes in a lease that its guard does not know")
+			t.Error("the lease is valid although the guard has not accepted it")
 		}
 		g.answers(nil)
-		testutil.Eventually(t, "the lease is valid once the guard took it", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the lease is valid once the guard accepts it", func() bool { _, ok := n.l.Valid(); return ok })
 	})
 }
 
@@ -331,10 +331,10 @@ func TestAPausedRecordIsNotWrittenUntilItIsResumed(t *testing.T) {
 		n.l.Resume()
 		ev := n.l.write(t.Context(), model.Live{BootID: "b"}, 0)
 		if c, ok := ev.(lease.Committed); !ok || c.Revision != n.cluster.Revision() {
-			t.Errorf("after it: %#v", ev)
+			t.Errorf("after the pause: %#v", ev)
 		}
 		if ev := n.l.write(t.Context(), model.Live{BootID: "c"}, 0); ev != (lease.Conflict{}) {
-			t.Errorf("another's record is written over: %#v", ev)
+			t.Errorf("another boot's record is overwritten: %#v", ev)
 		}
 		n.st.SetQuorum(false)
 		if ev := n.l.write(t.Context(), model.Live{BootID: "c"}, 5); ev != (lease.Unknown{}) {
@@ -344,18 +344,18 @@ func TestAPausedRecordIsNotWrittenUntilItIsResumed(t *testing.T) {
 }
 
 // No renewal may race with the transaction that removes the node.
-func TestPauseWaitsForAWriteThatIsUnderWay(t *testing.T) {
+func TestPauseWaitsForAnInFlightWrite(t *testing.T) {
 	n := newNode(t)
-	inside, goOn := make(chan struct{}), make(chan struct{})
-	n.st.before = func() { close(inside); <-goOn }
+	inside, proceed := make(chan struct{}), make(chan struct{})
+	n.st.before = func() { close(inside); <-proceed }
 	var wg sync.WaitGroup
 	wg.Go(func() { n.l.write(t.Context(), model.Live{BootID: "b"}, 0) })
 	<-inside
 	written := make(chan bool)
 	wg.Go(func() { n.l.Pause(); written <- n.get(liveKey) != "" })
-	close(goOn)
+	close(proceed)
 	if !<-written {
-		t.Error("pause returned before the write was over")
+		t.Error("pause returned before the write finished")
 	}
 	wg.Wait()
 }
@@ -391,7 +391,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 				select {
 				case <-dead:
 				default:
-					return errors.New("a guest does not die")
+					return errors.New("a guest does not exit")
 				}
 			}
 			return nil
@@ -399,21 +399,21 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 		cut := n.fence()
 		testutil.Eventually(t, "the kill request is retried", func() bool { return len(g.calls("fence")) > 1 })
 		if c := g.calls("fence")[0]; c.epoch != cut.Epoch {
-			t.Errorf("the guard kills what is older than epoch %d, want %d", c.epoch, cut.Epoch)
+			t.Errorf("the guard kills guests older than epoch %d, want %d", c.epoch, cut.Epoch)
 		}
 		if _, ok := n.l.Valid(); ok {
-			t.Error("a fenced node believes in its lease")
+			t.Error("a fenced node has a valid lease")
 		}
 		if diff := cmp.Diff(cut, n.live()); diff != "" {
-			t.Errorf("the record changed while guests live:\n%s", diff)
+			t.Errorf("the record changed while guests were running:\n%s", diff)
 		}
 		close(dead)
-		testutil.Eventually(t, "the node lives again", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the node registers again", func() bool { _, ok := n.l.Valid(); return ok })
 		if l := n.live(); l.Fenced || l.Epoch != cut.Epoch {
-			t.Errorf("it registered as %+v", l)
+			t.Errorf("the node registered as %+v", l)
 		}
 		if epoch, _ := n.l.Valid(); epoch != cut.Epoch {
-			t.Errorf("its lease is of epoch %d, want %d", epoch, cut.Epoch)
+			t.Errorf("the lease has epoch %d, want %d", epoch, cut.Epoch)
 		}
 	})
 }
@@ -427,12 +427,12 @@ func TestNodeWithDeletedRecordKillsGuestsAndStopsRenewing(t *testing.T) {
 		n.l.Pause()
 		n.delete(liveKey)
 		n.l.Resume()
-		testutil.Eventually(t, "the guard is told to kill", func() bool { return len(g.calls("fence")) > 0 })
+		testutil.Eventually(t, "the guard gets a kill request", func() bool { return len(g.calls("fence")) > 0 })
 		if c := g.calls("fence")[0]; c.epoch <= 0 {
-			t.Errorf("the guard kills what is older than epoch %d", c.epoch)
+			t.Errorf("the guard kills guests older than epoch %d", c.epoch)
 		}
 		if _, ok := n.l.Valid(); ok || n.get(liveKey) != "" {
-			t.Errorf("the node came back: %q", n.get(liveKey))
+			t.Errorf("the node registered again: %q", n.get(liveKey))
 		}
 	})
 }
@@ -449,8 +449,8 @@ func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 	if !n.l.Online("n2") {
 		t.Error("a node whose renewal has just arrived is not online")
 	}
-	if v, silence := n.l.Verdict("n2"); v.May || v.Live.Epoch != 3 || silence != shortLease().Renew {
-		t.Errorf("its guests: %+v after %v", v, silence)
+	if v, unresponsiveFor := n.l.Verdict("n2"); v.May || v.Live.Epoch != 3 || unresponsiveFor != shortLease().Renew {
+		t.Errorf("verdict %+v after %v", v, unresponsiveFor)
 	}
 	now += shortLease().SuspectAfter()
 	if n.l.Online("n2") {
@@ -458,11 +458,11 @@ func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 	}
 	n.seen(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
 	if v, _ := n.l.Verdict("n2"); !v.May || n.l.Online("n2") {
-		t.Errorf("a fenced node's guests: %+v", v)
+		t.Errorf("verdict for a fenced node: %+v", v)
 	}
 	n.seen(3, `{"boot_id":`)
 	if v, _ := n.l.Verdict("n2"); v.May {
-		t.Errorf("a record that cannot be read: %+v", v)
+		t.Errorf("an unreadable record: %+v", v)
 	}
 	n.seen(4, `{"boot_id":"b","epoch":4,"seq":2}`)
 	n.seen(5, "")
@@ -473,7 +473,7 @@ func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 
 // Groups of an earlier membership may still exist, and its fence markers may be on the storages.
 func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
-	for name, known := range map[string]uint64{"the guard knows none": 0, "the guard knows a later one": 1000} {
+	for name, known := range map[string]uint64{"the guard has no epoch": 0, "the guard has a later epoch": 1000} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t)
 			g := n.g
@@ -498,7 +498,7 @@ func TestStatusOverlappingChangeDoesNotUpdateGroups(t *testing.T) {
 	if diff := cmp.Diff(map[string]bool{"101": true, "102": false}, n.l.Guarded()); diff != "" {
 		t.Error(diff)
 	}
-	<-n.kicked
+	<-n.woken
 	n.g.answers(func(c guardCall) error {
 		if c.op == "status" {
 			return n.l.Protect(t.Context(), lease.Group{Name: "100"})
@@ -520,18 +520,18 @@ func TestStatusOverlappingChangeDoesNotUpdateGroups(t *testing.T) {
 func TestLastGuardStatusIsKeptWhileItIsUnresponsive(t *testing.T) {
 	n := newNode(t)
 	if _, err := n.l.Status(); err == nil {
-		t.Error("a guard that was never asked has a status")
+		t.Error("a guard that was never queried has a status")
 	}
 	n.g.status = guard.Status{Epoch: 3, Leased: true, LeftMS: 5000}
 	n.g.has(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Frozen})
 	must(t, n.l.Refresh(t.Context()))
-	silent := errors.New("it hangs")
-	n.g.answers(func(guardCall) error { return silent })
-	if err := n.l.Refresh(t.Context()); !errors.Is(err, silent) {
+	errHung := errors.New("guard hangs")
+	n.g.answers(func(guardCall) error { return errHung })
+	if err := n.l.Refresh(t.Context()); !errors.Is(err, errHung) {
 		t.Error(err)
 	}
 	s, err := n.l.Status()
-	if !errors.Is(err, silent) || s.Epoch != 3 || s.LeftMS > 5000 || !n.l.Guarded()["100"] {
+	if !errors.Is(err, errHung) || s.Epoch != 3 || s.LeftMS > 5000 || !n.l.Guarded()["100"] {
 		t.Errorf("%+v, %v, %v", s, err, n.l.Guarded())
 	}
 }
@@ -555,7 +555,7 @@ func TestLeaveIsRecordedAndEndsLease(t *testing.T) {
 		}
 		must(t, n.l.Leave(t.Context())) // idempotent
 		n.l.Return()
-		testutil.Eventually(t, "the node is back", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the node has a lease again", func() bool { _, ok := n.l.Valid(); return ok })
 		if live := n.live(); live.Left {
 			t.Errorf("the record is %+v", live)
 		}
@@ -575,7 +575,7 @@ func TestLeaveHonorsContext(t *testing.T) {
 		}
 		n.l.Return()
 		n.st.SetQuorum(true)
-		testutil.Eventually(t, "it lives on", func() bool { _, ok := n.l.Valid(); return ok && !n.live().Left })
+		testutil.Eventually(t, "the node stays registered", func() bool { _, ok := n.l.Valid(); return ok && !n.live().Left })
 	})
 }
 
@@ -591,7 +591,7 @@ func TestFencingIsNotARenewal(t *testing.T) {
 	now = time.Minute
 	n.seen(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
 	if at, ok := n.l.Renewed("n2"); !ok || at != time.Second {
-		t.Errorf("it renewed at %v, %v", at, ok)
+		t.Errorf("renewed at %v, %v", at, ok)
 	}
 }
 

@@ -129,7 +129,7 @@ func TestASnapshotIsOneRevision(t *testing.T) {
 		a, _ := s.Get("a")
 		b, _ := s.Get("b")
 		if string(a.Value) != string(b.Value) || a.ModRevision != b.ModRevision || a.ModRevision > s.Revision() {
-			t.Fatalf("at revision %d: a is %s of %d, b is %s of %d", s.Revision(), a.Value, a.ModRevision, b.Value, b.ModRevision)
+			t.Fatalf("at revision %d: a is %s at %d, b is %s at %d", s.Revision(), a.Value, a.ModRevision, b.Value, b.ModRevision)
 		}
 		done = string(a.Value) == "499"
 	}
@@ -176,7 +176,7 @@ func TestReloadAfterLostWatchReportsChanges(t *testing.T) {
 		}
 		got = append(got, line)
 		if e.ModRevision != rev {
-			t.Errorf("%s is of revision %d, want %d", line, e.ModRevision, rev)
+			t.Errorf("%s has revision %d, want %d", line, e.ModRevision, rev)
 		}
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -242,7 +242,7 @@ func TestRenewalsDoNotWakeSubscribers(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	changes, stop := m.Subscribe()
 	defer stop()
-	told := func(want bool) bool {
+	notified := func(want bool) bool {
 		limit := 50 * time.Millisecond
 		if want {
 			limit = time.Minute
@@ -268,17 +268,17 @@ func TestRenewalsDoNotWakeSubscribers(t *testing.T) {
 		{`{"boot_id":"b","epoch":2,"seq":5}`, false},
 	} {
 		m.reaches(t, put(t, other, key, c.value))
-		if got := told(c.want); got != c.want {
+		if got := notified(c.want); got != c.want {
 			t.Errorf("%s: notified %v", c.value, got)
 		}
 	}
 	rev := put(t, other, model.HALoadPrefix+"n1", `{"boot_id":"b","at":1}`)
 	m.reaches(t, rev)
-	if told(false) {
+	if notified(false) {
 		t.Error("a measurement woke a subscriber")
 	}
 	if kv, ok := m.Snapshot().Get(model.HALoadPrefix + "n1"); !ok || kv.ModRevision != rev {
-		t.Error("what a node measured is not there")
+		t.Error("the node's load record is missing")
 	}
 }
 
@@ -297,7 +297,7 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 			t.Errorf("%v\n%s", err, diff)
 		}
 		if r, err := Get[model.Manager](s, "r/bad"); err == nil || r.Revision != rev {
-			t.Errorf("the bad record alone: %+v, %v", r, err)
+			t.Errorf("Get of the bad record: %+v, %v", r, err)
 		}
 		if r, err := Get[model.Manager](s, "r/none"); err != nil || r.Revision != 0 {
 			t.Errorf("no record: %+v, %v", r, err)
@@ -309,7 +309,7 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 	m.reaches(t, put(t, other, "r/bad", "worse"))
 	_, _ = List[model.Manager](m.Snapshot(), "r/")
 	if n := strings.Count(log.String(), "key=r/bad"); n != 2 {
-		t.Errorf("another bad revision is another line, not %d in all:\n%s", n, log.String())
+		t.Errorf("got %d log lines, want one per bad revision:\n%s", n, log.String())
 	}
 }
 
@@ -391,7 +391,7 @@ func TestATableIsASortedMapThatNeverChanges(t *testing.T) {
 		check(k)
 		for _, c := range k.t.chunks {
 			if len(c) == 0 || len(c) > 2*chunkSize {
-				t.Errorf("a chunk of %d", len(c))
+				t.Errorf("a chunk has %d entries", len(c))
 			}
 		}
 	}
@@ -410,11 +410,11 @@ func TestAwaitBlocksUntilRevisionIsCached(t *testing.T) {
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := m.Await(short, rev); err == nil {
-		t.Error("the copy does not show it, and the wait ended")
+		t.Error("Await returned before the cache reached the revision")
 	}
 	close(late)
 	must(t, m.Await(t.Context(), rev))
 	if _, ok := m.Snapshot().Get("x"); !ok {
-		t.Error("the wait ended and the copy does not show it")
+		t.Error("the cache lacks the key after Await returned")
 	}
 }

@@ -47,7 +47,7 @@ func lines(t *testing.T, ts *List, upid string) []string {
 	log, total, err := ts.TaskLog(t.Context(), upid, 0, 0)
 	must(t, err)
 	if total != len(log) {
-		t.Errorf("a log of %d lines is said to have %d", len(log), total)
+		t.Errorf("a log of %d lines reports a total of %d", len(log), total)
 	}
 	stamp := regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3} `)
 	out := make([]string, len(log))
@@ -67,7 +67,7 @@ func (ts *List) ended(t *testing.T, upid string) model.Task {
 	select {
 	case <-tk.done:
 	case <-time.After(time.Minute):
-		t.Fatal("the task does not end")
+		t.Fatal("the task did not finish")
 	}
 	rec, err := ts.Task(t.Context(), upid)
 	must(t, err)
@@ -77,7 +77,7 @@ func (ts *List) ended(t *testing.T, upid string) model.Task {
 func TestATaskHasALogAnExitStatusAndAProxmoxVEName(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	ok := start(t, ts, "qmstart", "100", func(_ context.Context, tk *Task) error { tk.Logf("one of %d", 2); return nil })
-	bad := start(t, ts, "qmstop", "101", func(context.Context, *Task) error { return errors.New("it burns") })
+	bad := start(t, ts, "qmstop", "101", func(context.Context, *Task) error { return errors.New("disk failure") })
 	if !regexp.MustCompile(`^UPID:n1:[0-9A-F]{8}:[0-9A-F]{8}:[0-9A-F]{8}:qmstart:100:root@pam:$`).MatchString(ok) {
 		t.Errorf("the id is %s", ok)
 	}
@@ -89,18 +89,18 @@ func TestATaskHasALogAnExitStatusAndAProxmoxVEName(t *testing.T) {
 	if diff := cmp.Diff([]string{"qmstart 100 on node n1", "one of 2", "TASK OK"}, lines(t, ts, ok)); diff != "" {
 		t.Error(diff)
 	}
-	if rec := ts.ended(t, bad); rec.ExitStatus != "it burns" {
+	if rec := ts.ended(t, bad); rec.ExitStatus != "disk failure" {
 		t.Errorf("the exit status is %q", rec.ExitStatus)
 	}
-	if diff := cmp.Diff([]string{"qmstop 101 on node n1", "TASK ERROR: it burns"}, lines(t, ts, bad)); diff != "" {
+	if diff := cmp.Diff([]string{"qmstop 101 on node n1", "TASK ERROR: disk failure"}, lines(t, ts, bad)); diff != "" {
 		t.Error(diff)
 	}
-	if err := ts.Wait(t.Context(), bad); err == nil || err.Error() != "it burns" {
-		t.Errorf("who waits gets %v", err)
+	if err := ts.Wait(t.Context(), bad); err == nil || err.Error() != "disk failure" {
+		t.Errorf("Wait returned %v", err)
 	}
 }
 
-func TestATaskWithWarningsSaysHowMany(t *testing.T) {
+func TestTaskStatusCountsWarnings(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	warns := func(err error) func(context.Context, *Task) error {
 		return func(_ context.Context, tk *Task) error {
@@ -117,7 +117,7 @@ func TestATaskWithWarningsSaysHowMany(t *testing.T) {
 	if log := lines(t, ts, upid); log[len(log)-1] != "TASK WARNINGS: 2" {
 		t.Errorf("the log is %q", log)
 	}
-	if rec := ts.ended(t, start(t, ts, "qmdestroy", "100", warns(errors.New("it burns")))); rec.ExitStatus != "it burns" || !model.TaskFailed(rec.ExitStatus) {
+	if rec := ts.ended(t, start(t, ts, "qmdestroy", "100", warns(errors.New("disk failure")))); rec.ExitStatus != "disk failure" || !model.TaskFailed(rec.ExitStatus) {
 		t.Errorf("with an error the exit status is %q", rec.ExitStatus)
 	}
 }
@@ -139,21 +139,21 @@ func TestLogIsPaginated(t *testing.T) {
 			first = log[0].N
 		}
 		if total != 7 || len(log) != c.n || first != c.first {
-			t.Errorf("from %d at most %d: %v of %d", c.start, c.limit, log, total)
+			t.Errorf("start %d, limit %d: %v of %d", c.start, c.limit, log, total)
 		}
 	}
 }
 
 func TestProgressIsShownWhileATaskRuns(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
-	told, end := make(chan struct{}), make(chan struct{})
+	logged, end := make(chan struct{}), make(chan struct{})
 	upid := start(t, ts, "qmigrate", "100", func(_ context.Context, tk *Task) error {
 		tk.Progress(model.MigrationProgress{Phase: "precopy", Round: 3}, nil)
-		close(told)
+		close(logged)
 		<-end
 		return nil
 	})
-	<-told
+	<-logged
 	rec, err := ts.Task(t.Context(), upid)
 	must(t, err)
 	if diff := cmp.Diff(&model.MigrationProgress{Phase: "precopy", Round: 3}, rec.Progress); diff != "" || rec.End != 0 {
@@ -179,7 +179,7 @@ func TestTasksAreReadBackAfterARestart(t *testing.T) {
 	}
 }
 
-func TestATaskThatARestartInterruptedSaysSo(t *testing.T) {
+func TestTaskInterruptedByARestartIsReported(t *testing.T) {
 	dir := t.TempDir()
 	ts := openTasks(t, dir)
 	end := make(chan struct{})
@@ -196,7 +196,7 @@ func TestATaskThatARestartInterruptedSaysSo(t *testing.T) {
 	ts.ended(t, upid)
 }
 
-func TestTheLogOfATaskOutlivesAnAgentThatIsKilled(t *testing.T) {
+func TestTaskLogSurvivesAKilledAgent(t *testing.T) {
 	dir := t.TempDir()
 	ts := openTasks(t, dir)
 	end := make(chan struct{})
@@ -223,7 +223,7 @@ func TestTheLogOfATaskOutlivesAnAgentThatIsKilled(t *testing.T) {
 		t.Error(diff)
 	}
 	if got := again.ended(t, upid); got.End != last.Unix() {
-		t.Errorf("its last line is from %d, but its end is %d", last.Unix(), got.End)
+		t.Errorf("the last line is from %d, but the end time is %d", last.Unix(), got.End)
 	}
 	close(end)
 	ts.ended(t, upid)
@@ -297,8 +297,8 @@ func TestOneUsersTasksDoNotDisplaceAnothers(t *testing.T) {
 	}
 	ts := openTasks(t, dir)
 	ts.ended(t, start(t, ts, "qmstart", "100", func(context.Context, *Task) error { return nil }))
-	stays := map[int]bool{0: false, 1: true, keptPerUser: true, keptPerUser + 1: false, keptPerUser + 2: true}
-	for i, want := range stays {
+	wantKept := map[int]bool{0: false, 1: true, keptPerUser: true, keptPerUser + 1: false, keptPerUser + 2: true}
+	for i, want := range wantKept {
 		if _, err := ts.Task(t.Context(), fmt.Sprint("UPID:", i)); (err == nil) != want {
 			t.Errorf("task %d: %v, want kept %t", i, err, want)
 		}
@@ -343,7 +343,7 @@ func TestARunningTaskIsNeverTrimmed(t *testing.T) {
 }
 
 func TestUserCancelAndAgentStopHaveDifferentCauses(t *testing.T) {
-	errEnd := errors.New("the agent ends")
+	errStop := errors.New("the agent is stopping")
 	ts := openTasks(t, t.TempDir())
 	causes := make(chan error, 2)
 	wait := func(ctx context.Context, _ *Task) error {
@@ -354,15 +354,15 @@ func TestUserCancelAndAgentStopHaveDifferentCauses(t *testing.T) {
 	}
 	cancelled, abandoned := start(t, ts, "qmigrate", "100", wait), start(t, ts, "qmigrate", "101", wait)
 	must(t, ts.CancelTask(t.Context(), cancelled))
-	if err := <-causes; !errors.Is(err, context.Canceled) || errors.Is(err, errEnd) {
-		t.Errorf("a person's wish has the cause %v", err)
+	if err := <-causes; !errors.Is(err, context.Canceled) || errors.Is(err, errStop) {
+		t.Errorf("a user's cancellation has the cause %v", err)
 	}
 	if log := strings.Join(lines(t, ts, cancelled), "\n"); !strings.Contains(log, "stop requested") {
-		t.Errorf("the log does not say that the task was asked to stop:\n%s", log)
+		t.Errorf("the log lacks the stop request:\n%s", log)
 	}
-	ts.Stop(errEnd)
-	if err := <-causes; !errors.Is(err, errEnd) {
-		t.Errorf("the agent's end has the cause %v", err)
+	ts.Stop(errStop)
+	if err := <-causes; !errors.Is(err, errStop) {
+		t.Errorf("an agent stop has the cause %v", err)
 	}
 	if rec, err := ts.Task(t.Context(), abandoned); err != nil || rec.End == 0 {
 		t.Errorf("the agent did not wait for its tasks: %+v %v", rec, err)
@@ -373,12 +373,12 @@ func TestAnUnknownTaskIsRefused(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	_, err := ts.Task(t.Context(), "UPID:x")
 	if !errors.Is(err, model.ErrNotFound) || err.Error() != "no such task: UPID:x" {
-		t.Errorf("answered with %v", err)
+		t.Errorf("got %v", err)
 	}
 	var log []api.LogLine
 	log, _, err = ts.TaskLog(t.Context(), "UPID:x", 0, 0)
 	if err == nil || log != nil || ts.CancelTask(t.Context(), "UPID:x") == nil || ts.Wait(t.Context(), "UPID:x") == nil {
-		t.Error("an unknown task is answered")
+		t.Error("no error for an unknown task")
 	}
 }
 
@@ -387,14 +387,14 @@ func TestAfterStopNothingIsStarted(t *testing.T) {
 	end := make(chan struct{})
 	upid := start(t, ts, "qmstart", "100", func(ctx context.Context, _ *Task) error {
 		<-ctx.Done()
-		_, err := ts.Start(t.Context(), "qmstart", "101", func(context.Context, *Task) error { t.Error("it was started"); return nil })
+		_, err := ts.Start(t.Context(), "qmstart", "101", func(context.Context, *Task) error { t.Error("the task was started"); return nil })
 		close(end)
 		return err
 	})
-	ts.Stop(errors.New("the agent ends"))
+	ts.Stop(errors.New("the agent is stopping"))
 	<-end
 	if rec := ts.ended(t, upid); rec.ExitStatus != "the agent on node n1 is stopping; retry later" {
-		t.Errorf("the answer is %q", rec.ExitStatus)
+		t.Errorf("the exit status is %q", rec.ExitStatus)
 	}
 	if err := ts.Wait(t.Context(), upid); !errors.Is(err, model.ErrUnavailable) {
 		t.Error(err)
@@ -416,10 +416,10 @@ func TestTaskBelongsToRequestingUser(t *testing.T) {
 		})
 		must(t, err)
 		if got := ts.ended(t, upid); got.User != user || !strings.HasSuffix(upid, ":"+user+":") {
-			t.Errorf("the task of %s is that of %s: %s", user, got.User, upid)
+			t.Errorf("the task of %s belongs to %s: %s", user, got.User, upid)
 		}
 		if got := ts.ended(t, inner); got.User != user {
-			t.Errorf("what the task of %s began is that of %s", user, got.User)
+			t.Errorf("a task started by the task of %s belongs to %s", user, got.User)
 		}
 		if got, err := openTasks(t, dir).Task(t.Context(), upid); err != nil || got.User != user {
 			t.Errorf("the next agent has %+v: %v", got, err)

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestASyncThatDoesNotEndRefusesTheOperation(t *testing.T) {
+func TestOperationIsRefusedIfTheSyncDoesNotStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var d arbiter.Disks
 		done := testutil.Value(d.BeginSync(func(error) {}))(t)
@@ -23,7 +23,7 @@ func TestASyncThatDoesNotEndRefusesTheOperation(t *testing.T) {
 	})
 }
 
-func TestAGuestWithoutSpaceEndsTheViewThatTakesIt(t *testing.T) {
+func TestViewIsReleasedWhenTheGuestRunsOutOfSpace(t *testing.T) {
 	var all arbiter.Guests
 	all.Of(100).SetClean(true)
 	all.OutOfSpace(100) // nothing to end
@@ -34,7 +34,7 @@ func TestAGuestWithoutSpaceEndsTheViewThatTakesIt(t *testing.T) {
 		t.Errorf("the sync continues: %v", context.Cause(ctx))
 	}
 	if done(false); all.Of(100).Clean() {
-		t.Error("a view that did not end is forgotten")
+		t.Error("the disks count as clean although a view was not released")
 	}
 }
 
@@ -45,7 +45,7 @@ func TestSyncsRunOnlyInTheMiddleOfASharedOperation(t *testing.T) {
 		return err
 	}
 	if err := d.Share(t.Context(), trySync); !errors.Is(err, arbiter.ErrWanted) || d.Shared() {
-		t.Fatalf("while it begins: %v, shared: %v", err, d.Shared())
+		t.Fatalf("while sharing begins: %v, shared: %v", err, d.Shared())
 	}
 	testutil.Must(t, d.Share(t.Context(), func() error { return nil }))
 	if !d.Shared() {
@@ -54,6 +54,6 @@ func TestSyncsRunOnlyInTheMiddleOfASharedOperation(t *testing.T) {
 	ctx, interrupt := context.WithCancelCause(t.Context())
 	context.AfterFunc(ctx, testutil.Value(d.BeginSync(interrupt))(t))
 	if err := d.Unshare(t.Context(), trySync); !errors.Is(err, arbiter.ErrWanted) || d.Shared() || ctx.Err() == nil {
-		t.Errorf("while it ends: %v, shared: %v, the last sync: %v", err, d.Shared(), ctx.Err())
+		t.Errorf("while sharing ends: %v, shared: %v, the last sync: %v", err, d.Shared(), ctx.Err())
 	}
 }

@@ -14,14 +14,14 @@ import (
 )
 
 func TestAFreezeLastsAsLongAsTheGuestWritesOut(t *testing.T) {
-	const takes = 10 * time.Minute
+	const duration = 10 * time.Minute
 	for name, tc := range map[string]struct {
 		bytesPerSecond int64
-		takes          time.Duration
+		duration       time.Duration
 		want           error
 	}{
-		"much dirty data":              {10 << 20, takes, nil},
-		"a hung agent":                 {100 << 10, takes, qga.ErrUnresponsive},
+		"much dirty data":              {10 << 20, duration, nil},
+		"a hung agent":                 {100 << 10, duration, qga.ErrUnresponsive},
 		"a hung agent in a busy guest": {10 << 20, 2 * time.Hour, qga.ErrUnresponsive},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -29,7 +29,7 @@ func TestAFreezeLastsAsLongAsTheGuestWritesOut(t *testing.T) {
 				inside, began := qgatest.Start(), time.Now()
 				defer inside.Close()
 				inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) {
-					time.Sleep(tc.takes)
+					time.Sleep(tc.duration)
 					return 1, nil
 				})
 				agent := inside.Client()
@@ -41,7 +41,7 @@ func TestAFreezeLastsAsLongAsTheGuestWritesOut(t *testing.T) {
 				if _, err := agent.Freeze(t.Context()); !errors.Is(err, tc.want) {
 					t.Errorf("got %v after %s, want %v", err, time.Since(began), tc.want)
 				}
-				time.Sleep(tc.takes) // the handler returns
+				time.Sleep(tc.duration) // the handler returns
 			})
 		})
 	}

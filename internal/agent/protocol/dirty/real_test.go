@@ -299,14 +299,14 @@ func TestIncrementalSyncSendsOnlyChangesAndMatchesTheDisk(t *testing.T) {
 			r := newFixture(t, format, 1<<30)
 			r.io("write -P 1 0 16M")
 			if !r.synced() {
-				t.Error("the first cycle did not send all")
+				t.Error("the first cycle was not a full sync")
 			}
 			for i := range 3 {
 				r.io(fmt.Sprintf("write -P %d %dM 1M", i+2, 100*i))
 				r.io("write -z -u 32M 1M")
 				began := time.Now()
 				if r.synced() {
-					t.Errorf("cycle %d sent all", i)
+					t.Errorf("cycle %d was a full sync", i)
 				}
 				t.Logf("cycle of 1 MiB: %v, %d bytes", time.Since(began).Round(time.Millisecond), r.sent)
 				if r.sent > 1<<20+1<<12 {
@@ -317,11 +317,11 @@ func TestIncrementalSyncSendsOnlyChangesAndMatchesTheDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			_ = r.guest.cmd.Wait()
-			here, _, err := r.local.File(t.Context(), r.volume)
+			source, _, err := r.local.File(t.Context(), r.volume)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", here, r.adopted()).CombinedOutput(); err != nil {
+			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", source, r.adopted()).CombinedOutput(); err != nil {
 				t.Errorf("%s %v", out, err)
 			}
 		})
@@ -335,11 +335,11 @@ func TestCycleKeepsToItsRateLimit(t *testing.T) {
 		r.io(fmt.Sprintf("write -P %d 0 %dM", i+1, size))
 		began := time.Now()
 		if full := r.synced(); full != (i == 0) {
-			t.Errorf("cycle %d sent all: %v", i, full)
+			t.Errorf("cycle %d was a full sync: %v", i, full)
 		}
 		took, must := time.Since(began), time.Duration(float64(r.sent)/8e6*float64(time.Second))
 		if r.sent < size<<20 || took < must-100*time.Millisecond {
-			t.Errorf("%d bytes took %v, and at 8 MB a second %v", r.sent, took, must)
+			t.Errorf("%d bytes took %v, want %v at 8 MB/s", r.sent, took, must)
 		}
 	}
 }
@@ -352,11 +352,11 @@ func TestSlowCycleCanBeCancelled(t *testing.T) {
 	ctx, end := context.WithCancel(t.Context())
 	time.AfterFunc(500*time.Millisecond, end)
 	if _, err := r.work().Run(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("the cycle ended with %v", err)
 	}
 	r.rate = 0
 	if err := r.disk().Release(t.Context()); err != nil || !r.synced() {
-		t.Errorf("the next cycle did not send all, or the last view stayed: %v", err)
+		t.Errorf("the next cycle was not a full sync, or the last view was not released: %v", err)
 	}
 }
 
@@ -367,7 +367,7 @@ func TestEachTargetHasItsOwnBitmap(t *testing.T) {
 		t.Helper()
 		r.job, r.remote = job, targets[job]
 		if r.synced() != full {
-			t.Errorf("job %s sent all: %v", job, !full)
+			t.Errorf("job %s ran a full sync: %v", job, !full)
 		}
 	}
 	r.io("write -P 1 0 8M")
@@ -418,10 +418,10 @@ func TestFullTargetKeepsItsReplica(t *testing.T) {
 	before := free()
 	for range 2 {
 		if err := r.cycle(); !errors.Is(err, storage.ErrNoSpace) {
-			t.Fatalf("30 MiB beside 10, for 16: %v", err)
+			t.Fatalf("30 MiB in addition to 10, with space for 16: %v", err)
 		}
 		if free() != before {
-			t.Errorf("of %d bytes %d are left after a failure", before, free())
+			t.Errorf("free space went from %d to %d bytes after a failure", before, free())
 		}
 		r.has(filepath.Join(at, "images/100/vm-100-disk-0.qcow2"), 1, 0)
 	}
@@ -429,7 +429,7 @@ func TestFullTargetKeepsItsReplica(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r.synced() {
-		t.Error("all was sent")
+		t.Error("got a full sync")
 	}
 	r.has(r.adopted(), 2, 29)
 }
@@ -514,7 +514,7 @@ func TestReplicationContinuesAfterResizeOrSnapshot(t *testing.T) {
 	}
 	r.io("write -P 2 80M 1M")
 	if r.synced() {
-		t.Error("all was sent")
+		t.Error("got a full sync")
 	}
 	image := r.adopted()
 	r.has(image, 2, 80)
@@ -558,7 +558,7 @@ func TestImageOfAFailedNodeIsSetAsideUnchanged(t *testing.T) {
 			r.has(path, 1, 0)
 		}
 		if _, _, err := r.local.File(t.Context(), r.volume); !errors.Is(err, storage.ErrNotFound) {
-			t.Errorf("its old name: %v", err)
+			t.Errorf("the old volume name: %v", err)
 		}
 	}
 }
@@ -571,7 +571,7 @@ func TestSyncAfterACrashIsFull(t *testing.T) {
 	r.boot()
 	r.io("write -P 2 0 1M")
 	if !r.synced() {
-		t.Error("what a new QEMU does not know was not sent")
+		t.Error("no full sync after QEMU was restarted")
 	}
 	image := r.adopted()
 	r.has(image, 2, 0)
@@ -597,10 +597,10 @@ func TestGuestKeepsWritingWhenTheScratchImageIsFull(t *testing.T) {
 	}
 	r.io("write -P 2 0 1M")
 	if err := d.Send(t.Context(), "", "rep_100-0_1", io.Discard); err == nil {
-		t.Error("what was overwritten and not kept was sent")
+		t.Error("data that was overwritten and not preserved was sent")
 	}
 	if !r.synced() {
-		t.Error("not all was sent")
+		t.Error("want a full sync")
 	}
 	r.has(r.adopted(), 2, 0)
 }

@@ -50,14 +50,14 @@ func (r *fixture) finish(mib int) {
 		r.t.Errorf("sent %d bytes, want at most %d MiB\n%q", r.sent, mib, r.log)
 	}
 	r.io("flush")
-	here, _, err := r.local.File(r.t.Context(), r.volume)
+	source, _, err := r.local.File(r.t.Context(), r.volume)
 	testutil.Must(r.t, err)
-	there := r.adopted()
-	compare := exec.CommandContext(r.t.Context(), "qemu-img", "compare", "-U", here, there)
+	replica := r.adopted()
+	compare := exec.CommandContext(r.t.Context(), "qemu-img", "compare", "-U", source, replica)
 	if out, err := compare.CombinedOutput(); err != nil {
 		r.t.Errorf("the replica differs from the disk: %s", out)
 	}
-	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(there), "partial.*")); len(left) > 0 {
+	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(replica), "partial.*")); len(left) > 0 {
 		r.t.Errorf("left over: %v", left)
 	}
 }
@@ -165,7 +165,7 @@ func TestASyncChecksTheSpaceThatItNeeds(t *testing.T) {
 	r.remote = mounted(t, "-t", "tmpfs", "-o", "size=16m", "tmpfs")
 	r.io("write -P 1 0 20M")
 	if err := r.cycle(); !errors.Is(err, storage.ErrNoSpace) || r.sent > overhead {
-		t.Errorf("20 MiB for 16: sent %d bytes: %v", r.sent, err)
+		t.Errorf("20 MiB with space for 16: sent %d bytes: %v", r.sent, err)
 	}
 	r.io("write -z -u 6M 14M")
 	r.synced()
@@ -232,7 +232,7 @@ func TestASetAsideImageSharesItsBlocksWhereThereAreReflinks(t *testing.T) {
 	r.finish(1)
 	grown := testutil.Value(xfs.Capacity(t.Context()))(t).Used - before
 	if t.Logf("the replica of 32 MiB added %d bytes", grown); grown > 8<<20 {
-		t.Error("it does not share its blocks")
+		t.Error("the replica does not share its blocks")
 	}
 	r.has(kept, 2, 0)
 }
@@ -288,8 +288,8 @@ func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 	var synced []byte
 	for i := range 60 {
 		for range random.IntN(6) { // few values, so that blocks return to earlier contents
-			how := []string{"-z -u", "-P 1", "-P 2"}[random.IntN(3)]
-			r.io(fmt.Sprintf("write %s %dk %dk", how, 4*random.IntN(1536), 4+4*random.IntN(512)))
+			flags := []string{"-z -u", "-P 1", "-P 2"}[random.IntN(3)]
+			r.io(fmt.Sprintf("write %s %dk %dk", flags, 4*random.IntN(1536), 4+4*random.IntN(512)))
 		}
 		if random.IntN(6) == 0 {
 			r.restart()

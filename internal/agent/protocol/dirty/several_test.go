@@ -81,7 +81,7 @@ func TestReplicasOfSeveralDisksAreConsistent(t *testing.T) {
 	r := newBusy(t)
 	for i := range 4 {
 		if full := r.synced(); full != (i == 0) {
-			t.Errorf("cycle %d sent all: %v", i, full)
+			t.Errorf("cycle %d was a full sync: %v", i, full)
 		}
 		r.copied(r.pausedAt)
 		if r.number == r.pausedAt {
@@ -94,7 +94,7 @@ func TestSyncInterruptedBetweenDisksKeepsTheLastCompleteSet(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
 	r.synced()
-	breakOff := func() {
+	interrupt := func() {
 		t.Helper()
 		r.failAfter = 100 << 10 // each disk has changed by 64 KiB
 		if err := r.cycle(); !errors.Is(err, errLinkDown) {
@@ -102,16 +102,16 @@ func TestSyncInterruptedBetweenDisksKeepsTheLastCompleteSet(t *testing.T) {
 		}
 		r.failAfter = 0
 	}
-	breakOff()
+	interrupt()
 	if r.synced() {
 		t.Error("a failed link caused a full sync")
 	}
 	whole := r.pausedAt
 	r.copied(whole)
-	breakOff()
+	interrupt()
 	l, err := r.receiver().Lineages(t.Context(), r.volumes())
 	if err != nil || len(l[r.volume].Marks) != 2 || len(l[r.more[0]].Marks) != 1 {
-		t.Fatalf("it was not interrupted between two disks: %+v, %v", l, err)
+		t.Fatalf("the sync was not interrupted between two disks: %+v, %v", l, err)
 	}
 	for range 2 { // the target may lose power meanwhile
 		if _, err := r.receiver().Adopt(t.Context(), r.job, r.volumes()); err != nil {
@@ -130,7 +130,7 @@ func TestFailedSnapshotLeavesTheGuestUnchanged(t *testing.T) {
 		all = append(all, r.diskOf(v))
 	}
 	for name, quiesce := range map[string]func(begin func(context.Context) error) error{
-		"the guest is taken":                 func(func(context.Context) error) error { return errLinkDown },
+		"the protection changed":             func(func(context.Context) error) error { return errLinkDown },
 		"the agent dies during the snapshot": func(begin func(context.Context) error) error { return errors.Join(begin(t.Context()), errLinkDown) },
 	} {
 		if err := dirty.Snapshot(t.Context(), all, nil, "rep_100-0_1", quiesce); !errors.Is(err, errLinkDown) {
@@ -143,7 +143,7 @@ func TestFailedSnapshotLeavesTheGuestUnchanged(t *testing.T) {
 			}
 		}
 		if r.synced() {
-			t.Errorf("after that all is sent: %s", name)
+			t.Errorf("the next cycle was a full sync: %s", name)
 		}
 		r.copied(r.pausedAt)
 	}

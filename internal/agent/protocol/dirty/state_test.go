@@ -44,10 +44,10 @@ func TestTPMStateIsReadWhileTheGuestIsPaused(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := far.ReadRaw(t.Context(), v.ID, size); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("copy %d is not what the TPM had at that moment: %v", i, err)
+			t.Errorf("replica %d differs from the TPM state at the sync point: %v", i, err)
 		}
 	}
 	if _, err := near.ReadRaw(t.Context(), v.ID, size-1); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a volume that is too large to be a TPM's: %v", err)
+		t.Errorf("a volume that is too large for a TPM state: %v", err)
 	}
 }

@@ -90,7 +90,7 @@ func TestEachPassSendsOnlyWhatChanged(t *testing.T) {
 	pass(tracker.SendChanges, nil, 64<<10)
 	pass(tracker.SendChanges, nil, 0)
 	if !bytes.Equal(testutil.Value(os.ReadFile(target))(t), testutil.Value(io.ReadAll(volume))(t)) {
-		t.Error("the copy differs from the volume")
+		t.Error("the replica differs from the volume")
 	}
 
 	testutil.Must(t, tracker.End(t.Context()))

@@ -435,7 +435,7 @@ func TestFileSystemsAreFrozenForTheInstantOnly(t *testing.T) {
 	b.start(100)
 	var recorded qemu.Capture
 	inside := b.withGuestAgent(func() { recorded = b.process(100).Capture(); b.write(100, 7) })
-	asked := func(want ...string) {
+	wantCommands := func(want ...string) {
 		t.Helper()
 		got := slices.DeleteFunc(inside.Commands(), func(c string) bool { return !strings.Contains(c, "fsfreeze") })
 		if diff := cmp.Diff(want, got); diff != "" {
@@ -444,20 +444,20 @@ func TestFileSystemsAreFrozenForTheInstantOnly(t *testing.T) {
 	}
 	const freeze, thaw = "guest-fsfreeze-freeze", "guest-fsfreeze-thaw"
 	c := b.capture(capture.Request{})
-	asked(freeze, thaw)
+	wantCommands(freeze, thaw)
 	b.starts(b.connect(c.Exports[firstDisk]), 7)
 	b.must(c.End(t.Context(), true))
 
 	b.set(100, "agent", "1,freeze-fs-on-backup=0")
 	b.must(b.capture(capture.Request{}).End(t.Context(), true))
-	asked(freeze, thaw)
+	wantCommands(freeze, thaw)
 
 	// An agent dies at the instant.
 	b.lockForBackup(100)
 	b.must(errors.Join(b.process(100).NoteCapture(recorded), b.process(100).Execute(t.Context(), "stop", nil, nil)))
 	b.adopt(100)
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	asked(freeze, thaw, thaw)
+	wantCommands(freeze, thaw, thaw)
 	b.runs(100)
 	b.unlocked(100)
 	b.viewless(100)

@@ -324,7 +324,7 @@ func (b *bench) Start(ctx context.Context, id model.VMID, from *pveconf.SavedMem
 	}
 	group := sys.Cgroup(filepath.Join(b.cgroups, filepath.Base(b.dir)+"-"+id.String()))
 	if err := group.Create(); err != nil {
-		b.t.Skipf("needs to make cgroups: %v", err)
+		b.t.Skipf("needs to create cgroups: %v", err)
 	}
 	p, err := qemu.Start(ctx, spec, string(group))
 	if err != nil {

@@ -174,7 +174,7 @@ func TestARunningContainerIsNeverTakenForStopped(t *testing.T) {
 	}
 }
 
-func TestWhatContainersDoNotSupportIsRefused(t *testing.T) {
+func TestUnsupportedContainerOperationsAreRefused(t *testing.T) {
 	b, _ := containerBench(t)
 	b.guest(100)
 	ctx := t.Context()

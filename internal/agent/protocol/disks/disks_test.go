@@ -61,18 +61,18 @@ func TestGuestRollsBackToEachSnapshot(t *testing.T) {
 	}
 	b.must(b.Rollback(t.Context(), 100, "three", false, t.Logf))
 	if b.process(100) != nil {
-		t.Error("the guest runs after a rollback without a memory")
+		t.Error("the guest is running after a rollback without saved memory")
 	}
 	b.holds(100, 20)
 	b.must(b.Rollback(t.Context(), 100, "one", true, t.Logf))
 	if b.process(100) == nil {
-		t.Fatal("the guest does not run")
+		t.Fatal("the guest is not running")
 	}
 	b.stop(100)
 	b.holds(100, 1)
 	b.unlocked(100)
 	if err := b.CheckRollback(t.Context(), 100, "two"); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("a snapshot that is deleted: %v", err)
+		t.Errorf("a deleted snapshot: %v", err)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestVolumeWithoutTheSnapshotKeepsReplicationSnapshots(t *testing.T) {
 		t.Error(err)
 	}
 	if got, err := snaps.Snapshots(t.Context(), volume); err != nil || len(got) != 1 {
-		t.Errorf("left are %v, %v", got, err)
+		t.Errorf("left over: %v, %v", got, err)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestForeignSnapshotWithTheSameNameIsKept(t *testing.T) {
 		t.Error(err)
 	}
 	if got, err := snaps.Snapshots(t.Context(), volume); err != nil || len(got) != 1 {
-		t.Errorf("left are %v, %v", got, err)
+		t.Errorf("left over: %v, %v", got, err)
 	}
 	b.unlocked(100)
 }
@@ -130,7 +130,7 @@ func TestSnapshotIsDeletedEvenIfNoNewOneIsPossible(t *testing.T) {
 	b.must(os.Truncate(raw, 8<<20)) // without reflinks, only small files are copied for snapshots
 	b.must(b.DeleteSnapshot(t.Context(), 100, "one", false, t.Logf))
 	if left, err := b.storages["nas"].(storage.Snapshotter).Snapshots(t.Context(), volume); err != nil || len(left) > 0 {
-		t.Errorf("left are %v, %v", left, err)
+		t.Errorf("left over: %v, %v", left, err)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestMemorySavedByProxmoxVEIsNotResumed(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "old", false)
-	b.must(b.Edit(t.Context(), 100, "bring a memory along", func(conf *pveconf.Guest) error {
+	b.must(b.Edit(t.Context(), 100, "add a saved memory state", func(conf *pveconf.Guest) error {
 		return conf.EditSnapshot("old", func(snap *pveconf.Guest) error {
 			return errors.Join(snap.Set("vmstate", "nas:100/vm-100-state-old.raw"), snap.Set("runningmachine", "pc-i440fx-8.1+pve0"))
 		})
@@ -166,7 +166,7 @@ func TestMemorySavedByProxmoxVEIsNotResumed(t *testing.T) {
 	b.write(100, 10)
 	b.must(b.Rollback(t.Context(), 100, "old", false, t.Logf))
 	if b.process(100) != nil {
-		t.Error("the guest runs")
+		t.Error("the guest is running")
 	}
 	b.holds(100, 1)
 	b.unlocked(100)
@@ -216,7 +216,7 @@ func TestADiskGrows(t *testing.T) {
 	for _, kib := range []int64{4097, 4098} { // the first resize rounds the image up to 4100
 		b.must(b.Resize(t.Context(), 100, "virtio1", disks.Size{Bytes: kib << 10}, t.Logf))
 		if text := string(b.conf(100).Bytes()); !strings.Contains(text, fmt.Sprintf("size=%dK", kib)) {
-			t.Errorf("asked for %d KiB, the configuration is\n%s", kib, text)
+			t.Errorf("requested %d KiB, the configuration is\n%s", kib, text)
 		}
 	}
 	_, _, err := b.CheckResize(t.Context(), 100, "virtio0", disks.Size{Bytes: 2})
@@ -227,7 +227,7 @@ func TestADiskGrows(t *testing.T) {
 		t.Errorf("smaller: %v", err)
 	}
 	if _, _, err := b.CheckResize(t.Context(), 100, "virtio9", disks.Size{Bytes: 1 << 30}); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("a disk that is not there: %v", err)
+		t.Errorf("a missing disk: %v", err)
 	}
 }
 
@@ -239,7 +239,7 @@ func TestADiskThatIsShorterThanItsVolumeDoesNotGrowWhileItsGuestRuns(t *testing.
 	b.Guests = fakeGuests{guest: fakeGuest{spec: qemu.Spec{Disks: []qemu.Disk{{ID: "virtio0", Volume: volume, Bytes: 1 << 20}}}}}
 	before := b.conf(100).Bytes()
 	if err := b.Resize(t.Context(), 100, "virtio0", disks.Size{Bytes: 8 << 20}, t.Logf); !errors.Is(err, model.ErrBusy) {
-		t.Errorf("it grew: %v", err)
+		t.Errorf("the disk was resized: %v", err)
 	}
 	if _, size, err := b.CheckResize(t.Context(), 100, "virtio0", disks.Size{Bytes: 1, More: true}); err != nil || size > 2<<20 || !bytes.Equal(before, b.conf(100).Bytes()) {
 		t.Errorf("the volume has %d bytes, %v", size, err)
@@ -296,16 +296,16 @@ func TestForeignSnapshotsPreventAPartialTemplate(t *testing.T) {
 		t.Error(err)
 	}
 	if b.conf(100).Template() {
-		t.Error("the guest never starts again, and is no template")
+		t.Error("the guest is marked as a template, so it could never start again")
 	}
 	b.must(b.storages["nas"].(storage.Snapshotter).DeleteSnapshot(t.Context(), disk, "x1"))
 	b.failStep("record the base volume of virtio0")
 	if err := b.Template(t.Context(), 100, "", t.Logf); err == nil {
-		t.Error("it was not interrupted")
+		t.Error("the conversion was not interrupted")
 	}
 	b.must(b.Template(t.Context(), 100, "", t.Logf))
 	if now := b.conf(100).OwnDisks()[0].Value; !storage.IsBase(now) {
-		t.Errorf("repeated, it has the disk %s", now)
+		t.Errorf("after a retry, the disk is %s", now)
 	}
 }
 
@@ -317,7 +317,7 @@ func TestTemplateCanConvertASingleDisk(t *testing.T) {
 	one, _ := conf.Get("virtio0")
 	other, _ := conf.Get("virtio1")
 	if !conf.Template() || !strings.Contains(one, "base-100") || strings.Contains(other, "base-100") {
-		t.Errorf("it has %s and %s, and could start: %v", one, other, !conf.Template())
+		t.Errorf("the disks are %s and %s; the guest could start: %v", one, other, !conf.Template())
 	}
 	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 }
@@ -424,7 +424,7 @@ func TestDiskCopyHasNoDeadline(t *testing.T) {
 	b.storages["nas"] = d
 	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 	if d.bounded {
-		t.Error("the copy ends after a time, however far it is")
+		t.Error("the copy has a fixed timeout, regardless of its progress")
 	}
 }
 
@@ -442,12 +442,12 @@ func TestSnapshotLeavesAPausedGuestPaused(t *testing.T) {
 	b.snapshot(100, "disks", false)
 	wasPaused("after a snapshot of its disks")
 	b.snapshot(100, "live", true)
-	wasPaused("after one with its memory")
+	wasPaused("after a snapshot with memory")
 	b.failStep("finish the snapshot")
 	if err := b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "never", Memory: true}, t.Logf); err == nil {
-		t.Error("the snapshot was made")
+		t.Error("the snapshot was created")
 	}
-	wasPaused("after one that was taken back")
+	wasPaused("after a snapshot that was undone")
 	b.must(b.process(100).Continue(t.Context()))
 }
 
@@ -485,7 +485,7 @@ func TestResumedGuestKeepsRunningIfItsStateCannotBeDiscarded(t *testing.T) {
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	b.unlocked(100)
 	if _, ok := b.conf(100).Get("vmstate"); ok {
-		t.Error("the configuration still names the memory")
+		t.Error("the configuration still refers to the memory state")
 	}
 }
 
@@ -494,18 +494,18 @@ func TestACloneThatFailsLeavesNothing(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	b.failStep("record a cloned disk")
 	if err := b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf); err == nil {
-		t.Error("the clone was made")
+		t.Error("the clone was created")
 	}
 	b.onlyVolumes(101, 0)
 	if _, err := b.Read(t.Context(), 101); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("the clone's file: %v", err)
+		t.Errorf("the clone's configuration: %v", err)
 	}
 }
 
 func TestALinkedCloneHasAllOfItsTPMsState(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
-	b.must(b.Edit(t.Context(), 100, "make the second disk a TPM's state", func(conf *pveconf.Guest) error {
+	b.must(b.Edit(t.Context(), 100, "use the second disk as TPM state", func(conf *pveconf.Guest) error {
 		state, _ := conf.Get("virtio1")
 		conf.Delete("virtio1")
 		return conf.Set("tpmstate0", state+",version=v2.0")
@@ -514,7 +514,7 @@ func TestALinkedCloneHasAllOfItsTPMsState(t *testing.T) {
 	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 	state, _ := b.conf(101).TPMState()
 	if path, format := b.path(state.Volume); format != storage.Raw || strings.Contains(state.Volume, "base") {
-		t.Errorf("its state is %s, of which its program can read nothing", path)
+		t.Errorf("the TPM state is %s, which swtpm cannot read", path)
 	}
 	b.holds(101, 1)
 }
@@ -543,17 +543,17 @@ func TestTPMStateIsRefusedOnAStorageWithoutFiles(t *testing.T) {
 	b := newBench(t)
 	b.storages["ceph"] = fileless{b.storages["fast"], b.storages["fast"].(storage.Copier)}
 	b.guest(100, storage.QCOW2, storage.Raw)
-	b.must(b.Edit(t.Context(), 100, "make the second disk a TPM's state", func(conf *pveconf.Guest) error {
+	b.must(b.Edit(t.Context(), 100, "use the second disk as TPM state", func(conf *pveconf.Guest) error {
 		state, _ := conf.Get("virtio1")
 		conf.Delete("virtio1")
 		return conf.Set("tpmstate0", state+",version=v2.0")
 	}))
-	const why = "tpmstate0: the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage"
+	const reason = "tpmstate0: the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage"
 	for what, err := range map[string]error{
 		"a move":  b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: "tpmstate0", Storage: "ceph"}),
 		"a clone": b.CheckClone(t.Context(), 100, disks.CloneRequest{NewID: 101, Full: true, Storage: "ceph"}),
 	} {
-		if err == nil || err.Error() != why {
+		if err == nil || err.Error() != reason {
 			t.Errorf("%s: %v", what, err)
 		}
 	}

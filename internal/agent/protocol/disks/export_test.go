@@ -35,20 +35,20 @@ func TestExportWritesDiskOrSnapshotAndNeverOverwrites(t *testing.T) {
 	b.must(export("then.qcow2", "one", "qcow2"))
 	has("then.qcow2", storage.QCOW2, "1")
 	if err := export("running.raw", "", "raw"); !errors.Is(err, model.ErrBusy) {
-		t.Errorf("of a guest that writes: %v", err)
+		t.Errorf("export from a running guest: %v", err)
 	}
 	if err := export("now.raw", "one", "raw"); !errors.Is(err, model.ErrExists) {
-		t.Errorf("over a file: %v", err)
+		t.Errorf("export over an existing file: %v", err)
 	}
 	has("now.raw", storage.Raw, "10")
 	if err := export("none/x.raw", "one", "raw"); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("into no directory: %v", err)
+		t.Errorf("export to a missing directory: %v", err)
 	}
 	if err := export("other.raw", "two", "raw"); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("a snapshot that is not there: %v", err)
+		t.Errorf("a missing snapshot: %v", err)
 	}
 	b.stop(100)
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 3 {
-		t.Errorf("refusals left something: %v, %v", files, err)
+		t.Errorf("refused exports left files: %v, %v", files, err)
 	}
 }

@@ -48,7 +48,7 @@ func TestFileSystemsAreFrozenIfTheGuestAllowsIt(t *testing.T) {
 }
 
 func TestFreezeGivesUpEarlyOnAnUnresponsiveAgent(t *testing.T) {
-	for name, unresponsive := range map[string]bool{"it says nothing": true, "it says nothing once it is to hold its file systems": false} {
+	for name, unresponsive := range map[string]bool{"never responds": true, "stops responding at the freeze": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				inside := qgatest.Start()
@@ -58,9 +58,9 @@ func TestFreezeGivesUpEarlyOnAnUnresponsiveAgent(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Hour)
 				defer cancel()
 				began := time.Now()
-				asked := tryFreeze(ctx, inside.Client(), t.Logf)
-				if took := time.Since(began); asked == unresponsive || took > 2*time.Minute {
-					t.Errorf("asked: %v, after %s", asked, took)
+				requested := tryFreeze(ctx, inside.Client(), t.Logf)
+				if took := time.Since(began); requested == unresponsive || took > 2*time.Minute {
+					t.Errorf("freeze requested: %v, after %s", requested, took)
 				}
 			})
 		})

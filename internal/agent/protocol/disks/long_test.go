@@ -101,7 +101,7 @@ func TestADeletionTakesAsLongAsItAdvances(t *testing.T) {
 	})
 }
 
-func TestAMoveAndACloneOutlastAQEMUThatIsBlocked(t *testing.T) {
+func TestMoveAndCloneOutlastABlockedQEMU(t *testing.T) {
 	testutil.Slow(t, "blocks QEMU for longer than its usual timeouts")
 	b := newBench(t)
 	b.guest(100, storage.Raw)

@@ -75,7 +75,7 @@ func TestAgentCrashDuringADiskMoveLosesNoWrite(t *testing.T) {
 			b.must(b.Reconcile(t.Context(), 100, t.Logf))
 			b.runs(100)
 			if b.process(100).Moving() != nil {
-				t.Error("the disk still moves")
+				t.Error("the disk move is still running")
 			}
 			b.write(100, 20)
 			b.snapshot(100, "after", false)

@@ -60,7 +60,7 @@ func TestFileSystemsAreThawedAfterAnAgentCrash(t *testing.T) {
 	s := &disks.Service{Files: b, Guests: fakeGuests{guest: guest}}
 	b.must(s.Reconcile(t.Context(), 100, t.Logf))
 	if !slices.Contains(inside.Commands(), "guest-fsfreeze-thaw") {
-		t.Errorf("the guest's agent was asked %v", inside.Commands())
+		t.Errorf("the guest agent received %v", inside.Commands())
 	}
 	b.unlocked(100)
 }

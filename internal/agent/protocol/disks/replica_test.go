@@ -13,7 +13,7 @@ func TestSyncSnapshotPausesAndResumesTheGuest(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	if err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error { return nil }); !errors.Is(err, model.ErrBusy) {
-		t.Errorf("of a guest that has ended: %v", err)
+		t.Errorf("a guest that has exited: %v", err)
 	}
 	b.start(100)
 	status := func() string {
@@ -24,7 +24,7 @@ func TestSyncSnapshotPausesAndResumesTheGuest(t *testing.T) {
 	for _, fails := range []error{nil, errors.New("no space")} {
 		err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1", func(context.Context) error {
 			if now := status(); now != "paused" || b.conf(100).Lock() != "snapshot" {
-				t.Errorf("in that moment it is %s, with the lock %q", now, b.conf(100).Lock())
+				t.Errorf("during the snapshot the guest is %s, with the lock %q", now, b.conf(100).Lock())
 			}
 			return fails
 		})
@@ -32,7 +32,7 @@ func TestSyncSnapshotPausesAndResumesTheGuest(t *testing.T) {
 			t.Errorf("got %v, want %v", err, fails)
 		}
 		if now := status(); now != "running" {
-			t.Errorf("after that it is %s", now)
+			t.Errorf("after the snapshot the guest is %s", now)
 		}
 		b.unlocked(100)
 	}

@@ -70,11 +70,11 @@ type onPrepared struct {
 }
 
 func (p onPrepared) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
-	answer, err := p.Peer.Prepare(ctx, r)
+	reply, err := p.Peer.Prepare(ctx, r)
 	if err == nil {
 		p.then()
 	}
-	return answer, err
+	return reply, err
 }
 
 func pausePlain(t testing.TB) float64 {

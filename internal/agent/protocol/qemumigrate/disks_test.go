@@ -60,7 +60,7 @@ func TestOnlyChangesSinceTheLastSyncAreCopied(t *testing.T) {
 		} {
 			at := slices.Index(w.points, "n1 "+p+" #1")
 			if at <= last {
-				t.Errorf("%s is not where it should be in %q", p, w.points)
+				t.Errorf("%s is out of order in %q", p, w.points)
 			}
 			last = at
 		}
@@ -110,7 +110,7 @@ func TestGuestMigratesWithLocalDisks(t *testing.T) {
 			t.Error(err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
-			t.Errorf("runs on %q", got)
+			t.Errorf("the guest runs on %q", got)
 		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -123,7 +123,7 @@ func TestGuestMigratesWithLocalDisks(t *testing.T) {
 		for _, p := range order {
 			at := slices.Index(w.points, p+" #1")
 			if at <= last {
-				t.Errorf("%s is not where it should be in %q", p, w.points)
+				t.Errorf("%s is out of order in %q", p, w.points)
 			}
 			last = at
 		}
@@ -152,7 +152,7 @@ func TestReadOnlyDiskIsSentWithTheRequest(t *testing.T) {
 				defer w.mu.Unlock()
 				for _, p := range []string{"n1 command blockdev-mirror #1", "n2 command nbd-server-start #1"} {
 					if slices.Contains(w.points, p) {
-						t.Errorf("%s: QEMU copies nothing that the guest does not write", p)
+						t.Errorf("%s: QEMU must not mirror disks that the guest does not write", p)
 					}
 				}
 			})
@@ -173,7 +173,7 @@ func TestUnusedVolumesAreSentFirst(t *testing.T) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if sent := slices.Index(w.points, "send #1"); sent < 0 || sent > slices.Index(w.points, "prepare #1") || slices.Contains(w.points, "n2 allocate #1") {
-			t.Errorf("it went by %q", w.points)
+			t.Errorf("the steps were %q", w.points)
 		}
 	}))
 }
@@ -189,20 +189,20 @@ func TestNoFaultLosesAWriteToLocalDisks(t *testing.T) {
 }
 
 func TestNoFaultLosesAWriteToReplicatedDisks(t *testing.T) {
-	pace := paces()["target first"]
-	usual := faultPointsOf(t, pace, ownDisks) // the test above covers these points
-	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, pace, replicatedDisks), func(p string) bool { return slices.Contains(usual, p) }))
+	timing := paces()["target first"]
+	usual := faultPointsOf(t, timing, ownDisks) // the test above covers these points
+	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, timing, replicatedDisks), func(p string) bool { return slices.Contains(usual, p) }))
 }
 
 func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points []string) {
-	pace := paces()["target first"]
+	timing := paces()["target first"]
 	t.Logf("%d points: %q", len(points), points)
 	if len(points) < 5 {
-		t.Fatal("these are too few")
+		t.Fatal("too few points")
 	}
-	full := fault{"the target's storage gets full", func(w *world, _ context.CancelFunc) { w.lab.BreakMirrors() }, false}
+	full := fault{"the target's storage fills up", func(w *world, _ context.CancelFunc) { w.lab.BreakMirrors() }, false}
 	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool { return strings.Contains(f.name, "loses power") })
-	sweep(t, pace, all, points, kind)
+	sweep(t, timing, all, points, kind)
 }
 
 // Ceph keeps the image lock of a killed process.
@@ -216,7 +216,7 @@ func TestSourceQEMUQuitsCleanlyAfterTheCommit(t *testing.T) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if !slices.Contains(w.points, "n1 command quit #1") {
-			t.Errorf("it was killed: %q", w.points)
+			t.Errorf("QEMU was killed: %q", w.points)
 		}
 	})
 }

@@ -32,7 +32,7 @@ func TestNonConvergingGuestSwitchesToPostcopy(t *testing.T) {
 		w.lab.SetTiming(nonConverging())
 		w.injectAt("n1 page #1", func() {
 			if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
-				t.Errorf("runs on %q while its memory is fetched", got)
+				t.Errorf("the guest runs on %q while its memory is fetched", got)
 			}
 		})
 		w.migrate(w.ctx)
@@ -87,12 +87,12 @@ func TestGuestResumesOnTargetIfCopyCompletesBeforeTheSwitch(t *testing.T) {
 		}
 		time.Sleep(time.Second) // the source finishes as soon as it sees the commit
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
-			t.Errorf("runs on %q", got)
+			t.Errorf("the guest runs on %q", got)
 		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if !slices.Contains(w.points, "n1 source completed #1") {
-			t.Errorf("the copy did not end by itself: %q", w.points)
+			t.Errorf("the copy did not converge: %q", w.points)
 		}
 	}))
 }
@@ -110,7 +110,7 @@ func TestGuestRestartsIfPostcopyLosesItsMemory(t *testing.T) {
 			t.Error(err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
-			t.Errorf("runs on %q", got)
+			t.Errorf("the guest runs on %q", got)
 		}
 	}))
 }
@@ -118,10 +118,10 @@ func TestGuestRestartsIfPostcopyLosesItsMemory(t *testing.T) {
 // This injects every fault at every point of a migration that switches to post-copy, and of one that could have. A
 // failure while the guest needs both nodes may cost it its memory, but nothing more.
 func TestGuestRunsExactlyOnceUnderEveryFaultInPostcopy(t *testing.T) {
-	for name, pace := range map[string]qmptest.Timing{"leaps": nonConverging(), "converges": paces()["target first"]} {
-		points := faultPointsOf(t, pace, postcopy)
+	for name, timing := range map[string]qmptest.Timing{"switches to post-copy": nonConverging(), "converges": paces()["target first"]} {
+		points := faultPointsOf(t, timing, postcopy)
 		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.lab.BreakTunnels() }, true}
-		t.Run(name, func(t *testing.T) { sweep(t, pace, append(faults(), lost), points, postcopy) })
+		t.Run(name, func(t *testing.T) { sweep(t, timing, append(faults(), lost), points, postcopy) })
 	}
 }
 
@@ -135,7 +135,7 @@ func TestACancelComesTooLateOnceTheGuestRunsOnTheTarget(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
-			t.Errorf("runs on %q", got)
+			t.Errorf("the guest runs on %q", got)
 		}
 	}))
 }

@@ -45,11 +45,11 @@ func TestRunningGuestMigrates(t *testing.T) {
 			t.Error(err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
-			t.Errorf("runs on %q", got)
+			t.Errorf("the guest runs on %q", got)
 		}
 		kv, err := w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)
 		if err != nil || string(kv.Value) != `{"node":"n2"}` {
-			t.Errorf("protected is %s, %v", kv.Value, err)
+			t.Errorf("the protection record is %s, %v", kv.Value, err)
 		}
 	})
 }
@@ -66,7 +66,7 @@ func TestFinalCountersAreReportedIfTheCommitComesFirst(t *testing.T) {
 			t.Error(err)
 		}
 		if last.DowntimeMS == 0 || len(rounds) == 0 || rounds[len(rounds)-1].Phase != string(migrate.PhaseSwitchover) {
-			t.Errorf("the last figures are %+v, the rounds %+v", last, rounds)
+			t.Errorf("the final statistics are %+v, the rounds %+v", last, rounds)
 		}
 	})
 }
@@ -309,8 +309,8 @@ func faults() []fault {
 		{"the source has no quorum", loseQuorum(nodeA), false},
 		{"the target has no quorum", loseQuorum(nodeB), false},
 		{"no node has quorum", loseQuorum(nodeA, nodeB), false},
-		{"answers to the source are lost", loseResponses(nodeA), false},
-		{"answers to the target are lost", loseResponses(nodeB), false},
+		{"responses to the source are lost", loseResponses(nodeA), false},
+		{"responses to the target are lost", loseResponses(nodeB), false},
 		{"the user cancels", func(_ *world, cancel context.CancelFunc) { cancel() }, false},
 	}
 }
@@ -324,18 +324,18 @@ func paces() map[string]qmptest.Timing {
 }
 
 // faultPoints lists the points of an undisturbed migration.
-func faultPoints(t *testing.T, pace qmptest.Timing) (points []string) {
+func faultPoints(t *testing.T, timing qmptest.Timing) (points []string) {
 	t.Helper()
-	return faultPointsOf(t, pace, defaultSetup)
+	return faultPointsOf(t, timing, defaultSetup)
 }
 
 func defaultSetup(f func(w *world)) func(w *world) { return f }
 
 // faultPointsOf is faultPoints for a world with another setup.
-func faultPointsOf(t *testing.T, pace qmptest.Timing, setup func(func(w *world)) func(w *world)) (points []string) {
+func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *world)) func(w *world)) (points []string) {
 	t.Helper()
 	in(t, setup(func(w *world) {
-		w.lab.SetTiming(pace)
+		w.lab.SetTiming(timing)
 		w.migrate(w.ctx)
 		<-w.result
 		time.Sleep(2 * time.Second)
@@ -357,11 +357,11 @@ func faultPointsOf(t *testing.T, pace qmptest.Timing, setup func(func(w *world))
 }
 
 // sweep injects each fault at one point, spread evenly over the migration, and in the full tier at every point.
-func sweep(t *testing.T, pace qmptest.Timing, faults []fault, points []string, setup func(func(w *world)) func(w *world)) {
+func sweep(t *testing.T, timing qmptest.Timing, faults []fault, points []string, setup func(func(w *world)) func(w *world)) {
 	t.Run("one point", func(t *testing.T) {
 		injected := 0
 		for i, f := range faults {
-			if runWithFault(t, pace, f, points[i*len(points)/len(faults)], setup) {
+			if runWithFault(t, timing, f, points[i*len(points)/len(faults)], setup) {
 				injected++
 			}
 		}
@@ -375,7 +375,7 @@ func sweep(t *testing.T, pace qmptest.Timing, faults []fault, points []string, s
 			t.Run(f.name, func(t *testing.T) {
 				injected := 0
 				for _, p := range points {
-					if runWithFault(t, pace, f, p, setup) {
+					if runWithFault(t, timing, f, p, setup) {
 						injected++
 					}
 				}
@@ -391,19 +391,19 @@ func sweep(t *testing.T, pace qmptest.Timing, faults []fault, points []string, s
 // transaction, each call to the target, and each step of QEMU. The guest must never run twice. In the end it runs on
 // its owner, and nothing is left over.
 func TestGuestRunsExactlyOnceUnderEveryFault(t *testing.T) {
-	for order, pace := range paces() {
-		points := faultPoints(t, pace)
+	for order, timing := range paces() {
+		points := faultPoints(t, timing)
 		if len(points) < 25 {
 			t.Fatalf("only %d points: %q", len(points), points)
 		}
-		t.Run(order, func(t *testing.T) { sweep(t, pace, faults(), points, defaultSetup) })
+		t.Run(order, func(t *testing.T) { sweep(t, timing, faults(), points, defaultSetup) })
 	}
 }
 
-func runWithFault(t *testing.T, pace qmptest.Timing, f fault, point string, setup func(func(w *world)) func(w *world)) (injected bool) {
+func runWithFault(t *testing.T, timing qmptest.Timing, f fault, point string, setup func(func(w *world)) func(w *world)) (injected bool) {
 	t.Helper()
 	in(t, setup(func(w *world) {
-		w.lab.SetTiming(pace)
+		w.lab.SetTiming(timing)
 		ctx, cancel := context.WithCancel(w.ctx)
 		defer cancel()
 		w.injectAt(point, func() { f.inject(w, cancel) })
@@ -442,7 +442,7 @@ func TestCancellationIsReturnedToTheCaller(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) {
-			t.Errorf("runs on %q", got)
+			t.Errorf("the guest runs on %q", got)
 		}
 	})
 }
@@ -463,7 +463,7 @@ func TestSourceDoesNotResumeStaleMemory(t *testing.T) {
 			t.Error(err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) || w.booted() != 2 {
-			t.Errorf("runs on %q after %d boots", got, w.booted())
+			t.Errorf("the guest runs on %q after %d boots", got, w.booted())
 		}
 	})
 }
@@ -491,7 +491,7 @@ func TestTargetDoesNotResumeStaleMemory(t *testing.T) {
 					t.Error(err)
 				}
 				if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) || w.booted() != 2 {
-					t.Errorf("runs on %q after %d boots", got, w.booted())
+					t.Errorf("the guest runs on %q after %d boots", got, w.booted())
 				}
 			})
 		})
@@ -524,7 +524,7 @@ func TestAGuestThatNeverConvergesStays(t *testing.T) {
 			t.Error(err)
 		}
 		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) {
-			t.Errorf("runs on %q", got)
+			t.Errorf("the guest runs on %q", got)
 		}
 	})
 }
@@ -633,7 +633,7 @@ func TestGuestProtectedDuringMigrationIsGuardedBeforeTheCommit(t *testing.T) {
 		}
 		kv, err := w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)
 		if err != nil || string(kv.Value) != `{"node":"n2"}` {
-			t.Errorf("protected is %s, %v", kv.Value, err)
+			t.Errorf("the protection record is %s, %v", kv.Value, err)
 		}
 	})
 }

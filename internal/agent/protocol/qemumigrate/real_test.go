@@ -307,7 +307,7 @@ func TestRealQEMUCanChangeDisksAfterMigratingAPausedGuest(t *testing.T) {
 	}
 	<-a.gone
 	b := r.procs[nodeB]
-	testutil.Eventually(t, "the target has the image", r.locked)
+	testutil.Eventually(t, "the target locks the image", r.locked)
 	if err := b.conn.Execute(t.Context(), "blockdev-snapshot-delete-internal-sync", snapshot, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -319,7 +319,7 @@ func TestRealQEMUCanChangeDisksAfterMigratingAPausedGuest(t *testing.T) {
 // The installed QEMU must accept every combination of stream settings.
 func TestRealQEMUAcceptsEveryStream(t *testing.T) {
 	for name, s := range map[string]migrate.Stream{
-		"in the clear":           {},
+		"unencrypted":            {},
 		"two encrypted channels": {Secure: true, Channels: 2},
 		"encrypted zstd":         {Secure: true, Channels: 1, Compression: "zstd"},
 		"multipath":              {Secure: true, Channels: 2, MPTCP: true},

@@ -95,7 +95,7 @@ func (r *realLab) disks(t *testing.T, size string) {
 }
 
 func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
-	for name, stream := range map[string]migrate.Stream{"encrypted": {Secure: true}, "in the clear": {}} {
+	for name, stream := range map[string]migrate.Stream{"encrypted": {Secure: true}, "unencrypted": {}} {
 		t.Run(name, func(t *testing.T) {
 			r := newRealLab(t)
 			r.own = true
@@ -141,7 +141,7 @@ func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
 // for it. That also holds if the guest resets its devices, which blocks QEMU on the mirror.
 func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
-	for name, does := range map[string]func(ctx context.Context, guest monitor, cancel func()) error{
+	for name, action := range map[string]func(ctx context.Context, guest monitor, cancel func()) error{
 		"the user cancels": func(_ context.Context, _ monitor, cancel func()) error {
 			cancel()
 			return nil
@@ -150,7 +150,7 @@ func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
 			if err := guest.do(ctx, "system_reset", nil, nil); !errors.Is(err, context.DeadlineExceeded) {
-				return fmt.Errorf("QEMU answers: %w", err)
+				return fmt.Errorf("QEMU responds: %w", err)
 			}
 			return nil
 		},
@@ -178,17 +178,17 @@ func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 			}
 			defer func() { _ = b.cmd.Process.Signal(syscall.SIGCONT) }()
 			wait.Sleep(t.Context(), 2*time.Second) // the connection is full by now
-			if err := does(t.Context(), monitor{a.conn}, cancel); err != nil {
+			if err := action(t.Context(), monitor{a.conn}, cancel); err != nil {
 				t.Fatal(err)
 			}
 			select {
 			case err := <-ended:
 				if err == nil {
-					t.Error("the guest moved")
+					t.Error("the guest migrated")
 				}
 				select {
 				case <-b.gone:
-					t.Error("the source waited until the target's node had ended its process")
+					t.Error("the source waited until the target node had killed its process")
 				default:
 				}
 			case <-time.After(time.Minute):
@@ -276,7 +276,7 @@ func TestRealQEMUCatchesUpAfterAStallAndACancellation(t *testing.T) {
 		t.Fatalf("%v\n%s", err, r.log())
 	}
 	<-r.procs[nodeB].gone
-	testutil.Eventually(t, "the target is free", func() bool {
+	testutil.Eventually(t, "the target is no longer busy", func() bool {
 		busy, _ := d.Peer.Busy(t.Context(), BusyRequest{VMID: guest})
 		return !busy
 	})

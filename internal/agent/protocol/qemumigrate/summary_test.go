@@ -11,14 +11,14 @@ import (
 )
 
 func TestStatusAndLogAccountForEveryRoundAndTheDowntime(t *testing.T) {
-	for name, pace := range map[string]qmptest.Timing{
+	for name, timing := range map[string]qmptest.Timing{
 		"slow rounds":                {Round: 350 * time.Millisecond, Rounds: 3},
 		"instant rounds":             {Rounds: 5},
 		"store is quicker than QEMU": {Round: time.Millisecond, Rounds: 2, Slack: 100 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in(t, func(w *world) {
-				w.lab.SetTiming(pace)
+				w.lab.SetTiming(timing)
 				var last model.MigrationProgress
 				var rounds []model.MigrationRound
 				w.progress = func(p model.MigrationProgress, now []model.MigrationRound) { last, rounds = p, now }

@@ -45,13 +45,13 @@ func newWire(t *testing.T, p Peer, bytes int64) wire {
 }
 
 func (w wire) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
-	answer, err := w.Peer.Prepare(ctx, r)
+	reply, err := w.Peer.Prepare(ctx, r)
 	if err != nil {
-		return answer, err
+		return reply, err
 	}
-	go w.serve(net.JoinHostPort(answer.Host, answer.Port))
-	_, answer.Port, err = net.SplitHostPort(w.l.Addr().String())
-	return answer, err
+	go w.serve(net.JoinHostPort(reply.Host, reply.Port))
+	_, reply.Port, err = net.SplitHostPort(w.l.Addr().String())
+	return reply, err
 }
 
 func (w wire) serve(target string) {
@@ -106,7 +106,7 @@ func (r *realLab) fill() {
 // must not keep the guest paused.
 func TestRealQEMUResumesIfTargetHangsInSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
-	for name, s := range map[string]migrate.Stream{"in the clear": {}, "encrypted": migrate.Defaults().Stream} {
+	for name, s := range map[string]migrate.Stream{"unencrypted": {}, "encrypted": migrate.Defaults().Stream} {
 		t.Run(name, func(t *testing.T) {
 			r := newRealLab(t)
 			r.fill()
@@ -119,7 +119,7 @@ func TestRealQEMUResumesIfTargetHangsInSwitchover(t *testing.T) {
 			select {
 			case err := <-ended:
 				if err == nil {
-					t.Error("the guest moved")
+					t.Error("the guest migrated")
 				}
 				t.Logf("%v\n%s", err, r.log())
 			case <-time.After(time.Minute):
@@ -139,7 +139,7 @@ func TestRealQEMUResumesIfAgentDiesAndTargetHangsInSwitchover(t *testing.T) {
 	r.fill()
 	a, d := r.pair(t)
 	w := newWire(t, d.Peer, 4<<20)
-	stopping, die := context.WithCancel(t.Context())
+	stopping, kill := context.WithCancel(t.Context())
 	d.Peer, d.Stopping = w, stopping
 	d.Config.Bandwidth, d.Config.Downtime, d.Config.SwitchoverLimit = 5<<20, time.Minute, time.Minute
 	ended := make(chan error, 1)
@@ -150,7 +150,7 @@ func TestRealQEMUResumesIfAgentDiesAndTargetHangsInSwitchover(t *testing.T) {
 		_, err := monitor{a.conn}.status(ctx)
 		return w.left.Load() < 0 && errors.Is(err, context.DeadlineExceeded)
 	})
-	die()
+	kill()
 	if err := <-ended; !errors.Is(err, ErrAbandoned) {
 		t.Fatalf("got %v", err)
 	}
@@ -199,10 +199,10 @@ func TestBlockedSourceIsFreedOnlyIfItOwnsTheGuest(t *testing.T) {
 		intent bool
 		freed  bool
 	}{
-		"the migration was under way":    {file: nodeA, intent: true, freed: true},
-		"it was already aborted":         {file: nodeA, freed: true},
-		"the guest is the target's":      {file: nodeB},
-		"the guest was away and is back": {file: nodeA, back: true},
+		"the migration was in progress":    {file: nodeA, intent: true, freed: true},
+		"it was already aborted":           {file: nodeA, freed: true},
+		"the target owns the guest":        {file: nodeB},
+		"the guest migrated away and back": {file: nodeA, back: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := mem.New().Open(nodeA)
@@ -243,7 +243,7 @@ func TestBlockedSourceIsFreedOnlyIfItOwnsTheGuest(t *testing.T) {
 				t.Errorf("freed %v, connections broken %v, %v; want %v", got, freed, err, c.freed)
 			}
 			if _, err := s.Get(t.Context(), intentKey(guest), store.Linearizable); !errors.Is(err, store.ErrNotFound) {
-				t.Errorf("the intent is left: %v", err)
+				t.Errorf("the intent remains: %v", err)
 			}
 		})
 	}

@@ -457,12 +457,12 @@ func (p peer) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, e
 	if err != nil {
 		return PrepareResponse{}, err
 	}
-	answer, err := t.Prepare(ctx, r)
+	reply, err := t.Prepare(ctx, r)
 	p.w.point("prepare answer")
 	if _, unreachable := p.reach(); unreachable != nil {
 		return PrepareResponse{}, unreachable
 	}
-	return answer, err
+	return reply, err
 }
 
 func (p peer) Confirm(ctx context.Context, r ConfirmRequest) error {
@@ -603,13 +603,13 @@ func (w *world) verify(reboots bool) error {
 		return fmt.Errorf("processes left over: %q, running %q", a, w.lab.Running())
 	}
 	if w.booted() > 1 && !reboots {
-		return errors.New("the guest was booted anew")
+		return errors.New("the guest was rebooted")
 	}
 	if _, err := w.managerStore.Get(context.Background(), intentKey(guest), store.Local); !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("the intent is left over: %w", err)
 	}
 	if h := w.lab.MissingMemory(); len(h) > 0 {
-		return fmt.Errorf("memory is missing for ever on %q", h)
+		return fmt.Errorf("memory is permanently missing on %q", h)
 	}
 	owner := w.lab.Running()[0]
 	if w.nodes[owner].process().isStale() {

@@ -22,7 +22,7 @@ import (
 type pool struct {
 	snapsync.Storage
 	volumes    map[string]storage.Lineage
-	made       *int
+	created    *int
 	failAt     string            // the volume whose promotion fails
 	written    map[string]bool   // since their newest snapshots
 	noRollback bool              // a volume that is not a replica cannot be rolled back
@@ -82,9 +82,9 @@ func (p *pool) List(context.Context) (all []storage.Volume, err error) {
 func (p *pool) Delete(_ context.Context, v string) error { delete(p.volumes, v); return nil }
 
 func (p *pool) Snapshot(_ context.Context, v, name string) error {
-	*p.made++
+	*p.created++
 	l := p.volumes[v]
-	l.Marks = append(slices.Clone(l.Marks), storage.Mark{Snapshot: name, ID: fmt.Sprint("id", *p.made)})
+	l.Marks = append(slices.Clone(l.Marks), storage.Mark{Snapshot: name, ID: fmt.Sprint("id", *p.created)})
 	p.volumes[v] = l
 	return nil
 }
@@ -108,7 +108,7 @@ func (p *pool) Promote(_ context.Context, v string) error {
 func (p *pool) Demote(_ context.Context, v, snapshot string) error {
 	l := p.volumes[v]
 	if p.noRollback && !l.Replica {
-		return model.Errorf(storage.ErrNotFound, "%s does not know what it was", v)
+		return model.Errorf(storage.ErrNotFound, "%s has no bookmark of that snapshot", v)
 	}
 	delete(p.written, v)
 	i := slices.IndexFunc(l.Marks, func(m storage.Mark) bool { return m.Snapshot == snapshot })
@@ -135,10 +135,10 @@ func (p *pool) ReceiveInto(_ context.Context, v string, r io.Reader) error {
 		return err
 	}
 	delete(p.parts, v)
-	l, there := p.volumes[v]
+	l, exists := p.volumes[v]
 	if from == "-" { // replaces what is there
 		l = storage.Lineage{}
-	} else if !there || l.Marks[len(l.Marks)-1].ID != from {
+	} else if !exists || l.Marks[len(l.Marks)-1].ID != from {
 		return model.Errorf(model.ErrConflict, "changes since %s do not belong to %v", from, l)
 	}
 	p.volumes[v] = storage.Lineage{Replica: true, Marks: append(slices.Clone(l.Marks), storage.Mark{Snapshot: to, ID: id})}
@@ -187,7 +187,7 @@ func (n *nodes) Receive(ctx context.Context, _ model.VMID, v string, x snapsync.
 		if n.partial {
 			n.remote.parts[v] = strings.TrimSpace(stream.String())
 		}
-		return errors.New("the cable was cut")
+		return errors.New("connection lost")
 	}
 	return n.receiver().Receive(ctx, v, x, strings.NewReader(stream.String()))
 }
@@ -212,11 +212,11 @@ func (n *nodes) full() int {
 }
 
 func newNodes() *nodes {
-	made := 0
+	created := 0
 	return &nodes{
 		now:    time.Unix(1e9, 0),
-		local:  &pool{made: &made, volumes: map[string]storage.Lineage{"tank:a": {}, "tank:b": {}}},
-		remote: &pool{made: &made, volumes: map[string]storage.Lineage{}, parts: map[string]string{}},
+		local:  &pool{created: &created, volumes: map[string]storage.Lineage{"tank:a": {}, "tank:b": {}}},
+		remote: &pool{created: &created, volumes: map[string]storage.Lineage{}, parts: map[string]string{}},
 	}
 }
 
@@ -231,17 +231,17 @@ func TestNextCycleRepairsAnInterruptedOne(t *testing.T) {
 			t.Fatal("a volume that did not arrive was not noticed")
 		}
 	}
-	if here := len(n.local.volumes["tank:b"].Marks); here != 2 {
-		t.Errorf("%d snapshots are kept after failures, want the common one and the last", here)
+	if local := len(n.local.volumes["tank:b"].Marks); local != 2 {
+		t.Errorf("%d snapshots are kept after failures, want the common one and the last", local)
 	}
 	n.failAt = ""
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 0 {
 		t.Fatalf("cycle after failures: %v: %q", err, n.log)
 	}
 	for v := range n.local.volumes {
-		here, there := n.local.volumes[v].Marks, n.remote.volumes[v].Marks
-		if len(here) != 1 || !slices.Equal(here, there) {
-			t.Errorf("%s has the snapshots %v here and %v there", v, here, there)
+		local, remote := n.local.volumes[v].Marks, n.remote.volumes[v].Marks
+		if len(local) != 1 || !slices.Equal(local, remote) {
+			t.Errorf("%s has the snapshots %v locally and %v on the target", v, local, remote)
 		}
 	}
 }
@@ -259,15 +259,15 @@ func TestCycleFirstResumesAnInterruptedTransfer(t *testing.T) {
 		}
 	}
 	if n.resumed() != 1 || n.full() != 0 {
-		t.Errorf("after the first time it said %q", n.log)
+		t.Errorf("after the first attempt, the log is %q", n.log)
 	}
 	n.failAt = ""
 	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.resumed() != 1 || n.full() != 0 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
 	for v := range n.local.volumes {
-		if here, there := n.local.volumes[v].Marks, n.remote.volumes[v].Marks; len(here) != 1 || !slices.Equal(here, there) {
-			t.Errorf("%s has the snapshots %v here and %v there", v, here, there)
+		if local, remote := n.local.volumes[v].Marks, n.remote.volumes[v].Marks; len(local) != 1 || !slices.Equal(local, remote) {
+			t.Errorf("%s has the snapshots %v locally and %v on the target", v, local, remote)
 		}
 	}
 }
@@ -296,7 +296,7 @@ func TestPartialTransfersAreDeletedWithTheReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, left := n.remote.parts["tank:vm-100-disk-0"]; left || n.remote.parts["tank:vm-101-disk-0"] == "" {
-		t.Errorf("what is left is %v", n.remote.parts)
+		t.Errorf("the remaining partial transfers are %v", n.remote.parts)
 	}
 }
 
@@ -311,8 +311,8 @@ func TestBookmarkReplacesADeletedSnapshot(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 0 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
-	if here, there := n.local.volumes["tank:a"], n.remote.volumes["tank:a"]; !slices.Equal(here.Marks, there.Marks) || here.Bookmarks[0].ID != there.Marks[0].ID {
-		t.Errorf("there is %v here and %v there", here, there)
+	if local, remote := n.local.volumes["tank:a"], n.remote.volumes["tank:a"]; !slices.Equal(local.Marks, remote.Marks) || local.Bookmarks[0].ID != remote.Marks[0].ID {
+		t.Errorf("the source has %v and the target %v", local, remote)
 	}
 }
 
@@ -322,7 +322,7 @@ func TestVolumeWithoutACommonSnapshotIsSentInFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	mark := n.local.volumes["tank:a"].Marks[0]
-	mark.ID = "of another life"
+	mark.ID = "of a recreated volume"
 	n.local.volumes["tank:a"] = storage.Lineage{Marks: []storage.Mark{mark}} // the same name
 	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 1 {
 		t.Fatalf("%v: %q", err, n.log)
@@ -340,8 +340,8 @@ func TestReplicaIsKeptUntilItsReplacementHasArrived(t *testing.T) {
 	if err := n.receiver().Receive(t.Context(), "tank:a", snapsync.Transfer{Whole: true}, strings.NewReader("")); err == nil {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
-	if here, there := n.local.volumes["tank:a"].Marks, n.remote.volumes["tank:a"].Marks; !slices.Equal(here, there) {
-		t.Errorf("the old copy has the snapshots %v, want %v", there, here)
+	if local, remote := n.local.volumes["tank:a"].Marks, n.remote.volumes["tank:a"].Marks; !slices.Equal(local, remote) {
+		t.Errorf("the old replica has the snapshots %v, want %v", remote, local)
 	}
 }
 
@@ -387,13 +387,13 @@ func TestAJobRunsWhenItIsDue(t *testing.T) {
 		state model.ReplicationState
 		want  time.Duration // after now
 	}{
-		"new":            {model.ReplicationState{}, 0},
-		"in the future":  {model.ReplicationState{Try: now.Add(time.Hour).Unix()}, 0},
-		"went well":      {model.ReplicationState{Try: now.Unix()}, 10 * time.Minute},
-		"failed once":    {model.ReplicationState{Try: now.Unix(), Failures: 1}, 5 * time.Second},
-		"failed thrice":  {model.ReplicationState{Try: now.Unix(), Failures: 3}, 20 * time.Second},
-		"always failing": {model.ReplicationState{Try: now.Unix(), Failures: 1000}, 30 * time.Minute},
-		"came from n2":   {model.ReplicationState{Source: "n2", Try: now.Unix()}, 0},
+		"new":                {model.ReplicationState{}, 0},
+		"in the future":      {model.ReplicationState{Try: now.Add(time.Hour).Unix()}, 0},
+		"succeeded":          {model.ReplicationState{Try: now.Unix()}, 10 * time.Minute},
+		"failed once":        {model.ReplicationState{Try: now.Unix(), Failures: 1}, 5 * time.Second},
+		"failed three times": {model.ReplicationState{Try: now.Unix(), Failures: 3}, 20 * time.Second},
+		"always failing":     {model.ReplicationState{Try: now.Unix(), Failures: 1000}, 30 * time.Minute},
+		"migrated from n2":   {model.ReplicationState{Source: "n2", Try: now.Unix()}, 0},
 	} {
 		tt.state.Source = cmp.Or(tt.state.Source, "n1")
 		if got := snapsync.Next(job, tt.state, "n1", now).Sub(now); got != tt.want {

@@ -48,7 +48,7 @@ func TestFailoverUsesTheNewestCommonSnapshot(t *testing.T) {
 	}
 	n.remote.failAt = ""
 	if f := n.failover(t, "tank:a", "tank:b"); f.Snapshot != want {
-		t.Errorf("it adopts %s, want %s", f.Snapshot, want)
+		t.Errorf("adopted %s, want %s", f.Snapshot, want)
 	}
 	for v, l := range n.remote.volumes {
 		if l.Replica || len(l.Marks) != 1 || l.Marks[0].Snapshot != want {
@@ -71,7 +71,7 @@ func TestFailoverDoesNotUseAPartlyWrittenReplica(t *testing.T) {
 		n.remote.written, n.remote.noRollback = map[string]bool{"tank:a": back}, !back
 		n.failover(t, "tank:a")
 		if l := n.remote.volumes["tank:a"]; n.remote.written["tank:a"] || l.Replica {
-			t.Errorf("it is %+v, with what was written: %v", l, n.remote.written)
+			t.Errorf("got %+v, with the writes %v", l, n.remote.written)
 		}
 	}
 }
@@ -86,7 +86,7 @@ func TestWrittenDiskIsNeverTreatedAsAReplica(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := n.receiver().Adopt(t.Context(), "100-0", []string{"tank:a", "tank:b"}); !errors.Is(err, model.ErrConflict) {
-		t.Errorf("a disk that was written went back: %v", err)
+		t.Errorf("a modified disk was rolled back: %v", err)
 	}
 	if _, err := n.receiver().Adopt(t.Context(), "100-1", []string{"tank:a"}); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("another job's replicas were adopted: %v", err)
@@ -104,15 +104,15 @@ func TestFailedNodesDisksAreSetAsideAndReplicationReverses(t *testing.T) {
 	if err := n.reversed().cycle(t, disks...); !errors.Is(err, model.ErrConflict) {
 		t.Fatalf("the lost node's disks were treated as replicas before they were set aside: %v", err)
 	}
-	had := n.local.volumes[disks[0]].Marks
+	before := n.local.volumes[disks[0]].Marks
 	for range 2 { // it may be repeated
 		kept, err := n.setAside(t, f, false)
 		if err != nil || len(kept) != 2 || kept[0].Volume != "tank:vm-100-lost-1000000000-disk-0" || kept[0].Of != disks[0] || kept[0].Bytes <= 0 {
 			t.Fatalf("kept %+v: %v", kept, err)
 		}
 		l := n.local.volumes[kept[0].Volume]
-		if l.Replica || len(l.Marks) != 2 || l.Marks[0] != had[0] {
-			t.Errorf("it is kept with %+v, and had %+v", l, had)
+		if l.Replica || len(l.Marks) != 2 || l.Marks[0] != before[0] {
+			t.Errorf("the set-aside disk has %+v, and had %+v", l, before)
 		}
 	}
 	back := n.reversed()
@@ -123,8 +123,8 @@ func TestFailedNodesDisksAreSetAsideAndReplicationReverses(t *testing.T) {
 		t.Errorf("the lost node has %v", n.local.volumes)
 	}
 	for _, v := range disks {
-		if here, there := n.local.volumes[v], n.remote.volumes[v]; !here.Replica || !slices.Equal(here.Marks, there.Marks) {
-			t.Errorf("%s is %+v, and its copy %+v", v, there, here)
+		if local, remote := n.local.volumes[v], n.remote.volumes[v]; !local.Replica || !slices.Equal(local.Marks, remote.Marks) {
+			t.Errorf("%s is %+v, and its replica %+v", v, remote, local)
 		}
 	}
 }
@@ -159,7 +159,7 @@ func TestSetAsideWaitsForAMissingDisk(t *testing.T) {
 	n := newNodes()
 	f := model.Failover{At: 1e9, Volumes: []string{"tank:vm-100-disk-0"}, Snapshot: "rep_100-0_1"}
 	if _, err := n.setAside(t, f, false); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("a disk that may still come was given up: %v", err)
+		t.Errorf("a disk that may still appear was skipped: %v", err)
 	}
 	if kept, err := n.setAside(t, f, true); err != nil || len(kept) != 0 || !strings.Contains(strings.Join(n.log, ""), "no longer exists on this node") {
 		t.Errorf("%v, %v: %q", kept, err, n.log)
@@ -178,9 +178,9 @@ func TestDataLossIsMeasuredByTheFailedNodesClock(t *testing.T) {
 		live model.Live
 		want time.Duration
 	}{
-		"it was fenced soon after":      {model.Live{BootID: "b", Seq: 58 * second}, 9500 * time.Millisecond},
-		"it ended before it could tell": {model.Live{BootID: "b", Seq: 49 * second}, 500 * time.Millisecond},
-		"it was booted since":           {model.Live{BootID: "c", Online: 1e9 - 60, Seq: 20 * second}, time.Minute + 2500*time.Millisecond},
+		"it was fenced soon after":          {model.Live{BootID: "b", Seq: 58 * second}, 9500 * time.Millisecond},
+		"it failed before its next renewal": {model.Live{BootID: "b", Seq: 49 * second}, 500 * time.Millisecond},
+		"it has rebooted since":             {model.Live{BootID: "c", Online: 1e9 - 60, Seq: 20 * second}, time.Minute + 2500*time.Millisecond},
 		"its agent started long after the boot": {
 			model.Live{BootID: "c", Online: 1e9 - 60, OnlineSeq: 7200 * second, Seq: 7220 * second}, time.Minute + 2500*time.Millisecond,
 		},

@@ -131,7 +131,7 @@ func TestUnresponsiveGuestAgentsDoNotDelayTheList(t *testing.T) {
 	})
 }
 
-func TestTheBookCombinesConfigurationsWithTheNodesThatAnswer(t *testing.T) {
+func TestAddressesCombineConfigurationsWithRespondingNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		guests := []state.Guest{
 			guestOn(t, "n1", 100, nic+"ipconfig0: ip=dhcp,ip6=auto\n"),

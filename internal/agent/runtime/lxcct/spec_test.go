@@ -48,7 +48,7 @@ func TestAnApplicationGetsItsArgumentsAddressesAndSignal(t *testing.T) {
 	}
 }
 
-func TestWhatTheRuntimeCannotDoIsRefused(t *testing.T) {
+func TestUnsupportedRuntimeFeaturesAreRefused(t *testing.T) {
 	for text, want := range map[string]string{
 		"mp0: local:9/base-9-disk-0.raw,mp=/a":   "must not be written to",
 		"mp0: local:import/data.raw,mp=/a":       "is a shared file",

@@ -94,17 +94,17 @@ func TestWhileAGuestIsOffItsHistoryHasAGap(t *testing.T) {
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\nvirtio0: nas:100/vm-100-disk-0.raw,size=2G\n")
 	m.sample()
 	if got := m.last("qemu/100"); got != nil {
-		t.Errorf("before it ran: %v", got)
+		t.Errorf("before the start: %v", got)
 	}
 	m.frozenGuest(100)
 	m.sample()
 	if got := m.last("qemu/100"); got["maxdisk"] != 2<<30 {
-		t.Errorf("while it runs: %v", got)
+		t.Errorf("while running: %v", got)
 	}
 	m.Member.Processes.Set(100, nil)
 	m.sample()
 	if got := m.last("qemu/100"); got != nil {
-		t.Errorf("after it ended: %v", got)
+		t.Errorf("after the exit: %v", got)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestStorageIsSampledWhileReachable(t *testing.T) {
 	space, err := sys.StatFS(dir)
 	testutil.Must(t, err)
 	if got := m.last("storage/nas"); got["total"] != float64(float32(space.Total)) || got["used"] <= 0 {
-		t.Errorf("it has %v of %d", got, space.Total)
+		t.Errorf("got %v, want a total of %d", got, space.Total)
 	}
 	if got := m.last("storage/gone"); got != nil {
 		t.Errorf("an unreachable storage has %v", got)
@@ -158,10 +158,10 @@ func TestReusedIDHasNoHistory(t *testing.T) {
 	m.WaitForTasks()
 	m.now = m.now.Add(10 * time.Second)
 	if got := m.last("qemu/100"); got != nil {
-		t.Errorf("it has %v", got)
+		t.Errorf("got %v", got)
 	}
 	if _, err := os.Stat(filepath.Join(m.Paths.Histories(), "qemu/100")); !os.IsNotExist(err) {
-		t.Errorf("its file: %v", err)
+		t.Errorf("the history file: %v", err)
 	}
 }
 
@@ -215,7 +215,7 @@ func TestPrometheusGetsLatestSamples(t *testing.T) {
 	m.Member.Metrics.QueryStorages(t.Context())
 	m.sample()
 	if _, err := sys.DefaultKSM.Read(); err == nil && !strings.Contains(m.metrics(), "\nsauh_node_merging_saved_bytes ") {
-		t.Error("nothing is told of equal memory")
+		t.Error("the KSM metrics are missing")
 	}
 	var got []string
 	for line := range strings.Lines(m.metrics()) {
@@ -263,10 +263,10 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 	resp, err := http.DefaultClient.Do(req)
 	testutil.Must(t, err)
 	defer resp.Body.Close()
-	var answer struct{ Data []map[string]float64 }
-	testutil.Must(t, json.NewDecoder(resp.Body).Decode(&answer))
-	if len(answer.Data) != 60 || answer.Data[0]["time"] == 0 {
-		t.Errorf("%s: %v", resp.Status, answer.Data)
+	var decoded struct{ Data []map[string]float64 }
+	testutil.Must(t, json.NewDecoder(resp.Body).Decode(&decoded))
+	if len(decoded.Data) != 60 || decoded.Data[0]["time"] == 0 {
+		t.Errorf("%s: %v", resp.Status, decoded.Data)
 	}
 }
 
@@ -290,7 +290,7 @@ func TestReceiveHistoryEnforcesSizeLimit(t *testing.T) {
 	}
 	for _, r := range []metrics.HistoryRequest{{VMID: 100, History: append(data, make([]byte, metrics.MaxHistory)...)}, {VMID: 0, History: data}, {VMID: 100, History: data[:len(data)/2]}} {
 		if _, err := to.ReceiveHistory(t.Context(), "n2", r); err == nil {
-			t.Errorf("%d bytes of guest %s are taken", len(r.History), r.VMID)
+			t.Errorf("%d bytes of history for guest %s are accepted", len(r.History), r.VMID)
 		}
 	}
 }

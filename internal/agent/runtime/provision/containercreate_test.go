@@ -59,7 +59,7 @@ func TestANewContainerAndItsLaterMountPointsCanBeSnapshotted(t *testing.T) {
 		api.SnapshotRequest{Name: "one"})))
 }
 
-func TestAContainerWithoutItsDefaultStorageIsToldWhereToFindOne(t *testing.T) {
+func TestMissingDefaultContainerStorageGivesAHint(t *testing.T) {
 	_, err := agenttest.NewNode(t).Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{
 		VMID: 100, Container: &api.ContainerSource{},
 	})

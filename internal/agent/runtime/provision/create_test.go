@@ -157,7 +157,7 @@ func TestMalformedValuesNameTheirKeyAndCreateNothing(t *testing.T) {
 		err := n.Create(100, "virtio0", "nas:1", c.key, c.value)
 		var inv *model.InvalidError
 		if !errors.As(err, &inv) || inv.Param != c.key || c.want != "" && inv.Msg != c.want {
-			t.Errorf("%s: %s is answered with %v", c.key, c.value, err)
+			t.Errorf("%s: %s returns %v", c.key, c.value, err)
 		}
 		if vols := n.Volumes("nas"); len(vols) > 0 || n.Get(model.GuestConfigKey("n1", 100)) != "" {
 			t.Fatalf("%s: %s left %v", c.key, c.value, vols)
@@ -170,7 +170,7 @@ func TestBootDevicesOfNewGuestMayBeMissing(t *testing.T) {
 	n := agenttest.NewNode(t)
 	testutil.Must(t, n.Create(100, "boot", "order=net0", "tags", ""))
 	if got := n.GuestConfig(100)["boot"]; got != "order=net0" {
-		t.Errorf("it boots from %q", got)
+		t.Errorf("the boot order is %q", got)
 	}
 }
 
@@ -191,7 +191,7 @@ func TestUEFIGuestGetsEFIDisk(t *testing.T) {
 	path, _, err := d.File(t.Context(), "nas:100/vm-100-disk-0.raw")
 	testutil.Must(t, err)
 	if created, err := os.ReadFile(path); err != nil || !bytes.Equal(created, template) {
-		t.Errorf("the variables are %d bytes that are not those of the firmware (%v)", len(created), err)
+		t.Errorf("the variables (%d bytes) differ from the firmware's template (%v)", len(created), err)
 	}
 }
 
@@ -219,16 +219,16 @@ func TestStorageContentTypesAreEnforced(t *testing.T) {
 	testutil.WantError(t, add("nas", ""), model.ErrInvalid, "content: must not be empty; use none for a storage without content")
 	testutil.WantError(t, add("nas", "images,pictures"), model.ErrInvalid,
 		`content: invalid content type "pictures"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
-	const usual = "images,rootdir,vztmpl,backup,iso,snippets"
-	testutil.Must(t, add("nas", usual))
+	const defaultContent = "images,rootdir,vztmpl,backup,iso,snippets"
+	testutil.Must(t, add("nas", defaultContent))
 	testutil.Must(t, add("two", "images"))
 	testutil.Must(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "two", api.StorageChange{Set: map[string]string{"content": "backup,vztmpl"}}))
-	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "content "+usual+"\n") || !strings.Contains(file, "content backup,vztmpl\n") {
+	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "content "+defaultContent+"\n") || !strings.Contains(file, "content backup,vztmpl\n") {
 		t.Errorf("storage.cfg is\n%s", file)
 	}
 	_, err := n.Member.Backend.Storages.AllocateVolume(t.Context(), "two", storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20})
 	if err == nil {
-		t.Error("a storage for backups took a disk")
+		t.Error("a backup storage accepted a disk")
 	}
 }
 
@@ -240,12 +240,12 @@ func TestAVolumeIsDeletedByATask(t *testing.T) {
 	testutil.Must(t, err)
 	testutil.Must(t, n.Run(stores.DeleteVolume(t.Context(), v.ID)))
 	if left := n.Volumes("nas"); len(left) > 0 {
-		t.Errorf("left are %v", left)
+		t.Errorf("left over: %v", left)
 	}
 	upid, err := stores.DeleteVolume(t.Context(), v.ID)
 	testutil.Must(t, err)
 	if err := n.Agent.Tasks.Wait(t.Context(), upid); !errors.Is(err, storage.ErrNotFound) {
-		t.Errorf("a second time: %v", err)
+		t.Errorf("second deletion: %v", err)
 	}
 }
 
@@ -267,7 +267,7 @@ func TestAStoppedGuestHasNoConsole(t *testing.T) {
 	testutil.WantError(t, err, model.ErrNotFound, "guest 100 is stopped and has no console; start it with `sauh vm start 100`")
 }
 
-func TestAnIdThatIsTakenIsRefused(t *testing.T) {
+func TestUsedIDIsRefused(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n2", 100), "name: theirs\n")
 	testutil.WantError(t, n.Create(100), model.ErrExists, "unable to create VM 100 - VM 100 already exists on node 'n2'")
@@ -300,7 +300,7 @@ func TestVolumesAreDeletedWhenAnotherNodeTakesTheID(t *testing.T) {
 		t.Errorf("volumes are left: %v", vols)
 	}
 	if n.Get(model.GuestConfigKey("n1", 100)) != "" || n.Get(model.VMIDPrefix+"100") != "n2" {
-		t.Error("the guest was created all the same")
+		t.Error("the guest was created anyway")
 	}
 }
 
@@ -385,19 +385,19 @@ func TestRefusedDestroyKeepsHAAndReplication(t *testing.T) {
 	purge := func() error {
 		return n.Run(n.Member.Backend.Guests.Destroy(n.T.Context(), 100, api.DestroyRequest{Purge: true}))
 	}
-	stays := func() {
+	wantIntact := func() {
 		t.Helper()
 		if ha, copies := n.Get(state.HAResourcesKey), n.Get(state.ReplicationCfgKey); !strings.Contains(ha, "vm: 100") || copies != job {
 			t.Errorf("HA has %q, replication %q", ha, copies)
 		}
 	}
 	testutil.WantError(t, purge(), model.ErrBusy, "can't remove VM 100 - protection mode enabled")
-	stays()
+	wantIntact()
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "start")
 	testutil.Must(t, err)
 	testutil.WantError(t, purge(), model.ErrBusy, "guest 100 is busy (start); wait for the operation to finish")
-	stays()
+	wantIntact()
 	unlock()
 	const backupJob = "vzdump: nightly\n\tschedule daily\n\tvmid "
 	n.Put(model.ConfigPrefix+"jobs.cfg", backupJob+"100,101\n")
@@ -459,15 +459,15 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	n.Storage("nas", "\tshared 1\n")
 	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))
 	const volume = "nas:100/vm-100-disk-0.qcow2"
-	stays := func() {
+	wantIntact := func() {
 		t.Helper()
 		if n.Get(model.GuestConfigKey("n1", 100)) == "" || len(n.Volumes("nas")) != 1 {
-			t.Error("the guest is half gone")
+			t.Error("the guest is partly destroyed")
 		}
 	}
 	n.Put(model.GuestConfigKey("n2", 241), "virtio1: "+volume+"\n")
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is also in use as virtio1 of guest 241 on n2; detach it there first")
-	stays()
+	wantIntact()
 	n.Delete(model.GuestConfigKey("n2", 241))
 	path, _, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).File(t.Context(), volume)
 	testutil.Must(t, err)
@@ -475,11 +475,11 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	testutil.Must(t, err)
 	testutil.Must(t, sys.TryLockRange(f, 100, 200)) // like an unknown QEMU process
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 is in use: stop the guest or the program that has it open")
-	stays()
+	wantIntact()
 	testutil.Must(t, f.Close())
 	n.AddRunningVM(qemu.Spec{VMID: 241, Disks: []qemu.Disk{{ID: "scsi1", Volume: volume}}})
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is also in use as scsi1 of guest 241, which is running on n1; detach it there first")
-	stays()
+	wantIntact()
 }
 
 func TestDestroyNamesTheVolumesThatStay(t *testing.T) {
@@ -520,7 +520,7 @@ func TestDestroyRechecksUnderLock(t *testing.T) {
 			})
 			testutil.Must(t, err)
 			if err := n.Agent.Tasks.Wait(t.Context(), upid); !errors.Is(err, model.ErrBusy) {
-				t.Errorf("answered with %v", err)
+				t.Errorf("got %v", err)
 			}
 			if n.Get(key) == "" {
 				t.Error("the file is gone")
@@ -552,7 +552,7 @@ func TestDestroyDeletesOnlyOwnVolumes(t *testing.T) {
 		t.Error(diff)
 	}
 	if _, err := os.Stat(file); err != nil {
-		t.Error("a file that is no volume is gone")
+		t.Error("a file that is not a volume was deleted")
 	}
 	for _, key := range []string{model.GuestConfigKey("n1", 100), model.VMIDPrefix + "100", model.ProtectedPrefix + "100", model.HAStatusPrefix + "vm:100"} {
 		if v := n.Get(key); v != "" {

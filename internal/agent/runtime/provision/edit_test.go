@@ -45,12 +45,12 @@ func TestEditCreatesNewVolume(t *testing.T) {
 	}
 	n.Store.OnTxn(nil)
 	for what, err := range map[string]error{
-		"another key is wrong": n.Set("", "", "virtio1", "nas:1", "cores", "many"),
-		"another digest":       n.Set(strings.Repeat("0", 40), "", "virtio1", "nas:1"),
-		"the second storage":   n.Set("", "", "virtio1", "nas:1", "virtio2", "none:1"),
+		"another option is invalid":     n.Set("", "", "virtio1", "nas:1", "cores", "many"),
+		"a stale digest":                n.Set(strings.Repeat("0", 40), "", "virtio1", "nas:1"),
+		"the second storage is missing": n.Set("", "", "virtio1", "nas:1", "virtio2", "none:1"),
 	} {
 		if err == nil {
-			t.Errorf("%s: it was changed", what)
+			t.Errorf("%s: the change was accepted", what)
 		}
 	}
 	if got := n.Volumes("nas"); !slices.Equal(got, []string{"nas:100/vm-100-disk-0.qcow2"}) {
@@ -74,7 +74,7 @@ func TestAnUnusedVolumeIsDeleted(t *testing.T) {
 	}
 }
 
-func TestADiskIsDeletedWithItsVolumeWhenThatIsForced(t *testing.T) {
+func TestForcedDiskDeletionDeletesTheVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	key := model.GuestConfigKey("n1", 100)
@@ -108,8 +108,8 @@ func TestHardwareChangesArePendingWhileRunning(t *testing.T) {
 	}
 	c, err := n.Member.Backend.Guests.Config(t.Context(), 100)
 	testutil.Must(t, err)
-	const why = "memory hotplug was not enabled when the guest started"
-	want := []pending.Row{{Key: "cores", Value: "1", Pending: "2"}, {Key: "memory", Value: "64", Delete: true, Why: why}, {Key: "name", Value: "web"}}
+	const reason = "memory hotplug was not enabled when the guest started"
+	want := []pending.Row{{Key: "cores", Value: "1", Pending: "2"}, {Key: "memory", Value: "64", Delete: true, Why: reason}, {Key: "name", Value: "web"}}
 	if diff := cmp.Diff(want, c.Rows); diff != "" {
 		t.Error(diff)
 	}
@@ -117,7 +117,7 @@ func TestHardwareChangesArePendingWhileRunning(t *testing.T) {
 	ended()
 	testutil.Must(t, n.Set("", "", "tags", "a"))
 	if got := n.Get(key); got != "cores: 2\nmemory: 64\nname: web\ntags: a\n" {
-		t.Errorf("changed while it is off, it is\n%s", got)
+		t.Errorf("after an edit of the stopped guest, got\n%s", got)
 	}
 }
 
@@ -140,7 +140,7 @@ func TestStartAppliesPendingChangesFirst(t *testing.T) {
 		t.Errorf("%v\n%s", n.Volumes("nas"), got)
 	}
 	if got := d.Take(); !slices.Equal(got, []string{"write " + key, "qemu", "write " + key}) {
-		t.Errorf("in this order: %v", got)
+		t.Errorf("wrong order: %v", got)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestAnEditIsATask(t *testing.T) {
 		return api.GuestEdit{Edit: pending.Edit{Set: map[string]string{"cores": cores}}}
 	}
 	if upid, err := n.Member.Backend.Edits.BeginEdit(t.Context(), 100, e("many")); !errors.Is(err, model.ErrInvalid) || upid != "" {
-		t.Errorf("a wrong edit began %q: %v", upid, err)
+		t.Errorf("an invalid edit started the task %q: %v", upid, err)
 	}
 	testutil.Must(t, n.Run(n.Member.Backend.Edits.BeginEdit(t.Context(), 100, e("2"))))
 	if got := n.Get(key); got != "cores: 2\n" {
@@ -197,7 +197,7 @@ func TestCompletedChangeIsVisibleToCaller(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n\n[snap]\nsnaptime: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
 	h := server.New(n.Member.Backend, server.Options{Local: func(*http.Request) bool { return true }})
-	ask := func(method, path, body string) string {
+	request := func(method, path, body string) string {
 		t.Helper()
 		r := httptest.NewRequest(method, api.Prefix+path, strings.NewReader(body))
 		w := httptest.NewRecorder()
@@ -212,8 +212,8 @@ func TestCompletedChangeIsVisibleToCaller(t *testing.T) {
 		{"/cluster/ha/resources/vm:100", "comment=changed", "changed"},
 		{"/cluster/options", "ha=shutdown_policy%3Dfreeze", "freeze"},
 	} {
-		ask("PUT", c.path, c.change)
-		if got := ask("GET", c.path, ""); !strings.Contains(got, c.shown) {
+		request("PUT", c.path, c.change)
+		if got := request("GET", c.path, ""); !strings.Contains(got, c.shown) {
 			t.Errorf("%s was changed, and is %s", c.path, got)
 		}
 	}
@@ -254,7 +254,7 @@ func TestValuesAreStoredInProxmoxVESpelling(t *testing.T) {
 	check("a new guest")
 	n.Put(model.GuestConfigKey("n1", 100), "unused0: "+volume+"\n")
 	testutil.Must(t, n.Set("", "", written...))
-	check("a guest that is changed")
+	check("an edited guest")
 }
 
 func TestGenerationIDIsCreatedOnRequest(t *testing.T) {

@@ -190,7 +190,7 @@ func TestAGuestThatWouldNotStartWithItsDataIsRefused(t *testing.T) {
 	}
 }
 
-func TestWhatAnImportedGuestLosesIsNamedAndRemoved(t *testing.T) {
+func TestImportReportsAndRemovesUnsupportedSettings(t *testing.T) {
 	n := newImportNode(t)
 	n.image("vm-200-disk-0.qcow2", "qcow2", "first", "third")
 	n.image("vm-200-disk-1.raw", "raw")

@@ -27,7 +27,7 @@ func newContainerImportNode(t *testing.T) (n importNode, image string) {
 	return n, image
 }
 
-func TestAContainerIsImportedWithoutWhatItCannotHave(t *testing.T) {
+func TestContainerIsImportedWithoutUnsupportedSettings(t *testing.T) {
 	n, _ := newContainerImportNode(t)
 	const kept = "arch: amd64\nhostname: box\nnet0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:02:00,ip=dhcp,type=veth\n" +
 		"template: 1\nunprivileged: 1\n"

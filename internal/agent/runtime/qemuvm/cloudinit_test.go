@@ -45,7 +45,7 @@ func TestStartGeneratesCloudInitDrive(t *testing.T) {
 	testutil.Must(t, err)
 	for _, want := range []string{"hostname: web\n", "user: ann\n", "password: $6$", "runcmd: [date]\n"} {
 		if !bytes.Contains(image, []byte(want)) {
-			t.Errorf("the drive does not say %q", want)
+			t.Errorf("the drive does not contain %q", want)
 		}
 	}
 
@@ -54,7 +54,7 @@ func TestStartGeneratesCloudInitDrive(t *testing.T) {
 	testutil.Must(t, n.Set("", "cicustom", "ciuser", "bob"))
 	_ = n.Start(100)
 	if image, err := os.ReadFile(drive); err != nil || !bytes.Contains(image, []byte("user: bob\n")) {
-		t.Errorf("after a change the drive says what it said before: %v", err)
+		t.Errorf("the drive was not regenerated after a change: %v", err)
 	}
 
 	n.Storage("fast", "")
@@ -101,7 +101,7 @@ func TestACloudInitDriveTiesNoGuestToItsNode(t *testing.T) {
 	n.SetEpoch(7)
 	_ = n.Start(100) // creates the drive, which this node did not have
 	if calls := g.Calls("protect"); len(calls) != 1 || calls[0].Group.OnDeadline != lease.FreezeGroup {
-		t.Errorf("the guard was asked %+v", calls)
+		t.Errorf("the guard calls are %+v", calls)
 	}
 	if diff := cmp.Diff([]string{"own:100/vm-100-cloudinit.qcow2"}, n.Volumes("own")); diff != "" {
 		t.Error(diff)

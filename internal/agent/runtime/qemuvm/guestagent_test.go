@@ -29,8 +29,8 @@ func withAgent(n *agenttest.Node, disks ...qemu.Disk) *qgatest.Agent {
 }
 
 func ask(n *agenttest.Node, command string) (string, error) {
-	answer, err := n.Member.Backend.Agent.AgentCommand(n.T.Context(), 100, command)
-	return string(answer), err
+	reply, err := n.Member.Backend.Agent.AgentCommand(n.T.Context(), 100, command)
+	return string(reply), err
 }
 
 func TestMissingGuestAgentIsExplained(t *testing.T) {
@@ -85,7 +85,7 @@ func TestAgentShutdownSetsHAStateToStopped(t *testing.T) {
 	a := withAgent(n)
 	a.Handle("guest-shutdown", func(json.RawMessage) (any, error) {
 		if got := n.Get(state.HAResourcesKey); got != "vm: 100\n\tstate stopped\n" {
-			t.Errorf("asked to end while HA has %q", got)
+			t.Errorf("the shutdown was requested while HA has %q", got)
 		}
 		return nil, qga.ErrNoResponse
 	})
@@ -93,7 +93,7 @@ func TestAgentShutdownSetsHAStateToStopped(t *testing.T) {
 		t.Errorf("%s %v", got, err)
 	}
 	if !cmp.Equal(a.Commands()[len(a.Commands())-1], "guest-shutdown") {
-		t.Errorf("it was asked %v", a.Commands())
+		t.Errorf("the guest agent received %v", a.Commands())
 	}
 }
 
@@ -106,6 +106,6 @@ func TestHAKeepsGuestThatRefusesShutdown(t *testing.T) {
 		t.Errorf("%s %v", got, err)
 	}
 	if got := n.Get(state.HAResourcesKey); got != "vm: 100\n\tstate started\n" {
-		t.Errorf("HA has %q, and ends the guest by force", got)
+		t.Errorf("HA has %q, and would force the guest to stop", got)
 	}
 }

@@ -33,8 +33,8 @@ func TestDiskHotplugAndUnplug(t *testing.T) {
 	if got, want := n.Get(key), conf+"virtio1: nas:100/vm-100-disk-0.qcow2,size=256M\n"; got != want {
 		t.Errorf("the file is\n%s\nwant\n%s", got, want)
 	}
-	if _, there := p.Spec().Disk("virtio1"); !there {
-		t.Error("the machine does not have it")
+	if _, exists := p.Spec().Disk("virtio1"); !exists {
+		t.Error("the VM does not have the disk")
 	}
 	testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.qcow2,discard=on,size=256M"))
 	if d, _ := p.Spec().Disk("virtio1"); !d.Discard {
@@ -44,16 +44,16 @@ func TestDiskHotplugAndUnplug(t *testing.T) {
 	before := n.Get(key)
 	var refusal *qmp.Error
 	if err := n.Set("", "", "virtio2", "nas:0.25"); !errors.As(err, &refusal) || !strings.Contains(fmt.Sprint(err), "virtio2 is unchanged") {
-		t.Errorf("what QEMU cannot do: %v", err)
+		t.Errorf("a change that QEMU refuses: %v", err)
 	}
 	if got := n.Volumes("nas"); n.Get(key) != before || len(got) != 1 {
-		t.Errorf("it left %v and\n%s", got, n.Get(key))
+		t.Errorf("the refusal left %v and\n%s", got, n.Get(key))
 	}
 
 	testutil.Must(t, n.Set("", "", "hotplug", "network"))
 	testutil.Must(t, n.Set("", "virtio1"))
 	if got := n.Get(key); !strings.HasSuffix(got, "\n[PENDING]\ndelete: virtio1\n") {
-		t.Errorf("without hotplug=disk it is\n%s", got)
+		t.Errorf("without hotplug=disk, got\n%s", got)
 	}
 	qmptest.Eject(t, p.Spec().SpareSocket())
 	testutil.Must(t, n.Edit(api.GuestEdit{Edit: pending.Edit{Set: map[string]string{"hotplug": "disk"}, Delete: []string{"virtio1"}}}))
@@ -62,7 +62,7 @@ func TestDiskHotplugAndUnplug(t *testing.T) {
 	}
 	testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.qcow2"))
 	if got, want := n.Get(key), conf+"hotplug: disk\nvirtio1: nas:100/vm-100-disk-0.qcow2,size=256M\n"; !sameLines(got, want) {
-		t.Errorf("attached again, it is\n%s\nwant\n%s", got, want)
+		t.Errorf("after reattaching, got\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestLateReleaseUpdatesConfiguration(t *testing.T) {
 	n.Put(key, n.Get(key)+"\n[PENDING]\ndelete: !virtio1\n")
 	testutil.Must(t, p.Execute(t.Context(), "device_del", map[string]string{"id": "virtio1"}, nil))
 	qmptest.Eject(t, p.Spec().SpareSocket())
-	testutil.Eventually(t, "the file says so", func() bool { return !strings.Contains(n.Get(key), "virtio1") && len(n.Volumes("nas")) == 1 })
+	testutil.Eventually(t, "the configuration reflects the unplug", func() bool { return !strings.Contains(n.Get(key), "virtio1") && len(n.Volumes("nas")) == 1 })
 }
 
 func sameLines(a, b string) bool {
@@ -94,7 +94,7 @@ func TestCPUAndMemoryHotplug(t *testing.T) {
 
 	testutil.Must(t, n.Set("", "vcpus", "memory", "2048"))
 	if got, want := n.Get(key), sizes+"memory: 2048\n"; got != want {
-		t.Errorf("grown, the file is\n%s\nwant\n%s", got, want)
+		t.Errorf("after growing, the file is\n%s\nwant\n%s", got, want)
 	}
 	if s := p.Spec(); s.CPUs() != 2 || s.MemoryMiB != 2048 {
 		t.Errorf("the VM has %d vCPUs and %d MiB", s.CPUs(), s.MemoryMiB)
@@ -112,16 +112,16 @@ func TestCPUAndMemoryHotplug(t *testing.T) {
 		t.Errorf("more than the node has: %v", err)
 	}
 	if got, want := n.Get(key), sizes+"memory: 2048\n"; got != want {
-		t.Errorf("what was refused left\n%s", got)
+		t.Errorf("the refused changes left\n%s", got)
 	}
 
 	// The guest releases one DIMM and keeps the next. The configuration shows the remaining memory.
 	testutil.Must(t, p.Execute(t.Context(), "device_del", map[string]string{"id": "dimm1"}, nil))
 	qmptest.Eject(t, p.Spec().SpareSocket())
-	testutil.Eventually(t, "the file says what the machine has", func() bool { return strings.Contains(n.Get(key), "memory: 1536\n") })
+	testutil.Eventually(t, "the configuration matches the VM", func() bool { return strings.Contains(n.Get(key), "memory: 1536\n") })
 	testutil.Must(t, n.Set("", "", "vcpus", "1", "memory", "1024"))
 	if got, want := n.Get(key), sizes+"memory: 1024\nvcpus: 1\n"; !sameLines(got, want) {
-		t.Errorf("shrunk, the file is\n%s\nwant\n%s", got, want)
+		t.Errorf("after shrinking, the file is\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -165,23 +165,23 @@ func TestCPULimitsChangeWhileRunning(t *testing.T) {
 	}
 	for file, want := range map[string]string{"cpu.max": "250000 100000", "cpu.weight": "300"} {
 		if got := string(testutil.Value(os.ReadFile(filepath.Join(group, file)))(t)); got != want {
-			t.Errorf("%s says %q, want %q", file, got, want)
+			t.Errorf("%s contains %q, want %q", file, got, want)
 		}
 	}
 	if s := p.Spec(); s.CPULimit != 2.5 || s.CPUUnits != 300 {
-		t.Errorf("it would migrate with CPU limit %v and weight %d", s.CPULimit, s.CPUUnits)
+		t.Errorf("the VM would migrate with CPU limit %v and weight %d", s.CPULimit, s.CPUUnits)
 	}
 	for line, want := range map[string]bool{"cpulimit: 2.5": true, "cpuunits: 300": true, "cpulimit: 3": false, "delete: cpuunits": false} {
 		// left by an agent that died before it updated the configuration
 		left := testutil.Value(pveconf.ParseGuest([]byte(conf + "\n[PENDING]\n" + line + "\n")))(t)
 		waits := testutil.Value(pending.Keys(left))(t)
 		if has, err := n.Member.Hotplug.Has(t.Context(), p.Spec(), left, waits[0]); has != want || err != nil {
-			t.Errorf("the machine has %s: %v, %v", line, has, err)
+			t.Errorf("the VM has %s: %v, %v", line, has, err)
 		}
 	}
 	testutil.Must(t, n.Set("", "cpulimit"))
 	if got := string(testutil.Value(os.ReadFile(filepath.Join(group, "cpu.max")))(t)); got != "max 100000" {
-		t.Errorf("without a limit cpu.max says %q", got)
+		t.Errorf("without a limit cpu.max contains %q", got)
 	}
 }
 
@@ -197,8 +197,8 @@ func TestStartFailsIfNICsCannotBeFiltered(t *testing.T) {
 	} {
 		n.Put(state.ClusterFirewallKey, c.cluster)
 		n.Put(state.GuestFirewallKey(100), "[OPTIONS]\nenable: 1\n")
-		card := qemu.NIC{ID: "net0", Bridge: "lo", Tap: "tap100i0"}
-		err := n.Member.Runtime.MakeTap(t.Context(), qemu.Spec{VMID: 100}, card)
+		nic := qemu.NIC{ID: "net0", Bridge: "lo", Tap: "tap100i0"}
+		err := n.Member.Runtime.MakeTap(t.Context(), qemu.Spec{VMID: 100}, nic)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("with cluster.fw %q: %v", c.cluster, err)
 		}

@@ -24,15 +24,15 @@ func TestClonesAndDiskMovesKeepToTheBandwidthLimit(t *testing.T) {
 	testutil.Must(t, err)
 	testutil.Must(t, os.WriteFile(path, bytes.Repeat([]byte{1}, 10<<20), 0o600))
 	disks := n.Member.Backend.Disks
-	takesItsTime := func(what string, start func() (string, error)) {
+	wantThrottled := func(what string, start func() (string, error)) {
 		began := time.Now()
 		testutil.Must(t, n.Run(start()))
 		if took := time.Since(began); took < 700*time.Millisecond { // the first write is not delayed
 			t.Errorf("%s copied 10 MiB at 8 MiB/s in %s", what, took)
 		}
 	}
-	takesItsTime("the clone", func() (string, error) { return disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101}) })
-	takesItsTime("the move", func() (string, error) {
+	wantThrottled("the clone", func() (string, error) { return disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101}) })
+	wantThrottled("the move", func() (string, error) {
 		return disks.MoveDisk(t.Context(), 100, api.MoveDiskRequest{
 			Disk: "scsi0", Format: "qcow2", Bandwidth: pveconf.BandwidthRequest{KiB: 8192},
 		})

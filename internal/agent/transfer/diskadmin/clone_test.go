@@ -54,17 +54,17 @@ func TestConcurrentClonesRequireAStoppedGuest(t *testing.T) {
 	}
 }
 
-func TestCloneRefusesAnIDThatIsTaken(t *testing.T) {
+func TestCloneRefusesAUsedID(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
-	const there = "name: db\n"
+	const existing = "name: db\n"
 	n.Put(model.GuestConfigKey("n1", 100), "scsi0: "+n.Allocate("nas", 100)+"\n")
-	n.Put(model.GuestConfigKey("n2", 101), there)
+	n.Put(model.GuestConfigKey("n2", 101), existing)
 	before := n.Volumes("nas")
 	_, err := n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101})
 	testutil.WantError(t, err, model.ErrExists, "unable to create VM 101 - VM 101 already exists on node 'n2'")
-	if diff := cmp.Diff(before, n.Volumes("nas")); diff != "" || n.Get(model.GuestConfigKey("n2", 101)) != there {
-		t.Errorf("something changed all the same: %s", diff)
+	if diff := cmp.Diff(before, n.Volumes("nas")); diff != "" || n.Get(model.GuestConfigKey("n2", 101)) != existing {
+		t.Errorf("the refused clone changed something: %s", diff)
 	}
 }
 

@@ -26,7 +26,7 @@ func TestHAKeepsAGuestThatCouldNotBeSuspended(t *testing.T) {
 		t.Error(err)
 	}
 	if state, _ := n.Member.Worker.Requested(100); state != pveconf.HAStarted || q.Status() != "running" {
-		t.Errorf("the guest is %s, and HA is asked for %q", q.Status(), state)
+		t.Errorf("the guest is %s, and its requested HA state is %q", q.Status(), state)
 	}
 }
 
@@ -49,8 +49,8 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		}
 		return err
 	}
-	for _, ask := range []func() error{move, check} {
-		if err := ask(); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "not shared") {
+	for _, call := range []func() error{move, check} {
+		if err := call(); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "not shared") {
 			t.Errorf("got %v, want a refusal", err)
 		}
 	}
@@ -93,9 +93,9 @@ func TestAQEMUThatHangsKeepsNoOtherGuestLocked(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); n.Member.Disks.RecoverInterrupted(ctx) }()
-	testutil.Eventually(t, "the other guest is free", func() bool { return n.GuestConfig(101)["lock"] == "" })
+	testutil.Eventually(t, "the other guest is unlocked", func() bool { return n.GuestConfig(101)["lock"] == "" })
 	if n.GuestConfig(100)["lock"] == "" {
-		t.Error("the QEMU did not hang")
+		t.Error("QEMU did not hang")
 	}
 	cancel()
 	close(release)

@@ -200,6 +200,6 @@ func TestADryRescanChangesNothing(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	lines := testutil.Value(n.Member.Backend.Disks.Rescan(t.Context(), 100, true))(t)
 	if len(lines) != 1 || !strings.Contains(lines[0], ownDisk) || len(n.GuestConfig(100)) != 1 {
-		t.Errorf("the rescan said %q and left %v", lines, n.GuestConfig(100))
+		t.Errorf("the rescan logged %q and left %v", lines, n.GuestConfig(100))
 	}
 }

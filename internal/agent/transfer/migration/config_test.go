@@ -52,10 +52,10 @@ func TestMostSpecificMigrationSettingWins(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			guest, err := pveconf.ParseGuest([]byte(c.guest))
 			testutil.Must(t, err)
-			got, instead, err := migration.MigrationConfig(c.r, guest, c.dc, false, nil)
+			got, warning, err := migration.MigrationConfig(c.r, guest, c.dc, false, nil)
 			testutil.Must(t, err)
-			if instead != "" {
-				t.Errorf("it is told %q", instead)
+			if warning != "" {
+				t.Errorf("unexpected warning %q", warning)
 			}
 			want := migrate.Defaults()
 			c.want(&want)
@@ -85,22 +85,22 @@ func TestDefaultPostcopyFallsBackToThrottling(t *testing.T) {
 	f, err := moves.Files.Own(100)
 	testutil.Must(t, err)
 	disks := []qemumigrate.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}
-	usual := migrate.Defaults()
-	usual.Stream = usual.Stream.ForQEMU(p.Spec().QEMU)
-	usual.Disks = true
-	got, instead, err := moves.Settings(api.MigrateRequest{}, f, p, disks)
+	defaults := migrate.Defaults()
+	defaults.Stream = defaults.Stream.ForQEMU(p.Spec().QEMU)
+	defaults.Disks = true
+	got, warning, err := moves.Settings(api.MigrateRequest{}, f, p, disks)
 	testutil.Must(t, err)
-	if diff := cmp.Diff(usual, got); diff != "" || !strings.Contains(instead, "using throttling instead of post-copy (set in datacenter.cfg)") {
-		t.Errorf("it is told %q\n%s", instead, diff)
+	if diff := cmp.Diff(defaults, got); diff != "" || !strings.Contains(warning, "using throttling instead of post-copy (set in datacenter.cfg)") {
+		t.Errorf("got the warning %q\n%s", warning, diff)
 	}
-	asked := api.MigrateRequest{Convergence: "postcopy"}
-	_, _, err = moves.Settings(asked, f, p, disks)
+	req := api.MigrateRequest{Convergence: "postcopy"}
+	_, _, err = moves.Settings(req, f, p, disks)
 	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy is not supported when migrating local disks; choose throttle or none")
-	if _, _, err := moves.Settings(asked, f, nil, disks); err != nil {
-		t.Errorf("while it is off: %v", err)
+	if _, _, err := moves.Settings(req, f, nil, disks); err != nil {
+		t.Errorf("for a stopped guest: %v", err)
 	}
 	if got, _, err := moves.Settings(api.MigrateRequest{}, f, p, nil); err != nil || got.Converge != migrate.Postcopy {
-		t.Errorf("without such disks it moves by %s: %v", got.Converge, err)
+		t.Errorf("without local disks, the convergence mode is %s: %v", got.Converge, err)
 	}
 }
 

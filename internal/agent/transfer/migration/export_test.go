@@ -43,8 +43,8 @@ func (a *Target) StartIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 
 var LimitDiskSizes = limitDiskSizes
 
-func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (migrate.Config, string, error) {
-	return d.config(r, f, p, along)
+func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, localDisks []qemumigrate.Disk) (migrate.Config, string, error) {
+	return d.config(r, f, p, localDisks)
 }
 
 func (d *Source) LocalDisksToMigrate(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]qemumigrate.Disk, error) {
@@ -59,8 +59,8 @@ func (d *Source) RecordLeftovers(id model.VMID, disks []qemumigrate.Disk, left b
 	return d.recordLeftovers(id, disks, left)
 }
 
-func (d *Source) RecheckDisks(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []qemumigrate.Disk) (state.Guest, error) {
-	return d.recheckDisks(ctx, f, p, api.MigrateRequest{TargetStorage: to}, along)
+func (d *Source) RecheckDisks(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, localDisks []qemumigrate.Disk) (state.Guest, error) {
+	return d.recheckDisks(ctx, f, p, api.MigrateRequest{TargetStorage: to}, localDisks)
 }
 
 func (l *Queue) ShareMiB() int64 { return l.shareMiB() }

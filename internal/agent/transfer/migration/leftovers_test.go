@@ -21,22 +21,22 @@ import (
 
 func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 	const volume = "own:100/vm-100-disk-0.raw"
-	here, there, intent := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100), model.IntentPrefix+"100"
+	onN1, onN2, intent := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100), model.IntentPrefix+"100"
 	for name, c := range map[string]struct {
 		store       map[string]string
 		stays, open bool // whether the volume and its entry remain
 	}{
-		"the guest moved here, or stayed":    {map[string]string{here: "virtio0: " + volume + "\n"}, true, false},
-		"a snapshot has it":                  {map[string]string{here: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false},
-		"the guest is elsewhere":             {map[string]string{there: "virtio0: " + volume + "\n"}, false, false},
-		"the guest came back without it":     {map[string]string{here: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false},
-		"the guest is gone":                  {nil, false, false},
-		"another guest has it":               {map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false},
-		"the guest failed over to a replica": {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`}, true, false},
-		"it did so long ago":                 {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`}, false, false},
-		"the guest was recovered without it": {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`}, true, false},
-		"it left it and has no replicas":     {map[string]string{there: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`}, true, false},
-		"it is migrating":                    {map[string]string{there: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true},
+		"the guest migrated here, or stayed":           {map[string]string{onN1: "virtio0: " + volume + "\n"}, true, false},
+		"a snapshot has it":                            {map[string]string{onN1: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false},
+		"the guest is elsewhere":                       {map[string]string{onN2: "virtio0: " + volume + "\n"}, false, false},
+		"the guest returned without it":                {map[string]string{onN1: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false},
+		"the guest is gone":                            {nil, false, false},
+		"another guest has it":                         {map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false},
+		"the guest failed over to a replica":           {map[string]string{onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`}, true, false},
+		"the guest failed over long ago":               {map[string]string{onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`}, false, false},
+		"the guest was recovered without it":           {map[string]string{onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`}, true, false},
+		"the guest left it behind and has no replicas": {map[string]string{onN2: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`}, true, false},
+		"the guest is migrating":                       {map[string]string{onN2: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewNode(t)
@@ -69,21 +69,21 @@ func TestDiskChangeBeforeTheLockFailsTheMigration(t *testing.T) {
 	testutil.Must(t, err)
 	set, err := d.Storages.Cached()
 	testutil.Must(t, err)
-	along, err := d.LocalDisksToMigrate(t.Context(), f, nil, set, "")
+	localDisks, err := d.LocalDisksToMigrate(t.Context(), f, nil, set, "")
 	testutil.Must(t, err)
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n\n[one]\nvirtio0: own:100/vm-100-disk-0.raw\nsnaptime: 1\n")
-	now, err := d.RecheckDisks(t.Context(), f, nil, "", along)
+	now, err := d.RecheckDisks(t.Context(), f, nil, "", localDisks)
 	testutil.Must(t, err)
 	// otherwise the guest would continue on a replica without it
 	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 {
-		t.Errorf("a snapshot that was made meanwhile is not seen: %v, %v", all, err)
+		t.Errorf("a concurrently created snapshot is missing: %v, %v", all, err)
 	}
-	along[0].Used += 1 << 20
-	if _, err := d.RecheckDisks(t.Context(), f, nil, "", along); err != nil {
-		t.Errorf("a change of the disk's allocated size ends the migration: %v", err)
+	localDisks[0].Used += 1 << 20
+	if _, err := d.RecheckDisks(t.Context(), f, nil, "", localDisks); err != nil {
+		t.Errorf("a change of the disk's allocated size aborts the migration: %v", err)
 	}
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\nvirtio1: own:100/vm-100-disk-1.raw\n")
-	_, err = d.RecheckDisks(t.Context(), f, nil, "", along)
+	_, err = d.RecheckDisks(t.Context(), f, nil, "", localDisks)
 	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were modified concurrently; retry")
 	n.Put(model.GuestConfigKey("n1", 101), "virtio0: own:100/vm-100-disk-0.raw\n")
 	_, err = d.LocalDisksToMigrate(t.Context(), f, nil, set, "")
@@ -114,7 +114,7 @@ func TestAVolumeThatWasWrittenAfterItsMigrationWasInterruptedIsKept(t *testing.T
 		}
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 		if got := n.Volumes("own"); len(got) != want {
-			t.Errorf("interrupted %t: left are %q", interrupted, got)
+			t.Errorf("interrupted %t: left over: %q", interrupted, got)
 		}
 	}
 }
@@ -152,9 +152,9 @@ func TestAReattachedDiskLeavesWithItsGuest(t *testing.T) {
 	}
 }
 
-func TestWhatAGuestLeftBehindIsReportedUntilItIsObsolete(t *testing.T) {
+func TestLeftoversAreReportedUntilTheyAreObsolete(t *testing.T) {
 	n, drv, volume := withVolume(t)
-	here, there := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100)
+	onN1, onN2 := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100)
 	const cd = `"ide2":"gone:iso/x.iso,media=cdrom"`
 	both, onlyCD := `{`+cd+`,"unused0":"`+volume+`"}`, `{`+cd+`}`
 	leaves := func(what, want string) {
@@ -165,15 +165,15 @@ func TestWhatAGuestLeftBehindIsReportedUntilItIsObsolete(t *testing.T) {
 			t.Errorf("%s: the record is %q, want %q", what, got, want)
 		}
 	}
-	n.Put(there, "scsi0: "+volume+"\n")
+	n.Put(onN2, "scsi0: "+volume+"\n")
 	leaves("another node has a volume of that name", both)
-	n.Delete(there)
+	n.Delete(onN2)
 	leaves("the guest is gone", "")
-	n.Put(here, "memory: 32\n")
+	n.Put(onN1, "memory: 32\n")
 	leaves("the guest is back", both)
-	n.Put(here, "scsi3: "+volume+"\n")
+	n.Put(onN1, "scsi3: "+volume+"\n")
 	leaves("an edit has attached it", onlyCD)
-	n.Put(here, "memory: 32\n")
+	n.Put(onN1, "memory: 32\n")
 	testutil.Must(t, drv.Delete(t.Context(), volume))
 	leaves("it was deleted", onlyCD)
 }
@@ -212,7 +212,7 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		options string
-		note    func(*agenttest.Node) string
+		record  func(*agenttest.Node) string
 	}{
 		"shared TPM state": {"\tshared 1\n", leave(qemumigrate.Disk{TPMState: true})},
 		"local TPM state":  {"", leave(qemumigrate.Disk{TPMState: true})},
@@ -223,7 +223,7 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 		for _, reused := range []bool{false, true} {
 			n := agenttest.NewNode(t)
 			dir := n.Storage("all", c.options)
-			volume := c.note(n)
+			volume := c.record(n)
 			if reused {
 				testutil.Must(t, os.RemoveAll(filepath.Join(dir, "images", "100")))
 				n.Allocate("all", 100)
@@ -237,14 +237,14 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 }
 
 func TestSharedTPMStateRecordedWithoutIdentityIsKept(t *testing.T) {
-	for _, note := range []string{"@!tpm", "@!tpm="} { // the old format, and a failed lookup of the identity
+	for _, entry := range []string{"@!tpm", "@!tpm="} { // the old format, and a failed lookup of the identity
 		n := agenttest.NewNode(t)
 		n.Storage("all", "\tshared 1\n")
 		volume := n.Allocate("all", 100)
-		testutil.Must(t, n.Member.Leftovers.Add(100, volume+note))
+		testutil.Must(t, n.Member.Leftovers.Add(100, volume+entry))
 		testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, t.Logf))
 		if got := n.Volumes("all"); !slices.Contains(got, volume) {
-			t.Errorf("%s: got %q", note, got)
+			t.Errorf("%s: got %q", entry, got)
 		}
 	}
 }

@@ -41,8 +41,8 @@ func TestLiveMigrationCopiesTheCloudInitContent(t *testing.T) {
 		testutil.Must(t, qemu.WriteImage(t.Context(), file, format, []byte(text), filepath.Join(t.TempDir(), "passing")))
 	}
 	testutil.Value(drv.Allocate(t.Context(), qemuvm.CloudInitVolume(100, storage.QCOW2)))(t)
-	told := string(bytes.Repeat([]byte("user: ann\n"), 3000))
-	write(volume, told)
+	userData := string(bytes.Repeat([]byte("user: ann\n"), 3000))
+	write(volume, userData)
 	file := "ciuser: bob\nscsi0: nas:100/vm-100-disk-0.raw\nscsi9: " + volume + ",media=cdrom\n\n[one]\nscsi9: " + volume + ",media=cdrom\nsnaptime: 1\n"
 	n.Put(model.GuestConfigKey("n1", 100), file)
 	n.AddRunningVM(agenttest.RunningSpec(
@@ -52,27 +52,27 @@ func TestLiveMigrationCopiesTheCloudInitContent(t *testing.T) {
 	d := n.Member.MigrationSource
 	f := testutil.Value(d.Files.Readable(100))(t)
 	set := testutil.Value(d.Storages.Cached())(t)
-	along, err := d.LocalDisksToMigrate(t.Context(), f, qemuvm.Of(n.Member.Processes.Get(100)), set, "")
+	localDisks, err := d.LocalDisksToMigrate(t.Context(), f, qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, ReadOnly: true}}
-	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.MirroredDisks(along)) > 0 {
+	want := []qemumigrate.Disk{{Node: localDisks[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, ReadOnly: true}}
+	if diff := cmp.Diff(want, localDisks); diff != "" || len(qemumigrate.MirroredDisks(localDisks)) > 0 {
 		t.Fatal(diff)
 	}
-	content, err := d.Runtime.ReadMedia(t.Context(), 100, along, set)
+	content, err := d.Runtime.ReadMedia(t.Context(), 100, localDisks, set)
 	testutil.Must(t, err)
 
 	n.Delete(model.GuestConfigKey("n1", 100))
 	n.Put(model.GuestConfigKey("n2", 100), file)
 	a := n.Member.MigrationTarget
 	for range 2 { // an earlier attempt may have left something
-		write(volume, told+told)
-		made, err := a.Allocate(t.Context(), 100, along, content)
+		write(volume, userData+userData)
+		created, err := a.Allocate(t.Context(), 100, localDisks, content)
 		testutil.Must(t, err)
-		if made[volume] != volume {
-			t.Errorf("it is %s now", made[volume])
+		if created[volume] != volume {
+			t.Errorf("the volume was renamed to %s", created[volume])
 		}
-		if got := testutil.Value(d.Runtime.ReadMedia(t.Context(), 100, along, set))(t)[volume]; string(got) != told {
-			t.Errorf("the drive has %d bytes, and had %d", len(got), len(told))
+		if got := testutil.Value(d.Runtime.ReadMedia(t.Context(), 100, localDisks, set))(t)[volume]; string(got) != userData {
+			t.Errorf("the drive has %d bytes, and had %d", len(got), len(userData))
 		}
 	}
 	testutil.Must(t, a.Leftovers.Clear(t.Context(), 100, t.Logf))
@@ -90,16 +90,16 @@ func TestTPMStateAlwaysGetsANewVolume(t *testing.T) {
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "tpmstate0", Volume: volume, Format: storage.Raw, TPM: "v2.0"}))
 	d, a := n.Member.MigrationSource, n.Member.MigrationTarget
 	set := testutil.Value(d.Storages.Cached())(t)
-	along, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), set, "")
+	localDisks, err := d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, TPMState: true}}
-	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.MirroredDisks(along)) > 0 {
+	want := []qemumigrate.Disk{{Node: localDisks[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, TPMState: true}}
+	if diff := cmp.Diff(want, localDisks); diff != "" || len(qemumigrate.MirroredDisks(localDisks)) > 0 {
 		t.Fatal(diff)
 	}
 
-	made, err := a.Allocate(t.Context(), 100, along, nil)
+	created, err := a.Allocate(t.Context(), 100, localDisks, nil)
 	testutil.Must(t, err)
-	if made[volume] == "" || made[volume] == volume {
+	if created[volume] == "" || created[volume] == volume {
 		t.Fatalf("two TPMs write %s", volume)
 	}
 	testutil.Must(t, a.Leftovers.Clear(t.Context(), 100, t.Logf))
@@ -107,13 +107,13 @@ func TestTPMStateAlwaysGetsANewVolume(t *testing.T) {
 		t.Errorf("the guest did not arrive: %s", diff)
 	}
 
-	made, err = a.Allocate(t.Context(), 100, along, nil)
+	created, err = a.Allocate(t.Context(), 100, localDisks, nil)
 	testutil.Must(t, err)
-	testutil.Must(t, d.RecordLeftovers(100, along, false))
+	testutil.Must(t, d.RecordLeftovers(100, localDisks, false))
 	n.Delete(model.GuestConfigKey("n1", 100))
-	n.Put(model.GuestConfigKey("n2", 100), string(pveconf.RenameVolumes([]byte(file), made)))
+	n.Put(model.GuestConfigKey("n2", 100), string(pveconf.RenameVolumes([]byte(file), created)))
 	testutil.Must(t, a.Leftovers.Clear(t.Context(), 100, t.Logf))
-	if diff := cmp.Diff([]string{made[volume]}, n.Volumes("nas")); diff != "" {
+	if diff := cmp.Diff([]string{created[volume]}, n.Volumes("nas")); diff != "" {
 		t.Errorf("the guest is elsewhere: %s", diff)
 	}
 }
@@ -136,21 +136,21 @@ func TestUnusedLocalVolumesMigrateWithTheGuest(t *testing.T) {
 	disk, unused := n.Allocate("own", 100), n.Allocate("own", 100)
 	shared := "scsi0: nas:100/vm-100-disk-0.raw\nunused0: " + unused + "\nunused1: nas:100/vm-100-disk-1.raw\nunused2: " + n.Allocate("own", 101) + "\n"
 	d := n.Member.MigrationSource
-	along := func(file string) []qemumigrate.Disk {
+	disksToMigrate := func(file string) []qemumigrate.Disk {
 		t.Helper()
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		return testutil.Value(d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), ""))(t)
 	}
 	idle := qemumigrate.Disk{Volume: unused, Storage: "own", Format: "raw", Unused: true}
-	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle}, along("scsi1: "+disk+"\n"+shared)); diff != "" {
-		t.Errorf("while it is off: %s", diff)
+	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle}, disksToMigrate("scsi1: "+disk+"\n"+shared)); diff != "" {
+		t.Errorf("for a stopped guest: %s", diff)
 	}
-	if got := along(shared); got != nil {
-		t.Errorf("it waits for %+v, and its disks stay where they are", got)
+	if got := disksToMigrate(shared); got != nil {
+		t.Errorf("got %+v, want no disks to migrate", got)
 	}
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi1", Volume: disk, Format: storage.Raw}))
-	if got := along("scsi1: " + disk + "\n" + shared); len(got) != 2 || len(qemumigrate.MirroredDisks(got)) != 1 || got[1] != idle {
-		t.Errorf("while it runs: %+v", got)
+	if got := disksToMigrate("scsi1: " + disk + "\n" + shared); len(got) != 2 || len(qemumigrate.MirroredDisks(got)) != 1 || got[1] != idle {
+		t.Errorf("for a running guest: %+v", got)
 	}
 }
 
@@ -196,7 +196,7 @@ func TestCloneMigratesBeforeItsFirstStart(t *testing.T) {
 	n.Sync()
 	testutil.Must(t, n.Run(d.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n9"})))
 	if got := n.Get(model.GuestConfigKey("n9", 100)); got != file {
-		t.Errorf("its configuration there is %q", got)
+		t.Errorf("the configuration on the target is %q", got)
 	}
 }
 
@@ -208,18 +208,18 @@ func TestPendingLocalDiskIsNotLeftBehind(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), shared+"\n\n[PENDING]\nsata1: "+waits+"\nide2: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	n.Sync()
 	d := n.Member.MigrationSource
-	along := func() ([]qemumigrate.Disk, error) {
+	disksToMigrate := func() ([]qemumigrate.Disk, error) {
 		return d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
 	}
-	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: waits, Storage: "own", Format: "raw"}}, testutil.Value(along())(t)); diff != "" {
-		t.Errorf("while it is off: %s", diff)
+	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: waits, Storage: "own", Format: "raw"}}, testutil.Value(disksToMigrate())(t)); diff != "" {
+		t.Errorf("for a stopped guest: %s", diff)
 	}
-	const why = "sata1 is on storage own, which is not shared"
-	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")[0]; seen.Local != why || len(seen.Storages) != 1 {
+	const reason = "sata1 is on storage own, which is not shared"
+	if seen := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")[0]; seen.Local != reason || len(seen.Storages) != 1 {
 		t.Errorf("HA sees %+v", seen)
 	}
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi0", Volume: "nas:100/vm-100-disk-0.raw", Format: storage.Raw}))
-	_, err := along()
+	_, err := disksToMigrate()
 	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: sata1 ("+waits+") is on a storage that is not shared: it is a pending change; stop and start the guest first")
 }
 
@@ -229,16 +229,16 @@ func TestAnUnusedVolumeStaysUntilItsGuestHasLeftWithACopy(t *testing.T) {
 	n.Storage("own", "")
 	unused := n.Allocate("own", 100)
 	n.Put(model.GuestConfigKey("n3", 100), "unused0: "+unused+"\n")
-	d, along := n.Member.MigrationSource, []qemumigrate.Disk{{Volume: unused, Storage: "own", Format: "raw", Unused: true}}
-	testutil.Must(t, d.RecordLeftovers(100, along, false))
+	d, localDisks := n.Member.MigrationSource, []qemumigrate.Disk{{Volume: unused, Storage: "own", Format: "raw", Unused: true}}
+	testutil.Must(t, d.RecordLeftovers(100, localDisks, false))
 	testutil.Must(t, d.Leftovers.Clear(t.Context(), 100, t.Logf))
 	if got := n.Volumes("own"); len(got) != 1 {
-		t.Errorf("before the guest has left there are %q", got)
+		t.Errorf("before the migration, the volumes are %q", got)
 	}
-	testutil.Must(t, d.RecordLeftovers(100, along, true))
+	testutil.Must(t, d.RecordLeftovers(100, localDisks, true))
 	testutil.Must(t, d.Leftovers.Clear(t.Context(), 100, t.Logf))
 	if got := n.Volumes("own"); len(got) != 0 {
-		t.Errorf("after it has left there are %q", got)
+		t.Errorf("after the migration, the volumes are %q", got)
 	}
 }
 
@@ -254,12 +254,12 @@ func TestErrorNamesTheCDThatPreventsMigration(t *testing.T) {
 		return err
 	}
 	const inDrive = "ide2: own:iso/a.iso,media=cdrom\n"
-	const told = "cannot migrate guest 100 with CD image own:iso/a.iso, which is on a storage that is not shared; eject it with `sauh vm set 100 --set ide2=none,media=cdrom`"
+	const wantErr = "cannot migrate guest 100 with CD image own:iso/a.iso, which is on a storage that is not shared; eject it with `sauh vm set 100 --set ide2=none,media=cdrom`"
 	testutil.Must(t, moves("ide2: nas:iso/a.iso,media=cdrom\n"))
 	testutil.Must(t, moves("\n[one]\nsnaptime: 1\n"+inDrive)) // it may be missing after a rollback on the target
-	testutil.WantError(t, moves(inDrive), model.ErrBusy, told)
+	testutil.WantError(t, moves(inDrive), model.ErrBusy, wantErr)
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "ide2", Volume: "own:iso/a.iso", Format: storage.Raw, CDROM: true, ReadOnly: true}))
-	testutil.WantError(t, moves(inDrive), model.ErrBusy, told)
+	testutil.WantError(t, moves(inDrive), model.ErrBusy, wantErr)
 }
 
 func TestLargerTargetVolumeIsLimitedToTheDiskSize(t *testing.T) {
@@ -269,12 +269,12 @@ func TestLargerTargetVolumeIsLimitedToTheDiskSize(t *testing.T) {
 	set := testutil.Value(n.Member.Storages.Cached())(t)
 	disk := qemu.Disk{ID: "virtio0", Volume: volume, Format: storage.Raw}
 	length := testutil.Value(migration.VolumeSize(t.Context(), disk, set))(t)
-	for had, want := range map[int64]int64{length: 0, length - 512: length - 512} {
+	for oldSize, want := range map[int64]int64{length: 0, length - 512: length - 512} {
 		s := qemu.Spec{Disks: []qemu.Disk{disk}}
-		r := qemumigrate.StartRequest{Volumes: map[string]string{"other:a": volume}, Disks: []qemumigrate.Disk{{Volume: "other:a", Size: had}}}
+		r := qemumigrate.StartRequest{Volumes: map[string]string{"other:a": volume}, Disks: []qemumigrate.Disk{{Volume: "other:a", Size: oldSize}}}
 		testutil.Must(t, migration.LimitDiskSizes(t.Context(), s, r, set))
 		if got := s.Disks[0].Bytes; got != want {
-			t.Errorf("of %d bytes a guest that had %d sees %d, want %d", length, had, got, want)
+			t.Errorf("on a volume of %d bytes, a guest that had %d sees %d, want %d", length, oldSize, got, want)
 		}
 	}
 }

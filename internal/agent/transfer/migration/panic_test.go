@@ -38,12 +38,12 @@ func routeTo(n *agenttest.Node, p *peer.Client, name string, h http.HandlerFunc)
 // The guest panics during the memory copy, after the target's check. The target's QEMU does not report that.
 func TestTargetIsNotifiedOfAPanicDuringMigration(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	var asked []string
+	var requests []string
 	peers := n.Peers(nil)
 	routeTo(n, peers, "n9", func(w http.ResponseWriter, r *http.Request) {
 		var body [64]byte
 		k, _ := r.Body.Read(body[:])
-		asked = append(asked, r.URL.Path+" "+string(body[:k]))
+		requests = append(requests, r.URL.Path+" "+string(body[:k]))
 		_, _ = w.Write([]byte("{}"))
 	})
 	d := migration.NewSource(migration.SourceDeps{Peers: peers})
@@ -51,17 +51,17 @@ func TestTargetIsNotifiedOfAPanicDuringMigration(t *testing.T) {
 	var log []string
 	logf := func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) }
 	d.NotifyPanic(t.Context(), 100, p, "n9", logf)
-	if len(asked)+len(log) != 0 {
-		t.Errorf("a healthy guest was reported: %q, %q", asked, log)
+	if len(requests)+len(log) != 0 {
+		t.Errorf("a healthy guest was reported: %q, %q", requests, log)
 	}
 	p.Entry.Condition.Store(&corehealth.Condition{Fault: corehealth.FaultPanicked})
 	d.NotifyPanic(t.Context(), 100, p, "n9", logf)
 	d.NotifyPanic(t.Context(), 100, p, "n8", logf)
-	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(asked) != 1 || asked[0] != want {
-		t.Errorf("the target was told %q, want %s", asked, want)
+	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(requests) != 1 || requests[0] != want {
+		t.Errorf("the target received %q, want %s", requests, want)
 	}
 	if len(log) != 2 || log[0] != "notified n9 of the guest's kernel panic" || !strings.HasPrefix(log[1], "cannot notify n8 of the guest's kernel panic") {
-		t.Errorf("the task says %q", log)
+		t.Errorf("the task log is %q", log)
 	}
 }
 
@@ -72,11 +72,11 @@ func TestGuestThatPanickedOnTheSourceIsUnhealthyOnTheTarget(t *testing.T) {
 	n.Member.Processes.Watch = nil
 	spec := agenttest.RunningSpec()
 	n.AddRunningVM(spec)
-	told := func() error {
+	notify := func() error {
 		_, err := n.Member.MigrationTarget.Panicked(t.Context(), "n2", migration.PanickedRequest{VMID: 100})
 		return err
 	}
-	testutil.WantError(t, told(), model.ErrNotFound, "guest 100 has no migrated process on n1")
+	testutil.WantError(t, notify(), model.ErrNotFound, "guest 100 has no migrated process on n1")
 
 	spec.Incoming = true
 	n.AddRunningVM(spec)
@@ -84,8 +84,8 @@ func TestGuestThatPanickedOnTheSourceIsUnhealthyOnTheTarget(t *testing.T) {
 	testutil.Must(t, lab.Start("n1").Listen(t.Context(), p.Spec().QMPSocket()))
 	done := make(chan struct{})
 	n.Member.Routines.Go(func() { defer close(done); n.Member.Health.WatchGuest(n.Member.Ctx, 100, p) })
-	testutil.Must(t, told())
-	testutil.Eventually(t, "it is sick", func() bool { return p.Entry.Health().Fault == corehealth.FaultPanicked })
+	testutil.Must(t, notify())
+	testutil.Eventually(t, "the guest is reported as panicked", func() bool { return p.Entry.Health().Fault == corehealth.FaultPanicked })
 	n.Member.Cancel()
 	<-done
 }

@@ -20,18 +20,18 @@ import (
 
 // preflightNode is n1 with guest 100 on a shared storage. n3 is offline. n2 answers only the check of the first
 // release, with refusal as its error; asked counts these requests.
-func preflightNode(t *testing.T, refusal string) (n *agenttest.Node, asked *atomic.Int32) {
+func preflightNode(t *testing.T, refusal string) (n *agenttest.Node, requests *atomic.Int32) {
 	t.Helper()
-	n, asked = agenttest.NewAPINode(t, 100, 101), new(atomic.Int32)
+	n, requests = agenttest.NewAPINode(t, 100, 101), new(atomic.Int32)
 	n.Member.MigrationSource.Liveness = agenttest.AllOnline{Cache: n.Member.Cache, Unresponsive: "n3"}
 	n.Member.MigrationSource.Peers = n.Receiver(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/api2/json/sauh/peer/migrate/check" {
 			t.Errorf("unexpected request %s", r.URL.Path)
 		}
-		asked.Add(1)
+		requests.Add(1)
 		fmt.Fprintf(w, `{"error":%q}`, refusal)
 	})
-	return n, asked
+	return n, requests
 }
 
 func checkNode(t *testing.T, n *agenttest.Node, target, storage string) api.MigrationCheck {
@@ -47,11 +47,11 @@ func wantIssues(t *testing.T, got []api.MigrationIssue, want ...api.MigrationIss
 }
 
 func TestTheCheckCoversAllOtherNodesAndStartsNothing(t *testing.T) {
-	n, asked := preflightNode(t, "")
+	n, requests := preflightNode(t, "")
 	n.Put(model.HARequestPrefix+"n3", string(state.MustJSON(ha.NodeRequest{Maintenance: true})))
 	got := checkNode(t, n, "", "")
-	if len(got.Targets) != 2 || !got.Targets[0].Eligible || got.Targets[1].Eligible || asked.Load() != 1 {
-		t.Fatalf("got %+v after %d requests", got, asked.Load())
+	if len(got.Targets) != 2 || !got.Targets[0].Eligible || got.Targets[1].Eligible || requests.Load() != 1 {
+		t.Fatalf("got %+v after %d requests", got, requests.Load())
 	}
 	if r := got.Targets[1].Reasons; len(r) != 2 || r[0].Code != api.IssueOffline || r[1].Code != api.IssueMaintenance {
 		t.Errorf("reasons of n3: %+v", r)
@@ -66,21 +66,21 @@ func TestTheCheckCoversAllOtherNodesAndStartsNothing(t *testing.T) {
 }
 
 func TestTheCheckReportsTheRefusalOfTheTarget(t *testing.T) {
-	const why = "net0: bridge 'vmbr7' does not exist on node n2"
-	n, _ := preflightNode(t, "node n2 cannot accept guest 100: "+why)
-	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})
+	const reason = "net0: bridge 'vmbr7' does not exist on node n2"
+	n, _ := preflightNode(t, "node n2 cannot accept guest 100: "+reason)
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: reason})
 }
 
 func TestABusyGuestIsBlockedWithoutAskingTheTargets(t *testing.T) {
-	n, asked := preflightNode(t, "")
+	n, requests := preflightNode(t, "")
 	defer testutil.Value(n.Member.Tasks.Locks.TryLock(100, "migration to n2"))(t)()
 	n.Put(model.IntentPrefix+"100", string(state.MustJSON(model.Intent{VMID: 100, Source: "n1", Target: "n2", Task: "UPID:x"})))
 	got := checkNode(t, n, "n2", "")
 	wantIssues(t, got.Blockers, api.MigrationIssue{
 		Code: api.IssueGuest, Message: "guest 100 is busy (migration to n2); wait for the operation to finish",
 	})
-	if got.Task != "UPID:x" || got.Targets[0].Eligible || asked.Load() != 0 {
-		t.Errorf("got %+v after %d requests", got, asked.Load())
+	if got.Task != "UPID:x" || got.Targets[0].Eligible || requests.Load() != 0 {
+		t.Errorf("got %+v after %d requests", got, requests.Load())
 	}
 }
 
@@ -151,11 +151,11 @@ func TestTheCheckAppliesHARules(t *testing.T) {
 func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 	n, _ := preflightNode(t, "")
 	n.Put(state.HARulesKey, "node-affinity: home\n\tresources vm:100\n\tnodes n1:2,n2:1\n")
-	const why = "HA rule 'home' prefers n1, so HA would move vm:100 there at once; " +
+	const reason = "HA rule 'home' prefers n1, so HA would move vm:100 there at once; " +
 		"run `sauh ha set vm:100 --failback=false` first, or change the rule"
-	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueHARule, Message: why})
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueHARule, Message: reason})
 	_, err := n.Member.MigrationSource.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2"})
-	testutil.WantErrorWith(t, err, model.ErrBusy, why)
+	testutil.WantErrorWith(t, err, model.ErrBusy, reason)
 
 	n.Put(state.HAResourcesKey, "vm: 100\n\tfailback 0\n")
 	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons)
@@ -202,8 +202,8 @@ func TestARunningGuestDoesNotMigrateToABrokenNetwork(t *testing.T) {
 
 	testutil.Must(t, os.MkdirAll(n.Paths.QEMURun(), 0o700))
 	n.AddRunningVM(agenttest.RunningSpec())
-	const why = "network lab does not work on n2 (no tunnel); choose another node, or correct the network first"
-	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})
+	const reason = "network lab does not work on n2 (no tunnel); choose another node, or correct the network first"
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: reason})
 	_, err := n.Member.MigrationSource.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true})
-	testutil.WantErrorWith(t, err, model.ErrUnavailable, why)
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, reason)
 }

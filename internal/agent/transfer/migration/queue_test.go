@@ -26,9 +26,9 @@ func TestQueuedGuestsWaitForTheirTurn(t *testing.T) {
 	first, err := l.Enter(t.Context(), 100, wanted)
 	testutil.Must(t, err)
 	if l.ShareMiB() != 100 || !l.Has(100) || l.Has(101) {
-		t.Errorf("share %d, 100 on its way %v, 101 on its way %v", l.ShareMiB(), l.Has(100), l.Has(101))
+		t.Errorf("share %d, 100 queued %v, 101 queued %v", l.ShareMiB(), l.Has(100), l.Has(101))
 	}
-	gone := errors.New("it is not to go any more")
+	gone := errors.New("the migration is no longer needed")
 	if _, err := l.Enter(t.Context(), 102, func(context.Context) error { return gone }); !errors.Is(err, gone) || l.Has(102) {
 		t.Errorf("a guest that no longer has to migrate: %v", err)
 	}
@@ -40,10 +40,10 @@ func TestQueuedGuestsWaitForTheirTurn(t *testing.T) {
 		}
 		second <- err
 	}()
-	testutil.Eventually(t, "the second waits", func() bool { return l.Has(101) })
+	testutil.Eventually(t, "the second migration waits", func() bool { return l.Has(101) })
 	select {
 	case err := <-second:
-		t.Fatalf("the second did not wait: %v", err)
+		t.Fatalf("the second migration did not wait: %v", err)
 	case <-time.After(100 * time.Millisecond):
 	}
 	first()
@@ -66,13 +66,13 @@ func TestGuestQueuedTwiceKeepsItsTurnIfOneCallerLeaves(t *testing.T) {
 	first, err := l.Enter(t.Context(), 100, wanted)
 	testutil.Must(t, err)
 	type sender struct {
-		asked chan struct{} // it is waiting, and has called recheck
-		done  chan error
+		waiting chan struct{} // it is waiting, and has called recheck
+		done    chan error
 	}
 	send := func(ctx context.Context) sender {
 		s := sender{make(chan struct{}, 100), make(chan error, 1)}
 		go func() {
-			leave, err := l.Enter(ctx, 101, func(context.Context) error { s.asked <- struct{}{}; return nil })
+			leave, err := l.Enter(ctx, 101, func(context.Context) error { s.waiting <- struct{}{}; return nil })
 			if err == nil {
 				leave()
 			}
@@ -83,19 +83,19 @@ func TestGuestQueuedTwiceKeepsItsTurnIfOneCallerLeaves(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	one := send(ctx)
-	<-one.asked
+	<-one.waiting
 	other := send(t.Context())
-	<-other.asked
+	<-other.waiting
 	cancel()
 	if err := <-one.done; !errors.Is(err, context.Canceled) {
-		t.Errorf("the one that gave up: %v", err)
+		t.Errorf("the cancelled migration: %v", err)
 	}
 	first()
 	select {
 	case err := <-other.done:
 		testutil.Must(t, err)
 	case <-time.After(time.Minute):
-		t.Fatal("the other waits for ever")
+		t.Fatal("the other migration waits forever")
 	}
 	if l.Has(100) || l.Has(101) {
 		t.Error("a guest is still in the queue")

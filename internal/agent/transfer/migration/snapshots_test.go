@@ -52,16 +52,16 @@ func TestEachVolumeFollowsTheStorageMap(t *testing.T) {
 		"scsi0: "+first+"\nscsi1: "+second+"\n\n[saved]\nsnaptime: 1\nvmstate: "+memory+"\n")
 	d := n.Member.MigrationSource
 	check := func(when string) []qemumigrate.Disk {
-		along := testutil.Value(d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
+		localDisks := testutil.Value(d.LocalDisksToMigrate(t.Context(), testutil.Value(d.Files.Readable(100))(t),
 			qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "one:two,two:one"))(t)
 		got := map[string]string{}
-		for _, x := range along {
+		for _, x := range localDisks {
 			got[x.Volume] = x.Storage
 		}
 		if diff := cmp.Diff(map[string]string{first: "two", second: "one", memory: "three"}, got); diff != "" {
 			t.Errorf("%s: %s", when, diff)
 		}
-		return along
+		return localDisks
 	}
 	check("stopped")
 	n.AddRunningVM(agenttest.RunningSpec(

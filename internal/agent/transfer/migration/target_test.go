@@ -46,7 +46,7 @@ func TestIncomingGuestUsesItsRunningConfiguration(t *testing.T) {
 	testutil.Must(t, err)
 	_, err = n.Member.MigrationTarget.StartIncoming(t.Context(), qemumigrate.StartRequest{VMID: 100, Config: file, Machine: state.MustJSON(runs)})
 	if err == nil {
-		t.Fatal("the program that only writes its arguments down became a guest")
+		t.Fatal("the fake QEMU, which only records its arguments, was accepted as a guest")
 	}
 	args, err := os.ReadFile(filepath.Join(bin, "args"))
 	testutil.Must(t, err)
@@ -133,7 +133,7 @@ func TestGuardGetsTheStoragesThatTheProcessWritesTo(t *testing.T) {
 	testutil.Must(t, n.Member.MigrationTarget.ProtectIncoming(t.Context(), 100))
 	calls := g.Calls("protect")
 	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.FenceMarkers) != 1 {
-		t.Errorf("the guard was asked %s", testutil.Value(json.Marshal(calls))(t))
+		t.Errorf("the guard calls are %s", testutil.Value(json.Marshal(calls))(t))
 	}
 }
 
@@ -205,12 +205,12 @@ func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.AddRunningVM(agenttest.RunningSpec())
 	n.Member.Cancel()
-	p, arrivals := qemuvm.Of(n.Member.Processes.Get(100)), n.Member.MigrationTarget
+	p, target := qemuvm.Of(n.Member.Processes.Get(100)), n.Member.MigrationTarget
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
-		arrivals.CatchUp(p)
+		target.CatchUp(p)
 		if took := time.Since(start); took > 0 {
-			t.Errorf("it waited for %v", took)
+			t.Errorf("CatchUp waited for %v", took)
 		}
 	})
 }
@@ -229,22 +229,22 @@ func TestInsufficientMemoryGivesTheSameErrorEverywhere(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), file)
 	d.Take()
 
-	const why = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), but the guest needs 4096 MiB"
+	const reason = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), but the guest needs 4096 MiB"
 	arriving := agenttest.RunningSpec()
 	arriving.MemoryMiB = 4096
 	r := migration.CheckRequest{VMID: 100, Config: []byte(file), Running: true, Machine: state.MustJSON(arriving)}
-	asked := map[string]func() error{
+	calls := map[string]func() error{
 		"a start":     func() error { return n.Start(100) },
 		"a migration": func() error { _, err := n.Member.MigrationTarget.Check(t.Context(), "n2", r); return err },
 		"more memory": func() error { _, err := n.Member.Memory.Admit(100, 4096); return err },
 	}
-	for what, ask := range asked {
-		if err := ask(); err == nil || !strings.Contains(err.Error(), why) || !strings.Contains(err.Error(), "memory-overcommit") {
+	for what, call := range calls {
+		if err := call(); err == nil || !strings.Contains(err.Error(), reason) || !strings.Contains(err.Error(), "memory-overcommit") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if did := d.Take(); len(did) > 0 {
-		t.Errorf("what was refused did something: %v", did)
+	if got := d.Take(); len(got) > 0 {
+		t.Errorf("the refused requests had side effects: %v", got)
 	}
 	release, err := n.Member.Memory.Admit(101, 7168)
 	if err != nil {
@@ -259,11 +259,11 @@ func TestInsufficientMemoryGivesTheSameErrorEverywhere(t *testing.T) {
 	release, err = n.Member.Memory.Admit(102, 4096)
 	testutil.Must(t, err)
 	if _, err := n.Member.Memory.Admit(103, 4096); err == nil {
-		t.Error("two starts at once were given the same memory")
+		t.Error("two concurrent starts were given the same memory")
 	}
 	release()
 	if _, err := n.Member.Memory.Admit(103, 4096); err != nil {
-		t.Errorf("the memory of a start that is over: %v", err)
+		t.Errorf("the memory of a finished start was not released: %v", err)
 	}
 }
 
@@ -288,14 +288,14 @@ func TestAGuestThatCannotBeAdoptedIsUnknownUntilItIs(t *testing.T) {
 		}
 	}
 	if _, err := n.Member.MigrationTarget.Find(t.Context(), 100); !errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("a migration takes the process for gone: %v", err)
+		t.Errorf("a migration treats the process as absent: %v", err)
 	}
 	if lines := d.Take(); len(lines) > 0 {
-		t.Errorf("something was done: %v", lines)
+		t.Errorf("unexpected calls: %v", lines)
 	}
 	testutil.Must(t, os.Remove(state))
 	n.Member.MigrationTarget.ResolveInterrupted(n.Member.Ctx)
-	testutil.Eventually(t, "it is found out that it does not run", func() bool {
+	testutil.Eventually(t, "the guest is reported as stopped", func() bool {
 		row, err := n.Member.Backend.Guests.Get(t.Context(), 100)
 		return err == nil && row.Status == "stopped" && len(n.Member.Worker.Locks.Holders()) == 0
 	})

@@ -28,7 +28,7 @@ func TestDestroyingAGuestEndsItsSyncFirst(t *testing.T) {
 	}()
 	testutil.Must(t, n.DestroyGuest(100))
 	if !existed.Load() || !errors.Is(context.Cause(ctx), arbiter.ErrWanted) {
-		t.Errorf("the sync was not ended first: %v", context.Cause(ctx))
+		t.Errorf("the sync was not cancelled first: %v", context.Cause(ctx))
 	}
 }
 

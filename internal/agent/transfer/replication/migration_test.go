@@ -22,14 +22,14 @@ import (
 func TestAJobReversesOnlyWhenTheOldDiskIsAReplica(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	arrived(n, k)
-	var asked atomic.Int32
+	var requests atomic.Int32
 	n.Member.Replication.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) {
-		there := map[string]storage.Lineage{"tank:vm-300-disk-1": {Replica: asked.Add(1) > 2}}
-		_, _ = w.Write(state.MustJSON(peer.Response[map[string]storage.Lineage]{Data: there}))
+		lineages := map[string]storage.Lineage{"tank:vm-300-disk-1": {Replica: requests.Add(1) > 2}}
+		_, _ = w.Write(state.MustJSON(peer.Response[map[string]storage.Lineage]{Data: lineages}))
 	})
 	due(n)
-	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n2") || asked.Load() != 3 {
-		t.Errorf("after %d requests: %s", asked.Load(), jobs)
+	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n2") || requests.Load() != 3 {
+		t.Errorf("after %d requests: %s", requests.Load(), jobs)
 	}
 	if s := n.Member.Replication.State("300-0"); s.Sync != 0 {
 		t.Errorf("a replica without a common snapshot counts: %+v", s)
@@ -64,7 +64,7 @@ func TestAMigrationDoesNotWaitForTheSyncsOfOtherGuests(t *testing.T) {
 }
 
 // The volume may be the guest's disk from before a failover, with writes that were never replicated.
-func TestASyncLeavesAVolumeAloneThatIsNotAReplica(t *testing.T) {
+func TestSyncDoesNotTouchANonReplicaVolume(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	const volume = "tank:vm-300-disk-1"
 	k.Volumes[volume] = storage.Lineage{}

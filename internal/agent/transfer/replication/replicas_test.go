@@ -22,7 +22,7 @@ import (
 // slowImage is a replica in a directory whose log takes long to apply.
 type slowImage struct {
 	*agenttest.ReplicaStorage
-	begun, written chan struct{}
+	started, written chan struct{}
 }
 
 func (s slowImage) Snapshots(context.Context, string) ([]string, error) {
@@ -30,7 +30,7 @@ func (s slowImage) Snapshots(context.Context, string) ([]string, error) {
 }
 
 func (s slowImage) DeleteSnapshot(ctx context.Context, _, _ string) error {
-	close(s.begun)
+	close(s.started)
 	select {
 	case <-s.written:
 		return nil
@@ -43,20 +43,20 @@ func TestLogIsAppliedEvenIfTheCallerStopsWaiting(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	r, s := n.Member.Replication.Replicas, slowImage{k, make(chan struct{}), make(chan struct{})}
 	r.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": s}, nil }
-	asked, giveUp := context.WithCancel(t.Context())
+	reqCtx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		_, err := r.Prune(asked, "n2", replication.ReplicaRequest{VMID: 300, Keep: snapsync.Retention{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
+		_, err := r.Prune(reqCtx, "n2", replication.ReplicaRequest{VMID: 300, Keep: snapsync.Retention{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
 		done <- err
 	}()
-	<-s.begun
-	giveUp()
-	if _, err := r.Lineages(asked, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); !errors.Is(err, model.ErrBusy) {
+	<-s.started
+	cancel()
+	if _, err := r.Lineages(reqCtx, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); !errors.Is(err, model.ErrBusy) {
 		t.Errorf("the next cycle gets %v", err)
 	}
 	close(s.written)
 	if err := <-done; err != nil {
-		t.Errorf("it was interrupted: %v", err)
+		t.Errorf("the transfer was interrupted: %v", err)
 	}
 }
 
@@ -76,26 +76,26 @@ func TestNewCycleInterruptsTheStreamOfAnEarlierOne(t *testing.T) {
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if there, err := r.Lineages(ctx, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); err != nil || !there[agenttest.DiskOf300].Replica {
-		t.Errorf("the node's next cycle gets %v: %v", there, err)
+	if lineages, err := r.Lineages(ctx, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); err != nil || !lineages[agenttest.DiskOf300].Replica {
+		t.Errorf("the node's next cycle gets %v: %v", lineages, err)
 	}
 }
 
 func TestCycleReportsTheBytesSent(t *testing.T) {
-	p, told := agenttest.NewNode(t).Receiver(func(w http.ResponseWriter, r *http.Request) {
+	p, reports := agenttest.NewNode(t).Receiver(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = io.WriteString(w, "{}")
 	}), new(atomic.Int64)
 	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
-	ctx := storage.WithAdvances(t.Context(), func() { told.Add(1) })
+	ctx := storage.WithAdvances(t.Context(), func() { reports.Add(1) })
 	for range 2 {
 		testutil.Must(t, to.Receive(ctx, 100, "tank:vm-100-disk-0", snapsync.Transfer{Whole: true}, func(w io.Writer) error {
 			_, err := io.WriteString(w, "12345")
 			return err
 		}))
 	}
-	if told.Load() < 2 || to.Bytes != 10 {
-		t.Errorf("two streams reported progress %d times, and %d of 10 bytes were counted", told.Load(), to.Bytes)
+	if reports.Load() < 2 || to.Bytes != 10 {
+		t.Errorf("two streams reported progress %d times, and %d of 10 bytes were counted", reports.Load(), to.Bytes)
 	}
 }
 
@@ -117,10 +117,10 @@ func TestGuestDoesNotWaitForTheStreamOfItsFailedNode(t *testing.T) {
 	}()
 	_, err = io.WriteString(send, "half of it")
 	testutil.Must(t, err)
-	testutil.Eventually(t, "it is being received", func() bool { r.Mu().Lock(); defer r.Mu().Unlock(); return len(*r.Held()) == 1 })
+	testutil.Eventually(t, "the stream is being received", func() bool { r.Mu().Lock(); defer r.Mu().Unlock(); return len(*r.Held()) == 1 })
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	if err := <-ended; err == nil {
-		t.Error("half of the changes were taken for all")
+		t.Error("a truncated stream was accepted")
 	}
 }

@@ -40,7 +40,7 @@ func TestTargetRemovesTheReplicasOfADestroyedGuest(t *testing.T) {
 	n.Put(state.ReplicationCfgKey, removed300)
 	due(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 0 {
-		t.Errorf("the job is still there (%q), or its replicas are: %v", left, k.Volumes)
+		t.Errorf("the job (%q) or its replicas still exist: %v", left, k.Volumes)
 	}
 }
 
@@ -49,20 +49,20 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	k.Broken = errors.New("the pool hangs")
 	if err := n.Failover(api.FailoverRequest{}); err == nil {
-		t.Fatal("the copies were adopted")
+		t.Fatal("the replicas were adopted")
 	}
 	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Replica: true, Marks: k.Volumes[agenttest.DiskOf300].Marks}
 	n.Put(state.ReplicationCfgKey, removed300)
 	due(n)
 	if state := n.Member.Replication.State("300-0"); len(k.Volumes) != 1 || !strings.Contains(state.Error, "start the guest first") {
-		t.Fatalf("the copies are all that the guest has, and there is %v: %+v", k.Volumes, state)
+		t.Fatalf("want the replicas kept as the guest's only data, got %v: %+v", k.Volumes, state)
 	}
 	k.Broken = nil
 	testutil.Must(t, n.Member.Failovers.Adopt(t.Context(), 300, t.Logf))
 	n.Delete(model.ReplicationPrefix + "300-0") // which makes it due at once
 	due(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 1 {
-		t.Errorf("the job is still there (%q), or the guest's disk is not: %v", left, k.Volumes)
+		t.Errorf("the job still exists (%q), or the guest's disk is missing: %v", left, k.Volumes)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestRemovalDoesNotWaitForTheBackoff(t *testing.T) {
 	}
 	due(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") {
-		t.Errorf("the job is still there: %q", left)
+		t.Errorf("the job still exists: %q", left)
 	}
 }
 
@@ -112,7 +112,7 @@ func TestFailedCycleOnANewNodeInvalidatesOldReplicas(t *testing.T) {
 		t.Error(diff)
 	}
 	if got := replication.Failed(old, "n2", now, errors.New("the pool hangs")); got.Sync != 1 || got.Failures != 8 {
-		t.Errorf("what was copied before is forgotten: %+v", got)
+		t.Errorf("the last successful sync was forgotten: %+v", got)
 	}
 }
 
@@ -158,8 +158,8 @@ func TestAFinishedFailoverToThisNodeDoesNotDelayTheReversalAfterAMigration(t *te
 		n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(s)))
 		arrived(n, k)
 		r.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) {
-			there := map[string]storage.Lineage{"tank:vm-300-disk-1": {Replica: true}}
-			_, _ = w.Write(state.MustJSON(peer.Response[map[string]storage.Lineage]{Data: there}))
+			lineages := map[string]storage.Lineage{"tank:vm-300-disk-1": {Replica: true}}
+			_, _ = w.Write(state.MustJSON(peer.Response[map[string]storage.Lineage]{Data: lineages}))
 		})
 		finished := model.Failover{To: "n1", Job: "300-0", Settled: true}
 		n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(finished)))
@@ -197,7 +197,7 @@ func TestAJobThatCannotReverseForgetsItsReplicas(t *testing.T) {
 	arrived(n, k)
 	due(n)
 	if s := n.Member.Replication.State("300-0"); s.Sync != 0 || s.Source != "n2" {
-		t.Errorf("back on n2 it could fail over to them: %+v", s)
+		t.Errorf("back on n2, the guest could fail over to the deleted replicas: %+v", s)
 	}
 	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n1") {
 		t.Errorf("the job reversed to a node without the storage: %s", jobs)

@@ -38,9 +38,9 @@ func TestEveryNodeShowsThatAJobWaitsForAStoppedGuest(t *testing.T) {
 			n.Put(model.HAIdlePrefix+"n2", tt.idle)
 			jobs, _, err := n.Member.Replication.Replications(t.Context())
 			testutil.Must(t, err)
-			why := jobs[0].IdleReason
-			if strings.Contains(why, "guest 100 is stopped") != tt.waits || !tt.waits && why != "" {
-				t.Errorf("the job waits because %q", why)
+			reason := jobs[0].IdleReason
+			if strings.Contains(reason, "guest 100 is stopped") != tt.waits || !tt.waits && reason != "" {
+				t.Errorf("the job waits because %q", reason)
 			}
 		})
 	}

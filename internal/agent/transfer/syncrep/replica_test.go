@@ -241,7 +241,7 @@ func TestTheTargetOfAMigrationPromotesOnlyTheReplicasThatWereInSync(t *testing.T
 	}
 }
 
-func TestTheJobSaysThatItsTargetIsOfflineOnlyWhileItIs(t *testing.T) {
+func TestJobReportsAnOfflineTargetOnlyWhileItIsOffline(t *testing.T) {
 	n := newNode(t, "n1", "n2")
 	r := replica.Stale(n.record(), "n1", "n2", 5)
 	r.Failures, r.Error = 1, "node n2 is offline"
@@ -249,8 +249,8 @@ func TestTheJobSaysThatItsTargetIsOfflineOnlyWhileItIs(t *testing.T) {
 	for _, online := range []bool{false, true} {
 		n.Member.Synchronous.Online = func(string) bool { return online }
 		testutil.Must(t, n.Member.Synchronous.Reconcile(t.Context(), 300))
-		if says := n.record().Error; (says == "") != online {
-			t.Errorf("online %v: the job says %q", online, says)
+		if reason := n.record().Error; (reason == "") != online {
+			t.Errorf("online %v: the job reports %q", online, reason)
 		}
 	}
 }

@@ -120,8 +120,8 @@ func TestAReplicaThatFallsBehindCancelsTheMigrationToIt(t *testing.T) {
 		n := newNode(t, "n1", "n2")
 		n.Put(model.IntentPrefix+"300", string(state.MustJSON(model.Intent{VMID: 300, Source: "n1", Target: target})))
 		testutil.Must(t, n.Member.Synchronous.Suspend(t.Context(), 300))
-		if _, there := n.Member.Cache.Snapshot().Get(model.IntentPrefix + "300"); there == cancelled {
-			t.Errorf("the intent for %s exists: %v", target, there)
+		if _, exists := n.Member.Cache.Snapshot().Get(model.IntentPrefix + "300"); exists == cancelled {
+			t.Errorf("the intent for %s exists: %v", target, exists)
 		}
 	}
 }
@@ -132,7 +132,7 @@ func TestAForcedRemovalCancelsTheMigrationToo(t *testing.T) {
 	testutil.Must(t, n.Member.Replication.RemoveReplication(t.Context(), "300-0", false, true))
 	n.Sync()
 	testutil.Must(t, n.Member.Synchronous.Remove(t.Context(), 300))
-	if _, there := n.Member.Cache.Snapshot().Get(model.IntentPrefix + "300"); there {
+	if _, exists := n.Member.Cache.Snapshot().Get(model.IntentPrefix + "300"); exists {
 		t.Error("the migration can still commit")
 	}
 }

@@ -16,12 +16,12 @@ import (
 // heldDirectory accepts one login for each element of release.
 type heldDirectory struct {
 	api.Directory
-	begun   atomic.Int32
+	started atomic.Int32
 	release chan struct{}
 }
 
 func (d *heldDirectory) Authenticate(context.Context, access.Directory, string, string) error {
-	d.begun.Add(1)
+	d.started.Add(1)
 	<-d.release
 	return nil
 }
@@ -40,10 +40,10 @@ func TestOnlyOneDirectoryLoginOfASourceRunsAtOnce(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		want := func(after string, begun int32) {
+		want := func(after string, started int32) {
 			t.Helper()
-			if synctest.Wait(); d.begun.Load() != begun {
-				t.Errorf("after %s, %d logins have reached the directory, want %d", after, d.begun.Load(), begun)
+			if synctest.Wait(); d.started.Load() != started {
+				t.Errorf("after %s, %d logins have reached the directory, want %d", after, d.started.Load(), started)
 			}
 		}
 		go login("192.0.2.1", "a@corp")

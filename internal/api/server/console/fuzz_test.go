@@ -47,7 +47,7 @@ func FuzzFrames(f *testing.F) {
 	f.Cleanup(srv.Close)
 	f.Fuzz(func(t *testing.T, payload, raw []byte) {
 		if len(payload) > 0xffff {
-			t.Skip("one frame has less")
+			t.Skip("the payload exceeds one frame")
 		}
 		conn, err := net.Dial("tcp", srv.Listener.Addr().String())
 		if err != nil {
@@ -66,7 +66,7 @@ func FuzzFrames(f *testing.F) {
 				t.Errorf("%q and %q become %q, %v", payload, raw, h.typed, h.err)
 			}
 		case <-time.After(time.Minute):
-			t.Errorf("%q does not end", raw)
+			t.Errorf("%q does not terminate", raw)
 		}
 	})
 }
