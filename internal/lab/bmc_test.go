@@ -174,7 +174,7 @@ func TestIPMIReportsActualPowerState(t *testing.T) {
 	awaitBoot(t, r, "n2", 3)
 	checkReport("rebooted itself", on)
 	setFault(t, r, "n2", "lie")
-	checkReport("a liar", "proof") // a cluster's fence tests exist to detect this
+	checkReport("a BMC that falsely reports off", "proof") // a cluster's fence tests exist to detect this
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" || nodeStatus(t, r, "n2").Power != StateOn {
 		t.Errorf("fenced by a BMC that falsely reports off: %s", got)
 	}

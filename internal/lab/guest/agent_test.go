@@ -72,7 +72,7 @@ func TestGuestAgentCanBeMadeUnresponsive(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		if err := c.Ping(ctx); errors.Is(err, qga.ErrUnresponsive) != unresponsive || !unresponsive && err != nil {
-			t.Errorf("silent %v: %v", unresponsive, err)
+			t.Errorf("unresponsive %v: %v", unresponsive, err)
 		}
 		cancel()
 	}

@@ -108,7 +108,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		if got := strings.Join(n.Member.ConfigFiles.Warnings(path), "\n"); !strings.Contains(got, want) {
 			t.Errorf("%s: warnings %q, want %q", path, got, want)
 		}
-		if got := complaints(n); !strings.Contains(got, want) {
+		if got := findings(n); !strings.Contains(got, want) {
 			t.Errorf("%s: findings %q, want %q", path, got, want)
 		}
 		empty := "# nothing for vzdump to do\n"
@@ -116,13 +116,13 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 			empty = ""
 		}
 		testutil.Must(t, write(n, path, empty))
-		if got := complaints(n); got != "" {
+		if got := findings(n); got != "" {
 			t.Fatalf("%s without settings: findings %q", path, got)
 		}
 	}
 }
 
-func complaints(n *agenttest.Node) string {
+func findings(n *agenttest.Node) string {
 	var b strings.Builder
 	for _, c := range n.Member.ConfigFiles.Complaints() {
 		b.WriteString(string(c.Code) + " " + c.Text + "\n")
@@ -162,7 +162,7 @@ func TestAGuestStoredByAnEarlierReleaseCanStillBeEdited(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), old)
 	testutil.Must(t, write(n, conf100, "cores: 2\r\n"+old))
 	testutil.Must(t, n.Set("", "", "cores", "3"))
-	if got := complaints(n); !strings.HasPrefix(got, "ssh-key-invalid guest 100: sshkeys: SSH public key validation error") {
+	if got := findings(n); !strings.HasPrefix(got, "ssh-key-invalid guest 100: sshkeys: SSH public key validation error") {
 		t.Errorf("complaints %q", got)
 	}
 }

@@ -24,8 +24,8 @@ func addNode(n *agenttest.Node, name string) {
 	n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 }
 
-// waysToTakeAway each try to take the storage nas from its users.
-func waysToTakeAway(t *testing.T, n *agenttest.Node) map[string]func() error {
+// revokingChanges each try to take the storage nas from its users.
+func revokingChanges(t *testing.T, n *agenttest.Node) map[string]func() error {
 	set := func(key, value string) func() error {
 		return func() error {
 			return n.Member.Storages.ChangeStorage(t.Context(), "nas", api.StorageChange{Set: map[string]string{key: value}})
@@ -61,7 +61,7 @@ func TestAStorageStaysWhileADiskIsCreatedOnIt(t *testing.T) {
 		n.Storage("nas", "")
 		n.Storage("other", "")
 		testutil.Must(t, n.Create(100, "scsi0", "other:0.01"))
-		ways, tried := waysToTakeAway(t, n), false
+		ways, tried := revokingChanges(t, n), false
 		n.Store.OnTxn(func(txn store.Txn) error { // just before a guest's configuration names the volume
 			for _, op := range txn.Then {
 				if _, _, isGuest := model.ParseGuestConfigKey(op.Key); isGuest && !tried && strings.Contains(string(op.Value), "nas:") {
@@ -97,7 +97,7 @@ func TestAnotherNodesHoldCountsUntilTheCommit(t *testing.T) {
 			}
 			return nil
 		})
-		try := waysToTakeAway(t, n)[way]
+		try := revokingChanges(t, n)[way]
 		if err := try(); !errors.Is(err, model.ErrBusy) || n.Get(state.StorageCfgKey) != before {
 			t.Errorf("%s: %v", way, err)
 		}

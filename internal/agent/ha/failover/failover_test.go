@@ -59,8 +59,8 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 		want string
 	}{
 		"its node's lease has not expired": {func(_ *agenttest.Node, h *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
-			h.Result.May, h.Result.Reason = false, "silent for 4s of 10.52s"
-		}, api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}, "silent for 4s of 10.52s"},
+			h.Result.May, h.Result.Reason = false, "unresponsive for 4s of 10.52s"
+		}, api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}, "unresponsive for 4s of 10.52s"},
 		"the guest was unguarded": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
 		}, api.FailoverRequest{}, "--node-is-off"},

@@ -19,8 +19,8 @@ import (
 func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 	n := agenttest.NewNode(t)
 	e := maintenance.NewDrain(maintenance.DrainDeps{Queue: n.Member.Queue, Processes: n.Member.Processes, Locks: n.Member.Worker.Locks})
-	stuck := map[model.VMID]string{100: "its disk is on n1 alone", 101: "n3 has no room"}
-	waits := map[model.VMID]string{100: "its disk is on n1 alone", 102: ""}
+	stuck := map[model.VMID]string{100: "its disk is only on n1", 101: "n3 has no free memory"}
+	waits := map[model.VMID]string{100: "its disk is only on n1", 102: ""}
 	for _, c := range []struct {
 		left      map[model.VMID]string
 		unchanged time.Duration
@@ -37,7 +37,7 @@ func TestDrainEndsWhenNoMoreGuestsCanLeave(t *testing.T) {
 	if e.Over(waits, time.Hour) {
 		t.Error("a drain ended while a guest was migrating")
 	}
-	for _, want := range []string{"2 guest(s) remain on n1, which is in maintenance mode: guest 100: its disk is on n1 alone; guest 102: HA is not migrating it", "ha explain 102"} {
+	for _, want := range []string{"2 guest(s) remain on n1, which is in maintenance mode: guest 100: its disk is only on n1; guest 102: HA is not migrating it", "ha explain 102"} {
 		if err := maintenance.Staying("n1", waits); !strings.Contains(err.Error(), want) {
 			t.Errorf("%v\nlacks %s", err, want)
 		}

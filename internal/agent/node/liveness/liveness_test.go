@@ -104,7 +104,7 @@ func (g *fakeGuard) Status(context.Context) (guard.Status, error) {
 	return s, g.call(guardCall{op: "status"})
 }
 
-func (g *fakeGuard) answers(f func(guardCall) error) {
+func (g *fakeGuard) setHandler(f func(guardCall) error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.handler = f
@@ -263,7 +263,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 			n.run()
 			testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 			called := make(chan struct{}, 1)
-			g.answers(func(guardCall) error {
+			g.setHandler(func(guardCall) error {
 				select {
 				case called <- struct{}{}:
 				default:
@@ -279,7 +279,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 			if got := n.cluster.Revision(); got != rev {
 				t.Error("the record was renewed anyway")
 			}
-			g.answers(nil)
+			g.setHandler(nil)
 			testutil.Eventually(t, "renewals resume when the guard responds again", func() bool { return n.cluster.Revision() > rev })
 		})
 	})
@@ -289,7 +289,7 @@ func TestLeaseRejectedByGuardIsInvalid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		g := n.g
-		g.answers(func(c guardCall) error {
+		g.setHandler(func(c guardCall) error {
 			if c.op == "renew" {
 				return model.Errorf(model.ErrConflict, "epoch 0 is over")
 			}
@@ -300,7 +300,7 @@ func TestLeaseRejectedByGuardIsInvalid(t *testing.T) {
 		if _, ok := n.l.Valid(); ok {
 			t.Error("the lease is valid although the guard has not accepted it")
 		}
-		g.answers(nil)
+		g.setHandler(nil)
 		testutil.Eventually(t, "the lease is valid once the guard accepts it", func() bool { _, ok := n.l.Valid(); return ok })
 	})
 }
@@ -386,7 +386,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		dead := make(chan struct{})
-		g.answers(func(c guardCall) error {
+		g.setHandler(func(c guardCall) error {
 			if c.op == "fence" {
 				select {
 				case <-dead:
@@ -499,7 +499,7 @@ func TestStatusOverlappingChangeDoesNotUpdateGroups(t *testing.T) {
 		t.Error(diff)
 	}
 	<-n.woken
-	n.g.answers(func(c guardCall) error {
+	n.g.setHandler(func(c guardCall) error {
 		if c.op == "status" {
 			return n.l.Protect(t.Context(), lease.Group{Name: "100"})
 		}
@@ -509,7 +509,7 @@ func TestStatusOverlappingChangeDoesNotUpdateGroups(t *testing.T) {
 	if diff := cmp.Diff(map[string]bool{"100": true, "101": true, "102": false}, n.l.Guarded()); diff != "" {
 		t.Error(diff)
 	}
-	n.g.answers(nil)
+	n.g.setHandler(nil)
 	must(t, n.l.Unprotect(t.Context(), "101"))
 	if diff := cmp.Diff(map[string]bool{"100": true, "102": false}, n.l.Guarded()); diff != "" {
 		t.Error(diff)
@@ -526,7 +526,7 @@ func TestLastGuardStatusIsKeptWhileItIsUnresponsive(t *testing.T) {
 	n.g.has(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Frozen})
 	must(t, n.l.Refresh(t.Context()))
 	errHung := errors.New("guard hangs")
-	n.g.answers(func(guardCall) error { return errHung })
+	n.g.setHandler(func(guardCall) error { return errHung })
 	if err := n.l.Refresh(t.Context()); !errors.Is(err, errHung) {
 		t.Error(err)
 	}

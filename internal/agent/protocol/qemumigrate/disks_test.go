@@ -185,17 +185,17 @@ func TestNoFaultLosesAGuestWithUnusedVolumes(t *testing.T) {
 // The guest must never run twice, nor on a disk that lacks an acknowledged write or has another writer. A permanent
 // power loss is not among the faults, because it destroys the local disks.
 func TestNoFaultLosesAWriteToLocalDisks(t *testing.T) {
-	injectAll(t, ownDisks, faultPointsOf(t, paces()["target first"], ownDisks))
+	injectAll(t, ownDisks, faultPointsOf(t, timings()["target first"], ownDisks))
 }
 
 func TestNoFaultLosesAWriteToReplicatedDisks(t *testing.T) {
-	timing := paces()["target first"]
+	timing := timings()["target first"]
 	usual := faultPointsOf(t, timing, ownDisks) // the test above covers these points
 	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, timing, replicatedDisks), func(p string) bool { return slices.Contains(usual, p) }))
 }
 
 func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points []string) {
-	timing := paces()["target first"]
+	timing := timings()["target first"]
 	t.Logf("%d points: %q", len(points), points)
 	if len(points) < 5 {
 		t.Fatal("too few points")

@@ -315,8 +315,8 @@ func faults() []fault {
 	}
 }
 
-// paces are the orders in which the two sides can notice completion.
-func paces() map[string]qmptest.Timing {
+// timings are the orders in which the two sides can notice completion.
+func timings() map[string]qmptest.Timing {
 	p := qmptest.Timing{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond, Slack: 2 * time.Millisecond}
 	q := p
 	q.Slack = -20 * time.Millisecond
@@ -391,7 +391,7 @@ func sweep(t *testing.T, timing qmptest.Timing, faults []fault, points []string,
 // transaction, each call to the target, and each step of QEMU. The guest must never run twice. In the end it runs on
 // its owner, and nothing is left over.
 func TestGuestRunsExactlyOnceUnderEveryFault(t *testing.T) {
-	for order, timing := range paces() {
+	for order, timing := range timings() {
 		points := faultPoints(t, timing)
 		if len(points) < 25 {
 			t.Fatalf("only %d points: %q", len(points), points)

@@ -668,7 +668,7 @@ func (m *machine) currentAgent() *agent {
 func (w *world) trace() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return fmt.Sprintf("room %q\nlog %q\npoints %q", w.lab.Log(), w.lines, w.points[max(0, len(w.points)-60):])
+	return fmt.Sprintf("lab %q\nlog %q\npoints %q", w.lab.Log(), w.lines, w.points[max(0, len(w.points)-60):])
 }
 
 // memStates is a StateStore in memory.
